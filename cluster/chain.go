@@ -49,8 +49,8 @@ func NewChain(at change.LogPosition) *Chain { return &Chain{at: at} }
 // At returns the current position.
 func (c *Chain) At() change.LogPosition { return c.at }
 
-// Resumable reports whether a new chain starting at At would behave like this one. That is not the case in
-// the middle of a batch or directly after a skipped record.
+// Resumable reports whether NewChain(c.At()) would behave like c. That is not the case in the middle of a batch or
+// directly after a skipped record.
 func (c *Chain) Resumable() bool { return !c.partial && !c.skipped }
 
 // Step evaluates the record at seq, which must be the next sequence number. After an error the chain must not

@@ -25,9 +25,9 @@ func bootClock(read func() (run, wall time.Duration), suspended func() time.Dura
 	// The clocks are not read at the same instant, so ignore an apparent suspension shorter than this.
 	const noise = 50 * time.Millisecond
 	var (
-		mu    sync.Mutex // serializes updates; slept must be stored before ahead
-		slept atomic.Int64
-		ahead atomic.Int64 // wall time minus monotonic time when slept was last updated
+		mu    sync.Mutex   // serializes updates, which must call slept.Store before ahead.Store
+		slept atomic.Int64 // total time spent suspended
+		ahead atomic.Int64 // wall time minus monotonic time, as of the last update
 	)
 	base := suspended()
 	return func() time.Duration {

@@ -11,7 +11,7 @@ type Relation uint8
 
 // Results of CompareHistories.
 const (
-	Undecided Relation = iota // a store lacks the epoch transitions that the comparison needs
+	Undecided Relation = iota // unknown: one of the stores has recorded too little of its history
 	Prefix                    // the other store has applied every change that the local store has applied
 	NotPrefix                 // the local store has applied a record that the other store has not
 )

@@ -59,8 +59,8 @@ type pending struct {
 	hash      Hash   // set for epoch and batch records
 	sentAt    time.Duration
 	appliedAt time.Duration  // when this node applied the record
-	internal  bool           // a trim set update, which waits for neither standbys nor log space
-	time      int64          // the record's timestamp, unless the previous record has a later one
+	internal  bool           // true for a trim set update, which does not wait for standbys or log space
+	time      int64          // requested timestamp; the record gets the previous record's if that is later
 	change    *change.Change // change and done are set only on the last record of a batch
 	done      func(change.Pos, error)
 	acked     bool

@@ -82,7 +82,8 @@ type Store interface {
 	Applied() change.LogPosition
 	// SyncApplied makes all applied batches durable and returns the durable position.
 	SyncApplied() (change.LogPosition, error)
-	// Record returns a copy of a node-wide record, or nil if it does not exist.
+	// Record returns a copy of the named metadata value, such as TrimSetRecord, or nil if it does not exist. These
+	// values are entries in the store, not log records.
 	Record(name string) ([]byte, error)
 	// Checkpoint writes a snapshot to dir, which must not exist, and returns its position. Another node
 	// restores it if the log records it needs have been trimmed.

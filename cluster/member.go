@@ -16,7 +16,8 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Sync selects the replication that a commit waits for, in addition to being applied locally.
+// Sync selects which other nodes must have a change before it counts as committed. In every mode, the primary must also
+// have applied the change itself.
 type Sync uint8
 
 // Sync modes.
@@ -65,7 +66,7 @@ type Options struct {
 	OnEpoch func(epoch uint32, e Epoch)
 	Lease   time.Duration // lease duration, equal on all nodes; defaults to DefaultLease
 	Depth   int           // maximum records in flight, 1 to 8; defaults to DefaultDepth
-	Sync    Sync          // must be equal on all nodes
+	Sync    Sync          // what a commit waits for; must be equal on all nodes
 	// TrimAfter is how long the log is retained for an unresponsive broker. It defaults to DefaultTrimAfter.
 	TrimAfter time.Duration
 	// Broadcast, if set, delivers a report to HandleReport on all other brokers. It must not block.
@@ -81,7 +82,8 @@ type Options struct {
 	Degraded func() bool
 	// Instance distinguishes this process from earlier runs of the node. It defaults to a random value.
 	Instance [16]byte
-	// Clock must keep counting while the machine is suspended. It defaults to a system clock that does.
+	// Clock measures elapsed time for the lease. It must keep counting while the machine is suspended, as the default
+	// clock does.
 	Clock  func() time.Duration
 	Logger *slog.Logger // defaults to slog.Default()
 
@@ -142,8 +144,8 @@ func New(o Options) (*Member, error) {
 	case o.Rank < 0 || o.Rank > maxRank:
 		return nil, fmt.Errorf("invalid rank %d: use 0 to %d", o.Rank, maxRank)
 	case o.Depth < 1 || o.Depth > maxDepth:
-		// A promotion writes maxDepth pad records to block the old primary's writes. More in flight could get past
-		// them.
+		// A new primary writes maxDepth pad records, each of which blocks one in-flight record of the old primary. With
+		// a greater depth, some of those records could still be stored.
 		return nil, fmt.Errorf("invalid depth %d: use 1 to %d", o.Depth, maxDepth)
 	case o.Lease < minLease:
 		return nil, fmt.Errorf("lease of %v is shorter than %v", o.Lease, minLease)

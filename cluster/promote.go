@@ -137,7 +137,8 @@ func (m *Member) catchUp(ctx context.Context, last uint64) (alive bool, err erro
 			return stop(err)
 		}
 		if s.Epoch != nil {
-			// Only the latest epoch matters. It has another primary unless this process began it or it is vacant.
+			// A new epoch overrides the earlier records. Another node is the primary unless this process began the
+			// epoch or the epoch has no primary.
 			alive = !m.ownsEpoch && !s.Epoch.Vacant
 		} else if s.Valid && s.Kind != KindPad && !m.ownsEpoch && !m.vacant() {
 			alive = true

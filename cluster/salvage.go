@@ -10,14 +10,14 @@ import (
 
 // Salvaged describes the result of [Salvage].
 type Salvaged struct {
-	Last uint64   // the last record that the state now reflects
-	Gaps []uint64 // the records at which replay resumed after missing or unreadable ones
+	Last uint64   // sequence number of the last log record that the state now includes
+	Gaps []uint64 // sequence numbers at which replay resumed after missing or unreadable records
 }
 
-// Salvage replays what is left of a log onto a possibly damaged state at the given position. If the hash chain proves
-// that older records lead to that state, they are replayed as well, which restores data that the state has lost. The
-// apply function must therefore tolerate changes that were applied before. If the log contradicts the state, nothing is
-// applied and the error wraps ErrDiverged. The records are read twice.
+// Salvage replays the surviving log records onto a store that may be damaged. The "at" argument is the store's log
+// position. Records up to that position are replayed too if their hashes prove that the store once applied them, which
+// restores data that it has lost. The apply function must therefore tolerate repeated changes. If the log conflicts
+// with the store's history, nothing is applied and the error wraps ErrDiverged. The records are read twice.
 func Salvage(records iter.Seq2[uint64, []byte], at change.LogPosition, apply func(*change.Change) error) (Salvaged, error) {
 	result, from, unbrokenFrom := Salvaged{Last: at.Seq}, at.Seq+1, uint64(0)
 	err := walkDamaged(records, at, func(now change.LogPosition, _ Step, resumed bool) error {
@@ -52,8 +52,9 @@ func Salvage(records iter.Seq2[uint64, []byte], at change.LogPosition, apply fun
 	return result, err
 }
 
-// walkDamaged evaluates records like a Chain, but starts a new chain wherever a record does not continue the
-// previous one. It fails if the record after the given position belongs to another history.
+// walkDamaged evaluates the records of a log that may have gaps. When a record does not link to the previous one,
+// walkDamaged starts a new Chain there and calls visit with resumed set to true. The exception is the record right
+// after the given position: a broken link there is an error.
 func walkDamaged(records iter.Seq2[uint64, []byte], at change.LogPosition, visit func(now change.LogPosition, step Step, resumed bool) error) error {
 	chain := NewChain(at)
 	for seq, data := range records {
@@ -73,7 +74,7 @@ func walkDamaged(records iter.Seq2[uint64, []byte], at change.LogPosition, visit
 			}
 			chain = NewChain(change.LogPosition{Epoch: r.Epoch, Seq: seq - 1, Hash: r.Prev})
 			if step, err = chain.Step(seq, data); err != nil {
-				chain = NewChain(at) // the record is the rest of a lost batch, so resume at a later one
+				chain = NewChain(at) // skip the record: it continues a batch whose first part is lost
 				continue
 			}
 		}

@@ -40,7 +40,8 @@ type logUsage struct {
 // offsetSample records the total bytes sent up to a sequence number.
 type offsetSample struct{ seq, sent uint64 }
 
-// maxSamples is how many offset samples span a full log. It determines the precision of bytesAfter.
+// maxSamples sets the precision of bytesAfter. An offsetSample is taken each time another 1/maxSamples of the log's
+// capacity has been sent.
 const maxSamples = 128
 
 func (r *logUsage) used() uint64 { return r.measured + r.sent - r.sentInMeasured }

@@ -36,8 +36,8 @@ func (c *Conn) isPartitioned() bool {
 	return c.partitionedUntil.After(time.Now())
 }
 
-// restoreSnapshot replaces n's state with that of a node that is ahead. It returns false if the process ends
-// first, or with cluster.ErrDiverged if n has changes that the other node lacks.
+// restoreSnapshot replaces n's state with that of a node that is ahead. It returns false if the process ends first. It
+// returns cluster.ErrDiverged if n has changes that the other node lacks.
 func (w *simulation) restoreSnapshot(ctx context.Context, n *node, p process) (bool, error) {
 	for sleep(ctx, w.between(lease/20, lease/2)) == nil && p.gate.Pass() == nil {
 		for _, other := range w.nodes {

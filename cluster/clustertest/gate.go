@@ -8,7 +8,7 @@ import (
 // errKilled is returned for all I/O of a killed process.
 var errKilled = errors.New("process was killed")
 
-// Gate simulates a process that can be paused and killed. All of the process's I/O calls Pass first.
+// Gate simulates a process that can be paused and killed. The process calls [Gate.Pass] before each I/O operation.
 type Gate struct {
 	mu     sync.Mutex
 	paused chan struct{} // nil while running; closed on resume

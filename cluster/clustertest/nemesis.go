@@ -27,8 +27,8 @@ func (w *simulation) injectFaults() {
 	}
 }
 
-// fork lets an older state take over: the log loses the records that only node i has applied, and the other
-// nodes continue while node i is cut off.
+// fork makes node i's history conflict with that of the others. It lets node i get ahead, disconnects it, and removes
+// from the log the records that only it has applied. The other nodes then continue from their older state.
 func (w *simulation) fork(i int) {
 	w.log.Info("fault: an older state takes over", "target", w.nodes[i].name)
 	for j, n := range w.nodes {

@@ -26,7 +26,7 @@ type oracle struct {
 	stale    []uint64                // sequence numbers of skipped records
 	broken   string                  // describes a record that breaks the chain, if any
 	firstOf  map[uint32]uint64       // sequence number of each epoch's first record
-	ownerAt  map[uint64]string       // the key's value before the change at each sequence number
+	ownerAt  map[uint64]string       // by sequence number, the previous value of the key that the change edits
 	hasOwner map[uint64]bool
 }
 

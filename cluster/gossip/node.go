@@ -33,8 +33,8 @@ type Node struct {
 	Fault        string            `json:"w,omitempty"` // why the node cannot fill its role; peers may see it shortened
 }
 
-// encode validates and encodes n. To stay within MaxNodeBytes, it drops Clients and then shortens Fault,
-// which peers only display.
+// encode validates and encodes n. If the result exceeds MaxNodeBytes, it drops n.Clients and then shortens n.Fault.
+// Peers use those fields only for display.
 func (n Node) encode() ([]byte, error) {
 	if !validName(n.Name) {
 		return nil, fmt.Errorf("invalid node name %q: use 1 to 64 letters, digits, dots, - or _", n.Name)

@@ -45,7 +45,7 @@ type Options struct {
 // timing holds intervals and timeouts.
 type timing struct {
 	retryMin, retryMax time.Duration // backoff while a seed is unreachable
-	rejoin             time.Duration // interval between later joins, which heal partitions
+	rejoin             time.Duration // how often to contact the seeds again, which heals network partitions
 	publish            time.Duration // minimum interval between metadata updates
 	resolve            time.Duration // DNS timeout
 	leave              time.Duration // timeout of each step of Leave

@@ -23,44 +23,45 @@ import (
 
 // The file formats of NATS; see its filestore.go and raft.go. Integers are little-endian.
 const (
-	formatVersion = "2.15." // releases that are known to use these formats
+	formatVersion = "2.15." // version prefix of the NATS releases that use these formats
 	groupsDir     = "jetstream/$SYS/_js_"
 	streamsDir    = "jetstream/$G/streams"
 	termFile      = "tav.idx" // term (8 bytes) and an optional vote (8), without a checksum
 
 	checksumSize   = 8
 	recordHeader   = 22      // length (4), sequence number (8), time (8), subject length (2)
-	hasHeaders     = 1 << 31 // flag in a record's length
-	deletionFlags  = 3 << 62 // flags in a record's sequence number
+	hasHeaders     = 1 << 31 // bit of a record's length field that is set if the record has headers
+	deletionFlags  = 3 << 62 // bits of a record's sequence number that mark a deletion
 	entryHeader    = 42      // leader, term, commit, previous term, previous index (8 each), item count (2)
 	snapshotHeader = 20      // term (8), index (8), peer list length (4)
 
 	opMessage, opPurge, opCompressed, opBatch, opBatchCommit = 4, 5, 14, 16, 17
 
-	maxTermJump = 1 << 20 // a larger increase of the Raft term is too large to come from elections
+	maxTermJump = 1 << 20 // elections cannot plausibly raise the Raft term by more than this
 )
 
-// inspection is the result of checking a stopped server's files. NATS itself silently drops unreadable
-// records and then votes as if it had never acknowledged them.
+// inspection is the result of checking a stopped server's files. The check is needed because NATS silently drops
+// unreadable records. It then votes in elections as if it had never acknowledged them.
 type inspection struct {
 	dir     string
 	damage  string   // describes the first proof of data loss; empty if there is none
-	suspect bool     // a Raft log may have lost its tail, but a crash can leave the same traces
+	suspect bool     // a Raft log may have lost its last entries, or a crash merely interrupted a write
 	empty   bool     // the server has no state
-	reindex []string // index files that would hide unreadable records from NATS
+	reindex []string // index files to delete, so that NATS rescans the data and notices unreadable records
 	err     error    // the first I/O error, which invalidates the findings
 }
 
-// raftLog summarizes the files of one Raft group.
+// raftLog summarizes the files of one Raft group: a snapshot of the stream's state, and the Raft entries written after
+// it. Those entries hold operations that append records to the stream or purge old records from it.
 type raftLog struct {
 	position
 	snapshot    []byte // the stream's encoded state; nil if there is no snapshot
-	messages    uint64 // number of stream records that the entries after the snapshot can have stored
-	purgedBelow uint64 // the entries after the snapshot purge stream records below this sequence number
+	messages    uint64 // number of append operations since the snapshot; each adds at most one record
+	purgedBelow uint64 // highest purge limit since the snapshot; records with lower sequence numbers may be gone
 }
 
-// inspect checks the files in dir against their checksums, each other and the recorded progress. It does not
-// modify them.
+// inspect looks for damage in dir without modifying it. It verifies the files' checksums, checks that the files agree
+// with each other, and checks that they hold at least the progress recorded in p.
 func inspect(dir string, p progress) *inspection {
 	in := &inspection{dir: dir}
 	groups := slices.AppendSeq(append(in.list(groupsDir), metaGroup), maps.Keys(p.Groups))
@@ -163,7 +164,8 @@ func (in *inspection) checkSnapshot(group string) (log raftLog) {
 	return log
 }
 
-// addItems accounts for the stream operations in a Raft entry. Each item has a length, a type and an opcode.
+// addItems updates log.messages and log.purgedBelow from one Raft entry. An entry is a list of items, each of which
+// starts with a length, a type and an opcode.
 func (log *raftLog) addItems(entry []byte) {
 	le, rest := binary.LittleEndian, entry[entryHeader:]
 	for range le.Uint16(entry[entryHeader-2:]) {
@@ -197,8 +199,9 @@ func (in *inspection) checkConfig(dir string) (stream string) {
 	return config.Metadata.Stream
 }
 
-// checkStream requires every record that the Raft snapshot covers. Later records are not fsynced and may be
-// damaged, because NATS replays them from the Raft log. Each of them proves that its Raft entry existed.
+// checkStream reports damage if the stream lacks a record that the Raft snapshot says it has. Newer records may be
+// missing: NATS does not fsync them, but restores them from the Raft log. The reverse is damage too: if the stream has
+// more records than the Raft log accounts for, the Raft log has lost entries.
 func (in *inspection) checkStream(stream string, log raftLog) {
 	dir := filepath.Join(streamsDir, stream)
 	state, err := server.DecodeStreamState(log.snapshot)
@@ -254,7 +257,8 @@ func scanRecords(b []byte, key string, visit func(seq uint64, data []byte)) bool
 			if len(data) < 4 {
 				return false
 			}
-			// The checksum does not cover the length of the headers, which end with an empty line.
+			// The checksum does not cover the header length field. Verify it by finding the empty line that ends the
+			// headers.
 			if data, headers = data[4:], int(le.Uint32(data)); headers < 4 || bytes.Index(data, []byte("\r\n\r\n")) != headers-4 {
 				return false
 			}
@@ -273,7 +277,7 @@ func scanRecords(b []byte, key string, visit func(seq uint64, data []byte)) bool
 // checksummer returns the checksum function that NATS uses for the named stream, group or block.
 func checksummer(name string) func(parts ...[]byte) []byte {
 	key := sha256.Sum256([]byte(name))
-	h, _ := highwayhash.New64(key[:]) // fails only for a key of another length
+	h, _ := highwayhash.New64(key[:]) // cannot fail: the key has the required 32 bytes
 	return func(parts ...[]byte) []byte {
 		h.Reset()
 		for _, p := range parts {

@@ -353,7 +353,8 @@ func FuzzLogFiles(f *testing.F) {
 	})
 }
 
-// Every server starts fenced. A leftover filter on a single route can prevent elections.
+// Every new server starts fenced, which blocks its vote requests. Afterward, those requests must pass between every
+// pair of servers, because even one blocked connection can prevent elections.
 func TestLiftedFenceBlocksNoVoteRequests(t *testing.T) {
 	c := startDamageCluster(t)
 	for to := range replicas {

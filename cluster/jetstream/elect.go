@@ -13,8 +13,8 @@ const (
 	electGrace           = 100 * time.Millisecond // time for a planned leadership transfer to finish
 	electRetry           = time.Second            // time between election attempts, plus up to 50% jitter
 	maxCampaignTime      = 5 * time.Second        // stop starting elections after this long and rely on NATS's timers
-	stallDivisor         = 6                      // suspect the leader after AckTimeout/6 without a response
-	stallCooldown        = 10 * time.Second       // after an election, slow appends start no new one for this long
+	stallDivisor         = 6                      // the leader counts as stalled after AckTimeout/6 without a response
+	stallCooldown        = 10 * time.Second       // how long stalled appends are ignored after an election
 	pauseThreshold       = time.Second            // a longer gap between checks means this process was paused
 	peersInterval        = time.Second            // refresh the peer list at least this often
 	metaGroup            = "_meta_"               // the Raft group of all servers, which assigns streams to servers

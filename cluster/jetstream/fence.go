@@ -46,7 +46,8 @@ func (s *Server) systemRoutes() []*server.RouteInfo {
 	return slices.DeleteFunc(all.Routes, func(r *server.RouteInfo) bool { return r.Account != server.DEFAULT_SYSTEM_ACCOUNT })
 }
 
-// queryPeers returns the states of the peers that respond. NATS itself responds, even without a quorum.
+// queryPeers returns the Raft state of each peer that responds. Each NATS server answers for itself, so the query needs
+// no quorum.
 func (s *Server) queryPeers(system *nats.Conn) []peerState {
 	byName := map[string]peerState{}
 	for _, r := range s.systemRoutes() {
@@ -70,10 +71,11 @@ func (s *Server) queryPeers(system *nats.Conn) []peerState {
 	return slices.Collect(maps.Values(byName))
 }
 
-// fence keeps a replica that may have lost acknowledged entries out of elections, in which it could form a
-// majority with a stale replica. It still receives entries from a leader. See ADR 14.
+// fence keeps a replica out of elections if it may have lost acknowledged entries. Otherwise, it and an outdated
+// replica could together elect a leader that lacks those entries. A fenced replica still receives entries from a
+// leader. See ADR 14.
 type fence struct {
-	targets  map[string]position           // per Raft group, the position at which a log has every committed entry
+	targets  map[string]position           // per Raft group, the position to reach in order to have every committed entry
 	votes    map[string]*nats.Subscription // per Raft group, a subscription that lets vote requests bypass denyVotes
 	complete time.Time                     // start of the period in which all peers have been responding
 }
@@ -82,8 +84,9 @@ func newFence() *fence {
 	return &fence{targets: map[string]position{}, votes: map[string]*nats.Subscription{}}
 }
 
-// decide reports whether the replica has caught up. If not, it returns the groups in which the replica may
-// vote nevertheless, because no stale replica can win. That resolves the case of several fenced replicas.
+// decide reports whether the fenced replica has caught up. It also returns the Raft groups in which the replica may
+// vote before that, because no outdated replica can win there. Without this exception, a cluster with several fenced
+// replicas could never elect a leader.
 func (f *fence) decide(now time.Time, own map[string]groupState, peers []peerState) (caughtUp bool, vote []string) {
 	all := len(peers) >= replicas-1
 	if all {
@@ -126,9 +129,11 @@ func (f *fence) decide(now time.Time, own map[string]groupState, peers []peerSta
 	return caughtUp, vote
 }
 
-// admitVotes lets vote requests for exactly the given groups reach the server; "*" stands for all groups.
-// denyVotes only hides the server's subscriptions from its peers, and does not match one that starts with a
-// wildcard. Reloading the permissions is no substitute, because NATS then updates only one of the peers.
+// admitVotes lets a fenced server receive vote requests for exactly the given groups; "*" stands for all groups.
+//
+// denyVotes works by hiding the server's "$NRG.V.*" subscriptions from its peers. A subscription to "*.V.GROUP" is not
+// hidden, so adding one makes the peers send that group's requests again. Reloading the permissions instead would not
+// work, because NATS then updates only one of the peers.
 func (f *fence) admitVotes(system *nats.Conn, groups ...string) (err error) {
 	for _, name := range groups {
 		if f.votes[name] == nil {

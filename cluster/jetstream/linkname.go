@@ -6,8 +6,9 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 )
 
-// testedVersion is the NATS release whose unexported functions this file was checked against. A program that
-// embeds the broker can select another one, and the linker does not compare signatures.
+// testedVersion is the NATS release in which the unexported functions below are known to have these signatures. A
+// program that embeds the broker may be built with another release, and the linker would not notice a changed
+// signature. The functions are therefore called only if the version matches.
 const testedVersion = "2.15.3"
 
 //go:linkname lookupRaftNode github.com/nats-io/nats-server/v2/server.(*Server).lookupRaftNode
@@ -16,8 +17,9 @@ func lookupRaftNode(s *server.Server, group string) server.RaftNode
 //go:linkname getHash github.com/nats-io/nats-server/v2/server.getHash
 func getHash(name string) string
 
-// raftNode returns the server's node in a Raft group. It returns nil if there is none or the NATS version is
-// untested, so only the speed of elections may depend on it.
+// raftNode returns the NATS object that runs the given Raft group on this server. It returns nil if the group is not
+// running here, or if the NATS version is not testedVersion. Callers must stay correct without it, so use it only to
+// make elections faster.
 func (s *Server) raftNode(group string) server.RaftNode {
 	if s.o.version != testedVersion {
 		return nil

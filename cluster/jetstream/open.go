@@ -182,7 +182,7 @@ func (l *Log) openStream(ctx context.Context) (*jetstream.StreamInfo, error) {
 // errNoLeader means that the stream exists but cannot be used yet.
 var errNoLeader = errors.New("the stream has no leader")
 
-// noPeers is JetStream's error code when too few servers are online or have space for a new stream.
+// noPeers is JetStream's error code when it cannot find enough online servers with space for a new stream.
 const noPeers jetstream.ErrorCode = 10005
 
 // isPermanent reports whether retrying cannot resolve err.

@@ -66,8 +66,8 @@ type Options struct {
 	// then lose acknowledged records.
 	AllowUnsynced bool
 
-	// Server is the embedded server, which has the node's name, or nil if the servers are external. It
-	// enables fast elections and moving the log leader away from the primary.
+	// Server is the embedded NATS server, or nil if the servers are external. Its name is the node's name. The Log uses
+	// it to speed up elections and to move the log leader away from the primary.
 	Server *Server
 	// Prefer names the preferred log leader, such as a witness.
 	Prefer string

@@ -31,7 +31,8 @@ func (p position) before(q position) bool {
 	return p.PTerm < q.PTerm || p.PTerm == q.PTerm && p.PIndex < q.PIndex
 }
 
-// progress is a lower bound on the state that NATS has fsynced. It reveals truncated and deleted files.
+// progress records how far each Raft log is known to have been fsynced. The logs may be further ahead. If one ends
+// earlier at the next start, its files were truncated or deleted.
 type progress struct {
 	Fence  string                   `json:"fence,omitempty"` // why the replica must not vote; empty if it may
 	Groups map[string]groupProgress `json:"groups,omitempty"`
@@ -41,7 +42,7 @@ type groupProgress struct {
 	position
 	Term       uint64 `json:"term"`
 	Committed  uint64 `json:"committed"`
-	Installing bool   `json:"installing,omitempty"` // the stream may not yet have the records of the Raft snapshot
+	Installing bool   `json:"installing,omitempty"` // the replica may still be fetching records that its snapshot covers
 }
 
 // readProgress loads the progress file. Earlier releases wrote none, so a missing file is not damage.
@@ -59,7 +60,8 @@ func readProgress(dir string) (progress, error) {
 	return p, err
 }
 
-// write saves p. Without an fsync, a power failure can leave an earlier version, which is still a lower bound.
+// write saves p. If sync is false, a power failure can bring back the previous contents. That is safe, because the file
+// may lag behind the Raft logs.
 func (p progress) write(dir string, sync bool) error {
 	text, err := json.Marshal(p)
 	if err != nil {

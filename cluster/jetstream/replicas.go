@@ -20,7 +20,7 @@ const (
 const (
 	replicaGrace  = 3 * time.Second // how long a replica may be silent or lag; idle leaders send heartbeats up to 2 s apart
 	replicaExpiry = 5 * time.Second // how long the leader's last response stays valid
-	lagWindow     = time.Second     // a replica counts as current if it lags by at most one to two such periods
+	lagWindow     = time.Second     // sampling period of the log's end; replicas must reach the previous sample
 )
 
 // replicaTracker derives stable replica states from stream information. JetStream's own "current" flag is
@@ -39,7 +39,7 @@ type replicaTracker struct {
 func (t *replicaTracker) observe(now time.Time, last uint64, info *jetstream.ClusterInfo) {
 	responds := func(p *jetstream.PeerInfo) bool { return !p.Offline && p.Active > 0 && p.Active <= replicaGrace }
 	if info.Leader == "" || !slices.ContainsFunc(info.Replicas, responds) {
-		return // an isolated leader keeps responding for many seconds, but may have been replaced
+		return // ignore a leader that hears from no follower: it may have been replaced without knowing it
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()

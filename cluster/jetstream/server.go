@@ -228,7 +228,7 @@ func (s serverLog) write(level slog.Level, format string, v []any) {
 // Noticef implements server.Logger. Notices are rarely useful, so they are logged at debug level.
 func (s serverLog) Noticef(format string, v ...any) { s.write(slog.LevelDebug, format, v) }
 
-// Warnf implements server.Logger.
+// Warnf implements server.Logger. It drops two NATS warnings that do not apply to the embedded server.
 func (s serverLog) Warnf(format string, v ...any) {
 	switch text := fmt.Sprintf(format, v...); {
 	case strings.HasPrefix(text, "Plaintext passwords"): // the passwords are generated and never written to a file

@@ -27,8 +27,9 @@ const (
 	restartRetry      = 5 * time.Second
 )
 
-// supervisor checks the server's files before each start, records its progress, lifts its fence, and restarts
-// it if it stops replicating. Only one goroutine uses it.
+// supervisor manages the embedded NATS server. It checks the files before each start and keeps the progress file up to
+// date. It lets a fenced server vote again once that is safe, and restarts a server that stops replicating. Only one
+// goroutine uses the supervisor.
 type supervisor struct {
 	s        *Server
 	system   *nats.Conn
@@ -67,8 +68,10 @@ func (v *supervisor) stop() {
 	v.s.nats().WaitForShutdown()
 }
 
-// prepare moves a damaged log aside, and saves the fence before NATS can remove the evidence for it. A crash in
-// between leaves an empty log, which is fenced too.
+// prepare checks the log before NATS starts, and moves it aside if it is damaged. If records may have been lost,
+// prepare notes in the progress file that the replica is fenced (must not vote). That must be saved now, because NATS
+// removes the signs of damage when it starts. A crash right after the move is safe: it leaves an empty log, which is
+// also fenced.
 func (v *supervisor) prepare(damage string) error {
 	o := &v.s.o
 	p, err := readProgress(o.Dir)
@@ -168,8 +171,8 @@ func (s *Server) groups() map[string]server.RaftzGroup {
 	return groups
 }
 
-// record updates the progress file, with an fsync only when a group or term changes. It describes the damage
-// if NATS has discarded committed entries, which it does when it cannot read one.
+// record updates the progress file, with an fsync only when a group or term changes. NATS discards committed entries
+// when it cannot read one of them. If that has happened, record returns a description of the damage.
 func (v *supervisor) record(groups map[string]server.RaftzGroup) (damage string, err error) {
 	next, sync := progress{v.progress.Fence, maps.Clone(v.progress.Groups)}, false
 	for name, g := range groups {
@@ -195,7 +198,7 @@ func (v *supervisor) record(groups map[string]server.RaftzGroup) (damage string,
 	return "", err
 }
 
-// deleted reports whether a group that is not running belonged to a stream that a reseed has removed. The "replaced"
+// deleted reports whether a stopped Raft group is gone for good, because a reseed removed its stream. The "replaced"
 // argument is true if another stream's group is running.
 func (v *supervisor) deleted(name string, g groupProgress, replaced bool) bool {
 	_, err := os.Stat(filepath.Join(v.s.o.Dir, groupsDir, name))
@@ -206,7 +209,8 @@ func (v *supervisor) deleted(name string, g groupProgress, replaced bool) bool {
 // updateFence lets the replica take part in elections as far as that is safe.
 func (v *supervisor) updateFence(groups map[string]server.RaftzGroup) error {
 	if v.progress.Fence == "" {
-		// A route that was in its handshake when the fence was lifted still has the old permissions.
+		// A peer connection that was still in its handshake when the fence was lifted keeps blocking votes. If there is
+		// one, block and unblock votes again to update its permissions.
 		if time.Since(v.liftedAt) < 2*startWait && slices.ContainsFunc(v.s.systemRoutes(), func(r *server.RouteInfo) bool {
 			return r.Start.Before(v.liftedAt) && !slices.ContainsFunc(v.liftedRoutes, func(l *server.RouteInfo) bool { return l.Rid == r.Rid })
 		}) {
@@ -218,7 +222,7 @@ func (v *supervisor) updateFence(groups map[string]server.RaftzGroup) error {
 	for name, g := range groups {
 		own[name] = groupState{position: position{g.PTerm, g.PIndex}, Term: g.Term}
 		if node := v.s.raftNode(name); node != nil {
-			node.SetObserver(true) // start no elections: they cannot be won, and would later depose the leader
+			node.SetObserver(true) // a fenced replica cannot win an election, and trying would later depose the leader
 		}
 	}
 	peers := v.s.queryPeers(v.system)
@@ -281,7 +285,8 @@ func (v *supervisor) stuck(groups map[string]server.RaftzGroup) bool {
 	return v.failures >= stuckChecks<<min(max(v.restarts-1, 0), 4) // back off, in case the disk is merely slow
 }
 
-// peersHaveLog reports whether a peer leads a stream and at least n peers, including it, have entries of its term.
+// peersHaveLog reports whether at least n peers have a recent copy of the log. One of them must be the stream's leader.
+// A peer counts if it is not fenced and its last entry is from the leader's Raft term.
 func (v *supervisor) peersHaveLog(n int) bool {
 	peers := v.s.queryPeers(v.system)
 	for _, leader := range peers {
@@ -294,8 +299,9 @@ func (v *supervisor) peersHaveLog(n int) bool {
 	return false
 }
 
-// restart restarts the server, which checks its files. If one restart has not helped and both peers have the
-// log, it is rebuilt once. That would not help on a full disk, where NATS disables JetStream.
+// restart restarts the server, which includes checking its files. On the second restart in a row, it also rebuilds the
+// local log, provided that both peers have a copy. It skips that rebuild if NATS has disabled JetStream, as it does on
+// a full disk, where rebuilding would not help.
 func (v *supervisor) restart(ctx context.Context, damage string) {
 	if v.restarts++; v.restarts == 2 && v.s.nats().JetStreamEnabled() && v.peersHaveLog(replicas-1) {
 		damage = cmp.Or(damage, "the replica did not catch up after a restart")

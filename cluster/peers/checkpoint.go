@@ -119,7 +119,8 @@ func (s *checkpointStore) create() ([]byte, error) {
 	if s.o.Checkpoint == nil {
 		return nil, fmt.Errorf("create checkpoint: %w", errors.ErrUnsupported)
 	}
-	// The checkpoint's position is not known yet, but cannot be before the applied one. Retain the log from there.
+	// The checkpoint will include at least the records applied so far. Until its exact position is known, keep all
+	// later records from being trimmed.
 	st := s.o.Status()
 	if err := s.reserve(&st.Applied); err != nil {
 		return nil, err

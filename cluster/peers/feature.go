@@ -6,15 +6,15 @@ import "slices"
 // the features of its binary in its [Status]. Names must never be reused.
 type Feature string
 
-// FeatureHistory is the request behind [Peers.History].
+// FeatureHistory means that a node answers [Peers.History] requests.
 const FeatureHistory Feature = "history"
 
 // features returns the features that this binary supports.
 func features() []Feature { return []Feature{FeatureHistory} }
 
-// Supported reports whether all the named nodes support f according to the given statuses. A node without a
-// status does not, because it may come back with an older binary. Name every node that would receive the new
-// format: the recipient of a request, or all members for a broadcast or a log record.
+// Supported reports whether all the named nodes list f in their statuses. It returns false if a node's status is
+// missing, because that node may come back with an older binary. Name every node that would receive the new format: the
+// recipient of a request, or all members for a broadcast or a log record.
 func Supported(all []Status, f Feature, nodes ...string) bool {
 	for _, node := range nodes {
 		if !slices.ContainsFunc(all, func(s Status) bool { return s.Node == node && slices.Contains(s.Features, f) }) {

@@ -190,7 +190,8 @@ func (f *fetch) retry(ctx context.Context, r *request, wait time.Duration) ([]by
 	}
 }
 
-// requestChunks requests all chunks in order, at most fetchWindow ahead of the writer.
+// requestChunks requests all chunks in order. It stays at most fetchWindow chunks ahead of the one being written to
+// disk.
 func (f *fetch) requestChunks(ctx context.Context, asking *sync.WaitGroup, chunks chan<- *chunkRequest) {
 	one := func(p *chunkRequest, r *request, wait time.Duration) bool {
 		select {

@@ -15,8 +15,8 @@ type historyResponse struct {
 	Transitions [][2]position `json:"transitions"`
 }
 
-// History returns the history of the store of the node that reported the given status. If that node does not
-// support FeatureHistory, no request is sent, and the history consists of the position in the status.
+// History asks the node named in the given status for its store's history. If that node does not support
+// FeatureHistory, no request is sent, and the result holds only the position from the status.
 func (p *Peers) History(ctx context.Context, of Status) (change.History, error) {
 	if !Supported([]Status{of}, FeatureHistory, of.Node) {
 		return change.History{At: of.Position()}, nil

@@ -34,7 +34,7 @@ type Status struct {
 	Hash       string `json:"hash"`    // hash of the last valid record: 32 hex digits, or empty
 	Version    string `json:"version"`
 
-	Features []Feature `json:"features,omitempty"` // set by the Server; see Supported
+	Features []Feature `json:"features,omitempty"` // what the node's binary supports; filled in by Server
 
 	Relay   string            `json:"relay,omitempty"`   // address for relayed connections, host:port
 	Clients map[string]string `json:"clients,omitempty"` // client addresses by listener name
@@ -45,7 +45,7 @@ type Status struct {
 	Degraded      string `json:"degraded,omitempty"` // why the node is degraded; empty if it is healthy
 
 	// Older versions do not report the following fields.
-	Faulty     bool   `json:"faulty,omitempty"`      // Degraded is more than a warning: the node cannot fill its role
+	Faulty     bool   `json:"faulty,omitempty"`      // true if the problem in Degraded keeps the node from working
 	LogFaulty  bool   `json:"log_faulty,omitempty"`  // the node's log replica cannot vote, even if it has every record
 	RelayState string `json:"relay_state,omitempty"` // whether the node's relay reaches the primary
 	StoreState string `json:"store_state,omitempty"` // condition of the node's store
@@ -77,7 +77,7 @@ func (s *Status) Position() change.LogPosition {
 	return at
 }
 
-// Opened reports whether the node's store is open. If so, its log position is known, even for an empty store.
+// Opened reports whether the node's store is open. Only then does the status include the store's position and hash.
 func (s *Status) Opened() bool { return s.Hash != "" }
 
 // HasState reports whether the node has applied any records.

@@ -17,7 +17,7 @@ var (
 // Limits of Verify.
 const (
 	verifyTries  = 5
-	verifyAhead  = 8 // compare this many records ahead of the furthest node; multiplied by 8 on each retry
+	verifyAhead  = 8 // how far past the most advanced node to hash, in records; grows eightfold per retry
 	verifySettle = 3 * time.Second
 )
 
@@ -67,9 +67,9 @@ func (p *Peers) targetPosition(ctx context.Context, nodes []string, ahead uint64
 	return last + ahead, nil
 }
 
-// samePosition reports whether all digests cover the same changes. Nodes do not store their position after every
-// heartbeat or pad record, so equal states can have different sequence numbers. It therefore compares the record
-// hashes, which those records do not affect.
+// samePosition reports whether all digests cover the same changes. It compares record hashes, not sequence numbers.
+// Heartbeat and pad records advance only the sequence number, and nodes do not store their position after each one.
+// Equal states can therefore have different sequence numbers.
 func samePosition(digests []Digest) bool {
 	for _, d := range digests {
 		if d.At.Generation != digests[0].At.Generation || d.At.Hash != digests[0].At.Hash {

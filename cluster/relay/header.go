@@ -22,7 +22,7 @@ const (
 	addressBytes4  = 2*4 + 2*2
 	addressBytes6  = 2*16 + 2*2
 	tlvBytes       = 3    // type and length
-	tlvListener    = 0xE0 // first TLV type reserved for applications
+	tlvListener    = 0xE0 // type of the field that holds the listener name; the first type reserved for applications
 )
 
 // Size limits of a header.

@@ -15,12 +15,12 @@ import (
 	"github.com/leasemq/broker/cluster/peers"
 )
 
-// monitorInterval is how often a node refreshes the status behind its readiness check and metrics. The
-// interval doubles while the cluster is healthy.
+// monitorInterval is how often a node refreshes the cached status that its readiness check and metrics use. While the
+// cluster is healthy, the node refreshes it half as often.
 const monitorInterval = time.Second
 
-// monitor refreshes the status and gossips this node's fault until ctx is canceled. If the peers contradict
-// this node's list of log members, it shuts the node down and returns the reason.
+// monitor refreshes the cached status and announces any fault of this node by gossip, until ctx is canceled. If the
+// peers have a different list of log members, monitor shuts the node down and returns the reason.
 func (r *Replica) monitor(ctx context.Context) error {
 	for previous := ""; ; {
 		if err := checkLogMembers(r.meta.get(), r.members.gossip.Members()); err != nil {
@@ -47,7 +47,7 @@ func (r *Replica) monitor(ctx context.Context) error {
 // replica, so that a rolling restart that waits for readiness preserves the quorum.
 func (r *Replica) Ready() (string, error) {
 	role, p := r.role(), r.members.primary()
-	// A primary can serve clients from the other two log replicas while its own is being repaired.
+	// A primary stays ready while its own log replica is being repaired, because the other two form a quorum.
 	if fault := r.fault(role); fault != "" && (role != peers.RolePrimary || fault != r.logWarning()) {
 		return "", errors.New(fault)
 	}

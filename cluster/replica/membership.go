@@ -63,9 +63,9 @@ func startMembership(o *Options, id *identity.Identity, meta *metadataFile, rela
 
 func isBroker(m gossip.Member) bool { return slices.Contains(m.Node.Roles, roleBroker) }
 
-// bootstrap waits until gossip finds all nodes that store the log, and saves the list. Later starts skip this step.
-// It rejects a new name in an existing cluster, because NATS would permanently count that node as a voter.
-// askPrimary returns the log members according to the primary.
+// bootstrap waits until gossip finds all nodes that store the log, and saves the list. Later starts skip this step. If
+// the cluster already exists and this node's name is not on its list, bootstrap fails, because NATS would permanently
+// count the node as an extra voter. askPrimary fetches the list from the primary.
 func (m *membership) bootstrap(ctx context.Context, askPrimary func(context.Context) ([]string, error)) error {
 	if len(m.meta.get().Log) > 0 {
 		return nil
@@ -94,8 +94,9 @@ func (m *membership) bootstrap(ctx context.Context, askPrimary func(context.Cont
 	return m.gossip.Update(func(n *gossip.Node) { n.LogMembers = m.meta.get().logMembers() })
 }
 
-// checkLogMembers returns an error if two peers agree on other log members than md lists. That happens if an
-// older version admitted this node under a new name, or if a metadata file without a checksum was damaged.
+// checkLogMembers returns an error if two peers publish the same list of log members and md has a different one. That
+// happens if an older version let this node join under a new name, or if a metadata file without a checksum was
+// damaged.
 func checkLogMembers(md *metadata, members []gossip.Member) error {
 	switch names, votes := gossip.PublishedLogMembers(members); {
 	case md.Log == nil || votes <= logMemberCount/2 || slices.Equal(names, md.logMembers()):
@@ -108,8 +109,8 @@ func checkLogMembers(md *metadata, members []gossip.Member) error {
 	}
 }
 
-// nodes returns the gossip members, except for rejected ones: those that offer a log replica although they
-// are not log members.
+// nodes returns the gossip members that belong to the cluster. It omits any node that claims to store the log but is
+// not on the saved list of log members.
 func (m *membership) nodes() []gossip.Member {
 	names := m.meta.get().logMembers()
 	return slices.DeleteFunc(m.gossip.Members(), func(p gossip.Member) bool {
@@ -255,7 +256,8 @@ func (m *membership) fallbackStatuses() map[string]NodeStatus {
 		} else if n.Fault != "" {
 			s.Warning, s.faulty = n.Fault, true
 		}
-		// A replaced node's old entry must not hide the fault of its replacement.
+		// After a node is replaced, gossip can list both the old and the new node under one name. Keep the entry that
+		// reports a fault.
 		if peer.State != gossip.Left && !byName[n.Name].faulty {
 			byName[n.Name] = s
 		}

@@ -85,8 +85,8 @@ func (md *metadata) logMembers() (names []string) {
 	return names
 }
 
-// restrictToLogMembers makes c reject all peers but the log members, and returns it. This keeps out the log
-// servers of older versions, which do not check their own names.
+// restrictToLogMembers makes c accept only the log members as peers, and returns c. A current broker refuses to start
+// if it is not a log member, but an older version would try to connect.
 func (md *metadata) restrictToLogMembers(c *tls.Config) *tls.Config {
 	verifyChain, names := c.VerifyConnection, md.logMembers()
 	c.VerifyConnection = func(s tls.ConnectionState) error {
@@ -101,8 +101,8 @@ func (md *metadata) restrictToLogMembers(c *tls.Config) *tls.Config {
 	return c
 }
 
-// The first key of a metadata file is a CRC-32 of everything after that key's line. Older versions ignore the
-// key and write files without it.
+// The first JSON field of a metadata file is "checksum", a CRC-32 of the rest of the file. Older versions ignore the
+// field and write files without it.
 const (
 	checksumPrefix      = "{\n  \"checksum\": \""
 	checksumHeaderBytes = len(checksumPrefix + `00000000",`)

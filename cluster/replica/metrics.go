@@ -17,7 +17,7 @@ func (r *Replica) Collect(ch chan<- prometheus.Metric) {
 	epoch := max(leading, r.members.leaseHolder().epoch, r.members.primary().Epoch)
 	if store := r.store(); store != nil {
 		at := store.Applied()
-		epoch = max(epoch, at.Epoch) // the epoch may have begun before a restart or within a snapshot
+		epoch = max(epoch, at.Epoch) // after a restart or a snapshot restore, only the store may know the epoch
 		emit("broker_cluster_applied_sequence", "Last log record applied to this node's store.", gauge, float64(at.Seq))
 	}
 	flag("broker_cluster_primary", "1 while this node is the primary.", leading != 0)

@@ -44,7 +44,8 @@ type NATSUser struct{ Name, Password string }
 
 // Host is the node that a replica runs in.
 type Host interface {
-	// OpenTerm opens the queue engine when this node becomes the primary. The options make it commit to the log.
+	// OpenTerm opens the queue engine when this node becomes the primary. The given options configure the engine to
+	// commit its changes through the replication log.
 	OpenTerm(context.Context, core.Options) (Term, error)
 	// ServeAdmin serves admin requests relayed by standbys until the context is canceled.
 	ServeAdmin(context.Context, net.Listener) error
@@ -55,12 +56,13 @@ type Host interface {
 
 // Term is the host's engine and frontends during one period as the primary.
 type Term interface {
-	// Start begins serving clients. The "relayed" function maps a listener name to a listener for clients forwarded by
-	// standbys.
+	// Start begins serving clients, including those that connect through a standby. To accept those connections, Start
+	// calls relayed with the name of each endpoint, such as "stomp", and serves the net.Listener that it gets back.
 	Start(relayed func(listener string) (net.Listener, error)) error
 	// Wait blocks until the term fails. It returns nil if the context is canceled first.
 	Wait(context.Context) error
-	// Stop ends the term. A graceful stop sends pending responses first. The result joins the cause and any new error.
+	// Stop ends the term. A graceful stop sends pending responses first. Stop returns the given cause, joined with any
+	// error that occurs while stopping.
 	Stop(cause error, graceful bool) error
 }
 

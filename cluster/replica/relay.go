@@ -21,7 +21,8 @@ import (
 // adminListener is the listener name under which admin requests are relayed.
 const adminListener = "admin"
 
-// A standby notices within the sum of these durations that it can no longer reach the primary.
+// Timing of the probes that test the relay. A standby notices an unreachable primary within probeInterval +
+// probeTimeout.
 const (
 	probeInterval = 2 * time.Second
 	probeTimeout  = 3 * time.Second

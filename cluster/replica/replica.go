@@ -161,7 +161,8 @@ func (r *Replica) openLog(ctx context.Context) error {
 	return r.openLogAt(ctx, stored)
 }
 
-// openLogAt is openLog for a store of the given generation.
+// openLogAt opens the newest generation of the log, and retries if a still newer one appears meanwhile. The "stored"
+// argument is the local store's generation, or 0 to ignore the store; see logClient.open.
 func (r *Replica) openLogAt(ctx context.Context, stored uint32) error {
 	for {
 		if err := r.log.open(ctx, stored); !errors.Is(err, jetstream.ErrSuperseded) {

@@ -50,8 +50,8 @@ func (r *Replica) awaitReseed(ctx context.Context, reason error) error {
 	return err
 }
 
-// halt announces the node's position and handles reseed requests. It returns true when a new log generation
-// is open or the store turns out to be damaged, and false when the timeout channel, which may be nil, fires.
+// halt announces the node's position and handles reseed requests. It returns true when a new log generation is open or
+// the store turns out to be damaged. It returns false when the timeout fires. A nil timeout never fires.
 func (r *Replica) halt(ctx context.Context, timeout <-chan time.Time) (resume bool, err error) {
 	var damaged <-chan struct{}
 	if store := r.store(); store != nil {
@@ -116,7 +116,8 @@ func checkReseed(self, confirm string, brokers []string, all []peers.Status) err
 		responded[s.Node] = s.Opened()
 		if followsLog(s) {
 			return fmt.Errorf("%w: %s is following log generation %d; to reseed from this node and discard newer writes on %[2]s, "+
-				"stop %[2]s and restart it while this node is waiting for the log", ErrState, s.Node, s.Generation)
+				"stop %[2]s, run 'broker cluster reseed --confirm \"%[4]s without %[2]s\"' on %[4]s, "+
+				"and start %[2]s again while that command is waiting", ErrState, s.Node, s.Generation, self)
 		}
 		if s.Role != peers.RoleWitness && s.HasState() {
 			positions = append(positions, cluster.NodePosition{Node: s.Node, At: s.Position()})

@@ -128,7 +128,8 @@ func (r *Replica) logReplicas() (list []LogReplica) {
 	if log := r.log.current.Load(); log != nil {
 		states = log.Replicas()
 	}
-	// A leader does not know the name of a server that has been down since the leader started.
+	// The log leader's list lacks the name of any server that has been down since the leader started. Take the names
+	// from the metadata instead, and report the missing ones as offline.
 	names, unlisted := r.meta.get().logMembers(), jetstream.ReplicaOffline
 	if states == nil {
 		unlisted = jetstream.ReplicaUnknown

@@ -12,10 +12,10 @@ import (
 
 // Remedies that accompany the errors for which a broker stops following the log.
 const (
-	damageRemedy = "start a broker that has an intact store, and this node restores itself from it; " +
+	damageRemedy = "start a broker that has an intact store, and this node will copy that store automatically; " +
 		"if no such broker exists, stop this node and run 'broker store salvage' on its data directory"
-	divergenceRemedy = "this node's store is kept: to continue from it, stop any broker that is serving and run 'broker cluster reseed'; " +
-		"to give it up, stop this node, move its data aside and start it with an empty data directory"
+	divergenceRemedy = "this node's store is kept: to make the cluster use it, stop any broker that is serving and run 'broker cluster reseed'; " +
+		"to discard it, stop this node, move its data aside and start the node with an empty data directory"
 )
 
 var (
@@ -23,8 +23,8 @@ var (
 	errStoreDamaged = errors.New("the store is damaged")
 )
 
-// storeDamage returns the damage for which the store was closed, or nil. It is cleared when a peer's snapshot
-// has replaced the store.
+// storeDamage returns the corruption error that caused the store to be closed, or nil. It returns nil again once a
+// peer's snapshot has replaced the store.
 func (r *Replica) storeDamage() error {
 	if err := r.damage.Load(); err != nil {
 		return *err
@@ -68,9 +68,9 @@ func (r *Replica) markDamaged(cause error) {
 	r.activity.Store(err.Error())
 }
 
-// checkFork returns an error that wraps cluster.ErrDiverged if the store's history conflicts with that of the
-// named primary. The log alone does not always reveal this in time: a store with a higher epoch would skip
-// the primary's records as stale and then depose it. If the primary does not respond, the check passes.
+// checkFork returns an error that wraps cluster.ErrDiverged if the store's history conflicts with that of the named
+// primary. Reading the log does not always reveal the conflict in time. If this store has the higher epoch, the node
+// would skip the primary's records as stale and then take over. If the primary does not respond, the check passes.
 func (r *Replica) checkFork(ctx context.Context, name string) error {
 	local, err := r.history()
 	if err != nil {

@@ -33,8 +33,8 @@ type snapshot struct {
 	keep   string // why the local store must be quarantined; empty if the snapshot contains all of its changes
 }
 
-// restoreSnapshot replaces an outdated or damaged store with a peer's snapshot. The store stays in place until
-// a verified snapshot has arrived. It retries until ctx is canceled or the cluster is reseeded. The error wraps
+// restoreSnapshot replaces an outdated or damaged store with a peer's snapshot. It retries until ctx is canceled or the
+// cluster is reseeded. The store stays in place until a verified snapshot has arrived. The error wraps
 // cluster.ErrDiverged if the store must not be replaced.
 func (r *Replica) restoreSnapshot(ctx context.Context) error {
 	defer r.activity.Store("")
@@ -78,8 +78,9 @@ func (r *Replica) restoreSnapshot(ctx context.Context) error {
 	}
 }
 
-// snapshotSources returns the brokers whose stores can follow a log of the given generation and first retained
-// record: the primary, and then the standbys, starting with the most advanced.
+// snapshotSources returns the brokers to ask for a snapshot: the primary, and then the standbys, most up to date first.
+// The arguments give the log's generation and its oldest retained record. A broker is left out if its store is too old
+// to catch up from that log.
 func snapshotSources(all []peers.Status, generation uint32, first uint64) []peers.Status {
 	var primaries, standbys []peers.Status
 	for _, s := range all {
@@ -99,7 +100,7 @@ func snapshotSources(all []peers.Status, generation uint32, first uint64) []peer
 func (r *Replica) fetchSnapshot(ctx context.Context) (snapshot, error) {
 	log := r.log.current.Load()
 	infoCtx, cancel := context.WithTimeout(ctx, statusTimeout)
-	info, _ := log.Info(infoCtx) // if the log is unavailable, no source is ruled out for being behind it
+	info, _ := log.Info(infoCtx) // on error, info.First is 0, so no broker is excluded for needing trimmed records
 	cancel()
 	all, err := r.peerStatuses(ctx)
 	if err != nil {
@@ -156,8 +157,8 @@ func (r *Replica) fetchFrom(ctx context.Context, source peers.Status) (s snapsho
 	return s, err
 }
 
-// checkReplace returns an error unless a snapshot of the source broker may replace the store. The result is the value
-// for snapshot.keep.
+// checkReplace returns an error if the local store must not be replaced with the source broker's snapshot. Otherwise it
+// returns the reason to quarantine the local store, or "" if that store can be deleted.
 func (r *Replica) checkReplace(ctx context.Context, source peers.Status) (keep string, err error) {
 	local, err := r.history()
 	if r.closeIfDamaged() != nil {
