@@ -37,18 +37,20 @@ const (
 
 	opMessage, opPurge, opCompressed, opBatch, opBatchCommit = 4, 5, 14, 16, 17
 
+	pageSize    = 4096
 	maxTermJump = 1 << 20 // elections cannot plausibly raise the Raft term by more than this
 )
 
 // inspection is the result of checking a stopped server's files. The check is needed because NATS silently drops
 // unreadable records. It then votes in elections as if it had never acknowledged them.
 type inspection struct {
-	dir     string
-	damage  string   // describes the first proof of data loss; empty if there is none
-	suspect bool     // a Raft log may have lost its last entries, or a crash merely interrupted a write
-	empty   bool     // the server has no state
-	reindex []string // index files to delete, so that NATS rescans the data and notices unreadable records
-	err     error    // the first I/O error, which invalidates the findings
+	dir       string
+	damage    string   // describes the first proof of data loss; empty if there is none
+	suspect   bool     // a Raft log may have lost its last entries, or a crash merely interrupted a write
+	shortened bool     // a Raft log ends before its recorded position
+	empty     bool     // the server has no state
+	reindex   []string // index files to delete, so that NATS rescans the data and notices unreadable records
+	err       error    // the first I/O error, which invalidates the findings
 }
 
 // raftLog summarizes the files of one Raft group: a snapshot of the stream's state, and the Raft entries written after
@@ -56,15 +58,23 @@ type inspection struct {
 type raftLog struct {
 	position
 	snapshot    []byte // the stream's encoded state; nil if there is no snapshot
+	newSnapshot bool   // the snapshot is newer than the progress file
 	messages    uint64 // number of append operations since the snapshot; each adds at most one record
 	purgedBelow uint64 // highest purge limit since the snapshot; records with lower sequence numbers may be gone
 }
 
 // inspect looks for damage in dir without modifying it. It verifies the files' checksums, checks that the files agree
-// with each other, and checks that they hold at least the progress recorded in p.
+// with each other, and checks that they hold at least the progress recorded in p. It removes from p the groups
+// that a reseed has replaced.
 func inspect(dir string, p progress) *inspection {
 	in := &inspection{dir: dir}
-	groups := slices.AppendSeq(append(in.list(groupsDir), metaGroup), maps.Keys(p.Groups))
+	groups := append(in.list(groupsDir), metaGroup)
+	if slices.ContainsFunc(groups, func(name string) bool {
+		return p.Groups[name].Term == 0 && name != metaGroup && len(in.list(filepath.Join(groupsDir, name, "msgs"))) > 0
+	}) {
+		maps.DeleteFunc(p.Groups, func(name string, _ groupProgress) bool { return !slices.Contains(groups, name) })
+	}
+	groups = slices.AppendSeq(groups, maps.Keys(p.Groups))
 	slices.Sort(groups)
 	unchecked, hasEntries := in.list(streamsDir), false
 	for _, group := range slices.Compact(groups) {
@@ -73,6 +83,7 @@ func inspect(dir string, p progress) *inspection {
 			in.empty = log.PIndex == 0
 		} else if log.PIndex > 0 {
 			hasEntries = true
+			log.newSnapshot = log.newSnapshot && len(p.Groups) > 0 // without recorded progress, its age is unknown
 			stream := in.checkConfig(filepath.Join(groupsDir, group))
 			unchecked = slices.DeleteFunc(unchecked, func(name string) bool { return name == stream })
 			if !p.Groups[group].Installing {
@@ -115,6 +126,7 @@ func (in *inspection) list(dir string) (names []string) {
 func (in *inspection) checkGroup(group string, known groupProgress) raftLog {
 	le, dir := binary.LittleEndian, filepath.Join(groupsDir, group)
 	log := in.checkSnapshot(group)
+	log.newSnapshot = log.PIndex > known.PIndex
 	intact := in.scan(dir, func(index uint64, entry []byte) {
 		if index > log.PIndex+1 {
 			in.damaged(dir, "Raft entries %d to %d are missing", log.PIndex+1, index-1)
@@ -127,7 +139,8 @@ func (in *inspection) checkGroup(group string, known groupProgress) raftLog {
 	if log.PIndex < known.Committed {
 		in.damaged(dir, "the Raft log ends at entry %d, but entry %d was committed", log.PIndex, known.Committed)
 	}
-	in.suspect = in.suspect || !intact || log.before(known.position)
+	in.shortened = in.shortened || log.before(known.position)
+	in.suspect = in.suspect || !intact || in.shortened
 	if log.PIndex == 0 {
 		return log
 	}
@@ -215,6 +228,8 @@ func (in *inspection) checkStream(stream string, log raftLog) {
 		}
 	})
 	switch {
+	case next <= state.LastSeq && last < next && log.newSnapshot:
+		// The leader has just sent the snapshot, and NATS will resume fetching its records.
 	case next <= state.LastSeq:
 		in.damaged(dir, "record %d is missing or unreadable", next)
 	case last > state.LastSeq+log.messages:
@@ -225,7 +240,8 @@ func (in *inspection) checkStream(stream string, log raftLog) {
 }
 
 // scan visits the records of a stream or Raft log in order, and reports whether all were readable. Like NATS,
-// it skips the rest of a block after an unreadable record.
+// it skips the rest of a block after an unreadable record. A block that ends at a page boundary counts as readable,
+// because killing the process during a large write routinely cuts it there.
 func (in *inspection) scan(dir string, visit func(seq uint64, data []byte)) (intact bool) {
 	msgs := filepath.Join(dir, "msgs")
 	var blocks []int
@@ -237,8 +253,10 @@ func (in *inspection) scan(dir string, visit func(seq uint64, data []byte)) (int
 	slices.Sort(blocks)
 	intact = true
 	for _, n := range blocks {
-		if !scanRecords(in.read(msgs, fmt.Sprintf("%d.blk", n)), fmt.Sprintf("%s-%d", filepath.Base(dir), n), visit) {
-			intact, in.reindex = false, append(in.reindex, filepath.Join(in.dir, msgs, "index.db"))
+		b := in.read(msgs, fmt.Sprintf("%d.blk", n))
+		if !scanRecords(b, fmt.Sprintf("%s-%d", filepath.Base(dir), n), visit) {
+			intact = intact && len(b)%pageSize == 0
+			in.reindex = append(in.reindex, filepath.Join(in.dir, msgs, "index.db"))
 		}
 	}
 	return intact

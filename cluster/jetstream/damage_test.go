@@ -189,6 +189,7 @@ func TestInspectTellsDamageFromCrashes(t *testing.T) {
 	for state, image := range map[string]string{"stopped": stopped, "killed": killed, "no progress file": legacy} {
 		check(state, image, raftBlock, bytes.Clone, "intact")
 		check(state+", torn write", image, raftBlock, tornAppend, "fenced")
+		check(state+", write cut by SIGKILL", image, raftBlock, func(b []byte) []byte { return append(b, bytes.Repeat([]byte{1}, pageSize-len(b)%pageSize)...) }, "intact")
 		files := []string{streamBlock, streamsDir + "/*/meta.inf", groupsDir + "/S-*/meta.inf", groupsDir + "/*/peers.idx"}
 		for _, group := range []string{"/S-*/", "/_meta_/"} {
 			files = append(files, groupsDir+group+"snapshots/*", groupsDir+group+termFile)
@@ -208,6 +209,12 @@ func TestInspectTellsDamageFromCrashes(t *testing.T) {
 	}
 	check("last record lost", stopped, streamBlock, dropLastRecord, "damaged")
 	check("flipped", killed, progressName, flipBit, "fenced")
+
+	outdated := copyDir(t, stopped)
+	noError(t, progress{Groups: map[string]groupProgress{"S-replaced": {Term: 1, Committed: 9}}}.write(outdated, false))
+	check("progress from before a reseed", outdated, raftBlock, bytes.Clone, "intact")
+	noError(t, progress{Groups: map[string]groupProgress{c.group(0): {Term: 1}}}.write(outdated, false))
+	check("snapshot just received", outdated, streamBlock, dropLastRecord, "intact")
 
 	// NATS stores the stream configuration and its checksum in separate files, so a crash while rewriting them would
 	// look like damage. A restart must therefore leave the configuration unchanged: the old file must still match the
@@ -313,6 +320,20 @@ func TestSeveralFencedReplicasRecover(t *testing.T) {
 	}
 }
 
+// A node that was already down cannot have the torn record, so the other two need not wait for it.
+func TestTornTailsNeedOnlyTheConnectedPeer(t *testing.T) {
+	c := startDamageCluster(t)
+	c.stop(1)
+	c.append(3)
+	c.kill(0)
+	c.kill(2)
+	for _, i := range []int{0, 2} {
+		editFile(t, c.options[i].Dir, raftBlock, tornAppend)
+		c.start(i)
+	}
+	c.append(1)
+}
+
 func TestStuckReplicaIsRestartedAndRebuilt(t *testing.T) {
 	c := startDamageCluster(t)
 	c.stop(0)
@@ -320,6 +341,8 @@ func TestStuckReplicaIsRestartedAndRebuilt(t *testing.T) {
 	c.start(0)
 	c.awaitCurrent()
 	l := c.open(0)
+	noError(t, c.running[0].raftNode(c.group(0)).PauseApply()) // as NATS does while it fetches a snapshot's records
+	c.await("the replica to report that it is incomplete", func() bool { return strings.Contains(c.running[0].Problem(), "copying") })
 	editFile(t, c.options[0].Dir, groupsDir+"/S-*/snapshots/*", flipBit)
 	c.running[0].raftNode(c.group(0)).Stop() // NATS stops the Raft node like this after an I/O error
 	c.await("the log to be moved aside", func() bool { return c.quarantined(0) })

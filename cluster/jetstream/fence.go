@@ -33,6 +33,7 @@ func (g groupState) leads() bool { return g.State == server.Leader.String() }
 
 // peerState is the state of another log server.
 type peerState struct {
+	name   string
 	groups map[string]groupState
 	fenced bool
 }
@@ -58,7 +59,7 @@ func (s *Server) queryPeers(system *nats.Conn) []peerState {
 		if err != nil || json.Unmarshal(m.Data, &response) != nil {
 			continue
 		}
-		p := peerState{response.Data[server.DEFAULT_SYSTEM_ACCOUNT], r.Export != nil}
+		p := peerState{r.RemoteName, response.Data[server.DEFAULT_SYSTEM_ACCOUNT], r.Export != nil}
 		if _, ok := p.groups[metaGroup]; !ok {
 			continue
 		}
@@ -75,6 +76,7 @@ func (s *Server) queryPeers(system *nats.Conn) []peerState {
 // replica could together elect a leader that lacks those entries. A fenced replica still receives entries from a
 // leader. See ADR 14.
 type fence struct {
+	onlyPeer string                        // if set, no other peer can have the entries that may be lost
 	targets  map[string]position           // per Raft group, the position to reach in order to have every committed entry
 	votes    map[string]*nats.Subscription // per Raft group, a subscription that lets vote requests bypass denyVotes
 	complete time.Time                     // start of the period in which all peers have been responding
@@ -88,7 +90,7 @@ func newFence() *fence {
 // vote before that, because no outdated replica can win there. Without this exception, a cluster with several fenced
 // replicas could never elect a leader.
 func (f *fence) decide(now time.Time, own map[string]groupState, peers []peerState) (caughtUp bool, vote []string) {
-	all := len(peers) >= replicas-1
+	all := len(peers) >= replicas-1 || len(peers) == 1 && peers[0].name == f.onlyPeer
 	if all {
 		vote = append(vote, metaGroup)
 	}
@@ -129,7 +131,7 @@ func (f *fence) decide(now time.Time, own map[string]groupState, peers []peerSta
 	return caughtUp, vote
 }
 
-// admitVotes lets a fenced server receive vote requests for exactly the given groups; "*" stands for all groups.
+// admitVotes lets a fenced server receive vote requests for exactly the given groups; "*" matches all groups.
 //
 // denyVotes works by hiding the server's "$NRG.V.*" subscriptions from its peers. A subscription to "*.V.GROUP" is not
 // hidden, so adding one makes the peers send that group's requests again. Reloading the permissions instead would not

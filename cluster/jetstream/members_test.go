@@ -406,7 +406,7 @@ func TestOptionsAreChecked(t *testing.T) {
 		}
 	}
 	for _, o := range []ServerOptions{
-		{}, {Name: "a", Cluster: "c", Dir: "d", Listen: "127.0.0.1:0"}, {Name: "a", Cluster: "c", Dir: "d", Secret: "s", Listen: "no address"},
+		{}, {Name: "a", Cluster: "c", Dir: t.TempDir(), Listen: "127.0.0.1:0"}, {Name: "a", Cluster: "c", Dir: t.TempDir(), Secret: "s", Listen: "no address"},
 	} {
 		if s, err := StartServer(o); err == nil {
 			s.Close()

@@ -36,6 +36,8 @@ func (p position) before(q position) bool {
 type progress struct {
 	Fence  string                   `json:"fence,omitempty"` // why the replica must not vote; empty if it may
 	Groups map[string]groupProgress `json:"groups,omitempty"`
+	// OnlyPeer is set while a single peer is connected. No other peer can have entries past those in Groups.
+	OnlyPeer string `json:"only_peer,omitempty"`
 }
 
 type groupProgress struct {

@@ -25,6 +25,7 @@ const (
 	stuckWait         = 30 * time.Second // an unhealthy replica is restarted after this long without progress
 	stuckChecks       = 15               // number of health checks within stuckWait
 	restartRetry      = 5 * time.Second
+	maxRebuilds       = 3 // keeps a failing disk from filling up with quarantined logs
 )
 
 // supervisor manages the embedded NATS server. It checks the files before each start and keeps the progress file up to
@@ -35,6 +36,10 @@ type supervisor struct {
 	system   *nats.Conn
 	progress progress
 	fence    *fence
+
+	routes   int    // number of routes when onlyPeer was determined
+	onlyPeer string // see progress.OnlyPeer
+	rebuilds int    // number of logs that this process has moved aside
 
 	liftedAt     time.Time           // when the route permissions that block voting were removed
 	liftedRoutes []*server.RouteInfo // connections to peers that already existed at liftedAt
@@ -51,6 +56,7 @@ func (v *supervisor) start(damage string) (err error) {
 		return fmt.Errorf("check the log in %s: %w", v.s.o.Dir, err)
 	}
 	v.fence, v.failures, v.liftedAt = newFence(), 0, time.Time{}
+	v.fence.onlyPeer = v.progress.OnlyPeer
 	v.s.problem.Store("")
 	if v.progress.Fence != "" {
 		v.s.problem.Store("this node's log " + v.progress.Fence + ", so it does not vote until it has caught up; start the other nodes with their data")
@@ -83,15 +89,18 @@ func (v *supervisor) prepare(damage string) error {
 	}
 	switch damage = cmp.Or(in.damage, damage); {
 	case err != nil || in.err != nil:
-		return errors.Join(err, in.err)
+		return fmt.Errorf("%w; check the disk, or move the directory aside to rebuild the log from the other nodes", errors.Join(err, in.err))
 	case damage != "" && o.Quarantine == nil:
 		return fmt.Errorf("%s; move the directory aside to rebuild the log from the other nodes", damage)
+	case damage != "" && v.rebuilds == maxRebuilds:
+		return fmt.Errorf("%s; the log was already rebuilt %d times: replace the disk and restart the node", damage, maxRebuilds)
 	case damage != "":
 		path, err := o.Quarantine()
 		if err != nil {
 			return fmt.Errorf("%s; moving the log aside failed: %w", damage, err)
 		}
 		o.Logger.Error("log is damaged; moving it aside", "damage", damage, "path", path)
+		v.rebuilds++
 		p.Fence = "was damaged and is being rebuilt"
 		for name, g := range p.Groups {
 			p.Groups[name] = groupProgress{Term: g.Term}
@@ -101,6 +110,9 @@ func (v *supervisor) prepare(damage string) error {
 		p.Fence = cmp.Or(p.Fence, "may have lost its last records")
 	case in.empty:
 		p.Fence = cmp.Or(p.Fence, "started empty")
+	}
+	if damage != "" || in.shortened || in.empty {
+		p.OnlyPeer = ""
 	}
 	if err := errors.Join(os.MkdirAll(o.Dir, 0o700), p.write(o.Dir, true)); err != nil {
 		return err
@@ -135,6 +147,7 @@ func restoreTerm(dir string, term uint64) error {
 func (v *supervisor) run(ctx context.Context) {
 	logger := loglimit.New(v.s.o.Logger)
 	for wait(ctx, superviseInterval) == nil {
+		v.trackPeers() // before reading the positions, so that they cover all entries shared with a departed peer
 		groups := v.s.groups()
 		damage, err := v.record(groups)
 		if err == nil && damage == "" {
@@ -143,10 +156,14 @@ func (v *supervisor) run(ctx context.Context) {
 		if err != nil {
 			logger.Warn("supervising the log server failed", "error", err)
 		}
+		if v.progress.Fence == "" {
+			v.s.problem.Store(copyProblem(groups))
+		}
 		if damage != "" || v.stuck(groups) {
 			v.restart(ctx, damage)
 		}
 	}
+	_, _ = v.record(v.s.groups()) // the next start finds any damage, and the file is written again below
 	v.stop()
 	// Record the exact end of each Raft log, so that any later truncation is detected.
 	in := &inspection{dir: v.s.o.Dir}
@@ -162,6 +179,29 @@ func (v *supervisor) run(ctx context.Context) {
 	}
 }
 
+// copyProblem returns a warning if the replica has a Raft snapshot but not yet the records that it covers. The leader
+// reports such a replica as current, although it cannot replace the leader.
+func copyProblem(groups map[string]server.RaftzGroup) string {
+	for name, g := range groups {
+		if name != metaGroup && (g.Paused || g.Applied+1 < g.WAL.FirstSeq) {
+			return "this node is still copying log records; keep the other nodes running"
+		}
+	}
+	return ""
+}
+
+// trackPeers updates onlyPeer when the routes change. Losing the last peer leaves it unchanged.
+func (v *supervisor) trackPeers() {
+	if n := v.s.nats().NumRoutes(); n != v.routes {
+		v.routes = n
+		if routes := v.s.systemRoutes(); len(routes) == 1 {
+			v.onlyPeer = routes[0].RemoteName
+		} else if len(routes) > 1 {
+			v.onlyPeer = ""
+		}
+	}
+}
+
 // groups returns the state of the server's running Raft groups.
 func (s *Server) groups() map[string]server.RaftzGroup {
 	groups := map[string]server.RaftzGroup{}
@@ -171,10 +211,17 @@ func (s *Server) groups() map[string]server.RaftzGroup {
 	return groups
 }
 
-// record updates the progress file, with an fsync only when a group or term changes. NATS discards committed entries
+// record updates the progress file, with an fsync only when a peer, group or term changes. NATS discards committed entries
 // when it cannot read one of them. If that has happened, record returns a description of the damage.
 func (v *supervisor) record(groups map[string]server.RaftzGroup) (damage string, err error) {
-	next, sync := progress{v.progress.Fence, maps.Clone(v.progress.Groups)}, false
+	next := v.progress
+	if next.Groups = maps.Clone(next.Groups); next.Fence == "" {
+		next.OnlyPeer = ""
+		if len(groups) >= len(next.Groups) { // otherwise a recorded position may be outdated
+			next.OnlyPeer = v.onlyPeer
+		}
+	}
+	sync := next.OnlyPeer != v.progress.OnlyPeer
 	for name, g := range groups {
 		old := next.Groups[name]
 		if g.PIndex < old.Committed {
@@ -192,7 +239,7 @@ func (v *supervisor) record(groups map[string]server.RaftzGroup) (damage string,
 			sync = true
 		}
 	}
-	if !maps.Equal(next.Groups, v.progress.Groups) {
+	if sync || !maps.Equal(next.Groups, v.progress.Groups) {
 		v.progress, err = next, next.write(v.s.o.Dir, sync)
 	}
 	return "", err
@@ -242,7 +289,6 @@ func (v *supervisor) updateFence(groups map[string]server.RaftzGroup) error {
 		}
 	}
 	v.progress.Fence = ""
-	v.s.problem.Store("")
 	v.s.o.Logger.Info("log replica has caught up")
 	return nil
 }
