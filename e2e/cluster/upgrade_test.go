@@ -102,23 +102,25 @@ func testRollingUpgrade(t *testing.T, old string, witnessFirst bool) {
 	backlog.requireNoLoss()
 }
 
-// forceSnapshot makes the standby restore a snapshot. It stops the standby until the cluster has deleted log records
-// that the standby needs. It then restarts the standby and waits for the restore. If empty is true, it erases the
-// standby's data before the restart.
+// forceSnapshot stops the standby and optionally erases its data. Once the log is trimmed past its position,
+// forceSnapshot restarts it and waits for it to restore a snapshot.
 func forceSnapshot(t *testing.T, primary, standby *member, empty bool) {
 	t.Helper()
 	standby.stop()
-	var last uint64
+	var last uint64 // the last record that the standby may have
+	if empty {
+		must(t, os.RemoveAll(standby.dataDir()))
+	}
 	retry(t, "wait for the log to be trimmed", func() error {
 		s, err := primary.status()
-		if last = cmp.Or(last, s.Log.Last); err == nil && s.Log.First <= last+1 {
+		if !empty {
+			last = cmp.Or(last, s.Log.Last)
+		}
+		if err == nil && s.Log.First <= last+1 {
 			err = fmt.Errorf("the log starts at %d, want more than %d", s.Log.First, last+1)
 		}
 		return err
 	})
-	if empty {
-		must(t, os.RemoveAll(standby.dataDir()))
-	}
 	standby.start()
 	retry(t, "wait for a snapshot transfer", func() error {
 		standby.process.RequireAlive()
