@@ -50,8 +50,9 @@ func (k *checker) fail(key, format string, args ...any) {
 	k.add(fmt.Errorf("%s: %w", key, fmt.Errorf(format, args...)))
 }
 
-// add records errors of the form "key: problem" and prefixes each with the place where the key was set, such
-// as a file and line. If the key was not set, the nearest enclosing key is used.
+// add records errors of the form "key: problem". It prefixes each error with the place where the key was set, such as a
+// file and line. For a key that was never set, it uses the place of the nearest parent key, such as queues.a for
+// queues.a.delay.
 func (k *checker) add(err error) {
 	if err == nil {
 		return

@@ -1,13 +1,17 @@
 // Package configs loads and validates the settings of a node and its plugins.
 //
-// Each setting has a key, such as storage.sync, and four sources, in increasing precedence: the YAML file, the
-// environment (BROKER_STORAGE_SYNC, or BROKER_STORAGE_SYNC_FILE to read the value from a file),
-// --set storage.sync=interval, and a flag. Values have the same syntax in all of them. The struct tags of
-// [Config] and of each [Section] are the only list of keys: flags, variables, the schema, "config show" and
-// docs/configuration.md are derived from them.
+// Each setting has a key, such as storage.sync. Its value can come from four sources, which share one syntax. Later
+// sources in this list override earlier ones:
+//   - the YAML file
+//   - the environment: BROKER_STORAGE_SYNC, or BROKER_STORAGE_SYNC_FILE to read the value from a file
+//   - a --set argument, such as --set storage.sync=interval
+//   - the setting's own flag, such as --sync
 //
-// Loading reports all errors, each with its source. It opens only the configuration file and the files that
-// hold values or secrets. A [Secret] never appears in errors or in printed settings.
+// Keys are declared only in the struct tags of [Config] and of each [Section]. The flags, environment variables, JSON
+// Schema, "config show" output and docs/configuration.md are all derived from those tags.
+//
+// Loading reports all errors, each with its source. It opens only the configuration file and the files that hold values
+// or secrets. A [Secret] never appears in errors or in printed settings.
 package configs
 
 import "time"

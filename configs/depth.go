@@ -8,9 +8,10 @@ const maxNesting = 100
 
 var errTooDeep = errors.New("nested too deep")
 
-// checkNesting rejects YAML nested deeper than maxNesting. It estimates the depth without parsing, by counting unclosed
-// brackets and leading markers such as "- ". Brackets in strings and comments inflate the estimate, but real files
-// still stay far below the limit.
+// checkNesting rejects YAML that is nested deeper than maxNesting.
+//
+// It runs before the parser, so it only estimates the depth, by counting unclosed brackets and line prefixes such as "-
+// ". Brackets in strings and comments are counted too, but real files still stay far below the limit.
 func checkNesting(data []byte) error {
 	open, dashes, atStart := 0, 0, true
 	for i, c := range data {

@@ -42,7 +42,7 @@ type Field struct {
 
 	typ       reflect.Type  // Go type of the value, with any pointer removed
 	index     []int         // reflect field index within the owning Config, section or object
-	fileIndex []int         // for a secret, the reflect index of the companion KEY_file field that names its file
+	fileIndex []int         // for a secret such as "password", the reflect index of its "password_file" field
 	min, max  reflect.Value // inclusive bounds; the zero Value means unbounded
 	required  bool
 	secret    bool    // the value is or contains a Secret

@@ -99,9 +99,11 @@ func (d decoder) setting(f Field, n ast.Node) {
 	}
 }
 
-// mapping calls decode for each field that the YAML mapping n sets. The parent argument is the key path of the struct
-// that declares the fields, such as "queues.a.". The prefix argument is the path from that struct to n, such as
-// "dead_letter.". Either may be empty.
+// mapping calls decode for each field that the YAML mapping n sets.
+//
+// The key path of n is passed in two parts, either of which may be empty. For queues.a.dead_letter, they are:
+//   - parent, "queues.a.": the path to the struct that declares the fields
+//   - prefix, "dead_letter.": the rest of the path, from that struct to n
 func (d decoder) mapping(fields []Field, parent, prefix string, n ast.Node, decode func(Field, ast.Node)) {
 	m, ok := n.(ast.MapNode)
 	if !ok {
@@ -180,8 +182,9 @@ func (d decoder) value(f Field, key string, v reflect.Value, n ast.Node) {
 	}
 }
 
-// entries decodes a YAML mapping whose keys the user chooses, such as tags or queues. A map field loses all its earlier
-// entries. In the list of queues, a new queue replaces only the queue with the same name.
+// entries decodes a YAML mapping whose keys the user chooses. An earlier source may already have set the same field:
+//   - A map, such as tags, is replaced entirely.
+//   - Queues are merged. A new queue replaces only the queue with the same name.
 func (d decoder) entries(f Field, key string, v reflect.Value, n ast.Node) {
 	m, ok := n.(ast.MapNode)
 	if !ok {

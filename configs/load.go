@@ -22,8 +22,12 @@ type Sources struct {
 // Loaded is a configuration with the origin of each value.
 type Loaded struct {
 	Config Config
-	// Warnings lists world-readable secret files, unsupported imported settings and likely typos in BROKER_* variable
-	// names. An unknown variable is not an error, because container platforms define their own BROKER_* variables.
+	// Warnings lists problems that do not prevent loading:
+	//   - secret files that every user can read
+	//   - imported settings that are not supported
+	//   - BROKER_* variable names that look like typos
+	//
+	// An unknown BROKER_* variable cannot be an error, because container platforms define such variables too.
 	Warnings []string
 
 	origins    map[string]string
@@ -39,8 +43,10 @@ func (l *Loaded) Origin(key string) string {
 	return "default"
 }
 
-// Load applies the sources, in order, to the defaults of the node and the given sections. The error joins
-// all syntax errors; [Loaded.Check] validates the values. The result is never nil.
+// Load starts with the defaults of the node and the given plugin sections, and applies each source in order. The
+// returned *Loaded is never nil.
+//
+// The returned error joins all syntax errors. To validate the values as well, call [Loaded.Check].
 func Load(s Sources, sections ...Section) (*Loaded, error) {
 	b := newBuilder(&Loaded{Config: Default(sections...)})
 	if err := b.out.Config.CheckSections(); err != nil {
@@ -167,7 +173,7 @@ func (b *builder) environ(environ []string) {
 		}
 	}
 	var names []string
-	byFlag := map[string]string{} // corrects variables named after a flag: BROKER_MEMORY -> BROKER_NODE_MEMORY
+	byFlag := map[string]string{} // likely mistakes and their corrections, such as BROKER_MEMORY -> BROKER_NODE_MEMORY
 	for _, f := range b.fields {
 		env := f.Env
 		names = append(names, strings.TrimPrefix(env, EnvPrefix))
@@ -178,7 +184,7 @@ func (b *builder) environ(environ []string) {
 		path, file := vars[env+"_FILE"]
 		delete(vars, env)
 		if slices.ContainsFunc(b.fields, func(other Field) bool { return other.Env == env+"_FILE" }) {
-			file = false // the _FILE variable belongs to another setting, so do not read this value from it
+			file = false // this _FILE variable is a setting in its own right, not a file that holds the value of f
 		} else {
 			delete(vars, env+"_FILE")
 		}

@@ -9,9 +9,10 @@ import (
 // an unrelated one.
 const shortWord = 4
 
-// Nearest returns the word most similar to s, or "" if none is close. It tolerates one typo per three bytes of s. If s
-// is longer than four bytes, one more typo is tolerated, and a word also matches if it is the only one that starts with
-// s.
+// Nearest returns the word most similar to s, or "" if none is close. It tolerates one typo per three bytes of s.
+//
+// If s is longer than four bytes, Nearest tolerates one extra typo. Such an s may also be an abbreviation: if no word
+// is close but exactly one starts with s, Nearest returns that word.
 func Nearest(s string, words []string) string {
 	best, bestAt := "", max(1, len(s)/3)
 	if len(s) > shortWord {

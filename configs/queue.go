@@ -6,8 +6,10 @@ import (
 	"time"
 )
 
-// Queue declares a queue to create at startup. A field that is nil or empty is unspecified. A new queue gets the
-// default for that setting, and an existing queue may have any value for it.
+// Queue declares a queue to create at startup.
+//
+// A nil or empty field leaves that setting unspecified. If the queue is new, it gets the default. If the queue already
+// exists, its current value is accepted.
 //
 // The REST API and the CLI derive their queue settings from these fields.
 type Queue struct {

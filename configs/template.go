@@ -5,9 +5,13 @@ import (
 	"slices"
 )
 
-// Instantiate returns the settings for the named queue, using q as the auto_create_queue template. It drops
-// settings that would be invalid for that queue: FIFO settings on a standard queue, a dead-letter queue of
-// the wrong kind (FIFO or standard), and routes from the queue to itself.
+// Instantiate returns the settings for an automatically created queue with the given name. The receiver q is the
+// auto_create_queue template.
+//
+// Settings that would be invalid for the new queue are dropped:
+//   - FIFO settings, if it is a standard queue
+//   - the dead-letter queue, if only one of the two queues is FIFO
+//   - a route or dead-letter queue that points to the new queue itself
 func (q Queue) Instantiate(name string) Queue {
 	q.Name = name
 	if !q.IsFIFO() {

@@ -26,7 +26,8 @@ func (f Field) in(c *Config) reflect.Value { return f.owner(c).FieldByIndex(f.in
 // hidden. If the key belongs to a plugin, c must include that plugin's section.
 func (f Field) Text(c Config) string { return f.text(f.in(&c)) }
 
-// Differs reports whether the key has different values in a and b. Unlike Text, it takes secrets into account.
+// Differs reports whether the key has different values in a and b. It also detects a changed secret, which comparing
+// the results of Text would miss.
 func (f Field) Differs(a, b Config) bool {
 	return f.Text(a) != f.Text(b) || f.holdsSecret(&a) && !reflect.DeepEqual(f.in(&a).Interface(), f.in(&b).Interface())
 }
@@ -39,8 +40,8 @@ func (f Field) Value(c Config) any {
 	return f.export(f.in(&c))
 }
 
-// ValueOf returns the value of the setting f in q, and whether q sets it. Pointers are dereferenced. The field must
-// come from [QueueFields].
+// ValueOf returns the value that queue q has for this setting, with any pointer dereferenced. It returns false if q
+// leaves the setting unspecified. The field f must come from [QueueFields].
 func (f Field) ValueOf(q Queue) (any, bool) {
 	v := reflect.ValueOf(q).FieldByIndex(f.index)
 	if v.IsZero() {
@@ -284,7 +285,8 @@ func sortedKeys(m reflect.Value) []reflect.Value {
 	return slices.SortedFunc(m.Seq(), func(a, b reflect.Value) int { return strings.Compare(a.String(), b.String()) })
 }
 
-// allocate resets v and returns the value to fill in: v itself or, if v is a pointer, its new target.
+// allocate prepares v to receive a new value. If v is a pointer, allocate points it at a new zero value and returns
+// that value. Otherwise, it zeroes v and returns it.
 func allocate(v reflect.Value) reflect.Value {
 	v.SetZero()
 	if v.Kind() == reflect.Pointer {

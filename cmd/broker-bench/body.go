@@ -14,8 +14,8 @@ const (
 	maxProducers = 1 << (64 - seqBits)
 	maxBodyBytes = 16 << 20
 
-	// poolBits sets the size of bodyPool's random data to 4 MiB. Bodies are slices of that data. At this size, bodies
-	// that the server stores together rarely overlap, so compression cannot shrink them.
+	// poolBits sets the size of bodyPool's random data to 2^22 bytes (4 MiB). Each body is a slice of that data. With a
+	// small pool, many bodies would share bytes, and the server could save work by compressing them.
 	poolBits = 22
 )
 
@@ -26,9 +26,10 @@ type stamp struct {
 	due      time.Duration // Scheduled send time, as an offset from the start of the run.
 }
 
-// bodyPool generates and verifies message bodies. A body is an encoded stamp followed by a slice of the pool's random
-// bytes. The stamp determines where that slice starts, so a consumer can check every byte. A bodyPool is safe for
-// concurrent use.
+// bodyPool generates and verifies message bodies. It is safe for concurrent use.
+//
+// A body is an encoded stamp followed by a slice of the pool's random bytes. The slice's offset is computed from the
+// stamp, so a consumer can find the same slice and compare every byte.
 type bodyPool struct {
 	size   int
 	random []byte

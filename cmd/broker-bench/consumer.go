@@ -32,9 +32,11 @@ func (c *consumer) settle() {
 	c.unsettled = 0
 }
 
-// poll receives and deletes messages in a loop until the returned stop function is called. The receive function passes
-// each body to c.deliver and returns the number of messages. The remove function deletes those messages. Calling cancel
-// must end ctx and unblock both functions.
+// poll receives and deletes messages in the background until the returned stop function is called. The driver supplies
+// three callbacks:
+//   - receive fetches messages, passes each body to c.deliver and returns the number of messages.
+//   - remove deletes the messages that were just received.
+//   - cancel must end ctx and unblock the other two callbacks.
 func (c *consumer) poll(ctx context.Context, cancel func(), receive func() (int, error), remove func() error) (stop func()) {
 	r := c.run
 	cycle := func() error {

@@ -8,7 +8,7 @@ import (
 	"github.com/HdrHistogram/hdrhistogram-go"
 )
 
-// step is a part of a message's life whose latency is recorded.
+// step identifies what a latency sample measures, such as a send or a delete.
 type step int
 
 const (

@@ -20,8 +20,10 @@ import (
 // sessionExpirySeconds is the MQTT 5 session expiry. If a run is killed before cleanup, its sessions still expire.
 const sessionExpirySeconds = 3600
 
-// mqttDriver speaks MQTT 3.1.1 and 5. Messages and acknowledgements use the broker's allocation-free codec.
-// The handshake uses mochi-mqtt, because the broker's codec implements only the server side of it.
+// mqttDriver speaks MQTT 3.1.1 and 5.
+//
+// It encodes messages and acknowledgements with the broker's own codec, which does not allocate. That codec lacks the
+// client side of the handshake, so the driver uses the mochi-mqtt library for those packets.
 type mqttDriver struct {
 	Version    string `json:"version"`
 	QoS        uint8  `json:"qos"`

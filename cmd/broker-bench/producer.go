@@ -46,8 +46,10 @@ func newProducer(r *runner, index int) *producer {
 	return &producer{run: r, index: index, window: n, slots: make([]pendingBatch, n), free: make(chan int, n)}
 }
 
-// produce sends until ctx ends or the producer's share of --count is sent. With --rate, latency is measured
-// from the scheduled time, so a stall counts against every message it delays (no coordinated omission).
+// produce sends messages until ctx ends or the producer has sent its share of --count.
+//
+// With --rate, each message has a scheduled send time, and its latency is measured from that time. If the server
+// stalls, every message that goes out late then shows the delay. This avoids the error known as coordinated omission.
 func (p *producer) produce(ctx context.Context, begin time.Duration) error {
 	r, o := p.run, p.run.o
 	for slot := range p.window {
@@ -90,9 +92,12 @@ func (p *producer) produce(ctx context.Context, begin time.Duration) error {
 	return p.sender.flush()
 }
 
-// acquire waits until the producer may send a batch of n messages, and returns a free index in p.slots. It waits for
-// the scheduled send time, and for room under the limits on unconsumed messages (--ahead) and unacknowledged batches
-// (--window). It returns false if ctx ends first.
+// acquire waits until the producer may send a batch of n messages, which requires all of the following:
+//   - The scheduled send time has arrived.
+//   - The batch fits within the limit on unconsumed messages (--ahead).
+//   - The batch fits within the limit on unacknowledged batches (--window).
+//
+// It returns a free index in p.slots, or false if ctx ends first.
 func (p *producer) acquire(ctx context.Context, n int, due time.Duration) (slot int, ok bool) {
 	r := p.run
 	credit, weight := r.credit[p.index%len(r.credit)], int64(n*r.o.copies())
@@ -101,7 +106,8 @@ func (p *producer) acquire(ctx context.Context, n int, due time.Duration) (slot 
 	if !early && hasCredit && len(p.free) > 0 {
 		return <-p.free, true
 	}
-	// Flush before waiting. The wait may need earlier messages to be acknowledged, and those may still be buffered.
+	// Flush buffered messages before blocking. The producer may be waiting for their acknowledgements, which cannot
+	// arrive until the messages are sent.
 	if err := p.sender.flush(); err != nil {
 		r.fail(fmt.Errorf("send: %w", err))
 		return 0, false

@@ -220,7 +220,7 @@ func (r *runner) measure(res *result, phase func() error) error {
 func (r *runner) drain(ctx context.Context, copies int) error {
 	progress, progressAt := int64(0), r.now()
 	for {
-		finished := r.producing.Load() == 0 // Load this before totalSent, which grows until all producers finish.
+		finished := r.producing.Load() == 0 // Read this first: totalSent is final only after all producers finish.
 		acked, settled, sent := r.acked.Load(), r.settled.Load(), r.verifier.totalSent.Load()
 		caughtUp := acked == sent && settled == sent*int64(copies)
 		switch {

@@ -22,8 +22,8 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// sqsDriver speaks the AWS JSON protocol. It uses only the signer of the AWS SDK, to keep the load
-// generator's CPU time per request low.
+// sqsDriver speaks the AWS JSON protocol. To save CPU time, it builds its own HTTP requests and uses the AWS SDK only
+// to sign them.
 type sqsDriver struct {
 	Wait   uint `json:"wait_seconds"`
 	Signed bool `json:"signed"`
@@ -134,7 +134,8 @@ func (d *sqsDriver) subscribe(ctx context.Context, to *consumer) (func(), error)
 	return to.poll(ctx, cancel, receive, func() error { return c.submitEntries("DeleteMessage") }), nil
 }
 
-// sqsRequest is the union of the requests and batch entries that the driver sends. Zero fields are omitted.
+// sqsRequest has the fields of every request and batch entry that the driver sends. Fields with a zero value are
+// omitted from the JSON.
 type sqsRequest struct {
 	QueueURL            string `json:"QueueUrl"`
 	QueueName           string
@@ -200,7 +201,8 @@ func (c *sqsConn) send(slot int, batch []message) error {
 	return c.producer.ack(slot)
 }
 
-// submitEntries sends and clears c.entries, using the batch form of the action unless --batch is 1.
+// submitEntries sends c.entries and clears the list. Unless --batch is 1, it uses the batch version of the action, such
+// as SendMessageBatch for SendMessage.
 func (c *sqsConn) submitEntries(action string) error {
 	entries := c.entries
 	c.entries = entries[:0]

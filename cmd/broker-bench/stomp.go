@@ -54,7 +54,7 @@ func (d *stompDriver) destination(index int) string {
 	return "/queue/" + d.o.destination(index)
 }
 
-// dial connects and logs in. Here and below, headers are alternating names and values.
+// dial connects and logs in. Throughout this file, a headers argument alternates between names and values.
 func (d *stompDriver) dial(ctx context.Context, headers ...string) (*stompConn, error) {
 	conn, err := dial(ctx, d.o)
 	if err != nil {
@@ -116,7 +116,7 @@ func (d *stompDriver) subscribe(ctx context.Context, to *consumer) (func(), erro
 	if err != nil {
 		return nil, err
 	}
-	if d.o.Fanout { // Repeating the headers in UNSUBSCRIBE deletes the durable subscription.
+	if d.o.Fanout { // Delete the durable subscription on disconnect, by sending UNSUBSCRIBE with the same headers.
 		c.disconnectFrames = append(c.appendFrame(nil, frame.Unsubscribe, headers...), c.disconnectFrames...)
 	}
 	if d.o.Subscribed {

@@ -10,7 +10,8 @@ import (
 	"time"
 )
 
-// bufferBytes is the size of a busy connection's read buffer, and the amount of output that triggers a write.
+// bufferBytes is the size of a busy connection's read buffer. Buffered output is also flushed when it reaches this
+// size.
 const bufferBytes = 32 << 10
 
 // dial connects to the server. The connection is closed when ctx ends.
@@ -28,8 +29,10 @@ func dial(ctx context.Context, o *options) (net.Conn, error) {
 	return conn, conn.SetDeadline(time.Now().Add(requestTimeout))
 }
 
-// stream is a pipelined STOMP or MQTT connection. The sending and reading goroutines each own an output
-// buffer. They write only whole frames, and net.Conn serializes writes, so no lock is needed.
+// stream is a STOMP or MQTT connection that sends without waiting for each response.
+//
+// Two goroutines buffer output for it: one sends messages, and the other reads frames and replies to them. They need no
+// lock, because each has its own buffer and writes only whole frames, and net.Conn serializes writes.
 type stream struct {
 	conn             net.Conn
 	out              []byte    // Output of the sending goroutine.
@@ -41,7 +44,8 @@ type stream struct {
 	wg               sync.WaitGroup
 }
 
-// Read writes s.replies and then reads. All messages from one read are therefore acknowledged in a single write.
+// Read implements io.Reader. Before reading from the connection, it sends the acknowledgements buffered in s.replies.
+// All messages from the previous read are thus acknowledged in a single write.
 func (s *stream) Read(p []byte) (int, error) {
 	if err := s.write(&s.replies); err != nil {
 		return 0, err

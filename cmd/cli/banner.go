@@ -57,7 +57,8 @@ func bannerLines(p plugins.Plugin, bound map[string]string) (lines []string) {
 	return lines
 }
 
-// roleText describes the node's role, as the start of a sentence that storageText completes.
+// roleText returns the first half of the banner's sentence about the node, such as "messages are kept". The text
+// depends on the node's role. storageText returns the second half, such as "in memory".
 func roleText(cfg configs.Config) string {
 	switch c := &cfg.Cluster; {
 	case c.Witness:

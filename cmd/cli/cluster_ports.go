@@ -27,8 +27,8 @@ const demoSecretVariable = "BROKER_CLUSTER_SECRET_FILE"
 // demoWitness is the name of the witness node.
 const demoWitness = "w"
 
-// Demo ports lie below the ephemeral range, so that an outgoing connection cannot take the port of a node
-// that is down.
+// The demo picks ports below the range that the OS uses for outgoing connections. Otherwise, an outgoing connection
+// could take a node's port while that node is down.
 const (
 	minDemoPort   = 20000
 	maxDemoPort   = 32000
@@ -41,8 +41,8 @@ func demoNames() []string { return []string{"a", "b", demoWitness} }
 type demoListener struct {
 	flag     string // command-line flag that sets the listener's address
 	portOnly bool   // the flag takes a port number instead of an address
-	plugin   string // owning plugin; empty for built-in listeners, which the witness also opens
-	name     string // key in the node's ports file
+	plugin   string // plugin that opens the listener; empty for a built-in listener, which the witness opens too
+	name     string // name of the listener in the file that the node writes for --ports-file
 }
 
 // key identifies the listener in the demo's saved ports.
@@ -76,9 +76,10 @@ func demoListeners(list []plugins.Plugin) (listeners []demoListener, err error) 
 	return append(listeners, demoListener{flag: "admin-listen", name: "admin"}, demoListener{flag: "cluster-listen"}, demoListener{flag: "gossip-listen"}), nil
 }
 
-// findAddressFlag finds the flag that sets the port of the named listener. It cannot rely on the "address" struct tag,
-// which is optional. Instead, it changes each of the plugin's settings in turn and checks whether the listener's
-// address changes.
+// findAddressFlag finds the flag that sets the port of the named listener.
+//
+// Plugins do not have to mark address settings with the "address" struct tag, so the flag is found by trial. The
+// function changes one plugin setting at a time and checks whether the listener's address changes.
 func findAddressFlag(p plugins.Plugin, frontend plugins.Frontend, name string) (demoListener, bool) {
 	if p.Config() == nil {
 		return demoListener{}, false

@@ -81,8 +81,9 @@ func (n fakeNode) Status(context.Context) (admin.ClusterStatus, error) {
 	return st, nil
 }
 
-// Handover swaps the roles of the primary and a standby. Two targets simulate failures: "other" promotes a
-// different standby than requested, and "nobody" re-elects the current primary.
+// Handover swaps the roles of the primary and a standby. Two special values of "to" simulate failures:
+//   - "other" promotes a different standby than the one requested.
+//   - "nobody" re-elects the current primary.
 func (n fakeNode) Handover(_ context.Context, to string) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()

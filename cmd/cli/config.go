@@ -160,8 +160,8 @@ func newConfigConvertCommand(std streams, list []plugins.Plugin) *cobra.Command 
 		if from != "elasticmq" {
 			return failf(exitUsage, "unsupported --from value %q: only elasticmq is supported", from)
 		}
-		// Keep the environment for substitutions in the file, but drop BROKER_* variables so that this
-		// machine's settings do not appear in the output.
+		// The ElasticMQ file may refer to environment variables as ${NAME}, so pass the environment to the importer.
+		// Leave out BROKER_* variables, so that this machine's settings do not appear in the output.
 		environ := slices.DeleteFunc(os.Environ(), func(kv string) bool { return strings.HasPrefix(kv, configs.EnvPrefix) })
 		loaded, err := configs.Load(configs.Sources{Import: elasticmq.Importer(args[0], environ)}, node.Sections(list)...)
 		printWarnings(std.err, loaded)

@@ -43,8 +43,9 @@ func failf(code int, format string, args ...any) error {
 	return fail(code, fmt.Errorf(format, args...))
 }
 
-// action wraps a command's RunE and attaches exitError to any error that has no exit code yet. The only errors left
-// without a code then come from cobra's argument parsing, so report can treat them as usage errors.
+// action wraps a command's RunE function so that every error it returns has an exit code. The default is exitError.
+//
+// This lets the report function recognize usage errors: an error without a code must come from cobra's argument parser.
 func action(f func(cmd *cobra.Command, args []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		err := f(cmd, args)
@@ -61,7 +62,7 @@ func report(w io.Writer, cmd *cobra.Command, err error) int {
 		return exitOK
 	}
 	text := err.Error()
-	if text == context.Canceled.Error() { // compare the text: errors.Is would hide other errors joined to this one
+	if text == context.Canceled.Error() { // errors.Is would also match a joined error, whose other parts must be printed
 		text = "interrupted"
 	}
 	printEscaped(w, "%s: %s\n", cmd.CommandPath(), text)

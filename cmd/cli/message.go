@@ -56,8 +56,8 @@ func newPubCommand(std streams) *cobra.Command {
 	return cmd
 }
 
-// addPub adds the message flags to cmd and makes it call the send function. The command's first argument is the
-// destination.
+// addPub turns cmd into a publishing command. It adds the flags that describe a message. When cmd runs, it passes the
+// messages to the send function, with its first argument as the destination.
 func addPub(cmd *cobra.Command, std streams, c *client, send func(ctx context.Context, to string, batch []admin.NewMessage) error) {
 	var p pubFlags
 	f := cmd.Flags()
@@ -281,7 +281,7 @@ func (s *subscriber) retry(operation func() error) error {
 	return err
 }
 
-// deliver prints messages before deleting them, so that any message not printed is redelivered.
+// deliver prints messages and only then deletes them. If printing fails, the remaining messages stay in the queue.
 func (s *subscriber) deliver(ctx context.Context, messages []admin.Message) (err error) {
 	printed := 0
 	for ; printed < len(messages); printed++ {

@@ -39,8 +39,10 @@ func addOutput(cmd *cobra.Command, w io.Writer, defaultFormat string) *output {
 	return o
 }
 
-// show prints a result in the selected format. The json and yaml formats print the value argument, the table format
-// prints the table t, and the name format prints the list of names.
+// show prints a result in the format selected by -o. Each format uses one of the arguments:
+//   - The json and yaml formats print value.
+//   - The table format prints t.
+//   - The name format prints names.
 func (o *output) show(value any, t table, names ...string) error {
 	switch o.format {
 	case "json":

@@ -44,7 +44,8 @@ func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	return root
 }
 
-// onlyCommands rejects an argument to a command group as an unknown subcommand.
+// onlyCommands validates the arguments of a command that only groups subcommands, such as "queue". It reports any
+// argument as an unknown subcommand.
 func onlyCommands(cmd *cobra.Command, args []string) error {
 	if len(args) == 0 {
 		return nil

@@ -53,9 +53,12 @@ func newServeCommand(std streams, name string, settings *settingFlags) *cobra.Co
 	return cmd
 }
 
-// spareThreads raises GOMAXPROCS by two, unless the environment sets it. Without spare threads, a goroutine that
-// returns from fsync must wait for its turn to run, which delays every client waiting for that commit. The drawback is
-// that the Go runtime stops adjusting GOMAXPROCS when a container's CPU limit changes.
+// spareThreads raises GOMAXPROCS by two, unless the environment sets it.
+//
+// While a goroutine is blocked in fsync, the Go scheduler gives its processor to other goroutines. If no processor is
+// free when fsync returns, the goroutine has to wait. That delays every client that is waiting for the commit.
+//
+// The drawback is that the runtime no longer adjusts GOMAXPROCS when a container's CPU limit changes.
 var spareThreads = sync.OnceFunc(func() {
 	const spare = 2
 	if os.Getenv("GOMAXPROCS") == "" {
@@ -63,8 +66,8 @@ var spareThreads = sync.OnceFunc(func() {
 	}
 })
 
-// gcPercentCluster is the default GOGC on a node that stores the replication log. Replication allocates several copies
-// of each record, so the lower gcPercent would cause about 16 garbage collections per second under load.
+// gcPercentCluster is the default GOGC on a node that stores the replication log. Such a node allocates several copies
+// of each log record. With the usual default (gcPercent), it would collect garbage about 16 times a second under load.
 const gcPercentCluster = 200
 
 // serve runs a node until ctx is canceled or the node fails. On SIGHUP, it calls load to reload the configuration.
@@ -126,8 +129,10 @@ func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load 
 // reloadWait bounds how long shutdown waits for a reload, which can hang on an unresponsive file system.
 const reloadWait = time.Second
 
-// reload reloads the configuration on each signal until the stopped channel is closed. An invalid configuration leaves
-// the current one in effect. Settings listed in the fixed argument need a restart; changing one only logs a warning.
+// reload reloads the configuration on each signal until the stopped channel is closed. If the new configuration is
+// invalid, the current one stays in effect.
+//
+// The "fixed" argument lists the settings that need a restart. If one of them has changed, reload logs a warning.
 func reload(node *broker.Node, fixed []configs.Field, signals <-chan os.Signal, stopped <-chan struct{}, load func() (configs.Config, error), log *slog.Logger) {
 	for {
 		select {

@@ -21,7 +21,7 @@ import (
 type settingFlags struct {
 	flags      *pflag.FlagSet
 	plugins    []plugins.Plugin
-	defaults   configs.Config // default settings, saved for reloads because starting the node overwrites them in the plugins
+	defaults   configs.Config // copy of the default settings for reloads; the plugins' own copies are overwritten at startup
 	file       string
 	importFile string
 	set        []string
@@ -139,8 +139,9 @@ func (s *settingFlags) load(cmd *cobra.Command) (*configs.Loaded, error) {
 	return configs.Load(configs.Sources{Import: elasticmq.Importer(s.importFile, os.Environ()), File: s.file, Environ: os.Environ(), Set: s.set, Flags: flags}, s.defaults.Sections()...)
 }
 
-// loadAndCheck loads and validates the settings, joins all errors, and calls warn to print any warnings to w.
-// It stores the settings in the plugins, so it must not be called while a node runs.
+// loadAndCheck loads and validates the settings, and returns all errors joined. It calls warn to print warnings to w.
+//
+// Do not call it while a node is running, because it overwrites the settings that the plugins hold.
 func (s *settingFlags) loadAndCheck(cmd *cobra.Command, w io.Writer, warn func(io.Writer, *configs.Loaded)) (*configs.Loaded, error) {
 	if cmd.Flags().Changed("data") && cmd.Flags().Changed("memory") {
 		return nil, failf(exitUsage, "--data and --memory are mutually exclusive")

@@ -74,8 +74,10 @@ func (c *stompConn) call(ctx context.Context, operation func() error) (err error
 	return err
 }
 
-// close disconnects gracefully, so that unacknowledged messages do not count as failed deliveries. Errors do
-// not matter: every send and acknowledgement has already been confirmed. c may be nil.
+// close sends DISCONNECT before closing the socket, so that the broker does not count unacknowledged messages as failed
+// deliveries. It does nothing if c is nil.
+//
+// Errors are ignored, because the broker has already confirmed every send and acknowledgement.
 func (c *stompConn) close(ctx context.Context) {
 	if c != nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Second)
@@ -111,8 +113,8 @@ func (c *stompConn) withExitCode(err error) error {
 	return failf(code, "%s: %s", e.Message, strings.TrimSpace(string(e.Frame.Body)))
 }
 
-// queueDestination converts a QUEUE argument to a STOMP destination. A plain name gets the prefix /amq/queue/. With
-// that prefix, a missing queue is an error, as it is in the admin API.
+// queueDestination converts a QUEUE argument to a STOMP destination. For example, "orders" becomes "/amq/queue/orders".
+// Unlike /queue/, that prefix does not create a missing queue, which matches the behavior of the admin API.
 func queueDestination(queue string) string {
 	if strings.HasPrefix(queue, "/") {
 		return queue

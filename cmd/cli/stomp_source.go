@@ -50,8 +50,10 @@ func (s *stompSource) subscribe(ctx context.Context) error {
 	if s.conn = conn; err != nil {
 		return conn.withExitCode(err)
 	}
-	// When sub.C is full, go-stomp stops reading from the socket, so a wait for a RECEIPT frame would hang. Keep sub.C
-	// empty by moving its contents to a channel with room for all prefetched messages and a final error.
+	// go-stomp delivers messages on the channel sub.C. When that channel is full, it stops reading from the socket and
+	// therefore never sees a RECEIPT frame that we may be waiting for.
+	//
+	// To prevent that, drain sub.C into a channel with room for all prefetched messages and a final error.
 	incoming := make(chan *stomp.Message, s.prefetch+1)
 	go func() {
 		defer close(incoming)
@@ -70,8 +72,9 @@ func (s *stompSource) receive(ctx context.Context, limit int, wait time.Duration
 	}
 	s.conn.close(ctx)
 	s.conn = nil
-	// A standby node proxies clients to the primary and disconnects them during a failover. Report a lost connection as
-	// exitNotPrimary so that the caller retries, unless a dial error shows that the node is down.
+	// A lost connection may mean a failover, because a standby disconnects its clients when the primary changes. Return
+	// exitNotPrimary, which makes the caller retry. A dial error is not retried, because it means that the node is
+	// down.
 	op, ok := errors.AsType[*net.OpError](err)
 	if down := ok && op.Op == "dial"; s.sub != nil && !down && hasExitCode(err, exitCannotConnect) {
 		err = fail(exitNotPrimary, err)
@@ -85,8 +88,8 @@ func (s *stompSource) read(ctx context.Context, limit int, wait time.Duration) (
 			return nil, err
 		}
 	}
-	// A subscription never reports that the queue is empty, so wait at least long enough for a pending
-	// message or error to arrive.
+	// STOMP has no way to report an empty queue, so a timeout is the only sign of one. Even if the caller asks for a
+	// shorter wait, allow enough time for a message or an error to arrive.
 	const minWait = 500 * time.Millisecond
 	timeout := time.After(max(wait, minWait))
 	for s.batch = nil; len(messages) == 0 || len(messages) < limit && len(s.incoming) > 0; {
@@ -108,15 +111,18 @@ func (s *stompSource) read(ctx context.Context, limit int, wait time.Duration) (
 	return messages, nil
 }
 
-// ack acknowledges n messages. It uses a transaction because go-stomp can request a receipt for COMMIT but not ACK.
+// ack acknowledges the first n messages of the latest batch and waits for the broker's confirmation. The go-stomp
+// library can request a receipt for COMMIT but not for ACK, so the ACKs are sent in a transaction.
 func (s *stompSource) ack(ctx context.Context, n int) error {
 	conn, sub, incoming, batch := s.conn, s.sub, s.incoming, s.batch[:n]
 	s.remaining -= n
 	last := s.remaining == 0
 	err := conn.call(ctx, func() error {
 		if last {
-			// These are the last messages that --count allows. Unsubscribe before the ACK so that the broker sends no
-			// more. go-stomp's Unsubscribe can hang, so call it in a goroutine and wait for incoming to close instead.
+			// This batch reaches the --count limit. Unsubscribe first, or the ACK would make the broker send more.
+			//
+			// The Unsubscribe call in go-stomp can hang, so it runs in a goroutine. The incoming channel closes once
+			// the subscription has ended.
 			go func() { _ = sub.Unsubscribe() }()
 			for range incoming {
 			}

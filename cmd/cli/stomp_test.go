@@ -43,9 +43,12 @@ func TestSTOMPSubAcknowledgesOnlyPrintedMessages(t *testing.T) {
 	}
 }
 
-// fakeSTOMP starts a STOMP server that serves one connection at a time. resetAt is a sequence of STOMP commands. When
-// the server receives the first command in resetAt, it resets the connection and removes that entry. Each subscription
-// gets one message, whose ID is the number of entries left.
+// fakeSTOMP starts a STOMP server that serves one connection at a time.
+//
+// resetAt lists, in order, the commands at which the server resets the connection. For example, with "ACK", "SUBSCRIBE"
+// it resets at the first ACK and then at the next SUBSCRIBE.
+//
+// Each subscription gets one message. Its ID is "m" followed by the number of resets still to come.
 func fakeSTOMP(t *testing.T, resetAt ...string) string {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -24,8 +24,10 @@ const (
 
 const fifoSuffix = ".fifo"
 
-// Importer returns a [configs.Sources.Import] function that reads the ElasticMQ file at path, or nil if path is empty.
-// A ${NAME} that the file does not define is looked up in environ. Each unsupported setting produces a warning.
+// Importer returns a function for [configs.Sources.Import] that reads the ElasticMQ file at path. If path is empty, it
+// returns nil.
+//
+// If the file uses ${NAME} without defining it, the value comes from environ. Unsupported settings produce warnings.
 func Importer(path string, environ []string) func(*configs.Loaded) error {
 	if path == "" {
 		return nil
@@ -164,7 +166,7 @@ func (m *importer) section(key string, v *hocon.Value) {
 	}
 }
 
-// each passes every key of an object to the read function, and warns about keys for which it returns false.
+// each calls read for every key of the object v. If read returns false, the key is unsupported and produces a warning.
 func (m *importer) each(v *hocon.Value, parent string, read func(name string, v *hocon.Value) bool) {
 	if v.Kind() != hocon.Object {
 		m.fail("import: %s: %s: expected keys with values", v.Pos(), parent)
@@ -195,8 +197,10 @@ func (m *importer) enabled(v *hocon.Value) bool {
 	return m.check("enabled", err) && b
 }
 
-// nodeAddress derives the base of queue URLs as ElasticMQ does. If node-address is not set, queue URLs use
-// each request's host, which clients are more likely to reach than a fixed address.
+// nodeAddress imports the node-address setting, which determines the base of queue URLs in ElasticMQ.
+//
+// Without that setting, a queue URL uses the host that the client's request named. The client is more likely to reach
+// that host than a fixed address.
 func (m *importer) nodeAddress(root *hocon.Value) {
 	if v := root.Get("generate-node-address"); v != nil {
 		if generate, err := v.Bool(); !m.check("generate-node-address", err) || generate {

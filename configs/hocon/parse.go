@@ -30,8 +30,8 @@ type Include struct {
 type Options struct {
 	// Name identifies the input in errors.
 	Name string
-	// Include returns the contents and name of an included file, or nil to include nothing. If the function
-	// is nil, include statements are errors.
+	// Include loads the file that an include statement names, and returns its contents and name. It may return nil
+	// contents to skip the statement. If this field is not set, every include statement is an error.
 	Include func(Include) (text []byte, name string, err error)
 	// Env resolves substitutions that the input does not define.
 	Env func(name string) (string, bool)
@@ -172,8 +172,8 @@ func spaceAt(s string) int {
 	return 0
 }
 
-// fields parses an object's fields and consumes the given closing byte; 0 stands for the end of the input. The path
-// argument is the object's key path, or nil inside a list.
+// fields parses an object's fields up to and including the byte end, such as '}'. If end is 0, it parses to the end of
+// the input. The path argument is the object's key path, or nil if the object is inside a list.
 func (p *parser) fields(end byte, path []string) (*object, error) {
 	if p.depth++; p.depth > maxDepth {
 		return nil, p.fail(p.here(), "nested more than %d levels deep", maxDepth)

@@ -214,8 +214,12 @@ func (r *resolver) substitute(n *node) (*Value, error) {
 	return nil, &Error{Pos: n.pos, Message: fmt.Sprintf("undefined substitution %s: not found in the file or the environment", name)}
 }
 
-// lookup returns the value at path, or nil. It avoids resolving whole objects along the path. In a { x = 1, y = ${a.x}
-// }, for example, resolving all of "a" to find a.x would require y, which in turn requires a.x.
+// lookup returns the value at path, or nil. It avoids resolving whole objects along the path, because that could create
+// a false cycle. For example:
+//
+//	a { x = 1, y = ${a.x} }
+//
+// Resolving y looks up a.x. If that lookup resolved all of "a", it would need y again.
 func (r *resolver) lookup(path []string) (*Value, error) {
 	o := r.root
 	for i, key := range path {

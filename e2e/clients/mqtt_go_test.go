@@ -54,9 +54,8 @@ func TestMQTTClientGo3(t *testing.T) {
 					}
 				}
 				if killed {
-					// After a reconnect, Paho reports a pending publish as complete before it has resent the message. A
-					// new publish could then be sent first. To keep the order, wait until the subscriber has received
-					// the pending message.
+					// Wait until the subscriber has the message that was in flight during the kill. After a reconnect,
+					// Paho reports that publish as complete before resending it, so the next message could overtake it.
 					for qos := 1; qos <= 2; qos++ {
 						all.AwaitOne(t, fmt.Sprintf("go/%d", qos), strconv.Itoa(i))
 					}

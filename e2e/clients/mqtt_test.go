@@ -70,8 +70,9 @@ func (m *mosquitto) publish(args ...string) {
 	}
 }
 
-// subscribe starts mosquitto_sub. waitSubscribed blocks until it has subscribed. waitOutput blocks until it
-// exits and returns the messages it printed.
+// subscribe starts mosquitto_sub and returns two functions:
+//   - waitSubscribed blocks until mosquitto_sub has subscribed.
+//   - waitOutput blocks until mosquitto_sub exits, and returns the messages that it printed.
 func (m *mosquitto) subscribe(args ...string) (waitSubscribed func(), waitOutput func() string) {
 	m.t.Helper()
 	ctx, cancel := context.WithTimeout(m.t.Context(), 20*time.Second)

@@ -44,10 +44,11 @@ func newSDK(t *testing.T, n *harness.Node) *sdk {
 	return &sdk{client, t}
 }
 
-// bufferedTransport copies each request body into memory to work around a race in the AWS SDK. The SDK closes the
-// request body as soon as a response arrives, but net/http may still be reading that body to check for EOF. net/http
-// then treats the connection as broken, which truncates responses over 4 KB. Only a local server responds fast enough
-// to trigger the race.
+// bufferedTransport gives net/http its own copy of each request body, to work around a race in the AWS SDK.
+//
+// After sending a body, net/http reads it once more to check for EOF. The SDK closes the body as soon as the response
+// arrives, and a local server can respond before that last read. The read then fails, and net/http drops the
+// connection, which truncates any response over 4 KB.
 type bufferedTransport struct{ http.RoundTripper }
 
 func (w bufferedTransport) RoundTrip(r *http.Request) (*http.Response, error) {

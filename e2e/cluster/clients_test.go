@@ -25,8 +25,10 @@ import (
 // clientFailoverTimeout bounds a client's whole workload, including the failover.
 const clientFailoverTimeout = 90 * time.Second
 
-// awaitStable waits until the cluster has a primary and a standby, and the replication log's leader is not on the
-// primary's node. The log elects its leader separately, and the cluster moves that role away from the primary.
+// awaitStable waits until the cluster has a primary and a standby, and the log leader has settled.
+//
+// The log leader is the Raft leader of the replication log. If the primary's node wins that election, the cluster moves
+// the role to another node, and awaitStable waits for the move.
 func (tc *testCluster) awaitStable() (primary, standby *member) {
 	tc.t.Helper()
 	tc.awaitStandby()
@@ -131,9 +133,10 @@ func TestPahoSurvivesFailover(t *testing.T) {
 	}
 }
 
-// TestAWSSDKSurvivesFailover kills the primary while aws-sdk-go-v2 clients run with their default retries. A client
-// that uses the standby must see no errors. A client that uses the primary sees errors and switches to the other node.
-// FIFO messages must arrive exactly once, in order.
+// TestAWSSDKSurvivesFailover kills the primary while aws-sdk-go-v2 clients run with their default retries.
+//   - A client of the standby must see no errors.
+//   - A client of the primary sees errors and switches to the other node.
+//   - FIFO messages must arrive exactly once, in order.
 func TestAWSSDKSurvivesFailover(t *testing.T) {
 	t.Parallel()
 	tc := startCluster(t)

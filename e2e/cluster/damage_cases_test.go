@@ -48,9 +48,11 @@ const (
 	together   = "together"    // at the same time as the other nodes
 )
 
-// testShortenedLog writes messages while the standby is down. It then kills the other nodes and damages the witness's
-// Raft log, so that only the primary still has those messages. The standby and the witness are a majority when they
-// restart, but they must not cause the messages to be discarded.
+// testShortenedLog checks that acknowledged messages survive when only one node still has them.
+//
+// It sends messages while the standby is down, so they reach only the primary and the witness. It kills both of those
+// nodes and damages the witness's Raft log. The standby and the witness then restart and form a majority that lacks the
+// messages. The messages must still be available after the old primary returns.
 func testShortenedLog(t *testing.T, damage, returns string) {
 	trimAfter := time.Hour
 	if returns == afterTrim {

@@ -97,9 +97,10 @@ func (tc *testCluster) health() error {
 	return nil
 }
 
-// supervise fails the test if one of the given nodes has exited. The exception is c.replaceable, which may exit once
-// with an error that asks for an empty data directory. supervise then erases that node's data and restarts the node, as
-// an operator would.
+// supervise fails the test if one of the given nodes has exited.
+//
+// The node c.replaceable is allowed to exit once, with an error that asks for an empty data directory. In that case,
+// supervise does what an operator would do: it erases the node's data and restarts the node.
 func (c *damageCluster) supervise(running ...*member) {
 	c.t.Helper()
 	for _, m := range running {
@@ -138,9 +139,10 @@ func (c *damageCluster) others(m *member) []*member {
 	return slices.DeleteFunc(c.members(), func(other *member) bool { return other == m })
 }
 
-// writeDegraded tries to send n messages while one node is down, and reports whether any were acknowledged.
-// Acknowledged messages must not be lost later. The two running nodes may also accept no messages at all, but their
-// status must then report a problem.
+// writeDegraded tries to send n messages while one node is down, and reports whether any were acknowledged. Two
+// outcomes are acceptable:
+//   - The cluster acknowledges messages. It must not lose them later.
+//   - The cluster acknowledges none. The running nodes must then report a problem in their status.
 func (c *damageCluster) writeDegraded(down *member, n int) bool {
 	c.t.Helper()
 	sent := 0
@@ -154,7 +156,7 @@ func (c *damageCluster) writeDegraded(down *member, n int) bool {
 	}
 	c.logEvent(fmt.Sprintf("%d messages were acknowledged without node %s", sent, down.name))
 	if sent > 0 {
-		_, _ = c.ledger.consume() // The ledger records the outcome, and either one is acceptable.
+		_, _ = c.ledger.consume() // A failure is acceptable here. The ledger records what was deleted.
 		return true
 	}
 	for _, m := range c.others(down) {
@@ -186,9 +188,10 @@ func (c *damageCluster) awaitEqualStores() {
 	}
 }
 
-// requireRecovery checks that the damaged node has been repaired. It waits until the cluster reports full health, and
-// then kills an undamaged broker. The cluster now needs the repaired node for a quorum. If that node is a broker, it
-// must also serve every message from its own store.
+// requireRecovery checks that the damaged node has been repaired, by making the cluster depend on it.
+//
+// Once the cluster reports full health, the test kills an undamaged broker. A quorum is then possible only with the
+// repaired node. If that node is a broker, it must also serve every message from its own store.
 func (c *damageCluster) requireRecovery(damaged *member) {
 	c.t.Helper()
 	c.awaitEqualStores()

@@ -52,8 +52,9 @@ type target struct {
 }
 
 // findTargets returns the files in dir that match one of the patterns. It skips files that are empty or all zeros,
-// unless the test is going to remove the file. It fails the test if it finds nothing. Otherwise, a renamed directory
-// could let a test pass without damaging any file.
+// unless the damage is to remove the file.
+//
+// If no file matches, the test fails. This keeps an outdated pattern from letting a test pass without any damage.
 func findTargets(t *testing.T, dir string, patterns []string, damage string) (found []target) {
 	t.Helper()
 	for _, pattern := range patterns {

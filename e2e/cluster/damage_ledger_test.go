@@ -60,9 +60,11 @@ func (l *ledger) call(action string, in, out any) error {
 	return nil
 }
 
-// batch sends one SQS batch request and updates l.expected. The Id of each entry must be the index of its message in
-// bodies. The last argument is the expectation to record for each entry that succeeds. Other entries are recorded as
-// mayExist.
+// batch sends one SQS batch request and records the results in l.expected. The Id of each entry must be the index of
+// its message in bodies.
+//
+// If an entry succeeds, its message gets the expectation passed as the last argument, such as mustExist for a send.
+// Otherwise, the message gets mayExist.
 func (l *ledger) batch(action string, entries []map[string]string, bodies []string, acknowledged expectation) error {
 	for _, body := range bodies {
 		l.expected[body] = mayExist

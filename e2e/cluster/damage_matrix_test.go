@@ -53,9 +53,13 @@ func (m *member) shutDown(how string) {
 	}
 }
 
-// runMatrix runs the combinations as subtests, in random order. The limit argument caps the number of subtests, not
-// counting those that the -run flag excludes. The subtests spend most of their time waiting, so runMatrix uses the
-// concurrency argument instead of the -parallel flag. A subtest's random choices depend only on its name and the seed.
+// runMatrix runs a random sample of the combinations as subtests. A subtest's random choices depend only on its name
+// and the seed.
+//
+// The limit argument is the size of the sample. Subtests that the -run flag excludes do not count toward it.
+//
+// The concurrency argument is how many subtests run at once. The -parallel flag is ignored, because the subtests spend
+// most of their time waiting.
 func runMatrix(t *testing.T, all []combination, limit, concurrency int, run func(*testing.T, *rand.Rand, combination)) {
 	r := harness.NewRand(t)
 	seed := r.Uint64()
@@ -92,9 +96,10 @@ func envInt(t *testing.T, name string, fallback int) int {
 	return n
 }
 
-// TestDamageMatrixCluster damages one file of one node and requires full recovery without data loss. It runs
-// a random sample of LEASEMQ_COMBINATIONS combinations, LEASEMQ_CLUSTERS of them at a time. Subtests are named
-// role/file/damage/shutdown/peers, and the sample is drawn from those that -run selects:
+// TestDamageMatrixCluster damages one file of one node and requires full recovery without data loss.
+//
+// It runs a random sample of the subtests that -run selects. LEASEMQ_COMBINATIONS sets the size of the sample, and
+// LEASEMQ_CLUSTERS sets how many run at once. Subtests are named role/file/damage/shutdown/peers, for example:
 //
 //	go test ./e2e/cluster -artifacts -run TestDamageMatrixCluster/witness/raft-log/flip/killed/behind
 func TestDamageMatrixCluster(t *testing.T) {
@@ -119,9 +124,11 @@ func runClusterDamage(t *testing.T, r *rand.Rand, combo combination) {
 	c.makePrimary(c.a)
 	c.ledger.write(50)
 
-	// Give the two undamaged nodes their parts. Except with peersCurrent, the "absent" node is down when the victim
-	// restarts. With peerBehind, the "present" node is first killed so that it misses some writes. If the victim is the
-	// standby, the witness must play that part, because killing the primary would promote the victim.
+	// Choose a role for each of the two undamaged nodes:
+	//   - "absent" is down when the victim restarts, except in the peersCurrent case.
+	//   - "present" runs alongside the restarted victim. With peerBehind, it is first killed to miss some writes.
+	//
+	// If the victim is the standby, only the witness may fall behind. Killing the primary would promote the victim.
 	absent, present := c.others(victim)[0], c.others(victim)[1]
 	if r.IntN(2) == 0 && (victim != c.b || combo.peers != peerBehind) {
 		absent, present = present, absent

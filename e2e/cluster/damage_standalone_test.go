@@ -82,8 +82,8 @@ func runStandaloneDamage(t *testing.T, r *rand.Rand, combo combination) {
 	l.write(ledgerBatch)
 }
 
-// drainOrRefuse drains the queue and returns false. If the broker asks for its store to be salvaged, drainOrRefuse
-// returns true instead. The broker may ask in its exit message or in a /readyz error.
+// drainOrRefuse tries to drain the queue, and reports whether the broker refused to serve because its store needs to be
+// salvaged. The broker may say so in its exit message or in a /readyz error.
 func drainOrRefuse(m *member, l *ledger) (refused bool) {
 	m.t.Helper()
 	retry(m.t, "wait for recovery or a refusal", func() error {

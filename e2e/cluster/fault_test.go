@@ -35,9 +35,11 @@ func TestClusterSurvivesPrimaryKill(t *testing.T) {
 	tc.verifyReplicas(tc.a)
 }
 
-// TestClusterSurvivesLogLeaderKill kills the node that leads the replication log, which is not the primary. The primary
-// needs a working log to renew its leadership lease, and the log's own election timeout is longer than that lease. The
-// surviving nodes must therefore trigger an early election, so that no failover occurs.
+// TestClusterSurvivesLogLeaderKill checks that killing the Raft leader of the replication log causes no failover. That
+// leader runs on a different node than the primary.
+//
+// The primary renews its lease by writing to the log, which is impossible until the log has a new leader. The lease
+// would expire before Raft's normal election timeout, so the surviving nodes must start an election early.
 func TestClusterSurvivesLogLeaderKill(t *testing.T) {
 	t.Parallel()
 	tc := startCluster(t, "--cluster-lease", "6s")

@@ -92,8 +92,8 @@ func TestReplacementUnderNewNameIsRefused(t *testing.T) {
 	tc.a.start()
 	expectRefusal()
 
-	// A replacement that uses the original name is accepted, but has to wait because broker b is still down. Both the
-	// witness and broker a must report why it is waiting, although the witness has not started its log server yet.
+	// Replace the witness under its original name. The new witness is accepted, but cannot start its log server while
+	// broker b is down. Both the witness and broker a must report the reason for the wait.
 	wipe()
 	tc.w.start()
 	tc.w.awaitAdminText("/readyz", "503 Service", "waiting for all 3 nodes")

@@ -74,8 +74,10 @@ func (o *op) setSequence(number string) {
 	}
 }
 
-// leaseExpiry returns the earliest time at which the visibility timeout of receive o may expire. After a failover, the
-// new primary takes its time from the wall clock, so the result includes any wall clock adjustment (o.Wall).
+// leaseExpiry returns the earliest time at which the visibility timeout of the receive o may expire.
+//
+// The test records monotonic time, but a newly promoted primary reads the wall clock. Adding o.Wall corrects for any
+// adjustment of the wall clock during the test.
 func (o *op) leaseExpiry() int64 { return o.Call + int64(o.Visibility) + o.Wall }
 
 // wallReturn returns o.Return plus any wall clock adjustment, so that it can be compared with leaseExpiry.
@@ -209,7 +211,8 @@ func newHistory(ops []op) *history {
 	return s
 }
 
-// lastFaultEnd returns the latest end of any fault that began by the given time, or -1.
+// lastFaultEnd considers the faults that began at or before the given time, and returns when the last of them ended. It
+// returns -1 if there are none.
 func (s *history) lastFaultEnd(before int64) int64 {
 	last := int64(-1)
 	for _, f := range s.faults {
@@ -222,9 +225,11 @@ func (s *history) lastFaultEnd(before int64) int64 {
 
 // mustHaveDeleted reports whether the delete request d definitely removed its message.
 //
-// A FIFO queue rejects stale receipt handles, so a successful response is proof. A standard queue reports success for a
-// stale handle but deletes nothing, so the handle must also be known to be the newest. A fault makes that uncertain:
-// the broker may have forgotten the delivery and issued a newer handle in a response that was lost.
+// On a FIFO queue, a successful response is proof, because the queue rejects stale receipt handles.
+//
+// On a standard queue, a delete with a stale handle succeeds but removes nothing. Success is therefore proof only if
+// the handle is known to be the newest. After a fault that may be unknown: the broker may have forgotten the delivery
+// and delivered the message again, in a response that never reached a client.
 func (s *history) mustHaveDeleted(d *op) bool {
 	if d.Outcome != outcomeOK {
 		return false

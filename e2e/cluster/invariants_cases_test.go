@@ -43,8 +43,8 @@ func (h *historyBuilder) do(o op) *historyBuilder {
 	return h
 }
 
-// during calls f to add operations, and makes the preceding operation return only after them. This simulates concurrent
-// requests.
+// during simulates concurrent requests. The most recently added operation stays in progress until all the operations
+// that f adds have returned.
 func (h *historyBuilder) during(f func()) {
 	i := len(h.ops) - 1
 	f()

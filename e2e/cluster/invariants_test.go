@@ -42,9 +42,10 @@ func (s *history) checkSends() (found []string) {
 	return found
 }
 
-// mayHaveDeleted reports whether the delete request d could have removed its message. A failed request cannot have. If
-// the message was received again before d, then d's receipt handle is stale. A stale handle works only on a standard
-// queue, and only if a fault made the broker forget the newer delivery.
+// mayHaveDeleted reports whether the delete request d could have removed its message. The request must not have failed,
+// and one of the following must hold:
+//   - Its receipt handle was current, because the message had not been received again.
+//   - The queue is a standard queue, and a fault may have made the broker forget the newer delivery.
 func (s *history) mayHaveDeleted(d *op) bool {
 	r := s.receives[d.Receipt]
 	if d.Outcome == outcomeFailed || r == nil {
@@ -76,8 +77,10 @@ func (s *history) checkDeletes() (found []string) {
 	return found
 }
 
-// checkReceipts verifies that receipts are unique, that the receipt of an active lease is accepted, and that
-// FIFO queues reject superseded receipts.
+// checkReceipts verifies three rules for receipt handles:
+//   - Each handle is unique.
+//   - The broker accepts a handle while its lease is active.
+//   - A FIFO queue rejects a handle once the message has been delivered again.
 func (s *history) checkReceipts() (found []string) {
 	first := make(map[string]*op)
 	for i := range s.ops {
@@ -112,8 +115,8 @@ func (s *history) checkReceipts() (found []string) {
 	return found
 }
 
-// soleReceiver reports whether no other receive returned the same message in the period from receive r to
-// delete d.
+// soleReceiver reports whether r was the only receive that returned its message between the start of r and the end of
+// the delete d.
 func (s *history) soleReceiver(r, d *op) bool {
 	return !slices.ContainsFunc(s.deliveries[d.ID], func(other *op) bool {
 		return other != r && other.Return > r.Call && other.Call < d.Return
@@ -131,17 +134,18 @@ func (s *history) supersedes(r, d *op) *op {
 	return nil
 }
 
-// deletedBefore reports whether the message may have been deleted with another receipt before the delete
-// operation d returned. In that case d succeeds as a no-op.
+// deletedBefore reports whether another delete, with a different receipt handle, may have removed the message before
+// the delete d returned. If so, d can succeed without doing anything.
 func deletedBefore(deletes []*op, d *op) bool {
 	return slices.ContainsFunc(deletes, func(other *op) bool {
 		return other.Receipt != d.Receipt && other.Outcome != outcomeFailed && other.Call < d.Return
 	})
 }
 
-// checkIdentity verifies that every received message was sent. The receive may start before the send, because it can be
-// a long poll. checkIdentity also verifies that each message has only one message ID and sequence number. A second one
-// would mean that a retried send was stored twice instead of being deduplicated.
+// checkIdentity verifies two rules:
+//   - Every received message was sent. The receive may start before the send, because it can be a long poll.
+//   - Each message has only one message ID and one sequence number. Otherwise, the broker stored a retried send twice
+//     instead of deduplicating it.
 func (s *history) checkIdentity() (found []string) {
 	sends := make(map[string]*op)
 	for i := range s.ops {
@@ -196,9 +200,12 @@ func (s *history) checkEpochs() (found []string) {
 	return found
 }
 
-// checkSequences verifies that acknowledged FIFO sends have unique sequence numbers, and that a send which starts after
-// another has returned gets a higher number. The number's high bits hold the epoch, which increases with each new
-// primary. An old primary that still acknowledges sends after a failover therefore fails this check.
+// checkSequences verifies the sequence numbers of acknowledged FIFO sends:
+//   - Each number is unique.
+//   - If one send returns before another starts, the later send has the higher number.
+//
+// This also detects an old primary that still acknowledges sends after a failover. Its numbers are too low, because
+// their high bits hold the epoch, which increases with each new primary.
 func (s *history) checkSequences() (found []string) {
 	var called []*op
 	seen := make(map[uint64]*op)

@@ -280,9 +280,10 @@ func (c *loadClient) nextAddress() {
 	time.Sleep(retryDelay)
 }
 
-// callOnce sends one request without retrying. If the broker responds with a 4xx status, the rejection result describes
-// the error. If the request could not be sent, the outcome is outcomeFailed. After any other error the broker may have
-// processed the request, so the outcome is outcomeUnknown.
+// callOnce sends one request without retrying. The outcome is:
+//   - outcomeOK if the request succeeded.
+//   - outcomeFailed if the client could not connect or got a 4xx status. For a 4xx, rejection holds the error text.
+//   - outcomeUnknown after any other error, because the broker may have processed the request.
 func (c *loadClient) callOnce(action string, in, out any) (o outcome, rejection string) {
 	c.lastAddr = c.load.addrs[c.current]
 	if c.conn == nil {

@@ -62,7 +62,7 @@ type mixedEntry struct {
 	aborted    bool // the message was sent in a transaction that was aborted
 	arrivals   int
 	counts     map[int]bool // receive counts seen in the source queue
-	failures   int          // at least this many deliveries have counted toward maxReceiveCount
+	failures   int          // lower bound on the failed deliveries that count toward maxReceiveCount
 	rejected   bool         // a client requested dead-lettering
 	settling   bool         // a client requested deletion
 	deletedAt  time.Time    // when deletion was confirmed, or zero
@@ -190,9 +190,10 @@ func (b *mixedChecker) arrived(a mixedArrival) *mixedLease {
 	if !e.purged.IsZero() && a.queue == k.queue && a.requestedAt.After(e.purged) && !b.mayRedrive(k.queue) {
 		b.violateLocked("%s got %s after its queue was purged", a.holder.name, k)
 	}
-	// after reports whether this delivery proves that the broker still had the message after time t. The arrival time
-	// proves nothing, because the client may have read the message late. The lease must still be active, or the receive
-	// request must have been sent after t.
+	// after reports whether this delivery proves that the broker still had the message after time t. That is the case
+	// if the delivery's lease is still active, or if the client sent its receive request after t.
+	//
+	// Arriving after t is not enough, because the client may have been slow to read the message.
 	after := func(t time.Time) bool { return !t.IsZero() && (h.active(now) || a.requestedAt.After(t)) }
 	if after(e.deletedAt) || a.holder.auto && !e.deletedAt.IsZero() {
 		b.violateLocked("%s got %s from %s after its deletion was confirmed", a.holder.name, k, a.queue)
@@ -301,8 +302,8 @@ func (b *mixedChecker) settling(leases ...*mixedLease) {
 	}
 }
 
-// settled records confirmed deletions and reports whether all of them definitely took effect. That is certain
-// only if the lease was still active or the subscription uses auto-ack.
+// settled records that the broker confirmed the deletion of these messages. It reports whether all of them are
+// definitely gone. A message is definitely gone only if its lease was still active or its subscription uses auto-ack.
 func (b *mixedChecker) settled(leases ...*mixedLease) (definite bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -381,8 +382,10 @@ func (b *mixedChecker) ended(until time.Time, holders ...*mixedHolder) {
 	}
 }
 
-// purging records that a queue is about to be purged, so any of its messages may disappear. It returns the messages
-// whose sends are already confirmed, which the purge must remove. Pass them to b.purged if the purge succeeds.
+// purging records that a queue is about to be purged, so any of its messages may disappear.
+//
+// It returns the messages that the purge must remove: those whose sends are already confirmed. If the purge succeeds,
+// pass them to b.purged.
 func (b *mixedChecker) purging(queue string) (queued []*mixedEntry) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -422,9 +425,10 @@ func (b *mixedChecker) browsed(a mixedArrival) {
 	}
 }
 
-// crashed records that the broker was killed. Call it after all clients have stopped. It forgets all leases and receive
-// counts: STOMP and MQTT leases end with their connections, and the broker may have lost SQS leases and receive counts
-// in the crash.
+// crashed records that the broker was killed. Call it after all clients have stopped.
+//
+// The checker forgets all leases and receive counts. STOMP and MQTT leases ended with their connections. SQS leases and
+// receive counts may have been lost in the crash.
 func (b *mixedChecker) crashed() {
 	b.mu.Lock()
 	defer b.mu.Unlock()

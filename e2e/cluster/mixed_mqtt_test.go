@@ -24,8 +24,8 @@ type mixedMQTT struct {
 	subs       map[string]*mixedHolder // active subscriptions, by queue name
 	unacked    []mixedPublish          // deliveries awaiting PUBACK
 
-	// The broker does not respond to a PUBACK, so the client learns that one was processed only from a later PINGRESP.
-	// This field holds the callbacks that update the checker at that point.
+	// unconfirmed holds callbacks that update the checker when the next PINGRESP arrives. MQTT has no response to a
+	// PUBACK, so only a later PINGRESP shows that the broker has processed it.
 	unconfirmed []func()
 }
 

@@ -30,10 +30,13 @@ type mixedSTOMP struct {
 
 	// unconfirmed holds callbacks to run, in order, when the next RECEIPT arrives.
 	unconfirmed []func()
-	// These lists hold auto-ack deliveries that the broker may not have deleted yet. The broker deletes such a message
-	// after sending it, but before its next write to the connection. The first RECEIPT after the message may be part of
-	// the same write, so only the second RECEIPT proves the deletion. A delivery starts in s.writing, moves to
-	// s.written on the first RECEIPT, and is recorded as deleted on the second.
+	// written and writing hold auto-ack deliveries that the broker may not have deleted yet.
+	//
+	// The broker writes an auto-ack message to the socket and deletes it before the next write. The first RECEIPT after
+	// the message proves nothing, because both may have been in the same write. The client therefore waits for two:
+	//   - A new delivery is added to s.writing.
+	//   - The first RECEIPT moves it to s.written.
+	//   - The second RECEIPT proves that it was deleted.
 	written, writing []*mixedLease
 }
 
@@ -119,7 +122,8 @@ func (s *mixedSTOMP) confirm() {
 	s.unconfirmed, s.written, s.writing = nil, s.writing, nil
 }
 
-// sendFrame sends a frame, randomly with or without a receipt. onConfirm runs once the frame is confirmed.
+// sendFrame sends a frame and, half of the time, requests a receipt for it. The onConfirm callback runs when the next
+// RECEIPT arrives, whether that is for this frame or a later one.
 func (s *mixedSTOMP) sendFrame(r *rand.Rand, onConfirm func(), command, body string, pairs ...string) error {
 	s.unconfirmed = append(s.unconfirmed, onConfirm)
 	if chance(r, 50) {

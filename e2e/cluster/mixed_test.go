@@ -41,8 +41,8 @@ type mixedTest struct {
 	to       []string // the queues to send to
 	purges   bool
 	deletes  bool // whether clients also use, and repeatedly delete, the queue named by mixedTransient
-	// maxPadding is the maximum number of filler bytes in a message body. Large bodies do not all fit in the broker's
-	// memory cache, which forces it to read messages from disk.
+	// maxPadding is the maximum number of filler bytes in a message body. A high value overflows the broker's memory
+	// cache, so that the test also covers reading messages from disk.
 	maxPadding int
 
 	stopping atomic.Bool // stops the random clients

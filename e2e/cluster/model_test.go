@@ -17,7 +17,8 @@ import (
 // less time, so a timeout counts as a violation.
 const modelTimeout = 20 * time.Second
 
-// step is the input to the linearizability models: an operation plus facts derived from the rest of the history.
+// step is one operation as the linearizability checker sees it. It adds facts that are known only from the rest of the
+// history.
 type step struct {
 	*op
 	definite bool  // the delete definitely took effect
@@ -25,9 +26,13 @@ type step struct {
 	position int   // zero-based position of the message in its group
 }
 
-// steps converts the operations on one message or message group to input for Porcupine, the linearizability checker. It
-// omits failed operations, and unacknowledged sends whose message was never received. Any other operation with an
-// unknown outcome gets an infinite return time, so that Porcupine may order it after everything else.
+// steps converts the operations on one message or message group to input for Porcupine, the linearizability checker.
+//
+// Operations that did not succeed get special treatment:
+//   - A failed operation is omitted.
+//   - An unacknowledged send is omitted if its message was never received.
+//   - Any other operation with an unknown outcome gets an infinite return time. Porcupine may then place it after
+//     everything else.
 func (s *history) steps(ops []*op) []porcupine.Operation {
 	ops = slices.DeleteFunc(slices.Clone(ops), func(o *op) bool {
 		return o.Outcome == outcomeFailed ||
@@ -176,8 +181,10 @@ func groupModel() porcupine.Model {
 				if in.position == at.deleted && at.receipt == in.Receipt {
 					return true, groupState{sent: at.sent, deleted: at.deleted + 1}
 				}
-				// This delete does not use the current receipt handle. It is valid only as a no-op on a message that is
-				// already deleted. A delete with an unknown outcome always passes, because Porcupine can order it last.
+				// This delete has a stale receipt handle, so it can succeed only if the message is already deleted.
+				//
+				// A delete with an unknown outcome never fails this check, because Porcupine can place it after all
+				// other operations.
 				return in.position < at.deleted, at
 			}
 			return false, at

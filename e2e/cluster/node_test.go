@@ -283,8 +283,10 @@ func (tc *testCluster) saveLogs() {
 	}
 }
 
-// watch polls both brokers until the test ends and records which one reports being the primary. A new epoch means that
-// a broker was promoted. The promotion is recorded as a fault that began when the previous primary was last seen.
+// watch polls both brokers until the test ends and records which one reports being the primary.
+//
+// A higher epoch shows that a broker was promoted. The history records each promotion as a fault, starting at the time
+// when the previous primary was last seen.
 func (tc *testCluster) watch() {
 	stop := make(chan struct{})
 	var wg sync.WaitGroup
@@ -337,7 +339,8 @@ func (tc *testCluster) logEvent(what string) {
 	tc.t.Logf("%.1f s: %s", time.Duration(tc.recorder.now()).Seconds(), what)
 }
 
-// awaitPrimary waits for a primary other than the named node and returns it and the other broker.
+// awaitPrimary waits until a broker is the primary, and returns both brokers. If the "not" argument names a broker, it
+// waits until the other one is the primary.
 func (tc *testCluster) awaitPrimary(not string) (primary, standby *member) {
 	tc.t.Helper()
 	var last error

@@ -18,8 +18,8 @@ const oldRevision = "fc4e5ae"
 // snapshotInstalled matches the message that either version logs after restoring a snapshot.
 var snapshotInstalled = regexp.MustCompile(`snapshot installed|state is copied`)
 
-// oldBroker returns the binary named by LEASEMQ_OLD_BROKER. Without that variable, it builds
-// LEASEMQ_OLD_REVISION or oldRevision from the Git history.
+// oldBroker returns the path of the broker binary to upgrade from. LEASEMQ_OLD_BROKER can name an existing binary.
+// Otherwise, one is built from the Git revision in LEASEMQ_OLD_REVISION, which defaults to oldRevision.
 func oldBroker(t *testing.T) string {
 	t.Helper()
 	if binary := os.Getenv("LEASEMQ_OLD_BROKER"); binary != "" {

@@ -12,7 +12,8 @@ import (
 // linkTargets is the set of all Markdown headings, each in the form "docs/PAGE#ANCHOR".
 type linkTargets map[string]bool
 
-// findTargets derives anchors from headings as GitHub does, including the numbering of duplicates.
+// findTargets returns the anchor of every Markdown heading. It follows GitHub's rules: "Dead letters" becomes
+// #dead-letters, and a second heading with the same text becomes #dead-letters-1.
 func findTargets(t *testing.T) linkTargets {
 	heading := regexp.MustCompile(`(?m)^#+ (.+)$`)
 	punctuation := regexp.MustCompile(`[^\pL\pN _-]`)

@@ -30,8 +30,10 @@ type mqttCrash struct {
 	hasSessions bool // both sessions have been created
 }
 
-// runBroker starts the broker and kills it as soon as the number of acknowledged publishes reaches the acks argument.
-// If that argument is 0, the broker instead runs until all messages numbered up to the "last" argument are delivered.
+// runBroker starts the broker and runs the publisher and the subscriber against it. The acks argument sets when to
+// stop:
+//   - If it is positive, the broker is killed as soon as it has acknowledged that many publishes.
+//   - If it is 0, the broker runs until it has delivered every message up to the number given by "last".
 func (c *mqttCrash) runBroker(last, acks int) {
 	n := harness.StartNode(c.t, c.args...)
 	publisher, err1 := harness.TryDialMQTT(c.t, n.MQTT, harness.MQTTSession{ID: "publisher", Expiry: 3600})

@@ -12,8 +12,8 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// mqttSubscriber acknowledges in random order and checks deliveries across reconnects. Bodies are increasing
-// numbers.
+// mqttSubscriber is a client that acknowledges messages in random order and checks its deliveries across reconnects.
+// Messages are numbered in publish order, and the body of each is its number.
 type mqttSubscriber struct {
 	r               *rand.Rand
 	window          int  // maximum number of unacknowledged deliveries (MQTT Receive Maximum)
@@ -21,8 +21,8 @@ type mqttSubscriber struct {
 
 	newest     int // highest message number received so far
 	counts     map[int]int
-	packetIDs  map[int]uint16 // packet IDs of deliveries that the broker may resend, by body
-	firstIDs   map[int]uint16 // packet ID of each body's first delivery
+	packetIDs  map[int]uint16 // packet IDs of deliveries that the broker may resend, by message number
+	firstIDs   map[int]uint16 // packet ID of each message's first delivery, by message number
 	unreleased map[uint16]int // message numbers of QoS 2 deliveries that await PUBREL, by packet ID
 	violations []string
 

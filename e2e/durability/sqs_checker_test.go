@@ -157,8 +157,8 @@ func (l *sqsChecker) checkLease(e *entry, a delivery, requestedAt, now time.Time
 	if e.deliveries == 0 {
 		return
 	}
-	// After a crash, a standard queue may forget recent receive counts and visibility timeouts, but a FIFO queue must
-	// not. Check them only on a FIFO queue, or if the broker has not restarted since the last delivery.
+	// Receive counts and visibility timeouts must always be exact on a FIFO queue. A standard queue may forget them in
+	// a crash, so skip these checks if the broker has restarted since the last delivery.
 	exact := e.run == l.run || l.fifo[a.key.queue]
 	if exact && a.count <= e.count {
 		l.violateLocked("%s arrived with receive count %d, after %d", a.key, a.count, e.count)
@@ -168,8 +168,11 @@ func (l *sqsChecker) checkLease(e *entry, a delivery, requestedAt, now time.Time
 	}
 }
 
-// checkOrder verifies that each earlier message in the delivery's group was deleted or appears earlier in the
-// batch. A message whose send was not acknowledged may be skipped, but must then never be delivered.
+// checkOrder verifies FIFO order for one delivery. Every earlier message of the same group must either be deleted or
+// come earlier in the same batch.
+//
+// A message whose send was never acknowledged may be missing. Once a later message has been delivered, however, the
+// missing one must never arrive.
 func (l *sqsChecker) checkOrder(e *entry, a delivery, before []delivery) {
 	if e.skippedSet {
 		l.violateLocked("%s arrived after %s of the same group", a.key, e.skippedBy)
@@ -222,9 +225,13 @@ func (l *sqsChecker) deleting(k key) {
 	}
 }
 
-// deleted records a successful response to a delete. A delete with a stale receipt handle can succeed without removing
-// anything. The message therefore counts as deleted only if the handle is the newest one seen and its visibility
-// timeout has not expired. After the timeout, the broker may have issued a newer handle in a lost response.
+// deleted records a successful response to a delete.
+//
+// A delete with a stale receipt handle can succeed without removing anything. The message therefore counts as deleted
+// only if both of these hold:
+//   - The handle is the newest one that any client has seen.
+//   - Its visibility timeout has not expired. After that, the broker may have delivered the message again in a response
+//     that was lost.
 func (l *sqsChecker) deleted(k key, handle string, now time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -140,8 +140,11 @@ func (c *crashLoad) produce(addr string, queue string, producer int, r *rand.Ran
 	}
 }
 
-// consume receives until the broker is killed, and deletes most messages. For each of the others, it makes the message
-// visible again, lets the visibility timeout expire, or saves the receipt handle for use after the restart.
+// consume receives messages until the broker is killed, and deletes most of them. With each of the rest, it does one of
+// the following:
+//   - It makes the message visible again.
+//   - It lets the visibility timeout expire.
+//   - It saves the receipt handle for use after the restart.
 func (c *crashLoad) consume(addr, queue string, r *rand.Rand, stop *atomic.Bool) {
 	client, err := harness.TryDialSQS(c.t, addr)
 	if err != nil {
@@ -261,8 +264,8 @@ func (c *crashLoad) run(n *harness.Node, r *rand.Rand) {
 
 // drain receives and deletes all remaining messages, waiting for old leases to expire.
 func (c *crashLoad) drain(client *harness.SQSClient) {
-	// Poll for longer than the visibility timeout. Once such a poll comes back empty, the timeouts of all earlier
-	// deliveries have expired in both queues.
+	// Messages from earlier receives may still be hidden, so start with polls that outlast the visibility timeout.
+	// After one such poll returns nothing, all those timeouts have expired in both queues, and short polls are enough.
 	wait := int(crashVisibility/time.Second) + 1
 	for _, queue := range []string{standardQueue, fifoQueue} {
 		for empty := 0; empty < harness.CrashDrainPolls; {

@@ -243,9 +243,10 @@ func (c *stompLoad) publish(p *harness.STOMPClient) error {
 	})
 }
 
-// sendLoop sends messages one at a time until an error occurs. The frames callback encodes the frames that send one
-// message, and must use the body as the receipt ID. When the RECEIPT arrives, sendLoop records the message as stored in
-// the given queue.
+// sendLoop sends messages one at a time until an error occurs. When the broker confirms a message, sendLoop records it
+// as stored in the given queue.
+//
+// The callback returns the frames that send one message. They must request a receipt whose ID is the message body.
 func (c *stompLoad) sendLoop(p *harness.STOMPClient, queue string, frames func(body string) [][]byte) error {
 	for {
 		body := c.checker.nextBody()
@@ -291,9 +292,10 @@ func (c *stompLoad) move(p *harness.STOMPClient) error {
 	})
 }
 
-// serve subscribes to a queue. For each message, it calls the respond callback and sends the returned frames. The
-// callback must use the message body as the receipt ID of its ACK or COMMIT. When that RECEIPT arrives, serve records
-// the message as deleted.
+// serve subscribes to a queue. For each message, it calls respond and sends the frames that respond returns.
+//
+// An ACK or COMMIT among those frames must use the message body as its receipt ID. The RECEIPT then tells serve which
+// message to record as deleted.
 func (c *stompLoad) serve(p *harness.STOMPClient, session int, queue string, prefetch int, respond func(body, ack string) [][]byte) error {
 	err := p.Write(harness.EncodeSTOMP("SUBSCRIBE", "", "id", "s", "destination", "/queue/"+queue, "ack", "client-individual", "prefetch-count", strconv.Itoa(prefetch)))
 	for err == nil {

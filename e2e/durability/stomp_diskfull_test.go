@@ -24,9 +24,10 @@ type stompDisk struct {
 	next    int
 }
 
-// TestFullDiskRefusesSTOMPProducersOnly fills a small disk over STOMP. Each SEND or COMMIT must be stored and
-// confirmed, or fail with an ERROR that mentions the disk. Consumers must keep working, even after a restart,
-// and producers must recover once space is freed.
+// TestFullDiskRefusesSTOMPProducersOnly fills a small disk over STOMP and checks the following:
+//   - Each SEND or COMMIT is either stored and confirmed, or fails with an ERROR that mentions the disk.
+//   - Consumers keep working, even after a restart.
+//   - Producers can send again once space is freed.
 func TestFullDiskRefusesSTOMPProducersOnly(t *testing.T) {
 	data := smallDisk(t, diskSize)
 	d := &stompDisk{t: t, n: harness.StartNode(t, "--data", data), padding: harness.RandomText(harness.NewRand(t), diskBodyBytes), stored: make(map[string]bool)}
@@ -154,7 +155,7 @@ func (d *stompDisk) drain() {
 		case known && !left:
 			d.t.Errorf("message %s was delivered twice", number)
 		case !known:
-			missing++ // Do not count this message. It was stored, but an earlier SEND failed, so it got no RECEIPT.
+			missing++ // Offset the loop's decrement. This message was stored but never confirmed, because an earlier SEND failed.
 		case m.Body != d.body(number):
 			d.t.Errorf("message %s has an altered body", number)
 		}

@@ -35,7 +35,7 @@ func Spin(d time.Duration) {
 	}
 }
 
-// SoakOr returns its second argument if LEASEMQ_SOAK is set, and its first argument otherwise.
+// SoakOr chooses a test size. It returns the long value if LEASEMQ_SOAK is set, and the short value otherwise.
 func SoakOr(short, long int) int {
 	if os.Getenv("LEASEMQ_SOAK") != "" {
 		return long

@@ -342,8 +342,8 @@ func (s *spec) brokenProperties() {
 	s.refused(packets, mqMalformed, mqProtocolError, mqBadAlias)
 }
 
-// notConnected checks that the broker rejects a CONNECT and closes the connection. If the broker sends a
-// CONNACK, its code must equal the v3 argument in MQTT 3.1.1, or be among the given reasons in MQTT 5.
+// notConnected checks that the broker rejects a CONNECT and closes the connection. The broker may send a CONNACK first.
+// The v3 argument is the code expected in MQTT 3.1.1, and reasons lists the codes allowed in MQTT 5.
 func (s *spec) notConnected(c *specClient, v3 byte, reasons ...byte) {
 	s.Helper()
 	p, err := c.read(responseTimeout)

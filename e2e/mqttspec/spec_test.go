@@ -27,7 +27,7 @@ const (
 	maxParallelCases = 24                     // maximum concurrent test cases
 )
 
-// specCase maps a test to the normative statements it covers.
+// specCase pairs a test function with the numbered requirements of the MQTT specifications that it covers.
 type specCase struct {
 	v5, v3 string // space-separated requirement numbers in MQTT 5 and 3.1.1; if empty, that version is skipped
 	run    func(*spec)

@@ -17,9 +17,10 @@ import (
 	"github.com/leasemq/broker/plugins/passwd"
 )
 
-// goInExample runs the go command in the example plugin's module. The example's go.mod lacks the broker's dependencies,
-// and "go mod tidy" would need the network to add them. goInExample therefore uses a temporary go.mod that also has the
-// broker's Go version and requirements.
+// goInExample runs the go command in the example plugin's module, without using the network.
+//
+// The example's go.mod does not list the broker's dependencies, and "go mod tidy" would need the network to add them.
+// The command therefore gets a temporary go.mod that includes the broker's Go version and requirements.
 func goInExample(t *testing.T, command string, args ...string) {
 	t.Helper()
 	if testing.Short() {

@@ -20,9 +20,12 @@ var (
 	durable       = []string{"id", "audit", "destination", "/topic/sensors.>", "activemq.subscriptionName", "audit"}
 )
 
-// writeFixture fills a data directory through all three protocols, restarting the broker gracefully once. It then kills
-// the broker, which has two effects. The last writes exist only in the write-ahead log. The MQTT client's disconnect is
-// never recorded, so its session does not expire while the fixture sits in the repository.
+// writeFixture fills a data directory through all three protocols, with one graceful restart along the way.
+//
+// It ends by killing the broker, which has two useful effects:
+//   - The last writes exist only in the write-ahead log.
+//   - The broker never records that the MQTT client disconnected. The client's session therefore does not expire,
+//     however old the fixture gets.
 func writeFixture(t *testing.T, dir string) {
 	n := harness.StartNode(t, "--data", dir, "--config", "testdata/broker.yaml")
 	sqs := harness.DialSQS(t, n)
