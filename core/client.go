@@ -31,12 +31,14 @@ type ReceiveOptions struct {
 	// Alive, if set, reports whether the peer is still connected. It is called after a wait, before leasing.
 	// If it returns false, the receive fails with context.Canceled and the next waiter gets the message.
 	Alive func() bool
-	// Watch, if set, makes an empty receive register a callback instead of blocking; Wait is ignored. Do not
-	// reuse the Watch until it has fired.
+	// Watch, if set, keeps the receive from blocking, and Wait is ignored. If no message is ready, the receive returns
+	// at once, and the Watch fires when one may be. Do not reuse the Watch until then.
 	Watch *Watch
-	// Grant, if set, reports whether the caller has capacity for the next message (its size is passed as 0 if unknown).
-	// Returning false ends the receive. If Grant refuses the first message, a receive with an Owner fails with
-	// context.Canceled, while a receive without an Owner gets that message anyway. Grant runs with engine locks held.
+	// Grant, if set, is called before each message is taken, with engine locks held. It gets the message's size, or 0
+	// if that is unknown. It returns false to end the receive because the caller has no room for the message.
+	//
+	// If Grant refuses the very first message, a receive with an Owner fails with context.Canceled. A receive without
+	// an Owner gets that message anyway.
 	Grant func(bytes int64) bool
 	// AttemptID makes a FIFO receive idempotent: a retry within 5 minutes gets the same messages and
 	// receipts.

@@ -32,9 +32,10 @@ type txRecord struct {
 	value []byte
 }
 
-// PutRecord creates or replaces an opaque key-value record, such as session state. All frontends share one namespace,
-// so each starts its record names with the frontend's name and '/'. If the transaction writes or drops a record more
-// than once, the last operation wins. The caller must not modify the value before Commit.
+// PutRecord creates or replaces an opaque key-value record, such as session state. The caller must not modify the value
+// before Commit. If the transaction writes or drops a record more than once, the last operation wins.
+//
+// All frontends share one namespace, so each must start its record names with its own name and a slash, as in "mqtt/".
 func (t *Tx) PutRecord(name string, value []byte) error {
 	if value == nil {
 		value = []byte{}
@@ -78,9 +79,10 @@ func (c *Client) Record(ctx context.Context, name string) ([]byte, error) {
 	return recordValue(v)
 }
 
-// Records calls visit for each record whose name has the prefix and sorts after the given name. It goes in name order
-// and stops when visit returns false. It sees all earlier commits and may see concurrent ones. The callback runs
-// without locks and may retain the value.
+// Records calls visit, in name order, for each record whose name has the prefix and sorts after the given name. It sees
+// all earlier commits and may see concurrent ones.
+//
+// The callback returns false to stop. It runs without locks and may keep the value.
 func (c *Client) Records(ctx context.Context, prefix, after string, visit func(name string, value []byte) bool) error {
 	if err := c.engine.readBarrier(ctx); err != nil {
 		return err

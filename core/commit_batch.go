@@ -31,7 +31,7 @@ func (c *commit) wait() error {
 	return c.err
 }
 
-// wait waits for c, which may be nil. If ctx ends first, the commit still proceeds.
+// wait blocks until commit c completes or ctx ends. The commit may be nil. Canceling ctx does not cancel the commit.
 func wait(ctx context.Context, c *commit) error {
 	if c == nil {
 		return nil

@@ -16,9 +16,11 @@ type queueOps struct {
 	routed    bool // some pending messages arrived through Routes
 }
 
-// commitOps validates operations on several queues and then writes them to one Change. Each part must refer to a
-// different queue, and the slice is sorted into lock order. The optional extra callback may add further edits to the
-// batch.
+// commitOps validates operations on several queues and then writes them all to one Change. If extra is not nil, it is
+// called to add further edits.
+//
+// Each element of parts must be for a different queue. commitOps sorts the slice in place by queue ID, which is the
+// lock order.
 func (e *Engine) commitOps(user string, parts []queueOps, extra func(batch *commitBatch)) (*commit, error) {
 	slices.SortFunc(parts, func(a, b queueOps) int { return cmp.Compare(a.q.id, b.q.id) })
 	for i := range parts {
@@ -126,9 +128,10 @@ func (p *queueOps) onlyCopies() bool {
 	return !slices.ContainsFunc(p.pending, func(d pendingMessage) bool { return !d.copy })
 }
 
-// checkSends fails if the messages published directly to the queue exceed its capacity. A copy from a topic or route
-// that does not fit is skipped, so that one full queue cannot block a topic. With AllOrNothing, such a copy fails the
-// publish instead, unless the queue uses OverflowClose.
+// checkSends checks that the pending messages fit in the queue:
+//   - If messages published directly to the queue do not fit, the publish fails.
+//   - If a copy from a topic or route does not fit, it is skipped, so that one full queue cannot block a topic.
+//   - If that copy is marked AllOrNothing, the publish fails instead, unless the queue uses OverflowClose.
 func (p *queueOps) checkSends() error {
 	q := p.q
 	if q.lanes.fifo() {
@@ -168,9 +171,12 @@ func (p *queueOps) checkSends() error {
 	return nil
 }
 
-// decide validates one settlement. If a message is settled more than once, the last settlement wins, except that
-// nothing overrides a delete. Two cases are ignored without error: releasing a purged or expired message, and using a
-// receipt from a deleted queue that had the same name.
+// decide validates one settlement. If a message is settled more than once, the last settlement wins, except that a
+// delete is final.
+//
+// These settlements are ignored without error:
+//   - a release of a message that was purged or has expired
+//   - a settlement whose receipt is from a deleted queue with the same name
 func (p *queueOps) decide(s *Settlement, decided map[Seq]int) error {
 	q := p.q
 	if s.Handle == "" && s.Receipt.Queue != q.id {
@@ -208,9 +214,10 @@ func (p *queueOps) decide(s *Settlement, decided map[Seq]int) error {
 	return nil
 }
 
-// rollback undoes the effects of p.check after a failure. p.check may have rebuilt a lease from a receipt, and that
-// lease stays in memory. This function stores a delivery record for that lease. Without the record, a restart would not
-// find the message once the lane's cursor had moved past it.
+// rollback undoes the effects of p.check after a failure.
+//
+// One effect remains: if p.check rebuilt a lease from a receipt, that lease stays in memory. rollback stores a delivery
+// record for it. Otherwise the lane's cursor could move past the message, and a restart would not find it.
 func (p *queueOps) rollback() {
 	q := p.q
 	var unrecorded []int32

@@ -24,8 +24,10 @@ const (
 	commitDelayStep = 200 * time.Microsecond // roughly the time a client needs to send its next request
 )
 
-// sequencer implements group commit and assigns sequence numbers. Operations append to the open batch under
-// mu, and one goroutine seals and submits that batch whenever the committer has capacity.
+// sequencer lets many operations share one commit (group commit). It also assigns sequence numbers.
+//
+// Each operation locks mu and appends its edits to the open batch. Whenever the committer has capacity, a single
+// goroutine seals (closes) that batch and submits it.
 type sequencer struct {
 	life        *lifecycle
 	clock       *clock.Clock
@@ -272,10 +274,14 @@ func (s *sequencer) sealableLocked() bool {
 	return s.open.bytes >= minPipelinedBytes
 }
 
-// coalesceLocked briefly delays sealing so that more operations join the open batch. It releases mu and yields to the
-// goroutines woken by the last commit, which takes about a microsecond when idle. With CommitDelay it also sleeps while
-// work keeps arriving. Without that sleep, remote clients tend to split into two groups whose writes land in
-// alternating batches.
+// coalesceLocked keeps the open batch open a little longer, so that more operations can join it. It releases s.mu while
+// it waits.
+//
+// First it yields the CPU, so that the goroutines woken by the last commit can add their next operations. This takes
+// about a microsecond on an idle broker.
+//
+// If CommitDelay is set, it also sleeps while work keeps arriving. Remote clients need that time to send their next
+// request. Otherwise they tend to split into two groups whose writes land in alternating batches.
 func (s *sequencer) coalesceLocked() {
 	began := time.Now()
 	for idle := 0; idle < maxIdleYields && time.Since(began) < maxYieldTime; {

@@ -27,13 +27,18 @@ type Options struct {
 	Logger    *slog.Logger // defaults to slog.Default()
 	// WindowBytes limits the total size of the messages that queues cache in memory. The default is 64 MiB.
 	WindowBytes int64
-	// AllowDeadLetter reports whether the source queue may use a queue with the given configuration as its dead-letter
-	// queue; nil allows all. It runs without queue locks and must not call the engine.
+	// AllowDeadLetter reports whether the queue named source may use another queue as its dead-letter queue. The first
+	// argument is that other queue's configuration. A nil function allows every pair.
+	//
+	// It runs without queue locks and must not call the engine.
 	AllowDeadLetter func(deadLetter *QueueConfig, source string) bool
 	// Access returns the current ACL and must be cheap. A nil function or result allows everything.
 	Access func() *access.Policy
-	// LeaseValid reports whether this node is still the cluster's primary; nil means always. The engine calls it before
-	// every response that needs no commit, so that a former primary cannot serve stale data. It must be cheap.
+	// LeaseValid reports whether this node is still the cluster's primary. If it is nil, the node is always the
+	// primary.
+	//
+	// The engine calls it before every response that needs no commit, so that a former primary cannot serve stale data.
+	// It must therefore be cheap.
 	LeaseValid func() bool
 	// AsyncCommit acknowledges writes before they are durable; a crash can lose them. Reads see only durable
 	// data.
@@ -167,9 +172,10 @@ func (e *Engine) loadReceiptKey() error {
 	return nil
 }
 
-// loadUnclean determines the last term (run of the engine) that ended in a crash. A crash can lose the record of a
-// delivery, so messages published up to that term are flagged as possibly redelivered. The term is stored so that the
-// flag survives later clean restarts.
+// loadUnclean finds the last term (run of the engine) that ended in a crash.
+//
+// A crash can lose the record of a delivery, so messages published in that term or earlier are flagged as possibly
+// redelivered. The term's number is stored, so that they are still flagged after later clean restarts.
 func (e *Engine) loadUnclean() error {
 	b, err := e.store.Record(uncleanRecord)
 	if err != nil {

@@ -23,8 +23,8 @@ var (
 	ErrInterceptorPanic = errors.New("internal error in a broker plugin")
 )
 
-// An InterceptError identifies the message that an [Interceptor] caused to fail. No message of the batch was
-// stored; a frontend that reports results per entry can remove this one and publish the rest again.
+// An InterceptError says which message of a batch failed because of an [Interceptor]. None of the batch was stored. If
+// the protocol reports a result per message, the frontend can remove the failed message and publish the rest again.
 type InterceptError struct {
 	Index int   // position in the batch
 	Err   error // wraps ErrRejected or ErrInterceptorPanic, unless the call was interrupted
@@ -47,13 +47,16 @@ type Target struct {
 // An Interceptor inspects each published message after authorization and before it is stored. It does not see
 // copies made by bindings, routes, dead-lettering or move tasks, nor messages marked Internal.
 type Interceptor interface {
-	// BeforePublish may edit the message, change its target, or reject it by returning an error. A new target
-	// must be a topic or an existing queue that the principal can write to.
+	// BeforePublish may edit the message, change its target, or reject it by returning an error. A new target must be a
+	// topic or an existing queue that the principal can write to.
 	//
-	// It runs concurrently, on the publishers' goroutines, with no engine lock held. The body, attribute values
-	// and strings may alias network buffers: replace them instead of writing to them, and do not retain them.
-	// The publish can still fail afterwards, and a retry is intercepted again. The context is canceled, at
-	// the latest, when the engine closes.
+	// Calls run concurrently, on the publishers' goroutines, with no engine lock held. The context is canceled no later
+	// than when the engine closes.
+	//
+	// The body, attribute values and strings may point into network buffers. Do not modify them in place or keep them
+	// after the call. To change one, assign a new value.
+	//
+	// The publish can still fail afterward. If the client retries, BeforePublish sees the message again.
 	BeforePublish(context.Context, Principal, *Target, *Message) error
 }
 
@@ -65,8 +68,8 @@ func (e *Engine) HookStats() HookStats {
 	return HookStats{e.interceptorPanics.Load(), e.events.panics.Load(), e.events.dropped.Load()}
 }
 
-// countAndSample increments a failure counter and reports whether to log this failure. Logging only at powers
-// of two keeps a client that can trigger failures from flooding the log.
+// countAndSample increments a failure counter and reports whether to log this failure. It picks the 1st, 2nd, 4th, 8th
+// and so on, so that a client cannot flood the log by causing failures.
 func countAndSample(counter *atomic.Int64) bool {
 	n := counter.Add(1)
 	return n&(n-1) == 0
@@ -129,7 +132,8 @@ func (c *Client) interceptMessage(ctx context.Context, to *Target, m *Message) (
 	m.Body, m.Attributes = slices.Clip(m.Body), slices.Clone(m.Attributes)
 	for _, interceptor := range e.interceptors {
 		if err := interceptor.BeforePublish(ctx, c.principal, to, m); err != nil {
-			// If shutdown or cancellation interrupted the call, report that. Clients do not retry after a rejection.
+			// The interceptor may have failed only because of shutdown or cancellation. Report that cause instead of a
+			// rejection, because clients do not retry rejected messages.
 			return cmp.Or(e.life.checkServing(), ctx.Err(), rejection(err))
 		}
 	}
@@ -140,16 +144,18 @@ func (c *Client) interceptMessage(ctx context.Context, to *Target, m *Message) (
 	if err == nil {
 		err = e.checkEdit(to.Queue, *to != from, &original, m)
 	}
-	// A client does not retry after a rejection, so report one only while the node is still serving.
+	// The error may only mean that the node has stopped serving. Do not report that as a rejection, because clients do
+	// not retry rejected messages.
 	if err != nil && e.life.checkServing() == nil {
 		return rejection(fmt.Errorf("changed by a plugin: %w", err))
 	}
 	return err
 }
 
-// rejection returns an ErrRejected whose text is short and printable, so that every protocol can carry it. The reason
-// is included as text but not wrapped. If it were wrapped, a frontend could mistake a plugin's ErrNoQueue, for example,
-// for an error about the queue that the client named.
+// rejection returns an ErrRejected whose text is short and printable, so that every protocol can carry it.
+//
+// It copies the reason's text but does not wrap the reason. Suppose that a plugin returns ErrNoQueue for a queue of its
+// own. If errors.Is could find that error, the frontend would report that the client's queue does not exist.
 func rejection(reason error) error {
 	return fmt.Errorf("%w: %.400s", ErrRejected, strings.Map(func(r rune) rune {
 		if !unicode.IsPrint(r) {
@@ -174,8 +180,11 @@ func (c *Client) checkReroute(to Target) error {
 	return c.AuthorizeTopic(access.Write, to.Topic)
 }
 
-// checkEdit returns an error if interceptors made a message invalid for its queue ("" for a topic). If the message was
-// already invalid and its target is unchanged, checkEdit returns nil so that the publish reports the usual error.
+// checkEdit returns an error if the interceptors made a message invalid for its destination. The queue name is empty if
+// the destination is a topic.
+//
+// If the original was invalid too and was not rerouted, the interceptors are not to blame. checkEdit then returns nil,
+// and the publish reports the usual validation error.
 func (e *Engine) checkEdit(queue string, rerouted bool, original, edited *Message) error {
 	cfg := new(QueueConfig)
 	if queue != "" {
@@ -197,8 +206,11 @@ func (e *Engine) checkEdit(queue string, rerouted bool, original, edited *Messag
 	return nil
 }
 
-// interceptBatch runs the interceptors for a publish outside a transaction. If they change a target, the batch may span
-// several destinations. To keep it atomic, the caller must then commit the returned transaction instead.
+// interceptBatch runs the interceptors for a publish that is not part of a transaction. Normally it returns the edited
+// messages, which the caller then publishes.
+//
+// An interceptor can also redirect a message to another queue or topic. Only a transaction can publish to several
+// destinations atomically, so interceptBatch then returns a Tx that holds all the messages. The caller must commit it.
 func (c *Client) interceptBatch(ctx context.Context, queue string, p TopicPublish, batch []Message) ([]Message, *Tx, error) {
 	msgs, ops, err := c.intercept(ctx, queue, p, batch)
 	if ops == nil {

@@ -123,7 +123,7 @@ func (lc *lifecycle) logError(what string, err error, args ...any) {
 // stopped reports whether the engine has failed or is closing.
 func (lc *lifecycle) stopped() bool { return isClosed(lc.failed) || isClosed(lc.closing) }
 
-// background runs f in a goroutine that Engine.Close waits for. After close it does nothing.
+// background runs f in a goroutine that Engine.Close waits for. If the lifecycle is already closed, f does not run.
 func (lc *lifecycle) background(f func()) {
 	lc.workMu.Lock()
 	defer lc.workMu.Unlock()

@@ -46,8 +46,9 @@ type moveStep struct {
 
 func moveEnds(s MoveState, f MoveFailure) moveStep { return moveStep{end: true, state: s, failure: f} }
 
-// runMove runs a task until it ends or the engine stops; a restart resumes it. Each step atomically updates
-// the source, the destinations and the task's counters.
+// runMove runs a move task until the task ends or the engine stops. An unfinished task resumes after a restart.
+//
+// Each step atomically updates the source queue, the destination queues and the task's counters.
 func (e *Engine) runMove(t *moveTask) {
 	r := &mover{moveTask: t, engine: e, hidden: map[Seq]int64{}}
 	for r.shouldContinue() {
@@ -140,9 +141,10 @@ func (r *mover) step(limit int) moveStep {
 	return s
 }
 
-// peek finds the next message to move, reading from storage if needed, and returns the name of its destination queue.
-// The name is empty if the message has expired or has no queue to return to. If the returned source queue is nil and
-// s.end is false, no message was ready and the caller should try again.
+// peek finds the next message to move, reading from storage if needed. It returns the source queue and the name of the
+// message's destination. The name is empty if the message has expired or has no queue to return to.
+//
+// If source is nil and s.end is false, no message was ready, and the caller should try again.
 func (r *mover) peek() (source *queue, to string, s moveStep) {
 	e := r.engine
 	err := e.withQueue(r.Source, func(q *queue) error {
@@ -206,7 +208,8 @@ func (r *mover) target(rec []byte) (string, moveStep, error) {
 	return s.DeadLetter.Source, moveStep{}, nil
 }
 
-// unreadable fails the task after a storage error. On shutdown it leaves the task to resume after restart.
+// unreadable returns the step that follows a storage error. Normally that step fails the task. If the error only means
+// that the engine is stopping, the task stays active and resumes after a restart.
 func (r *mover) unreadable(queue string, err error) moveStep {
 	if errors.Is(err, ErrStopped) {
 		return moveStep{}
@@ -215,7 +218,8 @@ func (r *mover) unreadable(queue string, err error) moveStep {
 	return moveEnds(MoveFailed, MoveFailureUnreadable)
 }
 
-// addTarget validates the named queue and adds it to targets, evicting the oldest entry if necessary.
+// addTarget checks that the named queue can receive the moved messages, and adds it to r.targets. If that list is full,
+// its oldest entry is dropped.
 func (r *mover) addTarget(source *queue, name string) moveStep {
 	to, err := r.engine.queue(name)
 	switch {
@@ -258,8 +262,10 @@ type movePick struct {
 	to     *queue // nil if the message has expired and is dropped
 }
 
-// move locks the source and targets in ID order and atomically moves up to limit messages. Expired messages
-// are dropped or, if dlq is set, returned for the caller to dead-letter.
+// move atomically moves up to limit messages from q to their destinations. It locks all the queues in ID order.
+//
+// Expired messages are not moved. If dlq is nil, move drops them. Otherwise it returns them for the caller to
+// dead-letter.
 func (r *mover) move(q, dlq *queue, limit int64) (moveStep, []Seq) {
 	locked := []*queue{q}
 	for _, name := range r.targets {

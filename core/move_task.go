@@ -159,7 +159,8 @@ func (m *moveTable) addLocked(t *moveTask) {
 	}
 }
 
-// beginLocked returns an error if the source has an active task or the node has too many.
+// beginLocked checks that a new task may start. It fails if the source queue already has an active task, or if the node
+// has too many active tasks.
 func (m *moveTable) beginLocked(source QID) error {
 	for _, t := range m.bySource[source] {
 		if t.State.active() {
@@ -227,8 +228,8 @@ func (m *moveTable) list(source QID, limit int) []MoveTask {
 	return out[:min(max(limit, 0), len(out))]
 }
 
-// update calls the edit function on the task and stores the result. If the task was deleted or that function returns
-// false, update stores nothing and returns false.
+// update calls edit(t) and stores the modified task. It stores nothing and returns false if the task was deleted or if
+// edit(t) returns false.
 func (m *moveTable) update(batch *commitBatch, t *moveTask, edit func(t *moveTask) bool) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -52,8 +52,10 @@ func (o *Owner) forget(q *queue) {
 	delete(o.leases, q)
 }
 
-// ReleaseOwner ends a session: it requeues the leased messages at their original positions and deletes the session's
-// memory queues. The optional "failed" callback selects the messages that count as failed deliveries.
+// ReleaseOwner ends a session. It requeues the session's leased messages at their original positions and deletes its
+// memory queues.
+//
+// A requeued message counts as a failed delivery if the callback returns true for it. The callback may be nil.
 func (c *Client) ReleaseOwner(o *Owner, failed func(Seq) bool) error {
 	o.mu.Lock()
 	leases, queues := o.leases, o.queues
@@ -108,7 +110,7 @@ func (q *queue) requeueLocked(seqs []Seq, selected func(*lease) bool) error {
 		if le == nil || !selected(le) {
 			continue
 		}
-		q.journal.putState(batch, le, le.stateAt(now)) // call before detachLocked clears le.owner, to set StateSession
+		q.journal.putState(batch, le, le.stateAt(now)) // reads le.owner, so it must precede detachLocked
 		q.detachLocked(i)
 		q.returnLeaseLocked(i)
 		q.journal.touchLane(batch, le.lane)

@@ -10,8 +10,10 @@ import (
 // MaxPeekBytes limits the body bytes in one Peek result. The last message may exceed it.
 const MaxPeekBytes = 4 << 20
 
-// Peek returns up to limit durable messages without leasing them, listed by group or priority with delayed messages
-// last. It also returns the position of the next page, or the starting position if no messages remain.
+// Peek returns up to limit durable messages without leasing them. They are listed by group or priority, with delayed
+// messages last.
+//
+// Pass the returned position to the next call to continue. If no messages remain, the position is unchanged.
 func (c *Client) Peek(_ context.Context, name string, after PeekPos, limit int) ([]Peeked, PeekPos, error) {
 	if err := c.authorize(access.Read, name); err != nil {
 		return nil, after, err

@@ -78,8 +78,8 @@ func (c *Client) Publish(ctx context.Context, name string, msgs []Message, out [
 	return appendPublished(out, pending), nil
 }
 
-// PublishAsync is like Publish but does not wait. Unless it returns an error, it calls the done callback once, in
-// commit order, when the messages are durable or the node has failed. The callback must not block.
+// PublishAsync is like Publish but does not wait. If it returns nil, the done callback runs exactly once, when the
+// messages are durable or the node has failed. Callbacks run in commit order and must not block.
 func (c *Client) PublishAsync(name string, msgs []Message, done func([]Published, error)) error {
 	if err := c.authorize(access.Write, name); err != nil {
 		return err
@@ -298,8 +298,8 @@ func (q *queue) publishLocked(user string, pending []pendingMessage, async func(
 	return done, nil
 }
 
-// checkCapacityLocked returns ErrQueueFull if the overflow policy rejects n more messages of that total size.
-// OverflowDropOldest always accepts; the queue is trimmed later.
+// checkCapacityLocked returns ErrQueueFull if the queue has no room for n more messages of the given total size. A
+// queue with OverflowDropOldest always accepts them and drops its oldest messages later.
 func (q *queue) checkCapacityLocked(n int, size int64) error {
 	if n == 0 {
 		return nil
@@ -343,8 +343,9 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 			continue
 		}
 		if d.lane.Kind == PlaceDelayed {
-			// The due time was computed before the queue was locked, and the delayed lane may have been read
-			// past that time since then. Raise the due time so that the message is not skipped.
+			// The due time was computed before the queue was locked, so it may be in the past by now. The delayed lane
+			// is read in due-time order and never goes back, so it could miss the message. Use the current time in that
+			// case.
 			d.lane.N = max(d.lane.N, uint64(q.engine.clock.Now()))
 		}
 		d.seq = q.engine.seq.takeSeq()

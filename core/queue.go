@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// queue is one loaded queue. It owns the lock and coordinates the components, which have no locks of their
-// own. The fields below mu, and the methods whose names end in Locked, require mu.
+// queue is a queue that is loaded in memory. Its components, such as the dispatcher and journal, have no locks of their
+// own. Hold mu to use the fields below it or to call a method whose name ends in Locked.
 type queue struct {
 	engine *Engine
 	name   string
@@ -43,7 +43,7 @@ type queue struct {
 	idleSweeps        int   // eviction passes since the queue was last used; see evictAfter
 }
 
-// newQueue returns a queue with state st whose lanes and leases are not loaded yet.
+// newQueue returns a queue with the counters and cursors in st. It does not load the queue's lanes or leases.
 func (e *Engine) newQueue(rec *queueRecord, qid QID, st QueueState) *queue {
 	q := &queue{engine: e, name: rec.Name, id: rec.ID}
 	q.lanes = laneSet{leases: &q.leases, budget: &e.budget, timer: q, durableTail: e.seq.lastSeq()}

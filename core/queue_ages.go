@@ -8,10 +8,11 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// ageTracker counts the messages of a FIFO queue that are still waiting out the queue's delay. Other queues keep
-// delayed messages in a separate lane with its own count, but a FIFO queue keeps them with their group to preserve
-// order. New messages are counted as they arrive. Messages stored before the queue was loaded, or before its delay was
-// set, are counted by one scan of storage when the count is first needed.
+// ageTracker counts the messages of a FIFO queue whose delivery delay has not elapsed. Other queues do not need it,
+// because they keep delayed messages in a separate lane. A FIFO queue keeps them in their group to preserve order.
+//
+// New messages are counted as they arrive. That misses messages stored before the queue was loaded or before its delay
+// was set. One scan of storage adds those when the count is first needed.
 type ageTracker struct {
 	spans   []ageSpan // oldest first
 	n       int64     // total number of messages in all spans
@@ -31,8 +32,8 @@ type ageSpan struct {
 	n                 int64
 }
 
-// maxAgeSpans is roughly how many ageSpans the queue's delay is divided into. This sets the precision: a message may
-// still be counted as delayed for up to delay/maxAgeSpans after it becomes ready.
+// maxAgeSpans sets the precision of ageTracker, which divides the queue's delay into about this many intervals. With a
+// 15-minute delay, for example, a ready message may be counted as delayed for almost a second too long.
 const maxAgeSpans = 1024
 
 // add counts a message that is newer than all others.
@@ -128,8 +129,10 @@ func (q *queue) countFIFODelayedLocked() (int64, error) {
 	}
 }
 
-// scanAgesLocked scans storage for messages that were enqueued after the given time and are not counted yet. It
-// releases q.mu for I/O. ageTracker.track and ageTracker.drop account for publishes and deletions during the scan.
+// scanAgesLocked adds to q.ages the stored messages that were enqueued after the given time and are not counted yet.
+//
+// It releases q.mu while it reads storage, so messages may be published or deleted during the scan. Those changes are
+// recorded by ageTracker.track and ageTracker.drop.
 func (q *queue) scanAgesLocked(after, delay int64) error {
 	r := &ageScan{store: q.engine.store, qid: q.journal.qid, after: after, deleted: make(map[Seq]struct{})}
 	r.end = cmp.Or(q.ages.from, q.engine.seq.lastSeq()+1)
@@ -204,7 +207,7 @@ func (r *ageScan) run() error {
 	return nil
 }
 
-// lane scans one lane, skipping messages that are past their delay.
+// lane scans the lane at p for messages that are still delayed.
 func (r *ageScan) lane(p Place, from Seq) error {
 	old := 0
 	read := func(limit int) error {

@@ -21,8 +21,8 @@ type attemptLease struct {
 // attemptCache holds the recent receive attempts of a FIFO queue, oldest first.
 type attemptCache []*attempt
 
-// replayAttempt returns the cached deliveries for o.AttemptID, if any, and restarts their visibility
-// timeouts.
+// replayAttempt handles a retried FIFO receive. If the result for o.AttemptID is cached, it returns the same deliveries
+// again and restarts their visibility timeouts.
 func (q *queue) replayAttempt(o *ReceiveOptions, out []Delivery) ([]Delivery, bool, error) {
 	q.mu.Lock()
 	if err := q.usableLocked(); err != nil {
@@ -60,7 +60,8 @@ func (q *queue) replayAttempt(o *ReceiveOptions, out []Delivery) ([]Delivery, bo
 	return q.deliver(picks, out), true, nil
 }
 
-// find returns the attempt with the given ID, or nil if it has expired or any of its leases has changed.
+// find returns the cached result of the receive with the given attempt ID. It returns nil if there is none, if the
+// result has expired, or if the lease of any of its messages has changed since.
 func (c attemptCache) find(leases *leaseTable, id string, now int64) *attempt {
 	for _, a := range c {
 		if a.id != id {

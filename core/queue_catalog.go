@@ -11,8 +11,10 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// catalog maps names to the queues that are loaded in memory. Lookups try it before storage. Storage may not reflect a
-// queue's creation or deletion until it is durable, so the queue always stays in the catalog until then.
+// catalog holds the queues that are loaded in memory, by name. A lookup tries the catalog first and then storage.
+//
+// While a queue's creation or deletion is being committed, storage may give the wrong answer. The queue therefore stays
+// in the catalog until that commit is durable.
 type catalog struct {
 	mu       sync.RWMutex
 	byName   map[string]*queue
@@ -220,9 +222,12 @@ func (e *Engine) create(user, name string, cfg QueueConfig, bound []*binding) (Q
 	return info, done, nil
 }
 
-// Configure passes a copy of the queue's configuration to the edit callback and stores the result, unless the callback
-// fails. The callback runs under the queue lock and may be called more than once. It must not change the queue's kind.
-// If it sets a dead-letter queue that does not accept messages from this queue, Configure returns ErrDeadLetterQueue.
+// Configure changes a queue's configuration. It passes a copy to the edit callback and, if the callback succeeds,
+// stores the result.
+//
+// The callback runs under the queue lock and may be called more than once. It must not change the queue's kind.
+//
+// Configure returns ErrDeadLetterQueue if the new dead-letter queue does not accept messages from this queue.
 func (c *Client) Configure(ctx context.Context, name string, edit func(*QueueConfig) error) (Queue, error) {
 	e := c.engine
 	if err := c.authorize(access.Manage, name); err != nil {
@@ -348,7 +353,8 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 	}
 	var done *commit
 	e := c.engine
-	// Wait for the stored bindings to load. A load error disables them, so it need not prevent the deletion.
+	// The queue's bindings are deleted with it, so wait until they are loaded. If loading failed, bindings are disabled
+	// anyway, and the deletion can go ahead.
 	<-e.bindings.ready
 	var memory *queue
 	err := e.withQueue(name, func(q *queue) error {

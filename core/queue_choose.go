@@ -33,8 +33,11 @@ func (dp *dispatcher) next(now int64, to *Consumer, left quota) (candidate, find
 	return c, f
 }
 
-// nextInOrder prefers requeued messages, then delayed messages that are due, then new messages. On a standard
-// queue with groups, due messages take turns with the other lanes so that they cannot starve any group.
+// nextInOrder returns the next message to deliver. Requeued messages come first, then messages whose delay has ended,
+// then new messages.
+//
+// On a standard queue with groups, the delayed lane instead takes turns with the other lanes, so that it cannot starve
+// a group.
 func (dp *dispatcher) nextInOrder(now int64, to *Consumer, left quota) (candidate, findResult) {
 	if dp.lanes.multiLane() {
 		if to != nil && left.rest <= 0 {
@@ -106,8 +109,10 @@ func (dp *dispatcher) nextInRing(now int64) (candidate, findResult) {
 	return candidate{}, foundNone
 }
 
-// rotate gives the next lane its turn after a message was taken. FIFO and priority lanes keep their turn while they
-// have ready messages. The result is true if this delivery assigned the message's group to the sticky consumer.
+// rotate is called after a message was taken, to give the next lane its turn. FIFO and priority lanes instead keep
+// their turn while they have ready messages.
+//
+// It returns true if this delivery assigned the message's group to the receiving consumer.
 func (dp *dispatcher) rotate(c *candidate, to *Consumer, delivered bool) (first bool) {
 	switch {
 	case c.cl != nil && !dp.lanes.fifo():

@@ -52,8 +52,8 @@ const (
 
 // QueueConfig holds the settings of a queue. See DefaultQueueConfig for the non-zero defaults.
 //
-// InOrder is for a queue that belongs to one session, whose client remembers which messages it was sent. Such a queue
-// always redelivers requeued messages first, regardless of their receive count and even if they have expired.
+// If InOrder is set, requeued messages are always redelivered first, even if they have expired or have been received
+// many times. It is meant for a queue that belongs to one session, whose client remembers which messages it was sent.
 type QueueConfig struct {
 	Kind              QueueKind         `json:"kind,omitzero"`
 	VisibilityTimeout time.Duration     `json:"visibility_timeout"` // 0 to MaxVisibility
@@ -103,8 +103,8 @@ type Queue struct {
 	Config     QueueConfig // its maps are shared and must not be modified
 }
 
-// QueueStats holds a queue's counters. Ready + InFlight + Delayed equals Messages, apart from pending
-// deletions.
+// QueueStats holds a queue's counters. Messages is the sum of Ready, InFlight and Delayed, except while deletions are
+// being committed.
 type QueueStats struct {
 	Messages int64
 	Bytes    int64 // total size of bodies and attributes
@@ -197,7 +197,7 @@ func (c *QueueConfig) metadataBytes() int {
 	return n
 }
 
-// pastRetention reports whether a message enqueued at that time has exceeded the retention period.
+// pastRetention reports whether a message with the given enqueue time is older than the queue's retention period.
 func (c *QueueConfig) pastRetention(enqueuedAt, now int64) bool {
 	keep := c.Retention.Milliseconds()
 	return keep > 0 && enqueuedAt != 0 && enqueuedAt+keep <= now
@@ -232,8 +232,8 @@ func (c *QueueConfig) expired(rec []byte, now int64) bool {
 	return keep > 0 && message.EnqueuedAt(rec)+keep <= now
 }
 
-// deadLettersExpired reports whether expired messages go to the dead-letter queue. If so, a timer expires
-// them even when this queue has no consumers; see queue.expiryScanAt.
+// deadLettersExpired reports whether expired messages go to the dead-letter queue. They must get there even if no one
+// receives from this queue, so a timer looks for them (see queue.expiryScanAt).
 func (c *QueueConfig) deadLettersExpired() bool { return c.Kind != KindMemory && c.ExpiredToDLQ }
 
 // deadLetterAt returns the time at which a message expires and is dead-lettered, or 0 if that never happens.

@@ -73,7 +73,8 @@ func (e *Engine) deadLetter(q, dlq *queue, seqs []Seq) error {
 	return err
 }
 
-// writeDeadLetters adds the moves to the open batch. Messages that cannot be moved become ready again.
+// writeDeadLetters moves the given messages from q to dlq as part of the open batch. A message that cannot be moved
+// becomes ready in q again.
 func (e *Engine) writeDeadLetters(q, dlq *queue, seqs []Seq) (*commit, error) {
 	lockBoth(q, dlq)
 	defer unlockBoth(q, dlq)
@@ -134,9 +135,10 @@ func expiredBefore(rec []byte) bool {
 	return message.Decode(rec, &s) == nil && s.DeadLetter.Reason == DeadLetterExpired
 }
 
-// deadLetterLocked atomically moves a message to dlq, or drops it if dlq is nil. The ID, body, attributes,
-// group and receive count are preserved. Unless dlq is FIFO, retention still counts from the original enqueue
-// time.
+// deadLetterLocked atomically moves a message to dlq, or drops it if dlq is nil.
+//
+// The message keeps its ID, body, attributes, group and receive count. Its retention period restarts only if dlq is a
+// FIFO queue.
 func (q *queue) deadLetterLocked(batch *commitBatch, le *lease, rec []byte, dlq *queue, reason DeadLetterReason) {
 	q.journal.putDrop(batch, le)
 	q.leases.releaseCursor(le)

@@ -49,9 +49,10 @@ func (o dedupOverlay) durable(n uint64, keys []dedupKey) {
 	}
 }
 
-// findDuplicates marks messages that duplicate an earlier publish or another pending message. It returns the
-// count and total size of the non-duplicates, and the number of the batch that must be durable before the
-// duplicates are acknowledged.
+// findDuplicates marks each pending message that duplicates an earlier publish or another pending message. It returns
+// the count and total size of the remaining messages.
+//
+// A duplicate must not be acknowledged before its original is durable. waitFor is the number of the batch to wait for.
 func (o dedupOverlay) findDuplicates(x *dedupIndex, qid QID, pending []pendingMessage) (fresh int, size int64, waitFor uint64, err error) {
 	var batch map[dedupKey]*pendingMessage
 	// Search up to the current time. A concurrent publish may have stored the same ID after these messages were
@@ -100,8 +101,10 @@ func (o *dedupOverlay) add(x *dedupIndex, batch *commitBatch, qid QID, d *pendin
 	x.arm()
 }
 
-// dedupFilter avoids storage reads for deduplication IDs that were never seen. It keeps one Bloom filter per minute, at
-// about 1.5 bytes per ID. Minutes from before the engine started have no filter, so any ID may be in them.
+// dedupFilter tells when a deduplication ID is certainly new, which saves a storage read. It keeps one Bloom filter for
+// each minute's IDs, at about 1.5 bytes per ID.
+//
+// There are no filters for the minutes before the engine started. Those minutes must be checked in storage.
 type dedupFilter struct {
 	mu      sync.Mutex
 	from    uint32 // first minute covered by the filters
@@ -121,7 +124,8 @@ const (
 	bloomHashes = 6
 )
 
-// bits calls visit with each of the key's bit positions until it returns false.
+// bits calls visit with the position of each Bloom filter bit that represents key k in queue q. It stops if visit
+// returns false.
 func (k dedupKey) bits(q QID, visit func(word, bit uint32) bool) bool {
 	h1, h2 := uint32(q), uint32(q>>32)
 	for i := 0; i < 16; i += 8 {
@@ -185,7 +189,7 @@ type dedupIndex struct {
 	armed  atomic.Bool
 }
 
-// start initializes the filter and schedules expiry of any stored entries.
+// start initializes the Bloom filters. If storage holds deduplication entries, it schedules their expiry.
 func (x *dedupIndex) start() error {
 	// The Bloom filters start empty, but storage may hold IDs from earlier in this minute. The filters are therefore
 	// reliable only from the next minute on.

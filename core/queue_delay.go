@@ -61,8 +61,10 @@ func (d *delayedLane) durable(n uint64) {
 	}
 }
 
-// end returns the due time at which a read from storage must stop (exclusive). Reads only move forward, so one that
-// went past the due time of an uncommitted message would miss that message permanently.
+// end returns the due time before which a read from storage must stop.
+//
+// An uncommitted message is not in storage yet, and reads only move forward. If a read went past that message's due
+// time, the message would never be found.
 func (d *delayedLane) end(now int64) uint64 {
 	end := uint64(now) + 1
 	for _, p := range d.pending {

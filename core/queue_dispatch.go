@@ -71,9 +71,10 @@ func (dp *dispatcher) ensureLane(p Place, ls laneState, fresh bool) *lane {
 func (dp *dispatcher) restore(r Ref, ms MessageState, now int64) {
 	l := dp.lanes.get(r.Place)
 	ready := ms.VisibleAt <= now || ms.Flags&change.StateSession != 0
-	// If the lane already has too many requeued messages in memory, leave this lease in storage to be read later. That
-	// is safe only for a message that the lane's cursor has passed. Any other message would look new without a lease in
-	// memory.
+	// If the lane already has too many requeued messages in memory, leave this lease in storage to be read later.
+	//
+	// Do so only if the lane's cursor has passed the message. Otherwise the cursor would reach the message, find no
+	// lease in memory, and deliver it as new.
 	if ready && l != nil && r.Seq < l.pos && (l.spill != 0 || int64(l.numReturned) >= dp.lanes.budget.returnedMax.Load()) {
 		if l.spill == 0 {
 			l.spill = r.Seq
@@ -90,8 +91,9 @@ func (dp *dispatcher) restore(r Ref, ms MessageState, now int64) {
 	dp.lanes.leases.schedule(i, ms.VisibleAt)
 }
 
-// adopt rebuilds the lease for a receipt whose lease is not in memory, and marks the message as ready. The receive
-// counts come from the delivery record st if one was stored, and otherwise from the receipt.
+// adopt rebuilds a lease that is not in memory when a client presents its receipt. It marks the message as ready.
+//
+// If recorded is true, the receive counts come from the delivery record st. Otherwise they come from the receipt.
 func (dp *dispatcher) adopt(r *Receipt, l *lane, rec []byte, st MessageState, recorded bool) int32 {
 	i, le := dp.lanes.leases.add(r.Ref.Seq)
 	le.place, le.lane = r.Ref.Place, l
@@ -219,9 +221,11 @@ func (dp *dispatcher) skipBlocked() {
 	}
 }
 
-// sweepRing removes lanes with nothing to deliver from the round-robin rings. Ordinary receives remove such lanes as
-// they reach them, but selector and sticky receives bypass the main ring, so empty lanes would pile up there. To spread
-// the cost, sweepRing does nothing until about half of the lanes may be empty.
+// sweepRing removes lanes with nothing to deliver from the round-robin rings. To spread the cost, it does nothing until
+// about half of the lanes may be empty.
+//
+// An ordinary receive removes empty lanes as it reaches them. A receive with a selector or sticky groups bypasses the
+// main ring, so without sweepRing empty lanes would pile up there.
 func (dp *dispatcher) sweepRing() {
 	const minSweep = 64
 	if dp.emptied++; dp.emptied < minSweep+max(len(dp.lanes.ring), dp.sticky.scheduledLanes())/2 {
@@ -286,7 +290,8 @@ func (dp *dispatcher) resume(now int64) (n int) {
 	return n
 }
 
-// recheckDelays reschedules all delayed FIFO lanes after a configuration change.
+// recheckDelays is called after a configuration change, which may have altered the queue's delay. It reschedules every
+// FIFO lane that is waiting for that delay to end.
 func (dp *dispatcher) recheckDelays() { dp.wake(dp.resume(math.MaxInt64)) }
 
 // joinGroups registers a consumer for sticky message groups. It creates dp.sticky for the first such consumer.

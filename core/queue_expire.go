@@ -16,8 +16,8 @@ const evictAfter = 2
 // minCatalogLimit is how many queues may be loaded before idle ones are unloaded without waiting for the next sweep.
 const minCatalogLimit = 16 << 10
 
-// expirePause is the minimum interval between on-demand expiry scans of a queue. A scan visits every lane, so
-// the interval grows by expirePause for every expireLanes lanes.
+// An expiry scan visits every lane of a queue, so on-demand scans are rate limited. They are at least expirePause
+// apart. Larger queues wait longer: one more expirePause per 1000 lanes (expireLanes).
 const (
 	expirePause = time.Second
 	expireLanes = 1000
@@ -46,9 +46,10 @@ func (e *Engine) sweep() {
 	}
 }
 
-// sweepOnce calls sweepQueue for every stored queue. The heads map holds the enqueue time of each queue's oldest
-// message, as found by the previous sweep. It avoids loading a queue in which nothing can have expired yet. sweepOnce
-// returns the updated map for the next sweep.
+// sweepOnce calls sweepQueue for every stored queue.
+//
+// The heads map holds the enqueue time of each queue's oldest message, as found by the previous sweep. A queue need not
+// be loaded if that message cannot have expired yet. The result is the map to pass to the next sweep.
 func (e *Engine) sweepOnce(heads map[QID]int64) map[QID]int64 {
 	const pageNames = 1000
 	type named struct {
@@ -142,8 +143,8 @@ func (q *queue) evict() int64 {
 	return q.headAt
 }
 
-// trim evicts queues unused since the last trim. Without it, a client that publishes to very many queues
-// could exhaust memory between sweeps.
+// trim unloads the queues that have not been used since it last ran. The periodic sweep does this too, but a client
+// that publishes to very many queues could exhaust memory before the next sweep.
 func (e *Engine) trim() {
 	for _, q := range e.queues.all() {
 		if q.memory == nil && !e.life.stopped() {
@@ -193,8 +194,8 @@ func (q *queue) scheduleExpiryNowLocked() {
 	}
 }
 
-// expireBatch drops up to dropBatch expired messages, or reserves them for dead-lettering if setAside is
-// true.
+// expireBatch deletes one batch of expired messages (at most dropBatch). If setAside is true, it only reserves the
+// messages, and the caller dead-letters them.
 func (q *queue) expireBatch(setAside bool) ([]Seq, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -309,8 +310,8 @@ func (q *queue) expireDueLocked(now int64, picks *[]pick) error {
 
 // dropExpired drops or dead-letters messages that a receive leased and then found to be expired.
 func (q *queue) dropExpired(seqs []Seq) {
-	// Wait for the commit, because the caller is about to retry and the FIFO groups of the expired messages
-	// stay blocked until the deletion is durable.
+	// In a FIFO queue, an expired message blocks its group until the deletion is durable. The caller is about to retry
+	// its receive, so wait for the commit.
 	if q.config().Kind == KindFIFO {
 		defer q.engine.seq.flush()
 	}
@@ -354,7 +355,8 @@ func (q *queue) dropLeased(seqs []Seq, setAside bool) error {
 	return err
 }
 
-// startTrimLocked enforces OverflowDropOldest in the background if the queue is over its limits.
+// startTrimLocked starts dropping the oldest messages in the background if the queue is over its limits and uses
+// OverflowDropOldest.
 func (q *queue) startTrimLocked() {
 	if q.trimming || q.rec.Config.Overflow != OverflowDropOldest || !q.needsTrimLocked(0, 0) {
 		return
@@ -387,8 +389,8 @@ func (q *queue) startExpiryLocked() {
 	})
 }
 
-// trimBatch drops a batch of the oldest messages. It reports whether to call it again once the batch is
-// durable.
+// trimBatch drops a batch of the oldest messages. If it returns true, the caller should wait for the deletion to be
+// durable and call it again.
 func (q *queue) trimBatch() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -420,12 +422,13 @@ func (q *queue) trimBatch() bool {
 	return false
 }
 
-// needsTrimLocked reports whether OverflowDropOldest must drop a message, after adjusting the queue's totals by n
-// messages of the given total size.
+// needsTrimLocked reports whether OverflowDropOldest must drop a message. It evaluates the queue as if n were added to
+// its message count and size to its byte count.
 //
-// In-flight messages cannot be dropped. If they filled the limit, each new message would be dropped on arrival, so they
-// do not count toward MaxMessages. They do count toward MaxBytes, because their size is not tracked separately. To
-// compensate, MaxBytes never drops the last waiting message.
+// In-flight messages cannot be dropped. If they used up a limit, every new message would be dropped on arrival. Each
+// limit avoids this in its own way:
+//   - MaxMessages does not count in-flight messages.
+//   - MaxBytes counts them, as their size is not tracked separately, but it never drops the last waiting message.
 func (q *queue) needsTrimLocked(n, size int64) bool {
 	c := &q.rec.Config
 	waiting := q.journal.state.Messages - q.leases.held() + n

@@ -7,9 +7,11 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// journal turns the operations on one queue into storage edits and keeps the stored counters and cursors
-// consistent with those edits. Methods that take a batch require the sequencer lock. Every operation must end
-// with a call to snapshot.
+// journal turns the operations on one queue into storage edits. It also updates the stored counters and cursors to
+// match.
+//
+// The caller must hold the sequencer lock for any method that takes a batch, and must end every operation by calling
+// journal.snapshot.
 type journal struct {
 	listener commitListener
 	lanes    *laneSet
@@ -35,7 +37,8 @@ func (j *journal) stored() bool { return j.lanes.cfg.Kind != KindMemory }
 // their record is never written.
 const recordDeferMS = 100
 
-// watermarkStep is how far QueueState.Watermark jumps ahead of a delivered message, so that it rarely has to change.
+// watermarkStep is a margin in sequence numbers. When a delivery raises QueueState.Watermark, it sets the watermark
+// this far past the delivered message, so that the next deliveries need not raise it again.
 const watermarkStep = 4096
 
 // deferredRecord identifies a lease whose delivery record has not been written yet.
@@ -143,16 +146,19 @@ func (j *journal) snapshot(batch *commitBatch) {
 	}
 	delta.state = j.state
 	if delta.stateEdit == 0 && j.stored() {
-		// Append an empty edit for the queue state, which commitBatch.seal fills in. Its key sorts right after the
-		// queue's messages, so storage inserts it faster if it also follows them in the batch.
+		// Reserve a slot in the batch for the queue state; commitBatch.seal fills it in later. Storage inserts keys
+		// faster in sorted order, and this key sorts right after the queue's messages.
 		batch.change.Edits = append(batch.change.Edits, change.Edit{Kind: change.EditPutQueueState, Ref: Ref{QID: j.qid}})
 		delta.stateEdit = len(batch.change.Edits)
 	}
 	j.lastBatch = batch.n
 }
 
-// advanceOldState raises QueueState.OldState, the sequence number from which delivery records are read when the queue
-// loads. Finding it means scanning all leases, so the scan runs only after enough deletions to amortize its cost.
+// advanceOldState raises QueueState.OldState. When the queue loads, it reads delivery records starting at that sequence
+// number.
+//
+// Finding the new value takes a scan of all leases. To spread that cost, the scan runs only after enough messages have
+// been deleted.
 func (j *journal) advanceOldState() {
 	if j.lanes.tail.spill != 0 {
 		return
@@ -172,9 +178,10 @@ func (j *journal) advanceOldState() {
 	j.state.OldState = oldest
 }
 
-// canDefer reports whether writing the delivery record of a timed lease may be postponed. Only the first
-// write qualifies: once a record exists, the lease may be dropped from memory, so the stored receive count
-// must be current.
+// canDefer reports whether writing the delivery record of a timed lease may be postponed.
+//
+// Only a message's first record may be postponed. Once a record exists, the lease can be dropped from memory and
+// rebuilt from that record, so the record's receive count must stay up to date.
 func (j *journal) canDefer(le *lease) bool {
 	return j.lanes.cfg.Marks == MarksAsync && j.stored() && le.lane != nil && !le.recorded
 }
@@ -186,8 +193,8 @@ func (j *journal) deferRecord(le *lease, now int64) {
 	if le.recorded {
 		return
 	}
-	// Appending would not keep the list sorted and unique. Selectors lease messages out of order, and a message that
-	// was requeued before its record was written is already in the list.
+	// Insert the message in sorted order, because selectors lease messages out of order. It may already be in the list
+	// if it was requeued before its delivery record was written.
 	if i, ok := slices.BinarySearch(le.lane.unrecorded, le.seq); !ok {
 		le.lane.unrecorded = slices.Insert(le.lane.unrecorded, i, le.seq)
 	}
@@ -222,10 +229,10 @@ func (j *journal) flushDeferred(seq *sequencer, now int64) {
 	j.deferred = slices.Delete(j.deferred, 0, n)
 }
 
-// raiseWatermark keeps QueueState.Watermark above every message delivered without a delivery record. After a crash,
-// messages below the watermark are flagged as possibly redelivered.
+// raiseWatermark keeps QueueState.Watermark above every message that is delivered without a delivery record. A crash
+// leaves no other trace of those deliveries, so messages below the watermark are then flagged as possibly redelivered.
 //
-// It returns true if the delivery must wait for the new watermark to become durable. Only deliveries to a session wait.
+// It returns true if the delivery must wait until the new watermark is durable. That happens only for session leases.
 func (j *journal) raiseWatermark(batch *commitBatch, picks []pick, session bool, durable uint64) bool {
 	if !j.stored() {
 		return false

@@ -19,13 +19,16 @@ const (
 	maxReturned      = 64 << 10
 )
 
-// lane is an ordered sequence of messages within a queue. First deliveries come from an in-memory cache (win), and
-// redeliveries come from a heap of requeued messages (returned).
+// lane is an ordered sequence of messages within a queue. Redeliveries come from a heap (lane.returned). First
+// deliveries come from a cache (lane.win), which holds consecutive messages starting at lane.pos.
 //
-// The win cache holds consecutive never-received messages, starting at pos. If atTail is set, win reaches the newest
-// message and publishes are appended to it. Otherwise the messages from lane.next onward must be read from storage.
-// Meanwhile a second cache (recent) collects the latest publishes. When the reads reach those messages, the second
-// cache is merged into win and atTail is set again.
+// If atTail is set, the cache reaches the newest message, and publishes are appended to it. Otherwise the undelivered
+// messages are in three parts, oldest first:
+//   - the messages cached in lane.win
+//   - a gap that starts at lane.next and must be read from storage
+//   - the latest publishes, cached in lane.recent
+//
+// Once reads have closed the gap, lane.recent is merged into lane.win and atTail is set again.
 type lane struct {
 	place Place
 	count int64 // number of undeleted messages; not maintained for the queue's default (tail) lane
@@ -61,8 +64,10 @@ type lane struct {
 	offered   Seq // message of this FIFO group that was most recently offered to waiting receivers
 }
 
-// storedCursor returns the position from which to read the lane after a restart. Earlier messages are found only
-// through their delivery records, so the position stops at the first leased message that has no record yet.
+// storedCursor returns the position from which to read the lane after a restart.
+//
+// A restart finds a message before that position only if it has a delivery record. The position must therefore not pass
+// a leased message whose record has not been written yet.
 func (l *lane) storedCursor() Seq {
 	if len(l.unrecorded) > 0 {
 		return min(l.unrecorded[0], l.pos)
@@ -70,7 +75,8 @@ func (l *lane) storedCursor() Seq {
 	return l.pos
 }
 
-// entry is a message in a window. A nil record is a hole left by a message taken out of order.
+// entry is a message cached in a window. If the message is taken out of order, its entry stays behind with a nil rec
+// and is called a hole.
 type entry struct {
 	seq Seq
 	due uint64 // due time; 0 outside the delayed lane
@@ -152,8 +158,10 @@ func (w *window) remove(p position) {
 // startsWithHole reports whether the message of the first entry was already taken out of order.
 func (w *window) startsWithHole() bool { return w.len() > 0 && w.front().rec == nil }
 
-// trim removes already taken messages from the front of the window and advances the cursor past them. A restart still
-// finds such a message. Either it has a delivery record, or it is in l.unrecorded, which storedCursor never passes.
+// trim removes already taken messages from the front of the window and advances the cursor past them.
+//
+// This cannot lose a message in a restart. A taken message either has a delivery record or is listed in l.unrecorded,
+// which holds back the stored cursor.
 func (l *lane) trim() {
 	for l.win.startsWithHole() {
 		l.pos = max(l.pos, l.win.pop().seq+1)
@@ -165,7 +173,7 @@ func (w *window) reset() {
 	*w = window{budget: w.budget}
 }
 
-// add appends a new message. If the keep argument is false, the record is not cached.
+// add appends a new message to the lane. It may cache the message's record only if keep is true.
 func (l *lane) add(s Seq, rec []byte, keep bool) {
 	prior := l.newest
 	l.newest = s
@@ -187,8 +195,9 @@ func (l *lane) add(s Seq, rec []byte, keep bool) {
 	l.recent.push(entry{seq: s, rec: rec})
 }
 
-// mergePage appends a page read from the range [l.next, end), skipping messages for which the "known" callback returns
-// true. The "more" argument is true if the read stopped before the end of the range.
+// mergePage adds a page of stored messages to the lane's cache. It skips each message for which known(seq) is true.
+//
+// The page was read from the range [l.next, end). If more is true, the read stopped before the end of that range.
 func (l *lane) mergePage(page []entry, end Seq, more bool, known func(Seq) bool) {
 	for _, e := range page {
 		if e.seq >= l.next && !known(e.seq) {
@@ -250,7 +259,8 @@ func (l *lane) since(from Seq) (entries []entry, all bool) {
 	return live[i:], true
 }
 
-// estimateReady estimates the number of ready, durable messages. Any backlog still in storage counts as pageEntries.
+// estimateReady estimates the number of ready, durable messages. It counts the entries in memory. If more may be in
+// storage, it adds one page's worth (pageEntries).
 func (l *lane) estimateReady(durableTail Seq) int {
 	n := l.numReturned + l.win.countUpTo(durableTail)
 	if l.spill != 0 || !l.atTail && l.next <= durableTail {

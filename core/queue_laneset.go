@@ -85,7 +85,8 @@ type candidate struct {
 	cl    *cursorLane // set if a selector found the message
 }
 
-// poisonThreshold is the receive count above which a message lets later messages overtake it.
+// poisonThreshold is the receive count above which a message is suspected of being unprocessable ("poison"). Later
+// messages may then be delivered ahead of it, so that it does not hold them up.
 const poisonThreshold = 3
 
 // all returns the tail lane followed by the other lanes in no particular order.
@@ -189,8 +190,8 @@ func (ls *laneSet) estimateReady() int {
 	return n
 }
 
-// nextInLane returns the lane's oldest ready message. Requeued messages are normally older than unreceived
-// messages, but may be newer if a selector took them out of order.
+// nextInLane returns the lane's oldest ready message. That is usually a requeued message, if there is one. However, a
+// selector can take messages out of order, so a message that was never received may be older.
 func (ls *laneSet) nextInLane(l *lane) (candidate, findResult) {
 	le := ls.leases.firstReturned(l)
 	switch {
@@ -251,7 +252,8 @@ func (ls *laneSet) isPoison(c *candidate) bool {
 	return c.index >= 0 && ls.cfg.Kind == KindStandard && !ls.cfg.InOrder && ls.leases.slab[c.index].receives > poisonThreshold
 }
 
-// firstByPriority moves the highest-priority lane to the front of the ring, which has at most ten lanes.
+// firstByPriority moves the highest-priority lane to the front of the ring. A linear search is enough, because there
+// are only ten priorities.
 func (ls *laneSet) firstByPriority() {
 	for i, l := range ls.ring {
 		if l.place.N < ls.ring[0].place.N {

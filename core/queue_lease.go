@@ -80,8 +80,8 @@ func (l *lease) held(now int64) bool {
 	return l.status == leaseInFlight && (l.deadline == 0 || now < l.deadline)
 }
 
-// leaseTable stores a queue's leases in a slab, indexed by sequence number and bucketed by deadline. Adding,
-// finding and removing a lease take constant time.
+// leaseTable stores a queue's leases in a single slice (the slab) and reuses its free slots. It can look leases up by
+// sequence number or by deadline. Adding, finding and removing a lease take constant time.
 type leaseTable struct {
 	slab    []lease
 	free    int32 // head of the free list; -1 if empty
@@ -143,7 +143,7 @@ func (t *leaseTable) remove(i int32) {
 	}
 }
 
-// schedule sets the deadline of entry i and puts it into its bucket.
+// schedule sets the deadline of lease i and moves the lease to the bucket for that deadline.
 func (t *leaseTable) schedule(i int32, deadline int64) {
 	t.unschedule(i)
 	t.slab[i].deadline = deadline
@@ -208,7 +208,8 @@ func (t *leaseTable) dropFirst() {
 	delete(t.buckets, tick)
 }
 
-// expire unschedules one expired entry and returns its index, or -1 if there is none.
+// expire finds a lease whose deadline has passed and removes it from its deadline bucket. It returns the lease's index,
+// or -1 if no lease has expired.
 func (t *leaseTable) expire(now int64) int32 {
 	if d := t.due(); d == 0 || d > now {
 		return -1
@@ -269,8 +270,9 @@ func (t *leaseTable) firstReturned(l *lane) *lease {
 	return nil
 }
 
-// pushReturned adds s to a heap of n requeued messages. The heap may also hold stale entries, for messages that have
-// since been leased again or deleted. pushReturned removes those once they make up most of the heap.
+// pushReturned adds s to h, a heap of requeued messages that has n valid entries. Its other entries are stale: their
+// messages have been leased again or deleted. pushReturned removes the stale entries once they make up most of the
+// heap.
 func (t *leaseTable) pushReturned(h *minHeap[Seq], s Seq, n int) {
 	h.push(s, cmp.Less)
 	const maxStale = 256
@@ -284,8 +286,8 @@ func (t *leaseTable) pushReturned(h *minHeap[Seq], s Seq, n int) {
 	})
 }
 
-// releaseCursor lets the lane's stored cursor advance past a message that now has a delivery record or is
-// deleted.
+// releaseCursor is called when a leased message gets a delivery record or is deleted. The lane's stored cursor may then
+// advance past the message (see lane.storedCursor).
 func (t *leaseTable) releaseCursor(le *lease) {
 	l := le.lane
 	if l == nil {

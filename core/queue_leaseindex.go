@@ -5,8 +5,10 @@ import "iter"
 // leaseRun is the number of consecutive sequence numbers per leaseIndex block.
 const leaseRun = 8
 
-// leaseIndex maps sequence numbers to indexes in leaseTable.slab. Consecutive messages are usually received and deleted
-// together, so it stores them in blocks. A block costs one CPU cache miss instead of one per message.
+// leaseIndex finds a message's slot in leaseTable.slab by its sequence number.
+//
+// Consecutive messages are usually received and deleted together, so their entries share a block. Looking them all up
+// then costs one CPU cache miss, not one per message.
 type leaseIndex struct {
 	runs map[Seq]int32     // maps seq/leaseRun to the index of a block in the slice below
 	all  [][leaseRun]int32 // blocks; each entry is a slab index plus 1, or 0 if there is no lease

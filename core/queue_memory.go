@@ -36,7 +36,8 @@ func (m *memoryBuffer) full(cfg *QueueConfig, st *QueueState, n int, size int64)
 	return st.Messages > 0 && st.Bytes+size > guaranteedMemoryBytes && m.bytes.Load() >= maxMemoryBytes
 }
 
-// rejects reports whether the overflow policy rejects n more messages. OverflowClose also closes the queue.
+// rejects reports whether the queue's overflow policy rejects n more messages. Under OverflowClose, a rejection also
+// closes the queue.
 func (m *memoryBuffer) rejects(cfg *QueueConfig, st *QueueState, n int, size int64) bool {
 	if cfg.Overflow == OverflowDropOldest || !m.full(cfg, st, n, size) {
 		return false
@@ -48,7 +49,8 @@ func (m *memoryBuffer) rejects(cfg *QueueConfig, st *QueueState, n int, size int
 	return true
 }
 
-// makeRoom reports whether another message fits, first dropping the oldest ready ones if the policy allows.
+// makeRoom reports whether another message of the given size fits in the queue. Under OverflowDropOldest, it first
+// drops the oldest ready messages as needed.
 func (m *memoryBuffer) makeRoom(cfg *QueueConfig, st *QueueState, tail *lane, size int64) bool {
 	for m.full(cfg, st, 1, size) {
 		if cfg.Overflow != OverflowDropOldest || tail.win.len() == 0 {
@@ -75,8 +77,8 @@ func (m *memoryBuffer) dropLeased(s Seq) {
 	delete(m.leased, s)
 }
 
-// peek visits the messages starting at the sequence number "from". Leased messages come first, followed by the
-// never-received messages in w up to and including the sequence number "last".
+// peek visits the leased messages, and then the never-received messages in w. It skips sequence numbers < from. In w,
+// it also skips sequence numbers > last.
 func (m *memoryBuffer) peek(w *window, from, last Seq, visit func(s Seq, rec []byte) bool) {
 	for _, s := range slices.Sorted(maps.Keys(m.leased)) {
 		if s >= from && !visit(s, m.leased[s]) {
@@ -90,9 +92,11 @@ func (m *memoryBuffer) peek(w *window, from, last Seq, visit func(s Seq, rec []b
 	}
 }
 
-// DeclareMemory creates a bounded queue that is never stored and is deleted when its owner is released. It
-// delivers in publish order and ignores delays, priorities and groups. With OverflowClose, the first overflow
-// runs the closed callback in a new goroutine. DeclareMemory returns ErrQueueExists if the name is taken.
+// DeclareMemory creates a memory queue, which is bounded, never stored, and deleted when its owner o is released. It
+// returns ErrQueueExists if the name is taken.
+//
+// The queue delivers in publish order and ignores delays, priorities and groups. If cfg.Overflow is OverflowClose, the
+// first overflow calls closed() in a new goroutine.
 func (c *Client) DeclareMemory(name string, cfg QueueConfig, o *Owner, closed func()) (Queue, error) {
 	e := c.engine
 	if !validQueueName(name) {

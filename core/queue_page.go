@@ -10,8 +10,10 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// pager reads the messages of one queue from storage into its lanes and selector cursors. Callers hold the
-// queue lock. Page reads release it during I/O, so each one checks afterward that its result still applies.
+// pager reads the messages of one queue from storage into its lanes and selector cursors.
+//
+// Callers hold the queue lock, but a page read releases it during I/O. The queue may change meanwhile, so each read
+// then checks that its result is still valid.
 type pager struct {
 	store    Store
 	name     string // queue name, for errors
@@ -104,8 +106,8 @@ func (pg *pager) readAhead(limit int, to *Consumer) error {
 	return nil
 }
 
-// fetch reads a lane's next page of messages from storage. Storage also returns writes that are not synced yet and must
-// not be delivered, so the read stops at the newest durable message.
+// fetch reads a lane's next page of messages from storage. It stops at the newest durable message. Storage may already
+// show later ones, but they must not be delivered until they are synced.
 func (pg *pager) fetch(l *lane) error {
 	if l.paging {
 		pg.paged.Wait()

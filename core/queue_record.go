@@ -73,7 +73,8 @@ func (s *QueueState) fields() [queueStateFields]uint64 {
 
 const queueStateFields = 12
 
-// encodeSeqDelta returns 1 plus the zigzag encoding of s-base, or 0 if s is 0.
+// encodeSeqDelta encodes s as its difference from base. Zigzag encoding keeps negative differences small. The result is
+// then increased by 1, which reserves 0 for s == 0.
 func encodeSeqDelta(s, base Seq) uint64 {
 	if s == 0 {
 		return 0

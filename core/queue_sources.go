@@ -8,9 +8,11 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Source records index queues by their dead-letter queue. Each is written in the Change that creates,
-// configures or deletes the source queue. The index is stored so that startup need not read every queue.
-// Records refer to the dead-letter queue by name, so they survive its deletion and re-creation.
+// A source record states that one queue (the source) uses another as its dead-letter queue. These records let the
+// engine list a dead-letter queue's sources without reading every queue at startup.
+//
+// A record is updated in the same Change that creates, configures or deletes the source. It identifies the dead-letter
+// queue by name, so it stays valid if that queue is deleted and created again.
 
 // sourceVersion is the format version of a source record. The record's value contains nothing else.
 const sourceVersion = 1
@@ -24,7 +26,8 @@ func sourcePrefix(deadLetter string) string {
 	return fmt.Sprintf(sourceRecords+"%03x/%s/", len(deadLetter), deadLetter)
 }
 
-// putSource updates the index when a queue's dead-letter queue changes. An empty name means none.
+// putSource updates the named queue's source record when its dead-letter queue changes. The last two arguments name the
+// old and the new dead-letter queue; "" means none.
 func (batch *commitBatch) putSource(name, before, now string) {
 	if before == now {
 		return
@@ -57,8 +60,10 @@ func (c *Client) Sources(ctx context.Context, name, after string, max int) ([]st
 	return names, err
 }
 
-// DeadLetterQueues returns up to max names visible to c that are configured as dead-letter queues, whether or
-// not they exist. Names are ordered by length and then by value, starting after the given name.
+// DeadLetterQueues lists the names that queues have configured as their dead-letter queue, even if no queue has that
+// name. It omits names that the client may not see.
+//
+// Names are sorted by length, then by their bytes. It returns up to max of them, starting after the given name.
 func (c *Client) DeadLetterQueues(ctx context.Context, after string, max int) ([]string, error) {
 	if err := c.engine.readBarrier(ctx); err != nil {
 		return nil, err

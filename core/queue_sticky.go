@@ -6,13 +6,15 @@ import (
 	"sync"
 )
 
-// maxIdleGroups is the number of empty message groups per queue that keep their consumer. Beyond that, the group that
-// has been empty longest loses its assignment.
+// maxIdleGroups limits how many empty message groups of a queue stay assigned to their consumers. When there are more,
+// the group that has been empty longest is unassigned.
 const maxIdleGroups = 4096
 
-// Consumer provides sticky message groups on a standard queue: once it receives a message of a group, no
-// other Consumer gets that group's messages. Receives with a selector or without a Consumer ignore these
-// assignments, and delayed messages ignore message groups.
+// Consumer identifies a receiver for sticky message groups on a standard queue. Once a Consumer receives a message of a
+// group, no other Consumer gets that group's messages. This rule does not apply to:
+//   - receives with a selector
+//   - receives without a Consumer
+//   - delayed messages
 //
 // A Consumer serves one queue and one receive at a time. Close and Stick may be called concurrently.
 type Consumer struct {
@@ -24,7 +26,7 @@ type Consumer struct {
 	// Guarded by q.mu.
 	held   map[*lane]struct{}
 	ring   []*lane // this consumer's message groups that may have a ready message, in round-robin order
-	turn   int     // selects whether own groups, unassigned groups or ungrouped messages are tried first
+	turn   int     // rotates what to try first: this consumer's groups, unassigned groups or ungrouped messages
 	waiter *waiter // the consumer's waiting receive, or nil
 }
 
@@ -59,7 +61,8 @@ func (c *Consumer) detach(apply func()) *queue {
 func (q *queue) removeConsumer(c *Consumer) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	// Since c.detach, a concurrent receive may have registered c with this queue again. If so, c keeps its groups.
+	// A concurrent receive may have registered c with this queue again after c.detach returned. If so, c keeps its
+	// groups.
 	c.mu.Lock()
 	back := c.q == q
 	c.mu.Unlock()
@@ -245,7 +248,8 @@ func (g *stickyGroups) unschedule(ring *[]*lane) {
 	g.onIdle(l)
 }
 
-// next returns the next message for c, rotating between its own groups, unassigned groups and the tail lane.
+// next returns the next message for consumer c. Three sources take turns: the groups assigned to c, unassigned groups,
+// and messages without a group.
 func (g *stickyGroups) next(c *Consumer, left quota) (candidate, findResult) {
 	const sources = 3
 	for i := range sources {
@@ -317,7 +321,8 @@ func (g *stickyGroups) rememberHolder(l *lane) {
 	l.holder = nil
 }
 
-// restoreHolder runs when a group's lane is created. It assigns the group to its previous consumer, if still present.
+// restoreHolder is called when a lane is created for a message group. If the group had a consumer before it became
+// empty, and that consumer is still registered, the consumer gets the group back.
 func (g *stickyGroups) restoreHolder(l *lane) {
 	if g == nil {
 		return

@@ -5,9 +5,12 @@ import (
 	"slices"
 )
 
-// chooseLocked leases messages for a receive without reading storage. The arguments v (the selector cursor) and "to"
-// (the sticky consumer) may each be nil. It returns the chosen messages, the messages to dead-letter, the reason it
-// stopped and, if that reason is needPage, the lane to read.
+// chooseLocked leases messages for a receive without reading storage. The selector cursor and the Consumer may each be
+// nil. It returns:
+//   - the chosen messages
+//   - the messages to dead-letter
+//   - the reason it stopped
+//   - the lane to read next, if that reason is needPage
 func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *selectorCursor, to *Consumer, dlq *queue, picks []pick) ([]pick, []Seq, findResult, candidate) {
 	const maxDrops, maxDead = 512, 100
 	var dead []Seq
@@ -75,8 +78,8 @@ func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *selectorCursor, to
 	return picks, dead, foundNone, candidate{}
 }
 
-// shouldDeadLetterLocked reports whether a message has reached MaxReceives, or has expired with ExpiredToDLQ
-// set.
+// shouldDeadLetterLocked reports whether to dead-letter a message instead of delivering it. That is the case if it has
+// reached MaxReceives, or if it has expired and the queue has ExpiredToDLQ set.
 func (q *queue) shouldDeadLetterLocked(c *candidate, now int64) bool {
 	cfg := &q.rec.Config
 	if c.index < 0 {
@@ -156,8 +159,9 @@ func (q *queue) maybeDeliveredLocked(s Seq) bool { return s < q.redeliverBelow }
 
 // reserveDeadLetterLocked sets lease i aside, so that no receive takes the message before it is dead-lettered.
 //
-// If the message has no delivery record, it appends a pick that writes one. The lane's stored cursor may pass the
-// message before the move is committed. After a crash at that point, only the delivery record leads to the message.
+// The lane's stored cursor may pass the message before the dead-lettering is committed. After a crash at that point,
+// the message can be found only through its delivery record. If it has no such record, an entry is therefore appended
+// to the picks slice to have one written.
 func (q *queue) reserveDeadLetterLocked(i int32, now int64, picks *[]pick) Seq {
 	le := &q.leases.slab[i]
 	le.status = leaseDead

@@ -2,8 +2,11 @@ package core
 
 import "time"
 
-// armLocked sets the queue's timer for the next of these events: a lease expires, a delayed message becomes due, a
-// postponed delivery record must be written, or an expiry scan must start.
+// armLocked sets the queue's timer for whichever of these comes first:
+//   - A lease expires.
+//   - A delayed message becomes due.
+//   - A postponed delivery record must be written.
+//   - An expiry scan must start.
 func (q *queue) armLocked() {
 	at := earliest(earliest(q.leases.due(), q.dispatch.nextDueAt()), q.expiryScanAt)
 	if len(q.journal.deferred) > 0 {
@@ -59,8 +62,9 @@ func (q *queue) returnLeaseLocked(i int32) {
 	le := &q.leases.slab[i]
 	le.owner = nil
 	l := le.lane
-	// Drop the lease only if it is sure to be restored. A storage read already in progress may miss its delivery
-	// record, and a message beyond the lane's cursor would be read back as though it had never been received.
+	// Drop the lease from memory only if its delivery record is durable. Even then, keep it in two cases:
+	//   - A page read is in progress. It may miss the delivery record.
+	//   - The lane's cursor has not passed the message. The message would be read back as new.
 	if l != nil && q.memory == nil && int64(l.numReturned) >= q.lanes.budget.returnedMax.Load() && !l.paging &&
 		le.seq < l.pos && le.recorded && le.batch <= q.engine.seq.durableBatch() {
 		l.spillAt(le.seq)

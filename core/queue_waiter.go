@@ -24,8 +24,8 @@ type wakeups struct {
 	skipped     bool
 	virtualTime uint64 // fair queuing clock; see waitQueue.assign
 
-	// Waiters with a selector run first, because other waiters could take the few messages that match. Wakeups of the
-	// other waiters are postponed until then.
+	// A waiter with a selector may match only a few messages, which a waiter without one could take first. Waiters
+	// without a selector are therefore woken only after the woken waiters with one have run.
 	withSelector   int // number of woken waiters with a selector that have not run yet
 	deferred       int // number of ready messages whose wakeup is postponed
 	deferredGroups int // number of unassigned sticky groups whose wakeup is postponed
@@ -108,9 +108,9 @@ func (wq *waitQueue) parkAgain(w *waiterList, x *waiter) {
 	w.n++
 }
 
-// signal wakes waiters from lists a and b, oldest first, to receive n messages. List b may be nil. Each waiter gets an
-// equal share of the messages. Waiters that were woken earlier and have not run yet also count when the shares are
-// computed.
+// signal wakes waiters to receive n messages. It takes them from lists a and b, oldest first; b may be nil.
+//
+// The messages are divided equally. The division also counts waiters that were woken earlier and have not run yet.
 func (wq *waitQueue) signal(n int, a, b *waiterList) {
 	waiting := a.n
 	if b != nil {
@@ -167,11 +167,12 @@ func (wq *waitQueue) signalSticky(n int) {
 	}
 }
 
-// assign decides which waiters get a message from lane l that matches the selectors of the given cursors. It returns
-// the chosen cursor, or nil to leave the message to the waiters without a selector.
+// assign decides who gets a message from lane l when it matches the selectors of the given cursors. It returns the
+// cursor whose waiters get the message, or nil to leave it to the waiters without a selector.
 //
-// The waiter list with the lowest virtual time wins, and its virtual time then advances. The step is smaller for a list
-// with more waiters, so that every waiter gets a similar share (weighted fair queuing).
+// It uses weighted fair queuing. Each waiter list has a counter, called its virtual time. The list with the lowest
+// counter gets the message, and its counter goes up. The increase is smaller for a list with more waiters, so every
+// waiter gets a similar share.
 func (wq *waitQueue) assign(cursors []*selectorCursor, l *lane) *selectorCursor {
 	if len(cursors) == 0 {
 		return nil
@@ -202,8 +203,8 @@ func (wq *waitQueue) assign(cursors []*selectorCursor, l *lane) *selectorCursor 
 	return chosen
 }
 
-// markSkipped flags the selectors that matched a message but did not get it, so that wakeSkipped can wake their waiters
-// if the message is not taken.
+// markSkipped is called when a message that matches the given selector cursors is assigned to one receiver. It flags
+// the cursors that were passed over. If that receiver does not take the message, wakeSkipped wakes their waiters.
 func (wq *waitQueue) markSkipped(cursors []*selectorCursor, except *selectorCursor) {
 	for _, v := range cursors {
 		if v != except && v.waiters.n > 0 {
@@ -320,8 +321,9 @@ func (dp *dispatcher) wakeAll() {
 	}
 }
 
-// forwardIfMoved passes a wakeup on if Consumer.Stick or Consumer.Close has moved the woken waiter to a different list.
-// The moved waiter might no longer take the message, so another waiter in its old list is woken.
+// forwardIfMoved prevents a lost wakeup. Consumer.Stick and Consumer.Close can move a waiter to another list after it
+// was woken for a message. That waiter might no longer take the message, so forwardIfMoved wakes another waiter in the
+// old list.
 func (dp *dispatcher) forwardIfMoved(w *waiter, list *waiterList) {
 	if w != nil && w.woken && w.list != list {
 		dp.wakeList(w.list, 1)
@@ -388,8 +390,10 @@ func (dp *dispatcher) fairShare(o *ReceiveOptions, w *waiter) int {
 	return min(share, o.Max)
 }
 
-// unreserved estimates how many ready messages are not reserved for a woken waiter. Callers already know that a message
-// may be ready, so the result is at least 1 if no waiter is awake.
+// unreserved estimates how many ready messages are not reserved for a woken waiter.
+//
+// It is called only when a message may be ready. If no waiter is awake to take that message, the result is therefore at
+// least 1.
 func (dp *dispatcher) unreserved() int {
 	n := dp.lanes.estimateReady() - dp.waiters.wakeups.reserved
 	if dp.waiters.wakeups.waiters == 0 {

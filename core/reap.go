@@ -18,7 +18,7 @@ const reapRangeInterval = 500 * time.Millisecond
 // reapRuns limits the ranges of body segments removed per commit.
 const reapRuns = 16
 
-// reapShared limits the messages with shared bodies removed per commit.
+// reapShared is the most messages that the reaper removes per commit when the messages have shared bodies.
 const reapShared = 512
 
 // reapTask describes the stored keys that a queue deletion or purge left behind, to be removed in the background.
@@ -29,8 +29,8 @@ type reapTask struct {
 	after  *commit // deletion or purge that must be durable first; may be nil
 }
 
-// reaper removes the stored data of deleted and purged queues, and unreferenced body segments, in the
-// background. Its pending work is recorded in storage and resumes after a restart.
+// reaper frees storage in the background. It removes the data of deleted or purged queues, and the body segments that
+// no message refers to. Its pending work is stored, so it resumes after a restart.
 type reaper struct {
 	store  Store
 	seq    *sequencer
@@ -49,8 +49,10 @@ func (rp *reaper) batchDurable(batch *commitBatch) {
 	}
 }
 
-// start resumes the deletions that were pending at shutdown. Storage does not say which of those queues had shared
-// bodies, so all of them are checked if the node stores any shared body.
+// start resumes the queue deletions that were pending at shutdown.
+//
+// Storage does not record which queues used shared bodies. If the node has any shared body, start assumes that every
+// one of these queues may use it.
 func (rp *reaper) start() error {
 	shared := len(rp.bodies.order) > 0
 	err := rp.store.Reaps(func(q QID) bool {
@@ -138,9 +140,11 @@ func (rp *reaper) reapSegments() (some bool, err error) {
 	return len(runs) > 0, nil
 }
 
-// reapOne removes the data of one deleted or purged queue. The same commit removes the marker that scheduled this work.
-// Messages with shared bodies are first removed one by one, because a bulk deletion would not decrement the bodies'
-// reference counts.
+// reapOne removes the data of one deleted or purged queue. It removes the queue's EditPutReap marker in the same
+// commit.
+//
+// A bulk deletion would not decrement the reference counts of shared bodies. Messages with such bodies are therefore
+// removed first, one by one.
 func (rp *reaper) reapOne(r reapTask) error {
 	if r.shared {
 		if err := rp.reapSharedOf(r.qid); err != nil {

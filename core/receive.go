@@ -23,8 +23,9 @@ type pick struct {
 	first          bool // see Delivery.FirstOfGroup
 }
 
-// Receive leases up to o.Max messages and appends them to the out slice. It returns as soon as any are available,
-// taking only a fair share if other receivers are waiting. Otherwise it blocks until o.Wait elapses or ctx is done.
+// Receive leases up to o.Max messages and appends them to the out slice. It blocks until at least one message is
+// available, o.Wait elapses or ctx is done. If other receivers are waiting, it takes only its fair share of the
+// messages.
 func (c *Client) Receive(ctx context.Context, name string, o ReceiveOptions, out []Delivery) ([]Delivery, error) {
 	if o.Max < 1 || o.Visibility > MaxVisibility {
 		return out, ErrInvalidArgument

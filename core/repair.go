@@ -16,7 +16,8 @@ import (
 // repairBatchEdits is the number of edits that Repair commits at a time.
 const repairBatchEdits = 1024
 
-// SalvagedStore is a store in which any record may be missing or outdated. It has no lane or segment records.
+// SalvagedStore holds the records that could be read from a damaged store. Any record may be missing or outdated. It
+// has no records for lanes or body segments.
 type SalvagedStore interface {
 	Store
 	// Scan visits, in key order, all records that edits of the given kind have written.
@@ -54,9 +55,12 @@ type queueRepair struct {
 	stopped map[Place]bool
 }
 
-// Repair makes a salvaged store consistent. It recomputes all counts, cursors and indexes from the messages,
-// removes records that refer to lost data, and recreates lost queues with default settings and unlimited
-// retention. No engine may be using the store. It returns the queues sorted by name.
+// Repair makes a salvaged store consistent:
+//   - It recomputes all counts, cursors and indexes from the messages.
+//   - It removes records that refer to lost data.
+//   - It recreates lost queues with default settings and unlimited retention.
+//
+// It returns the queues sorted by name. The store must not be in use by an engine.
 func Repair(store SalvagedStore) ([]RepairedQueue, error) {
 	rp := &repair{store: store, queues: map[QID]*queueRepair{}, current: map[string]QID{}, segments: map[QID]uint64{}}
 	err := errors.Join(
@@ -109,7 +113,8 @@ func (rp *repair) queue(qid QID) *queueRepair {
 	return rp.queues[qid]
 }
 
-// loadQueues finds each queue by its record or by the name index, whichever has survived.
+// loadQueues finds the queues in the store. Each queue has a configuration record and an entry in the name index.
+// Either one is enough if the other was lost.
 func (rp *repair) loadQueues() error {
 	setName := func(name string, qid QID) {
 		if other := rp.current[name]; other != 0 && other != qid {
@@ -172,7 +177,8 @@ func (rp *repair) countMessage(r Ref, rec []byte) error {
 	return err
 }
 
-// add counts the next message of a lane. It advances the lane's cursor until the first message that was never received.
+// add counts the next message of a lane. The lane's cursor advances past received messages and stops for good at the
+// first one that was never received.
 func (q *queueRepair) add(r Ref, received bool) {
 	q.state.Messages++
 	if received {

@@ -80,7 +80,8 @@ func (c *Client) authorizeBind(filter, name string) error {
 	return c.AuthorizeTopic(access.Read, filter)
 }
 
-// authorizeMove checks that c may start a move. Returning dead letters to their origin needs only Manage.
+// authorizeMove checks that c may start a move task. A task without a destination returns dead letters to their
+// original queues, and needs only the Manage permission on the source.
 func (c *Client) authorizeMove(o *MoveOptions) error {
 	if o.Destination == "" {
 		return c.authorize(access.Manage, o.Source)

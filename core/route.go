@@ -19,12 +19,13 @@ const (
 )
 
 // Routes forward the messages published to a queue, atomically with the publish. A destination's own routes are
-// followed too. A route is skipped if its destination is missing, is a memory queue or has already been visited by the
-// message. If MoveTo is skipped, the message stays in this queue. Routes do not apply to messages that arrive by
-// dead-lettering, a move task or a topic binding.
+// followed too. Messages that arrive by dead-lettering, a move task or a topic binding are not forwarded.
 //
-// Copies keep the message ID. They use the message's delay if it has one, and otherwise the destination's. FIFO
-// destinations fill in a missing group and deduplication ID; see [Client.PublishTopic].
+// A route is skipped if its destination is missing, is a memory queue or has already been visited by the message. If
+// MoveTo is skipped, the message stays in this queue.
+//
+// A copy keeps the ID and delay of the original. If the original has no delay, the destination queue's delay applies.
+// FIFO destinations fill in a missing group and deduplication ID; see [Client.PublishTopic].
 type Routes struct {
 	// CopyTo lists queues that get a copy. A queue is skipped if it is full or the message exceeds its size
 	// limit.
@@ -32,8 +33,9 @@ type Routes struct {
 	// MoveTo names a queue that gets the message instead of this queue. If that queue is full, the publish
 	// fails.
 	MoveTo string `json:"move_to,omitzero"`
-	// PublishTopic is a topic that gets the message instead of this queue. Each {name} is replaced by that
-	// attribute's value; a missing attribute causes ErrRoute. See also AttributeQoS.
+	// PublishTopic is a topic that gets the message instead of this queue. It may contain placeholders: in
+	// "orders/{region}", {region} stands for the value of the message's "region" attribute. A missing attribute causes
+	// ErrRoute. See also AttributeQoS.
 	PublishTopic string `json:"publish_topic,omitzero"`
 }
 
@@ -310,8 +312,8 @@ func (e *Engine) publishRouted(user string, q *queue, msgs []Message, async func
 	return out, done, err
 }
 
-// skipDuplicateCopies ensures that when a FIFO queue discards a message as a duplicate, the copies that CopyTo routes
-// made of that message are discarded too.
+// skipDuplicateCopies finds the messages that a FIFO queue discarded as duplicates. It also discards any copies of them
+// that CopyTo routes made.
 func skipDuplicateCopies(parts []queueOps) {
 	repeated := make(map[int32]bool)
 	each := func(visit func(d *pendingMessage)) {

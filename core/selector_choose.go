@@ -9,7 +9,7 @@ import (
 	"github.com/leasemq/broker/core/selector"
 )
 
-// firstByPriority moves the highest-priority lane in ring[i:] to index i.
+// firstByPriority finds the lane with the highest priority in v.ring[i:] and swaps it into v.ring[i].
 func (v *selectorCursor) firstByPriority(i int) {
 	for j := i + 1; j < len(v.ring); j++ {
 		if v.ring[j].l.place.N < v.ring[i].l.place.N {
@@ -18,7 +18,7 @@ func (v *selectorCursor) firstByPriority(i int) {
 	}
 }
 
-// maxHeads limits the FIFO groups that a selector examines before it yields the queue lock.
+// maxHeads is how many FIFO groups a receive with a selector may examine before it briefly releases the queue lock.
 const maxHeads = 256
 
 // next is like dispatcher.next, but considers only messages that match the cursor's selector. Within a lane,
@@ -264,8 +264,8 @@ func (pg *pager) readSelected(c *candidate) error {
 	return pg.readHead(cl, Ref{QID: pg.qid, Place: place, Seq: c.e.seq})
 }
 
-// readHead reads a matching message that is not cached. If the message was deleted, it drops the match. If
-// the message's lease exists only in storage, it restores the lease.
+// readHead reads from storage a message that matched a selector but is not cached. If the message has been deleted,
+// readHead forgets the match. If the message's lease exists only in storage, readHead loads the lease too.
 func (pg *pager) readHead(cl *cursorLane, ref Ref) error {
 	rec, err := pg.store.Message(ref)
 	if err == nil && rec != nil {

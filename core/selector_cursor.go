@@ -73,8 +73,8 @@ type cursorLane struct {
 	poison minHeap[position] // matches received more than poisonThreshold times
 	win    window            // matching records from the last page
 
-	// These fields cache the lane's next message. headSeq is its sequence number, and head is its encoded form. A FIFO
-	// queue caches only headMatches, which says whether the message matches the selector.
+	// These fields cache the lane's next message: headSeq is its sequence number, and head is the encoded message. A
+	// FIFO queue leaves head unset and records in headMatches whether the message matches the selector.
 	headSeq     Seq
 	head        []byte
 	headMatches bool
@@ -278,8 +278,8 @@ func (ss *selectorSet) onReturned(le *lease) {
 	}
 }
 
-// onSpilled runs when a lease is dropped from memory. It also drops the message's matches, to bound memory,
-// and rewinds the cursors so that they find the message again.
+// onSpilled is called when a lease is dropped from memory. To bound memory use, it forgets which selectors matched the
+// message. It rewinds the cursors of those selectors so that they find the message again in storage.
 func (ss *selectorSet) onSpilled(le *lease) {
 	for _, v := range ss.matches[le.seq] {
 		cl := v.laneOf(le.lane)
@@ -292,8 +292,8 @@ func (ss *selectorSet) onSpilled(le *lease) {
 	delete(ss.matches, le.seq)
 }
 
-// onDurable tests the selectors on the messages that have just become durable. The old argument is the newest sequence
-// number that was durable before. The result is the number of messages assigned to waiters.
+// onDurable tests the selectors on the messages that have just become durable, which are those with sequence numbers >
+// old. It returns how many of them it assigned to waiters.
 func (ss *selectorSet) onDurable(lanes []*lane, old Seq) (reserved int) {
 	reserved = ss.onLaneDurable(ss.lanes.tail, old)
 	for _, l := range lanes {
@@ -335,8 +335,9 @@ func (ss *selectorSet) onLaneDurable(l *lane, old Seq) (reserved int) {
 	return 0
 }
 
-// evaluateNew tests new messages against the selectors that have finished scanning the lane, and wakes receives for the
-// matches. It returns the number of messages that it assigned to those receives.
+// evaluateNew tests newly published messages against each selector whose cursor has finished scanning lane l. On a
+// match, it wakes a receive that is waiting with that selector. It returns how many messages it assigned to such
+// receives.
 func (ss *selectorSet) evaluateNew(l *lane, fresh []entry) (reserved int) {
 	if ss.index == nil {
 		ss.index = newSelectorIndex(ss.cursors)

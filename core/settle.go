@@ -24,8 +24,10 @@ type decision struct {
 	rec    []byte // message record, if it had to be read
 }
 
-// Settle settles deliveries from one queue and returns once the result is durable. It appends one error or
-// nil per settlement to errs. The second result reports a failure of the whole call.
+// Settle acknowledges, extends, releases, rejects or dead-letters deliveries from one queue. It returns once the result
+// is durable.
+//
+// For each settlement, it appends an error or nil to errs. The second result reports a failure of the whole call.
 func (c *Client) Settle(ctx context.Context, name string, settlements []Settlement, errs []error) ([]error, error) {
 	if err := c.authorize(access.Read, name); err != nil {
 		return errs, err
@@ -37,9 +39,11 @@ func (c *Client) Settle(ctx context.Context, name string, settlements []Settleme
 	return errs, err
 }
 
-// SettleAsync is like Settle but does not wait. Unless it returns an error, it calls the done callback once, in commit
-// order, when the result is durable or the node has failed. If there is nothing to commit, the callback runs before
-// SettleAsync returns. The callback must not block.
+// SettleAsync is like Settle but does not wait. If it returns nil, the done callback runs exactly once, when the result
+// is durable or the node has failed.
+//
+// Callbacks run in commit order and must not block. If there is nothing to commit, the callback runs before SettleAsync
+// returns.
 func (c *Client) SettleAsync(name string, settlements []Settlement, done func([]error, error)) error {
 	if err := c.authorize(access.Read, name); err != nil {
 		return err
@@ -187,8 +191,8 @@ func (q *queue) decideLocked(s *Settlement, dlq *queue) (decision, error) {
 		}
 		return none, ErrNoMessage
 	}
-	// Check that the receipt is from the latest delivery. Its receive count can be higher than the lease's if a crash
-	// lost the record of that delivery, and such a receipt is accepted too.
+	// Check that the receipt is from the latest delivery. A crash can lose the record of a delivery, which leaves the
+	// lease with a lower receive count than the receipt. Accept the receipt in that case too.
 	newest := r.Receives > le.receives || r.Receives == le.receives && r.Nonce == le.nonce
 	if q.lanes.fifo() && (!newest || !le.held(q.engine.clock.Now())) {
 		return none, ErrReceiptExpired

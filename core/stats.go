@@ -5,8 +5,8 @@ import (
 	"fmt"
 )
 
-// Stats loads a queue and returns its counters, including uncommitted operations. Delayed is exact unless
-// more than 100,000 messages would have to be scanned.
+// Stats loads a queue and returns its counters, which include uncommitted operations. QueueStats.Delayed may be inexact
+// if counting would require a scan of more than 100,000 messages.
 func (c *Client) Stats(_ context.Context, name string) (QueueStats, error) {
 	var st QueueStats
 	if err := c.authorize(0, name); err != nil {

@@ -38,11 +38,13 @@ type TopicResult struct {
 }
 
 // PublishTopic atomically copies messages to all bound queues and returns once they are durable. It appends one result
-// per message to the out slice. Having no subscribers is not an error. A queue is skipped if the message is too large
-// for it, or if it is full and AllOrNothing is not set.
+// per message to the out slice.
 //
-// In FIFO queues, a message without a group uses the topic as its group. One without a deduplication ID is
-// treated as unique, unless the queue uses content-based deduplication.
+// It succeeds even if no queue is bound. It skips a queue for which the message is too large. It also skips a full
+// queue, unless AllOrNothing is set.
+//
+// A FIFO queue needs a message group and a deduplication ID. If the group is missing, the topic is used. If the ID is
+// missing, the message is treated as unique, unless the queue uses content-based deduplication.
 func (c *Client) PublishTopic(ctx context.Context, p TopicPublish, out []TopicResult) ([]TopicResult, error) {
 	if err := c.AuthorizeTopic(access.Write, p.Topic); err != nil {
 		return out, err
@@ -255,7 +257,8 @@ func (f *fanout) parts() ([]queueOps, error) {
 	return parts, nil
 }
 
-// storedBytes returns the stored size of the copies, excluding memory queues and counting shared bodies once.
+// storedBytes returns how many bytes the copies take in storage. A shared body counts only once, and copies for memory
+// queues do not count.
 func (f *fanout) storedBytes(parts []queueOps) int {
 	total := 0
 	sharing := make([]int, len(f.base)) // identical copies per message

@@ -64,7 +64,8 @@ func (o *BindingOptions) accepts(p *TopicPublish) bool {
 	return true
 }
 
-// After returns the pagination cursor that makes Client.Bindings resume after b when it lists all queues.
+// After returns a pagination cursor for b. Pass it to Client.Bindings, when listing the bindings of all queues, to get
+// the bindings that follow b.
 func (b *Binding) After() string { return b.record()[len(bindingPrefix):] }
 
 // binding is an immutable entry in the bindingTable.
@@ -85,7 +86,8 @@ type bindingTable struct {
 	byQueue map[QID][]*binding // by Queue.ID, sorted by filter
 }
 
-// Binding records are named by queue and filter. The queue name is length-prefixed to make it unambiguous.
+// The name of a stored binding consists of the queue name and the topic filter. It includes the length of the queue
+// name, to mark where the filter begins.
 const (
 	bindingPrefix  = "binding/"
 	bindingVersion = 3
@@ -335,8 +337,10 @@ func (c *Client) isBound(ctx context.Context, filter, queue string) bool {
 	return err == nil && slices.ContainsFunc(exists, func(b Binding) bool { return b.Filter == filter })
 }
 
-// awaitBindings blocks until the stored bindings have been loaded at startup. It returns at once for a memory queue,
-// which has no stored bindings. That queue misses no messages, because topic publishes wait for the load.
+// awaitBindings blocks until the stored bindings have been loaded at startup.
+//
+// A memory queue has no stored bindings, so it need not wait. It cannot miss a message in the meantime, because topic
+// publishes also wait for the bindings to load.
 func (e *Engine) awaitBindings(name string) error {
 	q, err := e.queue(name)
 	if err != nil || q.memory != nil {
@@ -345,7 +349,8 @@ func (e *Engine) awaitBindings(name string) error {
 	return e.bindings.awaitLoaded()
 }
 
-// bindLocked adds b and returns the commit to wait for, or nil.
+// bindLocked adds binding b to the queue. It returns the commit that makes the binding durable, or nil if there is
+// nothing to wait for.
 func (q *queue) bindLocked(b *binding) (*commit, error) {
 	e := q.engine
 	old, n := e.bindings.find(q.id, b.Filter)
@@ -412,8 +417,13 @@ func (c *Client) Unbind(ctx context.Context, filter, name string) error {
 	return wait(ctx, done)
 }
 
-// Bindings returns up to limit durable bindings of a queue in filter order, starting after the given filter. If name is
-// empty, it lists the bindings of all queues except memory queues. Use Binding.After to get the next page of those.
+// Bindings returns one page of up to limit durable bindings.
+//
+// If name is set, it lists that queue's bindings, sorted by filter. For the next page, set the after argument to the
+// last filter returned.
+//
+// If name is empty, it lists the bindings of all queues except memory queues. For the next page, use the last binding's
+// After method.
 func (c *Client) Bindings(ctx context.Context, name, after string, limit int) ([]Binding, error) {
 	e := c.engine
 	if err := c.authorize(0, name); err != nil {
@@ -439,8 +449,10 @@ func (c *Client) Bindings(ctx context.Context, name, after string, limit int) ([
 	return e.readBindings(bindingPrefix, bindingPrefix+after, limit)
 }
 
-// storedBindings reads a queue's bindings from storage while bindingTable is still loading, so that sessions can resume
-// right after startup. The result is current, because changes to stored bindings wait for the load.
+// storedBindings reads a queue's bindings directly from storage. It lets sessions resume right after startup, while
+// bindingTable is still loading.
+//
+// The result is up to date, because no stored binding can change until that load has finished.
 func (e *Engine) storedBindings(name, after string, limit int) ([]Binding, error) {
 	q, err := e.queue(name)
 	if err != nil {

@@ -10,12 +10,13 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// A body of at least minShareBytes that is published to at least minShareCopies stored queues is stored once,
-// and each copy's record references it. Only delivery reads the body. Selectors, expiry and moves need just
-// the record.
+// When a large message goes to many stored queues, its body is stored only once, and each queue's copy refers to it.
+// The thresholds are minShareBytes and minShareCopies. Only delivery reads the body; selectors, expiry and moves do not
+// need it.
 //
-// Bodies are appended to segments, each with a reference count that is exact in every Change. A segment
-// closes at maxSegmentBytes or on shutdown. The reaper removes a closed segment when its count reaches zero.
+// Shared bodies are appended to a segment until it reaches maxSegmentBytes or the broker shuts down. The segment is
+// then closed. Each segment counts the copies that refer to it, and every Change keeps that count exact. The reaper
+// removes a closed segment when its count reaches zero.
 const (
 	minShareBytes   = 512
 	minShareCopies  = 4
@@ -83,8 +84,8 @@ func (s *sharedBody) record(rec []byte) []byte {
 	return s.rec
 }
 
-// place fills in the location of the shared body in rec, and returns rec without the body. The first call also stores
-// the body.
+// place prepares one copy of a message for storage. It writes the location of the shared body into rec and returns rec
+// with the body cut off. For the first copy, it also stores the body.
 func (s *sharedBody) place(batch *commitBatch, t *bodyStore, rec []byte) []byte {
 	stored := rec[:len(rec)-s.length-1]
 	if !s.placed {
@@ -219,8 +220,8 @@ func decodeSegment(b []byte) (live int64, err error) {
 	return live, nil
 }
 
-// takeDead stops tracking segments that are marked for removal and returns their IDs, merged into at most the given
-// number of ranges. The caller deletes each range from storage.
+// takeDead returns segments that are marked for removal, and stops tracking them. The caller deletes them from storage.
+// Adjacent segments are merged into ranges of IDs, and at most limit ranges are returned.
 func (t *bodyStore) takeDead(limit int) (runs []Ref) {
 	left := t.order[:0]
 	inRun := false

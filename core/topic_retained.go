@@ -184,8 +184,10 @@ func (t *retainedStore) sweep() {
 	}
 }
 
-// drop deletes a retained message that the sweep found to be expired. The durable argument is the number of the last
-// batch committed before the scan. If a later batch may have replaced the message, drop does nothing.
+// drop deletes a retained message that the sweep found to be expired.
+//
+// A publish may have replaced the message since the sweep's scan began. The caller therefore passes the number of the
+// last batch committed before the scan. If a later batch may have written the topic, drop does nothing.
 func (t *retainedStore) drop(topic string, durable uint64) error {
 	batch, err := t.seq.begin()
 	if err != nil {

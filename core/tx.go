@@ -90,8 +90,8 @@ func (t *Tx) PublishTopicAs(c *Client, p TopicPublish) error {
 	return nil
 }
 
-// Settle adds a settlement. An invalid settlement fails the whole transaction, but releasing a deleted
-// message or settling in a deleted queue is a no-op.
+// Settle adds a settlement to the transaction. An invalid settlement fails the whole transaction, with two exceptions
+// that are ignored: releasing a deleted message, and settling a message of a deleted queue.
 func (t *Tx) Settle(queue string, s Settlement) error {
 	if s.Action > SettleDeadLetter {
 		return ErrInvalidArgument
@@ -108,8 +108,9 @@ func (t *Tx) Topics() []TopicResult { return t.topics }
 // Rollback discards the transaction.
 func (t *Tx) Rollback() { t.done, t.ops, t.records = true, nil, nil }
 
-// Commit applies the transaction and returns one result per Publish once it is durable. An error means that
-// nothing was applied, except that the outcome is unknown after ErrStopped or a context error.
+// Commit applies the transaction and waits until it is durable. It returns one result per call to Publish.
+//
+// After ErrStopped or a context error, the outcome is unknown. After any other error, nothing was applied.
 func (t *Tx) Commit(ctx context.Context) ([]Published, error) {
 	out, done, err := t.commit(nil)
 	if err == nil && done != nil {
@@ -293,8 +294,8 @@ func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 	return l.parts, l.retain, nil
 }
 
-// addCopies adds to l the copies that a topic publish makes for the bound queues. The argument named "first" is the
-// index of the first message's entry in the caller's results.
+// addCopies copies the messages of p for each queue bound to the topic, and adds the copies to l. The outcome of
+// message i is reported at index first+i of the caller's results.
 func (e *Engine) addCopies(l *queueOpsList, p *TopicPublish, first int32) (*fanout, error) {
 	f, err := e.topicFanout(p)
 	if err != nil {

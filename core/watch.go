@@ -6,9 +6,10 @@ type Watch struct {
 	q *queue // queue on which the watch is waiting, or on which it last fired
 }
 
-// NewWatch returns a Watch that calls the ready callback when a message may be available or the queue is deleted. The
-// callback runs at most once per receive that found no message. It runs with engine locks held and must not block or
-// call the engine. Do not rely on the callback once the node is draining.
+// NewWatch returns a Watch to pass in ReceiveOptions. After a receive finds no message, the Watch calls ready() at most
+// once, when a message may be available or the queue is deleted. The call is not guaranteed once the node is draining.
+//
+// The callback runs with engine locks held. It must not block or call the engine.
 func NewWatch(ready func()) *Watch { return &Watch{w: waiter{ready: ready}} }
 
 // Cancel stops watching. If w has fired but no receive has followed, another waiter is woken to take the message.

@@ -211,9 +211,11 @@ func (p *Policy) Of(user, client string) *Rights {
 	return r
 }
 
-// expand replaces %u with the user name and %c with the client ID, and reports whether the rule applies. The rule is
-// ignored if a substituted value is empty or adds a wildcard, a topic level or a leading $. Otherwise a client could
-// widen its own access, for example with the client ID "#".
+// expand replaces %u with the user name and %c with the client ID.
+//
+// It returns false, and the rule is ignored, if an inserted value is empty or adds a wildcard, a topic level or a
+// leading $. Otherwise a client with the ID "#" could turn "devices/%c" into "devices/#" and gain access to every
+// device.
 func (u *rule) expand(user, client string) bool {
 	special := "/+#"
 	if u.queue {

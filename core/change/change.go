@@ -1,5 +1,6 @@
-// Package change defines the contract between the core, storage and the cluster: the Change, an atomic list
-// of edits, with its binary encoding and the interfaces that commit changes and read stored state.
+// Package change is the contract between the core, storage and the cluster. Its main type is Change, a list of edits
+// that is committed atomically. It also defines the binary encoding of a Change, and the interfaces for committing
+// changes and reading stored state.
 package change
 
 // EditKind is the operation that an Edit performs. The values are persisted and never reused.
@@ -36,8 +37,8 @@ const (
 // Edit is one write to storage. It has the same effect on every node, because it needs no read, clock or randomness.
 type Edit struct {
 	Kind EditKind
-	// Single applies to EditDropState. It means that this process wrote the delivery record exactly once, so
-	// storage may remove the record with Pebble's SingleDelete.
+	// Single is set on an EditDropState if this process wrote the delivery record exactly once. Storage may then use
+	// Pebble's SingleDelete, a cheaper deletion that is safe only for a key written once.
 	Single bool
 	Ref
 	Minute uint32 // minutes since the Unix epoch
@@ -70,8 +71,8 @@ type MessageState struct {
 // StateFlags are the flags of a MessageState.
 type StateFlags uint8
 
-// StateSession marks a lease that lasts as long as a client's session. After a restart, the message is ready
-// for redelivery immediately.
+// StateSession marks a lease that lasts as long as a client's session. A broker restart ends the session, so the
+// message is then ready for redelivery at once.
 const StateSession StateFlags = 1 << 0
 
 // Pos is the position of a committed Change in the order of commits.
@@ -103,8 +104,10 @@ type History struct {
 // Committer makes changes durable: in storage on a standalone node, or through the replicated log in a
 // cluster.
 type Committer interface {
-	// Submit commits c and may block for backpressure. It calls the done callback exactly once, in submission order and
-	// from another goroutine, with a nil error once c is durable. After an error the outcome is unknown and the node
-	// must stop. There is no context because a commit cannot be canceled.
+	// Submit starts to commit c. It may block to apply backpressure. It takes no context, because a commit cannot be
+	// canceled.
+	//
+	// The done callback runs exactly once, on another goroutine, and in submission order. A nil error means that c is
+	// durable. Any other result means that the outcome is unknown and the node must stop.
 	Submit(c *Change, done func(pos Pos, err error))
 }

@@ -10,10 +10,12 @@ import (
 //
 //	version (1 byte), time (varint), number of edits (uvarint), edits
 //
-// An edit is its kind followed by the fields that kind uses, in editFields order. To keep values small, QID
-// and Seq are relative to the previous edit and times are relative to the Change. Adding a kind or field
-// requires a new version, and numbers are never reused. A Change is encoded with the lowest version that
-// supports its edits, so that older nodes can read it.
+// Each edit starts with its kind. The fields that the kind uses follow, in the order of the editFields constants. To
+// keep numbers small, QID and Seq are stored as differences from the previous edit, and times as differences from
+// Change.Time.
+//
+// Adding a kind or field requires a new version, and numbers are never reused. A Change is encoded with the lowest
+// version that supports its edits, so that older nodes can read it.
 const (
 	changeVersion       = 1
 	changeVersionShared = 2 // adds EditPutBody and the later kinds

@@ -2,8 +2,8 @@ package change
 
 import "fmt"
 
-// Seq is a node-wide sequence number that orders messages: a 24-bit term followed by a 40-bit counter. It is
-// never reused, because the term increases on every start.
+// Seq is a node-wide sequence number that orders messages. It consists of a 24-bit term number followed by a 40-bit
+// counter. The term number increases each time the engine starts, so a Seq is never reused.
 type Seq uint64
 
 // seqCounterBits is the number of low bits of a Seq that hold the counter. The high bits hold the term.

@@ -1,8 +1,10 @@
 package change
 
-// Store is the read interface of storage and is safe for concurrent use. Reads may see changes that are not durable
-// yet, so callers must limit reads to data they know is committed. Slices passed to a callback are valid only during
-// the call. A callback returns false to end the iteration. Errors for unreadable data wrap ErrCorrupt.
+// Store is the read interface of storage. It is safe for concurrent use. These rules apply to all its methods:
+//   - A read may see changes that are not durable yet, so read only data that is known to be committed.
+//   - A slice passed to a callback is valid only during that call.
+//   - A callback returns false to end the iteration.
+//   - Errors for unreadable data wrap ErrCorrupt.
 type Store interface {
 	Catalog
 	Bodies

@@ -48,7 +48,8 @@ func (c *Clock) Now() int64 {
 	return c.last
 }
 
-// slewLocked corrects the clock by at most 1% of the elapsed time. System suspend time is added in full.
+// slewLocked moves the clock gradually toward the wall clock, by at most 1% of the elapsed time. Time that the machine
+// spent suspended is added all at once.
 func (c *Clock) slewLocked(wall time.Time, run time.Duration) {
 	if s := Suspended(); s > c.suspended+clockSample {
 		c.offset += (s - c.suspended).Milliseconds()

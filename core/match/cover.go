@@ -57,8 +57,8 @@ func isWild(filter string) bool {
 	return strings.HasPrefix(filter, "+") || strings.HasPrefix(filter, "#")
 }
 
-// normalize rewrites the filters "#" and "/#" as "+/#" and "/+/#". A "#" can normally match zero levels, but in these
-// two filters that would leave the empty topic, which is invalid.
+// normalize rewrites "#" as "+/#" and "/#" as "/+/#", which match the same topics. The new forms make it explicit that
+// one more level is required. Without that level the topic would be empty, which is invalid.
 func normalize(filter string) string {
 	switch filter {
 	case "#":

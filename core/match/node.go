@@ -63,8 +63,8 @@ func (n *node[V]) ensureChild(level string) *node[V] {
 	return c
 }
 
-// match appends the values in n's subtree that match the remaining levels in topic. If the "more" argument is false, no
-// levels remain.
+// match appends to dst the values of the matching filters at or below n. The topic argument holds the levels that
+// remain to be matched. An empty string is a valid level, so more == false signals that none remain.
 func (n *node[V]) match(dst []V, topic string, more bool) []V {
 	dst = n.below.append(dst)
 	if !more {
@@ -116,8 +116,9 @@ func (n *node[V]) empty() bool {
 	return len(n.few) == 0 && len(n.many) == 0 && n.plus == nil && n.here.len() == 0 && n.below.len() == 0
 }
 
-// set holds the values of one filter. They are in insertion order until the first removal. Most sets are empty or hold
-// one value, so set is only a pointer, which keeps nodes small.
+// set holds the values stored under one filter. They stay in insertion order until one is removed.
+//
+// Most sets are empty or hold one value. Their contents are kept behind a pointer so that tree nodes stay small.
 type set[V comparable] struct{ items *values[V] }
 
 type values[V comparable] struct {

@@ -41,9 +41,11 @@ func (s *Stored) Style() MetadataStyle {
 	return StyleAttributes
 }
 
-// Normalize rewrites a as the equivalent standard property, if there is one, so that a frontend can translate all
-// attributes in one pass. Outside MQTT, the user attributes "mqtt.qos" and "mqtt.retain" only control how a queue
-// forwards the message to a topic, so Normalize turns them into system attributes.
+// Normalize converts an attribute to the equivalent standard property, if there is one. A frontend can then translate
+// all attributes in one pass.
+//
+// A client of a protocol other than MQTT may set the user attributes "mqtt.qos" and "mqtt.retain". These only control
+// how a queue forwards the message to a topic, so Normalize turns them into system attributes.
 func (s *Stored) Normalize(a *Attribute) {
 	user, property := a.Kind == AttributeUser, a.Kind == AttributeProperty
 	switch style := s.Style(); {
@@ -64,8 +66,8 @@ func (s *Stored) Normalize(a *Attribute) {
 	}
 }
 
-// parseTopicDestination converts a destination such as "/topic/a.b" to a topic. Its levels are
-// percent-encoded and separated by dots or slashes.
+// parseTopicDestination converts a destination such as "/topic/a.b" to a topic such as "a/b". In the destination, the
+// levels are percent-encoded and separated by dots or slashes.
 func parseTopicDestination(destination string) (topic string, ok bool) {
 	topic, ok = strings.CutPrefix(destination, "/topic/")
 	if !ok || topic == "" {

@@ -10,8 +10,10 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Receipt identifies one delivery of a message. It holds the message's location, and its text form (the receipt handle)
-// is signed. Verifying it therefore needs no stored delivery state, and works after a restart or on another node.
+// Receipt identifies one delivery of a message and says where the message is stored.
+//
+// Clients get it in a signed text form, the receipt handle. Checking the signature needs no stored delivery state, so a
+// handle can be verified after a restart or on another node.
 type Receipt struct {
 	Queue    change.QID // ID of the queue, which stays the same across purges
 	Ref      change.Ref
@@ -58,7 +60,8 @@ func (k ReceiptKey) ParseHandle(s string) (Receipt, error) {
 	}
 	var text [ReceiptHandleBytes]byte
 	copy(text[:], s)
-	// The last base64 character has unused bits. Strict requires them to be zero, so each receipt has only one handle.
+	// The last base64 character has unused bits, so several strings could decode to the same receipt. Strict decoding
+	// prevents that by requiring those bits to be zero.
 	n, err := base64.RawURLEncoding.Strict().Decode(b[:], text[:])
 	if err != nil || n != receiptBytes || b[0] != receiptVersion {
 		return Receipt{}, ErrBadReceipt

@@ -96,7 +96,7 @@ func (m *Message) SizeBytes() int {
 	return n
 }
 
-// MaxRecordBytes returns an upper bound on the length of m's record, given its CountedBytes.
+// MaxRecordBytes returns an upper bound on the size of m once it is encoded. The argument must be m.CountedBytes().
 func (m *Message) MaxRecordBytes(counted int) int {
 	return recordHeaderBytes + recordSizeBytes + recordTimeBytes + counted + len(m.Group) + len(m.DedupID) + len(m.ContentType) +
 		len(m.TraceParent) + 5*4 + 5 + 16*len(m.Attributes) + len(m.Topic) + 3
@@ -164,8 +164,11 @@ func AppendRecord(b []byte, m *Message, id ID, counted int, enqueuedAt, expiresA
 }
 
 // SharedRecord converts rec into a record whose body is stored separately. The length argument is the size of the body.
-// The result is a new buffer with two parts: the record, which now holds a BodyRef, and then the body in its stored
-// form. The caller must fill in the body's location with BodyRef.Set.
+// It returns a new buffer that holds, in order:
+//   - the record, with a BodyRef in place of the body
+//   - the body, in its stored form
+//
+// The caller must fill in the body's location with BodyRef.Set.
 func SharedRecord(rec []byte, length int) []byte {
 	at, head := recordHeadBytes(rec[1]), len(rec)-length
 	b := make([]byte, 0, len(rec)+recordSizeBytes+BodyRefBytes+1)
@@ -194,7 +197,8 @@ func RecordRef(rec []byte) *BodyRef {
 	return (*BodyRef)(rec[at:])
 }
 
-// Reencode returns a record for s, for a move to another queue. If s has a shared body, only its BodyRef is copied.
+// Reencode encodes a decoded message again, so that it can be moved to another queue. If the body is shared, the new
+// record refers to the same body instead of copying it.
 func Reencode(s *Stored, counted int) []byte {
 	names := len(s.Group) + len(s.DedupID) + len(s.ContentType) + len(s.TraceParent)
 	h := recordHead{
@@ -252,7 +256,8 @@ func recordTime(b []byte) int64 {
 // EnqueuedAt returns the enqueue time of a record that has passed CheckRecord.
 func EnqueuedAt(rec []byte) int64 { return recordTime(rec[3:]) }
 
-// CountedBytes returns the size that a valid record adds to its queue: the body plus the attributes.
+// CountedBytes returns how many bytes the message in rec counts toward its queue's size limit. This is the size of the
+// body and attributes, not the length of rec. The record must have passed CheckRecord.
 func CountedBytes(rec []byte) int64 {
 	switch rec[1] {
 	case 0:

@@ -8,9 +8,11 @@ import (
 // finderWords is the number of 64-bit words needed for one bit per pattern rune.
 const finderWords = maxPatternBytes / 64
 
-// finder searches for a pattern segment that contains _ wildcards, using the shift-and (bitap) algorithm. Bit
-// i of the state is set if the last i+1 runes of the input match the first i+1 of the segment. A naive search
-// would take O(text length × segment length) on crafted input.
+// finder searches text for a piece of a LIKE pattern (a segment) that contains _ wildcards.
+//
+// A naive search would take O(text length × segment length) on crafted input, so finder uses the shift-and (bitap)
+// algorithm. That algorithm keeps a bit set as it reads the text. Bit i is set if the last i+1 runes read match the
+// first i+1 runes of the segment.
 type finder struct {
 	runes []rune                // distinct runes of the segment, sorted
 	masks [][finderWords]uint64 // masks[i] marks the positions that runes[i] matches; one extra mask covers other runes
@@ -50,7 +52,8 @@ func newFinder(parts []string) *finder {
 	return f
 }
 
-// after returns the text that follows the segment's first match in s.
+// after searches s for the finder's part of a LIKE pattern. It returns the text that follows the first match, or false
+// if there is no match.
 func (f *finder) after(s string) (string, bool) {
 	var state [finderWords]uint64
 	for len(s) > 0 {

@@ -10,7 +10,8 @@ type pattern struct {
 	segments []segment
 }
 
-// segment is a run of literal parts separated by _ wildcards, each of which matches one rune.
+// segment is a piece of a LIKE pattern that contains no % wildcard. It is split into literal parts at each _ wildcard,
+// which matches one rune. For example, "ab_c" has the parts "ab" and "c".
 type segment struct {
 	parts  []string
 	finder *finder // nil if the segment has no wildcard

@@ -156,8 +156,8 @@ func (p *parser) and() (*node, error) {
 	return p.chain(p.not, map[string]op{"AND": opAnd}, p.wantBool)
 }
 
-// chain parses left-associative binary operators of equal precedence. The part function parses one operand,
-// and the want function checks the operand's type.
+// chain parses a series of left-associative operators of equal precedence, such as a + b - c. It calls part() to parse
+// each operand and want() to check the operand's type.
 func (p *parser) chain(part func() (*node, error), operators map[string]op, want func(n *node, at int) error) (*node, error) {
 	at := p.token.at
 	n, err := part()
