@@ -19,13 +19,15 @@ var ErrDiverged = errors.New("log and state have diverged")
 // it. It depends only on its starting position and the records' bytes, so nodes that have read the same records have
 // the same state.
 //
-// Writers follow two rules. A node applies all earlier records before it begins an epoch (its period as the primary).
-// Each record links to the last valid epoch or batch record by including that record's hash.
+// Writers follow two rules:
+//   - A node applies all earlier records before it begins an epoch (its period as the primary).
+//   - Each record links to the last valid epoch or batch record by including that record's hash.
 //
-// A record with an outdated epoch is a late write from a former primary, and is skipped. It may have taken a sequence
-// number that the current primary was about to use, so that the log rejected the current primary's record. The records
-// already sent after the rejected one then link to a missing record, and are skipped too. Any other broken link means
-// that the log and this node's state have diverged.
+// A record with an outdated epoch is a late write from a former primary, and is skipped. It can also break the links of
+// later records. Suppose the current primary sends records 10 and 11, but a late write takes number 10 first. The log
+// rejects the primary's record 10 and accepts 11. Record 11 now links to a missing record, so it is skipped too.
+//
+// Any other broken link means that the log and this node's state have diverged.
 type Chain struct {
 	at        change.LogPosition
 	parts     []byte // parts of the current batch received so far
@@ -49,8 +51,8 @@ func NewChain(at change.LogPosition) *Chain { return &Chain{at: at} }
 // At returns the current position.
 func (c *Chain) At() change.LogPosition { return c.at }
 
-// Resumable reports whether NewChain(c.At()) would behave like c. That is not the case in the middle of a batch or
-// directly after a skipped record.
+// Resumable reports whether the position c.At() is enough to recreate c with NewChain. It returns false in the middle
+// of a batch and directly after a skipped record.
 func (c *Chain) Resumable() bool { return !c.partial && !c.skipped }
 
 // Step evaluates the record at seq, which must be the next sequence number. After an error the chain must not
@@ -111,7 +113,7 @@ func (c *Chain) stale(r *Record) bool {
 		c.skipped && r.Epoch == c.at.Epoch && r.Kind != KindEpoch && r.Prev != c.at.Hash
 }
 
-// checkLink returns an error unless r, which is not stale, continues the chain.
+// checkLink verifies that r follows the last valid record. The caller has already ruled out an outdated epoch.
 func (c *Chain) checkLink(r *Record) error {
 	switch {
 	case r.Prev != c.at.Hash:

@@ -18,9 +18,11 @@ func newBootClock() func() time.Duration {
 	}, clock.Suspended)
 }
 
-// bootClock returns a clock that adds the time the machine spent suspended to the monotonic time. The clock is read
-// several times per message, and measuring the suspended time costs system calls, so the result is cached. It is
-// refreshed when the wall clock jumps relative to the monotonic clock, which happens after every suspension.
+// bootClock returns a monotonic clock that also counts the time that the machine spends suspended.
+//
+// The suspended time is cached, because measuring it costs system calls and the clock is read several times per
+// message. Every suspension makes the wall clock jump relative to Go's monotonic clock. Such a jump refreshes the
+// cache.
 func bootClock(read func() (run, wall time.Duration), suspended func() time.Duration) func() time.Duration {
 	// The clocks are not read at the same instant, so ignore an apparent suspension shorter than this.
 	const noise = 50 * time.Millisecond

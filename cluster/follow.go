@@ -36,10 +36,12 @@ func fatal(err error) error {
 	return nil
 }
 
-// follow applies the log as a standby. It returns nil when ctx ends, or when the primary has written nothing for so
-// long that this node should try to replace it (the failover deadline).
+// follow applies the log as a standby. It returns nil when ctx ends or the failover deadline passes. The deadline
+// passes when the primary has written nothing for so long that this node should try to replace it.
+//
+// A degraded node postpones the deadline once per log position, so that a healthy standby can take over first.
 func (m *Member) follow(ctx context.Context) error {
-	postponedAt := uint64(0) // log position at which this node, being degraded, last gave other standbys a head start
+	postponedAt := uint64(0) // log position at which the deadline was last postponed
 	for ctx.Err() == nil {
 		if err := m.tail(ctx); err != nil {
 			return err
@@ -110,8 +112,10 @@ func (m *Member) recordActivity(s *Step) {
 	m.setFailoverDelay(delay)
 }
 
-// apply evaluates one record and applies it to the store. If this node wrote the record as the current primary, the
-// "own" argument is the record's pending entry, which saves decoding it. Otherwise that argument is nil.
+// apply evaluates one record and applies it to the store.
+//
+// The primary already has its own records in decoded form, and passes that form as "own" to avoid decoding them again.
+// For all other records, "own" is nil.
 func (m *Member) apply(e Entry, own *pending) (s Step, err error) {
 	defer m.applied.Store(e.Seq)
 	if own != nil {

@@ -104,8 +104,10 @@ func (m *Member) advance(l *Lease) (next time.Duration, err error) {
 	return every, nil
 }
 
-// popCompleted removes and returns the oldest entry of l.queue if it is finished: either the log acknowledged it, or it
-// was rejected before being sent. Otherwise it returns the first append error in the queue, if there is one.
+// popCompleted removes and returns the oldest entry of l.queue if that entry is finished. An entry is finished once the
+// log has acknowledged it, or if it was rejected before being sent.
+//
+// If the oldest entry is unfinished, popCompleted returns the first append error in the queue, or nil.
 func (l *Lease) popCompleted() (*pending, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -155,8 +157,10 @@ func (m *Member) commit(l *Lease, p *pending) error {
 }
 
 // ackReplicated implements SyncAll: it acknowledges the changes that every in-sync standby has applied. It returns how
-// soon it must be called again. A standby that holds up a change for a full lease duration is marked as out of sync,
-// and commits stop waiting for that standby until it catches up.
+// soon it must be called again.
+//
+// A standby that delays a change for a full lease duration is marked as out of sync. Commits do not wait for it again
+// until it catches up.
 func (m *Member) ackReplicated(l *Lease) (next time.Duration) {
 	if len(l.waiting) == 0 {
 		return m.o.Lease
@@ -337,8 +341,10 @@ func (m *Member) relocateLogLeader(ctx context.Context, l *Lease) {
 	}
 }
 
-// moveLeader pauses sending, waits for the records in flight and then moves the log's leadership. The log may reject a
-// record during the move, and any rejected record ends the lease.
+// moveLeader moves the log leader away from the named node.
+//
+// It first pauses sending and waits for the records in flight. The log may reject records during the move, and a
+// rejected record would end the lease.
 func (m *Member) moveLeader(ctx context.Context, l *Lease, mover LeaderMover, from string) error {
 	ctx, cancel := context.WithTimeout(ctx, m.o.Lease/moveLeaderDivisor)
 	defer cancel()

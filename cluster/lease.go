@@ -50,8 +50,8 @@ type Lease struct {
 	ended      chan struct{} // closed once the lease has shut down completely
 }
 
-// pending is a record awaiting the log's acknowledgement, or a change that was never sent and awaits its error
-// callback.
+// pending is an entry in a Lease's queue. Usually it is a record that the log has yet to acknowledge. It can also be a
+// change that was rejected without being sent, and whose callback has yet to receive the error.
 type pending struct {
 	seq       uint64 // 0 if the change was rejected without being sent
 	data      []byte
@@ -67,7 +67,8 @@ type pending struct {
 	err       error // append error, which ends the lease
 }
 
-// newLease returns the lease for the chain's current epoch, whose epoch record was sent at the given time.
+// newLease returns the lease for the current epoch. The "sent" argument is when this node sent the record that began
+// the epoch.
 func newLease(m *Member, sent time.Duration, clean bool) (*Lease, error) {
 	record, err := m.o.Store.Record(TrimSetRecord)
 	if err != nil {
@@ -111,7 +112,9 @@ func (l *Lease) extend(sent time.Duration) {
 }
 
 // validity returns how long the primary may serve clients, counted from when it sent its last acknowledged record.
-// Standbys wait a full lease duration after receiving that record. The result is shorter, to allow for clock drift.
+//
+// A standby may take over one lease duration after receiving that record. The primary stops sooner than that, to allow
+// for clock drift.
 func (m *Member) validity() time.Duration {
 	return m.o.Lease * time.Duration(m.o.validityPerMille) / 1000
 }
@@ -164,8 +167,10 @@ func (l *Lease) sendParts(body []byte, p *pending) bool {
 	return l.send(KindBatch, body, p)
 }
 
-// send waits until fewer than Options.Depth records are in flight, and then sends one record. The body must start with
-// space for the header. The result is false if the lease has ended. The caller holds sendMu.
+// send sends one record, after waiting until fewer than Options.Depth records are in flight. It returns false if the
+// lease has ended.
+//
+// The caller must hold sendMu and leave room for the record header at the start of body.
 func (l *Lease) send(kind Kind, body []byte, p *pending) bool {
 	l.time = max(l.time, p.time)
 	p.record = Record{Kind: kind, Epoch: l.epoch, Time: l.time, Prev: l.prev}
@@ -296,9 +301,10 @@ func (l *Lease) failure() error {
 	return l.err
 }
 
-// chanMutex is a mutex that may be held while waiting on a timer, such as while the log leader moves. A goroutine
-// waiting for a sync.Mutex would keep the fake clock of testing/synctest from advancing; one waiting on a channel does
-// not.
+// chanMutex is a mutex built on a channel, so that it works with testing/synctest.
+//
+// Its holder may wait on a timer, for example while the log leader moves. With a sync.Mutex, that timer would never
+// fire in tests, because the fake clock stands still while any goroutine waits for the mutex.
 type chanMutex chan struct{}
 
 func (l chanMutex) lock()   { l <- struct{}{} }

@@ -30,14 +30,18 @@ type Log interface {
 	Generation() uint32
 	// Info returns the log's bounds and size, which may be stale.
 	Info(ctx context.Context) (LogInfo, error)
-	// Append stores data at prev+1 if prev is the last sequence number, and calls the done callback when a majority has
-	// the record on stable storage. Records from one caller are sent in call order. Append does not block. The callback
-	// runs at least once, from any goroutine and in any order; only the first call counts. A *WrongLastError or an
-	// error wrapping ErrRefused means that nothing was stored. After any other error the outcome is unknown, and the
-	// record may still be stored later.
+	// Append stores data at sequence number prev+1, provided that the log ends at prev. It does not block. Records from
+	// one caller are sent in call order.
+	//
+	// The done callback receives the outcome:
+	//   - A nil error means that a majority has the record on stable storage.
+	//   - A *WrongLastError or an error wrapping ErrRefused means that nothing was stored.
+	//   - Any other error leaves the outcome unknown. The record may still be stored later.
+	//
+	// Callbacks may run on any goroutine and in any order. Each runs at least once, and only its first call counts.
 	Append(prev uint64, data []byte, done func(seq uint64, err error))
-	// AppendAtomic stores either all records after prev or none, and returns the sequence number of the
-	// first. It has the same errors as Append.
+	// AppendAtomic appends the records after sequence number prev, storing either all of them or none. It returns the
+	// sequence number of the first, and has the same errors as Append.
 	AppendAtomic(ctx context.Context, prev uint64, records [][]byte) (first uint64, err error)
 	// Read calls visit for each record in the inclusive range, in order, and returns any error from visit. If a record
 	// was trimmed, the error wraps ErrTrimmed. Shortly after a Trim, the read may still succeed on a lagging replica.
@@ -49,8 +53,10 @@ type Log interface {
 	Trim(ctx context.Context, seq uint64) error
 }
 
-// LeaderMover is a Log whose leader (the log server that orders appends) can be moved to another node. The leader is
-// kept off the primary's node, because losing both at once would make failover wait for a slow log election.
+// LeaderMover is a Log that can move its leader to another node. The leader is the log server that orders appends.
+//
+// The leader should not run on the primary's node. If that node failed, a standby could take over only after the log
+// had elected a new leader, which is slow.
 type LeaderMover interface {
 	// Leader returns the node that leads the log, or "" if there is no leader or it is an external server.
 	Leader(ctx context.Context) (node string, err error)
@@ -66,8 +72,10 @@ var (
 	ErrTrimmed = errors.New("the requested log records have been trimmed")
 )
 
-// WrongLastError means that an append was rejected because prev was not the log's last sequence number. Last is the
-// actual one. Unlike Log.Info, it is never stale: this error is the only linearizable way to read the end of the log.
+// WrongLastError means that Log.Append was rejected because its prev argument was not the log's last sequence number.
+// Last is the correct number.
+//
+// This error is the only linearizable way to find the end of the log. Log.Info may return a stale value.
 type WrongLastError struct{ Last uint64 }
 
 // Error implements the error interface.
@@ -85,7 +93,7 @@ type Store interface {
 	// Record returns a copy of the named metadata value, such as TrimSetRecord, or nil if it does not exist. These
 	// values are entries in the store, not log records.
 	Record(name string) ([]byte, error)
-	// Checkpoint writes a snapshot to dir, which must not exist, and returns its position. Another node
-	// restores it if the log records it needs have been trimmed.
+	// Checkpoint writes a snapshot to dir, which must not exist, and returns the snapshot's log position. A peer
+	// restores such a snapshot when it needs log records that have been trimmed.
 	Checkpoint(dir string) (change.LogPosition, error)
 }

@@ -38,17 +38,18 @@ const (
 
 // Timing, relative to the lease duration.
 const (
-	validityPerMille    = 800  // how long an acknowledged record keeps the lease valid
-	failoverPerMille    = 1000 // time without a valid record before failover
+	validityPerMille    = 800  // an acknowledged record keeps the lease valid for 0.8 * Lease
+	failoverPerMille    = 1000 // failover starts after 1.0 * Lease without a valid record
 	heartbeatsPerLease  = 5    // heartbeat rate of an idle primary
 	jitterDivisor       = 8    // the failover delays of adjacent ranks differ by Lease/8
 	moveLeaderDivisor   = 4    // moving the log leader times out after Lease/4
 	retryDivisor        = 8    // failed operations are retried after Lease/8
-	degradedDelayLeases = 2    // extra failover delay of a degraded node
+	degradedDelayLeases = 2    // a degraded node waits an extra 2 * Lease before taking over
 )
 
-// maxPositionRecords limits how many log records a restart must reread. After this many records that contain
-// no changes, such as heartbeats, the log position is written to the store anyway.
+// maxPositionRecords limits how many log records a node must reread after a restart. The store normally saves its log
+// position along with each change. Some records, such as heartbeats, contain no changes. After this many of them, the
+// position is saved by itself.
 const maxPositionRecords = 64
 
 // Options configures a Member.
@@ -57,10 +58,11 @@ type Options struct {
 	Rank  int    // failover priority, 0 to 64; the lowest rank is promoted first
 	Log   Log
 	Store Store
-	// Lead runs the node as the primary, in its own goroutine. Soon after ctx ends, it must stop using the Lease and
-	// the Store, and return. Until it returns, the member applies no records from other nodes. If the lease is still
-	// held, submitted changes keep committing in the meantime, and the member hands over afterward. An error stops the
-	// member.
+	// Lead does the primary's work. The member calls it in a new goroutine after each promotion, and applies no records
+	// from other nodes until it returns. If Lead returns an error, the member stops.
+	//
+	// When ctx ends, Lead must promptly stop using the Lease and the Store, and return. If the node still holds the
+	// lease, submitted changes keep committing while Lead shuts down. The member then hands over to another node.
 	Lead func(ctx context.Context, l *Lease) error
 	// OnEpoch, if set, is called for each new epoch on the goroutine of Run. It must not block.
 	OnEpoch func(epoch uint32, e Epoch)
@@ -193,9 +195,11 @@ func (m *Member) LeaseValid() bool {
 // primary or this node is partitioned.
 func (m *Member) SinceLastRecord() time.Duration { return m.clock() - time.Duration(m.validAt.Load()) }
 
-// Run follows the log and makes this node the primary if there is none. When ctx ends, Run hands over the primary role,
-// if held, and returns. It returns early with ErrDiverged, ErrTrimmed, ErrMalformed, ErrNewer or an error from the
-// store or Lead. The node must then stop or restore another node's checkpoint.
+// Run follows the log, and promotes this node if the cluster has no primary. It returns when ctx ends. If this node is
+// the primary, it hands over first.
+//
+// Run returns early with ErrDiverged, ErrTrimmed, ErrMalformed, ErrNewer or an error from the store or Options.Lead.
+// The node must then stop or restore another node's checkpoint.
 func (m *Member) Run(ctx context.Context) error {
 	m.failoverDelay = m.newFailoverDelay()
 	m.setFailoverDelay(m.failoverDelay)
@@ -244,9 +248,10 @@ func (m *Member) run(ctx context.Context) error {
 	}
 }
 
-// Handover ends this node's lease gracefully. It cancels Lead, commits the submitted changes and lets the
-// named node (or any standby, if the name is empty) become the primary immediately. It returns
-// change.ErrNotPrimary if this node holds no lease.
+// Handover ends this node's lease gracefully. It cancels the context of Options.Lead and commits the submitted changes.
+// The named node may then become the primary immediately. If the name is empty, any standby may.
+//
+// Handover returns change.ErrNotPrimary if this node holds no lease.
 func (m *Member) Handover(ctx context.Context, to string) error {
 	if len(to) > maxNodeNameBytes {
 		return fmt.Errorf("node name of %d bytes is too long: %w", len(to), change.ErrInvalidArgument)

@@ -207,9 +207,10 @@ func TestFailoverAfterLeaseExpiry(t *testing.T) {
 	})
 }
 
-// The log loses a committed record that only the primary has applied. The standby's data is consistent with the
-// shortened log, but the primary's progress report told it that the record existed. Both nodes must stop with
-// ErrDiverged, and the standby must not be promoted.
+// The log loses a committed record that only the primary has applied. The standby's own data shows no sign of the loss,
+// but the standby knows of the record from the primary's progress report.
+//
+// Both nodes must stop with ErrDiverged, and the standby must not be promoted.
 func TestNoPromotionAfterLogLosesRecords(t *testing.T) {
 	withCluster(t, 2, func(t *testing.T, w *testCluster) {
 		l, primary := w.nextPrimary()

@@ -50,9 +50,10 @@ func (m *Member) promote(ctx context.Context) (*Lease, error) {
 	}
 }
 
-// checkEnd verifies that the log reaches the highest position that any peer has reported as applied. If not, the log
-// has lost records, and promoting this node would discard the peer's newer data. The check is skipped if no peer is
-// ahead.
+// checkEnd looks for lost log records before a promotion. If a peer has applied a record beyond the end of the log, the
+// log has lost that record. Promoting this node would then discard the peer's newer data, so checkEnd fails.
+//
+// The check is skipped if no peer has reported a position ahead of this node's.
 func (m *Member) checkEnd(ctx context.Context) error {
 	node, seq := m.furthestPeer()
 	if node == "" {
@@ -137,8 +138,8 @@ func (m *Member) catchUp(ctx context.Context, last uint64) (alive bool, err erro
 			return stop(err)
 		}
 		if s.Epoch != nil {
-			// A new epoch overrides the earlier records. Another node is the primary unless this process began the
-			// epoch or the epoch has no primary.
+			// An epoch record names the current primary, so earlier records no longer matter. That primary is another
+			// node if the epoch is not vacant and this process did not begin it.
 			alive = !m.ownsEpoch && !s.Epoch.Vacant
 		} else if s.Valid && s.Kind != KindPad && !m.ownsEpoch && !m.vacant() {
 			alive = true

@@ -36,7 +36,7 @@ type peerReport struct {
 const (
 	reportsPerLease = 4       // reports that a broker sends per lease duration
 	maxNodes        = 64      // maximum number of peers tracked; reports from further nodes are ignored
-	maxUnsynced     = 1 << 20 // applied bytes that trigger an early sync
+	maxUnsynced     = 1 << 20 // the store is synced early once this many applied bytes are unsynced
 )
 
 // HandleReport records another node's report. It is safe for concurrent use.
@@ -111,8 +111,9 @@ func (m *Member) report(stopping bool) {
 		return
 	}
 	r := Report{Node: m.o.Node, Generation: m.o.Log.Generation(), Epoch: m.o.Store.Applied().Epoch, Durable: m.durable.Load(), Stopping: stopping}
-	// Read Durable before Pinned. A snapshot created too late to appear in Pinned is then at or after Durable, so the
-	// records that follow it are still protected from trimming.
+	// Durable must be read before Pinned. A snapshot may be created just after the call to Pinned, and so be missing
+	// from this report. Its position is then at least r.Durable, so r.Durable keeps the records after that snapshot
+	// from being trimmed.
 	r.Applied = max(m.applied.Load(), r.Durable)
 	if m.o.Pinned != nil {
 		r.Pinned = m.o.Pinned()

@@ -19,10 +19,14 @@ type NodePosition struct {
 	At   change.LogPosition
 }
 
-// Newest selects the state from which to reseed: the one with the highest generation, then epoch, then
-// sequence number. Changes that exist only on other nodes are lost, so the list must include every node that
-// the operator has not abandoned. The error wraps ErrDiverged if two nodes at the highest position have
-// different histories, and change.ErrInvalidArgument if no node has state.
+// Newest selects the node to reseed from: the one with the highest position. Positions are compared by generation, then
+// epoch, then sequence number.
+//
+// A reseed loses the changes that exist only on other nodes. The list must therefore include every node, except those
+// that the operator has abandoned.
+//
+// The error wraps ErrDiverged if two nodes at the highest position have different histories. It wraps
+// change.ErrInvalidArgument if no node has state.
 func Newest(all []NodePosition) (NodePosition, error) {
 	var best NodePosition
 	for _, s := range all {
@@ -47,10 +51,11 @@ func comparePositions(a, b change.LogPosition) int {
 	return cmp.Or(compareEpochs(a, b), cmp.Compare(a.Seq, b.Seq))
 }
 
-// Reseed makes the store's state the starting point of a new log generation, and returns its new position. Log sequence
-// numbers restart at 0, so the new log must be empty. The epoch does not restart, because it is part of every message's
-// sequence number. The new position has a unique hash, which the log's first record will refer to. A node with any
-// other state therefore cannot follow the log, and must restore a checkpoint of this store.
+// Reseed makes the store's state the starting point of a new log generation. It returns the store's new position:
+//   - The log sequence number restarts at 0, so the new log must be empty.
+//   - The epoch does not restart, because it is part of every message's sequence number.
+//   - The hash is unique, and the new log's first record will link to it. A node with any other state therefore cannot
+//     follow the log, and must restore a checkpoint of this store.
 //
 // The caller must have exclusive use of the store. It is safe to call Reseed again after a crash.
 func Reseed(store Store, generation uint32) (change.LogPosition, error) {

@@ -15,9 +15,12 @@ type Salvaged struct {
 }
 
 // Salvage replays the surviving log records onto a store that may be damaged. The "at" argument is the store's log
-// position. Records up to that position are replayed too if their hashes prove that the store once applied them, which
-// restores data that it has lost. The apply function must therefore tolerate repeated changes. If the log conflicts
-// with the store's history, nothing is applied and the error wraps ErrDiverged. The records are read twice.
+// position. Salvage iterates over the records twice.
+//
+// To restore data that the store has lost, Salvage also replays records at or before that position. It does so only if
+// their hashes prove that the store once applied them. The apply function must therefore tolerate repeated changes.
+//
+// If the log conflicts with the store's history, nothing is applied and the error wraps ErrDiverged.
 func Salvage(records iter.Seq2[uint64, []byte], at change.LogPosition, apply func(*change.Change) error) (Salvaged, error) {
 	result, from, unbrokenFrom := Salvaged{Last: at.Seq}, at.Seq+1, uint64(0)
 	err := walkDamaged(records, at, func(now change.LogPosition, _ Step, resumed bool) error {
@@ -53,8 +56,10 @@ func Salvage(records iter.Seq2[uint64, []byte], at change.LogPosition, apply fun
 }
 
 // walkDamaged evaluates the records of a log that may have gaps. When a record does not link to the previous one,
-// walkDamaged starts a new Chain there and calls visit with resumed set to true. The exception is the record right
-// after the given position: a broken link there is an error.
+// walkDamaged starts a new Chain there and calls visit with resumed set to true.
+//
+// One link must be intact: the record that directly follows the store's position, "at", must link to that position.
+// Otherwise, walkDamaged fails.
 func walkDamaged(records iter.Seq2[uint64, []byte], at change.LogPosition, visit func(now change.LogPosition, step Step, resumed bool) error) error {
 	chain := NewChain(at)
 	for seq, data := range records {

@@ -29,9 +29,10 @@ func firstSeed() uint64 {
 	return 1
 }
 
-// simulate runs one simulation for each of n consecutive seeds, starting at s.Seed. If -sim.time is set, it continues
-// with further seeds until that time has passed. It stops at the first failure and returns the violated invariants and
-// the seed.
+// simulate runs one simulation for each of n consecutive seeds, starting at s.Seed. If -sim.time is set, it tries
+// further seeds until that time has passed.
+//
+// It stops at the first failure, and returns the violated invariants and the seed that failed.
 func simulate(t *testing.T, s clustertest.Sim, n int) (bad []string, seed uint64) {
 	t.Helper()
 	const seedsPerBubble = 50

@@ -12,9 +12,10 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// TrimSetRecord is the name under which the store holds the trim set: the brokers for which log records are kept.
-// Before the primary trims records that a broker still needs, it commits that broker's removal from the set. The set is
-// replicated, so the next primary knows it, and each broker can tell whether it is included.
+// TrimSetRecord is the store's key for the trim set, which lists the brokers for which log records are kept.
+//
+// The primary may trim records that a broker still needs only after committing that broker's removal from the set. The
+// set is replicated, so the next primary knows it, and each broker can tell whether it is included.
 const TrimSetRecord = "trim-set"
 
 const trimSetVersion = 1
@@ -132,7 +133,8 @@ func (t *trimmer) plan() (trimPlan, error) {
 	if err != nil {
 		return trimPlan{}, err
 	}
-	// Read this position before the snapshot positions. A snapshot created in between needs only later records.
+	// The log position must be read before the pinned snapshot positions. A snapshot created after the first read needs
+	// only later records, so it is safe even if its pin is missed.
 	to := at.Seq
 	var pinned []uint64
 	if m.o.Pinned != nil {
@@ -177,8 +179,8 @@ func (t *trimmer) plan() (trimPlan, error) {
 	return p, nil
 }
 
-// evictionReason returns why the log should not be retained for a broker, or "" to keep retaining it. The
-// caller holds l.mu.
+// evictionReason returns the reason to leave a broker out of the trim set, or "" if the log should keep records for
+// that broker. The caller holds l.mu.
 func (t *trimmer) evictionReason(name string, h *peerReport, now time.Duration) string {
 	m := t.m
 	in, silent := slices.Contains(t.set, name), now-max(h.at, t.began)

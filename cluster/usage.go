@@ -29,7 +29,7 @@ type logUsage struct {
 	queried        bool   // set after the first attempt to query the log's size; batches block until then
 	capacity       uint64 // in bytes; 0 means unlimited
 	measured       uint64 // size at the last measurement
-	sentInMeasured uint64 // bytes sent in this epoch that the last measurement is known to include
+	sentInMeasured uint64 // how many of the bytes sent in this epoch are known to be counted in that measurement
 	sent           uint64 // bytes sent in this epoch
 	acked          uint64
 	rejecting      bool           // producers are being rejected
@@ -40,8 +40,8 @@ type logUsage struct {
 // offsetSample records the total bytes sent up to a sequence number.
 type offsetSample struct{ seq, sent uint64 }
 
-// maxSamples sets the precision of bytesAfter. An offsetSample is taken each time another 1/maxSamples of the log's
-// capacity has been sent.
+// maxSamples is how many offsetSamples are taken while sending enough bytes to fill the log once. More samples make
+// bytesAfter more precise.
 const maxSamples = 128
 
 func (r *logUsage) used() uint64 { return r.measured + r.sent - r.sentInMeasured }
@@ -86,7 +86,8 @@ func (r *logUsage) updateBackpressure() bool {
 	return r.rejecting
 }
 
-// awaitCapacity blocks until a batch fits in the log with reservePercent left free, or until the lease ends.
+// awaitCapacity blocks until the log has room for a batch of the given size, or until the lease ends. The reserved part
+// of the log (see reservePercent) does not count as room.
 func (l *Lease) awaitCapacity(bytes int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -58,8 +58,10 @@ func (w *simulation) restoreSnapshot(ctx context.Context, n *node, p process) (b
 	return false, nil
 }
 
-// isPrefix reports whether the other store has passed through the local store's current state. It also verifies that
-// cluster.CompareHistories agrees, and that missing transitions never make it give the opposite result.
+// isPrefix reports whether the other store has ever been in the local store's current state.
+//
+// It also tests cluster.CompareHistories, which must give the same answer. When given incomplete histories, that
+// function may be undecided but must not give the opposite answer.
 func (w *simulation) isPrefix(local, other *Store) bool {
 	ours, _ := local.lineage()
 	theirs, passed := other.lineage()
@@ -108,9 +110,10 @@ func (w *simulation) trimSet(s *Store) []string {
 	return set
 }
 
-// checkSyncAll runs when the record at seq is acknowledged. It verifies that every broker in the trim set has applied
-// the record. The "by" argument is the primary's store. The check applies only with SyncAll, and only long after the
-// last fault.
+// checkSyncAll verifies that every broker in the trim set has applied the record at seq, which the primary has just
+// acknowledged. The "by" argument is the primary's store.
+//
+// The check runs only with SyncAll, and only long after the last fault.
 func (w *simulation) checkSyncAll(by *Store, seq uint64) {
 	if !w.stable.Load() {
 		return

@@ -124,9 +124,11 @@ func (c *conformance) atomic() {
 	c.stored(send(c.log, c.last, "behind a batch"), "behind a batch")
 }
 
-// stalePipeline shows why a promotion needs pad records. A former primary has several records in flight when an epoch
-// record is appended. The first is rejected, but the second expects exactly the new end of the log and is stored. With
-// pads after the epoch record, all of them are rejected.
+// stalePipeline shows why a promotion needs pad records.
+//
+// Suppose a former primary has records 10 and 11 in flight when the new primary's epoch record takes number 10. The log
+// rejects the old record 10, but stores record 11 because that number is next. If pads follow the epoch record, they
+// take the later numbers too, and all of the old records are rejected.
 func (c *conformance) stalePipeline() {
 	inFlight := func() (errs []error) {
 		var got []<-chan appendResult

@@ -26,7 +26,7 @@ type oracle struct {
 	stale    []uint64                // sequence numbers of skipped records
 	broken   string                  // describes a record that breaks the chain, if any
 	firstOf  map[uint32]uint64       // sequence number of each epoch's first record
-	ownerAt  map[uint64]string       // by sequence number, the previous value of the key that the change edits
+	ownerAt  map[uint64]string       // for each change, by sequence number: the value that its key had before
 	hasOwner map[uint64]bool
 }
 

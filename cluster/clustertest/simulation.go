@@ -23,8 +23,8 @@ type Sim struct {
 	Tune func(o *cluster.Options) // optionally adjusts each member's options
 	// FaultCount is the number of consecutive faults. It defaults to 3.
 	FaultCount int
-	// Stale injects only one kind of fault: records of a former primary, delayed or forged, that reach the log after
-	// the new primary's epoch record.
+	// Stale restricts the faults to one kind: a former primary's records reach the log after the new primary's epoch
+	// record. The simulation either delays real records or forges them.
 	Stale bool
 	// Regress makes the log lose records. Acknowledged changes may then be lost and nodes may stop, but no
 	// node may keep running with a state that contradicts the log.

@@ -66,8 +66,8 @@ func NewStore(g *Gate, applied func(at change.LogPosition, sum uint64)) *Store {
 	return &Store{gate: g, applied: applied, state: newState()}
 }
 
-// Crash returns the store as a restarted process would find it. The keep function chooses how many of the n unsynced
-// batches survive.
+// Crash returns the store as a restarted process would find it. It calls keep with the number of unsynced batches, and
+// keep returns how many of them survive.
 func (s *Store) Crash(g *Gate, keep func(n int) int) *Store {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -138,9 +138,12 @@ func (g *Gossip) Update(edit func(*Node)) error {
 	return nil
 }
 
-// UseKeys sets the encryption keys. The first key encrypts traffic, and every key can decrypt it. To rotate, add the
-// new key on all nodes, and then move it to the front on each. A key that is no longer listed still decrypts until a
-// restart, because memberlist cannot safely remove a key while packets arrive.
+// UseKeys sets the encryption keys. The first key encrypts traffic, and every key can decrypt it.
+//
+// To rotate keys, first append the new key to the list on every node. Then move it to the front on every node.
+//
+// A key that is dropped from the list still decrypts until the node restarts, because memberlist cannot safely remove a
+// key while packets arrive.
 func (g *Gossip) UseKeys(keys [][]byte) error {
 	if len(keys) == 0 || len(g.o.Keys) == 0 {
 		return errors.New("gossip encryption cannot be enabled or disabled without a restart")
@@ -158,9 +161,10 @@ func (g *Gossip) UseKeys(keys [][]byte) error {
 	return g.ring.UseKey(keys[0])
 }
 
-// Conflict returns an error wrapping ErrConflict while another node has this node's ID or name. The cause is
-// a copied data directory or, temporarily, a node that restarted at a new address before it was declared
-// dead.
+// Conflict returns an error wrapping ErrConflict while another node has this node's ID or name.
+//
+// Copying a data directory causes a conflict. Restarting a node at a new address also causes a temporary one, if its
+// peers have not yet declared it dead.
 func (g *Gossip) Conflict() error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -175,12 +179,16 @@ func (g *Gossip) Conflict() error {
 	return nil
 }
 
-// Bootstrap waits until n members with RoleLog are alive and returns them sorted by ID, so that every node gets the
-// same list. Use it only when the cluster first starts. It fails if it finds more than n members, because nodes might
-// choose different subsets. It also fails if two members share a name or were given different values of n.
+// Bootstrap finds the log members when the cluster first starts. Do not use it later. It waits until n members with
+// RoleLog are alive, and returns them sorted by ID so that every node gets the same list.
 //
-// If peers already publish the cluster's log members, Bootstrap waits for exactly those, and returns a
-// [NotMemberError] if this node is not among them.
+// It fails if:
+//   - There are more than n such members, because nodes might then choose different subsets.
+//   - Two members share a name.
+//   - Two members were given different values of n.
+//
+// If peers already publish the cluster's log members, Bootstrap waits for exactly those. It returns a [NotMemberError]
+// if this node is not among them.
 func (g *Gossip) Bootstrap(ctx context.Context, n int) ([]Member, error) {
 	if n < 1 {
 		return nil, fmt.Errorf("invalid number of log members %d", n)
@@ -317,8 +325,10 @@ func (g *Gossip) publishLoop() {
 	}
 }
 
-// join contacts the seeds, with backoff after failures. After joining, it keeps contacting them at a slow rate. During
-// a network partition each side declares the other dead and stops gossiping with it, so only a new join reunites them.
+// join contacts the seeds, with backoff after failures.
+//
+// After joining, it keeps contacting them at a slow rate to recover from network partitions. Each side of a partition
+// declares the other dead and stops gossiping with it, so only a new join reunites them.
 func (g *Gossip) join() {
 	if len(g.o.Seeds) == 0 {
 		return

@@ -16,8 +16,8 @@ func (w logWriter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// parseLine splits "[LEVEL] memberlist: text". It lowers the level, because memberlist's errors come from the
-// network and are not failures of this node.
+// parseLine extracts the level and text from a line of the form "[LEVEL] memberlist: text". It lowers the severity,
+// because memberlist's errors come from the network and are not failures of this node.
 func parseLine(line string) (slog.Level, string) {
 	line = strings.TrimSpace(line)
 	level, text, ok := strings.Cut(line, "] ")

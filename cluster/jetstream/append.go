@@ -169,8 +169,8 @@ func (l *Log) resendLoop() {
 	}
 }
 
-// resendPending resends all pending records, oldest first, if any of them may not have reached a leader. It
-// reports whether that was the case.
+// resendPending checks whether any pending record may have failed to reach a leader. If so, it resends all pending
+// records, oldest first, and returns true.
 func (l *Log) resendPending() (needed bool) {
 	l.mu.Lock()
 	all := slices.Clone(l.appends)
@@ -192,9 +192,11 @@ func (l *Log) resendPending() (needed bool) {
 	return needed
 }
 
-// resolveConflict handles a response that r's sequence number is already taken. An earlier send of r may have taken it,
-// so the stored record is read and compared with r. The append succeeds if they match, and fails with the given error
-// if they differ. If the read fails, r stays pending and is resent.
+// resolveConflict is called when the server rejects r because its sequence number is taken. An earlier attempt to send
+// r may have succeeded, so resolveConflict reads the stored record:
+//   - If the record equals r, the append succeeds.
+//   - If it differs, the append fails with the given error.
+//   - If it cannot be read, r stays pending and is resent.
 func (l *Log) resolveConflict(r *pendingAppend, wrong error) {
 	ctx, cancel := context.WithTimeout(context.Background(), moveTryWait)
 	defer cancel()

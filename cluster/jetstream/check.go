@@ -41,12 +41,14 @@ const (
 	maxTermJump = 1 << 20 // elections cannot plausibly raise the Raft term by more than this
 )
 
-// inspection is the result of checking a stopped server's files. The check is needed because NATS silently drops
-// unreadable records. It then votes in elections as if it had never acknowledged them.
+// inspection is the result of checking a stopped server's files.
+//
+// Without this check, NATS would silently drop unreadable records. The server would then vote in elections as if it had
+// never acknowledged those records.
 type inspection struct {
 	dir       string
 	damage    string   // describes the first proof of data loss; empty if there is none
-	suspect   bool     // a Raft log may have lost its last entries, or a crash merely interrupted a write
+	suspect   bool     // the end of a Raft log looks incomplete; it may be data loss or just an interrupted write
 	shortened bool     // a Raft log ends before its recorded position
 	empty     bool     // the server has no state
 	reindex   []string // index files to delete, so that NATS rescans the data and notices unreadable records
@@ -60,12 +62,15 @@ type raftLog struct {
 	snapshot    []byte // the stream's encoded state; nil if there is no snapshot
 	newSnapshot bool   // the snapshot is newer than the progress file
 	messages    uint64 // number of append operations since the snapshot; each adds at most one record
-	purgedBelow uint64 // highest purge limit since the snapshot; records with lower sequence numbers may be gone
+	purgedBelow uint64 // purges since the snapshot may have removed the records below this sequence number
 }
 
-// inspect looks for damage in dir without modifying it. It verifies the files' checksums, checks that the files agree
-// with each other, and checks that they hold at least the progress recorded in p. It removes from p the groups
-// that a reseed has replaced.
+// inspect looks for damage in dir without modifying any file. It checks that:
+//   - The checksums are valid.
+//   - The files agree with each other.
+//   - The Raft logs reach the positions recorded in p.
+//
+// It also deletes from p.Groups any Raft group that a reseed has replaced.
 func inspect(dir string, p progress) *inspection {
 	in := &inspection{dir: dir}
 	groups := append(in.list(groupsDir), metaGroup)
@@ -83,7 +88,7 @@ func inspect(dir string, p progress) *inspection {
 			in.empty = log.PIndex == 0
 		} else if log.PIndex > 0 {
 			hasEntries = true
-			log.newSnapshot = log.newSnapshot && len(p.Groups) > 0 // without recorded progress, its age is unknown
+			log.newSnapshot = log.newSnapshot && len(p.Groups) > 0 // without recorded progress, the snapshot's age is unknown
 			stream := in.checkConfig(filepath.Join(groupsDir, group))
 			unchecked = slices.DeleteFunc(unchecked, func(name string) bool { return name == stream })
 			if !p.Groups[group].Installing {
@@ -149,7 +154,8 @@ func (in *inspection) checkGroup(group string, known groupProgress) raftLog {
 	} else if le.Uint64(b) < known.Term {
 		in.suspect = true
 	}
-	// The snapshot and the log override the peer IDs in this file, so checking its structure is enough.
+	// Check only the structure of peers.idx. A wrong peer ID in it is harmless, because the IDs in the Raft snapshot
+	// and log take precedence.
 	if b := in.read(dir, "peers.idx"); len(b) < 10 || le.Uint32(b) < 2 || int64(len(b)) != 10+8*int64(le.Uint32(b[4:])) {
 		in.damaged(dir, "the peer file is missing or invalid")
 	}
@@ -212,9 +218,12 @@ func (in *inspection) checkConfig(dir string) (stream string) {
 	return config.Metadata.Stream
 }
 
-// checkStream reports damage if the stream lacks a record that the Raft snapshot says it has. Newer records may be
-// missing: NATS does not fsync them, but restores them from the Raft log. The reverse is damage too: if the stream has
-// more records than the Raft log accounts for, the Raft log has lost entries.
+// checkStream compares the stream's records with its Raft log. It reports damage in two cases:
+//   - The stream lacks a record that the Raft snapshot says it has.
+//   - The stream has more records than the Raft log accounts for, so the Raft log has lost entries.
+//
+// The stream may lack records that are newer than the snapshot. NATS does not fsync those, and restores them from the
+// Raft log.
 func (in *inspection) checkStream(stream string, log raftLog) {
 	dir := filepath.Join(streamsDir, stream)
 	state, err := server.DecodeStreamState(log.snapshot)
@@ -229,7 +238,8 @@ func (in *inspection) checkStream(stream string, log raftLog) {
 	})
 	switch {
 	case next <= state.LastSeq && last < next && log.newSnapshot:
-		// The leader has just sent the snapshot, and NATS will resume fetching its records.
+		// The missing records are not damage. The leader had just sent this snapshot, and NATS will resume fetching the
+		// records that it covers.
 	case next <= state.LastSeq:
 		in.damaged(dir, "record %d is missing or unreadable", next)
 	case last > state.LastSeq+log.messages:
@@ -239,9 +249,11 @@ func (in *inspection) checkStream(stream string, log raftLog) {
 	}
 }
 
-// scan visits the records of a stream or Raft log in order, and reports whether all were readable. Like NATS,
-// it skips the rest of a block after an unreadable record. A block that ends at a page boundary counts as readable,
-// because killing the process during a large write routinely cuts it there.
+// scan visits the records of a stream or Raft log in order, and reports whether all were readable.
+//
+// NATS stores records in files called blocks. Like NATS, scan skips the rest of a block after an unreadable record.
+// However, a block that ends at a page boundary still counts as readable. Killing the process during a large write
+// routinely cuts the file off there.
 func (in *inspection) scan(dir string, visit func(seq uint64, data []byte)) (intact bool) {
 	msgs := filepath.Join(dir, "msgs")
 	var blocks []int

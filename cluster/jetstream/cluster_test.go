@@ -213,9 +213,10 @@ func TestReturningServerIsVerified(t *testing.T) {
 	}
 }
 
-// The servers have space for only one stream, so opening a new log generation must delete the stream of the earlier
-// one. Such a stream can be left by an interrupted reseed, or recreated by a node that has no data. If the stream holds
-// records, Open deletes it only when ReplaceEarlier is set.
+// The servers have space for only one stream, so Open must delete the stream of an earlier log generation. If that
+// stream holds records, Open deletes it only when ReplaceEarlier is set.
+//
+// In production, an old stream exists if a reseed was interrupted or a node without data recreated the stream.
 func TestNewGenerationReplacesEarlierOne(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()

@@ -216,9 +216,9 @@ func TestInspectTellsDamageFromCrashes(t *testing.T) {
 	noError(t, progress{Groups: map[string]groupProgress{c.group(0): {Term: 1}}}.write(outdated, false))
 	check("snapshot just received", outdated, streamBlock, dropLastRecord, "intact")
 
-	// NATS stores the stream configuration and its checksum in separate files, so a crash while rewriting them would
-	// look like damage. A restart must therefore leave the configuration unchanged: the old file must still match the
-	// checksum.
+	// A restart must not change the stream's configuration file. NATS keeps that file's checksum in a second file, so a
+	// crash between the two writes would look like damage. To test this, put back the configuration from before the
+	// restart. It must still match the checksum.
 	var before []byte
 	editFile(t, stopped, streamsDir+"/*/meta.inf", func(b []byte) []byte { before = b; return b })
 	check("configuration from before the restart", killed, streamsDir+"/*/meta.inf", func([]byte) []byte { return before }, "intact")
@@ -229,9 +229,12 @@ func TestInspectTellsDamageFromCrashes(t *testing.T) {
 	check("trimmed", c.options[0].Dir, raftBlock, bytes.Clone, "intact")
 }
 
-// Only server 0 has all acknowledged records, and it is down. Server 1 was offline when the last records were written,
-// and server 2 has lost some of them. Servers 1 and 2 form a majority, but they must not elect a leader, because those
-// records would be lost permanently.
+// The test sets up three servers:
+//   - Server 0 has all acknowledged records, but is down.
+//   - Server 1 was offline when the last records were written.
+//   - Server 2 has lost some of those records.
+//
+// Servers 1 and 2 form a majority. They must not elect a leader, or the records would be lost permanently.
 func TestDamagedAndStaleReplicasElectNoLeader(t *testing.T) {
 	t.Parallel()
 	for _, name := range soakCases("flipped bit", "tail that looks torn", "partly rebuilt", "untested version") {
@@ -265,9 +268,9 @@ func TestDamagedAndStaleReplicasElectNoLeader(t *testing.T) {
 			})
 			c.stop(2) // NATS has repaired the files; the server must remember the damage after a restart
 			c.start(2)
-			// Server 2 is fenced, which means that it is kept out of elections. Give server 1 the wildcard
-			// subscriptions that it would have if it had been fenced earlier. They must not let server 2 take part in
-			// an election.
+			// Server 2 is now fenced (kept out of elections). A server that was fenced in the past keeps wildcard
+			// subscriptions to vote requests. Create those on server 1, to check that they do not bypass the fence of
+			// server 2.
 			nc, system := c.connect(1)
 			noError(t, newFence().admitVotes(system, metaGroup))
 			ctx, cancel := context.WithTimeout(t.Context(), 4*maxElectionTimeout)
@@ -320,7 +323,8 @@ func TestSeveralFencedReplicasRecover(t *testing.T) {
 	}
 }
 
-// A node that was already down cannot have the torn record, so the other two need not wait for it.
+// Two servers restart with an incomplete last write. The third was already down during that write, so it cannot have
+// the record. The two must recover without waiting for the third.
 func TestTornTailsNeedOnlyTheConnectedPeer(t *testing.T) {
 	c := startDamageCluster(t)
 	c.stop(1)
@@ -376,8 +380,8 @@ func FuzzLogFiles(f *testing.F) {
 	})
 }
 
-// Every new server starts fenced, which blocks its vote requests. Afterward, those requests must pass between every
-// pair of servers, because even one blocked connection can prevent elections.
+// Every new server starts fenced, which blocks its vote requests. Once the fences are lifted, vote requests must pass
+// between every pair of servers. Even one blocked connection can prevent elections.
 func TestLiftedFenceBlocksNoVoteRequests(t *testing.T) {
 	c := startDamageCluster(t)
 	for to := range replicas {

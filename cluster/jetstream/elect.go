@@ -20,9 +20,11 @@ const (
 	metaGroup            = "_meta_"               // the Raft group of all servers, which assigns streams to servers
 )
 
-// elect watches the Raft leader until the Log is closed. If the leader is lost or steps down and a majority is
-// reachable, it makes the embedded server start an election right away. An extra election cannot lose data, because
-// Raft never elects a server that lacks committed records.
+// elect speeds up Raft elections. It runs until the Log is closed.
+//
+// When the leader is lost or steps down, elect makes the embedded server start an election right away, provided that a
+// majority is reachable. An extra election cannot lose data, because Raft never elects a server that lacks committed
+// records.
 func (l *Log) elect(group string) {
 	groups := map[string]*election{group: {}, metaGroup: {}}
 	ticker := time.NewTicker(electionPollInterval)

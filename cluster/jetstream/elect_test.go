@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// In each case, the server's view of its Raft group changes from before to after. The test then calls shouldCampaign
-// once per poll interval and checks when the server first starts an election.
+// Each case gives two views of the Raft group, "before" and "after". After switching to the second view, the test calls
+// shouldCampaign once per poll interval and checks when the server first starts an election.
 func TestShouldCampaign(t *testing.T) {
 	both := []string{"b", "c"}
 	led := groupView{self: "a", leader: "b", peers: both, quorum: 2}

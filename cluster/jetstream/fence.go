@@ -16,13 +16,13 @@ const (
 	groupLoadWait = 30 * time.Second // time for a connected server to load its Raft groups
 )
 
-// denyVotes returns route permissions under which vote requests neither reach nor leave a server.
+// denyVotes returns NATS permissions that stop a server from sending or receiving Raft vote requests.
 func denyVotes() *server.RoutePermissions {
 	deny := &server.SubjectPermission{Deny: []string{"$NRG.V.*"}}
 	return &server.RoutePermissions{Import: deny, Export: deny}
 }
 
-// groupState is a server's state in one Raft group, as reported by a RAFTZ request.
+// groupState is a server's state in one Raft group, as reported by RAFTZ, the NATS monitoring endpoint for Raft.
 type groupState struct {
 	position
 	Term  uint64 `json:"term"`
@@ -72,23 +72,26 @@ func (s *Server) queryPeers(system *nats.Conn) []peerState {
 	return slices.Collect(maps.Values(byName))
 }
 
-// fence keeps a replica out of elections if it may have lost acknowledged entries. Otherwise, it and an outdated
-// replica could together elect a leader that lacks those entries. A fenced replica still receives entries from a
-// leader. See ADR 14.
+// fence keeps a replica out of elections if it may have lost acknowledged entries. The replica still receives entries
+// from a leader.
+//
+// Suppose replicas A and B acknowledged an entry while C was down, and B then lost it. Without the fence, B and C could
+// elect a leader that lacks the entry. See ADR 14.
 type fence struct {
-	onlyPeer string                        // if set, no other peer can have the entries that may be lost
+	onlyPeer string                        // if set, the only peer that can have entries that this replica lost
 	targets  map[string]position           // per Raft group, the position to reach in order to have every committed entry
 	votes    map[string]*nats.Subscription // per Raft group, a subscription that lets vote requests bypass denyVotes
-	complete time.Time                     // start of the period in which all peers have been responding
+	complete time.Time                     // since when all peers have been responding
 }
 
 func newFence() *fence {
 	return &fence{targets: map[string]position{}, votes: map[string]*nats.Subscription{}}
 }
 
-// decide reports whether the fenced replica has caught up. It also returns the Raft groups in which the replica may
-// vote before that, because no outdated replica can win there. Without this exception, a cluster with several fenced
-// replicas could never elect a leader.
+// decide reports whether the fenced replica has caught up.
+//
+// It also returns the Raft groups in which the replica may vote while still fenced. These are the groups in which no
+// outdated replica can win. If fenced replicas never voted, a cluster with several of them could not elect a leader.
 func (f *fence) decide(now time.Time, own map[string]groupState, peers []peerState) (caughtUp bool, vote []string) {
 	all := len(peers) >= replicas-1 || len(peers) == 1 && peers[0].name == f.onlyPeer
 	if all {
@@ -102,7 +105,8 @@ func (f *fence) decide(now time.Time, own map[string]groupState, peers []peerSta
 		maps.Copy(groups, p.groups)
 	}
 	if delete(groups, metaGroup); len(groups) == 0 {
-		// Either the cluster is new, or a peer is still loading its streams.
+		// No server has reported a Raft group for a stream. Either the cluster is new, or a peer is still loading its
+		// streams.
 		return all && !slices.ContainsFunc(peers, func(p peerState) bool {
 			meta := p.groups[metaGroup]
 			return own[metaGroup].before(meta.position) || meta.PIndex > 0 && !p.fenced
@@ -133,9 +137,11 @@ func (f *fence) decide(now time.Time, own map[string]groupState, peers []peerSta
 
 // admitVotes lets a fenced server receive vote requests for exactly the given groups; "*" matches all groups.
 //
-// denyVotes works by hiding the server's "$NRG.V.*" subscriptions from its peers. A subscription to "*.V.GROUP" is not
-// hidden, so adding one makes the peers send that group's requests again. Reloading the permissions instead would not
-// work, because NATS then updates only one of the peers.
+// A NATS server forwards a message to a peer only if it knows of a matching subscription there. Vote requests use the
+// subject "$NRG.V.GROUP", and denyVotes hides the subscriptions to such subjects. It does not hide "*.V.GROUP", which
+// matches the same requests, so admitVotes subscribes to that.
+//
+// Reloading the permissions instead would not work, because NATS then updates only one of the peers.
 func (f *fence) admitVotes(system *nats.Conn, groups ...string) (err error) {
 	for _, name := range groups {
 		if f.votes[name] == nil {

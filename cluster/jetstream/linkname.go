@@ -6,9 +6,10 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 )
 
-// testedVersion is the NATS release in which the unexported functions below are known to have these signatures. A
-// program that embeds the broker may be built with another release, and the linker would not notice a changed
-// signature. The functions are therefore called only if the version matches.
+// testedVersion is the NATS release from which the signatures below were taken. These unexported functions are called
+// only if the linked NATS has this version.
+//
+// A program that embeds the broker may use another release, and go:linkname does not check signatures.
 const testedVersion = "2.15.3"
 
 //go:linkname lookupRaftNode github.com/nats-io/nats-server/v2/server.(*Server).lookupRaftNode
@@ -18,8 +19,9 @@ func lookupRaftNode(s *server.Server, group string) server.RaftNode
 func getHash(name string) string
 
 // raftNode returns the NATS object that runs the given Raft group on this server. It returns nil if the group is not
-// running here, or if the NATS version is not testedVersion. Callers must stay correct without it, so use it only to
-// make elections faster.
+// running here, or if the NATS version is not testedVersion.
+//
+// Because the result may be nil, use it only to speed up elections and never rely on it for correctness.
 func (s *Server) raftNode(group string) server.RaftNode {
 	if s.o.version != testedVersion {
 		return nil

@@ -13,9 +13,11 @@ import (
 	"github.com/leasemq/broker/cluster"
 )
 
-// StoredRecords reads the intact records of a log generation, with their sequence numbers, from the directory
-// of a stopped server. Generation 0 selects the newest generation. It does not start the server, which would
-// modify the files. Files that cannot be read appear as gaps in the sequence.
+// StoredRecords yields the sequence number and data of each intact record in a stopped server's directory. It reads the
+// given log generation, or the newest one if generation is 0.
+//
+// It reads the files directly, because starting the server would modify them. Unreadable files appear as gaps in the
+// sequence.
 func StoredRecords(dir string, generation uint32) iter.Seq2[uint64, []byte] {
 	root, suffix := os.DirFS(dir), "*"
 	if generation > 0 {
@@ -40,9 +42,11 @@ func StoredRecords(dir string, generation uint32) iter.Seq2[uint64, []byte] {
 	}
 }
 
-// parseStored decodes the NATS message at the start of b. The size is 0 unless it holds an intact log record.
-// Unlike scanRecords, it relies on the record's own checksum, so it tolerates damage to the NATS headers.
-// The format is little-endian, and the top bit of the size indicates that the message has headers:
+// parseStored decodes the NATS message at the start of b. It returns size 0 if the message holds no intact log record.
+// Unlike scanRecords, it verifies the log record's checksum instead of the NATS hash, so it tolerates damaged NATS
+// headers.
+//
+// The message format is little-endian. The top bit of the size field is set if the message has headers:
 //
 //	size (4) sequence (8) time (8) subject length (2) subject [header length (4) headers] payload hash (8)
 func parseStored(b []byte) (seq uint64, record []byte, size uint64) {

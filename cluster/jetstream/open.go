@@ -431,9 +431,11 @@ func (l *Log) leaderMoved(ctx context.Context, from string) bool {
 // probeSeq is a sequence number past the end of any log.
 const probeSeq = 1 << 62
 
-// leaderReachable reports whether appends reach the leader. A new leader can be announced before the local server is
-// able to route appends to it. The check sends an append that expects an impossible sequence number. Nothing is stored,
-// and a "wrong last sequence" error proves that the leader received it.
+// leaderReachable reports whether appends reach the leader. Just after an election, the local server may know the new
+// leader but be unable to route appends to it.
+//
+// The check sends an append that expects an impossible sequence number, so nothing is stored. A "wrong last sequence"
+// error proves that the leader received it.
 func (l *Log) leaderReachable(ctx context.Context) bool {
 	got := make(chan error, 1)
 	l.Append(probeSeq, nil, func(_ uint64, err error) { got <- err })

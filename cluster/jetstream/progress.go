@@ -31,12 +31,16 @@ func (p position) before(q position) bool {
 	return p.PTerm < q.PTerm || p.PTerm == q.PTerm && p.PIndex < q.PIndex
 }
 
-// progress records how far each Raft log is known to have been fsynced. The logs may be further ahead. If one ends
-// earlier at the next start, its files were truncated or deleted.
+// progress is the content of the progress file, which is used to detect lost data. For each Raft log, it holds a
+// position up to which the log is known to have been fsynced.
+//
+// A log may extend past its saved position. If it ends before that position at the next start, its files were truncated
+// or deleted.
 type progress struct {
 	Fence  string                   `json:"fence,omitempty"` // why the replica must not vote; empty if it may
 	Groups map[string]groupProgress `json:"groups,omitempty"`
-	// OnlyPeer is set while a single peer is connected. No other peer can have entries past those in Groups.
+	// OnlyPeer is the name of the connected peer while there is just one. Raft entries newer than the positions in
+	// Groups can have been shared only with that peer.
 	OnlyPeer string `json:"only_peer,omitempty"`
 }
 

@@ -20,7 +20,7 @@ const (
 const (
 	replicaGrace  = 3 * time.Second // how long a replica may be silent or lag; idle leaders send heartbeats up to 2 s apart
 	replicaExpiry = 5 * time.Second // how long the leader's last response stays valid
-	lagWindow     = time.Second     // sampling period of the log's end; replicas must reach the previous sample
+	lagWindow     = time.Second     // how often the log's end is noted; a replica lags if it has not reached the previously noted end
 )
 
 // replicaTracker derives stable replica states from stream information. JetStream's own "current" flag is

@@ -32,14 +32,15 @@ type ServerOptions struct {
 	Dir     string
 	Listen  string   // address on which other NATS servers connect; port 0 picks a free port
 	Routes  []string // addresses of the NATS servers, including this one; the first start needs all three
-	// Secret is the shared password for routes between servers. TLS protects it and the traffic from
-	// eavesdropping.
+	// Secret is the password with which the servers authenticate to each other. Set TLS to protect it and the traffic
+	// from eavesdropping.
 	Secret string
 	TLS    *tls.Config // must require client certificates; nil disables TLS
 	// MaxBytes is the size limit of the log. It defaults to DefaultMaxBytes.
 	MaxBytes int64
 	Logger   *slog.Logger // defaults to slog.Default()
-	// Quarantine moves a damaged Dir aside and returns its new path. If it is nil, damage is an error.
+	// Quarantine moves a damaged Dir aside and returns its new path. If Quarantine is nil, a server with a damaged log
+	// fails to start.
 	Quarantine func() (path string, err error)
 
 	// The remaining fields are for tests only.
@@ -50,9 +51,10 @@ type ServerOptions struct {
 	version   string        // overrides the NATS version
 }
 
-// Server is an embedded NATS server that stores only the log and fsyncs every write. NATS accepts connections from
-// other servers (routes) only if it also listens for clients. Server therefore opens a client port on loopback,
-// protected by a password that only this process knows.
+// Server is an embedded NATS server that stores only the log and fsyncs every write.
+//
+// It opens a client port only because NATS otherwise accepts no connections from other servers. That port is on
+// loopback, and only this process knows its password.
 type Server struct {
 	o       ServerOptions                 // only Routes changes, under mu
 	secret  string                        // password for connections from this process
@@ -155,8 +157,10 @@ func (s *Server) start(fenced bool) error {
 // DiskBytes returns the disk space that a log with the given size limit can use.
 func DiskBytes(maxBytes int64) int64 { return maxBytes + maxBytes/4 }
 
-// routeURLs returns the URLs of the servers, sorted to avoid a data race in NATS. On reload, NATS sorts the previous
-// list in place while another goroutine may be reading it. Sorting a sorted list writes nothing.
+// routeURLs returns the URLs of the servers in sorted order.
+//
+// The order avoids a data race. When NATS reloads its options, it sorts the old URL list in place while another
+// goroutine may be reading it. If the list is already sorted, NATS does not write to it.
 func (s *Server) routeURLs(addresses []string) []*url.URL {
 	var urls []*url.URL
 	for _, address := range slices.Sorted(slices.Values(addresses)) {

@@ -28,16 +28,20 @@ const (
 	maxRebuilds       = 3 // keeps a failing disk from filling up with quarantined logs
 )
 
-// supervisor manages the embedded NATS server. It checks the files before each start and keeps the progress file up to
-// date. It lets a fenced server vote again once that is safe, and restarts a server that stops replicating. Only one
-// goroutine uses the supervisor.
+// supervisor manages the embedded NATS server:
+//   - It checks the log's files before each start.
+//   - It keeps the progress file up to date.
+//   - It lets a fenced server vote again once that is safe.
+//   - It restarts a server that stops replicating.
+//
+// Only one goroutine uses the supervisor.
 type supervisor struct {
 	s        *Server
 	system   *nats.Conn
 	progress progress
 	fence    *fence
 
-	routes   int    // number of routes when onlyPeer was determined
+	routes   int    // number of connections to other servers when onlyPeer was last updated
 	onlyPeer string // see progress.OnlyPeer
 	rebuilds int    // number of logs that this process has moved aside
 
@@ -50,7 +54,8 @@ type supervisor struct {
 	restarts  int       // restarts since the replica was last healthy
 }
 
-// start starts the server. A non-empty damage argument is a reason to rebuild the log even if its files look intact.
+// start starts the server. If the caller already knows that the log is damaged, it passes a description of the damage.
+// The log is then rebuilt even if its files look intact.
 func (v *supervisor) start(damage string) (err error) {
 	if err := v.prepare(damage); err != nil {
 		return fmt.Errorf("check the log in %s: %w", v.s.o.Dir, err)
@@ -74,10 +79,13 @@ func (v *supervisor) stop() {
 	v.s.nats().WaitForShutdown()
 }
 
-// prepare checks the log before NATS starts, and moves it aside if it is damaged. If records may have been lost,
-// prepare notes in the progress file that the replica is fenced (must not vote). That must be saved now, because NATS
-// removes the signs of damage when it starts. A crash right after the move is safe: it leaves an empty log, which is
-// also fenced.
+// prepare checks the log before NATS starts, and moves it aside if it is damaged.
+//
+// A replica that may have lost records must be fenced (kept out of elections). NATS removes the signs of damage when it
+// starts, so prepare saves the fence in the progress file first.
+//
+// A crash between moving the log and saving the fence is safe. The next start finds an empty log, and a replica with an
+// empty log is fenced too.
 func (v *supervisor) prepare(damage string) error {
 	o := &v.s.o
 	p, err := readProgress(o.Dir)
@@ -97,7 +105,7 @@ func (v *supervisor) prepare(damage string) error {
 	case damage != "":
 		path, err := o.Quarantine()
 		if err != nil {
-			return fmt.Errorf("%s; moving the log aside failed: %w", damage, err)
+			return fmt.Errorf("%s; the damaged log could not be moved to the quarantine directory: %w", damage, err)
 		}
 		o.Logger.Error("log is damaged; moving it aside", "damage", damage, "path", path)
 		v.rebuilds++
@@ -127,7 +135,8 @@ func (v *supervisor) prepare(damage string) error {
 	return err
 }
 
-// restoreTerm raises a group's stored term, so that a rebuilt replica does not follow a deposed leader.
+// restoreTerm raises the Raft term stored in dir to at least the given value. A rebuilt replica has forgotten its Raft
+// term, and might otherwise follow a deposed leader.
 func restoreTerm(dir string, term uint64) error {
 	b, err := readOptional(dir, termFile)
 	if err != nil || term == 0 || len(b) >= 8 && binary.LittleEndian.Uint64(b) >= term {
@@ -147,7 +156,7 @@ func restoreTerm(dir string, term uint64) error {
 func (v *supervisor) run(ctx context.Context) {
 	logger := loglimit.New(v.s.o.Logger)
 	for wait(ctx, superviseInterval) == nil {
-		v.trackPeers() // before reading the positions, so that they cover all entries shared with a departed peer
+		v.trackPeers() // call first, so that the positions read below include every entry shared with a peer that has left
 		groups := v.s.groups()
 		damage, err := v.record(groups)
 		if err == nil && damage == "" {
@@ -163,7 +172,7 @@ func (v *supervisor) run(ctx context.Context) {
 			v.restart(ctx, damage)
 		}
 	}
-	_, _ = v.record(v.s.groups()) // the next start finds any damage, and the file is written again below
+	_, _ = v.record(v.s.groups()) // safe to ignore: the next start finds any damage, and progress is saved again below
 	v.stop()
 	// Record the exact end of each Raft log, so that any later truncation is detected.
 	in := &inspection{dir: v.s.o.Dir}
@@ -179,8 +188,8 @@ func (v *supervisor) run(ctx context.Context) {
 	}
 }
 
-// copyProblem returns a warning if the replica has a Raft snapshot but not yet the records that it covers. The leader
-// reports such a replica as current, although it cannot replace the leader.
+// copyProblem returns a warning while the replica is still copying log records after receiving a Raft snapshot. Such a
+// replica cannot become the leader yet, even though the leader reports it as up to date.
 func copyProblem(groups map[string]server.RaftzGroup) string {
 	for name, g := range groups {
 		if name != metaGroup && (g.Paused || g.Applied+1 < g.WAL.FirstSeq) {
@@ -190,7 +199,8 @@ func copyProblem(groups map[string]server.RaftzGroup) string {
 	return ""
 }
 
-// trackPeers updates onlyPeer when the routes change. Losing the last peer leaves it unchanged.
+// trackPeers sets onlyPeer while exactly one other server is connected, and clears it while several are. If none is
+// connected, onlyPeer keeps its value.
 func (v *supervisor) trackPeers() {
 	if n := v.s.nats().NumRoutes(); n != v.routes {
 		v.routes = n
@@ -211,13 +221,16 @@ func (s *Server) groups() map[string]server.RaftzGroup {
 	return groups
 }
 
-// record updates the progress file, with an fsync only when a peer, group or term changes. NATS discards committed entries
-// when it cannot read one of them. If that has happened, record returns a description of the damage.
+// record saves the position of each Raft group in the progress file. It calls fsync only if OnlyPeer, the set of groups
+// or a Raft term has changed.
+//
+// It also detects data loss. When NATS cannot read a Raft entry, it truncates the Raft log, even if that discards
+// committed entries. If a log now ends before its saved commit index, record saves nothing and describes the damage.
 func (v *supervisor) record(groups map[string]server.RaftzGroup) (damage string, err error) {
 	next := v.progress
 	if next.Groups = maps.Clone(next.Groups); next.Fence == "" {
 		next.OnlyPeer = ""
-		if len(groups) >= len(next.Groups) { // otherwise a recorded position may be outdated
+		if len(groups) >= len(next.Groups) { // if a group is not running, its saved position may be outdated
 			next.OnlyPeer = v.onlyPeer
 		}
 	}
@@ -253,11 +266,13 @@ func (v *supervisor) deleted(name string, g groupProgress, replaced bool) bool {
 	return replaced && g.PIndex == 0 || errors.Is(err, fs.ErrNotExist) && (replaced || len(streams) == 0)
 }
 
-// updateFence lets the replica take part in elections as far as that is safe.
+// updateFence lifts the fence once the replica has caught up. Until then, the replica cannot run for leader, and it
+// votes only in the Raft groups that fence.decide allows.
 func (v *supervisor) updateFence(groups map[string]server.RaftzGroup) error {
 	if v.progress.Fence == "" {
-		// A peer connection that was still in its handshake when the fence was lifted keeps blocking votes. If there is
-		// one, block and unblock votes again to update its permissions.
+		// The fence blocks votes through the permissions of each peer connection. A connection that was still in its
+		// handshake when the fence was lifted has kept the old permissions. To make NATS update them, block votes and
+		// then unblock them again.
 		if time.Since(v.liftedAt) < 2*startWait && slices.ContainsFunc(v.s.systemRoutes(), func(r *server.RouteInfo) bool {
 			return r.Start.Before(v.liftedAt) && !slices.ContainsFunc(v.liftedRoutes, func(l *server.RouteInfo) bool { return l.Rid == r.Rid })
 		}) {
@@ -269,7 +284,7 @@ func (v *supervisor) updateFence(groups map[string]server.RaftzGroup) error {
 	for name, g := range groups {
 		own[name] = groupState{position: position{g.PTerm, g.PIndex}, Term: g.Term}
 		if node := v.s.raftNode(name); node != nil {
-			node.SetObserver(true) // a fenced replica cannot win an election, and trying would later depose the leader
+			node.SetObserver(true) // observers never run for leader; a failed attempt raises the Raft term, which later deposes the leader
 		}
 	}
 	peers := v.s.queryPeers(v.system)
@@ -312,7 +327,8 @@ func (v *supervisor) stuck(groups map[string]server.RaftzGroup) bool {
 		return false
 	}
 	v.checkedAt = time.Now()
-	// NATS does not start the stream's group until it is connected to a peer.
+	// Detect a Raft group that is in the progress file but has stopped running. A missing group is normal while no peer
+	// is connected, because NATS starts the stream's group only after connecting to one.
 	stopped := len(groups) < len(v.progress.Groups) && v.progress.Fence == "" && v.s.nats().NumRoutes() > 0
 	if !stopped && v.s.nats().Healthz(nil).Error == "" {
 		v.failures, v.restarts = 0, 0
@@ -345,9 +361,11 @@ func (v *supervisor) peersHaveLog(n int) bool {
 	return false
 }
 
-// restart restarts the server, which includes checking its files. On the second restart in a row, it also rebuilds the
-// local log, provided that both peers have a copy. It skips that rebuild if NATS has disabled JetStream, as it does on
-// a full disk, where rebuilding would not help.
+// restart stops the server, checks its files and starts it again.
+//
+// The second restart in a row also rebuilds the local log, if two conditions hold:
+//   - Both peers have a copy of the log.
+//   - JetStream is still enabled. NATS disables it when the disk is full, and a rebuild would not fix that.
 func (v *supervisor) restart(ctx context.Context, damage string) {
 	if v.restarts++; v.restarts == 2 && v.s.nats().JetStreamEnabled() && v.peersHaveLog(replicas-1) {
 		damage = cmp.Or(damage, "the replica did not catch up after a restart")

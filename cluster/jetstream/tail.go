@@ -13,7 +13,7 @@ import (
 	"github.com/leasemq/broker/cluster"
 )
 
-// visitError wraps an error from the caller's visit function, which is not retried.
+// visitError wraps an error from the caller's visit function. A read that fails with it is not retried.
 type visitError struct{ error }
 
 func (e visitError) Unwrap() error { return e.error }

@@ -14,7 +14,8 @@ import (
 	"time"
 )
 
-// Interval is the minimum time between two log messages that are identical apart from their digits.
+// Interval is the minimum time between repeats of a log message. Messages that differ only in their digits count as
+// repeats.
 const Interval = time.Minute
 
 // maxKinds is the number of distinct messages tracked per Interval. All further messages share one rate limit.

@@ -39,8 +39,8 @@ type checkpointStore struct {
 	pins     []pin
 }
 
-// pin keeps the log records after seq from being trimmed for a while after a checkpoint download has ended. The node
-// that downloaded the checkpoint needs those records, and needs time to start reading them.
+// pin protects the log records after seq from trimming for a limited time. A peer that has just downloaded a checkpoint
+// needs those records to catch up, but takes a while to start reading them.
 type pin struct {
 	seq   uint64
 	until time.Time

@@ -13,8 +13,10 @@ const FeatureHistory Feature = "history"
 func features() []Feature { return []Feature{FeatureHistory} }
 
 // Supported reports whether all the named nodes list f in their statuses. It returns false if a node's status is
-// missing, because that node may come back with an older binary. Name every node that would receive the new format: the
-// recipient of a request, or all members for a broadcast or a log record.
+// missing, because that node may come back with an older binary.
+//
+// Pass every node that would have to understand the feature. For a request, that is the recipient. For a broadcast or a
+// log record, it is every member.
 func Supported(all []Status, f Feature, nodes ...string) bool {
 	for _, node := range nodes {
 		if !slices.ContainsFunc(all, func(s Status) bool { return s.Node == node && slices.Contains(s.Features, f) }) {

@@ -28,9 +28,11 @@ const (
 	diskReserve    = 64 << 20 // disk space that must remain free after the download
 )
 
-// Fetch asks a node for a checkpoint, downloads it into dir, which must not exist, and returns its position. The
-// directory appears only once it is complete and on stable storage. A partial download, in dir + ".part", is removed on
-// error or, after a crash, by the next Fetch. The optional progress callback runs as data arrives.
+// Fetch downloads a checkpoint from a node into dir, which must not exist. It returns the checkpoint's log position.
+// The optional progress callback runs as data arrives.
+//
+// The download goes to dir + ".part", and becomes dir only once it is complete and on stable storage. Fetch removes a
+// partial download on error. After a crash, the next Fetch removes it.
 //
 // The error wraps ErrNoNode if the node does not respond, ErrBusy if it is serving too many checkpoints, and
 // change.ErrDiskFull if the checkpoint does not fit on the disk.

@@ -142,7 +142,7 @@ func encodeError(err error) string {
 	return kind + " " + printable(err.Error(), maxErrorBytes)
 }
 
-// printable sanitizes and truncates s so that it satisfies isText.
+// printable replaces the unprintable characters of s with spaces and truncates it, so that isText accepts it.
 func printable(s string, limit int) string {
 	s = strings.Map(func(r rune) rune {
 		if !unicode.IsPrint(r) {

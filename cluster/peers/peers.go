@@ -36,8 +36,8 @@ type Peers struct {
 // ClientOptions configures Peers.
 type ClientOptions struct {
 	Cluster string // cluster name, as in Options
-	// Nodes returns the names of the nodes that [Peers.All] waits for. If Nodes is nil or returns no names,
-	// Peers.All stops once no response has arrived for the Quiet period.
+	// Nodes returns the names of the nodes whose responses [Peers.All] waits for. If Nodes is nil or returns no names,
+	// Peers.All collects responses until a wait for the next one times out; see Quiet.
 	Nodes func() []string
 	Wait  time.Duration // timeout for a status or a checkpoint chunk; defaults to 2 s
 	Quiet time.Duration // how long All waits for one more response; defaults to 200 ms
@@ -61,9 +61,10 @@ func freeBytes(dir string) (uint64, error) {
 	return usage.AvailBytes, err
 }
 
-// All returns the status of every node that responds in time, including this one, sorted by name. It returns
-// an error for invalid responses or a closed connection, but not for missing nodes. Two nodes with the same
-// name yield two entries.
+// All returns the status of every node that responds in time, including this one, sorted by name. If two nodes have the
+// same name, both are listed.
+//
+// An invalid response or a closed connection is an error. A node that does not respond is simply left out.
 func (p *Peers) All(ctx context.Context) ([]Status, error) {
 	ctx, cancel := context.WithTimeout(ctx, p.o.Wait)
 	defer cancel()
@@ -148,8 +149,8 @@ func (p *Peers) Status(ctx context.Context, node string) (Status, error) {
 	return s, nil
 }
 
-// Handover asks a node, which must be the primary, to transfer that role to the named standby, or to any standby if the
-// name is empty; see cluster.Member.Handover. It waits until ctx ends, for at most 30 minutes.
+// Handover asks the primary, named by "node", to hand over to the standby named by "to". If "to" is empty, any standby
+// may take over; see cluster.Member.Handover. The call times out when ctx ends or after 30 minutes.
 func (p *Peers) Handover(ctx context.Context, node, to string) error {
 	_, err := p.call(ctx, node, &request{Op: opHandover, To: to}, maxWait)
 	return err
@@ -162,9 +163,10 @@ type Digest struct {
 	Sum  [32]byte
 }
 
-// Digest asks a node to hash its state as soon as it has applied the log up to the given sequence number. If the node
-// is already past that point or does not reach it within the settle timeout, it hashes its current state. Digest waits
-// until ctx ends, for at most 30 minutes.
+// Digest asks a node to hash its state as soon as it has applied the log up to sequence number "at".
+//
+// The "settle" argument limits how long the node waits for that record. If the wait times out, or the node is already
+// past that record, the node hashes its current state. The whole call times out when ctx ends or after 30 minutes.
 func (p *Peers) Digest(ctx context.Context, node string, at uint64, settle time.Duration) (Digest, error) {
 	data, err := p.call(ctx, node, &request{Op: opDigest, At: at, SettleMS: settle.Milliseconds()}, maxWait)
 	if err != nil {

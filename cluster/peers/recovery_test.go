@@ -163,8 +163,9 @@ func (b *broker) verify(what string) {
 	}
 }
 
-// A standby must recover from a snapshot in two situations. First, it stays offline until records that it needs have
-// been trimmed from the log. Second, the log is lost, and a new one is started from the other node's data (a reseed).
+// A standby must recover by restoring a snapshot in two situations:
+//   - It was offline until records that it needs were trimmed from the log.
+//   - The log was lost, and a new one was started from the other node's data (a reseed).
 func TestStandbyRecoversFromTrimAndReseed(t *testing.T) {
 	if testing.Short() {
 		t.Skip("waits for NATS elections in real time")

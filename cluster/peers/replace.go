@@ -15,9 +15,11 @@ const (
 	oldSuffix  = ".replaced"    // the old contents
 )
 
-// Replace replaces dir with a directory created by Fetch, and deletes the old contents. dir must not be in use, and
-// both must be on the same file system. A crash can interrupt the replacement, so call [FinishReplace] on every start
-// before opening dir. After that, dir holds either all of the old state or all of the new.
+// Replace replaces dir with a directory created by Fetch, and deletes the old contents. The two directories must be on
+// the same file system, and dir must not be in use.
+//
+// A crash can interrupt the replacement, so call [FinishReplace] on every start before opening dir. After that call,
+// dir holds either all of the old state or all of the new.
 func Replace(dir, with string) error { return replace(dir, with, func(string) error { return nil }) }
 
 // FinishReplace completes an interrupted Replace of dir, if there is one.

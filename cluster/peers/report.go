@@ -37,8 +37,8 @@ func decodeReport(b []byte) (cluster.Report, error) {
 	return cluster.Report(r), nil
 }
 
-// Broadcast sends a report to all nodes, for cluster.Options.Broadcast. Errors are ignored because reports
-// are periodic.
+// Broadcast implements cluster.Options.Broadcast by sending r to all nodes. It ignores errors, because another report
+// will follow soon.
 func (p *Peers) Broadcast(r cluster.Report) {
 	data, err := json.Marshal(report(r))
 	if err == nil {

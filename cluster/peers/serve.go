@@ -165,11 +165,12 @@ func (s *Server) drain() {
 	}
 }
 
-// Pinned returns the position of the oldest checkpoint that another node may still be restoring, or nil. It
-// is for cluster.Options.Pinned.
+// Pinned implements cluster.Options.Pinned. It returns the log position of the oldest checkpoint that another node may
+// still be restoring, or nil if there is none.
 func (s *Server) Pinned() *uint64 { return s.checkpoints.pinned() }
 
-// dispatcher returns the message handler for the node's subject or, if "all" is true, for the broadcast subject.
+// dispatcher returns a NATS handler for requests. If "all" is true, the handler is for requests broadcast to every
+// node. Otherwise, it is for requests addressed to this node.
 func (s *Server) dispatcher(all bool) nats.MsgHandler {
 	return func(m *nats.Msg) {
 		r, err := decodeRequest(m.Data)
@@ -195,7 +196,8 @@ func (s *Server) dispatcher(all bool) nats.MsgHandler {
 	}
 }
 
-// begin runs a request in a new goroutine, or returns ErrBusy if the slots semaphore is exhausted.
+// begin runs a request in a new goroutine. The slots channel limits how many requests run at once. If it is full, begin
+// returns ErrBusy.
 func (s *Server) begin(slots chan struct{}, m *nats.Msg, r *request) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

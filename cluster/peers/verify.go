@@ -17,13 +17,15 @@ var (
 // Limits of Verify.
 const (
 	verifyTries  = 5
-	verifyAhead  = 8 // how far past the most advanced node to hash, in records; grows eightfold per retry
+	verifyAhead  = 8 // nodes hash their state this many records past the newest applied one; times 8 on each retry
 	verifySettle = 3 * time.Second
 )
 
-// Verify asks two or more brokers to hash their state at the same log position, without pausing writes, and
-// returns the digests. The error wraps ErrStateMismatch if they differ, and ErrNoCommonPosition if a node
-// lags too much to be compared.
+// Verify asks two or more brokers to hash their state at the same log position, and returns the digests. Writes
+// continue in the meantime.
+//
+// The error wraps ErrStateMismatch if the digests differ, and ErrNoCommonPosition if a node lags too much to be
+// compared.
 func (p *Peers) Verify(ctx context.Context, nodes []string) ([]Digest, error) {
 	if len(nodes) < 2 || len(nodes) > maxNodes {
 		return nil, fmt.Errorf("cannot compare %d nodes: need 2 to %d", len(nodes), maxNodes)
@@ -67,9 +69,10 @@ func (p *Peers) targetPosition(ctx context.Context, nodes []string, ahead uint64
 	return last + ahead, nil
 }
 
-// samePosition reports whether all digests cover the same changes. It compares record hashes, not sequence numbers.
-// Heartbeat and pad records advance only the sequence number, and nodes do not store their position after each one.
-// Equal states can therefore have different sequence numbers.
+// samePosition reports whether all digests cover the same changes.
+//
+// It compares record hashes, because equal stores can have different sequence numbers. Heartbeat and pad records
+// advance the sequence number but not the hash, and a node does not save its position after every such record.
 func samePosition(digests []Digest) bool {
 	for _, d := range digests {
 		if d.At.Generation != digests[0].At.Generation || d.At.Hash != digests[0].At.Hash {

@@ -32,8 +32,8 @@ func (c *conn) NetConn() net.Conn { return c.socket }
 // CloseWrite half-closes the connection, so that the client reads EOF.
 func (c *conn) CloseWrite() error { return closeWrite(c.Conn) }
 
-// closeWrite half-closes c. For TLS it also half-closes the TCP connection, so that the peer can detect it
-// without reading.
+// closeWrite half-closes c. If c uses TLS, the underlying TCP connection is half-closed too. The peer can then detect
+// the close from the socket's state, without reading.
 func closeWrite(c net.Conn) error {
 	if t, ok := c.(*tls.Conn); ok {
 		if err := t.CloseWrite(); err != nil {
@@ -68,9 +68,10 @@ func (s *socket) Close() error {
 // CloseWrite half-closes the connection.
 func (s *socket) CloseWrite() error { return closeWrite(s.Conn) }
 
-// SyscallConn exposes the socket, which frontends peek at to check whether a client is still connected. A closed relay
-// connection leaves an unread TLS close_notify alert, which would look like data from a live client. SyscallConn
-// therefore fails if the peer has disconnected.
+// SyscallConn returns the raw socket, or an error if the standby has disconnected.
+//
+// Frontends peek at the raw socket and take unread bytes as a sign that the client is still connected. A closed relay
+// connection would pass that test, because its TLS close_notify alert is still unread.
 func (s *socket) SyscallConn() (syscall.RawConn, error) {
 	sc, ok := s.Conn.(syscall.Conn)
 	if !ok {

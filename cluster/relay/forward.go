@@ -144,9 +144,10 @@ func (f *Forwarder) Counts() ForwarderCounts {
 	}
 }
 
-// Serve relays connections from ln to the named listener on the primary. When ctx ends, it closes ln and its
-// connections and returns nil. It returns an error if ln fails before that. It may be called concurrently for
-// several listeners.
+// Serve relays connections from ln to the named listener on the primary, such as "stomp". Several calls may run
+// concurrently, one per listener.
+//
+// When ctx ends, Serve closes ln and its connections and returns nil. It returns an error only if it fails before that.
 func (f *Forwarder) Serve(ctx context.Context, listener string, ln net.Listener) error {
 	if err := checkName(listener); err != nil {
 		_ = ln.Close()
@@ -219,8 +220,10 @@ func (d *dialedConn) Close() error {
 	return d.Conn.Close()
 }
 
-// connect dials the primary and sends the PROXY header, retrying until ctx ends or PrimaryWait passes. It also returns
-// the term in which it dialed. The caller must close the connection when that term ends, which may already be the case.
+// connect dials the primary and sends the PROXY header. It retries until ctx ends or PrimaryWait passes.
+//
+// It also returns the term of the primary that it reached. The caller must close the connection when that term ends.
+// The term may have ended by the time connect returns.
 func (f *Forwarder) connect(ctx context.Context, proxyHeader []byte) (*tls.Conn, *term, error) {
 	ctx, cancel := context.WithTimeout(ctx, f.o.PrimaryWait)
 	defer cancel()
@@ -252,7 +255,8 @@ func (f *Forwarder) connect(ctx context.Context, proxyHeader []byte) (*tls.Conn,
 	}
 }
 
-// dial makes one connection attempt, which is canceled if e ends, for example because the primary changes.
+// dial makes one attempt to connect to the primary. The attempt is canceled if the term e ends, for example because the
+// primary changes.
 func (f *Forwarder) dial(ctx context.Context, e *term, proxyHeader []byte) (*tls.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, f.o.HandshakeTimeout)
 	defer cancel()

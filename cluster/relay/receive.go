@@ -24,7 +24,7 @@ type ReceiverOptions struct {
 	TLS              *tls.Config
 	Connections      int           // connection limit across all listeners; defaults to DefaultConnections
 	Handshakes       int           // limit on concurrent handshakes; defaults to DefaultHandshakes
-	HandshakeTimeout time.Duration // limits the handshake and, separately, the wait for Accept; defaults to DefaultHandshakeTimeout
+	HandshakeTimeout time.Duration // timeout of the handshake, and again of the wait for Accept; defaults to DefaultHandshakeTimeout
 	Logger           *slog.Logger  // defaults to slog.Default()
 }
 

@@ -27,8 +27,8 @@ func NewSocket(ln net.Listener) *Socket {
 	return s
 }
 
-// accept passes every result of ln.Accept to the current listener. That includes errors, because the listener's user
-// decides whether to retry.
+// accept passes every result of ln.Accept to the current listener. Errors are passed on too, so that the frontend or
+// Forwarder can decide whether to retry.
 func (s *Socket) accept() {
 	defer close(s.done)
 	for {

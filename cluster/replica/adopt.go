@@ -10,9 +10,10 @@ import (
 	"github.com/leasemq/broker/cluster/peers"
 )
 
-// Adopt initializes dir, which must be empty or absent, with a standalone broker's data. The write function must create
-// a replicated store at the path it is given. The node serves no clients until [Replica.Reseed] has started the log
-// from that store.
+// Adopt turns a standalone broker's data into the data directory of a cluster node. The directory dir must be empty or
+// absent. Adopt calls write with a path, at which write must create a replicated store.
+//
+// The node serves no clients until [Replica.Reseed] has started the log from that store.
 func Adopt(dir string, write func(path string) error) error {
 	if entries, err := os.ReadDir(dir); len(entries) > 0 || err != nil && !errors.Is(err, os.ErrNotExist) {
 		return errors.Join(err, fmt.Errorf("%s is not an empty directory", dir))

@@ -12,9 +12,12 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// awaitBootstrap blocks a node with an empty store until it is safe to follow the log. An empty log can mean a new
-// cluster or a lost log, so in that case every broker must first confirm that its store is empty too. The error wraps
-// cluster.ErrDiverged if a peer has data, and cluster.ErrGeneration if this node needs a snapshot.
+// awaitBootstrap makes a node with an empty store wait until it is safe to follow the log.
+//
+// If the log is empty too, either the cluster is new or the log was lost. To rule out a loss, every broker must confirm
+// that its store is empty.
+//
+// The error wraps cluster.ErrDiverged if a peer has data, and cluster.ErrGeneration if this node needs a snapshot.
 func (r *Replica) awaitBootstrap(ctx context.Context) error {
 	if at := r.store().Applied(); at.Generation > 0 {
 		return nil

@@ -32,7 +32,7 @@ func (r *Replica) monitor(ctx context.Context) error {
 			next = next.Add(monitorInterval)
 		}
 		fault := r.fault(r.role())
-		if fault == "" || previous != "" { // a fault that clears by the next check is not worth announcing
+		if fault == "" || previous != "" { // announce a fault only if the previous check also found one
 			r.members.announceFault(fault)
 		}
 		previous = fault
@@ -42,9 +42,12 @@ func (r *Replica) monitor(ctx context.Context) error {
 	}
 }
 
-// Ready describes the node's role and the cluster's redundancy, without blocking. It fails if the node has a
-// fault, or if a broker can neither serve nor relay clients. Standbys and witnesses also need a current log
-// replica, so that a rolling restart that waits for readiness preserves the quorum.
+// Ready is the readiness check. It does not block. On success, it describes the node's role and the cluster's
+// redundancy. It fails if:
+//   - The node has a fault.
+//   - The node is a broker that can neither serve nor relay clients.
+//   - The node is a standby or witness whose log replica is not up to date. A rolling restart that waits for readiness
+//     therefore preserves the quorum.
 func (r *Replica) Ready() (string, error) {
 	role, p := r.role(), r.members.primary()
 	// A primary stays ready while its own log replica is being repaired, because the other two form a quorum.

@@ -57,7 +57,8 @@ func (l *logClient) startServer(id *identity.Identity) error {
 	return err
 }
 
-// problem returns why this node's log replica cannot take part in elections, with the remedy, or "".
+// problem explains why this node's log replica cannot take part in elections, and how to fix that. It returns "" if
+// there is no problem.
 func (l *logClient) problem() string {
 	if server := l.server.Load(); server != nil {
 		return server.Problem()
@@ -113,8 +114,10 @@ func (l *logClient) superseded(ctx context.Context) bool {
 	return err == nil && newest > l.meta.get().Generation
 }
 
-// open switches to the newest generation of the log. A reseed increments the store's generation first, so
-// storeGeneration may be newer than any existing log. In that case open creates the log for it.
+// open switches to the newest generation of the log.
+//
+// If the store's generation is newer than every existing log, open creates a log with that generation. This happens
+// during a reseed, which updates the store first.
 func (l *logClient) open(ctx context.Context, storeGeneration uint32) error {
 	newest, err := l.newestGeneration(ctx)
 	if err != nil {
@@ -180,9 +183,11 @@ func (l *logClient) checkDiskSpace() {
 	}
 }
 
-// stepDown prepares for shutdown. If this node's NATS server leads the log, it uses the callback to ask the primary to
-// move the leadership, and waits briefly. An unplanned election could last long enough for the primary's lease to
-// expire.
+// stepDown moves the log leader off this node before shutdown. Stopping the leader would force an election, which could
+// last until the primary's lease expires.
+//
+// If this node's NATS server is the leader, stepDown calls the request function, which asks the primary to make the
+// move. It then waits briefly for the move.
 func (l *logClient) stepDown(request func()) {
 	ctx, cancel := context.WithTimeout(context.Background(), stepDownTimeout)
 	defer cancel()

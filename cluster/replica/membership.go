@@ -63,9 +63,11 @@ func startMembership(o *Options, id *identity.Identity, meta *metadataFile, rela
 
 func isBroker(m gossip.Member) bool { return slices.Contains(m.Node.Roles, roleBroker) }
 
-// bootstrap waits until gossip finds all nodes that store the log, and saves the list. Later starts skip this step. If
-// the cluster already exists and this node's name is not on its list, bootstrap fails, because NATS would permanently
-// count the node as an extra voter. askPrimary fetches the list from the primary.
+// bootstrap waits until gossip finds all nodes that store the log, and saves the list. It does nothing if a list is
+// already saved.
+//
+// If the cluster already exists, this node must be on the cluster's list, which askPrimary fetches from the primary.
+// Otherwise bootstrap fails, because NATS would permanently count this node as an extra voter.
 func (m *membership) bootstrap(ctx context.Context, askPrimary func(context.Context) ([]string, error)) error {
 	if len(m.meta.get().Log) > 0 {
 		return nil
@@ -94,9 +96,11 @@ func (m *membership) bootstrap(ctx context.Context, askPrimary func(context.Cont
 	return m.gossip.Update(func(n *gossip.Node) { n.LogMembers = m.meta.get().logMembers() })
 }
 
-// checkLogMembers returns an error if two peers publish the same list of log members and md has a different one. That
-// happens if an older version let this node join under a new name, or if a metadata file without a checksum was
-// damaged.
+// checkLogMembers checks this node's list of log members, in md, against its peers' lists. It fails if two peers agree
+// on a different list.
+//
+// The local list can be wrong if an older version let this node join under a new name, or if a metadata file without a
+// checksum was damaged.
 func checkLogMembers(md *metadata, members []gossip.Member) error {
 	switch names, votes := gossip.PublishedLogMembers(members); {
 	case md.Log == nil || votes <= logMemberCount/2 || slices.Equal(names, md.logMembers()):
@@ -164,7 +168,8 @@ func (m *membership) saveRoutes(members []gossip.Member) {
 	}
 }
 
-// setLeading announces by gossip that this node is the primary in the given epoch, or no longer primary if that is 0.
+// setLeading announces by gossip that this node is the primary in the given epoch. Epoch 0 announces that it is no
+// longer the primary.
 func (m *membership) setLeading(epoch uint32) {
 	m.leading.Store(epoch)
 	if err := m.gossip.Update(func(n *gossip.Node) { n.PrimaryEpoch = epoch }); err != nil {

@@ -27,7 +27,7 @@ import (
 // Layout of a cluster node's data directory.
 const (
 	metadataName     = "cluster.json"
-	metadataCopyName = "cluster.json.copy" // identical to cluster.json; each repairs the other
+	metadataCopyName = "cluster.json.copy" // a copy of cluster.json; if either is damaged, the other restores it
 	storeDir         = "store"
 	logDir           = "log"         // data of the embedded log server
 	checkpointsDir   = "checkpoints" // snapshots being sent to peers
@@ -56,9 +56,10 @@ type logMember struct {
 	Witness bool   `json:"witness,omitempty"`
 }
 
-// rank returns this node's place in the failover order: a lower rank tries to become the primary sooner. Brokers are
-// ranked by name. The first two share rank 0, because one of them is often the primary that failed. If both are
-// standbys, the first to append its epoch record wins.
+// rank returns this node's place in the failover order. A node with a lower rank tries to become the primary sooner.
+//
+// Brokers are ranked by name, so a, b and c get the ranks 0, 0 and 1. The first two share a rank because one of them is
+// often the primary that failed. If both are standbys, the first to append its epoch record wins.
 func (md *metadata) rank() int {
 	rank := -1
 	for _, l := range md.Log {
@@ -85,8 +86,10 @@ func (md *metadata) logMembers() (names []string) {
 	return names
 }
 
-// restrictToLogMembers makes c accept only the log members as peers, and returns c. A current broker refuses to start
-// if it is not a log member, but an older version would try to connect.
+// restrictToLogMembers makes c accept only the log members as peers, and returns c.
+//
+// The check exists for older broker versions, which try to connect even if they are not log members. The current
+// version refuses to start in that case.
 func (md *metadata) restrictToLogMembers(c *tls.Config) *tls.Config {
 	verifyChain, names := c.VerifyConnection, md.logMembers()
 	c.VerifyConnection = func(s tls.ConnectionState) error {
@@ -209,7 +212,8 @@ func (f *metadataFile) update(edit func(*metadata)) error {
 	return f.write(&md)
 }
 
-// write brings both files up to date. If it is interrupted between them, cluster.json takes precedence.
+// write saves md to cluster.json and its copy. If a crash leaves the two files different, the next start uses
+// cluster.json.
 func (f *metadataFile) write(md *metadata) error {
 	b, err := json.Marshal(md, jsontext.WithIndent("  "))
 	if err != nil {

@@ -17,7 +17,8 @@ import (
 // record costs three fsyncs and wakes about twenty threads across three nodes.
 const commitDelay = 3 * time.Millisecond
 
-// lead serves one term as the primary. Shutdown cancels both contexts; the end of the lease cancels only ctx.
+// lead serves one term as the primary. When the lease ends, ctx is canceled. When the node shuts down, both ctx and
+// nodeCtx are.
 func (r *Replica) lead(nodeCtx, ctx context.Context, lease *cluster.Lease) error {
 	r.relay.stop()
 	err := r.serveTerm(ctx, lease)

@@ -14,8 +14,8 @@ import (
 // an operator deletes its contents.
 const quarantineDir = "quarantine"
 
-// quarantine durably renames dataDir/name, which must not be in use, to dataDir/quarantine/name-TIMESTAMP and
-// returns the new path.
+// quarantine durably moves dataDir/name to dataDir/quarantine/name-TIMESTAMP and returns the new path. The data must
+// not be in use.
 func quarantine(dataDir, name string) (path string, err error) {
 	parent := filepath.Join(dataDir, quarantineDir)
 	path = filepath.Join(parent, name+"-"+time.Now().UTC().Format("20060102T150405.000000Z"))

@@ -173,8 +173,8 @@ func (c *clientRelay) askLogMembers(ctx context.Context) (names []string, err er
 	return names, err
 }
 
-// relayState returns relayOK, or relayFailing and the reason. It returns "" unless another node is the
-// primary and has been probed.
+// relayState returns the result of the last test connection to the primary: relayOK, or relayFailing with a reason. It
+// returns "" if this node is the primary or has not tested the current primary yet.
 func (r *Replica) relayState() (state, reason string) {
 	switch last := r.relay.probed.Load(); {
 	case last == nil || last.primary != r.members.primary() || r.members.leading.Load() != 0:

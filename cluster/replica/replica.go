@@ -1,14 +1,16 @@
 // Package replica runs the lifecycle of one cluster node.
 //
-// A node discovers its peers by gossip and opens the replicated log. A witness does nothing more. A broker
-// applies the log to its store and relays clients to the primary, or serves them while it holds the lease.
-// If the store is damaged, or the log no longer has the records that it needs, the broker fetches a snapshot
-// from a peer. The old store is deleted only if the snapshot provably contains its changes, and is quarantined
-// otherwise. If log and store have diverged, the broker keeps the store and halts until an operator reseeds the
-// cluster, which starts a new log generation from the newest store.
+// A node discovers its peers by gossip and opens the replicated log. A witness does nothing more. A broker also applies
+// the log to its store. It serves clients while it is the primary, and otherwise relays them to the primary.
 //
-// The replication protocol itself is in package cluster. The store and the frontends are reached through
-// [Storage] and [Host].
+// A broker fetches a snapshot from a peer if its store is damaged, or if the log no longer has the records that it
+// needs. The old store is deleted only if the snapshot provably contains its changes, and is quarantined otherwise.
+//
+// If the store has diverged from the log, the broker keeps the store and halts until an operator reseeds the cluster. A
+// reseed starts a new log generation from the newest store.
+//
+// The replication protocol itself is in package cluster. The store and the frontends are reached through [Storage] and
+// [Host].
 package replica
 
 import (
@@ -55,7 +57,7 @@ type Replica struct {
 	activity   atomic.Value                   // string: why the node is not following the log
 	damage     atomic.Pointer[error]          // see storeDamage
 	repairs    int                            // number of damaged stores replaced; used only by Run
-	reseeds    chan reseedRequest             // carries Reseed calls to halt, the only receiver
+	reseeds    chan reseedRequest             // passes requests from Reseed to the halt method, the only receiver
 }
 
 // New binds the cluster sockets and starts gossip. The caller must call Run, which releases them.

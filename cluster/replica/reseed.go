@@ -10,8 +10,10 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// haltedReportInterval is how often a node that is waiting for a reseed broadcasts its position. It is short so that a
-// newly started peer, which may have older data, receives several reports before it can become the primary.
+// haltedReportInterval is how often a node broadcasts its position while it waits for a reseed.
+//
+// A peer that has just started may have older data, and must find that out before it can become the primary. The
+// interval is short enough for it to receive several reports first.
 const haltedReportInterval = 200 * time.Millisecond
 
 type reseedRequest struct {
@@ -19,8 +21,10 @@ type reseedRequest struct {
 	done    chan error
 }
 
-// Reseed starts a new log generation from this node's store. The node must be halted and have the newest store. The
-// confirm argument must be the node's name, followed by " without NAME" for each unreachable broker.
+// Reseed starts a new log generation from this node's store. The node must be halted and have the newest store.
+//
+// The confirm argument is the node's name, followed by " without NAME" for each unreachable broker. For example, pass
+// "a without b" on node a while broker b is down.
 func (r *Replica) Reseed(ctx context.Context, confirm string) error {
 	req := reseedRequest{confirm: confirm, done: make(chan error, 1)}
 	select {
@@ -50,8 +54,10 @@ func (r *Replica) awaitReseed(ctx context.Context, reason error) error {
 	return err
 }
 
-// halt announces the node's position and handles reseed requests. It returns true when a new log generation is open or
-// the store turns out to be damaged. It returns false when the timeout fires. A nil timeout never fires.
+// halt announces the node's log position and then waits, handling reseed requests in the meantime.
+//
+// It returns true once a new log generation is open or the store turns out to be damaged. It returns false on timeout.
+// With a nil timeout channel, there is no time limit.
 func (r *Replica) halt(ctx context.Context, timeout <-chan time.Time) (resume bool, err error) {
 	var damaged <-chan struct{}
 	if store := r.store(); store != nil {
@@ -107,8 +113,10 @@ func (r *Replica) reseed(ctx context.Context, confirm string) error {
 	return r.openLog(ctx)
 }
 
-// checkReseed allows a reseed from this node only if no broker is following the log, no reachable broker has newer
-// data, and the confirmation text names every unreachable broker.
+// checkReseed allows a reseed from this node only if all of these hold:
+//   - No broker is following the log.
+//   - No reachable broker has newer data.
+//   - The operator's confirmation names every unreachable broker.
 func checkReseed(self, confirm string, brokers []string, all []peers.Status) error {
 	responded := map[string]bool{}
 	var positions []cluster.NodePosition
@@ -140,9 +148,10 @@ func checkReseed(self, confirm string, brokers []string, all []peers.Status) err
 	return nil
 }
 
-// resumeReseed finishes a reseed that was interrupted between updating the store and creating the new log. If a peer
-// has since become the primary on the old log, it returns cluster.ErrGeneration, so this node fetches a snapshot
-// instead.
+// resumeReseed finishes a reseed that was interrupted after it updated the store but before it created the new log.
+//
+// A peer may have become the primary on the old log in the meantime. In that case, resumeReseed returns
+// cluster.ErrGeneration, which makes this node fetch a snapshot instead.
 func (r *Replica) resumeReseed(ctx context.Context) error {
 	all, err := r.peerStatuses(ctx)
 	if err != nil {

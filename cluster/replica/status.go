@@ -31,7 +31,7 @@ type Status struct {
 	Log               LogStatus
 	Nodes             []NodeStatus // sorted by name
 	Problems          []string     // empty if the cluster is healthy
-	FailuresTolerated int          // how many more nodes, whichever they are, can fail without ending service
+	FailuresTolerated int          // the cluster keeps serving if any set of this many more nodes fails
 }
 
 // LogStatus describes the replicated log.
@@ -128,8 +128,8 @@ func (r *Replica) logReplicas() (list []LogReplica) {
 	if log := r.log.current.Load(); log != nil {
 		states = log.Replicas()
 	}
-	// The log leader's list lacks the name of any server that has been down since the leader started. Take the names
-	// from the metadata instead, and report the missing ones as offline.
+	// The log leader does not know the name of a server that has been down ever since the leader started. Take the
+	// names from the metadata instead, and report as offline any server that the leader does not list.
 	names, unlisted := r.meta.get().logMembers(), jetstream.ReplicaOffline
 	if states == nil {
 		unlisted = jetstream.ReplicaUnknown
@@ -182,8 +182,11 @@ func (r *Replica) localStatus() peers.Status {
 	return s
 }
 
-// logWarning returns "" if the log is open and this node's replica can vote. Until the log is open, it names the
-// unreachable log members, because creating or rebuilding a log requires all of them.
+// logWarning describes what is wrong with this node's log replica. It returns "" if the log is open and the replica can
+// vote.
+//
+// While the log is not yet open, the warning names the unreachable log members. Creating or rebuilding a log requires
+// all of them.
 func (r *Replica) logWarning() string {
 	problem := r.log.problem()
 	if r.log.current.Load() != nil {

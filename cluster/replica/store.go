@@ -10,7 +10,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Remedies that accompany the errors for which a broker stops following the log.
+// Advice for the operator, added to the error when a broker stops following the log.
 const (
 	damageRemedy = "start a broker that has an intact store, and this node will copy that store automatically; " +
 		"if no such broker exists, stop this node and run 'broker store salvage' on its data directory"
@@ -32,8 +32,9 @@ func (r *Replica) storeDamage() error {
 	return nil
 }
 
-// openStore opens a broker's store unless it is open or known to be damaged. Damage is recorded for
-// storeDamage instead of being returned, because the node can recover from it.
+// openStore opens a broker's store, unless it is already open or known to be damaged.
+//
+// Finding damage is not an error, because the node can recover from it. Call storeDamage to check for it.
 func (r *Replica) openStore() error {
 	if r.opts.Witness || r.store() != nil || r.storeDamage() != nil {
 		return nil
@@ -68,9 +69,11 @@ func (r *Replica) markDamaged(cause error) {
 	r.activity.Store(err.Error())
 }
 
-// checkFork returns an error that wraps cluster.ErrDiverged if the store's history conflicts with that of the named
-// primary. Reading the log does not always reveal the conflict in time. If this store has the higher epoch, the node
-// would skip the primary's records as stale and then take over. If the primary does not respond, the check passes.
+// checkFork compares the local store's history with that of the named primary. If they conflict, the error wraps
+// cluster.ErrDiverged. If the primary does not respond, the check passes.
+//
+// Reading the log is not enough to find a conflict. A node whose store has the higher epoch would skip the primary's
+// records as stale, and then take over.
 func (r *Replica) checkFork(ctx context.Context, name string) error {
 	local, err := r.history()
 	if err != nil {

@@ -33,9 +33,11 @@ type snapshot struct {
 	keep   string // why the local store must be quarantined; empty if the snapshot contains all of its changes
 }
 
-// restoreSnapshot replaces an outdated or damaged store with a peer's snapshot. It retries until ctx is canceled or the
-// cluster is reseeded. The store stays in place until a verified snapshot has arrived. The error wraps
-// cluster.ErrDiverged if the store must not be replaced.
+// restoreSnapshot replaces an outdated or damaged store with a peer's snapshot. The old store stays in place until a
+// verified snapshot has arrived.
+//
+// Failed attempts are retried until ctx is canceled or the cluster is reseeded. If the store must not be replaced, the
+// error wraps cluster.ErrDiverged.
 func (r *Replica) restoreSnapshot(ctx context.Context) error {
 	defer r.activity.Store("")
 	if r.storeDamage() == nil {
@@ -78,9 +80,11 @@ func (r *Replica) restoreSnapshot(ctx context.Context) error {
 	}
 }
 
-// snapshotSources returns the brokers to ask for a snapshot: the primary, and then the standbys, most up to date first.
-// The arguments give the log's generation and its oldest retained record. A broker is left out if its store is too old
-// to catch up from that log.
+// snapshotSources returns the brokers to ask for a snapshot. The primary comes first, followed by the standbys from
+// most to least up to date.
+//
+// A broker is left out if its store is too old to catch up from the log. That log has the given generation, and "first"
+// is the sequence number of its oldest record.
 func snapshotSources(all []peers.Status, generation uint32, first uint64) []peers.Status {
 	var primaries, standbys []peers.Status
 	for _, s := range all {
@@ -100,7 +104,7 @@ func snapshotSources(all []peers.Status, generation uint32, first uint64) []peer
 func (r *Replica) fetchSnapshot(ctx context.Context) (snapshot, error) {
 	log := r.log.current.Load()
 	infoCtx, cancel := context.WithTimeout(ctx, statusTimeout)
-	info, _ := log.Info(infoCtx) // on error, info.First is 0, so no broker is excluded for needing trimmed records
+	info, _ := log.Info(infoCtx) // on error, info.First is 0, as if no records had been trimmed
 	cancel()
 	all, err := r.peerStatuses(ctx)
 	if err != nil {
@@ -157,8 +161,10 @@ func (r *Replica) fetchFrom(ctx context.Context, source peers.Status) (s snapsho
 	return s, err
 }
 
-// checkReplace returns an error if the local store must not be replaced with the source broker's snapshot. Otherwise it
-// returns the reason to quarantine the local store, or "" if that store can be deleted.
+// checkReplace decides whether the source broker's snapshot may replace the local store, and returns an error if not.
+//
+// If the old store must be quarantined afterward, keep gives the reason. If keep is empty, the old store can be
+// deleted.
 func (r *Replica) checkReplace(ctx context.Context, source peers.Status) (keep string, err error) {
 	local, err := r.history()
 	if r.closeIfDamaged() != nil {
@@ -188,8 +194,10 @@ func decideReplace(local, theirs change.History, source peers.Status) (keep stri
 	return "", divergedFrom(source.Node, local.At)
 }
 
-// installSnapshot replaces the store with the staged snapshot. A crash just after the store was quarantined
-// leaves the node without a store, and it then recovers like a new node.
+// installSnapshot replaces the store with the downloaded snapshot.
+//
+// A crash just after quarantining the old store leaves the node with no store. The node then recovers as if it were
+// new.
 func (r *Replica) installSnapshot(s snapshot) error {
 	if err := r.opts.Storage.Close(); err != nil {
 		return fmt.Errorf("close the outdated store: %w", err)

@@ -20,9 +20,12 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// historyOf builds a store's history from one character per step. An uppercase letter is an epoch record (a new
-// primary), a lowercase letter is a batch of changes, "." is a heartbeat and "/" is a reseed (a new log generation).
-// "|" erases the transitions recorded so far, to simulate an upgrade from a broker version that did not record them.
+// historyOf builds a store's history from a string with one character per step:
+//   - An uppercase letter is an epoch record (a new primary).
+//   - A lowercase letter is a batch of changes.
+//   - "." is a heartbeat.
+//   - "/" is a reseed (a new log generation).
+//   - "|" erases the transitions so far, as after an upgrade from a version that did not record them.
 func historyOf(steps string) (h change.History) {
 	for _, step := range steps {
 		at := h.At
@@ -111,9 +114,10 @@ func (markerStorage) Verify(_ context.Context, dir string) error {
 	return nil
 }
 
-// replicaWithPrimaries creates a replica and, for each name, a peer that claims to be the primary. It returns the
-// replica and the peers' statuses. The local and remote arguments give the replica's history and the peers' history, in
-// the notation of historyOf. Each peer serves a snapshot that consists of one file named after the peer.
+// replicaWithPrimaries creates a replica and one peer for each name. It returns the replica and the peers' statuses.
+// Each peer claims to be the primary, and serves a snapshot with a single file named after that peer.
+//
+// The replica has the history "local", and the peers have the history "remote". See historyOf for the notation.
 func replicaWithPrimaries(t *testing.T, local, remote string, names ...string) (r *Replica, all []peers.Status) {
 	t.Helper()
 	must := func(err error) {
