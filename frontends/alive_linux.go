@@ -8,8 +8,10 @@ import (
 // tcpEstablished is TCP_ESTABLISHED from Linux's tcp_states.h.
 const tcpEstablished = 1
 
-// socketAlive reports whether the peer has neither closed nor reset fd. A TLS peer sends a close_notify alert before
-// closing, which peekAlive would mistake for data from a live peer. For TLS, the TCP state is checked instead.
+// socketAlive reports whether the peer still has the socket fd open.
+//
+// For plain TCP, it peeks at the socket and takes unread data as a sign of life. That fails with TLS, where a closing
+// peer sends data (a close_notify alert). For TLS, it asks the kernel for the TCP state instead.
 func socketAlive(fd int, isTLS bool) bool {
 	if !isTLS {
 		return peekAlive(fd)

@@ -23,9 +23,10 @@ type Conn struct {
 	err      error // result of the first Close
 }
 
-// SetBusy records whether the client is waiting for a response. A new connection is idle, and an idle connection may be
-// closed at any time during shutdown. SetBusy(true) starts a new request, so it also clears the OnUnsent callback that
-// was registered for the previous response.
+// SetBusy records whether the client is waiting for a response. A connection that is not busy, such as a new one, may
+// be closed at any time during shutdown.
+//
+// SetBusy(true) marks the start of a request. It clears the previous response's OnUnsent callback.
 func (c *Conn) SetBusy(busy bool) {
 	if busy && c.unsent.Load() != nil {
 		c.unsent.Store(nil)
@@ -33,8 +34,8 @@ func (c *Conn) SetBusy(busy bool) {
 	c.busy.Store(busy)
 }
 
-// OnUnsent registers f to be called once, on the writing goroutine, if writing the pending response fails. A
-// successful write does not prove that the peer read it.
+// OnUnsent registers a callback for a failure to write the current response. It runs at most once, on the writing
+// goroutine. Even if it does not run, the peer may not have read the response.
 func (c *Conn) OnUnsent(f func()) { c.unsent.Store(&f) }
 
 // Write writes to the connection.
@@ -48,8 +49,9 @@ func (c *Conn) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// SetLinger makes Close first shut down the write side and then discard input for up to d. Without this, closing a
-// socket that has unread input sends a TCP reset, and the peer could miss the last response.
+// SetLinger makes Close graceful: Close shuts down the write side, then reads and discards input for up to d.
+//
+// Closing a socket that has unread input sends a TCP reset, which can make the peer miss the last response.
 func (c *Conn) SetLinger(d time.Duration) { c.linger.Store(int64(d)) }
 
 // NetConn returns the connection that c wraps.

@@ -5,10 +5,11 @@ import (
 	"strings"
 )
 
-// IsOwnName reports whether host, a request's Host header, is a name that no website can control: an IP address,
-// localhost or a name without a dot. The check guards loopback listeners against DNS rebinding, in which a website
-// resolves its own domain to a loopback address to pass the same-origin check. IsOwnName always returns true if the
-// server's local address is not a loopback address.
+// IsOwnName checks a request's Host header to protect loopback listeners from DNS rebinding. In that attack, a website
+// points its own domain at a loopback address, so that the browser lets it call local servers.
+//
+// If the server's local address is a loopback address, IsOwnName accepts only hosts that no website can own: an IP
+// address, localhost or a name without a dot. On any other address, it accepts every host.
 func IsOwnName(host string, local net.Addr) bool {
 	if tcp, ok := local.(*net.TCPAddr); !ok || !tcp.IP.IsLoopback() {
 		return true

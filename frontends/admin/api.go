@@ -42,9 +42,10 @@ var errBadRequest = errors.New("bad request")
 // handler serves one API request. The body is nil for routes that take none.
 type handler func(a *backend, r *http.Request, body []byte) (status int, response any, err error)
 
-// api wraps a handler that needs the engine. If this node has no engine, the request is relayed to the primary. The
-// request body is read before the engine is acquired, so that a slow upload cannot delay the engine's shutdown. maxBody
-// limits the body's size in bytes; if it is 0, the body is not read.
+// api wraps a handler that needs the engine. If this node has no engine, the request is relayed to the primary.
+//
+// The request body may have up to maxBody bytes; with a maxBody of 0, it is not read. It is read before the request
+// starts using the engine, so that a slow upload cannot delay the engine's shutdown.
 func (s *Server) api(maxBody int64, h handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if s.backend.Load() == nil {
@@ -68,8 +69,8 @@ func (s *Server) api(maxBody int64, h handler) http.Handler {
 	})
 }
 
-// reserveBody limits concurrent large uploads. If r's body is large or of unknown size, it waits for one of the
-// maxLargeBodies slots. The caller must call the returned function to free the slot.
+// reserveBody limits how many large request bodies are handled at once. If r's body is large or of unknown size, it
+// waits until fewer than maxLargeBodies are in use. Call the returned function when done with the body.
 func (s *Server) reserveBody(r *http.Request) (release func(), err error) {
 	if r.ContentLength >= 0 && r.ContentLength <= maxSettingsBytes {
 		return func() {}, nil
@@ -153,8 +154,10 @@ func writeError(w http.ResponseWriter, status int, e Error) {
 	writeJSON(w, status, ErrorResponse{Error: e})
 }
 
-// readBody reads a request body, up to the given size limit. The content type must be JSON. This guards against
-// cross-site requests, because browsers send that type to another site only after a CORS preflight.
+// readBody reads a request body, up to the given size limit.
+//
+// It requires the JSON content type, as a defense against cross-site requests. A browser sends that type to another
+// site only if the site allows it in a CORS preflight.
 func readBody(r *http.Request, limit int64) ([]byte, error) {
 	if t, _, err := mime.ParseMediaType(r.Header.Get("Content-Type")); err != nil || t != "application/json" {
 		return nil, fmt.Errorf("%w: Content-Type must be application/json", errBadRequest)

@@ -12,7 +12,8 @@ type backend struct {
 	client        *core.Client
 	setAttributes func(cfg *core.QueueConfig, attributes map[string]string) error
 
-	// calls counts the requests that use the engine. Its detachedFlag bit is set once SetEngine replaces the engine.
+	// calls packs two values into one atomic: the number of requests that are using the engine, and the detachedFlag
+	// bit, which is set once SetEngine replaces the engine.
 	calls atomic.Int64
 	idle  chan struct{} // closed once the engine has been replaced and its last request has finished
 }
@@ -48,11 +49,11 @@ func (a *backend) detach() {
 	}
 }
 
-// SetEngine sets the engine that handles new requests. If the engine is nil, they are relayed to the primary; see
-// Options.Primary. Requests in progress keep using the previous engine. The returned channel is closed when those
-// requests have finished.
+// SetEngine sets the engine that handles new requests. With a nil engine, new requests are relayed to the primary; see
+// Options.Primary.
 //
-// SetEngine does not block and is safe for concurrent use.
+// Requests in progress keep using the previous engine. The returned channel is closed when they have finished.
+// SetEngine itself does not block, and is safe for concurrent use.
 func (s *Server) SetEngine(engine *core.Engine) <-chan struct{} {
 	var next *backend
 	if engine != nil {

@@ -26,7 +26,8 @@ type Backups interface {
 	Delete(name string) error
 }
 
-// Backup describes a snapshot. A copy of it can be used as a standalone broker's data directory.
+// Backup describes a snapshot of the node's data. A standalone broker can use a copy of the snapshot as its data
+// directory.
 type Backup struct {
 	Name      string    `json:"name"`
 	Path      string    `json:"path"` // directory on the node's machine

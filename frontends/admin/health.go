@@ -17,8 +17,10 @@ type Check struct {
 	Run func() (detail string, err error)
 }
 
-// engineCheck returns a health check that fails after the engine has failed to commit a write. It passes on a standby
-// and while the primary steps down. In those states, the checks in Options.Checks decide whether the node is ready.
+// engineCheck returns a health check that fails once the engine has failed to commit a write.
+//
+// This check passes on a standby and on a primary that is stepping down. Whether such a node is ready is left to
+// Options.Checks.
 func (s *Server) engineCheck() Check {
 	return Check{Name: "engine", Run: func() (string, error) {
 		a := s.backend.Load()

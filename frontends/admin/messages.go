@@ -125,8 +125,8 @@ const (
 	maxNumberExponent = 126
 )
 
-// attribute validates the attribute and converts it to the core type. It applies the SQS rules, so that SQS
-// clients never receive an attribute that they could not have sent.
+// attribute validates a and converts it to a core.Attribute. It applies the SQS rules, because an SQS client may
+// receive the message.
 func (a Attribute) attribute() (core.Attribute, error) {
 	out := core.Attribute{Name: a.Name, Type: cmp.Or(a.Type, "String"), Value: a.ValueBase64}
 	if out.Value == nil {

@@ -86,7 +86,8 @@ func (c *queueCollector) Collect(ch chan<- prometheus.Metric) {
 	defer a.release()
 	ctx, cancel := context.WithTimeout(context.Background(), scrapeWait)
 	defer cancel()
-	// Reading a queue's statistics loads the queue into memory, so first select the queues to report.
+	// Choose which queues to report before reading any statistics. Reading them for every queue would load every queue
+	// into memory.
 	largest, all, err := a.largest(ctx, c.limit)
 	if err != nil {
 		c.log.Warn("listing queues for metrics failed", "error", err)

@@ -20,8 +20,10 @@ const (
 	maxDeadMessages = 100 // messages sampled per dead-letter queue
 )
 
-// Overview summarizes all queues. Only the queues in Largest and DeadLetters have separate counts of ready, in-flight
-// and delayed messages, because computing those counts loads a queue into memory.
+// Overview summarizes all queues.
+//
+// Counting ready, in-flight and delayed messages separately requires loading a queue into memory. That is done only for
+// the queues listed in Largest and DeadLetters.
 type Overview struct {
 	Queues   int         `json:"queues"`
 	Messages int64       `json:"messages"`

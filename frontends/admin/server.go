@@ -46,9 +46,11 @@ type Options struct {
 	// Profiles enables /debug/pprof. It is meant for development: profiling exposes internals and slows the
 	// process.
 	Profiles bool
-	// Primary returns the base URL of the primary's admin API. It returns false if the primary is unknown or is this
-	// node. While this node has no engine, requests that need one are relayed to that URL. The function must not block.
-	// It is nil on a standalone node.
+	// Primary returns the base URL of the primary's admin API. While this node has no engine, requests that need one
+	// are relayed to that URL.
+	//
+	// The function returns false if the primary is unknown or is this node. It must not block. On a standalone node,
+	// the field is nil.
 	Primary func() (url string, ok bool)
 	// DialPrimary opens the connections for requests that are relayed to the primary. If it is nil, the host in the
 	// primary's URL is dialed directly.

@@ -119,7 +119,7 @@ type Message struct {
 	FirstReceived time.Time   `json:"first_received,omitzero"`
 	DeadLetter    *DeadLetter `json:"dead_letter,omitempty"`
 
-	Receipt     string `json:"receipt,omitempty"`     // receipt handle for a Settlement; one from a peek can be used to delete the message
+	Receipt     string `json:"receipt,omitempty"`     // receipt handle; a handle returned by a peek can also delete the message
 	Redelivered bool   `json:"redelivered,omitempty"` // set only in receive responses
 	State       string `json:"state,omitempty"`       // set only in peek responses: ready, in_flight or delayed
 	// VisibleAt is when a delayed or in-flight message will become available to consumers. It is set only in peek
@@ -282,8 +282,8 @@ func enumName[T ~uint8](n T, names []string) string {
 	return fmt.Sprint(uint8(n))
 }
 
-// parseEnum converts the name s to an enum value, which is its index in the list of names. The key argument is the
-// field name to show in the error message.
+// parseEnum returns the index of s in the list of names. If s is not listed, the error mentions key, the field that s
+// came from.
 func parseEnum[T ~uint8](key, s string, names []string) (T, error) {
 	for i, name := range names {
 		if s == name {

@@ -58,9 +58,10 @@ func WithPlugins(list ...any) func(*core.Options) {
 	}
 }
 
-// Serve runs an initialized frontend as a primary node would, binding its enabled non-TLS listeners to free loopback
-// ports. It returns their addresses by listener name. The frontend runs until the test ends or the returned stop
-// function is called. That function waits for the frontend to drain.
+// Serve runs an initialized frontend as a primary node would. Each enabled non-TLS listener gets a free loopback port.
+// The returned map gives the address for each listener name.
+//
+// The frontend runs until the test ends or stop() is called. stop() waits for it to drain.
 func Serve(t testing.TB, f plugins.Frontend, b plugins.Broker) (addresses map[string]string, stop func()) {
 	t.Helper()
 	addresses, listeners := map[string]string{}, map[string]net.Listener{}

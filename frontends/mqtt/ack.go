@@ -105,7 +105,8 @@ func (c *conn) settleQoS2(one []qos2Transition) {
 	}
 }
 
-// flushAcks submits the collected acknowledgements, so that packets that arrive together share commits.
+// flushAcks passes the acknowledgements collected so far to the core. They are collected first so that packets that
+// arrive together can share a commit.
 func (c *conn) flushAcks() {
 	for i, s := range c.unsettled {
 		c.Settle(s.queue, s.acked)
@@ -120,8 +121,10 @@ func (c *conn) storeTransitions(batch []qos2Transition) {
 	if len(batch) == 0 || c.commitTransitions(batch, true) == nil {
 		return
 	}
-	// The transaction was refused because it deletes a message that no longer exists. That message's QoS 2 flow must
-	// still complete. Retry each transition on its own. If one is refused again, store it without the deletion.
+	// The core refused the whole transaction because one of the messages to delete no longer exists. The client still
+	// expects every QoS 2 handshake to finish.
+	//
+	// Commit the state changes one by one. If one is refused again, commit it without deleting its message.
 	for one := range slices.Chunk(batch, 1) {
 		if c.commitTransitions(one, true) == nil {
 			continue
@@ -158,7 +161,8 @@ func (c *conn) commitTransitions(batch []qos2Transition, settle bool) error {
 	return err
 }
 
-// transitionsCommitted runs once the batch is stored. It sends the PUBREL and PUBCOMP packets that waited for it.
+// transitionsCommitted receives the result of storing a batch of QoS 2 state changes. It sends the PUBREL and PUBCOMP
+// packets that were held back until then.
 func (c *conn) transitionsCommitted(batch []qos2Transition, err error) {
 	c.Lock()
 	defer c.Unlock()

@@ -59,8 +59,10 @@ func (s *server) newConn(socket *push.Conn) push.Handler {
 	return c
 }
 
-// Serve handles packets until the connection ends. Keep its stack frame small: an idle connection blocks
-// inside this call, and a small frame lets the runtime shrink the goroutine's stack.
+// Serve handles packets until the connection ends.
+//
+// Avoid large local variables here. An idle connection blocks inside this call, and they would keep the runtime from
+// shrinking its goroutine's stack.
 func (c *conn) Serve() error {
 	for {
 		if err := c.handleBuffered(); err != nil {
@@ -181,7 +183,8 @@ func (c *conn) Info() plugins.ConnInfo {
 	}
 }
 
-// Close implements [plugins.Conn]. A reason other than a *wire.Error is reported as an administrative action.
+// Close implements [plugins.Conn]. If the reason is a *wire.Error, it supplies the MQTT reason code. Otherwise the code
+// is "Administrative action".
 func (c *conn) Close(reason error) {
 	var fault *wire.Error
 	if !errors.As(reason, &fault) {
@@ -212,7 +215,8 @@ func (c *conn) evict() {
 
 // Finish implements [push.Handler].
 func (c *conn) Finish(err error) {
-	// Wait until the packets already read have been answered, or until no commit is pending that could answer one.
+	// Let pending commits finish, so that the packets already read get their responses. Stop waiting when all responses
+	// are sent or no commit is left.
 	c.Wait(func() bool { return c.inbound.pending() == 0 || c.callbacks == 0 })
 	c.reader.Close()
 	c.Lock()

@@ -16,8 +16,8 @@ import (
 // maxAliases limits the topic aliases in each direction.
 const maxAliases = 64
 
-// maxWillUserProperties limits a will's user properties. Each becomes a message attribute, and 16 attributes are left
-// free for properties that the broker adds.
+// maxWillUserProperties is the number of user properties that a will may have. Each one is stored as a message
+// attribute. The limit leaves room for 16 attributes that the broker may add.
 const maxWillUserProperties = core.MaxAttributes - 16
 
 // connect handles the first packet.
@@ -103,7 +103,8 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 	if ack.Present, err = c.session.open(principal.Name, in); err != nil {
 		store.registry.release(c.claim)
 		c.claim = nil
-		// Will and expiry timers do nothing while the client ID is locked. Check again in case one fired.
+		// The session's will or expiry timer may have fired while this login held the client ID, and been skipped.
+		// Schedule that check again.
 		store.recheck(c.session.key, 0)
 	}
 	return err
@@ -164,8 +165,8 @@ func (c *conn) resumeQoS2() error {
 	return nil
 }
 
-// resumeSubscriptions restores the stored subscriptions. A message's QoS depends on every subscription that matches it,
-// so delivery from the session's QoS 1 and 2 queue starts only after all subscriptions are restored.
+// resumeSubscriptions restores the stored subscriptions, then starts delivering QoS 1 and 2 messages. The order
+// matters: the QoS at which a message is sent depends on all the subscriptions that match it.
 func (c *conn) resumeSubscriptions() error {
 	ctx := c.Context()
 	subs, hasQueue, err := c.session.subscriptions(ctx)

@@ -35,7 +35,8 @@ func newPublishDecoder(clientID string, v wire.Version) publishDecoder {
 // which must not receive the client's own messages.
 func publisherName(clientID string) string { return "mqtt:" + clientID }
 
-// topic returns the topic name of p, resolving or recording its alias.
+// topic returns the topic name of p. If p has only a topic alias, the name is looked up. If p has both, the alias is
+// remembered for later packets.
 func (d *publishDecoder) topic(p *wire.Publish) (string, error) {
 	if p.Alias > maxAliases {
 		return "", wire.Errorf(wire.BadAlias, "topic alias %d exceeds the maximum of %d", p.Alias, maxAliases)
@@ -97,7 +98,7 @@ func (d *publishDecoder) message(topic string, p *wire.Publish) core.TopicPublis
 	}
 }
 
-// release drops the references to the last packet, which would pin the read buffer.
+// release drops the references to the last packet, so that its read buffer can be garbage collected.
 func (d *publishDecoder) release() {
 	d.msgs[0] = core.Message{}
 	if cap(d.attrs) > maxIdleAttributes {

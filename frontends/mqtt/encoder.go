@@ -14,8 +14,8 @@ import (
 // maxIdlePropertyBytes is the largest property buffer that an encoder reuses.
 const maxIdlePropertyBytes = 4 << 10
 
-// encoder builds packets within the limits that a client announced in CONNECT. The limits are constant; the
-// connection's lock guards aliases and properties.
+// encoder builds packets within the limits that a client announced in CONNECT. Those limits never change. The aliases
+// and properties fields do, and are guarded by the connection's lock.
 type encoder struct {
 	version     wire.Version
 	problemInfo bool   // the client accepts reason strings

@@ -27,8 +27,8 @@ func TestKeepAliveDeadline(t *testing.T) {
 	})
 }
 
-// pausedSocket simulates a broker process that is paused past its read deadline. Every other Read times out, even if
-// data is available.
+// pausedSocket simulates a broker process that is paused past its read deadline. Every second call to Read times out,
+// even if data is available.
 type pausedSocket struct {
 	net.Conn
 	reads int

@@ -101,8 +101,8 @@ func (c *conn) published(ticket uint64, qos byte, id uint16, results []core.Topi
 			c.finishPublish(ticket, wire.QuotaExceeded, nil)
 			return
 		}
-		// The client may reuse the packet ID as soon as it gets a failure PUBREC, so delete the stored ID first. Use a
-		// goroutine, because commit callbacks must not block.
+		// Delete the stored packet ID before sending the PUBREC that reports the failure, because the client may then
+		// reuse the ID. Deleting blocks, which a commit callback must not do, so use a goroutine.
 		name := state.WithID(c.session.inPrefix, id)
 		go func() { c.finishPublish(ticket, wire.QuotaExceeded, dropRecords(c.Context(), c.Client, name)) }()
 	case len(results) > 0 && results[0].Matched == 0:

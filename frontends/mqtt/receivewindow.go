@@ -28,9 +28,11 @@ func (w *receiveWindow) pending() int { return w.replies.Len() }
 // add queues a completed response, which is sent after all earlier responses.
 func (w *receiveWindow) add(r reply) { w.replies.Complete(w.replies.Reserve(r)) }
 
-// begin reserves a place in the response order for a PUBLISH and returns a ticket to pass to the complete method. If
-// the PUBLISH is a QoS 2 duplicate, begin queues the PUBREC itself, and the caller must neither publish nor call
-// complete.
+// begin reserves a position in the reply queue for the response to a PUBLISH. Pass the returned position (the ticket)
+// to w.complete when the result is known.
+//
+// If the PUBLISH is a QoS 2 duplicate, begin queues the PUBREC itself. The caller then has nothing to publish and must
+// not call w.complete.
 func (w *receiveWindow) begin(qos byte, id uint16) (ticket uint64, duplicate bool, err error) {
 	if _, held := w.held[id]; held && qos == 2 {
 		w.add(reply{kind: wire.PUBREC, id: id})
@@ -53,8 +55,8 @@ func responseType(qos byte) wire.Type {
 	return wire.PUBACK
 }
 
-// hold marks a QoS 2 packet ID as in use. The counted argument tells whether the ID counts toward Receive Maximum. IDs
-// restored from an earlier connection do not count.
+// hold marks a QoS 2 packet ID as in use. Pass counted=false for an ID restored from an earlier connection, which does
+// not count toward Receive Maximum.
 func (w *receiveWindow) hold(id uint16, counted bool) {
 	if w.held == nil {
 		w.held = make(map[uint16]bool)
@@ -62,14 +64,16 @@ func (w *receiveWindow) hold(id uint16, counted bool) {
 	w.held[id] = counted
 }
 
-// release frees a packet ID on PUBREL and reserves a place for the PUBCOMP. It reports whether the ID was in use.
+// release handles a PUBREL. It frees the packet ID and reserves a position in the reply queue for the PUBCOMP. It
+// returns that position and whether the ID was in use.
 func (w *receiveWindow) release(id uint16) (ticket uint64, held bool) {
 	counted, held := w.held[id]
 	delete(w.held, id)
 	return w.replies.Reserve(reply{kind: wire.PUBCOMP, id: id, freesSlot: counted}), held
 }
 
-// complete sets the result of a reserved response. If raw is not nil, those bytes are sent as the response packet.
+// complete sets the result of the response at the given position (ticket) in the reply queue. If raw is not nil, those
+// bytes are sent as the response packet.
 func (w *receiveWindow) complete(ticket uint64, reason wire.Reason, raw []byte) {
 	r := w.replies.Complete(ticket)
 	r.reason, r.raw = reason, raw

@@ -26,8 +26,10 @@ type claim struct {
 	user    string        // user name of the connection that holds the ID
 }
 
-// claim locks a client ID for conn. If another connection has the ID, claim closes that connection and waits for the
-// lock. It fails if that connection belongs to a different user, or if a newer login asks for the ID during the wait.
+// claim locks a client ID for conn. If another connection holds the ID, it is closed, and claim waits for it to unlock
+// the ID. claim fails in two cases:
+//   - The other connection belongs to a different user.
+//   - A newer login asks for the same ID during the wait.
 func (r *registry) claim(id, user string, conn evictable) (*claim, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -32,8 +32,10 @@ type pendingRetained struct {
 	passes int // number of replays still to run; each SUBSCRIBE adds one
 }
 
-// replayer sends retained messages to new subscriptions (a "replay"). It copies the messages into the session's queues,
-// so normal flow control applies. It serves one subscription at a time, and has no goroutine when idle.
+// replayer sends a new subscription the retained messages that match its filter. This is called a replay.
+//
+// The messages are copied into the session's queues, so normal flow control applies. Replays run one at a time, on a
+// goroutine that exits when none is left.
 type replayer struct {
 	session *session
 	subs    *subscriptions
@@ -41,7 +43,7 @@ type replayer struct {
 	copied  atomic.Bool              // set just before the first retained message is queued
 	worker  sync.WaitGroup
 
-	mu      sync.Mutex                  // held during commits that update the pending map
+	mu      sync.Mutex                  // guards the fields below; also held while changes to the pending map are committed
 	pending map[string]*pendingRetained // by filter
 	queue   []*replay
 	running bool
@@ -53,7 +55,7 @@ type replay struct {
 	after          string // last topic read
 	reliable, qos0 replayBatch
 	bytes          int64            // body bytes in both batches
-	passes         int              // number of replays still to run; each SUBSCRIBE adds one (MQTT-3.8.4-3)
+	passes         int              // how many more times to send the retained messages; each SUBSCRIBE adds one (MQTT-3.8.4-3)
 	pending        *pendingRetained // nil if progress is not stored
 }
 
@@ -62,7 +64,8 @@ type replayBatch struct {
 	messages []core.Message
 }
 
-// register stores a progress record for each persistent QoS 1 or 2 subscription that has retained messages to receive.
+// register stores a record for each subscription that is about to get retained messages, so that sending can resume
+// after a disconnect. It covers only the QoS 1 and 2 subscriptions of a persistent session.
 func (p *replayer) register(ctx context.Context, requests []subscribeRequest) error {
 	var filters []string
 	for i := range requests {
@@ -90,7 +93,7 @@ func (p *replayer) register(ctx context.Context, requests []subscribeRequest) er
 	})
 }
 
-// resume continues sending the retained messages that the session's previous connection did not get to.
+// resume sends the retained messages that were still unsent when the session's previous connection ended.
 func (p *replayer) resume(ctx context.Context, reliableQueue, qos0Queue string) (err error) {
 	var unfinished []state.Replay
 	p.mu.Lock()
@@ -166,8 +169,8 @@ func (p *replayer) start(ctx context.Context, sub state.Sub, after, reliableQueu
 	}
 }
 
-// cancel stops sending retained messages for a filter: it discards the queued replay and the stored progress. A replay
-// that is already running stops by itself when it finds that the subscription is gone.
+// cancel stops sending retained messages for a filter. It discards the filter's stored progress and any job that has
+// not started. A running job stops by itself when it finds that the subscription is gone.
 func (p *replayer) cancel(ctx context.Context, filter string) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -195,8 +198,8 @@ func (p *replayer) run(ctx context.Context) {
 	p.running = false
 }
 
-// limits returns how many retained messages to copy per batch, and how many messages and bytes a session queue can
-// hold. If the session's two queues have different limits, the lower ones apply.
+// limits returns the number of retained messages to copy at a time, followed by the session's queue limits in messages
+// and in bytes. A session has two queues. If their limits differ, the lower ones are returned.
 func (p *replayer) limits() (batch, messages, size int64) {
 	config := p.session.store.config
 	messages, size = int64(config.QueueMessages), config.QueueSize
@@ -302,8 +305,10 @@ func (p *replayer) waitForCapacity(ctx context.Context, queue string) error {
 	return ctx.Err()
 }
 
-// expireStale marks outdated copies of retained messages as expired. A topic's retained message can be replaced or
-// removed while its copy waits in the session's queue, and the client must not get the old value after the new one.
+// expireStale keeps outdated retained messages from being sent, by marking them as expired.
+//
+// Subscribing copies a topic's retained message into the session's queue. While the copy waits there, a publisher may
+// replace or remove the original. The client must not get the old value after the new one.
 func (p *replayer) expireStale(batch []core.Delivery) {
 	for i := range batch {
 		d := &batch[i]

@@ -482,8 +482,8 @@ func (w *testNode) expect(client, want string) error {
 	return nil
 }
 
-// next returns the index of the packet to compare with the expected one. PUBLISH packets arrive in order, and so do
-// acknowledgements, but the two sequences may interleave freely.
+// next returns the index of the received packet to compare with the expected one. That need not be the oldest packet:
+// the order is fixed among PUBLISH packets and among acknowledgements, but not between the two kinds.
 func (p *scriptPeer) next(want string) int {
 	delivery := func(packet string) bool { return strings.HasPrefix(packet, "PUBLISH ") }
 	ack := func(packet string) bool {

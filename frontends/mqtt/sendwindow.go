@@ -15,16 +15,19 @@ const (
 	firstSharedID = 32768
 )
 
-// termIDOffset is how far packet IDs shift with each new term, that is, after each restart or failover. Packet IDs
-// derive from a counter that restarts in each term. Without the shift, a new message could need the ID of an older,
-// unacknowledged message and would have to wait. The value is coprime to maxDerivedID.
+// termIDOffset is added to packet IDs once per term, that is, after each restart or failover. It is coprime to
+// maxDerivedID.
+//
+// Packet IDs are computed from a counter that restarts in each term. Without the offset, a new message could get the
+// same ID as an older, unacknowledged one, and would have to wait for that acknowledgement.
 const termIDOffset = 20250
 
 // maxStoredUnconfirmed limits how many QoS 2 deliveries awaiting PUBREC are stored in state.Session.Sent. The
 // limit matters only for very large Receive Maximum values.
 const maxStoredUnconfirmed = 8192
 
-// packetID derives a message's packet ID from its sequence number, so that the ID survives a crash.
+// packetID computes a message's packet ID from its sequence number. A message that is resent after a crash therefore
+// has the same ID as before.
 func packetID(s core.Seq) uint16 {
 	counter := uint64(s) & (1<<40 - 1)
 	return uint16(1 + (counter+termIDOffset*uint64(s.Term()))%maxDerivedID)
@@ -34,9 +37,9 @@ type deliveryState uint8
 
 const (
 	stateSent      deliveryState = iota // awaiting PUBACK or PUBREC
-	stateReceived                       // PUBREC arrived; PUBREL is sent once that is committed
+	stateReceived                       // PUBREC arrived and is being stored; PUBREL is sent afterward
 	stateReleased                       // PUBREL sent; awaiting PUBCOMP
-	stateCompleted                      // PUBCOMP arrived; the packet ID is freed once that is committed
+	stateCompleted                      // PUBCOMP arrived and is being stored; the packet ID is freed afterward
 )
 
 // inFlight is an unfinished QoS 1 or 2 delivery.
@@ -82,8 +85,8 @@ func newSendWindow(limit int, unconfirmed []uint64) sendWindow {
 	return w
 }
 
-// credit returns how many more messages may be sent from a shared queue or, if the shared argument is false, from the
-// session's own queue.
+// credit returns how many more messages may be sent now. Pass true to ask about a shared subscription's queue, or false
+// for the session's own queue.
 func (w *sendWindow) credit(shared bool) int {
 	if shared {
 		return max(0, w.limit-len(w.deliveries)-w.reserved)
@@ -99,7 +102,8 @@ func (w *sendWindow) reserve()                      { w.reserved++ }
 func (w *sendWindow) unreserve(n int)               { w.reserved = max(0, w.reserved-n) }
 func (w *sendWindow) isInherited(seq core.Seq) bool { return w.inherited[seq] }
 
-// dequeued records that a message from the session's queue was sent or discarded.
+// dequeued records that a message from the session's queue was sent or discarded. If source.moveToSession put the
+// message there, pass moved=true to free the slot that was reserved for it.
 func (w *sendWindow) dequeued(seq core.Seq, moved bool) {
 	delete(w.inherited, seq)
 	if moved {
@@ -164,8 +168,8 @@ func (w *sendWindow) acknowledge(t wire.Type, a wire.Ack) (inFlight, ackAction, 
 	case t == wire.PUBREC:
 		d.state = stateReceived
 	case d.persistent:
-		// Keep the packet ID in use until its stored record is deleted. If the ID were reused earlier and the broker
-		// crashed, the old record would trigger a PUBREL that the client would apply to the new message.
+		// Do not reuse the packet ID until its stored record is deleted. After a crash, that record makes the broker
+		// resend PUBREL. If a new message had the same ID, the client would apply the PUBREL to the wrong message.
 		d.state = stateCompleted
 	default:
 		delete(w.deliveries, a.ID)
@@ -185,8 +189,8 @@ func (w *sendWindow) committed(id uint16) {
 	}
 }
 
-// unconfirmed returns the sorted sequence numbers of the persistent QoS 2 deliveries that have no committed
-// PUBREC, including those of earlier connections.
+// unconfirmed lists the persistent QoS 2 messages that were sent, on this connection or an earlier one, but whose
+// PUBREC is not stored yet. It returns their sequence numbers in ascending order.
 func (w *sendWindow) unconfirmed() (seqs []uint64) {
 	for seq := range w.inherited {
 		seqs = append(seqs, uint64(seq))

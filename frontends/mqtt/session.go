@@ -13,8 +13,8 @@ import (
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
 
-// maxRecordSubBytes limits the encoded size of the subscriptions in a session record. This leaves space for
-// the will and the list of QoS 2 deliveries that await PUBREC.
+// maxRecordSubBytes is how much of a stored session record the subscriptions may use. The rest is needed for the will
+// and for the list of QoS 2 deliveries that await PUBREC.
 const maxRecordSubBytes = 80 << 10
 
 // session manages the stored state of a connected client. Only the connection's reader goroutine modifies the record
@@ -101,9 +101,10 @@ func (s *session) saveUnconfirmed(seqs []uint64) error {
 	return s.save()
 }
 
-// recoverUnconfirmed handles QoS 2 messages that were sent on the previous connection but got no PUBREC. Those still in
-// the queue will be resent. If one is gone, the client may still remember its packet ID and would discard the next
-// message with that ID as a duplicate. recoverUnconfirmed therefore schedules a PUBREL to free the ID.
+// recoverUnconfirmed handles QoS 2 messages that were sent on the previous connection but got no PUBREC.
+//   - A message that is still in the queue will be resent.
+//   - For a message that is gone, a PUBREL is scheduled to free its packet ID. Otherwise the client might still hold
+//     that ID and discard the next message that uses it as a duplicate.
 func (s *session) recoverUnconfirmed(ctx context.Context, old *state.Session) error {
 	if len(old.Sent) == 0 {
 		return nil
@@ -134,7 +135,8 @@ func (s *session) recoverUnconfirmed(ctx context.Context, old *state.Session) er
 	})
 }
 
-// putReleased records that a packet ID awaits PUBCOMP. It stores seq so that PUBREL packets can be resent in order.
+// putReleased stores the packet ID of an outbound QoS 2 delivery that awaits PUBCOMP. It also stores the message's
+// sequence number, so that PUBREL packets can be resent in order after a reconnect.
 func (s *session) putReleased(tx *core.Tx, id uint16, seq core.Seq) error {
 	return tx.PutRecord(state.WithID(s.outPrefix, id), binary.BigEndian.AppendUint64(nil, uint64(seq)))
 }
@@ -164,8 +166,10 @@ func (s *session) subscriptions(ctx context.Context) (subs []state.Sub, hasQueue
 	return append(subs, s.record.Subs...), err == nil, ignore(err, core.ErrNoQueue)
 }
 
-// reserveSub reports whether the session record has space for a subscription. *reserved counts the bytes taken by
-// earlier filters of the same SUBSCRIBE packet. If a new filter fits, its size is added to *reserved.
+// reserveSub reports whether one more subscription fits in the session's stored record.
+//
+// One SUBSCRIBE can have several filters, so the caller keeps a running total of their bytes in *reserved. If a new
+// filter fits, reserveSub adds its size to that total.
 func (s *session) reserveSub(filter string, reserved *int) bool {
 	const overhead = 8 // encoded bytes per subscription, excluding the filter
 	total := *reserved + len(filter) + overhead
@@ -244,8 +248,10 @@ func (s *session) updateQueue(ctx context.Context) error {
 	return err
 }
 
-// close takes the session offline. A will that has no delay is published now. A session whose expiry interval is 0 is
-// deleted. The argument d is the client's DISCONNECT packet, or nil if there was none.
+// close takes the session offline. It publishes the will message unless the will has a delay. It deletes the session if
+// the expiry interval is 0.
+//
+// The argument d is the client's DISCONNECT packet, or nil if there was none.
 func (s *session) close(d *wire.Disconnect, hasQueue bool, unconfirmed []uint64) error {
 	if !s.hasRecord() {
 		return nil

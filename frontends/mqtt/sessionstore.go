@@ -15,10 +15,10 @@ import (
 )
 
 const (
-	// willGrace is how long clients that were connected before a restart or failover have to reconnect before their
-	// wills are published.
+	// willGrace is the time that clients get to reconnect after a restart or failover, before the broker publishes
+	// their will messages.
 	willGrace = 30 * time.Second
-	// retryInterval is the delay before a failed will or session expiry is retried.
+	// retryInterval is how long to wait before retrying when publishing a will or deleting an expired session fails.
 	retryInterval = 10 * time.Second
 )
 
@@ -68,8 +68,10 @@ func (s *sessionStore) load(ctx context.Context, key string) (*state.Session, er
 	return rec, nil
 }
 
-// deadline returns the expiry time of an offline session. If the session was connected when the previous
-// primary stopped, its expiry interval starts when this node became the primary.
+// deadline returns the time at which an offline session expires.
+//
+// If the client was still connected when the previous primary stopped, no disconnect time was stored. The expiry
+// interval then counts from when this node became the primary.
 func (s *sessionStore) deadline(rec *state.Session) int64 {
 	if rec.Connected {
 		return s.startedAt + int64(rec.Expiry)*1000
@@ -103,8 +105,8 @@ func (s *sessionStore) recheck(key string, delay time.Duration) {
 	s.timers.add(timer{at: s.now() + delay.Milliseconds(), name: key})
 }
 
-// resumeOrErase prepares a stored session for its client's login. It publishes an overdue will, and erases
-// the session unless it can be resumed.
+// resumeOrErase decides at login whether the client's stored session can be resumed, and erases it if not. If the
+// session's will message is overdue, it is published.
 func (s *sessionStore) resumeOrErase(ctx context.Context, rec *state.Session, clean bool) (resume bool, err error) {
 	resume = !clean && !s.expired(rec)
 	if resume && rec.HasQueue {
@@ -130,8 +132,8 @@ func (s *sessionStore) resumeOrErase(ctx context.Context, rec *state.Session, cl
 	return resume, err
 }
 
-// saveOffline stores a disconnected session, or deletes its record if the expiry interval is 0. A will that
-// is due is published in the same transaction.
+// saveOffline stores a disconnected session, or deletes its record if the expiry interval is 0. If it is time to
+// publish the client's will message, that happens in the same transaction.
 func (s *sessionStore) saveOffline(ctx context.Context, rec *state.Session) error {
 	next, name := *rec, state.Name(state.Key(rec.ClientID))
 	err := transact(ctx, s.client, func(tx *core.Tx) (err error) {
@@ -243,8 +245,8 @@ func (s *sessionStore) run(ctx context.Context) {
 
 // scan reads the stored sessions to rebuild their will and expiry timers and their $share group memberships.
 func (s *sessionStore) scan(ctx context.Context) error {
-	// This call returns once the core has loaded its bindings. Publishers are blocked until then, so the scan must not
-	// compete with that loading.
+	// Wait until the core has loaded its topic bindings; Bindings blocks until then, and its result is unused.
+	// Publishers are also waiting for that load, and scanning sessions at the same time would slow it down.
 	if _, err := s.client.Bindings(ctx, "", "", 1); err != nil {
 		return err
 	}

@@ -16,21 +16,22 @@ import (
 const (
 	// sharePrefix is the queue name prefix of every shared subscription group.
 	sharePrefix = "share/"
-	// groupRetention is how long a $share group keeps a message. It is also how long a group that has
-	// messages but no members is kept.
+	// groupRetention is how long a message stays in a $share group's queue. After the last member leaves, a queue that
+	// still has messages is also kept for this long.
 	groupRetention     = 24 * time.Hour
 	groupSweepInterval = time.Minute
 	maxGroups          = 1000 // shared subscriptions per session
 )
 
-// sharedQueue is a queue with competing consumers: a $share group's queue, or an ordinary queue via $queue.
+// sharedQueue is a queue whose messages are divided among its subscribers. It is either the queue of a $share group, or
+// an ordinary queue that clients subscribe to as $queue/NAME.
 type sharedQueue struct {
 	name   string
 	filter string // the group's topic filter; empty for $queue
 }
 
-// parseShared parses "$share/GROUP/FILTER" and "$queue/NAME". It returns false for other filters. Use
-// sharedQueue.valid on the result to detect malformed input.
+// parseShared parses "$share/GROUP/FILTER" and "$queue/NAME". It returns false for other filters. It does not check
+// that the parts are well formed; call the result's valid method for that.
 func parseShared(filter string) (sharedQueue, bool) {
 	if name, ok := strings.CutPrefix(filter, "$queue/"); ok {
 		return sharedQueue{name: name}, true
@@ -71,7 +72,8 @@ type groups struct {
 	now    func() int64
 	timers *timers
 
-	// lifecycle is write-locked to delete a group's queue and read-locked to create one. Lock it before mu.
+	// lifecycle keeps a group's queue from being deleted while it is being created. Creating takes the read lock and
+	// deleting takes the write lock. Take either before locking mu.
 	lifecycle sync.RWMutex
 
 	mu        sync.Mutex
@@ -132,8 +134,10 @@ func (g *groups) checkAbandonedLocked(queue string) {
 	}
 }
 
-// sweep cleans up a $share group that has no members. An empty queue is deleted at once. A queue with messages is
-// deleted once groupRetention has passed since the last member left; until then, sweep reschedules itself.
+// sweep deletes the queue of a $share group that has no members.
+//   - An empty queue is deleted at once.
+//   - A queue with messages is kept until groupRetention after the last member left. Until then, sweep sets a timer to
+//     check again.
 func (g *groups) sweep(ctx context.Context, queue string) error {
 	g.lifecycle.Lock()
 	defer g.lifecycle.Unlock()

@@ -101,9 +101,10 @@ func (s *source) AfterDeliver([]core.Delivery) {
 	s.finished, s.abandoned, s.moves = s.finished[:0], nil, s.moves[:0]
 }
 
-// IdleLocked is called when the queue is empty, and frees leftover reservations. Each message that moveToSession
-// transfers reserves one slot of the client's Receive Maximum until the message is sent. A message that expires or is
-// purged is never sent, so its slot would otherwise stay reserved.
+// IdleLocked is called when the queue is empty. It frees the unused reservations in the send window.
+//
+// Each time moveToSession puts a message in the session's queue, a slot is reserved until that message is sent. If the
+// message expires or is purged first, only IdleLocked frees the slot.
 func (s *source) IdleLocked() {
 	if s.kind == sourceReliable {
 		s.conn.outbound.unreserve(math.MaxInt)
@@ -134,8 +135,8 @@ func (s *source) appendLocked(b *[]byte, d *core.Delivery, now int64) bool {
 		return true
 	}
 	flow := inFlight{source: s, receipt: d.Receipt, qos: p.QoS, persistent: c.session.persistent && s.kind == sourceReliable}
-	// The client may remember the packet ID of a QoS 2 message from an earlier delivery. Only a PUBREL frees that ID,
-	// so one is needed even if the message is discarded below.
+	// If this QoS 2 message was sent before, the client may still hold its packet ID, and only a PUBREL frees it. The
+	// client therefore needs a PUBREL even if the message is discarded below.
 	needsPubrel := p.QoS == 2 && d.Redelivered && flow.persistent
 	if send && p.QoS > 0 || needsPubrel {
 		if p.ID, p.Dup = c.outbound.assignID(d.Seq, s.kind == sourceShared), d.Redelivered; p.ID == 0 {
@@ -181,7 +182,7 @@ func (s *source) applySubscriptionsLocked(p *outgoing, d *core.Delivery) bool {
 			p.QoS = min(p.QoS, p.apply(sub))
 		}
 	} else if subs := c.subs.match(p.Topic, &s.matches); len(subs) > 0 {
-		granted := byte(1) // a message queued before a downgrade to QoS 0 is still sent with QoS 1
+		granted := byte(1) // a message queued before the client resubscribed with QoS 0 is still sent with QoS 1
 		for _, sub := range subs {
 			if s.kind == sourceQoS0 && p.QoS > 0 && sub.QoS > 0 && sub.ReliableSince <= uint64(d.Seq) {
 				return false // avoid a duplicate: the session's QoS 1 and 2 queue also has this message
@@ -198,8 +199,10 @@ func (s *source) applySubscriptionsLocked(p *outgoing, d *core.Delivery) bool {
 	return d.EnqueuedAt > c.session.openedAt || len(d.Topic) == 0 || c.Client.AuthorizeTopic(access.Read, string(d.Topic)) == nil
 }
 
-// moveToSession transfers QoS 2 messages from a $share group's queue to this client's persistent queue, so
-// that no other group member receives them even if this client goes offline.
+// moveToSession transfers QoS 2 messages from a $share group's queue to this client's persistent queue.
+//
+// QoS 2 promises exactly one delivery. A message left in the group's queue would go to another member if this client
+// disconnected before acknowledging it.
 func (s *source) moveToSession() {
 	c := s.conn
 	c.Lock()

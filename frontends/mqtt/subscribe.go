@@ -38,7 +38,7 @@ func (r *subscribeRequest) wantsRetained() bool {
 // inRecord reports whether the session record stores this subscription. Other subscriptions are stored as bindings.
 func (r *subscribeRequest) inRecord() bool { return r.shared || r.QoS == 0 }
 
-// check reports whether err is nil. If it is not, check stores the failure's reason code in the request.
+// check returns true if err is nil. Otherwise it stores the matching MQTT reason code in r and returns false.
 func (r *subscribeRequest) check(err error) bool {
 	if err != nil {
 		r.code = subscribeReason(err)
@@ -178,7 +178,8 @@ func (c *conn) addSubscription(r *subscribeRequest) error {
 	return err
 }
 
-// bindReliable binds a filter to the session's QoS 1 and 2 queue, or unbinds it after a downgrade to QoS 0.
+// bindReliable binds a filter to the session's queue for QoS 1 and 2 messages. If the client has resubscribed with QoS
+// 0, it removes that binding instead.
 func (c *conn) bindReliable(r *subscribeRequest) error {
 	if r.QoS == 0 {
 		return c.unbind(r.Filter, c.reliableQueue)
@@ -252,8 +253,11 @@ func (c *conn) declareMemory(prefix string, overflow core.Overflow) (string, err
 	return queue, err
 }
 
-// joinShared starts or updates a shared subscription. A persistent session receives shared QoS 2 messages through its
-// own queue (see source.moveToSession), so joinShared creates that queue. The caller must start delivery from it.
+// joinShared starts or updates a $share subscription.
+//
+// For a persistent session, QoS 2 messages move from the group's queue to the session's queue before they are sent (see
+// source.moveToSession). In that case joinShared creates the session's queue, and the caller must start delivery from
+// it.
 func (c *conn) joinShared(sub *state.Sub) error {
 	q, _ := parseShared(sub.Filter)
 	if !q.valid(c.Client) {

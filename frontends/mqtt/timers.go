@@ -10,16 +10,16 @@ import (
 // maxTimerSleep bounds each sleep, because the broker's clock may be adjusted in the meantime.
 const maxTimerSleep = time.Minute
 
-// timer schedules a check for a due will, an expired session or an unused $share group. Timers are never canceled, so
-// the check may find nothing to do.
+// timer schedules a check of whether to publish a will message, expire a session or delete an unused $share group.
+// Timers are never canceled, so the check may find nothing to do.
 type timer struct {
 	at    int64 // Unix milliseconds
 	group bool
 	name  string // session key, or the group's queue name
 }
 
-// timers holds the scheduled checks, earliest first. If several are for the same session or group, only the earliest
-// runs.
+// timers is a priority queue of timer values, earliest first. If a session or $share group has several timers, only the
+// earliest one fires.
 type timers struct {
 	wake chan struct{}
 

@@ -61,9 +61,10 @@ func TestWebSocketTextCloses(t *testing.T) {
 	}
 }
 
-// A WebSocket client stops reading, and a new connection logs in with the same client ID. The login must not wait for
-// the blocked write to the old client. The server's own write timeout is longer than the test's timeout, so it cannot
-// make the test pass.
+// A WebSocket client stops reading, so the server's write to it blocks. A new connection then logs in with the same
+// client ID, and must not have to wait for that write.
+//
+// If the login did wait, the test would time out before the write does.
 func TestTakeoverOfStalledWebSocket(t *testing.T) {
 	address, s := listenAndServe(t, "mqtt_ws")
 	connect := func(ws *websocket.Conn, id string) *peer {

@@ -12,8 +12,8 @@ type browseCursor struct {
 	pageSize int // messages per Peek; shrinks when messages are large, because Peek has no byte limit
 }
 
-// browse passes the queue's next page of messages to the Sink. The limit argument caps the page size. browse reports
-// whether it reached the end of the queue. A deleted queue counts as the end, not as an error.
+// browse passes the queue's next messages to the Sink, up to the given limit, without leasing them. It returns true if
+// it reached the end of the queue or the queue was deleted.
 func (k *Consumer) browse(limit int) (end bool, err error) {
 	if !k.reserve(HighWater) {
 		return false, nil

@@ -109,8 +109,8 @@ func (c *Conn) Draining() bool { return c.server.ctx.Err() != nil }
 // Authentication is canceled after the login timeout or when the server shuts down.
 func (c *Conn) Login(user, password, clientID string) (core.Principal, error) {
 	o := &c.server.options
-	// Use the server's context as the parent, to keep idle connections small. A context allocates memory to track its
-	// first child, and c.ctx would keep that memory for the life of the connection.
+	// Derive the timeout from the server's context, not from c.ctx. A context allocates memory to track its children
+	// and keeps it after they end. With c.ctx, every idle connection would carry that memory.
 	ctx, cancel := context.WithTimeout(c.server.ctx, o.loginTimeout)
 	defer cancel()
 	p, err := o.Host.Auth.Authenticate(ctx, plugins.Credentials{
@@ -146,8 +146,10 @@ func (c *Conn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// ReadBy is like Read with a new deadline; the zero time means none. Each missed deadline is followed by one
-// short extra read, because the client's data may have arrived in time while this process was paused.
+// ReadBy is like Read, but first sets the deadline. The zero time means no deadline.
+//
+// If the broker process is paused, the deadline can pass even though the client's data arrived in time. After a
+// timeout, ReadBy therefore tries one more short read. It does so only once per deadline.
 func (c *Conn) ReadBy(p []byte, deadline time.Time) (int, error) {
 	if err := c.Socket.SetReadDeadline(deadline); err != nil {
 		return 0, err
@@ -182,8 +184,10 @@ func (c *Conn) StopLocked() {
 // StoppedLocked reports whether the connection has been stopped.
 func (c *Conn) StoppedLocked() bool { return c.out.closed }
 
-// WaitLocked blocks until the done callback returns true, and releases the lock while it waits. The callback runs with
-// the lock held: once at the start, then after every flush, StopLocked and NotifyLocked.
+// WaitLocked blocks until done() returns true. It releases the lock while it waits.
+//
+// It calls done() with the lock held: once at the start, and again after each flush of the write buffer and each call
+// to StopLocked or NotifyLocked.
 func (c *Conn) WaitLocked(done func() bool) {
 	for !done() {
 		c.changed.Wait()

@@ -106,7 +106,7 @@ func TestReadByRetriesEachDeadlineOnce(t *testing.T) {
 			}
 		}
 		read(3*time.Second, nil)
-		read(3*time.Second, os.ErrDeadlineExceeded) // a deadline that was already missed gets no second retry
+		read(3*time.Second, os.ErrDeadlineExceeded) // ReadBy allows only one extra read per missed deadline
 		read(2*time.Second, nil)
 		read(time.Second, os.ErrDeadlineExceeded) // no more data
 		c.interrupt()

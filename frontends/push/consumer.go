@@ -24,9 +24,10 @@ const (
 	deadPeerPause = 10 * time.Millisecond
 )
 
-// A Sink receives messages from a [Consumer] and encodes them for the client. Each protocol implements it. Its methods
-// are never called concurrently. Methods whose names end in Locked run under the connection's lock and must not call
-// the core. A Sink must not retain a batch.
+// A Sink receives messages from a [Consumer] and encodes them for the client. Each protocol implements it.
+//   - Its methods are never called concurrently.
+//   - Methods whose names end in Locked run under the connection's lock and must not call the core.
+//   - A method must not keep the batch after it returns.
 type Sink interface {
 	// CreditLocked returns how many more messages and body bytes the client accepts. If either is zero or
 	// negative, the consumer blocks until it is woken. One message may exceed the byte credit.
@@ -49,13 +50,13 @@ type ConsumeOptions struct {
 	Selector *selector.Selector // see [core.ReceiveOptions]
 	Sticky   *core.Consumer     // if set, message groups stay with this consumer; the caller must close Sticky
 
-	// Ranked enables the Priority and Exclusive options. They decide which of a queue's ranked consumers may receive.
-	// The consumer stays ranked until Unrank is called.
+	// Ranked makes the consumer subject to the Priority and Exclusive rules, until Unrank is called. Those rules
+	// compare it only with the queue's other consumers that set Ranked.
 	Ranked    bool
 	Exclusive bool // if a queue has exclusive consumers, only the oldest of them receives
-	// Shared means that other connections may consume the queue. The consumer then checks that the client is
-	// still connected before each receive. Messages that the Sink does not accept return to the queue instead
-	// of being offered again.
+	// Shared means that other connections may also consume from the queue. To leave messages available to them:
+	//   - The consumer checks before each receive that its client is still connected.
+	//   - It requeues the messages that the Sink does not accept, instead of keeping them for later.
 	Shared bool
 	// Reserve claims write buffer space for each message before leasing it. This takes a lock per message,
 	// but keeps the buffer from growing far beyond HighWater when many consumers receive at once.
@@ -76,8 +77,10 @@ const (
 	consumerSignaled                      // running, and must check the queue again before going idle
 )
 
-// A Consumer delivers messages from one queue to a [Sink]. It leases messages only while the Sink has credit
-// and the write buffer has space, so a client that stops reading holds few of them.
+// A Consumer delivers messages from one queue to a [Sink].
+//
+// It leases messages only while the Sink has credit and the write buffer has space. A client that stops reading
+// therefore ties up only a few messages.
 type Consumer struct {
 	conn    *Conn
 	queue   string
@@ -129,8 +132,10 @@ func (c *Conn) WakeLocked() {
 	}
 }
 
-// WaitConsumers stops all consumers and waits for them to finish. Call it after StopLocked. Release the Owner only
-// afterward, to requeue the messages that the consumers leased but did not deliver.
+// WaitConsumers stops all consumers and waits for them to finish. To end a connection:
+//  1. Call StopLocked.
+//  2. Call WaitConsumers.
+//  3. Release c.Owner. This requeues the messages that were leased but not delivered.
 func (c *Conn) WaitConsumers() {
 	c.Lock()
 	defer c.Unlock()
@@ -151,8 +156,8 @@ func (k *Consumer) WakeLocked() {
 	}
 }
 
-// StopLocked ends delivery without blocking: DeliverLocked is not called again, and Done follows. Messages
-// that were already delivered remain leased.
+// StopLocked ends delivery without blocking. The Sink gets no more calls to DeliverLocked, and its Done method is
+// called later. Messages that were already delivered remain leased.
 func (k *Consumer) StopLocked() {
 	k.stopped = true
 	k.scheduleLocked()
@@ -201,8 +206,8 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 	for {
 		messages, bytes, err := k.capacity(false)
 		if messages == 0 && err == nil {
-			// This consumer cannot receive, so let others take the messages. These calls run without the
-			// lock, so check the capacity again afterward.
+			// This consumer cannot take messages now, so let other consumers have them. The lock is not held here and
+			// capacity may free up meanwhile, so check again afterward.
 			k.watch.Cancel()
 			c.server.ranking.yield(k)
 			messages, bytes, err = k.capacity(true)
@@ -230,7 +235,7 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 			k.offer(*scratch)
 			clear(*scratch) // do not keep message bodies alive
 		}
-		if err != nil && !errors.Is(err, context.Canceled) { // Receive also returns Canceled if k.reserve refuses
+		if err != nil && !errors.Is(err, context.Canceled) { // Canceled can also mean that the write buffer is full
 			return err
 		}
 		if empty && k.goIdle() {
@@ -239,9 +244,10 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 	}
 }
 
-// capacity returns how many messages and bytes the consumer may receive now. If it may receive nothing and the block
-// argument is true, the consumer is marked as blocked. Another goroutine may then resume the consumer at any time, so
-// the caller must stop using it.
+// capacity returns how many messages and bytes the consumer may receive now.
+//
+// If there is no capacity, capacity(true) also marks the consumer as blocked. The caller must then stop using the
+// consumer, because another goroutine may resume it at any time.
 func (k *Consumer) capacity(block bool) (messages int, bytes int64, err error) {
 	c := k.conn
 	c.Lock()
@@ -259,8 +265,8 @@ func (k *Consumer) capacity(block bool) (messages int, bytes int64, err error) {
 	if block {
 		k.state = consumerBlocked
 		if busy && !wasBusy {
-			// The consumer had capacity when it last called ranking.yield, so that call woke nobody.
-			// Run once more to wake the lower-priority consumers.
+			// The consumer has just run out of capacity, and lower-priority consumers have not been told. Run it once
+			// more, so that it calls ranking.yield to wake them.
 			k.scheduleLocked()
 		}
 	}
@@ -340,8 +346,10 @@ func (k *Consumer) finish(err error) {
 	c.Lock()
 	stopped := k.stopped
 	c.Unlock()
-	// Requeue the messages that were leased but never sent. Skip this if the connection is ending, because they could
-	// overtake older messages that are still unacknowledged. Releasing the Owner then requeues both kinds together.
+	// Requeue the messages that were leased but never sent.
+	//
+	// If the connection is ending, leave that to the release of its core.Owner, which also requeues the older,
+	// unacknowledged messages. Requeuing the newer ones first could get them redelivered out of order.
 	if c.ctx.Err() == nil {
 		k.Release(k.held)
 	}

@@ -13,11 +13,11 @@ import (
 // ErrPanic is passed to [Handler.Finish] or [Sink.Done] after a recovered panic.
 var ErrPanic = errors.New("connection handler panicked")
 
-// recoverPanic, when deferred, confines a panic to this connection: it stops the connection and sets *err.
+// recoverPanic must be deferred. After a panic, it stops this connection and sets *err.
 //
-// Two kinds of panic still crash the process, because recovering would affect other clients. A panic that
-// unwound through the core may have left a queue locked or half updated. A panic that left the connection
-// locked would block the core's callbacks forever.
+// It lets the process crash in two cases, where continuing would harm other clients:
+//   - The panic passed through core code, so a queue may be left locked or half updated.
+//   - The connection's lock is still held, so the core's callbacks would block forever.
 func (c *Conn) recoverPanic(err *error) {
 	value := recover()
 	if value == nil {

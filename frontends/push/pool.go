@@ -10,8 +10,8 @@ const MaxIdleWorkers = 64
 
 type task interface{ run() }
 
-// workerPool runs writes and deliveries, so an idle connection needs only its reader goroutine. Reusing
-// goroutines avoids growing a new stack for every task.
+// workerPool runs the socket writes and message deliveries of all connections. An idle connection therefore needs only
+// its reader goroutine. Workers are reused, because each new goroutine would have to grow its stack again.
 type workerPool struct {
 	tasks   chan task // unbuffered
 	idle    atomic.Int32

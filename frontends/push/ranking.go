@@ -13,7 +13,7 @@ type consumerRanking struct {
 	membership sync.Mutex
 	special    atomic.Int32 // number of exclusive or priority consumers; if 0, deliveries skip the ranking
 
-	mu     sync.Mutex // innermost lock: may be taken under a connection's lock
+	mu     sync.Mutex // may be taken under a connection's lock; take no other lock while holding it
 	queues map[string]*queueConsumers
 }
 
@@ -81,8 +81,10 @@ func (k *Consumer) Unrank() (last bool) {
 	return len(q.all) == 0
 }
 
-// setSticky sets whether each message group stays with one consumer. This is off while a queue has an exclusive or
-// priority consumer, because a message group could otherwise be stuck with a consumer that may not receive.
+// setSticky turns sticky message groups on or off for the given consumers.
+//
+// They are off while a queue has an exclusive or priority consumer. Otherwise a group could stay assigned to a consumer
+// that is outranked and gets no messages.
 func setSticky(on bool, consumers ...*Consumer) {
 	for _, k := range consumers {
 		if k.options.Sticky != nil {

@@ -4,7 +4,7 @@ package push
 // value is empty. The caller provides locking and bounds the length.
 type Replies[T any] struct {
 	ring       []replySlot[T] // the length is zero or a power of two
-	head, tail uint64         // tickets of the oldest reply and of the next one to be reserved
+	head, tail uint64         // positions of the oldest reply and of the next one to be reserved
 }
 
 type replySlot[T any] struct {
@@ -17,7 +17,8 @@ func (r *Replies[T]) slot(ticket uint64) *replySlot[T] { return &r.ring[ticket&u
 // Len returns the number of replies that have not been popped.
 func (r *Replies[T]) Len() int { return int(r.tail - r.head) }
 
-// Reserve appends a reply whose result is not known yet. It returns a ticket to pass to Complete.
+// Reserve appends a reply whose result is not known yet. It returns the reply's position in the queue, called a ticket.
+// Pass the ticket to Complete when the result is known.
 func (r *Replies[T]) Reserve(reply T) (ticket uint64) {
 	if r.Len() == len(r.ring) {
 		old := *r

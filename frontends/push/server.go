@@ -42,9 +42,12 @@ type Handler interface {
 	plugins.Conn
 	// Serve reads and executes requests until the connection ends.
 	Serve() error
-	// Finish is called with Serve's result, or after a recovered panic. It sends the final responses, calls
-	// [Conn.StopLocked] and [Conn.WaitConsumers], and releases the session. The server then flushes the write
-	// buffer and closes the socket.
+	// Finish is called with Serve's result, or after a recovered panic. It must:
+	//   1. Send the final responses.
+	//   2. Call [Conn.StopLocked] and [Conn.WaitConsumers].
+	//   3. Release the session.
+	//
+	// The server then flushes the write buffer and closes the socket.
 	Finish(error)
 }
 

@@ -41,8 +41,8 @@ func (s *Server) acceptWebSocket(l *frontends.Listener) error {
 	return web.Serve(l)
 }
 
-// addHandler registers a handler started by net/http, or returns false if the server is draining. The lock
-// ensures that no handler is added after drain has started waiting.
+// addHandler counts a running HTTP handler, so that Server.drain waits for it. It returns false if the server is
+// already draining. Holding s.mu ensures that no handler is added after that wait has begun.
 func (s *Server) addHandler() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -94,11 +94,13 @@ func (o *Options) supportsAny(offered []string) bool {
 	return false
 }
 
-// allowsOrigin reports whether a request may open a WebSocket. The Origin header must be absent, match a configured
-// origin, or name the same host as the Host header (on any port).
+// allowsOrigin reports whether a request may open a WebSocket. One of these must be true:
+//   - There is no Origin header.
+//   - The origin matches a configured pattern.
+//   - The origin has the same host as the Host header, on any port.
 //
-// With DNS rebinding, an attacker's page can make Origin and Host match. If authentication is disabled, such a match
-// counts only if the host also passes [frontends.IsOwnName].
+// An attacker's page can meet the last condition by pointing its own domain at the broker (DNS rebinding). If
+// authentication is disabled, that host must therefore also pass [frontends.IsOwnName].
 func (o *Options) allowsOrigin(r *http.Request) bool {
 	origin := r.Header.Get("Origin")
 	if origin == "" {
@@ -121,8 +123,10 @@ func (o *Options) allowsOrigin(r *http.Request) bool {
 	return false
 }
 
-// webSocket adapts a WebSocket connection to net.Conn. A goroutine copies incoming messages into a pipe,
-// because canceling a read in package websocket would close the connection.
+// webSocket adapts a WebSocket connection to net.Conn.
+//
+// A net.Conn must stay usable after a read times out, but package websocket closes the connection when a read is
+// canceled. A goroutine therefore copies incoming messages into a pipe, and Read takes them from there.
 type webSocket struct {
 	ws         *websocket.Conn
 	conn       net.Conn // underlying connection
@@ -158,7 +162,7 @@ func (s *webSocket) receive() {
 			first = false
 		}
 		if _, err := io.Copy(s.pipeWriter, message); err != nil {
-			if s.pipeReader.SetReadDeadline(time.Time{}) == nil { // the pipe is still open, so the socket failed
+			if s.pipeReader.SetReadDeadline(time.Time{}) == nil { // this call succeeds only on an open pipe, so the error came from the socket
 				return
 			}
 			// Close is in progress: discard input until the client's close frame.
@@ -175,7 +179,8 @@ func (s *webSocket) NetConn() net.Conn { return s.conn }
 // Read reads the client's messages as a byte stream.
 func (s *webSocket) Read(p []byte) (int, error) { return s.pipeReader.Read(p) }
 
-// Write sends p as one message. It uses text if the client's first message was text and p is valid UTF-8.
+// Write sends p as one WebSocket message. The message type is text if p is valid UTF-8 and the client's first message
+// was text. Otherwise it is binary.
 func (s *webSocket) Write(p []byte) (int, error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()

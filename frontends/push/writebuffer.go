@@ -7,8 +7,10 @@ import (
 	"time"
 )
 
-// HighWater is the number of unsent bytes at which message deliveries pause. Responses are still buffered without
-// limit, so the protocol must stop reading requests when too much output is waiting.
+// HighWater is the number of unsent bytes at which message deliveries pause.
+//
+// It does not limit responses to the client's requests. To bound those, the protocol must stop reading requests when
+// too much output is waiting.
 const HighWater = 256 << 10
 
 const (
@@ -66,8 +68,10 @@ func (c *Conn) FlushedLocked() int64 { return c.out.flushed }
 // the lock while it waits.
 func (c *Conn) WaitFlushedLocked() { c.WaitLocked(func() bool { return !c.out.writing }) }
 
-// AbortLocked stops waiting for a slow client: current and later writes time out almost at once, and the
-// socket is closed without lingering. The caller may write a final response and must then call StopLocked.
+// AbortLocked gives up on a slow client. Current and later writes time out almost at once, and closing the socket will
+// not wait for the client.
+//
+// The caller may still write a final response, and must then call StopLocked.
 func (c *Conn) AbortLocked() {
 	c.out.aborted = true
 	_ = c.Socket.SetWriteDeadline(time.Now().Add(abortTimeout))
@@ -114,7 +118,7 @@ func (w *writer) run() {
 func (c *Conn) flushLocked(b []byte) error {
 	size := writeChunk
 	if _, ok := c.Socket.(*webSocket); ok && !c.server.options.BinaryOnly {
-		size = max(size, len(b)) // write it all at once: splitting WebSocket text could split a character
+		size = max(size, len(b)) // use one write: splitting a WebSocket text message could cut a UTF-8 character in half
 	}
 	for chunk := range slices.Chunk(b, size) {
 		timeout := c.server.options.stallTimeout

@@ -32,8 +32,10 @@ func (s *server) setKeys(keys []AccessKey, verifier *sigv4.Verifier) {
 	s.keys.Store(ring)
 }
 
-// authenticate reads the body and verifies the signature. It sets req.client to a core client with the signer's
-// permissions. If the signature is rejected, it returns the action name "Unauthenticated" for use in metrics.
+// authenticate reads the body and verifies the request's signature.
+//
+// On success, it sets req.client to a core client with the signer's permissions. If the signature is rejected, it
+// returns "Unauthenticated", which metrics use in place of an action name.
 func (req *request) authenticate() (action string, err error) {
 	keys := req.server.keys.Load()
 	if keys == nil {
@@ -70,8 +72,8 @@ func (req *request) authenticate() (action string, err error) {
 	return "", nil
 }
 
-// checkSameSite rejects cross-site browser requests. It protects brokers that do not require signatures. Without it,
-// any web page could make a visitor's browser purge the queues of such a broker.
+// checkSameSite rejects requests that a browser sends on behalf of another website. Otherwise, on a broker that does
+// not require signatures, any web page could make a visitor's browser purge a queue.
 func (req *request) checkSameSite() error {
 	h := &req.http.Request.Header
 	site := string(h.Peek("Sec-Fetch-Site"))

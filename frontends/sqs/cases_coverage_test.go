@@ -2,8 +2,8 @@ package sqs
 
 import "testing"
 
-// Every SQS action and every error must have a test case in both the JSON and the Query protocol. An error is exempt in
-// a protocol that cannot produce it.
+// Every SQS action and every error needs a test case in both protocols, JSON and Query. The exception is an error that
+// the protocol cannot produce.
 func TestCasesCoverAllActionsAndErrors(t *testing.T) {
 	succeeds, fails, names := map[string]bool{}, map[string]bool{}, map[string]bool{}
 	for _, rc := range rawCases() {

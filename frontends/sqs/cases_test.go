@@ -216,9 +216,11 @@ func (r *rawRun) dial() {
 	}
 }
 
-// step runs one setup or follow-up step. "advance DURATION" moves the fake clock forward. "ACTION JSON" sends a
-// request, which must succeed. If the request is followed by " => TEXT", the response must contain TEXT. If it is
-// followed by " =/> TEXT", the response must not contain TEXT.
+// step runs one setup or follow-up step. Every request must succeed. The forms are:
+//   - "advance DURATION" moves the fake clock forward.
+//   - "ACTION JSON" sends a request.
+//   - "ACTION JSON => TEXT" also requires TEXT in the response.
+//   - "ACTION JSON =/> TEXT" also forbids TEXT in the response.
 func (r *rawRun) step(s string) {
 	r.t.Helper()
 	s, unwanted, _ := strings.Cut(s, " =/> ")

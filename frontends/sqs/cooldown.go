@@ -13,8 +13,10 @@ const maxCooldowns = 10_000
 // attempts fail with PurgeQueueInProgress or QueueDeletedRecently.
 const cooldownMillis = int64(time.Minute / time.Millisecond)
 
-// cooldowns tracks the queues that were purged or deleted in the last minute. AWS makes clients wait that long before
-// purging again or recreating a queue. The wait only imitates AWS, so this state is not persisted.
+// cooldowns tracks the queues that were purged or deleted in the last minute. During that minute, AWS refuses to purge
+// the queue again or to recreate it.
+//
+// The broker enforces the wait only for compatibility, so it keeps this state in memory.
 type cooldowns struct {
 	mu sync.Mutex
 	at map[string]int64 // start times, in Unix milliseconds

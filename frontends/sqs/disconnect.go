@@ -15,8 +15,9 @@ func (req *request) peerAlive() bool {
 }
 
 // releaseIfUnsent makes the messages of a ReceiveMessage response visible again if the client has disconnected or the
-// write fails. It does so only if the response is large or the request had to wait for messages. Those responses are
-// the most likely to be lost.
+// write fails.
+//
+// It covers only the responses that are most likely to be lost: large ones, and those of long polls that had to wait.
 func (req *request) releaseIfUnsent(queue string) {
 	if len(req.deliveries) == 0 || !req.waited && req.granted <= maxPooledBufferBytes {
 		return

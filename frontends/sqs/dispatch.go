@@ -30,7 +30,7 @@ func actions() []action {
 		{name: "DeleteMessageBatch", run: deleteMessageBatch},
 		{name: "DeleteQueue", run: deleteQueue},
 		{name: "GetQueueAttributes", run: getQueueAttributes},
-		{name: "GetQueueUrl", run: getQueueURL}, // service is false because AWS also accepts this action at /ACCOUNT/NAME
+		{name: "GetQueueUrl", run: getQueueURL}, // not marked as service-wide, because AWS also accepts it at /ACCOUNT/NAME
 		{name: "ListDeadLetterSourceQueues", run: listDeadLetterSourceQueues},
 		{name: "ListMessageMoveTasks", run: listMessageMoveTasks, service: true},
 		{name: "ListQueueTags", run: listQueueTags},
@@ -79,7 +79,8 @@ func (req *request) dispatchJSON(target []byte) (string, error) {
 
 func (req *request) dispatchQuery() (string, error) {
 	if !req.http.IsPost() && !req.http.IsGet() {
-		// Allow only GET and POST. A ReceiveMessage sent with HEAD would hide messages without returning them.
+		// Allow only GET and POST. A HEAD response has no body, so a ReceiveMessage sent with HEAD would lease messages
+		// that the client never sees.
 		return "", req.noAction()
 	}
 	name, err := req.decodeQuery()

@@ -287,8 +287,8 @@ func settleFailure(err error, e *entry) *failure {
 	case errors.Is(err, core.ErrNoMessage):
 		return invalid(handle, "ReceiptHandle", "Message does not exist or is not available for visibility timeout change.")
 	case errors.Is(err, core.ErrInvalidArgument) && e.visibility.isSet():
-		// The new timeout is known to be in range. The only other cause of this error is that the timeout would keep
-		// the message in flight for more than 12 hours in total.
+		// The timeout has already passed its range check. So this error can only mean that the message would be in
+		// flight for more than 12 hours in total.
 		return invalid(e.visibility.raw, "VisibilityTimeout", "Total VisibilityTimeout for the message is beyond the limit [43200 seconds].")
 	}
 	return asFailure(err)

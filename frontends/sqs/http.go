@@ -14,8 +14,11 @@ import (
 // names cannot contain a colon.
 const tooLargeMark = "too:large"
 
-// refuseLarge flags an oversized request so that the handler rejects it immediately. Otherwise fasthttp would
-// wait for the first 8 KiB of the body.
+// refuseLarge runs when a request's headers have arrived. If the body is too large, it marks the request for rejection
+// by the handler.
+//
+// It also sets the content length to 0. Otherwise fasthttp would wait for the first 8 KiB of the body before calling
+// the handler.
 func (s *server) refuseLarge(h *fasthttp.RequestHeader) fasthttp.RequestConfig {
 	if h.ContentLength() > s.config.maxBodyBytes {
 		h.Del("Expect") // do not send "100 Continue", which would invite the client to upload the body

@@ -1,8 +1,10 @@
 package sqs
 
-// decodeJSON decodes the parameters of an AWS JSON 1.0 request. It enforces the grammar (RFC 8259, valid UTF-8, no lone
-// surrogates) and the types of known fields. Unknown fields are skipped, and a null field counts as absent. If a field
-// appears more than once, its last value is used.
+// decodeJSON decodes the parameters of an AWS JSON 1.0 request.
+//   - The body must be valid JSON (RFC 8259) in UTF-8, with no unpaired surrogate escapes.
+//   - Known fields must have the right type. Unknown fields are skipped.
+//   - A null field counts as absent.
+//   - If a field is repeated, its last value is used.
 func decodeJSON(body []byte, a *arena, p *params) error {
 	s := scanner{b: body, arena: a}
 	s.space()
@@ -167,8 +169,10 @@ func (s *scanner) attributes(list *[]attribute, count *int) error {
 	})
 }
 
-// pairs decodes a JSON object with string values, such as a queue's tags. It stores at most maxPairs entries. Further
-// entries are an error if the count pointer is nil; otherwise they are only counted.
+// pairs decodes a JSON object with string values, such as a queue's tags, into *list.
+//
+// At most maxPairs entries are stored. If count is nil, a larger object is an error. Otherwise the extra entries are
+// counted in *count and discarded.
 func (s *scanner) pairs(list *[]pair, count *int) error {
 	return s.object(func(name text) error {
 		value, err := s.str()

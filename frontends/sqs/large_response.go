@@ -5,14 +5,16 @@ import (
 	"sync/atomic"
 )
 
-// maxBufferedBytes limits the total size of large responses that are waiting to be written. At the limit,
-// ReceiveMessage stops adding messages to large responses, but still returns at least one. Without the limit, clients
-// that request large batches and never read the responses could exhaust memory.
+// maxBufferedBytes limits the total size of large responses that are waiting to be written. It protects against clients
+// that request large batches and never read them.
+//
+// At the limit, ReceiveMessage stops adding messages to a large response, but still returns at least one message.
 const maxBufferedBytes = 128 << 20
 
-// grantBytes reports whether the response can include another message of n bytes, and if so reserves those
-// bytes. The first message is always granted so that consumers make progress. The core calls grantBytes with
-// the queue locked, so it must not block.
+// grantBytes reserves space in the response for a message of n bytes, or returns false if there is none. It always
+// accepts the first message, so that consumers make progress.
+//
+// The core calls it with the queue locked, so it must not block.
 func (req *request) grantBytes(n int64) bool {
 	size, first := req.granted+n, req.granted == 0
 	if size <= maxPooledBufferBytes {
@@ -43,7 +45,7 @@ func (l *largeResponse) Close() error {
 	return nil
 }
 
-// hold adds n bytes to server.buffered on behalf of this request.
+// hold counts n more bytes of this request's response toward the server-wide limit, maxBufferedBytes.
 func (req *request) hold(n int64) {
 	req.held += n
 	req.server.buffered.Add(n)

@@ -80,8 +80,8 @@ func (req *request) page() (limit int, after string, err error) {
 	return limit, after, nil
 }
 
-// listNames calls the names callback repeatedly, until it has collected the requested number of queue names or none are
-// left. It skips names that are invalid in SQS.
+// listNames collects queue names that are valid in SQS, up to the given limit. It calls the callback for one page of
+// names at a time, until it has enough or none are left.
 func listNames(after string, limit int, names func(ctx context.Context, after string) ([]string, error)) ([]string, error) {
 	var found []string
 	for {
@@ -99,8 +99,9 @@ func listNames(after string, limit int, names func(ctx context.Context, after st
 		if len(page) < maxList {
 			return found, nil
 		}
-		// If the page ended on a name such as "mqtt/x", many more internal queues may start with "mqtt/". SQS names
-		// cannot contain a slash, so skip them all by resuming at "mqtt/\xff"; 0xFF sorts after every UTF-8 byte.
+		// SQS names cannot contain a slash, so queues such as "mqtt/x" are not listed, and there may be many of them.
+		// If the page ended on one, skip the whole prefix by resuming at "mqtt/\xff". The byte 0xFF sorts after every
+		// UTF-8 byte.
 		if i := strings.IndexByte(after, '/'); i >= 0 {
 			after = after[:i+1] + "\xff"
 		}

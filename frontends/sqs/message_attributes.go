@@ -48,9 +48,10 @@ func (req *request) addAttributes(e *entry) (d digest, err error) {
 	return req.digestAttributes(req.attributes, req.order), nil
 }
 
-// addSystemAttributes validates e's system attributes, appends them to req.attributes and returns their digest. If e
-// has none, the X-Amzn-Trace-Id HTTP header is stored as the AWSTraceHeader attribute. No digest is returned in that
-// case, because the client sent no attribute to verify.
+// addSystemAttributes validates e's system attributes, appends them to req.attributes and returns their digest.
+//
+// If e has no system attributes, the request's X-Amzn-Trace-Id header is stored as AWSTraceHeader. The digest is then
+// empty, because the client has no attribute to check it against.
 func (req *request) addSystemAttributes(e *entry) (d digest, err error) {
 	req.order = req.order[:0]
 	for i := range e.system {

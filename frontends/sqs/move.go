@@ -96,8 +96,9 @@ func startMessageMoveTask(req *request) error {
 		return err
 	}
 	o := core.MoveOptions{Source: source.Name, Rate: int(p.rate.n)}
-	// The source must be some other queue's dead-letter queue. The user's ACL may hide that other queue, so look it up
-	// with the broker's own permissions. The user learns only whether such a queue exists.
+	// A move task may start only from a dead-letter queue, so look for a queue that dead-letters into this one. Search
+	// with the broker's permissions, because the user's ACL may hide that queue. The user learns only whether one
+	// exists.
 	sources, err := req.server.broker.Client(core.Principal{Broker: true}).Sources(uncancelable(), source.Name, "", 1)
 	if err != nil {
 		return err
@@ -148,8 +149,8 @@ func taskID(id core.Seq) string {
 	return fmt.Sprintf("%08x-0000-8000-8000-%012x", id>>48, id&(1<<48-1))
 }
 
-// parseTaskID is the inverse of taskID. A well-formed UUID that taskID could not have produced yields 0,
-// which matches no task.
+// parseTaskID converts a UUID made by taskID back to the task number. For any other valid UUID it returns 0, which
+// matches no task.
 func parseTaskID(s string) (id core.Seq, ok bool) {
 	b, err := hex.DecodeString(strings.ReplaceAll(s, "-", ""))
 	if err != nil || len(b) != 16 {

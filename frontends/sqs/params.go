@@ -1,7 +1,7 @@
 package sqs
 
-// Limits on the number of items that a decoder stores. Some AWS errors state how many items were sent, so for those
-// lists the decoder keeps counting past the limit. For other lists, it rejects the request immediately.
+// Limits on the length of lists in a request. A decoder normally rejects the request as soon as a list is too long. If
+// AWS's error message states the list's length, the decoder instead counts the extra items without storing them.
 const (
 	maxBatchEntries      = 10
 	maxMessageAttributes = 10

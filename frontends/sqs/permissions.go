@@ -185,8 +185,8 @@ func badPrincipal(account string) error {
 	return invalid(text("["+account+"]"), "PrincipalId", "Unable to verify.")
 }
 
-// checkGrant returns an error unless the action can be granted to other accounts. Batch actions cannot be
-// granted directly: granting SendMessage, for example, also covers SendMessageBatch.
+// checkGrant checks that AddPermission may grant the action to other accounts. It rejects batch actions, because they
+// are granted implicitly: SendMessage also covers SendMessageBatch.
 func (req *request) checkGrant(action string) error {
 	switch action {
 	case "*", "ChangeMessageVisibility", "DeleteMessage", "GetQueueAttributes", "GetQueueUrl",

@@ -64,9 +64,10 @@ func (p *Plugin) Init(host plugins.Host) error {
 	return host.Metrics.Register(p.latency)
 }
 
-// Reload replaces the access keys, whether or not this node is currently the primary. Requests that are
-// already authenticated are not affected. Removing the last key is an error, because that would disable
-// authentication.
+// Reload replaces the access keys, whether or not this node is the primary. Requests that are already authenticated are
+// not affected.
+//
+// Removing all keys is an error, because that would turn authentication off.
 func (p *Plugin) Reload(config any) error {
 	keys := config.(*Config).AccessKeys
 	p.mu.Lock()

@@ -10,9 +10,10 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// propertyPrefix is reserved for the names of SQS attributes that carry MQTT metadata, such as "mqtt.topic". An MQTT
-// user property whose name has this prefix does not become a separate SQS attribute. It is still listed in the
-// "mqtt.userProperties" attribute.
+// propertyPrefix starts the names of the SQS attributes that carry MQTT metadata, such as "mqtt.topic".
+//
+// An MQTT user property normally becomes an SQS attribute of the same name. If its name has this prefix, it appears
+// only inside the "mqtt.userProperties" attribute.
 const propertyPrefix = "mqtt."
 
 // Names of the SQS attributes that carry the metadata of an MQTT ([message.StyleProperties]) message.
@@ -23,9 +24,10 @@ const (
 	propertyUserList    = "mqtt.userProperties" // all user properties, in order: [{"name":"n","value":"v"}]
 )
 
-// encodeBody returns the body to send for a delivery and whether it is base64-encoded. Bodies that are not valid SQS
-// text are always encoded. A [message.StyleProperties] (MQTT) body is also encoded if sqs.mqtt_payload is "base64". An
-// empty MQTT body is reported as encoded too, so that consumers can tell it from a missing body.
+// encodeBody returns the body to send for a delivery and whether it is base64-encoded. It encodes:
+//   - any body that is not valid SQS text
+//   - every MQTT ([message.StyleProperties]) body, if sqs.mqtt_payload is "base64"
+//   - an empty MQTT body, so that consumers can tell it from a missing one
 func (s *server) encodeBody(d *core.Delivery) (body []byte, encoded bool) {
 	propertyStyle := d.Style() == message.StyleProperties
 	if validText(d.Body) && !(propertyStyle && (s.config.MQTTPayload == "base64" || len(d.Body) == 0)) {
@@ -34,10 +36,11 @@ func (s *server) encodeBody(d *core.Delivery) (body []byte, encoded bool) {
 	return base64.StdEncoding.AppendEncode(nil, d.Body), true
 }
 
-// loadProperties converts the metadata of an MQTT ([message.StyleProperties]) message to SQS attributes and appends
-// them to req.attributes. Standard metadata, such as the topic and QoS, comes first. Next comes one attribute that
-// lists all MQTT user properties as JSON. Finally, user properties are repeated as separate attributes until the SQS
-// limit of ten is reached.
+// loadProperties converts the metadata of an MQTT ([message.StyleProperties]) message to SQS attributes. It appends
+// them to req.attributes in this order:
+//  1. Standard metadata, such as the topic and QoS.
+//  2. One attribute that lists all MQTT user properties as JSON.
+//  3. The same user properties as separate attributes, until the SQS limit of ten attributes is reached.
 func (req *request) loadProperties(d *core.Delivery, encoded bool) {
 	remaining := maxMessageAttributes
 	add := func(name, kind string, value []byte) {

@@ -97,9 +97,10 @@ func readQueue(t *testing.T, c *sdk.Client, url *string) map[string]string {
 	return got
 }
 
-// wantEchoed checks that each sent attribute is returned as the same text or as equivalent JSON. Attributes
-// that were sent empty must be absent. As on AWS, the default KmsDataKeyReusePeriodSeconds is omitted when
-// there is no KMS key.
+// wantEchoed checks that each attribute that was sent comes back as the same text or as equivalent JSON. There are two
+// exceptions, which are left out of the response:
+//   - one that was sent with an empty value
+//   - the default KmsDataKeyReusePeriodSeconds, if there is no KMS key, as on AWS
 func wantEchoed(t *testing.T, got, sent map[string]string) {
 	t.Helper()
 	for name, want := range sent {

@@ -17,8 +17,10 @@ var (
 	errQueryPairs  = errors.New("there are too many parameters")
 )
 
-// decodeQuery adds the parameters in a query string or form body to p and returns the value of Action.
-// Unknown parameters are skipped and the last duplicate wins. Call sortQuery after decoding all input.
+// decodeQuery adds the parameters in a query string or form body to p, and returns the value of Action.
+//
+// Unknown parameters are skipped. If a parameter is repeated, its last value is used. Call sortQuery after decoding all
+// input.
 func decodeQuery(form []byte, a *arena, p *params, action text) (text, error) {
 	for pairs := 0; len(form) > 0; {
 		var field []byte
@@ -235,8 +237,8 @@ func addName(list *[]text, value text) error {
 	return nil
 }
 
-// indexed is a pointer to a list element in a Query request. The number method returns a pointer to the element's
-// index, such as the 1 in "Attribute.1.Name".
+// indexed is the type constraint for items of a numbered list in a Query request. The number method gives access to an
+// item's index, such as the 1 in "Attribute.1.Name".
 type indexed[T any] interface {
 	*T
 	number() *int
@@ -273,7 +275,8 @@ func (p *params) entryAt(index int) *entry {
 	return e
 }
 
-// sortQuery sorts numbered lists by index and records their lengths.
+// sortQuery puts the items of each list parameter, such as Attribute.1 and Attribute.2, in numeric order. It also
+// records the lengths of the lists.
 func (p *params) sortQuery() {
 	slices.SortStableFunc(p.attributes, func(a, b pair) int { return cmp.Compare(a.index, b.index) })
 	slices.SortStableFunc(p.tags, func(a, b pair) int { return cmp.Compare(a.index, b.index) })

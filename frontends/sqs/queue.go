@@ -35,14 +35,15 @@ func (req *request) sendQueue() (core.Queue, error) {
 	return req.queueNamed(name, req.server.config.AutoCreate != "never")
 }
 
-// consumeQueue returns the name of the queue that a receive, delete or visibility change applies to. It creates the
-// queue if it is missing and auto-creation is enabled. This helps a consumer whose queue has just been deleted: its
-// DeleteMessage fails with ReceiptHandleIsInvalid instead of QueueDoesNotExist, so it can keep polling.
+// consumeQueue returns the name of the queue that a receive, delete or visibility change applies to.
+//
+// If auto-creation is enabled, it creates a missing queue. A consumer whose queue was just deleted can then keep
+// polling: its DeleteMessage fails only with ReceiptHandleIsInvalid, not with QueueDoesNotExist.
 func (req *request) consumeQueue() (string, error) {
 	name, err := req.queueName()
 	if err == nil && req.server.config.AutoCreate != "never" {
-		// Create a missing queue before the operation starts. Creating it in response to ErrNoQueue would be wrong:
-		// DeleteQueue makes waiting long polls fail with ErrNoQueue, and they would then recreate the deleted queue.
+		// Create a missing queue now, instead of after the operation fails with ErrNoQueue. A waiting long poll also
+		// gets that error when its queue is deleted, and it must not undo the deletion.
 		_, err = req.queueNamed(name, true)
 	}
 	return name, err
@@ -151,8 +152,10 @@ func (req *request) requestedKind(name string) (core.QueueKind, error) {
 	return core.KindStandard, nil
 }
 
-// compareConfig returns QueueAlreadyExists if the existing queue differs in any requested attribute or tag. It also
-// compares the kind (FIFO or standard): for a queue created outside SQS, the ".fifo" suffix may not match the kind.
+// compareConfig returns QueueAlreadyExists if the existing queue differs in any requested attribute or tag, or in
+// whether it is a FIFO queue.
+//
+// The name alone does not settle the last point: a queue created outside SQS need not follow the ".fifo" naming rule.
 func (req *request) compareConfig(present *core.Queue, wanted core.QueueConfig) error {
 	const different = "A queue already exists with the same name and a different value for %s"
 	if (present.Config.Kind == core.KindFIFO) != (wanted.Kind == core.KindFIFO) {
@@ -320,8 +323,8 @@ func setQueueAttributes(req *request) error {
 	case len(req.params.attributes) == 0:
 		return missing("Attribute.Name")
 	}
-	// First validate the attributes on a copy of the configuration. Validation looks up the dead-letter
-	// queue, which is not allowed inside a Configure callback.
+	// Try the attributes on a copy of the configuration first. Validating them may look up a dead-letter queue, and the
+	// callback passed to Configure below is not allowed to do that.
 	cfg := q.Config
 	if err := req.applyAttributes(&cfg, q.Name, false); err != nil {
 		return err

@@ -111,8 +111,10 @@ func count(stats *core.QueueStats, name string) string {
 	return strconv.FormatInt(n, 10)
 }
 
-// fifoAttribute returns the value of an attribute that only FIFO queues have. The ok result reports whether the queue
-// is a FIFO queue. The known result reports whether the name is one of these attributes.
+// fifoAttribute looks up an attribute that only FIFO queues have. It returns:
+//   - value: the attribute's value
+//   - ok: whether this queue is a FIFO queue
+//   - known: whether the name is that of a FIFO-only attribute
 func fifoAttribute(c *core.QueueConfig, name string) (value string, ok, known bool) {
 	isFIFO := c.Kind == core.KindFIFO
 	switch name {

@@ -13,10 +13,13 @@ func (p *Plugin) AllowDeadLetter(dlq *core.QueueConfig, source string) bool {
 	return allowsDeadLetter(dlq, p.config.arn(source))
 }
 
-// SetAttributes implements [plugins.QueuePolicy]. It replaces the SQS-specific attributes in cfg: Policy,
-// RedriveAllowPolicy, KmsMasterKeyId, KmsDataKeyReusePeriodSeconds, SqsManagedSseEnabled and, for FIFO queues,
-// FifoThroughputLimit. It validates them like the SetQueueAttributes action. On failure, cfg is unchanged and the error
-// wraps [core.ErrInvalidConfig].
+// SetAttributes implements [plugins.QueuePolicy]. It replaces these SQS-specific attributes in cfg:
+//   - Policy and RedriveAllowPolicy
+//   - KmsMasterKeyId, KmsDataKeyReusePeriodSeconds and SqsManagedSseEnabled
+//   - FifoThroughputLimit, for FIFO queues
+//
+// The values are validated as in SetQueueAttributes. On failure, cfg is unchanged and the error wraps
+// [core.ErrInvalidConfig].
 func (*Plugin) SetAttributes(cfg *core.QueueConfig, attributes map[string]string) error {
 	next := *cfg
 	next.Attributes = nil

@@ -57,7 +57,7 @@ func receiveMessage(req *request) error {
 	return nil
 }
 
-// growResponse preallocates the buffer for a large response and counts its size in server.buffered.
+// growResponse preallocates the buffer for a large response. The buffer counts toward maxBufferedBytes.
 func (req *request) growResponse() {
 	size := 0
 	for i := range req.deliveries {
@@ -181,8 +181,8 @@ func (req *request) writeMessage(d *core.Delivery, wanted systemName, isFIFO boo
 	w.endItem("Message")
 }
 
-// bodyEncoding names the attribute that tells SQS clients that a body is base64-encoded. The server encodes a body if
-// it was published through another protocol and is not valid SQS text.
+// bodyEncoding is the name of the message attribute that marks a body as base64-encoded. Other protocols can publish
+// bodies that are not valid SQS text, and the server encodes those for SQS clients.
 const bodyEncoding = "LeaseMQ.BodyEncoding"
 
 // contentType is the attribute that exposes the content type of a [message.StyleHeaders] (STOMP) message.

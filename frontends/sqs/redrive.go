@@ -13,8 +13,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// redrivePolicy returns the queue's RedrivePolicy, formatted exactly as AWS formats it. Terraform compares the value
-// with its saved state.
+// redrivePolicy returns the queue's RedrivePolicy attribute. The formatting must match AWS exactly, because Terraform
+// compares the value with its saved state.
 func (s *server) redrivePolicy(c *core.QueueConfig) (string, bool) {
 	if c.Redelivery.DeadLetterQueue == "" {
 		return "", false

@@ -186,8 +186,8 @@ func (req *request) finish() {
 	} else {
 		req.http.Response.SwapBody(req.response.b)
 	}
-	// Setting a deadline makes fasthttp flush each response. Otherwise a pipelined response could be held
-	// back until the next request, possibly a long poll, completes.
+	// With pipelined requests, fasthttp may hold a response back until the next request completes, and that could be a
+	// long poll. Setting a write deadline has the side effect of making it flush every response.
 	_ = req.http.SetWriteDeadline(time.Now().Add(writeTimeout))
 }
 

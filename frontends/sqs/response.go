@@ -140,7 +140,7 @@ func (w *responseWriter) collectionKey(name string) {
 	switch {
 	case w.wrapped && w.single:
 		name = strings.TrimSuffix(name, "s")
-	case w.wrapped && name == "Messages": // in wrapped JSON, AWS starts these two names with a lowercase letter
+	case w.wrapped && name == "Messages": // AWS spells these two names this way when a Query request asks for JSON
 		name = "messages"
 	case w.wrapped && name == "QueueUrls":
 		name = "queueUrls"
@@ -213,7 +213,8 @@ func (w *responseWriter) beginList(name string) {
 	}
 }
 
-// emptyList writes an empty list. The Query protocol's JSON format uses null; AWS JSON and XML omit the list.
+// emptyList writes a list that has no items. A Query request that asked for JSON gets null. In AWS JSON and XML
+// responses, the list is left out.
 func (w *responseWriter) emptyList(name string) {
 	if w.wrapped {
 		w.collectionKey(name)

@@ -13,8 +13,8 @@ import (
 // maxJSONDepth limits JSON nesting. The deepest SQS parameter is at depth 6.
 const maxJSONDepth = 64
 
-// scanner parses JSON. Strings without escapes alias the input; strings with escapes are decoded into the
-// arena.
+// scanner parses JSON. A string without escapes is returned as a slice of the input. A string with escapes is decoded
+// into memory from the request's arena.
 type scanner struct {
 	b     []byte
 	i     int

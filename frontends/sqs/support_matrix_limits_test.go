@@ -102,7 +102,7 @@ func docErrors() []docRow {
 	}
 }
 
-// docOwnErrors returns the errors that the SQS reference does not document.
+// docOwnErrors returns table rows for the errors that LeaseMQ returns but AWS's SQS reference does not list.
 func docOwnErrors() []docRow {
 	row := func(code, ours string, tests ...string) docRow {
 		return docRow{code, unknown, unknown, ours, tests}

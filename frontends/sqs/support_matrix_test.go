@@ -14,8 +14,11 @@ import (
 
 var update = flag.Bool("update", false, "write docs/sqs-reference.md")
 
-// docRow is a row of docs/sqs-reference.md. The row claims support only if all its tests pass. Each test is
-// identified by a rawCase name (a trailing * matches any suffix), "transcript NAME" or a test function name.
+// docRow is a row of the support table in docs/sqs-reference.md. The feature is shown as supported only if all of the
+// row's tests pass. A test is named in one of three ways:
+//   - the name of a rawCase, where a trailing * matches any suffix
+//   - "transcript NAME"
+//   - the name of a test function
 type docRow struct {
 	feature, aws, elasticMQ string
 	ours                    string // text of the LeaseMQ column; empty means "yes"
@@ -119,7 +122,7 @@ func (d *docWriter) page() string {
 // cell escapes s for a Markdown table.
 func cell(s string) string { return strings.ReplaceAll(s, "|", `\|`) }
 
-// ours runs a row's tests and returns the text for the LeaseMQ column.
+// ours runs the tests for one row of the SQS support table and returns the text for the row's LeaseMQ column.
 func (d *docWriter) ours(r docRow) string {
 	passed := true
 	for _, name := range r.tests {

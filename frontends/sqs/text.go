@@ -25,8 +25,8 @@ const (
 	maxPooledBufferBytes = 64 << 10 // for buffers other than the arena
 )
 
-// reserve returns an empty slice with capacity for n bytes. To keep what it appends, the caller must pass the slice to
-// arena.commit. Otherwise the next call to reserve reuses the space.
+// reserve returns an empty slice with capacity for n bytes. Append to the slice, then pass it to arena.commit. Without
+// the commit, the next call to reserve returns the same memory.
 func (a *arena) reserve(n int) []byte {
 	if cap(a.b)-len(a.b) < n {
 		// Start a new chunk. Slices returned earlier still point into the old chunk and remain valid.

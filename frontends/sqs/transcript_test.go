@@ -385,8 +385,10 @@ func kindOf(value string) string {
 	return "handle"
 }
 
-// startServerDate starts the goroutine that fasthttp uses to refresh the Date header. That goroutine never exits, and
-// synctest waits for every goroutine that a test starts. Call startServerDate before synctest.Test.
+// startServerDate must be called before synctest.Test.
+//
+// On its first request, fasthttp starts a goroutine that refreshes the Date header and never exits. If that happened
+// inside synctest.Test, the test would wait for it forever. startServerDate triggers it beforehand.
 func startServerDate() {
 	near, far := net.Pipe()
 	go func() {

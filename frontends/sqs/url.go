@@ -38,8 +38,10 @@ func isAccount(s string) bool {
 	return len(s) == 12 && !strings.ContainsFunc(s, func(r rune) bool { return r < '0' || r > '9' })
 }
 
-// queueName extracts the queue name from QueueUrl. It accepts a bare name and any host or path prefix,
-// because clients may use proxies and aliases. An account ID before the name must match the configured one.
+// queueName extracts the queue name from QueueUrl, which may also be just the name.
+//
+// The host and any path prefix are ignored, because clients may use proxies and aliases. If an account ID precedes the
+// name, it must match sqs.account.
 func (req *request) queueName() (string, error) {
 	name, account := splitQueueURL(req.params.queueURL)
 	if !validQueueName(name.view()) || !req.matchesAccount(account) {
@@ -49,9 +51,10 @@ func (req *request) queueName() (string, error) {
 	return string(name), nil
 }
 
-// matchesAccount reports whether the account ID in a request is absent or equals the sqs.account setting. A mismatch is
-// typical of a client that still uses its queue URLs from AWS. That client sees only QueueDoesNotExist, so the first
-// mismatch is logged to show the operator the cause.
+// matchesAccount reports whether the account ID in a request is absent or equals the sqs.account setting.
+//
+// A mismatch usually means that a client still uses its old AWS queue URLs. The client gets QueueDoesNotExist, which
+// hides the cause, so the first mismatch is logged for the operator.
 func (req *request) matchesAccount(account text) bool {
 	o := &req.server.config
 	if account == nil || account.view() == o.Account {

@@ -8,15 +8,17 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// ackID identifies a delivery by session, subscription number and sequence number. Including the session
-// ensures that an ACK meant for an earlier connection matches no message. The text form has no colon, so it
-// needs no escaping.
+// ackID is the ID that a client sends in ACK or NACK to identify a delivery. It has three parts: the session, the
+// subscription's number and the delivery's sequence number.
+//
+// Because it includes the session, an ID from an earlier connection matches no message. Its text form has no colon, so
+// it needs no escaping in a header.
 type ackID struct {
 	session     string // the first sessionBytes of conn.session
 	number, seq uint64
 }
 
-// sessionBytes is the length of the session prefix in an ack ID.
+// sessionBytes is how many leading bytes of the session ID an [ackID] includes.
 const sessionBytes = 8
 
 func (s *subscription) appendAckID(b []byte, seq uint64) []byte {
@@ -121,9 +123,11 @@ func (c *conn) acknowledge(f *frame.Frame) *fault {
 	return nil
 }
 
-// acknowledgeStale ignores an ACK or NACK for a message that was delivered on an earlier connection and has
-// since been requeued. Sending an ERROR would close this connection too and cause more stale ACKs. Inside a
-// transaction, a stale ACK or NACK is an error, because the commit must be atomic.
+// acknowledgeStale handles an ACK or NACK for a message that was delivered on an earlier connection and has since been
+// requeued.
+//
+// The frame is normally ignored. An ERROR would close this connection too, and so cause more stale ACKs. In a
+// transaction it is an error, because COMMIT must apply every operation or none.
 func (c *conn) acknowledgeStale(f *frame.Frame, transaction string) *fault {
 	if transaction != "" {
 		return fail("Message not found", "%s in a transaction refers to a message delivered on another connection.", f.Command)
@@ -150,8 +154,11 @@ func (c *conn) nackAction(f *frame.Frame) (core.SettleAction, *fault) {
 	return core.SettleReject, nil
 }
 
-// coveredLocked calls visit for each unacknowledged delivery that an ACK applies to. With ack:client-individual, that
-// is the delivery numbered seq. With ack:client, it is that delivery and all earlier ones. s may be nil.
+// coveredLocked calls visit for each unacknowledged delivery that an ACK of delivery number seq applies to:
+//   - With ack:client-individual, only that delivery.
+//   - With ack:client, that delivery and all earlier ones.
+//
+// It does nothing if s is nil.
 func (s *subscription) coveredLocked(seq uint64, visit func(d *delivery)) {
 	if s == nil || s.mode == ackAuto {
 		return
@@ -173,8 +180,10 @@ func (s *subscription) coveredLocked(seq uint64, visit func(d *delivery)) {
 	})
 }
 
-// takeLocked stops tracking the deliveries that an ACK or NACK applies to (see coveredLocked). The caller must pass the
-// returned batch to the core, and call the returned function once the core has applied the batch.
+// takeLocked removes the deliveries that an ACK or NACK covers from the list of unacknowledged ones.
+//
+// It returns a batch of settlements for them. Pass the batch to the core, and call settled() once the core has applied
+// it.
 func (s *subscription) takeLocked(seq uint64, action core.SettleAction) (batch []core.Settlement, settled func()) {
 	settled = func() {}
 	if s == nil {
@@ -196,8 +205,10 @@ func (s *subscription) takeLocked(seq uint64, action core.SettleAction) (batch [
 	return batch, settled
 }
 
-// withholdCreditLocked keeps NACKed messages counted against the prefetch limits. Call the returned function once they
-// are back in the queue. If the credit were freed earlier, newer messages would be sent ahead of the redelivery.
+// withholdCreditLocked makes NACKed messages keep counting against the prefetch limits. Otherwise newer messages would
+// take their place and be sent before the redelivery.
+//
+// Call the returned function once the NACKed messages are back in the queue.
 func (s *subscription) withholdCreditLocked(messages int, bytes int64) (free func()) {
 	s.usedMessages += messages
 	s.usedBytes += bytes
@@ -210,9 +221,11 @@ func (s *subscription) withholdCreditLocked(messages int, bytes int64) (free fun
 	}
 }
 
-// settleFor applies the settlements of an ACK or NACK frame. Afterward, even on failure, it runs the callback and
-// completes the frame's reply; n is that reply's ticket. Messages that were purged or expired in the meantime are not
-// an error.
+// settleFor asks the core to settle the messages that one ACK or NACK frame covers. It is not an error if a message was
+// purged or has expired since its delivery.
+//
+// Whether the core succeeds or fails, settleFor then calls settled() and records the result in the reply queue. The
+// argument n is the frame's position in that queue.
 func (c *conn) settleFor(n uint64, queue string, batch []core.Settlement, settled func()) {
 	err := c.SettleAsync(queue, batch, func(_ []error, err error) {
 		settled()

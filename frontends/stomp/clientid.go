@@ -6,8 +6,8 @@ import (
 	"github.com/leasemq/broker/frontends"
 )
 
-// Timing of the wait for a client-id that is in use. A client may reconnect before its previous connection
-// has been cleaned up.
+// A client may reconnect before its previous connection has released the client-id. These values control how long the
+// new connection waits for the ID.
 const (
 	claimTimeout      = 5 * time.Second // how long to wait for a stopped connection's cleanup
 	claimGrace        = time.Second     // how long to wait for a live connection, which may be about to disconnect

@@ -93,7 +93,7 @@ func (p *peer) do(f *frame.Frame) error {
 	}
 }
 
-// read returns the next frame. It saves a MESSAGE for Receive and converts an ERROR to an error.
+// read returns the next frame. A MESSAGE frame is also saved for Receive. An ERROR frame is returned as a Go error.
 func (p *peer) read() (*frame.Frame, error) {
 	f, err := p.reader.Read()
 	if err != nil {

@@ -13,8 +13,8 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// maxLoginBody limits frame bodies before login. CONNECT has no body, but allowing a small body gives a
-// clearer error to a client that starts with another frame.
+// maxLoginBody is the largest frame body accepted before login. CONNECT needs no body. The limit is above zero so that
+// a client that starts with SEND gets "Not connected" instead of a size error.
 const maxLoginBody = 1 << 10
 
 func frameLimits(maxBody int) frame.Limits {
@@ -48,7 +48,7 @@ type conn struct {
 	heartBeat   heartBeat
 	clean       bool                     // the session ended by DISCONNECT or shutdown
 	subs        map[string]*subscription // active subscriptions, by key
-	byNumber    map[uint64]*subscription // by subscription.number; includes ended ones with unacknowledged messages
+	byNumber    map[uint64]*subscription // subscriptions by number; an ended one stays while it has unacknowledged messages
 	subCount    uint64                   // number of the latest subscription
 	autoPending int                      // ack:auto messages not yet written to the socket
 	txs         map[string]*transaction
@@ -88,8 +88,10 @@ func (c *conn) Serve() error {
 	return nil
 }
 
-// Read reads from the socket for the frame reader. After login, each read gets a new deadline, so time that
-// the server spends not reading does not count as a missed heart-beat.
+// Read supplies the frame parser with bytes from the socket.
+//
+// After login, the heart-beat timeout starts anew with each call. The client is therefore not blamed for silence while
+// the server was not reading.
 func (c *conn) Read(p []byte) (int, error) {
 	if !c.loggedIn {
 		n, err := c.Conn.Read(p)
@@ -137,9 +139,9 @@ func (c *conn) Finish(err error) {
 
 // release aborts the open transactions and returns unacknowledged messages to their queues.
 //
-// After an unclean disconnect, only the oldest message written to each subscription counts as a failed
-// delivery. Later messages were probably only prefetched, and must not be dead-lettered because an earlier
-// message crashes the client.
+// An unclean disconnect may mean that a message crashed the client. For each subscription, the oldest message sent is
+// blamed and counts as a failed delivery. The later ones were probably only prefetched, so they do not move closer to
+// being dead-lettered.
 func (c *conn) release() {
 	c.Lock()
 	for _, tx := range c.txs {

@@ -44,8 +44,8 @@ func (s *subscription) DeliverLocked(batch []core.Delivery) int {
 	return len(batch)
 }
 
-// AfterDeliver looks for messages that close their message group (see endsGroup). A closed group is no longer tied to
-// this subscription, so its future messages may go to another consumer.
+// AfterDeliver unassigns a sticky message group from this subscription after delivering a message that is marked as the
+// group's last (see endsGroup). Later messages of that group may go to another consumer.
 func (s *subscription) AfterDeliver(batch []core.Delivery) {
 	if s.options.Sticky == nil {
 		return
@@ -62,7 +62,8 @@ func (s *subscription) AfterDeliver(batch []core.Delivery) {
 	}
 }
 
-// endsGroup reports whether d has a negative JMSXGroupSeq, which closes its group in ActiveMQ.
+// endsGroup reports whether d is marked as the last message of its group. As in ActiveMQ, the mark is a negative
+// JMSXGroupSeq header.
 func endsGroup(d *core.Delivery) (ends bool) {
 	d.Attributes(func(a core.Attribute) bool {
 		if a.Name != groupSeqName {
@@ -149,8 +150,10 @@ func (s *subscription) settleLocked(d *delivery) {
 	s.unacked.settle(d)
 }
 
-// pruneLocked forgets unsubscribed subscriptions that have no unacknowledged messages left, and frees their message
-// groups for other consumers. If the connection is ending, conn.release does this work instead.
+// pruneLocked removes each subscription that has ended and has no unacknowledged messages left. Its sticky message
+// groups become available to other consumers.
+//
+// If the connection is ending, conn.release does this instead.
 func (c *conn) pruneLocked() {
 	if len(c.byNumber) == len(c.subs) || c.Context().Err() != nil {
 		return
@@ -192,9 +195,11 @@ func (c *conn) checkAckTimeout(now int64) {
 	c.pruneLocked()
 }
 
-// releaseUnackedLocked requeues the unacknowledged messages that are not part of a transaction. It unlocks while
-// calling the core. The messages stay in s.unacked during that call. Otherwise pruneLocked could give their message
-// groups to another consumer before the messages are back in the queue.
+// releaseUnackedLocked requeues the unacknowledged messages that are not part of a transaction. It releases the
+// connection's lock while it calls the core.
+//
+// The messages stay in s.unacked until they are back in the queue. If that list became empty earlier, pruneLocked could
+// hand the subscription's sticky groups to another consumer too soon.
 func (s *subscription) releaseUnackedLocked() {
 	c := s.conn
 	var seqs []uint64

@@ -80,8 +80,10 @@ const (
 	temporaryTopic  = "$temp/"
 )
 
-// parseDestination parses a destination in ActiveMQ or RabbitMQ syntax. A composite destination is split at
-// ",/", because a name may contain a comma.
+// parseDestination parses a destination in ActiveMQ or RabbitMQ syntax.
+//
+// A composite destination is a list, such as "/queue/a,/topic/b". Names may contain commas, so only a comma followed by
+// a slash separates two destinations.
 func parseDestination(client *core.Client, text string) (destination, *fault) {
 	if !strings.HasPrefix(text, "/") || !strings.Contains(text, ",/") {
 		return parseOne(client, text)
@@ -191,12 +193,13 @@ func queueDestination(client *core.Client, text, name string) (destination, *fau
 	return d, rejectQueueWildcards(text, name)
 }
 
-// rejectQueueWildcards rejects queue names with ActiveMQ's wildcards, * and >, which are not supported. Treating them
-// as ordinary characters would leave the client waiting on a queue that nobody sends to. A client that wants the
-// literal characters can write %2A and %3E.
+// rejectQueueWildcards rejects queue names that use * or > as wildcards.
+//
+// ActiveMQ supports wildcards for queues, but this broker does not. If it took them literally, the client would wait on
+// a queue that nobody sends to. For the literal characters, clients can write %2A and %3E.
 func rejectQueueWildcards(text, name string) *fault {
 	if len(virtualBindings(name)) > 0 {
-		return nil // in Consumer.NAME.VirtualTopic.*, wildcards match topics, which is supported
+		return nil // the queue subscribes to an ActiveMQ virtual topic, so its wildcards are a valid topic filter
 	}
 	for level := range strings.SplitSeq(name, ".") {
 		if level == "*" || level == ">" {
@@ -216,8 +219,8 @@ func topicDestination(text, name string) (destination, *fault) {
 	return d, nil
 }
 
-// exchangeDestination parses a destination on one of RabbitMQ's built-in exchanges. Routing keys of amq.topic
-// are ordinary topics; the other exchanges map to internal topics.
+// exchangeDestination parses /exchange/NAME/KEY, where NAME is one of RabbitMQ's built-in exchanges. For amq.topic, KEY
+// names an ordinary topic. The other exchanges are emulated with internal topics.
 func exchangeDestination(text, rest string) (destination, *fault) {
 	exchange, key, _ := strings.Cut(rest, "/")
 	d := destination{kind: toTopic, text: text}

@@ -109,7 +109,7 @@ func readFault(err error) *fault {
 	return nil
 }
 
-// reason returns the text of a frame error without its sentinel prefix.
+// reason returns a parse error's text without the leading "malformed frame: " or "frame too large: ".
 func reason(err error) string {
 	_, text, _ := strings.Cut(err.Error(), ": ")
 	return text

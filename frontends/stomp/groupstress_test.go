@@ -57,9 +57,10 @@ func (b *groupChecker) delivered(s *groupSession, body string) (*groupEntry, int
 	return e, n
 }
 
-// Clients with various prefetch limits repeatedly connect, acknowledge some messages and disconnect. Each message group
-// must go to one client at a time. The next client must continue after the group's last acknowledged message, and all
-// messages must eventually be consumed.
+// Clients with various prefetch limits repeatedly connect, acknowledge some messages and disconnect.
+//   - Each message group must go to one client at a time.
+//   - The next client must continue after the group's last acknowledged message.
+//   - All messages must eventually be consumed.
 func TestGroupsWhileSessionsComeAndGo(t *testing.T) {
 	address, _ := listenAndServe(t)
 	const groupsOf, each, sessions = 20, 60, 6

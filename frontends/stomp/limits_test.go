@@ -101,7 +101,7 @@ func TestHundredsOfSelectors(t *testing.T) {
 			}
 		}
 		if err == nil && i < 5 {
-			continue // a selector counts only once its subscription starts receiving, so the error may come late
+			continue // the limit is checked when a subscription first receives, so the error may come a few frames late
 		}
 		if err == nil || !strings.Contains(err.Error(), "Too many selectors") {
 			t.Errorf("subscribing with over 1,024 selectors returned %v, want a 'Too many selectors' error", err)

@@ -114,7 +114,8 @@ func parseHeartBeat(s string) (sends, wants time.Duration, err error) {
 	return time.Duration(min(a, limit)) * time.Millisecond, time.Duration(min(b, limit)) * time.Millisecond, nil
 }
 
-// negotiateInterval raises a requested heart-beat interval to the minimum. Zero disables heart-beats.
+// negotiateInterval returns the larger of the requested heart-beat interval and the minimum. If the client requested 0,
+// it returns 0, which disables heart-beats.
 func negotiateInterval(requested, minimum time.Duration) time.Duration {
 	if requested == 0 {
 		return 0

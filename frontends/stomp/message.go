@@ -51,8 +51,10 @@ func (s *subscription) appendMessage(b []byte, d *core.Delivery, seq uint64) []b
 	return frame.AppendBody(b, d.Body)
 }
 
-// appendMessageID appends the message-id header. Before STOMP 1.2, clients acknowledge by message-id, so the value
-// includes the [ackID]. It does so even for ack:auto subscriptions, because some clients send ACK regardless.
+// appendMessageID appends the message-id header.
+//
+// STOMP 1.0 and 1.1 clients send this value back in ACK, so for them it ends with the [ackID]. That includes ack:auto
+// subscriptions, because some clients send ACK even in that mode.
 func (s *subscription) appendMessageID(b []byte, id core.MessageID, seq uint64) []byte {
 	b, _ = id.AppendText(append(b, "message-id:"...)) // never fails
 	if s.conn.version < frame.V12 {

@@ -56,7 +56,7 @@ func (c *counters) settled(action core.SettleAction, n int) {
 	}
 }
 
-// published counts the copies of a topic message that were refused because a queue was full.
+// published updates the metrics after a publish to a topic. It counts the copies that full queues refused.
 func (c *counters) published(results []core.TopicResult) {
 	for i := range results {
 		if results[i].Full > 0 {

@@ -10,8 +10,8 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// appendProperties translates the standard message properties to headers. They precede the user attributes,
-// because the first of two headers with the same name wins.
+// appendProperties appends a header for each standard message property. Call it before appending the user attributes:
+// if two headers have the same name, STOMP clients use the first.
 func appendProperties(b []byte, v frame.Version, m *core.Stored) []byte {
 	m.Attributes(func(a core.Attribute) bool {
 		if a.Kind != core.AttributeProperty {

@@ -9,8 +9,10 @@ import (
 const (
 	maxPendingReplies = 1024
 	maxPendingBytes   = 8 << 20 // sum of reply.size
-	// maxReceiptBytes limits the unsent RECEIPT frames. Unsent MESSAGE frames do not count, because a client may send
-	// all its frames before it reads any messages, and pausing the reader would then deadlock.
+	// maxReceiptBytes limits the total size of unsent RECEIPT frames.
+	//
+	// Unsent MESSAGE frames do not count. Some clients finish writing before they read any messages. If the broker
+	// stopped reading from such a client, each side would wait for the other forever.
 	maxReceiptBytes = 1 << 20
 )
 
@@ -29,9 +31,10 @@ type reply struct {
 type replyQueue struct {
 	push.Replies[reply]
 	pendingBytes int
-	// These fields add up to the size of the RECEIPT frames that are still in the write buffer. A RECEIPT is first
-	// counted in newReceiptBytes. When a socket write ends, the count moves to oldReceiptBytes. The following write
-	// sends those frames, and they stop counting.
+	// The sum of these two fields is the size of the RECEIPT frames in the write buffer.
+	//   - A new RECEIPT is added to newReceiptBytes.
+	//   - When a socket write ends, newReceiptBytes moves to oldReceiptBytes.
+	//   - The next write sends those frames, so they stop counting when it ends.
 	oldReceiptBytes, newReceiptBytes int64
 }
 
@@ -51,15 +54,16 @@ func (q *replyQueue) flushed(buffered int64) {
 	q.oldReceiptBytes, q.newReceiptBytes = min(q.newReceiptBytes, buffered), 0
 }
 
-// reserveReply queues a reply whose result is not known yet, so that replies keep the order of the client's frames.
-// Pass the returned ticket to completeReply.
+// reserveReply holds a frame's position in the reply queue until its result is known, so that replies keep the order of
+// the client's frames. Pass the returned position (the ticket) to completeReply.
 func (c *conn) reserveReply(r reply) uint64 {
 	c.Lock()
 	defer c.Unlock()
 	return c.replies.add(r)
 }
 
-// completeReply records a frame's result; f is nil on success. It may be called from core callbacks.
+// completeReply records the result of the frame for which reserveReply returned this ticket. A nil fault means success.
+// It may be called from core callbacks.
 func (c *conn) completeReply(ticket uint64, f *fault) {
 	c.Lock()
 	defer c.Unlock()

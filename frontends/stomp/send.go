@@ -172,8 +172,8 @@ func (c *conn) outgoing(f *frame.Frame, d destination) (outgoing, *fault) {
 	return o, nil
 }
 
-// appendSentDestination adds the destination header as an attribute if the broker would spell it differently. This lets
-// consumers see the destination exactly as the sender wrote it.
+// appendSentDestination lets consumers see the destination header exactly as the sender wrote it. A destination can
+// have several spellings. If the sender did not use the canonical one, the header is stored as an attribute.
 func appendSentDestination(attrs []core.Attribute, d destination) []core.Attribute {
 	if d.canonical || d.kind == toMany || d.kind == toReply {
 		return attrs
@@ -259,8 +259,10 @@ func setPriority(m *core.Message, h *frame.Header) *fault {
 	return nil
 }
 
-// setExpiry sets the message's TTL from a header. "expiration" (RabbitMQ) and "ttl" (Apollo) are durations, and
-// "expires" (ActiveMQ) is a Unix time, all in milliseconds. Zero means no expiry, except in "expiration".
+// setExpiry sets the message's TTL from one of these headers, all in milliseconds:
+//   - "expiration" (RabbitMQ) is a duration. With 0, the message expires almost at once.
+//   - "ttl" (Apollo) is a duration. With 0, it never expires.
+//   - "expires" (ActiveMQ) is a Unix time. With 0, it never expires.
 func (c *conn) setExpiry(m *core.Message, h *frame.Header) *fault {
 	ms, err := strconv.ParseInt(h.Value, 10, 64)
 	if err != nil || ms < 0 {
@@ -296,7 +298,7 @@ func (c *conn) setDelay(m *core.Message, h *frame.Header) *fault {
 	return nil
 }
 
-// milliseconds converts ms to a duration, saturating instead of overflowing.
+// milliseconds converts ms to a duration. A value that would overflow is capped.
 func milliseconds(ms int64) time.Duration {
 	const limit = int64(1<<63-1) / int64(time.Millisecond)
 	return time.Duration(min(ms, limit)) * time.Millisecond

@@ -61,8 +61,8 @@ type subscription struct {
 	graceStart   int64 // when the grace period for ACKs after UNSUBSCRIBE began, in Unix milliseconds
 	unacked      unackedList
 	lastSeq      uint64 // sequence number of the latest delivery
-	usedMessages int    // part of maxMessages in use
-	usedBytes    int64  // part of maxBytes in use
+	usedMessages int    // messages that count toward the maxMessages prefetch limit
+	usedBytes    int64  // bytes that count toward the maxBytes prefetch limit
 }
 
 // subscribe handles SUBSCRIBE. Delivery starts after all earlier replies have been sent.

@@ -62,8 +62,8 @@ func appendTopic(b []byte, filter string) []byte {
 	return b[:len(b)-1]
 }
 
-// virtualPrefix is the name prefix of an ActiveMQ virtual topic. The queue Consumer.NAME.VirtualTopic.TOPIC
-// receives the topic's messages.
+// virtualPrefix starts the name of an ActiveMQ virtual topic: a topic whose messages are copied to every queue that is
+// named after it. See virtualBindings.
 const virtualPrefix = "VirtualTopic."
 
 // virtualBindings returns the binding that a virtual topic's consumer queue needs. For example, the queue
@@ -84,7 +84,8 @@ func virtualBindings(queue string) []core.Binding {
 	return []core.Binding{{Filter: filter, Queue: queue, Origin: core.OriginSTOMP}}
 }
 
-// bindVirtual binds a queue named Consumer.NAME.VirtualTopic.TOPIC to that topic. It ignores other queues.
+// bindVirtual implements ActiveMQ's virtual topics. For example, it binds the queue Consumer.A.VirtualTopic.Orders to
+// the topic VirtualTopic.Orders. It ignores queues whose names do not have this form.
 func (c *conn) bindVirtual(queue string) error {
 	for _, b := range virtualBindings(queue) {
 		if err := c.Client.Bind(c.Context(), b); err != nil {

@@ -104,7 +104,7 @@ func (s *subscription) openTopic(f *frame.Frame, d destination) *fault {
 	return nil
 }
 
-// openTransient opens a non-durable topic subscription, authorized as the given client.
+// openTransient opens a non-durable topic subscription. It uses the permissions of the given core.Client.
 func (s *subscription) openTransient(client *core.Client, d destination) *fault {
 	c := s.conn
 	s.kind, s.filter = kindTransient, d.topic
@@ -193,9 +193,10 @@ func (s *subscription) bindDurable(create bool) error {
 // ownerAttribute is the queue attribute that names the user who created a durable subscription.
 const ownerAttribute = "stomp.user"
 
-// authorizeResume checks that the client may resume or delete an existing durable subscription. Anyone can
-// claim any client-id, so access to another user's subscription requires read and manage permission on the
-// subscription's queue.
+// authorizeResume checks that the client may resume or delete an existing durable subscription.
+//
+// A matching client-id is not enough, because clients choose their own. If another user created the subscription, the
+// client needs read and manage permission on its queue.
 func (c *conn) authorizeResume(queue string) error {
 	refused := c.Client.AuthorizeQueue(access.Read|access.Manage, queue)
 	if refused == nil {
@@ -217,8 +218,8 @@ func (s *subscription) initDurable() error {
 	return s.conn.Client.Bind(s.conn.Context(), s.binding([]byte(createdMark)))
 }
 
-// These markers are stored in a binding's Data. Both mean that the subscription created the queue, so
-// removing the subscription also deletes the queue.
+// When a SUBSCRIBE creates a queue, one of these markers is stored in the Data field of the queue's binding. If a
+// binding has either marker, removing the subscription also deletes the queue.
 const (
 	freshMark   = "fresh" // retained messages have not been copied into the queue yet
 	createdMark = "created"
@@ -300,8 +301,8 @@ func (s *subscription) cleanUp(f *frame.Frame, name string) *fault {
 	return nil
 }
 
-// unbind detaches the queue named by the x-queue-name header from the topic. It deletes the queue if a SUBSCRIBE
-// created the queue and no other binding remains.
+// unbind removes the binding between the topic and a queue that the client named with x-queue-name. If that was the
+// queue's last binding, and the queue was created by a SUBSCRIBE, the queue is deleted too.
 func (s *subscription) unbind() error {
 	c := s.conn
 	bindings, err := c.Client.Bindings(c.Context(), s.queue, "", core.MaxQueueBindings)

@@ -162,8 +162,10 @@ func (c *conn) checkTxLimitsLocked(n, size int) *fault {
 	return nil
 }
 
-// reserveLocked adds an ACK or NACK to the transaction. The messages stop counting against the prefetch limit before
-// COMMIT. Otherwise a transaction could never acknowledge more messages than that limit.
+// reserveLocked adds an ACK or NACK to the transaction.
+//
+// The messages stop counting against the prefetch limit right away. If they counted until COMMIT, a client with a
+// prefetch of 10 could never receive and acknowledge 11 messages in one transaction.
 func (tx *transaction) reserveLocked(s *subscription, seq uint64, action core.SettleAction) *fault {
 	n := 0
 	s.coveredLocked(seq, func(*delivery) { n++ })

@@ -27,7 +27,7 @@ type delivery struct {
 	state   deliveryState
 }
 
-// settlement returns the core settlement that applies action to d.
+// settlement builds the request that tells the core what to do with d, such as deleting or rejecting it.
 func (d *delivery) settlement(action core.SettleAction) core.Settlement {
 	s := core.Settlement{Receipt: d.receipt, Action: action}
 	if action == core.SettleReject {
@@ -52,8 +52,10 @@ func nackDelay(failed uint32) time.Duration {
 	return min(minNackDelay<<min(failed-immediateRedeliveries, 10), maxNackDelay)
 }
 
-// unackedList holds a subscription's unacknowledged deliveries in sequence order. Settling (ACK or NACK) only marks an
-// entry. The compact method removes marked entries once they reach the front or make up more than half of the list.
+// unackedList holds a subscription's unacknowledged deliveries, oldest first.
+//
+// Removal is lazy: an ACK or NACK only marks an entry as settled. The compact method drops settled entries when they
+// reach the front or make up more than half of the list.
 type unackedList struct {
 	list    []delivery
 	head    int // index of the oldest unsettled entry

@@ -133,8 +133,8 @@ type Sub struct {
 	RetainPublished bool
 	ID              uint32
 
-	// ReliableSince tells when the subscription was bound to the session's QoS 1 and 2 queue. Only messages with this
-	// sequence number or a higher one were routed there. The field is not stored.
+	// ReliableSince is the message sequence number from which this subscription has been bound to the session's queue
+	// for QoS 1 and 2. It routed no earlier messages to that queue. The field is not stored.
 	ReliableSince uint64
 }
 

@@ -10,7 +10,7 @@ import (
 // Connect is a CONNECT packet. It does not alias the read buffer.
 type Connect struct {
 	Version       Version
-	Bridge        bool // Mosquitto bridge: implies No Local and Retain As Published
+	Bridge        bool // the client is a Mosquitto bridge; it gets the No Local and Retain As Published options
 	ClientID      string
 	Clean         bool
 	KeepAlive     uint16 // seconds; 0 disables the keep-alive
@@ -91,8 +91,9 @@ func ParseConnect(pk *Packet) (*Connect, error) {
 	return c, nil
 }
 
-// decode runs a mochi-mqtt decoder on a copy of body, because the decoded values alias the input. The
-// decoders can panic on malformed input, so decode converts a panic to an error.
+// decode runs f, a decoder from the mochi-mqtt library, with two precautions:
+//   - It passes a copy of the body, because the decoded values point into f's input.
+//   - It converts a panic to an error, because f can panic on malformed input.
 func decode(f func([]byte) error, body []byte) (err error) {
 	defer func() {
 		if recover() != nil {

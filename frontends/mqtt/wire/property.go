@@ -26,7 +26,7 @@ const (
 	propMaxPacket       = 39
 )
 
-// will is a pseudo packet type for validating will properties.
+// will is not a real packet type. It lets the properties of a will message be validated like those of a packet.
 const will Type = 16
 
 // dataType is the encoding of a property value.

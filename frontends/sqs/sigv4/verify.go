@@ -121,8 +121,10 @@ func validID(id string) bool {
 	return id != ""
 }
 
-// Open parses the request's signature into the claim, reusing the claim's buffers. It checks everything
-// except the signature value, which [Verifier.Verify] checks. Errors are of type *Error.
+// Open is the first step of verification. It parses the request's signature into c, reusing c's buffers, and checks the
+// access key, scope and time. Errors are of type *Error.
+//
+// After reading the body, call [Verifier.Verify] to check the signature itself.
 func (v *Verifier) Open(c *Claim, r Request, now time.Time) error {
 	c.reset(r)
 	if err := c.read(); err != nil {

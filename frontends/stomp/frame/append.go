@@ -7,8 +7,9 @@ import (
 
 // AppendHeader appends a header, escaped for version v. Do not use it for CONNECT or CONNECTED.
 //
-// STOMP 1.0 has no escapes, so line breaks become spaces and a header with an unrepresentable name is
-// omitted. NUL becomes a space in every version.
+// NUL bytes become spaces. STOMP 1.0 has no escapes, so two more rules apply to it:
+//   - Line breaks in the value become spaces.
+//   - The header is omitted if its name contains a colon, a line break or NUL.
 func AppendHeader[T string | []byte](b []byte, v Version, name string, value T) []byte {
 	if v == V10 && strings.ContainsAny(name, ":\n\r\x00") {
 		return b

@@ -58,8 +58,10 @@ type Header struct {
 	Bytes []byte // same content as Value, aliasing the Reader's buffer
 }
 
-// Frame is a decoded frame. Headers, Header.Bytes and Body are valid only until the next Read. The strings may be kept
-// longer. They can share an allocation, so one string may keep up to 1 KiB of other headers in memory.
+// Frame is a decoded frame. Its slices (Headers, Header.Bytes and Body) are valid only until the next Read.
+//
+// Its strings stay valid. They may be substrings of one larger string, so keeping one can keep up to 1 KiB of other
+// headers in memory.
 type Frame struct {
 	Command string
 	Headers []Header
@@ -131,7 +133,7 @@ func command(b []byte) string {
 	return string(b)
 }
 
-// escaped reports whether version v escapes the headers of the command.
+// escaped reports whether a frame with this command uses backslash escapes in its headers in STOMP version v.
 func escaped(v Version, command string) bool {
 	return v != V10 && command != Connect && command != Stomp && command != Connected
 }

@@ -24,8 +24,10 @@ type Limits struct {
 	BodyBytes    int
 }
 
-// maxSharedHead is the largest header section that is allocated as a single string, with each header a substring of it.
-// The limit is small because keeping one value, such as a queue name, keeps that whole string in memory.
+// maxSharedHead is a size threshold for a frame's header section. Up to this size, all headers are substrings of one
+// string, which saves allocations.
+//
+// The threshold is low because keeping one value, such as a queue name, keeps that whole string in memory.
 const maxSharedHead = 1 << 10
 
 // span locates a header, as offsets from the start of its frame.
@@ -52,13 +54,14 @@ type Reader struct {
 	frame     Frame
 }
 
-// NewReader returns a Reader for STOMP 1.0, which can parse the CONNECT frame of any version.
+// NewReader returns a Reader that starts with the rules of STOMP 1.0. Those rules work for the CONNECT frame of every
+// version.
 func NewReader(source io.Reader, l Limits) *Reader {
 	return &Reader{source: source, limits: l, resize: func(int) error { return nil }}
 }
 
-// OnResize registers f to be called before the buffer is resized, and with 0 by Close. If f fails, Read
-// returns its error.
+// OnResize sets a callback that gets the new size before the buffer is resized. If the callback fails, Read returns its
+// error. Close calls it with size 0.
 func (r *Reader) OnResize(f func(size int) error) { r.resize = f }
 
 // Close frees the buffer. The Reader must not be used afterwards.
@@ -81,9 +84,11 @@ func (r *Reader) Buffered() int {
 	return r.end - r.start
 }
 
-// Read returns the next frame, skipping heart-beats. It returns io.EOF if the stream ends between frames and
-// io.ErrUnexpectedEOF if it ends within one. Other errors wrap ErrMalformed or ErrTooLarge, or come from the
-// source.
+// Read returns the next frame, skipping heart-beats. The possible errors are:
+//   - io.EOF, if the stream ends between frames
+//   - io.ErrUnexpectedEOF, if it ends within a frame
+//   - an error that wraps ErrMalformed or ErrTooLarge
+//   - an error from the underlying reader
 func (r *Reader) Read() (*Frame, error) {
 	for {
 		done, err := r.parse()
@@ -285,7 +290,8 @@ func (r *Reader) endHead(b []byte) error {
 	return nil
 }
 
-// parseLength parses a decimal number. To avoid overflow, it caps the result at a value above any body size limit.
+// parseLength parses a decimal content-length. A huge value is capped to avoid integer overflow, but stays large enough
+// to exceed any body size limit.
 func parseLength(s string) (int, bool) {
 	const limit = 1 << 40
 	n := 0
