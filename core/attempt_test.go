@@ -9,8 +9,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// A receive with an attempt ID is still in progress when the queue is purged. The purge discards the attempt ID, so a
-// retry with the same ID counts as a new receive.
+// Retrying a receive with the same attempt ID normally returns the same messages. A purge must discard the ID, even
+// while the first receive is still in progress. The retry then counts as a new receive.
 func TestPurgeDiscardsPendingReceiveAttempt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &node{t: t, fs: vfs.NewCrashableMem()}

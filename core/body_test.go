@@ -367,9 +367,10 @@ func (l *delayedAcks) release() {
 	l.waiting = nil
 }
 
-// A body segment is removed once it is closed to new bodies and no message refers to it. Here, one Change deletes the
-// last message that refers to a segment. A second Change closes the segment before the first is acknowledged. The
-// segment must be removed only once.
+// A body segment is removed once no message refers to it and it is closed to new bodies. It must be removed only once,
+// even if those two events overlap:
+//  1. One Change deletes the last message that refers to the segment.
+//  2. Before that Change is acknowledged, a second one closes the segment.
 func TestEmptySegmentIsRemovedOnce(t *testing.T) {
 	for range 10 {
 		synctest.Test(t, func(t *testing.T) {

@@ -9,8 +9,9 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// A large message must reach every bound queue. Its body is stored once, so it counts only once toward the size limit
-// of a publish. An empty memory queue accepts the message no matter how much the other memory queues hold.
+// A large message must reach every bound queue, however many there are. Two limits must not prevent that:
+//   - The size limit of a publish: the body is stored once, so it counts only once.
+//   - The limit shared by all memory queues: an empty one accepts the message no matter what the others hold.
 func TestLargeMessagesReachManyQueues(t *testing.T) {
 	const stored, inMemory = 70, 300
 	n := &node{t: t, fs: vfs.NewCrashableMem()}

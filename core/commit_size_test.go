@@ -26,8 +26,10 @@ func (l *largestChange) Submit(c *change.Change, done func(change.Pos, error)) {
 	l.Committer.Submit(c, done)
 }
 
-// Messages sent while a commit is running accumulate for the next commit. Large ones must be split across several
-// Changes. In a cluster, one huge Change could take so long to commit that the primary's lease expires.
+// Messages that arrive during a commit normally share the next Change. If they are large, they must be split across
+// several Changes instead.
+//
+// In a cluster, one huge Change could take so long to commit that the primary's lease expires.
 func TestConcurrentLargeMessagesAreSplitAcrossChanges(t *testing.T) {
 	const clients, size, limit = 64, 1 << 20, 4<<20 + 1<<20 + 1<<16 // limit = target batch size + one message + overhead
 	synctest.Test(t, func(t *testing.T) {

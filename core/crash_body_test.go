@@ -13,17 +13,25 @@ import (
 )
 
 // This file adds shared bodies to the ledger, the crash model's reference copy of storage. A shared body is stored once
-// for several queues, in a reference-counted group of bodies called a segment. After every Change, a segment's count
-// must equal the number of message records that refer to it, including records of deleted queues. Every referenced body
-// must exist.
+// for several queues, in a reference-counted group of bodies called a segment.
 //
-// The model was validated by injecting bugs into reference counting (deletes, dead-lettering, leases loaded from
-// storage, deleted queues, restarts), body reads and writes, segment removal (too early, too wide or never), segment
-// reuse after a restart, and the sharing thresholds. One bug, leaking a segment that is already empty when it closes,
-// took 51 seeds to find. The others took at most 20.
+// Two rules must hold after every Change:
+//   - A segment's count equals the number of message records that refer to it, including those of deleted queues.
+//   - Every referenced body exists.
 //
-// body_test.go covers the cases the model does not reach: removing a segment that a later commit batch touches, a lease
-// rebuilt from a receipt, and copies rejected by a full queue.
+// To validate the model, bugs were deliberately added to:
+//   - reference counting (deletes, dead-lettering, leases loaded from storage, deleted queues, restarts)
+//   - body reads and writes
+//   - segment removal (too early, too many segments, or never)
+//   - segment reuse after a restart
+//   - the thresholds for sharing a body
+//
+// All but one were found within 20 seeds. Leaking a segment that is already empty when it closes took 51.
+//
+// body_test.go covers the cases that the model does not reach:
+//   - removing a segment that a later commit batch touches
+//   - a lease rebuilt from a receipt
+//   - copies rejected by a full queue
 
 // ledgerSegment models a body segment.
 type ledgerSegment struct {
@@ -161,8 +169,8 @@ func (l *ledger) withBodies(c *change.Change) (*change.Change, error) {
 	return shown, nil
 }
 
-// checkShared checks which publishes share their body between queues. A body must be shared if it has at least
-// minSharedBytes bytes and goes to at least minSharedCopies queues. Otherwise, it must not be shared.
+// checkShared checks that c shares a message body between queues exactly when it should. That requires both a large
+// enough body (minSharedBytes) and enough destination queues (minSharedCopies).
 func (b *history) checkShared(c *change.Change) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()

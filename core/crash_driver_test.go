@@ -186,9 +186,10 @@ func (w *crashDriver) note(format string, args ...any) {
 	w.trace = append(w.trace, fmt.Sprintf("%s ", time.Now().Format("15:04:05.000"))+fmt.Sprintf(format, args...))
 }
 
-// open opens the node and checks the recovered data. The "base" argument is the state known to be durable, and "later"
-// lists the Changes submitted after it. Storage must equal that state with the first k of those Changes applied, for
-// some k >= 0.
+// open opens the node and checks the recovered data.
+//
+// The "base" argument is the state known to be durable, and "later" lists the Changes submitted after it. A crash may
+// lose any number of Changes from the end of that list, but must leave no gaps.
 func (w *crashDriver) open(base *ledger, pos change.Pos, later []*change.Change) error {
 	term := uint32(w.restarts) + 1
 	quiet := slog.New(errorLogHandler{w.report})
@@ -228,9 +229,8 @@ func (w *crashDriver) open(base *ledger, pos change.Pos, later []*change.Change)
 	return nil
 }
 
-// recovered determines how many of the given unacknowledged Changes survived a crash. The first n certainly survived.
-// The next few Changes may modify no stored data, so the test cannot tell whether they survived. The "idle" result
-// counts those Changes.
+// recovered determines how many of the unacknowledged Changes in "later" survived a crash. The answer is between n and
+// n+idle. It is a range because some Changes modify no stored data, so the test cannot tell whether they survived.
 func (w *crashDriver) recovered(base *ledger, later []*change.Change, boot core.Boot) (found *ledger, n, idle int) {
 	var first error
 	for ; ; n++ {
@@ -370,8 +370,11 @@ func (w *crashDriver) afterOpen() {
 	})
 }
 
-// keepDedup updates the expected deduplication IDs after a restart. It forgets an ID if the send that introduced it was
-// lost. It adds an ID if its send was stored but never acknowledged. The caller holds b.mu.
+// keepDedup updates the expected deduplication IDs after a restart:
+//   - It forgets an ID if the send that introduced it was lost.
+//   - It adds an ID if its send was stored but never acknowledged.
+//
+// The caller holds b.mu.
 func (y *driverQueue) keepDedup(b *history, l *ledger, qid core.QID) {
 	stored := map[core.MessageID]bool{}
 	for row, v := range l.dedup {
@@ -423,9 +426,10 @@ func (p *sentMessage) afterOpen(l *ledger) {
 	}
 }
 
-// launch starts an operation. It calls run() in the background, and afterwards finish() runs on the driver's goroutine.
-// If the "awaited" argument is true, launch waits for both. Otherwise, collectTasks calls finish() later. Operations
-// take effect in the order they are launched.
+// launch starts an operation in two steps: run() executes in the background, and then finish() executes on the driver's
+// goroutine. Operations take effect in the order they are launched.
+//
+// If the "awaited" argument is true, launch waits for both steps. Otherwise, collectTasks calls finish() later.
 func (w *crashDriver) launch(awaited bool, run, finish func()) {
 	t := &task{done: make(chan struct{}), finish: finish}
 	go func() {

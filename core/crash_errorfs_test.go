@@ -56,8 +56,8 @@ func faultCases() []faultCase {
 	}
 }
 
-// TestFailedStorageStopsTheEngine fails writes and fsyncs under load. It runs in a subprocess because storage
-// blocks goroutines permanently after such a failure.
+// TestFailedStorageStopsTheEngine injects write and fsync errors while the engine is busy. Such errors leave storage
+// goroutines blocked forever, so the test runs in a subprocess.
 func TestFailedStorageStopsTheEngine(t *testing.T) {
 	if os.Getenv(faultsVariable) == "" {
 		cmd := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v", "-test.timeout=5m")

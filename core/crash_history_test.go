@@ -11,8 +11,10 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// history records the operations that the crash driver has requested. Every storage edit by the engine must result from
-// one of them. The test's Committer (see tap) checks this for each Change, while the driver keeps running.
+// history records the operations that the crash test has requested. The engine must not write anything that these
+// operations do not explain.
+//
+// The tap type intercepts each Change and checks it against the history, concurrently with the test's operations.
 type history struct {
 	mu           sync.Mutex
 	messages     map[core.MessageID]*sentMessage // indexed by every ID the message has had

@@ -408,9 +408,10 @@ func (l *ledger) delivered(c *change.Change) map[core.Ref]bool {
 	return delivered
 }
 
-// checkFIFOOrder checks that no FIFO message was delivered ahead of an earlier message of its group. The check infers
-// delivery order from delivery records. It skips messages delivered to sessions, because their records are written
-// late.
+// checkFIFOOrder checks that no FIFO message was delivered ahead of an earlier message of its group.
+//
+// It infers the order from the stored delivery records. That does not work for deliveries to sessions, whose records
+// are written late, so it skips them.
 func (l *ledger) checkFIFOOrder(delivered map[core.Ref]bool, b *history) error {
 	for r := range delivered {
 		if b.wasInSession(r) {

@@ -125,8 +125,8 @@ func movesOf(c *change.Change) (map[core.QID]*sourceMoves, error) {
 	return out, nil
 }
 
-// goesTo reports whether one of the tasks would move a message to the target queue. The origin argument is the queue
-// from which the message was dead-lettered.
+// goesTo reports whether one of the move tasks would send a message to the target queue. A task without a destination
+// returns the message to its origin, the queue from which it was dead-lettered.
 func (m *sourceMoves) goesTo(target, origin string) bool {
 	for _, t := range m.tasks {
 		if t.Destination == target || t.Destination == "" && origin == target {

@@ -349,8 +349,9 @@ func (w *crashDriver) received(r *received, d *core.Delivery) error {
 	return nil
 }
 
-// checkLease checks two things about a delivery. First, the message and any required delivery state were durable before
-// the delivery. Second, no live session still holds the message or, on a FIFO queue, its message group.
+// checkLease checks two things about a delivery:
+//   - The message, and its delivery record if one is required, were durable before the delivery.
+//   - No live session still holds the message or, on a FIFO queue, its message group.
 func (w *crashDriver) checkLease(r *received, p *sentMessage, d *core.Delivery) (err error) {
 	ref, cfg := d.Receipt.Ref, &r.driverQueue.cfg
 	w.tap.withLedgers(func(durable, head *ledger) {

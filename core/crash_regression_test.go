@@ -87,9 +87,11 @@ func TestRedeliveredFlagSurvivesCleanRestart(t *testing.T) {
 	})
 }
 
-// Before a queue delivers to a session, it stores a watermark: a sequence number below which messages are flagged as
-// redelivered after a crash. Here, one receive raises the watermark, and that write is still pending. A second receive
-// relies on the same write, so it must wait too.
+// Before a queue delivers to a session, it stores a sequence number called the watermark. After a crash, all messages
+// below the watermark are flagged as redelivered.
+//
+// Here, one receive has raised the watermark and is waiting for that write to commit. The new watermark also covers a
+// second receive, which must wait for the same commit.
 func TestSessionsWaitForPendingWatermark(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		publish(t, n, text("a"), text("b"))
@@ -118,9 +120,10 @@ func TestSessionsWaitForPendingWatermark(t *testing.T) {
 	})
 }
 
-// After a purge, the reaper deletes the old messages in the background. It finds a message group's messages through the
-// group's lane record. That record must therefore be written even if the group's first message and the purge commit in
-// the same Change.
+// After a purge, the reaper deletes the old messages in the background. It finds message groups by their lane records,
+// so it would miss the messages of a group that has none.
+//
+// The record must therefore be written even if the group's first message and the purge commit in the same Change.
 func TestPurgeReapsLaneCreatedInSameChange(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		var mu sync.Mutex
@@ -179,9 +182,10 @@ func (s slowPages) Delayed(q core.QID, due uint64, seq core.Seq, dueEnd uint64, 
 	return err
 }
 
-// A receive is reading a page of delayed messages from storage. During that read, message "b" is sent and becomes due,
-// so the page does not contain it. The queue's timer has already fired, for an expiring lease. The queue must still
-// deliver "b".
+// The queue must deliver delayed message "b" despite this race:
+//   - A receive is reading a page of delayed messages from storage.
+//   - During the read, "b" is sent and becomes due, so the page does not contain it.
+//   - The queue's timer has already fired, because a lease expired.
 func TestMessageDueDuringPageReadIsDelivered(t *testing.T) {
 	slow := &node{tune: func(o *core.Options) { o.Store = slowPages{o.Store, 50 * time.Millisecond} }}
 	onNode(t, slow, func(t *testing.T, n *node) {
@@ -233,10 +237,12 @@ func TestSelectorFindsMessageDueDuringPageRead(t *testing.T) {
 	})
 }
 
-// Message "a" goes to a session, and the node crashes before that delivery is recorded. The queue's cursor, which marks
-// where undelivered messages start, therefore stays at "a". Messages "b", "c" and "d" come after the cursor but do have
-// delivery records. Their leases must stay in memory. Otherwise, the queue would read the three messages as new and
-// lose their receive counts.
+// A queue's cursor marks where its undelivered messages start. After a crash, delivered messages can lie beyond it:
+//   - Message "a" goes to a session, but the node crashes before recording that. The cursor stays at "a".
+//   - The deliveries of "b", "c" and "d" were recorded.
+//
+// The queue must keep those three leases in memory, even above its limit. Otherwise, it would read the messages as new
+// and lose their receive counts.
 func TestReturnedBeyondTheCursorKeepsItsCount(t *testing.T) {
 	few := &node{opened: func(e *core.Engine) { core.SetMaxReturned(e, 1) }}
 	onNode(t, few, func(t *testing.T, n *node) {

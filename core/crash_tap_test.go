@@ -30,8 +30,10 @@ type tap struct {
 	report  func(error)
 	latency *latency // source of page read delays
 
-	// paced makes page reads sleep for a random time. It must be off while the engine reads under a queue lock, because
-	// a goroutine blocked on a mutex stops the synctest clock.
+	// paced makes each read of a page of messages sleep for a random time.
+	//
+	// It must be off when the engine reads while holding a queue lock. The fake clock of testing/synctest stops while
+	// another goroutine waits for that lock, so the sleep would never end.
 	paced atomic.Bool
 
 	mu       sync.Mutex
@@ -157,8 +159,8 @@ func (t *tap) since(n int) []*change.Change {
 	return t.log[n:len(t.log):len(t.log)]
 }
 
-// pages is a Store that is slow to read pages of messages. Other operations can then change a queue before the engine
-// uses the page it read.
+// pages is a Store that slows down reading a page of messages. That gives other operations time to change the queue, so
+// the page may be outdated when the engine uses it.
 type pages struct {
 	*storage.DB
 	tap *tap
@@ -226,10 +228,14 @@ func (f *slowFile) around(sync func() error) error {
 func (f *slowFile) SyncData() error { return f.around(f.File.SyncData) }
 func (f *slowFile) Sync() error     { return f.around(f.File.Sync) }
 
-// latency generates random delays and is safe for concurrent use.
+// latency picks random delays that simulate slow fsyncs. It is safe for concurrent use.
 //
-// The delay is zero whenever Pebble may hold a mutex during an fsync. The synctest clock stops while a goroutine waits
-// for a mutex, so a sleep inside that fsync might never end.
+// These tests use the fake clock of testing/synctest, which does not advance while any goroutine waits for a mutex.
+// Pebble sometimes holds a mutex during an fsync. If that fsync slept while another goroutine waited for the mutex, the
+// clock would stop and the test would hang.
+//
+// The delay is therefore zero at those times: while Pebble opens or closes, and around the flush that follows a range
+// deletion.
 type latency struct {
 	max time.Duration
 
@@ -355,8 +361,8 @@ func (s *ledgerQueue) difference(found *ledgerQueue) error {
 	return nil
 }
 
-// readLedger builds a ledger from db. It reads every queue that has a name in db. It also looks up the queues and
-// deduplication entries that appear in the given ledger.
+// readLedger reads the contents of db into a new ledger. It finds queues by listing their names. In addition, it looks
+// up every queue and deduplication entry that the "known" ledger mentions.
 func readLedger(db *storage.DB, known *ledger) (*ledger, error) {
 	l := newLedger()
 	err := errors.Join(

@@ -445,9 +445,10 @@ func (b *history) checkFanOuts(c *change.Change, before *ledger, n int, term uin
 	return nil
 }
 
-// retainedCleared records that Change n deleted the topic's retained message. A retained publish with an empty body
-// causes such a delete, but the Change does not say which publish it was. All pending publishes of that kind to the
-// topic are therefore attributed to Change n.
+// retainedCleared records that Change number n deleted the topic's retained message.
+//
+// A client requests this by publishing an empty retained message. The Change does not say which publish caused it, so
+// all such publishes that are pending for the topic count as part of this Change.
 func (b *history) retainedCleared(topic string, n int, term uint32) {
 	for _, p := range b.publishes {
 		if p.topic == topic && p.retain && len(p.msg.Body) == 0 && p.change == 0 {

@@ -28,8 +28,10 @@ func (s *watchedStore) Messages(q core.QID, lane core.Place, from, to core.Seq, 
 	})
 }
 
-// Stats counts delayed messages by reading storage. It must not hold the queue lock while it reads, and must skip the
-// older messages whose delay has passed. The count must be exact even if messages are sent and dropped meanwhile.
+// Stats counts delayed messages by reading storage. It must:
+//   - release the queue lock while it reads,
+//   - skip the older messages whose delay has passed, and
+//   - return an exact count, even if messages are sent and dropped meanwhile.
 func TestDelayedCountDoesNotBlockQueue(t *testing.T) {
 	const lanes, old, young = 3, 1000, 7
 	store := new(watchedStore)

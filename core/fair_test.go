@@ -42,9 +42,11 @@ func receivesUntil(t testing.TB, c *core.Client, body string, batch int) int {
 	return 100
 }
 
-// A standard queue serves message groups (tenants) in turn. Here, a noisy tenant has a large backlog. A quiet tenant's
-// message must wait for at most one other receive. If the backlog has both delayed and ordinary messages, it may wait
-// for three, because delayed messages get every other turn.
+// A standard queue serves its message groups (tenants) in turn, so one tenant's large backlog must not hold up another
+// tenant's message.
+//
+// At most one receive may go to the backlog first. The limit is three if the backlog has both delayed and ordinary
+// messages, because delayed messages get every other turn.
 func TestAQuietTenantIsNotDelayed(t *testing.T) {
 	noisy := 100_000
 	if raceEnabled || testing.Short() {

@@ -272,8 +272,8 @@ func TestObserverFailuresAreIsolated(t *testing.T) {
 			synctest.Wait()
 		}
 		requireOK(t, n.engine.Close())
-		// The total includes five queue-created events. The blocked observer holds one event and a full
-		// buffer of 16384; the remaining events are dropped.
+		// The 17005 events include five for creating queues. The blocked observer is stuck on the first event, and its
+		// buffer holds the next 16384. The rest are dropped.
 		if got, want := n.engine.HookStats(), (core.HookStats{ObserverPanics: 17005, DroppedEvents: 17005 - 1 - 16384}); got != want {
 			t.Errorf("stats = %+v, want %+v", got, want)
 		}

@@ -7,17 +7,18 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// received checks the result of a receive and applies it to the model. The inOrder argument is false if concurrent
-// receives make the order unknown. The "alone" argument is true if no other operation ran at the same time.
+// received checks the result of a receive and applies it to the model. Two arguments describe concurrency:
+//   - inOrder is false if concurrent receives make the delivery order unknown.
+//   - alone is true if no other operation ran at the same time.
 func (r *modelRun) received(q *mQueue, o *core.ReceiveOptions, owner *mOwner, got []core.Delivery, now int64, inOrder, alone bool) {
 	if len(got) > o.Max {
 		r.failf("receive with Max=%d from %s delivered %d messages", o.Max, q.name, len(got))
 	}
 	sel := selectorOf(o)
 	due := r.deliverable(q, sel, now)
-	// Decide whether the receive had to return a full batch. It may stop early if it needs to read more from storage,
-	// which is the case for delayed messages. It may also stop early if it starts with redeliveries, because those
-	// messages may have expired.
+	// Decide whether the receive had to return a full batch. It is allowed to stop early if:
+	//   - it needs to read more from storage, as it does for delayed messages, or
+	//   - it starts with redeliveries, because those messages may have expired.
 	whole := alone && sel == nil && !q.cold && !r.p.paged && !slices.ContainsFunc(q.msgs, func(m *mMessage) bool {
 		return m.mayBeReady(now) && (m.due != 0 || m.received)
 	})
@@ -142,8 +143,8 @@ func (r *modelRun) checkOrder(q *mQueue, sel *mSelector, m *mMessage, delivered 
 	}
 }
 
-// starved reports whether the lane's first message awaiting redelivery has been received too often. The queue then
-// alternates between that message and new ones, so that the new ones are not starved.
+// starved reports whether repeated redeliveries could starve the lane's new messages. That is the case if the next
+// message to redeliver has been received too often. The queue then alternates between it and new messages.
 func (q *mQueue) starved(lane string, delivered []*mMessage, now int64) bool {
 	if q.cfg().Kind != core.KindStandard {
 		return false
@@ -202,8 +203,9 @@ func (r *modelRun) sameContent(m *mMessage, s *core.Stored) {
 	}
 }
 
-// movable returns the model's message for s, which was found in a dead-letter queue. The ID alone is not enough,
-// because a topic publish puts the same ID in several queues, so movable also compares the source queue.
+// movable finds the message in the model that corresponds to s, a message seen in a dead-letter queue.
+//
+// A topic publish puts the same ID in several queues, so the source queue must match as well as the ID.
 func (r *modelRun) movable(to *mQueue, s *core.Stored) *mMessage {
 	fits := []func(m *mMessage) bool{
 		func(m *mMessage) bool {

@@ -275,9 +275,10 @@ func (r *modelRun) opTx(t *rapid.T) {
 	}
 }
 
-// adopted models a side effect of a failed transaction. If a message's delivery record was lost in a restart, the
-// engine may rebuild it from the receipt while validating the transaction. The rebuilt record remains after the
-// failure.
+// adopted updates the model with delivery records that the engine rebuilt during a failed transaction.
+//
+// A restart can lose a message's delivery record. If a transaction then uses the message's receipt, the engine may
+// rebuild the record from that receipt. The record remains even if the transaction fails.
 func (r *modelRun) adopted(done []mReceipt) {
 	for _, x := range done {
 		if x.m == nil || x.m.received {

@@ -186,8 +186,10 @@ func (r *modelRun) recount() {
 	}
 }
 
-// recountSegments compares each body segment's stored reference count with refs, the references found in existing
-// queues. The stored count may be higher until the messages of deleted or purged queues have been removed.
+// recountSegments checks each body segment's stored reference count. The refs argument holds the counts found by
+// scanning the existing queues.
+//
+// The stored count may be higher while messages of deleted or purged queues are waiting to be removed.
 func (r *modelRun) recountSegments(refs map[core.QID]uint64) {
 	removed := false
 	err := r.n.db.Reaps(func(core.QID) bool {

@@ -10,8 +10,10 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// deadLetters puts four messages in queue "dead". Messages "a" and "c" are dead-lettered from queue "from". Message "b"
-// is dead-lettered from a queue that is then deleted. Message "stray" is sent directly.
+// deadLetters puts four messages in queue "dead":
+//   - "a" and "c" are dead-lettered from queue "from".
+//   - "b" is dead-lettered from a queue that is then deleted.
+//   - "stray" is sent directly.
 func deadLetters(t *testing.T, n *node, kind core.QueueKind) {
 	t.Helper()
 	send := func(queue, body string) {
@@ -69,9 +71,11 @@ func readyIn(t *testing.T, n *node, queue string) []string {
 	}
 }
 
-// A move task without a destination returns each message to the queue it was dead-lettered from. With SkipUnroutable,
-// the task skips messages that have no queue to return to. The skipped messages can be received again once the task
-// ends, even after a crash.
+// A move task without a destination returns each message to the queue it was dead-lettered from. A message that has no
+// such queue is unroutable.
+//
+// With SkipUnroutable, the task skips those messages. They can be received again once the task ends, even after a
+// crash.
 func TestMoveSkipsUnroutableMessages(t *testing.T) {
 	for _, kind := range []core.QueueKind{core.KindStandard, core.KindFIFO} {
 		for _, crash := range []bool{false, true} {

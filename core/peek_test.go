@@ -44,8 +44,8 @@ func TestPeekLimitsPageBytes(t *testing.T) {
 	})
 }
 
-// Receipts from Peek delete messages in any state, even deep in the backlog. The other messages remain,
-// including after a crash.
+// A receipt returned by Peek can be used to delete its message, whatever the message's state or position in the queue.
+// All other messages must remain, even after a crash.
 func TestPeekedMessagesCanBeDeleted(t *testing.T) {
 	for _, kind := range []core.QueueKind{core.KindStandard, core.KindPriority} {
 		for _, crash := range []bool{false, true} {

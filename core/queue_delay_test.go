@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// Many delayed message groups can become ready at once. The queue must handle them quickly, in whatever order they
-// come. It holds its lock meanwhile, and commits need that lock too, so one slow queue would stall all the others.
+// The delays of many message groups can end at once, in any order. The queue must process them quickly, because it
+// holds its lock while doing so. Commits need that lock too, so one slow queue would stall all the others.
 func TestManyGroupsWakeAtOnce(t *testing.T) {
 	const groups = 300_000
 	dp := newTestDispatcher(KindFIFO)

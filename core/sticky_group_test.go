@@ -365,8 +365,8 @@ type consumerPool struct {
 	held    map[string]map[int]*member // consumer that holds each in-flight message, by group and message number
 }
 
-// Stick(false) removes a consumer from its queue in two steps. Here, the consumer rejoins the queue by receiving again
-// between the steps. The second step must not take away the consumer's message group.
+// Stick(false) detaches a consumer from its queue in two steps; see StickInHalves. This consumer receives again between
+// the steps, which reattaches it. The late second step must not take away its message group.
 func TestConsumerRejoinsDuringRemoval(t *testing.T) {
 	withGroups(t, func(g *groupFixture) {
 		g.send("a 1", "a 2", "a 3")
@@ -387,9 +387,10 @@ func TestConsumerRejoinsDuringRemoval(t *testing.T) {
 	})
 }
 
-// Consumers randomly receive, settle, release, disconnect and call Stick. Each group must be delivered in order, to one
-// consumer at a time. Each message must be deleted once. No consumer may keep waiting while a message is available to
-// it.
+// Consumers randomly receive, settle, release, disconnect and call Stick. The test checks that:
+//   - Each group is delivered in order, to one consumer at a time.
+//   - Each message is deleted once.
+//   - No consumer keeps waiting while a message is available to it.
 func TestConsumerChurn(t *testing.T) {
 	for name, plain := range map[string]bool{"sticky only": false, "with plain receivers": true} {
 		t.Run(name, func(t *testing.T) {

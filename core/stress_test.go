@@ -34,9 +34,10 @@ type stress struct {
 }
 
 // TestConcurrentUseLosesNothing runs concurrent senders and receivers on each kind of queue. Receivers cancel,
-// disconnect while being woken, and release messages. Every message must be deleted once, and each FIFO group must be
-// deleted in order. If the queue fails to wake a receiver, the fake clock jumps ahead to a timeout, which the test
-// detects.
+// disconnect while being woken, and release messages. The test checks that:
+//   - Every message is deleted once.
+//   - The messages of each FIFO group are deleted in order.
+//   - No wake-up is missed. The receiver would wait until its timeout, which shows as a jump of the fake clock.
 func TestConcurrentUseLosesNothing(t *testing.T) { concurrentUse(t) }
 
 // Every receiver in this test uses a selector. A receiver without one would pick up any message that the selectors
@@ -161,9 +162,10 @@ func (s *stress) receive(i int, rng *rand.Rand) {
 	}
 }
 
-// settle usually deletes the message, and otherwise returns it to the queue. It reports whether the message was
-// deleted. The caller passes false for the "kept" argument if an earlier FIFO message of the same receive was not
-// deleted. This message is then released too, to preserve order.
+// settle randomly deletes the message or, less often, returns it to the queue. It reports whether it was deleted.
+//
+// Once one message of a FIFO receive has been returned, the rest must be returned too, to preserve order. The caller
+// forces that by passing kept=false.
 func (s *stress) settle(rng *rand.Rand, d *core.Delivery, kept bool) bool {
 	x := core.Settlement{Receipt: d.Receipt, Action: core.SettleDelete}
 	switch n := rng.IntN(8); {
@@ -205,8 +207,8 @@ func (s *stress) settle(rng *rand.Rand, d *core.Delivery, kept bool) bool {
 	return true
 }
 
-// stillStored reports whether a message is still in the queue after a successful delete. That happens if the message
-// was redelivered before the delete, because a stale receipt has no effect.
+// stillStored reports whether a message is still in the queue although deleting it returned no error. That happens if
+// the message was redelivered first, because a delete with an outdated receipt is silently ignored.
 func (s *stress) stillStored(d *core.Delivery) bool {
 	var pos core.PeekPos
 	for {

@@ -21,9 +21,11 @@ import (
 	"github.com/leasemq/broker/storage"
 )
 
-// TestFanOutIsAllOrNothing crashes a node at random while publishing to topics. After recovery, each message must be in
-// all of its queues or in none. An acknowledged message must be in all of them. Queues must keep messages in the order
-// published. A topic's retained message must be the latest one that survived the crash.
+// TestFanOutIsAllOrNothing crashes a node at random while publishing to topics. After recovery:
+//   - Each acknowledged message must be in all of its queues.
+//   - Any other message must be in all of its queues or in none.
+//   - Queues must keep messages in the order published.
+//   - A topic's retained message must be the latest one that survived the crash.
 func TestFanOutIsAllOrNothing(t *testing.T) {
 	for seed := range runBudgetOf(t, 40).seeds() {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {

@@ -15,9 +15,11 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// TestCoreTranscripts runs the files in testdata/transcripts. Each "run" block is an independent scenario on
-// a fresh node with fake time. Each input line is a command from transcript_commands_test.go, and any output
-// appears below the dashes as "command -> result".
+// TestCoreTranscripts runs the scripts in testdata/transcripts. Each "run" block in a script is an independent
+// scenario, on a fresh node with a fake clock.
+//
+// A block lists one command per line; see transcript_commands_test.go. The expected output follows a "----" line, in
+// the form "command -> result".
 func TestCoreTranscripts(t *testing.T) {
 	datadriven.Walk(t, "testdata/transcripts", func(t *testing.T, path string) {
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {

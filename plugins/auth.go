@@ -30,9 +30,12 @@ type Credentials struct {
 	Remote net.Addr
 }
 
-// Chain tries each authenticator in order, until one returns something other than [ErrSkip]. If all return ErrSkip, the
-// client is admitted only if it sent no user name and has a TLS certificate with a common name. That common name
-// becomes its identity. An empty chain admits every client and ignores user names.
+// Chain tries each authenticator in order, until one returns something other than [ErrSkip].
+//
+// If all return ErrSkip, a client that sent no user name can still log in with a TLS certificate. The certificate must
+// have a common name, which becomes the client's identity. Any other client is rejected.
+//
+// An empty chain admits every client and ignores user names.
 type Chain []Authenticator
 
 // Authenticate implements [Authenticator].

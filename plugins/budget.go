@@ -31,9 +31,11 @@ type Reservation struct {
 	reserved int64
 }
 
-// Resize reserves memory for a read buffer of the given size. Call it before resizing the connection's buffer. If the
-// budget has too little memory left, Resize waits up to 10 seconds and then returns ErrBudgetExhausted. If ctx ends
-// first, it returns the context's error. Shrinking always succeeds.
+// Resize reserves memory for a read buffer of the given size. Call it before resizing the connection's buffer.
+// Shrinking always succeeds.
+//
+// If the budget has too little memory left, Resize waits for some to be freed. It gives up after 10 seconds with
+// ErrBudgetExhausted, or with the context's error if ctx ends first.
 func (a *Reservation) Resize(ctx context.Context, size int) error {
 	if a.Budget == nil {
 		return nil

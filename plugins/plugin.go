@@ -20,9 +20,11 @@ import (
 type Plugin interface {
 	// Name identifies the plugin and its configuration section. It matches [a-z][a-z0-9_]*.
 	Name() string
-	// Config returns a pointer to the plugin's settings struct, initialized with the defaults, or nil if there are no
-	// settings. Struct tags define the configuration keys. Config must always return the same pointer, because the node
-	// stores the loaded settings there before it calls any other method. The struct may have a Validate() error method.
+	// Config returns a pointer to the plugin's settings struct, filled with the defaults. It returns nil if the plugin
+	// has no settings. Struct tags define the configuration keys. The struct may have a Validate() error method.
+	//
+	// Config must always return the same pointer. The node loads the settings into that struct before it calls any
+	// other method.
 	Config() any
 	// Init is called once on every broker, standbys included, unless the plugin is disabled.
 	Init(Host) error
@@ -33,10 +35,13 @@ type Host struct {
 	Logger  *slog.Logger
 	Version string // broker version
 	Dev     bool   // development mode (--dev)
-	// Metrics adds the prefix broker_NAME_ to the metrics registered with it.
+	// Metrics is where the plugin registers its metrics. Their names get the prefix broker_NAME_, where NAME is the
+	// plugin's name.
 	Metrics prometheus.Registerer
-	// Admin registers a route below /api/v1/plugins/NAME, with an [http.ServeMux] pattern such as "GET /stats".
-	// It may only be called during Init. Requests are served locally, even on a standby.
+	// Admin adds an HTTP handler to the admin API, below /api/v1/plugins/NAME. It takes an [http.ServeMux] pattern such
+	// as "GET /stats", and may be called only during Init.
+	//
+	// A standby serves these requests itself instead of forwarding them to the primary.
 	Admin func(pattern string, h http.Handler)
 	// Auth authenticates clients. It is a [Chain] of the node's enabled authenticators.
 	Auth Authenticator
@@ -46,7 +51,7 @@ type Host struct {
 	Track func(Conn) (untrack func())
 	// Budget bounds the memory of partially received messages across all frontends.
 	Budget *ReceiveBudget
-	// NewQueue applies the auto_create_queue settings to a queue that is created on first use.
+	// NewQueue applies the auto_create_queue settings to c. Call it before creating a queue automatically on first use.
 	NewQueue func(name string, c *core.QueueConfig)
 }
 
@@ -63,9 +68,11 @@ type Frontend interface {
 	// Listeners lists the frontend's sockets. The node binds them, handles TLS, and relays connections from
 	// standbys to the primary. Listeners may be called before Init.
 	Listeners() []Listener
-	// Serve is called each time the node becomes primary; calls never overlap. When ctx is canceled, Serve must send
-	// pending responses, close its connections and return nil. If Serve returns earlier or panics, the node stops. The
-	// node closes the listeners after it cancels ctx. Serve is not called if every listener is disabled.
+	// Serve serves clients until ctx is canceled. It is called each time the node becomes primary, unless every
+	// listener is disabled. Calls never overlap.
+	//
+	// To stop it, the node cancels ctx and then closes the listeners. Serve must then send pending responses, close its
+	// connections and return nil. If Serve returns earlier or panics, the node stops.
 	Serve(ctx context.Context, b Broker, listeners map[string]net.Listener) error
 }
 
@@ -100,8 +107,10 @@ type Runner interface {
 	Run(ctx context.Context, b Broker) error
 }
 
-// A Reloader applies new settings on SIGHUP. It must reject settings that would turn authentication off. Listeners on
-// non-loopback addresses require authentication, and the node checks that rule only at startup.
+// A Reloader applies new settings on SIGHUP.
+//
+// It must reject settings that would turn authentication off. The node checks only at startup that listeners on
+// non-loopback addresses have authentication, so such a reload would leave them unprotected.
 type Reloader interface {
 	// Reload receives a new, validated value of the type that Config returns. It runs concurrently with the
 	// plugin's other methods. On error, the previous settings must remain in effect.
@@ -110,8 +119,8 @@ type Reloader interface {
 
 // An Enabler is a plugin that is inactive until it is configured.
 type Enabler interface {
-	// Enabled is called before Init, possibly more than once. A disabled plugin is not initialized, and a reload
-	// cannot enable it.
+	// Enabled reports whether the plugin should run. It is called before Init, possibly more than once. A disabled
+	// plugin is not initialized, and a reload cannot enable it.
 	Enabled() bool
 }
 
@@ -140,7 +149,9 @@ type QueueReserver interface {
 
 // A Describer publishes connection details for tools such as the web console.
 type Describer interface {
-	// Describe returns a JSON-encodable value without secrets, shown under the plugin's name at /api/v1/node. It must
-	// work without Init, because it is also called on disabled plugins and on witness nodes, which run no broker.
+	// Describe returns the value to show under the plugin's name at /api/v1/node. The value must be encodable as JSON
+	// and contain no secrets.
+	//
+	// Describe must work without Init, because it is also called on disabled plugins and on witness nodes.
 	Describe() any
 }

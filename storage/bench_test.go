@@ -41,8 +41,8 @@ func tenMessages(from change.Seq, body []byte) *change.Change {
 	return c
 }
 
-// BenchmarkSubmit submits changes without waiting for them to commit, so the commit pipeline stays full. Each change
-// holds ten 200-byte messages.
+// BenchmarkSubmit measures commit throughput. It submits each change without waiting for the previous one to commit.
+// Each change holds ten 200-byte messages.
 func BenchmarkSubmit(b *testing.B) {
 	for name, o := range map[string]Options{
 		"commit": {Sync: SyncCommit},

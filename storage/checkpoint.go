@@ -13,12 +13,13 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Checkpoint copies the open database to dir, which must not exist, and returns the last position applied to
-// the copy. Tables are hard-linked if dir is on the same file system. Commits are paused while the links are
-// created and the WAL is copied. The copy counts as not cleanly closed. If the disk is or becomes full, the
-// error wraps change.ErrDiskFull.
+// Checkpoint copies the open database to dir, which must not exist. It returns the position of the last change in the
+// copy. When opened, the copy looks like a database that was not closed cleanly.
 //
-// Every checksum in the copy is verified. If the database is damaged, the error wraps change.ErrCorrupt.
+// Tables are hard-linked if dir is on the same file system. Commits are paused while the links are created and the WAL
+// is copied. Every checksum in the copy is verified.
+//
+// The error wraps change.ErrCorrupt if the database is damaged, and change.ErrDiskFull if the disk is or becomes full.
 func (d *DB) Checkpoint(dir string) (change.LogPosition, error) {
 	if d.opts.Memory {
 		return change.LogPosition{}, fmt.Errorf("checkpoint: %w: the database is in memory", errors.ErrUnsupported)
@@ -76,7 +77,8 @@ func (d *DB) verifiedCheckpoint(dir string) (change.LogPosition, error) {
 		}
 		suspect, err = errors.Is(err, change.ErrCorrupt), errors.Join(err, d.opts.FS.RemoveAll(dir))
 	}
-	// A bad table in the copy proves nothing about the original: the copy may be on another disk or being deleted.
+	// The copy has a bad table, but the original may be fine: the copy could be on a faulty disk, or someone could be
+	// deleting it. Verify the original's tables before reporting the store as damaged.
 	if suspect && d.Damage() == nil {
 		err = cmp.Or(d.readError(verifyTables(d.pebble, d.opts.FS, d.opts.Dir, untilClosed)),
 			fmt.Errorf("the copy in %s is unusable, but the store's tables are intact; check that disk and try again: %v", dir, err))
@@ -110,8 +112,8 @@ func (d *DB) checkpoint(dir string) (change.LogPosition, error) {
 	return at, nil
 }
 
-// flush flushes the memtables and waits for completion. It does nothing if an earlier flush stays pending for
-// too long, and returns change.ErrDiskFull if the disk is full.
+// flush writes the memtables to table files and waits until that is done. It returns change.ErrDiskFull if the disk is
+// full. If an earlier flush is pending and does not finish soon, this one is skipped.
 func (d *DB) flush() error {
 	if d.watch.isFull() {
 		return change.ErrDiskFull
@@ -143,8 +145,10 @@ func (d *DB) flush() error {
 	}
 }
 
-// pauseWrites locks the WAL against other writers until resumeWrites. If the database fails during the wait, it returns
-// an error, because the goroutine that holds the lock may be blocked forever.
+// pauseWrites takes the lock that guards writes to the WAL. Call resumeWrites to release it.
+//
+// If the database fails, the current holder may never release the lock. In that case, pauseWrites stops waiting and
+// returns an error.
 func (d *DB) pauseWrites() error {
 	select {
 	case d.writing <- struct{}{}:

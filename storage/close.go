@@ -17,8 +17,10 @@ func (d *DB) Stalled() time.Duration {
 	return d.pipe.waiting()
 }
 
-// BeginShutdown signals that the process is about to exit. From then on, a commit that stalls for
-// closeDrainWait fails the database, so that it cannot block the exit. It may be called at any time.
+// BeginShutdown signals that the process is about to exit. It may be called at any time.
+//
+// A stalled commit must not block the exit. After this call, the database is marked as failed if a commit stalls for a
+// few seconds; see closeDrainWait.
 func (d *DB) BeginShutdown() {
 	d.shuttingDown.Store(true)
 	go d.failOnStall()
@@ -106,7 +108,8 @@ func (d *DB) finish() error {
 	return errors.Join(err, d.closePebble(), d.guard.tracker.close(), d.lock.Close())
 }
 
-// flushForClose flushes the memtables, if that is quick, to shorten WAL replay at the next open.
+// flushForClose flushes the memtables, so that the next Open has less of the WAL to replay. It does nothing if the WAL
+// is small or the flush could stall.
 func (d *DB) flushForClose() {
 	if d.opts.Memory || d.watch.isFull() || !d.mayRotate() || d.pebble.Metrics().WAL.Size < minFlushOnCloseBytes {
 		return

@@ -10,9 +10,11 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Submit implements change.Committer. It must not be called concurrently. It blocks while pipelineDepth changes are
-// pending and does not retain c. The change is visible to readers before the done callback runs. After a failure or
-// Close, the callback receives an error that wraps change.ErrStopped.
+// Submit implements change.Committer. It must not be called concurrently, and keeps no reference to c. It blocks if too
+// many changes are already pending; see pipelineDepth.
+//
+// The change is visible to readers before the done callback runs. If the database has failed or is closed, the callback
+// receives an error that wraps change.ErrStopped.
 func (d *DB) Submit(c *change.Change, done func(pos change.Pos, err error)) {
 	item := pending{done: done, at: time.Now()}
 	switch {
@@ -190,8 +192,8 @@ func (p *pipeline) runSyncer() {
 	}
 }
 
-// complete runs the callback of the oldest pending change with a nil error. If the pipeline has stopped, complete
-// returns false instead, and rejectPending runs the callback with the error.
+// complete reports success to the callback of the oldest pending change. If the pipeline has stopped, it returns false
+// instead and leaves the callback to rejectPending, which reports the error.
 func (p *pipeline) complete(item pending) bool {
 	p.callbackMu.Lock()
 	defer p.callbackMu.Unlock()
@@ -271,8 +273,8 @@ func (d *DB) apply(b *pebble.Batch, ranges bool) error {
 	return nil
 }
 
-// intervalSync fsyncs the WAL one interval after the first unsynced write. No timer runs while the database
-// is idle.
+// intervalSync fsyncs the WAL in the background. The first write after an fsync starts a timer for the next one, so no
+// timer runs while the database is idle.
 type intervalSync struct {
 	db       *DB
 	interval time.Duration // 0 disables syncing

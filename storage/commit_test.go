@@ -250,9 +250,10 @@ func logOrManifest(op errorfs.Op) bool {
 		strings.Contains(op.Path, "marker.") || op.Path == "data"
 }
 
-// A change must not be reported as committed after a WAL or manifest operation has failed. Each run injects the error
-// one operation later, which covers create, write, fsync, close and rotate. With -short, only every fifth operation is
-// tested.
+// A change must not be reported as committed after a file operation on the WAL or manifest has failed.
+//
+// The first run fails the first operation, the second run fails the second, and so on. This covers create, write,
+// fsync, close and rotate. With -short, only every fifth operation is tested.
 func TestFailedLogNeverReportsACommit(t *testing.T) {
 	for name, c := range map[string]struct{ together, minFailures int }{
 		"one at a time": {1, 190},

@@ -10,13 +10,13 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// This file works around a panic in Pebble v2.1. Messages are deleted with SINGLEDEL markers. If a compaction cannot
-// read a block while it is removing such a marker, Pebble panics. The same compaction runs after each restart, so the
-// node could never recover.
+// This file works around a panic in Pebble v2.1. Deleting a message writes a deletion marker (SINGLEDEL), which a later
+// compaction removes. If the compaction hits an unreadable block at that point, Pebble panics. The same compaction runs
+// after each restart, so the node could never recover.
 //
-// Just before the panic, Pebble calls the DataCorruption handler without holding a lock. The handler prevents the panic
-// by never returning. The database stays usable, but its memory and open files are not released until the process
-// exits.
+// Just before the panic, the compaction's goroutine calls our DataCorruption handler. The handler blocks forever, so
+// the panic is never reached. The goroutine holds no lock, so the database stays usable. However, its memory and open
+// files are not released until the process exits.
 
 // blockDoomedCompaction blocks forever if it is called from a compaction that is about to panic.
 func (d *DB) blockDoomedCompaction() {
@@ -26,8 +26,10 @@ func (d *DB) blockDoomedCompaction() {
 	}
 }
 
-// closePebble closes Pebble. If a compaction is blocked, Pebble cannot finish closing. In that case, closePebble
-// detaches Pebble from the directory (see blockIfDetached) and stops waiting.
+// closePebble closes Pebble.
+//
+// Pebble waits for its compactions, so it never finishes closing if one is stuck in blockDoomedCompaction. In that
+// case, closePebble stops waiting and cuts off Pebble's access to the directory; see blockIfDetached.
 func (d *DB) closePebble() error {
 	done := make(chan error, 1)
 	go func() { done <- d.pebble.Close() }()

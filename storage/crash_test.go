@@ -18,8 +18,10 @@ var (
 	crashSeeds = flag.Int("crash.seeds", 50, "run this many seeds of the crash test (fewer with -race or -short)")
 )
 
-// The test simulates crashes at random points, and each crash keeps a random part of the unsynced data. After recovery,
-// the database must hold exactly the first n submitted changes, for some n that covers every acknowledged change.
+// The test simulates crashes at random points. Each crash keeps a random part of the unsynced data.
+//
+// After recovery, the database must hold every acknowledged change. It may also hold later changes, but only complete
+// ones, with no gaps in submission order.
 func TestCommittedChangesSurviveACrash(t *testing.T) {
 	first, n := uint64(1), *crashSeeds
 	if *crashSeed != 0 {

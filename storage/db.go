@@ -79,9 +79,11 @@ var (
 	_ change.Committer = (*DB)(nil)
 )
 
-// Open opens or creates the database in o.Dir. On return, the new Boot.Term is durable, and the database
-// counts as not cleanly closed until Close. Where applicable, errors wrap ErrLocked, ErrNewerFormat,
-// ErrOlderFormat, ErrForeign, ErrReplicated, ErrStandalone or change.ErrCorrupt.
+// Open opens or creates the database in o.Dir. Each call starts a new term, whose number (Boot.Term) is durable on
+// return. If the process exits without calling Close, the next Open reports an unclean shutdown.
+//
+// Errors may wrap ErrLocked, ErrNewerFormat, ErrOlderFormat, ErrForeign, ErrReplicated, ErrStandalone or
+// change.ErrCorrupt.
 func Open(o Options) (*DB, change.Boot, error) {
 	o = o.withDefaults()
 	if err := o.check(); err != nil {
@@ -242,8 +244,8 @@ func (d *DB) prepareFiles() error {
 	if d.watch.reserved, err = d.opts.freeReserve(); err != nil || in.manifest != "" {
 		return err
 	}
-	// Set a new store's format version before Pebble opens it. Otherwise, Pebble writes the first WAL in an older
-	// format. That format lacks the sync offsets that help to detect damage.
+	// Set a new store's format version before Pebble opens it, or Pebble would write the first WAL in an older format.
+	// Only the newer format records how much of the WAL has been fsynced, which helps to detect damage.
 	marker, _, err := atomicfs.LocateMarker(d.guard, d.opts.Dir, "format-version")
 	if err != nil {
 		return err
@@ -376,8 +378,10 @@ func (d *DB) Err() error {
 	}
 }
 
-// beginRead prevents the database from closing until endRead. It returns false if the database is already closing. It
-// never blocks, so a scan callback can start another read without deadlocking with Close.
+// beginRead keeps the database open until endRead is called. It returns false if the database is already closing.
+//
+// It must not block, because a scan's callback may start a nested read. That read would wait for Close, while Close
+// waits for the outer scan.
 func (d *DB) beginRead() bool { return d.readers.TryRLock() }
 
 func (d *DB) endRead() { d.readers.RUnlock() }

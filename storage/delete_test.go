@@ -22,8 +22,8 @@ func compactAll(t tb, d *DB) {
 	}
 }
 
-// A message is written with a Pebble SET and deleted with a SINGLEDEL. The message must stay deleted whether each of
-// the two operations is still in the memtable, flushed or compacted.
+// A deleted message must never reappear. The write (a Pebble SET) and the delete (a SINGLEDEL) can each be in the
+// memtable, flushed or compacted. The test tries these combinations.
 func TestDeletedMessagesStayGone(t *testing.T) {
 	settle := []struct {
 		name string

@@ -37,16 +37,19 @@ type digestWaiter struct {
 	got chan *pebble.Snapshot // receives a snapshot taken right after the batch; capacity 1
 }
 
-// Digest returns the last applied position and a hash of all replicated keys and values. Databases that applied the
-// same log records have the same hash, however the records were batched. To limit its load on the node, Digest sleeps
-// for about half of its running time.
+// Digest returns the last applied position and a hash of all replicated keys and values. Two databases that applied the
+// same log records have the same hash, even if they grouped the records into different batches.
+//
+// To limit its load on the node, Digest sleeps for about half of its running time.
 func (d *DB) Digest(ctx context.Context) (change.LogPosition, [sha256.Size]byte, error) {
 	return d.DigestAt(ctx, 0, 0)
 }
 
-// DigestAt is like Digest, but waits for the batch that advances the log position to seq or beyond, and hashes the
-// state right after it. If that batch was already applied or does not arrive within the wait time, DigestAt hashes the
-// current state instead. Callers must therefore check the returned position.
+// DigestAt is like Digest, but hashes the state at a future log position. It waits for the first batch that reaches or
+// passes seq, and hashes the state right after that batch.
+//
+// If that batch was already applied, or the wait times out, DigestAt hashes the current state instead. Callers must
+// therefore check the returned position.
 func (d *DB) DigestAt(ctx context.Context, seq uint64, wait time.Duration) (change.LogPosition, [sha256.Size]byte, error) {
 	at, sum, err := d.digest(ctx, seq, wait)
 	if err != nil {
@@ -82,8 +85,10 @@ func (d *DB) digest(ctx context.Context, seq uint64, wait time.Duration) (at cha
 	return at, sum, nil
 }
 
-// awaitBatch registers a new digest, which counts toward the maxDigests limit. It returns a waiter that receives a
-// snapshot when Apply reaches seq. The waiter is nil if seq has already been applied.
+// awaitBatch requests a snapshot at log position seq, for computing a digest. The returned waiter receives the snapshot
+// when Apply reaches that position. The waiter is nil if the position has already been applied.
+//
+// The request counts toward the limit on concurrent digests, maxDigests.
 func (d *DB) awaitBatch(seq uint64) (*digestWaiter, error) {
 	d.applied.mu.Lock()
 	defer d.applied.mu.Unlock()

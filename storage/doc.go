@@ -2,6 +2,12 @@
 // durable before it is acknowledged. Memory mode uses the same engine on an in-memory file system, without a
 // write-ahead log (WAL). FORMAT.md describes every key and value.
 //
+// # Pebble terms
+//
+// Pebble appends each batch of writes to the WAL and to a memtable, its in-memory write buffer. A flush writes
+// memtables to immutable files called tables. A delete only adds a marker, or tombstone. The space is freed later, when
+// a compaction merges tables. The manifest is the file that lists the tables in use.
+//
 // # Invariants
 //
 //   - [Encode] is a pure function of the change, so databases that applied the same changes are identical.
@@ -16,10 +22,12 @@
 //
 // # Goroutines
 //
-// Submit encodes a batch on the caller's goroutine. The applier writes it to the WAL and memtable, and the
-// syncer waits for the fsync and runs the callback. With other sync policies, the applier runs the callback.
-// Having a separate applier means that a stuck WAL write cannot block Submit forever. After a failure or
-// Close, a temporary goroutine fails the remaining callbacks.
+// A commit passes through three goroutines:
+//  1. The caller of Submit encodes the change as a batch.
+//  2. The applier writes the batch to the WAL and memtable. A stuck write therefore cannot block Submit forever.
+//  3. The syncer waits for the fsync and runs the callback. Without SyncCommit, the applier runs the callback instead.
+//
+// After a failure or Close, a temporary goroutine calls the remaining callbacks with an error.
 //
 // The watcher checks free space and WAL size when woken by writes or Pebble events, and twice per second
 // while the disk is full. The disk also counts as full for a short time after any write runs out of space.
@@ -31,17 +39,19 @@
 // database as failed and blocks the calling goroutine forever. The files then stay unchanged
 // and the process can shut down cleanly. The directory remains locked until the process exits.
 //
-// Running out of space or file descriptors is not a failure. WAL and manifest writes wait, and Pebble retries
-// flushes and compactions after a delay. Compactions leave the last free space to the WAL and flushes, so
-// that deletes can still commit. While the disk is full, deleted data is flushed and compacted every few
-// seconds, because Pebble would otherwise wait for more writes. No flush is requested while another is
-// pending (see rotate.go), which preserves the remaining memtable and WAL capacity for deletes. After
-// BeginShutdown, the wait for space is bounded.
+// Running out of space or file descriptors is not a failure. WAL and manifest writes wait, though only for a limited
+// time after BeginShutdown. Pebble retries flushes and compactions after a delay.
+//
+// Three rules let consumers free space on a full disk by deleting messages:
+//   - Compactions leave the last free space to the WAL and flushes, so that deletes can still commit.
+//   - Deletes are flushed and compacted every few seconds. Pebble would otherwise wait for more writes.
+//   - No flush is requested while another is pending. That saves memtable and WAL capacity for deletes; see rotate.go.
 //
 // # Lock order
 //
-// DB.writing is held during each WAL write so that a checkpoint can exclude writers. Only Pebble acquires
-// further locks under it. pipeline.callbackMu is acquired before pipeline.mu, and neither is held during
-// Pebble I/O. Callbacks run with only callbackMu held. Pebble's event listeners and guardFS may acquire
-// pipeline.mu, but never callbackMu.
+//   - DB.writing is held during each WAL write, so that a checkpoint can pause writers. Only Pebble acquires further
+//     locks while it is held.
+//   - pipeline.callbackMu is acquired before pipeline.mu. Neither is held during Pebble I/O.
+//   - Submit callbacks run with only callbackMu held.
+//   - Pebble's event listeners and guardFS may acquire pipeline.mu, but never callbackMu.
 package storage

@@ -181,7 +181,7 @@ func (e *encoder) dropRange() error {
 	return e.batch.DeleteRange(e.key, e.end, nil)
 }
 
-// position adds a write to the batch that stores p as the position of the last applied change.
+// position writes p to the batch, as the position of the last applied change.
 func (e *encoder) position(p position) error {
 	e.key = append(e.key[:0], keyPosition...)
 	e.value = p.append(e.value[:0])

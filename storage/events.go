@@ -30,8 +30,8 @@ func (l pebbleLogger) Errorf(format string, args ...any) {
 	l.log.Error(fmt.Sprintf(format, args...), "source", "pebble")
 }
 
-// Fatalf implements pebble.Logger. Pebble expects it not to return: its state
-// can no longer be trusted.
+// Fatalf implements pebble.Logger. Pebble calls it when it cannot safely continue, so it must not return. Instead of
+// exiting the process, it marks the database as failed and blocks forever.
 func (l pebbleLogger) Fatalf(format string, args ...any) {
 	l.guard.failAndBlock(fmt.Errorf("pebble: "+format, args...))
 }
@@ -62,7 +62,8 @@ func (d *DB) listener() *pebble.EventListener {
 			d.log.Debug("storage write stall", "reason", info.Reason)
 		},
 		PossibleAPIMisuse: func(info pebble.PossibleAPIMisuseInfo) {
-			// Pebble expects one Set per SingleDelete. This is a false alarm if a range deletion removed the key first.
+			// SingleDelete is valid only for a key that was written exactly once, and Pebble reports apparent
+			// violations here. The report is a false alarm if a range deletion had already removed the key.
 			d.events.misusedDeletes.Add(1)
 			d.log.Warn("storage delete did not match exactly one record", "kind", info.Kind, "key", fmt.Sprintf("%x", info.UserKey))
 		},
@@ -96,8 +97,9 @@ func (d *DB) backgroundError(err error) {
 	if (last == 0 || now-last >= int64(backgroundErrorLogDelay)) && d.events.logged.CompareAndSwap(last, now) {
 		d.log.Error("storage flush or compaction failed; retrying", "error", err.Error())
 	}
-	// Pebble's statistics collector retries an unreadable table in a busy loop, so slow it down. Sleeping is safe here,
-	// because the collector holds no lock.
+	// Pebble has a background goroutine that collects table statistics. It retries an unreadable table in a busy loop.
+	// If the call stack shows that this is that goroutine, sleep to slow it down. That is safe because it holds no
+	// lock.
 	if strings.Contains(string(debug.Stack()), ".scanReadStateTableStats") {
 		d.guard.pause(spaceRetryDelay)
 	}

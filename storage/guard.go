@@ -20,12 +20,12 @@ type guardFS struct {
 	dir             string
 	log             *slog.Logger
 	fail            func(error)         // marks the database failed; never blocks
-	onExhausted     func(error)         // reports exhausted space or descriptors to the watcher; never blocks
+	onExhausted     func(error)         // tells the watcher that disk space or file descriptors ran out; never blocks
 	allowCompaction func() bool         // reports whether there is enough space for a compaction
 	onSync          func(time.Duration) // may be nil
 
-	// armed is set when Open completes. Until then, a write that runs out of space fails Open instead of waiting. That
-	// includes flushes, because Open must flush to finish replaying the WAL.
+	// armed is set when Open completes, and allows writes to wait for disk space. Before that, running out of space
+	// makes Open fail. This also applies to flushes, because Open must flush to finish replaying the WAL.
 	armed     atomic.Bool
 	detached  atomic.Bool   // see blockIfDetached
 	closed    chan struct{} // closed by Close to end all waits for space
@@ -112,8 +112,10 @@ func (g *guardFS) pause(delay time.Duration) bool {
 	}
 }
 
-// pauseUntilFlush waits until a flush succeeds or the time limit expires. It delays the retry of a compaction that ran
-// out of space. Until more deletes have been flushed, the retry would write just as much and fail again.
+// pauseUntilFlush waits until a flush succeeds or the time limit expires.
+//
+// A compaction that ran out of space waits here before it retries. An immediate retry would write just as much and fail
+// again. A flush adds recent deletes to the tables, which can shrink the compaction's output.
 func (g *guardFS) pauseUntilFlush(limit time.Duration) {
 	t := time.NewTimer(limit)
 	defer t.Stop()
@@ -132,8 +134,10 @@ func (g *guardFS) flushed() {
 	}
 }
 
-// failed handles a file error that guardFS will not retry. If Pebble can recover from the error, failed returns it.
-// Otherwise it marks the database as failed and blocks forever.
+// failed handles a file error that guardFS will not retry. It returns the error if Pebble can recover from it.
+//
+// Any other error is fatal. In that case, it marks the database as failed and blocks forever, so that Pebble never sees
+// the error and cannot crash the process.
 func (g *guardFS) failed(kind fileKind, op, name string, err error) error {
 	switch {
 	case kind == fileOther:
@@ -199,9 +203,16 @@ func (g *guardFS) Remove(name string) error {
 	return g.FS.Remove(name)
 }
 
-// syncBeforeMarker syncs the directory if the named file is a marker, which identifies the current manifest. To switch
-// manifests, Pebble creates the new manifest, creates its marker and removes the old marker. Only then does it sync the
-// directory. If the file system reordered those steps, a power failure could leave no manifest or no marker.
+// syncBeforeMarker syncs the directory before a marker file is created or removed. For other files it does nothing. The
+// marker tells Pebble which manifest is current.
+//
+// Pebble switches manifests in three steps, and syncs the directory only at the end:
+//  1. Create the new manifest.
+//  2. Create its marker.
+//  3. Remove the old marker.
+//
+// Without syncs in between, the file system could reorder the steps. A power failure could then leave no manifest or no
+// marker.
 func (g *guardFS) syncBeforeMarker(name string) error {
 	if !strings.HasPrefix(name, g.PathJoin(g.dir, "marker.manifest.")) {
 		return nil
@@ -220,7 +231,8 @@ func (g *guardFS) ReuseForWrite(oldname, newname string, category vfs.DiskWriteC
 		}
 		return w, nil
 	}
-	// Recycling renames the old file, and the rename may have succeeded. Create a new file instead of retrying.
+	// Reusing an old WAL file starts by renaming it. That step may have succeeded, so a retry might not find the file.
+	// Create a new one instead.
 	g.log.Warn("failed to recycle WAL file", "file", oldname, "error", err.Error())
 	return g.Create(newname, category)
 }
@@ -261,9 +273,13 @@ type guardedFile struct {
 // logAheadBytes is the increment by which a new WAL file is extended.
 const logAheadBytes = 256 << 10
 
-// extend grows a WAL file with zeros until it has room for the next n bytes. Most writes then leave the file size
-// unchanged, so fsync has no metadata to update and takes a third less time. The zeros are harmless, because WAL replay
-// stops at them. Errors are ignored here: the write that needs the space reports them.
+// extend appends zeros to a WAL file until it has room for the next n bytes. The zeros are harmless, because WAL replay
+// stops at them.
+//
+// Most writes then overwrite zeros instead of growing the file. Their fsync has no file size to update, and takes a
+// third less time.
+//
+// Errors are ignored here. The write that needs the space will report them.
 func (f *guardedFile) extend(n int) {
 	for f.size < f.offset+int64(n) {
 		_, _ = f.File.WriteAt(f.guard.zeros, f.size)
@@ -317,8 +333,10 @@ func (f *guardedFile) SyncTo(length int64) (bool, error) {
 	return full, err
 }
 
-// synced handles the result of an fsync. It never retries: after a failed fsync the kernel may have dropped
-// the dirty pages, and a second fsync would report success for data that is lost.
+// synced handles the result of an fsync.
+//
+// A failed fsync is never retried. The kernel may have discarded the unwritten data, so a second fsync could report
+// success for data that is lost.
 func (f *guardedFile) synced(err error) error {
 	if err != nil {
 		return f.guard.failed(f.kind, "fsync", f.name, err)

@@ -13,8 +13,10 @@ import (
 // historySlots is the number of transitions (changes of epoch or generation) that a database remembers.
 const historySlots = 1024
 
-// recordTransition stores t in the batch that changes the epoch or generation. Its key is the sum of those two numbers,
-// modulo historySlots. Each transition increments one of them, so the keys form a ring buffer.
+// recordTransition adds a history entry for t to the batch that changes the epoch or generation.
+//
+// The history is a ring buffer, indexed by (epoch + generation) % historySlots. Each transition increments one of the
+// two numbers, so it lands in the next slot.
 func recordTransition(b *pebble.Batch, t change.Transition) error {
 	key := binary.BigEndian.AppendUint16([]byte(keyHistory), uint16((t.To.Generation+t.To.Epoch)%historySlots))
 	var value []byte

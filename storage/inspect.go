@@ -28,9 +28,11 @@ type inspection struct {
 	synced, found  syncedLengths // file lengths listed in the SYNCED file, and lengths found to be intact
 }
 
-// inspect checks the store in dir without modifying it. It must run before Pebble opens the store, because
-// Pebble treats most damage as the end of a file and then deletes the files that seem unused. If there is
-// damage, the error wraps change.ErrCorrupt. Tables are not checked.
+// inspect checks the store in dir without modifying it. It does not check tables. If it finds damage, the error wraps
+// change.ErrCorrupt.
+//
+// It must run before Pebble opens the store. Pebble mistakes most damage for the end of a file, and then deletes the
+// files that seem unused.
 func inspect(fs vfs.FS, dir string) (in inspection, err error) {
 	if in.synced, err = readSynced(fs, dir); err == nil {
 		err = in.check(fs, dir)
@@ -38,8 +40,9 @@ func inspect(fs vfs.FS, dir string) (in inspection, err error) {
 	return in, err
 }
 
-// sealCheckpoint checks that a new checkpoint has all the data that the source database had fsynced before the copy
-// began. It then writes the checkpoint's SYNCED file, so that later damage is detected as in a cleanly closed store.
+// sealCheckpoint completes a new checkpoint in two steps:
+//  1. It checks that the checkpoint has all the data that the source had fsynced before the copy began.
+//  2. It records the file lengths in the checkpoint's SYNCED file, so that later damage can be detected.
 func sealCheckpoint(fs vfs.FS, dir string, source syncedLengths) error {
 	in := inspection{synced: source}
 	if err := in.check(fs, dir); err != nil {
@@ -57,8 +60,9 @@ func (in *inspection) check(fs vfs.FS, dir string) error {
 	if err != nil {
 		return openError(err)
 	}
-	// Find out whether the store was fully created. Pebble writes the marker.manifest.* and marker.format-version.*
-	// files before any options file or table. If an options file or table exists, a missing marker means damage.
+	// A store without its marker.manifest.* or marker.format-version.* file is either damaged or was never fully
+	// created. Pebble writes the markers before any options file or table. If one of those exists, creation finished,
+	// and a missing marker means damage.
 	created := in.synced[0].num != 0 || desc.OptionsFilename != "" || len(fileNumbers(names, ".sst")) > 0
 	wals := fileNumbers(names, ".log")
 	switch {
@@ -80,8 +84,10 @@ func (in *inspection) check(fs vfs.FS, dir string) error {
 		wals = append(wals, wal.num)
 	}
 	wals = slices.DeleteFunc(wals, func(num uint64) bool { return num == 0 || num < in.firstLiveWAL })
-	// Pebble numbers its files in creation order. Each open creates a WAL and then an options file. That WAL must still
-	// exist, unless a later flush has moved firstLiveWAL past the options file's number.
+	// Finding no WAL is acceptable only if the store has been flushed since it was last opened.
+	//
+	// File numbers reveal that, because Pebble assigns them in creation order. Each open creates a WAL and then an
+	// options file. Only a later flush can raise firstLiveWAL above the options file's number.
 	if len(wals) == 0 && fileNumber(fs.PathBase(desc.OptionsFilename)) > in.firstLiveWAL {
 		return corruptf("the write-ahead log is missing")
 	}
@@ -111,7 +117,8 @@ func (in *inspection) checkManifest(fs vfs.FS, path string) error {
 	return checkLength(in.manifest, scan, synced, err)
 }
 
-// readVersionEdit updates firstLiveWAL and nextSeq from the leading fields of a manifest record.
+// readVersionEdit decodes the start of a manifest record, which Pebble calls a version edit. It uses the values to
+// update in.firstLiveWAL and in.nextSeq.
 func (in *inspection) readVersionEdit(b []byte) {
 	next := func() uint64 {
 		v, n := binary.Uvarint(b)
@@ -145,8 +152,10 @@ func (in *inspection) checkWAL(fs vfs.FS, path string, num uint64) error {
 			skipped = skipped || seq > in.nextSeq
 			lastSeq, in.nextSeq = seq, max(in.nextSeq, seq+uint64(batch.Count))
 		} else if r.syncOffset <= r.offset && seq >= lastSeq && seq <= in.nextSeq+uint64(r.offset) {
-			// This record follows unreadable data. Its sync offset can prove that the unreadable data had been fsynced.
-			// The checks above reject implausible records, because a message body could look like one.
+			// This record follows unreadable data, which is either damage or a write that a crash interrupted. The
+			// record says how much of the WAL had been fsynced. If that covers the unreadable data, it is damage.
+			//
+			// A message body could look like a record, so the conditions above reject implausible ones.
 			want.length = max(want.length, r.syncOffset)
 		}
 	})
@@ -176,8 +185,8 @@ func checkLength(name string, scan recordScan, synced int64, err error) error {
 	return err
 }
 
-// checkOptionsFile reports damage that would make Pebble reject the options file. Other damage is harmless,
-// because each open replaces the file.
+// checkOptionsFile returns an error if Pebble's options file is so damaged that Pebble would reject it. Lesser damage
+// is harmless, because Pebble replaces the file each time it opens the store.
 func checkOptionsFile(fs vfs.FS, path string) error {
 	if path == "" {
 		return nil
@@ -193,8 +202,10 @@ func checkOptionsFile(fs vfs.FS, path string) error {
 	return nil
 }
 
-// openError wraps an error from pebble.Open in change.ErrCorrupt if damage caused it. Pebble does not mark
-// missing or truncated tables as corruption, although it rejects them before it modifies the store.
+// openError wraps an error from pebble.Open in change.ErrCorrupt if damage caused it.
+//
+// When a table is missing or truncated, Pebble fails without modifying the store, but does not label the error as
+// corruption. Those errors have to be recognized separately.
 func openError(err error) error {
 	if err != nil && (pebble.IsCorruptionError(err) || errors.Is(err, os.ErrNotExist) ||
 		errors.Is(err, pebble.ErrDBNotPristine) || strings.Contains(err.Error(), "object size mismatch")) {

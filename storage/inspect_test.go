@@ -91,8 +91,8 @@ func (m storeImage) options(t testing.TB) Options {
 	return reopenOptions(fs)
 }
 
-// reopenOptions returns options for a store that is opened only briefly. They prevent the zero fill of new
-// WALs, which is slow on the in-memory file system.
+// reopenOptions returns options for a store that is opened only briefly. New WAL files are normally prefilled with
+// zeros, which is slow on the in-memory file system. These options make those writes fail, which the store ignores.
 func reopenOptions(fs vfs.FS) Options {
 	noFill := fullDisk(errors.ErrUnsupported, ".log", errorfs.OpFileWriteAt)
 	noFill.set(true)
@@ -239,9 +239,10 @@ func sweepImage(t *testing.T, image storeImage, isReplicated bool, messages int)
 	}
 }
 
-// The SYNCED file records how much data has reached the disk, which helps Open to detect lost data. However, the file
-// can be outdated after a power failure, and older broker versions do not write it. Open must detect most damage from
-// Pebble's files alone.
+// Open must detect most damage from Pebble's files alone.
+//
+// It normally also uses the SYNCED file, which records how much data has reached the disk. But that file can be
+// outdated after a power failure, and older broker versions do not write it.
 func TestDamageIsRefusedWithoutSyncedFile(t *testing.T) {
 	o := onMem()
 	d := openForTest(t, o)
@@ -310,8 +311,8 @@ func TestDiscardedTailIsLoggedAndCounted(t *testing.T) {
 	}
 }
 
-// After a downgrade, an older broker version writes to the store without updating the SYNCED file. Open must not treat
-// the outdated file as damage.
+// The SYNCED file records how much of each WAL was fsynced. Older broker versions do not update it, so it becomes
+// outdated after a downgrade. Open must not mistake that for damage.
 func TestOutdatedSyncedFileIsAccepted(t *testing.T) {
 	o := onMem()
 	var outdated []byte
@@ -338,9 +339,10 @@ func TestCommitsSurviveAnUnwritableSyncedFile(t *testing.T) {
 	addMessages(t, d, 3, 100)
 }
 
-// Open must accept any store that a power failure can leave behind. The test simulates a power failure before every
-// file system write during creation, recovery, commits, flushes and Close. Most rounds start from a store that crashed
-// in the previous round.
+// Open must accept any store that a power failure can leave behind.
+//
+// The test simulates a power failure before every file system write during creation, recovery, commits, flushes and
+// Close. It runs several rounds, most of which start from a store that crashed in the previous round.
 func TestPowerFailureIsNeverMistakenForDamage(t *testing.T) {
 	type crash struct {
 		fs        *vfs.MemFS

@@ -36,13 +36,13 @@ const (
 )
 
 const (
-	// queueStateMark follows the queue ID in the key that stores a queue's state. Message keys start with the same
-	// prefix but continue with a PlaceKind, which is smaller, so the state sorts after the queue's messages.
+	// queueStateMark is the last byte of the key that stores a queue's state. The queue's message keys have a PlaceKind
+	// byte in that position. Every PlaceKind is smaller, so the state sorts after the messages.
 	queueStateMark = 0xff
 	dueBytes       = 6
 	maxDue         = 1<<(8*dueBytes) - 1
 	dedupHashBytes = 16
-	// maxKeyBytes is the length of the longest delivery state key, that of a message in a message group.
+	// maxKeyBytes is the maximum length of a delivery record's key. The key is longest if the message has a group.
 	maxKeyBytes = 1 + maxNumberBytes + 1 + 8 + maxNumberBytes
 )
 
@@ -96,9 +96,13 @@ func takeNumber(b []byte) (n uint64, rest []byte, err error) {
 	return term*end + counter, b, nil
 }
 
-// appendOrdered appends v, which must be below 1<<42, in 1 to 6 bytes with 7 value bits per byte. The number of leading
-// 1 bits in the first byte is the number of bytes that follow. Encoded values therefore sort in numeric order, and none
+// appendOrdered appends v, which must be below 1<<42, in 1 to 6 bytes. Encoded values sort in numeric order, and none
 // is a prefix of another.
+//
+// The number of leading 1 bits tells how many more bytes follow. For example:
+//
+//	0xxxxxxx           0 to 127
+//	10xxxxxx xxxxxxxx  128 to 16383
 func appendOrdered(b []byte, v uint64) []byte {
 	more := max(bits.Len64(v)-1, 0) / 7
 	b = append(b, byte(uint16(0xff00)>>more)|byte(v>>(8*more)))
@@ -143,8 +147,10 @@ func appendPlaceNumber(b []byte, p change.Place) []byte {
 	return append(b, n[8-placeNumberBytes(p.Kind):]...)
 }
 
-// appendLanePrefix appends the key prefix shared by the messages in one lane (an ordered part of a queue) or with one
-// due time. Delayed messages have their own key space, so their keys omit the PlaceKind byte.
+// appendLanePrefix appends the key prefix shared by all messages of queue q at place p. A place is either a lane (an
+// ordered part of a queue) or the time at which delayed messages become due.
+//
+// Keys of delayed messages omit the PlaceKind byte, because their first byte already marks them as delayed.
 func appendLanePrefix(b []byte, q change.QID, p change.Place) []byte {
 	if p.Kind == change.PlaceDelayed {
 		return appendPlaceNumber(appendQID(b, spaceDelayed, q), p)
@@ -152,8 +158,10 @@ func appendLanePrefix(b []byte, q change.QID, p change.Place) []byte {
 	return appendPlace(appendQID(b, spaceMessage, q), p)
 }
 
-// appendQueueStateKey appends the key of a queue's state record. The key sorts right after the queue's messages. When a
-// batch writes a new message and then the state, Pebble needs only one memtable search for both.
+// appendQueueStateKey appends the key of a queue's state record.
+//
+// The key sorts right after the queue's messages, for speed. A send writes a message and then the state. Because the
+// keys are adjacent, Pebble has to search for the insertion point only once.
 func appendQueueStateKey(b []byte, q change.QID) []byte {
 	return append(appendQID(b, spaceMessage, q), queueStateMark)
 }
@@ -180,8 +188,8 @@ func appendDedupKey(b []byte, minute uint32, q change.QID, hash []byte) []byte {
 	return append(appendNumberKey(appendDedupMinute(b, minute), uint64(q)), hash...)
 }
 
-// successor returns the smallest key that is greater than all keys with the given prefix, overwriting prefix.
-// Such a key always exists, because no key starts with 0xff.
+// successor returns the smallest key that is greater than all keys with the given prefix, such as "ac" for "ab". It
+// modifies its argument in place. A result always exists, because no key starts with 0xff.
 func successor(prefix []byte) []byte {
 	for i := len(prefix) - 1; ; i-- {
 		if prefix[i]++; prefix[i] != 0 {
@@ -190,7 +198,8 @@ func successor(prefix []byte) []byte {
 	}
 }
 
-// takeQID checks the key space and decodes the QID that follows it.
+// takeQID checks that the key's first byte is the given key space. It returns the QID that follows, and the rest of the
+// key.
 func takeQID(key []byte, space byte) (change.QID, []byte, error) {
 	if len(key) == 0 || key[0] != space {
 		return 0, nil, errKey

@@ -44,7 +44,7 @@ type Metrics struct {
 	DiscardedLogBytes uint64 // size of the incomplete WAL tail that Open discarded
 }
 
-// Metrics returns the current statistics. Pebble's own values are zero after a failure or Close.
+// Metrics returns the current statistics. After a failure or Close, the statistics that come from Pebble are zero.
 func (d *DB) Metrics() Metrics {
 	m := Metrics{
 		Commits:           d.commits.Load(),

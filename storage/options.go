@@ -44,20 +44,27 @@ const (
 	maxBaseLevelBytes      = 256 << 20
 	maxCompactions         = 4
 	compactionL0StopWrites = 1000
-	// Compact L0 when it has eight sublevels (Pebble compares this threshold with twice the sublevel count). A
-	// compaction rewrites every message that still exists, so it pays to wait until more have been deleted. For
+	// Compact level 0 (L0) when it has eight sublevels, which are layers of tables. The value is 16 because Pebble
+	// compares it with twice the number of sublevels.
+	//
+	// A compaction rewrites every message that still exists, so it pays to wait until more have been deleted. For
 	// messages that live five seconds, write amplification is 3.2, versus 3.7 with four sublevels.
 	compactionL0Threshold = 16
-	// Pebble also compacts when L0 has this many tables. It prefers the key ranges of busy queues, so the tables of an
-	// idle backlog stay in L0 and keep the count high. With a low limit, busy queues would then be compacted after
-	// every flush. With a backlog of 5 million messages, L5 write amplification is 1.3, versus 3.4 with Pebble's
-	// default of 500 tables of 2 MiB.
+	// Pebble also compacts when L0 has this many tables.
+	//
+	// The limit is high because the tables of an idle backlog pile up in L0: Pebble prefers to compact the key ranges
+	// of busy queues. A low limit would always be exceeded, so busy queues would be compacted after every flush.
+	//
+	// With a backlog of 5 million messages, write amplification in level 5 is 1.3. It is 3.4 with Pebble's default of
+	// 500 tables of 2 MiB.
 	compactionL0Tables = 4000
 	tableBytesL0       = 8 << 20
 	tableBytesLBase    = 4 << 20
-	// A busy queue's tables always contain tombstones, so tombstones trigger a compaction only if a table
-	// holds little else. Pebble's defaults compact after every flush, which raises write amplification from
-	// 3.1 to 4.9 with a backlog of 2 million messages.
+	// Pebble compacts tables that contain many deletion markers (tombstones). A busy queue's tables always do, so the
+	// default thresholds cause a compaction after every flush.
+	//
+	// The next two thresholds select only tables that hold little besides tombstones. With a backlog of 2 million
+	// messages, this lowers write amplification from 4.9 to 3.1.
 	minTombstoneTables     = 0.5
 	tombstonesPerBlock     = 1000
 	rangeDeleteFlushDelay  = 10 * time.Second
@@ -113,13 +120,16 @@ type Profile struct {
 	MaxLiveLogBytes int // WAL size that forces a flush, to keep replay under about a second
 }
 
-// DefaultProfile keeps memory under 300 MiB with a GOMEMLIMIT of 250 MiB, and WAL replay to about a second.
+// DefaultProfile returns the default sizes. With a GOMEMLIMIT of 250 MiB, they keep memory use under 300 MiB. Replaying
+// the WAL after a crash takes about a second.
+//
 // The cache is on the Go heap, so a larger one would leave the garbage collector no headroom.
 func DefaultProfile() Profile {
 	return Profile{MemTableBytes: 40 << 20, MaxMemTables: 3, CacheBytes: 128 << 20, MaxLiveLogBytes: 64 << 20}
 }
 
-// LargeProfile trades memory and restart time for less write amplification.
+// LargeProfile returns larger sizes than DefaultProfile. They reduce disk writes, but use more memory and make restarts
+// slower.
 func LargeProfile() Profile {
 	return Profile{MemTableBytes: 64 << 20, MaxMemTables: 3, CacheBytes: 384 << 20, MaxLiveLogBytes: 128 << 20}
 }
@@ -135,19 +145,22 @@ type Options struct {
 
 	Profile Profile // zero fields are taken from DefaultProfile
 
-	// Replicated makes the database accept changes through Apply instead of Submit. Sync is ignored: the WAL
-	// is fsynced in the background every SyncInterval (default DefaultReplicatedSyncInterval). An existing
-	// database changes mode only through Adopt or MakeStandalone.
+	// Replicated makes the database accept changes through Apply instead of Submit. To switch an existing database
+	// between the two modes, use Adopt or MakeStandalone.
+	//
+	// A replicated database ignores the Sync field and fsyncs its WAL in the background. The SyncInterval field sets
+	// how often, and defaults to DefaultReplicatedSyncInterval.
 	Replicated bool
 
 	Logger *slog.Logger // defaults to slog.Default()
 
-	// OnDisk is called when free space falls below the watermark and when it recovers. Calls are serialized
-	// on a background goroutine and may start before Open returns. It must not call Close.
+	// OnDisk is called when the disk becomes full, as defined below, and when it has enough space again. Calls run one
+	// at a time on a background goroutine, and may start before Open returns. OnDisk must not call Close.
 	OnDisk func(full bool, freeBytes uint64)
-	// The disk counts as full when free space is below the watermark: the smaller of MinFreeBytes and MinFreeFraction
-	// of the disk. The default watermark is raised on disks under about 2 GiB, to leave room for flushes and
-	// compactions.
+	// MinFreeBytes and MinFreeFraction set the watermark, which is min(MinFreeBytes, MinFreeFraction * disk size). The
+	// disk counts as full when it has less free space than that.
+	//
+	// On disks under about 2 GiB, the default watermark is raised to leave room for flushes and compactions.
 	MinFreeBytes    uint64
 	MinFreeFraction float64
 
@@ -200,8 +213,8 @@ func (o *Options) check() error {
 	return nil
 }
 
-// fitDisk shrinks the memtables, and therefore the WAL files, on a small disk. Flushes and compactions need
-// space for both their input and their output.
+// fitDisk shrinks the memtables, and therefore the WAL files, on a small disk. That leaves room for flushes and
+// compactions, which must write their new files before they can delete the old ones.
 func (p *Profile) fitDisk(total uint64) {
 	if limit := total / memTablesPerDisk; uint64(p.MemTableBytes) > limit {
 		p.MemTableBytes = int(max(limit, min(minMemTableBytes, uint64(p.MemTableBytes))))

@@ -9,8 +9,10 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// reclaimer frees space on a full disk by compacting the key ranges of deleted messages. Pebble does not do this by
-// itself: it compacts only after new tables are written, and none are while publishes are rejected.
+// reclaimer frees space on a full disk by compacting the key ranges of deleted messages.
+//
+// Pebble starts compactions by itself only after it has written new tables. On a full disk, publishes are rejected, so
+// there are no new tables to trigger one.
 type reclaimer struct {
 	db *DB
 
@@ -31,7 +33,8 @@ type keySpans struct {
 	spans map[spanID]keySpan
 }
 
-// spanID identifies a span by key space and by queue or segment ID, shifted right by keySpans.shift.
+// spanID is the map key for a range of storage keys. Its number is a queue or segment ID without the lowest
+// keySpans.shift bits, so neighboring IDs can share one range.
 type spanID struct {
 	space  byte
 	number uint64
@@ -40,7 +43,8 @@ type spanID struct {
 // keySpan is an inclusive key range.
 type keySpan struct{ first, last []byte }
 
-// record remembers the keys that c deletes, if the disk is full.
+// record remembers the keys that c deletes, so that they can be compacted later. It does nothing unless the disk is
+// full.
 func (r *reclaimer) record(c *change.Change) {
 	if !r.db.watch.full.Load() {
 		return
@@ -62,7 +66,7 @@ func (r *reclaimer) record(c *change.Change) {
 	}
 }
 
-// wholeSpan covers all keys in a key space whose IDs are in [from, to].
+// wholeSpan returns the range of all keys in one key space that belong to the queue or segment IDs in [from, to].
 func wholeSpan(space byte, from, to change.QID) keySpan {
 	return keySpan{appendQID(nil, space, from), successor(appendQID(nil, space, to))}
 }

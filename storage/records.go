@@ -10,8 +10,10 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// Pebble writes WALs and manifests as 32 KiB blocks of checksummed chunks. A record consists of one or more
-// chunks, and a chunk never spans blocks. Pebble's own reader cannot continue after a damaged chunk.
+// Pebble writes WALs and manifests in blocks of 32 KiB. Each record is split into one or more chunks, so that no chunk
+// crosses a block boundary. Each chunk starts with a header that holds its checksum.
+//
+// This file has its own reader for that format, because Pebble's reader cannot continue after a damaged chunk.
 const (
 	recordBlockBytes     = 32 << 10
 	manifestHeaderBytes  = 7  // chunk types 1-4: checksum (4), length (2), type (1)
@@ -19,7 +21,8 @@ const (
 	walHeaderBytes       = 19 // types 9-12 add the sync offset (8)
 )
 
-// logRecord is an intact record: a batch in a WAL, or a version edit in a manifest.
+// logRecord is an intact record of a Pebble file. In a WAL, it holds a batch of writes. In a manifest, it describes a
+// change to the set of tables.
 type logRecord struct {
 	data       []byte // valid only until the visitor returns
 	offset     int64
@@ -35,8 +38,10 @@ type recordScan struct {
 	nonZeroEnd int64 // end of the last non-zero byte, which may be stale data in a recycled WAL
 }
 
-// scanRecords calls visit for every intact record of a file, including those that follow damage. walNum is
-// the file number of a WAL, or 0 for a manifest. It returns only I/O errors.
+// scanRecords calls visit for every intact record of a WAL or manifest, including records that follow damage. For a
+// WAL, pass its file number as walNum. For a manifest, pass 0.
+//
+// Damage is described in the result. Only I/O failures are returned as errors.
 func scanRecords(fs vfs.FS, path string, walNum uint64, visit func(logRecord)) (recordScan, error) {
 	f, err := fs.Open(path, vfs.SequentialReadsOption)
 	if err != nil {

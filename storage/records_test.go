@@ -10,8 +10,10 @@ import (
 	"github.com/cockroachdb/pebble/v2/record"
 )
 
-// writeRecords encodes records with Pebble's writers. Format 0 produces a manifest, format 1 a WAL without sync
-// offsets, and format 2 a WAL with sync offsets.
+// writeRecords encodes records with Pebble's writers. The format is one of:
+//   - 0: a manifest
+//   - 1: a WAL in the older format
+//   - 2: a WAL whose records also say how much of the file has been fsynced
 func writeRecords(t *testing.T, format uint8, records [][]byte) (file []byte, walNum uint64) {
 	var buf bytes.Buffer
 	var w interface {

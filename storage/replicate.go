@@ -23,8 +23,8 @@ type applied struct {
 	digests digests
 }
 
-// checkMode rejects opening a replicated database as standalone or the reverse, because its state would
-// diverge from the replicated log.
+// checkMode returns an error if a replicated database is being opened as standalone, or the reverse. Either would let
+// its data diverge from the replication log.
 func (d *DB) checkMode(last position) error {
 	switch {
 	case last.log != nil && !d.opts.Replicated:
@@ -37,10 +37,12 @@ func (d *DB) checkMode(last position) error {
 	return nil
 }
 
-// Apply atomically applies the changes and records their log position, which must be greater than the
-// previous position. With no changes, it only advances the position. It does not wait for fsync, does not
-// retain changes, and must not be called concurrently. Any error other than change.ErrInvalidArgument or
-// ErrStandalone means that the database has failed.
+// Apply atomically applies the changes and records their log position, which must be greater than the previous
+// position. With no changes, it only advances the position.
+//
+// It must not be called concurrently. It does not wait for fsync, and keeps no reference to the changes.
+//
+// Any error other than change.ErrInvalidArgument or ErrStandalone means that the database has failed.
 func (d *DB) Apply(at change.LogPosition, changes []*change.Change) error {
 	if !d.opts.Replicated {
 		return fmt.Errorf("apply log record: %w", ErrStandalone)
@@ -62,7 +64,8 @@ func (d *DB) Apply(at change.LogPosition, changes []*change.Change) error {
 	}
 	d.applied.began.Store(max(int64(time.Since(d.openedAt)), 1))
 	defer d.applied.began.Store(0)
-	// Use a separate goroutine, because a WAL error blocks the writer forever.
+	// After a fatal WAL error, guardFS blocks the writing goroutine forever. Write from a separate goroutine, so that
+	// this one can still return the error.
 	done := make(chan error, 1)
 	ranges := d.encoder.ranges
 	go func() { done <- d.apply(b, ranges) }()
@@ -156,7 +159,7 @@ func (d *DB) syncLog() error {
 		return err
 	}
 	defer d.resumeWrites()
-	// An empty LogData record stores nothing but syncs all earlier writes.
+	// Force an fsync of all earlier writes by appending an empty record to the WAL. LogData changes no keys.
 	if err := d.pebble.LogData(nil, pebble.Sync); err != nil {
 		d.fail(err)
 		return d.Err()
@@ -164,9 +167,11 @@ func (d *DB) syncLog() error {
 	return nil
 }
 
-// Adopt durably converts a standalone database to a replicated one, effective at the next Open. Nothing may be
-// committed afterward. The stored log generation is set to 0, which matches no real log. The database therefore cannot
-// follow an existing log: the cluster must start a new log from it (a reseed).
+// Adopt durably converts a standalone database to a replicated one. The conversion takes effect at the next Open, and
+// the caller must not commit anything before then.
+//
+// The converted database cannot follow an existing replication log, because its log generation is 0, which no real log
+// has. Instead, the cluster must start a new log from this database (a reseed).
 func (d *DB) Adopt(term uint32) error {
 	if d.opts.Replicated {
 		return fmt.Errorf("convert to replicated: %w", ErrReplicated)
@@ -175,8 +180,8 @@ func (d *DB) Adopt(term uint32) error {
 	if err != nil {
 		return fmt.Errorf("convert to replicated: %w", err)
 	}
-	// The high bits of a message's Seq hold the term on a standalone node, and the epoch in a cluster. Start the epoch
-	// at the current term, so that Seq values keep rising.
+	// New messages must get higher Seq values than the stored ones. On a standalone node, the high bits of a Seq hold
+	// the term. In a cluster they hold the epoch, so start the epoch at the current term.
 	log := change.LogPosition{Epoch: term, Seq: max(at.Seq, 1), Time: at.Time}
 	if _, err := rand.Read(log.Hash[:]); err != nil {
 		return fmt.Errorf("convert to replicated: %w", err)
@@ -188,9 +193,10 @@ func (d *DB) Adopt(term uint32) error {
 	return nil
 }
 
-// MakeStandalone durably converts a replicated database to a standalone one, effective at the next Open.
-// Nothing may be applied afterward. The database counts as not cleanly closed, because the engine that wrote
-// the log was not shut down.
+// MakeStandalone durably converts a replicated database to a standalone one. The conversion takes effect at the next
+// Open, and the caller must not call Apply again.
+//
+// That Open reports an unclean shutdown, because the data comes from a primary whose engine was not shut down.
 func (d *DB) MakeStandalone(term uint32) error {
 	if !d.opts.Replicated {
 		return fmt.Errorf("convert to standalone: %w", ErrStandalone)
@@ -198,8 +204,8 @@ func (d *DB) MakeStandalone(term uint32) error {
 	at := d.Applied()
 	b := d.pebble.NewBatch()
 	err := errors.Join(
-		// The high bits of a message's Seq hold the epoch in a cluster, and the term on a standalone node. Raise the
-		// term to at least the epoch, so that Seq values keep rising.
+		// New messages must get higher Seq values than the stored ones. In a cluster, the high bits of a Seq hold the
+		// epoch. On a standalone node they hold the term, so raise the term to at least the last epoch.
 		b.Set([]byte(keyTerm), appendNumber(nil, termVersion, max(term, at.Epoch)), nil),
 		b.Set([]byte(keyPosition), position{pos: change.Pos(max(at.Seq, 1)), time: at.Time}.append(nil), nil),
 	)

@@ -7,9 +7,10 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// The reserve is a file of zeros that holds disk space for the next Open. WAL replay must write the memtables
-// to tables before it can delete the WAL. Without the reserve, a database that crashed on a full disk could
-// not be reopened, so its messages could not be consumed to free space.
+// The reserve is a file of zeros that Open deletes when it needs disk space.
+//
+// After a crash, Open must write the WAL's data to tables before it can delete the WAL. On a full disk, that would be
+// impossible without the reserve. The broker could not start, so consumers could never free any space.
 const (
 	reserveName      = "RESERVE"
 	reserveSlack     = 8 << 20 // extra space for one large batch, a manifest and a new WAL
@@ -42,8 +43,10 @@ func (o *Options) freeReserve() (kept bool, err error) {
 	return false, nil
 }
 
-// keepReserve creates the reserve file once free space is getting low, unless the file itself would bring free space
-// too close to the given disk-full threshold. It returns the number of bytes written.
+// keepReserve creates the reserve file once free space is getting low, and returns the number of bytes written.
+//
+// The mark argument is the free space below which the disk counts as full. The file is not created if it would bring
+// free space too close to that level.
 func (w *watcher) keepReserve(usage vfs.DiskUsage, mark uint64) uint64 {
 	o := &w.db.opts
 	size := o.reserveBytes(usage.TotalBytes)

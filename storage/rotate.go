@@ -7,9 +7,12 @@ import (
 	"time"
 )
 
-// Requesting a flush or compaction makes Pebble rotate: it starts a new memtable and a new WAL file. Once MaxMemTables
-// memtables are waiting to be flushed, all commits stall, including deletes. On a full disk a flush can stay pending
-// indefinitely, so this package avoids rotating while one is pending or there is no space for a new WAL file.
+// When asked to flush or compact, Pebble "rotates": it starts a new in-memory write buffer (memtable) and a new WAL
+// file. The old memtable then waits to be flushed.
+//
+// On a full disk, it may wait indefinitely. If the number of waiting memtables reaches MaxMemTables, all commits stall,
+// including the deletes that would free space. This package therefore avoids rotating while a flush is pending, or when
+// a new WAL file would not fit.
 
 // mayRotate reports whether it is safe to request a flush or compaction.
 func (d *DB) mayRotate() bool {

@@ -34,8 +34,10 @@ func openUnflushable(t *testing.T) (d *DB, freeSpace func()) {
 	}
 }
 
-// While flushes fail, commits can continue only until Pebble reaches its limit on memtables. Each flush request starts
-// a new memtable, so background work must not keep requesting flushes. Otherwise, message deletes would stall.
+// Deletes must still commit while flushes are failing.
+//
+// Each flush request starts a new memtable, and commits stall when Pebble has too many unflushed memtables. Background
+// work must therefore stop requesting flushes.
 func TestDeletesCommitWhileFlushesFail(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d, freeSpace := openUnflushable(t)

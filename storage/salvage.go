@@ -17,20 +17,26 @@ import (
 )
 
 const (
-	// spaceSalvage is a key space that exists only during a salvage. For each copied key, it stores the Pebble sequence
-	// number of the newest version seen. Files can therefore be read in any order and without a manifest.
+	// spaceSalvage is a key prefix that is used only during a salvage. Under it, the salvage records which version of
+	// each key it has copied, as a Pebble sequence number. An older version never replaces a newer one, so the files
+	// can be read in any order and without a manifest.
 	spaceSalvage = 0xfe
-	// salvageTermGap is added to the highest term found, because the unreadable data may contain higher terms. Reusing
-	// a term would let an old receipt handle refer to a new message.
+	// salvageTermGap is how many term numbers the new store skips after the highest one found. The unreadable data may
+	// contain higher terms. If one of those were reused, an old receipt handle could refer to a new message.
 	salvageTermGap = 100
-	// liveRank is added to the sequence numbers in tables and live WALs, so that a flushed WAL only fills gaps.
-	// Its outdated values would otherwise win, because compactions reset sequence numbers to zero.
+	// liveRank gives current data priority over old WALs that have already been flushed to tables.
+	//
+	// Normally, the version of a key with the highest sequence number wins. But compactions reset sequence numbers to
+	// zero, so an outdated value in an old WAL could win. To prevent that, liveRank is added to the sequence numbers
+	// read from tables and unflushed WALs.
 	liveRank pebble.SeqNum = 1 << 56
 )
 
-// Salvage fills a new standalone database with the readable records of a damaged one. Call Read, then Replay
-// for any changes from a replicated log, and then Finish. The records may contradict each other, so the core
-// must repair them before the database is used.
+// Salvage fills a new standalone database with the readable records of a damaged one. To use it:
+//  1. Call Read.
+//  2. If there is a replication log, call Replay for its changes.
+//  3. Call Finish.
+//  4. Have the core repair the database, because the recovered records may contradict each other.
 type Salvage struct {
 	*DB                        // the new database, which must be empty and use SyncNever
 	Damage  []string           // describes each part of the source that could not be read
@@ -58,7 +64,8 @@ func (s *Salvage) Read(ctx context.Context, dir string) error {
 			flushedBelow = max(flushedBelow, wal.num)
 		}
 	}
-	// Obsolete files bring back deleted messages, so they are read only if they may hold the last good copy.
+	// Files that Pebble no longer uses may contain messages that have since been deleted. Read such files only if the
+	// store is damaged and they may hold the last good copy of some data.
 	tableDamage := damage != nil && walOrManifestDamage == nil
 	for _, name := range names {
 		extension, number := filepath.Ext(name), fileNumber(name)
@@ -117,8 +124,10 @@ func (s *Salvage) merge(kind pebble.InternalKeyKind, seq pebble.SeqNum, key, val
 	return errors.Join(err, s.apply(b, false), b.Close())
 }
 
-// Replay applies a change from the replication log on top of the data that Read copied. It is safe to replay a change
-// that the damaged store had already applied, as long as all of that store's later changes are replayed too.
+// Replay applies a change from the replication log on top of the data that Read copied.
+//
+// The caller may start with a change that the damaged store had already applied. It must then also replay every later
+// change that the store had applied.
 func (s *Salvage) Replay(c *change.Change) error {
 	var b pebble.Batch
 	if err := Encode(c, &b); err != nil {
@@ -128,8 +137,9 @@ func (s *Salvage) Replay(c *change.Change) error {
 	return s.mergeBatch(b.Reader(), math.MaxUint64, 0)
 }
 
-// Finish applies the range deletions and writes the metadata of a standalone database. The database counts as
-// not cleanly closed, because its messages may have been delivered before.
+// Finish applies the range deletions and writes the metadata of a standalone database.
+//
+// The salvaged messages may have been delivered before. The database is therefore treated as if it had crashed.
 func (s *Salvage) Finish() error {
 	err := s.readMetadata(keyTerm, func(v []byte) error {
 		term, err := decodeNumber(v, "term record", termVersion)
@@ -147,16 +157,19 @@ func (s *Salvage) Finish() error {
 		s.apply(b, true), b.Close())
 }
 
-// Commit applies edits after Finish. They become durable when the database is closed.
+// Commit applies edits to the new database. Call it only after Finish. The edits become durable when the database is
+// closed.
 func (s *Salvage) Commit(edits []change.Edit) error {
 	done := make(chan error, 1)
 	s.Submit(&change.Change{Time: s.Reached.Time, Edits: edits}, func(_ change.Pos, err error) { done <- err })
 	return <-done
 }
 
-// Scan visits every stored record of one kind, which must be EditPutQueue, EditPutMessage, EditPutState or EditPutBody.
-// For a body, the Ref holds only the segment ID. Unlike other reads, Scan does not need to know which queues or lanes
+// Scan visits every stored record of one kind. Unlike other reads, it does not need to know which queues or lanes
 // exist.
+//
+// The kind must be EditPutQueue, EditPutMessage, EditPutState or EditPutBody. For EditPutBody, the Ref passed to visit
+// holds only the ID of the body segment.
 func (s *Salvage) Scan(kind change.EditKind, visit func(r change.Ref, value []byte) error) error {
 	for _, space := range map[change.EditKind][]byte{
 		change.EditPutQueue: {spaceQueue}, change.EditPutMessage: {spaceDelayed, spaceMessage},

@@ -15,15 +15,16 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// The layout of Pebble's columnar data blocks with the default key schema.
+// Pebble stores the records of a table block column by column. These constants describe its default layout, so that a
+// salvage can decode a block without the rest of the table.
 const (
 	keyBundleSize         = 16
 	dataBlockHeaderOffset = 4
 	dataBlockColumns      = 7
 )
 
-// readWAL merges every intact record of a WAL file, including those that follow damage. The rank is
-// added to their sequence numbers.
+// readWAL merges every intact record of a WAL file, including those that follow damage. The rank argument is added to
+// each record's sequence number to give it priority over other files; see liveRank.
 func (s *Salvage) readWAL(path string, number uint64, rank pebble.SeqNum) (err error) {
 	var next pebble.SeqNum
 	_, readErr := scanRecords(vfs.Default, path, number, func(r logRecord) {
@@ -43,7 +44,7 @@ func (s *Salvage) readWAL(path string, number uint64, rank pebble.SeqNum) (err e
 	return err
 }
 
-// mergeBatch merges the writes of a batch, whose sequence numbers start at seq and increase by the given step.
+// mergeBatch merges each write in a batch. The writes get the sequence numbers seq, seq+step, seq+2*step, and so on.
 func (s *Salvage) mergeBatch(r batchrepr.Reader, seq, step pebble.SeqNum) error {
 	for ; ; seq += step {
 		kind, key, value, ok, err := r.Next()
@@ -92,9 +93,10 @@ func (s *Salvage) readTable(path string) error {
 	return nil
 }
 
-// findBlocks locates a table's blocks without using its index. Blocks are contiguous, and each ends with a compression
-// type and a checksum. The function tries each possible end of a block until the checksum matches. It finds nothing
-// beyond the first damaged block.
+// findBlocks locates a table's blocks without using its index. It finds nothing beyond the first damaged block.
+//
+// Blocks are stored back to back, and each ends with a compression type and a checksum. To find that end, findBlocks
+// advances one byte at a time, until the next bytes hold the checksum of the block so far.
 func findBlocks(f vfs.File) *sstable.Layout {
 	b, _ := io.ReadAll(f) // after an error, use the part that was read
 	layout, table := new(sstable.Layout), crc32.MakeTable(crc32.Castagnoli)
@@ -128,7 +130,8 @@ func (s *Salvage) mergeBlock(stored []byte) error {
 	var it colblk.DataBlockIter
 	decoder.Init(&schema, data)
 	it.InitOnce(&schema, pebble.DefaultComparer, nil)
-	// Skip superseded versions of each key. All remaining values are stored in this block, so no other block is needed.
+	// HideObsoletePoints skips outdated versions of each key. Only those can have their values in another block, so
+	// this block can be read on its own.
 	err = it.Init(&decoder, block.IterTransforms{HideObsoletePoints: true})
 	for kv := it.First(); kv != nil && err == nil; kv = it.Next() {
 		err = s.merge(kv.Kind(), liveRank+kv.SeqNum(), kv.K.UserKey, kv.InPlaceValue())

@@ -10,7 +10,8 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Pebble keeps a few flushed WALs for reuse, and they need not be the newest ones.
+// After a flush, Pebble keeps a few old WAL files for reuse, and not necessarily the newest ones. Their outdated values
+// must not replace newer data during a salvage.
 func TestSalvageDoesNotRevertToAFlushedWAL(t *testing.T) {
 	for _, damaged := range []string{"table", "WAL", "manifest"} {
 		t.Run(damaged, func(t *testing.T) {
@@ -52,7 +53,8 @@ func TestSalvageDoesNotRevertToAFlushedWAL(t *testing.T) {
 			if got != "new" || len(s.Damage) == 0 {
 				t.Errorf("got settings %q and damage %q, want the new settings and some damage", got, s.Damage)
 			}
-			// The flushed WAL might have the last copy of a message unless the tables and the manifest are intact.
+			// Salvage reads an already flushed WAL only if a table or the manifest is damaged. In those cases, that WAL
+			// may hold the last copy of a message.
 			if m, err := s.Message(ref(1, 1)); err != nil || (m != nil) != (damaged != "WAL") {
 				t.Errorf("message that is only in the flushed WAL: got %q, %v", m, err)
 			}

@@ -22,8 +22,8 @@ func (d *DB) scan() *scan {
 	return s
 }
 
-// within limits the scan to the names in a key space that have the given prefix and sort after the given
-// name.
+// within sets the scan's bounds to the names that start with the prefix in one key space. To resume an earlier scan,
+// pass the last name it returned as the "after" argument.
 func (s *scan) within(space byte, prefix, after string) {
 	s.lower = append(append(s.lower, space), prefix...)
 	s.upper = successor(append(s.upper, s.lower...))

@@ -10,8 +10,9 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// readError checks whether err indicates corruption. If so, it marks the database as damaged and returns an error that
-// wraps change.ErrCorrupt. Callers need this because errors.Is cannot recognize Pebble's own corruption errors.
+// readError translates an error from a Pebble read. If the error indicates corruption, it marks the database as damaged
+// and wraps the error in change.ErrCorrupt. Callers can then use errors.Is, which does not recognize Pebble's own
+// corruption errors.
 func (d *DB) readError(err error) error {
 	switch {
 	case err == nil:
@@ -27,7 +28,7 @@ func (d *DB) readError(err error) error {
 	return err
 }
 
-// get calls the given function with the value of the key s.lower, if it exists.
+// get looks up the key that the caller has put in s.lower. If the key exists, get passes its value to the callback.
 func (s *scan) get(use func(v []byte) error) (found bool, err error) {
 	d := s.db
 	if !d.beginRead() {
@@ -44,7 +45,7 @@ func (s *scan) get(use func(v []byte) error) (found bool, err error) {
 	return true, err
 }
 
-// copyOf returns a copy of the value of the key s.lower, or nil if it does not exist.
+// copyOf looks up the key that the caller has put in s.lower. It returns a copy of the value, or nil if there is none.
 func (s *scan) copyOf(what string) ([]byte, error) {
 	var out []byte
 	_, err := s.get(func(v []byte) error {
@@ -223,8 +224,7 @@ func (d *DB) States(from change.Ref, visit func(r change.Ref, st change.MessageS
 	})
 }
 
-// Lanes implements change.Store. The scan normally excludes the given lane. The zero Place is an exception: it means
-// "from the beginning", so every lane is visited.
+// Lanes implements change.Store. It starts after the given lane. Pass the zero Place to visit all lanes.
 func (d *DB) Lanes(q change.QID, after change.Place, visit func(p change.Place, value []byte) bool) error {
 	if err := checkPlace(after); err != nil {
 		return err

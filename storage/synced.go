@@ -11,9 +11,13 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// The SYNCED file records how much of the manifest and the WALs has been fsynced, which lets Open distinguish
-// damage from an interrupted write. Lengths are recorded only after their fsync, so every past version of the
-// file holds valid lower bounds, and updates need no fsync of their own. FORMAT.md describes the layout.
+// The SYNCED file records how many bytes of the manifest and of each WAL have been fsynced. Unreadable data within that
+// length is damage. Beyond it, the cause may be just a write that a crash interrupted.
+//
+// Updates to the SYNCED file need no fsync of their own. A length is recorded only after its data is durable, so losing
+// an update merely leaves a smaller length that is still true.
+//
+// FORMAT.md describes the layout.
 const (
 	syncedName       = "SYNCED"
 	syncedVersion    = 1
@@ -151,8 +155,8 @@ func (t *syncTracker) switchManifest() {
 func (t *syncTracker) writeLocked() {
 	b := t.lengths.encode(&t.buf)
 	if t.mapped != nil {
-		// An I/O error on a memory-mapped file causes a memory fault, so recover from it. This happens, for example,
-		// when a copy-on-write file system is full.
+		// An I/O error on a memory-mapped file causes a memory fault, which normally crashes the process. A full
+		// copy-on-write file system can cause one. Turn the fault into a panic and ignore it.
 		defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 		defer func() { _ = recover() }()
 		copy(t.mapped, b)

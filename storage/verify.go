@@ -76,8 +76,8 @@ func liveTables(db *pebble.DB) (names []string, err error) {
 	return names, err
 }
 
-// verifyTables checks all live tables, bypassing the block cache, and stops at the first error. It calls pace
-// after each block, which can delay or cancel the check.
+// verifyTables checks all tables in use and stops at the first error. It reads the files directly, bypassing Pebble's
+// cache. The pace callback runs after each block. It can sleep to slow the check, or return an error to cancel it.
 func verifyTables(db *pebble.DB, fs vfs.FS, dir string, pace func(bytes int) error) error {
 	names, err := liveTables(db)
 	for _, name := range names {
@@ -107,8 +107,8 @@ func isUnreadable(err error) bool {
 	return isCorruption(err) || errors.Is(err, os.ErrNotExist) || errors.Is(err, syscall.EIO)
 }
 
-// verifyTable checks the checksums of one table. Unlike Pebble's ValidateBlockChecksums, it includes value
-// blocks, can be paced, and does not spend time on decompression.
+// verifyTable verifies the checksums of one table file. It has three advantages over Pebble's ValidateBlockChecksums:
+// it also checks value blocks, it skips decompression, and the pace callback can limit its read rate.
 func verifyTable(fs vfs.FS, path string, pace func(bytes int) error) error {
 	f, err := fs.Open(path)
 	if err != nil {
@@ -138,8 +138,8 @@ func verifyTable(fs vfs.FS, path string, pace func(bytes int) error) error {
 	return nil
 }
 
-// readLayout reads and verifies a table's footer, properties and indexes. Closing f is enough to release the returned
-// reader.
+// readLayout reads and verifies a table's footer, properties and indexes. The caller must close f, but need not close
+// the returned reader.
 func readLayout(f vfs.File) (*sstable.Reader, *sstable.Layout, error) {
 	readable, err := sstable.NewSimpleReadable(f)
 	if err != nil {

@@ -100,8 +100,10 @@ func (w *watcher) onExhausted(err error) {
 	w.wake()
 }
 
-// allowCompaction reports whether a compaction may start. On an almost full disk, the WAL and flushes need the
-// remaining space. One compaction per compactionProbeDelay is still allowed, because it might free space.
+// allowCompaction reports whether a compaction may start.
+//
+// On an almost full disk, it refuses, to leave the remaining space for the WAL and flushes. A compaction might free
+// space, though, so one is still allowed every few seconds; see compactionProbeDelay.
 func (w *watcher) allowCompaction() bool {
 	usage, err := w.db.opts.FS.GetDiskUsage(w.db.opts.Dir)
 	if err != nil {
@@ -125,8 +127,8 @@ func (o *Options) watermark(total uint64) uint64 {
 	return mark
 }
 
-// isFull reports whether the disk is full. It queries the file system, because another process may have
-// filled it since the last check.
+// isFull reports whether the disk is full. If the last check found enough space, it checks again, because another
+// process may have filled the disk since then.
 func (w *watcher) isFull() bool {
 	if w.full.Load() {
 		return true
@@ -151,8 +153,8 @@ func (w *watcher) checkDisk() int64 {
 	w.total.Store(usage.TotalBytes)
 	left := int64(usage.AvailBytes) - int64(mark)
 	full := w.full.Load()
-	// If a write recently ran out of space, treat the disk as full even if it now has free space. A failed compaction
-	// deletes its output, but the retry will use that space again.
+	// If a write recently ran out of space, treat the disk as full even if it now has free space. That space may be
+	// free only briefly: a failed compaction deletes its output, and then writes it again when it retries.
 	noSpaceAt := w.noSpaceAt.Load()
 	ranOut := noSpaceAt > 0 && w.checkedAt.Load()-noSpaceAt < int64(noSpaceHold)
 	switch {
@@ -172,9 +174,10 @@ func (w *watcher) checkDisk() int64 {
 	return left
 }
 
-// checkLog flushes the memtables when the WAL has grown too large to replay quickly. While the disk is full, it also
-// flushes periodically, because deletes free space only after a flush and a compaction. Publishes are rejected in that
-// state, so the WAL might never reach the size limit.
+// checkLog flushes the memtables in two situations:
+//   - The WAL has grown too large to replay quickly.
+//   - The disk is full, and a periodic flush is due. Deletes free space only after a flush and a compaction.
+//     Publishes are being rejected, so the WAL might never grow enough to trigger that flush.
 func (w *watcher) checkLog() {
 	if w.db.opts.Memory || w.db.Err() != nil {
 		return

@@ -66,8 +66,8 @@ func sharedEdits() *change.Change {
 // sharedEditsHex is the stored form of sharedEdits.
 const sharedEditsHex = "0280a0abfef9620313a09f808080c001b29f808080c0010501626f6479140002010415f70ac109"
 
-// everyEditHex is the golden encoding of everyEdit. Changing it makes existing logs unreadable, so increase
-// the format version instead.
+// everyEditHex is the expected encoding of everyEdit. Do not edit it to make a test pass: a different encoding would
+// make existing logs unreadable. Add a new format version instead.
 const everyEditHex = "0180a0abfef96214018e80808080c00100d08f808080c001067265636f7264010003e0a499ffbc31020101028b80808080c0" +
 	"010109d38f808080c001039680808080c00102fedcba9876543210cc8f808080c00101e0d403d00f0302deadbeef040002fe" +
 	"dcba987654321000010409000600050003017b7d06000700066f7264657273080b6f72646572732e6669666f090003010203" +

@@ -226,8 +226,8 @@ func FuzzMatches(f *testing.F) {
 	})
 }
 
-// BenchmarkMatch searches a million per-device filters, a quarter of them with wildcards, and two broad
-// filters.
+// BenchmarkMatch matches a topic against a million filters, one per device. A quarter of them have wildcards. The tree
+// also holds two broad filters.
 func BenchmarkMatch(b *testing.B) {
 	const filters = 1_000_000
 	var tree match.Tree[int32]

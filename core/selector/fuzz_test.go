@@ -65,8 +65,8 @@ func FuzzLike(f *testing.F) {
 	f.Add("_%_", "äö")
 	f.Add("x%b_d%__%z", "xabcdbbddyzz")
 	f.Add("%a__ä%", "aaaaäa")
-	// These patterns need several machine words of search state, and the text almost matches at every
-	// position.
+	// These are worst cases for LIKE. The patterns are too long for the matcher's state to fit in one machine word, and
+	// the text almost matches at every position.
 	f.Add("%"+strings.Repeat("a_", 64)+"b%", strings.Repeat("a", 5000)+"b")
 	f.Add("%"+strings.Repeat("a_", 250)+"b%", strings.Repeat("a", 5000))
 	f.Fuzz(func(t *testing.T, text, s string) {

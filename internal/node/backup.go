@@ -36,7 +36,8 @@ type backups struct {
 
 	creating sync.Mutex // serializes Create
 
-	// removing serializes Delete. It is a separate lock because a deletion may free space that Create needs.
+	// removing allows one Delete at a time. Delete does not share Create's lock, because a running Create may need the
+	// disk space that Delete frees.
 	removing sync.Mutex
 }
 

@@ -11,9 +11,11 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// Check validates a configuration as [Run] does and joins all errors, but does not read the files that the
-// configuration refers to. It overwrites the plugins' settings, so the plugins must not belong to a running
-// node; [Node.Reload] does its own validation.
+// Check validates a configuration as [Run] does, and returns all errors together. It does not read the files that the
+// configuration refers to.
+//
+// Check overwrites the plugins' settings, so do not pass the plugins of a running node. There is no need to call it
+// before [Node.Reload], which does its own validation.
 func Check(l *configs.Loaded, list []plugins.Plugin) error {
 	_, err := configure(l, list, slog.Default())
 	return err
@@ -24,7 +26,8 @@ func configure(l *configs.Loaded, list []plugins.Plugin, log *slog.Logger) (*plu
 	return s, errors.Join(err, l.Check(s.frontends), checkListeners(l, s), checkQueues(l.Config, s.policy()))
 }
 
-// checkListeners verifies that listener names are unique and that each listener passes checkExposure.
+// checkListeners verifies that listener names are unique, and that each listener is allowed to bind its address; see
+// checkExposure.
 func checkListeners(l *configs.Loaded, s *pluginSet) error {
 	var errs []error
 	owners := map[string]string{adminListener: "the admin API", adminTLSListener: "the admin API"}

@@ -27,7 +27,7 @@ func (n *Node) openReplica() error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	// The log server does not lock its files, so lock the whole directory.
+	// The NATS server that stores the replication log does not lock its files, so lock the whole data directory.
 	lock, err := pebble.LockDirectory(dir, vfs.Default)
 	if err != nil {
 		return fmt.Errorf("%s: %w: %w", dir, storage.ErrLocked, err)

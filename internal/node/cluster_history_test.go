@@ -28,10 +28,11 @@ func (c *testCluster) verifyStatus() int {
 	return res.StatusCode
 }
 
-// Everything except node a's store is restored from an older copy, so only node a has the latest writes. Node b becomes
-// the primary and writes until the log is trimmed past node a's position. Node a now seems to be merely behind, but it
-// must not replace its store with a snapshot from node b. A later reseed from node a must not delete node b's store
-// either, because each store has writes that the other lacks.
+// A store must never be discarded while it holds the only copy of some writes. The test has four steps:
+//  1. All data except node a's store is restored from an older copy. Only node a now has the latest writes.
+//  2. Node b becomes the primary, and writes until the log is trimmed past node a's position.
+//  3. Node a now looks like a lagging standby, but it must not replace its store with a snapshot from node b.
+//  4. The cluster is reseeded from node a. Node b's store must be kept, because it has writes that node a lacks.
 func TestOlderStateDoesNotOverwriteNewerStore(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)

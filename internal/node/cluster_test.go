@@ -228,8 +228,8 @@ func TestPrimarySurvivesLogLeaderRestart(t *testing.T) {
 	c := startCluster(t)
 	primary := c.primary()
 	c.send(primary, "one")
-	// The primary retains the log records after the position that each broker reports as durable. A broker must
-	// therefore report its real position, not 0, even while it is stopping.
+	// Each broker reports how much of the log it has stored durably, and the primary trims only up to that position. A
+	// broker must therefore keep reporting its real position, not 0, while it is stopping.
 	var zeroReports atomic.Int32
 	unsubscribe, err := (*internal.Node)(c.nodes[primary]).Replica().SubscribeReports(func(r cluster.Report) {
 		if r.Stopping && r.Node != "c" && r.Durable == 0 {
@@ -433,9 +433,10 @@ func TestStatusNamesMissingLogMembers(t *testing.T) {
 	}
 }
 
-// One broker is offline and misses a write. The other broker and the witness then lose their copies of the log. The
-// only remaining copy also lacks the write, so it matches the outdated broker's store. Even so, that broker must not
-// become the primary or accept a reseed.
+// A broker that missed a write must not become the primary or accept a reseed, even if it looks up to date:
+//  1. The broker is offline during a write.
+//  2. The other broker and the witness lose their copies of the log.
+//  3. The only remaining log also lacks the write, so it matches the outdated broker's store.
 func TestStaleBrokerCannotLeadOrReseed(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
@@ -462,9 +463,11 @@ func TestStaleBrokerCannotLeadOrReseed(t *testing.T) {
 	c.expectMessages(older, "one", "two")
 }
 
-// A reseed first records a new log generation in the store and then creates the new log. The test simulates a crash
-// between these steps. After the restart, the node must finish the reseed, even if the previous generation's stream
-// reserves all of the log's capacity.
+// A reseed first records a new log generation in the store, and then creates the new log. The test simulates a crash
+// between these steps.
+//
+// After the restart, the node must finish the reseed, even if the old log still reserves all the space allowed for
+// logs.
 func TestReseedResumesAfterCrash(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
@@ -546,8 +549,8 @@ func TestForeignDataDirectoryIsRejected(t *testing.T) {
 	_ = startError(t, broker.Data(member), in("b"), quiet)
 }
 
-// If the relay address has no host, the relay must listen on the gossip host, where other nodes can reach it. The host
-// of the client listeners would be wrong, because it may be reachable only locally.
+// If the relay's address is just a port, the relay must listen on the same host as cluster gossip, which other nodes
+// can reach. It must not use the host of the client listeners, which may be reachable only locally.
 func TestRelayDefaultsToGossipHost(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("requires multiple loopback addresses")

@@ -43,7 +43,7 @@ func (r *connRegistry) track(p *plugin, c plugins.Conn) (untrack func()) {
 	}
 }
 
-// linkLocked makes a and b neighbors. Either may be nil, meaning that end of the list.
+// linkLocked links b directly after a. If a is nil, b becomes the head. If b is nil, a becomes the tail.
 func (r *connRegistry) linkLocked(a, b *connEntry) {
 	if a == nil {
 		r.head = b

@@ -40,7 +40,8 @@ func CheckFiles(c configs.Config, list []plugins.Plugin) (warnings []string, err
 	return f.warnings(s), err
 }
 
-// openFiles reads the node's files and asks the plugins to check theirs. It reports every failure, wrapping ErrFile.
+// openFiles reads the files named in the node's configuration, and asks each plugin to check its own files. The error
+// lists every failure and wraps ErrFile.
 func openFiles(c configs.Config, s *pluginSet, log *slog.Logger) (f *files, err error) {
 	f = &files{aclPath: c.ACLFile}
 	var errs []error

@@ -27,7 +27,8 @@ func newBuildInfo(version, revision string) prometheus.Collector {
 // nodeCollector reads the metrics of the store, the engine's hooks and the cluster on each scrape.
 type nodeCollector struct{ node *Node }
 
-// Describe sends nothing, because the set of metrics changes with the node's role.
+// Describe declares no metrics, which tells Prometheus to accept whatever Collect sends. A fixed list would not work,
+// because the metrics change with the node's role.
 func (nodeCollector) Describe(chan<- *prometheus.Desc) {}
 
 func (c nodeCollector) Collect(ch chan<- prometheus.Metric) {

@@ -92,8 +92,11 @@ func (n *Node) Client() *core.Client {
 	return t.engine.Client(core.Principal{Broker: true})
 }
 
-// Reload rereads the TLS and ACL files, from their original paths, and passes the plugins their sections of c.
-// Other settings are only validated. If validation fails, nothing changes.
+// Reload validates c and, if it is valid, does two things:
+//   - It rereads the TLS and ACL files from the paths that the node was started with.
+//   - It passes each plugin its section of c.
+//
+// Other settings in c do not take effect.
 func (n *Node) Reload(c configs.Config) error {
 	for _, p := range n.plugins.all {
 		if n.config.Section(p.name) != nil && c.Section(p.name) == nil {

@@ -373,9 +373,10 @@ func BenchmarkStart(b *testing.B) {
 	}
 }
 
-// In development mode, sending to a missing queue creates it. GetQueueUrl does not, so an application that falls back
-// to CreateQueue can still set its own attributes. A deleted queue's name can be reused immediately. Explicit settings
-// override these defaults.
+// Development mode has these defaults, which explicit settings override:
+//   - Sending to a missing queue creates it.
+//   - GetQueueUrl does not create a queue, so an application can still call CreateQueue with its own attributes.
+//   - A deleted queue's name can be reused immediately.
 func TestDevModeDefaults(t *testing.T) {
 	node := run(t, broker.Edit(func(c *configs.Config) { c.Dev = true }))
 	client, name := sqsClient(node), new("orders")

@@ -38,7 +38,7 @@ func (o *Options) config() (configs.Config, error) {
 		if err := edit(&c); err != nil {
 			return c, err
 		}
-		c = c.With(Sections(o.Plugins)...) // copy c, because the edit may have assigned a Config that the caller still uses
+		c = c.With(Sections(o.Plugins)...) // make a copy: the edit may have set c to a Config that the caller still uses
 	}
 	return c, nil
 }

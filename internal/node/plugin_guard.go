@@ -125,7 +125,8 @@ func (r pluginRegistry) MustRegister(list ...prometheus.Collector) {
 	}
 }
 
-// Gather recovers from panics that guardedCollector misses: a GaugeFunc's callback, for example, runs after Collect.
+// Gather reads the plugin's metrics and turns a panic into an error. Guarding Collect is not enough, because some
+// plugin code, such as a GaugeFunc's callback, runs after Collect has returned.
 func (r pluginRegistry) Gather() (families []*dto.MetricFamily, err error) {
 	err = r.plugin.run("Metric.Write", func() (err error) {
 		families, err = r.registry.Gather()
@@ -143,8 +144,8 @@ type guardedCollector struct {
 
 func (g guardedCollector) Describe(ch chan<- *prometheus.Desc) {
 	if err := g.plugin.do("Collector.Describe", func() { g.inner.Describe(ch) }); err != nil {
-		// Describe panicked, so make the registration fail by sending a metric with an empty name. The usual way,
-		// NewInvalidDesc, would crash WrapCollectorWithPrefix.
+		// The plugin's Describe panicked, so its registration must fail. Prometheus rejects a metric with an empty
+		// name, so send one. The usual way is NewInvalidDesc, but WrapCollectorWithPrefix crashes on that.
 		ch <- prometheus.NewDesc("", err.Error(), nil, nil)
 	}
 }

@@ -65,9 +65,12 @@ func checkPluginName(name string) error {
 	return nil
 }
 
-// checkPluginMethods rejects a plugin that implements none of the role interfaces, or that has a missing or mistyped
-// method of a plugin interface. Hooks are found by type assertion, so such a mistake would silently disable the hook.
-// For an authenticator, that would admit every client.
+// checkPluginMethods rejects a plugin in two cases:
+//   - It has no role, such as Frontend or Authenticator.
+//   - It almost implements a plugin interface, but a method is missing or has the wrong signature.
+//
+// The node finds hooks by type assertion, so it would otherwise ignore the faulty hook silently. If it ignored an
+// authenticator, it would admit every client.
 func checkPluginMethods(p plugins.Plugin) error {
 	roles := []reflect.Type{
 		reflect.TypeFor[plugins.Frontend](), reflect.TypeFor[plugins.Authenticator](), reflect.TypeFor[plugins.Runner](),
@@ -92,8 +95,8 @@ func checkPluginMethods(p plugins.Plugin) error {
 	return nil
 }
 
-// checkComplete detects a partly implemented interface. It fails if t shares a method name with iface but does not
-// implement iface.
+// checkComplete returns an error if type t has a method named like one of the interface's, but does not implement the
+// whole interface.
 func checkComplete(t, iface reflect.Type) error {
 	if t.Implements(iface) {
 		return nil

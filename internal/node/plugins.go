@@ -28,7 +28,7 @@ type pluginSet struct {
 	reserved  []string  // reserved queue name prefixes
 	auth      plugins.Chain
 
-	// Set by init, which is not called on a witness.
+	// The plugins' admin routes and metrics are filled in by pluginSet.init. They stay empty on a witness.
 	routes  map[string]http.Handler // by plugin name
 	metrics prometheus.Gatherers
 
@@ -36,8 +36,9 @@ type pluginSet struct {
 	running []*plugin  // initialized and not yet closed
 }
 
-// newPluginSet copies each plugin's section of c into the plugin and determines which plugins are enabled. It returns a
-// set even on error, so that the caller can go on to report other configuration errors.
+// newPluginSet gives each plugin its settings from c and determines which plugins are enabled.
+//
+// The result is usable even if there is an error, so that the caller can look for further configuration errors.
 func newPluginSet(c configs.Config, list []plugins.Plugin, log *slog.Logger) (*pluginSet, error) {
 	s := &pluginSet{routes: map[string]http.Handler{}}
 	c = c.With(Sections(list)...)
@@ -86,12 +87,12 @@ func (s *pluginSet) add(p *plugin, c configs.Config) error {
 	return nil
 }
 
-// policy returns the combined queue policy of all plugins. It includes disabled plugins, because stored queue
-// attributes apply regardless of which frontends are running.
+// policy combines the QueuePolicy of every plugin that has one. Disabled plugins are included, because a queue's stored
+// attributes apply even when the frontend that set them is not running.
 func (s *pluginSet) policy() plugins.QueuePolicy { return queuePolicies(s.all) }
 
-// init initializes the enabled plugins, giving each its own copy of host with the plugin-specific services
-// filled in. It stops at the first failure.
+// init initializes the enabled plugins and stops at the first failure. Each plugin gets its own copy of the Host,
+// because some services, such as the metrics registry, are separate for each plugin.
 func (s *pluginSet) init(host plugins.Host, conns *connRegistry) error {
 	host.Auth, host.AuthRequired = s.auth, len(s.auth) > 0
 	for _, p := range s.enabled {

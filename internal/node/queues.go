@@ -102,8 +102,8 @@ func (p provisioner) createQueue(ctx context.Context, q configs.Queue) error {
 	}
 	present, created, err := p.client.Declare(ctx, q.Name, cfg)
 	if errors.Is(err, core.ErrDeadLetterQueue) {
-		// The dead-letter queue does not accept this queue as a source. A client may have changed the dead-letter
-		// queue's policy. Only log the error, because clients must not be able to prevent startup.
+		// This queue is not allowed to use its dead-letter queue, perhaps because a client changed that queue's policy.
+		// A client must not be able to prevent startup, so only log the error.
 		p.log.Error("cannot create configured queue", "queue", q.Name, "error", err)
 		return nil
 	}

@@ -78,8 +78,8 @@ func TestRedriveAllowPolicyAppliesToAllAPIs(t *testing.T) {
 	if got := errorCode(err); got != "InvalidParameterValue" {
 		t.Errorf("automatic queue creation returned %v, want InvalidParameterValue", err)
 	}
-	// Change the policy of "some" to deny all queues. Queue "in" already uses it as a dead-letter queue, and updates to
-	// the other settings of "in" must still succeed.
+	// A stricter policy must not block updates to a queue that already uses the dead-letter queue. Make dead-letter
+	// queue "some" deny all queues, and then update its existing source, queue "in".
 	if _, err := c.Configure(t.Context(), "some", func(cfg *core.QueueConfig) error {
 		cfg.Attributes = config(t, node, "none").Attributes
 		return nil
@@ -89,9 +89,10 @@ func TestRedriveAllowPolicyAppliesToAllAPIs(t *testing.T) {
 	rest("PATCH", "/in", `{"delay":"2s"}`, http.StatusOK)
 }
 
-// A configured queue names a dead-letter queue whose RedriveAllowPolicy does not allow it. If that policy is also in
-// the configuration, startup fails. If the policy exists only in the store, a client may have set it. The node then
-// starts, logs an error and does not create the source queue.
+// A configured queue names a dead-letter queue whose RedriveAllowPolicy rejects it. The outcome depends on where the
+// policy comes from:
+//   - If it is in the configuration, startup fails.
+//   - If it is only in the store, a client may have set it. The node logs an error and starts without the new queue.
 func TestRedriveAllowPolicyAtStartup(t *testing.T) {
 	err := startError(t, broker.Edit(func(c *configs.Config) {
 		c.Queues = []configs.Queue{source("a", "dead"), dlqAllowing("dead", "b"), source("b", "dead")}

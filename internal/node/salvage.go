@@ -25,8 +25,9 @@ type SalvageReport struct {
 	Notes  []string             `json:"notes"`
 }
 
-// withStoppedStore locks dir and calls the given function with the paths of the store and the replication log. The
-// directory is either a cluster broker's data directory or a store. For a store, the log path is empty.
+// withStoppedStore locks dir and calls the given function with the paths of the store and the replication log.
+//
+// A cluster broker's data directory contains both. If dir is itself a store, the log path is empty.
 func withStoppedStore(dir string, use func(store, log string) error) error {
 	if _, err := os.ReadDir(dir); err != nil {
 		return err
@@ -63,9 +64,10 @@ func VerifyStore(ctx context.Context, dir string) error {
 	})
 }
 
-// Salvage copies all readable data in dir to a new standalone store. It accepts the same source directories as
-// VerifyStore and does not modify them. The output directory must be absent or empty. The new store is moved there only
-// once it is complete.
+// Salvage copies all readable data in dir to a new standalone store. It does not modify dir, which can be any directory
+// that VerifyStore accepts.
+//
+// The output directory must be absent or empty. The new store appears there only once it is complete.
 func Salvage(ctx context.Context, dir, out string, logger *slog.Logger) (report SalvageReport, err error) {
 	err = withStoppedStore(dir, func(store, log string) error {
 		out, err := prepareOutput(dir, out)

@@ -153,8 +153,8 @@ func (s *store) DiskFull() bool {
 	return s.diskFull != nil
 }
 
-// checkSpace reports whether producers are blocked. It never fails the readiness check, because consumers
-// must still reach a full node in order to free space.
+// checkSpace is a readiness check that reports whether producers are blocked for lack of space. It never returns an
+// error: a full node must stay ready, so that consumers can connect and free space.
 func (s *store) checkSpace() (string, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

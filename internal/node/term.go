@@ -18,8 +18,8 @@ const blockedTimeout = 10 * time.Second
 
 var errBlocked = errors.New("a plugin is still blocked after the end of the term; hooks must return when their context is canceled")
 
-// term is one period in which the node serves clients: an engine, and the frontends and runners that use it.
-// It implements replica.Term.
+// term represents one period in which the node serves clients. It holds the engine for that period, and tracks the
+// frontends and Runner plugins that use it. It implements replica.Term.
 type term struct {
 	node      *Node
 	engine    *core.Engine
@@ -46,7 +46,9 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	return t, nil
 }
 
-// Start implements replica.Term. Its argument provides listeners for the connections that standbys relay to this node.
+// Start implements replica.Term. Standbys relay their clients' connections to this node. The callback takes the name of
+// a client listener and returns the net.Listener on which those connections arrive.
+//
 // A standalone node passes nil, and Start then cannot fail.
 func (t *term) Start(relayed func(listener string) (net.Listener, error)) (err error) {
 	n := t.node
@@ -97,8 +99,8 @@ func (t *term) Wait(ctx context.Context) error {
 	case <-db.Failed():
 		return db.Err()
 	case err := <-t.failed:
-		// Losing the primary lease fails the engine, which can make a frontend fail too. Prefer the engine's error: it
-		// turns the node into a standby, whereas the frontend's error would stop the node.
+		// When the node loses the primary lease, the engine fails, and a frontend may fail as a result. Return the
+		// engine's error if there is one, so that the node becomes a standby. A frontend's error would stop the node.
 		return cmp.Or(t.engine.Err(), err)
 	}
 }
@@ -109,8 +111,10 @@ func (t *term) Stop(cause error, graceful bool) error {
 	return joinCloseError(cause, t.close())
 }
 
-// drain stops the frontends and runners and waits for them. In a graceful stop, they may send pending responses until
-// the drain.timeout setting expires. If they are still running, drain closes the engine to fail their calls.
+// drain stops the frontends and Runner plugins and waits for them.
+//
+// In a graceful stop, they get the time set by drain.timeout to send pending responses. If they are still running after
+// that, drain closes the engine, so that their calls to it return errors.
 func (t *term) drain(graceful bool) {
 	t.engine.Drain()
 	t.cancel()
@@ -137,9 +141,10 @@ func (t *term) drain(graceful bool) {
 	t.awaitPlugins(drained)
 }
 
-// awaitPlugins waits until the channel is closed. If that takes longer than blockedTimeout, it stops the node. A
-// blocked plugin would otherwise prevent shutdown and handover, and a new term cannot start while the old one is still
-// running.
+// awaitPlugins waits for the plugins to stop, which is signaled by closing the channel.
+//
+// A stuck plugin would block shutdown, handover and the start of the next term. If the wait exceeds blockedTimeout, the
+// whole node is therefore stopped.
 func (t *term) awaitPlugins(done <-chan struct{}) {
 	for range blockedTimeout / time.Second { // wait in 1 s steps, so that a long process pause counts as only 1 s
 		select {

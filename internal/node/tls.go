@@ -18,8 +18,10 @@ import (
 // certificateCheckInterval is the minimum time between checks for changed files.
 const certificateCheckInterval = 5 * time.Second
 
-// certificates holds the server certificate and client CAs of the TLS listeners. Handshakes trigger the check
-// for changed files, so an idle node does not poll. Changes affect only new connections.
+// certificates holds the server certificate and client CAs of the TLS listeners.
+//
+// It reloads them when their files change, which affects only new connections. The files are checked during TLS
+// handshakes, so an idle node does not poll.
 type certificates struct {
 	files    configs.TLS
 	log      *slog.Logger
@@ -76,8 +78,8 @@ func (cs *certificates) current() *tls.Config {
 	return cs.config
 }
 
-// renew reloads changed files. If they are invalid, perhaps halfway through a rotation, it keeps the previous
-// certificates until the files change again.
+// renew reloads the certificate files after they have changed. They may be invalid, for example if only one of them has
+// been replaced so far. The previous certificates then stay in use until the files change again.
 func (cs *certificates) renew(states []fileState) {
 	if err := cs.reload(); err != nil {
 		cs.log.Error("certificate reload failed; keeping the previous certificates", "error", err)

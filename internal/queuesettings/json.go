@@ -15,7 +15,7 @@ import (
 	"github.com/leasemq/broker/configs"
 )
 
-// formerKeys maps keys to their former names in the REST API, which are still accepted as input.
+// formerKeys maps the current name of each renamed setting to its old name. The REST API still accepts the old names.
 func formerKeys() map[string]string {
 	return map[string]string{
 		"max_message_size":         "max_message_bytes",

@@ -15,8 +15,10 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// Settings holds some or all of a queue's settings by key, such as "dead_letter.queue". Each value has the type of its
-// field in [configs.Queue], or T if the field is a *T. Maps and slices are shared and must not be modified.
+// Settings holds some or all of a queue's settings by key, such as "dead_letter.queue".
+//
+// Each value has the type of the matching field in [configs.Queue], without the pointer: a *int field gives an int.
+// Maps and slices are shared and must not be modified.
 type Settings map[string]any
 
 // AttributeSetter validates and replaces a queue's protocol-specific attributes. If it is nil, they are stored
@@ -29,8 +31,10 @@ type enum struct {
 	names []string // indexed by value
 }
 
-// engineFields returns pointers to the fields of c, indexed by setting key. Fields with named values are wrapped in an
-// enum. The "fifo" and "priority" settings have no entry, because together they determine c.Kind.
+// engineFields maps each setting key to a pointer to the matching field of c. If a setting is a choice of names, such
+// as "reject" or "drop-oldest", the pointer is wrapped in an enum.
+//
+// The "fifo" and "priority" settings have no entry, because they share one field, c.Kind.
 func engineFields(c *core.QueueConfig) map[string]any {
 	overflow := []string{"reject", "drop-oldest"}
 	if c.Kind == core.KindMemory {
@@ -109,8 +113,9 @@ func (s Settings) NewConfig(name string, setAttributes AttributeSetter) (core.Qu
 	return c, err
 }
 
-// Apply copies s to c, replacing maps and lists rather than merging them. After an error, c may be partly
-// updated. Ranges are not checked here; the engine checks them when it stores c.
+// Apply copies the settings to c. Maps and lists are replaced, not merged. After an error, c may be partly updated.
+//
+// Apply does not check that values are within their limits. The engine does that when it stores c.
 func (s Settings) Apply(c *core.QueueConfig, setAttributes AttributeSetter) error {
 	old, fields := *c, engineFields(c)
 	for _, key := range slices.Sorted(maps.Keys(s)) {
@@ -129,16 +134,18 @@ func (s Settings) Apply(c *core.QueueConfig, setAttributes AttributeSetter) erro
 			reflect.ValueOf(field).Elem().Set(reflect.ValueOf(s[key]))
 		}
 	}
-	// Validate attributes only if they changed. Stored ones may have been accepted under another version's or
-	// frontend's rules, and must not block an update of other settings.
+	// The stored attributes may be invalid under the current rules, if another broker version or frontend set them.
+	// That must not block an update of other settings, so validate attributes only if they changed.
 	if setAttributes == nil || maps.Equal(c.Attributes, old.Attributes) {
 		return nil
 	}
 	return setAttributes(c, c.Attributes)
 }
 
-// Differences describes how a queue's current configuration (have) differs from the requested one (want), for
-// the keys in s. The values in s are not compared directly, because Apply normalizes attributes.
+// Differences lists how a queue's current configuration (have) differs from the requested one (want).
+//
+// It uses s only to choose which settings to compare. The requested values come from want, because Apply has normalized
+// the attributes there.
 func (s Settings) Differences(have, want core.QueueConfig) (out []string) {
 	haveValues, wantValues := Of(have), Of(want)
 	for _, f := range configs.QueueFields() {

@@ -1,8 +1,7 @@
-// Package jsonschema is an interceptor that rejects message bodies that fail the JSON Schema configured for
-// their destination.
+// Package jsonschema is a plugin that validates message bodies against a JSON Schema and rejects invalid ones.
 //
-// Rules match the destination of the publish. Copies that reach a queue through a topic binding, a route,
-// dead-lettering or a move task are not checked against that queue's rules.
+// The schema is chosen by the queue or topic that the client publishes to. A message can reach another queue through a
+// topic binding, a route, dead-lettering or a move task. It is not checked against that queue's schema.
 package jsonschema
 
 import (

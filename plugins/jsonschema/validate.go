@@ -11,8 +11,11 @@ import (
 	"github.com/santhosh-tekuri/jsonschema/v6"
 )
 
-// Limits on the JSON in a message body. Without them, a small message could be expensive to validate: the validator
-// recurses, keeps an error for every failing value, and expands numbers such as 1e999999 to full precision.
+// These limits on a message's JSON keep validation cheap. Even a small message could otherwise be expensive, because
+// the validator:
+//   - recurses into nested values,
+//   - keeps an error for every invalid value, and
+//   - expands numbers such as 1e999999 to full precision.
 const (
 	maxDepth          = 64
 	maxValues         = 100_000
@@ -37,8 +40,8 @@ func (p *Plugin) validate(schema *jsonschema.Schema, body []byte) error {
 	if err := schema.Validate(document); !errors.As(err, &violation) {
 		return err
 	}
-	// The validator returns a tree of errors. Report only one leaf, because the tree can be huge and its root error
-	// contains the path of the schema file.
+	// The validator returns a tree of errors. Report only one leaf: the whole tree can be huge, and its root would
+	// reveal the path of the schema file.
 	for len(violation.Causes) > 0 {
 		violation = violation.Causes[0]
 	}

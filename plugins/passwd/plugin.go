@@ -72,8 +72,9 @@ func readUsers(path string) (*Users, error) {
 	return users, nil
 }
 
-// Authenticate implements [plugins.Authenticator]. For an unknown user it returns [plugins.ErrSkip], but still hashes
-// the password first, so that response times do not reveal which users exist.
+// Authenticate implements [plugins.Authenticator]. It returns [plugins.ErrSkip] for an unknown user.
+//
+// The password is hashed even then, so that response times do not reveal which users exist.
 func (p *Plugin) Authenticate(_ context.Context, c plugins.Credentials) (core.Principal, error) {
 	switch users := p.users.Load(); {
 	case c.User != "" && users.Verify(c.User, c.Password):

@@ -29,9 +29,11 @@ func NewHost(chain ...plugins.Authenticator) plugins.Host {
 	}
 }
 
-// Init validates the plugin's settings and initializes the plugin with [NewHost]. It returns a handler for the plugin's
-// admin routes and a registry of its metrics. Unlike on a real node, routes have no /api/v1/plugins/NAME prefix and
-// metrics have no broker_NAME_ prefix. A plugin that implements [io.Closer] is closed when the test ends.
+// Init validates the plugin's settings and initializes the plugin with [NewHost]. If the plugin implements [io.Closer],
+// it is closed when the test ends.
+//
+// Init returns a handler for the plugin's admin routes and a registry of its metrics. Unlike on a real node, routes
+// have no /api/v1/plugins/NAME prefix and metrics have no broker_NAME_ prefix.
 func Init(t testing.TB, p plugins.Plugin, chain ...plugins.Authenticator) (http.Handler, *prometheus.Registry) {
 	t.Helper()
 	if p.Name() == "" {
