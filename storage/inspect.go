@@ -179,6 +179,8 @@ func checkLength(name string, scan recordScan, synced int64, err error) error {
 	switch {
 	case errors.Is(err, os.ErrNotExist):
 		return corruptf("%s is missing", name)
+	case isUnreadable(err):
+		return corruptf("%s: %w", name, err)
 	case err == nil && scan.intactEnd < synced:
 		return corruptf("%s is damaged or truncated at byte %d of at least %d", name, scan.intactEnd, synced)
 	}

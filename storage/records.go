@@ -3,9 +3,11 @@ package storage
 import (
 	"bytes"
 	"encoding/binary"
+	"errors"
 	"hash/crc32"
 	"io"
 	"math/bits"
+	"syscall"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
@@ -48,18 +50,23 @@ func scanRecords(fs vfs.FS, path string, walNum uint64, visit func(logRecord)) (
 		return recordScan{}, err
 	}
 	defer f.Close()
+	info, err := f.Stat()
+	if err != nil {
+		return recordScan{}, err
+	}
 	s := recordScanner{visit: visit}
 	if walNum != 0 {
 		s.walNum = binary.LittleEndian.AppendUint32(nil, uint32(walNum))
 		s.trailer = binary.LittleEndian.AppendUint32([]byte{0, 0, 0, 0, 0, 0, 5}, uint32(walNum+1))
 	}
 	block, zeros := make([]byte, recordBlockBytes), make([]byte, recordBlockBytes)
-	for offset := int64(0); ; offset += recordBlockBytes {
-		n, err := io.ReadFull(f, block)
+	var badSector error
+	for offset := int64(0); offset < info.Size(); offset += recordBlockBytes {
+		n, err := f.ReadAt(block, offset)
 		switch {
-		case err == io.EOF:
-			return s.recordScan, nil
-		case err != nil && err != io.ErrUnexpectedEOF:
+		case errors.Is(err, syscall.EIO): // the later blocks may still be readable
+			s.gap, s.inRecord, badSector = true, false, err
+		case err != nil && err != io.EOF:
 			return s.recordScan, err
 		case bytes.Equal(block[:n], zeros[:n]):
 			s.gap, s.inRecord = true, false
@@ -67,6 +74,7 @@ func scanRecords(fs vfs.FS, path string, walNum uint64, visit func(logRecord)) (
 			s.scanBlock(block[:n], offset)
 		}
 	}
+	return s.recordScan, badSector
 }
 
 // recordScanner assembles records from consecutive blocks.

@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"io"
-	"os"
 	"runtime/debug"
 	"sync"
 
@@ -65,7 +64,7 @@ func (l *syncedLengths) encode(buf *[syncedBytes]byte) []byte {
 // readSynced reads the SYNCED file in dir. If the file is missing or damaged, all entries are zero.
 func readSynced(fs vfs.FS, dir string) (l syncedLengths, err error) {
 	b, err := readWholeFile(fs, fs.PathJoin(dir, syncedName))
-	if errors.Is(err, os.ErrNotExist) {
+	if isUnreadable(err) {
 		return l, nil
 	}
 	le := binary.LittleEndian
