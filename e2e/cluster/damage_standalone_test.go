@@ -125,3 +125,23 @@ func readTree(t *testing.T, dir string) map[string][]byte {
 	}))
 	return files
 }
+
+// TestDamageFoundAtStartupNamesTheRemedy damages a block that the broker reads after it has opened the store.
+func TestDamageFoundAtStartupNamesTheRemedy(t *testing.T) {
+	t.Parallel()
+	m := &member{t: t, name: "standalone", dir: t.TempDir()}
+	for range 2 { // The second start writes a table.
+		m.process = harness.StartNode(t, "--data", m.dataDir())
+		l := newLedger(t, harness.NewRand(t), m.process.SQS)
+		for range 10 {
+			must(t, l.send())
+		}
+		m.stop()
+	}
+	damageLargestFile(t, m.dataDir(), storeFiles["table"], flip, 99)
+	if _, err := runBroker(t, m.process.Cmd.Args[1:]...); err == nil {
+		t.Fatal("the broker ran with a damaged table")
+	} else if _, reason, _ := strings.Cut(err.Error(), "\nbroker serve: "); !strings.Contains(reason, salvageRemedy) {
+		t.Errorf("the exit error does not name the remedy: %v", err)
+	}
+}

@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker/cluster/replica"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/queuesettings"
 	"github.com/leasemq/broker/plugins"
@@ -142,10 +143,13 @@ func (n *Node) open() error {
 		return err
 	}
 	t, err := n.openTerm(n.ctx, core.Options{Committer: n.store.db.Load(), Boot: boot})
-	if err != nil {
-		return err
+	if err == nil {
+		err = t.Start(nil)
 	}
-	return t.Start(nil)
+	if errors.Is(err, change.ErrCorrupt) {
+		err = fmt.Errorf("%w; restore a backup, or copy the readable data with 'broker store salvage %s NEW_DIR'", err, n.config.Node.Data)
+	}
+	return err
 }
 
 func (n *Node) openPlugins() error {
