@@ -50,9 +50,10 @@ func (k *checker) fail(key, format string, args ...any) {
 	k.add(fmt.Errorf("%s: %w", key, fmt.Errorf(format, args...)))
 }
 
-// add records errors of the form "key: problem". It prefixes each error with the place where the key was set, such as a
-// file and line. For a key that was never set, it uses the place of the nearest parent key, such as queues.a for
-// queues.a.delay.
+// add records errors of the form "key: problem". It prefixes each with the key's origin, such as a file and line.
+//
+// A key that was never set has no origin, so its nearest parent's is used. For example, an error about queues.a.delay
+// then points to the line of queues.a.
 func (k *checker) add(err error) {
 	if err == nil {
 		return
@@ -111,7 +112,8 @@ func (k *checker) listeners(c Config, frontends []string) {
 			k.fail(key, "%w", err)
 			return
 		}
-		// The admin API has no login, so a public admin address requires mutual TLS. Plugins are checked elsewhere.
+		// The admin API has no login, so a public admin address requires mutual TLS. Package node makes the
+		// corresponding check for the plugins' listeners.
 		switch err := c.CheckExposure(addr); {
 		case err == nil || !strings.HasPrefix(key, "admin."):
 		case f.Address != "tls":
@@ -156,8 +158,8 @@ func (c Config) Resolve(addr string) (string, error) {
 	return net.JoinHostPort(host, port), nil
 }
 
-// CheckExposure returns an error if addr is not a loopback address, except in development mode. Call it for listeners
-// that have no authentication, with the result of [Config.Resolve].
+// CheckExposure checks whether a listener without authentication may bind addr. Only loopback addresses are allowed,
+// except in development mode. The address must come from [Config.Resolve].
 func (c Config) CheckExposure(addr string) error {
 	host, _, err := net.SplitHostPort(addr)
 	if err != nil {

@@ -55,7 +55,7 @@ func (k *checker) queues(c Config) {
 	k.bindings(c.Topics.Bindings, byName)
 }
 
-// kind validates the queue's name and the settings that depend on whether it is FIFO.
+// kind validates the queue's name. It also checks that the settings suit the kind of queue, FIFO or standard.
 func (k *checker) kind(key string, q Queue) {
 	isFIFO := q.IsFIFO()
 	const letters = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_"
@@ -83,7 +83,7 @@ func (k *checker) kind(key string, q Queue) {
 	}
 }
 
-// queue validates the limits that struct tags cannot express.
+// queue validates q's retention period and its SQS tags. Their rules are too complex for min and max struct tags.
 func (k *checker) queue(key string, q Queue) {
 	if r := q.Retention; r != nil && *r != 0 && *r < minRetention {
 		k.fail(key+".retention", "%s is neither 0s (unlimited) nor at least %s", DurationText(*r), DurationText(minRetention))
@@ -147,7 +147,7 @@ func (k *checker) routes(key string, q Queue, byName map[string]Queue) {
 	}
 }
 
-// cycles detects routing cycles with a depth-first search.
+// cycles reports copy_to and move_to routes that form a loop. It uses a depth-first search.
 func (k *checker) cycles(queues []Queue, byName map[string]Queue) {
 	const visiting, done = 1, 2
 	state := make(map[string]int, len(byName))

@@ -2,16 +2,19 @@ package configs
 
 import "errors"
 
-// maxNesting limits YAML nesting, because the parser's time and memory are quadratic in the depth. Settings
-// need about six levels, and a quoted policy document about twice that.
+// maxNesting limits how deeply YAML may be nested. The parser's time and memory use grow with the square of the depth.
+//
+// Real settings need about six levels. An SQS policy embedded as a JSON string needs about twelve.
 const maxNesting = 100
 
 var errTooDeep = errors.New("nested too deep")
 
 // checkNesting rejects YAML that is nested deeper than maxNesting.
 //
-// It runs before the parser, so it only estimates the depth, by counting unclosed brackets and line prefixes such as "-
-// ". Brackets in strings and comments are counted too, but real files still stay far below the limit.
+// It runs before the parser, so it can only estimate the depth. It counts unclosed brackets, and markers such as list
+// dashes at the start of a line.
+//
+// Brackets in strings and comments are counted too, but real files still stay far below the limit.
 func checkNesting(data []byte) error {
 	open, dashes, atStart := 0, 0, true
 	for i, c := range data {

@@ -102,7 +102,8 @@ func validName(s, separator string) bool {
 	return s != "" && s[0] >= 'a' && strings.Trim(s, "abcdefghijklmnopqrstuvwxyz0123456789"+separator) == ""
 }
 
-// describe lists the keys of a plugin's settings struct, or of Config if section is empty.
+// describe lists the configuration keys that a settings struct declares. The section argument is the plugin's name, or
+// "" for the node's own Config.
 func describe(section string, defaults reflect.Value) ([]Field, error) {
 	d := describer{section: section}
 	fields := d.fields(defaults.Type(), strings.TrimPrefix(section+".", "."), nil)
@@ -117,7 +118,8 @@ func describe(section string, defaults reflect.Value) ([]Field, error) {
 	return fields, errors.Join(d.errs...)
 }
 
-// describer derives fields from struct types. It skips invalid fields and collects their errors.
+// describer uses reflection to build a Field for each configuration key that a struct declares. It skips invalid
+// declarations and collects their errors.
 type describer struct {
 	section   string
 	enclosing []reflect.Type // types being described, to detect recursion
@@ -147,7 +149,7 @@ func (d *describer) fields(t reflect.Type, prefix string, index []int) (out []Fi
 	return out
 }
 
-// field lists the keys that one struct field contributes.
+// field lists the configuration keys that one struct field declares. A nested struct can declare several.
 func (d *describer) field(sf reflect.StructField, prefix string, index []int) ([]Field, error) {
 	name, options, _ := strings.Cut(sf.Tag.Get("yaml"), ",")
 	isStruct := sf.Type.Kind() == reflect.Struct && !isTextType(sf.Type)
@@ -178,7 +180,8 @@ func (d *describer) field(sf reflect.StructField, prefix string, index []int) ([
 	return []Field{f}, nil
 }
 
-// value describes the type of a field or element.
+// value returns a Field that describes values of type t. It is used for struct fields and for the elements of lists and
+// maps.
 func (d *describer) value(t reflect.Type, tag reflect.StructTag) (Field, error) {
 	if t.Kind() == reflect.Pointer {
 		t = t.Elem()

@@ -82,7 +82,7 @@ func (d decoder) failAt(n ast.Node, format string, args ...any) {
 	d.fail("%s:%d:%d: %s", d.source, pos.Line, pos.Column, msg)
 }
 
-// recordOrigin records n as the source of key.
+// recordOrigin records where a key was set. For a file, the origin includes the line of the YAML node n.
 func (d decoder) recordOrigin(key string, n ast.Node) {
 	d.out.SetOrigin(key, d.source)
 	if d.isFile {
@@ -90,7 +90,7 @@ func (d decoder) recordOrigin(key string, n ast.Node) {
 	}
 }
 
-// setting decodes one of the keys of [Config.Fields].
+// setting decodes the YAML node n and stores it as the value of f. The field must come from [Config.Fields].
 func (d decoder) setting(f Field, n ast.Node) {
 	d.redact = f.secret
 	d.value(f, f.Key, f.in(&d.out.Config), n)
@@ -146,7 +146,7 @@ func (d decoder) unknownKey(fields []Field, parent, key string, n ast.Node) {
 	d.failAt(n, "unknown key %s%s%s", parent, key, didYouMean(key, names))
 }
 
-// value replaces v with the contents of n.
+// value decodes the YAML node n into v, replacing v's previous contents.
 func (d decoder) value(f Field, key string, v reflect.Value, n ast.Node) {
 	d.recordOrigin(key, n)
 	list, isList := n.(*ast.SequenceNode)
@@ -159,7 +159,8 @@ func (d decoder) value(f Field, key string, v reflect.Value, n ast.Node) {
 		})
 	case f.Kind == kindMap || f.Kind == kindQueues:
 		d.entries(f, key, v, n)
-	// Exclude []string here. It is parsed as text below, so that an item such as "a,b" is split at the comma.
+	// Decode a list item by item. A []string is the exception: the default case parses it as text, which also splits an
+	// item such as "a,b" at the comma.
 	case f.Kind == kindList && isList && f.typ != reflect.TypeFor[[]string]():
 		v = allocate(v)
 		for i, item := range list.Values {
@@ -209,8 +210,7 @@ func (d decoder) entries(f Field, key string, v reflect.Value, n ast.Node) {
 	}
 }
 
-// nodeText returns a scalar or a list of scalars as it would be written in the
-// environment.
+// nodeText converts a YAML scalar or list to the syntax of environment variables. For example, [a, b] becomes "a,b".
 func nodeText(n ast.Node) (string, error) {
 	switch n := n.(type) {
 	case *ast.SequenceNode:

@@ -19,7 +19,7 @@ type Sources struct {
 	Flags   map[string]string   // flag values by configuration key
 }
 
-// Loaded is a configuration with the origin of each value.
+// Loaded is a configuration that also records where each value came from, such as a file or a flag.
 type Loaded struct {
 	Config Config
 	// Warnings lists problems that do not prevent loading:
@@ -173,7 +173,9 @@ func (b *builder) environ(environ []string) {
 		}
 	}
 	var names []string
-	byFlag := map[string]string{} // likely mistakes and their corrections, such as BROKER_MEMORY -> BROKER_NODE_MEMORY
+	// Users may guess a variable's name from a flag, such as BROKER_MEMORY from --memory. byFlag maps each such guess
+	// to the real name, here BROKER_NODE_MEMORY.
+	byFlag := map[string]string{}
 	for _, f := range b.fields {
 		env := f.Env
 		names = append(names, strings.TrimPrefix(env, EnvPrefix))
@@ -184,7 +186,8 @@ func (b *builder) environ(environ []string) {
 		path, file := vars[env+"_FILE"]
 		delete(vars, env)
 		if slices.ContainsFunc(b.fields, func(other Field) bool { return other.Env == env+"_FILE" }) {
-			file = false // this _FILE variable is a setting in its own right, not a file that holds the value of f
+			// X_FILE normally names a file that holds the value of X. Here, X_FILE belongs to another setting.
+			file = false
 		} else {
 			delete(vars, env+"_FILE")
 		}

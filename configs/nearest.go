@@ -9,10 +9,11 @@ import (
 // an unrelated one.
 const shortWord = 4
 
-// Nearest returns the word most similar to s, or "" if none is close. It tolerates one typo per three bytes of s.
+// Nearest suggests a correction for the misspelled word s. It returns the closest candidate, or "" if none is close.
 //
-// If s is longer than four bytes, Nearest tolerates one extra typo. Such an s may also be an abbreviation: if no word
-// is close but exactly one starts with s, Nearest returns that word.
+// It tolerates one typo per three bytes of s. Two more rules apply if s is longer than four bytes:
+//   - One extra typo is tolerated.
+//   - If no candidate is close but exactly one starts with s, that one is returned.
 func Nearest(s string, words []string) string {
 	best, bestAt := "", max(1, len(s)/3)
 	if len(s) > shortWord {
@@ -29,7 +30,8 @@ func Nearest(s string, words []string) string {
 	return best
 }
 
-// completed returns the only word that starts with s, or "".
+// completed treats s as an abbreviation and returns the word that starts with it. It returns "" if there is no such
+// word, or more than one.
 func completed(s string, words []string) string {
 	found := ""
 	for _, w := range words {

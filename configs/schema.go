@@ -19,9 +19,10 @@ const queueSchema = "#/definitions/queue"
 // schema is a part of a JSON Schema.
 type schema map[string]any
 
-// Schema returns the JSON Schema (draft 7) of a configuration file, for completion and validation in editors. The
-// schema can check the range of a plain number, but not of a value with a unit, such as 4MiB or 5s. [Config.Check]
-// enforces the rules that the schema leaves out.
+// Schema returns the JSON Schema (draft 7) of a configuration file. Editors use it for completion and validation.
+//
+// The schema leaves some rules to [Config.Check]. For example, it cannot check the range of a value that has a unit,
+// such as 4MiB or 5s.
 func Schema(sections ...Section) ([]byte, error) {
 	c := Default(sections...)
 	if err := c.CheckSections(); err != nil {
@@ -45,7 +46,8 @@ func objectSchema(fields []Field) schema {
 			continue
 		}
 		properties[f.Key] = f.schema()
-		if f.required && f.Env == "" && f.fileIndex == nil { // the YAML file is the only place to set this key
+		// The schema must not require a key that an environment variable or a secret file could supply instead.
+		if f.required && f.Env == "" && f.fileIndex == nil {
 			required = append(required, f.Key)
 			s["type"], s["required"] = "object", required
 		}

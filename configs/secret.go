@@ -77,7 +77,7 @@ func (f Field) holdsSecret(c *Config) (found bool) {
 	return found
 }
 
-// mayHoldSecret reports whether YAML source mentions a secret key, and so must not be quoted in an error.
+// mayHoldSecret reports whether YAML text contains the name of a secret setting. Errors must not quote such text.
 func mayHoldSecret(source string, fields []Field) bool {
 	source = strings.ToLower(source)
 	for _, f := range fields {

@@ -72,8 +72,9 @@ func newSection(name string, defaults any) section {
 	return section{name, defaults, fields, err}
 }
 
-// Section returns a pointer to the named plugin's settings, or nil. Copies of a Config made by assignment
-// share these settings; [Config.With] makes an independent copy.
+// Section returns a pointer to the named plugin's settings, or nil.
+//
+// Assigning one Config to another copies only this pointer. Use [Config.With] to get an independent copy.
 func (c Config) Section(name string) any {
 	for _, s := range c.sections {
 		if s.name == name {
@@ -90,8 +91,12 @@ func (c Config) Fields() []Field {
 	return slices.Clone(fields)
 }
 
-// CheckSections reports errors in the declaration of the sections: unsupported types, invalid tags, and
-// conflicting keys, flags or environment variables. [Load] and [Config.Check] call it.
+// CheckSections reports mistakes in how plugins declare their settings:
+//   - unsupported field types
+//   - invalid struct tags
+//   - conflicting keys, flags or environment variables
+//
+// [Load] and [Config.Check] call it.
 func (c Config) CheckSections() error {
 	_, err := c.mergeFields()
 	return err
@@ -140,8 +145,8 @@ func checkConflicts(f Field, others []Field) error {
 	return nil
 }
 
-// Sections returns the plugin sections of c. The Config method of each returns the values in c, not the plugin's
-// defaults.
+// Sections returns the plugin sections of c. Calling Config on one of them gives that plugin's settings in c, rather
+// than its defaults.
 func (c Config) Sections() (sections []Section) {
 	for _, s := range c.sections {
 		sections = append(sections, s)

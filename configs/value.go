@@ -26,8 +26,8 @@ func (f Field) in(c *Config) reflect.Value { return f.owner(c).FieldByIndex(f.in
 // hidden. If the key belongs to a plugin, c must include that plugin's section.
 func (f Field) Text(c Config) string { return f.text(f.in(&c)) }
 
-// Differs reports whether the key has different values in a and b. It also detects a changed secret, which comparing
-// the results of Text would miss.
+// Differs reports whether the key has different values in a and b. Use it instead of comparing the results of
+// [Field.Text], which hides secrets.
 func (f Field) Differs(a, b Config) bool {
 	return f.Text(a) != f.Text(b) || f.holdsSecret(&a) && !reflect.DeepEqual(f.in(&a).Interface(), f.in(&b).Interface())
 }
@@ -76,7 +76,7 @@ func (f Field) text(v reflect.Value) string {
 	return strings.Join(items, ",")
 }
 
-// export converts v to the plain data that Value returns.
+// export converts v to nil, a scalar, a []any or a yaml.MapSlice, for [Field.Value].
 func (f Field) export(v reflect.Value) any {
 	out := yaml.MapSlice{}
 	switch v = reflect.Indirect(v); {
@@ -129,8 +129,9 @@ func (f Field) exportScalar(v reflect.Value) any {
 	return v.Interface()
 }
 
-// parse parses text into v, which must be a scalar or a list of scalars. On error, v is unchanged. Bounds are
-// checked later, once all sources have been read.
+// parse converts text to a scalar or a list of scalars and stores it in v. On error, v is unchanged.
+//
+// It does not check the minimum and maximum. That happens after all configuration sources have been read.
 func (f Field) parse(v reflect.Value, text string) error {
 	parsed := reflect.New(f.typ).Elem()
 	if f.isScalar() {
@@ -224,7 +225,8 @@ func (f Field) bounds() string {
 	return ""
 }
 
-// Readable formats a value of the key for display: sizes get a unit, and other values are unchanged.
+// Readable adds a unit to a size for display, so that "4096" becomes "4KiB". If f is not a size setting, the text is
+// returned unchanged.
 func (f Field) Readable(text string) string {
 	if n, err := ParseSize(text); f.Kind == kindSize && err == nil {
 		return SizeText(n)
@@ -232,11 +234,11 @@ func (f Field) Readable(text string) string {
 	return text
 }
 
-// walker visits values and everything nested in them, parents first.
+// walker traverses configuration values. It visits each value first, and then the values nested in it.
 type walker struct {
 	// visit is called for each value with its full key and the struct that contains the field.
 	visit  func(f Field, key string, v, owner reflect.Value)
-	writes bool // visit modifies values, so the walker must store each visited map element back in its map
+	writes bool // must be true if visit modifies values, so that changes to map elements are stored
 }
 
 func (c *Config) walk(w walker) {

@@ -10,8 +10,9 @@ import (
 	"github.com/goccy/go-yaml"
 )
 
-// Write prints c as a YAML file that [Load] can read, omitting keys for which the include function returns false. If
-// the comment function is not nil, its result is appended to each key's line.
+// Write prints c as a YAML file that [Load] can read. Two callbacks control the output:
+//   - include reports whether to print a key.
+//   - comment returns text to append to the key's line. It may be nil.
 func Write(w io.Writer, c Config, include func(Field) bool, comment func(Field) string) error {
 	var tree yaml.MapSlice
 	for _, f := range c.Fields() {

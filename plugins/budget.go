@@ -17,7 +17,7 @@ const (
 // ErrBudgetExhausted means that a connection timed out waiting for memory in which to read a large message.
 var ErrBudgetExhausted = errors.New("too many large messages are arriving: try again")
 
-// ReceiveBudget bounds the total memory that all connections use for partially received large messages.
+// ReceiveBudget limits the memory used for large messages that clients are still uploading. All connections share it.
 type ReceiveBudget struct{ capacity *semaphore.Weighted }
 
 // NewReceiveBudget returns a budget of the given size.

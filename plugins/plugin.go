@@ -1,8 +1,10 @@
-// Package plugins defines the API for extending the broker.
+// Package plugins defines the API for extending the broker. The built-in protocols use only this API.
 //
-// A plugin implements [Plugin] and at least one of [Frontend], [Authenticator], [Runner], [QueuePolicy],
-// [core.Interceptor] and [core.Observer]. It may also implement [Reloader], [Enabler], [QueueReserver],
-// [FileChecker], [Describer], [BannerProvider] and [io.Closer]. The built-in protocols use only this API.
+// A plugin implements [Plugin] and at least one role: [Frontend], [Authenticator], [Runner], [QueuePolicy],
+// [core.Interceptor] or [core.Observer].
+//
+// It may also implement these optional interfaces: [Reloader], [Enabler], [QueueReserver], [FileChecker], [Describer],
+// [BannerProvider] and [io.Closer].
 package plugins
 
 import (
@@ -49,7 +51,7 @@ type Host struct {
 	AuthRequired bool
 	// Track adds a connection to the list shown at /api/v1/connections. Call the returned function to remove it.
 	Track func(Conn) (untrack func())
-	// Budget bounds the memory of partially received messages across all frontends.
+	// Budget limits the memory used for messages that clients are still uploading. All frontends share it.
 	Budget *ReceiveBudget
 	// NewQueue applies the auto_create_queue settings to c. Call it before creating a queue automatically on first use.
 	NewQueue func(name string, c *core.QueueConfig)
@@ -79,7 +81,7 @@ type Frontend interface {
 // Listener describes one TCP socket of a [Frontend]. A listener may bind an address other than loopback only
 // if its clients are authenticated or the node is in development mode.
 type Listener struct {
-	Name     string // unique on the node; identifies the listener in Frontend.Serve and in the ports file
+	Name     string // unique on the node; the listener's key in Frontend.Serve and in the --ports-file output
 	Address  string // HOST:PORT, or :PORT on the node's default host; empty disables the listener
 	TLS      bool   // the node terminates TLS
 	UsesAuth bool   // clients authenticate through Host.Auth
@@ -90,11 +92,11 @@ type Listener struct {
 // Conn is a client connection registered with Host.Track. Its methods must be safe for concurrent use.
 type Conn interface {
 	Info() ConnInfo
-	// Close disconnects the client without blocking, reporting the reason if the protocol allows.
+	// Close disconnects the client and must not block. It tells the client the reason, if the protocol allows that.
 	Close(reason error)
 }
 
-// ConnInfo is a snapshot of a connection's state.
+// ConnInfo describes a connection's current state.
 type ConnInfo struct {
 	User, ClientID, Remote string
 	Subscriptions, Unacked int
@@ -131,8 +133,10 @@ type FileChecker interface {
 	CheckFiles() error
 }
 
-// A QueuePolicy interprets protocol-specific queue attributes. The node calls it even when the plugin is disabled, so
-// its methods must work without Init. If there are several policies, all must accept an operation.
+// A QueuePolicy interprets protocol-specific queue attributes, such as SQS's RedriveAllowPolicy. If several plugins
+// implement it, an operation is allowed only if all of them accept it.
+//
+// Its methods must work without Init, because the node calls them even when the plugin is disabled.
 type QueuePolicy interface {
 	// SetAttributes validates the attributes and applies them to the queue's configuration.
 	SetAttributes(*core.QueueConfig, map[string]string) error
@@ -147,7 +151,7 @@ type QueueReserver interface {
 	ReservedQueuePrefixes() []string
 }
 
-// A Describer publishes connection details for tools such as the web console.
+// A Describer tells tools such as the web console how clients can connect to the plugin.
 type Describer interface {
 	// Describe returns the value to show under the plugin's name at /api/v1/node. The value must be encodable as JSON
 	// and contain no secrets.

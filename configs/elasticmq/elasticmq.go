@@ -95,7 +95,8 @@ func (m *importer) warn(v *hocon.Value, format string, args ...any) {
 	m.out.Warnings = append(m.out.Warnings, fmt.Sprintf("%s: %s", v.Pos(), fmt.Sprintf(format, args...)))
 }
 
-// put assigns the given text to a broker configuration key and records the file position of v as its origin.
+// put sets one of the broker's configuration keys. The text came from the ElasticMQ value v, whose file and line are
+// recorded as the key's origin.
 func (m *importer) put(key, text string, v *hocon.Value) {
 	m.errs = append(m.errs, m.out.Set(key, text, origin(v)))
 }
@@ -105,8 +106,11 @@ func origin(v *hocon.Value) string {
 	return fmt.Sprintf("import %s:%d", v.Pos().File, v.Pos().Line)
 }
 
-// include reads an included file, resolving its path relative to the including file. Classpath includes are
-// skipped: they usually load ElasticMQ's defaults, which the importer has already applied.
+// include reads the file that an include statement names. A relative path starts from the directory of the file that
+// contains the statement.
+//
+// Includes from the Java classpath are skipped. They usually load ElasticMQ's defaults, which the importer has already
+// applied.
 func (m *importer) include(inc hocon.Include) ([]byte, string, error) {
 	switch inc.Kind {
 	case "classpath":
@@ -197,9 +201,9 @@ func (m *importer) enabled(v *hocon.Value) bool {
 	return m.check("enabled", err) && b
 }
 
-// nodeAddress imports the node-address setting, which determines the base of queue URLs in ElasticMQ.
+// nodeAddress imports ElasticMQ's node-address setting, which is the fixed base of all queue URLs.
 //
-// Without that setting, a queue URL uses the host that the client's request named. The client is more likely to reach
+// If the setting is absent, each queue URL uses the host in the client's request. The client is more likely to reach
 // that host than a fixed address.
 func (m *importer) nodeAddress(root *hocon.Value) {
 	if v := root.Get("generate-node-address"); v != nil {
@@ -418,8 +422,9 @@ func (m *importer) deadLetters(q *configs.Queue, parent string, v *hocon.Value) 
 	}
 }
 
-// finishQueues adds the queues to the configuration after all have been parsed. An invalid dead-letter queue
-// causes a warning rather than an error, because ElasticMQ tolerates it.
+// finishQueues adds the parsed queues to the configuration. Call it after all queues have been parsed.
+//
+// ElasticMQ tolerates an invalid dead-letter queue, so the importer only warns about one.
 func (m *importer) finishQueues() {
 	declared := map[string]bool{}
 	for _, q := range m.queues {
@@ -483,7 +488,8 @@ func (m *importer) finishRoutes(q *configs.Queue, declared map[string]bool, key 
 	}
 }
 
-// finishDeadLetters ensures that the dead-letter queue of q is declared.
+// finishDeadLetters resolves the name of q's dead-letter queue, adding a missing ".fifo" suffix. If the file does not
+// declare that queue, it is added to the configuration. If q names itself, the setting is dropped.
 func (m *importer) finishDeadLetters(q *configs.Queue, declared map[string]bool, key string, source *hocon.Value) {
 	d := &q.DeadLetter
 	if d.Queue != "" && !declared[d.Queue] && declared[d.Queue+fifoSuffix] {

@@ -16,7 +16,8 @@ import (
 	"github.com/leasemq/broker/frontends/sqs"
 )
 
-// Each NAME.conf has a golden file NAME.yaml with the warnings as comments, followed by the settings.
+// The test imports each testdata/NAME.conf and compares the result with NAME.yaml. That file lists the expected
+// warnings as comments, followed by the expected settings.
 func TestElasticMQFiles(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.conf")
 	if err != nil || len(files) < 3 {
@@ -167,8 +168,10 @@ func FuzzElasticMQ(f *testing.F) {
 	})
 }
 
-// The importer must not repeat its reflection over configs.Queue for every queue, which would take seconds for 10,000
-// queues. The test counts allocations instead of measuring time, because timing depends on the machine.
+// Listing the fields of configs.Queue uses reflection. Doing that again for every imported queue would take seconds for
+// 10,000 queues.
+//
+// The test counts allocations instead of measuring time, because timing depends on the machine.
 func TestManyQueuesAreConvertedCheaply(t *testing.T) {
 	const queues, maxAllocs = 300, 400 // allocations per queue
 	var b strings.Builder

@@ -14,7 +14,7 @@ const (
 	nodeAppend // the += operator; parts[0] is the value to append
 )
 
-// node is an unresolved value in the syntax tree.
+// node is an element of the syntax tree: a value as it was written, before ${...} substitutions are applied.
 type node struct {
 	kind       nodeKind
 	pos        Pos
@@ -33,8 +33,10 @@ type object struct {
 	fields map[string]*field
 }
 
-// field holds the values assigned to one key, oldest first. HOCON allows a key to be assigned repeatedly. An earlier
-// value is kept if a later assignment may refer to it or be merged with it.
+// field holds the values assigned to one key, oldest first.
+//
+// HOCON allows a key to be assigned repeatedly. An earlier value is kept if a later assignment may need it, as in a =
+// ${a} or when two objects are merged.
 type field struct {
 	history []*node
 }

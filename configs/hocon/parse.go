@@ -18,8 +18,7 @@ const (
 
 // Include is an include statement.
 type Include struct {
-	// Kind is "file", "classpath" or "url"; empty if the statement names only a
-	// path.
+	// Kind is "file", "classpath" or "url", as in include file("a.conf"). It is empty for a plain include "a.conf".
 	Kind     string
 	Path     string
 	Required bool
@@ -33,7 +32,7 @@ type Options struct {
 	// Include loads the file that an include statement names, and returns its contents and name. It may return nil
 	// contents to skip the statement. If this field is not set, every include statement is an error.
 	Include func(Include) (text []byte, name string, err error)
-	// Env resolves substitutions that the input does not define.
+	// Env looks up an environment variable. It is called when the input uses ${NAME} without defining NAME.
 	Env func(name string) (string, bool)
 }
 
@@ -48,7 +47,8 @@ func Parse(text []byte, o Options) (*Value, error) {
 	return r.object(root, Pos{File: o.Name, Line: 1, Column: 1})
 }
 
-// session tracks the limits of one Parse call across included files.
+// session holds the state of one Parse call. It counts bytes and include statements across all files, to enforce the
+// limits on them.
 type session struct {
 	options  Options
 	bytes    int
@@ -172,8 +172,9 @@ func spaceAt(s string) int {
 	return 0
 }
 
-// fields parses an object's fields up to and including the byte end, such as '}'. If end is 0, it parses to the end of
-// the input. The path argument is the object's key path, or nil if the object is inside a list.
+// fields parses the fields of an object.
+//   - end is the closing byte, such as '}', which is also consumed. If it is 0, parsing runs to the end of the input.
+//   - path is the object's key path, or nil if the object is inside a list.
 func (p *parser) fields(end byte, path []string) (*object, error) {
 	if p.depth++; p.depth > maxDepth {
 		return nil, p.fail(p.here(), "nested more than %d levels deep", maxDepth)
@@ -294,7 +295,7 @@ func (p *parser) path(end string) ([]string, error) {
 // isReserved reports whether c must be quoted.
 func isReserved(c byte) bool { return strings.IndexByte("$\"{}[]:=,+#`^?!@*&\\", c) >= 0 }
 
-// value parses a value, which is a concatenation of one or more parts on a line.
+// value parses one value. Adjacent parts on the same line are joined, as in ${dir}"/data".
 func (p *parser) value(path []string) (*node, error) {
 	start := p.here()
 	var parts []*node

@@ -75,7 +75,7 @@ func (r *resolver) field(f *field) (*Value, error) {
 	return v, err
 }
 
-// valueAt resolves f as of its i-th assignment.
+// valueAt returns the value that f has after the assignment f.history[i]. It returns nil if i is negative.
 func (r *resolver) valueAt(f *field, i int) (*Value, error) {
 	if i < 0 {
 		return nil, nil

@@ -10,7 +10,7 @@ import (
 // Kind is the type of a value.
 type Kind uint8
 
-// Value kinds. Numbers and booleans are Text, which the caller interprets.
+// Kinds of Value. Numbers and booleans have the kind Text; convert them with [Value.Int] or [Value.Bool].
 const (
 	Null Kind = iota
 	Text
@@ -102,7 +102,7 @@ func (v *Value) fail(format string, args ...any) error {
 	return &Error{Pos: v.pos, Message: fmt.Sprintf(format, args...)}
 }
 
-// Bool reads true, yes, on, false, no and off.
+// Bool parses v as a boolean. It accepts "true", "yes", "on", "false", "no" and "off".
 func (v *Value) Bool() (bool, error) {
 	if v.kind == Text {
 		switch v.text {

@@ -52,8 +52,8 @@ func (req *request) authenticate() (action string, err error) {
 		Header: h,
 		TLS:    frontends.IsTLS(req.http.Conn()),
 	}
-	// Use the wall clock, not the core's clock. SDKs correct their clock skew from the Date header of responses, and
-	// that header shows the wall clock.
+	// Check the signing time against the wall clock, not the core's clock. AWS SDKs adjust their signing time to the
+	// Date header of responses, and that header comes from the wall clock.
 	if err := keys.verifier.Open(&req.claim, signed, time.Now()); err != nil {
 		req.skipBody()
 		return unauthenticated, req.authFailure(err)
@@ -88,7 +88,8 @@ func fromBrowser(h *fasthttp.RequestHeader) bool {
 	return len(h.Peek("Accept-Language")) > 0 || len(h.Peek("Origin")) > 0
 }
 
-// isOwnHost reports whether host is a legitimate name for this server, as a defense against DNS rebinding.
+// isOwnHost reports whether a request's Host header is a legitimate name for this server. The check prevents DNS
+// rebinding, in which an attacker points their own domain at the broker's address.
 func (req *request) isOwnHost(host string) bool {
 	return frontends.IsOwnName(host, req.http.LocalAddr()) || strings.HasSuffix(req.server.config.URLBase, "://"+host)
 }

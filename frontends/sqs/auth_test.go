@@ -461,9 +461,10 @@ func TestCrossSiteRequestsAreRejected(t *testing.T) {
 	}
 }
 
-// In a DNS rebinding attack, the attacker's domain resolves to the broker's address, so the attacker's page passes the
-// same-origin check. The broker therefore rejects browser requests with an unknown Host header. Clients other than
-// browsers may use any host name.
+// In a DNS rebinding attack, the attacker points their own domain at the broker's address. A browser then treats the
+// attacker's page and the broker as the same origin.
+//
+// The broker therefore rejects browser requests with an unknown Host header. Other clients may use any host name.
 func TestDNSRebindingIsRejected(t *testing.T) {
 	defer ranCases.note(t)
 	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), Config{URLBase: "http://queues.example.org"}))

@@ -185,8 +185,8 @@ func (rc *rawCase) run(t *testing.T) {
 	}
 }
 
-// note records the outcome of a top-level test. Tests cited by docs/sqs-reference.md call note in a defer
-// statement.
+// note records whether a top-level test passed, for the generator of docs/sqs-reference.md. Tests that the page cites
+// start with "defer ranCases.note(t)".
 func (r *results) note(t *testing.T) {
 	if t.Skipped() || strings.Contains(t.Name(), "/") {
 		return
@@ -330,8 +330,9 @@ func flattenValue(t *testing.T, form url.Values, name string, value json.RawMess
 	}
 }
 
-// check verifies the response. The plain argument is the original response body. The body argument is the
-// same text with placeholders for values that vary between runs.
+// check compares a response with what the case expects. It takes the response body in two forms:
+//   - body has placeholders for values that vary between runs.
+//   - plain is the text as it was received.
 func (rc *rawCase) check(t *testing.T, p protocol, a *http.Response, body, plain string) {
 	t.Helper()
 	want := wireError{status: 200}

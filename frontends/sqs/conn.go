@@ -17,7 +17,8 @@ type conn struct {
 	untrack func()
 }
 
-// trackingListener adds each accepted connection to the node's connection registry. connState removes it on close.
+// trackingListener adds each accepted connection to the node's registry. When the connection closes, the connState
+// function removes it.
 type trackingListener struct {
 	*frontends.Listener
 	track func(plugins.Conn) (untrack func())
@@ -34,7 +35,8 @@ func (l trackingListener) Accept() (net.Conn, error) {
 	return c, nil
 }
 
-// connState records whether a connection has a request in flight, and unregisters it once it is closed.
+// connState is called by fasthttp when a connection changes state. It marks the connection as busy during a request,
+// and removes a closed connection from the node's registry.
 func connState(nc net.Conn, state fasthttp.ConnState) {
 	c := nc.(*conn)
 	c.SetBusy(state == fasthttp.StateActive)

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// maxCooldowns limits how many recently purged queues are remembered, and likewise for deleted queues. Beyond the
-// limit, a queue can be purged again or recreated without the one-minute wait.
+// maxCooldowns limits how many queues one cooldowns value tracks. Queues beyond the limit can be purged again or
+// recreated without the one-minute wait.
 const maxCooldowns = 10_000
 
 // cooldownMillis is how long clients must wait before purging a queue again or recreating a deleted queue. Earlier

@@ -8,7 +8,8 @@ import (
 	"github.com/leasemq/broker/frontends"
 )
 
-// peerAlive reports whether the client is still connected.
+// peerAlive reports whether the client is still connected. The core calls it after a long poll has waited, so it also
+// sets req.waited.
 func (req *request) peerAlive() bool {
 	req.waited = true
 	return frontends.PeerAlive(req.http.Conn())

@@ -50,7 +50,7 @@ const (
 	faultEnd
 )
 
-// faultInfo is the protocol representation of a fault.
+// faultInfo describes how one type of error appears in an SQS response.
 type faultInfo struct {
 	code     string // error code in the x-amzn-query-error header, XML errors and batch results
 	shape    string // error name in the JSON "__type" field, without the namespace
@@ -287,8 +287,8 @@ func settleFailure(err error, e *entry) *failure {
 	case errors.Is(err, core.ErrNoMessage):
 		return invalid(handle, "ReceiptHandle", "Message does not exist or is not available for visibility timeout change.")
 	case errors.Is(err, core.ErrInvalidArgument) && e.visibility.isSet():
-		// The timeout has already passed its range check. So this error can only mean that the message would be in
-		// flight for more than 12 hours in total.
+		// The requested visibility timeout is already known to be in range. The only other cause of this error is that
+		// the message would be in flight for more than 12 hours in total.
 		return invalid(e.visibility.raw, "VisibilityTimeout", "Total VisibilityTimeout for the message is beyond the limit [43200 seconds].")
 	}
 	return asFailure(err)

@@ -49,9 +49,10 @@ func TestContentTypeAttribute(t *testing.T) {
 	}
 }
 
-// A STOMP header name can contain characters that SQS forbids, so the server replaces them in the response. The MD5
-// digest of the attributes must be computed after that replacement. Otherwise clients that verify the digest would
-// reject the message on every delivery.
+// A STOMP header name can contain characters that SQS forbids, so the server replaces them in the response.
+//
+// SQS clients compute an MD5 digest of the attributes they receive and compare it with the server's. The server must
+// therefore hash the names after the replacement, or clients would reject the message on every delivery.
 func TestDigestUsesSanitizedNames(t *testing.T) {
 	e := frontendtest.NewEngine(t)
 	client := e.Client(core.Principal{})

@@ -139,8 +139,8 @@ func (s *scanner) entries(p *params) error {
 	})
 }
 
-// attributes decodes a map of message attributes. It counts every attribute, but appends at most maxMessageAttributes+1
-// of them to the list.
+// attributes decodes a JSON object of message attributes into *list. To limit memory use, it stores at most
+// maxMessageAttributes+1 of them. It counts all of them in *count, because the error message states the total.
 func (s *scanner) attributes(list *[]attribute, count *int) error {
 	return s.object(func(name text) error {
 		if *count++; *count > maxMessageAttributes+1 {

@@ -11,10 +11,10 @@ import (
 // At the limit, ReceiveMessage stops adding messages to a large response, but still returns at least one message.
 const maxBufferedBytes = 128 << 20
 
-// grantBytes reserves space in the response for a message of n bytes, or returns false if there is none. It always
-// accepts the first message, so that consumers make progress.
+// grantBytes reports whether a message of n bytes fits in the response, and if so reserves the space. The first message
+// always fits, so that consumers make progress.
 //
-// The core calls it with the queue locked, so it must not block.
+// The core calls grantBytes with the queue locked, so it must not block.
 func (req *request) grantBytes(n int64) bool {
 	size, first := req.granted+n, req.granted == 0
 	if size <= maxPooledBufferBytes {

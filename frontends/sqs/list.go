@@ -25,8 +25,10 @@ func listDeadLetterSourceQueues(req *request) error {
 	})
 }
 
-// list writes one page of queue URLs. The caller supplies the queues through the names callback: names(ctx, "a") must
-// return the next maxList queue names that sort after "a", or fewer at the end of the list.
+// list writes one page of queue URLs to the response.
+//
+// The callback fetches the queue names that sort after a given name. It must return maxList names, or fewer if there
+// are no more.
 func (req *request) list(action, member string, names func(ctx context.Context, after string) ([]string, error)) error {
 	limit, after, err := req.page()
 	if err != nil {
@@ -80,8 +82,8 @@ func (req *request) page() (limit int, after string, err error) {
 	return limit, after, nil
 }
 
-// listNames collects queue names that are valid in SQS, up to the given limit. It calls the callback for one page of
-// names at a time, until it has enough or none are left.
+// listNames returns queue names in order, up to the given limit. It skips names that are not valid in SQS. The callback
+// fetches the names one page at a time.
 func listNames(after string, limit int, names func(ctx context.Context, after string) ([]string, error)) ([]string, error) {
 	var found []string
 	for {
@@ -99,9 +101,11 @@ func listNames(after string, limit int, names func(ctx context.Context, after st
 		if len(page) < maxList {
 			return found, nil
 		}
-		// SQS names cannot contain a slash, so queues such as "mqtt/x" are not listed, and there may be many of them.
-		// If the page ended on one, skip the whole prefix by resuming at "mqtt/\xff". The byte 0xFF sorts after every
-		// UTF-8 byte.
+		// Queues such as "mqtt/x" are never listed, because SQS names cannot contain a slash. There may be many of
+		// them, so avoid reading them all.
+		//
+		// If the page ends with such a name, continue from "mqtt/\xff". That sorts after every name with the same
+		// prefix, because 0xFF is greater than any UTF-8 byte.
 		if i := strings.IndexByte(after, '/'); i >= 0 {
 			after = after[:i+1] + "\xff"
 		}

@@ -158,7 +158,7 @@ func (req *request) decodeBinary(a *attribute) ([]byte, error) {
 	if err != nil {
 		return nil, fail(faultMalformed, "The value of message attribute '%s' is not valid base64.", a.name)
 	}
-	return req.arena.commit(value), nil
+	return req.arena.keep(value), nil
 }
 
 // validNumber reports whether b is a valid SQS number: up to 38 significant digits, with a decimal exponent

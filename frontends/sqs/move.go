@@ -96,9 +96,10 @@ func startMessageMoveTask(req *request) error {
 		return err
 	}
 	o := core.MoveOptions{Source: source.Name, Rate: int(p.rate.n)}
-	// A move task may start only from a dead-letter queue, so look for a queue that dead-letters into this one. Search
-	// with the broker's permissions, because the user's ACL may hide that queue. The user learns only whether one
-	// exists.
+	// The source of a move task must be a dead-letter queue, so check that some other queue uses it as one.
+	//
+	// The ACL may hide that other queue from the user, so search with the broker's permissions. The user learns only
+	// whether such a queue exists.
 	sources, err := req.server.broker.Client(core.Principal{Broker: true}).Sources(uncancelable(), source.Name, "", 1)
 	if err != nil {
 		return err

@@ -1,7 +1,9 @@
 package sqs
 
-// Limits on the length of lists in a request. A decoder normally rejects the request as soon as a list is too long. If
-// AWS's error message states the list's length, the decoder instead counts the extra items without storing them.
+// Limits on the length of lists in a request.
+//
+// A decoder normally rejects the request as soon as a list is too long. For some lists, however, the error must say how
+// many items were sent, as on AWS. The decoder then counts the extra items without storing them.
 const (
 	maxBatchEntries      = 10
 	maxMessageAttributes = 10
@@ -50,7 +52,7 @@ type entry struct {
 	index          int
 }
 
-// params is the union of all actions' parameters, independent of the protocol.
+// params holds the decoded parameters of a JSON or Query request. It has fields for every action.
 type params struct {
 	queueURL   text
 	queueName  text
@@ -71,7 +73,7 @@ type params struct {
 	accounts       []text // AWSAccountIds
 	grants         []text // Actions parameter of AddPermission
 	label          text
-	showInvisible  bool // used by the peek endpoint
+	showInvisible  bool // whether a peek includes in-flight messages
 	showDelayed    bool
 	names          []text // AttributeNames and MessageSystemAttributeNames
 	messageNames   []text // MessageAttributeNames

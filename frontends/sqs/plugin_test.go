@@ -207,8 +207,8 @@ func TestInterceptorErrors(t *testing.T) {
 			t.Errorf("send %s: got %v, want %s", body, err, want)
 		}
 	}
-	// The frontend rejects entries with empty bodies itself and passes only the rest to the core. The core's indexes
-	// therefore differ from the request's. Each result must still be reported for the correct entry.
+	// The frontend rejects the empty bodies, and the interceptor rejects the "bad" ones. The core never sees the empty
+	// entries, so its indexes differ from the request's. Each result must still name the correct entry.
 	for _, bodies := range [][]string{{"", "bad", "ok1", "bad", "bad", "", "ok2", "bad"}, {"bad", "bad"}} {
 		var entries []map[string]string
 		for i, body := range bodies {

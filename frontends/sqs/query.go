@@ -75,7 +75,7 @@ func unescapeQuery(b []byte, a *arena) (text, error) {
 			dst = append(dst, c)
 		}
 	}
-	return a.commit(dst), nil
+	return a.keep(dst), nil
 }
 
 // cutName splits off the first component of a key such as "Attribute.1.Name".
@@ -84,7 +84,8 @@ func cutName(key text) (name string, rest text) {
 	return text(head).view(), text(tail)
 }
 
-// cutIndex splits "1.Name" into 1 and "Name". An empty input gives index 0: boto2 sends AttributeName without an index.
+// cutIndex splits "1.Name" into 1 and "Name". An empty input gives index 0, because the old Python SDK (boto2) sends
+// "AttributeName" instead of "AttributeName.1".
 func cutIndex(rest text) (index int, after text, ok bool) {
 	if len(rest) == 0 {
 		return 0, nil, true
@@ -248,8 +249,10 @@ func (p *pair) number() *int      { return &p.index }
 func (a *attribute) number() *int { return &a.index }
 func (e *entry) number() *int     { return &e.index }
 
-// elementAt returns the list element with the given Query index, appending it if necessary. It searches from the end,
-// because clients usually send an element's parameters (such as Tag.1.Key and Tag.1.Value) together.
+// elementAt returns the list element with the given number, such as the 1 in "Tag.1.Key". If there is none, it appends
+// a new element.
+//
+// It searches from the end, because clients usually send the parameters of one element together.
 func elementAt[T any, E indexed[T]](list *[]T, index int) E {
 	for i := len(*list) - 1; i >= 0; i-- {
 		if e := E(&(*list)[i]); *e.number() == index {

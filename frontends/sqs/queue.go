@@ -42,8 +42,8 @@ func (req *request) sendQueue() (core.Queue, error) {
 func (req *request) consumeQueue() (string, error) {
 	name, err := req.queueName()
 	if err == nil && req.server.config.AutoCreate != "never" {
-		// Create a missing queue now, instead of after the operation fails with ErrNoQueue. A waiting long poll also
-		// gets that error when its queue is deleted, and it must not undo the deletion.
+		// Create a missing queue before the operation, rather than in response to ErrNoQueue. A long poll also gets
+		// ErrNoQueue if its queue is deleted while it waits. Creating the queue then would undo the deletion.
 		_, err = req.queueNamed(name, true)
 	}
 	return name, err
@@ -152,10 +152,10 @@ func (req *request) requestedKind(name string) (core.QueueKind, error) {
 	return core.KindStandard, nil
 }
 
-// compareConfig returns QueueAlreadyExists if the existing queue differs in any requested attribute or tag, or in
-// whether it is a FIFO queue.
+// compareConfig returns QueueAlreadyExists if the existing queue differs in any requested attribute or tag.
 //
-// The name alone does not settle the last point: a queue created outside SQS need not follow the ".fifo" naming rule.
+// It also checks that both configurations are FIFO or that neither is. Equal names do not guarantee this, because a
+// queue created outside SQS need not follow the ".fifo" naming rule.
 func (req *request) compareConfig(present *core.Queue, wanted core.QueueConfig) error {
 	const different = "A queue already exists with the same name and a different value for %s"
 	if (present.Config.Kind == core.KindFIFO) != (wanted.Kind == core.KindFIFO) {
@@ -288,7 +288,8 @@ func getQueueAttributes(req *request) error {
 	return nil
 }
 
-// attributeNames returns the distinct requested attribute names, expanding All.
+// attributeNames returns the names of the requested queue attributes, without duplicates. "All" selects every
+// attribute.
 func (req *request) attributeNames() ([]string, error) {
 	all := attributeList()
 	wanted := make([]bool, len(all))
@@ -323,8 +324,8 @@ func setQueueAttributes(req *request) error {
 	case len(req.params.attributes) == 0:
 		return missing("Attribute.Name")
 	}
-	// Try the attributes on a copy of the configuration first. Validating them may look up a dead-letter queue, and the
-	// callback passed to Configure below is not allowed to do that.
+	// Validating a RedrivePolicy requires looking up its dead-letter queue, but the callback below must not look up
+	// queues. So validate the attributes first, on a copy of the configuration.
 	cfg := q.Config
 	if err := req.applyAttributes(&cfg, q.Name, false); err != nil {
 		return err

@@ -167,7 +167,8 @@ func unknownAttribute(name string) error {
 	return fail(faultInvalidAttributeName, "Unknown Attribute %s.", name)
 }
 
-// applyAttributes calls setAttributes and also validates a new redrive policy against its dead-letter queue.
+// applyAttributes applies the request's attributes to cfg. Unlike setAttributes, it also checks that the queue may use
+// the dead-letter queue that a new RedrivePolicy names.
 func (req *request) applyAttributes(cfg *core.QueueConfig, name string, create bool) error {
 	if err := req.setAttributes(cfg, create); err != nil {
 		return err
@@ -180,7 +181,8 @@ func (req *request) applyAttributes(cfg *core.QueueConfig, name string, create b
 	return nil
 }
 
-// setAttributes applies the request's attributes to cfg. It clones cfg.Attributes, which may be shared.
+// setAttributes applies the request's attributes to cfg. It first clones the cfg.Attributes map, because other copies
+// of the configuration may share it.
 func (req *request) setAttributes(cfg *core.QueueConfig, create bool) error {
 	cfg.Attributes = maps.Clone(cfg.Attributes)
 	var sse encryption
@@ -202,13 +204,15 @@ func (e *encryption) record(name, value string) {
 	e.managed = e.managed || name == attrManagedEncryption && strings.EqualFold(value, "true")
 }
 
-// reconcile enforces the constraints between attributes after all have been set.
+// reconcile checks and adjusts attributes that depend on each other, such as the two types of encryption. Call it after
+// all attributes have been set.
 func reconcile(cfg *core.QueueConfig, asked encryption) error {
 	switch {
 	case asked.kms && asked.managed:
 		return fail(faultInvalidAttributeName, "You can use one type of server-side encryption (SSE) at one time. You can either enable KMS SSE or SQS SSE.")
 	case asked.kms:
-		storeAttribute(cfg, attrManagedEncryption, "false") // an explicit "false" keeps SQS-managed encryption off if the KMS key is removed later
+		// Store "false" explicitly, so that SQS-managed encryption stays off if the KMS key is removed later.
+		storeAttribute(cfg, attrManagedEncryption, "false")
 	case asked.managed:
 		delete(cfg.Attributes, attrKMSKey)
 		delete(cfg.Attributes, attrKMSReuse)

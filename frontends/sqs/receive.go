@@ -104,7 +104,7 @@ func invalidVisibility(v integer) error {
 	return invalid(v.raw, "VisibilityTimeout", "Must be between 0 and 43200, if provided.")
 }
 
-// systemName is a bit set of system attributes.
+// systemName is a set of SQS system attributes, such as SenderId, with one bit for each.
 type systemName uint16
 
 const (
@@ -319,8 +319,11 @@ func dropRepeated(order []int, attributes []core.Attribute) []int {
 	return kept
 }
 
-// wantsAttribute reports whether name matches MessageAttributeNames. A pattern is "All", "*", an exact name,
-// or a literal prefix followed by ".*" ("col.*" matches "color").
+// wantsAttribute reports whether the client asked for the named message attribute. Each item of MessageAttributeNames
+// is one of:
+//   - "All" or "*", for every attribute
+//   - an exact name
+//   - a prefix followed by ".*"; for example, "col.*" matches "color"
 func (req *request) wantsAttribute(name string) bool {
 	for _, n := range req.params.messageNames {
 		switch pattern := n.view(); {

@@ -79,8 +79,10 @@ func unquoted(v jsontext.Value) string {
 	return string(v)
 }
 
-// checkDeadLetterQueue verifies that the dead-letter queue in cfg exists, is of the same kind (FIFO or
-// standard) as the named queue, and allows that queue as a source.
+// checkDeadLetterQueue checks that the named queue can use the dead-letter queue in cfg:
+//   - The dead-letter queue must exist.
+//   - Both queues must be FIFO, or neither.
+//   - The dead-letter queue's RedriveAllowPolicy must allow the named queue.
 func (req *request) checkDeadLetterQueue(cfg *core.QueueConfig, name string, value text) error {
 	dlq, err := req.client.Queue(uncancelable(), cfg.Redelivery.DeadLetterQueue)
 	switch {
@@ -98,7 +100,8 @@ func (req *request) checkDeadLetterQueue(cfg *core.QueueConfig, name string, val
 	return nil
 }
 
-// allowsDeadLetter reports whether deadLetter's RedriveAllowPolicy allows the source ARN.
+// allowsDeadLetter reports whether a dead-letter queue's RedriveAllowPolicy accepts the source queue with the given
+// ARN.
 func allowsDeadLetter(deadLetter *core.QueueConfig, source string) bool {
 	allow, err := parseRedriveAllow(deadLetter.Attributes[attrRedriveAllow])
 	switch {

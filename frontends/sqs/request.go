@@ -21,10 +21,10 @@ import (
 type request struct {
 	server *server
 	client *backend
-	ctx    context.Context // canceled when the server drains
+	ctx    context.Context // canceled when the server starts to shut down
 	http   *fasthttp.RequestCtx
 	alive  func() bool      // req.peerAlive, stored once so that passing it as a callback does not allocate
-	grant  func(int64) bool // req.grantBytes, stored for the same reason
+	grant  func(int64) bool // req.grantBytes, also stored once to avoid an allocation
 
 	claim       sigv4.Claim
 	requestID   [36]byte
@@ -186,12 +186,15 @@ func (req *request) finish() {
 	} else {
 		req.http.Response.SwapBody(req.response.b)
 	}
-	// With pipelined requests, fasthttp may hold a response back until the next request completes, and that could be a
-	// long poll. Setting a write deadline has the side effect of making it flush every response.
+	// Force fasthttp to send this response now. If the client has already sent its next request (HTTP pipelining),
+	// fasthttp may buffer this response until that request completes. That request could be a long poll.
+	//
+	// As a side effect, setting a write deadline makes fasthttp flush every response.
 	_ = req.http.SetWriteDeadline(time.Now().Add(writeTimeout))
 }
 
-// beginResponse generates the request ID, sets it as a header and borrows the connection's response buffer.
+// beginResponse generates a request ID and sets the x-amzn-RequestId header. It also takes over fasthttp's body buffer,
+// so that the response can be written directly into it.
 func (req *request) beginResponse() {
 	var b [16]byte
 	binary.LittleEndian.PutUint64(b[:8], rand.Uint64())

@@ -16,19 +16,17 @@ const (
 	contentWrapped = "application/json"
 )
 
-// responseWriter builds a response body in either protocol, so that each action describes its result only
-// once. A list becomes a JSON array or repeated XML elements; a map becomes a JSON object or XML elements
-// with Name and Value children.
-//
-// Older clients can also request "wrapped" JSON from the Query protocol, which mirrors the nesting of the XML
-// document and encodes maps as arrays of Name/Value pairs.
+// responseWriter builds a response body. An action makes the same calls for all three output formats:
+//   - AWS JSON: a list is an array, and a map is an object.
+//   - XML, for the Query protocol: a list is a repeated element, and a map entry has Name and Value children.
+//   - "Wrapped" JSON, for older Query clients: it is nested like the XML, and a map is an array of Name/Value pairs.
 //
 // Every method appends immediately, so calls must be made in document order.
 type responseWriter struct {
 	b       []byte
 	xml     bool
 	wrapped bool // whether to write "wrapped" JSON, the Query protocol's JSON format
-	single  bool // use singular names for lists and maps in wrapped JSON
+	single  bool // in wrapped JSON, name lists and maps in the singular: "Message" instead of "Messages"
 	start   int  // offset in b where the XML result's content begins; used to detect an empty result
 }
 

@@ -158,7 +158,7 @@ func (s *scanner) escaped(start int) (text, error) {
 				return nil, s.fail("invalid UTF-8 in string")
 			}
 			s.i++
-			return s.arena.commit(dst), nil
+			return s.arena.keep(dst), nil
 		case s.b[i] != '\\':
 			return nil, s.fail("unescaped control character in string")
 		}
@@ -257,7 +257,7 @@ func parseInteger(t text) integer {
 	return integer{n: n, raw: t}
 }
 
-// number skips a number and reports whether it has neither fraction nor exponent.
+// number skips a JSON number. It reports whether the number is a plain integer, such as 15 but not 1.5 or 1e5.
 func (s *scanner) number() (whole bool, err error) {
 	if s.b[s.i] == '-' {
 		s.i++
@@ -294,7 +294,8 @@ func (s *scanner) digits() bool {
 	return s.i > start
 }
 
-// null reads a JSON null. For any other value, it returns an error such as "expected an array".
+// null reads a JSON null. Callers use it when the next value does not have the type that they want. If the value is not
+// null either, the error names the wanted type, as in "expected an array".
 func (s *scanner) null(want string) error {
 	if !s.literal("null") {
 		return s.fail("expected " + want)

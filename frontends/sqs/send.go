@@ -12,10 +12,11 @@ import (
 // maxDelay is the longest DelaySeconds.
 const maxDelay = 900
 
-// maxGroupBytes is the maximum length of a group, deduplication or attempt ID.
+// maxGroupBytes is the maximum length of a MessageGroupId, MessageDeduplicationId or ReceiveRequestAttemptId.
 const maxGroupBytes = 128
 
-// traceHeader is the only system attribute that clients can set, either directly or through X-Amzn-Trace-Id.
+// traceHeader is the name of the only system attribute that clients can set. They send it either in
+// MessageSystemAttributes or as the HTTP header X-Amzn-Trace-Id.
 const traceHeader = "AWSTraceHeader"
 
 // AWS error messages, verbatim.
@@ -110,8 +111,10 @@ func sendMessageBatch(req *request) error {
 	return nil
 }
 
-// publishBatch publishes req.messages. If an interceptor plugin rejects one message, the core stores nothing from the
-// batch. publishBatch then marks the rejected entry as failed and publishes the remaining messages again.
+// publishBatch publishes req.messages.
+//
+// If an interceptor plugin rejects one message, the core stores none of them. SQS entries fail individually, so
+// publishBatch marks that entry as failed and retries with the remaining messages.
 func (req *request) publishBatch(queue string) (err error) {
 	for len(req.messages) > 0 {
 		req.published, err = req.client.messages.Publish(uncancelable(), queue, req.messages, req.published[:0])
@@ -227,7 +230,9 @@ func (req *request) addMessage(q *core.Queue, e *entry) (d digests, err error) {
 		Origin:     core.OriginSQS,
 	}
 	if r := &q.Config.Routes; r.PublishTopic != "" {
-		if _, err := r.Topic(&m); err != nil { // check the topic now; an error from Publish would fail the whole batch
+		// The queue forwards messages to a topic. Check now that the topic name for this message is valid, because an
+		// error from Publish would fail the whole batch.
+		if _, err := r.Topic(&m); err != nil {
 			return d, err
 		}
 	}

@@ -95,12 +95,12 @@ func (s *server) serve(ctx context.Context, ln net.Listener) error {
 	return nil
 }
 
-// drain waits for in-flight requests to complete, then closes all connections.
+// drain waits for the requests in progress to complete, then closes all connections.
 func (s *server) drain(http *fasthttp.Server, l *frontends.Listener) {
 	ctx, cancel := context.WithTimeout(context.Background(), frontends.MaxDrain)
 	defer cancel()
-	// A connection with a request in progress closes itself after sending the response. Idle connections must be closed
-	// here, because fasthttp would wait several seconds for those that have never sent a request.
+	// Busy connections close themselves after sending their response. Close the idle ones explicitly: if a connection
+	// has never sent a request, fasthttp would wait several seconds before closing it.
 	stopped := make(chan error, 1)
 	go func() { stopped <- http.ShutdownWithContext(ctx) }()
 	l.CloseIdle()
@@ -124,8 +124,8 @@ func (s *server) newHTTP(ctx context.Context) *fasthttp.Server {
 		ReadTimeout:        headerTimeout,
 		IdleTimeout:        idleTimeout,
 		MaxRequestBodySize: s.config.maxBodyBytes,
-		// The handler reads the body itself, because fasthttp would allocate the full Content-Length up
-		// front.
+		// Let the handler read the body as it arrives. Otherwise fasthttp would allocate a buffer for the full
+		// Content-Length in advance.
 		StreamRequestBody:            true,
 		DisablePreParseMultipartForm: true,
 		NoDefaultServerHeader:        true,

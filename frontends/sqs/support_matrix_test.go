@@ -36,7 +36,7 @@ const (
 	reported = "bug reported"
 )
 
-// docTests returns the test functions that rows can cite.
+// docTests returns the test functions, by name, that a docRow can list as evidence that a feature works.
 func docTests() map[string]func(*testing.T) {
 	return map[string]func(*testing.T){
 		"TestLargeGroupBacklogIsNotScanned":           TestLargeGroupBacklogIsNotScanned,
@@ -66,7 +66,7 @@ func docTests() map[string]func(*testing.T) {
 	}
 }
 
-// TestReferencePage checks that docs/sqs-reference.md matches the test results.
+// TestReferencePage regenerates docs/sqs-reference.md from the test results, and fails if the checked-in file differs.
 func TestReferencePage(t *testing.T) {
 	const path = "../../docs/sqs-reference.md"
 	startServerDate()

@@ -8,14 +8,17 @@ import (
 	"unsafe"
 )
 
-// text is a parameter value. It aliases the request's buffers and is valid only until the request ends. A nil
-// value means that the parameter is absent, whereas an empty non-nil value was sent as an empty string.
+// text is the value of a request parameter. It is nil if the parameter is absent, and empty but not nil if the client
+// sent an empty string.
+//
+// It points into the request's buffers, so it is valid only until the request ends.
 type text []byte
 
 // view returns t as a string without copying. The string has the same lifetime as t.
 func (t text) view() string { return unsafe.String(unsafe.SliceData(t), len(t)) }
 
-// arena allocates byte slices that stay valid until the arena is reset. The slices never overlap or move.
+// arena hands out byte slices from a reusable buffer, to avoid an allocation for each decoded value. The slices never
+// overlap or move, and stay valid until the arena is reset.
 type arena struct{ b []byte }
 
 // The size of a new arena chunk, and the largest buffers retained for reuse.
@@ -25,8 +28,8 @@ const (
 	maxPooledBufferBytes = 64 << 10 // for buffers other than the arena
 )
 
-// reserve returns an empty slice with capacity for n bytes. Append to the slice, then pass it to arena.commit. Without
-// the commit, the next call to reserve returns the same memory.
+// reserve returns an empty slice with capacity for n bytes. Append to the slice, then pass it to arena.keep. Otherwise
+// the next call to reserve returns the same memory.
 func (a *arena) reserve(n int) []byte {
 	if cap(a.b)-len(a.b) < n {
 		// Start a new chunk. Slices returned earlier still point into the old chunk and remain valid.
@@ -35,8 +38,9 @@ func (a *arena) reserve(n int) []byte {
 	return a.b[len(a.b):len(a.b):cap(a.b)]
 }
 
-// commit keeps the arena from reusing the bytes of b. The slice must come from the most recent call to reserve.
-func (a *arena) commit(b []byte) text {
+// keep marks the bytes of b as used, so that the arena does not hand them out again. The slice must come from the most
+// recent call to reserve.
+func (a *arena) keep(b []byte) text {
 	a.b = a.b[:len(a.b)+len(b)]
 	return text(b[:len(b):len(b)])
 }
@@ -48,7 +52,8 @@ func (a *arena) reset() {
 	a.b = a.b[:0]
 }
 
-// Masks for testing eight bytes at a time.
+// These masks have the lowest or the highest bit of every byte set. They are used to scan text eight bytes at a time,
+// as one uint64.
 const (
 	ones  = 0x0101010101010101
 	highs = 0x8080808080808080
@@ -65,8 +70,11 @@ func plainJSON(b []byte) (n int, ascii bool) {
 		w := binary.LittleEndian.Uint64(b[n:])
 		quote := zeroByte(w ^ '"'*ones)
 		slash := zeroByte(w ^ '\\'*ones)
-		// Detect control characters: subtracting 0x20 from a smaller byte sets its high bit. The borrow may also flag
-		// the next byte, which is harmless because only the presence of a control character matters.
+		// Look for control characters, which are the bytes below 0x20. Subtracting 0x20 from such a byte wraps around
+		// and sets its high bit.
+		//
+		// The wraparound can also flag the next byte. That is harmless, because it matters only whether any byte is
+		// flagged.
 		control := (w - 0x20*ones) &^ w & highs
 		if quote|slash|control != 0 {
 			break

@@ -41,11 +41,14 @@ func (n *Node) openAdmin() (err error) {
 	if !c.Node.Memory && !c.Cluster.Witness {
 		o.Backups = &backups{store: n.store, dir: filepath.Join(c.Node.Data, backupsDir), replicated: c.Cluster.On(), log: n.log}
 	}
-	if c.Cluster.On() { // n.replica is set before the first request is served
+	// n.replica is not set yet, but it will be before the first request reaches these callbacks.
+	if c.Cluster.On() {
 		o.Cluster = clusterAdmin{n}
 		o.Primary = func() (string, bool) {
 			name, ok := n.replica.RemotePrimary()
-			return "http://" + name, ok // the host name is never dialed, but gives each primary its own connection pool
+			// DialPrimary ignores the host in this URL. The HTTP client pools connections by host, so using the
+			// primary's name keeps it from reusing connections to a former primary.
+			return "http://" + name, ok
 		}
 		o.DialPrimary = func(ctx context.Context, _, _ string) (net.Conn, error) { return n.replica.DialAdmin(ctx) }
 	}

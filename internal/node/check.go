@@ -26,8 +26,8 @@ func configure(l *configs.Loaded, list []plugins.Plugin, log *slog.Logger) (*plu
 	return s, errors.Join(err, l.Check(s.frontends), checkListeners(l, s), checkQueues(l.Config, s.policy()))
 }
 
-// checkListeners verifies that listener names are unique, and that each listener is allowed to bind its address; see
-// checkExposure.
+// checkListeners checks that listener names are unique. It also uses checkExposure to reject public listeners that have
+// no authentication.
 func checkListeners(l *configs.Loaded, s *pluginSet) error {
 	var errs []error
 	owners := map[string]string{adminListener: "the admin API", adminTLSListener: "the admin API"}

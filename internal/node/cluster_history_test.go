@@ -17,7 +17,7 @@ func (c *testCluster) quarantinedStores(i int) int {
 	return len(found)
 }
 
-// verifyStatus runs a cluster verification and returns the HTTP status.
+// verifyStatus asks the cluster to compare the brokers' stores, and returns the HTTP status.
 func (c *testCluster) verifyStatus() int {
 	c.t.Helper()
 	res, err := http.Post("http://"+c.nodes[2].Addr("admin")+"/api/v1/cluster/verify", "application/json", nil)

@@ -221,15 +221,18 @@ func (c *testCluster) await(what string, is func(admin.ClusterStatus) bool) {
 	c.t.Fatalf("timed out waiting for %s; status %+v", what, st)
 }
 
-// Restarting the node that leads the log's Raft group must not make the primary lose its lease. On a busy machine the
-// lease may expire anyway, so the test fails only if that happens on every attempt.
+// The test restarts the node that is the Raft leader of the replication log. The primary must keep its primary lease.
+//
+// On a busy machine, the lease may expire anyway. The test therefore fails only if the lease is lost on every attempt.
 func TestPrimarySurvivesLogLeaderRestart(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
 	primary := c.primary()
 	c.send(primary, "one")
-	// Each broker reports how much of the log it has stored durably, and the primary trims only up to that position. A
-	// broker must therefore keep reporting its real position, not 0, while it is stopping.
+	// Each broker reports the last log record that it has stored durably. The primary uses these reports to decide how
+	// much of the log to trim.
+	//
+	// A stopping broker must keep reporting its real position. Count the reports that say 0 instead.
 	var zeroReports atomic.Int32
 	unsubscribe, err := (*internal.Node)(c.nodes[primary]).Replica().SubscribeReports(func(r cluster.Report) {
 		if r.Stopping && r.Node != "c" && r.Durable == 0 {
@@ -273,8 +276,8 @@ func TestPrimarySurvivesLogLeaderRestart(t *testing.T) {
 	}
 }
 
-// While the standby is offline, log records that it needs are trimmed. When it returns, it must fetch a snapshot. It
-// must then have every message when it takes over as the primary.
+// While the standby is offline, the primary trims log records that the standby has not applied. After restarting, the
+// standby must catch up from a snapshot. No message may be missing when it later becomes the primary.
 func TestLaggingStandbyFetchesSnapshot(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
@@ -342,8 +345,8 @@ func (c *testCluster) awaitStandby() {
 	})
 }
 
-// The log and one broker's store are lost. To that broker, the cluster looks new. It must not become the primary of an
-// empty cluster, because the other broker still has data.
+// The replication log is lost, and one broker also loses its store. That broker now sees no sign of an existing
+// cluster. It must not become the primary with an empty store, because the other broker still has data.
 func TestEmptyBrokerDoesNotBootstrapOverData(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
@@ -549,8 +552,10 @@ func TestForeignDataDirectoryIsRejected(t *testing.T) {
 	_ = startError(t, broker.Data(member), in("b"), quiet)
 }
 
-// If the relay's address is just a port, the relay must listen on the same host as cluster gossip, which other nodes
-// can reach. It must not use the host of the client listeners, which may be reachable only locally.
+// The relay listener accepts the client connections that standbys forward, so other nodes must be able to reach it.
+//
+// If its address is just a port, it must bind the same host as cluster gossip. The host of the client listeners may be
+// reachable only locally.
 func TestRelayDefaultsToGossipHost(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("requires multiple loopback addresses")

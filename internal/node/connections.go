@@ -69,7 +69,9 @@ func (r *connRegistry) list(after uint64, limit int) (admin.ConnectionList, erro
 			page = append(page, *e)
 		}
 	}
-	r.mu.Unlock() // avoid a deadlock: Info may need a lock that a closing connection holds while it calls untrack
+	// Unlock before calling Conn.Info, to avoid a deadlock. Info may need the connection's lock, and a closing
+	// connection may hold that lock while it waits for r.mu.
+	r.mu.Unlock()
 	for _, e := range page {
 		var info plugins.ConnInfo
 		if err := e.plugin.do("Conn.Info", func() { info = e.conn.Info() }); err != nil {

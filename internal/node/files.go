@@ -18,8 +18,8 @@ import (
 // ErrFile marks a missing or malformed file that the configuration refers to.
 var ErrFile = errors.New("unusable file")
 
-// files holds the contents of the files that the node's own settings refer to. A field is zero if its file is
-// not configured.
+// files holds data read from the files that the node's configuration names, such as certificates and the ACL. A field
+// is zero if its file is not configured.
 type files struct {
 	certs   *certificates
 	aclPath string
@@ -71,7 +71,7 @@ func openFiles(c configs.Config, s *pluginSet, log *slog.Logger) (f *files, err 
 	return f, errors.Join(errs...)
 }
 
-// reload rereads the certificates and the ACL. Each keeps its previous contents on error.
+// reload rereads the certificates and the ACL. If one of them fails to load, its previous version stays in use.
 func (f *files) reload() (err error) {
 	if f.certs != nil {
 		err = f.certs.reload()

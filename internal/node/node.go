@@ -29,7 +29,7 @@ type Node struct {
 	store   *store
 	admin   *admin.Server
 	replica *replica.Replica // nil on a standalone node
-	dirLock io.Closer        // nil on a standalone node, whose store locks the directory
+	dirLock io.Closer        // lock on a cluster node's data directory; a standalone store takes its own lock
 	conns   connRegistry
 
 	clientSockets, adminSockets sockets
@@ -41,7 +41,7 @@ type Node struct {
 	ctx    context.Context // canceled when shutdown begins
 	cancel context.CancelFunc
 	done   chan struct{}
-	err    error // set before done is closed
+	err    error // why the node stopped; set before n.done is closed
 }
 
 // Run starts a node and returns once every listener is bound. The node runs until ctx is canceled, Close is
@@ -125,7 +125,7 @@ func (n *Node) Close() error {
 	return n.Wait()
 }
 
-// open acquires the node's resources. After an error, close releases those acquired so far.
+// open acquires the node's resources. If it fails, call n.close to release the ones that it has already acquired.
 func (n *Node) open() error {
 	if !n.config.Cluster.Witness {
 		if err := n.openPlugins(); err != nil {
@@ -204,8 +204,9 @@ func (n *Node) close() (err error) {
 	return err
 }
 
-// joinCloseError joins the error that caused a shutdown with the error from closing. An engine that has failed reports
-// the same failure again when it is closed, so in that case only the cause is returned.
+// joinCloseError combines the error that caused a shutdown with any error from closing the node.
+//
+// Closing a failed engine reports the same failure again. That duplicate is dropped.
 func joinCloseError(cause, closeErr error) error {
 	if cause != nil && errors.Is(closeErr, core.ErrStopped) {
 		return cause

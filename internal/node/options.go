@@ -38,12 +38,15 @@ func (o *Options) config() (configs.Config, error) {
 		if err := edit(&c); err != nil {
 			return c, err
 		}
-		c = c.With(Sections(o.Plugins)...) // make a copy: the edit may have set c to a Config that the caller still uses
+		// The edit may have replaced c with a Config that the caller still uses. Make a deep copy, so that later edits
+		// leave the caller's Config unchanged.
+		c = c.With(Sections(o.Plugins)...)
 	}
 	return c, nil
 }
 
-// EditSection calls edit on the plugin settings of type T in c. It fails if there are none.
+// EditSection finds the plugin whose settings struct has type T, and lets the callback modify those settings in c. It
+// fails if there is no such plugin.
 func EditSection[T any](c *configs.Config, edit func(*T)) error {
 	for _, f := range c.Fields() {
 		if settings, ok := c.Section(f.Section).(*T); ok {

@@ -19,11 +19,12 @@ type plugin struct {
 	impl      plugins.Plugin
 	name      string
 	log       *slog.Logger
-	listeners []plugins.Listener // only those with an address
+	listeners []plugins.Listener // the frontend's enabled listeners
 }
 
-// call runs one of the plugin's hooks. If the hook panics, call logs the panic with its stack and returns an error. The
-// error omits the panic value, because it may be sent to a client.
+// call runs one of the plugin's hooks. If the hook panics, the panic is logged with its stack and an error is returned.
+//
+// Clients may see that error, so it does not include the panic value.
 func (p *plugin) call(hook string, f func() error) (err error) {
 	defer func() {
 		if v := recover(); v != nil {
@@ -125,8 +126,10 @@ func (r pluginRegistry) MustRegister(list ...prometheus.Collector) {
 	}
 }
 
-// Gather reads the plugin's metrics and turns a panic into an error. Guarding Collect is not enough, because some
-// plugin code, such as a GaugeFunc's callback, runs after Collect has returned.
+// Gather reads the plugin's metrics and turns a panic into an error.
+//
+// guardedCollector catches only the panics in Describe and Collect. Some plugin code, such as a GaugeFunc's callback,
+// runs after Collect has returned.
 func (r pluginRegistry) Gather() (families []*dto.MetricFamily, err error) {
 	err = r.plugin.run("Metric.Write", func() (err error) {
 		families, err = r.registry.Gather()
@@ -135,8 +138,8 @@ func (r pluginRegistry) Gather() (families []*dto.MetricFamily, err error) {
 	return families, err
 }
 
-// guardedCollector recovers from a collector's panics. Prometheus runs collectors on separate goroutines, so
-// pluginRegistry.Gather cannot recover from them.
+// guardedCollector recovers from panics in a plugin's metrics collector. Prometheus runs collectors on separate
+// goroutines, so those panics never reach pluginRegistry.Gather.
 type guardedCollector struct {
 	plugin *plugin
 	inner  prometheus.Collector
@@ -144,8 +147,10 @@ type guardedCollector struct {
 
 func (g guardedCollector) Describe(ch chan<- *prometheus.Desc) {
 	if err := g.plugin.do("Collector.Describe", func() { g.inner.Describe(ch) }); err != nil {
-		// The plugin's Describe panicked, so its registration must fail. Prometheus rejects a metric with an empty
-		// name, so send one. The usual way is NewInvalidDesc, but WrapCollectorWithPrefix crashes on that.
+		// The plugin's Describe panicked, so registering this collector must fail. Describe cannot return an error.
+		// Instead, send a descriptor with an empty name, which Prometheus rejects.
+		//
+		// prometheus.NewInvalidDesc exists for this purpose, but its result crashes WrapCollectorWithPrefix.
 		ch <- prometheus.NewDesc("", err.Error(), nil, nil)
 	}
 }

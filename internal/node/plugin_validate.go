@@ -25,8 +25,9 @@ func Sections(list []plugins.Plugin) (sections []configs.Section) {
 	return sections
 }
 
-// ValidatePlugins reports errors in the plugins themselves, regardless of configuration. Run calls it automatically.
-// The other functions of this package expect a list that has already been validated.
+// ValidatePlugins reports programming errors in the plugins, such as an invalid name or a missing method.
+//
+// [Run] calls it automatically. Call it yourself before passing the list to any other function of this package.
 func ValidatePlugins(list []plugins.Plugin) error {
 	var errs []error
 	seen := map[string]bool{}
@@ -80,7 +81,8 @@ func checkPluginMethods(p plugins.Plugin) error {
 		reflect.TypeFor[plugins.Reloader](), reflect.TypeFor[plugins.Enabler](), reflect.TypeFor[plugins.QueueReserver](),
 		reflect.TypeFor[plugins.FileChecker](), reflect.TypeFor[plugins.BannerProvider](), reflect.TypeFor[io.Closer](),
 	}
-	if _, ok := p.(prometheus.Collector); !ok { // a collector has an unrelated Describe method
+	// A prometheus.Collector also has a method named Describe. Do not mistake it for a faulty plugins.Describer.
+	if _, ok := p.(prometheus.Collector); !ok {
 		extras = append(extras, reflect.TypeFor[plugins.Describer]())
 	}
 	t := reflect.TypeOf(p)
@@ -95,8 +97,8 @@ func checkPluginMethods(p plugins.Plugin) error {
 	return nil
 }
 
-// checkComplete returns an error if type t has a method named like one of the interface's, but does not implement the
-// whole interface.
+// checkComplete returns an error if t implements the interface only partly. That is, t has a method with one of the
+// interface's method names, but a method is missing or has the wrong signature.
 func checkComplete(t, iface reflect.Type) error {
 	if t.Implements(iface) {
 		return nil

@@ -32,8 +32,8 @@ type pluginSet struct {
 	routes  map[string]http.Handler // by plugin name
 	metrics prometheus.Gatherers
 
-	mu      sync.Mutex // guards running; not held during calls to plugins
-	running []*plugin  // initialized and not yet closed
+	mu      sync.Mutex // guards the list below; not held during calls to plugins
+	running []*plugin  // plugins that are initialized and not yet closed
 }
 
 // newPluginSet gives each plugin its settings from c and determines which plugins are enabled.
@@ -87,8 +87,10 @@ func (s *pluginSet) add(p *plugin, c configs.Config) error {
 	return nil
 }
 
-// policy combines the QueuePolicy of every plugin that has one. Disabled plugins are included, because a queue's stored
-// attributes apply even when the frontend that set them is not running.
+// policy returns a QueuePolicy that consults every plugin that implements the interface.
+//
+// That includes disabled plugins. For example, a queue's RedriveAllowPolicy still applies when the SQS frontend is
+// turned off.
 func (s *pluginSet) policy() plugins.QueuePolicy { return queuePolicies(s.all) }
 
 // init initializes the enabled plugins and stops at the first failure. Each plugin gets its own copy of the Host,

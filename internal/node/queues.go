@@ -16,7 +16,8 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// maxConcurrentCreates bounds the queues or bindings created at a time. Concurrent creates share fsyncs.
+// maxConcurrentCreates limits how many queues or bindings are created at once. Creating them concurrently is faster,
+// because one fsync then covers several of them.
 const maxConcurrentCreates = 64
 
 // provisioner creates the queues and bindings that the configuration declares.
@@ -93,7 +94,7 @@ func checkQueues(c configs.Config, policy plugins.QueuePolicy) error {
 	return errors.Join(errs...)
 }
 
-// createQueue creates q. If the queue exists, it is left unchanged and differences are logged.
+// createQueue creates q. An existing queue is left unchanged, and a warning lists any settings that differ from q.
 func (p provisioner) createQueue(ctx context.Context, q configs.Queue) error {
 	settings := queuesettings.Declared(q)
 	cfg, err := settings.NewConfig(q.Name, p.policy.SetAttributes)
@@ -102,8 +103,8 @@ func (p provisioner) createQueue(ctx context.Context, q configs.Queue) error {
 	}
 	present, created, err := p.client.Declare(ctx, q.Name, cfg)
 	if errors.Is(err, core.ErrDeadLetterQueue) {
-		// This queue is not allowed to use its dead-letter queue, perhaps because a client changed that queue's policy.
-		// A client must not be able to prevent startup, so only log the error.
+		// The dead-letter queue does not accept q as a source, perhaps because a client changed its RedriveAllowPolicy.
+		// Only log the error, because a client must not be able to prevent startup.
 		p.log.Error("cannot create configured queue", "queue", q.Name, "error", err)
 		return nil
 	}

@@ -78,8 +78,8 @@ func TestRedriveAllowPolicyAppliesToAllAPIs(t *testing.T) {
 	if got := errorCode(err); got != "InvalidParameterValue" {
 		t.Errorf("automatic queue creation returned %v, want InvalidParameterValue", err)
 	}
-	// A stricter policy must not block updates to a queue that already uses the dead-letter queue. Make dead-letter
-	// queue "some" deny all queues, and then update its existing source, queue "in".
+	// Queue "in" already uses "some" as its dead-letter queue. Change the policy of "some" to deny all source queues.
+	// Updating "in" must still succeed.
 	if _, err := c.Configure(t.Context(), "some", func(cfg *core.QueueConfig) error {
 		cfg.Attributes = config(t, node, "none").Attributes
 		return nil

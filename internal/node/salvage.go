@@ -49,7 +49,8 @@ func withStoppedStore(dir string, use func(store, log string) error) error {
 	return use(store, log)
 }
 
-// VerifyStore checks the store of a stopped broker, a backup or a quarantined store, without modifying it.
+// VerifyStore checks a store for damage without modifying it. The directory can be a stopped broker's data directory, a
+// backup or a quarantined store.
 func VerifyStore(ctx context.Context, dir string) error {
 	return withStoppedStore(dir, func(store, log string) error {
 		err := storage.Verify(ctx, store)
@@ -95,8 +96,8 @@ func Salvage(ctx context.Context, dir, out string, logger *slog.Logger) (report 
 	return report, err
 }
 
-// prepareOutput checks that the output path is outside the source and removes it if it is an empty directory. It
-// returns the absolute path.
+// prepareOutput returns the absolute path of the output directory, which must be outside the source directory. If the
+// output directory exists, it must be empty, and it is removed.
 func prepareOutput(source, out string) (string, error) {
 	out, err := filepath.Abs(out)
 	if err != nil {
@@ -118,13 +119,16 @@ func prepareOutput(source, out string) (string, error) {
 	return out, nil
 }
 
-// salvage fills s from a store and, if a log path is given, from the replication log.
+// salvage copies the readable data of a store into s, and records any damage in r. If a log path is given, it also
+// replays the records of that replication log.
 func (r *SalvageReport) salvage(ctx context.Context, s *storage.Salvage, store, log string) (err error) {
 	if err := s.Read(ctx, store); err != nil {
 		return err
 	}
 	r.Damage = s.Damage
-	if at := s.Reached; log != "" && (at.Generation > 0 || at.Seq == 0) { // skip a store just created by Adopt: it has no log yet
+	// Replay the replication log on top of the recovered data. Skip this for a store that Adopt has just created, which
+	// has no log yet. Such a store has generation 0 and a nonzero sequence number.
+	if at := s.Reached; log != "" && (at.Generation > 0 || at.Seq == 0) {
 		replayed, err := cluster.Salvage(jetstream.StoredRecords(log, at.Generation), at, func(c *change.Change) error {
 			return errors.Join(context.Cause(ctx), s.Replay(c))
 		})

@@ -27,9 +27,11 @@ func noError(t *testing.T, err error) {
 	}
 }
 
-// buildMixedStore creates a store with two table files and a WAL, and returns its directory and message count. The
-// store has every kind of queue and message bodies that several queues share. Some messages have been delayed,
-// received, deleted or purged.
+// buildMixedStore creates a store and returns its directory and message count. The store has:
+//   - two table files and a write-ahead log
+//   - every kind of queue
+//   - message bodies that several queues share
+//   - messages that were delayed, received, deleted or purged
 func buildMixedStore(t *testing.T) (dir string, messages int64) {
 	dir, ctx, noise := t.TempDir(), t.Context(), rand.NewChaCha8([32]byte{})
 	next := func() []core.Message {

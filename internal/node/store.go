@@ -82,7 +82,9 @@ func (s *store) openStandalone() (core.Boot, error) {
 func (s *store) OpenReplicated(dir string) error {
 	o := s.options
 	o.Dir, o.Replicated = dir, true
-	o.SyncInterval = 0 // use the longer default interval: unsynced writes can be recovered from the replicated log
+	// Zero selects the default interval between fsyncs, which is longer for a replicated store. That is safe, because
+	// the replication log can restore unsynced writes.
+	o.SyncInterval = 0
 	_, err := s.open(o)
 	return err
 }
@@ -106,7 +108,8 @@ func (s *store) Current() replica.Store {
 	return nil
 }
 
-// beginShutdown limits how long commits may wait for disk space. It also applies to a database opened later.
+// beginShutdown limits how long commits may wait for disk space, so that a full disk cannot block shutdown. The limit
+// also applies to a database that is opened later.
 func (s *store) beginShutdown() {
 	s.stopping.Store(true)
 	if db := s.db.Load(); db != nil {
@@ -119,13 +122,16 @@ func (s *store) Close() error {
 	if db == nil {
 		return nil
 	}
-	defer s.setDiskFull(false, 0) // reset, because the next database reports nothing until the disk is full
+	// Clear the disk-full state. A database that is opened later would not clear it, because it reports nothing until
+	// the disk is full.
+	defer s.setDiskFull(false, 0)
 	return db.Close()
 }
 
 func (s *store) Verify(ctx context.Context, dir string) error { return storage.Verify(ctx, dir) }
 
-// update runs the edit function under the lock, and then blocks or unblocks producers.
+// update calls the given function with s.mu held. Afterward, it blocks producers if the disk or the replication log is
+// full, and unblocks them otherwise.
 func (s *store) update(edit func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

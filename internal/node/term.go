@@ -46,10 +46,12 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	return t, nil
 }
 
-// Start implements replica.Term. Standbys relay their clients' connections to this node. The callback takes the name of
-// a client listener and returns the net.Listener on which those connections arrive.
+// Start implements replica.Term. It starts the frontends and Runner plugins.
 //
-// A standalone node passes nil, and Start then cannot fail.
+// In a cluster, the frontends also serve connections that standbys relay to this node. The callback supplies them: for
+// example, relayed("sqs") returns a net.Listener that accepts the relayed SQS connections.
+//
+// A standalone node passes a nil callback, and Start then cannot fail.
 func (t *term) Start(relayed func(listener string) (net.Listener, error)) (err error) {
 	n := t.node
 	ctx, cancel := context.WithCancel(context.Background())
@@ -99,8 +101,10 @@ func (t *term) Wait(ctx context.Context) error {
 	case <-db.Failed():
 		return db.Err()
 	case err := <-t.failed:
-		// When the node loses the primary lease, the engine fails, and a frontend may fail as a result. Return the
-		// engine's error if there is one, so that the node becomes a standby. A frontend's error would stop the node.
+		// Prefer the engine's error to the frontend's. Losing the primary lease makes the engine fail, and a frontend
+		// may fail as a result.
+		//
+		// The engine's error then makes the node a standby, whereas the frontend's error would stop the node.
 		return cmp.Or(t.engine.Err(), err)
 	}
 }
@@ -141,12 +145,14 @@ func (t *term) drain(graceful bool) {
 	t.awaitPlugins(drained)
 }
 
-// awaitPlugins waits for the plugins to stop, which is signaled by closing the channel.
+// awaitPlugins waits until the channel is closed, which means that the plugins have stopped.
 //
-// A stuck plugin would block shutdown, handover and the start of the next term. If the wait exceeds blockedTimeout, the
-// whole node is therefore stopped.
+// After blockedTimeout, it gives up and stops the whole node. A stuck plugin would otherwise block shutdown, handover
+// and the start of the next term.
 func (t *term) awaitPlugins(done <-chan struct{}) {
-	for range blockedTimeout / time.Second { // wait in 1 s steps, so that a long process pause counts as only 1 s
+	// Wait in one-second steps. If the whole process is paused, only one step expires, so the plugins still have time
+	// to stop when it resumes.
+	for range blockedTimeout / time.Second {
 		select {
 		case <-done:
 			return
@@ -157,7 +163,8 @@ func (t *term) awaitPlugins(done <-chan struct{}) {
 	t.node.cancel()
 }
 
-// close closes the engine, waits for the admin requests that use it, and returns the error from closing.
+// close closes the engine and returns any error from doing so. It also waits for admin requests that still use the
+// engine.
 func (t *term) close() error {
 	t.node.term.CompareAndSwap(t, nil)
 	idle := t.node.admin.SetEngine(nil)
@@ -165,7 +172,9 @@ func (t *term) close() error {
 	err := t.engine.Close()
 	select {
 	case <-idle:
-	case <-t.node.ctx.Done(): // time out only during shutdown; otherwise a slow admin client could stop the node
+	case <-t.node.ctx.Done():
+		// Limit the wait only once the node is shutting down. A timeout in awaitPlugins stops the node, and a slow
+		// admin client must not be able to cause that.
 		t.awaitPlugins(idle)
 	}
 	return err

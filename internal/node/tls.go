@@ -78,8 +78,10 @@ func (cs *certificates) current() *tls.Config {
 	return cs.config
 }
 
-// renew reloads the certificate files after they have changed. They may be invalid, for example if only one of them has
-// been replaced so far. The previous certificates then stay in use until the files change again.
+// renew reloads the certificate files after they have changed.
+//
+// The reload can fail, for example if the certificate has been replaced but its key has not. The previous certificates
+// then stay in use until the files change again.
 func (cs *certificates) renew(states []fileState) {
 	if err := cs.reload(); err != nil {
 		cs.log.Error("certificate reload failed; keeping the previous certificates", "error", err)
@@ -121,7 +123,7 @@ func (cs *certificates) reload() error {
 	return nil
 }
 
-// states returns the current version of each file.
+// states returns the size and modification time of the certificate, key and client CA files.
 func (cs *certificates) states() ([]fileState, error) {
 	var states []fileState
 	for _, name := range []string{cs.files.CertFile, cs.files.KeyFile, cs.files.ClientCAFile} {

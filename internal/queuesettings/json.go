@@ -28,8 +28,8 @@ func formerKeys() map[string]string {
 	}
 }
 
-// SetFormer stores a value that was given under the key's deprecated name. It fails if the key is already set
-// to a different value.
+// SetFormer sets s[key] when the user gave the setting by its deprecated name. It fails if s already has a different
+// value for the key.
 func (s Settings) SetFormer(key, former string, value any) error {
 	if current, ok := s[key]; ok && !reflect.DeepEqual(current, value) {
 		return invalid("%s conflicts with its former name %s; set only one of them", key, former)
@@ -49,7 +49,8 @@ func (s Settings) SetKind(kind string) error {
 	return invalid("invalid kind %q: use one of standard, fifo, priority", kind)
 }
 
-// MarshalJSON uses the nesting and value syntax of the configuration file.
+// MarshalJSON encodes s in the same form as the configuration file. For example, "dead_letter.queue" becomes a nested
+// object, and a duration becomes a string such as "30s".
 func (s Settings) MarshalJSON() ([]byte, error) {
 	out := map[string]any{}
 	for _, f := range configs.QueueFields() {
@@ -99,7 +100,7 @@ func ParseRequest(b []byte) (Settings, error) {
 	return s, s.SetKind(kind)
 }
 
-// decode adds the settings in a JSON object to s and returns the remaining members.
+// decode adds the settings in a JSON object to s. It returns the members of the object that it did not recognize.
 func (s Settings) decode(b []byte) (map[string]jsontext.Value, error) {
 	fields, former := configs.QueueFields(), formerKeys()
 	members, err := flatten(b, fields)

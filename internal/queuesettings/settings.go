@@ -21,8 +21,8 @@ import (
 // Maps and slices are shared and must not be modified.
 type Settings map[string]any
 
-// AttributeSetter validates and replaces a queue's protocol-specific attributes. If it is nil, they are stored
-// without validation.
+// AttributeSetter validates a queue's protocol-specific attributes, such as an SQS Policy, and replaces the old ones.
+// Pass a nil AttributeSetter to store attributes without validation.
 type AttributeSetter func(*core.QueueConfig, map[string]string) error
 
 // enum points to a numeric field of core.QueueConfig that users set by name, such as "drop-oldest".
@@ -134,8 +134,8 @@ func (s Settings) Apply(c *core.QueueConfig, setAttributes AttributeSetter) erro
 			reflect.ValueOf(field).Elem().Set(reflect.ValueOf(s[key]))
 		}
 	}
-	// The stored attributes may be invalid under the current rules, if another broker version or frontend set them.
-	// That must not block an update of other settings, so validate attributes only if they changed.
+	// Validate the attributes only if they changed. Another broker version or frontend may have stored attributes that
+	// today's rules reject. Those must not block an update of other settings.
 	if setAttributes == nil || maps.Equal(c.Attributes, old.Attributes) {
 		return nil
 	}
@@ -144,8 +144,8 @@ func (s Settings) Apply(c *core.QueueConfig, setAttributes AttributeSetter) erro
 
 // Differences lists how a queue's current configuration (have) differs from the requested one (want).
 //
-// It uses s only to choose which settings to compare. The requested values come from want, because Apply has normalized
-// the attributes there.
+// Only the settings that are present in s are compared. The values in s are not used: unlike the requested
+// configuration, s holds attributes that have not been normalized.
 func (s Settings) Differences(have, want core.QueueConfig) (out []string) {
 	haveValues, wantValues := Of(have), Of(want)
 	for _, f := range configs.QueueFields() {

@@ -1,7 +1,7 @@
 // Package jsonschema is a plugin that validates message bodies against a JSON Schema and rejects invalid ones.
 //
-// The schema is chosen by the queue or topic that the client publishes to. A message can reach another queue through a
-// topic binding, a route, dead-lettering or a move task. It is not checked against that queue's schema.
+// A message is checked only against the schema of the queue or topic that the client publishes to. It is not checked
+// again when a topic binding, a route, dead-lettering or a move task takes it to another queue.
 package jsonschema
 
 import (

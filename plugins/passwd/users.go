@@ -39,8 +39,10 @@ const (
 	maxMosquittoIterations = 1 << 20 // takes about one second to verify
 )
 
-// Users is a parsed password file. It caches successful verifications, so that reconnecting clients skip the
-// deliberately slow hash. It is safe for concurrent use.
+// Users is a parsed password file. It is safe for concurrent use.
+//
+// Hashing a password is deliberately slow. Users therefore caches successful logins, so that clients can reconnect
+// quickly.
 type Users struct {
 	hashes map[string]hash
 	decoy  hash          // hash checked for unknown users, so that timing does not reveal which users exist
@@ -211,8 +213,9 @@ func (h argonHash) matches(password string) bool {
 	return subtle.ConstantTimeCompare(key, h.key) == 1
 }
 
-// mosquittoHash is a hash written by mosquitto_passwd: $7$ITERATIONS$SALT$KEY (PBKDF2 with SHA-512) or the
-// older $6$SALT$KEY (SHA-512 of the password and salt).
+// mosquittoHash is a hash written by mosquitto_passwd. There are two formats:
+//   - $7$ITERATIONS$SALT$KEY uses PBKDF2 with SHA-512.
+//   - The older $6$SALT$KEY is the SHA-512 hash of the password and salt.
 type mosquittoHash struct {
 	iterations int // 0 for the $6$ format
 	salt, key  []byte

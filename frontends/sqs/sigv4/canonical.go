@@ -61,8 +61,8 @@ func (c *Claim) parameter(name string) (value []byte, times int) {
 	return value, times
 }
 
-// appendCanonical appends the SigV4 canonical request. If normalize is true, dot segments and repeated
-// slashes in the path are resolved first.
+// appendCanonical appends the "canonical request", the standard text form of a request that SigV4 signs. If the
+// normalize flag is set, the path is simplified first, so that "/a/../b//c" becomes "/b/c".
 func (c *Claim) appendCanonical(b []byte, normalize bool) []byte {
 	b = append(b, c.request.Method...)
 	b = append(b, '\n')
@@ -105,7 +105,7 @@ func hasDots(path []byte) bool {
 	return bytes.Contains(path, []byte("//")) || bytes.Contains(path, []byte("/."))
 }
 
-// appendNormalized is like appendPath but first resolves dot segments and repeated slashes.
+// appendNormalized is like appendPath, but first simplifies the path. For example, "/a/../b//c" becomes "/b/c".
 func appendNormalized(b, path []byte) []byte {
 	start := len(b)
 	open := bytes.HasSuffix(path, []byte{'/'})
@@ -162,7 +162,8 @@ func (c *Claim) appendHeaders(b []byte) []byte {
 	return b
 }
 
-// appendFolded appends value, trimming whitespace and collapsing each internal run to one space.
+// appendFolded appends a header value without leading or trailing whitespace. Consecutive whitespace inside the value
+// becomes one space.
 func appendFolded(b, value []byte) []byte {
 	start := len(b)
 	gap := false
@@ -214,7 +215,7 @@ func unescape(b []byte) (c byte, n int) {
 	return b[0], 1
 }
 
-// appendEscaped escapes all but the unreserved characters of RFC 3986.
+// appendEscaped appends c, percent-encoded unless it is an ASCII letter, a digit or one of "-._~" (RFC 3986).
 func appendEscaped(b []byte, c byte) []byte {
 	if 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9' || c == '-' || c == '.' || c == '_' || c == '~' {
 		return append(b, c)

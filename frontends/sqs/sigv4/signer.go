@@ -8,7 +8,8 @@ import (
 	"sync"
 )
 
-// scopeEnd is the last component of a credential scope.
+// scopeEnd is the last part of a credential scope. The scope says when and where a signature applies, as in
+// "20150830/us-east-1/sqs/aws4_request".
 const scopeEnd = "aws4_request"
 
 // signer holds the signing key derived from a secret, date, region and service.

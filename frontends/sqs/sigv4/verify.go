@@ -56,8 +56,8 @@ const (
 
 // Header gives access to request headers. It is implemented by *fasthttp.RequestHeader.
 type Header interface {
-	// PeekAll returns all values of a header, matching the name case-insensitively. The outer slice is valid
-	// until the next call, and the values until the request ends.
+	// PeekAll returns all values of a header, ignoring the case of its name. The next call may overwrite the returned
+	// slice, but each value in it stays valid until the request ends.
 	PeekAll(name string) [][]byte
 }
 
