@@ -121,7 +121,7 @@ func benchCycle(b *testing.B, c *core.Client, batch int) {
 	b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "msg/s")
 }
 
-// BenchmarkPublishPipelined measures one producer that keeps up to 1,000 sends in flight. One operation is one message.
+// BenchmarkPublishPipelined measures one producer with up to 1,000 unacknowledged sends. One operation is one message.
 func BenchmarkPublishPipelined(b *testing.B) {
 	c := openBench(b, storage.Options{})
 	if _, _, err := c.Declare(b.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {

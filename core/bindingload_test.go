@@ -21,8 +21,9 @@ func (s *slowBindings) Records(prefix, after string, visit func(name string, val
 	return s.Store.Records(prefix, after, visit)
 }
 
-// After a restart, the engine loads all bindings in the background. During that load, a session can already list the
-// bindings of its stored queue and bind a new memory queue. A publish waits for the load and then reaches both queues.
+// After a restart, the engine loads all bindings in the background. While it does:
+//   - A session can list the bindings of its stored queue, and can bind a new memory queue.
+//   - A publish waits until the bindings are loaded, and then reaches both queues.
 func TestSessionResumesWhileBindingsLoad(t *testing.T) {
 	n := &node{t: t, fs: vfs.NewCrashableMem()}
 	n.open()

@@ -9,9 +9,9 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// A large message must reach every bound queue, however many there are. Two limits must not prevent that:
-//   - The size limit of a publish: the body is stored once, so it counts only once.
-//   - The limit shared by all memory queues: an empty one accepts the message no matter what the others hold.
+// A large message must reach every bound queue, however many there are. This relies on two rules:
+//   - The body is stored once, so it counts only once toward the size limit of a publish.
+//   - An empty memory queue accepts the message even if the memory queues have reached their combined size limit.
 func TestLargeMessagesReachManyQueues(t *testing.T) {
 	const stored, inMemory = 70, 300
 	n := &node{t: t, fs: vfs.NewCrashableMem()}

@@ -89,7 +89,7 @@ func TestMemoryBufferStaysClosedAfterOverflow(t *testing.T) {
 	cfg := &QueueConfig{MaxMessages: 2, Overflow: OverflowClose}
 	for i, n := range []int{2, 3, 1} {
 		if got := m.rejects(cfg, &QueueState{}, n, 0); got != (i > 0) || notified != min(i, 1) {
-			t.Errorf("publish %d: rejected = %v after %d notifications, want %v after %d", i, got, notified, i > 0, min(i, 1))
+			t.Errorf("publish %d: rejected = %v with %d onOverflow calls, want %v with %d", i, got, notified, i > 0, min(i, 1))
 		}
 	}
 }
@@ -134,6 +134,6 @@ func TestLifecycleKeepsFirstFailure(t *testing.T) {
 		_ = life.fail(cause, func(error) { aborts++ })
 	}
 	if err := life.checkServing(); !errors.Is(err, ErrStopped) || !errors.Is(err, ErrDiskFull) || aborts != 1 {
-		t.Errorf("got %v after %d aborts, want ErrStopped and ErrDiskFull after 1", err, aborts)
+		t.Errorf("got error %v and %d calls of the failure callback, want an error wrapping ErrStopped and ErrDiskFull, and 1 call", err, aborts)
 	}
 }

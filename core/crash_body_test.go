@@ -143,7 +143,8 @@ func (l *ledger) whole(record []byte) ([]byte, error) {
 	return slices.Concat(record, b.bodies[s]), nil
 }
 
-// withBodies returns a copy of c with shared bodies inlined. Call it before applying c.
+// withBodies returns a copy of c in which every message record contains its body, even if the body is shared between
+// queues. Call it before applying c.
 func (l *ledger) withBodies(c *change.Change) (*change.Change, error) {
 	var after *ledger
 	shown := &change.Change{Time: c.Time, Edits: slices.Clone(c.Edits)}
@@ -226,7 +227,8 @@ func (b *history) checkShared(c *change.Change) error {
 	return nil
 }
 
-// readSegments reads the stored body segments and the bodies listed in the "known" argument.
+// readSegments reads the reference count of every body segment in db. It also reads each shared body that the "known"
+// ledger expects to exist.
 func readSegments(db *storage.DB, known *ledger) (map[core.QID]*ledgerSegment, error) {
 	found := map[core.QID]*ledgerSegment{}
 	var bad error
@@ -269,7 +271,7 @@ func (w *crashDriver) checkReaped() {
 		}
 		for segment, b := range l.segments {
 			if core.Seq(segment).Term() != w.tap.term {
-				w.failf("segment %d of an earlier process is left: %d references, %d bodies", segment, b.refs, len(b.bodies))
+				w.failf("body segment %d from before the last restart was never removed: %d references, %d bodies", segment, b.refs, len(b.bodies))
 			}
 		}
 	})

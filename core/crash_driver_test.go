@@ -25,8 +25,10 @@ type crashOptions struct {
 	seed  uint64
 	ops   int
 	sync  storage.SyncPolicy
-	trace int   // number of recent operations printed on failure
-	keep  []int // each crash keeps one of these percentages of the unsynced data
+	trace int // number of recent operations printed on failure
+	// keep controls how much of the data that was not yet fsynced survives a simulated crash. Each crash picks one
+	// percentage from this list at random. For example, {0, 100} means that either none or all of it survives.
+	keep []int
 }
 
 // crashDriver runs random operations on a node that it repeatedly crashes and reopens.
@@ -35,7 +37,7 @@ type crashDriver struct {
 	rng       *rand.Rand
 	latency   *latency
 	window    int64 // core.Options.WindowBytes
-	returned  int   // passed to core.SetMaxReturned; 0 means the default
+	returned  int   // per-lane limit on messages kept in memory for redelivery; 0 means the default
 	segment   int   // body segment size in bytes; 0 means the default
 	fs        *vfs.MemFS
 	db        *storage.DB
@@ -49,7 +51,7 @@ type crashDriver struct {
 	selectors []*selector.Selector
 	tasks     []*task
 	restarts  int
-	ranged    bool // a range deletion occurred, after which Pebble may wrongly report misuse of SingleDelete
+	ranged    bool // a key range was deleted, so Metrics.MisusedDeletes may count false alarms
 	txs       int
 
 	mu      sync.Mutex
@@ -82,7 +84,7 @@ type task struct {
 	finish func() // called by the driver after done is closed
 }
 
-// runCrash runs one seed and returns the first violated invariant. It must run in a synctest bubble.
+// runCrash runs the crash test with one random seed and returns the first failure. Call it inside synctest.Test.
 func runCrash(o crashOptions) error {
 	rng := rand.New(rand.NewPCG(o.seed, 0x6c656173656d71))
 	w := &crashDriver{o: o, rng: rng, fs: vfs.NewCrashableMem(), history: newHistory()}
@@ -229,8 +231,10 @@ func (w *crashDriver) open(base *ledger, pos change.Pos, later []*change.Change)
 	return nil
 }
 
-// recovered determines how many of the unacknowledged Changes in "later" survived a crash. The answer is between n and
-// n+idle. It is a range because some Changes modify no stored data, so the test cannot tell whether they survived.
+// recovered determines how many of the unacknowledged Changes in "later" survived a crash.
+//
+// The first n survived. The "idle" result counts the Changes right after those that modify no stored data. The test
+// cannot tell whether they survived.
 func (w *crashDriver) recovered(base *ledger, later []*change.Change, boot core.Boot) (found *ledger, n, idle int) {
 	var first error
 	for ; ; n++ {

@@ -43,7 +43,7 @@ type sentMessage struct {
 	minReceives uint32       // highest receive count seen since the message arrived in its current queue
 	leases      []*heldLease // deliveries, oldest first
 	superseded  bool         // the message may have been redelivered without the driver seeing it
-	sessionRun  int          // term in which a session received the message from its current queue, or 0
+	sessionRun  int          // run of the node in which a session got the message from its current queue, or 0
 }
 
 // heldLease is the driver's record of one delivery.
@@ -55,8 +55,8 @@ type heldLease struct {
 	deadline    int64 // in milliseconds; timed leases only
 	owner       *core.Owner
 	batch       *received // the receive that delivered it
-	at          int64     // upper bound of the delivery time, in milliseconds
-	ended       bool      // settled, released, or lost in a crash
+	at          int64     // the latest time at which the delivery can have happened, in milliseconds
+	ended       bool      // the lease is known to be over, for example after a settlement or a crash
 	pending     bool      // being settled
 }
 
@@ -203,7 +203,7 @@ func (b *history) justifyDrop(c *change.Change, i int, before *ledger, moved map
 	s := before.queue(e.QID)
 	m := s.bodies[e.Ref]
 	if m == nil || s.record == nil {
-		return nil // either cleanup of a deleted or purged queue, or an error that the ledger reports
+		return nil // the queue was deleted or purged, or the message is missing, which ledger.apply reports
 	}
 	if m.copy {
 		return b.justifyLoss(m, c, i, s)

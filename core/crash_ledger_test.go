@@ -18,7 +18,7 @@ type ledger struct {
 	reaps    map[core.QID]bool
 	dedup    map[dedupRow][]byte
 	records  map[string][]byte
-	where    map[core.MessageID]core.Ref // location of each message, except topic copies
+	where    map[core.MessageID]core.Ref // location of each message, except those published to topics
 	segments map[core.QID]*ledgerSegment
 	reaped   []core.Ref // deleted shared bodies; QID identifies the segment
 	time     int64
@@ -46,7 +46,7 @@ type ledgerMessage struct {
 	copy    bool // published to a topic, so the same ID may appear in several queues
 
 	shares  bool   // the body is stored in a body segment
-	whole   []byte // the record with the body
+	whole   []byte // the message record with its shared body filled in
 	segment core.QID
 	body    core.Seq
 }
@@ -122,7 +122,7 @@ func (l *ledger) edit(e *change.Edit, term uint32) error {
 	case change.EditDropMessage:
 		m := s.bodies[e.Ref]
 		if m == nil {
-			return errors.New("drops a message that does not exist: SINGLEDEL needs exactly one SET")
+			return errors.New("the edit deletes a message that is not stored")
 		}
 		delete(s.bodies, e.Ref)
 		if l.where[m.id] == e.Ref {
@@ -139,7 +139,7 @@ func (l *ledger) edit(e *change.Edit, term uint32) error {
 			return errors.New("drops a delivery record that does not exist")
 		}
 		if e.Single && (m.sets != 1 || m.term != term) {
-			return fmt.Errorf("SINGLEDEL of a delivery record that has %d SETs, the first of term %d", m.sets, m.term)
+			return fmt.Errorf("SingleDelete needs a record written once in the current term, but this one was written %d times, first in term %d", m.sets, m.term)
 		}
 		delete(s.states, e.Ref)
 	case change.EditPutQueueState:
@@ -264,7 +264,7 @@ func (l *ledger) checkQueue(qid core.QID) error {
 	s := l.queue(qid)
 	if s.record == nil {
 		if n := len(s.bodies) + len(s.states) + len(s.lanes); n > 0 && !l.reaps[qid] {
-			return fmt.Errorf("ended incarnation is not marked for reaping: %d messages, states %v, lanes %v", len(s.bodies), s.states, s.lanes)
+			return fmt.Errorf("a purged or deleted queue left data that is not scheduled for cleanup: %d messages, delivery records %v, lanes %v", len(s.bodies), s.states, s.lanes)
 		}
 		return nil
 	}
@@ -295,7 +295,7 @@ func (l *ledger) checkQueue(qid core.QID) error {
 	return s.checkLanes()
 }
 
-// checkCounts compares the queue state's counters with a recount.
+// checkCounts counts the queue's messages and compares the totals with the counters stored in st.
 func (s *ledgerQueue) checkCounts(st *core.QueueState) error {
 	var want core.QueueState
 	oldest := int64(0)
@@ -340,7 +340,7 @@ func (s *ledgerQueue) checkCursors(st *core.QueueState) error {
 		switch r.Place.Kind {
 		case core.PlaceDelayed:
 			if r.Place.N < st.DueCursor || r.Place.N == st.DueCursor && r.Seq < st.DueSeq {
-				return fmt.Errorf("the due cursor (%d, %d) has passed %v, which has no delivery record", st.DueCursor, st.DueSeq, r)
+				return fmt.Errorf("the cursor for delayed messages (due time %d, seq %d) skipped message %v, which has no delivery record", st.DueCursor, st.DueSeq, r)
 			}
 			continue
 		case core.PlacePriority, core.PlaceGroup:
@@ -393,7 +393,7 @@ func (s *ledgerQueue) leaving(r core.Ref, now int64) bool {
 		p.DeadLetterQueue != "" && p.MaxReceives > 0 && int(s.states[r].Failures) >= p.MaxReceives
 }
 
-// delivered returns the FIFO messages that c leases. Call it before applying c.
+// delivered returns the messages of FIFO queues for which c records a new timed lease. Call it before applying c.
 func (l *ledger) delivered(c *change.Change) map[core.Ref]bool {
 	delivered := map[core.Ref]bool{}
 	for i := range c.Edits {
@@ -410,8 +410,8 @@ func (l *ledger) delivered(c *change.Change) map[core.Ref]bool {
 
 // checkFIFOOrder checks that no FIFO message was delivered ahead of an earlier message of its group.
 //
-// It infers the order from the stored delivery records. That does not work for deliveries to sessions, whose records
-// are written late, so it skips them.
+// It infers the delivery order from the stored delivery records. Messages delivered to sessions are skipped, because
+// the engine writes their records only after a delay.
 func (l *ledger) checkFIFOOrder(delivered map[core.Ref]bool, b *history) error {
 	for r := range delivered {
 		if b.wasInSession(r) {

@@ -36,7 +36,9 @@ func (w *crashDriver) move(awaited bool) {
 	var t core.MoveTask
 	var err error
 	w.note("move %+v awaited=%t", o, awaited)
-	w.tap.paced.Store(false) // StartMove reads storage under the source queue's lock, where a delay would hang synctest
+	// Turn off read delays. StartMove reads storage while it holds a queue lock, and sleeping then could hang the test;
+	// see tap.paced.
+	w.tap.paced.Store(false)
 	defer w.tap.paced.Store(true)
 	w.launch(awaited, func() { t, err = c.StartMove(context.Background(), o) }, func() {
 		switch {
@@ -92,7 +94,7 @@ func (w *crashDriver) checkMovesEnd() {
 	}
 }
 
-// sourceMoves summarizes a Change's effect on the move tasks of one source queue.
+// sourceMoves describes what one Change does to the tasks that move messages out of one queue.
 type sourceMoves struct {
 	tasks map[string]core.MoveTask // state after the Change, by record name
 	moved int64                    // messages that the Change moves
@@ -136,7 +138,7 @@ func (m *sourceMoves) goesTo(target, origin string) bool {
 	return false
 }
 
-// checkCount checks that a Change that moves messages also adds them to the Moved counters of its tasks.
+// checkCount checks that the tasks' Moved counters grew by the number of messages that the Change moved.
 func (m *sourceMoves) checkCount(before *ledger) error {
 	counted := int64(0)
 	for name, t := range m.tasks {

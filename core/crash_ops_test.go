@@ -221,8 +221,8 @@ func isDurable(durable, head *ledger, id core.MessageID) error {
 	return nil
 }
 
-// churn sends, receives and settles many messages. This makes the queue read pages from storage and advance the stored
-// positions at which its scans start.
+// churn sends, receives and settles many messages. The volume forces the queue to read messages back from storage and
+// to advance its stored cursors.
 func (w *crashDriver) churn(y *driverQueue) {
 	for range 20 {
 		w.send(y, 90, w.chance(50))
@@ -284,7 +284,7 @@ func selectsPriority(s *selector.Selector, priority uint8) bool {
 	return s.Match(func(string) (selector.Value, bool) { return selector.Int(int64(priority)), true })
 }
 
-// received holds the context of a receive call.
+// received describes the Receive call that returned a delivery.
 type received struct {
 	driverQueue *driverQueue
 	o           *core.ReceiveOptions
@@ -338,7 +338,7 @@ func (w *crashDriver) received(r *received, d *core.Delivery) error {
 		return nil
 	}
 	if h.owner != nil && !slices.Contains(w.owners, h.owner) {
-		h.ended = true // the session ended while the response was in flight
+		h.ended = true // the session ended before the driver processed the receive's result
 	}
 	p.minReceives = d.State.Receives
 	p.leases = append(p.leases, h)

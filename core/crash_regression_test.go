@@ -46,8 +46,10 @@ func take(t *testing.T, n *node, o core.ReceiveOptions) []core.Delivery {
 	return ds
 }
 
-// A session's Owner can still point to a queue object that has been evicted from memory. If the queue is then reloaded
-// and changed, releasing the Owner must not overwrite the stored state with that of the old object.
+// Releasing a session's Owner must not overwrite a queue's stored state with outdated values. The risk arises when:
+//  1. The queue is evicted from memory, but the Owner still points to the old queue object.
+//  2. The queue is reloaded as a new object and changed.
+//  3. The Owner is released.
 func TestReleaseOwnerIgnoresEvictedQueue(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		publish(t, n, text("first"))
@@ -87,11 +89,11 @@ func TestRedeliveredFlagSurvivesCleanRestart(t *testing.T) {
 	})
 }
 
-// Before a queue delivers to a session, it stores a sequence number called the watermark. After a crash, all messages
-// below the watermark are flagged as redelivered.
+// Before a queue delivers a message to a session, it stores a higher sequence number, called the watermark. After a
+// crash, all messages below the watermark are flagged as redelivered.
 //
-// Here, one receive has raised the watermark and is waiting for that write to commit. The new watermark also covers a
-// second receive, which must wait for the same commit.
+// Here, one receive has raised the watermark, but that write has not committed yet. A second receive takes a message
+// that is also below the new watermark. It must wait for the same commit.
 func TestSessionsWaitForPendingWatermark(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		publish(t, n, text("a"), text("b"))
@@ -120,10 +122,10 @@ func TestSessionsWaitForPendingWatermark(t *testing.T) {
 	})
 }
 
-// After a purge, the reaper deletes the old messages in the background. It finds message groups by their lane records,
-// so it would miss the messages of a group that has none.
+// After a purge, a background task deletes the old messages. It finds each message group through the group's stored
+// lane record. Without that record, the group's messages would never be deleted.
 //
-// The record must therefore be written even if the group's first message and the purge commit in the same Change.
+// The record must therefore be written even if one Change holds both the group's first message and the purge.
 func TestPurgeReapsLaneCreatedInSameChange(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		var mu sync.Mutex
@@ -241,8 +243,8 @@ func TestSelectorFindsMessageDueDuringPageRead(t *testing.T) {
 //   - Message "a" goes to a session, but the node crashes before recording that. The cursor stays at "a".
 //   - The deliveries of "b", "c" and "d" were recorded.
 //
-// The queue must keep those three leases in memory, even above its limit. Otherwise, it would read the messages as new
-// and lose their receive counts.
+// When those three leases expire, the queue must keep them all in memory, although SetMaxReturned allows only one.
+// Otherwise, it would read the messages again as if they were new, and lose their receive counts.
 func TestReturnedBeyondTheCursorKeepsItsCount(t *testing.T) {
 	few := &node{opened: func(e *core.Engine) { core.SetMaxReturned(e, 1) }}
 	onNode(t, few, func(t *testing.T, n *node) {
@@ -252,7 +254,7 @@ func TestReturnedBeyondTheCursorKeepsItsCount(t *testing.T) {
 		if len(ds) != 3 {
 			t.Fatalf("received %+v, want 3 messages", ds)
 		}
-		for _, d := range ds { // extending writes the delivery record immediately
+		for _, d := range ds { // extending a lease makes the engine store its delivery record immediately
 			extend := core.Settlement{Receipt: d.Receipt, Action: core.SettleExtend, Delay: time.Second}
 			if errs, err := n.client.Settle(t.Context(), "q", []core.Settlement{extend}, nil); err != nil || errs[0] != nil {
 				t.Fatal(errs, err)

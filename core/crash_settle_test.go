@@ -261,7 +261,8 @@ func (w *crashDriver) transacted(ps []*sentMessage, queues []*driverQueue, out [
 	}
 }
 
-// checkIdle compares Stats and Peek with the ledger, unless operations are pending.
+// checkIdle checks that the results of Stats and Peek match the expected contents of storage. It does nothing while
+// operations are pending.
 func (w *crashDriver) checkIdle(queues ...*driverQueue) {
 	synctest.Wait()
 	w.collectTasks()
@@ -400,7 +401,7 @@ func (w *crashDriver) drainAll() {
 		w.tap.withLedgers(func(_, l *ledger) { left = len(l.where) })
 		if left == 0 || w.failed() != nil {
 			w.drainSubs()
-			time.Sleep(2 * time.Minute) // wait for cleanup, whose range deletions are rate-limited
+			time.Sleep(2 * time.Minute) // wait for the rate-limited background task that deletes unused data
 			w.checkReaped()
 			w.checkIdle(w.queues...)
 			w.checkTopics()

@@ -28,7 +28,7 @@ type tap struct {
 	term    uint32
 	history *history
 	report  func(error)
-	latency *latency // source of page read delays
+	latency *latency // picks how long each read of messages from storage sleeps
 
 	// paced makes each read of a page of messages sleep for a random time.
 	//
@@ -41,12 +41,12 @@ type tap struct {
 	durable  *ledger          // state after all acknowledged Changes
 	log      []*change.Change // Changes submitted since the node opened
 	acked    int              // number of acknowledged entries in log
-	basePos  change.Pos       // position before log[0]
-	posSlack change.Pos       // how much higher than basePos the true position may be
+	basePos  change.Pos       // storage's commit position when the node opened
+	posSlack change.Pos       // basePos may be too low by this much; see crashDriver.recovered
 	reaped   bool             // a range deletion was submitted
 }
 
-// Submit implements core.Committer. It round-trips c through the binary encoding before storing it.
+// Submit implements core.Committer. It encodes and decodes c, and then checks and stores the decoded copy.
 func (t *tap) Submit(c *change.Change, done func(change.Pos, error)) {
 	b, err := c.AppendBinary(nil)
 	if err != nil {
@@ -242,7 +242,7 @@ type latency struct {
 	mu       sync.Mutex
 	rng      *rand.Rand
 	disabled bool        // set while Pebble opens or closes
-	flushes  []time.Time // expected times of background flushes triggered by range deletions
+	flushes  []time.Time // when storage is expected to flush; each range deletion schedules one flush
 }
 
 // rangeDeletes records that a range deletion was submitted.

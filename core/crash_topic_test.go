@@ -438,7 +438,7 @@ func (b *history) checkFanOuts(c *change.Change, before *ledger, n int, term uin
 		case p.change != 0 && (p.change != n || p.term != term):
 			return fmt.Errorf("publish to %s is in two changes", p.topic)
 		case p.retain && len(p.msg.Body) > 0 && !kept[id]:
-			return fmt.Errorf("publish to %s is not retained in the same change as its copies", p.topic)
+			return fmt.Errorf("a publish to %s stored the message in the bound queues, but the same Change did not store it as retained", p.topic)
 		}
 		p.queues, p.change, p.term = queues, n, term
 	}

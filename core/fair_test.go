@@ -42,11 +42,11 @@ func receivesUntil(t testing.TB, c *core.Client, body string, batch int) int {
 	return 100
 }
 
-// A standard queue serves its message groups (tenants) in turn, so one tenant's large backlog must not hold up another
-// tenant's message.
+// A standard queue serves its message groups (tenants) in turn. Here, a noisy tenant has a large backlog, and a quiet
+// tenant sends one message.
 //
-// At most one receive may go to the backlog first. The limit is three if the backlog has both delayed and ordinary
-// messages, because delayed messages get every other turn.
+// That message must arrive by the second receive. If the backlog has both delayed and ordinary messages, it must arrive
+// by the fourth, because delayed messages get every other turn.
 func TestAQuietTenantIsNotDelayed(t *testing.T) {
 	noisy := 100_000
 	if raceEnabled || testing.Short() {
@@ -55,7 +55,7 @@ func TestAQuietTenantIsNotDelayed(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		setup func(t *testing.T, n *node)
-		limit int // maximum number of receives the quiet tenant may wait
+		limit int // how many receives may come before the one that returns the quiet tenant's message
 	}{
 		{name: "backlog", setup: func(t *testing.T, n *node) { floodTenant(t, n.client, "noisy", noisy, -1) }},
 		{name: "without groups", setup: func(t *testing.T, n *node) { floodTenant(t, n.client, "", noisy/10, -1) }},

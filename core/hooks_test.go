@@ -18,7 +18,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 )
 
-// scriptedInterceptor executes the message body as a command.
+// scriptedInterceptor is an interceptor that does what the message body says, such as "reject" or "queue:NAME".
 type scriptedInterceptor struct{}
 
 func (scriptedInterceptor) BeforePublish(ctx context.Context, p core.Principal, to *core.Target, m *core.Message) error {
@@ -272,8 +272,8 @@ func TestObserverFailuresAreIsolated(t *testing.T) {
 			synctest.Wait()
 		}
 		requireOK(t, n.engine.Close())
-		// The 17005 events include five for creating queues. The blocked observer is stuck on the first event, and its
-		// buffer holds the next 16384. The rest are dropped.
+		// There are 17005 events: 17000 published messages and five created queues. One observer panics on each. The
+		// other blocks on the first event and buffers the next 16384, so it misses the rest.
 		if got, want := n.engine.HookStats(), (core.HookStats{ObserverPanics: 17005, DroppedEvents: 17005 - 1 - 16384}); got != want {
 			t.Errorf("stats = %+v, want %+v", got, want)
 		}

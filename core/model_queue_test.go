@@ -134,8 +134,8 @@ func (m *mMessage) expired(now int64) bool {
 	return m.expires != 0 && m.expires <= now || keep > 0 && m.sentAt+keep <= now
 }
 
-// mayBeReady reports whether the engine is allowed to treat the message as ready, and mustBeReady whether it has to.
-// They differ only just after a lease's deadline, because the engine may end the lease up to leaseTickMS late.
+// mayBeReady reports whether m might be ready for delivery, and mustBeReady whether it certainly is. They differ only
+// just after a lease's deadline, because the engine may end the lease slightly late; see leaseTickMS.
 func (m *mMessage) mayBeReady(now int64) bool  { return m.isReady(now, 0) }
 func (m *mMessage) mustBeReady(now int64) bool { return m.isReady(now, leaseTickMS) }
 

@@ -113,8 +113,8 @@ func (r *modelRun) checkOrder(q *mQueue, sel *mSelector, m *mMessage, delivered 
 		if n.lane() != m.lane() {
 			continue
 		}
-		// Among delayed messages, redeliveries come before first deliveries and are ordered by sequence number. In all
-		// other lanes, and with a selector, redeliveries and first deliveries share a single order.
+		// In most lanes, a redelivered message keeps its original place among the new ones. The exception is a receive
+		// of delayed messages without a selector: there, all redeliveries come first, by sequence number.
 		mixed := sel != nil || m.due == 0
 		starves := q.starved(n.lane(), delivered, now) || sel != nil && n.state.Receives > 3
 		switch {
@@ -143,8 +143,8 @@ func (r *modelRun) checkOrder(q *mQueue, sel *mSelector, m *mMessage, delivered 
 	}
 }
 
-// starved reports whether repeated redeliveries could starve the lane's new messages. That is the case if the next
-// message to redeliver has been received too often. The queue then alternates between it and new messages.
+// starved reports whether the lane's next message to redeliver has already been received more than three times. A
+// standard queue then alternates between that message and new ones, so that it cannot block them forever.
 func (q *mQueue) starved(lane string, delivered []*mMessage, now int64) bool {
 	if q.cfg().Kind != core.KindStandard {
 		return false
@@ -178,7 +178,9 @@ func (r *modelRun) checkRank(q *mQueue, sel *mSelector, m *mMessage, ready, deli
 			continue
 		}
 		if n.picked && n.due == 0 || sel != nil && n.state.Receives > 3 {
-			continue // n may be waiting behind new messages in its lane, which in turn wait for due delayed messages
+			// Message n may have to wait for new messages in its own lane. Delayed messages that are due go before
+			// those, so they can overtake n too.
+			continue
 		}
 		if n.received && !(m.received && m.state.Receives > 3) && q.starved(n.lane(), delivered, now) {
 			continue
@@ -235,7 +237,8 @@ func (r *modelRun) movable(to *mQueue, s *core.Stored) *mMessage {
 	return nil
 }
 
-// moved validates a message that appeared in a dead-letter queue and moves it in the model.
+// moved handles a message that has appeared in a dead-letter queue. It checks that the engine had a reason to
+// dead-letter the message, and makes the same move in the model.
 func (r *modelRun) moved(to *mQueue, s *core.Stored, seq core.Seq, now int64) *mMessage {
 	m := r.movable(to, s)
 	if m == nil {

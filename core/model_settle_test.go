@@ -373,7 +373,7 @@ func (r *modelRun) reopened() {
 			got := p.State
 			late := now-m.leasedAt > 150
 			if got.Receives > m.state.Receives || got.Receives < m.storedState.Receives || late && got.Receives != m.state.Receives {
-				r.failf("%s was held by a session, receive %d; after a restart it shows %+v", m.body, m.state.Receives, got)
+				r.failf("a session held %s with receive count %d, but the count after a restart is wrong: %+v", m.body, m.state.Receives, got)
 			}
 			m.state, m.received = got, got.Receives > 0
 			m.owner, m.status, m.until = nil, mReady, now

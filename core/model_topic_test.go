@@ -128,8 +128,8 @@ func (r *modelRun) opPublish(t *rapid.T) {
 	}
 }
 
-// copies returns the indexes of the published messages that q should store. It also adds q's outcome for message i to
-// the expected totals in count[i].
+// copies predicts which messages of a topic publish q will store, and returns their indexes. It also updates count[i],
+// the expected result for message i, according to whether q accepts the message or is full.
 func (r *modelRun) copies(q *mQueue, p *core.TopicPublish, count []core.TopicResult) (stored []int) {
 	seen := make(map[string]bool)
 	for i := range p.Messages {

@@ -59,7 +59,8 @@ func (r *modelRun) peekAll(q *mQueue) []core.Peeked {
 	}
 }
 
-// missing checks that there is a valid reason for a message's absence.
+// missing handles a message that is in the model but no longer in its queue. It fails the test unless the engine had a
+// reason to drop the message, such as expiry.
 func (r *modelRun) missing(m *mMessage, now int64) {
 	q := m.q
 	switch {

@@ -94,7 +94,7 @@ func TestMoveSurvivesACrashAfterEachChange(t *testing.T) {
 	}
 }
 
-// startMoveCutOff starts a move and lets only the given number of Changes commit.
+// startMoveCutOff starts a move task, lets the given number of Changes commit, and blocks all later commits.
 func startMoveCutOff(t *testing.T, n *node, o core.MoveOptions, changes int) {
 	t.Helper()
 	synctest.Wait()
@@ -116,7 +116,8 @@ func crashKeeping(t *testing.T, n *node, percent int) {
 	n.open()
 }
 
-// checkMoved checks the queues and the task's outcome after a crash. If the durable flag is set, the task must exist.
+// checkMoved checks that a crash during a move task lost or duplicated no message. If the task survived the crash, it
+// must have moved all messages. Pass durable=true to require that it survived.
 func checkMoved(t *testing.T, n *node, total int, durable bool) {
 	t.Helper()
 	time.Sleep(time.Minute)

@@ -167,7 +167,7 @@ func (g *gate) release() {
 	g.cond.Broadcast()
 }
 
-// fail makes this and every later commit fail.
+// fail makes any blocked commit and all later commits fail.
 func (g *gate) fail() {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -343,7 +343,7 @@ func TestGroupsInMemoryAreBounded(t *testing.T) {
 			}
 		}
 		if n := core.Groups(g.n.engine); n < 4096 || n > 4096+200 {
-			t.Errorf("%d groups are in memory, want 4096 and a few that have just ended", n)
+			t.Errorf("%d message groups are in memory, want between 4096 and 4296", n)
 		}
 		one.Close()
 		if n := core.Groups(g.n.engine); n != 0 {
@@ -365,8 +365,10 @@ type consumerPool struct {
 	held    map[string]map[int]*member // consumer that holds each in-flight message, by group and message number
 }
 
-// Stick(false) detaches a consumer from its queue in two steps; see StickInHalves. This consumer receives again between
-// the steps, which reattaches it. The late second step must not take away its message group.
+// A consumer must keep its message group in this race:
+//  1. Stick(false) starts to detach the consumer from its queue; see StickInHalves.
+//  2. The consumer calls Stick(true) and receives a message, which attaches it again.
+//  3. The Stick(false) call finishes.
 func TestConsumerRejoinsDuringRemoval(t *testing.T) {
 	withGroups(t, func(g *groupFixture) {
 		g.send("a 1", "a 2", "a 3")

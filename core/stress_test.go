@@ -162,10 +162,10 @@ func (s *stress) receive(i int, rng *rand.Rand) {
 	}
 }
 
-// settle randomly deletes the message or, less often, returns it to the queue. It reports whether it was deleted.
+// settle usually deletes the message, but sometimes requeues it. It reports whether the message was deleted.
 //
-// Once one message of a FIFO receive has been returned, the rest must be returned too, to preserve order. The caller
-// forces that by passing kept=false.
+// Passing kept=false forces a requeue. The caller does that after an earlier message of the same FIFO batch was
+// requeued, to preserve their order.
 func (s *stress) settle(rng *rand.Rand, d *core.Delivery, kept bool) bool {
 	x := core.Settlement{Receipt: d.Receipt, Action: core.SettleDelete}
 	switch n := rng.IntN(8); {

@@ -12,8 +12,8 @@ import (
 	"github.com/leasemq/broker/storage"
 )
 
-// BenchmarkFanOut measures one producer that keeps up to 100 publishes in flight to a topic with 100 bound queues. One
-// operation is one publish, which stores 100 messages.
+// BenchmarkFanOut measures one producer that publishes to a topic with 100 bound queues. Up to 100 publishes are
+// unacknowledged at a time. One operation is one publish, which stores 100 messages.
 func BenchmarkFanOut(b *testing.B) {
 	const queues = 100
 	for _, size := range []int{100, 1 << 10, 10 << 10} {

@@ -339,7 +339,8 @@ func settler(action core.SettleAction) func(*call) string {
 	}
 }
 
-// settleMany settles in one call: "settle q extend:a:5s delete:a".
+// settleMany applies several settlements in one Settle call. For example, "settle q extend:a:5s delete:a" extends the
+// lease of message "a" and then deletes it.
 func settleMany(c *call) string {
 	var batch []core.Settlement
 	for _, word := range c.args[1:] {

@@ -222,7 +222,7 @@ func (c *call) arg(i int) string {
 	return c.args[i]
 }
 
-// take removes and returns a setting. Leftover settings are reported as unknown.
+// take returns the value of a "key=value" argument and marks it as used. Unused arguments are reported as unknown.
 func (c *call) take(key string) (string, bool) {
 	v, ok := c.set[key]
 	delete(c.set, key)

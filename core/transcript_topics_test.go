@@ -174,7 +174,8 @@ func record(c *call) string {
 	return string(v)
 }
 
-// records implements "records prefix". after= resumes after a name, and max= limits the count.
+// records implements the command "records PREFIX", which lists the records whose names have that prefix. The option
+// after=NAME starts after that record, and max=N limits the count.
 func records(c *call) string {
 	after, _ := c.take("after")
 	limit := c.number("max", 100)

@@ -52,7 +52,8 @@ func (d *DB) Checkpoint(dir string) (change.LogPosition, error) {
 	}
 }
 
-// verifiedCheckpoint creates a checkpoint, verifies it while commits continue, and removes it if it is damaged.
+// verifiedCheckpoint copies the database to dir and verifies the copy's checksums. Commits continue during the
+// verification. A damaged copy is removed.
 func (d *DB) verifiedCheckpoint(dir string) (change.LogPosition, error) {
 	if err := d.Damage(); err != nil {
 		return change.LogPosition{}, err
@@ -77,8 +78,8 @@ func (d *DB) verifiedCheckpoint(dir string) (change.LogPosition, error) {
 		}
 		suspect, err = errors.Is(err, change.ErrCorrupt), errors.Join(err, d.opts.FS.RemoveAll(dir))
 	}
-	// The copy has a bad table, but the original may be fine: the copy could be on a faulty disk, or someone could be
-	// deleting it. Verify the original's tables before reporting the store as damaged.
+	// A table in the copy is unreadable. That does not prove that the store is damaged: the copy could be on a faulty
+	// disk, or someone could be deleting it. Check the store's own tables to find out.
 	if suspect && d.Damage() == nil {
 		err = cmp.Or(d.readError(verifyTables(d.pebble, d.opts.FS, d.opts.Dir, untilClosed)),
 			fmt.Errorf("the copy in %s is unusable, but the store's tables are intact; check that disk and try again: %v", dir, err))
@@ -104,8 +105,8 @@ func (d *DB) checkpoint(dir string) (change.LogPosition, error) {
 	if err != nil {
 		return change.LogPosition{}, err
 	}
-	// Writes must stay paused while Pebble copies the WAL. A concurrent write could leave a partial block
-	// followed by complete ones, which would be reported as corruption when the copy is opened.
+	// Writes must stay paused while Pebble copies the WAL. Otherwise, the copy could contain a half-written block
+	// followed by complete ones. Opening the copy would then report corruption.
 	if err := d.pebble.Checkpoint(dir, pebble.WithFlushedWAL()); err != nil {
 		return change.LogPosition{}, d.readError(err)
 	}

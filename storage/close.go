@@ -92,7 +92,7 @@ func (d *DB) finish() error {
 	d.interval.close()
 	d.watch.close()
 	d.reclaim.close()
-	err := d.pauseWrites() // waits for a running checkpoint
+	err := d.pauseWrites() // if a checkpoint is being created, this waits for it
 	if err == nil {
 		d.flushForClose()
 		if !d.unclean {

@@ -59,7 +59,8 @@ type pending struct {
 	at     time.Time // when the change was submitted
 }
 
-// pipeline applies, syncs and completes batches in submission order.
+// pipeline commits changes in the order they were submitted. It writes each change to Pebble, waits for the fsync if
+// required, and runs the change's callback.
 type pipeline struct {
 	db      *DB
 	running sync.WaitGroup // tracks the applier and syncer goroutines
@@ -68,15 +69,15 @@ type pipeline struct {
 	callbackMu sync.Mutex
 
 	mu        sync.Mutex
-	notFull   sync.Cond // signaled when an item completes
-	submit    sync.Cond // signaled when an item is submitted or err is set
-	apply     sync.Cond // signaled when an item is applied or err is set
+	notFull   sync.Cond // signaled when a change completes, which frees a slot in the ring
+	submit    sync.Cond // signaled when a change is submitted or the pipeline stops
+	apply     sync.Cond // signaled when a change has been written to Pebble or the pipeline stops
 	ring      [pipelineDepth]pending
-	submitted uint64 // number of changes submitted since Open; the next two fields count the later stages
-	applied   uint64
-	completed uint64
-	err       error // set once the pipeline has stopped
-	rejecting bool  // rejectPending is running
+	submitted uint64 // number of changes submitted since Open
+	applied   uint64 // how many of them have been written to Pebble
+	completed uint64 // how many of them have been reported to their callbacks
+	err       error  // set once the pipeline has stopped
+	rejecting bool   // rejectPending is running
 }
 
 func (p *pipeline) init(d *DB) {
@@ -84,7 +85,8 @@ func (p *pipeline) init(d *DB) {
 	p.notFull.L, p.submit.L, p.apply.L = &p.mu, &p.mu, &p.mu
 }
 
-// start starts the applier and, if commits wait for fsync, the syncer.
+// start starts the goroutine that writes batches to Pebble. If commits must wait for fsync, it starts a second
+// goroutine to do the waiting.
 func (p *pipeline) start() {
 	p.running.Go(p.runApplier)
 	if p.db.waitsForSync() {
@@ -181,7 +183,8 @@ func (p *pipeline) runSyncer() {
 		if stopped {
 			return
 		}
-		// ApplyNoSyncWait returned before the WAL was synced, so this is where write and fsync errors surface.
+		// The batch was handed to Pebble without waiting for the disk. Wait now. This call returns any error from
+		// writing or fsyncing the WAL.
 		if err := item.batch.SyncWait(); err != nil {
 			p.db.fail(err)
 			return
@@ -192,8 +195,9 @@ func (p *pipeline) runSyncer() {
 	}
 }
 
-// complete reports success to the callback of the oldest pending change. If the pipeline has stopped, it returns false
-// instead and leaves the callback to rejectPending, which reports the error.
+// complete tells the callback of the oldest pending change that the commit succeeded.
+//
+// If the pipeline has stopped, complete just returns false. The callback then gets an error from rejectPending.
 func (p *pipeline) complete(item pending) bool {
 	p.callbackMu.Lock()
 	defer p.callbackMu.Unlock()
@@ -218,7 +222,7 @@ func (p *pipeline) popLocked() {
 	p.notFull.Broadcast()
 }
 
-// rejectLocked starts rejectPending if there are pending items and it is not already running.
+// rejectLocked starts a goroutine that fails the pending changes, unless there are none or it is already running.
 func (p *pipeline) rejectLocked() {
 	if !p.rejecting && p.completed < p.submitted {
 		p.rejecting = true

@@ -10,13 +10,18 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// This file works around a panic in Pebble v2.1. Deleting a message writes a deletion marker (SINGLEDEL), which a later
-// compaction removes. If the compaction hits an unreadable block at that point, Pebble panics. The same compaction runs
-// after each restart, so the node could never recover.
+// This file works around a panic in Pebble v2.1, which happens as follows:
+//  1. Deleting a message writes a deletion marker (SINGLEDEL).
+//  2. A later compaction removes the marker.
+//  3. If the compaction hits an unreadable block while doing so, Pebble panics.
 //
-// Just before the panic, the compaction's goroutine calls our DataCorruption handler. The handler blocks forever, so
-// the panic is never reached. The goroutine holds no lock, so the database stays usable. However, its memory and open
-// files are not released until the process exits.
+// The same compaction runs after each restart, so the node could never recover.
+//
+// Just before the panic, the compaction's goroutine calls this package's DataCorruption event handler. The handler
+// blocks forever, so the panic is never reached.
+//
+// The blocked goroutine holds no lock, so the database stays usable. The compaction's memory and open files are not
+// released until the process exits.
 
 // blockDoomedCompaction blocks forever if it is called from a compaction that is about to panic.
 func (d *DB) blockDoomedCompaction() {
@@ -38,12 +43,12 @@ func (d *DB) closePebble() error {
 		return err
 	case <-d.damage.compactionBlocked:
 		d.guard.detached.Store(true)
-		return d.lock.Close() // releases Pebble's reference to the lock
+		return d.lock.Close() // release the directory lock on behalf of Pebble, which will never do so
 	}
 }
 
-// blockIfDetached blocks forever if closePebble has given up on this Pebble instance. The instance must stop using the
-// directory, because another store may now be at the same path.
+// blockIfDetached blocks forever if closePebble has stopped waiting for Pebble to close. Pebble's remaining goroutines
+// must not touch the directory after that, because it may now hold another store.
 func (g *guardFS) blockIfDetached() {
 	if g.detached.Load() {
 		select {}
@@ -60,7 +65,8 @@ func (g *guardFS) Open(name string, options ...vfs.OpenOption) (vfs.File, error)
 	return f, err
 }
 
-// tableFile makes Pebble report a bad sector or a truncated table as corruption.
+// tableFile wraps a table file. If a read hits a bad sector or the file is truncated, it returns pebble.ErrCorruption,
+// so that Pebble treats the failure as damage.
 type tableFile struct{ vfs.File }
 
 func (f tableFile) ReadAt(b []byte, offset int64) (int, error) {

@@ -16,7 +16,7 @@ const (
 	scrubStartDelay     = time.Second
 	scrubBytesPerSecond = 16 << 20
 	scrubSliceBytes     = 1 << 20 // bytes read between pauses
-	// The wait between passes is scrubIdleFactor times the duration of a pass, within the following bounds.
+	// After checking all tables, the scrub rests for 100 times as long as the check took, within the bounds below.
 	scrubIdleFactor  = 100
 	minScrubInterval = 10 * time.Minute
 	maxScrubInterval = 24 * time.Hour
@@ -53,7 +53,7 @@ func (d *DB) markDamaged(err error) {
 		if !errors.Is(err, change.ErrCorrupt) {
 			err = corruptf("%w", err)
 		}
-		if !d.opts.Replicated { // a cluster node needs no advice, because it restores its store from a peer
+		if !d.opts.Replicated { // only a standalone node needs manual repair; a cluster node restores itself from a peer
 			err = fmt.Errorf("%w; stop the broker, then restore a backup or run 'broker store salvage %s OUT'", err, d.opts.Dir)
 		}
 		d.log.Error("store is damaged", "error", err.Error())
@@ -63,7 +63,8 @@ func (d *DB) markDamaged(err error) {
 	})
 }
 
-// scrub verifies all tables periodically, until the database is closed, fails or is found to be damaged.
+// scrub periodically verifies the checksums of all tables. It stops when the database is closed, fails or is found to
+// be damaged.
 func (d *DB) scrub() {
 	unpaced := 0
 	pace := func(n int) error {

@@ -58,8 +58,8 @@ type DB struct {
 	pos          change.Pos
 	batchOptions []pebble.BatchOption
 
-	applied applied // progress in the replicated log
-	unclean bool    // Close omits the clean-shutdown marker; see MakeStandalone
+	applied applied // how much of the replication log has been applied
+	unclean bool    // if set, the next Open reports an unclean shutdown even after Close; see MakeStandalone
 
 	// writing is a semaphore held during each write to the WAL.
 	writing chan struct{}
@@ -234,8 +234,8 @@ func (d *DB) prepareFiles() error {
 	if err != nil {
 		return err
 	}
-	// Start from the lengths in the SYNCED file. The files may hold more intact data than that, but the extra data may
-	// not have been fsynced.
+	// Initialize the tracker with the fsynced lengths that the SYNCED file lists. Do not use the actual lengths of the
+	// WALs and manifest, because their last bytes may not have been fsynced.
 	d.guard.tracker.lengths, d.discardedBytes = in.synced, uint64(in.discardedBytes)
 	if in.manifest != "" && in.synced[0].num == 0 {
 		d.log.Warn("SYNCED file is missing or damaged; the store was only partly checked", "dir", d.opts.Dir,
@@ -244,8 +244,10 @@ func (d *DB) prepareFiles() error {
 	if d.watch.reserved, err = d.opts.freeReserve(); err != nil || in.manifest != "" {
 		return err
 	}
-	// Set a new store's format version before Pebble opens it, or Pebble would write the first WAL in an older format.
-	// Only the newer format records how much of the WAL has been fsynced, which helps to detect damage.
+	// This is a new store. By default, Pebble would write its first WAL in an older format. That format does not record
+	// how much of the WAL has been fsynced, which makes damage harder to detect.
+	//
+	// To avoid that, write Pebble's format version file before Pebble opens the store.
 	marker, _, err := atomicfs.LocateMarker(d.guard, d.opts.Dir, "format-version")
 	if err != nil {
 		return err
@@ -380,8 +382,8 @@ func (d *DB) Err() error {
 
 // beginRead keeps the database open until endRead is called. It returns false if the database is already closing.
 //
-// It must not block, because a scan's callback may start a nested read. That read would wait for Close, while Close
-// waits for the outer scan.
+// It uses TryRLock to avoid a deadlock when a scan's callback starts a second read. With RLock, the second read would
+// wait for a pending Close, while Close waits for the scan.
 func (d *DB) beginRead() bool { return d.readers.TryRLock() }
 
 func (d *DB) endRead() { d.readers.RUnlock() }

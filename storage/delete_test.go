@@ -22,8 +22,8 @@ func compactAll(t tb, d *DB) {
 	}
 }
 
-// A deleted message must never reappear. The write (a Pebble SET) and the delete (a SINGLEDEL) can each be in the
-// memtable, flushed or compacted. The test tries these combinations.
+// A deleted message must never reappear. Pebble stores the write and the delete as separate entries. Each can still be
+// in the memtable, or already be flushed or compacted. The test tries these combinations.
 func TestDeletedMessagesStayGone(t *testing.T) {
 	settle := []struct {
 		name string

@@ -31,7 +31,7 @@ type digests struct {
 	waiting []*digestWaiter
 }
 
-// digestWaiter is a digest waiting for the batch at seq to be applied.
+// digestWaiter represents a DigestAt call that is waiting for Apply to reach a log position.
 type digestWaiter struct {
 	seq uint64
 	got chan *pebble.Snapshot // receives a snapshot taken right after the batch; capacity 1
@@ -85,10 +85,10 @@ func (d *DB) digest(ctx context.Context, seq uint64, wait time.Duration) (at cha
 	return at, sum, nil
 }
 
-// awaitBatch requests a snapshot at log position seq, for computing a digest. The returned waiter receives the snapshot
-// when Apply reaches that position. The waiter is nil if the position has already been applied.
+// awaitBatch asks Apply to take a snapshot when it reaches log position seq. The snapshot arrives on the channel of the
+// returned digestWaiter. The result is nil if that position has already been applied.
 //
-// The request counts toward the limit on concurrent digests, maxDigests.
+// It returns an error if too many digests are in progress; see maxDigests. Otherwise, it counts this one as started.
 func (d *DB) awaitBatch(seq uint64) (*digestWaiter, error) {
 	d.applied.mu.Lock()
 	defer d.applied.mu.Unlock()
@@ -123,7 +123,7 @@ func (d *DB) snapshotAt(ctx context.Context, b *digestWaiter, wait time.Duration
 	w.waiting = slices.DeleteFunc(w.waiting, func(other *digestWaiter) bool { return other == b })
 	d.applied.mu.Unlock()
 	var snapshot *pebble.Snapshot
-	select { // the waiter is unregistered, so no snapshot can arrive after this check
+	select { // b is no longer on the waiting list, so Apply cannot send it a snapshot after this check
 	case snapshot = <-b.got:
 	default:
 	}
@@ -158,8 +158,8 @@ func (d *DB) pause(ctx context.Context, wait time.Duration, got chan *pebble.Sna
 	}
 }
 
-// snapshotForDigestsLocked sends a snapshot to each digest that was waiting for the batch just applied. It runs inside
-// Apply, so the snapshot cannot include a later batch.
+// snapshotForDigestsLocked sends a snapshot to each DigestAt call whose log position has now been reached. It runs
+// inside Apply, so the snapshot cannot include a later batch.
 func (d *DB) snapshotForDigestsLocked() {
 	w := &d.applied.digests
 	w.waiting = slices.DeleteFunc(w.waiting, func(b *digestWaiter) bool {

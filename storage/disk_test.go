@@ -69,8 +69,10 @@ func TestLogWaitsForSpace(t *testing.T) {
 	}
 }
 
-// While flushes fail for lack of space, commits continue until all memtables are full, and then wait until space is
-// freed. Each new memtable starts a new WAL file, so this also tests WAL rotation during a failing flush.
+// When flushes fail for lack of space, commits must continue until all memtables are full. They must then wait until
+// space is freed.
+//
+// Each new memtable starts a new WAL file, so this also tests switching WAL files while a flush is failing.
 func TestFlushWithoutSpaceStallsAndResumes(t *testing.T) {
 	for _, kind := range []errorfs.OpKind{errorfs.OpCreate, errorfs.OpFileWrite, errorfs.OpFileSync} {
 		synctest.Test(t, func(t *testing.T) {

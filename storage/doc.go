@@ -15,8 +15,8 @@
 //     exactly once, which is why every batch records its position.
 //   - Submit callbacks run one at a time, in submission order. With SyncCommit, success implies fsync.
 //   - After the first failure, no change is reported as committed and nothing more is written to the WAL.
-//   - A replicated database accepts changes only through [DB.Apply], which does not wait for fsync. A crash
-//     leaves a prefix of the changes; the rest are recovered from the replicated log.
+//   - A replicated database accepts changes only through [DB.Apply], which does not wait for fsync. A crash may
+//     lose the latest changes, but leaves no gaps. The lost changes are recovered from the replication log.
 //   - Every scan has lower and upper bounds, so it never iterates over unrelated tombstones.
 //   - An idle database does no background work, apart from Pebble's scheduler and the periodic scrub.
 //

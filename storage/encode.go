@@ -16,8 +16,10 @@ type Batch interface {
 	DeleteRange(start, end []byte, _ *pebble.WriteOptions) error
 }
 
-// Encode appends c's writes to b. It is a pure function of c. It returns an error if an edit is invalid, in
-// which case b must be discarded.
+// Encode translates the edits of c to Pebble writes and appends them to b. The same change always produces the same
+// writes.
+//
+// It returns an error if an edit is invalid. The caller must then discard b.
 func Encode(c *change.Change, b Batch) error {
 	e := encoder{batch: b}
 	return e.change(c)

@@ -62,14 +62,16 @@ func (d *DB) listener() *pebble.EventListener {
 			d.log.Debug("storage write stall", "reason", info.Reason)
 		},
 		PossibleAPIMisuse: func(info pebble.PossibleAPIMisuseInfo) {
-			// SingleDelete is valid only for a key that was written exactly once, and Pebble reports apparent
-			// violations here. The report is a false alarm if a range deletion had already removed the key.
+			// Pebble calls this handler when SingleDelete seems to have been used on a key that was not written exactly
+			// once. That is a false alarm if a range deletion had already removed the key.
 			d.events.misusedDeletes.Add(1)
 			d.log.Warn("storage delete did not match exactly one record", "kind", info.Kind, "key", fmt.Sprintf("%x", info.UserKey))
 		},
 		FlushBegin: func(pebble.FlushInfo) { d.events.flushing.Store(true) },
 		FlushEnd: func(info pebble.FlushInfo) {
-			d.events.flushing.Store(isExhausted(info.Err)) // a flush that lacked space or descriptors is retried, so it is still pending
+			// If the flush ran out of disk space or file descriptors, Pebble will retry it, so it still counts as
+			// running.
+			d.events.flushing.Store(isExhausted(info.Err))
 			if info.Err == nil {
 				d.guard.flushed()
 			}
@@ -97,9 +99,9 @@ func (d *DB) backgroundError(err error) {
 	if (last == 0 || now-last >= int64(backgroundErrorLogDelay)) && d.events.logged.CompareAndSwap(last, now) {
 		d.log.Error("storage flush or compaction failed; retrying", "error", err.Error())
 	}
-	// Pebble has a background goroutine that collects table statistics. It retries an unreadable table in a busy loop.
-	// If the call stack shows that this is that goroutine, sleep to slow it down. That is safe because it holds no
-	// lock.
+	// The error may come from Pebble's table statistics collector, which retries an unreadable table in a busy loop.
+	// Recognize the collector by its call stack, and sleep to slow the loop. Sleeping is safe because the collector
+	// holds no lock.
 	if strings.Contains(string(debug.Stack()), ".scanReadStateTableStats") {
 		d.guard.pause(spaceRetryDelay)
 	}

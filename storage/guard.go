@@ -24,8 +24,10 @@ type guardFS struct {
 	allowCompaction func() bool         // reports whether there is enough space for a compaction
 	onSync          func(time.Duration) // may be nil
 
-	// armed is set when Open completes, and allows writes to wait for disk space. Before that, running out of space
-	// makes Open fail. This also applies to flushes, because Open must flush to finish replaying the WAL.
+	// armed is set when Open completes. From then on, a write that runs out of disk space is retried.
+	//
+	// Until then, running out of space makes Open fail. That includes flushes, because Open cannot finish replaying the
+	// WAL without one.
 	armed     atomic.Bool
 	detached  atomic.Bool   // see blockIfDetached
 	closed    chan struct{} // closed by Close to end all waits for space
@@ -38,8 +40,8 @@ type guardFS struct {
 	logSyncs atomic.Uint64
 	waits    atomic.Uint64 // writes that ran out of space
 
-	// These flags are set after a failed flush or compaction to delay the next attempt, because Pebble would
-	// otherwise retry in a busy loop.
+	// Pebble retries a failed flush or compaction immediately, which can become a busy loop. These flags are set after
+	// a failure, and make the next attempt sleep before it creates its output file.
 	pauseFlush, pauseCompaction atomic.Bool
 }
 
@@ -134,10 +136,10 @@ func (g *guardFS) flushed() {
 	}
 }
 
-// failed handles a file error that guardFS will not retry. It returns the error if Pebble can recover from it.
-//
-// Any other error is fatal. In that case, it marks the database as failed and blocks forever, so that Pebble never sees
-// the error and cannot crash the process.
+// failed handles a file error that guardFS will not retry:
+//   - If Pebble can recover from the error, the error is returned.
+//   - Otherwise, the database is marked as failed and the call blocks forever. Pebble never sees the error, so it
+//     cannot crash the process.
 func (g *guardFS) failed(kind fileKind, op, name string, err error) error {
 	switch {
 	case kind == fileOther:
@@ -231,8 +233,8 @@ func (g *guardFS) ReuseForWrite(oldname, newname string, category vfs.DiskWriteC
 		}
 		return w, nil
 	}
-	// Reusing an old WAL file starts by renaming it. That step may have succeeded, so a retry might not find the file.
-	// Create a new one instead.
+	// Reusing the old WAL file failed, so create a new one. A retry might not find the old file, because the failed
+	// attempt may already have renamed it.
 	g.log.Warn("failed to recycle WAL file", "file", oldname, "error", err.Error())
 	return g.Create(newname, category)
 }
@@ -262,22 +264,21 @@ type guardedFile struct {
 	guard *guardFS
 	kind  fileKind
 	name  string
-	num   uint64 // Pebble's file number; 0 for a marker
+	num   uint64 // the number in the name of a WAL or manifest; 0 for a marker.* file
 
 	// Only the writing goroutine uses these fields.
 	offset   int64
-	size     int64 // size of a WAL file, including zero fill
-	recycled int64 // initial size of a recycled WAL file
+	size     int64 // size of a WAL file, including the zeros that extend appended
+	recycled int64 // if Pebble reused an old WAL file, the size it had at that time
 }
 
 // logAheadBytes is the increment by which a new WAL file is extended.
 const logAheadBytes = 256 << 10
 
-// extend appends zeros to a WAL file until it has room for the next n bytes. The zeros are harmless, because WAL replay
-// stops at them.
+// extend appends zeros to a WAL file, in large steps, until the file has room for the next n bytes.
 //
-// Most writes then overwrite zeros instead of growing the file. Their fsync has no file size to update, and takes a
-// third less time.
+// This speeds up commits. Most writes overwrite zeros instead of growing the file, so fsync does not have to store a
+// new file size and takes a third less time. The zeros are harmless, because WAL replay stops at them.
 //
 // Errors are ignored here. The write that needs the space will report them.
 func (f *guardedFile) extend(n int) {
@@ -327,7 +328,8 @@ func (f *guardedFile) Sync() error { return f.synced(f.File.Sync()) }
 // SyncTo implements vfs.File.
 func (f *guardedFile) SyncTo(length int64) (bool, error) {
 	full, err := f.File.SyncTo(length)
-	if err != nil { // success is not recorded, because SyncTo does not guarantee durability
+	// Handle only errors. A successful SyncTo does not guarantee durability, so it must not update the SYNCED file.
+	if err != nil {
 		err = f.synced(err)
 	}
 	return full, err

@@ -13,10 +13,11 @@ import (
 // historySlots is the number of transitions (changes of epoch or generation) that a database remembers.
 const historySlots = 1024
 
-// recordTransition adds a history entry for t to the batch that changes the epoch or generation.
+// recordTransition records in b that the epoch or the log generation has changed. The batch must be the one that makes
+// that change.
 //
-// The history is a ring buffer, indexed by (epoch + generation) % historySlots. Each transition increments one of the
-// two numbers, so it lands in the next slot.
+// Transitions are stored in a ring buffer, at index (epoch + generation) % historySlots. Each transition increments one
+// of the two numbers, so it lands in the next slot.
 func recordTransition(b *pebble.Batch, t change.Transition) error {
 	key := binary.BigEndian.AppendUint16([]byte(keyHistory), uint16((t.To.Generation+t.To.Epoch)%historySlots))
 	var value []byte
@@ -26,7 +27,8 @@ func recordTransition(b *pebble.Batch, t change.Transition) error {
 	return b.Set(key, value, nil)
 }
 
-// History returns the applied position of a replicated database and the epoch transitions that led to it.
+// History returns the last log position that a replicated database has applied, and the changes of epoch or generation
+// that came before it.
 func (d *DB) History() (h change.History, err error) {
 	s := d.scan()
 	defer s.release()

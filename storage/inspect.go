@@ -19,20 +19,21 @@ import (
 // firstPebbleSeq is the sequence number of the first key written to a Pebble database.
 const firstPebbleSeq = 10
 
-// inspection is the result of checking a closed store's markers, options, manifest and WALs.
+// inspection is the result of checking a closed store for damage. It covers the manifest, the WALs and Pebble's
+// marker.* and OPTIONS files.
 type inspection struct {
 	manifest       string        // name of the current manifest; empty if the directory holds no store
 	firstLiveWAL   uint64        // WALs with lower numbers have been flushed to tables
-	nextSeq        uint64        // the Pebble sequence number that follows the data checked so far
+	nextSeq        uint64        // the Pebble sequence number expected in the next WAL record
 	discardedBytes int64         // size of the incomplete WAL tail that replay will skip
 	synced, found  syncedLengths // file lengths listed in the SYNCED file, and lengths found to be intact
 }
 
-// inspect checks the store in dir without modifying it. It does not check tables. If it finds damage, the error wraps
-// change.ErrCorrupt.
+// inspect checks the store in dir for damage, without modifying it or reading its tables. If it finds damage, the error
+// wraps change.ErrCorrupt.
 //
-// It must run before Pebble opens the store. Pebble mistakes most damage for the end of a file, and then deletes the
-// files that seem unused.
+// It must run before Pebble opens the store. Pebble usually treats a damaged record as the end of its file and ignores
+// the rest. It then deletes files that seem unused but may still hold data.
 func inspect(fs vfs.FS, dir string) (in inspection, err error) {
 	if in.synced, err = readSynced(fs, dir); err == nil {
 		err = in.check(fs, dir)
@@ -60,9 +61,11 @@ func (in *inspection) check(fs vfs.FS, dir string) error {
 	if err != nil {
 		return openError(err)
 	}
-	// A store without its marker.manifest.* or marker.format-version.* file is either damaged or was never fully
-	// created. Pebble writes the markers before any options file or table. If one of those exists, creation finished,
-	// and a missing marker means damage.
+	// Pebble names its current manifest and format version in two files called marker.*. If one is missing, the store
+	// is either damaged or was never fully created.
+	//
+	// Pebble writes both markers before any options file or table. So if an options file or table exists, the store was
+	// fully created, and a missing marker means damage.
 	created := in.synced[0].num != 0 || desc.OptionsFilename != "" || len(fileNumbers(names, ".sst")) > 0
 	wals := fileNumbers(names, ".log")
 	switch {
@@ -84,10 +87,10 @@ func (in *inspection) check(fs vfs.FS, dir string) error {
 		wals = append(wals, wal.num)
 	}
 	wals = slices.DeleteFunc(wals, func(num uint64) bool { return num == 0 || num < in.firstLiveWAL })
-	// Finding no WAL is acceptable only if the store has been flushed since it was last opened.
+	// A store must have a WAL, unless it has been flushed since it was last opened.
 	//
-	// File numbers reveal that, because Pebble assigns them in creation order. Each open creates a WAL and then an
-	// options file. Only a later flush can raise firstLiveWAL above the options file's number.
+	// Pebble numbers all files in creation order, and on each open it creates a WAL and then an options file. So if the
+	// options file has a higher number than the oldest unflushed WAL, there has been no flush since that open.
 	if len(wals) == 0 && fileNumber(fs.PathBase(desc.OptionsFilename)) > in.firstLiveWAL {
 		return corruptf("the write-ahead log is missing")
 	}
@@ -106,7 +109,7 @@ func (in *inspection) checkManifest(fs vfs.FS, path string) error {
 		return corruptf("%s is outdated: the store last used MANIFEST-%06d", in.manifest, in.synced[0].num)
 	}
 	in.nextSeq = firstPebbleSeq
-	synced := max(in.synced.find(num).length, 1) // a manifest is fsynced before it becomes current
+	synced := max(in.synced.find(num).length, 1) // the current manifest has always been fsynced, so it cannot be empty
 	scan, err := scanRecords(fs, path, 0, func(r logRecord) {
 		synced = max(synced, r.offset) // Pebble fsyncs each manifest record before it writes the next
 		if !r.afterGap {
@@ -117,8 +120,9 @@ func (in *inspection) checkManifest(fs vfs.FS, path string) error {
 	return checkLength(in.manifest, scan, synced, err)
 }
 
-// readVersionEdit decodes the start of a manifest record, which Pebble calls a version edit. It uses the values to
-// update in.firstLiveWAL and in.nextSeq.
+// readVersionEdit updates in.firstLiveWAL and in.nextSeq from a manifest record, which Pebble calls a version edit.
+//
+// The record is a list of fields, each starting with a numeric tag. Decoding stops at the first tag not listed below.
 func (in *inspection) readVersionEdit(b []byte) {
 	next := func() uint64 {
 		v, n := binary.Uvarint(b)
@@ -127,14 +131,14 @@ func (in *inspection) readVersionEdit(b []byte) {
 	}
 	for {
 		switch tag, v := next(), next(); tag {
-		case 1: // the comparer's name, v bytes long
+		case 1: // skip the name of the key comparison function, which is v bytes long
 			b = b[min(v, uint64(len(b))):]
 		case 2:
 			in.firstLiveWAL = v
 		case 4:
 			in.nextSeq = max(in.nextSeq, v+1)
-		case 3, 9, 106: // the next file number, the previous WAL, or a removed backing table
-		case 105: // a new backing table, followed by its size
+		case 3, 9, 106: // skip the number of the next file, of the previous WAL, or of a removed table file
+		case 105: // skip the number and size of a new table file
 			next()
 		default:
 			return
@@ -152,10 +156,11 @@ func (in *inspection) checkWAL(fs vfs.FS, path string, num uint64) error {
 			skipped = skipped || seq > in.nextSeq
 			lastSeq, in.nextSeq = seq, max(in.nextSeq, seq+uint64(batch.Count))
 		} else if r.syncOffset <= r.offset && seq >= lastSeq && seq <= in.nextSeq+uint64(r.offset) {
-			// This record follows unreadable data, which is either damage or a write that a crash interrupted. The
-			// record says how much of the WAL had been fsynced. If that covers the unreadable data, it is damage.
+			// This record follows unreadable bytes. They are either damaged or left by a write that a crash
+			// interrupted. To tell which, use r.syncOffset: the WAL had been fsynced up to there, so any unreadable
+			// bytes before that offset are damaged.
 			//
-			// A message body could look like a record, so the conditions above reject implausible ones.
+			// A message body could look like a WAL record, so the conditions above reject implausible records.
 			want.length = max(want.length, r.syncOffset)
 		}
 	})
@@ -173,8 +178,8 @@ func (in *inspection) checkWAL(fs vfs.FS, path string, num uint64) error {
 	return nil
 }
 
-// checkLength reports corruption if a scanned file is missing, or if its intact part is shorter than the length that is
-// known to have been fsynced.
+// checkLength checks that a WAL or manifest is intact up to the length that is known to have been fsynced. It reports
+// corruption if not, or if the file is missing. The scan and err arguments are the results of scanRecords.
 func checkLength(name string, scan recordScan, synced int64, err error) error {
 	switch {
 	case errors.Is(err, os.ErrNotExist):

@@ -91,8 +91,10 @@ func (m storeImage) options(t testing.TB) Options {
 	return reopenOptions(fs)
 }
 
-// reopenOptions returns options for a store that is opened only briefly. New WAL files are normally prefilled with
-// zeros, which is slow on the in-memory file system. These options make those writes fail, which the store ignores.
+// reopenOptions returns options that make Open fast on the in-memory file system.
+//
+// The store normally prefills each new WAL file with zeros, which is slow there. These options skip the prefill by
+// making its writes fail. The store ignores those errors.
 func reopenOptions(fs vfs.FS) Options {
 	noFill := fullDisk(errors.ErrUnsupported, ".log", errorfs.OpFileWriteAt)
 	noFill.set(true)
@@ -126,9 +128,10 @@ func sweepSize(n int) int {
 	return max(n/slowdown, 1)
 }
 
-// The test damages each file of a store by flipping a bit, truncating, zeroing or deleting it. The damage must either
-// be detected or lose no messages. This is repeated for the store of a killed process, a cleanly closed store and a
-// backup.
+// Damage to any file of a store must either be detected or lose no messages.
+//
+// The test damages each file in four ways: it flips a bit, truncates the file, writes zeros or deletes the file. It
+// does so for the store of a killed process, a cleanly closed store and a backup.
 func TestDamageIsRefusedOrHarmless(t *testing.T) {
 	for _, isReplicated := range []bool{false, true} {
 		// Use the real file system, because the SYNCED file is memory-mapped only there, as in production.
@@ -239,10 +242,8 @@ func sweepImage(t *testing.T, image storeImage, isReplicated bool, messages int)
 	}
 }
 
-// Open must detect most damage from Pebble's files alone.
-//
-// It normally also uses the SYNCED file, which records how much data has reached the disk. But that file can be
-// outdated after a power failure, and older broker versions do not write it.
+// Open must detect most damage even without the SYNCED file, which records how much data has been fsynced. That file
+// can be outdated after a power failure, and older broker versions do not write it.
 func TestDamageIsRefusedWithoutSyncedFile(t *testing.T) {
 	o := onMem()
 	d := openForTest(t, o)
@@ -365,7 +366,9 @@ func TestPowerFailureIsNeverMistakenForDamage(t *testing.T) {
 			if n := committed.Load(); op.Kind.ReadOrWrite() == errorfs.OpIsWrite {
 				cfg := vfs.CrashCloneCfg{UnsyncedDataPercent: []int{0, 50, 80, 100}[rng.IntN(4)], RNG: rng}
 				if op.Kind == errorfs.OpRemove && strings.Contains(op.Path, "marker.manifest.") {
-					for range 10 { // try many subsets of the directory changes that switch to a new manifest
+					// Pebble is switching manifests. Simulate extra crashes here, each keeping different unsynced
+					// changes.
+					for range 10 {
 						half := vfs.CrashCloneCfg{UnsyncedDataPercent: 50, RNG: rng}
 						crashes = append(crashes, crash{start.fs.CrashClone(half), op, n})
 					}

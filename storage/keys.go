@@ -36,8 +36,8 @@ const (
 )
 
 const (
-	// queueStateMark is the last byte of the key that stores a queue's state. The queue's message keys have a PlaceKind
-	// byte in that position. Every PlaceKind is smaller, so the state sorts after the messages.
+	// queueStateMark is the last byte of the key that stores a queue's state. It makes that key sort after the queue's
+	// message keys, which have a smaller byte (the PlaceKind) in the same position.
 	queueStateMark = 0xff
 	dueBytes       = 6
 	maxDue         = 1<<(8*dueBytes) - 1
@@ -48,7 +48,8 @@ const (
 
 var errKey = errors.New("malformed key")
 
-// placeNumberBytes returns the number of bytes that Place.N takes in a key, or -1 for an unknown place kind.
+// placeNumberBytes returns how many bytes of a key hold Place.N, which is a priority, group hash or due time. It
+// returns -1 for an unknown PlaceKind.
 func placeNumberBytes(k change.PlaceKind) int {
 	switch k {
 	case change.PlaceTail:
@@ -147,8 +148,8 @@ func appendPlaceNumber(b []byte, p change.Place) []byte {
 	return append(b, n[8-placeNumberBytes(p.Kind):]...)
 }
 
-// appendLanePrefix appends the key prefix shared by all messages of queue q at place p. A place is either a lane (an
-// ordered part of a queue) or the time at which delayed messages become due.
+// appendLanePrefix appends the key prefix shared by the messages in one lane of queue q. For delayed messages, the
+// prefix covers only those with the due time in p.
 //
 // Keys of delayed messages omit the PlaceKind byte, because their first byte already marks them as delayed.
 func appendLanePrefix(b []byte, q change.QID, p change.Place) []byte {
@@ -246,7 +247,7 @@ func parsePlaceNumber(p change.Place, b []byte) (change.Place, []byte, error) {
 	return p, b[n:], nil
 }
 
-// parseRef reads the key of a message or of a state record.
+// parseRef decodes the key of a message or of a delivery record.
 func parseRef(key []byte) (change.Ref, error) {
 	if len(key) == 0 {
 		return change.Ref{}, errKey

@@ -33,7 +33,7 @@ type Metrics struct {
 
 	Damaged       bool // see DB.Damaged
 	ScrubbedBytes uint64
-	ScrubPasses   uint64 // completed passes that found no damage
+	ScrubPasses   uint64 // number of times the scrub has checked all tables and found no damage
 
 	SpaceWaits       uint64 // writes that ran out of space
 	WriteStalls      uint64

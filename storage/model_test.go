@@ -140,14 +140,15 @@ func selectRefs[V any](refs map[change.Ref]V, keep func(change.Ref) bool) []chan
 	return out
 }
 
-// workload generates random changes that follow the store's rules. Each message is written only once. A delete sets
-// Edit.Single only if the state record was written exactly once, and after the last restart.
+// workload generates random changes that follow the store's rules:
+//   - Each message is written only once.
+//   - A delivery record is deleted with Edit.Single only if it was written exactly once, with no restart since.
 type workload struct {
 	pick    func(n int, what string) int // returns a random number in [0, n)
 	model   *model                       // expected state after all generated changes
 	seq     change.Seq
 	qid     change.QID
-	once    map[change.Ref]bool // true if the message's state record was written only once, after the last restart
+	once    map[change.Ref]bool // true if the delivery record was written only once, with no restart since
 	segment change.QID
 }
 

@@ -19,11 +19,11 @@ type SyncPolicy uint8
 const (
 	// SyncCommit acknowledges a change after fsync, so acknowledged changes are never lost.
 	SyncCommit SyncPolicy = iota
-	// SyncInterval acknowledges a change once it is applied and fsyncs within Options.SyncInterval. A process
-	// or machine crash can lose changes since the last fsync.
+	// SyncInterval acknowledges a change without waiting for fsync. The fsync follows within Options.SyncInterval. A
+	// process or machine crash can lose the changes made since the last fsync.
 	SyncInterval
-	// SyncNever acknowledges a change once it is applied. A process crash can lose the last 32 KiB of the
-	// WAL, and a machine crash more.
+	// SyncNever acknowledges a change without waiting for fsync. A process crash can lose the last 32 KiB of the WAL. A
+	// machine crash can lose more.
 	SyncNever
 )
 
@@ -44,16 +44,17 @@ const (
 	maxBaseLevelBytes      = 256 << 20
 	maxCompactions         = 4
 	compactionL0StopWrites = 1000
-	// Compact level 0 (L0) when it has eight sublevels, which are layers of tables. The value is 16 because Pebble
-	// compares it with twice the number of sublevels.
+	// Each flush adds tables to Pebble's level 0 (L0), where overlapping tables stack up in layers called sublevels.
+	// This threshold starts a compaction at eight sublevels. It is 16 because Pebble counts each sublevel twice.
 	//
 	// A compaction rewrites every message that still exists, so it pays to wait until more have been deleted. For
-	// messages that live five seconds, write amplification is 3.2, versus 3.7 with four sublevels.
+	// messages that live five seconds, each committed byte causes 3.2 bytes of disk writes (the write amplification).
+	// With four sublevels, it causes 3.7.
 	compactionL0Threshold = 16
-	// Pebble also compacts when L0 has this many tables.
+	// Pebble also starts a compaction when L0 has this many tables.
 	//
-	// The limit is high because the tables of an idle backlog pile up in L0: Pebble prefers to compact the key ranges
-	// of busy queues. A low limit would always be exceeded, so busy queues would be compacted after every flush.
+	// Pebble prefers to compact the tables of busy queues, so the tables of an idle backlog pile up in L0. They would
+	// keep L0 above a low limit permanently, and Pebble would then compact the busy queues after every flush.
 	//
 	// With a backlog of 5 million messages, write amplification in level 5 is 1.3. It is 3.4 with Pebble's default of
 	// 500 tables of 2 MiB.
@@ -87,19 +88,19 @@ const (
 	memTablesPerDisk        = 64       // a memtable uses at most 1/64 of the disk
 	minWatchBytes           = 64 << 10 // minimum bytes written between disk checks
 	maxWatchBytes           = 16 << 20
-	watchDelay              = time.Second // maximum time between checks while writing
+	watchDelay              = time.Second // maximum time between free-space checks during writes
 	fullCheckDelay          = 500 * time.Millisecond
-	fullClearFactor         = 1.25            // a full disk recovers once free space is 1.25 times the watermark
+	fullClearFactor         = 1.25            // the disk stops counting as full when free space is 1.25 * watermark
 	noSpaceHold             = 2 * time.Second // how long the disk counts as full after ENOSPC
-	smallDiskReserve        = 64 << 20        // minimum free-space watermark, before adding room for memtables
+	smallDiskReserve        = 64 << 20        // on a small disk, keep this much free, plus room for two memtables
 	compactionDiskShare     = 4               // compactions pause if free space is under watermark/4
 	compactionProbeDelay    = 5 * time.Second // while compactions are paused, one may still run this often
 	minFullLiveLogBytes     = 1 << 20
 	fullFlushDelay          = 5 * time.Second // flush interval while the disk is full
 	reclaimDelay            = 5 * time.Second // compaction interval while the disk is full
-	maxReclaimSpans         = 1000            // maximum key spans tracked by the reclaimer
+	maxReclaimSpans         = 1000            // limit on the deleted key ranges remembered for compaction
 	maxLiveLogDiskShare     = 4               // on a full disk, flush when the WAL is 1/4 of free space
-	rotateLogShare          = 4               // a manual flush needs free space of 1/4 of the WAL size
+	rotateLogShare          = 4               // request a flush only if 1/4 of the WAL's size would fit on the disk
 	rotateWait              = 3 * time.Second
 	rotatePollDelay         = 20 * time.Millisecond
 	spaceRetryDelay         = 100 * time.Millisecond
@@ -108,7 +109,7 @@ const (
 	closeDrainWait          = 3 * time.Second
 	stallPollDelay          = 100 * time.Millisecond
 	closeShutdownWait       = 4 * time.Second // Close timeout after BeginShutdown
-	minFlushOnCloseBytes    = 1 << 20         // a smaller WAL is faster to replay than to flush
+	minFlushOnCloseBytes    = 1 << 20         // Close skips its flush if the WAL is smaller; replaying it is faster
 	flushOnCloseWait        = 3 * time.Second // how long Close waits for the final flush
 )
 
@@ -136,14 +137,14 @@ func LargeProfile() Profile {
 
 // Options configures Open. Zero fields select the defaults.
 type Options struct {
-	Dir    string // created with mode 0700 if absent
+	Dir    string // the data directory; created with mode 0700 if absent
 	FS     vfs.FS // defaults to the real file system, or to an in-memory one if Memory is set
 	Memory bool   // disables the WAL; all data is lost when the process exits
 
 	Sync         SyncPolicy
 	SyncInterval time.Duration // for the SyncInterval policy; defaults to DefaultSyncInterval
 
-	Profile Profile // zero fields are taken from DefaultProfile
+	Profile Profile // memory and WAL sizes; zero fields are taken from DefaultProfile
 
 	// Replicated makes the database accept changes through Apply instead of Submit. To switch an existing database
 	// between the two modes, use Adopt or MakeStandalone.
@@ -241,7 +242,9 @@ func (o *Options) pebbleOptions() *pebble.Options {
 			return 1, min(max(1, runtime.GOMAXPROCS(0)/2), maxCompactions)
 		},
 	}
-	if o.Memory { // for a database on disk, watcher.droppedRange schedules the flush instead
+	// A range deletion frees no space until it is flushed. In memory mode, let Pebble schedule that flush. For a
+	// database on disk, watcher.droppedRange schedules it.
+	if o.Memory {
 		p.FlushDelayDeleteRange = rangeDeleteFlushDelay
 	}
 	if o.Sync != SyncCommit {

@@ -20,7 +20,7 @@ type reclaimer struct {
 	dropped keySpans
 
 	// Owned by the watcher goroutine.
-	ready       keySpans      // spans to compact next; they wait one interval so that their deletes are applied first
+	ready       keySpans      // key ranges to compact next; held for reclaimDelay so that the deletes commit first
 	collectedAt time.Duration // when r.dropped was last moved to r.ready, relative to DB.openedAt
 	done        chan struct{} // closed when the current compaction run ends; nil if there is none
 	cancel      context.CancelFunc
@@ -29,12 +29,12 @@ type reclaimer struct {
 // keySpans tracks one range of deleted keys per queue or per segment of shared message bodies. If there are more than
 // maxReclaimSpans ranges, those with neighboring IDs are merged.
 type keySpans struct {
-	shift uint // IDs that differ only in this many low bits share a span
+	shift uint // queue or segment IDs with the same value of ID>>shift share one key range
 	spans map[spanID]keySpan
 }
 
-// spanID is the map key for a range of storage keys. Its number is a queue or segment ID without the lowest
-// keySpans.shift bits, so neighboring IDs can share one range.
+// spanID identifies one key range in keySpans. Its number is a queue or segment ID, shifted right by keySpans.shift.
+// For example, with a shift of 1, queues 4 and 5 share a range.
 type spanID struct {
 	space  byte
 	number uint64
@@ -134,7 +134,7 @@ func (r *reclaimer) maybeStart() {
 	}(r.done)
 }
 
-// compact compacts each span. Spans that fail, usually for lack of space, are retried in a later run.
+// compact compacts the given key ranges. If a compaction fails, usually for lack of space, its range is retried later.
 func (r *reclaimer) compact(ctx context.Context, due keySpans) {
 	may := true
 	for id, span := range due.spans {

@@ -18,15 +18,15 @@ import (
 // This file has its own reader for that format, because Pebble's reader cannot continue after a damaged chunk.
 const (
 	recordBlockBytes     = 32 << 10
-	manifestHeaderBytes  = 7  // chunk types 1-4: checksum (4), length (2), type (1)
-	legacyWALHeaderBytes = 11 // types 5-8 add the WAL number (4)
-	walHeaderBytes       = 19 // types 9-12 add the sync offset (8)
+	manifestHeaderBytes  = 7  // header of chunk types 1-4: 4-byte checksum, 2-byte length, 1-byte type
+	legacyWALHeaderBytes = 11 // header of chunk types 5-8: adds the WAL's 4-byte file number
+	walHeaderBytes       = 19 // header of chunk types 9-12: also adds the WAL's 8-byte fsynced length
 )
 
 // logRecord is an intact record of a Pebble file. In a WAL, it holds a batch of writes. In a manifest, it describes a
 // change to the set of tables.
 type logRecord struct {
-	data       []byte // valid only until the visitor returns
+	data       []byte // the record's contents; valid only during the scanRecords callback
 	offset     int64
 	syncOffset int64 // at least this much of the WAL had been fsynced when the record was written
 	afterGap   bool  // unreadable bytes precede the record, so Pebble would not replay it
@@ -36,8 +36,8 @@ type logRecord struct {
 type recordScan struct {
 	replayEnd  int64 // end of the records that Pebble would replay
 	intactEnd  int64 // start of the first unreadable chunk, which may be in the middle of a record
-	writtenEnd int64 // end of the last chunk that belongs to the file, whether it is intact or not
-	nonZeroEnd int64 // end of the last non-zero byte, which may be stale data in a recycled WAL
+	writtenEnd int64 // end of the last chunk, intact or not, ignoring old data in a reused WAL file
+	nonZeroEnd int64 // end of the last non-zero byte, including old data in a reused WAL file
 }
 
 // scanRecords calls visit for every intact record of a WAL or manifest, including records that follow damage. For a
@@ -142,7 +142,9 @@ func (s *recordScanner) readChunk(b []byte, offset int64) int {
 		return 0
 	}
 	intact := size <= len(b) && binary.LittleEndian.Uint32(b) == maskedCRC(b[6:size])
-	if intact || !s.gap { // after a gap, stale data may resemble a header by chance
+	// Count a chunk with a bad checksum as written only if everything before it was readable. After unreadable bytes,
+	// it could be old data that resembles a chunk header by chance.
+	if intact || !s.gap {
 		s.writtenEnd = max(s.writtenEnd, offset+int64(min(size, len(b))))
 	}
 	if !intact {

@@ -13,9 +13,9 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// applied tracks progress through the replicated log.
+// applied tracks how much of the replication log the database has applied.
 type applied struct {
-	began atomic.Int64 // start of the running Apply, relative to openedAt; 0 if none
+	began atomic.Int64 // when the current Apply call began, relative to DB.openedAt; 0 if there is none
 
 	mu      sync.Mutex
 	at      change.LogPosition
@@ -170,8 +170,8 @@ func (d *DB) syncLog() error {
 // Adopt durably converts a standalone database to a replicated one. The conversion takes effect at the next Open, and
 // the caller must not commit anything before then.
 //
-// The converted database cannot follow an existing replication log, because its log generation is 0, which no real log
-// has. Instead, the cluster must start a new log from this database (a reseed).
+// The converted database gets log generation 0, which matches no existing replication log. The cluster must therefore
+// start a new log from this database (a reseed).
 func (d *DB) Adopt(term uint32) error {
 	if d.opts.Replicated {
 		return fmt.Errorf("convert to replicated: %w", ErrReplicated)
@@ -196,7 +196,8 @@ func (d *DB) Adopt(term uint32) error {
 // MakeStandalone durably converts a replicated database to a standalone one. The conversion takes effect at the next
 // Open, and the caller must not call Apply again.
 //
-// That Open reports an unclean shutdown, because the data comes from a primary whose engine was not shut down.
+// The next Open reports an unclean shutdown. The data was replicated from a running primary, so it is in the same state
+// as after a crash of that primary.
 func (d *DB) MakeStandalone(term uint32) error {
 	if !d.opts.Replicated {
 		return fmt.Errorf("convert to standalone: %w", ErrStandalone)

@@ -106,8 +106,10 @@ func TestReplicatedAndStandaloneModesDoNotMix(t *testing.T) {
 	}
 }
 
-// MakeStandalone converts a replicated database to a standalone one. When reopened, the database has the same data,
-// reports an unclean shutdown, and uses a term greater than the cluster's last leader epoch.
+// After MakeStandalone, the reopened database must:
+//   - hold the same data,
+//   - report an unclean shutdown, and
+//   - use a term greater than the cluster's last epoch.
 func TestMakeStandalone(t *testing.T) {
 	o := onMem()
 	d, boot := mustOpen(t, replicated(o))

@@ -24,7 +24,8 @@ func (d *DB) mayRotate() bool {
 	return err != nil || usage.AvailBytes >= logAheadBytes+d.pebble.Metrics().WAL.Size/rotateLogShare
 }
 
-// awaitRotation waits up to rotateWait for mayRotate to become true, and reports whether it did.
+// awaitRotation waits until it is safe to request a flush or compaction. It returns false if that takes longer than
+// rotateWait, ctx is canceled, or the database stops.
 func (d *DB) awaitRotation(ctx context.Context) bool {
 	deadline := time.Now().Add(rotateWait)
 	for !d.mayRotate() {

@@ -17,12 +17,16 @@ import (
 )
 
 const (
-	// spaceSalvage is a key prefix that is used only during a salvage. Under it, the salvage records which version of
-	// each key it has copied, as a Pebble sequence number. An older version never replaces a newer one, so the files
-	// can be read in any order and without a manifest.
+	// spaceSalvage is the key prefix of a temporary index that exists only during a salvage. For each copied key, the
+	// index holds the Pebble sequence number of the version that was copied.
+	//
+	// The salvage consults the index so that an older version never replaces a newer one. It can therefore read the
+	// files in any order, and without a manifest.
 	spaceSalvage = 0xfe
-	// salvageTermGap is how many term numbers the new store skips after the highest one found. The unreadable data may
-	// contain higher terms. If one of those were reused, an old receipt handle could refer to a new message.
+	// salvageTermGap is added to the highest term found in the damaged store, to give the term of the new store.
+	//
+	// The term is part of every message's Seq, and the unreadable data may contain higher terms. If the new store
+	// reused one of them, an old receipt handle could refer to a new message.
 	salvageTermGap = 100
 	// liveRank gives current data priority over old WALs that have already been flushed to tables.
 	//
@@ -39,11 +43,11 @@ const (
 //  4. Have the core repair the database, because the recovered records may contradict each other.
 type Salvage struct {
 	*DB                        // the new database, which must be empty and use SyncNever
-	Damage  []string           // describes each part of the source that could not be read
-	Reached change.LogPosition // the newest position found in the source
+	Damage  []string           // describes each unreadable part of the damaged database
+	Reached change.LogPosition // the newest log position found in the damaged database
 
 	term   uint32    // the highest term found
-	ranges []keySpan // deleted ranges, with exclusive ends; no key is ever written to such a range again
+	ranges []keySpan // key ranges [first, last) for Finish to delete; a deleted range is never written to again
 }
 
 // Read copies the newest readable version of every key in dir, which the caller has locked.
@@ -59,7 +63,9 @@ func (s *Salvage) Read(ctx context.Context, dir string) error {
 		s.Damage = append(s.Damage, damage.Error())
 	}
 	flushedBelow := found.firstLiveWAL
-	for _, wal := range found.synced[1:] { // if the manifest is incomplete, a deleted WAL is evidence of a flush
+	// A truncated manifest may lack the latest flushes. Pebble deletes a WAL only after flushing it. So if a WAL listed
+	// in the SYNCED file is gone, the WALs before it count as flushed.
+	for _, wal := range found.synced[1:] {
 		if found.found[0].length < found.synced[0].length && !slices.Contains(fileNumbers(names, ".log"), wal.num) {
 			flushedBelow = max(flushedBelow, wal.num)
 		}
@@ -89,7 +95,7 @@ func (s *Salvage) Read(ctx context.Context, dir string) error {
 	return err
 }
 
-// merge applies one write, unless a newer write of the same key has already been applied.
+// merge copies one write to the new database, unless a newer write of the same key has already been copied.
 func (s *Salvage) merge(kind pebble.InternalKeyKind, seq pebble.SeqNum, key, value []byte) error {
 	if kind == pebble.InternalKeyKindRangeDelete {
 		s.ranges = append(s.ranges, keySpan{slices.Clone(key), slices.Clone(value)})
@@ -97,7 +103,9 @@ func (s *Salvage) merge(kind pebble.InternalKeyKind, seq pebble.SeqNum, key, val
 	}
 	if len(key) == 0 || key[0] == spaceSalvage || key[0] == spaceLane || key[0] == spaceSegment ||
 		key[0] == spaceMetadata && !slices.Contains([]string{keyFormat, keyTerm, keyPosition}, string(key)) {
-		return nil // the core recomputes lanes and segments, and other metadata describes only the source
+		// Skip this key. The core rebuilds lane records and segment reference counts, and the remaining metadata
+		// applies only to the damaged database.
+		return nil
 	}
 	index, seen, newer := append([]byte{spaceSalvage}, key...), false, false
 	err := s.readMetadata(string(index), func(v []byte) error {
@@ -109,16 +117,18 @@ func (s *Salvage) merge(kind pebble.InternalKeyKind, seq pebble.SeqNum, key, val
 	}
 	b := s.pebble.NewBatch()
 	err = b.Set(index, binary.BigEndian.AppendUint64(nil, uint64(seq)), nil)
-	if seen { // delete the old version even before a SET, because a later SINGLEDEL removes only one version
+	// Delete the version copied earlier instead of just overwriting it. Messages are later removed with Pebble's
+	// SingleDelete, which cancels only the latest write. An overwritten version would then reappear.
+	if seen {
 		err = errors.Join(err, b.Delete(key, nil))
 	}
-	// Each of these decoders returns zero for other kinds of keys.
+	// Track the highest term in any message key or queue key. Each parser returns zero for any other key.
 	message, _ := parseRef(key)
 	queue, _ := parseQID(key, spaceQueue)
 	s.term = max(s.term, message.Seq.Term(), change.Seq(queue).Term())
 	if kind == pebble.InternalKeyKindSet || kind == pebble.InternalKeyKindSetWithDelete {
 		err = errors.Join(err, b.Set(key, value, nil))
-	} else if queue != 0 { // the queue was deleted or purged; delete its messages in case those deletes were lost
+	} else if queue != 0 { // the queue was deleted or purged, so remove any of its messages that remain
 		s.ranges = append(s.ranges, wholeSpan(spaceMessage, queue, queue), wholeSpan(spaceDelayed, queue, queue))
 	}
 	return errors.Join(err, s.apply(b, false), b.Close())
@@ -126,8 +136,8 @@ func (s *Salvage) merge(kind pebble.InternalKeyKind, seq pebble.SeqNum, key, val
 
 // Replay applies a change from the replication log on top of the data that Read copied.
 //
-// The caller may start with a change that the damaged store had already applied. It must then also replay every later
-// change that the store had applied.
+// It is safe to replay changes that the damaged store had already applied. However, the caller must then continue at
+// least to that store's last change. Otherwise, old values would replace newer ones.
 func (s *Salvage) Replay(c *change.Change) error {
 	var b pebble.Batch
 	if err := Encode(c, &b); err != nil {
@@ -137,9 +147,10 @@ func (s *Salvage) Replay(c *change.Change) error {
 	return s.mergeBatch(b.Reader(), math.MaxUint64, 0)
 }
 
-// Finish applies the range deletions and writes the metadata of a standalone database.
+// Finish deletes the key ranges that Read and Replay found to be deleted. It then writes the metadata of a standalone
+// database.
 //
-// The salvaged messages may have been delivered before. The database is therefore treated as if it had crashed.
+// The next Open reports an unclean shutdown, because the salvaged messages may already have been delivered.
 func (s *Salvage) Finish() error {
 	err := s.readMetadata(keyTerm, func(v []byte) error {
 		term, err := decodeNumber(v, "term record", termVersion)

@@ -15,16 +15,18 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// Pebble stores the records of a table block column by column. These constants describe its default layout, so that a
-// salvage can decode a block without the rest of the table.
+// These constants describe Pebble's default layout for a table's data blocks, which store records column by column.
+// With them, a salvage can decode one block even if the rest of its table is unreadable.
 const (
 	keyBundleSize         = 16
 	dataBlockHeaderOffset = 4
 	dataBlockColumns      = 7
 )
 
-// readWAL merges every intact record of a WAL file, including those that follow damage. The rank argument is added to
-// each record's sequence number to give it priority over other files; see liveRank.
+// readWAL copies the writes from every intact record of a WAL file to the new database. It continues past damage.
+//
+// The rank argument is added to the sequence number of each write. When two files hold the same key, the file with the
+// higher rank therefore wins; see liveRank.
 func (s *Salvage) readWAL(path string, number uint64, rank pebble.SeqNum) (err error) {
 	var next pebble.SeqNum
 	_, readErr := scanRecords(vfs.Default, path, number, func(r logRecord) {
@@ -44,7 +46,11 @@ func (s *Salvage) readWAL(path string, number uint64, rank pebble.SeqNum) (err e
 	return err
 }
 
-// mergeBatch merges each write in a batch. The writes get the sequence numbers seq, seq+step, seq+2*step, and so on.
+// mergeBatch copies the writes in a Pebble batch to the new database. It skips a write if a newer version of the same
+// key has already been copied.
+//
+// Sequence numbers decide which version is newer. The first write has the number seq. If step is 1, the others are
+// numbered consecutively, as in a WAL. If step is 0, they all have the same number.
 func (s *Salvage) mergeBatch(r batchrepr.Reader, seq, step pebble.SeqNum) error {
 	for ; ; seq += step {
 		kind, key, value, ok, err := r.Next()
@@ -57,7 +63,7 @@ func (s *Salvage) mergeBatch(r batchrepr.Reader, seq, step pebble.SeqNum) error 
 	}
 }
 
-// readTable merges every intact block of a table.
+// readTable copies the records from every intact block of a table file to the new database.
 func (s *Salvage) readTable(path string) error {
 	f, err := vfs.Default.Open(path)
 	if err != nil {
@@ -111,7 +117,8 @@ func findBlocks(f vfs.File) *sstable.Layout {
 	return layout
 }
 
-// mergeBlock merges the records in a block returned by readBlock. It ignores blocks other than data blocks.
+// mergeBlock copies the records of one table block to the new database. The block must come from readBlock. Anything
+// other than a data block, such as an index, is ignored.
 func (s *Salvage) mergeBlock(stored []byte) error {
 	compression, stored := block.CompressionIndicator(stored[len(stored)-1]), stored[:len(stored)-1]
 	n, err := block.DecompressedLen(compression, stored)
@@ -130,8 +137,8 @@ func (s *Salvage) mergeBlock(stored []byte) error {
 	var it colblk.DataBlockIter
 	decoder.Init(&schema, data)
 	it.InitOnce(&schema, pebble.DefaultComparer, nil)
-	// HideObsoletePoints skips outdated versions of each key. Only those can have their values in another block, so
-	// this block can be read on its own.
+	// Pebble may keep the value of an outdated key version in a separate block. HideObsoletePoints skips outdated
+	// versions, so no other block is needed to read this one.
 	err = it.Init(&decoder, block.IterTransforms{HideObsoletePoints: true})
 	for kv := it.First(); kv != nil && err == nil; kv = it.Next() {
 		err = s.merge(kv.Kind(), liveRank+kv.SeqNum(), kv.K.UserKey, kv.InPlaceValue())

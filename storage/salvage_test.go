@@ -53,8 +53,8 @@ func TestSalvageDoesNotRevertToAFlushedWAL(t *testing.T) {
 			if got != "new" || len(s.Damage) == 0 {
 				t.Errorf("got settings %q and damage %q, want the new settings and some damage", got, s.Damage)
 			}
-			// Salvage reads an already flushed WAL only if a table or the manifest is damaged. In those cases, that WAL
-			// may hold the last copy of a message.
+			// This message exists only in an old WAL that has already been flushed. The salvage must read that WAL, and
+			// so recover the message, only if a table or the manifest is damaged.
 			if m, err := s.Message(ref(1, 1)); err != nil || (m != nil) != (damaged != "WAL") {
 				t.Errorf("message that is only in the flushed WAL: got %q, %v", m, err)
 			}

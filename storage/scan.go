@@ -9,7 +9,8 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// scan holds the reusable buffers of one read. A point lookup stores its key in lower.
+// scan holds the reusable buffers of one read. A range read uses both key bounds. A read of a single key puts that key
+// in the "lower" field.
 type scan struct {
 	db           *DB
 	lower, upper []byte
@@ -22,7 +23,7 @@ func (d *DB) scan() *scan {
 	return s
 }
 
-// within sets the scan's bounds to the names that start with the prefix in one key space. To resume an earlier scan,
+// within limits the scan to keys that start with the key space byte followed by the prefix. To resume an earlier scan,
 // pass the last name it returned as the "after" argument.
 func (s *scan) within(space byte, prefix, after string) {
 	s.lower = append(append(s.lower, space), prefix...)

@@ -10,9 +10,10 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// readError translates an error from a Pebble read. If the error indicates corruption, it marks the database as damaged
-// and wraps the error in change.ErrCorrupt. Callers can then use errors.Is, which does not recognize Pebble's own
-// corruption errors.
+// readError translates an error from a Pebble read. On corruption, it marks the database as damaged and returns an
+// error that wraps change.ErrCorrupt.
+//
+// The wrapping is needed because errors.Is cannot recognize Pebble's own corruption errors.
 func (d *DB) readError(err error) error {
 	switch {
 	case err == nil:

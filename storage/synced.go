@@ -10,17 +10,19 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// The SYNCED file records how many bytes of the manifest and of each WAL have been fsynced. Unreadable data within that
-// length is damage. Beyond it, the cause may be just a write that a crash interrupted.
+// The SYNCED file lets Open tell damage from an interrupted write. It records how many bytes of the manifest and of
+// each WAL have been fsynced:
+//   - Unreadable data within that length is damaged.
+//   - Unreadable data beyond it may be just a write that a crash interrupted.
 //
-// Updates to the SYNCED file need no fsync of their own. A length is recorded only after its data is durable, so losing
-// an update merely leaves a smaller length that is still true.
+// Updates to the SYNCED file need no fsync of their own. A length is recorded only after its data is durable. If an
+// update is lost, the previous length is still a valid lower bound.
 //
 // FORMAT.md describes the layout.
 const (
 	syncedName       = "SYNCED"
 	syncedVersion    = 1
-	syncedBytes      = 512 // one disk sector, so that a power failure does not tear it
+	syncedBytes      = 512 // fits in one disk sector, so a power failure cannot leave it half written
 	syncedEntryBytes = 24
 )
 
@@ -108,7 +110,7 @@ func writeSynced(fs vfs.FS, dir string, l *syncedLengths) error {
 type syncTracker struct {
 	mu           sync.Mutex
 	lengths      syncedLengths
-	lastManifest syncedLength // the manifest that was fsynced last, which may not be current yet
+	lastManifest syncedLength // the manifest that was fsynced last; Pebble may not have switched to it yet
 	file         vfs.File     // the SYNCED file; nil while the tracker is closed
 	mapped       []byte       // the file's memory mapping; nil if the file system does not support one
 	buf          [syncedBytes]byte
@@ -154,8 +156,8 @@ func (t *syncTracker) switchManifest() {
 func (t *syncTracker) writeLocked() {
 	b := t.lengths.encode(&t.buf)
 	if t.mapped != nil {
-		// An I/O error on a memory-mapped file causes a memory fault, which normally crashes the process. A full
-		// copy-on-write file system can cause one. Turn the fault into a panic and ignore it.
+		// Writing to the memory-mapped file can fail, for example on a full copy-on-write file system. The failure
+		// arrives as a memory fault, which normally crashes the process. Turn it into a panic and recover.
 		defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 		defer func() { _ = recover() }()
 		copy(t.mapped, b)

@@ -18,7 +18,7 @@ const (
 // deduplication records.
 const (
 	stateVersion        = 1
-	stateVersionCompact = 2 // omits Receives and Failures, which are both 1
+	stateVersionCompact = 2 // a shorter delivery record, used when Receives and Failures are both 1
 	nameVersion         = 1
 	reapVersion         = 1
 	formatVersion       = 1
@@ -29,10 +29,10 @@ const (
 	cleanVersion       = 1
 )
 
-// maxStateBytes is the maximum size of an encoded state record.
+// maxStateBytes is the maximum size of an encoded delivery record.
 const maxStateBytes = 1 + 1 + 2*binary.MaxVarintLen64 + 2*binary.MaxVarintLen32 + 4
 
-// appendState appends a state record, typically 15 bytes long.
+// appendState appends an encoded delivery record, typically 15 bytes long.
 func appendState(b []byte, s *change.MessageState) []byte {
 	version := byte(stateVersion)
 	if s.Receives == 1 && s.Failures == 1 {
@@ -81,7 +81,8 @@ func decodeName(v []byte) (change.QID, error) {
 type position struct {
 	pos  change.Pos
 	time int64 // time of the change, in Unix milliseconds
-	// log is set for batches from the replicated log. The pos and time fields then equal log.Seq and log.Time.
+	// log is the position in the replication log, or nil for a standalone database. If it is set, the pos and time
+	// fields equal log.Seq and log.Time.
 	log *change.LogPosition
 }
 

@@ -50,7 +50,7 @@ type unlockedFS struct{ vfs.FS }
 
 func (unlockedFS) Lock(string) (io.Closer, error) { return io.NopCloser(nil), nil }
 
-// verifyDir verifies a closed database and returns the names of its live tables.
+// verifyDir checks a closed database for damage and returns the names of the table files that it uses.
 func verifyDir(fs vfs.FS, dir string, pace func(bytes int) error) ([]string, error) {
 	if _, err := inspect(fs, dir); err != nil {
 		return nil, err
@@ -66,8 +66,8 @@ func verifyDir(fs vfs.FS, dir string, pace func(bytes int) error) ([]string, err
 	return tables, errors.Join(err, verifyTables(db, fs, dir, pace), db.Close())
 }
 
-// liveTables returns the file names of the tables that db currently uses. There are no blob files, because
-// value separation is disabled.
+// liveTables returns the file names of the tables that db currently uses. Pebble can also keep values in separate blob
+// files, but this package does not enable that.
 func liveTables(db *pebble.DB) (names []string, err error) {
 	levels, err := db.SSTables()
 	for _, t := range slices.Concat(levels...) {
@@ -76,8 +76,10 @@ func liveTables(db *pebble.DB) (names []string, err error) {
 	return names, err
 }
 
-// verifyTables checks all tables in use and stops at the first error. It reads the files directly, bypassing Pebble's
-// cache. The pace callback runs after each block. It can sleep to slow the check, or return an error to cancel it.
+// verifyTables verifies the checksums of all tables in use and stops at the first error. It reads the files directly,
+// bypassing Pebble's cache.
+//
+// The pace callback runs after each block. It can sleep to slow the check, or return an error to cancel it.
 func verifyTables(db *pebble.DB, fs vfs.FS, dir string, pace func(bytes int) error) error {
 	names, err := liveTables(db)
 	for _, name := range names {
@@ -153,7 +155,7 @@ func readLayout(f vfs.File) (*sstable.Reader, *sstable.Layout, error) {
 	return r, layout, err
 }
 
-// readBlock reads a table block into buf and verifies it. The last byte returned is the compression type.
+// readBlock reads a table block into buf and verifies its checksum. The last byte returned is the compression type.
 func readBlock(f vfs.File, h block.Handle, buf []byte) ([]byte, error) {
 	n := int(h.Length) + block.TrailerLen
 	buf = slices.Grow(buf[:0], n)[:n]

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// watcher checks free disk space and the size of the live WAL whenever it is woken.
+// watcher runs a goroutine that monitors free disk space and the amount of unflushed data in the WAL.
 type watcher struct {
 	db     *DB
 	wakeup chan struct{} // wakes the watcher goroutine; capacity 1
@@ -22,10 +22,12 @@ type watcher struct {
 	noSpaceAt   atomic.Int64 // when a write last ran out of space; 0 if never
 	compactedAt atomic.Int64 // when a compaction was last allowed
 
-	rangeDropped atomic.Bool // a range was deleted since the last requested flush
-	rangeDue     atomic.Bool // a flush is due, because a range was deleted rangeDeleteFlushDelay ago
+	rangeDropped atomic.Bool // a key range was deleted since the last requested flush
+	rangeDue     atomic.Bool // the timer set by droppedRange has fired, so it is time to flush
 
-	reserved bool // the reserve file exists or could not be created; owned by the watcher goroutine
+	// reserved is set after one attempt to create the reserve file, or if the file already exists. Only the watcher
+	// goroutine uses it after Open.
+	reserved bool
 
 	flushed   <-chan struct{} // closed when the requested flush completes; nil if there is none
 	flushedAt time.Duration   // when the last flush was requested
@@ -45,8 +47,8 @@ func (w *watcher) wrote(n int) {
 	}
 }
 
-// droppedRange schedules a flush after a range deletion, which frees no space until it is flushed. The caller
-// holds DB.writing.
+// droppedRange schedules a memtable flush after a key range has been deleted. The deletion frees no disk space until it
+// is flushed. The caller holds DB.writing.
 func (w *watcher) droppedRange() {
 	if w.db.opts.Memory || !w.rangeDropped.CompareAndSwap(false, true) {
 		return
@@ -102,8 +104,8 @@ func (w *watcher) onExhausted(err error) {
 
 // allowCompaction reports whether a compaction may start.
 //
-// On an almost full disk, it refuses, to leave the remaining space for the WAL and flushes. A compaction might free
-// space, though, so one is still allowed every few seconds; see compactionProbeDelay.
+// On an almost full disk, the remaining space is needed for the WAL and flushes, so most compactions are refused. One
+// is still allowed every few seconds, because it might free space; see compactionProbeDelay.
 func (w *watcher) allowCompaction() bool {
 	usage, err := w.db.opts.FS.GetDiskUsage(w.db.opts.Dir)
 	if err != nil {
@@ -153,8 +155,8 @@ func (w *watcher) checkDisk() int64 {
 	w.total.Store(usage.TotalBytes)
 	left := int64(usage.AvailBytes) - int64(mark)
 	full := w.full.Load()
-	// If a write recently ran out of space, treat the disk as full even if it now has free space. That space may be
-	// free only briefly: a failed compaction deletes its output, and then writes it again when it retries.
+	// If a write recently ran out of space, treat the disk as full even if it now has free space. A failed compaction
+	// frees space by deleting its output, but its retry will use that space up again.
 	noSpaceAt := w.noSpaceAt.Load()
 	ranOut := noSpaceAt > 0 && w.checkedAt.Load()-noSpaceAt < int64(noSpaceHold)
 	switch {
@@ -174,10 +176,13 @@ func (w *watcher) checkDisk() int64 {
 	return left
 }
 
-// checkLog flushes the memtables in two situations:
+// checkLog flushes the memtables in three situations:
 //   - The WAL has grown too large to replay quickly.
-//   - The disk is full, and a periodic flush is due. Deletes free space only after a flush and a compaction.
-//     Publishes are being rejected, so the WAL might never grow enough to trigger that flush.
+//   - The flush that droppedRange scheduled is due.
+//   - The disk is full, and the last flush was a few seconds ago.
+//
+// The last case exists because deleted messages use disk space until they are flushed and compacted. On a full disk,
+// publishes are rejected, so the WAL might never grow enough to trigger a flush.
 func (w *watcher) checkLog() {
 	if w.db.opts.Memory || w.db.Err() != nil {
 		return

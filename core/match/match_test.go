@@ -161,7 +161,7 @@ func TestTreeAgreesWithLinearScan(t *testing.T) {
 	}
 }
 
-// This test has enough values to exceed indexThreshold.
+// The tree builds an index of a filter's values once there are many; see indexThreshold. This test covers that case.
 func TestManyValuesOfOneFilter(t *testing.T) {
 	var tree match.Tree[int]
 	for i := range 1000 {
