@@ -9,9 +9,9 @@ import (
 const tcpEstablished = 1
 
 // socketAlive reports whether the peer still has the socket fd open.
-//
-// For plain TCP, it peeks at the socket and takes unread data as a sign of life. That fails with TLS, where a closing
-// peer sends data (a close_notify alert). For TLS, it asks the kernel for the TCP state instead.
+//   - For plain TCP, it peeks at the socket. If there is unread data, the peer counts as connected.
+//   - For TLS, it asks the kernel for the TCP state. Unread data would prove nothing, because a TLS peer sends a
+//     close_notify alert when it disconnects.
 func socketAlive(fd int, isTLS bool) bool {
 	if !isTLS {
 		return peekAlive(fd)

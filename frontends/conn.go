@@ -34,8 +34,10 @@ func (c *Conn) SetBusy(busy bool) {
 	c.busy.Store(busy)
 }
 
-// OnUnsent registers a callback for a failure to write the current response. It runs at most once, on the writing
-// goroutine. Even if it does not run, the peer may not have read the response.
+// OnUnsent registers f to be called if writing the current response fails. f runs at most once, on the writing
+// goroutine.
+//
+// A successful write does not prove that the peer read the response.
 func (c *Conn) OnUnsent(f func()) { c.unsent.Store(&f) }
 
 // Write writes to the connection.

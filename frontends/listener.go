@@ -102,8 +102,8 @@ func (l *Listener) Accept() (net.Conn, error) {
 
 // isTemporary reports whether a later Accept may succeed.
 func isTemporary(err error) bool {
-	// Temporary is deprecated as ill-defined, but for accept it covers exactly the retryable errors, such as
-	// EMFILE, ENFILE and ECONNABORTED. net/http relies on it too.
+	// The Temporary method is deprecated because its meaning is vague. For errors from Accept, however, it identifies
+	// exactly those worth retrying, such as EMFILE, ENFILE and ECONNABORTED. net/http relies on it too.
 	var t interface{ Temporary() bool }
 	return errors.As(err, &t) && t.Temporary()
 }

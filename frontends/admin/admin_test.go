@@ -240,7 +240,7 @@ func TestPeekPaginatesAndReportsStates(t *testing.T) {
 	}
 }
 
-// A forged cursor must yield a page or status 400, never an internal error.
+// A request with a forged pagination cursor must succeed or get status 400. It must never cause an internal error.
 func TestForgedCursors(t *testing.T) {
 	n := start(t)
 	var cursors []string // peek cursors with a valid encoding but arbitrary field values
@@ -270,8 +270,8 @@ func TestForgedCursors(t *testing.T) {
 			}
 		}
 	}
-	// These two cursors must be rejected. The first encodes an out-of-range due time, and the second an out-of-range
-	// priority.
+	// These two cursors must be rejected. The first holds an impossible delivery time for a delayed message, and the
+	// second an impossible priority.
 	n.wantError(400, "bad_request", "GET", admin.QueuePath("standard")+"/messages?after=AwABAAAAAAAAAAAAAAAAAAA", "")
 	n.wantError(400, "bad_request", "GET", admin.QueuePath("priority")+"/messages?after=AQAAAAAAAAAKAAAAAAAAAAA", "")
 }

@@ -19,12 +19,12 @@ import (
 
 // API limits.
 const (
-	maxSettingsBytes = 1 << 20  // size of any request body other than a publish
-	maxPublishBytes  = 24 << 20 // publish request body: core.MaxBodyBytes in base64, plus overhead
+	maxSettingsBytes = 1 << 20  // size limit of a request body, except for publishing
+	maxPublishBytes  = 24 << 20 // size limit for publishing; fits core.MaxBodyBytes in base64, plus overhead
 	maxResponseBytes = 16 << 20 // total size of message bodies in a response; the first message may exceed it
 	maxQueues        = 1000     // queues per response
 	maxMessages      = 100      // messages per request or response
-	maxLargeBodies   = 8        // concurrent request bodies larger than maxSettingsBytes
+	maxLargeBodies   = 8        // number of requests above maxSettingsBytes that may run at once
 
 	largeBodyWait = 10 * time.Second // how long a large request waits when maxLargeBodies is reached
 )
@@ -44,8 +44,8 @@ type handler func(a *backend, r *http.Request, body []byte) (status int, respons
 
 // api wraps a handler that needs the engine. If this node has no engine, the request is relayed to the primary.
 //
-// The request body may have up to maxBody bytes; with a maxBody of 0, it is not read. It is read before the request
-// starts using the engine, so that a slow upload cannot delay the engine's shutdown.
+// The wrapper reads the request body before it acquires the engine, so that a slow upload cannot delay the engine's
+// shutdown. The body may have up to maxBody bytes. If maxBody is 0, the body is not read.
 func (s *Server) api(maxBody int64, h handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if s.backend.Load() == nil {

@@ -12,14 +12,15 @@ type backend struct {
 	client        *core.Client
 	setAttributes func(cfg *core.QueueConfig, attributes map[string]string) error
 
-	// calls packs two values into one atomic: the number of requests that are using the engine, and the detachedFlag
-	// bit, which is set once SetEngine replaces the engine.
+	// calls packs two values into one atomic integer:
+	//   - The low bits count the requests that are using the engine.
+	//   - The detachedFlag bit is set once SetEngine has replaced the engine.
 	calls atomic.Int64
 	idle  chan struct{} // closed once the engine has been replaced and its last request has finished
 }
 
-// detachedFlag is the bit that is set in backend.calls when SetEngine replaces the backend. The request count in the
-// lower bits never grows this large.
+// detachedFlag marks a backend that SetEngine has replaced. It is a bit in backend.calls. The lower bits of that field
+// count the active requests, and never overflow into the flag.
 const detachedFlag = 1 << 32
 
 // acquire registers a request that uses the engine. It returns false if SetEngine has replaced this backend.

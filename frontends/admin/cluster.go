@@ -48,7 +48,7 @@ type ClusterStatus struct {
 	Primary    string        `json:"primary,omitempty"` // empty if unknown
 	Log        ClusterLog    `json:"log"`
 	Nodes      []ClusterNode `json:"nodes"` // sorted by name
-	// Problems lists current problems. It is empty if the cluster is healthy.
+	// Problems describes what is wrong with the cluster now. It is empty if the cluster is healthy.
 	Problems []string `json:"troubles"`
 	// FailuresTolerated is the number of additional node failures that the cluster can survive in the worst case. It is
 	// nil if the response comes from an older version of the broker.
@@ -93,7 +93,7 @@ type ClusterNode struct {
 
 // ClusterVerify is the result of comparing the brokers' stores.
 type ClusterVerify struct {
-	Sequence uint64          `json:"sequence"` // log position of the comparison
+	Sequence uint64          `json:"sequence"` // log position at which the nodes' data was compared
 	Equal    bool            `json:"equal"`
 	Nodes    []ClusterDigest `json:"nodes"`
 }

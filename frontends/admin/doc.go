@@ -11,8 +11,10 @@
 //
 // # Limits and security
 //
-// Headers, bodies, response sizes, waits and connections are all bounded. A slow client cannot keep the primary from
-// stepping down: request bodies are read before the engine is used, and responses are sent afterward.
-// Cross-origin writes are rejected, and a loopback listener checks the Host header to prevent DNS rebinding.
-// The API has no authentication of its own.
+//   - Headers, bodies, response sizes, waits and connections are all bounded.
+//   - A slow client cannot keep the primary from stepping down. A request acquires the engine only after its body has
+//     been read, and releases it before the response is sent.
+//   - Cross-origin writes are rejected.
+//   - A loopback listener checks the Host header to prevent DNS rebinding.
+//   - The API has no authentication of its own.
 package admin

@@ -17,10 +17,10 @@ type Check struct {
 	Run func() (detail string, err error)
 }
 
-// engineCheck returns a health check that fails once the engine has failed to commit a write.
+// engineCheck returns a health check that fails if the engine could not commit a write.
 //
-// This check passes on a standby and on a primary that is stepping down. Whether such a node is ready is left to
-// Options.Checks.
+// The check passes on a standby and on a primary that is stepping down. The checks in Options.Checks decide whether
+// such a node is ready.
 func (s *Server) engineCheck() Check {
 	return Check{Name: "engine", Run: func() (string, error) {
 		a := s.backend.Load()

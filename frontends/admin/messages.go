@@ -125,8 +125,8 @@ const (
 	maxNumberExponent = 126
 )
 
-// attribute validates a and converts it to a core.Attribute. It applies the SQS rules, because an SQS client may
-// receive the message.
+// attribute validates the attribute and converts it to the core's type. It applies the SQS rules, because an SQS client
+// may receive the message.
 func (a Attribute) attribute() (core.Attribute, error) {
 	out := core.Attribute{Name: a.Name, Type: cmp.Or(a.Type, "String"), Value: a.ValueBase64}
 	if out.Value == nil {
@@ -332,7 +332,8 @@ func parseCursor(s string) (core.PeekPos, error) {
 	return core.PeekPos{Place: p, Seq: core.Seq(binary.BigEndian.Uint64(b[9:]))}, nil
 }
 
-// validPlace reports whether p, which comes from a client's cursor, is a possible position of a message in a queue.
+// validPlace reports whether a message could be stored at p. The value comes from a client's pagination cursor, so it
+// cannot be trusted.
 func validPlace(p core.Place) bool {
 	switch p.Kind {
 	case core.PlaceTail:

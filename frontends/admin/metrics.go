@@ -86,8 +86,8 @@ func (c *queueCollector) Collect(ch chan<- prometheus.Metric) {
 	defer a.release()
 	ctx, cancel := context.WithTimeout(context.Background(), scrapeWait)
 	defer cancel()
-	// Choose which queues to report before reading any statistics. Reading them for every queue would load every queue
-	// into memory.
+	// Reading a queue's statistics loads the queue into memory. To avoid loading them all, first choose the queues to
+	// report.
 	largest, all, err := a.largest(ctx, c.limit)
 	if err != nil {
 		c.log.Warn("listing queues for metrics failed", "error", err)

@@ -115,8 +115,9 @@ type totals struct {
 	arrived  uint64
 }
 
-// largest returns the queues that hold the most messages (up to the given limit) and the totals over all queues. It
-// does not load any queue into memory. On error, the result is partial.
+// largest returns the queues that hold the most messages, up to the given limit. It also returns totals for all queues.
+//
+// It loads no queue into memory. If it fails, the results are incomplete.
 func (a *backend) largest(ctx context.Context, limit int) (kept []core.Backlog, all totals, err error) {
 	bySize := func(x, y core.Backlog) int {
 		return cmp.Or(cmp.Compare(y.Messages, x.Messages), cmp.Compare(y.Arrived, x.Arrived), strings.Compare(x.Name, y.Name))

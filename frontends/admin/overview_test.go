@@ -102,8 +102,8 @@ func TestPeekReportsVisibleAt(t *testing.T) {
 	wantStates("in_flight", "delayed")
 }
 
-// URL paths and STOMP 1.0 header names may contain invalid UTF-8, and responses repeat both. Encoding such a response
-// must succeed, because a JSON encoding error would crash the process.
+// API responses can include text from URL paths and STOMP 1.0 header names, which may be invalid UTF-8. Encoding such a
+// response must succeed, because a JSON encoding error would crash the process.
 func TestInvalidUTF8IsEncodable(t *testing.T) {
 	n := start(t)
 	for _, path := range []string{"/api/v1/queues/%ff", "/api/v1/queues/%ff/messages", "/api/v1/queues/%ff/moves", "/api/v1/%ff"} {

@@ -117,8 +117,11 @@ func (a *backend) patchQueue(r *http.Request, b []byte) (int, any, error) {
 		}
 		return checkKind(*c)
 	}
-	// Configure holds this queue's lock while it calls the edit function, so that function cannot look up another
-	// queue. To validate the new dead-letter queue, first try the edit on a copy of the configuration.
+	// Validate the new dead-letter queue before calling Configure. To learn its name, apply the requested changes to a
+	// copy of the configuration.
+	//
+	// The check cannot run in Configure's callback. That callback runs under this queue's lock and must not look up
+	// another queue.
 	q, err := a.client.Queue(r.Context(), name)
 	if err != nil {
 		return 0, nil, err

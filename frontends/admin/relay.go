@@ -78,8 +78,8 @@ func (s *Server) newProxy() http.Handler {
 			p.SetURL(p.In.Context().Value(primaryKey{}).(*url.URL))
 			p.SetXForwarded()
 			p.Out.Header.Set(relayedHeader, "1")
-			// The client addressed this standby, so the primary might reject the Host and Origin headers. This node has
-			// already checked them, so it is safe to replace or remove them.
+			// The Host and Origin headers name this standby, so the primary might reject them. This node has already
+			// checked them, so it is safe to replace or remove them.
 			p.Out.Host = "localhost"
 			p.Out.Header.Del("Origin")
 			p.Out.Header.Del("Sec-Fetch-Site")

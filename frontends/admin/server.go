@@ -169,8 +169,8 @@ func (s *Server) apiRoutes(mux *http.ServeMux) {
 // Serve handles requests on ln until ctx is canceled. It then closes ln, lets active requests finish, and
 // returns nil.
 func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
-	// Canceling ctx must not cancel active requests, because their responses should still be sent during shutdown. Long
-	// polls do not hold up the shutdown, because Engine.Drain ends them.
+	// Requests that are running at shutdown should still get their responses, so they use a context that outlives ctx.
+	// Long polls do not delay the shutdown, because Engine.Drain ends them.
 	requests, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	srv := &http.Server{

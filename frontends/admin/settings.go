@@ -35,8 +35,9 @@ func parseSettings(b []byte) (Settings, error) {
 	return s, err
 }
 
-// checkKind enforces two rules of the admin API that the engine does not: memory queues cannot be configured, and only
-// FIFO queues may have deduplication settings.
+// checkKind enforces two rules that the engine does not check itself:
+//   - Memory queues cannot be configured.
+//   - Only FIFO queues may have deduplication settings.
 func checkKind(c core.QueueConfig) error {
 	switch {
 	case c.Kind == core.KindMemory:

@@ -53,8 +53,8 @@ type Stats struct {
 	Arrived  uint64    `json:"arrived"` // messages enqueued since the queue was created
 }
 
-// Settings maps configuration keys, such as "dead_letter.queue", to a queue's values for them. A response includes
-// every setting. A request includes only the settings to change.
+// Settings holds a queue's configuration, keyed by setting names such as "dead_letter.queue". A response includes every
+// setting. A request includes only the settings to change.
 type Settings = queuesettings.Settings
 
 // QueueList is a page of queues.
@@ -63,7 +63,7 @@ type QueueList struct {
 	Next   string  `json:"next,omitempty"` // "after" parameter for the next page; empty on the last page
 }
 
-// Attribute is a message attribute. UTF-8 text is in Value, and any other value in ValueBase64.
+// Attribute is a message attribute. The Value field holds UTF-8 text, and ValueBase64 holds any other data.
 type Attribute struct {
 	Name        string `json:"name"`
 	Type        string `json:"type,omitempty"`
@@ -209,7 +209,7 @@ type BindRequest struct {
 	Selector string `json:"selector,omitempty"` // JMS selector that messages must also match
 }
 
-// Binding is a rule that copies messages to a queue if their topic matches a filter.
+// Binding is a rule that copies a message to a queue if the message's topic matches a filter.
 type Binding struct {
 	Filter   string `json:"filter"`
 	Queue    string `json:"queue"`
@@ -282,8 +282,8 @@ func enumName[T ~uint8](n T, names []string) string {
 	return fmt.Sprint(uint8(n))
 }
 
-// parseEnum returns the index of s in the list of names. If s is not listed, the error mentions key, the field that s
-// came from.
+// parseEnum returns the index of s in names, or an error if s is not listed. key is the field name to show in that
+// error.
 func parseEnum[T ~uint8](key, s string, names []string) (T, error) {
 	for i, name := range names {
 		if s == name {

@@ -15,7 +15,7 @@ const maxAckBatch = 64
 type qos2Transition struct {
 	kind     wire.Type // type of the packet received: PUBREC, PUBREL or PUBCOMP
 	id       uint16
-	ticket   uint64   // PUBREL only: position of the PUBCOMP in the response order
+	ticket   uint64   // PUBREL only: position reserved for the PUBCOMP in the reply queue
 	delivery inFlight // PUBREC only: the delivery being acknowledged
 }
 
@@ -54,8 +54,10 @@ func (c *conn) acknowledge(pk *wire.Packet) error {
 	return err
 }
 
-// pubrelLocked frees an inbound QoS 2 packet ID. A persistent session must commit this change before sending
-// PUBCOMP, because the client may then reuse the ID.
+// pubrelLocked handles a client's PUBREL, which frees the packet ID of a QoS 2 publish.
+//
+// The client may reuse the ID as soon as it gets PUBCOMP. For a persistent session, PUBCOMP therefore waits until the
+// ID has been deleted from storage.
 func (c *conn) pubrelLocked(id uint16) (uint64, ackAction) {
 	ticket, held := c.inbound.release(id)
 	switch {
@@ -121,10 +123,11 @@ func (c *conn) storeTransitions(batch []qos2Transition) {
 	if len(batch) == 0 || c.commitTransitions(batch, true) == nil {
 		return
 	}
-	// The core refused the whole transaction because one of the messages to delete no longer exists. The client still
+	// The core refused the whole transaction because it deletes a message that no longer exists. The client still
 	// expects every QoS 2 handshake to finish.
 	//
-	// Commit the state changes one by one. If one is refused again, commit it without deleting its message.
+	// Retry with one transaction per acknowledgement. If that fails too, store only the QoS 2 state and skip the
+	// deletion.
 	for one := range slices.Chunk(batch, 1) {
 		if c.commitTransitions(one, true) == nil {
 			continue

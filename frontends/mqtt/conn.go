@@ -61,8 +61,8 @@ func (s *server) newConn(socket *push.Conn) push.Handler {
 
 // Serve handles packets until the connection ends.
 //
-// Avoid large local variables here. An idle connection blocks inside this call, and they would keep the runtime from
-// shrinking its goroutine's stack.
+// Keep this function's local variables small. Every idle connection blocks here, and large variables would keep the
+// runtime from shrinking the goroutine's stack.
 func (c *conn) Serve() error {
 	for {
 		if err := c.handleBuffered(); err != nil {
@@ -215,8 +215,8 @@ func (c *conn) evict() {
 
 // Finish implements [push.Handler].
 func (c *conn) Finish(err error) {
-	// Let pending commits finish, so that the packets already read get their responses. Stop waiting when all responses
-	// are sent or no commit is left.
+	// Packets that were already read may still be waiting for a commit. Wait until they have all been answered, or
+	// until no commit is pending.
 	c.Wait(func() bool { return c.inbound.pending() == 0 || c.callbacks == 0 })
 	c.reader.Close()
 	c.Lock()
@@ -260,7 +260,7 @@ func (c *conn) Finish(err error) {
 func (c *conn) closeSession(drained bool) {
 	if !c.session.persistent {
 		for _, d := range c.outbound.sentQoS2() {
-			if d.source.kind == sourceShared { // delete it, or another subscriber would get it too (MQTT-4.8.2-5)
+			if d.source.kind == sourceShared { // delete the message, so that no second subscriber gets it (MQTT-4.8.2-5)
 				c.settleLater(d, wire.Success)
 			}
 		}

@@ -103,8 +103,8 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 	if ack.Present, err = c.session.open(principal.Name, in); err != nil {
 		store.registry.release(c.claim)
 		c.claim = nil
-		// The session's will or expiry timer may have fired while this login held the client ID, and been skipped.
-		// Schedule that check again.
+		// A session's will and expiry timers do nothing while its client ID is locked. One may have fired during this
+		// login attempt, so schedule the check again.
 		store.recheck(c.session.key, 0)
 	}
 	return err

@@ -24,7 +24,7 @@ type publishDecoder struct {
 	attrs    []core.Attribute
 	msgs     [1]core.Message
 	topics   map[string]string // interned topic names
-	aliases  []string          // topic names by inbound alias
+	aliases  []string          // topic names, indexed by the aliases that the client has defined
 }
 
 func newPublishDecoder(clientID string, v wire.Version) publishDecoder {
@@ -35,8 +35,9 @@ func newPublishDecoder(clientID string, v wire.Version) publishDecoder {
 // which must not receive the client's own messages.
 func publisherName(clientID string) string { return "mqtt:" + clientID }
 
-// topic returns the topic name of p. If p has only a topic alias, the name is looked up. If p has both, the alias is
-// remembered for later packets.
+// topic returns the topic name of a PUBLISH.
+//   - If the packet has only a topic alias, the name is looked up.
+//   - If it has both a name and an alias, the alias is remembered for later packets.
 func (d *publishDecoder) topic(p *wire.Publish) (string, error) {
 	if p.Alias > maxAliases {
 		return "", wire.Errorf(wire.BadAlias, "topic alias %d exceeds the maximum of %d", p.Alias, maxAliases)
@@ -67,8 +68,8 @@ func (d *publishDecoder) topic(p *wire.Publish) (string, error) {
 	return topic, nil
 }
 
-// message converts a PUBLISH to a core publish request. The result aliases the packet and the decoder's
-// buffers, and is valid until the next call.
+// message converts a PUBLISH to a publish request for the core. The request points into the packet and the decoder's
+// buffers, so it is valid only until the next call.
 func (d *publishDecoder) message(topic string, p *wire.Publish) core.TopicPublish {
 	a := append(d.attrs[:0], property(propQoS, []byte{'0' + p.QoS}))
 	if p.Retain {

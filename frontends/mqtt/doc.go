@@ -8,10 +8,12 @@
 //
 // # Sessions
 //
-// A session has up to two queues, each created on first use. The reliable queue holds QoS 1 and 2 deliveries
-// and is on disk if the session is persistent. The QoS 0 queue is in memory and drops its oldest messages
-// when full. Deliveries are leased to the connection and return to the queue, in order, when it closes, so an
-// offline session holds no messages in memory.
+// A session has up to two queues, each created on first use:
+//   - The reliable queue holds QoS 1 and 2 messages. It is on disk if the session is persistent.
+//   - The QoS 0 queue is in memory and drops its oldest messages when full.
+//
+// Delivered messages are leased to the connection. When it closes, the unacknowledged ones return to their queue in
+// order. An offline session holds no messages in memory.
 //
 // A delivery's packet ID is derived from the message's sequence number. It is therefore the same after a
 // crash or failover, without an extra write. Other session state is kept in records (see package state),

@@ -14,8 +14,9 @@ import (
 // maxIdlePropertyBytes is the largest property buffer that an encoder reuses.
 const maxIdlePropertyBytes = 4 << 10
 
-// encoder builds packets within the limits that a client announced in CONNECT. Those limits never change. The aliases
-// and properties fields do, and are guarded by the connection's lock.
+// encoder builds packets within the limits that a client announced in CONNECT.
+//
+// The connection's lock guards e.aliases and e.properties. The other fields never change.
 type encoder struct {
 	version     wire.Version
 	problemInfo bool   // the client accepts reason strings

@@ -48,8 +48,8 @@ func (l pausedListener) Accept() (net.Conn, error) {
 	return &pausedSocket{Conn: conn}, err
 }
 
-// If the keep-alive deadline passes while the broker process is paused, a complete packet that arrived in the
-// meantime keeps the connection open. A partial packet does not.
+// The broker process is paused until after the keep-alive deadline. If a complete packet arrived during the pause, the
+// connection must stay open. If only part of a packet arrived, the connection must time out.
 func TestKeepAliveToleratesProcessPause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ln := frontendtest.NewPipeListener()

@@ -34,7 +34,8 @@ func newTestPlugin() *Plugin {
 	return p
 }
 
-// serveOn serves a new engine on the named listener until the test ends.
+// serveOn runs the MQTT frontend on ln, with a new engine, until the test ends. The name selects the kind of listener,
+// such as "mqtt" or "mqtt_ws".
 func serveOn(t testing.TB, name string, ln net.Listener, options ...func(*Plugin)) *server {
 	p := newTestPlugin()
 	for _, option := range options {

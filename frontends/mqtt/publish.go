@@ -67,7 +67,9 @@ func (c *conn) publishQoS0(m *core.TopicPublish) error {
 	return nil
 }
 
-// publishReliable starts a QoS 1 or 2 publish. Unless it returns an error, conn.published is called later.
+// publishReliable starts a QoS 1 or 2 publish. If it returns nil, conn.published is called later with the result.
+//
+// The ticket is the position reserved for the PUBACK or PUBREC in the connection's reply queue.
 func (c *conn) publishReliable(m *core.TopicPublish, ticket uint64, qos byte, id uint16) error {
 	if reservedTopic(m.Topic) {
 		return errReservedTopic

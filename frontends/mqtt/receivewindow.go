@@ -28,11 +28,11 @@ func (w *receiveWindow) pending() int { return w.replies.Len() }
 // add queues a completed response, which is sent after all earlier responses.
 func (w *receiveWindow) add(r reply) { w.replies.Complete(w.replies.Reserve(r)) }
 
-// begin reserves a position in the reply queue for the response to a PUBLISH. Pass the returned position (the ticket)
-// to w.complete when the result is known.
+// begin reserves a position in the reply queue for the response to a PUBLISH, and returns that position as ticket. Pass
+// it to w.complete when the result is known.
 //
-// If the PUBLISH is a QoS 2 duplicate, begin queues the PUBREC itself. The caller then has nothing to publish and must
-// not call w.complete.
+// If the PUBLISH is a QoS 2 duplicate, begin queues the PUBREC itself. The caller must then neither publish the message
+// nor call w.complete.
 func (w *receiveWindow) begin(qos byte, id uint16) (ticket uint64, duplicate bool, err error) {
 	if _, held := w.held[id]; held && qos == 2 {
 		w.add(reply{kind: wire.PUBREC, id: id})
@@ -72,8 +72,8 @@ func (w *receiveWindow) release(id uint16) (ticket uint64, held bool) {
 	return w.replies.Reserve(reply{kind: wire.PUBCOMP, id: id, freesSlot: counted}), held
 }
 
-// complete sets the result of the response at the given position (ticket) in the reply queue. If raw is not nil, those
-// bytes are sent as the response packet.
+// complete fills in a reserved response. The ticket is the response's position in the reply queue. If raw is not nil,
+// those bytes are sent as the response packet.
 func (w *receiveWindow) complete(ticket uint64, reason wire.Reason, raw []byte) {
 	r := w.replies.Complete(ticket)
 	r.reason, r.raw = reason, raw

@@ -10,7 +10,7 @@ import (
 type registry struct {
 	mu     sync.Mutex
 	claims map[string]*claim
-	online atomic.Int64 // client IDs held by a connection
+	online atomic.Int64 // number of client IDs that are locked by connections
 }
 
 // An evictable is a connection that can be closed, without blocking, when another logs in with the same client ID.
@@ -19,15 +19,17 @@ type evictable interface{ evict() }
 // claim is the lock on one client ID.
 type claim struct {
 	id      string
-	token   chan struct{} // semaphore that contains a value while the ID is held
+	token   chan struct{} // the lock itself: send to lock the ID, and receive to unlock it
 	refs    int           // number of goroutines that hold or wait for this lock
 	tickets uint64        // count of login attempts with this ID; if several wait, only the newest succeeds
 	holder  evictable     // nil unless a connection holds the ID
 	user    string        // user name of the connection that holds the ID
 }
 
-// claim locks a client ID for conn. If another connection holds the ID, it is closed, and claim waits for it to unlock
-// the ID. claim fails in two cases:
+// claim locks a client ID for conn. If another connection holds the ID, claim closes that connection and waits for it
+// to unlock the ID.
+//
+// It fails in two cases:
 //   - The other connection belongs to a different user.
 //   - A newer login asks for the same ID during the wait.
 func (r *registry) claim(id, user string, conn evictable) (*claim, error) {

@@ -40,11 +40,13 @@ type replayer struct {
 	session *session
 	subs    *subscriptions
 	system  func() map[string]string // returns the current $SYS values
-	copied  atomic.Bool              // set just before the first retained message is queued
+	copied  atomic.Bool              // true once this connection has begun queuing retained messages
 	worker  sync.WaitGroup
 
-	mu      sync.Mutex                  // guards the fields below; also held while changes to the pending map are committed
-	pending map[string]*pendingRetained // by filter
+	// mu guards the fields below. It stays locked while a replay's progress is written to storage, so that the stored
+	// records match the pending map.
+	mu      sync.Mutex
+	pending map[string]*pendingRetained // subscriptions that have a stored progress record, by topic filter
 	queue   []*replay
 	running bool
 }
@@ -169,8 +171,10 @@ func (p *replayer) start(ctx context.Context, sub state.Sub, after, reliableQueu
 	}
 }
 
-// cancel stops sending retained messages for a filter. It discards the filter's stored progress and any job that has
-// not started. A running job stops by itself when it finds that the subscription is gone.
+// cancel stops sending retained messages for a topic filter. It discards the stored progress and any replay that has
+// not started.
+//
+// A running replay stops by itself when it finds that the subscription is gone.
 func (p *replayer) cancel(ctx context.Context, filter string) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -198,8 +202,12 @@ func (p *replayer) run(ctx context.Context) {
 	p.running = false
 }
 
-// limits returns the number of retained messages to copy at a time, followed by the session's queue limits in messages
-// and in bytes. A session has two queues. If their limits differ, the lower ones are returned.
+// limits returns three values:
+//   - batch: how many retained messages to copy at a time.
+//   - messages: how many messages a queue of the session can hold.
+//   - size: how many bytes such a queue can hold.
+//
+// A session has two queues. If their limits differ, the lower ones are returned.
 func (p *replayer) limits() (batch, messages, size int64) {
 	config := p.session.store.config
 	messages, size = int64(config.QueueMessages), config.QueueSize

@@ -127,7 +127,7 @@ type gate struct {
 	core.Committer
 	mu     sync.Mutex
 	passes int           // number of session record writes to let through before commits block
-	closed chan struct{} // closed by release; nil while commits pass freely
+	closed chan struct{} // blocked commits wait for release to close this channel; nil if the gate is open
 }
 
 func (g *gate) hold(passes int) {
@@ -482,8 +482,10 @@ func (w *testNode) expect(client, want string) error {
 	return nil
 }
 
-// next returns the index of the received packet to compare with the expected one. That need not be the oldest packet:
-// the order is fixed among PUBLISH packets and among acknowledgements, but not between the two kinds.
+// next returns the index of the received packet to compare with the expected one.
+//
+// PUBLISH packets arrive in a fixed order, and so do acknowledgements. The two kinds can interleave in any way, so next
+// may skip older packets of the other kind.
 func (p *scriptPeer) next(want string) int {
 	delivery := func(packet string) bool { return strings.HasPrefix(packet, "PUBLISH ") }
 	ack := func(packet string) bool {
@@ -514,8 +516,8 @@ func (w *testNode) expectAny(client, want string) error {
 	return fmt.Errorf("the expected packet is not among those received: %q", p.got)
 }
 
-// matches reports whether the text of a received packet matches the expected pattern. A $variable in the pattern
-// matches any value the first time, and must match that same value afterward.
+// matches reports whether the text of a received packet fits the expected pattern. The first use of a $variable
+// captures any value. Later uses require that same value.
 func (w *testNode) matches(got, want string) bool {
 	gotWords, wantWords := strings.Fields(got), strings.Fields(want)
 	if len(gotWords) != len(wantWords) {

@@ -15,15 +15,15 @@ const (
 	firstSharedID = 32768
 )
 
-// termIDOffset is added to packet IDs once per term, that is, after each restart or failover. It is coprime to
-// maxDerivedID.
+// termIDOffset shifts the packet IDs after each restart or failover. It is coprime to maxDerivedID.
 //
-// Packet IDs are computed from a counter that restarts in each term. Without the offset, a new message could get the
-// same ID as an older, unacknowledged one, and would have to wait for that acknowledgement.
+// Packet IDs are computed from a message counter, which starts over after a restart or failover. Without the shift, a
+// new message could get the ID of an older, unacknowledged one. It could not be sent until the older one was
+// acknowledged.
 const termIDOffset = 20250
 
-// maxStoredUnconfirmed limits how many QoS 2 deliveries awaiting PUBREC are stored in state.Session.Sent. The
-// limit matters only for very large Receive Maximum values.
+// maxStoredUnconfirmed limits the length of state.Session.Sent, the stored list of QoS 2 messages that await PUBREC.
+// Only a client with a very large Receive Maximum can reach the limit.
 const maxStoredUnconfirmed = 8192
 
 // packetID computes a message's packet ID from its sequence number. A message that is resent after a crash therefore
@@ -58,7 +58,7 @@ const (
 	ackNone      ackAction = iota
 	ackDone                // the delivery is complete: wake the consumers to send more
 	ackSettle              // delete or reject the message in its queue, and wake the consumers
-	ackCommit              // commit the QoS 2 transition, then call sendWindow.committed
+	ackCommit              // store the delivery's new QoS 2 state, then call sendWindow.committed
 	ackResend              // send PUBREL again
 	ackUnknownID           // send PUBREL with Packet Identifier Not Found
 )
@@ -102,8 +102,10 @@ func (w *sendWindow) reserve()                      { w.reserved++ }
 func (w *sendWindow) unreserve(n int)               { w.reserved = max(0, w.reserved-n) }
 func (w *sendWindow) isInherited(seq core.Seq) bool { return w.inherited[seq] }
 
-// dequeued records that a message from the session's queue was sent or discarded. If source.moveToSession put the
-// message there, pass moved=true to free the slot that was reserved for it.
+// dequeued records that a message from the session's queue was sent or discarded.
+//
+// Pass moved=true if the message came from a $share group. Such a message already counts toward the client's Receive
+// Maximum while it waits in the queue, and dequeued ends that reservation.
 func (w *sendWindow) dequeued(seq core.Seq, moved bool) {
 	delete(w.inherited, seq)
 	if moved {
@@ -130,7 +132,7 @@ func (w *sendWindow) assignID(seq core.Seq, shared bool) uint16 {
 		w.blockedID = 0
 		return id
 	}
-	for { // a free ID always exists, because the shared ID range is larger than the in-flight limit
+	for { // this ends, because shared queues have more packet IDs than can be in flight at once
 		id := firstSharedID + w.nextShared
 		w.nextShared = (w.nextShared + 1) % firstSharedID
 		if !w.inUse(id) {

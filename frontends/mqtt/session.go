@@ -248,10 +248,11 @@ func (s *session) updateQueue(ctx context.Context) error {
 	return err
 }
 
-// close takes the session offline. It publishes the will message unless the will has a delay. It deletes the session if
-// the expiry interval is 0.
+// close takes the session offline:
+//   - It publishes the will, unless the will has a delay.
+//   - It deletes the session if the expiry interval is 0.
 //
-// The argument d is the client's DISCONNECT packet, or nil if there was none.
+// d is the client's DISCONNECT packet, or nil if there was none.
 func (s *session) close(d *wire.Disconnect, hasQueue bool, unconfirmed []uint64) error {
 	if !s.hasRecord() {
 		return nil

@@ -18,7 +18,7 @@ const (
 	// willGrace is the time that clients get to reconnect after a restart or failover, before the broker publishes
 	// their will messages.
 	willGrace = 30 * time.Second
-	// retryInterval is how long to wait before retrying when publishing a will or deleting an expired session fails.
+	// retryInterval is the pause after a failed attempt to publish a will or to delete an expired session.
 	retryInterval = 10 * time.Second
 )
 
@@ -81,7 +81,7 @@ func (s *sessionStore) deadline(rec *state.Session) int64 {
 
 func (s *sessionStore) expired(rec *state.Session) bool { return s.deadline(rec) <= s.now() }
 
-// dueAt returns the time of an offline session's next event: its will or its expiry.
+// dueAt returns when an offline session next needs attention, either to publish its will or to expire it.
 func (s *sessionStore) dueAt(rec *state.Session) int64 {
 	if rec.Will == nil {
 		return s.deadline(rec)
@@ -100,7 +100,7 @@ func (s *sessionStore) schedule(rec *state.Session) {
 	s.timers.add(timer{at: s.dueAt(rec), name: state.Key(rec.ClientID)})
 }
 
-// recheck sets a timer to check, after the given delay, whether the session's will or expiry is due.
+// recheck schedules a check of the session after the given delay, to publish its will or expire it if that is due.
 func (s *sessionStore) recheck(key string, delay time.Duration) {
 	s.timers.add(timer{at: s.now() + delay.Milliseconds(), name: key})
 }
@@ -132,8 +132,8 @@ func (s *sessionStore) resumeOrErase(ctx context.Context, rec *state.Session, cl
 	return resume, err
 }
 
-// saveOffline stores a disconnected session, or deletes its record if the expiry interval is 0. If it is time to
-// publish the client's will message, that happens in the same transaction.
+// saveOffline stores a disconnected session, or deletes its record if the expiry interval is 0. If the client's will is
+// due, the same transaction publishes it.
 func (s *sessionStore) saveOffline(ctx context.Context, rec *state.Session) error {
 	next, name := *rec, state.Name(state.Key(rec.ClientID))
 	err := transact(ctx, s.client, func(tx *core.Tx) (err error) {
@@ -179,8 +179,10 @@ func (s *sessionStore) publishWill(ctx context.Context, rec *state.Session) erro
 	return err
 }
 
-// erase ends a session: it publishes the will, then deletes the queue and all records. The session record is deleted
-// last, so that if a crash interrupts erase, the session is found and erased again.
+// erase ends a session. It publishes the will, then deletes the queue and all records.
+//
+// The main session record is deleted last. After a crash partway through, the broker can then still find the session
+// and finish erasing it.
 func (s *sessionStore) erase(ctx context.Context, rec *state.Session) error {
 	key := state.Key(rec.ClientID)
 	if err := s.publishWill(ctx, rec); err != nil {
@@ -223,7 +225,8 @@ func dropRecords(ctx context.Context, client *core.Client, names ...string) erro
 	return nil
 }
 
-// run publishes wills and expires sessions and shared subscription groups until ctx is canceled.
+// run handles timers until ctx is canceled. It publishes the wills that are due, and deletes the sessions and $share
+// groups that have expired.
 func (s *sessionStore) run(ctx context.Context) {
 	logError(s.log, "loading sessions failed", s.scan(ctx))
 	for {
@@ -245,8 +248,8 @@ func (s *sessionStore) run(ctx context.Context) {
 
 // scan reads the stored sessions to rebuild their will and expiry timers and their $share group memberships.
 func (s *sessionStore) scan(ctx context.Context) error {
-	// Wait until the core has loaded its topic bindings; Bindings blocks until then, and its result is unused.
-	// Publishers are also waiting for that load, and scanning sessions at the same time would slow it down.
+	// After startup, publishers are blocked until the core has loaded its topic bindings. Scanning sessions would slow
+	// that loading down, so let it finish first. Bindings is called only because it blocks until then.
 	if _, err := s.client.Bindings(ctx, "", "", 1); err != nil {
 		return err
 	}

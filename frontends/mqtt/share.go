@@ -136,8 +136,8 @@ func (g *groups) checkAbandonedLocked(queue string) {
 
 // sweep deletes the queue of a $share group that has no members.
 //   - An empty queue is deleted at once.
-//   - A queue with messages is kept until groupRetention after the last member left. Until then, sweep sets a timer to
-//     check again.
+//   - A queue with messages is deleted once the group has been without members for the groupRetention period. Until
+//     then, sweep sets a timer to check again.
 func (g *groups) sweep(ctx context.Context, queue string) error {
 	g.lifecycle.Lock()
 	defer g.lifecycle.Unlock()

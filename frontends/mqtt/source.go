@@ -35,7 +35,7 @@ type source struct {
 	matches  matchCache
 
 	// Work that DeliverLocked leaves for AfterDeliver.
-	finished  []core.Settlement // deletions of messages that were sent with QoS 0 or discarded
+	finished  []core.Settlement // messages to delete, because they were sent with QoS 0 or discarded
 	abandoned []qos2Transition  // QoS 2 messages that will not be resent but still need a PUBREL
 	moves     []core.Delivery   // QoS 2 messages that moveToSession must transfer
 }
@@ -101,10 +101,11 @@ func (s *source) AfterDeliver([]core.Delivery) {
 	s.finished, s.abandoned, s.moves = s.finished[:0], nil, s.moves[:0]
 }
 
-// IdleLocked is called when the queue is empty. It frees the unused reservations in the send window.
+// IdleLocked is called when the queue is empty. It frees the in-flight slots that are still reserved.
 //
-// Each time moveToSession puts a message in the session's queue, a slot is reserved until that message is sent. If the
-// message expires or is purged first, only IdleLocked frees the slot.
+// The client's Receive Maximum sets the number of slots. moveToSession keeps one reserved for each message that it puts
+// in the session's queue, and sending the message ends the reservation. If the message expires or is purged instead,
+// its slot must be freed here.
 func (s *source) IdleLocked() {
 	if s.kind == sourceReliable {
 		s.conn.outbound.unreserve(math.MaxInt)
@@ -182,7 +183,7 @@ func (s *source) applySubscriptionsLocked(p *outgoing, d *core.Delivery) bool {
 			p.QoS = min(p.QoS, p.apply(sub))
 		}
 	} else if subs := c.subs.match(p.Topic, &s.matches); len(subs) > 0 {
-		granted := byte(1) // a message queued before the client resubscribed with QoS 0 is still sent with QoS 1
+		granted := byte(1) // at least QoS 1, even if the client resubscribed with QoS 0 after the message was queued
 		for _, sub := range subs {
 			if s.kind == sourceQoS0 && p.QoS > 0 && sub.QoS > 0 && sub.ReliableSince <= uint64(d.Seq) {
 				return false // avoid a duplicate: the session's QoS 1 and 2 queue also has this message

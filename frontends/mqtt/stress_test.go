@@ -15,9 +15,9 @@ import (
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
 
-// TestNothingIsLostOrRepeated injects disconnects, crashes and out-of-order acknowledgements. QoS 2 messages
-// must arrive exactly once and QoS 1 messages at least once. First deliveries must be in order and respect
-// the subscriber's Receive Maximum.
+// TestNothingIsLostOrRepeated injects disconnects, crashes and out-of-order acknowledgements. It checks that:
+//   - QoS 2 messages arrive exactly once, and QoS 1 messages at least once.
+//   - Apart from redeliveries, messages arrive in order and within the subscriber's Receive Maximum.
 func TestNothingIsLostOrRepeated(t *testing.T) {
 	rounds := 4
 	if testing.Short() {

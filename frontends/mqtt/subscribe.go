@@ -28,7 +28,7 @@ type subscribeRequest struct {
 	shared         bool
 	replaces       bool // the session already subscribes to this filter
 	previousQoS    byte
-	code           wire.Reason // granted QoS, or the failure
+	code           wire.Reason // code for the SUBACK: the granted QoS, or the reason for failure
 }
 
 func (r *subscribeRequest) wantsRetained() bool {
@@ -169,7 +169,9 @@ func (c *conn) addSubscription(r *subscribeRequest) error {
 		}
 	}
 	if r.replaces && r.previousQoS == 0 && r.QoS > 0 {
-		return nil // upgrade from QoS 0: keep the old binding until bindReliable has run, so no message is missed
+		// The client is raising this subscription from QoS 0. Its QoS 0 queue must keep accepting every message until
+		// bindReliable has bound the QoS 1 and 2 queue. Otherwise messages published in between would be lost.
+		return nil
 	}
 	err := c.bindQoS0(&r.Sub)
 	if err != nil {
@@ -255,9 +257,8 @@ func (c *conn) declareMemory(prefix string, overflow core.Overflow) (string, err
 
 // joinShared starts or updates a $share subscription.
 //
-// For a persistent session, QoS 2 messages move from the group's queue to the session's queue before they are sent (see
-// source.moveToSession). In that case joinShared creates the session's queue, and the caller must start delivery from
-// it.
+// If a persistent session subscribes with QoS 2, joinShared also creates the session's own queue, because QoS 2
+// messages pass through it (see source.moveToSession). The caller must start delivery from that queue.
 func (c *conn) joinShared(sub *state.Sub) error {
 	q, _ := parseShared(sub.Filter)
 	if !q.valid(c.Client) {

@@ -8,8 +8,8 @@ import (
 	"github.com/leasemq/broker/frontends/mqtt/state"
 )
 
-// subscriptions indexes a session's non-shared subscriptions. It is safe for concurrent use, and the zero
-// value is empty.
+// subscriptions indexes a session's subscriptions, except those to $share and $queue. It is safe for concurrent use,
+// and the zero value is empty.
 type subscriptions struct {
 	tree    match.Tree[*state.Sub]
 	changes atomic.Uint64 // incremented on every change, which invalidates each matchCache

@@ -10,16 +10,17 @@ import (
 // maxTimerSleep bounds each sleep, because the broker's clock may be adjusted in the meantime.
 const maxTimerSleep = time.Minute
 
-// timer schedules a check of whether to publish a will message, expire a session or delete an unused $share group.
-// Timers are never canceled, so the check may find nothing to do.
+// timer schedules one of these jobs: publishing a will, expiring a session or deleting an unused $share group.
+//
+// Timers are never canceled, so the job may no longer be needed when its timer fires.
 type timer struct {
 	at    int64 // Unix milliseconds
 	group bool
 	name  string // session key, or the group's queue name
 }
 
-// timers is a priority queue of timer values, earliest first. If a session or $share group has several timers, only the
-// earliest one fires.
+// timers holds the scheduled timers, earliest first. If a session or $share group has several, only its earliest one
+// fires.
 type timers struct {
 	wake chan struct{}
 

@@ -109,8 +109,8 @@ func (c *Conn) Draining() bool { return c.server.ctx.Err() != nil }
 // Authentication is canceled after the login timeout or when the server shuts down.
 func (c *Conn) Login(user, password, clientID string) (core.Principal, error) {
 	o := &c.server.options
-	// Derive the timeout from the server's context, not from c.ctx. A context allocates memory to track its children
-	// and keeps it after they end. With c.ctx, every idle connection would carry that memory.
+	// Derive the timeout from the server's context to save memory. A parent context allocates a map of its children and
+	// keeps the map after they end. If c.ctx were the parent, every idle connection would hold such a map.
 	ctx, cancel := context.WithTimeout(c.server.ctx, o.loginTimeout)
 	defer cancel()
 	p, err := o.Host.Auth.Authenticate(ctx, plugins.Credentials{
@@ -186,8 +186,10 @@ func (c *Conn) StoppedLocked() bool { return c.out.closed }
 
 // WaitLocked blocks until done() returns true. It releases the lock while it waits.
 //
-// It calls done() with the lock held: once at the start, and again after each flush of the write buffer and each call
-// to StopLocked or NotifyLocked.
+// It calls done(), with the lock held:
+//   - once at the start
+//   - after each flush of the write buffer
+//   - after StopLocked or NotifyLocked is called
 func (c *Conn) WaitLocked(done func() bool) {
 	for !done() {
 		c.changed.Wait()

@@ -50,8 +50,8 @@ type ConsumeOptions struct {
 	Selector *selector.Selector // see [core.ReceiveOptions]
 	Sticky   *core.Consumer     // if set, message groups stay with this consumer; the caller must close Sticky
 
-	// Ranked makes the consumer subject to the Priority and Exclusive rules, until Unrank is called. Those rules
-	// compare it only with the queue's other consumers that set Ranked.
+	// Ranked enables the Priority and Exclusive options, which decide which of a queue's consumers get messages.
+	// Consumers without Ranked are left out of that decision. Unrank turns the option off.
 	Ranked    bool
 	Exclusive bool // if a queue has exclusive consumers, only the oldest of them receives
 	// Shared means that other connections may also consume from the queue. To leave messages available to them:
@@ -63,8 +63,10 @@ type ConsumeOptions struct {
 	Reserve bool
 	// Browse delivers copies of the queue's messages once, without leasing them. Do not combine it with Shared.
 	Browse bool
-	// Priority orders a queue's consumers. A consumer gets no messages while one with a higher priority is ready to
-	// receive. Consumers that have a selector do not hold back others.
+	// Priority decides which of a queue's consumers are served first. A consumer gets no messages while one with a
+	// higher priority is ready to receive.
+	//
+	// A consumer with a selector never blocks lower-priority consumers.
 	Priority int
 }
 
@@ -92,7 +94,7 @@ type Consumer struct {
 	state    consumerState
 	stopped  bool
 	refused  bool  // the Sink did not accept a whole batch; cleared by WakeLocked
-	reserved int64 // this consumer's share of writeBuffer.reserved
+	reserved int64 // bytes of write buffer space reserved for this consumer's next batch
 
 	// Used only by the goroutine that runs the consumer.
 	watch  *core.Watch
@@ -206,8 +208,10 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 	for {
 		messages, bytes, err := k.capacity(false)
 		if messages == 0 && err == nil {
-			// This consumer cannot take messages now, so let other consumers have them. The lock is not held here and
-			// capacity may free up meanwhile, so check again afterward.
+			// This consumer cannot take messages now, so let other consumers have them.
+			//
+			// The connection is unlocked during these calls, so the consumer may gain credit or buffer space. Check
+			// again before blocking.
 			k.watch.Cancel()
 			c.server.ranking.yield(k)
 			messages, bytes, err = k.capacity(true)
@@ -302,8 +306,8 @@ func (k *Consumer) reserve(bytes int64) bool {
 	return true
 }
 
-// offer passes a batch to the Sink. Messages that the Sink does not accept are released to the queue if the
-// consumer is shared, and otherwise kept for the next attempt.
+// offer passes a batch to the Sink, which may accept only some of the messages. If the Shared option is set, the rest
+// are requeued. Otherwise they are kept for the next attempt.
 func (k *Consumer) offer(batch []core.Delivery) {
 	if len(batch) > 0 {
 		k.sink.BeforeDeliver(batch)
@@ -348,8 +352,8 @@ func (k *Consumer) finish(err error) {
 	c.Unlock()
 	// Requeue the messages that were leased but never sent.
 	//
-	// If the connection is ending, leave that to the release of its core.Owner, which also requeues the older,
-	// unacknowledged messages. Requeuing the newer ones first could get them redelivered out of order.
+	// Skip this if the connection is ending. Releasing its core.Owner will then requeue all its messages together.
+	// Requeuing the unsent ones now could let them overtake older messages that were sent but not acknowledged.
 	if c.ctx.Err() == nil {
 		k.Release(k.held)
 	}

@@ -1,19 +1,24 @@
 // Package push implements the connection handling shared by protocols in which the broker pushes messages
 // over a long-lived connection, such as STOMP and MQTT.
 //
-// A [Server] accepts TCP and WebSocket connections and runs the protocol's [Handler] on each. A [Conn]
-// provides login and a write buffer, [Replies] keeps responses in request order, and a [Consumer] delivers
-// from a queue while the client has credit. Codecs, sessions, heart-beats and acknowledgement tracking belong
-// to the protocol.
+// The main types are:
+//   - [Server] accepts TCP and WebSocket connections and runs the protocol's [Handler] on each.
+//   - [Conn] provides login and a write buffer.
+//   - [Replies] keeps responses in request order.
+//   - [Consumer] delivers messages from a queue for as long as the client can accept them.
+//
+// Each protocol implements its own encoding, sessions, heart-beats and acknowledgement tracking.
 //
 // # Goroutines
 //
 // An idle TCP connection has one goroutine, which runs the Handler. Writes and deliveries run on a shared
-// worker pool. A Consumer of an empty queue parks a [core.Watch] instead of a goroutine.
+// worker pool. A Consumer needs no goroutine while its queue is empty: a [core.Watch] callback wakes it.
 //
 // # Locking
 //
-// Each Conn has one mutex, which also guards the protocol's state. Methods whose names end in Locked require
-// it; methods that block or call the core must be called without it. The core takes the mutex from callbacks
-// while holding its own locks, so never call the core with the mutex held.
+// Each Conn has one mutex, which also guards the protocol's state.
+//   - Hold it when calling a method whose name ends in Locked.
+//   - Do not hold it when calling any other method that blocks.
+//   - Never hold it when calling the core. The core runs callbacks under its own locks, and those callbacks take the
+//     mutex, so this could deadlock.
 package push

@@ -13,7 +13,7 @@ import (
 // ErrPanic is passed to [Handler.Finish] or [Sink.Done] after a recovered panic.
 var ErrPanic = errors.New("connection handler panicked")
 
-// recoverPanic must be deferred. After a panic, it stops this connection and sets *err.
+// recoverPanic recovers from a panic, stops this connection and sets *err. Call it with defer.
 //
 // It lets the process crash in two cases, where continuing would harm other clients:
 //   - The panic passed through core code, so a queue may be left locked or half updated.

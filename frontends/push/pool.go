@@ -10,8 +10,10 @@ const MaxIdleWorkers = 64
 
 type task interface{ run() }
 
-// workerPool runs the socket writes and message deliveries of all connections. An idle connection therefore needs only
-// its reader goroutine. Workers are reused, because each new goroutine would have to grow its stack again.
+// workerPool runs the socket writes and message deliveries of all connections, so an idle connection needs only its
+// reader goroutine.
+//
+// Workers are reused because a new goroutine starts with a small stack, and growing that stack costs CPU time.
 type workerPool struct {
 	tasks   chan task // unbuffered
 	idle    atomic.Int32

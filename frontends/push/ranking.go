@@ -8,8 +8,8 @@ import (
 
 // consumerRanking decides which consumers of a queue may receive when some are exclusive or have a priority.
 type consumerRanking struct {
-	// membership serializes adding and removing consumers, including the resulting calls to setSticky. Lock
-	// it before any of the core's locks.
+	// membership is held while a consumer is added or removed. It stays held during the resulting setSticky calls,
+	// which enter the core. Never take it while holding one of the core's locks.
 	membership sync.Mutex
 	special    atomic.Int32 // number of exclusive or priority consumers; if 0, deliveries skip the ranking
 
@@ -50,8 +50,8 @@ func (r *consumerRanking) add(k *Consumer) {
 	}
 }
 
-// Unrank removes a stopped consumer from the ranking (see ConsumeOptions.Ranked), so that the consumers it held back
-// can receive. It reports whether the queue has no ranked consumers left. Call it once, without the connection's lock.
+// Unrank removes a stopped consumer from its queue's ranking, so that its Priority or Exclusive option no longer blocks
+// other consumers. It reports whether the ranking is now empty. Call it once, without the connection's lock.
 //
 // When a connection ends, release its Owner before calling Unrank. That requeues the unacknowledged messages first, so
 // the next consumer receives them in order.
@@ -83,8 +83,8 @@ func (k *Consumer) Unrank() (last bool) {
 
 // setSticky turns sticky message groups on or off for the given consumers.
 //
-// They are off while a queue has an exclusive or priority consumer. Otherwise a group could stay assigned to a consumer
-// that is outranked and gets no messages.
+// An exclusive or high-priority consumer can keep other consumers from receiving. A group assigned to one of those
+// others would be stuck. Sticky groups are therefore off while a queue has an exclusive or priority consumer.
 func setSticky(on bool, consumers ...*Consumer) {
 	for _, k := range consumers {
 		if k.options.Sticky != nil {

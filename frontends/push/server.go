@@ -82,8 +82,10 @@ func NewServer(o Options) *Server {
 	}
 }
 
-// Serve accepts connections until ctx is canceled or a listener fails, then drains them. The listeners are
-// keyed by the names from [Config.Listeners]. Serve may be called only once.
+// Serve accepts connections until ctx is canceled or a listener fails. It then closes the connections gracefully. Call
+// it only once.
+//
+// The keys of the listeners map are the names from [Config.Listeners].
 func (s *Server) Serve(ctx context.Context, listeners map[string]net.Listener) error {
 	defer s.workers.close()
 	group, ctx := errgroup.WithContext(ctx)
@@ -124,8 +126,8 @@ func (s *Server) acceptTCP(l *frontends.Listener) error {
 	}
 }
 
-// drain interrupts every handler and waits for it to send its pending responses. Connections that take too
-// long are closed.
+// drain stops every connection from reading, then waits for the connections to send their pending responses. Those that
+// take too long are closed.
 func (s *Server) drain() {
 	for _, c := range s.Conns() {
 		c.interrupt()
@@ -142,7 +144,7 @@ func (s *Server) drain() {
 	s.handlers.Wait()
 }
 
-// Conns returns a snapshot of the open connections.
+// Conns returns the connections that are open now.
 func (s *Server) Conns() []*Conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -75,8 +75,8 @@ func (s *Server) upgrade(w http.ResponseWriter, r *http.Request) {
 		ws.SetReadLimit(-1) // the protocol enforces its own limits
 		socket := &webSocket{ws: ws, conn: r.Context().Value(connKey{}).(net.Conn), binary: o.BinaryOnly}
 		socket.pipeReader, socket.pipeWriter = net.Pipe()
-		// Serve the connection on a new goroutine. On the current one, net/http would recover every panic, but some
-		// panics must crash the process (see recoverPanic).
+		// Use a new goroutine, because net/http recovers every panic on this one. Some panics must crash the process
+		// (see recoverPanic).
 		s.handlers.Go(func() { s.newConn(socket).serve() })
 		s.handlers.Go(socket.receive)
 	}
@@ -162,10 +162,12 @@ func (s *webSocket) receive() {
 			first = false
 		}
 		if _, err := io.Copy(s.pipeWriter, message); err != nil {
-			if s.pipeReader.SetReadDeadline(time.Time{}) == nil { // this call succeeds only on an open pipe, so the error came from the socket
+			// Either reading the socket or writing the pipe failed. SetReadDeadline tells which, because it fails only
+			// if the pipe is closed.
+			if s.pipeReader.SetReadDeadline(time.Time{}) == nil {
 				return
 			}
-			// Close is in progress: discard input until the client's close frame.
+			// Close has closed the pipe. Discard input until the client's close frame arrives.
 			if _, err := io.Copy(io.Discard, message); err != nil {
 				return
 			}

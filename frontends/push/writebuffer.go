@@ -21,7 +21,8 @@ const (
 	abortTimeout = 20 * time.Millisecond // write timeout after AbortLocked
 )
 
-// writeBuffer holds a connection's unsent output. An idle connection has neither a buffer nor a writer.
+// writeBuffer holds a connection's unsent output. While the connection is idle, it holds no buffer memory and runs no
+// goroutine for writing.
 type writeBuffer struct {
 	buf      *[]byte // borrowed from Server.buffers, or nil
 	queued   int64   // total bytes accepted by WriteLocked

@@ -14,7 +14,7 @@ import (
 // Because it includes the session, an ID from an earlier connection matches no message. Its text form has no colon, so
 // it needs no escaping in a header.
 type ackID struct {
-	session     string // the first sessionBytes of conn.session
+	session     string // the start of conn.session, sessionBytes long
 	number, seq uint64
 }
 
@@ -125,9 +125,9 @@ func (c *conn) acknowledge(f *frame.Frame) *fault {
 
 // acknowledgeStale handles an ACK or NACK for a message that was delivered on an earlier connection and has since been
 // requeued.
-//
-// The frame is normally ignored. An ERROR would close this connection too, and so cause more stale ACKs. In a
-// transaction it is an error, because COMMIT must apply every operation or none.
+//   - Outside a transaction, the frame is ignored. An ERROR would close this connection too, and the client would
+//     reconnect with even more outdated ACKs.
+//   - Inside a transaction, the frame is an error, because COMMIT must apply every operation or none.
 func (c *conn) acknowledgeStale(f *frame.Frame, transaction string) *fault {
 	if transaction != "" {
 		return fail("Message not found", "%s in a transaction refers to a message delivered on another connection.", f.Command)
@@ -136,7 +136,7 @@ func (c *conn) acknowledgeStale(f *frame.Frame, transaction string) *fault {
 	return nil
 }
 
-// nackAction returns the settlement that a NACK requests.
+// nackAction returns what a NACK asks the broker to do with the message.
 func (c *conn) nackAction(f *frame.Frame) (core.SettleAction, *fault) {
 	deadLetter := c.server.config.Nack == "dead-letter"
 	switch v, ok := f.Lookup("requeue"); {
@@ -180,10 +180,10 @@ func (s *subscription) coveredLocked(seq uint64, visit func(d *delivery)) {
 	})
 }
 
-// takeLocked removes the deliveries that an ACK or NACK covers from the list of unacknowledged ones.
+// takeLocked removes the deliveries that an ACK or NACK covers from s.unacked.
 //
-// It returns a batch of settlements for them. Pass the batch to the core, and call settled() once the core has applied
-// it.
+// It returns a batch that tells the core what to do with those messages, and a callback. Pass the batch to the core,
+// and run the callback once the core has applied it.
 func (s *subscription) takeLocked(seq uint64, action core.SettleAction) (batch []core.Settlement, settled func()) {
 	settled = func() {}
 	if s == nil {
@@ -221,11 +221,11 @@ func (s *subscription) withholdCreditLocked(messages int, bytes int64) (free fun
 	}
 }
 
-// settleFor asks the core to settle the messages that one ACK or NACK frame covers. It is not an error if a message was
-// purged or has expired since its delivery.
+// settleFor passes the messages of one ACK or NACK frame to the core, to be deleted, rejected or dead-lettered.
+// Messages that were purged or have expired since their delivery are ignored.
 //
-// Whether the core succeeds or fails, settleFor then calls settled() and records the result in the reply queue. The
-// argument n is the frame's position in that queue.
+// Afterward, even if the core failed, settleFor runs the settled callback and completes the frame's reply. n is that
+// reply's position in the reply queue.
 func (c *conn) settleFor(n uint64, queue string, batch []core.Settlement, settled func()) {
 	err := c.SettleAsync(queue, batch, func(_ []error, err error) {
 		settled()

@@ -32,7 +32,7 @@ type queueArguments struct {
 // autoDelete is the attribute that marks a queue for deletion when its last consumer leaves.
 const autoDelete = "stomp.auto-delete"
 
-// isArgument reports whether a header is a queue argument.
+// isArgument reports whether a header is one of RabbitMQ's settings for a new queue.
 func isArgument(name string) bool {
 	switch name {
 	case "x-message-ttl", "x-max-length", "x-max-length-bytes", "x-overflow", "x-max-priority", "x-expires", "x-queue-type",
@@ -106,7 +106,7 @@ func setAttribute(cfg *core.QueueConfig, name, value string) {
 	cfg.Attributes[name] = value
 }
 
-// apply applies the arguments to a new queue's configuration.
+// apply copies the settings that the client requested in headers to a new queue's configuration.
 func (a *queueArguments) apply(client *core.Client, queue string, cfg *core.QueueConfig) error {
 	switch {
 	case a == nil:

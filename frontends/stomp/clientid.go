@@ -9,8 +9,8 @@ import (
 // A client may reconnect before its previous connection has released the client-id. These values control how long the
 // new connection waits for the ID.
 const (
-	claimTimeout      = 5 * time.Second // how long to wait for a stopped connection's cleanup
-	claimGrace        = time.Second     // how long to wait for a live connection, which may be about to disconnect
+	claimTimeout      = 5 * time.Second // longest wait if the previous connection is already closing
+	claimGrace        = time.Second     // longest wait if the previous connection still appears to be open
 	claimPollInterval = 50 * time.Millisecond
 )
 

@@ -49,7 +49,7 @@ type conn struct {
 	clean       bool                     // the session ended by DISCONNECT or shutdown
 	subs        map[string]*subscription // active subscriptions, by key
 	byNumber    map[uint64]*subscription // subscriptions by number; an ended one stays while it has unacknowledged messages
-	subCount    uint64                   // number of the latest subscription
+	subCount    uint64                   // number assigned to the newest subscription
 	autoPending int                      // ack:auto messages not yet written to the socket
 	txs         map[string]*transaction
 }
@@ -90,8 +90,8 @@ func (c *conn) Serve() error {
 
 // Read supplies the frame parser with bytes from the socket.
 //
-// After login, the heart-beat timeout starts anew with each call. The client is therefore not blamed for silence while
-// the server was not reading.
+// After login, each call restarts the heart-beat timeout. Time that the server spends between reads therefore does not
+// count toward the timeout.
 func (c *conn) Read(p []byte) (int, error) {
 	if !c.loggedIn {
 		n, err := c.Conn.Read(p)
@@ -139,9 +139,9 @@ func (c *conn) Finish(err error) {
 
 // release aborts the open transactions and returns unacknowledged messages to their queues.
 //
-// An unclean disconnect may mean that a message crashed the client. For each subscription, the oldest message sent is
-// blamed and counts as a failed delivery. The later ones were probably only prefetched, so they do not move closer to
-// being dead-lettered.
+// After an unclean disconnect, the oldest unacknowledged message sent on each subscription counts as a failed delivery,
+// because it may have crashed the client. Later messages do not count as failed, because the client had probably only
+// prefetched them.
 func (c *conn) release() {
 	c.Lock()
 	for _, tx := range c.txs {
@@ -159,8 +159,8 @@ func (c *conn) release() {
 	if err := c.Client.ReleaseOwner(c.Owner, func(s core.Seq) bool { return failed[s] }); err != nil {
 		c.server.LogError("releasing a session failed", err)
 	}
-	// Let other consumers take over this connection's message groups and exclusive queues. This comes after requeuing
-	// the unacknowledged messages, so that those consumers receive the messages in order.
+	// Let other consumers take over this connection's message groups and exclusive queues. The unacknowledged messages
+	// must already be requeued, or those consumers could get newer messages first.
 	for _, s := range all {
 		if s.options.Sticky != nil {
 			s.options.Sticky.Close()

@@ -158,8 +158,8 @@ func TestReceiptsAfterHalfClose(t *testing.T) {
 	}
 }
 
-// When a subscriber stops reading, the broker must stop taking messages from the queue for it soon after the socket
-// buffers fill, even if the prefetch limit allows more.
+// A subscriber with a very high prefetch limit stops reading. Soon after its socket buffers fill, the broker must stop
+// leasing messages to it.
 func TestStalledSubscriberLeasesFewMessages(t *testing.T) {
 	address, client := listenAndServe(t, func(p *Plugin) { p.config.Prefetch, p.config.PrefetchSize = 100_000, 1<<40 })
 	if _, _, err := client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
@@ -340,7 +340,7 @@ func TestBrowsersRespectWriteBufferLimit(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// queued returns the total bytes queued for the client and the bytes still buffered.
+	// queued returns how many bytes were ever added to the client's write buffer, and how many are still unsent.
 	queued := func() (all, waiting int64) {
 		c := plugin.server.Load().Conns()[0]
 		c.Lock()

@@ -44,8 +44,8 @@ func (s *subscription) DeliverLocked(batch []core.Delivery) int {
 	return len(batch)
 }
 
-// AfterDeliver unassigns a sticky message group from this subscription after delivering a message that is marked as the
-// group's last (see endsGroup). Later messages of that group may go to another consumer.
+// AfterDeliver looks for messages that their sender marked as the last of a message group (see endsGroup). Such a group
+// stops being assigned to this subscription, so its later messages may go to another consumer.
 func (s *subscription) AfterDeliver(batch []core.Delivery) {
 	if s.options.Sticky == nil {
 		return
@@ -141,9 +141,10 @@ func (c *conn) takeAutoAckedLocked() (written []queueSettlements) {
 	return written
 }
 
-// settleLocked marks a delivery as finished and frees its prefetch credit. Call s.unacked.compact afterward.
+// settleLocked stops tracking a delivery, so that it no longer counts toward the prefetch limits. It does not tell the
+// core. Call s.unacked.compact afterward.
 func (s *subscription) settleLocked(d *delivery) {
-	if d.state != deliveryReserved { // an ACK inside a transaction has already freed the credit
+	if d.state != deliveryReserved { // after an ACK inside a transaction, the message has already been subtracted
 		s.usedMessages--
 		s.usedBytes -= d.size
 	}
@@ -195,11 +196,11 @@ func (c *conn) checkAckTimeout(now int64) {
 	c.pruneLocked()
 }
 
-// releaseUnackedLocked requeues the unacknowledged messages that are not part of a transaction. It releases the
-// connection's lock while it calls the core.
+// releaseUnackedLocked requeues the unacknowledged messages that are not part of a transaction. It unlocks the
+// connection while it calls the core.
 //
-// The messages stay in s.unacked until they are back in the queue. If that list became empty earlier, pruneLocked could
-// hand the subscription's sticky groups to another consumer too soon.
+// Once s.unacked is empty, pruneLocked may hand the subscription's message groups to another consumer. That consumer
+// must see the requeued messages first, so they stay in s.unacked until they are back in the queue.
 func (s *subscription) releaseUnackedLocked() {
 	c := s.conn
 	var seqs []uint64

@@ -18,7 +18,7 @@ const (
 	toTopic                     // a topic, or a filter in SUBSCRIBE
 	toTemp                      // /temp-queue/NAME: a temporary queue of this connection
 	toTempTopic                 // /temp-topic/NAME: a temporary topic of this connection
-	toReply                     // any connection's temporary queue, by its random ID (see conn.token)
+	toReply                     // a temporary queue addressed by its random ID; it may belong to another connection
 	toMany                      // a comma-separated composite destination
 )
 
@@ -195,8 +195,8 @@ func queueDestination(client *core.Client, text, name string) (destination, *fau
 
 // rejectQueueWildcards rejects queue names that use * or > as wildcards.
 //
-// ActiveMQ supports wildcards for queues, but this broker does not. If it took them literally, the client would wait on
-// a queue that nobody sends to. For the literal characters, clients can write %2A and %3E.
+// ActiveMQ supports wildcards for queues, but this broker does not. Treating "orders.*" as an ordinary name would leave
+// the client waiting on a queue that nobody sends to. For the literal characters, clients can write %2A and %3E.
 func rejectQueueWildcards(text, name string) *fault {
 	if len(virtualBindings(name)) > 0 {
 		return nil // the queue subscribes to an ActiveMQ virtual topic, so its wildcards are a valid topic filter
@@ -254,8 +254,10 @@ func unescapePath(name string) string {
 	return name
 }
 
-// authorizeDurable checks the ACL for /dsub/ destinations. These address a durable subscription's queue directly, and
-// the subscription may belong to another user. The core authorizes all other destinations itself.
+// authorizeDurable checks the ACL for /dsub/ destinations. Such a destination names the queue of a durable
+// subscription, which may belong to another user.
+//
+// Other destinations need no check here, because the core authorizes them.
 func (c *conn) authorizeDurable(v access.Verb, d destination) error {
 	for _, part := range d.parts {
 		if err := c.authorizeDurable(v, part); err != nil {

@@ -3,12 +3,13 @@
 //
 // # Connections
 //
-// The reader executes frames in order without waiting for their commits. A frame reserves a reply, which is
-// sent once the frame and all earlier frames have committed. The reader pauses while too many replies are
-// pending or too many receipts are unread.
+// One goroutine, the reader, executes the client's frames in order. It does not wait for their effects to be stored.
+// A frame's reply is held back until the effects of that frame and all earlier frames are stored.
 //
-// Each subscription is a push.Sink. Its deliveries are leases owned by the connection and released when it
-// ends.
+// The reader pauses while too many replies are held back, or while too many RECEIPT frames are unsent.
+//
+// Each subscription is a push.Sink. The messages that it delivers are leased to the connection. Any that are still
+// unacknowledged when the connection ends are requeued.
 //
 // # Topics
 //

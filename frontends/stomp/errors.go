@@ -35,7 +35,8 @@ func invalidHeader(name, value, wants string) *fault {
 	return fail("Invalid header", "'%s' is '%.100s', but must be %s.", name, value, wants)
 }
 
-// coreFault converts a core error to a fault. It returns nil if err is nil. The destination may be empty.
+// coreFault converts a core error to the contents of an ERROR frame. It returns nil if err is nil. The destination may
+// be empty.
 func coreFault(err error, destination string) *fault {
 	if err == nil {
 		return nil
@@ -91,7 +92,7 @@ func shuttingDown() *fault {
 	return fail("Server is shutting down", "Connect again.")
 }
 
-// readFault converts the error that ended reading to a fault, or returns nil if no ERROR should be sent.
+// readFault returns the ERROR to send to the client after reading has failed, or nil if none should be sent.
 func readFault(err error) *fault {
 	var f *fault
 	switch {

@@ -6,7 +6,7 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// handle executes one frame. If it returns a fault, the client gets an ERROR frame and is disconnected.
+// handle executes one frame. If it fails, the client gets an ERROR frame and is disconnected.
 func (c *conn) handle(f *frame.Frame) *fault {
 	if len(f.Body) > 0 && f.Command != frame.Send {
 		return fail("Malformed frame", "%.32s must not have a body.", f.Command)
@@ -31,7 +31,7 @@ func (c *conn) handle(f *frame.Frame) *fault {
 	return fail("Bad command", "Could not interpret command %q", strings.ToValidUTF8(f.Command, "?"))
 }
 
-// sendReceipt queues the RECEIPT for a completed frame, if it requested one.
+// sendReceipt queues a RECEIPT for a frame that has been handled, if the client asked for one.
 func (c *conn) sendReceipt(f *frame.Frame) {
 	c.Lock()
 	defer c.Unlock()

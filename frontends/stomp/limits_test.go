@@ -285,8 +285,8 @@ func TestSlowReaderDoesNotBlockOthers(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// With ack:auto, the messages that fit in the slow client's socket buffers have been deleted. The only messages
-	// left in the queue should be those still waiting to be written to that client.
+	// With ack:auto, a message is deleted once it is written to the socket, even if the slow client has not read it.
+	// The queue should now hold only the messages that are still waiting to be written to that client.
 	if !eventually(func() bool {
 		st, err := client.Stats(t.Context(), "q")
 		return err == nil && st.Messages < count/2 && st.Messages == int64(st.InFlight)

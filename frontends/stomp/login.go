@@ -99,10 +99,11 @@ func negotiate(f *frame.Frame) (frame.Version, bool) {
 	return best, found
 }
 
-// maxHeartBeat caps the intervals that a client requests.
+// maxHeartBeat caps the heart-beat intervals that a client requests.
 const maxHeartBeat = 24 * time.Hour
 
-// parseHeartBeat returns the intervals at which the client can send and wants to receive heart-beats.
+// parseHeartBeat parses the heart-beat header. It returns how often the client can send heart-beats, and how often it
+// wants to receive them.
 func parseHeartBeat(s string) (sends, wants time.Duration, err error) {
 	first, second, ok := strings.Cut(cmp.Or(s, "0,0"), ",")
 	a, err1 := strconv.ParseUint(strings.TrimSpace(first), 10, 63)
@@ -130,7 +131,8 @@ type heartBeat struct {
 	timer    *time.Timer
 }
 
-// restart schedules the next heart-beat after a write. The first heart-beat is sent after half the interval.
+// restart schedules the next heart-beat. It is called after each write to the socket. A connection's first heart-beat
+// is sent after half the interval.
 func (h *heartBeat) restart(c *push.Conn) {
 	if h.timer != nil {
 		h.timer.Reset(h.interval)

@@ -53,8 +53,8 @@ func (s *subscription) appendMessage(b []byte, d *core.Delivery, seq uint64) []b
 
 // appendMessageID appends the message-id header.
 //
-// STOMP 1.0 and 1.1 clients send this value back in ACK, so for them it ends with the [ackID]. That includes ack:auto
-// subscriptions, because some clients send ACK even in that mode.
+// STOMP 1.0 and 1.1 clients identify a message in ACK by this header. For those versions, the value therefore ends with
+// the delivery's [ackID]. This applies even in ack:auto mode, because some clients send ACK anyway.
 func (s *subscription) appendMessageID(b []byte, id core.MessageID, seq uint64) []byte {
 	b, _ = id.AppendText(append(b, "message-id:"...)) // never fails
 	if s.conn.version < frame.V12 {
@@ -69,8 +69,9 @@ func appendNumber(b []byte, name string, n int64) []byte {
 	return append(strconv.AppendInt(b, n, 10), '\n')
 }
 
-// appendDestination appends the destination header, which normally repeats the destination that the sender used. For a
-// dead-lettered message, the header names the dead-letter queue, and extra headers name the original queue.
+// appendDestination appends the destination header of a MESSAGE.
+//   - Normally, the value is what the sender wrote in SEND.
+//   - For a dead-lettered message, the value is the dead-letter queue. Extra headers name the original queue.
 func (s *subscription) appendDestination(b []byte, v frame.Version, d *core.Delivery) []byte {
 	if s.destination != "" {
 		return frame.AppendHeader(b, v, "destination", s.destination)
@@ -82,7 +83,7 @@ func (s *subscription) appendDestination(b []byte, v frame.Version, d *core.Deli
 			if a.Kind == core.AttributeProperty && a.Name == destinationName {
 				sent = a.Value
 			}
-			return false // stop here: if the destination was stored, it is the first attribute
+			return false // stop after the first attribute, because a stored destination always comes first
 		})
 	}
 	if sent != nil {

@@ -10,7 +10,7 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// commands lists the values of the command label for received frames.
+// commands lists the possible values of the "command" label in the metric that counts received frames.
 func commands() []string {
 	return []string{
 		frame.Connect, frame.Stomp, frame.Send, frame.Subscribe, frame.Unsubscribe, frame.Ack, frame.Nack,
@@ -22,7 +22,7 @@ const otherCommand = "other"
 
 // counters holds the event counts since this node became the primary.
 type counters struct {
-	in                                    [12]atomic.Int64 // received frames, indexed like commands
+	in                                    [12]atomic.Int64 // counts of received frames, in the order of commands()
 	connected, messages, receipts, faults atomic.Int64     // sent frames
 	acked, nacked                         atomic.Int64     // messages, not frames
 	slow, ackTimeouts, topicFull          atomic.Int64

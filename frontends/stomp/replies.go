@@ -27,14 +27,13 @@ type reply struct {
 	clean   bool          // the reply confirms a DISCONNECT
 }
 
-// replyQueue orders a connection's replies and accounts for their memory.
+// replyQueue keeps a connection's replies in request order and tracks how much memory they use.
 type replyQueue struct {
 	push.Replies[reply]
 	pendingBytes int
-	// The sum of these two fields is the size of the RECEIPT frames in the write buffer.
-	//   - A new RECEIPT is added to newReceiptBytes.
-	//   - When a socket write ends, newReceiptBytes moves to oldReceiptBytes.
-	//   - The next write sends those frames, so they stop counting when it ends.
+	// These two fields together count the bytes of RECEIPT frames that have not been sent yet.
+	//   - oldReceiptBytes covers the frames queued before the latest socket write ended. The next write sends them.
+	//   - newReceiptBytes covers the frames queued since then.
 	oldReceiptBytes, newReceiptBytes int64
 }
 
@@ -54,16 +53,16 @@ func (q *replyQueue) flushed(buffered int64) {
 	q.oldReceiptBytes, q.newReceiptBytes = min(q.newReceiptBytes, buffered), 0
 }
 
-// reserveReply holds a frame's position in the reply queue until its result is known, so that replies keep the order of
-// the client's frames. Pass the returned position (the ticket) to completeReply.
+// reserveReply reserves a position in the reply queue for a frame whose result is not known yet. This keeps the replies
+// in the order of the client's frames. Pass the returned position to completeReply.
 func (c *conn) reserveReply(r reply) uint64 {
 	c.Lock()
 	defer c.Unlock()
 	return c.replies.add(r)
 }
 
-// completeReply records the result of the frame for which reserveReply returned this ticket. A nil fault means success.
-// It may be called from core callbacks.
+// completeReply fills in a reserved reply. The ticket is the position that reserveReply returned, and a nil f means
+// success. Core callbacks may call completeReply.
 func (c *conn) completeReply(ticket uint64, f *fault) {
 	c.Lock()
 	defer c.Unlock()

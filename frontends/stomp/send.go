@@ -61,7 +61,7 @@ type outgoing struct {
 	transient bool // non-persistent: subscribers may receive it at QoS 0
 }
 
-// publish publishes the message, creating its queue if necessary. Unless publish returns an error, the done callback is
+// publish starts publishing the message, creating its queue if necessary. If it returns nil, the done callback is
 // called later with the result.
 func (c *conn) publish(o *outgoing, done func(error)) error {
 	switch o.to.kind {
@@ -144,7 +144,7 @@ func (c *conn) stage(tx *core.Tx, o *outgoing) error {
 // defaultPriority applies to messages without a priority header, as in JMS.
 const defaultPriority = 4
 
-// outgoing converts a SEND frame to a message. The result aliases the frame's buffer.
+// outgoing converts a SEND frame to a message. The message points into the frame's buffer.
 func (c *conn) outgoing(f *frame.Frame, d destination) (outgoing, *fault) {
 	o := outgoing{to: d, msg: core.Message{Body: f.Body, Origin: core.OriginSTOMP, Delay: -1, Priority: defaultPriority}}
 	c.attrs = appendSentDestination(c.attrs[:0], d)
@@ -190,7 +190,7 @@ const (
 	headerConsumed                   // not stored as an attribute
 )
 
-// destinationName is the property that holds the destination as the sender spelled it.
+// destinationName names the message property that stores the destination header exactly as the sender wrote it.
 const destinationName = "destination"
 
 // applyHeader applies a SEND header to the message and returns how the header should be stored.

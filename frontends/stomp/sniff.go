@@ -11,8 +11,8 @@ import (
 // sniffBytes is the number of leading bytes needed to recognize another protocol.
 const sniffBytes = 8
 
-// wrongProtocol returns a fault if a connection's first bytes belong to another known protocol. No STOMP
-// command starts with these bytes.
+// wrongProtocol returns an error for the client if the connection's first bytes belong to another known protocol. No
+// STOMP command starts with those bytes.
 func wrongProtocol(first []byte) *fault {
 	if len(first) == 0 {
 		return nil
@@ -46,7 +46,8 @@ func isHTTP(first []byte) bool {
 	return false
 }
 
-// sniff collects the connection's first bytes and checks them for another protocol.
+// sniff collects the connection's first bytes. It fails if they show that the client speaks a protocol other than
+// STOMP.
 func (c *conn) sniff(p []byte) error {
 	n := min(len(p), sniffBytes-len(c.firstBytes))
 	if n <= 0 {

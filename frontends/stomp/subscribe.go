@@ -46,7 +46,7 @@ type subscription struct {
 	ackTimeout  int64 // milliseconds; 0 disables it
 
 	filter        string             // topic filter of the queue's binding
-	topicSelector *selector.Selector // selector of the queue's binding
+	topicSelector *selector.Selector // selects which of the topic's messages are copied to the queue
 	args          *queueArguments    // applied if the subscription creates its queue
 	private       bool               // RabbitMQ's 'exclusive' header; see makePrivate
 	noEndMarker   bool               // when browsing, omit the final "browser:end" message
@@ -343,7 +343,8 @@ func (c *conn) unsubscribe(f *frame.Frame) *fault {
 	return nil
 }
 
-// stopLocked ends the subscription. Its deliveries can still be acknowledged during unsubscribeGrace.
+// stopLocked ends the subscription. The client can still acknowledge its messages for a short time; see
+// unsubscribeGrace.
 func (s *subscription) stopLocked() {
 	delete(s.conn.subs, s.key)
 	s.unsubscribed, s.graceStart = true, s.conn.server.broker.Now()

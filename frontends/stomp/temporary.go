@@ -85,8 +85,8 @@ func (c *conn) sendTarget(d destination) (destination, *fault) {
 // replyTo handles a reply-to header that names a temporary destination. Such a name is private to this connection, so
 // replyTo replaces it with one that other connections can send to.
 //
-// For a temporary queue, it also subscribes the client if necessary, because RabbitMQ clients expect replies without
-// sending SUBSCRIBE. The subscription ID is the destination.
+// RabbitMQ clients expect replies without sending SUBSCRIBE. For a temporary queue, replyTo therefore subscribes the
+// client if necessary, using the destination as the subscription ID.
 func (c *conn) replyTo(h *frame.Header) *fault {
 	isQueue := strings.HasPrefix(h.Value, tempPrefix)
 	if !isQueue && !strings.HasPrefix(h.Value, "/temp-topic/") {

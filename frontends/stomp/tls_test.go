@@ -51,8 +51,10 @@ func serveTLS(t *testing.T, p *Plugin, e *core.Engine) (address string, client *
 	return ln.Addr().String(), &tls.Config{Certificates: certificates, RootCAs: roots}
 }
 
-// A client that sends no login header is identified by its certificate's common name. The test's ACL lets each user
-// write only to the queue named after that user, so a successful SEND shows which identity the broker chose.
+// A client that sends no login header is identified by its certificate's common name.
+//
+// In this test, each user may write only to the queue with the same name. A successful SEND therefore shows which user
+// the broker took the client to be.
 func TestClientCertificateIdentity(t *testing.T) {
 	policy, err := access.Parse(strings.NewReader("user device\nqueue all device\nuser ann\nqueue all ann\n"))
 	if err != nil {

@@ -23,8 +23,8 @@ const (
 	kindNamed                      // like kindDurable, but named by x-queue-name
 )
 
-// subscriptionName returns the durable subscription name from the ActiveMQ or Artemis headers. Names are
-// scoped to the client-id.
+// subscriptionName returns the durable subscription name from the ActiveMQ or Artemis headers. Each client-id has its
+// own set of names.
 func subscriptionName(f *frame.Frame) string {
 	for _, name := range []string{"activemq.subscriptionName", "durable-subscription-name", "durable-subscriber-name"} {
 		if v := f.Get(name); v != "" {
@@ -39,7 +39,7 @@ func wantsDurable(f *frame.Frame) bool {
 	return isTrue(f.Get("durable")) || isTrue(f.Get("persistent"))
 }
 
-// durableQueue returns the queue name of one of this client-id's durable subscriptions.
+// durableQueue returns the name of the queue behind a durable subscription of this client.
 func (c *conn) durableQueue(name string) string {
 	return durablePrefix + escapeName(c.clientID) + "/" + escapeName(name)
 }
@@ -251,8 +251,8 @@ func (s *subscription) replay(client *core.Client) error {
 	return err
 }
 
-// copyRetained converts a retained message for publishing to a queue. For a FIFO queue, it fills in a missing group and
-// deduplication ID.
+// copyRetained returns a copy of a retained message that can be published to a queue. FIFO queues require a message
+// group and a deduplication ID, so for them it supplies whichever is missing.
 func copyRetained(queue, topic string, m *core.Stored, now int64) core.Message {
 	out := core.Message{
 		Body: slices.Clone(m.Body), Topic: topic, Delay: -1, Priority: m.Priority, Origin: m.Origin, Internal: true,
@@ -301,8 +301,8 @@ func (s *subscription) cleanUp(f *frame.Frame, name string) *fault {
 	return nil
 }
 
-// unbind removes the binding between the topic and a queue that the client named with x-queue-name. If that was the
-// queue's last binding, and the queue was created by a SUBSCRIBE, the queue is deleted too.
+// unbind detaches a queue that the client named with x-queue-name from its topic. It also deletes the queue if a
+// SUBSCRIBE created it and no other binding remains.
 func (s *subscription) unbind() error {
 	c := s.conn
 	bindings, err := c.Client.Bindings(c.Context(), s.queue, "", core.MaxQueueBindings)

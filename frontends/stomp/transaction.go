@@ -26,7 +26,7 @@ type transaction struct {
 	sends  []outgoing
 	acks   []txAck
 	bytes  int                    // total message size
-	memory int                    // bytes of memory used by sends
+	memory int                    // bytes of memory held by the transaction's SEND frames
 	queues map[string]destination // destination queues, by name
 }
 
@@ -185,8 +185,10 @@ func (tx *transaction) reserveLocked(s *subscription, seq uint64, action core.Se
 	return nil
 }
 
-// abortLocked undoes the transaction's ACKs and NACKs, so its messages are unacknowledged again. If the client has
-// unsubscribed in the meantime, it gets a new unsubscribeGrace period in which to acknowledge them.
+// abortLocked undoes the transaction's ACKs and NACKs, so its messages are unacknowledged again.
+//
+// After UNSUBSCRIBE, a client has a short time to acknowledge its messages (see unsubscribeGrace). abortLocked restarts
+// that time.
 func (tx *transaction) abortLocked(now int64) {
 	for _, m := range tx.acks {
 		if d := m.sub.unacked.find(m.seq); d != nil {

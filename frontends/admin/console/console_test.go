@@ -109,8 +109,9 @@ func TestFileReferences(t *testing.T) {
 	}
 }
 
-// TestNoInlineCodeOrHTMLInjection forbids inline code, which the Content-Security-Policy would block, and DOM
-// APIs that parse text as markup.
+// TestNoInlineCodeOrHTMLInjection checks that the console uses neither of these:
+//   - inline code, which the Content-Security-Policy would block
+//   - DOM APIs that parse text as markup
 func TestNoInlineCodeOrHTMLInjection(t *testing.T) {
 	page := regexp.MustCompile(`(?i)<script(?:[^>]*src=)?[^>]*>[^<]|<style|\son\w+=|\sstyle=|javascript:`)
 	module := regexp.MustCompile(`HTML|createContextualFragment|document\.write|DOMParser|srcdoc|\beval\(|new Function|setAttribute\('style'`)

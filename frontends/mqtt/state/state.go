@@ -17,14 +17,14 @@ var ErrCorrupt = errors.New("corrupt MQTT session record")
 
 const (
 	version      = 1
-	maxNameBytes = 200 // longest escaped client ID that Key does not hash
+	maxNameBytes = 200 // Key hashes a client ID whose escaped form is longer than this
 )
 
 // Prefix is the name prefix of every session record.
 const Prefix = "mqtt/session/"
 
-// Key encodes a client ID for use in queue and record names. Letters, digits, "-", "_" and "." are kept and
-// other bytes become %XX. A long result is replaced by a digest.
+// Key encodes a client ID for use in queue and record names. Letters, digits, "-", "_" and "." are kept and other bytes
+// become %XX. If the result would be too long, a hash is used instead.
 func Key(clientID string) string {
 	plain := true
 	for i := range len(clientID) {
@@ -58,10 +58,12 @@ func Queue(key string) string { return "mqtt/" + key }
 // Name returns the name of a session's record.
 func Name(key string) string { return Prefix + key }
 
-// In returns the record prefix for inbound QoS 2 packet IDs that await PUBREL.
+// In returns the name prefix of the records that track a client's unfinished QoS 2 publishes. There is one record for
+// each packet ID that awaits PUBREL.
 func In(key string) string { return "mqtt/in/" + key + "/" }
 
-// Out returns the record prefix for outbound QoS 2 packet IDs that await PUBCOMP.
+// Out returns the name prefix of the records that track unfinished QoS 2 deliveries to a client. There is one record
+// for each packet ID that awaits PUBCOMP.
 func Out(key string) string { return "mqtt/out/" + key + "/" }
 
 // Replays returns the prefix of a session's [Replay] records.
@@ -133,8 +135,10 @@ type Sub struct {
 	RetainPublished bool
 	ID              uint32
 
-	// ReliableSince is the message sequence number from which this subscription has been bound to the session's queue
-	// for QoS 1 and 2. It routed no earlier messages to that queue. The field is not stored.
+	// ReliableSince records when the subscription was bound to the session's QoS 1 and 2 queue, as a message sequence
+	// number. Messages with lower numbers did not reach that queue through this subscription.
+	//
+	// The field is not stored.
 	ReliableSince uint64
 }
 
@@ -262,7 +266,7 @@ func DecodeSub(filter string, b []byte) (Sub, error) {
 	return s, nil
 }
 
-// reader decodes values from a buffer. The results do not alias the buffer.
+// reader decodes values from a buffer. The values share no memory with the buffer.
 type reader struct {
 	b   []byte
 	bad bool

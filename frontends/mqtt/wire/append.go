@@ -197,8 +197,10 @@ func (r Reason) v3ReturnCode() byte {
 	return 3
 }
 
-// AppendFailure appends a DISCONNECT, PUBACK or PUBREC with a reason code and an optional reason string.
-// DISCONNECT ignores id. It appends nothing for MQTT 3, which cannot report failures.
+// AppendFailure appends a DISCONNECT, PUBACK or PUBREC with a reason code and an optional reason string. The packet ID
+// is unused for DISCONNECT.
+//
+// MQTT 3 cannot report failures, so for that version nothing is appended.
 func AppendFailure(b []byte, v Version, t Type, id uint16, r Reason, text string) []byte {
 	if v != V5 {
 		return b

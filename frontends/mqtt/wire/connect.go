@@ -7,7 +7,7 @@ import (
 	"github.com/mochi-mqtt/server/v2/packets"
 )
 
-// Connect is a CONNECT packet. It does not alias the read buffer.
+// Connect is a CONNECT packet. It shares no memory with the read buffer.
 type Connect struct {
 	Version       Version
 	Bridge        bool // the client is a Mosquitto bridge; it gets the No Local and Retain As Published options

@@ -26,7 +26,8 @@ const (
 	propMaxPacket       = 39
 )
 
-// will is not a real packet type. It lets the properties of a will message be validated like those of a packet.
+// will is a made-up packet type that stands for a will message. It lets a will's properties be validated like those of
+// a real packet.
 const will Type = 16
 
 // dataType is the encoding of a property value.
@@ -98,7 +99,7 @@ type scanner struct {
 	second []byte // second string of a pair
 }
 
-// properties returns a scanner for the properties at the start of b, and the remaining bytes.
+// properties returns a scanner for the properties at the start of b. It also returns the bytes that follow them.
 func properties(b []byte, packetType Type) (scanner, []byte, error) {
 	n, size, err := cutVarint(b)
 	if err != nil {

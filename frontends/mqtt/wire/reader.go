@@ -29,8 +29,8 @@ func NewReader(src io.Reader, maxBytes int) *Reader {
 	return &Reader{src: src, max: maxBytes, first: true, resize: func(int) error { return nil }}
 }
 
-// OnResize sets a callback that gets the new size before the buffer is resized. If the callback fails, Fill returns its
-// error. Close calls it with size 0.
+// OnResize registers f to be called with the new size before each resize of the buffer. If f fails, Fill returns the
+// error. Close calls f with size 0.
 func (r *Reader) OnResize(f func(size int) error) { r.resize = f }
 
 // Close frees the buffer. The Reader must not be used afterward.

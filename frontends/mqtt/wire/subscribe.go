@@ -13,7 +13,7 @@ type Filter struct {
 	RetainHandling  byte // 0 to 2
 }
 
-// Subscribe is a SUBSCRIBE or UNSUBSCRIBE packet. It does not alias the read buffer.
+// Subscribe is a SUBSCRIBE or UNSUBSCRIBE packet. It shares no memory with the read buffer.
 type Subscribe struct {
 	ID             uint16
 	SubscriptionID uint32 // 0 if absent

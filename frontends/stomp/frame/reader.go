@@ -24,10 +24,10 @@ type Limits struct {
 	BodyBytes    int
 }
 
-// maxSharedHead is a size threshold for a frame's header section. Up to this size, all headers are substrings of one
-// string, which saves allocations.
+// maxSharedHead is the largest header section that is copied into a single string. The header names and values are then
+// substrings of it, which saves allocations.
 //
-// The threshold is low because keeping one value, such as a queue name, keeps that whole string in memory.
+// The limit is low because a caller that keeps one value, such as a queue name, keeps the whole string in memory.
 const maxSharedHead = 1 << 10
 
 // span locates a header, as offsets from the start of its frame.
@@ -60,8 +60,8 @@ func NewReader(source io.Reader, l Limits) *Reader {
 	return &Reader{source: source, limits: l, resize: func(int) error { return nil }}
 }
 
-// OnResize sets a callback that gets the new size before the buffer is resized. If the callback fails, Read returns its
-// error. Close calls it with size 0.
+// OnResize registers f to be called with the new size before each resize of the buffer. If f fails, Read returns the
+// error. Close calls f with size 0.
 func (r *Reader) OnResize(f func(size int) error) { r.resize = f }
 
 // Close frees the buffer. The Reader must not be used afterwards.
@@ -177,7 +177,8 @@ func (r *Reader) checkHead(head, line int) error {
 	return nil
 }
 
-// parseLine parses a non-empty command or header line. Headers are unescaped in place, which never lengthens them.
+// parseLine parses a non-empty command or header line. It decodes escape sequences in place, which is safe because the
+// decoded text is never longer.
 func (r *Reader) parseLine(b, line []byte) error {
 	if bytes.IndexByte(line, 0) >= 0 {
 		return fmt.Errorf("%w: NUL byte in the headers", ErrMalformed)

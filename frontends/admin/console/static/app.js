@@ -1,7 +1,9 @@
 // Routing and the polling loop.
 //
-// A page is a function that takes the URL's path segments and returns a title, a DOM node and a poll
-// function. poll fetches data and updates the node. Its signal is aborted when the user navigates away.
+// A page is a function that takes the URL's path segments and returns:
+//   - title: the page's heading.
+//   - node: the page's DOM node.
+//   - poll(signal): fetches data and updates the node. The signal is aborted when the user leaves the page.
 
 import { APIError, get } from './api.js';
 import { el, fill, setText } from './dom.js';
@@ -61,7 +63,8 @@ function show() {
   wake();
 }
 
-// draw replaces the previous page. To avoid flicker, it runs after the first poll or after renderDelay.
+// draw shows a page in place of the previous one. To avoid flicker, it is called only once the new page has loaded its
+// data or renderDelay has passed.
 function draw(page) {
   if (page !== open || page.errorBanner.isConnected) return;
   const first = !main.querySelector('h1');
@@ -100,7 +103,8 @@ async function loop() {
         offlineSince = null;
         page.errorBanner.hidden = false;
         setText(page.errorBanner, reason(err));
-        // Hide the controls of a missing resource, but keep them after a 400 so the user can fix the input.
+        // After a 404, hide the page, because what it shows does not exist.
+        // After a 400, show it, so that the user can correct the input.
         if (err.status === 404) page.node.hidden = true;
         if (err.status === 400) page.node.hidden = false;
       } else if (err instanceof TypeError || err.name === 'TimeoutError') {

@@ -10,7 +10,8 @@ const height = 120;
 
 const histories = new Map();
 
-// history returns the samples stored under a key, oldest first. It evicts the least recently used key.
+// history returns the samples stored under a key, oldest first. If there are too many keys, it discards the samples of
+// the least recently used one.
 export function history(of) {
   const samples = histories.get(of) ?? [];
   histories.delete(of);

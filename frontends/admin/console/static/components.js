@@ -86,8 +86,9 @@ export function reason(err) {
   return err.message;
 }
 
-// form renders fields with the equivalent CLI command and calls run on submit. command returns '' if there is
-// no equivalent for the current input.
+// form renders input fields and shows the equivalent CLI command.
+//   - run() is called when the user submits the form.
+//   - command() returns the CLI command, or '' if the current input has no equivalent.
 export function form({ fields, command, label, danger, run, cancel, typed }) {
   const failed = problem();
   const line = code('');
@@ -120,7 +121,7 @@ export function form({ fields, command, label, danger, run, cancel, typed }) {
     try {
       said = command();
     } catch {
-      // The input is incomplete; run reports the error on submit.
+      // The input is incomplete. The user sees the error when submitting the form.
     }
     line.node.parentNode.hidden = !said;
     line.setText(said);
@@ -130,8 +131,8 @@ export function form({ fields, command, label, danger, run, cancel, typed }) {
   return node;
 }
 
-// dialog shows a modal form that closes on success. If run returns a string, it is shown as a notice until
-// the user navigates away.
+// dialog shows a modal form. Submitting the form calls run(), and the dialog closes if that succeeds. If run() returns
+// a string, the string is shown as a notice until the user leaves the page.
 export function dialog({ title, about = [], run, ...rest }) {
   const id = name();
   const box = el('dialog', { 'aria-labelledby': id, onclose: () => box.remove() });

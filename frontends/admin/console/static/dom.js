@@ -3,8 +3,10 @@
 
 const svgNames = new Set(['svg', 'path', 'line']);
 
-// el creates an element. Properties starting with "on" become event listeners and the rest attributes. null
-// and false omit an attribute; true sets it without a value.
+// el creates an element. A property whose name starts with "on" becomes an event listener. Any other property becomes
+// an attribute:
+//   - If its value is null or false, the attribute is left out.
+//   - If its value is true, the attribute is set without a value.
 export function el(name, properties = {}, ...children) {
   const node = svgNames.has(name)
     ? document.createElementNS('http://www.w3.org/2000/svg', name)
@@ -39,12 +41,12 @@ function nodes(children) {
     .map((c) => (c instanceof Node ? c : document.createTextNode(String(c))));
 }
 
-// sync renders one child of parent per item, in order. Children are reused by key to preserve focus and
-// selection.
+// sync makes the parent element show one child per item, in order. An item keeps its existing child as long as
+// key(item) stays the same, which preserves focus and text selection. make(item) builds the child for a new item.
 export function sync(parent, items, key, make) {
   const had = parent.entries ?? new Map();
   const has = new Map(items.map((item) => [key(item), item]));
-  // Remove stale children first so the others need not move; moving a node drops its focus.
+  // Moving a DOM node makes it lose focus. Remove the obsolete children first, so that the others can stay in place.
   for (const [k, entry] of had) if (!has.has(k)) entry.node.remove();
   let at = parent.firstChild;
   for (const [k, item] of has) {

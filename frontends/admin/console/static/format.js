@@ -16,7 +16,7 @@ export function bytes(n) {
   return `${i > 0 && n < 10 ? n.toFixed(1) : Math.round(n)} ${units[i]}`;
 }
 
-// age formats the time since an API timestamp. The until function formats the time left before a timestamp.
+// age formats the time elapsed since an API timestamp.
 export const age = (time) => (time ? span(now() - Date.parse(time)) : '');
 export const until = (time) => span(Date.parse(time) - now());
 
@@ -50,8 +50,9 @@ export function pretty(json) {
   });
 }
 
-// cli formats a broker command with its arguments and flags. Flags that are '', false or undefined are
-// omitted; null produces an empty value.
+// cli formats a broker command with its arguments and flags.
+//   - A flag whose value is '', false or undefined is left out.
+//   - A flag whose value is null is printed with an empty value.
 export function cli(command, names = [], flags = {}) {
   const words = ['broker', command];
   if (location.origin !== 'http://127.0.0.1:9325') words.push('--admin', location.origin);

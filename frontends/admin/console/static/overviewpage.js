@@ -7,7 +7,8 @@ import { link, queueLink, row, table } from './components.js';
 import { age, count, plural, rate } from './format.js';
 import { snippets } from './snippets.js';
 
-const maxSampled = 100; // number of queues, largest first, included in the totals by message state
+// The Ready, In flight and Delayed totals count only the largest queues. maxSampled is how many queues they cover.
+const maxSampled = 100;
 const maxListed = 8;
 const maxNamed = 5; // dead-letter queues named in the warning
 
@@ -27,7 +28,7 @@ export function overviewPage(_, __, { node }) {
   const lists = el('div', { class: 'columns' }, deepest.node, busiest.node);
   const start = el('section', { hidden: true });
   const rest = el('div', { class: 'stack' }, degraded, dead, metrics, lines.node, lists, start);
-  const before = new Map(); // previous enqueue counter and sample time, by queue name
+  const before = new Map(); // each queue's count of arrived messages at the previous poll, for computing rates
 
   async function poll(signal) {
     const state = await ready(signal);

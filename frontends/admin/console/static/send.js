@@ -9,7 +9,7 @@ import { cli, plural } from './format.js';
 // request or CLI flags. The copied argument is an existing message that supplies the initial values.
 function messageFields(kind, copied = {}) {
   const body = el('textarea', { rows: 6, spellcheck: 'false' }, copied.body ?? '');
-  const initialBody = body.value; // read the body back, because the browser normalizes line endings
+  const initialBody = body.value; // may differ from copied.body, because the browser normalizes line endings
   // Binary and multiline attributes cannot be edited here, so they are copied unchanged.
   const onLine = (a) => !a.value_base64 && !/[\r\n]/.test(a.value ?? '');
   const had = copied.attributes ?? [];

@@ -4,8 +4,8 @@ import { el } from './dom.js';
 import { code } from './components.js';
 import { cli, shell } from './format.js';
 
-// snippets renders examples for the CLI and each enabled protocol. If create is true, they create the queue
-// first.
+// snippets renders example commands for the CLI and each enabled protocol. With create=true, the examples start by
+// creating the queue.
 export function snippets(node, queue, create = false) {
   const at = node.listeners ?? {};
   const all = [{ name: 'Command line', text: broker(queue, create) }];
@@ -56,7 +56,8 @@ function mqtt(node, queue) {
   ].join('\n');
 }
 
-// clientAddress replaces a wildcard listen host with the host name that the browser used.
+// clientAddress turns a listen address into one that clients can dial. A wildcard host, such as 0.0.0.0, is replaced by
+// the host name that the browser used.
 const clientAddress = (address) => parts(address).join(':');
 
 function parts(address) {

@@ -20,7 +20,7 @@ export function topicsPage(_, query, app) {
   };
 }
 
-// bindingsTab lists the bindings of a queue, or all bindings if queue is empty.
+// bindingsTab lists the bindings of the named queue. Without a name, it lists all bindings.
 export function bindingsTab(queue, query = new URLSearchParams(), app = undefined) {
   const after = query.get('bindings') ?? '';
   const columns = ['Filter', 'Queue', 'Selector', 'Origin', ''];
