@@ -25,14 +25,14 @@ type Client struct {
 // ReceiveOptions controls which messages are received and how they are leased.
 type ReceiveOptions struct {
 	Max        int           // maximum number of messages; at least 1
-	MaxBytes   int64         // limit on total size, or 0 for none; the first message is exempt
+	MaxBytes   int64         // limit on total size, or 0 for none; the first message is returned even if it is larger
 	Visibility time.Duration // visibility timeout; negative uses the queue's default
 	Wait       time.Duration // how long to wait for the first message; negative uses the queue's ReceiveWait
-	// Alive, if set, reports whether the peer is still connected. It is called after a wait, before leasing.
-	// If it returns false, the receive fails with context.Canceled and the next waiter gets the message.
+	// Alive, if set, reports whether the client is still connected. A receive that had to wait calls it before leasing
+	// any message. If it returns false, the receive fails with context.Canceled and the next waiter gets the message.
 	Alive func() bool
-	// Watch, if set, keeps the receive from blocking, and Wait is ignored. If no message is ready, the receive returns
-	// at once, and the Watch fires when one may be. Do not reuse the Watch until then.
+	// Watch, if set, makes the receive return at once instead of blocking, so Wait is ignored. If no message was ready,
+	// the Watch fires later, when a message may have become available. Do not reuse the Watch before it fires.
 	Watch *Watch
 	// Grant, if set, is called before each message is taken, with engine locks held. It gets the message's size, or 0
 	// if that is unknown. It returns false to end the receive because the caller has no room for the message.
@@ -45,8 +45,10 @@ type ReceiveOptions struct {
 	AttemptID string
 	// Owner, if set, ties the leases to a session, so they have no visibility timeout.
 	Owner *Owner
-	// Selector, if set, restricts the receive to matching messages. A FIFO group is skipped while its first
-	// message does not match. More than 1,024 selectors in use on one queue cause ErrOverLimit.
+	// Selector, if set, restricts the receive to matching messages. A FIFO group is skipped until its first message is
+	// one that matches.
+	//
+	// A queue supports 1,024 different selectors at a time. A receive that needs one more fails with ErrOverLimit.
 	Selector *selector.Selector
 	// Consumer, if set, makes a standard queue keep delivering each message group to the same consumer.
 	Consumer *Consumer
@@ -69,8 +71,8 @@ type Settlement struct {
 	Handle  string  // receipt in text form
 	Receipt Receipt // used if Handle is empty
 	Action  SettleAction
-	// Delay is the new visibility timeout or the requeue delay. For SettleReject, the queue's policy
-	// overrides it.
+	// Delay is the new visibility timeout for SettleExtend, or the time until the message is requeued. For
+	// SettleReject, the queue's redelivery policy overrides it.
 	Delay time.Duration
 }
 

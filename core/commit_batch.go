@@ -77,7 +77,8 @@ func (batch *commitBatch) put(e change.Edit) {
 	batch.change.Edits = append(batch.change.Edits, e)
 }
 
-// onPublished registers the async callback, which receives the publish results when the batch completes.
+// onPublished arranges to call async when the batch completes. The call passes the results of out, or the error if the
+// commit failed.
 func (batch *commitBatch) onPublished(async func([]Published, error), out func() []Published) {
 	batch.callbacks = append(batch.callbacks, func(err error) {
 		if err != nil {
@@ -88,11 +89,13 @@ func (batch *commitBatch) onPublished(async func([]Published, error), out func()
 	})
 }
 
-// empty reports whether the batch has no edits, queue deltas or callbacks. Callbacks count because a deduplicated
-// publish stores nothing but still needs its callback to run.
+// empty reports whether the batch has no edits, affects no queue and has no callbacks.
+//
+// A batch may have only callbacks. For example, a duplicate publish stores nothing, but its caller still needs a
+// result.
 func (batch *commitBatch) empty() bool { return batch.work() == 0 }
 
-// work returns the number of edits, deltas and callbacks.
+// work measures how much the batch holds, as the total number of edits, affected queues and callbacks.
 func (batch *commitBatch) work() int {
 	return len(batch.change.Edits) + len(batch.queues) + len(batch.callbacks)
 }

@@ -89,8 +89,9 @@ func checkOps(parts []queueOps) error {
 	return nil
 }
 
-// usable loads the queue. If the queue was deleted, a direct publish to it fails with ErrNoQueue. Settlements for a
-// deleted queue, and copies from topics or routes, are silently skipped.
+// usable loads the queue. If the queue was deleted, the result depends on the operations:
+//   - A direct publish fails with ErrNoQueue.
+//   - Settlements, and copies from topics or routes, are silently skipped.
 func (p *queueOps) usable() error {
 	err := p.q.usableLocked()
 	if err != ErrNoQueue || !p.onlyCopies() {
@@ -214,10 +215,11 @@ func (p *queueOps) decide(s *Settlement, decided map[Seq]int) error {
 	return nil
 }
 
-// rollback undoes the effects of p.check after a failure.
+// rollback undoes the effects of p.check after a failure, with one exception.
 //
-// One effect remains: if p.check rebuilt a lease from a receipt, that lease stays in memory. rollback stores a delivery
-// record for it. Otherwise the lane's cursor could move past the message, and a restart would not find it.
+// To validate a settlement, p.check may have rebuilt a lease from the client's receipt. That lease stays in memory, and
+// rollback stores a delivery record for it. Without the record, the lane's cursor could move past the message, and the
+// broker would not find the message after a restart.
 func (p *queueOps) rollback() {
 	q := p.q
 	var unrecorded []int32

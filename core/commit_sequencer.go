@@ -40,7 +40,7 @@ type sequencer struct {
 	sealable      sync.Cond // signaled when the open batch becomes non-empty, when a commit ends, and on close
 	capacity      sync.Cond // broadcast when the open batch has been sealed
 	open          *commitBatch
-	sealed        []*commitBatch // in flight, oldest first, at most maxBatchesInFlight
+	sealed        []*commitBatch // batches being committed, oldest first; at most maxBatchesInFlight
 	completing    *commit        // result of the batch whose callbacks are running now, or nil
 	next          Seq
 	err           error // once set, all operations fail with it
@@ -61,8 +61,10 @@ func newSequencer(life *lifecycle, clk *clock.Clock, events *eventBus, first Seq
 	return s
 }
 
-// admit applies backpressure: it blocks while the open batch is full. It then reserves space for a large operation, so
-// that the blocked operations do not all enter the next batch at once and overfill it.
+// admit applies backpressure by blocking while the open batch is full.
+//
+// For a large operation, it then reserves space in the batch. Without that, all the blocked operations would enter the
+// next batch at once and overfill it.
 //
 // Call admit before locking any queue, because commit callbacks need those locks. Call releaseAdmission once the
 // operation has been added to the batch or has failed.
@@ -237,7 +239,8 @@ func (s *sequencer) run(committer Committer) {
 	}
 }
 
-// hasAsyncAcksLocked reports whether there are callbacks to run early because of AsyncCommit.
+// hasAsyncAcksLocked reports whether the open batch has callbacks that should run before it is durable. That happens
+// only with Options.AsyncCommit.
 func (s *sequencer) hasAsyncAcksLocked() bool {
 	return s.asyncCommit && len(s.open.callbacks) > 0 && s.err == nil
 }
@@ -254,7 +257,7 @@ func (s *sequencer) sendAsyncAcksLocked() {
 	}
 }
 
-// acknowledge runs and clears the callbacks of a batch that the caller owns exclusively.
+// acknowledge runs and then clears the batch's callbacks. No other goroutine may be using the batch.
 func (s *sequencer) acknowledge(batch *commitBatch) {
 	for _, call := range batch.callbacks {
 		call(s.life.checkServing())
@@ -311,7 +314,8 @@ func (s *sequencer) nextBatchLocked(n uint64) *commitBatch {
 	return batch
 }
 
-// committed completes a batch. The committer calls it in submission order.
+// committed handles the result of a batch's commit. The committer calls it for each batch, in the order in which the
+// batches were submitted.
 func (s *sequencer) committed(batch *commitBatch, err error) {
 	if err != nil {
 		err = s.life.fail(err, s.fail)
@@ -391,7 +395,7 @@ func (s *sequencer) fail(err error) {
 	}
 }
 
-// close makes run return after it has submitted all accepted work.
+// close tells the sequencer.run loop to exit once it has submitted all accepted operations.
 func (s *sequencer) close() {
 	s.mu.Lock()
 	s.closed = true
@@ -411,5 +415,6 @@ func (s *sequencer) drain() {
 // durableBatch returns the number of the newest durable batch. It takes no lock.
 func (s *sequencer) durableBatch() uint64 { return s.durable.Load() }
 
-// A nearly full batch plus the largest operation must fit in a Change. This fails to compile otherwise.
+// This constant is a compile-time check that a nearly full batch plus the largest operation fits in a Change. If it
+// does not fit, the difference is negative and cannot be converted to uint.
 const _ = uint(change.MaxBytes - (targetBatchBytes + maxFanoutBytes + 16<<20))

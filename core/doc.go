@@ -29,10 +29,15 @@
 //
 // # Lock order
 //
-// Engine.loadMu comes first, then queue.mu (several queues in ID order), then one of catalog.mu, Owner.mu and
-// sequencer.mu. moveTable.mu, bindingTable.mu and Consumer.mu come last. Commit callbacks run without
-// sequencer.mu. Page reads release queue.mu; queue loading and rare point reads, such as for deduplication,
-// keep it locked.
+// Take locks in this order:
+//
+//  1. Engine.loadMu
+//  2. queue.mu; lock several queues in ID order
+//  3. one of catalog.mu, Owner.mu and sequencer.mu
+//  4. moveTable.mu, bindingTable.mu and Consumer.mu
+//
+// Commit callbacks run without sequencer.mu. A queue releases queue.mu while it reads a page of messages. It keeps the
+// lock while it loads, and during rare single-key reads such as a deduplication lookup.
 //
 // # Invariants
 //

@@ -60,7 +60,7 @@ const defaultWindowBytes = 64 << 20
 // receiptKeyRecord names the record that holds the key used to authenticate receipt handles.
 const receiptKeyRecord = "receipt-key"
 
-// uncleanRecord names the record that holds the number of the last term (run of the engine) that ended in a crash.
+// uncleanRecord is the name under which the engine stores the number of its last term (run) that ended in a crash.
 const uncleanRecord = "unclean-term"
 
 // Engine manages the queues and topics of one node. Create it with Open and use it through a Client.
@@ -223,9 +223,10 @@ func (e *Engine) producersBlocked() error {
 	return nil
 }
 
-// Drain ends all long polls and stops later receives from waiting. Sessions get no more messages, so that a
-// message released by one closing session is not redelivered to another that is about to close. Drain is
-// idempotent.
+// Drain ends all long polls and stops later receives from waiting. It may be called more than once.
+//
+// It also stops deliveries to sessions. Otherwise a message released by one closing session could be redelivered to
+// another that is about to close.
 func (e *Engine) Drain() { e.life.drain() }
 
 // Failed returns a channel that is closed when a commit fails. The node must then stop, because the outcome
@@ -269,7 +270,7 @@ func (e *Engine) stopTimers() {
 	}
 }
 
-// AppendHandle appends the text form of a receipt to dst. Its length is ReceiptHandleBytes.
+// AppendHandle encodes a receipt as text and appends it to dst. The text is ReceiptHandleBytes long.
 func (c *Client) AppendHandle(dst []byte, r Receipt) []byte {
 	return c.engine.receipts.AppendHandle(dst, r)
 }

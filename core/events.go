@@ -32,7 +32,7 @@ const (
 	EventDeleted      = "deleted"       // a consumer acknowledged a message
 	EventDeadLettered = "dead-lettered" // a message was moved to the queue's dead-letter queue
 	EventExpired      = "expired"       // a message was discarded because its TTL or retention period ended
-	EventDiscarded    = "discarded"     // a durable queue overflowed, or a message failed with no dead-letter queue
+	EventDiscarded    = "discarded"     // dropped on overflow of a durable queue, or after failing with no DLQ
 	EventQueueCreated = "queue-created" // a durable queue was created
 	EventQueuePurged  = "queue-purged"  // a durable queue was emptied; no per-message events are emitted
 	EventQueueDeleted = "queue-deleted" // a durable queue was deleted, along with its messages
@@ -102,7 +102,8 @@ func (b *eventBus) notify(o Observer, event Event) {
 	o.Observe(event)
 }
 
-// close flushes the queued events. The wait is bounded so that a stuck observer cannot block a handover.
+// close waits for the observers to process the queued events. It gives up after eventFlushTimeout, so that a stuck
+// observer cannot block a handover.
 func (b *eventBus) close() {
 	close(b.closing)
 	timeout := time.After(eventFlushTimeout)
@@ -133,7 +134,8 @@ func discardEvent(expired bool) string {
 	return EventDiscarded
 }
 
-// emitDelivered emits delivery events immediately, because a receive may have no commit to wait for.
+// emitDelivered emits an EventDelivered for each delivery. It does not wait for a commit, because a receive may write
+// nothing to storage.
 func (c *Client) emitDelivered(queue string, deliveries []Delivery) {
 	if e := c.engine; e.events.enabled() {
 		for i := range deliveries {

@@ -1,6 +1,6 @@
 package core
 
-// minHeap is a binary min-heap. All calls to push and pop must pass the same ordering.
+// minHeap is a binary min-heap. Every push and pop on one heap must use the same comparison function.
 type minHeap[T any] []T
 
 func (h *minHeap[T]) push(x T, before func(a, b T) bool) {

@@ -16,15 +16,17 @@ import (
 )
 
 var (
-	// ErrRejected reports that an [Interceptor] rejected a message. The text of the error that wraps it is one
-	// short line of UTF-8, meant for the publisher.
+	// ErrRejected reports that an [Interceptor] rejected a message. It is wrapped in an error that gives the reason as
+	// one short line of UTF-8, suitable for sending to the publisher.
 	ErrRejected = errors.New("message rejected")
 	// ErrInterceptorPanic reports that an [Interceptor] panicked. Only the current operation fails.
 	ErrInterceptorPanic = errors.New("internal error in a broker plugin")
 )
 
-// An InterceptError says which message of a batch failed because of an [Interceptor]. None of the batch was stored. If
-// the protocol reports a result per message, the frontend can remove the failed message and publish the rest again.
+// An InterceptError says which message caused an [Interceptor] to fail a publish. None of the messages in that publish
+// were stored.
+//
+// If the protocol reports a result per message, the frontend can remove the failed message and publish the rest again.
 type InterceptError struct {
 	Index int   // position in the batch
 	Err   error // wraps ErrRejected or ErrInterceptorPanic, unless the call was interrupted
@@ -75,8 +77,10 @@ func countAndSample(counter *atomic.Int64) bool {
 	return n&(n-1) == 0
 }
 
-// intercept runs the interceptors on messages sent to the named queue, or to p.Topic if the name is empty. It
-// returns edited copies of the messages. If any target changed, it also returns one txOp per message.
+// intercept runs the interceptors on messages sent to the named queue, or to p.Topic if the name is empty. It returns
+// edited copies of the messages.
+//
+// If an interceptor rerouted any message, intercept also returns one txOp per message, which holds its destination.
 func (c *Client) intercept(ctx context.Context, queue string, p TopicPublish, batch []Message) ([]Message, []txOp, error) {
 	if len(c.engine.interceptors) == 0 || queue == "" && p.Topic == "" {
 		return batch, nil, nil
@@ -144,8 +148,8 @@ func (c *Client) interceptMessage(ctx context.Context, to *Target, m *Message) (
 	if err == nil {
 		err = e.checkEdit(to.Queue, *to != from, &original, m)
 	}
-	// The error may only mean that the node has stopped serving. Do not report that as a rejection, because clients do
-	// not retry rejected messages.
+	// The checks above can also fail because the node has stopped serving. That is not reported as a rejection, because
+	// clients do not retry rejected messages.
 	if err != nil && e.life.checkServing() == nil {
 		return rejection(fmt.Errorf("changed by a plugin: %w", err))
 	}

@@ -67,7 +67,7 @@ func (lc *lifecycle) sleep(d time.Duration, cancel <-chan struct{}) {
 	}
 }
 
-// isClosed reports whether ch, on which nothing is ever sent, is closed.
+// isClosed reports whether ch is closed. Use it only for channels on which nothing is ever sent.
 func isClosed(ch <-chan struct{}) bool {
 	select {
 	case <-ch:
@@ -79,8 +79,8 @@ func isClosed(ch <-chan struct{}) bool {
 
 func (lc *lifecycle) isDraining() bool { return isClosed(lc.draining) }
 
-// fail stops the engine and returns the error to report to clients. On the first failure only, it also calls
-// the abort callback with that error.
+// fail stops the engine and returns the error to report to clients. The first call to fail also passes that error to
+// the abort callback.
 func (lc *lifecycle) fail(err error, abort func(error)) error {
 	lc.failOnce.Do(func() {
 		if !errors.Is(err, ErrStopped) {

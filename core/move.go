@@ -27,12 +27,14 @@ type MoveOptions struct {
 	SkipUnroutable bool
 }
 
-// StartMove starts a task that moves the currently ready messages, oldest first, to the destination or back
-// to the queues they were dead-lettered from. A moved message gets a new ID and enqueue time and a receive
-// count of zero. In-flight and delayed messages are not moved, nor are later messages of their FIFO groups.
+// StartMove starts a task that moves the currently ready messages, oldest first. They go to o.Destination or, if that
+// is empty, back to the queues they were dead-lettered from.
 //
-// StartMove returns once the task is durable; the task survives restarts. Errors include ErrNoQueue (for the
-// source), ErrMoveTarget, ErrMoveActive and ErrTooManyMoves.
+// A moved message gets a new ID, a new enqueue time and a receive count of zero. In-flight and delayed messages stay
+// where they are. So do the messages behind them in a FIFO group.
+//
+// StartMove returns once the task is durable; the task survives restarts. Errors include ErrNoQueue (for the source),
+// ErrMoveTarget, ErrMoveActive and ErrTooManyMoves.
 func (c *Client) StartMove(ctx context.Context, o MoveOptions) (MoveTask, error) {
 	e := c.engine
 	if o.Rate < 0 || o.Rate > MaxMoveRate {
@@ -125,8 +127,8 @@ func (q *queue) startMoveLocked(o MoveOptions) (*moveTask, *commit, error) {
 	return t, batch.done, nil
 }
 
-// CancelMove asks a task to stop and returns the number of messages moved so far. A batch in progress may
-// still move more. It returns ErrNoMove if the task is not running.
+// CancelMove asks a task to stop and returns the number of messages moved so far. The final number may be higher,
+// because the task finishes its current step. CancelMove returns ErrNoMove if the task is not running.
 func (c *Client) CancelMove(ctx context.Context, source string, id Seq) (int64, error) {
 	e := c.engine
 	if err := c.authorize(access.Manage, source); err != nil {

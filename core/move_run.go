@@ -17,7 +17,8 @@ const (
 	maxMoveTargets  = 16      // destination queues per step
 	moveTick        = 100 * time.Millisecond
 	moveBlockedPoll = time.Second // polling interval while producers are blocked
-	// unroutableHideTime is how long a skipped message is hidden so that the task can reach later ones.
+	// unroutableHideTime applies when a task skips a message that has no queue to return to. The message is hidden for
+	// this long, so that the task can reach the messages behind it.
 	unroutableHideTime = 30 * time.Second
 	maxUnroutable      = 10_000 // most messages that a task may skip per unroutableHideTime; bounds memory
 )
@@ -80,7 +81,8 @@ func (r *mover) batch() int {
 	return max(1, r.Rate*int(moveTick/time.Millisecond)/1000)
 }
 
-// shouldContinue reports whether to run another step. It finishes a task that was canceled or has timed out.
+// shouldContinue reports whether the task should move more messages. If the task was canceled or has timed out,
+// shouldContinue also stores its final state.
 func (r *mover) shouldContinue() bool {
 	if r.engine.life.stopped() {
 		return false
@@ -116,7 +118,7 @@ func (r *mover) finish(s MoveState, f MoveFailure) {
 	})
 }
 
-// step resolves the destination of the next message and moves a batch.
+// step finds the destination queue of the next message, and then moves up to limit messages.
 func (r *mover) step(limit int) moveStep {
 	e := r.engine
 	q, name, s := r.peek()
@@ -185,8 +187,8 @@ func (r *mover) peek() (source *queue, to string, s moveStep) {
 	case r.flushed:
 		s = moveEnds(MoveCompleted, MoveFailureNone)
 	default:
-		// No message is ready, but a FIFO group stays blocked until the deletion of its previous message is durable.
-		// Wait for pending commits and look once more before ending the task.
+		// No message is ready, but one may be soon: a FIFO group is blocked until the deletion of its previous message
+		// is durable. Wait for pending commits and look once more before ending the task.
 		e.seq.flush()
 		r.flushed = true
 	}
@@ -208,7 +210,7 @@ func (r *mover) target(rec []byte) (string, moveStep, error) {
 	return s.DeadLetter.Source, moveStep{}, nil
 }
 
-// unreadable returns the step that follows a storage error. Normally that step fails the task. If the error only means
+// unreadable decides what happens to the task after a storage error. Normally the task fails. If the error only means
 // that the engine is stopping, the task stays active and resumes after a restart.
 func (r *mover) unreadable(queue string, err error) moveStep {
 	if errors.Is(err, ErrStopped) {
@@ -297,7 +299,7 @@ func (r *mover) move(q, dlq *queue, limit int64) (moveStep, []Seq) {
 		if failure != MoveFailureNone {
 			return moveEnds(MoveFailed, failure), nil
 		}
-		return moveStep{}, nil // retry after reading a page or adding a target
+		return moveStep{}, nil // retry after reading more messages or adding a destination queue
 	}
 	done, err := r.write(q, picks, records, len(dead))
 	if err != nil {
@@ -370,7 +372,8 @@ func (r *mover) takeLocked(q *queue, targets map[string]*moveTarget, keepExpired
 // canSkip reports whether the task may skip one more message that has no queue to return to.
 func (r *mover) canSkip() bool { return r.SkipUnroutable && r.unroutable < maxUnroutable }
 
-// hideUnroutableLocked hides a skipped message for unroutableHideTime, during which it blocks its FIFO group.
+// hideUnroutableLocked hides a message that a move task has skipped. The message stays hidden for unroutableHideTime.
+// On a FIFO queue, it blocks the rest of its group until then.
 func (q *queue) hideUnroutableLocked(c *candidate, now int64) (pick, Seq) {
 	i := q.takeLocked(c)
 	le := &q.leases.slab[i]
@@ -413,7 +416,7 @@ func (r *mover) write(q *queue, picks []movePick, records []pick, dead int) (*co
 		q.journal.putDrop(batch, le)
 		q.leases.releaseCursor(le)
 		q.journal.touchLane(batch, le.lane)
-		q.lanes.blockGroup(le) // block the FIFO group until the deletion is durable
+		q.lanes.blockGroup(le) // deliver nothing more from this FIFO group until the deletion is durable
 		if p.to == nil {
 			continue
 		}

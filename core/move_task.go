@@ -13,7 +13,7 @@ import (
 // MoveState is the state of a move task. The values are persisted.
 type MoveState uint8
 
-// Move task states. Cancellation and failure do not undo completed moves.
+// Move task states. If a task is canceled or fails, the messages that it already moved stay at their destination.
 const (
 	MoveRunning    MoveState = 0
 	MoveCompleted  MoveState = 1 // no message that was ready at the start remains
@@ -60,7 +60,7 @@ func (t *MoveTask) left() int64 { return t.ToMove - t.Moved - t.Expired }
 // Move task limits.
 const (
 	MaxMoveRate    = 500            // messages per second
-	MoveTasksKept  = 10             // history length per source queue
+	MoveTasksKept  = 10             // tasks remembered per source queue
 	MaxMoveTasks   = 100            // active tasks per node
 	MaxMoveTime    = 36 * time.Hour // maximum duration of a task, across restarts
 	moveTaskPrefix = "move/"
@@ -80,7 +80,8 @@ func (t *moveTask) key() []byte {
 	return fmt.Appendf(nil, "%s%016x/%016x", moveTaskPrefix, uint64(t.source), uint64(t.ID))
 }
 
-// Record versions. Version 2 has the same layout and means that SkipUnroutable is set.
+// Format versions of a stored move task. Both have the same fields. A task is stored as version 2 if its SkipUnroutable
+// option is set.
 const (
 	moveTaskVersion     = 1
 	moveTaskVersionSkip = 2

@@ -97,7 +97,8 @@ func (q *queue) release(o *Owner, seqs []Seq, failed func(Seq) bool) error {
 	})
 }
 
-// requeueLocked makes the selected messages ready again at their original positions.
+// requeueLocked returns the leased messages in seqs to their original positions in the queue. It skips any lease for
+// which selected returns false.
 func (q *queue) requeueLocked(seqs []Seq, selected func(*lease) bool) error {
 	batch, err := q.engine.seq.begin()
 	if err != nil {
@@ -124,9 +125,10 @@ func (q *queue) requeueLocked(seqs []Seq, selected func(*lease) bool) error {
 
 // leaseToSessionLocked gives lease i to the session o.
 //
-// Normally the delivery record is written later. Until then, the lane's stored cursor does not advance past the
-// message, so a restart still finds it. The delayed lane cannot hold back its cursor, so the record of a delayed
-// message is written immediately.
+// Normally the delivery record is written later. Until then, the lane's stored cursor does not pass the message, so the
+// broker can still find the message after a restart.
+//
+// The delayed lane's cursor cannot wait in that way, so a delayed message gets its delivery record immediately.
 func (q *queue) leaseToSessionLocked(i int32, o *Owner, now int64, p *pick) {
 	le := &q.leases.slab[i]
 	le.owner = o

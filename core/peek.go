@@ -7,7 +7,8 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// MaxPeekBytes limits the body bytes in one Peek result. The last message may exceed it.
+// MaxPeekBytes limits the total size of the message bodies that one Peek returns. The last message may take the total
+// over the limit.
 const MaxPeekBytes = 4 << 20
 
 // Peek returns up to limit durable messages without leasing them. They are listed by group or priority, with delayed

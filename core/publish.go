@@ -112,8 +112,10 @@ func (d *pendingMessage) published() Published {
 	return Published{ID: d.id, Seq: d.seq}
 }
 
-// publish adds msgs to the open batch and returns the commit to wait for. The commit is nil if all of msgs are
-// duplicates of messages that are already durable. The optional async callback runs when the commit completes.
+// publish adds msgs to the open batch and returns the commit to wait for. If async is not nil, it is called when that
+// commit completes.
+//
+// The returned commit is nil if every message duplicates one that is already durable.
 func (e *Engine) publish(user, name string, msgs []Message, async func([]Published, error)) ([]pendingMessage, *commit, error) {
 	if err := e.producersBlocked(); err != nil {
 		return nil, nil, err
@@ -152,7 +154,7 @@ func (e *Engine) publish(user, name string, msgs []Message, async func([]Publish
 	}
 }
 
-// prepare validates and encodes msgs for q. The records share one allocation.
+// prepare validates msgs for q and encodes them, using one buffer for all of them.
 func (e *Engine) prepare(q *queue, msgs []Message) ([]pendingMessage, error) {
 	cfg := q.config()
 	now := e.clock.Now()
@@ -176,7 +178,7 @@ func (e *Engine) prepare(q *queue, msgs []Message) ([]pendingMessage, error) {
 	return pending, nil
 }
 
-// init initializes the pending message from m and appends its record to mem. d.counted must already be set.
+// init fills in d from m and appends the encoded message to the buffer mem. The caller must have set d.counted.
 func (d *pendingMessage) init(m *Message, cfg *QueueConfig, now int64, mem []byte) []byte {
 	d.id, d.at = m.ID, now
 	if d.id == (MessageID{}) {
@@ -233,8 +235,10 @@ func (d *pendingMessage) encode(m *Message, mem []byte) []byte {
 
 func ceilMS(d time.Duration) int64 { return int64((d + time.Millisecond - 1) / time.Millisecond) }
 
-// groupHash returns the number of the lane that holds a message group. The result is stored, so the SipHash key must
-// never change. Two groups with the same hash share a lane, which still keeps each group in order.
+// groupHash returns the number of the lane that holds a message group. Two groups with the same hash share a lane, and
+// each group still stays in order.
+//
+// The result is written to storage, so the SipHash key must never change.
 func groupHash(group string) uint64 {
 	return siphash.Hash(0x6c656173656d7121, 0x67726f75702d6b31, []byte(group))
 }
@@ -343,9 +347,11 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 			continue
 		}
 		if d.lane.Kind == PlaceDelayed {
-			// The due time was computed before the queue was locked, so it may be in the past by now. The delayed lane
-			// is read in due-time order and never goes back, so it could miss the message. Use the current time in that
-			// case.
+			// If the due time is already in the past, use the current time instead. That can happen because the due
+			// time was computed before the queue was locked.
+			//
+			// Reads of the delayed lane only move forward in time, so they could miss a message stored under a past
+			// time.
 			d.lane.N = max(d.lane.N, uint64(q.engine.clock.Now()))
 		}
 		d.seq = q.engine.seq.takeSeq()

@@ -109,7 +109,7 @@ func (q *queue) onDurable(n uint64, delta *queueDelta) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if delta.dropped && q.deleted && delta.qid == q.journal.qid {
-		q.engine.queues.remove(q) // this batch deleted the queue; an earlier purge would have an older QID
+		q.engine.queues.remove(q) // this batch deleted the queue; a purge also sets dropped, but for an older QID
 	}
 	q.dedup.durable(n, delta.dedup)
 	if delta.qid != q.journal.qid || q.deleted {
@@ -181,7 +181,7 @@ func (q *queue) infoLocked() Queue {
 	}
 }
 
-// degradeLocked records a storage read error. Only the first error is logged.
+// degradeLocked saves a storage read error in q.readErr. It logs only the queue's first such error.
 func (q *queue) degradeLocked(err error) {
 	if q.readErr == nil {
 		q.engine.life.logError("queue degraded by storage read error", err, "queue", q.name)

@@ -8,11 +8,13 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// ageTracker counts the messages of a FIFO queue whose delivery delay has not elapsed. Other queues do not need it,
-// because they keep delayed messages in a separate lane. A FIFO queue keeps them in their group to preserve order.
+// ageTracker counts the messages of a FIFO queue that are still delayed. Other queues keep such messages in a separate
+// lane, but a FIFO queue leaves them in their message groups to preserve order.
 //
-// New messages are counted as they arrive. That misses messages stored before the queue was loaded or before its delay
-// was set. One scan of storage adds those when the count is first needed.
+// The count has two sources:
+//   - New messages are counted as they arrive.
+//   - Messages stored before the queue was loaded, or before its delay was set, are found by a scan of storage.
+//     The scan runs once, when the count is first needed.
 type ageTracker struct {
 	spans   []ageSpan // oldest first
 	n       int64     // total number of messages in all spans
@@ -20,8 +22,8 @@ type ageTracker struct {
 	scan    *ageScan  // scan in progress, or nil
 	from    Seq       // messages from this one on are counted on arrival, so the scan stops here; 0 if none
 
-	// received lists the messages that fall within a span but do not count as delayed, because they were
-	// received before the delay was set.
+	// received lists the messages that consumers received before the queue's delay was set. They do not count as
+	// delayed, even if their sequence numbers fall within a span.
 	received map[Seq]struct{}
 }
 
@@ -36,7 +38,7 @@ type ageSpan struct {
 // 15-minute delay, for example, a ready message may be counted as delayed for almost a second too long.
 const maxAgeSpans = 1024
 
-// add counts a message that is newer than all others.
+// add counts a new message as delayed. The message must be newer than all those counted so far.
 func (a *ageTracker) add(seq Seq, at, delay int64) {
 	a.n++
 	if k := len(a.spans); k > 0 && at < a.spans[k-1].first+max(1, delay/maxAgeSpans) {
@@ -64,7 +66,7 @@ func (a *ageTracker) drop(seq Seq) {
 	}
 }
 
-// prune removes the spans whose delay has elapsed.
+// prune removes the spans in which no message is delayed any longer.
 func (a *ageTracker) prune(now, delay int64) {
 	k := 0
 	for k < len(a.spans) && a.spans[k].last+delay <= now {
@@ -87,7 +89,7 @@ func (a *ageTracker) track(seq Seq, at, delay int64, now func() int64) {
 	a.add(seq, at, delay)
 }
 
-// merge adds the result of a scan, except for messages that were deleted or have already been received.
+// merge adds the messages that scan r found to the count. It leaves out those that have been deleted or received.
 func (a *ageTracker) merge(r *ageScan, delay int64, received func(agedMessage) bool) {
 	later := a.spans
 	a.spans, a.scanned = nil, true
@@ -231,7 +233,8 @@ func (r *ageScan) lane(p Place, from Seq) error {
 	return read(math.MaxInt)
 }
 
-// bisect advances r.low toward the lane's first delayed message by binary search.
+// bisect does a binary search for the first message in lane p that is still delayed. It moves r.low close to that
+// message.
 func (r *ageScan) bisect(p Place) error {
 	for high := r.end; high > r.low && high-r.low > maxLinearScan; {
 		middle := r.low + (high-r.low)/2

@@ -1,10 +1,11 @@
 package core
 
-// maxAttempts limits the receive attempts cached per queue. The oldest is evicted first.
+// maxAttempts is how many receive results a FIFO queue keeps for retries (see ReceiveOptions.AttemptID). The oldest
+// result is dropped first.
 const maxAttempts = 1000
 
-// attempt is the result of a FIFO receive with an attempt ID, cached so that a client can retry after a lost
-// response. It does not survive a restart.
+// attempt is the result of a FIFO receive that set ReceiveOptions.AttemptID. If the response is lost, the client can
+// retry with the same ID and get the same messages. Attempts are kept only in memory.
 type attempt struct {
 	id     string
 	at     int64
@@ -60,8 +61,10 @@ func (q *queue) replayAttempt(o *ReceiveOptions, out []Delivery) ([]Delivery, bo
 	return q.deliver(picks, out), true, nil
 }
 
-// find returns the cached result of the receive with the given attempt ID. It returns nil if there is none, if the
-// result has expired, or if the lease of any of its messages has changed since.
+// find returns the cached result of the receive with the given attempt ID. It returns nil in these cases:
+//   - No result is cached.
+//   - The result has expired.
+//   - The lease of one of its messages has changed since that receive.
 func (c attemptCache) find(leases *leaseTable, id string, now int64) *attempt {
 	for _, a := range c {
 		if a.id != id {
@@ -81,8 +84,10 @@ func (c attemptCache) find(leases *leaseTable, id string, now int64) *attempt {
 	return nil
 }
 
-// add caches the result of a receive under its attempt ID. A purge or timeout may have ended one of the leases while
-// the receive waited for its commit. In that case nothing is cached.
+// add caches the result of a receive under its attempt ID.
+//
+// It caches nothing if one of the leases has already ended. A purge or a timeout can end a lease while the receive
+// waits for its commit.
 func (c *attemptCache) add(leases *leaseTable, id string, deliveries []Delivery, now int64) {
 	a := &attempt{id: id, at: now}
 	for i := range deliveries {

@@ -33,7 +33,7 @@ func (c *catalog) get(name string) *queue {
 	return c.byName[name]
 }
 
-// all returns a snapshot of the loaded queues, so that the caller can lock them without holding c.mu.
+// all returns the loaded queues in a new slice, so that the caller can lock them without holding c.mu.
 func (c *catalog) all() []*queue {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
@@ -140,8 +140,8 @@ func (c *Client) Declare(ctx context.Context, name string, cfg QueueConfig) (Que
 	return c.DeclareBound(ctx, name, cfg)
 }
 
-// DeclareBound is like Declare, but creates a new queue atomically with its bindings. Binding.Queue is
-// ignored.
+// DeclareBound is like Declare. If it creates the queue, it creates the given bindings in the same commit. Their Queue
+// fields are ignored.
 func (c *Client) DeclareBound(ctx context.Context, name string, cfg QueueConfig, bindings ...Binding) (Queue, bool, error) {
 	e := c.engine
 	if !validQueueName(name) {
@@ -391,8 +391,10 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 	return wait(ctx, done)
 }
 
-// Purge deletes all messages and deduplication entries of a queue, including in-flight messages. It switches the queue
-// to a new, empty key space and deletes the old one in the background, so a large backlog does not slow it.
+// Purge deletes all of a queue's messages, even those in flight, and its deduplication entries.
+//
+// Purge is fast even with a large backlog. It switches the queue to a new, empty key space, and the old one is deleted
+// in the background.
 func (c *Client) Purge(ctx context.Context, name string) error {
 	if err := c.authorize(access.Manage, name); err != nil {
 		return err

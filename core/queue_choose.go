@@ -4,8 +4,10 @@ package core
 // to the receiving consumer do not count toward the quota.
 type quota struct {
 	groups int // unassigned groups that a sticky consumer may claim
-	// rest is the number of messages that the receive may take. On a FIFO queue, it counts groups instead. For a
-	// sticky consumer, it counts only ungrouped messages.
+	// rest is how much else the receive may take. It counts:
+	//   - message groups, on a FIFO queue
+	//   - ungrouped messages, for a sticky consumer
+	//   - messages, in all other cases
 	rest int
 }
 
@@ -18,8 +20,10 @@ func popFirst[T any](ring []*T) []*T {
 	return ring[1:]
 }
 
-// next returns the next message to deliver. A poison (repeatedly redelivered) message takes turns with later messages
-// so that it cannot starve them. This does not apply within a sticky consumer's groups, which must stay in order.
+// next returns the next message to deliver.
+//
+// A poison message, which is one that keeps being redelivered, could starve the messages behind it. It therefore takes
+// turns with them. The exception is a sticky group, whose messages must stay in order.
 func (dp *dispatcher) next(now int64, to *Consumer, left quota) (candidate, findResult) {
 	c, f := dp.nextInOrder(now, to, left)
 	if f != foundOne || !dp.lanes.isPoison(&c) || to != nil && c.l != nil && c.l != dp.lanes.tail {
@@ -63,8 +67,8 @@ func (dp *dispatcher) nextInOrder(now int64, to *Consumer, left quota) (candidat
 	return tail, f
 }
 
-// nextBehind returns a message to deliver instead of the poison (repeatedly redelivered) message at the front of lane
-// l. A nil l means the delayed lane.
+// nextBehind is called when lane l starts with a poison message, which is one that keeps being redelivered. It returns
+// another message to deliver instead. A nil l means the delayed lane.
 func (dp *dispatcher) nextBehind(l *lane, now int64, to *Consumer, left quota) (candidate, findResult) {
 	if l != nil && dp.lanes.multiLane() {
 		return dp.lanes.nextInWindow(l)
@@ -109,10 +113,10 @@ func (dp *dispatcher) nextInRing(now int64) (candidate, findResult) {
 	return candidate{}, foundNone
 }
 
-// rotate is called after a message was taken, to give the next lane its turn. FIFO and priority lanes instead keep
-// their turn while they have ready messages.
+// rotate is called after a message is taken from a lane. It passes the turn to the next lane in the ring. A FIFO or
+// priority lane is an exception: it keeps the turn as long as it has ready messages.
 //
-// It returns true if this delivery assigned the message's group to the receiving consumer.
+// The result is true if this delivery assigned the message's group to the receiving consumer.
 func (dp *dispatcher) rotate(c *candidate, to *Consumer, delivered bool) (first bool) {
 	switch {
 	case c.cl != nil && !dp.lanes.fifo():

@@ -130,7 +130,7 @@ const (
 	maxMultiplier    = 1000
 )
 
-// check validates the configuration of the named queue. It also forces MarksSync on FIFO queues.
+// check validates the configuration of the named queue. For a FIFO queue, it also sets c.Marks to MarksSync.
 func (c *QueueConfig) check(name string) error {
 	bad := func(what string, v any) error { return fmt.Errorf("%w: %s %v", ErrInvalidConfig, what, v) }
 	within := func(what string, v, limit any) error {

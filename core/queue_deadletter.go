@@ -64,7 +64,8 @@ func unlockBoth(a, b *queue) {
 	}
 }
 
-// deadLetter moves messages that are reserved for dead-lettering (leaseDead) to dlq and waits for the commit.
+// deadLetter moves the given messages from q to dlq and waits for the commit. The messages must already be reserved
+// with the status leaseDead.
 func (e *Engine) deadLetter(q, dlq *queue, seqs []Seq) error {
 	done, err := e.writeDeadLetters(q, dlq, seqs)
 	if done != nil {
@@ -128,8 +129,10 @@ func (e *Engine) writeDeadLetters(q, dlq *queue, seqs []Seq) (*commit, error) {
 	return batch.done, nil
 }
 
-// expiredBefore reports whether a message was dead-lettered because it expired. If such a message expires again,
-// callers drop it, so that it cannot loop forever between queues that dead-letter to each other.
+// expiredBefore reports whether a message was dead-lettered because it expired.
+//
+// Callers drop such a message if it expires again. Otherwise it could loop forever between two queues that use each
+// other as their dead-letter queue.
 func expiredBefore(rec []byte) bool {
 	var s Stored
 	return message.Decode(rec, &s) == nil && s.DeadLetter.Reason == DeadLetterExpired
@@ -163,8 +166,10 @@ func (q *queue) deadLetterLocked(batch *commitBatch, le *lease, rec []byte, dlq 
 	dlq.putMovedLocked(batch, &s, message.CountedBytes(rec), 0)
 }
 
-// putMovedLocked enqueues a message moved from another queue. The counted argument is its size in bytes. A
-// FIFO queue uses the message ID as the deduplication ID and ignores the delay.
+// putMovedLocked enqueues a message that was moved from another queue. The counted argument is the message's size in
+// bytes.
+//
+// If q is a FIFO queue, it ignores the delay argument and uses the message ID as the deduplication ID.
 func (q *queue) putMovedLocked(batch *commitBatch, s *Stored, counted int64, delay time.Duration) {
 	d := pendingMessage{id: s.ID, counted: counted, at: s.EnqueuedAt}
 	switch q.rec.Config.Kind {

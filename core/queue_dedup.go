@@ -40,7 +40,8 @@ func dedupHash(cfg *QueueConfig, m *Message) dedupKey {
 // dedupOverlay holds the deduplication entries of one queue that are not durable yet.
 type dedupOverlay map[dedupKey]pendingDedup
 
-// durable removes the entries that batch n has stored, because lookups now find them in storage.
+// durable is called once batch n is durable. It removes that batch's entries from the overlay, because lookups now find
+// them in storage.
 func (o dedupOverlay) durable(n uint64, keys []dedupKey) {
 	for _, k := range keys {
 		if o[k].batch == n {
@@ -50,13 +51,14 @@ func (o dedupOverlay) durable(n uint64, keys []dedupKey) {
 }
 
 // findDuplicates marks each pending message that duplicates an earlier publish or another pending message. It returns
-// the count and total size of the remaining messages.
+// the count and total size of the other messages.
 //
-// A duplicate must not be acknowledged before its original is durable. waitFor is the number of the batch to wait for.
+// It also returns waitFor, the number of a commit batch. The caller must wait for that batch, so that no duplicate is
+// acknowledged before its original is durable.
 func (o dedupOverlay) findDuplicates(x *dedupIndex, qid QID, pending []pendingMessage) (fresh int, size int64, waitFor uint64, err error) {
 	var batch map[dedupKey]*pendingMessage
-	// Search up to the current time. A concurrent publish may have stored the same ID after these messages were
-	// timestamped.
+	// Look for duplicates stored up to now, not just up to the messages' timestamps. A concurrent publish may have
+	// stored the same deduplication ID in between.
 	now := x.clock.Now()
 	for i := range pending {
 		d := &pending[i]
@@ -111,7 +113,7 @@ type dedupFilter struct {
 	minutes map[uint32]*bloom
 }
 
-// bloom is a growable Bloom filter made of blocks that hold bloomKeys keys each.
+// bloom is a Bloom filter that grows by adding blocks. Each block holds a fixed number of keys (bloomKeys).
 type bloom struct {
 	blocks []*[bloomWords]uint64
 	n      int // number of keys added to the newest block
@@ -210,7 +212,8 @@ func (x *dedupIndex) start() error {
 	return nil
 }
 
-// find returns the unexpired stored entry for k, or nil. The Bloom filter avoids most reads of absent keys.
+// find returns the stored deduplication entry for k, or nil if it is missing or expired. It checks a Bloom filter
+// first, so looking up a new key rarely reads storage.
 func (x *dedupIndex) find(qid QID, k dedupKey, now int64) (*dedupEntry, error) {
 	last := now / minuteMS
 	for m := last; m > last-dedupMinutes && m > 0; m-- {
@@ -235,7 +238,7 @@ func (x *dedupIndex) find(qid QID, k dedupKey, now int64) (*dedupEntry, error) {
 	return nil, nil
 }
 
-// arm schedules expiry unless it is already scheduled.
+// arm starts the timer that deletes expired deduplication entries, unless that timer is already running.
 func (x *dedupIndex) arm() {
 	if x.armed.CompareAndSwap(false, true) {
 		x.timer.Reset(dedupWindow + time.Minute)

@@ -43,7 +43,7 @@ type delayedHead struct {
 
 func (s delayedHead) before(o delayedHead) bool { return s.at < o.at || s.at == o.at && s.seq < o.seq }
 
-// add registers a delayed message that was published in batch n.
+// add registers a delayed message that was published in commit batch n.
 func (d *delayedLane) add(n, due uint64) {
 	d.count++
 	if k := len(d.pending); k > 0 && d.pending[k-1].batch == n {
@@ -53,7 +53,8 @@ func (d *delayedLane) add(n, due uint64) {
 	d.pending = append(d.pending, pendingDue{batch: n, due: due})
 }
 
-// durable runs when batch n becomes durable. It updates d.next with the due times from that and earlier batches.
+// durable runs when batch n becomes durable. If a message in that batch or an earlier one is due before d.next, it
+// lowers d.next to that time.
 func (d *delayedLane) durable(n uint64) {
 	for len(d.pending) > 0 && d.pending[0].batch <= n {
 		d.next = earliest(d.next, d.pending[0].due)
@@ -61,10 +62,10 @@ func (d *delayedLane) durable(n uint64) {
 	}
 }
 
-// end returns the due time before which a read from storage must stop.
+// end returns the upper bound (exclusive) on the due times that may be read from storage.
 //
-// An uncommitted message is not in storage yet, and reads only move forward. If a read went past that message's due
-// time, the message would never be found.
+// A read normally covers everything that is due by now. But it must stop before the due time of any uncommitted
+// message, which is not in storage yet. Reads only move forward, so a message that they pass is never found.
 func (d *delayedLane) end(now int64) uint64 {
 	end := uint64(now) + 1
 	for _, p := range d.pending {

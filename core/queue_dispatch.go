@@ -91,7 +91,8 @@ func (dp *dispatcher) restore(r Ref, ms MessageState, now int64) {
 	dp.lanes.leases.schedule(i, ms.VisibleAt)
 }
 
-// adopt rebuilds a lease that is not in memory when a client presents its receipt. It marks the message as ready.
+// adopt is called when a client presents a receipt whose lease is not in memory. It rebuilds the lease, marks the
+// message as ready and returns the lease's index.
 //
 // If recorded is true, the receive counts come from the delivery record st. Otherwise they come from the receipt.
 func (dp *dispatcher) adopt(r *Receipt, l *lane, rec []byte, st MessageState, recorded bool) int32 {
@@ -183,7 +184,8 @@ func (dp *dispatcher) schedule(l *lane) {
 	}
 }
 
-// reschedule schedules a lane again, or frees it if it became empty while it was delayed or being read.
+// reschedule is called when a lane's delay or storage read ends. It puts the lane back in line for delivery, or frees
+// the lane if it has become empty in the meantime.
 func (dp *dispatcher) reschedule(l *lane) {
 	dp.schedule(l)
 	dp.dropIfEmpty(l)
@@ -221,11 +223,12 @@ func (dp *dispatcher) skipBlocked() {
 	}
 }
 
-// sweepRing removes lanes with nothing to deliver from the round-robin rings. To spread the cost, it does nothing until
-// about half of the lanes may be empty.
+// sweepRing removes lanes with nothing to deliver from the round-robin rings.
 //
-// An ordinary receive removes empty lanes as it reaches them. A receive with a selector or sticky groups bypasses the
-// main ring, so without sweepRing empty lanes would pile up there.
+// An ordinary receive removes empty lanes as it reaches them. But receives with a selector or sticky groups bypass the
+// main ring, so empty lanes would pile up there.
+//
+// To limit its cost, sweepRing does nothing until about half of the lanes may be empty.
 func (dp *dispatcher) sweepRing() {
 	const minSweep = 64
 	if dp.emptied++; dp.emptied < minSweep+max(len(dp.lanes.ring), dp.sticky.scheduledLanes())/2 {
@@ -244,8 +247,8 @@ func (dp *dispatcher) sweepRing() {
 	}
 }
 
-// blockGroups blocks further deliveries from the FIFO groups of the picked messages. It runs after all
-// messages are picked, so that one receive can take several messages from a group.
+// blockGroups stops further deliveries from the FIFO groups of the messages that a receive has chosen. It runs only
+// after the receive has chosen all its messages, so that one receive can take several from the same group.
 func (dp *dispatcher) blockGroups(picks []pick) {
 	if !dp.lanes.fifo() {
 		return
@@ -270,7 +273,7 @@ func (dp *dispatcher) nextDueAt() int64 {
 	return at
 }
 
-// advance activates the delayed messages that are due at the given time and reports whether there were any.
+// advance makes the delayed messages that are now due available to receives. It reports whether there were any.
 func (dp *dispatcher) advance(now int64) bool {
 	found := false
 	if d := dp.lanes.due; d.next != 0 && int64(d.next) <= now {
@@ -302,7 +305,8 @@ func (dp *dispatcher) joinGroups(c *Consumer) {
 	dp.sticky.join(c)
 }
 
-// leaveGroups unregisters a consumer from sticky message groups. It discards dp.sticky when none remain.
+// leaveGroups unregisters a consumer of sticky message groups. When the last such consumer leaves, it discards
+// dp.sticky.
 func (dp *dispatcher) leaveGroups(c *Consumer) {
 	g := dp.sticky
 	if g == nil || !g.leave(c) {

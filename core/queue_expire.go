@@ -6,7 +6,7 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// sweepInterval is how often queues are checked for retention and eviction.
+// sweepInterval is how often the engine looks for expired messages to remove and idle queues to unload.
 const sweepInterval = time.Minute
 
 // evictAfter is the number of eviction passes (Engine.sweep or Engine.trim) after which an unused queue is
@@ -16,17 +16,17 @@ const evictAfter = 2
 // minCatalogLimit is how many queues may be loaded before idle ones are unloaded without waiting for the next sweep.
 const minCatalogLimit = 16 << 10
 
-// An expiry scan visits every lane of a queue, so on-demand scans are rate limited. They are at least expirePause
-// apart. Larger queues wait longer: one more expirePause per 1000 lanes (expireLanes).
+// These constants set the minimum pause between on-demand expiry scans of a queue. A scan visits every lane, so the
+// pause grows with the queue: one second, plus another second per 1000 lanes.
 const (
 	expirePause = time.Second
 	expireLanes = 1000
 )
 
-// dropBatch limits the messages expired or trimmed per commit.
+// dropBatch is the most messages that one commit removes because they have expired or their queue is over its limits.
 const dropBatch = 512
 
-// sweep runs periodic expiry and eviction until the engine stops.
+// sweep periodically removes expired messages and unloads idle queues. It runs until the engine stops.
 func (e *Engine) sweep() {
 	t := time.NewTicker(sweepInterval)
 	defer t.Stop()
@@ -48,8 +48,10 @@ func (e *Engine) sweep() {
 
 // sweepOnce calls sweepQueue for every stored queue.
 //
-// The heads map holds the enqueue time of each queue's oldest message, as found by the previous sweep. A queue need not
-// be loaded if that message cannot have expired yet. The result is the map to pass to the next sweep.
+// The heads map holds the enqueue time of each queue's oldest message, as found by the previous sweep. If that message
+// is too recent to have expired, the sweep avoids loading the queue.
+//
+// sweepOnce returns the heads map for the next sweep.
 func (e *Engine) sweepOnce(heads map[QID]int64) map[QID]int64 {
 	const pageNames = 1000
 	type named struct {
@@ -118,8 +120,9 @@ func (e *Engine) mayHaveExpired(qid QID, head int64) bool {
 	return err == nil && (rec.Config.ExpiredToDLQ || rec.Config.pastRetention(max(st.OldestAt, head), e.clock.Now()))
 }
 
-// evict unloads the queue if it is idle. Callers that still hold q then get errEvicted. The result is the enqueue time
-// of the oldest message as of the last sweep, or 0 if unknown.
+// evict unloads the queue if it is idle. Callers that still have a pointer to q then get errEvicted.
+//
+// It returns the enqueue time of the oldest message as of the last sweep, or 0 if that is unknown.
 func (q *queue) evict() int64 {
 	e := q.engine
 	q.mu.Lock()
@@ -183,8 +186,8 @@ func (q *queue) expiredQueue() *queue {
 	return q.engine.deadLetterQueue(q)
 }
 
-// scheduleExpiryLocked requests an expiry scan no later than the given time. A time of 0 does nothing. The caller arms
-// the timer.
+// scheduleExpiryLocked requests a scan for expired messages at or before the given time. A time of 0 does nothing. The
+// caller must then call armLocked to set the timer.
 func (q *queue) scheduleExpiryLocked(at int64) { q.expiryScanAt = earliest(q.expiryScanAt, at) }
 
 // scheduleExpiryNowLocked requests an immediate expiry scan if the queue dead-letters expired messages.
@@ -227,7 +230,8 @@ func (q *queue) expireBatch(setAside bool) ([]Seq, error) {
 	return seqs, err
 }
 
-// expireHeadsLocked takes expired messages from all lanes. It also returns the earliest remaining enqueue time.
+// expireHeadsLocked takes the expired messages from the front of every lane. It also returns the enqueue time of the
+// oldest message left at the front of a lane, or 0 if that is unknown.
 func (q *queue) expireHeadsLocked(now int64) (picks []pick, oldest int64, err error) {
 	for _, l := range q.lanes.all() {
 		var head int64
@@ -249,7 +253,7 @@ func (q *queue) expireLaneLocked(l *lane, now int64, picks *[]pick) (int64, erro
 			return 0, nil
 		case needPage:
 			if len(*picks) > 0 {
-				return 0, nil // a read would release the queue lock, so write the current picks first
+				return 0, nil // a read would release the queue lock, so first write the messages taken so far
 			}
 			if err := q.pager.fetch(l); err != nil {
 				return 0, err
@@ -310,8 +314,8 @@ func (q *queue) expireDueLocked(now int64, picks *[]pick) error {
 
 // dropExpired drops or dead-letters messages that a receive leased and then found to be expired.
 func (q *queue) dropExpired(seqs []Seq) {
-	// In a FIFO queue, an expired message blocks its group until the deletion is durable. The caller is about to retry
-	// its receive, so wait for the commit.
+	// Wait for the deletions to commit before returning. In a FIFO queue, an expired message blocks its group until
+	// then, and the caller is about to retry its receive.
 	if q.config().Kind == KindFIFO {
 		defer q.engine.seq.flush()
 	}
@@ -346,7 +350,7 @@ func (q *queue) dropLeased(seqs []Seq, setAside bool) error {
 		q.markDeletingLocked(i)
 		if setAside {
 			le.status = leaseDead
-			le.receives-- // undo the count, because no consumer saw the message
+			le.receives-- // do not count this as a receive, because no consumer saw the message
 			continue
 		}
 		picks = append(picks, pick{ref: le.ref(q.journal.qid), index: i, drop: true})
@@ -422,13 +426,14 @@ func (q *queue) trimBatch() bool {
 	return false
 }
 
-// needsTrimLocked reports whether OverflowDropOldest must drop a message. It evaluates the queue as if n were added to
-// its message count and size to its byte count.
+// needsTrimLocked reports whether a queue with OverflowDropOldest must drop a message. Before comparing with the
+// limits, it adds n to the message count and size to the byte count.
 //
-// In-flight messages cannot be dropped. If they used up a limit, every new message would be dropped on arrival. Each
-// limit avoids this in its own way:
-//   - MaxMessages does not count in-flight messages.
-//   - MaxBytes counts them, as their size is not tracked separately, but it never drops the last waiting message.
+// In-flight messages cannot be dropped. If they alone filled the queue, every new message would be dropped on arrival.
+// Two rules prevent that:
+//   - In-flight messages do not count toward MaxMessages.
+//   - They do count toward MaxBytes, because their size is not tracked separately. However, the last waiting
+//     message is never dropped to meet that limit.
 func (q *queue) needsTrimLocked(n, size int64) bool {
 	c := &q.rec.Config
 	waiting := q.journal.state.Messages - q.leases.held() + n

@@ -37,8 +37,8 @@ func (j *journal) stored() bool { return j.lanes.cfg.Kind != KindMemory }
 // their record is never written.
 const recordDeferMS = 100
 
-// watermarkStep is a margin in sequence numbers. When a delivery raises QueueState.Watermark, it sets the watermark
-// this far past the delivered message, so that the next deliveries need not raise it again.
+// watermarkStep is how many sequence numbers past a delivered message QueueState.Watermark is set. The margin lets the
+// next deliveries proceed without writing a new watermark.
 const watermarkStep = 4096
 
 // deferredRecord identifies a lease whose delivery record has not been written yet.
@@ -76,7 +76,7 @@ func (j *journal) touchLane(batch *commitBatch, l *lane) {
 	batch.lanes[l.deltaIndex].state = laneState{Cursor: l.storedCursor(), Count: l.count}
 }
 
-// edit appends e to batch, except for memory queues.
+// edit appends e to the batch. It does nothing for a memory queue.
 func (j *journal) edit(batch *commitBatch, e change.Edit) {
 	if j.stored() {
 		batch.put(e)
@@ -135,7 +135,7 @@ func (j *journal) putDrop(batch *commitBatch, le *lease) {
 	j.deletions++
 }
 
-// snapshot records the queue's current state in the batch.
+// snapshot copies the queue's current counters and cursors into the batch.
 func (j *journal) snapshot(batch *commitBatch) {
 	delta := j.delta(batch)
 	j.state.DueCursor, j.state.DueSeq, j.state.Delayed = j.lanes.due.cursor.due, j.lanes.due.cursor.seq, j.lanes.due.count
@@ -146,19 +146,21 @@ func (j *journal) snapshot(batch *commitBatch) {
 	}
 	delta.state = j.state
 	if delta.stateEdit == 0 && j.stored() {
-		// Reserve a slot in the batch for the queue state; commitBatch.seal fills it in later. Storage inserts keys
-		// faster in sorted order, and this key sorts right after the queue's messages.
+		// Add an empty edit for the queue state, which commitBatch.seal fills in later.
+		//
+		// Adding it now puts it right after the queue's messages, which is also where its key sorts. Storage inserts
+		// keys faster when they arrive in sorted order.
 		batch.change.Edits = append(batch.change.Edits, change.Edit{Kind: change.EditPutQueueState, Ref: Ref{QID: j.qid}})
 		delta.stateEdit = len(batch.change.Edits)
 	}
 	j.lastBatch = batch.n
 }
 
-// advanceOldState raises QueueState.OldState. When the queue loads, it reads delivery records starting at that sequence
-// number.
+// advanceOldState raises QueueState.OldState, the sequence number from which delivery records are read when the queue
+// loads.
 //
-// Finding the new value takes a scan of all leases. To spread that cost, the scan runs only after enough messages have
-// been deleted.
+// Finding the new value requires a scan of all leases. To limit that cost, the scan runs only after enough messages
+// have been deleted.
 func (j *journal) advanceOldState() {
 	if j.lanes.tail.spill != 0 {
 		return
@@ -193,8 +195,9 @@ func (j *journal) deferRecord(le *lease, now int64) {
 	if le.recorded {
 		return
 	}
-	// Insert the message in sorted order, because selectors lease messages out of order. It may already be in the list
-	// if it was requeued before its delivery record was written.
+	// Keep the list sorted. Appending is not enough, because a receive with a selector can lease messages out of order.
+	//
+	// The message may already be in the list, if it was requeued before its delivery record was written.
 	if i, ok := slices.BinarySearch(le.lane.unrecorded, le.seq); !ok {
 		le.lane.unrecorded = slices.Insert(le.lane.unrecorded, i, le.seq)
 	}
@@ -229,10 +232,12 @@ func (j *journal) flushDeferred(seq *sequencer, now int64) {
 	j.deferred = slices.Delete(j.deferred, 0, n)
 }
 
-// raiseWatermark keeps QueueState.Watermark above every message that is delivered without a delivery record. A crash
-// leaves no other trace of those deliveries, so messages below the watermark are then flagged as possibly redelivered.
+// raiseWatermark keeps QueueState.Watermark above the Seq of every message delivered without a delivery record.
 //
-// It returns true if the delivery must wait until the new watermark is durable. That happens only for session leases.
+// The watermark is the only stored trace of those deliveries. After a crash, every message below it is flagged as
+// possibly redelivered.
+//
+// The result is true if the delivery must wait until the new watermark is durable. Only session leases ever wait.
 func (j *journal) raiseWatermark(batch *commitBatch, picks []pick, session bool, durable uint64) bool {
 	if !j.stored() {
 		return false
@@ -246,8 +251,10 @@ func (j *journal) raiseWatermark(batch *commitBatch, picks []pick, session bool,
 	return session && j.watermarkBatch > durable
 }
 
-// endIncarnation marks the queue's current key space for background deletion, as part of a purge or queue deletion.
-// Lane updates already in the batch are still written, because the reaper uses them to find the messages.
+// endIncarnation is called when the queue is purged or deleted. It marks the data under the queue's current QID for the
+// reaper to delete.
+//
+// Any lane records that the batch has updated are still written, because the reaper uses them to find the messages.
 func (j *journal) endIncarnation(batch *commitBatch) {
 	j.delta(batch).dropped = true
 	batch.put(change.Edit{Kind: change.EditDropQueue, Ref: Ref{QID: j.qid}})

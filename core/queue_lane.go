@@ -66,8 +66,8 @@ type lane struct {
 
 // storedCursor returns the position from which to read the lane after a restart.
 //
-// A restart finds a message before that position only if it has a delivery record. The position must therefore not pass
-// a leased message whose record has not been written yet.
+// After a restart, the broker finds earlier messages only through their delivery records. So the position stops at the
+// first leased message whose record has not been written yet.
 func (l *lane) storedCursor() Seq {
 	if len(l.unrecorded) > 0 {
 		return min(l.unrecorded[0], l.pos)
@@ -140,7 +140,8 @@ func (w *window) at(p position) *entry {
 	return &live[i]
 }
 
-// countUpTo returns the number of entries up to and including s, even those whose message was already taken.
+// countUpTo returns the number of entries with a sequence number of at most s. It includes entries whose message has
+// already been taken.
 func (w *window) countUpTo(s Seq) int {
 	n, _ := slices.BinarySearchFunc(w.buf[w.head:], s+1, func(e entry, s Seq) int { return cmp.Compare(e.seq, s) })
 	return n
@@ -158,10 +159,10 @@ func (w *window) remove(p position) {
 // startsWithHole reports whether the message of the first entry was already taken out of order.
 func (w *window) startsWithHole() bool { return w.len() > 0 && w.front().rec == nil }
 
-// trim removes already taken messages from the front of the window and advances the cursor past them.
+// trim removes already taken messages from the front of the window and advances l.pos past them.
 //
-// This cannot lose a message in a restart. A taken message either has a delivery record or is listed in l.unrecorded,
-// which holds back the stored cursor.
+// Those messages can still be found after a restart. Each one either has a delivery record or is listed in
+// l.unrecorded. The cursor that is written to storage never moves past a message in that list.
 func (l *lane) trim() {
 	for l.win.startsWithHole() {
 		l.pos = max(l.pos, l.win.pop().seq+1)
@@ -173,7 +174,7 @@ func (w *window) reset() {
 	*w = window{budget: w.budget}
 }
 
-// add appends a new message to the lane. It may cache the message's record only if keep is true.
+// add appends a new message to the lane. The keep flag allows it to cache rec, the encoded message.
 func (l *lane) add(s Seq, rec []byte, keep bool) {
 	prior := l.newest
 	l.newest = s
@@ -221,7 +222,7 @@ func (l *lane) mergePage(page []entry, end Seq, more bool, known func(Seq) bool)
 	l.atTail = true
 }
 
-// block holds back the messages after message s in a FIFO lane until unblock is called.
+// block stops a FIFO lane from delivering the messages that follow message s, until unblock is called.
 func (l *lane) block(s Seq) {
 	i, ok := slices.BinarySearch(l.inFlight, s)
 	if !ok {

@@ -27,7 +27,7 @@ type laneSet struct {
 	closed         bool                 // the queue was deleted or evicted
 }
 
-// queueTimer lets components schedule work on their queue's timer.
+// queueTimer is the interface through which the parts of a queue, such as its laneSet, set the queue's timer.
 type queueTimer interface {
 	armLocked()
 	scheduleExpiryNowLocked()
@@ -190,8 +190,10 @@ func (ls *laneSet) estimateReady() int {
 	return n
 }
 
-// nextInLane returns the lane's oldest ready message. That is usually a requeued message, if there is one. However, a
-// selector can take messages out of order, so a message that was never received may be older.
+// nextInLane returns the lane's oldest ready message, whether it was requeued or has never been received.
+//
+// Requeued messages are usually the oldest, but not always, because a receive with a selector can take messages out of
+// order.
 func (ls *laneSet) nextInLane(l *lane) (candidate, findResult) {
 	le := ls.leases.firstReturned(l)
 	switch {
@@ -262,8 +264,8 @@ func (ls *laneSet) firstByPriority() {
 	}
 }
 
-// blocked reports whether a FIFO lane must wait for an earlier in-flight message or for the queue's delay. It
-// schedules a wakeup for the end of the delay.
+// blocked reports whether a FIFO lane must wait, either for an earlier in-flight message or for the queue's delay to
+// end. In the second case, it also schedules a wakeup for that time.
 func (ls *laneSet) blocked(l *lane, c *candidate, now int64) bool {
 	if !ls.fifo() {
 		return false
@@ -335,8 +337,10 @@ func (ls *laneSet) takeAt(c *candidate, p position) {
 	}
 }
 
-// unreturn decrements the count of requeued messages in lane l, or in the delayed lane if l is nil. The
-// message's heap entry stays behind and is skipped when it reaches the top.
+// unreturn is called when a returned message stops waiting for redelivery. It decrements numReturned in lane l, or in
+// the delayed lane if l is nil.
+//
+// The message's entry stays in the lane's heap, and is skipped when it reaches the top.
 func (ls *laneSet) unreturn(l *lane) {
 	if l != nil {
 		l.numReturned--

@@ -51,7 +51,7 @@ type lease struct {
 // needs a regular delete, because Pebble's cheaper SingleDelete is safe only for a key written exactly once.
 const setsMany = 2
 
-// setRecordInfo sets size and segment from the message record.
+// setRecordInfo copies the message's size and body segment ID from the encoded message rec into the lease.
 func (l *lease) setRecordInfo(rec []byte) {
 	l.size, l.segment = int32(message.CountedBytes(rec)), 0
 	if ref := message.RecordRef(rec); ref != nil {
@@ -74,8 +74,8 @@ func (l *lease) state() MessageState { return l.stateAt(l.deadline) }
 
 func (l *lease) ref(qid QID) Ref { return Ref{QID: qid, Place: l.place, Seq: l.seq} }
 
-// held reports whether the lease is in flight at the given time. It checks the deadline too, because the
-// status may be updated up to one timer tick late.
+// held reports whether a consumer still holds the lease at the given time. The status alone is not enough, because it
+// may still be leaseInFlight for up to one timer tick after the deadline.
 func (l *lease) held(now int64) bool {
 	return l.status == leaseInFlight && (l.deadline == 0 || now < l.deadline)
 }
@@ -116,7 +116,8 @@ func (t *leaseTable) find(s Seq) (int32, *lease) {
 	return -1, nil
 }
 
-// add returns a new entry for s. It invalidates existing pointers into the slab.
+// add creates a lease for message s and returns its index and a pointer to it. It may reallocate t.slab, which
+// invalidates all earlier pointers to leases.
 func (t *leaseTable) add(s Seq) (int32, *lease) {
 	i := t.free
 	if i >= 0 {
@@ -170,7 +171,7 @@ func (t *leaseTable) schedule(i int32, deadline int64) {
 	b.n++
 }
 
-// unschedule clears the deadline of entry i. Empty buckets are removed later, by leaseTable.due.
+// unschedule removes lease i from its deadline bucket. If that empties the bucket, leaseTable.due deletes it later.
 func (t *leaseTable) unschedule(i int32) {
 	l := &t.slab[i]
 	b := l.bucket
@@ -239,8 +240,8 @@ func (t *leaseTable) hold(le *lease, status leaseStatus) {
 	}
 }
 
-// unhold removes a lease from the in-flight or hidden count, and reports whether it was in either state. The
-// caller sets the new status.
+// unhold stops counting a lease as in flight or hidden. It returns false if the lease has any other status. The caller
+// must then update le.status.
 func (t *leaseTable) unhold(le *lease) bool {
 	switch le.status {
 	case leaseInFlight:
@@ -270,9 +271,10 @@ func (t *leaseTable) firstReturned(l *lane) *lease {
 	return nil
 }
 
-// pushReturned adds s to h, a heap of requeued messages that has n valid entries. Its other entries are stale: their
-// messages have been leased again or deleted. pushReturned removes the stale entries once they make up most of the
-// heap.
+// pushReturned adds s to h, a heap of returned messages.
+//
+// An entry stays in the heap even after its message is leased again or deleted. The n argument counts the entries that
+// are still valid. Once most entries are stale, pushReturned removes the stale ones.
 func (t *leaseTable) pushReturned(h *minHeap[Seq], s Seq, n int) {
 	h.push(s, cmp.Less)
 	const maxStale = 256

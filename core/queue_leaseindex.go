@@ -7,8 +7,9 @@ const leaseRun = 8
 
 // leaseIndex finds a message's slot in leaseTable.slab by its sequence number.
 //
-// Consecutive messages are usually received and deleted together, so their entries share a block. Looking them all up
-// then costs one CPU cache miss, not one per message.
+// It stores its entries in small arrays, called blocks, that each cover a range of sequence numbers. Consecutive
+// messages are usually received and deleted together, so their lookups cost one CPU cache miss per block instead of one
+// per message.
 type leaseIndex struct {
 	runs map[Seq]int32     // maps seq/leaseRun to the index of a block in the slice below
 	all  [][leaseRun]int32 // blocks; each entry is a slab index plus 1, or 0 if there is no lease

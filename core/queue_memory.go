@@ -18,8 +18,10 @@ const (
 	guaranteedMemoryBytes = 64 << 10  // each queue may use this much even beyond maxMemoryBytes, so that none is starved
 )
 
-// memoryBuffer enforces the limits of a memory queue and holds its leased messages, which cannot be reread from
-// storage. Messages that were never received are kept separately, in the queue's message cache (lane.win).
+// memoryBuffer enforces the limits of a memory queue. It also holds the queue's leased messages, because there is no
+// stored copy to read for a redelivery.
+//
+// Messages that have never been received are kept in lane.win instead.
 type memoryBuffer struct {
 	bytes      *atomic.Int64 // total size of all memory queues of the node
 	owner      *Owner
@@ -66,7 +68,7 @@ func (m *memoryBuffer) makeRoom(cfg *QueueConfig, st *QueueState, tail *lane, si
 	return true
 }
 
-// addLeased retains the record of a message that was taken from the window.
+// addLeased keeps an encoded message in memory while it is leased and is therefore no longer in the lane's window.
 func (m *memoryBuffer) addLeased(e *entry) {
 	m.leased[e.seq] = e.rec
 	m.bytes.Add(int64(len(e.rec)))
@@ -77,8 +79,9 @@ func (m *memoryBuffer) dropLeased(s Seq) {
 	delete(m.leased, s)
 }
 
-// peek visits the leased messages, and then the never-received messages in w. It skips sequence numbers < from. In w,
-// it also skips sequence numbers > last.
+// peek visits the messages of a memory queue, in two passes:
+//   - the leased messages with seq >= from
+//   - the messages in w, which have never been received, with from <= seq <= last
 func (m *memoryBuffer) peek(w *window, from, last Seq, visit func(s Seq, rec []byte) bool) {
 	for _, s := range slices.Sorted(maps.Keys(m.leased)) {
 		if s >= from && !visit(s, m.leased[s]) {

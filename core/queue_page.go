@@ -76,10 +76,11 @@ func (pg *pager) readMore(c *candidate) error {
 	return pg.fetch(c.l)
 }
 
-// readAhead loads the next lanes in round-robin order until they can supply the given number of messages.
+// readAhead reads messages from storage for the lanes whose turns come next. It stops once those lanes hold the
+// requested number of messages in memory.
 //
-// A receive stops reading storage as soon as it has one message. Without readAhead, it would return messages from only
-// one lane.
+// This lets one receive return messages from several lanes. The receive itself stops reading storage as soon as it has
+// one message.
 func (pg *pager) readAhead(limit int, to *Consumer) error {
 	ring := func() []*lane {
 		switch {
@@ -171,7 +172,7 @@ func (pg *pager) fetchReturned(l *lane) error {
 	if err != nil || !pg.lanes.contains(l) || l.spill != from {
 		return err
 	}
-	// A partial page means that every lease has been read. After a full page, continue from its end next time.
+	// If the page is not full, all spilled leases have been read. Otherwise the next read continues after this page.
 	l.spill = 0
 	if len(page) == pageEntries {
 		l.spill = page[len(page)-1].r.Seq + 1
@@ -261,8 +262,10 @@ func (pg *pager) read(le *lease) ([]byte, error) {
 	return rec, nil
 }
 
-// leaseOf returns the lease index for a receipt, or -1 if the message no longer exists. The lease may have been dropped
-// to save memory or lost in a crash. In that case leaseOf rebuilds it if the message is still in storage.
+// leaseOf returns the index of the lease that a receipt refers to, or -1 if the message no longer exists.
+//
+// A stored message may have no lease in memory, because the lease was spilled or was lost in a crash. leaseOf then
+// rebuilds the lease.
 func (pg *pager) leaseOf(r *Receipt, action SettleAction) (int32, error) {
 	if r.Ref.QID != pg.qid {
 		return -1, nil // the queue was purged

@@ -45,7 +45,8 @@ func decodeQueueRecord(b []byte) (*queueRecord, error) {
 	return r, nil
 }
 
-// QueueState holds a queue's counters and cursors. Every Change that touches the queue stores exact values.
+// QueueState holds a queue's counters and cursors. Every Change that modifies the queue also stores its up-to-date
+// QueueState.
 type QueueState struct {
 	Messages  int64 // live messages in any state
 	Bytes     int64
@@ -73,8 +74,8 @@ func (s *QueueState) fields() [queueStateFields]uint64 {
 
 const queueStateFields = 12
 
-// encodeSeqDelta encodes s as its difference from base. Zigzag encoding keeps negative differences small. The result is
-// then increased by 1, which reserves 0 for s == 0.
+// encodeSeqDelta encodes s as its difference from base, using zigzag encoding to keep negative differences small. It
+// adds 1 to the result, so that an encoded 0 can stand for s == 0.
 func encodeSeqDelta(s, base Seq) uint64 {
 	if s == 0 {
 		return 0
@@ -139,7 +140,7 @@ func readQueueState(store Store, qid QID) (QueueState, error) {
 	return decodeQueueState(b)
 }
 
-// laneState is stored for every non-empty group or priority lane.
+// laneState is the stored cursor and message count of a group or priority lane. An empty lane has none.
 type laneState struct {
 	Cursor Seq
 	Count  int64

@@ -17,7 +17,7 @@ import (
 // sourceVersion is the format version of a source record. The record's value contains nothing else.
 const sourceVersion = 1
 
-// sourceRecords is the name prefix of all source records.
+// sourceRecords is the name prefix of the stored records that link a dead-letter queue to the queues that use it.
 const sourceRecords = "source/"
 
 // sourcePrefix returns the prefix of the records that list a dead-letter queue's source queues. Queue names may contain

@@ -33,8 +33,8 @@ type Consumer struct {
 // NewConsumer returns a consumer with no message groups assigned to it.
 func (c *Client) NewConsumer() *Consumer { return &Consumer{} }
 
-// Close makes the consumer's message groups available to other consumers. To keep each group in order, settle or
-// release the consumer's in-flight messages first.
+// Close makes the consumer's message groups available to other consumers. To keep each group in order, first settle the
+// consumer's in-flight messages or release their Owner.
 func (c *Consumer) Close() { c.update(func() { c.closed = true }) }
 
 // Stick enables or disables sticky groups for the consumer. They are enabled initially.
@@ -47,7 +47,8 @@ func (c *Consumer) update(apply func()) {
 	}
 }
 
-// detach runs the callback under c.mu, then clears and returns c.q. The consumer rejoins on its next receive.
+// detach calls apply with c.mu held. It then unlinks the consumer from its queue and returns that queue. The consumer's
+// next receive links it again.
 func (c *Consumer) detach(apply func()) *queue {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -71,7 +72,8 @@ func (q *queue) removeConsumer(c *Consumer) {
 	}
 }
 
-// CloseGroup frees the group of a delivered message, so that its next message may go to another consumer.
+// CloseGroup unassigns the message group of the delivery that r identifies. The group's next message may then go to
+// another consumer.
 func (c *Consumer) CloseGroup(r Receipt) {
 	c.mu.Lock()
 	q := c.q
@@ -88,9 +90,10 @@ func (c *Consumer) CloseGroup(r Receipt) {
 
 // stickyGroups assigns the message groups of a queue to consumers. Each group is a lane.
 //
-// Lanes with a ready message are kept in round-robin lists (rings), so a receive never has to search for one. An
-// assigned lane is in Consumer.ring, and an unassigned lane is in stickyGroups.free. Both also stay in laneSet.ring,
-// which serves receives that have no Consumer.
+// Lanes with a ready message are kept in round-robin lists (rings), so a receive never has to search for one:
+//   - Consumer.ring holds the lanes assigned to that consumer.
+//   - stickyGroups.free holds the unassigned lanes.
+//   - laneSet.ring holds both kinds, for receives that have no Consumer.
 type stickyGroups struct {
 	lanes   *laneSet
 	waiters *waitQueue
@@ -128,7 +131,7 @@ func (g *stickyGroups) join(c *Consumer) {
 	}
 }
 
-// leave removes a consumer, frees its groups, and reports whether it was the last one.
+// leave removes a consumer and unassigns its message groups. It returns true if that was the last consumer.
 func (g *stickyGroups) leave(c *Consumer) (last bool) {
 	if _, in := g.consumers[c]; !in {
 		return false
@@ -157,8 +160,8 @@ func (g *stickyGroups) forget(k *list.Element) {
 	delete(g.idle, k.Value.(idleGroup).place)
 }
 
-// stickyConsumerLocked registers o.Consumer with the queue and returns the consumer. It returns nil if sticky
-// groups do not apply.
+// stickyConsumerLocked registers o.Consumer with the queue, so that message groups can be assigned to it, and returns
+// that consumer. It returns nil if this receive does not use sticky groups.
 func (q *queue) stickyConsumerLocked(o *ReceiveOptions) *Consumer {
 	c := o.Consumer
 	if c == nil || o.Selector != nil || q.rec.Config.Kind != KindStandard {
@@ -176,12 +179,14 @@ func (q *queue) stickyConsumerLocked(o *ReceiveOptions) *Consumer {
 	return c
 }
 
-// share returns how many unassigned groups one receive may claim, to spread them across consumers.
+// share returns how many unassigned message groups one receive may claim. The limit spreads the groups evenly across
+// consumers.
 func (g *stickyGroups) share() int {
 	return (len(g.free) + len(g.consumers) - 1) / len(g.consumers)
 }
 
-// available reports whether c may have a message to receive. If c is nil, assigned groups are ignored.
+// available reports whether c may have a message to receive. If c is nil, it considers only unassigned groups and
+// ungrouped messages.
 func (g *stickyGroups) available(c *Consumer) bool {
 	return c != nil && len(c.ring) > 0 || len(g.free) > 0 || g.lanes.hasUngrouped()
 }
@@ -220,8 +225,8 @@ func (g *stickyGroups) reset() {
 	g.free, g.scheduled = nil, 0
 }
 
-// schedule queues a ready lane for its consumer and wakes that consumer. An unassigned lane is added to g.free instead,
-// and any sticky consumer may be woken for it.
+// schedule adds a ready lane to the ring of the consumer that holds it, and wakes that consumer. If no consumer holds
+// the lane, it goes to g.free, and any sticky consumer may be woken to take it.
 func (g *stickyGroups) schedule(l *lane) {
 	if g == nil || l == g.lanes.tail || l.inStickyRing || !g.lanes.ready(l) {
 		return

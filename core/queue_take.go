@@ -159,9 +159,9 @@ func (q *queue) maybeDeliveredLocked(s Seq) bool { return s < q.redeliverBelow }
 
 // reserveDeadLetterLocked sets lease i aside, so that no receive takes the message before it is dead-lettered.
 //
-// The lane's stored cursor may pass the message before the dead-lettering is committed. After a crash at that point,
-// the message can be found only through its delivery record. If it has no such record, an entry is therefore appended
-// to the picks slice to have one written.
+// If the message has no delivery record, it appends an entry to picks so that one is written. The record is needed
+// because the lane's stored cursor may pass the message before the message reaches the dead-letter queue. After a crash
+// at that point, only the delivery record leads to the message.
 func (q *queue) reserveDeadLetterLocked(i int32, now int64, picks *[]pick) Seq {
 	le := &q.leases.slab[i]
 	le.status = leaseDead

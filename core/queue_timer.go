@@ -34,7 +34,8 @@ func (q *queue) tick() {
 	}
 	now := q.engine.clock.Now()
 	freed := 0
-	// Requeue messages whose lease has expired. This needs no write, because the stored deadline has passed too.
+	// Requeue messages whose lease has expired. Nothing is written to storage, because the deadline in a stored lease
+	// already shows that it has expired.
 	for i := q.leases.expire(now); i >= 0; i = q.leases.expire(now) {
 		if q.leases.unhold(&q.leases.slab[i]) {
 			q.returnLeaseLocked(i)
@@ -62,9 +63,11 @@ func (q *queue) returnLeaseLocked(i int32) {
 	le := &q.leases.slab[i]
 	le.owner = nil
 	l := le.lane
-	// Drop the lease from memory only if its delivery record is durable. Even then, keep it in two cases:
-	//   - A page read is in progress. It may miss the delivery record.
-	//   - The lane's cursor has not passed the message. The message would be read back as new.
+	// If the lane has too many returned messages, drop this lease from memory and read it back from storage later. That
+	// is safe only if all of these hold:
+	//   - The lease's delivery record is durable.
+	//   - No page is being read. Such a read could miss the delivery record.
+	//   - The lane's cursor has passed the message. Otherwise the message would be read back as new.
 	if l != nil && q.memory == nil && int64(l.numReturned) >= q.lanes.budget.returnedMax.Load() && !l.paging &&
 		le.seq < l.pos && le.recorded && le.batch <= q.engine.seq.durableBatch() {
 		l.spillAt(le.seq)

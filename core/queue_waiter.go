@@ -16,19 +16,19 @@ type wakeups struct {
 	parkedAt uint64 // counter that numbers waiters in arrival order
 	waiters  int    // signaled waiters that have not run yet
 	reserved int    // messages reserved for those waiters
-	// expected estimates how many receivers will soon ask for more messages. dispatcher.fairShare leaves a share for
-	// each of them. It starts as the number of waiters at the last wakeup.
+	// expected estimates how many receivers will soon ask for more messages, so that dispatcher.fairShare can leave
+	// some for each. The estimate starts as the number of receivers that were waiting at the last wakeup.
 	expected int
 	// skipped is set if a waiter could have taken a message but was not woken, because the message was meant for
 	// another waiter. The skipped waiter is woken if messages remain after all woken waiters have run.
 	skipped     bool
 	virtualTime uint64 // fair queuing clock; see waitQueue.assign
 
-	// A waiter with a selector may match only a few messages, which a waiter without one could take first. Waiters
-	// without a selector are therefore woken only after the woken waiters with one have run.
+	// Waiters with a selector go first. They may match only a few messages, and an ordinary waiter could take those
+	// away. So ordinary waiters are not woken until every woken waiter with a selector has run.
 	withSelector   int // number of woken waiters with a selector that have not run yet
-	deferred       int // number of ready messages whose wakeup is postponed
-	deferredGroups int // number of unassigned sticky groups whose wakeup is postponed
+	deferred       int // ready messages for which waiters without a selector must still be woken
+	deferredGroups int // the same, for unassigned sticky groups
 }
 
 // waiter is a receive that is waiting for messages. All fields except ch are guarded by the queue lock.
@@ -69,7 +69,8 @@ func (w *waiterList) remove(x *waiter) {
 	w.n--
 }
 
-// setConsumerWaiter updates Consumer.waiter if the receive has a consumer.
+// setConsumerWaiter tells the receive's Consumer, if it has one, which waiter is waiting on its behalf. A nil argument
+// means none.
 func (w *waiter) setConsumerWaiter(parked *waiter) {
 	if c := w.options.Consumer; c != nil {
 		c.waiter = parked
@@ -108,9 +109,10 @@ func (wq *waitQueue) parkAgain(w *waiterList, x *waiter) {
 	w.n++
 }
 
-// signal wakes waiters to receive n messages. It takes them from lists a and b, oldest first; b may be nil.
+// signal wakes waiters from lists a and b, oldest first, to receive n messages. List b may be nil.
 //
-// The messages are divided equally. The division also counts waiters that were woken earlier and have not run yet.
+// Each waiter gets an equal share of the messages. Waiters that were woken earlier but have not run yet are included
+// when the share is computed.
 func (wq *waitQueue) signal(n int, a, b *waiterList) {
 	waiting := a.n
 	if b != nil {
@@ -158,7 +160,7 @@ func (wq *waitQueue) signalAll(list *waiterList) {
 	}
 }
 
-// signalSticky wakes sticky consumers for n unassigned groups.
+// signalSticky wakes sticky consumers so that they can claim n message groups that have no consumer yet.
 func (wq *waitQueue) signalSticky(n int) {
 	if wq.wakeups.withSelector > 0 {
 		wq.wakeups.deferredGroups += n
@@ -167,12 +169,13 @@ func (wq *waitQueue) signalSticky(n int) {
 	}
 }
 
-// assign decides who gets a message from lane l when it matches the selectors of the given cursors. It returns the
-// cursor whose waiters get the message, or nil to leave it to the waiters without a selector.
+// assign decides which waiters get a message from lane l. The cursors argument lists the selectors that match the
+// message. assign returns the cursor whose waiters get it, or nil if the waiters without a selector do.
 //
-// It uses weighted fair queuing. Each waiter list has a counter, called its virtual time. The list with the lowest
-// counter gets the message, and its counter goes up. The increase is smaller for a list with more waiters, so every
-// waiter gets a similar share.
+// The choice uses weighted fair queuing:
+//   - Each waiter list has a counter, called its virtual time.
+//   - The list with the lowest counter gets the message, and its counter goes up.
+//   - The increase is smaller for a list with more waiters, so every waiter gets a similar share.
 func (wq *waitQueue) assign(cursors []*selectorCursor, l *lane) *selectorCursor {
 	if len(cursors) == 0 {
 		return nil
@@ -203,8 +206,8 @@ func (wq *waitQueue) assign(cursors []*selectorCursor, l *lane) *selectorCursor 
 	return chosen
 }
 
-// markSkipped is called when a message that matches the given selector cursors is assigned to one receiver. It flags
-// the cursors that were passed over. If that receiver does not take the message, wakeSkipped wakes their waiters.
+// markSkipped is called when a message has been assigned to one receiver. It flags the other cursors whose selectors
+// match the message. If that receiver does not take the message, wakeSkipped wakes the waiters of the flagged cursors.
 func (wq *waitQueue) markSkipped(cursors []*selectorCursor, except *selectorCursor) {
 	for _, v := range cursors {
 		if v != except && v.waiters.n > 0 {
@@ -238,8 +241,8 @@ func (dp *dispatcher) parked() int {
 	return n
 }
 
-// wake wakes waiters to receive n messages. It skips waiters with a selector, which selectorSet wakes on a
-// match.
+// wake wakes enough waiters to receive n messages. It skips waiters that have a selector; selectorSet wakes those when
+// a message matches.
 func (dp *dispatcher) wake(n int) {
 	if dp.lanes.fifo() {
 		n = min(n, len(dp.lanes.ring)) // one receiver per FIFO group
@@ -256,7 +259,8 @@ func (dp *dispatcher) wake(n int) {
 	dp.wakeSkipped()
 }
 
-// wakeList wakes waiters in the given list, and in lists that compete with it, to receive n messages.
+// wakeList wakes enough waiters to receive n messages. It chooses them from the given list and from other lists whose
+// waiters could take the same messages.
 func (dp *dispatcher) wakeList(list *waiterList, n int) {
 	switch {
 	case list == &dp.waiters.plain:
@@ -300,7 +304,7 @@ func (dp *dispatcher) wakeSkipped() {
 func (dp *dispatcher) wakeNext(o *ReceiveOptions, to *Consumer, w *waiter) {
 	list, available := dp.waitersOf(o, to)
 	if g := dp.sticky; g != nil && list == &dp.waiters.sticky {
-		available = g.available(nil) // ignore assigned groups, which other consumers cannot take
+		available = g.available(nil) // ignore groups that already have a consumer, since no other may take them
 	}
 	if available && list.n > 0 {
 		if dp.unreserved() > 0 {
@@ -321,16 +325,18 @@ func (dp *dispatcher) wakeAll() {
 	}
 }
 
-// forwardIfMoved prevents a lost wakeup. Consumer.Stick and Consumer.Close can move a waiter to another list after it
-// was woken for a message. That waiter might no longer take the message, so forwardIfMoved wakes another waiter in the
-// old list.
+// forwardIfMoved wakes another waiter in w's old list if w has changed lists since it was woken.
+//
+// Consumer.Stick and Consumer.Close can cause such a change. Waiter w might then leave the message that it was woken
+// for, and no other waiter would know about that message.
 func (dp *dispatcher) forwardIfMoved(w *waiter, list *waiterList) {
 	if w != nil && w.woken && w.list != list {
 		dp.wakeList(w.list, 1)
 	}
 }
 
-// forward handles a waiter that was woken but will not receive. It wakes other waiters to take its messages.
+// forward is called when w was woken but will not take any messages. It wakes other waiters to take the messages that
+// were reserved for w.
 func (dp *dispatcher) forward(w *waiter) {
 	n := max(1, dp.consumeWakeup(w))
 	list := w.list
@@ -392,8 +398,8 @@ func (dp *dispatcher) fairShare(o *ReceiveOptions, w *waiter) int {
 
 // unreserved estimates how many ready messages are not reserved for a woken waiter.
 //
-// It is called only when a message may be ready. If no waiter is awake to take that message, the result is therefore at
-// least 1.
+// Call it only when a message may be ready. If no waiter is awake, it returns at least 1, because nobody has reserved
+// that message.
 func (dp *dispatcher) unreserved() int {
 	n := dp.lanes.estimateReady() - dp.waiters.wakeups.reserved
 	if dp.waiters.wakeups.waiters == 0 {

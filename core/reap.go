@@ -8,14 +8,15 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// maxPointDeletes is the largest backlog that is removed key by key. A larger backlog needs a range deletion,
-// and storage can sustain only a few range deletions per second.
+// maxPointDeletes is the most messages that the reaper deletes key by key for a purged or deleted queue. For a larger
+// queue, it deletes the whole key range. It avoids that for small queues, because storage can sustain only a few range
+// deletions per second.
 const maxPointDeletes = 1000
 
 // reapRangeInterval is the minimum time between range deletions.
 const reapRangeInterval = 500 * time.Millisecond
 
-// reapRuns limits the ranges of body segments removed per commit.
+// reapRuns is the most range deletions of body segments in one commit. Each deletion covers adjacent segments.
 const reapRuns = 16
 
 // reapShared is the most messages that the reaper removes per commit when the messages have shared bodies.
@@ -51,8 +52,8 @@ func (rp *reaper) batchDurable(batch *commitBatch) {
 
 // start resumes the queue deletions that were pending at shutdown.
 //
-// Storage does not record which queues used shared bodies. If the node has any shared body, start assumes that every
-// one of these queues may use it.
+// Storage does not record which of those queues have messages with shared bodies. So if the node stores any shared
+// bodies at all, start assumes that every one of the queues has some.
 func (rp *reaper) start() error {
 	shared := len(rp.bodies.order) > 0
 	err := rp.store.Reaps(func(q QID) bool {
@@ -140,11 +141,11 @@ func (rp *reaper) reapSegments() (some bool, err error) {
 	return len(runs) > 0, nil
 }
 
-// reapOne removes the data of one deleted or purged queue. It removes the queue's EditPutReap marker in the same
-// commit.
+// reapOne removes the data of one deleted or purged queue. The same commit deletes the stored marker that says the
+// queue still needs reaping (see EditPutReap).
 //
-// A bulk deletion would not decrement the reference counts of shared bodies. Messages with such bodies are therefore
-// removed first, one by one.
+// Messages with shared bodies are removed first, one by one, because a bulk deletion would not decrement the bodies'
+// reference counts.
 func (rp *reaper) reapOne(r reapTask) error {
 	if r.shared {
 		if err := rp.reapSharedOf(r.qid); err != nil {
@@ -195,7 +196,8 @@ func (rp *reaper) reapSharedOf(q QID) error {
 	})
 }
 
-// reapSharedIn iterates with the walk function and removes, in batches, every message that has a shared body.
+// reapSharedIn removes the messages that have a shared body, several per commit. The walk function lists the messages
+// to check.
 func (rp *reaper) reapSharedIn(walk func(after Ref, visit func(r Ref, rec []byte) bool) error) error {
 	type found struct {
 		r       Ref

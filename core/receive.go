@@ -124,8 +124,10 @@ func (q *queue) longPoll(ctx context.Context, o *ReceiveOptions, wait time.Durat
 	}
 }
 
-// await blocks until the waiter is woken. It returns true if the receive must end instead. In that case the
-// waiter has been removed from its list, and w.woken reports whether a wakeup arrived at the same time.
+// await blocks until the waiter is woken, and then returns false.
+//
+// It returns true if the receive must end first, for example because ctx was canceled. The waiter has then been removed
+// from its list, and w.woken reports whether a wakeup arrived at the same time.
 func (q *queue) await(ctx context.Context, w *waiter, timeout <-chan time.Time) (over bool, err error) {
 	select {
 	case <-w.ch:
@@ -241,7 +243,8 @@ func (q *queue) receiveOnce(o *ReceiveOptions, w *waiter, out []Delivery) ([]Del
 	return q.deliver(picks, out), true, nil
 }
 
-// findLocked chooses messages, reading pages until it finds one or the queue is exhausted.
+// findLocked chooses the messages for a receive. If none is in memory, it reads pages from storage until it finds a
+// message or reaches the end of the queue.
 func (q *queue) findLocked(o *ReceiveOptions, w *waiter, dlq *queue, picks []pick) ([]pick, []Seq, error) {
 	for limit := 0; ; {
 		if err := q.usableLocked(); err != nil {
@@ -336,8 +339,10 @@ func (q *queue) deliver(picks []pick, out []Delivery) []Delivery {
 	return out
 }
 
-// stillLeased reports whether p's lease is current. While the receive waited for its commit, the lease may
-// have expired and another consumer may have deleted the message.
+// stillLeased reports whether the receive still holds the lease that it took on message p.
+//
+// The lease may have expired while the receive waited for its commit. Another consumer may then have deleted the
+// message.
 func (q *queue) stillLeased(p *pick) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()

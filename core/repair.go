@@ -43,7 +43,7 @@ type repair struct {
 	err      error // the first commit error
 }
 
-// queueRepair collects what is left of one queue incarnation.
+// queueRepair collects the data that survives under one QID in a damaged store.
 type queueRepair struct {
 	name    string
 	rec     *queueRecord // the queue's configuration record; nil if it was lost
@@ -177,8 +177,8 @@ func (rp *repair) countMessage(r Ref, rec []byte) error {
 	return err
 }
 
-// add counts the next message of a lane. The lane's cursor advances past received messages and stops for good at the
-// first one that was never received.
+// add counts the next message of a lane and rebuilds the lane's cursor. The cursor ends up at the first message that
+// has never been received.
 func (q *queueRepair) add(r Ref, received bool) {
 	q.state.Messages++
 	if received {

@@ -10,14 +10,15 @@ import (
 	"github.com/leasemq/broker/core/access"
 )
 
-// ReservedQueue reports whether name belongs to a frontend's internal queue, such as that of a session. The
-// ACL does not apply to these queues, so a frontend must reject such names from its clients.
+// ReservedQueue reports whether name is reserved for a frontend's internal queues, such as the queue of a session.
+//
+// The ACL does not protect these queues. A frontend must therefore reject any request in which a client names one.
 func (c *Client) ReservedQueue(name string) bool {
 	return slices.ContainsFunc(c.engine.reservedPrefixes, func(p string) bool { return strings.HasPrefix(name, p) })
 }
 
-// reservedTopics is the prefix of temporary reply topics. Any client that knows such a topic may publish to
-// it.
+// reservedTopics is the name prefix of temporary reply topics. Any client that knows the name of such a topic may
+// publish to it.
 const reservedTopics = "$temp/"
 
 // cachedRights caches a client's rights under one version of the ACL.
@@ -61,7 +62,8 @@ func (c *Client) AuthorizeTopic(v access.Verb, filter string) error {
 	return nil
 }
 
-// authorize is like AuthorizeQueue but allows reserved queues, which frontends authorize themselves.
+// authorize is like AuthorizeQueue, but always allows access to a frontend's internal queues (see ReservedQueue). The
+// frontend checks access to those itself.
 func (c *Client) authorize(v access.Verb, name string) error {
 	if c.rights() == nil || c.ReservedQueue(name) {
 		return nil
@@ -121,7 +123,8 @@ func (c *Client) authorizeConfigure(name string, from, to *QueueConfig) error {
 	return err
 }
 
-// coveringFilter returns a topic filter that matches every topic that a Routes.PublishTopic template can produce.
+// coveringFilter converts a Routes.PublishTopic template to a topic filter. The filter matches every topic that the
+// template can produce.
 func coveringFilter(pattern string) string {
 	const any = "\x00"
 	levels, err := expand(pattern, func(string) (string, error) { return any, nil })

@@ -48,13 +48,13 @@ const (
 	AttributeRetain = message.PropertyRetain // true, false, 1 or 0
 )
 
-// Topic expands PublishTopic for m. Errors wrap ErrRoute.
+// Topic returns PublishTopic with its placeholders replaced by m's attribute values. Errors wrap ErrRoute.
 func (r *Routes) Topic(m *Message) (string, error) {
 	p, err := r.publish(m)
 	return p.Topic, err
 }
 
-// publish converts m into a publish to PublishTopic.
+// publish builds the request that forwards m to the topic named by r.PublishTopic.
 func (r *Routes) publish(m *Message) (p TopicPublish, err error) {
 	p.Topic, err = expand(r.PublishTopic, func(name string) (string, error) { return attributeLevel(m, name) })
 	if err == nil && (match.CheckTopic(p.Topic) != nil || strings.HasPrefix(p.Topic, "$") && !strings.HasPrefix(r.PublishTopic, "$")) {
@@ -312,8 +312,8 @@ func (e *Engine) publishRouted(user string, q *queue, msgs []Message, async func
 	return out, done, err
 }
 
-// skipDuplicateCopies finds the messages that a FIFO queue discarded as duplicates. It also discards any copies of them
-// that CopyTo routes made.
+// skipDuplicateCopies extends deduplication to CopyTo routes. If a FIFO queue discarded a message as a duplicate, the
+// copies of that message are discarded too.
 func skipDuplicateCopies(parts []queueOps) {
 	repeated := make(map[int32]bool)
 	each := func(visit func(d *pendingMessage)) {

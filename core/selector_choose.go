@@ -69,7 +69,8 @@ func (ss *selectorSet) nextInOrder(v *selectorCursor, fresh bool) (candidate, fi
 	return tail, f
 }
 
-// nextInRing returns the next match in round-robin order, removing lanes that have none.
+// nextInRing tries the lanes in v.ring in turn and returns the next message that matches v's selector. It removes lanes
+// with no matching message from the ring.
 func (ss *selectorSet) nextInRing(v *selectorCursor, fresh bool) (candidate, findResult) {
 	for i := 0; i < len(v.ring); {
 		if ss.lanes.cfg.Kind == KindPriority {

@@ -15,7 +15,7 @@ const (
 	cursorPageBytes   = 64 << 10
 
 	maxSelectors     = 1024            // selectors in use per queue
-	maxCursorMatches = 4096            // a cursor with more undelivered matches in a lane stops testing new messages
+	maxCursorMatches = 4096            // undelivered matches per lane above which a cursor stops testing new messages
 	cursorActiveMS   = 10 * 1000       // an unused cursor stops evaluating new messages after this time
 	maxLeases        = 2 * MaxInFlight // receives with a selector pause while the queue has this many leases
 	cursorIdleMS     = minuteMS        // an unused cursor is dropped after this time
@@ -36,11 +36,12 @@ type selectorSet struct {
 }
 
 // selectorCursor tracks the messages that match one selector, so that each message is tested only once. The first
-// receive with that selector creates it. A match is not a reservation: any receiver may still take the message.
+// receive with that selector creates the cursor, which then works in two phases:
+//  1. It scans each lane from its oldest message. It tests leased messages too, so that it need not read them
+//     again if they are requeued.
+//  2. It tests new messages as they become durable. A match wakes only the receives that use this selector.
 //
-// The cursor first scans each lane from its oldest message. The scan includes leased messages, so that they need not be
-// read again if they are requeued. After the scan, the cursor tests new messages as they become durable, and a match
-// wakes only the receives that use this selector.
+// A match does not reserve the message. Any receiver may still take it.
 type selectorCursor struct {
 	sel        *selector.Selector
 	env        *message.SelectorEnv // guarded by the queue lock
@@ -73,8 +74,9 @@ type cursorLane struct {
 	poison minHeap[position] // matches received more than poisonThreshold times
 	win    window            // matching records from the last page
 
-	// These fields cache the lane's next message: headSeq is its sequence number, and head is the encoded message. A
-	// FIFO queue leaves head unset and records in headMatches whether the message matches the selector.
+	// These fields cache the lane's next message, whose sequence number is headSeq.
+	//   - A FIFO queue caches only whether the message matches the selector, in headMatches.
+	//   - Other queues cache the encoded message, in head.
 	headSeq     Seq
 	head        []byte
 	headMatches bool
@@ -111,8 +113,8 @@ func (v *selectorCursor) enqueue(cl *cursorLane) {
 	}
 }
 
-// leaveRing removes lane i from the cursor's round-robin list. It also frees the cursorLane if that has no matches,
-// nothing cached and nothing left to scan.
+// leaveRing removes lane i from the cursor's round-robin list. It also frees the cursor's state for that lane if there
+// are no matches, nothing is cached and nothing is left to scan.
 func (v *selectorCursor) leaveRing(i int) {
 	cl := v.ring[i]
 	cl.inRing = false
@@ -147,7 +149,8 @@ type selectorIndex struct {
 	others []*selectorCursor // cursors without an equality condition
 }
 
-// cursorsByValue indexes cursors by the value they require for one attribute.
+// cursorsByValue indexes the cursors whose selectors require an exact value for one attribute. For the selector color =
+// 'red', the name is "color" and the map key is "red".
 type cursorsByValue struct {
 	name    string
 	cursors map[string][]*selectorCursor
@@ -171,7 +174,7 @@ func newSelectorIndex(cursors map[string]*selectorCursor) *selectorIndex {
 	return x
 }
 
-// evaluate tests the message loaded in x.env against the given cursors and records the matches.
+// evaluate tests the message in x.env against the selector of each given cursor, and records the matches.
 func (x *selectorIndex) evaluate(ss *selectorSet, cursors []*selectorCursor, l *lane, s Seq) {
 	for _, v := range cursors {
 		if v.evaluating && x.env.Match(v.sel) {
@@ -192,8 +195,8 @@ func (ss *selectorSet) cursorFor(sel *selector.Selector) (*selectorCursor, error
 			ss.cursors = make(map[string]*selectorCursor)
 		}
 		ss.cursors[sel.Text()], ss.index = v, nil
-		// A cursor relies on the timer to learn that a delayed message is due. While the queue had no cursors, the
-		// timer may have been left unset (see dispatcher.nextDueAt).
+		// Set the queue's timer, which tells the new cursor when a delayed message is due. A queue that had no selector
+		// cursors may have left the timer unset (see dispatcher.nextDueAt).
 		ss.lanes.timer.armLocked()
 	}
 	if !v.started {
@@ -203,7 +206,7 @@ func (ss *selectorSet) cursorFor(sel *selector.Selector) (*selectorCursor, error
 	return v, nil
 }
 
-// start positions the cursor before all live messages.
+// start positions the cursor at the beginning of the queue, so that it will test every message.
 func (ss *selectorSet) start(v *selectorCursor) {
 	v.started = true
 	v.lanes = make(map[*lane]*cursorLane)
@@ -267,7 +270,7 @@ func (ss *selectorSet) pushMatch(cl *cursorLane, p position, le *lease) {
 	cl.cursor.enqueue(cl)
 }
 
-// onReturned offers a requeued message to the cursors that match it.
+// onReturned offers a requeued message to every cursor whose selector matches it.
 func (ss *selectorSet) onReturned(le *lease) {
 	cursors := ss.matches[le.seq]
 	for _, v := range cursors {
@@ -292,8 +295,8 @@ func (ss *selectorSet) onSpilled(le *lease) {
 	delete(ss.matches, le.seq)
 }
 
-// onDurable tests the selectors on the messages that have just become durable, which are those with sequence numbers >
-// old. It returns how many of them it assigned to waiters.
+// onDurable tests the selectors on the messages that have just become durable. The old argument is the newest sequence
+// number that was durable before. onDurable returns how many of the messages it assigned to waiters.
 func (ss *selectorSet) onDurable(lanes []*lane, old Seq) (reserved int) {
 	reserved = ss.onLaneDurable(ss.lanes.tail, old)
 	for _, l := range lanes {
@@ -335,9 +338,11 @@ func (ss *selectorSet) onLaneDurable(l *lane, old Seq) (reserved int) {
 	return 0
 }
 
-// evaluateNew tests newly published messages against each selector whose cursor has finished scanning lane l. On a
-// match, it wakes a receive that is waiting with that selector. It returns how many messages it assigned to such
-// receives.
+// evaluateNew tests newly published messages against the queue's selectors. It skips a selector that still has stored
+// messages to scan in lane l.
+//
+// When a message matches, evaluateNew assigns it to a receive that is waiting with that selector, and wakes the
+// receive. It returns the number of messages assigned.
 func (ss *selectorSet) evaluateNew(l *lane, fresh []entry) (reserved int) {
 	if ss.index == nil {
 		ss.index = newSelectorIndex(ss.cursors)
@@ -439,7 +444,7 @@ func (ss *selectorSet) forgetLane(l *lane) {
 	}
 }
 
-// reset makes every cursor restart on its next use.
+// reset discards what the selector cursors have found. Each cursor scans the queue again when it is next used.
 func (ss *selectorSet) reset() {
 	ss.matches = nil
 	for _, v := range ss.cursors {
@@ -489,7 +494,7 @@ func (ss *selectorSet) drop(v *selectorCursor) {
 	}
 }
 
-// liftLimit wakes the selector receives that stopped because the queue had too many leases, so that they try again.
+// liftLimit wakes the receives with a selector that were paused because the queue had too many leases.
 func (ss *selectorSet) liftLimit() {
 	if !ss.limited {
 		return

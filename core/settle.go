@@ -8,10 +8,11 @@ import (
 	"github.com/leasemq/broker/core/access"
 )
 
-// errEvicted makes an operation look up its queue again. It is never returned to clients.
+// errEvicted means that an operation holds an outdated reference to a queue and must look the queue up again. It is
+// never returned to clients.
 var errEvicted = errors.New("queue was evicted")
 
-// errDecided signals a second settlement of a message in one call. It is never returned to clients.
+// errDecided means that one call tried to settle the same message twice. It is never returned to clients.
 var errDecided = errors.New("message already settled in this call")
 
 // decision is a validated settlement that has not been written yet.
@@ -191,8 +192,10 @@ func (q *queue) decideLocked(s *Settlement, dlq *queue) (decision, error) {
 		}
 		return none, ErrNoMessage
 	}
-	// Check that the receipt is from the latest delivery. A crash can lose the record of a delivery, which leaves the
-	// lease with a lower receive count than the receipt. Accept the receipt in that case too.
+	// Check that the receipt is from the latest delivery.
+	//
+	// A receipt with a higher receive count than the lease also passes. That happens when a crash lost the delivery
+	// record, so the lease's count is out of date.
 	newest := r.Receives > le.receives || r.Receives == le.receives && r.Nonce == le.nonce
 	if q.lanes.fifo() && (!newest || !le.held(q.engine.clock.Now())) {
 		return none, ErrReceiptExpired
@@ -224,8 +227,8 @@ func (q *queue) receiptOf(s *Settlement) (Receipt, error) {
 	return r, nil
 }
 
-// decideLeaseLocked computes the effect of a valid settlement on lease i. If the message should be dead-lettered but
-// the configured dead-letter queue does not exist, it is requeued instead.
+// decideLeaseLocked computes the effect of a valid settlement on lease i. If the configured dead-letter queue does not
+// exist, a message that would go there is requeued instead.
 func (q *queue) decideLeaseLocked(s *Settlement, i int32, dlq *queue) (decision, error) {
 	now := q.engine.clock.Now()
 	le := &q.leases.slab[i]
@@ -300,7 +303,7 @@ func (q *queue) detachLocked(i int32) {
 	}
 }
 
-// applyLocked writes the decisions to the batch and updates their leases.
+// applyLocked writes validated settlements to the batch and updates the leases of their messages.
 func (q *queue) applyLocked(batch *commitBatch, decisions []decision, dlq *queue) {
 	for i := range decisions {
 		d := &decisions[i]

@@ -43,7 +43,7 @@ const (
 	refusedReasons
 )
 
-// Refused returns the counts since the engine was opened.
+// Refused returns how many messages could not be copied to a queue by a topic or route since the engine was opened.
 func (e *Engine) Refused() Refused {
 	return Refused{
 		Full: e.refused[refusedFull].Load(), TooLarge: e.refused[refusedTooLarge].Load(), NoQueue: e.refused[refusedNoQueue].Load(),

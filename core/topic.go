@@ -20,7 +20,8 @@ const maxFanoutBytes = 64 << 20
 type TopicPublish struct {
 	Topic    string // levels joined by '/', see package match
 	Messages []Message
-	// Retain makes the last message the topic's retained message. An empty body clears it instead.
+	// Retain stores the last of Messages as the topic's retained message. If its body is empty, the topic's retained
+	// message is deleted instead.
 	Retain bool
 	// From identifies the publisher. Bindings whose NoLocal equals From are skipped.
 	From string
@@ -132,7 +133,7 @@ type target struct {
 	sel *selector.Selector
 }
 
-// targets returns one entry per binding that matches p, in queue lock order.
+// targets returns one entry per binding that matches p, sorted in the order in which their queues must be locked.
 func (e *Engine) targets(p *TopicPublish) ([]target, error) {
 	if err := e.bindings.awaitLoaded(); err != nil {
 		return nil, err
@@ -224,7 +225,7 @@ func (f *fanout) prepareSharing() {
 	}
 }
 
-// parts returns the copies for each destination queue.
+// parts finds the queues that are bound to the topic, and returns the message copies to add to each.
 func (f *fanout) parts() ([]queueOps, error) {
 	targets, err := f.engine.targets(f.publish)
 	if err != nil {
@@ -329,7 +330,7 @@ func (f *fanout) copyFor(i int, cfg *QueueConfig) pendingMessage {
 	return d
 }
 
-// countCopies adds the outcome of each topic copy to results.
+// countCopies updates each message's result with the number of queues that got a copy or were skipped.
 func countCopies(parts []queueOps, results []TopicResult) {
 	for i := range parts {
 		for j := range parts[i].pending {

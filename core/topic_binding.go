@@ -41,7 +41,8 @@ type BindingOptions struct {
 	Data     []byte // opaque frontend data
 }
 
-// Accept filters publishes by reliability. The values are persisted.
+// Accept says whether a binding takes at-most-once (QoS 0) publishes, all other publishes, or both. The values are
+// persisted.
 type Accept uint8
 
 // The values of Accept.
@@ -64,8 +65,8 @@ func (o *BindingOptions) accepts(p *TopicPublish) bool {
 	return true
 }
 
-// After returns a pagination cursor for b. Pass it to Client.Bindings, when listing the bindings of all queues, to get
-// the bindings that follow b.
+// After returns the pagination token that makes Client.Bindings continue after b. The token applies only when listing
+// the bindings of all queues.
 func (b *Binding) After() string { return b.record()[len(bindingPrefix):] }
 
 // binding is an immutable entry in the bindingTable.
@@ -76,7 +77,7 @@ type binding struct {
 	sel   *selector.Selector
 }
 
-// bindingTable indexes all bindings by topic filter and by queue. Its mutex is last in the lock order.
+// bindingTable indexes all bindings by topic filter and by queue. Its mutex must be taken after all other engine locks.
 type bindingTable struct {
 	tree  match.Tree[*binding]
 	ready chan struct{} // closed once the stored bindings are loaded
@@ -86,8 +87,8 @@ type bindingTable struct {
 	byQueue map[QID][]*binding // by Queue.ID, sorted by filter
 }
 
-// The name of a stored binding consists of the queue name and the topic filter. It includes the length of the queue
-// name, to mark where the filter begins.
+// A binding is stored under a name such as "binding/006/orders/eu/#", for queue "orders" and filter "eu/#". The number
+// is the length of the queue name in hexadecimal. It shows where the filter begins.
 const (
 	bindingPrefix  = "binding/"
 	bindingVersion = 3
@@ -148,7 +149,8 @@ func cutBinding(name string) (queue, filter string, ok bool) {
 	return rest[:n], rest[n+1:], true
 }
 
-// bindingLoadBatch is the number of bindings that the loader passes to the indexing goroutine at a time.
+// bindingLoadBatch is used at startup, when one goroutine reads the stored bindings and another indexes them. It is the
+// number of bindings passed between them at a time.
 const bindingLoadBatch = 256
 
 // start loads the bindings in the background. Operations that need them call awaitLoaded.
@@ -212,7 +214,8 @@ func (t *bindingTable) put(b *binding) {
 	t.byQueue[b.id] = slices.Insert(of, i, b)
 }
 
-// searchBindings returns the index or insertion point of filter.
+// searchBindings looks for the filter in a sorted list of bindings. It returns the index and true if it is found.
+// Otherwise it returns the index at which to insert it.
 func searchBindings(of []*binding, filter string) (int, bool) {
 	return slices.BinarySearchFunc(of, filter, func(b *binding, filter string) int { return strings.Compare(b.Filter, filter) })
 }
@@ -234,7 +237,8 @@ func (t *bindingTable) remove(id QID, filter string) {
 	t.byQueue[id] = of
 }
 
-// find returns a queue's binding for filter, or nil, and the queue's number of bindings.
+// find returns the queue's binding for the filter, or nil if there is none. It also returns how many bindings the queue
+// has.
 func (t *bindingTable) find(id QID, filter string) (*binding, int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -339,8 +343,8 @@ func (c *Client) isBound(ctx context.Context, filter, queue string) bool {
 
 // awaitBindings blocks until the stored bindings have been loaded at startup.
 //
-// A memory queue has no stored bindings, so it need not wait. It cannot miss a message in the meantime, because topic
-// publishes also wait for the bindings to load.
+// It returns at once if the named queue is a memory queue, which has no stored bindings. Such a queue cannot miss a
+// message during the load, because topic publishes wait for the load to finish.
 func (e *Engine) awaitBindings(name string) error {
 	q, err := e.queue(name)
 	if err != nil || q.memory != nil {

@@ -10,13 +10,14 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// When a large message goes to many stored queues, its body is stored only once, and each queue's copy refers to it.
-// The thresholds are minShareBytes and minShareCopies. Only delivery reads the body; selectors, expiry and moves do not
-// need it.
+// A large message that goes to many stored queues has its body stored only once. Each queue's copy refers to that
+// shared body. This applies from a body size of minShareBytes and from minShareCopies copies. The body is read only for
+// delivery; selectors, expiry and moves do not need it.
 //
-// Shared bodies are appended to a segment until it reaches maxSegmentBytes or the broker shuts down. The segment is
-// then closed. Each segment counts the copies that refer to it, and every Change keeps that count exact. The reaper
-// removes a closed segment when its count reaches zero.
+// Shared bodies are grouped into segments:
+//   - A segment takes new bodies until it reaches maxSegmentBytes or the broker shuts down. It is then closed.
+//   - A segment counts the copies that refer to it. Every Change keeps that count exact.
+//   - The reaper removes a closed segment when its count reaches zero.
 const (
 	minShareBytes   = 512
 	minShareCopies  = 4
@@ -49,7 +50,7 @@ type sharedBody struct {
 	placed bool // the body has been written and ref is valid
 }
 
-// shareBodies makes the accepted copies of a message share one stored body, if there are enough copies.
+// shareBodies makes the copies of a message share one stored body, if enough queues have accepted a copy.
 func shareBodies(parts []queueOps) {
 	each := func(visit func(d *pendingMessage)) {
 		for i := range parts {
@@ -73,7 +74,7 @@ func shareBodies(parts []queueOps) {
 	})
 }
 
-// record returns rec converted to hold a body reference.
+// record converts the encoded message rec to a form that refers to the shared body.
 func (s *sharedBody) record(rec []byte) []byte {
 	if &rec[0] != &s.base[0] {
 		return message.SharedRecord(rec, s.length) // a FIFO copy with its own group or deduplication ID
@@ -108,7 +109,7 @@ type bodyStore struct {
 	maxBytes int            // size at which a segment closes
 }
 
-// bodySegment is a set of shared bodies that are deleted together. Its ID is its first sequence number.
+// bodySegment is a set of shared bodies that are deleted together. Its ID is the sequence number of its first body.
 type bodySegment struct {
 	id    QID
 	live  int64 // reference count

@@ -16,7 +16,7 @@ import (
 // A topic's retained message is stored as a node-wide record under this prefix. It is not cached in memory.
 const retainedPrefix = "retained/"
 
-// retainedSlots is the number of topic hash buckets in retainedStore.
+// retainedSlots is the length of retainedStore.wrote, which is indexed by a hash of the topic.
 const retainedSlots = 1 << 12
 
 // retainedStore writes, lists and expires retained messages.
@@ -87,8 +87,9 @@ func (c *Client) RetainedAfter(ctx context.Context, filter, after string, visit 
 		name = strings.TrimSuffix(literal, "/")
 	}
 	if name > after && (!wild || name != literal) {
-		// Look up one topic directly. Either the filter has no wildcard, or it is like "a/#", which also matches the
-		// topic "a". The scan below would miss "a", because it covers only the prefix "a/".
+		// Look up a single topic directly, in two cases:
+		//   - The filter has no wildcard.
+		//   - The filter is like "a/#". It also matches topic "a", which the scan of prefix "a/" below would miss.
 		rec, err := e.store.Record(retainedPrefix + name)
 		if err == nil && rec != nil {
 			if err = message.CheckRecord(rec); err == nil {
@@ -154,7 +155,7 @@ func (t *retainedStore) sweep() {
 	if _, err := t.seq.begin(); err != nil {
 		return
 	}
-	t.expiry.Store(message.MaxTime + 1) // reset to "never"; the scan and concurrent publishes lower it
+	t.expiry.Store(message.MaxTime + 1) // "never", until the scan below or a publish sets an earlier expiry
 	t.seq.end()
 	t.seq.flush() // makes earlier publishes visible to the scan
 	next := int64(message.MaxTime + 1)
@@ -184,10 +185,10 @@ func (t *retainedStore) sweep() {
 	}
 }
 
-// drop deletes a retained message that the sweep found to be expired.
+// drop deletes a retained message that the sweep found to be expired, unless a publish may have replaced it since.
 //
-// A publish may have replaced the message since the sweep's scan began. The caller therefore passes the number of the
-// last batch committed before the scan. If a later batch may have written the topic, drop does nothing.
+// The durable argument is the number of the last batch committed before the sweep's scan began. If a later batch may
+// have written to the topic, drop does nothing.
 func (t *retainedStore) drop(topic string, durable uint64) error {
 	batch, err := t.seq.begin()
 	if err != nil {

@@ -37,7 +37,7 @@ type txOp struct {
 // Begin starts a transaction.
 func (c *Client) Begin() *Tx { return &Tx{client: c} }
 
-// add appends an operation, which counts as n operations toward MaxTxOps.
+// add appends op to the transaction. It counts as n toward the MaxTxOps limit.
 func (t *Tx) add(op txOp, n int) error {
 	if t.done || t.size+n > MaxTxOps {
 		return ErrInvalidArgument
@@ -47,7 +47,7 @@ func (t *Tx) add(op txOp, n int) error {
 	return nil
 }
 
-// Publish adds a publish to a queue. The message must not be modified before Commit.
+// Publish makes the transaction publish m to the named queue. The message must not be modified before Commit.
 func (t *Tx) Publish(queue string, m Message) error {
 	if err := t.client.authorize(access.Write, queue); err != nil {
 		return err
@@ -66,10 +66,11 @@ func (t *Tx) Publish(queue string, m Message) error {
 	return nil
 }
 
-// PublishTopic adds a topic publish. Bindings are matched at Commit; do not modify the messages until then.
+// PublishTopic adds a topic publish to the transaction. The destination queues are chosen when Commit is called. Do not
+// modify the messages until then.
 func (t *Tx) PublishTopic(p TopicPublish) error { return t.PublishTopicAs(t.client, p) }
 
-// PublishTopicAs is like PublishTopic, but authorizes and intercepts the publish as c. It lets a frontend
+// PublishTopicAs is like PublishTopic, but the ACL and the interceptors see c as the publisher. It lets a frontend
 // publish on behalf of a disconnected client. After an error, the transaction is unchanged.
 func (t *Tx) PublishTopicAs(c *Client, p TopicPublish) error {
 	if err := c.AuthorizeTopic(access.Write, p.Topic); err != nil {
@@ -90,8 +91,10 @@ func (t *Tx) PublishTopicAs(c *Client, p TopicPublish) error {
 	return nil
 }
 
-// Settle adds a settlement to the transaction. An invalid settlement fails the whole transaction, with two exceptions
-// that are ignored: releasing a deleted message, and settling a message of a deleted queue.
+// Settle adds a settlement to the transaction. An invalid settlement fails the whole transaction, except in two cases,
+// where it is ignored:
+//   - It releases a message that has been deleted.
+//   - Its queue has been deleted.
 func (t *Tx) Settle(queue string, s Settlement) error {
 	if s.Action > SettleDeadLetter {
 		return ErrInvalidArgument
@@ -210,7 +213,7 @@ type queueOpsList struct {
 
 func newQueueOpsList() queueOpsList { return queueOpsList{index: make(map[*queue]int)} }
 
-// count adds n to the total size and enforces maxFanoutBytes.
+// count adds n bytes to the total size of the operations. It returns ErrTooLarge if the total exceeds maxFanoutBytes.
 func (l *queueOpsList) count(n int) error {
 	if l.bytes += n; l.bytes > maxFanoutBytes {
 		return ErrTooLarge
@@ -229,8 +232,8 @@ func (l *queueOpsList) of(q *queue) *queueOps {
 	return &l.parts[i]
 }
 
-// parts groups the operations by queue and lists the publishes that have Retain set. It also stores the IDs
-// of routed messages in the out slice.
+// parts returns the transaction's operations grouped by queue, and its topic publishes that have Retain set. For each
+// message sent to a queue with routes, it also stores the message ID in the out slice.
 func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 	e := t.client.engine
 	l := newQueueOpsList()

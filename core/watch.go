@@ -6,8 +6,10 @@ type Watch struct {
 	q *queue // queue on which the watch is waiting, or on which it last fired
 }
 
-// NewWatch returns a Watch to pass in ReceiveOptions. After a receive finds no message, the Watch calls ready() at most
-// once, when a message may be available or the queue is deleted. The call is not guaranteed once the node is draining.
+// NewWatch returns a Watch to pass in ReceiveOptions.
+//
+// If a receive finds no message, the Watch later calls ready, when a message may be available or the queue is deleted.
+// It makes at most one call per receive, and may make none after Engine.Drain.
 //
 // The callback runs with engine locks held. It must not block or call the engine.
 func NewWatch(ready func()) *Watch { return &Watch{w: waiter{ready: ready}} }

@@ -30,7 +30,7 @@ const (
 // anyone is the user name whose rules apply to all clients.
 const anyone = "*"
 
-// rule is one topic, pattern or queue line.
+// rule is one line of an ACL file that starts with "topic", "pattern" or "queue".
 type rule struct {
 	queue   bool // applies to queues instead of topics
 	deny    bool
@@ -213,9 +213,11 @@ func (p *Policy) Of(user, client string) *Rights {
 
 // expand replaces %u with the user name and %c with the client ID.
 //
-// It returns false, and the rule is ignored, if an inserted value is empty or adds a wildcard, a topic level or a
-// leading $. Otherwise a client with the ID "#" could turn "devices/%c" into "devices/#" and gain access to every
-// device.
+// A client must not gain access through its choice of name or ID. For example, the ID "#" would turn "devices/%c" into
+// "devices/#". So expand returns false, and the rule is ignored, if an inserted value:
+//   - is empty
+//   - adds a wildcard or a topic level
+//   - makes a topic filter start with $
 func (u *rule) expand(user, client string) bool {
 	special := "/+#"
 	if u.queue {
@@ -231,10 +233,10 @@ func (u *rule) expand(user, client string) bool {
 	return u.queue || strings.HasPrefix(u.pattern, "$") == strings.HasPrefix(before, "$")
 }
 
-// Rights holds one client's permissions. To save memory, it shares the Policy's rules. Only rules that contain %u or %c
-// are copied, because they differ for each client.
+// Rights holds one client's permissions. To save memory, it shares most rules with the Policy. It copies only those
+// that differ between clients because they contain %u (user name) or %c (client ID).
 type Rights struct {
-	rules [][]rule // global, user and group rules, then the rules in which %u and %c were replaced
+	rules [][]rule // global, user and group rules, then rules with the client's user name (%u) and ID (%c) filled in
 }
 
 // Topic reports whether all permissions in v are granted on every topic that the filter matches. The filter may be a

@@ -34,7 +34,8 @@ const (
 	EditReapSegments  EditKind = 21 // deletes a range of body segments; QID holds the first ID and Seq the last
 )
 
-// Edit is one write to storage. It has the same effect on every node, because it needs no read, clock or randomness.
+// Edit is one write to storage. It has the same effect on every node, because applying it does not involve reading
+// stored data, the clock or random numbers.
 type Edit struct {
 	Kind EditKind
 	// Single is set on an EditDropState if this process wrote the delivery record exactly once. Storage may then use
@@ -50,8 +51,10 @@ type Edit struct {
 // MaxBytes is the maximum size of an encoded Change.
 const MaxBytes = 84 << 20
 
-// Change is a list of edits that storage applies atomically and in order. It may contain many operations, but
-// an operation never spans two changes. Keys and values must not be modified until the commit completes.
+// Change is a list of edits that storage applies atomically and in order. It may hold the edits of many operations,
+// such as publishes and settlements, but one operation is never split between two Changes.
+//
+// Keys and values must not be modified until the commit completes.
 type Change struct {
 	Time  int64 // when the Change stopped accepting edits, in Unix milliseconds
 	Edits []Edit

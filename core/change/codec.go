@@ -200,8 +200,10 @@ func (s *MessageState) appendBinary(b []byte, now int64) []byte {
 	return binary.BigEndian.AppendUint32(b, s.Nonce)
 }
 
-// DecodeChange decodes the output of AppendBinary. Keys and values alias b, which must not change while the
-// result is in use. All errors wrap ErrCorrupt. Allocation is proportional to len(b).
+// DecodeChange decodes the output of AppendBinary. It allocates memory in proportion to len(b). All errors wrap
+// ErrCorrupt.
+//
+// The keys and values in the result point into b, so do not modify b while the result is in use.
 func DecodeChange(b []byte) (*Change, error) {
 	r := Reader{Rest: b}
 	version := r.Byte()

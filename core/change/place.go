@@ -15,7 +15,7 @@ const MaxSeq = Seq(1<<64 - 1)
 // MakeSeq returns the first sequence number of the given term. Terms run from 1 to 1<<24-1.
 func MakeSeq(term uint32) Seq { return Seq(uint64(term) << seqCounterBits) }
 
-// Term returns the term in which s was assigned.
+// Term returns the number of the term (run of the engine) in which s was assigned.
 func (s Seq) Term() uint32 { return uint32(s >> seqCounterBits) }
 
 // QID identifies an incarnation of a queue: its contents from creation or a purge until the next purge or deletion.

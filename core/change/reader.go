@@ -12,8 +12,9 @@ func AppendBytes(b, s []byte) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }
 
-// Reader decodes fields from the front of Rest. A truncated or invalid field sets Failed, after which results
-// are meaningless. Returned slices alias the input.
+// Reader decodes fields from the front of Rest. The slices that it returns point into the input.
+//
+// If a field is truncated or invalid, Reader sets Failed. Its results are meaningless from then on.
 type Reader struct {
 	Rest   []byte
 	Failed bool

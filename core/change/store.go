@@ -25,7 +25,7 @@ type Store interface {
 
 // Bodies is the part of a Store that reads individual messages and shared bodies.
 type Bodies interface {
-	// Message returns a copy of the record at r, or nil.
+	// Message returns a copy of the encoded message at r, or nil if there is none.
 	Message(r Ref) ([]byte, error)
 	// Body returns a copy of the value stored by EditPutBody, or nil.
 	Body(segment QID, s Seq) ([]byte, error)
@@ -33,7 +33,8 @@ type Bodies interface {
 	Segments(visit func(segment QID, value []byte) bool) error
 }
 
-// Catalog is the part of a Store that finds queues and node-wide records.
+// Catalog is the part of a Store that looks up queues, and named records that belong to the whole node. It is unrelated
+// to the core's catalog of loaded queues.
 type Catalog interface {
 	// QueueID returns the current QID of the named queue, or 0 if there is no such queue.
 	QueueID(name string) (QID, error)
@@ -55,7 +56,7 @@ type Catalog interface {
 
 // Boot describes the state of storage at startup.
 type Boot struct {
-	Term     uint32 // incremented durably on every open
+	Term     uint32 // number of this run of the engine; incremented and stored on every open
 	LastTime int64  // Time of the last applied Change
 	Clean    bool   // the previous shutdown was clean
 }

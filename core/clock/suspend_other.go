@@ -4,5 +4,6 @@ package clock
 
 import "time"
 
-// Suspended returns 0 because this platform does not report suspend time. After a suspend, Clock catches up gradually.
+// Suspended returns 0, because this platform does not report how long the machine was asleep. After the machine wakes,
+// Clock gradually catches up with the wall clock.
 func Suspended() time.Duration { return 0 }

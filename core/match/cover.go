@@ -2,8 +2,8 @@ package match
 
 import "strings"
 
-// Covers reports whether the first filter matches every topic that the second filter matches. Both must be
-// valid filters or topics.
+// Covers reports whether the first filter matches every topic that the second one matches. For example, "a/#" covers
+// "a/+". Both must be valid filters or topics.
 func Covers(filter, other string) bool {
 	if strings.HasPrefix(other, "$") && isWild(filter) {
 		return false
@@ -57,8 +57,10 @@ func isWild(filter string) bool {
 	return strings.HasPrefix(filter, "+") || strings.HasPrefix(filter, "#")
 }
 
-// normalize rewrites "#" as "+/#" and "/#" as "/+/#", which match the same topics. The new forms make it explicit that
-// one more level is required. Without that level the topic would be empty, which is invalid.
+// normalize rewrites "#" as "+/#" and "/#" as "/+/#", which match the same topics.
+//
+// Usually '#' can match zero levels. In these two filters it cannot, because the topic would then be empty, which is
+// invalid. The rewritten filters make that explicit.
 func normalize(filter string) string {
 	switch filter {
 	case "#":

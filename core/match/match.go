@@ -90,7 +90,7 @@ type Tree[V comparable] struct {
 	pairs int
 }
 
-// Insert adds v under filter, which must be valid, and reports whether the pair is new.
+// Insert stores v under filter, which must be valid. It returns false if v was already there.
 func (t *Tree[V]) Insert(filter string, v V) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -113,7 +113,7 @@ func (t *Tree[V]) Insert(filter string, v V) bool {
 	return true
 }
 
-// Remove removes v from filter and reports whether it was present.
+// Remove removes v from the values stored under filter, and reports whether v was there.
 func (t *Tree[V]) Remove(filter string, v V) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

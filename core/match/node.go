@@ -80,7 +80,8 @@ func (n *node[V]) match(dst []V, topic string, more bool) []V {
 	return dst
 }
 
-// remove removes v from n's subtree and prunes empty nodes. The filter consists of the levels that remain below n.
+// remove removes v from n's subtree and prunes empty nodes. The filter argument holds only the levels below n. If no
+// levels remain, more is false.
 func (n *node[V]) remove(filter string, more bool, v V) bool {
 	if !more {
 		return n.here.remove(v)

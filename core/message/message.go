@@ -27,11 +27,12 @@ const (
 	AttributeProperty AttributeKind = 2 // protocol property that has no field in Message
 )
 
-// Attribute is a message attribute. Attributes are stored verbatim and in order, so they can cross protocols.
+// Attribute is a named value attached to a message. Attributes are stored unchanged and in order, so a consumer can
+// read them even if it uses a different protocol than the publisher.
 type Attribute struct {
 	Kind  AttributeKind
 	Name  string
-	Type  string // SQS data type, such as "String" or "Number.int"; empty elsewhere
+	Type  string // SQS data type, such as "String" or "Number.int"; empty for other protocols
 	Value []byte
 }
 

@@ -16,15 +16,18 @@ const (
 	PropertyCorrelationID = "mqtt.correlationData" // opaque bytes that match a reply to its request
 )
 
-// MetadataStyle is the convention that a message's attributes follow. Frontends translate metadata by style,
-// so adding a protocol does not require changes to the others.
+// MetadataStyle is the convention that a message's attributes follow. A frontend translates attributes according to
+// their style, not the protocol that published them. Existing frontends therefore need no changes when a protocol is
+// added.
 type MetadataStyle uint8
 
 const (
 	// StyleAttributes has typed user attributes, none of which has a special meaning.
 	StyleAttributes MetadataStyle = iota
-	// StyleHeaders has JMS-like text headers, including the content type. Normalize converts four of them to standard
-	// properties: the user attributes "reply-to" and "correlation-id", and the properties "persistent" and "retain".
+	// StyleHeaders has JMS-like text headers, including the content type. Normalize converts these headers to standard
+	// properties:
+	//   - "reply-to" and "correlation-id", which are stored as AttributeUser
+	//   - "persistent" and "retain", which are stored as AttributeProperty
 	StyleHeaders
 	// StyleProperties has a binary payload, standard properties, and user attributes whose names may repeat.
 	StyleProperties
@@ -84,7 +87,8 @@ func parseTopicDestination(destination string) (topic string, ok bool) {
 	return strings.Join(levels, "/"), true
 }
 
-// property returns the last value of a standard property, or nil.
+// property returns the value of a standard property, or nil if the message lacks it. If the property appears more than
+// once, the last value wins.
 func (s *Stored) property(name string) (value []byte) {
 	s.Attributes(func(a Attribute) bool {
 		if s.Normalize(&a); a.Kind == AttributeProperty && a.Name == name {

@@ -24,14 +24,14 @@ type Receipt struct {
 // ErrBadReceipt reports a malformed or forged receipt handle.
 var ErrBadReceipt = errors.New("receipt is not valid")
 
-// receiptVersion is the first byte of the binary form.
+// receiptVersion is the format version, stored in the first byte of an encoded Receipt.
 const receiptVersion = 1
 
 // receiptBytes is the size of the binary form:
 // version, queue, incarnation, place kind, place, seq, receives, nonce, MAC.
 const receiptBytes = 1 + 8 + 8 + 1 + 8 + 8 + 4 + 4 + 8
 
-// ReceiptHandleBytes is the length of the text form.
+// ReceiptHandleBytes is the length of a receipt handle, which is a Receipt encoded as text.
 const ReceiptHandleBytes = (receiptBytes*8 + 5) / 6
 
 // ReceiptKey is the MAC key for receipt handles. All nodes of a cluster share it.

@@ -85,7 +85,8 @@ func (m *Message) CountedBytes() int {
 	return n
 }
 
-// SizeBytes returns the size checked against message size limits: CountedBytes without system attributes.
+// SizeBytes returns the size that is compared with message size limits. It is m.CountedBytes() minus the size of the
+// system attributes.
 func (m *Message) SizeBytes() int {
 	n := m.CountedBytes()
 	for i := range m.Attributes {

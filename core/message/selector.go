@@ -48,7 +48,8 @@ func (x *SelectorEnv) Reset() { x.s = Stored{} }
 // Match reports whether sel matches the current message.
 func (x *SelectorEnv) Match(sel *selector.Selector) bool { return sel.Match(x.get) }
 
-// Value returns the value of an identifier and whether it is defined.
+// Value looks up a name used in a selector, such as JMSPriority, in the current message. It returns false if the
+// message has no value for that name.
 func (x *SelectorEnv) Value(name string) (selector.Value, bool) {
 	switch name {
 	case "JMSPriority":

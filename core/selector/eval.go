@@ -30,7 +30,8 @@ func (n *node) eval(get func(name string) (Value, bool)) Value {
 	return compare(n.op, n.a.eval(get), n.b.eval(get))
 }
 
-// condition converts v to a boolean or unknown. A value that cannot be converted is false.
+// condition converts v to a boolean. An unknown value (SQL NULL) stays unknown. Any other value that cannot be
+// converted is false.
 func condition(v Value) Value {
 	if v.kind == kindBool || v.kind == kindUnknown {
 		return v
@@ -151,7 +152,8 @@ func ordered[T int64 | float64](o op, a, b T) bool {
 	return a >= b
 }
 
-// equal compares two known values. The second result is false if they cannot be converted to a common type.
+// equal compares two values, neither of which is unknown (SQL NULL). The second result is false if they cannot be
+// converted to a common type.
 func equal(a, b Value) (same, compatible bool) {
 	switch {
 	case a.kind == kindString && b.kind == kindString:

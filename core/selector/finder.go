@@ -5,7 +5,7 @@ import (
 	"unicode/utf8"
 )
 
-// finderWords is the number of 64-bit words needed for one bit per pattern rune.
+// finderWords is the size, in 64-bit words, of a bit set with one bit for each rune of the longest LIKE pattern.
 const finderWords = maxPatternBytes / 64
 
 // finder searches text for a piece of a LIKE pattern (a segment) that contains _ wildcards.

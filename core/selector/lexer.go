@@ -105,7 +105,7 @@ func (l *lexer) word(t token) token {
 	return t
 }
 
-// quoted reads up to the closing quote. A doubled quote is a literal quote.
+// quoted reads a quoted string or identifier. Two quotes in a row stand for one quote character.
 func (l *lexer) quoted(t token, k tokenKind, quote byte) (token, error) {
 	var b strings.Builder
 	i := l.at + 1
