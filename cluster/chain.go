@@ -24,8 +24,10 @@ var ErrDiverged = errors.New("log and state have diverged")
 //   - Each record links to the last valid epoch or batch record by including that record's hash.
 //
 // A record with an outdated epoch is a late write from a former primary, and is skipped. It can also break the links of
-// later records. Suppose the current primary sends records 10 and 11, but a late write takes number 10 first. The log
-// rejects the primary's record 10 and accepts 11. Record 11 now links to a missing record, so it is skipped too.
+// later records:
+//  1. The current primary sends records 10 and 11.
+//  2. A late write takes number 10 first, so the log rejects the primary's record 10.
+//  3. The log accepts record 11. That record links to a missing one, so it is skipped too.
 //
 // Any other broken link means that the log and this node's state have diverged.
 type Chain struct {
@@ -36,7 +38,7 @@ type Chain struct {
 	acceptAll bool   // tests only: accept every record
 }
 
-// Step is the result of evaluating one record.
+// Step is a Chain's decision about one log record.
 type Step struct {
 	Kind  Kind
 	Valid bool   // false if the record is skipped

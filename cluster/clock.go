@@ -20,11 +20,12 @@ func newBootClock() func() time.Duration {
 
 // bootClock returns a monotonic clock that also counts the time that the machine spends suspended.
 //
-// The suspended time is cached, because measuring it costs system calls and the clock is read several times per
-// message. Every suspension makes the wall clock jump relative to Go's monotonic clock. Such a jump refreshes the
-// cache.
+// The clock is read several times per message, and measuring the suspended time costs system calls. That time is
+// therefore cached. It is measured again only when the wall clock jumps relative to Go's monotonic clock, which happens
+// after every suspend.
 func bootClock(read func() (run, wall time.Duration), suspended func() time.Duration) func() time.Duration {
-	// The clocks are not read at the same instant, so ignore an apparent suspension shorter than this.
+	// The clocks are not read at the same instant, which can look like a brief system suspend. Ignore differences below
+	// this threshold.
 	const noise = 50 * time.Millisecond
 	var (
 		mu    sync.Mutex   // serializes updates, which must call slept.Store before ahead.Store

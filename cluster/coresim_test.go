@@ -26,8 +26,10 @@ import (
 const coreLease = time.Second
 
 // TestCoreOnThreeNodes runs the real core and storage on three nodes under random faults. An acknowledged send must
-// never be lost, and an acknowledged delete must never be undone. Every fourth seed uses AsyncCommit. That mode may
-// lose acknowledged operations, but the nodes must still end up with the same data.
+// never be lost, and an acknowledged delete must never be undone.
+//
+// Every fourth run uses AsyncCommit. That mode may lose acknowledged operations, but the nodes must still end up with
+// the same data.
 func TestCoreOnThreeNodes(t *testing.T) {
 	acks, deletes := 0, 0
 	began, first := time.Now(), firstSeed()
@@ -225,8 +227,8 @@ func (w *coreSim) run() {
 	for range 2 {
 		w.work.Go(w.consume)
 	}
-	// Before injecting faults, give the primary time to hear from every node, so that it keeps the log records they
-	// need. A node that missed trimmed records would need a snapshot, and this test cannot transfer one.
+	// This test cannot transfer snapshots, so the primary must not trim records that a node still needs. Before
+	// injecting faults, give the primary time to learn every node's position.
 	time.Sleep(coreLease)
 	for range 5 {
 		time.Sleep(w.upTo(2 * coreLease))

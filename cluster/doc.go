@@ -9,8 +9,8 @@
 //
 //   - As a standby, it applies the log and does not run the core.
 //   - If no valid record arrives for one lease duration, it starts a failover. It applies the remaining
-//     records and appends a new epoch record, on the condition that the log has not grown. The "wrong last
-//     sequence" error of a conditional append is the only linearizable read of the end of the log.
+//     records and appends a new epoch record, on the condition that the log has not grown. If it has, a
+//     [WrongLastError] says where it now ends. Any other way of asking may give a stale answer.
 //   - As the primary, it runs the core through [Options].Lead. The [Lease] passed to Lead is the core's
 //     Committer for one epoch.
 //
@@ -24,9 +24,10 @@
 //   - A change is reported as committed once its record and all earlier ones have been acknowledged at the
 //     expected sequence numbers and applied. The first record that fails ends the lease, and the outcome of
 //     all records in flight is then unknown.
-//   - Expected sequence numbers alone do not fence pipelined writes: a deposed primary's second record can
-//     succeed although its first failed. An epoch record is therefore appended atomically with as many pad
-//     records as a primary may have in flight, and records from a lower epoch are skipped.
+//   - A deposed primary cannot change the state. Conditional appends alone do not ensure that, because its
+//     second record in flight can succeed although its first failed. An epoch record is therefore appended
+//     atomically with as many pad records as a primary may have in flight. In addition, records from a lower
+//     epoch are skipped.
 //   - The primary responds to clients only until 80% of the lease duration has passed since it sent its
 //     latest acknowledged record. A standby waits the full duration after receiving that record. Each uses
 //     its own clock. Clock rates must agree within 20%; clock offsets do not matter.

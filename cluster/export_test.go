@@ -7,8 +7,7 @@ func AcceptAll(o *Options) { o.acceptAll = true }
 // primary's in-flight appends could otherwise use.
 func NoPads(o *Options) { o.noPads = true }
 
-// SmallParts makes the primary split each batch of changes across log records, with at most n bytes of the batch in
-// each.
+// SmallParts limits each log record to n bytes of changes. The primary splits a larger batch across several records.
 func SmallParts(o *Options, n int) { o.partBytes = n }
 
 // EarlyFailover promotes a standby while the primary's lease is still valid.

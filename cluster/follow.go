@@ -36,10 +36,11 @@ func fatal(err error) error {
 	return nil
 }
 
-// follow applies the log as a standby. It returns nil when ctx ends or the failover deadline passes. The deadline
-// passes when the primary has written nothing for so long that this node should try to replace it.
+// follow applies the log as a standby. It returns nil when ctx ends, or when the primary has written nothing for so
+// long that this node should try to take over.
 //
-// A degraded node postpones the deadline once per log position, so that a healthy standby can take over first.
+// A degraded node waits longer, so that a healthy standby can take over first. It extends the wait only once, unless
+// the log advances meanwhile.
 func (m *Member) follow(ctx context.Context) error {
 	postponedAt := uint64(0) // log position at which the deadline was last postponed
 	for ctx.Err() == nil {
@@ -92,7 +93,7 @@ func (m *Member) tail(ctx context.Context) error {
 	}
 }
 
-// recordActivity resets the failover deadline after a valid record from another writer.
+// recordActivity restarts the countdown to failover. It is called when a valid record arrives from another process.
 func (m *Member) recordActivity(s *Step) {
 	delay := m.failoverDelay
 	if s.Epoch != nil {
@@ -112,10 +113,10 @@ func (m *Member) recordActivity(s *Step) {
 	m.setFailoverDelay(delay)
 }
 
-// apply evaluates one record and applies it to the store.
+// apply passes one record to the chain, and applies it to the store if it is valid.
 //
-// The primary already has its own records in decoded form, and passes that form as "own" to avoid decoding them again.
-// For all other records, "own" is nil.
+// If this node wrote the record, the second argument holds its decoded form, which saves decoding it again. Otherwise
+// that argument is nil.
 func (m *Member) apply(e Entry, own *pending) (s Step, err error) {
 	defer m.applied.Store(e.Seq)
 	if own != nil {
@@ -161,7 +162,7 @@ func (m *Member) apply(e Entry, own *pending) (s Step, err error) {
 	return s, nil
 }
 
-// setFailoverDelay sets the failover deadline relative to the current time.
+// setFailoverDelay schedules this node's attempt to take over as the primary. The delay counts from now.
 func (m *Member) setFailoverDelay(delay time.Duration) {
 	m.failoverAt.Store(int64(m.clock() + delay))
 	select {
@@ -170,7 +171,8 @@ func (m *Member) setFailoverDelay(delay time.Duration) {
 	}
 }
 
-// watchFailoverDeadline calls expired() when m.failoverAt is reached, unless the ended channel closes first.
+// watchFailoverDeadline waits until it is time for this node to try to take over, and then runs the callback. Closing
+// the channel cancels the wait.
 func (m *Member) watchFailoverDeadline(expired func(), ended <-chan struct{}) {
 	for {
 		left := time.Duration(m.failoverAt.Load()) - m.clock()

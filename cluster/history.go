@@ -19,12 +19,12 @@ const (
 // CompareHistories determines whether the local history is a prefix of the other one. It does not need the log.
 //
 // Epoch and sequence numbers prove nothing on their own, because both are reused after the log loses records. The
-// comparison relies on two other facts:
-//   - An epoch record's hash identifies all earlier records, and the process that writes the epoch.
-//   - That process is the epoch's only writer, and never reuses a sequence number.
+// comparison relies on other facts:
+//   - The hash of an epoch's first record covers all earlier history and the ID of the primary's process.
+//   - Only that process writes in the epoch, and it never reuses a sequence number.
 //
-// So if two stores began an epoch with the same record, the store that got further in that epoch has all of the other's
-// changes.
+// Suppose that two stores began an epoch with the same record. The store that got further in that epoch then has all of
+// the other's changes.
 func CompareHistories(local, other change.History) Relation {
 	at := local.At
 	if t, ok := transitionInto(local, at); ok && at.Seq == 0 {
@@ -60,7 +60,7 @@ func Forked(a, b change.History) bool {
 	return CompareHistories(a, b) == NotPrefix && CompareHistories(b, a) == NotPrefix
 }
 
-// transitionInto finds the transition in h that began the epoch to which the given position belongs.
+// transitionInto looks up the transition in h that started the given position's epoch.
 func transitionInto(h change.History, at change.LogPosition) (change.Transition, bool) {
 	for _, t := range h.Transitions {
 		if compareEpochs(t.To, at) == 0 {

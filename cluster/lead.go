@@ -131,7 +131,7 @@ func (l *Lease) popCompleted() (*pending, error) {
 	return nil, nil
 }
 
-// commit applies an acknowledged record. All earlier records must already be committed.
+// commit applies a record that the log has acknowledged. It must be called for each record in order.
 func (m *Member) commit(l *Lease, p *pending) error {
 	if p.seq == 0 {
 		p.done(0, fmt.Errorf("%w: %w", change.ErrNotPrimary, errHandedOver))
@@ -257,7 +257,8 @@ func (m *Member) resign(l *Lease, h handover, leadErr error) error {
 	return fatal(err)
 }
 
-// vacate commits the records in flight, and then a record that begins an epoch without a primary.
+// vacate gives up the primary role. It commits the records in flight, and then writes a record that starts a new epoch
+// without a primary.
 func (m *Member) vacate(l *Lease, body Epoch) error {
 	if l.epoch >= maxEpoch {
 		return errors.New("epoch numbers are exhausted")
@@ -315,8 +316,8 @@ func (m *Member) handOverIfDegraded(ctx context.Context) {
 	}
 }
 
-// relocateLogLeader periodically checks which node's log server is the leader. If it is this node or one that is
-// shutting down, the leadership is moved elsewhere; see LeaderMover for the reason. It runs until ctx ends.
+// relocateLogLeader keeps the log leader off the primary's node and off nodes that are shutting down; see LeaderMover
+// for the reason. It checks periodically until ctx ends.
 func (m *Member) relocateLogLeader(ctx context.Context, l *Lease) {
 	mover, ok := m.o.Log.(LeaderMover)
 	if !ok {

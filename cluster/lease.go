@@ -20,8 +20,9 @@ type Lease struct {
 	boot   change.Boot
 	epoch  uint32
 
-	// sendMu is held while a record is built and sent. Each record contains the hash of an earlier one, so records must
-	// be sent in the order in which they are built. It is acquired before mu.
+	// sendMu is held while a record is built and sent. Lock it before mu.
+	//
+	// Records must be sent in the order in which they are built, because each contains the hash of an earlier one.
 	sendMu chanMutex
 	prev   Hash
 	seq    uint64 // sequence number of the last record sent
@@ -30,7 +31,7 @@ type Lease struct {
 	mu         sync.Mutex
 	spaceFreed sync.Cond  // signaled when inFlight drops, log space is freed or the lease ends
 	queue      []*pending // oldest first
-	inFlight   int        // number of sent records in queue
+	inFlight   int        // how many entries of l.queue have been sent to the log
 	sentAt     time.Duration
 	err        error    // why the lease ended; nil while it is held
 	leaving    bool     // a handover has begun; only the epoch record that announces it may still be sent
@@ -43,9 +44,9 @@ type Lease struct {
 	trimNeeded chan struct{} // wakes the trimmer; capacity 1
 
 	notifyMu     sync.Mutex // held during OnFull; acquired before mu
-	notifiedFull bool       // backpressure state last passed to OnFull
+	notifiedFull bool       // true if the last call to OnFull said that the log is full
 
-	validUntil atomic.Int64  // expiry on the member's clock
+	validUntil atomic.Int64  // when the lease expires, according to Member.clock
 	wake       chan struct{} // wakes Member.lead; capacity 1
 	ended      chan struct{} // closed once the lease has shut down completely
 }
@@ -60,15 +61,15 @@ type pending struct {
 	sentAt    time.Duration
 	appliedAt time.Duration  // when this node applied the record
 	internal  bool           // true for a trim set update, which does not wait for standbys or log space
-	time      int64          // requested timestamp; the record gets the previous record's if that is later
+	time      int64          // requested timestamp, raised if needed so that log time never goes back
 	change    *change.Change // change and done are set only on the last record of a batch
 	done      func(change.Pos, error)
 	acked     bool
 	err       error // append error, which ends the lease
 }
 
-// newLease returns the lease for the current epoch. The "sent" argument is when this node sent the record that began
-// the epoch.
+// newLease returns the lease for the current epoch. Its validity counts from the time at which this node sent the
+// epoch's first record.
 func newLease(m *Member, sent time.Duration, clean bool) (*Lease, error) {
 	record, err := m.o.Store.Record(TrimSetRecord)
 	if err != nil {
@@ -102,7 +103,8 @@ func (l *Lease) Boot() change.Boot { return l.boot }
 // response or delivery, including the results of reads.
 func (l *Lease) Valid() bool { return int64(l.member.clock()) < l.validUntil.Load() }
 
-// extend renews the lease after the acknowledgement of a record sent at the given time.
+// extend renews the lease when the log acknowledges a record. The new validity period counts from the time at which
+// that record was sent.
 func (l *Lease) extend(sent time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -145,13 +147,14 @@ func (l *Lease) submit(p *pending) {
 	}
 }
 
-// newBody allocates a buffer for a batch of the given size, with leading space for the record header and the
-// part flags.
+// newBody allocates a buffer for a batch of the given size. The buffer starts with blank space for the record header
+// and for one byte of flags (partFirst, partLast).
 func newBody(bytes int) []byte {
 	return make([]byte, recordHeaderBytes+1, recordHeaderBytes+1+bytes+recordSumBytes)
 }
 
-// sendParts sends a batch, built in a buffer from newBody, as one or more records. p tracks the last record.
+// sendParts sends a batch, splitting it across several records if necessary. The buffer must come from newBody. The
+// outcome of the last record is reported through p.
 func (l *Lease) sendParts(body []byte, p *pending) bool {
 	const head = recordHeaderBytes + 1
 	limit, flags := l.member.o.partBytes, byte(partFirst)
@@ -161,7 +164,7 @@ func (l *Lease) sendParts(body []byte, p *pending) bool {
 		if !l.send(KindBatch, part, &pending{time: p.time}) {
 			return false
 		}
-		body, flags = body[limit:], 0 // the end of the part just copied becomes space for the next header
+		body, flags = body[limit:], 0 // the next header overwrites the last bytes of the part that was just copied
 	}
 	body[head-1] = flags | partLast
 	return l.send(KindBatch, body, p)
@@ -224,7 +227,9 @@ func (l *Lease) heartbeat() {
 		return
 	}
 	defer l.sendMu.unlock()
-	if l.idle() { // with records in flight, send could deadlock: it waits for acknowledgements that this goroutine handles
+	// Sending while records are in flight could deadlock. The send may wait for acknowledgements, which this same
+	// goroutine has to process.
+	if l.idle() {
 		l.send(KindHeartbeat, make([]byte, recordHeaderBytes), &pending{time: time.Now().UnixMilli()})
 	}
 }
@@ -270,7 +275,8 @@ func (l *Lease) wakeTrimmer() {
 	}
 }
 
-// reject schedules the done callback to be called with the lease's error, in submission order.
+// reject fails a change with the error that ended the lease. The done callbacks still run in the order in which the
+// changes were submitted.
 func (l *Lease) reject(done func(change.Pos, error)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -303,8 +309,9 @@ func (l *Lease) failure() error {
 
 // chanMutex is a mutex built on a channel, so that it works with testing/synctest.
 //
-// Its holder may wait on a timer, for example while the log leader moves. With a sync.Mutex, that timer would never
-// fire in tests, because the fake clock stands still while any goroutine waits for the mutex.
+// The fake clock of synctest stands still while any goroutine waits for a sync.Mutex. A test would therefore hang if
+// the lock's holder waited on a timer, as it does while the log leader moves. Waiting on a channel lets the clock
+// advance.
 type chanMutex chan struct{}
 
 func (l chanMutex) lock()   { l <- struct{}{} }

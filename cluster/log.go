@@ -72,10 +72,11 @@ var (
 	ErrTrimmed = errors.New("the requested log records have been trimmed")
 )
 
-// WrongLastError means that Log.Append was rejected because its prev argument was not the log's last sequence number.
-// Last is the correct number.
+// WrongLastError means that Log.Append was rejected because the log does not end where the caller expected. Last is the
+// actual last sequence number.
 //
-// This error is the only linearizable way to find the end of the log. Log.Info may return a stale value.
+// This error is the only way to read the end of the log that is guaranteed to be current (linearizable). Log.Info may
+// return a stale value.
 type WrongLastError struct{ Last uint64 }
 
 // Error implements the error interface.
@@ -86,7 +87,7 @@ type Store interface {
 	// Apply atomically writes the changes and their log position, without waiting for an fsync. With no
 	// changes it only advances the position. An error stops the node.
 	Apply(at change.LogPosition, changes []*change.Change) error
-	// Applied returns the position of the newest batch.
+	// Applied returns the log position of the most recently applied batch.
 	Applied() change.LogPosition
 	// SyncApplied makes all applied batches durable and returns the durable position.
 	SyncApplied() (change.LogPosition, error)

@@ -41,15 +41,16 @@ const (
 	validityPerMille    = 800  // an acknowledged record keeps the lease valid for 0.8 * Lease
 	failoverPerMille    = 1000 // failover starts after 1.0 * Lease without a valid record
 	heartbeatsPerLease  = 5    // heartbeat rate of an idle primary
-	jitterDivisor       = 8    // the failover delays of adjacent ranks differ by Lease/8
+	jitterDivisor       = 8    // each step in Options.Rank delays a standby's takeover by Lease/8
 	moveLeaderDivisor   = 4    // moving the log leader times out after Lease/4
 	retryDivisor        = 8    // failed operations are retried after Lease/8
 	degradedDelayLeases = 2    // a degraded node waits an extra 2 * Lease before taking over
 )
 
-// maxPositionRecords limits how many log records a node must reread after a restart. The store normally saves its log
-// position along with each change. Some records, such as heartbeats, contain no changes. After this many of them, the
-// position is saved by itself.
+// maxPositionRecords limits how many log records a node must reread after a restart.
+//
+// The store normally saves its log position only when it applies a change. Heartbeats contain no changes, so the saved
+// position would fall behind on an idle cluster. After this many such records, the position is saved anyway.
 const maxPositionRecords = 64
 
 // Options configures a Member.
@@ -73,11 +74,13 @@ type Options struct {
 	TrimAfter time.Duration
 	// Broadcast, if set, delivers a report to HandleReport on all other brokers. It must not block.
 	Broadcast func(Report)
-	// Pinned returns the log position of the oldest snapshot that this node is sending to a peer, so that later records
-	// are not trimmed; see Report.Pinned. The function is nil if the node never serves snapshots.
+	// Pinned returns the log position of the oldest snapshot that this node is sending to a peer. The primary keeps the
+	// records after that position; see Report.Pinned.
+	//
+	// Leave the field nil if the node never serves snapshots.
 	Pinned func() *uint64
-	// OnFull, if set, is called on the primary with an error when producers must be rejected, and with nil
-	// when the log has space again. It must not block.
+	// OnFull, if set, tells the primary whether to reject producers. It receives an error when the log is nearly full,
+	// and nil when the log has space again. It must not block.
 	OnFull func(reason error)
 	// Degraded, if set, reports whether this node is impaired, for example by a full disk. A degraded standby
 	// is promoted only as a last resort, and a degraded primary hands over to a healthy standby.
@@ -110,11 +113,11 @@ type Member struct {
 	unsyncedBytes int           // bytes applied since the last sync request
 	epoch         *Epoch        // latest epoch record; nil if none was seen since startup
 	ownsEpoch     bool          // the latest epoch record made this process the primary
-	failoverDelay time.Duration // time from the last valid record to failover
+	failoverDelay time.Duration // how long to wait for another valid record before trying to take over
 
 	failoverAt      atomic.Int64  // failover deadline on the member's clock
 	validAt         atomic.Int64  // arrival time of the last valid record
-	deadlineChanged chan struct{} // signals that failoverAt may be earlier; capacity 1
+	deadlineChanged chan struct{} // signals that failoverAt may have moved to an earlier time; capacity 1
 	lease           atomic.Pointer[Lease]
 	handover        chan handover
 
@@ -146,8 +149,8 @@ func New(o Options) (*Member, error) {
 	case o.Rank < 0 || o.Rank > maxRank:
 		return nil, fmt.Errorf("invalid rank %d: use 0 to %d", o.Rank, maxRank)
 	case o.Depth < 1 || o.Depth > maxDepth:
-		// A new primary writes maxDepth pad records, each of which blocks one in-flight record of the old primary. With
-		// a greater depth, some of those records could still be stored.
+		// A new primary blocks the old one by filling the next maxDepth sequence numbers with pad records. If the old
+		// primary had more records than that in flight, some of them could still be stored.
 		return nil, fmt.Errorf("invalid depth %d: use 1 to %d", o.Depth, maxDepth)
 	case o.Lease < minLease:
 		return nil, fmt.Errorf("lease of %v is shorter than %v", o.Lease, minLease)
@@ -184,8 +187,8 @@ func New(o Options) (*Member, error) {
 	return m, nil
 }
 
-// LeaseValid reports whether this node is the primary and no other node can have been promoted yet. It must
-// be checked immediately before each response.
+// LeaseValid reports whether this node is the primary and no other node can have been promoted yet. Check it
+// immediately before sending each response to a client.
 func (m *Member) LeaseValid() bool {
 	l := m.lease.Load()
 	return l != nil && l.Valid()
@@ -276,12 +279,13 @@ func (m *Member) Handover(ctx context.Context, to string) error {
 	}
 }
 
-// newFailoverDelay returns how long to wait after the last valid record before failover, including jitter.
+// newFailoverDelay returns how long the primary may be silent before this node tries to take over. The result includes
+// random jitter.
 func (m *Member) newFailoverDelay() time.Duration {
 	return m.o.Lease*time.Duration(m.o.failoverPerMille)/1000 + m.jitter()
 }
 
-// jitter returns a randomized delay based on Options.Rank, which keeps standbys from competing for promotion.
+// jitter returns a random delay that grows with Options.Rank. It keeps standbys from all trying to take over at once.
 func (m *Member) jitter() time.Duration {
 	step := m.o.Lease / jitterDivisor
 	return time.Duration(m.o.Rank)*step + time.Duration(m.rand.Int64N(int64(step/2)+1))

@@ -326,8 +326,8 @@ func TestLeadErrorStopsMember(t *testing.T) {
 	})
 }
 
-// movingLog is a log that implements LeaderMover. Each MoveLeader call adds 1 to moved, plus 100 for each append that
-// it finds in flight.
+// movingLog is a fake LeaderMover. Its "moved" field holds two counts: the number of MoveLeader calls, plus 100 times
+// the number of appends that were in flight during those calls.
 type movingLog struct {
 	cluster.Log
 	leader   string

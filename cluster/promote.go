@@ -50,10 +50,10 @@ func (m *Member) promote(ctx context.Context) (*Lease, error) {
 	}
 }
 
-// checkEnd looks for lost log records before a promotion. If a peer has applied a record beyond the end of the log, the
-// log has lost that record. Promoting this node would then discard the peer's newer data, so checkEnd fails.
+// checkEnd makes sure that the log has not lost records before this node is promoted.
 //
-// The check is skipped if no peer has reported a position ahead of this node's.
+// It fails if a peer has applied a record beyond the end of the log. Promoting this node would then discard the peer's
+// newer data. The check runs only if a peer has reported a position ahead of this node's.
 func (m *Member) checkEnd(ctx context.Context) error {
 	node, seq := m.furthestPeer()
 	if node == "" {
@@ -72,8 +72,11 @@ func (m *Member) checkEnd(ctx context.Context) error {
 	return nil
 }
 
-// claim tries to make this node the primary by appending an epoch record right after the last record it applied. If the
-// log ends elsewhere, the append fails, and claim returns a nil lease and the log's last sequence number.
+// claim tries to make this node the primary. It appends an epoch record right after the last record that the node
+// applied.
+//
+// The append fails if that is not the end of the log. claim then returns a nil lease and the log's last sequence
+// number.
 func (m *Member) claim(ctx context.Context) (l *Lease, last uint64, err error) {
 	at := m.chain.At()
 	if at.Epoch >= maxEpoch {
@@ -104,8 +107,10 @@ func (m *Member) claim(ctx context.Context) (l *Lease, last uint64, err error) {
 	return l, 0, stop(err)
 }
 
-// epochRecords encodes the next epoch record, followed by empty pad records. The pads occupy the sequence
-// numbers that the previous primary's in-flight records expect, so that the log rejects those records.
+// epochRecords encodes the record that starts the next epoch, followed by empty pad records.
+//
+// The previous primary may still have records in flight, each bound to one sequence number. The pads take those numbers
+// first, so the log rejects the late records.
 func (m *Member) epochRecords(body Epoch, pads int) [][]byte {
 	at := m.chain.At()
 	r := Record{Kind: KindEpoch, Epoch: at.Epoch + 1, Time: m.logTime(), Prev: at.Hash, Body: body.append(nil)}
@@ -138,8 +143,8 @@ func (m *Member) catchUp(ctx context.Context, last uint64) (alive bool, err erro
 			return stop(err)
 		}
 		if s.Epoch != nil {
-			// An epoch record names the current primary, so earlier records no longer matter. That primary is another
-			// node if the epoch is not vacant and this process did not begin it.
+			// An epoch record names the current primary, so earlier records no longer matter. Another primary is active
+			// unless this process wrote the record, or the record says that there is no primary.
 			alive = !m.ownsEpoch && !s.Epoch.Vacant
 		} else if s.Valid && s.Kind != KindPad && !m.ownsEpoch && !m.vacant() {
 			alive = true

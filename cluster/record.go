@@ -45,8 +45,12 @@ type Hash = [16]byte
 //
 //	version (1) kind (1) epoch (4) time (8) prev (16) body CRC-32C (4)
 //
-// An epoch body is flags (1), instance (16) and the node name. A batch body is flags (1) and one part of the
-// batch. Pads and heartbeats have no body. Any format change must increment recordVersion.
+// The body depends on the kind:
+//   - Epoch: flags (1), Epoch.Instance (16) and the node name.
+//   - Batch: flags (1) and one part of the batch.
+//   - Pad and heartbeat: empty.
+//
+// Any format change must increment recordVersion.
 type Record struct {
 	Kind  Kind
 	Epoch uint32
@@ -62,7 +66,7 @@ const (
 	recordSumBytes    = 4
 	maxPartBytes      = 256 << 10 // batch bytes per record
 	maxNodeNameBytes  = 255
-	// maxEpoch is the highest epoch number that fits in the term field of a change.Seq.
+	// maxEpoch is the highest usable epoch number. Each message's change.Seq contains the epoch, in a 24-bit field.
 	maxEpoch = 1<<24 - 1
 )
 
@@ -81,8 +85,8 @@ func (r *Record) Append(b []byte) []byte {
 	return append(b[:from], sealed.seal(b[from:])...)
 }
 
-// seal encodes r in place. It fills in the header and appends the checksum. The buffer b must hold space for the
-// header, followed by the body.
+// seal completes the encoding of r. On entry, b must hold blank space for the header, followed by the body. seal fills
+// in the header and appends the checksum.
 func (r *Record) seal(b []byte) []byte {
 	b[0], b[1] = recordVersion, byte(r.Kind)
 	binary.BigEndian.PutUint32(b[2:], r.Epoch)
@@ -131,7 +135,7 @@ func HashOf(b []byte) Hash { return xxh3.Hash128(b).Bytes() }
 
 func sum(b []byte) uint32 { return crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli)) }
 
-// Epoch is the body of an epoch record.
+// Epoch is the body of the log record that announces a change of primary.
 type Epoch struct {
 	Node     string   // the primary or, if Vacant, the preferred successor
 	Instance [16]byte // random ID of the process that wrote the record

@@ -14,9 +14,9 @@ import (
 type Report struct {
 	Node       string
 	Generation uint32 // generation of the log that the node follows
-	Epoch      uint32 // epoch of the applied state
+	Epoch      uint32 // epoch that the node's store has reached
 	Applied    uint64 // highest log sequence number applied or skipped
-	Durable    uint64 // highest sequence number on stable storage
+	Durable    uint64 // highest log sequence number that the node's store has synced to disk
 	// Pinned is the log position of the oldest snapshot that the node is sending or recently sent to a peer, or nil.
 	// The primary keeps the records after it, because the peer needs them to catch up from the snapshot.
 	Pinned   *uint64
@@ -29,14 +29,14 @@ type peerReport struct {
 	Report
 	at     time.Duration // when the report arrived; for a stopping node, when its first shutdown report arrived
 	last   time.Duration // arrival time of the latest report
-	target uint64        // committed position when the report arrived; the peer is in sync if its next report reaches it
+	target uint64        // last committed record when this report arrived; the peer is in sync if it has applied that by its next report
 	inSync bool          // SyncAll waits for this node
 }
 
 const (
 	reportsPerLease = 4       // reports that a broker sends per lease duration
 	maxNodes        = 64      // maximum number of peers tracked; reports from further nodes are ignored
-	maxUnsynced     = 1 << 20 // the store is synced early once this many applied bytes are unsynced
+	maxUnsynced     = 1 << 20 // sync the store ahead of schedule once this many bytes await an fsync
 )
 
 // HandleReport records another node's report. It is safe for concurrent use.
@@ -53,7 +53,7 @@ func (m *Member) HandleReport(r Report) {
 	m.reportsMu.Lock()
 	before, known := m.reports[r.Node]
 	if known && before.Stopping && r.Stopping {
-		h.at = before.at // keep the first arrival time, so that TrimAfter still expires for a halted node
+		h.at = before.at // a halted node keeps reporting, which must not restart its TrimAfter timeout
 	}
 	if known || len(m.reports) < maxNodes {
 		steady := known && h.at-before.at <= m.o.Lease
@@ -111,9 +111,10 @@ func (m *Member) report(stopping bool) {
 		return
 	}
 	r := Report{Node: m.o.Node, Generation: m.o.Log.Generation(), Epoch: m.o.Store.Applied().Epoch, Durable: m.durable.Load(), Stopping: stopping}
-	// Durable must be read before Pinned. A snapshot may be created just after the call to Pinned, and so be missing
-	// from this report. Its position is then at least r.Durable, so r.Durable keeps the records after that snapshot
-	// from being trimmed.
+	// Durable must be read before Pinned, to protect a snapshot that is created just after the call to Pinned.
+	//
+	// Such a snapshot is missing from this report, but its position is at least r.Durable. The primary keeps the
+	// records after r.Durable, so it also keeps the records after the snapshot.
 	r.Applied = max(m.applied.Load(), r.Durable)
 	if m.o.Pinned != nil {
 		r.Pinned = m.o.Pinned()

@@ -9,8 +9,10 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// ErrGeneration means that a node's state belongs to another log generation, or that the node has no state
-// and the log was reseeded. The node must restore a checkpoint from a node that follows the current log.
+// ErrGeneration means that a node cannot follow the current log because of a reseed. Either its store belongs to
+// another generation, or its store is empty and so lacks the data from before the reseed.
+//
+// The node must restore a snapshot from a node that follows the current log.
 var ErrGeneration = errors.New("state does not belong to this log generation")
 
 // NodePosition is the applied position of one node.
@@ -53,9 +55,11 @@ func comparePositions(a, b change.LogPosition) int {
 
 // Reseed makes the store's state the starting point of a new log generation. It returns the store's new position:
 //   - The log sequence number restarts at 0, so the new log must be empty.
-//   - The epoch does not restart, because it is part of every message's sequence number.
-//   - The hash is unique, and the new log's first record will link to it. A node with any other state therefore cannot
-//     follow the log, and must restore a checkpoint of this store.
+//   - The epoch is kept. It is part of every message's Seq, which must not repeat.
+//   - The hash is unique, and the new log's first record will refer to it.
+//
+// The hash keeps a node with different data from following the new log. Such a node must restore a snapshot of this
+// store.
 //
 // The caller must have exclusive use of the store. It is safe to call Reseed again after a crash.
 func Reseed(store Store, generation uint32) (change.LogPosition, error) {
@@ -84,8 +88,10 @@ func seedHash(at change.LogPosition, generation uint32) Hash {
 	return HashOf(b)
 }
 
-// checkGeneration returns an error unless a store at the given position can follow a log of the given generation. An
-// empty store can follow only the first generation, because later ones build on data that is not in the log.
+// checkGeneration verifies that a store at the given position can follow a log of the given generation.
+//
+// An empty store can follow only the first generation. Later generations start from a reseeded store, whose data is not
+// in the log.
 func checkGeneration(at change.LogPosition, generation uint32) error {
 	switch {
 	case at == change.LogPosition{} && generation > 1:

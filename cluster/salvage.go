@@ -14,11 +14,11 @@ type Salvaged struct {
 	Gaps []uint64 // sequence numbers at which replay resumed after missing or unreadable records
 }
 
-// Salvage replays the surviving log records onto a store that may be damaged. The "at" argument is the store's log
-// position. Salvage iterates over the records twice.
+// Salvage replays the surviving log records onto a store that may be damaged. The caller passes the log position that
+// the store has reached. Salvage iterates over the records twice.
 //
-// To restore data that the store has lost, Salvage also replays records at or before that position. It does so only if
-// their hashes prove that the store once applied them. The apply function must therefore tolerate repeated changes.
+// Damage may have erased changes that the store had already applied. Salvage therefore replays old records too,
+// provided that their hashes prove that the store once applied them. The apply function must tolerate such repeats.
 //
 // If the log conflicts with the store's history, nothing is applied and the error wraps ErrDiverged.
 func Salvage(records iter.Seq2[uint64, []byte], at change.LogPosition, apply func(*change.Change) error) (Salvaged, error) {
@@ -55,11 +55,13 @@ func Salvage(records iter.Seq2[uint64, []byte], at change.LogPosition, apply fun
 	return result, err
 }
 
-// walkDamaged evaluates the records of a log that may have gaps. When a record does not link to the previous one,
-// walkDamaged starts a new Chain there and calls visit with resumed set to true.
+// walkDamaged calls visit for the records of a log that may have gaps.
 //
-// One link must be intact: the record that directly follows the store's position, "at", must link to that position.
-// Otherwise, walkDamaged fails.
+// Each record contains the hash of its predecessor. Where that link is broken, walkDamaged starts a new Chain and
+// passes resumed=true to the callback.
+//
+// One link must be intact: the one from the store's own position to the next record. If it is broken, walkDamaged
+// fails.
 func walkDamaged(records iter.Seq2[uint64, []byte], at change.LogPosition, visit func(now change.LogPosition, step Step, resumed bool) error) error {
 	chain := NewChain(at)
 	for seq, data := range records {

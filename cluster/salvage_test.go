@@ -25,7 +25,7 @@ func TestSalvageReplaysOnlyRecordsThatFitTheState(t *testing.T) {
 	for name, c := range map[string]struct {
 		at   change.LogPosition
 		kept []uint64
-		want string // the changes applied and the result
+		want string // the Time of each applied change, followed by the result of Salvage
 		err  error
 	}{
 		"state is lost":         {at[0], []uint64{1, 2, 3}, "[2 3] {3 []}", nil},

@@ -91,9 +91,10 @@ func TestSimulatedHistories(t *testing.T) {
 	t.Log(s.Seen)
 }
 
-// TestStalePipelineIsFenced checks that records from a replaced primary are never applied. The simulation delays the
-// old primary's appends until just after the new primary's first record. It also inserts such stale records directly
-// into the log.
+// TestStalePipelineIsFenced checks that records from a replaced primary are never applied. The simulation creates such
+// records in two ways:
+//   - It delays the old primary's appends until just after the new primary's first record.
+//   - It inserts forged records directly into the log.
 func TestStalePipelineIsFenced(t *testing.T) {
 	s := clustertest.Sim{Seed: firstSeed(), Tune: parts, Stale: true, Seen: map[string]int{}}
 	if bad, seed := simulate(t, s, runs(1000)); len(bad) > 0 {

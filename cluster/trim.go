@@ -14,8 +14,8 @@ import (
 
 // TrimSetRecord is the store's key for the trim set, which lists the brokers for which log records are kept.
 //
-// The primary may trim records that a broker still needs only after committing that broker's removal from the set. The
-// set is replicated, so the next primary knows it, and each broker can tell whether it is included.
+// To trim records that a broker still needs, the primary must first commit a change that removes the broker from the
+// set. The set is replicated, so the next primary knows it, and each broker can tell whether it is included.
 const TrimSetRecord = "trim-set"
 
 const trimSetVersion = 1
@@ -87,7 +87,8 @@ func (m *Member) trimLoop(ctx context.Context, l *Lease) {
 	}
 }
 
-// round trims the log once and reports whether the next round is urgent, for example if the log is half full.
+// round trims the log once. It reports whether trimming should run again soon, for example because the log is half
+// full.
 func (t *trimmer) round(ctx context.Context) (urgent bool, err error) {
 	info, err := t.l.measure(ctx)
 	if err != nil {
@@ -133,8 +134,8 @@ func (t *trimmer) plan() (trimPlan, error) {
 	if err != nil {
 		return trimPlan{}, err
 	}
-	// The log position must be read before the pinned snapshot positions. A snapshot created after the first read needs
-	// only later records, so it is safe even if its pin is missed.
+	// Read the log position first, and the pins second. A snapshot may be created meanwhile, and its pin may be missed.
+	// That is safe, because such a snapshot needs only records after the position that was read.
 	to := at.Seq
 	var pinned []uint64
 	if m.o.Pinned != nil {

@@ -11,7 +11,7 @@ import (
 // Thresholds, as percentages of the log's capacity.
 const (
 	evictPercent   = 50 // the log stops keeping records for a standby that lags by this much
-	rejectPercent  = 70 // producers are rejected at this usage
+	rejectPercent  = 70 // producers are rejected when the log is this full
 	resumePercent  = 60 // producers are accepted again below this usage
 	reservePercent = 5  // reserved for the records needed to recover: epochs, heartbeats and the trim set
 )
@@ -29,7 +29,7 @@ type logUsage struct {
 	queried        bool   // set after the first attempt to query the log's size; batches block until then
 	capacity       uint64 // in bytes; 0 means unlimited
 	measured       uint64 // size at the last measurement
-	sentInMeasured uint64 // how many of the bytes sent in this epoch are known to be counted in that measurement
+	sentInMeasured uint64 // how much of the "sent" total is known to be included in that measurement
 	sent           uint64 // bytes sent in this epoch
 	acked          uint64
 	rejecting      bool           // producers are being rejected
@@ -37,11 +37,11 @@ type logUsage struct {
 	sentAtQuery    uint64         // bytes sent in this epoch as of the last size query
 }
 
-// offsetSample records the total bytes sent up to a sequence number.
+// offsetSample records how many bytes the primary had sent in total when the log reached a sequence number.
 type offsetSample struct{ seq, sent uint64 }
 
-// maxSamples is how many offsetSamples are taken while sending enough bytes to fill the log once. More samples make
-// bytesAfter more precise.
+// maxSamples sets the precision of bytesAfter. A sample is taken whenever the primary has sent another 1/maxSamples of
+// the log's capacity.
 const maxSamples = 128
 
 func (r *logUsage) used() uint64 { return r.measured + r.sent - r.sentInMeasured }
@@ -71,11 +71,12 @@ func (r *logUsage) exceeds(bytes uint64, percent uint64) bool {
 	return r.capacity > 0 && bytes >= r.capacity/100*percent
 }
 
-// due reports whether enough has been sent to measure the log again.
+// due reports whether it is time to query the log's size again. That is the case once 1/16 of the log's capacity has
+// been sent since the last query.
 func (r *logUsage) due() bool { return r.capacity > 0 && r.sent-r.sentAtQuery >= r.capacity/16 }
 
-// updateBackpressure reports whether to reject producers. Rejection starts at rejectPercent and ends below
-// resumePercent.
+// updateBackpressure reports whether to reject producers. Rejection starts when the log's usage reaches rejectPercent.
+// It continues until the usage falls below resumePercent.
 func (r *logUsage) updateBackpressure() bool {
 	switch used := r.used(); {
 	case r.exceeds(used, rejectPercent):
@@ -127,7 +128,7 @@ func (l *Lease) firstUnackedLocked() uint64 {
 	return l.seq + 1
 }
 
-// notifyBackpressure calls OnFull if the backpressure state has changed.
+// notifyBackpressure calls Options.OnFull when the primary must start or stop rejecting producers.
 func (l *Lease) notifyBackpressure() {
 	l.notifyMu.Lock()
 	defer l.notifyMu.Unlock()

@@ -82,8 +82,8 @@ func (w *simulation) isPrefix(local, other *Store) bool {
 	return want == cluster.Prefix
 }
 
-// checkTrim verifies that the primary trims no records still needed by a broker in the trim set (the brokers for which
-// the log is retained).
+// checkTrim runs when the primary trims the log. It verifies that no broker in the trim set still needs the deleted
+// records.
 func (w *simulation) checkTrim(by *Conn, to uint64) {
 	for _, n := range w.nodes {
 		p := w.processOf(n)

@@ -44,7 +44,7 @@ func (c *client) run(ctx context.Context) error {
 
 func (c *client) key() string { return "k" + strconv.Itoa(c.world.intN(keys)) }
 
-// read reads a key and records the event if the lease is valid.
+// read looks up a key. If the lease is still valid afterward, it logs the read for the final consistency check.
 func (c *client) read() {
 	_, _, at := c.store.Read(c.key())
 	if c.lease.Valid() {
@@ -52,7 +52,8 @@ func (c *client) read() {
 	}
 }
 
-// submit picks a random key and submits a change that creates (claims) it, or deletes (releases) it if it exists.
+// submit picks a random key and submits a change to it. The change deletes the key if it exists, and creates it
+// otherwise.
 func (c *client) submit() {
 	key := c.key()
 	c.mu.Lock()

@@ -77,7 +77,8 @@ func (c *conformance) refused(err error) {
 	}
 }
 
-// chain checks that appends sent without waiting are stored in order, and that a wrong prev is rejected.
+// chain checks that appends sent without waiting are stored in order. It also checks that an append is rejected if it
+// expects the log to end at the wrong sequence number.
 func (c *conformance) chain() {
 	var inFlight []<-chan appendResult
 	for i := range 8 {

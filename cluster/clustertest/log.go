@@ -171,7 +171,7 @@ func (s *Server) announceLocked() {
 	}
 }
 
-// storeLocked performs a conditional append, as the log leader would.
+// storeLocked appends the request's records if the log ends at r.prev, as the real log leader would.
 func (s *Server) storeLocked(c *Conn, r *request) (first uint64, err error) {
 	last := uint64(len(s.entries))
 	if r.prev != last {

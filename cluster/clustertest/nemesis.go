@@ -27,8 +27,10 @@ func (w *simulation) injectFaults() {
 	}
 }
 
-// fork makes node i's history conflict with that of the others. It lets node i get ahead, disconnects it, and removes
-// from the log the records that only it has applied. The other nodes then continue from their older state.
+// fork makes node i's history conflict with that of the others:
+//  1. Node i gets ahead of the others and is disconnected.
+//  2. The log loses the records that only node i has applied.
+//  3. The other nodes continue from their older state.
 func (w *simulation) fork(i int) {
 	w.log.Info("fault: an older state takes over", "target", w.nodes[i].name)
 	for j, n := range w.nodes {
@@ -108,8 +110,8 @@ func (w *simulation) kill(i int) {
 	})
 }
 
-// stale makes records of a former primary arrive after the new primary's epoch record. It either delays node i's real
-// requests until a failover, or forges such a record.
+// stale injects a fault in which an old primary's records reach the log after a new primary has taken over. It either
+// delays node i's real requests until a failover, or forges such a record.
 func (w *simulation) stale(i int) {
 	n := w.nodes[i]
 	if w.intN(3) == 0 {

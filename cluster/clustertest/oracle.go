@@ -18,7 +18,8 @@ func batchOf(c *change.Change) []byte {
 	return append(binary.AppendUvarint([]byte{3}, uint64(len(form))), form...)
 }
 
-// oracle is a simple reference interpretation of the log, independent of cluster.Chain.
+// oracle computes the state that the log should produce. It does not use cluster.Chain, so that it can reveal bugs
+// there.
 type oracle struct {
 	state    State
 	sums     []uint64                // state checksum after each sequence number
@@ -55,7 +56,8 @@ func replay(records [][]byte) *oracle {
 		case r.Epoch < epoch:
 			o.stale, skipping = append(o.stale, seq), true
 		case skipping && r.Epoch == epoch && r.Prev != last:
-			// Skip this record. It links to one that the log rejected, because a former primary's write took its place.
+			// Skip this record, because its predecessor is missing. A former primary's late write took the
+			// predecessor's sequence number.
 		case r.Prev != last || (r.Kind == cluster.KindEpoch) != (r.Epoch > epoch):
 			o.broken = fmt.Sprint(seq, ": record does not continue the chain")
 		case r.Kind == cluster.KindEpoch:
@@ -95,7 +97,7 @@ func (o *oracle) change(seq uint64, epoch uint32, batch []byte) {
 	o.state.apply(c)
 }
 
-// check compares the observed history with the oracle.
+// check verifies that the nodes' stores and the clients' observations are consistent with the log.
 func (w *simulation) check() {
 	for i, n := range w.nodes {
 		next := w.nodes[(i+1)%nodes]

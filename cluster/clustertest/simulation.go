@@ -29,7 +29,7 @@ type Sim struct {
 	// Regress makes the log lose records. Acknowledged changes may then be lost and nodes may stop, but no
 	// node may keep running with a state that contradicts the log.
 	Regress bool
-	// Vary sets SmallLog for every third seed and SyncAll for every fourth.
+	// Vary chooses options by the random seed. Every third seed turns on SmallLog, and every fourth turns on SyncAll.
 	Vary bool
 	// SyncAll runs the members with cluster.SyncAll.
 	SyncAll bool
@@ -67,7 +67,7 @@ type simulation struct {
 	forged     map[uint64]bool   // sequence numbers of forged records
 	violations []string
 
-	stable atomic.Bool // set long after the last fault, when SyncAll must hold for every node
+	stable atomic.Bool // set once faults are long past, so that checkSyncAll can expect every node to keep up
 }
 
 // node is a simulated broker.
@@ -160,8 +160,8 @@ func Simulate(sim Sim) []string {
 	return w.violations
 }
 
-// awaitRecovery waits until a primary commits a change after the last fault and the standbys have had time to
-// apply it.
+// awaitRecovery runs after the last fault. It waits until a primary commits a change, and then gives the standbys time
+// to apply that change.
 func (w *simulation) awaitRecovery() {
 	w.mu.Lock()
 	from, began := len(w.events), time.Now()
@@ -221,7 +221,7 @@ func (w *simulation) between(least, most time.Duration) time.Duration {
 	return least + time.Duration(w.rng.Int64N(int64(most-least)))
 }
 
-// start starts a process for node i. The disk callback supplies its store.
+// start launches a simulated process for node i. The callback supplies the store that the process finds on its disk.
 func (w *simulation) start(i int, disk func(g *Gate) *Store) {
 	n, p := w.nodes[i], process{gate: &Gate{}}
 	p.store = disk(p.gate)

@@ -10,7 +10,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// State is the contents of a Store. It holds only node-wide records.
+// State is the contents of a Store. It holds only named metadata values, and no queues or messages.
 type State struct {
 	Records map[string]string
 	Sum     uint64 // order-independent checksum of Records
@@ -66,8 +66,8 @@ func NewStore(g *Gate, applied func(at change.LogPosition, sum uint64)) *Store {
 	return &Store{gate: g, applied: applied, state: newState()}
 }
 
-// Crash returns the store as a restarted process would find it. It calls keep with the number of unsynced batches, and
-// keep returns how many of them survive.
+// Crash returns the store as a restarted process would find it. The callback receives the number of unsynced batches,
+// and returns how many of them survive.
 func (s *Store) Crash(g *Gate, keep func(n int) int) *Store {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -160,7 +160,8 @@ func (s *Store) Replace(from *Store) change.LogPosition {
 	return history[len(history)-1].at
 }
 
-// lineage returns the store's history as storage.DB records it, and the hashes of all its past positions.
+// lineage returns the store's history in the form that storage.DB uses. It also returns the hash of every log position
+// that the store has reached.
 func (s *Store) lineage() (h change.History, passed map[cluster.Hash]bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -110,7 +110,7 @@ func (g *Gossip) notifyLocked() {
 	g.changed = make(chan struct{})
 }
 
-// pruneLocked limits the list to maxGone dead or departed members by forgetting the one that has been gone longest.
+// pruneLocked forgets the member that has been gone longest, if more than maxGone members have failed or left.
 func (g *Gossip) pruneLocked() {
 	gone, oldest := 0, Member{}
 	for _, m := range g.members {

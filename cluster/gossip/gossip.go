@@ -48,7 +48,7 @@ type Gossip struct {
 	node          Node
 	encoded       []byte // encoding of node
 	members       map[string]Member
-	changed       chan struct{} // closed and replaced by each change
+	changed       chan struct{} // closed and replaced to announce a change in the members
 	conflict      string        // address of the last node that claimed this node's ID
 	conflictUntil time.Time     // when that conflict stops being reported
 }
@@ -179,16 +179,16 @@ func (g *Gossip) Conflict() error {
 	return nil
 }
 
-// Bootstrap finds the log members when the cluster first starts. Do not use it later. It waits until n members with
-// RoleLog are alive, and returns them sorted by ID so that every node gets the same list.
+// Bootstrap finds the nodes that will store the log. Use it only when the cluster first starts. It waits until n nodes
+// with RoleLog are alive, and returns them sorted by ID so that every node gets the same list.
 //
 // It fails if:
-//   - There are more than n such members, because nodes might then choose different subsets.
-//   - Two members share a name.
-//   - Two members were given different values of n.
+//   - There are more than n such nodes, because each might then choose a different subset.
+//   - Two nodes share a name.
+//   - Two nodes were given different values of n.
 //
-// If peers already publish the cluster's log members, Bootstrap waits for exactly those. It returns a [NotMemberError]
-// if this node is not among them.
+// If peers have already published such a list, Bootstrap waits for exactly the nodes on it. It returns a
+// [NotMemberError] if this node is not among them.
 func (g *Gossip) Bootstrap(ctx context.Context, n int) ([]Member, error) {
 	if n < 1 {
 		return nil, fmt.Errorf("invalid number of log members %d", n)
@@ -229,8 +229,8 @@ func (e NotMemberError) Error() string {
 		"and an empty data directory; more than %d nodes require an external log (cluster.nats)", e.Node, strings.Join(e.LogMembers, ", "), len(e.LogMembers))
 }
 
-// PublishedLogMembers returns the list of log members that most live nodes publish, and the number of those
-// nodes. The list is nil if no node publishes one.
+// PublishedLogMembers returns the prevailing view of which nodes store the log. Each live node may publish such a list.
+// The results are the most common list and how many nodes publish it. The list is nil if no node publishes one.
 func PublishedLogMembers(members []Member) (names []string, most int) {
 	votes := map[string]int{}
 	for _, m := range members {
@@ -243,7 +243,7 @@ func PublishedLogMembers(members []Member) (names []string, most int) {
 	return names, most
 }
 
-// logMembers returns the live log members if there are n, or nil if there are fewer.
+// logMembers returns the live nodes that store the log. It expects n of them, and returns nil while there are fewer.
 func logMembers(members []Member, n int) ([]Member, error) {
 	var found []Member
 	names := make(map[string]string)

@@ -152,7 +152,7 @@ func (id *Identity) Server() *tls.Config {
 // any certificate from the cluster's CA, regardless of its name.
 func (id *Identity) Peers() *tls.Config {
 	c := id.Server()
-	// Only the name check is skipped. VerifyConnection still verifies the chain.
+	// Only the host name check is skipped. VerifyConnection still verifies the certificate chain.
 	c.InsecureSkipVerify = true
 	c.VerifyConnection = func(s tls.ConnectionState) error {
 		if len(s.PeerCertificates) == 0 {

@@ -26,7 +26,7 @@ const (
 // duplicate, because the server stores the record only at sequence number prev+1.
 type pendingAppend struct {
 	prev  uint64
-	reply uint64 // suffix of the reply subject
+	reply uint64 // number at the end of the NATS reply subject, which matches responses to this record
 	m     *nats.Msg
 	done  func(seq uint64, err error)
 	since time.Time
@@ -34,7 +34,7 @@ type pendingAppend struct {
 
 	needsResend bool  // the record may not have reached a leader
 	conflict    error // set if the log already has a record at prev+1, which may be an earlier send of this one
-	gaps        int   // how often the server reported that its log ends before prev, although prev was acknowledged
+	gaps        int   // how many responses said that the preceding record, although acknowledged, is missing
 }
 
 // Append implements cluster.Log. If the log leader changes, unacknowledged records are resent to the new one.
@@ -93,7 +93,7 @@ func (l *Log) scheduleResend(r *pendingAppend) {
 	}
 }
 
-// resendNow skips the resend backoff after a new leader is elected.
+// resendNow has the pending records sent again without the usual delay. It is called when a new leader is elected.
 func (l *Log) resendNow() {
 	select {
 	case l.leaderElected <- struct{}{}:

@@ -26,14 +26,14 @@ const (
 	formatVersion = "2.15." // version prefix of the NATS releases that use these formats
 	groupsDir     = "jetstream/$SYS/_js_"
 	streamsDir    = "jetstream/$G/streams"
-	termFile      = "tav.idx" // term (8 bytes) and an optional vote (8), without a checksum
+	termFile      = "tav.idx" // holds the Raft term (8 bytes) and an optional vote (8), without a checksum
 
 	checksumSize   = 8
-	recordHeader   = 22      // length (4), sequence number (8), time (8), subject length (2)
+	recordHeader   = 22      // size in bytes: length (4), sequence number (8), time (8), subject length (2)
 	hasHeaders     = 1 << 31 // bit of a record's length field that is set if the record has headers
 	deletionFlags  = 3 << 62 // bits of a record's sequence number that mark a deletion
-	entryHeader    = 42      // leader, term, commit, previous term, previous index (8 each), item count (2)
-	snapshotHeader = 20      // term (8), index (8), peer list length (4)
+	entryHeader    = 42      // size in bytes: leader, term, commit index, previous term and index (8 each), item count (2)
+	snapshotHeader = 20      // size in bytes: term (8), index (8), length of the peer list (4)
 
 	opMessage, opPurge, opCompressed, opBatch, opBatchCommit = 4, 5, 14, 16, 17
 
@@ -49,20 +49,21 @@ type inspection struct {
 	dir       string
 	damage    string   // describes the first proof of data loss; empty if there is none
 	suspect   bool     // the end of a Raft log looks incomplete; it may be data loss or just an interrupted write
-	shortened bool     // a Raft log ends before its recorded position
+	shortened bool     // a Raft log ends before the position saved in the progress file
 	empty     bool     // the server has no state
 	reindex   []string // index files to delete, so that NATS rescans the data and notices unreadable records
-	err       error    // the first I/O error, which invalidates the findings
+	err       error    // the first I/O error; if set, the other results are unreliable
 }
 
-// raftLog summarizes the files of one Raft group: a snapshot of the stream's state, and the Raft entries written after
-// it. Those entries hold operations that append records to the stream or purge old records from it.
+// raftLog summarizes the files of one Raft group. They hold:
+//   - A snapshot of the stream's state.
+//   - The Raft entries written after that snapshot. These append records to the stream or delete old ones.
 type raftLog struct {
 	position
 	snapshot    []byte // the stream's encoded state; nil if there is no snapshot
 	newSnapshot bool   // the snapshot is newer than the progress file
 	messages    uint64 // number of append operations since the snapshot; each adds at most one record
-	purgedBelow uint64 // purges since the snapshot may have removed the records below this sequence number
+	purgedBelow uint64 // records below this sequence number may have been trimmed since the snapshot
 }
 
 // inspect looks for damage in dir without modifying any file. It checks that:
@@ -162,7 +163,8 @@ func (in *inspection) checkGroup(group string, known groupProgress) raftLog {
 	return log
 }
 
-// checkSnapshot returns the state of the group's newest snapshot. NATS writes snapshots atomically.
+// checkSnapshot verifies and reads a Raft group's newest snapshot. NATS writes snapshots atomically, so a wrong
+// checksum always means damage.
 func (in *inspection) checkSnapshot(group string) (log raftLog) {
 	dir, newest := filepath.Join(groupsDir, group, "snapshots"), ""
 	for _, name := range in.list(dir) {
@@ -183,8 +185,10 @@ func (in *inspection) checkSnapshot(group string) (log raftLog) {
 	return log
 }
 
-// addItems updates log.messages and log.purgedBelow from one Raft entry. An entry is a list of items, each of which
-// starts with a length, a type and an opcode.
+// addItems scans one Raft entry. It counts the published messages in log.messages, and notes how far the stream was
+// purged in log.purgedBelow.
+//
+// An entry is a list of items. Each item starts with a length, a type and an opcode.
 func (log *raftLog) addItems(entry []byte) {
 	le, rest := binary.LittleEndian, entry[entryHeader:]
 	for range le.Uint16(entry[entryHeader-2:]) {
@@ -238,8 +242,8 @@ func (in *inspection) checkStream(stream string, log raftLog) {
 	})
 	switch {
 	case next <= state.LastSeq && last < next && log.newSnapshot:
-		// The missing records are not damage. The leader had just sent this snapshot, and NATS will resume fetching the
-		// records that it covers.
+		// The leader had just sent this Raft snapshot, and the server stopped before it had fetched all the records
+		// that the snapshot covers. That is not damage, because NATS will fetch the rest.
 	case next <= state.LastSeq:
 		in.damaged(dir, "record %d is missing or unreadable", next)
 	case last > state.LastSeq+log.messages:
@@ -252,8 +256,9 @@ func (in *inspection) checkStream(stream string, log raftLog) {
 // scan visits the records of a stream or Raft log in order, and reports whether all were readable.
 //
 // NATS stores records in files called blocks. Like NATS, scan skips the rest of a block after an unreadable record.
-// However, a block that ends at a page boundary still counts as readable. Killing the process during a large write
-// routinely cuts the file off there.
+//
+// Killing the process during a large write often cuts a block off at a multiple of pageSize. That is not damage, so a
+// block of such a size counts as readable.
 func (in *inspection) scan(dir string, visit func(seq uint64, data []byte)) (intact bool) {
 	msgs := filepath.Join(dir, "msgs")
 	var blocks []int
@@ -274,7 +279,8 @@ func (in *inspection) scan(dir string, visit func(seq uint64, data []byte)) (int
 	return intact
 }
 
-// scanRecords visits a block's records up to the first unreadable one, and reports whether it reached the end.
+// scanRecords calls visit for each record in b, the contents of a NATS block file. It stops at the first unreadable
+// record, and reports whether it reached the end of the file.
 func scanRecords(b []byte, key string, visit func(seq uint64, data []byte)) bool {
 	le, checksum := binary.LittleEndian, checksummer(key)
 	for len(b) >= recordHeader {

@@ -135,8 +135,10 @@ func (s *servers) open(i int) *Log {
 	return l
 }
 
-// Open must retry while NATS finds no suitable servers for the stream. That happens at startup, before the servers have
-// found each other. The test provokes the same error by filling their storage quota with another stream.
+// At startup, NATS cannot create the stream until the servers have found each other. It reports that there are no
+// suitable servers, and Open must retry.
+//
+// The test provokes the same error by filling the servers' storage quota with another stream.
 func TestOpenWaitsForSpace(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()

@@ -217,8 +217,9 @@ func TestInspectTellsDamageFromCrashes(t *testing.T) {
 	check("snapshot just received", outdated, streamBlock, dropLastRecord, "intact")
 
 	// A restart must not change the stream's configuration file. NATS keeps that file's checksum in a second file, so a
-	// crash between the two writes would look like damage. To test this, put back the configuration from before the
-	// restart. It must still match the checksum.
+	// crash after updating only one of them would look like damage.
+	//
+	// Put back the configuration from before the restart. It must still match the checksum.
 	var before []byte
 	editFile(t, stopped, streamsDir+"/*/meta.inf", func(b []byte) []byte { before = b; return b })
 	check("configuration from before the restart", killed, streamsDir+"/*/meta.inf", func([]byte) []byte { return before }, "intact")
@@ -259,7 +260,7 @@ func TestDamagedAndStaleReplicasElectNoLeader(t *testing.T) {
 				}
 			}
 			if name == "untested version" {
-				c.options[2].version = formatVersion + "999" // disables access to NATS internals, so route permissions alone must block elections
+				c.options[2].version = formatVersion + "999" // turns off the linkname calls, so denyVotes alone must block elections
 			}
 			c.start(1)
 			c.start(2)
@@ -268,9 +269,10 @@ func TestDamagedAndStaleReplicasElectNoLeader(t *testing.T) {
 			})
 			c.stop(2) // NATS has repaired the files; the server must remember the damage after a restart
 			c.start(2)
-			// Server 2 is now fenced (kept out of elections). A server that was fenced in the past keeps wildcard
-			// subscriptions to vote requests. Create those on server 1, to check that they do not bypass the fence of
-			// server 2.
+			// Server 2 is now fenced (kept out of elections).
+			//
+			// Make server 1 look as if it had been fenced in the past, by giving it the subscriptions that admitVotes
+			// leaves behind. Those subscriptions must not let server 2 take part in an election.
 			nc, system := c.connect(1)
 			noError(t, newFence().admitVotes(system, metaGroup))
 			ctx, cancel := context.WithTimeout(t.Context(), 4*maxElectionTimeout)

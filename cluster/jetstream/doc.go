@@ -15,8 +15,8 @@
 //     record at that sequence number resolves it.
 //   - Embedded servers start an election as soon as the leader is lost. NATS alone would take several
 //     seconds; see ADR 10.
-//   - Tail subscribes to the records that the leader republishes and fills gaps with direct gets. It avoids
-//     JetStream consumers, which can stall for many seconds after a server fails.
+//   - The leader broadcasts each record that it stores. Tail subscribes to that broadcast, and reads any missed
+//     records from the stream. It avoids JetStream consumers, which can stall for many seconds after a server fails.
 //
 // [Open] rejects servers and streams that do not meet these assumptions.
 //

@@ -6,15 +6,16 @@ import (
 	"time"
 )
 
-// Timing of the elections that this package starts. On its own, NATS takes 4 to 9 s to detect a lost leader. When a
-// server rejoins after being down for longer, the Raft group has no leader for another 4 to 9 s.
+// Timing of the elections that this package starts. They shorten two outages:
+//   - On its own, NATS takes 4 to 9 s to detect a lost leader.
+//   - When a server rejoins after being down for longer than that, the Raft group has no leader for another 4 to 9 s.
 const (
 	electionPollInterval = 100 * time.Millisecond // time between leader checks
 	electGrace           = 100 * time.Millisecond // time for a planned leadership transfer to finish
 	electRetry           = time.Second            // time between election attempts, plus up to 50% jitter
 	maxCampaignTime      = 5 * time.Second        // stop starting elections after this long and rely on NATS's timers
 	stallDivisor         = 6                      // the leader counts as stalled after AckTimeout/6 without a response
-	stallCooldown        = 10 * time.Second       // how long stalled appends are ignored after an election
+	stallCooldown        = 10 * time.Second       // after an election, slow appends do not trigger another one for this long
 	pauseThreshold       = time.Second            // a longer gap between checks means this process was paused
 	peersInterval        = time.Second            // refresh the peer list at least this often
 	metaGroup            = "_meta_"               // the Raft group of all servers, which assigns streams to servers
@@ -30,7 +31,7 @@ func (l *Log) elect(group string) {
 	ticker := time.NewTicker(electionPollInterval)
 	defer ticker.Stop()
 	lastPoll, quiet, rest := time.Now(), time.Time{}, time.Time{}
-	var peers []string // cached until the route count changes or peersInterval passes
+	var peers []string // cached for peersInterval, or until the number of peer connections changes
 	routes, peersAt := 0, time.Time{}
 	for {
 		select {
@@ -67,7 +68,7 @@ func (l *Log) elect(group string) {
 	}
 }
 
-// stalled reports whether the oldest pending append has exceeded the stall threshold.
+// stalled reports whether the oldest pending append has waited so long that the log leader is presumed stuck.
 func (l *Log) stalled(now time.Time) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -83,7 +84,7 @@ func (l *Log) stalled(now time.Time) bool {
 	return now.Sub(since) > l.o.AckTimeout/stallDivisor
 }
 
-// peers returns the Raft IDs of the connected servers.
+// peers returns the IDs by which Raft knows the connected servers.
 func (s *Server) peers() []string {
 	routes, err := s.nats().Routez(nil)
 	if err != nil {

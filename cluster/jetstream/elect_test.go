@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// Each case gives two views of the Raft group, "before" and "after". After switching to the second view, the test calls
-// shouldCampaign once per poll interval and checks when the server first starts an election.
+// Each case changes what a server knows about its Raft group, for example by removing the leader. The test then calls
+// shouldCampaign once per poll interval, and checks which call first starts an election.
 func TestShouldCampaign(t *testing.T) {
 	both := []string{"b", "c"}
 	led := groupView{self: "a", leader: "b", peers: both, quorum: 2}

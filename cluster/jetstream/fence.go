@@ -78,20 +78,21 @@ func (s *Server) queryPeers(system *nats.Conn) []peerState {
 // Suppose replicas A and B acknowledged an entry while C was down, and B then lost it. Without the fence, B and C could
 // elect a leader that lacks the entry. See ADR 14.
 type fence struct {
-	onlyPeer string                        // if set, the only peer that can have entries that this replica lost
+	onlyPeer string                        // if set, no other peer can have a copy of this replica's lost entries
 	targets  map[string]position           // per Raft group, the position to reach in order to have every committed entry
 	votes    map[string]*nats.Subscription // per Raft group, a subscription that lets vote requests bypass denyVotes
-	complete time.Time                     // since when all peers have been responding
+	complete time.Time                     // start of the current period in which every peer has been responding
 }
 
 func newFence() *fence {
 	return &fence{targets: map[string]position{}, votes: map[string]*nats.Subscription{}}
 }
 
-// decide reports whether the fenced replica has caught up.
+// decide reports whether the fenced replica has caught up. It also returns the Raft groups in which the replica may
+// vote despite the fence.
 //
-// It also returns the Raft groups in which the replica may vote while still fenced. These are the groups in which no
-// outdated replica can win. If fenced replicas never voted, a cluster with several of them could not elect a leader.
+// Voting is allowed where no outdated replica can win. Without this exception, a cluster with several fenced replicas
+// could never elect a leader.
 func (f *fence) decide(now time.Time, own map[string]groupState, peers []peerState) (caughtUp bool, vote []string) {
 	all := len(peers) >= replicas-1 || len(peers) == 1 && peers[0].name == f.onlyPeer
 	if all {
@@ -135,11 +136,12 @@ func (f *fence) decide(now time.Time, own map[string]groupState, peers []peerSta
 	return caughtUp, vote
 }
 
-// admitVotes lets a fenced server receive vote requests for exactly the given groups; "*" matches all groups.
+// admitVotes lets a fenced server receive vote requests for exactly the given Raft groups; "*" matches all groups.
 //
-// A NATS server forwards a message to a peer only if it knows of a matching subscription there. Vote requests use the
-// subject "$NRG.V.GROUP", and denyVotes hides the subscriptions to such subjects. It does not hide "*.V.GROUP", which
-// matches the same requests, so admitVotes subscribes to that.
+// It works around denyVotes as follows:
+//   - A peer forwards a message to this server only if it sees a matching subscription here.
+//   - Vote requests use the subject "$NRG.V.GROUP". denyVotes hides subscriptions to that subject from peers.
+//   - admitVotes subscribes to "*.V.GROUP", which matches the same requests but is not hidden.
 //
 // Reloading the permissions instead would not work, because NATS then updates only one of the peers.
 func (f *fence) admitVotes(system *nats.Conn, groups ...string) (err error) {

@@ -6,10 +6,10 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 )
 
-// testedVersion is the NATS release from which the signatures below were taken. These unexported functions are called
-// only if the linked NATS has this version.
+// testedVersion is the only NATS release in which the unexported functions below may be called.
 //
-// A program that embeds the broker may use another release, and go:linkname does not check signatures.
+// Their signatures were copied from that release, and go:linkname does not check them. A program that embeds the broker
+// may link another release, in which the signatures differ.
 const testedVersion = "2.15.3"
 
 //go:linkname lookupRaftNode github.com/nats-io/nats-server/v2/server.(*Server).lookupRaftNode

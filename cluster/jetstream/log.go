@@ -37,7 +37,7 @@ type Log struct {
 	stream  jetstream.Stream
 	name    string        // stream name
 	subject string        // subject for appending records
-	tail    string        // subject on which stored records are republished
+	tail    string        // subject on which NATS broadcasts each record after storing it
 	synced  atomic.Uint32 // holds a Durability
 	inbox   string        // prefix of reply subjects
 	sub     *nats.Subscription

@@ -88,8 +88,8 @@ func (l *history) lead(node string) func(context.Context, *cluster.Lease) error 
 	}
 }
 
-// run starts a member. If an earlier broker is given, the member starts with the data that would survive a crash of
-// that broker.
+// run starts a member. To simulate a restart, pass the previous broker. The member then starts with the data that would
+// survive a crash of that broker.
 func (l *history) run(t *testing.T, rank int, log cluster.Log, before *broker) *broker {
 	t.Helper()
 	b := &broker{node: fmt.Sprint("s", rank), exited: make(chan error, 1)}
@@ -191,8 +191,10 @@ func awaitConvergence(t *testing.T, brokers []*broker) {
 	t.Error("stores did not converge")
 }
 
-// While the primary writes continuously, the test restarts the NATS server that leads the log's Raft group, and then
-// the primary's own server. Finally, it moves the Raft leader several times. No acknowledged write may be lost.
+// No acknowledged write may be lost when the log is disrupted. While the primary writes continuously, the test:
+//  1. Restarts the NATS server that is the log leader.
+//  2. Restarts the primary's own NATS server.
+//  3. Moves the log leader several times.
 func TestMembersSurviveServerRestarts(t *testing.T) {
 	skipIfShort(t)
 	s := startServers(t, nil)

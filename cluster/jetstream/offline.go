@@ -42,9 +42,11 @@ func StoredRecords(dir string, generation uint32) iter.Seq2[uint64, []byte] {
 	}
 }
 
-// parseStored decodes the NATS message at the start of b. It returns size 0 if the message holds no intact log record.
-// Unlike scanRecords, it verifies the log record's checksum instead of the NATS hash, so it tolerates damaged NATS
-// headers.
+// parseStored extracts the log record from the stored NATS message at the start of b. It returns size 0 if the record
+// is not intact.
+//
+// Unlike scanRecords, it ignores the NATS hash and verifies the log record's own checksum. It can therefore recover a
+// record whose NATS headers are damaged.
 //
 // The message format is little-endian. The top bit of the size field is set if the message has headers:
 //

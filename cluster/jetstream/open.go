@@ -83,8 +83,8 @@ func streamName(cluster string, generation uint32) string {
 
 func streamPrefix(cluster string) string { return "LEASE_" + cluster + "_g" }
 
-// Generations returns the generations of a cluster's log that have a stream, in ascending order. It waits for
-// the servers until ctx ends.
+// Generations lists the generations of a cluster's log that exist on the NATS servers, in ascending order. Each
+// generation is one stream. If the servers are unavailable, Generations waits until ctx ends.
 func Generations(ctx context.Context, nc *nats.Conn, cluster string) ([]uint32, error) {
 	js, err := jetstream.New(nc)
 	if err != nil {
@@ -219,8 +219,9 @@ func (l *Log) tryStream(ctx context.Context) (info *jetstream.StreamInfo, err er
 	return l.stream.CachedInfo(), nil
 }
 
-// removeEarlier deletes the streams of earlier generations, so that no node keeps using them and their space
-// is freed. A stream that has had records is deleted only if Options.ReplaceEarlier is set.
+// removeEarlier deletes the streams of earlier generations. That frees their space and stops nodes from using them.
+//
+// If records were ever written to a stream, deleting it requires Options.ReplaceEarlier.
 func (l *Log) removeEarlier(ctx context.Context, found []uint32) error {
 	for _, g := range found {
 		name := streamName(l.o.Name, g)
@@ -281,7 +282,8 @@ func (l *Log) checkConfig(got *jetstream.StreamConfig) error {
 	return nil
 }
 
-// checkPeers checks the servers that hold the stream.
+// checkPeers verifies that enough servers hold the stream. If possible, it also checks their NATS versions and whether
+// they fsync every write.
 func (l *Log) checkPeers(ctx context.Context, info *jetstream.StreamInfo) error {
 	peers, online := []string{info.Cluster.Leader}, []string{info.Cluster.Leader}
 	for _, p := range info.Cluster.Replicas {
@@ -362,7 +364,7 @@ func (l *Log) queryServers(ctx context.Context, online []string) (map[string]ser
 		m, err := replies.NextMsgWithContext(waiting)
 		cancel()
 		if err != nil {
-			return servers, nil // servers that have not responded stay unverified
+			return servers, nil // the caller warns that it cannot check the fsync setting of the missing servers
 		}
 		var s serverInfo
 		if json.Unmarshal(m.Data, &s) == nil && s.Server.Name != "" {
@@ -383,8 +385,8 @@ func (l *Log) Leader(ctx context.Context) (string, error) {
 	return info.Cluster.Leader, nil
 }
 
-// MoveLeader implements cluster.LeaderMover. In order of preference, the new leader is Options.Prefer, any
-// other remote server, or this node's server.
+// MoveLeader implements cluster.LeaderMover. Its first choice for the new leader is the server named in Options.Prefer.
+// Next comes any other remote server, and last this node's own server.
 func (l *Log) MoveLeader(ctx context.Context, from string) error {
 	info, err := l.stream.Info(ctx)
 	if err != nil || info.Cluster == nil || info.Cluster.Leader != from {
@@ -419,8 +421,9 @@ func (l *Log) MoveLeader(ctx context.Context, from string) error {
 	return nil
 }
 
-// leaderMoved reports whether leadership has left the named server and the new leader accepts records. The
-// timeout is short because requests get no response while there is no leader.
+// leaderMoved reports whether another server has replaced the named one as the log leader, and accepts records.
+//
+// It uses a short timeout, because requests get no response while there is no leader.
 func (l *Log) leaderMoved(ctx context.Context, from string) bool {
 	ctx, cancel := context.WithTimeout(ctx, moveTryWait)
 	defer cancel()

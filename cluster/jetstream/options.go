@@ -28,15 +28,15 @@ const (
 	// The oldest NATS version with the required features and Raft fixes.
 	versionMajor, versionMinor = 2, 15
 
-	minPayload        = 1 << 20 // required max_payload; a record holds at most 256 KiB of changes
+	minPayload        = 1 << 20 // lowest allowed NATS max_payload; a record holds at most 256 KiB of changes
 	DefaultMaxBytes   = 8 << 30
 	minLogBytes       = 16 << 20
 	DefaultAckTimeout = 2 * time.Second
 	minAckTimeout     = 10 * time.Millisecond
 	duplicateWindow   = 100 * time.Millisecond // JetStream's minimum; the log does not use deduplication
 
-	maxReadRecords   = 256     // record limit of one JetStream direct get request
-	maxReadBytes     = 4 << 20 // size limit of one JetStream direct get request
+	maxReadRecords   = 256     // maximum number of records to read from JetStream in one request
+	maxReadBytes     = 4 << 20 // maximum number of bytes to read from JetStream in one request
 	readWait         = time.Second
 	readRetry        = 20 * time.Millisecond
 	tailBacklog      = 4096        // size of Tail's buffer, in records; if it overflows, Tail rereads the stream
@@ -51,11 +51,11 @@ const (
 
 // Options configures a Log.
 type Options struct {
-	// Conn is the NATS connection. It must not buffer while reconnecting; use Connect. The Log does not close
-	// it.
+	// Conn is the NATS connection. Create it with Connect, which turns off the buffering of messages during a
+	// reconnect. The Log does not close the connection.
 	Conn *nats.Conn
-	// System is a system account connection, used to verify the servers' settings. If nil, they are not
-	// verified.
+	// System is a connection to the NATS system account. It is used to check each server's version and fsync setting.
+	// If System is nil, those checks are skipped.
 	System *nats.Conn
 
 	Name           string // broker cluster name: letters, digits, - and _

@@ -39,8 +39,8 @@ func (p position) before(q position) bool {
 type progress struct {
 	Fence  string                   `json:"fence,omitempty"` // why the replica must not vote; empty if it may
 	Groups map[string]groupProgress `json:"groups,omitempty"`
-	// OnlyPeer is the name of the connected peer while there is just one. Raft entries newer than the positions in
-	// Groups can have been shared only with that peer.
+	// OnlyPeer is set while this server is connected to exactly one peer, and names that peer. If this server loses
+	// Raft entries newer than the positions in Groups, no other peer can have a copy of them.
 	OnlyPeer string `json:"only_peer,omitempty"`
 }
 
@@ -66,8 +66,8 @@ func readProgress(dir string) (progress, error) {
 	return p, err
 }
 
-// write saves p. If sync is false, a power failure can bring back the previous contents. That is safe, because the file
-// may lag behind the Raft logs.
+// write saves p, with an optional fsync. Without the fsync, a power failure can bring back the previous contents. That
+// is safe, because the file is allowed to lag behind the Raft logs.
 func (p progress) write(dir string, sync bool) error {
 	text, err := json.Marshal(p)
 	if err != nil {

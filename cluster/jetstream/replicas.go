@@ -18,17 +18,23 @@ const (
 )
 
 const (
-	replicaGrace  = 3 * time.Second // how long a replica may be silent or lag; idle leaders send heartbeats up to 2 s apart
+	// replicaGrace is how long a replica may be silent or lag. It allows for an idle leader, whose heartbeats are up
+	// to 2 s apart.
+	replicaGrace  = 3 * time.Second
 	replicaExpiry = 5 * time.Second // how long the leader's last response stays valid
-	lagWindow     = time.Second     // how often the log's end is noted; a replica lags if it has not reached the previously noted end
+	// lagWindow is how often the log's last sequence number is sampled. A replica lags if it has not reached the
+	// previous sample.
+	lagWindow = time.Second
 )
 
-// replicaTracker derives stable replica states from stream information. JetStream's own "current" flag is
-// unsuitable, because it is false whenever a follower lacks the very last record, which is normal under load.
+// replicaTracker decides whether each log replica is up to date, and ignores brief lags.
+//
+// JetStream's own "current" flag is too strict. It is false whenever a follower lacks the very last record, which is
+// normal under load.
 type replicaTracker struct {
 	mu       sync.Mutex
 	states   map[string]string    // by server name
-	caughtUp map[string]time.Time // when each current replica was last seen within the allowed lag
+	caughtUp map[string]time.Time // for each replica in state ReplicaCurrent, when its lag was last acceptable
 	observed time.Time
 
 	windowStart       time.Time

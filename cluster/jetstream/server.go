@@ -32,15 +32,15 @@ type ServerOptions struct {
 	Dir     string
 	Listen  string   // address on which other NATS servers connect; port 0 picks a free port
 	Routes  []string // addresses of the NATS servers, including this one; the first start needs all three
-	// Secret is the password with which the servers authenticate to each other. Set TLS to protect it and the traffic
-	// from eavesdropping.
+	// Secret is the password with which the servers authenticate to each other. Unless the TLS field is set, the
+	// password and all other traffic are sent unencrypted.
 	Secret string
 	TLS    *tls.Config // must require client certificates; nil disables TLS
 	// MaxBytes is the size limit of the log. It defaults to DefaultMaxBytes.
 	MaxBytes int64
 	Logger   *slog.Logger // defaults to slog.Default()
-	// Quarantine moves a damaged Dir aside and returns its new path. If Quarantine is nil, a server with a damaged log
-	// fails to start.
+	// Quarantine moves the directory of a damaged log aside and returns its new path. If the function is nil, a server
+	// with a damaged log fails to start.
 	Quarantine func() (path string, err error)
 
 	// The remaining fields are for tests only.
@@ -53,10 +53,10 @@ type ServerOptions struct {
 
 // Server is an embedded NATS server that stores only the log and fsyncs every write.
 //
-// It opens a client port only because NATS otherwise accepts no connections from other servers. That port is on
+// NATS accepts connections from other servers only if it also has a client port, so Server opens one. That port is on
 // loopback, and only this process knows its password.
 type Server struct {
-	o       ServerOptions                 // only Routes changes, under mu
+	o       ServerOptions                 // immutable except for o.Routes, which mu guards
 	secret  string                        // password for connections from this process
 	server  atomic.Pointer[server.Server] // replaced by a restart
 	problem atomic.Value                  // string; see Problem
@@ -73,8 +73,10 @@ const (
 	userAnonymous = "anonymous"
 )
 
-// StartServer starts a server, which joins the cluster once enough others are up. It first checks the whole
-// log, with no time limit. A damaged log is moved aside and rebuilt from the other servers.
+// StartServer starts an embedded NATS server, which joins the cluster once enough others are up.
+//
+// It first checks the whole log for damage, with no time limit. A damaged log is moved aside and rebuilt from the other
+// servers.
 func StartServer(o ServerOptions) (*Server, error) {
 	if o.Name == "" || o.Cluster == "" || o.Dir == "" || o.Secret == "" {
 		return nil, errors.New("log server needs Name, Cluster, Dir and Secret")
@@ -235,7 +237,7 @@ func (s serverLog) Noticef(format string, v ...any) { s.write(slog.LevelDebug, f
 // Warnf implements server.Logger. It drops two NATS warnings that do not apply to the embedded server.
 func (s serverLog) Warnf(format string, v ...any) {
 	switch text := fmt.Sprintf(format, v...); {
-	case strings.HasPrefix(text, "Plaintext passwords"): // the passwords are generated and never written to a file
+	case strings.HasPrefix(text, "Plaintext passwords"): // harmless: the passwords are generated and never written to a file
 	case strings.HasPrefix(text, "TLS certificate chain and hostname of solicited routes"): // VerifyConnection checks the chain
 	default:
 		s.write(slog.LevelWarn, format, v)

@@ -43,14 +43,14 @@ type supervisor struct {
 
 	routes   int    // number of connections to other servers when onlyPeer was last updated
 	onlyPeer string // see progress.OnlyPeer
-	rebuilds int    // number of logs that this process has moved aside
+	rebuilds int    // how many times this process has moved its log aside to rebuild it
 
-	liftedAt     time.Time           // when the route permissions that block voting were removed
+	liftedAt     time.Time           // when the fence was lifted, which allowed voting again
 	liftedRoutes []*server.RouteInfo // connections to peers that already existed at liftedAt
 
 	checkedAt time.Time // time of the last health check
 	activity  uint64    // changes whenever the replica stores or applies anything
-	failures  int       // consecutive failed health checks without activity
+	failures  int       // health checks that failed in a row while the replica made no progress
 	restarts  int       // restarts since the replica was last healthy
 }
 
@@ -156,7 +156,9 @@ func restoreTerm(dir string, term uint64) error {
 func (v *supervisor) run(ctx context.Context) {
 	logger := loglimit.New(v.s.o.Logger)
 	for wait(ctx, superviseInterval) == nil {
-		v.trackPeers() // call first, so that the positions read below include every entry shared with a peer that has left
+		// Check the peers before reading the positions. If a peer has left, the positions then cover every entry
+		// that was shared with it.
+		v.trackPeers()
 		groups := v.s.groups()
 		damage, err := v.record(groups)
 		if err == nil && damage == "" {
@@ -199,8 +201,10 @@ func copyProblem(groups map[string]server.RaftzGroup) string {
 	return ""
 }
 
-// trackPeers sets onlyPeer while exactly one other server is connected, and clears it while several are. If none is
-// connected, onlyPeer keeps its value.
+// trackPeers updates onlyPeer according to the number of connected peers:
+//   - With one peer, it stores that peer's name.
+//   - With several, it clears the name.
+//   - With none, it keeps the previous value.
 func (v *supervisor) trackPeers() {
 	if n := v.s.nats().NumRoutes(); n != v.routes {
 		v.routes = n
@@ -225,7 +229,7 @@ func (s *Server) groups() map[string]server.RaftzGroup {
 // or a Raft term has changed.
 //
 // It also detects data loss. When NATS cannot read a Raft entry, it truncates the Raft log, even if that discards
-// committed entries. If a log now ends before its saved commit index, record saves nothing and describes the damage.
+// committed entries. If that has happened, this method saves nothing and returns a description of the damage.
 func (v *supervisor) record(groups map[string]server.RaftzGroup) (damage string, err error) {
 	next := v.progress
 	if next.Groups = maps.Clone(next.Groups); next.Fence == "" {
@@ -270,9 +274,11 @@ func (v *supervisor) deleted(name string, g groupProgress, replaced bool) bool {
 // votes only in the Raft groups that fence.decide allows.
 func (v *supervisor) updateFence(groups map[string]server.RaftzGroup) error {
 	if v.progress.Fence == "" {
-		// The fence blocks votes through the permissions of each peer connection. A connection that was still in its
-		// handshake when the fence was lifted has kept the old permissions. To make NATS update them, block votes and
-		// then unblock them again.
+		// The fence is lifted, but it may still affect a connection. The fence blocks votes through the permissions
+		// of each peer connection. A connection keeps the old permissions if it was in its handshake when the fence was
+		// lifted.
+		//
+		// To make NATS update such a connection, block votes and then unblock them again.
 		if time.Since(v.liftedAt) < 2*startWait && slices.ContainsFunc(v.s.systemRoutes(), func(r *server.RouteInfo) bool {
 			return r.Start.Before(v.liftedAt) && !slices.ContainsFunc(v.liftedRoutes, func(l *server.RouteInfo) bool { return l.Rid == r.Rid })
 		}) {
@@ -284,7 +290,9 @@ func (v *supervisor) updateFence(groups map[string]server.RaftzGroup) error {
 	for name, g := range groups {
 		own[name] = groupState{position: position{g.PTerm, g.PIndex}, Term: g.Term}
 		if node := v.s.raftNode(name); node != nil {
-			node.SetObserver(true) // observers never run for leader; a failed attempt raises the Raft term, which later deposes the leader
+			// A Raft observer never runs for leader. A fenced replica would lose, but each attempt would raise its Raft
+			// term. That higher term would later force the real leader to step down.
+			node.SetObserver(true)
 		}
 	}
 	peers := v.s.queryPeers(v.system)
@@ -310,7 +318,8 @@ func (v *supervisor) updateFence(groups map[string]server.RaftzGroup) error {
 
 func (v *supervisor) openRoutes() error {
 	v.liftedRoutes = v.s.systemRoutes()
-	// With nil instead of empty permissions, NATS would keep applying the old deny list to wildcard subscriptions.
+	// The permissions must be empty, not nil. With nil, NATS would keep withholding vote requests from wildcard
+	// subscriptions.
 	err := v.s.reload(func(o *server.Options) { o.Cluster.Permissions = &server.RoutePermissions{} })
 	v.liftedAt = time.Now()
 	return err
@@ -320,8 +329,8 @@ func hasLeader(peers []peerState, group string) bool {
 	return slices.ContainsFunc(peers, func(p peerState) bool { return p.groups[group].leads() })
 }
 
-// stuck reports whether the replica has been unhealthy and inactive for stuckWait, for a reason other than a
-// missing quorum.
+// stuck reports whether the replica needs a restart, because it has been unhealthy and made no progress for too long
+// (see stuckWait). A replica that is only waiting for a quorum is not stuck.
 func (v *supervisor) stuck(groups map[string]server.RaftzGroup) bool {
 	if time.Since(v.checkedAt) < v.s.o.stuckWait/stuckChecks {
 		return false

@@ -71,7 +71,7 @@ func (l *Log) get(ctx context.Context, from, to uint64, visit func(cluster.Entry
 			if n == 0 && status == "404" {
 				return 0, l.checkTrimmed(ctx, from)
 			}
-			return n, nil // end of the replica's records or of the response batch
+			return n, nil // the replica has no more records, or no more fit in this response
 		}
 		seq, err := strconv.ParseUint(m.Header.Get(headerSeq), 10, 64)
 		if err != nil || seq != from+n {

@@ -161,7 +161,8 @@ func (s *checkpointStore) register(id string, k *checkpoint) error {
 	return nil
 }
 
-// reserve counts a new checkpoint toward maxCheckpoints and prevents the log from being trimmed past *floor.
+// reserve takes one of the maxCheckpoints slots for a new checkpoint. It also keeps the log records after sequence
+// number *floor from being trimmed.
 func (s *checkpointStore) reserve(floor *uint64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -230,7 +231,8 @@ func (s *checkpointStore) find(id string) (*checkpoint, error) {
 	return k, nil
 }
 
-// release deletes a checkpoint. The log records that follow it are still retained for pinAfterRelease.
+// release deletes a checkpoint. The log records that follow it are kept a while longer, so that the peer can catch up;
+// see pinAfterRelease.
 func (s *checkpointStore) release(id string) error {
 	s.mu.Lock()
 	k := s.byID[id]
@@ -306,7 +308,7 @@ type sumResponse struct {
 	SHA256 string `json:"sha256"`
 }
 
-// sum returns the encoded sumResponse for a file.
+// sum answers a request for the SHA-256 hash of a checkpoint file. It returns an encoded sumResponse.
 func (s *checkpointStore) sum(ctx context.Context, r *request) ([]byte, error) {
 	f, size, err := s.open(r)
 	if err != nil {

@@ -77,7 +77,7 @@ type fetch struct {
 type chunkRequest struct {
 	file   string
 	offset int64
-	bytes  int // 0 for a hash request
+	bytes  int // length of the chunk, or 0 to request the file's hash
 	got    chan response
 }
 

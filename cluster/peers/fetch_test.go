@@ -48,7 +48,8 @@ func openState(t *testing.T, dir string) *state {
 	return &state{t: t, db: db, last: db.Applied().Seq}
 }
 
-// record returns a deterministic position and change for seq.
+// record generates the log position and change of the test record with the given sequence number. The same number
+// always gives the same result.
 func record(seq uint64) (change.LogPosition, *change.Change) {
 	body := make([]byte, seq%5000)
 	_, _ = rand.NewChaCha8([32]byte{byte(seq), byte(seq >> 8), byte(seq >> 16)}).Read(body) // incompressible

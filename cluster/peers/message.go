@@ -55,7 +55,7 @@ type request struct {
 	WaitMS     int64  `json:"wait_ms,omitempty"` // the caller's timeout
 	To         string `json:"to,omitempty"`
 	At         uint64 `json:"at,omitempty"`
-	SettleMS   int64  `json:"settle_ms,omitempty"`
+	CatchUpMS  int64  `json:"settle_ms,omitempty"`
 	Checkpoint string `json:"checkpoint,omitempty"`
 	From       int    `json:"from,omitempty"`
 	File       string `json:"file,omitempty"`
@@ -104,7 +104,7 @@ func (p *position) decode() (change.LogPosition, error) {
 	return at, err
 }
 
-// headerError is the response header that holds an error's kind, a space and its message.
+// headerError is the response header that reports an error. Its value has the form "KIND MESSAGE".
 const headerError = "Lease-Error"
 
 // errorKind maps a sentinel error to its name on the wire.
@@ -113,7 +113,8 @@ type errorKind struct {
 	err  error
 }
 
-// errorKinds returns the errors that callers can match with errors.Is. The first match wins.
+// errorKinds lists the errors that still match errors.Is after being sent to a peer. An error that wraps several of
+// them is sent as the first in this list.
 func errorKinds() []errorKind {
 	return []errorKind{
 		{"busy", ErrBusy},
@@ -130,7 +131,7 @@ func errorKinds() []errorKind {
 	}
 }
 
-// encodeError returns the value of headerError for err.
+// encodeError formats err for the Lease-Error response header.
 func encodeError(err error) string {
 	kind := "internal"
 	for _, k := range errorKinds() {

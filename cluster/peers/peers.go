@@ -27,19 +27,19 @@ const (
 
 // Peers is a client for requests to the nodes of a cluster.
 type Peers struct {
-	nc     *nats.Conn
-	o      ClientOptions
-	settle time.Duration // how long a peer may take to reach a digest's position; verifySettle except in tests
-	free   func(dir string) (uint64, error)
+	nc          *nats.Conn
+	o           ClientOptions
+	catchUpWait time.Duration // how long a peer may take to reach the record at which it is to hash its store
+	free        func(dir string) (uint64, error)
 }
 
 // ClientOptions configures Peers.
 type ClientOptions struct {
 	Cluster string // cluster name, as in Options
-	// Nodes returns the names of the nodes whose responses [Peers.All] waits for. If Nodes is nil or returns no names,
-	// Peers.All collects responses until a wait for the next one times out; see Quiet.
+	// Nodes returns the names of the nodes that [Peers.All] waits for. If the function is nil or returns no names,
+	// Peers.All stops once responses have ceased; see the Quiet field.
 	Nodes func() []string
-	Wait  time.Duration // timeout for a status or a checkpoint chunk; defaults to 2 s
+	Wait  time.Duration // timeout for fetching a status or a checkpoint chunk; defaults to 2 s
 	Quiet time.Duration // how long All waits for one more response; defaults to 200 ms
 }
 
@@ -52,7 +52,7 @@ func New(nc *nats.Conn, o ClientOptions) (*Peers, error) {
 	if o.Wait <= 0 || o.Quiet <= 0 {
 		return nil, fmt.Errorf("timeouts %v and %v must be positive", o.Wait, o.Quiet)
 	}
-	return &Peers{nc: nc, o: o, settle: verifySettle, free: freeBytes}, nil
+	return &Peers{nc: nc, o: o, catchUpWait: verifyCatchUpWait, free: freeBytes}, nil
 }
 
 // freeBytes returns the free space on the file system that contains dir.
@@ -149,8 +149,10 @@ func (p *Peers) Status(ctx context.Context, node string) (Status, error) {
 	return s, nil
 }
 
-// Handover asks the primary, named by "node", to hand over to the standby named by "to". If "to" is empty, any standby
-// may take over; see cluster.Member.Handover. The call times out when ctx ends or after 30 minutes.
+// Handover asks a node to give up the primary role; see cluster.Member.Handover. The last argument names the successor.
+// If it is empty, any standby may take over.
+//
+// The call times out when ctx ends or after 30 minutes.
 func (p *Peers) Handover(ctx context.Context, node, to string) error {
 	_, err := p.call(ctx, node, &request{Op: opHandover, To: to}, maxWait)
 	return err
@@ -163,12 +165,14 @@ type Digest struct {
 	Sum  [32]byte
 }
 
-// Digest asks a node to hash its state as soon as it has applied the log up to sequence number "at".
+// Digest asks a node to hash its store once it has applied the log record with the given sequence number.
 //
-// The "settle" argument limits how long the node waits for that record. If the wait times out, or the node is already
-// past that record, the node hashes its current state. The whole call times out when ctx ends or after 30 minutes.
-func (p *Peers) Digest(ctx context.Context, node string, at uint64, settle time.Duration) (Digest, error) {
-	data, err := p.call(ctx, node, &request{Op: opDigest, At: at, SettleMS: settle.Milliseconds()}, maxWait)
+// The node waits up to catchUpWait for that record. If the record does not arrive in time, or the node is already past
+// it, the node hashes its store as it is. The result says at which position the hash was taken.
+//
+// The whole call times out when ctx ends or after 30 minutes.
+func (p *Peers) Digest(ctx context.Context, node string, at uint64, catchUpWait time.Duration) (Digest, error) {
+	data, err := p.call(ctx, node, &request{Op: opDigest, At: at, CatchUpMS: catchUpWait.Milliseconds()}, maxWait)
 	if err != nil {
 		return Digest{}, err
 	}

@@ -11,7 +11,7 @@ import (
 
 // Suffixes of the sibling directories that exist during a replacement.
 const (
-	nextSuffix = ".replacement" // the new contents; once this directory exists, the replacement is committed
+	nextSuffix = ".replacement" // the new contents; once this directory exists, they are installed even after a crash
 	oldSuffix  = ".replaced"    // the old contents
 )
 
@@ -104,7 +104,7 @@ func setAside(dir string, step func(name string) error) error {
 	return step("aside")
 }
 
-// move renames a directory and syncs both parents.
+// move renames a directory, and then fsyncs its old and new parent directories.
 func move(from, to string) error {
 	if err := os.Rename(from, to); err != nil {
 		return err

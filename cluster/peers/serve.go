@@ -28,7 +28,7 @@ const (
 	maxBacklog         = 1024
 	maxBacklogBytes    = 8 << 20
 	DefaultIdleTimeout = 2 * time.Minute
-	pinAfterRelease    = time.Minute // how long a released checkpoint still prevents log trimming
+	pinAfterRelease    = time.Minute // how long to keep the log records after a checkpoint once it is deleted
 	maxDrain           = 300 * time.Millisecond
 	subjectPrefix      = "lease.peer."
 	subjectAll         = ".all"
@@ -51,10 +51,10 @@ type Options struct {
 	// Checkpoint writes a snapshot of the store to dir; see cluster.Store.Checkpoint.
 	Checkpoint func(dir string) (change.LogPosition, error)
 
-	// Dir is a dedicated directory for checkpoints, which Serve empties. It should be on the store's file
-	// system, so that checkpoints can use hard links.
+	// Dir is a directory used only for checkpoints. Serve deletes its contents at startup. It should be on the store's
+	// file system, so that checkpoints can use hard links.
 	Dir         string
-	IdleTimeout time.Duration // unread checkpoints are deleted after this; defaults to DefaultIdleTimeout
+	IdleTimeout time.Duration // a checkpoint is deleted after this long without a read; defaults to DefaultIdleTimeout
 
 	Logger *slog.Logger // defaults to slog.Default()
 }
@@ -196,8 +196,8 @@ func (s *Server) dispatcher(all bool) nats.MsgHandler {
 	}
 }
 
-// begin runs a request in a new goroutine. The slots channel limits how many requests run at once. If it is full, begin
-// returns ErrBusy.
+// begin handles a request in a new goroutine. The channel is a semaphore that limits concurrent requests. If it is
+// full, the result is ErrBusy.
 func (s *Server) begin(slots chan struct{}, m *nats.Msg, r *request) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -220,7 +220,7 @@ func (s *Server) begin(slots chan struct{}, m *nats.Msg, r *request) error {
 	return nil
 }
 
-// respond sends data or err to the caller. If sending fails, it is up to the caller to retry.
+// respond answers a peer's request with data or err. If the answer is lost, it is up to the peer to ask again.
 func (s *Server) respond(m *nats.Msg, data []byte, err error) {
 	if m.Reply == "" {
 		return
@@ -304,7 +304,7 @@ func (s *Server) digest(ctx context.Context, r *request) ([]byte, error) {
 	if s.o.Digest == nil {
 		return nil, fmt.Errorf("digest: %w", errors.ErrUnsupported)
 	}
-	at, sum, err := s.o.Digest(ctx, r.At, milliseconds(r.SettleMS))
+	at, sum, err := s.o.Digest(ctx, r.At, milliseconds(r.CatchUpMS))
 	if err != nil {
 		return nil, err
 	}

@@ -30,7 +30,7 @@ type Status struct {
 	Generation uint32 `json:"generation"` // generation of the log that the node follows
 	Epoch      uint32 `json:"epoch"`
 	Applied    uint64 `json:"applied"` // highest log sequence number applied or skipped
-	Durable    uint64 `json:"durable"` // highest sequence number on stable storage
+	Durable    uint64 `json:"durable"` // highest log sequence number that the store has synced to disk
 	Hash       string `json:"hash"`    // hash of the last valid record: 32 hex digits, or empty
 	Version    string `json:"version"`
 

@@ -16,9 +16,9 @@ var (
 
 // Limits of Verify.
 const (
-	verifyTries  = 5
-	verifyAhead  = 8 // nodes hash their state this many records past the newest applied one; times 8 on each retry
-	verifySettle = 3 * time.Second
+	verifyTries       = 5
+	verifyAhead       = 8 // how many records past the furthest node to compare; each retry goes 8 times as far
+	verifyCatchUpWait = 3 * time.Second
 )
 
 // Verify asks two or more brokers to hash their state at the same log position, and returns the digests. Writes
@@ -36,7 +36,7 @@ func (p *Peers) Verify(ctx context.Context, nodes []string) ([]Digest, error) {
 		if err != nil {
 			return nil, err
 		}
-		if digests, err = each(nodes, func(node string) (Digest, error) { return p.Digest(ctx, node, at, p.settle) }); err != nil {
+		if digests, err = each(nodes, func(node string) (Digest, error) { return p.Digest(ctx, node, at, p.catchUpWait) }); err != nil {
 			return nil, err
 		}
 		if !samePosition(digests) {
@@ -52,8 +52,11 @@ func (p *Peers) Verify(ctx context.Context, nodes []string) ([]Digest, error) {
 	return digests, ErrNoCommonPosition
 }
 
-// targetPosition returns a sequence number that no node has reached yet, so that all can hash their state there. On the
-// first attempt, if the nodes are already at the same position, it returns 0, which means "hash now".
+// targetPosition chooses the sequence number at which all nodes will hash their stores. Normally that is one that no
+// node has reached yet.
+//
+// The first attempt takes a shortcut if the nodes are already at the same position. It returns 0, which means "hash
+// now".
 func (p *Peers) targetPosition(ctx context.Context, nodes []string, ahead uint64) (uint64, error) {
 	all, err := each(nodes, func(node string) (Status, error) { return p.Status(ctx, node) })
 	if err != nil {
@@ -71,8 +74,8 @@ func (p *Peers) targetPosition(ctx context.Context, nodes []string, ahead uint64
 
 // samePosition reports whether all digests cover the same changes.
 //
-// It compares record hashes, because equal stores can have different sequence numbers. Heartbeat and pad records
-// advance the sequence number but not the hash, and a node does not save its position after every such record.
+// It compares record hashes, because equal stores can have different sequence numbers. For example, one node may have
+// saved its position after a heartbeat or pad record, while another has not. Such records do not change the hash.
 func samePosition(digests []Digest) bool {
 	for _, d := range digests {
 		if d.At.Generation != digests[0].At.Generation || d.At.Hash != digests[0].At.Hash {

@@ -70,7 +70,7 @@ func TestVerifyDetectsMismatch(t *testing.T) {
 		t.Errorf("Verify of states that differ by one bit = %+v, %v, want ErrStateMismatch", digests, err)
 	}
 	// Node n2 has stopped applying records, so it never reaches a log position at which it can be compared with n0.
-	w.peers.settle = 20 * time.Millisecond
+	w.peers.catchUpWait = 20 * time.Millisecond
 	if _, err := w.peers.Verify(testContext(t), []string{"n0", "n2"}); !errors.Is(err, ErrNoCommonPosition) {
 		t.Errorf("Verify with a lagging node returned %v, want ErrNoCommonPosition", err)
 	}

@@ -70,8 +70,9 @@ func (s *socket) CloseWrite() error { return closeWrite(s.Conn) }
 
 // SyscallConn returns the raw socket, or an error if the standby has disconnected.
 //
-// Frontends peek at the raw socket and take unread bytes as a sign that the client is still connected. A closed relay
-// connection would pass that test, because its TLS close_notify alert is still unread.
+// Frontends inspect the raw socket to see whether a client is still connected, and they take unread bytes to mean yes.
+// But closing a TLS connection also leaves unread bytes: the close_notify alert. Without the error, a closed relay
+// connection would look alive.
 func (s *socket) SyscallConn() (syscall.RawConn, error) {
 	sc, ok := s.Conn.(syscall.Conn)
 	if !ok {

@@ -144,8 +144,8 @@ func (f *Forwarder) Counts() ForwarderCounts {
 	}
 }
 
-// Serve relays connections from ln to the named listener on the primary, such as "stomp". Several calls may run
-// concurrently, one per listener.
+// Serve accepts clients on ln and relays them to the primary. The name, such as "stomp", tells the primary which
+// frontend gets the connections. Serve may run concurrently for different names.
 //
 // When ctx ends, Serve closes ln and its connections and returns nil. It returns an error only if it fails before that.
 func (f *Forwarder) Serve(ctx context.Context, listener string, ln net.Listener) error {
@@ -222,8 +222,8 @@ func (d *dialedConn) Close() error {
 
 // connect dials the primary and sends the PROXY header. It retries until ctx ends or PrimaryWait passes.
 //
-// It also returns the term of the primary that it reached. The caller must close the connection when that term ends.
-// The term may have ended by the time connect returns.
+// The returned *term signals when the connection must be closed, for example because the primary has changed. The
+// caller must watch for that signal, which may already have fired.
 func (f *Forwarder) connect(ctx context.Context, proxyHeader []byte) (*tls.Conn, *term, error) {
 	ctx, cancel := context.WithTimeout(ctx, f.o.PrimaryWait)
 	defer cancel()
@@ -255,8 +255,8 @@ func (f *Forwarder) connect(ctx context.Context, proxyHeader []byte) (*tls.Conn,
 	}
 }
 
-// dial makes one attempt to connect to the primary. The attempt is canceled if the term e ends, for example because the
-// primary changes.
+// dial makes one attempt to connect to e.primary. The attempt is canceled if the primary changes or e ends for another
+// reason.
 func (f *Forwarder) dial(ctx context.Context, e *term, proxyHeader []byte) (*tls.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, f.o.HandshakeTimeout)
 	defer cancel()
@@ -294,8 +294,8 @@ func (p *pair) close() {
 	_ = p.link.NetConn().Close()
 }
 
-// relay copies data in both directions until both reach EOF or one fails. It returns the error from copying
-// from the primary to the client.
+// relay copies data in both directions until both reach EOF or one fails. It returns only errors in the direction from
+// the primary to the client.
 func (f *Forwarder) relay(p *pair) error {
 	up := make(chan struct{})
 	go func() {
@@ -324,7 +324,8 @@ func (f *Forwarder) relay(p *pair) error {
 	return err
 }
 
-// copy copies until EOF, which is not an error. The stall argument is the timeout per write, or 0 for none.
+// copy transfers data from one connection to the other until EOF, which is not an error. The duration limits each
+// write; 0 means no limit.
 func (f *Forwarder) copy(to, from net.Conn, stall time.Duration) error {
 	buffer := f.buffers.Get().(*[bufferBytes]byte)
 	defer f.buffers.Put(buffer)

@@ -27,7 +27,7 @@ const (
 
 // Size limits of a header.
 const (
-	maxHeaderBytes = 512 // length of the addresses and TLVs that follow the fixed-size prefix
+	maxHeaderBytes = 512 // limit on the addresses and extension fields that follow the fixed-size prefix
 	maxNameBytes   = 64  // length of a listener name
 )
 

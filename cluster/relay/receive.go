@@ -18,13 +18,14 @@ const DefaultHandshakes = 1024
 
 // ReceiverOptions configures a Receiver.
 type ReceiverOptions struct {
-	// TLS must contain this node's certificate, and the cluster's CA in ClientCAs. Any peer with a
-	// certificate from that CA is trusted to report client addresses. Use VerifyConnection for further checks
-	// and GetCertificate for rotation.
+	// TLS must contain this node's certificate, and the cluster's CA in ClientCAs. Any peer with a certificate from
+	// that CA is trusted to report client addresses.
+	//
+	// Set TLS.VerifyConnection to restrict peers further. Set TLS.GetCertificate to rotate this node's certificate.
 	TLS              *tls.Config
 	Connections      int           // connection limit across all listeners; defaults to DefaultConnections
 	Handshakes       int           // limit on concurrent handshakes; defaults to DefaultHandshakes
-	HandshakeTimeout time.Duration // timeout of the handshake, and again of the wait for Accept; defaults to DefaultHandshakeTimeout
+	HandshakeTimeout time.Duration // limits the handshake and, separately, the wait for Accept; defaults to DefaultHandshakeTimeout
 	Logger           *slog.Logger  // defaults to slog.Default()
 }
 
@@ -65,8 +66,9 @@ func NewReceiver(o ReceiverOptions) (*Receiver, error) {
 	return r, nil
 }
 
-// Listen returns a listener for the connections relayed under the given name. Only one listener per name can
-// be open, and only the primary should call Listen.
+// Listen returns a net.Listener that accepts relayed connections. The name, such as "stomp", selects which ones.
+//
+// A name can be in use only once at a time. Only the primary should call Listen.
 func (r *Receiver) Listen(name string) (net.Listener, error) {
 	if err := checkName(name); err != nil {
 		return nil, err
@@ -81,8 +83,10 @@ func (r *Receiver) Listen(name string) (net.Listener, error) {
 	return l, nil
 }
 
-// Serve accepts connections from standbys on ln. When ctx ends, it closes ln and all relayed connections and returns
-// nil. Drain the frontends before canceling ctx. Serve returns an error only if ln fails first.
+// Serve accepts connections from standbys on ln. It returns an error only if ln fails.
+//
+// When ctx ends, Serve closes ln and all relayed connections, and returns nil. Let the frontends finish their work
+// before canceling ctx.
 func (r *Receiver) Serve(ctx context.Context, ln net.Listener) error {
 	defer r.CloseConns()
 	return serve(ctx, ln, r.log, func(ctx context.Context, c net.Conn) {

@@ -80,7 +80,7 @@ func addrPort(a net.Addr) netip.AddrPort {
 	return netip.AddrPort{}
 }
 
-// logLimiter limits messages that a peer can trigger to one per second.
+// logLimiter allows one log message per second, so that a peer cannot flood the log output.
 type logLimiter struct {
 	next atomic.Int64 // earliest time of the next message, in Unix nanoseconds
 }

@@ -53,8 +53,10 @@ func (s *Socket) Close() {
 	})
 }
 
-// Listener returns a listener that accepts connections from the socket and from the optional extra listener.
-// Closing the result closes the extra listener but leaves the socket bound.
+// Listener returns a net.Listener that accepts the socket's connections. If the argument is not nil, its connections
+// are accepted too.
+//
+// Closing the result also closes the argument, but the socket stays bound.
 func (s *Socket) Listener(extra net.Listener) net.Listener {
 	l := &socketListener{socket: s, extra: extra, merged: make(chan net.Conn), closed: make(chan struct{})}
 	if extra != nil {

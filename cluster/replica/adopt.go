@@ -11,7 +11,7 @@ import (
 )
 
 // Adopt turns a standalone broker's data into the data directory of a cluster node. The directory dir must be empty or
-// absent. Adopt calls write with a path, at which write must create a replicated store.
+// absent. The callback copies the data: it must create a replicated store at the path that it receives.
 //
 // The node serves no clients until [Replica.Reseed] has started the log from that store.
 func Adopt(dir string, write func(path string) error) error {

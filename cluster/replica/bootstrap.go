@@ -51,8 +51,10 @@ func (r *Replica) awaitBootstrap(ctx context.Context) error {
 	}
 }
 
-// checkBootstrap polls the peers and the log once, and returns the names of any that did not respond. If all
-// responded, the result is final: this node may follow the log unless err is set.
+// checkBootstrap makes one attempt to decide whether this node, whose store is empty, may follow the log.
+//
+// It queries the peers and the log, and returns the names of any that it is still waiting for. If there are none, the
+// decision is final, and a nil error means yes.
 func (r *Replica) checkBootstrap(ctx context.Context) (pending string, err error) {
 	all, err := r.peers.Load().All(ctx)
 	// Query the log after the brokers. In the other order, a broker could apply the first record between the two

@@ -15,12 +15,14 @@ import (
 	"github.com/leasemq/broker/cluster/peers"
 )
 
-// monitorInterval is how often a node refreshes the cached status that its readiness check and metrics use. While the
-// cluster is healthy, the node refreshes it half as often.
+// monitorInterval is how often a node refreshes its cached cluster status. The readiness check and the metrics read
+// that cache. The interval is doubled while the cluster is healthy.
 const monitorInterval = time.Second
 
-// monitor refreshes the cached status and announces any fault of this node by gossip, until ctx is canceled. If the
-// peers have a different list of log members, monitor shuts the node down and returns the reason.
+// monitor runs until ctx is canceled. It refreshes the cached status, and announces any fault of this node by gossip.
+//
+// If the peers disagree with this node about which nodes store the log, monitor shuts the node down and returns the
+// reason.
 func (r *Replica) monitor(ctx context.Context) error {
 	for previous := ""; ; {
 		if err := checkLogMembers(r.meta.get(), r.members.gossip.Members()); err != nil {
@@ -32,7 +34,7 @@ func (r *Replica) monitor(ctx context.Context) error {
 			next = next.Add(monitorInterval)
 		}
 		fault := r.fault(r.role())
-		if fault == "" || previous != "" { // announce a fault only if the previous check also found one
+		if fault == "" || previous != "" { // ignore brief faults: announce one only if the previous check also failed
 			r.members.announceFault(fault)
 		}
 		previous = fault

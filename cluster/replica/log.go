@@ -23,15 +23,17 @@ const (
 	stepDownPollInterval   = 20 * time.Millisecond
 )
 
-// logClient owns the NATS connections, the embedded log server and the open generation of the log.
-// Except for updateRoutes, problem and status, its methods are called only by [Replica.Run]'s goroutine.
+// logClient owns the NATS connections, the embedded log server and the log that is currently open.
+//
+// Any goroutine may call the methods updateRoutes, problem and status. Only the goroutine of [Replica.Run] calls the
+// others.
 type logClient struct {
 	opts    *Options
 	meta    *metadataFile
 	conn    *nats.Conn
 	system  *nats.Conn                       // system account; may be nil
 	server  atomic.Pointer[jetstream.Server] // nil until started; always nil with external NATS servers
-	routes  []string                         // the server's current peer addresses; owned by updateRoutes once server is set
+	routes  []string                         // addresses of the server's peers; after startup, only updateRoutes uses it
 	current atomic.Pointer[jetstream.Log]    // nil until opened
 }
 
@@ -183,11 +185,10 @@ func (l *logClient) checkDiskSpace() {
 	}
 }
 
-// stepDown moves the log leader off this node before shutdown. Stopping the leader would force an election, which could
-// last until the primary's lease expires.
+// stepDown runs before shutdown. If this node's NATS server is the log leader, it calls the request function, which
+// asks the primary to move the leader to another node. It then waits briefly for the move.
 //
-// If this node's NATS server is the leader, stepDown calls the request function, which asks the primary to make the
-// move. It then waits briefly for the move.
+// Simply stopping the leader would force an election, during which the primary's lease could expire.
 func (l *logClient) stepDown(request func()) {
 	ctx, cancel := context.WithTimeout(context.Background(), stepDownTimeout)
 	defer cancel()

@@ -66,8 +66,8 @@ func isBroker(m gossip.Member) bool { return slices.Contains(m.Node.Roles, roleB
 // bootstrap waits until gossip finds all nodes that store the log, and saves the list. It does nothing if a list is
 // already saved.
 //
-// If the cluster already exists, this node must be on the cluster's list, which askPrimary fetches from the primary.
-// Otherwise bootstrap fails, because NATS would permanently count this node as an extra voter.
+// An existing cluster already has such a list, which askPrimary fetches. If this node is not on it, bootstrap fails.
+// Joining anyway would make NATS count this node as an extra voter forever.
 func (m *membership) bootstrap(ctx context.Context, askPrimary func(context.Context) ([]string, error)) error {
 	if len(m.meta.get().Log) > 0 {
 		return nil
@@ -77,7 +77,7 @@ func (m *membership) bootstrap(ctx context.Context, askPrimary func(context.Cont
 	if err != nil {
 		return err
 	}
-	// Older versions do not gossip the log members, but list them in the cluster status.
+	// Older versions do not gossip which nodes store the log. Get that list from the primary's cluster status instead.
 	if m.primary().Node != "" && !slices.ContainsFunc(found, func(p gossip.Member) bool { return p.Node.LogMembers != nil }) {
 		if names, err := askPrimary(ctx); err != nil {
 			m.opts.Logger.Warn("cannot verify that this node's name belongs to the cluster", "error", err)
@@ -96,11 +96,12 @@ func (m *membership) bootstrap(ctx context.Context, askPrimary func(context.Cont
 	return m.gossip.Update(func(n *gossip.Node) { n.LogMembers = m.meta.get().logMembers() })
 }
 
-// checkLogMembers checks this node's list of log members, in md, against its peers' lists. It fails if two peers agree
-// on a different list.
+// checkLogMembers verifies that this node and its peers agree on which nodes store the log. It fails if two peers
+// publish the same list, and md holds a different one.
 //
-// The local list can be wrong if an older version let this node join under a new name, or if a metadata file without a
-// checksum was damaged.
+// The local list can be wrong for two reasons:
+//   - An older version let this node join under a new name.
+//   - A metadata file without a checksum was damaged.
 func checkLogMembers(md *metadata, members []gossip.Member) error {
 	switch names, votes := gossip.PublishedLogMembers(members); {
 	case md.Log == nil || votes <= logMemberCount/2 || slices.Equal(names, md.logMembers()):
@@ -240,8 +241,8 @@ func (m *membership) brokers() (names []string) {
 	return slices.Compact(names)
 }
 
-// fallbackStatuses returns, for each known node, the status to show if it does not respond. A node that has
-// left is included only if it is a log member.
+// fallbackStatuses returns the status to show for each known node in case it does not respond. It omits nodes that have
+// left the cluster, except those that store the log.
 func (m *membership) fallbackStatuses() map[string]NodeStatus {
 	role := func(witness bool) string {
 		if witness {

@@ -46,7 +46,7 @@ type metadata struct {
 	Node       string      `json:"node"`
 	ID         string      `json:"id"` // random identifier of the data directory
 	Generation uint32      `json:"generation"`
-	Log        []logMember `json:"log,omitempty"` // empty before bootstrap and with an external log
+	Log        []logMember `json:"log,omitempty"` // nodes that store the log; empty until they are found, and with external NATS
 }
 
 // logMember is a node that stores the log.
@@ -58,8 +58,9 @@ type logMember struct {
 
 // rank returns this node's place in the failover order. A node with a lower rank tries to become the primary sooner.
 //
-// Brokers are ranked by name, so a, b and c get the ranks 0, 0 and 1. The first two share a rank because one of them is
-// often the primary that failed. If both are standbys, the first to append its epoch record wins.
+// Brokers are ranked by name, but the first two share rank 0. So a, b and c get the ranks 0, 0 and 1. That leaves a
+// standby with rank 0 even when a or b is the primary that failed. If c fails, both try, and the first to append its
+// epoch record wins.
 func (md *metadata) rank() int {
 	rank := -1
 	for _, l := range md.Log {
@@ -86,10 +87,10 @@ func (md *metadata) logMembers() (names []string) {
 	return names
 }
 
-// restrictToLogMembers makes c accept only the log members as peers, and returns c.
+// restrictToLogMembers makes c accept connections only from nodes that store the log, and returns c.
 //
-// The check exists for older broker versions, which try to connect even if they are not log members. The current
-// version refuses to start in that case.
+// The check guards against older broker versions. They try to connect even if they are not on the cluster's list of
+// such nodes, whereas the current version refuses to start.
 func (md *metadata) restrictToLogMembers(c *tls.Config) *tls.Config {
 	verifyChain, names := c.VerifyConnection, md.logMembers()
 	c.VerifyConnection = func(s tls.ConnectionState) error {
@@ -122,7 +123,8 @@ type metadataFile struct {
 	current atomic.Pointer[metadata]
 }
 
-// openMetadata loads, repairs or creates the files and verifies that they belong to this node.
+// openMetadata loads cluster.json and its copy, and repairs or creates them as needed. It fails if they belong to
+// another node or cluster.
 func openMetadata(dir, cluster, node string, logger *slog.Logger) (*metadataFile, error) {
 	f := &metadataFile{dir: dir}
 	md, err := readMetadata(dir, logger)
@@ -202,7 +204,8 @@ func readMetadataFile(path string) (*metadata, error) {
 // get returns the current metadata, which the caller must not modify.
 func (f *metadataFile) get() *metadata { return f.current.Load() }
 
-// update edits a shallow copy and saves it. The edit takes effect in memory even if saving fails.
+// update calls the edit function on a shallow copy of the metadata, and saves the result. The new metadata takes effect
+// in memory even if saving fails.
 func (f *metadataFile) update(edit func(*metadata)) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -246,8 +249,8 @@ func (f *metadataFile) replace(name string, b []byte) error {
 	return fsync.Dir(f.dir)
 }
 
-// CheckStandalone returns an error if dir belongs to a cluster node. A standalone node would overlook that
-// data and start empty.
+// CheckStandalone returns an error if dir belongs to a cluster node. A standalone node would not find the queues in
+// such a directory, and would start empty.
 func CheckStandalone(dir string) error {
 	md, err := readMetadata(dir, slog.New(slog.DiscardHandler))
 	if md == nil && err == nil && hasLog(dir) {

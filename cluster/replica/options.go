@@ -25,7 +25,7 @@ type Options struct {
 	Advertise                      string   // IP address announced to peers; empty means the bound address
 	Join                           []string // gossip addresses of seed nodes
 
-	NATS                     string // URLs of an external NATS cluster; empty embeds a log server
+	NATS                     string // URLs of an external NATS cluster; if empty, the node runs its own server
 	NATSUser, NATSSystemUser NATSUser
 	AllowUnsyncedLog         bool
 	LogSize                  int64  // capacity of the replication log in bytes
@@ -42,7 +42,7 @@ type Options struct {
 // NATSUser holds credentials for an external NATS cluster. The zero value means no credentials.
 type NATSUser struct{ Name, Password string }
 
-// Host is the node that a replica runs in.
+// Host is the program around a Replica. It runs the core, the frontends and the admin API on the Replica's behalf.
 type Host interface {
 	// OpenTerm opens the queue engine when this node becomes the primary. The given options configure the engine to
 	// commit its changes through the replication log.
@@ -56,8 +56,10 @@ type Host interface {
 
 // Term is the host's engine and frontends during one period as the primary.
 type Term interface {
-	// Start begins serving clients, including those that connect through a standby. To accept those connections, Start
-	// calls relayed with the name of each endpoint, such as "stomp", and serves the net.Listener that it gets back.
+	// Start begins serving clients, including those that connect through a standby.
+	//
+	// The callback provides the connections from standbys. Start calls it with the name of each endpoint, such as
+	// "stomp", and serves the net.Listener that it returns.
 	Start(relayed func(listener string) (net.Listener, error)) error
 	// Wait blocks until the term fails. It returns nil if the context is canceled first.
 	Wait(context.Context) error

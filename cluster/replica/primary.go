@@ -17,8 +17,8 @@ import (
 // record costs three fsyncs and wakes about twenty threads across three nodes.
 const commitDelay = 3 * time.Millisecond
 
-// lead serves one term as the primary. When the lease ends, ctx is canceled. When the node shuts down, both ctx and
-// nodeCtx are.
+// lead serves one term as the primary. The end of the lease cancels ctx. A shutdown of the node cancels both ctx and
+// nodeCtx.
 func (r *Replica) lead(nodeCtx, ctx context.Context, lease *cluster.Lease) error {
 	r.relay.stop()
 	err := r.serveTerm(ctx, lease)

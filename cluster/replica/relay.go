@@ -40,8 +40,8 @@ type probeResult struct {
 	err     error
 }
 
-// clientRelay holds both ends of the relay. While another node is the primary, forwarder sends client connections to
-// it. While this node is the primary, connections forwarded by other nodes arrive on inbound.
+// clientRelay holds both ends of the relay. On a standby, it forwards client connections to the primary. On the
+// primary, it accepts the connections that standbys forward.
 type clientRelay struct {
 	opts      *Options
 	forwarder *relay.Forwarder
@@ -102,7 +102,7 @@ func (c *clientRelay) close() {
 	}
 }
 
-// setPrimary sets the destination of relayed connections and triggers a probe.
+// setPrimary sets the destination of relayed connections. It also triggers a test connection to that node.
 func (c *clientRelay) setPrimary(p relay.Primary) {
 	c.forwarder.SetPrimary(p)
 	select {
@@ -156,7 +156,7 @@ func (c *clientRelay) get(ctx context.Context, path string, out any) error {
 	return nil
 }
 
-// askLogMembers returns the log members that the primary lists in its cluster status.
+// askLogMembers asks the primary which nodes store the log. It takes their names from the primary's cluster status.
 func (c *clientRelay) askLogMembers(ctx context.Context) (names []string, err error) {
 	var status struct {
 		Nodes []struct {

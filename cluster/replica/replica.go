@@ -103,7 +103,7 @@ func (r *Replica) Run(ctx context.Context) error {
 			r.log.updateRoutes()
 		})
 	})
-	err := r.openStore() // before joining, so that a broker without a quorum can be backed up
+	err := r.openStore() // open before joining, so that backups work even without a quorum
 	if err == nil {
 		err = r.join(ctx)
 	}
@@ -134,7 +134,8 @@ func (r *Replica) join(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Ignore the store's generation for now: resuming an interrupted reseed requires asking the peers first.
+	// Pass 0 instead of the store's generation. After an interrupted reseed, passing the real one would create the new
+	// log. That must wait until this node has checked with its peers; see resumeReseed.
 	if err := r.openLogAt(ctx, 0); err != nil {
 		return err
 	}
@@ -163,8 +164,9 @@ func (r *Replica) openLog(ctx context.Context) error {
 	return r.openLogAt(ctx, stored)
 }
 
-// openLogAt opens the newest generation of the log, and retries if a still newer one appears meanwhile. The "stored"
-// argument is the local store's generation, or 0 to ignore the store; see logClient.open.
+// openLogAt opens the newest generation of the log. It starts over if a reseed replaces that generation meanwhile.
+//
+// Pass the generation of the local store, or 0 to ignore the store; see logClient.open.
 func (r *Replica) openLogAt(ctx context.Context, stored uint32) error {
 	for {
 		if err := r.log.open(ctx, stored); !errors.Is(err, jetstream.ErrSuperseded) {
@@ -243,7 +245,7 @@ func (r *Replica) follow(ctx context.Context) error {
 	o, store, mode := r.opts, r.store(), cluster.SyncQuorum
 	if o.Sync == "all" {
 		mode = cluster.SyncAll
-	} else if o.async() { // the engine implements async mode; the log still commits on a quorum
+	} else if o.async() { // the core implements async mode; log writes still need a quorum
 		r.logger.Warn(asyncWarning)
 	}
 	member, err := cluster.New(cluster.Options{
@@ -280,7 +282,7 @@ func (r *Replica) follow(ctx context.Context) error {
 	return err
 }
 
-// errNotJoined is returned by operations that need peers before the log is open.
+// errNotJoined is returned when an operation needs peers, but this node has not opened the log yet.
 var errNotJoined = fmt.Errorf("%w: this node has not joined the cluster yet", ErrState)
 
 // SubscribeReports calls f with each progress report that a node broadcasts.
@@ -306,8 +308,9 @@ func (r *Replica) peerStatuses(ctx context.Context) ([]peers.Status, error) {
 	return all, nil
 }
 
-// announceHalted tells peers that this node has stopped following the log, and at which position. Peers then keep the
-// log records after that position. A broker whose store is older than this node's will not become the primary.
+// announceHalted tells peers that this node has stopped following the log, and at which position. This has two effects:
+//   - Peers keep the log records after that position.
+//   - A broker whose store is older than this node's will not become the primary.
 func (r *Replica) announceHalted() {
 	report := cluster.Report{Node: r.opts.Node, Generation: r.meta.get().Generation, Stopping: true}
 	if store := r.store(); store != nil {

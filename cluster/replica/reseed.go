@@ -12,8 +12,8 @@ import (
 
 // haltedReportInterval is how often a node broadcasts its position while it waits for a reseed.
 //
-// A peer that has just started may have older data, and must find that out before it can become the primary. The
-// interval is short enough for it to receive several reports first.
+// The reports stop a peer with older data from becoming the primary. The interval is short, so that a peer that has
+// just started receives several reports before it tries to take over.
 const haltedReportInterval = 200 * time.Millisecond
 
 type reseedRequest struct {

@@ -31,7 +31,7 @@ type Status struct {
 	Log               LogStatus
 	Nodes             []NodeStatus // sorted by name
 	Problems          []string     // empty if the cluster is healthy
-	FailuresTolerated int          // the cluster keeps serving if any set of this many more nodes fails
+	FailuresTolerated int          // how many more nodes can fail, in the worst case, without an outage
 }
 
 // LogStatus describes the replicated log.
@@ -128,8 +128,8 @@ func (r *Replica) logReplicas() (list []LogReplica) {
 	if log := r.log.current.Load(); log != nil {
 		states = log.Replicas()
 	}
-	// The log leader does not know the name of a server that has been down ever since the leader started. Take the
-	// names from the metadata instead, and report as offline any server that the leader does not list.
+	// Take the server names from the metadata, because the log leader may not know them all. It never learns the name
+	// of a server that has been down since the leader started. Servers that it does not list are reported as offline.
 	names, unlisted := r.meta.get().logMembers(), jetstream.ReplicaOffline
 	if states == nil {
 		unlisted = jetstream.ReplicaUnknown

@@ -50,8 +50,8 @@ func (r *Replica) openStore() error {
 	return err
 }
 
-// closeIfDamaged closes the store if it has found damage, so that it is neither served nor copied. It returns
-// the result of storeDamage.
+// closeIfDamaged closes the store if damage was found in it, so that its data reaches neither clients nor peers. It
+// returns an error that describes the damage, or nil.
 func (r *Replica) closeIfDamaged() error {
 	if store := r.store(); store != nil && store.Damage() != nil {
 		r.markDamaged(store.Damage())
@@ -93,7 +93,7 @@ func divergedFrom(node string, at change.LogPosition) error {
 	return fmt.Errorf("%w: this store, at record %d of epoch %d, has writes that are missing on node %s", cluster.ErrDiverged, at.Seq, at.Epoch, node)
 }
 
-// history returns the history of this node's store.
+// history returns the local store's log position and the changes of epoch that led to it.
 func (r *Replica) history() (change.History, error) {
 	store := r.store()
 	if store == nil {

@@ -19,8 +19,8 @@ const (
 	maxTransferBackoff  = 30 * time.Second
 	transferLogInterval = 5 * time.Second
 
-	// maxRepairs limits how many damaged stores one process replaces. A failing disk would otherwise fill up with
-	// quarantined stores, which would also stop this node's log replica.
+	// maxRepairs limits how many damaged stores one process replaces. Without a limit, a failing disk would fill up
+	// with quarantined stores. The full disk would then stop this node's log replica too.
 	maxRepairs = 3
 )
 
@@ -30,7 +30,7 @@ var errNoSource = errors.New("no broker with an intact, current store is reachab
 type snapshot struct {
 	source string
 	at     change.LogPosition
-	keep   string // why the local store must be quarantined; empty if the snapshot contains all of its changes
+	keep   string // why to quarantine the old store; empty if the snapshot has all of that store's changes
 }
 
 // restoreSnapshot replaces an outdated or damaged store with a peer's snapshot. The old store stays in place until a
@@ -83,8 +83,8 @@ func (r *Replica) restoreSnapshot(ctx context.Context) error {
 // snapshotSources returns the brokers to ask for a snapshot. The primary comes first, followed by the standbys from
 // most to least up to date.
 //
-// A broker is left out if its store is too old to catch up from the log. That log has the given generation, and "first"
-// is the sequence number of its oldest record.
+// The caller passes the log's generation and the sequence number of its oldest record. A broker is left out if its
+// store is too old to catch up from that log.
 func snapshotSources(all []peers.Status, generation uint32, first uint64) []peers.Status {
 	var primaries, standbys []peers.Status
 	for _, s := range all {
@@ -100,7 +100,7 @@ func snapshotSources(all []peers.Status, generation uint32, first uint64) []peer
 	return append(primaries, standbys...)
 }
 
-// fetchSnapshot downloads a snapshot from which this node can follow the log.
+// fetchSnapshot downloads a peer's snapshot. The snapshot must be recent enough for this node to catch up from the log.
 func (r *Replica) fetchSnapshot(ctx context.Context) (snapshot, error) {
 	log := r.log.current.Load()
 	infoCtx, cancel := context.WithTimeout(ctx, statusTimeout)
@@ -161,10 +161,9 @@ func (r *Replica) fetchFrom(ctx context.Context, source peers.Status) (s snapsho
 	return s, err
 }
 
-// checkReplace decides whether the source broker's snapshot may replace the local store, and returns an error if not.
+// checkReplace returns an error if the source broker's snapshot must not replace the local store.
 //
-// If the old store must be quarantined afterward, keep gives the reason. If keep is empty, the old store can be
-// deleted.
+// Otherwise, it returns the reason to keep the old store in quarantine, or "" if the old store can be deleted.
 func (r *Replica) checkReplace(ctx context.Context, source peers.Status) (keep string, err error) {
 	local, err := r.history()
 	if r.closeIfDamaged() != nil {

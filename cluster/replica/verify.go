@@ -35,7 +35,7 @@ func (r *Replica) Verify(ctx context.Context) (digests []peers.Digest, equal boo
 	return digests, err == nil, err
 }
 
-// digest hashes the store for a peer's Verify.
+// digest hashes this node's store at the request of a peer that is running Verify.
 func (r *Replica) digest(ctx context.Context, seq uint64, wait time.Duration) (change.LogPosition, [32]byte, error) {
 	store := r.store()
 	if store == nil {
