@@ -16,8 +16,15 @@
 // ports and has its own data directory.
 //
 // Cluster tests record the call time, return time and outcome of every operation on one monotonic clock. They
-// check that history for lost messages, redelivery after deletion, receipt and FIFO order violations, and two
-// primaries in one epoch. With -artifacts, go test keeps the history and node logs of a failed test.
+// check that history for:
+//
+//   - lost messages
+//   - redelivery after deletion
+//   - incorrect handling of receipt handles
+//   - FIFO messages out of order
+//   - two primaries in one epoch
+//
+// With -artifacts, go test keeps the history and node logs of a failed test.
 //
 // # Environment
 //

@@ -28,8 +28,11 @@ type stamp struct {
 
 // bodyPool generates and verifies message bodies. It is safe for concurrent use.
 //
-// A body is an encoded stamp followed by a slice of the pool's random bytes. The slice's offset is computed from the
-// stamp, so a consumer can find the same slice and compare every byte.
+// A body has two parts:
+//   - A header, called the stamp, which identifies the message.
+//   - Filler copied from the pool's random bytes, at an offset computed from the stamp.
+//
+// A consumer computes the same offset and compares every byte to detect corruption.
 type bodyPool struct {
 	size   int
 	random []byte

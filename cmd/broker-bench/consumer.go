@@ -5,14 +5,15 @@ import (
 	"sync"
 )
 
-// consumer verifies and counts the messages that one connection receives. It is not safe for concurrent use.
+// consumer counts the messages that one connection receives, and checks them for corruption, duplicates and order. It
+// is not safe for concurrent use.
 type consumer struct {
 	run       *runner
 	index     int
 	unsettled int64 // Messages received but not yet acknowledged or deleted, excluding duplicates.
 }
 
-// deliver verifies a received body, which it does not retain.
+// deliver checks a received body for corruption and records the delivery. The caller may reuse the slice afterward.
 func (c *consumer) deliver(body []byte) {
 	r := c.run
 	if s, ok := r.bodies.parse(body); !ok {

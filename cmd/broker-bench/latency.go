@@ -13,7 +13,7 @@ type step int
 
 const (
 	stepSend     step = iota // From the scheduled send time to the server's acknowledgement.
-	stepReceive              // A receive request that returned messages, including its wait.
+	stepReceive              // From the start of a receive request to its response, if that has messages.
 	stepDelete               // A delete request.
 	stepEndToEnd             // From the scheduled send time to the delivery.
 	numSteps
@@ -21,7 +21,8 @@ const (
 
 const (
 	maxLatency = time.Hour
-	// latencyShards is the number of histograms per step. Workers are spread over them to reduce lock contention.
+	// latencyShards is the number of histograms for each kind of latency. Producers and consumers are spread over the
+	// histograms to reduce lock contention.
 	latencyShards = 16
 )
 

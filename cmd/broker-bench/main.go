@@ -1,7 +1,9 @@
 // Command broker-bench is a load generator for SQS, STOMP and MQTT servers and for the queue core.
 //
-// One runner (runner.go) paces the producers, verifies every delivery and takes the measurements. A driver
-// per protocol only moves bytes. See docs/performance.md for usage.
+// All protocols share the runner (runner.go). It paces the producers, checks the delivered messages and takes the
+// measurements. Each protocol has a driver, which only sends and receives.
+//
+// See docs/performance.md for usage.
 package main
 
 import (

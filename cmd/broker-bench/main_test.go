@@ -24,7 +24,7 @@ func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == "serve" {
 		cli.Main(broker.Standard()...)
 	}
-	os.Setenv("GORACE", os.Getenv("GORACE")+" atexit_sleep_ms=0") // Saves a second per spawned broker.
+	os.Setenv("GORACE", os.Getenv("GORACE")+" atexit_sleep_ms=0") // Otherwise the race detector delays each broker's exit by 1s.
 	os.Exit(m.Run())
 }
 

@@ -17,13 +17,14 @@ import (
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
 
-// sessionExpirySeconds is the MQTT 5 session expiry. If a run is killed before cleanup, its sessions still expire.
+// sessionExpirySeconds is how long the server keeps an MQTT 5 session after a disconnect. It ensures that sessions are
+// removed even if the benchmark is killed before it cleans up.
 const sessionExpirySeconds = 3600
 
 // mqttDriver speaks MQTT 3.1.1 and 5.
 //
-// It encodes messages and acknowledgements with the broker's own codec, which does not allocate. That codec lacks the
-// client side of the handshake, so the driver uses the mochi-mqtt library for those packets.
+// It encodes messages and acknowledgements with the broker's own codec, which does not allocate. That codec implements
+// only the server's half of the handshake, so the driver uses the mochi-mqtt library for packets such as CONNECT.
 type mqttDriver struct {
 	Version    string `json:"version"`
 	QoS        uint8  `json:"qos"`
@@ -174,11 +175,12 @@ type mqttConn struct {
 	version          wire.Version
 	qos              byte
 	topic            []byte
-	serverReceiveMax int       // Zero if the server sets no limit.
+	serverReceiveMax int       // The server's limit on unacknowledged publishes; zero means none.
 	producer         *producer // Nil on a subscriber's connection.
 }
 
-// readPacket reads the next packet into c.packet. It cannot use wire.Reader, which accepts only client packet types.
+// readPacket reads the next packet into c.packet. It cannot use wire.Reader, which rejects the packet types that only a
+// server sends.
 func (c *mqttConn) readPacket() error {
 	header, err := c.reader.ReadByte()
 	if err != nil {

@@ -98,7 +98,7 @@ func (o *options) addServerFlags(cmd *cobra.Command, defaultTarget string) {
 	f.StringArrayVar(&o.brokerArgs, "broker-arg", nil, "extra `ARGUMENT` for the spawned broker; may be repeated")
 }
 
-// addQueueFlags adds the flags of drivers that poll queues.
+// addQueueFlags adds the flags for drivers whose consumers poll for messages, such as SQS.
 func (o *options) addQueueFlags(cmd *cobra.Command, defaultBatch int) {
 	f := cmd.Flags()
 	f.IntVar(&o.Destinations, "queues", 8, "number of queues")

@@ -14,8 +14,10 @@ const maxWindow = math.MaxUint16
 
 // A sender transmits a producer's messages over one protocol.
 type sender interface {
-	// send sends or buffers a batch and must not retain it. Once the server acknowledges the batch, the
-	// driver must call producer.ack(slot), either before send returns or later from another goroutine.
+	// send sends or buffers a batch. It must not keep a reference to the batch after returning.
+	//
+	// The slot argument identifies the batch. Once the server acknowledges the batch, the driver must call
+	// producer.ack(slot). It may do so before send returns, or later from another goroutine.
 	send(slot int, batch []message) error
 	// flush writes any buffered batches.
 	flush() error
@@ -48,8 +50,9 @@ func newProducer(r *runner, index int) *producer {
 
 // produce sends messages until ctx ends or the producer has sent its share of --count.
 //
-// With --rate, each message has a scheduled send time, and its latency is measured from that time. If the server
-// stalls, every message that goes out late then shows the delay. This avoids the error known as coordinated omission.
+// With --rate, each message has a scheduled send time, and its latency is measured from that time. Measuring from the
+// actual send would hide most of a server stall, because the stall also delays the sends. That mistake is known as
+// coordinated omission.
 func (p *producer) produce(ctx context.Context, begin time.Duration) error {
 	r, o := p.run, p.run.o
 	for slot := range p.window {
@@ -123,7 +126,7 @@ func (p *producer) acquire(ctx context.Context, n int, due time.Duration) (slot 
 	}
 }
 
-// ack records that the server acknowledged the batch in the given window slot. It never blocks.
+// ack records that the server acknowledged the batch described by p.slots[slot]. It never blocks.
 func (p *producer) ack(slot int) error {
 	var size int64
 	if slot >= 0 && slot < len(p.slots) {

@@ -15,7 +15,7 @@ type result struct {
 	Driver  any      `json:"protocol_options"`
 
 	Seconds      float64       `json:"seconds"`
-	Messages     int64         `json:"messages"` // Messages consumed or, if there are no consumers, sent.
+	Messages     int64         `json:"messages"` // Number consumed. In a run without consumers, the number sent.
 	PerSecond    float64       `json:"messages_per_second"`
 	Latency      []percentiles `json:"latency,omitempty"`
 	Cost         cost          `json:"cost"`
@@ -38,7 +38,7 @@ type idleCost struct {
 	PerConnection int64 `json:"bytes_per_connection"`
 }
 
-// setInterval computes the rates and costs between two samples.
+// setInterval computes the throughput and resource usage for the period between two samples.
 func (r *result) setInterval(from, to sample) {
 	ratio := func(a, b float64) float64 {
 		if b == 0 {

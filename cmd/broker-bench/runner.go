@@ -53,7 +53,8 @@ type runner struct {
 	stops []func() // Each function closes one open connection.
 }
 
-// runWorkload runs the workload described by o. Failed verification is part of the result, not an error.
+// runWorkload runs the workload described by o. Problems such as lost or corrupt messages are reported in the result,
+// not as an error.
 func runWorkload(ctx context.Context, o *options, d driver) (res *result, err error) {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
@@ -94,7 +95,8 @@ func runWorkload(ctx context.Context, o *options, d driver) (res *result, err er
 // now returns the monotonic time since the start of the run.
 func (r *runner) now() time.Duration { return time.Since(r.epoch) }
 
-// openAll calls the open function for indexes 0 to n-1 and arranges for the connections to be stopped after the run.
+// openAll opens n connections by calling the open function with each index from 0 to n-1. They are closed when the
+// benchmark ends.
 func (r *runner) openAll(ctx context.Context, n int, open func(index int) (stop func(), err error)) error {
 	var g errgroup.Group
 	g.SetLimit(concurrentDials)
@@ -120,8 +122,8 @@ func (r *runner) startConsumers(ctx context.Context) error {
 	})
 }
 
-// connectProducers connects all producers. They begin sending when start is called, and continue until stop
-// is called or they have sent --count messages.
+// connectProducers connects all producers and returns functions that start and stop their sending. They also stop once
+// they have sent the number of messages set by --count.
 func (r *runner) connectProducers(ctx context.Context) (start, stop func(), err error) {
 	sending, stop := context.WithCancel(ctx)
 	producers := make([]*producer, r.o.Producers)
@@ -196,8 +198,10 @@ func (r *runner) measureIdle(ctx context.Context, res *result) error {
 	return err
 }
 
-// measure calls the phase function and records the throughput and resource usage during the call. Latency recording
-// continues afterward, so that the slowest messages, which complete last, are not left out.
+// measure calls the phase function and records the throughput and resource usage during the call.
+//
+// Latencies are still recorded after measure returns. Otherwise the results would omit the slowest messages, which
+// complete last.
 func (r *runner) measure(res *result, phase func() error) error {
 	before, err := r.sample()
 	if err != nil {
@@ -215,8 +219,9 @@ func (r *runner) measure(res *result, phase func() error) error {
 // drain waits until the producers have finished and all messages are acknowledged and consumed. The copies argument is
 // the number of deliveries expected per message.
 //
-// drain gives up if nothing progresses for the duration set by --drain. It then returns an error if any send is
-// unacknowledged. It leaves missing deliveries for the verifier to report.
+// drain gives up if nothing progresses for the duration set by --drain. At that point:
+//   - An unacknowledged send is an error.
+//   - A missing delivery is not an error here. The verifier reports it later.
 func (r *runner) drain(ctx context.Context, copies int) error {
 	progress, progressAt := int64(0), r.now()
 	for {

@@ -31,8 +31,11 @@ func dial(ctx context.Context, o *options) (net.Conn, error) {
 
 // stream is a STOMP or MQTT connection that sends without waiting for each response.
 //
-// Two goroutines buffer output for it: one sends messages, and the other reads frames and replies to them. They need no
-// lock, because each has its own buffer and writes only whole frames, and net.Conn serializes writes.
+// Two goroutines write to the connection:
+//   - The sending goroutine writes messages.
+//   - The reading goroutine writes replies, such as ACKs, to the frames that it reads.
+//
+// They need no lock. Each has its own buffer and writes only whole frames, and net.Conn serializes writes.
 type stream struct {
 	conn             net.Conn
 	out              []byte    // Output of the sending goroutine.
@@ -74,8 +77,10 @@ func (s *stream) flushIfFull() error {
 	return s.flush()
 }
 
-// start is called after the handshake. It starts goroutines that send heartbeats and call handleNext for each
-// incoming frame. Any error that occurs before close is called fails the run.
+// start starts goroutines that send heartbeats and call handleNext for each incoming frame. Call it after the
+// handshake.
+//
+// Until s.close is called, any error on the stream fails the benchmark.
 func (s *stream) start(ctx context.Context, r *runner, handleNext func() error) {
 	ctx, s.cancel = context.WithCancel(ctx)
 	err := s.conn.SetDeadline(time.Time{})

@@ -6,11 +6,11 @@ import (
 	"sync/atomic"
 )
 
-// verifier detects lost, duplicated, misrouted and reordered messages, using one bit per delivery. It is
-// safe for concurrent use.
+// verifier detects lost, duplicated, misrouted and reordered messages. It needs one bit of memory per expected
+// delivery. It is safe for concurrent use.
 type verifier struct {
 	o         *options
-	sent      []atomic.Int64 // Indexed by producer.
+	sent      []atomic.Int64 // Number of messages sent by each producer.
 	histories []history      // One per producer. With fan-out, one per producer-subscriber pair.
 
 	totalSent, received, duplicated, corrupt, reordered atomic.Int64
@@ -38,7 +38,8 @@ func (v *verifier) recordSend(producer, n int) {
 	v.totalSent.Add(int64(n))
 }
 
-// recordDelivery reports whether s is an expected message that has not been delivered before.
+// recordDelivery records that a consumer received the message identified by s. It returns false if the message is
+// unexpected or a duplicate.
 func (v *verifier) recordDelivery(consumer int, s stamp) bool {
 	o := v.o
 	if s.producer >= o.Producers || s.seq >= v.sent[s.producer].Load() || (s.producer-consumer)%o.Destinations != 0 {
@@ -75,7 +76,7 @@ func (v *verifier) recordDelivery(consumer int, s stamp) bool {
 	return true
 }
 
-// check is the outcome of verification. It covers the whole run, including the warmup.
+// check counts the messages that were sent, received, lost and so on. It covers the whole run, including the warmup.
 type check struct {
 	Sent       int64 `json:"sent"`
 	Received   int64 `json:"received"`

@@ -26,7 +26,7 @@ const maxResponseBytes = 64 << 20
 // client calls the admin API of a running broker.
 type client struct {
 	base  string
-	stomp *stompConn // opened by the pub command if base is a STOMP address
+	stomp *stompConn // connection used by the "pub" command if --admin is a stomp:// address
 }
 
 func isSTOMP(address string) bool { return strings.HasPrefix(strings.ToLower(address), "stomp://") }

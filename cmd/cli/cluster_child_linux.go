@@ -2,8 +2,10 @@ package cli
 
 import "syscall"
 
-// childAttributes makes the kernel kill the child when the thread that started it exits. The child gets its
-// own process group, so that Ctrl-C reaches only the parent, which controls the shutdown order.
+// childAttributes returns the process attributes for a demo node:
+//   - Pdeathsig makes the kernel kill the child when the thread that started it exits.
+//   - Setpgid puts the child in its own process group. Ctrl-C then reaches only the parent, which controls the
+//     shutdown order.
 func childAttributes() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 }

@@ -185,7 +185,7 @@ func (d *demo) portsFileOf(n *demoNode) string {
 	return filepath.Join(d.dir, n.name+".ports.json")
 }
 
-// awaitPrimary returns when all nodes are up, reach each other and have a primary.
+// awaitPrimary waits until all nodes are running and can reach each other, and one of them is the primary.
 func (d *demo) awaitPrimary(ctx context.Context, ended <-chan *demoNode) (admin.ClusterStatus, error) {
 	timeout := time.NewTimer(demoStartTimeout)
 	defer timeout.Stop()
@@ -319,7 +319,7 @@ func (d *demo) reportExit(n *demoNode) {
 		shellWord(filepath.Join(d.dir, "secret")), shellWords(append([]string{d.self}, d.args(n)...)))
 }
 
-// stop shuts down the brokers before the witness, so that their pending writes still reach a quorum.
+// stop shuts down the nodes. It stops the witness last, so that the brokers' pending writes can still reach a quorum.
 func (d *demo) stop() error {
 	ctx, cancel := context.WithTimeout(context.Background(), demoStopTimeout)
 	defer cancel()

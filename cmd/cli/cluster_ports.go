@@ -41,11 +41,11 @@ func demoNames() []string { return []string{"a", "b", demoWitness} }
 type demoListener struct {
 	flag     string // command-line flag that sets the listener's address
 	portOnly bool   // the flag takes a port number instead of an address
-	plugin   string // plugin that opens the listener; empty for a built-in listener, which the witness opens too
+	plugin   string // plugin that opens the listener; empty for built-in listeners, which every node opens
 	name     string // name of the listener in the file that the node writes for --ports-file
 }
 
-// key identifies the listener in the demo's saved ports.
+// key returns the name under which the demo saves this listener's port for its next run.
 func (l demoListener) key() string { return strings.TrimSuffix(l.flag, "-listen") }
 
 func (l demoListener) value(port int) string {
@@ -78,8 +78,8 @@ func demoListeners(list []plugins.Plugin) (listeners []demoListener, err error) 
 
 // findAddressFlag finds the flag that sets the port of the named listener.
 //
-// Plugins do not have to mark address settings with the "address" struct tag, so the flag is found by trial. The
-// function changes one plugin setting at a time and checks whether the listener's address changes.
+// It changes one plugin setting at a time until the listener's address changes. It cannot simply look for a setting
+// with the "address" struct tag, because that tag is optional.
 func findAddressFlag(p plugins.Plugin, frontend plugins.Frontend, name string) (demoListener, bool) {
 	if p.Config() == nil {
 		return demoListener{}, false

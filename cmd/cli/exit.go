@@ -43,9 +43,11 @@ func failf(code int, format string, args ...any) error {
 	return fail(code, fmt.Errorf(format, args...))
 }
 
-// action wraps a command's RunE function so that every error it returns has an exit code. The default is exitError.
+// action wraps a command's RunE function. If that function returns an error without an exit code, the wrapper assigns
+// it the code exitError.
 //
-// This lets the report function recognize usage errors: an error without a code must come from cobra's argument parser.
+// Any error that still has no code must come from cobra's argument parser, so the report function treats it as a usage
+// error.
 func action(f func(cmd *cobra.Command, args []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		err := f(cmd, args)
@@ -62,7 +64,7 @@ func report(w io.Writer, cmd *cobra.Command, err error) int {
 		return exitOK
 	}
 	text := err.Error()
-	if text == context.Canceled.Error() { // errors.Is would also match a joined error, whose other parts must be printed
+	if text == context.Canceled.Error() { // compare the text, because errors.Is also matches when other errors are joined to it
 		text = "interrupted"
 	}
 	printEscaped(w, "%s: %s\n", cmd.CommandPath(), text)

@@ -12,7 +12,7 @@ import (
 // helpWidth is the column at which flag descriptions wrap.
 const helpWidth = 100
 
-// groupAnnotation is the flag annotation that holds the flag's heading in the help.
+// groupAnnotation is the key of a pflag annotation. Its value is the heading under which the help lists the flag.
 const groupAnnotation = "group"
 
 // printUsage prints the part of the help that follows the description.

@@ -12,8 +12,10 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// gcPercent is the default for GOGC. This low value saves about 100 MiB. The extra garbage collections are cheap,
-// because most of the heap is storage caches and write buffers, which contain no pointers to scan.
+// gcPercent is the default for GOGC. It is lower than Go's default, which saves about 100 MiB.
+//
+// The extra garbage collections are cheap. Most of the heap is storage caches and write buffers, which contain no
+// pointers to scan.
 const gcPercent = 40
 
 // Main runs the command line with exactly the given plugins and exits. To extend the standard binary, call
@@ -28,7 +30,7 @@ func Main(list ...plugins.Plugin) {
 	os.Exit(run(ctx, os.Args[1:], streams{os.Stdin, os.Stdout, os.Stderr}, list...))
 }
 
-// streams holds a command's standard streams. Results go to out and diagnostics to err.
+// streams holds a command's stdin, stdout and stderr. Results go to stdout and diagnostics to stderr.
 type streams struct {
 	in  io.Reader
 	out io.Writer

@@ -24,7 +24,7 @@ const (
 	pubBatchSize = 4 << 20 // total body bytes per request
 	subBatch     = 10
 	subPoll      = 20 * time.Second // longest wait that the API allows in one receive
-	maxKeep      = 1000             // maximum number of messages that sub --keep holds
+	maxKeep      = 1000             // maximum number of messages that "sub --keep" leases at once
 )
 
 // pubFlags holds the flags of a pub command.
@@ -56,8 +56,9 @@ func newPubCommand(std streams) *cobra.Command {
 	return cmd
 }
 
-// addPub turns cmd into a publishing command. It adds the flags that describe a message. When cmd runs, it passes the
-// messages to the send function, with its first argument as the destination.
+// addPub turns cmd into a publishing command and adds the flags that describe a message.
+//
+// The command passes its messages to the send callback. The destination is the first command-line argument.
 func addPub(cmd *cobra.Command, std streams, c *client, send func(ctx context.Context, to string, batch []admin.NewMessage) error) {
 	var p pubFlags
 	f := cmd.Flags()
@@ -159,7 +160,7 @@ func publish(ctx context.Context, c *client, out *output, queue string, batch []
 
 // messageSource supplies messages to the sub command, through either the admin API or STOMP.
 type messageSource interface {
-	// receive returns up to limit messages, or none if the wait time elapses first.
+	// receive returns the next messages, or none if the wait time elapses first. The limit argument caps their number.
 	receive(ctx context.Context, limit int, wait time.Duration) ([]admin.Message, error)
 	// ack deletes the first n messages returned by the latest call to receive.
 	ack(ctx context.Context, n int) error
@@ -310,8 +311,8 @@ func (s *subscriber) print(m admin.Message) error {
 type adminSource struct {
 	client *client
 	queue  string
-	held   []string // receipts of received messages that close must return to the queue, oldest first
-	batch  []string // receipts of the messages returned by the latest call to receive
+	held   []string // receipt handles of the messages to release when the source is closed, oldest first
+	batch  []string // receipt handles of the messages returned by the latest call to receive
 }
 
 func (s *adminSource) receive(ctx context.Context, limit int, wait time.Duration) ([]admin.Message, error) {
@@ -331,21 +332,23 @@ func (s *adminSource) ack(ctx context.Context, n int) error {
 	return s.settle(ctx, "delete", s.batch[:n])
 }
 
-// close returns the held messages to the queue. It starts with the newest batch to preserve the delivery order.
+// close releases the messages in s.held back to the queue, in batches. It releases the newest batch first, which
+// preserves the order in which the messages are redelivered.
 func (s *adminSource) close(ctx context.Context) error {
 	var errs []error
 	for len(s.held) > 0 {
 		from := max(0, len(s.held)-pubBatch)
 		err := s.settle(ctx, "release", s.held[from:])
 		if hasExitCode(err, exitNotPrimary) {
-			return err // keep this batch in s.held so that the caller can retry close
+			return err // the batch was not released, so leave it in s.held for the caller to retry
 		}
 		errs, s.held = append(errs, err), s.held[:from]
 	}
 	return errors.Join(errs...)
 }
 
-// settle applies an action to the receipts and returns the first failure.
+// settle deletes or releases the messages with the given receipt handles, depending on the action argument. It returns
+// the first failure.
 func (s *adminSource) settle(ctx context.Context, action string, receipts []string) error {
 	var req admin.SettleRequest
 	for _, receipt := range receipts {
@@ -363,7 +366,8 @@ func (s *adminSource) settle(ctx context.Context, action string, receipts []stri
 	return nil
 }
 
-// noAddressArgument rejects a STOMP address given in place of the queue, without echoing its password.
+// noAddressArgument rejects a STOMP address given in place of the queue name. The error omits the address, which may
+// contain a password.
 func noAddressArgument(_ *cobra.Command, args []string) error {
 	if isSTOMP(args[0]) {
 		return errors.New("the first argument is the queue; pass the stomp:// address with --admin")

@@ -11,7 +11,8 @@ import (
 	"testing"
 )
 
-// The first attempt of each request fails with not_primary, as during a failover.
+// The fake admin API answers the first attempt of each request with a not_primary error, as a broker does during a
+// failover.
 func TestSubRetriesDuringFailover(t *testing.T) {
 	requests := map[string]int{}
 	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

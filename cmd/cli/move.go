@@ -15,7 +15,7 @@ import (
 // movePoll is the interval at which --wait polls a move task.
 const movePoll = 200 * time.Millisecond
 
-// mover starts move tasks for redrive and move.
+// mover starts move tasks for the "redrive" and "move" commands.
 type mover struct {
 	c    *client
 	out  *output
@@ -24,7 +24,7 @@ type mover struct {
 	wait bool
 }
 
-// addMover adds the flags that redrive and move share.
+// addMover adds the flags that the "redrive" and "move" commands share.
 func addMover(cmd *cobra.Command, std streams, c *client) *mover {
 	m := &mover{c: c, out: addOutput(cmd, std.out, "table"), err: std.err}
 	cmd.Flags().IntVar(&m.rate, "rate", 0, "messages per second, up to 500; 0: no limit")

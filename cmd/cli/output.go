@@ -95,7 +95,8 @@ func (o *output) json(value any, options ...json.Options) error {
 	if err != nil {
 		return err
 	}
-	// JSON allows DEL and C1 control characters unescaped, but a terminal would interpret them.
+	// JSON does not require escaping the control characters U+007F to U+009F. Escape them anyway, because a terminal
+	// would interpret them.
 	b = regexp.MustCompile(`[\x7f-\x{9f}]`).ReplaceAllFunc(b, func(control []byte) []byte {
 		return fmt.Appendf(nil, `\u%04x`, []rune(string(control))[0])
 	})
@@ -115,7 +116,7 @@ func printEscaped(w io.Writer, format string, args ...any) {
 	_, _ = io.WriteString(w, printable(fmt.Sprintf(format, args...), "\n\t")) // there is nowhere to report a failure
 }
 
-// printable escapes invalid UTF-8 and unprintable characters in s, except those listed in the keep argument.
+// printable escapes invalid UTF-8 and unprintable characters in s. Characters in the keep argument stay unchanged.
 func printable(s, keep string) string {
 	var b strings.Builder
 	for len(s) > 0 {

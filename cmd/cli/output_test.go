@@ -14,8 +14,8 @@ import (
 	"github.com/goccy/go-yaml"
 )
 
-// A STOMP client can put terminal escape sequences in a queue name. Tables and messages must escape them; the
-// json, yaml and name formats must preserve the name.
+// A STOMP client can put terminal escape sequences in a queue name. The CLI must make them harmless in tables and other
+// text for humans. With "-o json", "-o yaml" or "-o name", it must preserve the queue name.
 func TestControlCharactersAreEscaped(t *testing.T) {
 	const name = "e\x1b]0;owned\x07x\u009b2J\x7f\t\n\"\\é"
 	const escaped = `e\x1b]0;owned\ax\u009b2J\x7f\t\n"\é`

@@ -14,7 +14,7 @@ import (
 	"github.com/leasemq/broker/plugins/passwd"
 )
 
-// maxPasswordBytes limits how much of standard input is read. Package passwd has its own, smaller maximum length.
+// maxPasswordBytes limits how much of standard input is read. Package passwd sets a lower limit on the password itself.
 const maxPasswordBytes = 1 << 10
 
 func newPasswdCommand(std streams) *cobra.Command {
@@ -61,8 +61,10 @@ func readPassword(ctx context.Context, std streams) (string, error) {
 	return typed[0], nil
 }
 
-// readHidden reads a line from a terminal with echo off. If ctx is canceled, it restores echo and returns;
-// the read stays blocked until the process exits.
+// readHidden reads a line from a terminal without showing what is typed.
+//
+// If ctx is canceled, it restores the terminal and returns. The goroutine that does the reading stays blocked until the
+// process exits.
 func readHidden(ctx context.Context, terminal int) (string, error) {
 	before, err := term.GetState(terminal)
 	if err != nil {

@@ -19,8 +19,10 @@ import (
 // peekPage is the maximum number of messages per request.
 const peekPage = 100
 
-// peek yields pages of a queue's messages in order. The "after" argument is the cursor to resume from. Iteration stops
-// at the first error or after maxCount messages (0 means no limit).
+// peek yields a queue's messages in order, one API response at a time. The "after" argument is the pagination token to
+// resume from.
+//
+// Iteration stops at the first error or after maxCount messages (0 means no limit).
 func peek(ctx context.Context, c *client, queue, after string, maxCount int) iter.Seq2[admin.MessageList, error] {
 	return func(yield func(admin.MessageList, error) bool) {
 		for got := 0; maxCount == 0 || got < maxCount; {
@@ -136,7 +138,7 @@ func newQueueRemoveMessageCommand(std streams, c *client) *cobra.Command {
 	return cmd
 }
 
-// deleteMessages deletes up to pubBatch messages that were peeked.
+// deleteMessages deletes messages that an earlier peek returned. The length of the list must not exceed pubBatch.
 func deleteMessages(ctx context.Context, c *client, queue string, list []admin.Message) error {
 	var req admin.SettleRequest
 	for _, m := range list {

@@ -24,7 +24,8 @@ func formerQueueFlags() map[string]string {
 	}
 }
 
-// addQueueFlags adds a flag for each queue setting. The returned function collects the flags that were set.
+// addQueueFlags adds a flag for each queue setting. The returned function returns the settings that the user gave on
+// the command line.
 func addQueueFlags(cmd *cobra.Command) func() (queuesettings.Settings, error) {
 	settings, former := queuesettings.Settings{}, queuesettings.Settings{}
 	hints := map[string]string{
@@ -56,7 +57,7 @@ func addQueueFlags(cmd *cobra.Command) func() (queuesettings.Settings, error) {
 	}
 }
 
-// queueFlag is the command-line flag for one queue setting. It stores its parsed value in the settings field.
+// queueFlag is the command-line flag for one queue setting. Setting the flag updates queueFlag.settings.
 type queueFlag struct {
 	field    configs.Field
 	settings queuesettings.Settings

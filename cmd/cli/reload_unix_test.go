@@ -67,7 +67,8 @@ func TestSIGHUPReloadsConfiguration(t *testing.T) {
 	if got := next("configuration"); !strings.Contains(got, "need a restart") || !strings.Contains(got, "keys=sqs.region") {
 		t.Errorf("after changing sqs.region, the node logged %s; want a restart warning for that key", got)
 	}
-	// A key that is removed from the file returns to its default, not to its value at startup.
+	// When a setting is removed from the file, a reload must reset it to its default, not to the value it had at
+	// startup.
 	if err := os.WriteFile(file, []byte("sqs: { access_keys: [{id: a, secret: y}] }\nadmin: { listen: ':0' }"), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -90,7 +91,7 @@ func TestSIGHUPReloadsConfiguration(t *testing.T) {
 		t.Fatal(err)
 	}
 	hangup()
-	opened, err := os.OpenFile(file, os.O_WRONLY, 0) // blocks until the node opens the FIFO
+	opened, err := os.OpenFile(file, os.O_WRONLY, 0) // the file is a named pipe, so this blocks until the node opens it
 	if err != nil {
 		t.Fatal(err)
 	}

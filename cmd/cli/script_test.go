@@ -17,7 +17,7 @@ import (
 	"github.com/leasemq/broker"
 )
 
-// TestMain lets the scripts run this binary as broker.
+// TestMain makes the "broker" command in test scripts run this test binary.
 func TestMain(m *testing.M) {
 	testscript.Main(m, map[string]func(){"broker": func() { Main(broker.Standard()...) }})
 }
@@ -50,8 +50,8 @@ func TestScripts(t *testing.T) {
 	})
 }
 
-// exits implements the script command "exits CODE COMMAND...", which runs a command and checks its exit code.
-// The stdout and stderr commands can then match its output.
+// exits implements the script command "exits CODE COMMAND...", which runs a program and checks its exit code. The
+// script can then check the program's output with testscript's "stdout" and "stderr" commands.
 func exits(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) < 2 {
 		ts.Fatalf("usage: exits CODE COMMAND [ARG...]")

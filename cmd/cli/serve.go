@@ -25,7 +25,7 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// newServeCommand returns the command that runs a node, under the given name.
+// newServeCommand returns the command that runs a node. The name argument is the name of the command.
 func newServeCommand(std streams, name string, settings *settingFlags) *cobra.Command {
 	var portsFile string
 	cmd := &cobra.Command{
@@ -53,10 +53,11 @@ func newServeCommand(std streams, name string, settings *settingFlags) *cobra.Co
 	return cmd
 }
 
-// spareThreads raises GOMAXPROCS by two, unless the environment sets it.
+// spareThreads raises GOMAXPROCS by two, unless the GOMAXPROCS environment variable is set.
 //
-// While a goroutine is blocked in fsync, the Go scheduler gives its processor to other goroutines. If no processor is
-// free when fsync returns, the goroutine has to wait. That delays every client that is waiting for the commit.
+// A goroutine needs one of the scheduler's GOMAXPROCS slots to run, and loses its slot while it is blocked in fsync. If
+// all slots are busy when fsync returns, the goroutine has to wait, and so do the clients whose writes it synced. The
+// extra slots make that less likely.
 //
 // The drawback is that the runtime no longer adjusts GOMAXPROCS when a container's CPU limit changes.
 var spareThreads = sync.OnceFunc(func() {
@@ -155,8 +156,10 @@ func reload(node *broker.Node, fixed []configs.Field, signals <-chan os.Signal, 
 	}
 }
 
-// restartOnlyFields lists the settings that need a restart to take effect, including every setting of a
-// disabled plugin. The plugins must already hold their settings from cfg.
+// restartOnlyFields lists the settings that need a restart to take effect. That includes every setting of a disabled
+// plugin.
+//
+// The caller must first load cfg into the plugins, so that they know whether they are enabled.
 func restartOnlyFields(cfg configs.Config, list []plugins.Plugin) []configs.Field {
 	reloads := map[string]bool{}
 	for _, p := range list {

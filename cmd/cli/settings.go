@@ -21,15 +21,15 @@ import (
 type settingFlags struct {
 	flags      *pflag.FlagSet
 	plugins    []plugins.Plugin
-	defaults   configs.Config // copy of the default settings for reloads; the plugins' own copies are overwritten at startup
+	defaults   configs.Config // default settings, saved for reloads because loading overwrites the plugins' defaults
 	file       string
 	importFile string
 	set        []string
 	values     []*settingValue
 }
 
-// settingValue holds a flag's raw text. Package configs parses it like a value from a file or the
-// environment.
+// settingValue holds a flag's unparsed text. Package configs parses the text later, with the same rules as for files
+// and environment variables.
 type settingValue struct {
 	field configs.Field
 	text  string

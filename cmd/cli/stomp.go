@@ -27,7 +27,7 @@ const (
 const stompHelp = "\n\nWith --admin stomp://[USER:PASSWORD@]HOST[:PORT], uses STOMP instead of the admin API. QUEUE must\n" +
 	"exist, or be a STOMP destination such as /queue/orders (created on first use) or /topic/orders.eu."
 
-// stompConn is a go-stomp connection whose calls can be canceled and time out.
+// stompConn wraps a go-stomp connection to add cancellation and timeouts.
 type stompConn struct {
 	*stomp.Conn
 	socket net.Conn
@@ -55,8 +55,10 @@ func dialSTOMP(ctx context.Context, address string) (*stompConn, error) {
 	return c, nil
 }
 
-// call runs a blocking go-stomp operation and closes the connection if it fails. The operation has its own
-// goroutine because go-stomp can wait forever for a receipt, even after the socket is closed.
+// call runs a blocking go-stomp operation. If the operation fails, call closes the connection.
+//
+// go-stomp can wait forever for a RECEIPT frame, even after the socket is closed. The operation therefore runs in its
+// own goroutine, so that call can give up on it.
 func (c *stompConn) call(ctx context.Context, operation func() error) (err error) {
 	done := make(chan error, 1)
 	go func() { done <- operation() }()
@@ -95,7 +97,7 @@ func (c *stompConn) withExitCode(err error) error {
 	if p, ok := errors.AsType[*stomp.Error](err); ok {
 		e = *p
 	}
-	// go-stomp reports I/O errors as ERROR frames without a body.
+	// go-stomp reports an I/O error by making up an ERROR frame that has no body. Treat that as a connection failure.
 	if e.Frame == nil || len(e.Frame.Body) == 0 {
 		return failf(exitCannotConnect, "STOMP connection to %s failed: %w", c.host, err)
 	}
@@ -114,7 +116,9 @@ func (c *stompConn) withExitCode(err error) error {
 }
 
 // queueDestination converts a QUEUE argument to a STOMP destination. For example, "orders" becomes "/amq/queue/orders".
-// Unlike /queue/, that prefix does not create a missing queue, which matches the behavior of the admin API.
+//
+// It avoids the /queue/ prefix, which would create a missing queue. The command thus behaves the same over STOMP as
+// over the admin API.
 func queueDestination(queue string) string {
 	if strings.HasPrefix(queue, "/") {
 		return queue
@@ -127,7 +131,8 @@ func topicDestination(topic string) string {
 	return "/topic/" + strings.NewReplacer("%2F", ".", ".", "%2E").Replace(url.PathEscape(topic))
 }
 
-// isProtocolHeader reports whether the broker interprets or sets a header. Such headers are not attributes.
+// isProtocolHeader reports whether a STOMP header has a special meaning to the broker. Only the other headers represent
+// message attributes.
 func isProtocolHeader(name string) bool {
 	return strings.HasPrefix(name, "AMQ_SCHEDULED_") || strings.HasPrefix(name, "x-first-death-") || slices.Contains([]string{
 		"destination", "content-length", "content-type", "receipt", "transaction", "message-id", "ack", "subscription",
@@ -170,13 +175,13 @@ func sendHeaders(m admin.NewMessage, retain bool) (*frame.Header, error) {
 	return h, nil
 }
 
-// stompSent describes a confirmed message. A STOMP receipt carries no message ID.
+// stompSent describes a message that the broker has accepted. It has no message ID, because a RECEIPT frame has none.
 type stompSent struct {
 	Destination string `json:"destination"`
 	Bytes       int    `json:"bytes"`
 }
 
-// publishSTOMP sends the messages in order and waits for a receipt for each.
+// publishSTOMP sends the messages in order and waits for a RECEIPT frame for each.
 func (c *client) publishSTOMP(ctx context.Context, out *output, destination string, batch []admin.NewMessage, retain bool) error {
 	var sent []stompSent
 	t := table{header: []string{"DESTINATION", "BYTES"}}
@@ -204,7 +209,7 @@ func (c *client) publishSTOMP(ctx context.Context, out *output, destination stri
 	return out.show(sent, t)
 }
 
-// silentLogger discards go-stomp's log, which repeats the errors that it returns.
+// silentLogger discards go-stomp's log output. The library also returns the errors that it logs.
 type silentLogger struct{}
 
 func (silentLogger) Debugf(string, ...any)   {}

@@ -20,7 +20,7 @@ import (
 type stompSource struct {
 	address, destination string
 	prefetch             int
-	remaining            int // messages left to acknowledge for --count; goes negative if --count is not set
+	remaining            int // messages left to acknowledge before --count is reached; zero or less without --count
 
 	conn     *stompConn // nil until the first receive, and after a failure
 	sub      *stomp.Subscription
@@ -34,7 +34,7 @@ func newSTOMPSource(address, queue string, count int, keep bool) *stompSource {
 	case keep:
 		s.prefetch = cmp.Or(count, maxKeep)
 	case count > 0:
-		s.prefetch = 1 // prefetching beyond --count would raise the receive count of messages never printed
+		s.prefetch = 1 // fetch no more than --count; extra messages would have their receive count raised
 	}
 	return s
 }
@@ -50,8 +50,8 @@ func (s *stompSource) subscribe(ctx context.Context) error {
 	if s.conn = conn; err != nil {
 		return conn.withExitCode(err)
 	}
-	// go-stomp delivers messages on the channel sub.C. When that channel is full, it stops reading from the socket and
-	// therefore never sees a RECEIPT frame that we may be waiting for.
+	// go-stomp delivers messages on the channel sub.C. When that channel is full, go-stomp stops reading from the
+	// socket. A call that is waiting for a RECEIPT frame would then hang.
 	//
 	// To prevent that, drain sub.C into a channel with room for all prefetched messages and a final error.
 	incoming := make(chan *stomp.Message, s.prefetch+1)
@@ -72,9 +72,10 @@ func (s *stompSource) receive(ctx context.Context, limit int, wait time.Duration
 	}
 	s.conn.close(ctx)
 	s.conn = nil
-	// A lost connection may mean a failover, because a standby disconnects its clients when the primary changes. Return
-	// exitNotPrimary, which makes the caller retry. A dial error is not retried, because it means that the node is
-	// down.
+	// A standby disconnects its clients when the primary changes, so a lost connection may only mean a failover. Give
+	// the error the code exitNotPrimary, which makes the caller retry.
+	//
+	// Do not retry after a failure to dial, because that means that the node is down.
 	op, ok := errors.AsType[*net.OpError](err)
 	if down := ok && op.Op == "dial"; s.sub != nil && !down && hasExitCode(err, exitCannotConnect) {
 		err = fail(exitNotPrimary, err)
@@ -88,8 +89,8 @@ func (s *stompSource) read(ctx context.Context, limit int, wait time.Duration) (
 			return nil, err
 		}
 	}
-	// STOMP has no way to report an empty queue, so a timeout is the only sign of one. Even if the caller asks for a
-	// shorter wait, allow enough time for a message or an error to arrive.
+	// STOMP cannot report that a queue is empty. The client can only wait and see whether a message arrives. Enforce a
+	// minimum wait, so that a message or an error has time to get here.
 	const minWait = 500 * time.Millisecond
 	timeout := time.After(max(wait, minWait))
 	for s.batch = nil; len(messages) == 0 || len(messages) < limit && len(s.incoming) > 0; {
@@ -111,8 +112,10 @@ func (s *stompSource) read(ctx context.Context, limit int, wait time.Duration) (
 	return messages, nil
 }
 
-// ack acknowledges the first n messages of the latest batch and waits for the broker's confirmation. The go-stomp
-// library can request a receipt for COMMIT but not for ACK, so the ACKs are sent in a transaction.
+// ack acknowledges the first n messages of the latest batch and waits for the broker's confirmation.
+//
+// The go-stomp library cannot request a RECEIPT for an ACK. As a workaround, this method sends the ACKs in a STOMP
+// transaction and requests a RECEIPT for its COMMIT frame.
 func (s *stompSource) ack(ctx context.Context, n int) error {
 	conn, sub, incoming, batch := s.conn, s.sub, s.incoming, s.batch[:n]
 	s.remaining -= n
@@ -149,7 +152,8 @@ func (s *stompSource) close(ctx context.Context) error {
 	return nil
 }
 
-// fromSTOMP converts a MESSAGE frame. Fields that STOMP does not carry, such as the sequence, stay zero.
+// fromSTOMP converts a MESSAGE frame to the admin API's message type. Fields that STOMP does not carry, such as the
+// sequence number, stay zero.
 func fromSTOMP(m *stomp.Message) admin.Message {
 	h := m.Header
 	number := func(name, fallback string) int64 {

@@ -7,7 +7,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// version and revision are set by the linker in releases.
+// Release builds set these variables with linker flags.
 var (
 	version  = ""
 	revision = ""

@@ -54,8 +54,10 @@ func TestMQTTClientGo3(t *testing.T) {
 					}
 				}
 				if killed {
-					// Wait until the subscriber has the message that was in flight during the kill. After a reconnect,
-					// Paho reports that publish as complete before resending it, so the next message could overtake it.
+					// A publish was in flight when the broker was killed. After reconnecting, Paho reports that publish
+					// as complete before it has resent the message, so the next message could overtake it.
+					//
+					// To keep the order, wait until the subscriber has the message.
 					for qos := 1; qos <= 2; qos++ {
 						all.AwaitOne(t, fmt.Sprintf("go/%d", qos), strconv.Itoa(i))
 					}

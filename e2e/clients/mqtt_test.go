@@ -76,8 +76,8 @@ func (m *mosquitto) publish(args ...string) {
 func (m *mosquitto) subscribe(args ...string) (waitSubscribed func(), waitOutput func() string) {
 	m.t.Helper()
 	ctx, cancel := context.WithTimeout(m.t.Context(), 20*time.Second)
-	// With -d, mosquitto_sub logs protocol events, which show when it has subscribed. stdbuf makes it flush each line
-	// so that waitSubscribed sees the event immediately.
+	// The -d flag makes mosquitto_sub log protocol events, including the completed subscription. Running it under
+	// stdbuf makes it flush each line, so that waitSubscribed sees that event immediately.
 	cmd := exec.CommandContext(ctx, "stdbuf", append([]string{"-oL", m.sub}, m.args(append([]string{"-d"}, args...))...)...)
 	out := new(harness.LogBuffer)
 	cmd.Stdout, cmd.Stderr = out, out

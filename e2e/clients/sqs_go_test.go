@@ -44,11 +44,11 @@ func newSDK(t *testing.T, n *harness.Node) *sdk {
 	return &sdk{client, t}
 }
 
-// bufferedTransport gives net/http its own copy of each request body, to work around a race in the AWS SDK.
-//
-// After sending a body, net/http reads it once more to check for EOF. The SDK closes the body as soon as the response
-// arrives, and a local server can respond before that last read. The read then fails, and net/http drops the
-// connection, which truncates any response over 4 KB.
+// bufferedTransport gives net/http its own copy of each request body, to work around this race in the AWS SDK:
+//  1. net/http sends the request body.
+//  2. A local server responds at once, which makes the SDK close the request body.
+//  3. net/http reads the request body once more to check for EOF. That read fails.
+//  4. net/http drops the connection, which truncates any response over 4 KB.
 type bufferedTransport struct{ http.RoundTripper }
 
 func (w bufferedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -127,8 +127,8 @@ func (s *sdk) attributes(queue *string, names ...types.QueueAttributeName) map[s
 	return out.Attributes
 }
 
-// queryPrefix is the prefix of many Query protocol error codes. JSON SDKs read these codes from the
-// x-amzn-query-error header.
+// queryPrefix is the prefix of many error codes in the older SQS protocol, AWS Query. SDKs that use the newer JSON
+// protocol get the same codes from the x-amzn-query-error header.
 const queryPrefix = "AWS.SimpleQueueService."
 
 // wantCode checks that err is an API error with the given status and code.

@@ -86,8 +86,9 @@ func runSTOMPScript(t *testing.T, name string, args ...string) {
 // runAcrossRestart runs a client script and checks that it succeeds. When the script prints RESTART, the test kills and
 // restarts the broker, then writes a newline to the script's stdin.
 //
-// The script gets its addresses from environment variables prefixed with w.name. NAME_PORT and NAME_WS point to the
-// first broker process. NAME_RELAY_PORT and NAME_RELAY_WS point to proxies that keep working after the restart.
+// The script gets its addresses from environment variables. For example, if w.name is "STOMP":
+//   - STOMP_PORT and STOMP_WS point to the first broker process.
+//   - STOMP_RELAY_PORT and STOMP_RELAY_WS point to proxies that keep working after the restart.
 func runAcrossRestart(t *testing.T, w endpoints, name string, args ...string) {
 	t.Helper()
 	data := t.TempDir()

@@ -25,10 +25,10 @@ import (
 // clientFailoverTimeout bounds a client's whole workload, including the failover.
 const clientFailoverTimeout = 90 * time.Second
 
-// awaitStable waits until the cluster has a primary and a standby, and the log leader has settled.
+// awaitStable waits until the cluster has a primary and a standby, and no change of log leader is pending.
 //
-// The log leader is the Raft leader of the replication log. If the primary's node wins that election, the cluster moves
-// the role to another node, and awaitStable waits for the move.
+// The log leader is the Raft leader of the replication log. If the primary's node becomes the log leader, the cluster
+// transfers the Raft leadership to another node. awaitStable waits for that transfer.
 func (tc *testCluster) awaitStable() (primary, standby *member) {
 	tc.t.Helper()
 	tc.awaitStandby()
@@ -106,7 +106,7 @@ func TestPahoSurvivesFailover(t *testing.T) {
 	const messages = 300
 	for i := range messages {
 		for p, pub := range publishers {
-			for to := range publishers { // Collector.Check rejects duplicates only on topics whose names end in "2"
+			for to := range publishers { // the topic name must end in "2" for Collector.Check to reject duplicates
 				topic := fmt.Sprintf("t%d/%d-qos2", to, p)
 				if i == 0 {
 					topics = append(topics, topic)
@@ -288,7 +288,8 @@ func (o *consumedGroups) count() int {
 	return o.total
 }
 
-// check verifies that each group has the bodies 0 to messages-1 exactly once, in order.
+// check verifies that each message group was consumed in order, with no gaps or duplicates. The bodies in a group count
+// up from 0.
 func (o *consumedGroups) check(t *testing.T, groups, messages int) {
 	t.Helper()
 	for g := range groups {

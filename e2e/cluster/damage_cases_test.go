@@ -43,16 +43,16 @@ func TestDamageScenarios(t *testing.T) {
 
 // These values select when testShortenedLog restarts the old primary, the only node that still has every write.
 const (
-	afterTrim  = "after-trim"  // after the other nodes may have deleted log records that it has not applied
+	afterTrim  = "after-trim"  // once the other nodes may delete log records that the old primary has not applied
 	beforeTrim = "before-trim" // after the other nodes restart, but before they may delete those records
 	together   = "together"    // at the same time as the other nodes
 )
 
-// testShortenedLog checks that acknowledged messages survive when only one node still has them.
-//
-// It sends messages while the standby is down, so they reach only the primary and the witness. It kills both of those
-// nodes and damages the witness's Raft log. The standby and the witness then restart and form a majority that lacks the
-// messages. The messages must still be available after the old primary returns.
+// testShortenedLog checks that acknowledged messages survive when only one node still has them:
+//  1. Send messages while the standby is down, so that they reach only the primary and the witness.
+//  2. Kill the primary and the witness, and damage the witness's Raft log.
+//  3. Restart the standby and the witness. They form a majority that lacks the messages.
+//  4. Restart the old primary. The messages must still be available.
 func testShortenedLog(t *testing.T, damage, returns string) {
 	trimAfter := time.Hour
 	if returns == afterTrim {

@@ -27,7 +27,7 @@ const replaceRemedy = "empty data directory"
 type damageCluster struct {
 	*testCluster
 	ledger      *ledger
-	replaceable *member // the node that is allowed to exit once and ask for an empty data directory; may be nil
+	replaceable *member // optional; this node may exit once, telling the operator to empty its data directory
 }
 
 // startDamageCluster starts a healthy cluster that holds some messages.
@@ -41,7 +41,7 @@ func startDamageCluster(t *testing.T, r *rand.Rand, args ...string) *damageClust
 	return c
 }
 
-// runBroker runs a subcommand of the binary under test. An error includes the output.
+// runBroker runs a subcommand of the binary under test. If the command fails, the returned error includes its output.
 func runBroker(t *testing.T, args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(t.Context(), clusterTimeout)
 	defer cancel()
@@ -60,8 +60,10 @@ func (m *member) outputTail() string {
 	return strings.Join(lines[max(0, len(lines)-3):], "\n")
 }
 
-// requireRefusal checks that m's process exited with an error and told the operator what to do: its last lines of
-// output must contain the given text. Call it only after the process has exited.
+// requireRefusal checks that node m exited with an error and told the operator how to fix it. The last lines of its
+// output must contain the remedy string.
+//
+// Call it only after the process has exited.
 func (m *member) requireRefusal(remedy string) {
 	m.t.Helper()
 	if m.process.Err == nil || !strings.Contains(m.outputTail(), remedy) {
@@ -70,7 +72,7 @@ func (m *member) requireRefusal(remedy string) {
 	m.t.Logf("node %s refused to run: %s", m.name, m.outputTail())
 }
 
-// makePrimary hands over to m unless it is the primary already.
+// makePrimary makes node m the primary. It requests a handover if necessary.
 func (tc *testCluster) makePrimary(m *member) {
 	tc.t.Helper()
 	retry(tc.t, "hand over to "+m.name, func() error {
@@ -139,8 +141,9 @@ func (c *damageCluster) others(m *member) []*member {
 	return slices.DeleteFunc(c.members(), func(other *member) bool { return other == m })
 }
 
-// writeDegraded tries to send n messages while one node is down, and reports whether any were acknowledged. Two
-// outcomes are acceptable:
+// writeDegraded tries to send n messages while one node is down, and reports whether any were acknowledged.
+//
+// Two outcomes are acceptable:
 //   - The cluster acknowledges messages. It must not lose them later.
 //   - The cluster acknowledges none. The running nodes must then report a problem in their status.
 func (c *damageCluster) writeDegraded(down *member, n int) bool {

@@ -51,10 +51,11 @@ type target struct {
 	used int // size without trailing zeros, which may be preallocated space
 }
 
-// findTargets returns the files in dir that match one of the patterns. It skips files that are empty or all zeros,
-// unless the damage is to remove the file.
+// findTargets returns the files in dir that match one of the patterns.
 //
-// If no file matches, the test fails. This keeps an outdated pattern from letting a test pass without any damage.
+// A file that is empty or all zeros has no data to corrupt. It is returned only if the test is going to remove it.
+//
+// If no file matches, the test fails. Otherwise an outdated pattern would let it pass without damaging anything.
 func findTargets(t *testing.T, dir string, patterns []string, damage string) (found []target) {
 	t.Helper()
 	for _, pattern := range patterns {

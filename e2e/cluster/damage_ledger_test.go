@@ -60,11 +60,11 @@ func (l *ledger) call(action string, in, out any) error {
 	return nil
 }
 
-// batch sends one SQS batch request and records the results in l.expected. The Id of each entry must be the index of
-// its message in bodies.
+// batch sends one SQS batch request. The Id of each entry must be the index of its message in the bodies slice.
 //
-// If an entry succeeds, its message gets the expectation passed as the last argument, such as mustExist for a send.
-// Otherwise, the message gets mayExist.
+// It then updates l.expected for each message:
+//   - If the entry succeeded, it stores the "acknowledged" argument, such as mustExist for a send.
+//   - Otherwise the outcome is unknown, so it stores mayExist.
 func (l *ledger) batch(action string, entries []map[string]string, bodies []string, acknowledged expectation) error {
 	for _, body := range bodies {
 		l.expected[body] = mayExist

@@ -24,8 +24,8 @@ const (
 // States of the other two nodes when the damaged node restarts.
 const (
 	peersCurrent = "current" // both have kept running
-	peerBehind   = "behind"  // one has missed some writes, and the other has them but is down
-	peerDown     = "down"    // one is running and has every write, and the other is down
+	peerBehind   = "behind"  // one peer has missed some writes; the other peer has them but is down
+	peerDown     = "down"    // one peer is running and has every write; the other peer is down
 )
 
 // combination is one test case: which node and file to damage, how, and under what conditions. The role and peers
@@ -124,11 +124,12 @@ func runClusterDamage(t *testing.T, r *rand.Rand, combo combination) {
 	c.makePrimary(c.a)
 	c.ledger.write(50)
 
-	// Choose a role for each of the two undamaged nodes:
-	//   - "absent" is down when the victim restarts, except in the peersCurrent case.
-	//   - "present" runs alongside the restarted victim. With peerBehind, it is first killed to miss some writes.
+	// The victim is the node whose file is damaged. Decide what the other two nodes do when the victim restarts:
+	//   - The "absent" node is down, except in the peersCurrent case.
+	//   - The "present" node is running. In the peerBehind case, it was killed earlier and has missed some writes.
 	//
-	// If the victim is the standby, only the witness may fall behind. Killing the primary would promote the victim.
+	// If the victim is the standby, the node that misses writes must be the witness. Killing the primary instead would
+	// promote the victim.
 	absent, present := c.others(victim)[0], c.others(victim)[1]
 	if r.IntN(2) == 0 && (victim != c.b || combo.peers != peerBehind) {
 		absent, present = present, absent
@@ -150,7 +151,7 @@ func runClusterDamage(t *testing.T, r *rand.Rand, combo combination) {
 	} else {
 		damageRandomFile(t, r, victim.dataDir(), nodeFiles[combo.file], combo.damage)
 	}
-	if combo.file == "node-meta" { // With any other damaged file, the node must repair itself.
+	if combo.file == "node-meta" { // Only damage to this file may require an operator's help.
 		c.replaceable = victim
 	}
 	victim.launch()

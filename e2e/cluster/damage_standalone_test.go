@@ -18,13 +18,17 @@ import (
 // salvageRemedy is the command that a standalone broker must suggest when it finds that its store is damaged.
 const salvageRemedy = "broker store salvage"
 
-// maxMessagesPerBlock is the most test messages that can be lost when one 32 KiB block of a file is damaged. It
-// includes one extra batch at each end, because a batch can cross a block boundary.
+// maxMessagesPerBlock is the most test messages that can be lost when one 32 KiB block of a file is damaged.
+//
+// A batch of messages can straddle the start or the end of the block, so the limit allows for two extra batches.
 const maxMessagesPerBlock = 32<<10/ledgerBodyBytes + 2*ledgerBatch
 
-// TestDamageMatrixStandalone damages one file of a standalone broker. The broker must never lose messages silently. It
-// must either deliver every message or tell the operator to run "broker store salvage". That command must then produce
-// a working store. Subtests are named file/damage/shutdown.
+// TestDamageMatrixStandalone damages one file of a standalone broker. The broker must never lose messages silently, so
+// it must do one of the following:
+//   - Deliver every message.
+//   - Tell the operator to run "broker store salvage". That command must then produce a working store.
+//
+// Subtests are named file/damage/shutdown.
 func TestDamageMatrixStandalone(t *testing.T) {
 	t.Parallel()
 	all := combinations("", "", storeFiles)
@@ -82,8 +86,8 @@ func runStandaloneDamage(t *testing.T, r *rand.Rand, combo combination) {
 	l.write(ledgerBatch)
 }
 
-// drainOrRefuse tries to drain the queue, and reports whether the broker refused to serve because its store needs to be
-// salvaged. The broker may say so in its exit message or in a /readyz error.
+// drainOrRefuse tries to drain the queue. It returns true if the broker instead refuses to serve and tells the operator
+// to salvage the store. That advice may be in the broker's exit message or in a /readyz error.
 func drainOrRefuse(m *member, l *ledger) (refused bool) {
 	m.t.Helper()
 	retry(m.t, "wait for recovery or a refusal", func() error {

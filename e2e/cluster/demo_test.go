@@ -206,7 +206,8 @@ func TestDemoSurvivesFailover(t *testing.T) {
 	checkDemoRestart(t, d, dir, queue)
 }
 
-// checkDemoRestart restarts a demo that lost its primary and verifies its addresses, data and handover.
+// checkDemoRestart restarts a demo cluster whose primary was killed. The nodes must keep their addresses and data, and
+// a handover must work.
 func checkDemoRestart(t *testing.T, d *demo, dir, queue string) {
 	t.Helper()
 	standby := d.nodes["standby"]

@@ -76,9 +76,10 @@ func diskIoctl(dir string, request uint) error {
 	return unix.IoctlSetInt(int(d.Fd()), request, 0)
 }
 
-// TestClusterSurvivesASlowDisk slows down the primary's disk, then blocks all writes to it for three times the duration
-// of the primary's leadership lease. The primary cannot keep that lease without writing to disk, so the standby must be
-// promoted.
+// TestClusterSurvivesASlowDisk first slows down the primary's disk. It then blocks all writes to that disk for three
+// times the length of the primary lease.
+//
+// The primary cannot keep its lease without writing to disk, so the standby must be promoted.
 func TestClusterSurvivesASlowDisk(t *testing.T) {
 	requireSoak(t)
 	t.Parallel()
@@ -125,8 +126,8 @@ const (
 	corruptions   = 3 // number of times a node's log is corrupted
 )
 
-// TestClusterSurvivesAFullDisk fills the standby's disk with an unrelated file. It then fills the primary's
-// disk, which causes a handover. Once space is freed, restarting the node must be enough to recover.
+// TestClusterSurvivesAFullDisk fills the standby's disk with an unrelated file. It then fills the primary's disk, which
+// causes a handover. Once space is freed, the affected node must recover with nothing more than a restart.
 func TestClusterSurvivesAFullDisk(t *testing.T) {
 	requireSoak(t)
 	t.Parallel()
@@ -202,7 +203,7 @@ func TestClusterSurvivesFlippedBytes(t *testing.T) {
 	tc.verifyReplicas(tc.a)
 }
 
-// flipBytes corrupts one byte in each log block file under dir and returns the file names.
+// flipBytes corrupts one byte in each JetStream data file (*.blk) under dir. It returns the names of those files.
 func flipBytes(t *testing.T, r *rand.Rand, dir string) (flipped []string) {
 	t.Helper()
 	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {

@@ -35,8 +35,8 @@ func TestClusterSurvivesPrimaryKill(t *testing.T) {
 	tc.verifyReplicas(tc.a)
 }
 
-// TestClusterSurvivesLogLeaderKill checks that killing the Raft leader of the replication log causes no failover. That
-// leader runs on a different node than the primary.
+// TestClusterSurvivesLogLeaderKill kills the Raft leader of the replication log while another node is the primary. That
+// node must remain the primary.
 //
 // The primary renews its lease by writing to the log, which is impossible until the log has a new leader. The lease
 // would expire before Raft's normal election timeout, so the surviving nodes must start an election early.
@@ -64,7 +64,7 @@ func TestClusterSurvivesLogLeaderKill(t *testing.T) {
 	tc.verifyReplicas(tc.a)
 }
 
-// TestClusterSurvivesPrimaryPause suspends the primary's process until its leadership lease has long expired and the
+// TestClusterSurvivesPrimaryPause suspends the primary's process until the primary lease has long expired and the
 // standby has been promoted. When resumed, the old primary must rejoin as the standby.
 func TestClusterSurvivesPrimaryPause(t *testing.T) {
 	t.Parallel()

@@ -29,7 +29,7 @@ func (m *member) adminText(path string) string {
 	return fmt.Sprintf("%s\n%s", resp.Status, body)
 }
 
-// awaitAdminText waits until one response contains all the given texts.
+// awaitAdminText polls a path of the node's admin API until a single response contains all the wanted strings.
 func (m *member) awaitAdminText(path string, want ...string) {
 	m.t.Helper()
 	var last string
@@ -54,8 +54,9 @@ func (tc *testCluster) awaitFullRedundancy() {
 }
 
 // TestReplacementUnderNewNameIsRefused stops the witness, erases its data and starts a replacement with a different
-// node name. The replacement must exit with an error. The test covers two cases: both brokers are running, or only one
-// is running and has just restarted.
+// node name. The replacement must exit with an error in both of these cases:
+//   - Both brokers are running.
+//   - Only one broker is running, and it has just restarted.
 func TestReplacementUnderNewNameIsRefused(t *testing.T) {
 	t.Parallel()
 	tc := startCluster(t)

@@ -46,7 +46,7 @@ type op struct {
 	Kind    opKind
 	Outcome outcome
 	Client  int    `json:",omitempty"`
-	Node    string `json:",omitempty"` // target node, or the description of a fault
+	Node    string `json:",omitempty"` // node that the request went to; for opFault, a description of the fault
 	Queue   string `json:",omitempty"`
 	Group   string `json:",omitempty"` // FIFO message group
 	ID      string `json:",omitempty"` // identifier in the body, unique per send
@@ -60,7 +60,7 @@ type op struct {
 
 	Call   int64
 	Return int64
-	Wall   int64 `json:",omitempty"` // how far the wall clock was adjusted between the start of recording and Return
+	Wall   int64 `json:",omitempty"` // total adjustment of the system clock, from the start of recording until the response
 }
 
 // fifo reports whether the operation targets a FIFO queue.
@@ -74,13 +74,14 @@ func (o *op) setSequence(number string) {
 	}
 }
 
-// leaseExpiry returns the earliest time at which the visibility timeout of the receive o may expire.
+// leaseExpiry returns the earliest time at which the visibility timeout may expire. The operation o must be a receive.
 //
-// The test records monotonic time, but a newly promoted primary reads the wall clock. Adding o.Wall corrects for any
-// adjustment of the wall clock during the test.
+// The test measures time with a monotonic clock, but a newly promoted primary reads the system clock. The two disagree
+// if the system clock is adjusted during the test. Adding o.Wall corrects for that.
 func (o *op) leaseExpiry() int64 { return o.Call + int64(o.Visibility) + o.Wall }
 
-// wallReturn returns o.Return plus any wall clock adjustment, so that it can be compared with leaseExpiry.
+// wallReturn returns the time of the response, corrected for any adjustment of the system clock. Use it for comparisons
+// with leaseExpiry, which has the same correction.
 func (o *op) wallReturn() int64 { return o.Return + o.Wall }
 
 func (o *op) String() string {
@@ -211,8 +212,7 @@ func newHistory(ops []op) *history {
 	return s
 }
 
-// lastFaultEnd considers the faults that began at or before the given time, and returns when the last of them ended. It
-// returns -1 if there are none.
+// lastFaultEnd returns the latest end time among the outages that had begun by the given time, or -1 if there are none.
 func (s *history) lastFaultEnd(before int64) int64 {
 	last := int64(-1)
 	for _, f := range s.faults {
@@ -228,8 +228,10 @@ func (s *history) lastFaultEnd(before int64) int64 {
 // On a FIFO queue, a successful response is proof, because the queue rejects stale receipt handles.
 //
 // On a standard queue, a delete with a stale handle succeeds but removes nothing. Success is therefore proof only if
-// the handle is known to be the newest. After a fault that may be unknown: the broker may have forgotten the delivery
-// and delivered the message again, in a response that never reached a client.
+// the handle is known to be the newest.
+//
+// After a fault, a newer handle may exist that no client has seen. The broker may have forgotten the first delivery and
+// delivered the message again, and that response may have been lost.
 func (s *history) mustHaveDeleted(d *op) bool {
 	if d.Outcome != outcomeOK {
 		return false

@@ -43,8 +43,8 @@ func (h *historyBuilder) do(o op) *historyBuilder {
 	return h
 }
 
-// during simulates concurrent requests. The most recently added operation stays in progress until all the operations
-// that f adds have returned.
+// during simulates concurrent requests. It calls f, which adds operations to the history. The operation added just
+// before that call is extended so that it overlaps all of them.
 func (h *historyBuilder) during(f func()) {
 	i := len(h.ops) - 1
 	f()

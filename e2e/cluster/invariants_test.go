@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// expiredReceipt is part of the error for a receipt handle that has expired or been replaced by a newer one. The checks
-// treat every other rejected request as a violation.
+// expiredReceipt is part of the error for a receipt handle that has expired or been replaced by a newer one. It is the
+// only rejection that the history checks allow.
 const expiredReceipt = "receipt handle has expired"
 
 // violations runs all checks on a history and returns their findings.
@@ -20,8 +20,11 @@ func violations(ops []op) []string {
 	)
 }
 
-// checkSends detects lost messages. The test drains all queues before it ends, so every message whose send was
-// acknowledged must appear in a receive, and also in a delete request that could have removed it.
+// checkSends detects lost messages.
+//
+// The test drains all queues before it ends. For each acknowledged send, the history must therefore contain:
+//   - a receive that returned the message
+//   - a delete request that could have removed it
 func (s *history) checkSends() (found []string) {
 	deleted := make(map[string]bool)
 	for i := range s.ops {
@@ -42,10 +45,11 @@ func (s *history) checkSends() (found []string) {
 	return found
 }
 
-// mayHaveDeleted reports whether the delete request d could have removed its message. The request must not have failed,
-// and one of the following must hold:
-//   - Its receipt handle was current, because the message had not been received again.
-//   - The queue is a standard queue, and a fault may have made the broker forget the newer delivery.
+// mayHaveDeleted reports whether the delete request d could have removed its message.
+//
+// A failed request removes nothing. Any other request could have removed the message in two cases:
+//   - The message had not been received again, so the receipt handle was still current.
+//   - The message had been received again from a standard queue, but a fault may have made the broker forget that.
 func (s *history) mayHaveDeleted(d *op) bool {
 	r := s.receives[d.Receipt]
 	if d.Outcome == outcomeFailed || r == nil {
@@ -115,8 +119,8 @@ func (s *history) checkReceipts() (found []string) {
 	return found
 }
 
-// soleReceiver reports whether r was the only receive that returned its message between the start of r and the end of
-// the delete d.
+// soleReceiver takes a receive r and a delete d of the same message. It reports whether r was the only receive to
+// return that message from the start of r until the end of d.
 func (s *history) soleReceiver(r, d *op) bool {
 	return !slices.ContainsFunc(s.deliveries[d.ID], func(other *op) bool {
 		return other != r && other.Return > r.Call && other.Call < d.Return
@@ -134,8 +138,9 @@ func (s *history) supersedes(r, d *op) *op {
 	return nil
 }
 
-// deletedBefore reports whether another delete, with a different receipt handle, may have removed the message before
-// the delete d returned. If so, d can succeed without doing anything.
+// deletedBefore reports whether the message may already have been gone when the delete request d returned. That is
+// possible if another request tried to delete it with a different receipt handle. Request d can then succeed without
+// doing anything.
 func deletedBefore(deletes []*op, d *op) bool {
 	return slices.ContainsFunc(deletes, func(other *op) bool {
 		return other.Receipt != d.Receipt && other.Outcome != outcomeFailed && other.Call < d.Return
@@ -144,8 +149,8 @@ func deletedBefore(deletes []*op, d *op) bool {
 
 // checkIdentity verifies two rules:
 //   - Every received message was sent. The receive may start before the send, because it can be a long poll.
-//   - Each message has only one message ID and one sequence number. Otherwise, the broker stored a retried send twice
-//     instead of deduplicating it.
+//   - Each message has only one message ID and one sequence number. A second one would mean that the broker stored
+//     a retried send instead of deduplicating it.
 func (s *history) checkIdentity() (found []string) {
 	sends := make(map[string]*op)
 	for i := range s.ops {
@@ -173,7 +178,8 @@ func (s *history) checkIdentity() (found []string) {
 	return found
 }
 
-// checkRejections verifies that only FIFO deletes with expired receipts were rejected.
+// checkRejections reports rejected requests. Only one kind is allowed: a delete on a FIFO queue with an expired receipt
+// handle.
 func (s *history) checkRejections() (found []string) {
 	for i := range s.ops {
 		o := &s.ops[i]
@@ -204,8 +210,8 @@ func (s *history) checkEpochs() (found []string) {
 //   - Each number is unique.
 //   - If one send returns before another starts, the later send has the higher number.
 //
-// This also detects an old primary that still acknowledges sends after a failover. Its numbers are too low, because
-// their high bits hold the epoch, which increases with each new primary.
+// The high bits of a sequence number hold the epoch, which increases with each new primary. If an old primary still
+// acknowledges sends after a failover, its numbers are too low, so this check catches that too.
 func (s *history) checkSequences() (found []string) {
 	var called []*op
 	seen := make(map[uint64]*op)
@@ -222,7 +228,7 @@ func (s *history) checkSequences() (found []string) {
 	}
 	returned := slices.Clone(called)
 	slices.SortFunc(returned, func(a, b *op) int { return cmp.Compare(a.Return, b.Return) })
-	var highest *op // highest sequence number among sends that have already returned
+	var highest *op // of the sends that have already returned, the one with the highest sequence number
 	for _, o := range called {
 		for len(returned) > 0 && returned[0].Return < o.Call {
 			if highest == nil || returned[0].Sequence > highest.Sequence {

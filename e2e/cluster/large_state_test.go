@@ -95,8 +95,8 @@ func fillStore(t *testing.T, dir string) {
 	}
 }
 
-// TestFailoverWithLargeState seeds a cluster from a standalone broker's data and kills the primary. The new
-// primary must serve the messages and sessions.
+// TestFailoverWithLargeState creates a cluster from a standalone broker's data and kills the primary. The new primary
+// must serve the messages and MQTT sessions in that data.
 func TestFailoverWithLargeState(t *testing.T) {
 	if os.Getenv("LEASEMQ_SOAK") == "" {
 		t.Skip("requires LEASEMQ_SOAK=1")

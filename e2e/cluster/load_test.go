@@ -133,7 +133,7 @@ func (l *clusterLoad) drain() {
 	l.stop()
 	c := l.newClient(drainCallTimeout, 0)
 	defer c.close()
-	wait := int(loadVisibility/time.Second) + 1 // poll until all in-flight messages are visible again
+	wait := int(loadVisibility/time.Second) + 1 // a long poll must wait until in-flight messages are visible again
 	for _, queue := range []string{loadStandard, loadFIFO} {
 		empty := 0
 		err := harness.Eventually(clusterTimeout, func() (bool, error) {
@@ -154,7 +154,7 @@ func (l *clusterLoad) drain() {
 	}
 }
 
-// produce sends one message to the standard queue. It never retries, which could create a duplicate.
+// produce sends one message to the standard queue. It never retries, because a retry could create a duplicate.
 func (l *clusterLoad) produce(c *loadClient) {
 	if l.backlog[loadStandard].Load() > loadMaxBacklog {
 		return

@@ -1,4 +1,5 @@
-// Package cluster tests three-node clusters under faults. The mixed-protocol workload also runs standalone.
+// Package cluster tests three-node clusters under faults. It also has a workload that mixes SQS, STOMP and MQTT
+// clients, which it runs against both a cluster and a standalone broker.
 package cluster
 
 import (

@@ -9,8 +9,8 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// mixedKey identifies a message in the mixed-protocol workload by its destination queue and the group and
-// number in its body. Numbers increase within a group.
+// mixedKey identifies a message in the mixed-protocol workload. The queue is the one that the message was sent to. The
+// group and number come from the message body. Numbers increase within a group.
 type mixedKey struct {
 	queue  string
 	group  string
@@ -19,12 +19,15 @@ type mixedKey struct {
 
 func (k mixedKey) String() string { return fmt.Sprintf("%s/%s/%d", k.queue, k.group, k.number) }
 
-// mixedHolder represents a recipient of messages: either one STOMP or MQTT subscription, or one SQS ReceiveMessage
-// call. It holds the lease on each message delivered to it. Its fields are guarded by mixedChecker.mu.
+// mixedHolder is a recipient of messages, which holds the lease on each message delivered to it. It is one of:
+//   - a STOMP or MQTT subscription
+//   - a single SQS ReceiveMessage call
+//
+// Its fields are guarded by mixedChecker.mu.
 type mixedHolder struct {
 	name  string
 	auto  bool      // auto-ack: messages are deleted on delivery
-	until time.Time // from this time on, the broker may redeliver this recipient's messages; zero means never
+	until time.Time // earliest time at which the recipient may lose its leases; zero means never
 }
 
 // mixedLease records one delivery. While the lease is active, no other consumer may receive the message.
@@ -68,7 +71,7 @@ type mixedEntry struct {
 	deletedAt  time.Time    // when deletion was confirmed, or zero
 	purged     time.Time    // when the broker confirmed a purge that removed this message from its original queue, or zero
 	leftAt     time.Time    // time by which the message must have left its source queue; zero if unknown
-	leftReason string       // event that set leftAt, for violation messages
+	leftReason string       // the event that set leftAt; used in error reports
 	leases     []*mixedLease
 	seen       map[*mixedHolder]bool
 }
@@ -126,8 +129,10 @@ func (b *mixedChecker) sending(keys ...mixedKey) {
 
 func isFIFO(queue string) bool { return strings.HasSuffix(queue, ".fifo") }
 
-// sent records that the broker confirmed a send. There is one key for each queue that the message should reach. id is
-// the message ID in the first of those queues, or empty if the protocol has no IDs.
+// sent records that the broker confirmed a send. The caller passes one key for each queue that the message should
+// reach.
+//
+// The id argument is the message's ID in the first of those queues. It is empty if the protocol has no IDs.
 func (b *mixedChecker) sent(id string, keys ...mixedKey) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -167,7 +172,8 @@ func deadLetterQueue(queue string) string {
 	return queue + "-dead"
 }
 
-// sourceQueue returns the source of a dead-letter queue. Other names are returned unchanged.
+// sourceQueue returns the queue that feeds a dead-letter queue, such as "limited" for "limited-dead". It returns any
+// other queue name unchanged.
 func sourceQueue(queue string) string { return strings.Replace(queue, "-dead", "", 1) }
 
 // arrived checks and records a delivery. It returns nil if the message was never sent.
@@ -190,10 +196,12 @@ func (b *mixedChecker) arrived(a mixedArrival) *mixedLease {
 	if !e.purged.IsZero() && a.queue == k.queue && a.requestedAt.After(e.purged) && !b.mayRedrive(k.queue) {
 		b.violateLocked("%s got %s after its queue was purged", a.holder.name, k)
 	}
-	// after reports whether this delivery proves that the broker still had the message after time t. That is the case
-	// if the delivery's lease is still active, or if the client sent its receive request after t.
+	// The "after" function reports whether this delivery proves that the broker still had the message later than time
+	// t. Either of these is proof:
+	//   - The delivery's lease is still active.
+	//   - The client sent its receive request later than t.
 	//
-	// Arriving after t is not enough, because the client may have been slow to read the message.
+	// The arrival time proves nothing, because the client may have been slow to read the message.
 	after := func(t time.Time) bool { return !t.IsZero() && (h.active(now) || a.requestedAt.After(t)) }
 	if after(e.deletedAt) || a.holder.auto && !e.deletedAt.IsZero() {
 		b.violateLocked("%s got %s from %s after its deletion was confirmed", a.holder.name, k, a.queue)
@@ -229,8 +237,9 @@ func (b *mixedChecker) checkContent(e *mixedEntry, a *mixedArrival) {
 // checkOrder checks FIFO order when message e is delivered. Every earlier message in e's message group must already be
 // deleted or dead-lettered.
 //
-// The exception is an earlier message that went to the same subscription or SQS response as e. That message may still
-// be in flight, and may later be redelivered to any consumer.
+// There is one exception, because a subscription or an SQS response can hold several messages of a group at once. An
+// earlier message that went to the same recipient as e may still be in flight. The broker may later redeliver it to any
+// consumer.
 func (b *mixedChecker) checkOrder(e *mixedEntry, holder *mixedHolder, now time.Time) {
 	groupKey := mixedKey{queue: e.key.queue, group: e.key.group}
 	kept := b.groups[groupKey][:0]
@@ -249,15 +258,18 @@ func (b *mixedChecker) checkOrder(e *mixedEntry, holder *mixedHolder, now time.T
 	b.groups[groupKey] = kept
 }
 
-// checkCounts verifies receive counts and that dead-lettering happens at the configured limit.
+// checkCounts checks a delivery's receive count. It also checks that a message is dead-lettered after the configured
+// number of receives.
 func (b *mixedChecker) checkCounts(e *mixedEntry, a *mixedArrival) {
 	if b.mayRedrive(e.key.queue) {
 		return
 	}
 	limit, limited := b.maxReceives[e.key.queue]
 	if a.queue != e.key.queue {
-		// The message came from a dead-letter queue, so check that it was not moved there too early. This works only
-		// for SQS deliveries (a.lease > 0), whose receive count includes the receives from the source queue.
+		// The message came from a dead-letter queue, so check that it was not moved there too early.
+		//
+		// Only an SQS delivery can show that, because its receive count includes the receives from the source queue.
+		// SQS deliveries are those with a.lease > 0.
 		if a.lease > 0 && a.count <= limit && !e.rejected {
 			b.violateLocked("%s is in %s after %d receives; the limit is %d", e.key, a.queue, a.count-1, limit)
 		}
@@ -272,7 +284,8 @@ func (b *mixedChecker) checkCounts(e *mixedEntry, a *mixedArrival) {
 	}
 }
 
-// mayRedrive reports whether dead letters may return to the given queue as new messages.
+// mayRedrive reports whether the workload may move messages from the given queue's dead-letter queue back into it. Such
+// messages arrive as new messages.
 func (b *mixedChecker) mayRedrive(queue string) bool {
 	_, limited := b.maxReceives[queue]
 	return b.redrives && limited && !isFIFO(queue)
@@ -293,7 +306,7 @@ func (b *mixedChecker) releasing(leases ...*mixedLease) {
 	}
 }
 
-// settling records that messages are about to be deleted.
+// settling records that a client is about to delete or acknowledge these messages.
 func (b *mixedChecker) settling(leases ...*mixedLease) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -303,7 +316,10 @@ func (b *mixedChecker) settling(leases ...*mixedLease) {
 }
 
 // settled records that the broker confirmed the deletion of these messages. It reports whether all of them are
-// definitely gone. A message is definitely gone only if its lease was still active or its subscription uses auto-ack.
+// definitely gone.
+//
+// A delete can succeed without effect once the lease has ended. A message is therefore definitely gone only if its
+// lease was still active or its subscription uses auto-ack.
 func (b *mixedChecker) settled(leases ...*mixedLease) (definite bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -358,7 +374,7 @@ func (b *mixedChecker) rejected(leases ...*mixedLease) {
 	}
 }
 
-// failed records that the broker confirmed these deliveries as failed, so they count toward maxReceiveCount.
+// failed records that these deliveries failed and that the broker knows it. Each one counts toward maxReceiveCount.
 func (b *mixedChecker) failed(leases ...*mixedLease) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -437,8 +453,8 @@ func (b *mixedChecker) crashed() {
 	}
 }
 
-// finish returns all violations once the queues are drained. If there were none so far, it also checks that
-// no confirmed message is missing.
+// finish returns all violations. Call it after draining the queues. If no violation has been found so far, it first
+// checks for lost messages.
 func (b *mixedChecker) finish() []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -94,7 +94,7 @@ func (s *mixedMQTT) step(r *rand.Rand) error {
 	return s.read(r.IntN(10))
 }
 
-// read reads up to limit messages, waiting only briefly for each.
+// read reads at most the given number of messages, waiting only briefly for each.
 func (s *mixedMQTT) read(limit int) error {
 	for range limit {
 		ready, err := s.client.Ready(5 * time.Millisecond)
@@ -268,7 +268,7 @@ func (s *mixedMQTT) settle(r *rand.Rand) error {
 		s.checker.settling(m.mixedLease)
 		s.unconfirmed = append(s.unconfirmed, func() { s.checker.settled(m.mixedLease) })
 	default:
-		s.checker.settling(m.mixedLease) // record only an attempted delete: MQTT never confirms that a PUBACK is on disk
+		s.checker.settling(m.mixedLease) // the message may or may not be deleted, because MQTT has no reply to a PUBACK
 	}
 	return s.client.Write(c)
 }

@@ -183,7 +183,7 @@ func (s *mixedSQS) administer(r *rand.Rand) error {
 	return nil
 }
 
-// deleteQueue deletes mixedTransient, which the STOMP clients recreate automatically.
+// deleteQueue deletes the queue named by mixedTransient. The broker recreates it when a STOMP client next uses it.
 func (s *mixedSQS) deleteQueue() error {
 	queued := s.checker.purging(mixedTransient)
 	err := s.client.Call("DeleteQueue", map[string]any{"QueueUrl": s.url(mixedTransient)}, nil)

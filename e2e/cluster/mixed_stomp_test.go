@@ -32,19 +32,23 @@ type mixedSTOMP struct {
 	unconfirmed []func()
 	// written and writing hold auto-ack deliveries that the broker may not have deleted yet.
 	//
-	// The broker writes an auto-ack message to the socket and deletes it before the next write. The first RECEIPT after
-	// the message proves nothing, because both may have been in the same write. The client therefore waits for two:
+	// The broker first writes an auto-ack message to the socket. It then deletes the message before it writes to that
+	// socket again. One RECEIPT after the message does not prove the deletion, because the two frames may have been
+	// written together.
+	//
+	// The client therefore waits for two RECEIPTs:
 	//   - A new delivery is added to s.writing.
 	//   - The first RECEIPT moves it to s.written.
 	//   - The second RECEIPT proves that it was deleted.
 	written, writing []*mixedLease
 }
 
-// mixedSub is a subscription. It is kept after UNSUBSCRIBE while it has unacknowledged messages.
+// mixedSub is a STOMP subscription. After UNSUBSCRIBE, the client keeps this record as long as it has unacknowledged
+// messages.
 type mixedSub struct {
 	*mixedHolder
 	id, queue, mode string
-	color           string // value matched by the selector; empty for no selector
+	color           string // the subscription selects messages with this "color" attribute; empty for all
 	ended           bool
 	browseStart     time.Time        // when browsing started; zero unless the subscription is a queue browser
 	unacked         []*mixedDelivery // in delivery order
@@ -63,7 +67,7 @@ type mixedTx struct {
 	name               string
 	keys               []mixedKey
 	commit             []func() // run before sending COMMIT
-	committed, aborted []func() // run once COMMIT or ABORT, respectively, is confirmed
+	committed, aborted []func() // callbacks to run when the broker confirms the COMMIT or the ABORT
 }
 
 // Limits for mixedSTOMP.
@@ -72,8 +76,8 @@ const (
 	// maxMixedNacks is the delivery count above which the client stops NACKing a message. Each NACK increases the
 	// redelivery delay, so more NACKs would slow down the test.
 	maxMixedNacks = 3
-	// mixedAckGrace is how long after UNSUBSCRIBE the test expects ACKs to keep working. It is shorter than the
-	// broker's actual grace period, to leave a safety margin.
+	// mixedAckGrace is how long after UNSUBSCRIBE the test expects the broker to accept ACKs for that subscription. The
+	// broker actually accepts them for longer, which leaves a safety margin.
 	mixedAckGrace = 4 * time.Second
 )
 
@@ -104,7 +108,7 @@ func (s *mixedSTOMP) step(r *rand.Rand) error {
 	return s.settle(r, nil)
 }
 
-// do sends a frame, and waits for its receipt.
+// do sends a frame and waits for the broker's RECEIPT frame.
 func (s *mixedSTOMP) do(command, body string, pairs ...string) error {
 	if err := s.client.Do(command, body, pairs...); err != nil {
 		return fmt.Errorf("%s: %s %q: %w", s.name, command, pairs, err)
@@ -253,7 +257,7 @@ func (s *mixedSTOMP) subscribe(r *rand.Rand) error {
 	return s.addSubscription(queue, mode, "", prefetch...)
 }
 
-// browser is the mixedSub.mode of a queue browser, a subscription that reads messages without consuming them.
+// browser is the value of mixedSub.mode for a subscription that reads messages without consuming them.
 const browser = "browser"
 
 // addSubscription subscribes to a queue, with a selector if color is not empty.
@@ -393,8 +397,10 @@ func (s *mixedSTOMP) reconnect(r *rand.Rand) error {
 	return s.open()
 }
 
-// close closes the connection, sometimes abruptly without a DISCONNECT frame. A connection that has used auto-ack
-// always sends DISCONNECT, because an abrupt close would lose the messages that it has not read yet.
+// close closes the connection, sometimes abruptly without a DISCONNECT frame.
+//
+// A client that has used auto-ack always sends DISCONNECT. The broker deletes auto-ack messages as it sends them, so an
+// abrupt close would lose those that the client has not read yet.
 func (s *mixedSTOMP) close(r *rand.Rand) error {
 	s.ended(s.checker)
 	if !s.auto && chance(r, 50) {

@@ -25,7 +25,7 @@ const (
 	mixedTimeSoak     = 10 * time.Second
 	mixedClients      = 4 // per protocol
 	maxMixedDrain     = time.Minute
-	maxIdleGoroutines = 40      // idle pooled goroutines allowed after clients disconnect
+	maxIdleGoroutines = 40      // extra goroutines that the broker's pools may keep after clients disconnect
 	mixedTopic        = "mix/+" // topic filter that routes MQTT publishes to the queues
 )
 
@@ -50,9 +50,10 @@ type mixedTest struct {
 	done     atomic.Bool // stops the background consumers
 }
 
-// TestProtocolsShareQueues runs random operations over all protocols on shared standard and FIFO queues, with
-// and without dead-letter queues. mixedChecker verifies that the results are consistent. The seed reproduces
-// the clients' choices but not their interleaving.
+// TestProtocolsShareQueues runs random operations over all protocols on the same queues. It uses standard and FIFO
+// queues, with and without dead-letter queues. A mixedChecker verifies that the results are consistent.
+//
+// Reusing LEASEMQ_SEED repeats each client's random choices, but the clients may interleave differently.
 func TestProtocolsShareQueues(t *testing.T) {
 	t.Parallel()
 	r := harness.NewRand(t)
@@ -93,7 +94,8 @@ func TestKillWhileProtocolsShareQueuesFindsLoss(t *testing.T) {
 	}
 }
 
-// run runs the workload through m.kills crashes, then drains the queues and checks the final state.
+// run runs the workload while it kills and restarts the broker m.kills times. It then drains the queues and checks the
+// final state.
 func (m *mixedTest) run(r *rand.Rand) {
 	if m.maxPadding == 0 {
 		m.maxPadding = oneOf(r, []int{1000, 10_000, 50_000})
@@ -116,7 +118,7 @@ func (m *mixedTest) run(r *rand.Rand) {
 	before := goroutines(m.t, m.n)
 	var client *harness.SQSClient
 	m.runClients(r, time.Duration(harness.SoakOr(int(mixedTime), int(mixedTimeSoak))), func() {
-		client = harness.DialSQS(m.t, m.n) // connect only now, because an unused connection times out
+		client = harness.DialSQS(m.t, m.n) // connect late, because a connection opened before the workload would time out
 		m.drain(client)
 	})
 	m.n.RequireAlive()
@@ -130,8 +132,9 @@ func (m *mixedTest) run(r *rand.Rand) {
 		m.t.Errorf("broker exited with code %d after SIGTERM, want 0\n%s", code, m.n.Log)
 	}
 	for line := range strings.Lines(m.n.Log.String()) {
-		// Two warnings are expected. An MQTT client may reconnect before the broker notices that its old connection has
-		// closed, and a queue may be deleted while it has subscribers.
+		// Two events are expected to cause warnings:
+		//   - An MQTT client reconnects before the broker notices that its old connection has closed.
+		//   - A queue is deleted while it has subscribers.
 		expected := strings.Contains(line, "another connection took over the client identifier") ||
 			m.deletes && strings.Contains(line, "cannot receive from the subscription's queue")
 		if strings.Contains(line, "level=") && !expected {
@@ -236,8 +239,8 @@ func (m *mixedTest) createQueues(r *rand.Rand) {
 	m.checker.redrives, m.purges, m.deletes = chance(r, 30), chance(r, 30), m.kills == 0 && chance(r, 50)
 }
 
-// keysOf returns a mixedKey for each queue that a message sent to the given queues should reach. This includes the
-// mixedCopies queue, which gets a copy of every message sent to mixedPlain.
+// keysOf returns the keys of a message that is sent to the given queues: one key for each queue that it should reach. A
+// message sent to the mixedPlain queue is also copied to the mixedCopies queue.
 func keysOf(group string, number int, queues ...string) (keys []mixedKey) {
 	for _, queue := range queues {
 		keys = append(keys, mixedKey{queue, group, number})
@@ -252,7 +255,8 @@ func keysOf(group string, number int, queues ...string) (keys []mixedKey) {
 type mixedClient interface {
 	open() error
 	step(r *rand.Rand) error
-	// handleQueueDeleted recovers from an error caused by a queue deletion and returns any other error.
+	// handleQueueDeleted checks whether err was caused by the deletion of a queue. If so, the client recovers.
+	// Otherwise, the method returns err.
 	handleQueueDeleted(err error) error
 	close(r *rand.Rand) error
 }
@@ -261,11 +265,13 @@ type mixedClient interface {
 // checker that their unacknowledged messages may be redelivered.
 type mixedConn struct {
 	holders  []*mixedHolder
-	mayClose bool // the connection uses a queue that may be deleted at any time, which makes the broker disconnect it
+	mayClose bool // a disconnect is not an error, because the client uses a queue that may be deleted
 }
 
-// addHolder records that the connection has subscribed to a queue. The broker disconnects the subscribers of a deleted
-// queue, so after a subscription to mixedTransient the connection may close at any time.
+// addHolder records that the connection has subscribed to a queue.
+//
+// The mixedTransient queue may be deleted at any time, and the broker then disconnects its subscribers. A connection
+// that subscribes to it is therefore allowed to close unexpectedly.
 func (c *mixedConn) addHolder(b *mixedChecker, queue string, holder *mixedHolder) {
 	c.holders = append(c.holders, holder)
 	c.uses(b, queue)
@@ -304,8 +310,10 @@ func (m *mixedTest) recordError(err error) {
 // url returns a queue's SQS URL.
 func (m *mixedTest) url(queue string) string { return m.n.URL() + "/000000000000/" + queue }
 
-// mixedConsumer is a background consumer that stays subscribed to one queue until the round ends and the queue is
-// empty. It never polls, so the test fails if the broker neglects to push an available message.
+// mixedConsumer is a background consumer. It stays subscribed to one queue until the workload has stopped and the queue
+// is empty.
+//
+// It never polls. If the broker fails to push an available message, the queue never empties and the test fails.
 type mixedConsumer interface {
 	consume(r *rand.Rand, queue string) error
 	close(r *rand.Rand) error
@@ -402,7 +410,7 @@ func (m *mixedTest) body(group string, number int) string {
 	return fmt.Sprintf("%s %d %s", group, number, strings.Repeat("x", number*7919%m.maxPadding))
 }
 
-// colorOf returns the attribute value that selectors match on.
+// colorOf returns the "color" attribute of the message with the given number. STOMP selectors filter on it.
 func colorOf(number int) string { return []string{"red", "green", "blue"}[number%3] }
 
 // parseMessage reads the group and number from a received body. It marks the message as intact if the body and the

@@ -17,22 +17,23 @@ import (
 // less time, so a timeout counts as a violation.
 const modelTimeout = 20 * time.Second
 
-// step is one operation as the linearizability checker sees it. It adds facts that are known only from the rest of the
-// history.
+// step is the input to the linearizability checker for one operation. Its extra fields are computed from the other
+// operations in the history.
 type step struct {
 	*op
 	definite bool  // the delete definitely took effect
-	faultEnd int64 // for a receive, when the latest fault ended; the broker may have forgotten deliveries before then
+	faultEnd int64 // for a receive: end time of the latest outage; the broker may have forgotten earlier deliveries
 	position int   // zero-based position of the message in its group
 }
 
-// steps converts the operations on one message or message group to input for Porcupine, the linearizability checker.
+// steps prepares input for Porcupine, the linearizability checker. All the given operations must concern the same
+// message or message group.
 //
 // Operations that did not succeed get special treatment:
 //   - A failed operation is omitted.
 //   - An unacknowledged send is omitted if its message was never received.
 //   - Any other operation with an unknown outcome gets an infinite return time. Porcupine may then place it after
-//     everything else.
+//     everything else, which is equivalent to it never happening.
 func (s *history) steps(ops []*op) []porcupine.Operation {
 	ops = slices.DeleteFunc(slices.Clone(ops), func(o *op) bool {
 		return o.Outcome == outcomeFailed ||
@@ -76,8 +77,11 @@ func (s *history) checkGroups() []string {
 	return s.check(groupModel(), func(o *op) string { return o.Group })
 }
 
-// check groups the operations by the key that the partition function returns, and checks that each group is
-// linearizable according to the model. Operations with an empty key are ignored.
+// check verifies that the history is linearizable: some serial order of its operations must fit both their timing and
+// the model.
+//
+// The partition function assigns each operation a key, and each key is checked separately. Operations with an empty key
+// are ignored.
 func (s *history) check(model porcupine.Model, partition func(*op) string) (found []string) {
 	parts := make(map[string][]*op)
 	for i := range s.ops {
@@ -111,14 +115,15 @@ func transcript(ops []*op) string {
 type messageState struct {
 	stored  bool
 	gone    bool
-	receipt string // the newest receipt
+	receipt string // the newest receipt handle
 	since   int64  // call time of the newest receive
 	until   int64  // earliest lease expiry
 }
 
-// messageModel defines the valid behavior of one message in a standard queue. The broker responds to a receive before
-// it has durably recorded the delivery. After a fault, the message may therefore be delivered again before its
-// visibility timeout expires.
+// messageModel defines the valid behavior of one message in a standard queue.
+//
+// The broker responds to a receive before it has durably recorded the delivery, so a fault can make it forget the
+// delivery. The model therefore allows a redelivery after a fault, even if the visibility timeout has not expired.
 func messageModel() porcupine.Model {
 	m := porcupine.NondeterministicModel{
 		Init: func() []any { return []any{messageState{}} },
@@ -156,7 +161,7 @@ func messageModel() porcupine.Model {
 // order, so two counters are enough to describe the group's contents.
 type groupState struct {
 	sent, deleted int
-	receipt       string // receipt of the first undeleted message
+	receipt       string // receipt handle of the first undeleted message
 	until         int64  // earliest lease expiry
 }
 
@@ -183,8 +188,8 @@ func groupModel() porcupine.Model {
 				}
 				// This delete has a stale receipt handle, so it can succeed only if the message is already deleted.
 				//
-				// A delete with an unknown outcome never fails this check, because Porcupine can place it after all
-				// other operations.
+				// A delete that got no response needs no special case. Porcupine may treat it as the very last
+				// operation, and by then the message is deleted.
 				return in.position < at.deleted, at
 			}
 			return false, at

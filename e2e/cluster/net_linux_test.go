@@ -92,15 +92,18 @@ func (l *lan) ip(args string) {
 // blackholeMAC is a MAC address that no interface uses.
 const blackholeMAC = "02:00:00:00:00:01"
 
-// cut silently drops all packets from node i to the given address until the returned function is called.
+// cut silently drops all packets from node i to the given address until the returned function is called. It does so
+// with an ARP entry that maps the address to an unused MAC address.
 func (l *lan) cut(i int, address string) (heal func()) {
 	l.t.Helper()
 	l.ip(fmt.Sprintf("-n %s neigh replace %s lladdr %s dev eth0 nud permanent", l.names[i], address, blackholeMAC))
 	return func() { l.ip(fmt.Sprintf("-n %s neigh del %s dev eth0", l.names[i], address)) }
 }
 
-// TestClusterSurvivesPartitions separates the two brokers, and then isolates the primary from its peers. With
-// LEASEMQ_SOAK it also tests one-way partitions and a partition from the clients only.
+// TestClusterSurvivesPartitions cuts the network between the two brokers, and then between the primary and both of its
+// peers.
+//
+// With LEASEMQ_SOAK, it also blocks traffic in only one direction, and blocks only the clients' traffic.
 func TestClusterSurvivesPartitions(t *testing.T) {
 	t.Parallel()
 	l := newLAN(t, 3)
@@ -109,7 +112,7 @@ func TestClusterSurvivesPartitions(t *testing.T) {
 	load := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
 	for _, c := range []struct {
 		name         string
-		to, from     bool // drop the primary's packets to and from its peers
+		to, from     bool // drop packets that the primary sends to its peers, or gets from them
 		clients      bool // drop the primary's packets to clients
 		wantFailover bool
 	}{
@@ -156,9 +159,10 @@ func TestClusterSurvivesPartitions(t *testing.T) {
 	tc.verifyReplicas(tc.a)
 }
 
-// checkPartitionBetweenBrokers cuts the network between the two brokers, while both can still reach the witness. The
-// standby keeps replicating through the witness but can no longer proxy clients to the primary. It must detect and
-// report this even though no client is connected.
+// checkPartitionBetweenBrokers cuts the network between the two brokers. Both can still reach the witness.
+//
+// The standby keeps replicating through the witness, but can no longer relay clients to the primary. The standby must
+// report that problem even though no client is connected.
 func checkPartitionBetweenBrokers(tc *testCluster, l *lan) {
 	tc.awaitFullRedundancy()
 	healA, healB := l.cut(0, l.address(1)), l.cut(1, l.address(0))

@@ -26,7 +26,7 @@ const (
 	clusterTimeout = 90 * time.Second // generous; only guards against hangs
 	statusTimeout  = 10 * time.Second // time limit for one status request, during which the node queries its peers
 	pollInterval   = 50 * time.Millisecond
-	clusterLease   = 2 * time.Second // default duration of the primary's leadership lease
+	clusterLease   = 2 * time.Second // default duration of the primary lease
 )
 
 // member is a cluster node. Its directory and addresses stay the same across process restarts.
@@ -37,11 +37,11 @@ type member struct {
 	binary        string   // overrides the binary under test
 	args          []string
 	dir           string // parent of the data directory
-	ports         string // path of the ports file
+	ports         string // path of the file in which the node lists its listener addresses
 	sqs           string
 	admin         string
 	process       *harness.Node
-	earlierOutput string // output of the processes before the current one
+	earlierOutput string // the node's output from before its latest restart
 }
 
 // start starts the process and waits for its listeners.
@@ -168,7 +168,7 @@ type testCluster struct {
 	recorder *recorder
 
 	mu     sync.Mutex
-	epoch  uint64 // highest epoch (leadership term) that any primary has reported
+	epoch  uint64 // highest epoch that any primary has reported; each promotion increases it
 	leader string // node that claimed to be the primary in that epoch
 	seen   int64  // when that node last reported being the primary, on the recorder's clock
 }
@@ -185,7 +185,7 @@ type placement struct {
 	prefix []string // wrapper command for the process
 	binary string   // overrides the binary under test
 	dir    string
-	seed   bool // seed the cluster from the state in dir/data
+	seed   bool // the new cluster starts with the existing store in dir/data
 }
 
 // startClusterAt is like startCluster, but calls the given function to choose where each node runs.
@@ -285,8 +285,8 @@ func (tc *testCluster) saveLogs() {
 
 // watch polls both brokers until the test ends and records which one reports being the primary.
 //
-// A higher epoch shows that a broker was promoted. The history records each promotion as a fault, starting at the time
-// when the previous primary was last seen.
+// When the epoch increases, a broker has been promoted. The history records that as an outage (opFault) that began when
+// the previous primary was last seen.
 func (tc *testCluster) watch() {
 	stop := make(chan struct{})
 	var wg sync.WaitGroup
@@ -305,7 +305,7 @@ func (tc *testCluster) watch() {
 	tc.t.Cleanup(func() { close(stop); wg.Wait() })
 }
 
-// status fetches m's status and records any claim to be primary.
+// status fetches the status of node m. If the node reports that it is the primary, that is recorded in the history.
 func (tc *testCluster) status(m *member) (memberStatus, error) {
 	called := tc.recorder.now()
 	s, err := m.status()
@@ -339,8 +339,8 @@ func (tc *testCluster) logEvent(what string) {
 	tc.t.Logf("%.1f s: %s", time.Duration(tc.recorder.now()).Seconds(), what)
 }
 
-// awaitPrimary waits until a broker is the primary, and returns both brokers. If the "not" argument names a broker, it
-// waits until the other one is the primary.
+// awaitPrimary waits until a broker is the primary, and returns both brokers. The argument optionally excludes a broker
+// by name: awaitPrimary("a") waits until broker b is the primary.
 func (tc *testCluster) awaitPrimary(not string) (primary, standby *member) {
 	tc.t.Helper()
 	var last error

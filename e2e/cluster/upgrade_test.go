@@ -102,12 +102,14 @@ func testRollingUpgrade(t *testing.T, old string, witnessFirst bool) {
 	backlog.requireNoLoss()
 }
 
-// forceSnapshot stops the standby and optionally erases its data. Once the log is trimmed past its position,
-// forceSnapshot restarts it and waits for it to restore a snapshot.
+// forceSnapshot makes the standby restore a snapshot:
+//  1. Stop the standby. If the empty argument is true, also erase its data.
+//  2. Wait until the replication log has dropped records that the standby still needs.
+//  3. Restart the standby and wait until it has restored the snapshot.
 func forceSnapshot(t *testing.T, primary, standby *member, empty bool) {
 	t.Helper()
 	standby.stop()
-	var last uint64 // the last record that the standby may have
+	var last uint64 // number of the newest log record that the standby may have
 	if empty {
 		must(t, os.RemoveAll(standby.dataDir()))
 	}

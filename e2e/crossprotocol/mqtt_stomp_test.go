@@ -38,7 +38,7 @@ func TestFromMQTTToSTOMPAndBack(t *testing.T) {
 	if !own {
 		t.Errorf("user properties %v do not include \"own\"", p.User)
 	}
-	// persistent:false maps to QoS 0, and retain:true retains the message.
+	// The STOMP header "persistent:false" maps to QoS 0, and "retain:true" makes this an MQTT retained message.
 	stomp.Must(t, "SEND", "loose", "destination", "/topic/devices.v1%2E2.down.state", "persistent", "false", "retain", "true")
 	if got = device.Next(t); got.QoS != 0 || string(got.Payload) != "loose" {
 		t.Errorf("got %v, want QoS 0", got)

@@ -254,8 +254,9 @@ func TestFromSTOMPToSQS(t *testing.T) {
 	}
 }
 
-// TestDeadLettersCrossProtocols dead-letters SQS messages with STOMP NACKs, and STOMP messages with repeated
-// SQS receives.
+// TestDeadLettersCrossProtocols checks dead-lettering in both directions:
+//   - A message is sent over SQS and fails because of STOMP NACKs.
+//   - A message is sent over STOMP and is received too many times over SQS.
 func TestDeadLettersCrossProtocols(t *testing.T) {
 	n := harness.StartNode(t, "--memory")
 	sqs, stomp := harness.DialSQS(t, n), harness.DialSTOMP(t, n.STOMP)

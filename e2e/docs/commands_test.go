@@ -13,8 +13,8 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// prelude is prepended to every script. It turns make commands into dry runs, because the test starts the
-// broker itself and "make test" would recurse.
+// prelude is the shell code that runs before every script. It makes each "make" command a dry run, for two reasons: the
+// test starts the broker itself, and "make test" would run this test again.
 const prelude = `set -eo pipefail
 trap 'kill $(jobs -p) 2>/dev/null || true' EXIT
 trap 'echo "failed: $BASH_COMMAND"' ERR
@@ -78,7 +78,8 @@ func pageScript(t *testing.T, page string) (script string) {
 	return script
 }
 
-// runScript starts a broker, substitutes its ports for the default ones in script, and returns the output.
+// runScript runs a script against a new broker and returns the output. It first replaces the default port numbers in
+// the script with the ports of that broker.
 func runScript(t *testing.T, script string) string {
 	dir := t.TempDir()
 	n := harness.StartNode(t, "--data", filepath.Join(dir, "data"))

@@ -25,8 +25,8 @@ func TestGoExamplesCompile(t *testing.T) {
 	}
 }
 
-// TestYAMLExamplesAreValid validates each YAML code block like "broker config check", except that the files
-// it refers to need not exist.
+// TestYAMLExamplesAreValid validates each YAML code block as "broker config check" would. However, an example may refer
+// to files that do not exist.
 func TestYAMLExamplesAreValid(t *testing.T) {
 	secretFile := regexp.MustCompile(`secret_file: [^\s,}]+`)
 	for _, b := range findBlocks(t, "yaml") {

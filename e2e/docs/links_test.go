@@ -32,7 +32,7 @@ func findTargets(t *testing.T) linkTargets {
 	return targets
 }
 
-// verify fails the test unless target, a repository path with an optional anchor, exists.
+// verify fails the test if a link is broken. The target is a repository path, optionally followed by "#anchor".
 func (l linkTargets) verify(t *testing.T, source, target string) {
 	t.Helper()
 	file, _, hasAnchor := strings.Cut(target, "#")

@@ -1,7 +1,7 @@
 // Package docs tests the examples and links in the documentation.
 //
-// A second word after the language of a code block, as in "sh manual" or "yaml compose", excludes the block
-// from the tests. Use it for commands that do not exit and for the configuration files of other programs.
+// To exclude a code block from the tests, add a word after its language, as in "sh manual" or "yaml compose". Do that
+// for commands that never exit and for the configuration files of other programs.
 package docs
 
 import (

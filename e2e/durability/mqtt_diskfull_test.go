@@ -14,9 +14,11 @@ import (
 // mqttDiskBody is the body size in bytes, chosen to fill a small disk quickly.
 const mqttDiskBody = 50_000
 
-// TestMQTTFullDisk fills a disk with messages for an offline session. Further publishes must be rejected
-// without disconnecting clients. After a restart on the full disk, the session must resume and receive all
-// acknowledged messages in order, which frees space for publishers.
+// TestMQTTFullDisk fills a disk with messages for an offline session. The broker must reject further publishes without
+// disconnecting clients.
+//
+// The test then restarts the broker on the full disk. The session must resume and receive all acknowledged messages in
+// order, which frees space for publishers.
 func TestMQTTFullDisk(t *testing.T) {
 	data := smallDisk(t, diskSize)
 	n := harness.StartNode(t, "--data", data)

@@ -203,8 +203,9 @@ func (g *mqttPublisher) packet(m *mqttPublish, duplicate bool) *packets.ControlP
 	return harness.Publication{Topic: "k/x", Body: strconv.Itoa(m.body), QoS: m.qos, ID: m.id, Duplicate: duplicate}.Packet()
 }
 
-// serve retransmits in-flight packets, then publishes the messages numbered up to the "last" argument. It returns when
-// the number of acknowledgements reaches the acks argument or when all messages are complete.
+// serve resends the unacknowledged packets and then publishes new messages. It returns when either limit is reached:
+//   - last: every message up to this number has been published and fully acknowledged.
+//   - acks: the broker has acknowledged this many messages.
 func (g *mqttPublisher) serve(p *harness.MQTTClient, last, acks int) error {
 	for i := range g.inflight {
 		if err := p.Write(g.packet(&g.inflight[i], true)); err != nil {

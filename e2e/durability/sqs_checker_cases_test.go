@@ -36,7 +36,7 @@ func (h *history) receive(count int, keys ...key) {
 	h.received(h.now, h.now, batch)
 }
 
-// delete records an acknowledged delete that uses the handle from receive.
+// delete records an acknowledged delete. It uses the same receipt handle that h.receive records.
 func (h *history) delete(k key) {
 	h.advance(time.Second)
 	h.deleting(k)

@@ -9,7 +9,8 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// key identifies a test message and is encoded in its body. Numbers increase within a FIFO group.
+// key identifies a test message. The producer writes the key into the message body. Within a FIFO message group, each
+// message has a higher number than the previous one.
 type key struct {
 	queue  string
 	group  int
@@ -50,11 +51,12 @@ type entry struct {
 	skippedSet  bool
 }
 
-// sqsChecker records the responses that SQS clients receive and detects violations. An acknowledged operation
-// must take effect, while an unacknowledged operation may or may not. The checker is safe for concurrent use.
+// sqsChecker records the responses that SQS clients receive and detects violations. An acknowledged operation must take
+// effect, while an unacknowledged operation may or may not. The checker is safe for concurrent use.
 //
-// Callers record the requestedAt argument before sending a request and the now argument after reading the
-// response, so the server processed the request between those two times.
+// Some methods take timestamps. The broker processed the request between these two:
+//   - "requestedAt" must be taken before the request is sent.
+//   - "now" must be taken after the response is read.
 type sqsChecker struct {
 	mu         sync.Mutex
 	visibility time.Duration

@@ -30,7 +30,8 @@ const (
 	crashMessageSalt = 0x9e3779b97f4a7c15
 )
 
-// crashMessage derives a message entirely from k, so that every delivery can be verified in full.
+// crashMessage builds the message with key k. The same key always gives the same message, so a consumer can rebuild it
+// and compare it with what it received.
 func crashMessage(k key) harness.SQSSend {
 	r := rand.New(rand.NewPCG(crashMessageSalt, uint64(k.group)<<32|uint64(k.number)))
 	head := k.queue + " " + strconv.Itoa(k.group) + " " + strconv.Itoa(k.number) + " "
@@ -197,8 +198,8 @@ func (c *crashLoad) receiveOnce(client *harness.SQSClient, queue string, limit, 
 	return batch, nil
 }
 
-// deleteOnce calls DeleteMessage and records the result. FIFO queues reject expired handles, so the checker
-// decides whether a rejection is a violation.
+// deleteOnce calls DeleteMessage and records the result. A rejection is not always a violation, because FIFO queues
+// reject expired receipt handles. The checker decides.
 func (c *crashLoad) deleteOnce(client *harness.SQSClient, k key, handle string) error {
 	c.checker.deleting(k)
 	err := client.Delete(c.urls[k.queue], handle)
@@ -264,8 +265,10 @@ func (c *crashLoad) run(n *harness.Node, r *rand.Rand) {
 
 // drain receives and deletes all remaining messages, waiting for old leases to expire.
 func (c *crashLoad) drain(client *harness.SQSClient) {
-	// Messages from earlier receives may still be hidden, so start with polls that outlast the visibility timeout.
-	// After one such poll returns nothing, all those timeouts have expired in both queues, and short polls are enough.
+	// Messages from earlier receives may still be hidden, so at first each long poll waits longer than the visibility
+	// timeout.
+	//
+	// Once such a poll returns nothing, the old leases have expired in both queues. A shorter wait is then enough.
 	wait := int(crashVisibility/time.Second) + 1
 	for _, queue := range []string{standardQueue, fifoQueue} {
 		for empty := 0; empty < harness.CrashDrainPolls; {

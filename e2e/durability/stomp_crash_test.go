@@ -23,12 +23,12 @@ const (
 	stompPrefetch     = 50
 	stompMoverWindow  = 10
 	stompPlain        = "plain"
-	stompFrom         = "from" // queue whose messages a client moves to the stompTo queue in transactions
+	stompFrom         = "from" // a client uses transactions to move messages from this queue to stompTo
 	stompTo           = "to"
 	stompTopic        = "/topic/fan"
 )
 
-// stompBatchQueues returns the queues that every batch transaction sends to.
+// stompBatchQueues returns the queues that stompLoad.batch sends to in each transaction.
 func stompBatchQueues() []string { return []string{"part0", "part1", "part2"} }
 
 // stompFanoutQueues returns the queues of the durable subscriptions to stompTopic.
@@ -157,7 +157,7 @@ type stompLoad struct {
 	n       *harness.Node
 }
 
-// checkExit records a violation unless a client stopped because its connection was lost.
+// checkExit checks why a client stopped. The only valid reason is a lost connection; anything else is a violation.
 func (c *stompLoad) checkExit(role string, err error) {
 	var rejected *harness.STOMPError
 	if err == nil || errors.As(err, &rejected) || errors.Is(err, os.ErrDeadlineExceeded) {
@@ -225,7 +225,7 @@ func (c *stompLoad) produce(p *harness.STOMPClient, queue string) error {
 	}
 }
 
-// batch repeatedly sends one message to each batch queue in a transaction.
+// batch runs transactions in a loop. Each one sends a message to every queue in stompBatchQueues.
 func (c *stompLoad) batch(p *harness.STOMPClient) error {
 	return c.sendLoop(p, stompBatchQueues()[0], func(body string) [][]byte {
 		frames := [][]byte{harness.EncodeSTOMP("BEGIN", "", "transaction", body)}
@@ -292,10 +292,10 @@ func (c *stompLoad) move(p *harness.STOMPClient) error {
 	})
 }
 
-// serve subscribes to a queue. For each message, it calls respond and sends the frames that respond returns.
+// serve subscribes to a queue. It passes each message to the respond callback and sends the frames that it returns.
 //
-// An ACK or COMMIT among those frames must use the message body as its receipt ID. The RECEIPT then tells serve which
-// message to record as deleted.
+// If the callback returns an ACK or COMMIT, it must set that frame's "receipt" header to the message body. The broker
+// echoes the value in its RECEIPT, which tells serve which message was deleted.
 func (c *stompLoad) serve(p *harness.STOMPClient, session int, queue string, prefetch int, respond func(body, ack string) [][]byte) error {
 	err := p.Write(harness.EncodeSTOMP("SUBSCRIBE", "", "id", "s", "destination", "/queue/"+queue, "ack", "client-individual", "prefetch-count", strconv.Itoa(prefetch)))
 	for err == nil {

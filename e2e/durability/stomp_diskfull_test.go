@@ -20,7 +20,7 @@ type stompDisk struct {
 	t       *testing.T
 	n       *harness.Node
 	padding string
-	stored  map[string]bool // keyed by the number of each confirmed message; true until the message is consumed
+	stored  map[string]bool // confirmed messages by number; the value becomes false when one is consumed
 	next    int
 }
 
@@ -73,8 +73,10 @@ func isDiskFull(err error) bool {
 	return errors.As(err, &rejected) && strings.Contains(rejected.Message, "Disk")
 }
 
-// sendWindow pipelines diskWindow messages on a new connection and reports whether all were accepted.
-// Responses must be in order, with none after the first ERROR.
+// sendWindow sends a burst of messages on a new connection and reports whether the broker accepted all of them. The
+// size of the burst is diskWindow.
+//
+// The broker must respond in order, and must send nothing after an ERROR frame.
 func (d *stompDisk) sendWindow() bool {
 	d.t.Helper()
 	if d.next > maxDiskSends {
@@ -155,7 +157,9 @@ func (d *stompDisk) drain() {
 		case known && !left:
 			d.t.Errorf("message %s was delivered twice", number)
 		case !known:
-			missing++ // Offset the loop's decrement. This message was stored but never confirmed, because an earlier SEND failed.
+			// The broker stored this message but never confirmed it, because an earlier SEND failed. Only confirmed
+			// messages count, so cancel out the loop's decrement.
+			missing++
 		case m.Body != d.body(number):
 			d.t.Errorf("message %s has an altered body", number)
 		}

@@ -15,7 +15,7 @@ const (
 	UnsyncedKills   = 3                      // kills in tests that expect data loss with --sync never
 	MinCrashRun     = 30 * time.Millisecond  // shortest time under load before a kill
 	MaxCrashRun     = 500 * time.Millisecond // longest time under load before a kill
-	CrashDrainPolls = 3                      // consecutive empty receives that end the final drain
+	CrashDrainPolls = 3                      // a queue counts as drained after this many empty receives in a row
 	MaxViolations   = 20                     // violations printed per test
 
 	// LeaseSlack is how much earlier than expected the tests allow a visibility timeout to expire. The margin is needed

@@ -27,7 +27,7 @@ type MQTTSession struct {
 	ID         string
 	CleanStart bool   // discard any existing session
 	Expiry     uint32 // session expiry in seconds; 0 ends the session with the connection
-	ReceiveMax uint16 // Receive Maximum; 0 omits the property
+	ReceiveMax uint16 // limit on unacknowledged deliveries (Receive Maximum); 0 omits the property
 }
 
 // DialMQTT connects to addr and waits for a successful CONNACK. Test cleanup closes the connection.

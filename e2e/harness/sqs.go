@@ -37,7 +37,8 @@ func TryDialSQS(t *testing.T, addr string) (*SQSClient, error) {
 	return r, err
 }
 
-// NewSQSClient connects to addr with a timeout for each operation. The caller closes the connection.
+// NewSQSClient connects to addr. The timeout applies to connecting and to each later operation. The caller must close
+// the connection.
 func NewSQSClient(addr string, timeout time.Duration) (*SQSClient, error) {
 	conn, err := net.DialTimeout("tcp", addr, timeout)
 	if err != nil {
@@ -64,8 +65,10 @@ type StatusError struct {
 // Error returns the status and response body.
 func (e *StatusError) Error() string { return fmt.Sprintf("status %d: %s", e.Status, e.Body) }
 
-// Call sends a request and decodes the response into out, which may be nil. A status other than 200 returns a
-// *StatusError; after any other error the outcome is unknown.
+// Call sends a request and decodes the response into the "out" argument, which may be nil.
+//
+// It returns a *StatusError if the status is not 200. After any other error, the broker may or may not have processed
+// the request.
 func (r *SQSClient) Call(action string, in, out any) error {
 	if err := r.Write(action, in); err != nil {
 		return err

@@ -101,7 +101,7 @@ func (p *STOMPClient) Read() (STOMPFrame, error) {
 // STOMPError is an ERROR frame.
 type STOMPError struct{ Message, receipt, body string }
 
-// Error returns the frame's message header and body.
+// Error returns the "message" header and the body of the ERROR frame.
 func (e *STOMPError) Error() string { return fmt.Sprintf("ERROR %s: %s", e.Message, e.body) }
 
 // Do sends a frame and waits for its RECEIPT. MESSAGE frames that arrive first are saved in p.Buffered.

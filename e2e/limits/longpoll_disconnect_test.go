@@ -36,11 +36,12 @@ func disconnectModes() []disconnectMode {
 	}
 }
 
-// TestLongPollDisconnectRacesWithSend disconnects a long-polling client at about the time a message is sent.
+// TestLongPollDisconnectRacesWithSend disconnects a long-polling client at about the time a message is sent:
+//   - If the client disconnects first, the broker must not deliver the message to it.
+//   - If the two overlap, the broker may deliver the message before it notices the disconnect. The message must
+//     then be available again by the end of its visibility timeout.
 //
-// If the client disconnects before the send, the broker must not deliver the message to it. If the two overlap, the
-// broker may deliver the message before it notices the disconnect. The message must then be available again by the end
-// of its visibility timeout. The test logs how often each outcome occurs.
+// The test logs how often each outcome occurs.
 func TestLongPollDisconnectRacesWithSend(t *testing.T) {
 	tries := raceTries
 	if os.Getenv("LEASEMQ_SOAK") != "" {
@@ -114,7 +115,7 @@ func (v *disconnectTest) settle(body string, how disconnectMode, goneFirst bool,
 	v.t.Helper()
 	wait := 1
 	if goneFirst {
-		wait = raceVisibility - 2 // give up before a message wrongly delivered to the closed connection could reappear
+		wait = raceVisibility - 2 // stay below the visibility timeout; a redelivery would hide a wrong first delivery
 	}
 	got, err := v.client.Receive(v.queue, 1, wait)
 	if err != nil {

@@ -18,7 +18,7 @@ const (
 	wakePolls         = 1000
 	wakePollsSoak     = 10_000
 	wakePollsPerQueue = 10
-	wakeRSSBytes      = 400 << 20 // memory limit for wakePollsSoak polls
+	wakeRSSBytes      = 400 << 20 // memory limit, sized for the largest run (wakePollsSoak)
 	wakeWait          = 20        // long-poll wait time in seconds
 )
 

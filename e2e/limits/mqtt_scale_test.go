@@ -149,8 +149,9 @@ func publishRetained(t *testing.T, n *harness.Node, count int) {
 }
 
 // TestMQTTRetainedReplaySurvivesKills subscribes to a filter that matches many retained messages. It kills the broker
-// right after SUBACK, and several more times while those messages are being delivered. After each restart, the resumed
-// session must continue to receive them until none is missing.
+// right after SUBACK, and several more times while those messages are being delivered.
+//
+// After each restart, the client resumes its session. It must eventually receive every retained message.
 func TestMQTTRetainedReplaySurvivesKills(t *testing.T) {
 	const count = 3 * mqttRetained
 	args := []string{"--data", t.TempDir()}

@@ -19,9 +19,12 @@ const (
 	stormMessages = 500
 )
 
-// TestMQTTTakeoverStorm publishes while many clients connect with the same few client IDs, so that they keep
-// disconnecting each other. They also drop connections and send malformed packets. A subscriber with its own ID must
-// receive every message in order, and the sessions of the shared IDs must still work afterward.
+// TestMQTTTakeoverStorm publishes messages while many clients connect with the same few client IDs. Each new connection
+// makes the broker close the previous one with that ID. The clients also drop connections and send malformed packets.
+//
+// The test checks that:
+//   - A subscriber with a unique client ID receives every message in order.
+//   - The sessions of the shared client IDs still work afterward.
 func TestMQTTTakeoverStorm(t *testing.T) {
 	n := harness.StartNode(t, "--data", t.TempDir())
 	witness := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "witness", Expiry: 60})

@@ -77,8 +77,8 @@ func (a *abuseFixture) dial() net.Conn {
 	return conn
 }
 
-// exchange writes raw bytes and reads one response or until EOF. The broker may close the connection before
-// the write completes.
+// exchange writes raw bytes. It then reads until it has one response or the connection closes. The broker may close the
+// connection before the write completes.
 func (a *abuseFixture) exchange(wire []byte, halfClose bool) (status int, body string) {
 	a.t.Helper()
 	conn := a.dial()
@@ -151,7 +151,8 @@ func TestGarbageIsRefused(t *testing.T) {
 	a.checkHealthy()
 }
 
-// TestTruncatedRequestsAreClosed truncates a valid request at regular offsets.
+// TestTruncatedRequestsAreClosed sends only the beginning of a valid request, cut at various lengths. None of them may
+// enqueue a message.
 func TestTruncatedRequestsAreClosed(t *testing.T) {
 	a := newAbuseFixture(t)
 	whole := a.post("SendMessage", `{"QueueUrl":"`+a.queue+`","MessageBody":"cut"}`)

@@ -174,8 +174,10 @@ func TestSTOMPSurvivesMutatedFrames(t *testing.T) {
 }
 
 // TestSTOMPSlowWritersDoNotBlockOthers opens connections that stop writing partway through a CONNECT frame or a large
-// SEND frame. The broker must keep serving other clients, limit its memory use, and close the connections that never
-// finish their CONNECT.
+// SEND frame. The broker must:
+//   - keep serving other clients
+//   - limit its memory use
+//   - close the connections that never finish their CONNECT
 func TestSTOMPSlowWritersDoNotBlockOthers(t *testing.T) {
 	t.Parallel()
 	a := newSTOMPAbuseFixture(t)

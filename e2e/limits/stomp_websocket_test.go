@@ -57,8 +57,8 @@ func upgradeRaw(t *testing.T, addr string) net.Conn {
 	return conn
 }
 
-// TestSTOMPOverOddWebSocketFrames sends one-byte fragments interleaved with pings, and invalid WebSocket
-// frames.
+// TestSTOMPOverOddWebSocketFrames splits a STOMP session into one-byte WebSocket fragments, with pings between them. It
+// also sends invalid WebSocket frames.
 func TestSTOMPOverOddWebSocketFrames(t *testing.T) {
 	n := harness.StartNode(t, "--memory")
 	session := "CONNECT\naccept-version:1.2\nhost:x\n\n\x00SEND\ndestination:/queue/q\nreceipt:r\n\nhi\x00DISCONNECT\nreceipt:end\n\n\x00"

@@ -329,7 +329,8 @@ func importRuleFor(folder string) (importRule, bool) {
 	for _, r := range importRules() {
 		base, below := r.folder, folder
 		if strings.HasSuffix(base, "/*") {
-			// A rule for "base/*" applies to each subfolder of base, and also lets base/x import anything under base/x.
+			// A rule such as "a/*" applies to each subfolder of "a". It also lets each subfolder import its own
+			// packages: "a/x" may import "a/x/y".
 			base = strings.TrimSuffix(base, "/*")
 			rest, ok := strings.CutPrefix(below, base+"/")
 			if !ok {
@@ -462,7 +463,7 @@ func (in *inspector) checkComment(p, name string, doc *ast.CommentGroup) {
 	}
 }
 
-// checkVariables permits only sentinel errors and blank interface assertions at package level.
+// checkVariables reports package-level variables, except for sentinel errors and assertions like "var _ I = T{}".
 func (in *inspector) checkVariables(p string, spec *ast.ValueSpec) {
 	for i, name := range spec.Names {
 		if name.Name == "_" {

@@ -96,7 +96,8 @@ func (s *spec) protocolVersion() {
 	}
 }
 
-// refusedConnects checks that each CONNECT is rejected. Before MQTT 5, the broker must not send a CONNACK.
+// refusedConnects checks that each CONNECT is rejected. In MQTT 3.1.1, the broker must close the connection without a
+// CONNACK.
 func (s *spec) refusedConnects(packets ...string) {
 	s.Helper()
 	for _, p := range packets {
@@ -234,8 +235,8 @@ func (s *spec) responseInformation() {
 	}
 }
 
-// problemInformation triggers errors with Request Problem Information off and checks that the responses have
-// no reason strings.
+// problemInformation connects with the property Request Problem Information set to 0, and then causes errors. The
+// broker's responses must have no reason strings.
 func (s *spec) problemInformation() {
 	c := s.connect(specConnect{props: []string{mqByte(mqRequestProblem, 0)}})
 	bare := func(p mqPacket, at int) {
@@ -422,9 +423,10 @@ func (s *spec) nothingAfterRefusal() {
 	s.subscriber(s.topic("x"), 0).expectSilence()
 }
 
-// connackIsFirst checks that CONNACK is the first packet, even if messages are ready to be sent. The client resumes a
-// session that has a queued message. Without waiting for CONNACK, it also subscribes to a topic with a retained
-// message.
+// connackIsFirst checks that CONNACK is the first packet, even if messages are ready to be sent. The client makes two
+// messages ready:
+//   - It resumes a session that has a queued message.
+//   - Without waiting for CONNACK, it subscribes to a topic that has a retained message.
 func (s *spec) connackIsFirst() {
 	id := s.id("same")
 	c := s.connect(specConnect{id: id, persistent: true})

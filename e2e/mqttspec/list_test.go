@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// statementList is the path of the page that lists the normative statements.
+// statementList is the path of the page that lists the numbered requirements of the MQTT specifications.
 const statementList = "../../docs/mqtt-conformance.md"
 
 // specStatements returns the numbers of all requirements in the MQTT 5 and MQTT 3.1.1 specifications, as ranges. For
@@ -101,7 +101,7 @@ func TestMQTTStatementsAreListed(t *testing.T) {
 	}
 }
 
-// statements returns the statement numbers in one column of the Markdown tables in text.
+// statements returns the MQTT requirement numbers, such as 3.1.0-1, in one column of the given Markdown tables.
 func statements(t *testing.T, name, text string, column int) []string {
 	t.Helper()
 	seen := map[string]bool{}

@@ -295,7 +295,7 @@ func (s *spec) authWithoutMethod() {
 	s.refused([]string{"\xf0\x00", mqRaw(mqAUTH<<4, "\x19", s.block(mqText(mqAuthMethod, "x"))), mqRaw(mqAUTH<<4, "\x18", s.block())}, mqMalformed, mqProtocolError, mqBadAuthMethod, mqNotAuthorized)
 }
 
-// brokenPackets sends packets whose fields do not match the remaining length.
+// brokenPackets sends packets whose contents do not match the Remaining Length in their header.
 func (s *spec) brokenPackets() {
 	s.refused([]string{
 		"\x30\x00",              // empty PUBLISH

@@ -194,8 +194,8 @@ func (s *spec) aliasesOfClient() {
 	}
 }
 
-// overlap checks that four overlapping subscriptions produce one message with all subscription identifiers.
-// Other brokers may send one copy per subscription.
+// overlap publishes a message that matches four subscriptions of one client. The client must receive one copy, which
+// carries all the subscription identifiers. Other brokers may send one copy per subscription.
 func (s *spec) overlap() {
 	c := s.connect(specConnect{})
 	c.subscribe(s.topic("x"), 0, pick(s, mqSubID(1), ""))
@@ -248,8 +248,9 @@ func (s *spec) receiveMaximumOfClient() {
 	c.expectSilence()
 }
 
-// quotaIsRestored checks that a message that the client rejects stops counting toward the client's Receive Maximum. It
-// also checks that after a reconnect, the broker applies the Receive Maximum of the new connection.
+// quotaIsRestored tests Receive Maximum, a client's limit on unacknowledged deliveries:
+//   - A message stops counting toward the limit when the client rejects it.
+//   - After a reconnect, the broker applies the limit of the new connection.
 func (s *spec) quotaIsRestored() {
 	id := s.id("same")
 	c := s.connect(specConnect{id: id, persistent: true, props: []string{mqShort(mqReceiveMax, 2)}})
@@ -354,7 +355,7 @@ func (s *spec) retainedIsRemoved() {
 		s.Errorf("got message %+v, want an empty payload without RETAIN", m)
 	}
 	s.subscriber(s.topic("x"), 1).expectSilence()
-	s.put(mqMessage{topic: s.topic("x"), qos: 1, retain: true}) // an empty payload deletes the retained message; there is none now
+	s.put(mqMessage{topic: s.topic("x"), qos: 1, retain: true}) // deleting the retained message (empty payload) must be harmless if there is none
 	s.subscriber(s.topic("x"), 1).expectSilence()
 }
 

@@ -142,8 +142,10 @@ func (s *spec) pubrelIsSentAgain() {
 	s.reconnect("same").expectSilence()
 }
 
-// sentDoesNotExpire lets two QoS 2 messages expire after the broker has sent them. Their acknowledgement handshakes
-// must still complete. After a reconnect, the broker may send PUBREL for a message that it no longer stores.
+// sentDoesNotExpire checks that expiry does not interrupt a QoS 2 delivery. Two messages reach their expiry time after
+// the broker has sent them, and their acknowledgement handshakes must still complete.
+//
+// After a reconnect, the broker may send PUBREL for a message that it no longer stores.
 func (s *spec) sentDoesNotExpire() {
 	c := s.persistent("same")
 	for _, payload := range []string{"a", "b"} {

@@ -39,8 +39,8 @@ func specCases() []specCase {
 		specRetained(), specSubscribes(), specQoS(), specShared(), specTopics(), specTransport())
 }
 
-// TestMQTTConformance runs every case against one broker in both protocol versions. Subtests are named after
-// the statements they cover.
+// TestMQTTConformance runs every case against one broker, in MQTT 3.1.1 and MQTT 5. Each subtest is named after the
+// numbered requirements that it covers in the MQTT specification.
 func TestMQTTConformance(t *testing.T) {
 	server := newSpecServer(t)
 	for _, version := range []struct {
@@ -131,7 +131,7 @@ type specClient struct {
 	last     uint16     // most recent packet identifier
 	max      int        // maximum accepted packet size in bytes; 0 means unlimited
 	id       string
-	present  bool    // Session Present of the CONNACK
+	present  bool    // the Session Present flag of the CONNACK
 	props    mqProps // CONNACK properties
 }
 

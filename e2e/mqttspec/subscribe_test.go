@@ -331,8 +331,8 @@ func (s *spec) sharedCompletes() {
 	all[1-i].expectSilence()
 }
 
-// sharedIsNotMoved ends a member's session during a QoS 2 delivery. The message must not go to another member
-// of the shared subscription.
+// sharedIsNotMoved connects two clients to a shared subscription. While one is receiving a QoS 2 message, the test ends
+// that client's session. The broker must not send the message to the other client.
 func (s *spec) sharedIsNotMoved() {
 	all := s.members(2, specConnect{persistent: true}, 2)
 	s.put(mqMessage{topic: s.topic("x"), payload: "a", qos: 2})

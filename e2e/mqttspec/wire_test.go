@@ -140,7 +140,7 @@ func mqVar(n int) string {
 	return string(append(b, byte(n)))
 }
 
-// mqRaw encodes a packet from its first byte and body, inserting the remaining length.
+// mqRaw encodes a packet from its first byte and its body. It inserts MQTT's Remaining Length field between them.
 func mqRaw(head byte, parts ...string) string {
 	body := strings.Join(parts, "")
 	return string([]byte{head}) + mqVar(len(body)) + body
@@ -201,7 +201,7 @@ type specConnect struct {
 	id         string // generated if empty
 	noID       bool
 	persistent bool // resume or create a persistent session
-	fresh      bool // MQTT 5: start a new persistent session with Clean Start
+	fresh      bool // MQTT 5: discard any existing session (Clean Start) and create a persistent one
 	keepAlive  uint16
 	will       *mqMessage
 	delay      uint32 // will delay in seconds

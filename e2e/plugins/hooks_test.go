@@ -119,7 +119,7 @@ func viaSTOMP(destination string) publisher {
 func viaSTOMPTransaction(t *testing.T, n *broker.Node, body string) error {
 	c := harness.DialSTOMP(t, n.Addr("stomp"))
 	c.Must(t, "BEGIN", "", "transaction", "tx")
-	if body != validOrder { // add a valid message, which must be rolled back when the invalid one fails the transaction
+	if body != validOrder { // send a valid message first; the failed transaction must discard it too
 		c.Must(t, "SEND", validOrder, "destination", "/topic/orders", "transaction", "tx")
 	}
 	c.Must(t, "SEND", body, "destination", "/queue/orders", "transaction", "tx")
@@ -281,8 +281,10 @@ func TestWillsAreInterceptedAsTheirClient(t *testing.T) {
 	n := startNode(t)
 	watcher := harness.DialMQTT(t, n.Addr("mqtt"), harness.MQTTSession{ID: "watcher"})
 	watcher.Subscribe(t, "#", 1)
-	// All connections use the same client ID, so each one disconnects its predecessor and triggers that connection's
-	// will message. The interceptors must block the first two wills and modify the third.
+	// All connections use the same client ID. Each new one makes the broker close the previous connection and publish
+	// its MQTT will message.
+	//
+	// The interceptors must block the first two will messages and modify the third.
 	for _, will := range [][2]string{{"orders", "{}"}, {"orders", "panic"}, {"state", "stamp"}, {"state", "last"}} {
 		dialMQTT311(t, n, paho.NewClientOptions().SetClientID("device").SetWill(will[0], will[1], 1, false))
 	}

@@ -36,8 +36,8 @@ async function api(path, request) {
   return response.json();
 }
 
-// accessible checks for serious accessibility violations and horizontal overflow, in dark mode at phone width
-// and light mode at desktop width.
+// accessible checks the page for serious accessibility violations and horizontal overflow. It checks twice: in dark
+// mode at phone width, and in light mode at desktop width.
 async function accessible(what) {
   for (const [colorScheme, width] of [["dark", 390], ["light", 1280]]) {
     await page.emulateMedia({ colorScheme });

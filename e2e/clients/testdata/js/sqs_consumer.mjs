@@ -1,5 +1,7 @@
-// Checks that an unmodified sqs-consumer receives every message, retries those whose handler fails, deletes
-// the rest and stops. It requires queue URLs of the form http://host:port/000000000000/name.
+// Runs the unmodified sqs-consumer library against the broker. The library must receive every message, retry those
+// whose handler fails, and delete the others. It must then stop.
+//
+// Queue URLs must have the form http://host:port/000000000000/name.
 import assert from "node:assert/strict";
 import { CreateQueueCommand, GetQueueAttributesCommand, SendMessageBatchCommand, SQSClient } from "@aws-sdk/client-sqs";
 import { Consumer } from "sqs-consumer";
@@ -51,7 +53,8 @@ async function run(queueName, attributes, group) {
   const want = Array.from({ length: count }, (_, i) => String(i));
   assert.deepEqual(group ? handled : [...handled].sort((a, b) => a - b), want);
   assert.equal(refused.size, group ? 0 : count / 10);
-  // "stopped" fires when polling ends; the last batch delete may still be in flight.
+  // The consumer emits "stopped" as soon as it stops polling. Its last delete request may not have finished, so wait for
+  // the queue to empty.
   for (let tries = 0; ; tries++) {
     const { Attributes } = await sqs.send(new GetQueueAttributesCommand({ QueueUrl: queueUrl, AttributeNames: ["All"] }));
     if (Attributes.ApproximateNumberOfMessages === "0" && Attributes.ApproximateNumberOfMessagesNotVisible === "0") {

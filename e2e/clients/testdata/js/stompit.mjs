@@ -33,7 +33,8 @@ class Session {
     return this.receipt((r) => this.client.send({ destination, "content-length": Buffer.byteLength(body), ...headers }, r).end(body));
   }
 
-  // stompit offers no receipt for SUBSCRIBE, so this relies on frames being processed in order.
+  // subscribe returns without a confirmation, because stompit cannot request a RECEIPT for SUBSCRIBE. That is safe
+  // because the broker processes a connection's frames in order.
   subscribe(destination, ack, headers = {}) {
     this.client.subscribe({ destination, ack, ...headers }, (err, message) => {
       if (err) return;

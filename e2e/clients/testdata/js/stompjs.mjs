@@ -11,7 +11,7 @@ import WebSocket from "ws";
 globalThis.WebSocket = WebSocket;
 const binary = process.argv[2] === "binary";
 
-// within rejects if promise does not settle in 10 seconds.
+// within waits for the given promise, and fails if that takes more than 10 seconds.
 function within(promise, what) {
   const late = new Promise((_, reject) => setTimeout(reject, 10_000, new Error(`timed out waiting for ${what}`)).unref());
   return Promise.race([promise, late]);
@@ -44,7 +44,7 @@ class Session {
     return this;
   }
 
-  // receipt calls send with a receipt header and waits for the matching RECEIPT.
+  // receipt passes a unique "receipt" header to the send callback, then waits for the matching RECEIPT frame.
   async receipt(send) {
     const receipt = randomUUID();
     const told = new Promise((resolve) => this.client.watchForReceipt(receipt, resolve));

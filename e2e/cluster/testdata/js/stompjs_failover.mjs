@@ -56,8 +56,8 @@ function produce(urls, queue, progress) {
   });
 }
 
-// consume acknowledges messages, requesting receipts, until all have arrived. An ACK's outcome is unknown if
-// the connection drops before its RECEIPT.
+// consume receives messages until all have arrived. It acknowledges each one and requests a RECEIPT for the ACK. If the
+// connection drops before the RECEIPT arrives, the broker may or may not have deleted the message.
 async function consume(urls, queue) {
   const settled = new Set(); // ids of messages whose ACK has a RECEIPT
   const bodies = new Set();
