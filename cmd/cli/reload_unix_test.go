@@ -67,8 +67,7 @@ func TestSIGHUPReloadsConfiguration(t *testing.T) {
 	if got := next("configuration"); !strings.Contains(got, "need a restart") || !strings.Contains(got, "keys=sqs.region") {
 		t.Errorf("after changing sqs.region, the node logged %s; want a restart warning for that key", got)
 	}
-	// When a setting is removed from the file, a reload must reset it to its default, not to the value it had at
-	// startup.
+	// A reload must reset a removed setting to its default, not to the value that it had at startup.
 	if err := os.WriteFile(file, []byte("sqs: { access_keys: [{id: a, secret: y}] }\nadmin: { listen: ':0' }"), 0o600); err != nil {
 		t.Fatal(err)
 	}
