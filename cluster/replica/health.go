@@ -129,7 +129,8 @@ func (st *Status) assess() {
 		cutOff[n.Node] = n.KeepsLog && (!n.Reachable || n.Relay == relayFailing)
 		switch role := peers.Role(n.Role); {
 		case !n.Reachable && n.faulty:
-			st.Problems = append(st.Problems, n.Node+" is running but does not respond: "+n.Warning)
+			// The warning arrived by gossip, and the node may have crashed since then.
+			st.Problems = append(st.Problems, n.Node+" cannot be reached; its last report was: "+n.Warning)
 		case !n.Reachable:
 			st.Problems = append(st.Problems, n.Node+" cannot be reached")
 		case role == peers.RoleStarting:

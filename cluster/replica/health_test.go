@@ -18,7 +18,7 @@ func TestFailuresToleratedAndProblems(t *testing.T) {
 		"witness down":     {func(st *Status) { st.Nodes[2].Reachable = false }, 0, "c cannot be reached"},
 		"witness waiting": {func(st *Status) {
 			st.Nodes[2].Reachable, st.Nodes[2].faulty, st.Nodes[2].Warning = false, true, "reason"
-		}, 0, "c is running but does not respond: reason"},
+		}, 0, "c cannot be reached; its last report was: reason"},
 		"witness without a log":   {func(st *Status) { st.Log.Replicas[2].State = "offline" }, 0, "the log replica on c is offline"},
 		"no log leader":           {func(st *Status) { st.Log.Replicas = nil }, 0, "this node cannot reach a log leader that has a quorum"},
 		"only standby diverged":   {diverge, 0, "b is not replicating: diverged"},
