@@ -190,7 +190,19 @@ func TestSalvageCopiesAllReadableMessages(t *testing.T) {
 
 func TestDamagedStandaloneBrokerNamesTheRemedy(t *testing.T) {
 	t.Parallel()
-	dir, _ := buildMixedStore(t)
+	// With one large queue, the middle of the table holds only messages, which the broker does not read at startup.
+	dir := t.TempDir()
+	n := run(t, broker.Data(dir))
+	_, _, err := n.Client().Declare(t.Context(), "orders", core.DefaultQueueConfig(core.KindStandard))
+	noError(t, err)
+	messages := make([]core.Message, 500)
+	for i := range messages {
+		messages[i].Body = bytes.Repeat([]byte(core.NewMessageID().String()), 30)
+	}
+	_, err = n.Client().Publish(t.Context(), "orders", messages, nil)
+	noError(t, errors.Join(err, n.Close()))
+	noError(t, run(t, broker.Data(dir)).Close()) // a restart flushes the WAL to a table
+
 	damageFirst(t, filepath.Join(dir, "*.sst"), "flip", 50)
 	url := "http://" + run(t, broker.Data(dir)).Addr("admin")
 	res, err := http.Post(url+"/api/v1/backups", "application/json", strings.NewReader(`{"name":"x"}`))
