@@ -56,7 +56,7 @@ func comparePositions(a, b change.LogPosition) int {
 // Reseed makes the store's state the starting point of a new log generation. It returns the store's new position:
 //   - The log sequence number restarts at 0, so the new log must be empty.
 //   - The epoch is kept. It is part of every message's Seq, which must not repeat.
-//   - The hash is unique, and the new log's first record will refer to it.
+//   - The hash is derived from the old position and the new generation. The new log's first record will refer to it.
 //
 // The hash keeps a node with different data from following the new log. Such a node must restore a snapshot of this
 // store.

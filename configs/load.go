@@ -144,7 +144,9 @@ func (b *builder) set(key, value, origin string) {
 		d := decoder{builder: b, source: origin, redact: f.secret}
 		if n := d.parse(value); n != nil {
 			d.setting(f, n)
-		} else if f.Section != "" { // an empty value clears a plugin's key, but leaves queues and bindings alone
+		} else if f.Section != "" {
+			// The value is empty, which clears a plugin's setting. For the node's own settings, such as
+			// "queues", an empty value is ignored.
 			f.in(&b.out.Config).SetZero()
 			b.out.SetOrigin(key, origin)
 		}

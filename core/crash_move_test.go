@@ -96,7 +96,7 @@ func (w *crashDriver) checkMovesEnd() {
 
 // sourceMoves describes what one Change does to the tasks that move messages out of one queue.
 type sourceMoves struct {
-	tasks map[string]core.MoveTask // state after the Change, by record name
+	tasks map[string]core.MoveTask // each task after the Change, by its key in the store
 	moved int64                    // messages that the Change moves
 }
 

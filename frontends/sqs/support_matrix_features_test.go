@@ -206,8 +206,8 @@ func docProtocols() []docRow {
 		{"JSON and Query on the same port and connection", "yes", unknown, "", []string{"TestProtocolsShareAConnection"}},
 		{"unnumbered AttributeName (boto2)", "yes", unknown, "", []string{"feature/unnumbered AttributeName"}},
 		{"DefaultVisibilityTimeout (kombu)", unknown, unknown, "yes", []string{"feature/DefaultVisibilityTimeout"}},
-		{"pipelined requests", unknown, unknown, "a response does not wait for a long poll behind it", []string{"TestPipelinedResponseDoesNotWaitForLongPoll"}},
-		{"malformed or non-SQS requests", unknown, unknown, "an error in the request's protocol, XML if unknown", []string{"error/http/*"}},
+		{"pipelined requests", unknown, unknown, "a response does not wait for a later long poll on the same connection", []string{"TestPipelinedResponseDoesNotWaitForLongPoll"}},
+		{"malformed or non-SQS requests", unknown, unknown, "an error response in the same format as the request, or in XML if that is unknown", []string{"error/http/*"}},
 	}
 }
 
