@@ -43,8 +43,8 @@ func openNode(b *testing.B, o storage.Options) (client *core.Client, stop func()
 	}
 }
 
-// BenchmarkCycle is send + receive + delete in a closed loop: 32 producers and
-// 32 consumers on 8 queues, 200-byte bodies. One operation is one message.
+// BenchmarkCycle measures sending, receiving and deleting 200-byte messages, with 32 producers and 32 consumers on 8
+// queues. Each client waits for a response before its next request. One benchmark operation is one message.
 func BenchmarkCycle(b *testing.B) {
 	for _, batch := range []int{1, 10} {
 		for _, memory := range []bool{false, true} {

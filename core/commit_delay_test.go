@@ -31,8 +31,8 @@ func (c *latencyCommitter) Submit(ch *change.Change, done func(change.Pos, error
 	c.Committer.Submit(ch, done)
 }
 
-// CommitDelay lets busy clients share a commit. Here, each client sends again soon after every acknowledgement. A
-// client that is alone must not be delayed.
+// CommitDelay postpones a commit briefly so that more sends can join it. Here, many clients each send again soon after
+// every acknowledgement, so they must share commits. With only one client, commits must not be postponed.
 func TestBusyClientsShareCommits(t *testing.T) {
 	const (
 		clients, rounds = 50, 20

@@ -216,7 +216,8 @@ func (b *history) checkShared(c *change.Change) error {
 			b.shared++
 		}
 		if sh.shared != want || len(sh.bodies) > 1 {
-			return fmt.Errorf("wrong body sharing for message %v (%d bytes): stored in %d queues, of which %d share %d bodies", id, sh.bytes, sh.queues, sh.shared, len(sh.bodies))
+			return fmt.Errorf("message %v (%d bytes) has %d copies, of which %d refer to %d shared bodies; want %d copies to share one body",
+				id, sh.bytes, sh.queues, sh.shared, len(sh.bodies), want)
 		}
 	}
 	for at, n := range puts {
@@ -227,8 +228,8 @@ func (b *history) checkShared(c *change.Change) error {
 	return nil
 }
 
-// readSegments reads the reference count of every body segment in db. It also reads each shared body that the "known"
-// ledger expects to exist.
+// readSegments reads the reference count of every body segment in db. It also reads the message bodies in those
+// segments, using the "known" ledger as the list of bodies to look up.
 func readSegments(db *storage.DB, known *ledger) (map[core.QID]*ledgerSegment, error) {
 	found := map[core.QID]*ledgerSegment{}
 	var bad error

@@ -231,10 +231,11 @@ func (w *crashDriver) open(base *ledger, pos change.Pos, later []*change.Change)
 	return nil
 }
 
-// recovered determines how many of the unacknowledged Changes in "later" survived a crash.
+// recovered works out which Changes survived a crash. The "base" argument is the state known to be durable, and "later"
+// lists the unacknowledged Changes submitted after it.
 //
-// The first n survived. The "idle" result counts the Changes right after those that modify no stored data. The test
-// cannot tell whether they survived.
+// The Changes in later[:n] survived. Those in later[n:n+idle] modify no stored data, so the test cannot tell whether
+// they survived.
 func (w *crashDriver) recovered(base *ledger, later []*change.Change, boot core.Boot) (found *ledger, n, idle int) {
 	var first error
 	for ; ; n++ {

@@ -27,8 +27,8 @@ const faultsVariable = "CORE_TEST_FAULTS"
 // hangTimeout is how long an operation may take before it counts as hung.
 const hangTimeout = 30 * time.Second
 
-// faultCase selects the file operations that a test makes fail. In each run, the nth matching operation and all later
-// ones fail.
+// faultCase selects a kind of file operation that should fail. The test runs each case repeatedly with an increasing
+// number n. In each run, the nth matching operation and all later ones fail.
 type faultCase struct {
 	name     string
 	match    func(op errorfs.Op) bool

@@ -43,7 +43,10 @@ type sentMessage struct {
 	minReceives uint32       // highest receive count seen since the message arrived in its current queue
 	leases      []*heldLease // deliveries, oldest first
 	superseded  bool         // the message may have been redelivered without the driver seeing it
-	sessionRun  int          // run of the node in which a session got the message from its current queue, or 0
+
+	// sessionRun tells when a session last received the message from its current queue: 1 before the first restart,
+	// 2 after it, and so on. It is 0 if no session has received the message there.
+	sessionRun int
 }
 
 // heldLease is the driver's record of one delivery.
@@ -117,8 +120,8 @@ func (b *history) mayEnd(queue string) {
 	b.endRequested[queue] = true
 }
 
-// justify checks that the Change stores only messages that were sent, and has a valid reason for each
-// deletion.
+// justify checks c against the operations that the test requested. Every message that c stores must have been sent, and
+// every deletion must have a valid reason.
 func (b *history) justify(c *change.Change, before *ledger) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -393,7 +393,8 @@ func (s *ledgerQueue) leaving(r core.Ref, now int64) bool {
 		p.DeadLetterQueue != "" && p.MaxReceives > 0 && int(s.states[r].Failures) >= p.MaxReceives
 }
 
-// delivered returns the messages of FIFO queues for which c records a new timed lease. Call it before applying c.
+// delivered returns the FIFO messages that c marks as delivered with a visibility timeout. It omits deliveries to
+// sessions. Call it before applying c.
 func (l *ledger) delivered(c *change.Change) map[core.Ref]bool {
 	delivered := map[core.Ref]bool{}
 	for i := range c.Edits {

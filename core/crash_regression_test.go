@@ -89,11 +89,12 @@ func TestRedeliveredFlagSurvivesCleanRestart(t *testing.T) {
 	})
 }
 
-// Before a queue delivers a message to a session, it stores a higher sequence number, called the watermark. After a
-// crash, all messages below the watermark are flagged as redelivered.
+// Each queue stores a watermark: a sequence number above that of every message it has delivered to a session. After a
+// crash, messages below the watermark are flagged as redelivered. The watermark must therefore be durable before a
+// delivery.
 //
-// Here, one receive has raised the watermark, but that write has not committed yet. A second receive takes a message
-// that is also below the new watermark. It must wait for the same commit.
+// Here, one receive has raised the watermark, but that write has not committed yet. A second receive relies on the same
+// new watermark, so it must also wait for the commit.
 func TestSessionsWaitForPendingWatermark(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		publish(t, n, text("a"), text("b"))

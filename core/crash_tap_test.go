@@ -253,7 +253,8 @@ func (p *latency) rangeDeletes() {
 	p.flushes = append(p.flushes, time.Now().Add(flushDelay))
 }
 
-// flushing reports whether Pebble may be running, or about to start, the memtable flush that follows a range deletion.
+// flushing reports whether a Pebble flush may be running or about to start. It estimates that from the times in
+// p.flushes.
 func (p *latency) flushing() bool {
 	for len(p.flushes) > 0 {
 		early := time.Until(p.flushes[0])

@@ -445,10 +445,10 @@ func (b *history) checkFanOuts(c *change.Change, before *ledger, n int, term uin
 	return nil
 }
 
-// retainedCleared records that Change number n deleted the topic's retained message.
+// retainedCleared records that the nth Change deleted the topic's retained message.
 //
-// A client requests this by publishing an empty retained message. The Change does not say which publish caused it, so
-// all such publishes that are pending for the topic count as part of this Change.
+// A client deletes a retained message by publishing an empty one. Several such publishes may be pending, and the Change
+// does not say which one caused it. All of them are therefore attributed to this Change.
 func (b *history) retainedCleared(topic string, n int, term uint32) {
 	for _, p := range b.publishes {
 		if p.topic == topic && p.retain && len(p.msg.Body) == 0 && p.change == 0 {

@@ -47,7 +47,7 @@ func TestIdleQueuesAreEvicted(t *testing.T) {
 	receive("q0", watch, 0)
 	core.Trim(n.engine)
 	if got := core.Loaded(n.engine); got != 2 {
-		t.Errorf("%d queues are in memory, want the one that is watched and the one with a message in flight", got)
+		t.Errorf("%d queues are in memory, want 2: q0 has a waiting receive and q1 has a message in flight", got)
 	}
 	publish(20)
 	<-called

@@ -16,9 +16,9 @@ func (r *modelRun) received(q *mQueue, o *core.ReceiveOptions, owner *mOwner, go
 	}
 	sel := selectorOf(o)
 	due := r.deliverable(q, sel, now)
-	// Decide whether the receive had to return a full batch. It is allowed to stop early if:
-	//   - it needs to read more from storage, as it does for delayed messages, or
-	//   - it starts with redeliveries, because those messages may have expired.
+	// Decide whether the test can expect a full batch. A receive may return fewer messages than are ready if:
+	//   - it would have to read more from storage, as it does for delayed messages, or
+	//   - its first messages are redeliveries, which may turn out to have expired.
 	whole := alone && sel == nil && !q.cold && !r.p.paged && !slices.ContainsFunc(q.msgs, func(m *mMessage) bool {
 		return m.mayBeReady(now) && (m.due != 0 || m.received)
 	})
@@ -113,8 +113,11 @@ func (r *modelRun) checkOrder(q *mQueue, sel *mSelector, m *mMessage, delivered 
 		if n.lane() != m.lane() {
 			continue
 		}
-		// In most lanes, a redelivered message keeps its original place among the new ones. The exception is a receive
-		// of delayed messages without a selector: there, all redeliveries come first, by sequence number.
+		// The "mixed" flag is true if a redelivered message keeps its original position among the new messages of its
+		// lane. That is the usual rule.
+		//
+		// The rule differs for delayed messages when the receive has no selector. All redeliveries then come first, in
+		// order of sequence number.
 		mixed := sel != nil || m.due == 0
 		starves := q.starved(n.lane(), delivered, now) || sel != nil && n.state.Receives > 3
 		switch {
@@ -143,8 +146,11 @@ func (r *modelRun) checkOrder(q *mQueue, sel *mSelector, m *mMessage, delivered 
 	}
 }
 
-// starved reports whether the lane's next message to redeliver has already been received more than three times. A
-// standard queue then alternates between that message and new ones, so that it cannot block them forever.
+// starved reports whether the next message that the lane will redeliver has already been received more than three
+// times.
+//
+// Redeliveries normally go first, so a message that keeps failing could block new messages forever. A standard queue
+// therefore alternates between such a message and new ones.
 func (q *mQueue) starved(lane string, delivered []*mMessage, now int64) bool {
 	if q.cfg().Kind != core.KindStandard {
 		return false
@@ -178,8 +184,8 @@ func (r *modelRun) checkRank(q *mQueue, sel *mSelector, m *mMessage, ready, deli
 			continue
 		}
 		if n.picked && n.due == 0 || sel != nil && n.state.Receives > 3 {
-			// Message n may have to wait for new messages in its own lane. Delayed messages that are due go before
-			// those, so they can overtake n too.
+			// When selectors are involved, the redelivery of n may have to wait behind new messages in its lane.
+			// Delayed messages that are due go before new messages, so they are allowed to overtake n as well.
 			continue
 		}
 		if n.received && !(m.received && m.state.Receives > 3) && q.starved(n.lane(), delivered, now) {
@@ -224,8 +230,8 @@ func (r *modelRun) movable(to *mQueue, s *core.Stored) *mMessage {
 		func(m *mMessage) bool { hop := r.dlqOf(m.q); return hop != nil && hop.name == s.DeadLetter.Source },
 		func(*mMessage) bool { return true },
 	}
-	// If the model knows when m was first dead-lettered, FirstAt must equal that time. Otherwise the dead-lettering
-	// must have happened since the last verification.
+	// FirstAt is the time at which a message was first dead-lettered. If the model knows that time, the stored message
+	// must have the same one. Otherwise, accept any time since the last call to r.verify.
 	known := func(m *mMessage) bool {
 		return m.dead.FirstAt == s.DeadLetter.FirstAt || m.dead.FirstAt == 0 && s.DeadLetter.FirstAt >= r.verifiedAt
 	}

@@ -95,8 +95,10 @@ func (r *modelRun) opSettle(t *rapid.T) {
 	}
 }
 
-// newest reports whether the receipt is from the latest delivery. The receipt's receive count can exceed the
-// message's if the delivery record was lost.
+// newest reports whether the receipt is from the latest delivery of m.
+//
+// A restart can lose the stored record of a delivery. The receipt then has a higher receive count than the message, and
+// also counts as the latest.
 func (m *mMessage) newest(receipt core.Receipt) bool {
 	return receipt.Receives > m.state.Receives || receipt.Receives == m.state.Receives && receipt.Nonce == m.state.Nonce
 }

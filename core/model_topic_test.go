@@ -128,8 +128,10 @@ func (r *modelRun) opPublish(t *rapid.T) {
 	}
 }
 
-// copies predicts which messages of a topic publish q will store, and returns their indexes. It also updates count[i],
-// the expected result for message i, according to whether q accepts the message or is full.
+// copies predicts which messages in p will be stored in queue q, and returns their indexes.
+//
+// It also updates count[i], the expected result of publishing message i. It increments Matched if q accepts the
+// message, or Full if q has no room for it.
 func (r *modelRun) copies(q *mQueue, p *core.TopicPublish, count []core.TopicResult) (stored []int) {
 	seen := make(map[string]bool)
 	for i := range p.Messages {

@@ -79,8 +79,8 @@ func (r *modelRun) missing(m *mMessage, now int64) {
 	r.remove(m)
 }
 
-// mayBeDroppedFrom reports whether the dead-letter queue may already have dropped a message that moved there
-// after the last verification.
+// mayBeDroppedFrom reports whether dead-letter queue d may have dropped m before the test could see it there. Since the
+// last call to r.verify, m could have arrived in d and then expired or been dropped to make room.
 func (r *modelRun) mayBeDroppedFrom(d *mQueue, m *mMessage, now int64) bool {
 	keep := d.cfg().Retention.Milliseconds()
 	return d.cfg().Overflow == core.OverflowDropOldest || m.expires != 0 && m.expires <= now || keep > 0 && (m.sentAt+keep <= now && !d.fifo() || r.verifiedAt+keep <= now)
@@ -163,8 +163,8 @@ func (r *modelRun) checkStats() {
 	}
 }
 
-// recount counts the data in storage and checks that both the stored counters and the model agree with the result. It
-// then runs core.Audit.
+// recount counts the data in storage and compares the totals with the stored counters and with the model. It then calls
+// core.Audit to check the engine's in-memory state.
 func (r *modelRun) recount() {
 	r.verify()
 	time.Sleep(150 * time.Millisecond) // leases held by sessions are stored after a short delay; wait for that

@@ -5,8 +5,9 @@ import (
 	"time"
 )
 
-// ageTracker counts recently sent messages in time buckets called spans. The number of spans must stay bounded, and the
-// count may be off by at most the messages of one span.
+// ageTracker estimates how many messages are still delayed. It groups them by send time into buckets called spans.
+//
+// The number of spans must stay bounded. The estimate may be too high, but only by the messages of one span.
 func TestAgeTrackerIsBounded(t *testing.T) {
 	const every, messages = 3, 400_000 // one message every 3 ms, for longer than the delay
 	delay := (15 * time.Minute).Milliseconds()

@@ -17,7 +17,8 @@ func retain(t *testing.T, n *node, topics ...string) {
 	}
 }
 
-// RetainedAfter seeks directly to the requested topic, so listing retained messages page by page reads each only once.
+// RetainedAfter jumps directly to the requested topic instead of scanning from the start. Listing all retained messages
+// page by page must therefore read each message only once.
 func TestRetainedPagingSkipsEarlierTopics(t *testing.T) {
 	n, s := openCounted(t)
 	for i := range 1000 {

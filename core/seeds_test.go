@@ -15,8 +15,8 @@ type runBudget struct {
 	time time.Duration // how long to run; if 0, the number of runs is the limit
 }
 
-// runBudgetOf returns n runs if LEASEMQ_SOAK=1, and a small fraction of n otherwise. LEASEMQ_SEEDS overrides
-// both with a number of runs or a duration, such as 1000 or 5m.
+// runBudgetOf decides how many times a randomized test runs: n times if LEASEMQ_SOAK=1, and a small fraction of n
+// otherwise. To override that, set LEASEMQ_SEEDS to a number of runs or a duration, such as 1000 or 5m.
 func runBudgetOf(t *testing.T, n int) runBudget {
 	t.Helper()
 	s := os.Getenv("LEASEMQ_SEEDS")

@@ -265,7 +265,8 @@ func TestSelectorsSeeHeaders(t *testing.T) {
 	}
 }
 
-// Each message wakes the waiter whose selector matches it, whether or not that selector tests for equality.
+// Several receives are waiting, each with a different selector. A new message must wake the receive whose selector
+// matches it. The test covers both equality ("color = 'red'") and other conditions, such as LIKE.
 func TestMessageWakesMatchingSelector(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, _ := openCounted(t)

@@ -494,8 +494,10 @@ func (c *consumerPool) number(d *core.Delivery) (group string, n int) {
 	return group, n
 }
 
-// checkDelivery checks that no consumer holds or has deleted the delivered message. Unless c.plain is set, the
-// message's group must also be delivered in order, to one consumer at a time.
+// checkDelivery checks that the delivered message was not already in flight or deleted.
+//
+// If all workers use sticky groups (c.plain is false), it also checks that each message group is delivered in order, to
+// one consumer at a time.
 func (c *consumerPool) checkDelivery(m *member, d *core.Delivery) {
 	group, n := c.number(d)
 	c.mu.Lock()

@@ -182,7 +182,8 @@ func flood(c *call) string {
 	return errorText(err)
 }
 
-// consume receives and deletes up to n messages and prints their numbers as ranges: "consume q 5000".
+// consume implements a command such as "consume q 5000", which receives and deletes up to 5000 messages from queue "q".
+// It prints the numbers of those messages as ranges.
 func consume(c *call) string {
 	limit, err := strconv.Atoi(c.arg(1))
 	if err != nil {

@@ -274,8 +274,8 @@ func TestFailedLogNeverReportsACommit(t *testing.T) {
 	}
 }
 
-// failsAt injects a failure into the nth WAL or manifest operation and reports whether that operation was
-// reached.
+// failsAt commits 100 changes and makes the nth file operation on the WAL or manifest fail. It returns false if there
+// were fewer than n such operations.
 func failsAt(t *testing.T, n, together int) bool {
 	fs := vfs.NewCrashableMem()
 	inject := newFailNth(n, errors.New("injected"), logOrManifest)

@@ -234,8 +234,8 @@ func (d *DB) prepareFiles() error {
 	if err != nil {
 		return err
 	}
-	// Initialize the tracker with the fsynced lengths that the SYNCED file lists. Do not use the actual lengths of the
-	// WALs and manifest, because their last bytes may not have been fsynced.
+	// The tracker records how many bytes of each WAL and of the manifest are durable. Start from the lengths in the
+	// SYNCED file. The actual file sizes could include bytes that were never fsynced.
 	d.guard.tracker.lengths, d.discardedBytes = in.synced, uint64(in.discardedBytes)
 	if in.manifest != "" && in.synced[0].num == 0 {
 		d.log.Warn("SYNCED file is missing or damaged; the store was only partly checked", "dir", d.opts.Dir,

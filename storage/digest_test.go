@@ -52,7 +52,7 @@ func TestDigestDependsOnlyOnState(t *testing.T) {
 	defer other.Close()
 	_, a := mustDigest(t, one)
 	if _, b := mustDigest(t, other); a != b || len(seen) < 5 {
-		t.Errorf("digest is %x, and %x after restarts, with %d distinct digests; want a match and at least 5 distinct", a, b, len(seen))
+		t.Errorf("digest is %x, but %x on the restarted database (want equal); saw %d distinct digests (want at least 5)", a, b, len(seen))
 	}
 	mustApply(t, other, at(301), changeOf(put(ref(1<<40, 1), body(1))))
 	if _, b := mustDigest(t, other); a == b {

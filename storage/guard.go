@@ -26,8 +26,8 @@ type guardFS struct {
 
 	// armed is set when Open completes. From then on, a write that runs out of disk space is retried.
 	//
-	// Until then, running out of space makes Open fail. That includes flushes, because Open cannot finish replaying the
-	// WAL without one.
+	// During Open, such a write makes Open fail instead. Even a flush is not retried, because Open needs the flush to
+	// finish replaying the WAL.
 	armed     atomic.Bool
 	detached  atomic.Bool   // see blockIfDetached
 	closed    chan struct{} // closed by Close to end all waits for space
@@ -233,8 +233,8 @@ func (g *guardFS) ReuseForWrite(oldname, newname string, category vfs.DiskWriteC
 		}
 		return w, nil
 	}
-	// Reusing the old WAL file failed, so create a new one. A retry might not find the old file, because the failed
-	// attempt may already have renamed it.
+	// Reusing the old WAL file failed. Create a new file instead of retrying, because the failed attempt may already
+	// have renamed the old one.
 	g.log.Warn("failed to recycle WAL file", "file", oldname, "error", err.Error())
 	return g.Create(newname, category)
 }

@@ -27,8 +27,8 @@ func recordTransition(b *pebble.Batch, t change.Transition) error {
 	return b.Set(key, value, nil)
 }
 
-// History returns the last log position that a replicated database has applied, and the changes of epoch or generation
-// that came before it.
+// History returns the last log position that a replicated database has applied. It also lists the earlier positions at
+// which a new epoch or log generation began.
 func (d *DB) History() (h change.History, err error) {
 	s := d.scan()
 	defer s.release()

@@ -87,10 +87,11 @@ func (in *inspection) check(fs vfs.FS, dir string) error {
 		wals = append(wals, wal.num)
 	}
 	wals = slices.DeleteFunc(wals, func(num uint64) bool { return num == 0 || num < in.firstLiveWAL })
-	// A store must have a WAL, unless it has been flushed since it was last opened.
+	// If no WAL was found, decide whether one is missing. A WAL must exist if the store has not been flushed since it
+	// was last opened.
 	//
-	// Pebble numbers all files in creation order, and on each open it creates a WAL and then an options file. So if the
-	// options file has a higher number than the oldest unflushed WAL, there has been no flush since that open.
+	// File numbers show whether that is so. Pebble numbers its files in creation order, and each open creates a WAL and
+	// then an options file. If the options file is newer than the oldest unflushed WAL, no flush followed that open.
 	if len(wals) == 0 && fileNumber(fs.PathBase(desc.OptionsFilename)) > in.firstLiveWAL {
 		return corruptf("the write-ahead log is missing")
 	}
@@ -156,11 +157,12 @@ func (in *inspection) checkWAL(fs vfs.FS, path string, num uint64) error {
 			skipped = skipped || seq > in.nextSeq
 			lastSeq, in.nextSeq = seq, max(in.nextSeq, seq+uint64(batch.Count))
 		} else if r.syncOffset <= r.offset && seq >= lastSeq && seq <= in.nextSeq+uint64(r.offset) {
-			// This record follows unreadable bytes. They are either damaged or left by a write that a crash
-			// interrupted. To tell which, use r.syncOffset: the WAL had been fsynced up to there, so any unreadable
-			// bytes before that offset are damaged.
+			// There are unreadable bytes before this record. They could be damage, or just a write that a crash
+			// interrupted. The record says how far the WAL had been fsynced (r.syncOffset). Unreadable bytes before
+			// that offset must be damage.
 			//
-			// A message body could look like a WAL record, so the conditions above reject implausible records.
+			// Part of a message body could look like a WAL record. The conditions above therefore check that the
+			// record's offset and sequence number are plausible.
 			want.length = max(want.length, r.syncOffset)
 		}
 	})

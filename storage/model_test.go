@@ -302,8 +302,8 @@ func (w *workload) dedupOperation() []change.Edit {
 	return []change.Edit{{Kind: change.EditPutDedup, Ref: change.Ref{QID: w.queue()}, Minute: minute, Key: hash[:], Value: fmt.Append(nil, w.seq)}}
 }
 
-// reapOperation performs one of the two steps of a purge. It either marks the oldest live queue ID for removal, or
-// deletes the records of an ID that was marked earlier.
+// reapOperation performs one step of a purge. The first step marks the oldest queue for removal. The second, in a later
+// call, deletes the records of a marked queue.
 func (w *workload) reapOperation() []change.Edit {
 	if reaps := slices.Sorted(maps.Keys(w.model.reaps)); len(reaps) > 0 && w.pick(2, "reap now") == 0 {
 		return []change.Edit{{Kind: change.EditReapQueue, Ref: change.Ref{QID: reaps[0]}}, {Kind: change.EditDropReap, Ref: change.Ref{QID: reaps[0]}}}

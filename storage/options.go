@@ -53,11 +53,12 @@ const (
 	compactionL0Threshold = 16
 	// Pebble also starts a compaction when L0 has this many tables.
 	//
-	// Pebble prefers to compact the tables of busy queues, so the tables of an idle backlog pile up in L0. They would
-	// keep L0 above a low limit permanently, and Pebble would then compact the busy queues after every flush.
+	// The limit is high because tables from idle queues with a backlog pile up in L0, while Pebble prefers to compact
+	// the tables of busy queues. A low limit would always be exceeded, so the busy queues would be compacted after
+	// every flush.
 	//
-	// With a backlog of 5 million messages, write amplification in level 5 is 1.3. It is 3.4 with Pebble's default of
-	// 500 tables of 2 MiB.
+	// With a backlog of 5 million messages, these settings give a write amplification of 1.3 in level 5. Pebble's
+	// defaults (500 tables of 2 MiB) give 3.4.
 	compactionL0Tables = 4000
 	tableBytesL0       = 8 << 20
 	tableBytesLBase    = 4 << 20

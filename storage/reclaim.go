@@ -148,8 +148,8 @@ func (r *reclaimer) compact(ctx context.Context, due keySpans) {
 	}
 }
 
-// close cancels the current run. A compaction that has already started continues, and Pebble's Close waits
-// for it.
+// close stops the reclaimer from starting more compactions. One that has already started continues, and Pebble's Close
+// waits for it.
 func (r *reclaimer) close() {
 	if r.done != nil {
 		r.cancel()

@@ -118,8 +118,8 @@ func (s *recordScanner) scanBlock(b []byte, offset int64) {
 	}
 }
 
-// nextCandidate returns the distance from an unreadable chunk to the next position where a chunk could start.
-// It ignores the chunk's length field, which may be the damaged part.
+// nextCandidate returns how many bytes to skip when b starts with an unreadable chunk. It searches for the next
+// possible chunk header. It cannot rely on the unreadable chunk's length field, which may itself be damaged.
 func (s *recordScanner) nextCandidate(b []byte) int {
 	if len(b) > manifestHeaderBytes {
 		if i := bytes.Index(b[1+manifestHeaderBytes:], s.walNum); i >= 0 {
@@ -142,8 +142,8 @@ func (s *recordScanner) readChunk(b []byte, offset int64) int {
 		return 0
 	}
 	intact := size <= len(b) && binary.LittleEndian.Uint32(b) == maskedCRC(b[6:size])
-	// Count a chunk with a bad checksum as written only if everything before it was readable. After unreadable bytes,
-	// it could be old data that resembles a chunk header by chance.
+	// Advance writtenEnd past this chunk, even if its checksum is wrong. The exception is a bad chunk that follows
+	// other unreadable bytes (s.gap). That could be old data that only happens to look like a chunk header.
 	if intact || !s.gap {
 		s.writtenEnd = max(s.writtenEnd, offset+int64(min(size, len(b))))
 	}

@@ -15,8 +15,8 @@ const (
 	reserveName      = "RESERVE"
 	reserveSlack     = 8 << 20 // extra space for one large batch, a manifest and a new WAL
 	reserveDiskShare = 6       // the reserve uses at most 1/6 of the disk
-	// The reserve file is created only when space gets low: below this multiple of the disk-full watermark or of the
-	// file's own size, whichever is larger.
+	// The reserve file is created only when free space falls below reserveThreshold * max(watermark, reserve size). The
+	// watermark is the free space below which the disk counts as full.
 	reserveThreshold = 4
 )
 

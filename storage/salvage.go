@@ -23,10 +23,10 @@ const (
 	// The salvage consults the index so that an older version never replaces a newer one. It can therefore read the
 	// files in any order, and without a manifest.
 	spaceSalvage = 0xfe
-	// salvageTermGap is added to the highest term found in the damaged store, to give the term of the new store.
+	// salvageTermGap is how many term numbers a salvage skips, counting from the highest one in the readable data.
 	//
-	// The term is part of every message's Seq, and the unreadable data may contain higher terms. If the new store
-	// reused one of them, an old receipt handle could refer to a new message.
+	// The unreadable data may contain higher terms, and the term is part of every message's sequence number. If the new
+	// store reused a term, an old receipt handle could refer to a new message.
 	salvageTermGap = 100
 	// liveRank gives current data priority over old WALs that have already been flushed to tables.
 	//
@@ -50,7 +50,8 @@ type Salvage struct {
 	ranges []keySpan // key ranges [first, last) for Finish to delete; a deleted range is never written to again
 }
 
-// Read copies the newest readable version of every key in dir, which the caller has locked.
+// Read copies the newest readable version of every key from the damaged database in dir to the new database. The caller
+// must hold the lock on dir.
 func (s *Salvage) Read(ctx context.Context, dir string) error {
 	names, err := vfs.Default.List(dir)
 	if err != nil {
@@ -63,8 +64,9 @@ func (s *Salvage) Read(ctx context.Context, dir string) error {
 		s.Damage = append(s.Damage, damage.Error())
 	}
 	flushedBelow := found.firstLiveWAL
-	// A truncated manifest may lack the latest flushes. Pebble deletes a WAL only after flushing it. So if a WAL listed
-	// in the SYNCED file is gone, the WALs before it count as flushed.
+	// The manifest says which WALs have been flushed, but a truncated manifest may be out of date. In that case, look
+	// for a WAL that the SYNCED file lists but that no longer exists. Pebble deletes a WAL only after flushing it, so
+	// all earlier WALs have been flushed too.
 	for _, wal := range found.synced[1:] {
 		if found.found[0].length < found.synced[0].length && !slices.Contains(fileNumbers(names, ".log"), wal.num) {
 			flushedBelow = max(flushedBelow, wal.num)
@@ -103,8 +105,8 @@ func (s *Salvage) merge(kind pebble.InternalKeyKind, seq pebble.SeqNum, key, val
 	}
 	if len(key) == 0 || key[0] == spaceSalvage || key[0] == spaceLane || key[0] == spaceSegment ||
 		key[0] == spaceMetadata && !slices.Contains([]string{keyFormat, keyTerm, keyPosition}, string(key)) {
-		// Skip this key. The core rebuilds lane records and segment reference counts, and the remaining metadata
-		// applies only to the damaged database.
+		// Do not copy this key. The core will rebuild lane records and segment reference counts. Metadata other than
+		// the format, term and position applies only to the damaged database.
 		return nil
 	}
 	index, seen, newer := append([]byte{spaceSalvage}, key...), false, false
@@ -122,7 +124,8 @@ func (s *Salvage) merge(kind pebble.InternalKeyKind, seq pebble.SeqNum, key, val
 	if seen {
 		err = errors.Join(err, b.Delete(key, nil))
 	}
-	// Track the highest term in any message key or queue key. Each parser returns zero for any other key.
+	// Message and queue keys contain a term number. Remember the highest, so that Finish can choose a term above it.
+	// Each parser returns zero if the key is of another kind.
 	message, _ := parseRef(key)
 	queue, _ := parseQID(key, spaceQueue)
 	s.term = max(s.term, message.Seq.Term(), change.Seq(queue).Term())
@@ -147,8 +150,8 @@ func (s *Salvage) Replay(c *change.Change) error {
 	return s.mergeBatch(b.Reader(), math.MaxUint64, 0)
 }
 
-// Finish deletes the key ranges that Read and Replay found to be deleted. It then writes the metadata of a standalone
-// database.
+// Finish completes the new database. It applies the range deletions that Read and Replay collected, and writes the
+// metadata of a standalone database.
 //
 // The next Open reports an unclean shutdown, because the salvaged messages may already have been delivered.
 func (s *Salvage) Finish() error {

@@ -137,8 +137,8 @@ func (s *Salvage) mergeBlock(stored []byte) error {
 	var it colblk.DataBlockIter
 	decoder.Init(&schema, data)
 	it.InitOnce(&schema, pebble.DefaultComparer, nil)
-	// Pebble may keep the value of an outdated key version in a separate block. HideObsoletePoints skips outdated
-	// versions, so no other block is needed to read this one.
+	// This block must be decoded on its own, but Pebble may keep a key's older values in other blocks.
+	// HideObsoletePoints skips those older values.
 	err = it.Init(&decoder, block.IterTransforms{HideObsoletePoints: true})
 	for kv := it.First(); kv != nil && err == nil; kv = it.Next() {
 		err = s.merge(kv.Kind(), liveRank+kv.SeqNum(), kv.K.UserKey, kv.InPlaceValue())

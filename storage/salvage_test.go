@@ -53,8 +53,9 @@ func TestSalvageDoesNotRevertToAFlushedWAL(t *testing.T) {
 			if got != "new" || len(s.Damage) == 0 {
 				t.Errorf("got settings %q and damage %q, want the new settings and some damage", got, s.Damage)
 			}
-			// This message exists only in an old WAL that has already been flushed. The salvage must read that WAL, and
-			// so recover the message, only if a table or the manifest is damaged.
+			// Message 1 now exists only in the old, flushed WAL. If a table or the manifest is damaged, the salvage
+			// must fall back to that WAL and find the message. If only the current WAL is damaged, it must ignore the
+			// old one.
 			if m, err := s.Message(ref(1, 1)); err != nil || (m != nil) != (damaged != "WAL") {
 				t.Errorf("message that is only in the flushed WAL: got %q, %v", m, err)
 			}

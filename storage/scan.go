@@ -23,7 +23,7 @@ func (d *DB) scan() *scan {
 	return s
 }
 
-// within limits the scan to keys that start with the key space byte followed by the prefix. To resume an earlier scan,
+// within limits the scan to the names in one key space that start with the given prefix. To resume an earlier scan,
 // pass the last name it returned as the "after" argument.
 func (s *scan) within(space byte, prefix, after string) {
 	s.lower = append(append(s.lower, space), prefix...)

@@ -143,8 +143,9 @@ func (t *syncTracker) record(kind fileKind, l syncedLength) {
 	t.writeLocked()
 }
 
-// switchManifest records that Pebble has switched to a new manifest. The manifest must not be recorded earlier, because
-// a crash before the switch may discard it.
+// switchManifest updates the SYNCED file after Pebble has switched to a new manifest.
+//
+// A crash before the switch may discard the new manifest, so the SYNCED file must not list it any earlier.
 func (t *syncTracker) switchManifest() {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -109,8 +109,10 @@ func isUnreadable(err error) bool {
 	return isCorruption(err) || errors.Is(err, os.ErrNotExist) || errors.Is(err, syscall.EIO)
 }
 
-// verifyTable verifies the checksums of one table file. It has three advantages over Pebble's ValidateBlockChecksums:
-// it also checks value blocks, it skips decompression, and the pace callback can limit its read rate.
+// verifyTable verifies the checksums of one table file. It is used instead of Pebble's ValidateBlockChecksums because:
+//   - It also checks the blocks that store values apart from their keys.
+//   - It does not need to decompress the blocks.
+//   - The pace callback can limit its read rate.
 func verifyTable(fs vfs.FS, path string, pace func(bytes int) error) error {
 	f, err := fs.Open(path)
 	if err != nil {

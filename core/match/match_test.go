@@ -161,7 +161,8 @@ func TestTreeAgreesWithLinearScan(t *testing.T) {
 	}
 }
 
-// The tree builds an index of a filter's values once there are many; see indexThreshold. This test covers that case.
+// When many values are stored under the same filter, the tree indexes them; see indexThreshold. This test adds enough
+// values to use that index.
 func TestManyValuesOfOneFilter(t *testing.T) {
 	var tree match.Tree[int]
 	for i := range 1000 {
