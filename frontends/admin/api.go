@@ -234,7 +234,8 @@ func errorTable() []errorMapping {
 		{core.ErrMissingGroup, http.StatusBadRequest, "missing_group"},
 		{core.ErrMissingDedupID, http.StatusBadRequest, "missing_dedup_id"},
 		{core.ErrDiskFull, http.StatusServiceUnavailable, "disk_full"},
-		// A deposed primary's error matches both of the next two entries. It must be reported as not_primary.
+		// When a node loses the primary role, its error matches both ErrNotPrimary and ErrStopped. ErrNotPrimary must
+		// come first, so that the client sees not_primary.
 		{core.ErrNotPrimary, http.StatusServiceUnavailable, "not_primary"},
 		{core.ErrStopped, http.StatusServiceUnavailable, "stopped"},
 		{errBusy, http.StatusServiceUnavailable, "busy"},

@@ -332,8 +332,8 @@ func parseCursor(s string) (core.PeekPos, error) {
 	return core.PeekPos{Place: p, Seq: core.Seq(binary.BigEndian.Uint64(b[9:]))}, nil
 }
 
-// validPlace reports whether a message could be stored at p. The value comes from a client's pagination cursor, so it
-// cannot be trusted.
+// validPlace checks the queue position in a client's pagination cursor, which may be forged. It rejects positions that
+// no message can have, such as a priority above the maximum.
 func validPlace(p core.Place) bool {
 	switch p.Kind {
 	case core.PlaceTail:

@@ -11,7 +11,8 @@ import (
 // maxAckBatch is the maximum number of client acknowledgements that are collected for one commit.
 const maxAckBatch = 64
 
-// qos2Transition is a step of a QoS 2 flow that must be durable before the flow continues.
+// qos2Transition is a state change caused by a packet of the QoS 2 handshake. The broker must store the change before
+// it continues the handshake.
 type qos2Transition struct {
 	kind     wire.Type // type of the packet received: PUBREC, PUBREL or PUBCOMP
 	id       uint16
@@ -80,8 +81,10 @@ func deletion(r core.Receipt) core.Settlement {
 	return core.Settlement{Receipt: r, Action: core.SettleDelete}
 }
 
-// settleLater schedules an acknowledged message for deletion by the next flushAcks. If a $queue subscriber acknowledged
-// with a failure reason code, the message is rejected instead of deleted.
+// settleLater records that the client has acknowledged a message. The next flushAcks deletes the message.
+//
+// An MQTT 5 acknowledgement can also report a failure. On a $queue/NAME subscription, that acts as a NACK: the message
+// is rejected instead of deleted.
 func (c *conn) settleLater(d inFlight, r wire.Reason) {
 	s, settlement := d.source, deletion(d.receipt)
 	if r.Failed() && s.kind == sourceShared && !s.shared.isGroup() {

@@ -183,8 +183,8 @@ func (c *conn) Info() plugins.ConnInfo {
 	}
 }
 
-// Close implements [plugins.Conn]. If the reason is a *wire.Error, it supplies the MQTT reason code. Otherwise the code
-// is "Administrative action".
+// Close implements [plugins.Conn]. The MQTT reason code for the DISCONNECT is "Administrative action", unless the
+// argument is a *wire.Error with its own code.
 func (c *conn) Close(reason error) {
 	var fault *wire.Error
 	if !errors.As(reason, &fault) {

@@ -37,7 +37,8 @@ func (e *encoder) fits(packet []byte) bool {
 	return e.maxPacket == 0 || uint32(len(packet)) <= e.maxPacket
 }
 
-// failure encodes a DISCONNECT, PUBACK or PUBREC, with a reason string if the client accepts it.
+// failure encodes a DISCONNECT, PUBACK or PUBREC that reports an error. The error's text is included only if the client
+// accepts reason strings and the packet stays within the client's size limit.
 func (e *encoder) failure(t wire.Type, id uint16, fault *wire.Error) []byte {
 	if b := wire.AppendFailure(nil, e.version, t, id, fault.Reason, fault.Text); e.problemInfo && e.fits(b) {
 		return b
@@ -62,8 +63,8 @@ func (p *outgoing) apply(sub *state.Sub) (qos byte) {
 	return sub.QoS
 }
 
-// convert fills in packet p, which must be empty, from a stored message. The packet has the publisher's QoS
-// and is valid until the next call.
+// convert turns a stored message into a PUBLISH packet, using the QoS with which the message was published. It writes
+// the result to p, which must be empty. The result is valid until the next call.
 func (e *encoder) convert(p *outgoing, d *core.Delivery, queue string, now int64) {
 	p.Topic, p.Payload, p.QoS, p.Properties = d.Topic, d.Body, 1, e.properties[:0]
 	if len(p.Topic) == 0 { // the message was sent directly to the queue, not to a topic

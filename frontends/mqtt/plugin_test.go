@@ -59,8 +59,10 @@ func TestValidateRejectsURLAsOrigin(t *testing.T) {
 	}
 }
 
-// testHooks accepts the password "of-USER", and fails messages whose body is "reject" or "panic".
-// The login of the user "slow" times out.
+// testHooks is an authenticator and interceptor for tests.
+//   - A user's password is "of-" followed by the user name, such as "of-ann".
+//   - Logging in as "slow" times out.
+//   - Publishing a message with the body "reject" or "panic" fails.
 type testHooks struct{}
 
 func (testHooks) Authenticate(_ context.Context, c plugins.Credentials) (core.Principal, error) {

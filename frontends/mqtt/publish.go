@@ -94,17 +94,18 @@ func (c *conn) publishReliable(m *core.TopicPublish, ticket uint64, qos byte, id
 func (c *conn) published(ticket uint64, qos byte, id uint16, results []core.TopicResult, err error) {
 	switch {
 	case err == nil && len(results) > 0 && results[0].Full+results[0].TooLarge > 0 && c.version == wire.V5:
-		// Some subscriber queues refused the message because they are full or it is too large. Only MQTT 5 can report
-		// this partial failure.
+		// Some subscribers did not get the message, because their queues are full or the message is too large for them.
+		// Tell the MQTT 5 publisher.
 		//
-		// For an MQTT 3 client, a full queue has already failed the whole publish. An oversized message is acknowledged
-		// as a success, because that client would otherwise resend it forever.
+		// MQTT 3 cannot report a partial failure, so its publishers are treated differently:
+		//   - If a queue is full, the whole publish has already failed.
+		//   - If the message is too large, it is acknowledged anyway. Otherwise the client would resend it forever.
 		if qos == 1 || !c.session.persistent {
 			c.finishPublish(ticket, wire.QuotaExceeded, nil)
 			return
 		}
-		// Delete the stored packet ID before sending the PUBREC that reports the failure, because the client may then
-		// reuse the ID. Deleting blocks, which a commit callback must not do, so use a goroutine.
+		// The client may reuse the packet ID as soon as a PUBREC reports the failure, so delete the stored ID first.
+		// Use a goroutine, because deleting blocks and this function is a commit callback, which must not block.
 		name := state.WithID(c.session.inPrefix, id)
 		go func() { c.finishPublish(ticket, wire.QuotaExceeded, dropRecords(c.Context(), c.Client, name)) }()
 	case len(results) > 0 && results[0].Matched == 0:

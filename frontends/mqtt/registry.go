@@ -13,7 +13,8 @@ type registry struct {
 	online atomic.Int64 // number of client IDs that are locked by connections
 }
 
-// An evictable is a connection that can be closed, without blocking, when another logs in with the same client ID.
+// An evictable is a connection that holds a client ID. When a new connection logs in with the same ID, the registry
+// calls evict to close the old one. evict must not block.
 type evictable interface{ evict() }
 
 // claim is the lock on one client ID.

@@ -26,8 +26,9 @@ const (
 // pendingRetained marks a subscription that has not yet been given all its retained messages. It is used only for QoS 1
 // and 2 subscriptions of persistent sessions.
 //
-// A progress record is stored before SUBACK. Each batch of messages updates that record in the same transaction, so a
-// crash or session takeover neither loses nor repeats a retained message.
+// Before sending SUBACK, the broker stores a record to track its progress. It then copies the messages to the session's
+// queue in batches. One transaction copies a batch and updates the record, so a crash or session takeover neither loses
+// nor repeats a message.
 type pendingRetained struct {
 	passes int // number of replays still to run; each SUBSCRIBE adds one
 }
@@ -152,8 +153,8 @@ func (p *replayer) dropPendingLocked(ctx context.Context, filter string) error {
 	return dropRecords(ctx, p.session.client, state.ReplayName(p.session.key, filter))
 }
 
-// start schedules the sending of retained messages to a subscription. To resume an interrupted replay, pass the last
-// topic that it copied as the "after" argument.
+// start schedules the sending of retained messages to a subscription. If an earlier attempt was interrupted, set the
+// "after" argument to the last topic that was copied. Sending then resumes with the next topic.
 func (p *replayer) start(ctx context.Context, sub state.Sub, after, reliableQueue, qos0Queue string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

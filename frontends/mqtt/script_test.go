@@ -146,8 +146,10 @@ func (g *gate) release() {
 	}
 }
 
-// storesSession reports whether e writes a session record. The script command "hold N" counts only these writes,
-// because the number of other commits varies between runs.
+// storesSession reports whether e writes a session record.
+//
+// The script command "hold N" lets N such writes through and then blocks commits. It does not count other commits,
+// because their number varies between runs.
 func storesSession(e change.Edit) bool {
 	return e.Kind == change.EditPutRecord && strings.Contains(string(e.Key), state.Prefix)
 }

@@ -8,8 +8,9 @@ import (
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
 
-// Deliveries from a session's own queue use packet IDs 1 to maxDerivedID. Deliveries from shared queues use
-// the IDs above that.
+// The packet IDs of outgoing messages are split into two ranges:
+//   - Messages from the session's own queue use 1 to maxDerivedID. See packetID for how the ID is derived.
+//   - Messages from $share and $queue subscriptions use firstSharedID and above.
 const (
 	maxDerivedID  = 32767
 	firstSharedID = 32768
@@ -132,7 +133,7 @@ func (w *sendWindow) assignID(seq core.Seq, shared bool) uint16 {
 		w.blockedID = 0
 		return id
 	}
-	for { // this ends, because shared queues have more packet IDs than can be in flight at once
+	for { // a free ID always exists, because the range has more IDs than there can be messages in flight
 		id := firstSharedID + w.nextShared
 		w.nextShared = (w.nextShared + 1) % firstSharedID
 		if !w.inUse(id) {
@@ -181,7 +182,8 @@ func (w *sendWindow) acknowledge(t wire.Type, a wire.Ack) (inFlight, ackAction, 
 	return d, ackCommit, nil
 }
 
-// committed is called once a PUBREC or PUBCOMP has been stored. It moves the delivery to its next state.
+// committed advances a QoS 2 delivery once the client's acknowledgement has been stored. After PUBREC, the delivery
+// waits for PUBCOMP. After PUBCOMP, it is finished and its packet ID is free.
 func (w *sendWindow) committed(id uint16) {
 	if d := w.deliveries[id]; d.state == stateReceived {
 		d.state = stateReleased

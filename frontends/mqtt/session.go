@@ -91,8 +91,10 @@ func (s *session) save() error {
 	})
 }
 
-// saveUnconfirmed stores the sequence numbers of the QoS 2 deliveries that await PUBREC. Call it before
-// downgrading or removing a QoS 2 subscription, so that these messages are still redelivered with QoS 2.
+// saveUnconfirmed stores the sequence numbers of the QoS 2 deliveries that await PUBREC.
+//
+// These messages must be resent with QoS 2, but a message's QoS normally depends on the current subscriptions. Call
+// saveUnconfirmed before downgrading or removing a QoS 2 subscription, so that the messages keep their QoS.
 func (s *session) saveUnconfirmed(seqs []uint64) error {
 	if len(seqs) == 0 {
 		return nil
@@ -141,7 +143,9 @@ func (s *session) putReleased(tx *core.Tx, id uint16, seq core.Seq) error {
 	return tx.PutRecord(state.WithID(s.outPrefix, id), binary.BigEndian.AppendUint64(nil, uint64(seq)))
 }
 
-// packetIDs returns the QoS 2 packet IDs stored under inPrefix or outPrefix. Outbound IDs are in delivery order.
+// packetIDs loads the packet IDs of unfinished QoS 2 handshakes.
+//   - Pass s.inPrefix for messages that the client published.
+//   - Pass s.outPrefix for messages sent to the client. These IDs are returned in delivery order.
 func (s *session) packetIDs(ctx context.Context, prefix string) (ids []uint16, err error) {
 	order := make(map[uint16]string)
 	err = s.client.Records(ctx, prefix, "", func(name string, value []byte) bool {
@@ -158,7 +162,8 @@ func (s *session) packetIDs(ctx context.Context, prefix string) (ids []uint16, e
 func (s *session) subscriptions(ctx context.Context) (subs []state.Sub, hasQueue bool, err error) {
 	bindings, err := s.client.Bindings(ctx, state.Queue(s.key), "", core.MaxQueueBindings)
 	for i := range bindings {
-		// MQTT stores the subscription options in the binding's data. Skip bindings that were created in other ways.
+		// A binding created by SUBSCRIBE has the subscription's options in its Data field. If that field does not
+		// decode, the binding was created in another way, so skip it.
 		if sub, err := state.DecodeSub(bindings[i].Filter, bindings[i].Options.Data); err == nil {
 			subs = append(subs, sub)
 		}

@@ -100,7 +100,8 @@ func (s *sessionStore) schedule(rec *state.Session) {
 	s.timers.add(timer{at: s.dueAt(rec), name: state.Key(rec.ClientID)})
 }
 
-// recheck schedules a check of the session after the given delay, to publish its will or expire it if that is due.
+// recheck sets a timer for the session. After the delay, the broker checks whether it is time to publish the session's
+// will message or to expire the session.
 func (s *sessionStore) recheck(key string, delay time.Duration) {
 	s.timers.add(timer{at: s.now() + delay.Milliseconds(), name: key})
 }
@@ -119,7 +120,8 @@ func (s *sessionStore) resumeOrErase(ctx context.Context, rec *state.Session, cl
 	}
 	if !resume || !rec.Connected && rec.WillAt <= s.now() {
 		if err := s.publishWill(ctx, rec); reasonOf(err) == wire.QuotaExceeded {
-			// There is no space for the will. Drop it and allow the login, so the client can consume its backlog.
+			// There is no space to store the will message. Refusing the login would keep the client from consuming its
+			// backlog, so drop the will message instead.
 			s.log.Warn("will discarded", "client", rec.ClientID, "reason", err)
 			rec.Will = nil
 		} else if err != nil {

@@ -85,8 +85,8 @@ func newGroups(client *core.Client, now func() int64, t *timers) *groups {
 	return &groups{client: client, now: now, timers: t, members: map[string]map[string]bool{}, abandoned: map[string]int64{}}
 }
 
-// join adds a session to a group, creating the group's queue if needed. For $queue, it only checks that the
-// queue exists.
+// join adds a session to a $share group, creating the group's queue if needed. A subscription to $queue/NAME has no
+// group, so in that case join only checks that the queue exists.
 func (g *groups) join(ctx context.Context, user *core.Client, q sharedQueue, key string) error {
 	if !q.isGroup() {
 		_, err := user.Queue(ctx, q.name)
@@ -164,7 +164,8 @@ func (g *groups) sweep(ctx context.Context, queue string) error {
 	return nil
 }
 
-// scan finds the $share groups that have no members at startup, and treats them as if their last member just left.
+// scan runs at startup to find $share groups that have a queue but no members. It schedules their cleanup, as if the
+// last member had just left.
 func (g *groups) scan(ctx context.Context) error {
 	const pageSize = 1000
 	for after := ""; ; {

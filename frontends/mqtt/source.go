@@ -120,8 +120,12 @@ func (s *source) Done(err error) {
 	}
 }
 
-// appendLocked handles one message: it appends a PUBLISH to b, discards the message, or sets it aside for
-// moveToSession. It returns false if the message must wait because no packet ID is available.
+// appendLocked does one of three things with a message:
+//   - It appends the message to b as a PUBLISH packet.
+//   - It discards the message.
+//   - It saves the message in s.moves, for moveToSession to transfer to the session's own queue.
+//
+// It returns false if the message must wait because no packet ID is available.
 func (s *source) appendLocked(b *[]byte, d *core.Delivery, now int64) bool {
 	c := s.conn
 	var p outgoing
@@ -167,8 +171,8 @@ func (s *source) appendLocked(b *[]byte, d *core.Delivery, now int64) bool {
 	return true
 }
 
-// applySubscriptionsLocked sets the QoS, RETAIN flag and subscription identifiers of p. It reports whether
-// the message should be sent.
+// applySubscriptionsLocked finds the client's subscriptions that match a message. It uses their options to set the QoS,
+// RETAIN flag and subscription identifiers of packet p. It reports whether the packet should be sent.
 func (s *source) applySubscriptionsLocked(p *outgoing, d *core.Delivery) bool {
 	c := s.conn
 	if s.kind == sourceShared {

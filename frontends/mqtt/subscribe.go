@@ -18,7 +18,8 @@ import (
 // commit.
 const maxConcurrentBinds = 32
 
-// errDenied refuses a subscription. The client sees only "Unspecified error", so that the deny list stays private.
+// errDenied is the error for a topic filter that mqtt.deny_subscribe forbids. The client sees only "Unspecified error",
+// so that it cannot learn which filters are listed.
 var errDenied = errors.New("filter is listed in mqtt.deny_subscribe")
 
 // subscribeRequest tracks the processing of one filter of a SUBSCRIBE.
@@ -141,7 +142,10 @@ func (c *conn) bindAll(requests []subscribeRequest) {
 	_ = binds.Wait()
 }
 
-// addSubscription validates a non-shared subscription, adds it to c.subs and binds it to the session's QoS 0 queue.
+// addSubscription validates a non-shared subscription and adds it to c.subs.
+//
+// It also binds the filter to the session's QoS 0 queue. Even a QoS 1 or 2 subscription needs that binding, to receive
+// the messages that are published with QoS 0.
 func (c *conn) addSubscription(r *subscribeRequest) error {
 	if match.CheckFilter(r.Filter) != nil || r.Filter == "$share" || r.Filter == "$queue" {
 		return core.ErrInvalidTopic
@@ -257,8 +261,9 @@ func (c *conn) declareMemory(prefix string, overflow core.Overflow) (string, err
 
 // joinShared starts or updates a $share subscription.
 //
-// If a persistent session subscribes with QoS 2, joinShared also creates the session's own queue, because QoS 2
-// messages pass through it (see source.moveToSession). The caller must start delivery from that queue.
+// A persistent session does not receive QoS 2 messages directly from the group's queue. They are first moved to the
+// session's own queue (see source.moveToSession). For such a subscription, joinShared creates the session's queue, and
+// the caller must start delivery from it.
 func (c *conn) joinShared(sub *state.Sub) error {
 	q, _ := parseShared(sub.Filter)
 	if !q.valid(c.Client) {

@@ -62,7 +62,8 @@ func (q *timers) wait(ctx context.Context, now func() int64) (timer, bool) {
 	return timer{}, false
 }
 
-// pop removes the first due timer. If none is due, it returns a positive time to sleep.
+// pop removes and returns the earliest timer that is due, with a duration of 0. If no timer is due, the duration is
+// positive and says how long to sleep before calling pop again.
 func (q *timers) pop(now int64) (timer, time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -123,8 +123,8 @@ func (c *Conn) Login(user, password, clientID string) (core.Principal, error) {
 	return p, err
 }
 
-// BeginSession sets Client and Owner after login, and adds the connection to the node's list of connections. Call it at
-// most once, without the lock.
+// BeginSession sets c.Client and c.Owner after login, and adds c to the node's list of connections. Call it at most
+// once, and do not hold the connection's lock.
 func (c *Conn) BeginSession(client *core.Client) {
 	c.Client, c.Owner = client, client.NewOwner()
 	c.untrack = c.server.options.Host.Track(c.Handler)

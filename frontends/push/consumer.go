@@ -50,18 +50,22 @@ type ConsumeOptions struct {
 	Selector *selector.Selector // see [core.ReceiveOptions]
 	Sticky   *core.Consumer     // if set, message groups stay with this consumer; the caller must close Sticky
 
-	// Ranked enables the Priority and Exclusive options, which decide which of a queue's consumers get messages.
-	// Consumers without Ranked are left out of that decision. Unrank turns the option off.
+	// Ranked must be set for the Priority and Exclusive options to take effect. The ranked consumers of a queue are
+	// compared to decide which of them get messages. Other consumers are left out of the comparison, and so is a
+	// consumer after Unrank.
 	Ranked    bool
 	Exclusive bool // if a queue has exclusive consumers, only the oldest of them receives
 	// Shared means that other connections may also consume from the queue. To leave messages available to them:
 	//   - The consumer checks before each receive that its client is still connected.
 	//   - It requeues the messages that the Sink does not accept, instead of keeping them for later.
 	Shared bool
-	// Reserve claims write buffer space for each message before leasing it. This takes a lock per message,
-	// but keeps the buffer from growing far beyond HighWater when many consumers receive at once.
+	// Reserve makes the consumer claim write buffer space for each message before leasing it.
+	//
+	// All consumers on a connection share one write buffer. Without Reserve, several can see the same free space at
+	// once and fill the buffer far beyond HighWater. The cost is one lock acquisition per message.
 	Reserve bool
-	// Browse delivers copies of the queue's messages once, without leasing them. Do not combine it with Shared.
+	// Browse makes the consumer read through the queue once, like a JMS queue browser. The messages are not leased, so
+	// other consumers can still receive them. Do not combine Browse with Shared.
 	Browse bool
 	// Priority decides which of a queue's consumers are served first. A consumer gets no messages while one with a
 	// higher priority is ready to receive.
@@ -277,7 +281,8 @@ func (k *Consumer) capacity(block bool) (messages int, bytes int64, err error) {
 	return 0, 0, nil
 }
 
-// goIdle marks the consumer idle. It returns false instead if a wakeup arrived during the last receive.
+// goIdle marks the consumer idle after it has found the queue empty. If the consumer was woken in the meantime, there
+// may be new work. goIdle then changes nothing and returns false.
 func (k *Consumer) goIdle() bool {
 	k.conn.Lock()
 	defer k.conn.Unlock()
@@ -325,7 +330,10 @@ func (k *Consumer) offer(batch []core.Delivery) {
 	}
 }
 
-// deliver calls DeliverLocked, unless the consumer has stopped, and frees the buffer space reserved for the batch.
+// deliver passes a batch to the Sink and returns how many messages the Sink accepted. If the batch is empty or the
+// consumer has stopped, the Sink is not called and the second result is false.
+//
+// Either way, deliver frees the write buffer space that was reserved for the batch.
 func (k *Consumer) deliver(batch []core.Delivery) (taken int, offered bool) {
 	c := k.conn
 	c.Lock()

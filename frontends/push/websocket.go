@@ -162,8 +162,8 @@ func (s *webSocket) receive() {
 			first = false
 		}
 		if _, err := io.Copy(s.pipeWriter, message); err != nil {
-			// Either reading the socket or writing the pipe failed. SetReadDeadline tells which, because it fails only
-			// if the pipe is closed.
+			// Either the socket failed or the pipe was closed. SetReadDeadline fails only on a closed pipe, so if it
+			// succeeds, the error came from the socket.
 			if s.pipeReader.SetReadDeadline(time.Time{}) == nil {
 				return
 			}

@@ -38,7 +38,8 @@ func parseAckID(text string) (id ackID, ok bool) {
 	return id, len(session) == sessionBytes && err == nil && err2 == nil
 }
 
-// messageIDBytes is the length of the UUID that precedes the ack ID in a message-id header.
+// messageIDBytes is the length of a message's UUID as text. In STOMP 1.0 and 1.1, the message-id header holds this UUID
+// followed by an [ackID].
 const messageIDBytes = 36
 
 // deliveryOf returns the ID of the delivery that an ACK or NACK refers to.

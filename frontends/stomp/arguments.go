@@ -13,8 +13,8 @@ import (
 // unlimited deliveries, but here a queue with a dead-letter queue must have a limit.
 const maxDeliveries = 1000
 
-// queueArguments holds the RabbitMQ queue arguments in a frame's headers. They apply only if the frame
-// creates the queue.
+// queueArguments holds RabbitMQ's queue arguments, such as x-dead-letter-exchange, parsed from a frame's headers. They
+// are ignored if the queue already exists.
 type queueArguments struct {
 	retention     time.Duration // 0 if not set
 	messages      int64
@@ -42,7 +42,7 @@ func isArgument(name string) bool {
 	return false
 }
 
-// with sets one argument and returns the receiver, or a new queueArguments if the receiver is nil.
+// with sets one argument and returns the updated arguments. If the receiver is nil, it allocates them first.
 func (a *queueArguments) with(name, value string) *queueArguments {
 	if a == nil {
 		a = new(queueArguments)

@@ -139,9 +139,9 @@ func (c *conn) Finish(err error) {
 
 // release aborts the open transactions and returns unacknowledged messages to their queues.
 //
-// After an unclean disconnect, the oldest unacknowledged message sent on each subscription counts as a failed delivery,
-// because it may have crashed the client. Later messages do not count as failed, because the client had probably only
-// prefetched them.
+// If the client disconnected unexpectedly, a message may have crashed it. On each subscription, the likely cause is the
+// oldest message that was sent but not acknowledged, so that one counts as a failed delivery. Later messages do not,
+// because the client had probably only prefetched them.
 func (c *conn) release() {
 	c.Lock()
 	for _, tx := range c.txs {

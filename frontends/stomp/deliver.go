@@ -75,7 +75,8 @@ func endsGroup(d *core.Delivery) (ends bool) {
 	return ends
 }
 
-// IdleLocked sends the MESSAGE that marks the end of the queue, if the subscription is a queue browser.
+// IdleLocked is called when the queue has no more messages to deliver. If the client subscribed with browser:true,
+// IdleLocked tells it so by sending an empty MESSAGE with the header browser:end.
 func (s *subscription) IdleLocked() {
 	if !s.options.Browse || s.noEndMarker {
 		return
@@ -111,8 +112,8 @@ type queueSettlements struct {
 	batch []core.Settlement
 }
 
-// takeAutoAckedLocked stops tracking the ack:auto messages that have been written to the socket. It returns the
-// settlements that delete those messages from their queues.
+// takeAutoAckedLocked stops tracking the ack:auto messages that have been written to the socket. It returns requests to
+// delete those messages, which the caller must pass to the core.
 func (c *conn) takeAutoAckedLocked() (written []queueSettlements) {
 	if c.autoPending == 0 {
 		return nil

@@ -16,8 +16,8 @@ const (
 	maxReceiptBytes = 1 << 20
 )
 
-// reply is the pending RECEIPT or ERROR for a frame. A frame that requests no receipt and cannot fail later
-// needs no reply.
+// reply is a RECEIPT or ERROR that is waiting to be sent. A client frame needs one only if it asks for a receipt or
+// starts an operation that can still fail.
 type reply struct {
 	receipt string
 	fault   *fault

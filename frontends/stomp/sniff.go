@@ -11,8 +11,8 @@ import (
 // sniffBytes is the number of leading bytes needed to recognize another protocol.
 const sniffBytes = 8
 
-// wrongProtocol returns an error for the client if the connection's first bytes belong to another known protocol. No
-// STOMP command starts with those bytes.
+// wrongProtocol detects a client that speaks TLS, MQTT, AMQP or HTTP, from the first bytes that it sends. It returns
+// the error to show that client, or nil. A valid STOMP command never matches.
 func wrongProtocol(first []byte) *fault {
 	if len(first) == 0 {
 		return nil

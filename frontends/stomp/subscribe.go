@@ -304,7 +304,8 @@ func parseBool(to *bool, name, value string) *fault {
 	return nil
 }
 
-// isTrue and isFalse ignore case, as ActiveMQ and RabbitMQ do, because Python clients send "True" and "False".
+// isTrue and isFalse test a boolean header value. Python clients send "True" and "False", so case is ignored, as in
+// ActiveMQ and RabbitMQ.
 func isTrue(value string) bool  { return strings.EqualFold(value, "true") }
 func isFalse(value string) bool { return strings.EqualFold(value, "false") }
 

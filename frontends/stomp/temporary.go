@@ -21,7 +21,8 @@ func isToken(s string) bool {
 	return err == nil && len(b) == tokenBytes
 }
 
-// token returns the random ID by which other connections address one of this connection's temporary destinations.
+// token returns the random ID of one of this connection's temporary destinations, generating it on first use. The
+// destination's name is private to this connection, so other connections send to it by this ID.
 func (c *conn) token(text string) string {
 	if t, ok := c.temps[text]; ok {
 		return t

@@ -62,8 +62,8 @@ func appendTopic(b []byte, filter string) []byte {
 	return b[:len(b)-1]
 }
 
-// virtualPrefix starts the name of an ActiveMQ virtual topic: a topic whose messages are copied to every queue that is
-// named after it. See virtualBindings.
+// virtualPrefix starts the name of an ActiveMQ virtual topic. A queue subscribes to such a topic by including the
+// topic's name in its own. See virtualBindings for an example.
 const virtualPrefix = "VirtualTopic."
 
 // virtualBindings returns the binding that a virtual topic's consumer queue needs. For example, the queue

@@ -301,8 +301,8 @@ func (s *subscription) cleanUp(f *frame.Frame, name string) *fault {
 	return nil
 }
 
-// unbind detaches a queue that the client named with x-queue-name from its topic. It also deletes the queue if a
-// SUBSCRIBE created it and no other binding remains.
+// unbind removes a topic subscription whose queue the client chose with the x-queue-name header. Normally it removes
+// only the binding. If a SUBSCRIBE created the queue and this is its last binding, unbind deletes the queue too.
 func (s *subscription) unbind() error {
 	c := s.conn
 	bindings, err := c.Client.Bindings(c.Context(), s.queue, "", core.MaxQueueBindings)

@@ -135,8 +135,8 @@ type Sub struct {
 	RetainPublished bool
 	ID              uint32
 
-	// ReliableSince records when the subscription was bound to the session's QoS 1 and 2 queue, as a message sequence
-	// number. Messages with lower numbers did not reach that queue through this subscription.
+	// ReliableSince is the sequence number from which this subscription's messages go to the session's QoS 1 and 2
+	// queue. A message with a lower number was published before the subscription was bound to that queue.
 	//
 	// The field is not stored.
 	ReliableSince uint64
