@@ -119,8 +119,7 @@ func newCrashingBroker(t *testing.T) *crashingBroker {
 	return k
 }
 
-// maybeKill kills and restarts the broker if message number i is one of three fixed points in the run. It
-// reports whether the broker was killed.
+// maybeKill kills and restarts the broker when the message number i is 50, 150 or 250. It reports whether it did so.
 func (k *crashingBroker) maybeKill(i int) bool {
 	if i%100 != 50 {
 		return false

@@ -27,7 +27,8 @@ func TestNewBoto3(t *testing.T) {
 	harness.RunScript(t, harness.StartNode(t, "--memory"), python, filepath.Join("testdata", "python", "client.py"), "json")
 }
 
-// TestOldCelery runs a Celery version that uses the Query protocol through pycurl and creates its own queue.
+// TestOldCelery runs an old version of Celery, which creates its own queue. That version speaks AWS Query, the older
+// SQS protocol, and uses pycurl for HTTP.
 func TestOldCelery(t *testing.T) {
 	t.Parallel() // This test spends most of its time waiting.
 	runCelery(t, harness.StartNode(t, "--memory"), oldCelery(t), "auto")

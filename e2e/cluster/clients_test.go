@@ -227,7 +227,7 @@ func (s *retryingSDK) call(what string, f func(c *sqs.Client) error) {
 		s.mu.Lock()
 		s.failed++
 		if s.current == at {
-			s.current++ // switch to the next endpoint, but only once if concurrent calls fail on the same one
+			s.current++ // switch to the next endpoint; the check skips this if a concurrent call has already switched
 		}
 		s.mu.Unlock()
 	}

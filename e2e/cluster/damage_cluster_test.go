@@ -170,7 +170,8 @@ func (c *damageCluster) writeDegraded(down *member, n int) bool {
 	return false
 }
 
-// awaitEqualStores waits until both brokers can read their whole store, and requires the contents to be equal.
+// awaitEqualStores asks both brokers for a hash of their stored data, and retries until each returns one. It fails the
+// test if the hashes differ.
 func (c *damageCluster) awaitEqualStores() {
 	c.t.Helper()
 	var v struct {

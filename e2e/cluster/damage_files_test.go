@@ -55,7 +55,8 @@ type target struct {
 //
 // A file that is empty or all zeros has no data to corrupt. It is returned only if the test is going to remove it.
 //
-// If no file matches, the test fails. Otherwise an outdated pattern would let it pass without damaging anything.
+// findTargets fails the test if no file matches. Without this check, a test with an outdated pattern would damage
+// nothing and still pass.
 func findTargets(t *testing.T, dir string, patterns []string, damage string) (found []target) {
 	t.Helper()
 	for _, pattern := range patterns {

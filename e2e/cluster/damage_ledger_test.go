@@ -60,11 +60,11 @@ func (l *ledger) call(action string, in, out any) error {
 	return nil
 }
 
-// batch sends one SQS batch request. The Id of each entry must be the index of its message in the bodies slice.
+// batch sends one SQS batch request and records whether each of its messages should now be in the queue. The Id of each
+// entry must be the index of its message in the bodies slice.
 //
-// It then updates l.expected for each message:
-//   - If the entry succeeded, it stores the "acknowledged" argument, such as mustExist for a send.
-//   - Otherwise the outcome is unknown, so it stores mayExist.
+// The last argument says what to expect of a message whose entry succeeds: mustExist for a send, or mustNotExist for a
+// delete. For any other entry the outcome is unknown, so the message is recorded as mayExist.
 func (l *ledger) batch(action string, entries []map[string]string, bodies []string, acknowledged expectation) error {
 	for _, body := range bodies {
 		l.expected[body] = mayExist
@@ -117,7 +117,7 @@ func (l *ledger) consume() (int, error) {
 	return len(bodies), l.batch("DeleteMessageBatch", entries, bodies, mustNotExist)
 }
 
-// write sends n messages and then deletes one batch. It retries until all of that is acknowledged.
+// write sends n messages, and then receives and deletes one batch of messages. It retries each step until it succeeds.
 func (l *ledger) write(n int) {
 	l.t.Helper()
 	for range n / ledgerBatch {

@@ -20,8 +20,8 @@ import (
 // clusterDiskBytes is the size of a node's dedicated disk.
 const clusterDiskBytes = 384 << 20
 
-// mountDisks mounts a loop device for each named node and returns the mount points by name. It uses ext4,
-// which supports freezing.
+// mountDisks mounts a loop device for each named node and returns the mount points by name. It formats the devices as
+// ext4, so that a test can block all writes with the FIFREEZE ioctl.
 func mountDisks(t *testing.T, names ...string) map[string]string {
 	t.Helper()
 	disks := make(map[string]string)

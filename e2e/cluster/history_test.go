@@ -212,7 +212,8 @@ func newHistory(ops []op) *history {
 	return s
 }
 
-// lastFaultEnd returns the latest end time among the outages that had begun by the given time, or -1 if there are none.
+// lastFaultEnd looks at the outages that had begun by the given time and returns when the last of them ended. It
+// returns -1 if none had begun.
 func (s *history) lastFaultEnd(before int64) int64 {
 	last := int64(-1)
 	for _, f := range s.faults {

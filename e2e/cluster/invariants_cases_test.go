@@ -43,8 +43,8 @@ func (h *historyBuilder) do(o op) *historyBuilder {
 	return h
 }
 
-// during simulates concurrent requests. It calls f, which adds operations to the history. The operation added just
-// before that call is extended so that it overlaps all of them.
+// during simulates concurrent requests. It keeps the most recently added operation in progress while f adds more
+// operations, so that it overlaps all of them.
 func (h *historyBuilder) during(f func()) {
 	i := len(h.ops) - 1
 	f()
@@ -198,7 +198,7 @@ func validFIFOHistories() map[string]func(h *historyBuilder) {
 	}
 }
 
-// invalidHistory is a history that must fail the checks, with a substring of the expected violation.
+// invalidHistory is a test case whose history must fail the checks. The reported violation must contain want.
 type invalidHistory struct {
 	build func(h *historyBuilder)
 	want  string

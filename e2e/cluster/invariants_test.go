@@ -119,8 +119,8 @@ func (s *history) checkReceipts() (found []string) {
 	return found
 }
 
-// soleReceiver takes a receive r and a delete d of the same message. It reports whether r was the only receive to
-// return that message from the start of r until the end of d.
+// soleReceiver reports whether receive r had the message to itself until delete d finished. It returns false if another
+// receive of that message overlaps the period from the start of r to the end of d.
 func (s *history) soleReceiver(r, d *op) bool {
 	return !slices.ContainsFunc(s.deliveries[d.ID], func(other *op) bool {
 		return other != r && other.Return > r.Call && other.Call < d.Return

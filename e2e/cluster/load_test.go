@@ -202,8 +202,8 @@ func (l *clusterLoad) consume(c *loadClient, queue string, limit int) {
 	l.receiveAndDelete(c, queue, limit, 1, loadSkipPercent)
 }
 
-// receiveAndDelete receives one batch and deletes all but about skipPercent of its messages. It returns the
-// batch size and whether the receive succeeded.
+// receiveAndDelete receives one batch of messages and deletes them. It leaves some undeleted: skipPercent is the
+// approximate percentage. It returns the batch size and whether the receive succeeded.
 func (l *clusterLoad) receiveAndDelete(c *loadClient, queue string, limit, wait, skipPercent int) (int, bool) {
 	o := op{Kind: opReceive, Queue: queue, Visibility: loadVisibility, Call: l.recorder.now()}
 	var out struct{ Messages []harness.SQSMessage }

@@ -39,7 +39,8 @@ type mixedLease struct {
 	released bool      // the client gave the message back, for example with a NACK
 }
 
-// active reports whether the message is certain to be hidden from other consumers at the given time.
+// active reports whether this lease is definitely still in effect at the given time. If it is, the broker must hide the
+// message from other consumers.
 func (h *mixedLease) active(now time.Time) bool {
 	return !h.released && !h.holder.auto && (h.until.IsZero() || now.Before(h.until)) && (h.holder.until.IsZero() || now.Before(h.holder.until))
 }
@@ -196,12 +197,12 @@ func (b *mixedChecker) arrived(a mixedArrival) *mixedLease {
 	if !e.purged.IsZero() && a.queue == k.queue && a.requestedAt.After(e.purged) && !b.mayRedrive(k.queue) {
 		b.violateLocked("%s got %s after its queue was purged", a.holder.name, k)
 	}
-	// The "after" function reports whether this delivery proves that the broker still had the message later than time
-	// t. Either of these is proof:
-	//   - The delivery's lease is still active.
-	//   - The client sent its receive request later than t.
+	// A slow client may read a message long after the broker sent it. A late arrival therefore does not prove that the
+	// broker delivered a message that it should already have removed.
 	//
-	// The arrival time proves nothing, because the client may have been slow to read the message.
+	// after(t) reports whether the broker definitely still had the message after time t. That is so in two cases:
+	//   - The lease of this delivery is still active.
+	//   - The client sent its receive request after t.
 	after := func(t time.Time) bool { return !t.IsZero() && (h.active(now) || a.requestedAt.After(t)) }
 	if after(e.deletedAt) || a.holder.auto && !e.deletedAt.IsZero() {
 		b.violateLocked("%s got %s from %s after its deletion was confirmed", a.holder.name, k, a.queue)
@@ -266,10 +267,11 @@ func (b *mixedChecker) checkCounts(e *mixedEntry, a *mixedArrival) {
 	}
 	limit, limited := b.maxReceives[e.key.queue]
 	if a.queue != e.key.queue {
-		// The message came from a dead-letter queue, so check that it was not moved there too early.
+		// The message came from a dead-letter queue. Unless a client rejected it, it must first have reached the source
+		// queue's maxReceiveCount.
 		//
-		// Only an SQS delivery can show that, because its receive count includes the receives from the source queue.
-		// SQS deliveries are those with a.lease > 0.
+		// This can be checked only for SQS deliveries (a.lease > 0). Only their receive count includes the earlier
+		// receives from the source queue.
 		if a.lease > 0 && a.count <= limit && !e.rejected {
 			b.violateLocked("%s is in %s after %d receives; the limit is %d", e.key, a.queue, a.count-1, limit)
 		}
@@ -284,8 +286,8 @@ func (b *mixedChecker) checkCounts(e *mixedEntry, a *mixedArrival) {
 	}
 }
 
-// mayRedrive reports whether the workload may move messages from the given queue's dead-letter queue back into it. Such
-// messages arrive as new messages.
+// mayRedrive reports whether the test may redrive this queue's dead letters, that is, move them back to the queue. A
+// redriven message arrives as a new message.
 func (b *mixedChecker) mayRedrive(queue string) bool {
 	_, limited := b.maxReceives[queue]
 	return b.redrives && limited && !isFIFO(queue)
@@ -349,7 +351,8 @@ func (b *mixedChecker) extended(h *mixedLease, requestedAt time.Time, lease time
 	h.released, h.until = false, requestedAt.Add(lease-harness.LeaseSlack)
 }
 
-// rejecting records that messages are about to be dead-lettered, or deleted if there is no dead-letter queue.
+// rejecting records that a client is about to reject these deliveries. The broker will move the messages to the
+// dead-letter queue, or delete them if the queue has none.
 func (b *mixedChecker) rejecting(leases ...*mixedLease) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -374,7 +377,8 @@ func (b *mixedChecker) rejected(leases ...*mixedLease) {
 	}
 }
 
-// failed records that these deliveries failed and that the broker knows it. Each one counts toward maxReceiveCount.
+// failed records that the broker has processed a negative acknowledgement for these deliveries: a STOMP NACK, or an
+// MQTT PUBACK with an error code. Each delivery counts toward the queue's maxReceiveCount.
 func (b *mixedChecker) failed(leases ...*mixedLease) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -126,8 +126,10 @@ func (s *mixedSTOMP) confirm() {
 	s.unconfirmed, s.written, s.writing = nil, s.writing, nil
 }
 
-// sendFrame sends a frame and, half of the time, requests a receipt for it. The onConfirm callback runs when the next
-// RECEIPT arrives, whether that is for this frame or a later one.
+// sendFrame sends a frame and, half of the time, requests a receipt for it.
+//
+// A RECEIPT also confirms all earlier frames. The onConfirm callback therefore runs when the next RECEIPT arrives, even
+// if a later frame requested it.
 func (s *mixedSTOMP) sendFrame(r *rand.Rand, onConfirm func(), command, body string, pairs ...string) error {
 	s.unconfirmed = append(s.unconfirmed, onConfirm)
 	if chance(r, 50) {

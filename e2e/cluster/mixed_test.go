@@ -239,8 +239,8 @@ func (m *mixedTest) createQueues(r *rand.Rand) {
 	m.checker.redrives, m.purges, m.deletes = chance(r, 30), chance(r, 30), m.kills == 0 && chance(r, 50)
 }
 
-// keysOf returns the keys of a message that is sent to the given queues: one key for each queue that it should reach. A
-// message sent to the mixedPlain queue is also copied to the mixedCopies queue.
+// keysOf returns one key for each queue that a message should reach when it is sent to the given queues. The mixedPlain
+// queue yields two keys, because the broker copies its messages to the mixedCopies queue.
 func keysOf(group string, number int, queues ...string) (keys []mixedKey) {
 	for _, queue := range queues {
 		keys = append(keys, mixedKey{queue, group, number})

@@ -17,12 +17,12 @@ import (
 // less time, so a timeout counts as a violation.
 const modelTimeout = 20 * time.Second
 
-// step is the input to the linearizability checker for one operation. Its extra fields are computed from the other
-// operations in the history.
+// step is one operation in the form that the linearizability checker takes as input. It adds facts that can be learned
+// only from the rest of the history.
 type step struct {
 	*op
 	definite bool  // the delete definitely took effect
-	faultEnd int64 // for a receive: end time of the latest outage; the broker may have forgotten earlier deliveries
+	faultEnd int64 // when the latest outage ended; the broker may have forgotten deliveries made before then
 	position int   // zero-based position of the message in its group
 }
 
@@ -157,8 +157,10 @@ func messageModel() porcupine.Model {
 	return m.ToModel()
 }
 
-// groupState is the model state of a FIFO message group. Messages must be sent, received and deleted in sequence number
-// order, so two counters are enough to describe the group's contents.
+// groupState describes a FIFO message group during the linearizability check.
+//
+// Messages must be sent, received and deleted in sequence number order, so two counters describe the contents. For
+// example, with 5 sent and 3 deleted, the group holds the messages at positions 3 and 4.
 type groupState struct {
 	sent, deleted int
 	receipt       string // receipt handle of the first undeleted message
@@ -188,8 +190,8 @@ func groupModel() porcupine.Model {
 				}
 				// This delete has a stale receipt handle, so it can succeed only if the message is already deleted.
 				//
-				// A delete that got no response needs no special case. Porcupine may treat it as the very last
-				// operation, and by then the message is deleted.
+				// If the client got no response, the delete may not have succeeded at all. It still passes this check:
+				// Porcupine may order it after all other operations, when the message is already deleted.
 				return in.position < at.deleted, at
 			}
 			return false, at

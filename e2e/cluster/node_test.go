@@ -285,8 +285,8 @@ func (tc *testCluster) saveLogs() {
 
 // watch polls both brokers until the test ends and records which one reports being the primary.
 //
-// When the epoch increases, a broker has been promoted. The history records that as an outage (opFault) that began when
-// the previous primary was last seen.
+// A higher epoch in a response means that a broker has been promoted since the last poll. The test then adds an outage
+// (opFault) to the history, starting at the time when the previous primary was last seen.
 func (tc *testCluster) watch() {
 	stop := make(chan struct{})
 	var wg sync.WaitGroup

@@ -162,7 +162,7 @@ func validOrderHistories() map[string]func(h *history) {
 	}
 }
 
-// invalidHistory is a history that must fail the checks, with a substring of the expected violation.
+// invalidHistory is a test case whose history must fail the checks. The reported violation must contain want.
 type invalidHistory struct {
 	build func(h *history)
 	want  string

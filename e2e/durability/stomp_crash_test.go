@@ -243,10 +243,11 @@ func (c *stompLoad) publish(p *harness.STOMPClient) error {
 	})
 }
 
-// sendLoop sends messages one at a time until an error occurs. When the broker confirms a message, sendLoop records it
-// as stored in the given queue.
+// sendLoop sends messages one at a time until an error occurs. When the broker confirms a message, sendLoop tells the
+// checker that the given queue must contain it.
 //
-// The callback returns the frames that send one message. They must request a receipt whose ID is the message body.
+// The callback builds the frames for one message. It must set the "receipt" header of one frame to the message body, so
+// that sendLoop can match the RECEIPT to the message.
 func (c *stompLoad) sendLoop(p *harness.STOMPClient, queue string, frames func(body string) [][]byte) error {
 	for {
 		body := c.checker.nextBody()

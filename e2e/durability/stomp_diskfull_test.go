@@ -157,8 +157,8 @@ func (d *stompDisk) drain() {
 		case known && !left:
 			d.t.Errorf("message %s was delivered twice", number)
 		case !known:
-			// The broker stored this message but never confirmed it, because an earlier SEND failed. Only confirmed
-			// messages count, so cancel out the loop's decrement.
+			// The broker stored this message but never confirmed it, because an earlier SEND failed. The loop counts
+			// down only the confirmed messages, so this one must leave the count unchanged.
 			missing++
 		case m.Body != d.body(number):
 			d.t.Errorf("message %s has an altered body", number)

@@ -13,7 +13,8 @@ import (
 	"time"
 )
 
-// NeedModule fails or skips the test (see Missing) if the Python interpreter cannot import the module.
+// NeedModule fails the test if the Python interpreter cannot import the module. With LEASEMQ_CLIENTS=optional, it skips
+// the test instead.
 func NeedModule(t *testing.T, python, module string) {
 	t.Helper()
 	if out, err := exec.CommandContext(t.Context(), python, "-c", "import "+module).CombinedOutput(); err != nil {
@@ -21,7 +22,8 @@ func NeedModule(t *testing.T, python, module string) {
 	}
 }
 
-// NeedPackage fails or skips the test (see Missing) if the npm package is not installed in e2e/node_modules.
+// NeedPackage fails the test if the npm package is not installed in e2e/node_modules. With LEASEMQ_CLIENTS=optional, it
+// skips the test instead.
 func NeedPackage(t *testing.T, name string) {
 	t.Helper()
 	file := filepath.Join("..", "node_modules", filepath.FromSlash(name), "package.json")
@@ -91,7 +93,8 @@ func RunScript(t *testing.T, n *Node, name string, args ...string) {
 	n.RequireAlive()
 }
 
-// Unavailable skips a test that needs root, network namespaces or a browser. With CI=true it fails instead.
+// Unavailable skips the test. Call it when the machine lacks something that the test needs, such as root access,
+// network namespaces or a browser. With CI=true, it fails the test instead.
 func Unavailable(t *testing.T, format string, args ...any) {
 	t.Helper()
 	if os.Getenv("CI") == "true" {

@@ -86,7 +86,7 @@ func StartNode(t *testing.T, args ...string) *Node {
 	}, args...)...)
 	n.AwaitListeners(ports)
 	if n.SQS == "" || n.STOMP == "" || n.WS == "" || n.MQTT == "" || n.MQTTWS == "" || n.Admin == "" {
-		t.Fatalf("the ports file lacks a listener; it has sqs %q, stomp %q, %q, mqtt %q, %q, admin %q", n.SQS, n.STOMP, n.WS, n.MQTT, n.MQTTWS, n.Admin)
+		t.Fatalf("the ports file lacks a listener address: SQS=%q STOMP=%q WS=%q MQTT=%q MQTTWS=%q Admin=%q", n.SQS, n.STOMP, n.WS, n.MQTT, n.MQTTWS, n.Admin)
 	}
 	return n
 }

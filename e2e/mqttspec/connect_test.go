@@ -347,7 +347,7 @@ func (s *spec) refusedClientID() {
 	if err == nil && (p.kind() != mqCONNACK || len(p.body) < 2) {
 		s.Fatalf("unexpected packet %#x %x", p.head, p.body)
 	}
-	if err == nil && p.body[1] != 0 { // check the code only on a refusal, because a broker may also accept this client ID
+	if err == nil && p.body[1] != 0 { // a broker may accept this long client ID; if it refuses, check the reason code
 		if p.body[1] != mqBadClientID && p.body[1] != mqTooLarge {
 			s.Errorf("unexpected CONNACK reason code %#x", p.body[1])
 		}

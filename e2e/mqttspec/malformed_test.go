@@ -232,8 +232,8 @@ func (s *spec) subscriptionIDOfClient() {
 	s.refused([]string{s.publish(mqMessage{topic: "a", props: mqProps{mqSubID(1)}})}, mqMalformed, mqProtocolError)
 }
 
-// receiveMaximumOfServer publishes one more QoS 2 message than the broker's Receive Maximum allows. It never sends
-// PUBREL, so all of the messages count toward that limit.
+// receiveMaximumOfServer checks that the broker disconnects a client that exceeds its Receive Maximum, the limit on
+// unfinished publishes. The client keeps its QoS 2 publishes unfinished by never sending PUBREL.
 func (s *spec) receiveMaximumOfServer() {
 	c := s.connect(specConnect{})
 	limit := c.props.number(mqReceiveMax, 65535)

@@ -142,10 +142,11 @@ func (s *spec) pubrelIsSentAgain() {
 	s.reconnect("same").expectSilence()
 }
 
-// sentDoesNotExpire checks that expiry does not interrupt a QoS 2 delivery. Two messages reach their expiry time after
-// the broker has sent them, and their acknowledgement handshakes must still complete.
+// sentDoesNotExpire checks that expiry does not interrupt a QoS 2 delivery. Two messages expire after the broker has
+// sent them, and their acknowledgement handshakes must still complete.
 //
-// After a reconnect, the broker may send PUBREL for a message that it no longer stores.
+// The client reconnects before it acknowledges the second message. The broker may then resend the PUBLISH. If it no
+// longer stores the message, it may skip ahead to PUBREL.
 func (s *spec) sentDoesNotExpire() {
 	c := s.persistent("same")
 	for _, payload := range []string{"a", "b"} {
@@ -174,8 +175,9 @@ func (s *spec) sentDoesNotExpire() {
 	c.expectSilence()
 }
 
-// identifierIsFreeAfterRefusal reuses the packet identifier of a rejected message. It requires a broker that
-// rejects publishes to $SYS.
+// identifierIsFreeAfterRefusal checks that a client can reuse a packet identifier after the broker has rejected the
+// message that had it. To cause a rejection, it publishes to a $SYS topic. The test is skipped if the broker allows
+// that.
 func (s *spec) identifierIsFreeAfterRefusal() {
 	watch := s.subscriber(s.topic("x"), 2)
 	c := s.connect(specConnect{})

@@ -210,8 +210,8 @@ func (s *spec) willAfterDelay() {
 	}
 }
 
-// willAtEndOfSession checks that a will is published when the session ends, even if its delay has not
-// elapsed.
+// willAtEndOfSession checks that the broker publishes a client's will message as soon as the session ends, even if the
+// Will Delay Interval has not elapsed.
 func (s *spec) willAtEndOfSession() {
 	watch := s.subscriber(s.topic("will"), 1)
 	s.connectWithWill(specConnect{delay: 100}).drop()

@@ -46,8 +46,8 @@ func (n *Node) openAdmin() (err error) {
 		o.Cluster = clusterAdmin{n}
 		o.Primary = func() (string, bool) {
 			name, ok := n.replica.RemotePrimary()
-			// DialPrimary ignores the host in this URL. The HTTP client pools connections by host, so using the
-			// primary's name keeps it from reusing connections to a former primary.
+			// The HTTP client pools connections by host. Use the primary's name as the host, so that the client does
+			// not reuse a connection to a former primary. The name need not resolve, because DialPrimary ignores it.
 			return "http://" + name, ok
 		}
 		o.DialPrimary = func(ctx context.Context, _, _ string) (net.Conn, error) { return n.replica.DialAdmin(ctx) }

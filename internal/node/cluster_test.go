@@ -373,7 +373,8 @@ func (c *testCluster) reseed(i int, confirm string) int {
 	return res.StatusCode
 }
 
-// After the log is lost, no node serves clients until an operator confirms which store to keep.
+// When every copy of the replication log is lost, no node may serve clients. Service resumes once an operator reseeds
+// the cluster, which starts a new log from the chosen broker's store.
 func TestReseedRecoversFromLogLoss(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
@@ -436,10 +437,11 @@ func TestStatusNamesMissingLogMembers(t *testing.T) {
 	}
 }
 
-// A broker that missed a write must not become the primary or accept a reseed, even if it looks up to date:
-//  1. The broker is offline during a write.
-//  2. The other broker and the witness lose their copies of the log.
-//  3. The only remaining log also lacks the write, so it matches the outdated broker's store.
+// This test makes an outdated broker look up to date:
+//  1. The broker is offline during a write, so both its store and its copy of the log lack that write.
+//  2. The other two nodes lose their copies of the log. The only remaining log now matches the outdated store.
+//
+// The outdated broker must not become the primary. An attempt to reseed the cluster from its store must fail.
 func TestStaleBrokerCannotLeadOrReseed(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
@@ -466,11 +468,11 @@ func TestStaleBrokerCannotLeadOrReseed(t *testing.T) {
 	c.expectMessages(older, "one", "two")
 }
 
-// A reseed first records a new log generation in the store, and then creates the new log. The test simulates a crash
-// between these steps.
+// A reseed replaces the replication log in two steps. It first saves the new log's generation number in the store, and
+// then creates that log. The test simulates a crash between these steps.
 //
-// After the restart, the node must finish the reseed, even if the old log still reserves all the space allowed for
-// logs.
+// After the restart, the old log may still reserve all the disk space allowed for logs. The node must finish the reseed
+// anyway.
 func TestReseedResumesAfterCrash(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
@@ -554,8 +556,8 @@ func TestForeignDataDirectoryIsRejected(t *testing.T) {
 
 // The relay listener accepts the client connections that standbys forward, so other nodes must be able to reach it.
 //
-// If its address is just a port, it must bind the same host as cluster gossip. The host of the client listeners may be
-// reachable only locally.
+// If the relay address has only a port, the node must take the host from its gossip address. It must not take the host
+// from the client listeners, which may be reachable only from the same machine.
 func TestRelayDefaultsToGossipHost(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("requires multiple loopback addresses")

@@ -40,7 +40,8 @@ func (p *plugin) do(hook string, f func()) error {
 	return p.call(hook, func() error { f(); return nil })
 }
 
-// run is like call, but also adds the plugin's name to an error that the hook returns.
+// run runs a hook and turns a panic into an error, as plugin.call does. If the hook returns an error, run prefixes it
+// with the plugin's name.
 func (p *plugin) run(hook string, f func() error) error {
 	return p.call(hook, func() error {
 		if err := f(); err != nil {
@@ -128,8 +129,8 @@ func (r pluginRegistry) MustRegister(list ...prometheus.Collector) {
 
 // Gather reads the plugin's metrics and turns a panic into an error.
 //
-// guardedCollector catches only the panics in Describe and Collect. Some plugin code, such as a GaugeFunc's callback,
-// runs after Collect has returned.
+// Prometheus runs some plugin code, such as a GaugeFunc's callback, after Collect has returned. guardedCollector
+// protects only Describe and Collect, so Gather must catch these later panics.
 func (r pluginRegistry) Gather() (families []*dto.MetricFamily, err error) {
 	err = r.plugin.run("Metric.Write", func() (err error) {
 		families, err = r.registry.Gather()

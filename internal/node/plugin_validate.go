@@ -97,8 +97,8 @@ func checkPluginMethods(p plugins.Plugin) error {
 	return nil
 }
 
-// checkComplete returns an error if t implements the interface only partly. That is, t has a method with one of the
-// interface's method names, but a method is missing or has the wrong signature.
+// checkComplete returns an error if type t seems meant to implement the interface but does not. One matching method
+// name counts as a sign of that intent. The usual causes are a missing method or a wrong signature.
 func checkComplete(t, iface reflect.Type) error {
 	if t.Implements(iface) {
 		return nil

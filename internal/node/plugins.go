@@ -28,7 +28,8 @@ type pluginSet struct {
 	reserved  []string  // reserved queue name prefixes
 	auth      plugins.Chain
 
-	// The plugins' admin routes and metrics are filled in by pluginSet.init. They stay empty on a witness.
+	// pluginSet.init collects the plugins' admin routes and metrics here. A witness does not initialize plugins, so it
+	// leaves both fields empty.
 	routes  map[string]http.Handler // by plugin name
 	metrics prometheus.Gatherers
 
@@ -125,7 +126,8 @@ func (s *pluginSet) addHooks(o *core.Options) {
 func (s *pluginSet) describe() (map[string]any, error) {
 	entries := map[string]any{}
 	for p, d := range implementing[plugins.Describer](s.all) {
-		// The value may have a MarshalJSON method that panics, so encode it inside p.run, which recovers.
+		// Encoding the plugin's description can run plugin code too, through a MarshalJSON method. Encode it inside
+		// p.run, which recovers from panics.
 		err := p.run("Describe", func() error {
 			b, err := json.Marshal(d.Describe(), json.Deterministic(true))
 			entries[p.name] = jsontext.Value(b)

@@ -211,8 +211,8 @@ func TestAutoCreatedQueueUsesTemplate(t *testing.T) {
 		}
 		want := core.DefaultQueueConfig(core.KindStandard)
 		if name == "new.fifo" {
-			// The configured dead-letter queue is a standard queue. A FIFO queue cannot use it and is created without
-			// one.
+			// The default settings name a standard queue as the dead-letter queue. A FIFO queue cannot use a standard
+			// one, so new.fifo is created without a dead-letter queue.
 			want = core.DefaultQueueConfig(core.KindFIFO)
 			want.DedupScope = core.DedupGroup
 		} else {

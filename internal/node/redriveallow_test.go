@@ -89,10 +89,10 @@ func TestRedriveAllowPolicyAppliesToAllAPIs(t *testing.T) {
 	rest("PATCH", "/in", `{"delay":"2s"}`, http.StatusOK)
 }
 
-// A configured queue names a dead-letter queue whose RedriveAllowPolicy rejects it. The outcome depends on where the
-// policy comes from:
+// The configuration declares queue "a" with a dead-letter queue whose RedriveAllowPolicy does not allow "a". The
+// outcome depends on where that policy comes from:
 //   - If it is in the configuration, startup fails.
-//   - If it is only in the store, a client may have set it. The node logs an error and starts without the new queue.
+//   - If it is only in the store, a client may have set it. The node logs an error and starts without queue "a".
 func TestRedriveAllowPolicyAtStartup(t *testing.T) {
 	err := startError(t, broker.Edit(func(c *configs.Config) {
 		c.Queues = []configs.Queue{source("a", "dead"), dlqAllowing("dead", "b"), source("b", "dead")}

@@ -27,7 +27,8 @@ type SalvageReport struct {
 
 // withStoppedStore locks dir and calls the given function with the paths of the store and the replication log.
 //
-// A cluster broker's data directory contains both. If dir is itself a store, the log path is empty.
+// In a cluster broker's data directory, the store and the log are subdirectories. If dir holds the store's files
+// directly, as a backup does, there is no log and its path is empty.
 func withStoppedStore(dir string, use func(store, log string) error) error {
 	if _, err := os.ReadDir(dir); err != nil {
 		return err
@@ -96,8 +97,10 @@ func Salvage(ctx context.Context, dir, out string, logger *slog.Logger) (report 
 	return report, err
 }
 
-// prepareOutput returns the absolute path of the output directory, which must be outside the source directory. If the
-// output directory exists, it must be empty, and it is removed.
+// prepareOutput returns the absolute path of the output directory, which must be outside the source directory.
+//
+// If the output directory already exists, it must be empty. prepareOutput removes it, so that Salvage can rename the
+// finished store to that path.
 func prepareOutput(source, out string) (string, error) {
 	out, err := filepath.Abs(out)
 	if err != nil {

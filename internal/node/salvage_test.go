@@ -190,7 +190,8 @@ func TestSalvageCopiesAllReadableMessages(t *testing.T) {
 
 func TestDamagedStandaloneBrokerNamesTheRemedy(t *testing.T) {
 	t.Parallel()
-	// With one large queue, the middle of the table holds only messages, which the broker does not read at startup.
+	// The broker must be able to start despite the damage. Fill one large queue, so that the middle of the Pebble table
+	// file holds only messages. The broker does not read those at startup.
 	dir := t.TempDir()
 	n := run(t, broker.Data(dir))
 	_, _, err := n.Client().Declare(t.Context(), "orders", core.DefaultQueueConfig(core.KindStandard))

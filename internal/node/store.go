@@ -82,8 +82,8 @@ func (s *store) openStandalone() (core.Boot, error) {
 func (s *store) OpenReplicated(dir string) error {
 	o := s.options
 	o.Dir, o.Replicated = dir, true
-	// Zero selects the default interval between fsyncs, which is longer for a replicated store. That is safe, because
-	// the replication log can restore unsynced writes.
+	// Ignore the configured interval between fsyncs. Zero selects the default, and a replicated store defaults to a
+	// longer interval than a standalone one. That is safe, because the replication log can restore unsynced writes.
 	o.SyncInterval = 0
 	_, err := s.open(o)
 	return err
@@ -122,8 +122,8 @@ func (s *store) Close() error {
 	if db == nil {
 		return nil
 	}
-	// Clear the disk-full state. A database that is opened later would not clear it, because it reports nothing until
-	// the disk is full.
+	// The node may open another database later. If the disk has space by then, that database never calls setDiskFull.
+	// Clear the disk-full state now, or producers would stay blocked.
 	defer s.setDiskFull(false, 0)
 	return db.Close()
 }

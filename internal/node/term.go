@@ -101,10 +101,10 @@ func (t *term) Wait(ctx context.Context) error {
 	case <-db.Failed():
 		return db.Err()
 	case err := <-t.failed:
-		// Prefer the engine's error to the frontend's. Losing the primary lease makes the engine fail, and a frontend
-		// may fail as a result.
+		// A frontend may have failed only because the engine did, for example when the node lost the primary lease.
 		//
-		// The engine's error then makes the node a standby, whereas the frontend's error would stop the node.
+		// Return the engine's error if there is one. A node that lost the lease then becomes a standby. Returning the
+		// frontend's error would shut the node down instead.
 		return cmp.Or(t.engine.Err(), err)
 	}
 }
@@ -150,8 +150,8 @@ func (t *term) drain(graceful bool) {
 // After blockedTimeout, it gives up and stops the whole node. A stuck plugin would otherwise block shutdown, handover
 // and the start of the next term.
 func (t *term) awaitPlugins(done <-chan struct{}) {
-	// Wait in one-second steps. If the whole process is paused, only one step expires, so the plugins still have time
-	// to stop when it resumes.
+	// The whole process may be suspended during this wait. A single long timer would then expire before the plugins had
+	// a chance to stop. With a series of one-second timers, a suspension uses up only one of them.
 	for range blockedTimeout / time.Second {
 		select {
 		case <-done:
@@ -173,8 +173,10 @@ func (t *term) close() error {
 	select {
 	case <-idle:
 	case <-t.node.ctx.Done():
-		// Limit the wait only once the node is shutting down. A timeout in awaitPlugins stops the node, and a slow
-		// admin client must not be able to cause that.
+		// The node is shutting down, so continue the wait with a timeout.
+		//
+		// Until now there was no timeout, because awaitPlugins stops the node when it times out. A slow admin client
+		// must not be able to stop a running node.
 		t.awaitPlugins(idle)
 	}
 	return err

@@ -21,7 +21,9 @@ import (
 // Maps and slices are shared and must not be modified.
 type Settings map[string]any
 
-// AttributeSetter validates a queue's protocol-specific attributes, such as an SQS Policy, and replaces the old ones.
+// AttributeSetter validates protocol-specific queue attributes, such as an SQS Policy. It stores them in the
+// QueueConfig, replacing the existing attributes.
+//
 // Pass a nil AttributeSetter to store attributes without validation.
 type AttributeSetter func(*core.QueueConfig, map[string]string) error
 
@@ -144,8 +146,8 @@ func (s Settings) Apply(c *core.QueueConfig, setAttributes AttributeSetter) erro
 
 // Differences lists how a queue's current configuration (have) differs from the requested one (want).
 //
-// Only the settings that are present in s are compared. The values in s are not used: unlike the requested
-// configuration, s holds attributes that have not been normalized.
+// The keys of s select which settings to compare. The requested values are read from want and not from s, because only
+// want has its attributes in normalized form.
 func (s Settings) Differences(have, want core.QueueConfig) (out []string) {
 	haveValues, wantValues := Of(have), Of(want)
 	for _, f := range configs.QueueFields() {
