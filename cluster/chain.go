@@ -47,7 +47,8 @@ type Step struct {
 	Time  int64
 }
 
-// NewChain returns a chain that continues after the given log position, which must be on a batch boundary.
+// NewChain returns a chain that continues after the given log position. A batch can span several records, and the
+// position must not be in the middle of one.
 func NewChain(at change.LogPosition) *Chain { return &Chain{at: at} }
 
 // At returns the current position.

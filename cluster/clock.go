@@ -24,8 +24,8 @@ func newBootClock() func() time.Duration {
 // therefore cached. It is measured again only when the wall clock jumps relative to Go's monotonic clock, which happens
 // after every suspend.
 func bootClock(read func() (run, wall time.Duration), suspended func() time.Duration) func() time.Duration {
-	// The clocks are not read at the same instant, which can look like a brief system suspend. Ignore differences below
-	// this threshold.
+	// The suspended time is the difference between two clocks. They cannot be read at the same instant, so they can
+	// differ slightly even without a suspend. Ignore differences below this threshold.
 	const noise = 50 * time.Millisecond
 	var (
 		mu    sync.Mutex   // serializes updates, which must call slept.Store before ahead.Store

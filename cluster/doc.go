@@ -9,8 +9,9 @@
 //
 //   - As a standby, it applies the log and does not run the core.
 //   - If no valid record arrives for one lease duration, it starts a failover. It applies the remaining
-//     records and appends a new epoch record, on the condition that the log has not grown. If it has, a
-//     [WrongLastError] says where it now ends. Any other way of asking may give a stale answer.
+//     records and appends a new epoch record. If the log has grown meanwhile, that append fails with a
+//     [WrongLastError], which holds the log's last sequence number. Only this error is sure to be current;
+//     other ways to find the end of the log may return a stale value.
 //   - As the primary, it runs the core through [Options].Lead. The [Lease] passed to Lead is the core's
 //     Committer for one epoch.
 //
@@ -24,23 +25,26 @@
 //   - A change is reported as committed once its record and all earlier ones have been acknowledged at the
 //     expected sequence numbers and applied. The first record that fails ends the lease, and the outcome of
 //     all records in flight is then unknown.
-//   - A deposed primary cannot change the state. Conditional appends alone do not ensure that, because its
-//     second record in flight can succeed although its first failed. An epoch record is therefore appended
-//     atomically with as many pad records as a primary may have in flight. In addition, records from a lower
-//     epoch are skipped.
+//   - A deposed primary cannot change the state. Suppose it has records 10 and 11 in flight when the new
+//     primary's epoch record takes number 10. The log rejects the old record 10, but would accept 11. The new
+//     primary therefore appends empty pad records atomically with its epoch record, one for each record that
+//     could be in flight. In addition, nodes skip records from a lower epoch.
 //   - The primary responds to clients only until 80% of the lease duration has passed since it sent its
 //     latest acknowledged record. A standby waits the full duration after receiving that record. Each uses
 //     its own clock. Clock rates must agree within 20%; clock offsets do not matter.
-//   - A record that is not stale and does not continue the chain means that the log lost acknowledged records
-//     or that this node's state is wrong. The member stops with [ErrDiverged].
-//   - The log is trimmed only up to the position that all brokers in the trim set have on stable storage. The
-//     set is replicated state ([TrimSetRecord]), and the records a broker needs are kept until its removal
-//     from the set is committed.
-//   - The log never fills up. First a broker that lags by half the capacity is removed from the trim set,
-//     then producers are rejected, then batches block. Space is reserved for the records needed to recover.
-//   - An abandoned log is replaced by one of the next generation, which continues from one node's state
-//     ([Reseed]). A node with an empty or different state cannot follow it.
-//   - A snapshot may overwrite a store only if [CompareHistories] proves that it contains the store's changes.
+//   - Each record contains the hash of an earlier one. If that hash does not match, and no late write from a
+//     deposed primary explains it, then the log lost acknowledged records or this node's state is wrong. The
+//     member stops with [ErrDiverged].
+//   - The trim set lists the brokers for which log records are kept. A record is trimmed only once all of
+//     them have it on stable storage. The set is itself replicated ([TrimSetRecord]), and removing a broker
+//     takes effect only when that change is committed.
+//   - The log never fills up. As it grows, the primary first removes from the trim set any broker that lags
+//     by half the log's capacity. Next it rejects producers, and finally it makes batches wait for space.
+//     Some space is reserved for the records needed to recover.
+//   - If a log must be abandoned, [Reseed] starts a new one (the next generation) from one node's state. A
+//     node with an empty or different state cannot follow the new log.
+//   - A snapshot may overwrite a store only if [CompareHistories] proves that the snapshot contains all of the
+//     store's changes.
 //
 // # Concurrency
 //

@@ -55,7 +55,8 @@ func CompareHistories(local, other change.History) Relation {
 	return Undecided
 }
 
-// Forked reports whether each of two stores has provably applied a record that the other has not.
+// Forked reports whether two histories are known to conflict. They conflict if each contains a record that the other
+// lacks.
 func Forked(a, b change.History) bool {
 	return CompareHistories(a, b) == NotPrefix && CompareHistories(b, a) == NotPrefix
 }

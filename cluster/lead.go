@@ -192,7 +192,8 @@ func (m *Member) ackReplicated(l *Lease) (next time.Duration) {
 	return max(l.waiting[0].appliedAt+m.o.Lease-now, time.Millisecond)
 }
 
-// endLease cleans up after the lease is lost. It fails pending and newly submitted changes until Options.Lead returns.
+// endLease cleans up after the lease is lost, and waits for Options.Lead to return. Lead may still submit changes while
+// it shuts down. Those changes fail, as do the ones that were already pending.
 func (m *Member) endLease(l *Lease, returned <-chan error, h handover, err error) error {
 	if h.ended != nil {
 		h.ended <- fmt.Errorf("hand over: %w", l.failure())
@@ -211,7 +212,8 @@ func (m *Member) endLease(l *Lease, returned <-chan error, h handover, err error
 	}
 }
 
-// failPending passes the lease's error to the callback of every pending change. The log may still store the changes.
+// failPending calls the callback of every pending change with the error that ended the lease. A change that was already
+// sent may be stored in the log despite that error.
 func (l *Lease) failPending() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -13,8 +13,8 @@ import (
 // errHandedOver is the error of a lease that was given up voluntarily.
 var errHandedOver = errors.New("the lease was handed over")
 
-// Lease represents one epoch in which this node is the primary. It is the core's Committer during that epoch
-// and rejects all changes afterward.
+// Lease is this node's right to act as the primary for one epoch. The core commits its changes through the Lease, which
+// implements change.Committer. Once the epoch is over, the Lease rejects all changes.
 type Lease struct {
 	member *Member
 	boot   change.Boot
@@ -153,8 +153,9 @@ func newBody(bytes int) []byte {
 	return make([]byte, recordHeaderBytes+1, recordHeaderBytes+1+bytes+recordSumBytes)
 }
 
-// sendParts sends a batch, splitting it across several records if necessary. The buffer must come from newBody. The
-// outcome of the last record is reported through p.
+// sendParts sends a batch, splitting it across several records if necessary. The body must come from newBody.
+//
+// Only the last record is tracked by p, so p's callback runs once for the whole batch.
 func (l *Lease) sendParts(body []byte, p *pending) bool {
 	const head = recordHeaderBytes + 1
 	limit, flags := l.member.o.partBytes, byte(partFirst)
@@ -227,8 +228,8 @@ func (l *Lease) heartbeat() {
 		return
 	}
 	defer l.sendMu.unlock()
-	// Sending while records are in flight could deadlock. The send may wait for acknowledgements, which this same
-	// goroutine has to process.
+	// This goroutine also processes the log's acknowledgements. If records are in flight, send may block until one of
+	// them is acknowledged, which would deadlock.
 	if l.idle() {
 		l.send(KindHeartbeat, make([]byte, recordHeaderBytes), &pending{time: time.Now().UnixMilli()})
 	}

@@ -79,8 +79,8 @@ type Options struct {
 	//
 	// Leave the field nil if the node never serves snapshots.
 	Pinned func() *uint64
-	// OnFull, if set, tells the primary whether to reject producers. It receives an error when the log is nearly full,
-	// and nil when the log has space again. It must not block.
+	// OnFull, if set, is called on the primary with an error when the log is nearly full. The broker should then reject
+	// producers. OnFull is called with nil when the log has space again. It must not block.
 	OnFull func(reason error)
 	// Degraded, if set, reports whether this node is impaired, for example by a full disk. A degraded standby
 	// is promoted only as a last resort, and a degraded primary hands over to a healthy standby.

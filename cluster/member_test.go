@@ -326,8 +326,8 @@ func TestLeadErrorStopsMember(t *testing.T) {
 	})
 }
 
-// movingLog is a fake LeaderMover. Its "moved" field holds two counts: the number of MoveLeader calls, plus 100 times
-// the number of appends that were in flight during those calls.
+// movingLog is a fake LeaderMover. Each MoveLeader call adds 1 to the "moved" field, plus 100 for each append that is
+// in flight. For example, 201 means one move with two appends in flight.
 type movingLog struct {
 	cluster.Log
 	leader   string

@@ -143,8 +143,8 @@ func (m *Member) catchUp(ctx context.Context, last uint64) (alive bool, err erro
 			return stop(err)
 		}
 		if s.Epoch != nil {
-			// An epoch record names the current primary, so earlier records no longer matter. Another primary is active
-			// unless this process wrote the record, or the record says that there is no primary.
+			// This record starts a new epoch, so activity in earlier epochs no longer counts. It shows that another
+			// node is the primary, unless this process wrote it or the epoch is vacant (has no primary).
 			alive = !m.ownsEpoch && !s.Epoch.Vacant
 		} else if s.Valid && s.Kind != KindPad && !m.ownsEpoch && !m.vacant() {
 			alive = true

@@ -27,10 +27,12 @@ type Report struct {
 // peerReport is the latest report from another node. Times are on the member's clock.
 type peerReport struct {
 	Report
-	at     time.Duration // when the report arrived; for a stopping node, when its first shutdown report arrived
-	last   time.Duration // arrival time of the latest report
-	target uint64        // last committed record when this report arrived; the peer is in sync if it has applied that by its next report
-	inSync bool          // SyncAll waits for this node
+	at   time.Duration // when the report arrived; for a stopping node, when its first shutdown report arrived
+	last time.Duration // arrival time of the latest report
+	// target is the last record that was committed when this report arrived. If the peer's next report shows that it
+	// has applied that record, the peer counts as in sync.
+	target uint64
+	inSync bool // SyncAll waits for this node
 }
 
 const (
@@ -111,10 +113,9 @@ func (m *Member) report(stopping bool) {
 		return
 	}
 	r := Report{Node: m.o.Node, Generation: m.o.Log.Generation(), Epoch: m.o.Store.Applied().Epoch, Durable: m.durable.Load(), Stopping: stopping}
-	// Durable must be read before Pinned, to protect a snapshot that is created just after the call to Pinned.
-	//
-	// Such a snapshot is missing from this report, but its position is at least r.Durable. The primary keeps the
-	// records after r.Durable, so it also keeps the records after the snapshot.
+	// Read Durable before calling Pinned. Suppose a snapshot is created just after that call, so that this report does
+	// not mention it. The snapshot's position is then at least r.Durable. The primary keeps the records after
+	// r.Durable, so a peer can still catch up from the snapshot.
 	r.Applied = max(m.applied.Load(), r.Durable)
 	if m.o.Pinned != nil {
 		r.Pinned = m.o.Pinned()

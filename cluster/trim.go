@@ -134,8 +134,9 @@ func (t *trimmer) plan() (trimPlan, error) {
 	if err != nil {
 		return trimPlan{}, err
 	}
-	// Read the log position first, and the pins second. A snapshot may be created meanwhile, and its pin may be missed.
-	// That is safe, because such a snapshot needs only records after the position that was read.
+	// A snapshot that is being sent to a peer pins the log: the records after it must be kept. A snapshot that is
+	// created after the call to Pinned below is missed. That is safe only because at.Seq was read first. Such a
+	// snapshot needs only records after at.Seq, and this plan never trims those.
 	to := at.Seq
 	var pinned []uint64
 	if m.o.Pinned != nil {

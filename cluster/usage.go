@@ -19,8 +19,8 @@ const (
 // EntryOverhead is an upper bound on the log's storage overhead per record, in bytes.
 const EntryOverhead = 200
 
-// errLogFull is the reason given to rejected producers. It wraps ErrDiskFull, which every protocol can
-// report.
+// errLogFull is the error that producers get while the log is nearly full. It wraps ErrDiskFull, because every frontend
+// already knows how to report that error to its clients.
 var errLogFull = fmt.Errorf("replicated log is nearly full: %w", change.ErrDiskFull)
 
 // logUsage is the primary's estimate of the log's size: the last measurement plus the bytes sent since. Records that
@@ -40,8 +40,8 @@ type logUsage struct {
 // offsetSample records how many bytes the primary had sent in total when the log reached a sequence number.
 type offsetSample struct{ seq, sent uint64 }
 
-// maxSamples sets the precision of bytesAfter. A sample is taken whenever the primary has sent another 1/maxSamples of
-// the log's capacity.
+// maxSamples is the number of offsetSamples taken while the primary sends enough bytes to fill the log once. More
+// samples make the estimate of bytesAfter more precise.
 const maxSamples = 128
 
 func (r *logUsage) used() uint64 { return r.measured + r.sent - r.sentInMeasured }

@@ -121,7 +121,8 @@ func (w *simulation) checkSyncAll(by *Store, seq uint64) {
 	w.count("SyncAll acknowledgements")
 	set := w.trimSet(by)
 	if !w.sim.SmallLog && len(set) < nodes {
-		// Not checked with a small log, where one lost progress report can get a broker removed from the set.
+		// Every broker should be back in the trim set by now. Runs with a small log are exempt, because there one lost
+		// progress report is enough to remove a broker from the set.
 		w.report("SyncAll: trim set %q is incomplete long after the last fault", set)
 	}
 	for _, n := range w.nodes {

@@ -56,8 +56,8 @@ func replay(records [][]byte) *oracle {
 		case r.Epoch < epoch:
 			o.stale, skipping = append(o.stale, seq), true
 		case skipping && r.Epoch == epoch && r.Prev != last:
-			// Skip this record, because its predecessor is missing. A former primary's late write took the
-			// predecessor's sequence number.
+			// A former primary's late write took the sequence number meant for the current primary's previous record.
+			// That record was never stored, so this one, which links to it, is skipped too.
 		case r.Prev != last || (r.Kind == cluster.KindEpoch) != (r.Epoch > epoch):
 			o.broken = fmt.Sprint(seq, ": record does not continue the chain")
 		case r.Kind == cluster.KindEpoch:
@@ -190,7 +190,8 @@ func (w *simulation) checkEvents(o *oracle) {
 	}
 }
 
-// checkAck verifies that an acknowledged operation is in the log and was based on the current state.
+// checkAck verifies that an acknowledged operation is in the log. It also verifies that the client did not act on stale
+// data: the value that the client read must be the key's value just before the operation's record.
 func (w *simulation) checkAck(o *oracle, e *event) {
 	v, ok := o.changes[e.seq]
 	switch {

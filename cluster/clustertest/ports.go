@@ -9,7 +9,8 @@ import (
 	"testing"
 )
 
-// FreeAddresses uses ports below the ephemeral range, so that a restarted node finds its port still free.
+// FreeAddresses picks ports from this range. The kernel uses higher (ephemeral) ports for outgoing connections, so no
+// such connection can take a node's port while the node restarts.
 const (
 	minPort = 10000
 	maxPort = 30000

@@ -34,7 +34,7 @@ type pendingAppend struct {
 
 	needsResend bool  // the record may not have reached a leader
 	conflict    error // set if the log already has a record at prev+1, which may be an earlier send of this one
-	gaps        int   // how many responses said that the preceding record, although acknowledged, is missing
+	gaps        int   // rejections because the log ends before prev, counted only while no earlier record is pending
 }
 
 // Append implements cluster.Log. If the log leader changes, unacknowledged records are resent to the new one.
@@ -93,7 +93,7 @@ func (l *Log) scheduleResend(r *pendingAppend) {
 	}
 }
 
-// resendNow has the pending records sent again without the usual delay. It is called when a new leader is elected.
+// resendNow triggers an immediate resend of the pending records. It is called when a new log leader is elected.
 func (l *Log) resendNow() {
 	select {
 	case l.leaderElected <- struct{}{}:

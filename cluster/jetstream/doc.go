@@ -4,15 +4,16 @@
 //
 // # Assumptions
 //
-//   - The stream leader compares each record's expected last sequence number with the end of the log, and its
-//     "wrong last sequence: N" error reveals that end. Reads are not linearizable: a lagging replica or
-//     deposed leader may serve them. They are retried until they return the records known to exist.
+//   - Each append states the sequence number at which it expects the log to end. If the log ends elsewhere,
+//     the stream leader rejects the append with "wrong last sequence: N", where N is the actual end.
+//   - Reads are not linearizable, because a lagging replica or deposed leader may serve them. A read is
+//     retried until it returns the records that are known to exist.
 //   - Records are published as plain NATS messages with this package's own reply inbox. Unacknowledged
-//     records are resent in order to the current leader. Each names its predecessor's sequence number, so it
-//     is stored there or not at all. Records have no message ID, because JetStream would acknowledge a
+//     records are resent in order to the current leader. That is safe, because a record can be stored only at
+//     its expected sequence number. Records have no message ID, because JetStream would acknowledge a
 //     duplicate without appending it.
-//   - After a timeout, or any error other than a definite rejection, the outcome is unknown. Reading the
-//     record at that sequence number resolves it.
+//   - After a timeout, or any error other than a definite rejection, the record may or may not have been
+//     stored. Reading the log at the record's sequence number shows which.
 //   - Embedded servers start an election as soon as the leader is lost. NATS alone would take several
 //     seconds; see ADR 10.
 //   - The leader broadcasts each record that it stores. Tail subscribes to that broadcast, and reads any missed

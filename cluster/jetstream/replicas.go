@@ -18,8 +18,8 @@ const (
 )
 
 const (
-	// replicaGrace is how long a replica may be silent or lag. It allows for an idle leader, whose heartbeats are up
-	// to 2 s apart.
+	// replicaGrace is how long a replica may be silent or lag and still count as up to date. An idle leader sends
+	// heartbeats up to 2 s apart, so even a healthy replica can be silent for that long.
 	replicaGrace  = 3 * time.Second
 	replicaExpiry = 5 * time.Second // how long the leader's last response stays valid
 	// lagWindow is how often the log's last sequence number is sampled. A replica lags if it has not reached the
@@ -41,7 +41,8 @@ type replicaTracker struct {
 	previous, current uint64 // end of the log at the start of the previous and the current lagWindow
 }
 
-// observe records the leader's view of the replicas, given the sequence number at the end of the log.
+// observe updates each replica's state from the log leader's report in info. The "last" argument is the log's last
+// sequence number.
 func (t *replicaTracker) observe(now time.Time, last uint64, info *jetstream.ClusterInfo) {
 	responds := func(p *jetstream.PeerInfo) bool { return !p.Offline && p.Active > 0 && p.Active <= replicaGrace }
 	if info.Leader == "" || !slices.ContainsFunc(info.Replicas, responds) {

@@ -156,8 +156,9 @@ func restoreTerm(dir string, term uint64) error {
 func (v *supervisor) run(ctx context.Context) {
 	logger := loglimit.New(v.s.o.Logger)
 	for wait(ctx, superviseInterval) == nil {
-		// Check the peers before reading the positions. If a peer has left, the positions then cover every entry
-		// that was shared with it.
+		// Call trackPeers before reading the Raft positions. Suppose one of the two peers has just disconnected. The
+		// progress file will then say that only the remaining peer can have entries beyond the saved positions (see
+		// OnlyPeer). That is true only of positions that were read after the disconnect.
 		v.trackPeers()
 		groups := v.s.groups()
 		damage, err := v.record(groups)
@@ -225,8 +226,8 @@ func (s *Server) groups() map[string]server.RaftzGroup {
 	return groups
 }
 
-// record saves the position of each Raft group in the progress file. It calls fsync only if OnlyPeer, the set of groups
-// or a Raft term has changed.
+// record saves the position of each Raft group in the progress file. It skips the fsync unless one of these has
+// changed: progress.OnlyPeer, the set of groups, or a Raft term.
 //
 // It also detects data loss. When NATS cannot read a Raft entry, it truncates the Raft log, even if that discards
 // committed entries. If that has happened, this method saves nothing and returns a description of the damage.
@@ -262,8 +263,9 @@ func (v *supervisor) record(groups map[string]server.RaftzGroup) (damage string,
 	return "", err
 }
 
-// deleted reports whether a stopped Raft group is gone for good, because a reseed removed its stream. The "replaced"
-// argument is true if another stream's group is running.
+// deleted is called for a Raft group that is in the progress file but is not running. It reports whether the group is
+// gone permanently, because a reseed removed its stream. The "replaced" argument is true if another stream's group is
+// running.
 func (v *supervisor) deleted(name string, g groupProgress, replaced bool) bool {
 	_, err := os.Stat(filepath.Join(v.s.o.Dir, groupsDir, name))
 	streams, _ := os.ReadDir(filepath.Join(v.s.o.Dir, streamsDir)) // NATS removes the directory once it is empty
@@ -274,11 +276,11 @@ func (v *supervisor) deleted(name string, g groupProgress, replaced bool) bool {
 // votes only in the Raft groups that fence.decide allows.
 func (v *supervisor) updateFence(groups map[string]server.RaftzGroup) error {
 	if v.progress.Fence == "" {
-		// The fence is lifted, but it may still affect a connection. The fence blocks votes through the permissions
-		// of each peer connection. A connection keeps the old permissions if it was in its handshake when the fence was
-		// lifted.
+		// A fence blocks votes by setting permissions on each peer connection, and lifting the fence clears them. But
+		// NATS misses a connection that is still in its handshake at that moment, so that connection keeps blocking
+		// votes.
 		//
-		// To make NATS update such a connection, block votes and then unblock them again.
+		// If there is such a connection, set and clear the permissions once more.
 		if time.Since(v.liftedAt) < 2*startWait && slices.ContainsFunc(v.s.systemRoutes(), func(r *server.RouteInfo) bool {
 			return r.Start.Before(v.liftedAt) && !slices.ContainsFunc(v.liftedRoutes, func(l *server.RouteInfo) bool { return l.Rid == r.Rid })
 		}) {

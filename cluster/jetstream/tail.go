@@ -141,7 +141,8 @@ func (l *Log) Tail(ctx context.Context, from uint64, visit func(cluster.Entry) e
 	}
 }
 
-// catchUp reads all records that a replica has. A timeout is not an error, because Tail polls again.
+// catchUp reads records from sequence number *next onward, until a read returns none. A read that times out is not an
+// error, because Tail calls catchUp again later.
 func (l *Log) catchUp(ctx context.Context, next *uint64, step func(cluster.Entry) error) error {
 	for {
 		from := *next

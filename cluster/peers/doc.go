@@ -10,19 +10,21 @@
 //
 // Brokers broadcast their progress ([cluster.Report]) on lease.peer.CLUSTER.reports.
 //
-// [Peers] is the client. Its results are self-reported and may be stale. They never determine the primary.
+// [Peers] is the client. Each response is a node's own view of itself and may be stale. Responses are therefore
+// never used to decide which node becomes the primary.
 //
 // # Invariants
 //
-//   - Versions can be mixed. Unknown JSON fields are ignored, and every other addition is a [Feature].
+//   - Nodes may run different versions. A node ignores JSON fields that it does not know. Any other addition
+//     to the protocol must be announced as a [Feature].
 //   - Input from peers is size-limited and validated before use. A panic in a handler becomes an error
 //     response.
-//   - A fetched snapshot exists only if it is complete, verified by each file's length and hash, and on
-//     stable storage.
+//   - A downloaded snapshot appears in its destination directory only once it is complete and on stable
+//     storage. The length and hash of each file are verified first.
 //   - While a directory is being replaced, either the old or the new one is always recoverable; see
 //     [Replace].
-//   - A served snapshot pins the log at its position, because the node that restores it needs all later
-//     records. Nodes include the pinned position in their reports.
+//   - A node that restores a snapshot needs all later log records. The node that serves the snapshot therefore
+//     includes its position in progress reports, which keeps those records from being trimmed (a pin).
 //
 // # Concurrency
 //

@@ -29,7 +29,7 @@ const (
 type Peers struct {
 	nc          *nats.Conn
 	o           ClientOptions
-	catchUpWait time.Duration // how long a peer may take to reach the record at which it is to hash its store
+	catchUpWait time.Duration // how long a peer may take to catch up before it hashes its store for Verify
 	free        func(dir string) (uint64, error)
 }
 
@@ -37,7 +37,7 @@ type Peers struct {
 type ClientOptions struct {
 	Cluster string // cluster name, as in Options
 	// Nodes returns the names of the nodes that [Peers.All] waits for. If the function is nil or returns no names,
-	// Peers.All stops once responses have ceased; see the Quiet field.
+	// Peers.All returns once no response has arrived for the Quiet duration.
 	Nodes func() []string
 	Wait  time.Duration // timeout for fetching a status or a checkpoint chunk; defaults to 2 s
 	Quiet time.Duration // how long All waits for one more response; defaults to 200 ms
@@ -149,8 +149,8 @@ func (p *Peers) Status(ctx context.Context, node string) (Status, error) {
 	return s, nil
 }
 
-// Handover asks a node to give up the primary role; see cluster.Member.Handover. The last argument names the successor.
-// If it is empty, any standby may take over.
+// Handover asks a node to give up the primary role; see cluster.Member.Handover. The "to" argument names the standby
+// that should take over. If it is empty, any standby may.
 //
 // The call times out when ctx ends or after 30 minutes.
 func (p *Peers) Handover(ctx context.Context, node, to string) error {

@@ -16,8 +16,10 @@ var (
 
 // Limits of Verify.
 const (
-	verifyTries       = 5
-	verifyAhead       = 8 // how many records past the furthest node to compare; each retry goes 8 times as far
+	verifyTries = 5
+	// verifyAhead gives the nodes time to receive the request while writes continue. Verify asks for a hash this many
+	// records beyond the most advanced node. Each retry multiplies the distance by 8.
+	verifyAhead       = 8
 	verifyCatchUpWait = 3 * time.Second
 )
 
@@ -52,10 +54,10 @@ func (p *Peers) Verify(ctx context.Context, nodes []string) ([]Digest, error) {
 	return digests, ErrNoCommonPosition
 }
 
-// targetPosition chooses the sequence number at which all nodes will hash their stores. Normally that is one that no
-// node has reached yet.
+// targetPosition chooses the sequence number at which all nodes will hash their stores. A node cannot hash a past
+// state, so the result is normally a number that no node has reached yet.
 //
-// The first attempt takes a shortcut if the nodes are already at the same position. It returns 0, which means "hash
+// On Verify's first attempt, the nodes may already be at the same position. The result is then 0, which means "hash
 // now".
 func (p *Peers) targetPosition(ctx context.Context, nodes []string, ahead uint64) (uint64, error) {
 	all, err := each(nodes, func(node string) (Status, error) { return p.Status(ctx, node) })

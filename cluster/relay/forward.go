@@ -67,7 +67,8 @@ type Forwarder struct {
 	term *term
 }
 
-// term is a period during which the primary, if any, stays the same. Its connections are closed when it ends.
+// term is a period during which the Forwarder relays to the same primary, or has none. When the period ends, the
+// connections that were relayed during it are closed.
 type term struct {
 	primary Primary
 	ended   context.Context
@@ -100,8 +101,8 @@ func NewForwarder(o ForwarderOptions) (*Forwarder, error) {
 	return f, nil
 }
 
-// SetPrimary sets the destination for new connections. Any change, even of the epoch alone, closes all
-// relayed connections.
+// SetPrimary sets the destination for new connections. If p differs from the previous value, all relayed connections
+// are closed. That happens even if the same node is the primary again in a new epoch.
 func (f *Forwarder) SetPrimary(p Primary) {
 	f.mu.Lock()
 	before := f.term
@@ -186,15 +187,16 @@ func (f *Forwarder) handle(ctx context.Context, listener string, client net.Conn
 	defer context.AfterFunc(e.ended, p.close)()
 	defer context.AfterFunc(ctx, p.close)()
 	err = f.relay(p)
-	// In TLS 1.3, the handshake succeeds here even if the primary rejects our certificate. The first read then fails.
+	// In TLS 1.3, the dialing side finishes its handshake before the other side has checked its certificate. If the
+	// primary rejects this node's certificate, the error therefore appears only now, from the first read.
 	var refused *net.OpError
 	if errors.As(err, &refused) && refused.Op == "remote error" && f.warn.allow() {
 		f.log.Warn("primary rejected the relay connection", "primary", e.primary.Node, "error", err)
 	}
 }
 
-// Dial opens a connection from this node to the named listener on the primary. It is closed when the primary
-// changes.
+// Dial opens a connection from this node to the named listener on the primary. The connection is closed when the
+// primary changes.
 func (f *Forwarder) Dial(ctx context.Context, listener string) (net.Conn, error) {
 	self := netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), 0)
 	proxyHeader, err := header{client: self, standby: self, listener: listener}.append(nil)
@@ -324,8 +326,8 @@ func (f *Forwarder) relay(p *pair) error {
 	return err
 }
 
-// copy transfers data from one connection to the other until EOF, which is not an error. The duration limits each
-// write; 0 means no limit.
+// copy transfers data from one connection to the other until EOF, which is not an error. The "stall" argument is the
+// timeout for each write, or 0 for none.
 func (f *Forwarder) copy(to, from net.Conn, stall time.Duration) error {
 	buffer := f.buffers.Get().(*[bufferBytes]byte)
 	defer f.buffers.Put(buffer)

@@ -5,8 +5,10 @@ import (
 	"sync"
 )
 
-// Socket keeps a listening socket bound while the node switches between primary and standby. A frontend accepts from it
-// on the primary, and a [Forwarder] on a standby. Connections that arrive during a switch wait in the accept queue.
+// Socket keeps a listening socket bound while the node switches between primary and standby.
+//
+// While the node is the primary, a frontend accepts the connections. While it is a standby, a [Forwarder] does.
+// Connections that arrive during a switch wait in the accept queue.
 type Socket struct {
 	ln       net.Listener
 	accepted chan acceptResult
@@ -27,8 +29,8 @@ func NewSocket(ln net.Listener) *Socket {
 	return s
 }
 
-// accept passes every result of ln.Accept to the current listener. Errors are passed on too, so that the frontend or
-// Forwarder can decide whether to retry.
+// accept calls ln.Accept in a loop. It hands each connection to the frontend or Forwarder that is currently accepting
+// through [Socket.Listener]. It hands over errors too, so that the recipient can decide whether to retry.
 func (s *Socket) accept() {
 	defer close(s.done)
 	for {
@@ -53,10 +55,10 @@ func (s *Socket) Close() {
 	})
 }
 
-// Listener returns a net.Listener that accepts the socket's connections. If the argument is not nil, its connections
-// are accepted too.
+// Listener returns a net.Listener that accepts the socket's connections. If an extra listener is given, the result
+// accepts connections from both.
 //
-// Closing the result also closes the argument, but the socket stays bound.
+// Closing the result closes the extra listener, but the socket stays bound.
 func (s *Socket) Listener(extra net.Listener) net.Listener {
 	l := &socketListener{socket: s, extra: extra, merged: make(chan net.Conn), closed: make(chan struct{})}
 	if extra != nil {

@@ -89,8 +89,8 @@ func (md *metadata) logMembers() (names []string) {
 
 // restrictToLogMembers makes c accept connections only from nodes that store the log, and returns c.
 //
-// The check guards against older broker versions. They try to connect even if they are not on the cluster's list of
-// such nodes, whereas the current version refuses to start.
+// A node that is missing from the cluster's list of log members normally refuses to start. Older broker versions start
+// anyway and try to connect, so their peers must reject them.
 func (md *metadata) restrictToLogMembers(c *tls.Config) *tls.Config {
 	verifyChain, names := c.VerifyConnection, md.logMembers()
 	c.VerifyConnection = func(s tls.ConnectionState) error {
@@ -188,7 +188,8 @@ func readMetadataFile(path string) (*metadata, error) {
 	if checksummed && !bytes.Equal(b, withChecksum(b[min(checksumHeaderBytes, len(b)):])) {
 		return nil, fmt.Errorf("%s: %w: checksum mismatch", path, change.ErrCorrupt)
 	}
-	// In a file without a checksum, unknown keys and implausible values are the only signs of damage.
+	// Older versions wrote the file without a checksum. Damage to such a file can be detected only by looking for
+	// unknown keys and implausible values.
 	var md metadata
 	switch err := json.Unmarshal(b, &md, json.RejectUnknownMembers(!checksummed)); {
 	case checksummed && md.Version > metadataVersion:

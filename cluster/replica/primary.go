@@ -17,8 +17,8 @@ import (
 // record costs three fsyncs and wakes about twenty threads across three nodes.
 const commitDelay = 3 * time.Millisecond
 
-// lead serves one term as the primary. The end of the lease cancels ctx. A shutdown of the node cancels both ctx and
-// nodeCtx.
+// lead serves clients for as long as this node is the primary. If only ctx is canceled, the lease has ended and the
+// node goes back to relaying clients. If nodeCtx is canceled too, the node is shutting down.
 func (r *Replica) lead(nodeCtx, ctx context.Context, lease *cluster.Lease) error {
 	r.relay.stop()
 	err := r.serveTerm(ctx, lease)

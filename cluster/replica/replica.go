@@ -134,8 +134,9 @@ func (r *Replica) join(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Pass 0 instead of the store's generation. After an interrupted reseed, passing the real one would create the new
-	// log. That must wait until this node has checked with its peers; see resumeReseed.
+	// If a reseed was interrupted, the store already belongs to a generation whose log does not exist yet. Passing the
+	// store's generation would create that log now. This node must check with its peers first (see resumeReseed), so
+	// pass 0.
 	if err := r.openLogAt(ctx, 0); err != nil {
 		return err
 	}
@@ -166,7 +167,8 @@ func (r *Replica) openLog(ctx context.Context) error {
 
 // openLogAt opens the newest generation of the log. It starts over if a reseed replaces that generation meanwhile.
 //
-// Pass the generation of the local store, or 0 to ignore the store; see logClient.open.
+// The "stored" argument is the local store's generation. If every existing log is older than that, a new log is
+// created; see logClient.open. Pass 0 to ignore the store.
 func (r *Replica) openLogAt(ctx context.Context, stored uint32) error {
 	for {
 		if err := r.log.open(ctx, stored); !errors.Is(err, jetstream.ErrSuperseded) {

@@ -98,7 +98,8 @@ func (r *Replica) Status(ctx context.Context) Status {
 		}
 	}
 	if st.Primary == "" {
-		// A primary that this node cannot reach is still serving if its records keep arriving through the log.
+		// No node responded as the primary, but the primary may just be unreachable from here. If its records keep
+		// arriving through the log, it is still serving, so show it as the primary.
 		n, member := byName[r.members.primary().Node], r.member.Load()
 		if n.Node != "" && !n.Reachable && member != nil && member.SinceLastRecord() < min(r.opts.Lease/2, statusTimeout) {
 			n.Role = string(peers.RolePrimary)
@@ -128,8 +129,8 @@ func (r *Replica) logReplicas() (list []LogReplica) {
 	if log := r.log.current.Load(); log != nil {
 		states = log.Replicas()
 	}
-	// Take the server names from the metadata, because the log leader may not know them all. It never learns the name
-	// of a server that has been down since the leader started. Servers that it does not list are reported as offline.
+	// The states come from the log leader, which does not know the name of a server that has been down since the leader
+	// started. Take the names from the metadata instead, and report any server that the leader omits as offline.
 	names, unlisted := r.meta.get().logMembers(), jetstream.ReplicaOffline
 	if states == nil {
 		unlisted = jetstream.ReplicaUnknown

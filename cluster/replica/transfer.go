@@ -161,9 +161,10 @@ func (r *Replica) fetchFrom(ctx context.Context, source peers.Status) (s snapsho
 	return s, err
 }
 
-// checkReplace returns an error if the source broker's snapshot must not replace the local store.
+// checkReplace decides whether the source broker's snapshot may replace the local store, and returns an error if not.
 //
-// Otherwise, it returns the reason to keep the old store in quarantine, or "" if the old store can be deleted.
+// The old store may hold writes that the snapshot lacks. In that case, the "keep" result gives the reason to move it to
+// quarantine. If the result is empty, the old store can be deleted.
 func (r *Replica) checkReplace(ctx context.Context, source peers.Status) (keep string, err error) {
 	local, err := r.history()
 	if r.closeIfDamaged() != nil {
@@ -195,8 +196,8 @@ func decideReplace(local, theirs change.History, source peers.Status) (keep stri
 
 // installSnapshot replaces the store with the downloaded snapshot.
 //
-// A crash just after quarantining the old store leaves the node with no store. The node then recovers as if it were
-// new.
+// If the old store must be kept, it is first moved to quarantine. A crash right after that move leaves the node with no
+// store. The node then recovers in the same way as a new node.
 func (r *Replica) installSnapshot(s snapshot) error {
 	if err := r.opts.Storage.Close(); err != nil {
 		return fmt.Errorf("close the outdated store: %w", err)
