@@ -77,8 +77,8 @@ func (batch *commitBatch) put(e change.Edit) {
 	batch.change.Edits = append(batch.change.Edits, e)
 }
 
-// onPublished arranges to call async when the batch completes. The call passes the results of out, or the error if the
-// commit failed.
+// onPublished registers the callback of an asynchronous publish. If the batch commits, it calls async(out(), nil). If
+// the commit fails, it calls async(nil, err).
 func (batch *commitBatch) onPublished(async func([]Published, error), out func() []Published) {
 	batch.callbacks = append(batch.callbacks, func(err error) {
 		if err != nil {

@@ -60,7 +60,8 @@ const defaultWindowBytes = 64 << 20
 // receiptKeyRecord names the record that holds the key used to authenticate receipt handles.
 const receiptKeyRecord = "receipt-key"
 
-// uncleanRecord is the name under which the engine stores the number of its last term (run) that ended in a crash.
+// uncleanRecord names the stored record that identifies the most recent crash. The record holds the term number of the
+// engine run that crashed.
 const uncleanRecord = "unclean-term"
 
 // Engine manages the queues and topics of one node. Create it with Open and use it through a Client.
@@ -191,7 +192,8 @@ func (e *Engine) loadUnclean() error {
 		return nil
 	}
 	e.uncleanTerm = e.boot.Term - 1
-	// Do not wait for the commit. Only another crash can lose this write, and the next start then stores a newer term.
+	// There is no need to wait for this commit. The write can be lost only in another crash. The next start would then
+	// record that newer crash, which replaces this one anyway.
 	_, err = e.seq.write(change.Edit{Kind: change.EditPutRecord, Key: []byte(uncleanRecord), Value: binary.BigEndian.AppendUint32([]byte{1}, e.uncleanTerm)})
 	return err
 }

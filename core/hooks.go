@@ -224,7 +224,8 @@ func (c *Client) interceptBatch(ctx context.Context, queue string, p TopicPublis
 	return nil, tx, tx.addRerouted(ops)
 }
 
-// addRerouted adds the operations returned by intercept to the transaction. On error, it adds none of them.
+// addRerouted adds publishes to the transaction after an interceptor has changed a message's target. The ops argument
+// comes from intercept. On error, nothing is added.
 func (t *Tx) addRerouted(ops []txOp) error {
 	if t.done || t.size+len(ops) > MaxTxOps {
 		return ErrInvalidArgument

@@ -55,7 +55,7 @@ func (o *Owner) forget(q *queue) {
 // ReleaseOwner ends a session. It requeues the session's leased messages at their original positions and deletes its
 // memory queues.
 //
-// A requeued message counts as a failed delivery if the callback returns true for it. The callback may be nil.
+// If failed(seq) returns true for a requeued message, that delivery counts as a failure. The function may be nil.
 func (c *Client) ReleaseOwner(o *Owner, failed func(Seq) bool) error {
 	o.mu.Lock()
 	leases, queues := o.leases, o.queues
@@ -125,10 +125,10 @@ func (q *queue) requeueLocked(seqs []Seq, selected func(*lease) bool) error {
 
 // leaseToSessionLocked gives lease i to the session o.
 //
-// Normally the delivery record is written later. Until then, the lane's stored cursor does not pass the message, so the
-// broker can still find the message after a restart.
+// The broker must be able to find the leased message after a restart. Normally it writes the delivery record later, and
+// until then keeps the lane's stored cursor from passing the message.
 //
-// The delayed lane's cursor cannot wait in that way, so a delayed message gets its delivery record immediately.
+// The cursor of the delayed lane cannot be held back, so a delayed message gets its delivery record immediately.
 func (q *queue) leaseToSessionLocked(i int32, o *Owner, now int64, p *pick) {
 	le := &q.leases.slab[i]
 	le.owner = o

@@ -89,7 +89,8 @@ func (a *ageTracker) track(seq Seq, at, delay int64, now func() int64) {
 	a.add(seq, at, delay)
 }
 
-// merge adds the messages that scan r found to the count. It leaves out those that have been deleted or received.
+// merge adds the result of storage scan r to the count of delayed messages. It leaves out messages that have been
+// deleted or received.
 func (a *ageTracker) merge(r *ageScan, delay int64, received func(agedMessage) bool) {
 	later := a.spans
 	a.spans, a.scanned = nil, true

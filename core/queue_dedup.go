@@ -57,8 +57,8 @@ func (o dedupOverlay) durable(n uint64, keys []dedupKey) {
 // acknowledged before its original is durable.
 func (o dedupOverlay) findDuplicates(x *dedupIndex, qid QID, pending []pendingMessage) (fresh int, size int64, waitFor uint64, err error) {
 	var batch map[dedupKey]*pendingMessage
-	// Look for duplicates stored up to now, not just up to the messages' timestamps. A concurrent publish may have
-	// stored the same deduplication ID in between.
+	// The messages got their timestamps earlier, and a concurrent publish may have stored the same deduplication ID
+	// since then. So search for duplicates up to the current time.
 	now := x.clock.Now()
 	for i := range pending {
 		d := &pending[i]

@@ -28,7 +28,8 @@ type delayedLane struct {
 // maxDueTime is the largest due time that storage can encode.
 const maxDueTime = 1<<48 - 1
 
-// pendingDue holds the earliest due time among the delayed messages of a batch that is not durable yet.
+// pendingDue describes a commit batch that contains delayed messages and is not durable yet. It holds the earliest time
+// at which one of those messages is due.
 type pendingDue struct {
 	batch uint64
 	due   uint64
@@ -53,8 +54,8 @@ func (d *delayedLane) add(n, due uint64) {
 	d.pending = append(d.pending, pendingDue{batch: n, due: due})
 }
 
-// durable runs when batch n becomes durable. If a message in that batch or an earlier one is due before d.next, it
-// lowers d.next to that time.
+// durable is called when batch n becomes durable. It updates d.next, the next due time, to take account of the delayed
+// messages in all batches up to n.
 func (d *delayedLane) durable(n uint64) {
 	for len(d.pending) > 0 && d.pending[0].batch <= n {
 		d.next = earliest(d.next, d.pending[0].due)

@@ -7,8 +7,10 @@ import (
 	"github.com/leasemq/broker/core/clock"
 )
 
-// dispatcher decides which message is delivered next and which receiver is woken for it. It keeps the ring,
-// the sticky groups and the selector cursors consistent with the lanes. It works only in memory.
+// dispatcher decides which message is delivered next and which receiver is woken for it. It works only in memory.
+//
+// Three structures help it find a ready message: the round-robin list of lanes (the ring), the assignment of sticky
+// groups to consumers, and each selector's known matches. The dispatcher updates them whenever a lane changes.
 type dispatcher struct {
 	lanes *laneSet
 	clock *clock.Clock
@@ -247,8 +249,10 @@ func (dp *dispatcher) sweepRing() {
 	}
 }
 
-// blockGroups stops further deliveries from the FIFO groups of the messages that a receive has chosen. It runs only
-// after the receive has chosen all its messages, so that one receive can take several from the same group.
+// blockGroups is called after a receive has chosen messages from a FIFO queue. It stops further deliveries from those
+// messages' groups.
+//
+// The groups are not blocked any earlier, so that one receive can take several messages from the same group.
 func (dp *dispatcher) blockGroups(picks []pick) {
 	if !dp.lanes.fifo() {
 		return
@@ -283,7 +287,8 @@ func (dp *dispatcher) advance(now int64) bool {
 	return dp.resume(now) > 0 || found
 }
 
-// resume reschedules the FIFO lanes whose delay has ended at the given time, and returns how many there were.
+// resume restarts delivery from the FIFO lanes that were waiting for a delay that has now ended. It returns the number
+// of those lanes.
 func (dp *dispatcher) resume(now int64) (n int) {
 	for ; len(dp.lanes.sleeping) > 0 && dp.lanes.sleeping[0].at <= now; n++ {
 		l := dp.lanes.sleeping.pop(delayedHead.before).l

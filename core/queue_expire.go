@@ -13,7 +13,8 @@ const sweepInterval = time.Minute
 // unloaded.
 const evictAfter = 2
 
-// minCatalogLimit is how many queues may be loaded before idle ones are unloaded without waiting for the next sweep.
+// minCatalogLimit is the lowest value of catalog.limit. When the number of loaded queues exceeds catalog.limit, the
+// engine unloads idle queues without waiting for the next sweep.
 const minCatalogLimit = 16 << 10
 
 // These constants set the minimum pause between on-demand expiry scans of a queue. A scan visits every lane, so the
@@ -197,8 +198,8 @@ func (q *queue) scheduleExpiryNowLocked() {
 	}
 }
 
-// expireBatch deletes one batch of expired messages (at most dropBatch). If setAside is true, it only reserves the
-// messages, and the caller dead-letters them.
+// expireBatch deletes up to dropBatch expired messages. If setAside is true, it hides them from consumers instead of
+// deleting them, and the caller must move them to the dead-letter queue.
 func (q *queue) expireBatch(setAside bool) ([]Seq, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -286,7 +287,8 @@ func (q *queue) nextToExpireLocked(l *lane) (candidate, findResult) {
 	return c, f
 }
 
-// expireDueLocked is like expireLaneLocked for the delayed lane. Messages do not expire before they are due.
+// expireDueLocked takes the expired messages from the front of the delayed lane and appends them to picks. A message
+// cannot expire until its delay has ended.
 func (q *queue) expireDueLocked(now int64, picks *[]pick) error {
 	for len(*picks) < dropBatch && !q.deleted && !q.evicted {
 		c, f := q.lanes.nextDue()
@@ -314,8 +316,8 @@ func (q *queue) expireDueLocked(now int64, picks *[]pick) error {
 
 // dropExpired drops or dead-letters messages that a receive leased and then found to be expired.
 func (q *queue) dropExpired(seqs []Seq) {
-	// Wait for the deletions to commit before returning. In a FIFO queue, an expired message blocks its group until
-	// then, and the caller is about to retry its receive.
+	// The caller is about to retry its receive. In a FIFO queue, an expired message blocks its group until its deletion
+	// is committed, so wait for that commit before returning.
 	if q.config().Kind == KindFIFO {
 		defer q.engine.seq.flush()
 	}

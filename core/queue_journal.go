@@ -37,8 +37,8 @@ func (j *journal) stored() bool { return j.lanes.cfg.Kind != KindMemory }
 // their record is never written.
 const recordDeferMS = 100
 
-// watermarkStep is how many sequence numbers past a delivered message QueueState.Watermark is set. The margin lets the
-// next deliveries proceed without writing a new watermark.
+// watermarkStep is the margin added whenever a delivery raises QueueState.Watermark. The new watermark is this many
+// sequence numbers above the delivered message, so the next deliveries do not have to write it again.
 const watermarkStep = 4096
 
 // deferredRecord identifies a lease whose delivery record has not been written yet.
@@ -156,8 +156,8 @@ func (j *journal) snapshot(batch *commitBatch) {
 	j.lastBatch = batch.n
 }
 
-// advanceOldState raises QueueState.OldState, the sequence number from which delivery records are read when the queue
-// loads.
+// advanceOldState moves QueueState.OldState forward. When a queue is loaded, it starts reading its delivery records at
+// that sequence number.
 //
 // Finding the new value requires a scan of all leases. To limit that cost, the scan runs only after enough messages
 // have been deleted.
@@ -251,10 +251,11 @@ func (j *journal) raiseWatermark(batch *commitBatch, picks []pick, session bool,
 	return session && j.watermarkBatch > durable
 }
 
-// endIncarnation is called when the queue is purged or deleted. It marks the data under the queue's current QID for the
-// reaper to delete.
+// endIncarnation is called when the queue is purged or deleted. It marks everything stored under the queue's current
+// QID for deletion, which the reaper carries out in the background.
 //
-// Any lane records that the batch has updated are still written, because the reaper uses them to find the messages.
+// Earlier operations in this batch may have changed the queue's lane records. Those records must still be written,
+// because the reaper uses them to find the messages.
 func (j *journal) endIncarnation(batch *commitBatch) {
 	j.delta(batch).dropped = true
 	batch.put(change.Edit{Kind: change.EditDropQueue, Ref: Ref{QID: j.qid}})
@@ -262,7 +263,8 @@ func (j *journal) endIncarnation(batch *commitBatch) {
 	j.deltaBatch, j.lastBatch, j.configBatch = 0, batch.n, batch.n
 }
 
-// reapTask returns a task that deletes the queue's current key space once the given commit is durable.
+// reapTask returns a background task that deletes everything stored under the queue's current QID. The task waits until
+// the given commit is durable.
 func (j *journal) reapTask(after *commit) reapTask {
 	return reapTask{qid: j.qid, small: j.state.Messages <= maxPointDeletes, shared: j.state.Shared > 0, after: after}
 }

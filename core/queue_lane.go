@@ -66,8 +66,8 @@ type lane struct {
 
 // storedCursor returns the position from which to read the lane after a restart.
 //
-// After a restart, the broker finds earlier messages only through their delivery records. So the position stops at the
-// first leased message whose record has not been written yet.
+// A message before that position can then be found only through its delivery record. So the position must not pass a
+// leased message whose delivery record has not been written yet.
 func (l *lane) storedCursor() Seq {
 	if len(l.unrecorded) > 0 {
 		return min(l.unrecorded[0], l.pos)
@@ -147,7 +147,7 @@ func (w *window) countUpTo(s Seq) int {
 	return n
 }
 
-// remove clears the record of the entry at position p, leaving a hole in the window.
+// remove drops the message at position p from the cache. An empty entry, called a hole, stays in its place.
 func (w *window) remove(p position) {
 	if e := w.at(p); e != nil {
 		w.add(-len(e.rec))
@@ -159,10 +159,11 @@ func (w *window) remove(p position) {
 // startsWithHole reports whether the message of the first entry was already taken out of order.
 func (w *window) startsWithHole() bool { return w.len() > 0 && w.front().rec == nil }
 
-// trim removes already taken messages from the front of the window and advances l.pos past them.
+// trim removes the empty entries that taken messages have left at the front of the cache. It advances the read
+// position, l.pos, past them.
 //
-// Those messages can still be found after a restart. Each one either has a delivery record or is listed in
-// l.unrecorded. The cursor that is written to storage never moves past a message in that list.
+// This does not lose those messages in a restart. A message with a delivery record is found through that record. A
+// message without one is listed in l.unrecorded, and the cursor in storage never moves past such a message.
 func (l *lane) trim() {
 	for l.win.startsWithHole() {
 		l.pos = max(l.pos, l.win.pop().seq+1)
@@ -174,7 +175,7 @@ func (w *window) reset() {
 	*w = window{budget: w.budget}
 }
 
-// add appends a new message to the lane. The keep flag allows it to cache rec, the encoded message.
+// add appends a new message to the lane. If keep is true, the lane may cache the encoded message rec in memory.
 func (l *lane) add(s Seq, rec []byte, keep bool) {
 	prior := l.newest
 	l.newest = s

@@ -240,8 +240,10 @@ func (t *leaseTable) hold(le *lease, status leaseStatus) {
 	}
 }
 
-// unhold stops counting a lease as in flight or hidden. It returns false if the lease has any other status. The caller
-// must then update le.status.
+// unhold decrements the count of in-flight or hidden leases, whichever includes le. The caller must then update
+// le.status.
+//
+// If le is neither in flight nor hidden, unhold does nothing and returns false.
 func (t *leaseTable) unhold(le *lease) bool {
 	switch le.status {
 	case leaseInFlight:
@@ -271,10 +273,10 @@ func (t *leaseTable) firstReturned(l *lane) *lease {
 	return nil
 }
 
-// pushReturned adds s to h, a heap of returned messages.
+// pushReturned adds message s to h, a heap of messages that are ready for redelivery.
 //
-// An entry stays in the heap even after its message is leased again or deleted. The n argument counts the entries that
-// are still valid. Once most entries are stale, pushReturned removes the stale ones.
+// When a message is leased again or deleted, its entry stays in the heap and becomes stale. Once most entries are
+// stale, pushReturned removes the stale ones. The n argument is the number of entries that are still valid.
 func (t *leaseTable) pushReturned(h *minHeap[Seq], s Seq, n int) {
 	h.push(s, cmp.Less)
 	const maxStale = 256
@@ -288,8 +290,10 @@ func (t *leaseTable) pushReturned(h *minHeap[Seq], s Seq, n int) {
 	})
 }
 
-// releaseCursor is called when a leased message gets a delivery record or is deleted. The lane's stored cursor may then
-// advance past the message (see lane.storedCursor).
+// releaseCursor is called when a leased message gets a delivery record or is deleted.
+//
+// Until then, the lane's stored cursor had to stop at the message, so that a restart would not lose it (see
+// lane.storedCursor). releaseCursor lets the cursor move on.
 func (t *leaseTable) releaseCursor(le *lease) {
 	l := le.lane
 	if l == nil {

@@ -68,7 +68,8 @@ func (m *memoryBuffer) makeRoom(cfg *QueueConfig, st *QueueState, tail *lane, si
 	return true
 }
 
-// addLeased keeps an encoded message in memory while it is leased and is therefore no longer in the lane's window.
+// addLeased keeps a leased message for possible redelivery. Leasing removes the message from the lane's cache, and a
+// memory queue has no stored copy.
 func (m *memoryBuffer) addLeased(e *entry) {
 	m.leased[e.seq] = e.rec
 	m.bytes.Add(int64(len(e.rec)))

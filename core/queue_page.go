@@ -26,7 +26,8 @@ type pager struct {
 // arena copies the records of a page into shared chunks to reduce allocations.
 type arena struct{ b []byte }
 
-// arenaChunkBytes is the size of a chunk. It is small because one record in use keeps its whole chunk in memory.
+// arenaChunkBytes is the size of each buffer that an arena allocates. The buffers are small because a single record
+// that is still in use keeps its whole buffer from being garbage collected.
 const arenaChunkBytes = 16 << 10
 
 func (a *arena) copy(rec []byte) []byte {
@@ -65,7 +66,8 @@ func (pg *pager) readPage(qid QID, place Place, from, end Seq) ([]entry, error) 
 	return page, cmp.Or(err, bad)
 }
 
-// readMore reads from storage after a search for the next message returned needPage. c says which lane to read.
+// readMore is called when the next message to deliver is not in memory (see needPage). It reads from storage for the
+// lane that c refers to.
 func (pg *pager) readMore(c *candidate) error {
 	switch {
 	case c.cl != nil:
@@ -76,11 +78,10 @@ func (pg *pager) readMore(c *candidate) error {
 	return pg.fetch(c.l)
 }
 
-// readAhead reads messages from storage for the lanes whose turns come next. It stops once those lanes hold the
-// requested number of messages in memory.
+// readAhead lets one receive return messages from several lanes.
 //
-// This lets one receive return messages from several lanes. The receive itself stops reading storage as soon as it has
-// one message.
+// A receive stops reading storage as soon as it has one message, so any further messages must already be in memory.
+// readAhead therefore loads the lanes whose turns come next, until they can supply the requested number of messages.
 func (pg *pager) readAhead(limit int, to *Consumer) error {
 	ring := func() []*lane {
 		switch {
@@ -264,8 +265,8 @@ func (pg *pager) read(le *lease) ([]byte, error) {
 
 // leaseOf returns the index of the lease that a receipt refers to, or -1 if the message no longer exists.
 //
-// A stored message may have no lease in memory, because the lease was spilled or was lost in a crash. leaseOf then
-// rebuilds the lease.
+// The message may still exist although its lease was dropped to save memory or was lost in a crash. In that case,
+// leaseOf rebuilds the lease.
 func (pg *pager) leaseOf(r *Receipt, action SettleAction) (int32, error) {
 	if r.Ref.QID != pg.qid {
 		return -1, nil // the queue was purged

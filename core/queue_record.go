@@ -140,7 +140,8 @@ func readQueueState(store Store, qid QID) (QueueState, error) {
 	return decodeQueueState(b)
 }
 
-// laneState is the stored cursor and message count of a group or priority lane. An empty lane has none.
+// laneState holds the stored cursor and message count of the lane for one message group or priority. Nothing is stored
+// for an empty lane.
 type laneState struct {
 	Cursor Seq
 	Count  int64

@@ -26,8 +26,8 @@ func sourcePrefix(deadLetter string) string {
 	return fmt.Sprintf(sourceRecords+"%03x/%s/", len(deadLetter), deadLetter)
 }
 
-// putSource updates the named queue's source record when its dead-letter queue changes. The last two arguments name the
-// old and the new dead-letter queue; "" means none.
+// putSource records that the named queue has changed its dead-letter queue. The last two arguments name the old and the
+// new dead-letter queue. An empty name means none.
 func (batch *commitBatch) putSource(name, before, now string) {
 	if before == now {
 		return

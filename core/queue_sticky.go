@@ -225,8 +225,10 @@ func (g *stickyGroups) reset() {
 	g.free, g.scheduled = nil, 0
 }
 
-// schedule adds a ready lane to the ring of the consumer that holds it, and wakes that consumer. If no consumer holds
-// the lane, it goes to g.free, and any sticky consumer may be woken to take it.
+// schedule puts a message group's lane in line for delivery if it has a ready message.
+//
+// If the group is assigned to a consumer, the lane joins that consumer's ring, and the consumer is woken. Otherwise the
+// lane joins g.free, and any sticky consumer may be woken to claim it.
 func (g *stickyGroups) schedule(l *lane) {
 	if g == nil || l == g.lanes.tail || l.inStickyRing || !g.lanes.ready(l) {
 		return

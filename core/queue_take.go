@@ -89,7 +89,8 @@ func (q *queue) shouldDeadLetterLocked(c *candidate, now int64) bool {
 	return limit > 0 && int(q.leases.slab[c.index].failures) >= limit
 }
 
-// takeLocked removes c from the ready messages and returns its lease index. The caller sets the status.
+// takeLocked removes message c from the ready messages and returns the index of its lease. It creates the lease if
+// there is none. The caller must set the lease's status.
 func (q *queue) takeLocked(c *candidate) int32 {
 	q.dispatch.take(c)
 	if c.index >= 0 {
@@ -173,7 +174,8 @@ func (q *queue) reserveDeadLetterLocked(i int32, now int64, picks *[]pick) Seq {
 	return le.seq
 }
 
-// dropPickLocked marks lease i as deleted. The returned pick tells writePicksLocked to delete the message from storage.
+// dropPickLocked starts deleting the message of lease i. Pass the result to writePicksLocked, which deletes the message
+// from storage.
 func (q *queue) dropPickLocked(i int32) pick {
 	le := &q.leases.slab[i]
 	le.status = leaseDeleting

@@ -3,8 +3,8 @@ package core
 // maxExpected is the upper limit of wakeups.expected.
 const maxExpected = 16
 
-// waitQueue holds the parked (waiting) receives of one queue and divides ready messages fairly among them.
-// Receives with a selector are parked in the list of their selector cursor.
+// waitQueue holds the receives that are waiting for messages from one queue, and divides ready messages fairly among
+// them. A receive with a selector waits in a separate list, selectorCursor.waiters.
 type waitQueue struct {
 	plain   waiterList // receives that accept any message
 	sticky  waiterList // receives of sticky consumers
@@ -24,8 +24,8 @@ type wakeups struct {
 	skipped     bool
 	virtualTime uint64 // fair queuing clock; see waitQueue.assign
 
-	// Waiters with a selector go first. They may match only a few messages, and an ordinary waiter could take those
-	// away. So ordinary waiters are not woken until every woken waiter with a selector has run.
+	// A waiter with a selector may match only a few messages, and a waiter without one could take those first. To
+	// prevent that, waiters without a selector are woken only after every woken waiter with a selector has run.
 	withSelector   int // number of woken waiters with a selector that have not run yet
 	deferred       int // ready messages for which waiters without a selector must still be woken
 	deferredGroups int // the same, for unassigned sticky groups
@@ -69,8 +69,7 @@ func (w *waiterList) remove(x *waiter) {
 	w.n--
 }
 
-// setConsumerWaiter tells the receive's Consumer, if it has one, which waiter is waiting on its behalf. A nil argument
-// means none.
+// setConsumerWaiter sets the waiter field of w's Consumer, if w has one. Pass nil when the consumer stops waiting.
 func (w *waiter) setConsumerWaiter(parked *waiter) {
 	if c := w.options.Consumer; c != nil {
 		c.waiter = parked
@@ -91,8 +90,8 @@ func (wq *waitQueue) park(w *waiterList, x *waiter) {
 	w.n++
 }
 
-// parkAgain puts a receive that found no message on the waiter list. A receive that had been woken goes to the front,
-// so that it does not lose its turn. Any other goes to the back.
+// parkAgain adds receive x to waiter list w after x has found no message. If x had already waited and been woken, it
+// goes to the front so that it does not lose its turn. Otherwise it goes to the back.
 func (wq *waitQueue) parkAgain(w *waiterList, x *waiter) {
 	if !x.woken {
 		wq.park(w, x)
@@ -206,8 +205,10 @@ func (wq *waitQueue) assign(cursors []*selectorCursor, l *lane) *selectorCursor 
 	return chosen
 }
 
-// markSkipped is called when a message has been assigned to one receiver. It flags the other cursors whose selectors
-// match the message. If that receiver does not take the message, wakeSkipped wakes the waiters of the flagged cursors.
+// markSkipped remembers which waiters were passed over for a message.
+//
+// A message can match several selectors, but it is assigned to only one receiver. markSkipped flags the waiter lists of
+// the other selectors. If the chosen receiver does not take the message, wakeSkipped wakes those waiters.
 func (wq *waitQueue) markSkipped(cursors []*selectorCursor, except *selectorCursor) {
 	for _, v := range cursors {
 		if v != except && v.waiters.n > 0 {
@@ -216,8 +217,11 @@ func (wq *waitQueue) markSkipped(cursors []*selectorCursor, except *selectorCurs
 	}
 }
 
-// waitersOf returns the waiter list for a receive with the given options. It also reports whether a message may be
-// available for that receive. The list is nil if the cursor for the receive's selector has been dropped.
+// waitersOf returns the list on which a receive with the given options should wait. It also reports whether a message
+// may already be available for that receive.
+//
+// If the receive uses a selector, the list belongs to that selector's cursor. The list is nil if the cursor has been
+// discarded.
 func (dp *dispatcher) waitersOf(o *ReceiveOptions, to *Consumer) (list *waiterList, available bool) {
 	if to != nil {
 		return &dp.waiters.sticky, dp.sticky.available(to)
@@ -325,10 +329,11 @@ func (dp *dispatcher) wakeAll() {
 	}
 }
 
-// forwardIfMoved wakes another waiter in w's old list if w has changed lists since it was woken.
+// forwardIfMoved prevents a lost wakeup.
 //
-// Consumer.Stick and Consumer.Close can cause such a change. Waiter w might then leave the message that it was woken
-// for, and no other waiter would know about that message.
+// After w is woken for a message, Consumer.Stick or Consumer.Close can move w to a different waiter list. Then w might
+// not take the message, and no other waiter would know about it. So if w has changed lists, forwardIfMoved wakes
+// another waiter from the old list.
 func (dp *dispatcher) forwardIfMoved(w *waiter, list *waiterList) {
 	if w != nil && w.woken && w.list != list {
 		dp.wakeList(w.list, 1)
@@ -350,8 +355,8 @@ func (dp *dispatcher) forward(w *waiter) {
 	dp.wakeSkipped()
 }
 
-// consumeWakeup is called when a woken waiter runs or is canceled. It ends the waiter's reservation and returns the
-// number of messages that were reserved.
+// consumeWakeup is called when a woken waiter runs or is canceled. Some ready messages were reserved for the waiter
+// when it was woken. consumeWakeup releases them and returns how many there were.
 func (dp *dispatcher) consumeWakeup(x *waiter) (reserved int) {
 	if x == nil || x.reserved == 0 {
 		return 0
@@ -398,8 +403,8 @@ func (dp *dispatcher) fairShare(o *ReceiveOptions, w *waiter) int {
 
 // unreserved estimates how many ready messages are not reserved for a woken waiter.
 //
-// Call it only when a message may be ready. If no waiter is awake, it returns at least 1, because nobody has reserved
-// that message.
+// Call it only if a message may be ready. When no waiter has been woken, that message cannot be reserved, so the result
+// is at least 1.
 func (dp *dispatcher) unreserved() int {
 	n := dp.lanes.estimateReady() - dp.waiters.wakeups.reserved
 	if dp.waiters.wakeups.waiters == 0 {

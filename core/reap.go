@@ -8,15 +8,17 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// maxPointDeletes is the most messages that the reaper deletes key by key for a purged or deleted queue. For a larger
-// queue, it deletes the whole key range. It avoids that for small queues, because storage can sustain only a few range
-// deletions per second.
+// maxPointDeletes determines how the reaper removes the messages of a purged or deleted queue. With up to this many
+// messages, it deletes them key by key. With more, it deletes the whole key range at once.
+//
+// Range deletions are reserved for large queues because storage can sustain only a few per second.
 const maxPointDeletes = 1000
 
 // reapRangeInterval is the minimum time between range deletions.
 const reapRangeInterval = 500 * time.Millisecond
 
-// reapRuns is the most range deletions of body segments in one commit. Each deletion covers adjacent segments.
+// reapRuns limits the range deletions in one commit. The reaper uses one range deletion for each run of adjacent body
+// segments that it removes.
 const reapRuns = 16
 
 // reapShared is the most messages that the reaper removes per commit when the messages have shared bodies.
@@ -43,7 +45,8 @@ type reaper struct {
 	pending []reapTask
 }
 
-// batchDurable wakes the reaper if a batch left a body segment unreferenced. The sequencer lock is held.
+// batchDurable is called when a batch becomes durable. If the batch removed the last reference to a segment of shared
+// bodies, it wakes the reaper to delete the segment. The caller holds the sequencer lock.
 func (rp *reaper) batchDurable(batch *commitBatch) {
 	if len(batch.segments) > 0 && rp.bodies.markDead(batch) {
 		rp.wake()

@@ -94,7 +94,8 @@ func (c *Client) authorizeMove(o *MoveOptions) error {
 	return c.authorize(access.Write, o.Destination)
 }
 
-// authorizeConfigure checks that c may use the routes and dead-letter queue that a configuration change adds.
+// authorizeConfigure checks a configuration change that adds a route or a dead-letter queue. The client needs the Read
+// permission on the named queue and the Write permission on each new destination.
 func (c *Client) authorizeConfigure(name string, from, to *QueueConfig) error {
 	if c.rights() == nil {
 		return nil

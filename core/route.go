@@ -255,7 +255,8 @@ func (r *router) publish(routes *Routes) error {
 	return err
 }
 
-// noOp is the result index (pendingMessage.op) of a copy whose result is not reported to the caller.
+// noOp marks a copy of a message for which the publisher gets no result. It is stored in pendingMessage.op, which
+// otherwise holds an index into the results.
 const noOp = -1 << 20
 
 // put adds the message to q.

@@ -94,8 +94,8 @@ func (ss *selectorSet) nextInRing(v *selectorCursor, fresh bool) (candidate, fin
 	return candidate{}, foundNone
 }
 
-// nextInLane returns the next matching message in a lane. If the result is needPage, the candidate holds the
-// position to read from.
+// nextInLane returns the lane's next message that matches the selector. If storage must be read first, it returns
+// needPage and a candidate that holds the position to read from.
 func (ss *selectorSet) nextInLane(cl *cursorLane, fresh bool) (candidate, findResult) {
 	for {
 		h := &cl.ready
@@ -198,8 +198,8 @@ func (ss *selectorSet) rotate(cl *cursorLane) {
 	}
 }
 
-// nextHead returns the first message of the next FIFO group, skipping groups whose first message does not
-// match.
+// nextHead returns the next message of a FIFO queue that matches v's selector. Groups must stay in order, so it tests
+// only the first message of each group. If that message does not match, the whole group is skipped.
 func (ss *selectorSet) nextHead(v *selectorCursor, now int64) (candidate, findResult) {
 	for n := 0; len(v.ring)+len(v.heads) > 0; n++ {
 		if n == maxHeads {
@@ -317,7 +317,8 @@ func (pg *pager) evaluatePage(cl *cursorLane) error {
 		return nil
 	}
 	v, qid, from := cl.cursor, pg.qid, cl.pos
-	// This scan may find due messages before the queue's timer fires. Make them available to other receivers too.
+	// A message's delay may have ended although the queue's timer has not fired yet. This scan would find the message,
+	// so make it available to other receivers too.
 	if cl.l == nil && pg.dispatch.advance(pg.dispatch.clock.Now()) {
 		pg.dispatch.wake(1)
 	}
@@ -372,8 +373,10 @@ func (pg *pager) evaluatePage(cl *cursorLane) error {
 	return nil
 }
 
-// noteDue sets the queue's timer for the first message that the scan found to be still delayed. The scan may miss
-// uncommitted messages; queue.onDurable sets the timer for those.
+// noteDue is called after a selector has scanned the delayed lane. If the scan reached a message that is not due yet,
+// noteDue makes the queue's timer fire by that message's due time.
+//
+// The scan may miss messages that are not committed yet. queue.onDurable sets the timer for those.
 func (pg *pager) noteDue(page *selectorPage, now int64) {
 	d := pg.lanes.due
 	if ahead := page.ahead; int64(ahead) > now && (d.next == 0 || ahead < d.next) {

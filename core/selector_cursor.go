@@ -195,8 +195,8 @@ func (ss *selectorSet) cursorFor(sel *selector.Selector) (*selectorCursor, error
 			ss.cursors = make(map[string]*selectorCursor)
 		}
 		ss.cursors[sel.Text()], ss.index = v, nil
-		// Set the queue's timer, which tells the new cursor when a delayed message is due. A queue that had no selector
-		// cursors may have left the timer unset (see dispatcher.nextDueAt).
+		// The new cursor relies on the queue's timer to learn when a delayed message is due. If the queue had no
+		// selector cursors before, that timer may not be running (see dispatcher.nextDueAt), so set it now.
 		ss.lanes.timer.armLocked()
 	}
 	if !v.started {
@@ -281,8 +281,11 @@ func (ss *selectorSet) onReturned(le *lease) {
 	}
 }
 
-// onSpilled is called when a lease is dropped from memory. To bound memory use, it forgets which selectors matched the
-// message. It rewinds the cursors of those selectors so that they find the message again in storage.
+// onSpilled is called when a message's lease is dropped to save memory. For the same reason, onSpilled forgets which
+// selectors matched the message.
+//
+// Those selectors must still be able to receive the message. Their cursors are therefore moved back, so that they find
+// it again in storage.
 func (ss *selectorSet) onSpilled(le *lease) {
 	for _, v := range ss.matches[le.seq] {
 		cl := v.laneOf(le.lane)
@@ -494,7 +497,7 @@ func (ss *selectorSet) drop(v *selectorCursor) {
 	}
 }
 
-// liftLimit wakes the receives with a selector that were paused because the queue had too many leases.
+// liftLimit resumes receives that use a selector. Such receives are paused while the queue has too many leases.
 func (ss *selectorSet) liftLimit() {
 	if !ss.limited {
 		return

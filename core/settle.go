@@ -194,8 +194,8 @@ func (q *queue) decideLocked(s *Settlement, dlq *queue) (decision, error) {
 	}
 	// Check that the receipt is from the latest delivery.
 	//
-	// A receipt with a higher receive count than the lease also passes. That happens when a crash lost the delivery
-	// record, so the lease's count is out of date.
+	// If a crash lost the delivery record, the lease's receive count is too low. So also accept a receipt whose receive
+	// count is higher than the lease's.
 	newest := r.Receives > le.receives || r.Receives == le.receives && r.Nonce == le.nonce
 	if q.lanes.fifo() && (!newest || !le.held(q.engine.clock.Now())) {
 		return none, ErrReceiptExpired
@@ -290,7 +290,8 @@ func (q *queue) markDeletingLocked(i int32) {
 	q.leases.slab[i].status = leaseDeleting
 }
 
-// detachLocked removes lease i from its deadline bucket, counters and owner. The caller sets the new status.
+// detachLocked prepares lease i for a change of status. It stops tracking the lease's deadline, stops counting the
+// lease under its old status, and removes it from its owner. The caller must set the new status.
 func (q *queue) detachLocked(i int32) {
 	le := &q.leases.slab[i]
 	q.leases.unschedule(i)

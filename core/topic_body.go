@@ -10,9 +10,9 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// A large message that goes to many stored queues has its body stored only once. Each queue's copy refers to that
-// shared body. This applies from a body size of minShareBytes and from minShareCopies copies. The body is read only for
-// delivery; selectors, expiry and moves do not need it.
+// When a large message goes to many durable queues, its body is stored only once, and each queue's copy refers to it. A
+// body is shared in this way if it has at least minShareBytes bytes and the message has at least minShareCopies copies.
+// The shared body is read only for delivery. Selectors, expiry and moves do not need it.
 //
 // Shared bodies are grouped into segments:
 //   - A segment takes new bodies until it reaches maxSegmentBytes or the broker shuts down. It is then closed.
@@ -85,8 +85,10 @@ func (s *sharedBody) record(rec []byte) []byte {
 	return s.rec
 }
 
-// place prepares one copy of a message for storage. It writes the location of the shared body into rec and returns rec
-// with the body cut off. For the first copy, it also stores the body.
+// place prepares one queue's copy of a message whose body is shared with other queues. It replaces the body in the
+// encoded message rec with a reference to the shared body, and returns the shortened record.
+//
+// The first call also stores the shared body.
 func (s *sharedBody) place(batch *commitBatch, t *bodyStore, rec []byte) []byte {
 	stored := rec[:len(rec)-s.length-1]
 	if !s.placed {
@@ -114,7 +116,7 @@ type bodySegment struct {
 	id    QID
 	live  int64 // reference count
 	bytes int   // bytes written since startup
-	dead  bool  // ready for removal: it takes no new bodies, and a reference count of 0 is durable
+	dead  bool  // the segment can be removed: it is closed, and the removal of its last reference is durable
 
 	deltaBatch uint64
 	deltaIndex int

@@ -185,10 +185,11 @@ func (t *retainedStore) sweep() {
 	}
 }
 
-// drop deletes a retained message that the sweep found to be expired, unless a publish may have replaced it since.
+// drop deletes a topic's retained message after the sweep has found it to be expired.
 //
-// The durable argument is the number of the last batch committed before the sweep's scan began. If a later batch may
-// have written to the topic, drop does nothing.
+// A client may have published a new retained message during the sweep, and that one must be kept. The durable argument
+// is the number of the last batch committed before the sweep began its scan. If a later batch may have written to the
+// topic, drop does nothing.
 func (t *retainedStore) drop(topic string, durable uint64) error {
 	batch, err := t.seq.begin()
 	if err != nil {

@@ -232,8 +232,9 @@ func (l *queueOpsList) of(q *queue) *queueOps {
 	return &l.parts[i]
 }
 
-// parts returns the transaction's operations grouped by queue, and its topic publishes that have Retain set. For each
-// message sent to a queue with routes, it also stores the message ID in the out slice.
+// parts groups the transaction's operations by queue. Its second result lists the topic publishes that have Retain set.
+//
+// If a message is sent to a queue that has routes, parts also writes the message's ID to the out slice.
 func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 	e := t.client.engine
 	l := newQueueOpsList()

@@ -33,8 +33,8 @@ type Bodies interface {
 	Segments(visit func(segment QID, value []byte) bool) error
 }
 
-// Catalog is the part of a Store that looks up queues, and named records that belong to the whole node. It is unrelated
-// to the core's catalog of loaded queues.
+// Catalog is the part of a Store that looks up queues and node-wide records. It is unrelated to the catalog type in
+// package core, which holds the queues loaded in memory.
 type Catalog interface {
 	// QueueID returns the current QID of the named queue, or 0 if there is no such queue.
 	QueueID(name string) (QID, error)

@@ -63,8 +63,10 @@ func (n *node[V]) ensureChild(level string) *node[V] {
 	return c
 }
 
-// match appends to dst the values of the matching filters at or below n. The topic argument holds the levels that
-// remain to be matched. An empty string is a valid level, so more == false signals that none remain.
+// match finds the filters at or below n that match the topic, and appends their values to dst.
+//
+// The topic argument holds the levels that remain to be matched. When none remain, the more argument is false. An empty
+// topic cannot signal that, because "" is a valid level.
 func (n *node[V]) match(dst []V, topic string, more bool) []V {
 	dst = n.below.append(dst)
 	if !more {

@@ -16,9 +16,10 @@ const (
 	PropertyCorrelationID = "mqtt.correlationData" // opaque bytes that match a reply to its request
 )
 
-// MetadataStyle is the convention that a message's attributes follow. A frontend translates attributes according to
-// their style, not the protocol that published them. Existing frontends therefore need no changes when a protocol is
-// added.
+// MetadataStyle says how to interpret a message's attributes, for example as JMS-like headers.
+//
+// A frontend must translate the attributes of messages that were published through other protocols. It chooses the
+// translation by style rather than by protocol, so it needs no changes when a protocol is added.
 type MetadataStyle uint8
 
 const (

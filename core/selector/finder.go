@@ -5,7 +5,8 @@ import (
 	"unicode/utf8"
 )
 
-// finderWords is the size, in 64-bit words, of a bit set with one bit for each rune of the longest LIKE pattern.
+// finderWords is the number of 64-bit words in a finder's bit sets. A set needs one bit for each rune of the longest
+// allowed LIKE pattern.
 const finderWords = maxPatternBytes / 64
 
 // finder searches text for a piece of a LIKE pattern (a segment) that contains _ wildcards.
