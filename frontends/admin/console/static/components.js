@@ -34,7 +34,8 @@ export function code(text, label = 'Command line') {
   return { node: el('div', { class: 'code' }, pre, copy), setText: (next) => setText(pre, next) };
 }
 
-// kind returns a column's CSS class. A "#" prefix marks a numeric column; an unnamed column holds actions.
+// kind returns the CSS class for a column title. A title that starts with "#" marks a numeric column. An empty title
+// marks the column of action buttons.
 const kind = (column) => (column.startsWith('#') ? 'number' : column ? null : 'actions');
 
 // table creates a table with a header and an empty body for dom.sync to fill.
