@@ -25,7 +25,7 @@ func docQueueLimits() []docRow {
 		boundary("MaxResults of ListMessageMoveTasks", "1 to 10", "ListMessageMoveTasks MaxResults"),
 		boundary("rate of a move task", "500", "rate of a move"),
 		boundary("active move tasks", "100", "active moves"),
-		{"messages in flight", "about 120,000: short poll OverLimit, long poll empty", "no limit", "120,000, with the same responses as AWS", []string{"TestInFlightLimit", "error/too many in flight"}},
+		{"messages in flight", "about 120,000; at the limit, a short poll returns OverLimit and a long poll returns no messages", "no limit", "120,000, with the same responses as AWS", []string{"TestInFlightLimit", "error/too many in flight"}},
 	}
 }
 
@@ -36,15 +36,15 @@ func docMessageLimits() []docRow {
 	return []docRow{
 		boundary("body", "1 character to 1,048,576 bytes", "body"),
 		boundary("body and attributes together", "1,048,576 bytes", "body with attributes"),
-		boundary("MaximumMessageSize of the queue", "per entry in a batch", "MaximumMessageSize of the queue"),
+		boundary("MaximumMessageSize of the queue", "applies to each batch entry separately", "MaximumMessageSize of the queue"),
 		{"entries of a batch", "1 to 10", unknown, "", []string{"limit/batch entries/*", "error/SendMessageBatch/11 entries", "error/SendMessageBatch/empty"}},
 		boundary("bytes of a batch", "1,048,576", "batch bytes"),
 		{"id of a batch entry", "1 to 80 of `[A-Za-z0-9_-]`, distinct", unknown, "", []string{"limit/batch id/*", "error/SendMessageBatch/id of 81", "error/SendMessageBatch/bad id", "error/SendMessageBatch/equal ids"}},
-		boundary("characters of a body", "those of XML 1.0", "characters"),
+		boundary("characters of a body", "the characters allowed in XML 1.0", "characters"),
 		boundary("message attributes", "10", "attributes"),
 		boundary("name of an attribute", "256 letters, digits, `_`, `.`, `-`", "attribute name"),
 		boundary("reserved names of attributes", "`AWS.`, `Amazon.`, case-insensitive", "reserved attribute name"),
-		boundary("dots in the name of an attribute", "not first, last or double", "dots in an attribute name"),
+		boundary("dots in the name of an attribute", "no leading, trailing or consecutive dots", "dots in an attribute name"),
 		boundary("letters in the name of an attribute", "any Unicode letter", "characters in an attribute name"),
 		{"type of an attribute", "String, Number or Binary, with an optional label; maximum length 256", unknown, "", []string{"limit/attribute type/*", "limit/length of an attribute type/*"}},
 		{"value of an attribute", "not empty", unknown, "", []string{"error/empty value of a message attribute"}},
@@ -81,7 +81,7 @@ func docErrors() []docRow {
 		row("`InvalidAttributeValue`", "400", "error/attribute value"),
 		row("`InvalidMessageContents`", "400", "error/bad characters"),
 		{"`ReceiptHandleIsInvalid`", "404", reported, "", []string{"error/malformed handle/*"}},
-		{old + "MessageNotInflight`", "400, sources disagree when", unknown, "not returned in practice: a visibility change after the timeout succeeds", []string{"error/not in flight", "feature/change after expiry hides again"}},
+		{old + "MessageNotInflight`", "400; sources disagree on when it is returned", unknown, "not returned in practice: a visibility change after the timeout succeeds", []string{"error/not in flight", "feature/change after expiry hides again"}},
 		row(old+"PurgeQueueInProgress`", "403", "error/second purge in 60 s"),
 		row("`OverLimit`", "403", "error/too many in flight", "TestInFlightLimit", "limit/actions of a permission/8"),
 		row(old+"EmptyBatchRequest`", "400", "error/SendMessageBatch/empty", "error/DeleteMessageBatch/empty", "error/ChangeMessageVisibilityBatch/empty"),
