@@ -50,9 +50,10 @@ func (k *checker) fail(key, format string, args ...any) {
 	k.add(fmt.Errorf("%s: %w", key, fmt.Errorf(format, args...)))
 }
 
-// add records errors of the form "key: problem". It prefixes each with the key's origin, such as a file and line.
+// add records errors of the form "key: problem". It prefixes each error with the place where the key was set, such as a
+// file and line.
 //
-// A key that was never set has no origin, so its nearest parent's is used. For example, an error about queues.a.delay
+// If the key was never set, add uses the nearest enclosing key that was. For example, an error about queues.a.delay
 // then points to the line of queues.a.
 func (k *checker) add(err error) {
 	if err == nil {

@@ -83,7 +83,8 @@ func (k *checker) kind(key string, q Queue) {
 	}
 }
 
-// queue validates q's retention period and its SQS tags. Their rules are too complex for min and max struct tags.
+// queue validates q's retention period and its SQS tags. Simple ranges are declared with "min" and "max" on the fields
+// of Queue, but these two settings have more complex rules.
 func (k *checker) queue(key string, q Queue) {
 	if r := q.Retention; r != nil && *r != 0 && *r < minRetention {
 		k.fail(key+".retention", "%s is neither 0s (unlimited) nor at least %s", DurationText(*r), DurationText(minRetention))
@@ -137,7 +138,8 @@ func (k *checker) known(key, name string, byName map[string]Queue) {
 	k.fail(key, "%s is not declared in queues%s", name, near)
 }
 
-// routes checks that the targets of copy_to and move_to are declared. The core validates the rest.
+// routes checks that every queue named in copy_to or move_to is declared in the configuration. The core checks the
+// other rules for routes.
 func (k *checker) routes(key string, q Queue, byName map[string]Queue) {
 	for _, to := range q.CopyTo {
 		k.known(key+".copy_to", to, byName)

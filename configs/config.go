@@ -31,7 +31,7 @@ type Config struct {
 	Drain     Drain    `yaml:"drain"`
 
 	Queues          []Queue `yaml:"queues" doc:"Queues to create at startup if they do not exist, by name."`
-	AutoCreateQueue *Queue  `yaml:"auto_create_queue" doc:"Settings for queues that are created on first use. Accepts the keys of a queue except fifo and priority."`
+	AutoCreateQueue *Queue  `yaml:"auto_create_queue" doc:"Settings for queues that are created on first use. Accepts the same keys as an entry under 'queues', except fifo and priority."`
 	Topics          Topics  `yaml:"topics"`
 
 	sections  []section
@@ -81,7 +81,7 @@ type Cluster struct {
 	NATSUserFile       string        `yaml:"nats_user_file" doc:"File containing USER:PASSWORD for cluster.nats. Empty: connect without credentials."`
 	NATSSystemUserFile string        `yaml:"nats_system_user_file" doc:"File containing USER:PASSWORD for the NATS system account, used to verify that the servers fsync every write. Empty: skip this check."`
 	AllowUnsyncedLog   bool          `yaml:"allow_unsynced_log" doc:"Allow NATS servers that do not fsync every write. A power failure can then lose acknowledged writes."`
-	Sync               string        `yaml:"sync" oneof:"quorum|any|all|async" doc:"When writes are acknowledged; identical on all nodes. 'quorum' and 'any' wait until a majority has the write on disk. 'all' also waits until every in-sync broker has applied it. 'async' does not wait, so a failover can lose acknowledged writes."`
+	Sync               string        `yaml:"sync" oneof:"quorum|any|all|async" doc:"When the cluster acknowledges a write. 'quorum' and 'any' wait until a majority has the write on disk. 'all' also waits until every in-sync broker has applied it. 'async' does not wait, so a failover can lose acknowledged writes. Must be the same on all nodes."`
 	LogSize            int64         `yaml:"log_size" min:"64MiB" max:"1TiB" unit:"bytes" doc:"Maximum disk space for the replication log; identical on all nodes. The disk needs this much free space, and the log has to hold the writes that an offline standby misses."`
 	Lease              time.Duration `yaml:"lease" min:"300ms" max:"1m" doc:"How long the primary can be unresponsive before a failover; identical on all nodes."`
 	TrimAfter          time.Duration `yaml:"trim_after" min:"1s" max:"24h" doc:"How long the log is retained for an offline standby. A standby that returns later is restored from a snapshot."`

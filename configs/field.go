@@ -58,7 +58,8 @@ func (f Field) Help() string {
 	return f.Doc
 }
 
-// Children lists the keys of an object, or of the objects in a list or map.
+// Children lists the settings nested in f, if f is a struct. If f is a list or map of structs, it lists the settings of
+// one element.
 func (f Field) Children() []Field {
 	if f.elem != nil {
 		return f.elem.Children()

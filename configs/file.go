@@ -72,7 +72,8 @@ func (d *decoder) parse(text string) (body ast.Node) {
 	return body
 }
 
-// failAt records an error with the position of n and, if it is safe to show, the source line.
+// failAt records an error at the line and column of the YAML node n. The error quotes that line, unless the line may
+// contain a secret.
 func (d decoder) failAt(n ast.Node, format string, args ...any) {
 	pos := n.GetToken().Position
 	msg := fmt.Sprintf(format, args...)
@@ -183,7 +184,9 @@ func (d decoder) value(f Field, key string, v reflect.Value, n ast.Node) {
 	}
 }
 
-// entries decodes a YAML mapping whose keys the user chooses. An earlier source may already have set the same field:
+// entries decodes a YAML mapping whose keys the user chooses, such as queue names or tag names.
+//
+// The setting may already have a value, for example when --set overrides the configuration file. In that case:
 //   - A map, such as tags, is replaced entirely.
 //   - Queues are merged. A new queue replaces only the queue with the same name.
 func (d decoder) entries(f Field, key string, v reflect.Value, n ast.Node) {

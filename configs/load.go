@@ -128,7 +128,8 @@ func (b *builder) warn(format string, args ...any) {
 	b.out.Warnings = append(b.out.Warnings, fmt.Sprintf(format, args...))
 }
 
-// set assigns a value to key and records its origin. Structured values are written in YAML.
+// set changes one setting and records where the value came from. If the setting is a structure, such as a map, the
+// value must be YAML text.
 func (b *builder) set(key, value, origin string) {
 	f, ok := findField(b.fields, key)
 	switch {
@@ -188,7 +189,8 @@ func (b *builder) environ(environ []string) {
 		path, file := vars[env+"_FILE"]
 		delete(vars, env)
 		if slices.ContainsFunc(b.fields, func(other Field) bool { return other.Env == env+"_FILE" }) {
-			// X_FILE normally names a file that holds the value of X. Here, X_FILE belongs to another setting.
+			// The variable X_FILE normally names a file that holds the value of X. In this case, however, X_FILE is the
+			// variable of a separate setting whose key ends in "_file". Leave the variable for that setting.
 			file = false
 		} else {
 			delete(vars, env+"_FILE")

@@ -8,8 +8,8 @@ import (
 
 // Queue declares a queue to create at startup.
 //
-// A nil or empty field leaves that setting unspecified. If the queue is new, it gets the default. If the queue already
-// exists, its current value is accepted.
+// A nil or empty field leaves that setting unspecified. A new queue gets the default for that setting, and an existing
+// queue keeps its current value.
 //
 // The REST API and the CLI derive their queue settings from these fields.
 type Queue struct {
@@ -25,9 +25,9 @@ type Queue struct {
 	MaxMessages       *int64         `yaml:"max_messages" min:"0" max:"4611686018427387904" doc:"Maximum number of messages (default 0, unlimited)."`
 	MaxSize           *int64         `yaml:"max_size" min:"0" max:"4194304TiB" unit:"bytes" doc:"Maximum total size of all messages (default 0, unlimited)."`
 	Overflow          string         `yaml:"overflow" oneof:"reject|drop-oldest" doc:"Policy when max_messages or max_size is reached (default reject). With drop-oldest, in-flight messages are never dropped and do not count toward max_messages."`
-	ContentDedup      *bool          `yaml:"content_dedup" doc:"FIFO only: use a hash of the body when a message has no deduplication ID (default false)."`
+	ContentDedup      *bool          `yaml:"content_dedup" doc:"FIFO only: if a message has no deduplication ID, use a hash of its body as the ID (default false)."`
 	DedupScope        string         `yaml:"dedup_scope" oneof:"queue|group" doc:"FIFO only: scope of deduplication IDs (default queue)."`
-	Marks             string         `yaml:"marks" oneof:"async|sync" doc:"Whether a receive waits until its delivery record is on disk (default async). FIFO queues always wait."`
+	Marks             string         `yaml:"marks" oneof:"async|sync" doc:"With 'sync', a receive waits until the broker has recorded the delivery on disk. With 'async' (the default), it does not wait. FIFO queues always wait."`
 	CopyTo            []string       `yaml:"copy_to" doc:"Up to 16 queues that receive a copy of each message sent to this queue."`
 	MoveTo            string         `yaml:"move_to" doc:"A queue that receives the messages instead of this queue."`
 	PublishTopic      string         `yaml:"publish_topic" doc:"Topic to publish messages to instead of storing them. A {name} placeholder is replaced by the message attribute with that name; the send fails if the attribute is missing."`
@@ -41,7 +41,7 @@ type Queue struct {
 // DeadLetter configures a queue's dead-letter queue.
 type DeadLetter struct {
 	Queue       string `yaml:"queue" doc:"Name of the dead-letter queue. Both queues or neither must be FIFO."`
-	MaxReceives *int   `yaml:"max_receives" min:"1" max:"1000" doc:"Number of failed deliveries before a message is dead-lettered. An SQS receive fails unless the message is deleted; a STOMP or MQTT delivery fails if it is rejected, times out or loses its connection."`
+	MaxReceives *int   `yaml:"max_receives" min:"1" max:"1000" doc:"Number of failed deliveries before a message is dead-lettered. In SQS, a delivery counts as failed if the consumer does not delete the message. In STOMP and MQTT, it counts as failed if the consumer rejects the message, times out or loses its connection."`
 	Expired     *bool  `yaml:"expired" doc:"Dead-letter expired messages instead of dropping them (default false). Messages are moved about a second after they expire; just after startup, it can take up to a minute."`
 }
 

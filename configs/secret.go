@@ -60,8 +60,8 @@ func (b *builder) readSecretFiles() {
 	b.errs = append(b.errs, k.errs...)
 }
 
-// secretFile returns the path of the file that holds the secret f, or "" if there is none. For the key "password", that
-// is the value of "password_file" in the given struct.
+// secretFile returns the path of the file from which the secret setting f is read, or "" if there is none. For example,
+// if f is "password", it returns the value of "password_file". The owner argument is the struct that has both fields.
 func (f Field) secretFile(owner reflect.Value) string {
 	if f.fileIndex == nil {
 		return ""

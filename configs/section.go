@@ -40,7 +40,8 @@ type section struct {
 	err    error // problems with the struct's declaration
 }
 
-// With returns a deep copy of c. Each given section that is not yet in c is added with its defaults.
+// With returns a deep copy of c that also has the given plugin sections. A section that c already has keeps its values.
+// A new section starts with its defaults.
 func (c Config) With(sections ...Section) Config {
 	out := c
 	out.sections = slices.Clone(c.sections)

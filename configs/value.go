@@ -32,7 +32,8 @@ func (f Field) Differs(a, b Config) bool {
 	return f.Text(a) != f.Text(b) || f.holdsSecret(&a) && !reflect.DeepEqual(f.in(&a).Interface(), f.in(&b).Interface())
 }
 
-// Value returns the key's value in c as nil, a scalar, a []any or a [yaml.MapSlice], with secrets hidden.
+// Value returns the value that c has for this setting. The result is nil, a scalar, a []any or a [yaml.MapSlice].
+// Secrets are hidden.
 func (f Field) Value(c Config) any {
 	if f.secretFile(f.owner(&c)) != "" {
 		return nil

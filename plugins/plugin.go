@@ -111,11 +111,13 @@ type Runner interface {
 
 // A Reloader applies new settings on SIGHUP.
 //
-// It must reject settings that would turn authentication off. The node checks only at startup that listeners on
-// non-loopback addresses have authentication, so such a reload would leave them unprotected.
+// At startup, the node checks that every listener on a non-loopback address has authentication. It does not repeat that
+// check after a reload. A Reloader must therefore reject settings that would turn authentication off.
 type Reloader interface {
-	// Reload receives a new, validated value of the type that Config returns. It runs concurrently with the
-	// plugin's other methods. On error, the previous settings must remain in effect.
+	// Reload applies new settings, which have already been validated. The argument has the same type as the result of
+	// the plugin's Config method. If Reload fails, the previous settings must remain in effect.
+	//
+	// Reload runs concurrently with the plugin's other methods.
 	Reload(config any) error
 }
 

@@ -134,8 +134,10 @@ func TestReportsUnavailableServer(t *testing.T) {
 	wantText(t, output, "did not start", "no-such-flag")
 }
 
-// Besides returning faulty responses, the fake server requires TLS and a signature made with the access key
-// from the environment.
+// A fake SQS server either loses a message or rejects a send. The benchmark must fail in both cases.
+//
+// The test also covers TLS and request signing: the server accepts only HTTPS requests that use the access key from the
+// environment.
 func TestFaultySQSServerFailsTheRun(t *testing.T) {
 	t.Setenv("AWS_ACCESS_KEY_ID", "ann")
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "secret")

@@ -18,8 +18,11 @@ const (
 	concurrentDials = 16
 )
 
-// A driver adapts one protocol to the runner. Its exported fields are copied into the JSON result.
-// Canceling the context of a producer or consumer must unblock its I/O.
+// A driver sends and receives the benchmark's messages over one protocol. Its exported fields are copied into the JSON
+// result.
+//
+// When the context passed to connect or subscribe is canceled, the driver must interrupt any blocked I/O on that
+// connection.
 type driver interface {
 	// configure checks the driver's flags and adjusts the shared options before they are validated.
 	configure() error
@@ -122,8 +125,8 @@ func (r *runner) startConsumers(ctx context.Context) error {
 	})
 }
 
-// connectProducers connects all producers and returns functions that start and stop their sending. They also stop once
-// they have sent the number of messages set by --count.
+// connectProducers connects all producers. They begin sending when start is called. They continue until stop is called
+// or they have sent the number of messages set by --count.
 func (r *runner) connectProducers(ctx context.Context) (start, stop func(), err error) {
 	sending, stop := context.WithCancel(ctx)
 	producers := make([]*producer, r.o.Producers)

@@ -11,7 +11,8 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// stompDriver speaks STOMP 1.1 and 1.2. Where brokers differ, it sends both ActiveMQ's and RabbitMQ's headers.
+// stompDriver speaks STOMP 1.1 and 1.2. ActiveMQ and RabbitMQ use different headers for some features. The driver sends
+// both variants, so that it works with either broker.
 type stompDriver struct {
 	Prefetch   uint `json:"prefetch"`
 	Persistent bool `json:"persistent"`
@@ -54,7 +55,8 @@ func (d *stompDriver) destination(index int) string {
 	return "/queue/" + d.o.destination(index)
 }
 
-// dial connects and logs in. Throughout this file, a headers argument alternates between names and values.
+// dial connects and logs in. Here and elsewhere in this file, STOMP headers are passed as a flat list: name, value,
+// name, value and so on.
 func (d *stompDriver) dial(ctx context.Context, headers ...string) (*stompConn, error) {
 	conn, err := dial(ctx, d.o)
 	if err != nil {

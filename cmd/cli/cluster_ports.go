@@ -78,8 +78,8 @@ func demoListeners(list []plugins.Plugin) (listeners []demoListener, err error) 
 
 // findAddressFlag finds the flag that sets the port of the named listener.
 //
-// It changes one plugin setting at a time until the listener's address changes. It cannot simply look for a setting
-// with the "address" struct tag, because that tag is optional.
+// Plugins do not have to mark that setting with the "address" struct tag, so the function finds it by trial and error.
+// It changes one setting at a time until the listener's address changes.
 func findAddressFlag(p plugins.Plugin, frontend plugins.Frontend, name string) (demoListener, bool) {
 	if p.Config() == nil {
 		return demoListener{}, false

@@ -43,11 +43,11 @@ func failf(code int, format string, args ...any) error {
 	return fail(code, fmt.Errorf(format, args...))
 }
 
-// action wraps a command's RunE function. If that function returns an error without an exit code, the wrapper assigns
-// it the code exitError.
+// action wraps a command's RunE function so that every error it returns has an exit code. The default code is
+// exitError.
 //
-// Any error that still has no code must come from cobra's argument parser, so the report function treats it as a usage
-// error.
+// This lets the report function recognize usage errors. They come from cobra's argument parser, so they are the only
+// errors without a code.
 func action(f func(cmd *cobra.Command, args []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		err := f(cmd, args)

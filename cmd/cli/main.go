@@ -18,8 +18,10 @@ import (
 // pointers to scan.
 const gcPercent = 40
 
-// Main runs the command line with exactly the given plugins and exits. To extend the standard binary, call
-// cli.Main(append(broker.Standard(), p)...).
+// Main runs the broker's command line and exits the process. Only the given plugins are available. To add a plugin p to
+// the standard ones, call:
+//
+//	cli.Main(append(broker.Standard(), p)...)
 func Main(list ...plugins.Plugin) {
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(gcPercent)

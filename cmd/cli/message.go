@@ -332,8 +332,8 @@ func (s *adminSource) ack(ctx context.Context, n int) error {
 	return s.settle(ctx, "delete", s.batch[:n])
 }
 
-// close releases the messages in s.held back to the queue, in batches. It releases the newest batch first, which
-// preserves the order in which the messages are redelivered.
+// close returns the messages that were received but not deleted (s.held) to the queue. It releases them in batches,
+// newest batch first, so that they are redelivered in their original order.
 func (s *adminSource) close(ctx context.Context) error {
 	var errs []error
 	for len(s.held) > 0 {

@@ -77,7 +77,8 @@ func (o *output) exact(text string) error {
 	return err
 }
 
-// stream prints one item of a sequence: a line of JSON, a YAML document or a name.
+// stream prints one result for a command that prints its results as they arrive. Depending on -o, the output is a line
+// of JSON, a YAML document or just the name.
 func (o *output) stream(value any, name string) error {
 	switch o.format {
 	case "json":

@@ -117,8 +117,8 @@ func (c *stompConn) withExitCode(err error) error {
 
 // queueDestination converts a QUEUE argument to a STOMP destination. For example, "orders" becomes "/amq/queue/orders".
 //
-// It avoids the /queue/ prefix, which would create a missing queue. The command thus behaves the same over STOMP as
-// over the admin API.
+// The usual form, "/queue/orders", would create the queue if it is missing. The admin API does not do that, and a
+// command should behave the same over both protocols.
 func queueDestination(queue string) string {
 	if strings.HasPrefix(queue, "/") {
 		return queue

@@ -488,8 +488,10 @@ func (m *importer) finishRoutes(q *configs.Queue, declared map[string]bool, key 
 	}
 }
 
-// finishDeadLetters resolves the name of q's dead-letter queue, adding a missing ".fifo" suffix. If the file does not
-// declare that queue, it is added to the configuration. If q names itself, the setting is dropped.
+// finishDeadLetters corrects q's dead-letter queue setting:
+//   - If it names "dlq" but the file declares only "dlq.fifo", the suffix is added.
+//   - If it names q itself, the setting is dropped.
+//   - If it names a queue that the file does not declare, that queue is added to the configuration.
 func (m *importer) finishDeadLetters(q *configs.Queue, declared map[string]bool, key string, source *hocon.Value) {
 	d := &q.DeadLetter
 	if d.Queue != "" && !declared[d.Queue] && declared[d.Queue+fifoSuffix] {

@@ -35,8 +35,9 @@ type object struct {
 
 // field holds the values assigned to one key, oldest first.
 //
-// HOCON allows a key to be assigned repeatedly. An earlier value is kept if a later assignment may need it, as in a =
-// ${a} or when two objects are merged.
+// HOCON allows a key to be assigned repeatedly. An earlier value is kept if a later assignment may need it:
+//   - The key may refer to itself, as in a = ${a}.
+//   - Two objects assigned to the same key are merged.
 type field struct {
 	history []*node
 }

@@ -55,7 +55,8 @@ type session struct {
 	includes int
 }
 
-// read parses one file. The base argument is the key path of the object that includes the file.
+// read parses one file. For an included file, base is the key path at which the include statement appears. For example,
+// a.b { include "x.conf" } gives the base [a b].
 func (s *session) read(text []byte, name string, base []string, depth int) (*object, error) {
 	p := &parser{session: s, text: strings.TrimPrefix(string(text), "\ufeff"), file: name, line: 1, base: base, depth: depth}
 	if s.bytes += len(text); s.bytes > MaxTextBytes {

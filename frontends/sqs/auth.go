@@ -52,8 +52,9 @@ func (req *request) authenticate() (action string, err error) {
 		Header: h,
 		TLS:    frontends.IsTLS(req.http.Conn()),
 	}
-	// Check the signing time against the wall clock, not the core's clock. AWS SDKs adjust their signing time to the
-	// Date header of responses, and that header comes from the wall clock.
+	// A signature contains a timestamp that must be close to the server's time. AWS SDKs learn the server's time from
+	// the Date header of responses, which comes from the wall clock. So use the wall clock here too, not the core's
+	// clock.
 	if err := keys.verifier.Open(&req.claim, signed, time.Now()); err != nil {
 		req.skipBody()
 		return unauthenticated, req.authFailure(err)

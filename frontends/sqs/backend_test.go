@@ -14,7 +14,8 @@ type stubMessages struct {
 	deliveries []core.Delivery
 }
 
-// install creates the named queue and makes s use the stub for anonymous requests. It returns s.
+// install creates the named queue and returns s. From then on, when an unsigned request operates on messages, s calls
+// the stub m instead of the core.
 func (m *stubMessages) install(t testing.TB, s *server, queue string) *server {
 	t.Helper()
 	if _, _, err := s.anonymous.Declare(t.Context(), queue, core.DefaultQueueConfig(core.KindStandard)); err != nil {

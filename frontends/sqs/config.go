@@ -17,14 +17,14 @@ type Config struct {
 	Region     string `yaml:"region" doc:"Region used in queue ARNs."`
 	Account    string `yaml:"account" doc:"12-digit account ID used in queue URLs and ARNs."`
 	URLBase    string `yaml:"url_base" doc:"Prefix of queue URLs, such as http://broker:9324. If empty, the scheme and host of each request are used."`
-	Limits     string `yaml:"limits" oneof:"strict|relaxed" doc:"With strict, clients must wait 60 seconds between purges of a queue and before recreating a deleted queue, as on AWS. Defaults to strict, or to relaxed in development mode."`
-	AutoCreate string `yaml:"auto_create" oneof:"never|messages|always" doc:"When to create a missing queue. With messages, sending or receiving creates it; with always, so do requests for its URL, attributes or tags. Defaults to never, or to messages in development mode."`
+	Limits     string `yaml:"limits" oneof:"strict|relaxed" doc:"With 'strict', clients must wait 60 seconds before they purge a queue again or recreate a deleted queue, as on AWS. With 'relaxed', there is no wait. Defaults to 'strict', or to 'relaxed' in development mode."`
+	AutoCreate string `yaml:"auto_create" oneof:"never|messages|always" doc:"When to create a missing queue. With 'messages', a send or a receive creates the queue. With 'always', a request for its URL, attributes or tags also creates it. Defaults to 'never', or to 'messages' in development mode."`
 
 	AccessKeys    []AccessKey `yaml:"access_keys" reload:"true" doc:"Access keys for signing requests, each with an id and either secret or secret_file. If empty, signatures are not checked and all clients are anonymous."`
 	SessionTokens string      `yaml:"session_tokens" oneof:"accept|refuse" doc:"Whether to accept signed requests that include a session token. The token itself is never checked."`
 	SigningRegion string      `yaml:"signing_region" doc:"Region that requests must be signed for. If empty, any region is accepted."`
 
-	MQTTPayload string `yaml:"mqtt_payload" oneof:"auto|base64" doc:"Encoding of MQTT payloads received through SQS. With auto, only payloads that are not valid SQS text are base64-encoded; with base64, all are."`
+	MQTTPayload string `yaml:"mqtt_payload" oneof:"auto|base64" doc:"How MQTT payloads are encoded for SQS consumers. With 'auto', a payload is base64-encoded only if it is not valid SQS text. With 'base64', every payload is encoded."`
 
 	maxBodyBytes, maxConnections int // changed only by tests
 }

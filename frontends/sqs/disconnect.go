@@ -8,17 +8,20 @@ import (
 	"github.com/leasemq/broker/frontends"
 )
 
-// peerAlive reports whether the client is still connected. The core calls it after a long poll has waited, so it also
-// sets req.waited.
+// peerAlive reports whether the client is still connected.
+//
+// The core calls it when a long poll has had to wait for messages. peerAlive records that fact in req.waited, which
+// releaseIfUnsent checks later.
 func (req *request) peerAlive() bool {
 	req.waited = true
 	return frontends.PeerAlive(req.http.Conn())
 }
 
-// releaseIfUnsent makes the messages of a ReceiveMessage response visible again if the client has disconnected or the
-// write fails.
+// releaseIfUnsent handles a ReceiveMessage response that cannot be sent. If the client has disconnected or the write
+// fails, the messages become visible again without waiting for their visibility timeout.
 //
-// It covers only the responses that are most likely to be lost: large ones, and those of long polls that had to wait.
+// This applies only to the responses that are most likely to be lost: large responses, and responses to long polls that
+// had to wait.
 func (req *request) releaseIfUnsent(queue string) {
 	if len(req.deliveries) == 0 || !req.waited && req.granted <= maxPooledBufferBytes {
 		return

@@ -28,8 +28,8 @@ func (s *server) refuseLarge(h *fasthttp.RequestHeader) fasthttp.RequestConfig {
 	return fasthttp.RequestConfig{}
 }
 
-// maxLinger is how long the server may wait before closing a connection after an error response. The wait lets a client
-// that is still uploading read the response.
+// maxLinger is how long the server may wait before closing a connection after an error response. The client may still
+// be uploading its request, and the wait gives it time to read the error.
 const maxLinger = 500 * time.Millisecond
 
 // closeAfter closes the connection after the response, without processing the rest of the request.

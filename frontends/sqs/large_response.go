@@ -11,8 +11,8 @@ import (
 // At the limit, ReceiveMessage stops adding messages to a large response, but still returns at least one message.
 const maxBufferedBytes = 128 << 20
 
-// grantBytes reports whether a message of n bytes fits in the response, and if so reserves the space. The first message
-// always fits, so that consumers make progress.
+// grantBytes reports whether a message of n bytes can be added to a ReceiveMessage response without exceeding
+// maxBufferedBytes. If so, it reserves the space. The first message is always allowed, so that consumers make progress.
 //
 // The core calls grantBytes with the queue locked, so it must not block.
 func (req *request) grantBytes(n int64) bool {
@@ -62,7 +62,8 @@ func (req *request) largeBody() *largeResponse {
 	return l
 }
 
-// releaseHeld undoes this request's calls to req.hold, so that the request no longer counts toward maxBufferedBytes.
+// releaseHeld gives back the bytes that this request reserved for its response. They no longer count toward
+// maxBufferedBytes.
 func (req *request) releaseHeld() {
 	req.granted = 0
 	if req.held != 0 {

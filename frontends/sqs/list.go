@@ -101,11 +101,11 @@ func listNames(after string, limit int, names func(ctx context.Context, after st
 		if len(page) < maxList {
 			return found, nil
 		}
-		// Queues such as "mqtt/x" are never listed, because SQS names cannot contain a slash. There may be many of
-		// them, so avoid reading them all.
+		// Other protocols can create many queues with a slash in the name, such as "mqtt/x". Those names are not valid
+		// in SQS and are never listed, so reading them all would waste time.
 		//
-		// If the page ends with such a name, continue from "mqtt/\xff". That sorts after every name with the same
-		// prefix, because 0xFF is greater than any UTF-8 byte.
+		// If the page ends with "mqtt/x", skip ahead to "mqtt/\xff". That sorts after every name that starts with
+		// "mqtt/", because 0xFF is greater than any UTF-8 byte.
 		if i := strings.IndexByte(after, '/'); i >= 0 {
 			after = after[:i+1] + "\xff"
 		}

@@ -48,10 +48,11 @@ func (req *request) addAttributes(e *entry) (d digest, err error) {
 	return req.digestAttributes(req.attributes, req.order), nil
 }
 
-// addSystemAttributes validates e's system attributes, appends them to req.attributes and returns their digest.
+// addSystemAttributes validates the MessageSystemAttributes of the entry e and appends them to req.attributes. It
+// returns their MD5 digest, which the client verifies.
 //
-// If e has no system attributes, the request's X-Amzn-Trace-Id header is stored as AWSTraceHeader. The digest is then
-// empty, because the client has no attribute to check it against.
+// If e has none, the HTTP header X-Amzn-Trace-Id is stored as the AWSTraceHeader attribute. The returned digest is then
+// empty, because the client sent no attributes and has nothing to verify.
 func (req *request) addSystemAttributes(e *entry) (d digest, err error) {
 	req.order = req.order[:0]
 	for i := range e.system {

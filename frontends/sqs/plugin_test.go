@@ -207,8 +207,11 @@ func TestInterceptorErrors(t *testing.T) {
 			t.Errorf("send %s: got %v, want %s", body, err, want)
 		}
 	}
-	// The frontend rejects the empty bodies, and the interceptor rejects the "bad" ones. The core never sees the empty
-	// entries, so its indexes differ from the request's. Each result must still name the correct entry.
+	// Batch entries can fail at two stages. The frontend rejects empty bodies and passes the other entries to the core.
+	// There, the interceptor rejects the "bad" ones.
+	//
+	// An entry's position in the core's batch therefore differs from its position in the request. Each result must
+	// still have the ID of the correct entry.
 	for _, bodies := range [][]string{{"", "bad", "ok1", "bad", "bad", "", "ok2", "bad"}, {"bad", "bad"}} {
 		var entries []map[string]string
 		for i, body := range bodies {

@@ -16,8 +16,11 @@ const (
 	provisionedPolicy = `{"Statement":[{"Action":"sqs:SendMessage","Effect":"Allow","Principal":{"Service":"sns.amazonaws.com"},"Resource":"*"}],"Version":"2012-10-17"}`
 )
 
-// provisioned returns queue attributes as Terraform's aws_sqs_queue sends them: with defaults included, JSON
-// keys sorted and numbers as strings. The change field holds the updates made by a later "terraform apply".
+// provisioned returns test queues, by name. For each queue, "create" holds the initial attributes, and "change" holds
+// the updates from a later "terraform apply".
+//
+// The attributes look like those that Terraform's aws_sqs_queue resource sends. Defaults are included, JSON keys are
+// sorted, and numbers are strings.
 func provisioned() map[string]struct{ create, change map[string]string } {
 	standard := map[string]string{
 		"DelaySeconds": "0", "MaximumMessageSize": "262144", "MessageRetentionPeriod": "345600",
@@ -58,7 +61,8 @@ func mergeMaps(a, b map[string]string) map[string]string {
 	return out
 }
 
-// Attributes must read back as they were sent, so that a second Terraform apply finds no differences.
+// Terraform reads a queue's attributes and compares them with the values that it sent. The server must return them
+// unchanged. Otherwise every "terraform apply" would find a difference.
 func TestProvisioningIsIdempotent(t *testing.T) {
 	defer ranCases.note(t)
 	c := newSDK(t, Config{})
@@ -97,10 +101,10 @@ func readQueue(t *testing.T, c *sdk.Client, url *string) map[string]string {
 	return got
 }
 
-// wantEchoed checks that each attribute that was sent comes back as the same text or as equivalent JSON. There are two
-// exceptions, which are left out of the response:
-//   - one that was sent with an empty value
-//   - the default KmsDataKeyReusePeriodSeconds, if there is no KMS key, as on AWS
+// wantEchoed checks that the server returned each attribute that was sent, as the same text or as equivalent JSON. The
+// response may omit an attribute in two cases:
+//   - The attribute was sent with an empty value.
+//   - It is KmsDataKeyReusePeriodSeconds with the default value. AWS omits that if the queue has no KMS key.
 func wantEchoed(t *testing.T, got, sent map[string]string) {
 	t.Helper()
 	for name, want := range sent {

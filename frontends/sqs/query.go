@@ -84,8 +84,11 @@ func cutName(key text) (name string, rest text) {
 	return text(head).view(), text(tail)
 }
 
-// cutIndex splits "1.Name" into 1 and "Name". An empty input gives index 0, because the old Python SDK (boto2) sends
-// "AttributeName" instead of "AttributeName.1".
+// cutIndex parses the list index in a Query parameter name. For "Attribute.1.Name", it is given "1.Name" and returns 1
+// and "Name".
+//
+// The old Python SDK (boto2) omits the index, sending "AttributeName" instead of "AttributeName.1". The input is then
+// empty, and the index is 0.
 func cutIndex(rest text) (index int, after text, ok bool) {
 	if len(rest) == 0 {
 		return 0, nil, true

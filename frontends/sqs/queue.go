@@ -152,10 +152,11 @@ func (req *request) requestedKind(name string) (core.QueueKind, error) {
 	return core.KindStandard, nil
 }
 
-// compareConfig returns QueueAlreadyExists if the existing queue differs in any requested attribute or tag.
+// compareConfig handles a CreateQueue request for a queue that already exists. It returns QueueAlreadyExists if any
+// requested attribute or tag differs from the queue's.
 //
-// It also checks that both configurations are FIFO or that neither is. Equal names do not guarantee this, because a
-// queue created outside SQS need not follow the ".fifo" naming rule.
+// It also fails if the request asks for a FIFO queue and the existing queue is not one, or the reverse. That can happen
+// because a queue created outside SQS need not follow the ".fifo" naming rule.
 func (req *request) compareConfig(present *core.Queue, wanted core.QueueConfig) error {
 	const different = "A queue already exists with the same name and a different value for %s"
 	if (present.Config.Kind == core.KindFIFO) != (wanted.Kind == core.KindFIFO) {
@@ -183,8 +184,8 @@ func sameDocument(a, b string) bool {
 	return v != nil && reflect.DeepEqual(v, w)
 }
 
-// documentOf parses a JSON object for comparison, or returns nil if s is not a JSON object. Statement IDs are
-// removed because they do not affect a policy's meaning.
+// documentOf parses a JSON policy so that it can be compared with another. It removes each statement's label ("Sid"),
+// which does not affect the policy's meaning. It returns nil if s is not a JSON object.
 func documentOf(s string) map[string]any {
 	var d map[string]any
 	if err := json.Unmarshal([]byte(s), &d); err != nil {

@@ -211,7 +211,8 @@ func reconcile(cfg *core.QueueConfig, asked encryption) error {
 	case asked.kms && asked.managed:
 		return fail(faultInvalidAttributeName, "You can use one type of server-side encryption (SSE) at one time. You can either enable KMS SSE or SQS SSE.")
 	case asked.kms:
-		// Store "false" explicitly, so that SQS-managed encryption stays off if the KMS key is removed later.
+		// SQS-managed encryption is on by default for a queue without a KMS key. Store "false" explicitly, so that it
+		// stays off if the key is removed later.
 		storeAttribute(cfg, attrManagedEncryption, "false")
 	case asked.managed:
 		delete(cfg.Attributes, attrKMSKey)

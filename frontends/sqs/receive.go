@@ -308,7 +308,8 @@ func sanitizeName(name string) string {
 	}, name)
 }
 
-// dropRepeated keeps only the last attribute with each name. The order slice holds attribute indexes sorted by name.
+// dropRepeated removes attributes with duplicate names, keeping the last of each. It filters the order slice, which
+// holds indexes into attributes and must be sorted by attribute name.
 func dropRepeated(order []int, attributes []core.Attribute) []int {
 	kept := order[:0]
 	for n, i := range order {

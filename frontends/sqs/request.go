@@ -186,10 +186,10 @@ func (req *request) finish() {
 	} else {
 		req.http.Response.SwapBody(req.response.b)
 	}
-	// Force fasthttp to send this response now. If the client has already sent its next request (HTTP pipelining),
-	// fasthttp may buffer this response until that request completes. That request could be a long poll.
+	// The client may already have sent its next request (HTTP pipelining). fasthttp may then buffer this response until
+	// that request completes, which can be slow if it is a long poll.
 	//
-	// As a side effect, setting a write deadline makes fasthttp flush every response.
+	// Set a write deadline to prevent that. With a deadline, fasthttp flushes every response immediately.
 	_ = req.http.SetWriteDeadline(time.Now().Add(writeTimeout))
 }
 

@@ -211,8 +211,9 @@ func (w *responseWriter) beginList(name string) {
 	}
 }
 
-// emptyList writes a list that has no items. A Query request that asked for JSON gets null. In AWS JSON and XML
-// responses, the list is left out.
+// emptyList writes a list that has no items. The output depends on the response format:
+//   - AWS JSON and XML leave the list out.
+//   - A Query client that asks for JSON in its Accept header gets null.
 func (w *responseWriter) emptyList(name string) {
 	if w.wrapped {
 		w.collectionKey(name)
@@ -333,7 +334,8 @@ func (w *responseWriter) endMember(element string) {
 	}
 }
 
-// tagMember writes a queue tag. Unlike other maps, tags use Key instead of Name in the Query protocol.
+// tagMember writes one of a queue's tags. The Query protocol writes most map entries as Name and Value elements, but it
+// writes a tag as Key and Value.
 func (w *responseWriter) tagMember(key, value string) {
 	if w.query() {
 		w.beginItem("Tag")

@@ -141,8 +141,8 @@ func (s *scanner) quoted() (text, error) {
 	return t, nil
 }
 
-// escaped reads a JSON string that contains escapes and begins at the given offset. The decoded string is
-// never longer than the input.
+// escaped decodes a JSON string that contains escape sequences, starting at s.b[start]. Decoding never makes a string
+// longer, so a buffer of the encoded length is enough.
 func (s *scanner) escaped(start int) (text, error) {
 	dst := s.arena.reserve(stringEnd(s.b[start:]))
 	for i := start; ; {
@@ -294,8 +294,8 @@ func (s *scanner) digits() bool {
 	return s.i > start
 }
 
-// null reads a JSON null. Callers use it when the next value does not have the type that they want. If the value is not
-// null either, the error names the wanted type, as in "expected an array".
+// null reads a JSON null, which is allowed in place of any other value. For example, the array method calls it when the
+// next byte is not '['. If the value is not null either, the error names the wanted type, as in "expected an array".
 func (s *scanner) null(want string) error {
 	if !s.literal("null") {
 		return s.fail("expected " + want)

@@ -1,7 +1,7 @@
 package sqs
 
-// docRegressions returns known problems of other SQS implementations. Their numbers match the comments in
-// testdata/regressions.txt.
+// docRegressions returns the rows of docs/sqs-reference.md that list known bugs in other SQS implementations. The
+// comments in testdata/regressions.txt refer to these rows by number.
 func docRegressions() []docRow {
 	regression := func(feature, elasticMQ string, tests ...string) docRow {
 		return docRow{feature, "yes", elasticMQ, "", tests}

@@ -142,7 +142,8 @@ func (u *Users) Verify(name, password string) bool {
 	return true
 }
 
-// digest returns the HMAC of a user name and password. The result never leaves the process.
+// digest returns the HMAC of a user name and password. The cache of successful logins stores this value instead of the
+// password. It never leaves the process.
 func (u *Users) digest(name, password string) (m [sha256.Size]byte) {
 	h := hmac.New(sha256.New, u.key[:])
 	_, _ = fmt.Fprintf(h, "%d:%s%s", len(name), name, password)
