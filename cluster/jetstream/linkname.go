@@ -1,6 +1,7 @@
 package jetstream
 
 import (
+	"net/url"
 	_ "unsafe" // for go:linkname
 
 	"github.com/nats-io/nats-server/v2/server"
@@ -17,6 +18,39 @@ func lookupRaftNode(s *server.Server, group string) server.RaftNode
 
 //go:linkname getHash github.com/nats-io/nats-server/v2/server.getHash
 func getHash(name string) string
+
+//go:linkname setOpts github.com/nats-io/nats-server/v2/server.(*Server).setOpts
+func setOpts(s *server.Server, o *server.Options)
+
+//go:linkname reloadClusterPermissions github.com/nats-io/nats-server/v2/server.(*Server).reloadClusterPermissions
+func reloadClusterPermissions(s *server.Server, old *server.RoutePermissions)
+
+//go:linkname diffRoutes github.com/nats-io/nats-server/v2/server.diffRoutes
+func diffRoutes(old, new []*url.URL) (add, remove []*url.URL)
+
+//go:linkname applyRoutes github.com/nats-io/nats-server/v2/server.(*routesOption).Apply
+func applyRoutes(r *routesOption, s *server.Server)
+
+// routesOption has the same memory layout as the NATS type of that name.
+type routesOption struct{ add, remove []*url.URL }
+
+// applyOptions updates the routes and route permissions of the running server. No other option may differ.
+//
+// It avoids the public ReloadOptions method where possible. That method always rebuilds the accounts too, which is a
+// data race with JetStream API requests in progress.
+func (s *Server) applyOptions(old, next *server.Options) error {
+	ns := s.nats()
+	if s.o.version != testedVersion {
+		return ns.ReloadOptions(next)
+	}
+	setOpts(ns, next)
+	add, remove := diffRoutes(old.Routes, next.Routes)
+	applyRoutes(&routesOption{add, remove}, ns)
+	if old.Cluster.Permissions != next.Cluster.Permissions {
+		reloadClusterPermissions(ns, old.Cluster.Permissions)
+	}
+	return nil
+}
 
 // raftNode returns the NATS object that runs the given Raft group on this server. It returns nil if the group is not
 // running here, or if the NATS version is not testedVersion.

@@ -176,13 +176,13 @@ func (s *Server) SetRoutes(addresses []string) error {
 	return s.reload(func(o *server.Options) { s.o.Routes, o.Routes = addresses, s.routeURLs(addresses) })
 }
 
-// reload changes the options of the running server.
+// reload changes the routes or route permissions of the running server.
 func (s *Server) reload(edit func(*server.Options)) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	o := s.options.Clone()
 	edit(o)
-	if err := s.nats().ReloadOptions(o); err != nil {
+	if err := s.applyOptions(s.options, o); err != nil {
 		return fmt.Errorf("reconfigure log server: %w", err)
 	}
 	s.options = o
