@@ -648,14 +648,14 @@ func TestMetricsShowQueuesUpToTheLimit(t *testing.T) {
 		}
 	}
 	if strings.Contains(body, `queue="c"`) {
-		t.Error("metrics show a third queue")
+		t.Error("the metrics include a third queue, which exceeds the MetricQueues limit")
 	}
 	// When there are more queues than MetricQueues allows, the metrics omit the queues with the fewest messages.
 	n.want(200, "POST", admin.QueuePath("c")+"/messages", `{"messages":[{"body":"x"},{"body":"y"},{"body":"z"}]}`, nil)
 	_, body = n.call("GET", "/metrics", "")
 	for queue, want := range map[string]bool{"a": true, "b": false, "c": true} {
 		if got := strings.Contains(body, `queue="`+queue+`"`); got != want {
-			t.Errorf("queue %s is shown: %t, want %t", queue, got, want)
+			t.Errorf("queue %s appears in the metrics: got %t, want %t", queue, got, want)
 		}
 	}
 }
@@ -742,7 +742,7 @@ func TestEveryCoreErrorIsMapped(t *testing.T) {
 		if lit, ok := call.Args[0].(*ast.BasicLit); ok && lit.Kind == token.STRING {
 			found++
 			if text, err := strconv.Unquote(lit.Value); err != nil || !known[text] {
-				t.Errorf("core error %s has no status and code", lit.Value)
+				t.Errorf("core error %s has no HTTP status and API code in errorTable", lit.Value)
 			}
 		}
 		return true

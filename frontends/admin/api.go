@@ -20,11 +20,11 @@ import (
 // API limits.
 const (
 	maxSettingsBytes = 1 << 20  // size limit of a request body, except for publishing
-	maxPublishBytes  = 24 << 20 // size limit for publishing; fits core.MaxBodyBytes in base64, plus overhead
+	maxPublishBytes  = 24 << 20 // size limit of a publish request; has room for the largest message body in base64
 	maxResponseBytes = 16 << 20 // total size of message bodies in a response; the first message may exceed it
 	maxQueues        = 1000     // queues per response
 	maxMessages      = 100      // messages per request or response
-	maxLargeBodies   = 8        // number of requests above maxSettingsBytes that may run at once
+	maxLargeBodies   = 8        // how many requests larger than maxSettingsBytes may run at once
 
 	largeBodyWait = 10 * time.Second // how long a large request waits when maxLargeBodies is reached
 )
@@ -86,7 +86,7 @@ func (s *Server) reserveBody(r *http.Request) (release func(), err error) {
 	return nil, errBusy
 }
 
-// call runs h while holding a reference to the current engine.
+// call runs the handler with the current engine. The engine counts as in use until the handler returns.
 func (s *Server) call(h handler, r *http.Request, body []byte) (int, any, error) {
 	a := s.acquire()
 	if a == nil {

@@ -36,7 +36,7 @@ func (a *backend) acquire() (ok bool) {
 	}
 }
 
-// release drops a reference.
+// release records that a request has finished using the engine.
 func (a *backend) release() {
 	if a.calls.Add(-1) == detachedFlag {
 		close(a.idle)

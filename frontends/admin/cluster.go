@@ -34,8 +34,8 @@ type Cluster interface {
 	Handover(ctx context.Context, to string) error
 	// Verify compares the brokers' stores at one log position.
 	Verify(ctx context.Context) (ClusterVerify, error)
-	// Reseed replaces the replicated log with a new one that starts from the data in this node's store. To prevent
-	// accidents, the confirm argument must be this node's name.
+	// Reseed replaces the replication log with a new one that starts from the data in this node's store. To prevent
+	// accidents, the caller must pass this node's name as confirmation.
 	Reseed(ctx context.Context, confirm string) error
 }
 
@@ -55,10 +55,10 @@ type ClusterStatus struct {
 	FailuresTolerated *int `json:"failures_tolerated,omitempty"`
 }
 
-// ClusterLog is the state of the replicated log.
+// ClusterLog is the state of the replication log.
 type ClusterLog struct {
 	Leader     string `json:"leader,omitempty"` // the log's Raft leader
-	Durability string `json:"durability"`       // synced, unsynced or unverified
+	Durability string `json:"durability"`       // synced if every log server fsyncs each write; otherwise unsynced, or unverified if unknown
 	First      uint64 `json:"first"`
 	Last       uint64 `json:"last"`
 	Bytes      int64  `json:"bytes"`
@@ -78,9 +78,9 @@ type ClusterNode struct {
 	Node      string            `json:"node"`
 	Role      string            `json:"role"`
 	Epoch     uint64            `json:"epoch"`
-	Applied   uint64            `json:"applied"` // last log record applied to the node's store
-	Durable   uint64            `json:"durable"` // last applied record that is synced to disk
-	Lag       uint64            `json:"lag"`     // records behind the primary
+	Applied   uint64            `json:"applied"` // number of the last log record applied to the node's store
+	Durable   uint64            `json:"durable"` // number of the last applied record that the store has synced to disk
+	Lag       uint64            `json:"lag"`     // how many log records the node is behind the primary
 	Reachable bool              `json:"reachable"`
 	KeepsLog  bool              `json:"keeps_log"` // whether the node stores the log; writes need a majority of such nodes
 	Version   string            `json:"version,omitempty"`

@@ -79,7 +79,7 @@ func TestClusterStatusIsNotRelayed(t *testing.T) {
 		`"addresses":{"admin":"10.0.0.1:9325"}`, `"clients":{"sqs":2}`, `"version":"1.0"`,
 	} {
 		if !strings.Contains(body, want) {
-			t.Errorf("%s lacks %s", body, want)
+			t.Errorf("the response %s does not contain %s", body, want)
 		}
 	}
 }

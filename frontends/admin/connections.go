@@ -38,7 +38,7 @@ func (s *Server) listConnections(_ *backend, r *http.Request) (int, any, error) 
 	}
 	after, err := strconv.ParseUint(cmp.Or(r.URL.Query().Get("after"), "0"), 10, 64)
 	if err != nil {
-		return 0, nil, fmt.Errorf("%w: after must be a connection ID", errBadRequest)
+		return 0, nil, fmt.Errorf("%w: the parameter \"after\" must be a connection ID", errBadRequest)
 	}
 	var list ConnectionList
 	if s.options.Connections != nil {

@@ -19,8 +19,8 @@ type Check struct {
 
 // engineCheck returns a health check that fails if the engine could not commit a write.
 //
-// The check passes on a standby and on a primary that is stepping down. The checks in Options.Checks decide whether
-// such a node is ready.
+// The check passes on a standby and on a primary that is stepping down. For those nodes, readiness depends only on
+// Options.Checks.
 func (s *Server) engineCheck() Check {
 	return Check{Name: "engine", Run: func() (string, error) {
 		a := s.backend.Load()

@@ -320,7 +320,7 @@ func parseCursor(s string) (core.PeekPos, error) {
 	if s == "" {
 		return core.PeekPos{}, nil
 	}
-	errInvalid := fmt.Errorf("%w: after must be a cursor from a previous response", errBadRequest)
+	errInvalid := fmt.Errorf("%w: the parameter \"after\" must be a cursor from a previous response", errBadRequest)
 	b, err := base64.RawURLEncoding.DecodeString(s)
 	if err != nil || len(b) != cursorBytes {
 		return core.PeekPos{}, errInvalid

@@ -63,7 +63,7 @@ func newQueueCollector(s *Server) *queueCollector {
 		refused:  desc("broker_copies_refused_total", "Copies from topics and routes that the destination queue refused, by reason.", "reason"),
 		dropped: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "broker_series_dropped_total",
-			Help: "Queues left out of scrapes because there were more than admin.metric_queues.",
+			Help: "Number of queues left out of scrapes because the broker has more queues than the admin.metric_queues limit.",
 		}),
 	}
 }

@@ -48,13 +48,15 @@ type DeadLetters struct {
 
 // DeadLetterQueue summarizes the contents of a dead-letter queue.
 type DeadLetterQueue struct {
-	Name        string       `json:"name"`
-	Missing     bool         `json:"missing,omitzero"` // configured as a dead-letter queue, but does not exist
-	Stats       Stats        `json:"stats"`
-	Sources     []string     `json:"sources"`               // up to ten queues that use this dead-letter queue
-	MoreSources bool         `json:"more_sources,omitzero"` // Sources is truncated
-	Sampled     int          `json:"looked"`                // number of messages counted in Reasons; 0 if earlier queues used up the 16 MiB read limit
-	Reasons     []DeadReason `json:"reasons"`               // the most frequent first
+	Name        string   `json:"name"`
+	Missing     bool     `json:"missing,omitzero"` // configured as a dead-letter queue, but does not exist
+	Stats       Stats    `json:"stats"`
+	Sources     []string `json:"sources"`               // up to ten queues that use this dead-letter queue
+	MoreSources bool     `json:"more_sources,omitzero"` // Sources is truncated
+	// Sampled is how many of the queue's messages were read to compute Reasons. A request stops reading after 16 MiB of
+	// message bodies, so Sampled can be 0 for queues later in the list.
+	Sampled int          `json:"looked"`
+	Reasons []DeadReason `json:"reasons"` // the most frequent first
 }
 
 // DeadReason counts the sampled messages that share a source queue and a dead-letter reason. Source and
@@ -63,7 +65,7 @@ type DeadReason struct {
 	Source   string    `json:"source"`
 	Reason   string    `json:"reason"`
 	Messages int       `json:"messages"`
-	Last     time.Time `json:"last,omitzero"` // most recent dead-letter time
+	Last     time.Time `json:"last,omitzero"` // when the latest of these messages was dead-lettered
 }
 
 func (a *backend) overview(r *http.Request) (int, any, error) {
@@ -108,7 +110,7 @@ func (a *backend) loads(ctx context.Context, names []string) ([]QueueLoad, error
 	return out, nil
 }
 
-// totals are summed over all queues.
+// totals holds counts that are summed over all queues.
 type totals struct {
 	queues   int
 	messages int64

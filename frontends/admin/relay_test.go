@@ -126,7 +126,7 @@ func TestARelayedRequestIsNotRelayedAgain(t *testing.T) {
 	a.wantError(503, "not_primary", "GET", "/api/v1/queues", "")
 	b.wantError(503, "not_primary", "POST", "/api/v1/queues", `{"name":"q"}`)
 	if n := calls.Load(); n != 1 {
-		t.Errorf("node a relayed %d of its 2 requests, want 1", n)
+		t.Errorf("node a relayed %d requests, want 1: it must relay the client's request, but not the one from node b", n)
 	}
 }
 
@@ -191,7 +191,7 @@ func TestSetEngine(t *testing.T) {
 	if status, body := n.call("GET", "/readyz?verbose", ""); status != 200 {
 		t.Errorf("GET /readyz = %d %s, want 200", status, body)
 	}
-	n.server.SetEngine(openEngine(t)) // a different store, without the queue
+	n.server.SetEngine(openEngine(t)) // the new engine has an empty store, so the queue no longer exists
 	n.wantError(404, "no_queue", "GET", admin.QueuePath("q"), "")
 	n.server.SetEngine(nil)
 }

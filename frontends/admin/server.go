@@ -80,8 +80,8 @@ type Server struct {
 	large   chan struct{} // semaphore for large request bodies
 }
 
-// New returns a Server for engine, which may be nil; see [Server.SetEngine]. It fails if two collectors
-// register the same metric.
+// New returns a Server that uses the given engine. The engine may be nil and set later with [Server.SetEngine]. New
+// fails if two Prometheus collectors register the same metric.
 func New(engine *core.Engine, o Options) (*Server, error) {
 	if o.Logger == nil {
 		o.Logger = slog.Default()
@@ -225,7 +225,7 @@ func crashOnPanic(next http.Handler) http.Handler {
 			}
 			if p != nil {
 				stack := debug.Stack()
-				// Panic in a new goroutine, where net/http cannot recover.
+				// To crash the process, panic again in a new goroutine. net/http cannot recover from a panic there.
 				go func() { panic(fmt.Sprintf("admin: %s %s: %v\n\n%s", r.Method, r.URL.Path, p, stack)) }()
 				select {}
 			}

@@ -119,7 +119,7 @@ func originNames() []string {
 	return []string{"core", "sqs", "stomp", "mqtt", "admin", core.OriginPlugin: "plugin"}
 }
 
-// withQueueName adds the queue's name to ErrNoQueue.
+// withQueueName adds the queue's name to the error text if err is ErrNoQueue.
 func withQueueName(err error, name string) error {
 	if name != "" && errors.Is(err, core.ErrNoQueue) {
 		return fmt.Errorf("%w: %s", err, name)
@@ -127,7 +127,7 @@ func withQueueName(err error, name string) error {
 	return err
 }
 
-// withTopicName adds the topic or filter to ErrInvalidTopic.
+// withTopicName adds the offending topic or filter to the error text if err is ErrInvalidTopic.
 func withTopicName(err error, name string) error {
 	if errors.Is(err, core.ErrInvalidTopic) {
 		return fmt.Errorf("%w: %.100q", err, name)

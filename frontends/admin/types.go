@@ -214,7 +214,7 @@ type Binding struct {
 	Filter   string `json:"filter"`
 	Queue    string `json:"queue"`
 	Origin   string `json:"origin"`             // what created the binding: core, sqs, stomp, mqtt, admin or plugin
-	NoLocal  string `json:"no_local,omitempty"` // messages from this publisher are not routed to the queue
+	NoLocal  string `json:"no_local,omitempty"` // a publisher ID; that publisher's messages are not copied to the queue
 	Selector string `json:"selector,omitempty"`
 }
 
@@ -282,8 +282,8 @@ func enumName[T ~uint8](n T, names []string) string {
 	return fmt.Sprint(uint8(n))
 }
 
-// parseEnum returns the index of s in names, or an error if s is not listed. key is the field name to show in that
-// error.
+// parseEnum converts the name of an enum value to its number, which is its index in the list of names. If the name is
+// not listed, it returns an error that mentions the given JSON key.
 func parseEnum[T ~uint8](key, s string, names []string) (T, error) {
 	for i, name := range names {
 		if s == name {

@@ -63,7 +63,7 @@ func TestActionsRequirePermissions(t *testing.T) {
 		"ChangeMessageVisibility": reads, "ChangeMessageVisibilityBatch": reads, "DeleteMessage": reads, "DeleteMessageBatch": reads,
 		"ReceiveMessage": reads, "SendMessage": writes, "SendMessageBatch": writes, "GetQueueAttributes": any, "GetQueueUrl": any,
 		"ListDeadLetterSourceQueues": any, "ListMessageMoveTasks": any, "ListQueueTags": any, "CreateQueue": any,
-		"StartMessageMoveTask": "a m w", // authorized users get "not a dead-letter queue", which this test counts as access granted
+		"StartMessageMoveTask": "a m w", // on these queues it fails with "not a dead-letter queue" rather than AccessDenied
 	}
 	for _, a := range actions() {
 		if a.name == "ListQueues" || a.name == "DeleteQueue" {

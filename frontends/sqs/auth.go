@@ -15,7 +15,7 @@ import (
 // body lets the client reuse the connection. If the body is larger, the connection is closed.
 const maxDiscardBytes = 64 << 10
 
-// unauthenticated is the action label in metrics for requests that fail authentication.
+// unauthenticated replaces the action name in the metrics of a request that fails authentication.
 const unauthenticated = "Unauthenticated"
 
 // keyring is an immutable set of access keys.

@@ -433,7 +433,7 @@ func TestSDKSigns(t *testing.T) {
 			_, err := c.SendMessage(t.Context(), &sdk.SendMessageInput{QueueUrl: url, MessageBody: aws.String("x")})
 			var api smithy.APIError
 			if !errors.As(err, &api) || api.ErrorCode() != want {
-				t.Errorf("%s: %v, want %s", scheme, err, want)
+				t.Errorf("the request over %s returned %v, want error code %s", scheme, err, want)
 			}
 		}
 	}
@@ -456,7 +456,7 @@ func TestCrossSiteRequestsAreRejected(t *testing.T) {
 		}
 		r.Header.Set("Sec-Fetch-Site", site)
 		if a, body := exchange(t, conn, bufio.NewReader(conn), r); a.StatusCode != want {
-			t.Errorf("%s: %d %s, want %d", site, a.StatusCode, body, want)
+			t.Errorf("a request with Sec-Fetch-Site %q returned %d %s, want %d", site, a.StatusCode, body, want)
 		}
 	}
 }

@@ -7,15 +7,16 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// stubMessages returns fixed results, to inject failures and to benchmark the frontend alone.
+// stubMessages replaces the core's publish, receive and settle operations with fixed results. Tests use it to inject
+// failures, and benchmarks use it to measure the frontend alone.
 type stubMessages struct {
 	publish    func() // called by Publish
 	err        error  // returned by every method
 	deliveries []core.Delivery
 }
 
-// install creates the named queue and returns s. From then on, when an unsigned request operates on messages, s calls
-// the stub m instead of the core.
+// install makes the server call the stub instead of the core to publish, receive and settle messages. This affects only
+// unsigned requests. It also creates the named queue, and returns the server.
 func (m *stubMessages) install(t testing.TB, s *server, queue string) *server {
 	t.Helper()
 	if _, _, err := s.anonymous.Declare(t.Context(), queue, core.DefaultQueueConfig(core.KindStandard)); err != nil {

@@ -57,7 +57,7 @@ func TestLargeRequestsUseReceiveBudget(t *testing.T) {
 		send(200<<10, 200)
 		synctest.Wait()
 		if began := time.Now(); taken.Resize(t.Context(), capacity) != nil || time.Since(began) > 0 {
-			t.Error("a completed request did not release its reservation")
+			t.Error("a completed request did not release its share of the memory budget")
 		}
 	})
 }

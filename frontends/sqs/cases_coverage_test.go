@@ -47,12 +47,12 @@ func TestCasesCoverAllActionsAndErrors(t *testing.T) {
 			shape = generalShapes + w.shape
 		}
 		if got := (wireError{w.code, shape, w.status, w.receiver}); !ok || got != want {
-			t.Errorf("fault %d: got %+v, want %+v", f, got, want)
+			t.Errorf("the fault constant with value %d is sent as %+v, but documentedErrors lists %+v", f, got, want)
 		}
 		for _, p := range []protocol{awsJSON, query} {
 			key := string(p) + " " + w.code
 			if _, exempt := alone[key]; exempt == fails[key] {
-				t.Errorf("error %s in protocol %s: covered=%v, exempt=%v; want it either covered by a case or exempt", w.code, p, fails[key], exempt)
+				t.Errorf("error %s in the %s protocol: has a test case = %v, listed as needing none = %v; want exactly one to be true", w.code, p, fails[key], exempt)
 			}
 		}
 	}

@@ -6,13 +6,14 @@ import (
 	"strings"
 )
 
-// boundary describes the test of one limit. The field "in" is a request template in which "$" stands for the value
-// under test. The server must accept each value in "taken" and reject each value in "refused".
+// boundary describes the test of one limit. It sends the same request with values inside and outside the limit.
 type boundary struct {
-	name, action, in string
-	given            []string
-	taken, refused   []string
-	code, text       string // expected error; "$" in text stands for the rejected value
+	name, action string
+	in           string // request template, in which "$" stands for the value under test
+	given        []string
+	taken        []string // values that the server must accept
+	refused      []string // values that the server must reject
+	code, text   string   // expected error; "$" in text stands for the rejected value
 }
 
 func boundaryCases(list []boundary) []rawCase {

@@ -51,7 +51,7 @@ type rawCase struct {
 	closes bool   // expect the server to close the connection
 }
 
-// wireError is the documented representation of an error.
+// wireError holds the code, name and HTTP status that clients expect for one SQS error.
 type wireError struct {
 	code, shape string
 	status      int
@@ -140,8 +140,8 @@ type results struct {
 
 var ranCases = &results{passed: map[string]bool{}}
 
-// run runs f as a subtest of t, unless the named test already has a cached outcome. It reports whether the
-// test passed.
+// run reports whether the named test passed. If the test has already run, it returns the cached outcome. Otherwise it
+// runs f as a subtest of t.
 func (r *results) run(t *testing.T, name, subtest string, f func(t *testing.T)) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -339,14 +339,14 @@ func (rc *rawCase) check(t *testing.T, p protocol, a *http.Response, body, plain
 	if rc.code != "" {
 		var known bool
 		if want, known = documentedError(rc.code); !known {
-			t.Fatalf("the error %s is not documented", rc.code)
+			t.Fatalf("the case expects error code %s, which is missing from documentedErrors", rc.code)
 		}
 	}
 	if a.StatusCode != want.status {
 		t.Fatalf("got %d %.600s\nwant %d", a.StatusCode, body, want.status)
 	}
 	if a.Close != rc.closes {
-		t.Errorf("the response closes the connection = %v, want %v", a.Close, rc.closes)
+		t.Errorf("the response has Connection: close = %v, want %v", a.Close, rc.closes)
 	}
 	id := a.Header.Get("x-amzn-RequestId")
 	if uuids.FindString(id) != id || len(id) != 36 {
@@ -363,7 +363,7 @@ func (rc *rawCase) check(t *testing.T, p protocol, a *http.Response, body, plain
 			queryError = rc.code + ";" + side
 		}
 	} else if rc.code != "UnknownOperationException" && !strings.Contains(plain, "<RequestId>"+id+"</RequestId>") {
-		t.Errorf("the request id %s is not in %s", id, plain)
+		t.Errorf("request ID %s is missing from the response body %s", id, plain)
 	}
 	if got := a.Header.Get("x-amzn-query-error"); got != queryError {
 		t.Errorf("x-amzn-query-error is %q, want %q", got, queryError)

@@ -13,12 +13,12 @@ import (
 // conn is a client connection that is listed in the node's registry of open connections.
 type conn struct {
 	*frontends.Conn
-	signer  atomic.Pointer[backend] // user of the most recent signed request
+	signer  atomic.Pointer[backend] // the user who signed the most recent signed request on this connection
 	untrack func()
 }
 
-// trackingListener adds each accepted connection to the node's registry. When the connection closes, the connState
-// function removes it.
+// trackingListener adds each accepted connection to the node's registry of open connections. The connState function
+// removes the entry when the connection closes.
 type trackingListener struct {
 	*frontends.Listener
 	track func(plugins.Conn) (untrack func())

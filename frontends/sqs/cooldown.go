@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// maxCooldowns limits how many queues one cooldowns value tracks. Queues beyond the limit can be purged again or
-// recreated without the one-minute wait.
+// maxCooldowns limits how many recently purged queues the server remembers. The same limit applies separately to
+// deleted queues. Further queues can be purged again or recreated without the usual one-minute wait.
 const maxCooldowns = 10_000
 
 // cooldownMillis is how long clients must wait before purging a queue again or recreating a deleted queue. Earlier
@@ -19,7 +19,7 @@ const cooldownMillis = int64(time.Minute / time.Millisecond)
 // The broker enforces the wait only for compatibility, so it keeps this state in memory.
 type cooldowns struct {
 	mu sync.Mutex
-	at map[string]int64 // start times, in Unix milliseconds
+	at map[string]int64 // when each queue was purged or deleted, in Unix milliseconds
 }
 
 // start begins a cooldown for the named queue. It returns false if the queue is already in a cooldown.

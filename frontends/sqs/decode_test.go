@@ -239,7 +239,7 @@ func FuzzDecodeJSON(f *testing.F) {
 		checkText(t, "MessageBody", p.one.body, other.MessageBody)
 		checkText(t, "QueueUrl", p.queueURL, other.QueueURL)
 		if len(p.entries) > maxBatchEntries || len(p.one.attributes) > maxMessageAttributes+1 {
-			t.Fatal("the decoder exceeded its storage limits")
+			t.Fatal("the decoder kept more batch entries or message attributes than its limits allow")
 		}
 		p.reset()
 	})
@@ -284,7 +284,7 @@ func FuzzDecodeQuery(f *testing.F) {
 			}
 		}
 		if len(p.entries) > maxQueryPairs || len(p.names) > maxNames {
-			t.Fatal("the decoder exceeded its storage limits")
+			t.Fatal("the decoder kept more batch entries or attribute names than its limits allow")
 		}
 		p.reset()
 	})
@@ -330,7 +330,7 @@ func FuzzResponse(f *testing.F) {
 			t.Fatalf("decode wrapped JSON response %s: error %v; want no error and one list item", q.b, err)
 		}
 		if thing := wrapped.TestResponse.TestResult.Things[0]; thing.Name != fromJSON.Body || thing.Value.Body != fromJSON.Body {
-			t.Fatalf("Query in JSON: got %q, want %q", thing, fromJSON.Body)
+			t.Fatalf("the JSON response to a Query request has the map entry %q, want %q as both name and value", thing, fromJSON.Body)
 		}
 		x := responseWriter{xml: true}
 		x.open("Test")

@@ -10,8 +10,8 @@ import (
 
 // peerAlive reports whether the client is still connected.
 //
-// The core calls it when a long poll has had to wait for messages. peerAlive records that fact in req.waited, which
-// releaseIfUnsent checks later.
+// The core calls it when a long poll has had to wait for messages. It therefore also sets req.waited, which tells
+// releaseIfUnsent that the poll waited.
 func (req *request) peerAlive() bool {
 	req.waited = true
 	return frontends.PeerAlive(req.http.Conn())

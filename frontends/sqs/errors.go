@@ -59,14 +59,15 @@ type faultInfo struct {
 	receiver bool   // true for server errors, false for client errors
 }
 
-// Namespaces of the JSON __type field, and the prefix of legacy error codes.
+// Prefixes of error names. The first two appear in the "__type" field of a JSON error. The third starts some older
+// error codes, such as AWS.SimpleQueueService.NonExistentQueue.
 const (
 	sqsShapes     = "com.amazonaws.sqs#"
 	generalShapes = "com.amazon.coral.service#"
 	legacyPrefix  = "AWS.SimpleQueueService."
 )
 
-// info returns the protocol representation of f.
+// info returns the error code, error name and HTTP status that a client sees for f.
 func (f fault) info() faultInfo {
 	switch f {
 	case faultUnavailable:
@@ -101,7 +102,7 @@ func (f fault) info() faultInfo {
 	return f.requestInfo()
 }
 
-// requestInfo returns the error code, error name and HTTP status of a batch, HTTP or authentication error.
+// requestInfo is the part of the info method that handles batch, HTTP and authentication errors.
 func (f fault) requestInfo() faultInfo {
 	switch f {
 	case faultEmptyBatch:
@@ -193,7 +194,8 @@ func invalid(value text, parameter, reason string) *failure {
 	return fail(faultInvalidParameter, "Value %s for parameter %s is invalid. Reason: %s", value, parameter, reason)
 }
 
-// invalidParameter returns an InvalidParameterValue error for cases in which AWS does not quote the value.
+// invalidParameter returns an InvalidParameterValue error that names the parameter but omits its value. Use it where
+// AWS's message also omits the value.
 func invalidParameter(name, reason string) error {
 	return fail(faultInvalidParameter, "Value for parameter %s is invalid. Reason: %s", name, reason)
 }

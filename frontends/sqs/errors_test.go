@@ -72,10 +72,10 @@ func TestEveryFaultHasACode(t *testing.T) {
 	for f := faultUnavailable; f < faultEnd; f++ {
 		w := f.info()
 		if w == internal {
-			t.Errorf("fault %d falls back to InternalFailure, want a specific SQS error", f)
+			t.Errorf("the fault constant with value %d is reported as InternalFailure, want a specific SQS error", f)
 		}
 		if w.code == "" || w.shape == "" || w.status < 400 {
-			t.Errorf("fault %d is incomplete: %+v", f, w)
+			t.Errorf("the fault constant with value %d lacks an error code, a name or an HTTP error status: %+v", f, w)
 		}
 	}
 }

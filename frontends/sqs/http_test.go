@@ -157,7 +157,7 @@ func TestUnusualHTTPIsServed(t *testing.T) {
 					t.Errorf("got %d %s\nwant %d with %s", a.StatusCode, body, tc.status, tc.contains)
 				}
 				if a.Close != tc.closes {
-					t.Errorf("the response closes the connection = %v, want %v", a.Close, tc.closes)
+					t.Errorf("the response has Connection: close = %v, want %v", a.Close, tc.closes)
 				}
 				if tc.status != 100 && a.Header.Get("x-amzn-RequestId") == "" {
 					t.Error("the response has no request ID")
@@ -375,7 +375,7 @@ func testDisconnectedPoll(t *testing.T, overTLS, reset bool) {
 		t.Fatalf("the second receiver got %d messages, error %v; want 1 message", len(got), err)
 	}
 	if got[0].State.Receives != 1 {
-		t.Errorf("got %d earlier receives: the disconnected poll took the message", got[0].State.Receives-1)
+		t.Errorf("the message was already received %d times, want 0; the disconnected long poll must not receive it", got[0].State.Receives-1)
 	}
 }
 
@@ -762,6 +762,6 @@ func TestAccountMismatchIsLoggedOnce(t *testing.T) {
 	mu.Lock()
 	defer mu.Unlock()
 	if n := strings.Count(log.String(), "account=123456789012 sqs.account=000000000000"); n != 1 {
-		t.Errorf("the log names both accounts %d times, want once: %s", n, &log)
+		t.Errorf("the account mismatch was logged %d times, want once; log: %s", n, &log)
 	}
 }

@@ -51,7 +51,8 @@ func (req *request) hold(n int64) {
 	req.server.buffered.Add(n)
 }
 
-// largeBody wraps the encoded response so that its memory counts toward maxBufferedBytes until it has been written.
+// largeBody returns a reader from which fasthttp can send the response. The response buffer counts toward
+// maxBufferedBytes until fasthttp has finished writing it.
 func (req *request) largeBody() *largeResponse {
 	if size := int64(cap(req.response.b)); size > req.held {
 		req.hold(size - req.held)

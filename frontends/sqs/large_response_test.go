@@ -104,8 +104,9 @@ func TestSmallResponsesIgnoreBufferLimit(t *testing.T) {
 // responses.
 func TestUnreadResponsesAreFreed(t *testing.T) {
 	s, roundTrip, address := largeMessages(t, 10, 800_000)
-	// The test needs responses that contain all ten messages. A receive reads only a limited amount of new messages
-	// from the store, but redeliveries are exempt from that limit. Keep receiving until one response has all ten.
+	// The test needs responses that contain all ten messages. The first receive may return fewer, because the core
+	// limits how much new message data it reads from the store at once. Redelivered messages do not count toward that
+	// limit, so keep receiving until one response has all ten.
 	for tries := 0; countMessages(roundTrip("ReceiveMessage", receiveTen)) < 10; tries++ {
 		if tries == 100 {
 			t.Fatal("no receive returned all messages")

@@ -145,7 +145,7 @@ func (s *server) moveHandle(t *core.MoveTask) string {
 	return base64.StdEncoding.EncodeToString(append(b, '}'))
 }
 
-// taskID formats a task number as a UUID, which clients expect.
+// taskID formats a move task's number as a UUID, because clients expect task IDs in that format.
 func taskID(id core.Seq) string {
 	return fmt.Sprintf("%08x-0000-8000-8000-%012x", id>>48, id&(1<<48-1))
 }

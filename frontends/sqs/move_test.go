@@ -13,10 +13,10 @@ func TestEveryMoveFailureHasACode(t *testing.T) {
 	for f := core.MoveFailureNoDestination; f <= core.MoveFailureTime; f++ {
 		code := moveFailureCode(f)
 		if (code == "InternalFailure") != (f == core.MoveFailureUnreadable) {
-			t.Errorf("failure %d has unexpected code %s", f, code)
+			t.Errorf("core.MoveFailure(%d) has code %s; want InternalFailure for MoveFailureUnreadable and for nothing else", f, code)
 		}
 		if other, twice := seen[code]; twice {
-			t.Errorf("failures %d and %d share the code %s", f, other, code)
+			t.Errorf("core.MoveFailure values %d and %d share the code %s, want different codes", f, other, code)
 		}
 		seen[code] = f
 	}

@@ -19,7 +19,7 @@ const peekedHandle = "SQS/BACKDOOR/ACCESS"
 const (
 	maxPeekMessages = 1000   // messages returned
 	maxPeekRead     = 10_000 // messages scanned, including those filtered out
-	maxPeekPage     = 32     // messages read per acquisition of the queue lock
+	maxPeekPage     = 32     // messages read each time the queue is locked
 )
 
 func isPeekPath(path []byte) bool {
@@ -84,7 +84,8 @@ func peekMessages(req *request) error {
 	return nil
 }
 
-// peekIncludes reports whether a peeked message passes the request's filters.
+// peekIncludes reports whether a peek response should show the message. Expired messages are never shown. In-flight and
+// delayed messages are shown only if the client asked for them.
 func (req *request) peekIncludes(q *core.Queue, p *core.Peeked) bool {
 	now := req.server.broker.Now()
 	expires := p.EnqueuedAt + q.Config.Retention.Milliseconds()

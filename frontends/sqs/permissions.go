@@ -185,8 +185,8 @@ func badPrincipal(account string) error {
 	return invalid(text("["+account+"]"), "PrincipalId", "Unable to verify.")
 }
 
-// checkGrant checks that AddPermission may grant the action to other accounts. It rejects batch actions, because they
-// are granted implicitly: SendMessage also covers SendMessageBatch.
+// checkGrant checks that AddPermission may grant the action to other accounts. Batch actions cannot be granted by name.
+// For example, granting SendMessage already includes SendMessageBatch.
 func (req *request) checkGrant(action string) error {
 	switch action {
 	case "*", "ChangeMessageVisibility", "DeleteMessage", "GetQueueAttributes", "GetQueueUrl",
@@ -237,7 +237,7 @@ func appendOneOrMore(b []byte, values []string) []byte {
 	return append(b, ']')
 }
 
-// hasLabel reports whether the statement's Sid equals the request's label.
+// hasLabel reports whether the ID of a policy statement, its "Sid" field, equals the request's Label parameter.
 func (req *request) hasLabel(statement jsontext.Value) bool {
 	var s struct{ Sid string }
 	return json.Unmarshal(statement, &s) == nil && s.Sid == req.params.label.view()

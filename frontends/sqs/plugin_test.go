@@ -123,7 +123,7 @@ func TestRequestMetrics(t *testing.T) {
 		for _, m := range families[0].Metric {
 			got = append(got, m.Label[0].GetValue()+"/"+m.Label[1].GetValue())
 			if m.Histogram.GetSampleCount() != 1 || m.Histogram.GetSampleSum() <= 0 {
-				t.Errorf("got %v, want one positive sample", m)
+				t.Errorf("got the latency histogram %v, want one observation greater than zero", m)
 			}
 		}
 		if !slices.Equal(got, want) {
@@ -238,7 +238,7 @@ func TestInterceptorErrors(t *testing.T) {
 		}
 		for _, e := range out.Failed {
 			if want := map[string]string{"": "EmptyValue", "bad": "InvalidParameterValue"}[bodies[e.ID]]; e.Code != want || !e.SenderFault {
-				t.Errorf("got %+v, want sender fault %q", e, want)
+				t.Errorf("got the failed batch entry %+v, want code %q and SenderFault set", e, want)
 			}
 		}
 	}

@@ -16,7 +16,8 @@ import (
 // only inside the "mqtt.userProperties" attribute.
 const propertyPrefix = "mqtt."
 
-// Names of the SQS attributes that carry the metadata of an MQTT ([message.StyleProperties]) message.
+// Names of the SQS attributes that carry the metadata of an MQTT message.
+// In this file, any message with the style [message.StyleProperties] counts as an MQTT message.
 const (
 	propertyTopic       = "mqtt.topic"
 	propertyContentType = "mqtt.contentType"
@@ -24,10 +25,11 @@ const (
 	propertyUserList    = "mqtt.userProperties" // all user properties, in order: [{"name":"n","value":"v"}]
 )
 
-// encodeBody returns the body to send for a delivery and whether it is base64-encoded. It encodes:
-//   - any body that is not valid SQS text
-//   - every MQTT ([message.StyleProperties]) body, if sqs.mqtt_payload is "base64"
-//   - an empty MQTT body, so that consumers can tell it from a missing one
+// encodeBody returns the body to send to an SQS client, and whether that body is base64-encoded. It uses base64 in
+// three cases:
+//   - The body is not valid SQS text.
+//   - The message came from MQTT, and the sqs.mqtt_payload setting is "base64".
+//   - The message came from MQTT, and its body is empty. Consumers can then tell an empty body from a missing one.
 func (s *server) encodeBody(d *core.Delivery) (body []byte, encoded bool) {
 	propertyStyle := d.Style() == message.StyleProperties
 	if validText(d.Body) && !(propertyStyle && (s.config.MQTTPayload == "base64" || len(d.Body) == 0)) {
@@ -36,7 +38,7 @@ func (s *server) encodeBody(d *core.Delivery) (body []byte, encoded bool) {
 	return base64.StdEncoding.AppendEncode(nil, d.Body), true
 }
 
-// loadProperties converts the metadata of an MQTT ([message.StyleProperties]) message to SQS attributes. It appends
+// loadProperties converts the metadata of an MQTT message to SQS attributes. It appends
 // them to req.attributes in this order:
 //  1. Standard metadata, such as the topic and QoS.
 //  2. One attribute that lists all MQTT user properties as JSON.

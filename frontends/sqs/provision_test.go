@@ -16,8 +16,8 @@ const (
 	provisionedPolicy = `{"Statement":[{"Action":"sqs:SendMessage","Effect":"Allow","Principal":{"Service":"sns.amazonaws.com"},"Resource":"*"}],"Version":"2012-10-17"}`
 )
 
-// provisioned returns test queues, by name. For each queue, "create" holds the initial attributes, and "change" holds
-// the updates from a later "terraform apply".
+// provisioned returns test queues, by name. Each has two sets of attributes: those that create the queue, and those
+// that a later "terraform apply" changes.
 //
 // The attributes look like those that Terraform's aws_sqs_queue resource sends. Defaults are included, JSON keys are
 // sorted, and numbers are strings.

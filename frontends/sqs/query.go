@@ -176,7 +176,7 @@ func (p *params) setScalar(name string, value text) bool {
 	return true
 }
 
-// set stores a per-message Query parameter.
+// set stores a Query parameter that applies to one message, such as MessageBody.
 func (e *entry) set(key, value text) {
 	name, rest := cutName(key)
 	switch name {
@@ -241,8 +241,8 @@ func addName(list *[]text, value text) error {
 	return nil
 }
 
-// indexed is the type constraint for items of a numbered list in a Query request. The number method gives access to an
-// item's index, such as the 1 in "Attribute.1.Name".
+// indexed is the type constraint for list items in a Query request. Each item has an index, such as the 1 in
+// "Attribute.1.Name", and number() returns a pointer to it.
 type indexed[T any] interface {
 	*T
 	number() *int

@@ -37,8 +37,9 @@ func (req *request) sendQueue() (core.Queue, error) {
 
 // consumeQueue returns the name of the queue that a receive, delete or visibility change applies to.
 //
-// If auto-creation is enabled, it creates a missing queue. A consumer whose queue was just deleted can then keep
-// polling: its DeleteMessage fails only with ReceiptHandleIsInvalid, not with QueueDoesNotExist.
+// If auto-creation is enabled, it creates a missing queue, even for DeleteMessage. Suppose that a queue is deleted
+// while a consumer is processing a message. The consumer's DeleteMessage then fails with ReceiptHandleIsInvalid instead
+// of QueueDoesNotExist, so the consumer can keep polling.
 func (req *request) consumeQueue() (string, error) {
 	name, err := req.queueName()
 	if err == nil && req.server.config.AutoCreate != "never" {
@@ -125,7 +126,8 @@ func (req *request) newConfig(name string) (core.QueueConfig, error) {
 	return cfg, req.addTags(&cfg, name)
 }
 
-// requestedKind returns the queue kind selected by FifoQueue and validates the name for that kind.
+// requestedKind reads the request's FifoQueue attribute to choose between a FIFO and a standard queue. It also checks
+// that the queue name is valid for that kind of queue.
 func (req *request) requestedKind(name string) (core.QueueKind, error) {
 	isFIFO := false
 	for _, a := range req.params.attributes {

@@ -37,7 +37,8 @@ const (
 	attrPublishTopic      = "PublishTopic" // LeaseMQ extension; see core.Routes.PublishTopic
 )
 
-// attributeList returns all queue attributes in API reference order, followed by extensions.
+// attributeList returns the names of all queue attributes. AWS's come first, in the order of its API reference,
+// followed by LeaseMQ's own.
 func attributeList() []string {
 	return []string{
 		attrPolicy, attrVisibility, attrMaxMessageSize, attrRetention, attrMessages, attrNotVisible, attrCreated,
@@ -51,7 +52,7 @@ func isCount(name string) bool {
 	return name == attrMessages || name == attrNotVisible || name == attrDelayed
 }
 
-// Attribute values.
+// Values of the attributes DeduplicationScope, FifoThroughputLimit and KmsDataKeyReusePeriodSeconds.
 const (
 	scopeQueue      = "queue"
 	scopeGroup      = "messageGroup"

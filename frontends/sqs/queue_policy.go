@@ -8,7 +8,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// AllowDeadLetter implements [plugins.QueuePolicy] by applying dlq's RedriveAllowPolicy.
+// AllowDeadLetter reports whether the source queue may use dlq as its dead-letter queue, according to dlq's
+// RedriveAllowPolicy. It implements [plugins.QueuePolicy].
 func (p *Plugin) AllowDeadLetter(dlq *core.QueueConfig, source string) bool {
 	return allowsDeadLetter(dlq, p.config.arn(source))
 }

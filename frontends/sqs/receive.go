@@ -185,7 +185,7 @@ func (req *request) writeMessage(d *core.Delivery, wanted systemName, isFIFO boo
 // bodies that are not valid SQS text, and the server encodes those for SQS clients.
 const bodyEncoding = "LeaseMQ.BodyEncoding"
 
-// contentType is the attribute that exposes the content type of a [message.StyleHeaders] (STOMP) message.
+// contentType is the name of the SQS message attribute that carries the content type of a STOMP message.
 const contentType = "content-type"
 
 // loadAttributes copies a delivery's attributes to req.attributes. If the body is base64-encoded, it adds an attribute
@@ -308,8 +308,8 @@ func sanitizeName(name string) string {
 	}, name)
 }
 
-// dropRepeated removes attributes with duplicate names, keeping the last of each. It filters the order slice, which
-// holds indexes into attributes and must be sorted by attribute name.
+// dropRepeated keeps only the last attribute with each name. It takes a list of indexes into the attributes, sorted by
+// attribute name. It filters that list in place and returns it.
 func dropRepeated(order []int, attributes []core.Attribute) []int {
 	kept := order[:0]
 	for n, i := range order {

@@ -51,7 +51,7 @@ type request struct {
 // result is the outcome of one batch entry.
 type result struct {
 	failure *failure
-	index   int // index into request.published or request.errs
+	index   int // position of this entry's outcome in request.published or request.errs
 	digests digests
 }
 

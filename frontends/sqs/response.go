@@ -26,7 +26,7 @@ type responseWriter struct {
 	b       []byte
 	xml     bool
 	wrapped bool // whether to write "wrapped" JSON, the Query protocol's JSON format
-	single  bool // in wrapped JSON, name lists and maps in the singular: "Message" instead of "Messages"
+	single  bool // whether wrapped JSON uses singular keys for lists and maps: "Message" instead of "Messages"
 	start   int  // offset in b where the XML result's content begins; used to detect an empty result
 }
 
@@ -138,7 +138,7 @@ func (w *responseWriter) collectionKey(name string) {
 	switch {
 	case w.wrapped && w.single:
 		name = strings.TrimSuffix(name, "s")
-	case w.wrapped && name == "Messages": // AWS spells these two names this way when a Query request asks for JSON
+	case w.wrapped && name == "Messages": // when a Query request asks for JSON, AWS starts this key and the next in lowercase
 		name = "messages"
 	case w.wrapped && name == "QueueUrls":
 		name = "queueUrls"
@@ -203,7 +203,7 @@ func (w *responseWriter) binaryField(name string, value []byte) {
 	w.endPlain(name)
 }
 
-// beginList starts a list. Call w.beginItem to add a structure and w.element to add a string.
+// beginList starts a list. To add an item with several fields, call w.beginItem. To add a string, call w.element.
 func (w *responseWriter) beginList(name string) {
 	if !w.xml {
 		w.collectionKey(name)
@@ -257,8 +257,9 @@ func (w *responseWriter) element(element string, value []byte) {
 	w.b = appendQuoted(w.b, value)
 }
 
-// beginMap starts a map. Call w.member to add a string and w.beginEntry to add a structure. Pass the returned
-// offset to endMap.
+// beginMap starts a map and returns its offset in the buffer. The caller must pass that offset to endMap.
+//
+// To add a string value, call w.member. To add a value with several fields, call w.beginEntry.
 func (w *responseWriter) beginMap(name string) (start int) {
 	start = len(w.b)
 	switch {
@@ -314,7 +315,8 @@ func (w *responseWriter) beginMember(element, name string) {
 	w.b = append(w.b, '"')
 }
 
-// beginPair starts a Name/Value pair in wrapped JSON.
+// beginPair starts a map entry for a Query client that asked for JSON. Such an entry has the form
+// {"Name":...,"Value":...}.
 func (w *responseWriter) beginPair(name string) {
 	w.comma()
 	w.b = append(w.b, '{')

@@ -138,7 +138,7 @@ func (req *request) publishBatch(queue string) (err error) {
 	return nil
 }
 
-// addEntry validates batch entry i and appends it to req.messages.
+// addEntry validates the batch entry at index i and appends its message to req.messages.
 func (req *request) addEntry(q *core.Queue, i int) (digests, error) {
 	e := &req.params.entries[i]
 	what, empty := "cannot be validated", faultEmptyValue
@@ -154,7 +154,7 @@ func (req *request) addEntry(q *core.Queue, i int) (digests, error) {
 	return req.addMessage(q, e)
 }
 
-// checkSendBatch returns errors that fail the entire SendMessageBatch request.
+// checkSendBatch looks for problems that fail the entire SendMessageBatch request rather than one entry.
 func (req *request) checkSendBatch(q *core.Queue) error {
 	total := 0
 	for i := range req.params.entries {

@@ -26,7 +26,7 @@ const (
 // Size and connection limits.
 const (
 	maxMessageBytes       = 1 << 20 // per message and per batch, as on AWS
-	defaultMaxBodyBytes   = 8 << 20 // escaping can make a 1 MiB batch six times as large
+	defaultMaxBodyBytes   = 8 << 20 // limit on an HTTP request body; escaping can turn a 1 MiB batch into 6 MiB
 	defaultMaxConnections = 16_384  // per listener; enough for 10,000 long polls and their producers
 )
 

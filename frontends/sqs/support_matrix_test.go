@@ -30,7 +30,7 @@ type docSection struct {
 	rows         []docRow
 }
 
-// Common cell values.
+// Text that appears in many table cells of docs/sqs-reference.md.
 const (
 	unknown  = "not documented"
 	reported = "bug reported"
@@ -175,7 +175,7 @@ func TestReferencePageIsComplete(t *testing.T) {
 				t.Errorf("section %s has duplicate row %s", s.title, r.feature)
 			}
 			if rows[s.title+r.feature], rows[r.feature] = true, true; len(r.tests) == 0 || r.aws == "" || r.elasticMQ == "" {
-				t.Errorf("row %q is incomplete", r.feature)
+				t.Errorf("row %q lacks its tests, its AWS column or its ElasticMQ column", r.feature)
 			}
 		}
 	}

@@ -16,7 +16,7 @@ const (
 	maxTagValue = 256
 )
 
-// reservedTag is the case-insensitive key prefix reserved by AWS.
+// reservedTag is the prefix of the tag keys that AWS reserves for itself. It is matched without regard to case.
 const reservedTag = "aws:"
 
 func tagQueue(req *request) error {

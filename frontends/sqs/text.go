@@ -21,7 +21,7 @@ func (t text) view() string { return unsafe.String(unsafe.SliceData(t), len(t)) 
 // overlap or move, and stay valid until the arena is reset.
 type arena struct{ b []byte }
 
-// The size of a new arena chunk, and the largest buffers retained for reuse.
+// Buffer sizes. A buffer that grows beyond its maxPooled limit is discarded instead of reused.
 const (
 	arenaChunkBytes      = 4 << 10
 	maxPooledArenaBytes  = 64 << 10

@@ -310,7 +310,7 @@ func (w *fixture) roundTrip(conn net.Conn, br *bufio.Reader, r *http.Request) st
 		return "read: " + err.Error()
 	}
 	if a.Header.Get("x-amzn-RequestId") == "" {
-		w.t.Errorf("a response without x-amzn-RequestId: %v", a.Header)
+		w.t.Errorf("the response lacks the x-amzn-RequestId header; headers: %v", a.Header)
 	}
 	out := strconv.Itoa(a.StatusCode)
 	for _, h := range []string{"x-amzn-query-error", "Retry-After", "Connection"} {

@@ -22,7 +22,7 @@ func comparePairs(a, b pair) int {
 	return bytes.Compare(a.value, b.value)
 }
 
-// readQuery splits and sorts the query.
+// readQuery splits the URL's query string into parameters and stores them, sorted, in c.query.
 func (c *Claim) readQuery() error {
 	for rest := c.request.Query; len(rest) > 0; {
 		var field []byte
@@ -181,7 +181,8 @@ func appendFolded(b, value []byte) []byte {
 	return b
 }
 
-// appendQueryEscaped re-encodes a query name or value in canonical form.
+// appendQueryEscaped appends the name or value of a query parameter. It undoes the client's escaping, then escapes the
+// text in the way that SigV4 requires.
 func appendQueryEscaped(b, sent []byte) []byte {
 	for i := 0; i < len(sent); i++ {
 		c, n := unescape(sent[i:])

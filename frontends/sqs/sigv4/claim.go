@@ -21,7 +21,7 @@ const (
 	parameterExpires   = "X-Amz-Expires"
 )
 
-// Limits on retained memory.
+// Limits on the memory that stays in use after a request ends.
 const (
 	maxRegionBytes       = 64       // longest region name; limited because the signing key cache stores these names
 	maxPooledBufferBytes = 64 << 10 // largest buffer size kept for reuse
@@ -54,7 +54,7 @@ type Claim struct {
 	computed   [sha256.Size]byte
 
 	query []pair // query parameters, in canonical order
-	text  []byte // backing storage for query
+	text  []byte // buffer that holds the names and values in the query field
 	buf   []byte
 }
 
@@ -163,7 +163,7 @@ func (c *Claim) setExpires() error {
 	return nil
 }
 
-// setCredential reads ID/DATE/REGION/SERVICE/aws4_request.
+// setCredential parses a credential of the form ID/DATE/REGION/SERVICE/aws4_request and stores its parts in c.
 func (c *Claim) setCredential(credential []byte) error {
 	slash := []byte{'/'}
 	if bytes.Count(credential, slash) == 4 {
@@ -221,7 +221,8 @@ func (c *Claim) signs(name string) bool {
 	return false
 }
 
-// hashBody computes the payload hash and checks it against x-amz-content-sha256, if present.
+// hashBody computes the hash of the request body. If the client sent a hash in the x-amz-content-sha256 header, the two
+// must match.
 func (c *Claim) hashBody(body []byte) error {
 	sent := c.request.Header.PeekAll(headerHash)
 	c.unsigned = false

@@ -11,6 +11,6 @@
 //   - Signing keys are cached only after verification, so unauthenticated clients cannot fill the cache.
 //   - Signatures are compared in constant time.
 //
-// A Verifier is safe for concurrent use. A [Claim] is not, and it aliases the request until it is closed or
-// reopened.
+// A Verifier is safe for concurrent use, but a [Claim] is not. A Claim points into the buffers of the request until it
+// is closed or passed to [Verifier.Open] again.
 package sigv4

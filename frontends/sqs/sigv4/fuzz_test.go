@@ -5,7 +5,8 @@ import (
 	"testing"
 )
 
-// FuzzAuthorization checks that an accepted header parses identically after being reformatted.
+// FuzzAuthorization parses an arbitrary Authorization header. If that succeeds, it builds a new header from the parsed
+// parts. Parsing the new header must give the same parts.
 func FuzzAuthorization(f *testing.F) {
 	for _, s := range []string{
 		"", "AWS4-HMAC-SHA256", "AWS4-HMAC-SHA256 Credential=", "Basic eDp5", "AWS4-HMAC-SHA256 ,,,===",

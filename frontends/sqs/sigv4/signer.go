@@ -25,8 +25,8 @@ func newSigner(secret string, date, region, service []byte) *signer {
 	return &signer{macs: sync.Pool{New: func() any { return hmac.New(sha256.New, key) }}}
 }
 
-// sign computes the HMAC of the text and writes it to dst's backing array, starting at len(dst). The array must have
-// room for the HMAC.
+// sign computes the HMAC of the text and appends it to dst in place. It does not return the extended slice, so dst must
+// have enough spare capacity for the HMAC.
 func (s *signer) sign(dst, text []byte) {
 	h := s.macs.Get().(hash.Hash)
 	h.Reset()

@@ -67,7 +67,8 @@ type Request struct {
 	Path   []byte // as sent, still escaped
 	Query  []byte // as sent, without the question mark
 	Header Header
-	// TLS indicates that the connection protects against tampering, so an unsigned body is allowed.
+	// TLS is true if the request arrived over TLS. The body may then be unsigned, because TLS protects it from
+	// tampering.
 	TLS bool
 }
 
@@ -89,8 +90,8 @@ type Verifier struct {
 	signers cache
 }
 
-// accessKey is a configured access key. Its id field comes from Options.Secrets and not from a request's buffer, so it
-// is safe to keep after the request ends.
+// accessKey is a configured access key. A key ID parsed from a request is valid only until that request ends. The ID
+// here comes from Options.Secrets, so it is safe to keep.
 type accessKey struct{ id, secret string }
 
 // New returns a Verifier.

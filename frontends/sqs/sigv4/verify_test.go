@@ -117,7 +117,7 @@ func TestScopeAndTime(t *testing.T) {
 			r := sendSDK(t, "{}", tc.service, tc.region, now.Add(tc.at))
 			id, err := check(sqsVerifier(t, tc.edit), r, "{}", now)
 			if got := kindOf(t, err); got != tc.want || err != nil && !strings.Contains(err.Error(), tc.text) || err == nil && id != suiteID {
-				t.Errorf("got %q, kind %d, %v\nwant kind %d with %q", id, got, err, tc.want, tc.text)
+				t.Errorf("got key ID %q and an error of kind %d: %v\nwant kind %d and a message containing %q", id, got, err, tc.want, tc.text)
 			}
 		})
 	}
@@ -184,7 +184,7 @@ func TestAlteredRequests(t *testing.T) {
 			tc.edit(&r)
 			_, err := check(sqsVerifier(t, nil), r, "{}", now)
 			if got := kindOf(t, err); got != tc.want || err != nil && !strings.Contains(err.Error(), tc.text) {
-				t.Errorf("got kind %d, %v\nwant kind %d with %q", got, err, tc.want, tc.text)
+				t.Errorf("got an error of kind %d: %v\nwant kind %d and a message containing %q", got, err, tc.want, tc.text)
 			}
 			if err != nil && (strings.Contains(err.Error(), "c2VjcmV0") || strings.Contains(err.Error(), suiteSecret)) {
 				t.Errorf("the error shows a secret: %v", err)
@@ -194,7 +194,8 @@ func TestAlteredRequests(t *testing.T) {
 }
 
 func TestDateHeaderFallback(t *testing.T) {
-	// Replace the X-Amz-Date header of the plain GET test vector with a Date header in each supported format.
+	// Start from AWS's example of a plain GET request. Replace its X-Amz-Date header with a Date header, once for each
+	// supported date format.
 	v := suiteVerifier(t)
 	for name, date := range map[string]string{"HTTP": "Sun, 30 Aug 2015 12:36:00 GMT", "basic": suiteStamp} {
 		r := vectors()[0].signedHeader()
@@ -245,7 +246,7 @@ func TestPresignedParameters(t *testing.T) {
 			r.Query = []byte(strings.Replace(string(r.Query), tc.from, tc.to, 1))
 			_, err := check(v, r, "", now.Add(tc.after))
 			if got := kindOf(t, err); got != tc.want || err != nil && !strings.Contains(err.Error(), tc.text) {
-				t.Errorf("got kind %d, %v\nwant kind %d with %q", got, err, tc.want, tc.text)
+				t.Errorf("got an error of kind %d: %v\nwant kind %d and a message containing %q", got, err, tc.want, tc.text)
 			}
 		})
 	}
@@ -293,7 +294,7 @@ func TestUnsignedPayload(t *testing.T) {
 		}
 		_, got := check(sqsVerifier(t, nil), Request{Method: []byte("POST"), Path: []byte("/"), Header: h, TLS: tc.private}, tc.body, now)
 		if kindOf(t, got) != tc.want {
-			t.Errorf("%s: %v, want kind %d", name, got, tc.want)
+			t.Errorf("%s: got error %v, want an error of kind %d (0 means no error)", name, got, tc.want)
 		}
 	}
 }
