@@ -255,6 +255,6 @@ func TestOnUnsentReportsFailedWrite(t *testing.T) {
 		}
 	}
 	if called != "second " {
-		t.Errorf("called %q, want only the second callback, once", called)
+		t.Errorf("the failed writes ran the callbacks %q, want only the second callback, once", called)
 	}
 }

@@ -255,7 +255,7 @@ func drain(t *testing.T, r *fixture) {
 		t.Error("a connection was accepted after the frontend stopped")
 	}
 	if st := r.stats(keptQueue); st.Messages != 1 {
-		t.Errorf("the acknowledged message is missing: %+v", st)
+		t.Errorf("a message whose send was confirmed is missing after shutdown; queue stats: %+v", st)
 	}
 }
 
@@ -301,7 +301,8 @@ func interceptorFailure(t *testing.T, r *fixture) {
 	r.receive(p, "accepted")
 }
 
-// secondTerm checks that a stopped plugin can serve a new engine and no longer uses the previous engine.
+// secondTerm simulates a node that becomes the primary for a second time. The plugin is stopped and then started with a
+// new engine. It must serve clients from the new engine and no longer use the old one.
 func secondTerm(_ *testing.T, r *fixture) {
 	r.send(r.dial(), "first term")
 	r.stop()

@@ -98,7 +98,8 @@ func (c *conn) settleLater(d inFlight, r wire.Reason) {
 	}
 }
 
-// settleQoS2 handles one PUBREC for a non-persistent delivery. It deletes the message but stores no QoS 2 state.
+// settleQoS2 handles a PUBREC for a delivery whose QoS 2 state is kept only in memory. There is no state to store, so
+// it just deletes the message from its queue.
 func (c *conn) settleQoS2(one []qos2Transition) {
 	d := &one[0].delivery
 	c.addCallbacks(1)

@@ -23,7 +23,8 @@ func TestReceiveBudget(t *testing.T) {
 		w.plugin.host.Budget = budget
 		w.start()
 		defer w.stop()
-		// publish returns the first header byte of the response.
+		// publish sends a PUBLISH on a new connection. It returns the first byte of the response, which gives the
+		// packet type.
 		publish := func(size int) byte {
 			conn := w.ln.Dial(t)
 			defer func() { _ = conn.Close() }()

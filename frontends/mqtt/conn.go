@@ -15,7 +15,7 @@ import (
 
 const (
 	maxConnectBytes   = 64 << 10 // size limit of a CONNECT packet
-	maxPendingReplies = 4096     // the reader pauses at this many unsent responses
+	maxPendingReplies = 4096     // the broker stops reading from a client that has this many unsent responses
 )
 
 // conn is the [push.Handler] of one client. It connects the protocol's state machines to the socket and the
@@ -28,17 +28,17 @@ type conn struct {
 
 	// Constant after CONNECT.
 	version wire.Version
-	bridge  bool // see wire.Connect.Bridge
+	bridge  bool // the client is a Mosquitto bridge; see wire.Connect.Bridge
 	session *session
 
-	// Used only by the reader.
+	// Used only by the goroutine that reads the client's packets.
 	reader                   *wire.Reader
 	keepAlive                keepAlive
 	decoder                  publishDecoder
 	claim                    *claim           // lock on the client ID; nil if not acquired
-	reliableQueue, qos0Queue string           // queue names for QoS 1-2 and QoS 0; empty until needed
-	unsettled                []*source        // sources with acknowledgements that flushAcks has yet to submit
-	transitions              []qos2Transition // QoS 2 state changes that flushAcks has yet to submit
+	reliableQueue, qos0Queue string           // the session's queues for QoS 1-2 and QoS 0; "" until first used
+	unsettled                []*source        // queues with acknowledgements not yet passed to the core
+	transitions              []qos2Transition // QoS 2 state changes not yet passed to the core
 	disconnect               *wire.Disconnect // the client's DISCONNECT, if any
 
 	// The fields below are guarded by the connection's lock. Only the reader goroutine writes c.loggedIn and c.shared,
@@ -260,7 +260,9 @@ func (c *conn) Finish(err error) {
 func (c *conn) closeSession(drained bool) {
 	if !c.session.persistent {
 		for _, d := range c.outbound.sentQoS2() {
-			if d.source.kind == sourceShared { // delete the message, so that no second subscriber gets it (MQTT-4.8.2-5)
+			// The client may have received this QoS 2 message from a shared subscription. Requeuing it would deliver it
+			// to a second subscriber, so delete it instead (MQTT-4.8.2-5).
+			if d.source.kind == sourceShared {
 				c.settleLater(d, wire.Success)
 			}
 		}

@@ -43,7 +43,7 @@ func (c *conn) connect(pk *wire.Packet) error {
 	}
 	ack.SessionExpiry = c.session.record.Expiry
 	ack.HasExpiry = ack.SessionExpiry != in.SessionExpiry
-	c.keepAlive = keepAlive{timeout: interval * 3 / 2} // MQTT-3.1.2-22
+	c.keepAlive = keepAlive{timeout: interval * 3 / 2} // allow 1.5 times the interval (MQTT-3.1.2-22)
 	c.outbound = newSendWindow(min(int(in.ReceiveMax), config.ReceiveMaximum), c.session.record.Sent)
 	if c.version == wire.V5 {
 		c.inbound = receiveWindow{limit: config.ReceiveMaximum}
@@ -71,7 +71,9 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 		return wire.Errorf(wire.BadAuthentication, "enhanced authentication is not supported")
 	}
 	principal, err := c.Login(in.User, in.Password, in.ClientID)
-	if isAny(err, context.Canceled, context.DeadlineExceeded) { // not reported as a bad password, so clients retry
+	// The credentials could not be checked in time. Report that the server is unavailable, so that the client tries
+	// again. It might give up if told that its password is wrong.
+	if isAny(err, context.Canceled, context.DeadlineExceeded) {
 		return wire.Errorf(wire.ServerUnavailable, "authentication did not finish in time")
 	} else if err != nil {
 		return wire.Errorf(wire.BadUserOrPassword, "invalid user name or password")

@@ -19,11 +19,11 @@ const (
 // connection's reader uses it.
 type publishDecoder struct {
 	clientID string
-	from     string // publisherName(clientID)
+	from     string // the client's name as a publisher; see publisherName
 	version  wire.Version
 	attrs    []core.Attribute
 	msgs     [1]core.Message
-	topics   map[string]string // interned topic names
+	topics   map[string]string // cache of topic names, which avoids allocating a string for each PUBLISH
 	aliases  []string          // topic names, indexed by the aliases that the client has defined
 }
 

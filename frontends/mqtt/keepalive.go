@@ -9,7 +9,7 @@ const progressBytes = 16 << 10
 // keepAlive computes the read deadline of a logged-in client.
 type keepAlive struct {
 	timeout  time.Duration // 0 disables the deadline
-	due      time.Time     // read deadline; zero from a call to restart until the next read
+	due      time.Time     // read deadline; restart() clears it, and the next read sets it again
 	received int           // bytes read since the last restart
 }
 

@@ -38,7 +38,7 @@ func TestDisconnectReasonIsLogged(t *testing.T) {
 	if err := odd.write("CONNECT v=5 id=odd"); err != nil {
 		t.Fatal(err)
 	}
-	odd.HangUp() // otherwise the server would spend its linger time waiting for the client to close
+	odd.HangUp() // close now, or the server would wait a while for the client to close its side
 	for range 2 {
 		if err := dialPeer(t, address).connect("v=5 id=twin clean"); err != nil {
 			t.Fatal(err)

@@ -16,8 +16,12 @@ const (
 	propResponseTopic = message.PropertyReplyTo
 	propCorrelation   = message.PropertyCorrelationID
 	propFormat        = "mqtt.payloadFormat" // "1" if the payload is UTF-8
-	propRetained      = "mqtt.retained"      // marks a copy of a retained message; holds the subscription's filter
-	propShared        = "mqtt.shared"        // marks a message moved from a $share queue; holds the subscription's filter
+	// propRetained marks a retained message that was queued for a new subscription. Its value is that subscription's
+	// topic filter.
+	propRetained = "mqtt.retained"
+	// propShared marks a message that was moved from a $share group's queue to a session's queue. Its value is the
+	// topic filter of the shared subscription.
+	propShared = "mqtt.shared"
 )
 
 func property(name string, value []byte) core.Attribute {

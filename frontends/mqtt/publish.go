@@ -137,7 +137,7 @@ func (c *conn) refusePublish(ticket uint64, p *wire.Publish, err error) error {
 	case unavailable(fault.Reason):
 		return coreError("publish", err)
 	case c.version != wire.V5:
-		return fault // the text is logged but not sent
+		return fault // MQTT 3 cannot send the error to the client, so it is only logged
 	case isAny(err, core.ErrRejected, core.ErrInterceptorPanic):
 		raw = c.encoder.failure(responseType(p.QoS), p.ID, fault)
 	case fault.Reason == wire.Unspecified:

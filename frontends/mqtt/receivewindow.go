@@ -11,7 +11,7 @@ type reply struct {
 	id        uint16
 	reason    wire.Reason
 	freesSlot bool   // once this reply is sent, its PUBLISH no longer counts toward Receive Maximum
-	raw       []byte // if non-nil, the encoded packet
+	raw       []byte // if not nil, these bytes are sent instead of a packet built from the fields above
 }
 
 // receiveWindow is the state machine for a client's QoS 1 and 2 publishes. It keeps responses in request
@@ -77,7 +77,7 @@ func (w *receiveWindow) release(id uint16) (ticket uint64, held bool) {
 func (w *receiveWindow) complete(ticket uint64, reason wire.Reason, raw []byte) {
 	r := w.replies.Complete(ticket)
 	r.reason, r.raw = reason, raw
-	if r.kind == wire.PUBREC && reason.Failed() { // no PUBREL will follow
+	if r.kind == wire.PUBREC && reason.Failed() { // a PUBREC that reports a failure ends the QoS 2 handshake
 		r.freesSlot = true
 		delete(w.held, r.id)
 	}

@@ -15,11 +15,11 @@ import (
 	"github.com/leasemq/broker/frontends/mqtt/state"
 )
 
-// Flow control for replaying retained messages.
+// Limits on how fast retained messages are copied into a new subscriber's queues.
 const (
-	replayBatchMessages = 256       // per commit
-	replayBatchBytes    = 256 << 10 // body bytes per commit
-	replayBacklogBytes  = 4 << 20   // the replay pauses while a queue holds this many bytes; see waitForCapacity
+	replayBatchMessages = 256       // maximum number of messages copied in one commit
+	replayBatchBytes    = 256 << 10 // limit on the body bytes copied in one commit
+	replayBacklogBytes  = 4 << 20   // copying pauses while a queue holds this many bytes; see waitForCapacity
 	replayPollInterval  = 5 * time.Millisecond
 )
 
@@ -153,8 +153,8 @@ func (p *replayer) dropPendingLocked(ctx context.Context, filter string) error {
 	return dropRecords(ctx, p.session.client, state.ReplayName(p.session.key, filter))
 }
 
-// start schedules the sending of retained messages to a subscription. If an earlier attempt was interrupted, set the
-// "after" argument to the last topic that was copied. Sending then resumes with the next topic.
+// start schedules the sending of retained messages to a subscription. Topics are processed in order. To resume an
+// interrupted attempt, pass the last topic that was copied; to start from the beginning, pass "".
 func (p *replayer) start(ctx context.Context, sub state.Sub, after, reliableQueue, qos0Queue string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -218,7 +218,7 @@ func (p *replayer) limits() (batch, messages, size int64) {
 	return max(1, min(replayBatchMessages, messages/4)), messages, size
 }
 
-// runPass copies every matching retained message once.
+// runPass copies each retained message that matches the subscription into the session's queues.
 func (p *replayer) runPass(ctx context.Context, r *replay) (err error) {
 	marker := property(propRetained, []byte(r.sub.Filter))
 	if strings.HasPrefix(r.sub.Filter, systemPrefix) {

@@ -127,7 +127,7 @@ type gate struct {
 	core.Committer
 	mu     sync.Mutex
 	passes int           // number of session record writes to let through before commits block
-	closed chan struct{} // blocked commits wait for release to close this channel; nil if the gate is open
+	closed chan struct{} // blocked commits wait on this channel until release() closes it; nil if not blocking
 }
 
 func (g *gate) hold(passes int) {

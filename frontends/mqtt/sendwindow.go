@@ -70,8 +70,10 @@ type sendWindow struct {
 	limit      int
 	deliveries map[uint16]inFlight
 	inherited  map[core.Seq]bool // QoS 2 messages to resend, because an earlier connection got no PUBREC
-	reserved   int               // in-flight slots kept for messages that source.moveToSession is transferring
-	blockedID  uint16            // if nonzero, the session's next message is waiting for this packet ID
+	// reserved counts the messages that were taken from $share groups for this client but have not been sent yet. They
+	// already count toward Receive Maximum. See source.moveToSession.
+	reserved   int
+	blockedID  uint16 // packet ID that the next message needs but an earlier one still uses; 0 if none
 	nextShared uint16
 }
 
@@ -119,7 +121,8 @@ func (w *sendWindow) inUse(id uint16) bool {
 	return ok
 }
 
-// assignID returns the packet ID for a message, or 0 if the message must wait.
+// assignID returns the packet ID for a message. It returns 0 if the message cannot be sent yet, because the client's
+// Receive Maximum is reached or the ID is still in use.
 func (w *sendWindow) assignID(seq core.Seq, shared bool) uint16 {
 	if len(w.deliveries) >= w.limit {
 		return 0

@@ -13,8 +13,8 @@ func TestPacketIDs(t *testing.T) {
 			t.Errorf("packetID(%d) = %d, and %d one full ID cycle later; want %d for both", seq, got, packetID(seq+maxDerivedID), want)
 		}
 	}
-	// After a restart or failover, clients may still be using packet IDs from earlier terms. The first ID of a new term
-	// must therefore be far from the first ID of each of the previous 30 terms.
+	// Each restart or failover begins a new term, but clients may still be using packet IDs from before it. The first
+	// ID of a new term must therefore be far from the first ID of each of the previous 30 terms.
 	for before := range uint32(30) {
 		was, is := int(packetID(core.MakeSeq(1))), int(packetID(core.MakeSeq(before+2)))
 		if apart := min((is-was+maxDerivedID)%maxDerivedID, (was-is+maxDerivedID)%maxDerivedID); apart < 200 {
@@ -43,7 +43,7 @@ func TestSharedIDsWrapAndSkipThoseInUse(t *testing.T) {
 	w.add(firstSharedID+5, inFlight{qos: 1})
 	for range 3 * maxDerivedID {
 		if id := w.assignID(0, true); id < firstSharedID || id == firstSharedID+5 {
-			t.Fatalf("got ID %d, want a free ID in the shared range", id)
+			t.Fatalf("got packet ID %d, want an unused ID from the range for shared subscriptions", id)
 		}
 	}
 }

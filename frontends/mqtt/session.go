@@ -17,15 +17,15 @@ import (
 // and for the list of QoS 2 deliveries that await PUBREC.
 const maxRecordSubBytes = 80 << 10
 
-// session manages the stored state of a connected client. Only the connection's reader goroutine modifies the record
-// field. The other fields do not change after session.open.
+// session manages the stored state of a connected client. Only the connection's reader goroutine modifies s.record. The
+// other fields do not change after s.open returns.
 type session struct {
 	store      *sessionStore
 	client     *core.Client // acts as the logged-in user
 	id         string       // client ID
 	key        string       // client ID, escaped for use in queue and record names
-	inPrefix   string       // see state.In
-	outPrefix  string       // see state.Out
+	inPrefix   string       // name prefix of the records for unfinished QoS 2 publishes from the client
+	outPrefix  string       // name prefix of the records for unfinished QoS 2 deliveries to the client
 	openedAt   int64        // Unix milliseconds
 	persistent bool         // QoS 1 and 2 messages and QoS 2 state are stored on disk
 	record     state.Session

@@ -77,8 +77,8 @@ type groups struct {
 	lifecycle sync.RWMutex
 
 	mu        sync.Mutex
-	members   map[string]map[string]bool // queue name to session keys
-	abandoned map[string]int64           // queue name to the time when its last member left
+	members   map[string]map[string]bool // for each group's queue name, the session keys of the members
+	abandoned map[string]int64           // for each group's queue name, the time when the last member left
 }
 
 func newGroups(client *core.Client, now func() int64, t *timers) *groups {

@@ -20,7 +20,7 @@ type sourceKind uint8
 const (
 	sourceReliable sourceKind = iota // the session's queue for QoS 1 and 2
 	sourceQoS0                       // the session's queue for QoS 0
-	sourceShared                     // a queue with competing consumers
+	sourceShared                     // the queue of a $share or $queue subscription, which other clients may also consume
 )
 
 // source is the [push.Sink] that turns the messages of one queue into PUBLISH packets.
@@ -29,15 +29,17 @@ type source struct {
 	consumer *push.Consumer
 	queue    string
 	kind     sourceKind
-	shared   sharedQueue       // sourceShared only
+	shared   sharedQueue       // set only if kind is sourceShared
 	sub      state.Sub         // the subscription, if kind is sourceShared; guarded by the connection's lock
-	acked    []core.Settlement // acknowledgements that await conn.flushAcks; used only by the reader
+	acked    []core.Settlement // acknowledgements not yet passed to the core; only the reader goroutine uses it
 	matches  matchCache
 
 	// Work that DeliverLocked leaves for AfterDeliver.
-	finished  []core.Settlement // messages to delete, because they were sent with QoS 0 or discarded
-	abandoned []qos2Transition  // QoS 2 messages that will not be resent but still need a PUBREL
-	moves     []core.Delivery   // QoS 2 messages that moveToSession must transfer
+	finished []core.Settlement // messages to delete, because they were sent with QoS 0 or discarded
+	// abandoned lists QoS 2 messages that were due for redelivery but were discarded, for example because they expired.
+	// The client may still hold their packet IDs, so each needs a PUBREL.
+	abandoned []qos2Transition
+	moves     []core.Delivery // QoS 2 messages to move from a $share group's queue to the session's own queue
 }
 
 // consume starts delivering the source's messages to the client.
@@ -70,7 +72,7 @@ func (s *source) CreditLocked() (int, int64) {
 	return s.conn.outbound.credit(s.kind == sourceShared), push.HighWater
 }
 
-// BeforeDeliver expires stale copies of retained messages.
+// BeforeDeliver keeps a queued retained message from being sent if a publisher has since replaced or removed it.
 func (s *source) BeforeDeliver(batch []core.Delivery) {
 	if s.kind != sourceShared {
 		s.conn.replayer.expireStale(batch)
@@ -101,11 +103,11 @@ func (s *source) AfterDeliver([]core.Delivery) {
 	s.finished, s.abandoned, s.moves = s.finished[:0], nil, s.moves[:0]
 }
 
-// IdleLocked is called when the queue is empty. It frees the in-flight slots that are still reserved.
+// IdleLocked is called when the queue is empty. It frees capacity that is reserved for messages that no longer exist.
 //
-// The client's Receive Maximum sets the number of slots. moveToSession keeps one reserved for each message that it puts
-// in the session's queue, and sending the message ends the reservation. If the message expires or is purged instead,
-// its slot must be freed here.
+// When moveToSession puts a message in the session's queue, the message starts to count toward the client's Receive
+// Maximum. Sending the message normally ends that reservation. If the message expires or is purged instead, the
+// reservation would stay forever.
 func (s *source) IdleLocked() {
 	if s.kind == sourceReliable {
 		s.conn.outbound.unreserve(math.MaxInt)
@@ -180,14 +182,18 @@ func (s *source) applySubscriptionsLocked(p *outgoing, d *core.Delivery) bool {
 		p.QoS = min(p.QoS, p.apply(&s.sub))
 		return true
 	}
-	if p.filter != "" { // a copy of a retained or $share message, meant only for the subscription with this filter
+	// A retained message, or one moved from a $share group, was queued for one particular subscription. Only that
+	// subscription's options apply.
+	if p.filter != "" {
 		if shared := c.shared[p.filter]; shared != nil {
 			p.QoS = min(p.QoS, p.apply(&shared.sub))
 		} else if sub := c.subs.find(p.filter); sub != nil {
 			p.QoS = min(p.QoS, p.apply(sub))
 		}
 	} else if subs := c.subs.match(p.Topic, &s.matches); len(subs) > 0 {
-		granted := byte(1) // at least QoS 1, even if the client resubscribed with QoS 0 after the message was queued
+		// The client may have lowered its subscription to QoS 0 after this message was queued. Do not let that lower
+		// the message's QoS below 1.
+		granted := byte(1)
 		for _, sub := range subs {
 			if s.kind == sourceQoS0 && p.QoS > 0 && sub.QoS > 0 && sub.ReliableSince <= uint64(d.Seq) {
 				return false // avoid a duplicate: the session's QoS 1 and 2 queue also has this message

@@ -46,7 +46,7 @@ type faultSimulation struct {
 
 	pub      *peer
 	next     int            // number of the next message to publish
-	inFlight map[uint16]int // in-flight message numbers by packet ID; -1 after PUBREC
+	inFlight map[uint16]int // for each unfinished publish, maps the packet ID to the message's number (-1 after PUBREC)
 	waiting  int            // responses that the publisher expects
 
 	sub     *peer
@@ -207,7 +207,7 @@ func (r *faultSimulation) subscribeStep() {
 		}
 	}
 	if open > r.window {
-		r.t.Errorf("%d unacknowledged messages exceed the window of %d", open, r.window)
+		r.t.Errorf("the subscriber has %d unacknowledged messages, more than its Receive Maximum of %d", open, r.window)
 	}
 }
 
@@ -271,7 +271,7 @@ func TestSessionRecordSizeLimit(t *testing.T) {
 			t.Fatal(err)
 		}
 		if ack, err := p.await(packets.Suback, testTimeout); err != nil || !bytes.Equal(ack.ReasonCodes, c.codes) {
-			t.Errorf("got %x, error %v; want %x", ack.ReasonCodes, err, c.codes)
+			t.Errorf("got SUBACK reason codes %x, error %v; want codes %x", ack.ReasonCodes, err, c.codes)
 		}
 	}
 	p.HangUp()

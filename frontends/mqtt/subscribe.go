@@ -14,8 +14,8 @@ import (
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
 
-// maxConcurrentBinds limits how many filters of one SUBSCRIBE are bound at once. Concurrent binds can share a
-// commit.
+// maxConcurrentBinds limits how many topic filters of one SUBSCRIBE are processed at once. Each filter needs a queue
+// binding, and bindings that are created concurrently can share a commit.
 const maxConcurrentBinds = 32
 
 // errDenied is the error for a topic filter that mqtt.deny_subscribe forbids. The client sees only "Unspecified error",
@@ -36,7 +36,8 @@ func (r *subscribeRequest) wantsRetained() bool {
 	return !r.code.Failed() && !r.shared && (r.retainHandling == 0 || r.retainHandling == 1 && !r.replaces)
 }
 
-// inRecord reports whether the session record stores this subscription. Other subscriptions are stored as bindings.
+// inRecord reports whether the subscription is saved in the session's record, as shared and QoS 0 subscriptions are.
+// Any other subscription is saved as a binding of the session's queue.
 func (r *subscribeRequest) inRecord() bool { return r.shared || r.QoS == 0 }
 
 // check returns true if err is nil. Otherwise it stores the matching MQTT reason code in r and returns false.

@@ -16,7 +16,7 @@ const maxTimerSleep = time.Minute
 type timer struct {
 	at    int64 // Unix milliseconds
 	group bool
-	name  string // session key, or the group's queue name
+	name  string // the $share group's queue name if group is true; otherwise the session's key (see state.Key)
 }
 
 // timers holds the scheduled timers, earliest first. If a session or $share group has several, only its earliest one

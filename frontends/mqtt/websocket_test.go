@@ -47,7 +47,7 @@ func TestWebSocket(t *testing.T) {
 	}
 }
 
-// [MQTT-6.0.0-1] Only binary frames are allowed.
+// MQTT over WebSocket must use binary messages, so a text message closes the connection (MQTT-6.0.0-1).
 func TestWebSocketTextCloses(t *testing.T) {
 	address, _ := listenAndServe(t, "mqtt_ws")
 	ws := dialWebSocket(t, address)

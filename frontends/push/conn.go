@@ -27,14 +27,14 @@ const (
 	maxSettleBatch = 1000
 )
 
-// Conn is one client connection. The protocol must not modify its exported fields, except OnFlush.
+// Conn is one client connection. A [Handler] may set OnFlush, but must not modify the other exported fields.
 type Conn struct {
 	sync.Mutex // guards the connection, its consumers and the protocol's state
 
 	Handler Handler
 	Socket  net.Conn     // for inspection only; read and write through the Conn
 	Client  *core.Client // set by BeginSession
-	Owner   *core.Owner  // owns the connection's leases; set by BeginSession and released by the protocol
+	Owner   *core.Owner  // holds the connection's leases; BeginSession sets it, and the Handler must release it
 	// OnFlush, if set by NewHandler, is called without the lock after each successful write to the socket.
 	OnFlush func()
 
@@ -44,7 +44,7 @@ type Conn struct {
 
 	// Used only by the handler's goroutine.
 	readBuffer     plugins.Reservation
-	missedDeadline int64 // last deadline that was extended by readGrace, in Unix nanoseconds
+	missedDeadline int64 // the last expired deadline for which ReadBy tried an extra read, in Unix nanoseconds
 	untrack        func()
 
 	// Guarded by the mutex.

@@ -143,10 +143,10 @@ func TestUnsafePanicIsNotRecovered(t *testing.T) {
 			return false
 		}
 		if !propagates(func() { _, _ = new(core.Client).Stats(t.Context(), "q") }) {
-			t.Error("recovered from a panic in the core")
+			t.Error("a panic in the core was recovered, want it to crash the process")
 		}
 		if !propagates(func() { h.Lock(); panic("bug") }) {
-			t.Error("recovered from a panic that left the connection locked")
+			t.Error("a panic that left the connection locked was recovered, want it to crash the process")
 		}
 		h.Unlock()
 	})
@@ -190,7 +190,7 @@ func TestStalledLoginTimesOutAndLogsTheCause(t *testing.T) {
 		f.options.Host.Auth = stalledAuthenticator{}
 		f.failedLogins = frontends.NewSampledLogger("test", "login refused", slog.New(slog.NewTextHandler(&log, nil)))
 		if _, err := h.Login("ann", "", ""); !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(log.String(), err.Error()) {
-			t.Errorf("Login = %v with log %q, want a timeout in both", err, &log)
+			t.Errorf("Login returned %v and logged %q; want it to return and log a timeout error", err, &log)
 		}
 	})
 }

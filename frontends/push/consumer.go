@@ -48,11 +48,12 @@ type Sink interface {
 // ConsumeOptions configures a [Consumer].
 type ConsumeOptions struct {
 	Selector *selector.Selector // see [core.ReceiveOptions]
-	Sticky   *core.Consumer     // if set, message groups stay with this consumer; the caller must close Sticky
+	// Sticky, if set, keeps each message group with this consumer once it has received a message of that group. The
+	// caller must close Sticky.
+	Sticky *core.Consumer
 
-	// Ranked must be set for the Priority and Exclusive options to take effect. The ranked consumers of a queue are
-	// compared to decide which of them get messages. Other consumers are left out of the comparison, and so is a
-	// consumer after Unrank.
+	// Ranked enables the Priority and Exclusive options. Those options apply only among the consumers of a queue that
+	// have Ranked set. [Consumer.Unrank] takes a consumer out of that set.
 	Ranked    bool
 	Exclusive bool // if a queue has exclusive consumers, only the oldest of them receives
 	// Shared means that other connections may also consume from the queue. To leave messages available to them:
@@ -102,7 +103,7 @@ type Consumer struct {
 
 	// Used only by the goroutine that runs the consumer.
 	watch  *core.Watch
-	grant  func(bytes int64) bool // cached method value k.reserve; avoids an allocation per receive
+	grant  func(bytes int64) bool // k.reserve, stored here so that passing it to Receive does not allocate
 	held   []core.Delivery        // leased, but not yet taken by the Sink
 	cursor *browseCursor
 }
@@ -243,7 +244,9 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 			k.offer(*scratch)
 			clear(*scratch) // do not keep message bodies alive
 		}
-		if err != nil && !errors.Is(err, context.Canceled) { // Canceled can also mean that the write buffer is full
+		// Receive also returns context.Canceled when k.reserve finds the write buffer full, so that error must not end
+		// the consumer.
+		if err != nil && !errors.Is(err, context.Canceled) {
 			return err
 		}
 		if empty && k.goIdle() {

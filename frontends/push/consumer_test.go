@@ -148,7 +148,7 @@ func TestBrowseLeasesNothingAndEndsOnce(t *testing.T) {
 		h.expect("c")
 		f.expectInFlight(0)
 		if s.idle != 1 {
-			t.Errorf("end signaled %d times, want 1", s.idle)
+			t.Errorf("IdleLocked was called %d times, want once at the end of the queue", s.idle)
 		}
 	})
 }

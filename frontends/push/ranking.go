@@ -8,10 +8,10 @@ import (
 
 // consumerRanking decides which consumers of a queue may receive when some are exclusive or have a priority.
 type consumerRanking struct {
-	// membership is held while a consumer is added or removed. It stays held during the resulting setSticky calls,
-	// which enter the core. Never take it while holding one of the core's locks.
+	// The membership mutex serializes adding and removing consumers. Those operations call the core (see setSticky)
+	// while they hold it, so never take it while holding one of the core's locks.
 	membership sync.Mutex
-	special    atomic.Int32 // number of exclusive or priority consumers; if 0, deliveries skip the ranking
+	special    atomic.Int32 // number of exclusive or priority consumers on all queues; if 0, no checks are needed
 
 	mu     sync.Mutex // may be taken under a connection's lock; take no other lock while holding it
 	queues map[string]*queueConsumers

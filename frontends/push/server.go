@@ -38,7 +38,7 @@ type Options struct {
 
 // A Handler implements the protocol for one connection.
 type Handler interface {
-	// Info and Close are used only after [Conn.BeginSession].
+	// The Info and Close methods of plugins.Conn are called only after [Conn.BeginSession].
 	plugins.Conn
 	// Serve reads and executes requests until the connection ends.
 	Serve() error

@@ -27,7 +27,7 @@ const maxUpgradeHeaderBytes = 16 << 10
 type connKey struct{}
 
 func (s *Server) acceptWebSocket(l *frontends.Listener) error {
-	timeout := s.options.loginTimeout // the HTTP timeouts no longer apply after the upgrade
+	timeout := s.options.loginTimeout // limits only the HTTP request, not the WebSocket connection that follows
 	web := &http.Server{
 		Handler:        http.HandlerFunc(s.upgrade),
 		ReadTimeout:    timeout,
@@ -72,7 +72,7 @@ func (s *Server) upgrade(w http.ResponseWriter, r *http.Request) {
 		if err != nil {
 			return // Accept has written the response
 		}
-		ws.SetReadLimit(-1) // the protocol enforces its own limits
+		ws.SetReadLimit(-1) // the MQTT or STOMP parser enforces its own size limits
 		socket := &webSocket{ws: ws, conn: r.Context().Value(connKey{}).(net.Conn), binary: o.BinaryOnly}
 		socket.pipeReader, socket.pipeWriter = net.Pipe()
 		// Use a new goroutine, because net/http recovers every panic on this one. Some panics must crash the process
@@ -201,7 +201,7 @@ func (s *webSocket) Write(p []byte) (int, error) {
 // SetLinger sets how long Close waits for the client's close frame.
 func (s *webSocket) SetLinger(d time.Duration) { s.linger.Store(int64(d)) }
 
-// Close closes the connection, with a closing handshake if a linger time is set.
+// Close closes the connection. If SetLinger has set a timeout, Close first performs the WebSocket closing handshake.
 func (s *webSocket) Close() error {
 	s.once.Do(func() {
 		_ = s.pipeReader.Close() // closing a pipe never fails

@@ -127,7 +127,7 @@ func TestWebSocketSubprotocols(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := res.Header.Get("Sec-WebSocket-Protocol"); res.StatusCode != c.status || got != c.chosen {
-			t.Errorf("%q: got %d and %q, want %d and %q", c.offered, res.StatusCode, got, c.status, c.chosen)
+			t.Errorf("client offered %q: got status %d and subprotocol %q, want %d and %q", c.offered, res.StatusCode, got, c.status, c.chosen)
 		}
 		if res.StatusCode == http.StatusBadRequest {
 			if b, err := io.ReadAll(res.Body); err != nil || !strings.Contains(string(b), "known and other") {

@@ -28,7 +28,7 @@ type writeBuffer struct {
 	queued   int64   // total bytes accepted by WriteLocked
 	flushed  int64   // total bytes written to the socket
 	reserved int64   // space set aside for messages that consumers are about to write
-	writing  bool    // a writer is running
+	writing  bool    // a goroutine is writing the buffer to the socket
 	closed   bool    // further writes are discarded
 	aborted  bool    // a write failed, or AbortLocked was called
 }

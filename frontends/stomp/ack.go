@@ -14,7 +14,7 @@ import (
 // Because it includes the session, an ID from an earlier connection matches no message. Its text form has no colon, so
 // it needs no escaping in a header.
 type ackID struct {
-	session     string // the start of conn.session, sessionBytes long
+	session     string // the first sessionBytes bytes of the connection's session ID
 	number, seq uint64
 }
 
@@ -103,7 +103,9 @@ func (c *conn) acknowledge(f *frame.Frame) *fault {
 	}
 	if tx != nil {
 		if bad = tx.reserveLocked(s, seq, action); bad == nil {
-			c.sendReceiptLocked(f) // send the RECEIPT before any message that this acknowledgement unblocks
+			// The acknowledgement frees prefetch capacity, so more messages may follow. Queue the RECEIPT before
+			// unlocking, so that it goes first.
+			c.sendReceiptLocked(f)
 		}
 		c.Unlock()
 		return bad
@@ -116,7 +118,7 @@ func (c *conn) acknowledge(f *frame.Frame) *fault {
 	}
 	c.Unlock()
 	if len(batch) == 0 {
-		c.sendReceipt(f) // the message is already settled, or was delivered in auto mode
+		c.sendReceipt(f) // the message needs no acknowledgement: it already has one, or the mode is ack:auto
 		return nil
 	}
 	c.server.counters.settled(action, len(batch))
@@ -206,10 +208,11 @@ func (s *subscription) takeLocked(seq uint64, action core.SettleAction) (batch [
 	return batch, settled
 }
 
-// withholdCreditLocked makes NACKed messages keep counting against the prefetch limits. Otherwise newer messages would
-// take their place and be sent before the redelivery.
+// withholdCreditLocked keeps newer messages from overtaking NACKed ones.
 //
-// Call the returned function once the NACKed messages are back in the queue.
+// Requeuing a NACKed message takes time. If the NACK freed prefetch capacity at once, a newer message would be sent
+// before the redelivery. The NACKed messages therefore keep counting against the prefetch limits. Call the returned
+// function once they are back in the queue.
 func (s *subscription) withholdCreditLocked(messages int, bytes int64) (free func()) {
 	s.usedMessages += messages
 	s.usedBytes += bytes

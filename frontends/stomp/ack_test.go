@@ -9,7 +9,7 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// With a prefetch of 1, a rejected message is redelivered before any later message.
+// With a prefetch of 1, a NACKed message is redelivered before any later message.
 func TestRedeliveryPrecedesLaterMessages(t *testing.T) {
 	address, _ := listenAndServe(t)
 	for _, destination := range []string{"/queue/q", "/topic/q"} {

@@ -26,7 +26,7 @@ type queueArguments struct {
 	deadLetterKey string
 	deliveries    int
 	autoDelete    bool
-	bad           *fault // first invalid argument
+	bad           *fault // the error for the first invalid argument, or nil
 }
 
 // autoDelete is the attribute that marks a queue for deletion when its last consumer leaves.

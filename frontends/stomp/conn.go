@@ -25,8 +25,8 @@ func frameLimits(maxBody int) frame.Limits {
 type conn struct {
 	*push.Conn
 	server     *server
-	background sync.WaitGroup // goroutines started by pruneLocked
-	released   chan struct{}  // closed once the session's messages and client-id are released
+	background sync.WaitGroup // goroutines that hand the message groups of ended subscriptions to other consumers
+	released   chan struct{}  // closed once the unacknowledged messages are requeued and the client-id is free
 
 	// Set during login and constant afterwards.
 	version     frame.Version
@@ -36,7 +36,7 @@ type conn struct {
 	session     string        // unique ID of this connection
 	readTimeout time.Duration // 0 if the client sends no heart-beats
 
-	// Used only by the reader.
+	// Used only by the goroutine that reads the client's frames.
 	reader       *frame.Reader
 	firstBytes   []byte                 // start of the input, used to detect other protocols
 	destinations map[string]destination // cache of parsed destination headers
@@ -44,13 +44,15 @@ type conn struct {
 	attrs        []core.Attribute       // scratch space for SEND
 
 	// Guarded by the connection's lock.
-	replies     replyQueue
-	heartBeat   heartBeat
-	clean       bool                     // the session ended by DISCONNECT or shutdown
-	subs        map[string]*subscription // active subscriptions, by key
-	byNumber    map[uint64]*subscription // subscriptions by number; an ended one stays while it has unacknowledged messages
-	subCount    uint64                   // number assigned to the newest subscription
-	autoPending int                      // ack:auto messages not yet written to the socket
+	replies   replyQueue
+	heartBeat heartBeat
+	clean     bool                     // the session ended by DISCONNECT or shutdown
+	subs      map[string]*subscription // active subscriptions, indexed by subscription.key
+	// byNumber finds a subscription by the number in an [ackID]. Unlike subs, it keeps a subscription after
+	// UNSUBSCRIBE, for as long as the subscription has unacknowledged messages.
+	byNumber    map[uint64]*subscription
+	subCount    uint64 // number assigned to the newest subscription
+	autoPending int    // ack:auto messages not yet written to the socket
 	txs         map[string]*transaction
 }
 
@@ -107,7 +109,8 @@ func (c *conn) Read(p []byte) (int, error) {
 	return c.ReadBy(p, deadline)
 }
 
-// Finish replies to the frames already read, reports err to the client and releases the session.
+// Finish runs when the connection ends. It replies to the frames that were already read and reports err to the client.
+// It then requeues the unacknowledged messages and frees the client-id.
 func (c *conn) Finish(err error) {
 	if text := plaintextError(err); text != nil {
 		if raw := frontends.Unwrap(c.Socket); raw.SetWriteDeadline(time.Now().Add(time.Second)) == nil {
@@ -167,7 +170,9 @@ func (c *conn) release() {
 		}
 	}
 	for _, s := range active {
-		if s.consumer.Unrank() && !c.Draining() { // keep auto-delete queues on shutdown: clients will reconnect
+		// An auto-delete queue is deleted when its last consumer leaves. Skip that during a shutdown, because the
+		// clients will reconnect.
+		if s.consumer.Unrank() && !c.Draining() {
 			c.server.deleteIfAutoDelete(s.queue)
 		}
 	}

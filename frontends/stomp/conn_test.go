@@ -419,7 +419,7 @@ func TestInterceptorFailures(t *testing.T) {
 				_, err = p.read()
 			}
 			if err == nil || !regexp.MustCompile(want).MatchString(err.Error()) {
-				t.Errorf("%q with body %q: got %v, want %q", format, body, err, want)
+				t.Errorf("frames %q with body %q: got error %v, want one that matches %q", format, body, err, want)
 			}
 			p.HangUp()
 		}

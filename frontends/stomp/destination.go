@@ -25,19 +25,19 @@ const (
 // destination is a parsed destination header.
 type destination struct {
 	kind      destinationKind
-	text      string          // as the client wrote it
-	queue     string          // name in the core
+	text      string          // the header's value, as the client wrote it
+	queue     string          // the queue's name, as the core knows it
 	topic     string          // topic or filter in the core's syntax
 	canonical bool            // the client spelled the destination exactly as the broker would
 	wild      bool            // topic has wildcards
 	create    bool            // create the queue if it is missing
-	parts     []destination   // members of a composite destination
+	parts     []destination   // the individual destinations, if the header is a comma-separated list
 	args      *queueArguments // settings for a newly created queue, or nil
 }
 
 const (
 	maxCachedDestinations = 64 // per connection
-	maxParts              = 64 // per composite destination
+	maxParts              = 64 // maximum number of destinations that one header can list
 )
 
 // resolve parses a destination header, using the connection's cache.
@@ -62,7 +62,7 @@ func (c *conn) resolve(text string) (destination, *fault) {
 	return d, nil
 }
 
-// Canonical destination prefixes.
+// Destination prefixes, spelled as the broker writes them.
 const (
 	queuePrefix = "/queue/"
 	topicPrefix = "/topic/"

@@ -12,10 +12,10 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// fault is the content of an ERROR frame. Every fault closes its connection.
+// fault is the content of an ERROR frame. The broker always closes the connection after sending one.
 type fault struct {
-	message string // message header
-	detail  string // frame body
+	message string // short summary, sent in the frame's "message" header
+	detail  string // explanation, sent as the frame's body
 	version bool   // add a header that lists the supported versions
 	http    bool   // send an HTTP response instead of a frame
 }

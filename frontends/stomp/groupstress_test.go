@@ -22,7 +22,7 @@ type groupChecker struct {
 
 type groupEntry struct {
 	owner *groupSession
-	last  int // last message delivered to the owner
+	last  int // number of the last message delivered to the group's current client
 	acked int // all messages below this number are acknowledged
 }
 
@@ -31,7 +31,8 @@ type groupSession struct {
 	gone bool // the client has disconnected or is about to
 }
 
-// delivered checks and records a delivery. The body is "GROUP NUMBER".
+// delivered checks and records a delivery. The body holds the group's name and the message's number within the group,
+// separated by a space.
 func (b *groupChecker) delivered(s *groupSession, body string) (*groupEntry, int) {
 	var group string
 	var n int
@@ -49,9 +50,9 @@ func (b *groupChecker) delivered(s *groupSession, body string) (*groupEntry, int
 	case e.owner == s && n != e.last+1:
 		b.t.Errorf("%q followed message %d on the same session, want consecutive messages", body, e.last)
 	case e.owner != s && e.owner != nil && !e.owner.gone:
-		b.t.Errorf("%q went to a new session while the owner of message %d is still connected", body, e.last)
+		b.t.Errorf("message %q went to a new client, but the client that got message %d of the group is still connected", body, e.last)
 	case e.owner != s && n != e.acked:
-		b.t.Errorf("new owner started at %q, but the last acknowledged message is %d", body, e.acked-1)
+		b.t.Errorf("the group moved to a new client, whose first message is %q; want the one after acknowledged message %d", body, e.acked-1)
 	}
 	e.owner, e.last = s, n
 	return e, n

@@ -80,7 +80,7 @@ func TestHundredsOfSelectors(t *testing.T) {
 			t.Fatal(err)
 		}
 		if body := string(m.Body); body != m.Get("subscription") || seen[body] {
-			t.Errorf("message %s went to subscription %s (duplicate: %v), want one delivery to the subscription it names",
+			t.Errorf("message %s went to subscription %s (duplicate: %v), want one delivery to the subscription with the same number",
 				body, m.Get("subscription"), seen[body])
 		}
 		seen[string(m.Body)] = true
@@ -101,7 +101,9 @@ func TestHundredsOfSelectors(t *testing.T) {
 			}
 		}
 		if err == nil && i < 5 {
-			continue // the limit is checked when a subscription first receives, so the error may come a few frames late
+			// The broker checks the selector limit only when a subscription starts to receive, which is after its
+			// RECEIPT. The ERROR can therefore come late, so keep subscribing.
+			continue
 		}
 		if err == nil || !strings.Contains(err.Error(), "Too many selectors") {
 			t.Errorf("subscribing with over 1,024 selectors returned %v, want a 'Too many selectors' error", err)
@@ -199,7 +201,7 @@ func TestTransactionMemoryIsBounded(t *testing.T) {
 	}
 	peers := fill()
 	if len(peers) != 11 {
-		t.Errorf("connection %d was refused, want the 11th", len(peers))
+		t.Errorf("the memory limit was reached on connection number %d, want number 11", len(peers))
 	}
 	// Ending a transaction by COMMIT, ABORT or disconnecting frees enough memory for a new transaction.
 	for i, command := range []string{frame.Commit, frame.Abort} {

@@ -66,7 +66,7 @@ func (c *conn) login(f *frame.Frame) error {
 	defer c.Unlock()
 	c.version, c.loggedIn = version, true
 	c.server.counters.connected.Add(1)
-	// Send heart-beats early to allow for network delay.
+	// Send heart-beats more often than negotiated, so that they arrive in time despite network delays.
 	c.heartBeat.interval = ours * 6 / 10
 	b := frame.AppendCommand(c.BufferLocked(), frame.Connected)
 	b = append(b, "version:"+version.String()+"\nheart-beat:"...)

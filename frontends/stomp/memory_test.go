@@ -63,7 +63,7 @@ func TestSmallHeadersOfATransactionAreCounted(t *testing.T) {
 	for i := range 100 {
 		send = append(send, headers(fmt.Sprint("h", i), "")...)
 	}
-	for range 10 { // about 400 kB each
+	for range 10 { // each SEND takes about 400 kB of the broker's memory
 		if err = p.do(&frame.Frame{Command: frame.Send, Headers: send[:len(send):len(send)]}); err != nil {
 			break
 		}

@@ -105,7 +105,7 @@ func (s *subscription) appendDestination(b []byte, v frame.Version, d *core.Deli
 	return b
 }
 
-// appendQueue appends a queue's destination and a newline.
+// appendQueue appends the STOMP destination for a queue name, such as "/queue/orders", followed by a newline.
 func appendQueue(b []byte, v frame.Version, name string) []byte {
 	if strings.HasPrefix(name, durablePrefix) {
 		b = append(b, '/')
@@ -156,7 +156,7 @@ func appendStored(b []byte, v frame.Version, m *core.Stored) []byte {
 		case "":
 			return true // other protocols allow an empty name, but STOMP does not
 		}
-		if strings.HasPrefix(a.Type, "Binary") { // typed binary attribute
+		if strings.HasPrefix(a.Type, "Binary") { // headers are text, so encode a binary attribute as base64
 			b = frame.AppendHeader(b, v, a.Name, base64.StdEncoding.EncodeToString(a.Value))
 			return true
 		}

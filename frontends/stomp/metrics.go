@@ -23,8 +23,8 @@ const otherCommand = "other"
 // counters holds the event counts since this node became the primary.
 type counters struct {
 	in                                    [12]atomic.Int64 // counts of received frames, in the order of commands()
-	connected, messages, receipts, faults atomic.Int64     // sent frames
-	acked, nacked                         atomic.Int64     // messages, not frames
+	connected, messages, receipts, faults atomic.Int64     // counts of sent CONNECTED, MESSAGE, RECEIPT and ERROR frames
+	acked, nacked                         atomic.Int64     // counts of messages; one ACK or NACK can cover several
 	slow, ackTimeouts, topicFull          atomic.Int64
 }
 
@@ -56,7 +56,8 @@ func (c *counters) settled(action core.SettleAction, n int) {
 	}
 }
 
-// published updates the metrics after a publish to a topic. It counts the copies that full queues refused.
+// published updates the metrics after a publish to a topic. It counts the subscribed queues that missed the message
+// because they were full.
 func (c *counters) published(results []core.TopicResult) {
 	for i := range results {
 		if results[i].Full > 0 {

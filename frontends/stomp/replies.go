@@ -5,10 +5,10 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// The reader pauses when a connection reaches any of these limits.
+// The broker stops reading a client's frames while the unsent replies are at any of these limits.
 const (
 	maxPendingReplies = 1024
-	maxPendingBytes   = 8 << 20 // sum of reply.size
+	maxPendingBytes   = 8 << 20 // total size of the client frames that await a reply; see reply.size
 	// maxReceiptBytes limits the total size of unsent RECEIPT frames.
 	//
 	// Unsent MESSAGE frames do not count. Some clients finish writing before they read any messages. If the broker

@@ -58,7 +58,7 @@ type outgoing struct {
 	to        destination
 	msg       core.Message
 	retain    bool // store as the topic's retained message
-	transient bool // non-persistent: subscribers may receive it at QoS 0
+	transient bool // the sender marked the message as non-persistent, so MQTT subscribers may get it at QoS 0
 }
 
 // publish starts publishing the message, creating its queue if necessary. If it returns nil, the done callback is
@@ -84,7 +84,7 @@ func (c *conn) publish(o *outgoing, done func(error)) error {
 	return err
 }
 
-// publishMany publishes atomically to all parts of a composite destination.
+// publishMany handles a SEND that lists several destinations. It publishes to all of them in one transaction.
 func (c *conn) publishMany(o *outgoing, done func(error)) error {
 	tx := c.Client.Begin()
 	for _, part := range o.parts() {
@@ -186,7 +186,7 @@ type headerKind uint8
 
 const (
 	headerUser     headerKind = iota // user attribute, visible on every protocol
-	headerProperty                   // interpreted by the broker; visible to STOMP consumers
+	headerProperty                   // interpreted by the broker, and also passed on to STOMP consumers
 	headerConsumed                   // not stored as an attribute
 )
 

@@ -35,19 +35,19 @@ type subscription struct {
 	consumer    *push.Consumer
 	options     push.ConsumeOptions
 	id          string // chosen by the client; optional in STOMP 1.0
-	key         string // key in conn.subs
-	number      uint64 // identifies the subscription in ack IDs
+	key         string // the subscription's ID, or "/" plus its destination if it has no ID
+	number      uint64 // assigned by the broker; part of the [ackID] of each delivery
 	queue       string
 	kind        subscriptionKind
 	destination string // if set, replaces the destination header of every MESSAGE
 	mode        ackMode
 	maxMessages int   // prefetch limit in messages
 	maxBytes    int64 // prefetch limit in body bytes
-	ackTimeout  int64 // milliseconds; 0 disables it
+	ackTimeout  int64 // time that the client has to acknowledge a message, in milliseconds; 0 means no limit
 
 	filter        string             // topic filter of the queue's binding
 	topicSelector *selector.Selector // selects which of the topic's messages are copied to the queue
-	args          *queueArguments    // applied if the subscription creates its queue
+	args          *queueArguments    // settings for the queue, used only if this subscription creates it
 	private       bool               // RabbitMQ's 'exclusive' header; see makePrivate
 	noEndMarker   bool               // when browsing, omit the final "browser:end" message
 	noLocal       bool               // skip messages published by this client
@@ -60,12 +60,12 @@ type subscription struct {
 	done         bool  // the consumer has finished
 	graceStart   int64 // when the grace period for ACKs after UNSUBSCRIBE began, in Unix milliseconds
 	unacked      unackedList
-	lastSeq      uint64 // sequence number of the latest delivery
+	lastSeq      uint64 // number of the latest delivery; each subscription counts its own deliveries from 1
 	usedMessages int    // messages that count toward the maxMessages prefetch limit
 	usedBytes    int64  // bytes that count toward the maxBytes prefetch limit
 }
 
-// subscribe handles SUBSCRIBE. Delivery starts after all earlier replies have been sent.
+// subscribe handles SUBSCRIBE. Messages start to flow only after the broker has replied to all earlier frames.
 func (c *conn) subscribe(f *frame.Frame) *fault {
 	text, ok := f.Lookup("destination")
 	if !ok {

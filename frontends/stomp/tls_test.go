@@ -65,7 +65,7 @@ func TestClientCertificateIdentity(t *testing.T) {
 		auth   plugins.Chain
 		noCert bool
 		login  []string
-		want   string // empty if the login must fail
+		want   string // user that the client must be logged in as; empty if the login must fail
 	}{
 		"certificate only":            {auth: users, want: "device"},
 		"login takes precedence":      {auth: users, login: []string{"login", "ann", "passcode", "of-ann"}, want: "ann"},

@@ -20,7 +20,7 @@ const (
 	kindTransient                  // memory queue, deleted with the subscription
 	kindTemporary                  // memory queue, deleted with the connection
 	kindDurable                    // stored queue, kept until the client removes the subscription
-	kindNamed                      // like kindDurable, but named by x-queue-name
+	kindNamed                      // like kindDurable, but the client names the queue in the x-queue-name header
 )
 
 // subscriptionName returns the durable subscription name from the ActiveMQ or Artemis headers. Each client-id has its
@@ -44,7 +44,8 @@ func (c *conn) durableQueue(name string) string {
 	return durablePrefix + escapeName(c.clientID) + "/" + escapeName(name)
 }
 
-// sharedPrefix is the queue name prefix of RabbitMQ-style durable subscriptions, which all connections share.
+// sharedPrefix starts the queue name of a durable subscription that was created with RabbitMQ's headers. Such a
+// subscription does not belong to one client-id, so all connections share it.
 const sharedPrefix = durablePrefix + "~/"
 
 // escapeName escapes s for use as one segment of a queue name.
@@ -218,11 +219,11 @@ func (s *subscription) initDurable() error {
 	return s.conn.Client.Bind(s.conn.Context(), s.binding([]byte(createdMark)))
 }
 
-// When a SUBSCRIBE creates a queue, one of these markers is stored in the Data field of the queue's binding. If a
-// binding has either marker, removing the subscription also deletes the queue.
+// A queue that SUBSCRIBE created must be deleted when the subscription is removed. To recognize such a queue, the
+// broker stores one of these markers in the Data field of the queue's binding.
 const (
-	freshMark   = "fresh" // retained messages have not been copied into the queue yet
-	createdMark = "created"
+	freshMark   = "fresh"   // retained messages have not been copied into the queue yet
+	createdMark = "created" // retained messages have been copied
 )
 
 // A new subscription receives at most maxReplay retained messages, published in batches.

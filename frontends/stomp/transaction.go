@@ -187,8 +187,8 @@ func (tx *transaction) reserveLocked(s *subscription, seq uint64, action core.Se
 
 // abortLocked undoes the transaction's ACKs and NACKs, so its messages are unacknowledged again.
 //
-// After UNSUBSCRIBE, a client has a short time to acknowledge its messages (see unsubscribeGrace). abortLocked restarts
-// that time.
+// The client may have unsubscribed in the meantime. In that case, it gets a new grace period in which to acknowledge
+// the messages (see unsubscribeGrace).
 func (tx *transaction) abortLocked(now int64) {
 	for _, m := range tx.acks {
 		if d := m.sub.unacked.find(m.seq); d != nil {

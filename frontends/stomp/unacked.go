@@ -23,7 +23,7 @@ type delivery struct {
 	size    int64
 	at      int64  // delivery time in Unix milliseconds
 	failed  uint32 // number of earlier failed deliveries
-	end     int64  // the frame is fully sent once the connection has written this many bytes
+	end     int64  // position in the connection's output stream at which the MESSAGE frame ends
 	state   deliveryState
 }
 
@@ -62,10 +62,10 @@ type unackedList struct {
 	settled int // number of settled entries after head
 }
 
-// Compaction thresholds, in entries.
+// Thresholds for unackedList.compact.
 const (
-	minCompact      = 64
-	maxIdleCapacity = 4096
+	minCompact      = 64   // the list is not rewritten until it has this many settled entries
+	maxIdleCapacity = 4096 // an empty list frees its array if the array has room for more entries than this
 )
 
 func (l *unackedList) add(d delivery) { l.list = append(l.list, d) }

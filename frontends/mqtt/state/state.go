@@ -17,7 +17,7 @@ var ErrCorrupt = errors.New("corrupt MQTT session record")
 
 const (
 	version      = 1
-	maxNameBytes = 200 // Key hashes a client ID whose escaped form is longer than this
+	maxNameBytes = 200 // a client ID that is longer than this after escaping is replaced by its hash; see Key
 )
 
 // Prefix is the name prefix of every session record.
@@ -135,8 +135,9 @@ type Sub struct {
 	RetainPublished bool
 	ID              uint32
 
-	// ReliableSince is the sequence number from which this subscription's messages go to the session's QoS 1 and 2
-	// queue. A message with a lower number was published before the subscription was bound to that queue.
+	// ReliableSince records when the subscription was bound to the session's queue for QoS 1 and 2, as a message
+	// sequence number. Messages with lower numbers were published earlier, so this subscription did not put them in
+	// that queue.
 	//
 	// The field is not stored.
 	ReliableSince uint64

@@ -18,10 +18,10 @@ type Connect struct {
 	Password      string
 	Will          *Will // nil if absent
 	SessionExpiry uint32
-	ReceiveMax    uint16 // 1 to 65,535
+	ReceiveMax    uint16 // how many unacknowledged messages the client accepts, from 1 to 65,535
 	MaxPacket     uint32 // bytes; 0 means no limit
 	AliasMax      uint16
-	ProblemInfo   bool   // reason strings and user properties may be sent
+	ProblemInfo   bool   // the client accepts reason strings and user properties in error responses
 	AuthMethod    string // set if the client requests enhanced authentication
 }
 

@@ -96,7 +96,7 @@ type scanner struct {
 	at     int // offset of the property in scanner.all
 	number uint32
 	value  []byte
-	second []byte // second string of a pair
+	second []byte // for a user property, which is a name-value pair, the value
 }
 
 // properties returns a scanner for the properties at the start of b. It also returns the bytes that follow them.

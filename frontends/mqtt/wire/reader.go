@@ -70,7 +70,7 @@ func (r *Reader) Next() (pk Packet, ok bool, err error) {
 	return pk, true, nil
 }
 
-// length decodes the Remaining Length field. The "short" result is true if the field is incomplete.
+// length decodes a packet's Remaining Length field. It returns short=true if b does not hold the whole field yet.
 func (r *Reader) length(b []byte) (n, size int, short bool, err error) {
 	for i, c := range b[:min(4, len(b))] {
 		if c < 0x80 {

@@ -10,7 +10,7 @@ type Filter struct {
 	QoS             byte
 	NoLocal         bool
 	RetainPublished bool // Retain As Published option
-	RetainHandling  byte // 0 to 2
+	RetainHandling  byte // when to send retained messages: 0 always, 1 only for a new subscription, 2 never
 }
 
 // Subscribe is a SUBSCRIBE or UNSUBSCRIBE packet. It shares no memory with the read buffer.

@@ -41,7 +41,7 @@ func AppendValue[T string | []byte](b []byte, v Version, s T) []byte {
 			with = `\c`
 		case c == '\\':
 			with = `\\`
-		case v == V12: // a carriage return
+		case v == V12: // c is a carriage return, which only STOMP 1.2 can escape
 			with = `\r`
 		default:
 			continue

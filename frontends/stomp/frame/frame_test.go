@@ -46,7 +46,7 @@ func TestRead(t *testing.T) {
 		version   Version
 		in        string
 		want      []string
-		fails     error // io.EOF if nil
+		fails     error // error that ends the reading; nil stands for io.EOF
 		errorText string
 	}{
 		"a frame":                        {V12, "SEND\na:b\n\nbody\x00", []string{`SEND "a"="b" "body"`}, nil, ""},

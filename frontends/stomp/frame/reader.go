@@ -42,7 +42,7 @@ type Reader struct {
 
 	buf        []byte
 	start, end int // buf[start:end] is unconsumed input
-	smallReads int // number of consecutive small reads
+	smallReads int // number of consecutive reads that filled at most 1/16 of the buffer
 
 	// State of the frame being parsed. Offsets count from the frame's first byte.
 	line      int // start of the current line
@@ -209,7 +209,7 @@ func (r *Reader) parseLine(b, line []byte) error {
 		if err != nil {
 			return err
 		}
-	case !connect: // STOMP 1.0
+	case !connect: // STOMP 1.0 clients may pad header names and values with spaces
 		s.name, s.nameEnd = trim(b, s.name, s.nameEnd)
 		s.value, s.valueEnd = trim(b, s.value, s.valueEnd)
 	}
