@@ -14,8 +14,10 @@ type Principal struct {
 	Broker   bool   // the broker itself or its operator; bypasses the ACL
 }
 
-// Client performs operations on behalf of one principal. It is the only entry point for frontends, so none
-// can skip authorization, limits or interceptors. It is safe for concurrent use.
+// Client performs operations on behalf of one authenticated or anonymous user, its Principal. It is safe for concurrent
+// use.
+//
+// Frontends reach the engine only through a Client, so they cannot skip authorization, limits or interceptors.
 type Client struct {
 	engine    *Engine
 	principal Principal

@@ -8,8 +8,10 @@ import (
 
 // queueOps is one queue's part of an atomic multi-queue operation.
 type queueOps struct {
-	q         *queue
-	dlq       *queue // q's dead-letter queue, or nil; it has a queueOps of its own, so it is locked too
+	q *queue
+	// dlq is q's dead-letter queue, or nil. The operation has a separate queueOps for dlq, so that commitOps locks that
+	// queue too.
+	dlq       *queue
 	pending   []pendingMessage
 	settle    []Settlement
 	decisions []decision

@@ -12,12 +12,12 @@ import (
 
 // Batching parameters.
 const (
-	targetBatchBytes    = 4 << 20  // new operations block while the open batch is larger
+	targetBatchBytes    = 4 << 20  // new operations block while the open batch exceeds this size
 	maxBatchesInFlight  = 2        // batches that are sealed but not yet durable
 	largeOperationBytes = 4 << 10  // sequencer.admit reserves batch space for operations of at least this size
-	minPipelinedBytes   = 64 << 10 // a smaller batch stays open until the previous commit ends
+	minPipelinedBytes   = 64 << 10 // a batch below this size stays open until the previous commit ends
 
-	maxIdleYields = 4                      // coalesceLocked stops once the batch has not grown for this many yields
+	maxIdleYields = 4                      // coalesceLocked stops after yielding the CPU this often with no new work
 	maxYieldTime  = 100 * time.Microsecond // maximum total time that coalesceLocked spends yielding
 
 	minBusyWork     = 32                     // CommitDelay applies only if sequencer.recentWork is at least this high
@@ -47,7 +47,7 @@ type sequencer struct {
 	closed        bool
 	spare         []*commitBatch // completed batches kept for reuse
 	lastWork      int            // commitBatch.work of the last sealed batch
-	recentWork    int            // commitBatch.work summed over the last two sealed batches; used to detect load
+	recentWork    int            // total size (commitBatch.work) of the last two sealed batches; a measure of load
 	blocked       int            // operations waiting in admit
 	admittedBytes int            // size of admitted operations that are not in the open batch yet
 
@@ -232,7 +232,9 @@ func (s *sequencer) run(committer Committer) {
 		}
 		batch.seal(s.clock.Now())
 		if alone && len(batch.change.Edits) == 0 {
-			s.committed(batch, nil) // nothing to store: the batch has only memory queue operations or duplicates
+			// There is nothing to store, because the batch holds only duplicate publishes or operations on memory
+			// queues.
+			s.committed(batch, nil)
 			continue
 		}
 		committer.Submit(&batch.change, func(pos change.Pos, err error) { s.committed(batch, err) })

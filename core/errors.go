@@ -36,7 +36,9 @@ var (
 	ErrInvalidTopic    = errors.New("topic or filter is not valid")
 	ErrNoBinding       = errors.New("binding does not exist")
 	ErrTooManyBindings = errors.New("queue has too many bindings")
-	ErrRoute           = errors.New("message cannot be routed")       // see Routes.PublishTopic
-	ErrForbidden       = errors.New("access is denied")               // see Options.Access
-	ErrDeadLetterQueue = errors.New("dead-letter queue is not valid") // missing, wrong kind, or source not allowed
+	ErrRoute           = errors.New("message cannot be routed") // see Routes.PublishTopic
+	ErrForbidden       = errors.New("access is denied")         // see Options.Access
+	// ErrDeadLetterQueue means that the dead-letter queue does not exist, is of the wrong kind, or does not accept
+	// messages from the source queue.
+	ErrDeadLetterQueue = errors.New("dead-letter queue is not valid")
 )

@@ -32,7 +32,7 @@ const (
 	EventDeleted      = "deleted"       // a consumer acknowledged a message
 	EventDeadLettered = "dead-lettered" // a message was moved to the queue's dead-letter queue
 	EventExpired      = "expired"       // a message was discarded because its TTL or retention period ended
-	EventDiscarded    = "discarded"     // dropped on overflow of a durable queue, or after failing with no DLQ
+	EventDiscarded    = "discarded"     // a message was dropped by a full durable queue, or failed and had no DLQ
 	EventQueueCreated = "queue-created" // a durable queue was created
 	EventQueuePurged  = "queue-purged"  // a durable queue was emptied; no per-message events are emitted
 	EventQueueDeleted = "queue-deleted" // a durable queue was deleted, along with its messages
@@ -45,10 +45,11 @@ const (
 
 // eventBus delivers events to observers. Without observers it starts no goroutines.
 type eventBus struct {
-	log             *slog.Logger
-	queues          []chan Event  // one per observer
-	closing, exited chan struct{} // exited receives one value per observer
-	abandoned       atomic.Bool   // set when close gives up waiting for the observers
+	log    *slog.Logger
+	queues []chan Event // one per observer
+	// The closing channel tells the observers' goroutines to stop. Each one then sends a value on the exited channel.
+	closing, exited chan struct{}
+	abandoned       atomic.Bool // set when close gives up waiting for the observers
 	dropped, panics atomic.Int64
 }
 

@@ -29,7 +29,7 @@ var (
 // If the protocol reports a result per message, the frontend can remove the failed message and publish the rest again.
 type InterceptError struct {
 	Index int   // position in the batch
-	Err   error // wraps ErrRejected or ErrInterceptorPanic, unless the call was interrupted
+	Err   error // wraps ErrRejected or ErrInterceptorPanic, unless shutdown or cancellation caused the failure
 }
 
 // Error returns the text of the underlying error.
@@ -86,7 +86,9 @@ func (c *Client) intercept(ctx context.Context, queue string, p TopicPublish, ba
 		return batch, nil, nil
 	}
 	if hooks := c.engine.life.hooks; ctx == context.Background() {
-		ctx = hooks // deriving a context would cost every asynchronous publish an allocation
+		// The interceptors' context must be canceled when the engine closes. The caller's context is never canceled, so
+		// use the engine's context directly. That saves an allocation in every asynchronous publish.
+		ctx = hooks
 	} else {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithCancel(ctx)
@@ -114,7 +116,9 @@ func (c *Client) intercept(ctx context.Context, queue string, p TopicPublish, ba
 			continue
 		}
 		if msgs[i].ID == (MessageID{}) {
-			msgs[i].ID = NewMessageID() // a caller that published to a queue expects an ID
+			// The message goes to a topic, and topic results contain no ID. But the caller may have sent it to a queue
+			// and would then expect an ID, so assign one now.
+			msgs[i].ID = NewMessageID()
 		}
 		one := p
 		one.Topic, one.Retain, one.Messages = to.Topic, to.Retain, msgs[i:i+1]

@@ -22,11 +22,11 @@ type lifecycle struct {
 	drainOnce sync.Once
 	failOnce  sync.Once
 	failed    chan struct{}
-	failure   error       // set before failed is closed
-	down      atomic.Bool // failed or closed
+	failure   error       // why the engine failed; set before the channel above is closed
+	down      atomic.Bool // the engine has failed or is closed
 	closing   chan struct{}
 	work      sync.WaitGroup
-	workMu    sync.Mutex // prevents work from starting once closed is set
+	workMu    sync.Mutex // ensures that no background goroutine starts after the engine is closed
 	closed    bool
 }
 

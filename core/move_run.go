@@ -13,7 +13,7 @@ import (
 // Limits of a running move task.
 const (
 	moveBatch       = 256     // messages per step
-	moveBatchBytes  = 1 << 20 // bytes per step; the last message may exceed it
+	moveBatchBytes  = 1 << 20 // bytes per step; the last message may take the total over this limit
 	maxMoveTargets  = 16      // destination queues per step
 	moveTick        = 100 * time.Millisecond
 	moveBlockedPoll = time.Second // polling interval while producers are blocked
@@ -28,9 +28,11 @@ type mover struct {
 	*moveTask
 	engine *Engine
 	// targets lists the destination queues seen most recently. Each step locks all of them.
-	targets         []string
-	missing         string // name of the last origin queue that turned out to be missing or incompatible
-	unroutable      int    // messages skipped since unroutableSince
+	targets []string
+	// missing is set when a dead letter cannot return to its original queue, because that queue is gone or has an
+	// incompatible kind. It holds the name of the most recent such queue.
+	missing         string
+	unroutable      int // messages skipped since unroutableSince
 	unroutableSince int64
 	hidden          map[Seq]int64 // when each skipped message becomes visible again
 	flushed         bool          // the task found the source empty and has since waited for pending commits

@@ -16,7 +16,7 @@ type MoveState uint8
 // Move task states. If a task is canceled or fails, the messages that it already moved stay at their destination.
 const (
 	MoveRunning    MoveState = 0
-	MoveCompleted  MoveState = 1 // no message that was ready at the start remains
+	MoveCompleted  MoveState = 1 // the source has none of the messages that were ready when the task began
 	MoveCancelling MoveState = 2 // the task stops after the current step
 	MoveCancelled  MoveState = 3
 	MoveFailed     MoveState = 4 // see MoveTask.Failure
@@ -45,7 +45,7 @@ type MoveTask struct {
 	State          MoveState
 	Failure        MoveFailure
 	StartedAt      int64 // Unix milliseconds
-	ToMove         int64 // ready messages at the start; the task takes no more than this
+	ToMove         int64 // number of messages that were ready when the task began; it moves no more than this
 	Moved          int64
 	Expired        int64 // expired messages that were dropped or dead-lettered instead of moved
 	SkipUnroutable bool  // see MoveOptions.SkipUnroutable

@@ -25,9 +25,9 @@ type pendingMessage struct {
 	hasID        bool // the message has a deduplication ID
 	copy         bool // created by a topic binding or a route
 	skip         skipReason
-	allOrNothing bool  // a full queue fails the publish instead of skipping this copy
+	allOrNothing bool  // if the queue is full, fail the whole publish instead of skipping this copy
 	op           int32 // index of this message's entry in the caller's results; negative if it has none
-	sourceOp     int32 // for a copy made by a route, the 1-based result index of the original message
+	sourceOp     int32 // for a copy made by a route, 1 + the op field of the original message
 	size         int64 // for a copy, the size checked against QueueConfig.MaxMessageBytes
 	seq          Seq
 	share        *sharedBody     // set if the body is large enough to share between copies
@@ -319,7 +319,9 @@ func (q *queue) checkCapacityLocked(n int, size int64) error {
 		return nil
 	}
 	if c.InOrder && q.wouldExceedLocked(int64(n)+c.MaxMessages/8, size+c.MaxBytes/8) {
-		q.startExpiryLocked() // nearly full: receives normally drop expired messages, but the client may be offline
+		// The queue is nearly full, so make room by removing expired messages. Receives normally do that, but this
+		// queue belongs to one session, whose client may be offline.
+		q.startExpiryLocked()
 	}
 	if q.wouldExceedLocked(int64(n), size) {
 		return ErrQueueFull

@@ -36,7 +36,7 @@ type queue struct {
 	timerAt int64 // when timer fires; 0 if it is not armed
 
 	redeliverBelow    Seq   // messages below this sequence number may have been delivered before a crash
-	headAt            int64 // earliest enqueue time among the lanes' first messages at the last sweep; 0 if unknown
+	headAt            int64 // enqueue time of the oldest message that the last sweep saw; 0 if unknown
 	trimming          bool  // a goroutine is removing expired or excess messages
 	expiryPausedUntil int64 // earliest time at which another expiry scan may start
 	expiryScanAt      int64 // when to scan for expired messages to dead-letter; 0 if not needed
@@ -109,7 +109,8 @@ func (q *queue) onDurable(n uint64, delta *queueDelta) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if delta.dropped && q.deleted && delta.qid == q.journal.qid {
-		q.engine.queues.remove(q) // this batch deleted the queue; a purge also sets dropped, but for an older QID
+		// This batch deleted the queue. Comparing the QIDs rules out an earlier purge, which also sets delta.dropped.
+		q.engine.queues.remove(q)
 	}
 	q.dedup.durable(n, delta.dedup)
 	if delta.qid != q.journal.qid || q.deleted {

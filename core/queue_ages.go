@@ -20,7 +20,7 @@ type ageTracker struct {
 	n       int64     // total number of messages in all spans
 	scanned bool      // the scan of storage has finished, and spans includes its result
 	scan    *ageScan  // scan in progress, or nil
-	from    Seq       // messages from this one on are counted on arrival, so the scan stops here; 0 if none
+	from    Seq       // first message that was counted on arrival; the scan stops before it; 0 if none
 
 	// received lists the messages that consumers received before the queue's delay was set. They do not count as
 	// delayed, even if their sequence numbers fall within a span.

@@ -236,7 +236,9 @@ func (c *Client) Configure(ctx context.Context, name string, edit func(*QueueCon
 	var info Queue
 	var done *commit
 	for asked := ""; ; {
-		ask := "" // new dead-letter queue, to be checked without the queue lock
+		// A new dead-letter queue must be checked without the queue lock. If the edit sets one, the callback below
+		// saves its name here. The loop then checks that queue and runs the edit again.
+		ask := ""
 		err := e.withQueue(name, func(q *queue) error {
 			cfg := q.rec.Config.clone()
 			err := edit(&cfg)

@@ -27,8 +27,11 @@ type Marks uint8
 
 // Delivery record policies. FIFO queues always use MarksSync.
 const (
-	MarksAsync Marks = 0 // receives do not wait; a first delivery is recorded after 100 ms if still unsettled
-	MarksSync  Marks = 1 // receives wait until the record is durable
+	// MarksAsync means that a receive does not wait for storage. The record of a message's first delivery is written
+	// after 100 ms, and only if the message is still unsettled.
+	MarksAsync Marks = 0
+	// MarksSync means that a receive waits until the delivery record is durable.
+	MarksSync Marks = 1
 )
 
 // DedupScope is the scope in which a deduplication ID is unique. The values are persisted.
@@ -60,7 +63,7 @@ type QueueConfig struct {
 	Delay             time.Duration     `json:"delay,omitzero"`     // 0 to MaxDelay
 	Retention         time.Duration     `json:"retention"`          // 0 means forever
 	ReceiveWait       time.Duration     `json:"receive_wait,omitzero"`
-	MaxMessageBytes   int64             `json:"max_message_bytes,omitzero"` // enforced by frontends and on copies; 0 means no limit
+	MaxMessageBytes   int64             `json:"max_message_bytes,omitzero"` // 0 means no limit; checked by frontends, topics and routes
 	MaxMessages       int64             `json:"max_messages,omitzero"`      // 0 means no limit
 	MaxBytes          int64             `json:"max_bytes,omitzero"`         // 0 means no limit
 	Overflow          Overflow          `json:"overflow,omitzero"`

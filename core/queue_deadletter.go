@@ -19,7 +19,7 @@ func (e *Engine) deadLetterQueue(q *queue) *queue {
 		return nil
 	}
 	if dlq.isDeleted() || dlq.memory != nil {
-		return nil // a deleted or memory queue would lose the dead letters
+		return nil // messages would be lost in a queue that is deleted or is not stored
 	}
 	return dlq
 }
@@ -95,7 +95,9 @@ func (e *Engine) writeDeadLetters(q, dlq *queue, seqs []Seq) (*commit, error) {
 		rec, err := q.readLocked(le)
 		if err != nil {
 			q.degradeLocked(err)
-			le.failures = 0 // otherwise the next receive would try to dead-letter it again
+			// The message is unreadable, so requeue it. Reset its failure count, or the next receive would try to
+			// dead-letter it again.
+			le.failures = 0
 			q.returnLeaseLocked(i)
 			continue
 		}
@@ -166,10 +168,10 @@ func (q *queue) deadLetterLocked(batch *commitBatch, le *lease, rec []byte, dlq 
 	dlq.putMovedLocked(batch, &s, message.CountedBytes(rec), 0)
 }
 
-// putMovedLocked enqueues a message that was moved from another queue. The counted argument is the message's size in
-// bytes.
+// putMovedLocked enqueues a message that was moved from another queue. The message adds the given number of bytes to
+// the queue's size.
 //
-// If q is a FIFO queue, it ignores the delay argument and uses the message ID as the deduplication ID.
+// If q is a FIFO queue, the delay is ignored and the message ID serves as the deduplication ID.
 func (q *queue) putMovedLocked(batch *commitBatch, s *Stored, counted int64, delay time.Duration) {
 	d := pendingMessage{id: s.ID, counted: counted, at: s.EnqueuedAt}
 	switch q.rec.Config.Kind {

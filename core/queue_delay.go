@@ -6,7 +6,7 @@ import "slices"
 // without moving to another lane. Only the earliest due time needs a timer.
 type delayedLane struct {
 	cursor position // every message before this position has a delivery record or is deleted
-	count  int64    // live messages that have never been received
+	count  int64    // number of stored messages that have never been received
 
 	win window // due messages, in order
 
@@ -14,7 +14,7 @@ type delayedLane struct {
 	seq    Seq
 	unread bool // storage may hold due messages that have not been loaded into the window
 
-	next    uint64       // earliest known future due time; 0 if none
+	next    uint64       // earliest known time at which another message becomes due; 0 if none
 	pending []pendingDue // publishes that are not durable yet
 
 	returned    minHeap[Seq]
@@ -22,7 +22,7 @@ type delayedLane struct {
 
 	paging        bool  // a page read is in progress
 	dueDuringRead bool  // a message became due during the read and may be missing from the page
-	deleted       []Seq // messages deleted during the read, which the page may still contain
+	deleted       []Seq // messages deleted during the read; the read may still return them
 }
 
 // maxDueTime is the largest due time that storage can encode.

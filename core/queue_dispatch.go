@@ -18,7 +18,7 @@ type dispatcher struct {
 	waiters    waitQueue
 	selectors  selectorSet
 	sticky     *stickyGroups // nil unless the queue has a sticky Consumer
-	skipPoison bool          // toggled so that a repeatedly redelivered message gets only every other turn
+	skipPoison bool          // makes a repeatedly redelivered message alternate with the other messages
 	emptied    int           // number of lanes that became empty while in a ring, since sweepRing last ran
 }
 
@@ -121,7 +121,7 @@ func (dp *dispatcher) adopt(r *Receipt, l *lane, rec []byte, st MessageState, re
 	return i
 }
 
-// take removes a candidate from the ready messages.
+// take removes c, the message chosen for delivery, from the ready messages.
 func (dp *dispatcher) take(c *candidate) {
 	dp.lanes.lastWasDelayed = c.l == nil
 	if c.cl != nil && !dp.lanes.fifo() {
@@ -193,8 +193,9 @@ func (dp *dispatcher) reschedule(l *lane) {
 	dp.dropIfEmpty(l)
 }
 
-// dropIfEmpty frees a group or priority lane that has no messages and is not in use. It need not check the l.recent
-// cache, which holds no records once the lane is empty.
+// dropIfEmpty frees the lane of a message group or priority if the lane has no messages and is not in use.
+//
+// Of the lane's two caches, it checks only l.win. The other, l.recent, holds no messages once the lane is empty.
 func (dp *dispatcher) dropIfEmpty(l *lane) {
 	if (l.inRing && (len(dp.selectors.cursors) > 0 || dp.sticky != nil) || l.inStickyRing) && l.count == 0 {
 		dp.sweepRing()

@@ -254,7 +254,9 @@ func (q *queue) expireLaneLocked(l *lane, now int64, picks *[]pick) (int64, erro
 			return 0, nil
 		case needPage:
 			if len(*picks) > 0 {
-				return 0, nil // a read would release the queue lock, so first write the messages taken so far
+				// Reading storage would release the queue lock. Stop here, so that the caller first deals with the
+				// expired messages found so far.
+				return 0, nil
 			}
 			if err := q.pager.fetch(l); err != nil {
 				return 0, err
@@ -333,7 +335,8 @@ func (q *queue) dropExpired(seqs []Seq) {
 	}
 }
 
-// dropLeased deletes newly leased messages, or reserves them for dead-lettering if setAside is true.
+// dropLeased deletes messages that a receive has just leased. If setAside is true, it only hides them from consumers,
+// and the caller must move them to the dead-letter queue.
 func (q *queue) dropLeased(seqs []Seq, setAside bool) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()

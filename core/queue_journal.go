@@ -18,15 +18,17 @@ type journal struct {
 	ages     *ageTracker
 	bodies   *bodyStore
 
-	qid       QID              // key space that currently stores the queue's messages
-	state     QueueState       // counters, including uncommitted operations; journal.snapshot updates the cursors
-	deferred  []deferredRecord // oldest first
+	qid QID // key space that currently stores the queue's messages
+	// state holds the queue's counters, which include operations that are not committed yet. The cursors in it are
+	// brought up to date only by journal.snapshot.
+	state     QueueState
+	deferred  []deferredRecord // delivery records whose write was postponed, oldest first
 	deletions int              // deletions since state.OldState was last recomputed
 
 	lastBatch      uint64 // newest batch that touched the queue
 	configBatch    uint64 // newest batch that created, configured, purged or deleted the queue
 	watermarkBatch uint64 // newest batch that raised state.Watermark
-	deltaBatch     uint64 // batch that deltaIndex refers to
+	deltaBatch     uint64 // newest batch with a queueDelta for this queue, at batch.queues[deltaIndex]
 	deltaIndex     int
 }
 
@@ -37,8 +39,8 @@ func (j *journal) stored() bool { return j.lanes.cfg.Kind != KindMemory }
 // their record is never written.
 const recordDeferMS = 100
 
-// watermarkStep is the margin added whenever a delivery raises QueueState.Watermark. The new watermark is this many
-// sequence numbers above the delivered message, so the next deliveries do not have to write it again.
+// watermarkStep keeps most deliveries from having to store a new QueueState.Watermark. When a delivery does raise the
+// watermark, it sets it this many sequence numbers above the delivered message.
 const watermarkStep = 4096
 
 // deferredRecord identifies a lease whose delivery record has not been written yet.
@@ -203,7 +205,7 @@ func (j *journal) deferRecord(le *lease, now int64) {
 	}
 }
 
-// flushDeferred writes the delivery records of leases older than recordDeferMS.
+// flushDeferred writes the delivery records that have been postponed for recordDeferMS or longer.
 func (j *journal) flushDeferred(seq *sequencer, now int64) {
 	n := 0
 	var late []*lease

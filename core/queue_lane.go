@@ -14,7 +14,7 @@ const (
 	maxRecentBytes   = 256 << 10
 	pageEntries      = 512
 	pageBytes        = 1 << 20
-	readAheadLanes   = 10  // lanes that one receive may read ahead
+	readAheadLanes   = 10  // most lanes that one receive loads from storage in advance; see pager.readAhead
 	prefetchBelow    = 256 // the next page is prefetched when fewer messages than this are cached
 	maxReturned      = 64 << 10
 )
@@ -41,8 +41,10 @@ type lane struct {
 	gapEnd    Seq // newest message that is in neither win nor recent; unused if atTail is set
 	newest    Seq // newest published message, if known
 
-	pos        Seq   // read cursor; all earlier messages have been taken
-	unrecorded []Seq // leased messages with no delivery record yet, sorted; the stored cursor cannot pass them
+	pos Seq // read cursor; all earlier messages have been taken
+	// unrecorded is a sorted list of the leased messages that have no delivery record yet. The cursor that is written
+	// to storage must not move past them; see storedCursor.
+	unrecorded []Seq
 
 	returned    minHeap[Seq] // messages ready for redelivery; may contain stale entries
 	numReturned int          // number of entries in the heap above that are not stale
@@ -51,9 +53,9 @@ type lane struct {
 	inFlight []Seq // in-flight messages that block the rest of a FIFO group, sorted
 
 	paging       bool  // a page read is in progress
-	deleted      []Seq // messages deleted during the read, which the page may still contain
+	deleted      []Seq // messages deleted during that read; the read may still return them
 	inRing       bool
-	inStickyRing bool      // listed in stickyGroups.free or among the ready lanes of the assigned consumer
+	inStickyRing bool      // the lane is listed in stickyGroups.free or in Consumer.ring
 	holder       *Consumer // sticky consumer assigned to this group
 	asleep       bool      // waiting in laneSet.sleeping for the FIFO queue's delay to end
 
@@ -159,10 +161,10 @@ func (w *window) remove(p position) {
 // startsWithHole reports whether the message of the first entry was already taken out of order.
 func (w *window) startsWithHole() bool { return w.len() > 0 && w.front().rec == nil }
 
-// trim removes the empty entries that taken messages have left at the front of the cache. It advances the read
-// position, l.pos, past them.
+// trim removes empty entries from the front of the cache and advances the read position, l.pos, past them. An entry is
+// empty if its message was taken out of order.
 //
-// This does not lose those messages in a restart. A message with a delivery record is found through that record. A
+// Those messages can still be found after a restart. A message with a delivery record is found through that record. A
 // message without one is listed in l.unrecorded, and the cursor in storage never moves past such a message.
 func (l *lane) trim() {
 	for l.win.startsWithHole() {

@@ -36,9 +36,9 @@ type queueTimer interface {
 // memoryBudget accounts for the messages that all queues of a node keep in memory.
 type memoryBudget struct {
 	windowMax   int64
-	windowBytes atomic.Int64 // cached by stored queues
-	memoryBytes atomic.Int64 // held by memory queues
-	returnedMax atomic.Int64 // limit on the leases of requeued messages that one lane keeps in memory
+	windowBytes atomic.Int64 // total size of the messages that durable queues have cached
+	memoryBytes atomic.Int64 // total size of the messages in memory queues
+	returnedMax atomic.Int64 // most requeued messages per lane whose leases stay in memory
 }
 
 // hasCapacity reports whether more messages may be cached.
@@ -77,7 +77,7 @@ const (
 	noCredit
 )
 
-// candidate is a deliverable message that has not been taken yet.
+// candidate is the message chosen for the next delivery. It stays in its lane until dispatcher.take removes it.
 type candidate struct {
 	l     *lane       // nil for the delayed lane
 	index int32       // lease index, or -1 if the message has no lease
@@ -97,7 +97,8 @@ func (ls *laneSet) multiLane() bool { return len(ls.byPlace) > 0 }
 
 func (ls *laneSet) fifo() bool { return ls.cfg.Kind == KindFIFO }
 
-// get returns the lane at p, or nil if there is none or p is in the delayed lane.
+// get returns the lane at p, or nil if there is none. It also returns nil for the delayed lane, which is kept in
+// ls.due.
 func (ls *laneSet) get(p Place) *lane {
 	switch p.Kind {
 	case PlaceTail:
@@ -112,7 +113,7 @@ func (ls *laneSet) get(p Place) *lane {
 // queue lock, because the queue may have been purged, deleted or evicted in the meantime.
 func (ls *laneSet) contains(l *lane) bool { return !ls.closed && ls.get(l.place) == l }
 
-// newLane returns a lane with empty windows, positioned at the stored cursor.
+// newLane returns a lane that has no cached messages and starts reading at st.Cursor.
 func (ls *laneSet) newLane(p Place, st laneState) *lane {
 	w := window{budget: &ls.budget.windowBytes}
 	if ls.cfg.Kind == KindMemory {
@@ -171,7 +172,7 @@ func (ls *laneSet) hasUngrouped() bool {
 
 // estimateReady estimates the number of ready messages, or of ready groups on a FIFO queue.
 func (ls *laneSet) estimateReady() int {
-	const maxLanes = 16 // lanes beyond this number are estimated at one message each
+	const maxLanes = 16 // examine only this many lanes, and assume one message in each of the rest
 	if ls.fifo() {
 		return len(ls.ring)
 	}
@@ -302,7 +303,7 @@ func (ls *laneSet) sleep(l *lane, head Seq, at int64) {
 	}
 }
 
-// takeHead removes a candidate from the head of its lane.
+// takeHead removes c, the message chosen for delivery, from the front of its lane.
 func (ls *laneSet) takeHead(c *candidate) {
 	switch {
 	case c.index >= 0 && c.l != nil:
@@ -321,7 +322,7 @@ func (ls *laneSet) takeHead(c *candidate) {
 	}
 }
 
-// takeAt removes the candidate at p, which need not be the head of its lane.
+// takeAt removes c, the message chosen for delivery, from position p. The position may be anywhere in the lane.
 func (ls *laneSet) takeAt(c *candidate, p position) {
 	switch {
 	case c.index >= 0:

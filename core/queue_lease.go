@@ -24,7 +24,7 @@ const (
 type lease struct {
 	seq      Seq
 	place    Place
-	lane     *lane  // nil for a delayed message
+	lane     *lane  // nil if the message is in the delayed lane
 	owner    *Owner // session that holds the lease; nil if the lease has a visibility timeout
 	deadline int64  // Unix milliseconds; 0 if none
 	batch    uint64 // batch that last changed the delivery record
@@ -43,7 +43,7 @@ type lease struct {
 	// decided is set while a settlement of this lease has been validated but not yet added to the batch.
 	decided bool
 
-	prev, next int32 // links in the deadline bucket or the free list
+	prev, next int32 // neighbors in a linked list: either the leases with similar deadlines, or the unused slots
 	bucket     *bucket
 }
 
@@ -87,7 +87,7 @@ type leaseTable struct {
 	free    int32 // head of the free list; -1 if empty
 	bySeq   leaseIndex
 	buckets map[int64]*bucket
-	ticks   minHeap[int64] // bucket keys, possibly including empty buckets
+	ticks   minHeap[int64] // keys of the buckets map, earliest deadline first; some of those buckets may be empty
 	last    *bucket        // caches the most recently used deadline bucket
 
 	inFlight, hidden int // number of leases with each status
@@ -319,7 +319,7 @@ func (t *leaseTable) seqOf(c *candidate) Seq {
 	return c.e.seq
 }
 
-// candidateBytes returns the size of c, or 0 if it has not been read from storage yet.
+// candidateBytes returns the size of message c, or 0 if the message has not been read from storage yet.
 func (t *leaseTable) candidateBytes(c *candidate) int64 {
 	if c.index >= 0 {
 		return int64(max(t.slab[c.index].size, 0))

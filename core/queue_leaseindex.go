@@ -12,7 +12,7 @@ const leaseRun = 8
 // per message.
 type leaseIndex struct {
 	runs map[Seq]int32     // maps seq/leaseRun to the index of a block in the slice below
-	all  [][leaseRun]int32 // blocks; each entry is a slab index plus 1, or 0 if there is no lease
+	all  [][leaseRun]int32 // the blocks; an entry is 1 + the lease's index in leaseTable.slab, or 0 for no lease
 	free []int32           // indexes of unused blocks
 	n    int
 
@@ -35,7 +35,7 @@ func (x *leaseIndex) run(s Seq) *[leaseRun]int32 {
 	return &x.all[x.lastI]
 }
 
-// get returns the slab index of s, or -1.
+// get returns the index in leaseTable.slab of the lease of message s, or -1 if it has no lease.
 func (x *leaseIndex) get(s Seq) int32 {
 	if r := x.run(s); r != nil {
 		return r[s%leaseRun] - 1
@@ -43,7 +43,7 @@ func (x *leaseIndex) get(s Seq) int32 {
 	return -1
 }
 
-// put adds s, which must be absent.
+// put records that the lease of message s is in slot i. The message must not be in the index yet.
 func (x *leaseIndex) put(s Seq, i int32) {
 	r := x.run(s)
 	if r == nil {
@@ -76,7 +76,7 @@ func (x *leaseIndex) remove(s Seq) {
 	}
 }
 
-// each yields every sequence number and its slab index, in no particular order.
+// each yields the sequence number of every leased message and its index in leaseTable.slab, in no particular order.
 func (x *leaseIndex) each() iter.Seq2[Seq, int32] {
 	return func(yield func(Seq, int32) bool) {
 		for run, at := range x.runs {

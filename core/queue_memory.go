@@ -15,7 +15,7 @@ const (
 	DefaultMemoryMessages = 10_000    // default QueueConfig.MaxMessages
 	DefaultMemoryBytes    = 16 << 20  // default QueueConfig.MaxBytes
 	maxMemoryBytes        = 256 << 20 // total for all memory queues of a node
-	guaranteedMemoryBytes = 64 << 10  // each queue may use this much even beyond maxMemoryBytes, so that none is starved
+	guaranteedMemoryBytes = 64 << 10  // a queue may use this much even above maxMemoryBytes, so others cannot starve it
 )
 
 // memoryBuffer enforces the limits of a memory queue. It also holds the queue's leased messages, because there is no

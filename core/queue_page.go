@@ -66,8 +66,8 @@ func (pg *pager) readPage(qid QID, place Place, from, end Seq) ([]entry, error) 
 	return page, cmp.Or(err, bad)
 }
 
-// readMore is called when the next message to deliver is not in memory (see needPage). It reads from storage for the
-// lane that c refers to.
+// readMore is called when the search for the next message to deliver ended with needPage, because that message is not
+// in memory. The search result c says which lane to read from storage.
 func (pg *pager) readMore(c *candidate) error {
 	switch {
 	case c.cl != nil:
@@ -240,7 +240,9 @@ func (pg *pager) fetchDue() error {
 	if len(page) < pageEntries {
 		d.unread = d.dueDuringRead
 		if d.next != 0 && d.next < end {
-			d.next, d.unread = 0, true // read again: a due message may have become durable after this read
+			// A message is known to be due within the range that was just read. It may have become durable too late for
+			// this read to see it, so read again.
+			d.next, d.unread = 0, true
 			pg.dispatch.selectors.onDue()
 		}
 		d.next = earliest(d.next, ahead)
@@ -302,7 +304,9 @@ func (pg *pager) leaseOf(r *Receipt, action SettleAction) (int32, error) {
 	case recorded:
 	case pg.lanes.fifo():
 		return -1, ErrReceiptExpired
-	case action > SettleExtend, action == SettleExtend && r.Receives == 0: // receipts from Peek have a receive count of 0
+	// The message has no delivery record, so it can only be deleted or have its visibility extended. Extending also
+	// requires that it was received. A receipt with a receive count of 0 comes from Peek.
+	case action > SettleExtend, action == SettleExtend && r.Receives == 0:
 		return -1, ErrNotInFlight
 	}
 	return pg.dispatch.adopt(r, l, rec, st, recorded), nil

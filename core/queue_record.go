@@ -55,9 +55,9 @@ type QueueState struct {
 	Cursor    Seq    // all earlier messages in the tail lane have a delivery record or are deleted
 	DueCursor uint64 // DueCursor and DueSeq together form the cursor of the delayed lane
 	DueSeq    Seq
-	OldState  Seq    // lower bound on the sequence numbers of the tail lane's delivery records
+	OldState  Seq    // no message in the tail lane below this sequence number has a delivery record
 	Ordinal   uint64 // total number of messages ever enqueued
-	Watermark Seq    // every message delivered without a delivery record has a lower sequence number
+	Watermark Seq    // if a delivery is not recorded yet, its message has a sequence number below this
 	OldestAt  int64  // no message was enqueued before this time (Unix milliseconds); 0 if the queue is empty
 	Shared    int64  // messages whose body is stored once for several queues
 }

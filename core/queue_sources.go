@@ -85,7 +85,7 @@ func (c *Client) DeadLetterQueues(ctx context.Context, after string, max int) ([
 		if c.authorize(0, name) == nil {
 			names = append(names, name)
 		}
-		from = afterSources(name) // skip this queue's remaining sources
+		from = afterSources(name) // continue with the next dead-letter queue
 	}
 	return names, nil
 }
@@ -94,7 +94,8 @@ func (c *Client) DeadLetterQueues(ctx context.Context, after string, max int) ([
 // greater than any byte of a UTF-8 queue name.
 func afterSources(deadLetter string) string { return sourcePrefix(deadLetter) + "\xff" }
 
-// deadLetterOf returns the dead-letter queue's name from the key of a source record, or "" if the key is malformed.
+// deadLetterOf extracts the dead-letter queue's name from a key that starts with sourcePrefix. It returns "" if the key
+// is malformed.
 func deadLetterOf(record string) string {
 	const digits = 3
 	rest := record[len(sourceRecords):]

@@ -18,15 +18,17 @@ const maxIdleGroups = 4096
 //
 // A Consumer serves one queue and one receive at a time. Close and Stick may be called concurrently.
 type Consumer struct {
-	mu       sync.Mutex // last in the lock order
+	mu       sync.Mutex // must be taken after all other engine locks
 	q        *queue     // queue that the consumer last joined
 	closed   bool
 	disabled bool // set by Stick(false)
 
 	// Guarded by q.mu.
-	held   map[*lane]struct{}
-	ring   []*lane // this consumer's message groups that may have a ready message, in round-robin order
-	turn   int     // rotates what to try first: this consumer's groups, unassigned groups or ungrouped messages
+	held map[*lane]struct{}
+	ring []*lane // this consumer's message groups that may have a ready message, in round-robin order
+	// turn decides where the next receive looks first. It cycles through this consumer's groups, the unassigned groups
+	// and the messages without a group.
+	turn   int
 	waiter *waiter // the consumer's waiting receive, or nil
 }
 
@@ -97,7 +99,7 @@ func (c *Consumer) CloseGroup(r Receipt) {
 type stickyGroups struct {
 	lanes   *laneSet
 	waiters *waitQueue
-	onIdle  func(*lane) // called with a lane that has left its ring and may be empty
+	onIdle  func(*lane) // called when a lane leaves a sticky ring, to free the lane if it is empty
 
 	consumers map[*Consumer]struct{}
 	free      []*lane
@@ -373,7 +375,8 @@ func (g *stickyGroups) sweepRing(ring []*lane) (kept []*lane) {
 		l.inStickyRing = false
 		g.scheduled--
 		if !l.inRing {
-			g.onIdle(l) // a lane that is still in laneSet.ring is freed by dispatcher.sweepRing instead
+			// Free the lane if it is empty. Lanes that are still in laneSet.ring are left to dispatcher.sweepRing.
+			g.onIdle(l)
 		}
 	}
 	return kept

@@ -109,7 +109,7 @@ func (q *queue) takeLocked(c *candidate) int32 {
 	return i
 }
 
-// leaseLocked leases a candidate message, or marks it for deletion if it has expired.
+// leaseLocked leases c, the message chosen for delivery. If the message has expired, it is marked for deletion instead.
 func (q *queue) leaseLocked(c *candidate, o *ReceiveOptions, now int64) pick {
 	i := q.takeLocked(c)
 	le := &q.leases.slab[i]
@@ -143,7 +143,9 @@ func (q *queue) leaseLocked(c *candidate, o *ReceiveOptions, now int64) pick {
 	until := now + visibility.Milliseconds()
 	p.state, p.setState = le.stateAt(until), true
 	if visibility == 0 {
-		p.zeroVisibility = true // writePicksLocked requeues it; doing so now would let this receive take it twice
+		// With a visibility timeout of 0, the message is ready again at once. If it were requeued here, this same
+		// receive could take it twice. So writePicksLocked requeues it later.
+		p.zeroVisibility = true
 		return p
 	}
 	q.leases.schedule(i, until)

@@ -1,6 +1,6 @@
 package core
 
-// maxExpected is the upper limit of wakeups.expected.
+// maxExpected caps the number of future receivers for which a receive leaves messages (see wakeups.expected).
 const maxExpected = 16
 
 // waitQueue holds the receives that are waiting for messages from one queue, and divides ready messages fairly among
@@ -22,13 +22,13 @@ type wakeups struct {
 	// skipped is set if a waiter could have taken a message but was not woken, because the message was meant for
 	// another waiter. The skipped waiter is woken if messages remain after all woken waiters have run.
 	skipped     bool
-	virtualTime uint64 // fair queuing clock; see waitQueue.assign
+	virtualTime uint64 // counter used to share messages fairly among waiter lists; see waitQueue.assign
 
 	// A waiter with a selector may match only a few messages, and a waiter without one could take those first. To
 	// prevent that, waiters without a selector are woken only after every woken waiter with a selector has run.
 	withSelector   int // number of woken waiters with a selector that have not run yet
-	deferred       int // ready messages for which waiters without a selector must still be woken
-	deferredGroups int // the same, for unassigned sticky groups
+	deferred       int // number of ready messages whose wakeups are postponed for that reason
+	deferredGroups int // number of unassigned sticky groups whose wakeups are postponed for that reason
 }
 
 // waiter is a receive that is waiting for messages. All fields except ch are guarded by the queue lock.
@@ -49,7 +49,7 @@ type waiter struct {
 type waiterList struct {
 	first, last *waiter
 	n           int
-	virtualTime uint64 // this list's fair queuing clock; see waitQueue.assign
+	virtualTime uint64 // grows with each message assigned to this list; see waitQueue.assign
 	skipped     bool   // a message matching this list's selector was assigned to another list
 }
 
@@ -249,13 +249,15 @@ func (dp *dispatcher) parked() int {
 // a message matches.
 func (dp *dispatcher) wake(n int) {
 	if dp.lanes.fifo() {
-		n = min(n, len(dp.lanes.ring)) // one receiver per FIFO group
+		n = min(n, len(dp.lanes.ring)) // each ready FIFO group can be delivered to only one receiver at a time
 	}
 	if dp.waiters.wakeups.withSelector > 0 {
 		dp.waiters.wakeups.deferred += n
 		return
 	}
-	var consumers *waiterList // sticky consumers, woken here only for ungrouped messages (see stickyGroups.schedule)
+	// Sticky consumers are woken here only if there are messages without a group. For messages in a group,
+	// stickyGroups.schedule wakes them.
+	var consumers *waiterList
 	if dp.waiters.sticky.n > 0 && dp.lanes.hasUngrouped() {
 		consumers = &dp.waiters.sticky
 	}
@@ -293,7 +295,8 @@ func (dp *dispatcher) wakeSkipped() {
 		}
 	}
 	if dp.waiters.wakeups.waiters > 0 {
-		dp.waiters.wakeups.skipped = true // wake the remaining lists after these waiters have run
+		// Waiters with a selector were just woken, and they go first. Try the other waiters after those have run.
+		dp.waiters.wakeups.skipped = true
 		return
 	}
 	if dp.lanes.available() {
@@ -346,7 +349,9 @@ func (dp *dispatcher) forward(w *waiter) {
 	n := max(1, dp.consumeWakeup(w))
 	list := w.list
 	if w.options.Selector != nil {
-		list, _ = dp.waitersOf(w.options, nil) // the selector's cursor, which owns the list, may have been re-created
+		// The waiter list belongs to the selector's cursor. That cursor may have been replaced since w began waiting,
+		// so look the list up again.
+		list, _ = dp.waitersOf(w.options, nil)
 	}
 	dp.waiters.wakeups.skipped = true // waiters in other lists may take the messages too
 	if list != nil {

@@ -28,8 +28,8 @@ const reapShared = 512
 type reapTask struct {
 	qid    QID
 	small  bool
-	shared bool    // some of its messages may have shared bodies
-	after  *commit // deletion or purge that must be durable first; may be nil
+	shared bool    // some of the queue's messages may have shared bodies
+	after  *commit // the task waits for this commit, which deletes or purges the queue; may be nil
 }
 
 // reaper frees storage in the background. It removes the data of deleted or purged queues, and the body segments that

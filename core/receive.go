@@ -47,7 +47,9 @@ func (c *Client) Receive(ctx context.Context, name string, o ReceiveOptions, out
 			continue
 		}
 		if err == nil && len(out) > n {
-			err = c.engine.life.checkServing() // a former primary must not deliver; its successor has the same messages
+			// If this node is no longer the primary, it must not deliver. The new primary may deliver the same
+			// messages.
+			err = c.engine.life.checkServing()
 		}
 		if err == nil {
 			c.emitDelivered(name, out[n:])

@@ -51,7 +51,8 @@ type queueRepair struct {
 	removed bool         // this QID belongs to a deleted queue or was replaced by a purge
 	state   QueueState
 	lanes   map[Place]laneState
-	// stopped holds the lanes whose cursor has reached a message that was never received.
+	// stopped holds the lanes in which the repair has found a message that was never received. The rebuilt cursor of
+	// such a lane must not advance any further.
 	stopped map[Place]bool
 }
 
@@ -66,7 +67,9 @@ func Repair(store SalvagedStore) ([]RepairedQueue, error) {
 	err := errors.Join(
 		rp.loadQueues(),
 		store.Scan(change.EditPutBody, func(r Ref, _ []byte) error {
-			rp.segments[r.QID] = 0 // the reaper removes segments that stay unreferenced
+			// Start each segment with no references. If no message turns out to refer to it, the reaper removes it
+			// later.
+			rp.segments[r.QID] = 0
 			return nil
 		}),
 		store.Scan(change.EditPutMessage, rp.countMessage),

@@ -101,7 +101,8 @@ func attributeValues(name string) string {
 	return "true, false, 1 or 0"
 }
 
-// expand replaces each {name} of a pattern.
+// expand replaces each placeholder in a topic template, such as {region} in "orders/{region}". The callback returns the
+// text for a placeholder's name.
 func expand(pattern string, value func(name string) (string, error)) (string, error) {
 	var out strings.Builder
 	for {

@@ -86,7 +86,9 @@ func (ss *selectorSet) nextInRing(v *selectorCursor, fresh bool) (candidate, fin
 		case f != foundNone:
 			return c, f
 		case fresh && len(cl.poison) > 0:
-			i++ // keep the lane in the ring for the repeatedly redelivered messages that this search skipped
+			// This search skipped the lane's repeatedly redelivered messages. Keep the lane in the ring, so that a
+			// later search finds them.
+			i++
 		default:
 			v.leaveRing(i)
 		}
@@ -94,8 +96,8 @@ func (ss *selectorSet) nextInRing(v *selectorCursor, fresh bool) (candidate, fin
 	return candidate{}, foundNone
 }
 
-// nextInLane returns the lane's next message that matches the selector. If storage must be read first, it returns
-// needPage and a candidate that holds the position to read from.
+// nextInLane returns the lane's next message that matches the selector. If storage must be read first, the second
+// result is needPage, and the first holds the position to read from.
 func (ss *selectorSet) nextInLane(cl *cursorLane, fresh bool) (candidate, findResult) {
 	for {
 		h := &cl.ready
@@ -203,7 +205,9 @@ func (ss *selectorSet) rotate(cl *cursorLane) {
 func (ss *selectorSet) nextHead(v *selectorCursor, now int64) (candidate, findResult) {
 	for n := 0; len(v.ring)+len(v.heads) > 0; n++ {
 		if n == maxHeads {
-			return candidate{cl: v.due}, needPage // makes readSelected release the queue lock briefly
+			// This search has held the queue lock for long enough. Request a read that names no lane, which makes
+			// readSelected release the lock briefly.
+			return candidate{cl: v.due}, needPage
 		}
 		if len(v.ring) == 0 {
 			if l := v.heads[0]; ss.lanes.contains(l) {
@@ -238,18 +242,21 @@ func (ss *selectorSet) nextHead(v *selectorCursor, now int64) (candidate, findRe
 			return c, foundOne
 		}
 		if c.index < 0 {
-			cl.headSeq = 0 // forget the result so that cl can be freed; a cached message is cheap to retest
+			// The message does not match. Remembering that would keep cl from being freed, so forget it. The message is
+			// in memory, so testing it again is cheap.
+			cl.headSeq = 0
 		}
 		v.leaveRing(0)
 	}
 	return candidate{}, foundNone
 }
 
-// readSelected performs the read requested by selectorSet.next.
+// readSelected is called when selectorSet.next returns needPage. It reads from storage the messages that the search
+// needs in order to continue.
 func (pg *pager) readSelected(c *candidate) error {
 	cl := c.cl
 	switch {
-	case pg.lanes.fifo() && c.l == nil: // nothing to read; nextHead only wants to let others take the lock
+	case pg.lanes.fifo() && c.l == nil: // nothing to read; release the queue lock briefly for other goroutines
 		pg.paged.L.Unlock()
 		pg.paged.L.Lock()
 		return nil
@@ -391,10 +398,10 @@ type selectorPage struct {
 	env    *message.SelectorEnv
 	place  Place
 	from   position
-	end    Seq    // sequence number before which the read stops, in an ordinary lane
-	dueEnd uint64 // due time before which the read stops, in the delayed lane
+	end    Seq    // a read of an ordinary lane stops before this sequence number
+	dueEnd uint64 // a read of the delayed lane stops before this due time
 	found  []entry
-	keep   int // remaining byte budget for caching matching records
+	keep   int // how many more bytes of matching messages may be cached
 	mem    arena
 	next   position // start of the next page
 	more   bool     // the page filled up, so more messages may follow

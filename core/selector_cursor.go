@@ -11,11 +11,11 @@ import (
 
 // Selector limits.
 const (
-	cursorPageEntries = 256 // matching records cached per page
+	cursorPageEntries = 256 // most matching messages that a cursor caches from one storage read
 	cursorPageBytes   = 64 << 10
 
 	maxSelectors     = 1024            // selectors in use per queue
-	maxCursorMatches = 4096            // undelivered matches per lane above which a cursor stops testing new messages
+	maxCursorMatches = 4096            // a cursor stops testing a lane's new messages above this many undelivered matches
 	cursorActiveMS   = 10 * 1000       // an unused cursor stops evaluating new messages after this time
 	maxLeases        = 2 * MaxInFlight // receives with a selector pause while the queue has this many leases
 	cursorIdleMS     = minuteMS        // an unused cursor is dropped after this time
@@ -28,10 +28,10 @@ type selectorSet struct {
 	clock   *clock.Clock
 
 	cursors map[string]*selectorCursor // by selector text
-	matches map[Seq][]*selectorCursor  // cursors known to match each live message
+	matches map[Seq][]*selectorCursor  // for each message, the cursors whose selectors are known to match it
 	index   *selectorIndex             // built on demand
-	scans   int                        // page scans in progress
-	deleted map[Seq]struct{}           // messages deleted during those scans, which may still return them
+	scans   int                        // number of storage scans in progress
+	deleted map[Seq]struct{}           // messages deleted during those scans; a scan may still find them in storage
 	limited bool                       // a receive with a selector hit the MaxInFlight or maxLeases limit
 }
 
@@ -70,8 +70,8 @@ type cursorLane struct {
 	paging        bool // a page read is in progress
 	pos           position
 
-	ready  minHeap[position] // matches that may be ready
-	poison minHeap[position] // matches received more than poisonThreshold times
+	ready  minHeap[position] // matching messages that may be ready for delivery
+	poison minHeap[position] // matching messages that were received more than poisonThreshold times
 	win    window            // matching records from the last page
 
 	// These fields cache the lane's next message, whose sequence number is headSeq.
@@ -149,8 +149,9 @@ type selectorIndex struct {
 	others []*selectorCursor // cursors without an equality condition
 }
 
-// cursorsByValue indexes the cursors whose selectors require an exact value for one attribute. For the selector color =
-// 'red', the name is "color" and the map key is "red".
+// cursorsByValue indexes the cursors whose selectors require an exact value for one attribute.
+//
+// For example, the selector color = 'red' is indexed under the name "color" and the map key "red".
 type cursorsByValue struct {
 	name    string
 	cursors map[string][]*selectorCursor
@@ -242,8 +243,8 @@ func (ss *selectorSet) start(v *selectorCursor) {
 	}
 }
 
-// addMatch records that the message at p matches the cursor's selector. If the message is ready, it also becomes a
-// candidate for the next receive with that selector. The le argument is the message's lease, or nil if it has none.
+// addMatch records that the message at p matches the cursor's selector. If the message is ready, the next receive with
+// that selector may take it. The le argument is the message's lease, or nil if it has none.
 func (ss *selectorSet) addMatch(cl *cursorLane, p position, le *lease) {
 	if le != nil && le.status == leaseDeleting {
 		return
@@ -298,8 +299,8 @@ func (ss *selectorSet) onSpilled(le *lease) {
 	delete(ss.matches, le.seq)
 }
 
-// onDurable tests the selectors on the messages that have just become durable. The old argument is the newest sequence
-// number that was durable before. onDurable returns how many of the messages it assigned to waiters.
+// onDurable tests the selectors on the messages that have just become durable. Those are the messages whose sequence
+// numbers are above the last argument. It returns how many of them it assigned to waiters.
 func (ss *selectorSet) onDurable(lanes []*lane, old Seq) (reserved int) {
 	reserved = ss.onLaneDurable(ss.lanes.tail, old)
 	for _, l := range lanes {
@@ -425,7 +426,7 @@ func (ss *selectorSet) onNewHead(l *lane) {
 	}
 }
 
-// forget drops a durably deleted message.
+// forget is called once the deletion of message s is durable. It discards the list of selectors that matched s.
 func (ss *selectorSet) forget(s Seq) {
 	delete(ss.matches, s)
 	ss.liftLimit()

@@ -19,7 +19,7 @@ var errDecided = errors.New("message already settled in this call")
 type decision struct {
 	index  int32 // lease index; -1 if there is nothing to write
 	action SettleAction
-	until  int64  // when an extended, released or rejected message becomes ready
+	until  int64  // when the message becomes ready again after SettleExtend, SettleRelease or SettleReject
 	batch  uint64 // earlier batch that the response must wait for
 	dead   DeadLetterReason
 	rec    []byte // message record, if it had to be read
@@ -268,7 +268,7 @@ func (q *queue) decideLeaseLocked(s *Settlement, i int32, dlq *queue) (decision,
 	return d, nil
 }
 
-// readLocked returns the record of a leased message.
+// readLocked returns the encoded message that lease le refers to.
 func (q *queue) readLocked(le *lease) ([]byte, error) {
 	if q.memory != nil {
 		return q.memory.leased[le.seq], nil
@@ -276,7 +276,7 @@ func (q *queue) readLocked(le *lease) ([]byte, error) {
 	return q.pager.read(le)
 }
 
-// recordOfLocked returns the record of a candidate.
+// recordOfLocked returns message c in encoded form, reading it from storage if necessary.
 func (q *queue) recordOfLocked(c *candidate) ([]byte, error) {
 	if c.index < 0 {
 		return c.e.rec, nil
@@ -284,7 +284,7 @@ func (q *queue) recordOfLocked(c *candidate) ([]byte, error) {
 	return q.readLocked(&q.leases.slab[c.index])
 }
 
-// markDeletingLocked moves lease i to leaseDeleting.
+// markDeletingLocked marks the message of lease i as deleted. The lease stays in memory until the deletion is durable.
 func (q *queue) markDeletingLocked(i int32) {
 	q.detachLocked(i)
 	q.leases.slab[i].status = leaseDeleting

@@ -34,7 +34,7 @@ type TopicPublish struct {
 // TopicResult is the result of publishing one message to a topic.
 type TopicResult struct {
 	Matched  int // queues that got a copy
-	Full     int // queues skipped because they are full, except those with OverflowClose
+	Full     int // queues skipped because they are full; queues with OverflowClose are not counted
 	TooLarge int // queues skipped because of their MaxMessageBytes
 }
 
@@ -162,13 +162,15 @@ func (e *Engine) targets(p *TopicPublish) ([]target, error) {
 // to add a group or deduplication ID.
 type fanout struct {
 	engine  *Engine
-	publish *TopicPublish // nil for route copies
-	group   string        // default message group for FIFO queues
+	publish *TopicPublish // nil if the copies are made by a queue's route, not by a topic
+	group   string        // message group to use in a FIFO queue if the message has none
 	msgs    []Message
 	base    []pendingMessage
-	shares  []sharedBody           // one entry per message, set if its body is large enough to share
-	bytes   int                    // stored size of the copies; an overestimate for small publishes
-	envs    []*message.SelectorEnv // selector inputs, one per message; created on demand
+	shares  []sharedBody // one entry per message, set if its body is large enough to share
+	// bytes is the space that the copies take in storage. For a small publish it may be too high, because every copy is
+	// counted in full, even if it shares its body or goes to a memory queue.
+	bytes int
+	envs  []*message.SelectorEnv // selector inputs, one per message; created on demand
 }
 
 func (e *Engine) topicFanout(p *TopicPublish) (*fanout, error) {
@@ -262,7 +264,7 @@ func (f *fanout) parts() ([]queueOps, error) {
 // queues do not count.
 func (f *fanout) storedBytes(parts []queueOps) int {
 	total := 0
-	sharing := make([]int, len(f.base)) // identical copies per message
+	sharing := make([]int, len(f.base)) // for each message, the number of copies that can share its body
 	for i := range parts {
 		if parts[i].q.memory != nil {
 			continue

@@ -37,7 +37,7 @@ type BindingOptions struct {
 	Accept  Accept
 	// Selector, if set, filters messages at publish time. See package selector for the syntax.
 	Selector string
-	QoS      uint8  // stored for frontends
+	QoS      uint8  // stored on behalf of the frontend
 	Data     []byte // opaque frontend data
 }
 
@@ -98,7 +98,7 @@ func queueBindingPrefix(queue string) string {
 	return fmt.Sprintf("%s%03x/%s/", bindingPrefix, len(queue), queue)
 }
 
-// record returns the name of b's record.
+// record returns the name under which b is stored.
 func (b *Binding) record() string { return queueBindingPrefix(b.Queue) + b.Filter }
 
 // append encodes the version, Queue.ID (uvarint), Origin, QoS and Accept, followed by length-prefixed

@@ -77,7 +77,8 @@ func shareBodies(parts []queueOps) {
 // record converts the encoded message rec to a form that refers to the shared body.
 func (s *sharedBody) record(rec []byte) []byte {
 	if &rec[0] != &s.base[0] {
-		return message.SharedRecord(rec, s.length) // a FIFO copy with its own group or deduplication ID
+		// A FIFO queue added a group or deduplication ID to this copy, so it cannot reuse the cached record s.rec.
+		return message.SharedRecord(rec, s.length)
 	}
 	if s.rec == nil {
 		s.rec = message.SharedRecord(rec, s.length)
@@ -133,7 +134,9 @@ func (t *bodyStore) add(batch *commitBatch, value []byte) (QID, Seq) {
 	s := t.seq.takeSeq()
 	if e := t.open; e != nil && e.bytes >= t.maxBytes {
 		t.open = nil
-		batch.touchSegment(e, 0) // the full segment may already be unreferenced; have markDead check it
+		// The segment just closed, and all its messages may already be deleted. List it in the batch without changing
+		// its count, so that markDead checks whether it can be removed.
+		batch.touchSegment(e, 0)
 	}
 	if t.open == nil {
 		t.open = &bodySegment{id: QID(s)}

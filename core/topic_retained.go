@@ -26,8 +26,10 @@ type retainedStore struct {
 	clock *clock.Clock
 	life  *lifecycle
 
-	wrote  [retainedSlots]uint64 // newest batch that wrote a topic, indexed by topic hash; guarded by the sequencer lock
-	expiry atomic.Int64          // no retained message expires before this time; 0 forces a sweep
+	// wrote lets the sweep detect that a retained message may have been replaced. It is indexed by a hash of the topic,
+	// and holds the number of the newest batch that wrote such a topic. The sequencer lock guards it.
+	wrote  [retainedSlots]uint64
+	expiry atomic.Int64 // no retained message expires before this time; 0 forces a sweep
 }
 
 // retain updates the topic's retained message if the publish requests it.
@@ -155,7 +157,8 @@ func (t *retainedStore) sweep() {
 	if _, err := t.seq.begin(); err != nil {
 		return
 	}
-	t.expiry.Store(message.MaxTime + 1) // "never", until the scan below or a publish sets an earlier expiry
+	// Reset the next expiry time to "never". The scan below, or a concurrent publish, lowers it again.
+	t.expiry.Store(message.MaxTime + 1)
 	t.seq.end()
 	t.seq.flush() // makes earlier publishes visible to the scan
 	next := int64(message.MaxTime + 1)

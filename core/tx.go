@@ -180,7 +180,9 @@ func (t *Tx) commit(async func([]Published, error)) ([]Published, *commit, error
 				out, t.topics = callerResults(t.ops, out, t.topics)
 			}
 			if async != nil {
-				out := out // capture a copy, so that synchronous commits do not allocate out on the heap
+				// A variable that the callback captures is allocated on the heap. Capture a copy, so that only
+				// asynchronous commits pay for that.
+				out := out
 				batch.onPublished(async, func() []Published { return out })
 			}
 		})

@@ -72,10 +72,13 @@ type Policy struct {
 // Parse parses an ACL file. Errors include the line number.
 func Parse(r io.Reader) (*Policy, error) {
 	p := &Policy{users: make(map[string]*rules)}
-	groups, members := make(map[string]*rules), make(map[string]int) // members: user name to line number
+	// The members map records, for each group member, the number of a line that names it. Error messages use it.
+	groups, members := make(map[string]*rules), make(map[string]int)
 	lines := bufio.NewScanner(r)
 	lines.Buffer(nil, maxLineBytes)
-	user, group, n := "", (*rules)(nil), 1 // current section: group if set, otherwise user
+	// The file is divided into sections. Rules belong to the current group if there is one, and otherwise to the
+	// current user. The variable n is the line number.
+	user, group, n := "", (*rules)(nil), 1
 	for ; lines.Scan(); n++ {
 		line := strings.TrimSpace(lines.Text())
 		if line == "" || line[0] == '#' {
@@ -236,7 +239,9 @@ func (u *rule) expand(user, client string) bool {
 // Rights holds one client's permissions. To save memory, it shares most rules with the Policy. It copies only those
 // that differ between clients because they contain %u (user name) or %c (client ID).
 type Rights struct {
-	rules [][]rule // global, user and group rules, then rules with the client's user name (%u) and ID (%c) filled in
+	// rules first lists the rule sets shared with the Policy: those for all clients, for the user and for groups. It
+	// ends with this client's own copies of the rules that contain %u or %c.
+	rules [][]rule
 }
 
 // Topic reports whether all permissions in v are granted on every topic that the filter matches. The filter may be a

@@ -81,13 +81,15 @@ const StateSession StateFlags = 1 << 0
 // Pos is the position of a committed Change in the order of commits.
 type Pos uint64
 
-// LogPosition is how far a node has applied the replicated log. The zero value precedes the first record.
+// LogPosition is how far a node has applied the replication log. The zero value precedes the first record.
+//
+// A record counts as valid unless the node skipped it as stale, for example because a deposed primary wrote it.
 type LogPosition struct {
 	Generation uint32   // log generation
-	Epoch      uint32   // current epoch (one primary's tenure), from the newest valid epoch record
+	Epoch      uint32   // current epoch; it increases each time a node becomes primary
 	Seq        uint64   // sequence number of the last log record processed, even if it was invalid
-	Hash       [16]byte // hash of the newest valid record, which the next one must reference
-	Time       int64    // highest log time so far, in Unix milliseconds
+	Hash       [16]byte // hash of the newest valid record; the next record must contain this hash
+	Time       int64    // latest timestamp of any valid record, in Unix milliseconds
 }
 
 // Transition records the point at which a store entered a new epoch or log generation.
@@ -104,8 +106,8 @@ type History struct {
 	Transitions []Transition
 }
 
-// Committer makes changes durable: in storage on a standalone node, or through the replicated log in a
-// cluster.
+// Committer makes changes durable. A standalone node writes them to storage, and a cluster writes them to the
+// replication log.
 type Committer interface {
 	// Submit starts to commit c. It may block to apply backpressure. It takes no context, because a commit cannot be
 	// canceled.

@@ -6,7 +6,7 @@ import (
 	"slices"
 )
 
-// The replicated log carries a Change in this format:
+// The replication log carries a Change in this format:
 //
 //	version (1 byte), time (varint), number of edits (uvarint), edits
 //
@@ -33,18 +33,20 @@ func (k EditKind) version() byte {
 type editFields uint16
 
 const (
-	fieldQID    editFields = 1 << iota // QID, delta-encoded as a varint
-	fieldPlace                         // kind byte, then N: omitted for PlaceTail, 8 bytes for groups, otherwise uvarint
-	fieldSeq                           // Seq, delta-encoded as a varint
-	fieldSingle                        // Single, as one byte: 0 or 1
-	fieldMinute                        // Minute, as a uvarint
-	fieldHash                          // Key, as exactly 16 bytes
-	fieldKey                           // Key, preceded by its length as a uvarint
-	fieldValue                         // Value, preceded by its length as a uvarint
-	fieldState                         // State: flags, times, receive count, failure count and nonce
+	fieldQID editFields = 1 << iota // QID, delta-encoded as a varint
+	// fieldPlace is Place.Kind as one byte, followed by Place.N. The number is omitted for PlaceTail, takes 8 bytes for
+	// PlaceGroup, and is otherwise a uvarint.
+	fieldPlace
+	fieldSeq    // Seq, delta-encoded as a varint
+	fieldSingle // Single, as one byte: 0 or 1
+	fieldMinute // Minute, as a uvarint
+	fieldHash   // Key, as exactly 16 bytes
+	fieldKey    // Key, preceded by its length as a uvarint
+	fieldValue  // Value, preceded by its length as a uvarint
+	fieldState  // State: flags, times, receive count, failure count and nonce
 )
 
-// hashBytes is the length of an EditPutDedup's Key.
+// hashBytes is the length of a hashed deduplication ID, which an EditPutDedup edit carries in its Key field.
 const hashBytes = 16
 
 // minEditBytes is the minimum size of an encoded edit.

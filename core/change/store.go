@@ -12,7 +12,7 @@ type Store interface {
 	QueueState(q QID) ([]byte, error)
 	// State returns the delivery record at r and whether it exists.
 	State(r Ref) (MessageState, bool, error)
-	// Messages walks the records of one lane whose sequence numbers are in the range [from, to), in order.
+	// Messages walks the messages of one lane in order. It visits those with from <= sequence number < to.
 	Messages(q QID, lane Place, from, to Seq, visit func(s Seq, record []byte) bool) error
 	// Delayed walks the delayed messages in due-time order. It starts at the position (due, seq) and stops
 	// before the first message that is due at or after dueEnd.

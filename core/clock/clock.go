@@ -10,7 +10,7 @@ import (
 // Parameters for slewing, which is the gradual correction of Clock toward the wall clock.
 const (
 	clockSlewPerMille = 10          // maximum correction rate (1%)
-	clockStepMS       = 1000        // a larger difference from the wall clock logs a warning
+	clockStepMS       = 1000        // a warning is logged if Clock and the wall clock differ by more than this
 	clockSample       = time.Second // minimum interval between corrections
 )
 

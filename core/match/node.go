@@ -14,7 +14,7 @@ type node[V comparable] struct {
 	many  map[string]*node[V] // children by level, once there are more than maxLinearChildren
 	plus  *node[V]            // child for the '+' wildcard
 	here  set[V]              // values of filters that end at this node
-	below set[V]              // values of filters whose next and last level is '#'
+	below set[V]              // values of filters that end with '#' right after this node, such as "a/#" at node "a"
 }
 
 type edge[V comparable] struct {

@@ -23,7 +23,7 @@ type AttributeKind uint8
 // Attribute kinds. The values are persisted.
 const (
 	AttributeUser     AttributeKind = 0 // SQS message attribute, MQTT user property, STOMP header
-	AttributeSystem   AttributeKind = 1 // SQS message system attribute (AWSTraceHeader), SenderId
+	AttributeSystem   AttributeKind = 1 // SQS system attribute, such as AWSTraceHeader or SenderId
 	AttributeProperty AttributeKind = 2 // protocol property that has no field in Message
 )
 
@@ -61,7 +61,9 @@ type Message struct {
 	Delay       time.Duration // rounded up to milliseconds; negative uses the queue's default
 	TTL         time.Duration // if 0, only the queue's retention applies
 	Origin      Origin
-	Internal    bool   // skips interceptors; set on broker-generated messages and copies of accepted messages
+	// Internal makes the message bypass interceptors. It is set on messages that the broker generates itself, and on
+	// copies of messages that were already published.
+	Internal    bool
 	TraceParent string // W3C Trace Context header
 	Topic       string // set by PublishTopic
 }

@@ -23,14 +23,15 @@ const (
 type MetadataStyle uint8
 
 const (
-	// StyleAttributes has typed user attributes, none of which has a special meaning.
+	// StyleAttributes means that the message has typed user attributes, none of which has a special meaning.
 	StyleAttributes MetadataStyle = iota
-	// StyleHeaders has JMS-like text headers, including the content type. Normalize converts these headers to standard
-	// properties:
+	// StyleHeaders means that the message has JMS-like text headers, including the content type. Normalize converts the
+	// following headers to standard properties:
 	//   - "reply-to" and "correlation-id", which are stored as AttributeUser
 	//   - "persistent" and "retain", which are stored as AttributeProperty
 	StyleHeaders
-	// StyleProperties has a binary payload, standard properties, and user attributes whose names may repeat.
+	// StyleProperties means that the message has a binary payload, standard properties and user attributes, as in MQTT.
+	// Several user attributes may have the same name.
 	StyleProperties
 )
 

@@ -27,8 +27,8 @@ var ErrBadReceipt = errors.New("receipt is not valid")
 // receiptVersion is the format version, stored in the first byte of an encoded Receipt.
 const receiptVersion = 1
 
-// receiptBytes is the size of the binary form:
-// version, queue, incarnation, place kind, place, seq, receives, nonce, MAC.
+// receiptBytes is the size of a Receipt in binary form. The terms are the sizes of the format version, Queue, Ref.QID,
+// Ref.Place.Kind, Ref.Place.N, Ref.Seq, Receives, Nonce and the signature (MAC).
 const receiptBytes = 1 + 8 + 8 + 1 + 8 + 8 + 4 + 4 + 8
 
 // ReceiptHandleBytes is the length of a receipt handle, which is a Receipt encoded as text.

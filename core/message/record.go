@@ -134,7 +134,7 @@ func (h *recordHead) append(b []byte) []byte {
 	return b
 }
 
-// AppendRecord appends the record of m.
+// AppendRecord encodes m and appends the result to b.
 func AppendRecord(b []byte, m *Message, id ID, counted int, enqueuedAt, expiresAt int64) []byte {
 	h := recordHead{
 		priority: m.Priority, origin: m.Origin, enqueuedAt: enqueuedAt, expiresAt: expiresAt, id: id, counted: counted,

@@ -15,9 +15,11 @@ const finderWords = maxPatternBytes / 64
 // algorithm. That algorithm keeps a bit set as it reads the text. Bit i is set if the last i+1 runes read match the
 // first i+1 runes of the segment.
 type finder struct {
-	runes []rune                // distinct runes of the segment, sorted
-	masks [][finderWords]uint64 // masks[i] marks the positions that runes[i] matches; one extra mask covers other runes
-	last  int                   // bit index of the segment's last rune
+	runes []rune // distinct runes of the segment, sorted
+	// masks[i] has a bit set for each position in the segment that runes[i] matches. One extra mask at the end is used
+	// for all runes that are not in the segment.
+	masks [][finderWords]uint64
+	last  int // bit index of the segment's last rune
 }
 
 func newFinder(parts []string) *finder {

@@ -32,7 +32,7 @@ const (
 // node is a syntax tree node. Its op determines which fields are used.
 type node struct {
 	op      op
-	negated bool // NOT BETWEEN, NOT IN, NOT LIKE, IS NOT NULL
+	negated bool // set for NOT BETWEEN, NOT IN, NOT LIKE and IS NOT NULL
 	a, b, c *node
 	value   Value
 	name    string

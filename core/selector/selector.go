@@ -94,7 +94,9 @@ func (n *node) equality() (name, text string, ok bool) {
 		if a.op != opName || b.op != opLiteral || b.value.kind != kindString {
 			return "", "", false
 		}
-		if _, isNumber := parseNumber(b.value.text); !isNumber { // '7' also equals 7.0, so it cannot be indexed as text
+		// A string that looks like a number cannot be indexed by its text. For example, x = '7' also matches a message
+		// in which x is the number 7.0.
+		if _, isNumber := parseNumber(b.value.text); !isNumber {
 			return a.name, b.value.text, true
 		}
 	}
