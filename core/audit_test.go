@@ -52,7 +52,7 @@ func Audit(e *Engine) error {
 		q.mu.Unlock()
 	}
 	if n := e.budget.windowBytes.Load(); n != kept {
-		errs = append(errs, fmt.Errorf("windows hold %d bytes, but the budget counts %d", kept, n))
+		errs = append(errs, fmt.Errorf("the lanes cache %d bytes of messages, but the memory budget counts %d", kept, n))
 	}
 	return errors.Join(errs...)
 }

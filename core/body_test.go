@@ -405,7 +405,7 @@ func TestEmptySegmentIsRemovedOnce(t *testing.T) {
 			late.release()
 			time.Sleep(time.Minute)
 			if got := segmentCounts(t, n); !slices.Equal(got, []uint64{4}) {
-				t.Errorf("reference counts are %v, want those of the second publish", got)
+				t.Errorf("reference counts are %v, want only the 4 references from the second publish", got)
 			}
 		})
 	}

@@ -52,7 +52,7 @@ func TestGrantBoundsAReceive(t *testing.T) {
 				return left >= 0
 			}})
 			if len(got) != c.want {
-				t.Errorf("grant of %d bytes: %d messages, want %d", c.capacity, len(got), c.want)
+				t.Errorf("Grant allowed %d bytes: received %d messages, want %d", c.capacity, len(got), c.want)
 			}
 		}
 	})

@@ -75,7 +75,7 @@ func TestBusyClientsShareCommits(t *testing.T) {
 			}
 		}
 		if full < rounds-2 {
-			t.Errorf("%d commits have a message of each client, want about %d: %v", full, rounds, slow.messages)
+			t.Errorf("%d commits included a message from every client, want about %d; messages per commit: %v", full, rounds, slow.messages)
 		}
 	})
 }

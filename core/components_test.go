@@ -28,7 +28,7 @@ func TestWaitQueueSharesMessagesOldestFirst(t *testing.T) {
 		a, b, c := parkWaiter(wq, &wq.plain, 1), parkWaiter(wq, &wq.sticky, 10), parkWaiter(wq, &wq.plain, 10)
 		wq.signal(n, &wq.plain, &wq.sticky)
 		if got := [3]int{a.reserved, b.reserved, c.reserved}; got != want {
-			t.Errorf("%d messages: reserved %v, want %v", n, got, want)
+			t.Errorf("with %d messages available, the three waiters reserved %v, want %v", n, got, want)
 		}
 	}
 }
@@ -43,7 +43,7 @@ func TestLeaseTableExpiresInDeadlineOrder(t *testing.T) {
 	table.remove(4)
 	for _, want := range []int32{1, 2, 0, -1} {
 		if got := table.expire(999); got != want {
-			t.Fatalf("expired entry %d, want %d", got, want)
+			t.Fatalf("expire returned lease index %d, want %d", got, want)
 		}
 	}
 }
@@ -54,7 +54,7 @@ func TestDelayedLaneReadsStopAtUncommittedMessage(t *testing.T) {
 	d.add(2, 70)
 	for batch, want := range []uint64{50, 70, 101} {
 		if d.durable(uint64(batch)); d.end(100) != want {
-			t.Errorf("after batch %d: end = %d, want %d", batch, d.end(100), want)
+			t.Errorf("after batch %d became durable, reads stop at due time %d, want %d", batch, d.end(100), want)
 		}
 	}
 }
@@ -66,10 +66,10 @@ func TestAttemptCacheRejectsExpiredOrChangedAttempts(t *testing.T) {
 	var cache attemptCache
 	cache.add(&table, "id", []Delivery{{Stored: Stored{Seq: 1}}}, 0)
 	if end := dedupWindow.Milliseconds(); cache.find(&table, "id", end-1) == nil || cache.find(&table, "id", end) != nil {
-		t.Error("the attempt must be cached for exactly the deduplication window")
+		t.Error("a receive attempt ID must be remembered for exactly the deduplication window")
 	}
 	if table.schedule(i, 500); cache.find(&table, "id", 0) != nil {
-		t.Error("the attempt is still cached after a visibility change")
+		t.Error("the receive attempt ID is still remembered after its message's visibility timeout changed")
 	}
 }
 
@@ -103,7 +103,7 @@ func TestBodyStoreReapsOnlyClosedUnreferencedSegments(t *testing.T) {
 	}
 	bodies.markDead(seq.open)
 	if got, want := bodies.takeDead(10), []Ref{{QID: 1, Seq: 2}, {QID: 4, Seq: 4}}; !slices.Equal(got, want) {
-		t.Errorf("dead ranges = %v, want %v", got, want)
+		t.Errorf("ranges of unreferenced body segments = %v, want %v", got, want)
 	}
 }
 
@@ -113,7 +113,7 @@ func TestRetainedExpirySparesReplacedMessage(t *testing.T) {
 	store.put(seq.open, "topic", message.AppendRecord(nil, &Message{}, MessageID{}, 0, 0, 0), false)
 	for durable, want := range []int{1, 2} {
 		if err := store.drop("topic", uint64(durable)); err != nil || len(seq.open.change.Edits) != want {
-			t.Errorf("scan after batch %d: %d edits, error %v; want %d edits", durable, len(seq.open.change.Edits), err, want)
+			t.Errorf("expiring the retained message as read after batch %d: the open batch has %d edits (error %v), want %d", durable, len(seq.open.change.Edits), err, want)
 		}
 	}
 }

@@ -75,7 +75,7 @@ func (l *ledger) bodyEdit(e *change.Edit) (err error) {
 			return errors.New("edit writes a shared body that already exists")
 		}
 		if last := slices.Max(append(slices.Collect(maps.Keys(l.segments)), 0)); last > e.QID {
-			return fmt.Errorf("writes a body to an old segment after segment %d was opened", last)
+			return fmt.Errorf("edit writes a body to an old segment, although the newer segment %d already exists", last)
 		}
 		b.bodies[e.Seq] = bytes.Clone(e.Value)
 	case change.EditPutSegment:
@@ -84,14 +84,14 @@ func (l *ledger) bodyEdit(e *change.Edit) (err error) {
 		b.count, err = core.DecodeSegment(e.Value)
 	case change.EditReapSegments:
 		if e.QID > core.QID(e.Seq) {
-			return errors.New("reaps an empty segment range")
+			return errors.New("edit deletes an empty range of body segments")
 		}
 		for segment, b := range l.segments {
 			if segment < e.QID || segment > core.QID(e.Seq) {
 				continue
 			}
 			if b.refs > 0 {
-				return fmt.Errorf("reaps segment %d, to which %d records refer", segment, b.refs)
+				return fmt.Errorf("edit deletes body segment %d, but %d messages still refer to it", segment, b.refs)
 			}
 			for s := range b.bodies {
 				l.reaped = append(l.reaped, core.Ref{QID: segment, Seq: s})
@@ -111,7 +111,7 @@ func (l *ledger) updateRefs(m *ledgerMessage, added bool) error {
 	b := l.segments[m.segment]
 	switch {
 	case b == nil || b.bodies[m.body] == nil:
-		return fmt.Errorf("refers to body %d of segment %d, which does not exist", m.body, m.segment)
+		return fmt.Errorf("message refers to body %d of segment %d, but that body does not exist", m.body, m.segment)
 	case added:
 		b.refs++
 	default:
@@ -228,8 +228,8 @@ func (b *history) checkShared(c *change.Change) error {
 	return nil
 }
 
-// readSegments reads the reference count of every body segment in db. It also reads the message bodies in those
-// segments, using the "known" ledger as the list of bodies to look up.
+// readSegments reads the reference count of every body segment in db. It also reads every message body that the given
+// ledger lists for those segments.
 func readSegments(db *storage.DB, known *ledger) (map[core.QID]*ledgerSegment, error) {
 	found := map[core.QID]*ledgerSegment{}
 	var bad error

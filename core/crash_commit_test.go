@@ -36,6 +36,6 @@ func TestFailedBatchIsNeverReportedDurable(t *testing.T) {
 		t.Fatal("the failed batch is reported as durable")
 	}
 	if err := late.wait(); !errors.Is(err, ErrStopped) {
-		t.Errorf("late lookup error = %v, want ErrStopped", err)
+		t.Errorf("looking up the batch after it failed returned %v, want ErrStopped", err)
 	}
 }

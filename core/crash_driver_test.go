@@ -190,8 +190,8 @@ func (w *crashDriver) note(format string, args ...any) {
 
 // open opens the node and checks the recovered data.
 //
-// The "base" argument is the state known to be durable, and "later" lists the Changes submitted after it. A crash may
-// lose any number of Changes from the end of that list, but must leave no gaps.
+// The given ledger holds the state known to be durable, and the slice lists the Changes submitted after that. A crash
+// may lose any number of Changes from the end of that list, but must leave no gaps.
 func (w *crashDriver) open(base *ledger, pos change.Pos, later []*change.Change) error {
 	term := uint32(w.restarts) + 1
 	quiet := slog.New(errorLogHandler{w.report})
@@ -231,8 +231,8 @@ func (w *crashDriver) open(base *ledger, pos change.Pos, later []*change.Change)
 	return nil
 }
 
-// recovered works out which Changes survived a crash. The "base" argument is the state known to be durable, and "later"
-// lists the unacknowledged Changes submitted after it.
+// recovered works out which Changes survived a crash. The given ledger holds the state known to be durable, and the
+// slice lists the unacknowledged Changes submitted after that.
 //
 // The Changes in later[:n] survived. Those in later[n:n+idle] modify no stored data, so the test cannot tell whether
 // they survived.
@@ -241,7 +241,7 @@ func (w *crashDriver) recovered(base *ledger, later []*change.Change, boot core.
 	for ; ; n++ {
 		err := base.difference(w.db)
 		if err == nil && boot.LastTime != base.time {
-			err = fmt.Errorf("time is %d, want %d", boot.LastTime, base.time)
+			err = fmt.Errorf("Boot.LastTime = %d, want %d", boot.LastTime, base.time)
 		}
 		switch {
 		case err == nil:
@@ -277,7 +277,7 @@ func (w *crashDriver) stop() {
 	}
 	w.ranged = w.ranged || w.tap.reaped
 	if n := w.db.Metrics().MisusedDeletes; n > 0 && !w.ranged {
-		w.failf("%d SINGLEDELs did not match exactly one SET", n)
+		w.failf("Pebble reported %d SingleDelete calls on keys that were not written exactly once", n)
 	}
 	w.latency.withoutDelay(func() {
 		if err := w.db.Close(); err != nil {
@@ -434,7 +434,7 @@ func (p *sentMessage) afterOpen(l *ledger) {
 // launch starts an operation in two steps: run() executes in the background, and then finish() executes on the driver's
 // goroutine. Operations take effect in the order they are launched.
 //
-// If the "awaited" argument is true, launch waits for both steps. Otherwise, collectTasks calls finish() later.
+// With awaited=true, launch waits for both steps. Otherwise, collectTasks calls finish() later.
 func (w *crashDriver) launch(awaited bool, run, finish func()) {
 	t := &task{done: make(chan struct{}), finish: finish}
 	go func() {
@@ -447,7 +447,7 @@ func (w *crashDriver) launch(awaited bool, run, finish func()) {
 		return
 	}
 	<-t.done
-	synctest.Wait() // let operations that completed earlier return
+	synctest.Wait() // let the goroutines of earlier, completed operations exit
 	w.collectTasks()
 	finish()
 }

@@ -32,7 +32,7 @@ const hangTimeout = 30 * time.Second
 type faultCase struct {
 	name     string
 	match    func(op errorfs.Op) bool
-	step     int // amount by which n increases from one run to the next
+	step     int // each run injects its first failure this many operations later than the previous run
 	minStops int // minimum number of runs that must stop the engine
 }
 
@@ -250,7 +250,8 @@ func checkNoLeaks(t *testing.T) {
 	t.Errorf("leaked goroutine:\n%s", left)
 }
 
-// run generates load until the node fails, or long enough to reach every fault.
+// run generates load until the node fails. If the node does not fail, the load lasts long enough to perform every kind
+// of file operation that the test injects errors into.
 func (l *load) run() {
 	const rounds = 100
 	var work sync.WaitGroup

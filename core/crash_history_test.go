@@ -57,10 +57,10 @@ type heldLease struct {
 	handle      string
 	deadline    int64 // in milliseconds; timed leases only
 	owner       *core.Owner
-	batch       *received // the receive that delivered it
+	batch       *received // the Receive call that returned this delivery
 	at          int64     // the latest time at which the delivery can have happened, in milliseconds
 	ended       bool      // the lease is known to be over, for example after a settlement or a crash
-	pending     bool      // being settled
+	pending     bool      // a settlement has been requested but has not completed
 }
 
 // txPlan lists the operations that a transaction must commit atomically.
@@ -170,7 +170,7 @@ func (b *history) justifyPut(c *change.Change, i int, before *ledger, moved map[
 		p = b.byBody(&s)
 	}
 	if p == nil || p.lost || isNew && moved[p] == nil {
-		return fmt.Errorf("unexpected message %v (sent=%t)", s.ID, p != nil)
+		return fmt.Errorf("message %v should not be stored (sent by the test: %t)", s.ID, p != nil)
 	}
 	if err := p.sameAs(&s); err != nil {
 		return err
@@ -206,7 +206,8 @@ func (b *history) justifyDrop(c *change.Change, i int, before *ledger, moved map
 	s := before.queue(e.QID)
 	m := s.bodies[e.Ref]
 	if m == nil || s.record == nil {
-		return nil // the queue was deleted or purged, or the message is missing, which ledger.apply reports
+		// Either the queue was deleted or purged, or the message is missing. ledger.apply reports a missing message.
+		return nil
 	}
 	if m.copy {
 		return b.justifyLoss(m, c, i, s)

@@ -20,7 +20,7 @@ type ledger struct {
 	records  map[string][]byte
 	where    map[core.MessageID]core.Ref // location of each message, except those published to topics
 	segments map[core.QID]*ledgerSegment
-	reaped   []core.Ref // deleted shared bodies; QID identifies the segment
+	reaped   []core.Ref // shared bodies that have been deleted; the QID field holds the segment ID
 	time     int64
 }
 
@@ -136,7 +136,7 @@ func (l *ledger) edit(e *change.Edit, term uint32) error {
 	case change.EditDropState:
 		m, ok := s.states[e.Ref]
 		if !ok && s.record != nil {
-			return errors.New("drops a delivery record that does not exist")
+			return errors.New("edit deletes a delivery record that does not exist")
 		}
 		if e.Single && (m.sets != 1 || m.term != term) {
 			return fmt.Errorf("SingleDelete needs a record written once in the current term, but this one was written %d times, first in term %d", m.sets, m.term)
@@ -224,7 +224,7 @@ func (l *ledger) catalogEdit(s *ledgerQueue, e *change.Edit) (err error) {
 		}
 		for r, m := range s.bodies {
 			if m.shares {
-				return fmt.Errorf("reaps a queue with %v, which refers to segment %d", r, m.segment)
+				return fmt.Errorf("edit removes a queue's data while its message %v still refers to body segment %d", r, m.segment)
 			}
 		}
 		clear(s.lanes)
@@ -269,16 +269,16 @@ func (l *ledger) checkQueue(qid core.QID) error {
 		return nil
 	}
 	if l.names[s.name] != qid {
-		return fmt.Errorf("name maps to incarnation %d", l.names[s.name])
+		return fmt.Errorf("the queue's name is stored with a different queue ID, %d", l.names[s.name])
 	}
 	for r := range s.states {
 		if s.bodies[r] == nil {
-			return fmt.Errorf("delivery record of %v without a body", r)
+			return fmt.Errorf("message %v has a delivery record but is not stored", r)
 		}
 	}
 	if s.state == nil {
 		if len(s.bodies) > 0 {
-			return fmt.Errorf("%d messages and no queue state", len(s.bodies))
+			return fmt.Errorf("the queue has %d messages but no stored queue state", len(s.bodies))
 		}
 		return nil
 	}
@@ -332,7 +332,7 @@ func (s *ledgerQueue) checkCursors(st *core.QueueState) error {
 	for r := range s.bodies {
 		if _, ok := s.states[r]; ok {
 			if r.Place.Kind == core.PlaceTail && r.Seq < st.OldState {
-				return fmt.Errorf("delivery record of %v is below the stored lower bound OldState=%d", r, st.OldState)
+				return fmt.Errorf("message %v has a delivery record, but QueueState.OldState says that none exists below sequence number %d", r, st.OldState)
 			}
 			continue
 		}
@@ -346,7 +346,7 @@ func (s *ledgerQueue) checkCursors(st *core.QueueState) error {
 		case core.PlacePriority, core.PlaceGroup:
 			b := s.lanes[r.Place]
 			if b == nil {
-				return fmt.Errorf("%v is in a lane without a record", r)
+				return fmt.Errorf("message %v is stored, but its lane has no lane record", r)
 			}
 			var err error
 			if cursor, _, err = core.DecodeLaneState(b); err != nil {
@@ -354,7 +354,7 @@ func (s *ledgerQueue) checkCursors(st *core.QueueState) error {
 			}
 		}
 		if r.Seq < cursor {
-			return fmt.Errorf("the cursor %d has passed %v, which has no delivery record", cursor, r)
+			return fmt.Errorf("the lane's cursor (sequence number %d) skipped message %v, which has no delivery record", cursor, r)
 		}
 	}
 	return nil

@@ -78,7 +78,8 @@ func (w *crashDriver) cancelMove(y *driverQueue, awaited bool) {
 	})
 }
 
-// checkMovesEnd checks that every move task finishes, even across restarts. All queues must be empty.
+// checkMovesEnd checks that every move task has finished, including tasks that a restart interrupted. Call it only when
+// all queues are empty.
 func (w *crashDriver) checkMovesEnd() {
 	time.Sleep(time.Minute)
 	for _, y := range w.queues {
@@ -100,7 +101,7 @@ type sourceMoves struct {
 	moved int64                    // messages that the Change moves
 }
 
-// movesOf decodes the move task records that c writes, keyed by the source's Queue.ID.
+// movesOf decodes the move tasks that c writes. It groups them by the Queue.ID of their source queue.
 func movesOf(c *change.Change) (map[core.QID]*sourceMoves, error) {
 	out := map[core.QID]*sourceMoves{}
 	for i := range c.Edits {
@@ -167,7 +168,7 @@ func (b *history) justifyMoved(p *sentMessage, s *core.Stored, e, from *change.E
 	case err != nil:
 		return err
 	case m == nil:
-		return fmt.Errorf("moved from %s without a task", source.name)
+		return fmt.Errorf("message was moved out of %s, but the Change updates no move task of that queue", source.name)
 	case target.name != "" && !m.goesTo(target.name, was.DeadLetter.Source):
 		return fmt.Errorf("message moved to %s with dead-letter source %q, which matches none of the tasks %+v", target.name, was.DeadLetter.Source, m.tasks)
 	case s.DeadLetter != core.DeadLetter{} || s.PriorReceives != 0 || s.EnqueuedAt < was.EnqueuedAt || s.ExpiresAt != was.ExpiresAt:

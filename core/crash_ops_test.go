@@ -192,7 +192,7 @@ func (w *crashDriver) sentOne(y *driverQueue, p *sentMessage, pub *core.Publishe
 	if pub.Duplicate {
 		p.lost = true
 		if first == nil || first.id != pub.ID {
-			return fmt.Errorf("reported as a duplicate of %v, but the first send was %+v", pub.ID, first)
+			return fmt.Errorf("the send was reported as a duplicate of message %v, but the first send with its deduplication ID was %+v", pub.ID, first)
 		}
 		return isDurable(durable, head, first.id)
 	}
@@ -203,10 +203,10 @@ func (w *crashDriver) sentOne(y *driverQueue, p *sentMessage, pub *core.Publishe
 		y.dedup = append(y.dedup, dedupSend{key: key, id: p.msg.ID, at: at})
 	}
 	if pub.ID != p.msg.ID {
-		return fmt.Errorf("acknowledged with ID %v", pub.ID)
+		return fmt.Errorf("the send was acknowledged with the wrong message ID %v", pub.ID)
 	}
 	if ref, ok := durable.where[pub.ID]; ok && ref.Seq != pub.Seq && durable.queue(ref.QID).name == y.name {
-		return fmt.Errorf("acknowledged with sequence %d, stored at %v", pub.Seq, ref)
+		return fmt.Errorf("the send was acknowledged with sequence number %d, but the message is stored at %v", pub.Seq, ref)
 	}
 	return isDurable(durable, head, p.msg.ID)
 }
@@ -313,7 +313,7 @@ func (w *crashDriver) received(r *received, d *core.Delivery) error {
 	case ref.Place.Kind == core.PlaceDelayed && int64(ref.Place.N) > w.engine.Now():
 		return fmt.Errorf("message was delivered before its due time %d", ref.Place.N)
 	case d.State.Receives > 1 && !d.Redelivered:
-		return fmt.Errorf("receive %d is not flagged as redelivered", d.State.Receives)
+		return fmt.Errorf("message has receive count %d but is not flagged as redelivered", d.State.Receives)
 	}
 	if p.at != ref {
 		p.at, p.minReceives, p.sessionRun = ref, 0, 0
@@ -364,11 +364,11 @@ func (w *crashDriver) checkLease(r *received, p *sentMessage, d *core.Delivery) 
 			return // deleted since the delivery
 		}
 		if st := s.states[ref]; r.o.Owner == nil && (cfg.Marks == core.MarksSync || cfg.Kind == core.KindFIFO) && st.Receives < d.State.Receives {
-			err = fmt.Errorf("receive %d returned before its delivery record was durable", d.State.Receives)
+			err = fmt.Errorf("message was delivered (receive count %d) before its delivery record was durable", d.State.Receives)
 		}
 		st, bad := core.DecodeQueueState(s.state)
 		if bad != nil || r.o.Owner != nil && st.Watermark <= ref.Seq {
-			err = fmt.Errorf("delivered to a session beyond the durable watermark %d: %w", st.Watermark, bad)
+			err = fmt.Errorf("message was delivered to a session, but its sequence number is not below the queue's durable watermark %d (decode error: %w)", st.Watermark, bad)
 		}
 	})
 	if err != nil {
@@ -380,7 +380,7 @@ func (w *crashDriver) checkLease(r *received, p *sentMessage, d *core.Delivery) 
 			continue
 		}
 		if other == p && h.receipt.Ref == ref && d.State.Receives > h.receipt.Receives {
-			return fmt.Errorf("delivered although a live session has held the message since receive %d", h.receipt.Receives)
+			return fmt.Errorf("message was redelivered while a live session still holds an earlier delivery (receive count %d)", h.receipt.Receives)
 		}
 		if cfg.Kind == core.KindFIFO && other.msg.Group == p.msg.Group && h.receipt.Ref.QID == ref.QID &&
 			h.batch != r && h.receipt.Ref.Seq < ref.Seq && !r.racy {
@@ -442,7 +442,7 @@ func (w *crashDriver) ended(y *driverQueue, purge bool) {
 	w.tap.withLedgers(func(l, _ *ledger) {
 		qid, ok := l.names[y.name]
 		if ok != purge {
-			w.failf("purge or delete %s: name maps to incarnation %d afterward", y.name, qid)
+			w.failf("after a purge or delete of %s, the stored queue ID is %d; want an ID only after a purge", y.name, qid)
 		}
 		for _, p := range w.history.order {
 			if h := p.newest(); h != nil && h.queue == y.name && h.receipt.Ref.QID != qid {

@@ -214,7 +214,7 @@ func TestMessageDueDuringPageReadIsDelivered(t *testing.T) {
 		publish(t, n, b)
 		reading.Wait()
 		time.Sleep(time.Second)
-		for range 3 { // cached messages are delivered first
+		for range 3 { // a receive may return only the cached messages, so try several times
 			receive()
 		}
 		if !got["a"] || !got["b"] || !got["leased"] {

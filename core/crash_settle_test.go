@@ -136,7 +136,7 @@ func (w *crashDriver) settled(y *driverQueue, s *settling, err error, at int64) 
 		}
 	})
 	if err != nil {
-		w.failf("action %d on %v of %s: %w", s.action, ref, y.name, err)
+		w.failf("settle action %d on message %v in queue %s: %w", s.action, ref, y.name, err)
 	}
 }
 
@@ -159,12 +159,12 @@ func (w *crashDriver) checkSettled(y *driverQueue, s *settling, at int64, durabl
 	case core.SettleExtend:
 		h.deadline, h.ended = at+s.delay.Milliseconds(), false
 		if stored && st.Receives == h.receipt.Receives && st.VisibleAt != h.deadline {
-			return fmt.Errorf("extended until %d, but storage has %d", h.deadline, st.VisibleAt)
+			return fmt.Errorf("lease was extended until time %d, but its stored deadline is %d", h.deadline, st.VisibleAt)
 		}
 	case core.SettleRelease:
 		h.ended = true
 		if until := at + s.delay.Milliseconds(); stored && st.Receives == h.receipt.Receives && st.VisibleAt != until {
-			return fmt.Errorf("released until %d, but storage has %d", until, st.VisibleAt)
+			return fmt.Errorf("released message should become visible at time %d, but the stored time is %d", until, st.VisibleAt)
 		}
 	case core.SettleReject:
 		h.ended = true
@@ -411,7 +411,7 @@ func (w *crashDriver) drainAll() {
 	}
 	w.tap.withLedgers(func(_, l *ledger) {
 		for id, r := range l.where {
-			w.failf("message %v at %v of %s cannot be received", id, r, l.queue(r.QID).name)
+			w.failf("message %v is stored at %v in queue %s but cannot be received", id, r, l.queue(r.QID).name)
 		}
 	})
 }

@@ -115,7 +115,7 @@ func (t *tap) commit(n int, pos change.Pos) {
 		t.basePos = pos - 1
 	}
 	if n != t.acked+1 || pos != t.basePos+change.Pos(n) {
-		t.report(fmt.Errorf("change %d was acknowledged as number %d at position %d, want position %d", n, t.acked+1, pos, t.basePos+change.Pos(n)))
+		t.report(fmt.Errorf("change %d was acknowledged when change %d was next in order; its commit position is %d, want %d", n, t.acked+1, pos, t.basePos+change.Pos(n)))
 	}
 	t.acked++
 	if err := t.durable.apply(t.log[n-1], t.term); err != nil {
@@ -312,9 +312,9 @@ func (l *ledger) difference(db *storage.DB) error {
 	}
 	switch {
 	case !maps.Equal(found.names, l.names):
-		return fmt.Errorf("names are %v, want %v", found.names, l.names)
+		return fmt.Errorf("stored queue names are %v, want %v", found.names, l.names)
 	case !maps.Equal(found.reaps, l.reaps):
-		return fmt.Errorf("removal marks are %v, want %v", found.reaps, l.reaps)
+		return fmt.Errorf("queues marked for removal are %v, want %v", found.reaps, l.reaps)
 	case !maps.EqualFunc(found.records, l.records, bytes.Equal):
 		return fmt.Errorf("records are %q, want %q", found.records, l.records)
 	case !maps.EqualFunc(found.dedup, l.dedup, bytes.Equal):
@@ -362,8 +362,8 @@ func (s *ledgerQueue) difference(found *ledgerQueue) error {
 	return nil
 }
 
-// readLedger reads the contents of db into a new ledger. It finds queues by listing their names. In addition, it looks
-// up every queue and deduplication entry that the "known" ledger mentions.
+// readLedger reads the contents of db into a new ledger. It finds queues by listing their names. It also looks up every
+// queue and deduplication entry in the ledger that the caller passes.
 func readLedger(db *storage.DB, known *ledger) (*ledger, error) {
 	l := newLedger()
 	err := errors.Join(

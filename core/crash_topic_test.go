@@ -20,7 +20,7 @@ import (
 // A publish to a topic stores a copy of the message in each bound queue, and all copies have the same ID. The rest of
 // the crash model assumes that IDs are unique, so topic tests use their own queues.
 
-// Record name prefixes.
+// Bindings and retained messages are stored as named records. These are the prefixes of their names.
 const (
 	bindingsPrefix = "binding/"
 	retainedPrefix = "retained/"
@@ -132,7 +132,7 @@ func (w *crashDriver) published(publishes []*topicMessage, out []core.TopicResul
 	defer w.tap.mu.Unlock()
 	for i, p := range publishes {
 		if out[i].Matched != len(p.queues) {
-			w.failf("publish to %s: acknowledged with %d queues, stored in %v", p.topic, out[i].Matched, p.queues)
+			w.failf("publish to %s reported %d matching queues, but the message is stored in queues %v", p.topic, out[i].Matched, p.queues)
 		}
 		if p.change > w.tap.acked && p.term == w.tap.term {
 			w.failf("publish to %s was acknowledged before it was durable", p.topic)
@@ -231,7 +231,7 @@ func (w *crashDriver) take(y *driverQueue, limit int) (n int) {
 	return len(got)
 }
 
-// drainSubs receives and deletes all topic copies.
+// drainSubs receives and deletes every message in the queues that are bound to topics.
 func (w *crashDriver) drainSubs() {
 	for _, y := range w.subs {
 		for w.take(y, 100) > 0 && w.failed() == nil {
@@ -239,7 +239,7 @@ func (w *crashDriver) drainSubs() {
 		time.Sleep(time.Second) // the last receive may have deleted expired messages; wait for that commit
 		w.tap.withLedgers(func(_, l *ledger) {
 			if n := len(l.queue(l.names[y.name]).bodies); n > 0 {
-				w.failf("%d copies cannot be received from %s", n, y.name)
+				w.failf("%d messages are stored in %s but cannot be received", n, y.name)
 			}
 		})
 	}
@@ -273,7 +273,7 @@ func (w *crashDriver) checkTopics() {
 	w.tap.withLedgers(func(l, _ *ledger) {
 		stored := l.bindings()
 		if len(listed) != len(stored) || len(indexed) != len(stored) {
-			w.failf("the bindings are %v, in memory %v, but storage has %d", listed, indexed, len(stored))
+			w.failf("listing all bindings returned %v and listing them per queue returned %v, but storage has %d bindings", listed, indexed, len(stored))
 		}
 		for i := range listed {
 			if b := stored[listed[i].After()]; b == nil || b.Filter != listed[i].Filter || b.Options.Selector != listed[i].Options.Selector {
@@ -290,7 +290,7 @@ func (w *crashDriver) checkTopics() {
 			delete(kept, topic)
 			expired := s.ExpiresAt != 0 && s.ExpiresAt <= now
 			if err != nil || !there && !expired || there && id != s.ID {
-				w.failf("%s: stored retained message %v, got %v (found=%t): %v", topic, s.ID, id, there, err)
+				w.failf("topic %s: storage holds retained message %v, but the engine returned %v (found=%t, error %v)", topic, s.ID, id, there, err)
 			}
 		}
 		if len(kept) > 0 {
@@ -305,7 +305,7 @@ type storedBinding struct {
 	id core.QID // permanent ID of the bound queue (Queue.ID)
 }
 
-// bindings returns the stored bindings, keyed by record name without the prefix.
+// bindings returns the stored bindings. Each map key is the name of the binding's record, without bindingsPrefix.
 func (l *ledger) bindings() map[string]*storedBinding {
 	out := map[string]*storedBinding{}
 	for name, v := range l.records {
@@ -331,8 +331,8 @@ func (b *storedBinding) selects(p *topicMessage, unreliable bool) bool {
 		(b.Options.Accept == core.AcceptAll || (b.Options.Accept == core.AcceptUnreliable) == unreliable)
 }
 
-// justifyCopy checks that s is a copy of a message that was published to a topic. If s was dead-lettered, the given
-// edits must also remove it from its source queue. The caller holds b.mu.
+// justifyCopy checks that the stored message s matches a message that the test published to a topic. If s was
+// dead-lettered, the given edits must also remove it from its source queue. The caller holds b.mu.
 func (b *history) justifyCopy(s *core.Stored, edits []change.Edit, before *ledger) error {
 	p := b.publishes[s.ID]
 	if p == nil || p.topic != string(s.Topic) || !bytes.Equal(p.msg.Body, s.Body) {
@@ -365,13 +365,13 @@ func (b *history) justifyLoss(m *ledgerMessage, c *change.Change, i int, s *ledg
 			return nil
 		}
 	}
-	return fmt.Errorf("copy %v is dropped without a reason", m.id)
+	return fmt.Errorf("a queue's copy of topic message %v was deleted without a reason", m.id)
 }
 
 // checkFanOuts checks that every topic publish in c is atomic. The Change must store the message in all bound queues
 // and no others. It must also include any update of the retained message.
 //
-// The "before" argument is the state that c applies to, and n counts the Changes since the node opened.
+// The given ledger holds the state before c, which is the nth Change since the node opened.
 func (b *history) checkFanOuts(c *change.Change, before *ledger, n int, term uint32) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -434,9 +434,9 @@ func (b *history) checkFanOuts(c *change.Change, before *ledger, n int, term uin
 		slices.Sort(want[id])
 		switch {
 		case !slices.Equal(queues, want[id]):
-			return fmt.Errorf("publish to %s is stored in %v, want %v", p.topic, queues, want[id])
+			return fmt.Errorf("message published to %s is stored in queues %v, want %v", p.topic, queues, want[id])
 		case p.change != 0 && (p.change != n || p.term != term):
-			return fmt.Errorf("publish to %s is in two changes", p.topic)
+			return fmt.Errorf("publish to %s was split across two Changes", p.topic)
 		case p.retain && len(p.msg.Body) > 0 && !kept[id]:
 			return fmt.Errorf("a publish to %s stored the message in the bound queues, but the same Change did not store it as retained", p.topic)
 		}

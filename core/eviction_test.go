@@ -29,7 +29,7 @@ func TestIdleQueuesAreEvicted(t *testing.T) {
 		t.Helper()
 		got, err := n.client.PublishTopic(ctx, core.TopicPublish{Topic: "t/1", Messages: []core.Message{{Body: []byte("x")}}}, nil)
 		if err != nil || got[0].Matched != want {
-			t.Errorf("published to %v, %v, want %d queues", got, err, want)
+			t.Errorf("publish returned %v, %v; want %d matching queues", got, err, want)
 		}
 	}
 	receive := func(name string, w *core.Watch, want int) {

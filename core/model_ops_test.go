@@ -41,7 +41,7 @@ func halves(t *rapid.T, label string, limit int) time.Duration {
 	return time.Duration(rapid.IntRange(0, limit).Draw(t, label))*time.Second + 500*time.Millisecond
 }
 
-// config draws the configuration of a queue.
+// config generates a random queue configuration.
 func (r *modelRun) config(t *rapid.T, kind core.QueueKind) core.QueueConfig {
 	cfg := core.DefaultQueueConfig(kind)
 	cfg.VisibilityTimeout = halves(t, "visibility", 8)
@@ -88,7 +88,7 @@ func (r *modelRun) opDeclare(t *rapid.T) {
 	}
 	if !created {
 		if info.ID != q.info.ID || info.Config.Kind != q.cfg().Kind {
-			r.failf("declare %s, which exists: %+v, want %+v", q.name, info, q.info)
+			r.failf("redeclaring the existing queue %s returned %+v, want %+v", q.name, info, q.info)
 		}
 		return
 	}
@@ -159,7 +159,7 @@ func (r *modelRun) wantErr(what string, got, want error) {
 	}
 }
 
-// message draws a message for q.
+// message generates a random message for q.
 func (r *modelRun) message(t *rapid.T, q *mQueue) core.Message {
 	r.bodies++
 	m := core.Message{Body: fmt.Appendf(nil, "m%d", r.bodies), Delay: -1, Priority: uint8(rapid.IntRange(0, 9).Draw(t, "priority"))}
@@ -271,7 +271,7 @@ func (r *modelRun) sent(q *mQueue, msgs []core.Message, fresh []bool, out []core
 		}
 		if p.Duplicate {
 			if d := q.dedup[dedupKeyOf(q, m)]; p.ID != d.id || p.Seq != d.seq {
-				r.failf("%s is a duplicate of %v, want %v", m.Body, p, d)
+				r.failf("sending the duplicate %s returned %v, want the ID and sequence number of the original send %v", m.Body, p, d)
 			}
 			continue
 		}
@@ -281,7 +281,7 @@ func (r *modelRun) sent(q *mQueue, msgs []core.Message, fresh []bool, out []core
 
 func (r *modelRun) add(q *mQueue, m *core.Message, p core.Published, now int64) {
 	if n := len(q.msgs); n > 0 && q.msgs[n-1].seq >= p.Seq || slices.ContainsFunc(r.byID[p.ID], func(m *mMessage) bool { return m.q == q && m.seq != 0 }) {
-		r.failf("%s has sequence %d and id %v, which is not new", m.Body, p.Seq, p.ID)
+		r.failf("new message %s got sequence number %d and ID %v, want a higher number than any in the queue and an unused ID", m.Body, p.Seq, p.ID)
 	}
 	mm := &mMessage{
 		id: p.ID, seq: p.Seq, body: string(m.Body), group: m.Group, dedupID: m.DedupID, priority: m.Priority,
@@ -406,7 +406,7 @@ func (r *modelRun) endWaits() {
 	for _, w := range r.waiters {
 		sel := selectorOf(&w.o)
 		if due := r.deliverable(w.q, sel, now); len(due) > 0 {
-			r.failf("a receive of %d with selector %q waits on %s although %s is available: %v", w.o.Max, w.o.Selector.Text(), w.q.name, due[0].body, w.q)
+			r.failf("a receive with Max=%d and selector %q is still waiting on %s although message %s is available: %v", w.o.Max, w.o.Selector.Text(), w.q.name, due[0].body, w.q)
 		}
 	}
 }
@@ -417,7 +417,7 @@ func (r *modelRun) endWait(w *mWaiter, alone bool) {
 	case w.err == nil && (len(w.got) > 0 || r.ended):
 	case w.err == nil:
 		if w.at < w.started+w.o.Wait.Milliseconds() {
-			r.failf("a wait of %v on %s ended empty after %d ms", w.o.Wait, w.q.name, w.at-w.started)
+			r.failf("a receive with Wait=%v on %s returned no messages after only %d ms", w.o.Wait, w.q.name, w.at-w.started)
 		}
 	case errors.Is(w.err, context.Canceled) && (w.stopped || w.owner != nil && !slices.Contains(r.owners, w.owner)):
 		return

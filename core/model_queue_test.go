@@ -207,7 +207,7 @@ func (q *mQueue) overflows() bool {
 func (r *modelRun) deliverable(q *mQueue, sel *mSelector, now int64) []*mMessage {
 	var out []*mMessage
 	if q.overflows() {
-		return nil // any message may have been dropped
+		return nil // the queue is over its limit, so it may have dropped any message
 	}
 	for _, m := range q.msgs {
 		if !sel.selects(m) || m.seq == 0 || !m.mustBeReady(now) || m.expired(now) || r.exhausted(m, now) {

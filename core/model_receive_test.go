@@ -35,9 +35,9 @@ func (r *modelRun) received(q *mQueue, o *core.ReceiveOptions, owner *mOwner, go
 		case !sel.selects(m):
 			r.failf("%s delivered %s, which %s does not select", q.name, m.body, sel.text)
 		case m.expired(now):
-			r.failf("%s delivered %s, which expired at %d, now is %d", q.name, m.body, m.expires, now)
+			r.failf("queue %s delivered message %s, which expired at time %d; the time is now %d", q.name, m.body, m.expires, now)
 		case !m.mayBeReady(now):
-			r.failf("%s delivered %s, which is %s until %d by %v, now is %d", q.name, m.body, m.status, m.until, m.owner, now)
+			r.failf("queue %s delivered message %s, which is still %s until time %d (session %v); the time is now %d", q.name, m.body, m.status, m.until, m.owner, now)
 		case r.exhausted(m, now):
 			r.failf("%s delivered %s, which has failed %d times", q.name, m.body, m.state.Failures)
 		case m.blocked(delivered, now):
@@ -53,7 +53,7 @@ func (r *modelRun) received(q *mQueue, o *core.ReceiveOptions, owner *mOwner, go
 		r.lease(m, o, owner, &got[i], now)
 	}
 	if missing := min(o.Max, len(due)) - len(delivered); missing > 0 && (len(delivered) == 0 || whole) {
-		r.failf("receive of %d from %s returned %d messages, but %d are available: %s; %+v", o.Max, q.name, len(delivered), len(due), due, q)
+		r.failf("receive with Max=%d from %s returned %d messages, but %d are available: %s; model queue: %+v", o.Max, q.name, len(delivered), len(due), due, q)
 	}
 }
 
@@ -80,7 +80,7 @@ func (r *modelRun) lease(m *mMessage, o *core.ReceiveOptions, owner *mOwner, d *
 		r.failf("%s: delivered with state %+v, want %+v", m.body, d.State, want)
 	}
 	if d.Redelivered != (want.Receives > 1) {
-		r.failf("%s: redelivered=%v on receive %d", m.body, d.Redelivered, want.Receives)
+		r.failf("message %s has Redelivered=%v, which contradicts its receive count %d", m.body, d.Redelivered, want.Receives)
 	}
 	m.state, m.received, m.owner, m.leasedAt = want, true, owner, now
 	m.picked = m.picked || o.Selector != nil
@@ -113,10 +113,10 @@ func (r *modelRun) checkOrder(q *mQueue, sel *mSelector, m *mMessage, delivered 
 		if n.lane() != m.lane() {
 			continue
 		}
-		// The "mixed" flag is true if a redelivered message keeps its original position among the new messages of its
-		// lane. That is the usual rule.
+		// Usually, a redelivered message keeps its original position among the new messages of its lane (mixed is
+		// true).
 		//
-		// The rule differs for delayed messages when the receive has no selector. All redeliveries then come first, in
+		// The exception is a delayed message in a receive without a selector. All redeliveries then come first, in
 		// order of sequence number.
 		mixed := sel != nil || m.due == 0
 		starves := q.starved(n.lane(), delivered, now) || sel != nil && n.state.Receives > 3
@@ -137,10 +137,10 @@ func (r *modelRun) checkOrder(q *mQueue, sel *mSelector, m *mMessage, delivered 
 	if q.cfg().Kind == core.KindPriority && m.due == 0 {
 		for _, n := range ready {
 			if n.due == 0 && n.priority > m.priority {
-				r.failf("%s delivered %s of priority %d before %s of %d", q.name, m.body, m.priority, n.body, n.priority)
+				r.failf("queue %s delivered %s (priority %d) before %s (priority %d)", q.name, m.body, m.priority, n.body, n.priority)
 			}
 			if n.due != 0 {
-				r.failf("%s delivered %s before %s, which was due", q.name, m.body, n.body)
+				r.failf("queue %s delivered %s before the delayed message %s, which was already due", q.name, m.body, n.body)
 			}
 		}
 	}
@@ -201,13 +201,13 @@ func (r *modelRun) sameContent(m *mMessage, s *core.Stored) {
 	case string(s.Body) != m.body || s.ID != m.id:
 		r.failf("message %s with ID %v was stored with body %q and ID %v", m.body, m.id, s.Body, s.ID)
 	case string(s.Group) != m.group || string(s.DedupID) != m.dedupID || s.Priority != m.priority:
-		r.failf("message %s: group %q id %q priority %d, want %q %q %d", m.body, s.Group, s.DedupID, s.Priority, m.group, m.dedupID, m.priority)
+		r.failf("message %s has group %q, deduplication ID %q and priority %d; want %q, %q and %d", m.body, s.Group, s.DedupID, s.Priority, m.group, m.dedupID, m.priority)
 	case s.EnqueuedAt != m.sentAt || s.ExpiresAt != m.expires:
-		r.failf("message %s: sent %d expires %d, want %d %d", m.body, s.EnqueuedAt, s.ExpiresAt, m.sentAt, m.expires)
+		r.failf("message %s has send time %d and expiry time %d, want %d and %d", m.body, s.EnqueuedAt, s.ExpiresAt, m.sentAt, m.expires)
 	case s.DeadLetter != m.dead || s.PriorReceives != m.prior:
-		r.failf("message %s: dead %+v prior %d, want %+v %d", m.body, s.DeadLetter, s.PriorReceives, m.dead, m.prior)
+		r.failf("message %s has dead-letter metadata %+v and %d prior receives, want %+v and %d", m.body, s.DeadLetter, s.PriorReceives, m.dead, m.prior)
 	case s.AttributeCount() != min(r.p.pad, 1):
-		r.failf("message %s has %d attributes", m.body, s.AttributeCount())
+		r.failf("message %s has the wrong number of attributes: %d", m.body, s.AttributeCount())
 	}
 }
 
@@ -277,13 +277,13 @@ func (r *modelRun) moved(to *mQueue, s *core.Stored, seq core.Seq, now int64) *m
 	if m.dead.FirstAt == 0 {
 		m.dead.FirstAt = at
 		if at > now || at < r.verifiedAt {
-			r.failf("%s was dead-lettered at %d, now is %d", m.body, at, now)
+			r.failf("message %s has dead-letter time %d, want a time between the last verification and now (%d)", m.body, at, now)
 		}
 	}
 	if to.fifo() {
 		m.sentAt = s.EnqueuedAt
 		if m.sentAt > now || m.sentAt < r.verifiedAt {
-			r.failf("%s was re-enqueued at %d, now is %d", m.body, m.sentAt, now)
+			r.failf("dead-lettered message %s has enqueue time %d, want a time between the last verification and now (%d)", m.body, m.sentAt, now)
 		}
 	}
 	to.msgs = slices.DeleteFunc(to.msgs, func(n *mMessage) bool { return n == m })

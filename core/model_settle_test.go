@@ -28,7 +28,7 @@ func (r *modelRun) receipt(t *rapid.T) (mReceipt, bool) {
 	return rapid.SampledFrom(all).Draw(t, "receipt"), true
 }
 
-// drawSettlement draws a settlement action and delay for m.
+// drawSettlement picks a random settlement action and delay for m.
 func (r *modelRun) drawSettlement(t *rapid.T, m *mMessage, limit core.SettleAction) core.Settlement {
 	s := core.Settlement{Action: rapid.SampledFrom([]core.SettleAction{
 		core.SettleDelete, core.SettleDelete, core.SettleDelete, core.SettleExtend, core.SettleRelease, core.SettleReject, core.SettleDeadLetter,
@@ -253,7 +253,7 @@ func (r *modelRun) opTx(t *rapid.T) {
 		}
 		err := r.settleResult(x, &s, r.now())
 		gone := x.r.Queue != x.q.info.ID || err == core.ErrNoMessage && s.Action >= core.SettleRelease
-		if err != nil && !gone { // a transaction ignores a receipt whose message or original queue is gone
+		if err != nil && !gone { // a transaction ignores a receipt if its message or queue has been deleted
 			want = err
 		}
 		done, settlements = append(done, x), append(settlements, s)

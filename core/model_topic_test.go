@@ -106,7 +106,7 @@ func (r *modelRun) opPublish(t *rapid.T) {
 			continue
 		}
 		if q.fifo() && q.cfg().MaxMessages > 0 && q.cfg().Overflow == core.OverflowDropOldest {
-			return // the model cannot track deduplication IDs of copies that are dropped immediately
+			return // q may drop the message at once, and the model would then miss its deduplication ID
 		}
 		stored[q] = r.copies(q, &p, want)
 	}
@@ -202,7 +202,7 @@ func (r *modelRun) checkTopics() {
 	left, now := maps.Clone(r.retained), r.now()
 	err := r.n.client.Retained(r.t.Context(), "#", func(topic string, m *core.Stored) bool {
 		if k := left[topic]; k.id != m.ID || k.expires != 0 && k.expires <= now {
-			r.failf("%s retains %s, want %+v, now is %d", topic, m.Body, k, now)
+			r.failf("topic %s has retained message %s, want %+v unless it has expired; the time is now %d", topic, m.Body, k, now)
 		}
 		delete(left, topic)
 		return true

@@ -53,7 +53,7 @@ func (r *modelRun) peekAll(q *mQueue) []core.Peeked {
 		}
 		all = append(all, got...)
 		if next == pos || len(got) == 0 || len(got) < limit && r.steps%4 != 0 {
-			return all // usually skip the final empty page, to save time
+			return all // in most steps, stop at a partial page instead of reading on to an empty one
 		}
 		pos = next
 	}
@@ -69,7 +69,7 @@ func (r *modelRun) missing(m *mMessage, now int64) {
 	case m.expired(now):
 		if d := r.dlqOf(q); d != nil && q.cfg().ExpiredToDLQ && m.seq != 0 {
 			if !r.mayBeDroppedFrom(d, m, now) && m.dead.Reason != core.DeadLetterExpired {
-				r.failf("%s expired in %s and is not in %s: %+v, %+v, %+v; verified at %d, now is %d", m.body, q.name, d.name, m, q.cfg(), d.cfg(), r.verifiedAt, now)
+				r.failf("message %s expired in %s but is not in dead-letter queue %s; message %+v, source config %+v, dead-letter config %+v; last verified at time %d, now %d", m.body, q.name, d.name, m, q.cfg(), d.cfg(), r.verifiedAt, now)
 			}
 		}
 	default:
@@ -91,7 +91,7 @@ func (r *modelRun) sameState(m *mMessage, p *core.Peeked, now int64) {
 	got, want := p.State, m.state
 	if !m.received {
 		if got != (core.MessageState{}) || p.InFlight {
-			r.failf("%s was never received and shows %+v", m.body, got)
+			r.failf("message %s was never received, but Peek reports delivery state %+v", m.body, got)
 		}
 		return
 	}
@@ -120,7 +120,7 @@ func (r *modelRun) checkStats() {
 		st, err := r.n.client.Stats(r.t.Context(), q.name)
 		if !q.exists {
 			if err != core.ErrNoQueue {
-				r.failf("stats of %s, which does not exist: %v", q.name, err)
+				r.failf("Stats of the nonexistent queue %s returned %v, want ErrNoQueue", q.name, err)
 			}
 			continue
 		}
@@ -158,7 +158,7 @@ func (r *modelRun) checkStats() {
 			r.failf("stats of %s are %+v, want %+v", q.name, st, want)
 		}
 		if st.Messages < want.Messages || st.Messages > 0 && st.OldestAt == 0 || least != 0 && st.OldestAt > least {
-			r.failf("stats of %s are %+v, want at least %+v, oldest %d", q.name, st, want, least)
+			r.failf("stats of %s are %+v, want at least as many messages as in %+v and OldestAt no later than %d", q.name, st, want, least)
 		}
 	}
 }
@@ -271,7 +271,7 @@ func (r *modelRun) recountQueue(q *mQueue, qid core.QID, refs map[core.QID]uint6
 		case core.PlaceTail:
 			passed = ref.Seq < st.Cursor
 			if recorded && ref.Seq < st.OldState {
-				r.failf("%s: the delivery record of message %d is below the stored lower bound OldState=%d", q.name, ref.Seq, st.OldState)
+				r.failf("%s: message %d has a delivery record, but QueueState.OldState says that none exists below sequence number %d", q.name, ref.Seq, st.OldState)
 			}
 		case core.PlaceDelayed:
 			passed = ref.Place.N < st.DueCursor || ref.Place.N == st.DueCursor && ref.Seq < st.DueSeq
@@ -293,10 +293,10 @@ func (r *modelRun) recountQueue(q *mQueue, qid core.QID, refs map[core.QID]uint6
 	}
 	for p, n := range counts {
 		if n != 0 {
-			r.failf("%s: the count of lane %v is wrong by %d", q.name, p, n)
+			r.failf("%s: the stored message count of lane %v is off by %d", q.name, p, n)
 		}
 	}
 	if len(states) != 0 || bodies != len(q.msgs) || st != want {
-		r.failf("%s: storage has %d bodies, the model %d messages; states without body %v; state %+v, want %+v", q.name, bodies, len(q.msgs), states, st, want)
+		r.failf("%s: storage has %d messages, want %d; delivery records without a message: %v; queue state is %+v, want %+v", q.name, bodies, len(q.msgs), states, st, want)
 	}
 }

@@ -25,7 +25,7 @@ func TestMoveTaskRoundTrip(t *testing.T) {
 		}
 		for n := range b {
 			if _, err := decodeMoveTask(b[:n]); !errors.Is(err, ErrCorrupt) {
-				t.Errorf("%d of %d bytes: %v, want ErrCorrupt", n, len(b), err)
+				t.Errorf("decoding the first %d of %d bytes returned %v, want ErrCorrupt", n, len(b), err)
 			}
 		}
 	}

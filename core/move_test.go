@@ -124,7 +124,7 @@ func checkMoved(t *testing.T, n *node, total int, durable bool) {
 	seen := map[string]int{}
 	source, moved := count(t, n, "q", seen), count(t, n, "to", seen)
 	if source+moved != total || len(seen) != total {
-		t.Errorf("%d messages in the source and %d moved, %d different ones, want %d", source, moved, len(seen), total)
+		t.Errorf("the source has %d messages and the destination %d, with %d distinct bodies; want %d messages in total, all distinct", source, moved, len(seen), total)
 	}
 	tasks, err := n.client.MoveTasks(t.Context(), "q", 10)
 	if err != nil || durable && len(tasks) != 1 {

@@ -118,7 +118,7 @@ func deletePeeked(t *testing.T, n *node, cfg core.QueueConfig, crash bool) {
 		n.crash()
 	}
 	if st, err := n.client.Stats(t.Context(), "many"); err != nil || st.Messages != int64(total-len(settle)) {
-		t.Errorf("%d messages left, want %d - %d: %v", st.Messages, total, len(settle), err)
+		t.Errorf("%d messages are left, want %d sent minus %d deleted (error %v)", st.Messages, total, len(settle), err)
 	}
 	time.Sleep(time.Minute) // delayed messages become due
 	for got := receive(100, 30*time.Minute); len(got) > 0; got = receive(100, 30*time.Minute) {

@@ -21,7 +21,7 @@ func TestManyGroupsWakeAtOnce(t *testing.T) {
 	select {
 	case <-awake:
 	case <-time.After(20 * time.Second): // normally takes under a second
-		t.Fatal("the groups are still being woken")
+		t.Fatal("timed out while the queue processed the message groups whose delay had ended")
 	}
 	if n := len(dp.lanes.sleeping); n != 0 {
 		t.Errorf("%d message groups are still waiting for their delay to end, want 0", n)

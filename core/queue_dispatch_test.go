@@ -185,7 +185,7 @@ func TestJournalCursorWaitsForDeferredRecord(t *testing.T) {
 		j.flushDeferred(seq, now)
 		j.snapshot(seq.open)
 		if st := j.delta(seq.open).state; st.Cursor != Seq(1+i) || st.Received != int64(i) {
-			t.Errorf("at %d ms: cursor %d with %d records, want %d with %d", now, st.Cursor, st.Received, 1+i, i)
+			t.Errorf("at %d ms: the cursor is %d and there are %d delivery records, want %d and %d", now, st.Cursor, st.Received, 1+i, i)
 		}
 	}
 }
@@ -199,7 +199,7 @@ func TestJournalUsesSingleDeleteOnlyAfterOneWrite(t *testing.T) {
 		}
 		j.putDrop(batch, le)
 		if e := batch.change.Edits[writes+1]; e.Kind != change.EditDropState || e.Single != (writes == 1) {
-			t.Errorf("after %d writes: unexpected edit %+v", writes, e)
+			t.Errorf("deleting a delivery record that was written %d times produced %+v, want EditDropState with Single set only after one write", writes, e)
 		}
 	}
 }

@@ -29,11 +29,11 @@ func TestLeaseIndexMatchesMap(t *testing.T) {
 				want[s] = i
 			}
 			if got := maps.Collect(x.each()); !maps.Equal(got, want) || x.n != len(want) {
-				t.Fatalf("%d sequences %v, want %v", x.n, got, want)
+				t.Fatalf("the index reports %d entries and holds %v, want %v", x.n, got, want)
 			}
 		}
 		if len(x.all) > len(want)+40 {
-			t.Errorf("the index keeps %d runs, too many for %d sequence numbers", len(x.all), len(want))
+			t.Errorf("the index uses %d ranges, too many for %d sequence numbers", len(x.all), len(want))
 		}
 	})
 }

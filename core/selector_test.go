@@ -302,7 +302,7 @@ func TestMessageWakesMatchingSelector(t *testing.T) {
 			select {
 			case g := <-got:
 				if g != c.want {
-					t.Errorf("%s: %q, want %q", c.color, g, c.want)
+					t.Errorf("after sending a message with color %s: got delivery %q, want %q", c.color, g, c.want)
 				}
 			default:
 				if c.want != "" {

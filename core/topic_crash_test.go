@@ -299,7 +299,7 @@ func (w *fanOutDriver) check() {
 		slices.Sort(want)
 		slices.Sort(found[n])
 		if !slices.Equal(found[n], want) {
-			w.t.Errorf("publish %d to %s is in %v, want %v (acknowledged %t)", n, s.topic, found[n], want, s.acked.Load())
+			w.t.Errorf("message %d, published to %s, is in queues %v, want %v (acknowledged=%t)", n, s.topic, found[n], want, s.acked.Load())
 		}
 		if s.retain && s.acked.Load() {
 			kept[s.topic] = n
@@ -307,7 +307,7 @@ func (w *fanOutDriver) check() {
 	}
 	err := w.client.Retained(w.t.Context(), "#", func(topic string, m *core.Stored) bool {
 		if n := number(w.t, m); kept[topic] != n {
-			w.t.Errorf("%s retains %d, want %d", topic, n, kept[topic])
+			w.t.Errorf("the retained message of topic %s is number %d, want %d", topic, n, kept[topic])
 		}
 		delete(kept, topic)
 		return true

@@ -163,7 +163,7 @@ func state(st core.MessageState, now int64) string {
 	return out
 }
 
-// cursor describes a cursor position by the name of the newest known message before it.
+// cursor formats a lane's read position for the transcript. It names the last known message before that position.
 func (p *printer) cursor(c core.Seq) string {
 	newest, name := core.Seq(0), "start"
 	for s, n := range p.bySeq {

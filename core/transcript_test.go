@@ -40,7 +40,7 @@ type script struct {
 	out     []string
 	start   time.Time
 	jobs    []*job
-	flooded int // messages sent by flood
+	flooded int // number of messages sent by the "flood" command
 	owners  map[string]*core.Owner
 	txs     map[string]*core.Tx
 
@@ -60,7 +60,7 @@ type issuedReceipt struct {
 // job is a command running in the background.
 type job struct {
 	name   string
-	ended  time.Duration // since the scenario's start
+	ended  time.Duration // when the job ended, relative to the start of the scenario
 	result chan string
 	cancel context.CancelFunc
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// bind implements "bind filter queue", with options such as qos= and no-local=.
+// bind implements the command "bind FILTER QUEUE". It accepts options such as qos=N and no-local=VALUE.
 func bind(c *call) string {
 	b := core.Binding{Filter: c.arg(0), Queue: c.arg(1), Origin: core.OriginAdmin}
 	b.Options.QoS = uint8(c.number("qos", 0))
@@ -24,7 +24,8 @@ func bind(c *call) string {
 
 func unbind(c *call) string { return errorText(c.s.n.client.Unbind(c.ctx, c.arg(0), c.arg(1))) }
 
-// bindings implements "bindings [queue]", printing one per line. max= sets the page size.
+// bindings implements the command "bindings [QUEUE]", which prints one binding per line. The option max=N sets the page
+// size.
 func bindings(c *call) string {
 	queue, after := "", ""
 	if len(c.args) > 0 {
@@ -109,7 +110,8 @@ func matches(out []core.TopicResult, err error) string {
 	return strings.Join(words, " ")
 }
 
-// retained implements "retained filter", listing matching retained messages. max= limits the count.
+// retained implements the command "retained FILTER", which lists the matching retained messages. The option max=N
+// limits their number.
 func retained(c *call) string {
 	var out []string
 	limit := c.number("max", 1000)
@@ -162,7 +164,7 @@ func refused(c *call) string {
 	return fmt.Sprintf("full=%d too-large=%d no-queue=%d", n.Full, n.TooLarge, n.NoQueue)
 }
 
-// record implements "record name".
+// record implements the command "record NAME", which prints the stored record with that name.
 func record(c *call) string {
 	v, err := c.s.n.client.Record(c.ctx, c.arg(0))
 	switch {

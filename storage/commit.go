@@ -69,7 +69,7 @@ type pipeline struct {
 	callbackMu sync.Mutex
 
 	mu        sync.Mutex
-	notFull   sync.Cond // signaled when a change completes, which frees a slot in the ring
+	notFull   sync.Cond // signaled when a change completes, which frees a slot in p.ring
 	submit    sync.Cond // signaled when a change is submitted or the pipeline stops
 	apply     sync.Cond // signaled when a change has been written to Pebble or the pipeline stops
 	ring      [pipelineDepth]pending
@@ -251,7 +251,8 @@ func (p *pipeline) rejectPending() {
 // waitsForSync reports whether commits are acknowledged only after fsync.
 func (d *DB) waitsForSync() bool { return !d.opts.Memory && d.opts.Sync == SyncCommit }
 
-// apply writes b to the WAL and makes it visible to readers.
+// apply writes b to the WAL and makes it visible to readers. Pass ranges=true if b deletes a range of keys, so that a
+// flush is scheduled to free their disk space.
 func (d *DB) apply(b *pebble.Batch, ranges bool) error {
 	n := b.Len() // read the size first, because Apply takes ownership of a large batch's data
 	if err := d.pauseWrites(); err != nil {

@@ -65,7 +65,7 @@ func TestUnreadableTableIsCorrupt(t *testing.T) {
 		t.Errorf("%d corruptions counted, want at least 1", got-before)
 	}
 	if d.Err() != nil {
-		t.Errorf("a read failed the database: %v", d.Err())
+		t.Errorf("reading a corrupt block marked the whole database as failed: %v", d.Err())
 	}
 	mustCommit(t, d, put(ref(2, n+1), body(1)))
 }

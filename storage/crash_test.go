@@ -169,7 +169,7 @@ func (n *crashNode) recover(o Options, clone *vfs.MemFS, survivors change.Pos) (
 	}
 	truth.check(n.t, d, own)
 	if d.pos > 0 && boot.LastTime != history[d.pos].Time {
-		n.t.Errorf("last time %d, want %d", boot.LastTime, history[d.pos].Time)
+		n.t.Errorf("Boot.LastTime = %d, want %d, the time of the last surviving change", boot.LastTime, history[d.pos].Time)
 	}
 	n.w.restart(truth, boot.Term)
 	return history, nil

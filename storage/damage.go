@@ -16,17 +16,19 @@ const (
 	scrubStartDelay     = time.Second
 	scrubBytesPerSecond = 16 << 20
 	scrubSliceBytes     = 1 << 20 // bytes read between pauses
-	// After checking all tables, the scrub rests for 100 times as long as the check took, within the bounds below.
+	// Between passes, the scrub rests for 100 times the duration of the last pass. The rest lasts at least
+	// minScrubInterval and at most maxScrubInterval.
 	scrubIdleFactor  = 100
 	minScrubInterval = 10 * time.Minute
 	maxScrubInterval = 24 * time.Hour
 )
 
-// damage holds the first damage found in an open database, and the scrub's counters.
+// damage records the first corruption found in an open database. It also holds the counters of the scrub, the
+// background task that verifies checksums.
 type damage struct {
 	once  sync.Once
 	found chan struct{}
-	err   error // set before found is closed
+	err   error // set before the found channel is closed
 
 	compactionBlocked chan struct{} // tells closePebble that a compaction is blocked; see blockDoomedCompaction
 

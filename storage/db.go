@@ -234,8 +234,9 @@ func (d *DB) prepareFiles() error {
 	if err != nil {
 		return err
 	}
-	// The tracker records how many bytes of each WAL and of the manifest are durable. Start from the lengths in the
-	// SYNCED file. The actual file sizes could include bytes that were never fsynced.
+	// The SYNCED file records how many bytes of each WAL and of the manifest are durable, and the tracker keeps it up
+	// to date. Start the tracker from those recorded lengths, because the actual file sizes could include bytes that
+	// were never fsynced.
 	d.guard.tracker.lengths, d.discardedBytes = in.synced, uint64(in.discardedBytes)
 	if in.manifest != "" && in.synced[0].num == 0 {
 		d.log.Warn("SYNCED file is missing or damaged; the store was only partly checked", "dir", d.opts.Dir,
@@ -255,7 +256,8 @@ func (d *DB) prepareFiles() error {
 	return errors.Join(marker.Move(formatMajorVersion.String()), marker.Close())
 }
 
-// boot checks the format, reads the last committed position and increments the term (the count of Opens).
+// boot checks the format version and reads the last committed position. It also increments the term, which counts how
+// many times the database has been opened.
 func (d *DB) boot() (change.Boot, error) {
 	fresh, err := d.checkFormat()
 	if err != nil {

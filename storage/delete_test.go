@@ -108,7 +108,7 @@ func TestReapRemovesOneIncarnationAndNoOther(t *testing.T) {
 		mustCommit(t, d, c.Edits...)
 		flush(t, d)
 		if got, want := countKeys(t, d.pebble), w.size(metadataKeys); got != want {
-			t.Errorf("after %d: %d keys, want %d", q, got, want)
+			t.Errorf("after removing the data of queue %d: %d keys remain, want %d", q, got, want)
 		}
 	}
 	for r := range w.messages {

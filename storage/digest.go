@@ -34,7 +34,7 @@ type digests struct {
 // digestWaiter represents a DigestAt call that is waiting for Apply to reach a log position.
 type digestWaiter struct {
 	seq uint64
-	got chan *pebble.Snapshot // receives a snapshot taken right after the batch; capacity 1
+	got chan *pebble.Snapshot // receives a snapshot as soon as that position has been applied; capacity 1
 }
 
 // Digest returns the last applied position and a hash of all replicated keys and values. Two databases that applied the
@@ -45,8 +45,8 @@ func (d *DB) Digest(ctx context.Context) (change.LogPosition, [sha256.Size]byte,
 	return d.DigestAt(ctx, 0, 0)
 }
 
-// DigestAt is like Digest, but hashes the state at a future log position. It waits for the first batch that reaches or
-// passes seq, and hashes the state right after that batch.
+// DigestAt is like Digest, but hashes the state at a future log position, seq. Log records are applied in batches, so
+// it uses the state right after the first batch that reaches or passes that position.
 //
 // If that batch was already applied, or the wait times out, DigestAt hashes the current state instead. Callers must
 // therefore check the returned position.

@@ -38,7 +38,7 @@ func TestDigestDependsOnlyOnState(t *testing.T) {
 			pa, a := mustDigest(t, one)
 			pb, b := mustDigest(t, many)
 			if pa != at(seq) || pb != pa || a != b {
-				t.Fatalf("at %d: digests of %+v and %+v are %x and %x, want equal positions and digests", seq, pa, pb, a, b)
+				t.Fatalf("after log record %d: the databases are at positions %+v and %+v with digests %x and %x, want both to match", seq, pa, pb, a, b)
 			}
 			seen[a] = true
 		}
@@ -60,7 +60,7 @@ func TestDigestDependsOnlyOnState(t *testing.T) {
 	}
 	mustApply(t, one, at(301)) // advances the log position without changing any data
 	if _, b := mustDigest(t, one); a != b {
-		t.Error("the position alone changed the digest")
+		t.Error("advancing the log position without changing any data changed the digest")
 	}
 }
 
@@ -74,7 +74,7 @@ func TestDigestSeparatesKeysFromValues(t *testing.T) {
 	mustApply(t, b, at(1), record("kv", "w"))
 	_, x := mustDigest(t, a)
 	if _, y := mustDigest(t, b); x == y {
-		t.Error("the digests are equal")
+		t.Error("moving a byte from a value to its key did not change the digest")
 	}
 }
 
@@ -103,7 +103,7 @@ func TestDigestAtABatchUnderLoad(t *testing.T) {
 	}
 	x, y := <-got, <-got
 	if x.err != nil || y.err != nil || x.at != at(205) || x != y {
-		t.Errorf("digests %+v and %+v, want equal ones at 205", x, y)
+		t.Errorf("DigestAt returned %+v and %+v, want equal digests at log position 205", x, y)
 	}
 	if p, sum, err := a.DigestAt(context.Background(), 100, time.Hour); err != nil || p != at(last) || sum == x.sum {
 		t.Errorf("digest at a past position: %+v, %v; want the current position and digest", p, err)

@@ -31,9 +31,9 @@ type guardFS struct {
 	armed     atomic.Bool
 	detached  atomic.Bool   // see blockIfDetached
 	closed    chan struct{} // closed by Close to end all waits for space
-	flushDone chan struct{} // capacity 1; holds a value if a flush succeeded since the last background error
+	flushDone chan struct{} // capacity 1; signals that a flush succeeded after the last background error
 	blocked   chan struct{} // closed when a goroutine may be blocked forever
-	once      sync.Once     // closes blocked
+	once      sync.Once     // ensures that g.blocked is closed only once
 
 	tracker  syncTracker
 	zeros    []byte // a buffer of logAheadBytes zeros, used to extend WAL files
@@ -52,9 +52,9 @@ const (
 	fileOther      fileKind = iota
 	fileLog                 // the write-ahead log
 	fileManifest            // a manifest, or the marker file that names the current manifest
-	fileFlush               // flush output
-	fileCompaction          // compaction output
-	fileDir                 // the directory itself
+	fileFlush               // a table file written by a flush
+	fileCompaction          // a table file written by a compaction
+	fileDir                 // the data directory
 )
 
 // critical reports whether Pebble treats a write error on this kind of file as fatal.
@@ -268,8 +268,8 @@ type guardedFile struct {
 
 	// Only the writing goroutine uses these fields.
 	offset   int64
-	size     int64 // size of a WAL file, including the zeros that extend appended
-	recycled int64 // if Pebble reused an old WAL file, the size it had at that time
+	size     int64 // size of a WAL file, including the zeros appended by f.extend
+	recycled int64 // initial size of an old WAL file that Pebble is reusing
 }
 
 // logAheadBytes is the increment by which a new WAL file is extended.
@@ -328,7 +328,8 @@ func (f *guardedFile) Sync() error { return f.synced(f.File.Sync()) }
 // SyncTo implements vfs.File.
 func (f *guardedFile) SyncTo(length int64) (bool, error) {
 	full, err := f.File.SyncTo(length)
-	// Handle only errors. A successful SyncTo does not guarantee durability, so it must not update the SYNCED file.
+	// A successful SyncTo does not guarantee durability. Call f.synced only for errors, because on success it would
+	// record the data as durable.
 	if err != nil {
 		err = f.synced(err)
 	}

@@ -13,8 +13,8 @@ import (
 // historySlots is the number of transitions (changes of epoch or generation) that a database remembers.
 const historySlots = 1024
 
-// recordTransition records in b that the epoch or the log generation has changed. The batch must be the one that makes
-// that change.
+// recordTransition records that the epoch or the log generation has changed. It writes to b, which must be the batch
+// that moves the database to the new epoch or generation.
 //
 // Transitions are stored in a ring buffer, at index (epoch + generation) % historySlots. Each transition increments one
 // of the two numbers, so it lands in the next slot.

@@ -26,7 +26,7 @@ type inspection struct {
 	firstLiveWAL   uint64        // WALs with lower numbers have been flushed to tables
 	nextSeq        uint64        // the Pebble sequence number expected in the next WAL record
 	discardedBytes int64         // size of the incomplete WAL tail that replay will skip
-	synced, found  syncedLengths // file lengths listed in the SYNCED file, and lengths found to be intact
+	synced, found  syncedLengths // file lengths known to have been fsynced, and lengths actually found intact
 }
 
 // inspect checks the store in dir for damage, without modifying it or reading its tables. If it finds damage, the error
@@ -42,8 +42,8 @@ func inspect(fs vfs.FS, dir string) (in inspection, err error) {
 }
 
 // sealCheckpoint completes a new checkpoint in two steps:
-//  1. It checks that the checkpoint has all the data that the source had fsynced before the copy began.
-//  2. It records the file lengths in the checkpoint's SYNCED file, so that later damage can be detected.
+//  1. It checks that the checkpoint has all the data that the original database had fsynced before the copy began.
+//  2. It saves the lengths of the manifest and WALs in a file named SYNCED, so that later damage can be detected.
 func sealCheckpoint(fs vfs.FS, dir string, source syncedLengths) error {
 	in := inspection{synced: source}
 	if err := in.check(fs, dir); err != nil {
@@ -90,8 +90,9 @@ func (in *inspection) check(fs vfs.FS, dir string) error {
 	// If no WAL was found, decide whether one is missing. A WAL must exist if the store has not been flushed since it
 	// was last opened.
 	//
-	// File numbers show whether that is so. Pebble numbers its files in creation order, and each open creates a WAL and
-	// then an options file. If the options file is newer than the oldest unflushed WAL, no flush followed that open.
+	// Pebble numbers its files in creation order, and each open creates a WAL and then an options file. A later flush
+	// would have raised in.firstLiveWAL above the number of that options file. So if the options file has the higher
+	// number, there was no flush.
 	if len(wals) == 0 && fileNumber(fs.PathBase(desc.OptionsFilename)) > in.firstLiveWAL {
 		return corruptf("the write-ahead log is missing")
 	}
@@ -138,7 +139,7 @@ func (in *inspection) readVersionEdit(b []byte) {
 			in.firstLiveWAL = v
 		case 4:
 			in.nextSeq = max(in.nextSeq, v+1)
-		case 3, 9, 106: // skip the number of the next file, of the previous WAL, or of a removed table file
+		case 3, 9, 106: // skip a file number: the next unused one (3), the previous WAL (9) or a removed table (106)
 		case 105: // skip the number and size of a new table file
 			next()
 		default:

@@ -134,7 +134,8 @@ func sweepSize(n int) int {
 // does so for the store of a killed process, a cleanly closed store and a backup.
 func TestDamageIsRefusedOrHarmless(t *testing.T) {
 	for _, isReplicated := range []bool{false, true} {
-		// Use the real file system, because the SYNCED file is memory-mapped only there, as in production.
+		// The store records fsynced lengths in a file named SYNCED, which is memory-mapped in production. Use the real
+		// file system, because the in-memory one cannot map files.
 		o := Options{Dir: t.TempDir(), Replicated: isReplicated}
 		sweep := func(state, dir string, messages int) {
 			t.Run(fmt.Sprintf("%s, replicated=%v", state, isReplicated), func(t *testing.T) {
@@ -331,8 +332,8 @@ func TestOutdatedSyncedFileIsAccepted(t *testing.T) {
 	}
 }
 
-// The SYNCED file is memory-mapped, so writing to it after it has been truncated causes a memory fault. Commits must
-// succeed despite the fault.
+// After each fsync, the store updates a memory-mapped file named SYNCED. If that file has been truncated, the update
+// causes a memory fault. Commits must succeed despite the fault.
 func TestCommitsSurviveAnUnwritableSyncedFile(t *testing.T) {
 	dir := t.TempDir()
 	d := openForTest(t, Options{Dir: dir})

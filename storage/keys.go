@@ -32,7 +32,7 @@ const (
 	keyTerm     = "!t"
 	keyPosition = "!r"
 	keyClean    = "!c"
-	keyHistory  = "!h" // followed by a slot number
+	keyHistory  = "!h" // prefix of the keys that record epoch and generation changes; see history.go
 )
 
 const (
@@ -137,7 +137,8 @@ func appendQID(b []byte, space byte, q change.QID) []byte {
 	return appendNumberKey(append(b, space), uint64(q))
 }
 
-// appendPlace appends p's kind and fixed-width number, so that keys sort by kind and then number.
+// appendPlace appends the part of a key that identifies a lane: p.Kind, followed by p.N (a priority, group hash or due
+// time). The number has a fixed width, so keys sort by kind and then by number.
 func appendPlace(b []byte, p change.Place) []byte {
 	return appendPlaceNumber(append(b, byte(p.Kind)), p)
 }
@@ -199,8 +200,8 @@ func successor(prefix []byte) []byte {
 	}
 }
 
-// takeQID checks that the key's first byte is the given key space. It returns the QID that follows, and the rest of the
-// key.
+// takeQID decodes the start of a key, which consists of a byte that names the key space and then a QID. It returns the
+// QID and the rest of the key. It fails if the key belongs to a different key space.
 func takeQID(key []byte, space byte) (change.QID, []byte, error) {
 	if len(key) == 0 || key[0] != space {
 		return 0, nil, errKey
@@ -227,7 +228,7 @@ func parseSeq(b []byte) (change.Seq, error) {
 	return change.Seq(n), nil
 }
 
-// parsePlace decodes a place from the start of b.
+// parsePlace decodes a change.Place, the part of a key that identifies a lane, from the start of b.
 func parsePlace(b []byte) (p change.Place, rest []byte, err error) {
 	if len(b) == 0 {
 		return p, nil, errKey

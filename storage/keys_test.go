@@ -59,18 +59,18 @@ func TestKeyOrderIsTupleOrder(t *testing.T) {
 		}
 		want := compareRefs(a, b)
 		if got := bytes.Compare(appendStateKey(nil, a), appendStateKey(nil, b)); got != want {
-			t.Errorf("state keys of %v and %v compare %d, want %d", a, b, got, want)
+			t.Errorf("comparing the delivery record keys of %v and %v returned %d, want %d", a, b, got, want)
 		}
 		// Delayed messages use a separate key space, so only compare keys within one space.
 		if (a.Place.Kind == change.PlaceDelayed) != (b.Place.Kind == change.PlaceDelayed) {
 			return
 		}
 		if got := bytes.Compare(appendMessageKey(nil, a), appendMessageKey(nil, b)); got != want {
-			t.Errorf("message keys of %v and %v compare %d, want %d", a, b, got, want)
+			t.Errorf("comparing the message keys of %v and %v returned %d, want %d", a, b, got, want)
 		}
 		wantLane := compareRefs(change.Ref{QID: a.QID, Place: a.Place}, change.Ref{QID: b.QID, Place: b.Place})
 		if got := bytes.Compare(appendLaneKey(nil, a.QID, a.Place), appendLaneKey(nil, b.QID, b.Place)); got != wantLane {
-			t.Errorf("lane keys of %v and %v compare %d, want %d", a, b, got, wantLane)
+			t.Errorf("comparing the lane keys of %v and %v returned %d, want %d", a, b, got, wantLane)
 		}
 	})
 }
@@ -115,7 +115,7 @@ func TestSuccessorBoundsPrefix(t *testing.T) {
 		end := successor(bytes.Clone(prefix))
 		inside := bytes.Compare(prefix, other) <= 0 && bytes.Compare(other, end) < 0
 		if want := bytes.HasPrefix(other, prefix); inside != want {
-			t.Errorf("%x in [%x, %x) is %v, want %v", other, prefix, end, inside, want)
+			t.Errorf("key %x: inside the range [%x, %x) = %v, want %v", other, prefix, end, inside, want)
 		}
 	})
 }

@@ -70,7 +70,7 @@ func (d *DB) Metrics() Metrics {
 	p := d.pebble.Metrics()
 	total := p.Total()
 	m.LogBytesWritten = p.WAL.BytesWritten
-	for i := range p.Levels { // sum the levels, because Pebble's total counts WAL bytes as flushed
+	for i := range p.Levels { // add up the levels, because Pebble's own total of flushed bytes includes the WAL
 		l := &p.Levels[i]
 		m.FlushBytesWritten += l.TableBytesFlushed + l.BlobBytesFlushed
 		m.CompactionBytesWritten += l.TableBytesCompacted + l.BlobBytesCompacted

@@ -100,8 +100,8 @@ func (m *model) apply(c *change.Change) {
 	}
 }
 
-// size returns the number of keys that the database should hold. The argument is the number of its metadata keys, which
-// the model does not track.
+// size returns the number of keys that the database should hold. The model does not track metadata keys, so the caller
+// passes their number.
 func (m *model) size(own int) int {
 	return len(m.messages) + len(m.states) + len(m.queues) + len(m.counts) + len(m.names) + len(m.lanes) +
 		len(m.dedup) + len(m.reaps) + len(m.records) + len(m.bodies) + len(m.segments) + own
@@ -547,7 +547,7 @@ func readPoints(t *rapid.T, d *DB, w *workload) {
 	}
 	slices.Sort(want)
 	if !slices.Equal(names, want) || err != nil {
-		t.Errorf("names with %q after %q: %v, %v; want %v", prefix, after, names, err, want)
+		t.Errorf("queue names with prefix %q that sort after %q = %v, %v; want %v", prefix, after, names, err, want)
 	}
 	var oldest uint32
 	for id := range w.model.dedup {
@@ -556,6 +556,6 @@ func readPoints(t *rapid.T, d *DB, w *workload) {
 		}
 	}
 	if minute, ok, err := d.DedupFrom(); minute != oldest || ok != (oldest != 0) || err != nil {
-		t.Errorf("oldest minute %d, %v, %v; want %d", minute, ok, err, oldest)
+		t.Errorf("oldest minute with deduplication entries = %d (found=%v, error %v), want %d", minute, ok, err, oldest)
 	}
 }

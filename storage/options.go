@@ -53,12 +53,12 @@ const (
 	compactionL0Threshold = 16
 	// Pebble also starts a compaction when L0 has this many tables.
 	//
-	// The limit is high because tables from idle queues with a backlog pile up in L0, while Pebble prefers to compact
-	// the tables of busy queues. A low limit would always be exceeded, so the busy queues would be compacted after
-	// every flush.
+	// Pebble prefers to compact the tables of busy queues, so the tables of idle queues with a backlog pile up in L0.
+	// With a low limit, those tables alone would exceed it, and the busy queues would be compacted after every flush.
+	// The limit is therefore high.
 	//
-	// With a backlog of 5 million messages, these settings give a write amplification of 1.3 in level 5. Pebble's
-	// defaults (500 tables of 2 MiB) give 3.4.
+	// With a backlog of 5 million messages, these settings give a write amplification of 1.3 in Pebble's level 5.
+	// Pebble's defaults (500 tables of 2 MiB) give 3.4.
 	compactionL0Tables = 4000
 	tableBytesL0       = 8 << 20
 	tableBytesLBase    = 4 << 20
@@ -78,7 +78,7 @@ const (
 // Commit pipeline limits.
 const (
 	pipelineDepth        = 4       // maximum pending changes
-	maxPooledBatchBytes  = 5 << 20 // largest pooled batch buffer; the core's batches hold up to 4 MiB
+	maxPooledBatchBytes  = 5 << 20 // larger batch buffers are not reused; the core's batches hold up to 4 MiB
 	batchOverhead        = 64      // estimated bytes in a batch, not counting its edits
 	batchOverheadPerEdit = 48
 )
@@ -95,22 +95,22 @@ const (
 	noSpaceHold             = 2 * time.Second // how long the disk counts as full after ENOSPC
 	smallDiskReserve        = 64 << 20        // on a small disk, keep this much free, plus room for two memtables
 	compactionDiskShare     = 4               // compactions pause if free space is under watermark/4
-	compactionProbeDelay    = 5 * time.Second // while compactions are paused, one may still run this often
+	compactionProbeDelay    = 5 * time.Second // minimum time between compactions while disk space is that low
 	minFullLiveLogBytes     = 1 << 20
 	fullFlushDelay          = 5 * time.Second // flush interval while the disk is full
 	reclaimDelay            = 5 * time.Second // compaction interval while the disk is full
 	maxReclaimSpans         = 1000            // limit on the deleted key ranges remembered for compaction
 	maxLiveLogDiskShare     = 4               // on a full disk, flush when the WAL is 1/4 of free space
-	rotateLogShare          = 4               // request a flush only if 1/4 of the WAL's size would fit on the disk
+	rotateLogShare          = 4               // a flush is assumed to need free space of 1/4 of the WAL's size
 	rotateWait              = 3 * time.Second
 	rotatePollDelay         = 20 * time.Millisecond
 	spaceRetryDelay         = 100 * time.Millisecond
-	compactionRetryDelay    = 5 * time.Second // wait after a failed compaction; a flush ends it early
+	compactionRetryDelay    = 5 * time.Second // pause after a failed compaction; ends early if a flush succeeds
 	backgroundErrorLogDelay = time.Second
 	closeDrainWait          = 3 * time.Second
 	stallPollDelay          = 100 * time.Millisecond
 	closeShutdownWait       = 4 * time.Second // Close timeout after BeginShutdown
-	minFlushOnCloseBytes    = 1 << 20         // Close skips its flush if the WAL is smaller; replaying it is faster
+	minFlushOnCloseBytes    = 1 << 20         // Close does not flush a WAL below this size, as replay is faster
 	flushOnCloseWait        = 3 * time.Second // how long Close waits for the final flush
 )
 

@@ -97,7 +97,7 @@ func (s *keySpans) join(id spanID, span keySpan) {
 	s.spans[id] = span
 }
 
-// take returns and clears the recorded spans.
+// take returns the ranges of deleted keys recorded so far, and starts a new set.
 func (r *reclaimer) take() keySpans {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -118,8 +118,9 @@ func (s *recordScanner) scanBlock(b []byte, offset int64) {
 	}
 }
 
-// nextCandidate returns how many bytes to skip when b starts with an unreadable chunk. It searches for the next
-// possible chunk header. It cannot rely on the unreadable chunk's length field, which may itself be damaged.
+// nextCandidate is called when b starts with an unreadable chunk. It returns the number of bytes before the next
+// position that could be a chunk header. It has to search for that position, because the unreadable chunk's length
+// field may itself be damaged.
 func (s *recordScanner) nextCandidate(b []byte) int {
 	if len(b) > manifestHeaderBytes {
 		if i := bytes.Index(b[1+manifestHeaderBytes:], s.walNum); i >= 0 {

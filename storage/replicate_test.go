@@ -41,7 +41,7 @@ func TestLogPositionSurvivesRestart(t *testing.T) {
 	d, boot := mustOpen(t, o)
 	defer d.Close()
 	if got := d.Applied(); got != at(9) || d.Durable() != got {
-		t.Errorf("after a restart %+v, durable %+v, want %+v", got, d.Durable(), at(9))
+		t.Errorf("after a restart: Applied = %+v and Durable = %+v, want both to be %+v", got, d.Durable(), at(9))
 	}
 	if boot.LastTime != at(9).Time {
 		t.Errorf("LastTime = %d, want the log's time %d", boot.LastTime, at(9).Time)

@@ -14,7 +14,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// smallDisk is a file system with limited space. Its "total" field is the capacity in bytes.
+// smallDisk is a file system whose capacity is limited to smallDisk.total bytes.
 type smallDisk struct {
 	vfs.FS
 	total atomic.Int64
@@ -153,7 +153,7 @@ func TestFullDiskOpensAgain(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		if full() {
-			t.Errorf("empty queues leave the disk full: %d bytes free", d.Metrics().DiskFreeBytes)
+			t.Errorf("the queues are empty, but the disk still counts as full: %d bytes free", d.Metrics().DiskFreeBytes)
 		}
 		if err := d.Close(); err != nil {
 			t.Fatal(err)

@@ -58,15 +58,17 @@ func (s *Salvage) Read(ctx context.Context, dir string) error {
 		return err
 	}
 	slices.Sort(names)
-	found, walOrManifestDamage := inspect(vfs.Default, dir) // verifyDir reports the error
+	found, walOrManifestDamage := inspect(vfs.Default, dir) // verifyDir finds the same error, and it is reported below
 	live, damage := verifyDir(vfs.Default, dir, func(int) error { return ctx.Err() })
 	if damage != nil {
 		s.Damage = append(s.Damage, damage.Error())
 	}
 	flushedBelow := found.firstLiveWAL
-	// The manifest says which WALs have been flushed, but a truncated manifest may be out of date. In that case, look
-	// for a WAL that the SYNCED file lists but that no longer exists. Pebble deletes a WAL only after flushing it, so
-	// all earlier WALs have been flushed too.
+	// Work out which WALs have already been flushed to tables, because their values may be outdated. The manifest
+	// normally says so, but a truncated manifest may have lost the latest flushes.
+	//
+	// In that case, use the SYNCED file, which lists the recent WALs and how much of each was fsynced. Pebble deletes a
+	// WAL only after flushing it. So if a listed WAL no longer exists, all earlier WALs have been flushed.
 	for _, wal := range found.synced[1:] {
 		if found.found[0].length < found.synced[0].length && !slices.Contains(fileNumbers(names, ".log"), wal.num) {
 			flushedBelow = max(flushedBelow, wal.num)
@@ -105,8 +107,8 @@ func (s *Salvage) merge(kind pebble.InternalKeyKind, seq pebble.SeqNum, key, val
 	}
 	if len(key) == 0 || key[0] == spaceSalvage || key[0] == spaceLane || key[0] == spaceSegment ||
 		key[0] == spaceMetadata && !slices.Contains([]string{keyFormat, keyTerm, keyPosition}, string(key)) {
-		// Do not copy this key. The core will rebuild lane records and segment reference counts. Metadata other than
-		// the format, term and position applies only to the damaged database.
+		// Do not copy this key. The core will rebuild the lane records and the reference counts of body segments. Of
+		// the metadata, only the format version, term and position are still valid in the new database.
 		return nil
 	}
 	index, seen, newer := append([]byte{spaceSalvage}, key...), false, false
@@ -139,8 +141,8 @@ func (s *Salvage) merge(kind pebble.InternalKeyKind, seq pebble.SeqNum, key, val
 
 // Replay applies a change from the replication log on top of the data that Read copied.
 //
-// It is safe to replay changes that the damaged store had already applied. However, the caller must then continue at
-// least to that store's last change. Otherwise, old values would replace newer ones.
+// Replaying a change that the damaged store had already applied sets its keys back to older values. That is safe as
+// long as the caller also replays every later change that the store had applied.
 func (s *Salvage) Replay(c *change.Change) error {
 	var b pebble.Batch
 	if err := Encode(c, &b); err != nil {

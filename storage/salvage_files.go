@@ -72,7 +72,7 @@ func (s *Salvage) readTable(path string) error {
 	defer f.Close()
 	r, layout, err := readLayout(f)
 	if err != nil {
-		s.skipped(path, fmt.Errorf("searched for blocks because the index is unreadable: %w", err))
+		s.skipped(path, fmt.Errorf("the table's index is unreadable, so its blocks were located by scanning the file: %w", err))
 		layout = findBlocks(f)
 	}
 	for _, h := range layout.Data {
@@ -137,8 +137,8 @@ func (s *Salvage) mergeBlock(stored []byte) error {
 	var it colblk.DataBlockIter
 	decoder.Init(&schema, data)
 	it.InitOnce(&schema, pebble.DefaultComparer, nil)
-	// This block must be decoded on its own, but Pebble may keep a key's older values in other blocks.
-	// HideObsoletePoints skips those older values.
+	// Pebble may keep the older values of a key in other blocks, which this function cannot read. The
+	// HideObsoletePoints option skips those older values.
 	err = it.Init(&decoder, block.IterTransforms{HideObsoletePoints: true})
 	for kv := it.First(); kv != nil && err == nil; kv = it.Next() {
 		err = s.merge(kv.Kind(), liveRank+kv.SeqNum(), kv.K.UserKey, kv.InPlaceValue())

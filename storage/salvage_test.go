@@ -57,7 +57,7 @@ func TestSalvageDoesNotRevertToAFlushedWAL(t *testing.T) {
 			// must fall back to that WAL and find the message. If only the current WAL is damaged, it must ignore the
 			// old one.
 			if m, err := s.Message(ref(1, 1)); err != nil || (m != nil) != (damaged != "WAL") {
-				t.Errorf("message that is only in the flushed WAL: got %q, %v", m, err)
+				t.Errorf("reading the message from the old WAL returned %q, %v; want it only if a table or the manifest was damaged", m, err)
 			}
 		})
 	}

@@ -9,8 +9,8 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// scan holds the reusable buffers of one read. A range read uses both key bounds. A read of a single key puts that key
-// in the "lower" field.
+// scan holds the reusable buffers of one read. A range read sets both scan.lower and scan.upper. A read of a single key
+// puts that key in scan.lower.
 type scan struct {
 	db           *DB
 	lower, upper []byte
@@ -23,8 +23,8 @@ func (d *DB) scan() *scan {
 	return s
 }
 
-// within limits the scan to the names in one key space that start with the given prefix. To resume an earlier scan,
-// pass the last name it returned as the "after" argument.
+// within limits the scan to one key space, and to names that start with the given prefix. To resume an earlier scan,
+// pass the name at which it stopped as the final argument.
 func (s *scan) within(space byte, prefix, after string) {
 	s.lower = append(append(s.lower, space), prefix...)
 	s.upper = successor(append(s.upper, s.lower...))

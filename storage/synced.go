@@ -30,7 +30,7 @@ const (
 type syncedLength struct {
 	num      uint64 // file number; 0 if the entry is unused
 	length   int64
-	recycled int64 // for a reused WAL file, its size at reuse; bytes before this offset may be old data
+	recycled int64 // initial size of a reused WAL file; up to this offset, it may still hold old data
 }
 
 // syncedLengths is the content of the SYNCED file. Entry 0 describes the current manifest. The other entries describe
@@ -63,7 +63,8 @@ func (l *syncedLengths) encode(buf *[syncedBytes]byte) []byte {
 	return le.AppendUint32(b, maskedCRC(b))
 }
 
-// readSynced reads the SYNCED file in dir. If the file is missing or damaged, all entries are zero.
+// readSynced returns the durable file lengths recorded in dir's SYNCED file. If that file is missing or damaged, all
+// entries are zero.
 func readSynced(fs vfs.FS, dir string) (l syncedLengths, err error) {
 	b, err := readWholeFile(fs, fs.PathJoin(dir, syncedName))
 	if isUnreadable(err) {
@@ -106,7 +107,7 @@ func writeSynced(fs vfs.FS, dir string, l *syncedLengths) error {
 	return syncDirectory(fs, dir)
 }
 
-// syncTracker keeps the SYNCED file of an open database up to date.
+// syncTracker records the durable length of a WAL or manifest in the SYNCED file after each fsync.
 type syncTracker struct {
 	mu           sync.Mutex
 	lengths      syncedLengths
@@ -153,7 +154,8 @@ func (t *syncTracker) switchManifest() {
 	t.writeLocked()
 }
 
-// writeLocked updates the file. It ignores failures, because the previous lengths remain valid.
+// writeLocked writes t.lengths to the SYNCED file. It ignores failures, because the lengths already in the file are
+// still valid lower bounds.
 func (t *syncTracker) writeLocked() {
 	b := t.lengths.encode(&t.buf)
 	if t.mapped != nil {

@@ -124,8 +124,8 @@ func decodeNumber(v []byte, what string, want byte) (uint32, error) {
 	return n, f.end(what, version, want)
 }
 
-// fieldReader decodes the fields of a stored value one by one. A missing or invalid field sets its "bad" flag, and all
-// later results are meaningless.
+// fieldReader decodes the fields of a stored value one by one. If a field is missing or invalid, fieldReader.bad is
+// set, and all later results are meaningless.
 type fieldReader struct {
 	b   []byte
 	bad bool

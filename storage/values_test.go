@@ -66,7 +66,7 @@ func TestValuesOfOtherVersionsAndLengthsAreCorrupt(t *testing.T) {
 		other := append([]byte{2}, d.value[1:]...)
 		for _, bad := range [][]byte{nil, other, d.value[:len(d.value)-1], append(d.value[:len(d.value):len(d.value)], 0)} {
 			if err := d.decode(bad); !errors.Is(err, change.ErrCorrupt) {
-				t.Errorf("%s: %x returned %v, want ErrCorrupt", d.name, bad, err)
+				t.Errorf("decoding the malformed %s value %x returned %v, want ErrCorrupt", d.name, bad, err)
 			}
 		}
 	}
@@ -79,7 +79,7 @@ func FuzzDecodeState(f *testing.F) {
 		s, err := decodeState(v)
 		if err != nil {
 			if !errors.Is(err, change.ErrCorrupt) {
-				t.Errorf("%x returned %v, want ErrCorrupt", v, err)
+				t.Errorf("decoding %x returned %v, want ErrCorrupt", v, err)
 			}
 			return
 		}

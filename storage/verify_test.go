@@ -47,7 +47,7 @@ func TestVerifyCoversEveryByteOfATable(t *testing.T) {
 		}
 		flipByte(t, table, at)
 		if err := Verify(t.Context(), d.opts.Dir); !errors.Is(err, change.ErrCorrupt) {
-			t.Errorf("flip at %d of %d: got %v, want ErrCorrupt", at, info.Size(), err)
+			t.Errorf("with byte %d of %d corrupted, Verify returned %v, want ErrCorrupt", at, info.Size(), err)
 		}
 		flipByte(t, table, at)
 	}

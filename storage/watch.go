@@ -59,7 +59,7 @@ func (w *watcher) droppedRange() {
 	})
 }
 
-// wake requests a check. It never blocks.
+// wake asks the watcher goroutine to check the free disk space and the WAL size. It never blocks.
 func (w *watcher) wake() {
 	select {
 	case w.wakeup <- struct{}{}:
@@ -119,8 +119,9 @@ func (w *watcher) allowCompaction() bool {
 	return true
 }
 
-// watermark returns the free space below which the disk counts as full. The default is raised on small disks,
-// where a percentage would not leave enough for flushes and compactions.
+// watermark returns the free space below which the disk counts as full. The default is a percentage of the disk's size,
+// up to a fixed limit. On a small disk, that would leave too little space for flushes and compactions, so a higher
+// value is used.
 func (o *Options) watermark(total uint64) uint64 {
 	mark := min(o.MinFreeBytes, uint64(float64(total)*o.MinFreeFraction))
 	if o.MinFreeBytes == DefaultMinFreeBytes && o.MinFreeFraction == DefaultMinFreeFraction {
@@ -143,7 +144,8 @@ func (w *watcher) isFull() bool {
 	return true
 }
 
-// checkDisk updates the disk-full state and returns the free bytes above the watermark.
+// checkDisk updates the disk-full state. It returns how many more bytes can be written before free space falls to the
+// watermark, the level at which the disk counts as full.
 func (w *watcher) checkDisk() int64 {
 	usage, err := w.db.opts.FS.GetDiskUsage(w.db.opts.Dir)
 	if err != nil {

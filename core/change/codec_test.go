@@ -115,12 +115,12 @@ func TestEveryKindIsInTheGoldenChange(t *testing.T) {
 		e := change.Edit{Kind: kind, Minute: 1, Key: make([]byte, 16), Value: []byte{1}}
 		if storage.Encode(&change.Change{Edits: []change.Edit{e}}, b) != nil {
 			if int(kind) <= len(seen) {
-				t.Errorf("storage does not know kind %d", kind)
+				t.Errorf("storage.Encode rejects edit kind %d", kind)
 			}
 			return
 		}
 		if !seen[kind] {
-			t.Errorf("kind %d is not in the golden Change", kind)
+			t.Errorf("the Changes used in the encoding tests have no edit of kind %d", kind)
 		}
 	}
 }
@@ -142,7 +142,7 @@ func TestDecodedChangeAliasesInput(t *testing.T) {
 	v := c.Edits[0].Value
 	copy(b[len(b)-4:], "BODY")
 	if string(v) != "BODY" || cap(v) != 4 {
-		t.Errorf("value is %q with capacity %d, want a view that cannot grow", v, cap(v))
+		t.Errorf("decoded value is %q with capacity %d, want a slice of the input buffer with no spare capacity", v, cap(v))
 	}
 }
 
@@ -280,7 +280,7 @@ func TestForgedEditCountHasBoundedAllocation(t *testing.T) {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	if _, err := change.DecodeChange(b); err == nil {
-		t.Fatal("zero bytes decoded as a Change")
+		t.Fatal("a forged header followed by zeros was accepted as a Change")
 	}
 	runtime.ReadMemStats(&after)
 	got := after.TotalAlloc - before.TotalAlloc

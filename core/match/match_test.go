@@ -150,7 +150,7 @@ func TestTreeAgreesWithLinearScan(t *testing.T) {
 			}
 		}
 		if tree.Len() != len(list) {
-			t.Errorf("seed %d: %d pairs, want %d", seed, tree.Len(), len(list))
+			t.Errorf("seed %d: the tree holds %d (filter, value) pairs, want %d", seed, tree.Len(), len(list))
 		}
 		for p := range list {
 			tree.Remove(p.filter, p.v)

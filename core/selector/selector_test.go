@@ -89,7 +89,7 @@ func TestValues(t *testing.T) {
 			// wrapped in NOT.
 			s, err := selector.Parse(text)
 			if err != nil || s.Match(get(headers())) != (want == "true") {
-				t.Errorf("%s: %v, want %s", text, err, want)
+				t.Errorf("selector %s failed to parse or gave the wrong result (error %v), want %s", text, err, want)
 			}
 			continue
 		}
