@@ -103,7 +103,8 @@ func TestMQTTClientGo5(t *testing.T) {
 	w.n.RequireAlive()
 }
 
-// crashingBroker is a broker that is killed and restarted behind a TCP proxy.
+// crashingBroker is a broker that the test kills and restarts. Clients reach it through a TCP proxy, so that its
+// address stays the same.
 type crashingBroker struct {
 	t        *testing.T
 	data     string

@@ -64,7 +64,7 @@ func TestGoSDKFIFOKeepsOrderAndLocksGroups(t *testing.T) {
 	}
 	s.sendTo(queue, "h", "", "h0")
 	if got := bodiesOf(s.receive(queue, 0)); !slices.Equal(got, []string{"h0"}) {
-		t.Errorf("unexpected messages from the unlocked group: %v", got)
+		t.Errorf("received %v while group g is locked, want only h0 from group h", got)
 	}
 	s.deleteMessage(queue, first[0])
 	if got := s.receive(queue, 0); len(got) > 0 {
@@ -82,7 +82,7 @@ func TestGoSDKFIFODeduplicates(t *testing.T) {
 	first := s.sendTo(queue, "g", "d", "one")
 	second := s.sendTo(queue, "g", "d", "two")
 	if *first.MessageId != *second.MessageId || *first.SequenceNumber != *second.SequenceNumber {
-		t.Errorf("duplicate send returned %s, %s; want %s, %s", *second.MessageId, *second.SequenceNumber, *first.MessageId, *first.SequenceNumber)
+		t.Errorf("duplicate send returned message ID %s and sequence number %s; want the original %s and %s", *second.MessageId, *second.SequenceNumber, *first.MessageId, *first.SequenceNumber)
 	}
 	got := s.receive(queue, 2)
 	if len(got) != 1 || *got[0].Body != "one" {

@@ -152,7 +152,8 @@ func md5Of(b []byte) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// md5OfAttributes implements the algorithm in the SQS documentation, independently of the broker's code.
+// md5OfAttributes computes MD5OfMessageAttributes as the SQS documentation describes. It shares no code with the
+// broker.
 func md5OfAttributes(attributes map[string]types.MessageAttributeValue) string {
 	var b []byte
 	add := func(v []byte) {
@@ -244,7 +245,7 @@ func TestGoSDKListsQueuesInPages(t *testing.T) {
 	}
 	slices.Sort(got)
 	if pages != 3 || !slices.Equal(got, want) {
-		t.Errorf("got %d queues on %d pages, want %d on 3", len(got), pages, len(want))
+		t.Errorf("got %d queues on %d pages, want %d queues on 3 pages", len(got), pages, len(want))
 	}
 	all, err := s.ListQueues(t.Context(), &sqs.ListQueuesInput{})
 	if err != nil || len(all.QueueUrls) != 26 || all.NextToken != nil {
@@ -276,10 +277,10 @@ func TestGoSDKMessageRoundTrip(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, want := *sent.MD5OfMessageBody, md5Of([]byte(body)); got != want {
-		t.Errorf("MD5 of the sent body %s, want %s", got, want)
+		t.Errorf("MD5 of the sent body is %s, want %s", got, want)
 	}
 	if got, want := *sent.MD5OfMessageAttributes, md5OfAttributes(attributes); got != want {
-		t.Errorf("MD5 of the sent attributes %s, want %s", got, want)
+		t.Errorf("MD5 of the sent attributes is %s, want %s", got, want)
 	}
 	if sent.MD5OfMessageSystemAttributes == nil || sent.SequenceNumber != nil {
 		t.Errorf("SendMessage returned system attribute MD5 %v and sequence number %v, want only the MD5", sent.MD5OfMessageSystemAttributes, sent.SequenceNumber)
@@ -289,7 +290,7 @@ func TestGoSDKMessageRoundTrip(t *testing.T) {
 		t.Errorf("got %+v, want the body, ID and MD5 of the sent message", m)
 	}
 	if got, want := *m.MD5OfMessageAttributes, *sent.MD5OfMessageAttributes; got != want || len(m.MessageAttributes) != len(attributes) {
-		t.Errorf("MD5 of the received attributes %s, want %s", got, want)
+		t.Errorf("MD5 of the received attributes is %s, want %s", got, want)
 	}
 	for name, want := range attributes {
 		got := m.MessageAttributes[name]
@@ -330,11 +331,11 @@ func TestGoSDKFiltersAttributes(t *testing.T) {
 		}
 		m := out.Messages[0]
 		if got := slices.Sorted(maps.Keys(m.MessageAttributes)); !slices.Equal(got, c.want) {
-			t.Errorf("requested %v: got %v, want %v", c.ask, got, c.want)
+			t.Errorf("requested the attributes %v: got %v, want %v", c.ask, got, c.want)
 		}
 		if len(c.want) == 0 {
 			if m.MD5OfMessageAttributes != nil {
-				t.Errorf("requested %v: got an attribute MD5 without attributes", c.ask)
+				t.Errorf("requested the attributes %v: none match, but the response still has MD5OfMessageAttributes", c.ask)
 			}
 		} else if got, want := aws.ToString(m.MD5OfMessageAttributes), md5OfAttributes(m.MessageAttributes); got != want {
 			t.Errorf("requested attributes %v: got MD5 %s, want %s", c.ask, got, want)
@@ -355,7 +356,7 @@ func TestGoSDKBatches(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(sent.Successful) != 9 || len(sent.Failed) != 1 || *sent.Failed[0].Id != "e_3" || *sent.Failed[0].Code != "InvalidMessageContents" || !sent.Failed[0].SenderFault {
-		t.Errorf("SendMessageBatch had %d successes and failures %+v, want 9 and InvalidMessageContents for e_3", len(sent.Successful), sent.Failed)
+		t.Errorf("SendMessageBatch returned %d successful entries and the failures %+v; want 9 successful entries, and entry e_3 to fail with InvalidMessageContents", len(sent.Successful), sent.Failed)
 	}
 	got := s.receiveAll(queue, 9)
 	var change []types.ChangeMessageVisibilityBatchRequestEntry
@@ -373,7 +374,7 @@ func TestGoSDKBatches(t *testing.T) {
 	}
 	again := s.receiveAll(queue, 1)
 	if *again[0].MessageId != *got[0].MessageId || again[0].Attributes["ApproximateReceiveCount"] != "2" {
-		t.Errorf("unexpected redelivery after setting the visibility timeout to 0: %+v", again[0])
+		t.Errorf("after setting the visibility timeout to 0, got %+v, want the same message with a receive count of 2", again[0])
 	}
 	remove[0].ReceiptHandle = again[0].ReceiptHandle
 	removed, err := s.DeleteMessageBatch(t.Context(), &sqs.DeleteMessageBatchInput{QueueUrl: queue, Entries: remove})

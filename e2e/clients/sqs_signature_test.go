@@ -19,7 +19,7 @@ func startWithAccessKey(t *testing.T) *harness.Node {
 	return harness.StartNode(t, "--memory", "--set", "sqs.access_keys=[{id: test, secret_file: "+secret+"}]")
 }
 
-// TestSignedOldBoto3 tests signature verification of Query requests.
+// TestSignedOldBoto3 tests signature verification for requests in the SQS Query protocol.
 func TestSignedOldBoto3(t *testing.T) {
 	python := harness.Program(t, "LEASEMQ_PYTHON_OLD", "/usr/bin/python3")
 	harness.NeedModule(t, python, "boto3")
@@ -33,7 +33,8 @@ func TestSignedNewBoto3(t *testing.T) {
 	harness.RunScript(t, startWithAccessKey(t), python, filepath.Join("testdata", "python", "signed.py"))
 }
 
-// TestSignedOldCelery tests signature verification with Celery, which signs through both boto3 and kombu.
+// TestSignedOldCelery tests signature verification with Celery. Some of its requests are signed by boto3, and others by
+// kombu, Celery's messaging library.
 func TestSignedOldCelery(t *testing.T) {
 	t.Parallel()
 	runCelery(t, startWithAccessKey(t), oldCelery(t), "predefined")

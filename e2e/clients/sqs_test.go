@@ -13,14 +13,14 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// TestOldBoto3 drives the broker with a boto3 that speaks Query and XML.
+// TestOldBoto3 tests the broker with an old boto3 version, which uses the SQS Query protocol and its XML responses.
 func TestOldBoto3(t *testing.T) {
 	python := harness.Program(t, "LEASEMQ_PYTHON_OLD", "/usr/bin/python3")
 	harness.NeedModule(t, python, "boto3")
 	harness.RunScript(t, harness.StartNode(t, "--memory"), python, filepath.Join("testdata", "python", "client.py"), "query")
 }
 
-// TestNewBoto3 drives the broker with a boto3 that speaks JSON.
+// TestNewBoto3 tests the broker with a recent boto3 version, which uses the SQS JSON protocol.
 func TestNewBoto3(t *testing.T) {
 	python := harness.Program(t, "LEASEMQ_PYTHON_NEW", filepath.Join("..", "..", ".cache", "venv", "bin", "python"))
 	harness.NeedModule(t, python, "boto3")
@@ -57,7 +57,8 @@ func needCelery(t *testing.T, python string) string {
 	return python
 }
 
-// runCelery runs Celery's worker with kombu's SQS transport, unmodified.
+// runCelery runs an unmodified Celery worker against the broker, using the SQS transport of Celery's messaging library,
+// kombu.
 func runCelery(t *testing.T, n *harness.Node, python, queue string) {
 	t.Helper()
 	harness.RunScript(t, n, python, filepath.Join("testdata", "python", "celery_client.py"), queue)
@@ -70,7 +71,7 @@ func TestJavaScriptSDK(t *testing.T) {
 	harness.RunScript(t, harness.StartNode(t, "--memory"), node, filepath.Join("testdata", "js", "client_sqs.mjs"))
 }
 
-// TestSQSConsumer runs sqs-consumer.
+// TestSQSConsumer tests the broker with the npm package sqs-consumer.
 func TestSQSConsumer(t *testing.T) {
 	node := harness.Program(t, "LEASEMQ_NODE", "node")
 	harness.NeedPackage(t, "@aws-sdk/client-sqs")
@@ -85,7 +86,7 @@ type awsCLI struct {
 	binary string
 }
 
-// run executes a command and decodes its JSON output into out.
+// run executes an "aws sqs" command and decodes its JSON output into the first argument, unless that is nil.
 func (c *awsCLI) run(out any, args ...string) {
 	c.t.Helper()
 	stdout, stderr, err := c.try(args...)

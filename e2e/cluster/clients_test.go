@@ -41,7 +41,7 @@ func (tc *testCluster) awaitStable() (primary, standby *member) {
 		return false, nil
 	})
 	if err != nil {
-		tc.t.Fatalf("log leadership did not move off the primary: %v", err)
+		tc.t.Fatalf("timed out waiting for a node other than the primary to become the replication log's leader: %v", err)
 	}
 	return primary, standby
 }
@@ -227,7 +227,7 @@ func (s *retryingSDK) call(what string, f func(c *sqs.Client) error) {
 		s.mu.Lock()
 		s.failed++
 		if s.current == at {
-			s.current++ // switch to the next endpoint; the check skips this if a concurrent call has already switched
+			s.current++ // switch to the next endpoint, unless a concurrent call has already done so
 		}
 		s.mu.Unlock()
 	}

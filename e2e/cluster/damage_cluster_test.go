@@ -16,8 +16,9 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// degradedWindow is how long a test waits for two nodes to accept writes while the third is down. It allows for the
-// longest NATS election timeout (9 s), plus the time for the old primary's lease to expire.
+// degradedWindow is how long a test waits for two nodes to accept writes while the third is down. The replication log
+// may need up to 9 s (the NATS election timeout) to elect a leader. The rest is time for the old primary's lease to
+// expire.
 const degradedWindow = 14 * time.Second
 
 // replaceRemedy is part of the error message that tells the operator to restart a node without its data.
@@ -27,7 +28,7 @@ const replaceRemedy = "empty data directory"
 type damageCluster struct {
 	*testCluster
 	ledger      *ledger
-	replaceable *member // optional; this node may exit once, telling the operator to empty its data directory
+	replaceable *member // if not nil, this node may exit once with an error that asks for an empty data directory
 }
 
 // startDamageCluster starts a healthy cluster that holds some messages.
@@ -67,7 +68,7 @@ func (m *member) outputTail() string {
 func (m *member) requireRefusal(remedy string) {
 	m.t.Helper()
 	if m.process.Err == nil || !strings.Contains(m.outputTail(), remedy) {
-		m.t.Fatalf("node %s exited (%v) without naming the remedy %q:\n%s", m.name, m.process.Err, remedy, m.outputTail())
+		m.t.Fatalf("node %s exited with result %v, want a failure whose output contains the recovery advice %q:\n%s", m.name, m.process.Err, remedy, m.outputTail())
 	}
 	m.t.Logf("node %s refused to run: %s", m.name, m.outputTail())
 }
@@ -101,8 +102,8 @@ func (tc *testCluster) health() error {
 
 // supervise fails the test if one of the given nodes has exited.
 //
-// The node c.replaceable is allowed to exit once, with an error that asks for an empty data directory. In that case,
-// supervise does what an operator would do: it erases the node's data and restarts the node.
+// One exception applies to the node in c.replaceable. It may exit once, with an error that tells the operator to
+// restart it with an empty data directory. In that case, supervise erases the node's data and restarts the node.
 func (c *damageCluster) supervise(running ...*member) {
 	c.t.Helper()
 	for _, m := range running {
@@ -127,8 +128,8 @@ func (c *damageCluster) awaitHealthy() {
 	})
 }
 
-// restart stops m gracefully and starts it again. This creates files that a test can damage: Raft snapshots and, on a
-// broker, a Pebble table file.
+// restart stops the node gracefully and starts it again. This creates files that a test can damage: Raft snapshots and,
+// on a broker, a Pebble table file.
 func (c *damageCluster) restart(m *member) {
 	c.t.Helper()
 	m.stop()
@@ -183,7 +184,7 @@ func (c *damageCluster) awaitEqualStores() {
 		v.Nodes = nil
 		err := c.a.adminRequest(http.MethodPost, "/api/v1/cluster/verify", statusTimeout, &v)
 		if err == nil && (len(v.Nodes) != 2 || v.Nodes[0].SHA256 == "" || v.Nodes[1].SHA256 == "") {
-			err = fmt.Errorf("a broker has no digest: %+v", v)
+			err = fmt.Errorf("want a hash of the stored data from each of the two brokers, got %+v", v)
 		}
 		return err
 	})
@@ -192,10 +193,10 @@ func (c *damageCluster) awaitEqualStores() {
 	}
 }
 
-// requireRecovery checks that the damaged node has been repaired, by making the cluster depend on it.
+// requireRecovery checks that the damaged node has been repaired.
 //
-// Once the cluster reports full health, the test kills an undamaged broker. A quorum is then possible only with the
-// repaired node. If that node is a broker, it must also serve every message from its own store.
+// Once the cluster reports full health, the test kills an undamaged broker. The cluster can then reach a quorum only
+// with the repaired node. If that node is a broker, it must also serve every message from its own store.
 func (c *damageCluster) requireRecovery(damaged *member) {
 	c.t.Helper()
 	c.awaitEqualStores()

@@ -8,7 +8,8 @@ import (
 	"testing"
 )
 
-// Directories of the embedded NATS server, as patterns relative to a node's data directory.
+// Directories in which the embedded NATS server stores the replication log and its Raft state. They are glob patterns,
+// relative to a node's data directory.
 const (
 	streamDir     = "log/jetstream/$G/streams/*/"
 	streamRaftDir = "log/jetstream/$SYS/_js_/S-*/"
@@ -48,7 +49,7 @@ const (
 // target is a file that a test can damage.
 type target struct {
 	path string
-	used int // size without trailing zeros, which may be preallocated space
+	used int // file size, excluding trailing zeros because they may be preallocated space
 }
 
 // findTargets returns the files in dir that match one of the patterns.
@@ -76,7 +77,7 @@ func findTargets(t *testing.T, dir string, patterns []string, damage string) (fo
 		}
 	}
 	if len(found) == 0 {
-		t.Fatalf("no file to %s matches %q in %s", damage, patterns, dir)
+		t.Fatalf("cannot apply the damage %q: no suitable file matches %q in %s", damage, patterns, dir)
 	}
 	return found
 }

@@ -33,7 +33,7 @@ type ledger struct {
 	client   *loadClient
 	url      string
 	expected map[string]expectation // by message body
-	revived  int                    // messages received after their delete was acknowledged
+	revived  int                    // number of messages that were delivered even though their deletion had been acknowledged
 }
 
 func newLedger(t *testing.T, r *rand.Rand, addrs ...string) *ledger {
@@ -55,7 +55,7 @@ func (l *ledger) createQueue() {
 
 func (l *ledger) call(action string, in, out any) error {
 	if o, rejection := l.client.callOnce(action, in, out); o != outcomeOK {
-		return fmt.Errorf("%s failed on %s %s", action, l.client.lastAddr, rejection)
+		return fmt.Errorf("%s failed on %s (error response: %q)", action, l.client.lastAddr, rejection)
 	}
 	return nil
 }

@@ -124,9 +124,9 @@ func runClusterDamage(t *testing.T, r *rand.Rand, combo combination) {
 	c.makePrimary(c.a)
 	c.ledger.write(50)
 
-	// The victim is the node whose file is damaged. Decide what the other two nodes do when the victim restarts:
-	//   - The "absent" node is down, except in the peersCurrent case.
-	//   - The "present" node is running. In the peerBehind case, it was killed earlier and has missed some writes.
+	// The victim is the node whose file is damaged. Choose the state of the other two nodes when the victim restarts:
+	//   - One node (absent) is down, except in the peersCurrent case.
+	//   - The other (present) is running. In the peerBehind case, it was killed earlier and has missed some writes.
 	//
 	// If the victim is the standby, the node that misses writes must be the witness. Killing the primary instead would
 	// promote the victim.

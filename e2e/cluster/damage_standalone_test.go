@@ -68,7 +68,7 @@ func runStandaloneDamage(t *testing.T, r *rand.Rand, combo combination) {
 	_, err = inspectStore(t, "verify", m.dataDir())
 	must(t, err)
 	m.start()
-	var queues struct{ QueueUrls []string } // Salvage invents a name for a queue whose settings were lost.
+	var queues struct{ QueueUrls []string } // Drain every queue, because salvage renames a queue whose settings were lost.
 	retry(t, "list the queues", func() error { return l.call("ListQueues", struct{}{}, &queues) })
 	for _, l.url = range queues.QueueUrls {
 		retry(t, "drain the salvaged queue", l.drain)
@@ -78,7 +78,7 @@ func runStandaloneDamage(t *testing.T, r *rand.Rand, combo combination) {
 	case lost > 0 && !strings.Contains(report, "may be lost"):
 		t.Error("salvage did not report the loss")
 	case lost > 0 && combo.file != "wal" && combo.file != "table":
-		t.Error("salvage lost data although every WAL and table is intact")
+		t.Error("salvage lost data although the damaged file was neither a write-ahead log nor a table file")
 	case lost > maxMessagesPerBlock && combo.damage == flip:
 		t.Error("salvage lost more than the damaged block")
 	}
@@ -130,11 +130,12 @@ func readTree(t *testing.T, dir string) map[string][]byte {
 	return files
 }
 
-// TestDamageFoundAtStartupNamesTheRemedy damages a block that the broker reads after it has opened the store.
+// TestDamageFoundAtStartupNamesTheRemedy damages a table file so that the store still opens, but a later read during
+// startup fails. The broker must exit with an error that tells the operator to run "broker store salvage".
 func TestDamageFoundAtStartupNamesTheRemedy(t *testing.T) {
 	t.Parallel()
 	m := &member{t: t, name: "standalone", dir: t.TempDir()}
-	for range 2 { // The second start writes a table.
+	for range 2 { // On the second start, Pebble flushes the messages of the first run to a table file.
 		m.process = harness.StartNode(t, "--data", m.dataDir())
 		l := newLedger(t, harness.NewRand(t), m.process.SQS)
 		for range 10 {
@@ -146,6 +147,6 @@ func TestDamageFoundAtStartupNamesTheRemedy(t *testing.T) {
 	if _, err := runBroker(t, m.process.Cmd.Args[1:]...); err == nil {
 		t.Fatal("the broker ran with a damaged table")
 	} else if _, reason, _ := strings.Cut(err.Error(), "\nbroker serve: "); !strings.Contains(reason, salvageRemedy) {
-		t.Errorf("the exit error does not name the remedy: %v", err)
+		t.Errorf("the broker's exit error does not suggest 'broker store salvage': %v", err)
 	}
 }

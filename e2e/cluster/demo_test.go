@@ -36,7 +36,7 @@ type demo struct {
 	exited chan struct{}
 }
 
-// demoNode is an entry in the demo's ports file.
+// demoNode is one entry in the file where the demo lists its nodes and their addresses.
 type demoNode struct {
 	Node, Role, SQS, STOMP, MQTT, Admin string
 	PID                                 int
@@ -72,7 +72,7 @@ func startDemo(t *testing.T, dir string) *demo {
 	}
 	for _, n := range nodes {
 		if _, known := d.nodes[n.Role]; known || n.PID == 0 || n.Admin == "" {
-			t.Fatalf("invalid ports file: %+v", nodes)
+			t.Fatalf("the demo lists the nodes %+v, want each to have a unique role, a PID and an admin address", nodes)
 		}
 		d.nodes[n.Role] = n
 	}
@@ -164,7 +164,7 @@ func TestDemoSurvivesFailover(t *testing.T) {
 		t.Errorf("secret file: %v, %v; want mode 0600", info, err)
 	}
 	if code, out := clusterCommand(t, witness.Admin, "status"); code != 0 || !strings.Contains(out, "primary "+primary.Node+", ") {
-		t.Errorf("cluster status exited with code %d, want 0 and the primary's name: %s", code, out)
+		t.Errorf("cluster status exited with code %d, want code 0 and output that names the primary; output: %s", code, out)
 	}
 
 	// Send through the standby and receive from the primary.
@@ -201,7 +201,7 @@ func TestDemoSurvivesFailover(t *testing.T) {
 	}
 	code, out := clusterCommand(t, standby.Admin, "status")
 	if code != 1 || !strings.Contains(out, "primary "+standby.Node+", ") || !strings.Contains(out, "degraded: "+primary.Node+" cannot be reached") {
-		t.Errorf("cluster status exited with code %d, want 1 and a report of the new primary and the unreachable node: %s", code, out)
+		t.Errorf("cluster status exited with code %d, want code 1 and output that names the new primary and the unreachable node; output: %s", code, out)
 	}
 	checkDemoRestart(t, d, dir, queue)
 }
@@ -250,7 +250,7 @@ func checkDemoRestart(t *testing.T, d *demo, dir, queue string) {
 	drainThrough(t, again.nodes["standby"].SQS, queue, map[string]bool{"kept": true})
 	code, out := clusterCommand(t, again.nodes["standby"].Admin, "handover", "-o", "name")
 	if code != 0 || !strings.Contains(out, again.nodes["standby"].Node+"\n") {
-		t.Errorf("handover exited with code %d, want 0 and the former standby's name: %s", code, out)
+		t.Errorf("handover exited with code %d, want code 0 and output that names the former standby; output: %s", code, out)
 	}
 }
 

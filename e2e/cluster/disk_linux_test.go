@@ -85,7 +85,7 @@ func TestClusterSurvivesASlowDisk(t *testing.T) {
 	t.Parallel()
 	disks := mountDisks(t, "a", "b")
 	tc := startClusterAt(t, func(name string) placement { return placement{dir: disks[name]} }, "--cluster-log-size", diskLogSize)
-	t.Cleanup(func() { // runs before the nodes are killed; a process blocked on a frozen disk cannot exit
+	t.Cleanup(func() { // Unblock the disks before the nodes are killed. A process that is blocked on a write cannot exit.
 		for _, dir := range disks {
 			_ = thawDisk(dir) // The error is ignored because the disk may not be frozen.
 		}
@@ -121,7 +121,7 @@ func TestClusterSurvivesASlowDisk(t *testing.T) {
 
 const (
 	diskLogSize   = "64MiB"
-	slowDisk      = 50 * time.Millisecond // duration of each freeze, and of the gap between freezes
+	slowDisk      = 50 * time.Millisecond // how long disk writes are blocked each time, and how long they are allowed in between
 	slowDiskTimes = 100
 	corruptions   = 3 // number of times a node's log is corrupted
 )
@@ -203,7 +203,8 @@ func TestClusterSurvivesFlippedBytes(t *testing.T) {
 	tc.verifyReplicas(tc.a)
 }
 
-// flipBytes corrupts one byte in each JetStream data file (*.blk) under dir. It returns the names of those files.
+// flipBytes corrupts the replication log, which NATS JetStream stores in *.blk files. It changes one byte in each such
+// file under dir and returns the file names.
 func flipBytes(t *testing.T, r *rand.Rand, dir string) (flipped []string) {
 	t.Helper()
 	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {

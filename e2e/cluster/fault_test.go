@@ -108,8 +108,8 @@ func TestClusterSurvivesStandbyKill(t *testing.T) {
 	tc.verifyReplicas(tc.a)
 }
 
-// TestFrozenStandbyDoesNotFillLog suspends the standby while clients send more than the log can hold. The
-// standby must recover from a snapshot.
+// TestFrozenStandbyDoesNotFillLog suspends the standby while clients send more data than the replication log can hold.
+// The cluster must keep accepting sends. When resumed, the standby must recover from a snapshot.
 func TestFrozenStandbyDoesNotFillLog(t *testing.T) {
 	if os.Getenv("LEASEMQ_SOAK") == "" {
 		t.Skip("requires LEASEMQ_SOAK=1")
@@ -210,7 +210,7 @@ func TestStandbyWithoutQuorumIsNotReady(t *testing.T) {
 			return (last == nil) == want, nil
 		})
 		if err != nil {
-			t.Fatalf("want ready = %t; last result: %v", want, last)
+			t.Fatalf("timed out waiting for the standby's readiness to become %t; last /readyz error: %v", want, last)
 		}
 	}
 	ready(true)
@@ -251,7 +251,7 @@ func TestClusterSurvivesRandomFaults(t *testing.T) {
 // defaultFaults is the number of random faults unless LEASEMQ_KILLS is set.
 const defaultFaults = 4
 
-// injectFault kills, stops or suspends m and restores it after a random delay.
+// injectFault kills, stops or suspends the given node. After a random delay, it restarts or resumes the node.
 func (tc *testCluster) injectFault(m *member, r *rand.Rand) {
 	tc.t.Helper()
 	pause := time.Duration(r.Int64N(int64(3 * clusterLease)))
@@ -297,7 +297,7 @@ func TestClusterChecksFindLoss(t *testing.T) {
 	l.drain()
 	found := violations(j.all())
 	if len(found) == 0 {
-		t.Fatal("kills without fsync caused no detected loss")
+		t.Fatal("the broker was killed with fsync disabled, but the checks found no data loss")
 	}
 	t.Logf("%d violations, the first: %s", len(found), found[0])
 }

@@ -74,13 +74,13 @@ func TestReplacementUnderNewNameIsRefused(t *testing.T) {
 		select {
 		case <-d.Exited:
 		case <-time.After(clusterTimeout):
-			t.Fatalf("node d is still running\n%s", d.Log)
+			t.Fatalf("node d is still running, want it to exit because it is not a member of the cluster\n%s", d.Log)
 		}
 		if d.Err == nil || !strings.Contains(d.Log.String(), "whose nodes are a, b, w: to replace a lost node, use its name") {
-			t.Errorf("node d exited with %v, want a failure that names the remedy\n%s", d.Err, d.Log)
+			t.Errorf("node d exited with %v, want an error that tells the operator to reuse the lost node's name\n%s", d.Err, d.Log)
 		}
 		if _, err := os.Stat(filepath.Join(data, "log", "jetstream")); err == nil {
-			t.Error("node d started its log server")
+			t.Error("node d is not a member of the cluster, but it started a replication log server")
 		}
 	}
 	wipe()
@@ -93,8 +93,9 @@ func TestReplacementUnderNewNameIsRefused(t *testing.T) {
 	tc.a.start()
 	expectRefusal()
 
-	// Replace the witness under its original name. The new witness is accepted, but cannot start its log server while
-	// broker b is down. Both the witness and broker a must report the reason for the wait.
+	// Replace the witness with an empty node of the same name. The cluster accepts it, but it cannot start its
+	// replication log server while broker "b" is down. Both the witness and broker "a" must report that they are
+	// waiting for all three nodes.
 	wipe()
 	tc.w.start()
 	tc.w.awaitAdminText("/readyz", "503 Service", "waiting for all 3 nodes")

@@ -181,11 +181,11 @@ func writeOps(path string, ops []op) error {
 	return errors.Join(err, w.Flush(), f.Close())
 }
 
-// history is a completed list of operations, sorted by call time and indexed for the checks.
+// history holds all operations of a finished test, sorted by start time and indexed for the checks.
 type history struct {
 	ops          []op
-	receives     map[string]*op   // successful receives by receipt
-	deliveries   map[string][]*op // successful receives by message
+	receives     map[string]*op   // successful receives, indexed by receipt handle
+	deliveries   map[string][]*op // successful receives, indexed by the message that they returned
 	lostReceives map[string][]*op // receives without a response, by queue
 	faults       []*op
 }
@@ -262,8 +262,8 @@ func (s *history) mustHaveDeleted(d *op) bool {
 	return true
 }
 
-// latestEffect returns the latest time at which o can take effect. An operation with an unknown outcome can take effect
-// at any later time, so its result is math.MaxInt64.
+// latestEffect returns the latest time at which the operation can take effect. It returns math.MaxInt64 if the outcome
+// is unknown, because such an operation can take effect at any later time.
 func (o *op) latestEffect() int64 {
 	if o.Outcome == outcomeUnknown {
 		return math.MaxInt64

@@ -21,7 +21,8 @@ const (
 	syntheticLease = 10 * time.Second
 )
 
-// historyBuilder builds a synthetic history. Each call and each return advances its clock by 100 ms.
+// historyBuilder builds a synthetic history of client operations. Its clock advances by 100 ms whenever an operation
+// starts or returns.
 type historyBuilder struct {
 	now       int64
 	sequences map[string]uint64 // FIFO sequence number of each message, assigned when a client first sees it
@@ -43,8 +44,8 @@ func (h *historyBuilder) do(o op) *historyBuilder {
 	return h
 }
 
-// during simulates concurrent requests. It keeps the most recently added operation in progress while f adds more
-// operations, so that it overlaps all of them.
+// during simulates concurrent requests. It keeps the most recently added operation in progress while f runs. That
+// operation then overlaps every operation that f adds.
 func (h *historyBuilder) during(f func()) {
 	i := len(h.ops) - 1
 	f()
@@ -198,7 +199,8 @@ func validFIFOHistories() map[string]func(h *historyBuilder) {
 	}
 }
 
-// invalidHistory is a test case whose history must fail the checks. The reported violation must contain want.
+// invalidHistory is a test case whose history must fail the checks. The want field is a substring of the expected
+// violation.
 type invalidHistory struct {
 	build func(h *historyBuilder)
 	want  string
@@ -347,7 +349,7 @@ func TestClusterChecksScale(t *testing.T) {
 			i = (i + 1) % len(ops)
 		}
 		if v := violations(slices.Delete(slices.Clone(ops), i, i+1)); len(v) == 0 {
-			t.Errorf("the history without %v passed the checks, want a violation", &ops[i])
+			t.Errorf("the history still passed the checks after operation %v was removed, want a violation", &ops[i])
 		}
 	}
 }

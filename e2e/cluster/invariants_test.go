@@ -119,16 +119,17 @@ func (s *history) checkReceipts() (found []string) {
 	return found
 }
 
-// soleReceiver reports whether receive r had the message to itself until delete d finished. It returns false if another
-// receive of that message overlaps the period from the start of r to the end of d.
+// soleReceiver reports whether a message was delivered to no one else between the start of the receive request r and
+// the end of the delete request d. It returns false if another receive of that message overlaps this period.
 func (s *history) soleReceiver(r, d *op) bool {
 	return !slices.ContainsFunc(s.deliveries[d.ID], func(other *op) bool {
 		return other != r && other.Return > r.Call && other.Call < d.Return
 	})
 }
 
-// supersedes looks for a redelivery between receive r and delete d, which would have made r's receipt handle stale. It
-// returns a receive of the same message that ran entirely after r and before d, or nil if there is none.
+// supersedes checks whether a redelivery made a receipt handle stale before it was used. The receive request r returned
+// the handle, and the delete request d used it. The result is another receive of the same message that ran entirely
+// between the two, or nil if there is none.
 func (s *history) supersedes(r, d *op) *op {
 	for _, other := range s.deliveries[d.ID] {
 		if other.Call > r.Return && other.Return < d.Call {
@@ -138,9 +139,9 @@ func (s *history) supersedes(r, d *op) *op {
 	return nil
 }
 
-// deletedBefore reports whether the message may already have been gone when the delete request d returned. That is
-// possible if another request tried to delete it with a different receipt handle. Request d can then succeed without
-// doing anything.
+// deletedBefore reports whether a message may already have been gone by the time that the delete request d returned.
+// That is possible if another request tried to delete the message with a different receipt handle. In that case, d can
+// succeed without removing anything.
 func deletedBefore(deletes []*op, d *op) bool {
 	return slices.ContainsFunc(deletes, func(other *op) bool {
 		return other.Receipt != d.Receipt && other.Outcome != outcomeFailed && other.Call < d.Return

@@ -18,7 +18,7 @@ import (
 	"github.com/leasemq/broker/storage"
 )
 
-// Size of the state in TestFailoverWithLargeState.
+// Amount of data that the brokers hold in TestFailoverWithLargeState.
 const (
 	stateMessages = 10_000_000
 	stateSessions = 100_000

@@ -202,8 +202,8 @@ func (l *clusterLoad) consume(c *loadClient, queue string, limit int) {
 	l.receiveAndDelete(c, queue, limit, 1, loadSkipPercent)
 }
 
-// receiveAndDelete receives one batch of messages and deletes them. It leaves some undeleted: skipPercent is the
-// approximate percentage. It returns the batch size and whether the receive succeeded.
+// receiveAndDelete receives one batch of messages and deletes them, except for a random percentage given by
+// skipPercent. It returns the batch size and whether the receive succeeded.
 func (l *clusterLoad) receiveAndDelete(c *loadClient, queue string, limit, wait, skipPercent int) (int, bool) {
 	o := op{Kind: opReceive, Queue: queue, Visibility: loadVisibility, Call: l.recorder.now()}
 	var out struct{ Messages []harness.SQSMessage }
@@ -242,7 +242,7 @@ type loadClient struct {
 	id       int
 	r        *rand.Rand
 	timeout  time.Duration      // per request
-	current  int                // index into load.addrs
+	current  int                // index in load.addrs of the broker to use for the next request
 	lastAddr string             // target of the last request
 	conn     *harness.SQSClient // nil when disconnected
 }

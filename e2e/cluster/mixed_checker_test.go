@@ -34,8 +34,8 @@ type mixedHolder struct {
 type mixedLease struct {
 	entry    *mixedEntry
 	holder   *mixedHolder
-	queue    string    // queue that delivered the message
-	until    time.Time // earliest end of the visibility timeout; zero if there is no timeout
+	queue    string    // name of the queue that delivered the message
+	until    time.Time // earliest time at which the visibility timeout can expire; zero if there is no timeout
 	released bool      // the client gave the message back, for example with a NACK
 }
 
@@ -65,8 +65,8 @@ type mixedEntry struct {
 	sent       bool // the send was confirmed
 	aborted    bool // the message was sent in a transaction that was aborted
 	arrivals   int
-	counts     map[int]bool // receive counts seen in the source queue
-	failures   int          // lower bound on the failed deliveries that count toward maxReceiveCount
+	counts     map[int]bool // receive counts that the message had when its original queue delivered it
+	failures   int          // at least this many deliveries have failed and count toward maxReceiveCount
 	rejected   bool         // a client requested dead-lettering
 	settling   bool         // a client requested deletion
 	deletedAt  time.Time    // when deletion was confirmed, or zero
@@ -84,10 +84,10 @@ type mixedChecker struct {
 	now         func() time.Time
 	maxReceives map[string]int  // maxReceiveCount of each queue that has a dead-letter queue
 	cleared     map[string]bool // queues that were purged or deleted; the broker may reject their receipt handles
-	redrives    bool            // dead letters may be redriven to standard queues as new messages
+	redrives    bool            // the test may move dead letters back to standard queues, where they arrive as new messages
 	mu          sync.Mutex
 	entries     map[mixedKey]*mixedEntry
-	groups      map[mixedKey][]*mixedEntry // FIFO messages that may still be queued, by group, in order
+	groups      map[mixedKey][]*mixedEntry // for each FIFO message group, the ordered list of messages that may still be queued
 	violations  []string
 }
 
@@ -235,12 +235,12 @@ func (b *mixedChecker) checkContent(e *mixedEntry, a *mixedArrival) {
 	b.rememberID(e, a.id)
 }
 
-// checkOrder checks FIFO order when message e is delivered. Every earlier message in e's message group must already be
-// deleted or dead-lettered.
+// checkOrder checks FIFO order when a message is delivered. Every earlier message in the same message group must
+// already be deleted or dead-lettered.
 //
-// There is one exception, because a subscription or an SQS response can hold several messages of a group at once. An
-// earlier message that went to the same recipient as e may still be in flight. The broker may later redeliver it to any
-// consumer.
+// There is one exception. A subscription or an SQS response can hold several messages of a group at once, so an earlier
+// message that went to the same recipient may still be in flight. The broker may later redeliver that earlier message
+// to any consumer.
 func (b *mixedChecker) checkOrder(e *mixedEntry, holder *mixedHolder, now time.Time) {
 	groupKey := mixedKey{queue: e.key.queue, group: e.key.group}
 	kept := b.groups[groupKey][:0]
@@ -299,7 +299,7 @@ func (b *mixedChecker) fail(e *mixedEntry, limit int, limited bool) {
 	}
 }
 
-// releasing records that leases are about to be released.
+// releasing records that a client is about to give these messages back to their queue, for example with a NACK.
 func (b *mixedChecker) releasing(leases ...*mixedLease) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -364,7 +364,7 @@ func (b *mixedChecker) rejecting(leases ...*mixedLease) {
 	}
 }
 
-// rejected records confirmed rejections.
+// rejected records that the broker confirmed a client's request to dead-letter these messages.
 func (b *mixedChecker) rejected(leases ...*mixedLease) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -405,7 +405,7 @@ func (b *mixedChecker) ended(until time.Time, holders ...*mixedHolder) {
 // purging records that a queue is about to be purged, so any of its messages may disappear.
 //
 // It returns the messages that the purge must remove: those whose sends are already confirmed. If the purge succeeds,
-// pass them to b.purged.
+// pass them to [mixedChecker.purged].
 func (b *mixedChecker) purging(queue string) (queued []*mixedEntry) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -430,7 +430,7 @@ func (b *mixedChecker) purged(queue string, queued []*mixedEntry) {
 	}
 }
 
-// browsed checks a message returned by a queue browser.
+// browsed checks a message that a STOMP client saw while browsing a queue, that is, reading it without consuming.
 func (b *mixedChecker) browsed(a mixedArrival) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

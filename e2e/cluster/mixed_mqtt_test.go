@@ -29,7 +29,7 @@ type mixedMQTT struct {
 	unconfirmed []func()
 }
 
-// mixedPublish is a message that was delivered.
+// mixedPublish is a message that the broker delivered to the MQTT client, together with its packet ID.
 type mixedPublish struct {
 	*mixedLease
 	id uint16
@@ -40,7 +40,8 @@ const mixedRejectCode = packets.PubackImplementationSpecificError
 
 func (s *mixedMQTT) open() error { return s.connect(true, true) }
 
-// connect resumes the session or starts a new one.
+// connect resumes the session or, if cleanStart is true, starts a new one. The keep argument makes the session
+// persistent.
 func (s *mixedMQTT) connect(cleanStart, keep bool) (err error) {
 	session := harness.MQTTSession{ID: s.name, CleanStart: cleanStart, ReceiveMax: uint16(1 + s.next%20)}
 	if keep {
@@ -119,7 +120,7 @@ func (s *mixedMQTT) read(limit int) error {
 
 // consume slowly consumes a queue until the test is done.
 func (s *mixedMQTT) consume(r *rand.Rand, queue string) error {
-	s.next = r.IntN(5) // randomize the MQTT Receive Maximum, which connect computes from s.next
+	s.next = r.IntN(5) // s.connect derives the client's Receive Maximum from s.next, so this randomizes that limit
 	err := s.open()
 	if err == nil {
 		err = s.subscribe(queue)
@@ -195,7 +196,7 @@ func (s *mixedMQTT) publish(r *rand.Rand) error {
 		return err
 	}
 	if c.PacketID() != m.ID {
-		return fmt.Errorf("%s: PUBLISH %d: unexpected response %v", s.name, m.ID, c)
+		return fmt.Errorf("%s: PUBLISH with packet ID %d: unexpected response %v", s.name, m.ID, c)
 	}
 	s.checker.sent("", keys...)
 	if m.QoS == 2 {

@@ -27,7 +27,7 @@ type mixedReceipt struct {
 	handle string
 }
 
-const maxMixedReceipts = 50 // receipts retained per client
+const maxMixedReceipts = 50 // maximum number of receipt handles that each client keeps
 
 func (s *mixedSQS) open() (err error) {
 	s.client, err = harness.TryDialSQS(s.t, s.n.SQS)
@@ -113,7 +113,7 @@ func (s *mixedSQS) send(queue string, r *rand.Rand) error {
 	}
 	err := s.client.Call("SendMessageBatch", map[string]any{"QueueUrl": s.url(queue), "Entries": entries}, &out)
 	if err != nil || len(out.Successful) != len(entries) {
-		return fmt.Errorf("%s: %d of %d sent to %s: %w", s.name, len(out.Successful), len(entries), queue, err)
+		return fmt.Errorf("%s: only %d of %d batch entries were sent to %s: %w", s.name, len(out.Successful), len(entries), queue, err)
 	}
 	for _, e := range out.Successful {
 		i, _ := strconv.Atoi(e.Id)
@@ -194,7 +194,8 @@ func (s *mixedSQS) deleteQueue() error {
 	return nil
 }
 
-// changeVisibility releases or extends a random lease.
+// changeVisibility picks a random received message and changes its visibility timeout. A timeout of 0 releases the
+// message.
 func (s *mixedSQS) changeVisibility(r *rand.Rand) error {
 	m := oneOf(r, s.receipts)
 	seconds := r.IntN(4)
@@ -246,7 +247,8 @@ func (s *mixedSQS) deleteAll(queue string, batch []mixedReceipt) error {
 	return nil
 }
 
-// deleted records the result of a delete. The broker may reject it if the lease has expired.
+// deleted records the result of a delete request. The broker is allowed to reject the request if the message's lease
+// has expired.
 func (s *mixedSQS) deleted(m mixedReceipt, err error) error {
 	rejected := new(harness.StatusError)
 	switch {

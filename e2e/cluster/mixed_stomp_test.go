@@ -62,11 +62,11 @@ type mixedDelivery struct {
 	reserved bool // an open transaction contains an ACK or NACK for this delivery
 }
 
-// mixedTx is a transaction.
+// mixedTx tracks an open STOMP transaction.
 type mixedTx struct {
 	name               string
 	keys               []mixedKey
-	commit             []func() // run before sending COMMIT
+	commit             []func() // callbacks to run before sending COMMIT
 	committed, aborted []func() // callbacks to run when the broker confirms the COMMIT or the ABORT
 }
 

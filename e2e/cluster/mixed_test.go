@@ -45,7 +45,7 @@ type mixedTest struct {
 	// cache, so that the test also covers reading messages from disk.
 	maxPadding int
 
-	stopping atomic.Bool // stops the random clients
+	stopping atomic.Bool // tells the clients that perform random operations to stop
 	killed   atomic.Bool // client errors are expected because the broker was killed
 	done     atomic.Bool // stops the background consumers
 }
@@ -90,7 +90,7 @@ func TestKillWhileProtocolsShareQueuesFindsLoss(t *testing.T) {
 	m := &mixedTest{t: t, kills: harness.UnsyncedKills, args: []string{"--sync", "never"}, maxPadding: 100}
 	m.run(harness.NewRand(t))
 	if len(m.checker.violations) == 0 {
-		t.Errorf("%d kills without fsync caused no detected loss, want the checker to report lost messages", m.kills)
+		t.Errorf("the broker was killed %d times with fsync disabled, but the checker found no lost message", m.kills)
 	}
 }
 
@@ -251,7 +251,8 @@ func keysOf(group string, number int, queues ...string) (keys []mixedKey) {
 	return keys
 }
 
-// mixedClient performs one random operation per step.
+// mixedClient is an SQS, STOMP or MQTT client in the workload. Each call to its step method performs one random
+// operation.
 type mixedClient interface {
 	open() error
 	step(r *rand.Rand) error

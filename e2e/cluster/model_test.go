@@ -77,8 +77,8 @@ func (s *history) checkGroups() []string {
 	return s.check(groupModel(), func(o *op) string { return o.Group })
 }
 
-// check verifies that the history is linearizable: some serial order of its operations must fit both their timing and
-// the model.
+// check verifies that the history is linearizable. That is, the operations can be put in a sequence that the model
+// accepts and that agrees with their start and end times.
 //
 // The partition function assigns each operation a key, and each key is checked separately. Operations with an empty key
 // are ignored.
@@ -116,8 +116,8 @@ type messageState struct {
 	stored  bool
 	gone    bool
 	receipt string // the newest receipt handle
-	since   int64  // call time of the newest receive
-	until   int64  // earliest lease expiry
+	since   int64  // time at which the newest receive request was sent
+	until   int64  // earliest time at which the lease can expire
 }
 
 // messageModel defines the valid behavior of one message in a standard queue.
@@ -145,7 +145,7 @@ func messageModel() porcupine.Model {
 				after.gone = true
 				switch {
 				case at.gone || at.receipt != in.Receipt:
-					return []any{at} // already deleted or stale receipt: a successful no-op
+					return []any{at} // the message is gone or the receipt handle is stale, so the delete changes nothing
 				case in.definite:
 					return []any{after}
 				}
@@ -164,7 +164,7 @@ func messageModel() porcupine.Model {
 type groupState struct {
 	sent, deleted int
 	receipt       string // receipt handle of the first undeleted message
-	until         int64  // earliest lease expiry
+	until         int64  // earliest time at which that message's lease can expire
 }
 
 // groupModel defines the valid behavior of a FIFO message group whose messages are received one at a time. Unlike in a
@@ -190,8 +190,9 @@ func groupModel() porcupine.Model {
 				}
 				// This delete has a stale receipt handle, so it can succeed only if the message is already deleted.
 				//
-				// If the client got no response, the delete may not have succeeded at all. It still passes this check:
-				// Porcupine may order it after all other operations, when the message is already deleted.
+				// A delete that got no response may in fact have failed, and must not be reported as a violation. It
+				// passes because the checker is free to place it after all other operations. By then, the message is
+				// already deleted.
 				return in.position < at.deleted, at
 			}
 			return false, at

@@ -21,7 +21,8 @@ type lan struct {
 	names []string // network namespace names
 }
 
-// lanPrefix is in the address range reserved for network benchmarks (RFC 2544).
+// lanPrefix is the start of every IP address in the test network. It lies in the range reserved for network benchmarks
+// (RFC 2544).
 const lanPrefix = "198.18.77."
 
 // newLAN creates a network for n nodes.
@@ -57,7 +58,8 @@ func newLAN(t *testing.T, n int) *lan {
 	return l
 }
 
-// removeStale removes namespaces and bridges left by killed test runs, whose addresses would conflict.
+// removeStale removes the network namespaces and bridges that killed test runs have left behind. They use the same IP
+// addresses as the new network.
 func (l *lan) removeStale() {
 	names, err := filepath.Glob("/run/netns/lq*")
 	if err != nil {
@@ -112,7 +114,7 @@ func TestClusterSurvivesPartitions(t *testing.T) {
 	load := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
 	for _, c := range []struct {
 		name         string
-		to, from     bool // drop packets that the primary sends to its peers, or gets from them
+		to, from     bool // drop packets going to the primary's peers and coming from them, respectively
 		clients      bool // drop the primary's packets to clients
 		wantFailover bool
 	}{

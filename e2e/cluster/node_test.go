@@ -118,7 +118,7 @@ type memberStatus struct {
 	Nodes    []memberNode `json:"nodes"`
 	Problems []string     `json:"troubles"`
 
-	FailuresTolerated *int `json:"failures_tolerated"` // nil in old versions
+	FailuresTolerated *int `json:"failures_tolerated"` // nil if the node runs an old version that omits this field
 }
 
 // memberNode is one node's entry in memberStatus.
@@ -360,7 +360,7 @@ func (tc *testCluster) awaitPrimary(not string) (primary, standby *member) {
 		return false, nil
 	})
 	if err != nil {
-		tc.t.Fatalf("no primary: %v\nlast: %v", err, last)
+		tc.t.Fatalf("no broker became the primary: %v\nlast status: %v", err, last)
 	}
 	if standby = tc.a; primary == tc.a {
 		standby = tc.b
@@ -395,7 +395,7 @@ func (tc *testCluster) awaitStandby() {
 	}
 }
 
-// logLeader returns the leader of the replicated log.
+// logLeader returns the Raft leader of the replication log.
 func (tc *testCluster) logLeader() *member {
 	tc.t.Helper()
 	var found *member
@@ -421,7 +421,7 @@ func (tc *testCluster) logLeader() *member {
 	return found
 }
 
-// verifyReplicas asks m to compare both brokers' state and fails the test if it differs.
+// verifyReplicas asks the given node to compare the data of the two brokers. It fails the test if their data differs.
 func (tc *testCluster) verifyReplicas(m *member) {
 	tc.t.Helper()
 	var v struct {

@@ -103,7 +103,7 @@ func testRollingUpgrade(t *testing.T, old string, witnessFirst bool) {
 }
 
 // forceSnapshot makes the standby restore a snapshot:
-//  1. Stop the standby. If the empty argument is true, also erase its data.
+//  1. Stop the standby. If the last argument is true, also erase its data.
 //  2. Wait until the replication log has dropped records that the standby still needs.
 //  3. Restart the standby and wait until it has restored the snapshot.
 func forceSnapshot(t *testing.T, primary, standby *member, empty bool) {
@@ -119,7 +119,7 @@ func forceSnapshot(t *testing.T, primary, standby *member, empty bool) {
 			last = cmp.Or(last, s.Log.Last)
 		}
 		if err == nil && s.Log.First <= last+1 {
-			err = fmt.Errorf("the log starts at %d, want more than %d", s.Log.First, last+1)
+			err = fmt.Errorf("the oldest record in the replication log is number %d, want the log trimmed past record %d", s.Log.First, last+1)
 		}
 		return err
 	})

@@ -36,7 +36,7 @@ func TestFromMQTTToSTOMPAndBack(t *testing.T) {
 		own = own || u == packets.User{Key: "own", Value: "a:b"}
 	}
 	if !own {
-		t.Errorf("user properties %v do not include \"own\"", p.User)
+		t.Errorf("MQTT user properties %v lack the custom STOMP header named \"own\"", p.User)
 	}
 	// The STOMP header "persistent:false" maps to QoS 0, and "retain:true" makes this an MQTT retained message.
 	stomp.Must(t, "SEND", "loose", "destination", "/topic/devices.v1%2E2.down.state", "persistent", "false", "retain", "true")

@@ -16,7 +16,7 @@ import (
 func TestGoExamplesCompile(t *testing.T) {
 	for _, b := range findBlocks(t, "go") {
 		if b.page == "docs/plugins.md" {
-			continue // e2e/plugins checks that these are excerpts of compiled code
+			continue // this page shows only excerpts; the tests in e2e/plugins check them
 		}
 		file := writeFile(t, t.TempDir(), "example.go", b.code)
 		if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", os.DevNull, file).CombinedOutput(); err != nil {

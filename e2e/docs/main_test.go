@@ -62,7 +62,7 @@ func findFiles(t *testing.T, ext string) (paths []string) {
 type codeBlock struct {
 	page     string
 	line     int    // line number of the first line of code
-	language string // all text after the opening fence
+	language string // text after the opening backticks, such as "go" or "sh manual"
 	code     string
 }
 

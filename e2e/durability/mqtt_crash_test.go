@@ -27,13 +27,13 @@ type mqttCrash struct {
 	args        []string
 	publisher   *mqttPublisher
 	subscriber  *mqttSubscriber
-	hasSessions bool // both sessions have been created
+	hasSessions bool // whether the publisher's and the subscriber's persistent sessions have been created
 }
 
-// runBroker starts the broker and runs the publisher and the subscriber against it. The acks argument sets when to
-// stop:
-//   - If it is positive, the broker is killed as soon as it has acknowledged that many publishes.
-//   - If it is 0, the broker runs until it has delivered every message up to the number given by "last".
+// runBroker starts the broker and runs the publisher and the subscriber against it.
+//
+// If acks > 0, the broker is killed as soon as it has acknowledged that many publishes. If acks == 0, the broker runs
+// until it has delivered every message whose number is <= last.
 func (c *mqttCrash) runBroker(last, acks int) {
 	n := harness.StartNode(c.t, c.args...)
 	publisher, err1 := harness.TryDialMQTT(c.t, n.MQTT, harness.MQTTSession{ID: "publisher", Expiry: 3600})
@@ -139,7 +139,7 @@ func TestMQTTKillRightAfterAcks(t *testing.T) {
 func TestMQTTKillFindsLossWithoutSync(t *testing.T) {
 	violations := strings.Join(killMQTT(t, harness.UnsyncedKills, "--sync", "never"), "\n")
 	if !strings.Contains(violations, "lost") && !strings.Contains(violations, "gone") {
-		t.Errorf("%d kills without fsync caused no detected loss: %q", harness.UnsyncedKills, violations)
+		t.Errorf("the broker was killed %d times with fsync disabled, but the checks found no data loss; violations: %q", harness.UnsyncedKills, violations)
 	}
 }
 

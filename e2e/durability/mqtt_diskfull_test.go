@@ -48,14 +48,14 @@ func TestMQTTFullDisk(t *testing.T) {
 	t.Logf("%d messages fit on the disk", sent)
 	for qos := range byte(2) {
 		if code := publish(publisher, "no", qos+1); code != 0x97 {
-			t.Errorf("QoS %d publish on a full disk: reason code 0x%02X, want 0x97", qos+1, code)
+			t.Errorf("QoS %d publish on a full disk: reason code 0x%02X, want 0x97 (Quota exceeded)", qos+1, code)
 		}
 	}
 	if err := publisher.Write(harness.Publication{Topic: "disk/x", Body: "lost"}.Packet()); err != nil {
 		t.Fatal(err)
 	}
 	if code := publish(publisher, "no", 1); code != 0x97 {
-		t.Errorf("publish after a dropped QoS 0 message: reason code 0x%02X, want 0x97", code)
+		t.Errorf("publish after a dropped QoS 0 message: reason code 0x%02X, want 0x97 (Quota exceeded)", code)
 	}
 	if code := n.Stop(); code != 0 {
 		t.Errorf("exit code %d on a full disk\n%s", code, n.Log)

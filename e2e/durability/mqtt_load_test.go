@@ -182,7 +182,7 @@ func (k *mqttSubscriber) checkRedelivery(m *packets.Publish, body int) {
 // mqttPublisher publishes on a persistent session. It numbers messages from 1 and alternates QoS 1 and 2.
 type mqttPublisher struct {
 	window     int
-	next       int // number of the next message
+	next       int // number that identifies the next message to publish
 	inflight   []mqttPublish
 	acked      map[int]bool // messages confirmed by PUBACK or PUBREC
 	violations []string

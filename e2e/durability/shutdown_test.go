@@ -10,7 +10,7 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// TestGracefulShutdown sends SIGTERM to a broker under load. It must exit promptly with code 0, respond to
+// TestGracefulShutdown sends SIGTERM to a broker under load. The broker must exit promptly with code 0, respond to
 // pending long polls and lose no acknowledged message.
 func TestGracefulShutdown(t *testing.T) {
 	r, data := harness.NewRand(t), t.TempDir()

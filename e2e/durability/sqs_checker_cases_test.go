@@ -26,7 +26,8 @@ func (h *history) send(k key) {
 	h.sent(k, "id-"+k.String())
 }
 
-// receive advances the clock by a second and records one batch of deliveries.
+// receive advances the clock by a second and records one batch of deliveries. The count argument is the receive count
+// of each message.
 func (h *history) receive(count int, keys ...key) {
 	h.advance(time.Second)
 	var batch []delivery
@@ -59,7 +60,8 @@ func TestCheckerAcceptsValidHistories(t *testing.T) {
 	}
 }
 
-// validHistories covers sends, redeliveries and crashes for individual messages.
+// validHistories returns histories that the checker must accept. They cover sends, redeliveries and crashes for
+// individual messages.
 func validHistories() map[string]func(h *history) {
 	s1, s2, f1 := key{"s", 0, 1}, key{"s", 0, 2}, key{"f", 0, 1}
 	return map[string]func(h *history){
@@ -97,7 +99,8 @@ func validHistories() map[string]func(h *history) {
 	}
 }
 
-// validOrderHistories covers deletes that may have no effect, and FIFO groups.
+// validOrderHistories returns histories that the checker must accept. They cover the order within FIFO message groups,
+// as well as deletes that may have had no effect.
 func validOrderHistories() map[string]func(h *history) {
 	s1 := key{"s", 0, 1}
 	f1, f2, f3 := key{"f", 0, 1}, key{"f", 0, 2}, key{"f", 0, 3}
@@ -162,7 +165,8 @@ func validOrderHistories() map[string]func(h *history) {
 	}
 }
 
-// invalidHistory is a test case whose history must fail the checks. The reported violation must contain want.
+// invalidHistory is a test case whose history must fail the checks. The want field is a substring of the expected
+// violation.
 type invalidHistory struct {
 	build func(h *history)
 	want  string

@@ -44,7 +44,7 @@ type entry struct {
 	run         int       // value of sqsChecker.run at the last delivery; shows whether the broker has restarted since
 	handle      string    // receipt handle of the last delivery
 	requestedAt time.Time // when the last delivery was requested
-	visible     time.Time // earliest lease expiry
+	visible     time.Time // earliest time at which the lease can expire
 	deleting    bool      // a delete was sent
 	deletedAt   time.Time // when the message was confirmed to be deleted; zero if that is not certain
 	skippedBy   key       // later FIFO message that was delivered ahead of this one
@@ -54,9 +54,9 @@ type entry struct {
 // sqsChecker records the responses that SQS clients receive and detects violations. An acknowledged operation must take
 // effect, while an unacknowledged operation may or may not. The checker is safe for concurrent use.
 //
-// Some methods take timestamps. The broker processed the request between these two:
-//   - "requestedAt" must be taken before the request is sent.
-//   - "now" must be taken after the response is read.
+// A client cannot know exactly when the broker processed a request, so some methods take timestamps that bound that
+// moment. The requestedAt argument must be a time before the request was sent. The argument named now must be a time
+// after the response was read.
 type sqsChecker struct {
 	mu         sync.Mutex
 	visibility time.Duration

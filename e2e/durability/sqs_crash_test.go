@@ -19,9 +19,9 @@ import (
 // Workload parameters for the SQS crash test.
 const (
 	crashVisibility  = 5 * time.Second
-	crashProducers   = 4  // per queue; FIFO producers do not share groups
-	crashConsumers   = 4  // per queue
-	crashGroups      = 16 // per producer
+	crashProducers   = 4  // number of producers per queue; each FIFO producer has its own message groups
+	crashConsumers   = 4  // number of consumers per queue
+	crashGroups      = 16 // number of message groups per producer
 	maxCrashBody     = 2000
 	standardQueue    = "plain"
 	fifoQueue        = "ordered.fifo"
@@ -227,7 +227,8 @@ func (c *crashLoad) release(client *harness.SQSClient, a delivery) error {
 	return nil
 }
 
-// deleteHeld deletes messages using handles from before the crash. No other client may be running.
+// deleteHeld deletes the messages that consumers received but did not delete before the crash, using their old receipt
+// handles. Call it only while no other client is running.
 func (c *crashLoad) deleteHeld(client *harness.SQSClient) {
 	held := c.held
 	c.held = nil
@@ -315,15 +316,15 @@ func TestKillLosesAndRepeatsNothing(t *testing.T) {
 func TestKillFindsLossWithoutSync(t *testing.T) {
 	violations := killSQS(t, harness.UnsyncedKills, "--sync", "never")
 	if len(violations) == 0 {
-		t.Errorf("%d kills without fsync caused no detected loss, want the checker to report lost messages",
+		t.Errorf("the broker was killed %d times with fsync disabled, but the checker found no lost message",
 			harness.UnsyncedKills)
 	} else {
 		t.Logf("%d violations, the first: %s", len(violations), violations[0])
 	}
 }
 
-// killSQS repeatedly kills a broker, started with args, under SQS load. It then drains the queues and returns
-// the violations.
+// killSQS repeatedly kills and restarts a broker while SQS clients use it. It then drains the queues and returns the
+// violations. The args are extra command-line flags for the broker.
 func killSQS(t *testing.T, kills int, args ...string) []string {
 	t.Helper()
 	r := harness.NewRand(t)

@@ -58,7 +58,7 @@ func TestFullDiskRefusesProducersOnly(t *testing.T) {
 	}
 	got, err := client.Receive(queue, 10, 1)
 	if err != nil || len(got) != 1 || got[0].Body != "after" {
-		t.Errorf("got %d messages, %v; want the one that was sent after the disk was full", len(got), err)
+		t.Errorf("got %d messages, error %v; want only the message that was sent after space was freed", len(got), err)
 	}
 	n.RequireAlive()
 }
@@ -76,7 +76,7 @@ func fillQueue(t *testing.T, client *harness.SQSClient, queue string, sent map[s
 		}
 		rejected := (*harness.StatusError)(nil)
 		if !errors.As(err, &rejected) || rejected.Status != 503 || !strings.Contains(strings.ToLower(rejected.Body), "disk") {
-			t.Fatalf("send %d: %v; want status 503 that names the disk", i, err)
+			t.Fatalf("send %d: %v; want status 503 with an error message that mentions the disk", i, err)
 		}
 		if len(sent) == 0 {
 			t.Fatal("the first send was rejected")
@@ -167,7 +167,7 @@ func TestDiskFilledByAnotherProcess(t *testing.T) {
 	var consumed []harness.SQSMessage
 	load.Go(func() { consumed = consumeSome(t, consumer, queue) })
 	if err := harness.Eventually(harness.StartTimeout, func() (bool, error) { return rejected.Load() > diskRejections, nil }); err != nil {
-		t.Errorf("producers did not keep getting rejections: %v", err)
+		t.Errorf("timed out waiting for the broker to reject enough sends on the full disk: %v", err)
 	}
 	if err := os.Remove(filler); err != nil {
 		t.Fatal(err)

@@ -150,7 +150,7 @@ func (l *stompChecker) finish(left map[string]map[string]int) []string {
 	return l.violations
 }
 
-// stompLoad is the workload for one broker run. Its clients stop when the broker is killed.
+// stompLoad is the client workload that runs from one start of the broker until the broker is killed.
 type stompLoad struct {
 	t       *testing.T
 	checker *stompChecker
@@ -293,10 +293,10 @@ func (c *stompLoad) move(p *harness.STOMPClient) error {
 	})
 }
 
-// serve subscribes to a queue. It passes each message to the respond callback and sends the frames that it returns.
+// serve subscribes to a queue. For each message, it calls the callback and sends the resulting frames to the broker.
 //
 // If the callback returns an ACK or COMMIT, it must set that frame's "receipt" header to the message body. The broker
-// echoes the value in its RECEIPT, which tells serve which message was deleted.
+// echoes the value in its RECEIPT, which identifies the deleted message.
 func (c *stompLoad) serve(p *harness.STOMPClient, session int, queue string, prefetch int, respond func(body, ack string) [][]byte) error {
 	err := p.Write(harness.EncodeSTOMP("SUBSCRIBE", "", "id", "s", "destination", "/queue/"+queue, "ack", "client-individual", "prefetch-count", strconv.Itoa(prefetch)))
 	for err == nil {
@@ -403,6 +403,6 @@ func TestSTOMPKillLosesAndRepeatsNothing(t *testing.T) {
 func TestSTOMPKillFindsLossWithoutSync(t *testing.T) {
 	violations := killSTOMP(t, harness.UnsyncedKills, "--sync", "never")
 	if !slices.ContainsFunc(violations, func(v string) bool { return strings.Contains(v, "is not in") }) {
-		t.Errorf("%d kills without fsync caused no detected loss: %q", harness.UnsyncedKills, violations)
+		t.Errorf("the broker was killed %d times with fsync disabled, but the checker found no lost message; violations: %q", harness.UnsyncedKills, violations)
 	}
 }

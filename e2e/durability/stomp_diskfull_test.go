@@ -20,7 +20,7 @@ type stompDisk struct {
 	t       *testing.T
 	n       *harness.Node
 	padding string
-	stored  map[string]bool // confirmed messages by number; the value becomes false when one is consumed
+	stored  map[string]bool // keys are the numbers of confirmed messages; a value is true until that message is consumed
 	next    int
 }
 
@@ -63,7 +63,7 @@ func TestFullDiskRefusesSTOMPProducersOnly(t *testing.T) {
 	p := harness.DialSTOMP(t, d.n.STOMP)
 	p.Subscribe(t, "q", "client")
 	if m := p.Next(t); m.Body != "after" {
-		t.Errorf("got %.20q, want the message that was sent after the disk was full", m.Body)
+		t.Errorf("got %.20q, want the message that was sent after space was freed", m.Body)
 	}
 	d.n.RequireAlive()
 }
@@ -102,7 +102,7 @@ func (d *stompDisk) sendWindow() bool {
 		got, err := p.Read()
 		if isDiskFull(err) {
 			if want := strconv.Itoa(first + i); got.Headers["receipt-id"] != want {
-				d.t.Errorf("the ERROR is for %q, want %s", got.Headers["receipt-id"], want)
+				d.t.Errorf("the ERROR frame has receipt-id %q, want %s", got.Headers["receipt-id"], want)
 			}
 			if next, err := p.Read(); err == nil {
 				d.t.Errorf("unexpected %s frame after ERROR", next.Command)

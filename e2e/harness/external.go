@@ -59,8 +59,8 @@ func Missing(t *testing.T, format string, args ...any) {
 	t.Fatalf("%s\nRun 'make test', which installs the test dependencies, or set LEASEMQ_CLIENTS=optional.", text)
 }
 
-// ClientEnv returns the environment for a client of n, with dummy credentials replacing the user's AWS
-// settings.
+// ClientEnv returns the environment variables for a client program that connects to the given node. It replaces the
+// user's AWS settings with dummy credentials.
 func ClientEnv(n *Node) []string {
 	env := []string{
 		"AWS_ACCESS_KEY_ID=test", "AWS_SECRET_ACCESS_KEY=test", "AWS_REGION=us-east-1", "AWS_DEFAULT_REGION=us-east-1",

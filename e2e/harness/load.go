@@ -11,8 +11,8 @@ import (
 
 // Parameters shared by the crash tests.
 const (
-	DefaultKills    = 10                     // kills per test unless LEASEMQ_KILLS is set
-	UnsyncedKills   = 3                      // kills in tests that expect data loss with --sync never
+	DefaultKills    = 10                     // number of times each test kills the broker, unless LEASEMQ_KILLS is set
+	UnsyncedKills   = 3                      // number of kills in tests that disable fsync and expect data loss
 	MinCrashRun     = 30 * time.Millisecond  // shortest time under load before a kill
 	MaxCrashRun     = 500 * time.Millisecond // longest time under load before a kill
 	CrashDrainPolls = 3                      // a queue counts as drained after this many empty receives in a row
@@ -29,7 +29,7 @@ func IsDisconnect(err error) bool {
 	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.As(err, &op) && !errors.Is(err, os.ErrDeadlineExceeded)
 }
 
-// Spin busy-waits for d, which is more precise than a timer.
+// Spin busy-waits for the given duration. Busy-waiting is more precise than a timer.
 func Spin(d time.Duration) {
 	for end := time.Now().Add(d); time.Now().Before(end); {
 	}

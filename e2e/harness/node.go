@@ -118,7 +118,8 @@ func SpawnCommand(t *testing.T, command []string) *Node {
 	return n
 }
 
-// AwaitListeners waits for the broker to write its ports file and stores the addresses in n.
+// AwaitListeners waits for the broker to write the given file, which lists the addresses of its listeners. It stores
+// those addresses in n.
 func (n *Node) AwaitListeners(ports string) {
 	n.T.Helper()
 	var listeners map[string]string

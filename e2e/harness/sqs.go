@@ -18,7 +18,7 @@ type SQSClient struct {
 	host string
 }
 
-// DialSQS connects to n.
+// DialSQS connects to the node's SQS listener.
 func DialSQS(t *testing.T, n *Node) *SQSClient {
 	t.Helper()
 	r, err := TryDialSQS(t, n.SQS)
@@ -65,7 +65,7 @@ type StatusError struct {
 // Error returns the status and response body.
 func (e *StatusError) Error() string { return fmt.Sprintf("status %d: %s", e.Status, e.Body) }
 
-// Call sends a request and decodes the response into the "out" argument, which may be nil.
+// Call sends a request and decodes the response into its last argument, which may be nil.
 //
 // It returns a *StatusError if the status is not 200. After any other error, the broker may or may not have processed
 // the request.
@@ -84,7 +84,7 @@ func (r *SQSClient) Call(action string, in, out any) error {
 		return nil
 	}
 	if err := json.Unmarshal(a.Body, out); err != nil {
-		return fmt.Errorf("decode response %q to %s: %w", a.Body, action, err)
+		return fmt.Errorf("decode the response %q of action %s: %w", a.Body, action, err)
 	}
 	return nil
 }

@@ -18,7 +18,7 @@ const (
 	raceTries      = 100
 	raceTriesSoak  = 1000
 	raceSpread     = 700 * time.Microsecond // maximum gap between the send and the disconnect
-	raceVisibility = 5                      // seconds
+	raceVisibility = 5                      // visibility timeout in seconds
 )
 
 // disconnectMode is one way for a client to close its connection.
@@ -98,10 +98,10 @@ func (v *disconnectTest) try(body string, how disconnectMode) {
 	harness.Spin(pause)
 	sent := time.Now()
 	if _, err := v.sender.Send(harness.SQSSend{QueueUrl: v.queue, MessageBody: body}); err != nil {
-		v.t.Fatalf("%s: send: %v", body, err)
+		v.t.Fatalf("send message %q: %v", body, err)
 	}
 	if err := <-done; err != nil {
-		v.t.Fatalf("%s: %s: %v", body, how.name, err)
+		v.t.Fatalf("message %q: disconnect the client (%s): %v", body, how.name, err)
 	}
 	first := "raced"
 	if ended.Before(sent) {
@@ -110,16 +110,17 @@ func (v *disconnectTest) try(body string, how disconnectMode) {
 	v.count[how.name+", "+first+": "+v.settle(body, how, ended.Before(sent), abandoned)]++
 }
 
-// settle tries to receive and delete the message with another client, and returns the outcome.
+// settle uses a second client to receive and delete the message with the given body, and describes what happened to the
+// message. The goneFirst argument is true if the first client disconnected before the message was sent.
 func (v *disconnectTest) settle(body string, how disconnectMode, goneFirst bool, abandoned net.Conn) string {
 	v.t.Helper()
 	wait := 1
 	if goneFirst {
-		wait = raceVisibility - 2 // stay below the visibility timeout; a redelivery would hide a wrong first delivery
+		wait = raceVisibility - 2 // stay below the visibility timeout, so that a message wrongly leased to the closed poll cannot reappear
 	}
 	got, err := v.client.Receive(v.queue, 1, wait)
 	if err != nil {
-		v.t.Fatalf("%s: receive: %v", body, err)
+		v.t.Fatalf("receive message %q: %v", body, err)
 	}
 	if len(got) == 0 && goneFirst {
 		v.t.Fatalf("%s: message is leased although the client disconnected (%s) before the send", body, how.name)
@@ -135,7 +136,7 @@ func (v *disconnectTest) settle(body string, how disconnectMode, goneFirst bool,
 	}
 	count := got[0].Attributes["ApproximateReceiveCount"]
 	if got[0].Body != body || goneFirst && count != "1" {
-		v.t.Fatalf("%s: %s: got %+v, want the message, received for the first time", body, how.name, got[0])
+		v.t.Fatalf("message %q, disconnect mode %q: got %+v, want that message with a receive count of 1", body, how.name, got[0])
 	}
 	if err := v.client.Delete(v.queue, got[0].ReceiptHandle); err != nil {
 		v.t.Fatalf("%s: delete: %v", body, err)
@@ -146,7 +147,7 @@ func (v *disconnectTest) settle(body string, how disconnectMode, goneFirst bool,
 	return "never leased"
 }
 
-// readsMessage reports whether conn has an unread response containing body.
+// readsMessage reads from the connection and reports whether the response contains the given message body.
 func readsMessage(conn net.Conn, body string) bool {
 	b := make([]byte, 4096)
 	if err := conn.SetReadDeadline(time.Now().Add(time.Second)); err != nil {

@@ -16,7 +16,7 @@ const (
 	vanishTries  = 300
 	parkedPolls  = 1000
 	idleWatch    = 5 * time.Second
-	maxIdleCPU   = 0.20 // fraction of a core; generous to tolerate busy machines
+	maxIdleCPU   = 0.20 // CPU limit while idle, as a fraction of one core; set high to tolerate busy machines
 	idleRSSBytes = 256 << 20
 )
 
@@ -49,7 +49,7 @@ func TestDisconnectedPollsLeaseNoMessages(t *testing.T) {
 			t.Fatalf("try %d: receive: %v", try, err)
 		}
 		if len(got) != 1 || got[0].Body != body || got[0].Attributes["ApproximateReceiveCount"] != "1" {
-			t.Fatalf("try %d: got %+v, want the message, received for the first time", try, got)
+			t.Fatalf("try %d: got %+v, want the sent message with a receive count of 1", try, got)
 		}
 		if err := client.Delete(queue, got[0].ReceiptHandle); err != nil {
 			t.Fatalf("try %d: delete: %v", try, err)
@@ -87,8 +87,8 @@ func awaitWaiters(t *testing.T, n *harness.Node, queue string, count int) error 
 	return nil
 }
 
-// TestIdleLongPollResourceUsage measures the broker's CPU and memory use with 1,000 pending long polls, then
-// completes each with one message.
+// TestIdleLongPollResourceUsage measures the broker's CPU and memory use with 1,000 pending long polls. It then sends
+// one message for each poll.
 func TestIdleLongPollResourceUsage(t *testing.T) {
 	n := harness.StartNode(t, "--memory")
 	client := harness.DialSQS(t, n)

@@ -66,8 +66,8 @@ func TestMQTTIdleConnections(t *testing.T) {
 	n.RequireAlive()
 }
 
-// TestMQTTManyOfflineSessions publishes to many offline sessions and kills the broker. It must restart
-// quickly with the sessions intact.
+// TestMQTTManyOfflineSessions publishes to many offline sessions and kills the broker. The broker must restart quickly
+// with the sessions intact.
 func TestMQTTManyOfflineSessions(t *testing.T) {
 	count, group := harness.SoakOr(mqttOffline, mqttOfflineSoak), harness.SoakOr(mqttOffline, mqttGroupSoak)
 	data := t.TempDir()
@@ -117,7 +117,7 @@ func TestMQTTManyOfflineSessions(t *testing.T) {
 		p := harness.DialMQTT(t, n.MQTT, session(i))
 		for body := range mqttOfflineBodies {
 			if m := p.Next(t); string(m.Payload) != strconv.Itoa(body) || !p.SessionPresent {
-				t.Fatalf("session %d: got %v, want %d; present: %v", i, m, body, p.SessionPresent)
+				t.Fatalf("session %d: got message %v, want payload %d; Session Present = %v, want true", i, m, body, p.SessionPresent)
 			}
 		}
 		took = append(took, time.Since(began))

@@ -77,7 +77,7 @@ func TestMQTTStalledClientDoesNotBlockOthers(t *testing.T) {
 	asked := time.Now()
 	next := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "stuck", Expiry: 60})
 	if took := time.Since(asked); took > maxMQTTTakeover || !next.SessionPresent {
-		t.Errorf("session takeover took %v, session present: %v; want at most %v and true",
+		t.Errorf("reconnecting with the stalled client's ID took %v with Session Present = %v; want a resumed session within %v",
 			took, next.SessionPresent, maxMQTTTakeover)
 	} else {
 		t.Logf("session takeover took %v", took)

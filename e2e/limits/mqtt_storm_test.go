@@ -61,7 +61,7 @@ func TestMQTTTakeoverStorm(t *testing.T) {
 	for i := range stormMessages {
 		publisher.MustPublish(t, harness.Publication{Topic: "storm/x", Body: strconv.Itoa(i)})
 		if m := witness.Next(t); string(m.Payload) != strconv.Itoa(i) {
-			t.Fatalf("the unrelated session got %s, want %d", m.Payload, i)
+			t.Fatalf("the subscriber with a unique client ID got payload %s, want %d", m.Payload, i)
 		}
 	}
 	storm.Wait()

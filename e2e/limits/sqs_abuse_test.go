@@ -93,7 +93,7 @@ func (a *abuseFixture) exchange(wire []byte, halfClose bool) (status int, body s
 	case err == nil:
 		return response.Status, string(response.Body)
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		a.t.Errorf("%.60q: no response or close within %v", wire, abuseTimeout)
+		a.t.Errorf("sent %.60q, but the broker neither responded nor closed the connection within %v", wire, abuseTimeout)
 	case !errors.Is(err, io.EOF) && !closedByPeer(err):
 		a.t.Errorf("%.60q: read response: %v", wire, err)
 	}

@@ -19,7 +19,7 @@ import (
 const (
 	stompIdleConns      = 1000
 	stompIdlePerConn    = 64 << 10 // maximum bytes of memory per idle subscriber
-	maxSTOMPGoroutines  = 3        // per subscriber: reader, writer and consumer
+	maxSTOMPGoroutines  = 3        // goroutine limit per subscriber: one each to read, write and consume
 	stompSlowConns      = 200
 	stompMutations      = 500
 	maxSTOMPHandOver    = 2 * time.Second
@@ -49,7 +49,7 @@ func (a *stompAbuseFixture) exchange(wire []byte, halfClose bool) string {
 	}
 	response, err := io.ReadAll(conn)
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		a.t.Errorf("%.60q was not closed within %v; response %.200q", wire, abuseTimeout, response)
+		a.t.Errorf("sent %.60q, but the broker did not close the connection within %v; response: %.200q", wire, abuseTimeout, response)
 	} else if err != nil && !closedByPeer(err) {
 		a.t.Errorf("%.60q: read response: %v", wire, err)
 	}
@@ -138,7 +138,7 @@ func (a *stompAbuseFixture) checkRejections(t *testing.T) {
 			in := *a
 			in.t = t
 			if response := in.exchange([]byte(c.wire), false); !strings.Contains(response, c.want) || !strings.Contains(response, "message:") && name != "HTTP" {
-				t.Errorf("response %.300q, want %q in an ERROR with a message", response, c.want)
+				t.Errorf("got response %.300q, want an ERROR frame that contains %q and has a message header", response, c.want)
 			}
 		})
 	}
@@ -220,7 +220,7 @@ func TestSTOMPRedeliversAfterDisconnect(t *testing.T) {
 		abandoned.Subscribe(t, queue, "client-individual")
 		for i := range 3 {
 			if m := abandoned.Next(t); m.Body != fmt.Sprint(i) {
-				t.Fatalf("got %+v, want %d", m, i)
+				t.Fatalf("got frame %+v, want body %d", m, i)
 			}
 		}
 		sender.Subscribe(t, queue, "client-individual")
@@ -232,7 +232,7 @@ func TestSTOMPRedeliversAfterDisconnect(t *testing.T) {
 		_ = conn.Close()
 		for i := range 3 {
 			if m := sender.Next(t); m.Body != fmt.Sprint(i) || m.Headers["redelivered"] != "true" {
-				t.Fatalf("try %d: got %+v, want %d redelivered", try, m, i)
+				t.Fatalf("try %d: got frame %+v, want body %d with the header redelivered:true", try, m, i)
 			}
 		}
 		if took := time.Since(began); took > maxSTOMPHandOver {

@@ -16,7 +16,8 @@ import (
 // stompWSReadTimeout is the read timeout for raw connections.
 const stompWSReadTimeout = 4 * time.Second
 
-// wsFrame encodes a masked WebSocket frame.
+// wsFrame encodes a masked WebSocket frame. The first argument is the frame's first byte, which holds the FIN bit and
+// the opcode.
 func wsFrame(first byte, payload string) []byte {
 	b := []byte{first}
 	if len(payload) < 126 {

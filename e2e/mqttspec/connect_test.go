@@ -58,7 +58,7 @@ func (s *spec) firstIsConnect() {
 		c := s.dial()
 		c.send(p)
 		if got, err := c.read(responseTimeout); err == nil {
-			s.Errorf("%q: unexpected response %#x %x", p, got.head, got.body)
+			s.Errorf("sent %q and got the unexpected response %#x %x", p, got.head, got.body)
 		}
 	}
 }
@@ -75,7 +75,7 @@ func (s *spec) protocolName() {
 		c := s.dial()
 		c.send(mqRaw(mqCONNECT<<4, mqString(name), string([]byte{s.v, 2}), mq16(0), s.block(), mqString(s.id("a"))))
 		if p, err := c.read(responseTimeout); err == nil && (p.kind() != mqCONNACK || s.v < 5 || p.body[1] != mqBadVersion) {
-			s.Errorf("the protocol name %q: unexpected response %#x %x", name, p.head, p.body)
+			s.Errorf("CONNECT with protocol name %q: unexpected response %#x %x", name, p.head, p.body)
 		}
 	}
 }
@@ -91,7 +91,7 @@ func (s *spec) protocolVersion() {
 			s.Errorf("version %d: unexpected response %#x %x", v, p.head, p.body)
 		}
 		if p, err := c.read(responseTimeout); err == nil {
-			s.Errorf("unexpected packet %#x %x after the refusal", p.head, p.body)
+			s.Errorf("unexpected packet %#x %x after the broker rejected CONNECT", p.head, p.body)
 		}
 	}
 }
@@ -175,7 +175,7 @@ func (s *spec) keepAlive() {
 	if took := time.Since(begin); took < 1400*time.Millisecond || took > 4*time.Second {
 		s.Errorf("the keep-alive timeout closed the connection after %v, want 1.4s to 4s", took)
 	}
-	watch.expect("gone") // a keep-alive timeout publishes the will, like a network failure
+	watch.expect("gone") // the broker treats a keep-alive timeout as a network failure and publishes the will
 	other.want(mqPINGRESP)
 }
 
@@ -283,7 +283,7 @@ func (s *spec) orderOfPayload() {
 		}
 	}
 	if c := s.connect(specConnect{id: id, user: "user", pass: "password", persistent: true}); !c.present {
-		s.Error("the session is not found under its identifier")
+		s.Error("reconnecting with the same client ID did not resume the session")
 	}
 }
 
@@ -328,7 +328,7 @@ func (s *spec) assignedClientID() {
 	assigned, _ := c.props.value(mqAssignedID)
 	c.disconnect()
 	if c = s.connect(specConnect{id: assigned[2:], persistent: true}); !c.present {
-		s.Error("the session is not found under the assigned identifier")
+		s.Error("reconnecting with the client ID that the broker assigned did not resume the session")
 	}
 }
 
@@ -336,7 +336,7 @@ func (s *spec) refusedClientID() {
 	if s.v < 5 {
 		c, code := s.tryConnect(specConnect{noID: true, persistent: true})
 		if code != 2 || c.present {
-			s.Errorf("unexpected CONNACK reason code %#x", code)
+			s.Errorf("CONNACK has return code %#x, want 0x2 (identifier rejected) without the Session Present flag", code)
 		}
 		c.expectClosed()
 		return

@@ -12,8 +12,8 @@ import (
 // statementList is the path of the page that lists the numbered requirements of the MQTT specifications.
 const statementList = "../../docs/mqtt-conformance.md"
 
-// specStatements returns the numbers of all requirements in the MQTT 5 and MQTT 3.1.1 specifications, as ranges. For
-// example, "2.2.1:2-6" means 2.2.1-2 to 2.2.1-6, and "1.5.4:3" means 1.5.4-1 to 1.5.4-3.
+// specStatements returns the IDs of all normative statements in the MQTT 5 and MQTT 3.1.1 specifications, as ranges.
+// For example, "2.2.1:2-6" means 2.2.1-2 to 2.2.1-6, and "1.5.4:3" means 1.5.4-1 to 1.5.4-3.
 func specStatements() [2]string {
 	return [2]string{
 		"1.5.4:3 1.5.5:1 1.5.7:1 2.1.3:1 2.2.1:2-6 2.2.2:1 3.1.0:2 3.1.2:30 3.1.3:12 3.1.4:6 3.2.0:2 3.2.2:22 3.3.1:13 3.3.2:20 " +
@@ -26,7 +26,7 @@ func specStatements() [2]string {
 	}
 }
 
-// numbersOf expands the ranges from specStatements into individual statement numbers.
+// numbersOf expands the ranges from specStatements into individual statement IDs.
 func numbersOf(t *testing.T, sections string) (all []string) {
 	t.Helper()
 	for part := range strings.FieldsSeq(sections) {
@@ -101,7 +101,7 @@ func TestMQTTStatementsAreListed(t *testing.T) {
 	}
 }
 
-// statements returns the MQTT requirement numbers, such as 3.1.0-1, in one column of the given Markdown tables.
+// statements returns the MQTT statement IDs, such as 3.1.0-1, in one column of the given Markdown tables.
 func statements(t *testing.T, name, text string, column int) []string {
 	t.Helper()
 	seen := map[string]bool{}

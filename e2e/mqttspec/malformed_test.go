@@ -64,7 +64,7 @@ const (
 	mqTooLarge         = 0x95
 )
 
-// refused sends each packet on a new connection and checks that the broker closes it.
+// refused sends each packet on a new connection and checks that the broker closes that connection.
 func (s *spec) refused(packets []string, reasons ...byte) {
 	s.Helper()
 	for _, p := range packets {
@@ -232,8 +232,9 @@ func (s *spec) subscriptionIDOfClient() {
 	s.refused([]string{s.publish(mqMessage{topic: "a", props: mqProps{mqSubID(1)}})}, mqMalformed, mqProtocolError)
 }
 
-// receiveMaximumOfServer checks that the broker disconnects a client that exceeds its Receive Maximum, the limit on
-// unfinished publishes. The client keeps its QoS 2 publishes unfinished by never sending PUBREL.
+// receiveMaximumOfServer checks that the broker disconnects a client that has too many unfinished publishes. The limit
+// is the Receive Maximum that the broker announces in CONNACK. The client keeps its QoS 2 publishes unfinished by never
+// sending PUBREL.
 func (s *spec) receiveMaximumOfServer() {
 	c := s.connect(specConnect{})
 	limit := c.props.number(mqReceiveMax, 65535)
@@ -358,9 +359,9 @@ func (s *spec) notConnected(c *specClient, v3 byte, reasons ...byte) {
 		p, err = c.read(responseTimeout)
 	}
 	if err == nil {
-		s.Fatalf("unexpected packet %#x %x after the refusal", p.head, p.body)
+		s.Fatalf("unexpected packet %#x %x after the broker rejected CONNECT", p.head, p.body)
 	}
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		s.Fatal("the connection is open after the refusal")
+		s.Fatal("the connection is still open, want the broker to reject CONNECT and close it")
 	}
 }

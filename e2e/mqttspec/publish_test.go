@@ -63,7 +63,7 @@ func (s *spec) serverPacketIDs() {
 	for i := range 20 {
 		m := c.message()
 		if m.pid == 0 || slices.Contains(seen, m.pid) || m.dup || m.qos != byte(1+i%2) {
-			s.Errorf("got message %+v, want the published QoS, no DUP and a nonzero packet identifier that is not in %d", m, seen)
+			s.Errorf("got message %+v, want the published QoS, no DUP and a new, nonzero packet identifier (already in use: %d)", m, seen)
 		}
 		seen = append(seen, m.pid)
 	}
@@ -157,12 +157,12 @@ func (s *spec) messageExpires() {
 	c = s.connect(specConnect{id: id, persistent: true})
 	m := c.receive()
 	if left := m.props.number(mqMessageExpiry, 0); m.payload != "long" || left < 90 || left > 98 {
-		s.Errorf("unexpected message %q with expiry %d s", m.payload, left)
+		s.Errorf("got message %q with %d s until expiry, want message \"long\" with 90 to 98 s", m.payload, left)
 	}
 	c.expectSilence()
 	s.put(mqMessage{topic: s.topic("x"), qos: 1, props: mqProps{mqLong(mqMessageExpiry, 100)}})
 	if left := c.receive().props.number(mqMessageExpiry, 0); left < 99 || left > 100 {
-		s.Errorf("unexpected expiry %d s on a message delivered immediately", left)
+		s.Errorf("a message that was delivered immediately has %d s until expiry, want 99 or 100", left)
 	}
 }
 
@@ -268,7 +268,7 @@ func (s *spec) quotaIsRestored() {
 	c = s.connect(specConnect{id: id, persistent: true, props: []string{mqShort(mqReceiveMax, 4)}})
 	for i := range 4 {
 		if m := c.message(); m.payload != fmt.Sprint(i+2) || m.dup != (i < 2) {
-			s.Errorf("got message %+v, want payloads in order from 2, with DUP only on the first two", m)
+			s.Errorf("got message %+v, want payloads 2 to 5 in order, with DUP set only on 2 and 3", m)
 		}
 	}
 	c.expectSilence()
@@ -283,7 +283,7 @@ func (s *spec) ackReasonCodes() {
 	check := func(got byte, allowed ...byte) {
 		s.Helper()
 		if !slices.Contains(allowed, got) {
-			s.Errorf("the reason is %#x, not one of %#x", got, allowed)
+			s.Errorf("got reason code %#x, want one of %#x", got, allowed)
 		}
 	}
 	pid := c.publish(mqMessage{topic: s.topic("nobody"), qos: 1})
@@ -304,7 +304,8 @@ func (s *spec) ackReasonCodes() {
 	check(c.expectAck(mqPUBREL, 31999), mqNoIdentifier)
 }
 
-// unauthorizedPublish checks that the broker either acknowledges the PUBLISH or closes the connection.
+// unauthorizedPublish publishes to a $SYS topic, which clients may not write to. The broker must either acknowledge the
+// PUBLISH or close the connection.
 func (s *spec) unauthorizedPublish() {
 	watch := s.connect(specConnect{})
 	watch.subscribe("$SYS/"+s.topic("x"), 0)
@@ -334,7 +335,7 @@ func (s *spec) retained() {
 		got = append(got, fmt.Sprint(m.topic[len(m.topic)-1:], m.qos))
 	}
 	if slices.Sort(got); strings.Join(got, " ") != "00 11 21" {
-		s.Errorf("got topic and QoS pairs %q, want 00, 11 and 21", got)
+		s.Errorf("got %q, want 00, 11 and 21 (the first digit identifies the topic, and the second is the QoS)", got)
 	}
 	all.expectSilence()
 }
@@ -400,7 +401,7 @@ func (s *spec) retainFlagIsCleared() {
 	for qos := range byte(3) {
 		c := s.subscriber(s.topic("x"), qos|pick[byte](s, 0x20, 0))
 		if s.v < 5 && qos > 0 {
-			c.expect("a") // retained by the previous iteration
+			c.expect("a") // consume the retained message that the previous iteration published
 		}
 		s.put(mqMessage{topic: s.topic("x"), payload: "a", qos: 2, retain: true})
 		if m := c.receive(); m.retain {

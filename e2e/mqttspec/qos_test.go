@@ -71,7 +71,7 @@ func (s *spec) resendOnReconnect() {
 				c.last = m.pid
 			}
 			if i == 1 && m.pid != c.last {
-				s.Errorf("resent message %+v, want original identifier %d", m, c.last)
+				s.Errorf("the broker resent message %+v, want it to keep its original packet identifier %d", m, c.last)
 			}
 		}
 		last := c.last
@@ -328,7 +328,7 @@ func (s *spec) messagesInOrder() {
 		for _, c := range all {
 			for i := range messages {
 				if m := c.receive(); m.payload != fmt.Sprint(i) {
-					s.Fatalf("got message %q at QoS %d, want %d", m.payload, qos, i)
+					s.Fatalf("got payload %q at QoS %d, want payload %d", m.payload, qos, i)
 				}
 			}
 		}

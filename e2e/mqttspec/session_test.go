@@ -300,11 +300,11 @@ func (s *spec) noWillAfterDisconnect() {
 	watch.expectSilence()
 }
 
-// specLogins returns the numbers of the specification requirements that TestMQTTConformanceAuthentication covers, first
-// for MQTT 5 and then for MQTT 3.1.1.
+// specLogins returns the IDs of the specification statements that TestMQTTConformanceAuthentication covers, first for
+// MQTT 5 and then for MQTT 3.1.1.
 func specLogins() [2]string { return [2]string{"3.1.4-2 3.2.2-6 3.2.2-7", "3.2.2-4 3.2.2-5"} }
 
-// TestMQTTConformanceAuthentication covers the statements about failed authentication.
+// TestMQTTConformanceAuthentication checks that failed authentication is handled as the MQTT specifications require.
 func TestMQTTConformanceAuthentication(t *testing.T) {
 	if os.Getenv(targetVariable) != "" {
 		t.Skip("requires the embedded broker, to configure users")

@@ -29,7 +29,7 @@ const (
 
 // specCase pairs a test function with the numbered requirements of the MQTT specifications that it covers.
 type specCase struct {
-	v5, v3 string // space-separated requirement numbers in MQTT 5 and 3.1.1; if empty, that version is skipped
+	v5, v3 string // space-separated statement IDs for MQTT 5 and 3.1.1; an empty string skips that version
 	run    func(*spec)
 }
 
@@ -402,7 +402,7 @@ func (c *specClient) publishSync(m mqMessage) {
 		c.expectAck(mqPUBCOMP, pid)
 	}
 	if reason >= 0x80 {
-		c.s.Fatalf("the message was refused with %#x", reason)
+		c.s.Fatalf("the broker rejected the message with reason code %#x", reason)
 	}
 }
 

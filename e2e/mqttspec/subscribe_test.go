@@ -120,7 +120,7 @@ func (s *spec) replacementLosesNothing() {
 		case m.payload == fmt.Sprint(next) && !m.retain:
 			next++
 		default:
-			s.Fatalf("got message %+v, want %d", m, next)
+			s.Fatalf("got message %+v, want payload %d", m, next)
 		}
 	}
 }
@@ -129,7 +129,7 @@ func (s *spec) manyFilters() {
 	c := s.connect(specConnect{})
 	c.send(s.subscribe(1, "", mqFilter(s.topic("a"), 2), mqFilter(s.topic("b"), 0), mqFilter(s.topic("c"), 1), mqFilter(s.topic("b"), 1), mqFilter(s.topic("d/#"), 2)))
 	if codes := c.suback(1); codes != "\x02\x00\x01\x01\x02" {
-		s.Errorf("unexpected SUBACK codes %x", codes)
+		s.Errorf("SUBACK has reason codes %x, want the requested QoS levels 2, 0, 1, 1, 2", codes)
 	}
 	for topic, qos := range map[string]byte{"a": 2, "b": 1, "c": 1, "d/e": 2} {
 		s.put(mqMessage{topic: s.topic(topic), payload: topic, qos: 2})
@@ -213,7 +213,7 @@ func (s *spec) deliveryCompletesAfterUnsubscribe() {
 func (s *spec) unsubscribeFromUnknown() {
 	c := s.connect(specConnect{})
 	if codes := c.unsubscribe(s.topic("x")); codes != pick(s, "\x11", "") {
-		s.Errorf("unexpected UNSUBACK codes %x", codes)
+		s.Errorf("UNSUBACK has reason codes %x, want 0x11 (No subscription existed) in MQTT 5 and none in MQTT 3.1.1", codes)
 	}
 }
 
@@ -244,10 +244,10 @@ func (s *spec) badFilter(filters ...string) {
 		case p.kind() == mqSUBACK:
 			_, codes := s.decodeProps(string(p.body[2:]))
 			if codes == "" || codes[0] < 0x80 {
-				s.Errorf("invalid filter %q was accepted: %x", f, codes)
+				s.Errorf("invalid filter %q was accepted with reason codes %x", f, codes)
 			}
 		case s.v < 5 || p.kind() != mqDISCONNECT || !slices.Contains([]byte{mqMalformed, mqProtocolError, mqBadFilter}, p.reason()):
-			s.Errorf("%q: unexpected response %#x %x", f, p.head, p.body)
+			s.Errorf("subscribe to invalid filter %q: unexpected response %#x %x", f, p.head, p.body)
 		}
 	}
 }
@@ -287,7 +287,7 @@ func (s *spec) first(members []*specClient) (int, mqMessage) {
 			}
 		}
 	}
-	s.Fatal("no member received the message")
+	s.Fatal("no member of the shared subscription received the message")
 	return 0, mqMessage{}
 }
 
@@ -379,7 +379,7 @@ func (s *spec) singleLevelWildcard() {
 	c.expectSilence()
 }
 
-// matching checks a table of filters against a list of topics.
+// matching checks which topics each topic filter matches.
 func (s *spec) matching() {
 	topics := []string{"a", "a/b", "a/b/c", "a//c", "/a", "a/", "b", "A", "a/$b", "$a"}
 	for filter, want := range map[string]string{

@@ -111,7 +111,7 @@ func (ps mqProps) all(id byte) mqProps {
 	return slices.DeleteFunc(slices.Clone(ps), func(p string) bool { return p[0] != id })
 }
 
-// mqMessage is a PUBLISH.
+// mqMessage holds the fields of a PUBLISH packet.
 type mqMessage struct {
 	topic, payload string
 	qos            byte
@@ -208,7 +208,7 @@ type specConnect struct {
 	user       string
 	pass       string
 	props      []string // MQTT 5 only
-	expiry     uint32   // MQTT 5 expiry of a persistent session in seconds; default 300
+	expiry     uint32   // seconds until a persistent session expires (MQTT 5 only); the default is 300
 }
 
 // connectPacket encodes a CONNECT packet.
@@ -310,7 +310,7 @@ func mqPropSize(b string) int {
 	return text(1)
 }
 
-// decodeMessage reads a PUBLISH.
+// decodeMessage decodes a PUBLISH packet.
 func (s *spec) decodeMessage(p mqPacket) mqMessage {
 	s.Helper()
 	m := mqMessage{qos: p.head >> 1 & 3, retain: p.head&1 > 0, dup: p.head&8 > 0}

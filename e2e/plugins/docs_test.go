@@ -32,7 +32,7 @@ func writeFile(t *testing.T, dir, name, text string) string {
 	return path
 }
 
-// snippets returns the guide's code blocks in the given language.
+// snippets returns the code blocks of docs/plugins.md that are in the given language.
 func snippets(t *testing.T, language string) (blocks []string) {
 	t.Helper()
 	for _, m := range regexp.MustCompile("(?s)```"+language+"\n(.*?)```").FindAllStringSubmatch(readFile(t, "../../docs/plugins.md"), -1) {

@@ -48,7 +48,7 @@ func TestExamplePassesConformanceSuite(t *testing.T) { goInExample(t, "test", "-
 
 type member struct {
 	*harness.Node
-	line string // address of the example's listener
+	line string // address on which the example line protocol plugin listens
 }
 
 // startCluster starts two brokers and a witness, and returns the brokers.

@@ -61,7 +61,8 @@ func writeFixture(t *testing.T, dir string) {
 
 func queueURL(n *harness.Node, name string) string { return n.URL() + "/000000000000/" + name }
 
-// receive receives up to limit messages and requires exactly the given bodies.
+// receive makes one SQS receive request and checks that it returns exactly the wanted bodies. The limit argument is
+// MaxNumberOfMessages.
 func receive(t *testing.T, n *harness.Node, queue string, limit int, want ...string) []harness.SQSMessage {
 	t.Helper()
 	messages, err := harness.DialSQS(t, n).Receive(queueURL(n, queue), limit, 5)
