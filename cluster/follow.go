@@ -113,10 +113,10 @@ func (m *Member) recordActivity(s *Step) {
 	m.setFailoverDelay(delay)
 }
 
-// apply passes one record to the chain. If the chain accepts the record, apply writes it to the store.
+// apply passes one record to the Chain. If the Chain accepts the record, apply writes it to the store.
 //
-// If this node wrote the record, the "own" argument holds its decoded form, which saves decoding it again. For other
-// records, it is nil.
+// For a record that this node wrote, the caller also passes the *pending entry, which holds the record in decoded form.
+// For other records, it passes nil.
 func (m *Member) apply(e Entry, own *pending) (s Step, err error) {
 	defer m.applied.Store(e.Seq)
 	if own != nil {

@@ -28,7 +28,9 @@ const (
 func CompareHistories(local, other change.History) Relation {
 	at := local.At
 	if t, ok := transitionInto(local, at); ok && at.Seq == 0 {
-		at = t.From // a reseed changes the position, but not the data
+		// The store was just reseeded. That gave it a new position without changing its data, so compare the position
+		// that it had before.
+		at = t.From
 	}
 	if at == (change.LogPosition{}) {
 		return Prefix
@@ -61,7 +63,7 @@ func Forked(a, b change.History) bool {
 	return CompareHistories(a, b) == NotPrefix && CompareHistories(b, a) == NotPrefix
 }
 
-// transitionInto looks up the transition in h that started the given position's epoch.
+// transitionInto finds the entry of h.Transitions with which the store entered the epoch of the given log position.
 func transitionInto(h change.History, at change.LogPosition) (change.Transition, bool) {
 	for _, t := range h.Transitions {
 		if compareEpochs(t.To, at) == 0 {

@@ -13,8 +13,8 @@ import (
 // moveLeaderInterval is how often the primary checks which node leads the log.
 const moveLeaderInterval = 10 * time.Second
 
-// lead runs Options.Lead and renews the lease until it is lost or handed over. It always waits for Options.Lead to
-// return. An error stops the member.
+// lead does the work of the primary. It runs Options.Lead, and renews the lease until the lease is lost or handed over.
+// It always waits for Options.Lead to return. If lead returns an error, the member stops.
 func (m *Member) lead(ctx context.Context, l *Lease) error {
 	if m.o.OnFull != nil {
 		m.o.OnFull(nil) // producers may still be blocked from the last time this node was the primary

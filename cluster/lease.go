@@ -38,7 +38,7 @@ type Lease struct {
 	closed     bool     // the member's goroutine has stopped processing the queue
 	usage      logUsage // estimated size of the log
 
-	waiting    []*pending    // with SyncAll, changes that standbys have yet to apply; owned by Member.Run
+	waiting    []*pending    // with SyncAll, changes that standbys have yet to apply; only Member.Run uses it
 	committed  atomic.Uint64 // highest committed sequence number
 	trimSet    atomic.Pointer[[]string]
 	trimNeeded chan struct{} // wakes the trimmer; capacity 1
@@ -61,7 +61,7 @@ type pending struct {
 	sentAt    time.Duration
 	appliedAt time.Duration  // when this node applied the record
 	internal  bool           // true for a trim set update, which does not wait for standbys or log space
-	time      int64          // requested timestamp, raised if needed so that log time never goes back
+	time      int64          // the caller's timestamp; the record gets a later one if its predecessor is newer
 	change    *change.Change // change and done are set only on the last record of a batch
 	done      func(change.Pos, error)
 	acked     bool
@@ -93,7 +93,8 @@ func newLease(m *Member, sent time.Duration, clean bool) (*Lease, error) {
 	return l, nil
 }
 
-// Epoch returns the lease's epoch, which the core uses as its term.
+// Epoch returns the number of the epoch in which this node is the primary. The core uses it as the term number in each
+// message's Seq.
 func (l *Lease) Epoch() uint32 { return l.epoch }
 
 // Boot returns the parameters for opening the core.
@@ -165,7 +166,9 @@ func (l *Lease) sendParts(body []byte, p *pending) bool {
 		if !l.send(KindBatch, part, &pending{time: p.time}) {
 			return false
 		}
-		body, flags = body[limit:], 0 // the next header overwrites the last bytes of the part that was just copied
+		// Advance to the next part. The slice still starts with the last few bytes of the part just sent. They have
+		// been copied, so the next record's header can overwrite them.
+		body, flags = body[limit:], 0
 	}
 	body[head-1] = flags | partLast
 	return l.send(KindBatch, body, p)
@@ -228,8 +231,8 @@ func (l *Lease) heartbeat() {
 		return
 	}
 	defer l.sendMu.unlock()
-	// This goroutine also processes the log's acknowledgements. If records are in flight, send may block until one of
-	// them is acknowledged, which would deadlock.
+	// Calling send while records are in flight could deadlock. It may block until the log acknowledges one of them, and
+	// this goroutine is the one that processes acknowledgements.
 	if l.idle() {
 		l.send(KindHeartbeat, make([]byte, recordHeaderBytes), &pending{time: time.Now().UnixMilli()})
 	}

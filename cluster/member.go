@@ -40,7 +40,7 @@ const (
 const (
 	validityPerMille    = 800  // an acknowledged record keeps the lease valid for 0.8 * Lease
 	failoverPerMille    = 1000 // failover starts after 1.0 * Lease without a valid record
-	heartbeatsPerLease  = 5    // heartbeat rate of an idle primary
+	heartbeatsPerLease  = 5    // an idle primary writes a heartbeat record every Lease/5
 	jitterDivisor       = 8    // each step in Options.Rank delays a standby's takeover by Lease/8
 	moveLeaderDivisor   = 4    // moving the log leader times out after Lease/4
 	retryDivisor        = 8    // failed operations are retried after Lease/8
@@ -115,7 +115,7 @@ type Member struct {
 	ownsEpoch     bool          // the latest epoch record made this process the primary
 	failoverDelay time.Duration // how long to wait for another valid record before trying to take over
 
-	failoverAt      atomic.Int64  // failover deadline on the member's clock
+	failoverAt      atomic.Int64  // when this node will try to take over, according to Member.clock
 	validAt         atomic.Int64  // arrival time of the last valid record
 	deadlineChanged chan struct{} // signals that failoverAt may have moved to an earlier time; capacity 1
 	lease           atomic.Pointer[Lease]
@@ -149,8 +149,8 @@ func New(o Options) (*Member, error) {
 	case o.Rank < 0 || o.Rank > maxRank:
 		return nil, fmt.Errorf("invalid rank %d: use 0 to %d", o.Rank, maxRank)
 	case o.Depth < 1 || o.Depth > maxDepth:
-		// A new primary blocks the old one by filling the next maxDepth sequence numbers with pad records. If the old
-		// primary had more records than that in flight, some of them could still be stored.
+		// During a failover, the new primary blocks the old one's writes by filling the next maxDepth sequence numbers
+		// with empty pad records. A larger Depth would let some of the old primary's writes land beyond the pads.
 		return nil, fmt.Errorf("invalid depth %d: use 1 to %d", o.Depth, maxDepth)
 	case o.Lease < minLease:
 		return nil, fmt.Errorf("lease of %v is shorter than %v", o.Lease, minLease)

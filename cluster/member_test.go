@@ -179,7 +179,7 @@ func TestFailoverAfterLeaseExpiry(t *testing.T) {
 	withCluster(t, 3, func(t *testing.T, w *testCluster) {
 		l, n := w.nextPrimary()
 		if l.Boot().Term != 1 || l.Boot().Clean {
-			t.Errorf("first lease has Boot %+v, want term 1 and Clean unset", l.Boot())
+			t.Errorf("Boot() of the first lease = %+v, want Term 1 and Clean false", l.Boot())
 		}
 		if _, err := submit(l, putRecord("k", "v")); err != nil {
 			t.Fatal(err)
@@ -265,7 +265,7 @@ func TestHandoverDoesNotWaitForExpiry(t *testing.T) {
 		}
 		l, now := w.nextPrimary()
 		if gap := time.Since(began); now != to || gap > testLease/4 || !l.Boot().Clean {
-			t.Errorf("%s became primary after %v with Boot %+v, want a prompt handover to %s", now.name, gap, l.Boot(), to.name)
+			t.Errorf("%s became primary after %v with Boot() = %+v, want a prompt and clean handover to %s", now.name, gap, l.Boot(), to.name)
 		}
 		// A primary that shuts down gracefully hands over to a standby without waiting for its lease to expire.
 		began = time.Now()
@@ -326,8 +326,8 @@ func TestLeadErrorStopsMember(t *testing.T) {
 	})
 }
 
-// movingLog is a fake LeaderMover. Each MoveLeader call adds 1 to the "moved" field, plus 100 for each append that is
-// in flight. For example, 201 means one move with two appends in flight.
+// movingLog is a fake LeaderMover that keeps two counts in movingLog.moved. Each MoveLeader call adds 1, plus 100 for
+// each append that is in flight. For example, 201 means one move with two appends in flight.
 type movingLog struct {
 	cluster.Log
 	leader   string
@@ -468,7 +468,7 @@ func TestDegradedPrimaryHandsOver(t *testing.T) {
 		began := time.Now()
 		l, second := w.nextPrimary()
 		if d := time.Since(began); second == first || d > 3*testLease/2 {
-			t.Errorf("%s is the primary %v after %s became degraded, want a handover within 1.5 lease durations", second.name, d, first.name)
+			t.Errorf("%s became primary (%v after %s became degraded), want another node within 1.5 lease durations", second.name, d, first.name)
 		}
 		for _, n := range w.nodes {
 			n.degraded.Store(true)
@@ -492,7 +492,7 @@ func TestClockStepsDoNotAffectLease(t *testing.T) {
 		}
 		time.Sleep(2 * testLease)
 		if !l.Valid() {
-			t.Error("a wall clock step ended the lease")
+			t.Error("the lease ended when the wall clock jumped")
 		}
 		began := time.Now()
 		first.gate.Pause()

@@ -59,7 +59,9 @@ func (m *Member) checkEnd(ctx context.Context) error {
 	if node == "" {
 		return nil
 	}
-	const beyond = 1 << 40 // far past the end, so the append fails and reveals the last sequence number
+	// To learn where the log really ends, try to append far past its end. The log rejects the append with an error that
+	// holds its last sequence number.
+	const beyond = 1 << 40
 	pad := Record{Kind: KindPad, Epoch: m.chain.At().Epoch}
 	_, err := m.o.Log.AppendAtomic(ctx, seq+beyond, [][]byte{pad.Append(nil)})
 	var wrong *WrongLastError

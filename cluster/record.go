@@ -17,7 +17,7 @@ type Kind uint8
 
 // Record kinds.
 const (
-	KindEpoch     Kind = 1 // begins a lease, or ends one gracefully
+	KindEpoch     Kind = 1 // announces a new primary, or that the primary has stepped down
 	KindPad       Kind = 2 // fills a sequence number, so that a deposed primary cannot write there
 	KindHeartbeat Kind = 3 // renews the lease
 	KindBatch     Kind = 4 // holds a batch of changes, or one part of it
@@ -55,7 +55,7 @@ type Record struct {
 	Kind  Kind
 	Epoch uint32
 	Time  int64 // log time in Unix milliseconds; never less than the previous record's
-	Prev  Hash  // hash of the last valid epoch or batch record
+	Prev  Hash  // hash of the latest KindEpoch or KindBatch record that was not skipped
 	Body  []byte
 }
 
@@ -64,7 +64,7 @@ const (
 	recordVersion     = 2
 	recordHeaderBytes = 1 + 1 + 4 + 8 + len(Hash{})
 	recordSumBytes    = 4
-	maxPartBytes      = 256 << 10 // batch bytes per record
+	maxPartBytes      = 256 << 10 // maximum bytes of changes in one record; a larger batch is split
 	maxNodeNameBytes  = 255
 	// maxEpoch is the highest usable epoch number. Each message's change.Seq contains the epoch, in a 24-bit field.
 	maxEpoch = 1<<24 - 1
@@ -137,7 +137,7 @@ func sum(b []byte) uint32 { return crc32.Checksum(b, crc32.MakeTable(crc32.Casta
 
 // Epoch is the body of the log record that announces a change of primary.
 type Epoch struct {
-	Node     string   // the primary or, if Vacant, the preferred successor
+	Node     string   // name of the primary; if Vacant is set, name of the preferred successor
 	Instance [16]byte // random ID of the process that wrote the record
 	Vacant   bool     // the writer stepped down, and this epoch has no primary
 	Clean    bool     // the writer shut down its engine cleanly; only set together with Vacant

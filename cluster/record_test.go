@@ -84,7 +84,7 @@ func TestBatchRoundTrip(t *testing.T) {
 	}
 	for cut := range len(b) {
 		if got, err := decodeBatch(b[:cut]); err == nil && len(got) == 3 {
-			t.Errorf("batch truncated at %d decoded completely", cut)
+			t.Errorf("decodeBatch returned all 3 changes from only the first %d bytes of the batch", cut)
 		}
 	}
 }

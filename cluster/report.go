@@ -55,7 +55,9 @@ func (m *Member) HandleReport(r Report) {
 	m.reportsMu.Lock()
 	before, known := m.reports[r.Node]
 	if known && before.Stopping && r.Stopping {
-		h.at = before.at // a halted node keeps reporting, which must not restart its TrimAfter timeout
+		// A node that has stopped following the log may keep sending reports. Keep the time of the first one, so that
+		// the primary stops retaining records for that node once Options.TrimAfter has passed.
+		h.at = before.at
 	}
 	if known || len(m.reports) < maxNodes {
 		steady := known && h.at-before.at <= m.o.Lease
@@ -113,9 +115,9 @@ func (m *Member) report(stopping bool) {
 		return
 	}
 	r := Report{Node: m.o.Node, Generation: m.o.Log.Generation(), Epoch: m.o.Store.Applied().Epoch, Durable: m.durable.Load(), Stopping: stopping}
-	// Read Durable before calling Pinned. Suppose a snapshot is created just after that call, so that this report does
-	// not mention it. The snapshot's position is then at least r.Durable. The primary keeps the records after
-	// r.Durable, so a peer can still catch up from the snapshot.
+	// r.Durable must be read before Pinned is called, because a snapshot may be created just after that call. This
+	// report would not mention the snapshot, but the snapshot's position would be at least r.Durable. The primary keeps
+	// the records after r.Durable, so a peer could still catch up from the snapshot.
 	r.Applied = max(m.applied.Load(), r.Durable)
 	if m.o.Pinned != nil {
 		r.Pinned = m.o.Pinned()

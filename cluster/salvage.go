@@ -75,7 +75,9 @@ func walkDamaged(records iter.Seq2[uint64, []byte], at change.LogPosition, visit
 		}
 		resumed := err != nil
 		if resumed {
-			r, _ := DecodeRecord(data) // Step reports the error
+			// The record does not link to the previous one. Start a new Chain just before it. If the record cannot be
+			// decoded, the Step call below fails too, so the error can be ignored here.
+			r, _ := DecodeRecord(data)
 			if r.Kind == KindEpoch {
 				r.Epoch--
 			}

@@ -61,7 +61,7 @@ func simulate(t *testing.T, s clustertest.Sim, n int) (bad []string, seed uint64
 
 func parts(o *cluster.Options) { cluster.SmallParts(o, 100) }
 
-// runs returns how many simulations to run: n in a soak run, and a fraction of n otherwise.
+// runs returns how many simulations to run. By default, that is a fraction of n. Setting LEASEMQ_SOAK asks for all n.
 func runs(n int) int {
 	switch {
 	case *simSeeds > 0:
@@ -117,7 +117,7 @@ func TestLostRecordsAreDetected(t *testing.T) {
 		t.Errorf("no node detected the lost records; event counts: %v", s.Seen)
 	}
 	if s.Seen["forked histories"] == 0 {
-		t.Errorf("an older state never took over; event counts: %v", s.Seen)
+		t.Errorf("no run promoted a node with outdated data; event counts: %v", s.Seen)
 	}
 	t.Log(s.Seen)
 }

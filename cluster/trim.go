@@ -134,9 +134,11 @@ func (t *trimmer) plan() (trimPlan, error) {
 	if err != nil {
 		return trimPlan{}, err
 	}
-	// A snapshot that is being sent to a peer pins the log: the records after it must be kept. A snapshot that is
-	// created after the call to Pinned below is missed. That is safe only because at.Seq was read first. Such a
-	// snapshot needs only records after at.Seq, and this plan never trims those.
+	// A peer that restores a snapshot needs the log records after it. Pinned returns the position of the oldest such
+	// snapshot.
+	//
+	// Another snapshot may be created just after the call to Pinned. That is safe only because at.Seq was read first:
+	// the new snapshot needs only records after at.Seq, and this plan never trims those.
 	to := at.Seq
 	var pinned []uint64
 	if m.o.Pinned != nil {
@@ -207,7 +209,9 @@ func (t *trimmer) commit(ctx context.Context, set []string) error {
 	done := make(chan error, 1)
 	t.l.submit(&pending{change: c, time: c.Time, internal: true, done: func(_ change.Pos, err error) {
 		if err == nil {
-			t.l.trimSet.Store(&set) // store it here, so that SyncAll uses the new set for the very next change
+			// With SyncAll, commits wait for the brokers in the trim set. Update the set inside this callback, so that
+			// the very next change already uses it.
+			t.l.trimSet.Store(&set)
 		}
 		done <- err
 	}})

@@ -62,7 +62,7 @@ func TestLogIsTrimmedBelowTheSlowest(t *testing.T) {
 		w.fill(l, 50<<10)
 		time.Sleep(4 * testLease)
 		if info, err := n.conn.Info(t.Context()); err != nil || info.First > at+1 || info.First < at/2 {
-			t.Errorf("the log starts at %d (error %v), but %s needs %d", info.First, err, slow.name, at+1)
+			t.Errorf("the log starts at record %d (error %v), but node %s still needs record %d", info.First, err, slow.name, at+1)
 		}
 		time.Sleep(6 * testLease)
 		if info, err := n.conn.Info(t.Context()); err != nil || info.First < at+40 {
@@ -117,11 +117,11 @@ func TestSnapshotPinsTheLog(t *testing.T) {
 		w.fill(l, size/4)
 		time.Sleep(3 * testLease)
 		if info, err := n.conn.Info(t.Context()); err != nil || info.First > at+1 {
-			t.Errorf("the log starts at %d (error %v), but the snapshot needs %d", info.First, err, at+1)
+			t.Errorf("the log starts at record %d (error %v), but catching up from the snapshot needs record %d", info.First, err, at+1)
 		}
 		w.fill(l, 2*size)
 		if info, err := n.conn.Info(t.Context()); err != nil || info.First <= at+1 {
-			t.Errorf("an abandoned snapshot still pins the log at %d (error %v)", info.First, err)
+			t.Errorf("the log still starts at record %d (error %v); an abandoned snapshot must not prevent trimming", info.First, err)
 		}
 	})
 }
@@ -148,7 +148,7 @@ func TestSyncAllWaitsForStandbys(t *testing.T) {
 		}
 		for _, other := range w.nodes {
 			if at := other.store.Applied().Seq; at < n.store.Applied().Seq {
-				t.Errorf("%s is at %d after the commit, but %s is at %d", other.name, at, n.name, n.store.Applied().Seq)
+				t.Errorf("after the commit, standby %s has applied up to record %d, but primary %s has reached record %d", other.name, at, n.name, n.store.Applied().Seq)
 			}
 		}
 		i := slices.IndexFunc(w.nodes, func(other *testNode) bool { return other != n })
@@ -162,7 +162,7 @@ func TestSyncAllWaitsForStandbys(t *testing.T) {
 		w.nodes[i].gate.Resume()
 		time.Sleep(2 * testLease)
 		if d := took(); d > testLease/10 || w.nodes[i].store.Applied().Seq < n.store.Applied().Seq {
-			t.Errorf("commit took %v and the resumed standby applied record %d; want at most a tenth of a lease and record %d",
+			t.Errorf("commit took %v, want at most Lease/10; the resumed standby has applied up to record %d, want %d",
 				d, w.nodes[i].store.Applied().Seq, n.store.Applied().Seq)
 		}
 		// After a failover, commits on the new primary do not wait for the failed primary.

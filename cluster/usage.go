@@ -10,10 +10,10 @@ import (
 
 // Thresholds, as percentages of the log's capacity.
 const (
-	evictPercent   = 50 // the log stops keeping records for a standby that lags by this much
+	evictPercent   = 50 // the primary stops keeping records for a standby whose backlog reaches this size
 	rejectPercent  = 70 // producers are rejected when the log is this full
 	resumePercent  = 60 // producers are accepted again below this usage
-	reservePercent = 5  // reserved for the records needed to recover: epochs, heartbeats and the trim set
+	reservePercent = 5  // kept free for recovery: epoch records, heartbeats and trim set updates
 )
 
 // EntryOverhead is an upper bound on the log's storage overhead per record, in bytes.
@@ -26,10 +26,10 @@ var errLogFull = fmt.Errorf("replicated log is nearly full: %w", change.ErrDiskF
 // logUsage is the primary's estimate of the log's size: the last measurement plus the bytes sent since. Records that
 // were in flight during the measurement may be counted twice, so the estimate can be too high but never too low.
 type logUsage struct {
-	queried        bool   // set after the first attempt to query the log's size; batches block until then
+	queried        bool   // the first size query has finished or failed; no batch is sent before that
 	capacity       uint64 // in bytes; 0 means unlimited
 	measured       uint64 // size at the last measurement
-	sentInMeasured uint64 // how much of the "sent" total is known to be included in that measurement
+	sentInMeasured uint64 // how many of the bytes sent in this epoch that measurement is known to include
 	sent           uint64 // bytes sent in this epoch
 	acked          uint64
 	rejecting      bool           // producers are being rejected
@@ -40,8 +40,8 @@ type logUsage struct {
 // offsetSample records how many bytes the primary had sent in total when the log reached a sequence number.
 type offsetSample struct{ seq, sent uint64 }
 
-// maxSamples is the number of offsetSamples taken while the primary sends enough bytes to fill the log once. More
-// samples make the estimate of bytesAfter more precise.
+// maxSamples sets how often the primary takes an offsetSample: each time it has sent another 1/maxSamples of the log's
+// capacity. More samples let bytesAfter estimate more precisely.
 const maxSamples = 128
 
 func (r *logUsage) used() uint64 { return r.measured + r.sent - r.sentInMeasured }

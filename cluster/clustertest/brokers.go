@@ -110,8 +110,8 @@ func (w *simulation) trimSet(s *Store) []string {
 	return set
 }
 
-// checkSyncAll verifies that every broker in the trim set has applied the record at seq, which the primary has just
-// acknowledged. The "by" argument is the primary's store.
+// checkSyncAll is called with the primary's store when the primary acknowledges the record at seq. It verifies that
+// every broker in the trim set has applied that record.
 //
 // The check runs only with SyncAll, and only long after the last fault.
 func (w *simulation) checkSyncAll(by *Store, seq uint64) {

@@ -146,7 +146,7 @@ func (c *conformance) stalePipeline() {
 		c.Fatal(took.err)
 	}
 	if errs := inFlight(); errs[0] == nil || errs[1] != nil {
-		c.Fatalf("without pads: %v, want the first refused and the second stored", errs)
+		c.Fatalf("without pad records, the old primary's appends returned %v; want the first rejected and the second stored", errs)
 	}
 	c.last += 4
 	c.all = append(c.all, "epoch", "stale 1", "stale 2", "stale 3")
@@ -159,7 +159,7 @@ func (c *conformance) stalePipeline() {
 	}
 	for i, err := range inFlight() {
 		if err == nil {
-			c.Fatalf("with pads: stale record %d was stored", i)
+			c.Fatalf("the old primary's append number %d was stored, although pad records should have blocked it", i)
 		}
 	}
 	c.last += 5

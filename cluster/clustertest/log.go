@@ -144,7 +144,7 @@ func (s *Server) Forge(data []byte) uint64 {
 	return uint64(len(s.entries))
 }
 
-// Last returns the last sequence.
+// Last returns the sequence number of the newest record.
 func (s *Server) Last() uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -32,7 +32,7 @@ func (w *simulation) injectFaults() {
 //  2. The log loses the records that only node i has applied.
 //  3. The other nodes continue from their older state.
 func (w *simulation) fork(i int) {
-	w.log.Info("fault: an older state takes over", "target", w.nodes[i].name)
+	w.log.Info("fault: a node with outdated data becomes the primary", "target", w.nodes[i].name)
 	for j, n := range w.nodes {
 		if j != i {
 			n.conn.Partition(lease)
@@ -123,7 +123,8 @@ func (w *simulation) stale(i int) {
 	time.Sleep(2 * lease)
 }
 
-// forge appends a record from the previous epoch, which a correct writer could not do.
+// forge simulates a late write from a former primary, by appending a record that carries the previous epoch number. It
+// bypasses the log's sequence check, which no real node can do.
 func (w *simulation) forge() {
 	records := w.server.Records()
 	if len(records) == 0 {

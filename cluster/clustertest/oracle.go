@@ -25,9 +25,9 @@ type oracle struct {
 	sums     []uint64                // state checksum after each sequence number
 	changes  map[uint64]loggedChange // keyed by the sequence number of the change's last record
 	stale    []uint64                // sequence numbers of skipped records
-	broken   string                  // describes a record that breaks the chain, if any
+	broken   string                  // describes a record that does not link to its predecessor, if any
 	firstOf  map[uint32]uint64       // sequence number of each epoch's first record
-	ownerAt  map[uint64]string       // for each change, by sequence number: the value that its key had before
+	ownerAt  map[uint64]string       // the value that each change overwrote or deleted, by sequence number
 	hasOwner map[uint64]bool
 }
 

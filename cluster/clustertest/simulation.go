@@ -67,7 +67,7 @@ type simulation struct {
 	forged     map[uint64]bool   // sequence numbers of forged records
 	violations []string
 
-	stable atomic.Bool // set once faults are long past, so that checkSyncAll can expect every node to keep up
+	stable atomic.Bool // true once the nodes have had time to recover from the last fault; enables checkSyncAll
 }
 
 // node is a simulated broker.
@@ -102,7 +102,7 @@ type event struct {
 	node       string
 	epoch      uint32
 	seq        uint64 // position of the acknowledged record or of the state that was read
-	leaseValid bool   // the lease was valid, so the client got a response
+	leaseValid bool   // the node still held the primary lease, so the client got a response
 	op         op
 }
 
@@ -110,8 +110,8 @@ type event struct {
 type op struct {
 	id            uint64
 	key           string
-	claim         bool   // true to claim a free key, false to release it
-	previousOwner string // for a release, the value that the client read from the key
+	claim         bool   // true if the operation creates the key, false if it deletes the key
+	previousOwner string // for a deletion, the value that the client read from the key
 }
 
 // Simulate runs one simulation and returns the invariant violations. It must run in a testing/synctest bubble.
@@ -283,7 +283,7 @@ func (w *simulation) runProcess(ctx context.Context, n *node, p process, o clust
 	}
 }
 
-// faults returns random request fault rates for a process. Most processes get none.
+// faults chooses at random how often a process's log requests go wrong. For most processes, they never do.
 func (w *simulation) faults() Faults {
 	if w.intN(3) > 0 || w.sim.Stale {
 		return Faults{}
@@ -308,7 +308,7 @@ func (w *simulation) exited(n *node, err error) {
 	w.report("%s stopped: %v", n.name, err)
 }
 
-// applied checks that all nodes have the same state at the same position.
+// applied is called whenever a node applies a batch. It checks that all nodes have the same data at that log position.
 func (w *simulation) applied(at change.LogPosition, sum uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -180,7 +180,7 @@ func (s *Store) Checkpoint(string) (change.LogPosition, error) {
 	return change.LogPosition{}, errors.ErrUnsupported
 }
 
-// Read returns a record's value, whether it exists, and the store's current position.
+// Read returns the value stored under key, whether the key exists, and the store's current log position.
 func (s *Store) Read(key string) (value string, ok bool, at change.LogPosition) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -17,16 +17,16 @@ func (d *delegate) NodeMeta(int) []byte {
 	return d.g.encoded
 }
 
-// NotifyMsg ignores user messages.
+// NotifyMsg does nothing, because this package sends no custom messages through memberlist.
 func (d *delegate) NotifyMsg([]byte) {}
 
-// GetBroadcasts returns nil, because user messages are not used.
+// GetBroadcasts returns nil, because this package sends no custom messages through memberlist.
 func (d *delegate) GetBroadcasts(int, int) [][]byte { return nil }
 
-// LocalState returns nil, because there is no user state to exchange.
+// LocalState returns nil, because nodes exchange nothing but their metadata.
 func (d *delegate) LocalState(bool) []byte { return nil }
 
-// MergeRemoteState ignores user state.
+// MergeRemoteState does nothing, because nodes exchange nothing but their metadata.
 func (d *delegate) MergeRemoteState([]byte, bool) {}
 
 // NotifyJoin is called when a member joins or rejoins.

@@ -169,7 +169,7 @@ func (g *Gossip) Conflict() error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if time.Now().Before(g.conflictUntil) {
-		return fmt.Errorf("%w: id %s is also at %s", ErrConflict, g.o.ID, g.conflict)
+		return fmt.Errorf("%w: id %s is also used by the node at %s", ErrConflict, g.o.ID, g.conflict)
 	}
 	for _, m := range g.members {
 		if m.ID != g.o.ID && m.State == Alive && m.Node.Name == g.node.Name {
@@ -229,8 +229,9 @@ func (e NotMemberError) Error() string {
 		"and an empty data directory; more than %d nodes require an external log (cluster.nats)", e.Node, strings.Join(e.LogMembers, ", "), len(e.LogMembers))
 }
 
-// PublishedLogMembers returns the prevailing view of which nodes store the log. Each live node may publish such a list.
-// The results are the most common list and how many nodes publish it. The list is nil if no node publishes one.
+// PublishedLogMembers finds out which nodes store the log. Each live node may publish its own list of them. The
+// function returns the most common list and the number of nodes that publish it. The list is nil if no node publishes
+// one.
 func PublishedLogMembers(members []Member) (names []string, most int) {
 	votes := map[string]int{}
 	for _, m := range members {

@@ -149,7 +149,7 @@ func TestUnauthorizedNodesCannotJoin(t *testing.T) {
 			c(&o)
 			x := start(t, o)
 			if n, err := x.joinOnce(); n != 0 || err == nil {
-				t.Errorf("an unauthorized node joined: %d reached, error %v", n, err)
+				t.Errorf("an unauthorized node reached %d seeds with error %v, want none and an error", n, err)
 			}
 			o = options("b", address(a))
 			o.Keys = [][]byte{key}
@@ -300,7 +300,7 @@ func TestKeyRotation(t *testing.T) {
 	c := start(t, o)
 	awaitState(t, a, "id-b", Alive)
 	if n, err := c.joinOnce(); n != 0 || err == nil {
-		t.Fatalf("a node with the second key joined too early: %d reached, error %v", n, err)
+		t.Fatalf("before the key rotation, a node with the new key reached %d seeds with error %v; want none and an error", n, err)
 	}
 	use := func(keys ...[]byte) {
 		for _, g := range []*Gossip{a, b} {
@@ -352,7 +352,7 @@ func TestGarbagePacketsAreIgnored(t *testing.T) {
 	await(t, all[0], "an update sent after the garbage", func(ms []Member) bool { return member(ms, "id-b").Node.Applied == 7 })
 	await(t, all[1], "a alive", func(ms []Member) bool { return alive(ms) == 3 })
 	if n := len(all[1].Members()); n != 3 {
-		t.Errorf("%d members after garbage, want 3", n)
+		t.Errorf("the cluster has %d members after receiving invalid packets, want 3", n)
 	}
 }
 

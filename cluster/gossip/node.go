@@ -17,20 +17,20 @@ const MaxNodeBytes = memberlist.MetaMaxSize
 // RoleLog is the role of nodes that hold a replica of the log.
 const RoleLog = "log"
 
-// Node is the metadata that a member publishes. It is self-reported and only a hint.
+// Node is the metadata that a member publishes about itself. Peers treat it only as a hint.
 type Node struct {
 	Name         string            `json:"n"`           // 1 to 64 letters, digits and . _ -; unique in the cluster
 	Route        string            `json:"r,omitempty"` // host:port on which this node's log server accepts its peers
-	Clients      map[string]string `json:"c,omitempty"` // client addresses by listener name, such as "stomp"
+	Clients      map[string]string `json:"c,omitempty"` // addresses that clients connect to, by listener name, such as "stomp"
 	Relay        string            `json:"y,omitempty"` // host and port of the relay
 	Roles        []string          `json:"o,omitempty"`
 	Version      string            `json:"v,omitempty"`
 	PrimaryEpoch uint32            `json:"e,omitempty"` // epoch in which the node believes it is the primary, or 0
-	Applied      uint64            `json:"a,omitempty"` // recently applied sequence number
+	Applied      uint64            `json:"a,omitempty"` // last log record that the node has applied; may be out of date
 	Expect       int               `json:"x,omitempty"` // expected number of log members; see Gossip.Bootstrap
 	Leaving      bool              `json:"l,omitempty"` // set by Gossip.Leave
 	LogMembers   []string          `json:"m,omitempty"` // sorted names of the log members; empty until the node knows them
-	Fault        string            `json:"w,omitempty"` // why the node cannot fill its role; peers may see it shortened
+	Fault        string            `json:"w,omitempty"` // why the node is not working; may be truncated to fit MaxNodeBytes
 }
 
 // encode validates and encodes n. If the result exceeds MaxNodeBytes, it drops n.Clients and then shortens n.Fault.

@@ -175,6 +175,6 @@ func TestLongFaultIsShortenedToFit(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, err := decode(b); err != nil || len(got.LogMembers) != 3 || len(got.Fault) < 100 || !strings.HasPrefix(n.Fault, got.Fault) {
-		t.Errorf("decoded %+v (error %v), want all log members and the start of the fault", got, err)
+		t.Errorf("decoded %+v (error %v), want LogMembers intact and Fault truncated", got, err)
 	}
 }

@@ -24,7 +24,7 @@ const maxSeeds = 64
 // Options configures a Gossip.
 type Options struct {
 	ID      string // permanent ID of the node's data directory: 1 to 64 letters, digits, dots, - or _
-	Cluster string // cluster name, used as the packet label: 1 to 64 letters, digits, - or _
+	Cluster string // cluster name, sent with each packet: 1 to 64 letters, digits, - or _
 	Node    Node   // initial metadata
 
 	Bind netip.AddrPort // UDP and TCP address; port 0 picks a free port
@@ -76,7 +76,7 @@ func (o Options) check() error {
 	case o.Bind.Addr().IsUnspecified() && !o.Advertise.IsValid():
 		return fmt.Errorf("gossip on %v needs an address to advertise", o.Bind)
 	case o.Advertise.IsValid() && o.Advertise.Addr().IsUnspecified():
-		return fmt.Errorf("gossip cannot advertise %v", o.Advertise)
+		return fmt.Errorf("gossip cannot advertise the wildcard address %v", o.Advertise)
 	case len(o.Keys) == 0 && !o.Bind.Addr().IsLoopback():
 		return fmt.Errorf("gossip on %v needs a key, because it is not a loopback address", o.Bind)
 	case len(o.Seeds) > maxSeeds:

@@ -67,7 +67,7 @@ func TestSharedSecretAuthenticatesNodes(t *testing.T) {
 		t.Error("the certificate of node b was accepted for the name c")
 	}
 	if !bytes.Equal(a.GossipKey(), b.GossipKey()) || len(a.GossipKey()) != 32 || a.Password() != b.Password() {
-		t.Error("keys of two nodes differ")
+		t.Error("two nodes of one cluster must derive the same 32-byte gossip key and the same password")
 	}
 }
 

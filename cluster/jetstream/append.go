@@ -19,22 +19,26 @@ const (
 	resendDivisor = 8                     // resend after AckTimeout/8 without a response
 	minResend     = 50 * time.Millisecond // initial backoff, which grows while there is no response
 	maxResend     = 200 * time.Millisecond
-	maxGapTries   = 3 // attempts before an append fails because the record before it is missing
+	maxGapTries   = 3 // how often to try an append while the log lacks the record before it
 )
 
 // pendingAppend is a record that Append has sent but the server has not acknowledged. Resending cannot create a
 // duplicate, because the server stores the record only at sequence number prev+1.
 type pendingAppend struct {
 	prev  uint64
-	reply uint64 // number at the end of the NATS reply subject, which matches responses to this record
+	reply uint64 // ID at the end of the NATS reply subject; identifies the responses to this record
 	m     *nats.Msg
 	done  func(seq uint64, err error)
 	since time.Time
 	timer *time.Timer
 
-	needsResend bool  // the record may not have reached a leader
-	conflict    error // set if the log already has a record at prev+1, which may be an earlier send of this one
-	gaps        int   // rejections because the log ends before prev, counted only while no earlier record is pending
+	needsResend bool // the record may not have reached a leader
+	// conflict is set if the server says that sequence number prev+1 is taken. The record stored there may be this one,
+	// from an earlier attempt.
+	conflict error
+	// gaps counts how often the server rejected this record because the previous one is missing from the log. A
+	// rejection counts only if no earlier record is still pending.
+	gaps int
 }
 
 // Append implements cluster.Log. If the log leader changes, unacknowledged records are resent to the new one.

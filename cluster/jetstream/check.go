@@ -47,7 +47,7 @@ const (
 // never acknowledged those records.
 type inspection struct {
 	dir       string
-	damage    string   // describes the first proof of data loss; empty if there is none
+	damage    string   // describes the first data loss that was found; empty if there is none
 	suspect   bool     // the end of a Raft log looks incomplete; it may be data loss or just an interrupted write
 	shortened bool     // a Raft log ends before the position saved in the progress file
 	empty     bool     // the server has no state
@@ -61,7 +61,7 @@ type inspection struct {
 type raftLog struct {
 	position
 	snapshot    []byte // the stream's encoded state; nil if there is no snapshot
-	newSnapshot bool   // the snapshot is newer than the progress file
+	newSnapshot bool   // the Raft snapshot is ahead of the position saved in the progress file
 	messages    uint64 // number of append operations since the snapshot; each adds at most one record
 	purgedBelow uint64 // records below this sequence number may have been trimmed since the snapshot
 }
@@ -89,7 +89,9 @@ func inspect(dir string, p progress) *inspection {
 			in.empty = log.PIndex == 0
 		} else if log.PIndex > 0 {
 			hasEntries = true
-			log.newSnapshot = log.newSnapshot && len(p.Groups) > 0 // without recorded progress, the snapshot's age is unknown
+			// A Raft snapshot counts as new by comparison with the progress file. If that file lists no groups, the
+			// snapshot's age is unknown.
+			log.newSnapshot = log.newSnapshot && len(p.Groups) > 0
 			stream := in.checkConfig(filepath.Join(groupsDir, group))
 			unchecked = slices.DeleteFunc(unchecked, func(name string) bool { return name == stream })
 			if !p.Groups[group].Installing {

@@ -183,7 +183,7 @@ func TestInspectTellsDamageFromCrashes(t *testing.T) {
 			got = "fenced"
 		}
 		if got != want {
-			t.Errorf("%s, %s: the log is %s (%s), want %s", name, pattern, got, in.damage, want)
+			t.Errorf("%s: after editing %s, the log is classified as %s (damage: %s), want %s", name, pattern, got, in.damage, want)
 		}
 	}
 	for state, image := range map[string]string{"stopped": stopped, "killed": killed, "no progress file": legacy} {
@@ -260,14 +260,18 @@ func TestDamagedAndStaleReplicasElectNoLeader(t *testing.T) {
 				}
 			}
 			if name == "untested version" {
-				c.options[2].version = formatVersion + "999" // turns off the linkname calls, so denyVotes alone must block elections
+				// With an untested NATS version, the server does not call unexported NATS functions to stay out of
+				// elections. The permissions from denyVotes must be enough on their own.
+				c.options[2].version = formatVersion + "999"
 			}
 			c.start(1)
 			c.start(2)
 			c.await("the servers to connect", func() bool {
 				return len(c.running[2].systemRoutes()) == 1 && (c.quarantined(2) || c.group(2) != "")
 			})
-			c.stop(2) // NATS has repaired the files; the server must remember the damage after a restart
+			// By now, NATS has repaired the files, so they look intact. Restart the server, which must still remember
+			// the damage.
+			c.stop(2)
 			c.start(2)
 			// Server 2 is now fenced (kept out of elections).
 			//
@@ -278,7 +282,7 @@ func TestDamagedAndStaleReplicasElectNoLeader(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 4*maxElectionTimeout)
 			defer cancel()
 			if _, err := Generations(ctx, nc, "test"); err == nil {
-				t.Error("the meta group has a leader, so it could create a new log")
+				t.Error("the servers elected a JetStream metadata leader, which could create a new log")
 			}
 			for group, g := range c.running[1].groups() {
 				if g.EverHadLeader {
@@ -286,7 +290,7 @@ func TestDamagedAndStaleReplicasElectNoLeader(t *testing.T) {
 				}
 			}
 			if problem := c.running[2].Problem(); !strings.Contains(problem, "start the other nodes") {
-				t.Errorf("Problem() = %q, want the remedy", problem)
+				t.Errorf("Problem() = %q, want advice to start the other nodes", problem)
 			}
 			if got, want := c.quarantined(2), name == "flipped bit"; got != want {
 				t.Errorf("quarantined = %v, want %v", got, want)
@@ -347,7 +351,8 @@ func TestStuckReplicaIsRestartedAndRebuilt(t *testing.T) {
 	c.start(0)
 	c.awaitCurrent()
 	l := c.open(0)
-	noError(t, c.running[0].raftNode(c.group(0)).PauseApply()) // as NATS does while it fetches a snapshot's records
+	// Stop applying Raft entries. NATS does the same while a replica copies the records that it is missing.
+	noError(t, c.running[0].raftNode(c.group(0)).PauseApply())
 	c.await("the replica to report that it is incomplete", func() bool { return strings.Contains(c.running[0].Problem(), "copying") })
 	editFile(t, c.options[0].Dir, groupsDir+"/S-*/snapshots/*", flipBit)
 	c.running[0].raftNode(c.group(0)).Stop() // NATS stops the Raft node like this after an I/O error

@@ -18,7 +18,7 @@ const (
 	stallCooldown        = 10 * time.Second       // after an election, slow appends do not trigger another one for this long
 	pauseThreshold       = time.Second            // a longer gap between checks means this process was paused
 	peersInterval        = time.Second            // refresh the peer list at least this often
-	metaGroup            = "_meta_"               // the Raft group of all servers, which assigns streams to servers
+	metaGroup            = "_meta_"               // NATS's cluster-wide Raft group; it assigns streams to servers
 )
 
 // elect speeds up Raft elections. It runs until the Log is closed.
@@ -103,7 +103,7 @@ func (s *Server) peers() []string {
 type election struct {
 	known bool      // a leader has been seen
 	since time.Time // when the leader was lost
-	next  time.Time // earliest time of the next campaign
+	next  time.Time // earliest time at which this server may start another election
 }
 
 // groupView is the state of a Raft group as one server sees it.

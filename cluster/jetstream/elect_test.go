@@ -36,7 +36,7 @@ func TestShouldCampaign(t *testing.T) {
 				}
 			}
 			if first != c.first {
-				t.Errorf("campaigned at poll %d, want %d", first, c.first)
+				t.Errorf("the first election started at poll number %d, want %d (0 means never)", first, c.first)
 			}
 		})
 	}

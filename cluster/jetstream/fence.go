@@ -78,10 +78,10 @@ func (s *Server) queryPeers(system *nats.Conn) []peerState {
 // Suppose replicas A and B acknowledged an entry while C was down, and B then lost it. Without the fence, B and C could
 // elect a leader that lacks the entry. See ADR 14.
 type fence struct {
-	onlyPeer string                        // if set, no other peer can have a copy of this replica's lost entries
+	onlyPeer string                        // if set, the only peer that can have the entries this replica lost
 	targets  map[string]position           // per Raft group, the position to reach in order to have every committed entry
 	votes    map[string]*nats.Subscription // per Raft group, a subscription that lets vote requests bypass denyVotes
-	complete time.Time                     // start of the current period in which every peer has been responding
+	complete time.Time                     // since when all peers have been responding without interruption
 }
 
 func newFence() *fence {

@@ -126,7 +126,8 @@ func (l *Log) AppendAtomic(ctx context.Context, prev uint64, records [][]byte) (
 		}
 		if i < len(records)-1 {
 			if err := l.nc.PublishMsg(m); err != nil {
-				return 0, fmt.Errorf("%w: %w", cluster.ErrRefused, err) // nothing is stored without the batch's last message
+				// JetStream stores a batch only when its last message arrives, so nothing has been stored.
+				return 0, fmt.Errorf("%w: %w", cluster.ErrRefused, err)
 			}
 			continue
 		}

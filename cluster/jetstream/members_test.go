@@ -233,7 +233,9 @@ func TestMembersSurviveServerRestarts(t *testing.T) {
 	t.Logf("%d acknowledged in epochs %v", led.count(), led.epochs)
 	for _, b := range brokers {
 		if b.member.LeaseValid() {
-			_ = b.member.Handover(testContext(t), "nobody") // no such node exists, so writes pause and the stores can converge
+			// Hand over to a node that does not exist. The cluster is then briefly without a primary, so writes pause
+			// and all stores can catch up.
+			_ = b.member.Handover(testContext(t), "nobody")
 		}
 	}
 	awaitConvergence(t, brokers)

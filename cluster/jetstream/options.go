@@ -60,7 +60,7 @@ type Options struct {
 
 	Name           string // broker cluster name: letters, digits, - and _
 	Generation     uint32 // defaults to 1
-	ReplaceEarlier bool   // allow deleting an earlier generation that has records
+	ReplaceEarlier bool   // allow Open to delete an earlier generation's stream even if it holds records
 	MaxBytes       int64  // stream size limit; defaults to DefaultMaxBytes
 	// AllowUnsynced accepts servers that do not fsync every write. A power failure on several of them can
 	// then lose acknowledged records.

@@ -13,8 +13,10 @@ import (
 	"github.com/leasemq/broker/internal/fsync"
 )
 
-// The progress file holds a CRC-32 and a JSON document, padded to one disk sector. It is overwritten in place,
-// which is atomic and needs no free space.
+// The progress file records how far each Raft log has been written, so that lost data can be detected at startup.
+//
+// It holds a CRC-32 and a JSON document, padded to one disk sector. Overwriting that sector in place is atomic and
+// needs no free space.
 const (
 	progressName = "progress"
 	progressSize = 512

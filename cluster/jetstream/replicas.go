@@ -21,7 +21,7 @@ const (
 	// replicaGrace is how long a replica may be silent or lag and still count as up to date. An idle leader sends
 	// heartbeats up to 2 s apart, so even a healthy replica can be silent for that long.
 	replicaGrace  = 3 * time.Second
-	replicaExpiry = 5 * time.Second // how long the leader's last response stays valid
+	replicaExpiry = 5 * time.Second // replica states become unknown this long after the leader's last report
 	// lagWindow is how often the log's last sequence number is sampled. A replica lags if it has not reached the
 	// previous sample.
 	lagWindow = time.Second
@@ -38,11 +38,10 @@ type replicaTracker struct {
 	observed time.Time
 
 	windowStart       time.Time
-	previous, current uint64 // end of the log at the start of the previous and the current lagWindow
+	previous, current uint64 // the last two samples of the log's last sequence number, taken once per lagWindow
 }
 
-// observe updates each replica's state from the log leader's report in info. The "last" argument is the log's last
-// sequence number.
+// observe updates each replica's state, given the log's last sequence number and the leader's report on its followers.
 func (t *replicaTracker) observe(now time.Time, last uint64, info *jetstream.ClusterInfo) {
 	responds := func(p *jetstream.PeerInfo) bool { return !p.Offline && p.Active > 0 && p.Active <= replicaGrace }
 	if info.Leader == "" || !slices.ContainsFunc(info.Replicas, responds) {

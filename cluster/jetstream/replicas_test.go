@@ -32,7 +32,7 @@ func TestReplicaStates(t *testing.T) {
 			now, last = now.Add(time.Second), last+1000
 			tracker.observe(now, last, &jetstream.ClusterInfo{Leader: "a", Replicas: []*jetstream.PeerInfo{&step.peer, {Name: "c", Active: recently}}})
 			if got := tracker.get(now)["b"]; got != want {
-				t.Errorf("%s for %d s: state = %q, want %q", step.name, i+1, got, want)
+				t.Errorf("case %s, after %d s: replica state = %q, want %q", step.name, i+1, got, want)
 			}
 		}
 	}

@@ -176,7 +176,7 @@ func (s *Server) SetRoutes(addresses []string) error {
 	return s.reload(func(o *server.Options) { s.o.Routes, o.Routes = addresses, s.routeURLs(addresses) })
 }
 
-// reload changes the routes or route permissions of the running server.
+// reload changes the running server's routes (its connections to the other NATS servers) or their permissions.
 func (s *Server) reload(edit func(*server.Options)) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -238,7 +238,7 @@ func (s serverLog) Noticef(format string, v ...any) { s.write(slog.LevelDebug, f
 func (s serverLog) Warnf(format string, v ...any) {
 	switch text := fmt.Sprintf(format, v...); {
 	case strings.HasPrefix(text, "Plaintext passwords"): // harmless: the passwords are generated and never written to a file
-	case strings.HasPrefix(text, "TLS certificate chain and hostname of solicited routes"): // VerifyConnection checks the chain
+	case strings.HasPrefix(text, "TLS certificate chain and hostname of solicited routes"): // harmless: VerifyConnection checks the certificate
 	default:
 		s.write(slog.LevelWarn, format, v)
 	}

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// A full NATS reload rebuilds the accounts that JetStream API requests use. The race detector fails this test if
-// SetRoutes does that.
+// When NATS reloads all of its options, it rebuilds its accounts. That is a data race with JetStream API requests in
+// progress, so SetRoutes must avoid a full reload. The test relies on the race detector to notice one.
 func TestSetRoutesDuringAPIRequests(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()

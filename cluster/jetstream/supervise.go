@@ -25,7 +25,7 @@ const (
 	stuckWait         = 30 * time.Second // an unhealthy replica is restarted after this long without progress
 	stuckChecks       = 15               // number of health checks within stuckWait
 	restartRetry      = 5 * time.Second
-	maxRebuilds       = 3 // keeps a failing disk from filling up with quarantined logs
+	maxRebuilds       = 3 // each rebuild keeps the damaged log, so unlimited rebuilds could fill a failing disk
 )
 
 // supervisor manages the embedded NATS server:
@@ -46,7 +46,7 @@ type supervisor struct {
 	rebuilds int    // how many times this process has moved its log aside to rebuild it
 
 	liftedAt     time.Time           // when the fence was lifted, which allowed voting again
-	liftedRoutes []*server.RouteInfo // connections to peers that already existed at liftedAt
+	liftedRoutes []*server.RouteInfo // the peer connections that were established when the fence was lifted
 
 	checkedAt time.Time // time of the last health check
 	activity  uint64    // changes whenever the replica stores or applies anything
@@ -156,9 +156,9 @@ func restoreTerm(dir string, term uint64) error {
 func (v *supervisor) run(ctx context.Context) {
 	logger := loglimit.New(v.s.o.Logger)
 	for wait(ctx, superviseInterval) == nil {
-		// Call trackPeers before reading the Raft positions. Suppose one of the two peers has just disconnected. The
-		// progress file will then say that only the remaining peer can have entries beyond the saved positions (see
-		// OnlyPeer). That is true only of positions that were read after the disconnect.
+		// The order of the next two calls matters. Suppose that peer B has just disconnected, leaving only peer A. The
+		// progress file will then state that only A can have Raft entries newer than the saved positions (see
+		// progress.OnlyPeer). That statement holds only if the positions are read after B has disconnected.
 		v.trackPeers()
 		groups := v.s.groups()
 		damage, err := v.record(groups)
@@ -175,7 +175,8 @@ func (v *supervisor) run(ctx context.Context) {
 			v.restart(ctx, damage)
 		}
 	}
-	_, _ = v.record(v.s.groups()) // safe to ignore: the next start finds any damage, and progress is saved again below
+	// The results can be ignored. The next start finds any damage, and the progress file is written again below.
+	_, _ = v.record(v.s.groups())
 	v.stop()
 	// Record the exact end of each Raft log, so that any later truncation is detected.
 	in := &inspection{dir: v.s.o.Dir}
@@ -235,7 +236,9 @@ func (v *supervisor) record(groups map[string]server.RaftzGroup) (damage string,
 	next := v.progress
 	if next.Groups = maps.Clone(next.Groups); next.Fence == "" {
 		next.OnlyPeer = ""
-		if len(groups) >= len(next.Groups) { // if a group is not running, its saved position may be outdated
+		// OnlyPeer is valid only if all saved positions are current. The position of a Raft group that is not running
+		// may be outdated, so set OnlyPeer only if every group is running.
+		if len(groups) >= len(next.Groups) {
 			next.OnlyPeer = v.onlyPeer
 		}
 	}
@@ -263,9 +266,9 @@ func (v *supervisor) record(groups map[string]server.RaftzGroup) (damage string,
 	return "", err
 }
 
-// deleted is called for a Raft group that is in the progress file but is not running. It reports whether the group is
-// gone permanently, because a reseed removed its stream. The "replaced" argument is true if another stream's group is
-// running.
+// deleted is called for a Raft group that is listed in the progress file but is not running. It reports whether the
+// group is gone permanently, because a reseed removed its stream. The last argument says whether another stream's group
+// is running in its place.
 func (v *supervisor) deleted(name string, g groupProgress, replaced bool) bool {
 	_, err := os.Stat(filepath.Join(v.s.o.Dir, groupsDir, name))
 	streams, _ := os.ReadDir(filepath.Join(v.s.o.Dir, streamsDir)) // NATS removes the directory once it is empty
@@ -292,8 +295,9 @@ func (v *supervisor) updateFence(groups map[string]server.RaftzGroup) error {
 	for name, g := range groups {
 		own[name] = groupState{position: position{g.PTerm, g.PIndex}, Term: g.Term}
 		if node := v.s.raftNode(name); node != nil {
-			// A Raft observer never runs for leader. A fenced replica would lose, but each attempt would raise its Raft
-			// term. That higher term would later force the real leader to step down.
+			// Stop the fenced replica from running for leader, by putting it in NATS's observer mode. It would lose
+			// every election, but each attempt would raise its Raft term. That higher term would later force the real
+			// leader to step down.
 			node.SetObserver(true)
 		}
 	}
@@ -355,7 +359,9 @@ func (v *supervisor) stuck(groups map[string]server.RaftzGroup) bool {
 	if v.failures++; activity != v.activity || !stopped && !v.peersHaveLog(1) {
 		v.activity, v.failures = activity, 0
 	}
-	return v.failures >= stuckChecks<<min(max(v.restarts-1, 0), 4) // back off, in case the disk is merely slow
+	// If restarts have not helped, the disk may just be slow. From the second restart on, double the wait each time, up
+	// to 16 times stuckWait.
+	return v.failures >= stuckChecks<<min(max(v.restarts-1, 0), 4)
 }
 
 // peersHaveLog reports whether at least n peers have a recent copy of the log. One of them must be the stream's leader.

@@ -140,7 +140,7 @@ func TestFetchedSnapshotCanCatchUp(t *testing.T) {
 	var done, total int64
 	at, err := w.peers.Fetch(testContext(t), "n1", dir, func(d, of int64) {
 		if d <= done || d > of {
-			t.Errorf("progress reported %d of %d bytes after %d, want an increase within the total", d, of, done)
+			t.Errorf("Fetch reported %d of %d bytes done, and previously %d; want an increase that stays within the total", d, of, done)
 		}
 		done, total = d, of
 	})
@@ -472,6 +472,6 @@ func TestFetchValidatesResponses(t *testing.T) {
 	}
 	blocked := filepath.Join(dir, "f", "store")
 	if _, err := w.peers.Fetch(testContext(t), "n9", blocked, nil); err == nil {
-		t.Error("fetched into a file")
+		t.Error("Fetch succeeded although the destination's parent is a file, not a directory")
 	}
 }

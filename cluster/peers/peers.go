@@ -149,8 +149,8 @@ func (p *Peers) Status(ctx context.Context, node string) (Status, error) {
 	return s, nil
 }
 
-// Handover asks a node to give up the primary role; see cluster.Member.Handover. The "to" argument names the standby
-// that should take over. If it is empty, any standby may.
+// Handover asks a node to give up the primary role; see cluster.Member.Handover. The last argument names the standby
+// that should take over. If that name is empty, any standby may.
 //
 // The call times out when ctx ends or after 30 minutes.
 func (p *Peers) Handover(ctx context.Context, node, to string) error {

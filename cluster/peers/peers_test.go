@@ -157,7 +157,7 @@ func TestStatusOfAll(t *testing.T) {
 	}
 	want.SetApplied(change.LogPosition{Generation: 2, Epoch: 4, Seq: 8, Hash: [16]byte{1, 2}})
 	if all, err := w.peers.All(testContext(t)); err != nil || len(all) != 0 {
-		t.Errorf("All without any nodes = %v, %v, want an empty list", all, err)
+		t.Errorf("Peers.All in an empty cluster = %v, %v, want an empty list", all, err)
 	}
 	if _, err := w.peers.Status(testContext(t), "n0"); !errors.Is(err, ErrNoNode) {
 		t.Errorf("Status of a missing node returned %v, want ErrNoNode", err)
@@ -185,19 +185,19 @@ func TestStatusOfAll(t *testing.T) {
 		t.Fatal(err)
 	}
 	if all, err := waiting.All(testContext(t)); err != nil || fmt.Sprint(names(all)) != "[n0 n1]" {
-		t.Errorf("All with n2 not responding = %v, %v, want [n0 n1]", names(all), err)
+		t.Errorf("with n2 not responding, Peers.All = %v, %v, want [n0 n1]", names(all), err)
 	}
 	// Peers.All returns as soon as every expected node has responded.
 	exact := w.client(0, ClientOptions{Nodes: func() []string { return []string{"n0", "n1"} }, Wait: time.Hour, Quiet: time.Hour})
 	if all, err := exact.All(testContext(t)); err != nil || fmt.Sprint(names(all)) != "[n0 n1]" {
-		t.Errorf("All expecting n0 and n1 = %v, %v, want [n0 n1]", names(all), err)
+		t.Errorf("when waiting for n0 and n1, Peers.All = %v, %v, want [n0 n1]", names(all), err)
 	}
 	// If the client has no list of expected nodes, Peers.All returns once no response has arrived for the Quiet
 	// duration.
 	quick := w.client(0, ClientOptions{Wait: time.Hour, Quiet: 500 * time.Millisecond})
 	ctx := testContext(t)
 	if all, err := quick.All(ctx); err != nil || ctx.Err() != nil || fmt.Sprint(names(all)) != "[n0 n1]" {
-		t.Errorf("All without expected nodes = %v, %v, want [n0 n1] before the deadline", names(all), err)
+		t.Errorf("with no list of expected nodes, Peers.All = %v, %v, want [n0 n1] before the deadline", names(all), err)
 	}
 	w.conns[0].Close()
 	if _, err := w.peers.All(testContext(t)); err == nil {
@@ -373,7 +373,7 @@ func TestInvalidResponsesAreRejected(t *testing.T) {
 		}
 		all, err := w.peers.All(testContext(t))
 		if !errors.Is(err, ErrMalformed) || fmt.Sprint(names(all)) != "[n1]" {
-			t.Errorf("All with response %.60q = %v, %v, want [n1] and ErrMalformed", data, names(all), err)
+			t.Errorf("when a node responds with %.60q, Peers.All = %v, %v, want [n1] and ErrMalformed", data, names(all), err)
 		}
 	}
 	say(`{"node":"n8","role":"standby"}`, "")
@@ -387,7 +387,7 @@ func TestInvalidResponsesAreRejected(t *testing.T) {
 	for header, want := range map[string]error{"busy x": ErrBusy, "surprise x": errInternal, "": ErrMalformed, "busy \x1b[0m": ErrMalformed} {
 		say("", header)
 		if _, err := w.peers.Status(testContext(t), "n9"); !errors.Is(err, want) {
-			t.Errorf("error %q: %v, want %v", header, err, want)
+			t.Errorf("for a response with error header %q, Status returned %v, want %v", header, err, want)
 		}
 	}
 	for _, data := range []string{

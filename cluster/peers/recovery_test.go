@@ -204,11 +204,11 @@ func TestStandbyRecoversFromTrimAndReseed(t *testing.T) {
 	select {
 	case err := <-b.ended:
 		if !errors.Is(err, cluster.ErrTrimmed) {
-			t.Fatalf("standby behind the trimmed log: got %v, want ErrTrimmed", err)
+			t.Fatalf("a standby that needs trimmed log records stopped with %v, want ErrTrimmed", err)
 		}
 		b.ended <- err
 	case <-late.Done():
-		t.Fatal("standby behind the trimmed log is still running")
+		t.Fatal("a standby that needs trimmed log records is still running")
 	}
 	_ = b.shutdown()
 	at := b.restart("n0", 1)

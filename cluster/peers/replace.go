@@ -11,7 +11,7 @@ import (
 
 // Suffixes of the sibling directories that exist during a replacement.
 const (
-	nextSuffix = ".replacement" // the new contents; once this directory exists, they are installed even after a crash
+	nextSuffix = ".replacement" // the new contents; if this directory exists after a crash, FinishReplace installs it
 	oldSuffix  = ".replaced"    // the old contents
 )
 

@@ -89,7 +89,7 @@ func TestReplaceSurvivesCrashAtEachStep(t *testing.T) {
 					want = map[bool]string{true: "old", false: ""}[old]
 				}
 				if got := readLabel(t, dir); got != want {
-					t.Errorf("crashes at steps %d and %d: directory is %q, want %q", first, second, got, want)
+					t.Errorf("after crashes at replacement step %d and recovery step %d, the directory has the %q contents, want %q", first, second, got, want)
 				}
 				if !isEmpty(t, dir+nextSuffix) || !isEmpty(t, dir+oldSuffix) {
 					t.Errorf("crashes at steps %d and %d: temporary directories remain", first, second)
@@ -123,7 +123,7 @@ func TestReplaceSupersedesPendingReplacement(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := readLabel(t, dir); got != "new" || !isEmpty(t, dir+nextSuffix) || !isEmpty(t, dir+oldSuffix) {
-		t.Errorf("directory is %q, want the new one and no leftovers", got)
+		t.Errorf("the directory has the %q contents, want the new contents and no temporary directories", got)
 	}
 }
 

@@ -28,7 +28,7 @@ const (
 	maxBacklog         = 1024
 	maxBacklogBytes    = 8 << 20
 	DefaultIdleTimeout = 2 * time.Minute
-	pinAfterRelease    = time.Minute // how long to keep the log records after a checkpoint once it is deleted
+	pinAfterRelease    = time.Minute // how long a peer has to start catching up after its checkpoint is deleted; see pin
 	maxDrain           = 300 * time.Millisecond
 	subjectPrefix      = "lease.peer."
 	subjectAll         = ".all"
@@ -169,8 +169,8 @@ func (s *Server) drain() {
 // still be restoring, or nil if there is none.
 func (s *Server) Pinned() *uint64 { return s.checkpoints.pinned() }
 
-// dispatcher returns a NATS handler for requests. If "all" is true, the handler is for requests broadcast to every
-// node. Otherwise, it is for requests addressed to this node.
+// dispatcher returns a NATS handler for requests. Pass true to handle requests that are broadcast to every node, and
+// false to handle those addressed to this node.
 func (s *Server) dispatcher(all bool) nats.MsgHandler {
 	return func(m *nats.Msg) {
 		r, err := decodeRequest(m.Data)

@@ -37,7 +37,7 @@ type Status struct {
 	Features []Feature `json:"features,omitempty"` // what the node's binary supports; filled in by Server
 
 	Relay   string            `json:"relay,omitempty"`   // address for relayed connections, host:port
-	Clients map[string]string `json:"clients,omitempty"` // client addresses by listener name
+	Clients map[string]string `json:"clients,omitempty"` // addresses that clients connect to, by listener name
 
 	LogLast       uint64 `json:"log_last,omitempty"` // last known sequence number of the log
 	SinceRecordMS int64  `json:"heard_ms,omitempty"` // time since the last valid record

@@ -17,8 +17,9 @@ var (
 // Limits of Verify.
 const (
 	verifyTries = 5
-	// verifyAhead gives the nodes time to receive the request while writes continue. Verify asks for a hash this many
-	// records beyond the most advanced node. Each retry multiplies the distance by 8.
+	// verifyAhead is how far ahead of the most advanced node Verify picks the position to compare, in log records.
+	// Writes continue, so the request must reach each node before the node passes that position. Each retry multiplies
+	// the distance by 8.
 	verifyAhead       = 8
 	verifyCatchUpWait = 3 * time.Second
 )

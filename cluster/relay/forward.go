@@ -257,8 +257,8 @@ func (f *Forwarder) connect(ctx context.Context, proxyHeader []byte) (*tls.Conn,
 	}
 }
 
-// dial makes one attempt to connect to e.primary. The attempt is canceled if the primary changes or e ends for another
-// reason.
+// dial makes one attempt to connect to e.primary. The attempt is canceled if the primary changes or CloseConns is
+// called.
 func (f *Forwarder) dial(ctx context.Context, e *term, proxyHeader []byte) (*tls.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, f.o.HandshakeTimeout)
 	defer cancel()
@@ -326,8 +326,8 @@ func (f *Forwarder) relay(p *pair) error {
 	return err
 }
 
-// copy transfers data from one connection to the other until EOF, which is not an error. The "stall" argument is the
-// timeout for each write, or 0 for none.
+// copy transfers data from one connection to the other until EOF, which is not an error. Each write times out after the
+// given duration, unless that is 0.
 func (f *Forwarder) copy(to, from net.Conn, stall time.Duration) error {
 	buffer := f.buffers.Get().(*[bufferBytes]byte)
 	defer f.buffers.Put(buffer)

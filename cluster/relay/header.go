@@ -21,8 +21,8 @@ const (
 	familyTCP6     = 0x21
 	addressBytes4  = 2*4 + 2*2
 	addressBytes6  = 2*16 + 2*2
-	tlvBytes       = 3    // type and length
-	tlvListener    = 0xE0 // type of the field that holds the listener name; the first type reserved for applications
+	tlvBytes       = 3    // size of the type and length that start each TLV (type-length-value) extension field
+	tlvListener    = 0xE0 // TLV type for the listener name; the PROXY protocol reserves it for applications
 )
 
 // Size limits of a header.

@@ -93,7 +93,9 @@ func (l *socketListener) merge() {
 
 func (l *socketListener) Accept() (net.Conn, error) {
 	select {
-	case <-l.closed: // check first, so that a closed listener cannot take a connection meant for its successor
+	// Check for closing first. Otherwise, a closed listener could take a connection meant for the socket's next
+	// listener.
+	case <-l.closed:
 		return nil, net.ErrClosed
 	default:
 	}

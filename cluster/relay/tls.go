@@ -41,7 +41,7 @@ func serverTLS(c *tls.Config) (*tls.Config, error) {
 	c = c.Clone()
 	c.MinVersion, c.NextProtos = tls.VersionTLS13, []string{protocol}
 	c.ClientAuth = tls.RequireAndVerifyClientCert
-	// Standbys never resume TLS sessions, so do not send them the data for doing so.
+	// Standbys never resume TLS sessions, so they need no session tickets.
 	c.SessionTicketsDisabled = true
 	return c, nil
 }

@@ -31,7 +31,7 @@ type logClient struct {
 	opts    *Options
 	meta    *metadataFile
 	conn    *nats.Conn
-	system  *nats.Conn                       // system account; may be nil
+	system  *nats.Conn                       // connection to the NATS system account; may be nil
 	server  atomic.Pointer[jetstream.Server] // nil until started; always nil with external NATS servers
 	routes  []string                         // addresses of the server's peers; after startup, only updateRoutes uses it
 	current atomic.Pointer[jetstream.Log]    // nil until opened
@@ -185,10 +185,11 @@ func (l *logClient) checkDiskSpace() {
 	}
 }
 
-// stepDown runs before shutdown. If this node's NATS server is the log leader, it calls the request function, which
-// asks the primary to move the leader to another node. It then waits briefly for the move.
+// stepDown runs before shutdown. Simply stopping the log leader would force an election, during which the primary's
+// lease could expire.
 //
-// Simply stopping the leader would force an election, during which the primary's lease could expire.
+// If this node's NATS server is the log leader, stepDown runs the callback to ask the primary to move the leader
+// elsewhere. It then waits briefly for the move.
 func (l *logClient) stepDown(request func()) {
 	ctx, cancel := context.WithTimeout(context.Background(), stepDownTimeout)
 	defer cancel()

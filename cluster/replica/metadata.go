@@ -46,7 +46,7 @@ type metadata struct {
 	Node       string      `json:"node"`
 	ID         string      `json:"id"` // random identifier of the data directory
 	Generation uint32      `json:"generation"`
-	Log        []logMember `json:"log,omitempty"` // nodes that store the log; empty until they are found, and with external NATS
+	Log        []logMember `json:"log,omitempty"` // nodes that store the log; empty before discovery, or if NATS is external
 }
 
 // logMember is a node that stores the log.
@@ -141,7 +141,8 @@ func openMetadata(dir, cluster, node string, logger *slog.Logger) (*metadataFile
 		return nil, fmt.Errorf("data directory %s belongs to node %s of cluster %s, not node %s of cluster %s; "+
 			"correct the names or use an empty data directory", dir, md.Node, md.Cluster, node, cluster)
 	default:
-		if err := f.write(md); err != nil { // one file is intact, so a full disk need not prevent the start
+		// At least one of the two files is intact, so the node can start even if this write fails, as on a full disk.
+		if err := f.write(md); err != nil {
 			logger.Warn("rewriting the cluster metadata failed", "error", err)
 		}
 	}

@@ -76,7 +76,7 @@ func TestMetadataIsRepairedOrRefused(t *testing.T) {
 		for _, damaged := range [][]byte{nil, {}, bytes.Replace(intact, []byte("h:2"), []byte("h:3"), 1)} {
 			setMetadataFile(t, dir, name, damaged)
 			if f, err := openMetadata(dir, "c", "a", quiet); err != nil || !reflect.DeepEqual(f.get(), want) {
-				t.Fatalf("%s = %q: the metadata was not recovered (error %v)", name, damaged, err)
+				t.Fatalf("with %s damaged to contain %q, the metadata was not recovered (error %v)", name, damaged, err)
 			}
 			if got, err := os.ReadFile(filepath.Join(dir, name)); !bytes.Equal(got, intact) {
 				t.Errorf("%s was not rewritten: %q, %v", name, got, err)
@@ -86,7 +86,7 @@ func TestMetadataIsRepairedOrRefused(t *testing.T) {
 	setMetadataFile(t, dir, metadataName, intact[:50])
 	setMetadataFile(t, dir, metadataCopyName, nil)
 	if _, err := openMetadata(dir, "c", "a", quiet); err == nil || !strings.Contains(err.Error(), "remove them and restart") {
-		t.Errorf("error without an intact file = %v, want a remedy", err)
+		t.Errorf("with no intact metadata file, openMetadata returned %v, want advice to remove the files and restart", err)
 	}
 	setMetadataFile(t, dir, metadataName, nil)
 	if err := os.MkdirAll(filepath.Join(dir, logDir, "jetstream"), 0o700); err != nil {
@@ -96,7 +96,7 @@ func TestMetadataIsRepairedOrRefused(t *testing.T) {
 		t.Error("CheckStandalone accepted a cluster directory that has lost its metadata")
 	}
 	if _, err := openMetadata(dir, "c", "a", quiet); err != nil {
-		t.Errorf("the remedy failed: %v", err)
+		t.Errorf("openMetadata still fails after the damaged files were removed: %v", err)
 	}
 }
 
@@ -126,7 +126,7 @@ func TestLogServerAcceptsOnlyLogMembers(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := md.restrictToLogMembers(id.Peers()).VerifyConnection(tls.ConnectionState{PeerCertificates: certificates}); (err == nil) != want {
-			t.Errorf("node %s: error = %v, want acceptance %t", name, err, want)
+			t.Errorf("verifying the certificate of node %s returned %v, want success = %t", name, err, want)
 		}
 	}
 }
@@ -141,7 +141,7 @@ func TestLogMembersAreComparedWithPeers(t *testing.T) {
 			members = append(members, gossip.Member{State: gossip.Alive, Node: gossip.Node{LogMembers: strings.Split(list, ",")}})
 		}
 		if err := checkLogMembers(md, members); (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
-			t.Errorf("peers publish %s: error = %v, want %q", lists, err, want)
+			t.Errorf("when peers publish the member lists %s, checkLogMembers = %v, want error text %q", lists, err, want)
 		}
 	}
 }

@@ -54,7 +54,7 @@ type Host interface {
 	Shutdown()
 }
 
-// Term is the host's engine and frontends during one period as the primary.
+// Term represents the core and the frontends, which the Host runs for as long as this node is the primary.
 type Term interface {
 	// Start begins serving clients, including those that connect through a standby.
 	//
@@ -87,14 +87,16 @@ type Store interface {
 	cluster.Store
 	// Durable returns the last position that has been synced to disk.
 	Durable() change.LogPosition
-	// DigestAt hashes the state at a log sequence number. It waits at most the given time for that record.
+	// DigestAt waits until the log record at seq is applied, and then hashes the store's data. The duration limits the
+	// wait.
 	DigestAt(ctx context.Context, seq uint64, wait time.Duration) (change.LogPosition, [32]byte, error)
 	// History returns the applied position and the epoch transitions that led to it.
 	History() (change.History, error)
-	// Damaged is closed when the store finds damage in its files; Damage then describes it.
+	// Damaged returns a channel that is closed when the store finds damage in its files. The Damage method then
+	// describes the problem.
 	Damaged() <-chan struct{}
 	Damage() error
-	// Failed is closed when the store fails permanently; Err then returns the cause.
+	// Failed returns a channel that is closed when the store fails permanently. The Err method then returns the cause.
 	Failed() <-chan struct{}
 	Err() error
 }

@@ -17,8 +17,8 @@ import (
 // record costs three fsyncs and wakes about twenty threads across three nodes.
 const commitDelay = 3 * time.Millisecond
 
-// lead serves clients for as long as this node is the primary. If only ctx is canceled, the lease has ended and the
-// node goes back to relaying clients. If nodeCtx is canceled too, the node is shutting down.
+// lead serves clients for as long as this node is the primary. The context ctx is canceled when that period ends. The
+// node then goes back to relaying clients, unless nodeCtx is canceled too, which means that the node is shutting down.
 func (r *Replica) lead(nodeCtx, ctx context.Context, lease *cluster.Lease) error {
 	r.relay.stop()
 	err := r.serveTerm(ctx, lease)

@@ -46,7 +46,7 @@ type clientRelay struct {
 	opts      *Options
 	forwarder *relay.Forwarder
 	inbound   *relay.Socket  // nil on a witness
-	addr      netip.AddrPort // address of inbound
+	addr      netip.AddrPort // address on which the inbound socket listens
 	probed    atomic.Pointer[probeResult]
 	reprobe   chan struct{} // wakes the probe loop; capacity 1
 

@@ -54,10 +54,10 @@ type Replica struct {
 	peerServer *peers.Server                  // used only by Run
 	peers      atomic.Pointer[peers.Peers]    // nil until the log is open
 	member     atomic.Pointer[cluster.Member] // nil unless the node is following the log
-	activity   atomic.Value                   // string: why the node is not following the log
+	activity   atomic.Value                   // holds a string that says why the node is not following the log
 	damage     atomic.Pointer[error]          // see storeDamage
 	repairs    int                            // number of damaged stores replaced; used only by Run
-	reseeds    chan reseedRequest             // passes requests from Reseed to the halt method, the only receiver
+	reseeds    chan reseedRequest             // carries requests from Reseed; read only while the node is halted
 }
 
 // New binds the cluster sockets and starts gossip. The caller must call Run, which releases them.
@@ -103,7 +103,8 @@ func (r *Replica) Run(ctx context.Context) error {
 			r.log.updateRoutes()
 		})
 	})
-	err := r.openStore() // open before joining, so that backups work even without a quorum
+	// Joining waits for a quorum. Open the store first, so that backups work in the meantime.
+	err := r.openStore()
 	if err == nil {
 		err = r.join(ctx)
 	}
@@ -167,8 +168,8 @@ func (r *Replica) openLog(ctx context.Context) error {
 
 // openLogAt opens the newest generation of the log. It starts over if a reseed replaces that generation meanwhile.
 //
-// The "stored" argument is the local store's generation. If every existing log is older than that, a new log is
-// created; see logClient.open. Pass 0 to ignore the store.
+// The caller passes the local store's generation, or 0 to ignore the store. If every existing log is older than the
+// store, a new log is created; see logClient.open.
 func (r *Replica) openLogAt(ctx context.Context, stored uint32) error {
 	for {
 		if err := r.log.open(ctx, stored); !errors.Is(err, jetstream.ErrSuperseded) {

@@ -26,14 +26,14 @@ func TestMetadataPersistsAndGuardsTheDirectory(t *testing.T) {
 		t.Fatal(err)
 	}
 	if before.Generation != 1 {
-		t.Error("update modified a value that a reader holds")
+		t.Error("update modified metadata that an earlier call to get had returned")
 	}
 	if reopened, err := openMetadata(dir, "c", "a", slog.Default()); err != nil || !reflect.DeepEqual(reopened.get(), f.get()) {
 		t.Errorf("metadata did not survive reopening (error %v)", err)
 	}
 	for _, names := range [][2]string{{"c", "b"}, {"other", "a"}} {
 		if _, err := openMetadata(dir, names[0], names[1], slog.Default()); err == nil {
-			t.Errorf("%v opened another node's directory", names)
+			t.Errorf("openMetadata accepted the wrong cluster and node names %v", names)
 		}
 	}
 	if CheckStandalone(dir) == nil {
@@ -43,7 +43,7 @@ func TestMetadataPersistsAndGuardsTheDirectory(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := openMetadata(dir, "c", "a", slog.Default()); err == nil {
-		t.Error("opened a newer format version")
+		t.Error("openMetadata accepted a file with a newer format version")
 	}
 }
 

@@ -160,7 +160,7 @@ func (r *Replica) resumeReseed(ctx context.Context) error {
 	at := r.store().Applied()
 	for _, s := range all {
 		if s.Generation < at.Generation && s.Epoch > at.Epoch {
-			return fmt.Errorf("%s has continued log generation %d to epoch %d: %w", s.Node, s.Generation, s.Epoch, cluster.ErrGeneration)
+			return fmt.Errorf("node %s kept using log generation %d and has reached epoch %d: %w", s.Node, s.Generation, s.Epoch, cluster.ErrGeneration)
 		}
 	}
 	return r.openLog(ctx)

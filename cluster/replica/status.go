@@ -42,14 +42,14 @@ type LogStatus struct {
 	Replicas           []LogReplica // sorted by name
 }
 
-// LogReplica is one server's copy of the log. State is one of the Replica constants of package jetstream.
+// LogReplica describes one server's copy of the log. Its State is jetstream.ReplicaCurrent or a related constant.
 type LogReplica struct{ Name, State string }
 
 // NodeStatus describes one node.
 type NodeStatus struct {
 	Node, Role          string
 	Epoch               uint64
-	Applied, Durable    uint64 // last log record applied to its store, and last synced to disk
+	Applied, Durable    uint64 // sequence numbers of the last record applied and the last one synced to disk
 	Lag                 uint64 // records behind the primary
 	Reachable, KeepsLog bool
 	Version             string
@@ -117,7 +117,7 @@ func (r *Replica) Status(ctx context.Context) Status {
 		st.Nodes = append(st.Nodes, n)
 	}
 	st.assess()
-	if !errors.Is(ctx.Err(), context.Canceled) { // an abandoned query says nothing about the cluster
+	if !errors.Is(ctx.Err(), context.Canceled) { // a canceled query is incomplete, so do not cache its result
 		r.latest.Store(&st)
 	}
 	return st

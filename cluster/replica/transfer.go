@@ -30,7 +30,7 @@ var errNoSource = errors.New("no broker with an intact, current store is reachab
 type snapshot struct {
 	source string
 	at     change.LogPosition
-	keep   string // why to quarantine the old store; empty if the snapshot has all of that store's changes
+	keep   string // the reason to quarantine the old store; empty if the snapshot has all of its changes
 }
 
 // restoreSnapshot replaces an outdated or damaged store with a peer's snapshot. The old store stays in place until a
@@ -60,7 +60,7 @@ func (r *Replica) restoreSnapshot(ctx context.Context) error {
 		case errors.Is(err, cluster.ErrDiverged):
 			return err
 		case errors.Is(err, errNoSource):
-			backoff = minTransferBackoff // unlike a transfer, looking for a source is cheap
+			backoff = minTransferBackoff // retry soon: nothing was downloaded, and looking for a peer is cheap
 		case errors.Is(err, change.ErrDiskFull):
 			err = fmt.Errorf("%w; free some space, for example by moving the %s directory to another disk; "+
 				"if this node's disk cannot hold two stores, stop it and move its %s directory too", err, quarantineDir, storeDir)
@@ -155,7 +155,8 @@ func (r *Replica) fetchFrom(ctx context.Context, source peers.Status) (s snapsho
 	if err := r.opts.Storage.Verify(ctx, staging); err != nil {
 		return s, fmt.Errorf("verify the snapshot from node %s: %w", s.source, err)
 	}
-	// Check again, because the source's own store may have been replaced since the first check.
+	// The peer's own store may have been replaced since the check at the top of this function. Repeat that check with
+	// the position of the snapshot that actually arrived.
 	source.SetApplied(s.at)
 	s.keep, err = r.checkReplace(ctx, source)
 	return s, err
@@ -163,8 +164,8 @@ func (r *Replica) fetchFrom(ctx context.Context, source peers.Status) (s snapsho
 
 // checkReplace decides whether the source broker's snapshot may replace the local store, and returns an error if not.
 //
-// The old store may hold writes that the snapshot lacks. In that case, the "keep" result gives the reason to move it to
-// quarantine. If the result is empty, the old store can be deleted.
+// The old store may hold writes that the snapshot lacks. It must then be moved to quarantine, and the returned string
+// gives the reason. If the string is empty, the old store can be deleted.
 func (r *Replica) checkReplace(ctx context.Context, source peers.Status) (keep string, err error) {
 	local, err := r.history()
 	if r.closeIfDamaged() != nil {
@@ -184,7 +185,7 @@ func decideReplace(local, theirs change.History, source peers.Status) (keep stri
 	switch relation := cluster.CompareHistories(local, theirs); {
 	case relation == cluster.Prefix:
 		return "", nil
-	case theirs.At.Generation > local.At.Generation: // only a confirmed reseed starts a generation
+	case theirs.At.Generation > local.At.Generation: // the peer's log is newer, so an operator has confirmed a reseed
 		return "a reseed has overridden it, and it may have writes that the cluster lacks", nil
 	case relation == cluster.Undecided:
 		return "too little history is recorded to prove that the cluster has all of its writes", nil

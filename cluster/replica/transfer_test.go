@@ -117,8 +117,8 @@ func (markerStorage) Verify(_ context.Context, dir string) error {
 // replicaWithPrimaries creates a replica and one peer for each name. It returns the replica and the peers' statuses.
 // Each peer claims to be the primary, and serves a snapshot with a single file named after that peer.
 //
-// The replica has the history "local", and the peers have the history "remote". See historyOf for the notation.
-func replicaWithPrimaries(t *testing.T, local, remote string, names ...string) (r *Replica, all []peers.Status) {
+// The replica's store has localHistory, and each peer's store has peerHistory. See historyOf for the notation.
+func replicaWithPrimaries(t *testing.T, localHistory, peerHistory string, names ...string) (r *Replica, all []peers.Status) {
 	t.Helper()
 	must := func(err error) {
 		t.Helper()
@@ -136,10 +136,10 @@ func replicaWithPrimaries(t *testing.T, local, remote string, names ...string) (
 	client, err := peers.New(conn, peers.ClientOptions{Cluster: "c", Wait: time.Minute})
 	must(err)
 	status := peers.Status{Role: peers.RolePrimary}
-	status.SetApplied(historyOf(remote).At)
+	status.SetApplied(historyOf(peerHistory).At)
 	for _, name := range names {
 		peer, err := peers.Serve(conn, peers.Options{
-			Cluster: "c", Node: name, Dir: t.TempDir(), History: historyStore{steps: remote}.History,
+			Cluster: "c", Node: name, Dir: t.TempDir(), History: historyStore{steps: peerHistory}.History,
 			Status: func() peers.Status { return status },
 			Checkpoint: func(dir string) (change.LogPosition, error) {
 				return status.Position(), os.CopyFS(dir, fstest.MapFS{name: {}})
@@ -151,7 +151,7 @@ func replicaWithPrimaries(t *testing.T, local, remote string, names ...string) (
 		must(err)
 		all = append(all, s)
 	}
-	r = &Replica{opts: &Options{Dir: t.TempDir(), Storage: markerStorage{store: historyStore{steps: local}}}, logger: slog.New(slog.DiscardHandler)}
+	r = &Replica{opts: &Options{Dir: t.TempDir(), Storage: markerStorage{store: historyStore{steps: localHistory}}}, logger: slog.New(slog.DiscardHandler)}
 	r.peers.Store(client)
 	return r, all
 }
@@ -187,7 +187,7 @@ func TestRepeatedDamageStopsRestores(t *testing.T) {
 			if err := errors.Join(os.MkdirAll(store, 0o700), os.Mkdir(store+stagingSuffix, 0o700), r.installSnapshot(snapshot{keep: "damaged"})); err != nil {
 				t.Fatal(err)
 			}
-			time.Sleep(time.Second) // quarantined stores are named by time
+			time.Sleep(time.Second) // each quarantined store needs a different timestamp in its name
 		}
 		r.markDamaged(change.ErrCorrupt)
 		go func() { _ = r.restoreSnapshot(t.Context()) }()
