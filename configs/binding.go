@@ -8,11 +8,11 @@ const MaxBindings = 10_000
 // Binding subscribes a queue to the topics that match Filter. The node creates configured bindings at startup.
 type Binding struct {
 	Filter   string `yaml:"filter" required:"true" doc:"Topic filter, with the wildcards + and #."`
-	Queue    string `yaml:"queue" required:"true" doc:"Destination queue, which must be declared in queues."`
+	Queue    string `yaml:"queue" required:"true" doc:"Destination queue. It must be declared in the 'queues' setting."`
 	Selector string `yaml:"selector" doc:"JMS selector that messages must match."`
 }
 
-// bindings validates the bindings, except for filter and selector syntax, which the core checks.
+// bindings validates the configured topic bindings. It leaves the syntax of filters and selectors to package node.
 func (k *checker) bindings(bindings []Binding, queues map[string]Queue) {
 	const key = "topics.bindings"
 	if len(bindings) > MaxBindings {

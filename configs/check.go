@@ -87,7 +87,8 @@ func (k *checker) tags(f Field, key string, v, _ reflect.Value) {
 	if f.secret && v.String() == hidden {
 		k.fail(key, "%s is the placeholder that \"config show\" prints; set the real secret", hidden)
 	}
-	// Load already checks the oneof tag, but a Config built in Go code bypasses Load.
+	// Load already checks the allowed values in the "oneof" struct tag. Check them again, because a Config that is
+	// built in Go code does not go through Load.
 	if err := errors.Join(f.checkOneOf(f.text(v)), f.checkBounds(v)); err != nil {
 		k.fail(key, "%w", err)
 	}
@@ -137,7 +138,8 @@ func (c Config) Enabled(frontends []string) []string {
 	return c.Frontends
 }
 
-// Resolve completes a listener address. If addr is PORT or :PORT, the host is c.Listen.
+// Resolve returns a listener address in the form HOST:PORT. If addr has only a port, as in "9324" or ":9324", the host
+// comes from c.Listen.
 func (c Config) Resolve(addr string) (string, error) {
 	given := addr
 	if _, err := strconv.Atoi(addr); err == nil {

@@ -83,8 +83,8 @@ func (k *checker) kind(key string, q Queue) {
 	}
 }
 
-// queue validates q's retention period and its SQS tags. Simple ranges are declared with "min" and "max" on the fields
-// of Queue, but these two settings have more complex rules.
+// queue validates q's retention period and its SQS tags. The rules for these two settings are too complex for the "min"
+// and "max" struct tags that limit the other settings.
 func (k *checker) queue(key string, q Queue) {
 	if r := q.Retention; r != nil && *r != 0 && *r < minRetention {
 		k.fail(key+".retention", "%s is neither 0s (unlimited) nor at least %s", DurationText(*r), DurationText(minRetention))
@@ -126,7 +126,7 @@ func (k *checker) deadLetter(key string, q Queue, byName map[string]Queue) {
 	}
 }
 
-// known checks that the named queue is declared.
+// known records an error if the configuration does not declare the named queue.
 func (k *checker) known(key, name string, byName map[string]Queue) {
 	if _, ok := byName[name]; ok {
 		return

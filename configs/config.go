@@ -30,12 +30,12 @@ type Config struct {
 	Log       Log      `yaml:"log"`
 	Drain     Drain    `yaml:"drain"`
 
-	Queues          []Queue `yaml:"queues" doc:"Queues to create at startup if they do not exist, by name."`
+	Queues          []Queue `yaml:"queues" doc:"Queues to create at startup if they do not exist. Maps each queue name to its settings."`
 	AutoCreateQueue *Queue  `yaml:"auto_create_queue" doc:"Settings for queues that are created on first use. Accepts the same keys as an entry under 'queues', except fifo and priority."`
 	Topics          Topics  `yaml:"topics"`
 
 	sections  []section
-	fields    []Field // result of mergeFields, cached by With; read-only
+	fields    []Field // cached list of all settings, built by Config.With; read-only
 	fieldsErr error
 }
 
@@ -82,7 +82,7 @@ type Cluster struct {
 	NATSSystemUserFile string        `yaml:"nats_system_user_file" doc:"File containing USER:PASSWORD for the NATS system account, used to verify that the servers fsync every write. Empty: skip this check."`
 	AllowUnsyncedLog   bool          `yaml:"allow_unsynced_log" doc:"Allow NATS servers that do not fsync every write. A power failure can then lose acknowledged writes."`
 	Sync               string        `yaml:"sync" oneof:"quorum|any|all|async" doc:"When the cluster acknowledges a write. 'quorum' and 'any' wait until a majority has the write on disk. 'all' also waits until every in-sync broker has applied it. 'async' does not wait, so a failover can lose acknowledged writes. Must be the same on all nodes."`
-	LogSize            int64         `yaml:"log_size" min:"64MiB" max:"1TiB" unit:"bytes" doc:"Maximum disk space for the replication log; identical on all nodes. The disk needs this much free space, and the log has to hold the writes that an offline standby misses."`
+	LogSize            int64         `yaml:"log_size" min:"64MiB" max:"1TiB" unit:"bytes" doc:"Maximum disk space for the replication log; identical on all nodes. The disk needs this much free space. Choose a size that can hold all writes made while a standby is offline."`
 	Lease              time.Duration `yaml:"lease" min:"300ms" max:"1m" doc:"How long the primary can be unresponsive before a failover; identical on all nodes."`
 	TrimAfter          time.Duration `yaml:"trim_after" min:"1s" max:"24h" doc:"How long the log is retained for an offline standby. A standby that returns later is restored from a snapshot."`
 }
@@ -94,7 +94,7 @@ func (c Cluster) On() bool { return c.Node != "" }
 type Admin struct {
 	Listen       string `yaml:"listen" address:"plain" required:"true" doc:"Address of the admin listener: HOST:PORT or :PORT."`
 	TLSListen    string `yaml:"tls_listen" address:"tls" doc:"Address of the admin TLS listener; requires tls.cert_file. Empty: disabled."`
-	MetricQueues int    `yaml:"metric_queues" min:"0" max:"10000" doc:"Maximum number of queues with their own series in /metrics, largest first. broker_series_dropped_total counts the rest."`
+	MetricQueues int    `yaml:"metric_queues" min:"0" max:"10000" doc:"Maximum number of queues that get per-queue metrics in /metrics. The largest queues are chosen. The metric broker_series_dropped_total counts the omitted ones."`
 	Console      bool   `yaml:"console" doc:"Serve the web console at /console/ on the admin listener."`
 }
 

@@ -23,7 +23,7 @@ const (
 	kindSize     = "size"
 	kindList     = "list"
 	kindMap      = "map"
-	kindObject   = "object" // a struct inside a list or map, or behind a pointer; it is set as one value
+	kindObject   = "object" // a struct in a list, map or pointer; its fields cannot be overridden separately
 	kindQueues   = "queues" // the "queues" key: a mapping in YAML, but a slice in Go to preserve the order
 )
 
@@ -31,9 +31,9 @@ const (
 type Field struct {
 	Key     string   // such as "storage.sync"
 	Section string   // name of the plugin that declares the key; empty for the node's own keys
-	Env     string   // environment variable, such as "BROKER_STORAGE_SYNC"; empty for keys inside an object
+	Env     string   // environment variable, such as "BROKER_STORAGE_SYNC"; empty for the fields of a kindObject
 	Flag    string   // flag name without the leading dashes; empty if there is no flag
-	Kind    string   // string, bool, integer, number, duration, size, list, map, object or queues
+	Kind    string   // "string", "bool", "integer", "number", "duration", "size", "list", "map", "object" or "queues"
 	OneOf   []string // allowed values in addition to the default; empty means unrestricted
 	Address string   // "plain" or "tls" if the value is a listener address; otherwise empty
 	Reload  bool     // whether a change takes effect on SIGHUP
@@ -41,13 +41,13 @@ type Field struct {
 	Default string // default value, in environment variable syntax
 
 	typ       reflect.Type  // Go type of the value, with any pointer removed
-	index     []int         // reflect field index within the owning Config, section or object
+	index     []int         // locates the field in its struct; see reflect.Value.FieldByIndex
 	fileIndex []int         // for a secret such as "password", the reflect index of its "password_file" field
 	min, max  reflect.Value // inclusive bounds; the zero Value means unbounded
 	required  bool
 	secret    bool    // the value is or contains a Secret
 	elem      *Field  // describes the elements, if the value is a list or map
-	fields    []Field // keys of an object
+	fields    []Field // describes the struct's fields, if Kind is kindObject
 }
 
 // Help returns Doc followed by the allowed range, if there is one.
@@ -123,7 +123,7 @@ func describe(section string, defaults reflect.Value) ([]Field, error) {
 // declarations and collects their errors.
 type describer struct {
 	section   string
-	enclosing []reflect.Type // types being described, to detect recursion
+	enclosing []reflect.Type // stack of the types that contain the current one, to detect recursive types
 	errs      []error
 }
 

@@ -31,7 +31,7 @@ type Loaded struct {
 	Warnings []string
 
 	origins    map[string]string
-	queueIndex map[string]int // position in Config.Queues, by name
+	queueIndex map[string]int // maps a queue's name to its index in Config.Queues
 }
 
 // Origin returns the source of a key's value, such as "default", "file broker.yaml:7", "environment
@@ -111,7 +111,7 @@ func (l *Loaded) PutQueue(q Queue) {
 	l.Config.Queues = append(l.Config.Queues, q)
 }
 
-// builder collects the values, origins and errors of one load.
+// builder collects the settings, their origins and any errors while a configuration is being loaded.
 type builder struct {
 	out    *Loaded
 	fields []Field
@@ -167,7 +167,8 @@ func (b *builder) setOption(kv string) {
 	}
 }
 
-// environ applies the BROKER_KEY and BROKER_KEY_FILE variables.
+// environ applies the settings given in environment variables. For example, storage.sync is read from
+// BROKER_STORAGE_SYNC, or from the file that BROKER_STORAGE_SYNC_FILE names.
 func (b *builder) environ(environ []string) {
 	vars := map[string]string{}
 	for _, kv := range environ {

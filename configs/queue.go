@@ -26,7 +26,7 @@ type Queue struct {
 	MaxSize           *int64         `yaml:"max_size" min:"0" max:"4194304TiB" unit:"bytes" doc:"Maximum total size of all messages (default 0, unlimited)."`
 	Overflow          string         `yaml:"overflow" oneof:"reject|drop-oldest" doc:"Policy when max_messages or max_size is reached (default reject). With drop-oldest, in-flight messages are never dropped and do not count toward max_messages."`
 	ContentDedup      *bool          `yaml:"content_dedup" doc:"FIFO only: if a message has no deduplication ID, use a hash of its body as the ID (default false)."`
-	DedupScope        string         `yaml:"dedup_scope" oneof:"queue|group" doc:"FIFO only: scope of deduplication IDs (default queue)."`
+	DedupScope        string         `yaml:"dedup_scope" oneof:"queue|group" doc:"FIFO only: whether duplicates are detected across the whole queue (the default) or within each message group."`
 	Marks             string         `yaml:"marks" oneof:"async|sync" doc:"With 'sync', a receive waits until the broker has recorded the delivery on disk. With 'async' (the default), it does not wait. FIFO queues always wait."`
 	CopyTo            []string       `yaml:"copy_to" doc:"Up to 16 queues that receive a copy of each message sent to this queue."`
 	MoveTo            string         `yaml:"move_to" doc:"A queue that receives the messages instead of this queue."`
@@ -40,7 +40,7 @@ type Queue struct {
 
 // DeadLetter configures a queue's dead-letter queue.
 type DeadLetter struct {
-	Queue       string `yaml:"queue" doc:"Name of the dead-letter queue. Both queues or neither must be FIFO."`
+	Queue       string `yaml:"queue" doc:"Name of the dead-letter queue. It must be a FIFO queue if and only if this queue is one."`
 	MaxReceives *int   `yaml:"max_receives" min:"1" max:"1000" doc:"Number of failed deliveries before a message is dead-lettered. In SQS, a delivery counts as failed if the consumer does not delete the message. In STOMP and MQTT, it counts as failed if the consumer rejects the message, times out or loses its connection."`
 	Expired     *bool  `yaml:"expired" doc:"Dead-letter expired messages instead of dropping them (default false). Messages are moved about a second after they expire; just after startup, it can take up to a minute."`
 }
@@ -58,5 +58,5 @@ const fifoSuffix = ".fifo"
 // IsFIFO reports whether q is a FIFO queue, that is, whether its name ends in ".fifo".
 func (q Queue) IsFIFO() bool { return strings.HasSuffix(q.Name, fifoSuffix) }
 
-// QueueFields lists the keys below queues.NAME in declaration order.
+// QueueFields lists the settings of a queue, such as "delay", in the order in which [Queue] declares them.
 func QueueFields() []Field { return new(describer).fields(reflect.TypeFor[Queue](), "", nil) }

@@ -107,8 +107,8 @@ func TestSchemaAgreesWithLoader(t *testing.T) {
 	}
 }
 
-// The schema must accept every file that the loader accepts, except for the alternative spellings listed in
-// docs/configuration.md.
+// The schema must accept every file that the loader accepts. The only exceptions are the alternative ways to write a
+// value that docs/configuration.md lists.
 func TestSchemaAcceptsValidFiles(t *testing.T) {
 	validate := compileSchema(t, sections()...)
 	values := []string{

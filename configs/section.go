@@ -7,12 +7,19 @@ import (
 	"slices"
 )
 
-// Section is the part of a plugin that declares its settings. Config returns a pointer to a struct of defaults,
-// or nil if there are no settings. The struct's keys appear below Name in the configuration.
+// Section is the part of a plugin that declares its settings. The Config method returns a pointer to a struct that
+// holds the defaults, or nil if there are no settings. The Name method gives the prefix of the struct's keys. For
+// example, a plugin named "sqs" has keys such as "sqs.region".
 //
-// A field may be a string, bool, integer, float, [time.Duration], [Secret], a type that implements both
-// [encoding.TextMarshaler] and [encoding.TextUnmarshaler], a struct, or a pointer, slice or string-keyed map of
-// these. The items of a []string are split at commas; use a named string type to prevent that. The tags are:
+// A field of the struct may have any of these types:
+//   - a string, bool, integer, float, [time.Duration] or [Secret]
+//   - a type that implements both [encoding.TextMarshaler] and [encoding.TextUnmarshaler]
+//   - a struct
+//   - a pointer, slice or string-keyed map of the types above
+//
+// In a []string, an item such as "a,b" is split at the comma. Use a named string type to prevent that.
+//
+// Fields accept these struct tags:
 //
 //	yaml:"name"            the key; required on exported fields. "-" skips a field, ",inline" embeds a struct
 //	doc:"Text."            description for the help, the schema and the reference
@@ -25,8 +32,13 @@ import (
 //	root:"true"            the key is at the top level instead of in the section
 //	reload:"true"          the plugin applies the key on SIGHUP; changing any other key logs a restart warning
 //
-// On a slice or map, oneof, unit, min, max and address apply to the elements. Further checks belong in a method
-// Validate() error on the struct, which joins errors of the form "section.key: problem".
+// On a slice or map, the tags "oneof", "unit", "min", "max" and "address" apply to each element.
+//
+// For checks that tags cannot express, give the struct this method:
+//
+//	Validate() error
+//
+// The method should combine its errors with [errors.Join]. Each error has the form "section.key: problem".
 type Section interface {
 	Name() string
 	Config() any
@@ -146,8 +158,8 @@ func checkConflicts(f Field, others []Field) error {
 	return nil
 }
 
-// Sections returns the plugin sections of c. Calling Config on one of them gives that plugin's settings in c, rather
-// than its defaults.
+// Sections returns the plugin sections of c. Each section's Config method returns the values that c holds for that
+// plugin, not the plugin's defaults.
 func (c Config) Sections() (sections []Section) {
 	for _, s := range c.sections {
 		sections = append(sections, s)

@@ -11,7 +11,8 @@ import (
 	"github.com/goccy/go-yaml"
 )
 
-// owner returns the struct in c that holds the key.
+// owner returns the struct that holds the setting f. That is c itself for a built-in setting, or the plugin's settings
+// struct for a plugin setting.
 func (f Field) owner(c *Config) reflect.Value {
 	if f.Section == "" {
 		return reflect.ValueOf(c).Elem()
@@ -51,14 +52,15 @@ func (f Field) ValueOf(q Queue) (any, bool) {
 	return reflect.Indirect(v).Interface(), true
 }
 
-// Parse converts text to the key's type, which must be a scalar or a list of scalars. It does not check bounds.
+// Parse converts text to the Go type of the setting f. The setting must be a scalar or a list of scalars. Parse does
+// not check the minimum and maximum.
 func (f Field) Parse(text string) (any, error) {
 	v := reflect.New(f.typ).Elem()
 	err := f.parse(v, text)
 	return v.Interface(), err
 }
 
-// Format formats a value of the key's type for display. It returns "" for nil.
+// Format formats a value of the setting f for display. It returns "" for nil.
 func (f Field) Format(value any) string { return f.Readable(f.text(reflect.ValueOf(value))) }
 
 func (f Field) text(v reflect.Value) string {

@@ -78,7 +78,7 @@ func block(m yaml.MapSlice, indent string) string {
 	return b.String()
 }
 
-// flow formats a result of Field.Value as one line of YAML.
+// flow formats v on one line, in YAML flow style such as {a: [1, 2]}. The value must come from [Field.Value].
 func flow(v any) string {
 	switch v := v.(type) {
 	case nil:

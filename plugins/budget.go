@@ -25,7 +25,7 @@ func NewReceiveBudget(bytes int64) *ReceiveBudget {
 	return &ReceiveBudget{semaphore.NewWeighted(bytes)}
 }
 
-// Reservation is one connection's share of the receive budget. It is not safe for concurrent use.
+// Reservation is the memory that one connection has taken from a [ReceiveBudget]. It is not safe for concurrent use.
 type Reservation struct {
 	Budget   *ReceiveBudget // nil means unlimited
 	reserved int64

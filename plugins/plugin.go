@@ -23,7 +23,8 @@ type Plugin interface {
 	// Name identifies the plugin and its configuration section. It matches [a-z][a-z0-9_]*.
 	Name() string
 	// Config returns a pointer to the plugin's settings struct, filled with the defaults. It returns nil if the plugin
-	// has no settings. Struct tags define the configuration keys. The struct may have a Validate() error method.
+	// has no settings. Struct tags define the configuration keys. For further checks, the struct may have a Validate
+	// method that takes no arguments and returns an error.
 	//
 	// Config must always return the same pointer. The node loads the settings into that struct before it calls any
 	// other method.
@@ -81,7 +82,7 @@ type Frontend interface {
 // Listener describes one TCP socket of a [Frontend]. A listener may bind an address other than loopback only
 // if its clients are authenticated or the node is in development mode.
 type Listener struct {
-	Name     string // unique on the node; the listener's key in Frontend.Serve and in the --ports-file output
+	Name     string // unique on the node; identifies the listener in Frontend.Serve's map and in the --ports-file
 	Address  string // HOST:PORT, or :PORT on the node's default host; empty disables the listener
 	TLS      bool   // the node terminates TLS
 	UsesAuth bool   // clients authenticate through Host.Auth

@@ -38,7 +38,8 @@ type bodyPool struct {
 	random []byte
 }
 
-// newBodyPool returns a pool for bodies of the given size. If the text flag is set, bodies use only base64url digits.
+// newBodyPool returns a generator of bodies of the given size. For protocols that cannot carry binary data, set the
+// text argument to true. Bodies then contain only letters, digits, "-" and "_".
 func newBodyPool(seed uint64, size int, text bool) *bodyPool {
 	const alphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
 	var key [32]byte
@@ -62,7 +63,7 @@ func (p *bodyPool) append(dst []byte, s stamp) []byte {
 	return append(hex.AppendEncode(dst, raw[:]), p.padding(id, uint64(s.due))...)
 }
 
-// parse returns the stamp of body and reports whether the body is intact.
+// parse decodes the header (the stamp) that identifies a message, and reports whether the body is intact.
 func (p *bodyPool) parse(body []byte) (stamp, bool) {
 	if len(body) != p.size {
 		return stamp{}, false
@@ -75,6 +76,7 @@ func (p *bodyPool) parse(body []byte) (stamp, bool) {
 }
 
 func (p *bodyPool) padding(id, due uint64) []byte {
-	offset := (id + due) * 0x9e3779b97f4a7c15 >> (64 - poolBits) // Fibonacci hashing.
+	// Hash the message's ID and send time to an offset in the random data. The constant is that of Fibonacci hashing.
+	offset := (id + due) * 0x9e3779b97f4a7c15 >> (64 - poolBits)
 	return p.random[offset:][:p.size-stampBytes]
 }

@@ -13,8 +13,8 @@ type step int
 
 const (
 	stepSend     step = iota // From the scheduled send time to the server's acknowledgement.
-	stepReceive              // From the start of a receive request to its response, if that has messages.
-	stepDelete               // A delete request.
+	stepReceive              // From a receive request to its response. Empty responses are not measured.
+	stepDelete               // From a delete request to its response.
 	stepEndToEnd             // From the scheduled send time to the delivery.
 	numSteps
 )
@@ -47,7 +47,7 @@ func (l *latencies) record(s step, worker int, d time.Duration) {
 	if shard.histogram == nil {
 		shard.histogram = newHistogram()
 	}
-	_ = shard.histogram.RecordValue(min(max(d, 0), maxLatency).Microseconds()) // Always within range.
+	_ = shard.histogram.RecordValue(min(max(d, 0), maxLatency).Microseconds()) // Cannot fail: the value is clamped.
 }
 
 // percentiles summarizes the latency of one step, in milliseconds.

@@ -175,7 +175,7 @@ type mqttConn struct {
 	version          wire.Version
 	qos              byte
 	topic            []byte
-	serverReceiveMax int       // The server's limit on unacknowledged publishes; zero means none.
+	serverReceiveMax int       // The server's limit on unacknowledged publishes; zero means unlimited.
 	producer         *producer // Nil on a subscriber's connection.
 }
 

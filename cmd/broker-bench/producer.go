@@ -67,7 +67,8 @@ func (p *producer) produce(ctx context.Context, begin time.Duration) error {
 		batch = batch[:min(int64(o.Batch), quota-seq)]
 		var due time.Duration
 		if o.Rate > 0 {
-			position := seq*int64(o.Producers) + int64(p.index*o.Batch) // Producers take turns.
+			// The producers share one schedule and take turns sending a batch. Find this batch's position in it.
+			position := seq*int64(o.Producers) + int64(p.index*o.Batch)
 			due = begin + time.Duration(float64(position)*float64(time.Second)/o.Rate)
 		}
 		slot, ok := p.acquire(ctx, len(batch), due)
@@ -133,7 +134,7 @@ func (p *producer) ack(slot int) error {
 		size = p.slots[slot].size.Swap(0)
 	}
 	if size == 0 {
-		return fmt.Errorf("server acknowledged send %d, which is not pending", slot)
+		return fmt.Errorf("server acknowledged batch ID %d, but no such batch is pending", slot)
 	}
 	p.run.latencies.record(stepSend, p.index, p.run.now()-time.Duration(p.slots[slot].due.Load()))
 	p.run.acked.Add(size)

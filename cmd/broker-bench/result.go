@@ -28,7 +28,7 @@ type result struct {
 type cost struct {
 	ProcessCPU         float64 `json:"process_cpu_us,omitzero"`      // Load generator CPU time per message.
 	ServerCPU          float64 `json:"server_cpu_us,omitzero"`       // Server CPU time per message.
-	ServerCores        float64 `json:"server_cores,omitzero"`        // CPU seconds per second.
+	ServerCores        float64 `json:"server_cores,omitzero"`        // Average number of cores that the server used.
 	WriteAmplification float64 `json:"write_amplification,omitzero"` // Disk bytes written per body byte sent.
 }
 
@@ -95,7 +95,7 @@ func (r *result) table() []byte {
 			fmt.Fprintf(w, "%s\t%.1f%s\n", name, value, unit)
 		}
 	}
-	if r.Options.Protocol != "core" { // With the core driver, "Server CPU" includes the load generator.
+	if r.Options.Protocol != "core" { // The "core" benchmark runs in one process, so all CPU time counts as the server's.
 		row("Load generator CPU", r.Cost.ProcessCPU, " µs per message")
 	}
 	row("Server CPU", r.Cost.ServerCPU, " µs per message")

@@ -98,8 +98,8 @@ func runWorkload(ctx context.Context, o *options, d driver) (res *result, err er
 // now returns the monotonic time since the start of the run.
 func (r *runner) now() time.Duration { return time.Since(r.epoch) }
 
-// openAll opens n connections by calling the open function with each index from 0 to n-1. They are closed when the
-// benchmark ends.
+// openAll opens n connections by calling the open function with each index from 0 to n-1. The connections are closed
+// when the benchmark ends.
 func (r *runner) openAll(ctx context.Context, n int, open func(index int) (stop func(), err error)) error {
 	var g errgroup.Group
 	g.SetLimit(concurrentDials)

@@ -99,7 +99,7 @@ func TestVerifierRejectsUnexpectedMessages(t *testing.T) {
 func TestAheadLimitsUnconsumedMessages(t *testing.T) {
 	l := loopback{route: func([][]byte) [][]byte { return nil }}
 	if res, err := l.run(t, options{Count: 100, Ahead: 7}); err != nil || res.Check != (check{Sent: 7, Lost: 7}) {
-		t.Errorf("got %v (error %v), want 7 sent and lost", res.Check, err)
+		t.Errorf("got %v (error %v), want 7 messages sent and all 7 lost", res.Check, err)
 	}
 }
 

@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// bufferBytes is the size of a busy connection's read buffer. Buffered output is also flushed when it reaches this
-// size.
+// bufferBytes is the size of the read buffer of a connection that carries messages. Buffered output is also flushed
+// when it reaches this size.
 const bufferBytes = 32 << 10
 
 // dial connects to the server. The connection is closed when ctx ends.
@@ -38,9 +38,9 @@ func dial(ctx context.Context, o *options) (net.Conn, error) {
 // They need no lock. Each has its own buffer and writes only whole frames, and net.Conn serializes writes.
 type stream struct {
 	conn             net.Conn
-	out              []byte    // Output of the sending goroutine.
+	out              []byte    // Frames that the sending goroutine has buffered but not yet written.
 	replies          []byte    // Buffered frames, such as ACKs, that the reading goroutine sends before its next read.
-	consumer         *consumer // Notified when its acknowledgements are written; nil for a producer.
+	consumer         *consumer // The consumer to notify once buffered ACKs are sent. Nil on a producer's connection.
 	heartbeat        []byte    // The protocol's keep-alive frame.
 	disconnectFrames []byte    // The frames that ask the server to close the connection.
 	cancel           context.CancelFunc

@@ -11,7 +11,7 @@ import (
 type verifier struct {
 	o         *options
 	sent      []atomic.Int64 // Number of messages sent by each producer.
-	histories []history      // One per producer. With fan-out, one per producer-subscriber pair.
+	histories []history      // Deliveries seen so far, for each producer (with fan-out, for each producer and subscriber).
 
 	totalSent, received, duplicated, corrupt, reordered atomic.Int64
 }
@@ -20,7 +20,7 @@ type verifier struct {
 type history struct {
 	mu     sync.Mutex
 	seen   []uint64      // Bit set of sequence numbers.
-	latest map[int]int64 // Highest sequence number seen per FIFO group, or per consumer without --fifo.
+	latest map[int]int64 // Highest sequence number seen. The key is the message group with --fifo, else the consumer.
 }
 
 func newVerifier(o *options) *verifier {

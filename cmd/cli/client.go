@@ -48,8 +48,8 @@ func addClient(cmd *cobra.Command) *client {
 	return c
 }
 
-// do calls the admin API. It sends the "in" argument as the JSON body and decodes the response into "out"; either may
-// be nil. Returned errors carry an exit code.
+// do calls the admin API. The last two arguments are the request body, which is sent as JSON, and a pointer that
+// receives the decoded response. Either may be nil. Returned errors carry an exit code.
 func (c *client) do(ctx context.Context, method, path string, in, out any) error {
 	if isSTOMP(c.base) {
 		return failf(exitUsage, "only pub, sub and topic pub accept a stomp:// address; set --admin to a URL such as %s", adminDefault)

@@ -145,7 +145,8 @@ func newClusterHandoverCommand(std streams, c *client) *cobra.Command {
 	return cmd
 }
 
-// handOver requests a handover through any node and waits for a new primary.
+// handOver asks the cluster to move the primary role to another broker, and waits for the new primary. The client may
+// be connected to any node.
 func handOver(ctx context.Context, c *client, st admin.ClusterStatus, to string) (handoverResult, error) {
 	none := handoverResult{}
 	if st.Primary == "" {
@@ -274,7 +275,7 @@ func yesNo(b bool) string {
 	return "no"
 }
 
-// clientsText formats the nonzero connection counts by listener.
+// clientsText formats the number of client connections on each listener. It omits listeners without clients.
 func clientsText(clients map[string]int) string {
 	var parts []string
 	for _, name := range slices.Sorted(maps.Keys(clients)) {

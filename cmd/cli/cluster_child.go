@@ -84,7 +84,7 @@ func (c *demoChild) await(ctx context.Context) error {
 	return nil
 }
 
-// lastLines returns the end of a log.
+// lastLines returns the last few lines of a child process's log file.
 func lastLines(path string) []string {
 	f, err := os.Open(path)
 	if err != nil {

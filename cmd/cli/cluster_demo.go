@@ -39,7 +39,7 @@ type demoNode struct {
 	witness bool
 	ports   map[string]int
 	child   *demoChild
-	addrs   map[string]string // listener addresses from the node's ports file
+	addrs   map[string]string // listener addresses, as reported by the node through --ports-file
 }
 
 // demo runs a cluster as child processes.
@@ -247,7 +247,7 @@ func (d *demo) poll(ctx context.Context) (admin.ClusterStatus, string) {
 	return st, ""
 }
 
-// announce writes the ports file and prints the nodes and example commands.
+// announce prints a table of the nodes and some example commands. It also saves the nodes' addresses for --ports-file.
 func (d *demo) announce(st admin.ClusterStatus) error {
 	// The table shows the first listener of each frontend, and the admin listener.
 	columns := slices.CompactFunc(slices.Clone(d.listeners), func(a, b demoListener) bool { return a.plugin == b.plugin })

@@ -83,7 +83,7 @@ func (n fakeNode) Status(context.Context) (admin.ClusterStatus, error) {
 	return st, nil
 }
 
-// Handover swaps the roles of the primary and a standby. Two special values of "to" simulate failures:
+// Handover swaps the roles of the primary and a standby. Two special target names simulate failures:
 //   - "other" promotes a different standby than the one requested.
 //   - "nobody" re-elects the current primary.
 func (n fakeNode) Handover(_ context.Context, to string) error {

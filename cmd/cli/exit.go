@@ -64,7 +64,7 @@ func report(w io.Writer, cmd *cobra.Command, err error) int {
 		return exitOK
 	}
 	text := err.Error()
-	if text == context.Canceled.Error() { // compare the text, because errors.Is also matches when other errors are joined to it
+	if text == context.Canceled.Error() { // not errors.Is, which would also hide any errors joined with the cancellation
 		text = "interrupted"
 	}
 	printEscaped(w, "%s: %s\n", cmd.CommandPath(), text)

@@ -14,7 +14,7 @@ type durationFlag time.Duration
 
 // addDuration adds a flag that sets d.
 func addDuration(cmd *cobra.Command, d *time.Duration, name, usage string) {
-	cmd.Flags().VarPF((*durationFlag)(d), name, "", usage).DefValue = "" // hide pflag's default; usage already states it
+	cmd.Flags().VarPF((*durationFlag)(d), name, "", usage).DefValue = "" // the usage text already states the default
 }
 
 // String implements pflag.Value.
@@ -30,5 +30,5 @@ func (d *durationFlag) Set(s string) error {
 	return nil
 }
 
-// Type names the argument in the help.
+// Type implements pflag.Value. The help shows the result as the placeholder for the flag's value.
 func (d *durationFlag) Type() string { return "duration" }

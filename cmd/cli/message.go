@@ -18,7 +18,7 @@ import (
 	"github.com/leasemq/broker/frontends/admin"
 )
 
-// Limits of the pub and sub commands.
+// Limits of the "broker pub" and "broker sub" commands.
 const (
 	pubBatch     = 100
 	pubBatchSize = 4 << 20 // total body bytes per request
@@ -27,7 +27,7 @@ const (
 	maxKeep      = 1000             // maximum number of messages that "sub --keep" leases at once
 )
 
-// pubFlags holds the flags of a pub command.
+// pubFlags holds the flags of "broker pub" and "broker topic pub".
 type pubFlags struct {
 	lines      bool
 	attributes []string
@@ -158,7 +158,7 @@ func publish(ctx context.Context, c *client, out *output, queue string, batch []
 	return out.show(res.Messages, t, ids...)
 }
 
-// messageSource supplies messages to the sub command, through either the admin API or STOMP.
+// messageSource supplies messages to the "broker sub" command, through either the admin API or STOMP.
 type messageSource interface {
 	// receive returns the next messages, or none if the wait time elapses first. The limit argument caps their number.
 	receive(ctx context.Context, limit int, wait time.Duration) ([]admin.Message, error)
@@ -168,7 +168,7 @@ type messageSource interface {
 	close(ctx context.Context) error
 }
 
-// subscriber runs one sub command.
+// subscriber holds the state of a running "broker sub" command.
 type subscriber struct {
 	source messageSource
 	out    *output

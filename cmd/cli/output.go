@@ -117,7 +117,8 @@ func printEscaped(w io.Writer, format string, args ...any) {
 	_, _ = io.WriteString(w, printable(fmt.Sprintf(format, args...), "\n\t")) // there is nowhere to report a failure
 }
 
-// printable escapes invalid UTF-8 and unprintable characters in s. Characters in the keep argument stay unchanged.
+// printable escapes invalid UTF-8 and unprintable characters in s. The second argument lists characters to leave
+// unescaped, such as a newline.
 func printable(s, keep string) string {
 	var b strings.Builder
 	for len(s) > 0 {

@@ -19,8 +19,8 @@ import (
 // peekPage is the maximum number of messages per request.
 const peekPage = 100
 
-// peek yields a queue's messages in order, one API response at a time. The "after" argument is the pagination token to
-// resume from.
+// peek yields a queue's messages in order, one API response at a time. To resume an earlier listing, pass its
+// pagination token.
 //
 // Iteration stops at the first error or after maxCount messages (0 means no limit).
 func peek(ctx context.Context, c *client, queue, after string, maxCount int) iter.Seq2[admin.MessageList, error] {
@@ -138,7 +138,8 @@ func newQueueRemoveMessageCommand(std streams, c *client) *cobra.Command {
 	return cmd
 }
 
-// deleteMessages deletes messages that an earlier peek returned. The length of the list must not exceed pubBatch.
+// deleteMessages deletes messages that an earlier peek returned. It sends a single request, so the list may hold at
+// most pubBatch messages.
 func deleteMessages(ctx context.Context, c *client, queue string, list []admin.Message) error {
 	var req admin.SettleRequest
 	for _, m := range list {
@@ -163,7 +164,7 @@ func deleteMessages(ctx context.Context, c *client, queue string, list []admin.M
 // lineWidth is the number of body characters shown in a table.
 const lineWidth = 60
 
-// oneLine returns the start of the body.
+// oneLine shortens a message body to fit in a table cell. For a binary body, it returns the size instead.
 func oneLine(m admin.Message) string {
 	if m.BodyBase64 != nil {
 		return fmt.Sprintf("(%d bytes)", len(m.BodyBase64))

@@ -41,7 +41,7 @@ func (*acme) Serve(ctx context.Context, _ plugins.Broker, _ map[string]net.Liste
 	return nil
 }
 
-// withConfig replaces the settings of acme.
+// withConfig wraps the acme test plugin and gives it a different settings struct.
 type withConfig struct {
 	*acme
 	settings any

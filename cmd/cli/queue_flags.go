@@ -66,7 +66,7 @@ type queueFlag struct {
 // String implements pflag.Value.
 func (q queueFlag) String() string { return q.field.Format(q.settings[q.field.Key]) }
 
-// Type names the argument in the help.
+// Type implements pflag.Value. The help shows the result as the placeholder for the flag's value.
 func (q queueFlag) Type() string { return cmp.Or(strings.Join(q.field.OneOf, "|"), q.field.Kind) }
 
 // Set implements pflag.Value. If the setting is a list or a map, each use of the flag adds entries.

@@ -117,7 +117,7 @@ func TestEnablingAPluginNeedsARestart(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := strings.Join(changedKeys(restartOnlyFields(running, list), running, next), ","); got != c.want {
-			t.Errorf("changing %s from %q to %q needs a restart for %q, want %q", c.key, c.from, c.to, got, c.want)
+			t.Errorf("after changing %s from %q to %q, the settings that need a restart are %q, want %q", c.key, c.from, c.to, got, c.want)
 		}
 	}
 }

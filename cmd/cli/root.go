@@ -12,7 +12,7 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// newRootCommand builds the command tree. Without a subcommand, the root behaves like serve.
+// newRootCommand builds the command tree. Running "broker" without a subcommand is the same as "broker serve".
 func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	settings := newSettingFlags(list)
 	root := newServeCommand(std, "broker", settings)

@@ -71,7 +71,7 @@ func exits(ts *testscript.TestScript, neg bool, args []string) {
 	}
 }
 
-// portsPoll is the polling interval for the ports file.
+// portsPoll is how often a script checks whether the broker has written its --ports-file.
 const portsPoll = 5 * time.Millisecond
 
 // ports implements the script command "ports FILE", which waits for a broker to start and sets BROKER_ADMIN,

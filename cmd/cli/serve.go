@@ -130,10 +130,10 @@ func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load 
 // reloadWait bounds how long shutdown waits for a reload, which can hang on an unresponsive file system.
 const reloadWait = time.Second
 
-// reload reloads the configuration on each signal until the stopped channel is closed. If the new configuration is
-// invalid, the current one stays in effect.
+// reload reloads the configuration on each signal until the node has stopped. If the new configuration is invalid, the
+// current one stays in effect.
 //
-// The "fixed" argument lists the settings that need a restart. If one of them has changed, reload logs a warning.
+// The given fields are the settings that need a restart. If one of them has changed, reload logs a warning.
 func reload(node *broker.Node, fixed []configs.Field, signals <-chan os.Signal, stopped <-chan struct{}, load func() (configs.Config, error), log *slog.Logger) {
 	for {
 		select {

@@ -21,7 +21,7 @@ import (
 type settingFlags struct {
 	flags      *pflag.FlagSet
 	plugins    []plugins.Plugin
-	defaults   configs.Config // default settings, saved for reloads because loading overwrites the plugins' defaults
+	defaults   configs.Config // copy of the defaults for reloads; the plugins' own structs are overwritten at startup
 	file       string
 	importFile string
 	set        []string
@@ -35,7 +35,7 @@ type settingValue struct {
 	text  string
 }
 
-// String returns the text.
+// String implements pflag.Value.
 func (v *settingValue) String() string { return v.text }
 
 // Set implements pflag.Value.
@@ -44,7 +44,7 @@ func (v *settingValue) Set(s string) error {
 	return nil
 }
 
-// Type names the argument in the help.
+// Type implements pflag.Value. The help shows the result as the placeholder for the flag's value.
 func (v *settingValue) Type() string { return v.field.Kind }
 
 // checkPlugins validates the plugins. It rejects a plugin setting that would reuse one of the CLI's own flags or

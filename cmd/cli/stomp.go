@@ -209,7 +209,8 @@ func (c *client) publishSTOMP(ctx context.Context, out *output, destination stri
 	return out.show(sent, t)
 }
 
-// silentLogger discards go-stomp's log output. The library also returns the errors that it logs.
+// silentLogger discards go-stomp's log output. No error is lost, because the library also returns each one to the
+// caller.
 type silentLogger struct{}
 
 func (silentLogger) Debugf(string, ...any)   {}

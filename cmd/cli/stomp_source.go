@@ -20,7 +20,7 @@ import (
 type stompSource struct {
 	address, destination string
 	prefetch             int
-	remaining            int // messages left to acknowledge before --count is reached; zero or less without --count
+	remaining            int // messages left until --count is reached; zero or negative if --count is not set
 
 	conn     *stompConn // nil until the first receive, and after a failure
 	sub      *stomp.Subscription
@@ -34,7 +34,9 @@ func newSTOMPSource(address, queue string, count int, keep bool) *stompSource {
 	case keep:
 		s.prefetch = cmp.Or(count, maxKeep)
 	case count > 0:
-		s.prefetch = 1 // fetch no more than --count; extra messages would have their receive count raised
+		// Fetch one message at a time. A message prefetched beyond --count would go back to the queue with a
+		// higher receive count.
+		s.prefetch = 1
 	}
 	return s
 }

@@ -101,7 +101,7 @@ func (m *importer) put(key, text string, v *hocon.Value) {
 	m.errs = append(m.errs, m.out.Set(key, text, origin(v)))
 }
 
-// origin formats the position of v.
+// origin describes where an imported value came from, such as "import elasticmq.conf:7".
 func origin(v *hocon.Value) string {
 	return fmt.Sprintf("import %s:%d", v.Pos().File, v.Pos().Line)
 }
@@ -191,7 +191,7 @@ func (m *importer) check(key string, err error) bool {
 	return err == nil
 }
 
-// enabled returns the section's "enabled" key, which defaults to false.
+// enabled reports whether the ElasticMQ section v sets "enabled" to true. A missing key counts as false.
 func (m *importer) enabled(v *hocon.Value) bool {
 	on := v.Get("enabled")
 	if on == nil {
@@ -270,7 +270,8 @@ func (m *importer) restSQS(v *hocon.Value) {
 	}
 }
 
-// bind returns a section's listen address, or "" if it has none.
+// bind builds a listener address from the "bind-hostname" and "bind-port" keys of the ElasticMQ section v. It returns
+// "" if neither key is set. The port argument is the default port.
 func (m *importer) bind(v *hocon.Value, parent, port string) string {
 	host := v.Get("bind-hostname").Text()
 	if p := v.Get("bind-port"); p != nil {

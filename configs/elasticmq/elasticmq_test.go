@@ -173,7 +173,7 @@ func FuzzElasticMQ(f *testing.F) {
 //
 // The test counts allocations instead of measuring time, because timing depends on the machine.
 func TestManyQueuesAreConvertedCheaply(t *testing.T) {
-	const queues, maxAllocs = 300, 400 // allocations per queue
+	const queues, maxAllocs = 300, 400 // maxAllocs is the limit for each imported queue
 	var b strings.Builder
 	for i := range queues {
 		fmt.Fprintf(&b, "queues.q%d.delay = 5 seconds\n", i)

@@ -22,7 +22,7 @@ type node struct {
 	parts      []*node  // set for nodeArray, nodeConcat and nodeAppend
 	object     *object  // set for nodeObject
 	path       []string // for nodeSubst, the key path to substitute
-	base       []string // for nodeSubst, the key path at which the enclosing file was included
+	base       []string // for nodeSubst in an included file, the key path of the object with the include statement
 	optional   bool     // for nodeSubst, whether the form is ${?path}
 	unresolved bool     // whether the value depends on a ${...} substitution or on the key's previous value
 }
@@ -72,7 +72,7 @@ func (o *object) merge(from *object) {
 	}
 }
 
-// wrap nests n under path, turning a.b = n into a { b = n }.
+// wrap puts n inside one nested object for each key in path. For example, a.b = 1 becomes a { b = 1 }.
 func wrap(path []string, n *node) *node {
 	for i := len(path) - 1; i >= 0; i-- {
 		o := newObject()

@@ -247,7 +247,7 @@ func (p *parser) field(o *object, path []string) error {
 func (p *parser) path(end string) ([]string, error) {
 	var names []string
 	var name strings.Builder
-	var space string // white space just read; it becomes part of name only if more text follows
+	var space string // pending white space; added to the name only if more text follows
 	named := false
 	add := func(s string) {
 		if named {
@@ -328,7 +328,8 @@ func (p *parser) value(path []string) (*node, error) {
 	return &node{kind: nodeConcat, pos: start, parts: parts, unresolved: slices.ContainsFunc(parts, func(n *node) bool { return n.unresolved })}, nil
 }
 
-// part reads one part of a value.
+// part parses one piece of a value, such as a string, object, list or substitution. For example, the value
+// ${dir}"/data" has two pieces.
 func (p *parser) part(path []string) (*node, error) {
 	at := p.here()
 	switch c := p.peek(); {
@@ -422,7 +423,7 @@ func (p *parser) substitution() (*node, error) {
 	return n, nil
 }
 
-// quoted reads "..." or """...""".
+// quoted parses a string in double quotes ("a") or triple quotes ("""a""").
 func (p *parser) quoted() (string, error) {
 	start := p.here()
 	if p.starts(`"""`) {
@@ -487,7 +488,7 @@ func (p *parser) escape(b *strings.Builder) error {
 	return p.fail(at, "invalid escape sequence")
 }
 
-// codeUnit parses the UTF-16 code unit in an escape: u and four hexadecimal digits.
+// codeUnit parses the "uXXXX" part of a Unicode escape and returns the UTF-16 code unit.
 func codeUnit(s string) (rune, bool) {
 	if len(s) < 5 || s[0] != 'u' {
 		return 0, false

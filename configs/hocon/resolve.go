@@ -10,15 +10,15 @@ import (
 
 // Limits on the expansion of substitutions.
 const (
-	maxResolve      = 4 << 20 // total nodes and bytes resolved; a value counts each time it is used
+	maxResolve      = 4 << 20 // syntax nodes plus bytes of text; a value counts again each time it is substituted
 	maxResolveDepth = 2000    // nesting depth of substitutions
 )
 
-// resolver turns nodes into values.
+// resolver converts the syntax tree to Values and replaces each ${...} reference with the value that it refers to.
 type resolver struct {
 	root   *object
 	env    func(string) (string, bool)
-	active map[*field]int // for each field being resolved, the index of the assignment being evaluated
+	active map[*field]int // fields being resolved, each with the index of its current assignment in field.history
 	done   map[*field]*Value
 	budget int
 	depth  int

@@ -97,7 +97,7 @@ func (v *Value) Items() []*Value {
 	return v.items
 }
 
-// fail returns an error at v.
+// fail returns an error that carries the source position of v.
 func (v *Value) fail(format string, args ...any) error {
 	return &Error{Pos: v.pos, Message: fmt.Sprintf(format, args...)}
 }
@@ -163,7 +163,7 @@ func durationUnit(unit string) (time.Duration, bool) {
 	return 0, false
 }
 
-// splitUnit splits "10 seconds" or "5s".
+// splitUnit splits a duration such as "10 seconds" or "5s" into its number and its unit.
 func splitUnit(s string) (number, unit string) {
 	s = strings.TrimSpace(s)
 	end := strings.LastIndexAny(s, "0123456789.") + 1

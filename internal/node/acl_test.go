@@ -31,7 +31,7 @@ func TestACLAppliesToAccessKeysAndReloads(t *testing.T) {
 	want := func(what string, err error, code string) {
 		t.Helper()
 		if got := errorCode(err); got != code {
-			t.Errorf("%s: %q, want %q", what, got, code)
+			t.Errorf("%s: got error code %q, want %q", what, got, code)
 		}
 	}
 	create := func(c *sqs.Client, name string) (*string, error) {
@@ -85,11 +85,11 @@ func TestUserRulesWithoutAuthenticationWarn(t *testing.T) {
 		var out logs
 		n := run(t, broker.WithLogger(slog.New(slog.NewTextHandler(&out, nil))), broker.Edit(func(c *configs.Config) { c.ACLFile = file }))
 		if got := strings.Contains(out.String(), "all clients are anonymous"); got != want {
-			t.Errorf("%q: warned %t, want %t:\n%s", text, got, want, out.String())
+			t.Errorf("ACL %q: warning about anonymous clients logged = %t, want %t:\n%s", text, got, want, out.String())
 		}
 		_, err := signingClient(n, "us-east-1", "orders-api", "a-secret", "").CreateQueue(t.Context(), &sqs.CreateQueueInput{QueueName: aws.String("orders")})
 		if errorCode(err) != "AccessDenied" || strings.Contains(err.Error(), "key") {
-			t.Errorf("%q: %v, want AccessDenied without mention of an access key", text, err)
+			t.Errorf("ACL %q: CreateQueue returned %v, want AccessDenied without mention of an access key", text, err)
 		}
 	}
 }

@@ -21,8 +21,8 @@ import (
 // Backups are kept inside the data directory, so that they can hard-link the database files instead of copying them.
 const (
 	backupsDir      = "backups"
-	backupPartial   = ".partial" // a backup being created
-	backupRemoved   = ".removed" // a backup being deleted
+	backupPartial   = ".partial" // temporary directory name of a backup that is being created
+	backupRemoved   = ".removed" // temporary directory name of a backup that is being deleted
 	maxBackupName   = 128
 	backupNameChars = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_."
 )
@@ -65,7 +65,7 @@ func warnOfNestedStore(data string, log *slog.Logger) {
 	found, _ := os.ReadDir(data) // there may be no directory yet
 	for _, e := range found {
 		if below := filepath.Join(data, e.Name()); e.IsDir() && hasStore(below) {
-			log.Warn("data directory has no store, but a subdirectory does; to restore it, move its contents up", "data", data, "folder", below)
+			log.Warn("data directory has no store, but a subdirectory does; to use that store, move its files into the data directory", "data", data, "folder", below)
 		}
 	}
 }
@@ -94,7 +94,7 @@ func (b *backups) Create(name string) (admin.Backup, error) {
 	if _, err := os.Lstat(dir); !errors.Is(err, fs.ErrNotExist) {
 		return admin.Backup{}, errors.Join(err, fmt.Errorf("%w: %s", admin.ErrBackupExists, name))
 	}
-	if err := os.RemoveAll(partial); err != nil { // an earlier cleanup may have failed
+	if err := os.RemoveAll(partial); err != nil { // remove leftovers from an earlier failed backup
 		return admin.Backup{}, err
 	}
 	_, err := db.Checkpoint(partial)
@@ -188,7 +188,8 @@ func (b *backups) stat(name string) (admin.Backup, error) {
 	return backup, err
 }
 
-// checkBackupName rejects names that could escape the backup directory or clash with its temporary names.
+// checkBackupName rejects names that could point outside the backup directory, such as "../x". It also rejects names
+// that could clash with a temporary directory, such as ".partial".
 func checkBackupName(name string) error {
 	if name == "" || len(name) > maxBackupName || name[0] == '.' || strings.Trim(name, backupNameChars) != "" {
 		return fmt.Errorf(`%w: invalid backup name %q: use 1-%d letters, digits, ".", "-" or "_", not starting with "."`, core.ErrInvalidArgument, name, maxBackupName)

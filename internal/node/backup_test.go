@@ -152,7 +152,7 @@ func TestDeleteBackupDuringCreate(t *testing.T) {
 		}
 		return nil
 	}))
-	backUp(t, n, "old") // writes a table file; the next backup blocks when it hard-links that file
+	backUp(t, n, "old") // flushes data to a Pebble table file; the test pauses the next backup when it links that file
 	hold.Store(true)
 	made := make(chan struct{})
 	go func() {
@@ -189,11 +189,11 @@ func TestStartupRemovesIncompleteBackups(t *testing.T) {
 	leave()
 	run(t, broker.Data(data))
 	if !gone(".partial") || !gone(".removed") || gone("whole") {
-		t.Errorf("deleted .partial, .removed, whole = %v, %v, %v; want true, true, false", gone(".partial"), gone(".removed"), gone("whole"))
+		t.Errorf("after startup: .partial deleted = %v, .removed deleted = %v, complete backup deleted = %v; want true, true, false", gone(".partial"), gone(".removed"), gone("whole"))
 	}
 	leave()
 	if err := startError(t, broker.Data(data)); gone(".partial") {
-		t.Errorf("a failed start (%v) removed the running node's backup", err)
+		t.Errorf("a second node failed to start (%v), but removed the running node's unfinished backup", err)
 	}
 }
 
@@ -213,7 +213,7 @@ func TestNestedStoreWarns(t *testing.T) {
 			t.Fatal(err)
 		}
 		if logged := strings.Contains(log.String(), "folder="+filepath.Join(data, "monday")); logged != (dir == data) {
-			t.Errorf("start in %s: nested store warning logged = %v, want the opposite\n%s", dir, logged, &log)
+			t.Errorf("start in %s: warning about a store in a subdirectory logged = %v, want the opposite\n%s", dir, logged, &log)
 		}
 	}
 }

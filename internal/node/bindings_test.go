@@ -32,7 +32,7 @@ func TestConfiguredBindingsAreCreated(t *testing.T) {
 	node := run(t, withBindings(dir, l, configs.Binding{Filter: "x/#", Queue: "a"}, configs.Binding{Filter: "x/+", Queue: "b"})...)
 	res, err := node.Client().PublishTopic(t.Context(), core.TopicPublish{Topic: "x/1", Messages: []core.Message{{Body: []byte("hello"), Delay: -1}}}, nil)
 	if err != nil || res[0].Matched != 2 {
-		t.Fatalf("published to %+v, %v; want two queues", res, err)
+		t.Fatalf("PublishTopic = %+v, %v; want two matched queues", res, err)
 	}
 	if err := node.Close(); err != nil {
 		t.Fatal(err)
@@ -64,7 +64,7 @@ func TestBindingSelectors(t *testing.T) {
 			}
 			res, err := node.Client().PublishTopic(t.Context(), color(sent), nil)
 			if err != nil || res[0].Matched != matched {
-				t.Errorf("%q: published %s to %+v, %v; want %d queues", b.Selector, sent, res, err, matched)
+				t.Errorf("selector %q: publishing a message with color %s returned %+v, %v; want %d matched queues", b.Selector, sent, res, err, matched)
 			}
 		}
 		if err := node.Close(); err != nil {
@@ -74,7 +74,7 @@ func TestBindingSelectors(t *testing.T) {
 	for _, wrong := range []string{"color =", "1", strings.Repeat("x", 70_000)} {
 		options := withBindings(t.TempDir(), new(logs), configs.Binding{Filter: "x", Queue: "a", Selector: wrong})
 		if err := startError(t, options...); !strings.Contains(err.Error(), "topics.bindings: invalid selector for queue a: ") {
-			t.Errorf("%.20s: unexpected error %v", wrong, err)
+			t.Errorf("selector %.20s: got %v, want an invalid selector error", wrong, err)
 		}
 	}
 }
@@ -83,7 +83,7 @@ func TestBindingFiltersAreValidated(t *testing.T) {
 	for _, filter := range []string{"a#", "a/#/b", "a+/b", strings.Repeat("a/", 200)} {
 		options := withBindings(t.TempDir(), new(logs), configs.Binding{Filter: filter, Queue: "a"})
 		if err := startError(t, options...); !strings.Contains(err.Error(), "topics.bindings: ") {
-			t.Errorf("%.20s: unexpected error %v", filter, err)
+			t.Errorf("filter %.20s: got %v, want an error about topics.bindings", filter, err)
 		}
 	}
 }

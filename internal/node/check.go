@@ -67,7 +67,7 @@ func checkExposure(c configs.Config, s *pluginSet, ln plugins.Listener) error {
 	}
 	addr, err := c.Resolve(ln.Address)
 	if err != nil {
-		return nil // an invalid address is reported by the address check or when binding
+		return nil // Config.Check or Node.bind reports the invalid address
 	}
 	if err = c.CheckExposure(addr); err == nil {
 		return nil

@@ -57,7 +57,7 @@ func TestClusterAdoptsStandaloneData(t *testing.T) {
 		return strings.HasPrefix(st.Nodes[0].Warning, want) && strings.HasPrefix(st.Nodes[1].Warning, want)
 	})
 	if b := backUp(t, c.nodes[0], "waiting"); internal.Adopt(b.Path, filepath.Join(dir, "again"), log) != nil {
-		t.Error("cannot adopt a backup taken before the reseed")
+		t.Error("Adopt rejected a backup that was taken while the cluster was waiting for its first reseed")
 	}
 	for tries := 0; c.reseed(0, "a") != http.StatusNoContent; tries++ { // retry until the other broker is ready
 		if tries == 60 {
@@ -71,7 +71,7 @@ func TestClusterAdoptsStandaloneData(t *testing.T) {
 		QueueUrl: aws.String("http://" + c.nodes[1].Addr("sqs") + "/000000000000/q"), ReceiptHandle: got.Messages[0].ReceiptHandle,
 	})
 	if err != nil {
-		t.Errorf("delete with a receipt issued before adoption: %v", err)
+		t.Errorf("delete with a receipt handle that the standalone broker issued: %v", err)
 	}
 	c.expectMessages(1, "one", "two")
 	if _, err := os.Stat(filepath.Join(old, "LOCK")); err != nil {

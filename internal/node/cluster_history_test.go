@@ -115,7 +115,7 @@ func TestDamagedStoreStaysUntilAnIntactBrokerReturns(t *testing.T) {
 	awaitAdmin(t, c.nodes[2], "/api/v1/cluster", 200, `"store":"damaged"`)
 	awaitAdmin(t, c.nodes[0], "/metrics", 200, "\nbroker_cluster_store_damaged 1")
 	if c.quarantinedStores(0) != 0 {
-		t.Error("the store was moved before a snapshot was available")
+		t.Error("the damaged store was quarantined before a snapshot was available to replace it")
 	}
 	c.start(1)
 	c.awaitStandby()

@@ -124,7 +124,7 @@ func TestUnsyncedLogIsRefused(t *testing.T) {
 			t.Errorf("Wait = %v, want an error about fsync", err)
 		}
 	case <-time.After(time.Minute):
-		t.Error("the node accepted a log without fsync")
+		t.Error("the node kept running although the NATS servers do not fsync every write")
 		_ = node.Close()
 	}
 }

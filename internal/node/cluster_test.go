@@ -40,7 +40,7 @@ type testCluster struct {
 	log     []string
 	nodes   []*broker.Node
 	perNode []broker.Option
-	polled  int // index of the node that await polls
+	polled  int // index of the node that testCluster.await asks for the cluster status
 	// Settings for an external NATS cluster, if one is used.
 	nats, natsUser, natsSystem string
 }
@@ -253,7 +253,7 @@ func TestPrimarySurvivesLogLeaderRestart(t *testing.T) {
 			leader = slices.IndexFunc(st.Nodes, func(n admin.ClusterNode) bool { return n.Node == st.Log.Leader })
 			return leader >= 0 && st.Log.Leader != st.Primary
 		})
-		time.Sleep(time.Second) // let the other log servers catch up
+		time.Sleep(time.Second) // let the other replicas of the log catch up
 		if leader < 2 {
 			brokers++
 		}
@@ -272,7 +272,7 @@ func TestPrimarySurvivesLogLeaderRestart(t *testing.T) {
 		t.Error("the primary lost its lease on every restart of the log leader")
 	}
 	if zeroReports.Load() > 0 {
-		t.Error("a stopping broker reported durable position 0")
+		t.Error("while stopping, a broker reported 0 as the position of its last stored log record")
 	}
 }
 
@@ -358,7 +358,7 @@ func TestEmptyBrokerDoesNotBootstrapOverData(t *testing.T) {
 	})
 }
 
-// reseed requests a reseed from node i and returns the HTTP status.
+// reseed asks node i to start a new replication log from its own store. It returns the HTTP status.
 func (c *testCluster) reseed(i int, confirm string) int {
 	c.t.Helper()
 	url := "http://" + c.nodes[i].Addr("admin") + "/api/v1/cluster/reseed"
@@ -517,7 +517,7 @@ func TestOversizedLogWarns(t *testing.T) {
 			t.Error(err)
 		}
 		if got := strings.Contains(logged.String(), "not enough disk space for a full log"); got != want {
-			t.Errorf("a log of %d MiB: warned %v, want %v\n%s", size>>20, got, want, &logged)
+			t.Errorf("with a log size of %d MiB: disk space warning logged = %v, want %v\n%s", size>>20, got, want, &logged)
 		}
 	}
 }

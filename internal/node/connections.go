@@ -57,7 +57,7 @@ func (r *connRegistry) linkLocked(a, b *connEntry) {
 	}
 }
 
-// list implements admin.Options.Connections.
+// list returns one page of the open connections for the admin API. It implements admin.Options.Connections.
 func (r *connRegistry) list(after uint64, limit int) (admin.ConnectionList, error) {
 	var page []connEntry
 	r.mu.Lock()

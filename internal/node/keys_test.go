@@ -50,7 +50,7 @@ func TestAccessKeysAreRequired(t *testing.T) {
 	} {
 		_, err := signingClient(node, "us-east-1", c.id, c.secret, c.token).CreateQueue(t.Context(), &sqs.CreateQueueInput{QueueName: aws.String("q")})
 		if got := errorCode(err); got != c.want {
-			t.Errorf("%s with %s: %v, want %q", c.id, c.secret, err, c.want)
+			t.Errorf("access key %s with secret %s: got error %v, want code %q", c.id, c.secret, err, c.want)
 		}
 	}
 	if err := node.Close(); err != nil {
@@ -72,7 +72,7 @@ func TestSignatureSettingsApply(t *testing.T) {
 	} {
 		_, err := signingClient(node, c.region, "orders-api", "a-secret", c.token).ListQueues(t.Context(), &sqs.ListQueuesInput{})
 		if got := errorCode(err); got != c.want {
-			t.Errorf("%s, token %q: %v, want %q", c.region, c.token, err, c.want)
+			t.Errorf("region %s, session token %q: got error %v, want code %q", c.region, c.token, err, c.want)
 		}
 	}
 }
@@ -99,7 +99,7 @@ func TestAccessKeysAreReloaded(t *testing.T) {
 		for i, c := range []*sqs.Client{old, rotated, added} {
 			_, err := c.ListQueues(t.Context(), &sqs.ListQueuesInput{})
 			if got := errorCode(err); got != codes[i] {
-				t.Errorf("%s, client %d: %q, want %q", when, i, got, codes[i])
+				t.Errorf("%s: client %d got error code %q, want %q", when, i, got, codes[i])
 			}
 		}
 	}

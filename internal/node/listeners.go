@@ -23,7 +23,7 @@ func adminListeners(c configs.Admin) []plugins.Listener {
 	return withAddress([]plugins.Listener{{Name: adminListener, Address: c.Listen}, {Name: adminTLSListener, Address: c.TLSListen, TLS: true}})
 }
 
-// withAddress returns the listeners that are enabled.
+// withAddress returns the enabled listeners. A listener is disabled if its address is empty.
 func withAddress(list []plugins.Listener) []plugins.Listener {
 	return slices.DeleteFunc(slices.Clone(list), func(l plugins.Listener) bool { return l.Address == "" })
 }

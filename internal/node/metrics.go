@@ -24,7 +24,7 @@ func newBuildInfo(version, revision string) prometheus.Collector {
 	}, func() float64 { return 1 })
 }
 
-// nodeCollector reads the metrics of the store, the engine's hooks and the cluster on each scrape.
+// nodeCollector collects metrics about the store, plugin hooks and the cluster each time Prometheus scrapes the node.
 type nodeCollector struct{ node *Node }
 
 // Describe declares no metrics, which tells Prometheus to accept whatever Collect sends. A fixed list would not work,

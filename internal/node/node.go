@@ -33,7 +33,7 @@ type Node struct {
 	conns   connRegistry
 
 	clientSockets, adminSockets sockets
-	addrs                       map[string]string // by listener name
+	addrs                       map[string]string // maps each listener's name to its bound address
 
 	term    atomic.Pointer[term] // nil unless the node is serving clients
 	blocked atomic.Bool          // set if a plugin did not stop in time; see term.awaitPlugins

@@ -144,7 +144,7 @@ func TestDataSurvivesRestart(t *testing.T) {
 	second := run(t, broker.Data(dir))
 	got, err := second.Client().Receive(t.Context(), "q", core.ReceiveOptions{Max: 1, Visibility: -1}, nil)
 	if err != nil || len(got) != 1 || string(got[0].Body) != "a" {
-		t.Errorf("received %v, %v; want the message of the first node", got, err)
+		t.Errorf("received %v, %v; want the message that was sent before the restart", got, err)
 	}
 }
 

@@ -40,8 +40,8 @@ func (p *plugin) do(hook string, f func()) error {
 	return p.call(hook, func() error { f(); return nil })
 }
 
-// run runs a hook and turns a panic into an error, as plugin.call does. If the hook returns an error, run prefixes it
-// with the plugin's name.
+// run calls one of the plugin's hooks and turns a panic into an error. Unlike plugin.call, it also adds the plugin's
+// name to any error that the hook returns.
 func (p *plugin) run(hook string, f func() error) error {
 	return p.call(hook, func() error {
 		if err := f(); err != nil {

@@ -55,8 +55,10 @@ func checkPluginName(name string) error {
 	if !regexp.MustCompile(`^[a-z][a-z0-9_]*$`).MatchString(name) {
 		return errors.New("invalid name: use lowercase letters, digits and underscores, starting with a letter")
 	}
+	// A plugin's name appears in configuration keys, the /api/v1/node response and metric names. It must not clash with
+	// the names that the broker uses there. Package configs checks for clashes with the remaining configuration keys.
 	reserved := []string{
-		"admin", "cluster", "node", "storage", // parts of the broker; package configs checks the other configuration keys
+		"admin", "cluster", "node", "storage", // components of the broker
 		"version", "name", "sync", "listeners", "users", // keys of /api/v1/node
 		"build", "copies", "disk", "fsync", "plugin", "queue", "series", "store", // prefixes of the node's metrics
 	}

@@ -74,7 +74,7 @@ func (s *pluginSet) add(p *plugin, c configs.Config) error {
 	}
 	if e, ok := p.impl.(plugins.Enabler); ok && !e.Enabled() {
 		if requested {
-			return errors.New("listed in frontends, but disabled by its own settings")
+			return errors.New("the plugin is listed in the frontends setting, but disabled by its own settings")
 		}
 		return nil
 	}

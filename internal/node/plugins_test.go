@@ -238,7 +238,7 @@ func TestHostServices(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := a.calls.lines("Reload"); !slices.Equal(got, []string{"a.Reload blue\n"}) || a.config.Color != "red" {
-		t.Errorf("reloads = %q with settings %+v, want one reload that leaves the plugin's own struct alone", got, a.config)
+		t.Errorf("Reload calls = %q, plugin's settings struct = %+v; want one call and an unchanged struct", got, a.config)
 	}
 }
 
@@ -255,7 +255,7 @@ func TestOnlySelectedFrontendsStart(t *testing.T) {
 			t.Errorf("listeners = %v, want [a admin]", got)
 		}
 		if !n.Client().ReservedQueue("b/x") {
-			t.Error("a disabled frontend's prefix is not reserved")
+			t.Error("the queue name prefix of a disabled frontend is not reserved")
 		}
 		if err := errors.Join(n.Reload(n.Config()), n.Close()); err != nil || b.calls.String() != "" {
 			t.Errorf("error %v; calls to the disabled plugin: %s; want no error and no calls", err, b.calls)
@@ -312,7 +312,7 @@ func TestConnectionList(t *testing.T) {
 	awaitAdmin(t, n, "/api/v1/connections", 200, `{"connections":[],"total":0}`)
 }
 
-// provokePanic triggers the hook that f panics in, and checks that the operation fails.
+// provokePanic performs an operation that calls the hook named by f.panicIn. It checks that the operation fails.
 func provokePanic(t *testing.T, n *broker.Node, f *fake) {
 	switch f.panicIn {
 	case "Authenticate":

@@ -56,7 +56,7 @@ func checkQueues(c configs.Config, policy plugins.QueuePolicy) error {
 	var errs []error
 	byName := make(map[string]*core.QueueConfig, len(c.Queues))
 	for _, q := range c.Queues {
-		q.FIFO, q.Priority = nil, nil // validated by package configs
+		q.FIFO, q.Priority = nil, nil // package configs already reports errors in these two settings
 		cfg, err := queuesettings.Declared(q).NewConfig(q.Name, policy.SetAttributes)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("queues.%s.sqs_attributes: %w", q.Name, err))

@@ -78,8 +78,9 @@ func TestRedriveAllowPolicyAppliesToAllAPIs(t *testing.T) {
 	if got := errorCode(err); got != "InvalidParameterValue" {
 		t.Errorf("automatic queue creation returned %v, want InvalidParameterValue", err)
 	}
-	// Queue "in" already uses "some" as its dead-letter queue. Change the policy of "some" to deny all source queues.
-	// Updating "in" must still succeed.
+	// A stricter policy must not block updates to a queue that already uses the dead-letter queue. Here, the source
+	// queue is named "in" and its dead-letter queue is named "some". Make the policy deny all sources, then update the
+	// source queue.
 	if _, err := c.Configure(t.Context(), "some", func(cfg *core.QueueConfig) error {
 		cfg.Attributes = config(t, node, "none").Attributes
 		return nil

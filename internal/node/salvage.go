@@ -38,7 +38,8 @@ func withStoppedStore(dir string, use func(store, log string) error) error {
 		return err
 	}
 	defer lock.Close()
-	for _, pattern := range []string{"MANIFEST-*", "[0-9]*.sst", "[0-9]*.log"} { // a damaged store may have only some of these
+	// Any one kind of Pebble file identifies dir as a store, because a damaged store may have lost the others.
+	for _, pattern := range []string{"MANIFEST-*", "[0-9]*.sst", "[0-9]*.log"} {
 		if found, _ := fs.Glob(os.DirFS(dir), pattern); len(found) > 0 {
 			return use(dir, "")
 		}
@@ -110,7 +111,7 @@ func prepareOutput(source, out string) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("the parent of the output directory must exist: %w", err)
 	}
-	sourceInfo, _ := os.Stat(source) // the caller has just read the directory
+	sourceInfo, _ := os.Stat(source) // ignore the error: the caller has just read this directory
 	for ; parent != filepath.Dir(parent); parent = filepath.Dir(parent) {
 		if info, err := os.Stat(parent); err == nil && os.SameFile(info, sourceInfo) {
 			return "", fmt.Errorf("%s is inside %s; choose an output directory elsewhere", out, source)
@@ -129,8 +130,10 @@ func (r *SalvageReport) salvage(ctx context.Context, s *storage.Salvage, store, 
 		return err
 	}
 	r.Damage = s.Damage
-	// Replay the replication log on top of the recovered data. Skip this for a store that Adopt has just created, which
-	// has no log yet. Such a store has generation 0 and a nonzero sequence number.
+	// The replication log may hold writes that the recovered data lacks, so replay it.
+	//
+	// Skip this for a store that "broker cluster adopt" has just copied from a standalone broker, because it has no log
+	// yet. The log position of such a store has generation 0 and a nonzero sequence number.
 	if at := s.Reached; log != "" && (at.Generation > 0 || at.Seq == 0) {
 		replayed, err := cluster.Salvage(jetstream.StoredRecords(log, at.Generation), at, func(c *change.Change) error {
 			return errors.Join(context.Cause(ctx), s.Replay(c))

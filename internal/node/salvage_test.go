@@ -97,7 +97,7 @@ func salvageAndDrain(t *testing.T, dir string) (report internal.SalvageReport, t
 		t.Errorf("verify returned %v, but salvage reported %q", damage, report.Damage)
 	}
 	if fingerprint(t, dir) != before {
-		t.Error("the source was modified")
+		t.Error("salvaging modified the source directory")
 	}
 	n := run(t, broker.Data(out))
 	c := n.Client()
@@ -124,7 +124,7 @@ func salvageAndDrain(t *testing.T, dir string) (report internal.SalvageReport, t
 	return report, total
 }
 
-// damageFirst damages the first file that matches the pattern. The "how" argument is "flip", "truncate" or "delete".
+// damageFirst damages the first file that matches the pattern. The kind of damage is "flip", "truncate" or "delete".
 // The percentage gives the position of the damage within the file, not counting trailing zeros.
 func damageFirst(t *testing.T, pattern, how string, percent int) {
 	files, err := filepath.Glob(pattern)
@@ -202,7 +202,7 @@ func TestDamagedStandaloneBrokerNamesTheRemedy(t *testing.T) {
 	}
 	_, err = n.Client().Publish(t.Context(), "orders", messages, nil)
 	noError(t, errors.Join(err, n.Close()))
-	noError(t, run(t, broker.Data(dir)).Close()) // a restart flushes the WAL to a table
+	noError(t, run(t, broker.Data(dir)).Close()) // a restart moves the messages from the WAL to a Pebble table file
 
 	damageFirst(t, filepath.Join(dir, "*.sst"), "flip", 50)
 	url := "http://" + run(t, broker.Data(dir)).Addr("admin")

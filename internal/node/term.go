@@ -26,7 +26,7 @@ type term struct {
 	listeners []net.Listener
 	cancel    context.CancelFunc // stops the frontends and runners
 	running   sync.WaitGroup
-	failed    chan error // errors of frontends that stop early; has room for one per frontend
+	failed    chan error // receives the error of each frontend that stops early; buffered so that none blocks
 }
 
 // openTerm opens the engine and creates the configured queues. After an error nothing is left open.
@@ -109,7 +109,7 @@ func (t *term) Wait(ctx context.Context) error {
 	}
 }
 
-// Stop drains and closes the term.
+// Stop ends the term. It stops the frontends and Runner plugins, and then closes the engine.
 func (t *term) Stop(cause error, graceful bool) error {
 	t.drain(graceful)
 	return joinCloseError(cause, t.close())
@@ -173,10 +173,10 @@ func (t *term) close() error {
 	select {
 	case <-idle:
 	case <-t.node.ctx.Done():
-		// The node is shutting down, so continue the wait with a timeout.
+		// The node is shutting down. Keep waiting for the admin requests, but now with a timeout.
 		//
-		// Until now there was no timeout, because awaitPlugins stops the node when it times out. A slow admin client
-		// must not be able to stop a running node.
+		// The timeout applies only during shutdown, because awaitPlugins stops the node when it times out. A slow admin
+		// client must not be able to stop a running node.
 		t.awaitPlugins(idle)
 	}
 	return err

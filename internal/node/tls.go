@@ -27,11 +27,11 @@ type certificates struct {
 	log      *slog.Logger
 	interval time.Duration
 
-	loading sync.Mutex // serializes reloads without blocking other handshakes
+	loading sync.Mutex // allows one reload at a time; separate from mu, so that a reload does not block handshakes
 
 	mu      sync.Mutex
 	config  *tls.Config
-	seen    []fileState // file versions at the last load attempt
+	seen    []fileState // sizes and modification times of the files at the last attempt to load them
 	checked time.Time
 }
 
@@ -93,7 +93,7 @@ func (cs *certificates) renew(states []fileState) {
 	cs.log.Info("certificates reloaded", "certificate", cs.files.CertFile)
 }
 
-// reload reads the files. On error, the previous certificates stay in use.
+// reload reads the certificate, key and client CA files. On error, the previous certificates stay in use.
 func (cs *certificates) reload() error {
 	cs.loading.Lock()
 	defer cs.loading.Unlock()

@@ -59,7 +59,7 @@ func (a *authority) issue(t *testing.T, serial int64) (cert, key []byte) {
 	return a.issueTo(t, "", serial)
 }
 
-// issueTo is like issue, with a common name.
+// issueTo is like authority.issue, but also sets the certificate's common name (CN).
 func (a *authority) issueTo(t *testing.T, name string, serial int64) (cert, key []byte) {
 	t.Helper()
 	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -251,7 +251,7 @@ func TestChangedCertificatesAreReloaded(t *testing.T) {
 		}
 	}
 	if n := strings.Count(log.String(), "certificate reload failed"); n != 1 {
-		t.Errorf("logged %d times, want once: %s", n, log.String())
+		t.Errorf("the reload failure was logged %d times, want once: %s", n, log.String())
 	}
 	if err := os.Remove(files.KeyFile); err != nil {
 		t.Fatal(err)

@@ -132,7 +132,7 @@ func TestRefusedLoginsAreLogged(t *testing.T) {
 	}
 	for _, frontend := range []string{"stomp", "mqtt"} {
 		if want := "frontend=" + frontend + " peer=127.0.0.1:"; strings.Count(out.String(), want) != 1 {
-			t.Errorf("%q is not logged once:\n%s", want, out.String())
+			t.Errorf("want %q exactly once in the log, got:\n%s", want, out.String())
 		}
 	}
 	if strings.Count(out.String(), "user=worker") != 2 || strings.Contains(out.String(), "guess-") {

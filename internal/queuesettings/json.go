@@ -38,7 +38,7 @@ func (s Settings) SetFormer(key, former string, value any) error {
 	return nil
 }
 
-// SetKind sets fifo and priority from the deprecated "kind" setting. An empty kind is ignored.
+// SetKind translates the deprecated "kind" setting to the "fifo" and "priority" settings. An empty kind is ignored.
 func (s Settings) SetKind(kind string) error {
 	switch kind {
 	case "":

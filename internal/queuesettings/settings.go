@@ -122,7 +122,7 @@ func (s Settings) Apply(c *core.QueueConfig, setAttributes AttributeSetter) erro
 	old, fields := *c, engineFields(c)
 	for _, key := range slices.Sorted(maps.Keys(s)) {
 		switch field := fields[key].(type) {
-		case nil: // fifo and priority have no entry in engineFields
+		case nil: // the key is "fifo" or "priority"; these have no entry in engineFields
 			if s[key] != Of(old)[key] {
 				return invalid("%s cannot be changed after the queue is created", key)
 			}
@@ -144,10 +144,10 @@ func (s Settings) Apply(c *core.QueueConfig, setAttributes AttributeSetter) erro
 	return setAttributes(c, c.Attributes)
 }
 
-// Differences lists how a queue's current configuration (have) differs from the requested one (want).
+// Differences lists how a queue's current configuration (the first argument) differs from the requested one.
 //
-// The keys of s select which settings to compare. The requested values are read from want and not from s, because only
-// want has its attributes in normalized form.
+// Only the keys of s are used, to select the settings to compare. Its values are ignored, because its attributes have
+// not been normalized like those in a QueueConfig.
 func (s Settings) Differences(have, want core.QueueConfig) (out []string) {
 	haveValues, wantValues := Of(have), Of(want)
 	for _, f := range configs.QueueFields() {

@@ -107,7 +107,7 @@ func TestReloadRereadsReferencesAndKeepsRulesOnError(t *testing.T) {
 			t.Fatalf("reload with %s: error %v, want success = %t", c.schema, err, c.valid)
 		}
 		if to := (core.Target{Queue: "q"}); publish(t, p, to, "1") == nil || publish(t, p, to, `"a"`) != nil {
-			t.Errorf("after a reload with %s, the string schema is not in effect", c.schema)
+			t.Errorf("after a reload with schema %s, the plugin must accept a JSON string and reject a number", c.schema)
 		}
 	}
 }

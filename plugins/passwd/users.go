@@ -27,7 +27,7 @@ const (
 	maxLineBytes     = 1 << 10
 	maxPasswordBytes = 1 << 10
 	maxBcryptBytes   = 72 // bcrypt ignores password bytes beyond this length
-	maxBcryptCost    = 16 // takes about four seconds to verify
+	maxBcryptCost    = 16 // verifying a password at this cost takes about four seconds
 	maxVerifiers     = 2  // maximum number of concurrent hash computations
 
 	maxArgonMemory  = 256 << 10 // KiB
@@ -36,12 +36,12 @@ const (
 	minArgonKey     = 16
 	maxArgonKey     = 64
 
-	maxMosquittoIterations = 1 << 20 // takes about one second to verify
+	maxMosquittoIterations = 1 << 20 // verifying a password then takes about one second
 )
 
 // Users is a parsed password file. It is safe for concurrent use.
 //
-// Hashing a password is deliberately slow. Users therefore caches successful logins, so that clients can reconnect
+// Hashing a password is deliberately slow. Successful logins are therefore cached, so that clients can reconnect
 // quickly.
 type Users struct {
 	hashes map[string]hash
@@ -142,8 +142,8 @@ func (u *Users) Verify(name, password string) bool {
 	return true
 }
 
-// digest returns the HMAC of a user name and password. The cache of successful logins stores this value instead of the
-// password. It never leaves the process.
+// digest returns the HMAC of a user name and password. The cache of successful logins stores this HMAC instead of the
+// password. The HMAC never leaves the process.
 func (u *Users) digest(name, password string) (m [sha256.Size]byte) {
 	h := hmac.New(sha256.New, u.key[:])
 	_, _ = fmt.Fprintf(h, "%d:%s%s", len(name), name, password)

@@ -78,7 +78,7 @@ func TestCorrectPasswordIsHashedOnce(t *testing.T) {
 		u.Verify("worker", "wrong")
 	}
 	if hashed.n != 4 {
-		t.Errorf("a wrong password was hashed %d times, want each time", hashed.n-1)
+		t.Errorf("three logins with a wrong password computed %d hashes, want 3", hashed.n-1)
 	}
 	var all sync.WaitGroup
 	for range 50 {
