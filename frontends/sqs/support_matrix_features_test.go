@@ -49,8 +49,8 @@ func docActions() []docRow {
 	}
 	return append(
 		rows,
-		docRow{"ListQueues and ListDeadLetterSourceQueues in pages", "a token only if MaxResults was given", "no", "", []string{"action/ListQueues in pages", "transcript dead_letter_sources"}},
-		docRow{"CreateQueue for an existing queue", "200 if the attributes and tags given are equal", unknown, "", []string{"regression/created again with equal attributes", "error/name taken", "error/name taken with other tags", "error/name taken with another policy", "feature/policy with other labels is the same"}},
+		docRow{"ListQueues and ListDeadLetterSourceQueues in pages", "NextToken is returned only if the request has MaxResults", "no", "", []string{"action/ListQueues in pages", "transcript dead_letter_sources"}},
+		docRow{"CreateQueue for an existing queue", "200 if the request's attributes and tags match the queue's", unknown, "", []string{"regression/created again with equal attributes", "error/name taken", "error/name taken with other tags", "error/name taken with another policy", "feature/policy with other labels is the same"}},
 		docRow{"messages removed by a purge", "visible, delayed and in flight", unknown, "", []string{"feature/purge removes all messages"}},
 	)
 }
@@ -69,7 +69,7 @@ func docAttributes() []docRow {
 	ours := map[string]string{
 		attrPolicy: "stored and returned, **not enforced**", attrKMSKey: "stored and returned, **encrypts nothing**", attrKMSReuse: "stored and returned", attrManagedEncryption: "stored and returned, **encrypts nothing**",
 		attrMessages: "yes, exact", attrNotVisible: "yes, exact", attrDelayed: "yes, exact", attrThroughput: "stored and returned: rates are not limited",
-		attrPublishTopic: "**extension**: forwards sends to a topic, [with `{attribute}`](configuration.md#routes)",
+		attrPublishTopic: "**extension**: forwards sends to a topic, whose name [can include attribute values](configuration.md#routes)",
 	}
 	more := map[string][]string{attrPolicy: {"feature/policy is not enforced", "TestPoliciesAreBounded"}, attrKMSKey: {"feature/encryption is echoed"}, attrRedriveAllow: {"feature/RedriveAllowPolicy is enforced"}, attrRetention: {"feature/retention"}, attrDelay: {"feature/delay of the queue"}, attrPublishTopic: {"transcript publish_topic"}}
 	var rows []docRow
@@ -120,7 +120,7 @@ func docMessages() []docRow {
 func docVisibility() []docRow {
 	return []docRow{
 		{"delete with the newest handle", "200; the message is deleted", unknown, "", []string{"action/DeleteMessage"}},
-		{"delete after the timeout, not received again (standard)", "200; the message is deleted", unknown, "", []string{"feature/delete after expiry"}},
+		{"delete after the visibility timeout, before the message is received again (standard queue)", "200; the message is deleted", unknown, "", []string{"feature/delete after expiry"}},
 		{"delete with an older handle (standard)", "200; the message might not be deleted", unknown, "200; the message is not deleted", []string{"feature/delete by an older handle"}},
 		{"delete again", "200", unknown, "", []string{"feature/delete again*"}},
 		{"delete after the timeout (FIFO)", "InvalidParameterValue", unknown, "", []string{"error/expired handle on FIFO"}},
@@ -131,7 +131,7 @@ func docVisibility() []docRow {
 		{"change of visibility of a deleted message", "InvalidParameterValue", unknown, "", []string{"error/change of a deleted message"}},
 		{"a visibility change applies only to the current receive", "yes", unknown, "", []string{"feature/changed visibility holds for one receive"}},
 		{"visibility timeout changed to 0", "visible at once", "yes", "", []string{"action/ChangeMessageVisibility"}},
-		{"invisible for 12 hours in total", "a longer total is rejected", unknown, "", []string{"limit/12 hours in total/*"}},
+		{"visibility changes can hide a message for at most 12 hours in total", "a longer total is rejected", unknown, "", []string{"limit/12 hours in total/*"}},
 		{"handle of another queue", "ReceiptHandleIsInvalid", unknown, "", []string{"error/handle of another queue"}},
 		{"handle of a queue deleted and created again", "NonExistentQueue", unknown, "ReceiptHandleIsInvalid", []string{"feature/handle of an earlier queue"}},
 		{"handle after a restart", unknown, unknown, "valid", []string{"TestHandlesSurviveRestart"}},
@@ -146,16 +146,16 @@ func docFIFO() []docRow {
 		{"changed DelaySeconds", "applies to existing messages", unknown, "", []string{"feature/changed DelaySeconds is retroactive on FIFO"}},
 		{"SequenceNumber", "20 digits, growing", unknown, "", []string{"action/SendMessage to a FIFO queue", "transcript fifo"}},
 		{"deduplication for 5 minutes", "yes", "yes", "", []string{"feature/deduplication for 5 min"}},
-		{"deduplication survives the delete", "yes", "yes", "", []string{"feature/deduplication for 5 min"}},
+		{"duplicates are detected even after the original message is deleted", "yes", "yes", "", []string{"feature/deduplication for 5 min"}},
 		{"content-based deduplication", "SHA-256 of the body; an explicit id wins", unknown, "", []string{"transcript fifo", "feature/explicit deduplication id beats content"}},
-		{"deduplication in each group", "yes", "no", "", []string{"transcript regressions", "setting/DeduplicationScope"}},
+		{"deduplication can be scoped to each message group", "yes", "no", "", []string{"transcript regressions", "setting/DeduplicationScope"}},
 		{"deduplication in the whole queue", "yes", unknown, "", []string{"feature/deduplication in the whole queue"}},
 		{"a purge clears deduplication", "yes", unknown, "", []string{"feature/purge clears deduplication"}},
-		{"ReceiveRequestAttemptId", "the same messages for 5 minutes", unknown, "", []string{"transcript fifo"}},
+		{"ReceiveRequestAttemptId", "a retry within 5 minutes returns the same messages", unknown, "", []string{"transcript fifo"}},
 		{"delay of a message", "rejected unless 0", unknown, "", []string{"error/DelaySeconds on FIFO", "feature/DelaySeconds 0 on FIFO"}},
 		{"a delayed message in a group", "sources disagree", unknown, "does not block visible messages", []string{"transcript regressions"}},
 		{"high throughput attributes", "yes", "refused", "stored and returned; rates are not limited", []string{"setting/FifoThroughputLimit", "transcript queue_attributes"}},
-		{"group or deduplication id missing", "different codes for single and batch sends", unknown, "", []string{"error/MessageGroupId missing", "error/SendMessageBatch/group missing", "error/MessageDeduplicationId missing"}},
+		{"group or deduplication id missing", "single and batch sends return different error codes", unknown, "", []string{"error/MessageGroupId missing", "error/SendMessageBatch/group missing", "error/MessageDeduplicationId missing"}},
 		{"dead-lettering a message unlocks its group", "yes", unknown, "", []string{"transcript regressions"}},
 	}
 }
@@ -163,19 +163,19 @@ func docFIFO() []docRow {
 func docFair() []docRow {
 	return []docRow{
 		{"MessageGroupId on standard queues", "yes", "no", "", []string{"feature/group on standard", "limit/MessageGroupId on standard/*"}},
-		{"a quiet tenant does not wait for a noisy one", "tenants above 10% of in-flight messages are noisy", "no", "groups are served in turn", []string{"transcript regressions"}},
+		{"a quiet tenant does not wait for a noisy one", "a tenant counts as noisy if it has more than 10% of the in-flight messages", "no", "groups are served in turn", []string{"transcript regressions"}},
 	}
 }
 
 func docDeadLetters() []docRow {
 	return []docRow{
-		{"moved on the receive that exceeds maxReceiveCount", "yes", "yes", "", []string{"transcript dead_letter", "transcript regressions"}},
-		{"id, body, attributes, SentTimestamp kept; receive count continues", "yes", unknown, "", []string{"feature/dead letter keeps id and count"}},
+		{"a message is dead-lettered by the receive that exceeds maxReceiveCount", "yes", "yes", "", []string{"transcript dead_letter", "transcript regressions"}},
+		{"a dead-lettered message keeps its ID, body, attributes, SentTimestamp and receive count", "yes", unknown, "", []string{"feature/dead letter keeps id and count"}},
 		{"retention is measured from the enqueue time (standard)", "yes", "no retention", "", []string{"feature/dead letter keeps its retention"}},
-		{"FIFO: group kept, message ID becomes the deduplication ID, retention restarts", "yes", unknown, "", []string{"feature/dead letter on FIFO"}},
+		{"a FIFO message keeps its group, its ID becomes its deduplication ID, and its retention period restarts", "yes", unknown, "", []string{"feature/dead letter on FIFO"}},
 		{"DeadLetterQueueSourceArn", "yes", unknown, "", []string{"feature/dead letter keeps id and count"}},
-		{"RedrivePolicy is checked: target, kind, count", "yes", unknown, "", []string{"regression/unreadable RedrivePolicy", "limit/maxReceiveCount/*", "transcript dead_letter"}},
-		{"a dead-letter queue is of the same account and region", "yes", unknown, "", []string{"feature/dead-letter queue of another *"}},
+		{"a RedrivePolicy needs an existing target queue of the same type and a valid maxReceiveCount", "yes", unknown, "", []string{"regression/unreadable RedrivePolicy", "limit/maxReceiveCount/*", "transcript dead_letter"}},
+		{"a dead-letter queue must be in the same account and region", "yes", unknown, "", []string{"feature/dead-letter queue of another *"}},
 		{"a queue as its own dead-letter queue", "accepted", unknown, "", []string{"feature/own dead-letter queue"}},
 		{"RedriveAllowPolicy enforced", "checked when a source queue sets its RedrivePolicy", "no", "", []string{"feature/RedriveAllowPolicy is enforced", "transcript queue_attributes"}},
 		{"ListDeadLetterSourceQueues", "yes", unknown, "", []string{"transcript dead_letter_sources"}},
@@ -187,12 +187,12 @@ func docMoves() []docRow {
 	return []docRow{
 		{"moving messages back to their source queues", "yes", unknown, "", []string{"action/StartMessageMoveTask"}},
 		{"moving messages to a given queue, with a rate limit", "1 to 500 per second", unknown, "", []string{"action/StartMessageMoveTask to a destination", "limit/rate of a move/*"}},
-		{"FIFO", "sources disagree", unknown, "yes", []string{"action/StartMessageMoveTask in FIFO"}},
+		{"moving messages out of a FIFO queue", "published reports disagree", unknown, "yes", []string{"action/StartMessageMoveTask in FIFO"}},
 		{"source must be a dead-letter queue", "yes", unknown, "", []string{"error/move from a queue that is not a DLQ"}},
-		{"one active task per source", "InvalidParameterValue", unknown, "", []string{"error/second move of a source"}},
+		{"starting a second task while the source queue has an active one", "InvalidParameterValue", unknown, "", []string{"error/second move of a source"}},
 		{"active tasks of an account", "100", unknown, "", []string{"limit/active moves/*"}},
 		{"maximum task duration", "36 hours", unknown, "36 hours, then FAILED with RequestTimeout", []string{"TestEveryMoveFailureHasACode"}},
-		{"moved messages count as new", "new id, enqueue time, retention", unknown, "", []string{"transcript move"}},
+		{"moved messages count as new", "they get a new ID and enqueue time, and their retention period restarts", unknown, "", []string{"transcript move"}},
 		{"states and FailureReason", "yes", unknown, "", []string{"transcript move", "action/CancelMessageMoveTask"}},
 		{"unknown source, destination, task", "404", unknown, "", []string{"error/unknown move source", "error/unknown move destination", "error/move task"}},
 	}

@@ -48,7 +48,7 @@ func docMessageLimits() []docRow {
 		boundary("letters in the name of an attribute", "any Unicode letter", "characters in an attribute name"),
 		{"type of an attribute", "String, Number or Binary, with an optional label; maximum length 256", unknown, "", []string{"limit/attribute type/*", "limit/length of an attribute type/*"}},
 		{"value of an attribute", "not empty", unknown, "", []string{"error/empty value of a message attribute"}},
-		boundary("value of a Number", "38 digits, to 10^126", "number"),
+		boundary("value of a Number", "up to 38 digits; at most 10^126", "number"),
 		boundary("DelaySeconds of a message", "0 to 900", "DelaySeconds of a message"),
 		{"group, deduplication and attempt ids", "1 to 128 letters, digits, punctuation", unknown, "", []string{"limit/MessageGroupId/*", "limit/MessageDeduplicationId/*", "limit/ReceiveRequestAttemptId/*"}},
 		boundary("MaxNumberOfMessages", "1 to 10", "MaxNumberOfMessages"),
@@ -114,7 +114,7 @@ func docOwnErrors() []docRow {
 		row("`RequestTimeout`", "408: header not received in 10 s, or body in 30 s", "error/http/body timeout", "error/http/header timeout"),
 		row("`RequestHeadersTooLarge`", "431: a header over 16 KiB", "error/http/long header"),
 		row("`MalformedHttpRequest`", "400", "error/http/garbage", "error/http/broken chunks"),
-		row("`ServiceUnavailable`", "503 with Retry-After: full disk or queue, draining, stopped", "error/disk full", "error/queue full", "error/node drains", "error/node stopped"),
+		row("`ServiceUnavailable`", "503 with Retry-After if the disk or queue is full, or the node is shutting down or has stopped", "error/disk full", "error/queue full", "error/node drains", "error/node stopped"),
 		row("`InternalFailure`", "500: the cause is in the log", "error/unreadable data", "error/unknown error"),
 	}
 }

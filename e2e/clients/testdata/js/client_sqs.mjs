@@ -29,7 +29,7 @@ const sqs = new SQSClient({ endpoint, maxAttempts: 1 });
 const send = (Command, input) => sqs.send(new Command(input));
 const md5 = (data) => createHash("md5").update(data).digest("hex");
 
-// Implements the algorithm in the SQS documentation.
+// md5OfAttributes computes MD5OfMessageAttributes as the SQS documentation describes.
 function md5OfAttributes(attributes) {
   const parts = [];
   const add = (value) => {

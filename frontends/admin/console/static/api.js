@@ -26,7 +26,8 @@ export function get(endpoint, query = {}, signal = undefined) {
   return send('GET', endpoint + search, undefined, signal, readTimeout);
 }
 
-// request sends a modifying request. The timeout is long enough for slow operations such as backups.
+// request sends an API request that changes the broker's state. The timeout is long enough for slow operations such as
+// backups.
 export const request = (method, endpoint, body) => send(method, endpoint, body, undefined, 11 * 60_000);
 
 // ready returns the results of the readiness checks.

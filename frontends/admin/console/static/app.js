@@ -18,7 +18,7 @@ import { topicsPage } from './topicspage.js';
 
 const pollInterval = 2000; // milliseconds
 const maxPollInterval = 20_000; // backoff limit while the broker is unreachable
-const slowPollFactor = 10; // wait at least this multiple of the last poll's duration
+const slowPollFactor = 10; // the pause between polls is at least this many times as long as the last poll took
 const renderDelay = 400; // milliseconds to keep showing the previous page while the next one loads
 
 const pages = [

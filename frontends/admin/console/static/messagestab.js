@@ -17,12 +17,12 @@ export function messagesTab(name, app, queue, query) {
   const none = empty();
   const pages = el('p', { class: 'pages' });
   const stale = el('p', { class: 'stale' });
-  let seen; // queue counters at the last peek, used to detect changes
+  let seen; // the queue's counters when the message list was loaded; if they change, the list is out of date
 
   async function peek(signal, q) {
     const page = await get(path('queues', name, 'messages'), { after, limit: perPage }, signal);
     seen = q && fingerprint(q);
-    list.body.entries = undefined; // rebuild all rows, because their receipts are stale
+    list.body.entries = undefined; // rebuild all rows, because the receipt handles in the old rows are stale
     fill(list.body);
     sync(list.body, page.messages, (m) => `${m.id} ${m.sequence}`, (m) => messageRow({ name, kind: q.kind }, m, refresh));
     list.node.hidden = !page.messages.length;

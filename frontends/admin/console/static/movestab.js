@@ -52,7 +52,8 @@ function moveRow(queue, m, app, failed) {
   } };
 }
 
-// moveDialog opens the dialog that starts a move task. If back is true, redrive is preselected.
+// moveDialog opens the dialog that starts a move task. If the "back" argument is true, the dialog preselects moving the
+// messages back to their source queues.
 export function moveDialog(name, back = false) {
   const way = choice([['to', 'Another queue'], ['back', 'Source queues (redrive)']], back ? 'back' : 'to');
   const to = text();

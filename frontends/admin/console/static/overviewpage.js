@@ -10,7 +10,7 @@ import { snippets } from './snippets.js';
 // The Ready, In flight and Delayed totals count only the largest queues. maxSampled is how many queues they cover.
 const maxSampled = 100;
 const maxListed = 8;
-const maxNamed = 5; // dead-letter queues named in the warning
+const maxNamed = 5; // maximum number of dead-letter queues that the warning banner lists by name
 
 export function overviewPage(_, __, { node }) {
   const checks = el('ul');

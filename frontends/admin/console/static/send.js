@@ -6,7 +6,7 @@ import { dialog, field, pairs, text } from './components.js';
 import { cli, plural } from './format.js';
 
 // messageFields creates the form fields for a message, and functions that convert the fields to an API
-// request or CLI flags. The copied argument is an existing message that supplies the initial values.
+// request or CLI flags. If an existing message is passed as the second argument, it supplies the initial values.
 function messageFields(kind, copied = {}) {
   const body = el('textarea', { rows: 6, spellcheck: 'false' }, copied.body ?? '');
   const initialBody = body.value; // may differ from copied.body, because the browser normalizes line endings

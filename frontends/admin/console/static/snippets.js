@@ -45,7 +45,7 @@ function stomp(node, queue) {
   return `echo ${shell(`send /queue/${queue} hello`)} | python3 -m stomp -H ${host} -P ${port}${user} -F /dev/stdin`;
 }
 
-// MQTT clients publish to topics, so the example binds the queue first.
+// MQTT clients can publish only to topics, so the example first binds the queue to a topic.
 function mqtt(node, queue) {
   const [host, port] = parts(node.listeners.mqtt);
   const user = node.users ? ' -u USER -P PASSWORD' : '';
