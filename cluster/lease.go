@@ -43,7 +43,7 @@ type Lease struct {
 	trimSet    atomic.Pointer[[]string]
 	trimNeeded chan struct{} // wakes the trimmer; capacity 1
 
-	notifyMu     sync.Mutex // held during OnFull; acquired before mu
+	notifyMu     sync.Mutex // serializes calls to the OnFull callback, which reports a full log; acquired before mu
 	notifiedFull bool       // true if the last call to OnFull said that the log is full
 
 	validUntil atomic.Int64  // when the lease expires, according to Member.clock

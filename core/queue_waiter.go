@@ -49,7 +49,7 @@ type waiter struct {
 type waiterList struct {
 	first, last *waiter
 	n           int
-	virtualTime uint64 // grows with each message assigned to this list; see waitQueue.assign
+	virtualTime uint64 // fairness counter: the list with the lowest value gets the next message
 	skipped     bool   // a message matching this list's selector was assigned to another list
 }
 

@@ -365,9 +365,10 @@ type consumerPool struct {
 	held    map[string]map[int]*member // consumer that holds each in-flight message, by group and message number
 }
 
-// A consumer must keep its message group in this race:
-//  1. Stick(false) starts to detach the consumer from its queue; see StickInHalves.
-//  2. The consumer calls Stick(true) and receives a message, which attaches it again.
+// Stick(false) makes a consumer give up its message groups, and Stick(true) lets it own groups again. The consumer must
+// keep its group in this race:
+//  1. A Stick(false) call starts, and the test pauses it halfway.
+//  2. The consumer calls Stick(true) and receives a message of the group.
 //  3. The Stick(false) call finishes.
 func TestConsumerRejoinsDuringRemoval(t *testing.T) {
 	withGroups(t, func(g *groupFixture) {
