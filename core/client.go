@@ -1,6 +1,7 @@
 package core
 
 import (
+	"net"
 	"sync/atomic"
 	"time"
 
@@ -12,6 +13,14 @@ type Principal struct {
 	Name     string // user name or access key ID; empty if anonymous
 	ClientID string // MQTT client identifier
 	Broker   bool   // the broker itself or its operator; bypasses the ACL
+
+	Groups   []string // groups that the authenticator assigned to the user
+	Protocol string   // name of the frontend that the client uses
+	Remote   net.Addr // the client's address, or nil if there is no connection
+	Expires  int64    // when the credential expires, in Unix milliseconds; 0 means never
+	// Valid reports whether the credential used to log in is still in effect. It returns false once the credential has
+	// been removed or changed. It must be cheap and safe for concurrent use. A nil function means always valid.
+	Valid func() bool
 }
 
 // Client performs operations on behalf of one authenticated or anonymous user, its Principal. It is safe for concurrent

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/message"
@@ -34,6 +35,8 @@ type Options struct {
 	AllowDeadLetter func(deadLetter *QueueConfig, source string) bool
 	// Access returns the current ACL and must be cheap. A nil function or result allows everything.
 	Access func() *access.Policy
+	// Audit records denied operations and the changes that clients make to queues. It may be nil.
+	Audit *audit.Log
 	// LeaseValid reports whether this node is still the cluster's primary. If it is nil, the node is always the
 	// primary.
 	//

@@ -43,14 +43,14 @@ func (chain Chain) Authenticate(ctx context.Context, c Credentials) (core.Princi
 	for _, a := range chain {
 		p, err := a.Authenticate(ctx, c)
 		if err == nil {
-			p.ClientID = c.ClientID
+			p.ClientID, p.Protocol, p.Remote = c.ClientID, c.Protocol, c.Remote
 			return p, nil
 		}
 		if !errors.Is(err, ErrSkip) {
 			return core.Principal{}, err
 		}
 	}
-	p := core.Principal{ClientID: c.ClientID}
+	p := core.Principal{ClientID: c.ClientID, Protocol: c.Protocol, Remote: c.Remote}
 	if c.Cert != nil {
 		p.Name = c.Cert.Subject.CommonName
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/audit"
 )
 
 // Plugin is implemented by every plugin. A Plugin value must not be shared between nodes.
@@ -50,6 +51,8 @@ type Host struct {
 	Auth Authenticator
 	// AuthRequired reports whether an authenticator is configured. If not, Auth admits every client.
 	AuthRequired bool
+	// Audit is the audit log. The core already records ACL denials and changes to queues.
+	Audit *audit.Log
 	// Track adds a connection to the list shown at /api/v1/connections. Call the returned function to remove it.
 	Track func(Conn) (untrack func())
 	// Budget limits the memory used for messages that clients are still uploading. All frontends share it.

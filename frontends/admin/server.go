@@ -15,6 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/admin/console"
 )
@@ -33,6 +34,8 @@ const (
 // Options configures a Server. The zero value serves health, metrics and API.
 type Options struct {
 	Logger *slog.Logger // defaults to slog.Default()
+	// Audit records failed logins, denied requests and changes. It may be nil.
+	Audit *audit.Log
 	// Checks are run by /readyz and /healthz, in addition to the engine check.
 	Checks []Check
 	// Collectors and Gatherers add metrics to /metrics.

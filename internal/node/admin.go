@@ -22,6 +22,7 @@ func (n *Node) openAdmin() (err error) {
 	c := n.config
 	o := admin.Options{
 		Logger:        n.log,
+		Audit:         n.audit,
 		MetricQueues:  cmp.Or(c.Admin.MetricQueues, -1),
 		Collectors:    []prometheus.Collector{n.store.fsync, newBuildInfo(n.opts.Version, n.opts.Revision), nodeCollector{n}},
 		Gatherers:     n.plugins.metrics,

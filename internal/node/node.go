@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker/cluster/replica"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/queuesettings"
@@ -24,6 +25,7 @@ type Node struct {
 	opts    Options
 	config  configs.Config // the configuration at startup
 	log     *slog.Logger
+	audit   *audit.Log
 	files   *files
 	plugins *pluginSet
 	store   *store
@@ -67,6 +69,7 @@ func Run(ctx context.Context, o Options) (*Node, error) {
 	for _, warning := range n.files.warnings(n.plugins) {
 		n.log.Warn(warning)
 	}
+	n.audit = audit.New(n.log.Handler())
 	n.store = newStore(n.config, n.log, o.editStorage)
 	n.ctx, n.cancel = context.WithCancel(ctx)
 	context.AfterFunc(n.ctx, n.store.beginShutdown)
@@ -159,7 +162,7 @@ func (n *Node) openPlugins() error {
 		}
 	}
 	return n.plugins.init(plugins.Host{
-		Logger: n.log, Version: n.opts.Version, Dev: n.config.Dev,
+		Logger: n.log, Version: n.opts.Version, Dev: n.config.Dev, Audit: n.audit,
 		Budget: plugins.NewReceiveBudget(n.config.Node.ReceiveBuffers),
 		NewQueue: func(name string, c *core.QueueConfig) {
 			if template := n.config.AutoCreateQueue; template != nil {

@@ -32,6 +32,7 @@ type term struct {
 // openTerm opens the engine and creates the configured queues. After an error nothing is left open.
 func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	o.Store, o.Logger, o.Access = n.store.db.Load(), n.log, n.files.acl.Load
+	o.Audit = n.audit
 	n.plugins.addHooks(&o)
 	engine, err := core.Open(o)
 	if err != nil {

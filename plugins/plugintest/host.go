@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -18,6 +19,7 @@ import (
 func NewHost(chain ...plugins.Authenticator) plugins.Host {
 	return plugins.Host{
 		Logger:       slog.New(slog.DiscardHandler),
+		Audit:        audit.New(slog.DiscardHandler),
 		Version:      "test",
 		Metrics:      prometheus.NewRegistry(),
 		Admin:        http.NewServeMux().Handle,
