@@ -178,7 +178,7 @@ func (q *queue) setRecordLocked(rec *queueRecord) {
 func (q *queue) infoLocked() Queue {
 	return Queue{
 		Name: q.name, ID: q.id, QID: q.journal.qid,
-		CreatedAt: q.rec.CreatedAt, ModifiedAt: q.rec.ModifiedAt, Config: q.rec.Config,
+		CreatedAt: q.rec.CreatedAt, ModifiedAt: q.rec.ModifiedAt, Config: q.rec.Config, Creator: q.rec.Creator,
 	}
 }
 

@@ -185,7 +185,7 @@ func (c *Client) DeclareBound(ctx context.Context, name string, cfg QueueConfig,
 		e.loadMu.Unlock()
 		return Queue{}, false, err
 	}
-	info, done, err := e.create(c.principal.Name, name, cfg, bound)
+	info, done, err := e.create(&c.principal, name, cfg, bound)
 	e.loadMu.Unlock()
 	if err != nil {
 		return Queue{}, false, err
@@ -194,10 +194,13 @@ func (c *Client) DeclareBound(ctx context.Context, name string, cfg QueueConfig,
 }
 
 // create stores and registers a new queue. The caller holds e.loadMu.
-func (e *Engine) create(user, name string, cfg QueueConfig, bound []*binding) (Queue, *commit, error) {
+func (e *Engine) create(by *Principal, name string, cfg QueueConfig, bound []*binding) (Queue, *commit, error) {
 	now := e.clock.Now()
 	rec := &queueRecord{Name: name, CreatedAt: now, ModifiedAt: now, Config: cfg.clone()}
-	g, err := e.seq.beginAs(user)
+	if !by.Broker {
+		rec.Creator = new(by.Name)
+	}
+	g, err := e.seq.beginAs(by.Name)
 	if err != nil {
 		return Queue{}, nil, err
 	}

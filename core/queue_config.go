@@ -104,6 +104,9 @@ type Queue struct {
 	CreatedAt  int64       // Unix milliseconds
 	ModifiedAt int64       // Unix milliseconds
 	Config     QueueConfig // its maps are shared and must not be modified
+	// Creator names the user who created the queue; the name is empty for an anonymous client. Creator is nil if the
+	// broker or its operator created the queue, or if an older version did.
+	Creator *string
 }
 
 // QueueStats holds a queue's counters. Messages is the sum of Ready, InFlight and Delayed, except while deletions are

@@ -24,6 +24,7 @@ type queueRecord struct {
 	CreatedAt  int64       `json:"created_at"`
 	ModifiedAt int64       `json:"modified_at"`
 	Config     QueueConfig `json:"config"`
+	Creator    *string     `json:"creator,omitzero"` // see Queue.Creator
 }
 
 func encodeQueueRecord(r *queueRecord) []byte {

@@ -245,6 +245,7 @@ func errorTable() []errorMapping {
 		{core.ErrInvalidName, http.StatusBadRequest, "invalid_name"},
 		{core.ErrDeadLetterQueue, http.StatusBadRequest, "invalid_dead_letter_queue"},
 		{core.ErrMoveActive, http.StatusConflict, "move_active"},
+		{core.ErrQuota, http.StatusTooManyRequests, "quota_exceeded"},
 		{core.ErrTooManyMoves, http.StatusTooManyRequests, "too_many_moves"},
 		{core.ErrNoMove, http.StatusNotFound, "no_move"},
 		{core.ErrMoveTarget, http.StatusNotFound, "no_move_target"},

@@ -53,6 +53,8 @@ func coreFault(err error, destination string) *fault {
 		message, detail = "not_found", "the queue does not exist"
 	case errors.Is(err, core.ErrForbidden):
 		message, detail = "Access refused", "the user lacks permission for this operation"
+	case errors.Is(err, core.ErrQuota):
+		message, detail = "Quota exceeded", err.Error()
 	case errors.Is(err, core.ErrQueueFull):
 		message, detail = "Queue is full", "the queue has reached its size limit"
 	case errors.Is(err, core.ErrDiskFull):
