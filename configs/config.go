@@ -96,6 +96,10 @@ type Admin struct {
 	TLSListen    string `yaml:"tls_listen" address:"tls" doc:"Address of the admin TLS listener; requires tls.cert_file. Empty: disabled."`
 	MetricQueues int    `yaml:"metric_queues" min:"0" max:"10000" doc:"Maximum number of queues that get per-queue metrics in /metrics. The largest queues are chosen. The metric broker_series_dropped_total counts the omitted ones."`
 	Console      bool   `yaml:"console" doc:"Serve the web console at /console/ on the admin listener."`
+
+	MetricsListen string       `yaml:"metrics_listen" flag:"metrics-listen" address:"plain" doc:"Address of a listener that serves only health checks and /metrics, without authentication. Empty: disabled."`
+	Roles         AdminRoles   `yaml:"roles"`
+	Tokens        []AdminToken `yaml:"tokens" reload:"true" doc:"Bearer tokens for the admin API, each with a name and either secret or secret_file. List the name in admin.roles to give the token a role."`
 }
 
 // Log configures logging to standard error.

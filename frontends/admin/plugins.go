@@ -5,12 +5,12 @@ import (
 	"runtime/debug"
 )
 
-// mountPlugin serves h below /api/v1/plugins/NAME. Requests are handled locally, even on a standby. A panic in
-// h fails only the request.
-func (s *Server) mountPlugin(mux *http.ServeMux, name string, h http.Handler) {
+// pluginRoute serves h below /api/v1/plugins/NAME. Requests are handled locally, even on a standby. A panic in
+// h fails only the request. The broker cannot know what a plugin exposes, so the route needs the highest role.
+func (s *Server) pluginRoute(name string, h http.Handler) route {
 	prefix := "/api/v1/plugins/" + name
 	h = http.StripPrefix(prefix, http.MaxBytesHandler(h, maxPublishBytes))
-	mux.HandleFunc(prefix+"/", func(w http.ResponseWriter, r *http.Request) {
+	return route{prefix + "/", roleAdmin, "plugin." + name, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		tracked := &trackedWriter{ResponseWriter: w}
 		defer func() {
 			v := recover()
@@ -26,7 +26,7 @@ func (s *Server) mountPlugin(mux *http.ServeMux, name string, h http.Handler) {
 			writeError(w, http.StatusInternalServerError, Error{Code: "internal", Message: "plugin failed; see the broker's log"})
 		}()
 		h.ServeHTTP(tracked, r)
-	})
+	})}
 }
 
 // trackedWriter records whether a response has been started.

@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
-	"net/http/pprof"
 	"runtime/debug"
 	"sync/atomic"
 	"time"
@@ -17,7 +16,6 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/frontends"
-	"github.com/leasemq/broker/frontends/admin/console"
 )
 
 // HTTP server limits.
@@ -99,74 +97,8 @@ func New(engine *core.Engine, o Options) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.handler = crashOnPanic(sameOriginOnly(s.routes(metrics)))
+	s.handler = crashOnPanic(sameOriginOnly(s.newMux(s.routes(metrics))))
 	return s, nil
-}
-
-func (s *Server) routes(metrics http.Handler) http.Handler {
-	mux := http.NewServeMux()
-	mux.HandleFunc("GET /livez", s.livez)
-	mux.HandleFunc("GET /readyz", s.readyz)
-	mux.HandleFunc("GET /healthz", s.readyz)
-	mux.HandleFunc("GET /health", s.readyz)
-	mux.Handle("GET /metrics", metrics)
-
-	s.apiRoutes(mux)
-	for name, h := range s.options.Plugins {
-		s.mountPlugin(mux, name, h)
-	}
-	if s.options.Console {
-		mux.Handle("GET "+console.Path, console.New())
-		mux.Handle("GET /{$}", http.RedirectHandler(console.Path, http.StatusTemporaryRedirect))
-	}
-	if s.options.Profiles {
-		mux.HandleFunc("GET /debug/pprof/", pprof.Index)
-		mux.HandleFunc("GET /debug/pprof/cmdline", pprof.Cmdline)
-		mux.HandleFunc("GET /debug/pprof/profile", pprof.Profile)
-		mux.HandleFunc("GET /debug/pprof/symbol", pprof.Symbol)
-		mux.HandleFunc("GET /debug/pprof/trace", pprof.Trace)
-	}
-	return mux
-}
-
-// apiRoutes registers the routes below /api.
-func (s *Server) apiRoutes(mux *http.ServeMux) {
-	noBody := func(pattern string, h func(*backend, *http.Request) (int, any, error)) {
-		mux.Handle(pattern, s.api(0, func(a *backend, r *http.Request, _ []byte) (int, any, error) { return h(a, r) }))
-	}
-	withBody := func(pattern string, maxBody int64, h handler) { mux.Handle(pattern, s.api(maxBody, h)) }
-
-	noBody("GET /api/v1/overview", (*backend).overview)
-	noBody("GET /api/v1/connections", s.listConnections)
-	noBody("GET /api/v1/dead-letters", (*backend).deadLetters)
-	noBody("GET /api/v1/queues", (*backend).listQueues)
-	withBody("POST /api/v1/queues", maxSettingsBytes, (*backend).createQueue)
-	noBody("GET /api/v1/queues/{queue}", (*backend).getQueue)
-	withBody("PATCH /api/v1/queues/{queue}", maxSettingsBytes, (*backend).patchQueue)
-	noBody("DELETE /api/v1/queues/{queue}", (*backend).deleteQueue)
-	noBody("POST /api/v1/queues/{queue}/purge", (*backend).purgeQueue)
-	noBody("GET /api/v1/queues/{queue}/messages", (*backend).peek)
-	withBody("POST /api/v1/queues/{queue}/messages", maxPublishBytes, (*backend).publish)
-	withBody("POST /api/v1/queues/{queue}/receive", maxSettingsBytes, (*backend).receive)
-	withBody("POST /api/v1/queues/{queue}/settle", maxSettingsBytes, (*backend).settle)
-	noBody("GET /api/v1/queues/{queue}/moves", (*backend).listMoves)
-	withBody("POST /api/v1/queues/{queue}/moves", maxSettingsBytes, (*backend).startMove)
-	noBody("DELETE /api/v1/queues/{queue}/moves/{move}", (*backend).cancelMove)
-	noBody("GET /api/v1/topics/bindings", (*backend).listBindings)
-	withBody("POST /api/v1/topics/bindings", maxSettingsBytes, (*backend).bind)
-	noBody("DELETE /api/v1/topics/bindings", (*backend).unbind)
-	withBody("POST /api/v1/topics/messages", maxPublishBytes, (*backend).publishTopic)
-	noBody("GET /api/v1/topics/retained", (*backend).listRetained)
-
-	mux.Handle("GET /api/v1/node", s.local(s.node))
-	mux.Handle("GET /api/v1/backups", s.local(s.listBackups))
-	mux.Handle("POST /api/v1/backups", s.local(s.createBackup))
-	mux.Handle("DELETE /api/v1/backups/{backup}", s.local(s.deleteBackup))
-	mux.Handle("GET /api/v1/cluster", s.local(s.clusterStatus))
-	mux.Handle("POST /api/v1/cluster/handover", s.local(s.clusterHandover))
-	mux.Handle("POST /api/v1/cluster/verify", s.local(s.clusterVerify))
-	mux.Handle("POST /api/v1/cluster/reseed", s.local(s.clusterReseed))
-	mux.Handle("/api/", s.local(func(http.ResponseWriter, *http.Request) (int, any, error) { return 0, nil, errNoRoute }))
 }
 
 // Serve handles requests on ln until ctx is canceled. It then closes ln, lets active requests finish, and
