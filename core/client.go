@@ -33,6 +33,9 @@ type Client struct {
 	cached    atomic.Pointer[cachedRights]
 }
 
+// Principal returns the identity that the client acts for.
+func (c *Client) Principal() Principal { return c.principal }
+
 // ReceiveOptions controls which messages are received and how they are leased.
 type ReceiveOptions struct {
 	Max        int           // maximum number of messages; at least 1

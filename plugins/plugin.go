@@ -4,7 +4,7 @@
 // [core.Interceptor] or [core.Observer].
 //
 // It may also implement these optional interfaces: [Reloader], [Enabler], [QueueReserver], [FileChecker], [Describer],
-// [BannerProvider] and [io.Closer].
+// [SessionManager], [BannerProvider] and [io.Closer].
 package plugins
 
 import (
@@ -53,8 +53,11 @@ type Host struct {
 	AuthRequired bool
 	// Audit is the audit log. The core already records ACL denials and changes to queues.
 	Audit *audit.Log
-	// Track adds a connection to the list shown at /api/v1/connections. Call the returned function to remove it.
-	Track func(Conn) (untrack func())
+	// Track registers a connection after login, so that operators can list and close it. The node also closes it when
+	// its credentials are revoked or expire. Call the returned function when the connection ends.
+	//
+	// If Track fails, for example because of a quota, the frontend must refuse the client.
+	Track func(Conn) (untrack func(), err error)
 	// Budget limits the memory used for messages that clients are still uploading. All frontends share it.
 	Budget *ReceiveBudget
 	// NewQueue applies the auto_create_queue settings to c. Call it before creating a queue automatically on first use.
@@ -91,19 +94,6 @@ type Listener struct {
 	UsesAuth bool   // clients authenticate through Host.Auth
 	OwnAuth  bool   // the frontend authenticates clients itself
 	AuthKey  string // configuration key that turns on the frontend's own authentication; shown in error messages
-}
-
-// Conn is a client connection registered with Host.Track. Its methods must be safe for concurrent use.
-type Conn interface {
-	Info() ConnInfo
-	// Close disconnects the client and must not block. It tells the client the reason, if the protocol allows that.
-	Close(reason error)
-}
-
-// ConnInfo describes a connection's current state.
-type ConnInfo struct {
-	User, ClientID, Remote string
-	Subscriptions, Unacked int
 }
 
 // A Runner performs background work on the primary.

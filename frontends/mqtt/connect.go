@@ -50,7 +50,6 @@ func (c *conn) connect(pk *wire.Packet) error {
 	}
 	c.replayer = replayer{session: c.session, subs: &c.subs, system: c.server.systemValues}
 	c.reader.SetMax(int(config.MaxPacket))
-	c.BeginSession(c.session.client)
 	c.server.connects.Add(1)
 	c.Lock()
 	c.loggedIn = true
@@ -102,7 +101,11 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 	if c.claim, err = store.registry.claim(id, principal.Name, c); err != nil {
 		return err
 	}
-	if ack.Present, err = c.session.open(principal.Name, in); err != nil {
+	// Register the connection first, so that a refusal leaves the stored session unchanged.
+	if err = c.BeginSession(client); err == nil {
+		ack.Present, err = c.session.open(principal.Name, in)
+	}
+	if err != nil {
 		store.registry.release(c.claim)
 		c.claim = nil
 		// A session's will and expiry timers do nothing while its client ID is locked. One may have fired during this
@@ -191,7 +194,6 @@ func (c *conn) resumeSubscriptions() error {
 	if err := c.session.updateQueue(ctx); err != nil {
 		return err
 	}
-	c.reliableQueue = state.Queue(c.session.key)
-	c.consume(&source{queue: c.reliableQueue, kind: sourceReliable})
+	c.consume(&source{queue: state.Queue(c.session.key), kind: sourceReliable})
 	return c.replayer.resume(ctx, c.reliableQueue, c.qos0Queue)
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
+	"github.com/leasemq/broker/plugins"
 )
 
 var (
@@ -52,6 +53,8 @@ func reasonOf(err error) wire.Reason {
 	switch {
 	case isAny(err, core.ErrRejected):
 		return wire.ImplementationError // MQTT 5 uses this code for a valid packet that the server declines
+	case plugins.CredentialsEnded(err):
+		return wire.NotAuthorized
 	case isAny(err, core.ErrInvalidTopic):
 		return wire.BadTopic
 	case isAny(err, core.ErrQuota, core.ErrQueueFull, core.ErrDiskFull, core.ErrTooLarge, core.ErrInvalidArgument):

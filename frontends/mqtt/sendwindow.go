@@ -88,6 +88,17 @@ func newSendWindow(limit int, unconfirmed []uint64) sendWindow {
 	return w
 }
 
+// countByQueue returns the number of unfinished deliveries from each queue.
+func (w *sendWindow) countByQueue() map[string]int {
+	counts := map[string]int{}
+	for _, d := range w.deliveries {
+		if d.source != nil {
+			counts[d.source.queue]++
+		}
+	}
+	return counts
+}
+
 // credit returns how many more messages may be sent now. Pass true to ask about a shared subscription's queue, or false
 // for the session's own queue.
 func (w *sendWindow) credit(shared bool) int {

@@ -47,7 +47,12 @@ func (c *conn) consume(s *source) {
 	s.conn, s.consumer = c, c.Consume(s.queue, push.ConsumeOptions{Shared: s.kind == sourceShared}, s)
 	c.Lock()
 	defer c.Unlock()
-	if s.kind == sourceShared {
+	switch s.kind {
+	case sourceReliable:
+		c.reliableQueue = s.queue
+	case sourceQoS0:
+		c.qos0Queue = s.queue
+	case sourceShared:
 		if c.shared == nil {
 			c.shared = make(map[string]*source)
 		}

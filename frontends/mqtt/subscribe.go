@@ -209,7 +209,6 @@ func (c *conn) bindQoS0(sub *state.Sub) error {
 		if err != nil {
 			return err
 		}
-		c.qos0Queue = queue
 		c.consume(&source{queue: queue, kind: sourceQoS0})
 	}
 	if sub.QoS == 0 {
@@ -245,7 +244,6 @@ func (c *conn) openReliable() (err error) {
 		queue, err = c.declareMemory("mqtt/~reliable/", core.OverflowClose)
 	}
 	if err == nil {
-		c.reliableQueue = queue
 		c.consume(&source{queue: queue, kind: sourceReliable})
 	}
 	return err

@@ -1,6 +1,9 @@
 package mqtt
 
 import (
+	"cmp"
+	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -56,6 +59,13 @@ func (s *subscriptions) len() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.byFilter)
+}
+
+// sorted returns the subscriptions in order of their filters.
+func (s *subscriptions) sorted() []*state.Sub {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.SortedFunc(maps.Values(s.byFilter), func(a, b *state.Sub) int { return cmp.Compare(a.Filter, b.Filter) })
 }
 
 // matchCache holds the subscriptions that matched the last topic that a consumer looked up.

@@ -69,7 +69,12 @@ func (s *Server) newConn(socket net.Conn) *Conn {
 }
 
 func (c *Conn) serve() {
-	c.Handler.Finish(c.runHandler())
+	err := c.runHandler()
+	// Untrack before Finish frees the client ID. Otherwise a client that reconnects could count twice toward its quota.
+	if c.untrack != nil {
+		c.untrack()
+	}
+	c.Handler.Finish(err)
 	c.close()
 }
 
@@ -79,9 +84,6 @@ func (c *Conn) runHandler() (err error) {
 }
 
 func (c *Conn) close() {
-	if c.untrack != nil {
-		c.untrack()
-	}
 	c.Lock()
 	c.StopLocked()
 	c.WaitFlushedLocked()
@@ -124,10 +126,11 @@ func (c *Conn) Login(user, password, clientID string) (core.Principal, error) {
 }
 
 // BeginSession sets c.Client and c.Owner after login, and adds c to the node's list of connections. Call it at most
-// once, and do not hold the connection's lock.
-func (c *Conn) BeginSession(client *core.Client) {
+// once, and do not hold the connection's lock. If it fails, the handler must refuse the login.
+func (c *Conn) BeginSession(client *core.Client) (err error) {
 	c.Client, c.Owner = client, client.NewOwner()
-	c.untrack = c.server.options.Host.Track(c.Handler)
+	c.untrack, err = c.server.options.Host.Track(c.Handler)
+	return err
 }
 
 // ResizeReadBuffer counts a read buffer of the given size against the node-wide memory limit for incoming data. It may

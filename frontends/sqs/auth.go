@@ -22,11 +22,14 @@ const unauthenticated = "Unauthenticated"
 type keyring struct {
 	verifier *sigv4.Verifier
 	clients  map[string]*backend // keyed by access key ID
+	secrets  map[string]string   // keyed by access key ID
 }
 
 func (s *server) setKeys(keys []AccessKey, verifier *sigv4.Verifier) {
 	ring := &keyring{verifier: verifier, clients: make(map[string]*backend, len(keys))}
+	ring.secrets = make(map[string]string, len(keys))
 	for _, k := range keys {
+		ring.secrets[k.ID] = string(k.Secret)
 		ring.clients[k.ID] = newBackend(s.broker, k.ID)
 	}
 	s.keys.Store(ring)
@@ -42,7 +45,10 @@ func (req *request) authenticate() (action string, err error) {
 		if err := req.readBody(); err != nil {
 			return "", err
 		}
-		return "", req.checkSameSite()
+		if err := req.checkSameSite(); err != nil {
+			return "", err
+		}
+		return "", req.track("")
 	}
 	uri, h := req.http.URI(), &req.http.Request.Header
 	signed := sigv4.Request{
@@ -67,10 +73,7 @@ func (req *request) authenticate() (action string, err error) {
 		return unauthenticated, req.authFailure(err)
 	}
 	req.client = keys.clients[id]
-	if c, ok := req.http.Conn().(*conn); ok && c.signer.Load() != req.client {
-		c.signer.Store(req.client)
-	}
-	return "", nil
+	return "", req.track(keys.secrets[id])
 }
 
 // checkSameSite rejects requests that a browser sends on behalf of another website. Otherwise, on a broker that does

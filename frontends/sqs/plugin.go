@@ -64,8 +64,8 @@ func (p *Plugin) Init(host plugins.Host) error {
 	return host.Metrics.Register(p.latency)
 }
 
-// Reload replaces the access keys, whether or not this node is the primary. Requests that are already authenticated are
-// not affected.
+// Reload replaces the access keys, whether or not this node is the primary. The node then ends the long polls of removed
+// keys.
 //
 // Removing all keys is an error, because that would turn authentication off.
 func (p *Plugin) Reload(config any) error {

@@ -46,7 +46,7 @@ type conn struct {
 	// Guarded by the connection's lock.
 	replies   replyQueue
 	heartBeat heartBeat
-	clean     bool                     // the session ended by DISCONNECT or shutdown
+	clean     bool                     // the session ended by DISCONNECT, shutdown or a call to Close
 	subs      map[string]*subscription // active subscriptions, indexed by subscription.key
 	// byNumber finds a subscription by the number in an [ackID]. Unlike subs, it keeps a subscription after
 	// UNSUBSCRIBE, for as long as the subscription has unacknowledged messages.
@@ -195,7 +195,14 @@ func (c *conn) flushed() {
 func (c *conn) Info() plugins.ConnInfo {
 	c.Lock()
 	defer c.Unlock()
-	info := plugins.ConnInfo{User: c.user, ClientID: c.clientID, Remote: c.Socket.RemoteAddr().String(), Subscriptions: len(c.subs)}
+	info := plugins.ConnInfo{Principal: c.Client.Principal(), ClientID: c.clientID, Remote: c.Socket.RemoteAddr().String()}
+	for _, s := range c.subs {
+		sub := plugins.Subscription{Topic: s.filter, Queue: s.queue, Unacked: s.unacked.len()}
+		if s.mode != ackAuto {
+			sub.Prefetch = s.maxMessages
+		}
+		info.Subscriptions = append(info.Subscriptions, sub)
+	}
 	for _, s := range c.byNumber {
 		info.Unacked += s.unacked.len()
 	}
@@ -203,4 +210,14 @@ func (c *conn) Info() plugins.ConnInfo {
 }
 
 // Close implements [plugins.Conn].
-func (c *conn) Close(reason error) { c.end(fail("Connection closed", "%v", reason)) }
+func (c *conn) Close(reason error) {
+	f := fail("Connection closed", "%v", reason)
+	if plugins.CredentialsEnded(reason) {
+		f = coreFault(reason, "")
+	}
+	c.Lock()
+	defer c.Unlock()
+	c.clean = true // no message caused the disconnect, so none counts as a failed delivery
+	c.HurryLocked()
+	c.endLocked(f, "")
+}

@@ -49,6 +49,8 @@ func coreFault(err error, destination string) *fault {
 	switch {
 	case errors.Is(err, core.ErrRejected): // checked first, because a rejection may wrap any other error
 		message, detail = "Message rejected", err.Error()
+	case plugins.CredentialsEnded(err):
+		message, detail = "Access refused", err.Error()
 	case errors.Is(err, core.ErrNoQueue):
 		message, detail = "not_found", "the queue does not exist"
 	case errors.Is(err, core.ErrForbidden):

@@ -60,7 +60,9 @@ func (c *conn) login(f *frame.Frame) error {
 	if theirs > 0 {
 		c.readTimeout = 2*theirs + time.Second
 	}
-	c.BeginSession(c.server.broker.Client(principal))
+	if err := c.BeginSession(c.server.broker.Client(principal)); err != nil {
+		return coreFault(err, "")
+	}
 
 	c.Lock()
 	defer c.Unlock()

@@ -24,7 +24,7 @@ type connEntry struct {
 }
 
 // track implements plugins.Host.Track. Calling the returned function more than once has no further effect.
-func (r *connRegistry) track(p *plugin, c plugins.Conn) (untrack func()) {
+func (r *connRegistry) track(p *plugin, c plugins.Conn) (untrack func(), err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.lastID++
@@ -40,7 +40,7 @@ func (r *connRegistry) track(p *plugin, c plugins.Conn) (untrack func()) {
 			r.count--
 			*e = connEntry{}
 		}
-	}
+	}, nil
 }
 
 // linkLocked links b directly after a. If a is nil, b becomes the head. If b is nil, a becomes the tail.
@@ -78,8 +78,8 @@ func (r *connRegistry) list(after uint64, limit int) (admin.ConnectionList, erro
 			return out, err
 		}
 		out.Connections = append(out.Connections, admin.Connection{
-			ID: e.id, Protocol: e.plugin.name, User: info.User, ClientID: info.ClientID, Remote: info.Remote,
-			Subscriptions: info.Subscriptions, Unacked: info.Unacked,
+			ID: e.id, Protocol: e.plugin.name, User: info.Principal.Name, ClientID: info.ClientID, Remote: info.Remote,
+			Subscriptions: len(info.Subscriptions), Unacked: info.Unacked,
 		})
 	}
 	return out, nil

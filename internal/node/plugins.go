@@ -101,7 +101,7 @@ func (s *pluginSet) init(host plugins.Host, conns *connRegistry) error {
 	for _, p := range s.enabled {
 		mux, metrics := http.NewServeMux(), pluginRegistry{p, prometheus.NewRegistry()}
 		host.Admin, host.Metrics = mux.Handle, metrics
-		host.Track = func(c plugins.Conn) func() { return conns.track(p, c) }
+		host.Track = func(c plugins.Conn) (func(), error) { return conns.track(p, c) }
 		if err := p.run("Init", func() error { return p.impl.Init(host) }); err != nil {
 			return err
 		}

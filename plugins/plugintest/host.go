@@ -25,7 +25,7 @@ func NewHost(chain ...plugins.Authenticator) plugins.Host {
 		Admin:        http.NewServeMux().Handle,
 		Auth:         plugins.Chain(chain),
 		AuthRequired: len(chain) > 0,
-		Track:        func(plugins.Conn) func() { return func() {} },
+		Track:        func(plugins.Conn) (func(), error) { return func() {}, nil },
 		Budget:       plugins.NewReceiveBudget(512 << 20),
 		NewQueue:     func(string, *core.QueueConfig) {},
 	}
