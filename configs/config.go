@@ -104,8 +104,9 @@ type Admin struct {
 
 // Log configures logging to standard error.
 type Log struct {
-	Level  string `yaml:"level" oneof:"debug|info|warn|error" doc:"Minimum log level."`
-	Format string `yaml:"format" oneof:"text|json" doc:"Log format."`
+	Level     string `yaml:"level" oneof:"debug|info|warn|error" doc:"Minimum log level."`
+	Format    string `yaml:"format" oneof:"text|json" doc:"Log format."`
+	AuditFile string `yaml:"audit_file" doc:"File that receives the audit log as JSON lines. If empty, audit entries go to the main log."`
 }
 
 // Drain configures graceful shutdown.

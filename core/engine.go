@@ -83,6 +83,7 @@ type Engine struct {
 	interceptorPanics atomic.Int64
 	events            eventBus
 
+	audit       *audit.Log
 	access      func() *access.Policy
 	blockReason atomic.Pointer[error]
 
@@ -103,7 +104,7 @@ type Engine struct {
 func Open(o Options) (*Engine, error) {
 	log := cmp.Or(o.Logger, slog.Default())
 	e := &Engine{
-		store: o.Store, boot: o.Boot, allowDeadLetter: o.AllowDeadLetter, access: o.Access,
+		store: o.Store, boot: o.Boot, allowDeadLetter: o.AllowDeadLetter, access: o.Access, audit: o.Audit,
 		life: newLifecycle(log, o.LeaseValid), clock: clock.New(o.Boot.LastTime, log), queues: newCatalog(),
 	}
 	e.budget.returnedMax.Store(maxReturned)

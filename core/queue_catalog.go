@@ -190,6 +190,7 @@ func (c *Client) DeclareBound(ctx context.Context, name string, cfg QueueConfig,
 	if err != nil {
 		return Queue{}, false, err
 	}
+	c.auditChange("queue.create", name)
 	return info, true, wait(ctx, done)
 }
 
@@ -269,8 +270,9 @@ func (c *Client) Configure(ctx context.Context, name string, edit func(*QueueCon
 		}
 		switch {
 		case err != nil:
-			return Queue{}, err
+			return Queue{}, c.auditDenial(err)
 		case ask == "":
+			c.auditChange("queue.configure", name)
 			return info, wait(ctx, done)
 		}
 	}
@@ -343,7 +345,7 @@ func (c *Client) Queues(ctx context.Context, prefix, after string, max int) ([]s
 	}
 	var names []string
 	err := c.engine.store.Names(prefix, after, func(name string, _ QID) bool {
-		if c.authorize(0, name) == nil {
+		if c.check(0, name) == nil {
 			names = append(names, name)
 		}
 		return len(names) < max
@@ -393,6 +395,7 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 		memory.memory.owner.forget(memory)
 		return nil
 	}
+	c.auditChange("queue.delete", name)
 	return wait(ctx, done)
 }
 
@@ -433,5 +436,6 @@ func (c *Client) Purge(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
+	c.auditChange("queue.purge", name)
 	return wait(ctx, done)
 }

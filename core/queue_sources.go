@@ -52,7 +52,7 @@ func (c *Client) Sources(ctx context.Context, name, after string, max int) ([]st
 	prefix := sourcePrefix(name)
 	var names []string
 	err := c.engine.store.Records(prefix, prefix+after, func(record string, _ []byte) bool {
-		if source := record[len(prefix):]; c.authorize(0, source) == nil {
+		if source := record[len(prefix):]; c.check(0, source) == nil {
 			names = append(names, source)
 		}
 		return len(names) < max
@@ -82,7 +82,7 @@ func (c *Client) DeadLetterQueues(ctx context.Context, after string, max int) ([
 		if err != nil || name == "" {
 			return names, err
 		}
-		if c.authorize(0, name) == nil {
+		if c.check(0, name) == nil {
 			names = append(names, name)
 		}
 		from = afterSources(name) // continue with the next dead-letter queue

@@ -3,7 +3,6 @@ package core
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -45,41 +44,55 @@ func (c *Client) rights() *access.Rights {
 }
 
 // AuthorizeQueue returns ErrForbidden unless the client has every permission in v on the queue. If v is 0,
-// any one permission is enough.
+// any one permission is enough. A denial is recorded in the audit log.
 func (c *Client) AuthorizeQueue(v access.Verb, name string) error {
+	return c.auditDenial(c.CheckQueue(v, name))
+}
+
+// CheckQueue is like AuthorizeQueue, but records nothing. Use it where a denial does not fail the client's request.
+func (c *Client) CheckQueue(v access.Verb, name string) error {
 	if r := c.rights(); r != nil && !r.Queue(v, name) {
-		return fmt.Errorf("%w: user %q, queue %q", ErrForbidden, c.principal.Name, name)
+		return &denial{c.principal.Name, "queue", v, name}
 	}
 	return nil
 }
 
 // AuthorizeTopic returns ErrForbidden unless c has every permission in v on every topic that the filter matches.
+// A denial is recorded in the audit log.
 func (c *Client) AuthorizeTopic(v access.Verb, filter string) error {
+	return c.auditDenial(c.CheckTopic(v, filter))
+}
+
+// CheckTopic is like AuthorizeTopic, but records nothing.
+func (c *Client) CheckTopic(v access.Verb, filter string) error {
 	reply := v == access.Write && strings.HasPrefix(filter, reservedTopics)
 	if r := c.rights(); r != nil && !reply && !r.Topic(v, filter) {
-		return fmt.Errorf("%w: user %q, topics %q", ErrForbidden, c.principal.Name, filter)
+		return &denial{c.principal.Name, "topic", v, filter}
 	}
 	return nil
 }
 
 // authorize is like AuthorizeQueue, but always allows access to a frontend's internal queues (see ReservedQueue). The
 // frontend checks access to those itself.
-func (c *Client) authorize(v access.Verb, name string) error {
+func (c *Client) authorize(v access.Verb, name string) error { return c.auditDenial(c.check(v, name)) }
+
+// check is like authorize, but records nothing.
+func (c *Client) check(v access.Verb, name string) error {
 	if c.rights() == nil || c.ReservedQueue(name) {
 		return nil
 	}
-	return c.AuthorizeQueue(v, name)
+	return c.CheckQueue(v, name)
 }
 
 // Bindings, routes and move tasks forward messages on a client's behalf. Setting one up therefore requires the
 // permissions needed to forward by hand: Read on the source and Write on the destination.
 
-// authorizeBind checks that c may bind the queue to the given topic filter.
+// authorizeBind checks that c may bind the queue to the given topic filter. The caller records a denial.
 func (c *Client) authorizeBind(filter, name string) error {
-	if err := c.authorize(access.Manage|access.Write, name); err != nil {
+	if err := c.check(access.Manage|access.Write, name); err != nil {
 		return err
 	}
-	return c.AuthorizeTopic(access.Read, filter)
+	return c.CheckTopic(access.Read, filter)
 }
 
 // authorizeMove checks that c may start a move task. A task without a destination returns dead letters to their
@@ -95,7 +108,7 @@ func (c *Client) authorizeMove(o *MoveOptions) error {
 }
 
 // authorizeConfigure checks a configuration change that adds a route or a dead-letter queue. The client needs the Read
-// permission on the named queue and the Write permission on each new destination.
+// permission on the named queue and the Write permission on each new destination. The caller records a denial.
 func (c *Client) authorizeConfigure(name string, from, to *QueueConfig) error {
 	if c.rights() == nil {
 		return nil
@@ -112,14 +125,14 @@ func (c *Client) authorizeConfigure(name string, from, to *QueueConfig) error {
 	if len(fresh) == 0 && topic == "" {
 		return nil
 	}
-	err := c.authorize(access.Read, name)
+	err := c.check(access.Read, name)
 	for _, target := range fresh {
 		if err == nil {
-			err = c.authorize(access.Write, target)
+			err = c.check(access.Write, target)
 		}
 	}
 	if err == nil && topic != "" {
-		err = c.AuthorizeTopic(access.Write, coveringFilter(topic))
+		err = c.CheckTopic(access.Write, coveringFilter(topic))
 	}
 	return err
 }
@@ -147,7 +160,7 @@ func (c *Client) authorizeDeclare(ctx context.Context, name string, cfg *QueueCo
 	if c.rights() == nil {
 		return Queue{}, nil
 	}
-	err = c.authorize(access.Manage, name)
+	err = c.check(access.Manage, name)
 	if err == nil {
 		err = c.authorizeConfigure(name, new(QueueConfig), cfg)
 	}
@@ -159,9 +172,12 @@ func (c *Client) authorizeDeclare(ctx context.Context, name string, cfg *QueueCo
 	if err == nil {
 		return Queue{}, nil
 	}
+	if c.check(0, name) != nil {
+		return Queue{}, c.auditDenial(err)
+	}
 	exists, missing := c.Queue(ctx, name)
-	if errors.Is(missing, ErrNoQueue) || errors.Is(missing, ErrForbidden) {
-		return Queue{}, err
+	if errors.Is(missing, ErrNoQueue) {
+		return Queue{}, c.auditDenial(err)
 	}
 	return exists, missing
 }

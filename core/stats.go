@@ -80,7 +80,7 @@ func (c *Client) Backlogs(ctx context.Context, after string, max int) ([]Backlog
 	var out []Backlog
 	var qids []QID
 	err := e.store.Names("", after, func(name string, q QID) bool {
-		if c.authorize(0, name) != nil {
+		if c.check(0, name) != nil {
 			return true
 		}
 		out, qids = append(out, Backlog{Name: name}), append(qids, q)

@@ -313,10 +313,10 @@ func (batch *commitBatch) putBinding(b *binding, id QID) {
 func (c *Client) Bind(ctx context.Context, b Binding) error {
 	e := c.engine
 	if err := c.authorizeBind(b.Filter, b.Queue); err != nil {
-		if c.AuthorizeTopic(access.Read, b.Filter) == nil && c.isBound(ctx, b.Filter, b.Queue) {
+		if c.CheckTopic(access.Read, b.Filter) == nil && c.check(0, b.Queue) == nil && c.isBound(ctx, b.Filter, b.Queue) {
 			return nil
 		}
-		return err
+		return c.auditDenial(err)
 	}
 	fresh, err := newBindings(b.Queue, []Binding{b})
 	if err != nil {
@@ -332,6 +332,9 @@ func (c *Client) Bind(ctx context.Context, b Binding) error {
 	})
 	if err != nil {
 		return err
+	}
+	if done != nil {
+		c.auditChange("binding.create", b.Queue)
 	}
 	return wait(ctx, done)
 }
@@ -417,6 +420,9 @@ func (c *Client) Unbind(ctx context.Context, filter, name string) error {
 	})
 	if err != nil {
 		return err
+	}
+	if done != nil {
+		c.auditChange("binding.delete", name)
 	}
 	return wait(ctx, done)
 }

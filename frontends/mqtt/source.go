@@ -212,7 +212,7 @@ func (s *source) applySubscriptionsLocked(p *outgoing, d *core.Delivery) bool {
 		return true
 	}
 	// The user may have lost access to the topic while offline, so authorize messages queued before this login.
-	return d.EnqueuedAt > c.session.openedAt || len(d.Topic) == 0 || c.Client.AuthorizeTopic(access.Read, string(d.Topic)) == nil
+	return d.EnqueuedAt > c.session.openedAt || len(d.Topic) == 0 || c.Client.CheckTopic(access.Read, string(d.Topic)) == nil
 }
 
 // moveToSession transfers QoS 2 messages from a $share group's queue to this client's persistent queue.

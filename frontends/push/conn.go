@@ -107,7 +107,7 @@ func (c *Conn) Context() context.Context { return c.ctx }
 // Draining reports whether the server is shutting down.
 func (c *Conn) Draining() bool { return c.server.ctx.Err() != nil }
 
-// Login authenticates the client with the given credentials and its TLS certificate, if any. It logs failures.
+// Login authenticates the client with the given credentials and its TLS certificate, if any.
 // Authentication is canceled after the login timeout or when the server shuts down.
 func (c *Conn) Login(user, password, clientID string) (core.Principal, error) {
 	o := &c.server.options
@@ -115,14 +115,10 @@ func (c *Conn) Login(user, password, clientID string) (core.Principal, error) {
 	// keeps the map after they end. If c.ctx were the parent, every idle connection would hold such a map.
 	ctx, cancel := context.WithTimeout(c.server.ctx, o.loginTimeout)
 	defer cancel()
-	p, err := o.Host.Auth.Authenticate(ctx, plugins.Credentials{
+	return o.Host.Auth.Authenticate(ctx, plugins.Credentials{
 		Protocol: o.Name, User: user, Password: password, ClientID: clientID,
 		Cert: frontends.PeerCertificate(c.Socket), Remote: c.Socket.RemoteAddr(),
 	})
-	if err != nil {
-		c.server.failedLogins.Warn(c.Socket.RemoteAddr(), "user", user, "error", err)
-	}
-	return p, err
 }
 
 // BeginSession sets c.Client and c.Owner after login, and adds c to the node's list of connections. Call it at most

@@ -53,14 +53,13 @@ type Handler interface {
 
 // Server serves one protocol until this node stops being the primary.
 type Server struct {
-	options      Options
-	ctx          context.Context // set by Serve; canceled when draining begins
-	handlers     sync.WaitGroup
-	workers      workerPool
-	ranking      consumerRanking
-	buffers      sync.Pool // *[]byte
-	deliveries   sync.Pool // *[]core.Delivery
-	failedLogins *frontends.SampledLogger
+	options    Options
+	ctx        context.Context // set by Serve; canceled when draining begins
+	handlers   sync.WaitGroup
+	workers    workerPool
+	ranking    consumerRanking
+	buffers    sync.Pool // *[]byte
+	deliveries sync.Pool // *[]core.Delivery
 
 	bytesIn, bytesOut, stalled atomic.Int64
 
@@ -74,11 +73,10 @@ func NewServer(o Options) *Server {
 	o.loginTimeout = cmp.Or(o.loginTimeout, 10*time.Second)
 	o.stallTimeout = cmp.Or(o.stallTimeout, time.Minute)
 	return &Server{
-		options:      o,
-		workers:      workerPool{tasks: make(chan task)},
-		ranking:      consumerRanking{queues: make(map[string]*queueConsumers)},
-		failedLogins: frontends.NewSampledLogger(o.Name, "login refused", o.Host.Logger),
-		conns:        make(map[*Conn]struct{}),
+		options: o,
+		workers: workerPool{tasks: make(chan task)},
+		ranking: consumerRanking{queues: make(map[string]*queueConsumers)},
+		conns:   make(map[*Conn]struct{}),
 	}
 }
 

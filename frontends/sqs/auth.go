@@ -7,6 +7,7 @@ import (
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/sqs/sigv4"
 )
@@ -32,7 +33,9 @@ func (s *server) setKeys(keys []AccessKey, verifier *sigv4.Verifier) {
 		ring.secrets[k.ID] = string(k.Secret)
 		ring.clients[k.ID] = newBackend(s.broker, k.ID)
 	}
-	s.keys.Store(ring)
+	if s.keys.Swap(ring) == nil {
+		close(s.keysSet)
+	}
 }
 
 // authenticate reads the body and verifies the request's signature.
@@ -108,12 +111,24 @@ func (req *request) skipBody() {
 	}
 }
 
-// authFailure converts a sigv4 error to an SQS error.
+// authFailure records a sigv4 error in the audit log and converts it to an SQS error.
 func (req *request) authFailure(err error) error {
 	var e *sigv4.Error
 	if !errors.As(err, &e) {
 		return err
 	}
+	// The error's text is not recorded, because it can quote signed headers such as a session token.
+	reason := "invalid signature"
+	switch e.Kind {
+	case sigv4.NoCredentials:
+		reason = "unsigned request"
+	case sigv4.UnknownKey:
+		reason = "unknown access key or refused session token"
+	}
+	req.server.host.Audit.Record(audit.Entry{
+		Kind: audit.LoginFailed, Protocol: "sqs", User: req.claim.KeyID(), Remote: req.http.RemoteAddr(),
+		Action: "login", Reason: reason,
+	})
 	switch e.Kind {
 	case sigv4.NoCredentials:
 		return fail(faultAccessDenied, "Access to the resource %s is denied.", req.urlBase()+string(req.http.URI().PathOriginal()))

@@ -108,6 +108,7 @@ func (p *Plugin) Serve(ctx context.Context, b plugins.Broker, listeners map[stri
 	for _, ln := range listeners {
 		group.Go(func() error { return s.serve(ctx, ln) })
 	}
+	s.warnAboutDenyPolicies(ctx)
 	<-ctx.Done()
 	return group.Wait()
 }
@@ -132,11 +133,16 @@ type Description struct {
 
 // Describe returns a [Description].
 func (p *Plugin) Describe() any {
-	p.mu.Lock()
-	defer p.mu.Unlock()
 	c := &p.config
 	return Description{
 		URLBase: c.URLBase, Account: c.Account, Region: cmp.Or(c.SigningRegion, c.Region),
-		Signed: len(c.AccessKeys) > 0 || len(p.keys) > 0,
+		Signed: p.hasKeys(),
 	}
+}
+
+// hasKeys reports whether requests must be signed. It works without Init.
+func (p *Plugin) hasKeys() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return len(p.config.AccessKeys) > 0 || len(p.keys) > 0
 }

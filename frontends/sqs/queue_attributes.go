@@ -242,6 +242,10 @@ func (req *request) setAttribute(cfg *core.QueueConfig, name, value string, crea
 		}
 		cfg.MaxMessageBytes = n
 		return nil
+	case attrPolicy:
+		if err := checkNoDeny(value); err != nil && req.server.keys.Load() != nil {
+			return err
+		}
 	case attrRedrive:
 		return req.setRedrivePolicy(cfg, value)
 	case attrRedriveAllow:

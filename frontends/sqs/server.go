@@ -46,6 +46,7 @@ type server struct {
 	latency *prometheus.HistogramVec
 	actions map[string]action
 
+	keysSet         chan struct{} // closed once access keys are configured
 	anonymous       *backend
 	keys            atomic.Pointer[keyring] // nil if signatures are not checked
 	requests        sync.Pool               // holds *request values
@@ -57,7 +58,7 @@ type server struct {
 func (p *Plugin) newServer(b plugins.Broker) *server {
 	s := &server{
 		config: p.config.resolve(p.host.Dev), host: p.host, broker: b, latency: p.latency,
-		actions: make(map[string]action), anonymous: newBackend(b, ""),
+		actions: make(map[string]action), keysSet: make(chan struct{}), anonymous: newBackend(b, ""),
 	}
 	for _, a := range actions() {
 		s.actions[a.name] = a

@@ -202,8 +202,6 @@ func (c *conn) applyHeader(o *outgoing, h *frame.Header) (headerKind, *fault) {
 		return headerConsumed, nil
 	case "content-type":
 		return headerConsumed, setShort(&m.ContentType, h)
-	case "traceparent":
-		return headerConsumed, setShort(&m.TraceParent, h)
 	case groupName, "message_group":
 		return headerProperty, setShort(&m.Group, h)
 	case "_AMQ_DUPL_ID":

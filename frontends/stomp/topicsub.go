@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
@@ -199,12 +200,13 @@ const ownerAttribute = "stomp.user"
 // A matching client-id is not enough, because clients choose their own. If another user created the subscription, the
 // client needs read and manage permission on its queue.
 func (c *conn) authorizeResume(queue string) error {
-	refused := c.Client.AuthorizeQueue(access.Read|access.Manage, queue)
+	refused := c.Client.CheckQueue(access.Read|access.Manage, queue)
 	if refused == nil {
 		return nil
 	}
 	q, err := c.Client.Queue(c.Context(), queue)
 	if owner, known := q.Config.Attributes[ownerAttribute]; known && owner != c.user {
+		c.Client.Audit(audit.Denied, "subscription.resume", queue)
 		return refused
 	}
 	return err

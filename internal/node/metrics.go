@@ -41,6 +41,7 @@ func (c nodeCollector) Collect(ch chan<- prometheus.Metric) {
 		counter(ch, "broker_plugin_observer_panics_total", "Panics in observers.", s.ObserverPanics)
 		counter(ch, "broker_plugin_interceptor_panics_total", "Panics in interceptors.", s.InterceptorPanics)
 	}
+	collectAudit(ch, c.node.audit, c.node.plugins.frontends)
 	if r := c.node.replica; r != nil {
 		r.Collect(ch)
 	}

@@ -69,7 +69,9 @@ func Run(ctx context.Context, o Options) (*Node, error) {
 	for _, warning := range n.files.warnings(n.plugins) {
 		n.log.Warn(warning)
 	}
-	n.audit = audit.New(n.log.Handler())
+	if n.audit, err = openAudit(n.config.Log.AuditFile, n.log); err != nil {
+		return nil, err
+	}
 	n.store = newStore(n.config, n.log, o.editStorage)
 	n.ctx, n.cancel = context.WithCancel(ctx)
 	context.AfterFunc(n.ctx, n.store.beginShutdown)
@@ -102,6 +104,16 @@ func (n *Node) Client() *core.Client {
 //
 // Other settings in c do not take effect.
 func (n *Node) Reload(c configs.Config) error {
+	entry := audit.Entry{Kind: audit.Changed, Protocol: "admin", Action: "config.reload", Resource: "configuration"}
+	err := n.reload(c)
+	if err != nil {
+		entry.Reason = "some settings were not applied" // the error itself could quote a file that contains secrets
+	}
+	n.audit.Record(entry)
+	return err
+}
+
+func (n *Node) reload(c configs.Config) error {
 	for _, p := range n.plugins.all {
 		if n.config.Section(p.name) != nil && c.Section(p.name) == nil {
 			return fmt.Errorf("the configuration has no section for plugin %s; start from Node.Config", p.name)
