@@ -1,9 +1,11 @@
 package plugins
 
 import (
+	"cmp"
 	"context"
 	"crypto/x509"
 	"errors"
+	"fmt"
 	"net"
 
 	"github.com/leasemq/broker/core"
@@ -14,7 +16,23 @@ var (
 	ErrSkip = errors.New("credentials not recognized")
 	// ErrUnauthenticated reports invalid or missing credentials.
 	ErrUnauthenticated = errors.New("authentication failed")
+	// ErrUnavailable means that the login was neither accepted nor rejected, for example because an identity provider is
+	// down. A frontend should tell the client to try again, not that its password is wrong.
+	ErrUnavailable = errors.New("authentication is unavailable")
+	// ErrBusy is the kind of ErrUnavailable for a login that was dropped before its password was examined in any way.
+	// [Guard] does not count it as a guess.
+	ErrBusy = fmt.Errorf("%w: too many logins are waiting", ErrUnavailable)
 )
+
+// A Decoy is an [ErrSkip] that hides which users exist. It should take as long as checking a known user's password. A
+// [Chain] calls it only before rejecting the login, so users of later authenticators do not pay for it.
+type Decoy func() error
+
+// Error implements the error interface.
+func (Decoy) Error() string { return ErrSkip.Error() }
+
+// Unwrap returns [ErrSkip].
+func (Decoy) Unwrap() error { return ErrSkip }
 
 // An Authenticator verifies a client's credentials. It must be safe for concurrent use.
 type Authenticator interface {
@@ -28,6 +46,8 @@ type Credentials struct {
 
 	Cert   *x509.Certificate // verified client certificate, or nil
 	Remote net.Addr
+
+	returning bool // set by Guard if the previous login of this user from this address succeeded
 }
 
 // Chain tries each authenticator in order, until one returns something other than [ErrSkip].
@@ -40,13 +60,19 @@ type Chain []Authenticator
 
 // Authenticate implements [Authenticator].
 func (chain Chain) Authenticate(ctx context.Context, c Credentials) (core.Principal, error) {
+	decoy := Decoy(func() error { return nil })
 	for _, a := range chain {
 		p, err := a.Authenticate(ctx, c)
 		if err == nil {
 			p.ClientID, p.Protocol, p.Remote = c.ClientID, c.Protocol, c.Remote
 			return p, nil
 		}
-		if !errors.Is(err, ErrSkip) {
+		if d, ok := errors.AsType[Decoy](err); ok {
+			decoy = d
+		} else if !errors.Is(err, ErrSkip) {
+			if errors.Is(err, ErrUnauthenticated) {
+				_ = decoy() // the password was examined, so the result must not become ErrBusy
+			}
 			return core.Principal{}, err
 		}
 	}
@@ -55,7 +81,7 @@ func (chain Chain) Authenticate(ctx context.Context, c Credentials) (core.Princi
 		p.Name = c.Cert.Subject.CommonName
 	}
 	if len(chain) > 0 && (c.User != "" || p.Name == "") {
-		return core.Principal{}, ErrUnauthenticated
+		return core.Principal{}, cmp.Or(decoy(), ErrUnauthenticated)
 	}
 	return p, nil
 }

@@ -47,7 +47,7 @@ type Host struct {
 	//
 	// A standby serves these requests itself instead of forwarding them to the primary.
 	Admin func(pattern string, h http.Handler)
-	// Auth authenticates clients. It is a [Chain] of the node's enabled authenticators.
+	// Auth authenticates clients. It is a [Chain] of the node's enabled authenticators, behind a [Guard].
 	Auth Authenticator
 	// AuthRequired reports whether an authenticator is configured. If not, Auth admits every client.
 	AuthRequired bool

@@ -11,6 +11,7 @@ import (
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
+	"github.com/leasemq/broker/plugins"
 )
 
 // maxAliases limits the topic aliases in each direction.
@@ -72,10 +73,15 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 	principal, err := c.Login(in.User, in.Password, in.ClientID)
 	// The credentials could not be checked in time. Report that the server is unavailable, so that the client tries
 	// again. It might give up if told that its password is wrong.
-	if isAny(err, context.Canceled, context.DeadlineExceeded) {
-		return wire.Errorf(wire.ServerUnavailable, "authentication did not finish in time")
+	if errors.Is(err, plugins.ErrBusy) {
+		return wire.Errorf(wire.ServerBusy, "too many logins are waiting")
+	} else if isAny(err, plugins.ErrUnavailable, context.Canceled, context.DeadlineExceeded) {
+		return wire.Errorf(wire.ServerUnavailable, "authentication is temporarily unavailable")
 	} else if err != nil {
 		return wire.Errorf(wire.BadUserOrPassword, "invalid user name or password")
+	}
+	if in.Will != nil && c.LoginAbandoned() {
+		return wire.Errorf(wire.ServerUnavailable, "the client disconnected during authentication")
 	}
 	if err := checkWill(in.Will); err != nil {
 		return err
@@ -113,6 +119,14 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 		store.recheck(c.session.key, 0)
 	}
 	return err
+}
+
+// superseded reports whether a login must leave a client ID to its current holder. Logins can finish out of order, so
+// the holder may be the same device's newer connection.
+func superseded(claimant, holder evictable) bool {
+	c, _ := claimant.(*conn)
+	h, _ := holder.(*conn)
+	return c != nil && h != nil && c.LoginSupersededBy(h.Conn)
 }
 
 // refuse sends a negative CONNACK and stops the connection.

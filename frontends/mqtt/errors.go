@@ -13,6 +13,7 @@ import (
 
 var (
 	errClientIDOwned = wire.Errorf(wire.NotAuthorized, "client identifier belongs to another user")
+	errSuperseded    = wire.Errorf(wire.ServerUnavailable, "a newer connection uses the client identifier")
 	errTakenOver     = wire.Errorf(wire.SessionTakenOver, "another connection took over the client identifier")
 )
 

@@ -38,6 +38,8 @@ func (r *registry) claim(id, user string, conn evictable) (*claim, error) {
 	defer r.mu.Unlock()
 	if c := r.claims[id]; c != nil && c.holder != nil && c.user != user {
 		return nil, errClientIDOwned
+	} else if c != nil && superseded(conn, c.holder) {
+		return nil, errSuperseded
 	}
 	c := r.refLocked(id)
 	c.tickets++

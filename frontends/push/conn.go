@@ -43,6 +43,7 @@ type Conn struct {
 	cancel context.CancelFunc
 
 	// Used only by the handler's goroutine.
+	login          loginState
 	readBuffer     plugins.Reservation
 	missedDeadline int64 // the last expired deadline for which ReadBy tried an extra read, in Unix nanoseconds
 	untrack        func()
@@ -108,13 +109,18 @@ func (c *Conn) Context() context.Context { return c.ctx }
 func (c *Conn) Draining() bool { return c.server.ctx.Err() != nil }
 
 // Login authenticates the client with the given credentials and its TLS certificate, if any.
-// Authentication is canceled after the login timeout or when the server shuts down.
+// Authentication is canceled after the login timeout, when the client disconnects or when the server shuts down.
+//
+// If the credentials could not be checked, the error wraps [plugins.ErrUnavailable].
 func (c *Conn) Login(user, password, clientID string) (core.Principal, error) {
 	o := &c.server.options
 	// Derive the timeout from the server's context to save memory. A parent context allocates a map of its children and
 	// keeps the map after they end. If c.ctx were the parent, every idle connection would hold such a map.
 	ctx, cancel := context.WithTimeout(c.server.ctx, o.loginTimeout)
 	defer cancel()
+	if o.Host.AuthRequired {
+		defer c.watchLogin(cancel)()
+	}
 	return o.Host.Auth.Authenticate(ctx, plugins.Credentials{
 		Protocol: o.Name, User: user, Password: password, ClientID: clientID,
 		Cert: frontends.PeerCertificate(c.Socket), Remote: c.Socket.RemoteAddr(),
@@ -140,6 +146,9 @@ func (c *Conn) Read(p []byte) (int, error) {
 	if err := c.ctx.Err(); err != nil {
 		return 0, err
 	}
+	if len(c.login.input) > 0 {
+		return c.login.read(p), nil
+	}
 	n, err := c.Socket.Read(p)
 	c.server.bytesIn.Add(int64(n))
 	return n, err
@@ -150,7 +159,7 @@ func (c *Conn) Read(p []byte) (int, error) {
 // If the broker process is paused, the deadline can pass even though the client's data arrived in time. After a
 // timeout, ReadBy therefore tries one more short read. It does so only once per deadline.
 func (c *Conn) ReadBy(p []byte, deadline time.Time) (int, error) {
-	if err := c.Socket.SetReadDeadline(deadline); err != nil {
+	if err := c.Socket.SetReadDeadline(deadline); err != nil && len(c.login.input) == 0 {
 		return 0, err
 	}
 	n, err := c.Read(p)

@@ -2,6 +2,7 @@ package stomp
 
 import (
 	"cmp"
+	"errors"
 	"strconv"
 	"strings"
 	"time"
@@ -9,6 +10,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/frontends/stomp/frame"
+	"github.com/leasemq/broker/plugins"
 )
 
 // versions lists the supported protocol versions.
@@ -39,7 +41,9 @@ func (c *conn) login(f *frame.Frame) error {
 		}
 	}
 	principal, err := c.Login(get("login"), get("passcode"), get("client-id"))
-	if err != nil {
+	if errors.Is(err, plugins.ErrUnavailable) {
+		return fail("Server busy", "The login could not be checked. Try again later.")
+	} else if err != nil {
 		return fail("Access refused", "Invalid login or passcode.")
 	}
 	principal.ClientID = "" // ACL rules that use the client ID do not apply to STOMP

@@ -98,6 +98,9 @@ func (s *pluginSet) policy() plugins.QueuePolicy { return queuePolicies(s.all) }
 // because some services, such as the metrics registry, are separate for each plugin.
 func (s *pluginSet) init(host plugins.Host, conns *connRegistry) error {
 	host.Auth, host.AuthRequired = s.auth, len(s.auth) > 0
+	if host.AuthRequired {
+		host.Auth = plugins.Guard(host.Auth)
+	}
 	host.Auth = auditedAuthenticator{host.Auth, host.Audit}
 	for _, p := range s.enabled {
 		mux, metrics := http.NewServeMux(), pluginRegistry{p, prometheus.NewRegistry()}

@@ -5,11 +5,17 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"runtime"
 	"sync/atomic"
+
+	"golang.org/x/sync/semaphore"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/plugins"
 )
+
+// hashMemoryBudget limits the memory of concurrent Argon2 hashes, in KiB. A hash that needs more runs alone.
+const hashMemoryBudget = 128 << 10
 
 // Config holds the plugin's settings.
 type Config struct {
@@ -20,10 +26,14 @@ type Config struct {
 type Plugin struct {
 	config Config
 	users  atomic.Pointer[Users]
+	queue  *plugins.FairQueue
+	memory *semaphore.Weighted
 }
 
 // New returns the plugin. It is disabled until users_file is set.
-func New() *Plugin { return new(Plugin) }
+func New() *Plugin {
+	return &Plugin{queue: plugins.NewFairQueue(runtime.GOMAXPROCS(0)), memory: semaphore.NewWeighted(hashMemoryBudget)}
+}
 
 // Name implements [plugins.Plugin].
 func (*Plugin) Name() string { return "passwd" }
@@ -43,7 +53,7 @@ func (p *Plugin) CheckFiles() error {
 	return err
 }
 
-// Reload rereads the password file. Established connections are not affected.
+// Reload rereads the password file. The logins of users who were removed or changed become invalid.
 func (p *Plugin) Reload(config any) error {
 	path := config.(*Config).UsersFile
 	if path == "" {
@@ -51,6 +61,9 @@ func (p *Plugin) Reload(config any) error {
 	}
 	users, err := readUsers(path)
 	if err == nil {
+		if old := p.users.Load(); old != nil {
+			users.keepUnchanged(old)
+		}
 		p.users.Store(users)
 	}
 	return err
@@ -72,15 +85,38 @@ func readUsers(path string) (*Users, error) {
 	return users, nil
 }
 
-// Authenticate implements [plugins.Authenticator]. It returns [plugins.ErrSkip] for an unknown user.
-//
-// The password is hashed even then, so that response times do not reveal which users exist.
-func (p *Plugin) Authenticate(_ context.Context, c plugins.Credentials) (core.Principal, error) {
-	switch users := p.users.Load(); {
-	case c.User != "" && users.Verify(c.User, c.Password):
-		return core.Principal{Name: c.User}, nil
-	case users.hashes[c.User] == nil:
+// Authenticate implements [plugins.Authenticator]. It returns a [plugins.Decoy] for an unknown user.
+func (p *Plugin) Authenticate(ctx context.Context, c plugins.Credentials) (core.Principal, error) {
+	switch {
+	case c.User == "":
 		return core.Principal{}, plugins.ErrSkip
+	case p.users.Load().accounts[c.User] == nil:
+		return core.Principal{}, plugins.Decoy(func() error { _, err := p.verify(ctx, c); return err })
+	}
+	return p.verify(ctx, c)
+}
+
+// verify waits for its turn and then checks the password.
+//
+// Even a cached password must wait, and a cache miss is always hashed. Otherwise an attacker could test passwords for
+// free, by disconnecting whenever the response is not immediate.
+func (p *Plugin) verify(ctx context.Context, c plugins.Credentials) (core.Principal, error) {
+	release, err := p.queue.Acquire(ctx, c)
+	if err != nil {
+		return core.Principal{}, err
+	}
+	defer release()
+	users, name := p.users.Load(), c.User
+	if size := min(users.hashMemory(name), hashMemoryBudget); size > 0 {
+		if err := p.memory.Acquire(ctx, size); err != nil {
+			return core.Principal{}, fmt.Errorf("%w: %w", plugins.ErrBusy, err)
+		}
+		defer p.memory.Release(size)
+	}
+	account := users.accounts[name]
+	valid := func() bool { return p.users.Load().accounts[name] == account }
+	if users.Verify(name, c.Password) && valid() {
+		return core.Principal{Name: name, Valid: valid}, nil
 	}
 	return core.Principal{}, plugins.ErrUnauthenticated
 }
