@@ -1,0 +1,160 @@
+package jwt
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net/http"
+	"os"
+	"sync/atomic"
+	"time"
+
+	"github.com/MicahParks/keyfunc/v3"
+	"github.com/golang-jwt/jwt/v5"
+	"golang.org/x/time/rate"
+
+	"github.com/leasemq/broker/plugins"
+)
+
+const (
+	refreshAge     = 5 * time.Minute // a login reloads keys that are older than this
+	maxKeyAge      = 24 * time.Hour  // keys that cannot be reloaded are trusted for this long
+	loadInterval   = 5 * time.Second // limits the requests that forged tokens can cause
+	loadBurst      = 3
+	fetchTimeout   = 3 * time.Second
+	maxKeySetBytes = 1 << 20
+)
+
+// An issuer holds the settings and the cached keys of a token issuer. Logins refresh the keys, so an idle broker makes
+// no requests.
+type issuer struct {
+	Config
+	parser  *jwt.Parser
+	log     *slog.Logger
+	keys    atomic.Pointer[keySet]
+	loads   *rate.Limiter
+	loading chan struct{} // a lock that is held while the keys are being loaded
+}
+
+func newIssuer(c Config, log *slog.Logger) *issuer {
+	// HMAC algorithms are excluded, because anyone who can read the key set could sign tokens with them.
+	algorithms := []string{"RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"}
+	i := &issuer{
+		Config: c, log: log, loads: rate.NewLimiter(rate.Every(loadInterval), loadBurst), loading: make(chan struct{}, 1),
+		parser: jwt.NewParser(jwt.WithValidMethods(algorithms), jwt.WithIssuer(c.Issuer), jwt.WithAudience(c.Audience),
+			jwt.WithExpirationRequired(), jwt.WithLeeway(clockSkew)),
+	}
+	i.keys.Store(new(keySet))
+	return i
+}
+
+// key returns the keys that may have signed the token. It first reloads the key set if that is old or lacks the key.
+func (i *issuer) key(ctx context.Context, token *jwt.Token) (any, error) {
+	set := i.keys.Load()
+	age := time.Since(set.loaded)
+	// A login that can use the cached keys does not wait for a refresh that another login has started.
+	if !set.has(keyID(token)) || age > maxKeyAge || age > refreshAge && len(i.loading) == 0 {
+		select {
+		case i.loading <- struct{}{}:
+		case <-ctx.Done():
+			return nil, fmt.Errorf("%w: %w", plugins.ErrUnavailable, ctx.Err())
+		}
+		if i.keys.Load() == set && i.loads.Allow() {
+			_ = i.loadLocked() // a failure is logged, and the cached keys remain
+		}
+		set = i.keys.Load()
+		<-i.loading
+	}
+	if time.Since(set.loaded) > maxKeyAge {
+		return nil, fmt.Errorf("%w: the signing keys could not be loaded", plugins.ErrUnavailable)
+	}
+	key, err := set.lookup(token)
+	if err != nil {
+		return nil, errors.New("no signing key matches the token") // err quotes client input of any length
+	}
+	return key, nil
+}
+
+func (i *issuer) loadLocked() error {
+	set, err := loadKeys(&i.Config)
+	if err != nil {
+		i.log.Warn("loading token signing keys failed", "error", err)
+		return err
+	}
+	i.keys.Store(set)
+	return nil
+}
+
+// A keySet is an immutable JSON Web Key Set (RFC 7517).
+type keySet struct {
+	lookup jwt.Keyfunc
+	ids    map[string]bool
+	loaded time.Time
+}
+
+// has reports whether the set contains the key. A token without a key ID may use any key.
+func (s *keySet) has(id string) bool { return id == "" || s.ids[id] }
+
+func keyID(token *jwt.Token) string {
+	id, _ := token.Header["kid"].(string)
+	return id
+}
+
+func loadKeys(c *Config) (set *keySet, err error) {
+	setting, source, read := "jwt.jwks_url", c.JWKSURL, fetch
+	if c.JWKSFile != "" {
+		setting, source, read = "jwt.jwks_file", c.JWKSFile, os.ReadFile
+	}
+	text, err := read(source)
+	if err == nil {
+		set, err = parseKeys(text)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", setting, err)
+	}
+	return set, nil
+}
+
+// parseKeys parses a key set. It ignores encryption keys and, as RFC 7517 section 5 recommends, unsupported keys.
+func parseKeys(text []byte) (*keySet, error) {
+	var all, usable struct {
+		Keys []json.RawMessage `json:"keys"`
+	}
+	if json.Unmarshal(text, &all) != nil || all.Keys == nil {
+		return nil, errors.New(`invalid key set: expected a JSON object with a "keys" array`)
+	}
+	ids := make(map[string]bool)
+	for _, raw := range all.Keys {
+		var key struct{ Kid, Use string }
+		if _, err := keyfunc.NewJWKJSON(raw); err == nil && json.Unmarshal(raw, &key) == nil && key.Use != "enc" {
+			usable.Keys, ids[key.Kid] = append(usable.Keys, raw), true
+		}
+	}
+	text, _ = json.Marshal(usable) // cannot fail, because every key is valid JSON
+	keys, err := keyfunc.NewJWKSetJSON(text)
+	if err != nil {
+		return nil, err
+	}
+	return &keySet{lookup: keys.Keyfunc, ids: ids, loaded: time.Now()}, nil
+}
+
+func fetch(url string) ([]byte, error) {
+	client := http.Client{
+		Timeout:   fetchTimeout,
+		Transport: &http.Transport{Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true},
+		// A redirect could lead from HTTPS to an unauthenticated source of keys.
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+	}
+	response, err := client.Get(url)
+	if err != nil {
+		return nil, err
+	}
+	defer response.Body.Close()
+	if response.StatusCode != http.StatusOK {
+		return nil, fmt.Errorf("the server responded with status %d", response.StatusCode)
+	}
+	return io.ReadAll(io.LimitReader(response.Body, maxKeySetBytes))
+}
