@@ -161,7 +161,7 @@ func (r *mover) peek() (source *queue, to string, s moveStep) {
 				return nil
 			}
 			now := e.clock.Now()
-			c, f := q.dispatch.nextInOrder(now, nil, quota{}) // only looks; r.move takes the message later
+			c, f := q.dispatch.nextInOrder(now, nil, fairShare{}) // only looks; r.move takes the message later
 			switch f {
 			case foundNone:
 				return nil
@@ -317,7 +317,7 @@ func (r *mover) takeLocked(q *queue, targets map[string]*moveTarget, keepExpired
 	now := r.engine.clock.Now()
 	size := int64(0)
 	for int64(len(picks)+len(records)+len(dead)) < limit && size < moveBatchBytes {
-		c, found := q.dispatch.nextInOrder(now, nil, quota{})
+		c, found := q.dispatch.nextInOrder(now, nil, fairShare{})
 		if found != foundOne {
 			break
 		}

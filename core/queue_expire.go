@@ -407,7 +407,7 @@ func (q *queue) trimBatch() bool {
 	var picks []pick
 	freed := int64(0)
 	for len(picks) < dropBatch && q.usableLocked() == nil && q.needsTrimLocked(-int64(len(picks)), -freed) {
-		c, f := q.dispatch.next(now, nil, quota{})
+		c, f := q.dispatch.next(now, nil, fairShare{})
 		if f == needPage && len(picks) == 0 && q.pager.readMore(&c) == nil {
 			continue
 		}

@@ -16,7 +16,7 @@ func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *selectorCursor, to
 	var dead []Seq
 	now := q.engine.clock.Now()
 	size, taken, drops := int64(0), 0, 0
-	left := quota{rest: limit}
+	left := fairShare{rest: limit}
 	if to != nil {
 		left.groups = q.dispatch.sticky.share()
 	}
