@@ -36,6 +36,7 @@ func (l *Loaded) Check(frontends []string) error {
 		k.add(s.validate())
 	}
 	k.queues(c)
+	k.quotas(c.Quotas)
 	k.cluster(c)
 	return errors.Join(k.errs...)
 }

@@ -26,6 +26,7 @@ type Config struct {
 	ACLFile   string   `yaml:"acl_file" doc:"File with per-user permissions for queues and topics, in Mosquitto's acl_file format extended with queue rules. Reloaded on SIGHUP. Empty: everything is allowed."`
 	TLS       TLS      `yaml:"tls"`
 	Admin     Admin    `yaml:"admin"`
+	Quotas    Quotas   `yaml:"quotas"`
 	Cluster   Cluster  `yaml:"cluster"`
 	Log       Log      `yaml:"log"`
 	Drain     Drain    `yaml:"drain"`

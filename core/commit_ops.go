@@ -19,11 +19,21 @@ type queueOps struct {
 }
 
 // commitOps validates operations on several queues and then writes them all to one Change. If extra is not nil, it is
-// called to add further edits.
+// called to add further edits. The retain argument lists the topic publishes that also set a retained message.
 //
 // Each element of parts must be for a different queue. commitOps sorts the slice in place by queue ID, which is the
 // lock order.
-func (e *Engine) commitOps(user string, parts []queueOps, extra func(batch *commitBatch)) (*commit, error) {
+func (e *Engine) commitOps(c *Client, parts []queueOps, retain []*fanout, extra func(batch *commitBatch)) (*commit, error) {
+	usage := &e.retained.usage
+	for _, f := range retain {
+		if err := usage.loadFor(f.publisher(c)); err != nil {
+			return nil, err
+		}
+	}
+	if len(retain) > 0 {
+		usage.changing.RLock()
+		defer usage.changing.RUnlock()
+	}
 	slices.SortFunc(parts, func(a, b queueOps) int { return cmp.Compare(a.q.id, b.q.id) })
 	for i := range parts {
 		parts[i].q.mu.Lock()
@@ -39,12 +49,22 @@ func (e *Engine) commitOps(user string, parts []queueOps, extra func(batch *comm
 		skipDuplicateCopies(parts)
 	}
 	shareBodies(parts)
-	batch, err := e.seq.beginAs(user)
+	batch, err := e.seq.beginAs(c.principal.Name)
 	if err != nil {
+		return nil, err
+	}
+	if err := usage.take(c, retain); err != nil {
+		e.seq.end()
+		for i := range parts {
+			parts[i].rollback()
+		}
 		return nil, err
 	}
 	for i := range parts {
 		parts[i].write(batch)
+	}
+	for _, f := range retain {
+		f.retain(c, batch)
 	}
 	e.countRefused(parts)
 	if extra != nil {

@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/maphash"
 	"log/slog"
 	"math"
 	"sync"
@@ -18,6 +19,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/quota"
 )
 
 // Options configures an Engine.
@@ -37,6 +39,8 @@ type Options struct {
 	Access func() *access.Policy
 	// Audit records denied operations and the changes that clients make to queues. It may be nil.
 	Audit *audit.Log
+	// Quotas returns the current limits per user and must be cheap. A nil function or result means no limits.
+	Quotas func() *quota.Policy
 	// LeaseValid reports whether this node is still the cluster's primary. If it is nil, the node is always the
 	// primary.
 	//
@@ -98,6 +102,10 @@ type Engine struct {
 	bodies   bodyStore
 	bindings bindingTable
 	retained retainedStore
+
+	quotas     quota.Ledger
+	queueUsage queueUsage
+	overflowed atomic.Int64
 }
 
 // Open starts an engine. Queues are loaded lazily on first use.
@@ -116,6 +124,8 @@ func Open(o Options) (*Engine, error) {
 	e.bodies = bodyStore{log: log, seq: e.seq, byID: make(map[QID]*bodySegment), maxBytes: maxSegmentBytes}
 	e.dedup = &dedupIndex{store: e.store, seq: e.seq, clock: e.clock, life: e.life}
 	e.retained = retainedStore{store: e.store, seq: e.seq, clock: e.clock, life: e.life}
+	e.quotas.Source, e.queueUsage.ledger = o.Quotas, &e.quotas
+	e.retained.usage = retainedUsage{ledger: &e.quotas, seed: maphash.MakeSeed(), topics: make(map[uint64]retainedCharge)}
 	e.reaper = &reaper{store: e.store, seq: e.seq, life: e.life, bodies: &e.bodies, wakeup: make(chan struct{}, 1)}
 	e.seq.onDurable = e.reaper.batchDurable
 	e.life.background(func() { e.seq.run(o.Committer) })

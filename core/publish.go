@@ -66,7 +66,7 @@ func (c *Client) Publish(ctx context.Context, name string, msgs []Message, out [
 		published, err := tx.Commit(ctx)
 		return append(out, published...), err
 	}
-	pending, done, err := c.engine.publish(c.principal.Name, name, msgs, nil)
+	pending, done, err := c.engine.publish(c, name, msgs, nil)
 	if err != nil {
 		return out, err
 	}
@@ -91,7 +91,7 @@ func (c *Client) PublishAsync(name string, msgs []Message, done func([]Published
 	if tx != nil {
 		return tx.CommitAsync(done)
 	}
-	_, _, err = c.engine.publish(c.principal.Name, name, msgs, done)
+	_, _, err = c.engine.publish(c, name, msgs, done)
 	return err
 }
 
@@ -116,20 +116,24 @@ func (d *pendingMessage) published() Published {
 // commit completes.
 //
 // The returned commit is nil if every message duplicates one that is already durable.
-func (e *Engine) publish(user, name string, msgs []Message, async func([]Published, error)) ([]pendingMessage, *commit, error) {
+func (e *Engine) publish(c *Client, name string, msgs []Message, async func([]Published, error)) ([]pendingMessage, *commit, error) {
 	if err := e.producersBlocked(); err != nil {
 		return nil, nil, err
 	}
 	size := bytesOf(msgs)
 	e.seq.admit(size)
 	defer e.seq.releaseAdmission(size)
-	for {
+	for first := true; ; first = false {
 		q, err := e.queue(name)
+		// Count the messages only if the queue exists. Otherwise the frontend may create it and publish them again.
+		if err == nil && first {
+			err = c.limitRate(countExternal(msgs))
+		}
 		if err != nil {
 			return nil, nil, err
 		}
 		if !q.config().Routes.Empty() {
-			pending, done, err := e.publishRouted(user, q, msgs, async)
+			pending, done, err := e.publishRouted(c, q, msgs, async)
 			if err != errEvicted {
 				return pending, done, err
 			}
@@ -142,7 +146,7 @@ func (e *Engine) publish(user, name string, msgs []Message, async func([]Publish
 		q.mu.Lock()
 		if err = q.usableLocked(); err == nil {
 			var done *commit
-			if done, err = q.publishLocked(user, pending, async); err == nil {
+			if done, err = q.publishLocked(c.principal.Name, pending, async); err == nil {
 				q.mu.Unlock()
 				return pending, done, nil
 			}

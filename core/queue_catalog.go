@@ -166,6 +166,11 @@ func (c *Client) DeclareBound(ctx context.Context, name string, cfg QueueConfig,
 	if err := e.life.checkServing(); err != nil {
 		return Queue{}, false, err
 	}
+	if err := e.queueUsage.loadFor(c, cfg.Charge.resource()); err != nil {
+		return Queue{}, false, err
+	}
+	e.queueUsage.changing.RLock()
+	defer e.queueUsage.changing.RUnlock()
 	e.loadMu.Lock()
 	q, err := e.loadQueue(name)
 	if err == nil {
@@ -200,6 +205,9 @@ func (e *Engine) create(by *Principal, name string, cfg QueueConfig, bound []*bi
 	rec := &queueRecord{Name: name, CreatedAt: now, ModifiedAt: now, Config: cfg.clone()}
 	if !by.Broker {
 		rec.Creator = new(by.Name)
+	}
+	if err := e.queueUsage.take(rec); err != nil {
+		return Queue{}, nil, err
 	}
 	g, err := e.seq.beginAs(by.Name)
 	if err != nil {
@@ -288,6 +296,7 @@ func (q *queue) configureLocked(cfg QueueConfig) (Queue, *commit, error) {
 	}
 	seq := q.engine.seq
 	rec := *q.rec
+	cfg.Charge = rec.Config.Charge
 	rec.Config, rec.ModifiedAt = cfg, q.engine.clock.Now()
 	if q.memory != nil {
 		q.setRecordLocked(&rec)
@@ -363,6 +372,8 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 	// The queue's bindings are deleted with it, so wait until they are loaded. If loading failed, bindings are disabled
 	// anyway, and the deletion can go ahead.
 	<-e.bindings.ready
+	e.queueUsage.changing.RLock()
+	defer e.queueUsage.changing.RUnlock()
 	var memory *queue
 	err := e.withQueue(name, func(q *queue) error {
 		if memory = q; q.memory != nil {
@@ -382,6 +393,7 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 		done = g.done
 		e.seq.end()
 		e.reaper.add(q.journal.reapTask(done))
+		e.queueUsage.release(q.rec)
 		q.deleted, q.lanes.closed = true, true
 		q.resetLocked()
 		q.dispatch.wakeAll()
@@ -409,6 +421,8 @@ func (c *Client) Purge(ctx context.Context, name string) error {
 	}
 	var done *commit
 	e := c.engine
+	e.queueUsage.changing.RLock()
+	defer e.queueUsage.changing.RUnlock()
 	err := e.withQueue(name, func(q *queue) error {
 		if q.memory != nil {
 			return q.purgeMemoryLocked()

@@ -68,6 +68,7 @@ type QueueConfig struct {
 	MaxBytes          int64             `json:"max_bytes,omitzero"`         // 0 means no limit
 	Overflow          Overflow          `json:"overflow,omitzero"`
 	InOrder           bool              `json:"in_order,omitzero"`
+	Charge            Charge            `json:"charge,omitzero"` // fixed when the queue is created
 	Marks             Marks             `json:"marks,omitzero"`
 	ContentDedup      bool              `json:"content_dedup,omitzero"`
 	DedupScope        DedupScope        `json:"dedup_scope,omitzero"`

@@ -37,6 +37,7 @@ func (e *Engine) sweep() {
 		case <-t.C:
 			heads = e.sweepOnce(heads)
 			e.retained.sweep()
+			e.quotas.Sweep()
 		case <-e.queues.trimWake:
 			e.trim()
 		case <-e.life.closing:
@@ -424,6 +425,11 @@ func (q *queue) trimBatch() bool {
 	}
 	if len(picks) > 0 {
 		if _, err := q.writePicksLocked(picks, nil); err == nil {
+			for range picks {
+				if countAndSample(&q.engine.overflowed) {
+					q.engine.life.log.Warn("queue is full; dropping its oldest messages", "queue", q.name)
+				}
+			}
 			return true
 		}
 	}

@@ -164,6 +164,11 @@ func (c *Client) authorizeDeclare(ctx context.Context, name string, cfg *QueueCo
 	if err == nil {
 		err = c.authorizeConfigure(name, new(QueueConfig), cfg)
 	}
+	// A full queue that rejects messages fails the publish. So can many FIFO queues, because their copies do not share a
+	// body and can exceed maxFanoutBytes.
+	if err == nil && cfg.Charge == ChargeSubscription && (cfg.Overflow == OverflowReject || cfg.Kind == KindFIFO) {
+		err = c.AuthorizeQueue(access.Manage, name)
+	}
 	for i := range bindings {
 		if err == nil {
 			err = c.authorizeBind(bindings[i].Filter, name)

@@ -281,7 +281,7 @@ func (r *router) put(q *queue, cfg *QueueConfig, main bool) error {
 }
 
 // publishRouted is like Engine.publish, for a queue that has routes.
-func (e *Engine) publishRouted(user string, q *queue, msgs []Message, async func([]Published, error)) ([]pendingMessage, *commit, error) {
+func (e *Engine) publishRouted(c *Client, q *queue, msgs []Message, async func([]Published, error)) ([]pendingMessage, *commit, error) {
 	if q.isDeleted() {
 		return nil, nil, ErrNoQueue
 	}
@@ -293,10 +293,7 @@ func (e *Engine) publishRouted(user string, q *queue, msgs []Message, async func
 			return nil, nil, err
 		}
 	}
-	done, err := e.commitOps(user, l.parts, func(batch *commitBatch) {
-		for _, f := range l.retain {
-			f.retain(batch)
-		}
+	done, err := e.commitOps(c, l.parts, l.retain, func(batch *commitBatch) {
 		for i := range l.parts {
 			for j := range l.parts[i].pending {
 				if d := &l.parts[i].pending[j]; !d.copy {

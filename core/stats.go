@@ -50,6 +50,9 @@ func (e *Engine) Refused() Refused {
 	}
 }
 
+// Overflowed returns how many messages stored queues have dropped under OverflowDropOldest since the engine was opened.
+func (e *Engine) Overflowed() int64 { return e.overflowed.Load() }
+
 func (e *Engine) countRefused(parts []queueOps) {
 	for i := range parts {
 		for j := range parts[i].pending {

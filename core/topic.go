@@ -29,12 +29,14 @@ type TopicPublish struct {
 	Unreliable bool
 	// AllOrNothing makes the whole publish fail with ErrQueueFull instead of skipping a full queue.
 	AllOrNothing bool
+
+	by *Client // set by Tx.PublishTopicAs
 }
 
 // TopicResult is the result of publishing one message to a topic.
 type TopicResult struct {
 	Matched  int // queues that got a copy
-	Full     int // queues skipped because they are full; queues with OverflowClose are not counted
+	Full     int // queues skipped because they are full; only queues with OverflowReject are counted
 	TooLarge int // queues skipped because of their MaxMessageBytes
 }
 
@@ -61,7 +63,7 @@ func (c *Client) PublishTopic(ctx context.Context, p TopicPublish, out []TopicRe
 		return append(out, tx.Topics()...), nil
 	}
 	p.Messages = msgs
-	results, done, err := c.engine.publishTopic(c.principal.Name, &p, nil)
+	results, done, err := c.engine.publishTopic(c, &p, nil)
 	if err != nil {
 		return out, err
 	}
@@ -90,17 +92,24 @@ func (c *Client) PublishTopicAsync(p TopicPublish, done func([]TopicResult, erro
 		})
 	}
 	p.Messages = msgs
-	_, _, err = c.engine.publishTopic(c.principal.Name, &p, done)
+	_, _, err = c.engine.publishTopic(c, &p, done)
 	return err
 }
 
-func (e *Engine) publishTopic(user string, p *TopicPublish, async func([]TopicResult, error)) ([]TopicResult, *commit, error) {
+func (e *Engine) publishTopic(c *Client, p *TopicPublish, async func([]TopicResult, error)) ([]TopicResult, *commit, error) {
 	if err := e.producersBlocked(); err != nil {
+		return nil, nil, err
+	}
+	if err := c.limitRate(countExternal(p.Messages)); err != nil {
 		return nil, nil, err
 	}
 	f, err := e.topicFanout(p)
 	if err != nil {
 		return nil, nil, err
+	}
+	var retain []*fanout
+	if p.Retain {
+		retain = []*fanout{f}
 	}
 	size := bytesOf(p.Messages)
 	e.seq.admit(size)
@@ -114,9 +123,8 @@ func (e *Engine) publishTopic(user string, p *TopicPublish, async func([]TopicRe
 			return make([]TopicResult, len(f.msgs)), nil, nil
 		}
 		results := make([]TopicResult, len(f.msgs))
-		done, err := e.commitOps(user, parts, func(batch *commitBatch) {
+		done, err := e.commitOps(c, parts, retain, func(batch *commitBatch) {
 			countCopies(parts, results)
-			f.retain(batch)
 			if async != nil {
 				batch.callbacks = append(batch.callbacks, func(err error) { async(results, err) })
 			}
@@ -338,7 +346,7 @@ func countCopies(parts []queueOps, results []TopicResult) {
 		for j := range parts[i].pending {
 			d := &parts[i].pending[j]
 			switch {
-			case !d.copy, d.op < 0, d.skip == skipGone, d.skip == skipFull && parts[i].q.rec.Config.Overflow == OverflowClose:
+			case !d.copy, d.op < 0, d.skip == skipGone, d.skip == skipFull && parts[i].q.rec.Config.Overflow != OverflowReject:
 			case d.skip == skipFull:
 				results[d.op].Full++
 			case d.skip == skipTooLarge:

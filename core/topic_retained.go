@@ -25,6 +25,7 @@ type retainedStore struct {
 	seq   *sequencer
 	clock *clock.Clock
 	life  *lifecycle
+	usage retainedUsage
 
 	// wrote lets the sweep detect that a retained message may have been replaced. It is indexed by a hash of the topic,
 	// and holds the number of the newest batch that wrote such a topic. The sequencer lock guards it.
@@ -33,21 +34,36 @@ type retainedStore struct {
 }
 
 // retain updates the topic's retained message if the publish requests it.
-func (f *fanout) retain(batch *commitBatch) {
-	if last := len(f.base) - 1; f.publish.Retain && last >= 0 {
-		f.engine.retained.put(batch, f.publish.Topic, f.base[last].rec, len(f.msgs[last].Body) == 0)
+func (f *fanout) retain(c *Client, batch *commitBatch) {
+	if !f.publish.Retain || len(f.msgs) == 0 {
+		return
+	}
+	rec := f.retainedRecord()
+	f.engine.retained.put(batch, f.publish.Topic, rec)
+	if rec != nil {
+		batch.putRetainedBy(f.publisher(c), f.publish.Topic, message.RecordID(rec))
 	}
 }
 
-// put replaces the retained message of a topic with rec, or removes it. The sequencer lock is held.
-func (t *retainedStore) put(batch *commitBatch, topic string, rec []byte, remove bool) {
+// retainedRecord returns the message to retain, or nil if the publish clears the topic's retained message.
+func (f *fanout) retainedRecord() []byte {
+	if last := len(f.msgs) - 1; len(f.msgs[last].Body) > 0 {
+		return f.base[last].rec
+	}
+	return nil
+}
+
+// publisher returns the client on whose behalf c commits the publish. That is usually c itself.
+func (f *fanout) publisher(c *Client) *Client { return cmp.Or(f.publish.by, c) }
+
+// put replaces the retained message of a topic with rec, or removes it if rec is nil. The sequencer lock is held.
+func (t *retainedStore) put(batch *commitBatch, topic string, rec []byte) {
 	t.wrote[groupHash(topic)%retainedSlots] = batch.n
-	name := []byte(retainedPrefix + topic)
-	if remove {
-		batch.put(change.Edit{Kind: change.EditDropRecord, Key: name})
+	if rec == nil {
+		batch.dropRetained(topic)
 		return
 	}
-	batch.put(change.Edit{Kind: change.EditPutRecord, Key: name, Value: rec})
+	batch.put(change.Edit{Kind: change.EditPutRecord, Key: []byte(retainedPrefix + topic), Value: rec})
 	if at := message.ExpiresAt(rec); at != 0 && at < t.expiry.Load() {
 		t.expiry.Store(at)
 	}
@@ -194,13 +210,16 @@ func (t *retainedStore) sweep() {
 // is the number of the last batch committed before the sweep began its scan. If a later batch may have written to the
 // topic, drop does nothing.
 func (t *retainedStore) drop(topic string, durable uint64) error {
+	t.usage.changing.RLock()
+	defer t.usage.changing.RUnlock()
 	batch, err := t.seq.begin()
 	if err != nil {
 		return err
 	}
 	defer t.seq.end()
 	if t.wrote[groupHash(topic)%retainedSlots] <= durable {
-		batch.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(retainedPrefix + topic)})
+		batch.dropRetained(topic)
+		t.usage.set(t.usage.key(topic), retainedCharge{})
 	}
 	return nil
 }

@@ -76,6 +76,7 @@ func (t *Tx) PublishTopicAs(c *Client, p TopicPublish) error {
 	if err := c.AuthorizeTopic(access.Write, p.Topic); err != nil {
 		return err
 	}
+	p.by = c
 	msgs, ops, err := c.intercept(context.Background(), "", p, p.Messages)
 	if err != nil {
 		return err
@@ -150,6 +151,9 @@ func (t *Tx) commit(async func([]Published, error)) ([]Published, *commit, error
 		if err := e.producersBlocked(); err != nil {
 			return nil, nil, err
 		}
+		if err := t.client.limitRate(t.countExternal()); err != nil {
+			return nil, nil, err
+		}
 	}
 	size := t.bytes()
 	e.seq.admit(size)
@@ -161,11 +165,8 @@ func (t *Tx) commit(async func([]Published, error)) ([]Published, *commit, error
 			return nil, nil, err
 		}
 		t.topics = make([]TopicResult, t.copies)
-		done, err := e.commitOps(t.client.principal.Name, parts, func(batch *commitBatch) {
+		done, err := e.commitOps(t.client, parts, retain, func(batch *commitBatch) {
 			countCopies(parts, t.topics)
-			for _, f := range retain {
-				f.retain(batch)
-			}
 			for i := range t.records {
 				t.records[i].write(batch)
 			}

@@ -15,6 +15,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/queuesettings"
 	"github.com/leasemq/broker/plugins"
@@ -38,7 +39,8 @@ type Node struct {
 	addrs                       map[string]string // maps each listener's name to its bound address
 
 	term    atomic.Pointer[term] // nil unless the node is serving clients
-	blocked atomic.Bool          // set if a plugin did not stop in time; see term.awaitPlugins
+	quotas  atomic.Pointer[quota.Policy]
+	blocked atomic.Bool // set if a plugin did not stop in time; see term.awaitPlugins
 
 	ctx    context.Context // canceled when shutdown begins
 	cancel context.CancelFunc
@@ -72,6 +74,7 @@ func Run(ctx context.Context, o Options) (*Node, error) {
 	if n.audit, err = openAudit(n.config.Log.AuditFile, n.log); err != nil {
 		return nil, err
 	}
+	n.setQuotas(n.config.Quotas)
 	n.store = newStore(n.config, n.log, o.editStorage)
 	n.ctx, n.cancel = context.WithCancel(ctx)
 	context.AfterFunc(n.ctx, n.store.beginShutdown)
@@ -122,6 +125,7 @@ func (n *Node) reload(c configs.Config) error {
 	if err := errors.Join(c.Check(n.plugins.frontends), checkQueues(c, n.plugins.policy())); err != nil {
 		return err
 	}
+	n.setQuotas(c.Quotas)
 	return errors.Join(n.files.reload(), n.plugins.reload(c.With()))
 }
 

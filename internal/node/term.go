@@ -33,6 +33,7 @@ type term struct {
 func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	o.Store, o.Logger, o.Access = n.store.db.Load(), n.log, n.files.acl.Load
 	o.Audit = n.audit
+	o.Quotas = n.quotas.Load
 	n.plugins.addHooks(&o)
 	engine, err := core.Open(o)
 	if err != nil {
