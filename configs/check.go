@@ -121,7 +121,7 @@ func (k *checker) listeners(c Config, frontends []string) {
 		case err == nil || !strings.HasPrefix(key, "admin."):
 		case f.Address != "tls":
 			k.fail(key, "%w", err)
-		case c.TLS.ClientCAFile == "":
+		case !c.ClientAuth("admin_tls").Required:
 			k.fail(key, "%w; or set tls.client_ca_file", err)
 		}
 		if other, ok := bound[addr]; ok && !strings.HasSuffix(addr, ":0") {

@@ -31,6 +31,9 @@ type Config struct {
 	Log       Log      `yaml:"log"`
 	Drain     Drain    `yaml:"drain"`
 
+	MaxConnectionsPerAddress int                 `yaml:"max_connections_per_address" min:"0" max:"1000000" doc:"Maximum number of connections from one IPv4 address or IPv6 /64 to each listener. 0: no limit."`
+	Listeners                map[string]Listener `yaml:"listeners" doc:"Settings for individual listeners. Maps a listener's name, such as mqtt_tls, to its settings."`
+
 	Queues          []Queue `yaml:"queues" doc:"Queues to create at startup if they do not exist. Maps each queue name to its settings."`
 	AutoCreateQueue *Queue  `yaml:"auto_create_queue" doc:"Settings for queues that are created on first use. Accepts the same keys as an entry under 'queues', except fifo and priority."`
 	Topics          Topics  `yaml:"topics"`
@@ -63,7 +66,7 @@ type Storage struct {
 type TLS struct {
 	CertFile     string `yaml:"cert_file" flag:"tls-cert" doc:"PEM certificate chain for the TLS listeners. Reloaded when the file changes."`
 	KeyFile      string `yaml:"key_file" flag:"tls-key" doc:"PEM private key for tls.cert_file."`
-	ClientCAFile string `yaml:"client_ca_file" doc:"PEM file of the CAs that sign client certificates. If set, TLS listeners require a client certificate (mTLS)."`
+	ClientCAFile string `yaml:"client_ca_file" doc:"PEM file of the CAs that sign client certificates. If set, TLS listeners require a client certificate (mTLS), unless their entry under 'listeners' overrides that."`
 }
 
 // Cluster configures replication.
@@ -136,5 +139,7 @@ func nodeDefaults() Config {
 		},
 		Log:   Log{Level: "info", Format: "text"},
 		Drain: Drain{Timeout: 4 * time.Second},
+
+		Listeners: map[string]Listener{},
 	}
 }

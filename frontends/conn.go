@@ -5,17 +5,18 @@ import (
 	"crypto/x509"
 	"io"
 	"net"
-	"net/netip"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/leasemq/broker/internal/connlimit"
 )
 
 // Conn is a connection tracked by a [Listener].
 type Conn struct {
 	net.Conn
 	listener *Listener
-	address  netip.Addr
+	slot     connlimit.Slot
 	busy     atomic.Bool
 	linger   atomic.Int64 // duration passed to SetLinger, in nanoseconds
 	unsent   atomic.Pointer[func()]
@@ -32,6 +33,20 @@ func (c *Conn) SetBusy(busy bool) {
 		c.unsent.Store(nil)
 	}
 	c.busy.Store(busy)
+}
+
+// SetEvictable sets whether c may be closed to make room for a new connection; see Limits.Evict. Pass false once the
+// client has logged in. c must be or wrap a [Conn].
+func SetEvictable(c net.Conn, evictable bool) {
+	switch c := c.(type) {
+	case *Conn:
+		c.listener.slots.SetEvictable(&c.slot, evictable)
+	case interface{ SetEvictable(bool) }: // the relay between nodes has a connection limit of its own
+		c.SetEvictable(evictable)
+	}
+	if w, ok := c.(interface{ NetConn() net.Conn }); ok {
+		SetEvictable(w.NetConn(), evictable)
+	}
 }
 
 // OnUnsent registers f to be called if writing the current response fails. f runs at most once, on the writing

@@ -81,19 +81,19 @@ func TestConnectionLimits(t *testing.T) {
 	}
 }
 
-// When the connection limit is reached, the listener closes an idle connection to admit a new client. If every
-// connection is busy, the new client is refused.
-func TestOnlyIdleConnectionsAreReplaced(t *testing.T) {
-	l := listen(t, Limits{Connections: 2, Replace: true, Refusal: []byte("full")})
+// When the connection limit is reached, the listener closes an evictable connection to admit a new client. If there
+// is none, the new client is refused.
+func TestOnlyEvictableConnectionsAreReplaced(t *testing.T) {
+	l := listen(t, Limits{Connections: 2, Evict: true, Refusal: []byte("full")})
 	idle, busy := dial(t, l), dial(t, l)
 	conns := map[string]*Conn{}
 	for range 2 {
 		c := accept(t, l)
 		conns[c.RemoteAddr().String()] = c
 	}
-	conns[busy.LocalAddr().String()].SetBusy(true)
+	SetEvictable(conns[busy.LocalAddr().String()], false)
 	dial(t, l)
-	accept(t, l).SetBusy(true)
+	SetEvictable(accept(t, l), false)
 	if _, err := idle.Read(make([]byte, 1)); err != io.EOF {
 		t.Errorf("idle connection: got %v, want EOF", err)
 	}

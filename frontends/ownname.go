@@ -9,7 +9,8 @@ import (
 // points its own domain at a loopback address, so that the browser lets it call local servers.
 //
 // If the server's local address is a loopback address, IsOwnName accepts only hosts that no website can own: an IP
-// address, localhost or a name without a dot. On any other address, it accepts every host.
+// address, localhost, Docker's name for the host machine or a name without a dot. On any other address, it accepts
+// every host.
 func IsOwnName(host string, local net.Addr) bool {
 	if tcp, ok := local.(*net.TCPAddr); !ok || !tcp.IP.IsLoopback() {
 		return true
@@ -18,5 +19,5 @@ func IsOwnName(host string, local net.Addr) bool {
 		host = name
 	}
 	host = strings.ToLower(strings.Trim(host, "[]"))
-	return !strings.Contains(host, ".") || strings.HasSuffix(host, ".localhost") || net.ParseIP(host) != nil
+	return !strings.Contains(host, ".") || strings.HasSuffix(host, ".localhost") || host == "host.docker.internal" || net.ParseIP(host) != nil
 }

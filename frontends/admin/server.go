@@ -120,10 +120,11 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 		ConnState: func(c net.Conn, state http.ConnState) {
 			if c, ok := c.(*frontends.Conn); ok {
 				c.SetBusy(state == http.StateActive)
+				frontends.SetEvictable(c, state != http.StateActive)
 			}
 		},
 	}
-	limited := frontends.NewListener(ln, frontends.Limits{Connections: maxConnections, Replace: true}, s.log)
+	limited := frontends.NewListener(ln, frontends.Limits{Connections: maxConnections, Evict: true}, s.log)
 	served := make(chan error, 1)
 	go func() { served <- srv.Serve(limited) }()
 

@@ -130,6 +130,7 @@ func (c *Conn) Login(user, password, clientID string) (core.Principal, error) {
 // BeginSession sets c.Client and c.Owner after login, and adds c to the node's list of connections. Call it at most
 // once, and do not hold the connection's lock. If it fails, the handler must refuse the login.
 func (c *Conn) BeginSession(client *core.Client) (err error) {
+	frontends.SetEvictable(c.Socket, false)
 	c.Client, c.Owner = client, client.NewOwner()
 	c.untrack, err = c.server.options.Host.Track(c.Handler)
 	return err

@@ -191,3 +191,16 @@ func TestStalledLoginTimesOut(t *testing.T) {
 		}
 	})
 }
+
+func TestSilentWebSocketConnectionIsEvicted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := frontendtest.NewPipeListener()
+		s := NewServer(Options{Name: "test", Host: plugintest.NewHost(), Config: Config{MaxConnections: 1}})
+		go func() { _ = s.Serve(t.Context(), map[string]net.Listener{"test_ws": l}) }()
+		start, silent := time.Now(), l.Dial(t)
+		l.Dial(t)
+		if _, err := silent.Read(make([]byte, 1)); err != io.EOF || time.Since(start) > 0 {
+			t.Errorf("the silent connection read %v after %v, want EOF at once", err, time.Since(start))
+		}
+	})
+}

@@ -61,6 +61,8 @@ type Server struct {
 	buffers    sync.Pool // *[]byte
 	deliveries sync.Pool // *[]core.Delivery
 
+	refusedOrigins *frontends.SampledLogger
+
 	bytesIn, bytesOut, stalled atomic.Int64
 
 	mu        sync.Mutex
@@ -77,6 +79,8 @@ func NewServer(o Options) *Server {
 		workers: workerPool{tasks: make(chan task)},
 		ranking: consumerRanking{queues: make(map[string]*queueConsumers)},
 		conns:   make(map[*Conn]struct{}),
+
+		refusedOrigins: frontends.NewSampledLogger(o.Name, "WebSocket origin refused", o.Host.Logger),
 	}
 }
 
@@ -90,7 +94,7 @@ func (s *Server) Serve(ctx context.Context, listeners map[string]net.Listener) e
 	s.ctx = ctx
 	o := &s.options
 	for name, ln := range listeners {
-		l := frontends.NewListener(ln, frontends.Limits{Connections: o.Config.MaxConnections, Refusal: o.Refusal}, o.Host.Logger)
+		l := frontends.NewListener(ln, frontends.Limits{Connections: o.Config.MaxConnections, Evict: true, Refusal: o.Refusal}, o.Host.Logger)
 		s.mu.Lock()
 		s.listeners = append(s.listeners, l)
 		s.mu.Unlock()

@@ -2,10 +2,9 @@ package sqs
 
 import (
 	"errors"
+	"net/url"
 	"strings"
 	"time"
-
-	"github.com/valyala/fasthttp"
 
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/frontends"
@@ -84,21 +83,34 @@ func (req *request) authenticate() (action string, err error) {
 func (req *request) checkSameSite() error {
 	h := &req.http.Request.Header
 	site := string(h.Peek("Sec-Fetch-Site"))
-	if site == "cross-site" || site == "same-site" || fromBrowser(h) && !req.isOwnHost(string(h.Host())) {
+	if site == "cross-site" || site == "same-site" {
 		return fail(faultAccessDenied, "Cross-site browser requests must be signed.")
+	}
+	if !req.isOwnHost(h.Host()) {
+		return fail(faultAccessDenied, "The host %s is not allowed. Use localhost or an IP address, or set sqs.url_base or sqs.access_keys.", h.Host())
 	}
 	return nil
 }
 
-// fromBrowser reports whether the request appears to come from a browser. All browsers send Accept-Language.
-func fromBrowser(h *fasthttp.RequestHeader) bool {
-	return len(h.Peek("Accept-Language")) > 0 || len(h.Peek("Origin")) > 0
-}
-
 // isOwnHost reports whether a request's Host header is a legitimate name for this server. The check prevents DNS
 // rebinding, in which an attacker points their own domain at the broker's address.
-func (req *request) isOwnHost(host string) bool {
-	return frontends.IsOwnName(host, req.http.LocalAddr()) || strings.HasSuffix(req.server.config.URLBase, "://"+host)
+//
+// It applies to all clients, because a script can change the headers that would identify a browser. TLS needs no check:
+// the broker's certificate is not valid for the attacker's domain.
+func (req *request) isOwnHost(header []byte) bool {
+	c, ok := req.http.Conn().(*conn)
+	if !ok || c.checkedHost == string(header) {
+		return true
+	}
+	host := string(header)
+	if !frontends.IsOwnName(host, c.LocalAddr()) && !frontends.IsTLS(c) {
+		base, err := url.Parse(req.server.config.URLBase)
+		if err != nil || !strings.EqualFold(base.Hostname(), (&url.URL{Host: host}).Hostname()) {
+			return false
+		}
+	}
+	c.checkedHost = host
+	return true
 }
 
 // skipBody discards a short request body so that the connection can be reused. If the body is long or cannot

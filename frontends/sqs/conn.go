@@ -17,7 +17,10 @@ import (
 // connections.
 type conn struct {
 	*frontends.Conn
-	tracked *trackedConn // used only by the goroutine that serves the connection
+
+	// Used only by the connection's goroutine.
+	checkedHost string // the last Host header that isOwnHost allowed
+	tracked     *trackedConn
 }
 
 // trackingListener returns each accepted connection as a *conn.
@@ -69,6 +72,7 @@ func (req *request) track(secret string) (err error) {
 		return revokedFailure(err)
 	}
 	c.tracked = t
+	frontends.SetEvictable(c.Conn, false)
 	return nil
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"math"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -72,6 +73,7 @@ func (p *Plugin) newServer(b plugins.Broker) *server {
 func (s *server) serve(ctx context.Context, ln net.Listener) error {
 	l := frontends.NewListener(ln, frontends.Limits{
 		Connections: s.config.maxConnections,
+		Evict:       true,
 		Refusal:     refusal(),
 	}, s.host.Logger)
 	http := s.newHTTP(ctx)
@@ -119,7 +121,7 @@ func (s *server) newHTTP(ctx context.Context) *fasthttp.Server {
 		ErrorHandler:       s.badHTTP,
 		HeaderReceived:     s.refuseLarge,
 		ConnState:          connState,
-		Concurrency:        s.config.maxConnections + 1, // never reached: frontends.Listener refuses excess clients first
+		Concurrency:        math.MaxInt32, // frontends.Listener limits the connections
 		ReadBufferSize:     readBufferBytes,
 		WriteBufferSize:    writeBufferBytes,
 		ReadTimeout:        headerTimeout,

@@ -29,7 +29,12 @@ func configure(l *configs.Loaded, list []plugins.Plugin, log *slog.Logger) (*plu
 // checkListeners checks that listener names are unique. It also uses checkExposure to reject public listeners that have
 // no authentication.
 func checkListeners(l *configs.Loaded, s *pluginSet) error {
-	var errs []error
+	usesTLS := map[string]bool{}
+	for _, ln := range slices.Concat(s.listeners, adminListeners(l.Config.Admin)) {
+		usesTLS[ln.Name] = ln.TLS
+	}
+	usesTLS[adminTLSListener] = true // known even if it is disabled
+	errs := l.CheckListeners(usesTLS)
 	owners := map[string]string{adminListener: "the admin API", adminTLSListener: "the admin API"}
 	fields := l.Config.Fields()
 	for _, p := range s.enabled {
@@ -62,7 +67,7 @@ func checkListeners(l *configs.Loaded, s *pluginSet) error {
 
 // checkExposure fails if other machines could use the listener without authenticating.
 func checkExposure(c configs.Config, s *pluginSet, ln plugins.Listener) error {
-	if ln.OwnAuth || ln.UsesAuth && len(s.auth) > 0 || ln.TLS && c.TLS.ClientCAFile != "" {
+	if ln.OwnAuth || ln.UsesAuth && len(s.auth) > 0 || ln.TLS && c.ClientAuth(ln.Name).Required {
 		return nil
 	}
 	addr, err := c.Resolve(ln.Address)
@@ -82,7 +87,9 @@ func checkExposure(c configs.Config, s *pluginSet, ln plugins.Listener) error {
 			keys = append(keys, fields[i].Key)
 		}
 	}
-	if ln.TLS {
+	if ln.TLS && c.Listeners[ln.Name].ClientCert != "" {
+		keys = append(keys, "listeners."+ln.Name+".client_cert to required")
+	} else if ln.TLS {
 		keys = append(keys, "tls.client_ca_file")
 	}
 	if len(keys) > 0 {

@@ -23,7 +23,7 @@ func (n *Node) Replica() *replica.Replica { return n.replica }
 // WatchCertificates returns a function that returns the current TLS configuration. Every call checks the certificate
 // files for changes.
 func WatchCertificates(c configs.TLS, log *slog.Logger) (func() *tls.Config, error) {
-	cs, err := openCertificates(c, log)
+	cs, err := openCertificates(c, configs.ClientAuth{}, log)
 	if err != nil {
 		return nil, err
 	}

@@ -21,7 +21,7 @@ var ErrFile = errors.New("unusable file")
 // files holds data read from the files that the node's configuration names, such as certificates and the ACL. A field
 // is zero if its file is not configured.
 type files struct {
-	certs   *certificates
+	certs   *listenerCertificates
 	aclPath string
 	acl     atomic.Pointer[access.Policy]
 
@@ -51,7 +51,7 @@ func openFiles(c configs.Config, s *pluginSet, log *slog.Logger) (f *files, err 
 		}
 	}
 	if c.TLS.CertFile != "" {
-		f.certs, err = openCertificates(c.TLS, log)
+		f.certs, err = openListenerCertificates(c, log)
 		check("", err)
 	}
 	for p, checker := range implementing[plugins.FileChecker](s.enabled) {
@@ -116,7 +116,7 @@ func (f *files) warnings(s *pluginSet) []string {
 	identified := len(s.auth) > 0
 	for _, p := range s.enabled {
 		for _, l := range p.listeners {
-			identified = identified || l.OwnAuth || l.UsesAuth && l.TLS && f.certs != nil && f.certs.files.ClientCAFile != ""
+			identified = identified || l.OwnAuth || l.UsesAuth && l.TLS && f.certs != nil && f.certs.clientAuth(l.Name).CAFile != ""
 		}
 	}
 	if acl := f.acl.Load(); acl != nil && acl.Named() && !identified {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasemq/broker/cluster/relay"
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -54,15 +55,23 @@ func (n *Node) bind(ctx context.Context, list []plugins.Listener, into sockets) 
 		if err != nil {
 			return fmt.Errorf("listen for %s: %w", l.Name, err)
 		}
+		ln = relay.TrustProxies(ln, n.config.Listeners[l.Name].TrustedProxies, n.log)
 		n.addrs[l.Name], into[l.Name] = ln.Addr().String(), relay.NewSocket(ln)
 	}
 	return nil
 }
 
-// secure wraps ln in TLS if the listener's configuration requires TLS.
+// secure applies the listener's TLS settings and per-address limit to ln.
 func (n *Node) secure(l plugins.Listener, ln net.Listener) net.Listener {
-	if !l.TLS {
-		return ln
+	if l.TLS {
+		ln = tls.NewListener(ln, n.files.certs.server(l.Name))
 	}
-	return tls.NewListener(ln, n.files.certs.server())
+	warnings := frontends.NewSampledLogger(l.Name, "connection limit reached", n.log)
+	return frontends.NewListener(ln, frontends.Limits{
+		PerAddress: n.config.AddressLimit(l.Name),
+		OnDrop: func(remote net.Addr, reason string) {
+			n.dropped.WithLabelValues(l.Name, reason).Inc()
+			warnings.Warn(remote, "reason", reason)
+		},
+	}, n.log)
 }

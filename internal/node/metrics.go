@@ -16,6 +16,13 @@ func newFsyncHistogram() prometheus.Histogram {
 	})
 }
 
+func newDroppedConnections() *prometheus.CounterVec {
+	return prometheus.NewCounterVec(prometheus.CounterOpts{
+		Name: "broker_listeners_dropped_connections_total",
+		Help: "Connections refused or evicted because of a connection limit, by listener and reason.",
+	}, []string{"listener", "reason"})
+}
+
 func newBuildInfo(version, revision string) prometheus.Collector {
 	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name:        "broker_build_info",
@@ -43,6 +50,7 @@ func (c nodeCollector) Collect(ch chan<- prometheus.Metric) {
 		counter(ch, "broker_plugin_interceptor_panics_total", "Panics in interceptors.", s.InterceptorPanics)
 	}
 	collectAudit(ch, c.node.audit, c.node.plugins.frontends)
+	c.node.dropped.Collect(ch)
 	if r := c.node.replica; r != nil {
 		r.Collect(ch)
 	}

@@ -10,6 +10,8 @@ import (
 	"maps"
 	"sync/atomic"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/leasemq/broker/cluster/replica"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
@@ -36,7 +38,8 @@ type Node struct {
 	conns   connRegistry
 
 	clientSockets, adminSockets sockets
-	addrs                       map[string]string // maps each listener's name to its bound address
+	addrs                       map[string]string      // maps each listener's name to its bound address
+	dropped                     *prometheus.CounterVec // connections that the listeners refused or evicted
 
 	term    atomic.Pointer[term] // nil unless the node is serving clients
 	quotas  atomic.Pointer[quota.Policy]
@@ -57,7 +60,7 @@ func Run(ctx context.Context, o Options) (*Node, error) {
 	}
 	n := &Node{
 		opts: o, log: cmp.Or(o.Logger, slog.Default()), done: make(chan struct{}),
-		clientSockets: sockets{}, adminSockets: sockets{}, addrs: map[string]string{},
+		clientSockets: sockets{}, adminSockets: sockets{}, addrs: map[string]string{}, dropped: newDroppedConnections(),
 	}
 	if n.config, err = o.config(); err != nil {
 		return nil, err

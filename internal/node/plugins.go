@@ -23,9 +23,10 @@ import (
 // pluginSet manages the lifecycle of a node's plugins. All lists are in registration order.
 type pluginSet struct {
 	all       []*plugin
-	enabled   []*plugin // the plugins not turned off by their own settings or by the "frontends" setting
-	frontends []string  // names of all frontends, enabled or not
-	reserved  []string  // reserved queue name prefixes
+	enabled   []*plugin          // the plugins not turned off by their own settings or by the "frontends" setting
+	frontends []string           // names of all frontends, enabled or not
+	listeners []plugins.Listener // listeners of all frontends, enabled or not
+	reserved  []string           // reserved queue name prefixes
 	auth      plugins.Chain
 
 	// pluginSet.init collects the plugins' admin routes and metrics here. A witness does not initialize plugins, so it
@@ -59,6 +60,9 @@ func (s *pluginSet) add(p *plugin, c configs.Config) error {
 	}
 	if settings := p.impl.Config(); settings != nil {
 		reflect.ValueOf(settings).Elem().Set(reflect.ValueOf(c.Section(p.name)).Elem())
+	}
+	if isFrontend {
+		s.listeners = append(s.listeners, frontend.Listeners()...)
 	}
 	if r, ok := p.impl.(plugins.QueueReserver); ok {
 		for _, prefix := range r.ReservedQueuePrefixes() {
