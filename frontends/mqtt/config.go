@@ -19,8 +19,8 @@ type Config struct {
 	QueueMessages  int           `yaml:"queue_messages" min:"1" max:"1000000" doc:"Maximum number of messages queued in memory for a connection. On overflow, the oldest QoS 0 messages are dropped; for QoS 1 and 2, a client without a persistent session is disconnected."`
 	QueueSize      int64         `yaml:"queue_size" unit:"bytes" min:"1KiB" max:"1GiB" doc:"Maximum total size of the messages queued in memory for a connection. See mqtt.queue_messages."`
 
-	SessionMessages int64  `yaml:"session_messages" min:"1000" max:"1000000000" doc:"Maximum number of messages stored for a persistent session."`
-	SessionSize     int64  `yaml:"session_size" unit:"bytes" min:"1MiB" max:"1TiB" doc:"Maximum total size of the messages stored for a persistent session."`
+	SessionMessages int64  `yaml:"session_messages" min:"1000" max:"1000000000" doc:"Maximum number of messages stored for a persistent session or a new shared subscription group."`
+	SessionSize     int64  `yaml:"session_size" unit:"bytes" min:"1MiB" max:"1TiB" doc:"Maximum total size of the messages stored for a persistent session or a new shared subscription group."`
 	SessionOverflow string `yaml:"session_overflow" oneof:"reject|drop-oldest" doc:"Action when a persistent session is full: reject refuses any PUBLISH that matches the session (reason code 0x97); drop-oldest accepts it and drops the session's oldest messages."`
 }
 
@@ -34,7 +34,7 @@ func defaultConfig() Config {
 		QueueSize:       16 << 20,
 		SessionMessages: 1_000_000,
 		SessionSize:     1 << 30,
-		SessionOverflow: "reject",
+		SessionOverflow: "drop-oldest",
 	}
 }
 

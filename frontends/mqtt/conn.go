@@ -296,6 +296,7 @@ func (c *conn) closeSession(drained bool) {
 	}
 	logError(c.server.log, "releasing deliveries failed", c.Client.ReleaseOwner(c.Owner, nil))
 	if !c.session.persistent {
+		c.server.sessions.usage.set(c.session.key, sessionCharge{})
 		for _, s := range c.shared {
 			c.server.sessions.groups.leave(s.shared, c.session.key)
 		}

@@ -133,7 +133,7 @@ func superseded(claimant, holder evictable) bool {
 func (c *conn) refuse(err error) error {
 	var fault *wire.Error
 	if !errors.As(err, &fault) {
-		logError(c.server.log, "opening session failed", err)
+		logError(c.server.log, "opening session failed", ignore(err, core.ErrQuota))
 		fault = coreError("open the session", err)
 	}
 	c.Lock()
@@ -201,6 +201,9 @@ func (c *conn) resumeSubscriptions() error {
 			c.subs.put(*sub)
 			err = c.bindQoS0(sub)
 		}
+	}
+	if err == nil {
+		c.recountSubscriptions()
 	}
 	if err != nil || !hasQueue {
 		return err

@@ -290,7 +290,7 @@ func (w *testNode) option(text string) error {
 		w.plugin.config.QueueMessages, _ = strconv.Atoi(value)
 	case "session":
 		w.plugin.config.SessionMessages, _ = strconv.ParseInt(value, 10, 64)
-	case "drop-oldest":
+	case "reject", "drop-oldest":
 		w.plugin.config.SessionOverflow = name
 	case "packet":
 		w.plugin.config.MaxPacket, _ = strconv.ParseInt(value, 10, 64)

@@ -68,10 +68,18 @@ func (s *session) open(user string, in *wire.Connect) (resumed bool, err error) 
 			return false, err
 		}
 	}
+	if s.persistent && !resumed {
+		if err := s.store.usage.reserve(s.key, s.client, 1); err != nil {
+			return false, err
+		}
+	}
 	if old == nil && !s.hasRecord() {
 		return false, nil
 	}
-	return resumed, s.save()
+	if err = s.save(); err != nil && !resumed {
+		s.store.usage.set(s.key, sessionCharge{})
+	}
+	return resumed, err
 }
 
 // setExpiry sets the session expiry interval, capped at the configured maximum.
@@ -232,7 +240,7 @@ func (s *session) revoke(ctx context.Context, filter string) error {
 // declareQueue creates the queue of a persistent session if it does not exist.
 func (s *session) declareQueue(ctx context.Context) error {
 	cfg := core.DefaultQueueConfig(core.KindStandard)
-	cfg.Retention, cfg.InOrder = 0, true
+	cfg.Retention, cfg.InOrder, cfg.Charge = 0, true, core.ChargeNone
 	s.store.config.applySessionLimits(&cfg)
 	_, _, err := s.client.Declare(ctx, state.Queue(s.key), cfg)
 	return err
@@ -243,6 +251,13 @@ func (s *session) updateQueue(ctx context.Context) error {
 	q, err := s.client.Queue(ctx, state.Queue(s.key))
 	if err != nil {
 		return err
+	}
+	if q.Creator == nil && q.Config.Overflow == core.OverflowReject && s.store.config.SessionOverflow != "reject" {
+		// An older version, whose default was to reject, created this queue. Keep that policy as long as the queue may hold
+		// messages from before the upgrade.
+		if stats, err := s.client.Stats(ctx, q.Name); err != nil || stats.Messages > 0 && stats.OldestAt < s.store.startedAt {
+			return err
+		}
 	}
 	if current := q.Config; s.store.config.applySessionLimits(&current) {
 		_, err = s.client.Configure(ctx, state.Queue(s.key), func(cfg *core.QueueConfig) error {

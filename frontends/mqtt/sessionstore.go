@@ -33,6 +33,7 @@ type sessionStore struct {
 	registry  registry
 	timers    *timers
 	groups    *groups
+	usage     sessionUsage
 }
 
 func newSessionStore(b plugins.Broker, config *Config, log *slog.Logger) *sessionStore {
@@ -40,6 +41,7 @@ func newSessionStore(b plugins.Broker, config *Config, log *slog.Logger) *sessio
 	return &sessionStore{
 		config: config, broker: b, client: client, log: log, startedAt: b.Now(),
 		timers: timers, groups: newGroups(client, b.Now, timers),
+		usage: sessionUsage{loaded: make(chan struct{}), charges: make(map[string]sessionCharge)},
 	}
 }
 
@@ -208,7 +210,11 @@ func (s *sessionStore) erase(ctx context.Context, rec *state.Session) error {
 			return err
 		}
 	}
-	return dropRecords(ctx, s.client, append(names, state.Name(key))...)
+	if err := dropRecords(ctx, s.client, append(names, state.Name(key))...); err != nil {
+		return err
+	}
+	s.usage.set(key, sessionCharge{})
+	return nil
 }
 
 // dropRecords deletes records in order, in as many transactions as needed.
@@ -231,6 +237,7 @@ func dropRecords(ctx context.Context, client *core.Client, names ...string) erro
 // groups that have expired.
 func (s *sessionStore) run(ctx context.Context) {
 	logError(s.log, "loading sessions failed", s.scan(ctx))
+	s.usage.finishLoading()
 	for {
 		t, ok := s.timers.wait(ctx, s.now)
 		if !ok {
@@ -248,14 +255,15 @@ func (s *sessionStore) run(ctx context.Context) {
 	}
 }
 
-// scan reads the stored sessions to rebuild their will and expiry timers and their $share group memberships.
+// scan reads the stored sessions to rebuild their timers, $share group memberships and quota usage.
 func (s *sessionStore) scan(ctx context.Context) error {
 	// After startup, publishers are blocked until the core has loaded its topic bindings. Scanning sessions would slow
-	// that loading down, so let it finish first. Bindings is called only because it blocks until then.
-	if _, err := s.client.Bindings(ctx, "", "", 1); err != nil {
+	// that loading down, so let it finish first. BindingCounts blocks until then.
+	bindings, err := s.client.BindingCounts(state.Queue(""))
+	if err != nil {
 		return err
 	}
-	err := s.client.Records(ctx, state.Prefix, "", func(name string, value []byte) bool {
+	err = s.client.Records(ctx, state.Prefix, "", func(name string, value []byte) bool {
 		rec, err := state.Decode(value)
 		if err != nil {
 			s.log.Error("skipping unreadable session", "record", name, "error", err)
@@ -265,6 +273,10 @@ func (s *sessionStore) scan(ctx context.Context) error {
 			if q, _ := parseShared(sub.Filter); q.isGroup() {
 				s.groups.addMember(q.name, state.Key(rec.ClientID))
 			}
+		}
+		if key := state.Key(rec.ClientID); rec.Expiry > 0 {
+			account := s.broker.Client(core.Principal{Name: rec.Principal}).Account()
+			s.usage.restore(key, sessionCharge{account, max(1, len(rec.Subs)+bindings[state.Queue(key)])})
 		}
 		s.schedule(rec)
 		return ctx.Err() == nil

@@ -87,7 +87,7 @@ func newGroups(client *core.Client, now func() int64, t *timers) *groups {
 
 // join adds a session to a $share group, creating the group's queue if needed. A subscription to $queue/NAME has no
 // group, so in that case join only checks that the queue exists.
-func (g *groups) join(ctx context.Context, user *core.Client, q sharedQueue, key string) error {
+func (g *groups) join(ctx context.Context, user *core.Client, q sharedQueue, key string, config *Config) error {
 	if !q.isGroup() {
 		_, err := user.Queue(ctx, q.name)
 		return err
@@ -96,6 +96,7 @@ func (g *groups) join(ctx context.Context, user *core.Client, q sharedQueue, key
 	defer g.lifecycle.RUnlock()
 	cfg := core.DefaultQueueConfig(core.KindStandard)
 	cfg.Retention = groupRetention
+	cfg.MaxMessages, cfg.MaxBytes, cfg.Overflow = config.SessionMessages, config.SessionSize, core.OverflowDropOldest
 	if _, _, err := user.Declare(ctx, q.name, cfg); err != nil {
 		return err
 	}

@@ -65,6 +65,7 @@ func (c *conn) changeSubscriptions(pk *wire.Packet) error {
 	if err := c.unsubscribe(in, codes); err != nil {
 		return coreError("unsubscribe", err)
 	}
+	c.recountSubscriptions()
 	c.respond(wire.AppendSuback(nil, c.version, wire.UNSUBACK, in.ID, codes))
 	return nil
 }
@@ -86,6 +87,7 @@ func (c *conn) subscribe(in *wire.Subscribe, codes []byte) error {
 		r.retainHandling, r.shared, r.code = f.RetainHandling, shared, wire.Reason(f.QoS)
 	}
 	c.bindAll(requests)
+	c.recountSubscriptions()
 	err := c.session.saveSubs(requests)
 	if err == nil {
 		err = c.replayer.register(c.Context(), requests)
@@ -120,6 +122,9 @@ func (c *conn) bindAll(requests []subscribeRequest) {
 		seen[r.Filter] = true
 		if r.inRecord() && !c.session.reserveSub(r.Filter, &reserved) {
 			r.code = wire.QuotaExceeded
+			continue
+		}
+		if !r.check(c.reserveSubscription(r.Filter)) {
 			continue
 		}
 		if r.shared {
@@ -277,7 +282,7 @@ func (c *conn) joinShared(sub *state.Sub) error {
 	}
 	var err error
 	if existing == nil {
-		err = c.server.sessions.groups.join(c.Context(), c.Client, q, c.session.key)
+		err = c.server.sessions.groups.join(c.Context(), c.Client, q, c.session.key, c.server.config)
 	}
 	if err == nil && sub.QoS == 2 && c.session.persistent {
 		err = c.session.declareQueue(c.Context())

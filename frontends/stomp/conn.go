@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/frontends/stomp/frame"
@@ -41,6 +42,7 @@ type conn struct {
 	firstBytes   []byte                 // start of the input, used to detect other protocols
 	destinations map[string]destination // cache of parsed destination headers
 	temps        map[string]string      // maps temporary destination names to random IDs; see conn.token
+	tempQueues   int                    // temporary queues counted toward the user's quota
 	attrs        []core.Attribute       // scratch space for SEND
 
 	// Guarded by the connection's lock.
@@ -151,7 +153,9 @@ func (c *conn) release() {
 		c.freeTx(tx)
 	}
 	failed := make(map[core.Seq]bool)
+	c.Client.Account().Add(quota.Queues, -int64(c.tempQueues))
 	for _, s := range c.byNumber {
+		s.releaseQuota()
 		if d := s.unacked.oldest(); d != nil && !c.clean && d.end <= c.FlushedLocked() {
 			failed[d.receipt.Ref.Seq] = true
 		}

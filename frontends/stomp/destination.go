@@ -296,7 +296,12 @@ func (c *conn) declare(d destination) error {
 func (c *conn) declareNamed(name string, args *queueArguments, bindings ...core.Binding) (created bool, err error) {
 	cfg := defaultQueueConfig(name)
 	c.server.host.NewQueue(name, &cfg)
-	if err := args.apply(c.Client, name, &cfg); err != nil {
+	if strings.HasPrefix(name, durablePrefix) {
+		err = c.configureDurable(name, args, &cfg)
+	} else {
+		err = args.apply(c.Client, name, &cfg)
+	}
+	if err != nil {
 		return false, err
 	}
 	if c.user != "" && strings.HasPrefix(name, durablePrefix) {

@@ -57,6 +57,7 @@ type subscription struct {
 
 	// Guarded by the connection's lock.
 	unsubscribed bool
+	charged      bool  // counted toward the user's quota
 	done         bool  // the consumer has finished
 	graceStart   int64 // when the grace period for ACKs after UNSUBSCRIBE began, in Unix milliseconds
 	unacked      unackedList
@@ -94,6 +95,7 @@ func (c *conn) subscribe(f *frame.Frame) *fault {
 		bad = s.open(f, d)
 	}
 	if bad != nil {
+		s.releaseQuota()
 		return bad
 	}
 	c.addSubscription(s, f.Get("receipt"))
@@ -111,6 +113,11 @@ func (s *subscription) open(f *frame.Frame, d destination) *fault {
 	}
 	if s.private && d.kind == toQueue {
 		s.makePrivate()
+	}
+	if d.kind == toQueue || d.kind == toTemp {
+		if bad := s.takeQuota(); bad != nil {
+			return bad
+		}
 	}
 	switch d.kind {
 	case toTopic:
@@ -348,6 +355,7 @@ func (c *conn) unsubscribe(f *frame.Frame) *fault {
 // unsubscribeGrace.
 func (s *subscription) stopLocked() {
 	delete(s.conn.subs, s.key)
+	s.releaseQuota()
 	s.unsubscribed, s.graceStart = true, s.conn.server.broker.Now()
 	s.consumer.StopLocked()
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
@@ -47,6 +48,10 @@ func (c *conn) temporaryQueue(text string) (string, *fault) {
 	if exists {
 		return queue, nil
 	}
+	if err := c.Client.TakeQuota(quota.Queues); err != nil {
+		return "", coreFault(err, text)
+	}
+	c.tempQueues++
 	if err := c.declareMemory(queue, text); err != nil {
 		return "", coreFault(err, text)
 	}

@@ -100,6 +100,9 @@ func (s *subscription) openTopic(f *frame.Frame, d destination) *fault {
 	if len(s.queue) > core.MaxQueueNameBytes {
 		return fail("Invalid destination", "The durable subscription's queue name exceeds %d bytes.", core.MaxQueueNameBytes)
 	}
+	if bad := s.takeTopicQuota(); bad != nil {
+		return bad
+	}
 	if err := s.bindDurable(s.kind == kindDurable || c.server.config.AutoCreate); err != nil {
 		return coreFault(err, d.text)
 	}
@@ -109,6 +112,9 @@ func (s *subscription) openTopic(f *frame.Frame, d destination) *fault {
 // openTransient opens a non-durable topic subscription. It uses the permissions of the given core.Client.
 func (s *subscription) openTransient(client *core.Client, d destination) *fault {
 	c := s.conn
+	if bad := s.takeQuota(); bad != nil {
+		return bad
+	}
 	s.kind, s.filter = kindTransient, d.topic
 	s.topicSelector, s.options.Selector = s.options.Selector, nil
 	s.queue = temporaryPrefix + c.session + "/" + strconv.FormatUint(c.subCount+1, 10)
