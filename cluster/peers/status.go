@@ -49,6 +49,8 @@ type Status struct {
 	LogFaulty  bool   `json:"log_faulty,omitempty"`  // the node's log replica cannot vote, even if it has every record
 	RelayState string `json:"relay_state,omitempty"` // whether the node's relay reaches the primary
 	StoreState string `json:"store_state,omitempty"` // condition of the node's store
+
+	Connections map[string]int `json:"connections,omitempty"` // number of client connections by protocol
 }
 
 // Size limits of a Status.

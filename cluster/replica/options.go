@@ -32,6 +32,9 @@ type Options struct {
 	Sync                     string // "quorum", "any", "all" or "async"
 	Lease, TrimAfter         time.Duration
 
+	// Connections, if set, returns the number of client connections by protocol.
+	Connections func() map[string]int
+
 	Addrs   map[string]string        // client and admin addresses to announce, by listener name
 	Sockets map[string]*relay.Socket // client sockets by listener name; a standby relays their connections
 	Host    Host

@@ -29,6 +29,7 @@ func newQueueCommand(std streams) *cobra.Command {
 		newQueueListCommand(std, c),
 		newQueueCreateCommand(std, c),
 		newQueueShowCommand(std, c),
+		newQueueConsumersCommand(std, c),
 		newQueueSetCommand(std, c),
 		newQueueRemoveCommand(std, c),
 		newQueuePurgeCommand(std, c),
@@ -45,8 +46,9 @@ func newQueueCommand(std streams) *cobra.Command {
 func newQueueListCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{Use: "ls [PREFIX]", Short: "List queues with their message counts", Args: cobra.MaximumNArgs(1)}
 	out := addOutput(cmd, std.out, "table")
+	internal := cmd.Flags().Bool("internal", false, "include the internal queues of sessions and subscriptions")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		query := url.Values{"limit": {"500"}}
+		query := url.Values{"limit": {"500"}, "internal": {strconv.FormatBool(*internal)}}
 		if len(args) == 1 {
 			query.Set("prefix", args[0])
 		}
@@ -91,6 +93,7 @@ func showQueue(out *output, q admin.Queue) error {
 	t.add("kind", q.Kind)
 	t.add("created", q.CreatedAt.Format(time.RFC3339))
 	t.add("messages", fmt.Sprintf("%d (%d ready, %d in flight, %d delayed)", q.Stats.Messages, q.Stats.Ready, q.Stats.InFlight, q.Stats.Delayed))
+	t.add("consumers", strconv.Itoa(q.Consumers))
 	t.add("bytes", bytesText(q.Stats.Bytes))
 	t.add("oldest", age(q.Stats.Oldest))
 	for _, f := range configs.QueueFields() {

@@ -15,6 +15,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/plugins"
 )
 
 // API limits.
@@ -256,6 +257,8 @@ func errorTable() []errorMapping {
 		{core.ErrTooManyBindings, http.StatusTooManyRequests, "too_many_bindings"},
 		{core.ErrInvalidConfig, http.StatusBadRequest, "invalid_settings"},
 		{core.ErrInvalidArgument, http.StatusBadRequest, "invalid_argument"},
+		{errNoConnection, http.StatusNotFound, "no_connection"},
+		{plugins.ErrNoSession, http.StatusNotFound, "no_session"},
 		{errNoRoute, http.StatusNotFound, "no_route"},
 		{errNoCluster, http.StatusNotFound, "no_cluster"},
 		{ErrBackupExists, http.StatusConflict, "backup_exists"},

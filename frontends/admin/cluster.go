@@ -85,7 +85,7 @@ type ClusterNode struct {
 	KeepsLog  bool              `json:"keeps_log"` // whether the node stores the log; writes need a majority of such nodes
 	Version   string            `json:"version,omitempty"`
 	Addresses map[string]string `json:"addresses,omitempty"` // listener addresses by listener name
-	Clients   map[string]int    `json:"clients,omitempty"`   // connection counts by listener name
+	Clients   map[string]int    `json:"clients,omitempty"`   // connection counts by protocol; the primary counts relayed ones too
 	Relay     string            `json:"relay,omitempty"`     // whether a standby reaches the primary: ok or failing
 	Store     string            `json:"store,omitempty"`     // ok, damaged, diverged or closed
 	Warning   string            `json:"warning,omitempty"`   // the node's most severe problem

@@ -66,7 +66,13 @@ func (s *Server) engineRoutes() []route {
 	withBody := func(h handler) http.Handler { return s.api(maxSettingsBytes, h) }
 	return []route{
 		{"GET /api/v1/overview", roleMonitor, "overview", noBody((*backend).overview)},
-		{"GET /api/v1/connections", roleMonitor, "connection.list", noBody(s.listConnections)},
+		{"GET /api/v1/connections", roleMonitor, "connection.list", noBody(s.conns.list)},
+		{"DELETE /api/v1/connections", roleOperator, "connection.close", noBody(s.conns.closeMatching)},
+		{"GET /api/v1/connections/{connection}", roleMonitor, "connection.get", noBody(s.conns.get)},
+		{"DELETE /api/v1/connections/{connection}", roleOperator, "connection.close", noBody(s.conns.close)},
+		{"GET /api/v1/sessions", roleMonitor, "session.list", noBody(sessions(s.options.Sessions).list)},
+		{"DELETE /api/v1/sessions/{session...}", roleOperator, "session.delete", noBody(sessions(s.options.Sessions).delete)},
+		{"GET /api/v1/queues/{queue}/consumers", roleMonitor, "connection.list", noBody(s.conns.list)},
 		{"GET /api/v1/dead-letters", roleMonitor, "queue.list", noBody((*backend).deadLetters)},
 		{"GET /api/v1/queues", roleMonitor, "queue.list", noBody((*backend).listQueues)},
 		{"POST /api/v1/queues", roleOperator, "queue.create", withBody((*backend).createQueue)},

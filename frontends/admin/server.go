@@ -16,6 +16,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/plugins"
 )
 
 // HTTP server limits.
@@ -62,9 +63,10 @@ type Options struct {
 	Backups Backups
 	// Node serves /api/v1/node. If nil, the response has only zero values.
 	Node func() (Node, error)
-	// Connections returns one page of client connections, starting after the given connection ID. The limit argument is
-	// the page size. The function may be nil.
-	Connections func(after uint64, limit int) (ConnectionList, error)
+	// Connections returns a new slice with the open client connections, in order of their IDs. It may be nil.
+	Connections func() []Conn
+	// Sessions holds the frontends that store sessions, by name.
+	Sessions map[string]plugins.SessionManager
 	// Plugins maps plugin names to the handlers for /api/v1/plugins/NAME.
 	Plugins map[string]http.Handler
 	// Console serves the web console at /console/ and redirects / to it.
@@ -79,6 +81,8 @@ type Server struct {
 	proxy   http.Handler
 	handler http.Handler
 	large   chan struct{} // semaphore for large request bodies
+
+	conns connections
 }
 
 // New returns a Server that uses the given engine. The engine may be nil and set later with [Server.SetEngine]. New
@@ -91,6 +95,7 @@ func New(engine *core.Engine, o Options) (*Server, error) {
 		o.MetricQueues = defaultMetricQueues
 	}
 	s := &Server{log: o.Logger, options: o, large: make(chan struct{}, maxLargeBodies)}
+	s.conns.all = o.Connections
 	s.SetEngine(engine)
 	s.proxy = s.newProxy()
 	metrics, err := s.metrics()

@@ -37,6 +37,7 @@ type Queue struct {
 	Kind       string    `json:"kind"` // read-only: standard, fifo, priority or memory
 	CreatedAt  time.Time `json:"created_at,omitzero"`
 	ModifiedAt time.Time `json:"modified_at,omitzero"`
+	Consumers  int       `json:"consumers"` // read-only: number of subscriptions and waiting long polls
 	Stats      Stats     `json:"stats"`
 	Settings   Settings  `json:"settings"`
 }

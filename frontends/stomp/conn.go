@@ -34,6 +34,7 @@ type conn struct {
 	loggedIn    bool
 	user        string // empty if anonymous
 	clientID    string
+	claimKey    string        // key in server.clientIDs
 	session     string        // unique ID of this connection
 	readTimeout time.Duration // 0 if the client sends no heart-beats
 

@@ -56,7 +56,8 @@ func (c *conn) login(f *frame.Frame) error {
 	ours, theirs := negotiateInterval(wants, minimum), negotiateInterval(sends, minimum)
 
 	c.session = core.NewMessageID().String()
-	if err := c.claimClientID(get("client-id")); err != nil {
+	client := c.server.broker.Client(principal)
+	if err := c.claimClientID(client, get("client-id")); err != nil {
 		return err
 	}
 	c.reader.SetVersion(version)
@@ -64,7 +65,7 @@ func (c *conn) login(f *frame.Frame) error {
 	if theirs > 0 {
 		c.readTimeout = 2*theirs + time.Second
 	}
-	if err := c.BeginSession(c.server.broker.Client(principal)); err != nil {
+	if err := c.BeginSession(client); err != nil {
 		return coreFault(err, "")
 	}
 

@@ -28,6 +28,7 @@ func (n *Node) openAdmin() (err error) {
 		Gatherers:     n.plugins.metrics,
 		Plugins:       n.plugins.routes,
 		Connections:   n.conns.list,
+		Sessions:      n.plugins.sessionManagers(),
 		Profiles:      c.Dev,
 		Node:          n.describe,
 		Console:       c.Admin.Console,

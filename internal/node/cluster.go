@@ -40,7 +40,8 @@ func (n *Node) openReplica() error {
 		Cluster: c.Name, Node: c.Node, Version: n.opts.Version, Witness: c.Witness, Dir: dir, Secret: n.files.secret,
 		Advertise: c.Advertise, Join: c.Join, NATS: c.NATS, NATSUser: n.files.natsUser, NATSSystemUser: n.files.natsSystemUser,
 		AllowUnsyncedLog: c.AllowUnsyncedLog, LogSize: c.LogSize, Sync: c.Sync, Lease: c.Lease, TrimAfter: c.TrimAfter,
-		Addrs: n.addrs, Sockets: n.clientSockets, Host: replicaHost{n}, Storage: n.store, Logger: n.log,
+		Connections: n.conns.countByProtocol,
+		Addrs:       n.addrs, Sockets: n.clientSockets, Host: replicaHost{n}, Storage: n.store, Logger: n.log,
 	}
 	if o.GossipAddr, err = resolveAddr(n.config.Listen, c.GossipListen); err != nil {
 		return fmt.Errorf("cluster.gossip_listen: %w", err)
@@ -103,6 +104,7 @@ func (a clusterAdmin) Status(ctx context.Context) (admin.ClusterStatus, error) {
 	for _, n := range s.Nodes {
 		out.Nodes = append(out.Nodes, admin.ClusterNode{
 			Node: n.Node, Role: n.Role, Epoch: n.Epoch, Applied: n.Applied, Durable: n.Durable, Lag: n.Lag, Relay: n.Relay, Store: n.Store,
+			Clients:   n.Connections,
 			Reachable: n.Reachable, KeepsLog: n.KeepsLog, Version: n.Version, Addresses: n.Addresses, Warning: n.Warning,
 		})
 	}

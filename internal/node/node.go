@@ -128,6 +128,7 @@ func (n *Node) reload(c configs.Config) error {
 	if err := errors.Join(c.Check(n.plugins.frontends), checkQueues(c, n.plugins.policy())); err != nil {
 		return err
 	}
+	defer n.conns.closeRevoked() // even a reload that partly fails may have removed credentials
 	n.setQuotas(c.Quotas)
 	return errors.Join(n.files.reload(), n.plugins.reload(c.With()))
 }

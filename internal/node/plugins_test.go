@@ -310,9 +310,18 @@ func TestConnectionList(t *testing.T) {
 		untrack[i]()
 	}
 	untrack = append(untrack, a.track())
-	const rest = `,"protocol":"a","user":"ann","client_id":"c","remote":"host:1","subscriptions":2,"unacked":3}`
-	awaitAdmin(t, n, "/api/v1/connections?limit=2", 200, `[{"id":2`+rest+`,{"id":4`+rest+`],"total":3,"next":4}`)
-	awaitAdmin(t, n, "/api/v1/connections?limit=1&after=4", 200, `[{"id":6`+rest+`],"total":3}`)
+	const rest = `,"protocol":"a","user":"ann","client_id":"c","remote":"host:1","subscriptions":2,"unacked":3,`
+	page := getAdmin[admin.ConnectionList](t, n, "connections?limit=2")
+	if len(page.Connections) != 2 || page.Total != 3 || page.Next != page.Connections[0].ID+2 {
+		t.Fatalf("first page = %+v, want the second and fourth of three open connections", page)
+	}
+	awaitAdmin(t, n, fmt.Sprint("/api/v1/connections?limit=1&after=", page.Next), 200, fmt.Sprint(`[{"id":`, page.Next+2, rest))
+	for query, want := range map[string]int{
+		"user=ann&protocol=a&client_id=c": 3, "remote=host": 3, "remote=host:1": 3,
+		"user=an": 0, "protocol=b": 0, "client_id=d": 0, "remote=host:2": 0, "queue=q": 0,
+	} {
+		awaitAdmin(t, n, "/api/v1/connections?"+query, 200, fmt.Sprintf(`"total":%d}`, want))
+	}
 	awaitAdmin(t, n, "/api/v1/connections?limit=1001", 400, "limit")
 	awaitAdmin(t, n, "/api/v1/connections?after=x", 400, "after")
 	for _, f := range untrack {
@@ -342,8 +351,8 @@ func provokePanic(t *testing.T, n *broker.Node, f *fake) {
 	case "Describe":
 		awaitAdmin(t, n, "/api/v1/node", 500, "internal")
 	case "Info":
-		defer f.track()()
-		awaitAdmin(t, n, "/api/v1/connections", 500, "internal")
+		_, err := f.host.Track(fakeConn{f})
+		wantError(t, err, "panic in Conn.Info")
 	case "Collect", "GaugeFunc":
 		awaitAdmin(t, n, "/metrics", 200, "broker_build_info")
 	case "BeforePublish":

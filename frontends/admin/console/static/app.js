@@ -9,6 +9,7 @@ import { APIError, get } from './api.js';
 import { el, fill, setText } from './dom.js';
 import { reason } from './components.js';
 import { backupsPage } from './backupspage.js';
+import { connectionsPage, sessionsPage } from './clientspage.js';
 import { clusterPage } from './clusterpage.js';
 import { deadLettersPage } from './deadletterspage.js';
 import { overviewPage } from './overviewpage.js';
@@ -26,6 +27,8 @@ const pages = [
   { at: 'queues', name: 'Queues', open: ([queue, part], query, app) => (queue ? queuePage(queue, part, query, app) : queuesPage(query, app)) },
   { at: 'dead-letters', name: 'Dead letters', open: (_, query, app) => deadLettersPage(query, app) },
   { at: 'topics', name: 'Topics', open: topicsPage },
+  { at: 'connections', name: 'Connections', open: connectionsPage },
+  { at: 'sessions', name: 'Sessions', open: sessionsPage },
   { at: 'cluster', name: 'Cluster', open: clusterPage, clustered: true },
   { at: 'backups', name: 'Backups', open: backupsPage },
 ];

@@ -2,6 +2,7 @@
 
 import { request, get, path } from './api.js';
 import { charts, history, sample } from './chart.js';
+import { consumersTab } from './clientspage.js';
 import { el, fill, setText, sync } from './dom.js';
 import { messagesTab } from './messagestab.js';
 import { movesTab, moveDialog } from './movestab.js';
@@ -15,6 +16,7 @@ import { age, bytes, cli, count, rate } from './format.js';
 const parts = [
   { at: '', name: 'Messages', open: messagesTab, charts: true },
   { at: 'settings', name: 'Settings', open: settingsTab },
+  { at: 'consumers', name: 'Consumers', open: consumersTab },
   { at: 'bindings', name: 'Bindings', open: (name) => bindingsTab(name) },
   { at: 'moves', name: 'Moves', open: movesTab, charts: true },
   { at: 'connect', name: 'Connect', open: connectTab },
@@ -36,6 +38,7 @@ export function queuePage(name, at = '', query, app) {
     sync(metrics, [
       ['Ready', count(stats.ready)], ['In flight', count(stats.in_flight)], ['Delayed', count(stats.delayed)],
       ['Size', bytes(stats.bytes)], ['Oldest', age(stats.oldest) || '–'], ['Waiting receives', count(stats.waiters)],
+      ['Consumers', count(q.consumers ?? 0)],
     ], (f) => f[0], metric);
     const dead = settings.dead_letter.queue;
     const key = q.kind + dead + settings.dead_letter.max_receives;
