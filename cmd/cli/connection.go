@@ -36,7 +36,7 @@ func addClientFilter(cmd *cobra.Command, connections bool) url.Values {
 			return nil
 		})
 	}
-	add("client-user", "user", "select clients that logged in as `USER`")
+	add("user", "user", "select clients that logged in as `USER`")
 	add("client-id", "client_id", "select clients with this client `ID`")
 	add("protocol", "protocol", "select clients of one `PROTOCOL`, such as mqtt")
 	if connections {
@@ -115,12 +115,12 @@ func newConnectionCloseCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "close [ID...]", Short: "Disconnect clients by connection ID or by filter",
 		Long:    "Unacknowledged STOMP and MQTT messages return to their queues. The clients may connect again.",
-		Example: "  broker connection close --client-user ann",
+		Example: "  broker connection close --user ann",
 	}
 	query := addClientFilter(cmd, true)
 	cmd.RunE = action(func(cmd *cobra.Command, ids []string) error {
 		if (len(ids) == 0) == (len(query) == 0) {
-			return failf(exitUsage, "pass either connection IDs or a filter, such as --client-user NAME")
+			return failf(exitUsage, "pass either connection IDs or a filter, such as --user NAME")
 		}
 		result := admin.ClosedConnections{Closed: len(ids)}
 		for _, id := range ids {

@@ -174,6 +174,19 @@ func TestSessionsAreListedApartFromQueues(t *testing.T) {
 	awaitAdmin(t, n, "/api/v1/sessions?protocol=stomp", 200, `"sessions":[]`)
 }
 
+func TestReloadDisconnectsOnlyRemovedUsers(t *testing.T) {
+	n, file := runWithUsers(t)
+	annSTOMP, annMQTT, bob := stompAs(t, n, "ann", ""), mqttAs(t, n, "ann", "dev", "\x00"), stompAs(t, n, "bob", "")
+	users, err := os.ReadFile(file)
+	_, rest, _ := strings.Cut(string(users), "\n")
+	if err := errors.Join(err, os.WriteFile(file, []byte(rest), 0o600), n.Reload(n.Config())); err != nil {
+		t.Fatal(err)
+	}
+	annSTOMP.exchange("", "Access refused").awaitClose()
+	annMQTT.awaitClose()
+	bob.exchange(durableSubscribe, "RECEIPT")
+}
+
 // principalConn reports the reason for which it was closed.
 type principalConn struct {
 	principal core.Principal

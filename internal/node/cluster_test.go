@@ -178,6 +178,11 @@ func TestClusterHandsOver(t *testing.T) {
 	second := 1 - first
 	c.send(second, "one")
 	c.send(first, "two")
+	// Any node can count and disconnect a client of the standby.
+	relayed := stompAs(t, c.nodes[second], "", "relayed")
+	awaitAdmin(t, c.nodes[2], "/api/v1/cluster", 200, `"stomp":1`)
+	deleteAdmin(t, c.nodes[second], "connections?remote="+relayed.LocalAddr().String(), 200)
+	relayed.exchange("", "disconnected by an operator").awaitClose()
 	start, other := time.Now(), c.nodes[second]
 	led := make(chan time.Duration, 1)
 	go func() {

@@ -2,6 +2,7 @@
 //
 // usage: console.mjs CHROMIUM URL
 import assert from "node:assert/strict";
+import { connect } from "node:net";
 import { AxeBuilder } from "@axe-core/playwright";
 import { chromium } from "playwright-core";
 
@@ -114,6 +115,28 @@ try {
   await page.goBack();
   await heading("Dead letters");
   step("dead letter redriven");
+
+  const [host, port] = (await api("node")).listeners.stomp.split(":");
+  connect(port, host).unref().resume().write("CONNECT\nclient-id:app\n\n\0SUBSCRIBE\nid:1\ndestination:/topic/t\n" +
+    "durable-subscription-name:s\n\n\0SUBSCRIBE\nid:2\ndestination:/queue/dead\n\n\0");
+  await page.goto(`${url}/console/#/queues/dead/consumers`);
+  await page.getByRole("cell", { name: "app", exact: true }).waitFor();
+  await page.goto(`${url}/console/#/connections`);
+  await heading("Connections");
+  await button("Disconnect").waitFor();
+  await accessible("the connections");
+  await button("Disconnect").click();
+  await button("Disconnect", page.getByRole("dialog")).click();
+  await page.getByText("No connections found").waitFor();
+  await page.goto(`${url}/console/#/queues`);
+  await page.getByLabel("Show internal queues").check();
+  await page.getByRole("link", { name: "dsub/app/s" }).waitFor();
+  await page.goto(`${url}/console/#/sessions`);
+  await button("Delete").click();
+  await field("Type dsub/app/s to confirm").fill("dsub/app/s");
+  await button("Delete", page.getByRole("dialog")).click();
+  await page.getByText("No sessions found").waitFor();
+  step("client disconnected and its session deleted");
 
   for (const [at, name] of [["queues", "Queues"], ["topics", "Topics"], ["backups", "Backups"], ["cluster", "Cluster"]]) {
     await page.goto(`${url}/console/#/${at}`);
