@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
@@ -104,6 +105,11 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 	if !c.encoder.fits(largest.Append(nil, c.version)) {
 		return wire.Errorf(wire.PacketTooLarge, "CONNACK exceeds the client's maximum packet size")
 	}
+	defer func() {
+		if errors.Is(err, errClientIDOwned) {
+			client.Audit(audit.Denied, "session.resume", id)
+		}
+	}()
 	if c.claim, err = store.registry.claim(id, principal.Name, c); err != nil {
 		return err
 	}

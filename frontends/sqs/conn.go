@@ -17,6 +17,9 @@ import (
 // connections.
 type conn struct {
 	*frontends.Conn
+	// shared is the backend of the latest request's user, and own is this connection's copy; see request.identify.
+	shared, own *backend
+
 
 	// Used only by the connection's goroutine.
 	checkedHost string // the last Host header that isOwnHost allowed
@@ -56,6 +59,7 @@ func (c *conn) untrack() {
 // track registers the request's connection under the request's user, unless it is already registered that way.
 // The secret is the one that verified the request, or empty if signatures are not checked.
 func (req *request) track(secret string) (err error) {
+	req.identify()
 	c, ok := req.http.Conn().(*conn)
 	if !ok {
 		return nil

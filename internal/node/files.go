@@ -116,7 +116,7 @@ func (f *files) warnings(s *pluginSet) []string {
 	identified := len(s.auth) > 0
 	for _, p := range s.enabled {
 		for _, l := range p.listeners {
-			identified = identified || l.OwnAuth || l.UsesAuth && l.TLS && f.certs != nil && f.certs.clientAuth(l.Name).CAFile != ""
+			identified = identified || l.OwnAuth || l.TLS && f.certs != nil && f.certs.clientAuth(l.Name).CAFile != ""
 		}
 	}
 	if acl := f.acl.Load(); acl != nil && acl.Named() && !identified {
