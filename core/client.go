@@ -66,6 +66,8 @@ type ReceiveOptions struct {
 	Selector *selector.Selector
 	// Consumer, if set, makes a standard queue keep delivering each message group to the same consumer.
 	Consumer *Consumer
+
+	client *Client // set by Receive, so that a long poll can check the ACL again
 }
 
 // SettleAction is the outcome that a consumer chooses for a delivery.

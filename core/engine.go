@@ -37,6 +37,9 @@ type Options struct {
 	AllowDeadLetter func(deadLetter *QueueConfig, source string) bool
 	// Access returns the current ACL and must be cheap. A nil function or result allows everything.
 	Access func() *access.Policy
+	// HasUser, if set, reports whether a user exists. The bindings of a user who once existed stop collecting messages
+	// while it returns false. See also [Engine.Reauthorize].
+	HasUser func(name string) bool
 	// Audit records denied operations and the changes that clients make to queues. It may be nil.
 	Audit *audit.Log
 	// Quotas returns the current limits per user and must be cheap. A nil function or result means no limits.
@@ -89,6 +92,8 @@ type Engine struct {
 
 	audit       *audit.Log
 	access      func() *access.Policy
+	hasUser     func(name string) bool
+	epoch       atomic.Pointer[accessEpoch]
 	blockReason atomic.Pointer[error]
 
 	loadMu sync.Mutex // serializes loading and creating queues
@@ -115,6 +120,8 @@ func Open(o Options) (*Engine, error) {
 		store: o.Store, boot: o.Boot, allowDeadLetter: o.AllowDeadLetter, access: o.Access, audit: o.Audit,
 		life: newLifecycle(log, o.LeaseValid), clock: clock.New(o.Boot.LastTime, log), queues: newCatalog(),
 	}
+	e.hasUser = o.HasUser
+	e.epoch.Store(newAccessEpoch())
 	e.budget.returnedMax.Store(maxReturned)
 	e.budget.windowMax = cmp.Or(o.WindowBytes, defaultWindowBytes)
 	e.reservedPrefixes, e.interceptors = o.ReservedQueuePrefixes, o.Interceptors

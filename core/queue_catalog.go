@@ -156,7 +156,7 @@ func (c *Client) DeclareBound(ctx context.Context, name string, cfg QueueConfig,
 	if exists, err := c.authorizeDeclare(ctx, name, &cfg, bindings); err != nil || exists.Name != "" {
 		return exists, false, err
 	}
-	bound, err := newBindings(name, bindings)
+	bound, err := newBindings(name, bindings, c.bindingUsers())
 	if err == nil && len(bound) > 0 {
 		err = e.bindings.awaitLoaded()
 	}

@@ -33,6 +33,7 @@ func (c *Client) Receive(ctx context.Context, name string, o ReceiveOptions, out
 	if err := c.authorize(access.Read, name); err != nil {
 		return out, err
 	}
+	o.client = c
 	if o.Owner != nil && c.engine.life.isDraining() {
 		return out, c.engine.life.checkServing()
 	}
@@ -107,6 +108,10 @@ func (q *queue) longPoll(ctx context.Context, o *ReceiveOptions, wait time.Durat
 		if !woken {
 			over, err = q.await(ctx, w, timeout.C)
 			if err != nil || over && !w.woken {
+				return out, err
+			}
+			if err := o.client.authorize(access.Read, q.name); err != nil {
+				q.forwardWakeup(w)
 				return out, err
 			}
 			if o.Alive != nil && !o.Alive() {

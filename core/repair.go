@@ -100,6 +100,7 @@ func Repair(store SalvagedStore) ([]RepairedQueue, error) {
 	}
 	slices.SortFunc(all, func(a, b RepairedQueue) int { return cmp.Compare(a.Name, b.Name) })
 	err = errors.Join(err, store.Records(bindingPrefix, "", rp.repairBinding))
+	err = errors.Join(err, store.Records(bindingUsersPrefix, "", rp.repairBindingUsers))
 	return all, errors.Join(err, rp.err, store.Commit(rp.edits))
 }
 
@@ -246,6 +247,19 @@ func (rp *repair) repairBinding(name string, value []byte) bool {
 		if q := rp.queues[rp.current[b.Queue]]; q != nil && !q.removed {
 			b.id = q.rec.ID
 			edit.Kind, edit.Value = change.EditPutRecord, b.append(nil)
+		}
+	}
+	rp.put(edit)
+	return true
+}
+
+// repairBindingUsers is like repairBinding, for the record that lists a binding's users.
+func (rp *repair) repairBindingUsers(name string, value []byte) bool {
+	edit := change.Edit{Kind: change.EditDropRecord, Key: []byte(name)}
+	queue, _, _ := cutBinding(name[len(bindingUsersPrefix):])
+	if stored, err := decodeBindingUsers(name, value); err == nil {
+		if q := rp.queues[rp.current[queue]]; q != nil && !q.removed {
+			edit.Kind, edit.Value = change.EditPutRecord, storedUsers{q.rec.ID, stored.users}.encode()
 		}
 	}
 	rp.put(edit)

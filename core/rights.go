@@ -16,10 +16,6 @@ func (c *Client) ReservedQueue(name string) bool {
 	return slices.ContainsFunc(c.engine.reservedPrefixes, func(p string) bool { return strings.HasPrefix(name, p) })
 }
 
-// reservedTopics is the name prefix of temporary reply topics. Any client that knows the name of such a topic may
-// publish to it.
-const reservedTopics = "$temp/"
-
 // cachedRights caches a client's rights under one version of the ACL.
 type cachedRights struct {
 	policy *access.Policy
@@ -37,7 +33,7 @@ func (c *Client) rights() *access.Rights {
 	}
 	held := c.cached.Load()
 	if held == nil || held.policy != p {
-		held = &cachedRights{p, p.Of(c.principal.Name, c.principal.ClientID)}
+		held = &cachedRights{p, p.Of(c.principal.Name, c.principal.ClientID, c.principal.Groups...)}
 		c.cached.Store(held)
 	}
 	return held.rights
@@ -65,8 +61,7 @@ func (c *Client) AuthorizeTopic(v access.Verb, filter string) error {
 
 // CheckTopic is like AuthorizeTopic, but records nothing.
 func (c *Client) CheckTopic(v access.Verb, filter string) error {
-	reply := v == access.Write && strings.HasPrefix(filter, reservedTopics)
-	if r := c.rights(); r != nil && !reply && !r.Topic(v, filter) {
+	if r := c.rights(); r != nil && !r.Topic(v, filter) {
 		return &denial{c.principal.Name, "topic", v, filter}
 	}
 	return nil
@@ -92,7 +87,7 @@ func (c *Client) authorizeBind(filter, name string) error {
 	if err := c.check(access.Manage|access.Write, name); err != nil {
 		return err
 	}
-	return c.CheckTopic(access.Read, filter)
+	return c.checkSubscribe(filter)
 }
 
 // authorizeMove checks that c may start a move task. A task without a destination returns dead letters to their

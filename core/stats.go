@@ -33,6 +33,7 @@ type Refused struct {
 	Full     int64 // the queue was full
 	TooLarge int64 // the message exceeded QueueConfig.MaxMessageBytes
 	NoQueue  int64 // the route's destination did not exist
+	Denied   int64 // the subscriber may not read the topic; includes queued copies that were discarded on delivery
 }
 
 // Indexes into Engine.refused.
@@ -40,6 +41,7 @@ const (
 	refusedFull = iota
 	refusedTooLarge
 	refusedNoQueue
+	refusedDenied
 	refusedReasons
 )
 
@@ -47,6 +49,7 @@ const (
 func (e *Engine) Refused() Refused {
 	return Refused{
 		Full: e.refused[refusedFull].Load(), TooLarge: e.refused[refusedTooLarge].Load(), NoQueue: e.refused[refusedNoQueue].Load(),
+		Denied: e.refused[refusedDenied].Load(),
 	}
 }
 

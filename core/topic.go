@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/selector"
@@ -30,7 +29,12 @@ type TopicPublish struct {
 	// AllOrNothing makes the whole publish fail with ErrQueueFull instead of skipping a full queue.
 	AllOrNothing bool
 
-	by *Client // set by Tx.PublishTopicAs
+	// Reply marks Topic as a temporary reply topic that the frontend handed out. If its owner has gone, the messages are
+	// dropped instead of being refused by the ACL, so that a requester cannot make the responder fail.
+	Reply bool
+
+	by        *Client // set by Tx.PublishTopicAs
+	ownerOnly bool    // see Client.authorizePublish
 }
 
 // TopicResult is the result of publishing one message to a topic.
@@ -49,7 +53,7 @@ type TopicResult struct {
 // A FIFO queue needs a message group and a deduplication ID. If the group is missing, the topic is used. If the ID is
 // missing, the message is treated as unique, unless the queue uses content-based deduplication.
 func (c *Client) PublishTopic(ctx context.Context, p TopicPublish, out []TopicResult) ([]TopicResult, error) {
-	if err := c.AuthorizeTopic(access.Write, p.Topic); err != nil {
+	if err := c.authorizePublish(&p); err != nil {
 		return out, err
 	}
 	msgs, tx, err := c.interceptBatch(ctx, "", p, p.Messages)
@@ -77,7 +81,7 @@ func (c *Client) PublishTopic(ctx context.Context, p TopicPublish, out []TopicRe
 
 // PublishTopicAsync is like PublishTopic but does not wait. It calls the done callback as [Client.PublishAsync] does.
 func (c *Client) PublishTopicAsync(p TopicPublish, done func([]TopicResult, error)) error {
-	if err := c.AuthorizeTopic(access.Write, p.Topic); err != nil {
+	if err := c.authorizePublish(&p); err != nil {
 		return err
 	}
 	msgs, tx, err := c.interceptBatch(context.Background(), "", p, p.Messages)
@@ -150,7 +154,7 @@ func (e *Engine) targets(p *TopicPublish) ([]target, error) {
 	bindings := e.bindings.tree.Append(buf[:0], p.Topic)
 	targets := make([]target, 0, len(bindings))
 	for _, b := range bindings {
-		if !b.Options.accepts(p) {
+		if !b.Options.accepts(p) || !b.authorized(e, p) {
 			continue
 		}
 		q, err := e.queue(b.Queue)

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
@@ -24,6 +25,8 @@ const (
 
 // Binding subscribes a queue to the topics that match a filter. The queue gets one copy of a message even if
 // several of its bindings match. Bindings survive a purge and are deleted with the queue.
+//
+// A binding made by a client collects only the topics that the current ACL lets that client read.
 type Binding struct {
 	Filter  string // topic filter; package match describes the syntax
 	Queue   string
@@ -69,12 +72,14 @@ func (o *BindingOptions) accepts(p *TopicPublish) bool {
 // the bindings of all queues.
 func (b *Binding) After() string { return b.record()[len(bindingPrefix):] }
 
-// binding is an immutable entry in the bindingTable.
+// binding is an entry in the bindingTable. Only its access cache changes after insertion.
 type binding struct {
 	Binding
-	id    QID    // permanent ID of the bound queue (Queue.ID)
-	batch uint64 // batch that stores the binding
-	sel   *selector.Selector
+	id     QID    // permanent ID of the bound queue (Queue.ID)
+	batch  uint64 // batch that stores the binding
+	sel    *selector.Selector
+	users  []bindingUser // clients who created the binding; nil if the ACL does not restrict it
+	access atomic.Pointer[bindingAccess]
 }
 
 // bindingTable indexes all bindings by topic filter and by queue. Its mutex must be taken after all other engine locks.
@@ -174,9 +179,13 @@ func (t *bindingTable) load(store change.Catalog, life *lifecycle, to chan<- []*
 	defer close(to)
 	var some []*binding
 	var bad error
+	users, usersErr := loadBindingUsers(store, life)
 	err := store.Records(bindingPrefix, "", func(name string, value []byte) bool {
 		var b *binding
 		if b, bad = decodeBinding(name, value); bad == nil {
+			if stored := users[name[len(bindingPrefix):]]; stored.queue == b.id {
+				b.users = stored.users
+			}
 			some = append(some, b)
 		}
 		if len(some) == bindingLoadBatch {
@@ -186,7 +195,7 @@ func (t *bindingTable) load(store change.Catalog, life *lifecycle, to chan<- []*
 		return bad == nil && !life.stopped()
 	})
 	to <- some
-	if err = cmp.Or(err, bad); err != nil {
+	if err = cmp.Or(usersErr, err, bad); err != nil {
 		t.err = fmt.Errorf("load bindings: %w", err)
 		life.logError("failed to load topic bindings", err)
 	}
@@ -270,14 +279,14 @@ func (t *bindingTable) page(id QID, after string, limit int) (out []Binding) {
 func (t *bindingTable) removeQueue(batch *commitBatch, id QID) {
 	for _, b := range t.list(id) {
 		if batch != nil {
-			batch.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(b.record())})
+			batch.dropBinding(b)
 		}
 		t.remove(id, b.Filter)
 	}
 }
 
 // newBindings validates bindings for a queue and parses their selectors.
-func newBindings(queue string, bindings []Binding) ([]*binding, error) {
+func newBindings(queue string, bindings []Binding, users []bindingUser) ([]*binding, error) {
 	if len(bindings) > MaxQueueBindings {
 		return nil, ErrTooManyBindings
 	}
@@ -294,7 +303,7 @@ func newBindings(queue string, bindings []Binding) ([]*binding, error) {
 			return nil, fmt.Errorf("%w: %w", ErrInvalidArgument, err)
 		}
 		b.Queue, b.Options.Data = queue, slices.Clone(b.Options.Data)
-		fresh[i] = &binding{Binding: b, sel: sel}
+		fresh[i] = &binding{Binding: b, sel: sel, users: users}
 	}
 	return fresh, nil
 }
@@ -303,6 +312,18 @@ func newBindings(queue string, bindings []Binding) ([]*binding, error) {
 func (batch *commitBatch) putBinding(b *binding, id QID) {
 	b.id, b.batch = id, batch.n
 	batch.put(change.Edit{Kind: change.EditPutRecord, Key: []byte(b.record()), Value: b.append(nil)})
+	if b.users != nil {
+		value := storedUsers{id, b.users}.encode()
+		batch.put(change.Edit{Kind: change.EditPutRecord, Key: []byte(b.usersRecord()), Value: value})
+	}
+}
+
+// dropBinding deletes b from storage.
+func (batch *commitBatch) dropBinding(b *binding) {
+	batch.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(b.record())})
+	if b.users != nil {
+		batch.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(b.usersRecord())})
+	}
 }
 
 // Bind creates or replaces a binding for an existing queue and returns once it is durable. Bindings of memory queues
@@ -318,7 +339,7 @@ func (c *Client) Bind(ctx context.Context, b Binding) error {
 		}
 		return c.auditDenial(err)
 	}
-	fresh, err := newBindings(b.Queue, []Binding{b})
+	fresh, err := newBindings(b.Queue, []Binding{b}, c.bindingUsers())
 	if err != nil {
 		return err
 	}
@@ -327,6 +348,8 @@ func (c *Client) Bind(ctx context.Context, b Binding) error {
 	}
 	var done *commit
 	err = e.withQueue(b.Queue, func(q *queue) (err error) {
+		old, _ := e.bindings.find(q.id, b.Filter)
+		fresh[0].inheritUsers(c, old)
 		done, err = q.bindLocked(fresh[0])
 		return err
 	})
@@ -362,7 +385,7 @@ func (q *queue) bindLocked(b *binding) (*commit, error) {
 	e := q.engine
 	old, n := e.bindings.find(q.id, b.Filter)
 	switch {
-	case old != nil && old.same(&b.Binding):
+	case old != nil && old.same(&b.Binding) && slices.EqualFunc(old.users, b.users, bindingUser.equal):
 		return e.seq.commitOf(old.batch), nil
 	case old == nil && n >= MaxQueueBindings:
 		return nil, ErrTooManyBindings
@@ -377,6 +400,9 @@ func (q *queue) bindLocked(b *binding) (*commit, error) {
 		return nil, err
 	}
 	defer e.seq.end()
+	if old != nil && old.users != nil && b.users == nil {
+		batch.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(b.usersRecord())})
+	}
 	batch.putBinding(b, q.id)
 	e.bindings.put(b)
 	return batch.done, nil
@@ -413,7 +439,7 @@ func (c *Client) Unbind(ctx context.Context, filter, name string) error {
 			return err
 		}
 		defer e.seq.end()
-		batch.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(b.record())})
+		batch.dropBinding(b)
 		e.bindings.remove(q.id, filter)
 		done = batch.done
 		return nil

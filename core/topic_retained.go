@@ -6,7 +6,6 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/match"
@@ -70,7 +69,8 @@ func (t *retainedStore) put(batch *commitBatch, topic string, rec []byte) {
 }
 
 // Retained calls visit with the retained message of each topic that matches filter, until visit returns false. The
-// callback runs without locks. Retained sees all earlier publishes and may see concurrent ones.
+// callback runs without locks. Retained sees all earlier publishes and may see concurrent ones. It skips the topics
+// that the client may not read.
 func (c *Client) Retained(ctx context.Context, filter string, visit func(topic string, m *Stored) bool) error {
 	return c.RetainedAfter(ctx, filter, "", visit)
 }
@@ -81,7 +81,7 @@ func (c *Client) RetainedAfter(ctx context.Context, filter, after string, visit 
 	if match.CheckFilter(filter) != nil {
 		return ErrInvalidTopic
 	}
-	if err := c.AuthorizeTopic(access.Read, filter); err != nil {
+	if err := c.AuthorizeSubscribe(filter); err != nil {
 		return err
 	}
 	if err := e.readBarrier(ctx); err != nil {
@@ -89,7 +89,7 @@ func (c *Client) RetainedAfter(ctx context.Context, filter, after string, visit 
 	}
 	more := true
 	show := func(topic string, rec []byte) (bool, error) {
-		if at := message.ExpiresAt(rec); at != 0 && at <= e.clock.Now() || !match.Matches(filter, topic) {
+		if at := message.ExpiresAt(rec); at != 0 && at <= e.clock.Now() || !match.Matches(filter, topic) || !c.mayRead(topic) {
 			return true, nil
 		}
 		var m Stored

@@ -73,7 +73,7 @@ func (t *Tx) PublishTopic(p TopicPublish) error { return t.PublishTopicAs(t.clie
 // PublishTopicAs is like PublishTopic, but the ACL and the interceptors see c as the publisher. It lets a frontend
 // publish on behalf of a disconnected client. After an error, the transaction is unchanged.
 func (t *Tx) PublishTopicAs(c *Client, p TopicPublish) error {
-	if err := c.AuthorizeTopic(access.Write, p.Topic); err != nil {
+	if err := c.authorizePublish(&p); err != nil {
 		return err
 	}
 	p.by = c

@@ -40,6 +40,13 @@ type Authenticator interface {
 	Authenticate(context.Context, Credentials) (core.Principal, error)
 }
 
+// A UserDirectory is an [Authenticator] that knows its users even while they are offline. When a reload removes a user,
+// the user's stored subscriptions stop collecting messages. The authenticator must also set [core.Principal.Valid].
+type UserDirectory interface {
+	// HasUser reports whether the user exists. It must be cheap and safe for concurrent use.
+	HasUser(name string) bool
+}
+
 // Credentials are presented by a client at login.
 type Credentials struct {
 	Protocol, User, Password, ClientID string

@@ -37,7 +37,7 @@ func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
 		}
 	}
 	group("Server commands", newServeCommand(std, "serve", settings), newConfigCommand(std, settings), newPasswdCommand(std),
-		newBackupCommand(std), newStoreCommand(std), newClusterCommand(std, list))
+		newACLCommand(std, list), newBackupCommand(std), newStoreCommand(std), newClusterCommand(std, list))
 	group("Messaging commands", newQueueCommand(std), newTopicCommand(std), newPubCommand(std), newSubCommand(std),
 		newConnectionCommand(std), newSessionCommand(std))
 	group("Other commands", newVersionCommand(std))

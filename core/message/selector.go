@@ -52,6 +52,8 @@ func (x *SelectorEnv) Match(sel *selector.Selector) bool { return sel.Match(x.ge
 // message has no value for that name.
 func (x *SelectorEnv) Value(name string) (selector.Value, bool) {
 	switch name {
+	case selector.TopicName:
+		return selector.Bytes(x.s.Topic), true
 	case "JMSPriority":
 		return selector.Int(int64(x.s.Priority)), true
 	case "JMSTimestamp":

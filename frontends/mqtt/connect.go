@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/frontends/mqtt/state"
@@ -97,9 +96,6 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 	principal.ClientID = id
 	client, store := c.server.broker.Client(principal), c.server.sessions
 	c.session, c.decoder = store.newSession(client, id), newPublishDecoder(id, c.version)
-	if in.Will != nil && client.AuthorizeTopic(access.Write, in.Will.Topic) != nil {
-		return wire.Errorf(wire.NotAuthorized, "not authorized to publish to the will topic")
-	}
 	largest := *ack
 	largest.HasExpiry, largest.HasKeepAlive = true, true
 	if !c.encoder.fits(largest.Append(nil, c.version)) {
@@ -202,7 +198,8 @@ func (c *conn) resumeSubscriptions() error {
 		} else if shared {
 			err = c.joinShared(sub)
 			hasQueue = hasQueue || err == nil && sub.QoS == 2
-			err = ignore(err, core.ErrNoQueue, core.ErrInvalidTopic) // skip a queue that is gone or has a reserved name
+			// Skip a queue that is gone or has a reserved name, and a filter that mqtt.deny_subscribe now lists.
+			err = ignore(err, core.ErrNoQueue, core.ErrInvalidTopic, errDenied)
 		} else {
 			c.subs.put(*sub)
 			err = c.bindQoS0(sub)
@@ -215,6 +212,9 @@ func (c *conn) resumeSubscriptions() error {
 		return err
 	}
 	if err := c.session.updateQueue(ctx); err != nil {
+		return err
+	}
+	if err := c.Client.ResumeBindings(ctx, state.Queue(c.session.key)); err != nil {
 		return err
 	}
 	c.consume(&source{queue: state.Queue(c.session.key), kind: sourceReliable})

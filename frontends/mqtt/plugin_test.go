@@ -64,6 +64,7 @@ func TestValidateRejectsURLAsOrigin(t *testing.T) {
 
 // testHooks is an authenticator and interceptor for tests.
 //   - A user's password is "of-" followed by the user name, such as "of-ann".
+//   - A user named like "ann@staff" is in the group "staff".
 //   - Logging in as "slow" times out.
 //   - Publishing a message with the body "reject" or "panic" fails.
 type testHooks struct{}
@@ -75,7 +76,7 @@ func (testHooks) Authenticate(_ context.Context, c plugins.Credentials) (core.Pr
 	if c.Password != "of-"+c.User {
 		return core.Principal{}, plugins.ErrUnauthenticated
 	}
-	return core.Principal{Name: c.User}, nil
+	return core.Principal{Name: c.User, Groups: strings.Split(c.User, "@")[1:]}, nil
 }
 
 func (testHooks) BeforePublish(_ context.Context, _ core.Principal, _ *core.Target, m *core.Message) error {

@@ -129,13 +129,15 @@ func (c *conn) finishPublish(ticket uint64, reason wire.Reason, err error) {
 }
 
 // refusePublish tells the client that its PUBLISH was refused and had no effect. MQTT 3 has no negative
-// acknowledgement, so an MQTT 3 connection is closed.
+// acknowledgement, so an MQTT 3 connection is closed, unless the ACL refused the message.
 func (c *conn) refusePublish(ticket uint64, p *wire.Publish, err error) error {
 	fault := wire.Errorf(reasonOf(err), "%v", err)
 	var raw []byte
 	switch {
 	case unavailable(fault.Reason):
 		return coreError("publish", err)
+	case fault.Reason == wire.NotAuthorized:
+		// As in Mosquitto, an MQTT 3 client gets a normal acknowledgement. Otherwise it would resend the message forever.
 	case c.version != wire.V5:
 		return fault // MQTT 3 cannot send the error to the client, so it is only logged
 	case isAny(err, core.ErrRejected, core.ErrQuota, core.ErrInterceptorPanic):

@@ -196,7 +196,7 @@ func (p *replayer) run(ctx context.Context) {
 			r.after = ""
 		}
 		if ctx.Err() == nil {
-			logError(p.session.store.log, "replaying retained messages failed", err)
+			logError(p.session.store.log, "replaying retained messages failed", ignore(err, core.ErrForbidden))
 		}
 		p.mu.Lock()
 	}

@@ -252,6 +252,9 @@ func (w *testNode) line(line string) error {
 	case "acl":
 		p, err := access.Parse(strings.NewReader(strings.ReplaceAll(rest, "; ", "\n")))
 		w.access.Store(p)
+		if w.engine != nil {
+			w.engine.Reauthorize()
+		}
 		return err
 	case "put", "take", "queue", "purge", "delete", "declare":
 		synctest.Wait()

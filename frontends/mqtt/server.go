@@ -40,7 +40,7 @@ func newServer(config *Config, host plugins.Host, b plugins.Broker) *server {
 	s.disconnects = frontends.NewSampledLogger("mqtt", "client disconnected", host.Logger)
 	s.sessions = newSessionStore(b, config, s.log)
 	s.push = push.NewServer(push.Options{
-		Name: "mqtt", Host: host, Config: config.Config, NewHandler: s.newConn,
+		Name: "mqtt", Host: host, Config: config.Config, Broker: b, NewHandler: s.newConn,
 		Paths: []string{"/mqtt", "/"}, Subprotocols: []string{"mqtt", "mqttv3.1"}, BinaryOnly: true,
 	})
 	return s

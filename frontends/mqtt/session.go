@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/binary"
+	"encoding/json"
 	"math"
 	"slices"
 	"time"
@@ -56,6 +57,7 @@ func (s *session) open(user string, in *wire.Connect) (resumed bool, err error) 
 		}
 	}
 	s.record = state.Session{ClientID: s.id, Principal: user, Connected: true, Will: (*state.Will)(in.Will)}
+	s.record.HasGroups = in.Will != nil && len(s.client.Principal().Groups) > 0 || resumed && old.HasGroups
 	s.setExpiry(in.SessionExpiry)
 	if in.Version != wire.V5 && !in.Clean {
 		s.setExpiry(math.MaxUint32)
@@ -94,6 +96,12 @@ func (s *session) save() error {
 	return transact(context.Background(), s.client, func(tx *core.Tx) error {
 		if !s.hasRecord() {
 			return tx.DropRecord(state.Name(s.key))
+		}
+		if s.record.HasGroups {
+			groups, err := json.Marshal(s.client.Principal().Groups)
+			if err := cmp.Or(err, tx.PutRecord(state.Groups(s.key), groups)); err != nil {
+				return err
+			}
 		}
 		return tx.PutRecord(state.Name(s.key), s.record.Append(nil))
 	})

@@ -62,7 +62,7 @@ func authorizeFilter(client *core.Client, filter string) error {
 	if shared && !q.isGroup() {
 		return client.AuthorizeQueue(access.Read, q.name)
 	}
-	return client.AuthorizeTopic(access.Read, cmp.Or(q.filter, filter))
+	return client.AuthorizeSubscribe(cmp.Or(q.filter, filter))
 }
 
 // groups tracks which sessions, online or offline, belong to each $share group. It deletes the queues of groups that

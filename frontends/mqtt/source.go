@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 	"github.com/leasemq/broker/frontends/push"
@@ -44,7 +43,8 @@ type source struct {
 
 // consume starts delivering the source's messages to the client.
 func (c *conn) consume(s *source) {
-	s.conn, s.consumer = c, c.Consume(s.queue, push.ConsumeOptions{Shared: s.kind == sourceShared}, s)
+	options := push.ConsumeOptions{Shared: s.kind == sourceShared, GroupFilter: s.shared.filter}
+	s.conn, s.consumer = c, c.Consume(s.queue, options, s)
 	c.Lock()
 	defer c.Unlock()
 	switch s.kind {
@@ -137,7 +137,7 @@ func (s *source) appendLocked(b *[]byte, d *core.Delivery, now int64) bool {
 	c := s.conn
 	var p outgoing
 	c.encoder.convert(&p, d, s.queue, now)
-	send := s.applySubscriptionsLocked(&p, d)
+	send := s.applySubscriptionsLocked(&p, d) && s.admit(d)
 	if s.kind == sourceReliable && c.outbound.isInherited(d.Seq) {
 		p.QoS = 2
 	}
@@ -209,10 +209,21 @@ func (s *source) applySubscriptionsLocked(p *outgoing, d *core.Delivery) bool {
 	}
 	if s.kind == sourceQoS0 {
 		p.QoS = 0
-		return true
 	}
-	// The user may have lost access to the topic while offline, so authorize messages queued before this login.
-	return d.EnqueuedAt > c.session.openedAt || len(d.Topic) == 0 || c.Client.CheckTopic(access.Read, string(d.Topic)) == nil
+	return true
+}
+
+// admit reports whether the ACL and mqtt.deny_subscribe allow a delivery. MQTT cannot leave this to the consumer's
+// DiscardDenied option, because a discarded QoS 2 message may still need a PUBREL.
+func (s *source) admit(d *core.Delivery) bool {
+	if s.kind == sourceShared && !s.shared.isGroup() {
+		return true // queue rules decide who may read the messages in an ordinary queue
+	}
+	if config := s.conn.server.config; len(config.DenySubscribe) > 0 && config.denies(string(d.Topic)) {
+		s.conn.server.dropped.Add(1)
+		return false
+	}
+	return s.kind == sourceShared || s.conn.Client.AdmitDelivery(d) // a group's consumer selects by topic
 }
 
 // moveToSession transfers QoS 2 messages from a $share group's queue to this client's persistent queue.

@@ -156,10 +156,11 @@ func (c *conn) addSubscription(r *subscribeRequest) error {
 	if match.CheckFilter(r.Filter) != nil || r.Filter == "$share" || r.Filter == "$queue" {
 		return core.ErrInvalidTopic
 	}
-	for _, denied := range c.server.config.DenySubscribe {
-		if denied == r.Filter || match.CheckTopic(r.Filter) == nil && match.Matches(denied, r.Filter) {
-			return errDenied
-		}
+	if c.server.config.denies(r.Filter) {
+		return errDenied
+	}
+	if err := c.Client.AuthorizeSubscribe(r.Filter); err != nil {
+		return err
 	}
 	if r.QoS > 0 {
 		r.ReliableSince = math.MaxUint64 // placeholder until bindReliable sets the real value
@@ -272,6 +273,9 @@ func (c *conn) joinShared(sub *state.Sub) error {
 	q, _ := parseShared(sub.Filter)
 	if !q.valid(c.Client) {
 		return core.ErrInvalidTopic
+	}
+	if q.isGroup() && c.server.config.denies(q.filter) {
+		return errDenied
 	}
 	if err := authorizeFilter(c.Client, sub.Filter); err != nil {
 		return err

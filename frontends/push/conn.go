@@ -229,7 +229,8 @@ func (c *Conn) SettleAsync(queue string, batch []core.Settlement, done func([]er
 
 // Settle is SettleAsync for callers that do not need the result. If it fails, the messages are redelivered.
 func (c *Conn) Settle(queue string, batch []core.Settlement) {
-	if err := c.SettleAsync(queue, batch, func([]error, error) {}); err != nil && !errors.Is(err, core.ErrNoQueue) {
+	err := c.SettleAsync(queue, batch, func([]error, error) {})
+	if err != nil && !errors.Is(err, core.ErrNoQueue) && !errors.Is(err, core.ErrForbidden) {
 		c.server.LogError("settling deliveries failed", err)
 	}
 }

@@ -73,6 +73,15 @@ type ConsumeOptions struct {
 	//
 	// A consumer with a selector never blocks lower-priority consumers.
 	Priority int
+
+	// Authorize, if set, is called without the lock whenever the ACL may have changed. An error ends the consumer. Read
+	// permission on a queue that is not reserved is always checked.
+	Authorize func() error
+	// DiscardDenied deletes messages whose topic the client may not read. Use it for one user's topic subscription.
+	DiscardDenied bool
+	// GroupFilter is the topic filter of a subscription that several users share. Messages whose topic this client may
+	// not read stay in the queue for the others. Do not combine GroupFilter with Selector or Sticky.
+	GroupFilter string
 }
 
 type consumerState uint8
@@ -97,7 +106,9 @@ type Consumer struct {
 
 	// Guarded by the connection's lock.
 	state    consumerState
+	started  bool
 	stopped  bool
+	denied   error // set when the client has lost access
 	refused  bool  // the Sink did not accept a whole batch; cleared by WakeLocked
 	reserved int64 // bytes of write buffer space reserved for this consumer's next batch
 
@@ -106,6 +117,9 @@ type Consumer struct {
 	grant  func(bytes int64) bool // k.reserve, stored here so that passing it to Receive does not allocate
 	held   []core.Delivery        // leased, but not yet taken by the Sink
 	cursor *browseCursor
+
+	readable      *selector.Selector // selects the topics of GroupFilter that the client may read
+	readableUntil <-chan struct{}    // closed when readable is out of date
 }
 
 // Consume creates a consumer, which delivers nothing until it is started. Call it without the lock, after
@@ -127,8 +141,9 @@ func (c *Conn) Consume(queue string, o ConsumeOptions, sink Sink) *Consumer {
 		c.server.ranking.add(k)
 	}
 	c.Lock()
-	defer c.Unlock()
 	c.consumers = append(c.consumers, k)
+	c.Unlock()
+	k.reauthorize() // the ACL may have changed since the caller checked it
 	return k
 }
 
@@ -153,7 +168,10 @@ func (c *Conn) WaitConsumers() {
 }
 
 // StartLocked begins delivery. Call it at most once.
-func (k *Consumer) StartLocked() { k.scheduleLocked() }
+func (k *Consumer) StartLocked() {
+	k.started = true
+	k.scheduleLocked()
+}
 
 // WakeLocked resumes a blocked consumer. Call it whenever the Sink's credit may have grown.
 func (k *Consumer) WakeLocked() {
@@ -238,7 +256,7 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 		default:
 			*scratch, err = c.Client.Receive(c.ctx, k.queue, core.ReceiveOptions{
 				Max: messages, MaxBytes: bytes, Owner: c.Owner, Watch: k.watch, Grant: k.grant,
-				Selector: k.options.Selector, Consumer: k.options.Sticky,
+				Selector: k.currentSelector(), Consumer: k.options.Sticky,
 			}, (*scratch)[:0])
 			empty = err == nil && len(*scratch) == 0
 			k.offer(*scratch)
@@ -265,6 +283,9 @@ func (k *Consumer) capacity(block bool) (messages int, bytes int64, err error) {
 	defer c.Unlock()
 	if k.stopped || c.ctx.Err() != nil {
 		return 0, 0, errStopped
+	}
+	if k.denied != nil {
+		return 0, 0, k.denied
 	}
 	k.state = consumerRunning
 	messages, bytes = k.sink.CreditLocked()
@@ -317,6 +338,9 @@ func (k *Consumer) reserve(bytes int64) bool {
 // offer passes a batch to the Sink, which may accept only some of the messages. If the Shared option is set, the rest
 // are requeued. Otherwise they are kept for the next attempt.
 func (k *Consumer) offer(batch []core.Delivery) {
+	if k.options.DiscardDenied {
+		batch, k.held = k.discardDenied(batch), nil
+	}
 	if len(batch) > 0 {
 		k.sink.BeforeDeliver(batch)
 	} else if k.reserved == 0 {

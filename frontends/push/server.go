@@ -25,6 +25,7 @@ type Options struct {
 	Name       string // plugin name, as passed to [Config.Listeners]
 	Host       plugins.Host
 	Config     Config
+	Broker     plugins.Broker // if set, consumers are checked again whenever the ACL changes
 	NewHandler func(*Conn) Handler
 
 	Refusal      []byte   // sent to a plaintext client that exceeds the connection limit
@@ -93,6 +94,9 @@ func (s *Server) Serve(ctx context.Context, listeners map[string]net.Listener) e
 	group, ctx := errgroup.WithContext(ctx)
 	s.ctx = ctx
 	o := &s.options
+	if o.Broker != nil {
+		group.Go(func() error { s.watchAccess(ctx, o.Broker.Client(core.Principal{Broker: true})); return nil })
+	}
 	for name, ln := range listeners {
 		l := frontends.NewListener(ln, frontends.Limits{Connections: o.Config.MaxConnections, Evict: true, Refusal: o.Refusal}, o.Host.Logger)
 		s.mu.Lock()

@@ -142,7 +142,8 @@ func (s *subscription) open(f *frame.Frame, d destination) *fault {
 		return fail("Access refused", "'%.200s' is a send-only destination.", d.text)
 	}
 	s.queue, d.args = d.queue, s.args
-	err := c.Client.AuthorizeQueue(access.Read, d.queue)
+	s.options.Authorize = s.authorizeQueue
+	err := s.authorizeQueue()
 	if err == nil {
 		err = c.ensureQueue(d)
 	}
@@ -153,6 +154,16 @@ func (s *subscription) open(f *frame.Frame, d destination) *fault {
 		return coreFault(err, d.text)
 	}
 	return nil
+}
+
+// authorizeQueue checks that the client may consume the queue that it named, and the queue's virtual topic, if any.
+func (s *subscription) authorizeQueue() error {
+	for _, b := range virtualBindings(s.queue) {
+		if err := s.conn.Client.AuthorizeSubscribe(b.Filter); err != nil {
+			return err
+		}
+	}
+	return s.conn.Client.AuthorizeQueue(access.Read, s.queue)
 }
 
 // makePrivate applies RabbitMQ's 'exclusive' header. The subscription becomes the queue's only consumer. If

@@ -97,8 +97,10 @@ func (c *conn) bindVirtual(queue string) error {
 
 // topicPublish converts the message to a topic publish request.
 func (c *conn) topicPublish(o *outgoing) core.TopicPublish {
+	token, temporary := strings.CutPrefix(o.to.topic, temporaryTopic)
 	return core.TopicPublish{
 		Topic: o.to.topic, Messages: []core.Message{o.msg}, Retain: o.retain, From: c.publisher(), Unreliable: o.transient,
+		Reply: temporary && isToken(token),
 	}
 }
 

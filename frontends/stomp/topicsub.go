@@ -60,7 +60,10 @@ func escapeName(s string) string {
 // openTopic subscribes to a topic.
 func (s *subscription) openTopic(f *frame.Frame, d destination) *fault {
 	c, name, given := s.conn, subscriptionName(f), f.Get("x-queue-name")
-	if err := c.Client.AuthorizeTopic(access.Read, d.topic); err != nil {
+	topic := d.topic
+	s.options.Authorize = func() error { return c.Client.AuthorizeSubscribe(topic) }
+	s.options.DiscardDenied = given == "" // queue rules decide who may read the messages in an ordinary queue
+	if err := s.options.Authorize(); err != nil {
 		return coreFault(err, d.text) // fail before modifying an existing durable subscription
 	}
 	switch {
@@ -171,6 +174,9 @@ func (s *subscription) bindDurable(create bool) error {
 	}
 	if s.kind == kindDurable {
 		if err := c.authorizeResume(s.queue); err != nil {
+			return err
+		}
+		if err := c.Client.ResumeBindings(c.Context(), s.queue); err != nil {
 			return err
 		}
 	}

@@ -168,6 +168,7 @@ func (w *fixture) command(t *testing.T, d *datadriven.TestData) string {
 			t.Fatal(err)
 		}
 		w.access.Store(p)
+		w.engine.Reauthorize()
 	case "declare":
 		return w.declare(d)
 	case "delete":

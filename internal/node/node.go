@@ -130,6 +130,11 @@ func (n *Node) reload(c configs.Config) error {
 	}
 	defer n.conns.closeRevoked() // even a reload that partly fails may have removed credentials
 	n.setQuotas(c.Quotas)
+	defer func() {
+		if t := n.term.Load(); t != nil {
+			t.engine.Reauthorize()
+		}
+	}()
 	return errors.Join(n.files.reload(), n.plugins.reload(c.With()))
 }
 

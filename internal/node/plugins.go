@@ -122,6 +122,10 @@ func (s *pluginSet) init(host plugins.Host, conns *connRegistry) error {
 // hooks.
 func (s *pluginSet) addHooks(o *core.Options) {
 	o.AllowDeadLetter, o.ReservedQueuePrefixes = s.policy().AllowDeadLetter, s.reserved
+	for _, directory := range implementing[plugins.UserDirectory](s.enabled) {
+		others := o.HasUser
+		o.HasUser = func(name string) bool { return directory.HasUser(name) || others != nil && others(name) }
+	}
 	for _, hook := range implementing[core.Interceptor](s.enabled) {
 		o.Interceptors = append(o.Interceptors, hook)
 	}

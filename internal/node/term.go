@@ -88,6 +88,7 @@ func (t *term) Start(relayed func(listener string) (net.Listener, error)) (err e
 		})
 	}
 	n.term.Store(t)
+	t.engine.Reauthorize() // a concurrent reload may not have seen this term
 	n.admin.SetEngine(t.engine)
 	return nil
 }

@@ -47,6 +47,9 @@ func (p *Plugin) Enabled() bool { return p.config.UsersFile != "" }
 // Init reads the password file.
 func (p *Plugin) Init(plugins.Host) error { return p.Reload(&p.config) }
 
+// HasUser implements [plugins.UserDirectory].
+func (p *Plugin) HasUser(name string) bool { return p.users.Load().accounts[name] != nil }
+
 // CheckFiles implements [plugins.FileChecker].
 func (p *Plugin) CheckFiles() error {
 	_, err := readUsers(p.config.UsersFile)

@@ -58,6 +58,10 @@ func Queue(key string) string { return "mqtt/" + key }
 // Name returns the name of a session's record.
 func Name(key string) string { return Prefix + key }
 
+// Groups returns the name of the record that holds the user's groups as a JSON array. They are needed to authorize the
+// will. Older versions would reject a session record that included them.
+func Groups(key string) string { return "mqtt/groups/" + key }
+
 // In returns the name prefix of the records that track a client's unfinished QoS 2 publishes. There is one record for
 // each packet ID that awaits PUBREL.
 func In(key string) string { return "mqtt/in/" + key + "/" }
@@ -101,6 +105,7 @@ type Session struct {
 	Will      *Will
 	Subs      []Sub // QoS 0 and shared subscriptions; the others are stored as queue bindings
 	HasQueue  bool  // the session's queue was created; if it is later found missing, the session ends
+	HasGroups bool  // the session has a record named by [Groups]
 	// Sent lists the sequence numbers of the QoS 2 deliveries that awaited PUBREC when the record was written.
 	Sent []uint64
 }
@@ -150,6 +155,7 @@ const (
 	flagSent
 	_ // reserved: used by prerelease versions
 	flagQueue
+	flagGroups
 )
 
 const (
@@ -165,7 +171,7 @@ const (
 
 // Append appends the binary form of s.
 func (s *Session) Append(b []byte) []byte {
-	b = append(b, version, flags(s.Connected, s.Will != nil, len(s.Sent) > 0, false, s.HasQueue))
+	b = append(b, version, flags(s.Connected, s.Will != nil, len(s.Sent) > 0, false, s.HasQueue, s.HasGroups))
 	b = appendString(b, s.ClientID)
 	b = appendString(b, s.Principal)
 	b = binary.AppendUvarint(b, uint64(s.Expiry))
@@ -217,7 +223,7 @@ func Decode(b []byte) (*Session, error) {
 		return nil, ErrCorrupt
 	}
 	f := r.byte()
-	s := &Session{Connected: f&flagConnected != 0, HasQueue: f&flagQueue != 0}
+	s := &Session{Connected: f&flagConnected != 0, HasQueue: f&flagQueue != 0, HasGroups: f&flagGroups != 0}
 	s.ClientID, s.Principal = r.string(), r.string()
 	s.Expiry, s.Deadline, s.WillAt = uint32(r.uvarint()), int64(r.uvarint()), int64(r.uvarint())
 	if f&flagWill != 0 {
