@@ -37,6 +37,7 @@ func (l *Loaded) Check(frontends []string) error {
 	}
 	k.queues(c)
 	k.quotas(c.Quotas)
+	k.admin(c.Admin)
 	k.cluster(c)
 	return errors.Join(k.errs...)
 }
@@ -115,15 +116,7 @@ func (k *checker) listeners(c Config, frontends []string) {
 			k.fail(key, "%w", err)
 			return
 		}
-		// The admin API has no login, so a public admin address requires mutual TLS. Package node makes the
-		// corresponding check for the plugins' listeners.
-		switch err := c.CheckExposure(addr); {
-		case err == nil || !strings.HasPrefix(key, "admin."):
-		case f.Address != "tls":
-			k.fail(key, "%w", err)
-		case !c.ClientAuth("admin_tls").Required:
-			k.fail(key, "%w; or set tls.client_ca_file", err)
-		}
+		k.adminExposure(c, key, addr) // package node makes the corresponding check for the plugins' listeners
 		if other, ok := bound[addr]; ok && !strings.HasSuffix(addr, ":0") {
 			k.fail(key, "%s is also used by %s", addr, other)
 		}

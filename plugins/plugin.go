@@ -30,7 +30,8 @@ type Plugin interface {
 	// Config must always return the same pointer. The node loads the settings into that struct before it calls any
 	// other method.
 	Config() any
-	// Init is called once on every broker, standbys included, unless the plugin is disabled.
+	// Init is called once on every broker, standbys included, unless the plugin is disabled. A witness initializes only
+	// authenticators.
 	Init(Host) error
 }
 
@@ -43,7 +44,7 @@ type Host struct {
 	// plugin's name.
 	Metrics prometheus.Registerer
 	// Admin adds an HTTP handler to the admin API, below /api/v1/plugins/NAME. It takes an [http.ServeMux] pattern such
-	// as "GET /stats", and may be called only during Init.
+	// as "GET /stats", and may be called only during Init. Clients need the admin role to use the handler.
 	//
 	// A standby serves these requests itself instead of forwarding them to the primary.
 	Admin func(pattern string, h http.Handler)

@@ -89,6 +89,9 @@ func (s *Server) reserveBody(r *http.Request) (release func(), err error) {
 
 // call runs the handler with the current engine. The engine counts as in use until the handler returns.
 func (s *Server) call(h handler, r *http.Request, body []byte) (int, any, error) {
+	if err := r.Context().Err(); err != nil { // access may have been revoked during a slow upload
+		return 0, nil, err
+	}
 	a := s.acquire()
 	if a == nil {
 		return 0, nil, fmt.Errorf("%w: its term has ended", core.ErrNotPrimary)
@@ -122,6 +125,12 @@ func (s *Server) respond(w http.ResponseWriter, r *http.Request, status int, bod
 	if err == nil {
 		writeJSON(w, status, body)
 		return
+	}
+	if errors.Is(context.Cause(r.Context()), errRevoked) {
+		err = errRevoked
+	}
+	if errors.Is(err, plugins.ErrUnauthenticated) {
+		challenge(w, r)
 	}
 	status, e := mapError(withQueueName(err, r.PathValue("queue")))
 	if status == http.StatusInternalServerError {
@@ -259,6 +268,8 @@ func errorTable() []errorMapping {
 		{core.ErrInvalidArgument, http.StatusBadRequest, "invalid_argument"},
 		{errNoConnection, http.StatusNotFound, "no_connection"},
 		{plugins.ErrNoSession, http.StatusNotFound, "no_session"},
+		{plugins.ErrUnauthenticated, http.StatusUnauthorized, "unauthenticated"},
+		{plugins.ErrUnavailable, http.StatusServiceUnavailable, "busy"},
 		{errNoRoute, http.StatusNotFound, "no_route"},
 		{errNoCluster, http.StatusNotFound, "no_cluster"},
 		{ErrBackupExists, http.StatusConflict, "backup_exists"},

@@ -128,6 +128,7 @@ func (s *Server) clusterStatus(w http.ResponseWriter, r *http.Request) (int, any
 func (s *Server) clusterHandover(w http.ResponseWriter, r *http.Request) (int, any, error) {
 	var req HandoverRequest
 	return http.StatusNoContent, nil, s.callCluster(w, r, handoverTimeout, &req, func(ctx context.Context, c Cluster) error {
+		auditResource(r, req.To)
 		return c.Handover(ctx, req.To)
 	})
 }
@@ -147,6 +148,7 @@ func (s *Server) clusterReseed(w http.ResponseWriter, r *http.Request) (int, any
 		if req.Confirm == "" {
 			return fmt.Errorf("%w: confirm must be the node's name", core.ErrInvalidArgument)
 		}
+		auditResource(r, req.Confirm)
 		return c.Reseed(ctx, req.Confirm)
 	})
 }

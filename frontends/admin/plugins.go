@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"net/http"
 	"runtime/debug"
 )
@@ -20,7 +21,7 @@ func (s *Server) pluginRoute(name string, h http.Handler) route {
 			if v != http.ErrAbortHandler {
 				s.log.Error("plugin panicked", "plugin", name, "hook", r.Method+" "+r.URL.Path, "panic", v, "stack", string(debug.Stack()))
 			}
-			if v == http.ErrAbortHandler || tracked.started {
+			if v == http.ErrAbortHandler || tracked.status != 0 {
 				panic(http.ErrAbortHandler) // drop the connection, so that a partial response does not look complete
 			}
 			writeError(w, http.StatusInternalServerError, Error{Code: "internal", Message: "plugin failed; see the broker's log"})
@@ -29,19 +30,19 @@ func (s *Server) pluginRoute(name string, h http.Handler) route {
 	})}
 }
 
-// trackedWriter records whether a response has been started.
+// trackedWriter records the status of a response.
 type trackedWriter struct {
 	http.ResponseWriter
-	started bool
+	status int // zero until the response has been started
 }
 
 func (w *trackedWriter) WriteHeader(status int) {
-	w.started = true
+	w.status = status
 	w.ResponseWriter.WriteHeader(status)
 }
 
 func (w *trackedWriter) Write(b []byte) (int, error) {
-	w.started = true
+	w.status = cmp.Or(w.status, http.StatusOK)
 	return w.ResponseWriter.Write(b)
 }
 

@@ -96,6 +96,7 @@ func (a *backend) createQueue(r *http.Request, b []byte) (int, any, error) {
 	if err := decode(b, &req); err != nil {
 		return 0, nil, err
 	}
+	auditResource(r, req.Name)
 	settings, err := parseSettings(req.Settings)
 	if err != nil {
 		return 0, nil, err

@@ -18,6 +18,10 @@ const (
 	roleAdmin                    // manages backups, the cluster and plugins
 )
 
+func (r role) String() string {
+	return [...]string{roleNone: "none", roleMonitor: "monitor", roleOperator: "operator", roleAdmin: "admin"}[r]
+}
+
 // route is one entry in the route table.
 type route struct {
 	pattern string // in the syntax of http.ServeMux
@@ -28,7 +32,7 @@ type route struct {
 
 // routes lists everything that the admin listener serves.
 func (s *Server) routes(metrics http.Handler) []route {
-	all := slices.Concat(s.monitoringRoutes(metrics), s.engineRoutes(), s.nodeRoutes())
+	all := slices.Concat(s.monitoringRoutes(metrics, roleMonitor), s.engineRoutes(), s.nodeRoutes())
 	for name, h := range s.options.Plugins {
 		all = append(all, s.pluginRoute(name, h))
 	}
@@ -48,13 +52,13 @@ func (s *Server) routes(metrics http.Handler) []route {
 }
 
 // monitoringRoutes lists the health checks and metrics.
-func (s *Server) monitoringRoutes(metrics http.Handler) []route {
+func (s *Server) monitoringRoutes(metrics http.Handler, metricsRole role) []route {
 	return []route{
 		{"GET /livez", roleNone, "health", http.HandlerFunc(s.livez)},
 		{"GET /readyz", roleNone, "health", http.HandlerFunc(s.readyz)},
 		{"GET /healthz", roleNone, "health", http.HandlerFunc(s.readyz)},
 		{"GET /health", roleNone, "health", http.HandlerFunc(s.readyz)},
-		{"GET /metrics", roleMonitor, "metrics", metrics},
+		{"GET /metrics", metricsRole, "metrics", metrics},
 	}
 }
 
@@ -99,6 +103,9 @@ func (s *Server) engineRoutes() []route {
 func (s *Server) nodeRoutes() []route {
 	notFound := func(http.ResponseWriter, *http.Request) (int, any, error) { return 0, nil, errNoRoute }
 	return []route{
+		{"POST /api/v1/login", roleNone, "login", s.local(s.logIn)},
+		{"GET /api/v1/login", roleMonitor, "login", s.local(s.identity)},
+		{"DELETE /api/v1/login", roleMonitor, "logout", s.local(s.logOut)},
 		{"GET /api/v1/node", roleMonitor, "node.get", s.local(s.node)},
 		{"GET /api/v1/backups", roleMonitor, "backup.list", s.local(s.listBackups)},
 		{"POST /api/v1/backups", roleAdmin, "backup.create", s.local(s.createBackup)},
@@ -118,7 +125,7 @@ func (s *Server) newMux(routes []route) http.Handler {
 		if rt.role == 0 || rt.action == "" {
 			panic("admin: route " + rt.pattern + " declares no role or action")
 		}
-		mux.Handle(rt.pattern, rt.handler)
+		mux.Handle(rt.pattern, s.guard(rt))
 	}
 	return mux
 }

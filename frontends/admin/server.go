@@ -13,6 +13,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/frontends"
@@ -71,18 +72,30 @@ type Options struct {
 	Plugins map[string]http.Handler
 	// Console serves the web console at /console/ and redirects / to it.
 	Console bool
+	// Access holds the initial roles and tokens; see [Server.SetAccess]. Its other fields are ignored.
+	Access configs.Admin
+	// Auth verifies all credentials except static tokens, and records its own failures in the audit log. It is nil if
+	// the node has no authenticators.
+	Auth plugins.Authenticator
+	// InGroup reports whether the ACL lists a user as a member of a group. It may be nil.
+	InGroup func(user, group string) bool
+	// AllowPublic gives anonymous clients full access on any listener while no authentication is configured. Without
+	// it, they have access only on loopback listeners.
+	AllowPublic bool
 }
 
 // Server is the admin frontend of one node.
 type Server struct {
-	backend atomic.Pointer[backend] // nil while the node has no engine
-	log     *slog.Logger
-	options Options
-	proxy   http.Handler
-	handler http.Handler
-	large   chan struct{} // semaphore for large request bodies
-
-	conns connections
+	backend    atomic.Pointer[backend] // nil while the node has no engine
+	log        *slog.Logger
+	options    Options
+	proxy      http.Handler
+	handler    http.Handler
+	monitoring http.Handler // serves the metrics listener
+	access     accessControl
+	logins     loginStore
+	conns      connections
+	large      chan struct{} // semaphore for large request bodies
 }
 
 // New returns a Server that uses the given engine. The engine may be nil and set later with [Server.SetEngine]. New
@@ -96,6 +109,8 @@ func New(engine *core.Engine, o Options) (*Server, error) {
 	}
 	s := &Server{log: o.Logger, options: o, large: make(chan struct{}, maxLargeBodies)}
 	s.conns.all = o.Connections
+	s.access.inGroup, s.access.watched = o.InGroup, map[*caller]func(){}
+	s.SetAccess(o.Access)
 	s.SetEngine(engine)
 	s.proxy = s.newProxy()
 	metrics, err := s.metrics()
@@ -103,18 +118,35 @@ func New(engine *core.Engine, o Options) (*Server, error) {
 		return nil, err
 	}
 	s.handler = crashOnPanic(sameOriginOnly(s.newMux(s.routes(metrics))))
+	s.monitoring = crashOnPanic(s.newMux(s.monitoringRoutes(metrics, roleNone)))
 	return s, nil
 }
 
 // Serve handles requests on ln until ctx is canceled. It then closes ln, lets active requests finish, and
 // returns nil.
 func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
+	addr, ok := ln.Addr().(*net.TCPAddr)
+	return s.serve(ctx, ln, s.handler, source{open: s.options.AllowPublic || ok && addr.IP.IsLoopback()})
+}
+
+// ServeRelay is like [Server.Serve] for requests from other nodes. It trusts the user names that they report, so ln must
+// accept only authenticated members of the cluster.
+func (s *Server) ServeRelay(ctx context.Context, ln net.Listener) error {
+	return s.serve(ctx, ln, s.handler, source{open: true, relay: true})
+}
+
+// ServeMetrics is like [Server.Serve], but serves only health checks and metrics, without authentication.
+func (s *Server) ServeMetrics(ctx context.Context, ln net.Listener) error {
+	return s.serve(ctx, ln, s.monitoring, source{})
+}
+
+func (s *Server) serve(ctx context.Context, ln net.Listener, h http.Handler, from source) error {
 	// Requests that are running at shutdown should still get their responses, so they use a context that outlives ctx.
 	// Long polls do not delay the shutdown, because Engine.Drain ends them.
 	requests, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	srv := &http.Server{
-		Handler:           checkHost(s.handler),
+		Handler:           checkHost(h),
 		ReadHeaderTimeout: headerWait,
 		ReadTimeout:       readWait,
 		WriteTimeout:      writeWait,
@@ -122,6 +154,9 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 		MaxHeaderBytes:    maxHeaderBytes,
 		ErrorLog:          slog.NewLogLogger(s.log.Handler(), slog.LevelDebug),
 		BaseContext:       func(net.Listener) context.Context { return requests },
+		ConnContext: func(ctx context.Context, c net.Conn) context.Context {
+			return context.WithValue(ctx, sourceKey{}, source{conn: c, open: from.open, relay: from.relay})
+		},
 		ConnState: func(c net.Conn, state http.ConnState) {
 			if c, ok := c.(*frontends.Conn); ok {
 				c.SetBusy(state == http.StateActive)

@@ -33,9 +33,9 @@ func checkListeners(l *configs.Loaded, s *pluginSet) error {
 	for _, ln := range slices.Concat(s.listeners, adminListeners(l.Config.Admin)) {
 		usesTLS[ln.Name] = ln.TLS
 	}
-	usesTLS[adminTLSListener] = true // known even if it is disabled
+	usesTLS[adminTLSListener], usesTLS[metricsListener] = true, false // known even if they are disabled
 	errs := l.CheckListeners(usesTLS)
-	owners := map[string]string{adminListener: "the admin API", adminTLSListener: "the admin API"}
+	owners := map[string]string{adminListener: "the admin API", adminTLSListener: "the admin API", metricsListener: "the admin API"}
 	fields := l.Config.Fields()
 	for _, p := range s.enabled {
 		for _, ln := range p.listeners {

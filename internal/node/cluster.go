@@ -78,7 +78,7 @@ func (h replicaHost) OpenTerm(ctx context.Context, o core.Options) (replica.Term
 }
 
 func (h replicaHost) ServeAdmin(ctx context.Context, ln net.Listener) error {
-	return h.node.admin.Serve(ctx, ln)
+	return h.node.admin.ServeRelay(ctx, ln)
 }
 
 func (h replicaHost) Shutdown() {

@@ -18,10 +18,15 @@ import (
 const (
 	adminListener    = "admin"
 	adminTLSListener = "admin_tls"
+	metricsListener  = "metrics"
 )
 
 func adminListeners(c configs.Admin) []plugins.Listener {
-	return withAddress([]plugins.Listener{{Name: adminListener, Address: c.Listen}, {Name: adminTLSListener, Address: c.TLSListen, TLS: true}})
+	return withAddress([]plugins.Listener{
+		{Name: adminListener, Address: c.Listen},
+		{Name: adminTLSListener, Address: c.TLSListen, TLS: true},
+		{Name: metricsListener, Address: c.MetricsListen},
+	})
 }
 
 // withAddress returns the enabled listeners. A listener is disabled if its address is empty.

@@ -71,7 +71,7 @@ func Run(ctx context.Context, o Options) (*Node, error) {
 	if n.files, err = openFiles(n.config, n.plugins, n.log); err != nil {
 		return nil, err
 	}
-	for _, warning := range n.files.warnings(n.plugins) {
+	for _, warning := range append(n.files.warnings(n.plugins), adminWarnings(n.config)...) {
 		n.log.Warn(warning)
 	}
 	if n.audit, err = openAudit(n.config.Log.AuditFile, n.log); err != nil {
@@ -104,9 +104,10 @@ func (n *Node) Client() *core.Client {
 	return t.engine.Client(core.Principal{Broker: true})
 }
 
-// Reload validates c and, if it is valid, does two things:
+// Reload validates c and, if it is valid, does the following:
 //   - It rereads the TLS and ACL files from the paths that the node was started with.
 //   - It passes each plugin its section of c.
+//   - It applies the admin roles and tokens.
 //
 // Other settings in c do not take effect.
 func (n *Node) Reload(c configs.Config) error {
@@ -135,6 +136,7 @@ func (n *Node) reload(c configs.Config) error {
 			t.engine.Reauthorize()
 		}
 	}()
+	defer n.admin.SetAccess(c.Admin) // deferred, so that it sees which users and groups were removed
 	return errors.Join(n.files.reload(), n.plugins.reload(c.With()))
 }
 
@@ -155,10 +157,11 @@ func (n *Node) Close() error {
 
 // open acquires the node's resources. If it fails, call n.close to release the ones that it has already acquired.
 func (n *Node) open() error {
-	if !n.config.Cluster.Witness {
-		if err := n.openPlugins(); err != nil {
-			return err
-		}
+	if n.config.Cluster.Witness {
+		n.plugins.keepAuthenticators()
+	}
+	if err := n.openPlugins(); err != nil {
+		return err
 	}
 	if err := n.openAdmin(); err != nil {
 		return err

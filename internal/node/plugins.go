@@ -28,9 +28,9 @@ type pluginSet struct {
 	listeners []plugins.Listener // listeners of all frontends, enabled or not
 	reserved  []string           // reserved queue name prefixes
 	auth      plugins.Chain
+	hostAuth  plugins.Authenticator // the value of Host.Auth; set by init
 
-	// pluginSet.init collects the plugins' admin routes and metrics here. A witness does not initialize plugins, so it
-	// leaves both fields empty.
+	// pluginSet.init collects the plugins' admin routes and metrics here.
 	routes  map[string]http.Handler // by plugin name
 	metrics prometheus.Gatherers
 
@@ -98,6 +98,17 @@ func (s *pluginSet) add(p *plugin, c configs.Config) error {
 // turned off.
 func (s *pluginSet) policy() plugins.QueuePolicy { return queuePolicies(s.all) }
 
+// keepAuthenticators disables all client listeners, and all plugins except authenticators. A witness serves no clients,
+// but its admin API must verify logins.
+func (s *pluginSet) keepAuthenticators() {
+	var kept []*plugin
+	for p := range implementing[plugins.Authenticator](s.enabled) {
+		p.listeners = nil
+		kept = append(kept, p)
+	}
+	s.enabled = kept
+}
+
 // init initializes the enabled plugins and stops at the first failure. Each plugin gets its own copy of the Host,
 // because some services, such as the metrics registry, are separate for each plugin.
 func (s *pluginSet) init(host plugins.Host, conns *connRegistry) error {
@@ -106,6 +117,7 @@ func (s *pluginSet) init(host plugins.Host, conns *connRegistry) error {
 		host.Auth = plugins.Guard(host.Auth)
 	}
 	host.Auth = auditedAuthenticator{host.Auth, host.Audit}
+	s.hostAuth = host.Auth
 	for _, p := range s.enabled {
 		mux, metrics := http.NewServeMux(), pluginRegistry{p, prometheus.NewRegistry()}
 		host.Admin, host.Metrics = mux.Handle, metrics
