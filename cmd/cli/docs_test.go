@@ -82,6 +82,11 @@ func describe(b *strings.Builder, cmd *cobra.Command) {
 		if cmd.HasExample() {
 			fmt.Fprintf(b, "\nExamples:\n%s\n", cmd.Example)
 		}
+		for _, o := range new(credentials).options() {
+			if f := cmd.InheritedFlags().Lookup(o.flag); f != nil {
+				f.Hidden = true // the parent command's section already lists it
+			}
+		}
 		b.WriteString(flagHelp(cmd))
 		b.WriteString("```\n")
 	}
