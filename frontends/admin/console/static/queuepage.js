@@ -1,12 +1,12 @@
 // The queue page shows one queue's statistics and actions. Each tab has its own URL.
 
-import { request, get, path } from './api.js';
+import { canReadMessages, request, get, path } from './api.js';
 import { charts, history, sample } from './chart.js';
 import { consumersTab } from './clientspage.js';
 import { el, fill, setText, sync } from './dom.js';
 import { messagesTab } from './messagestab.js';
 import { movesTab, moveDialog } from './movestab.js';
-import { button, dialog, queueHash, queueLink } from './components.js';
+import { button, dialog, empty, queueHash, queueLink } from './components.js';
 import { sendDialog } from './send.js';
 import { settingsTab } from './settingstab.js';
 import { snippets } from './snippets.js';
@@ -14,7 +14,7 @@ import { bindingsTab } from './topicspage.js';
 import { age, bytes, cli, count, rate } from './format.js';
 
 const parts = [
-  { at: '', name: 'Messages', open: messagesTab, charts: true },
+  { at: '', name: 'Messages', open: (...args) => (canReadMessages() ? messagesTab(...args) : { node: empty('Viewing messages requires the operator role.') }), charts: true },
   { at: 'settings', name: 'Settings', open: settingsTab },
   { at: 'consumers', name: 'Consumers', open: consumersTab },
   { at: 'bindings', name: 'Bindings', open: (name) => bindingsTab(name) },
@@ -51,7 +51,7 @@ export function queuePage(name, at = '', query, app) {
     lines.update(samples);
     await part.poll?.(signal, q);
   }
-  const actions = el('div', { class: 'tools' },
+  const actions = el('div', { class: 'tools needs-operator' },
     button('Publish message', () => sendDialog(name, queue.now?.kind, () => { queue.reload?.(); app.refresh(); }), 'main'),
     button('Move messages', () => moveDialog(name)),
     button('Purge', () => purge(queue, app.refresh)),

@@ -48,7 +48,7 @@ export function queuesPage(query) {
 
   return {
     title: 'Queues', poll,
-    node: el('div', {}, el('div', { class: 'tools' }, filter, el('label', {}, internal, ' Show internal queues'), button('Add a new queue', () => create(prefix), 'main')),
+    node: el('div', {}, el('div', { class: 'tools' }, filter, el('label', {}, internal, ' Show internal queues'), button('Add a new queue', () => create(prefix), 'main needs-operator')),
       list.node, none, el('p', { class: 'pages' }, first, next)),
   };
 }

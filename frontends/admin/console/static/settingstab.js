@@ -1,6 +1,6 @@
 // The Settings tab has a form for common queue settings and a read-only list of all settings.
 
-import { request, path } from './api.js';
+import { identity, request, path } from './api.js';
 import { el, fill } from './dom.js';
 import { choice, empty, field, form, notice, pairs, text } from './components.js';
 import { cli, timestamp } from './format.js';
@@ -26,7 +26,7 @@ export function settingsTab(name, app) {
     // Redraw only if the queue was modified, so that polling does not discard the user's edits.
     if (drawn === q.modified_at + q.created_at) return;
     drawn = q.modified_at + q.created_at;
-    fill(node, el('h2', { class: 'hidden' }, 'Settings'), edit(q, app), all(q));
+    fill(node, el('h2', { class: 'hidden' }, 'Settings'), el('div', { class: 'needs-operator' }, edit(q, app)), all(q));
   } };
 }
 
@@ -72,6 +72,6 @@ function all(q) {
     ? Object.entries(value).flatMap(([k, v]) => flat(v, at ? `${at}.${k}` : k))
     : [[at, value]]);
   const rows = [['created', timestamp(q.created_at)], ['modified', timestamp(q.modified_at)], ...flat(q.settings, '')];
-  return el('details', {}, el('summary', {}, 'All settings'),
+  return el('details', { open: identity.role === 'monitor' }, el('summary', {}, 'All settings'),
     rows.length ? el('dl', { class: 'properties' }, rows.map(([k, v]) => [el('dt', {}, k), el('dd', {}, Array.isArray(v) ? v.join(', ') : String(v))])) : empty('None.'));
 }
