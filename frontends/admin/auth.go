@@ -73,6 +73,7 @@ func (s *Server) guard(rt route) http.Handler {
 			s.respond(w, r, 0, nil, err)
 			return
 		}
+		frontends.SetEvictable(from.conn, false)
 		if rt.role < roleAdmin { // backups and cluster operations must not be interrupted halfway
 			ctx, stop := s.access.watch(r.Context(), c, rt.role)
 			defer stop()

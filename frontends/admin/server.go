@@ -160,7 +160,7 @@ func (s *Server) serve(ctx context.Context, ln net.Listener, h http.Handler, fro
 		ConnState: func(c net.Conn, state http.ConnState) {
 			if c, ok := c.(*frontends.Conn); ok {
 				c.SetBusy(state == http.StateActive)
-				frontends.SetEvictable(c, state != http.StateActive)
+				frontends.SetEvictable(c, true) // until guard has authorized a request
 			}
 		},
 	}
