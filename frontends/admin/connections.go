@@ -222,6 +222,7 @@ func (cs *connections) closeMatching(_ *backend, r *http.Request) (int, any, err
 	if !valid {
 		return 0, nil, fmt.Errorf("%w: select the connections to close with a non-empty user, protocol, client_id, remote or queue", errBadRequest)
 	}
+	auditResource(r, query.Encode())
 	matched := cs.matching(parseClientFilter(query))
 	for _, c := range matched {
 		c.Close(plugins.ErrClosedByOperator)
