@@ -39,7 +39,7 @@ func (c *Client) Account() quota.Account {
 	return c.engine.quotas.Account(c.principal.Name)
 }
 
-// TakeQuota counts one connection, subscription or temporary queue toward the user's quota, or returns ErrQuota. The
+// TakeQuota counts one subscription or temporary queue toward the user's quota, or returns ErrQuota. The
 // frontend releases it through [Client.Account]. The core itself counts stored queues, retained messages and publishes.
 func (c *Client) TakeQuota(r quota.Resource) error {
 	if c.principal.Broker {
@@ -109,7 +109,7 @@ type queueUsage struct {
 
 // loadFor counts the stored queues if that is needed to check the client's limit for a resource.
 func (u *queueUsage) loadFor(c *Client, r quota.Resource) error {
-	if u.loaded.Load() || r == quota.Connections || !c.Account().Limited(r) {
+	if u.loaded.Load() || !c.Account().Limited(r) {
 		return nil
 	}
 	u.changing.Lock()

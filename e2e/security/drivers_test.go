@@ -26,7 +26,7 @@ type driver struct {
 	login func(t *testing.T, conn net.Conn, user, password string) (client, error)
 	has   feature
 	// These fields hold the text that identifies the protocol's own error for each refusal.
-	badLogin, denied, revoked, overQuota string
+	badLogin, denied, revoked, overQuota, throttled string
 }
 
 // A client is one connection. Its methods wait for the broker's response. A refusal may close the connection.
@@ -59,15 +59,15 @@ func drivers() []driver {
 	return []driver{
 		{
 			name: "sqs", login: loginSQS, has: queueCreation,
-			badLogin: "status 403", denied: "AccessDenied", revoked: "status 403", overQuota: "OverLimit",
+			badLogin: "status 403", denied: "AccessDenied", revoked: "status 403", overQuota: "OverLimit", throttled: "RequestThrottled",
 		},
 		{
 			name: "stomp", login: loginSTOMP, has: topics | queueCreation,
-			badLogin: "Access refused", denied: "Access refused", revoked: "Access refused", overQuota: "Quota exceeded",
+			badLogin: "Access refused", denied: "Access refused", revoked: "Access refused", overQuota: "Quota exceeded", throttled: "Quota exceeded",
 		},
 		{
 			name: "mqtt", login: loginMQTT, has: topics,
-			badLogin: "0x86", denied: "0x87", revoked: "0x87", overQuota: "0x97",
+			badLogin: "0x86", denied: "0x87", revoked: "0x87", overQuota: "0x97", throttled: "0x97",
 		},
 	}
 }

@@ -26,6 +26,10 @@ func probes() []probe {
 		{name: "bad login", run: badLoginIsRefused},
 		{name: "queue denial", run: foreignQueuesAreDenied},
 		{name: "topic denial", run: foreignTopicsAreDenied, needs: topics},
+		{name: "connection quota", run: connectionsAreLimited},
+		{name: "queue quota", run: queuesAreLimited, needs: queueCreation},
+		{name: "topic quotas", run: subscriptionsAndRetainedBytesAreLimited, needs: topics},
+		{name: "rate quota", run: publishRateIsLimited},
 		{name: "queue creation", run: queueCreationIsAudited, needs: queueCreation},
 		{name: "certificate identity", run: certificateNamesTheUser},
 	}

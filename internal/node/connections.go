@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/plugins"
 )
@@ -17,6 +18,8 @@ import (
 // Never call a connection's methods while holding mu. They may need the connection's lock, and a closing connection may
 // hold that lock while it waits for mu.
 type connRegistry struct {
+	quotas quota.Ledger // counts the connections of each user
+
 	mu         sync.Mutex
 	head, tail *connEntry
 	counts     map[string]int // by plugin name
@@ -28,6 +31,7 @@ type connEntry struct {
 	registry *connRegistry
 	plugin   *plugin
 	conn     plugins.Conn
+	user     string
 	id       uint64
 	since    int64 // Unix milliseconds
 
@@ -42,6 +46,10 @@ func (r *connRegistry) track(p *plugin, c plugins.Conn) (untrack func(), err err
 	e := &connEntry{registry: r, plugin: p, conn: c, since: time.Now().UnixMilli()}
 	info, err := e.Info()
 	if err != nil {
+		return nil, err
+	}
+	e.user = info.Principal.Name
+	if err := r.quotas.Take(e.user, quota.Connections); err != nil {
 		return nil, err
 	}
 	r.add(e, info.Principal.Expires)
@@ -143,6 +151,7 @@ func (e *connEntry) remove() {
 		return
 	}
 	r.linkLocked(e.prev, e.next)
+	r.quotas.Add(e.user, quota.Connections, -1)
 	e.prev, e.next, e.removed = nil, nil, true
 	if r.counts[e.plugin.name]--; r.counts[e.plugin.name] == 0 {
 		delete(r.counts, e.plugin.name)

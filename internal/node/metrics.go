@@ -43,7 +43,7 @@ func (c nodeCollector) Collect(ch chan<- prometheus.Metric) {
 		collectStore(ch, db.Metrics())
 	}
 	if t := c.node.term.Load(); t != nil {
-		collectQuotas(ch, t.engine)
+		collectQuotas(ch, t.engine, &c.node.conns.quotas)
 		s := t.engine.HookStats()
 		counter(ch, "broker_plugin_events_dropped_total", "Events dropped because an observer fell behind.", s.DroppedEvents)
 		counter(ch, "broker_plugin_observer_panics_total", "Panics in observers.", s.ObserverPanics)

@@ -78,6 +78,7 @@ func Run(ctx context.Context, o Options) (*Node, error) {
 		return nil, err
 	}
 	n.setQuotas(n.config.Quotas)
+	n.conns.quotas.Source = n.quotas.Load
 	n.store = newStore(n.config, n.log, o.editStorage)
 	n.ctx, n.cancel = context.WithCancel(ctx)
 	context.AfterFunc(n.ctx, n.store.beginShutdown)

@@ -32,10 +32,10 @@ func (n *Node) setQuotas(c configs.Quotas) {
 	}
 }
 
-func collectQuotas(ch chan<- prometheus.Metric, e *core.Engine) {
+func collectQuotas(ch chan<- prometheus.Metric, e *core.Engine, conns *quota.Ledger) {
 	desc := prometheus.NewDesc("broker_quota_refusals_total", "Requests refused because a user reached a quota.", []string{"quota"}, nil)
 	for r := range quota.NumResources {
-		ch <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, float64(e.Quotas().Refused(r)), r.String())
+		ch <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, float64(e.Quotas().Refused(r)+conns.Refused(r)), r.String())
 	}
 	counter(ch, "broker_overflow_dropped_total", "Messages that full stored queues dropped under the drop-oldest policy.", e.Overflowed())
 }
