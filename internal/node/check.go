@@ -87,6 +87,8 @@ func checkExposure(c configs.Config, s *pluginSet, ln plugins.Listener) error {
 			keys = append(keys, fields[i].Key)
 		}
 	}
+	// Suggest top-level settings, such as users_file, first.
+	slices.SortStableFunc(keys, func(a, b string) int { return strings.Count(a, ".") - strings.Count(b, ".") })
 	if ln.TLS && c.Listeners[ln.Name].ClientCert != "" {
 		keys = append(keys, "listeners."+ln.Name+".client_cert to required")
 	} else if ln.TLS {
