@@ -176,7 +176,7 @@ func TestSessionsAreListedApartFromQueues(t *testing.T) {
 
 func TestReloadDisconnectsOnlyRemovedUsers(t *testing.T) {
 	n, file := runWithUsers(t)
-	annSTOMP, annMQTT, bob := stompAs(t, n, "ann", ""), mqttAs(t, n, "ann", "dev", "\x00"), stompAs(t, n, "bob", "")
+	annSTOMP, annMQTT, bob := stompAs(t, n, "ann", ""), mqttAs(t, n, "ann", "dev", "\x00"), stompAs(t, n, "bob", "app")
 	users, err := os.ReadFile(file)
 	_, rest, _ := strings.Cut(string(users), "\n")
 	if err := errors.Join(err, os.WriteFile(file, []byte(rest), 0o600), n.Reload(n.Config())); err != nil {
