@@ -30,6 +30,8 @@ func probes() []probe {
 		{name: "queue quota", run: queuesAreLimited, needs: queueCreation},
 		{name: "topic quotas", run: subscriptionsAndRetainedBytesAreLimited, needs: topics},
 		{name: "rate quota", run: publishRateIsLimited},
+		{name: "queue permission revoked", run: aclReloadEndsWaitingConsumer},
+		{name: "topic filtering", run: aclFiltersOpenSubscription, needs: topics},
 		{name: "queue creation", run: queueCreationIsAudited, needs: queueCreation},
 		{name: "certificate identity", run: certificateNamesTheUser},
 	}
