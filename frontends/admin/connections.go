@@ -206,6 +206,8 @@ func (cs *connections) get(_ *backend, r *http.Request) (int, any, error) {
 func (cs *connections) close(_ *backend, r *http.Request) (int, any, error) {
 	c, err := cs.find(r)
 	if err == nil {
+		info, _ := c.Info() // close the connection even if it cannot be described
+		auditResource(r, fmt.Sprintf("%d %s@%s", c.ID(), info.Principal.Name, info.Remote))
 		c.Close(plugins.ErrClosedByOperator)
 	}
 	return http.StatusNoContent, nil, err
