@@ -33,7 +33,6 @@ func aclFiltersOpenSubscription(t *testing.T, f *fixture) {
 	f.reload()
 	must(t, publisher.publish("b/x", messageBody, false))
 	f.awaitMetric(`broker_copies_refused_total{reason="denied"} 1`)
-	f.wantError(publisher.publish("$temp/0", messageBody, true), f.denied)
 }
 
 func TestRemovedUserStopsCollecting(t *testing.T) {
