@@ -108,7 +108,7 @@ func (n *Node) Client() *core.Client {
 // Reload validates c and, if it is valid, does the following:
 //   - It rereads the TLS and ACL files from the paths that the node was started with.
 //   - It passes each plugin its section of c.
-//   - It applies the admin roles and tokens.
+//   - It applies the quotas, and the admin roles and tokens.
 //
 // Other settings in c do not take effect.
 func (n *Node) Reload(c configs.Config) error {
