@@ -13,10 +13,10 @@ import (
 )
 
 var (
-	// ErrExceeded is wrapped by every refusal.
-	ErrExceeded = errors.New("quota exceeded")
-	// ErrRate wraps ErrExceeded. It means that the user is publishing too fast and can retry later.
-	ErrRate = fmt.Errorf("%w", ErrExceeded)
+	// ErrQuota is wrapped by every refusal.
+	ErrQuota = errors.New("quota exceeded")
+	// ErrRate is also wrapped if the publish rate caused the refusal. The client can retry after a pause.
+	ErrRate = errors.New("publishing too fast")
 )
 
 // A Resource is something that a quota limits.
@@ -87,7 +87,7 @@ func (l *Ledger) Check(user string, r Resource, n int64) error {
 
 func (l *Ledger) checkLocked(user string, r Resource, n int64) error {
 	if limit := l.Policy().Limit(user, r); n > 0 && limit > 0 && l.used[r][user]+n > limit {
-		return l.refuse(ErrExceeded, user, r, limit)
+		return l.refuse(user, r, limit)
 	}
 	return nil
 }
@@ -119,9 +119,9 @@ func (l *Ledger) addLocked(user string, r Resource, n int64) {
 	}
 }
 
-func (l *Ledger) refuse(kind error, user string, r Resource, limit int64) error {
+func (l *Ledger) refuse(user string, r Resource, limit int64) error {
 	l.refused[r].Add(1)
-	return fmt.Errorf("%w: the %s limit of user %.100q is %d", kind, r, user, limit)
+	return fmt.Errorf("%w: the %s limit of user %.100q is %d", ErrQuota, r, user, limit)
 }
 
 // Refused returns how many requests were refused because of a resource.
@@ -141,7 +141,7 @@ func (l *Ledger) Publish(user string, n int) error {
 		entry, _ = l.limiters.LoadOrStore(user, new(limiter))
 	}
 	if !entry.(*limiter).allow(limit, n) {
-		return l.refuse(ErrRate, user, PublishRate, int64(limit))
+		return fmt.Errorf("%w (%w)", l.refuse(user, PublishRate, int64(limit)), ErrRate)
 	}
 	return nil
 }
