@@ -4,7 +4,7 @@
 // [core.Interceptor] or [core.Observer].
 //
 // It may also implement these optional interfaces: [Reloader], [Enabler], [QueueReserver], [FileChecker], [Describer],
-// [SessionManager], [BannerProvider] and [io.Closer].
+// [SessionManager], [AccessSource], [BannerProvider] and [io.Closer].
 package plugins
 
 import (
@@ -121,6 +121,13 @@ type Enabler interface {
 	// Enabled reports whether the plugin should run. It is called before Init, possibly more than once. A disabled
 	// plugin is not initialized, and a reload cannot enable it.
 	Enabled() bool
+}
+
+// An AccessSource is a plugin whose settings decide who has access, and must therefore match on all cluster nodes.
+type AccessSource interface {
+	// AccessSettings returns a configuration key and the entries now in effect for it, in any order. It is called after
+	// Init and after each reload. The entries may contain secrets: only a keyed digest of them leaves the node.
+	AccessSettings() (key string, entries []string)
 }
 
 // A FileChecker is a plugin whose settings refer to files.

@@ -21,6 +21,9 @@ type Options struct {
 	Dir           string // data directory, locked by the caller
 	Secret        []byte // shared cluster secret; nil is only safe on loopback
 
+	// Digests, if set, returns digests of the node's access settings by configuration key. Status reports differences.
+	Digests func() map[string]string
+
 	GossipAddr, LogAddr, RelayAddr netip.AddrPort
 	Advertise                      string   // IP address announced to peers; empty means the bound address
 	Join                           []string // gossip addresses of seed nodes

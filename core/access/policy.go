@@ -2,6 +2,8 @@ package access
 
 import (
 	"bufio"
+	"crypto/sha256"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
@@ -70,7 +72,11 @@ type Policy struct {
 	groups       map[string]*rules
 	everyone     rules
 	usesClientID bool
+	digest       [sha256.Size]byte
 }
+
+// Digest identifies the content of the file, ignoring comments, blank lines and indentation.
+func (p *Policy) Digest() string { return hex.EncodeToString(p.digest[:]) }
 
 // Parse parses an ACL file. Errors include the line number.
 func Parse(r io.Reader) (*Policy, error) {
@@ -91,6 +97,7 @@ func Parse(r io.Reader) (*Policy, error) {
 		if n > MaxLines {
 			return nil, fmt.Errorf("more than %d lines", MaxLines)
 		}
+		p.digest = sha256.Sum256(append(p.digest[:], line...))
 		kind, rest, _ := strings.Cut(line, " ")
 		rest = strings.TrimSpace(rest)
 		switch {

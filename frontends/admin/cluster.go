@@ -89,6 +89,8 @@ type ClusterNode struct {
 	Relay     string            `json:"relay,omitempty"`     // whether a standby reaches the primary: ok or failing
 	Store     string            `json:"store,omitempty"`     // ok, damaged, diverged or closed
 	Warning   string            `json:"warning,omitempty"`   // the node's most severe problem
+	// Digests identifies the access settings in effect, by configuration key. It is empty without a cluster secret.
+	Digests map[string]string `json:"digests,omitempty"`
 }
 
 // ClusterVerify is the result of comparing the brokers' stores.

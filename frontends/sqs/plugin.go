@@ -146,3 +146,13 @@ func (p *Plugin) hasKeys() bool {
 	defer p.mu.Unlock()
 	return len(p.config.AccessKeys) > 0 || len(p.keys) > 0
 }
+
+// AccessSettings implements [plugins.AccessSource].
+func (p *Plugin) AccessSettings() (key string, entries []string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, k := range p.keys {
+		entries = append(entries, k.ID+":"+string(k.Secret))
+	}
+	return "sqs.access_keys", entries
+}

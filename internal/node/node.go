@@ -43,7 +43,8 @@ type Node struct {
 
 	term    atomic.Pointer[term] // nil unless the node is serving clients
 	quotas  atomic.Pointer[quota.Policy]
-	blocked atomic.Bool // set if a plugin did not stop in time; see term.awaitPlugins
+	digests atomic.Value // holds a map[string]string; see updateDigests
+	blocked atomic.Bool  // set if a plugin did not stop in time; see term.awaitPlugins
 
 	ctx    context.Context // canceled when shutdown begins
 	cancel context.CancelFunc
@@ -131,6 +132,7 @@ func (n *Node) reload(c configs.Config) error {
 		return err
 	}
 	defer n.conns.closeRevoked() // even a reload that partly fails may have removed credentials
+	defer n.updateDigests(c.Admin)
 	n.setQuotas(c.Quotas)
 	defer func() {
 		if t := n.term.Load(); t != nil {
@@ -168,6 +170,7 @@ func (n *Node) open() error {
 		return err
 	}
 	if n.config.Cluster.On() {
+		n.updateDigests(n.config.Admin)
 		return n.openReplica()
 	}
 	boot, err := n.store.openStandalone()

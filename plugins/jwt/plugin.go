@@ -86,6 +86,12 @@ func (p *Plugin) CheckFiles() error {
 	return err
 }
 
+// AccessSettings implements [plugins.AccessSource]. It omits the keys, which nodes fetch at different times.
+func (p *Plugin) AccessSettings() (key string, entries []string) {
+	c := &p.issuer.Load().Config
+	return "jwt", []string{"iss:" + c.Issuer, "aud:" + c.Audience, "user:" + c.UserClaim, "groups:" + c.GroupsClaim}
+}
+
 // Reload loads the keys again. Existing logins become invalid if the settings changed or their key was removed.
 func (p *Plugin) Reload(config any) error {
 	c := *config.(*Config)

@@ -72,6 +72,14 @@ func (p *Plugin) Reload(config any) error {
 	return err
 }
 
+// AccessSettings implements [plugins.AccessSource].
+func (p *Plugin) AccessSettings() (key string, entries []string) {
+	for name, a := range p.users.Load().accounts {
+		entries = append(entries, name+":"+a.text)
+	}
+	return "users_file", entries
+}
+
 func readUsers(path string) (*Users, error) {
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() {
 		return nil, fmt.Errorf("users_file: %s is not a file", path)
