@@ -58,6 +58,9 @@ func (l *Log) Record(e Entry) {
 	if l == nil {
 		return
 	}
+	if e.Kind == LoginFailed && strings.HasPrefix(e.User, "eyJ") && strings.Contains(e.User, ".") {
+		e.User = "(token)" // some brokers expect a JWT in the user name, so clients may send one there
+	}
 	if e.Kind != Changed {
 		e.User, e.Action, e.Resource, e.Reason = clip(e.User), clip(e.Action), clip(e.Resource), clip(e.Reason)
 	}

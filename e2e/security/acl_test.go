@@ -12,11 +12,11 @@ func (f *fixture) awaitMetric(sample string) {
 
 func aclReloadEndsWaitingConsumer(t *testing.T, f *fixture) {
 	f.start()
-	c := f.as("alice")
-	must(t, c.consume("a-q"))
+	producer, c := f.as("alice"), f.consumer("alice", "a-q")
 	f.acl = bobRules
 	f.reload()
 	f.wantError(c.next(), f.denied)
+	f.wantError(producer.send("a-q"), f.denied)
 	if f.logged("ERROR") > 0 {
 		t.Errorf("the revocation logged an error:\n%s", f.node.Log)
 	}

@@ -149,16 +149,23 @@ func (f *fixture) wantError(err error, text string) {
 // admin makes an admin request that must succeed, and returns the response body.
 func (f *fixture) admin(method, path string) string {
 	f.t.Helper()
-	req, err := http.NewRequest(method, "http://"+f.node.Admin+path, nil)
+	body, err := f.tryAdmin(method, path, "")
 	must(f.t, err)
+	return body
+}
+
+func (f *fixture) tryAdmin(method, path, payload string) (string, error) {
+	req, err := http.NewRequest(method, "http://"+f.node.Admin+path, strings.NewReader(payload))
+	must(f.t, err)
+	req.Header.Set("Content-Type", "application/json")
 	res, err := (&http.Client{Timeout: timeout}).Do(req)
 	must(f.t, err)
 	defer res.Body.Close()
 	body, err := io.ReadAll(res.Body)
-	if err != nil || res.StatusCode >= 300 {
-		f.t.Fatalf("%s %s: %s %s (error %v)", method, path, res.Status, body, err)
+	if res.StatusCode >= 300 {
+		err = fmt.Errorf("%s %s: %s %s", method, path, res.Status, body)
 	}
-	return string(body)
+	return string(body), err
 }
 
 func (f *fixture) dial(listener string) net.Conn {

@@ -34,6 +34,10 @@ func probes() []probe {
 		{name: "topic filtering", run: aclFiltersOpenSubscription, needs: topics},
 		{name: "queue creation", run: queueCreationIsAudited, needs: queueCreation},
 		{name: "certificate identity", run: certificateNamesTheUser},
+		{name: "removed user", run: revocationEndsConsumer(func(f *fixture) { delete(f.passwords, "alice") })},
+		{name: "changed password", run: revocationEndsConsumer(func(f *fixture) { f.passwords["alice"] += "2" })},
+		{name: "disconnect", run: operatorDisconnectsUser},
+		{name: "address limit", run: addressLimitRefusesConnections},
 	}
 }
 
@@ -64,10 +68,11 @@ func badLoginIsRefused(t *testing.T, f *fixture) {
 	f.wantError(f.tryLogin("alice", secret+"-guess"), f.badLogin)
 	f.wantError(f.tryLogin("mallory", password), f.badLogin)
 	f.wantError(f.tryLogin("", ""), f.badLogin)
+	f.wantError(f.tryLogin("eyJ."+secret, password), f.badLogin) // a token in the wrong field must not be logged
 	must(t, f.tryLogin("alice", password))
 	f.wantAudit("login_failed", "alice", "action=login")
 	f.wantAudit("login_failed", "mallory")
-	f.wantCount("broker_audit_login_failures_total", 3)
+	f.wantCount("broker_audit_login_failures_total", 4)
 }
 
 func foreignQueuesAreDenied(t *testing.T, f *fixture) {
@@ -122,4 +127,18 @@ func certificateNamesTheUser(t *testing.T, f *fixture) {
 	if f.logged("all clients are anonymous") > 0 {
 		t.Error("the broker warned that all clients are anonymous")
 	}
+}
+
+func addressLimitRefusesConnections(t *testing.T, f *fixture) {
+	f.yaml = "max_connections_per_address: 1"
+	f.start()
+	conn := f.dial(f.name)
+	c, err := f.login(t, conn, "alice", password)
+	must(t, err)
+	must(t, c.consume("a-q"))
+	if f.tryLogin("bob", password) == nil {
+		t.Fatal("a second connection from the same address was accepted")
+	}
+	must(t, conn.Close())
+	f.await("a free slot", func() bool { return f.tryLogin("bob", password) == nil })
 }

@@ -48,6 +48,8 @@ func (req *request) authenticate() (action string, err error) {
 			return "", err
 		}
 		if err := req.checkSameSite(); err != nil {
+			req.identify()
+			req.client.Audit(audit.Denied, "request.cross_site", string(req.http.Host()))
 			return "", err
 		}
 		return "", req.track("")

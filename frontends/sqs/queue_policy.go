@@ -33,8 +33,7 @@ func (p *Plugin) SetAttributes(cfg *core.QueueConfig, attributes map[string]stri
 			err = setRedriveAllow(&next, value, "")
 		case attrPolicy, attrKMSKey, attrKMSReuse, attrManagedEncryption:
 			err = setStoredAttribute(&next, name, value)
-			// A policy that is already stored must not prevent changes to the other attributes.
-			if err == nil && name == attrPolicy && value != cfg.Attributes[name] && p.hasKeys() {
+			if err == nil && name == attrPolicy && p.hasKeys() {
 				err = checkNoDeny(value)
 			}
 		case attrThroughput:
