@@ -28,6 +28,9 @@ func (l *Loaded) Check(frontends []string) error {
 	k.frontends(c, frontends)
 	k.tls(c.TLS)
 	k.listeners(c, frontends)
+	if c.Node.MemoryLimit > 0 && c.Node.MemoryLimit < MinMemoryLimit {
+		k.fail("node.memory_limit", "use at least 128MiB, or 0 to detect the limit")
+	}
 	if c.Node.Data == "" && !c.Node.Memory {
 		k.fail("node.data", "a directory is required unless node.memory is set")
 	}

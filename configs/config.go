@@ -48,10 +48,14 @@ type Topics struct {
 	Bindings []Binding `yaml:"bindings" doc:"Bindings to create at startup. Each routes copies of topic messages to a queue."`
 }
 
+// MinMemoryLimit is the lowest value of node.memory_limit, in bytes.
+const MinMemoryLimit = 128 << 20
+
 // Node configures the data directory and memory limits.
 type Node struct {
 	Data           string `yaml:"data" flag:"data" doc:"Data directory; created if missing."`
 	Memory         bool   `yaml:"memory" flag:"memory" doc:"Keep all data in memory and lose it on exit. node.data is not used."`
+	MemoryLimit    int64  `yaml:"memory_limit" flag:"memory-limit" min:"0" max:"64TiB" unit:"bytes" doc:"Memory that the node may use, at least 128MiB. Caches and the budget for clients are derived from it. 0: the limit of the cgroup, or the memory of the system."`
 	ReceiveBuffers int64  `yaml:"receive_buffers" min:"64MiB" max:"1TiB" unit:"bytes" doc:"Total memory for large messages that are still being received. When it is exhausted, senders wait up to ten seconds and are then rejected."`
 }
 

@@ -16,6 +16,7 @@ import (
 
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/audit"
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/message"
@@ -30,6 +31,10 @@ type Options struct {
 	Logger    *slog.Logger // defaults to slog.Default()
 	// WindowBytes limits the total size of the messages that queues cache in memory. The default is 64 MiB.
 	WindowBytes int64
+	// BindingBytes limits the memory of the stored bindings. It applies only to new bindings. 0 means no limit.
+	BindingBytes int64
+	// Memory, if set, counts the requests that the engine refuses for lack of memory.
+	Memory *budget.Pool
 	// AllowDeadLetter reports whether the queue named source may use another queue as its dead-letter queue. The first
 	// argument is that other queue's configuration. A nil function allows every pair.
 	//
@@ -64,8 +69,8 @@ type Options struct {
 	ReservedQueuePrefixes []string
 }
 
-// defaultWindowBytes is the default for Options.WindowBytes.
-const defaultWindowBytes = 64 << 20
+// DefaultWindowBytes is the default for Options.WindowBytes.
+const DefaultWindowBytes = 64 << 20
 
 // receiptKeyRecord names the record that holds the key used to authenticate receipt handles.
 const receiptKeyRecord = "receipt-key"
@@ -123,7 +128,8 @@ func Open(o Options) (*Engine, error) {
 	e.hasUser = o.HasUser
 	e.epoch.Store(newAccessEpoch())
 	e.budget.returnedMax.Store(maxReturned)
-	e.budget.windowMax = cmp.Or(o.WindowBytes, defaultWindowBytes)
+	e.budget.pool, e.budget.bindingMax = o.Memory, o.BindingBytes
+	e.budget.windowMax = cmp.Or(o.WindowBytes, DefaultWindowBytes)
 	e.reservedPrefixes, e.interceptors = o.ReservedQueuePrefixes, o.Interceptors
 	e.events.start(o.Observers, log)
 	e.seq = newSequencer(e.life, e.clock, &e.events, MakeSeq(o.Boot.Term)+1)

@@ -352,6 +352,9 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 			d.skip = skipFull
 			continue
 		}
+		if q.memory != nil {
+			q.memory.hold(&q.rec.Config, d.rec)
+		}
 		if d.lane.Kind == PlaceDelayed {
 			// If the due time is already in the past, use the current time instead. That can happen because the due
 			// time was computed before the queue was locked.

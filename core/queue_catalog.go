@@ -201,6 +201,9 @@ func (c *Client) DeclareBound(ctx context.Context, name string, cfg QueueConfig,
 
 // create stores and registers a new queue. The caller holds e.loadMu.
 func (e *Engine) create(by *Principal, name string, cfg QueueConfig, bound []*binding) (Queue, *commit, error) {
+	if err := e.budget.admitStored(&e.bindings, bound...); err != nil {
+		return Queue{}, nil, err
+	}
 	now := e.clock.Now()
 	rec := &queueRecord{Name: name, CreatedAt: now, ModifiedAt: now, Config: cfg.clone()}
 	if !by.Broker {

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/message"
 )
 
@@ -37,7 +38,8 @@ type queueTimer interface {
 type memoryBudget struct {
 	windowMax   int64
 	windowBytes atomic.Int64 // total size of the messages that durable queues have cached
-	memoryBytes atomic.Int64 // total size of the messages in memory queues
+	bindingMax  int64        // see Options.BindingBytes
+	pool        *budget.Pool // may be nil
 	returnedMax atomic.Int64 // most requeued messages per lane whose leases stay in memory
 }
 
@@ -117,7 +119,7 @@ func (ls *laneSet) contains(l *lane) bool { return !ls.closed && ls.get(l.place)
 func (ls *laneSet) newLane(p Place, st laneState) *lane {
 	w := window{budget: &ls.budget.windowBytes}
 	if ls.cfg.Kind == KindMemory {
-		w.budget = &ls.budget.memoryBytes
+		w.budget = nil // the messages are charged to the session instead
 	}
 	return &lane{
 		unbounded: ls.cfg.Kind == KindMemory,

@@ -359,13 +359,14 @@ func (q *queue) stillLeased(p *pick) bool {
 
 // prefetchLocked reads the lane's next page from storage in the background when few of its messages remain cached.
 func (q *queue) prefetchLocked(l *lane) {
-	if l.atTail || l.paging || l.spill != 0 || l.next > q.lanes.durableTail || l.win.len() >= prefetchBelow {
+	if l.atTail || l.paging || l.spill != 0 || l.next > q.lanes.durableTail || l.win.full(prefetchBelow, maxPrefetchBytes) ||
+		!q.lanes.budget.hasCapacity() {
 		return
 	}
 	q.engine.life.background(func() {
 		q.mu.Lock()
 		defer q.mu.Unlock()
-		if q.deleted || q.evicted {
+		if q.deleted || q.evicted || l.win.bytes >= maxPrefetchBytes {
 			return
 		}
 		if err := q.pager.fetch(l); err != nil {

@@ -75,11 +75,12 @@ func (b *Binding) After() string { return b.record()[len(bindingPrefix):] }
 // binding is an entry in the bindingTable. Only its access cache changes after insertion.
 type binding struct {
 	Binding
-	id     QID    // permanent ID of the bound queue (Queue.ID)
-	batch  uint64 // batch that stores the binding
-	sel    *selector.Selector
-	users  []bindingUser // clients who created the binding; nil if the ACL does not restrict it
-	access atomic.Pointer[bindingAccess]
+	id      QID    // permanent ID of the bound queue (Queue.ID)
+	batch   uint64 // batch that stores the binding
+	sel     *selector.Selector
+	users   []bindingUser // clients who created the binding; nil if the ACL does not restrict it
+	access  atomic.Pointer[bindingAccess]
+	session *Owner // owner of the bound memory queue; nil for a stored binding
 }
 
 // bindingTable indexes all bindings by topic filter and by queue. Its mutex must be taken after all other engine locks.
@@ -87,6 +88,8 @@ type bindingTable struct {
 	tree  match.Tree[*binding]
 	ready chan struct{} // closed once the stored bindings are loaded
 	err   error         // load error; set before ready is closed
+
+	storedBytes atomic.Int64 // estimated memory of the stored bindings
 
 	mu      sync.Mutex
 	byQueue map[QID][]*binding // by Queue.ID, sorted by filter
@@ -213,10 +216,12 @@ func (t *bindingTable) put(b *binding) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.tree.Insert(b.Filter, b)
+	t.charge(b, 1)
 	of := t.byQueue[b.id]
 	i, exists := searchBindings(of, b.Filter)
 	if exists {
 		t.tree.Remove(b.Filter, of[i])
+		t.charge(of[i], -1)
 		of[i] = b
 		return
 	}
@@ -239,6 +244,7 @@ func (t *bindingTable) remove(id QID, filter string) {
 		return
 	}
 	t.tree.Remove(filter, of[i])
+	t.charge(of[i], -1)
 	if of = slices.Delete(of, i, i+1); len(of) == 0 {
 		delete(t.byQueue, id)
 		return
@@ -391,9 +397,17 @@ func (q *queue) bindLocked(b *binding) (*commit, error) {
 		return nil, ErrTooManyBindings
 	}
 	if q.memory != nil {
-		b.id = q.id
-		e.bindings.put(b)
-		return nil, nil
+		b.id, b.session = q.id, q.memory.owner
+		err := e.budget.admitTransient(b.session.Account, b)
+		if err == nil {
+			e.bindings.put(b)
+		}
+		return nil, err
+	}
+	if old == nil || b.memoryBytes() > old.memoryBytes() {
+		if err := e.budget.admitStored(&e.bindings, b); err != nil {
+			return nil, err
+		}
 	}
 	batch, err := e.seq.begin()
 	if err != nil {

@@ -129,3 +129,11 @@ func findTLS(c net.Conn) *tls.Conn {
 	}
 	return nil
 }
+
+// TLSBytes estimates the memory of a connection's TLS buffers. It is 0 for a plaintext connection.
+func TLSBytes(c net.Conn) int {
+	if IsTLS(c) {
+		return 32 << 10
+	}
+	return 0
+}

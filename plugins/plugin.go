@@ -17,6 +17,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
+	"github.com/leasemq/broker/core/budget"
 )
 
 // Plugin is implemented by every plugin. A Plugin value must not be shared between nodes.
@@ -61,6 +62,8 @@ type Host struct {
 	Track func(Conn) (untrack func(), err error)
 	// Budget limits the memory used for messages that clients are still uploading. All frontends share it.
 	Budget *ReceiveBudget
+	// Memory limits the total memory that connections hold. Open an account in it for each connection.
+	Memory *budget.Pool
 	// NewQueue applies the auto_create_queue settings to c. Call it before creating a queue automatically on first use.
 	NewQueue func(name string, c *core.QueueConfig)
 }

@@ -141,6 +141,8 @@ type Options struct {
 	Dir    string // the data directory; created with mode 0700 if absent
 	FS     vfs.FS // defaults to the real file system, or to an in-memory one if Memory is set
 	Memory bool   // disables the WAL; all data is lost when the process exits
+	// MemoryBytes is the size of the in-memory file system, which then fills up like a disk. 0 means unlimited.
+	MemoryBytes uint64
 
 	Sync         SyncPolicy
 	SyncInterval time.Duration // for the SyncInterval policy; defaults to DefaultSyncInterval
@@ -180,6 +182,9 @@ func (o Options) withDefaults() Options {
 		o.FS = vfs.Default
 		if o.Memory {
 			o.FS = vfs.NewMem()
+			if o.MemoryBytes > 0 {
+				o.FS = sizedMemFS{o.FS, o.MemoryBytes}
+			}
 		}
 	}
 	if o.Dir == "" && o.Memory {

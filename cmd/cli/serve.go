@@ -22,6 +22,7 @@ import (
 
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -76,6 +77,9 @@ func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load 
 	log := newLogger(cfg.Log, stderr)
 	if cfg.Cluster.Node != "" && cfg.Cluster.NATS == "" && os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(gcPercentCluster)
+	}
+	if os.Getenv("GOMEMLIMIT") == "" {
+		debug.SetMemoryLimit(node.RuntimeMemoryLimit(cfg.Node))
 	}
 	spareThreads()
 	hangups := make(chan os.Signal, 1)

@@ -122,3 +122,12 @@ func (s *Selector) Match(get func(name string) (Value, bool)) bool {
 	}
 	return s == nil || condition(s.root.eval(get)).isTrue()
 }
+
+// MemoryBytes estimates the memory that the compiled selector uses. It is 0 for a nil selector.
+func (s *Selector) MemoryBytes() int {
+	const bytesPerCharacter = 64 // almost every character can be a node of the syntax tree
+	if s == nil {
+		return 0
+	}
+	return bytesPerCharacter * len(s.text)
+}

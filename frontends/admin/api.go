@@ -53,6 +53,12 @@ func (s *Server) api(maxBody int64, h handler) http.Handler {
 			s.relay(w, r)
 			return
 		}
+		charged := newChargedWriter(w, s.options.Memory)
+		defer charged.close()
+		if err := charged.reserve(r, maxBody); err != nil {
+			s.respond(w, r, 0, nil, err)
+			return
+		}
 		var body []byte
 		if maxBody > 0 {
 			release, err := s.reserveBody(r)
@@ -66,7 +72,7 @@ func (s *Server) api(maxBody int64, h handler) http.Handler {
 			}
 		}
 		status, response, err := s.call(h, r, body)
-		s.respond(w, r, status, response, err)
+		s.respond(charged, r, status, response, err)
 	})
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/plugins"
 )
@@ -36,6 +37,8 @@ type Options struct {
 	Logger *slog.Logger // defaults to slog.Default()
 	// Audit records failed logins, denied requests and changes. It may be nil.
 	Audit *audit.Log
+	// Memory is charged for request and response bodies. It may be nil.
+	Memory *budget.Pool
 	// Checks are run by /readyz and /healthz, in addition to the engine check.
 	Checks []Check
 	// Collectors and Gatherers add metrics to /metrics.

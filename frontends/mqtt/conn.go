@@ -7,6 +7,7 @@ import (
 	"net"
 	"os"
 
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 	"github.com/leasemq/broker/frontends/push"
@@ -210,6 +211,8 @@ func (c *conn) Close(reason error) {
 	code := wire.AdministrativeAction
 	if plugins.CredentialsEnded(reason) {
 		code = wire.NotAuthorized
+	} else if errors.Is(reason, budget.ErrExhausted) {
+		code = wire.QuotaExceeded
 	}
 	c.Lock()
 	defer c.Unlock()
@@ -255,6 +258,8 @@ func (c *conn) Finish(err error) {
 		c.closeLocked(&wire.Error{Reason: wire.ServerShuttingDown})
 	case errors.As(err, &fault):
 		c.closeLocked(fault)
+	case errors.Is(err, budget.ErrExhausted):
+		c.closeLocked(wire.Errorf(wire.QuotaExceeded, "%v", err))
 	case errors.Is(err, plugins.ErrBudgetExhausted):
 		c.closeLocked(wire.Errorf(wire.ServerBusy, "%v", err))
 	case errors.Is(err, os.ErrDeadlineExceeded):

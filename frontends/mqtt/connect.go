@@ -23,6 +23,7 @@ const maxWillUserProperties = core.MaxAttributes - 16
 
 // connect handles the first packet.
 func (c *conn) connect(pk *wire.Packet) error {
+	c.Account.Add(2 * pk.Size) // the session keeps copies of the client ID and the will
 	in, err := wire.ParseConnect(pk)
 	c.version, c.bridge, c.encoder = min(in.Version, wire.V5), in.Bridge, newEncoder(in)
 	if err != nil {

@@ -18,13 +18,14 @@ const (
 // publishDecoder converts a client's PUBLISH packets to core messages, reusing its buffers. Only the
 // connection's reader uses it.
 type publishDecoder struct {
-	clientID string
-	from     string // the client's name as a publisher; see publisherName
-	version  wire.Version
-	attrs    []core.Attribute
-	msgs     [1]core.Message
-	topics   map[string]string // cache of topic names, which avoids allocating a string for each PUBLISH
-	aliases  []string          // topic names, indexed by the aliases that the client has defined
+	clientID   string
+	from       string // the client's name as a publisher; see publisherName
+	version    wire.Version
+	attrs      []core.Attribute
+	msgs       [1]core.Message
+	topics     map[string]string // cache of topic names, which avoids allocating a string for each PUBLISH
+	aliases    []string          // topic names, indexed by the aliases that the client has defined
+	aliasBytes int               // total length of those names
 }
 
 func newPublishDecoder(clientID string, v wire.Version) publishDecoder {
@@ -63,6 +64,7 @@ func (d *publishDecoder) topic(p *wire.Publish) (string, error) {
 		}
 	}
 	if p.Alias > 0 {
+		d.aliasBytes += len(topic) - len(d.aliases[p.Alias])
 		d.aliases[p.Alias] = topic
 	}
 	return topic, nil

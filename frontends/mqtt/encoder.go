@@ -126,7 +126,7 @@ func (e *encoder) appendPublish(b []byte, o *wire.Outgoing) ([]byte, bool) {
 	tooLarge := func() bool { return e.maxPacket > 0 && uint32(o.Len(e.version)) > e.maxPacket }
 	if alias, ok := e.aliases[string(o.Topic)]; ok {
 		o.Alias, o.Topic = alias, nil
-	} else if len(e.aliases) < e.maxAliases {
+	} else if len(e.aliases) < e.maxAliases && len(o.Topic) <= maxCachedTopicBytes {
 		if e.aliases == nil {
 			e.aliases = make(map[string]uint16)
 		}

@@ -27,7 +27,9 @@ func (c *conn) publish(pk *wire.Packet) error {
 	if err := wire.ParsePublish(pk, c.version, &p); err != nil {
 		return err
 	}
+	before := c.decoder.aliasBytes
 	topic, err := c.decoder.topic(&p)
+	c.Account.Add(c.decoder.aliasBytes - before)
 	if err != nil {
 		return err
 	}

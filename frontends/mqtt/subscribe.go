@@ -50,6 +50,12 @@ func (r *subscribeRequest) check(err error) bool {
 
 // changeSubscriptions handles SUBSCRIBE and UNSUBSCRIBE.
 func (c *conn) changeSubscriptions(pk *wire.Packet) error {
+	// A packet full of short filters takes far more memory to process than its own size.
+	const expansion = 32
+	if err := c.Account.Reserve(c.Context(), expansion*pk.Size); err != nil {
+		return err
+	}
+	defer c.Account.Add(-expansion * pk.Size)
 	in, err := wire.ParseSubscribe(pk, c.version)
 	if err != nil {
 		return err

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/plugins"
 )
@@ -35,6 +36,9 @@ type Conn struct {
 	Socket  net.Conn     // for inspection only; read and write through the Conn
 	Client  *core.Client // set by BeginSession
 	Owner   *core.Owner  // holds the connection's leases; BeginSession sets it, and the Handler must release it
+	// Account is charged for the connection's buffers and consumers. The Handler adds any other state that a client can
+	// make large. Closing the connection releases all charges.
+	Account *budget.Account
 	// OnFlush, if set by NewHandler, is called without the lock after each successful write to the socket.
 	OnFlush func()
 
@@ -58,6 +62,8 @@ func (s *Server) newConn(socket net.Conn) *Conn {
 	c := &Conn{Socket: socket, server: s, readBuffer: plugins.Reservation{Budget: s.options.Host.Budget}}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	c.changed.L = &c.Mutex
+	c.Account = s.options.Host.Memory.Open(idleBytes(socket), c.evict)
+	c.readBuffer.Account = c.Account
 	c.Handler = s.options.NewHandler(c)
 	_ = socket.SetReadDeadline(time.Now().Add(s.options.loginTimeout)) // if this fails, so will the first read
 	s.mu.Lock()
@@ -90,6 +96,7 @@ func (c *Conn) close() {
 	c.WaitFlushedLocked()
 	linger := !c.out.aborted
 	c.Unlock()
+	c.Account.Close()
 	if socket, ok := c.Socket.(interface{ SetLinger(time.Duration) }); ok && linger {
 		socket.SetLinger(lingerTime)
 		if c.Draining() {
@@ -131,7 +138,11 @@ func (c *Conn) Login(user, password, clientID string) (core.Principal, error) {
 // once, and do not hold the connection's lock. If it fails, the handler must refuse the login.
 func (c *Conn) BeginSession(client *core.Client) (err error) {
 	frontends.SetEvictable(c.Socket, false)
+	c.Lock() // Conn.evict reads c.Client
 	c.Client, c.Owner = client, client.NewOwner()
+	c.Unlock()
+	c.Owner.Account = c.Account
+	c.Account.SetUser(client.Principal().Name)
 	c.untrack, err = c.server.options.Host.Track(c.Handler)
 	return err
 }
@@ -149,6 +160,9 @@ func (c *Conn) Read(p []byte) (int, error) {
 	}
 	if len(c.login.input) > 0 {
 		return c.login.read(p), nil
+	}
+	if err := c.Account.Reserve(c.ctx, 0); err != nil {
+		return 0, err
 	}
 	n, err := c.Socket.Read(p)
 	c.server.bytesIn.Add(int64(n))

@@ -114,12 +114,13 @@ type Consumer struct {
 
 	// Used only by the goroutine that runs the consumer.
 	watch  *core.Watch
-	grant  func(bytes int64) bool // k.reserve, stored here so that passing it to Receive does not allocate
+	grant  func(bytes int64) bool // k.admit, stored here so that passing it to Receive does not allocate
 	held   []core.Delivery        // leased, but not yet taken by the Sink
 	cursor *browseCursor
 
 	readable      *selector.Selector // selects the topics of GroupFilter that the client may read
 	readableUntil <-chan struct{}    // closed when readable is out of date
+	memory        batchMemory
 }
 
 // Consume creates a consumer, which delivers nothing until it is started. Call it without the lock, after
@@ -131,9 +132,8 @@ func (c *Conn) Consume(queue string, o ConsumeOptions, sink Sink) *Consumer {
 		defer c.Unlock()
 		k.scheduleLocked()
 	})
-	if o.Reserve {
-		k.grant = k.reserve
-	}
+	k.grant = k.admit
+	c.Account.Add(k.memoryBytes())
 	if o.Browse {
 		k.cursor = &browseCursor{pageSize: 1}
 	}
@@ -236,6 +236,7 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 			// The connection is unlocked during these calls, so the consumer may gain credit or buffer space. Check
 			// again before blocking.
 			k.watch.Cancel()
+			k.memory.release(c.Account)
 			c.server.ranking.yield(k)
 			messages, bytes, err = k.capacity(true)
 		}
@@ -245,6 +246,8 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 			return err
 		case len(k.held) > 0:
 			k.offer(k.held)
+		case k.memory.wanted > 0:
+			err = k.awaitMemory()
 		case k.options.Browse:
 			empty, err = k.browse(messages)
 		case k.options.Shared && !frontends.PeerAlive(c.Socket):
@@ -260,9 +263,10 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 			}, (*scratch)[:0])
 			empty = err == nil && len(*scratch) == 0
 			k.offer(*scratch)
+			k.memory.release(c.Account)
 			clear(*scratch) // do not keep message bodies alive
 		}
-		// Receive also returns context.Canceled when k.reserve finds the write buffer full, so that error must not end
+		// Receive also returns context.Canceled when k.admit finds no room for a message, so that error must not end
 		// the consumer.
 		if err != nil && !errors.Is(err, context.Canceled) {
 			return err
@@ -393,6 +397,8 @@ func (k *Consumer) finish(err error) {
 		k.Release(k.held)
 	}
 	k.held = nil
+	k.memory.release(c.Account)
+	c.Account.Add(-k.memoryBytes())
 	switch {
 	case err == errStopped, stopped && errors.Is(err, core.ErrNoQueue):
 		err = nil

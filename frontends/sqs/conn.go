@@ -5,10 +5,12 @@ import (
 	"net"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/valyala/fasthttp"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/plugins"
 )
@@ -20,14 +22,30 @@ type conn struct {
 	// shared is the backend of the latest request's user, and own is this connection's copy; see request.identify.
 	shared, own *backend
 
-
 	// Used only by the connection's goroutine.
 	checkedHost string // the last Host header that isOwnHost allowed
 	tracked     *trackedConn
+
+	account *budget.Account
+	endPoll atomic.Pointer[context.CancelCauseFunc] // ends the current long poll, if any
+}
+
+// connBytes estimates the memory of a connection: its buffers, its goroutine and a small request.
+const connBytes = 40 << 10
+
+// evict closes a connection that holds too much memory.
+func (c *conn) evict() {
+	_ = frontends.Unwrap(c).Close()
+	if cancel := c.endPoll.Load(); cancel != nil {
+		(*cancel)(budget.ErrExhausted)
+	}
 }
 
 // trackingListener returns each accepted connection as a *conn.
-type trackingListener struct{ *frontends.Listener }
+type trackingListener struct {
+	*frontends.Listener
+	memory *budget.Pool
+}
 
 // Accept waits for the next connection.
 func (l trackingListener) Accept() (net.Conn, error) {
@@ -35,7 +53,9 @@ func (l trackingListener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &conn{Conn: inner.(*frontends.Conn)}, nil
+	c := &conn{Conn: inner.(*frontends.Conn)}
+	c.account = l.memory.Open(connBytes+frontends.TLSBytes(inner), c.evict)
+	return c, nil
 }
 
 // connState is called by fasthttp when a connection changes state. It marks the connection as busy during a request,
@@ -44,6 +64,7 @@ func connState(nc net.Conn, state fasthttp.ConnState) {
 	c := nc.(*conn)
 	c.SetBusy(state == fasthttp.StateActive)
 	if state == fasthttp.StateClosed {
+		c.account.Close()
 		c.untrack()
 	}
 }
@@ -76,6 +97,8 @@ func (req *request) track(secret string) (err error) {
 		return revokedFailure(err)
 	}
 	c.tracked = t
+	c.endPoll.Store(&t.cancel)
+	c.account.SetUser(req.client.user)
 	frontends.SetEvictable(c.Conn, false)
 	return nil
 }
@@ -95,6 +118,9 @@ func (req *request) receive(queue string, o core.ReceiveOptions) ([]core.Deliver
 		ctx = c.tracked.ctx
 		c.tracked.setPolling(queue)
 		defer c.tracked.setPolling("")
+	}
+	if err := req.reservation.Account.Reserve(ctx, 0); err != nil {
+		return nil, fail(faultUnavailable, "The server is short of memory. Try again later.")
 	}
 	deliveries, err := req.client.messages.Receive(ctx, queue, o, req.deliveries[:0])
 	if err != nil && plugins.CredentialsEnded(context.Cause(ctx)) {

@@ -78,7 +78,7 @@ func (s *server) serve(ctx context.Context, ln net.Listener) error {
 	}, s.host.Logger)
 	http := s.newHTTP(ctx)
 	served := make(chan error, 1)
-	go func() { served <- http.Serve(trackingListener{l}) }()
+	go func() { served <- http.Serve(trackingListener{l, s.host.Memory}) }()
 	select {
 	case err := <-served:
 		_ = l.Close() // ignore this error and report the accept error instead

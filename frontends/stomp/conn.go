@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/push"
@@ -217,7 +218,7 @@ func (c *conn) Info() plugins.ConnInfo {
 // Close implements [plugins.Conn].
 func (c *conn) Close(reason error) {
 	f := fail("Connection closed", "%v", reason)
-	if plugins.CredentialsEnded(reason) {
+	if plugins.CredentialsEnded(reason) || errors.Is(reason, budget.ErrExhausted) {
 		f = coreFault(reason, "")
 	}
 	c.Lock()

@@ -165,6 +165,7 @@ func (c *conn) pruneLocked() {
 	for n, s := range c.byNumber {
 		if s.unsubscribed && s.done && s.unacked.len() == 0 {
 			delete(c.byNumber, n)
+			c.Account.Add(-s.frameBytes)
 			if s.options.Sticky != nil {
 				c.background.Go(s.options.Sticky.Close) // the core must not be called under the lock
 			}

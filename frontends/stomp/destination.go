@@ -37,6 +37,7 @@ type destination struct {
 
 const (
 	maxCachedDestinations = 64 // per connection
+	maxCachedTextBytes    = 256
 	maxParts              = 64 // maximum number of destinations that one header can list
 )
 
@@ -54,6 +55,9 @@ func (c *conn) resolve(text string) (destination, *fault) {
 		for i := range d.parts {
 			d.parts[i].create = false
 		}
+	}
+	if len(text) > maxCachedTextBytes || d.kind == toMany {
+		return d, nil
 	}
 	if c.destinations == nil || len(c.destinations) >= maxCachedDestinations {
 		c.destinations = make(map[string]destination)

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 	"github.com/leasemq/broker/plugins"
 )
@@ -55,7 +56,7 @@ func coreFault(err error, destination string) *fault {
 		message, detail = "not_found", "the queue does not exist"
 	case errors.Is(err, core.ErrForbidden):
 		message, detail = "Access refused", "the user lacks permission for this operation"
-	case errors.Is(err, core.ErrQuota):
+	case errors.Is(err, core.ErrQuota), errors.Is(err, budget.ErrExhausted):
 		message, detail = "Quota exceeded", err.Error()
 	case errors.Is(err, core.ErrQueueFull):
 		message, detail = "Queue is full", "the queue has reached its size limit"
@@ -106,6 +107,8 @@ func readFault(err error) *fault {
 		return fail("Frame too large", "%s.", reason(err))
 	case errors.Is(err, frame.ErrMalformed):
 		return fail("Malformed frame", "%s.", reason(err))
+	case errors.Is(err, budget.ErrExhausted):
+		return coreFault(err, "")
 	case errors.Is(err, plugins.ErrBudgetExhausted):
 		return fail("Server busy", "Too many large messages are being received. Try again later.")
 	case errors.Is(err, os.ErrDeadlineExceeded):

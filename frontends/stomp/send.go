@@ -29,6 +29,7 @@ func (c *conn) send(f *frame.Frame) *fault {
 		return coreFault(err, d.text)
 	}
 	o, bad := c.outgoing(f, d)
+	defer clear(c.attrs) // the attributes would keep the read buffer alive
 	if bad != nil {
 		return bad
 	}

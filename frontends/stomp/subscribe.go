@@ -41,6 +41,7 @@ type subscription struct {
 	kind        subscriptionKind
 	destination string // if set, replaces the destination header of every MESSAGE
 	mode        ackMode
+	frameBytes  int   // size of the SUBSCRIBE headers, which the subscription keeps in memory
 	maxMessages int   // prefetch limit in messages
 	maxBytes    int64 // prefetch limit in body bytes
 	ackTimeout  int64 // time that the client has to acknowledge a message, in milliseconds; 0 means no limit
@@ -77,6 +78,9 @@ func (c *conn) subscribe(f *frame.Frame) *fault {
 		return bad
 	}
 	s := &subscription{conn: c}
+	for _, h := range f.Headers {
+		s.frameBytes += len(h.Name) + len(h.Value)
+	}
 	s.id, ok = f.Lookup("id")
 	s.key = s.id
 	switch {
@@ -199,6 +203,7 @@ func (c *conn) addSubscription(s *subscription, receipt string) {
 	s.consumer = c.Consume(s.queue, *o, s)
 	c.Lock()
 	defer c.Unlock()
+	c.Account.Add(s.frameBytes)
 	c.subCount++
 	s.number = c.subCount
 	c.subs[s.key], c.byNumber[s.number] = s, s

@@ -35,6 +35,7 @@ func (c *conn) token(text string) string {
 	}
 	t := hex.EncodeToString(b[:])
 	c.temps[text] = t
+	c.Account.Add(len(text) + len(t))
 	return t
 }
 

@@ -24,6 +24,7 @@ func (n *Node) openAdmin() (err error) {
 	o := admin.Options{
 		Logger:        n.log,
 		Audit:         n.audit,
+		Memory:        n.memory.clients,
 		MetricQueues:  cmp.Or(c.Admin.MetricQueues, -1),
 		Collectors:    []prometheus.Collector{n.store.fsync, newBuildInfo(n.opts.Version, n.opts.Revision), nodeCollector{n}},
 		Gatherers:     n.plugins.metrics,

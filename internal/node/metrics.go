@@ -39,6 +39,7 @@ type nodeCollector struct{ node *Node }
 func (nodeCollector) Describe(chan<- *prometheus.Desc) {}
 
 func (c nodeCollector) Collect(ch chan<- prometheus.Metric) {
+	c.node.memory.collect(ch)
 	if db := c.node.store.db.Load(); db != nil {
 		collectStore(ch, db.Metrics())
 	}

@@ -32,6 +32,7 @@ type Node struct {
 	files   *files
 	plugins *pluginSet
 	store   *store
+	memory  *memory
 	admin   *admin.Server
 	replica *replica.Replica // nil on a standalone node
 	dirLock io.Closer        // lock on a cluster node's data directory; a standalone store takes its own lock
@@ -81,6 +82,8 @@ func Run(ctx context.Context, o Options) (*Node, error) {
 	n.setQuotas(n.config.Quotas)
 	n.conns.quotas.Source = n.quotas.Load
 	n.store = newStore(n.config, n.log, o.editStorage)
+	n.memory = newMemory(n.config.Node, n.log)
+	n.memory.fitStore(&n.store.options)
 	n.ctx, n.cancel = context.WithCancel(ctx)
 	context.AfterFunc(n.ctx, n.store.beginShutdown)
 	if err := n.open(); err != nil {
@@ -195,7 +198,7 @@ func (n *Node) openPlugins() error {
 	}
 	return n.plugins.init(plugins.Host{
 		Logger: n.log, Version: n.opts.Version, Dev: n.config.Dev, Audit: n.audit,
-		Budget: plugins.NewReceiveBudget(n.config.Node.ReceiveBuffers),
+		Budget: plugins.NewReceiveBudget(n.config.Node.ReceiveBuffers), Memory: n.memory.clients,
 		NewQueue: func(name string, c *core.QueueConfig) {
 			if template := n.config.AutoCreateQueue; template != nil {
 				settings := queuesettings.Declared(template.Instantiate(name))
@@ -208,6 +211,7 @@ func (n *Node) openPlugins() error {
 // serve runs the node until it has to stop, and then closes it.
 func (n *Node) serve() {
 	defer close(n.done)
+	defer n.memory.start(n.store.setMemoryFull)()
 	stopAdmin := n.serveAdmin()
 	var cause error
 	if n.replica != nil {

@@ -35,6 +35,7 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	o.Audit = n.audit
 	o.Quotas = n.quotas.Load
 	n.plugins.addHooks(&o)
+	n.memory.fitEngine(&o)
 	engine, err := core.Open(o)
 	if err != nil {
 		return nil, fmt.Errorf("open core: %w", err)

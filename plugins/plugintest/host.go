@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -27,6 +28,7 @@ func NewHost(chain ...plugins.Authenticator) plugins.Host {
 		AuthRequired: len(chain) > 0,
 		Track:        func(plugins.Conn) (func(), error) { return func() {}, nil },
 		Budget:       plugins.NewReceiveBudget(512 << 20),
+		Memory:       budget.NewPool(4<<30, slog.New(slog.DiscardHandler)),
 		NewQueue:     func(string, *core.QueueConfig) {},
 	}
 }

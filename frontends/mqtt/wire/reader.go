@@ -128,7 +128,7 @@ func (r *Reader) Fill() error {
 	n, err := r.src.Read(r.buf[r.w:])
 	r.w += n
 	if n > 0 {
-		if r.w == len(r.buf) && r.w < maxIdleBufferBytes && len(have) == 0 {
+		if r.w == len(r.buf) && r.w < maxIdleBufferBytes && len(have) == 0 && r.resize(2*len(r.buf)) == nil {
 			r.buf = slices.Grow(r.buf, len(r.buf))
 			r.buf = r.buf[:cap(r.buf)]
 		}
