@@ -22,7 +22,7 @@ const (
 	evictAfter    = 500 * time.Millisecond // how long a shortage may last before connections are evicted
 	pollInterval  = 5 * time.Millisecond   // used only during a shortage
 	warnInterval  = 10 * time.Second
-	sizeClassStep = 256 << 10 // among connections of about the same size, the newest is evicted first
+	sizeClassStep = 128 << 10 // among connections of about the same size, the newest is evicted first
 )
 
 // ErrExhausted means that a request was refused, or a connection closed, for lack of memory.
@@ -154,12 +154,12 @@ func (p *Pool) reclaimLocked() {
 		rank    int64 // memory that the user still holds when this account is next in line
 	}
 	var all []candidate
-	remaining := p.used.Load()
+	before, leaving := p.used.Load(), int64(0)
 	for _, u := range p.users {
 		from, total := len(all), int64(0)
 		for a := range u.accounts {
 			if size := a.used.Load(); a.evicted.Load() {
-				remaining -= size // this memory is about to be freed
+				leaving += size // this memory is about to be freed
 			} else {
 				all = append(all, candidate{account: a, size: size})
 				total += size
@@ -174,11 +174,16 @@ func (p *Pool) reclaimLocked() {
 			total -= own[i].size
 		}
 	}
+	// Usage changes during the scan. Take the lower value, so that no connection is evicted needlessly.
+	remaining := min(before, p.used.Load()) - leaving
 	if remaining <= p.capacity {
 		return
 	}
 	slices.SortFunc(all, func(a, b candidate) int { return cmp.Compare(b.rank, a.rank) })
 	for ; len(all) > 0 && remaining > p.capacity-p.capacity/8; all = all[1:] {
+		if all[0].size < sizeClassStep && remaining <= p.capacity-p.capacity/64 {
+			break // close no more ordinary connections than necessary
+		}
 		p.evictLocked(all[0].account)
 		remaining -= all[0].size
 	}

@@ -180,9 +180,7 @@ func roundTrip(t *testing.T, n *harness.Node, url, body string) {
 //
 // LEASEMQ_ABUSE_TIME sets the duration. LEASEMQ_ABUSE_ONLY selects the attacks whose names contain the given text.
 func TestMemoryLimitUnderAbuse(t *testing.T) {
-	if os.Getenv("LEASEMQ_SOAK") == "" {
-		t.Skip("set LEASEMQ_SOAK=1 to run this test")
-	}
+	soakOnly(t)
 	duration, err := time.ParseDuration(cmp.Or(os.Getenv("LEASEMQ_ABUSE_TIME"), "5m"))
 	if err != nil {
 		t.Fatal(err)
@@ -221,5 +219,57 @@ func TestMemoryLimitUnderAbuse(t *testing.T) {
 	awaitClientMemory(t, n, 256<<10)
 	if got := harness.DialSQS(t, n).Attributes(t, backlogURL)["ApproximateNumberOfMessages"]; got != fmt.Sprint(backlog) {
 		t.Errorf("the backlog has %s messages, want %d", got, backlog)
+	}
+}
+
+func TestFullMemoryStoreRefusesPublishesUntilDrained(t *testing.T) {
+	soakOnly(t)
+	n := harness.StartNode(t, "--memory", "--memory-limit", "256MiB")
+	sqs, body := harness.DialSQS(t, n), harness.RandomText(harness.NewRand(t), 500_000)
+	url, stored := sqs.CreateQueue(t, "q", nil), 0
+	send := func() bool {
+		_, err := sqs.Send(harness.SQSSend{QueueUrl: url, MessageBody: body})
+		return err == nil
+	}
+	for ; send(); stored++ {
+		if stored > 400 {
+			t.Fatal("the store has no limit")
+		}
+	}
+	for range stored {
+		if got, err := sqs.Receive(url, 1, 10); len(got) != 1 || sqs.Delete(url, got[0].ReceiptHandle) != nil {
+			t.Fatalf("an accepted message is missing: %v", err)
+		}
+	}
+	for end := time.Now().Add(time.Minute); !send(); time.Sleep(time.Second) {
+		if time.Now().After(end) {
+			t.Fatal("the empty store still refuses publishes")
+		}
+	}
+	if usage, err := harness.ProcessMemory(n.PID()); err != nil || usage.Peak >= 256<<20 {
+		t.Errorf("peak RSS is %d MiB (error: %v)", usage.Peak>>20, err)
+	}
+}
+
+func TestFanOutLargerThanMemoryLimitEvictsNobody(t *testing.T) {
+	soakOnly(t)
+	n := harness.StartNode(t, "--memory", "--memory-limit", "256MiB")
+	var readers sync.WaitGroup
+	for i := range 400 {
+		c := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: fmt.Sprint(i)})
+		c.Subscribe(t, "t", 1)
+		readers.Go(func() {
+			if _, err := c.Await(packets.PUBLISH); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	harness.DialSTOMP(t, n.STOMP).Must(t, "SEND", strings.Repeat("x", 1<<20), "destination", "/topic/t")
+	readers.Wait()
+}
+
+func soakOnly(t *testing.T) {
+	if os.Getenv("LEASEMQ_SOAK") == "" {
+		t.Skip("set LEASEMQ_SOAK=1 to run this test")
 	}
 }

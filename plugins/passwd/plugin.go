@@ -28,11 +28,13 @@ type Plugin struct {
 	users  atomic.Pointer[Users]
 	queue  *plugins.FairQueue
 	memory *semaphore.Weighted
+
+	maxMemory int64 // hashMemoryBudget, or less on a node with little memory
 }
 
 // New returns the plugin. It is disabled until users_file is set.
 func New() *Plugin {
-	return &Plugin{queue: plugins.NewFairQueue(runtime.GOMAXPROCS(0)), memory: semaphore.NewWeighted(hashMemoryBudget)}
+	return &Plugin{queue: plugins.NewFairQueue(runtime.GOMAXPROCS(0))}
 }
 
 // Name implements [plugins.Plugin].
@@ -45,7 +47,11 @@ func (p *Plugin) Config() any { return &p.config }
 func (p *Plugin) Enabled() bool { return p.config.UsersFile != "" }
 
 // Init reads the password file.
-func (p *Plugin) Init(plugins.Host) error { return p.Reload(&p.config) }
+func (p *Plugin) Init(h plugins.Host) error {
+	p.maxMemory = min(hashMemoryBudget, h.Memory.Stats().Capacity/2>>10)
+	p.memory = semaphore.NewWeighted(p.maxMemory)
+	return p.Reload(&p.config)
+}
 
 // HasUser implements [plugins.UserDirectory].
 func (p *Plugin) HasUser(name string) bool { return p.users.Load().accounts[name] != nil }
@@ -118,7 +124,7 @@ func (p *Plugin) verify(ctx context.Context, c plugins.Credentials) (core.Princi
 	}
 	defer release()
 	users, name := p.users.Load(), c.User
-	if size := min(users.hashMemory(name), hashMemoryBudget); size > 0 {
+	if size := min(users.hashMemory(name), p.maxMemory); size > 0 {
 		if err := p.memory.Acquire(ctx, size); err != nil {
 			return core.Principal{}, fmt.Errorf("%w: %w", plugins.ErrBusy, err)
 		}
