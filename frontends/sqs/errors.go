@@ -228,7 +228,7 @@ func coreFaults() []coreFault {
 		{err: core.ErrReceiptExpired, fault: faultInvalidParameter, message: "The receipt handle has expired."},
 		{err: core.ErrNotInFlight, fault: faultNotInFlight, message: "The message is not in flight."},
 		{err: core.ErrOverLimit, fault: faultOverLimit, message: "Too many messages are in flight."},
-		{err: quota.ErrRate, fault: faultThrottled, retryAfter: 1},
+		{err: quota.ErrRate, fault: faultThrottled},
 		{err: core.ErrQuota, fault: faultOverLimit},
 		{err: core.ErrQueueFull, fault: faultUnavailable, message: "The queue is full.", retryAfter: retrySeconds},
 		{err: core.ErrMissingGroup, fault: faultMissingParameter, message: textNoGroup},
