@@ -41,8 +41,8 @@ func TestConfigurationReference(t *testing.T) {
 		}
 		fmt.Fprintf(&b, "| `%s` | %s | %s | %s |\n", f.Key, code("--", f.Flag), code("", f.Readable(f.Default)), settingHelp(f))
 		for _, child := range f.Children() {
-			if f.Kind == "list" {
-				fmt.Fprintf(&b, "| `%s[].%s` | none | none | %s |\n", f.Key, child.Key, settingHelp(child))
+			if item, ok := map[string]string{"list": "[]", "map": ".NAME"}[f.Kind]; ok {
+				fmt.Fprintf(&b, "| `%s%s.%s` | none | none | %s |\n", f.Key, item, child.Key, settingHelp(child))
 			}
 		}
 	}
