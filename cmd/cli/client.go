@@ -127,6 +127,10 @@ func (c *client) unreachable(ctx context.Context, err error) error {
 	if _, alert, _ := strings.Cut(err.Error(), "remote error: tls: "); strings.Contains(alert, "certificate") {
 		return failf(exitUnauthorized, "authentication failed at %s: %s; use --cert and --key with a certificate that the broker trusts", c.redacted(), alert)
 	}
+	// A TLS listener closes the connection when it receives plain text.
+	if errors.Is(err, io.EOF) && !isSTOMP(c.base) && !strings.HasPrefix(c.base, "https://") {
+		return failf(exitCannotConnect, "%s closed the connection; if it is a TLS listener, use https:// in --admin", c.redacted())
+	}
 	return failf(exitCannotConnect, "no broker at %s: %w", c.redacted(), err)
 }
 

@@ -33,6 +33,7 @@ acl_file: {{path "acl" | yaml}}
 
 admin:
   tls_listen: 0.0.0.0:9335
+  # The roles are monitor (read-only, also for /metrics), operator and admin.
   roles:
     admin: [admin]
 {{- if .Plugins.sqs}}
