@@ -273,3 +273,39 @@ func soakOnly(t *testing.T) {
 		t.Skip("set LEASEMQ_SOAK=1 to run this test")
 	}
 }
+
+func TestLargeStoredBindingsLeaveRoomForOrdinaryOnes(t *testing.T) {
+	n := harness.StartNode(t, "--memory", "--memory-limit", "128MiB")
+	c, selector := harness.DialSTOMP(t, n.STOMP), strings.Repeat("a=1 OR ", 1000)+"a=2"
+	var err error
+	for i := 0; i < 30 && err == nil; i++ {
+		err = c.Do("SUBSCRIBE", "", "id", fmt.Sprint(i), "destination", "/topic/t", "durable", "true", "selector", selector)
+	}
+	if !strings.Contains(fmt.Sprint(err), "Quota exceeded") || memoryMetric(t, n, "refusals_total") != 1 {
+		t.Fatalf("got %v, want one counted quota error", err)
+	}
+	harness.DialSTOMP(t, n.STOMP).Must(t, "SUBSCRIBE", "", "id", "small", "destination", "/topic/t", "durable", "true")
+}
+
+func TestMessageGroupsCannotExhaustMemory(t *testing.T) {
+	soakOnly(t)
+	n := harness.StartNode(t, "--data", t.TempDir(), "--memory-limit", "256MiB")
+	c := harness.DialSTOMP(t, n.STOMP)
+	for i := 0; c.Write(harness.EncodeSTOMP("SEND", "x", "destination", "/queue/q", "JMSXGroupID", fmt.Sprint(i))) == nil; i++ {
+		if i > 2_000_000 {
+			t.Fatal("publishes were never refused")
+		}
+	}
+	usage, err := harness.ProcessMemory(n.PID())
+	if t.Logf("peak RSS %d MiB", usage.Peak>>20); err != nil || usage.Peak >= 256<<20 {
+		t.Errorf("the broker exceeded its limit (error: %v)", err)
+	}
+	if !strings.Contains(n.Log.String(), "memory is nearly full") {
+		t.Errorf("the log has no warning:\n%s", n.Log)
+	}
+	harness.CLI(t, n, "queue", "rm", "q", "--yes")
+	if err := harness.Eventually(time.Minute, func() (bool, error) { return memoryMetric(t, n, "full") == 0, nil }); err != nil {
+		t.Fatal(err)
+	}
+	harness.DialSTOMP(t, n.STOMP).Must(t, "SEND", "x", "destination", "/queue/q")
+}
