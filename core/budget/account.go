@@ -29,6 +29,7 @@ type Account struct {
 	mu       sync.Mutex           // held while writing the fields below
 	reported atomic.Int64         // bytes that the totals of the pool and the user include
 	user     atomic.Pointer[user] // nil after Close
+	gone     chan struct{}        // closed on eviction; created by the first wait
 }
 
 // Open returns an account that belongs to the anonymous user and starts with the given number of bytes. A nil pool
@@ -162,8 +163,9 @@ func (a *Account) Reserve(ctx context.Context, n int) error {
 func (a *Account) wait(ctx context.Context, n int) error {
 	waiting, cancel := context.WithTimeout(ctx, maxWait)
 	defer cancel()
-	if n > SmallBytes && a.OverShare() && !a.evicted.Load() {
+	if n > SmallBytes && a.OverShare() {
 		select {
+		case <-a.eviction():
 		case a.pool.turn <- struct{}{}:
 			defer func() { <-a.pool.turn }()
 		case <-waiting.Done():
@@ -179,6 +181,16 @@ func (a *Account) wait(ctx context.Context, n int) error {
 		time.Sleep(pause)
 	}
 	return nil
+}
+
+// eviction returns a channel that is closed when the account is evicted.
+func (a *Account) eviction() chan struct{} {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.gone == nil {
+		a.gone = make(chan struct{})
+	}
+	return a.gone
 }
 
 // Evict asks the pool to end the account's connection. The caller may hold any lock.

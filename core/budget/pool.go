@@ -191,6 +191,7 @@ func (p *Pool) reclaimLocked() {
 
 func (p *Pool) evictLocked(a *Account) {
 	if !a.evicted.Swap(true) {
+		close(a.eviction())
 		p.evicted.Add(1)
 		p.doomed = append(p.doomed, a)
 	}

@@ -87,3 +87,20 @@ func TestSharedBufferCountsOnce(t *testing.T) {
 		}
 	})
 }
+
+func TestEvictionEndsTheWaitForMemory(t *testing.T) {
+	withPool(t, func(t *testing.T, p *Pool, _ func(string, int) *Account) {
+		first, second := p.Open(0, func() {}), p.Open(81*mib, func() {})
+		done := make(chan error)
+		go func() { done <- first.Reserve(t.Context(), mib) }()
+		synctest.Wait()
+		began := time.Now()
+		if err := second.Reserve(t.Context(), mib); !errors.Is(err, ErrExhausted) || time.Since(began) > 2*evictAfter {
+			t.Errorf("Reserve returned %v after %v, want ErrExhausted at the eviction", err, time.Since(began))
+		}
+		second.Close()
+		if err := <-done; err != nil {
+			t.Error(err)
+		}
+	})
+}
