@@ -53,7 +53,7 @@ type addressQueue struct {
 func (g *guard) Authenticate(ctx context.Context, c Credentials) (core.Principal, error) {
 	ctx, cancel := context.WithTimeout(ctx, loginTimeout)
 	defer cancel()
-	pair := maphash.String(g.seed, c.source().String()+" "+c.User)
+	pair := g.pair(c.User, c.source())
 	g.mu.Lock()
 	c.returning = g.returning[pair]
 	delete(g.returning, pair)
@@ -66,7 +66,8 @@ func (g *guard) Authenticate(ctx context.Context, c Credentials) (core.Principal
 	p, err := g.inner.Authenticate(ctx, c)
 	switch {
 	case err == nil:
-		g.remember(pair)
+		// Use the verified name. A token is accepted with any c.User, and must not earn a free guess for that user.
+		g.remember(g.pair(p.Name, c.source()))
 		release()
 	case errors.Is(err, ErrBusy):
 		release()
@@ -106,6 +107,10 @@ func (g *guard) admit(ctx context.Context, c Credentials) (func(), error) {
 		return nil, err
 	}
 	return func() { release(); leave() }, nil
+}
+
+func (g *guard) pair(user string, source netip.Addr) uint64 {
+	return maphash.String(g.seed, source.String()+" "+user)
 }
 
 func (g *guard) remember(pair uint64) {

@@ -14,7 +14,7 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// slowChecker accepts the password "right". It checks one login at a time.
+// slowChecker accepts the password "right", and "token" as the user eve. It checks one login at a time.
 type slowChecker struct {
 	queue   *FairQueue
 	cost    time.Duration
@@ -30,10 +30,13 @@ func (s *slowChecker) Authenticate(ctx context.Context, c Credentials) (core.Pri
 	defer release()
 	s.checked.Add(1)
 	time.Sleep(s.cost)
-	if c.Password != "right" {
-		err = ErrUnauthenticated
+	switch c.Password {
+	case "right":
+		return core.Principal{Name: c.User}, nil
+	case "token":
+		return core.Principal{Name: "eve"}, nil
 	}
-	return core.Principal{}, err
+	return core.Principal{}, ErrUnauthenticated
 }
 
 func (s *slowChecker) login(ctx context.Context, ip, user, password string) error {
@@ -119,6 +122,19 @@ func TestAbandonedLoginsAreNotChecked(t *testing.T) {
 		cancel()
 		if err := s.login(t.Context(), "192.0.2.1", "ann", "right"); err != nil || s.checked.Load() != 2 {
 			t.Errorf("error %v after %d checks, want success after 2", err, s.checked.Load())
+		}
+	})
+}
+
+func TestTokenLoginsEarnNoFreeGuesses(t *testing.T) {
+	withGuard(t, 0, func(t *testing.T, s *slowChecker) {
+		start := time.Now()
+		for range 3 * minSlotsPerAddress {
+			_ = s.login(t.Context(), "192.0.2.1", "bob", "token")
+			_ = s.login(t.Context(), "192.0.2.1", "bob", "guess")
+		}
+		if took := time.Since(start); took < 2*failurePenalty {
+			t.Errorf("three guesses per slot took only %v", took)
 		}
 	})
 }
