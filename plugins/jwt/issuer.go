@@ -2,6 +2,8 @@ package jwt
 
 import (
 	"context"
+	"crypto/sha256"
+	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -9,6 +11,7 @@ import (
 	"log/slog"
 	"net/http"
 	"os"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -51,12 +54,15 @@ func newIssuer(c Config, log *slog.Logger) *issuer {
 	return i
 }
 
-// key returns the keys that may have signed the token. It first reloads the key set if that is old or lacks the key.
+// key returns the key that signed the token. It first reloads the key set if that is old or lacks the key.
 func (i *issuer) key(ctx context.Context, token *jwt.Token) (any, error) {
 	set := i.keys.Load()
 	age := time.Since(set.loaded)
+	key := set.signer(token)
+	id, _ := token.Header["kid"].(string)
+	missing := key == nil && (id == "" || !set.ids[id])
 	// A login that can use the cached keys does not wait for a refresh that another login has started.
-	if !set.has(keyID(token)) || age > maxKeyAge || age > refreshAge && len(i.loading) == 0 {
+	if missing || age > maxKeyAge || age > refreshAge && len(i.loading) == 0 {
 		select {
 		case i.loading <- struct{}{}:
 		case <-ctx.Done():
@@ -67,13 +73,13 @@ func (i *issuer) key(ctx context.Context, token *jwt.Token) (any, error) {
 		}
 		set = i.keys.Load()
 		<-i.loading
+		key = set.signer(token)
 	}
 	if time.Since(set.loaded) > maxKeyAge {
 		return nil, fmt.Errorf("%w: the signing keys could not be loaded", plugins.ErrUnavailable)
 	}
-	key, err := set.lookup(token)
-	if err != nil {
-		return nil, errors.New("no signing key matches the token") // err quotes client input of any length
+	if key == nil {
+		return nil, errors.New("no signing key matches the token")
 	}
 	return key, nil
 }
@@ -90,17 +96,40 @@ func (i *issuer) loadLocked() error {
 
 // A keySet is an immutable JSON Web Key Set (RFC 7517).
 type keySet struct {
-	lookup jwt.Keyfunc
-	ids    map[string]bool
-	loaded time.Time
+	lookup       jwt.Keyfunc
+	ids          map[string]bool
+	fingerprints map[fingerprint]bool
+	loaded       time.Time
 }
 
-// has reports whether the set contains the key. A token without a key ID may use any key.
-func (s *keySet) has(id string) bool { return id == "" || s.ids[id] }
+// signer returns the key in the set that signed the token, or nil. A token without a key ID may use any key.
+func (s *keySet) signer(token *jwt.Token) jwt.VerificationKey {
+	if s.lookup == nil {
+		return nil // no keys have been loaded yet
+	}
+	found, err := s.lookup(token)
+	if err != nil {
+		return nil
+	}
+	candidates, ok := found.(jwt.VerificationKeySet)
+	if !ok {
+		candidates.Keys = []jwt.VerificationKey{found}
+	}
+	signed := token.Raw[:strings.LastIndexByte(token.Raw, '.')]
+	for _, key := range candidates.Keys {
+		if token.Method.Verify(signed, token.Signature, key) == nil {
+			return key
+		}
+	}
+	return nil
+}
 
-func keyID(token *jwt.Token) string {
-	id, _ := token.Header["kid"].(string)
-	return id
+// A fingerprint identifies a public key. A key ID does not, because it is optional and can be reused.
+type fingerprint [sha256.Size]byte
+
+func fingerprintOf(key jwt.VerificationKey) fingerprint {
+	der, _ := x509.MarshalPKIXPublicKey(key) // fails only for key types that no accepted algorithm uses
+	return sha256.Sum256(der)
 }
 
 func loadKeys(c *Config) (set *keySet, err error) {
@@ -138,7 +167,15 @@ func parseKeys(text []byte) (*keySet, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &keySet{lookup: keys.Keyfunc, ids: ids, loaded: time.Now()}, nil
+	public, err := keys.VerificationKeySet(context.Background())
+	if err != nil {
+		return nil, err
+	}
+	set := &keySet{lookup: keys.Keyfunc, ids: ids, fingerprints: make(map[fingerprint]bool), loaded: time.Now()}
+	for _, key := range public.Keys {
+		set.fingerprints[fingerprintOf(key)] = true
+	}
+	return set, nil
 }
 
 func fetch(url string) ([]byte, error) {

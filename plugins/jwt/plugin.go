@@ -117,7 +117,12 @@ func (p *Plugin) Reload(config any) error {
 // identity comes from the token alone; the user name that the client sent is ignored.
 func (p *Plugin) Authenticate(ctx context.Context, c plugins.Credentials) (core.Principal, error) {
 	from, claims := p.issuer.Load(), jwt.MapClaims{}
-	token, err := from.parser.ParseWithClaims(c.Password, claims, func(t *jwt.Token) (any, error) { return from.key(ctx, t) })
+	var signer fingerprint
+	token, err := from.parser.ParseWithClaims(c.Password, claims, func(t *jwt.Token) (any, error) {
+		key, err := from.key(ctx, t)
+		signer = fingerprintOf(key)
+		return key, err
+	})
 	switch {
 	case errors.Is(err, jwt.ErrTokenMalformed):
 		return core.Principal{}, plugins.ErrSkip
@@ -136,10 +141,9 @@ func (p *Plugin) Authenticate(ctx context.Context, c plugins.Credentials) (core.
 	case name == "" || len(name) > maxNameBytes || strings.ContainsRune(name, 0):
 		return core.Principal{}, fmt.Errorf("%w: claim %q must be a name of 1-%d bytes", plugins.ErrUnauthenticated, from.UserClaim, maxNameBytes)
 	}
-	id := keyID(token)
 	return core.Principal{
 		Name: name, Groups: groups(claim(claims, from.GroupsClaim)), Expires: expires.UnixMilli(),
-		Valid: func() bool { return p.issuer.Load() == from && from.keys.Load().has(id) },
+		Valid: func() bool { return p.issuer.Load() == from && from.keys.Load().fingerprints[signer] },
 	}, nil
 }
 

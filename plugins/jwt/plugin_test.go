@@ -1,6 +1,7 @@
 package jwt
 
 import (
+	"bytes"
 	"crypto/ed25519"
 	"encoding/base64"
 	"errors"
@@ -38,7 +39,9 @@ func signWith(method jwt.SigningMethod, key any, id string, changes jwt.MapClaim
 	maps.Copy(claims, changes)
 	maps.DeleteFunc(claims, func(_ string, v any) bool { return v == nil })
 	token := jwt.NewWithClaims(method, claims)
-	token.Header["kid"] = id
+	if id != "" {
+		token.Header["kid"] = id
+	}
 	text, err := token.SignedString(key)
 	if err != nil {
 		panic(err)
@@ -138,4 +141,24 @@ func TestKeyRotationAndProviderOutage(t *testing.T) {
 	}
 	age(2 * maxKeyAge)
 	expect(t, p, sign("c", nil), plugins.ErrUnavailable)
+}
+
+func TestReplacingAKeyEndsItsLoginsWhateverTheirKeyID(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "keys")
+	publish := func(key string) {
+		text := bytes.Replace(keySetJSON(key), []byte(`"`+key+`"`), []byte(`"reused"`), 1)
+		if err := os.WriteFile(file, text, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	publish("a")
+	p := start(t, "", file)
+	login := func(key, id string) core.Principal {
+		return expect(t, p, signWith(jwt.SigningMethodEdDSA, privateKey(key), id, nil), nil)
+	}
+	withID, withoutID := login("a", "reused"), login("a", "")
+	publish("b")
+	if !login("b", "").Valid() || withID.Valid() || withoutID.Valid() {
+		t.Error("only the login with the new key should be valid")
+	}
 }
