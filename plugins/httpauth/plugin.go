@@ -12,6 +12,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"net"
 	"net/http"
 	"strings"
@@ -127,7 +128,7 @@ func (p *Plugin) Authenticate(ctx context.Context, c plugins.Credentials) (core.
 	if err != nil {
 		return core.Principal{}, fmt.Errorf("%w: httpauth.url: %w", plugins.ErrUnavailable, err)
 	}
-	principal := core.Principal{Name: cmp.Or(r.User, c.User), Groups: r.Groups, Expires: int64(r.ExpiresAt) * 1000}
+	principal := core.Principal{Name: cmp.Or(r.User, c.User), Groups: r.Groups, Expires: int64(math.Ceil(r.ExpiresAt * 1000))}
 	if name := principal.Name; !r.Allow || expired(principal) || name == "" || len(name) > maxNameBytes || strings.ContainsRune(name, 0) {
 		return core.Principal{}, plugins.ErrUnauthenticated
 	}
@@ -149,7 +150,7 @@ type response struct {
 	Allow     bool     `json:"allow"`
 	User      string   `json:"user"`
 	Groups    []string `json:"groups"`
-	ExpiresAt uint32   `json:"expires_at"` // Unix seconds
+	ExpiresAt float64  `json:"expires_at"` // Unix seconds
 }
 
 // A service holds one version of the settings and the logins that succeeded with it.
@@ -193,6 +194,8 @@ func (s *service) ask(ctx context.Context, body []byte) (r response, err error) 
 		return r, fmt.Errorf("the service responded with status %d", reply.StatusCode)
 	case json.Unmarshal(text, &r) != nil:
 		return r, errors.New(`invalid response: expected a JSON object such as {"allow": true}`)
+	case r.ExpiresAt < 0 || r.ExpiresAt > math.MaxUint32:
+		return r, errors.New("invalid response: expires_at must be a Unix time in seconds")
 	}
 	return r, nil
 }

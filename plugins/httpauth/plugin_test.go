@@ -41,6 +41,8 @@ func TestOnlyAnExplicitApprovalAdmitsTheClient(t *testing.T) {
 		{200, `{"allow":false}`, plugins.ErrUnauthenticated},
 		{200, `{}`, plugins.ErrUnauthenticated},
 		{200, `{"allow":true,"expires_at":1}`, plugins.ErrUnauthenticated},
+		{200, `{"allow":true,"expires_at":4000000000.5}`, nil},
+		{200, `{"allow":true,"expires_at":4000000000000}`, plugins.ErrUnavailable},
 		{403, `{"allow":true}`, plugins.ErrUnauthenticated},
 		{200, `{"allow":true,"groups":1}`, plugins.ErrUnavailable},
 		{200, `<html>`, plugins.ErrUnavailable},
