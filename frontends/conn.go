@@ -1,6 +1,7 @@
 package frontends
 
 import (
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"io"
@@ -20,6 +21,7 @@ type Conn struct {
 	busy     atomic.Bool
 	linger   atomic.Int64 // duration passed to SetLinger, in nanoseconds
 	unsent   atomic.Pointer[func()]
+	endWait  atomic.Pointer[context.CancelCauseFunc] // see SetWaiting
 	once     sync.Once
 	err      error // result of the first Close
 }
@@ -34,6 +36,20 @@ func (c *Conn) SetBusy(busy bool) {
 	}
 	c.busy.Store(busy)
 }
+
+// SetWaiting marks a request, such as a long poll, that waits without reading from c and so cannot notice a disconnect.
+// [Listener.CloseAbandoned] ends the request with cancel. Pass nil when the wait is over.
+func (c *Conn) SetWaiting(cancel *context.CancelCauseFunc) { c.endWait.Store(cancel) }
+
+// EndWait cancels the request that SetWaiting marked, if any.
+func (c *Conn) EndWait(cause error) {
+	if cancel := c.endWait.Load(); cancel != nil {
+		(*cancel)(cause)
+	}
+}
+
+// Listener returns the listener that accepted c.
+func (c *Conn) Listener() *Listener { return c.listener }
 
 // SetEvictable sets whether c may be closed to make room for a new connection; see Limits.Evict. Pass false once the
 // client has logged in. c must be or wrap a [Conn].

@@ -63,6 +63,9 @@ type Listener struct {
 	accepted atomic.Uint64
 	refused  atomic.Uint64
 
+	scanning sync.Mutex // held by CloseAbandoned
+	nextScan time.Time
+
 	mu      sync.Mutex
 	conns   map[*Conn]struct{}
 	changed chan struct{} // closed and replaced when conns becomes empty
@@ -151,6 +154,9 @@ func (l *Listener) pause(d time.Duration) bool {
 func (l *Listener) admit(inner net.Conn) *Conn {
 	c := &Conn{Conn: inner, listener: l}
 	err := l.slots.Admit(&c.slot, inner.RemoteAddr(), evicter{c})
+	if err != nil && l.CloseAbandoned() {
+		err = l.slots.Admit(&c.slot, inner.RemoteAddr(), evicter{c})
+	}
 	l.mu.Lock()
 	admitted := err == nil && !l.closed
 	if admitted {
@@ -217,6 +223,29 @@ func (l *Listener) Counts() (open int, accepted, refused uint64) {
 
 // CloseIdle closes the connections that are not busy; see Conn.SetBusy.
 func (l *Listener) CloseIdle() { l.closeConns(func(c *Conn) bool { return !c.busy.Load() }) }
+
+// CloseAbandoned closes the waiting connections whose clients have disconnected, and reports whether there were any; see
+// [Conn.SetWaiting]. Call it when a connection limit is reached. It inspects every waiting socket, so it skips calls as
+// necessary to run at most 5% of the time.
+func (l *Listener) CloseAbandoned() (found bool) {
+	l.scanning.Lock()
+	defer l.scanning.Unlock()
+	start := time.Now()
+	if start.Before(l.nextScan) {
+		return false
+	}
+	l.closeConns(func(c *Conn) bool {
+		if c.endWait.Load() == nil || PeerAlive(c) {
+			return false
+		}
+		_ = Unwrap(c).Close()
+		c.EndWait(nil)
+		found = true
+		return true
+	})
+	l.nextScan = start.Add(20 * time.Since(start))
+	return found
+}
 
 // CloseConns closes every open connection immediately. For TLS connections it closes the underlying socket, because a
 // TLS close writes an alert and could block if the peer is not reading.

@@ -6,6 +6,7 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"runtime"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -256,5 +257,27 @@ func TestOnUnsentReportsFailedWrite(t *testing.T) {
 	}
 	if called != "second " {
 		t.Errorf("the failed writes ran the callbacks %q, want only the second callback, once", called)
+	}
+}
+
+func TestAbandonedWaitGivesUpItsSlot(t *testing.T) {
+	if runtime.GOOS == "windows" {
+		t.Skip("PeerAlive cannot inspect sockets")
+	}
+	l := listen(t, Limits{PerAddress: 2})
+	wait := func() (net.Conn, *Conn, context.Context) {
+		client, c := dial(t, l), accept(t, l)
+		ctx, cancel := context.WithCancelCause(t.Context())
+		c.SetWaiting(&cancel)
+		return client, c, ctx
+	}
+	_, _, live := wait()
+	client, c, abandoned := wait()
+	_ = client.Close()
+	_, _ = io.ReadAll(c) // returns once the disconnect has arrived
+	defer time.AfterFunc(time.Minute, func() { _ = l.Close() }).Stop()
+	wait()
+	if live.Err() != nil || abandoned.Err() == nil {
+		t.Errorf("live wait: %v; abandoned wait: %v; want only the latter canceled", live.Err(), abandoned.Err())
 	}
 }

@@ -135,7 +135,7 @@ func addressLimitRefusesConnections(t *testing.T, f *fixture) {
 	conn := f.dial(f.name)
 	c, err := f.login(t, conn, "alice", password)
 	must(t, err)
-	must(t, c.send("a-q"))
+	must(t, c.consume("a-q"))
 	if f.tryLogin("bob", password) == nil {
 		t.Fatal("a second connection from the same address was accepted")
 	}

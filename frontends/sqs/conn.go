@@ -5,7 +5,6 @@ import (
 	"net"
 	"strings"
 	"sync"
-	"sync/atomic"
 
 	"github.com/valyala/fasthttp"
 
@@ -27,7 +26,6 @@ type conn struct {
 	tracked     *trackedConn
 
 	account *budget.Account
-	endPoll atomic.Pointer[context.CancelCauseFunc] // ends the current long poll, if any
 }
 
 // connBytes estimates the memory of a connection: its buffers, its goroutine and a small request.
@@ -36,9 +34,7 @@ const connBytes = 40 << 10
 // evict closes a connection that holds too much memory.
 func (c *conn) evict() {
 	_ = frontends.Unwrap(c).Close()
-	if cancel := c.endPoll.Load(); cancel != nil {
-		(*cancel)(budget.ErrExhausted)
-	}
+	c.EndWait(budget.ErrExhausted)
 }
 
 // trackingListener returns each accepted connection as a *conn.
@@ -93,11 +89,11 @@ func (req *request) track(secret string) (err error) {
 	t.ctx, t.cancel = context.WithCancelCause(req.ctx)
 	if t.untrack, err = req.server.host.Track(t); err != nil {
 		t.cancel(nil)
+		c.Listener().CloseAbandoned() // abandoned long polls count toward the quota, so free them for the client's retry
 		req.http.SetConnectionClose()
 		return revokedFailure(err)
 	}
 	c.tracked = t
-	c.endPoll.Store(&t.cancel)
 	c.account.SetUser(req.client.user)
 	frontends.SetEvictable(c.Conn, false)
 	return nil
@@ -118,6 +114,8 @@ func (req *request) receive(queue string, o core.ReceiveOptions) ([]core.Deliver
 		ctx = c.tracked.ctx
 		c.tracked.setPolling(queue)
 		defer c.tracked.setPolling("")
+		c.SetWaiting(&c.tracked.cancel)
+		defer c.SetWaiting(nil)
 	}
 	if err := req.reservation.Account.Reserve(ctx, 0); err != nil {
 		return nil, fail(faultUnavailable, "The server is short of memory. Try again later.")
