@@ -85,6 +85,11 @@ func (p *Plugin) Enabled() bool { return p.config.URL != "" }
 // Init implements [plugins.Plugin].
 func (p *Plugin) Init(plugins.Host) error { return p.Reload(&p.config) }
 
+// AccessSettings implements [plugins.AccessSource]. It omits the token, because each node may have its own.
+func (p *Plugin) AccessSettings() (key string, entries []string) {
+	return "httpauth.url", []string{p.service.Load().URL}
+}
+
 // Reload applies the settings and clears the cache.
 func (p *Plugin) Reload(config any) error {
 	c := *config.(*Config)

@@ -95,3 +95,12 @@ func TestCacheCoversIdenticalLoginsUntilExpiryOrReload(t *testing.T) {
 	}
 	expect(t, p, ann, plugins.ErrUnavailable)
 }
+
+func TestAccessSettingsFollowAReload(t *testing.T) {
+	p := start(t, time.Minute, http.NotFound)
+	const url = "https://other.example"
+	err := p.Reload(&Config{URL: url})
+	if _, got := plugins.AccessSource(p).AccessSettings(); err != nil || !slices.Equal(got, []string{url}) {
+		t.Errorf("got %q, %v; want %q", got, err, url)
+	}
+}
