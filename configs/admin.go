@@ -6,9 +6,10 @@ import (
 	"strings"
 )
 
-// AdminRoles grants access to the admin API. Each entry is the name of a user, token or certificate, or "group:NAME".
+// AdminRoles grants access to the admin API. Each entry is the name of a user or static token, "cert:NAME", "jwt:NAME" or
+// "group:NAME".
 type AdminRoles struct {
-	Monitor  []string `yaml:"monitor" reload:"true" doc:"Users who can view status, settings and metrics, but no messages. Each entry is a user name, token name, certificate common name or group:NAME. Granting any role turns on admin authentication."`
+	Monitor  []string `yaml:"monitor" reload:"true" doc:"Users who can view status, settings and metrics, but no messages. Each entry is a user name, token name, cert:COMMON_NAME, jwt:NAME or group:NAME. Granting any role turns on admin authentication."`
 	Operator []string `yaml:"operator" reload:"true" doc:"Users who have the monitor role and can also manage queues, messages, bindings and clients."`
 	Admin    []string `yaml:"admin" reload:"true" doc:"Users who have the operator role and can also manage backups, the cluster and plugins."`
 }
@@ -30,8 +31,8 @@ const minTokenBytes = 16
 
 func (k *checker) admin(a Admin) {
 	for _, name := range slices.Concat(a.Roles.Monitor, a.Roles.Operator, a.Roles.Admin) {
-		if name == "" || name == "group:" || name == "*" {
-			k.fail("admin.roles", "invalid entry %q: use a user name or group:NAME", name)
+		if _, rest, prefixed := strings.Cut(name, ":"); name == "" || name == "*" || prefixed && (rest == "" || rest == "*") {
+			k.fail("admin.roles", "invalid entry %q: use a user or token name, cert:NAME, jwt:NAME or group:NAME", name)
 		}
 	}
 	seen := map[Secret]bool{}

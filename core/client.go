@@ -13,6 +13,7 @@ type Principal struct {
 	Name     string // user name or access key ID; empty if anonymous
 	ClientID string // MQTT client identifier
 	Broker   bool   // the broker itself or its operator; bypasses the ACL
+	FromJWT  bool   // the name comes from a JSON Web Token
 
 	Groups   []string // groups that the authenticator assigned to the user
 	Protocol string   // name of the frontend that the client uses

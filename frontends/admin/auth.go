@@ -21,6 +21,13 @@ const protocol = "admin"
 // loginWait limits how long a request waits for the authenticators.
 const loginWait = 10 * time.Second
 
+// Names from certificates and JWTs get a prefix. Their issuers often serve devices or the public too, and a name that
+// they assign must not inherit the role of a password user or static token.
+const (
+	certPrefix = "cert:"
+	jwtPrefix  = "jwt:"
+)
+
 var (
 	errNoCredentials  = fmt.Errorf("%w: a password, token or client certificate is required", plugins.ErrUnauthenticated)
 	errBadCredentials = fmt.Errorf("%w: invalid user name, password or token", plugins.ErrUnauthenticated)
@@ -117,18 +124,22 @@ func (s *Server) identify(r *http.Request, c *caller) (err error) {
 	case cert == nil:
 		return errNoCredentials
 	case s.options.Auth == nil:
-		c.principal.Name = cert.Subject.CommonName
+		c.principal.Name = certPrefix + cert.Subject.CommonName
 	default:
 		c.principal, err = s.authenticate(r, plugins.Credentials{Cert: cert})
 	}
 	return err
 }
 
-// authenticate verifies credentials. A password without a user name is a token.
+// authenticate verifies credentials. It returns the client under the name that admin.roles uses for it.
 func (s *Server) authenticate(r *http.Request, given plugins.Credentials) (core.Principal, error) {
 	given.Protocol, given.Remote = protocol, callerOf(r).remote
-	if p, ok := s.access.token(given.Password); ok && given.User == "" {
-		return p, nil
+	// Clients put static tokens in either field. Treating one as a login would leak it to the audit log or to an
+	// external authenticator.
+	for _, secret := range []string{given.Password, given.User} {
+		if p, ok := s.access.token(secret); ok {
+			return p, nil
+		}
 	}
 	if s.options.Auth == nil {
 		s.options.Audit.Record(audit.Entry{
@@ -141,11 +152,25 @@ func (s *Server) authenticate(r *http.Request, given plugins.Credentials) (core.
 	p, err := s.options.Auth.Authenticate(ctx, given)
 	switch {
 	case err == nil:
+		p.Name = qualifiedName(p, given)
 		return p, nil
 	case errors.Is(err, plugins.ErrUnavailable) || ctx.Err() != nil:
 		return core.Principal{}, plugins.ErrUnavailable
 	}
 	return core.Principal{}, errBadCredentials // the authenticator's error might reveal whether the user exists
+}
+
+// qualifiedName returns p's name with the prefix for its kind of credential.
+func qualifiedName(p core.Principal, given plugins.Credentials) string {
+	switch {
+	case given.Cert != nil:
+		return certPrefix + p.Name
+	case p.FromJWT:
+		return jwtPrefix + p.Name
+	case strings.Contains(p.Name, ":"): // the name could imitate a prefix
+		return "user:" + p.Name
+	}
+	return p.Name
 }
 
 // authorize checks the caller's role and, for a console session, the CSRF token. It records any denial.

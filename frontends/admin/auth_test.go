@@ -37,7 +37,7 @@ func testAccess() configs.Admin {
 
 func secured(o *admin.Options) { o.Access, o.Auth = testAccess(), groupAuth{} }
 
-// groupAuth accepts any user whose password has the form "member-of-GROUP".
+// groupAuth accepts any user whose password has the form "member-of-GROUP". The group "jwt" stands for a JWT login.
 type groupAuth struct{}
 
 func (groupAuth) Authenticate(_ context.Context, c plugins.Credentials) (core.Principal, error) {
@@ -45,7 +45,7 @@ func (groupAuth) Authenticate(_ context.Context, c plugins.Credentials) (core.Pr
 		return core.Principal{}, plugins.ErrBusy
 	}
 	if group, ok := strings.CutPrefix(c.Password, "member-of-"); ok {
-		return core.Principal{Name: c.User, Groups: []string{group}}, nil
+		return core.Principal{Name: c.User, FromJWT: group == "jwt", Groups: []string{group}}, nil
 	}
 	return core.Principal{}, plugins.ErrUnauthenticated
 }
@@ -135,6 +135,22 @@ func TestRolesLimitAccess(t *testing.T) {
 		n.expect(status, "GET /api/v1/queues", basic(login))
 	}
 	n.expect(403, `POST /api/v1/login {"user":"group:ops","password":"member-of-x"}`)
+}
+
+func TestRolesDistinguishKindsOfCredentials(t *testing.T) {
+	n := serve(t, nil, secured, func(o *admin.Options) { o.Access.Roles.Admin = []string{"ann", "jwt:bob", "cert:eve", "user:a:b"} })
+	for user, want := range map[string]struct{ password, jwt int }{
+		"ann": {200, 403}, "bob": {403, 200}, "jwt:bob": {403, 403}, "eve": {403, 403}, "cert:eve": {403, 403}, "a:b": {200, 403},
+	} {
+		n.expect(want.password, `POST /api/v1/login {"user":"`+user+`","password":"member-of-x"}`)
+		n.expect(want.jwt, `POST /api/v1/login {"user":"`+user+`","password":"member-of-jwt"}`)
+	}
+}
+
+func TestStaticTokenNeverReachesAuthenticators(t *testing.T) {
+	n := serve(t, nil, secured)
+	n.expect(200, "GET /api/v1/node", basic("secret-monitor:"))
+	n.expect(200, "GET /api/v1/node", basic("anyone:secret-monitor"))
 }
 
 func TestUserNameIsNotTrustedWithoutAuthenticator(t *testing.T) {

@@ -40,7 +40,7 @@ func TestAdminCertificateNeedsARole(t *testing.T) {
 	}
 	expect("ann", 403)
 	next := n.Config()
-	next.Admin.Roles.Monitor = []string{"ann"}
+	next.Admin.Roles.Monitor = []string{"cert:ann", "sensor-17"} // the second entry is a password user
 	if err := n.Reload(next); err != nil {
 		t.Fatal(err)
 	}

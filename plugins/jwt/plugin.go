@@ -142,7 +142,7 @@ func (p *Plugin) Authenticate(ctx context.Context, c plugins.Credentials) (core.
 		return core.Principal{}, fmt.Errorf("%w: claim %q must be a name of 1-%d bytes", plugins.ErrUnauthenticated, from.UserClaim, maxNameBytes)
 	}
 	return core.Principal{
-		Name: name, Groups: groups(claim(claims, from.GroupsClaim)), Expires: expires.UnixMilli(),
+		Name: name, FromJWT: true, Groups: groups(claim(claims, from.GroupsClaim)), Expires: expires.UnixMilli(),
 		Valid: func() bool { return p.issuer.Load() == from && from.keys.Load().fingerprints[signer] },
 	}, nil
 }

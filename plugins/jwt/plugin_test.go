@@ -76,7 +76,7 @@ func TestTokensAreVerified(t *testing.T) {
 	}
 	p := start(t, "", file)
 	ann := expect(t, p, sign("a", jwt.MapClaims{"realm": map[string]any{"roles": []string{"ops"}}}), nil)
-	if ann.Name != "ann" || !slices.Equal(ann.Groups, []string{"ops"}) || ann.Expires != 4e12 {
+	if !ann.FromJWT || ann.Name != "ann" || !slices.Equal(ann.Groups, []string{"ops"}) || ann.Expires != 4e12 {
 		t.Errorf("got %+v", ann)
 	}
 	expect(t, p, "an.ordinary.password", plugins.ErrSkip)
