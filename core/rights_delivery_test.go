@@ -13,6 +13,8 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/storage"
 )
 
 // aclNode is a node whose ACL and users can change. It has the ordinary queue "q" and the reserved queue "session/s".
@@ -155,4 +157,30 @@ func TestOnlyLiveReplyTopicsNeedNoPermission(t *testing.T) {
 			t.Errorf("publish %+v = %v, %v; want %d copies, %v", c.publish, results, err, c.copies, c.err)
 		}
 	}
+}
+
+func TestRepairKeepsOnlyTheUsersOfCurrentBindings(t *testing.T) {
+	n := newACLNode(t, "user ann; queue all q; topic read a")
+	repair := func(edits ...change.Edit) {
+		store := &storage.Salvage{DB: n.db}
+		n.ok(errors.Join(n.engine.Close(), store.Commit(edits)))
+		_, err := core.Repair(store)
+		n.ok(errors.Join(err, n.db.Close()))
+		n.open()
+	}
+	n.bindAs("ann", "#", "q")
+	repair()
+	n.collects("a")
+
+	// An older version leaves this record behind when it deletes the queue.
+	const record = "binders/001/q/#"
+	users, err := n.db.Record(record)
+	if len(users) == 0 {
+		t.Fatalf("record %s is missing; error %v", record, err)
+	}
+	n.ok(n.as("operator").Delete(t.Context(), "q"))
+	_, _, err = n.as("operator").DeclareBound(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard), core.Binding{Filter: "#"})
+	n.ok(err)
+	repair(change.Edit{Kind: change.EditPutRecord, Key: []byte(record), Value: users})
+	n.collects("abc")
 }
