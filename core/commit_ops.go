@@ -16,6 +16,7 @@ type queueOps struct {
 	settle    []Settlement
 	decisions []decision
 	routed    bool // some pending messages arrived through Routes
+	excluded  int  // copies left out to stay within maxFanoutBytes
 }
 
 // commitOps validates operations on several queues and then writes them all to one Change. If extra is not nil, it is

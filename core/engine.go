@@ -116,6 +116,7 @@ type Engine struct {
 	quotas     quota.Ledger
 	queueUsage queueUsage
 	overflowed atomic.Int64
+	exclusions atomic.Int64 // times that a subscription was left out of a publish
 }
 
 // Open starts an engine. Queues are loaded lazily on first use.

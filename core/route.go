@@ -271,13 +271,10 @@ func (r *router) put(q *queue, cfg *QueueConfig, main bool) error {
 	} else {
 		d.op, d.sourceOp = noOp, r.op+1
 	}
-	if err := r.parts.count(len(d.rec)); err != nil {
-		return err
-	}
 	p := r.parts.of(q)
 	p.pending = append(p.pending, d)
 	p.routed = true
-	return nil
+	return r.parts.count(len(d.rec))
 }
 
 // publishRouted is like Engine.publish, for a queue that has routes.
@@ -285,7 +282,7 @@ func (e *Engine) publishRouted(c *Client, q *queue, msgs []Message, async func([
 	if q.isDeleted() {
 		return nil, nil, ErrNoQueue
 	}
-	l := newQueueOpsList()
+	l := newQueueOpsList(c)
 	out := make([]pendingMessage, len(msgs))
 	for i := range msgs {
 		var err error

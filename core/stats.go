@@ -58,6 +58,12 @@ func (e *Engine) Overflowed() int64 { return e.overflowed.Load() }
 
 func (e *Engine) countRefused(parts []queueOps) {
 	for i := range parts {
+		if p := &parts[i]; p.excluded > 0 {
+			e.refused[refusedTooLarge].Add(int64(p.excluded))
+			if countAndSample(&e.exclusions) {
+				e.life.log.Warn("publish has too many copies; skipping a subscription", "queue", p.q.name, "user", *p.q.rec.Creator)
+			}
+		}
 		for j := range parts[i].pending {
 			switch parts[i].pending[j].skip {
 			case skipFull:

@@ -11,9 +11,6 @@ import (
 	"github.com/leasemq/broker/core/selector"
 )
 
-// maxFanoutBytes limits the total stored size of the copies made by one publish.
-const maxFanoutBytes = 64 << 20
-
 // TopicPublish is a request to publish messages to a topic. Every queue with a matching binding gets a copy of each
 // message, with the same message ID.
 type TopicPublish struct {
@@ -120,6 +117,10 @@ func (e *Engine) publishTopic(c *Client, p *TopicPublish, async func([]TopicResu
 	defer e.seq.releaseAdmission(size)
 	for {
 		parts, err := f.parts()
+		if err == nil && len(parts) > 1 {
+			l := queueOpsList{publisher: c, parts: parts}
+			err = l.count(storedBytes(parts))
+		}
 		if err != nil {
 			return nil, nil, err
 		}
@@ -178,11 +179,8 @@ type fanout struct {
 	group   string        // message group to use in a FIFO queue if the message has none
 	msgs    []Message
 	base    []pendingMessage
-	shares  []sharedBody // one entry per message, set if its body is large enough to share
-	// bytes is the space that the copies take in storage. For a small publish it may be too high, because every copy is
-	// counted in full, even if it shares its body or goes to a memory queue.
-	bytes int
-	envs  []*message.SelectorEnv // selector inputs, one per message; created on demand
+	shares  []sharedBody           // one entry per message, set if its body is large enough to share
+	envs    []*message.SelectorEnv // selector inputs, one per message; created on demand
 }
 
 func (e *Engine) topicFanout(p *TopicPublish) (*fanout, error) {
@@ -247,7 +245,6 @@ func (f *fanout) parts() ([]queueOps, error) {
 	}
 	parts := make([]queueOps, 0, len(targets))
 	pending := make([]pendingMessage, 0, len(f.base)*len(targets))
-	f.bytes = 0
 	for n := 0; len(targets) > 0; targets = targets[n:] {
 		q := targets[0].q
 		for n = 1; n < len(targets) && targets[n].q == q; n++ {
@@ -256,50 +253,13 @@ func (f *fanout) parts() ([]queueOps, error) {
 		for j := range f.base {
 			if f.selects(targets[:n], j) {
 				pending = append(pending, f.copyFor(j, q.config()))
-				f.bytes += len(f.base[j].rec)
 			}
 		}
 		if len(pending) > from {
 			parts = append(parts, queueOps{q: q, pending: pending[from:len(pending):len(pending)]})
 		}
 	}
-	if f.bytes > maxSegmentBytes {
-		f.bytes = f.storedBytes(parts)
-	}
-	if f.bytes > maxFanoutBytes && len(parts) > 1 {
-		return nil, ErrTooLarge
-	}
 	return parts, nil
-}
-
-// storedBytes returns how many bytes the copies take in storage. A shared body counts only once, and copies for memory
-// queues do not count.
-func (f *fanout) storedBytes(parts []queueOps) int {
-	total := 0
-	sharing := make([]int, len(f.base)) // for each message, the number of copies that can share its body
-	for i := range parts {
-		if parts[i].q.memory != nil {
-			continue
-		}
-		for j := range parts[i].pending {
-			d := &parts[i].pending[j]
-			if d.share != nil && &d.rec[0] == &f.base[d.op].rec[0] {
-				sharing[d.op]++
-			} else {
-				total += len(d.rec)
-			}
-		}
-	}
-	for i, n := range sharing {
-		each := len(f.base[i].rec)
-		if n >= minShareCopies {
-			body := f.shares[i].length
-			each -= body - message.BodyRefBytes
-			total += body
-		}
-		total += n * each
-	}
-	return total
 }
 
 // selects reports whether any of the bindings accepts message i.

@@ -208,20 +208,16 @@ func (t *Tx) bytes() (n int) {
 
 // queueOpsList groups operations by queue.
 type queueOpsList struct {
-	parts  []queueOps
-	index  map[*queue]int
-	retain []*fanout // topic publishes with Retain set
-	bytes  int       // total size of all messages
+	publisher *Client
+	parts     []queueOps
+	index     map[*queue]int
+	retain    []*fanout // topic publishes with Retain set
+	bytes     int       // total size of all messages
+	rounds    int       // calls of excludeSubscriptions
 }
 
-func newQueueOpsList() queueOpsList { return queueOpsList{index: make(map[*queue]int)} }
-
-// count adds n bytes to the total size of the operations. It returns ErrTooLarge if the total exceeds maxFanoutBytes.
-func (l *queueOpsList) count(n int) error {
-	if l.bytes += n; l.bytes > maxFanoutBytes {
-		return ErrTooLarge
-	}
-	return nil
+func newQueueOpsList(publisher *Client) queueOpsList {
+	return queueOpsList{publisher: publisher, index: make(map[*queue]int)}
 }
 
 // of returns the operations for q. The pointer is valid until the next call.
@@ -240,7 +236,7 @@ func (l *queueOpsList) of(q *queue) *queueOps {
 // If a message is sent to a queue that has routes, parts also writes the message's ID to the out slice.
 func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 	e := t.client.engine
-	l := newQueueOpsList()
+	l := newQueueOpsList(t.client)
 	byName := make(map[string]*queue)
 	sends, copies := int32(0), int32(0)
 	now := e.clock.Now()
@@ -292,10 +288,10 @@ func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 		}
 		d := pendingMessage{counted: int64(op.msg.CountedBytes()), op: sends}
 		d.init(op.msg, cfg, now, nil)
+		p.pending = append(p.pending, d)
 		if err := l.count(len(d.rec)); err != nil {
 			return nil, nil, fmt.Errorf("queue %q: %w", q.name, err)
 		}
-		p.pending = append(p.pending, d)
 		sends++
 	}
 	return l.parts, l.retain, nil
@@ -312,15 +308,16 @@ func (e *Engine) addCopies(l *queueOpsList, p *TopicPublish, first int32) (*fano
 	if err != nil {
 		return nil, err
 	}
-	if err := l.count(f.bytes); err != nil {
-		return nil, err
-	}
 	for i := range parts {
 		to := l.of(parts[i].q)
+		if to.excluded > 0 {
+			to.excluded += len(parts[i].pending)
+			parts[i].pending = nil
+		}
 		for _, d := range parts[i].pending {
 			d.op += first
 			to.pending = append(to.pending, d)
 		}
 	}
-	return f, nil
+	return f, l.count(storedBytes(parts))
 }
