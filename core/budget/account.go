@@ -142,9 +142,25 @@ func (a *Account) OverShare() bool {
 	return u != nil && u.used.Load() > a.pool.capacity/8
 }
 
-// TryReserve charges n bytes if they are available now, and reports whether it did.
+func (a *Account) paused() bool { return a.pool.used.Load() > a.pool.ceiling }
+
+// Throttle waits like Reserve while the pool is above its ceiling and the user is over its share. Call it before an
+// operation that may charge a large amount without a reservation.
+func (a *Account) Throttle(ctx context.Context) error {
+	if !a.OverShare() || !a.paused() {
+		return nil
+	}
+	err := a.wait(ctx, SmallBytes)
+	if err == nil {
+		a.Add(-SmallBytes)
+	}
+	return err
+}
+
+// TryReserve charges n bytes if they are available now, and reports whether it did. An account that has not been
+// evicted may always grow to SmallBytes.
 func (a *Account) TryReserve(n int) bool {
-	if a != nil && (a.evicted.Load() || a.pool.used.Load() > a.pool.ceiling || n > SmallBytes && a.OverShare()) {
+	if a != nil && (a.evicted.Load() || a.paused() && a.used.Load()+int64(n) > SmallBytes || n > SmallBytes && a.OverShare()) {
 		return false
 	}
 	a.Add(n)

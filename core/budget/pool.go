@@ -4,7 +4,8 @@
 // that account. The pool responds to a shortage in three steps:
 //  1. Above its capacity, large allocations wait, unless their user holds little memory.
 //  2. If the shortage lasts, the largest connections of the user who holds the most memory are evicted.
-//  3. At the ceiling, which is a quarter above the capacity, all clients wait and eviction starts at once.
+//  3. At the ceiling, which is a quarter above the capacity, eviction starts at once, and only small accounts
+//     may grow.
 package budget
 
 import (

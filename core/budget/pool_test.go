@@ -60,6 +60,9 @@ func TestCeilingEvictsAtOnceAndBoundsTheWait(t *testing.T) {
 		if !stuck.Evicted() {
 			t.Error("the account above the ceiling was not evicted")
 		}
+		if !open("", 0).TryReserve(SmallBytes) {
+			t.Error("a new connection cannot read a small request")
+		}
 		if err := ann.Reserve(t.Context(), 0); !errors.Is(err, ErrExhausted) || ann.Evicted() || p.Stats().Refused != 1 {
 			t.Errorf("Reserve returned %v, %+v; want one refusal and one eviction", err, p.Stats())
 		}

@@ -117,7 +117,7 @@ func (req *request) receive(queue string, o core.ReceiveOptions) ([]core.Deliver
 		c.SetWaiting(&c.tracked.cancel)
 		defer c.SetWaiting(nil)
 	}
-	if err := req.reservation.Account.Reserve(ctx, 0); err != nil {
+	if err := req.reservation.Account.Throttle(ctx); err != nil {
 		return nil, fail(faultUnavailable, "The server is short of memory. Try again later.")
 	}
 	deliveries, err := req.client.messages.Receive(ctx, queue, o, req.deliveries[:0])
