@@ -12,6 +12,7 @@ import (
 	"regexp"
 	"strings"
 	"sync"
+	"syscall"
 
 	"github.com/go-json-experiment/json"
 	"github.com/spf13/cobra"
@@ -128,7 +129,8 @@ func (c *client) unreachable(ctx context.Context, err error) error {
 		return failf(exitUnauthorized, "authentication failed at %s: %s; use --cert and --key with a certificate that the broker trusts", c.redacted(), alert)
 	}
 	// A TLS listener closes the connection when it receives plain text.
-	if errors.Is(err, io.EOF) && !isSTOMP(c.base) && !strings.HasPrefix(c.base, "https://") {
+	closed := errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)
+	if closed && !isSTOMP(c.base) && !strings.HasPrefix(c.base, "https://") {
 		return failf(exitCannotConnect, "%s closed the connection; if it is a TLS listener, use https:// in --admin", c.redacted())
 	}
 	return failf(exitCannotConnect, "no broker at %s: %w", c.redacted(), err)

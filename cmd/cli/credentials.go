@@ -24,7 +24,8 @@ const (
 const maxSecretBytes = 32 << 10
 
 // credentialsHint tells the user how to authenticate.
-const credentialsHint = "use --admin-user with --password-file, --token-file, or --cert with --key"
+const credentialsHint = "use --admin-user with --password-file, --token-file, or --cert with --key" +
+	"; after 'broker init DIR', run '. DIR/admin.env'"
 
 // credentials holds the options that authenticate the CLI and the broker to each other.
 type credentials struct {

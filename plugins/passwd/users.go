@@ -76,7 +76,7 @@ func ParseUsers(r io.Reader) (*Users, error) {
 			return nil, fmt.Errorf("line %d: expected NAME:HASH, with a name of 1-%d bytes", n, maxNameBytes)
 		}
 		if u.accounts[name] != nil {
-			return nil, fmt.Errorf("line %d: user %q is defined twice", n, name)
+			return nil, fmt.Errorf("line %d: user %q is defined twice; keep only the line with the current password", n, name)
 		}
 		if len(u.accounts) == MaxUsers {
 			return nil, fmt.Errorf("line %d: more than %d users", n, MaxUsers)
