@@ -168,7 +168,7 @@ func TestFaultyPushServerFailsTheRun(t *testing.T) {
 	const connected, connack = "CONNECTED\nversion:1.2\n\n\x00", "\x20\x03\x00\x00\x00"
 	for _, tt := range []struct{ line, response, want string }{
 		{"stomp", "ERROR\nmessage:access denied\n\n\x00", "access denied"},
-		{"stomp --consumers 0", connected + "RECEIPT\nreceipt-id:999\n\n\x00", "not pending"},
+		{"stomp --consumers 0", connected + "RECEIPT\nreceipt-id:999\n\n\x00", "no such batch is pending"},
 		{"stomp --warmup 0s --idle 1 --pid " + strconv.Itoa(os.Getpid()), connected, "connection failed"},
 		{"mqtt", "\x20\x03\x00\x87\x00", "code 0x87"},
 		{"mqtt", "\x20\xff\xff\xff\x7f", "too large"},
