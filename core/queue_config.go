@@ -59,9 +59,11 @@ const (
 // many times. It is meant for a queue that belongs to one session, whose client remembers which messages it was sent.
 type QueueConfig struct {
 	Kind              QueueKind         `json:"kind,omitzero"`
-	VisibilityTimeout time.Duration     `json:"visibility_timeout"` // 0 to MaxVisibility
-	Delay             time.Duration     `json:"delay,omitzero"`     // 0 to MaxDelay
-	Retention         time.Duration     `json:"retention"`          // 0 means forever
+	VisibilityTimeout time.Duration     `json:"visibility_timeout"`   // 0 to MaxVisibility
+	Delay             time.Duration     `json:"delay,omitzero"`       // 0 to MaxDelay
+	Retention         time.Duration     `json:"retention"`            // 0 means forever
+	IdleExpiry        time.Duration     `json:"idle_expiry,omitzero"` // 0 means that an unused queue is kept
+	Prefetch          int               `json:"prefetch,omitzero"`    // 0 means the protocol's default; applied by frontends
 	ReceiveWait       time.Duration     `json:"receive_wait,omitzero"`
 	MaxMessageBytes   int64             `json:"max_message_bytes,omitzero"` // 0 means no limit; checked by frontends, topics and routes
 	MaxMessages       int64             `json:"max_messages,omitzero"`      // 0 means no limit
@@ -135,6 +137,7 @@ const (
 	maxReceiveWait   = time.Hour
 	maxReceivesLimit = 1000
 	maxMultiplier    = 1000
+	maxPrefetch      = 120_000
 )
 
 // check validates the configuration of the named queue. For a FIFO queue, it also sets c.Marks to MarksSync.
@@ -153,6 +156,10 @@ func (c *QueueConfig) check(name string) error {
 		return within("delay", c.Delay, MaxDelay)
 	case c.Retention < 0:
 		return bad("retention must not be negative, got", c.Retention)
+	case c.IdleExpiry < 0:
+		return bad("idle_expiry must not be negative, got", c.IdleExpiry)
+	case c.Prefetch < 0 || c.Prefetch > maxPrefetch:
+		return within("prefetch", c.Prefetch, maxPrefetch)
 	case c.ReceiveWait < 0 || c.ReceiveWait > maxReceiveWait:
 		return within("receive_wait", c.ReceiveWait, maxReceiveWait)
 	case c.MaxMessageBytes < 0 || c.MaxMessages < 0 || c.MaxBytes < 0:

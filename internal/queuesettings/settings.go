@@ -47,6 +47,8 @@ func engineFields(c *core.QueueConfig) map[string]any {
 		"delay":                    &c.Delay,
 		"receive_wait":             &c.ReceiveWait,
 		"retention":                &c.Retention,
+		"idle_expiry":              &c.IdleExpiry,
+		"prefetch":                 &c.Prefetch,
 		"max_message_size":         &c.MaxMessageBytes,
 		"max_messages":             &c.MaxMessages,
 		"max_size":                 &c.MaxBytes,
