@@ -23,6 +23,7 @@ type Queue struct {
 	Retention         *time.Duration `yaml:"retention" doc:"How long a message is kept (default 4d): at least 1m, or 0s for unlimited."`
 	IdleExpiry        *time.Duration `yaml:"idle_expiry" min:"0s" max:"3650d" doc:"Delete the queue when it is empty and has been unused for this long (default 0s, never). A durable subscription is deleted with its messages when it has been offline for this long."`
 	Prefetch          *int           `yaml:"prefetch" min:"0" max:"120000" doc:"Limit on the unacknowledged messages of a subscriber that does not choose its own (default 0, the protocol's limit)."`
+	RetentionFrom     string         `yaml:"retention_from" oneof:"send|arrival" doc:"For a dead-letter queue: whether retention counts from the original send (the default, as in SQS) or from the arrival in this queue. FIFO queues always count from the arrival."`
 	MaxMessageSize    *int64         `yaml:"max_message_size" min:"1KiB" max:"1MiB" unit:"bytes" doc:"Maximum message size (default: the protocol's limit, which is 1MiB for SQS)."`
 	MaxMessages       *int64         `yaml:"max_messages" min:"0" max:"4611686018427387904" doc:"Maximum number of messages (default 0, unlimited)."`
 	MaxSize           *int64         `yaml:"max_size" min:"0" max:"4194304TiB" unit:"bytes" doc:"Maximum total size of all messages (default 0, unlimited)."`
@@ -45,6 +46,8 @@ type DeadLetter struct {
 	Queue       string `yaml:"queue" doc:"Name of the dead-letter queue. It must be a FIFO queue if and only if this queue is one."`
 	MaxReceives *int   `yaml:"max_receives" min:"1" max:"1000" doc:"Number of failed deliveries before a message is dead-lettered. In SQS, a delivery counts as failed if the consumer does not delete the message. In STOMP and MQTT, it counts as failed if the consumer rejects the message, times out or loses its connection."`
 	Expired     *bool  `yaml:"expired" doc:"Dead-letter expired messages instead of dropping them (default false). Messages are moved about a second after they expire; just after startup, it can take up to a minute."`
+
+	PersistentOnly *bool `yaml:"persistent_only" doc:"Discard non-persistent messages instead of dead-lettering them (default false). These are STOMP messages without persistent:true and MQTT messages with QoS 0."`
 }
 
 // Redelivery configures the backoff for rejected messages.

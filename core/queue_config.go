@@ -43,6 +43,15 @@ const (
 	DedupGroup DedupScope = 1
 )
 
+// RetentionStart determines when the retention period of a dead letter starts. The values are persisted.
+type RetentionStart uint8
+
+// Starting points of the retention period. FIFO queues always use RetentionFromArrival.
+const (
+	RetentionFromSend    RetentionStart = 0 // when the message was sent to its original queue, as in SQS
+	RetentionFromArrival RetentionStart = 1 // when the message arrived in the dead-letter queue, as in ActiveMQ
+)
+
 // Overflow is the policy for a publish that would exceed MaxMessages or MaxBytes.
 type Overflow uint8
 
@@ -79,6 +88,10 @@ type QueueConfig struct {
 	Routes            Routes            `json:"routes,omitzero"`
 	Attributes        map[string]string `json:"attributes,omitzero"` // opaque frontend data, such as the SQS Policy
 	Tags              map[string]string `json:"tags,omitzero"`
+
+	RetentionFrom RetentionStart `json:"retention_from,omitzero"`
+	// ForDeadLetters marks a queue that the broker created to hold dead letters. It inherits no dead-letter settings.
+	ForDeadLetters bool `json:"for_dead_letters,omitzero"`
 }
 
 // Redelivery is the retry and dead-letter policy for failed deliveries.
@@ -88,6 +101,7 @@ type Redelivery struct {
 	InitialDelay    time.Duration `json:"initial_delay,omitzero"`
 	Multiplier      float64       `json:"multiplier,omitzero"` // backoff factor; values below 1 mean 1
 	MaxDelay        time.Duration `json:"max_delay,omitzero"`
+	PersistentOnly  bool          `json:"persistent_only,omitzero"` // discard non-persistent messages instead of dead-lettering them
 }
 
 // DefaultQueueConfig returns the defaults for a queue kind: a 30-second visibility timeout and 4 days of retention.

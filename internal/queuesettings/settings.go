@@ -49,6 +49,7 @@ func engineFields(c *core.QueueConfig) map[string]any {
 		"retention":                &c.Retention,
 		"idle_expiry":              &c.IdleExpiry,
 		"prefetch":                 &c.Prefetch,
+		"retention_from":           enum{(*uint8)(&c.RetentionFrom), []string{"send", "arrival"}},
 		"max_message_size":         &c.MaxMessageBytes,
 		"max_messages":             &c.MaxMessages,
 		"max_size":                 &c.MaxBytes,
@@ -67,6 +68,8 @@ func engineFields(c *core.QueueConfig) map[string]any {
 		"redelivery.max_delay":     &c.Redelivery.MaxDelay,
 		"tags":                     &c.Tags,
 		"sqs_attributes":           &c.Attributes,
+
+		"dead_letter.persistent_only": &c.Redelivery.PersistentOnly,
 	}
 }
 
