@@ -19,6 +19,7 @@ import (
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/quota"
 )
@@ -115,7 +116,7 @@ type Engine struct {
 
 	quotas     quota.Ledger
 	queueUsage queueUsage
-	overflowed atomic.Int64
+	discards   *discard.Counter
 	exclusions atomic.Int64 // times that a subscription was left out of a publish
 }
 
@@ -128,6 +129,7 @@ func Open(o Options) (*Engine, error) {
 	}
 	e.hasUser = o.HasUser
 	e.epoch.Store(newAccessEpoch())
+	e.discards = discard.NewCounter(log)
 	e.budget.returnedMax.Store(maxReturned)
 	e.budget.pool, e.budget.bindingMax = o.Memory, o.BindingBytes
 	e.budget.windowMax = cmp.Or(o.WindowBytes, DefaultWindowBytes)

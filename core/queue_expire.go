@@ -3,6 +3,7 @@ package core
 import (
 	"time"
 
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/message"
 )
 
@@ -425,11 +426,7 @@ func (q *queue) trimBatch() bool {
 	}
 	if len(picks) > 0 {
 		if _, err := q.writePicksLocked(picks, nil); err == nil {
-			for range picks {
-				if countAndSample(&q.engine.overflowed) {
-					q.engine.life.log.Warn("queue is full; dropping its oldest messages", "queue", q.name)
-				}
-			}
+			q.engine.discards.Add(discard.Overflow, q.name, int64(len(picks)))
 			return true
 		}
 	}

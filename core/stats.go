@@ -3,6 +3,8 @@ package core
 import (
 	"context"
 	"fmt"
+
+	"github.com/leasemq/broker/core/discard"
 )
 
 // Stats loads a queue and returns its counters, which include uncommitted operations. QueueStats.Delayed may be inexact
@@ -53,8 +55,14 @@ func (e *Engine) Refused() Refused {
 	}
 }
 
-// Overflowed returns how many messages stored queues have dropped under OverflowDropOldest since the engine was opened.
-func (e *Engine) Overflowed() int64 { return e.overflowed.Load() }
+// Discarded returns how many messages were discarded for a reason since the engine was opened.
+func (e *Engine) Discarded(reason discard.Reason) int64 { return e.discards.Total(reason) }
+
+// CountDiscarded records that a frontend discarded n messages for the named queue or topic. It takes no engine locks.
+// The core counts its own discards, including the messages of a queue that is deleted.
+func (c *Client) CountDiscarded(reason discard.Reason, destination string, n int64) {
+	c.engine.discards.Add(reason, destination, n)
+}
 
 func (e *Engine) countRefused(parts []queueOps) {
 	for i := range parts {

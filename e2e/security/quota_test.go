@@ -136,7 +136,9 @@ func TestReaderCannotStopPublishers(t *testing.T) {
 	for range 3 {
 		must(t, publish())
 	}
-	f.await("dropped messages", func() bool { return strings.Contains(f.admin("GET", "/metrics"), "broker_overflow_dropped_total 2\n") })
+	f.await("dropped messages", func() bool {
+		return strings.Contains(f.admin("GET", "/metrics"), `broker_messages_discarded_total{reason="overflow"} 2`+"\n")
+	})
 
 	must(t, f.subscribeDurably("bob", "managed", "x-overflow", "reject-publish"))
 	must(t, publish())

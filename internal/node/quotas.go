@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/quota"
 )
 
@@ -37,5 +38,11 @@ func collectQuotas(ch chan<- prometheus.Metric, e *core.Engine, conns *quota.Led
 	for r := range quota.NumResources {
 		ch <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, float64(e.Quotas().Refused(r)+conns.Refused(r)), r.String())
 	}
-	counter(ch, "broker_overflow_dropped_total", "Messages that full stored queues dropped under the drop-oldest policy.", e.Overflowed())
+}
+
+func collectDiscards(ch chan<- prometheus.Metric, e *core.Engine) {
+	desc := prometheus.NewDesc("broker_messages_discarded_total", "Messages that the broker discarded, by reason.", []string{"reason"}, nil)
+	for r := range discard.NumReasons {
+		ch <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, float64(e.Discarded(r)), r.String())
+	}
 }
