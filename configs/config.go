@@ -34,9 +34,10 @@ type Config struct {
 	MaxConnectionsPerAddress int                 `yaml:"max_connections_per_address" min:"0" max:"1000000" doc:"Maximum number of connections from one IPv4 address or IPv6 /64 to each listener. 0: no limit."`
 	Listeners                map[string]Listener `yaml:"listeners" doc:"Settings for individual listeners. Maps a listener's name, such as mqtt_tls, to its settings."`
 
-	Queues          []Queue `yaml:"queues" doc:"Queues to create at startup if they do not exist. Maps each queue name to its settings."`
-	AutoCreateQueue *Queue  `yaml:"auto_create_queue" doc:"Settings for queues that are created on first use. Accepts the same keys as an entry under 'queues', except fifo and priority."`
-	Topics          Topics  `yaml:"topics"`
+	Queues          []Queue  `yaml:"queues" doc:"Queues to create at startup if they do not exist. Maps each queue name to its settings."`
+	AutoCreateQueue *Queue   `yaml:"auto_create_queue" doc:"Settings for queues that are created on first use. Accepts the same keys as an entry under 'queues', except fifo and priority."`
+	Policies        []Policy `yaml:"policies" reload:"true" doc:"Settings for all queues and topic subscriptions that match a pattern. For each setting, a queue's explicit value wins, then the first matching policy that sets it, then the default."`
+	Topics          Topics   `yaml:"topics"`
 
 	sections  []section
 	fields    []Field // cached list of all settings, built by Config.With; read-only

@@ -68,6 +68,11 @@ type Options struct {
 	Observers []Observer
 	// ReservedQueuePrefixes identifies the internal queues of frontends; see [Client.ReservedQueue].
 	ReservedQueuePrefixes []string
+	// Policies, if set, supplies queue settings by pattern. See also [Engine.SetPolicies].
+	Policies Policies
+	// QueueDefaults, if set, may update the Config of a stored internal queue before policies are applied to it. It runs
+	// under engine locks.
+	QueueDefaults func(*Queue)
 }
 
 // DefaultWindowBytes is the default for Options.WindowBytes.
@@ -106,6 +111,7 @@ type Engine struct {
 
 	life     *lifecycle
 	queues   catalog
+	resolver resolver
 	budget   memoryBudget
 	dedup    *dedupIndex
 	reaper   *reaper
@@ -128,6 +134,8 @@ func Open(o Options) (*Engine, error) {
 		life: newLifecycle(log, o.LeaseValid), clock: clock.New(o.Boot.LastTime, log), queues: newCatalog(),
 	}
 	e.hasUser = o.HasUser
+	e.resolver.defaults, e.resolver.broker = o.QueueDefaults, e.Client(Principal{Broker: true})
+	e.resolver.policies.Store(new(o.Policies))
 	e.epoch.Store(newAccessEpoch())
 	e.discards = discard.NewCounter(log)
 	e.budget.returnedMax.Store(maxReturned)

@@ -50,7 +50,7 @@ func (e *Engine) newQueue(rec *queueRecord, qid QID, st QueueState) *queue {
 	q.dispatch.init(&q.lanes, e.clock)
 	q.pager = pager{store: e.store, name: q.name, lanes: &q.lanes, dispatch: &q.dispatch, paged: sync.Cond{L: &q.mu}}
 	q.journal = journal{listener: q, lanes: &q.lanes, ages: &q.ages, bodies: &e.bodies, qid: qid, state: st}
-	q.setRecordLocked(rec)
+	q.setRecordLocked(e.resolver.resolve(rec))
 	q.resetLocked()
 	return q
 }

@@ -206,6 +206,8 @@ func (e *Engine) create(by *Principal, name string, cfg QueueConfig, bound []*bi
 	}
 	now := e.clock.Now()
 	rec := &queueRecord{Name: name, CreatedAt: now, ModifiedAt: now, Config: cfg.clone()}
+	rec.Config.Inherited = nil
+	e.resolver.chooseKind(rec, bound)
 	if !by.Broker {
 		rec.Creator = new(by.Name)
 	}
@@ -229,16 +231,18 @@ func (e *Engine) create(by *Principal, name string, cfg QueueConfig, bound []*bi
 	e.seq.end()
 	q := e.newQueue(rec, qid, QueueState{})
 	q.journal.lastBatch, q.journal.configBatch = n, n
-	info := q.infoLocked()
+	q.mu.Lock()
+	defer q.mu.Unlock()
 	e.queues.add(q)
 	for _, b := range bound {
 		e.bindings.put(b)
 	}
-	return info, done, nil
+	e.resolver.bindingsChangedLocked(q)
+	return q.infoLocked(), done, nil
 }
 
 // Configure changes a queue's configuration. It passes a copy to the edit callback and, if the callback succeeds,
-// stores the result.
+// stores the result. The copy does not include the settings that policies supply.
 //
 // The callback runs under the queue lock and may be called more than once. It must not change the queue's kind.
 //
@@ -255,15 +259,16 @@ func (c *Client) Configure(ctx context.Context, name string, edit func(*QueueCon
 		// saves its name here. The loop then checks that queue and runs the edit again.
 		ask := ""
 		err := e.withQueue(name, func(q *queue) error {
-			cfg := q.rec.Config.clone()
+			own := &q.rec.withoutPolicies().Config
+			cfg := own.clone()
 			err := edit(&cfg)
 			if err == nil {
-				err = c.authorizeConfigure(name, &q.rec.Config, &cfg)
+				err = c.authorizeConfigure(name, own, &cfg)
 			}
 			if err != nil {
 				return err
 			}
-			if d := cfg.Redelivery.DeadLetterQueue; d != asked && d != q.rec.Config.Redelivery.DeadLetterQueue {
+			if d := cfg.Redelivery.DeadLetterQueue; d != asked && d != own.Redelivery.DeadLetterQueue {
 				ask = d
 			}
 			if ask != "" && e.allowDeadLetter != nil {
@@ -298,11 +303,11 @@ func (q *queue) configureLocked(cfg QueueConfig) (Queue, *commit, error) {
 		return Queue{}, nil, err
 	}
 	seq := q.engine.seq
-	rec := *q.rec
-	cfg.Charge = rec.Config.Charge
+	rec := *q.rec.withoutPolicies()
+	cfg.Charge, cfg.Inherited = rec.Config.Charge, nil
 	rec.Config, rec.ModifiedAt = cfg, q.engine.clock.Now()
 	if q.memory != nil {
-		q.setRecordLocked(&rec)
+		q.applyRecordLocked(&rec)
 		return q.infoLocked(), nil, nil
 	}
 	batch, err := seq.begin()
@@ -310,18 +315,27 @@ func (q *queue) configureLocked(cfg QueueConfig) (Queue, *commit, error) {
 		return Queue{}, nil, err
 	}
 	batch.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: q.journal.qid}, Value: encodeQueueRecord(&rec)})
-	batch.putSource(q.name, q.rec.Config.Redelivery.DeadLetterQueue, cfg.Redelivery.DeadLetterQueue)
+	batch.putSource(q.name, q.rec.withoutPolicies().Config.Redelivery.DeadLetterQueue, cfg.Redelivery.DeadLetterQueue)
 	done := batch.done
 	q.journal.lastBatch, q.journal.configBatch = batch.n, batch.n
 	seq.end()
-	if cfg.Delay != q.rec.Config.Delay {
+	q.applyRecordLocked(&rec)
+	return q.infoLocked(), done, nil
+}
+
+// applyRecordLocked applies the policies to rec and makes the result the queue's configuration.
+func (q *queue) applyRecordLocked(rec *queueRecord) {
+	rec = q.engine.resolver.resolve(rec)
+	if rec.Config.Delay != q.rec.Config.Delay {
 		q.ages = ageTracker{} // the counts were for the old delay
 	}
-	q.setRecordLocked(&rec)
+	q.setRecordLocked(rec)
+	if q.memory != nil || !q.loaded {
+		return
+	}
 	q.scheduleExpiryNowLocked() // ExpiredToDLQ may have just been enabled
 	q.armLocked()
 	q.dispatch.recheckDelays()
-	return q.infoLocked(), done, nil
 }
 
 // Queue returns the description of a queue, or ErrNoQueue.
@@ -389,7 +403,7 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 		}
 		q.journal.endIncarnation(g)
 		g.put(change.Edit{Kind: change.EditDropName, Key: []byte(name)})
-		g.putSource(name, q.rec.Config.Redelivery.DeadLetterQueue, "")
+		g.putSource(name, q.rec.withoutPolicies().Config.Redelivery.DeadLetterQueue, "")
 		e.recordEvent(g, EventQueueDeleted, name, nil)
 		e.moves.forget(g, q.id)
 		e.bindings.removeQueue(g, q.id)

@@ -88,6 +88,7 @@ type QueueConfig struct {
 	Routes            Routes            `json:"routes,omitzero"`
 	Attributes        map[string]string `json:"attributes,omitzero"` // opaque frontend data, such as the SQS Policy
 	Tags              map[string]string `json:"tags,omitzero"`
+	Provenance
 
 	RetentionFrom RetentionStart `json:"retention_from,omitzero"`
 	// ForDeadLetters marks a queue that the broker created to hold dead letters. It inherits no dead-letter settings.
@@ -120,7 +121,7 @@ type Queue struct {
 	QID        QID         // key space that currently stores the messages; changed by every purge
 	CreatedAt  int64       // Unix milliseconds
 	ModifiedAt int64       // Unix milliseconds
-	Config     QueueConfig // its maps are shared and must not be modified
+	Config     QueueConfig // effective settings, including policies; its maps are shared and must not be modified
 	// Creator names the user who created the queue; the name is empty for an anonymous client. Creator is nil if the
 	// broker or its operator created the queue, or if an older version did.
 	Creator *string

@@ -120,6 +120,9 @@ func (e *Engine) mayHaveExpired(qid QID, head int64) bool {
 		return false
 	}
 	rec, err := decodeQueueRecord(rb)
+	if err == nil {
+		rec = e.resolver.resolve(rec)
+	}
 	return err == nil && (rec.Config.ExpiredToDLQ || rec.Config.pastRetention(max(st.OldestAt, head), e.clock.Now()))
 }
 

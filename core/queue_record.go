@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
@@ -25,10 +26,15 @@ type queueRecord struct {
 	ModifiedAt int64       `json:"modified_at"`
 	Config     QueueConfig `json:"config"`
 	Creator    *string     `json:"creator,omitzero"` // see Queue.Creator
+
+	// If policies have changed Config, own is the record without their settings. Only that record is stored.
+	own *queueRecord
 }
 
+func (r *queueRecord) withoutPolicies() *queueRecord { return cmp.Or(r.own, r) }
+
 func encodeQueueRecord(r *queueRecord) []byte {
-	b, err := json.Marshal(r)
+	b, err := json.Marshal(r.withoutPolicies())
 	if err != nil {
 		panic(fmt.Sprintf("encode queue record %+v: %v", r, err)) // only NaN can fail, and validation rejects NaN
 	}
