@@ -31,6 +31,7 @@ type Config struct {
 	Log       Log      `yaml:"log"`
 	Drain     Drain    `yaml:"drain"`
 
+	MaxConnections           int                 `yaml:"max_connections" min:"0" max:"10000000" doc:"Maximum number of logged-in client connections, over all protocols. Admin connections do not count. 0: no limit."`
 	MaxConnectionsPerAddress int                 `yaml:"max_connections_per_address" min:"0" max:"1000000" doc:"Maximum number of connections from one IPv4 address or IPv6 /64 to each listener. 0: no limit."`
 	Listeners                map[string]Listener `yaml:"listeners" doc:"Settings for individual listeners. Maps a listener's name, such as mqtt_tls, to its settings."`
 
@@ -64,6 +65,7 @@ type Node struct {
 type Storage struct {
 	Sync         string        `yaml:"sync" flag:"sync" oneof:"commit|interval|never" doc:"When to fsync. With 'commit', writes are acknowledged after fsync; with 'interval' or 'never', they are acknowledged without waiting for fsync."`
 	SyncInterval time.Duration `yaml:"sync_interval" min:"1ms" max:"10s" doc:"Maximum time between fsyncs when storage.sync is interval."`
+	MaxSize      int64         `yaml:"max_size" min:"0" max:"1024TiB" unit:"bytes" doc:"Size of the stored data at which publishes are rejected until consumers free space. 0: only free disk space limits the store."`
 	Profile      string        `yaml:"profile" oneof:"small|large" doc:"Memory budget of the store: small uses up to about 300 MiB; large is for dedicated machines."`
 }
 

@@ -168,6 +168,11 @@ type Options struct {
 	MinFreeBytes    uint64
 	MinFreeFraction float64
 
+	// MaxBytes, if not 0, limits the size of the store's tables. OnLimit is called, in the same way as OnDisk, when the
+	// store reaches that size and when it has shrunk again. The store itself refuses no writes.
+	MaxBytes uint64
+	OnLimit  func(reached bool)
+
 	// OnLock, if set, is called after Open locks the directory and before it replays the WAL. The callback can delete
 	// files to free disk space for the replay.
 	OnLock func()

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"fmt"
 	"maps"
 	"math/rand/v2"
 	"sync"
@@ -19,10 +20,13 @@ import (
 // hold that lock while it waits for mu.
 type connRegistry struct {
 	quotas quota.Ledger // counts the connections of each user
+	limit  int          // maximum number of connections; 0 means no limit
+	onFull func(protocol string, info plugins.ConnInfo)
 
 	mu         sync.Mutex
 	head, tail *connEntry
 	counts     map[string]int // by plugin name
+	open       int
 	lastID     uint64
 }
 
@@ -52,7 +56,11 @@ func (r *connRegistry) track(p *plugin, c plugins.Conn) (untrack func(), err err
 	if err := r.quotas.Take(e.user, quota.Connections); err != nil {
 		return nil, err
 	}
-	r.add(e, info.Principal.Expires)
+	if !r.add(e, info.Principal.Expires) {
+		r.quotas.Add(e.user, quota.Connections, -1)
+		r.onFull(p.name, info)
+		return nil, fmt.Errorf("%w: the broker's max_connections limit is %d", core.ErrQuota, r.limit)
+	}
 	// Check the credentials after adding the entry. A concurrent reload then either finds the entry or is noticed here.
 	if err := e.checkCredentials(info.Principal); err != nil {
 		e.remove()
@@ -61,9 +69,14 @@ func (r *connRegistry) track(p *plugin, c plugins.Conn) (untrack func(), err err
 	return e.remove, nil
 }
 
-func (r *connRegistry) add(e *connEntry, expires int64) {
+// add registers a connection. It returns false if the node's connection limit has been reached.
+func (r *connRegistry) add(e *connEntry, expires int64) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	if r.limit > 0 && r.open >= r.limit {
+		return false
+	}
+	r.open++
 	if r.counts == nil {
 		r.counts = map[string]int{}
 		// Start at a random ID, so that an ID from before a restart or failover does not select another client. IDs
@@ -78,6 +91,7 @@ func (r *connRegistry) add(e *connEntry, expires int64) {
 	if expires != 0 {
 		e.expiry = time.AfterFunc(time.Until(time.UnixMilli(expires)), func() { e.revoke(plugins.ErrCredentialsExpired) })
 	}
+	return true
 }
 
 // linkLocked links b directly after a. If a is nil, b becomes the head. If b is nil, a becomes the tail.
@@ -151,6 +165,7 @@ func (e *connEntry) remove() {
 		return
 	}
 	r.linkLocked(e.prev, e.next)
+	r.open--
 	r.quotas.Add(e.user, quota.Connections, -1)
 	e.prev, e.next, e.removed = nil, nil, true
 	if r.counts[e.plugin.name]--; r.counts[e.plugin.name] == 0 {

@@ -80,3 +80,15 @@ func (n *Node) secure(l plugins.Listener, ln net.Listener) net.Listener {
 		},
 	}, n.log)
 }
+
+// limitConnections applies max_connections. It counts connections from their login, so that clients without
+// credentials cannot use up the limit.
+func (n *Node) limitConnections() {
+	const reason = "max_connections"
+	warnings := frontends.NewSampledLogger("all", "connection limit reached", n.log)
+	n.conns.limit = n.config.MaxConnections
+	n.conns.onFull = func(protocol string, info plugins.ConnInfo) {
+		n.dropped.WithLabelValues(protocol, reason).Inc()
+		warnings.Warn(info.Principal.Remote, "reason", reason)
+	}
+}

@@ -81,6 +81,7 @@ func Run(ctx context.Context, o Options) (*Node, error) {
 	}
 	n.setQuotas(n.config.Quotas)
 	n.conns.quotas.Source = n.quotas.Load
+	n.limitConnections()
 	n.store = newStore(n.config, n.log, o.editStorage)
 	n.memory = newMemory(n.config.Node, n.log)
 	n.memory.fitStore(&n.store.options)

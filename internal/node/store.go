@@ -34,6 +34,7 @@ type store struct {
 	diskFull   error        // core.ErrDiskFull or nil
 	logFull    error
 	memoryFull error
+	storeFull  error
 }
 
 func newStore(c configs.Config, log *slog.Logger, edit func(*storage.Options)) *store {
@@ -44,6 +45,8 @@ func newStore(c configs.Config, log *slog.Logger, edit func(*storage.Options)) *
 		Profile:      storage.DefaultProfile(),
 		Logger:       log,
 		OnDisk:       s.setDiskFull,
+		MaxBytes:     uint64(c.Storage.MaxSize),
+		OnLimit:      s.setStoreFull,
 		OnSync:       func(took time.Duration) { s.fsync.Observe(took.Seconds()) },
 	}
 	if !c.Node.Memory {
@@ -126,6 +129,7 @@ func (s *store) Close() error {
 	// The node may open another database later. If the disk has space by then, that database never calls setDiskFull.
 	// Clear the disk-full state now, or producers would stay blocked.
 	defer s.setDiskFull(false, 0)
+	defer s.setStoreFull(false)
 	return db.Close()
 }
 
@@ -138,7 +142,7 @@ func (s *store) update(edit func()) {
 	defer s.mu.Unlock()
 	edit()
 	if s.engine != nil {
-		s.engine.BlockProducers(cmp.Or(s.diskFull, s.logFull, s.memoryFull))
+		s.engine.BlockProducers(cmp.Or(s.diskFull, s.logFull, s.memoryFull, s.storeFull))
 	}
 }
 
@@ -156,6 +160,15 @@ func (s *store) setDiskFull(full bool, _ uint64) {
 	s.update(func() { s.diskFull = err })
 }
 
+// setStoreFull does not affect DiskFull. All brokers of a cluster hold the same data, so a handover would not help.
+func (s *store) setStoreFull(full bool) {
+	var err error
+	if full {
+		err = core.ErrStoreFull
+	}
+	s.update(func() { s.storeFull = err })
+}
+
 func (s *store) DiskFull() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -167,7 +180,7 @@ func (s *store) DiskFull() bool {
 func (s *store) checkSpace() (string, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := cmp.Or(s.diskFull, s.logFull, s.memoryFull); err != nil {
+	if err := cmp.Or(s.diskFull, s.logFull, s.memoryFull, s.storeFull); err != nil {
 		return fmt.Sprintf("producers are refused: %v", err), nil
 	}
 	return "enough free space", nil
