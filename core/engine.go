@@ -119,6 +119,7 @@ type Engine struct {
 	bodies   bodyStore
 	bindings bindingTable
 	retained retainedStore
+	schedule scheduler
 
 	quotas     quota.Ledger
 	queueUsage queueUsage
@@ -141,7 +142,7 @@ func Open(o Options) (*Engine, error) {
 	e.budget.returnedMax.Store(maxReturned)
 	e.budget.pool, e.budget.bindingMax = o.Memory, o.BindingBytes
 	e.budget.windowMax = cmp.Or(o.WindowBytes, DefaultWindowBytes)
-	e.reservedPrefixes, e.interceptors = o.ReservedQueuePrefixes, o.Interceptors
+	e.reservedPrefixes, e.interceptors = append([]string{schedulePrefix}, o.ReservedQueuePrefixes...), o.Interceptors
 	e.events.start(o.Observers, log)
 	e.seq = newSequencer(e.life, e.clock, &e.events, MakeSeq(o.Boot.Term)+1)
 	e.seq.asyncCommit, e.seq.commitDelay = o.AsyncCommit, o.CommitDelay
@@ -180,6 +181,9 @@ func (e *Engine) start() error {
 		return fmt.Errorf("load move tasks: %w", err)
 	}
 	e.bindings.start(e.store, e.life)
+	if err := e.schedule.resume(e); err != nil {
+		return fmt.Errorf("load delayed topic messages: %w", err)
+	}
 	e.life.background(e.sweep)
 	return nil
 }

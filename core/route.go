@@ -250,7 +250,7 @@ func (r *router) publish(routes *Routes) error {
 		return err
 	}
 	f, err := r.engine.addCopies(r.parts, &p, noOp)
-	if err == nil && p.Retain {
+	if err == nil && f.retainsNow() {
 		r.parts.retain = append(r.parts.retain, f)
 	}
 	return err

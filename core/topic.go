@@ -30,7 +30,7 @@ type TopicPublish struct {
 	// dropped instead of being refused by the ACL, so that a requester cannot make the responder fail.
 	Reply bool
 
-	by        *Client // set by Tx.PublishTopicAs
+	by        *Client // the publisher; see Tx.PublishTopicAs
 	ownerOnly bool    // see Client.authorizePublish
 }
 
@@ -46,6 +46,8 @@ type TopicResult struct {
 //
 // It succeeds even if no queue is bound. It skips a queue for which the message is too large. It also skips a full
 // queue, unless AllOrNothing is set.
+//
+// A message with a delay is stored, and goes to the queues that are bound when it is due. It counts as one match.
 //
 // A FIFO queue needs a message group and a deduplication ID. If the group is missing, the topic is used. If the ID is
 // missing, the message is treated as unique, unless the queue uses content-based deduplication.
@@ -104,12 +106,12 @@ func (e *Engine) publishTopic(c *Client, p *TopicPublish, async func([]TopicResu
 	if err := c.limitRate(countExternal(p.Messages)); err != nil {
 		return nil, nil, err
 	}
-	f, err := e.topicFanout(p)
+	f, err := e.topicFanout(c, p)
 	if err != nil {
 		return nil, nil, err
 	}
 	var retain []*fanout
-	if p.Retain {
+	if f.retainsNow() {
 		retain = []*fanout{f}
 	}
 	size := bytesOf(p.Messages)
@@ -183,7 +185,8 @@ type fanout struct {
 	envs    []*message.SelectorEnv // selector inputs, one per message; created on demand
 }
 
-func (e *Engine) topicFanout(p *TopicPublish) (*fanout, error) {
+func (e *Engine) topicFanout(c *Client, p *TopicPublish) (*fanout, error) {
+	p.by = cmp.Or(p.by, c)
 	if match.CheckTopic(p.Topic) != nil {
 		return nil, ErrInvalidTopic
 	}
@@ -251,7 +254,7 @@ func (f *fanout) parts() ([]queueOps, error) {
 		}
 		from := len(pending)
 		for j := range f.base {
-			if f.selects(targets[:n], j) {
+			if f.msgs[j].Delay <= 0 && f.selects(targets[:n], j) {
 				pending = append(pending, f.copyFor(j, q.config()))
 			}
 		}
@@ -259,7 +262,7 @@ func (f *fanout) parts() ([]queueOps, error) {
 			parts = append(parts, queueOps{q: q, pending: pending[from:len(pending):len(pending)]})
 		}
 	}
-	return parts, nil
+	return f.engine.schedule.hold(parts, f)
 }
 
 // selects reports whether any of the bindings accepts message i.

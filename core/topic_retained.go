@@ -32,6 +32,11 @@ type retainedStore struct {
 	expiry atomic.Int64 // no retained message expires before this time; 0 forces a sweep
 }
 
+// retainsNow reports whether the publish sets the topic's retained message. A delayed message does so when it is due.
+func (f *fanout) retainsNow() bool {
+	return f.publish.Retain && (len(f.msgs) == 0 || f.msgs[len(f.msgs)-1].Delay <= 0)
+}
+
 // retain updates the topic's retained message if the publish requests it.
 func (f *fanout) retain(c *Client, batch *commitBatch) {
 	if !f.publish.Retain || len(f.msgs) == 0 {

@@ -22,6 +22,8 @@ type Tx struct {
 	done     bool
 	rerouted bool // an interceptor changed the target of an operation
 	topics   []TopicResult
+	// alreadyStored exempts the messages from the store's size limit. They cannot be consumed until they are published.
+	alreadyStored bool
 }
 
 // txOp is a queue publish (msg is set), a topic publish (topic is set) or a settlement.
@@ -148,7 +150,7 @@ func (t *Tx) commit(async func([]Published, error)) ([]Published, *commit, error
 	}
 	e := t.client.engine
 	if t.sends+t.copies > 0 {
-		if err := e.producersBlocked(); err != nil {
+		if err := e.producersBlocked(); err != nil && (err != ErrStoreFull || !t.alreadyStored) {
 			return nil, nil, err
 		}
 		if err := t.client.limitRate(t.countExternal()); err != nil {
@@ -247,7 +249,7 @@ func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 			if err != nil {
 				return nil, nil, fmt.Errorf("topic %q: %w", op.topic.Topic, err)
 			}
-			if op.topic.Retain {
+			if f.retainsNow() {
 				l.retain = append(l.retain, f)
 			}
 			copies += int32(len(op.topic.Messages))
@@ -300,7 +302,7 @@ func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 // addCopies copies the messages of p for each queue bound to the topic, and adds the copies to l. The outcome of
 // message i is reported at index first+i of the caller's results.
 func (e *Engine) addCopies(l *queueOpsList, p *TopicPublish, first int32) (*fanout, error) {
-	f, err := e.topicFanout(p)
+	f, err := e.topicFanout(l.publisher, p)
 	if err != nil {
 		return nil, err
 	}
