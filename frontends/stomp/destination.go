@@ -1,7 +1,6 @@
 package stomp
 
 import (
-	"net/url"
 	"strings"
 	"unicode/utf8"
 
@@ -190,7 +189,7 @@ func validName(name string) bool {
 }
 
 func queueDestination(client *core.Client, text, name string) (destination, *fault) {
-	d := destination{text: text, queue: unescapePath(name), create: true}
+	d := destination{text: text, queue: match.Unescape(name), create: true}
 	if !validName(d.queue) || client.ReservedQueue(d.queue) {
 		return d, invalidDestination(name, "queue")
 	}
@@ -216,7 +215,7 @@ func rejectQueueWildcards(text, name string) *fault {
 func topicDestination(text, name string) (destination, *fault) {
 	d := destination{kind: toTopic, text: text}
 	var ok bool
-	d.topic, d.wild, ok = topicFilter(name)
+	d.topic, d.wild, ok = match.ParseDotted(name)
 	if !ok || strings.HasPrefix(d.topic, "$") {
 		return d, invalidDestination(name, "topic")
 	}
@@ -234,7 +233,7 @@ func exchangeDestination(text, rest string) (destination, *fault) {
 	case "amq.fanout":
 		d.topic = exchangeTopic + exchange
 	case "amq.direct":
-		key = unescapePath(key)
+		key = match.Unescape(key)
 		d.topic = exchangeTopic + exchange + "/" + strings.NewReplacer("%", "%25", "/", "%2F", "+", "%2B", "#", "%23").Replace(key)
 		if match.CheckTopic(d.topic) != nil {
 			return d, invalidDestination(rest, "exchange")
@@ -245,17 +244,6 @@ func exchangeDestination(text, rest string) (destination, *fault) {
 		return d, fail("not_found", "no exchange '%.200s'. Use amq.topic, amq.fanout or amq.direct.", exchange)
 	}
 	return d, nil
-}
-
-// unescapePath decodes percent escapes. A name with an invalid escape is returned unchanged.
-func unescapePath(name string) string {
-	if strings.IndexByte(name, '%') < 0 {
-		return name
-	}
-	if decoded, err := url.PathUnescape(name); err == nil {
-		return decoded
-	}
-	return name
 }
 
 // authorizeDurable checks the ACL for /dsub/ destinations. Such a destination names the queue of a durable

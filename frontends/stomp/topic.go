@@ -10,29 +10,6 @@ import (
 // STOMP separates topic levels with dots, and the core with slashes. Special characters within a level are
 // percent-encoded, so every core topic has a STOMP name that maps back to it.
 
-// topicFilter converts a STOMP topic or filter to the core's syntax. '*' matches one level, and a final '>'
-// or '#' matches all remaining levels.
-func topicFilter(name string) (filter string, wild, ok bool) {
-	levels := strings.Split(strings.ReplaceAll(name, ".", "/"), "/")
-	for i, level := range levels {
-		switch {
-		case level == "*":
-			levels[i], wild = "+", true
-		case level == ">" || level == "#":
-			if i < len(levels)-1 {
-				return "", false, false
-			}
-			levels[i], wild = "#", true
-		default:
-			if levels[i] = unescapePath(level); strings.ContainsAny(levels[i], "+#") {
-				return "", false, false
-			}
-		}
-	}
-	filter = strings.Join(levels, "/")
-	return filter, wild, match.CheckFilter(filter) == nil
-}
-
 // appendTopic appends a core topic or filter in STOMP syntax.
 func appendTopic(b []byte, filter string) []byte {
 	for level := range strings.SplitSeq(filter, "/") {
@@ -77,7 +54,7 @@ func virtualBindings(queue string) []core.Binding {
 	if !ok || consumer == "" || !strings.HasPrefix(topic, virtualPrefix) || topic == virtualPrefix {
 		return nil
 	}
-	filter, _, ok := topicFilter(topic)
+	filter, _, ok := match.ParseDotted(topic)
 	if !ok {
 		return nil
 	}

@@ -40,9 +40,9 @@ func TestTopicFilter(t *testing.T) {
 		{text: strings.Repeat("a.", 200)},
 	}
 	for _, c := range cases {
-		filter, wild, ok := topicFilter(c.text)
+		filter, wild, ok := match.ParseDotted(c.text)
 		if ok != (c.filter != "") || ok && (filter != c.filter || wild != c.wild) {
-			t.Errorf("topicFilter(%q) = %q, wild=%v, ok=%v; want %q", c.text, filter, wild, ok, c.filter)
+			t.Errorf("match.ParseDotted(%q) = %q, wild=%v, ok=%v; want %q", c.text, filter, wild, ok, c.filter)
 			continue
 		}
 		if !ok {
@@ -69,7 +69,7 @@ func FuzzTopicNames(f *testing.F) {
 			t.Skip()
 		}
 		text := string(appendTopic(nil, topic))
-		got, wild, ok := topicFilter(text)
+		got, wild, ok := match.ParseDotted(text)
 		if got != topic || wild || !ok {
 			t.Errorf("topic %q encodes as %q and decodes as %q (wildcard %v, ok %v), want the original without wildcards",
 				topic, text, got, wild, ok)
