@@ -31,6 +31,9 @@ func (l *Loaded) Check(frontends []string) error {
 	if c.Node.MemoryLimit > 0 && c.Node.MemoryLimit < MinMemoryLimit {
 		k.fail("node.memory_limit", "use at least 128MiB, or 0 to detect the limit")
 	}
+	if c.Storage.MaxSize > 0 && c.Storage.MaxSize < 1<<20 {
+		k.fail("storage.max_size", "use at least 1MiB, or 0 for no limit")
+	}
 	if c.Node.Data == "" && !c.Node.Memory {
 		k.fail("node.data", "a directory is required unless node.memory is set")
 	}

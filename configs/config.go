@@ -47,7 +47,14 @@ type Config struct {
 
 // Topics configures the routing of topic messages to queues.
 type Topics struct {
-	Bindings []Binding `yaml:"bindings" doc:"Bindings to create at startup. Each routes copies of topic messages to a queue."`
+	Bindings []Binding      `yaml:"bindings" doc:"Bindings to create at startup. Each routes copies of topic messages to a queue."`
+	Virtual  []VirtualTopic `yaml:"virtual" doc:"Rules that subscribe queues to topics by name, like ActiveMQ's virtual topics. Empty: the topics VirtualTopic.> with the prefix Consumer.*."`
+}
+
+// VirtualTopic subscribes each queue whose name consists of Prefix and a matching topic to that topic.
+type VirtualTopic struct {
+	Match  string `yaml:"match" required:"true" doc:"Pattern for the topics, with dots and the wildcards * and >."`
+	Prefix string `yaml:"prefix" required:"true" doc:"Start of the queue names, ending in a dot. A * stands for the consumer's name."`
 }
 
 // MinMemoryLimit is the lowest value of node.memory_limit, in bytes.

@@ -20,6 +20,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/quota"
 )
@@ -68,6 +69,8 @@ type Options struct {
 	Observers []Observer
 	// ReservedQueuePrefixes identifies the internal queues of frontends; see [Client.ReservedQueue].
 	ReservedQueuePrefixes []string
+	// VirtualTopics bind new queues to topics by name. If it is empty, match.DefaultVirtualTopic applies.
+	VirtualTopics []match.VirtualTopic
 	// Policies, if set, supplies queue settings by pattern. See also [Engine.SetPolicies].
 	Policies Policies
 	// QueueDefaults, if set, may update the Config of a stored internal queue before policies are applied to it. It runs
@@ -97,6 +100,7 @@ type Engine struct {
 	allowDeadLetter func(deadLetter *QueueConfig, source string) bool
 
 	reservedPrefixes  []string
+	virtualTopics     []match.VirtualTopic
 	interceptors      []Interceptor
 	interceptorPanics atomic.Int64
 	events            eventBus
@@ -135,6 +139,9 @@ func Open(o Options) (*Engine, error) {
 		life: newLifecycle(log, o.LeaseValid), clock: clock.New(o.Boot.LastTime, log), queues: newCatalog(),
 	}
 	e.hasUser = o.HasUser
+	if e.virtualTopics = o.VirtualTopics; len(e.virtualTopics) == 0 {
+		e.virtualTopics = []match.VirtualTopic{match.DefaultVirtualTopic()}
+	}
 	e.resolver.defaults, e.resolver.broker = o.QueueDefaults, e.Client(Principal{Broker: true})
 	e.resolver.policies.Store(new(o.Policies))
 	e.epoch.Store(newAccessEpoch())

@@ -84,7 +84,7 @@ func (r *resolver) target(rec *queueRecord) PolicyTarget {
 
 // chooseKind lets the policies choose the kind of a new queue.
 func (r *resolver) chooseKind(rec *queueRecord, bound []*binding) {
-	if p := r.current(); p != nil {
+	if p := r.current(); p != nil && rec.Name != scheduleQueue {
 		target := r.target(rec)
 		target.Filters = policyFilters(bound)
 		p.ChooseKind(target, &rec.Config)
@@ -102,7 +102,7 @@ func (r *resolver) resolve(rec *queueRecord) *queueRecord {
 		rec.Config = q.Config
 	}
 	p := r.current()
-	if p == nil {
+	if p == nil || rec.Name == scheduleQueue {
 		return rec
 	}
 	if table := &r.broker.engine.bindings; target.Internal && table.awaitLoaded() == nil {

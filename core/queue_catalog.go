@@ -153,6 +153,7 @@ func (c *Client) DeclareBound(ctx context.Context, name string, cfg QueueConfig,
 	if err := cfg.check(name); err != nil {
 		return Queue{}, false, err
 	}
+	bindings = c.appendVirtualBindings(bindings, name)
 	if exists, err := c.authorizeDeclare(ctx, name, &cfg, bindings); err != nil || exists.Name != "" {
 		return exists, false, err
 	}

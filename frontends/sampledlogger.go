@@ -1,6 +1,7 @@
 package frontends
 
 import (
+	"fmt"
 	"log/slog"
 	"net"
 	"strings"
@@ -48,7 +49,7 @@ func (r *SampledLogger) Warn(peer net.Addr, key, name string, more ...any) {
 	if !sampled {
 		return
 	}
-	attrs := []any{"frontend", r.frontend, "peer", peer.String(), key, strings.ToValidUTF8(name[:min(len(name), maxLoggedNameBytes)], "?")}
+	attrs := []any{"frontend", r.frontend, "peer", fmt.Sprint(peer), key, strings.ToValidUTF8(name[:min(len(name), maxLoggedNameBytes)], "?")}
 	attrs = append(attrs, more...)
 	if suppressed > 0 {
 		attrs = append(attrs, "more_before", suppressed)

@@ -27,7 +27,7 @@ type destination struct {
 	text      string          // the header's value, as the client wrote it
 	queue     string          // the queue's name, as the core knows it
 	topic     string          // topic or filter in the core's syntax
-	canonical bool            // the client spelled the destination exactly as the broker would
+	canonical bool            // the client spelled the topic exactly as the broker would
 	wild      bool            // topic has wildcards
 	create    bool            // create the queue if it is missing
 	parts     []destination   // the individual destinations, if the header is a comma-separated list
@@ -115,14 +115,21 @@ func parseOne(client *core.Client, text string) (destination, *fault) {
 	named, _, _ := strings.Cut(text, "?consumer.")
 	d, bad := parseKind(client, named)
 	d.text = text
-	switch {
-	case bad != nil:
-	case d.kind == toTopic:
-		d.canonical = text == topicPrefix+string(appendTopic(nil, d.topic))
-	case d.kind == toQueue:
-		d.canonical = text == queuePrefix+d.queue
-	}
+	d.canonical = bad == nil && d.kind == toTopic && messageDestination(text) == topicPrefix+string(appendTopic(nil, d.topic))
 	return d, bad
+}
+
+// messageDestination converts a client's destination to the form that ActiveMQ and RabbitMQ use in a MESSAGE. It
+// replaces alternative prefixes, but keeps the spelling of the name.
+func messageDestination(text string) string {
+	text, _, _ = strings.Cut(text, "?consumer.")
+	if key, ok := strings.CutPrefix(text, "/exchange/amq.topic/"); ok {
+		return topicPrefix + key
+	}
+	if name, ok := strings.CutPrefix(text, "/amq/queue/"); ok || !strings.HasPrefix(text, "/") {
+		return queuePrefix + name
+	}
+	return text
 }
 
 func parseKind(client *core.Client, text string) (destination, *fault) {
@@ -193,15 +200,15 @@ func queueDestination(client *core.Client, text, name string) (destination, *fau
 	if !validName(d.queue) || client.ReservedQueue(d.queue) {
 		return d, invalidDestination(name, "queue")
 	}
-	return d, rejectQueueWildcards(text, name)
+	return d, rejectQueueWildcards(client, text, name)
 }
 
 // rejectQueueWildcards rejects queue names that use * or > as wildcards.
 //
 // ActiveMQ supports wildcards for queues, but this broker does not. Treating "orders.*" as an ordinary name would leave
 // the client waiting on a queue that nobody sends to. For the literal characters, clients can write %2A and %3E.
-func rejectQueueWildcards(text, name string) *fault {
-	if len(virtualBindings(name)) > 0 {
+func rejectQueueWildcards(client *core.Client, text, name string) *fault {
+	if len(client.VirtualBindings(name)) > 0 {
 		return nil // the queue subscribes to an ActiveMQ virtual topic, so its wildcards are a valid topic filter
 	}
 	for level := range strings.SplitSeq(name, ".") {
@@ -280,7 +287,7 @@ func (c *conn) declare(d destination) error {
 	if !d.create {
 		return core.ErrNoQueue
 	}
-	_, err := c.declareNamed(d.queue, d.args, virtualBindings(d.queue)...)
+	_, err := c.declareNamed(d.queue, d.args)
 	return err
 }
 

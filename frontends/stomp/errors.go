@@ -60,6 +60,8 @@ func coreFault(err error, destination string) *fault {
 		message, detail = "Quota exceeded", err.Error()
 	case errors.Is(err, core.ErrQueueFull):
 		message, detail = "Queue is full", "the queue has reached its size limit"
+	case errors.Is(err, core.ErrStoreFull):
+		message, detail = "Store is full", "the store has reached storage.max_size; messages are refused until consumers free space"
 	case errors.Is(err, core.ErrDiskFull):
 		message, detail = "Disk is nearly full", "messages are refused until disk space is freed"
 	case errors.Is(err, core.ErrTooLarge):

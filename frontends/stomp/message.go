@@ -69,40 +69,49 @@ func appendNumber(b []byte, name string, n int64) []byte {
 	return append(strconv.AppendInt(b, n, 10), '\n')
 }
 
-// appendDestination appends the destination header of a MESSAGE.
-//   - Normally, the value is what the sender wrote in SEND.
-//   - For a dead-lettered message, the value is the dead-letter queue. Extra headers name the original queue.
+// appendDestination appends the destination header of a MESSAGE. Some clients find the subscription by this header, so
+// it names the subscriber's queue or topic. If the message was sent elsewhere, original-destination says where.
 func (s *subscription) appendDestination(b []byte, v frame.Version, d *core.Delivery) []byte {
 	if s.destination != "" {
 		return frame.AppendHeader(b, v, "destination", s.destination)
 	}
 	dead := d.DeadLetter.Reason != core.DeadLetterNone
-	sent := []byte(nil)
-	if !dead && d.Style() == message.StyleHeaders {
-		d.Attributes(func(a core.Attribute) bool {
-			if a.Kind == core.AttributeProperty && a.Name == destinationName {
-				sent = a.Value
-			}
-			return false // stop after the first attribute, because a stored destination always comes first
-		})
+	switch {
+	case s.kind == kindQueue && !strings.HasPrefix(s.queue, durablePrefix):
+		b = frame.AppendHeader(b, v, "destination", s.subscribed)
+	case dead || d.Topic == nil:
+		b = appendQueue(append(b, "destination:"...), v, s.queue)
+	case string(d.Topic) == s.filter && !strings.HasPrefix(s.filter, exchangeTopic):
+		return frame.AppendHeader(b, v, "destination", s.subscribed)
+	default:
+		return appendSentTopic(b, v, "destination", d)
 	}
-	if sent != nil {
-		return frame.AppendHeader(b, v, "destination", sent)
-	}
-	b = append(b, "destination:"...)
-	if !dead && d.Topic != nil {
-		b = append(b, topicPrefix...)
-		b = append(frame.AppendValue(b, v, appendTopic(nil, string(d.Topic))), '\n')
-		return b
-	}
-	b = appendQueue(b, v, s.queue)
 	if dead {
-		b = append(b, originalName+":"...)
-		b = appendQueue(b, v, d.DeadLetter.Source)
+		b = appendQueue(append(b, originalName+":"...), v, d.DeadLetter.Source)
 		b = frame.AppendHeader(b, v, deathQueueName, d.DeadLetter.Source)
 		b = frame.AppendHeader(b, v, deathReasonName, deathReason(d.DeadLetter.Reason))
+	} else if d.Topic != nil {
+		b = appendSentTopic(b, v, originalName, d)
 	}
 	return b
+}
+
+// appendSentTopic appends a header that names the message's topic, in the sender's spelling if that was stored.
+func appendSentTopic(b []byte, v frame.Version, name string, d *core.Delivery) []byte {
+	sent := ""
+	if d.Style() == message.StyleHeaders {
+		d.Attributes(func(a core.Attribute) bool {
+			if a.Kind == core.AttributeProperty && a.Name == destinationName {
+				sent = messageDestination(string(a.Value))
+			}
+			return false // a stored destination is always the first attribute
+		})
+	}
+	if sent != "" {
+		return frame.AppendHeader(b, v, name, sent)
+	}
+	b = append(append(b, name...), ":"+topicPrefix...)
+	return append(frame.AppendValue(b, v, appendTopic(nil, string(d.Topic))), '\n')
 }
 
 // appendQueue appends the STOMP destination for a queue name, such as "/queue/orders", followed by a newline.

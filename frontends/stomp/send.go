@@ -173,10 +173,10 @@ func (c *conn) outgoing(f *frame.Frame, d destination) (outgoing, *fault) {
 	return o, nil
 }
 
-// appendSentDestination lets consumers see the destination header exactly as the sender wrote it. A destination can
-// have several spellings. If the sender did not use the canonical one, the header is stored as an attribute.
+// appendSentDestination stores the sender's spelling of a topic as an attribute, unless it is the canonical one.
+// Subscribers with wildcards then see /topic/a/b, for example, instead of /topic/a.b.
 func appendSentDestination(attrs []core.Attribute, d destination) []core.Attribute {
-	if d.canonical || d.kind == toMany || d.kind == toReply {
+	if d.canonical || d.kind != toTopic {
 		return attrs
 	}
 	return append(attrs, core.Attribute{Kind: core.AttributeProperty, Name: destinationName, Value: []byte(d.text)})

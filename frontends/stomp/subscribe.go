@@ -40,6 +40,7 @@ type subscription struct {
 	queue       string
 	kind        subscriptionKind
 	destination string // if set, replaces the destination header of every MESSAGE
+	subscribed  string // the destination of SUBSCRIBE, as a MESSAGE spells it
 	mode        ackMode
 	frameBytes  int   // size of the SUBSCRIBE headers, which the subscription keeps in memory
 	maxMessages int   // prefetch limit in messages
@@ -77,7 +78,7 @@ func (c *conn) subscribe(f *frame.Frame) *fault {
 	if bad != nil {
 		return bad
 	}
-	s := &subscription{conn: c}
+	s := &subscription{conn: c, subscribed: messageDestination(text)}
 	for _, h := range f.Headers {
 		s.frameBytes += len(h.Name) + len(h.Value)
 	}
@@ -162,7 +163,7 @@ func (s *subscription) open(f *frame.Frame, d destination) *fault {
 
 // authorizeQueue checks that the client may consume the queue that it named, and the queue's virtual topic, if any.
 func (s *subscription) authorizeQueue() error {
-	for _, b := range virtualBindings(s.queue) {
+	for _, b := range s.conn.Client.VirtualBindings(s.queue) {
 		if err := s.conn.Client.AuthorizeSubscribe(b.Filter); err != nil {
 			return err
 		}

@@ -4,7 +4,6 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/match"
 )
 
 // STOMP separates topic levels with dots, and the core with slashes. Special characters within a level are
@@ -39,32 +38,10 @@ func appendTopic(b []byte, filter string) []byte {
 	return b[:len(b)-1]
 }
 
-// virtualPrefix starts the name of an ActiveMQ virtual topic. A queue subscribes to such a topic by including the
-// topic's name in its own. See virtualBindings for an example.
-const virtualPrefix = "VirtualTopic."
-
-// virtualBindings returns the binding that a virtual topic's consumer queue needs. For example, the queue
-// Consumer.A.VirtualTopic.orders is bound to the topic VirtualTopic.orders. For other queues it returns nil.
-func virtualBindings(queue string) []core.Binding {
-	rest, ok := strings.CutPrefix(queue, "Consumer.")
-	if !ok {
-		return nil
-	}
-	consumer, topic, ok := strings.Cut(rest, ".")
-	if !ok || consumer == "" || !strings.HasPrefix(topic, virtualPrefix) || topic == virtualPrefix {
-		return nil
-	}
-	filter, _, ok := match.ParseDotted(topic)
-	if !ok {
-		return nil
-	}
-	return []core.Binding{{Filter: filter, Queue: queue, Origin: core.OriginSTOMP}}
-}
-
 // bindVirtual implements ActiveMQ's virtual topics. For example, it binds the queue Consumer.A.VirtualTopic.Orders to
 // the topic VirtualTopic.Orders. It ignores queues whose names do not have this form.
 func (c *conn) bindVirtual(queue string) error {
-	for _, b := range virtualBindings(queue) {
+	for _, b := range c.Client.VirtualBindings(queue) {
 		if err := c.Client.Bind(c.Context(), b); err != nil {
 			return err
 		}

@@ -23,7 +23,8 @@ func Check(l *configs.Loaded, list []plugins.Plugin) error {
 
 func configure(l *configs.Loaded, list []plugins.Plugin, log *slog.Logger) (*pluginSet, error) {
 	s, err := newPluginSet(l.Config, list, log)
-	return s, errors.Join(err, l.Check(s.frontends), checkListeners(l, s), checkQueues(l.Config, s.policy()))
+	_, virtualErr := virtualTopics(l)
+	return s, errors.Join(err, virtualErr, l.Check(s.frontends), checkListeners(l, s), checkQueues(l.Config, s.policy()))
 }
 
 // checkListeners checks that listener names are unique. It also uses checkExposure to reject public listeners that have

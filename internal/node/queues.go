@@ -94,6 +94,22 @@ func checkQueues(c configs.Config, policy plugins.QueuePolicy) error {
 	return errors.Join(errs...)
 }
 
+// virtualTopics parses the topics.virtual setting.
+func virtualTopics(l *configs.Loaded) (rules []match.VirtualTopic, err error) {
+	source := "topics.virtual"
+	if file, ok := strings.CutPrefix(l.Origin(source), "file "); ok {
+		source = file + ": " + source
+	}
+	for _, v := range l.Config.Topics.Virtual {
+		rule, err := match.ParseVirtualTopic(v.Match, v.Prefix)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", source, err)
+		}
+		rules = append(rules, rule)
+	}
+	return rules, nil
+}
+
 // createQueue creates q. An existing queue is left unchanged, and a warning lists any settings that differ from q.
 func (p provisioner) createQueue(ctx context.Context, q configs.Queue) error {
 	settings := queuesettings.Declared(q)

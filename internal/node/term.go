@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/plugins"
 )
@@ -33,6 +34,7 @@ type term struct {
 func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	o.Store, o.Logger, o.Access = n.store.db.Load(), n.log, n.files.acl.Load
 	o.Audit = n.audit
+	o.VirtualTopics, _ = virtualTopics(&configs.Loaded{Config: n.config}) // validated at startup
 	o.Quotas = n.quotas.Load
 	n.plugins.addHooks(&o)
 	n.memory.fitEngine(&o)
