@@ -48,6 +48,13 @@ func (l *Loaded) Check(frontends []string) error {
 	return errors.Join(k.errs...)
 }
 
+// Locate prefixes errors of the form "key: problem" with the place where the key was set, such as a file and line.
+func (l *Loaded) Locate(err error) error {
+	k := checker{origins: l.origins}
+	k.add(err)
+	return errors.Join(k.errs...)
+}
+
 // checker collects validation errors.
 type checker struct {
 	origins map[string]string // source of each key that was set

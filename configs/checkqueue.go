@@ -3,7 +3,6 @@ package configs
 import (
 	"maps"
 	"slices"
-	"strings"
 	"time"
 	"unicode/utf8"
 )
@@ -11,7 +10,7 @@ import (
 // Limits on declared queues.
 const (
 	MaxQueues           = 10_000
-	maxQueueNameBytes   = 80
+	maxQueueNameBytes   = 256
 	minRetention        = time.Minute
 	maxTags             = 50
 	maxTagKey           = 128 // maximum length of a tag name, in characters
@@ -51,6 +50,7 @@ func (k *checker) queues(c Config) {
 		k.deadLetter(key, *q, byName)
 		k.routes(key, *q, byName)
 	}
+	k.policies(c.Policies, byName)
 	k.cycles(c.Queues, byName)
 	k.bindings(c.Topics.Bindings, byName)
 }
@@ -58,10 +58,8 @@ func (k *checker) queues(c Config) {
 // kind validates the queue's name. It also checks that the settings suit the kind of queue, FIFO or standard.
 func (k *checker) kind(key string, q Queue) {
 	isFIFO := q.IsFIFO()
-	const letters = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_"
-	base := strings.TrimSuffix(q.Name, fifoSuffix)
-	if base == "" || len(q.Name) > maxQueueNameBytes || strings.Trim(base, letters) != "" {
-		k.fail(key, "invalid name: use 1-%d letters, digits, hyphens or underscores, ending in %s for a FIFO queue", maxQueueNameBytes, fifoSuffix)
+	if q.Name == "" || len(q.Name) > maxQueueNameBytes || !utf8.ValidString(q.Name) {
+		k.fail(key, "invalid name: use 1-%d bytes of UTF-8", maxQueueNameBytes)
 		return
 	}
 	switch {

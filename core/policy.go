@@ -53,6 +53,8 @@ type PolicyTarget struct {
 	Name     string
 	Internal bool     // the queue belongs to a session or subscription; see Client.ReservedQueue
 	Filters  []string // topic filters that an internal queue is bound to
+	// NoDeadLetter means that the queue inherits no dead-letter settings, for example because it holds dead letters.
+	NoDeadLetter bool
 }
 
 // maxPolicyFilters limits PolicyTarget.Filters, so that the cost of adding a subscription to a session is bounded.
@@ -65,6 +67,8 @@ type Policies interface {
 	ChooseKind(q PolicyTarget, cfg *QueueConfig)
 	// Apply overrides the settings of cfg that are not explicit, and lists them in cfg.Inherited.
 	Apply(q PolicyTarget, cfg *QueueConfig)
+	// DeadLetterQueues lists the dead-letter queues that the policies name, with any placeholder unexpanded.
+	DeadLetterQueues() []string
 }
 
 // resolver computes the effective configuration of queues. The result is never stored, so a change of policies writes
@@ -110,6 +114,7 @@ func (r *resolver) resolve(rec *queueRecord) *queueRecord {
 		target.Filters = policyFilters(table.byQueue[rec.ID])
 		table.mu.Unlock()
 	}
+	target.NoDeadLetter = rec.Config.ForDeadLetters || slices.Contains(p.DeadLetterQueues(), rec.Name)
 	effective := *rec
 	if p.Apply(target, &effective.Config); len(effective.Config.Inherited) == 0 {
 		return rec

@@ -300,6 +300,9 @@ func (q *queue) configureLocked(cfg QueueConfig) (Queue, *commit, error) {
 	if cfg.Kind != q.rec.Config.Kind {
 		return Queue{}, nil, fmt.Errorf("%w: the kind cannot be changed", ErrInvalidConfig)
 	}
+	if r := &cfg.Redelivery; r.DeadLetterQueue != "" && r.MaxReceives == 0 && q.rec.Config.InheritedFrom("dead_letter.max_receives") != "" {
+		r.MaxReceives = q.rec.Config.Redelivery.MaxReceives // the queue's own settings must stay valid without the policy
+	}
 	if err := cfg.check(q.name); err != nil {
 		return Queue{}, nil, err
 	}

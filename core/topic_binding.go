@@ -396,6 +396,7 @@ func (q *queue) bindLocked(b *binding) (*commit, error) {
 	case old == nil && n >= MaxQueueBindings:
 		return nil, ErrTooManyBindings
 	}
+	defer e.resolver.bindingsChangedLocked(q)
 	if q.memory != nil {
 		b.id, b.session = q.id, q.memory.owner
 		err := e.budget.admitTransient(b.session.Account, b)
@@ -440,6 +441,7 @@ func (c *Client) Unbind(ctx context.Context, filter, name string) error {
 	}
 	var done *commit
 	err := e.withQueue(name, func(q *queue) error {
+		defer e.resolver.bindingsChangedLocked(q)
 		b, _ := e.bindings.find(q.id, filter)
 		switch {
 		case b == nil:

@@ -158,6 +158,13 @@ type QueueReserver interface {
 	ReservedQueuePrefixes() []string
 }
 
+// A QueueDefaulter is a [QueueReserver] whose settings also apply to the internal queues that it created earlier.
+type QueueDefaulter interface {
+	// QueueDefaults may update q.Config, without modifying its maps or slices. It is called whenever a stored internal
+	// queue of any plugin is loaded or changed. It must be fast, work without Init, and not call the broker.
+	QueueDefaults(q *core.Queue)
+}
+
 // A Describer tells tools such as the web console how clients can connect to the plugin.
 type Describer interface {
 	// Describe returns the value to show under the plugin's name at /api/v1/node. The value must be encodable as JSON

@@ -15,6 +15,7 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/queuesettings"
 )
 
 func newQueueCommand(std streams) *cobra.Command {
@@ -99,10 +100,10 @@ func showQueue(out *output, q admin.Queue) error {
 	for _, f := range configs.QueueFields() {
 		if entries, ok := q.Settings[f.Key].(map[string]string); ok {
 			for _, name := range sortedKeys(entries) {
-				t.add(f.Key, name+"="+entries[name])
+				t.add(f.Key, name+"="+entries[name], q.Origins[f.Key])
 			}
 		} else if text := f.Format(q.Settings[f.Key]); text != "" {
-			t.add(f.Key, text)
+			t.add(f.Key, text, q.Origins[f.Key])
 		}
 	}
 	return out.show(q, t, q.Name)
@@ -153,10 +154,14 @@ func newQueueSetCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{Use: "set NAME", Short: "Change a queue's settings", Args: cobra.ExactArgs(1)}
 	out := addOutput(cmd, std.out, "table")
 	collect := addQueueFlags(cmd)
+	unset := cmd.Flags().StringSlice("unset", nil, "Remove the explicit value of a `SETTING`, so that a policy or the default applies. Repeatable or comma-separated.")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		settings, err := collect()
 		if err != nil {
 			return err
+		}
+		if len(*unset) > 0 {
+			settings[queuesettings.UnsetKey] = *unset
 		}
 		if len(settings) == 0 {
 			return failf(exitUsage, "nothing to set; see --help")

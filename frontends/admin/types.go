@@ -40,6 +40,8 @@ type Queue struct {
 	Consumers  int       `json:"consumers"` // read-only: number of subscriptions and waiting long polls
 	Stats      Stats     `json:"stats"`
 	Settings   Settings  `json:"settings"`
+	// Origins is read-only. It maps each setting to "explicit", "default" or "policy PATTERN".
+	Origins map[string]string `json:"origins,omitempty"`
 }
 
 // Stats holds a queue's message counts.

@@ -97,6 +97,7 @@ func (g *groups) join(ctx context.Context, user *core.Client, q sharedQueue, key
 	cfg := core.DefaultQueueConfig(core.KindStandard)
 	cfg.Retention = groupRetention
 	cfg.MaxMessages, cfg.MaxBytes, cfg.Overflow = config.SessionMessages, config.SessionSize, core.OverflowDropOldest
+	cfg.SaveDefaults()
 	if _, _, err := user.Declare(ctx, q.name, cfg); err != nil {
 		return err
 	}

@@ -193,8 +193,24 @@ func (req *request) setAttributes(cfg *core.QueueConfig, create bool) error {
 			return err
 		}
 		sse.record(name, a.value.view())
+		cfg.SetExplicit(settingKeys(name)...)
 	}
 	return reconcile(cfg, sse)
+}
+
+// settingKeys returns the queue settings that an attribute sets.
+func settingKeys(attribute string) []string {
+	return map[string][]string{
+		attrDelay:          {"delay"},
+		attrVisibility:     {"visibility_timeout"},
+		attrRetention:      {"retention"},
+		attrWait:           {"receive_wait"},
+		attrMaxMessageSize: {"max_message_size"},
+		attrRedrive:        {"dead_letter.queue", "dead_letter.max_receives"},
+		attrContentDedup:   {"content_dedup"},
+		attrDedupScope:     {"dedup_scope"},
+		attrPublishTopic:   {"publish_topic"},
+	}[attribute]
 }
 
 // encryption records the types of server-side encryption that a request enables.

@@ -279,6 +279,7 @@ func defaultQueueConfig(name string) core.QueueConfig {
 	cfg := core.DefaultQueueConfig(kind)
 	cfg.ContentDedup = kind == core.KindFIFO
 	cfg.Retention = 0
+	cfg.SaveDefaults()
 	return cfg
 }
 

@@ -19,6 +19,8 @@ const (
 func (c *conn) configureDurable(name string, args *queueArguments, cfg *core.QueueConfig) error {
 	messages, bytes := cmp.Or(cfg.MaxMessages, durableMessages), cmp.Or(cfg.MaxBytes, durableBytes)
 	cfg.Charge, cfg.Overflow, cfg.MaxMessageBytes = core.ChargeSubscription, core.OverflowDropOldest, 0
+	cfg.MaxMessages, cfg.MaxBytes = messages, bytes
+	cfg.SaveDefaults()
 	if err := args.apply(c.Client, name, cfg); err != nil {
 		return err
 	}

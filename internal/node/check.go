@@ -24,7 +24,8 @@ func Check(l *configs.Loaded, list []plugins.Plugin) error {
 func configure(l *configs.Loaded, list []plugins.Plugin, log *slog.Logger) (*pluginSet, error) {
 	s, err := newPluginSet(l.Config, list, log)
 	_, virtualErr := virtualTopics(l)
-	return s, errors.Join(err, virtualErr, l.Check(s.frontends), checkListeners(l, s), checkQueues(l.Config, s.policy()))
+	return s, errors.Join(err, virtualErr, l.Check(s.frontends), checkListeners(l, s), checkQueues(l.Config, s.policy()),
+		l.Locate(checkPolicies(l.Config, s)))
 }
 
 // checkListeners checks that listener names are unique. It also uses checkExposure to reject public listeners that have

@@ -11,7 +11,7 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// updateDigests recomputes the digests of the access settings in effect, which cluster nodes compare.
+// updateDigests recomputes the digests of the access settings and policies in effect, which cluster nodes compare.
 //
 // The digests are keyed with the cluster secret, so that they cannot be used to test guesses of a password or key.
 func (n *Node) updateDigests(admin configs.Admin) {
@@ -39,6 +39,9 @@ func (n *Node) updateDigests(admin configs.Admin) {
 	add("admin.tokens", tokens)
 	if acl := n.files.acl.Load(); acl != nil && !witness {
 		add("acl_file", []string{acl.Digest()})
+	}
+	if entries := n.policies.digestEntries(); len(entries) > 0 && !witness {
+		add("policies", entries)
 	}
 	for p, source := range implementing[plugins.AccessSource](n.plugins.running) {
 		_ = p.do("AccessSettings", func() { // fails only after a panic, which p.do logs

@@ -38,6 +38,8 @@ type Node struct {
 	dirLock io.Closer        // lock on a cluster node's data directory; a standalone store takes its own lock
 	conns   connRegistry
 
+	policies destinationPolicies
+
 	clientSockets, adminSockets sockets
 	addrs                       map[string]string      // maps each listener's name to its bound address
 	dropped                     *prometheus.CounterVec // connections that the listeners refused or evicted
@@ -68,6 +70,9 @@ func Run(ctx context.Context, o Options) (*Node, error) {
 		return nil, err
 	}
 	if n.plugins, err = configure(&configs.Loaded{Config: n.config}, o.Plugins, n.log); err != nil {
+		return nil, err
+	}
+	if err = n.policies.set(n.config.Policies, n.plugins); err != nil {
 		return nil, err
 	}
 	if n.files, err = openFiles(n.config, n.plugins, n.log); err != nil {
@@ -114,6 +119,7 @@ func (n *Node) Client() *core.Client {
 //   - It rereads the TLS and ACL files from the paths that the node was started with.
 //   - It passes each plugin its section of c.
 //   - It applies the quotas, and the admin roles and tokens.
+//   - If all of that succeeds, it applies the policies.
 //
 // Other settings in c do not take effect.
 func (n *Node) Reload(c configs.Config) error {
@@ -132,7 +138,7 @@ func (n *Node) reload(c configs.Config) error {
 			return fmt.Errorf("the configuration has no section for plugin %s; start from Node.Config", p.name)
 		}
 	}
-	if err := errors.Join(c.Check(n.plugins.frontends), checkQueues(c, n.plugins.policy())); err != nil {
+	if err := errors.Join(c.Check(n.plugins.frontends), checkQueues(c, n.plugins.policy()), checkPolicies(c, n.plugins)); err != nil {
 		return err
 	}
 	defer n.conns.closeRevoked() // even a reload that partly fails may have removed credentials
@@ -144,7 +150,10 @@ func (n *Node) reload(c configs.Config) error {
 		}
 	}()
 	defer n.admin.SetAccess(c.Admin) // deferred, so that it sees which users and groups were removed
-	return errors.Join(n.files.reload(), n.plugins.reload(c.With()))
+	if err := errors.Join(n.files.reload(), n.plugins.reload(c.With())); err != nil {
+		return err
+	}
+	return n.policies.set(c.Policies, n.plugins)
 }
 
 // Config returns a copy of the settings that the node was started with.
@@ -204,6 +213,7 @@ func (n *Node) openPlugins() error {
 			if template := n.config.AutoCreateQueue; template != nil {
 				settings := queuesettings.Declared(template.Instantiate(name))
 				_ = settings.Apply(c, n.plugins.policy().SetAttributes) // cannot fail: checkQueues validated the template
+				c.SaveDefaults()
 			}
 		},
 	}, &n.conns)

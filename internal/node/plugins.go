@@ -134,6 +134,15 @@ func (s *pluginSet) init(host plugins.Host, conns *connRegistry) error {
 // hooks.
 func (s *pluginSet) addHooks(o *core.Options) {
 	o.AllowDeadLetter, o.ReservedQueuePrefixes = s.policy().AllowDeadLetter, s.reserved
+	for p, defaulter := range implementing[plugins.QueueDefaulter](s.all) {
+		others := o.QueueDefaults
+		o.QueueDefaults = func(q *core.Queue) {
+			_ = p.do("QueueDefaults", func() { defaulter.QueueDefaults(q) }) // fails only after a panic, which p.do logs
+			if others != nil {
+				others(q)
+			}
+		}
+	}
 	for _, directory := range implementing[plugins.UserDirectory](s.enabled) {
 		others := o.HasUser
 		o.HasUser = func(name string) bool { return directory.HasUser(name) || others != nil && others(name) }

@@ -38,7 +38,7 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	o.Quotas = n.quotas.Load
 	n.plugins.addHooks(&o)
 	n.memory.fitEngine(&o)
-	engine, err := core.Open(o)
+	engine, err := n.policies.openEngine(o)
 	if err != nil {
 		return nil, fmt.Errorf("open core: %w", err)
 	}
@@ -172,6 +172,7 @@ func (t *term) awaitPlugins(done <-chan struct{}) {
 // close closes the engine and returns any error from doing so. It also waits for admin requests that still use the
 // engine.
 func (t *term) close() error {
+	t.node.policies.detach(t.engine)
 	t.node.term.CompareAndSwap(t, nil)
 	idle := t.node.admin.SetEngine(nil)
 	t.node.store.setEngine(nil)

@@ -23,9 +23,10 @@ export function settingsTab(name, app) {
   const node = el('section', {}, el('h2', { class: 'hidden' }, 'Settings'));
   let drawn = '';
   return { node, poll(_, q) {
-    // Redraw only if the queue was modified, so that polling does not discard the user's edits.
-    if (drawn === q.modified_at + q.created_at) return;
-    drawn = q.modified_at + q.created_at;
+    // Redraw only if the queue or its policies changed, so that polling does not discard the user's edits.
+    const current = JSON.stringify([q.modified_at, q.created_at, q.settings, Object.entries(q.origins ?? {}).sort()]);
+    if (drawn === current) return;
+    drawn = current;
     fill(node, el('h2', { class: 'hidden' }, 'Settings'), el('div', { class: 'needs-operator' }, edit(q, app)), all(q));
   } };
 }
@@ -71,7 +72,11 @@ function all(q) {
   const flat = (value, at) => (value && typeof value === 'object' && !Array.isArray(value)
     ? Object.entries(value).flatMap(([k, v]) => flat(v, at ? `${at}.${k}` : k))
     : [[at, value]]);
+  const origin = (key) => {
+    const from = q.origins?.[key] ?? q.origins?.[key.split('.')[0]];
+    return from ? ` (${from})` : '';
+  };
   const rows = [['created', timestamp(q.created_at)], ['modified', timestamp(q.modified_at)], ...flat(q.settings, '')];
   return el('details', { open: identity.role === 'monitor' }, el('summary', {}, 'All settings'),
-    rows.length ? el('dl', { class: 'properties' }, rows.map(([k, v]) => [el('dt', {}, k), el('dd', {}, Array.isArray(v) ? v.join(', ') : String(v))])) : empty('None.'));
+    rows.length ? el('dl', { class: 'properties' }, rows.map(([k, v]) => [el('dt', {}, k), el('dd', {}, Array.isArray(v) ? v.join(', ') : String(v), origin(k))])) : empty('None.'));
 }
