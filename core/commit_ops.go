@@ -46,9 +46,6 @@ func (e *Engine) commitOps(c *Client, parts []queueOps, retain []*fanout, extra 
 		}
 		return nil, err
 	}
-	if slices.ContainsFunc(parts, func(p queueOps) bool { return p.routed }) {
-		skipDuplicateCopies(parts)
-	}
 	shareBodies(parts)
 	batch, err := e.seq.beginAs(c.principal.Name)
 	if err != nil {
@@ -109,6 +106,30 @@ func checkOps(parts []queueOps) error {
 			return fmt.Errorf("queue %q: %w", parts[i].q.name, err)
 		}
 	}
+	if slices.ContainsFunc(parts, func(p queueOps) bool { return p.routed }) {
+		skipDuplicateCopies(parts) // a retry must succeed even if the first attempt filled a queue
+	}
+	for i := range parts {
+		if err := parts[i].checkSkipped(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkSkipped fails the publish if a copy did not fit in a queue that rejects messages when it is full.
+func (p *queueOps) checkSkipped() error {
+	q := p.q
+	for i := range p.pending {
+		if d := &p.pending[i]; d.skip == skipFull && !d.optional && q.rec.Config.Overflow == OverflowReject {
+			q.engine.refused[refusedFull].Add(1)
+			q.engine.discards.WarnFull(q.name)
+			if q.memory == nil {
+				q.startExpiryLocked() // without consumers, expired messages could otherwise block the topic forever
+			}
+			return fmt.Errorf("queue %q: %w", q.name, ErrQueueFull)
+		}
+	}
 	return nil
 }
 
@@ -154,8 +175,7 @@ func (p *queueOps) onlyCopies() bool {
 
 // checkSends checks that the pending messages fit in the queue:
 //   - If messages published directly to the queue do not fit, the publish fails.
-//   - If a copy from a topic or route does not fit, it is skipped, so that one full queue cannot block a topic.
-//   - If that copy is marked AllOrNothing, the publish fails instead, unless the queue uses OverflowClose.
+//   - If a copy from a topic or route does not fit, it is marked as skipped. See checkSkipped for the consequences.
 func (p *queueOps) checkSends() error {
 	q := p.q
 	if q.lanes.fifo() {
@@ -182,10 +202,6 @@ func (p *queueOps) checkSends() error {
 		case d.tooLarge(&q.rec.Config):
 			d.skip = skipTooLarge
 		case q.checkCapacityLocked(fresh+1, size+d.counted) != nil:
-			if d.allOrNothing && q.rec.Config.Overflow != OverflowClose {
-				q.engine.refused[refusedFull].Add(1)
-				return ErrQueueFull
-			}
 			d.skip = skipFull
 		default:
 			fresh++

@@ -155,7 +155,7 @@ func Open(o Options) (*Engine, error) {
 	e.seq.asyncCommit, e.seq.commitDelay = o.AsyncCommit, o.CommitDelay
 	e.bodies = bodyStore{log: log, seq: e.seq, byID: make(map[QID]*bodySegment), maxBytes: maxSegmentBytes}
 	e.dedup = &dedupIndex{store: e.store, seq: e.seq, clock: e.clock, life: e.life}
-	e.retained = retainedStore{store: e.store, seq: e.seq, clock: e.clock, life: e.life}
+	e.retained = retainedStore{store: e.store, discards: e.discards, seq: e.seq, clock: e.clock, life: e.life}
 	e.quotas.Source, e.queueUsage.ledger = o.Quotas, &e.quotas
 	e.retained.usage = retainedUsage{ledger: &e.quotas, seed: maphash.MakeSeed(), topics: make(map[uint64]retainedCharge)}
 	e.reaper = &reaper{store: e.store, seq: e.seq, life: e.life, bodies: &e.bodies, wakeup: make(chan struct{}, 1)}

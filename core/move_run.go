@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/message"
 )
 
@@ -420,6 +421,7 @@ func (r *mover) write(q *queue, picks []movePick, records []pick, dead int) (*co
 		q.journal.touchLane(batch, le.lane)
 		q.lanes.blockGroup(le) // deliver nothing more from this FIFO group until the deletion is durable
 		if p.to == nil {
+			e.discards.Add(discard.Expired, q.name, 1)
 			continue
 		}
 		moved++

@@ -9,31 +9,32 @@ import (
 	"github.com/dchest/siphash"
 
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
 )
 
 // pendingMessage is a message being published to one queue. It is encoded before any lock is taken.
 type pendingMessage struct {
-	rec          []byte
-	id           MessageID
-	counted      int64
-	at           int64 // enqueue time
-	due          int64 // delivery time; 0 if not delayed
-	lane         Place
-	dedup        dedupKey
-	hasID        bool // the message has a deduplication ID
-	copy         bool // created by a topic binding or a route
-	skip         skipReason
-	allOrNothing bool  // if the queue is full, fail the whole publish instead of skipping this copy
-	op           int32 // index of this message's entry in the caller's results; negative if it has none
-	sourceOp     int32 // for a copy made by a route, 1 + the op field of the original message
-	size         int64 // for a copy, the size checked against QueueConfig.MaxMessageBytes
-	seq          Seq
-	share        *sharedBody     // set if the body is large enough to share between copies
-	shared       bool            // rec references the shared body
-	original     *dedupEntry     // set if the message duplicates an earlier publish
-	sameAs       *pendingMessage // set if the message duplicates another in the same call
+	rec      []byte
+	id       MessageID
+	counted  int64
+	at       int64 // enqueue time
+	due      int64 // delivery time; 0 if not delayed
+	lane     Place
+	dedup    dedupKey
+	hasID    bool // the message has a deduplication ID
+	copy     bool // created by a topic binding or a route
+	skip     skipReason
+	optional bool  // see TopicPublish.SkipFull
+	op       int32 // index of this message's entry in the caller's results; negative if it has none
+	sourceOp int32 // for a copy made by a route, 1 + the op field of the original message
+	size     int64 // for a copy, the size checked against QueueConfig.MaxMessageBytes
+	seq      Seq
+	share    *sharedBody     // set if the body is large enough to share between copies
+	shared   bool            // rec references the shared body
+	original *dedupEntry     // set if the message duplicates an earlier publish
+	sameAs   *pendingMessage // set if the message duplicates another in the same call
 }
 
 // skipReason says why a copy made by a topic or route is not added to its queue.
@@ -348,11 +349,18 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 		if d.original != nil || d.sameAs != nil || d.skip != skipNone {
 			continue
 		}
-		if q.memory != nil && !q.memory.makeRoom(&q.rec.Config, &q.journal.state, q.lanes.tail, d.counted) {
-			d.skip = skipFull
-			continue
-		}
 		if q.memory != nil {
+			before := q.journal.state.Messages
+			fits := q.memory.makeRoom(&q.rec.Config, &q.journal.state, q.lanes.tail, d.counted)
+			dropped := before - q.journal.state.Messages
+			if !fits && !d.copy {
+				dropped++ // countRefused counts the skipped copies
+			}
+			q.engine.discards.Add(discard.Overflow, q.name, dropped)
+			if !fits {
+				d.skip = skipFull
+				continue
+			}
 			q.memory.hold(&q.rec.Config, d.rec)
 		}
 		if d.lane.Kind == PlaceDelayed {

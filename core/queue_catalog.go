@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/discard"
 )
 
 // catalog holds the queues that are loaded in memory, by name. A lookup tries the catalog first and then storage.
@@ -415,6 +416,7 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 		e.seq.end()
 		e.reaper.add(q.journal.reapTask(done))
 		e.queueUsage.release(q.rec)
+		e.discards.Add(discard.QueueDeleted, q.name, q.journal.state.Messages)
 		q.deleted, q.lanes.closed = true, true
 		q.resetLocked()
 		q.dispatch.wakeAll()
@@ -453,6 +455,7 @@ func (c *Client) Purge(ctx context.Context, name string) error {
 			return err
 		}
 		e.recordEvent(g, EventQueuePurged, name, nil)
+		e.discards.Add(discard.Purged, name, q.journal.state.Messages)
 		old := q.journal.reapTask(g.done)
 		q.journal.endIncarnation(g)
 		q.journal.qid = QID(e.seq.takeSeq())

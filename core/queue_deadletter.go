@@ -149,6 +149,7 @@ func (q *queue) deadLetterLocked(batch *commitBatch, le *lease, rec []byte, dlq 
 	q.leases.releaseCursor(le)
 	var s Stored
 	if dlq == nil || message.Decode(rec, &s) != nil {
+		q.engine.discards.Add(discardReason(reason, dlq != nil), q.name, 1)
 		q.engine.recordEvent(batch, discardEvent(reason == DeadLetterExpired), q.name, rec)
 		return
 	}

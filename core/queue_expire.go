@@ -424,12 +424,13 @@ func (q *queue) trimBatch() bool {
 		}
 		i := q.takeLocked(&c)
 		freed += int64(q.leases.slab[i].size)
-		picks = append(picks, q.dropPickLocked(i))
+		p := q.dropPickLocked(i)
+		p.dropReason = discard.Overflow
+		picks = append(picks, p)
 		q.dispatch.rotate(&c, nil, false)
 	}
 	if len(picks) > 0 {
 		if _, err := q.writePicksLocked(picks, nil); err == nil {
-			q.engine.discards.Add(discard.Overflow, q.name, int64(len(picks)))
 			return true
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/message"
 )
 
@@ -74,6 +75,9 @@ func (m *memoryBuffer) rejects(cfg *QueueConfig, st *QueueState, n int, size int
 // makeRoom reports whether another message of the given size fits in the queue. Under OverflowDropOldest, it first
 // drops the oldest ready messages as needed.
 func (m *memoryBuffer) makeRoom(cfg *QueueConfig, st *QueueState, tail *lane, size int64) bool {
+	if cfg.exceeded(1, size) {
+		return false // the message would not even fit in an empty queue
+	}
 	if m.mustShrink(cfg, tail) {
 		_ = m.pool.Refuse() // only counts the drop
 		m.dropOldest(st, tail)
@@ -187,7 +191,7 @@ func (q *queue) deleteMemory() {
 		return
 	}
 	q.engine.bindings.removeQueue(nil, q.id)
-	q.clearMemoryLocked()
+	q.clearMemoryLocked(discard.SubscriptionEnded)
 	q.deleted, q.lanes.closed = true, true
 	q.dispatch.wakeAll()
 	q.engine.queues.remove(q)
@@ -195,7 +199,8 @@ func (q *queue) deleteMemory() {
 }
 
 // clearMemoryLocked discards all messages.
-func (q *queue) clearMemoryLocked() {
+func (q *queue) clearMemoryLocked(reason discard.Reason) {
+	q.engine.discards.Add(reason, q.name, q.journal.state.Messages)
 	for s := range q.memory.leased {
 		q.memory.dropLeased(s)
 	}
@@ -215,7 +220,7 @@ func (q *queue) purgeMemoryLocked() error {
 	q.journal.qid = QID(e.seq.takeSeq())
 	e.seq.end()
 	q.journal.deltaBatch = 0
-	q.clearMemoryLocked()
+	q.clearMemoryLocked(discard.Purged)
 	q.lanes.durableTail = Seq(q.journal.qid)
 	return q.loadLocked()
 }

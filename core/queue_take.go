@@ -211,6 +211,7 @@ func (q *queue) writePicksLocked(picks []pick, owner *Owner) (*commit, error) {
 		le := &q.leases.slab[p.index]
 		switch {
 		case p.drop:
+			q.engine.discards.Add(p.dropReason, q.name, 1)
 			q.engine.recordEvent(batch, discardEvent(p.rec != nil && q.config().expired(p.rec, q.engine.Now())), q.name, p.rec)
 			q.journal.putDrop(batch, le)
 		case p.setState:

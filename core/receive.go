@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/message"
 )
 
@@ -15,12 +16,13 @@ type pick struct {
 	state          MessageState
 	redelivered    bool
 	index          int32
-	setState       bool // write the delivery record now
-	deferred       bool // the lease has a visibility timeout, and its delivery record is written later
-	drop           bool // delete the message instead of delivering it
-	deadLetter     bool // dead-letter the message instead of delivering it
-	zeroVisibility bool // the message becomes ready again immediately
-	first          bool // see Delivery.FirstOfGroup
+	setState       bool           // write the delivery record now
+	deferred       bool           // the lease has a visibility timeout, and its delivery record is written later
+	drop           bool           // delete the message instead of delivering it
+	dropReason     discard.Reason // why the message is dropped; the zero value means that it has expired
+	deadLetter     bool           // dead-letter the message instead of delivering it
+	zeroVisibility bool           // the message becomes ready again immediately
+	first          bool           // see Delivery.FirstOfGroup
 }
 
 // Receive leases up to o.Max messages and appends them to the out slice. It blocks until at least one message is

@@ -5,6 +5,7 @@ import (
 	"unsafe"
 
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/selector"
 )
 
@@ -77,6 +78,7 @@ func (c *Client) AdmitDelivery(d *Delivery) bool {
 		return true
 	}
 	c.engine.refused[refusedDenied].Add(1)
+	c.engine.discards.Add(discard.Denied, string(d.Topic), 1)
 	return c.AuthorizeTopic(access.Read, string(d.Topic)) == nil // records the denial
 }
 

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
 )
@@ -27,8 +28,8 @@ const (
 // A copy keeps the ID and delay of the original. If the original has no delay, the destination queue's delay applies.
 // FIFO destinations fill in a missing group and deduplication ID; see [Client.PublishTopic].
 type Routes struct {
-	// CopyTo lists queues that get a copy. A queue is skipped if it is full or the message exceeds its size
-	// limit.
+	// CopyTo lists queues that get a copy. A queue is skipped if the message exceeds its size limit. If it is full
+	// and uses OverflowReject, the publish fails.
 	CopyTo []string `json:"copy_to,omitzero"`
 	// MoveTo names a queue that gets the message instead of this queue. If that queue is full, the publish
 	// fails.
@@ -204,7 +205,7 @@ func (r *router) follow(q *queue, main bool) error {
 	r.visited = append(r.visited, q)
 	cfg := q.config()
 	for _, name := range cfg.Routes.CopyTo {
-		to, err := r.next(name)
+		to, err := r.next(name, true)
 		if err == nil && to != nil {
 			err = r.follow(to, false)
 		}
@@ -216,7 +217,7 @@ func (r *router) follow(q *queue, main bool) error {
 		return r.publish(&cfg.Routes)
 	}
 	if cfg.Routes.MoveTo != "" {
-		if to, err := r.next(cfg.Routes.MoveTo); err != nil || to != nil {
+		if to, err := r.next(cfg.Routes.MoveTo, false); err != nil || to != nil {
 			if err == nil {
 				err = r.follow(to, main)
 			}
@@ -227,7 +228,7 @@ func (r *router) follow(q *queue, main bool) error {
 }
 
 // next returns the destination of a route, or nil if the route must be skipped.
-func (r *router) next(name string) (*queue, error) {
+func (r *router) next(name string, isCopy bool) (*queue, error) {
 	q, err := r.engine.queue(name)
 	switch {
 	case err != nil && err != ErrNoQueue:
@@ -240,6 +241,9 @@ func (r *router) next(name string) (*queue, error) {
 		}
 	}
 	r.engine.refused[refusedNoQueue].Add(1)
+	if isCopy {
+		r.engine.discards.Add(discard.NoQueue, name, 1)
+	}
 	return nil, nil
 }
 

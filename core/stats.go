@@ -64,10 +64,24 @@ func (c *Client) CountDiscarded(reason discard.Reason, destination string, n int
 	c.engine.discards.Add(reason, destination, n)
 }
 
+// discardReason returns the reason to count for a message that was dropped instead of being dead-lettered.
+func discardReason(reason DeadLetterReason, corrupt bool) discard.Reason {
+	switch {
+	case corrupt:
+		return discard.Corrupt
+	case reason == DeadLetterExpired:
+		return discard.Expired
+	case reason == DeadLetterMaxReceives:
+		return discard.MaxReceives
+	}
+	return discard.Rejected
+}
+
 func (e *Engine) countRefused(parts []queueOps) {
 	for i := range parts {
 		if p := &parts[i]; p.excluded > 0 {
 			e.refused[refusedTooLarge].Add(int64(p.excluded))
+			e.discards.Add(discard.TooLarge, p.q.name, int64(p.excluded))
 			if countAndSample(&e.exclusions) {
 				e.life.log.Warn("publish has too many copies; skipping a subscription", "queue", p.q.name, "user", *p.q.rec.Creator)
 			}
@@ -76,8 +90,10 @@ func (e *Engine) countRefused(parts []queueOps) {
 			switch parts[i].pending[j].skip {
 			case skipFull:
 				e.refused[refusedFull].Add(1)
+				e.discards.Add(discard.Overflow, parts[i].q.name, 1)
 			case skipTooLarge:
 				e.refused[refusedTooLarge].Add(1)
+				e.discards.Add(discard.TooLarge, parts[i].q.name, 1)
 			}
 		}
 	}

@@ -23,8 +23,9 @@ type TopicPublish struct {
 	From string
 	// Unreliable marks the messages as at-most-once (QoS 0). A binding can filter on this with BindingOptions.Accept.
 	Unreliable bool
-	// AllOrNothing makes the whole publish fail with ErrQueueFull instead of skipping a full queue.
-	AllOrNothing bool
+	// SkipFull discards the copy for a full queue with OverflowReject instead of failing the whole publish. Set it only
+	// if a failure cannot be reported to the publisher.
+	SkipFull bool
 
 	// Reply marks Topic as a temporary reply topic that the frontend handed out. If its owner has gone, the messages are
 	// dropped instead of being refused by the ACL, so that a requester cannot make the responder fail.
@@ -44,8 +45,8 @@ type TopicResult struct {
 // PublishTopic atomically copies messages to all bound queues and returns once they are durable. It appends one result
 // per message to the out slice.
 //
-// It succeeds even if no queue is bound. It skips a queue for which the message is too large. It also skips a full
-// queue, unless AllOrNothing is set.
+// It succeeds even if no queue is bound. It skips a queue for which the message is too large. If a queue with
+// OverflowReject is full, it stores nothing and returns ErrQueueFull, unless SkipFull is set.
 //
 // A message with a delay is stored, and goes to the queues that are bound when it is due. It counts as one match.
 //
@@ -200,7 +201,7 @@ func (e *Engine) topicFanout(c *Client, p *TopicPublish) (*fanout, error) {
 	f := e.newFanout(msgs, p.Topic)
 	f.publish = p
 	for i := range f.base {
-		f.base[i].allOrNothing = p.AllOrNothing
+		f.base[i].optional = p.SkipFull
 	}
 	return f, nil
 }

@@ -11,7 +11,7 @@ import (
 func TestManySubscriptionsCannotFailAnotherUsersPublish(t *testing.T) {
 	testQuotas(t, func(t *testing.T, n *quotaNode) {
 		// A topic name is stored with each copy, so a long one reaches the limit with few messages.
-		p := core.TopicPublish{Topic: strings.Repeat("t", 60_000), Messages: make([]core.Message, 12), AllOrNothing: true}
+		p := core.TopicPublish{Topic: strings.Repeat("t", 60_000), Messages: make([]core.Message, 12)}
 		subscribe := func(user string, count int, maxMessageBytes int64) {
 			cfg := core.DefaultQueueConfig(core.KindStandard)
 			cfg.Charge, cfg.Overflow, cfg.MaxMessageBytes = core.ChargeSubscription, core.OverflowDropOldest, maxMessageBytes

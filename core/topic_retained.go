@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
 )
@@ -20,11 +21,12 @@ const retainedSlots = 1 << 12
 
 // retainedStore writes, lists and expires retained messages.
 type retainedStore struct {
-	store change.Catalog
-	seq   *sequencer
-	clock *clock.Clock
-	life  *lifecycle
-	usage retainedUsage
+	discards *discard.Counter
+	store    change.Catalog
+	seq      *sequencer
+	clock    *clock.Clock
+	life     *lifecycle
+	usage    retainedUsage
 
 	// wrote lets the sweep detect that a retained message may have been replaced. It is indexed by a hash of the topic,
 	// and holds the number of the newest batch that wrote such a topic. The sequencer lock guards it.
@@ -223,6 +225,7 @@ func (t *retainedStore) drop(topic string, durable uint64) error {
 	}
 	defer t.seq.end()
 	if t.wrote[groupHash(topic)%retainedSlots] <= durable {
+		t.discards.Add(discard.Expired, topic, 1)
 		batch.dropRetained(topic)
 		t.usage.set(t.usage.key(topic), retainedCharge{})
 	}

@@ -83,7 +83,7 @@ func (c *call) publish() core.TopicPublish {
 	p.From, _ = c.take("from")
 	p.Retain = c.flag("retain")
 	p.Unreliable = c.flag("unreliable")
-	p.AllOrNothing = c.flag("whole")
+	p.SkipFull = c.flag("skip-full")
 	bodies := slices.Clone(c.args[1:])
 	for i, b := range bodies {
 		if b == "(nothing)" {

@@ -44,6 +44,7 @@ type Counter struct {
 	start    time.Time
 	totals   [NumReasons]atomic.Int64
 	nextWarn [NumReasons]atomic.Int64 // nanoseconds since start
+	nextFull atomic.Int64             // like nextWarn, for WarnFull
 }
 
 // NewCounter returns a Counter that writes its warnings to log.
@@ -58,6 +59,14 @@ func (c *Counter) Add(reason Reason, destination string, n int64) {
 	if reason != Expired && c.warningDue(&c.nextWarn[reason]) {
 		c.log.Warn("messages discarded", "reason", reason.String(), "destination", destination[:min(len(destination), 256)],
 			"count", n, "total", total)
+	}
+}
+
+// WarnFull logs a rate-limited warning that a full queue made a publish to a topic or route fail. Nothing was discarded,
+// but the publisher may be unable to tell which queue was responsible.
+func (c *Counter) WarnFull(queue string) {
+	if c.warningDue(&c.nextFull) {
+		c.log.Warn("publish refused because a queue is full", "queue", queue)
 	}
 }
 

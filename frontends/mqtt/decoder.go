@@ -97,7 +97,7 @@ func (d *publishDecoder) message(topic string, p *wire.Publish) core.TopicPublis
 	}
 	return core.TopicPublish{
 		Topic: topic, Messages: d.msgs[:], Retain: p.Retain, From: d.from, Unreliable: p.QoS == 0,
-		AllOrNothing: p.QoS > 0 && d.version != wire.V5, // MQTT 3 cannot report that only some queues accepted it
+		SkipFull: p.QoS == 0,
 	}
 }
 

@@ -64,7 +64,7 @@ func (s *server) publishSystem(ctx context.Context) {
 		for topic, value := range s.systemValues() {
 			if previous[topic] != value {
 				previous[topic] = value
-				p := core.TopicPublish{Topic: topic, Unreliable: true, Messages: []core.Message{systemMessage(value)}}
+				p := core.TopicPublish{Topic: topic, Unreliable: true, SkipFull: true, Messages: []core.Message{systemMessage(value)}}
 				_ = client.PublishTopicAsync(p, nil) // statistics are best effort
 			}
 		}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 	"github.com/leasemq/broker/plugins"
@@ -125,7 +126,7 @@ func (s *sessionStore) resumeOrErase(ctx context.Context, rec *state.Session, cl
 		if err := s.publishWill(ctx, rec); reasonOf(err) == wire.QuotaExceeded {
 			// There is no space to store the will message. Refusing the login would keep the client from consuming its
 			// backlog, so drop the will message instead.
-			s.log.Warn("will discarded", "client", rec.ClientID, "reason", err)
+			s.reportLostWill(rec, err)
 			rec.Will = nil
 		} else if err != nil {
 			return false, err
@@ -173,12 +174,19 @@ func (s *sessionStore) addWill(tx *core.Tx, rec *state.Session) error {
 		}
 	}
 	user := s.broker.Client(core.Principal{Name: rec.Principal, ClientID: rec.ClientID, Protocol: "mqtt", Groups: groups})
-	err := tx.PublishTopicAs(user, willPublish(rec))
+	will := willPublish(rec)
+	will.SkipFull = true
+	err := tx.PublishTopicAs(user, will)
 	if !isAny(err, core.ErrForbidden, core.ErrRejected, core.ErrInterceptorPanic) {
 		return err
 	}
-	s.log.Warn("will discarded", "client", rec.ClientID, "reason", err)
+	s.reportLostWill(rec, err)
 	return nil
+}
+
+func (s *sessionStore) reportLostWill(rec *state.Session, err error) {
+	s.log.Warn("will discarded", "client", rec.ClientID, "reason", err)
+	s.client.CountDiscarded(discard.Refused, string(rec.Will.Topic), 1)
 }
 
 // publishWill atomically publishes the will, if any, and removes it from the record.

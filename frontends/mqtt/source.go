@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 	"github.com/leasemq/broker/frontends/push"
@@ -158,11 +159,16 @@ func (s *source) appendLocked(b *[]byte, d *core.Delivery, now int64) bool {
 	if s.kind == sourceReliable {
 		c.outbound.dequeued(d.Seq, p.moved)
 	}
-	if send = send && (d.ExpiresAt <= 0 || d.ExpiresAt > now); send {
+	if send && d.ExpiresAt > 0 && d.ExpiresAt <= now {
+		send = false
+		c.Client.CountDiscarded(discard.Expired, s.queue, 1)
+	}
+	if send {
 		if *b, send = c.encoder.appendPublish(*b, &p.Outgoing); send {
 			c.server.sent.Add(1)
 		} else {
 			c.server.tooLarge.Add(1)
+			c.Client.CountDiscarded(discard.TooLarge, s.queue, 1)
 		}
 	}
 	switch {
@@ -221,6 +227,7 @@ func (s *source) admit(d *core.Delivery) bool {
 	}
 	if config := s.conn.server.config; len(config.DenySubscribe) > 0 && config.denies(string(d.Topic)) {
 		s.conn.server.dropped.Add(1)
+		s.conn.Client.CountDiscarded(discard.Denied, s.queue, 1)
 		return false
 	}
 	return s.kind == sourceShared || s.conn.Client.AdmitDelivery(d) // a group's consumer selects by topic

@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
@@ -38,7 +39,7 @@ func (c *conn) send(f *frame.Frame) *fault {
 	}
 	n := c.reserveReply(reply{receipt: f.Get("receipt"), size: len(f.Body) * max(1, len(d.parts))})
 	done := func(err error) {
-		if err == nil || d.kind == toReply && isUndeliverableReply(err) {
+		if err == nil || d.kind == toReply && c.dropReply(d.queue, err) {
 			c.completeReply(n, nil)
 			return
 		}
@@ -50,9 +51,19 @@ func (c *conn) send(f *frame.Frame) *fault {
 	return nil
 }
 
-// isUndeliverableReply reports whether a SEND to a temporary reply queue failed because the queue is deleted or full.
-// Such a message is dropped without an error, like a message to a topic without subscribers.
-func isUndeliverableReply(err error) bool { return isNoQueue(err) || errors.Is(err, core.ErrQueueFull) }
+// dropReply reports whether a SEND to a temporary reply queue failed because the queue is deleted or full. Such a
+// message is counted and dropped without an error, so that a requester cannot make the responder fail.
+func (c *conn) dropReply(queue string, err error) bool {
+	switch {
+	case isNoQueue(err):
+		c.Client.CountDiscarded(discard.NoQueue, queue, 1)
+	case errors.Is(err, core.ErrQueueFull):
+		c.Client.CountDiscarded(discard.Overflow, queue, 1)
+	default:
+		return false
+	}
+	return true
+}
 
 // outgoing is a message from a SEND frame, with its destination.
 type outgoing struct {
@@ -135,7 +146,7 @@ func (c *conn) stage(tx *core.Tx, o *outgoing) error {
 		return tx.PublishTopic(c.topicPublish(o))
 	}
 	if o.to.kind == toReply {
-		if _, err := c.Client.Queue(c.Context(), o.to.queue); isNoQueue(err) {
+		if _, err := c.Client.Queue(c.Context(), o.to.queue); c.dropReply(o.to.queue, err) {
 			return nil
 		}
 	}
