@@ -41,7 +41,7 @@ func TestLargeMessagesReachManyQueues(t *testing.T) {
 		_, err := n.client.DeclareMemory(name, core.QueueConfig{Kind: core.KindMemory, MaxMessages: 1, MaxBytes: 1 << 30}, owner, nil)
 		bind(name, err)
 	}
-	p := core.TopicPublish{Topic: "t", Messages: []core.Message{{Body: make([]byte, 1<<20)}}}
+	p := core.TopicPublish{Topic: "t", SkipFull: true, Messages: []core.Message{{Body: make([]byte, 1<<20)}}}
 	got, err := n.client.PublishTopic(ctx, p, nil)
 	if err != nil || got[0] != (core.TopicResult{Matched: stored + inMemory}) {
 		t.Errorf("publish returned %+v, %v; want every queue to accept the message", got, err)
@@ -52,13 +52,13 @@ func TestLargeMessagesReachManyQueues(t *testing.T) {
 	_, err = n.client.DeclareMemory("reader", core.QueueConfig{Kind: core.KindMemory, Overflow: core.OverflowClose, MaxBytes: 1 << 30}, owner, nil)
 	bind("reader", err)
 	for range 10 {
-		got, err := n.client.PublishTopic(ctx, core.TopicPublish{Topic: "t", Messages: []core.Message{{Body: []byte("small")}}}, nil)
+		got, err := n.client.PublishTopic(ctx, core.TopicPublish{Topic: "t", SkipFull: true, Messages: []core.Message{{Body: []byte("small")}}}, nil)
 		if err != nil || got[0].Full != inMemory || got[0].Matched != stored+1 {
 			t.Errorf("publish with full memory queues = %+v, %v; want Full %d and Matched %d", got, err, inMemory, stored+1)
 		}
 	}
 	tx := n.client.Begin()
-	if err := tx.PublishTopic(core.TopicPublish{Topic: "t", Messages: p.Messages, Unreliable: true}); err != nil {
+	if err := tx.PublishTopic(core.TopicPublish{Topic: "t", SkipFull: true, Messages: p.Messages, Unreliable: true}); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := tx.Commit(ctx); err != nil {

@@ -85,6 +85,7 @@ func (q *mQueue) wants(topic string, m *core.Message) bool {
 func (r *modelRun) opPublish(t *rapid.T) {
 	r.verify()
 	p := core.TopicPublish{Topic: rapid.SampledFrom([]string{"t", "t/0", "t/1"}).Draw(t, "topic"), Retain: rapid.IntRange(0, 3).Draw(t, "retain") == 0}
+	p.SkipFull = true
 	p.Messages = r.messages(t, r.queues[0])
 	for i := range p.Messages {
 		m := &p.Messages[i]

@@ -78,10 +78,7 @@ type outgoing struct {
 func (c *conn) publish(o *outgoing, done func(error)) error {
 	switch o.to.kind {
 	case toTopic:
-		return c.Client.PublishTopicAsync(c.topicPublish(o), func(results []core.TopicResult, err error) {
-			c.server.counters.published(results)
-			done(err)
-		})
+		return c.Client.PublishTopicAsync(c.topicPublish(o), func(_ []core.TopicResult, err error) { done(err) })
 	case toMany:
 		return c.publishMany(o, done)
 	}
@@ -107,10 +104,7 @@ func (c *conn) publishMany(o *outgoing, done func(error)) error {
 			return err
 		}
 	}
-	return tx.CommitAsync(func(_ []core.Published, err error) {
-		c.server.counters.published(tx.Topics())
-		done(err)
-	})
+	return tx.CommitAsync(func(_ []core.Published, err error) { done(err) })
 }
 
 // parts returns one copy of the message per destination.

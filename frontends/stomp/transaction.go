@@ -228,7 +228,6 @@ func (c *conn) commit(f *frame.Frame, t *transaction) *fault {
 	c.Unlock()
 	if err == nil {
 		err = tx.CommitAsync(func(_ []core.Published, err error) {
-			c.server.counters.published(tx.Topics())
 			c.completeReply(n, coreFault(err, ""))
 		})
 	}
