@@ -117,11 +117,23 @@ func checkOps(parts []queueOps) error {
 	return nil
 }
 
+// rejectsPublishes reports whether a copy that does not fit in the queue fails the whole publish.
+//
+// Older versions gave subscriptions OverflowReject although nobody chose it. Such a subscription must neither block its
+// topic nor lose the messages that it already holds, so it misses the new ones instead.
+func (p *queueOps) rejectsPublishes() bool {
+	rec := p.q.rec
+	cfg := &rec.Config
+	old := rec.Creator == nil && cfg.Defaults == nil && p.q.memory == nil && p.q.engine.resolver.target(rec).Internal
+	chosen := slices.Contains(cfg.Explicit, "overflow") || cfg.InheritedFrom("overflow") != ""
+	return cfg.Overflow == OverflowReject && (chosen || !old)
+}
+
 // checkSkipped fails the publish if a copy did not fit in a queue that rejects messages when it is full.
 func (p *queueOps) checkSkipped() error {
 	q := p.q
 	for i := range p.pending {
-		if d := &p.pending[i]; d.skip == skipFull && !d.optional && q.rec.Config.Overflow == OverflowReject {
+		if d := &p.pending[i]; d.skip == skipFull && !d.optional && p.rejectsPublishes() {
 			q.engine.refused[refusedFull].Add(1)
 			q.engine.discards.WarnFull(q.name)
 			if q.memory == nil {

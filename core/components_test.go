@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/core/clock"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/message"
 )
 
@@ -110,7 +111,7 @@ func TestBodyStoreReapsOnlyClosedUnreferencedSegments(t *testing.T) {
 
 func TestRetainedExpirySparesReplacedMessage(t *testing.T) {
 	seq := newTestSequencer()
-	store := retainedStore{seq: seq, usage: retainedUsage{seed: maphash.MakeSeed()}}
+	store := retainedStore{discards: discard.NewCounter(nil), seq: seq, usage: retainedUsage{seed: maphash.MakeSeed()}}
 	store.put(seq.open, "topic", message.AppendRecord(nil, &Message{}, MessageID{}, 0, 0, 0))
 	for durable, want := range []int{1, 3} { // expiry deletes the message and the record of its publisher
 		if err := store.drop("topic", uint64(durable)); err != nil || len(seq.open.change.Edits) != want {

@@ -28,7 +28,8 @@ func commands() map[string]func(*call) string {
 		"session": session, "end": endSession,
 		"bind": bind, "unbind": unbind, "bindings": bindings, "pub": publishTopic, "pub-async": publishTopicAsync, "retained": retained,
 		"tx": tx, "commit": commitTx, "rollback": rollback, "record": record, "records": records, "refused": refused,
-		"bg": background, "cancel": cancel, "waiting": waiting, "drain": drain, "close": closeEngine,
+		"discarded": discarded,
+		"bg":        background, "cancel": cancel, "waiting": waiting, "drain": drain, "close": closeEngine,
 		"hold": hold, "go": resume, "fail-commits": failCommits, "refuse-producers": refuseProducers,
 		"changes": changes, "skip-changes": func(c *call) string { c.s.print.take(); return "" },
 	}

@@ -75,7 +75,7 @@ func (a *backend) publishTopic(r *http.Request, b []byte) (int, any, error) {
 	}
 	res := TopicResponse{Messages: make([]TopicPublished, len(out))}
 	for i, p := range out {
-		res.Messages[i] = TopicPublished{ID: msgs[i].ID.String(), Queues: p.Matched, TooLarge: p.TooLarge}
+		res.Messages[i] = TopicPublished{ID: msgs[i].ID.String(), Queues: p.Matched, Full: p.Full, TooLarge: p.TooLarge}
 	}
 	return http.StatusOK, res, nil
 }

@@ -44,3 +44,11 @@ func defaultConfig() Config {
 
 // Validate checks the constraints that the struct tags cannot express.
 func (c *Config) Validate() error { return c.Check("stomp") }
+
+// Warnings implements plugins.Warner.
+func (p *Plugin) Warnings() []string {
+	if p.config.TopicSize > 2*p.config.MaxBody {
+		return nil
+	}
+	return []string{"stomp.topic_size should be more than twice stomp.max_body, or even fast subscribers can lose large messages"}
+}

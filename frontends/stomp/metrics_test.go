@@ -15,7 +15,6 @@ func TestMetrics(t *testing.T) {
 	e := newEngine(t)
 	plugin := newPlugin(t, func(p *Plugin) { p.config.MaxConnections = 1 })
 	address := serveTCP(t, plugin, e)
-	_ := e.Client(core.Principal{})
 	p, err := dialPeer(address)
 	if err != nil {
 		t.Fatal(err)

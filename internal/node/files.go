@@ -111,16 +111,19 @@ func readNATSUser(path string) (replica.NATSUser, error) {
 	return replica.NATSUser{Name: name, Password: password}, err
 }
 
-// warnings returns a warning if the ACL has user rules that cannot apply because authentication is off.
-func (f *files) warnings(s *pluginSet) []string {
+// warnings returns the plugins' warnings. It adds one if the ACL has user rules although authentication is off.
+func (f *files) warnings(s *pluginSet) (warnings []string) {
 	identified := len(s.auth) > 0
 	for _, p := range s.enabled {
+		if w, ok := p.impl.(plugins.Warner); ok {
+			warnings = append(warnings, w.Warnings()...)
+		}
 		for _, l := range p.listeners {
 			identified = identified || l.OwnAuth || l.TLS && f.certs != nil && f.certs.clientAuth(l.Name).CAFile != ""
 		}
 	}
 	if acl := f.acl.Load(); acl != nil && acl.Named() && !identified {
-		return []string{"acl_file has rules for users, but no authentication is configured: all clients are anonymous"}
+		return append(warnings, "acl_file has rules for users, but no authentication is configured: all clients are anonymous")
 	}
-	return nil
+	return warnings
 }
