@@ -201,7 +201,7 @@ func (w *watcher) checkDisk() int64 {
 // The last case exists because deleted messages use disk space until they are flushed and compacted. On a full disk,
 // publishes are rejected, so the WAL might never grow enough to trigger a flush.
 func (w *watcher) checkLog() {
-	if w.db.opts.Memory && w.db.opts.MaxBytes == 0 || w.db.Err() != nil {
+	if w.db.opts.Memory || w.db.Err() != nil {
 		return
 	}
 	if w.flushed != nil {
