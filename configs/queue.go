@@ -22,7 +22,7 @@ type Queue struct {
 	ReceiveWait       *time.Duration `yaml:"receive_wait" min:"0s" max:"20s" doc:"Long-poll wait time of a receive (default 0s)."`
 	Retention         *time.Duration `yaml:"retention" doc:"How long a message is kept (default 4d): at least 1m, or 0s for unlimited."`
 	IdleExpiry        *time.Duration `yaml:"idle_expiry" min:"0s" max:"3650d" doc:"Delete the queue when it is empty and has been unused for this long (default 0s, never). A durable subscription is deleted with its messages when it has been offline for this long."`
-	Prefetch          *int           `yaml:"prefetch" min:"0" max:"120000" doc:"Limit on the unacknowledged messages of a subscriber that does not choose its own (default 0, the protocol's limit)."`
+	Prefetch          *int           `yaml:"prefetch" min:"0" max:"120000" doc:"Maximum number of unacknowledged messages per subscriber (default 0, the protocol's limit). A STOMP subscriber can choose another value."`
 	RetentionFrom     string         `yaml:"retention_from" oneof:"send|arrival" doc:"For a dead-letter queue: whether retention counts from the original send (the default, as in SQS) or from the arrival in this queue. FIFO queues always count from the arrival."`
 	MaxMessageSize    *int64         `yaml:"max_message_size" min:"1KiB" max:"1MiB" unit:"bytes" doc:"Maximum message size (default: the protocol's limit, which is 1MiB for SQS)."`
 	MaxMessages       *int64         `yaml:"max_messages" min:"0" max:"4611686018427387904" doc:"Maximum number of messages (default 0, unlimited)."`

@@ -71,6 +71,8 @@ type Options struct {
 	ReservedQueuePrefixes []string
 	// VirtualTopics bind new queues to topics by name. If it is empty, match.DefaultVirtualTopic applies.
 	VirtualTopics []match.VirtualTopic
+	// PermanentQueues holds the names of the queues that ignore the IdleExpiry of a policy.
+	PermanentQueues map[string]bool
 	// Policies, if set, supplies queue settings by pattern. See also [Engine.SetPolicies].
 	Policies Policies
 	// QueueDefaults, if set, may update the Config of a stored internal queue before policies are applied to it. It runs
@@ -119,6 +121,7 @@ type Engine struct {
 	budget   memoryBudget
 	dedup    *dedupIndex
 	reaper   *reaper
+	idle     *idleExpirer
 	moves    moveTable
 	bodies   bodyStore
 	bindings bindingTable
@@ -159,6 +162,7 @@ func Open(o Options) (*Engine, error) {
 	e.quotas.Source, e.queueUsage.ledger = o.Quotas, &e.quotas
 	e.retained.usage = retainedUsage{ledger: &e.quotas, seed: maphash.MakeSeed(), topics: make(map[uint64]retainedCharge)}
 	e.reaper = &reaper{store: e.store, seq: e.seq, life: e.life, bodies: &e.bodies, wakeup: make(chan struct{}, 1)}
+	e.idle = newIdleExpirer(e, o.PermanentQueues)
 	e.seq.onDurable = e.reaper.batchDurable
 	e.life.background(func() { e.seq.run(o.Committer) })
 	if err := e.start(); err != nil {
@@ -192,6 +196,7 @@ func (e *Engine) start() error {
 		return fmt.Errorf("load delayed topic messages: %w", err)
 	}
 	e.life.background(e.sweep)
+	e.life.background(e.idle.run)
 	return nil
 }
 

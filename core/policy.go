@@ -149,4 +149,5 @@ func (e *Engine) SetPolicies(p Policies) {
 		}
 		q.mu.Unlock()
 	}
+	e.idle.rescan()
 }

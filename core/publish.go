@@ -339,6 +339,7 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 	if len(pending) == 0 {
 		return
 	}
+	q.use.published(q, batch)
 	delta := q.journal.delta(batch)
 	if q.journal.state.Messages == 0 {
 		q.journal.state.OldestAt = pending[0].at

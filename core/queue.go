@@ -31,6 +31,7 @@ type queue struct {
 	ages     ageTracker
 	dedup    dedupOverlay
 	attempts attemptCache
+	use      useTracker
 
 	timer   *time.Timer
 	timerAt int64 // when timer fires; 0 if it is not armed
@@ -141,6 +142,9 @@ func (q *queue) onDurable(n uint64, delta *queueDelta) {
 	}
 	if delta.published > 0 || len(delta.drops) > 0 && q.lanes.fifo() {
 		q.dispatch.wake(max(delta.published-reserved, len(q.lanes.ring)))
+	}
+	if q.journal.state.Messages == 0 {
+		q.use.schedule(q, q.engine.idle.rule(q.rec))
 	}
 	q.startTrimLocked()
 }

@@ -177,6 +177,7 @@ func (c *Client) DeclareBound(ctx context.Context, name string, cfg QueueConfig,
 	q, err := e.loadQueue(name)
 	if err == nil {
 		q.mu.Lock()
+		q.use.touch(q, nil)
 		info, deleted, pending := q.infoLocked(), q.deleted, q.journal.configBatch
 		q.mu.Unlock()
 		if !deleted {
@@ -235,11 +236,13 @@ func (e *Engine) create(by *Principal, name string, cfg QueueConfig, bound []*bi
 	q.journal.lastBatch, q.journal.configBatch = n, n
 	q.mu.Lock()
 	defer q.mu.Unlock()
+	q.use.touch(q, nil)
 	e.queues.add(q)
 	for _, b := range bound {
 		e.bindings.put(b)
 	}
 	e.resolver.bindingsChangedLocked(q)
+	q.use.touch(q, nil)
 	return q.infoLocked(), done, nil
 }
 
@@ -325,6 +328,7 @@ func (q *queue) configureLocked(cfg QueueConfig) (Queue, *commit, error) {
 	q.journal.lastBatch, q.journal.configBatch = batch.n, batch.n
 	seq.end()
 	q.applyRecordLocked(&rec)
+	q.use.touch(q, nil)
 	return q.infoLocked(), done, nil
 }
 
@@ -335,6 +339,7 @@ func (q *queue) applyRecordLocked(rec *queueRecord) {
 		q.ages = ageTracker{} // the counts were for the old delay
 	}
 	q.setRecordLocked(rec)
+	q.use.reschedule(q)
 	if q.memory != nil || !q.loaded {
 		return
 	}
@@ -389,6 +394,16 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 	if err := c.authorize(access.Manage, name); err != nil {
 		return err
 	}
+	done, err := c.deleteIf(name, func(*queue) bool { return true })
+	if err != nil {
+		return err
+	}
+	return wait(ctx, done)
+}
+
+// deleteIf deletes a queue if a condition holds under the queue's lock, and returns errInUse otherwise. The commit is
+// nil for a memory queue.
+func (c *Client) deleteIf(name string, condition func(*queue) bool) (*commit, error) {
 	var done *commit
 	e := c.engine
 	// The queue's bindings are deleted with it, so wait until they are loaded. If loading failed, bindings are disabled
@@ -398,6 +413,9 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 	defer e.queueUsage.changing.RUnlock()
 	var memory *queue
 	err := e.withQueue(name, func(q *queue) error {
+		if !condition(q) {
+			return errInUse
+		}
 		if memory = q; q.memory != nil {
 			return nil
 		}
@@ -417,6 +435,7 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 		e.reaper.add(q.journal.reapTask(done))
 		e.queueUsage.release(q.rec)
 		e.discards.Add(discard.QueueDeleted, q.name, q.journal.state.Messages)
+		e.idle.forget(name)
 		q.deleted, q.lanes.closed = true, true
 		q.resetLocked()
 		q.dispatch.wakeAll()
@@ -424,14 +443,14 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 	})
 	switch {
 	case err != nil:
-		return err
+		return nil, err
 	case memory != nil:
 		memory.deleteMemory()
 		memory.memory.owner.forget(memory)
-		return nil
+		return nil, nil
 	}
 	c.auditChange("queue.delete", name)
-	return wait(ctx, done)
+	return done, nil
 }
 
 // Purge deletes all of a queue's messages, even those in flight, and its deduplication entries.
@@ -469,6 +488,7 @@ func (c *Client) Purge(ctx context.Context, name string) error {
 		e.reaper.add(old)
 		q.resetLocked()
 		q.dedup = nil
+		q.use.touch(q, nil)
 		return q.loadLocked()
 	})
 	if err != nil {

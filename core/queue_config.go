@@ -68,11 +68,13 @@ const (
 // many times. It is meant for a queue that belongs to one session, whose client remembers which messages it was sent.
 type QueueConfig struct {
 	Kind              QueueKind         `json:"kind,omitzero"`
-	VisibilityTimeout time.Duration     `json:"visibility_timeout"`   // 0 to MaxVisibility
-	Delay             time.Duration     `json:"delay,omitzero"`       // 0 to MaxDelay
-	Retention         time.Duration     `json:"retention"`            // 0 means forever
-	IdleExpiry        time.Duration     `json:"idle_expiry,omitzero"` // 0 means that an unused queue is kept
-	Prefetch          int               `json:"prefetch,omitzero"`    // 0 means the protocol's default; applied by frontends
+	VisibilityTimeout time.Duration     `json:"visibility_timeout"`     // 0 to MaxVisibility
+	Delay             time.Duration     `json:"delay,omitzero"`         // 0 to MaxDelay
+	Retention         time.Duration     `json:"retention"`              // 0 means forever
+	IdleExpiry        time.Duration     `json:"idle_expiry,omitzero"`   // 0 means that an unused queue is kept
+	DiscardIdle       bool              `json:"discard_idle,omitzero"`  // IdleExpiry also deletes a queue that has messages
+	OrphanExpiry      time.Duration     `json:"orphan_expiry,omitzero"` // after a restart or failover, replaces IdleExpiry and implies DiscardIdle
+	Prefetch          int               `json:"prefetch,omitzero"`      // 0 means the protocol's default; applied by frontends
 	ReceiveWait       time.Duration     `json:"receive_wait,omitzero"`
 	MaxMessageBytes   int64             `json:"max_message_bytes,omitzero"` // 0 means no limit; checked by frontends, topics and routes
 	MaxMessages       int64             `json:"max_messages,omitzero"`      // 0 means no limit

@@ -136,7 +136,7 @@ func (q *queue) evict() int64 {
 	q.idleSweeps++
 	q.dispatch.selectors.dropIdle(e.clock.Now())
 	parked := q.dispatch.parked()
-	busy := parked > 0 || q.leases.held() > 0 || q.trimming || len(q.dedup) > 0 || len(q.journal.deferred) > 0 ||
+	busy := parked > 0 || q.use.consumers > 0 || q.leases.held() > 0 || q.trimming || len(q.dedup) > 0 || len(q.journal.deferred) > 0 ||
 		q.expiryScanAt != 0 && q.journal.state.Messages > 0 || q.journal.lastBatch > e.seq.durableBatch() ||
 		q.lanes.due.paging || q.lanes.tail.paging || q.lanes.due.next != 0 && parked > 0
 	if q.deleted || busy || q.idleSweeps < evictAfter {

@@ -26,6 +26,8 @@ type queueRecord struct {
 	ModifiedAt int64       `json:"modified_at"`
 	Config     QueueConfig `json:"config"`
 	Creator    *string     `json:"creator,omitzero"` // see Queue.Creator
+	// UsedUntil is an upper bound on the time of the queue's last use. It is 0 if no idle period has started.
+	UsedUntil int64 `json:"used_until,omitzero"`
 
 	// If policies have changed Config, own is the record without their settings. Only that record is stored.
 	own *queueRecord

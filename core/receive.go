@@ -180,6 +180,7 @@ func (q *queue) park(w *waiter) bool {
 func (q *queue) unpark(w *waiter) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+	q.use.touch(q, nil)
 	if w.woken {
 		return true
 	}
@@ -259,6 +260,7 @@ func (q *queue) findLocked(o *ReceiveOptions, w *waiter, dlq *queue, picks []pic
 		if err := q.usableLocked(); err != nil {
 			return picks, nil, err
 		}
+		q.use.touch(q, nil)
 		var v *selectorCursor
 		if o.Selector != nil {
 			var err error

@@ -175,7 +175,7 @@ func (c *Client) authorizeDeclare(ctx context.Context, name string, cfg *QueueCo
 	if c.check(0, name) != nil {
 		return Queue{}, c.auditDenial(err)
 	}
-	exists, missing := c.Queue(ctx, name)
+	exists, missing := c.Touch(ctx, name)
 	if errors.Is(missing, ErrNoQueue) {
 		return Queue{}, c.auditDenial(err)
 	}

@@ -204,6 +204,11 @@ func (e *Engine) route(l *queueOpsList, q *queue, m *Message, op int32) (Message
 func (r *router) follow(q *queue, main bool) error {
 	r.visited = append(r.visited, q)
 	cfg := q.config()
+	if cfg.IdleExpiry > 0 || q.shared.Load().UsedUntil != 0 { // a queue that only forwards messages is in use too
+		q.mu.Lock()
+		q.use.published(q, nil)
+		q.mu.Unlock()
+	}
 	for _, name := range cfg.Routes.CopyTo {
 		to, err := r.next(name, true)
 		if err == nil && to != nil {

@@ -306,6 +306,9 @@ func (q *queue) detachLocked(i int32) {
 
 // applyLocked writes validated settlements to the batch and updates the leases of their messages.
 func (q *queue) applyLocked(batch *commitBatch, decisions []decision, dlq *queue) {
+	if len(decisions) > 0 {
+		q.use.touch(q, batch)
+	}
 	for i := range decisions {
 		d := &decisions[i]
 		le := &q.leases.slab[d.index]

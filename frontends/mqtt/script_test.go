@@ -315,6 +315,8 @@ func (w *testNode) core(what string, words []string) error {
 			switch name, value, _ := strings.Cut(word, "="); name {
 			case "max":
 				cfg.MaxMessages, _ = strconv.ParseInt(value, 10, 64)
+			case "prefetch":
+				cfg.Prefetch, _ = strconv.Atoi(value)
 			case "bound":
 				filter = value
 			default:

@@ -161,6 +161,16 @@ func (w *sendWindow) add(id uint16, d inFlight) {
 		w.deliveries = make(map[uint16]inFlight)
 	}
 	w.deliveries[id] = d
+	if d.source != nil {
+		d.source.unacked++
+	}
+}
+
+func (w *sendWindow) remove(id uint16) {
+	if s := w.deliveries[id].source; s != nil {
+		s.unacked--
+	}
+	delete(w.deliveries, id)
 }
 
 // acknowledge applies a PUBACK, PUBREC or PUBCOMP and returns the delivery that it refers to.
@@ -180,7 +190,7 @@ func (w *sendWindow) acknowledge(t wire.Type, a wire.Ack) (inFlight, ackAction, 
 	case t == wire.PUBREC && d.state != stateSent:
 		return d, ackResend, nil
 	case t == wire.PUBACK, t == wire.PUBREC && a.Reason.Failed():
-		delete(w.deliveries, a.ID)
+		w.remove(a.ID)
 		return d, ackSettle, nil
 	case t == wire.PUBREC:
 		d.state = stateReceived
@@ -189,7 +199,7 @@ func (w *sendWindow) acknowledge(t wire.Type, a wire.Ack) (inFlight, ackAction, 
 		// resend PUBREL. If a new message had the same ID, the client would apply the PUBREL to the wrong message.
 		d.state = stateCompleted
 	default:
-		delete(w.deliveries, a.ID)
+		w.remove(a.ID)
 		return d, ackDone, nil
 	}
 	w.deliveries[a.ID] = d
@@ -203,7 +213,7 @@ func (w *sendWindow) committed(id uint16) {
 		d.state = stateReleased
 		w.deliveries[id] = d
 	} else {
-		delete(w.deliveries, id)
+		w.remove(id)
 	}
 }
 

@@ -116,7 +116,7 @@ func (s *sessionStore) resumeOrErase(ctx context.Context, rec *state.Session, cl
 	resume = !clean && !s.expired(rec)
 	if resume && rec.HasQueue {
 		// If the session's queue was deleted, end the session, so that the client knows to subscribe again.
-		_, err := s.client.Queue(ctx, state.Queue(state.Key(rec.ClientID)))
+		_, err := s.client.Touch(ctx, state.Queue(state.Key(rec.ClientID)))
 		if ignore(err, core.ErrNoQueue) != nil {
 			return false, err
 		}

@@ -89,7 +89,7 @@ func newGroups(client *core.Client, now func() int64, t *timers) *groups {
 // group, so in that case join only checks that the queue exists.
 func (g *groups) join(ctx context.Context, user *core.Client, q sharedQueue, key string, config *Config) error {
 	if !q.isGroup() {
-		_, err := user.Queue(ctx, q.name)
+		_, err := user.Touch(ctx, q.name)
 		return err
 	}
 	g.lifecycle.RLock()

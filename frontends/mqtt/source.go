@@ -29,6 +29,7 @@ type source struct {
 	consumer *push.Consumer
 	queue    string
 	kind     sourceKind
+	unacked  int32             // unfinished deliveries; guarded by the connection's lock
 	shared   sharedQueue       // set only if kind is sourceShared
 	sub      state.Sub         // the subscription, if kind is sourceShared; guarded by the connection's lock
 	acked    []core.Settlement // acknowledgements not yet passed to the core; only the reader goroutine uses it
@@ -75,7 +76,11 @@ func (s *source) CreditLocked() (int, int64) {
 	if s.kind == sourceQoS0 {
 		return push.MaxBatch, push.HighWater
 	}
-	return s.conn.outbound.credit(s.kind == sourceShared), push.HighWater
+	credit := s.conn.outbound.credit(s.kind == sourceShared)
+	if prefetch := s.consumer.Prefetch(); prefetch > 0 {
+		credit = min(credit, prefetch-int(s.unacked))
+	}
+	return credit, push.HighWater
 }
 
 // BeforeDeliver keeps a queued retained message from being sent if a publisher has since replaced or removed it.

@@ -98,11 +98,12 @@ const (
 // It leases messages only while the Sink has credit and the write buffer has space. A client that stops reading
 // therefore ties up only a few messages.
 type Consumer struct {
-	conn    *Conn
-	queue   string
-	sink    Sink
-	options ConsumeOptions
-	busy    atomic.Bool // out of credit or buffer space, so lower-priority consumers may receive
+	conn       *Conn
+	queue      string
+	sink       Sink
+	attachment core.Attachment
+	options    ConsumeOptions
+	busy       atomic.Bool // out of credit or buffer space, so lower-priority consumers may receive
 
 	// Guarded by the connection's lock.
 	state    consumerState
@@ -126,7 +127,7 @@ type Consumer struct {
 // Consume creates a consumer, which delivers nothing until it is started. Call it without the lock, after
 // BeginSession and before WaitConsumers.
 func (c *Conn) Consume(queue string, o ConsumeOptions, sink Sink) *Consumer {
-	k := &Consumer{conn: c, queue: queue, sink: sink, options: o}
+	k := &Consumer{conn: c, queue: queue, sink: sink, options: o, attachment: c.Client.Attach(queue)}
 	k.watch = core.NewWatch(func() {
 		c.Lock()
 		defer c.Unlock()
@@ -166,6 +167,9 @@ func (c *Conn) WaitConsumers() {
 	}
 	c.WaitLocked(func() bool { return len(c.consumers) == 0 })
 }
+
+// Prefetch returns the queue's limit on unacknowledged messages per subscriber, or 0 if it has none. The Sink applies it.
+func (k *Consumer) Prefetch() int { return k.attachment.Prefetch() }
 
 // StartLocked begins delivery. Call it at most once.
 func (k *Consumer) StartLocked() {
@@ -396,6 +400,7 @@ func (k *Consumer) finish(err error) {
 	if c.ctx.Err() == nil {
 		k.Release(k.held)
 	}
+	k.attachment.Close()
 	k.held = nil
 	k.memory.release(c.Account)
 	c.Account.Add(-k.memoryBytes())

@@ -13,6 +13,12 @@ import (
 // unlimited deliveries, but here a queue with a dead-letter queue must have a limit.
 const maxDeliveries = 1000
 
+// reconnectGrace is how long the consumers of an auto-delete queue have to return after a restart or failover.
+const reconnectGrace = 30 * time.Second
+
+// maxExpires caps the x-expires header at the largest value of the idle_expiry setting.
+const maxExpires = 3650 * 24 * time.Hour
+
 // queueArguments holds RabbitMQ's queue arguments, such as x-dead-letter-exchange, parsed from a frame's headers. They
 // are ignored if the queue already exists.
 type queueArguments struct {
@@ -26,7 +32,9 @@ type queueArguments struct {
 	deadLetterKey string
 	deliveries    int
 	autoDelete    bool
-	bad           *fault // the error for the first invalid argument, or nil
+	expires       time.Duration // 0 if not set
+	orphanExpiry  time.Duration // how long an auto-delete queue waits for its consumers after a restart; 0 for SEND
+	bad           *fault        // the error for the first invalid argument, or nil
 }
 
 // autoDelete is the attribute that marks a queue for deletion when its last consumer leaves.
@@ -79,7 +87,9 @@ func (a *queueArguments) set(name, value string) {
 	case "auto-delete":
 		a.autoDelete = isTrue(value)
 	case "x-expires":
-		a.refuse(fail("Unsupported header", "'%s' is not supported: queues do not expire.", name))
+		if a.expires = min(milliseconds(a.number(name, value)), maxExpires); a.expires == 0 {
+			a.refuse(invalidHeader(name, value, "a positive number of milliseconds"))
+		}
 	}
 }
 
@@ -122,6 +132,11 @@ func (a *queueArguments) apply(client *core.Client, queue string, cfg *core.Queu
 	}
 	if a.autoDelete {
 		setAttribute(cfg, autoDelete, "true")
+		cfg.OrphanExpiry = a.orphanExpiry
+	}
+	if a.expires > 0 {
+		cfg.IdleExpiry, cfg.DiscardIdle = a.expires, true
+		cfg.SetExplicit("idle_expiry")
 	}
 	if a.retention > 0 {
 		cfg.Retention = a.retention

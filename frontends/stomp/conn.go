@@ -177,8 +177,8 @@ func (c *conn) release() {
 	}
 	for _, s := range active {
 		// An auto-delete queue is deleted when its last consumer leaves. Skip that during a shutdown, because the
-		// clients will reconnect.
-		if s.consumer.Unrank() && !c.Draining() {
+		// clients will reconnect. An exclusive queue always ends with its connection.
+		if s.consumer.Unrank() && (s.private || !c.Draining()) {
 			c.server.deleteIfAutoDelete(s.queue)
 		}
 	}

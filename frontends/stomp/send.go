@@ -127,7 +127,7 @@ func (c *conn) ensureQueue(d destination) error {
 	if d.kind != toQueue {
 		return nil
 	}
-	_, err := c.Client.Queue(c.Context(), d.queue)
+	_, err := c.Client.Touch(c.Context(), d.queue)
 	if errors.Is(err, core.ErrNoQueue) {
 		err = c.declare(d)
 	}

@@ -1,6 +1,7 @@
 package stomp
 
 import (
+	"cmp"
 	"strconv"
 	"strings"
 	"time"
@@ -176,6 +177,7 @@ func (s *subscription) authorizeQueue() error {
 func (s *subscription) makePrivate() {
 	s.options.Exclusive = true
 	s.args = s.args.with("auto-delete", "true")
+	s.args.orphanExpiry = time.Millisecond // the connection cannot outlive a restart
 }
 
 // checkNewSubscription rejects a subscription that has a duplicate ID or exceeds the connection's limit. It
@@ -204,6 +206,7 @@ func (c *conn) addSubscription(s *subscription, receipt string) {
 	s.consumer = c.Consume(s.queue, *o, s)
 	c.Lock()
 	defer c.Unlock()
+	s.maxMessages = cmp.Or(s.maxMessages, s.consumer.Prefetch(), c.server.config.Prefetch)
 	c.Account.Add(s.frameBytes)
 	c.subCount++
 	s.number = c.subCount
@@ -214,7 +217,7 @@ func (c *conn) addSubscription(s *subscription, receipt string) {
 // parseOptions parses the headers of SUBSCRIBE.
 func (s *subscription) parseOptions(f *frame.Frame) *fault {
 	config := s.conn.server.config
-	s.maxMessages, s.maxBytes, s.ackTimeout = config.Prefetch, config.PrefetchSize, config.Hold.Milliseconds()
+	s.maxBytes, s.ackTimeout = config.PrefetchSize, config.Hold.Milliseconds()
 	switch mode, ok := f.Lookup("ack"); {
 	case !ok || mode == "auto":
 	case mode == "client":
@@ -315,6 +318,7 @@ func (s *subscription) parseOption(name, value string) *fault {
 	}
 	if isArgument(name) {
 		s.args = s.args.with(name, value)
+		s.args.orphanExpiry = reconnectGrace
 	}
 	return nil
 }

@@ -21,7 +21,7 @@ const (
 	kindTransient                  // memory queue, deleted with the subscription
 	kindTemporary                  // memory queue, deleted with the connection
 	kindDurable                    // stored queue, kept until the client removes the subscription
-	kindNamed                      // like kindDurable, but the client names the queue in the x-queue-name header
+	kindNamed                      // stored queue that the client names in the x-queue-name header
 )
 
 // subscriptionName returns the durable subscription name from the ActiveMQ or Artemis headers. Each client-id has its
@@ -74,6 +74,10 @@ func (s *subscription) openTopic(f *frame.Frame, d destination) *fault {
 	case given != "":
 		if s.private {
 			s.makePrivate()
+		} else if name == "" && !wantsDurable(f) && !isFalse(f.Get("auto-delete")) {
+			// As in RabbitMQ, naming the queue does not make the subscription durable.
+			s.args = s.args.with("auto-delete", "true")
+			s.args.orphanExpiry = reconnectGrace
 		}
 		if !validName(given) || c.Client.ReservedQueue(given) {
 			return invalidHeader("x-queue-name", given, "a valid queue name")

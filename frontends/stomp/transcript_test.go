@@ -234,6 +234,8 @@ func (w *fixture) declare(d *datadriven.TestData) string {
 			cfg.Redelivery.DeadLetterQueue = a.Vals[0]
 		case "max-receives":
 			cfg.Redelivery.MaxReceives, _ = strconv.Atoi(a.Vals[0])
+		case "prefetch":
+			cfg.Prefetch, _ = strconv.Atoi(a.Vals[0])
 		case "max-messages":
 			cfg.MaxMessages, _ = strconv.ParseInt(a.Vals[0], 10, 64)
 		}

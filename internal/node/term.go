@@ -34,6 +34,7 @@ type term struct {
 func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	o.Store, o.Logger, o.Access = n.store.db.Load(), n.log, n.files.acl.Load
 	o.Audit = n.audit
+	o.PermanentQueues = permanentQueues(n.config)
 	o.VirtualTopics, _ = virtualTopics(&configs.Loaded{Config: n.config}) // validated at startup
 	o.Quotas = n.quotas.Load
 	n.plugins.addHooks(&o)
