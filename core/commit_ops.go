@@ -124,8 +124,8 @@ func checkOps(parts []queueOps) error {
 func (p *queueOps) rejectsPublishes() bool {
 	rec := p.q.rec
 	cfg := &rec.Config
-	old := rec.Creator == nil && cfg.Defaults == nil && p.q.memory == nil && p.q.engine.resolver.target(rec).Internal
-	chosen := slices.Contains(cfg.Explicit, "overflow") || cfg.InheritedFrom("overflow") != ""
+	old := rec.Creator == nil && p.q.memory == nil && p.q.engine.resolver.target(rec).Internal
+	chosen := cfg.OverflowConfigured || slices.Contains(cfg.Explicit, "overflow") || cfg.InheritedFrom("overflow") != ""
 	return cfg.Overflow == OverflowReject && (chosen || !old)
 }
 

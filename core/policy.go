@@ -16,6 +16,8 @@ type Provenance struct {
 	Defaults *QueueConfig `json:"defaults,omitzero"`
 	// KindPolicy is the pattern of the policy that chose the queue's kind when the queue was created.
 	KindPolicy string `json:"kind_policy,omitzero"`
+	// OverflowConfigured is set by Options.QueueDefaults if the operator chose the frontend's default overflow policy.
+	OverflowConfigured bool `json:"-"`
 	// Inherited lists the settings that policies currently supply.
 	Inherited []InheritedSetting `json:"-"`
 }

@@ -23,7 +23,7 @@ type Config struct {
 
 	SessionMessages int64  `yaml:"session_messages" min:"1000" max:"1000000000" doc:"Maximum number of messages stored for a persistent session or a new shared subscription group."`
 	SessionSize     int64  `yaml:"session_size" unit:"bytes" min:"1MiB" max:"1TiB" doc:"Maximum total size of the messages stored for a persistent session or a new shared subscription group."`
-	SessionOverflow string `yaml:"session_overflow" oneof:"reject|drop-oldest" doc:"Action when a persistent session is full: reject refuses any PUBLISH that matches the session (reason code 0x97); drop-oldest accepts it and drops the session's oldest messages."`
+	SessionOverflow string `yaml:"session_overflow" oneof:"reject|drop-oldest" doc:"Action when a persistent session is full (default drop-oldest): reject refuses any PUBLISH that matches the session (reason code 0x97); drop-oldest accepts it and drops the session's oldest messages."`
 }
 
 func defaultConfig() Config {
@@ -36,22 +36,18 @@ func defaultConfig() Config {
 		QueueSize:       16 << 20,
 		SessionMessages: 1_000_000,
 		SessionSize:     1 << 30,
-		SessionOverflow: "drop-oldest",
 	}
 }
 
 // Validate checks the constraints that the struct tags cannot express.
 func (c *Config) Validate() error { return c.Check("mqtt") }
 
-// applySessionLimits sets the limits of a persistent session's queue and reports whether they changed.
-func (c *Config) applySessionLimits(q *core.QueueConfig) (changed bool) {
-	overflow := core.OverflowReject
-	if c.SessionOverflow == "drop-oldest" {
-		overflow = core.OverflowDropOldest
+// applySessionLimits sets the limits of a persistent session's queue.
+func (c *Config) applySessionLimits(q *core.QueueConfig) {
+	q.MaxMessages, q.MaxBytes, q.Overflow = c.SessionMessages, c.SessionSize, core.OverflowDropOldest
+	if c.SessionOverflow == "reject" {
+		q.Overflow = core.OverflowReject
 	}
-	changed = q.MaxMessages != c.SessionMessages || q.MaxBytes != c.SessionSize || q.Overflow != overflow
-	q.MaxMessages, q.MaxBytes, q.Overflow = c.SessionMessages, c.SessionSize, overflow
-	return changed
 }
 
 // denies reports whether an entry of DenySubscribe covers the topic or filter.

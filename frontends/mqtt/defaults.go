@@ -1,6 +1,7 @@
 package mqtt
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -14,8 +15,11 @@ func (p *Plugin) QueueDefaults(q *core.Queue) {
 	cfg, defaults := &q.Config, core.DefaultQueueConfig(core.KindStandard)
 	switch {
 	case strings.HasPrefix(q.Name, sharePrefix) && cfg.Defaults == nil: // a group that an older version created
-		defaults.Retention, defaults.Overflow = groupRetention, core.OverflowDropOldest
+		defaults.Retention, defaults.Overflow = groupRetention, cfg.Overflow
 		defaults.MaxMessages, defaults.MaxBytes = p.config.SessionMessages, p.config.SessionSize
+		if cfg.Overflow == core.OverflowReject { // the new limits then discard only new messages
+			cfg.MaxMessages, cfg.MaxBytes = cmp.Or(cfg.MaxMessages, defaults.MaxMessages), cmp.Or(cfg.MaxBytes, defaults.MaxBytes)
+		}
 	case strings.HasPrefix(q.Name, state.Queue("")):
 		defaults.Retention = 0
 		p.config.applySessionLimits(&defaults)
@@ -25,8 +29,9 @@ func (p *Plugin) QueueDefaults(q *core.Queue) {
 		if !slices.Contains(cfg.Explicit, "max_size") {
 			cfg.MaxBytes = defaults.MaxBytes
 		}
+		cfg.OverflowConfigured = p.config.SessionOverflow != ""
 		// Older versions rejected by default. The new default must not discard the messages that they stored.
-		if q.Creator == nil && cfg.Overflow == core.OverflowReject {
+		if rejectsByOldDefault(q) {
 			defaults.Overflow = core.OverflowReject
 		}
 		if !slices.Contains(cfg.Explicit, "overflow") {
@@ -36,4 +41,11 @@ func (p *Plugin) QueueDefaults(q *core.Queue) {
 		return
 	}
 	cfg.Defaults = &defaults
+}
+
+// rejectsByOldDefault reports whether a session has OverflowReject only because an older version created it.
+func rejectsByOldDefault(q *core.Queue) bool {
+	cfg := &q.Config
+	return q.Creator == nil && cfg.Overflow == core.OverflowReject && !cfg.OverflowConfigured &&
+		!slices.Contains(cfg.Explicit, "overflow") && cfg.InheritedFrom("overflow") == ""
 }

@@ -181,7 +181,8 @@ func (w *testNode) start() {
 	}
 	w.gate.Committer = w.db
 	if w.engine, err = core.Open(core.Options{
-		Store: w.db, Committer: w.gate, Boot: boot, Logger: discardLogger(), Access: w.access.Load,
+		QueueDefaults: w.plugin.QueueDefaults,
+		Store:         w.db, Committer: w.gate, Boot: boot, Logger: discardLogger(), Access: w.access.Load,
 		ReservedQueuePrefixes: w.plugin.ReservedQueuePrefixes(), Interceptors: w.interceptors,
 	}); err != nil {
 		w.t.Fatal(err)

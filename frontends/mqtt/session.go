@@ -254,25 +254,20 @@ func (s *session) declareQueue(ctx context.Context) error {
 	return err
 }
 
-// updateQueue applies the configured limits, which may have changed since the queue was created.
+// updateQueue gives the current default overflow policy to a queue that an older version created, once the client has
+// consumed the messages from before the upgrade.
 func (s *session) updateQueue(ctx context.Context) error {
 	q, err := s.client.Queue(ctx, state.Queue(s.key))
-	if err != nil {
+	if err != nil || !rejectsByOldDefault(&q) {
 		return err
 	}
-	if q.Creator == nil && q.Config.Overflow == core.OverflowReject && s.store.config.SessionOverflow != "reject" {
-		// An older version, whose default was to reject, created this queue. Keep that policy as long as the queue may hold
-		// messages from before the upgrade.
-		if stats, err := s.client.Stats(ctx, q.Name); err != nil || stats.Messages > 0 && stats.OldestAt < s.store.startedAt {
-			return err
-		}
+	if stats, err := s.client.Stats(ctx, q.Name); err != nil || stats.Messages > 0 && stats.OldestAt < s.store.startedAt {
+		return err
 	}
-	if current := q.Config; s.store.config.applySessionLimits(&current) {
-		_, err = s.client.Configure(ctx, state.Queue(s.key), func(cfg *core.QueueConfig) error {
-			s.store.config.applySessionLimits(cfg)
-			return nil
-		})
-	}
+	_, err = s.client.Configure(ctx, q.Name, func(cfg *core.QueueConfig) error {
+		cfg.Overflow = core.OverflowDropOldest
+		return nil
+	})
 	return err
 }
 
