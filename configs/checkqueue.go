@@ -3,6 +3,7 @@ package configs
 import (
 	"maps"
 	"slices"
+	"strings"
 	"time"
 	"unicode/utf8"
 )
@@ -35,9 +36,9 @@ func (k *checker) queues(c Config) {
 		key := "queues." + q.Name
 		k.kind(key, q)
 		k.queue(key, q)
-		k.deadLetter(key, q, byName)
+		k.deadLetter(key, q)
 		k.routes(key, q, byName)
-		if target, ok := byName[q.DeadLetter.Queue]; ok && target.IsFIFO() != q.IsFIFO() {
+		if q.deadLetterKindDiffers() {
 			k.fail(key+".dead_letter.queue", "%s is not of the same kind: either both queue names end in %s or neither does", q.DeadLetter.Queue, fifoSuffix)
 		}
 	}
@@ -47,7 +48,7 @@ func (k *checker) queues(c Config) {
 			k.fail(key, "fifo and priority cannot be set here; a queue is FIFO if its name ends in %s", fifoSuffix)
 		}
 		k.queue(key, *q)
-		k.deadLetter(key, *q, byName)
+		k.deadLetter(key, *q)
 		k.routes(key, *q, byName)
 	}
 	k.policies(c.Policies, byName)
@@ -102,7 +103,7 @@ func (k *checker) queue(key string, q Queue) {
 }
 
 // deadLetter validates the dead-letter settings of q.
-func (k *checker) deadLetter(key string, q Queue, byName map[string]Queue) {
+func (k *checker) deadLetter(key string, q Queue) {
 	d := q.DeadLetter
 	key += ".dead_letter"
 	switch {
@@ -110,15 +111,14 @@ func (k *checker) deadLetter(key string, q Queue, byName map[string]Queue) {
 		k.fail(key+".max_receives", "requires dead_letter.queue")
 	case d.Queue == "" && d.Expired != nil:
 		k.fail(key+".expired", "requires dead_letter.queue")
+	case d.Queue == "" && d.PersistentOnly != nil:
+		k.fail(key+".persistent_only", "requires dead_letter.queue")
 	case d.Queue == "":
 		return
-	case d.Queue == q.Name:
+	case d.Queue == q.Name || d.Queue == queuePlaceholder:
 		k.fail(key+".queue", "a queue cannot be its own dead-letter queue")
-	default:
-		k.known(key+".queue", d.Queue, byName)
-	}
-	switch {
-	case d.Queue == "":
+	case len(d.Queue) > maxQueueNameBytes || strings.ContainsAny(strings.ReplaceAll(d.Queue, queuePlaceholder, ""), "{}"):
+		k.fail(key+".queue", "invalid name %q: use at most %d bytes and no placeholder other than %s", d.Queue, maxQueueNameBytes, queuePlaceholder)
 	case d.MaxReceives == nil:
 		k.fail(key, "needs max_receives, the number of receives before a message moves to %s", d.Queue)
 	}

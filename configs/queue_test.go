@@ -197,7 +197,9 @@ func TestCheckQueues(t *testing.T) {
 		"fifo":                 {"a.fifo: {content_dedup: true, dedup_scope: group, marks: sync}", ""},
 		"no route":             {"a: {copy_to: [oders]}\n  orders: {}", "queues.a.copy_to: oders is not declared in queues; did you mean orders?"},
 		"routes in a cycle":    {"a: {copy_to: [b]}\n  b: {move_to: c}\n  c: {copy_to: [a]}", "queues.c: copy_to or move_to forms a cycle through a"},
-		"no dead letters":      {"a: {dead_letter: {queue: order-dead, max_receives: 1}}\n  orders-dead: {}", "queues.a.dead_letter.queue: order-dead is not declared in queues; did you mean orders-dead?"},
+		"created on demand":    {"a: {dead_letter: {queue: dead, max_receives: 1}}", ""},
+		"one per queue":        {"a.fifo: {dead_letter: {queue: 'DLQ.{queue}', max_receives: 1}}", ""},
+		"bad placeholder":      {"a: {dead_letter: {queue: 'DLQ.{name}', max_receives: 1}}", "no placeholder other than {queue}"},
 		"of another kind":      {"a: {dead_letter: {queue: b.fifo, max_receives: 1}}\n  b.fifo: {}", "queues.a.dead_letter.queue: b.fifo is not of the same kind"},
 		"fifo of another kind": {"a.fifo: {dead_letter: {queue: b, max_receives: 1}}\n  b: {}", "queues.a.fifo.dead_letter.queue: b is not of the same kind"},
 		"itself":               {"a: {dead_letter: {queue: a, max_receives: 1}}", "its own dead-letter queue"},
@@ -244,8 +246,8 @@ func TestCheckQueues(t *testing.T) {
 		"invalid enum":  {func(c *configs.Config) { c.Queues = []configs.Queue{{Name: "a", Overflow: "x"}} }, `overflow: "x" is not one of`},
 		"template kind": {func(c *configs.Config) { c.AutoCreateQueue = &configs.Queue{FIFO: new(true)} }, "auto_create_queue: fifo and priority"},
 		"template": {func(c *configs.Config) {
-			c.AutoCreateQueue = &configs.Queue{DeadLetter: configs.DeadLetter{Queue: "x", MaxReceives: new(1)}}
-		}, "auto_create_queue.dead_letter.queue: x is not declared in queues"},
+			c.AutoCreateQueue = &configs.Queue{DeadLetter: configs.DeadLetter{Queue: "{x}", MaxReceives: new(1)}}
+		}, "auto_create_queue.dead_letter.queue: invalid name"},
 	} {
 		t.Run(name, func(t *testing.T) { wantCheckError(t, c.edit, c.want) })
 	}

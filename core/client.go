@@ -49,6 +49,8 @@ type ReceiveOptions struct {
 	// Watch, if set, makes the receive return at once instead of blocking, so Wait is ignored. If no message was ready,
 	// the Watch fires later, when a message may have become available. Do not reuse the Watch before it fires.
 	Watch *Watch
+	// MoreCredit means that a consumer with a Watch is ready for more than Max messages; see TTLImmediate.
+	MoreCredit bool
 	// Grant, if set, is called before each message is taken, with engine locks held. It gets the message's size, or 0
 	// if that is unknown. It returns false to end the receive because the caller has no room for the message.
 	//
@@ -108,4 +110,6 @@ type Peeked struct {
 	// Receipt lets the caller delete the message without receiving it. On a FIFO queue, this works only while the
 	// message is in flight. Receipt is zero for memory queues.
 	Receipt Receipt
+	// Expired is set if the message has expired but has not been removed yet. Do not show it to consumers.
+	Expired bool
 }

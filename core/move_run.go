@@ -136,10 +136,9 @@ func (r *mover) step(limit int) moveStep {
 			return s
 		}
 	}
-	dlq := q.expiredQueue()
-	s, dead := r.move(q, dlq, min(int64(limit), r.left()))
+	s, dead := r.move(q, deadLetterTarget{q}.takesExpired(), min(int64(limit), r.left()))
 	if len(dead) > 0 {
-		if err := e.deadLetter(q, dlq, dead); err != nil {
+		if err := e.deadLetter(q, dead); err != nil {
 			e.life.logError("move task failed to dead-letter expired messages", err, "queue", q.name)
 		}
 	}
@@ -269,9 +268,8 @@ type movePick struct {
 
 // move atomically moves up to limit messages from q to their destinations. It locks all the queues in ID order.
 //
-// Expired messages are not moved. If dlq is nil, move drops them. Otherwise it returns them for the caller to
-// dead-letter.
-func (r *mover) move(q, dlq *queue, limit int64) (moveStep, []Seq) {
+// Expired messages are not moved. They are dropped or, if keepExpired is set, returned for the caller to dead-letter.
+func (r *mover) move(q *queue, keepExpired bool, limit int64) (moveStep, []Seq) {
 	locked := []*queue{q}
 	for _, name := range r.targets {
 		if to, err := r.engine.queue(name); err == nil {
@@ -297,7 +295,7 @@ func (r *mover) move(q, dlq *queue, limit int64) (moveStep, []Seq) {
 			return r.unreadable(to.name, err), nil
 		}
 	}
-	picks, records, dead, failure := r.takeLocked(q, targets, dlq != nil, limit)
+	picks, records, dead, failure := r.takeLocked(q, targets, keepExpired, limit)
 	if len(picks)+len(records)+len(dead) == 0 {
 		if failure != MoveFailureNone {
 			return moveEnds(MoveFailed, failure), nil

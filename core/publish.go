@@ -229,8 +229,13 @@ func (d *pendingMessage) assignLane(m *Message, cfg *QueueConfig) {
 // encode appends the record of m to mem and points d.rec at it.
 func (d *pendingMessage) encode(m *Message, mem []byte) []byte {
 	expires := int64(0)
-	if m.TTL > 0 {
-		expires = d.at + ceilMS(m.TTL)
+	if m.TTL == TTLImmediate {
+		expires = d.at
+	} else if m.TTL > 0 {
+		expires = d.at + (m.TTL - 1).Milliseconds() + 1 // rounds up without overflow
+	}
+	if expires = earliest(expires, m.ExpiresAt); m.ExpiresAt == d.at {
+		expires-- // the message has expired, and must not be mistaken for one with TTLImmediate
 	}
 	from := len(mem)
 	mem = message.AppendRecord(mem, m, d.id, int(d.counted), d.at, expires)
@@ -260,7 +265,7 @@ func checkMessage(m *Message, cfg *QueueConfig) error {
 		return ErrTooLarge
 	case max(len(m.Group), len(m.DedupID), len(m.ContentType), len(m.TraceParent)) > MaxGroupBytes:
 		return ErrInvalidArgument
-	case m.Priority > MaxPriority || m.Delay > MaxDelay || m.TTL < 0:
+	case m.Priority > MaxPriority || m.Delay > MaxDelay || m.TTL < 0 || m.ExpiresAt < 0:
 		return ErrInvalidArgument
 	case m.Topic != "" && match.CheckTopic(m.Topic) != nil:
 		return ErrInvalidTopic

@@ -16,6 +16,9 @@ type queue struct {
 	shared atomic.Pointer[queueRecord] // same value as the rec field, for readers that do not hold mu
 	memory *memoryBuffer               // nil for a stored queue; the pointer never changes
 
+	// deadLetterRetryAt is in the future if the dead-letter queue was recently found to be unusable.
+	deadLetterRetryAt atomic.Int64
+
 	mu      sync.Mutex
 	rec     *queueRecord // immutable; replaced when the configuration changes
 	deleted bool         // the queue was deleted; it stays in the catalog until the deletion is durable

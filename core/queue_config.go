@@ -99,12 +99,16 @@ type QueueConfig struct {
 
 // Redelivery is the retry and dead-letter policy for failed deliveries.
 type Redelivery struct {
-	DeadLetterQueue string        `json:"dead_letter_queue,omitzero"` // optional queue name
+	DeadLetterQueue string        `json:"dead_letter_queue,omitzero"` // optional; see DeadLetterName
 	MaxReceives     int           `json:"max_receives,omitzero"`      // up to 1000; 0 means no limit and no dead-letter queue
 	InitialDelay    time.Duration `json:"initial_delay,omitzero"`
 	Multiplier      float64       `json:"multiplier,omitzero"` // backoff factor; values below 1 mean 1
 	MaxDelay        time.Duration `json:"max_delay,omitzero"`
 	PersistentOnly  bool          `json:"persistent_only,omitzero"` // discard non-persistent messages instead of dead-lettering them
+
+	// ClientTarget equals DeadLetterQueue if a client chose that queue, as opposed to the operator. The broker then does
+	// not create it, because that would bypass the client's permissions. The frontend checks its kind.
+	ClientTarget string `json:"client_target,omitzero"`
 }
 
 // DefaultQueueConfig returns the defaults for a queue kind: a 30-second visibility timeout and 4 days of retention.
@@ -252,6 +256,19 @@ func (r *Redelivery) backoff(n int, other time.Duration) time.Duration {
 		d = time.Duration(float64(d) * r.Multiplier)
 	}
 	return min(d, limit)
+}
+
+// exhausted reports whether a message with that many failed deliveries has reached MaxReceives.
+func (r *Redelivery) exhausted(failures uint32) bool {
+	return r.MaxReceives > 0 && int(failures) >= r.MaxReceives
+}
+
+// afterTimeout returns how many milliseconds a message stays hidden after its visibility timeout has ended.
+func (r *Redelivery) afterTimeout(failures uint32) int64 {
+	if r.exhausted(failures) {
+		return 0
+	}
+	return r.backoff(int(failures), 0).Milliseconds()
 }
 
 // expired reports whether a message has exceeded its TTL or the queue's retention period.

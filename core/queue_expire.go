@@ -166,10 +166,13 @@ func (e *Engine) trim() {
 // expireAll drops or dead-letters the expired messages at the heads of all lanes, one batch per commit.
 func (q *queue) expireAll() {
 	for !q.engine.life.stopped() {
-		dlq := q.expiredQueue()
-		seqs, err := q.expireBatch(dlq != nil)
-		if err == nil && dlq != nil && len(seqs) > 0 {
-			err = q.engine.deadLetter(q, dlq, seqs)
+		keep := deadLetterTarget{q}.takesExpired()
+		if keep && q.deadLetterRetryAt.Load() != 0 && (deadLetterTarget{q}).resolve() == nil {
+			return // the dead-letter queue is still unusable; the next sweep tries again
+		}
+		seqs, err := q.expireBatch(keep)
+		if err == nil && keep && len(seqs) > 0 {
+			err = q.engine.deadLetter(q, seqs)
 		}
 		if err != nil {
 			q.engine.life.logError("failed to expire messages", err, "queue", q.name)
@@ -182,14 +185,6 @@ func (q *queue) expireAll() {
 			return
 		}
 	}
-}
-
-// expiredQueue returns the queue that receives expired messages, or nil if they are dropped.
-func (q *queue) expiredQueue() *queue {
-	if !q.config().ExpiredToDLQ {
-		return nil
-	}
-	return q.engine.deadLetterQueue(q)
 }
 
 // scheduleExpiryLocked requests a scan for expired messages at or before the given time. A time of 0 does nothing. The
@@ -211,6 +206,7 @@ func (q *queue) expireBatch(setAside bool) ([]Seq, error) {
 	if err := q.usableLocked(); err != nil {
 		return nil, nil
 	}
+	q.dispatch.expireUnattended()
 	picks, oldest, err := q.expireHeadsLocked(q.engine.clock.Now())
 	if len(picks) == 0 {
 		if err == nil && q.leases.len() == 0 && q.lanes.due.count == 0 {
@@ -271,7 +267,7 @@ func (q *queue) expireLaneLocked(l *lane, now int64, picks *[]pick) (int64, erro
 			if err != nil {
 				return 0, err
 			}
-			if !q.config().expired(rec, now) {
+			if !q.config().expired(rec, now) || c.index < 0 && !q.lanes.expired(&c.e, now) {
 				q.scheduleExpiryLocked(q.rec.Config.deadLetterAt(rec))
 				return message.EnqueuedAt(rec), nil
 			}
@@ -312,7 +308,7 @@ func (q *queue) expireDueLocked(now int64, picks *[]pick) error {
 		if err != nil {
 			return err
 		}
-		if !q.config().expired(rec, now) {
+		if !q.config().expired(rec, now) || c.index < 0 && !q.lanes.expired(&c.e, now) {
 			q.scheduleExpiryLocked(q.rec.Config.deadLetterAt(rec))
 			return nil
 		}
@@ -328,13 +324,13 @@ func (q *queue) dropExpired(seqs []Seq) {
 	if q.config().Kind == KindFIFO {
 		defer q.engine.seq.flush()
 	}
-	dlq := q.expiredQueue()
-	if err := q.dropLeased(seqs, dlq != nil); err != nil {
+	keep := deadLetterTarget{q}.takesExpired()
+	if err := q.dropLeased(seqs, keep); err != nil {
 		q.engine.life.logError("failed to expire messages", err, "queue", q.name)
 		return
 	}
-	if dlq != nil {
-		if err := q.engine.deadLetter(q, dlq, seqs); err != nil {
+	if keep {
+		if err := q.engine.deadLetter(q, seqs); err != nil {
 			q.engine.life.logError("failed to dead-letter expired messages", err, "queue", q.name)
 		}
 	}

@@ -26,6 +26,8 @@ type laneSet struct {
 	durableTail    Seq                  // newest durable message; later ones are invisible to receives
 	lastWasDelayed bool                 // the last message taken came from the delayed lane
 	closed         bool                 // the queue was deleted or evicted
+
+	unattended Seq // newest message that has been in the queue while no consumer was ready
 }
 
 // queueTimer is the interface through which the parts of a queue, such as its laneSet, set the queue's timer.

@@ -29,7 +29,7 @@ func sourcePrefix(deadLetter string) string {
 // putSource records that the named queue has changed its dead-letter queue. The last two arguments name the old and the
 // new dead-letter queue. An empty name means none.
 func (batch *commitBatch) putSource(name, before, now string) {
-	if before == now {
+	if before, now = DeadLetterName(before, name), DeadLetterName(now, name); before == now {
 		return
 	}
 	if before != "" {

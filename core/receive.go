@@ -211,10 +211,14 @@ func (q *queue) receive(o *ReceiveOptions, w *waiter, out []Delivery) ([]Deliver
 
 func (q *queue) receiveOnce(o *ReceiveOptions, w *waiter, out []Delivery) ([]Delivery, bool, error) {
 	e := q.engine
-	dlq := e.deadLetterQueue(q)
+	deadLetters := deadLetterTarget{q}.expected()
 	var buf [10]pick
 	q.mu.Lock()
-	picks, dead, err := q.findLocked(o, w, dlq, buf[:0])
+	q.dispatch.expireUnattended()
+	if o.Watch != nil {
+		o.Watch.setReturning(q)
+	}
+	picks, dead, err := q.findLocked(o, w, deadLetters, buf[:0])
 	if err != nil {
 		q.mu.Unlock()
 		return out, false, err
@@ -241,7 +245,7 @@ func (q *queue) receiveOnce(o *ReceiveOptions, w *waiter, out []Delivery) ([]Del
 		return out, false, err
 	}
 	if len(dead) > 0 {
-		if err := e.deadLetter(q, dlq, dead); err != nil {
+		if err := e.deadLetter(q, dead); err != nil {
 			return out, false, err
 		}
 	}
@@ -255,7 +259,7 @@ func (q *queue) receiveOnce(o *ReceiveOptions, w *waiter, out []Delivery) ([]Del
 
 // findLocked chooses the messages for a receive. If none is in memory, it reads pages from storage until it finds a
 // message or reaches the end of the queue.
-func (q *queue) findLocked(o *ReceiveOptions, w *waiter, dlq *queue, picks []pick) ([]pick, []Seq, error) {
+func (q *queue) findLocked(o *ReceiveOptions, w *waiter, deadLetters bool, picks []pick) ([]pick, []Seq, error) {
 	for limit := 0; ; {
 		if err := q.usableLocked(); err != nil {
 			return picks, nil, err
@@ -275,7 +279,7 @@ func (q *queue) findLocked(o *ReceiveOptions, w *waiter, dlq *queue, picks []pic
 		if limit == 0 {
 			limit = q.dispatch.fairShare(o, w)
 		}
-		picks, dead, need, page := q.chooseLocked(o, limit, v, to, dlq, picks)
+		picks, dead, need, page := q.chooseLocked(o, limit, v, to, deadLetters, picks)
 		if o.Owner != nil {
 			o.Owner.mu.Unlock()
 		}
@@ -312,8 +316,8 @@ func (q *queue) deliver(picks []pick, out []Delivery) []Delivery {
 		if p.drop || p.deadLetter {
 			continue
 		}
-		returned := p.rec == nil
-		if returned {
+		returned := p.rec == nil || p.state.Receives > 1 // a memory queue supplies the record for a redelivery too
+		if p.rec == nil {
 			rec, err := q.engine.store.Message(p.ref)
 			if err != nil || rec == nil {
 				if err != nil || q.stillLeased(p) {

@@ -233,7 +233,7 @@ func (rp *repair) writeQueue(qid QID, q *queueRepair) RepairedQueue {
 	rp.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: qid}, Value: encodeQueueRecord(q.rec)})
 	rp.put(change.Edit{Kind: change.EditPutName, Ref: Ref{QID: qid}, Key: []byte(q.name)})
 	rp.put(change.Edit{Kind: change.EditPutQueueState, Ref: Ref{QID: qid}, Value: q.state.append(nil)})
-	if deadLetter := q.rec.Config.Redelivery.DeadLetterQueue; deadLetter != "" {
+	if deadLetter := DeadLetterName(q.rec.Config.Redelivery.DeadLetterQueue, q.name); deadLetter != "" {
 		rp.put(change.Edit{Kind: change.EditPutRecord, Key: []byte(sourcePrefix(deadLetter) + q.name), Value: []byte{sourceVersion}})
 	}
 	return result

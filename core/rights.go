@@ -109,7 +109,7 @@ func (c *Client) authorizeConfigure(name string, from, to *QueueConfig) error {
 		return nil
 	}
 	targets := func(cfg *QueueConfig) []string {
-		return append(slices.Clone(cfg.Routes.CopyTo), cfg.Routes.MoveTo, cfg.Redelivery.DeadLetterQueue)
+		return append(slices.Clone(cfg.Routes.CopyTo), cfg.Routes.MoveTo, DeadLetterName(cfg.Redelivery.DeadLetterQueue, name))
 	}
 	had := targets(from)
 	fresh := slices.DeleteFunc(targets(to), func(target string) bool { return target == "" || slices.Contains(had, target) })

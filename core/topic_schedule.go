@@ -112,9 +112,7 @@ func (s *scheduler) decode(d *Delivery) *TopicPublish {
 		ID: d.ID, Body: d.Body, Group: string(d.Group), DedupID: string(d.DedupID), ContentType: string(d.ContentType),
 		Priority: d.Priority, Origin: d.Origin, TraceParent: string(d.TraceParent),
 	}
-	if d.ExpiresAt != 0 {
-		m.TTL = time.Duration(max(d.ExpiresAt-e.clock.Now(), 1)) * time.Millisecond
-	}
+	m.ExpiresAt = d.ExpiresAt
 	all := slices.Collect(d.Attributes)
 	last := len(all) - 1
 	if last < 0 || all[last].Kind != AttributeSystem || all[last].Name != scheduleAttribute {

@@ -65,7 +65,13 @@ func (c *call) configure(cfg *core.QueueConfig) {
 		r.Multiplier, _ = strconv.ParseFloat(v, 64)
 	}
 	if v, ok := c.take("dlq"); ok {
+		r.DeadLetterQueue, r.ClientTarget = v, v
+	}
+	if v, ok := c.take("auto-dlq"); ok {
 		r.DeadLetterQueue = v
+	}
+	if v, _ := c.take("retention-from"); v == "arrival" {
+		cfg.RetentionFrom = core.RetentionFromArrival
 	}
 	if v, ok := c.take("overflow"); ok {
 		cfg.Overflow = map[string]core.Overflow{"drop-oldest": core.OverflowDropOldest, "close": core.OverflowClose}[v]

@@ -278,8 +278,8 @@ func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 		p := l.of(q)
 		if op.msg == nil {
 			p.settle = append(p.settle, op.settle)
-			if op.settle.Action >= SettleReject && p.dlq == nil {
-				if p.dlq = e.deadLetterQueue(q); p.dlq != nil {
+			if p.dlq == nil {
+				if p.dlq = (deadLetterTarget{q}).resolveFor(&op.settle); p.dlq != nil {
 					l.of(p.dlq) // add the dead-letter queue so that it is locked too; this invalidates the pointer p
 				}
 			}

@@ -179,7 +179,7 @@ func (a *backend) patchQueue(r *http.Request, b []byte) (int, any, error) {
 // messages could not be moved to it.
 func (a *backend) checkDeadLetterQueue(r *http.Request, cfg core.QueueConfig) error {
 	name := cfg.Redelivery.DeadLetterQueue
-	if name == "" {
+	if name == "" || strings.Contains(name, core.QueuePlaceholder) {
 		return nil
 	}
 	dlq, err := a.client.Queue(r.Context(), name)

@@ -93,7 +93,7 @@ func (d *publishDecoder) message(topic string, p *wire.Publish) core.TopicPublis
 	d.attrs = a
 	d.msgs[0] = core.Message{Body: p.Payload, Attributes: a, ContentType: string(p.ContentType), Origin: core.OriginMQTT}
 	if p.HasExpiry {
-		d.msgs[0].TTL = max(1, time.Duration(p.Expiry)) * time.Second
+		d.msgs[0].TTL = max(time.Duration(p.Expiry)*time.Second, core.TTLImmediate)
 	}
 	return core.TopicPublish{
 		Topic: topic, Messages: d.msgs[:], Retain: p.Retain, From: d.from, Unreliable: p.QoS == 0,

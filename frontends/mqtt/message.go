@@ -2,7 +2,6 @@ package mqtt
 
 import (
 	"slices"
-	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
@@ -44,13 +43,14 @@ func findProperty(m *core.Stored, name string) (value []byte) {
 }
 
 // copyMessage returns a deep copy of m, with an extra attribute, for publishing to a session's queue.
-func copyMessage(m *core.Stored, topic string, now int64, extra core.Attribute) core.Message {
+func copyMessage(m *core.Stored, topic string, extra core.Attribute) core.Message {
 	out := core.Message{
 		ID: m.ID, Body: slices.Clone(m.Body), Topic: topic, Delay: -1, Origin: m.Origin, Internal: true,
 		ContentType: string(m.ContentType), TraceParent: string(m.TraceParent),
+		ExpiresAt: m.ExpiresAt,
 	}
-	if m.ExpiresAt > 0 {
-		out.TTL = max(time.Duration(m.ExpiresAt-now), 1) * time.Millisecond
+	if m.Immediate() {
+		out.ExpiresAt, out.TTL = 0, core.TTLImmediate
 	}
 	m.Attributes(func(a core.Attribute) bool {
 		a.Value = slices.Clone(a.Value)

@@ -164,7 +164,7 @@ func (s *source) appendLocked(b *[]byte, d *core.Delivery, now int64) bool {
 	if s.kind == sourceReliable {
 		c.outbound.dequeued(d.Seq, p.moved)
 	}
-	if send && d.ExpiresAt > 0 && d.ExpiresAt <= now {
+	if send && d.ExpiresAt > 0 && d.ExpiresAt <= now && (!d.Immediate() || d.Redelivered) {
 		send = false
 		c.Client.CountDiscarded(discard.Expired, s.queue, 1)
 	}
@@ -250,7 +250,7 @@ func (s *source) moveToSession() {
 	err := transact(c.Context(), c.Client, func(tx *core.Tx) (err error) {
 		for i := range s.moves {
 			d := &s.moves[i]
-			m := copyMessage(&d.Stored, string(d.Topic), c.server.broker.Now(), marker)
+			m := copyMessage(&d.Stored, string(d.Topic), marker)
 			err = cmp.Or(err, tx.Settle(s.queue, deletion(d.Receipt)), tx.Publish(state.Queue(c.session.key), m))
 		}
 		return err

@@ -29,7 +29,7 @@ func (k *Consumer) browse(limit int) (end bool, err error) {
 	for i := range page {
 		p := &page[i]
 		size += len(p.Body)
-		if k.options.Selector == nil || p.Selected(k.options.Selector) {
+		if !p.Expired && (k.options.Selector == nil || p.Selected(k.options.Selector)) {
 			batch = append(batch, core.Delivery{Stored: p.Stored, State: p.State, Redelivered: p.State.Receives > 0})
 		}
 	}

@@ -263,7 +263,7 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 		default:
 			*scratch, err = c.Client.Receive(c.ctx, k.queue, core.ReceiveOptions{
 				Max: messages, MaxBytes: bytes, Owner: c.Owner, Watch: k.watch, Grant: k.grant,
-				Selector: k.currentSelector(), Consumer: k.options.Sticky,
+				Selector: k.currentSelector(), Consumer: k.options.Sticky, MoreCredit: messages == MaxBatch,
 			}, (*scratch)[:0])
 			empty = err == nil && len(*scratch) == 0
 			k.offer(*scratch)

@@ -86,7 +86,7 @@ func (s *server) attribute(q *core.Queue, stats *core.QueueStats, name string) (
 		}
 		return strconv.FormatInt(c.MaxMessageBytes, 10), true
 	case attrRedrive:
-		return s.redrivePolicy(c)
+		return s.redrivePolicy(q)
 	case attrPublishTopic:
 		return c.Routes.PublishTopic, c.Routes.PublishTopic != ""
 	}

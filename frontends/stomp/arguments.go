@@ -62,7 +62,7 @@ func (a *queueArguments) with(name, value string) *queueArguments {
 func (a *queueArguments) set(name, value string) {
 	switch name {
 	case "x-message-ttl":
-		a.retention = max(milliseconds(a.number(name, value)), time.Millisecond)
+		a.retention = max(milliseconds(a.number(name, value)), core.RetentionImmediate)
 	case "x-max-length":
 		a.messages = a.number(name, value)
 	case "x-max-length-bytes":
@@ -149,6 +149,7 @@ func (a *queueArguments) apply(client *core.Client, queue string, cfg *core.Queu
 	}
 	if a.deadLettered {
 		cfg.Redelivery.DeadLetterQueue, cfg.Redelivery.MaxReceives, cfg.ExpiredToDLQ = a.deadLetterKey, maxDeliveries, true
+		cfg.Redelivery.ClientTarget = a.deadLetterKey
 		if a.deliveries > 0 {
 			cfg.Redelivery.MaxReceives = a.deliveries
 		}

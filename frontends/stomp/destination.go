@@ -308,7 +308,7 @@ func (c *conn) declareNamed(name string, args *queueArguments, bindings ...core.
 		setAttribute(&cfg, ownerAttribute, c.user)
 	}
 	if args != nil && args.deadLettered {
-		if err := c.ensureQueue(destination{queue: args.deadLetterKey, create: c.server.config.AutoCreate}); err != nil {
+		if err := c.ensureQueue(destination{queue: core.DeadLetterName(args.deadLetterKey, name), create: c.server.config.AutoCreate}); err != nil {
 			return false, err
 		}
 	}

@@ -222,7 +222,7 @@ func (c *conn) applyHeader(o *outgoing, h *frame.Header) (headerKind, *fault) {
 	case "priority":
 		return headerProperty, setPriority(m, h)
 	case "expires", "expiration", "ttl":
-		return headerProperty, c.setExpiry(m, h)
+		return headerProperty, setExpiry(m, h)
 	case "AMQ_SCHEDULED_DELAY", "x-delay", "AMQ_SCHEDULED_TIME":
 		return headerProperty, c.setDelay(m, h)
 	case "AMQ_SCHEDULED_PERIOD", "AMQ_SCHEDULED_REPEAT", "AMQ_SCHEDULED_CRON":
@@ -263,29 +263,20 @@ func setPriority(m *core.Message, h *frame.Header) *fault {
 	return nil
 }
 
-// setExpiry sets the message's TTL from one of these headers, all in milliseconds:
-//   - "expiration" (RabbitMQ) is a duration. With 0, the message expires almost at once.
+// setExpiry applies one of these headers, all in milliseconds. If a message has several, the earliest expiry wins.
+//   - "expiration" (RabbitMQ) is a duration. With 0, only a consumer that is ready gets the message.
 //   - "ttl" (Apollo) is a duration. With 0, it never expires.
 //   - "expires" (ActiveMQ) is a Unix time. With 0, it never expires.
-func (c *conn) setExpiry(m *core.Message, h *frame.Header) *fault {
+func setExpiry(m *core.Message, h *frame.Header) *fault {
 	ms, err := strconv.ParseInt(h.Value, 10, 64)
 	if err != nil || ms < 0 {
 		return invalidHeader(h.Name, h.Value, "a number of milliseconds")
 	}
-	if h.Name == "expires" {
-		if ms == 0 {
-			return nil
-		}
-		ms = max(ms-c.server.broker.Now(), 1)
+	if ttl := max(milliseconds(ms), core.TTLImmediate); h.Name == "expires" {
+		m.ExpiresAt = ms
+	} else if (ms > 0 || h.Name == "expiration") && (m.TTL == 0 || ttl < m.TTL) {
+		m.TTL = ttl
 	}
-	if ms == 0 {
-		// RabbitMQ drops a message with expiration 0 unless a consumer is waiting. Approximate that with a 1 ms TTL.
-		if h.Name == "expiration" {
-			m.TTL = time.Millisecond
-		}
-		return nil
-	}
-	m.TTL = milliseconds(ms)
 	return nil
 }
 

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
@@ -254,10 +253,9 @@ const (
 func (s *subscription) replay(client *core.Client) error {
 	c := s.conn
 	var msgs []core.Message
-	now := c.server.broker.Now()
 	err := client.Retained(c.Context(), s.filter, func(topic string, m *core.Stored) bool {
 		if m.Selected(s.topicSelector) {
-			msgs = append(msgs, copyRetained(s.queue, topic, m, now))
+			msgs = append(msgs, copyRetained(s.queue, topic, m))
 		}
 		return len(msgs) < maxReplay
 	})
@@ -272,13 +270,11 @@ func (s *subscription) replay(client *core.Client) error {
 
 // copyRetained returns a copy of a retained message that can be published to a queue. FIFO queues require a message
 // group and a deduplication ID, so for them it supplies whichever is missing.
-func copyRetained(queue, topic string, m *core.Stored, now int64) core.Message {
+func copyRetained(queue, topic string, m *core.Stored) core.Message {
 	out := core.Message{
 		Body: slices.Clone(m.Body), Topic: topic, Delay: -1, Priority: m.Priority, Origin: m.Origin, Internal: true,
 		Group: string(m.Group), ContentType: string(m.ContentType), TraceParent: string(m.TraceParent),
-	}
-	if m.ExpiresAt > 0 {
-		out.TTL = max(time.Duration(m.ExpiresAt-now), 1) * time.Millisecond
+		ExpiresAt: m.ExpiresAt,
 	}
 	if out.Group == "" && strings.HasSuffix(queue, ".fifo") {
 		out.Group, out.DedupID = topic[:min(len(topic), 128)], core.NewMessageID().String()
