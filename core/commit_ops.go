@@ -202,6 +202,7 @@ func (p *queueOps) checkSends() error {
 			size += d.counted
 		}
 	}
+	q.engine.events.checkBacklog(q, p.pending)
 	if err := q.checkCapacityLocked(fresh, size); err != nil {
 		return err
 	}

@@ -69,6 +69,8 @@ type Options struct {
 	Observers []Observer
 	// ReservedQueuePrefixes identifies the internal queues of frontends; see [Client.ReservedQueue].
 	ReservedQueuePrefixes []string
+	// ReservedTopicPrefixes identifies topics that accept only messages marked Internal. Those messages cause no events.
+	ReservedTopicPrefixes []string
 	// VirtualTopics bind new queues to topics by name. If it is empty, match.DefaultVirtualTopic applies.
 	VirtualTopics []match.VirtualTopic
 	// PermanentQueues holds the names of the queues that ignore the IdleExpiry of a policy.
@@ -153,6 +155,7 @@ func Open(o Options) (*Engine, error) {
 	e.budget.pool, e.budget.bindingMax = o.Memory, o.BindingBytes
 	e.budget.windowMax = cmp.Or(o.WindowBytes, DefaultWindowBytes)
 	e.reservedPrefixes, e.interceptors = append([]string{schedulePrefix}, o.ReservedQueuePrefixes...), o.Interceptors
+	e.events.reservedTopics = o.ReservedTopicPrefixes
 	e.events.start(o.Observers, log)
 	e.seq = newSequencer(e.life, e.clock, &e.events, MakeSeq(o.Boot.Term)+1)
 	e.seq.asyncCommit, e.seq.commitDelay = o.AsyncCommit, o.CommitDelay

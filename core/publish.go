@@ -291,6 +291,7 @@ func (q *queue) publishLocked(user string, pending []pendingMessage, async func(
 			return nil, err
 		}
 	}
+	e.events.checkBacklog(q, pending)
 	if err := q.checkCapacityLocked(fresh, size); err != nil {
 		return nil, err
 	}
@@ -381,6 +382,7 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 		q.journal.putMessage(batch, d)
 		delta.published++
 		q.engine.recordEvent(batch, EventPublished, q.name, d.rec)
+		q.engine.events.checkConsumers(batch, q, d.rec)
 		delta.tail = d.seq
 		if d.hasID {
 			q.dedup.add(q.engine.dedup, batch, q.journal.qid, d)

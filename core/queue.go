@@ -35,6 +35,7 @@ type queue struct {
 	dedup    dedupOverlay
 	attempts attemptCache
 	use      useTracker
+	backlog  backlogWatch
 
 	timer   *time.Timer
 	timerAt int64 // when timer fires; 0 if it is not armed

@@ -203,7 +203,7 @@ func (q *queue) writePicksLocked(picks []pick, owner *Owner) (*commit, error) {
 		return q.engine.seq.commitOf(q.journal.watermarkBatch), nil
 	}
 	for i := range picks {
-		if p := &picks[i]; p.drop && q.engine.events.enabled() {
+		if p := &picks[i]; p.drop && (q.engine.events.wants(EventExpired) || q.engine.events.wants(EventDiscarded)) {
 			p.rec, _ = q.readLocked(&q.leases.slab[p.index]) // if the read fails, the event has no message ID
 		}
 	}

@@ -44,6 +44,7 @@ func (c *Client) Receive(ctx context.Context, name string, o ReceiveOptions, out
 		if err != nil {
 			return out, err
 		}
+		c.engine.events.noteReceive(q, &o)
 		n := len(out)
 		out, err = q.receiveOrReplay(ctx, &o, out)
 		if err == errEvicted {

@@ -12,8 +12,12 @@ import (
 // ReservedQueue reports whether name is reserved for a frontend's internal queues, such as the queue of a session.
 //
 // The ACL does not protect these queues. A frontend must therefore reject any request in which a client names one.
-func (c *Client) ReservedQueue(name string) bool {
-	return slices.ContainsFunc(c.engine.reservedPrefixes, func(p string) bool { return strings.HasPrefix(name, p) })
+func (c *Client) ReservedQueue(name string) bool { return c.engine.reservedQueue(name) }
+
+func (e *Engine) reservedQueue(name string) bool { return hasAnyPrefix(name, e.reservedPrefixes) }
+
+func hasAnyPrefix(name string, prefixes []string) bool {
+	return slices.ContainsFunc(prefixes, func(p string) bool { return strings.HasPrefix(name, p) })
 }
 
 // cachedRights caches a client's rights under one version of the ACL.
@@ -54,14 +58,14 @@ func (c *Client) CheckQueue(v access.Verb, name string) error {
 }
 
 // AuthorizeTopic returns ErrForbidden unless c has every permission in v on every topic that the filter matches.
-// A denial is recorded in the audit log.
+// A denial is recorded in the audit log. Nobody has the Write permission on a topic that a plugin has reserved.
 func (c *Client) AuthorizeTopic(v access.Verb, filter string) error {
 	return c.auditDenial(c.CheckTopic(v, filter))
 }
 
 // CheckTopic is like AuthorizeTopic, but records nothing.
 func (c *Client) CheckTopic(v access.Verb, filter string) error {
-	if r := c.rights(); r != nil && !r.Topic(v, filter) {
+	if r := c.rights(); r != nil && !r.Topic(v, filter) || v&access.Write != 0 && c.engine.events.reserved(filter) {
 		return &denial{c.principal.Name, "topic", v, filter}
 	}
 	return nil

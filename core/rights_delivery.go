@@ -105,6 +105,9 @@ const replyTopicPrefix = "$temp/"
 // A client that knows the name of a live reply topic needs no permission to publish to it. Such a message cannot be
 // retained, and reaches only the topic's owner.
 func (c *Client) authorizePublish(p *TopicPublish) error {
+	if c.principal.Broker && countExternal(p.Messages) == 0 {
+		return nil // the broker's own messages may use reserved topics
+	}
 	if strings.HasPrefix(p.Topic, replyTopicPrefix) && !p.Retain {
 		if r := c.rights(); r != nil && !r.Topic(access.Write, p.Topic) && (p.Reply || c.isLiveReplyTopic(p.Topic)) {
 			p.ownerOnly = true

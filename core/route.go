@@ -258,6 +258,9 @@ func (r *router) publish(routes *Routes) error {
 	if err != nil {
 		return err
 	}
+	if r.engine.events.reserved(p.Topic) {
+		return fmt.Errorf("%w: the topic %.100q is reserved", ErrRoute, p.Topic)
+	}
 	f, err := r.engine.addCopies(r.parts, &p, noOp)
 	if err == nil && f.retainsNow() {
 		r.parts.retain = append(r.parts.retain, f)

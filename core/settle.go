@@ -234,7 +234,7 @@ func (q *queue) decideLeaseLocked(s *Settlement, i int32, dlq *queue) (decision,
 	d := decision{index: i, action: s.Action, until: now + s.Delay.Milliseconds()}
 	// Read the message from storage if the settlement needs data that the lease lacks. A delete needs the message's
 	// size and, for observers, its ID. Dead-lettering needs the whole message.
-	if (le.size < 0 || q.engine.events.enabled()) && s.Action == SettleDelete || s.Action >= SettleReject {
+	if (le.size < 0 || q.engine.events.wants(EventDeleted)) && s.Action == SettleDelete || s.Action >= SettleReject {
 		var err error
 		if d.rec, err = q.readLocked(le); err != nil {
 			return decision{index: -1}, err

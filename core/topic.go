@@ -247,6 +247,9 @@ func (f *fanout) parts() ([]queueOps, error) {
 	if err != nil {
 		return nil, err
 	}
+	if len(targets) == 0 {
+		f.engine.events.reportUnrouted(f)
+	}
 	parts := make([]queueOps, 0, len(targets))
 	pending := make([]pendingMessage, 0, len(f.base)*len(targets))
 	for n := 0; len(targets) > 0; targets = targets[n:] {

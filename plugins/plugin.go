@@ -4,7 +4,7 @@
 // [core.Interceptor] or [core.Observer].
 //
 // It may also implement these optional interfaces: [Reloader], [Enabler], [QueueReserver], [FileChecker], [Describer],
-// [SessionManager], [AccessSource], [BannerProvider] and [io.Closer].
+// [TopicReserver], [SessionManager], [AccessSource], [BannerProvider] and [io.Closer].
 package plugins
 
 import (
@@ -163,6 +163,14 @@ type QueueDefaulter interface {
 	// QueueDefaults may update q.Config, without modifying its maps or slices. It is called whenever a stored internal
 	// queue of any plugin is loaded or changed. It must be fast, work without Init, and not call the broker.
 	QueueDefaults(q *core.Queue)
+}
+
+// A TopicReserver is a plugin that publishes to topics of its own. While it is enabled, clients cannot publish to those
+// topics, and observers get no events about their messages or subscribers.
+type TopicReserver interface {
+	// ReservedTopicPrefixes returns topic prefixes. To publish there, the plugin must use a principal with Broker set,
+	// and mark its messages as Internal.
+	ReservedTopicPrefixes() []string
 }
 
 // A Describer tells tools such as the web console how clients can connect to the plugin.

@@ -57,6 +57,7 @@ func (c *conn) connect(pk *wire.Packet) error {
 	c.loggedIn = true
 	c.WriteLocked(ack.Append(c.BufferLocked(), c.version))
 	c.Unlock()
+	c.Announce()
 	if !ack.Present {
 		return nil
 	}
@@ -208,6 +209,7 @@ func (c *conn) resumeSubscriptions() error {
 	}
 	if err == nil {
 		c.recountSubscriptions()
+		c.Announce()
 	}
 	if err != nil || !hasQueue {
 		return err

@@ -72,6 +72,7 @@ func (c *conn) changeSubscriptions(pk *wire.Packet) error {
 		return coreError("unsubscribe", err)
 	}
 	c.recountSubscriptions()
+	c.Announce()
 	c.respond(wire.AppendSuback(nil, c.version, wire.UNSUBACK, in.ID, codes))
 	return nil
 }
@@ -106,6 +107,7 @@ func (c *conn) subscribe(in *wire.Subscribe, codes []byte) error {
 			codes[i] = min(codes[i], byte(wire.Unspecified)) // MQTT 3 has a single failure code
 		}
 	}
+	c.Announce()
 	c.respond(wire.AppendSuback(nil, c.version, wire.SUBACK, in.ID, codes))
 	for i := range requests {
 		if r := &requests[i]; r.wantsRetained() {

@@ -51,6 +51,7 @@ type Conn struct {
 	readBuffer     plugins.Reservation
 	missedDeadline int64 // the last expired deadline for which ReadBy tried an extra read, in Unix nanoseconds
 	untrack        func()
+	presence       *core.Presence // nil until Announce, or if no observer needs it
 
 	// Guarded by the mutex.
 	changed   sync.Cond
@@ -80,6 +81,9 @@ func (c *Conn) serve() {
 	// Untrack before Finish frees the client ID. Otherwise a client that reconnects could count twice toward its quota.
 	if c.untrack != nil {
 		c.untrack()
+	}
+	if c.presence != nil {
+		c.presence.Close() // also before Finish, so that observers see this disconnect before the client's next login
 	}
 	c.Handler.Finish(err)
 	c.close()

@@ -68,6 +68,7 @@ func (c *conn) login(f *frame.Frame) error {
 	if err := c.BeginSession(client); err != nil {
 		return coreFault(err, "")
 	}
+	c.Announce()
 
 	c.Lock()
 	defer c.Unlock()

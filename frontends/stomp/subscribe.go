@@ -205,12 +205,15 @@ func (c *conn) addSubscription(s *subscription, receipt string) {
 	}
 	s.consumer = c.Consume(s.queue, *o, s)
 	c.Lock()
-	defer c.Unlock()
 	s.maxMessages = cmp.Or(s.maxMessages, s.consumer.Prefetch(), c.server.config.Prefetch)
 	c.Account.Add(s.frameBytes)
 	c.subCount++
 	s.number = c.subCount
 	c.subs[s.key], c.byNumber[s.number] = s, s
+	c.Unlock()
+	c.Announce()
+	c.Lock()
+	defer c.Unlock()
 	c.replyLocked(reply{receipt: receipt, starts: s})
 }
 
@@ -362,6 +365,7 @@ func (c *conn) unsubscribe(f *frame.Frame) *fault {
 	}
 	s.stopLocked()
 	c.Unlock()
+	c.Announce()
 	if s.consumer.Unrank() {
 		c.server.deleteIfAutoDelete(s.queue)
 	}

@@ -147,6 +147,9 @@ func (s *pluginSet) addHooks(o *core.Options) {
 		others := o.HasUser
 		o.HasUser = func(name string) bool { return directory.HasUser(name) || others != nil && others(name) }
 	}
+	for _, r := range implementing[plugins.TopicReserver](s.enabled) {
+		o.ReservedTopicPrefixes = append(o.ReservedTopicPrefixes, r.ReservedTopicPrefixes()...)
+	}
 	for _, hook := range implementing[core.Interceptor](s.enabled) {
 		o.Interceptors = append(o.Interceptors, hook)
 	}
