@@ -11,6 +11,7 @@ import (
 	"github.com/leasemq/broker/frontends/stomp"
 	"github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/plugins"
+	"github.com/leasemq/broker/plugins/advisory"
 	"github.com/leasemq/broker/plugins/httpauth"
 	"github.com/leasemq/broker/plugins/jsonschema"
 	"github.com/leasemq/broker/plugins/jwt"
@@ -30,6 +31,7 @@ func Standard() []plugins.Plugin {
 		passwd.New(),
 		httpauth.New(),
 		jsonschema.New(),
+		advisory.New(),
 	}
 }
 
