@@ -250,8 +250,12 @@ func (s *session) declareQueue(ctx context.Context) error {
 	cfg := core.DefaultQueueConfig(core.KindStandard)
 	cfg.Retention, cfg.InOrder, cfg.Charge = 0, true, core.ChargeNone
 	s.store.config.applySessionLimits(&cfg)
-	_, _, err := s.client.Declare(ctx, state.Queue(s.key), cfg)
-	return err
+	if _, _, err := s.client.Declare(ctx, state.Queue(s.key), cfg); err != nil || s.record.HasQueue {
+		return err
+	}
+	// If the broker crashes and the queue then expires, the client must learn that its subscriptions are gone.
+	s.record.HasQueue = true
+	return s.save()
 }
 
 // updateQueue gives the current default overflow policy to a queue that an older version created, once the client has
