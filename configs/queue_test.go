@@ -21,6 +21,8 @@ const everything = `queues:
     visibility_timeout: 1h30m
     delay: 500ms
     receive_wait: 20s
+    idle_expiry: 7d
+    prefetch: 200
     retention: 1d12h
     max_message_size: 64 KiB
     max_messages: 10
@@ -59,6 +61,7 @@ func everyKey() ([]configs.Queue, *configs.Queue) {
 		{
 			Name: "jobs.fifo", FIFO: new(true), Priority: new(false),
 			VisibilityTimeout: new(90 * time.Minute), Delay: new(500 * time.Millisecond), ReceiveWait: new(20 * time.Second),
+			IdleExpiry: new(7 * 24 * time.Hour), Prefetch: new(200),
 			Retention: new(36 * time.Hour), MaxMessageSize: new(int64(64 << 10)), MaxMessages: new(int64(10)), MaxSize: new(int64(1e9)),
 			Overflow: "drop-oldest", ContentDedup: new(true), DedupScope: "group", Marks: "sync",
 			CopyTo: []string{"dead.fifo", "plain"}, MoveTo: "other", PublishTopic: "a/{b}",

@@ -21,8 +21,8 @@ func (r idleRule) needsStart(rec *queueRecord, now int64) bool {
 	return rec.UsedUntil == 0 || rec.UsedUntil > now+r.margin()
 }
 
-// useTracker maintains queueRecord.UsedUntil for idle expiry. Its methods need the queue's lock. Those that take a
-// batch write to it, or open one themselves if it is nil.
+// useTracker maintains queueRecord.UsedUntil for idle expiry. Its methods need the queue's lock. If the batch
+// argument is nil, a method opens a batch itself.
 type useTracker struct {
 	consumers int32 // open Attachments
 	scheduled bool  // the idleExpirer is known to have a check pending
