@@ -263,6 +263,8 @@ func checkMessage(m *Message, cfg *QueueConfig) error {
 	switch {
 	case len(m.Body) > MaxBodyBytes || size > MaxAttributeBytes || len(m.Attributes) > MaxAttributes:
 		return ErrTooLarge
+	case m.Origin == OriginSTOMP && !m.Internal && cfg.MaxMessageBytes > 0 && int64(m.SizeBytes()) > cfg.MaxMessageBytes:
+		return ErrTooLarge // SQS and the admin API measure messages by their own rules
 	case max(len(m.Group), len(m.DedupID), len(m.ContentType), len(m.TraceParent)) > MaxGroupBytes:
 		return ErrInvalidArgument
 	case m.Priority > MaxPriority || m.Delay > MaxDelay || m.TTL < 0 || m.ExpiresAt < 0:

@@ -19,9 +19,8 @@ func ParseDotted(name string) (filter string, wild, ok bool) {
 			}
 			levels[i], wild = "#", true
 		default:
-			if levels[i] = Unescape(level); strings.ContainsAny(levels[i], "+#") {
-				return "", false, false
-			}
+			// Topics cannot contain + or #, so these stay percent-encoded.
+			levels[i] = strings.ReplaceAll(strings.ReplaceAll(Unescape(level), "+", "%2B"), "#", "%23")
 		}
 	}
 	filter = strings.Join(levels, "/")

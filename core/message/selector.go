@@ -96,7 +96,7 @@ func (x *SelectorEnv) deliveryMode() selector.Value {
 func (x *SelectorEnv) attribute(name string) (selector.Value, bool) {
 	b, typ, ok := x.find(name)
 	switch {
-	case !ok || bytes.HasPrefix(typ, []byte("Binary")):
+	case !ok || x.s.UnverifiedIdentity(name) || bytes.HasPrefix(typ, []byte("Binary")):
 		return selector.Value{}, false
 	case bytes.HasPrefix(typ, []byte("Number")):
 		return selector.Number(b), true

@@ -20,7 +20,7 @@ const reconnectGrace = 30 * time.Second
 const maxExpires = 3650 * 24 * time.Hour
 
 // queueArguments holds RabbitMQ's queue arguments, such as x-dead-letter-exchange, parsed from a frame's headers. They
-// are ignored if the queue already exists.
+// never change an existing queue.
 type queueArguments struct {
 	retention     time.Duration // 0 if not set
 	messages      int64
@@ -44,7 +44,7 @@ const autoDelete = "stomp.auto-delete"
 func isArgument(name string) bool {
 	switch name {
 	case "x-message-ttl", "x-max-length", "x-max-length-bytes", "x-overflow", "x-max-priority", "x-expires", "x-queue-type",
-		"x-dead-letter-exchange", "x-dead-letter-routing-key", "x-delivery-limit", "auto-delete":
+		"x-dead-letter-exchange", "x-dead-letter-routing-key", "x-delivery-limit", "auto-delete", "x-max-age":
 		return true
 	}
 	return false
@@ -64,9 +64,9 @@ func (a *queueArguments) set(name, value string) {
 	case "x-message-ttl":
 		a.retention = max(milliseconds(a.number(name, value)), core.RetentionImmediate)
 	case "x-max-length":
-		a.messages = a.number(name, value)
+		a.messages = a.limit(name, value)
 	case "x-max-length-bytes":
-		a.bytes = a.number(name, value)
+		a.bytes = a.limit(name, value)
 	case "x-overflow":
 		a.rejects = value == "reject-publish"
 		if !a.rejects && value != "drop-head" {
@@ -80,6 +80,8 @@ func (a *queueArguments) set(name, value string) {
 		a.deadLetterKey = value
 	case "x-delivery-limit":
 		a.deliveries = int(min(a.number(name, value)+1, maxDeliveries))
+	case "x-max-age":
+		a.refuse(unsupportedHeader(name, "there are no streams. Use 'x-message-ttl'"))
 	case "x-queue-type":
 		if value != "classic" && value != "quorum" {
 			a.refuse(invalidHeader(name, value, "classic or quorum"))
@@ -106,6 +108,37 @@ func (a *queueArguments) number(name, value string) int64 {
 		return 0
 	}
 	return min(n, 1<<53)
+}
+
+// limit parses a queue's capacity. In RabbitMQ 0 means no capacity at all, which the core cannot express.
+func (a *queueArguments) limit(name, value string) int64 {
+	n := a.number(name, value)
+	if n == 0 {
+		a.refuse(invalidHeader(name, value, "at least 1"))
+	}
+	return n
+}
+
+// applyToMemory is like apply, for a non-durable topic subscription. The arguments can only lower its limits.
+func (a *queueArguments) applyToMemory(cfg *core.QueueConfig) error {
+	switch {
+	case a == nil:
+		return nil
+	case a.bad != nil:
+		return a.bad
+	case a.needsStoredQueue():
+		return fail("Unsupported header", "Priorities, dead-lettering and 'reject-publish' need a queue or a durable subscription.")
+	}
+	if a.retention > 0 {
+		cfg.Retention = a.retention
+	}
+	if a.messages > 0 {
+		cfg.MaxMessages = min(cfg.MaxMessages, a.messages)
+	}
+	if a.bytes > 0 {
+		cfg.MaxBytes = min(cfg.MaxBytes, a.bytes)
+	}
+	return nil
 }
 
 func setAttribute(cfg *core.QueueConfig, name, value string) {
@@ -143,9 +176,10 @@ func (a *queueArguments) apply(client *core.Client, queue string, cfg *core.Queu
 	}
 	if a.messages > 0 || a.bytes > 0 {
 		cfg.MaxMessages, cfg.MaxBytes, cfg.Overflow = a.messages, a.bytes, core.OverflowDropOldest
-		if a.rejects {
-			cfg.Overflow = core.OverflowReject
-		}
+	}
+	if a.rejects {
+		cfg.Overflow = core.OverflowReject
+		cfg.SetExplicit("overflow")
 	}
 	if a.deadLettered {
 		cfg.Redelivery.DeadLetterQueue, cfg.Redelivery.MaxReceives, cfg.ExpiredToDLQ = a.deadLetterKey, maxDeliveries, true

@@ -34,6 +34,7 @@ type conn struct {
 	version     frame.Version
 	loggedIn    bool
 	user        string // empty if anonymous
+	sender      string // the only valid user-id header: the user, or the login if authentication is disabled
 	clientID    string
 	claimKey    string        // key in server.clientIDs
 	session     string        // unique ID of this connection

@@ -88,11 +88,12 @@ const (
 // A composite destination is a list, such as "/queue/a,/topic/b". Names may contain commas, so only a comma followed by
 // a slash separates two destinations.
 func parseDestination(client *core.Client, text string) (destination, *fault) {
-	if !strings.HasPrefix(text, "/") || !strings.Contains(text, ",/") {
+	list := strings.ReplaceAll(text, ", /", ",/")
+	if !strings.HasPrefix(text, "/") || !strings.Contains(list, ",/") {
 		return parseOne(client, text)
 	}
 	d := destination{kind: toMany, text: text}
-	for rest := text; rest != ""; {
+	for rest := list; rest != ""; {
 		one := rest
 		if i := strings.Index(rest, ",/"); i >= 0 {
 			one, rest = rest[:i], rest[i+1:]
@@ -111,8 +112,7 @@ func parseDestination(client *core.Client, text string) (destination, *fault) {
 }
 
 func parseOne(client *core.Client, text string) (destination, *fault) {
-	// Strip options such as "?consumer.prefetchSize=1". ActiveMQ also ignores them for STOMP clients.
-	named, _, _ := strings.Cut(text, "?consumer.")
+	named, _, _ := strings.Cut(text, optionsPrefix) // SUBSCRIBE applies the options
 	d, bad := parseKind(client, named)
 	d.text = text
 	d.canonical = bad == nil && d.kind == toTopic && messageDestination(text) == topicPrefix+string(appendTopic(nil, d.topic))
@@ -122,7 +122,7 @@ func parseOne(client *core.Client, text string) (destination, *fault) {
 // messageDestination converts a client's destination to the form that ActiveMQ and RabbitMQ use in a MESSAGE. It
 // replaces alternative prefixes, but keeps the spelling of the name.
 func messageDestination(text string) string {
-	text, _, _ = strings.Cut(text, "?consumer.")
+	text, _, _ = strings.Cut(text, optionsPrefix)
 	if key, ok := strings.CutPrefix(text, "/exchange/amq.topic/"); ok {
 		return topicPrefix + key
 	}
@@ -200,7 +200,7 @@ func queueDestination(client *core.Client, text, name string) (destination, *fau
 	if !validName(d.queue) || client.ReservedQueue(d.queue) {
 		return d, invalidDestination(name, "queue")
 	}
-	return d, rejectQueueWildcards(client, text, name)
+	return d, rejectForeignSyntax(client, text, name)
 }
 
 // rejectQueueWildcards rejects queue names that use * or > as wildcards.
@@ -224,7 +224,11 @@ func topicDestination(text, name string) (destination, *fault) {
 	var ok bool
 	d.topic, d.wild, ok = match.ParseDotted(name)
 	if !ok || strings.HasPrefix(d.topic, "$") {
-		return d, invalidDestination(name, "topic")
+		bad := invalidDestination(name, "topic")
+		if name != "" {
+			bad.detail += ". The wildcards # and > must come last. A topic must be UTF-8 text within the length limits and must not start with $."
+		}
+		return d, bad
 	}
 	return d, nil
 }

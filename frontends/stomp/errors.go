@@ -65,7 +65,7 @@ func coreFault(err error, destination string) *fault {
 	case errors.Is(err, core.ErrDiskFull):
 		message, detail = "Disk is nearly full", "messages are refused until disk space is freed"
 	case errors.Is(err, core.ErrTooLarge):
-		message, detail = "Message is too large", "the message exceeds the broker's size limit"
+		message, detail = "Message is too large", "the message exceeds the size limit of the queue or the broker"
 	case errors.Is(err, core.ErrMissingGroup):
 		message, detail = "Missing header", "a FIFO queue needs 'JMSXGroupID' on every message"
 	case errors.Is(err, core.ErrMissingDedupID):

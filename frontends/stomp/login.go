@@ -21,7 +21,7 @@ func (c *conn) login(f *frame.Frame) error {
 	if f.Command != frame.Connect && f.Command != frame.Stomp {
 		return fail("Not connected", "The first frame must be CONNECT or STOMP.")
 	}
-	if len(f.Body) > 0 {
+	if hasBody(f) {
 		return fail("Malformed frame", "%s must not have a body.", f.Command)
 	}
 	version, ok := negotiate(f)
@@ -47,7 +47,7 @@ func (c *conn) login(f *frame.Frame) error {
 		return fail("Access refused", "Invalid login or passcode.")
 	}
 	principal.ClientID = "" // ACL rules that use the client ID do not apply to STOMP
-	c.user = principal.Name
+	c.user, c.sender = principal.Name, cmp.Or(principal.Name, get("login"))
 	sends, wants, err := parseHeartBeat(get("heart-beat"))
 	if err != nil {
 		return err

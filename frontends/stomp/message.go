@@ -34,7 +34,7 @@ func (s *subscription) appendMessage(b []byte, d *core.Delivery, seq uint64) []b
 		b = frame.AppendHeader(b, v, "subscription", s.id)
 	}
 	b = s.appendDestination(b, v, d)
-	b = s.appendMessageID(b, d.ID, seq)
+	b = appendMessageID(b, d.ID)
 	if v == frame.V12 && s.mode != ackAuto {
 		b = append(b, "ack:"...)
 		b = s.appendAckID(b, seq)
@@ -52,14 +52,8 @@ func (s *subscription) appendMessage(b []byte, d *core.Delivery, seq uint64) []b
 }
 
 // appendMessageID appends the message-id header.
-//
-// STOMP 1.0 and 1.1 clients identify a message in ACK by this header. For those versions, the value therefore ends with
-// the delivery's [ackID]. This applies even in ack:auto mode, because some clients send ACK anyway.
-func (s *subscription) appendMessageID(b []byte, id core.MessageID, seq uint64) []byte {
+func appendMessageID(b []byte, id core.MessageID) []byte {
 	b, _ = id.AppendText(append(b, "message-id:"...)) // never fails
-	if s.conn.version < frame.V12 {
-		b = s.appendAckID(append(b, '-'), seq)
-	}
 	return append(b, '\n')
 }
 
@@ -147,11 +141,19 @@ func appendStored(b []byte, v frame.Version, m *core.Stored) []byte {
 		b = appendProperties(b, v, m)
 	}
 	stamped, grouped := false, len(m.Group) == 0
+	hasPriority, hasExpiry := false, m.Style() == message.StyleProperties && m.ExpiresAt > 0
 	m.Attributes(func(a core.Attribute) bool {
 		if a.Kind == core.AttributeProperty && m.Style() == message.StyleProperties {
 			return true // already written by appendProperties
 		}
+		if m.UnverifiedIdentity(a.Name) {
+			return true
+		}
 		switch a.Name {
+		case "priority":
+			hasPriority = true
+		case "expires", "expiration", "ttl":
+			hasExpiry = true
 		case "timestamp":
 			stamped = true
 		case groupName, "message_group":
@@ -177,6 +179,12 @@ func appendStored(b []byte, v frame.Version, m *core.Stored) []byte {
 	}
 	if !stamped {
 		b = appendNumber(b, "timestamp", m.EnqueuedAt)
+	}
+	if !hasExpiry {
+		b = appendNumber(b, "expires", m.ExpiresAt)
+	}
+	if !hasPriority {
+		b = appendNumber(b, "priority", int64(m.Priority))
 	}
 	return b
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
@@ -159,6 +160,9 @@ func (c *conn) outgoing(f *frame.Frame, d destination) (outgoing, *fault) {
 		if f.Repeats(i) {
 			continue // only the first occurrence counts
 		}
+		if bad := c.checkSendHeader(f, h, &d); bad != nil {
+			return o, bad
+		}
 		kind, bad := c.applyHeader(&o, h)
 		if bad != nil {
 			return o, bad
@@ -174,8 +178,11 @@ func (c *conn) outgoing(f *frame.Frame, d destination) (outgoing, *fault) {
 			c.attrs = append(c.attrs, a)
 		}
 	}
+	if c.server.config.PopulateUserID && c.user != "" {
+		c.attrs = append(c.attrs, core.Attribute{Name: message.HeaderJMSUserID, Value: []byte(c.user)})
+	}
 	o.msg.Attributes = c.attrs
-	return o, nil
+	return o, c.checkTarget(&o, &d)
 }
 
 // appendSentDestination stores the sender's spelling of a topic as an attribute, unless it is the canonical one.
@@ -204,29 +211,31 @@ func (c *conn) applyHeader(o *outgoing, h *frame.Header) (headerKind, *fault) {
 	m := &o.msg
 	switch h.Name {
 	case "destination", frame.ContentLength, "receipt", "transaction", "message-id", "ack", "subscription", "redelivered",
-		deliveryCountName, jmsCountName, originalName, deathQueueName, deathReasonName, groupFirstName:
+		deliveryCountName, jmsCountName, originalName, deathQueueName, deathReasonName, groupFirstName, message.HeaderJMSUserID:
 		return headerConsumed, nil
 	case "content-type":
 		return headerConsumed, setShort(&m.ContentType, h)
-	case groupName, "message_group":
+	case groupName, "message_group", "_AMQ_GROUP_ID":
 		return headerProperty, setShort(&m.Group, h)
 	case "_AMQ_DUPL_ID":
 		return headerProperty, setShort(&m.DedupID, h)
 	case "persistent":
-		o.transient = isFalse(h.Value)
+		if o.transient = isFalse(h.Value); o.transient {
+			copy(h.Bytes, "false") // the core compares the stored value exactly, but Python clients send "False"
+		}
 		return headerProperty, nil
 	case "reply-to":
 		return headerUser, c.replyTo(h)
-	case "retain":
+	case "retain", "ActiveMQ.Retain":
 		return headerProperty, o.setRetain(h)
 	case "priority":
 		return headerProperty, setPriority(m, h)
 	case "expires", "expiration", "ttl":
 		return headerProperty, setExpiry(m, h)
-	case "AMQ_SCHEDULED_DELAY", "x-delay", "AMQ_SCHEDULED_TIME":
+	case "AMQ_SCHEDULED_DELAY", "x-delay", "AMQ_SCHEDULED_TIME", "_AMQ_SCHED_DELIVERY":
 		return headerProperty, c.setDelay(m, h)
 	case "AMQ_SCHEDULED_PERIOD", "AMQ_SCHEDULED_REPEAT", "AMQ_SCHEDULED_CRON":
-		return headerProperty, fail("Unsupported header", "'%s' is not supported: messages cannot be scheduled to repeat.", h.Name)
+		return headerProperty, nil
 	}
 	return headerUser, nil
 }
@@ -267,7 +276,7 @@ func setPriority(m *core.Message, h *frame.Header) *fault {
 //   - "expiration" (RabbitMQ) is a duration. With 0, only a consumer that is ready gets the message.
 //   - "ttl" (Apollo) is a duration. With 0, it never expires.
 //   - "expires" (ActiveMQ) is a Unix time. With 0, it never expires.
-func setExpiry(m *core.Message, h *frame.Header) *fault {
+funsetExpiry(m *core.Message, h *frame.Header) *fault {
 	ms, err := strconv.ParseInt(h.Value, 10, 64)
 	if err != nil || ms < 0 {
 		return invalidHeader(h.Name, h.Value, "a number of milliseconds")
@@ -283,7 +292,7 @@ func setExpiry(m *core.Message, h *frame.Header) *fault {
 // setDelay parses a delivery delay or a scheduled time.
 func (c *conn) setDelay(m *core.Message, h *frame.Header) *fault {
 	ms, err := strconv.ParseInt(h.Value, 10, 64)
-	if err == nil && h.Name == "AMQ_SCHEDULED_TIME" {
+	if err == nil && (h.Name == "AMQ_SCHEDULED_TIME" || h.Name == "_AMQ_SCHED_DELIVERY") {
 		ms = max(ms-c.server.broker.Now(), 0)
 	}
 	if err != nil || ms < 0 || milliseconds(ms) > core.MaxDelay {

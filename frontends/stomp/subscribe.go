@@ -80,8 +80,13 @@ func (c *conn) subscribe(f *frame.Frame) *fault {
 		return bad
 	}
 	s := &subscription{conn: c, subscribed: messageDestination(text)}
-	for _, h := range f.Headers {
+	addDestinationOptions(f, text)
+	normalizeConsumerHeaders(f)
+	for i, h := range f.Headers {
 		s.frameBytes += len(h.Name) + len(h.Value)
+		if bad := checkSubscribeHeader(&h, &d); bad != nil && !f.Repeats(i) {
+			return bad
+		}
 	}
 	s.id, ok = f.Lookup("id")
 	s.key = s.id
@@ -136,6 +141,9 @@ func (s *subscription) open(f *frame.Frame, d destination) *fault {
 		}
 		return s.openTransient(c.server.client, d) // the connection owns this topic, so bypass the ACL
 	case toTemp:
+		if s.args.configuresQueue() {
+			return fail("Unsupported header", "A temporary queue cannot have queue arguments.")
+		}
 		s.kind, s.destination = kindTemporary, d.text
 		var bad *fault
 		if s.queue, bad = c.temporaryQueue(d.text); bad == nil {
@@ -146,6 +154,9 @@ func (s *subscription) open(f *frame.Frame, d destination) *fault {
 		return fail("Invalid destination", "SUBSCRIBE requires a single destination, but got '%.200s'.", d.text)
 	case toReply:
 		return fail("Access refused", "'%.200s' is a send-only destination.", d.text)
+	}
+	if bad := c.checkArguments(d.queue, s.args); bad != nil {
+		return bad
 	}
 	s.queue, d.args = d.queue, s.args
 	s.options.Authorize = s.authorizeQueue
@@ -237,7 +248,10 @@ func (s *subscription) parseOptions(f *frame.Frame) *fault {
 		}
 		s.options.Selector = sel
 	}
-	for _, h := range f.Headers {
+	for i, h := range f.Headers {
+		if f.Repeats(i) {
+			continue
+		}
 		if bad := s.parseOption(h.Name, strings.TrimSpace(h.Value)); bad != nil {
 			return bad
 		}
@@ -304,6 +318,10 @@ func (s *subscription) parseOption(name, value string) *fault {
 		return parseBool(&s.options.Exclusive, name, value)
 	case "exclusive":
 		return parseBool(&s.private, name, value)
+	case "activemq.maximumPendingMessageLimit":
+		if value != "0" && value != "-1" { // these select the broker's limit
+			s.args = s.args.with("x-max-length", value)
+		}
 	case "browser":
 		return parseBool(&s.options.Browse, name, value)
 	case "browser-end":
@@ -342,6 +360,7 @@ func isFalse(value string) bool { return strings.EqualFold(value, "false") }
 
 // unsubscribe handles UNSUBSCRIBE. Unacknowledged messages are redelivered after unsubscribeGrace.
 func (c *conn) unsubscribe(f *frame.Frame) *fault {
+	normalizeConsumerHeaders(f)
 	key, ok := f.Lookup("id")
 	name := subscriptionName(f)
 	if !ok {
@@ -353,7 +372,7 @@ func (c *conn) unsubscribe(f *frame.Frame) *fault {
 	}
 	c.Lock()
 	s := c.subs[key]
-	if s == nil && name != "" {
+	if name != "" {
 		s = c.durableLocked(c.durableQueue(name))
 	}
 	if s == nil {
@@ -362,6 +381,10 @@ func (c *conn) unsubscribe(f *frame.Frame) *fault {
 			return c.deleteDurable(f, name)
 		}
 		return fail("Subscription not found", "There is no subscription identified by '%.200s'.", key)
+	}
+	if f.Get("activemq.subscriptionName") != "" {
+		c.Unlock()
+		return fail("Durable consumer is in use", "To delete '%.200s', first send UNSUBSCRIBE without 'activemq.subscriptionName'.", name)
 	}
 	s.stopLocked()
 	c.Unlock()

@@ -53,7 +53,7 @@ func (c *conn) temporaryQueue(text string) (string, *fault) {
 		return "", coreFault(err, text)
 	}
 	c.tempQueues++
-	if err := c.declareMemory(queue, text); err != nil {
+	if err := c.declareMemory(nil, queue, text); err != nil {
 		return "", coreFault(err, text)
 	}
 	return queue, nil

@@ -17,7 +17,10 @@ func appendTopic(b []byte, filter string) []byte {
 			b = append(b, '*')
 		case "#":
 			b = append(b, '>')
+		case "%23": // unescaped, this level would be a wildcard
+			b = append(b, level...)
 		default:
+			level = strings.ReplaceAll(strings.ReplaceAll(level, "%2B", "+"), "%23", "#")
 			for i := range len(level) {
 				switch level[i] {
 				case '.':

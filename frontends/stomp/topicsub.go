@@ -56,6 +56,12 @@ func escapeName(s string) string {
 	return strings.NewReplacer("%", "%25", "/", "%2F").Replace(s)
 }
 
+// escapeTopic returns a filter as one segment of a queue name. The name is stored, so it keeps the spelling of %2B and
+// %23 that older versions used.
+func escapeTopic(filter string) string {
+	return escapeName(strings.NewReplacer("+", "%252B", "#", "%2523", "%23", "%2523").Replace(string(appendTopic(nil, filter))))
+}
+
 // openTopic subscribes to a topic.
 func (s *subscription) openTopic(f *frame.Frame, d destination) *fault {
 	c, name, given := s.conn, subscriptionName(f), f.Get("x-queue-name")
@@ -94,7 +100,7 @@ func (s *subscription) openTopic(f *frame.Frame, d destination) *fault {
 		if s.id == "" {
 			return missingHeader(frame.Subscribe, "id")
 		}
-		s.kind, s.queue = kindDurable, sharedPrefix+escapeName(string(appendTopic(nil, d.topic)))+"/"+escapeName(s.id)
+		s.kind, s.queue = kindDurable, sharedPrefix+escapeTopic(d.topic)+"/"+escapeName(s.id)
 	default:
 		return s.openTransient(c.Client, d)
 	}
@@ -105,6 +111,9 @@ func (s *subscription) openTopic(f *frame.Frame, d destination) *fault {
 	s.filter = d.topic
 	if len(s.queue) > core.MaxQueueNameBytes {
 		return fail("Invalid destination", "The durable subscription's queue name exceeds %d bytes.", core.MaxQueueNameBytes)
+	}
+	if bad := c.checkArguments(s.queue, s.args); bad != nil {
+		return bad
 	}
 	if bad := s.takeTopicQuota(); bad != nil {
 		return bad
@@ -124,7 +133,7 @@ func (s *subscription) openTransient(client *core.Client, d destination) *fault 
 	s.kind, s.filter = kindTransient, d.topic
 	s.topicSelector, s.options.Selector = s.options.Selector, nil
 	s.queue = temporaryPrefix + c.session + "/" + strconv.FormatUint(c.subCount+1, 10)
-	err := c.declareMemory(s.queue, d.text)
+	err := c.declareMemory(s.args, s.queue, d.text)
 	if err == nil {
 		err = client.Bind(c.Context(), s.binding(nil))
 	}
@@ -147,13 +156,16 @@ func (s *subscription) binding(data []byte) core.Binding {
 }
 
 // declareMemory creates a memory queue that is deleted when the connection ends.
-func (c *conn) declareMemory(name, text string) error {
+func (c *conn) declareMemory(args *queueArguments, name, text string) error {
 	o := c.server.config
 	cfg := core.QueueConfig{
 		Kind: core.KindMemory, MaxMessages: int64(o.TopicMessages), MaxBytes: o.TopicSize, Overflow: core.OverflowDropOldest,
 	}
 	if o.SlowSubscriber == "close" {
 		cfg.Overflow = core.OverflowClose
+	}
+	if err := args.applyToMemory(&cfg); err != nil {
+		return err
 	}
 	_, err := c.Client.DeclareMemory(name, cfg, c.Owner, func() {
 		c.server.counters.slow.Add(1)
