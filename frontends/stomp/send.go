@@ -276,7 +276,7 @@ func setPriority(m *core.Message, h *frame.Header) *fault {
 //   - "expiration" (RabbitMQ) is a duration. With 0, only a consumer that is ready gets the message.
 //   - "ttl" (Apollo) is a duration. With 0, it never expires.
 //   - "expires" (ActiveMQ) is a Unix time. With 0, it never expires.
-funsetExpiry(m *core.Message, h *frame.Header) *fault {
+func setExpiry(m *core.Message, h *frame.Header) *fault {
 	ms, err := strconv.ParseInt(h.Value, 10, 64)
 	if err != nil || ms < 0 {
 		return invalidHeader(h.Name, h.Value, "a number of milliseconds")
