@@ -261,10 +261,6 @@ func (e *Engine) Client(p Principal) *Client { return &Client{engine: e, princip
 // Now returns the engine's time in Unix milliseconds. It never goes backward.
 func (e *Engine) Now() int64 { return e.clock.Now() }
 
-// LastSeq returns an upper bound on the sequence numbers of the messages published to a queue so far. Every
-// later message gets a higher number. The queue need not exist yet.
-func (c *Client) LastSeq(queue string) Seq { return c.engine.seq.lastSeq() }
-
 // BlockProducers makes every publish fail with the given error; nil lifts the block. Consumers are
 // unaffected.
 func (e *Engine) BlockProducers(reason error) {

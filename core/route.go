@@ -294,6 +294,7 @@ func (e *Engine) publishRouted(c *Client, q *queue, msgs []Message, async func([
 	if q.isDeleted() {
 		return nil, nil, ErrNoQueue
 	}
+	defer e.retained.fence.enter().RUnlock()
 	l := newQueueOpsList(c)
 	out := make([]pendingMessage, len(msgs))
 	for i := range msgs {

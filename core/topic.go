@@ -8,7 +8,6 @@ import (
 
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
-	"github.com/leasemq/broker/core/selector"
 )
 
 // TopicPublish is a request to publish messages to a topic. Every queue with a matching binding gets a copy of each
@@ -118,6 +117,9 @@ func (e *Engine) publishTopic(c *Client, p *TopicPublish, async func([]TopicResu
 	size := bytesOf(p.Messages)
 	e.seq.admit(size)
 	defer e.seq.releaseAdmission(size)
+	if p.Retain {
+		defer e.retained.fence.enter().RUnlock()
+	}
 	for {
 		parts, err := f.parts()
 		if err == nil && len(parts) > 1 {
@@ -143,10 +145,10 @@ func (e *Engine) publishTopic(c *Client, p *TopicPublish, async func([]TopicResu
 	}
 }
 
-// target is the queue and optional selector of a matching binding.
+// target is a matching binding and its queue.
 type target struct {
-	q   *queue
-	sel *selector.Selector
+	q *queue
+	*binding
 }
 
 // targets returns one entry per binding that matches p, sorted in the order in which their queues must be locked.
@@ -168,10 +170,23 @@ func (e *Engine) targets(p *TopicPublish) ([]target, error) {
 		case err != nil:
 			return nil, err
 		}
-		targets = append(targets, target{q: q, sel: b.sel})
+		targets = append(targets, target{q, b})
 	}
 	slices.SortFunc(targets, func(a, b target) int { return cmp.Compare(a.q.id, b.q.id) })
-	return targets, nil
+	return dropFallbacks(targets), nil
+}
+
+// dropFallbacks applies BindingOptions.FallbackFor to targets, which are sorted by queue ID.
+func dropFallbacks(targets []target) []target {
+	for i, t := range targets {
+		if id := t.Options.FallbackFor; id != 0 {
+			j, found := slices.BinarySearchFunc(targets, id, func(t target, id QID) int { return cmp.Compare(t.id, id) })
+			if found && targets[j].sel == nil {
+				targets[i].q = nil
+			}
+		}
+	}
+	return slices.DeleteFunc(targets, func(t target) bool { return t.q == nil })
 }
 
 // fanout copies messages to several queues. The copies of a message share one encoded record, unless a FIFO queue has

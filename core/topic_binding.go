@@ -42,7 +42,14 @@ type BindingOptions struct {
 	Selector string
 	QoS      uint8  // stored on behalf of the frontend
 	Data     []byte // opaque frontend data
+	// FallbackFor, if set, is the ID of another queue. The binding skips the messages that match that queue's bindings,
+	// which must not use selectors. A subscriber that reads both queues then gets one copy, even while bindings change.
+	// Only bindings of memory queues can use this option.
+	FallbackFor QID
 }
+
+// SelectNothing is the selector for a binding that only stores frontend data.
+const SelectNothing = "FALSE"
 
 // Accept says whether a binding takes at-most-once (QoS 0) publishes, all other publishes, or both. The values are
 // persisted.
@@ -58,7 +65,7 @@ const (
 // accepts reports whether p passes the NoLocal and Accept filters.
 func (o *BindingOptions) accepts(p *TopicPublish) bool {
 	switch {
-	case o.NoLocal != "" && o.NoLocal == p.From:
+	case o.NoLocal != "" && o.NoLocal == p.From, o.Selector == SelectNothing:
 		return false
 	case o.Accept == AcceptReliable:
 		return !p.Unreliable
@@ -391,6 +398,8 @@ func (q *queue) bindLocked(b *binding) (*commit, error) {
 	e := q.engine
 	old, n := e.bindings.find(q.id, b.Filter)
 	switch {
+	case b.Options.FallbackFor != 0 && q.memory == nil:
+		return nil, ErrInvalidArgument
 	case old != nil && old.same(&b.Binding) && slices.EqualFunc(old.users, b.users, bindingUser.equal):
 		return e.seq.commitOf(old.batch), nil
 	case old == nil && n >= MaxQueueBindings:
@@ -427,7 +436,7 @@ func (q *queue) bindLocked(b *binding) (*commit, error) {
 func (b *binding) same(o *Binding) bool {
 	x, y := &b.Options, &o.Options
 	return b.Origin == o.Origin && x.NoLocal == y.NoLocal && x.Accept == y.Accept && x.QoS == y.QoS &&
-		x.Selector == y.Selector && string(x.Data) == string(y.Data)
+		x.Selector == y.Selector && x.FallbackFor == y.FallbackFor && string(x.Data) == string(y.Data)
 }
 
 // Unbind durably removes a binding, or returns ErrNoBinding. Messages already enqueued are unaffected.

@@ -27,6 +27,7 @@ type retainedStore struct {
 	clock    *clock.Clock
 	life     *lifecycle
 	usage    retainedUsage
+	fence    publishFence
 
 	// wrote lets the sweep detect that a retained message may have been replaced. It is indexed by a hash of the topic,
 	// and holds the number of the newest batch that wrote such a topic. The sequencer lock guards it.
@@ -78,6 +79,8 @@ func (t *retainedStore) put(batch *commitBatch, topic string, rec []byte) {
 // Retained calls visit with the retained message of each topic that matches filter, until visit returns false. The
 // callback runs without locks. Retained sees all earlier publishes and may see concurrent ones. It skips the topics
 // that the client may not read.
+//
+// A client that calls Bind and then Retained gets a concurrently published message in at least one of the two ways.
 func (c *Client) Retained(ctx context.Context, filter string, visit func(topic string, m *Stored) bool) error {
 	return c.RetainedAfter(ctx, filter, "", visit)
 }
@@ -91,6 +94,7 @@ func (c *Client) RetainedAfter(ctx context.Context, filter, after string, visit 
 	if err := c.AuthorizeSubscribe(filter); err != nil {
 		return err
 	}
+	e.retained.fence.wait()
 	if err := e.readBarrier(ctx); err != nil {
 		return err
 	}

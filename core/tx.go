@@ -160,6 +160,9 @@ func (t *Tx) commit(async func([]Published, error)) ([]Published, *commit, error
 	size := t.bytes()
 	e.seq.admit(size)
 	defer e.seq.releaseAdmission(size)
+	if t.sends+t.copies > 0 {
+		defer e.retained.fence.enter().RUnlock()
+	}
 	for {
 		out := make([]Published, t.sends)
 		parts, retain, err := t.parts(out)
