@@ -29,7 +29,7 @@ type Config struct {
 func defaultConfig() Config {
 	return Config{
 		Config:          push.Config{Listen: ":1883", WSListen: ":8083", MaxConnections: 100_000},
-		MaxPacket:       1<<20 + 64<<10,
+		MaxPacket:       8 << 20,
 		ReceiveMaximum:  1000,
 		SessionExpiry:   7 * 24 * time.Hour,
 		QueueMessages:   10_000,
@@ -48,6 +48,11 @@ func (c *Config) applySessionLimits(q *core.QueueConfig) {
 	if c.SessionOverflow == "reject" {
 		q.Overflow = core.OverflowReject
 	}
+}
+
+// capExpiry limits a session expiry interval to the configured maximum.
+func (c *Config) capExpiry(seconds uint32) uint32 {
+	return min(seconds, uint32(c.SessionExpiry/time.Second))
 }
 
 // denies reports whether an entry of DenySubscribe covers the topic or filter.

@@ -7,6 +7,7 @@ import (
 	"net"
 	"os"
 
+	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
@@ -39,6 +40,7 @@ type conn struct {
 	claim       *claim           // lock on the client ID; nil if not acquired
 	unsettled   []*source        // queues with acknowledgements not yet passed to the core
 	transitions []qos2Transition // QoS 2 state changes not yet passed to the core
+	reliableID  core.QID         // ID of the session's queue for QoS 1 and 2; 0 if there is none
 	disconnect  *wire.Disconnect // the client's DISCONNECT, if any
 
 	// The fields below are guarded by the connection's lock. Only the reader goroutine writes the first four,

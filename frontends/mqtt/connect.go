@@ -35,23 +35,23 @@ func (c *conn) connect(pk *wire.Packet) error {
 	}
 	config := c.server.config
 	ack := wire.Connack{ReceiveMax: uint16(config.ReceiveMaximum), MaxPacket: uint32(config.MaxPacket), AliasMax: maxAliases}
-	if err := c.login(in, &ack); err != nil {
-		return c.refuse(err)
-	}
 	interval := time.Duration(in.KeepAlive) * time.Second
 	if limit := config.KeepAliveMax; limit > 0 && (interval == 0 || interval > limit) && c.version == wire.V5 {
 		interval = limit
 		ack.HasKeepAlive, ack.KeepAlive = true, uint16(limit/time.Second)
 	}
-	ack.SessionExpiry = c.session.record.Expiry
+	ack.SessionExpiry = config.capExpiry(in.SessionExpiry)
 	ack.HasExpiry = ack.SessionExpiry != in.SessionExpiry
+	if err := c.login(in, &ack); err != nil {
+		return c.refuse(err)
+	}
 	c.keepAlive = keepAlive{timeout: interval * 3 / 2} // allow 1.5 times the interval (MQTT-3.1.2-22)
 	c.outbound = newSendWindow(min(int(in.ReceiveMax), config.ReceiveMaximum), c.session.record.Sent)
 	if c.version == wire.V5 {
 		c.inbound = receiveWindow{limit: config.ReceiveMaximum}
 	}
 	c.replayer = replayer{session: c.session, subs: &c.subs, system: c.server.systemValues}
-	c.reader.SetMax(int(config.MaxPacket))
+	c.reader.Connected(c.version, int(config.MaxPacket))
 	c.server.connects.Add(1)
 	c.Lock()
 	c.loggedIn = true
@@ -69,7 +69,7 @@ func (c *conn) connect(pk *wire.Packet) error {
 
 // login authenticates the client, claims its client ID and opens its session.
 func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
-	if in.AuthMethod != "" {
+	if in.EnhancedAuth {
 		return wire.Errorf(wire.BadAuthentication, "enhanced authentication is not supported")
 	}
 	principal, err := c.Login(in.User, in.Password, in.ClientID)
@@ -98,9 +98,7 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 	principal.ClientID = id
 	client, store := c.server.broker.Client(principal), c.server.sessions
 	c.session, c.decoder = store.newSession(client, id), newPublishDecoder(id, c.version)
-	largest := *ack
-	largest.HasExpiry, largest.HasKeepAlive = true, true
-	if !c.encoder.fits(largest.Append(nil, c.version)) {
+	if !c.encoder.fits(ack.Append(nil, c.version)) {
 		return wire.Errorf(wire.PacketTooLarge, "CONNACK exceeds the client's maximum packet size")
 	}
 	defer func() {
@@ -193,13 +191,18 @@ func (c *conn) resumeQoS2() error {
 func (c *conn) resumeSubscriptions() error {
 	ctx := c.Context()
 	subs, hasQueue, err := c.session.subscriptions(ctx)
+	if hasQueue {
+		err = c.preferReliable(state.Queue(c.session.key))
+	}
 	for i := 0; i < len(subs) && err == nil; i++ {
 		sub := &subs[i]
 		if _, shared := parseShared(sub.Filter); authorizeFilter(c.Client, sub.Filter) != nil {
 			err = c.session.revoke(ctx, sub.Filter)
 		} else if shared {
 			err = c.joinShared(sub)
-			hasQueue = hasQueue || err == nil && sub.QoS == 2
+			if err == nil && sub.QoS == 2 && !hasQueue {
+				hasQueue, err = true, c.preferReliable(state.Queue(c.session.key))
+			}
 			// Skip a queue that is gone or has a reserved name, and a filter that mqtt.deny_subscribe now lists.
 			err = ignore(err, core.ErrNoQueue, core.ErrInvalidTopic, errDenied)
 		} else {

@@ -87,6 +87,9 @@ func (d *publishDecoder) message(topic string, p *wire.Publish) core.TopicPublis
 	if p.Format {
 		a = append(a, property(propFormat, []byte("1")))
 	}
+	if p.Zeros != 0 {
+		a = append(a, property(propZeros, []byte{'0' + p.Zeros}))
+	}
 	if p.Users > 0 {
 		p.EachUser(func(name, value []byte) { a = append(a, userProperty(string(name), value)) })
 	}
@@ -115,7 +118,8 @@ func willPublish(rec *state.Session) core.TopicPublish {
 	w := rec.Will
 	d := newPublishDecoder(rec.ClientID, wire.V5)
 	p := d.message(w.Topic, &wire.Publish{
-		Payload: w.Payload, QoS: w.QoS, Retain: w.Retain, Format: w.Format, HasExpiry: w.Expiry > 0, Expiry: w.Expiry,
+		Payload: w.Payload, QoS: w.QoS, Retain: w.Retain, Format: w.Format, Zeros: w.Zeros,
+		HasExpiry: w.Expiry > 0 || w.Zeros&wire.ZeroExpiry != 0, Expiry: w.Expiry,
 		ContentType: []byte(w.ContentType), ResponseTopic: []byte(w.ResponseTopic), Correlation: w.Correlation,
 	})
 	for _, u := range w.Users {

@@ -15,6 +15,9 @@ const (
 	propResponseTopic = message.PropertyReplyTo
 	propCorrelation   = message.PropertyCorrelationID
 	propFormat        = "mqtt.payloadFormat" // "1" if the payload is UTF-8
+	// propZeros holds wire.Publish.Zeros as one digit. A format of 0 cannot be stored in propFormat, because older
+	// versions read any value of that property as 1.
+	propZeros = "mqtt.zeroProperties"
 	// propRetained marks a retained message that was queued for a new subscription. Its value is that subscription's
 	// topic filter.
 	propRetained = "mqtt.retained"

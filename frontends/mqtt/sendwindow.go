@@ -27,6 +27,10 @@ const termIDOffset = 20250
 // Only a client with a very large Receive Maximum can reach the limit.
 const maxStoredUnconfirmed = 8192
 
+// bridgeWindow limits the unacknowledged messages of an MQTT 3 bridge that receives QoS 2. By default, Mosquitto
+// acknowledges but discards QoS 2 messages beyond this number, and MQTT 3 gives it no way to announce the limit.
+const bridgeWindow = 20
+
 // packetID computes a message's packet ID from its sequence number. A message that is resent after a crash therefore
 // has the same ID as before.
 func packetID(s core.Seq) uint16 {
@@ -112,6 +116,7 @@ func (w *sendWindow) credit(shared bool) int {
 }
 
 func (w *sendWindow) len() int                      { return len(w.deliveries) }
+func (w *sendWindow) shrink(limit int)              { w.limit = min(w.limit, limit) }
 func (w *sendWindow) reserve()                      { w.reserved++ }
 func (w *sendWindow) unreserve(n int)               { w.reserved = max(0, w.reserved-n) }
 func (w *sendWindow) isInherited(seq core.Seq) bool { return w.inherited[seq] }

@@ -27,6 +27,7 @@ type server struct {
 	broker       plugins.Broker
 	log          *slog.Logger
 	disconnects  *frontends.SampledLogger
+	refusals     *frontends.SampledLogger
 	push         *push.Server
 	sessions     *sessionStore
 	memoryQueues atomic.Uint64 // counter for unique queue names
@@ -38,6 +39,7 @@ type server struct {
 func newServer(config *Config, host plugins.Host, b plugins.Broker) *server {
 	s := &server{config: config, version: host.Version, broker: b, log: host.Logger.With("frontend", "mqtt")}
 	s.disconnects = frontends.NewSampledLogger("mqtt", "client disconnected", host.Logger)
+	s.refusals = frontends.NewSampledLogger("mqtt", "subscription refused", host.Logger)
 	s.sessions = newSessionStore(b, config, s.log)
 	s.push = push.NewServer(push.Options{
 		Name: "mqtt", Host: host, Config: config.Config, Broker: b, NewHandler: s.newConn,

@@ -7,7 +7,6 @@ import (
 	"encoding/json"
 	"math"
 	"slices"
-	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/mqtt/state"
@@ -17,6 +16,10 @@ import (
 // maxRecordSubBytes is how much of a stored session record the subscriptions may use. The rest is needed for the will
 // and for the list of QoS 2 deliveries that await PUBREC.
 const maxRecordSubBytes = 80 << 10
+
+// maxRecordQoS0Bytes is the size at which a session record stops taking QoS 0 subscriptions. Further ones are stored as
+// bindings, which leaves room for shared subscriptions.
+const maxRecordQoS0Bytes = 16 << 10
 
 // session manages the stored state of a connected client. Only the connection's reader goroutine modifies s.record. The
 // other fields do not change after s.open returns.
@@ -86,7 +89,7 @@ func (s *session) open(user string, in *wire.Connect) (resumed bool, err error) 
 
 // setExpiry sets the session expiry interval, capped at the configured maximum.
 func (s *session) setExpiry(seconds uint32) {
-	s.record.Expiry = min(seconds, uint32(s.store.config.SessionExpiry/time.Second))
+	s.record.Expiry = s.store.config.capExpiry(seconds)
 }
 
 func (s *session) hasRecord() bool { return s.persistent || s.record.Will != nil }
@@ -181,7 +184,9 @@ func (s *session) subscriptions(ctx context.Context) (subs []state.Sub, hasQueue
 		// A binding created by SUBSCRIBE has the subscription's options in its Data field. If that field does not
 		// decode, the binding was created in another way, so skip it.
 		if sub, err := state.DecodeSub(bindings[i].Filter, bindings[i].Options.Data); err == nil {
+			sub.Bound = true
 			subs = append(subs, sub)
+			s.removeSub(sub.Filter) // a crash during a change of QoS can leave the previous version in the record
 		}
 	}
 	return append(subs, s.record.Subs...), err == nil, ignore(err, core.ErrNoQueue)
@@ -191,7 +196,7 @@ func (s *session) subscriptions(ctx context.Context) (subs []state.Sub, hasQueue
 //
 // One SUBSCRIBE can have several filters, so the caller keeps a running total of their bytes in *reserved. If a new
 // filter fits, reserveSub adds its size to that total.
-func (s *session) reserveSub(filter string, reserved *int) bool {
+func (s *session) reserveSub(filter string, reserved *int, limit int) bool {
 	const overhead = 8 // encoded bytes per subscription, excluding the filter
 	total := *reserved + len(filter) + overhead
 	for _, sub := range s.record.Subs {
@@ -200,7 +205,7 @@ func (s *session) reserveSub(filter string, reserved *int) bool {
 		}
 		total += len(sub.Filter) + overhead
 	}
-	if s.persistent && total > maxRecordSubBytes {
+	if s.persistent && total > limit {
 		return false
 	}
 	*reserved += len(filter) + overhead
@@ -213,7 +218,7 @@ func (s *session) saveSubs(requests []subscribeRequest) error {
 	for i := range requests {
 		if r := &requests[i]; s.persistent && !r.code.Failed() {
 			changed = s.removeSub(r.Filter) || changed
-			if r.inRecord() {
+			if !r.Bound {
 				s.record.Subs, changed = append(s.record.Subs, r.Sub), true
 			}
 		}
@@ -288,7 +293,7 @@ func (s *session) close(d *wire.Disconnect, hasQueue bool, unconfirmed []uint64)
 	if d != nil && d.HasExpiry {
 		s.setExpiry(d.SessionExpiry)
 	}
-	if d != nil && d.Reason != wire.DisconnectWithWill {
+	if d != nil && d.Reason == wire.Success { // every other reason code keeps the will (MQTT-3.1.2-8)
 		rec.Will = nil
 	}
 	rec.Connected, rec.Deadline = false, now+int64(rec.Expiry)*1000

@@ -143,7 +143,8 @@ func (s *source) appendLocked(b *[]byte, d *core.Delivery, now int64) bool {
 	c := s.conn
 	var p outgoing
 	c.encoder.convert(&p, d, s.queue, now)
-	send := s.applySubscriptionsLocked(&p, d) && s.admit(d)
+	s.applySubscriptionsLocked(&p)
+	send := s.admit(d)
 	if s.kind == sourceReliable && c.outbound.isInherited(d.Seq) {
 		p.QoS = 2
 	}
@@ -151,6 +152,9 @@ func (s *source) appendLocked(b *[]byte, d *core.Delivery, now int64) bool {
 		c.outbound.reserve()
 		s.moves = append(s.moves, *d)
 		return true
+	}
+	if p.QoS == 2 && c.bridge {
+		c.outbound.shrink(bridgeWindow)
 	}
 	flow := inFlight{source: s, receipt: d.Receipt, qos: p.QoS, persistent: c.session.persistent && s.kind == sourceReliable}
 	// If this QoS 2 message was sent before, the client may still hold its packet ID, and only a PUBREL frees it. The
@@ -190,13 +194,13 @@ func (s *source) appendLocked(b *[]byte, d *core.Delivery, now int64) bool {
 }
 
 // applySubscriptionsLocked finds the client's subscriptions that match a message. It uses their options to set the QoS,
-// RETAIN flag and subscription identifiers of packet p. It reports whether the packet should be sent.
-func (s *source) applySubscriptionsLocked(p *outgoing, d *core.Delivery) bool {
+// RETAIN flag and subscription identifiers of packet p.
+func (s *source) applySubscriptionsLocked(p *outgoing) {
 	c := s.conn
 	if s.kind == sourceShared {
 		p.Retain = false
 		p.QoS = min(p.QoS, p.apply(&s.sub))
-		return true
+		return
 	}
 	// A retained message, or one moved from a $share group, was queued for one particular subscription. Only that
 	// subscription's options apply.
@@ -205,23 +209,23 @@ func (s *source) applySubscriptionsLocked(p *outgoing, d *core.Delivery) bool {
 			p.QoS = min(p.QoS, p.apply(&shared.sub))
 		} else if sub := c.subs.find(p.filter); sub != nil {
 			p.QoS = min(p.QoS, p.apply(sub))
+		} else if !p.moved {
+			p.QoS = min(p.QoS, c.subs.leftoverQoS())
 		}
 	} else if subs := c.subs.match(p.Topic, &s.matches); len(subs) > 0 {
 		// The client may have lowered its subscription to QoS 0 after this message was queued. Do not let that lower
 		// the message's QoS below 1.
 		granted := byte(1)
 		for _, sub := range subs {
-			if s.kind == sourceQoS0 && p.QoS > 0 && sub.QoS > 0 && sub.ReliableSince <= uint64(d.Seq) {
-				return false // avoid a duplicate: the session's QoS 1 and 2 queue also has this message
-			}
 			granted = max(granted, p.apply(sub))
 		}
 		p.QoS = min(p.QoS, granted)
+	} else {
+		p.QoS = min(p.QoS, c.subs.leftoverQoS())
 	}
 	if s.kind == sourceQoS0 {
 		p.QoS = 0
 	}
-	return true
 }
 
 // admit reports whether the ACL and mqtt.deny_subscribe allow a delivery. MQTT cannot leave this to the consumer's

@@ -290,7 +290,8 @@ func describePublish(out *strings.Builder, pk *packets.Packet) {
 	words(out, p.ContentType != "", "ct=%s", p.ContentType)
 	words(out, p.ResponseTopic != "", "rt=%s", p.ResponseTopic)
 	words(out, len(p.CorrelationData) > 0, "cd=%s", p.CorrelationData)
-	words(out, p.PayloadFormatFlag, "fmt")
+	words(out, p.PayloadFormat == 1, "fmt")
+	words(out, p.PayloadFormatFlag && p.PayloadFormat == 0, "fmt=0")
 	slices.Sort(p.SubscriptionIdentifier)
 	for _, id := range p.SubscriptionIdentifier {
 		words(out, true, "sub=%d", id)

@@ -103,7 +103,7 @@ type Session struct {
 	Deadline  int64 // expiry time in Unix milliseconds; 0 while connected
 	WillAt    int64 // time to publish the will, in Unix milliseconds; 0 while connected
 	Will      *Will
-	Subs      []Sub // QoS 0 and shared subscriptions; the others are stored as queue bindings
+	Subs      []Sub // the subscriptions that are not stored as queue bindings
 	HasQueue  bool  // the session's queue was created; if it is later found missing, the session ends
 	HasGroups bool  // the session has a record named by [Groups]
 	// Sent lists the sequence numbers of the QoS 2 deliveries that awaited PUBREC when the record was written.
@@ -130,6 +130,7 @@ type Will struct {
 	ResponseTopic string
 	Correlation   []byte
 	Users         [][2]string
+	Zeros         byte // bit set of the properties that the client sent with a zero value; at most 5 bits
 }
 
 // Sub is a subscription.
@@ -140,12 +141,8 @@ type Sub struct {
 	RetainPublished bool
 	ID              uint32
 
-	// ReliableSince records when the subscription was bound to the session's queue for QoS 1 and 2, as a message
-	// sequence number. Messages with lower numbers were published earlier, so this subscription did not put them in
-	// that queue.
-	//
-	// The field is not stored.
-	ReliableSince uint64
+	// Bound is true if the subscription has a binding on the session's queue for QoS 1 and 2. It is not encoded.
+	Bound bool
 }
 
 // Flag bits in the encodings of Session, Will and Sub.
@@ -162,6 +159,7 @@ const (
 	flagRetain = 1 << iota
 	flagFormat
 	flagCorrelation
+	zerosShift = iota // the remaining bits hold Will.Zeros
 )
 
 const (
@@ -195,7 +193,7 @@ func (s *Session) Append(b []byte) []byte {
 }
 
 func (w *Will) append(b []byte) []byte {
-	b = append(b, w.QoS, flags(w.Retain, w.Format, w.Correlation != nil))
+	b = append(b, w.QoS, flags(w.Retain, w.Format, w.Correlation != nil)|w.Zeros<<zerosShift)
 	b = appendString(b, w.Topic)
 	b = appendString(b, string(w.Payload))
 	b = binary.AppendUvarint(b, uint64(w.Delay))
@@ -282,7 +280,7 @@ type reader struct {
 func (r *reader) will() *Will {
 	w := &Will{QoS: r.byte()}
 	f := r.byte()
-	w.Retain, w.Format = f&flagRetain != 0, f&flagFormat != 0
+	w.Retain, w.Format, w.Zeros = f&flagRetain != 0, f&flagFormat != 0, f>>zerosShift
 	w.Topic, w.Payload = r.string(), []byte(r.string())
 	w.Delay, w.Expiry = uint32(r.uvarint()), uint32(r.uvarint())
 	w.ContentType, w.ResponseTopic = r.string(), r.string()
