@@ -10,6 +10,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -24,6 +25,12 @@ func TestMosquitto(t *testing.T) {
 	text, err := os.ReadFile("testdata/mqtt.txt")
 	if err != nil {
 		t.Fatal(err)
+	}
+	var starting sync.Mutex // keeps other brokers from taking the port that was chosen for Mosquitto
+	start := func(t *testing.T) (mosquitto, leasemq string) {
+		starting.Lock()
+		defer starting.Unlock()
+		return startMosquitto(t), harness.StartNode(t, "--memory").MQTT
 	}
 	listed := map[string]bool{}
 	for name, cells := range documentedDifferences(t, "mqtt-differences.md") {
@@ -40,7 +47,7 @@ func TestMosquitto(t *testing.T) {
 			delete(listed, name)
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
-				mqttCompare(t, lines[1:], map[string]byte{"3.1": 3, "3.1.1": 4, "5": 5}[version], differs)
+				mqttCompare(t, start, lines[1:], map[string]byte{"3.1": 3, "3.1.1": 4, "5": 5}[version], differs)
 			})
 		}
 	}
@@ -51,11 +58,12 @@ func TestMosquitto(t *testing.T) {
 
 // mqttCompare checks whether the brokers' responses differ. MQTT cannot confirm that no more messages are on their way,
 // so an unexpected result is checked again with longer waits.
-func mqttCompare(t *testing.T, lines []string, level byte, wantDifference bool) {
+func mqttCompare(t *testing.T, start func(*testing.T) (string, string), lines []string, level byte, wantDifference bool) {
 	var diff string
 	for _, quiet := range []time.Duration{20 * time.Millisecond, 500 * time.Millisecond} {
-		theirs := mqttPlay(t, startMosquitto(t), lines, level, quiet)
-		ours := mqttPlay(t, harness.StartNode(t, "--memory").MQTT, lines, level, quiet)
+		mosquitto, leasemq := start(t)
+		theirs := mqttPlay(t, mosquitto, lines, level, quiet)
+		ours := mqttPlay(t, leasemq, lines, level, quiet)
 		if diff = cmp.Diff(theirs, ours); (diff != "") == wantDifference {
 			t.Logf("LeaseMQ: %q\n%s", ours, diff)
 			return
