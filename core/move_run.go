@@ -260,6 +260,7 @@ func (t *moveTarget) hasCapacity(source *queue, size int64) bool {
 
 // movePick is a message taken from the source queue.
 type movePick struct {
+	rec    []byte
 	index  int32
 	stored Stored
 	size   int64
@@ -329,7 +330,7 @@ func (r *mover) takeLocked(q *queue, targets map[string]*moveTarget, keepExpired
 			q.degradeLocked(err)
 			return picks, records, dead, MoveFailureUnreadable
 		}
-		p := movePick{stored: s, size: message.CountedBytes(rec)}
+		p := movePick{stored: s, rec: rec, size: message.CountedBytes(rec)}
 		expired := q.config().expired(rec, now)
 		if !expired {
 			name := r.Destination
@@ -420,6 +421,7 @@ func (r *mover) write(q *queue, picks []movePick, records []pick, dead int) (*co
 		q.lanes.blockGroup(le) // deliver nothing more from this FIFO group until the deletion is durable
 		if p.to == nil {
 			e.discards.Add(discard.Expired, q.name, 1)
+			e.recordEvent(batch, EventExpired, q.name, p.rec)
 			continue
 		}
 		moved++
