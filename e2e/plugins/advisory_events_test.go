@@ -1,4 +1,4 @@
-package advisory
+package plugins
 
 import (
 	"errors"
@@ -12,52 +12,55 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/frontendtest"
+	"github.com/leasemq/broker/plugins/advisory"
 	"github.com/leasemq/broker/plugins/plugintest"
 )
 
-// fixture runs the plugin on an engine whose queue "monitor" collects all advisories.
-type fixture struct {
+const advisoryPrefix = "ActiveMQ/Advisory/"
+
+// advisoryFixture runs the plugin on an engine whose queue "monitor" collects all advisories.
+type advisoryFixture struct {
 	*testing.T
 	client  *core.Client
 	metrics *prometheus.Registry
 }
 
-func run(t *testing.T, events string, test func(f fixture)) {
+func withAdvisories(t *testing.T, events string, test func(f advisoryFixture)) {
 	synctest.Test(t, func(t *testing.T) {
-		p := New()
-		p.config = Config{Enabled: true, Events: strings.Fields(events), MaxRate: 1}
+		p := advisory.New()
+		*p.Config().(*advisory.Config) = advisory.Config{Enabled: true, Events: strings.Fields(events), MaxRate: 1}
 		_, metrics := plugintest.Init(t, p)
 		e := frontendtest.NewEngine(t, frontendtest.WithPlugins(p), func(o *core.Options) { o.ReservedQueuePrefixes = []string{"sub/"} })
-		f := fixture{t, e.Client(core.Principal{Name: "ann"}), metrics}
+		f := advisoryFixture{t, e.Client(core.Principal{Name: "ann"}), metrics}
 		f.declare("monitor", core.QueueConfig{}, core.Binding{Filter: advisoryPrefix + "#"})
 		go func() { _ = p.Run(t.Context(), e) }()
 		test(f)
 	})
 }
 
-func (f fixture) check(err error) {
+func (f advisoryFixture) check(err error) {
 	f.Helper()
 	if err != nil {
 		f.Fatal(err)
 	}
 }
 
-func (f fixture) declare(name string, cfg core.QueueConfig, bindings ...core.Binding) {
+func (f advisoryFixture) declare(name string, cfg core.QueueConfig, bindings ...core.Binding) {
 	_, _, err := f.client.DeclareBound(f.Context(), name, cfg, bindings...)
 	f.check(err)
 }
 
-func (f fixture) send(queue string) error {
+func (f advisoryFixture) send(queue string) error {
 	_, err := f.client.Publish(f.Context(), queue, []core.Message{{Body: []byte("secret")}}, nil)
 	return err
 }
 
-func (f fixture) publish(topic string) error {
+func (f advisoryFixture) publish(topic string) error {
 	_, err := f.client.PublishTopic(f.Context(), core.TopicPublish{Topic: topic, Messages: []core.Message{{Body: []byte("secret")}}}, nil)
 	return err
 }
 
-func (f fixture) take(queue string, action core.SettleAction) []core.Delivery {
+func (f advisoryFixture) take(queue string, action core.SettleAction) []core.Delivery {
 	time.Sleep(100 * time.Millisecond)
 	all, err := f.client.Receive(f.Context(), queue, core.ReceiveOptions{Max: 100, Visibility: time.Hour}, nil)
 	f.check(err)
@@ -68,7 +71,7 @@ func (f fixture) take(queue string, action core.SettleAction) []core.Delivery {
 	return all
 }
 
-func (f fixture) expect(topics ...string) {
+func (f advisoryFixture) expect(topics ...string) {
 	f.Helper()
 	var got []string
 	for _, d := range f.take("monitor", core.SettleDelete) {
@@ -83,7 +86,7 @@ func (f fixture) expect(topics ...string) {
 }
 
 func TestOnlyOrdinaryMessagesCauseAdvisories(t *testing.T) {
-	run(t, "queue-full expired dead-letter no-consumer slow-consumer", func(f fixture) {
+	withAdvisories(t, "queue-full expired dead-letter no-consumer slow-consumer", func(f advisoryFixture) {
 		cfg := core.QueueConfig{MaxMessages: 1, Retention: time.Minute}
 		cfg.Redelivery.MaxReceives, cfg.Redelivery.DeadLetterQueue = 5, "dlq"
 		f.declare("dlq", core.QueueConfig{})
@@ -110,8 +113,8 @@ func TestOnlyOrdinaryMessagesCauseAdvisories(t *testing.T) {
 	})
 }
 
-func TestSlowConsumers(t *testing.T) {
-	run(t, "slow-consumer no-consumer", func(f fixture) {
+func TestSlowConsumerAdvisories(t *testing.T) {
+	withAdvisories(t, "slow-consumer no-consumer", func(f advisoryFixture) {
 		f.declare("sub/1", core.QueueConfig{MaxMessages: 1, Overflow: core.OverflowDropOldest}, core.Binding{Filter: "t/+"})
 		f.check(errors.Join(f.publish("t/1"), f.publish("t/2"), f.publish("t/3")))
 		f.expect("SlowConsumer/Topic/t/2")
@@ -129,8 +132,8 @@ func TestSlowConsumers(t *testing.T) {
 	})
 }
 
-func TestInternalDestinationsStaySecret(t *testing.T) {
-	run(t, "destination consumer no-consumer", func(f fixture) {
+func TestAdvisoriesOmitInternalDestinations(t *testing.T) {
+	withAdvisories(t, "destination consumer no-consumer", func(f advisoryFixture) {
 		f.expect("Queue")
 		f.declare("sub/secret", core.QueueConfig{})
 		f.check(errors.Join(f.send("sub/secret"), f.publish("$temp/secret")))
@@ -142,8 +145,8 @@ func TestInternalDestinationsStaySecret(t *testing.T) {
 }
 
 func TestRoutesCannotForgeAdvisories(t *testing.T) {
-	run(t, "connection", func(f fixture) {
-		for _, topic := range []string{advisoryPrefix + "Connection", presencePrefix + "x"} {
+	withAdvisories(t, "connection", func(f advisoryFixture) {
+		for _, topic := range []string{advisoryPrefix + "Connection", "$SYS/brokers/x"} {
 			f.declare("to "+topic, core.QueueConfig{Routes: core.Routes{PublishTopic: topic}})
 			if err := f.send("to " + topic); !errors.Is(err, core.ErrRoute) {
 				f.Errorf("route to %s: %v", topic, err)
@@ -152,23 +155,23 @@ func TestRoutesCannotForgeAdvisories(t *testing.T) {
 	})
 }
 
-func TestFloodIsLimitedAndSparesOtherEvents(t *testing.T) {
-	run(t, "no-consumer connection", func(f fixture) {
+func TestAdvisoryFloodIsLimitedAndSparesOtherEvents(t *testing.T) {
+	withAdvisories(t, "no-consumer connection", func(f advisoryFixture) {
 		for range 100 {
 			f.check(f.publish("t"))
 		}
 		f.client.Connected(core.Peer{})
-		f.expect(append(slices.Repeat([]string{"NoConsumer/Topic/t"}, burstSeconds), "Connection")...)
+		f.expect(append(slices.Repeat([]string{"NoConsumer/Topic/t"}, 10), "Connection")...)
 		families, err := f.metrics.Gather()
 		f.check(err)
-		if dropped := families[0]; dropped.Metric[0].Counter.GetValue() != 100-burstSeconds {
+		if dropped := families[0]; dropped.Metric[0].Counter.GetValue() != 90 {
 			f.Errorf("wrong number of dropped events: %v", dropped)
 		}
 	})
 }
 
-func TestUnknownEventIsRejected(t *testing.T) {
-	if err := (&Config{Events: []string{"expiry"}}).Validate(); err == nil || !strings.Contains(err.Error(), "expired") {
+func TestUnknownAdvisoryIsRejected(t *testing.T) {
+	if err := (&advisory.Config{Events: []string{"expiry"}}).Validate(); err == nil || !strings.Contains(err.Error(), "expired") {
 		t.Errorf("error = %v, want one that lists the valid events", err)
 	}
 }
