@@ -19,7 +19,7 @@ const (
 	TooLarge                        // a copy exceeded a size limit of its queue or subscriber
 	NoQueue                         // the destination of a route or reply did not exist
 	Denied                          // the subscriber may not read the topic
-	Refused                         // a publish failed, and the publisher could not be told
+	Refused                         // a publish failed, and the publisher could not be notified
 	Purged                          // the queue was purged
 	QueueDeleted                    // the stored queue, session or durable subscription was deleted or expired
 	SubscriptionEnded               // the memory queue of a subscription or connection was deleted

@@ -17,9 +17,10 @@ func (f *fixture) awaitDiscarded(reason string, n int) {
 func TestFullQueueFailsPublishOnEveryProtocol(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, driver{})
-	f.yaml = "queues: {b-full: {max_messages: 1}, b-free: {}, b-in: {publish_topic: b/x}}\n" +
-		"topics: {bindings: [{filter: b/x, queue: b-full}, {filter: b/x, queue: b-free}]}"
-	f.node = harness.StartNode(t, "--memory", "--config", f.writeConfig())
+	config := f.write("full.yaml", `
+queues: {b-full: {max_messages: 1}, b-free: {}, b-in: {publish_topic: b/x}}
+topics: {bindings: [{filter: b/x, queue: b-full}, {filter: b/x, queue: b-free}]}`)
+	f.node = harness.StartNode(t, "--memory", "--config", config)
 	publish := func() error {
 		_, err := f.tryAdmin("POST", "/api/v1/topics/messages", `{"topic":"b/x","messages":[{"body":"x"}]}`)
 		return err
