@@ -31,6 +31,7 @@ const everything = `queues:
     content_dedup: true
     dedup_scope: group
     marks: sync
+    retention_from: arrival
     copy_to: [dead.fifo, plain]
     move_to: other
     publish_topic: a/{b}
@@ -38,6 +39,7 @@ const everything = `queues:
       queue: dead.fifo
       max_receives: 3
       expired: true
+      persistent_only: true
     redelivery:
       delay: 1s
       multiplier: 1.5
@@ -63,9 +65,9 @@ func everyKey() ([]configs.Queue, *configs.Queue) {
 			VisibilityTimeout: new(90 * time.Minute), Delay: new(500 * time.Millisecond), ReceiveWait: new(20 * time.Second),
 			IdleExpiry: new(7 * 24 * time.Hour), Prefetch: new(200),
 			Retention: new(36 * time.Hour), MaxMessageSize: new(int64(64 << 10)), MaxMessages: new(int64(10)), MaxSize: new(int64(1e9)),
-			Overflow: "drop-oldest", ContentDedup: new(true), DedupScope: "group", Marks: "sync",
+			Overflow: "drop-oldest", ContentDedup: new(true), DedupScope: "group", Marks: "sync", RetentionFrom: "arrival",
 			CopyTo: []string{"dead.fifo", "plain"}, MoveTo: "other", PublishTopic: "a/{b}",
-			DeadLetter: configs.DeadLetter{Queue: "dead.fifo", MaxReceives: new(3), Expired: new(true)},
+			DeadLetter: configs.DeadLetter{Queue: "dead.fifo", MaxReceives: new(3), Expired: new(true), PersistentOnly: new(true)},
 			Redelivery: configs.Redelivery{Delay: new(time.Second), Multiplier: new(1.5), MaxDelay: new(time.Minute)},
 			Tags:       map[string]string{"team": "shop", "a b": "007", "empty": ""},
 

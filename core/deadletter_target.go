@@ -73,12 +73,7 @@ func (t deadLetterTarget) resolve() *queue {
 	if policy.DeadLetterQueue == "" {
 		return nil
 	}
-	source := q.name
-	if q.memory != nil {
-		// The names of memory queues are used only once. Queues with the same prefix share a dead-letter queue.
-		source, _, _ = strings.Cut(source, "/")
-	}
-	name := DeadLetterName(policy.DeadLetterQueue, source)
+	name := DeadLetterName(policy.DeadLetterQueue, q.name)
 	dlq, err := e.queue(name)
 	if err == nil && dlq.isDeleted() {
 		err = ErrNoQueue

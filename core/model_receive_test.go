@@ -76,7 +76,7 @@ func (r *modelRun) lease(m *mMessage, o *core.ReceiveOptions, owner *mOwner, d *
 		want.VisibleAt = now + visibility.Milliseconds()
 		want.Failures++
 		if visibility > 0 {
-			want.VisibleAt += m.backoff(want.Failures)
+			want.VisibleAt += backoff(&m.q.cfg().Redelivery, want.Failures)
 		}
 	}
 	if d.State != want {

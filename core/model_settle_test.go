@@ -162,7 +162,7 @@ func (r *modelRun) settled(x mReceipt, s *core.Settlement, now int64) {
 	}
 	until := now + s.Delay.Milliseconds()
 	if s.Action == core.SettleExtend {
-		until += m.backoff(m.state.Failures)
+		until += backoff(&m.q.cfg().Redelivery, m.state.Failures)
 	}
 	m.requeue(until)
 	if until > now {
@@ -203,16 +203,15 @@ func (r *modelRun) rejected(m *mMessage, now int64) {
 		return
 	}
 	m.state.Failures = failures
-	wait := m.backoff(m.state.Failures)
+	wait := backoff(&m.q.cfg().Redelivery, m.state.Failures)
 	m.requeue(now + wait)
 	if wait > 0 {
 		m.status = mHidden
 	}
 }
 
-// backoff returns the redelivery delay of m in milliseconds.
-func (m *mMessage) backoff(failures uint32) int64 {
-	p := &m.q.cfg().Redelivery
+// backoff returns the redelivery delay in milliseconds.
+func backoff(p *core.Redelivery, failures uint32) int64 {
 	if p.MaxReceives > 0 && int(failures) >= p.MaxReceives {
 		return 0
 	}

@@ -1,6 +1,8 @@
 package core
 
 import (
+	"math"
+	"slices"
 	"time"
 
 	"github.com/leasemq/broker/core/discard"
@@ -102,8 +104,9 @@ func (e *Engine) sweepQueue(name string, qid QID, head int64) int64 {
 	q.mu.Lock()
 	over := !q.deleted && !q.evicted && q.journal.state.Messages > 0 &&
 		(q.rec.Config.deadLettersExpired() || q.rec.Config.pastRetention(max(q.journal.state.OldestAt, q.headAt), e.clock.Now()))
+	st := q.journal.state
 	q.mu.Unlock()
-	if over {
+	if over || q.memory == nil && headExpired(e.store, qid, &st, q.config(), e.clock.Now()) {
 		q.expireAll()
 	}
 	return q.evict()
@@ -123,7 +126,32 @@ func (e *Engine) mayHaveExpired(qid QID, head int64) bool {
 	if err == nil {
 		rec = e.resolver.resolve(rec)
 	}
-	return err == nil && (rec.Config.ExpiredToDLQ || rec.Config.pastRetention(max(st.OldestAt, head), e.clock.Now()))
+	return err == nil && (rec.Config.ExpiredToDLQ || rec.Config.pastRetention(max(st.OldestAt, head), e.clock.Now()) ||
+		headExpired(e.store, qid, &st, &rec.Config, e.clock.Now()))
+}
+
+// headExpired reports whether the first stored message of one of a queue's first lanes has expired. This finds messages
+// with a TTL in queues that have no consumer, without loading those queues. Read errors are left for a receive to report.
+func headExpired(store Store, qid QID, st *QueueState, cfg *QueueConfig, now int64) (found bool) {
+	if st.Messages == 0 || cfg.InOrder { // an InOrder queue may have to keep its first message
+		return false
+	}
+	lanes := []Place{{}}
+	_ = store.Lanes(qid, Place{}, func(p Place, _ []byte) bool {
+		lanes = append(lanes, p)
+		return len(lanes) <= MaxPriority+1
+	})
+	return slices.ContainsFunc(lanes, func(p Place) bool {
+		from := Seq(0)
+		if p.Kind == PlaceTail {
+			from = min(st.OldState, st.Cursor)
+		}
+		_ = store.Messages(qid, p, from, math.MaxUint64, func(_ Seq, rec []byte) bool {
+			found = message.CheckRecord(rec) == nil && cfg.expired(rec, now)
+			return false
+		})
+		return found
+	})
 }
 
 // evict unloads the queue if it is idle. Callers that still have a pointer to q then get errEvicted.
