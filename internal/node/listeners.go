@@ -45,6 +45,10 @@ func (s sockets) close() {
 
 // bind opens a socket for each listener, adds the socket to the given map and records its address.
 func (n *Node) bind(ctx context.Context, list []plugins.Listener, into sockets) error {
+	listen := n.opts.listen
+	if listen == nil {
+		listen = new(net.ListenConfig).Listen
+	}
 	for _, l := range list {
 		addr, err := n.config.Resolve(l.Address)
 		if l.TLS && n.files.certs == nil {
@@ -52,7 +56,7 @@ func (n *Node) bind(ctx context.Context, list []plugins.Listener, into sockets) 
 		}
 		var ln net.Listener
 		if err == nil {
-			ln, err = new(net.ListenConfig).Listen(ctx, "tcp", addr)
+			ln, err = listen(ctx, "tcp", addr)
 		}
 		if errors.Is(err, syscall.EADDRINUSE) {
 			err = fmt.Errorf("%w: choose another port, or move all listeners to another address with --listen", err)
