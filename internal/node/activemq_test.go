@@ -25,11 +25,12 @@ import (
 // exampleNode runs configs/activemq.yaml with fake time, an in-memory disk and in-memory sockets.
 type exampleNode struct {
 	*broker.Node
-	t     *testing.T
-	stomp *frontendtest.PipeListener
+	t       *testing.T
+	stomp   *frontendtest.PipeListener
+	options []broker.Option
 }
 
-func withActiveMQExample(t *testing.T, test func(*testing.T, exampleNode), overrides ...string) {
+func withActiveMQExample(t *testing.T, test func(*testing.T, *exampleNode), overrides ...string) {
 	users := filepath.Join(t.TempDir(), "users")
 	writeUsers(t, users, "admin", "p", "app", "p", "guest", "p")
 	overrides = append(overrides, "users_file="+users, "acl_file=../../configs/activemq.acl", "node.data="+t.TempDir())
@@ -38,20 +39,24 @@ func withActiveMQExample(t *testing.T, test func(*testing.T, exampleNode), overr
 		t.Fatal(err)
 	}
 	synctest.Test(t, func(t *testing.T) {
-		n := exampleNode{t: t, stomp: frontendtest.NewPipeListener()}
-		n.Node = run(t, broker.FromConfig(l.Config), broker.WithFrontends("stomp"),
-			internal.WithStorage(func(o *storage.Options) { o.FS, o.Profile.MemTableBytes = vfs.NewMem(), 1<<20 }),
+		n, disk := &exampleNode{t: t}, vfs.NewMem()
+		n.options = []broker.Option{
+			broker.FromConfig(l.Config), broker.WithFrontends("stomp"),
+			internal.WithStorage(func(o *storage.Options) { o.FS, o.Profile.MemTableBytes = disk, 1<<20 }),
 			internal.WithListen(func(address string) net.Listener {
 				if strings.HasSuffix(address, ":61613") {
+					n.stomp = frontendtest.NewPipeListener()
 					return n.stomp
 				}
 				return frontendtest.NewPipeListener()
-			}))
+			}),
+		}
+		n.Node = run(t, n.options...)
 		test(t, n)
 	})
 }
 
-func (n exampleNode) login(user string) *harness.STOMPClient {
+func (n *exampleNode) login(user string) *harness.STOMPClient {
 	n.t.Helper()
 	conn := n.stomp.Dial(n.t)
 	n.t.Cleanup(func() { conn.Close() })
@@ -65,8 +70,16 @@ func (n exampleNode) login(user string) *harness.STOMPClient {
 const noQueue = -1
 
 // expect waits and then checks the number of messages in a queue.
-func (n exampleNode) expect(wait time.Duration, queue string, want int64) {
+func (n *exampleNode) expect(wait time.Duration, queue string, want int64) {
 	n.t.Helper()
+	if wait > 24*time.Hour {
+		// A running node's tickers make days of fake time expensive, so stop it for most of the wait.
+		if err := n.Close(); err != nil {
+			n.t.Fatal(err)
+		}
+		time.Sleep(wait - 20*time.Minute)
+		n.Node, wait = run(n.t, n.options...), 20*time.Minute
+	}
 	time.Sleep(wait)
 	synctest.Wait()
 	s, err := n.Client().Stats(n.t.Context(), queue)
@@ -79,7 +92,7 @@ func (n exampleNode) expect(wait time.Duration, queue string, want int64) {
 }
 
 // publish sends numbered messages to the topic "orders".
-func (n exampleNode) publish(count int) {
+func (n *exampleNode) publish(count int) {
 	p := core.TopicPublish{Topic: "orders"}
 	for i := range count {
 		p.Messages = append(p.Messages, core.Message{Body: []byte(strconv.Itoa(i))})
@@ -99,7 +112,7 @@ func readUntilIdle(c *harness.STOMPClient) map[string][]string {
 }
 
 func TestActiveMQExampleRedeliversSixTimes(t *testing.T) {
-	withActiveMQExample(t, func(t *testing.T, n exampleNode) {
+	withActiveMQExample(t, func(t *testing.T, n *exampleNode) {
 		c := n.login("app")
 		c.Subscribe(t, "orders", "client-individual")
 		c.Must(t, "SEND", "x", "destination", "/queue/orders", "persistent", "true")
@@ -119,7 +132,7 @@ func TestActiveMQExampleRedeliversSixTimes(t *testing.T) {
 }
 
 func TestActiveMQExampleDiscardsExpiredAndNonPersistentMessages(t *testing.T) {
-	withActiveMQExample(t, func(t *testing.T, n exampleNode) {
+	withActiveMQExample(t, func(t *testing.T, n *exampleNode) {
 		c := n.login("app")
 		c.Must(t, "SEND", "x", "destination", "/queue/orders", "persistent", "true", "expiration", "1000")
 		time.Sleep(time.Minute)
@@ -135,7 +148,7 @@ func TestActiveMQExampleDiscardsExpiredAndNonPersistentMessages(t *testing.T) {
 
 func TestActiveMQExampleRemovesDeadLettersIdleQueuesAndOfflineSubscribers(t *testing.T) {
 	const day = 24 * time.Hour
-	withActiveMQExample(t, func(t *testing.T, n exampleNode) {
+	withActiveMQExample(t, func(t *testing.T, n *exampleNode) {
 		c := n.login("app")
 		c.Must(t, "SEND", "x", "destination", "/queue/orders,/queue/orders.kept", "persistent", "true")
 		time.Sleep(2 * time.Hour)
@@ -157,7 +170,7 @@ func TestActiveMQExampleRemovesDeadLettersIdleQueuesAndOfflineSubscribers(t *tes
 }
 
 func TestActiveMQExampleLimitsPrefetchAndSlowSubscribers(t *testing.T) {
-	withActiveMQExample(t, func(t *testing.T, n exampleNode) {
+	withActiveMQExample(t, func(t *testing.T, n *exampleNode) {
 		c := n.login("app")
 		c.Subscribe(t, "VConsumers.a.orders", "client")
 		c.Must(t, "SUBSCRIBE", "", "id", "durable", "destination", "/topic/orders", "ack", "client", "activemq.subscriptionName", "d")
@@ -176,7 +189,7 @@ func TestActiveMQExampleLimitsPrefetchAndSlowSubscribers(t *testing.T) {
 }
 
 func TestActiveMQExampleMakesEveryTopicVirtual(t *testing.T) {
-	withActiveMQExample(t, func(t *testing.T, n exampleNode) {
+	withActiveMQExample(t, func(t *testing.T, n *exampleNode) {
 		if _, _, err := n.Client().Declare(t.Context(), "VConsumers.b.orders.>", core.QueueConfig{}); err != nil {
 			t.Fatal(err)
 		}
@@ -191,7 +204,7 @@ func TestActiveMQExampleMakesEveryTopicVirtual(t *testing.T) {
 }
 
 func TestDelayedTopicMessageReachesANewNonDurableSubscriber(t *testing.T) {
-	withActiveMQExample(t, func(t *testing.T, n exampleNode) {
+	withActiveMQExample(t, func(t *testing.T, n *exampleNode) {
 		c, start := n.login("app"), time.Now()
 		c.Must(t, "SEND", "x", "destination", "/topic/orders/eu", "AMQ_SCHEDULED_DELAY", "3000")
 		c.Must(t, "SUBSCRIBE", "", "id", "1", "destination", "/topic/orders.*")
@@ -202,7 +215,7 @@ func TestDelayedTopicMessageReachesANewNonDurableSubscriber(t *testing.T) {
 }
 
 func TestActiveMQExampleGrantsPermissionsByGroup(t *testing.T) {
-	withActiveMQExample(t, func(t *testing.T, n exampleNode) {
+	withActiveMQExample(t, func(t *testing.T, n *exampleNode) {
 		n.login("admin").Must(t, "SEND", "x", "destination", "/queue/payroll")
 		for user, destination := range map[string]string{"app": "/queue/payroll", "guest": "/topic/orders"} {
 			c := n.login(user)
@@ -216,7 +229,7 @@ func TestActiveMQExampleGrantsPermissionsByGroup(t *testing.T) {
 
 // The two tests after this one check the effect of these limits at smaller sizes.
 func TestActiveMQExampleSetsNodeLimits(t *testing.T) {
-	withActiveMQExample(t, func(t *testing.T, n exampleNode) {
+	withActiveMQExample(t, func(t *testing.T, n *exampleNode) {
 		if memory, store, conns := (*internal.Node)(n.Node).Limits(); memory != 2<<30 || store != 50<<30 || conns != 1000 {
 			t.Errorf("the limits are: memory %d, store %d, connections %d", memory, store, conns)
 		}
@@ -243,7 +256,7 @@ func TestConnectionLimitCoversAllProtocols(t *testing.T) {
 }
 
 func TestStoreLimitRefusesProducersUntilConsumersFreeSpace(t *testing.T) {
-	withActiveMQExample(t, func(t *testing.T, n exampleNode) {
+	withActiveMQExample(t, func(t *testing.T, n *exampleNode) {
 		c, body, sent := n.login("app"), make([]byte, 64<<10), -1
 		var err error
 		for ; err == nil && sent < 100; sent++ {
