@@ -53,8 +53,8 @@ type DeadLetter struct {
 // queuePlaceholder stands for the name of the source queue in DeadLetter.Queue.
 const queuePlaceholder = "{queue}"
 
-// Names reports whether the named queue is the dead-letter queue of some queue with these settings.
-func (d DeadLetter) Names(queue string) bool {
+// names reports whether the named queue is the dead-letter queue of some queue with these settings.
+func (d DeadLetter) names(queue string) bool {
 	prefix, suffix, perQueue := strings.Cut(strings.TrimSuffix(d.Queue, fifoSuffix), queuePlaceholder)
 	rest, ok := strings.CutPrefix(strings.TrimSuffix(queue, fifoSuffix), prefix)
 	return d.Queue == queue || perQueue && ok && strings.HasSuffix(rest, suffix)

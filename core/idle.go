@@ -221,6 +221,8 @@ func (x *idleExpirer) expiredLocked(q *queue) bool {
 		q.use.schedule(q, rule)
 	case q.journal.configBatch > q.engine.seq.durableBatch():
 		x.schedule(q.name, now+rule.margin()) // a client that is about to subscribe may be waiting for this commit
+	case !rule.discard && !q.rec.Config.ForDeadLetters && hasSources(q.engine.store, q.name):
+		x.schedule(q.name, now+ceilMS(rule.after)) // a dead-letter queue that a client chose would not be created again
 	default:
 		return true
 	}

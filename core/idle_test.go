@@ -63,6 +63,16 @@ func (n idleNode) expectAfter(d time.Duration, want ...string) {
 	}
 }
 
+func TestIdleExpirySparesDeadLetterQueueInUse(t *testing.T) {
+	withIdleNode(t, func(n idleNode) {
+		n.declare(core.QueueConfig{IdleExpiry: time.Minute}, "dead")
+		n.declare(core.QueueConfig{Redelivery: core.Redelivery{DeadLetterQueue: "dead", ClientTarget: "dead", MaxReceives: 1}}, "q")
+		n.expectAfter(5*time.Minute, "dead", "q")
+		n.must(nil, n.client.Delete(n.t.Context(), "q"))
+		n.expectAfter(2 * time.Minute)
+	})
+}
+
 func TestIdleExpiryDeletesOnlyEmptyUnusedQueues(t *testing.T) {
 	withIdleNode(t, func(n idleNode) {
 		ctx := n.t.Context()

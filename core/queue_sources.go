@@ -40,6 +40,15 @@ func (batch *commitBatch) putSource(name, before, now string) {
 	}
 }
 
+// hasSources reports whether the named queue has a source record. It also returns true after a read error.
+func hasSources(store Store, name string) (found bool) {
+	err := store.Records(sourcePrefix(name), "", func(string, []byte) bool {
+		found = true
+		return false
+	})
+	return found || err != nil
+}
+
 // Sources lists the queues that use the named queue as their dead-letter queue. It returns up to max names
 // that the client may see, starting after the given name.
 func (c *Client) Sources(ctx context.Context, name, after string, max int) ([]string, error) {
