@@ -42,9 +42,9 @@ func (c *conn) checkSendHeader(f *frame.Frame, h *frame.Header, d *destination) 
 	return nil
 }
 
-// checkTransformation accepts only the ActiveMQ transformation that leaves the body unchanged.
+// checkTransformation accepts only the ActiveMQ transformations that need no conversion. Advisories are already JSON.
 func checkTransformation(h *frame.Header) *fault {
-	if strings.EqualFold(h.Value, "jms-byte") {
+	if strings.EqualFold(h.Value, "jms-byte") || strings.EqualFold(h.Value, "jms-advisory-json") {
 		return nil
 	}
 	return unsupportedHeader(h.Name, "message bodies are never converted")

@@ -24,9 +24,6 @@ func (c *conn) configureDurable(name string, args *queueArguments, cfg *core.Que
 	if err := args.apply(c.Client, name, cfg); err != nil {
 		return err
 	}
-	if args != nil && args.rejects {
-		cfg.Overflow = core.OverflowReject // the core checks the permission for this
-	}
 	cfg.MaxMessages, cfg.MaxBytes = cmp.Or(cfg.MaxMessages, messages), cmp.Or(cfg.MaxBytes, bytes)
 	if cfg.MaxMessages <= messages && cfg.MaxBytes <= bytes {
 		return nil
