@@ -168,15 +168,11 @@ func checkSubscribeHeader(h *frame.Header, d *destination) *fault {
 		if d.kind != toTopic && h.Value != d.queue {
 			return unsupportedHeader(h.Name, "it applies only to topics")
 		}
-	case "activemq.prefetchSize":
-		if h.Value == "0" {
-			return invalidHeader(h.Name, h.Value, "at least 1, because STOMP clients cannot poll")
-		}
 	case "activemq.maximumPendingMessageLimit":
 		if !topic {
 			return unsupportedHeader(h.Name, "it applies only to topics")
 		}
-	case "activemq.exclusive", "activemq.priority", "activemq.subscriptionName":
+	case "activemq.prefetchSize", "activemq.exclusive", "activemq.priority", "activemq.subscriptionName":
 	default:
 		if strings.HasPrefix(h.Name, "x-stream-") {
 			return unsupportedHeader(h.Name, "there are no streams")
@@ -188,12 +184,16 @@ func checkSubscribeHeader(h *frame.Header, d *destination) *fault {
 	return nil
 }
 
-// normalizeConsumerHeaders replaces ActiveMQ's alternative header names with the usual ones.
+// normalizeConsumerHeaders replaces ActiveMQ's alternative header names and values with the usual ones.
 func normalizeConsumerHeaders(f *frame.Frame) {
 	for i := range f.Headers {
 		switch h := &f.Headers[i]; h.Name {
 		case "activemq.selector", "activemq.browser":
 			h.Name = strings.TrimPrefix(h.Name, "activemq.")
+		case "activemq.prefetchSize":
+			if h.Value == "0" { // asks for one message at a time by polling, which STOMP does not have
+				h.Value = "1"
+			}
 		case "activemq.subcriptionName": // ActiveMQ accepts this misspelling, and old clients send it
 			h.Name = "activemq.subscriptionName"
 		}

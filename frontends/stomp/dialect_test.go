@@ -40,7 +40,6 @@ func TestInputThatCannotTakeEffectIsRejected(t *testing.T) {
 			{"SUBSCRIBE q x-stream-offset:first", "no streams"},
 			{"SUBSCRIBE q x-queue-name:other", "only to topics"},
 			{"SUBSCRIBE q activemq.noLocal:true", "own messages"},
-			{"SUBSCRIBE q activemq.prefetchSize:0", "cannot poll"},
 			{"SUBSCRIBE q?consumer.color=red", "option is unknown"},
 			{"SUBSCRIBE /topic/t durable:yes", "true or false"},
 			{"SUBSCRIBE /topic/t x-max-priority:5", "durable subscription"},
