@@ -116,9 +116,14 @@ func (r *resolver) resolve(rec *queueRecord) *queueRecord {
 		target.Filters = policyFilters(table.byQueue[rec.ID])
 		table.mu.Unlock()
 	}
-	target.NoDeadLetter = rec.Config.ForDeadLetters || slices.Contains(p.DeadLetterQueues(), rec.Name)
+	target.NoDeadLetter = rec.Config.ForDeadLetters
 	effective := *rec
-	if p.Apply(target, &effective.Config); len(effective.Config.Inherited) == 0 {
+	p.Apply(target, &effective.Config)
+	if effective.Config.Redelivery.DeadLetterQueue != rec.Config.Redelivery.DeadLetterQueue && !target.Internal && r.holdsDeadLetters(p, rec) {
+		effective, target.NoDeadLetter = *rec, true
+		p.Apply(target, &effective.Config)
+	}
+	if len(effective.Config.Inherited) == 0 {
 		return rec
 	}
 	effective.own = rec
@@ -145,11 +150,16 @@ func (e *Engine) SetPolicies(p Policies) {
 	e.resolver.policies.Store(&p)
 	e.loadMu.Unlock()
 	for _, q := range e.queues.all() {
-		q.mu.Lock()
-		if !q.deleted && !q.evicted {
-			q.applyRecordLocked(q.rec)
-		}
-		q.mu.Unlock()
+		e.resolver.refresh(q)
 	}
 	e.idle.rescan()
+}
+
+// refresh resolves the configuration of a loaded queue again.
+func (r *resolver) refresh(q *queue) {
+	q.mu.Lock()
+	if !q.deleted && !q.evicted {
+		q.applyRecordLocked(q.rec)
+	}
+	q.mu.Unlock()
 }

@@ -199,6 +199,7 @@ func (c *Client) DeclareBound(ctx context.Context, name string, cfg QueueConfig,
 		return Queue{}, false, err
 	}
 	c.auditChange("queue.create", name)
+	defer e.resolver.sourcesChanged(name, cfg.Redelivery.DeadLetterQueue)
 	return info, true, wait(ctx, done)
 }
 
@@ -259,6 +260,7 @@ func (c *Client) Configure(ctx context.Context, name string, edit func(*QueueCon
 	}
 	var info Queue
 	var done *commit
+	var deadLetters []string // the explicit dead-letter queue before and after the change
 	for asked := ""; ; {
 		// A new dead-letter queue must be checked without the queue lock. If the edit sets one, the callback below
 		// saves its name here. The loop then checks that queue and runs the edit again.
@@ -280,6 +282,7 @@ func (c *Client) Configure(ctx context.Context, name string, edit func(*QueueCon
 				return nil
 			}
 			ask = ""
+			deadLetters = []string{own.Redelivery.DeadLetterQueue, cfg.Redelivery.DeadLetterQueue}
 			info, done, err = q.configureLocked(cfg)
 			return err
 		})
@@ -294,7 +297,9 @@ func (c *Client) Configure(ctx context.Context, name string, edit func(*QueueCon
 			return Queue{}, c.auditDenial(err)
 		case ask == "":
 			c.auditChange("queue.configure", name)
-			return info, wait(ctx, done)
+			err = wait(ctx, done)
+			e.resolver.sourcesChanged(name, deadLetters...)
+			return info, err
 		}
 	}
 }
@@ -394,10 +399,15 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 	if err := c.authorize(access.Manage, name); err != nil {
 		return err
 	}
-	done, err := c.deleteIf(name, func(*queue) bool { return true })
+	var deadLetter string
+	done, err := c.deleteIf(name, func(q *queue) bool {
+		deadLetter = q.rec.withoutPolicies().Config.Redelivery.DeadLetterQueue
+		return true
+	})
 	if err != nil {
 		return err
 	}
+	defer c.engine.resolver.sourcesChanged(name, deadLetter)
 	return wait(ctx, done)
 }
 

@@ -1,8 +1,10 @@
 package core
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 
 	"github.com/leasemq/broker/core/change"
@@ -66,7 +68,9 @@ func (c *Client) Sources(ctx context.Context, name, after string, max int) ([]st
 		}
 		return len(names) < max
 	})
-	return names, err
+	inheriting, policyErr := c.engine.resolver.inheritingSources(c, name, after, max)
+	names = slices.Compact(slices.Sorted(slices.Values(append(names, inheriting...))))
+	return names[:min(len(names), max)], cmp.Or(err, policyErr)
 }
 
 // DeadLetterQueues lists the names that queues have configured as their dead-letter queue, even if no queue has that
@@ -88,15 +92,18 @@ func (c *Client) DeadLetterQueues(ctx context.Context, after string, max int) ([
 			name = deadLetterOf(record)
 			return false
 		})
-		if err != nil || name == "" {
+		if err != nil {
 			return names, err
+		}
+		if name == "" {
+			break
 		}
 		if c.check(0, name) == nil {
 			names = append(names, name)
 		}
 		from = afterSources(name) // continue with the next dead-letter queue
 	}
-	return names, nil
+	return c.engine.resolver.addDeadLetterQueues(c, names, after, max)
 }
 
 // afterSources returns a key that sorts after all source records of a dead-letter queue. It ends in 0xff, which is

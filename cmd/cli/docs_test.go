@@ -41,6 +41,9 @@ func TestConfigurationReference(t *testing.T) {
 		}
 		fmt.Fprintf(&b, "| `%s` | %s | %s | %s |\n", f.Key, code("--", f.Flag), code("", f.Readable(f.Default)), settingHelp(f))
 		for _, child := range f.Children() {
+			if f.Key == "policies" && child.Key != "match" && child.Key != "apply_to" {
+				continue // the queue settings have their own table
+			}
 			if item, ok := map[string]string{"list": "[]", "map": ".NAME"}[f.Kind]; ok {
 				fmt.Fprintf(&b, "| `%s%s.%s` | none | none | %s |\n", f.Key, item, child.Key, settingHelp(child))
 			}

@@ -1,7 +1,9 @@
 package stomp
 
 import (
+	"cmp"
 	"maps"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -34,6 +36,7 @@ type queueArguments struct {
 	autoDelete    bool
 	expires       time.Duration // 0 if not set
 	orphanExpiry  time.Duration // how long an auto-delete queue waits for its consumers after a restart; 0 for SEND
+	explicit      []string      // the queue settings that the headers set
 	bad           *fault        // the error for the first invalid argument, or nil
 }
 
@@ -50,12 +53,27 @@ func isArgument(name string) bool {
 	return false
 }
 
+// settingOf returns the queue setting that a header protects from policies, or "" if there is none.
+func settingOf(header string) string {
+	return map[string]string{
+		"x-message-ttl":             "retention",
+		"x-max-length":              "max_messages",
+		"x-max-length-bytes":        "max_size",
+		"x-overflow":                "overflow",
+		"x-max-priority":            "priority",
+		"x-dead-letter-routing-key": "dead_letter.queue",
+	}[header]
+}
+
 // with sets one argument and returns the updated arguments. If the receiver is nil, it allocates them first.
 func (a *queueArguments) with(name, value string) *queueArguments {
 	if a == nil {
 		a = new(queueArguments)
 	}
 	a.set(name, value)
+	if key := settingOf(name); key != "" {
+		a.explicit = append(a.explicit, key)
+	}
 	return a
 }
 
@@ -171,15 +189,16 @@ func (a *queueArguments) apply(client *core.Client, queue string, cfg *core.Queu
 		cfg.IdleExpiry, cfg.DiscardIdle = a.expires, true
 		cfg.SetExplicit("idle_expiry")
 	}
+	cfg.SetExplicit(a.explicit...)
 	if a.retention > 0 {
 		cfg.Retention = a.retention
 	}
-	if a.messages > 0 || a.bytes > 0 {
-		cfg.MaxMessages, cfg.MaxBytes, cfg.Overflow = a.messages, a.bytes, core.OverflowDropOldest
+	if a.messages > 0 || a.bytes > 0 || slices.Contains(a.explicit, "overflow") {
+		cfg.MaxMessages, cfg.MaxBytes = cmp.Or(a.messages, cfg.MaxMessages), cmp.Or(a.bytes, cfg.MaxBytes)
+		cfg.Overflow = core.OverflowDropOldest
 	}
 	if a.rejects {
 		cfg.Overflow = core.OverflowReject
-		cfg.SetExplicit("overflow")
 	}
 	if a.deadLettered {
 		cfg.Redelivery.DeadLetterQueue, cfg.Redelivery.MaxReceives, cfg.ExpiredToDLQ = a.deadLetterKey, maxDeliveries, true
