@@ -22,7 +22,7 @@ func (k *checker) policies(list []Policy, queues map[string]Queue) {
 		if p.FIFO != nil && *p.FIFO && p.Priority != nil && *p.Priority {
 			k.fail(key+".priority", "a FIFO queue cannot have priorities")
 		}
-		if p.DeadLetter.Queue == "{queue}" {
+		if p.DeadLetter.Queue == queuePlaceholder {
 			k.fail(key+".dead_letter.queue", "a queue cannot be its own dead-letter queue")
 		}
 	}

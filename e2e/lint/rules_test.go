@@ -73,7 +73,7 @@ func importRules() []importRule {
 		},
 		{"internal/connlimit", nil, nil},
 		{"internal/fsync", nil, nil},
-		{"internal/queuesettings", []string{"core", "configs"}, nil},
+		{"internal/queuesettings", []string{"core", "core/match", "configs"}, nil},
 		{"cmd", anything, nil},
 		{"e2e", anything, nil},
 		{".", []string{"core", "internal/node", "frontends/...", "plugins/...", "configs"}, nil},

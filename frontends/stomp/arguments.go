@@ -147,6 +147,7 @@ func (a *queueArguments) applyToMemory(cfg *core.QueueConfig) error {
 	case a.needsStoredQueue():
 		return fail("Unsupported header", "Priorities, dead-lettering and 'reject-publish' need a queue or a durable subscription.")
 	}
+	cfg.SetExplicit(a.explicit...)
 	if a.retention > 0 {
 		cfg.Retention = a.retention
 	}

@@ -75,8 +75,9 @@ func (p *policy) checkScope() error {
 }
 
 func (s *policySet) checkDeadLetter(p *policy) error {
-	if len(p.DeadLetter.Queue) > core.MaxQueueNameBytes {
-		return fmt.Errorf("the queue name is longer than %d bytes", core.MaxQueueNameBytes)
+	name := p.DeadLetter.Queue
+	if len(name) > core.MaxQueueNameBytes || strings.ContainsAny(strings.Replace(name, core.QueuePlaceholder, "", 1), "{}") {
+		return fmt.Errorf("invalid queue %.100q: use at most %d bytes and no placeholder other than one %s", name, core.MaxQueueNameBytes, core.QueuePlaceholder)
 	}
 	hasQueue, hasLimit := false, false
 	for _, other := range s.list {
