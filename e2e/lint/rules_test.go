@@ -56,7 +56,7 @@ func importRules() []importRule {
 		{"cluster/relay", []string{"internal/connlimit"}, []string{"frontends"}},
 		{"cluster", []string{"core/...", "cluster/...", "internal/fsync"}, []string{"storage"}},
 		{"configs/hocon", nil, nil},
-		{"configs", []string{"configs/..."}, []string{"frontends/..."}},
+		{"configs", []string{"configs/..."}, []string{"frontends/...", "plugins/passwd"}},
 		{"frontends/frontendtest", []string{"core/...", "frontends", "plugins", "plugins/plugintest", "storage"}, nil},
 		{
 			"frontends/*",
