@@ -25,17 +25,13 @@ func sourceInName(configured, name string) (source string, ok bool) {
 }
 
 // holdsDeadLetters reports whether a policy or another queue uses the given queue as a dead-letter queue.
-func (r *resolver) holdsDeadLetters(p Policies, rec *queueRecord) (found bool) {
+func (r *resolver) holdsDeadLetters(p Policies, rec *queueRecord) bool {
 	for _, configured := range p.DeadLetterQueues() {
 		if _, ok := sourceInName(configured, rec.Name); ok {
 			return true
 		}
 	}
-	err := r.broker.engine.store.Records(sourcePrefix(rec.Name), "", func(string, []byte) bool {
-		found = true
-		return false
-	})
-	return found || err != nil // when in doubt, leave the messages where they are
+	return hasSources(r.broker.engine.store, rec.Name)
 }
 
 // sourcesChanged updates the dead-letter queues that a queue has started or stopped using. Call it without locks, once
