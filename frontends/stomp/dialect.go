@@ -78,25 +78,25 @@ func (c *conn) checkTarget(o *outgoing, d *destination) *fault {
 		return unsupportedHeader("retain", "only topics retain messages")
 	case d.kind == toReply && o.msg.Delay > 0:
 		return fail("Unsupported header", "A message to a temporary queue cannot be delayed.")
-	case o.msg.DedupID != "" && !c.isFIFO(d.queue):
-		return unsupportedHeader("_AMQ_DUPL_ID", "only FIFO queues deduplicate messages")
+	case o.msg.DedupID != "" && !strings.HasSuffix(d.queue, ".fifo"):
+		return c.checkDeduplicates(*d, args)
 	case d.kind == toQueue:
 		return c.checkArguments(d.queue, args)
 	}
 	return nil
 }
 
-// isFIFO reports whether a queue is FIFO, or would be if it were created now.
-func (c *conn) isFIFO(queue string) bool {
-	if strings.HasSuffix(queue, ".fifo") {
-		return true
+// checkDeduplicates rejects a deduplication ID unless the queue is FIFO. Policies can choose the kind of a new queue,
+// so a missing queue is created first.
+func (c *conn) checkDeduplicates(d destination, args *queueArguments) *fault {
+	d.args = args
+	if err := c.ensureQueue(d); err != nil {
+		return coreFault(err, d.text)
 	}
-	q, err := c.Client.Queue(c.Context(), queue)
-	if err != nil {
-		q.Config = defaultQueueConfig(queue)
-		c.server.host.NewQueue(queue, &q.Config)
+	if q, err := c.Client.Queue(c.Context(), d.queue); err == nil && q.Config.Kind != core.KindFIFO {
+		return unsupportedHeader("_AMQ_DUPL_ID", "only FIFO queues deduplicate messages")
 	}
-	return q.Config.Kind == core.KindFIFO
+	return c.checkArguments(d.queue, args)
 }
 
 // configuresQueue reports whether the arguments are invalid or change how a queue treats its messages.

@@ -382,7 +382,7 @@ func (c *conn) unsubscribe(f *frame.Frame) *fault {
 		}
 		return fail("Subscription not found", "There is no subscription identified by '%.200s'.", key)
 	}
-	if f.Get("activemq.subscriptionName") != "" {
+	if f.Get("activemq.subscriptionName") != "" && !isTrue(f.Get("durable")) { // RabbitMQ's header forces deletion
 		c.Unlock()
 		return fail("Durable consumer is in use", "To delete '%.200s', first send UNSUBSCRIBE without 'activemq.subscriptionName'.", name)
 	}
