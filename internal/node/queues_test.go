@@ -58,6 +58,7 @@ func config(t *testing.T, node *broker.Node, name string) core.QueueConfig {
 	if err != nil {
 		t.Fatalf("queue %s: %v", name, err)
 	}
+	q.Config.Provenance = core.Provenance{} // the policy tests check where values come from
 	return q.Config
 }
 
