@@ -11,10 +11,7 @@ import (
 	"github.com/leasemq/broker/frontends/stomp"
 	"github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/plugins"
-	"github.com/leasemq/broker/plugins/advisory"
-	"github.com/leasemq/broker/plugins/httpauth"
 	"github.com/leasemq/broker/plugins/jsonschema"
-	"github.com/leasemq/broker/plugins/jwt"
 	"github.com/leasemq/broker/plugins/passwd"
 )
 
@@ -27,11 +24,8 @@ func Standard() []plugins.Plugin {
 		sqs.New(),
 		stomp.New(),
 		mqtt.New(),
-		jwt.New(),
 		passwd.New(),
-		httpauth.New(),
 		jsonschema.New(),
-		advisory.New(),
 	}
 }
 

@@ -22,8 +22,6 @@ type Tx struct {
 	done     bool
 	rerouted bool // an interceptor changed the target of an operation
 	topics   []TopicResult
-	// alreadyStored exempts the messages from the store's size limit. They cannot be consumed until they are published.
-	alreadyStored bool
 }
 
 // txOp is a queue publish (msg is set), a topic publish (topic is set) or a settlement.
@@ -75,10 +73,9 @@ func (t *Tx) PublishTopic(p TopicPublish) error { return t.PublishTopicAs(t.clie
 // PublishTopicAs is like PublishTopic, but the ACL and the interceptors see c as the publisher. It lets a frontend
 // publish on behalf of a disconnected client. After an error, the transaction is unchanged.
 func (t *Tx) PublishTopicAs(c *Client, p TopicPublish) error {
-	if err := c.authorizePublish(&p); err != nil {
+	if err := c.AuthorizeTopic(access.Write, p.Topic); err != nil {
 		return err
 	}
-	p.by = c
 	msgs, ops, err := c.intercept(context.Background(), "", p, p.Messages)
 	if err != nil {
 		return err
@@ -150,19 +147,13 @@ func (t *Tx) commit(async func([]Published, error)) ([]Published, *commit, error
 	}
 	e := t.client.engine
 	if t.sends+t.copies > 0 {
-		if err := e.producersBlocked(); err != nil && (err != ErrStoreFull || !t.alreadyStored) {
-			return nil, nil, err
-		}
-		if err := t.client.limitRate(t.countExternal()); err != nil {
+		if err := e.producersBlocked(); err != nil {
 			return nil, nil, err
 		}
 	}
 	size := t.bytes()
 	e.seq.admit(size)
 	defer e.seq.releaseAdmission(size)
-	if t.sends+t.copies > 0 {
-		defer e.retained.fence.enter().RUnlock()
-	}
 	for {
 		out := make([]Published, t.sends)
 		parts, retain, err := t.parts(out)
@@ -170,8 +161,11 @@ func (t *Tx) commit(async func([]Published, error)) ([]Published, *commit, error
 			return nil, nil, err
 		}
 		t.topics = make([]TopicResult, t.copies)
-		done, err := e.commitOps(t.client, parts, retain, func(batch *commitBatch) {
+		done, err := e.commitOps(t.client.principal.Name, parts, func(batch *commitBatch) {
 			countCopies(parts, t.topics)
+			for _, f := range retain {
+				f.retain(batch)
+			}
 			for i := range t.records {
 				t.records[i].write(batch)
 			}
@@ -213,16 +207,20 @@ func (t *Tx) bytes() (n int) {
 
 // queueOpsList groups operations by queue.
 type queueOpsList struct {
-	publisher *Client
-	parts     []queueOps
-	index     map[*queue]int
-	retain    []*fanout // topic publishes with Retain set
-	bytes     int       // total size of all messages
-	rounds    int       // calls of excludeSubscriptions
+	parts  []queueOps
+	index  map[*queue]int
+	retain []*fanout // topic publishes with Retain set
+	bytes  int       // total size of all messages
 }
 
-func newQueueOpsList(publisher *Client) queueOpsList {
-	return queueOpsList{publisher: publisher, index: make(map[*queue]int)}
+func newQueueOpsList() queueOpsList { return queueOpsList{index: make(map[*queue]int)} }
+
+// count adds n bytes to the total size of the operations. It returns ErrTooLarge if the total exceeds maxFanoutBytes.
+func (l *queueOpsList) count(n int) error {
+	if l.bytes += n; l.bytes > maxFanoutBytes {
+		return ErrTooLarge
+	}
+	return nil
 }
 
 // of returns the operations for q. The pointer is valid until the next call.
@@ -241,7 +239,7 @@ func (l *queueOpsList) of(q *queue) *queueOps {
 // If a message is sent to a queue that has routes, parts also writes the message's ID to the out slice.
 func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 	e := t.client.engine
-	l := newQueueOpsList(t.client)
+	l := newQueueOpsList()
 	byName := make(map[string]*queue)
 	sends, copies := int32(0), int32(0)
 	now := e.clock.Now()
@@ -252,7 +250,7 @@ func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 			if err != nil {
 				return nil, nil, fmt.Errorf("topic %q: %w", op.topic.Topic, err)
 			}
-			if f.retainsNow() {
+			if op.topic.Retain {
 				l.retain = append(l.retain, f)
 			}
 			copies += int32(len(op.topic.Messages))
@@ -281,8 +279,8 @@ func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 		p := l.of(q)
 		if op.msg == nil {
 			p.settle = append(p.settle, op.settle)
-			if p.dlq == nil {
-				if p.dlq = (deadLetterTarget{q}).resolveFor(&op.settle); p.dlq != nil {
+			if op.settle.Action >= SettleReject && p.dlq == nil {
+				if p.dlq = e.deadLetterQueue(q); p.dlq != nil {
 					l.of(p.dlq) // add the dead-letter queue so that it is locked too; this invalidates the pointer p
 				}
 			}
@@ -293,10 +291,10 @@ func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 		}
 		d := pendingMessage{counted: int64(op.msg.CountedBytes()), op: sends}
 		d.init(op.msg, cfg, now, nil)
-		p.pending = append(p.pending, d)
 		if err := l.count(len(d.rec)); err != nil {
 			return nil, nil, fmt.Errorf("queue %q: %w", q.name, err)
 		}
+		p.pending = append(p.pending, d)
 		sends++
 	}
 	return l.parts, l.retain, nil
@@ -305,7 +303,7 @@ func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 // addCopies copies the messages of p for each queue bound to the topic, and adds the copies to l. The outcome of
 // message i is reported at index first+i of the caller's results.
 func (e *Engine) addCopies(l *queueOpsList, p *TopicPublish, first int32) (*fanout, error) {
-	f, err := e.topicFanout(l.publisher, p)
+	f, err := e.topicFanout(p)
 	if err != nil {
 		return nil, err
 	}
@@ -313,16 +311,15 @@ func (e *Engine) addCopies(l *queueOpsList, p *TopicPublish, first int32) (*fano
 	if err != nil {
 		return nil, err
 	}
+	if err := l.count(f.bytes); err != nil {
+		return nil, err
+	}
 	for i := range parts {
 		to := l.of(parts[i].q)
-		if to.excluded > 0 {
-			to.excluded += len(parts[i].pending)
-			parts[i].pending = nil
-		}
 		for _, d := range parts[i].pending {
 			d.op += first
 			to.pending = append(to.pending, d)
 		}
 	}
-	return f, l.count(storedBytes(parts))
+	return f, nil
 }

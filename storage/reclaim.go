@@ -44,9 +44,9 @@ type spanID struct {
 type keySpan struct{ first, last []byte }
 
 // record remembers the keys that c deletes, so that they can be compacted later. It does nothing unless the disk is
-// full or the store is at its size limit.
+// full.
 func (r *reclaimer) record(c *change.Change) {
-	if !r.db.watch.needsSpace() {
+	if !r.db.watch.full.Load() {
 		return
 	}
 	r.mu.Lock()
@@ -64,13 +64,6 @@ func (r *reclaimer) record(c *change.Change) {
 			r.dropped.add(uint64(e.QID), wholeSpan(spaceBody, e.QID, change.QID(e.Seq)))
 		}
 	}
-}
-
-// recordAll requests a compaction of the whole store.
-func (r *reclaimer) recordAll() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.dropped.add(0, keySpan{[]byte{0}, []byte{0xff}})
 }
 
 // wholeSpan returns the range of all keys in one key space that belong to the queue or segment IDs in [from, to].
@@ -123,7 +116,7 @@ func (r *reclaimer) maybeStart() {
 			return
 		}
 	}
-	full, now := r.db.watch.needsSpace(), time.Since(r.db.openedAt)
+	full, now := r.db.watch.full.Load(), time.Since(r.db.openedAt)
 	if full && now-r.collectedAt < reclaimDelay {
 		return
 	}

@@ -11,8 +11,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/leasemq/broker/internal/connlimit"
 )
 
 // DefaultHandshakes is the default limit on concurrent handshakes.
@@ -40,12 +38,10 @@ type Receiver struct {
 
 	accepted, refused atomic.Uint64
 
-	handshakes connlimit.Table // by the peer's address
-	clients    connlimit.Table // by the client's address
-
-	mu        sync.Mutex
-	listeners map[string]*listener
-	sockets   map[*socket]struct{}
+	mu         sync.Mutex
+	listeners  map[string]*listener
+	sockets    map[*socket]struct{}
+	handshakes int
 }
 
 // NewReceiver validates o and returns a Receiver without listeners.
@@ -62,7 +58,6 @@ func NewReceiver(o ReceiverOptions) (*Receiver, error) {
 	}
 	r := &Receiver{
 		o: o, tls: config, log: o.Logger,
-		handshakes: connlimit.Table{Max: o.Handshakes, OnlyEvictOthers: true}, clients: connlimit.Table{Max: o.Connections},
 		listeners: make(map[string]*listener), sockets: make(map[*socket]struct{}),
 	}
 	if r.log == nil {
@@ -95,18 +90,16 @@ func (r *Receiver) Listen(name string) (net.Listener, error) {
 func (r *Receiver) Serve(ctx context.Context, ln net.Listener) error {
 	defer r.CloseConns()
 	return serve(ctx, ln, r.log, func(ctx context.Context, c net.Conn) {
-		s := &socket{Conn: c, receiver: r}
-		var slot connlimit.Slot
-		if r.handshakes.Admit(&slot, c.RemoteAddr(), s) != nil {
+		s := &socket{Conn: c, closed: r.untrack}
+		if !r.admit(s) {
 			r.refused.Add(1)
 			_ = c.Close()
 			return
 		}
-		r.mu.Lock()
-		r.sockets[s] = struct{}{}
-		r.mu.Unlock()
 		err := r.handshake(ctx, s)
-		r.handshakes.Release(&slot)
+		r.mu.Lock()
+		r.handshakes--
+		r.mu.Unlock()
 		if err == nil {
 			return
 		}
@@ -118,8 +111,19 @@ func (r *Receiver) Serve(ctx context.Context, ln net.Listener) error {
 	})
 }
 
+// admit registers s, or returns false if the connection or handshake limit is reached.
+func (r *Receiver) admit(s *socket) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if len(r.sockets) >= r.o.Connections || r.handshakes >= r.o.Handshakes {
+		return false
+	}
+	r.sockets[s] = struct{}{}
+	r.handshakes++
+	return true
+}
+
 func (r *Receiver) untrack(s *socket) {
-	r.clients.Release(&s.slot)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.sockets, s)
@@ -155,10 +159,6 @@ func (r *Receiver) handshake(ctx context.Context, s *socket) error {
 		Conn: link, socket: s,
 		client: net.TCPAddrFromAddrPort(h.client), standby: net.TCPAddrFromAddrPort(h.standby),
 	}
-	if err := r.clients.Admit(&s.slot, c.client, s); err != nil {
-		return err
-	}
-	s.SetEvictable(false) // until the frontend decides otherwise
 	return l.deliver(ctx, c, r.o.HandshakeTimeout)
 }
 

@@ -1,17 +1,16 @@
 package admin
 
 import (
-	"cmp"
 	"net/http"
 	"runtime/debug"
 )
 
-// pluginRoute serves h below /api/v1/plugins/NAME. Requests are handled locally, even on a standby. A panic in
-// h fails only the request. The broker cannot know what a plugin exposes, so the route needs the highest role.
-func (s *Server) pluginRoute(name string, h http.Handler) route {
+// mountPlugin serves h below /api/v1/plugins/NAME. Requests are handled locally, even on a standby. A panic in
+// h fails only the request.
+func (s *Server) mountPlugin(mux *http.ServeMux, name string, h http.Handler) {
 	prefix := "/api/v1/plugins/" + name
 	h = http.StripPrefix(prefix, http.MaxBytesHandler(h, maxPublishBytes))
-	return route{prefix + "/", roleAdmin, "plugin." + name, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	mux.HandleFunc(prefix+"/", func(w http.ResponseWriter, r *http.Request) {
 		tracked := &trackedWriter{ResponseWriter: w}
 		defer func() {
 			v := recover()
@@ -21,28 +20,28 @@ func (s *Server) pluginRoute(name string, h http.Handler) route {
 			if v != http.ErrAbortHandler {
 				s.log.Error("plugin panicked", "plugin", name, "hook", r.Method+" "+r.URL.Path, "panic", v, "stack", string(debug.Stack()))
 			}
-			if v == http.ErrAbortHandler || tracked.status != 0 {
+			if v == http.ErrAbortHandler || tracked.started {
 				panic(http.ErrAbortHandler) // drop the connection, so that a partial response does not look complete
 			}
 			writeError(w, http.StatusInternalServerError, Error{Code: "internal", Message: "plugin failed; see the broker's log"})
 		}()
 		h.ServeHTTP(tracked, r)
-	})}
+	})
 }
 
-// trackedWriter records the status of a response.
+// trackedWriter records whether a response has been started.
 type trackedWriter struct {
 	http.ResponseWriter
-	status int // zero until the response has been started
+	started bool
 }
 
 func (w *trackedWriter) WriteHeader(status int) {
-	w.status = status
+	w.started = true
 	w.ResponseWriter.WriteHeader(status)
 }
 
 func (w *trackedWriter) Write(b []byte) (int, error) {
-	w.status = cmp.Or(w.status, http.StatusOK)
+	w.started = true
 	return w.ResponseWriter.Write(b)
 }
 

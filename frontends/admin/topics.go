@@ -40,7 +40,6 @@ func (a *backend) bind(r *http.Request, b []byte) (int, any, error) {
 	if err := decode(b, &req); err != nil {
 		return 0, nil, err
 	}
-	auditResource(r, req.Filter+" -> "+req.Queue)
 	binding := core.Binding{Filter: req.Filter, Queue: req.Queue, Origin: core.OriginAdmin}
 	binding.Options.Selector = req.Selector
 	if err := a.client.Bind(r.Context(), binding); err != nil {
@@ -51,7 +50,6 @@ func (a *backend) bind(r *http.Request, b []byte) (int, any, error) {
 
 func (a *backend) unbind(r *http.Request) (int, any, error) {
 	q := r.URL.Query()
-	auditResource(r, q.Get("filter")+" -> "+q.Get("queue"))
 	err := a.client.Unbind(r.Context(), q.Get("filter"), q.Get("queue"))
 	return http.StatusNoContent, nil, withQueueName(err, q.Get("queue"))
 }
@@ -61,7 +59,6 @@ func (a *backend) publishTopic(r *http.Request, b []byte) (int, any, error) {
 	if err := decode(b, &req); err != nil {
 		return 0, nil, err
 	}
-	auditResource(r, req.Topic)
 	msgs, err := coreMessages(req.Messages)
 	if err != nil {
 		return 0, nil, err

@@ -16,7 +16,6 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/frontendtest"
-	"github.com/leasemq/broker/frontends/mqtt/mqtttest"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -92,7 +91,7 @@ func (p *peer) connect(options string) error {
 
 func (p *peer) write(text string) error {
 	version := byte(5)
-	b, err := mqtttest.Encode(text, &version)
+	b, err := encodePackets(text, &version)
 	if err == nil {
 		_, err = p.conn.Write(b)
 	}

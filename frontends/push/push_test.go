@@ -88,9 +88,7 @@ func (h *testHandler) Info() plugins.ConnInfo { return plugins.ConnInfo{} }
 func (h *testHandler) Close(error)            { h.locked(h.StopLocked) }
 
 func (h *testHandler) Serve() error {
-	if err := h.BeginSession(h.fixture.client); err != nil {
-		return err
-	}
+	h.BeginSession(h.fixture.client)
 	h.fixture.accepted <- h
 	for p := make([]byte, 1); ; h.write(string(p)) {
 		if _, err := h.ReadBy(p, time.Time{}); err != nil {

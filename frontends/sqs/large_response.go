@@ -3,8 +3,6 @@ package sqs
 import (
 	"bytes"
 	"sync/atomic"
-
-	"github.com/leasemq/broker/core/budget"
 )
 
 // maxBufferedBytes limits the total size of large responses that are waiting to be written. It protects against clients
@@ -23,7 +21,7 @@ func (req *request) grantBytes(n int64) bool {
 		req.granted = size // small responses are exempt from the limit
 		return true
 	}
-	if !first && (req.server.buffered.Load()+size-req.held > maxBufferedBytes || req.reservation.Account.OverShare()) {
+	if !first && req.server.buffered.Load()+size-req.held > maxBufferedBytes {
 		return false
 	}
 	req.granted = size
@@ -37,13 +35,11 @@ type largeResponse struct {
 	bytes.Reader
 	buffered *atomic.Int64
 	held     int64
-	account  *budget.Account
 }
 
 // Close releases the response buffer and subtracts its size from server.buffered.
 func (l *largeResponse) Close() error {
 	l.buffered.Add(-l.held)
-	l.account.Add(-int(l.held))
 	l.held = 0
 	l.Reset(nil)
 	return nil
@@ -52,7 +48,6 @@ func (l *largeResponse) Close() error {
 // hold counts n more bytes of this request's response toward the server-wide limit, maxBufferedBytes.
 func (req *request) hold(n int64) {
 	req.held += n
-	req.reservation.Account.Add(int(n))
 	req.server.buffered.Add(n)
 }
 
@@ -62,7 +57,7 @@ func (req *request) largeBody() *largeResponse {
 	if size := int64(cap(req.response.b)); size > req.held {
 		req.hold(size - req.held)
 	}
-	l := &largeResponse{buffered: &req.server.buffered, held: req.held, account: req.reservation.Account}
+	l := &largeResponse{buffered: &req.server.buffered, held: req.held}
 	l.Reset(req.response.b)
 	req.held = 0 // largeResponse.Close will release these bytes
 	return l

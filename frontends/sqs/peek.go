@@ -88,8 +88,9 @@ func peekMessages(req *request) error {
 // delayed messages are shown only if the client asked for them.
 func (req *request) peekIncludes(q *core.Queue, p *core.Peeked) bool {
 	now := req.server.broker.Now()
+	expires := p.EnqueuedAt + q.Config.Retention.Milliseconds()
 	switch {
-	case p.Expired:
+	case p.ExpiresAt > 0 && p.ExpiresAt <= now, q.Config.Retention > 0 && expires <= now:
 		return false
 	case p.InFlight:
 		return req.params.showInvisible

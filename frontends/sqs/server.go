@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"math"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -47,7 +46,6 @@ type server struct {
 	latency *prometheus.HistogramVec
 	actions map[string]action
 
-	keysSet         chan struct{} // closed once access keys are configured
 	anonymous       *backend
 	keys            atomic.Pointer[keyring] // nil if signatures are not checked
 	requests        sync.Pool               // holds *request values
@@ -59,7 +57,7 @@ type server struct {
 func (p *Plugin) newServer(b plugins.Broker) *server {
 	s := &server{
 		config: p.config.resolve(p.host.Dev), host: p.host, broker: b, latency: p.latency,
-		actions: make(map[string]action), keysSet: make(chan struct{}), anonymous: newBackend(b, ""),
+		actions: make(map[string]action), anonymous: newBackend(b, ""),
 	}
 	for _, a := range actions() {
 		s.actions[a.name] = a
@@ -73,12 +71,11 @@ func (p *Plugin) newServer(b plugins.Broker) *server {
 func (s *server) serve(ctx context.Context, ln net.Listener) error {
 	l := frontends.NewListener(ln, frontends.Limits{
 		Connections: s.config.maxConnections,
-		Evict:       true,
 		Refusal:     refusal(),
 	}, s.host.Logger)
 	http := s.newHTTP(ctx)
 	served := make(chan error, 1)
-	go func() { served <- http.Serve(trackingListener{l, s.host.Memory}) }()
+	go func() { served <- http.Serve(trackingListener{l, s.host.Track}) }()
 	select {
 	case err := <-served:
 		_ = l.Close() // ignore this error and report the accept error instead
@@ -121,7 +118,7 @@ func (s *server) newHTTP(ctx context.Context) *fasthttp.Server {
 		ErrorHandler:       s.badHTTP,
 		HeaderReceived:     s.refuseLarge,
 		ConnState:          connState,
-		Concurrency:        math.MaxInt32, // frontends.Listener limits the connections
+		Concurrency:        s.config.maxConnections + 1, // never reached: frontends.Listener refuses excess clients first
 		ReadBufferSize:     readBufferBytes,
 		WriteBufferSize:    writeBufferBytes,
 		ReadTimeout:        headerTimeout,

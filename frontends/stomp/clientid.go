@@ -3,8 +3,6 @@ package stomp
 import (
 	"time"
 
-	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/frontends"
 )
 
@@ -18,7 +16,7 @@ const (
 
 // claimClientID takes exclusive use of a client-id. If the ID belongs to a connection whose client has
 // already disconnected, that connection is closed first.
-func (c *conn) claimClientID(client *core.Client, id string) error {
+func (c *conn) claimClientID(id string) error {
 	if id == "" {
 		return nil
 	}
@@ -26,12 +24,6 @@ func (c *conn) claimClientID(client *core.Client, id string) error {
 		return invalidHeader("client-id", id, "at most 1024 bytes long")
 	}
 	s := c.server
-	c.claimKey = escapeName(id) + "/"
-	// A user who cannot resume other users' durable subscriptions must not be able to block them by taking their
-	// client-id. Such a user therefore has a separate set of IDs.
-	if client.CheckQueue(access.Read|access.Manage, durablePrefix+c.claimKey) != nil {
-		c.claimKey += "/" + c.user
-	}
 	began := time.Now()
 	timeout := time.NewTimer(claimTimeout)
 	defer timeout.Stop()
@@ -39,9 +31,9 @@ func (c *conn) claimClientID(client *core.Client, id string) error {
 	defer poll.Stop()
 	for {
 		s.mu.Lock()
-		old := s.clientIDs[c.claimKey]
+		old := s.clientIDs[id]
 		if old == nil {
-			s.clientIDs[c.claimKey] = c
+			s.clientIDs[id] = c
 			s.mu.Unlock()
 			c.clientID = id
 			return nil
@@ -76,7 +68,7 @@ func (c *conn) stopped() bool {
 func (s *server) releaseClientID(c *conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if c.clientID != "" && s.clientIDs[c.claimKey] == c {
-		delete(s.clientIDs, c.claimKey)
+	if c.clientID != "" && s.clientIDs[c.clientID] == c {
+		delete(s.clientIDs, c.clientID)
 	}
 }

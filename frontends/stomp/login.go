@@ -2,7 +2,6 @@ package stomp
 
 import (
 	"cmp"
-	"errors"
 	"strconv"
 	"strings"
 	"time"
@@ -10,7 +9,6 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/frontends/stomp/frame"
-	"github.com/leasemq/broker/plugins"
 )
 
 // versions lists the supported protocol versions.
@@ -21,7 +19,7 @@ func (c *conn) login(f *frame.Frame) error {
 	if f.Command != frame.Connect && f.Command != frame.Stomp {
 		return fail("Not connected", "The first frame must be CONNECT or STOMP.")
 	}
-	if hasBody(f) {
+	if len(f.Body) > 0 {
 		return fail("Malformed frame", "%s must not have a body.", f.Command)
 	}
 	version, ok := negotiate(f)
@@ -41,13 +39,11 @@ func (c *conn) login(f *frame.Frame) error {
 		}
 	}
 	principal, err := c.Login(get("login"), get("passcode"), get("client-id"))
-	if errors.Is(err, plugins.ErrUnavailable) {
-		return fail("Server busy", "The login could not be checked. Try again later.")
-	} else if err != nil {
+	if err != nil {
 		return fail("Access refused", "Invalid login or passcode.")
 	}
 	principal.ClientID = "" // ACL rules that use the client ID do not apply to STOMP
-	c.user, c.sender = principal.Name, cmp.Or(principal.Name, get("login"))
+	c.user = principal.Name
 	sends, wants, err := parseHeartBeat(get("heart-beat"))
 	if err != nil {
 		return err
@@ -56,8 +52,7 @@ func (c *conn) login(f *frame.Frame) error {
 	ours, theirs := negotiateInterval(wants, minimum), negotiateInterval(sends, minimum)
 
 	c.session = core.NewMessageID().String()
-	client := c.server.broker.Client(principal)
-	if err := c.claimClientID(client, get("client-id")); err != nil {
+	if err := c.claimClientID(get("client-id")); err != nil {
 		return err
 	}
 	c.reader.SetVersion(version)
@@ -65,10 +60,7 @@ func (c *conn) login(f *frame.Frame) error {
 	if theirs > 0 {
 		c.readTimeout = 2*theirs + time.Second
 	}
-	if err := c.BeginSession(client); err != nil {
-		return coreFault(err, "")
-	}
-	c.Announce()
+	c.BeginSession(c.server.broker.Client(principal))
 
 	c.Lock()
 	defer c.Unlock()

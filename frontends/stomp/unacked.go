@@ -19,7 +19,6 @@ const (
 // delivery is a message sent to a subscription.
 type delivery struct {
 	seq     uint64
-	id      core.MessageID
 	receipt core.Receipt
 	size    int64
 	at      int64  // delivery time in Unix milliseconds

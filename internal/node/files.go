@@ -21,7 +21,7 @@ var ErrFile = errors.New("unusable file")
 // files holds data read from the files that the node's configuration names, such as certificates and the ACL. A field
 // is zero if its file is not configured.
 type files struct {
-	certs   *listenerCertificates
+	certs   *certificates
 	aclPath string
 	acl     atomic.Pointer[access.Policy]
 
@@ -37,7 +37,7 @@ func CheckFiles(c configs.Config, list []plugins.Plugin) (warnings []string, err
 		return nil, err
 	}
 	f, err := openFiles(c, s, slog.Default())
-	return append(f.warnings(s), adminWarnings(c)...), err
+	return f.warnings(s), err
 }
 
 // openFiles reads the files named in the node's configuration, and asks each plugin to check its own files. The error
@@ -51,7 +51,7 @@ func openFiles(c configs.Config, s *pluginSet, log *slog.Logger) (f *files, err 
 		}
 	}
 	if c.TLS.CertFile != "" {
-		f.certs, err = openListenerCertificates(c, log)
+		f.certs, err = openCertificates(c.TLS, log)
 		check("", err)
 	}
 	for p, checker := range implementing[plugins.FileChecker](s.enabled) {
@@ -111,19 +111,16 @@ func readNATSUser(path string) (replica.NATSUser, error) {
 	return replica.NATSUser{Name: name, Password: password}, err
 }
 
-// warnings returns the plugins' warnings. It adds one if the ACL has user rules although authentication is off.
-func (f *files) warnings(s *pluginSet) (warnings []string) {
+// warnings returns a warning if the ACL has user rules that cannot apply because authentication is off.
+func (f *files) warnings(s *pluginSet) []string {
 	identified := len(s.auth) > 0
 	for _, p := range s.enabled {
-		if w, ok := p.impl.(plugins.Warner); ok {
-			warnings = append(warnings, w.Warnings()...)
-		}
 		for _, l := range p.listeners {
-			identified = identified || l.OwnAuth || l.TLS && f.certs != nil && f.certs.clientAuth(l.Name).CAFile != ""
+			identified = identified || l.OwnAuth || l.UsesAuth && l.TLS && f.certs != nil && f.certs.files.ClientCAFile != ""
 		}
 	}
 	if acl := f.acl.Load(); acl != nil && acl.Named() && !identified {
-		return append(warnings, "acl_file has rules for users, but no authentication is configured: all clients are anonymous")
+		return []string{"acl_file has rules for users, but no authentication is configured: all clients are anonymous"}
 	}
-	return warnings
+	return nil
 }

@@ -14,7 +14,7 @@ import (
 	"io"
 	"strconv"
 	"strings"
-	"sync/atomic"
+	"sync"
 
 	"golang.org/x/crypto/argon2"
 	"golang.org/x/crypto/bcrypt"
@@ -28,6 +28,7 @@ const (
 	maxPasswordBytes = 1 << 10
 	maxBcryptBytes   = 72 // bcrypt ignores password bytes beyond this length
 	maxBcryptCost    = 16 // verifying a password at this cost takes about four seconds
+	maxVerifiers     = 2  // maximum number of concurrent hash computations
 
 	maxArgonMemory  = 256 << 10 // KiB
 	maxArgonTime    = 16
@@ -43,16 +44,13 @@ const (
 // Hashing a password is deliberately slow. Successful logins are therefore cached, so that clients can reconnect
 // quickly.
 type Users struct {
-	accounts map[string]*account
-	decoy    hash // hash checked for unknown users, so that timing does not reveal which users exist
-}
+	hashes map[string]hash
+	decoy  hash          // hash checked for unknown users, so that timing does not reveal which users exist
+	slots  chan struct{} // semaphore that limits concurrent hashing
+	key    [32]byte      // random key for the HMACs in the cache below
 
-// An account is one line of the password file. A reload keeps the account if the line is unchanged.
-type account struct {
-	hash
-	text     string                 // the hash as written in the file
-	key      [16]byte               // random key for the HMAC below
-	verified atomic.Pointer[[]byte] // HMAC of the password, once a login has succeeded
+	mu       sync.Mutex
+	verified map[string][sha256.Size]byte // cache of successful logins: user name to HMAC of the name and password
 }
 
 // hash is the stored form of a password.
@@ -62,7 +60,10 @@ type hash interface {
 
 // ParseUsers parses a password file. Errors include the line number but never the hash.
 func ParseUsers(r io.Reader) (*Users, error) {
-	u := &Users{accounts: make(map[string]*account)}
+	u := &Users{hashes: make(map[string]hash), verified: make(map[string][sha256.Size]byte), slots: make(chan struct{}, maxVerifiers)}
+	if _, err := rand.Read(u.key[:]); err != nil {
+		return nil, err
+	}
 	lines := bufio.NewScanner(r)
 	lines.Buffer(nil, maxLineBytes)
 	n := 1
@@ -75,26 +76,24 @@ func ParseUsers(r io.Reader) (*Users, error) {
 		if !ok || name == "" || len(name) > maxNameBytes {
 			return nil, fmt.Errorf("line %d: expected NAME:HASH, with a name of 1-%d bytes", n, maxNameBytes)
 		}
-		if u.accounts[name] != nil {
-			return nil, fmt.Errorf("line %d: user %q is defined twice; keep only the line with the current password", n, name)
+		if u.hashes[name] != nil {
+			return nil, fmt.Errorf("line %d: user %q is defined twice", n, name)
 		}
-		if len(u.accounts) == MaxUsers {
+		if len(u.hashes) == MaxUsers {
 			return nil, fmt.Errorf("line %d: more than %d users", n, MaxUsers)
 		}
 		h, err := parseHash(text)
 		if err != nil {
 			return nil, fmt.Errorf("line %d: user %q: %w", n, name, err)
 		}
-		a := &account{hash: h, text: text}
-		_, _ = rand.Read(a.key[:]) // never fails
-		u.accounts[name], u.decoy = a, h
+		u.hashes[name], u.decoy = h, h
 	}
 	switch err := lines.Err(); {
 	case errors.Is(err, bufio.ErrTooLong):
 		return nil, fmt.Errorf("line %d: longer than %d bytes", n, maxLineBytes)
 	case err != nil:
 		return nil, err
-	case len(u.accounts) == 0:
+	case len(u.hashes) == 0:
 		return nil, errors.New("the file contains no users")
 	}
 	return u, nil
@@ -113,48 +112,43 @@ func Line(name, password string) (string, error) {
 }
 
 // Len returns the number of users.
-func (u *Users) Len() int { return len(u.accounts) }
+func (u *Users) Len() int { return len(u.hashes) }
 
 // Verify reports whether the user's password is correct. It blocks while computing the hash.
 func (u *Users) Verify(name, password string) bool {
 	if len(password) > maxPasswordBytes {
 		return false
 	}
-	a := u.accounts[name]
-	if a == nil {
-		u.decoy.matches(password)
-		return false
-	}
-	mac := hmac.New(sha256.New, a.key[:])
-	_, _ = io.WriteString(mac, password)
-	digest := mac.Sum(nil)
-	if known := a.verified.Load(); known != nil && hmac.Equal(digest, *known) {
+	digest := u.digest(name, password)
+	u.mu.Lock()
+	known, ok := u.verified[name]
+	u.mu.Unlock()
+	if ok && subtle.ConstantTimeCompare(digest[:], known[:]) == 1 {
 		return true
 	}
-	if !a.matches(password) {
+	h, exists := u.hashes[name]
+	if !exists {
+		h = u.decoy
+	}
+	u.slots <- struct{}{}
+	matches := h.matches(password)
+	<-u.slots
+	if !matches || !exists {
 		return false
 	}
-	a.verified.Store(&digest)
+	u.mu.Lock()
+	u.verified[name] = digest
+	u.mu.Unlock()
 	return true
 }
 
-// hashMemory returns the KiB of memory that Verify may need for the user. It is 0 unless the hash is Argon2.
-func (u *Users) hashMemory(name string) int64 {
-	h := u.decoy
-	if a := u.accounts[name]; a != nil {
-		h = a.hash
-	}
-	argon, _ := h.(argonHash)
-	return int64(argon.memory)
-}
-
-// keepUnchanged reuses the accounts of old that have the same hash in u. Call it before u is shared.
-func (u *Users) keepUnchanged(old *Users) {
-	for name, a := range u.accounts {
-		if previous := old.accounts[name]; previous != nil && previous.text == a.text {
-			u.accounts[name] = previous
-		}
-	}
+// digest returns the HMAC of a user name and password. The cache of successful logins stores this HMAC instead of the
+// password. The HMAC never leaves the process.
+func (u *Users) digest(name, password string) (m [sha256.Size]byte) {
+	h := hmac.New(sha256.New, u.key[:])
+	_, _ = fmt.Fprintf(h, "%d:%s%s", len(name), name, password)
+	h.Sum(m[:0])
+	return m
 }
 
 func parseHash(s string) (hash, error) {
