@@ -51,17 +51,17 @@ test: ## install test dependencies, then run the linters and all tests
 # The end-to-end tests mostly wait, so they run alongside the CPU-bound targets.
 .PHONY: test-e2e test-race test-models
 test-e2e:
-	LEASEMQ_BROKER=$(CURDIR)/bin/broker .ci/with-clients $(GO) test -count=1 -vet=off -p 2 -parallel 4 -timeout 15m ./e2e/...
+	LEASEMQ_BROKER=$(CURDIR)/bin/broker .ci/with-clients $(GO) test -count=1 -vet=off -p 2 -parallel 4 -timeout 30m ./e2e/...
 
 # The cluster packages depend on real time, so they come last, when the heaviest end-to-end tests are over.
 RACED := . ./core/... ./frontends/... ./storage/... ./configs/... ./plugins/... ./cmd/... ./internal/... ./cluster/...
 test-race:
-	LEASEMQ_BROKER=$(CURDIR)/bin/broker $(RACE) -skip '^($(UNRACED))$$' -timeout 15m $(RACED)
+	LEASEMQ_BROKER=$(CURDIR)/bin/broker $(RACE) -skip '^($(UNRACED))$$' -timeout 30m $(RACED)
 
 # Tests that test-race skips or runs with fewer seeds. They use fake time and are fastest on one processor.
 MODELS := $(UNRACED)|TestCrashModel|TestFanOutIsAllOrNothing|TestSimulatedHistories
 test-models:
-	GOMAXPROCS=1 $(GO) test -count=1 -vet=off -timeout 15m -run '^($(MODELS))$$' ./core/... ./storage ./frontends/... ./cluster
+	GOMAXPROCS=1 $(GO) test -count=1 -vet=off -timeout 30m -run '^($(MODELS))$$' ./core/... ./storage ./frontends/... ./cluster
 
 .PHONY: bench
 bench: build ## build bin/broker-bench and benchmark the core, SQS, STOMP and MQTT

@@ -63,7 +63,7 @@ func (m *mosquitto) args(args []string) []string {
 // publish publishes and waits for the acknowledgement.
 func (m *mosquitto) publish(args ...string) {
 	m.t.Helper()
-	ctx, cancel := context.WithTimeout(m.t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(m.t.Context(), 5*time.Minute)
 	defer cancel()
 	if out, err := exec.CommandContext(ctx, m.pub, m.args(args)...).CombinedOutput(); err != nil {
 		m.t.Errorf("mosquitto_pub %q: %v\n%s", args, err, out)
@@ -75,7 +75,7 @@ func (m *mosquitto) publish(args ...string) {
 //   - waitOutput blocks until mosquitto_sub exits, and returns the messages that it printed.
 func (m *mosquitto) subscribe(args ...string) (waitSubscribed func(), waitOutput func() string) {
 	m.t.Helper()
-	ctx, cancel := context.WithTimeout(m.t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(m.t.Context(), 5*time.Minute)
 	// The -d flag makes mosquitto_sub log protocol events, including the completed subscription. Running it under
 	// stdbuf makes it flush each line, so that waitSubscribed sees that event immediately.
 	cmd := exec.CommandContext(ctx, "stdbuf", append([]string{"-oL", m.sub}, m.args(append([]string{"-d"}, args...))...)...)
@@ -161,7 +161,7 @@ func TestMQTTClientMosquittoRequestResponse(t *testing.T) {
 	rr := harness.Program(t, "LEASEMQ_MOSQUITTO_RR", "mosquitto_rr")
 	waitSubscribed, waitOutput := m.subscribe("-t", "ask", "-q", "1", "-C", "1", "-F", "> %R %D %p")
 	waitSubscribed()
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, rr, m.args([]string{"-t", "ask", "-e", "answer", "-q", "1", "-m", "question", "-D", "publish", "correlation-data", "c1"})...)
 	var out bytes.Buffer

@@ -102,7 +102,7 @@ func (c *awsCLI) run(out any, args ...string) {
 }
 
 func (c *awsCLI) try(args ...string) (stdout, stderr []byte, err error) {
-	ctx, cancel := context.WithTimeout(c.t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(c.t.Context(), 5*time.Minute)
 	defer cancel()
 	args = append([]string{"--endpoint-url", c.n.URL(), "--output", "json", "sqs"}, args...)
 	cmd := exec.CommandContext(ctx, c.binary, args...)

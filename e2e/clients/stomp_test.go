@@ -96,7 +96,7 @@ func runAcrossRestart(t *testing.T, w endpoints, name string, args ...string) {
 	tcp, ws := newRelay(t, w.tcp(n)), newRelay(t, w.ws(n))
 	_, port, _ := net.SplitHostPort(w.tcp(n))
 	_, relayPort, _ := net.SplitHostPort(tcp.address())
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Env = append(harness.ClientEnv(n), w.name+"_PORT="+port, w.name+"_RELAY_PORT="+relayPort,

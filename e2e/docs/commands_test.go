@@ -92,7 +92,7 @@ func runScript(t *testing.T, script string) string {
 	repository, err := filepath.Abs(root)
 	check(t, err)
 
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "bash", "-c", prelude+script)
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }

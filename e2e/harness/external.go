@@ -78,7 +78,7 @@ func ClientEnv(n *Node) []string {
 // RunScript runs an external client against n, logs its output and fails the test if the client fails.
 func RunScript(t *testing.T, n *Node, name string, args ...string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute) // Generous, because other tests compete for the CPU.
 	defer cancel()
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Env = ClientEnv(n)

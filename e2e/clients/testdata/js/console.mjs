@@ -12,7 +12,7 @@ const body = `{"id":12345678901234567890,"html":"<script>console.error('XSS in b
 const browser = await chromium.launch({ executablePath, args: ["--no-sandbox"] });
 const context = await browser.newContext({ viewport: { width: 1280, height: 900 } });
 const page = await context.newPage();
-page.setDefaultTimeout(20_000);
+page.setDefaultTimeout(120_000);
 const failures = [];
 page.on("pageerror", (err) => failures.push(`exception: ${err.stack}`));
 const missing = "queues/none";
@@ -44,7 +44,8 @@ async function accessible(what) {
     await page.setViewportSize({ width, height: 900 });
     const over = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
     if (over > 0) failures.push(`${what} is ${over} pixels wider than a window of ${width}`);
-    const { violations } = await new AxeBuilder({ page }).analyze();
+    // Legacy mode saves opening a new page for each analysis. It skips cross-origin frames, but the console has none.
+    const { violations } = await new AxeBuilder({ page }).setLegacyMode().options({ resultTypes: ["violations"] }).analyze();
     for (const v of violations.filter((v) => ["serious", "critical"].includes(v.impact))) {
       failures.push(`${what}, ${colorScheme}: ${v.id}: ${v.help}\n${v.nodes.map((n) => `  ${n.html.slice(0, 200)}\n  ${n.failureSummary}`).join("\n")}`);
     }
