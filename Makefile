@@ -76,7 +76,9 @@ soak: deps ## run the long crash, fault and fuzz tests (over two hours; select w
 	.ci/soak $(PARTS)
 
 .PHONY: conformance
-conformance: deps build ## test with third-party clients and the stompjs and Paho suites
+conformance: deps build ## test with third-party clients and suites, and compare with other brokers
 	.ci/with-clients $(GO) test -count=1 -v -timeout 30m ./e2e/clients -run 'Boto3|Celery|SDK|SQSConsumer|CommandLine|STOMPClient|MQTTClient'
 	.ci/stompjs
 	.ci/mqtt
+	.ci/brokers
+	LEASEMQ_DIFFERENTIAL=1 $(GO) test -count=1 -timeout 30m ./e2e/differential

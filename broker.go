@@ -11,7 +11,10 @@ import (
 	"github.com/leasemq/broker/frontends/stomp"
 	"github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/plugins"
+	"github.com/leasemq/broker/plugins/advisory"
+	"github.com/leasemq/broker/plugins/httpauth"
 	"github.com/leasemq/broker/plugins/jsonschema"
+	"github.com/leasemq/broker/plugins/jwt"
 	"github.com/leasemq/broker/plugins/passwd"
 )
 
@@ -24,8 +27,11 @@ func Standard() []plugins.Plugin {
 		sqs.New(),
 		stomp.New(),
 		mqtt.New(),
+		jwt.New(),
 		passwd.New(),
+		httpauth.New(),
 		jsonschema.New(),
+		advisory.New(),
 	}
 }
 

@@ -28,6 +28,12 @@ func (l *Loaded) Check(frontends []string) error {
 	k.frontends(c, frontends)
 	k.tls(c.TLS)
 	k.listeners(c, frontends)
+	if c.Node.MemoryLimit > 0 && c.Node.MemoryLimit < MinMemoryLimit {
+		k.fail("node.memory_limit", "use at least 128MiB, or 0 to detect the limit")
+	}
+	if c.Storage.MaxSize > 0 && c.Storage.MaxSize < 1<<20 {
+		k.fail("storage.max_size", "use at least 1MiB, or 0 for no limit")
+	}
 	if c.Node.Data == "" && !c.Node.Memory {
 		k.fail("node.data", "a directory is required unless node.memory is set")
 	}
@@ -36,7 +42,16 @@ func (l *Loaded) Check(frontends []string) error {
 		k.add(s.validate())
 	}
 	k.queues(c)
+	k.quotas(c.Quotas)
+	k.admin(c.Admin)
 	k.cluster(c)
+	return errors.Join(k.errs...)
+}
+
+// Locate prefixes errors of the form "key: problem" with the place where the key was set, such as a file and line.
+func (l *Loaded) Locate(err error) error {
+	k := checker{origins: l.origins}
+	k.add(err)
 	return errors.Join(k.errs...)
 }
 
@@ -114,15 +129,7 @@ func (k *checker) listeners(c Config, frontends []string) {
 			k.fail(key, "%w", err)
 			return
 		}
-		// The admin API has no login, so a public admin address requires mutual TLS. Package node makes the
-		// corresponding check for the plugins' listeners.
-		switch err := c.CheckExposure(addr); {
-		case err == nil || !strings.HasPrefix(key, "admin."):
-		case f.Address != "tls":
-			k.fail(key, "%w", err)
-		case c.TLS.ClientCAFile == "":
-			k.fail(key, "%w; or set tls.client_ca_file", err)
-		}
+		k.adminExposure(c, key, addr) // package node makes the corresponding check for the plugins' listeners
 		if other, ok := bound[addr]; ok && !strings.HasSuffix(addr, ":0") {
 			k.fail(key, "%s is also used by %s", addr, other)
 		}

@@ -11,7 +11,7 @@ import (
 // Limits on declared queues.
 const (
 	MaxQueues           = 10_000
-	maxQueueNameBytes   = 80
+	maxQueueNameBytes   = 256
 	minRetention        = time.Minute
 	maxTags             = 50
 	maxTagKey           = 128 // maximum length of a tag name, in characters
@@ -36,9 +36,9 @@ func (k *checker) queues(c Config) {
 		key := "queues." + q.Name
 		k.kind(key, q)
 		k.queue(key, q)
-		k.deadLetter(key, q, byName)
+		k.deadLetter(key, q)
 		k.routes(key, q, byName)
-		if target, ok := byName[q.DeadLetter.Queue]; ok && target.IsFIFO() != q.IsFIFO() {
+		if q.deadLetterKindDiffers() {
 			k.fail(key+".dead_letter.queue", "%s is not of the same kind: either both queue names end in %s or neither does", q.DeadLetter.Queue, fifoSuffix)
 		}
 	}
@@ -48,9 +48,10 @@ func (k *checker) queues(c Config) {
 			k.fail(key, "fifo and priority cannot be set here; a queue is FIFO if its name ends in %s", fifoSuffix)
 		}
 		k.queue(key, *q)
-		k.deadLetter(key, *q, byName)
+		k.deadLetter(key, *q)
 		k.routes(key, *q, byName)
 	}
+	k.policies(c.Policies, byName)
 	k.cycles(c.Queues, byName)
 	k.bindings(c.Topics.Bindings, byName)
 }
@@ -58,10 +59,8 @@ func (k *checker) queues(c Config) {
 // kind validates the queue's name. It also checks that the settings suit the kind of queue, FIFO or standard.
 func (k *checker) kind(key string, q Queue) {
 	isFIFO := q.IsFIFO()
-	const letters = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_"
-	base := strings.TrimSuffix(q.Name, fifoSuffix)
-	if base == "" || len(q.Name) > maxQueueNameBytes || strings.Trim(base, letters) != "" {
-		k.fail(key, "invalid name: use 1-%d letters, digits, hyphens or underscores, ending in %s for a FIFO queue", maxQueueNameBytes, fifoSuffix)
+	if q.Name == "" || len(q.Name) > maxQueueNameBytes || !utf8.ValidString(q.Name) {
+		k.fail(key, "invalid name: use 1-%d bytes of UTF-8", maxQueueNameBytes)
 		return
 	}
 	switch {
@@ -104,7 +103,7 @@ func (k *checker) queue(key string, q Queue) {
 }
 
 // deadLetter validates the dead-letter settings of q.
-func (k *checker) deadLetter(key string, q Queue, byName map[string]Queue) {
+func (k *checker) deadLetter(key string, q Queue) {
 	d := q.DeadLetter
 	key += ".dead_letter"
 	switch {
@@ -112,15 +111,14 @@ func (k *checker) deadLetter(key string, q Queue, byName map[string]Queue) {
 		k.fail(key+".max_receives", "requires dead_letter.queue")
 	case d.Queue == "" && d.Expired != nil:
 		k.fail(key+".expired", "requires dead_letter.queue")
+	case d.Queue == "" && d.PersistentOnly != nil:
+		k.fail(key+".persistent_only", "requires dead_letter.queue")
 	case d.Queue == "":
 		return
-	case d.Queue == q.Name:
+	case d.Queue == q.Name || d.Queue == queuePlaceholder:
 		k.fail(key+".queue", "a queue cannot be its own dead-letter queue")
-	default:
-		k.known(key+".queue", d.Queue, byName)
-	}
-	switch {
-	case d.Queue == "":
+	case len(d.Queue) > maxQueueNameBytes || strings.ContainsAny(strings.ReplaceAll(d.Queue, queuePlaceholder, ""), "{}"):
+		k.fail(key+".queue", "invalid name %q: use at most %d bytes and no placeholder other than %s", d.Queue, maxQueueNameBytes, queuePlaceholder)
 	case d.MaxReceives == nil:
 		k.fail(key, "needs max_receives, the number of receives before a message moves to %s", d.Queue)
 	}

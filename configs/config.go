@@ -26,13 +26,19 @@ type Config struct {
 	ACLFile   string   `yaml:"acl_file" doc:"File with per-user permissions for queues and topics, in Mosquitto's acl_file format extended with queue rules. Reloaded on SIGHUP. Empty: everything is allowed."`
 	TLS       TLS      `yaml:"tls"`
 	Admin     Admin    `yaml:"admin"`
+	Quotas    Quotas   `yaml:"quotas"`
 	Cluster   Cluster  `yaml:"cluster"`
 	Log       Log      `yaml:"log"`
 	Drain     Drain    `yaml:"drain"`
 
-	Queues          []Queue `yaml:"queues" doc:"Queues to create at startup if they do not exist. Maps each queue name to its settings."`
-	AutoCreateQueue *Queue  `yaml:"auto_create_queue" doc:"Settings for queues that are created on first use. Accepts the same keys as an entry under 'queues', except fifo and priority."`
-	Topics          Topics  `yaml:"topics"`
+	MaxConnections           int                 `yaml:"max_connections" min:"0" max:"10000000" doc:"Maximum number of logged-in client connections, over all protocols. Admin connections do not count. 0: no limit."`
+	MaxConnectionsPerAddress int                 `yaml:"max_connections_per_address" min:"0" max:"1000000" doc:"Maximum number of connections from one IPv4 address or IPv6 /64 to each listener. 0: no limit."`
+	Listeners                map[string]Listener `yaml:"listeners" doc:"Settings for individual listeners. Maps a listener's name, such as mqtt_tls, to its settings."`
+
+	Queues          []Queue  `yaml:"queues" doc:"Queues to create at startup if they do not exist. Maps each queue name to its settings."`
+	AutoCreateQueue *Queue   `yaml:"auto_create_queue" doc:"Settings for queues that are created on first use. Accepts the same keys as an entry under 'queues', except fifo and priority."`
+	Policies        []Policy `yaml:"policies" reload:"true" doc:"Settings for all queues and topic subscriptions that match a pattern. For each setting, a queue's explicit value wins, then the first matching policy that sets it, then the default."`
+	Topics          Topics   `yaml:"topics"`
 
 	sections  []section
 	fields    []Field // cached list of all settings, built by Config.With; read-only
@@ -41,13 +47,24 @@ type Config struct {
 
 // Topics configures the routing of topic messages to queues.
 type Topics struct {
-	Bindings []Binding `yaml:"bindings" doc:"Bindings to create at startup. Each routes copies of topic messages to a queue."`
+	Bindings []Binding      `yaml:"bindings" doc:"Bindings to create at startup. Each routes copies of topic messages to a queue."`
+	Virtual  []VirtualTopic `yaml:"virtual" doc:"Rules that subscribe queues to topics by name, like ActiveMQ's virtual topics. Empty: the topics VirtualTopic.> with the prefix Consumer.*."`
 }
+
+// VirtualTopic subscribes each queue whose name consists of Prefix and a matching topic to that topic.
+type VirtualTopic struct {
+	Match  string `yaml:"match" required:"true" doc:"Pattern for the topics, with dots and the wildcards * and >."`
+	Prefix string `yaml:"prefix" required:"true" doc:"Start of the queue names, ending in a dot. A * stands for the consumer's name."`
+}
+
+// MinMemoryLimit is the lowest value of node.memory_limit, in bytes.
+const MinMemoryLimit = 128 << 20
 
 // Node configures the data directory and memory limits.
 type Node struct {
 	Data           string `yaml:"data" flag:"data" doc:"Data directory; created if missing."`
 	Memory         bool   `yaml:"memory" flag:"memory" doc:"Keep all data in memory and lose it on exit. node.data is not used."`
+	MemoryLimit    int64  `yaml:"memory_limit" flag:"memory-limit" min:"0" max:"64TiB" unit:"bytes" doc:"Memory that the node may use, at least 128MiB. Caches and the budget for clients are derived from it. 0: the limit of the cgroup, or the memory of the system."`
 	ReceiveBuffers int64  `yaml:"receive_buffers" min:"64MiB" max:"1TiB" unit:"bytes" doc:"Total memory for large messages that are still being received. When it is exhausted, senders wait up to ten seconds and are then rejected."`
 }
 
@@ -55,6 +72,7 @@ type Node struct {
 type Storage struct {
 	Sync         string        `yaml:"sync" flag:"sync" oneof:"commit|interval|never" doc:"When to fsync. With 'commit', writes are acknowledged after fsync; with 'interval' or 'never', they are acknowledged without waiting for fsync."`
 	SyncInterval time.Duration `yaml:"sync_interval" min:"1ms" max:"10s" doc:"Maximum time between fsyncs when storage.sync is interval."`
+	MaxSize      int64         `yaml:"max_size" min:"0" max:"1024TiB" unit:"bytes" doc:"Size of the stored data at which publishes are rejected until consumers free space. 0: only free disk space limits the store."`
 	Profile      string        `yaml:"profile" oneof:"small|large" doc:"Memory budget of the store: small uses up to about 300 MiB; large is for dedicated machines."`
 }
 
@@ -62,7 +80,7 @@ type Storage struct {
 type TLS struct {
 	CertFile     string `yaml:"cert_file" flag:"tls-cert" doc:"PEM certificate chain for the TLS listeners. Reloaded when the file changes."`
 	KeyFile      string `yaml:"key_file" flag:"tls-key" doc:"PEM private key for tls.cert_file."`
-	ClientCAFile string `yaml:"client_ca_file" doc:"PEM file of the CAs that sign client certificates. If set, TLS listeners require a client certificate (mTLS)."`
+	ClientCAFile string `yaml:"client_ca_file" doc:"PEM file of the CAs that sign client certificates. If set, TLS listeners require a client certificate (mTLS), unless their entry under 'listeners' overrides that."`
 }
 
 // Cluster configures replication.
@@ -96,12 +114,17 @@ type Admin struct {
 	TLSListen    string `yaml:"tls_listen" address:"tls" doc:"Address of the admin TLS listener; requires tls.cert_file. Empty: disabled."`
 	MetricQueues int    `yaml:"metric_queues" min:"0" max:"10000" doc:"Maximum number of queues that get per-queue metrics in /metrics. The largest queues are chosen. The metric broker_series_dropped_total counts the omitted ones."`
 	Console      bool   `yaml:"console" doc:"Serve the web console at /console/ on the admin listener."`
+
+	MetricsListen string       `yaml:"metrics_listen" flag:"metrics-listen" address:"plain" doc:"Address of a listener that serves only health checks and /metrics, without authentication. Empty: disabled."`
+	Roles         AdminRoles   `yaml:"roles"`
+	Tokens        []AdminToken `yaml:"tokens" reload:"true" doc:"Bearer tokens for the admin API, each with a name and either secret or secret_file. List the name in admin.roles to give the token a role."`
 }
 
 // Log configures logging to standard error.
 type Log struct {
-	Level  string `yaml:"level" oneof:"debug|info|warn|error" doc:"Minimum log level."`
-	Format string `yaml:"format" oneof:"text|json" doc:"Log format."`
+	Level     string `yaml:"level" oneof:"debug|info|warn|error" doc:"Minimum log level."`
+	Format    string `yaml:"format" oneof:"text|json" doc:"Log format."`
+	AuditFile string `yaml:"audit_file" doc:"File that receives the audit log as JSON lines. If empty, audit entries go to the main log."`
 }
 
 // Drain configures graceful shutdown.
@@ -130,5 +153,7 @@ func nodeDefaults() Config {
 		},
 		Log:   Log{Level: "info", Format: "text"},
 		Drain: Drain{Timeout: 4 * time.Second},
+
+		Listeners: map[string]Listener{},
 	}
 }

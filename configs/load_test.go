@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker/frontends/mqtt"
 	"github.com/leasemq/broker/frontends/sqs"
 	"github.com/leasemq/broker/frontends/stomp"
+	"github.com/leasemq/broker/plugins/passwd"
 )
 
 var frontends = []string{"sqs", "stomp"}
@@ -364,15 +365,16 @@ func TestExampleFilesAreValid(t *testing.T) {
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no example files: %v", err)
 	}
+	all := append(sections(), passwd.New())
 	for _, file := range files {
-		l, err := tryLoad(configs.Sources{File: withSecretFiles(t, file)})
+		l, err := configs.Load(configs.Sources{File: withSecretFiles(t, file)}, all...)
 		if err == nil {
 			err = l.Config.Check(frontends)
 		}
 		if err != nil {
 			t.Errorf("example file %s is invalid: %v", file, err)
 		}
-		if equal(l.Config, configs.Default(sections()...)) {
+		if equal(l.Config, configs.Default(all...)) {
 			t.Errorf("example file %s does not change any default setting", file)
 		}
 	}

@@ -21,6 +21,9 @@ type Queue struct {
 	Delay             *time.Duration `yaml:"delay" min:"0s" max:"15m" doc:"Delivery delay for new messages (default 0s)."`
 	ReceiveWait       *time.Duration `yaml:"receive_wait" min:"0s" max:"20s" doc:"Long-poll wait time of a receive (default 0s)."`
 	Retention         *time.Duration `yaml:"retention" doc:"How long a message is kept (default 4d): at least 1m, or 0s for unlimited."`
+	IdleExpiry        *time.Duration `yaml:"idle_expiry" min:"0s" max:"3650d" doc:"Delete the queue when it is empty and has been unused for this long (default 0s, never). A durable subscription is deleted with its messages when it has been offline for this long."`
+	Prefetch          *int           `yaml:"prefetch" min:"0" max:"120000" doc:"Maximum number of unacknowledged messages per subscriber (default 0, the protocol's limit). A STOMP subscriber can choose another value."`
+	RetentionFrom     string         `yaml:"retention_from" oneof:"send|arrival" doc:"For a dead-letter queue: whether retention counts from the original send (the default, as in SQS) or from the arrival in this queue. FIFO queues always count from the arrival."`
 	MaxMessageSize    *int64         `yaml:"max_message_size" min:"1KiB" max:"1MiB" unit:"bytes" doc:"Maximum message size (default: the protocol's limit, which is 1MiB for SQS)."`
 	MaxMessages       *int64         `yaml:"max_messages" min:"0" max:"4611686018427387904" doc:"Maximum number of messages (default 0, unlimited)."`
 	MaxSize           *int64         `yaml:"max_size" min:"0" max:"4194304TiB" unit:"bytes" doc:"Maximum total size of all messages (default 0, unlimited)."`
@@ -40,15 +43,33 @@ type Queue struct {
 
 // DeadLetter configures a queue's dead-letter queue.
 type DeadLetter struct {
-	Queue       string `yaml:"queue" doc:"Name of the dead-letter queue. It must be a FIFO queue if and only if this queue is one."`
-	MaxReceives *int   `yaml:"max_receives" min:"1" max:"1000" doc:"Number of failed deliveries before a message is dead-lettered. In SQS, a delivery counts as failed if the consumer does not delete the message. In STOMP and MQTT, it counts as failed if the consumer rejects the message, times out or loses its connection."`
+	Queue       string `yaml:"queue" doc:"Name of the dead-letter queue, which is created on demand. {queue} stands for the name of this queue, as in DLQ.{queue}. It must be a FIFO queue if and only if this queue is one."`
+	MaxReceives *int   `yaml:"max_receives" min:"1" max:"1000" doc:"Number of failed deliveries before a message is dead-lettered. In SQS, a delivery counts as failed if the consumer does not delete the message. In STOMP and MQTT, it counts as failed if the consumer rejects the message. In STOMP, a timeout or a lost connection also counts."`
 	Expired     *bool  `yaml:"expired" doc:"Dead-letter expired messages instead of dropping them (default false). Messages are moved about a second after they expire; just after startup, it can take up to a minute."`
+
+	PersistentOnly *bool `yaml:"persistent_only" doc:"Discard non-persistent messages instead of dead-lettering them (default false). These are STOMP messages with persistent:false and MQTT messages with QoS 0."`
 }
 
-// Redelivery configures the backoff for rejected messages.
+// queuePlaceholder stands for the name of the source queue in DeadLetter.Queue.
+const queuePlaceholder = "{queue}"
+
+// names reports whether the named queue is the dead-letter queue of some queue with these settings.
+func (d DeadLetter) names(queue string) bool {
+	prefix, suffix, perQueue := strings.Cut(strings.TrimSuffix(d.Queue, fifoSuffix), queuePlaceholder)
+	rest, ok := strings.CutPrefix(strings.TrimSuffix(queue, fifoSuffix), prefix)
+	return d.Queue == queue || perQueue && ok && strings.HasSuffix(rest, suffix)
+}
+
+// deadLetterKindDiffers reports whether only one of q and its dead-letter queue is a FIFO queue.
+func (q Queue) deadLetterKindDiffers() bool {
+	name := q.DeadLetter.Queue
+	return name != "" && !strings.Contains(name, queuePlaceholder) && strings.HasSuffix(name, fifoSuffix) != q.IsFIFO()
+}
+
+// Redelivery configures the backoff after a failed delivery.
 type Redelivery struct {
-	Delay      *time.Duration `yaml:"delay" min:"0s" max:"12h" doc:"Delay after the first rejection (default 0s)."`
-	Multiplier *float64       `yaml:"multiplier" min:"0" max:"1000" doc:"Factor applied to the delay after each further rejection (default 1)."`
+	Delay      *time.Duration `yaml:"delay" min:"0s" max:"12h" doc:"Delay after the first rejection or visibility timeout (default 0s)."`
+	Multiplier *float64       `yaml:"multiplier" min:"0" max:"1000" doc:"Factor applied to the delay after each further failure (default 1)."`
 	MaxDelay   *time.Duration `yaml:"max_delay" min:"0s" max:"12h" doc:"Maximum delay (default 0s, unlimited)."`
 }
 

@@ -21,6 +21,8 @@ const everything = `queues:
     visibility_timeout: 1h30m
     delay: 500ms
     receive_wait: 20s
+    idle_expiry: 7d
+    prefetch: 200
     retention: 1d12h
     max_message_size: 64 KiB
     max_messages: 10
@@ -29,6 +31,7 @@ const everything = `queues:
     content_dedup: true
     dedup_scope: group
     marks: sync
+    retention_from: arrival
     copy_to: [dead.fifo, plain]
     move_to: other
     publish_topic: a/{b}
@@ -36,6 +39,7 @@ const everything = `queues:
       queue: dead.fifo
       max_receives: 3
       expired: true
+      persistent_only: true
     redelivery:
       delay: 1s
       multiplier: 1.5
@@ -59,10 +63,11 @@ func everyKey() ([]configs.Queue, *configs.Queue) {
 		{
 			Name: "jobs.fifo", FIFO: new(true), Priority: new(false),
 			VisibilityTimeout: new(90 * time.Minute), Delay: new(500 * time.Millisecond), ReceiveWait: new(20 * time.Second),
+			IdleExpiry: new(7 * 24 * time.Hour), Prefetch: new(200),
 			Retention: new(36 * time.Hour), MaxMessageSize: new(int64(64 << 10)), MaxMessages: new(int64(10)), MaxSize: new(int64(1e9)),
-			Overflow: "drop-oldest", ContentDedup: new(true), DedupScope: "group", Marks: "sync",
+			Overflow: "drop-oldest", ContentDedup: new(true), DedupScope: "group", Marks: "sync", RetentionFrom: "arrival",
 			CopyTo: []string{"dead.fifo", "plain"}, MoveTo: "other", PublishTopic: "a/{b}",
-			DeadLetter: configs.DeadLetter{Queue: "dead.fifo", MaxReceives: new(3), Expired: new(true)},
+			DeadLetter: configs.DeadLetter{Queue: "dead.fifo", MaxReceives: new(3), Expired: new(true), PersistentOnly: new(true)},
 			Redelivery: configs.Redelivery{Delay: new(time.Second), Multiplier: new(1.5), MaxDelay: new(time.Minute)},
 			Tags:       map[string]string{"team": "shop", "a b": "007", "empty": ""},
 
@@ -197,7 +202,9 @@ func TestCheckQueues(t *testing.T) {
 		"fifo":                 {"a.fifo: {content_dedup: true, dedup_scope: group, marks: sync}", ""},
 		"no route":             {"a: {copy_to: [oders]}\n  orders: {}", "queues.a.copy_to: oders is not declared in queues; did you mean orders?"},
 		"routes in a cycle":    {"a: {copy_to: [b]}\n  b: {move_to: c}\n  c: {copy_to: [a]}", "queues.c: copy_to or move_to forms a cycle through a"},
-		"no dead letters":      {"a: {dead_letter: {queue: order-dead, max_receives: 1}}\n  orders-dead: {}", "queues.a.dead_letter.queue: order-dead is not declared in queues; did you mean orders-dead?"},
+		"created on demand":    {"a: {dead_letter: {queue: dead, max_receives: 1}}", ""},
+		"one per queue":        {"a.fifo: {dead_letter: {queue: 'DLQ.{queue}', max_receives: 1}}", ""},
+		"bad placeholder":      {"a: {dead_letter: {queue: 'DLQ.{name}', max_receives: 1}}", "no placeholder other than {queue}"},
 		"of another kind":      {"a: {dead_letter: {queue: b.fifo, max_receives: 1}}\n  b.fifo: {}", "queues.a.dead_letter.queue: b.fifo is not of the same kind"},
 		"fifo of another kind": {"a.fifo: {dead_letter: {queue: b, max_receives: 1}}\n  b: {}", "queues.a.fifo.dead_letter.queue: b is not of the same kind"},
 		"itself":               {"a: {dead_letter: {queue: a, max_receives: 1}}", "its own dead-letter queue"},
@@ -211,9 +218,8 @@ func TestCheckQueues(t *testing.T) {
 		"dedup":                {"a: {content_dedup: true}", "only FIFO queues deduplicate"},
 		"scope":                {"a: {dedup_scope: queue}", "only FIFO queues deduplicate"},
 		"marks":                {"a.fifo: {marks: async}", "must be sync"},
-		"name":                 {`"50%d off": {}`, "queues.50%d off: invalid name"},
-		"long name":            {strings.Repeat("x", 81) + ": {}", "invalid name"},
-		"suffix alone":         {".fifo: {}", "invalid name"},
+		"name":                 {`"50%d off": {fifo: true}`, "queues.50%d off.fifo: the name"},
+		"long name":            {strings.Repeat("x", 257) + ": {}", "invalid name"},
 		"visibility":           {"a: {visibility_timeout: 13h}", "queues.a.visibility_timeout: 13h is not between 0s and 12h"},
 		"delay":                {"a: {delay: 16m}", "queues.a.delay"},
 		"wait":                 {"a: {receive_wait: 21s}", "queues.a.receive_wait"},
@@ -244,8 +250,8 @@ func TestCheckQueues(t *testing.T) {
 		"invalid enum":  {func(c *configs.Config) { c.Queues = []configs.Queue{{Name: "a", Overflow: "x"}} }, `overflow: "x" is not one of`},
 		"template kind": {func(c *configs.Config) { c.AutoCreateQueue = &configs.Queue{FIFO: new(true)} }, "auto_create_queue: fifo and priority"},
 		"template": {func(c *configs.Config) {
-			c.AutoCreateQueue = &configs.Queue{DeadLetter: configs.DeadLetter{Queue: "x", MaxReceives: new(1)}}
-		}, "auto_create_queue.dead_letter.queue: x is not declared in queues"},
+			c.AutoCreateQueue = &configs.Queue{DeadLetter: configs.DeadLetter{Queue: "{x}", MaxReceives: new(1)}}
+		}, "auto_create_queue.dead_letter.queue: invalid name"},
 	} {
 		t.Run(name, func(t *testing.T) { wantCheckError(t, c.edit, c.want) })
 	}

@@ -19,7 +19,7 @@ func (q Queue) Instantiate(name string) Queue {
 		q.SQSAttributes = maps.Clone(q.SQSAttributes)
 		delete(q.SQSAttributes, "FifoThroughputLimit")
 	}
-	if dlq := (Queue{Name: q.DeadLetter.Queue}); dlq.IsFIFO() != q.IsFIFO() || dlq.Name == name {
+	if q.deadLetterKindDiffers() || q.DeadLetter.names(name) {
 		q.DeadLetter = DeadLetter{}
 	}
 	q.CopyTo = slices.DeleteFunc(slices.Clone(q.CopyTo), func(to string) bool { return to == name })

@@ -6,6 +6,13 @@ import (
 	"slices"
 )
 
+// LockQueue blocks all operations on an existing queue until the result is called.
+func LockQueue(e *Engine, name string) (unlock func()) {
+	q, _ := e.queue(name)
+	q.mu.Lock()
+	return q.mu.Unlock
+}
+
 // SetMaxReturned limits how many messages awaiting redelivery each lane keeps in memory. Call it before using the
 // engine.
 func SetMaxReturned(e *Engine, n int) { e.budget.returnedMax.Store(int64(n)) }

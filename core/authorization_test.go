@@ -113,13 +113,13 @@ func messageOps(ctx context.Context) []authorizationCase {
 		{"settle in a transaction", "owner reader", func(c *core.Client) error { return c.Begin().Settle("q", core.Settlement{}) }},
 		{"peek", "owner reader", func(c *core.Client) error { _, _, err := c.Peek(ctx, "q", core.PeekPos{}, 1); return err }},
 		{"publish a reply", " manager owner reader writer", func(c *core.Client) error {
-			_, err := c.PublishTopic(ctx, core.TopicPublish{Topic: "$temp/x", Messages: msgs}, nil)
+			_, err := c.PublishTopic(ctx, core.TopicPublish{Topic: "$temp/x", Messages: msgs, Reply: true}, nil)
 			return err
 		}},
 		{"retained replies", "", func(c *core.Client) error {
 			return c.Retained(ctx, "$temp/#", func(string, *core.Stored) bool { return true })
 		}},
-		{"retained", "reader", func(c *core.Client) error {
+		{"retained", "manager owner reader", func(c *core.Client) error {
 			return c.Retained(ctx, "t/+", func(string, *core.Stored) bool { return true })
 		}},
 	}
@@ -146,7 +146,8 @@ func queueOps(ctx context.Context) []authorizationCase {
 		{"bind", "owner reader", func(c *core.Client) error { return c.Bind(ctx, core.Binding{Filter: "t/a", Queue: "q"}) }},
 		// Repeating an existing binding needs fewer permissions than creating it.
 		{"repeat a binding", "manager owner reader", func(c *core.Client) error { return c.Bind(ctx, core.Binding{Filter: "t/a", Queue: "q"}) }},
-		{"bind a wider filter", "", func(c *core.Client) error { return c.Bind(ctx, core.Binding{Filter: "t/#", Queue: "q"}) }},
+		{"bind an unreadable filter", "", func(c *core.Client) error { return c.Bind(ctx, core.Binding{Filter: "u/#", Queue: "q"}) }},
+		{"bind a partly readable filter", "owner reader", func(c *core.Client) error { return c.Bind(ctx, core.Binding{Filter: "t/#", Queue: "q"}) }},
 		{"configure", "manager owner", func(c *core.Client) error { return configure(c, func(cfg *core.QueueConfig) { cfg.MaxMessages++ }) }},
 		{"dead-letter to a writable queue", "owner", func(c *core.Client) error {
 			return configure(c, func(cfg *core.QueueConfig) { cfg.Redelivery = core.Redelivery{DeadLetterQueue: "dlq", MaxReceives: 3} })

@@ -98,7 +98,7 @@ func TestLargeFanOutBodyIsStoredOnce(t *testing.T) {
 		var puts putCounter
 		puts.watch(n)
 		body := largeBody("once")
-		publishTo(t, n, core.TopicPublish{Topic: "a/b", Messages: []core.Message{{Body: body}}})
+		publishTo(t, n, core.TopicPublish{SkipFull: true, Topic: "a/b", Messages: []core.Message{{Body: body}}})
 		synctest.Wait()
 		if bodies, size := puts.bodies.Load(), puts.bytes.Load(); bodies != 1 || size > int64(len(body)+6*150) {
 			t.Errorf("stored %d bodies and %d bytes for 6 copies of a %d-byte body, want the body stored once", bodies, size, len(body))
@@ -147,7 +147,7 @@ func TestSmallFanOutsAndSmallBodiesAreCopied(t *testing.T) {
 		openFanOut(t, n, queues...)
 		var puts putCounter
 		puts.watch(n)
-		publishTo(t, n, core.TopicPublish{Topic: "a/b", Messages: []core.Message{{Body: make([]byte, c.bytes)}}})
+		publishTo(t, n, core.TopicPublish{SkipFull: true, Topic: "a/b", Messages: []core.Message{{Body: make([]byte, c.bytes)}}})
 		if got := puts.bodies.Load(); got != c.bodies {
 			t.Errorf("publishing %d bytes to %d queues stored %d shared bodies, want %d", c.bytes, c.queues, got, c.bodies)
 		}
@@ -176,7 +176,7 @@ func TestOnlyStoredCopiesShareBodies(t *testing.T) {
 	sendAll(t, n.client, "full", text("there is no room for more"))
 	var puts putCounter
 	puts.watch(n)
-	if got := publishTo(t, n, core.TopicPublish{Topic: "a/b", Messages: []core.Message{{Body: body}}}); got.Matched != 4 || got.Full != 1 {
+	if got := publishTo(t, n, core.TopicPublish{SkipFull: true, Topic: "a/b", Messages: []core.Message{{Body: body}}}); got.Matched != 4 || got.Full != 1 {
 		t.Errorf("publish result = %+v, want 4 matched queues and 1 full queue", got)
 	}
 	if got := puts.bodies.Load(); got != 0 {
@@ -185,7 +185,7 @@ func TestOnlyStoredCopiesShareBodies(t *testing.T) {
 	if err := n.client.Purge(t.Context(), "full"); err != nil {
 		t.Fatal(err)
 	}
-	publishTo(t, n, core.TopicPublish{Topic: "a/b", Messages: []core.Message{{Body: body}}})
+	publishTo(t, n, core.TopicPublish{SkipFull: true, Topic: "a/b", Messages: []core.Message{{Body: body}}})
 	if got := puts.bodies.Load(); got != 1 {
 		t.Errorf("a publish to four durable queues stored %d shared bodies, want 1", got)
 	}
@@ -215,7 +215,7 @@ func TestMovesPreserveSharedBodies(t *testing.T) {
 		var puts putCounter
 		puts.watch(n)
 		body := largeBody("moved")
-		publishTo(t, n, core.TopicPublish{Topic: "a/b", Messages: []core.Message{{Body: body, Attributes: []core.Attribute{{Name: "k", Value: []byte("v")}}}}})
+		publishTo(t, n, core.TopicPublish{SkipFull: true, Topic: "a/b", Messages: []core.Message{{Body: body, Attributes: []core.Attribute{{Name: "k", Value: []byte("v")}}}}})
 		takeBody(t, n, "q0", body, core.SettleDeadLetter)
 		mustStartMove(t, n, core.MoveOptions{Source: "dead", Destination: "other"})
 		time.Sleep(time.Second)
@@ -241,7 +241,7 @@ func TestRetainedMessageOutlivesSharedBody(t *testing.T) {
 	openFanOut(t, n, "q0", "q1", "q2", "q3")
 	defer func() { n.close() }()
 	body := largeBody("kept")
-	publishTo(t, n, core.TopicPublish{Topic: "a/b", Retain: true, Messages: []core.Message{{Body: body}}})
+	publishTo(t, n, core.TopicPublish{SkipFull: true, Topic: "a/b", Retain: true, Messages: []core.Message{{Body: body}}})
 	n.close()
 	n.open()
 	for _, q := range []string{"q0", "q1", "q2", "q3"} {
@@ -273,7 +273,7 @@ func TestFIFOAndTransactionsShareBodies(t *testing.T) {
 	first, second := largeBody("first"), largeBody("second")
 	tx := n.client.Begin()
 	for _, body := range [][]byte{first, second} {
-		if err := tx.PublishTopic(core.TopicPublish{Topic: "a/b", Messages: []core.Message{{Body: body, TTL: time.Hour}}}); err != nil {
+		if err := tx.PublishTopic(core.TopicPublish{SkipFull: true, Topic: "a/b", Messages: []core.Message{{Body: body, TTL: time.Hour}}}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -311,7 +311,7 @@ func TestCorruptBodyIsNotDelivered(t *testing.T) {
 	} {
 		n := &node{t: t}
 		openFanOut(t, n, "q0", "q1", "q2", "q3")
-		publishTo(t, n, core.TopicPublish{Topic: "a/b", Messages: []core.Message{{Body: largeBody("lost")}}})
+		publishTo(t, n, core.TopicPublish{SkipFull: true, Topic: "a/b", Messages: []core.Message{{Body: largeBody("lost")}}})
 		n.close()
 		n.tune = func(o *core.Options) { o.Store = &damaged{o.Store, damage} }
 		n.open()
@@ -383,7 +383,7 @@ func TestEmptySegmentIsRemovedOnce(t *testing.T) {
 			openFanOut(t, n, queues...)
 			defer n.close()
 			first, second := largeBody("first"), largeBody("second")
-			publishTo(t, n, core.TopicPublish{Topic: "a/b", Messages: []core.Message{{Body: first}}})
+			publishTo(t, n, core.TopicPublish{SkipFull: true, Topic: "a/b", Messages: []core.Message{{Body: first}}})
 			for _, q := range queues[:3] {
 				takeBody(t, n, q, first, core.SettleDelete)
 			}
@@ -398,7 +398,7 @@ func TestEmptySegmentIsRemovedOnce(t *testing.T) {
 				t.Fatal(err)
 			}
 			synctest.Wait()
-			p := core.TopicPublish{Topic: "a/b", Messages: []core.Message{{Body: second}}}
+			p := core.TopicPublish{SkipFull: true, Topic: "a/b", Messages: []core.Message{{Body: second}}}
 			if err := n.client.PublishTopicAsync(p, func([]core.TopicResult, error) {}); err != nil {
 				t.Fatal(err)
 			}
@@ -421,7 +421,7 @@ func TestDeletingSpilledLeaseReleasesBody(t *testing.T) {
 	for i := range msgs {
 		msgs[i].Body = largeBody(strconv.Itoa(i))
 	}
-	if _, err := n.client.PublishTopic(t.Context(), core.TopicPublish{Topic: "a/b", Messages: msgs}, nil); err != nil {
+	if _, err := n.client.PublishTopic(t.Context(), core.TopicPublish{SkipFull: true, Topic: "a/b", Messages: msgs}, nil); err != nil {
 		t.Fatal(err)
 	}
 	got, err := n.client.Receive(t.Context(), "q0", core.ReceiveOptions{Max: 10}, nil)

@@ -7,11 +7,12 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
 )
 
 // A large message must reach every bound queue, however many there are. This relies on two rules:
 //   - The body is stored once, so it counts only once toward the size limit of a publish.
-//   - An empty memory queue accepts the message even if the memory queues have reached their combined size limit.
+//   - The memory queues share the message, so it also counts only once toward the node's memory budget.
 func TestLargeMessagesReachManyQueues(t *testing.T) {
 	const stored, inMemory = 70, 300
 	n := &node{t: t, fs: vfs.NewCrashableMem()}
@@ -33,26 +34,31 @@ func TestLargeMessagesReachManyQueues(t *testing.T) {
 		bind(name, err)
 	}
 	owner := n.client.NewOwner()
+	pool := budget.NewPool(8<<20, nil)
+	owner.Account = pool.Open(0, func() {})
 	for i := range inMemory {
 		name := fmt.Sprint("memory", i)
-		_, err := n.client.DeclareMemory(name, core.QueueConfig{Kind: core.KindMemory}, owner, nil)
+		_, err := n.client.DeclareMemory(name, core.QueueConfig{Kind: core.KindMemory, MaxMessages: 1, MaxBytes: 1 << 30}, owner, nil)
 		bind(name, err)
 	}
-	p := core.TopicPublish{Topic: "t", Messages: []core.Message{{Body: make([]byte, 1<<20)}}}
+	p := core.TopicPublish{Topic: "t", SkipFull: true, Messages: []core.Message{{Body: make([]byte, 1<<20)}}}
 	got, err := n.client.PublishTopic(ctx, p, nil)
 	if err != nil || got[0] != (core.TopicResult{Matched: stored + inMemory}) {
 		t.Errorf("publish returned %+v, %v; want every queue to accept the message", got, err)
 	}
-	_, err = n.client.DeclareMemory("reader", core.QueueConfig{Kind: core.KindMemory, Overflow: core.OverflowClose}, owner, nil)
+	if used := pool.Stats().Used; used < 1<<20 || used > 2<<20 {
+		t.Errorf("%d bytes are charged, want one copy of the message", used)
+	}
+	_, err = n.client.DeclareMemory("reader", core.QueueConfig{Kind: core.KindMemory, Overflow: core.OverflowClose, MaxBytes: 1 << 30}, owner, nil)
 	bind("reader", err)
 	for range 10 {
-		got, err := n.client.PublishTopic(ctx, core.TopicPublish{Topic: "t", Messages: []core.Message{{Body: []byte("small")}}}, nil)
+		got, err := n.client.PublishTopic(ctx, core.TopicPublish{Topic: "t", SkipFull: true, Messages: []core.Message{{Body: []byte("small")}}}, nil)
 		if err != nil || got[0].Full != inMemory || got[0].Matched != stored+1 {
 			t.Errorf("publish with full memory queues = %+v, %v; want Full %d and Matched %d", got, err, inMemory, stored+1)
 		}
 	}
 	tx := n.client.Begin()
-	if err := tx.PublishTopic(core.TopicPublish{Topic: "t", Messages: p.Messages, Unreliable: true}); err != nil {
+	if err := tx.PublishTopic(core.TopicPublish{Topic: "t", SkipFull: true, Messages: p.Messages, Unreliable: true}); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := tx.Commit(ctx); err != nil {
@@ -60,5 +66,8 @@ func TestLargeMessagesReachManyQueues(t *testing.T) {
 	}
 	if err := n.client.ReleaseOwner(owner, nil); err != nil {
 		t.Error(err)
+	}
+	if used := pool.Stats().Used; max(used, -used) > 4<<10 {
+		t.Errorf("%d bytes are still charged after the queues were deleted", used)
 	}
 }

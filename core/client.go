@@ -1,6 +1,7 @@
 package core
 
 import (
+	"net"
 	"sync/atomic"
 	"time"
 
@@ -12,6 +13,15 @@ type Principal struct {
 	Name     string // user name or access key ID; empty if anonymous
 	ClientID string // MQTT client identifier
 	Broker   bool   // the broker itself or its operator; bypasses the ACL
+	FromJWT  bool   // the name comes from a JSON Web Token
+
+	Groups   []string // groups that the authenticator assigned to the user
+	Protocol string   // name of the frontend that the client uses
+	Remote   net.Addr // the client's address, or nil if there is no connection
+	Expires  int64    // when the credential expires, in Unix milliseconds; 0 means never
+	// Valid reports whether the credential used to log in is still in effect. It returns false once the credential has
+	// been removed or changed. It must be cheap and safe for concurrent use. A nil function means always valid.
+	Valid func() bool
 }
 
 // Client performs operations on behalf of one authenticated or anonymous user, its Principal. It is safe for concurrent
@@ -23,6 +33,9 @@ type Client struct {
 	principal Principal
 	cached    atomic.Pointer[cachedRights]
 }
+
+// Principal returns the identity that the client acts for.
+func (c *Client) Principal() Principal { return c.principal }
 
 // ReceiveOptions controls which messages are received and how they are leased.
 type ReceiveOptions struct {
@@ -36,6 +49,8 @@ type ReceiveOptions struct {
 	// Watch, if set, makes the receive return at once instead of blocking, so Wait is ignored. If no message was ready,
 	// the Watch fires later, when a message may have become available. Do not reuse the Watch before it fires.
 	Watch *Watch
+	// MoreCredit means that a consumer with a Watch is ready for more than Max messages; see TTLImmediate.
+	MoreCredit bool
 	// Grant, if set, is called before each message is taken, with engine locks held. It gets the message's size, or 0
 	// if that is unknown. It returns false to end the receive because the caller has no room for the message.
 	//
@@ -54,6 +69,8 @@ type ReceiveOptions struct {
 	Selector *selector.Selector
 	// Consumer, if set, makes a standard queue keep delivering each message group to the same consumer.
 	Consumer *Consumer
+
+	client *Client // set by Receive, so that a long poll can check the ACL again
 }
 
 // SettleAction is the outcome that a consumer chooses for a delivery.
@@ -93,4 +110,6 @@ type Peeked struct {
 	// Receipt lets the caller delete the message without receiving it. On a FIFO queue, this works only while the
 	// message is in flight. Receipt is zero for memory queues.
 	Receipt Receipt
+	// Expired is set if the message has expired but has not been removed yet. Do not show it to consumers.
+	Expired bool
 }

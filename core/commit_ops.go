@@ -16,14 +16,25 @@ type queueOps struct {
 	settle    []Settlement
 	decisions []decision
 	routed    bool // some pending messages arrived through Routes
+	excluded  int  // copies left out to stay within maxFanoutBytes
 }
 
 // commitOps validates operations on several queues and then writes them all to one Change. If extra is not nil, it is
-// called to add further edits.
+// called to add further edits. The retain argument lists the topic publishes that also set a retained message.
 //
 // Each element of parts must be for a different queue. commitOps sorts the slice in place by queue ID, which is the
 // lock order.
-func (e *Engine) commitOps(user string, parts []queueOps, extra func(batch *commitBatch)) (*commit, error) {
+func (e *Engine) commitOps(c *Client, parts []queueOps, retain []*fanout, extra func(batch *commitBatch)) (*commit, error) {
+	usage := &e.retained.usage
+	for _, f := range retain {
+		if err := usage.loadFor(f.publisher(c)); err != nil {
+			return nil, err
+		}
+	}
+	if len(retain) > 0 {
+		usage.changing.RLock()
+		defer usage.changing.RUnlock()
+	}
 	slices.SortFunc(parts, func(a, b queueOps) int { return cmp.Compare(a.q.id, b.q.id) })
 	for i := range parts {
 		parts[i].q.mu.Lock()
@@ -35,16 +46,23 @@ func (e *Engine) commitOps(user string, parts []queueOps, extra func(batch *comm
 		}
 		return nil, err
 	}
-	if slices.ContainsFunc(parts, func(p queueOps) bool { return p.routed }) {
-		skipDuplicateCopies(parts)
-	}
 	shareBodies(parts)
-	batch, err := e.seq.beginAs(user)
+	batch, err := e.seq.beginAs(c.principal.Name)
 	if err != nil {
+		return nil, err
+	}
+	if err := usage.take(c, retain); err != nil {
+		e.seq.end()
+		for i := range parts {
+			parts[i].rollback()
+		}
 		return nil, err
 	}
 	for i := range parts {
 		parts[i].write(batch)
+	}
+	for _, f := range retain {
+		f.retain(c, batch)
 	}
 	e.countRefused(parts)
 	if extra != nil {
@@ -86,6 +104,42 @@ func checkOps(parts []queueOps) error {
 	for i := range parts {
 		if err := parts[i].check(); err != nil {
 			return fmt.Errorf("queue %q: %w", parts[i].q.name, err)
+		}
+	}
+	if slices.ContainsFunc(parts, func(p queueOps) bool { return p.routed }) {
+		skipDuplicateCopies(parts) // a retry must succeed even if the first attempt filled a queue
+	}
+	for i := range parts {
+		if err := parts[i].checkSkipped(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// rejectsPublishes reports whether a copy that does not fit in the queue fails the whole publish.
+//
+// Older versions gave subscriptions OverflowReject although nobody chose it. Such a subscription must neither block its
+// topic nor lose the messages that it already holds, so it misses the new ones instead.
+func (p *queueOps) rejectsPublishes() bool {
+	rec := p.q.rec
+	cfg := &rec.Config
+	old := rec.Creator == nil && p.q.memory == nil && p.q.engine.resolver.target(rec).Internal
+	chosen := cfg.OverflowConfigured || slices.Contains(cfg.Explicit, "overflow") || cfg.InheritedFrom("overflow") != ""
+	return cfg.Overflow == OverflowReject && (chosen || !old)
+}
+
+// checkSkipped fails the publish if a copy did not fit in a queue that rejects messages when it is full.
+func (p *queueOps) checkSkipped() error {
+	q := p.q
+	for i := range p.pending {
+		if d := &p.pending[i]; d.skip == skipFull && !d.optional && p.rejectsPublishes() {
+			q.engine.refused[refusedFull].Add(1)
+			q.engine.discards.WarnFull(q.name)
+			if q.memory == nil {
+				q.startExpiryLocked() // without consumers, expired messages could otherwise block the topic forever
+			}
+			return fmt.Errorf("queue %q: %w", q.name, ErrQueueFull)
 		}
 	}
 	return nil
@@ -133,8 +187,7 @@ func (p *queueOps) onlyCopies() bool {
 
 // checkSends checks that the pending messages fit in the queue:
 //   - If messages published directly to the queue do not fit, the publish fails.
-//   - If a copy from a topic or route does not fit, it is skipped, so that one full queue cannot block a topic.
-//   - If that copy is marked AllOrNothing, the publish fails instead, unless the queue uses OverflowClose.
+//   - If a copy from a topic or route does not fit, it is marked as skipped. See checkSkipped for the consequences.
 func (p *queueOps) checkSends() error {
 	q := p.q
 	if q.lanes.fifo() {
@@ -149,6 +202,7 @@ func (p *queueOps) checkSends() error {
 			size += d.counted
 		}
 	}
+	q.engine.events.checkBacklog(q, p.pending)
 	if err := q.checkCapacityLocked(fresh, size); err != nil {
 		return err
 	}
@@ -161,10 +215,6 @@ func (p *queueOps) checkSends() error {
 		case d.tooLarge(&q.rec.Config):
 			d.skip = skipTooLarge
 		case q.checkCapacityLocked(fresh+1, size+d.counted) != nil:
-			if d.allOrNothing && q.rec.Config.Overflow != OverflowClose {
-				q.engine.refused[refusedFull].Add(1)
-				return ErrQueueFull
-			}
 			d.skip = skipFull
 		default:
 			fresh++

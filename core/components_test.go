@@ -2,11 +2,13 @@ package core
 
 import (
 	"errors"
+	"hash/maphash"
 	"log/slog"
 	"slices"
 	"testing"
 
 	"github.com/leasemq/broker/core/clock"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/message"
 )
 
@@ -109,9 +111,9 @@ func TestBodyStoreReapsOnlyClosedUnreferencedSegments(t *testing.T) {
 
 func TestRetainedExpirySparesReplacedMessage(t *testing.T) {
 	seq := newTestSequencer()
-	store := retainedStore{seq: seq}
-	store.put(seq.open, "topic", message.AppendRecord(nil, &Message{}, MessageID{}, 0, 0, 0), false)
-	for durable, want := range []int{1, 2} {
+	store := retainedStore{discards: discard.NewCounter(nil), seq: seq, usage: retainedUsage{seed: maphash.MakeSeed()}}
+	store.put(seq.open, "topic", message.AppendRecord(nil, &Message{}, MessageID{}, 0, 0, 0))
+	for durable, want := range []int{1, 3} { // expiry deletes the message and the record of its publisher
 		if err := store.drop("topic", uint64(durable)); err != nil || len(seq.open.change.Edits) != want {
 			t.Errorf("expiring the retained message as read after batch %d: the open batch has %d edits (error %v), want %d", durable, len(seq.open.change.Edits), err, want)
 		}

@@ -133,7 +133,7 @@ func newDriverQueues(rng *rand.Rand) []*driverQueue {
 		return c
 	}
 	dead := func(c core.QueueConfig, dlq string) core.QueueConfig {
-		c.Redelivery = core.Redelivery{DeadLetterQueue: dlq, MaxReceives: 1 + rng.IntN(4), InitialDelay: pick(rng, 0, 2*time.Second), Multiplier: 2}
+		c.Redelivery = core.Redelivery{DeadLetterQueue: dlq, ClientTarget: dlq, MaxReceives: 1 + rng.IntN(4), InitialDelay: pick(rng, 0, 2*time.Second), Multiplier: 2}
 		c.ExpiredToDLQ = rng.IntN(2) == 0
 		return c
 	}

@@ -269,12 +269,11 @@ func (b *history) checkAtomic(c *change.Change, after *ledger) error {
 func (p *sentMessage) sameAs(s *core.Stored) error {
 	m := &p.msg
 	i, bad := 0, false
-	s.Attributes(func(a core.Attribute) bool {
+	for _, a := range sentAttributes(s) {
 		bad = bad || i >= len(m.Attributes) || a.Kind != m.Attributes[i].Kind || a.Name != m.Attributes[i].Name ||
 			a.Type != m.Attributes[i].Type || !bytes.Equal(a.Value, m.Attributes[i].Value)
 		i++
-		return true
-	})
+	}
 	if bad || i != len(m.Attributes) || !bytes.Equal(s.Body, m.Body) || string(s.Group) != m.Group || s.Priority != m.Priority ||
 		s.Origin != m.Origin || string(s.TraceParent) != m.TraceParent || string(s.ContentType) != m.ContentType {
 		return fmt.Errorf("message %v differs from the one sent", s.ID)

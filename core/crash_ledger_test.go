@@ -170,10 +170,9 @@ func (l *ledger) putMessage(s *ledgerQueue, e *change.Edit) error {
 		return fmt.Errorf("message %v is already stored at %v", stored.ID, at)
 	}
 	m := &ledgerMessage{record: bytes.Clone(e.Value), whole: bytes.Clone(whole), id: stored.ID, at: stored.EnqueuedAt, expires: stored.ExpiresAt, counted: int64(len(stored.Body)), copy: len(stored.Topic) > 0}
-	stored.Attributes(func(a core.Attribute) bool {
+	for _, a := range sentAttributes(&stored) {
 		m.counted += int64(len(a.Name) + len(a.Type) + len(a.Value))
-		return true
-	})
+	}
 	if s.bodies[e.Ref] = m; !m.copy {
 		l.where[stored.ID] = e.Ref
 	}

@@ -158,6 +158,9 @@ func (w *crashDriver) checkSettled(y *driverQueue, s *settling, at int64, durabl
 		}
 	case core.SettleExtend:
 		h.deadline, h.ended = at+s.delay.Milliseconds(), false
+		if st.Receives == h.receipt.Receives {
+			h.deadline += backoff(&y.cfg.Redelivery, st.Failures)
+		}
 		if stored && st.Receives == h.receipt.Receives && st.VisibleAt != h.deadline {
 			return fmt.Errorf("lease was extended until time %d, but its stored deadline is %d", h.deadline, st.VisibleAt)
 		}

@@ -439,11 +439,17 @@ func readLedgerQueue(db *storage.DB, qid core.QID, s, known *ledgerQueue) (err e
 func sameMessage(a, b []byte) bool {
 	x, errX := core.DecodeRecord(a)
 	y, errY := core.DecodeRecord(b)
-	attributes := func(s *core.Stored) (out []core.Attribute) {
-		s.Attributes(func(a core.Attribute) bool { out = append(out, a); return true })
-		return out
-	}
 	return errX == nil && errY == nil && x.ID == y.ID && x.Priority == y.Priority && x.Origin == y.Origin &&
 		bytes.Equal(x.Group, y.Group) && bytes.Equal(x.ContentType, y.ContentType) && bytes.Equal(x.TraceParent, y.TraceParent) &&
-		bytes.Equal(x.Body, y.Body) && reflect.DeepEqual(attributes(&x), attributes(&y))
+		bytes.Equal(x.Body, y.Body) && reflect.DeepEqual(sentAttributes(&x), sentAttributes(&y))
+}
+
+// sentAttributes returns the attributes of s, except the one that dead-lettering adds.
+func sentAttributes(s *core.Stored) (out []core.Attribute) {
+	for a := range s.Attributes {
+		if a.Name != "originalExpiration" {
+			out = append(out, a)
+		}
+	}
+	return out
 }

@@ -46,7 +46,7 @@ func newSubs() []*driverQueue {
 		return c
 	}
 	withDLQ := func(c core.QueueConfig) core.QueueConfig {
-		c.Redelivery = core.Redelivery{DeadLetterQueue: "sub.dead", MaxReceives: 2}
+		c.Redelivery = core.Redelivery{DeadLetterQueue: "sub.dead", ClientTarget: "sub.dead", MaxReceives: 2}
 		return c
 	}
 	return []*driverQueue{

@@ -1,8 +1,11 @@
 package core_test
 
 import (
+	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
+	"unicode/utf8"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -37,4 +40,65 @@ func TestReceiveWaitsForDeadLettering(t *testing.T) {
 	if receive("q") != 1 || receive("q") != 0 || receive("dead") != 1 {
 		t.Error("the message is not in the dead-letter queue")
 	}
+}
+
+func TestDeadLetterName(t *testing.T) {
+	if got, want := core.DeadLetterName("{queue}.dead", "dsub/app/news"), "dsub.app.news.dead"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+	long := strings.Repeat("é", 125)
+	a, b := core.DeadLetterName("DLQ{queue}", long+"a.fifo"), core.DeadLetterName("DLQ{queue}", long+"b.fifo")
+	if a == b || len(a) > core.MaxQueueNameBytes || !utf8.ValidString(a) || !strings.HasSuffix(a, ".fifo") {
+		t.Errorf("got %q and %q, want two valid FIFO queue names", a, b)
+	}
+}
+
+func TestPersistentOnlyDiscardsNonPersistentMessages(t *testing.T) {
+	n := &node{t: t, fs: vfs.NewMem()}
+	n.open()
+	defer n.close()
+	cfg := core.DefaultQueueConfig(core.KindStandard)
+	cfg.Redelivery = core.Redelivery{MaxReceives: 1, DeadLetterQueue: "dead", PersistentOnly: true}
+	if _, _, err := n.client.Declare(t.Context(), "q", cfg); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := n.client.Publish(t.Context(), "q", []core.Message{
+		{Origin: core.OriginSTOMP, Attributes: []core.Attribute{{Kind: core.AttributeProperty, Name: "persistent", Value: []byte("false")}}},
+		{Origin: core.OriginMQTT, Attributes: []core.Attribute{{Kind: core.AttributeProperty, Name: "mqtt.qos", Value: []byte("0")}}},
+		{Origin: core.OriginSQS},
+	}, nil); err != nil {
+		t.Fatal(err)
+	}
+	for _, step := range []struct {
+		queue string
+		want  int
+	}{{"q", 3}, {"q", 0}, {"dead", 1}} {
+		if got, err := n.client.Receive(t.Context(), step.queue, core.ReceiveOptions{Max: 10}, nil); err != nil || len(got) != step.want {
+			t.Fatalf("queue %s delivered %d messages and error %v, want %d", step.queue, len(got), err, step.want)
+		}
+	}
+}
+
+func TestImmediateMessageSurvivesSlowCommit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := &node{t: t, fs: vfs.NewMem()}
+		n.open()
+		defer n.close()
+		if _, _, err := n.client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+			t.Fatal(err)
+		}
+		publish := func(body string) {
+			if _, err := n.client.Publish(t.Context(), "q", []core.Message{{Body: []byte(body), TTL: core.TTLImmediate}}, nil); err != nil {
+				t.Error(err)
+			}
+		}
+		publish("missed")
+		n.gate.hold()
+		time.AfterFunc(time.Second, func() { publish("awaited") })
+		time.AfterFunc(2*time.Second, n.gate.release)
+		got, err := n.client.Receive(t.Context(), "q", core.ReceiveOptions{Max: 10, Wait: time.Minute}, nil)
+		if err != nil || len(got) != 1 || string(got[0].Body) != "awaited" {
+			t.Errorf("Receive = %v, %v; want only the awaited message", got, err)
+		}
+	})
 }

@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/maphash"
 	"log/slog"
 	"math"
 	"sync"
@@ -14,9 +15,14 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/audit"
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
+	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/quota"
 )
 
 // Options configures an Engine.
@@ -27,6 +33,10 @@ type Options struct {
 	Logger    *slog.Logger // defaults to slog.Default()
 	// WindowBytes limits the total size of the messages that queues cache in memory. The default is 64 MiB.
 	WindowBytes int64
+	// BindingBytes limits the memory of the stored bindings. It applies only to new bindings. 0 means no limit.
+	BindingBytes int64
+	// Memory, if set, counts the requests that the engine refuses for lack of memory.
+	Memory *budget.Pool
 	// AllowDeadLetter reports whether the queue named source may use another queue as its dead-letter queue. The first
 	// argument is that other queue's configuration. A nil function allows every pair.
 	//
@@ -34,6 +44,13 @@ type Options struct {
 	AllowDeadLetter func(deadLetter *QueueConfig, source string) bool
 	// Access returns the current ACL and must be cheap. A nil function or result allows everything.
 	Access func() *access.Policy
+	// HasUser, if set, reports whether a user exists. The bindings of a user who once existed stop collecting messages
+	// while it returns false. See also [Engine.Reauthorize].
+	HasUser func(name string) bool
+	// Audit records denied operations and the changes that clients make to queues. It may be nil.
+	Audit *audit.Log
+	// Quotas returns the current limits per user and must be cheap. A nil function or result means no limits.
+	Quotas func() *quota.Policy
 	// LeaseValid reports whether this node is still the cluster's primary. If it is nil, the node is always the
 	// primary.
 	//
@@ -52,10 +69,21 @@ type Options struct {
 	Observers []Observer
 	// ReservedQueuePrefixes identifies the internal queues of frontends; see [Client.ReservedQueue].
 	ReservedQueuePrefixes []string
+	// ReservedTopicPrefixes identifies topics that accept only messages marked Internal. Those messages cause no events.
+	ReservedTopicPrefixes []string
+	// VirtualTopics bind new queues to topics by name. If it is empty, match.DefaultVirtualTopic applies.
+	VirtualTopics []match.VirtualTopic
+	// PermanentQueues holds the names of the queues that ignore the IdleExpiry of a policy.
+	PermanentQueues map[string]bool
+	// Policies, if set, supplies queue settings by pattern. See also [Engine.SetPolicies].
+	Policies Policies
+	// QueueDefaults, if set, may update the Config of a stored internal queue before policies are applied to it. It runs
+	// under engine locks.
+	QueueDefaults func(*Queue)
 }
 
-// defaultWindowBytes is the default for Options.WindowBytes.
-const defaultWindowBytes = 64 << 20
+// DefaultWindowBytes is the default for Options.WindowBytes.
+const DefaultWindowBytes = 64 << 20
 
 // receiptKeyRecord names the record that holds the key used to authenticate receipt handles.
 const receiptKeyRecord = "receipt-key"
@@ -76,43 +104,68 @@ type Engine struct {
 	allowDeadLetter func(deadLetter *QueueConfig, source string) bool
 
 	reservedPrefixes  []string
+	virtualTopics     []match.VirtualTopic
 	interceptors      []Interceptor
 	interceptorPanics atomic.Int64
 	events            eventBus
 
+	audit       *audit.Log
 	access      func() *access.Policy
+	hasUser     func(name string) bool
+	epoch       atomic.Pointer[accessEpoch]
 	blockReason atomic.Pointer[error]
 
 	loadMu sync.Mutex // serializes loading and creating queues
 
 	life     *lifecycle
 	queues   catalog
+	resolver resolver
 	budget   memoryBudget
 	dedup    *dedupIndex
 	reaper   *reaper
+	idle     *idleExpirer
 	moves    moveTable
 	bodies   bodyStore
 	bindings bindingTable
 	retained retainedStore
+	schedule scheduler
+
+	quotas     quota.Ledger
+	queueUsage queueUsage
+	discards   *discard.Counter
+	exclusions atomic.Int64 // times that a subscription was left out of a publish
 }
 
 // Open starts an engine. Queues are loaded lazily on first use.
 func Open(o Options) (*Engine, error) {
 	log := cmp.Or(o.Logger, slog.Default())
 	e := &Engine{
-		store: o.Store, boot: o.Boot, allowDeadLetter: o.AllowDeadLetter, access: o.Access,
+		store: o.Store, boot: o.Boot, allowDeadLetter: o.AllowDeadLetter, access: o.Access, audit: o.Audit,
 		life: newLifecycle(log, o.LeaseValid), clock: clock.New(o.Boot.LastTime, log), queues: newCatalog(),
 	}
+	e.hasUser = o.HasUser
+	if e.virtualTopics = o.VirtualTopics; len(e.virtualTopics) == 0 {
+		e.virtualTopics = []match.VirtualTopic{match.DefaultVirtualTopic()}
+	}
+	e.resolver.defaults, e.resolver.broker = o.QueueDefaults, e.Client(Principal{Broker: true})
+	e.resolver.policies.Store(new(o.Policies))
+	e.epoch.Store(newAccessEpoch())
+	e.discards = discard.NewCounter(log)
 	e.budget.returnedMax.Store(maxReturned)
-	e.budget.windowMax = cmp.Or(o.WindowBytes, defaultWindowBytes)
-	e.reservedPrefixes, e.interceptors = o.ReservedQueuePrefixes, o.Interceptors
+	e.budget.pool, e.budget.bindingMax = o.Memory, o.BindingBytes
+	e.budget.windowMax = cmp.Or(o.WindowBytes, DefaultWindowBytes)
+	e.reservedPrefixes, e.interceptors = append([]string{schedulePrefix}, o.ReservedQueuePrefixes...), o.Interceptors
+	e.events.reservedTopics = o.ReservedTopicPrefixes
 	e.events.start(o.Observers, log)
 	e.seq = newSequencer(e.life, e.clock, &e.events, MakeSeq(o.Boot.Term)+1)
 	e.seq.asyncCommit, e.seq.commitDelay = o.AsyncCommit, o.CommitDelay
 	e.bodies = bodyStore{log: log, seq: e.seq, byID: make(map[QID]*bodySegment), maxBytes: maxSegmentBytes}
 	e.dedup = &dedupIndex{store: e.store, seq: e.seq, clock: e.clock, life: e.life}
-	e.retained = retainedStore{store: e.store, seq: e.seq, clock: e.clock, life: e.life}
+	e.retained = retainedStore{store: e.store, discards: e.discards, seq: e.seq, clock: e.clock, life: e.life}
+	e.quotas.Source, e.queueUsage.ledger = o.Quotas, &e.quotas
+	e.retained.usage = retainedUsage{ledger: &e.quotas, seed: maphash.MakeSeed(), topics: make(map[uint64]retainedCharge)}
 	e.reaper = &reaper{store: e.store, seq: e.seq, life: e.life, bodies: &e.bodies, wakeup: make(chan struct{}, 1)}
+	e.idle = newIdleExpirer(e, o.PermanentQueues)
 	e.seq.onDurable = e.reaper.batchDurable
 	e.life.background(func() { e.seq.run(o.Committer) })
 	if err := e.start(); err != nil {
@@ -142,7 +195,11 @@ func (e *Engine) start() error {
 		return fmt.Errorf("load move tasks: %w", err)
 	}
 	e.bindings.start(e.store, e.life)
+	if err := e.schedule.resume(e); err != nil {
+		return fmt.Errorf("load delayed topic messages: %w", err)
+	}
 	e.life.background(e.sweep)
+	e.life.background(e.idle.run)
 	return nil
 }
 
@@ -203,10 +260,6 @@ func (e *Engine) Client(p Principal) *Client { return &Client{engine: e, princip
 
 // Now returns the engine's time in Unix milliseconds. It never goes backward.
 func (e *Engine) Now() int64 { return e.clock.Now() }
-
-// LastSeq returns an upper bound on the sequence numbers of the messages published to a queue so far. Every
-// later message gets a higher number. The queue need not exist yet.
-func (c *Client) LastSeq(queue string) Seq { return c.engine.seq.lastSeq() }
 
 // BlockProducers makes every publish fail with the given error; nil lifts the block. Consumers are
 // unaffected.

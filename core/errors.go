@@ -2,9 +2,11 @@ package core
 
 import (
 	"errors"
+	"fmt"
 
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/quota"
 )
 
 // Errors returned by the engine. Frontends translate them into their protocol's errors.
@@ -38,6 +40,11 @@ var (
 	ErrTooManyBindings = errors.New("queue has too many bindings")
 	ErrRoute           = errors.New("message cannot be routed") // see Routes.PublishTopic
 	ErrForbidden       = errors.New("access is denied")         // see Options.Access
+	// ErrStoreFull means that the store has reached its size limit. Frontends can treat it as ErrDiskFull, which it wraps.
+	ErrStoreFull = fmt.Errorf("%w: the store has reached storage.max_size", ErrDiskFull)
+	// ErrQuota means that a user or the node has used up a resource. It is wrapped in an error that names the limit, and
+	// frontends may show that text to the client.
+	ErrQuota = quota.ErrQuota
 	// ErrDeadLetterQueue means that the dead-letter queue does not exist, is of the wrong kind, or does not accept
 	// messages from the source queue.
 	ErrDeadLetterQueue = errors.New("dead-letter queue is not valid")

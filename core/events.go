@@ -3,8 +3,11 @@ package core
 import (
 	"log/slog"
 	"runtime/debug"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
+	"unsafe"
 
 	"github.com/leasemq/broker/core/message"
 )
@@ -16,13 +19,29 @@ type Observer interface {
 	Observe(Event)
 }
 
-// Event describes one committed operation.
+// A SelectiveObserver receives only the kinds of events that it asks for. The engine skips the work of detecting
+// events that no observer wants.
+type SelectiveObserver interface {
+	Observer
+	// EventKinds returns Event constants. It is called once, when the engine opens.
+	EventKinds() []string
+}
+
+// Event describes a committed operation or a change in the broker's condition. Topics and client IDs are truncated to
+// 1,024 bytes.
 type Event struct {
 	Kind  string // one of the Event constants
 	Queue string
 	User  string    // empty for anonymous clients and for the broker's own actions
 	ID    MessageID // zero for events that concern a whole queue
 	At    int64     // milliseconds since the Unix epoch
+
+	// Topic is the message's topic or the consumer's topic filter, if any. To avoid an allocation per message, it is
+	// not set for EventPublished, EventDelivered and EventDeleted.
+	Topic     string
+	Peer      *Peer  // set for connection and consumer events
+	Consumer  string // unique ID of the consumer that started or stopped
+	Consumers int    // number of consumers of the queue or topic filter after that change
 }
 
 // Kinds of [Event].
@@ -38,15 +57,43 @@ const (
 	EventQueueDeleted = "queue-deleted" // a durable queue was deleted, along with its messages
 )
 
+// Kinds of [Event] that only a [SelectiveObserver] can receive. They may be emitted without a commit.
 const (
+	EventConnected       = "connected"        // a client of a push protocol logged in
+	EventDisconnected    = "disconnected"     // its connection ended
+	EventConsumerStarted = "consumer-started" // it subscribed, or resumed a subscription
+	EventConsumerStopped = "consumer-stopped" // it unsubscribed or disconnected
+	EventSlowConsumer    = "slow-consumer"    // a subscription is full, or a queue's subscribers have stalled
+	EventNoConsumer      = "no-consumer"      // a message was sent to a queue or topic that nobody consumes
+	EventQueueFull       = "queue-full"       // a message was offered to a full queue
+)
+
+// eventKinds returns the kinds of events that o receives.
+func eventKinds(o Observer) []string {
+	if s, ok := o.(SelectiveObserver); ok {
+		return s.EventKinds()
+	}
+	return []string{
+		EventPublished, EventDelivered, EventDeleted, EventDeadLettered, EventExpired, EventDiscarded,
+		EventQueueCreated, EventQueuePurged, EventQueueDeleted,
+	}
+}
+
+const (
+	maxEventNameBytes = 1024        // bounds the memory that buffered events hold
 	eventBacklog      = 16 << 10    // events buffered per observer
 	eventFlushTimeout = time.Second // how long Close waits for observers to catch up
 )
 
 // eventBus delivers events to observers. Without observers it starts no goroutines.
 type eventBus struct {
-	log    *slog.Logger
-	queues []chan Event // one per observer
+	log            *slog.Logger
+	queues         []chan Event // one per observer
+	byKind         map[string][]chan Event
+	reservedTopics []string // see Options.ReservedTopicPrefixes
+	consumers      consumerCounts
+	// These flags say whether any observer needs connections tracked, backlogs checked or missing consumers detected.
+	presence, backlogs, unconsumed bool
 	// The closing channel tells the observers' goroutines to stop. Each one then sends a value on the exited channel.
 	closing, exited chan struct{}
 	abandoned       atomic.Bool // set when close gives up waiting for the observers
@@ -55,19 +102,46 @@ type eventBus struct {
 
 func (b *eventBus) start(observers []Observer, log *slog.Logger) {
 	b.log, b.closing, b.exited = log, make(chan struct{}), make(chan struct{}, len(observers))
+	b.byKind, b.consumers.totals = make(map[string][]chan Event), make(map[Target]int)
 	for _, o := range observers {
 		queue := make(chan Event, eventBacklog)
 		b.queues = append(b.queues, queue)
+		for _, kind := range eventKinds(o) {
+			if !slices.Contains(b.byKind[kind], queue) {
+				b.byKind[kind] = append(b.byKind[kind], queue)
+			}
+		}
 		go b.run(o, queue)
 	}
+	b.backlogs, b.unconsumed = b.wants(EventQueueFull) || b.wants(EventSlowConsumer), b.wants(EventNoConsumer)
+	b.presence = slices.ContainsFunc([]string{
+		EventConnected, EventDisconnected, EventConsumerStarted, EventConsumerStopped, EventSlowConsumer, EventNoConsumer,
+	}, b.wants)
 }
 
-func (b *eventBus) enabled() bool { return len(b.queues) > 0 }
+func (b *eventBus) wants(kind string) bool { return len(b.queues) > 0 && b.byKind[kind] != nil }
 
-// emit queues events for every observer without blocking.
+// reserved reports whether a topic or filter belongs to a plugin, and therefore causes no events.
+func (b *eventBus) reserved(topic string) bool { return hasAnyPrefix(topic, b.reservedTopics) }
+
+// recordTopic returns the topic of an encoded message, or "". The result shares memory with rec.
+func recordTopic(rec []byte) string {
+	var s Stored
+	if rec == nil || message.Decode(rec, &s) != nil {
+		return ""
+	}
+	return unsafe.String(unsafe.SliceData(s.Topic), len(s.Topic))
+}
+
+// eventName returns a bounded copy of a name that a client chose.
+func eventName(name string) string {
+	return strings.Clone(strings.ToValidUTF8(name[:min(len(name), maxEventNameBytes)], ""))
+}
+
+// emit queues events for the observers that want them, without blocking.
 func (b *eventBus) emit(events ...Event) {
-	for _, queue := range b.queues {
-		for _, event := range events {
+	for _, event := range events {
+		for _, queue := range b.byKind[event.Kind] {
 			select {
 			case queue <- event:
 			default:
@@ -122,9 +196,18 @@ func (b *eventBus) close() {
 // recordEvent adds an event that is emitted when the batch commits. The rec argument is the encoded message, or nil for
 // an event that concerns the whole queue. The caller holds the sequencer lock.
 func (e *Engine) recordEvent(g *commitBatch, kind, queue string, rec []byte) {
-	if e.events.enabled() {
-		g.events = append(g.events, Event{Kind: kind, Queue: queue, User: g.user, ID: message.RecordID(rec), At: e.clock.Now()})
+	if !e.events.wants(kind) {
+		return
 	}
+	topic := recordTopic(rec)
+	if e.events.reserved(topic) {
+		return
+	}
+	event := Event{Kind: kind, Queue: queue, User: g.user, ID: message.RecordID(rec), At: e.clock.Now()}
+	if kind != EventPublished && kind != EventDeleted {
+		event.Topic = eventName(topic)
+	}
+	g.events = append(g.events, event)
 }
 
 // discardEvent returns the kind of event for a message that is dropped without being acknowledged.
@@ -138,8 +221,11 @@ func discardEvent(expired bool) string {
 // emitDelivered emits an EventDelivered for each delivery. It does not wait for a commit, because a receive may write
 // nothing to storage.
 func (c *Client) emitDelivered(queue string, deliveries []Delivery) {
-	if e := c.engine; e.events.enabled() {
+	if e := c.engine; e.events.wants(EventDelivered) {
 		for i := range deliveries {
+			if topic := deliveries[i].Topic; e.events.reserved(unsafe.String(unsafe.SliceData(topic), len(topic))) {
+				continue
+			}
 			e.events.emit(Event{Kind: EventDelivered, Queue: queue, User: c.principal.Name, ID: deliveries[i].ID, At: e.Now()})
 		}
 	}

@@ -63,3 +63,6 @@ func StickInHalves(c *Consumer, on bool) (rest func()) {
 	q := c.detach(func() { c.disabled = !on })
 	return func() { q.removeConsumer(c) }
 }
+
+// ScanIdle schedules the stored queues for idle expiry.
+func ScanIdle(e *Engine) error { return e.idle.scan() }

@@ -66,6 +66,7 @@ func (r *modelRun) config(t *rapid.T, kind core.QueueKind) core.QueueConfig {
 		p := &cfg.Redelivery
 		p.MaxReceives = rapid.IntRange(1, 4).Draw(t, "max receives")
 		p.DeadLetterQueue = rapid.SampledFrom([]string{"", "a", "b", "c", "d"}).Draw(t, "dlq")
+		p.ClientTarget = p.DeadLetterQueue
 		p.InitialDelay = rapid.SampledFrom([]time.Duration{0, 500 * time.Millisecond, 1500 * time.Millisecond}).Draw(t, "initial delay")
 		p.Multiplier = rapid.SampledFrom([]float64{0, 3}).Draw(t, "multiplier")
 		cfg.ExpiredToDLQ = rapid.Bool().Draw(t, "expired to dlq")

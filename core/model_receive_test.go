@@ -75,6 +75,9 @@ func (r *modelRun) lease(m *mMessage, o *core.ReceiveOptions, owner *mOwner, d *
 		}
 		want.VisibleAt = now + visibility.Milliseconds()
 		want.Failures++
+		if visibility > 0 {
+			want.VisibleAt += backoff(&m.q.cfg().Redelivery, want.Failures)
+		}
 	}
 	if d.State != want {
 		r.failf("%s: delivered with state %+v, want %+v", m.body, d.State, want)
@@ -206,7 +209,7 @@ func (r *modelRun) sameContent(m *mMessage, s *core.Stored) {
 		r.failf("message %s has send time %d and expiry time %d, want %d and %d", m.body, s.EnqueuedAt, s.ExpiresAt, m.sentAt, m.expires)
 	case s.DeadLetter != m.dead || s.PriorReceives != m.prior:
 		r.failf("message %s has dead-letter metadata %+v and %d prior receives, want %+v and %d", m.body, s.DeadLetter, s.PriorReceives, m.dead, m.prior)
-	case s.AttributeCount() != min(r.p.pad, 1):
+	case len(sentAttributes(s)) != min(r.p.pad, 1):
 		r.failf("message %s has the wrong number of attributes: %d", m.body, s.AttributeCount())
 	}
 }
@@ -302,9 +305,7 @@ func (r *modelRun) deadLetter(m *mMessage, to *mQueue, reason core.DeadLetterRea
 	r.byID[m.id] = append(r.byID[m.id], m)
 	m.dead.Source, m.dead.Reason = from.name, reason
 	m.prior += m.state.Receives
-	if reason == core.DeadLetterExpired {
-		m.expires = 0
-	}
+	m.expires = 0
 	if to.fifo() {
 		m.dedupID = m.id.String()
 	}

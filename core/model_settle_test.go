@@ -161,6 +161,9 @@ func (r *modelRun) settled(x mReceipt, s *core.Settlement, now int64) {
 		return
 	}
 	until := now + s.Delay.Milliseconds()
+	if s.Action == core.SettleExtend {
+		until += backoff(&m.q.cfg().Redelivery, m.state.Failures)
+	}
 	m.requeue(until)
 	if until > now {
 		m.status = mHidden
@@ -200,16 +203,25 @@ func (r *modelRun) rejected(m *mMessage, now int64) {
 		return
 	}
 	m.state.Failures = failures
+	wait := backoff(&m.q.cfg().Redelivery, m.state.Failures)
+	m.requeue(now + wait)
+	if wait > 0 {
+		m.status = mHidden
+	}
+}
+
+// backoff returns the redelivery delay in milliseconds.
+func backoff(p *core.Redelivery, failures uint32) int64 {
+	if p.MaxReceives > 0 && int(failures) >= p.MaxReceives {
+		return 0
+	}
 	wait := p.InitialDelay
 	for range int(failures) - 1 {
 		if p.Multiplier > 1 {
 			wait = min(time.Duration(float64(wait)*p.Multiplier), core.MaxVisibility)
 		}
 	}
-	m.requeue(now + wait.Milliseconds())
-	if wait > 0 {
-		m.status = mHidden
-	}
+	return wait.Milliseconds()
 }
 
 // opTx commits a transaction across several queues and checks that it succeeds or fails as expected.

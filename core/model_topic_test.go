@@ -85,10 +85,12 @@ func (q *mQueue) wants(topic string, m *core.Message) bool {
 func (r *modelRun) opPublish(t *rapid.T) {
 	r.verify()
 	p := core.TopicPublish{Topic: rapid.SampledFrom([]string{"t", "t/0", "t/1"}).Draw(t, "topic"), Retain: rapid.IntRange(0, 3).Draw(t, "retain") == 0}
+	p.SkipFull = true
 	p.Messages = r.messages(t, r.queues[0])
 	for i := range p.Messages {
 		m := &p.Messages[i]
 		m.ID = core.NewMessageID()
+		m.Delay = min(m.Delay, 0) // a delayed message reaches no queue yet; see topic_schedule_test.go
 		if n := rapid.SampledFrom([]int{0, 0, 511, 512, 512, 1500}).Draw(t, "body bytes"); len(m.Body) < n {
 			m.Body = append(m.Body, bytes.Repeat([]byte("."), n-len(m.Body))...)
 		}

@@ -64,6 +64,7 @@ func (c *Client) StartMove(ctx context.Context, o MoveOptions) (MoveTask, error)
 	if err != nil {
 		return MoveTask{}, err
 	}
+	c.auditChange("move.start", o.Source)
 	return started, wait(ctx, done)
 }
 
@@ -165,6 +166,7 @@ func (c *Client) CancelMove(ctx context.Context, source string, id Seq) (int64, 
 	if err != nil {
 		return 0, err
 	}
+	c.auditChange("move.cancel", source)
 	return moved, wait(ctx, done)
 }
 

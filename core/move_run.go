@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/message"
 )
 
@@ -135,10 +136,9 @@ func (r *mover) step(limit int) moveStep {
 			return s
 		}
 	}
-	dlq := q.expiredQueue()
-	s, dead := r.move(q, dlq, min(int64(limit), r.left()))
+	s, dead := r.move(q, deadLetterTarget{q}.takesExpired(), min(int64(limit), r.left()))
 	if len(dead) > 0 {
-		if err := e.deadLetter(q, dlq, dead); err != nil {
+		if err := e.deadLetter(q, dead); err != nil {
 			e.life.logError("move task failed to dead-letter expired messages", err, "queue", q.name)
 		}
 	}
@@ -161,7 +161,7 @@ func (r *mover) peek() (source *queue, to string, s moveStep) {
 				return nil
 			}
 			now := e.clock.Now()
-			c, f := q.dispatch.nextInOrder(now, nil, quota{}) // only looks; r.move takes the message later
+			c, f := q.dispatch.nextInOrder(now, nil, fairShare{}) // only looks; r.move takes the message later
 			switch f {
 			case foundNone:
 				return nil
@@ -260,6 +260,7 @@ func (t *moveTarget) hasCapacity(source *queue, size int64) bool {
 
 // movePick is a message taken from the source queue.
 type movePick struct {
+	rec    []byte
 	index  int32
 	stored Stored
 	size   int64
@@ -268,9 +269,8 @@ type movePick struct {
 
 // move atomically moves up to limit messages from q to their destinations. It locks all the queues in ID order.
 //
-// Expired messages are not moved. If dlq is nil, move drops them. Otherwise it returns them for the caller to
-// dead-letter.
-func (r *mover) move(q, dlq *queue, limit int64) (moveStep, []Seq) {
+// Expired messages are not moved. They are dropped or, if keepExpired is set, returned for the caller to dead-letter.
+func (r *mover) move(q *queue, keepExpired bool, limit int64) (moveStep, []Seq) {
 	locked := []*queue{q}
 	for _, name := range r.targets {
 		if to, err := r.engine.queue(name); err == nil {
@@ -296,7 +296,7 @@ func (r *mover) move(q, dlq *queue, limit int64) (moveStep, []Seq) {
 			return r.unreadable(to.name, err), nil
 		}
 	}
-	picks, records, dead, failure := r.takeLocked(q, targets, dlq != nil, limit)
+	picks, records, dead, failure := r.takeLocked(q, targets, keepExpired, limit)
 	if len(picks)+len(records)+len(dead) == 0 {
 		if failure != MoveFailureNone {
 			return moveEnds(MoveFailed, failure), nil
@@ -317,7 +317,7 @@ func (r *mover) takeLocked(q *queue, targets map[string]*moveTarget, keepExpired
 	now := r.engine.clock.Now()
 	size := int64(0)
 	for int64(len(picks)+len(records)+len(dead)) < limit && size < moveBatchBytes {
-		c, found := q.dispatch.nextInOrder(now, nil, quota{})
+		c, found := q.dispatch.nextInOrder(now, nil, fairShare{})
 		if found != foundOne {
 			break
 		}
@@ -330,7 +330,7 @@ func (r *mover) takeLocked(q *queue, targets map[string]*moveTarget, keepExpired
 			q.degradeLocked(err)
 			return picks, records, dead, MoveFailureUnreadable
 		}
-		p := movePick{stored: s, size: message.CountedBytes(rec)}
+		p := movePick{stored: s, rec: rec, size: message.CountedBytes(rec)}
 		expired := q.config().expired(rec, now)
 		if !expired {
 			name := r.Destination
@@ -420,6 +420,8 @@ func (r *mover) write(q *queue, picks []movePick, records []pick, dead int) (*co
 		q.journal.touchLane(batch, le.lane)
 		q.lanes.blockGroup(le) // deliver nothing more from this FIFO group until the deletion is durable
 		if p.to == nil {
+			e.discards.Add(discard.Expired, q.name, 1)
+			e.recordEvent(batch, EventExpired, q.name, p.rec)
 			continue
 		}
 		moved++

@@ -3,11 +3,19 @@ package core
 import (
 	"slices"
 	"sync"
+	"sync/atomic"
+
+	"github.com/leasemq/broker/core/budget"
 )
 
 // Owner holds the leases of one session, such as a STOMP connection. Session leases have no deadline: they
 // end when they are settled or the owner is released.
 type Owner struct {
+	// Account, if set before the owner is used, is charged for the session's leases and memory queues.
+	Account *budget.Account
+
+	queued atomic.Int64 // total size of the messages in the session's memory queues
+
 	mu       sync.Mutex
 	leases   map[*queue]map[Seq]struct{}
 	queues   []*queue // memory queues that are deleted when the session ends
@@ -36,12 +44,16 @@ func (o *Owner) add(q *queue, s Seq) {
 		o.leases[q] = m
 	}
 	m[s] = struct{}{}
+	o.Account.Add(leaseBytes)
 }
 
 func (o *Owner) drop(q *queue, s Seq) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	delete(o.leases[q], s)
+	held := o.leases[q]
+	before := len(held)
+	delete(held, s)
+	o.Account.Add((len(held) - before) * leaseBytes)
 }
 
 // forget removes the owner's references to a memory queue that Client.Delete has deleted.
@@ -49,6 +61,7 @@ func (o *Owner) forget(q *queue) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.queues = slices.DeleteFunc(o.queues, func(have *queue) bool { return have == q })
+	o.Account.Add(-len(o.leases[q]) * leaseBytes)
 	delete(o.leases, q)
 }
 

@@ -9,31 +9,32 @@ import (
 	"github.com/dchest/siphash"
 
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
 )
 
 // pendingMessage is a message being published to one queue. It is encoded before any lock is taken.
 type pendingMessage struct {
-	rec          []byte
-	id           MessageID
-	counted      int64
-	at           int64 // enqueue time
-	due          int64 // delivery time; 0 if not delayed
-	lane         Place
-	dedup        dedupKey
-	hasID        bool // the message has a deduplication ID
-	copy         bool // created by a topic binding or a route
-	skip         skipReason
-	allOrNothing bool  // if the queue is full, fail the whole publish instead of skipping this copy
-	op           int32 // index of this message's entry in the caller's results; negative if it has none
-	sourceOp     int32 // for a copy made by a route, 1 + the op field of the original message
-	size         int64 // for a copy, the size checked against QueueConfig.MaxMessageBytes
-	seq          Seq
-	share        *sharedBody     // set if the body is large enough to share between copies
-	shared       bool            // rec references the shared body
-	original     *dedupEntry     // set if the message duplicates an earlier publish
-	sameAs       *pendingMessage // set if the message duplicates another in the same call
+	rec      []byte
+	id       MessageID
+	counted  int64
+	at       int64 // enqueue time
+	due      int64 // delivery time; 0 if not delayed
+	lane     Place
+	dedup    dedupKey
+	hasID    bool // the message has a deduplication ID
+	copy     bool // created by a topic binding or a route
+	skip     skipReason
+	optional bool  // see TopicPublish.SkipFull
+	op       int32 // index of this message's entry in the caller's results; negative if it has none
+	sourceOp int32 // for a copy made by a route, 1 + the op field of the original message
+	size     int64 // for a copy, the size checked against QueueConfig.MaxMessageBytes
+	seq      Seq
+	share    *sharedBody     // set if the body is large enough to share between copies
+	shared   bool            // rec references the shared body
+	original *dedupEntry     // set if the message duplicates an earlier publish
+	sameAs   *pendingMessage // set if the message duplicates another in the same call
 }
 
 // skipReason says why a copy made by a topic or route is not added to its queue.
@@ -66,7 +67,7 @@ func (c *Client) Publish(ctx context.Context, name string, msgs []Message, out [
 		published, err := tx.Commit(ctx)
 		return append(out, published...), err
 	}
-	pending, done, err := c.engine.publish(c.principal.Name, name, msgs, nil)
+	pending, done, err := c.engine.publish(c, name, msgs, nil)
 	if err != nil {
 		return out, err
 	}
@@ -91,7 +92,7 @@ func (c *Client) PublishAsync(name string, msgs []Message, done func([]Published
 	if tx != nil {
 		return tx.CommitAsync(done)
 	}
-	_, _, err = c.engine.publish(c.principal.Name, name, msgs, done)
+	_, _, err = c.engine.publish(c, name, msgs, done)
 	return err
 }
 
@@ -116,20 +117,24 @@ func (d *pendingMessage) published() Published {
 // commit completes.
 //
 // The returned commit is nil if every message duplicates one that is already durable.
-func (e *Engine) publish(user, name string, msgs []Message, async func([]Published, error)) ([]pendingMessage, *commit, error) {
+func (e *Engine) publish(c *Client, name string, msgs []Message, async func([]Published, error)) ([]pendingMessage, *commit, error) {
 	if err := e.producersBlocked(); err != nil {
 		return nil, nil, err
 	}
 	size := bytesOf(msgs)
 	e.seq.admit(size)
 	defer e.seq.releaseAdmission(size)
-	for {
+	for first := true; ; first = false {
 		q, err := e.queue(name)
+		// Count the messages only if the queue exists. Otherwise the frontend may create it and publish them again.
+		if err == nil && first {
+			err = c.limitRate(countExternal(msgs))
+		}
 		if err != nil {
 			return nil, nil, err
 		}
 		if !q.config().Routes.Empty() {
-			pending, done, err := e.publishRouted(user, q, msgs, async)
+			pending, done, err := e.publishRouted(c, q, msgs, async)
 			if err != errEvicted {
 				return pending, done, err
 			}
@@ -142,7 +147,7 @@ func (e *Engine) publish(user, name string, msgs []Message, async func([]Publish
 		q.mu.Lock()
 		if err = q.usableLocked(); err == nil {
 			var done *commit
-			if done, err = q.publishLocked(user, pending, async); err == nil {
+			if done, err = q.publishLocked(c.principal.Name, pending, async); err == nil {
 				q.mu.Unlock()
 				return pending, done, nil
 			}
@@ -224,8 +229,13 @@ func (d *pendingMessage) assignLane(m *Message, cfg *QueueConfig) {
 // encode appends the record of m to mem and points d.rec at it.
 func (d *pendingMessage) encode(m *Message, mem []byte) []byte {
 	expires := int64(0)
-	if m.TTL > 0 {
-		expires = d.at + ceilMS(m.TTL)
+	if m.TTL == TTLImmediate {
+		expires = d.at
+	} else if m.TTL > 0 {
+		expires = d.at + (m.TTL - 1).Milliseconds() + 1 // rounds up without overflow
+	}
+	if expires = earliest(expires, m.ExpiresAt); m.ExpiresAt == d.at {
+		expires-- // the message has expired, and must not be mistaken for one with TTLImmediate
 	}
 	from := len(mem)
 	mem = message.AppendRecord(mem, m, d.id, int(d.counted), d.at, expires)
@@ -253,9 +263,11 @@ func checkMessage(m *Message, cfg *QueueConfig) error {
 	switch {
 	case len(m.Body) > MaxBodyBytes || size > MaxAttributeBytes || len(m.Attributes) > MaxAttributes:
 		return ErrTooLarge
+	case m.Origin == OriginSTOMP && !m.Internal && cfg.MaxMessageBytes > 0 && int64(m.SizeBytes()) > cfg.MaxMessageBytes:
+		return ErrTooLarge // SQS and the admin API measure messages by their own rules
 	case max(len(m.Group), len(m.DedupID), len(m.ContentType), len(m.TraceParent)) > MaxGroupBytes:
 		return ErrInvalidArgument
-	case m.Priority > MaxPriority || m.Delay > MaxDelay || m.TTL < 0:
+	case m.Priority > MaxPriority || m.Delay > MaxDelay || m.TTL < 0 || m.ExpiresAt < 0:
 		return ErrInvalidArgument
 	case m.Topic != "" && match.CheckTopic(m.Topic) != nil:
 		return ErrInvalidTopic
@@ -281,6 +293,7 @@ func (q *queue) publishLocked(user string, pending []pendingMessage, async func(
 			return nil, err
 		}
 	}
+	e.events.checkBacklog(q, pending)
 	if err := q.checkCapacityLocked(fresh, size); err != nil {
 		return nil, err
 	}
@@ -334,6 +347,7 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 	if len(pending) == 0 {
 		return
 	}
+	q.use.published(q, batch)
 	delta := q.journal.delta(batch)
 	if q.journal.state.Messages == 0 {
 		q.journal.state.OldestAt = pending[0].at
@@ -344,9 +358,19 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 		if d.original != nil || d.sameAs != nil || d.skip != skipNone {
 			continue
 		}
-		if q.memory != nil && !q.memory.makeRoom(&q.rec.Config, &q.journal.state, q.lanes.tail, d.counted) {
-			d.skip = skipFull
-			continue
+		if q.memory != nil {
+			before := q.journal.state.Messages
+			fits := q.memory.makeRoom(&q.rec.Config, &q.journal.state, q.lanes.tail, d.counted)
+			dropped := before - q.journal.state.Messages
+			if !fits && !d.copy {
+				dropped++ // countRefused counts the skipped copies
+			}
+			q.engine.discards.Add(discard.Overflow, q.name, dropped)
+			if !fits {
+				d.skip = skipFull
+				continue
+			}
+			q.memory.hold(&q.rec.Config, d.rec)
 		}
 		if d.lane.Kind == PlaceDelayed {
 			// If the due time is already in the past, use the current time instead. That can happen because the due
@@ -360,6 +384,7 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 		q.journal.putMessage(batch, d)
 		delta.published++
 		q.engine.recordEvent(batch, EventPublished, q.name, d.rec)
+		q.engine.events.checkConsumers(batch, q, d.rec)
 		delta.tail = d.seq
 		if d.hasID {
 			q.dedup.add(q.engine.dedup, batch, q.journal.qid, d)

@@ -16,6 +16,9 @@ type queue struct {
 	shared atomic.Pointer[queueRecord] // same value as the rec field, for readers that do not hold mu
 	memory *memoryBuffer               // nil for a stored queue; the pointer never changes
 
+	// deadLetterRetryAt is in the future if the dead-letter queue was recently found to be unusable.
+	deadLetterRetryAt atomic.Int64
+
 	mu      sync.Mutex
 	rec     *queueRecord // immutable; replaced when the configuration changes
 	deleted bool         // the queue was deleted; it stays in the catalog until the deletion is durable
@@ -31,6 +34,8 @@ type queue struct {
 	ages     ageTracker
 	dedup    dedupOverlay
 	attempts attemptCache
+	use      useTracker
+	backlog  backlogWatch
 
 	timer   *time.Timer
 	timerAt int64 // when timer fires; 0 if it is not armed
@@ -50,7 +55,7 @@ func (e *Engine) newQueue(rec *queueRecord, qid QID, st QueueState) *queue {
 	q.dispatch.init(&q.lanes, e.clock)
 	q.pager = pager{store: e.store, name: q.name, lanes: &q.lanes, dispatch: &q.dispatch, paged: sync.Cond{L: &q.mu}}
 	q.journal = journal{listener: q, lanes: &q.lanes, ages: &q.ages, bodies: &e.bodies, qid: qid, state: st}
-	q.setRecordLocked(rec)
+	q.setRecordLocked(e.resolver.resolve(rec))
 	q.resetLocked()
 	return q
 }
@@ -142,6 +147,9 @@ func (q *queue) onDurable(n uint64, delta *queueDelta) {
 	if delta.published > 0 || len(delta.drops) > 0 && q.lanes.fifo() {
 		q.dispatch.wake(max(delta.published-reserved, len(q.lanes.ring)))
 	}
+	if q.journal.state.Messages == 0 {
+		q.use.schedule(q, q.engine.idle.rule(q.rec))
+	}
 	q.startTrimLocked()
 }
 
@@ -178,7 +186,7 @@ func (q *queue) setRecordLocked(rec *queueRecord) {
 func (q *queue) infoLocked() Queue {
 	return Queue{
 		Name: q.name, ID: q.id, QID: q.journal.qid,
-		CreatedAt: q.rec.CreatedAt, ModifiedAt: q.rec.ModifiedAt, Config: q.rec.Config,
+		CreatedAt: q.rec.CreatedAt, ModifiedAt: q.rec.ModifiedAt, Config: q.rec.Config, Creator: q.rec.Creator,
 	}
 }
 

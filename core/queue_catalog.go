@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/discard"
 )
 
 // catalog holds the queues that are loaded in memory, by name. A lookup tries the catalog first and then storage.
@@ -153,10 +154,11 @@ func (c *Client) DeclareBound(ctx context.Context, name string, cfg QueueConfig,
 	if err := cfg.check(name); err != nil {
 		return Queue{}, false, err
 	}
+	bindings = c.appendVirtualBindings(bindings, name)
 	if exists, err := c.authorizeDeclare(ctx, name, &cfg, bindings); err != nil || exists.Name != "" {
 		return exists, false, err
 	}
-	bound, err := newBindings(name, bindings)
+	bound, err := newBindings(name, bindings, c.bindingUsers())
 	if err == nil && len(bound) > 0 {
 		err = e.bindings.awaitLoaded()
 	}
@@ -166,10 +168,16 @@ func (c *Client) DeclareBound(ctx context.Context, name string, cfg QueueConfig,
 	if err := e.life.checkServing(); err != nil {
 		return Queue{}, false, err
 	}
+	if err := e.queueUsage.loadFor(c, cfg.Charge.resource()); err != nil {
+		return Queue{}, false, err
+	}
+	e.queueUsage.changing.RLock()
+	defer e.queueUsage.changing.RUnlock()
 	e.loadMu.Lock()
 	q, err := e.loadQueue(name)
 	if err == nil {
 		q.mu.Lock()
+		q.use.touch(q, nil)
 		info, deleted, pending := q.infoLocked(), q.deleted, q.journal.configBatch
 		q.mu.Unlock()
 		if !deleted {
@@ -185,19 +193,32 @@ func (c *Client) DeclareBound(ctx context.Context, name string, cfg QueueConfig,
 		e.loadMu.Unlock()
 		return Queue{}, false, err
 	}
-	info, done, err := e.create(c.principal.Name, name, cfg, bound)
+	info, done, err := e.create(&c.principal, name, cfg, bound)
 	e.loadMu.Unlock()
 	if err != nil {
 		return Queue{}, false, err
 	}
+	c.auditChange("queue.create", name)
+	defer e.resolver.sourcesChanged(name, cfg.Redelivery.DeadLetterQueue)
 	return info, true, wait(ctx, done)
 }
 
 // create stores and registers a new queue. The caller holds e.loadMu.
-func (e *Engine) create(user, name string, cfg QueueConfig, bound []*binding) (Queue, *commit, error) {
+func (e *Engine) create(by *Principal, name string, cfg QueueConfig, bound []*binding) (Queue, *commit, error) {
+	if err := e.budget.admitStored(&e.bindings, bound...); err != nil {
+		return Queue{}, nil, err
+	}
 	now := e.clock.Now()
 	rec := &queueRecord{Name: name, CreatedAt: now, ModifiedAt: now, Config: cfg.clone()}
-	g, err := e.seq.beginAs(user)
+	rec.Config.Inherited = nil
+	e.resolver.chooseKind(rec, bound)
+	if !by.Broker {
+		rec.Creator = new(by.Name)
+	}
+	if err := e.queueUsage.take(rec); err != nil {
+		return Queue{}, nil, err
+	}
+	g, err := e.seq.beginAs(by.Name)
 	if err != nil {
 		return Queue{}, nil, err
 	}
@@ -214,16 +235,20 @@ func (e *Engine) create(user, name string, cfg QueueConfig, bound []*binding) (Q
 	e.seq.end()
 	q := e.newQueue(rec, qid, QueueState{})
 	q.journal.lastBatch, q.journal.configBatch = n, n
-	info := q.infoLocked()
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.use.touch(q, nil)
 	e.queues.add(q)
 	for _, b := range bound {
 		e.bindings.put(b)
 	}
-	return info, done, nil
+	e.resolver.bindingsChangedLocked(q)
+	q.use.touch(q, nil)
+	return q.infoLocked(), done, nil
 }
 
 // Configure changes a queue's configuration. It passes a copy to the edit callback and, if the callback succeeds,
-// stores the result.
+// stores the result. The copy does not include the settings that policies supply.
 //
 // The callback runs under the queue lock and may be called more than once. It must not change the queue's kind.
 //
@@ -235,26 +260,29 @@ func (c *Client) Configure(ctx context.Context, name string, edit func(*QueueCon
 	}
 	var info Queue
 	var done *commit
+	var deadLetters []string // the explicit dead-letter queue before and after the change
 	for asked := ""; ; {
 		// A new dead-letter queue must be checked without the queue lock. If the edit sets one, the callback below
 		// saves its name here. The loop then checks that queue and runs the edit again.
 		ask := ""
 		err := e.withQueue(name, func(q *queue) error {
-			cfg := q.rec.Config.clone()
+			own := &q.rec.withoutPolicies().Config
+			cfg := own.clone()
 			err := edit(&cfg)
 			if err == nil {
-				err = c.authorizeConfigure(name, &q.rec.Config, &cfg)
+				err = c.authorizeConfigure(name, own, &cfg)
 			}
 			if err != nil {
 				return err
 			}
-			if d := cfg.Redelivery.DeadLetterQueue; d != asked && d != q.rec.Config.Redelivery.DeadLetterQueue {
+			if d := cfg.Redelivery.DeadLetterQueue; d != asked && d != own.Redelivery.DeadLetterQueue {
 				ask = d
 			}
 			if ask != "" && e.allowDeadLetter != nil {
 				return nil
 			}
 			ask = ""
+			deadLetters = []string{own.Redelivery.DeadLetterQueue, cfg.Redelivery.DeadLetterQueue}
 			info, done, err = q.configureLocked(cfg)
 			return err
 		})
@@ -266,9 +294,12 @@ func (c *Client) Configure(ctx context.Context, name string, edit func(*QueueCon
 		}
 		switch {
 		case err != nil:
-			return Queue{}, err
+			return Queue{}, c.auditDenial(err)
 		case ask == "":
-			return info, wait(ctx, done)
+			c.auditChange("queue.configure", name)
+			err = wait(ctx, done)
+			e.resolver.sourcesChanged(name, deadLetters...)
+			return info, err
 		}
 	}
 }
@@ -278,14 +309,18 @@ func (q *queue) configureLocked(cfg QueueConfig) (Queue, *commit, error) {
 	if cfg.Kind != q.rec.Config.Kind {
 		return Queue{}, nil, fmt.Errorf("%w: the kind cannot be changed", ErrInvalidConfig)
 	}
+	if r := &cfg.Redelivery; r.DeadLetterQueue != "" && r.MaxReceives == 0 && q.rec.Config.InheritedFrom("dead_letter.max_receives") != "" {
+		r.MaxReceives = q.rec.Config.Redelivery.MaxReceives // the queue's own settings must stay valid without the policy
+	}
 	if err := cfg.check(q.name); err != nil {
 		return Queue{}, nil, err
 	}
 	seq := q.engine.seq
-	rec := *q.rec
+	rec := *q.rec.withoutPolicies()
+	cfg.Charge, cfg.Inherited = rec.Config.Charge, nil
 	rec.Config, rec.ModifiedAt = cfg, q.engine.clock.Now()
 	if q.memory != nil {
-		q.setRecordLocked(&rec)
+		q.applyRecordLocked(&rec)
 		return q.infoLocked(), nil, nil
 	}
 	batch, err := seq.begin()
@@ -293,18 +328,29 @@ func (q *queue) configureLocked(cfg QueueConfig) (Queue, *commit, error) {
 		return Queue{}, nil, err
 	}
 	batch.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: q.journal.qid}, Value: encodeQueueRecord(&rec)})
-	batch.putSource(q.name, q.rec.Config.Redelivery.DeadLetterQueue, cfg.Redelivery.DeadLetterQueue)
+	batch.putSource(q.name, q.rec.withoutPolicies().Config.Redelivery.DeadLetterQueue, cfg.Redelivery.DeadLetterQueue)
 	done := batch.done
 	q.journal.lastBatch, q.journal.configBatch = batch.n, batch.n
 	seq.end()
-	if cfg.Delay != q.rec.Config.Delay {
+	q.applyRecordLocked(&rec)
+	q.use.touch(q, nil)
+	return q.infoLocked(), done, nil
+}
+
+// applyRecordLocked applies the policies to rec and makes the result the queue's configuration.
+func (q *queue) applyRecordLocked(rec *queueRecord) {
+	rec = q.engine.resolver.resolve(rec)
+	if rec.Config.Delay != q.rec.Config.Delay {
 		q.ages = ageTracker{} // the counts were for the old delay
 	}
-	q.setRecordLocked(&rec)
+	q.setRecordLocked(rec)
+	q.use.reschedule(q)
+	if q.memory != nil || !q.loaded {
+		return
+	}
 	q.scheduleExpiryNowLocked() // ExpiredToDLQ may have just been enabled
 	q.armLocked()
 	q.dispatch.recheckDelays()
-	return q.infoLocked(), done, nil
 }
 
 // Queue returns the description of a queue, or ErrNoQueue.
@@ -340,7 +386,7 @@ func (c *Client) Queues(ctx context.Context, prefix, after string, max int) ([]s
 	}
 	var names []string
 	err := c.engine.store.Names(prefix, after, func(name string, _ QID) bool {
-		if c.authorize(0, name) == nil {
+		if c.check(0, name) == nil {
 			names = append(names, name)
 		}
 		return len(names) < max
@@ -353,13 +399,33 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 	if err := c.authorize(access.Manage, name); err != nil {
 		return err
 	}
+	var deadLetter string
+	done, err := c.deleteIf(name, func(q *queue) bool {
+		deadLetter = q.rec.withoutPolicies().Config.Redelivery.DeadLetterQueue
+		return true
+	})
+	if err != nil {
+		return err
+	}
+	defer c.engine.resolver.sourcesChanged(name, deadLetter)
+	return wait(ctx, done)
+}
+
+// deleteIf deletes a queue if a condition holds under the queue's lock, and returns errInUse otherwise. The commit is
+// nil for a memory queue.
+func (c *Client) deleteIf(name string, condition func(*queue) bool) (*commit, error) {
 	var done *commit
 	e := c.engine
 	// The queue's bindings are deleted with it, so wait until they are loaded. If loading failed, bindings are disabled
 	// anyway, and the deletion can go ahead.
 	<-e.bindings.ready
+	e.queueUsage.changing.RLock()
+	defer e.queueUsage.changing.RUnlock()
 	var memory *queue
 	err := e.withQueue(name, func(q *queue) error {
+		if !condition(q) {
+			return errInUse
+		}
 		if memory = q; q.memory != nil {
 			return nil
 		}
@@ -370,13 +436,16 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 		}
 		q.journal.endIncarnation(g)
 		g.put(change.Edit{Kind: change.EditDropName, Key: []byte(name)})
-		g.putSource(name, q.rec.Config.Redelivery.DeadLetterQueue, "")
+		g.putSource(name, q.rec.withoutPolicies().Config.Redelivery.DeadLetterQueue, "")
 		e.recordEvent(g, EventQueueDeleted, name, nil)
 		e.moves.forget(g, q.id)
 		e.bindings.removeQueue(g, q.id)
 		done = g.done
 		e.seq.end()
 		e.reaper.add(q.journal.reapTask(done))
+		e.queueUsage.release(q.rec)
+		e.discards.Add(discard.QueueDeleted, q.name, q.journal.state.Messages)
+		e.idle.forget(name)
 		q.deleted, q.lanes.closed = true, true
 		q.resetLocked()
 		q.dispatch.wakeAll()
@@ -384,13 +453,14 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 	})
 	switch {
 	case err != nil:
-		return err
+		return nil, err
 	case memory != nil:
 		memory.deleteMemory()
 		memory.memory.owner.forget(memory)
-		return nil
+		return nil, nil
 	}
-	return wait(ctx, done)
+	c.auditChange("queue.delete", name)
+	return done, nil
 }
 
 // Purge deletes all of a queue's messages, even those in flight, and its deduplication entries.
@@ -403,6 +473,8 @@ func (c *Client) Purge(ctx context.Context, name string) error {
 	}
 	var done *commit
 	e := c.engine
+	e.queueUsage.changing.RLock()
+	defer e.queueUsage.changing.RUnlock()
 	err := e.withQueue(name, func(q *queue) error {
 		if q.memory != nil {
 			return q.purgeMemoryLocked()
@@ -412,6 +484,7 @@ func (c *Client) Purge(ctx context.Context, name string) error {
 			return err
 		}
 		e.recordEvent(g, EventQueuePurged, name, nil)
+		e.discards.Add(discard.Purged, name, q.journal.state.Messages)
 		old := q.journal.reapTask(g.done)
 		q.journal.endIncarnation(g)
 		q.journal.qid = QID(e.seq.takeSeq())
@@ -425,10 +498,12 @@ func (c *Client) Purge(ctx context.Context, name string) error {
 		e.reaper.add(old)
 		q.resetLocked()
 		q.dedup = nil
+		q.use.touch(q, nil)
 		return q.loadLocked()
 	})
 	if err != nil {
 		return err
 	}
+	c.auditChange("queue.purge", name)
 	return wait(ctx, done)
 }

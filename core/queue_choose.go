@@ -1,8 +1,8 @@
 package core
 
-// quota limits one receive to its fair share of the ready messages. Message groups that are already assigned
-// to the receiving consumer do not count toward the quota.
-type quota struct {
+// fairShare limits one receive to its fair share of the ready messages. Message groups that are already assigned
+// to the receiving consumer do not count toward the share.
+type fairShare struct {
 	groups int // unassigned groups that a sticky consumer may claim
 	// rest is how much else the receive may take. It counts:
 	//   - message groups, on a FIFO queue
@@ -25,7 +25,7 @@ func popFirst[T any](ring []*T) []*T {
 // A message that keeps being redelivered (a poison message) could starve the messages behind it. So next alternates
 // between the poison message and the others. It does not alternate within a sticky group, whose messages must stay in
 // order.
-func (dp *dispatcher) next(now int64, to *Consumer, left quota) (candidate, findResult) {
+func (dp *dispatcher) next(now int64, to *Consumer, left fairShare) (candidate, findResult) {
 	c, f := dp.nextInOrder(now, to, left)
 	if f != foundOne || !dp.lanes.isPoison(&c) || to != nil && c.l != nil && c.l != dp.lanes.tail {
 		return c, f
@@ -43,7 +43,7 @@ func (dp *dispatcher) next(now int64, to *Consumer, left quota) (candidate, find
 //
 // On a standard queue with groups, the delayed lane instead takes turns with the other lanes, so that it cannot starve
 // a group.
-func (dp *dispatcher) nextInOrder(now int64, to *Consumer, left quota) (candidate, findResult) {
+func (dp *dispatcher) nextInOrder(now int64, to *Consumer, left fairShare) (candidate, findResult) {
 	if dp.lanes.multiLane() {
 		if to != nil && left.rest <= 0 {
 			return dp.nextInRings(now, to, left)
@@ -70,7 +70,7 @@ func (dp *dispatcher) nextInOrder(now int64, to *Consumer, left quota) (candidat
 
 // nextBehind is called when lane l starts with a poison message, which is one that keeps being redelivered. It returns
 // another message to deliver instead. A nil l means the delayed lane.
-func (dp *dispatcher) nextBehind(l *lane, now int64, to *Consumer, left quota) (candidate, findResult) {
+func (dp *dispatcher) nextBehind(l *lane, now int64, to *Consumer, left fairShare) (candidate, findResult) {
 	if l != nil && dp.lanes.multiLane() {
 		return dp.lanes.nextInWindow(l)
 	}
@@ -87,7 +87,7 @@ func (dp *dispatcher) nextBehind(l *lane, now int64, to *Consumer, left quota) (
 	return dp.lanes.nextInWindow(dp.lanes.tail)
 }
 
-func (dp *dispatcher) nextInRings(now int64, to *Consumer, left quota) (candidate, findResult) {
+func (dp *dispatcher) nextInRings(now int64, to *Consumer, left fairShare) (candidate, findResult) {
 	if to != nil {
 		return dp.sticky.next(to, left)
 	}

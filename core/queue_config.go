@@ -43,6 +43,15 @@ const (
 	DedupGroup DedupScope = 1
 )
 
+// RetentionStart determines when the retention period of a dead letter starts. The values are persisted.
+type RetentionStart uint8
+
+// Starting points of the retention period. FIFO queues always use RetentionFromArrival.
+const (
+	RetentionFromSend    RetentionStart = 0 // when the message was sent to its original queue, as in SQS
+	RetentionFromArrival RetentionStart = 1 // when the message arrived in the dead-letter queue, as in ActiveMQ
+)
+
 // Overflow is the policy for a publish that would exceed MaxMessages or MaxBytes.
 type Overflow uint8
 
@@ -59,15 +68,20 @@ const (
 // many times. It is meant for a queue that belongs to one session, whose client remembers which messages it was sent.
 type QueueConfig struct {
 	Kind              QueueKind         `json:"kind,omitzero"`
-	VisibilityTimeout time.Duration     `json:"visibility_timeout"` // 0 to MaxVisibility
-	Delay             time.Duration     `json:"delay,omitzero"`     // 0 to MaxDelay
-	Retention         time.Duration     `json:"retention"`          // 0 means forever
+	VisibilityTimeout time.Duration     `json:"visibility_timeout"`     // 0 to MaxVisibility
+	Delay             time.Duration     `json:"delay,omitzero"`         // 0 to MaxDelay
+	Retention         time.Duration     `json:"retention"`              // 0 means forever
+	IdleExpiry        time.Duration     `json:"idle_expiry,omitzero"`   // 0 means that an unused queue is kept
+	DiscardIdle       bool              `json:"discard_idle,omitzero"`  // IdleExpiry also deletes a queue that has messages
+	OrphanExpiry      time.Duration     `json:"orphan_expiry,omitzero"` // after a restart or failover, replaces IdleExpiry and implies DiscardIdle
+	Prefetch          int               `json:"prefetch,omitzero"`      // 0 means the protocol's default; applied by frontends
 	ReceiveWait       time.Duration     `json:"receive_wait,omitzero"`
 	MaxMessageBytes   int64             `json:"max_message_bytes,omitzero"` // 0 means no limit; checked by frontends, topics and routes
 	MaxMessages       int64             `json:"max_messages,omitzero"`      // 0 means no limit
 	MaxBytes          int64             `json:"max_bytes,omitzero"`         // 0 means no limit
 	Overflow          Overflow          `json:"overflow,omitzero"`
 	InOrder           bool              `json:"in_order,omitzero"`
+	Charge            Charge            `json:"charge,omitzero"` // fixed when the queue is created
 	Marks             Marks             `json:"marks,omitzero"`
 	ContentDedup      bool              `json:"content_dedup,omitzero"`
 	DedupScope        DedupScope        `json:"dedup_scope,omitzero"`
@@ -76,15 +90,25 @@ type QueueConfig struct {
 	Routes            Routes            `json:"routes,omitzero"`
 	Attributes        map[string]string `json:"attributes,omitzero"` // opaque frontend data, such as the SQS Policy
 	Tags              map[string]string `json:"tags,omitzero"`
+	Provenance
+
+	RetentionFrom RetentionStart `json:"retention_from,omitzero"`
+	// ForDeadLetters marks a queue that the broker created to hold dead letters. It inherits no dead-letter settings.
+	ForDeadLetters bool `json:"for_dead_letters,omitzero"`
 }
 
 // Redelivery is the retry and dead-letter policy for failed deliveries.
 type Redelivery struct {
-	DeadLetterQueue string        `json:"dead_letter_queue,omitzero"` // optional queue name
+	DeadLetterQueue string        `json:"dead_letter_queue,omitzero"` // optional; see DeadLetterName
 	MaxReceives     int           `json:"max_receives,omitzero"`      // up to 1000; 0 means no limit and no dead-letter queue
 	InitialDelay    time.Duration `json:"initial_delay,omitzero"`
 	Multiplier      float64       `json:"multiplier,omitzero"` // backoff factor; values below 1 mean 1
 	MaxDelay        time.Duration `json:"max_delay,omitzero"`
+	PersistentOnly  bool          `json:"persistent_only,omitzero"` // discard non-persistent messages instead of dead-lettering them
+
+	// ClientTarget equals DeadLetterQueue if a client chose that queue, as opposed to the operator. The broker then does
+	// not create it, because that would bypass the client's permissions. The frontend checks its kind.
+	ClientTarget string `json:"client_target,omitzero"`
 }
 
 // DefaultQueueConfig returns the defaults for a queue kind: a 30-second visibility timeout and 4 days of retention.
@@ -103,7 +127,10 @@ type Queue struct {
 	QID        QID         // key space that currently stores the messages; changed by every purge
 	CreatedAt  int64       // Unix milliseconds
 	ModifiedAt int64       // Unix milliseconds
-	Config     QueueConfig // its maps are shared and must not be modified
+	Config     QueueConfig // effective settings, including policies; its maps are shared and must not be modified
+	// Creator names the user who created the queue; the name is empty for an anonymous client. Creator is nil if the
+	// broker or its operator created the queue, or if an older version did.
+	Creator *string
 }
 
 // QueueStats holds a queue's counters. Messages is the sum of Ready, InFlight and Delayed, except while deletions are
@@ -131,6 +158,7 @@ const (
 	maxReceiveWait   = time.Hour
 	maxReceivesLimit = 1000
 	maxMultiplier    = 1000
+	maxPrefetch      = 120_000
 )
 
 // check validates the configuration of the named queue. For a FIFO queue, it also sets c.Marks to MarksSync.
@@ -149,6 +177,10 @@ func (c *QueueConfig) check(name string) error {
 		return within("delay", c.Delay, MaxDelay)
 	case c.Retention < 0:
 		return bad("retention must not be negative, got", c.Retention)
+	case c.IdleExpiry < 0:
+		return bad("idle_expiry must not be negative, got", c.IdleExpiry)
+	case c.Prefetch < 0 || c.Prefetch > maxPrefetch:
+		return within("prefetch", c.Prefetch, maxPrefetch)
 	case c.ReceiveWait < 0 || c.ReceiveWait > maxReceiveWait:
 		return within("receive_wait", c.ReceiveWait, maxReceiveWait)
 	case c.MaxMessageBytes < 0 || c.MaxMessages < 0 || c.MaxBytes < 0:
@@ -224,6 +256,19 @@ func (r *Redelivery) backoff(n int, other time.Duration) time.Duration {
 		d = time.Duration(float64(d) * r.Multiplier)
 	}
 	return min(d, limit)
+}
+
+// exhausted reports whether a message with that many failed deliveries has reached MaxReceives.
+func (r *Redelivery) exhausted(failures uint32) bool {
+	return r.MaxReceives > 0 && int(failures) >= r.MaxReceives
+}
+
+// afterTimeout returns how many milliseconds a message stays hidden after its visibility timeout has ended.
+func (r *Redelivery) afterTimeout(failures uint32) int64 {
+	if r.exhausted(failures) {
+		return 0
+	}
+	return r.backoff(int(failures), 0).Milliseconds()
 }
 
 // expired reports whether a message has exceeded its TTL or the queue's retention period.

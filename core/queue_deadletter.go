@@ -8,28 +8,13 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// deadLetterQueue returns the dead-letter queue of q, or nil if it is unset or unusable.
-func (e *Engine) deadLetterQueue(q *queue) *queue {
-	name := q.config().Redelivery.DeadLetterQueue
-	if name == "" {
-		return nil
-	}
-	dlq, err := e.queue(name)
-	if err != nil {
-		return nil
-	}
-	if dlq.isDeleted() || dlq.memory != nil {
-		return nil // messages would be lost in a queue that is deleted or is not stored
-	}
-	return dlq
-}
-
 // checkDeadLetter checks that the source queue may use the named dead-letter queue, which need not exist yet. The
 // caller holds e.loadMu.
 func (e *Engine) checkDeadLetter(source, name string) error {
 	if e.allowDeadLetter == nil || name == "" || name == source {
 		return nil
 	}
+	name = DeadLetterName(name, source)
 	dlq, err := e.loadQueue(name)
 	switch {
 	case errors.Is(err, ErrNoQueue):
@@ -64,10 +49,10 @@ func unlockBoth(a, b *queue) {
 	}
 }
 
-// deadLetter moves the given messages from q to dlq and waits for the commit. The messages must already be reserved
-// with the status leaseDead.
-func (e *Engine) deadLetter(q, dlq *queue, seqs []Seq) error {
-	done, err := e.writeDeadLetters(q, dlq, seqs)
+// deadLetter moves the given messages to the dead-letter queue of q and waits for the commit. They must already be
+// reserved with the status leaseDead.
+func (e *Engine) deadLetter(q *queue, seqs []Seq) error {
+	done, err := e.writeDeadLetters(q, deadLetterTarget{q}.resolve(), seqs)
 	if done != nil {
 		err = done.wait()
 	}
@@ -75,11 +60,11 @@ func (e *Engine) deadLetter(q, dlq *queue, seqs []Seq) error {
 }
 
 // writeDeadLetters moves the given messages from q to dlq as part of the open batch. A message that cannot be moved
-// becomes ready in q again.
+// stays in q.
 func (e *Engine) writeDeadLetters(q, dlq *queue, seqs []Seq) (*commit, error) {
 	lockBoth(q, dlq)
 	defer unlockBoth(q, dlq)
-	if dlq != q && dlq.usableLocked() != nil {
+	if dlq != nil && dlq != q && dlq.usableLocked() != nil {
 		dlq = nil
 	}
 	recs := make(map[Seq][]byte, len(seqs))
@@ -88,8 +73,7 @@ func (e *Engine) writeDeadLetters(q, dlq *queue, seqs []Seq) (*commit, error) {
 		if le == nil || le.status != leaseDead {
 			continue // purged or settled concurrently
 		}
-		if dlq == nil && le.recorded {
-			q.returnLeaseLocked(i) // the dead-letter queue is unusable; requeue for a later attempt
+		if dlq == nil && q.keepLocked(i) {
 			continue
 		}
 		rec, err := q.readLocked(le)
@@ -131,6 +115,29 @@ func (e *Engine) writeDeadLetters(q, dlq *queue, seqs []Seq) (*commit, error) {
 	return batch.done, nil
 }
 
+// keepLocked keeps the message of lease i for a later attempt, because the dead-letter queue is unusable.
+//
+// An expired message cannot be delivered, so it is hidden until that attempt. Hidden messages take memory. If there are
+// too many, keepLocked returns false, and the caller drops the message.
+func (q *queue) keepLocked(i int32) bool {
+	le, now := &q.leases.slab[i], q.engine.clock.Now()
+	if rec, err := q.readLocked(le); err != nil || !q.config().expired(rec, now) {
+		q.returnLeaseLocked(i)
+	} else if q.leases.hidden < MaxInFlight && q.config().ExpiredToDLQ {
+		q.leases.hold(le, leaseHidden)
+		q.leases.schedule(i, now+deadLetterRetry.Milliseconds())
+		if q.lanes.fifo() {
+			le.lane.unblock(le.seq)
+			q.dispatch.schedule(le.lane)
+		}
+	} else {
+		return false
+	}
+	q.armLocked()
+	q.dispatch.wake(1)
+	return true
+}
+
 // expiredBefore reports whether a message was dead-lettered because it expired.
 //
 // Callers drop such a message if it expires again. Otherwise it could loop forever between two queues that use each
@@ -142,13 +149,14 @@ func expiredBefore(rec []byte) bool {
 
 // deadLetterLocked atomically moves a message to dlq, or drops it if dlq is nil.
 //
-// The message keeps its ID, body, attributes, group and receive count. Its retention period restarts only if dlq is a
-// FIFO queue.
+// The message keeps its ID, body, attributes, group and receive count, but loses its expiry time.
 func (q *queue) deadLetterLocked(batch *commitBatch, le *lease, rec []byte, dlq *queue, reason DeadLetterReason) {
 	q.journal.putDrop(batch, le)
 	q.leases.releaseCursor(le)
 	var s Stored
-	if dlq == nil || message.Decode(rec, &s) != nil {
+	corrupt := dlq != nil && message.Decode(rec, &s) != nil
+	if dlq == nil || corrupt || q.rec.Config.Redelivery.PersistentOnly && s.QoS() == 0 {
+		q.engine.discards.Add(discardReason(reason, corrupt), q.name, 1)
 		q.engine.recordEvent(batch, discardEvent(reason == DeadLetterExpired), q.name, rec)
 		return
 	}
@@ -159,10 +167,8 @@ func (q *queue) deadLetterLocked(batch *commitBatch, le *lease, rec []byte, dlq 
 	}
 	s.DeadLetter.Source, s.DeadLetter.Reason = q.name, reason
 	s.PriorReceives += le.receives
-	if reason == DeadLetterExpired {
-		s.ExpiresAt = 0
-	}
-	if dlq.lanes.fifo() {
+	s.ClearExpiry()
+	if dlq.lanes.fifo() || dlq.rec.Config.RetentionFrom == RetentionFromArrival {
 		s.EnqueuedAt = now
 	}
 	dlq.putMovedLocked(batch, &s, message.CountedBytes(rec), 0)

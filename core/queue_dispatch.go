@@ -2,6 +2,7 @@ package core
 
 import (
 	"math"
+	"sync/atomic"
 
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
@@ -20,6 +21,8 @@ type dispatcher struct {
 	sticky     *stickyGroups // nil unless the queue has a sticky Consumer
 	skipPoison bool          // makes a repeatedly redelivered message alternate with the other messages
 	emptied    int           // number of lanes that became empty while in a ring, since sweepRing last ran
+
+	returning atomic.Int32 // number of consumers that are not waiting, but have credit and are about to receive
 }
 
 func (dp *dispatcher) init(lanes *laneSet, clk *clock.Clock) {

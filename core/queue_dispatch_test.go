@@ -51,7 +51,7 @@ func wantTaken(t *testing.T, dp *dispatcher, to *Consumer, groups int, want ...S
 	t.Helper()
 	var got []Seq
 	for {
-		c, result := dp.next(0, to, quota{groups: groups, rest: 1})
+		c, result := dp.next(0, to, fairShare{groups: groups, rest: 1})
 		if result != foundOne {
 			break
 		}

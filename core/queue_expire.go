@@ -1,8 +1,11 @@
 package core
 
 import (
+	"math"
+	"slices"
 	"time"
 
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/message"
 )
 
@@ -37,6 +40,7 @@ func (e *Engine) sweep() {
 		case <-t.C:
 			heads = e.sweepOnce(heads)
 			e.retained.sweep()
+			e.quotas.Sweep()
 		case <-e.queues.trimWake:
 			e.trim()
 		case <-e.life.closing:
@@ -100,8 +104,9 @@ func (e *Engine) sweepQueue(name string, qid QID, head int64) int64 {
 	q.mu.Lock()
 	over := !q.deleted && !q.evicted && q.journal.state.Messages > 0 &&
 		(q.rec.Config.deadLettersExpired() || q.rec.Config.pastRetention(max(q.journal.state.OldestAt, q.headAt), e.clock.Now()))
+	st := q.journal.state
 	q.mu.Unlock()
-	if over {
+	if over || q.memory == nil && headExpired(e.store, qid, &st, q.config(), e.clock.Now()) {
 		q.expireAll()
 	}
 	return q.evict()
@@ -118,7 +123,35 @@ func (e *Engine) mayHaveExpired(qid QID, head int64) bool {
 		return false
 	}
 	rec, err := decodeQueueRecord(rb)
-	return err == nil && (rec.Config.ExpiredToDLQ || rec.Config.pastRetention(max(st.OldestAt, head), e.clock.Now()))
+	if err == nil {
+		rec = e.resolver.resolve(rec)
+	}
+	return err == nil && (rec.Config.ExpiredToDLQ || rec.Config.pastRetention(max(st.OldestAt, head), e.clock.Now()) ||
+		headExpired(e.store, qid, &st, &rec.Config, e.clock.Now()))
+}
+
+// headExpired reports whether the first stored message of one of a queue's first lanes has expired. This finds messages
+// with a TTL in queues that have no consumer, without loading those queues. Read errors are left for a receive to report.
+func headExpired(store Store, qid QID, st *QueueState, cfg *QueueConfig, now int64) (found bool) {
+	if st.Messages == 0 || cfg.InOrder { // an InOrder queue may have to keep its first message
+		return false
+	}
+	lanes := []Place{{}}
+	_ = store.Lanes(qid, Place{}, func(p Place, _ []byte) bool {
+		lanes = append(lanes, p)
+		return len(lanes) <= MaxPriority+1
+	})
+	return slices.ContainsFunc(lanes, func(p Place) bool {
+		from := Seq(0)
+		if p.Kind == PlaceTail {
+			from = min(st.OldState, st.Cursor)
+		}
+		_ = store.Messages(qid, p, from, math.MaxUint64, func(_ Seq, rec []byte) bool {
+			found = message.CheckRecord(rec) == nil && cfg.expired(rec, now)
+			return false
+		})
+		return found
+	})
 }
 
 // evict unloads the queue if it is idle. Callers that still have a pointer to q then get errEvicted.
@@ -131,7 +164,7 @@ func (q *queue) evict() int64 {
 	q.idleSweeps++
 	q.dispatch.selectors.dropIdle(e.clock.Now())
 	parked := q.dispatch.parked()
-	busy := parked > 0 || q.leases.held() > 0 || q.trimming || len(q.dedup) > 0 || len(q.journal.deferred) > 0 ||
+	busy := parked > 0 || q.use.consumers > 0 || q.leases.held() > 0 || q.trimming || len(q.dedup) > 0 || len(q.journal.deferred) > 0 ||
 		q.expiryScanAt != 0 && q.journal.state.Messages > 0 || q.journal.lastBatch > e.seq.durableBatch() ||
 		q.lanes.due.paging || q.lanes.tail.paging || q.lanes.due.next != 0 && parked > 0
 	if q.deleted || busy || q.idleSweeps < evictAfter {
@@ -161,10 +194,13 @@ func (e *Engine) trim() {
 // expireAll drops or dead-letters the expired messages at the heads of all lanes, one batch per commit.
 func (q *queue) expireAll() {
 	for !q.engine.life.stopped() {
-		dlq := q.expiredQueue()
-		seqs, err := q.expireBatch(dlq != nil)
-		if err == nil && dlq != nil && len(seqs) > 0 {
-			err = q.engine.deadLetter(q, dlq, seqs)
+		keep := deadLetterTarget{q}.takesExpired()
+		if keep && q.deadLetterRetryAt.Load() != 0 && (deadLetterTarget{q}).resolve() == nil {
+			return // the dead-letter queue is still unusable; the next sweep tries again
+		}
+		seqs, err := q.expireBatch(keep)
+		if err == nil && keep && len(seqs) > 0 {
+			err = q.engine.deadLetter(q, seqs)
 		}
 		if err != nil {
 			q.engine.life.logError("failed to expire messages", err, "queue", q.name)
@@ -177,14 +213,6 @@ func (q *queue) expireAll() {
 			return
 		}
 	}
-}
-
-// expiredQueue returns the queue that receives expired messages, or nil if they are dropped.
-func (q *queue) expiredQueue() *queue {
-	if !q.config().ExpiredToDLQ {
-		return nil
-	}
-	return q.engine.deadLetterQueue(q)
 }
 
 // scheduleExpiryLocked requests a scan for expired messages at or before the given time. A time of 0 does nothing. The
@@ -206,6 +234,7 @@ func (q *queue) expireBatch(setAside bool) ([]Seq, error) {
 	if err := q.usableLocked(); err != nil {
 		return nil, nil
 	}
+	q.dispatch.expireUnattended()
 	picks, oldest, err := q.expireHeadsLocked(q.engine.clock.Now())
 	if len(picks) == 0 {
 		if err == nil && q.leases.len() == 0 && q.lanes.due.count == 0 {
@@ -266,7 +295,7 @@ func (q *queue) expireLaneLocked(l *lane, now int64, picks *[]pick) (int64, erro
 			if err != nil {
 				return 0, err
 			}
-			if !q.config().expired(rec, now) {
+			if !q.config().expired(rec, now) || c.index < 0 && !q.lanes.expired(&c.e, now) {
 				q.scheduleExpiryLocked(q.rec.Config.deadLetterAt(rec))
 				return message.EnqueuedAt(rec), nil
 			}
@@ -307,7 +336,7 @@ func (q *queue) expireDueLocked(now int64, picks *[]pick) error {
 		if err != nil {
 			return err
 		}
-		if !q.config().expired(rec, now) {
+		if !q.config().expired(rec, now) || c.index < 0 && !q.lanes.expired(&c.e, now) {
 			q.scheduleExpiryLocked(q.rec.Config.deadLetterAt(rec))
 			return nil
 		}
@@ -323,13 +352,13 @@ func (q *queue) dropExpired(seqs []Seq) {
 	if q.config().Kind == KindFIFO {
 		defer q.engine.seq.flush()
 	}
-	dlq := q.expiredQueue()
-	if err := q.dropLeased(seqs, dlq != nil); err != nil {
+	keep := deadLetterTarget{q}.takesExpired()
+	if err := q.dropLeased(seqs, keep); err != nil {
 		q.engine.life.logError("failed to expire messages", err, "queue", q.name)
 		return
 	}
-	if dlq != nil {
-		if err := q.engine.deadLetter(q, dlq, seqs); err != nil {
+	if keep {
+		if err := q.engine.deadLetter(q, seqs); err != nil {
 			q.engine.life.logError("failed to dead-letter expired messages", err, "queue", q.name)
 		}
 	}
@@ -407,7 +436,7 @@ func (q *queue) trimBatch() bool {
 	var picks []pick
 	freed := int64(0)
 	for len(picks) < dropBatch && q.usableLocked() == nil && q.needsTrimLocked(-int64(len(picks)), -freed) {
-		c, f := q.dispatch.next(now, nil, quota{})
+		c, f := q.dispatch.next(now, nil, fairShare{})
 		if f == needPage && len(picks) == 0 && q.pager.readMore(&c) == nil {
 			continue
 		}
@@ -419,7 +448,9 @@ func (q *queue) trimBatch() bool {
 		}
 		i := q.takeLocked(&c)
 		freed += int64(q.leases.slab[i].size)
-		picks = append(picks, q.dropPickLocked(i))
+		p := q.dropPickLocked(i)
+		p.dropReason = discard.Overflow
+		picks = append(picks, p)
 		q.dispatch.rotate(&c, nil, false)
 	}
 	if len(picks) > 0 {

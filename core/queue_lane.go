@@ -14,8 +14,9 @@ const (
 	maxRecentBytes   = 256 << 10
 	pageEntries      = 512
 	pageBytes        = 1 << 20
-	readAheadLanes   = 10  // most lanes that one receive loads from storage in advance; see pager.readAhead
-	prefetchBelow    = 256 // the next page is prefetched when fewer messages than this are cached
+	readAheadLanes   = 10       // most lanes that one receive loads from storage in advance; see pager.readAhead
+	prefetchBelow    = 256      // the next page is prefetched when fewer messages than this are cached
+	maxPrefetchBytes = 10 << 20 // prefetching stops at this size, which fills one SQS response
 	maxReturned      = 64 << 10
 )
 
@@ -91,12 +92,14 @@ type window struct {
 	head   int
 	holes  int
 	bytes  int
-	budget *atomic.Int64 // node-wide total of window bytes
+	budget *atomic.Int64 // node-wide total of window bytes; nil for a memory queue
 }
 
 func (w *window) add(n int) {
 	w.bytes += n
-	w.budget.Add(int64(n))
+	if w.budget != nil {
+		w.budget.Add(int64(n))
+	}
 }
 
 func (w *window) len() int { return len(w.buf) - w.head }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/message"
 )
 
@@ -25,6 +26,8 @@ type laneSet struct {
 	durableTail    Seq                  // newest durable message; later ones are invisible to receives
 	lastWasDelayed bool                 // the last message taken came from the delayed lane
 	closed         bool                 // the queue was deleted or evicted
+
+	unattended Seq // newest message that has been in the queue while no consumer was ready
 }
 
 // queueTimer is the interface through which the parts of a queue, such as its laneSet, set the queue's timer.
@@ -37,7 +40,8 @@ type queueTimer interface {
 type memoryBudget struct {
 	windowMax   int64
 	windowBytes atomic.Int64 // total size of the messages that durable queues have cached
-	memoryBytes atomic.Int64 // total size of the messages in memory queues
+	bindingMax  int64        // see Options.BindingBytes
+	pool        *budget.Pool // may be nil
 	returnedMax atomic.Int64 // most requeued messages per lane whose leases stay in memory
 }
 
@@ -117,7 +121,7 @@ func (ls *laneSet) contains(l *lane) bool { return !ls.closed && ls.get(l.place)
 func (ls *laneSet) newLane(p Place, st laneState) *lane {
 	w := window{budget: &ls.budget.windowBytes}
 	if ls.cfg.Kind == KindMemory {
-		w.budget = &ls.budget.memoryBytes
+		w.budget = nil // the messages are charged to the session instead
 	}
 	return &lane{
 		unbounded: ls.cfg.Kind == KindMemory,

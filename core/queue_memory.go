@@ -5,17 +5,18 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"sync/atomic"
 
+	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/message"
 )
 
 // Memory queue limits.
 const (
-	DefaultMemoryMessages = 10_000    // default QueueConfig.MaxMessages
-	DefaultMemoryBytes    = 16 << 20  // default QueueConfig.MaxBytes
-	maxMemoryBytes        = 256 << 20 // total for all memory queues of a node
-	guaranteedMemoryBytes = 64 << 10  // a queue may use this much even above maxMemoryBytes, so others cannot starve it
+	DefaultMemoryMessages = 10_000   // default QueueConfig.MaxMessages
+	DefaultMemoryBytes    = 16 << 20 // default QueueConfig.MaxBytes
+	maxSessionBytes       = 48 << 20 // total for the memory queues of one session; see memoryBuffer.hold
+	guaranteedMemoryBytes = 64 << 10 // a queue may use this much even if the node is short of memory
 )
 
 // memoryBuffer enforces the limits of a memory queue. It also holds the queue's leased messages, because there is no
@@ -23,7 +24,7 @@ const (
 //
 // Messages that have never been received are kept in lane.win instead.
 type memoryBuffer struct {
-	bytes      *atomic.Int64 // total size of all memory queues of the node
+	pool       *budget.Pool
 	owner      *Owner
 	onOverflow func()         // called once when OverflowClose closes the queue
 	closed     bool           // the queue overflowed and accepts no more messages
@@ -32,10 +33,30 @@ type memoryBuffer struct {
 
 // full reports whether n more messages of the given total size would exceed a limit.
 func (m *memoryBuffer) full(cfg *QueueConfig, st *QueueState, n int, size int64) bool {
-	if m.closed || cfg.exceeded(st.Messages+int64(n), st.Bytes+size) {
-		return true
+	return m.closed || cfg.exceeded(st.Messages+int64(n), st.Bytes+size)
+}
+
+// mustShrink reports whether the queue has to drop its oldest message because the node is short of memory.
+func (m *memoryBuffer) mustShrink(cfg *QueueConfig, tail *lane) bool {
+	return tail.win.len() > 1 && tail.win.bytes > guaranteedMemoryBytes && cfg.Overflow == OverflowDropOldest &&
+		m.owner.Account.OverShare()
+}
+
+// hold charges a new message to the session. If the session's memory queues are too large in total, the session is
+// evicted; refusing the message would punish its publisher instead. There is always room for three full queues.
+func (m *memoryBuffer) hold(cfg *QueueConfig, rec []byte) {
+	m.owner.Account.Hold(rec, queuedBytes)
+	if total := m.owner.queued.Add(message.CountedBytes(rec)); total > max(maxSessionBytes, 3*cfg.MaxBytes) {
+		m.owner.Account.Evict()
 	}
-	return st.Messages > 0 && st.Bytes+size > guaranteedMemoryBytes && m.bytes.Load() >= maxMemoryBytes
+}
+
+// release undoes hold. It ignores a nil record.
+func (m *memoryBuffer) release(rec []byte) {
+	if rec != nil {
+		m.owner.Account.Release(rec, queuedBytes)
+		m.owner.queued.Add(-message.CountedBytes(rec))
+	}
 }
 
 // rejects reports whether the queue's overflow policy rejects n more messages. Under OverflowClose, a rejection also
@@ -54,29 +75,40 @@ func (m *memoryBuffer) rejects(cfg *QueueConfig, st *QueueState, n int, size int
 // makeRoom reports whether another message of the given size fits in the queue. Under OverflowDropOldest, it first
 // drops the oldest ready messages as needed.
 func (m *memoryBuffer) makeRoom(cfg *QueueConfig, st *QueueState, tail *lane, size int64) bool {
+	if cfg.exceeded(1, size) {
+		return false // the message would not even fit in an empty queue
+	}
+	if m.mustShrink(cfg, tail) {
+		_ = m.pool.Refuse() // only counts the drop
+		m.dropOldest(st, tail)
+	}
 	for m.full(cfg, st, 1, size) {
 		if cfg.Overflow != OverflowDropOldest || tail.win.len() == 0 {
 			return false
 		}
-		e := tail.win.pop()
-		tail.pos = e.seq + 1
-		if e.rec != nil {
-			st.Messages--
-			st.Bytes -= message.CountedBytes(e.rec)
-		}
+		m.dropOldest(st, tail)
 	}
 	return true
+}
+
+func (m *memoryBuffer) dropOldest(st *QueueState, tail *lane) {
+	e := tail.win.pop()
+	tail.pos = e.seq + 1
+	if e.rec != nil {
+		st.Messages--
+		st.Bytes -= message.CountedBytes(e.rec)
+	}
+	m.release(e.rec)
 }
 
 // addLeased keeps a leased message for possible redelivery. Leasing removes the message from the lane's cache, and a
 // memory queue has no stored copy.
 func (m *memoryBuffer) addLeased(e *entry) {
 	m.leased[e.seq] = e.rec
-	m.bytes.Add(int64(len(e.rec)))
 }
 
 func (m *memoryBuffer) dropLeased(s Seq) {
-	m.bytes.Add(-int64(len(m.leased[s])))
+	m.release(m.leased[s])
 	delete(m.leased, s)
 }
 
@@ -138,8 +170,9 @@ func (c *Client) DeclareMemory(name string, cfg QueueConfig, o *Owner, closed fu
 			e.life.background(closed)
 		}
 	}
-	q.memory = &memoryBuffer{bytes: &e.budget.memoryBytes, owner: o, onOverflow: notify, leased: make(map[Seq][]byte)}
+	q.memory = &memoryBuffer{pool: e.budget.pool, owner: o, onOverflow: notify, leased: make(map[Seq][]byte)}
 	info := q.infoLocked()
+	o.Account.Add(memoryQueueBytes)
 	e.queues.add(q)
 	if !o.lock() {
 		q.deleteMemory()
@@ -158,16 +191,21 @@ func (q *queue) deleteMemory() {
 		return
 	}
 	q.engine.bindings.removeQueue(nil, q.id)
-	q.clearMemoryLocked()
+	q.clearMemoryLocked(discard.SubscriptionEnded)
 	q.deleted, q.lanes.closed = true, true
 	q.dispatch.wakeAll()
 	q.engine.queues.remove(q)
+	q.memory.owner.Account.Add(-memoryQueueBytes)
 }
 
 // clearMemoryLocked discards all messages.
-func (q *queue) clearMemoryLocked() {
+func (q *queue) clearMemoryLocked(reason discard.Reason) {
+	q.engine.discards.Add(reason, q.name, q.journal.state.Messages)
 	for s := range q.memory.leased {
 		q.memory.dropLeased(s)
+	}
+	for w := &q.lanes.tail.win; w.len() > 0; {
+		q.memory.release(w.pop().rec)
 	}
 	q.journal.state = QueueState{Ordinal: q.journal.state.Ordinal}
 	q.resetLocked()
@@ -182,7 +220,7 @@ func (q *queue) purgeMemoryLocked() error {
 	q.journal.qid = QID(e.seq.takeSeq())
 	e.seq.end()
 	q.journal.deltaBatch = 0
-	q.clearMemoryLocked()
+	q.clearMemoryLocked(discard.Purged)
 	q.lanes.durableTail = Seq(q.journal.qid)
 	return q.loadLocked()
 }

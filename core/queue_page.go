@@ -50,7 +50,7 @@ func pageSize(page []entry) int {
 	return n
 }
 
-func (pg *pager) readPage(qid QID, place Place, from, end Seq) ([]entry, error) {
+func (pg *pager) readPage(qid QID, place Place, from, end Seq, maxBytes int) ([]entry, error) {
 	var mem arena
 	page := make([]entry, 0, pageEntries)
 	size := 0
@@ -61,7 +61,7 @@ func (pg *pager) readPage(qid QID, place Place, from, end Seq) ([]entry, error) 
 		}
 		page = append(page, entry{seq: s, rec: mem.copy(rec)})
 		size += len(rec)
-		return len(page) < pageEntries && size < pageBytes
+		return len(page) < pageEntries && size < maxBytes
 	})
 	return page, cmp.Or(err, bad)
 }
@@ -128,9 +128,9 @@ func (pg *pager) fetch(l *lane) error {
 		return nil
 	}
 	l.paging = true
-	qid, from, end := pg.qid, l.next, pg.lanes.durableTail+1
+	qid, from, end, maxBytes := pg.qid, l.next, pg.lanes.durableTail+1, pg.lanes.budget.pageBytes()
 	pg.paged.L.Unlock()
-	page, err := pg.readPage(qid, l.place, from, end)
+	page, err := pg.readPage(qid, l.place, from, end, maxBytes)
 	pg.paged.L.Lock()
 	deleted := l.deleted
 	l.paging, l.deleted = false, nil
@@ -143,7 +143,7 @@ func (pg *pager) fetch(l *lane) error {
 		if len(deleted) > 0 {
 			known = func(s Seq) bool { return pg.lanes.leases.has(s) || slices.Contains(deleted, s) }
 		}
-		l.mergePage(page, end, len(page) >= pageEntries || pageSize(page) >= pageBytes, known)
+		l.mergePage(page, end, len(page) >= pageEntries || pageSize(page) >= maxBytes, known)
 		pg.dispatch.reschedule(l)
 	}
 	return nil
@@ -208,7 +208,7 @@ func (pg *pager) fetchDue() error {
 	var page []entry
 	var mem arena
 	var bad error
-	ahead := uint64(0)
+	ahead, room := uint64(0), pg.lanes.budget.pageBytes()
 	pg.paged.L.Unlock()
 	err := pg.store.Delayed(qid, due, seq, maxDueTime, func(due uint64, s Seq, rec []byte) bool {
 		if due >= end {
@@ -219,7 +219,8 @@ func (pg *pager) fetchDue() error {
 			return false
 		}
 		page = append(page, entry{seq: s, due: due, rec: mem.copy(rec)})
-		return len(page) < pageEntries
+		room -= len(rec)
+		return len(page) < pageEntries && room > 0
 	})
 	err = cmp.Or(err, bad)
 	pg.paged.L.Lock()
@@ -237,7 +238,7 @@ func (pg *pager) fetchDue() error {
 	if n := len(page); n > 0 {
 		d.due, d.seq = page[n-1].due, page[n-1].seq+1
 	}
-	if len(page) < pageEntries {
+	if len(page) < pageEntries && room > 0 {
 		d.unread = d.dueDuringRead
 		if d.next != 0 && d.next < end {
 			// A message is known to be due within the range that was just read. It may have become durable too late for

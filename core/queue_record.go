@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
@@ -24,10 +25,18 @@ type queueRecord struct {
 	CreatedAt  int64       `json:"created_at"`
 	ModifiedAt int64       `json:"modified_at"`
 	Config     QueueConfig `json:"config"`
+	Creator    *string     `json:"creator,omitzero"` // see Queue.Creator
+	// UsedUntil is an upper bound on the time of the queue's last use. It is 0 if no idle period has started.
+	UsedUntil int64 `json:"used_until,omitzero"`
+
+	// If policies have changed Config, own is the record without their settings. Only that record is stored.
+	own *queueRecord
 }
 
+func (r *queueRecord) withoutPolicies() *queueRecord { return cmp.Or(r.own, r) }
+
 func encodeQueueRecord(r *queueRecord) []byte {
-	b, err := json.Marshal(r)
+	b, err := json.Marshal(r.withoutPolicies())
 	if err != nil {
 		panic(fmt.Sprintf("encode queue record %+v: %v", r, err)) // only NaN can fail, and validation rejects NaN
 	}

@@ -1,8 +1,10 @@
 package core
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 
 	"github.com/leasemq/broker/core/change"
@@ -29,7 +31,7 @@ func sourcePrefix(deadLetter string) string {
 // putSource records that the named queue has changed its dead-letter queue. The last two arguments name the old and the
 // new dead-letter queue. An empty name means none.
 func (batch *commitBatch) putSource(name, before, now string) {
-	if before == now {
+	if before, now = DeadLetterName(before, name), DeadLetterName(now, name); before == now {
 		return
 	}
 	if before != "" {
@@ -38,6 +40,15 @@ func (batch *commitBatch) putSource(name, before, now string) {
 	if now != "" {
 		batch.put(change.Edit{Kind: change.EditPutRecord, Key: []byte(sourcePrefix(now) + name), Value: []byte{sourceVersion}})
 	}
+}
+
+// hasSources reports whether the named queue has a source record. It also returns true after a read error.
+func hasSources(store Store, name string) (found bool) {
+	err := store.Records(sourcePrefix(name), "", func(string, []byte) bool {
+		found = true
+		return false
+	})
+	return found || err != nil
 }
 
 // Sources lists the queues that use the named queue as their dead-letter queue. It returns up to max names
@@ -52,12 +63,14 @@ func (c *Client) Sources(ctx context.Context, name, after string, max int) ([]st
 	prefix := sourcePrefix(name)
 	var names []string
 	err := c.engine.store.Records(prefix, prefix+after, func(record string, _ []byte) bool {
-		if source := record[len(prefix):]; c.authorize(0, source) == nil {
+		if source := record[len(prefix):]; c.check(0, source) == nil {
 			names = append(names, source)
 		}
 		return len(names) < max
 	})
-	return names, err
+	inheriting, policyErr := c.engine.resolver.inheritingSources(c, name, after, max)
+	names = slices.Compact(slices.Sorted(slices.Values(append(names, inheriting...))))
+	return names[:min(len(names), max)], cmp.Or(err, policyErr)
 }
 
 // DeadLetterQueues lists the names that queues have configured as their dead-letter queue, even if no queue has that
@@ -79,15 +92,18 @@ func (c *Client) DeadLetterQueues(ctx context.Context, after string, max int) ([
 			name = deadLetterOf(record)
 			return false
 		})
-		if err != nil || name == "" {
+		if err != nil {
 			return names, err
 		}
-		if c.authorize(0, name) == nil {
+		if name == "" {
+			break
+		}
+		if c.check(0, name) == nil {
 			names = append(names, name)
 		}
 		from = afterSources(name) // continue with the next dead-letter queue
 	}
-	return names, nil
+	return c.engine.resolver.addDeadLetterQueues(c, names, after, max)
 }
 
 // afterSources returns a key that sorts after all source records of a dead-letter queue. It ends in 0xff, which is

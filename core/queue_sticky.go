@@ -259,7 +259,7 @@ func (g *stickyGroups) unschedule(ring *[]*lane) {
 
 // next returns the next message for consumer c. Three sources take turns: the groups assigned to c, unassigned groups,
 // and messages without a group.
-func (g *stickyGroups) next(c *Consumer, left quota) (candidate, findResult) {
+func (g *stickyGroups) next(c *Consumer, left fairShare) (candidate, findResult) {
 	const sources = 3
 	for i := range sources {
 		ring := &c.ring

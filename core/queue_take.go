@@ -11,12 +11,12 @@ import (
 //   - the messages to dead-letter
 //   - the reason it stopped
 //   - the lane to read next, if that reason is needPage
-func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *selectorCursor, to *Consumer, dlq *queue, picks []pick) ([]pick, []Seq, findResult, candidate) {
+func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *selectorCursor, to *Consumer, deadLetters bool, picks []pick) ([]pick, []Seq, findResult, candidate) {
 	const maxDrops, maxDead = 512, 100
 	var dead []Seq
 	now := q.engine.clock.Now()
 	size, taken, drops := int64(0), 0, 0
-	left := quota{rest: limit}
+	left := fairShare{rest: limit}
 	if to != nil {
 		left.groups = q.dispatch.sticky.share()
 	}
@@ -47,8 +47,11 @@ func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *selectorCursor, to
 		if o.MaxBytes > 0 && taken > 0 && size+bytes > o.MaxBytes {
 			break
 		}
-		if dlq != nil && q.shouldDeadLetterLocked(&c, now) {
+		if deadLetters && q.shouldDeadLetterLocked(&c, now) {
 			dead = append(dead, q.reserveDeadLetterLocked(q.takeLocked(&c), now, &picks))
+			if c.index >= 0 && q.rec.Config.Redelivery.onDemand() {
+				q.lanes.blockGroup(&q.leases.slab[c.index]) // the message returns if the dead-letter queue is unusable
+			}
 			q.dispatch.rotate(&c, to, false)
 			continue
 		}
@@ -83,10 +86,9 @@ func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *selectorCursor, to
 func (q *queue) shouldDeadLetterLocked(c *candidate, now int64) bool {
 	cfg := &q.rec.Config
 	if c.index < 0 {
-		return cfg.ExpiredToDLQ && q.config().expired(c.e.rec, now)
+		return cfg.ExpiredToDLQ && q.lanes.expired(&c.e, now)
 	}
-	limit := cfg.Redelivery.MaxReceives
-	return limit > 0 && int(q.leases.slab[c.index].failures) >= limit
+	return cfg.Redelivery.exhausted(q.leases.slab[c.index].failures) && now >= q.deadLetterRetryAt.Load()
 }
 
 // takeLocked removes message c from the ready messages and returns the index of its lease. It creates the lease if
@@ -121,7 +123,7 @@ func (q *queue) leaseLocked(c *candidate, o *ReceiveOptions, now int64) pick {
 		le.firstReceived = now
 	}
 	if c.index < 0 {
-		if q.config().expired(c.e.rec, now) && !(q.rec.Config.InOrder && !le.recorded && q.maybeDeliveredLocked(le.seq)) {
+		if q.lanes.expired(&c.e, now) && !(q.rec.Config.InOrder && !le.recorded && q.maybeDeliveredLocked(le.seq)) {
 			return q.dropPickLocked(i)
 		}
 	}
@@ -141,6 +143,9 @@ func (q *queue) leaseLocked(c *candidate, o *ReceiveOptions, now int64) pick {
 		visibility = q.rec.Config.VisibilityTimeout
 	}
 	until := now + visibility.Milliseconds()
+	if visibility > 0 {
+		until += q.rec.Config.Redelivery.afterTimeout(le.failures)
+	}
 	p.state, p.setState = le.stateAt(until), true
 	if visibility == 0 {
 		// With a visibility timeout of 0, the message is ready again at once. If it were requeued here, this same
@@ -198,7 +203,7 @@ func (q *queue) writePicksLocked(picks []pick, owner *Owner) (*commit, error) {
 		return q.engine.seq.commitOf(q.journal.watermarkBatch), nil
 	}
 	for i := range picks {
-		if p := &picks[i]; p.drop && q.engine.events.enabled() {
+		if p := &picks[i]; p.drop && (q.engine.events.wants(EventExpired) || q.engine.events.wants(EventDiscarded)) {
 			p.rec, _ = q.readLocked(&q.leases.slab[p.index]) // if the read fails, the event has no message ID
 		}
 	}
@@ -211,6 +216,7 @@ func (q *queue) writePicksLocked(picks []pick, owner *Owner) (*commit, error) {
 		le := &q.leases.slab[p.index]
 		switch {
 		case p.drop:
+			q.engine.discards.Add(p.dropReason, q.name, 1)
 			q.engine.recordEvent(batch, discardEvent(p.rec != nil && q.config().expired(p.rec, q.engine.Now())), q.name, p.rec)
 			q.journal.putDrop(batch, le)
 		case p.setState:

@@ -323,7 +323,7 @@ func (dp *dispatcher) wakeNext(o *ReceiveOptions, to *Consumer, w *waiter) {
 	dp.forwardIfMoved(w, list)
 }
 
-// wakeAll wakes every waiter, so that each sees that the queue was deleted.
+// wakeAll wakes every waiter, so that each sees that the queue was deleted or the ACL has changed.
 func (dp *dispatcher) wakeAll() {
 	dp.waiters.signalAll(&dp.waiters.plain)
 	dp.waiters.signalAll(&dp.waiters.sticky)

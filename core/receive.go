@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/message"
 )
 
@@ -15,12 +16,13 @@ type pick struct {
 	state          MessageState
 	redelivered    bool
 	index          int32
-	setState       bool // write the delivery record now
-	deferred       bool // the lease has a visibility timeout, and its delivery record is written later
-	drop           bool // delete the message instead of delivering it
-	deadLetter     bool // dead-letter the message instead of delivering it
-	zeroVisibility bool // the message becomes ready again immediately
-	first          bool // see Delivery.FirstOfGroup
+	setState       bool           // write the delivery record now
+	deferred       bool           // the lease has a visibility timeout, and its delivery record is written later
+	drop           bool           // delete the message instead of delivering it
+	dropReason     discard.Reason // why the message is dropped; the zero value means that it has expired
+	deadLetter     bool           // dead-letter the message instead of delivering it
+	zeroVisibility bool           // the message becomes ready again immediately
+	first          bool           // see Delivery.FirstOfGroup
 }
 
 // Receive leases up to o.Max messages and appends them to the out slice. It blocks until at least one message is
@@ -33,6 +35,7 @@ func (c *Client) Receive(ctx context.Context, name string, o ReceiveOptions, out
 	if err := c.authorize(access.Read, name); err != nil {
 		return out, err
 	}
+	o.client = c
 	if o.Owner != nil && c.engine.life.isDraining() {
 		return out, c.engine.life.checkServing()
 	}
@@ -41,6 +44,7 @@ func (c *Client) Receive(ctx context.Context, name string, o ReceiveOptions, out
 		if err != nil {
 			return out, err
 		}
+		c.engine.events.noteReceive(q, &o)
 		n := len(out)
 		out, err = q.receiveOrReplay(ctx, &o, out)
 		if err == errEvicted {
@@ -109,6 +113,10 @@ func (q *queue) longPoll(ctx context.Context, o *ReceiveOptions, wait time.Durat
 			if err != nil || over && !w.woken {
 				return out, err
 			}
+			if err := o.client.authorize(access.Read, q.name); err != nil {
+				q.forwardWakeup(w)
+				return out, err
+			}
 			if o.Alive != nil && !o.Alive() {
 				q.forwardWakeup(w)
 				return out, context.Canceled
@@ -173,6 +181,7 @@ func (q *queue) park(w *waiter) bool {
 func (q *queue) unpark(w *waiter) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+	q.use.touch(q, nil)
 	if w.woken {
 		return true
 	}
@@ -203,10 +212,14 @@ func (q *queue) receive(o *ReceiveOptions, w *waiter, out []Delivery) ([]Deliver
 
 func (q *queue) receiveOnce(o *ReceiveOptions, w *waiter, out []Delivery) ([]Delivery, bool, error) {
 	e := q.engine
-	dlq := e.deadLetterQueue(q)
+	deadLetters := deadLetterTarget{q}.expected()
 	var buf [10]pick
 	q.mu.Lock()
-	picks, dead, err := q.findLocked(o, w, dlq, buf[:0])
+	q.dispatch.expireUnattended()
+	if o.Watch != nil {
+		o.Watch.setReturning(q)
+	}
+	picks, dead, err := q.findLocked(o, w, deadLetters, buf[:0])
 	if err != nil {
 		q.mu.Unlock()
 		return out, false, err
@@ -233,7 +246,7 @@ func (q *queue) receiveOnce(o *ReceiveOptions, w *waiter, out []Delivery) ([]Del
 		return out, false, err
 	}
 	if len(dead) > 0 {
-		if err := e.deadLetter(q, dlq, dead); err != nil {
+		if err := e.deadLetter(q, dead); err != nil {
 			return out, false, err
 		}
 	}
@@ -247,11 +260,12 @@ func (q *queue) receiveOnce(o *ReceiveOptions, w *waiter, out []Delivery) ([]Del
 
 // findLocked chooses the messages for a receive. If none is in memory, it reads pages from storage until it finds a
 // message or reaches the end of the queue.
-func (q *queue) findLocked(o *ReceiveOptions, w *waiter, dlq *queue, picks []pick) ([]pick, []Seq, error) {
+func (q *queue) findLocked(o *ReceiveOptions, w *waiter, deadLetters bool, picks []pick) ([]pick, []Seq, error) {
 	for limit := 0; ; {
 		if err := q.usableLocked(); err != nil {
 			return picks, nil, err
 		}
+		q.use.touch(q, nil)
 		var v *selectorCursor
 		if o.Selector != nil {
 			var err error
@@ -266,7 +280,7 @@ func (q *queue) findLocked(o *ReceiveOptions, w *waiter, dlq *queue, picks []pic
 		if limit == 0 {
 			limit = q.dispatch.fairShare(o, w)
 		}
-		picks, dead, need, page := q.chooseLocked(o, limit, v, to, dlq, picks)
+		picks, dead, need, page := q.chooseLocked(o, limit, v, to, deadLetters, picks)
 		if o.Owner != nil {
 			o.Owner.mu.Unlock()
 		}
@@ -303,8 +317,8 @@ func (q *queue) deliver(picks []pick, out []Delivery) []Delivery {
 		if p.drop || p.deadLetter {
 			continue
 		}
-		returned := p.rec == nil
-		if returned {
+		returned := p.rec == nil || p.state.Receives > 1 // a memory queue supplies the record for a redelivery too
+		if p.rec == nil {
 			rec, err := q.engine.store.Message(p.ref)
 			if err != nil || rec == nil {
 				if err != nil || q.stillLeased(p) {
@@ -354,13 +368,14 @@ func (q *queue) stillLeased(p *pick) bool {
 
 // prefetchLocked reads the lane's next page from storage in the background when few of its messages remain cached.
 func (q *queue) prefetchLocked(l *lane) {
-	if l.atTail || l.paging || l.spill != 0 || l.next > q.lanes.durableTail || l.win.len() >= prefetchBelow {
+	if l.atTail || l.paging || l.spill != 0 || l.next > q.lanes.durableTail || l.win.full(prefetchBelow, maxPrefetchBytes) ||
+		!q.lanes.budget.hasCapacity() {
 		return
 	}
 	q.engine.life.background(func() {
 		q.mu.Lock()
 		defer q.mu.Unlock()
-		if q.deleted || q.evicted {
+		if q.deleted || q.evicted || l.win.bytes >= maxPrefetchBytes {
 			return
 		}
 		if err := q.pager.fetch(l); err != nil {

@@ -99,6 +99,7 @@ func Repair(store SalvagedStore) ([]RepairedQueue, error) {
 		}
 	}
 	slices.SortFunc(all, func(a, b RepairedQueue) int { return cmp.Compare(a.Name, b.Name) })
+	err = errors.Join(err, store.Records(bindingUsersPrefix, "", rp.repairBindingUsers))
 	err = errors.Join(err, store.Records(bindingPrefix, "", rp.repairBinding))
 	return all, errors.Join(err, rp.err, store.Commit(rp.edits))
 }
@@ -232,7 +233,7 @@ func (rp *repair) writeQueue(qid QID, q *queueRepair) RepairedQueue {
 	rp.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: qid}, Value: encodeQueueRecord(q.rec)})
 	rp.put(change.Edit{Kind: change.EditPutName, Ref: Ref{QID: qid}, Key: []byte(q.name)})
 	rp.put(change.Edit{Kind: change.EditPutQueueState, Ref: Ref{QID: qid}, Value: q.state.append(nil)})
-	if deadLetter := q.rec.Config.Redelivery.DeadLetterQueue; deadLetter != "" {
+	if deadLetter := DeadLetterName(q.rec.Config.Redelivery.DeadLetterQueue, q.name); deadLetter != "" {
 		rp.put(change.Edit{Kind: change.EditPutRecord, Key: []byte(sourcePrefix(deadLetter) + q.name), Value: []byte{sourceVersion}})
 	}
 	return result
@@ -250,4 +251,27 @@ func (rp *repair) repairBinding(name string, value []byte) bool {
 	}
 	rp.put(edit)
 	return true
+}
+
+// repairBindingUsers is like repairBinding, for the record that lists a binding's users. It also deletes a record that
+// an older version left behind when it deleted an earlier queue with the same name.
+func (rp *repair) repairBindingUsers(name string, value []byte) bool {
+	edit := change.Edit{Kind: change.EditDropRecord, Key: []byte(name)}
+	queue, _, _ := cutBinding(name[len(bindingUsersPrefix):])
+	if stored, err := decodeBindingUsers(name, value); err == nil {
+		if q := rp.queues[rp.current[queue]]; q != nil && !q.removed && rp.isBound(name, stored.queue) {
+			edit.Kind, edit.Value = change.EditPutRecord, storedUsers{q.rec.ID, stored.users}.encode()
+		}
+	}
+	rp.put(edit)
+	return true
+}
+
+// isBound reports whether the binding of a users record exists and has the queue ID. Call it before repairBinding.
+func (rp *repair) isBound(usersRecord string, id QID) bool {
+	name := bindingPrefix + usersRecord[len(bindingUsersPrefix):]
+	value, err := rp.store.Record(name)
+	rp.err = cmp.Or(rp.err, err)
+	b, err := decodeBinding(name, value)
+	return err == nil && b.id == id
 }

@@ -3,7 +3,6 @@ package core
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -13,13 +12,13 @@ import (
 // ReservedQueue reports whether name is reserved for a frontend's internal queues, such as the queue of a session.
 //
 // The ACL does not protect these queues. A frontend must therefore reject any request in which a client names one.
-func (c *Client) ReservedQueue(name string) bool {
-	return slices.ContainsFunc(c.engine.reservedPrefixes, func(p string) bool { return strings.HasPrefix(name, p) })
-}
+func (c *Client) ReservedQueue(name string) bool { return c.engine.reservedQueue(name) }
 
-// reservedTopics is the name prefix of temporary reply topics. Any client that knows the name of such a topic may
-// publish to it.
-const reservedTopics = "$temp/"
+func (e *Engine) reservedQueue(name string) bool { return hasAnyPrefix(name, e.reservedPrefixes) }
+
+func hasAnyPrefix(name string, prefixes []string) bool {
+	return slices.ContainsFunc(prefixes, func(p string) bool { return strings.HasPrefix(name, p) })
+}
 
 // cachedRights caches a client's rights under one version of the ACL.
 type cachedRights struct {
@@ -38,48 +37,61 @@ func (c *Client) rights() *access.Rights {
 	}
 	held := c.cached.Load()
 	if held == nil || held.policy != p {
-		held = &cachedRights{p, p.Of(c.principal.Name, c.principal.ClientID)}
+		held = &cachedRights{p, p.Of(c.principal.Name, c.principal.ClientID, c.principal.Groups...)}
 		c.cached.Store(held)
 	}
 	return held.rights
 }
 
 // AuthorizeQueue returns ErrForbidden unless the client has every permission in v on the queue. If v is 0,
-// any one permission is enough.
+// any one permission is enough. A denial is recorded in the audit log.
 func (c *Client) AuthorizeQueue(v access.Verb, name string) error {
+	return c.auditDenial(c.CheckQueue(v, name))
+}
+
+// CheckQueue is like AuthorizeQueue, but records nothing. Use it where a denial does not fail the client's request.
+func (c *Client) CheckQueue(v access.Verb, name string) error {
 	if r := c.rights(); r != nil && !r.Queue(v, name) {
-		return fmt.Errorf("%w: user %q, queue %q", ErrForbidden, c.principal.Name, name)
+		return &denial{c.principal.Name, "queue", v, name}
 	}
 	return nil
 }
 
 // AuthorizeTopic returns ErrForbidden unless c has every permission in v on every topic that the filter matches.
+// A denial is recorded in the audit log. Nobody has the Write permission on a topic that a plugin has reserved.
 func (c *Client) AuthorizeTopic(v access.Verb, filter string) error {
-	reply := v == access.Write && strings.HasPrefix(filter, reservedTopics)
-	if r := c.rights(); r != nil && !reply && !r.Topic(v, filter) {
-		return fmt.Errorf("%w: user %q, topics %q", ErrForbidden, c.principal.Name, filter)
+	return c.auditDenial(c.CheckTopic(v, filter))
+}
+
+// CheckTopic is like AuthorizeTopic, but records nothing.
+func (c *Client) CheckTopic(v access.Verb, filter string) error {
+	if r := c.rights(); r != nil && !r.Topic(v, filter) || v&access.Write != 0 && c.engine.events.reserved(filter) {
+		return &denial{c.principal.Name, "topic", v, filter}
 	}
 	return nil
 }
 
 // authorize is like AuthorizeQueue, but always allows access to a frontend's internal queues (see ReservedQueue). The
 // frontend checks access to those itself.
-func (c *Client) authorize(v access.Verb, name string) error {
+func (c *Client) authorize(v access.Verb, name string) error { return c.auditDenial(c.check(v, name)) }
+
+// check is like authorize, but records nothing.
+func (c *Client) check(v access.Verb, name string) error {
 	if c.rights() == nil || c.ReservedQueue(name) {
 		return nil
 	}
-	return c.AuthorizeQueue(v, name)
+	return c.CheckQueue(v, name)
 }
 
 // Bindings, routes and move tasks forward messages on a client's behalf. Setting one up therefore requires the
 // permissions needed to forward by hand: Read on the source and Write on the destination.
 
-// authorizeBind checks that c may bind the queue to the given topic filter.
+// authorizeBind checks that c may bind the queue to the given topic filter. The caller records a denial.
 func (c *Client) authorizeBind(filter, name string) error {
-	if err := c.authorize(access.Manage|access.Write, name); err != nil {
+	if err := c.check(access.Manage|access.Write, name); err != nil {
 		return err
 	}
-	return c.AuthorizeTopic(access.Read, filter)
+	return c.checkSubscribe(filter)
 }
 
 // authorizeMove checks that c may start a move task. A task without a destination returns dead letters to their
@@ -95,13 +107,13 @@ func (c *Client) authorizeMove(o *MoveOptions) error {
 }
 
 // authorizeConfigure checks a configuration change that adds a route or a dead-letter queue. The client needs the Read
-// permission on the named queue and the Write permission on each new destination.
+// permission on the named queue and the Write permission on each new destination. The caller records a denial.
 func (c *Client) authorizeConfigure(name string, from, to *QueueConfig) error {
 	if c.rights() == nil {
 		return nil
 	}
 	targets := func(cfg *QueueConfig) []string {
-		return append(slices.Clone(cfg.Routes.CopyTo), cfg.Routes.MoveTo, cfg.Redelivery.DeadLetterQueue)
+		return append(slices.Clone(cfg.Routes.CopyTo), cfg.Routes.MoveTo, DeadLetterName(cfg.Redelivery.DeadLetterQueue, name))
 	}
 	had := targets(from)
 	fresh := slices.DeleteFunc(targets(to), func(target string) bool { return target == "" || slices.Contains(had, target) })
@@ -112,14 +124,14 @@ func (c *Client) authorizeConfigure(name string, from, to *QueueConfig) error {
 	if len(fresh) == 0 && topic == "" {
 		return nil
 	}
-	err := c.authorize(access.Read, name)
+	err := c.check(access.Read, name)
 	for _, target := range fresh {
 		if err == nil {
-			err = c.authorize(access.Write, target)
+			err = c.check(access.Write, target)
 		}
 	}
 	if err == nil && topic != "" {
-		err = c.AuthorizeTopic(access.Write, coveringFilter(topic))
+		err = c.CheckTopic(access.Write, coveringFilter(topic))
 	}
 	return err
 }
@@ -147,9 +159,14 @@ func (c *Client) authorizeDeclare(ctx context.Context, name string, cfg *QueueCo
 	if c.rights() == nil {
 		return Queue{}, nil
 	}
-	err = c.authorize(access.Manage, name)
+	err = c.check(access.Manage, name)
 	if err == nil {
 		err = c.authorizeConfigure(name, new(QueueConfig), cfg)
+	}
+	// A full queue that rejects messages fails the publish. So can many FIFO queues, because their copies do not share a
+	// body and can exceed maxFanoutBytes.
+	if err == nil && cfg.Charge == ChargeSubscription && (cfg.Overflow == OverflowReject || cfg.Kind == KindFIFO) {
+		err = c.AuthorizeQueue(access.Manage, name)
 	}
 	for i := range bindings {
 		if err == nil {
@@ -159,9 +176,12 @@ func (c *Client) authorizeDeclare(ctx context.Context, name string, cfg *QueueCo
 	if err == nil {
 		return Queue{}, nil
 	}
-	exists, missing := c.Queue(ctx, name)
-	if errors.Is(missing, ErrNoQueue) || errors.Is(missing, ErrForbidden) {
-		return Queue{}, err
+	if c.check(0, name) != nil {
+		return Queue{}, c.auditDenial(err)
+	}
+	exists, missing := c.Touch(ctx, name)
+	if errors.Is(missing, ErrNoQueue) {
+		return Queue{}, c.auditDenial(err)
 	}
 	return exists, missing
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
 )
@@ -27,8 +28,8 @@ const (
 // A copy keeps the ID and delay of the original. If the original has no delay, the destination queue's delay applies.
 // FIFO destinations fill in a missing group and deduplication ID; see [Client.PublishTopic].
 type Routes struct {
-	// CopyTo lists queues that get a copy. A queue is skipped if it is full or the message exceeds its size
-	// limit.
+	// CopyTo lists queues that get a copy. A queue is skipped if the message exceeds its size limit. If it is full
+	// and uses OverflowReject, the publish fails.
 	CopyTo []string `json:"copy_to,omitzero"`
 	// MoveTo names a queue that gets the message instead of this queue. If that queue is full, the publish
 	// fails.
@@ -203,8 +204,13 @@ func (e *Engine) route(l *queueOpsList, q *queue, m *Message, op int32) (Message
 func (r *router) follow(q *queue, main bool) error {
 	r.visited = append(r.visited, q)
 	cfg := q.config()
+	if cfg.IdleExpiry > 0 || q.shared.Load().UsedUntil != 0 { // a queue that only forwards messages is in use too
+		q.mu.Lock()
+		q.use.published(q, nil)
+		q.mu.Unlock()
+	}
 	for _, name := range cfg.Routes.CopyTo {
-		to, err := r.next(name)
+		to, err := r.next(name, true)
 		if err == nil && to != nil {
 			err = r.follow(to, false)
 		}
@@ -216,7 +222,7 @@ func (r *router) follow(q *queue, main bool) error {
 		return r.publish(&cfg.Routes)
 	}
 	if cfg.Routes.MoveTo != "" {
-		if to, err := r.next(cfg.Routes.MoveTo); err != nil || to != nil {
+		if to, err := r.next(cfg.Routes.MoveTo, false); err != nil || to != nil {
 			if err == nil {
 				err = r.follow(to, main)
 			}
@@ -227,7 +233,7 @@ func (r *router) follow(q *queue, main bool) error {
 }
 
 // next returns the destination of a route, or nil if the route must be skipped.
-func (r *router) next(name string) (*queue, error) {
+func (r *router) next(name string, isCopy bool) (*queue, error) {
 	q, err := r.engine.queue(name)
 	switch {
 	case err != nil && err != ErrNoQueue:
@@ -240,6 +246,9 @@ func (r *router) next(name string) (*queue, error) {
 		}
 	}
 	r.engine.refused[refusedNoQueue].Add(1)
+	if isCopy {
+		r.engine.discards.Add(discard.NoQueue, name, 1)
+	}
 	return nil, nil
 }
 
@@ -249,8 +258,11 @@ func (r *router) publish(routes *Routes) error {
 	if err != nil {
 		return err
 	}
+	if r.engine.events.reserved(p.Topic) {
+		return fmt.Errorf("%w: the topic %.100q is reserved", ErrRoute, p.Topic)
+	}
 	f, err := r.engine.addCopies(r.parts, &p, noOp)
-	if err == nil && p.Retain {
+	if err == nil && f.retainsNow() {
 		r.parts.retain = append(r.parts.retain, f)
 	}
 	return err
@@ -271,21 +283,19 @@ func (r *router) put(q *queue, cfg *QueueConfig, main bool) error {
 	} else {
 		d.op, d.sourceOp = noOp, r.op+1
 	}
-	if err := r.parts.count(len(d.rec)); err != nil {
-		return err
-	}
 	p := r.parts.of(q)
 	p.pending = append(p.pending, d)
 	p.routed = true
-	return nil
+	return r.parts.count(len(d.rec))
 }
 
 // publishRouted is like Engine.publish, for a queue that has routes.
-func (e *Engine) publishRouted(user string, q *queue, msgs []Message, async func([]Published, error)) ([]pendingMessage, *commit, error) {
+func (e *Engine) publishRouted(c *Client, q *queue, msgs []Message, async func([]Published, error)) ([]pendingMessage, *commit, error) {
 	if q.isDeleted() {
 		return nil, nil, ErrNoQueue
 	}
-	l := newQueueOpsList()
+	defer e.retained.fence.enter().RUnlock()
+	l := newQueueOpsList(c)
 	out := make([]pendingMessage, len(msgs))
 	for i := range msgs {
 		var err error
@@ -293,10 +303,7 @@ func (e *Engine) publishRouted(user string, q *queue, msgs []Message, async func
 			return nil, nil, err
 		}
 	}
-	done, err := e.commitOps(user, l.parts, func(batch *commitBatch) {
-		for _, f := range l.retain {
-			f.retain(batch)
-		}
+	done, err := e.commitOps(c, l.parts, l.retain, func(batch *commitBatch) {
 		for i := range l.parts {
 			for j := range l.parts[i].pending {
 				if d := &l.parts[i].pending[j]; !d.copy {

@@ -238,7 +238,7 @@ func (ss *selectorSet) nextHead(v *selectorCursor, now int64) (candidate, findRe
 			cl.headSeq, cl.headMatches = c.e.seq, ok && err == nil
 		}
 		// Treat an expired message as matching every selector, so that the receive drops it.
-		if cl.headMatches || c.index < 0 && ss.lanes.cfg.expired(c.e.rec, now) {
+		if cl.headMatches || c.index < 0 && ss.lanes.expired(&c.e, now) {
 			return c, foundOne
 		}
 		if c.index < 0 {

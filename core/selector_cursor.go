@@ -408,7 +408,7 @@ func (ss *selectorSet) onNewHead(l *lane) {
 		}
 		if f == foundOne && c.index < 0 {
 			ok, err := v.env.MatchRecord(v.sel, c.e.rec)
-			if err == nil && !ok && !ss.lanes.cfg.expired(c.e.rec, ss.clock.Now()) {
+			if err == nil && !ok && !ss.lanes.expired(&c.e, ss.clock.Now()) {
 				continue
 			}
 		}

@@ -80,8 +80,7 @@ func (e *Engine) settleIn(user, name string, settlements []Settlement, errs []er
 func (e *Engine) settle(user string, q *queue, settlements []Settlement, errs []error, async func([]error, error)) ([]error, *commit, error) {
 	var dlq *queue
 	for i := range settlements {
-		if a := settlements[i].Action; a == SettleReject || a == SettleDeadLetter {
-			dlq = e.deadLetterQueue(q)
+		if dlq = (deadLetterTarget{q}).resolveFor(&settlements[i]); dlq != nil {
 			break
 		}
 	}
@@ -227,15 +226,15 @@ func (q *queue) receiptOf(s *Settlement) (Receipt, error) {
 	return r, nil
 }
 
-// decideLeaseLocked computes the effect of a valid settlement on lease i. If the configured dead-letter queue does not
-// exist, a message that would go there is requeued instead.
+// decideLeaseLocked computes the effect of a valid settlement on lease i. If the configured dead-letter queue is
+// unusable, a message that would go there is requeued instead.
 func (q *queue) decideLeaseLocked(s *Settlement, i int32, dlq *queue) (decision, error) {
 	now := q.engine.clock.Now()
 	le := &q.leases.slab[i]
 	d := decision{index: i, action: s.Action, until: now + s.Delay.Milliseconds()}
 	// Read the message from storage if the settlement needs data that the lease lacks. A delete needs the message's
 	// size and, for observers, its ID. Dead-lettering needs the whole message.
-	if (le.size < 0 || q.engine.events.enabled()) && s.Action == SettleDelete || s.Action >= SettleReject {
+	if (le.size < 0 || q.engine.events.wants(EventDeleted)) && s.Action == SettleDelete || s.Action >= SettleReject {
 		var err error
 		if d.rec, err = q.readLocked(le); err != nil {
 			return decision{index: -1}, err
@@ -249,12 +248,13 @@ func (q *queue) decideLeaseLocked(s *Settlement, i int32, dlq *queue) (decision,
 		if le.receivedAt != 0 && d.until > le.receivedAt+MaxVisibility.Milliseconds()+minuteMS {
 			return decision{index: -1}, fmt.Errorf("%w: total visibility timeout exceeds %v", ErrInvalidArgument, MaxVisibility)
 		}
+		d.until += policy.afterTimeout(le.failures)
 	case SettleReject:
 		failures := le.failures
 		if le.owner != nil {
 			failures++
 		}
-		if policy.MaxReceives > 0 && int(failures) >= policy.MaxReceives {
+		if policy.exhausted(failures) {
 			d.dead = DeadLetterMaxReceives
 		} else {
 			d.until = now + policy.backoff(int(failures), s.Delay).Milliseconds()
@@ -264,6 +264,9 @@ func (q *queue) decideLeaseLocked(s *Settlement, i int32, dlq *queue) (decision,
 	}
 	if d.dead != DeadLetterNone && dlq == nil && policy.DeadLetterQueue != "" {
 		d.dead = DeadLetterNone
+		if policy.onDemand() {
+			d.until = max(d.until, now+keptRejectDelay.Milliseconds())
+		}
 	}
 	return d, nil
 }
@@ -306,6 +309,9 @@ func (q *queue) detachLocked(i int32) {
 
 // applyLocked writes validated settlements to the batch and updates the leases of their messages.
 func (q *queue) applyLocked(batch *commitBatch, decisions []decision, dlq *queue) {
+	if len(decisions) > 0 {
+		q.use.touch(q, batch)
+	}
 	for i := range decisions {
 		d := &decisions[i]
 		le := &q.leases.slab[d.index]

@@ -3,6 +3,8 @@ package core
 import (
 	"context"
 	"fmt"
+
+	"github.com/leasemq/broker/core/discard"
 )
 
 // Stats loads a queue and returns its counters, which include uncommitted operations. QueueStats.Delayed may be inexact
@@ -33,6 +35,7 @@ type Refused struct {
 	Full     int64 // the queue was full
 	TooLarge int64 // the message exceeded QueueConfig.MaxMessageBytes
 	NoQueue  int64 // the route's destination did not exist
+	Denied   int64 // the subscriber may not read the topic; includes queued copies that were discarded on delivery
 }
 
 // Indexes into Engine.refused.
@@ -40,6 +43,7 @@ const (
 	refusedFull = iota
 	refusedTooLarge
 	refusedNoQueue
+	refusedDenied
 	refusedReasons
 )
 
@@ -47,17 +51,49 @@ const (
 func (e *Engine) Refused() Refused {
 	return Refused{
 		Full: e.refused[refusedFull].Load(), TooLarge: e.refused[refusedTooLarge].Load(), NoQueue: e.refused[refusedNoQueue].Load(),
+		Denied: e.refused[refusedDenied].Load(),
 	}
+}
+
+// Discarded returns how many messages were discarded for a reason since the engine was opened.
+func (e *Engine) Discarded(reason discard.Reason) int64 { return e.discards.Total(reason) }
+
+// CountDiscarded records that a frontend discarded n messages for the named queue or topic. It takes no engine locks.
+// The core counts its own discards, including the messages of a queue that is deleted.
+func (c *Client) CountDiscarded(reason discard.Reason, destination string, n int64) {
+	c.engine.discards.Add(reason, destination, n)
+}
+
+// discardReason returns the reason to count for a message that was dropped instead of being dead-lettered.
+func discardReason(reason DeadLetterReason, corrupt bool) discard.Reason {
+	switch {
+	case corrupt:
+		return discard.Corrupt
+	case reason == DeadLetterExpired:
+		return discard.Expired
+	case reason == DeadLetterMaxReceives:
+		return discard.MaxReceives
+	}
+	return discard.Rejected
 }
 
 func (e *Engine) countRefused(parts []queueOps) {
 	for i := range parts {
+		if p := &parts[i]; p.excluded > 0 {
+			e.refused[refusedTooLarge].Add(int64(p.excluded))
+			e.discards.Add(discard.TooLarge, p.q.name, int64(p.excluded))
+			if countAndSample(&e.exclusions) {
+				e.life.log.Warn("publish has too many copies; skipping a subscription", "queue", p.q.name, "user", *p.q.rec.Creator)
+			}
+		}
 		for j := range parts[i].pending {
 			switch parts[i].pending[j].skip {
 			case skipFull:
 				e.refused[refusedFull].Add(1)
+				e.discards.Add(discard.Overflow, parts[i].q.name, 1)
 			case skipTooLarge:
 				e.refused[refusedTooLarge].Add(1)
+				e.discards.Add(discard.TooLarge, parts[i].q.name, 1)
 			}
 		}
 	}
@@ -80,7 +116,7 @@ func (c *Client) Backlogs(ctx context.Context, after string, max int) ([]Backlog
 	var out []Backlog
 	var qids []QID
 	err := e.store.Names("", after, func(name string, q QID) bool {
-		if c.authorize(0, name) != nil {
+		if c.check(0, name) != nil {
 			return true
 		}
 		out, qids = append(out, Backlog{Name: name}), append(qids, q)

@@ -285,7 +285,7 @@ func randomQueueOp(ctx context.Context, c *core.Client, rng *rand.Rand, owner *c
 		kinds := map[string]core.QueueKind{"standard": core.KindStandard, "fifo": core.KindFIFO, "priority": core.KindPriority}
 		cfg := core.DefaultQueueConfig(kinds[name])
 		cfg.ContentDedup = true
-		cfg.Redelivery = core.Redelivery{DeadLetterQueue: "standard", MaxReceives: 2}
+		cfg.Redelivery = core.Redelivery{DeadLetterQueue: "standard", ClientTarget: "standard", MaxReceives: 2}
 		_, _, err := c.Declare(ctx, name, cfg)
 		return err
 	case n < 13:

@@ -6,14 +6,9 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
-	"github.com/leasemq/broker/core/selector"
 )
-
-// maxFanoutBytes limits the total stored size of the copies made by one publish.
-const maxFanoutBytes = 64 << 20
 
 // TopicPublish is a request to publish messages to a topic. Every queue with a matching binding gets a copy of each
 // message, with the same message ID.
@@ -27,27 +22,37 @@ type TopicPublish struct {
 	From string
 	// Unreliable marks the messages as at-most-once (QoS 0). A binding can filter on this with BindingOptions.Accept.
 	Unreliable bool
-	// AllOrNothing makes the whole publish fail with ErrQueueFull instead of skipping a full queue.
-	AllOrNothing bool
+	// SkipFull discards the copy for a full queue with OverflowReject instead of failing the whole publish. Set it only
+	// if a failure cannot be reported to the publisher.
+	SkipFull bool
+
+	// Reply marks Topic as a temporary reply topic that the frontend handed out. If its owner has gone, the messages are
+	// dropped instead of being refused by the ACL, so that a requester cannot make the responder fail.
+	Reply bool
+
+	by        *Client // the publisher; see Tx.PublishTopicAs
+	ownerOnly bool    // see Client.authorizePublish
 }
 
 // TopicResult is the result of publishing one message to a topic.
 type TopicResult struct {
 	Matched  int // queues that got a copy
-	Full     int // queues skipped because they are full; queues with OverflowClose are not counted
+	Full     int // queues skipped because they are full; only queues with OverflowReject are counted
 	TooLarge int // queues skipped because of their MaxMessageBytes
 }
 
 // PublishTopic atomically copies messages to all bound queues and returns once they are durable. It appends one result
 // per message to the out slice.
 //
-// It succeeds even if no queue is bound. It skips a queue for which the message is too large. It also skips a full
-// queue, unless AllOrNothing is set.
+// It succeeds even if no queue is bound. It skips a queue for which the message is too large. If a queue with
+// OverflowReject is full, it stores nothing and returns ErrQueueFull, unless SkipFull is set.
+//
+// A message with a delay is stored, and goes to the queues that are bound when it is due. It counts as one match.
 //
 // A FIFO queue needs a message group and a deduplication ID. If the group is missing, the topic is used. If the ID is
 // missing, the message is treated as unique, unless the queue uses content-based deduplication.
 func (c *Client) PublishTopic(ctx context.Context, p TopicPublish, out []TopicResult) ([]TopicResult, error) {
-	if err := c.AuthorizeTopic(access.Write, p.Topic); err != nil {
+	if err := c.authorizePublish(&p); err != nil {
 		return out, err
 	}
 	msgs, tx, err := c.interceptBatch(ctx, "", p, p.Messages)
@@ -61,7 +66,7 @@ func (c *Client) PublishTopic(ctx context.Context, p TopicPublish, out []TopicRe
 		return append(out, tx.Topics()...), nil
 	}
 	p.Messages = msgs
-	results, done, err := c.engine.publishTopic(c.principal.Name, &p, nil)
+	results, done, err := c.engine.publishTopic(c, &p, nil)
 	if err != nil {
 		return out, err
 	}
@@ -75,7 +80,7 @@ func (c *Client) PublishTopic(ctx context.Context, p TopicPublish, out []TopicRe
 
 // PublishTopicAsync is like PublishTopic but does not wait. It calls the done callback as [Client.PublishAsync] does.
 func (c *Client) PublishTopicAsync(p TopicPublish, done func([]TopicResult, error)) error {
-	if err := c.AuthorizeTopic(access.Write, p.Topic); err != nil {
+	if err := c.authorizePublish(&p); err != nil {
 		return err
 	}
 	msgs, tx, err := c.interceptBatch(context.Background(), "", p, p.Messages)
@@ -90,23 +95,37 @@ func (c *Client) PublishTopicAsync(p TopicPublish, done func([]TopicResult, erro
 		})
 	}
 	p.Messages = msgs
-	_, _, err = c.engine.publishTopic(c.principal.Name, &p, done)
+	_, _, err = c.engine.publishTopic(c, &p, done)
 	return err
 }
 
-func (e *Engine) publishTopic(user string, p *TopicPublish, async func([]TopicResult, error)) ([]TopicResult, *commit, error) {
+func (e *Engine) publishTopic(c *Client, p *TopicPublish, async func([]TopicResult, error)) ([]TopicResult, *commit, error) {
 	if err := e.producersBlocked(); err != nil {
 		return nil, nil, err
 	}
-	f, err := e.topicFanout(p)
+	if err := c.limitRate(countExternal(p.Messages)); err != nil {
+		return nil, nil, err
+	}
+	f, err := e.topicFanout(c, p)
 	if err != nil {
 		return nil, nil, err
+	}
+	var retain []*fanout
+	if f.retainsNow() {
+		retain = []*fanout{f}
 	}
 	size := bytesOf(p.Messages)
 	e.seq.admit(size)
 	defer e.seq.releaseAdmission(size)
+	if p.Retain {
+		defer e.retained.fence.enter().RUnlock()
+	}
 	for {
 		parts, err := f.parts()
+		if err == nil && len(parts) > 1 {
+			l := queueOpsList{publisher: c, parts: parts}
+			err = l.count(storedBytes(parts))
+		}
 		if err != nil {
 			return nil, nil, err
 		}
@@ -114,9 +133,8 @@ func (e *Engine) publishTopic(user string, p *TopicPublish, async func([]TopicRe
 			return make([]TopicResult, len(f.msgs)), nil, nil
 		}
 		results := make([]TopicResult, len(f.msgs))
-		done, err := e.commitOps(user, parts, func(batch *commitBatch) {
+		done, err := e.commitOps(c, parts, retain, func(batch *commitBatch) {
 			countCopies(parts, results)
-			f.retain(batch)
 			if async != nil {
 				batch.callbacks = append(batch.callbacks, func(err error) { async(results, err) })
 			}
@@ -127,10 +145,10 @@ func (e *Engine) publishTopic(user string, p *TopicPublish, async func([]TopicRe
 	}
 }
 
-// target is the queue and optional selector of a matching binding.
+// target is a matching binding and its queue.
 type target struct {
-	q   *queue
-	sel *selector.Selector
+	q *queue
+	*binding
 }
 
 // targets returns one entry per binding that matches p, sorted in the order in which their queues must be locked.
@@ -142,7 +160,7 @@ func (e *Engine) targets(p *TopicPublish) ([]target, error) {
 	bindings := e.bindings.tree.Append(buf[:0], p.Topic)
 	targets := make([]target, 0, len(bindings))
 	for _, b := range bindings {
-		if !b.Options.accepts(p) {
+		if !b.Options.accepts(p) || !b.authorized(e, p) {
 			continue
 		}
 		q, err := e.queue(b.Queue)
@@ -152,10 +170,23 @@ func (e *Engine) targets(p *TopicPublish) ([]target, error) {
 		case err != nil:
 			return nil, err
 		}
-		targets = append(targets, target{q: q, sel: b.sel})
+		targets = append(targets, target{q, b})
 	}
 	slices.SortFunc(targets, func(a, b target) int { return cmp.Compare(a.q.id, b.q.id) })
-	return targets, nil
+	return dropFallbacks(targets), nil
+}
+
+// dropFallbacks applies BindingOptions.FallbackFor to targets, which are sorted by queue ID.
+func dropFallbacks(targets []target) []target {
+	for i, t := range targets {
+		if id := t.Options.FallbackFor; id != 0 {
+			j, found := slices.BinarySearchFunc(targets, id, func(t target, id QID) int { return cmp.Compare(t.id, id) })
+			if found && targets[j].sel == nil {
+				targets[i].q = nil
+			}
+		}
+	}
+	return slices.DeleteFunc(targets, func(t target) bool { return t.q == nil })
 }
 
 // fanout copies messages to several queues. The copies of a message share one encoded record, unless a FIFO queue has
@@ -166,14 +197,12 @@ type fanout struct {
 	group   string        // message group to use in a FIFO queue if the message has none
 	msgs    []Message
 	base    []pendingMessage
-	shares  []sharedBody // one entry per message, set if its body is large enough to share
-	// bytes is the space that the copies take in storage. For a small publish it may be too high, because every copy is
-	// counted in full, even if it shares its body or goes to a memory queue.
-	bytes int
-	envs  []*message.SelectorEnv // selector inputs, one per message; created on demand
+	shares  []sharedBody           // one entry per message, set if its body is large enough to share
+	envs    []*message.SelectorEnv // selector inputs, one per message; created on demand
 }
 
-func (e *Engine) topicFanout(p *TopicPublish) (*fanout, error) {
+func (e *Engine) topicFanout(c *Client, p *TopicPublish) (*fanout, error) {
+	p.by = cmp.Or(p.by, c)
 	if match.CheckTopic(p.Topic) != nil {
 		return nil, ErrInvalidTopic
 	}
@@ -187,7 +216,7 @@ func (e *Engine) topicFanout(p *TopicPublish) (*fanout, error) {
 	f := e.newFanout(msgs, p.Topic)
 	f.publish = p
 	for i := range f.base {
-		f.base[i].allOrNothing = p.AllOrNothing
+		f.base[i].optional = p.SkipFull
 	}
 	return f, nil
 }
@@ -233,61 +262,26 @@ func (f *fanout) parts() ([]queueOps, error) {
 	if err != nil {
 		return nil, err
 	}
+	if len(targets) == 0 {
+		f.engine.events.reportUnrouted(f)
+	}
 	parts := make([]queueOps, 0, len(targets))
 	pending := make([]pendingMessage, 0, len(f.base)*len(targets))
-	f.bytes = 0
 	for n := 0; len(targets) > 0; targets = targets[n:] {
 		q := targets[0].q
 		for n = 1; n < len(targets) && targets[n].q == q; n++ {
 		}
 		from := len(pending)
 		for j := range f.base {
-			if f.selects(targets[:n], j) {
+			if f.msgs[j].Delay <= 0 && f.selects(targets[:n], j) {
 				pending = append(pending, f.copyFor(j, q.config()))
-				f.bytes += len(f.base[j].rec)
 			}
 		}
 		if len(pending) > from {
 			parts = append(parts, queueOps{q: q, pending: pending[from:len(pending):len(pending)]})
 		}
 	}
-	if f.bytes > maxSegmentBytes {
-		f.bytes = f.storedBytes(parts)
-	}
-	if f.bytes > maxFanoutBytes && len(parts) > 1 {
-		return nil, ErrTooLarge
-	}
-	return parts, nil
-}
-
-// storedBytes returns how many bytes the copies take in storage. A shared body counts only once, and copies for memory
-// queues do not count.
-func (f *fanout) storedBytes(parts []queueOps) int {
-	total := 0
-	sharing := make([]int, len(f.base)) // for each message, the number of copies that can share its body
-	for i := range parts {
-		if parts[i].q.memory != nil {
-			continue
-		}
-		for j := range parts[i].pending {
-			d := &parts[i].pending[j]
-			if d.share != nil && &d.rec[0] == &f.base[d.op].rec[0] {
-				sharing[d.op]++
-			} else {
-				total += len(d.rec)
-			}
-		}
-	}
-	for i, n := range sharing {
-		each := len(f.base[i].rec)
-		if n >= minShareCopies {
-			body := f.shares[i].length
-			each -= body - message.BodyRefBytes
-			total += body
-		}
-		total += n * each
-	}
-	return total
+	return f.engine.schedule.hold(parts, f)
 }
 
 // selects reports whether any of the bindings accepts message i.
@@ -338,7 +332,7 @@ func countCopies(parts []queueOps, results []TopicResult) {
 		for j := range parts[i].pending {
 			d := &parts[i].pending[j]
 			switch {
-			case !d.copy, d.op < 0, d.skip == skipGone, d.skip == skipFull && parts[i].q.rec.Config.Overflow == OverflowClose:
+			case !d.copy, d.op < 0, d.skip == skipGone, d.skip == skipFull && parts[i].q.rec.Config.Overflow != OverflowReject:
 			case d.skip == skipFull:
 				results[d.op].Full++
 			case d.skip == skipTooLarge:

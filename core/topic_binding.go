@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
@@ -24,6 +25,8 @@ const (
 
 // Binding subscribes a queue to the topics that match a filter. The queue gets one copy of a message even if
 // several of its bindings match. Bindings survive a purge and are deleted with the queue.
+//
+// A binding made by a client collects only the topics that the current ACL lets that client read.
 type Binding struct {
 	Filter  string // topic filter; package match describes the syntax
 	Queue   string
@@ -39,7 +42,14 @@ type BindingOptions struct {
 	Selector string
 	QoS      uint8  // stored on behalf of the frontend
 	Data     []byte // opaque frontend data
+	// FallbackFor, if set, is the ID of another queue. The binding skips the messages that match that queue's bindings,
+	// which must not use selectors. A subscriber that reads both queues then gets one copy, even while bindings change.
+	// Only bindings of memory queues can use this option.
+	FallbackFor QID
 }
+
+// SelectNothing is the selector for a binding that only stores frontend data.
+const SelectNothing = "FALSE"
 
 // Accept says whether a binding takes at-most-once (QoS 0) publishes, all other publishes, or both. The values are
 // persisted.
@@ -55,7 +65,7 @@ const (
 // accepts reports whether p passes the NoLocal and Accept filters.
 func (o *BindingOptions) accepts(p *TopicPublish) bool {
 	switch {
-	case o.NoLocal != "" && o.NoLocal == p.From:
+	case o.NoLocal != "" && o.NoLocal == p.From, o.Selector == SelectNothing:
 		return false
 	case o.Accept == AcceptReliable:
 		return !p.Unreliable
@@ -69,12 +79,15 @@ func (o *BindingOptions) accepts(p *TopicPublish) bool {
 // the bindings of all queues.
 func (b *Binding) After() string { return b.record()[len(bindingPrefix):] }
 
-// binding is an immutable entry in the bindingTable.
+// binding is an entry in the bindingTable. Only its access cache changes after insertion.
 type binding struct {
 	Binding
-	id    QID    // permanent ID of the bound queue (Queue.ID)
-	batch uint64 // batch that stores the binding
-	sel   *selector.Selector
+	id      QID    // permanent ID of the bound queue (Queue.ID)
+	batch   uint64 // batch that stores the binding
+	sel     *selector.Selector
+	users   []bindingUser // clients who created the binding; nil if the ACL does not restrict it
+	access  atomic.Pointer[bindingAccess]
+	session *Owner // owner of the bound memory queue; nil for a stored binding
 }
 
 // bindingTable indexes all bindings by topic filter and by queue. Its mutex must be taken after all other engine locks.
@@ -82,6 +95,8 @@ type bindingTable struct {
 	tree  match.Tree[*binding]
 	ready chan struct{} // closed once the stored bindings are loaded
 	err   error         // load error; set before ready is closed
+
+	storedBytes atomic.Int64 // estimated memory of the stored bindings
 
 	mu      sync.Mutex
 	byQueue map[QID][]*binding // by Queue.ID, sorted by filter
@@ -174,9 +189,13 @@ func (t *bindingTable) load(store change.Catalog, life *lifecycle, to chan<- []*
 	defer close(to)
 	var some []*binding
 	var bad error
+	users, usersErr := loadBindingUsers(store, life)
 	err := store.Records(bindingPrefix, "", func(name string, value []byte) bool {
 		var b *binding
 		if b, bad = decodeBinding(name, value); bad == nil {
+			if stored := users[name[len(bindingPrefix):]]; stored.queue == b.id {
+				b.users = stored.users
+			}
 			some = append(some, b)
 		}
 		if len(some) == bindingLoadBatch {
@@ -186,7 +205,7 @@ func (t *bindingTable) load(store change.Catalog, life *lifecycle, to chan<- []*
 		return bad == nil && !life.stopped()
 	})
 	to <- some
-	if err = cmp.Or(err, bad); err != nil {
+	if err = cmp.Or(usersErr, err, bad); err != nil {
 		t.err = fmt.Errorf("load bindings: %w", err)
 		life.logError("failed to load topic bindings", err)
 	}
@@ -204,10 +223,12 @@ func (t *bindingTable) put(b *binding) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.tree.Insert(b.Filter, b)
+	t.charge(b, 1)
 	of := t.byQueue[b.id]
 	i, exists := searchBindings(of, b.Filter)
 	if exists {
 		t.tree.Remove(b.Filter, of[i])
+		t.charge(of[i], -1)
 		of[i] = b
 		return
 	}
@@ -230,6 +251,7 @@ func (t *bindingTable) remove(id QID, filter string) {
 		return
 	}
 	t.tree.Remove(filter, of[i])
+	t.charge(of[i], -1)
 	if of = slices.Delete(of, i, i+1); len(of) == 0 {
 		delete(t.byQueue, id)
 		return
@@ -270,14 +292,14 @@ func (t *bindingTable) page(id QID, after string, limit int) (out []Binding) {
 func (t *bindingTable) removeQueue(batch *commitBatch, id QID) {
 	for _, b := range t.list(id) {
 		if batch != nil {
-			batch.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(b.record())})
+			batch.dropBinding(b)
 		}
 		t.remove(id, b.Filter)
 	}
 }
 
 // newBindings validates bindings for a queue and parses their selectors.
-func newBindings(queue string, bindings []Binding) ([]*binding, error) {
+func newBindings(queue string, bindings []Binding, users []bindingUser) ([]*binding, error) {
 	if len(bindings) > MaxQueueBindings {
 		return nil, ErrTooManyBindings
 	}
@@ -294,7 +316,7 @@ func newBindings(queue string, bindings []Binding) ([]*binding, error) {
 			return nil, fmt.Errorf("%w: %w", ErrInvalidArgument, err)
 		}
 		b.Queue, b.Options.Data = queue, slices.Clone(b.Options.Data)
-		fresh[i] = &binding{Binding: b, sel: sel}
+		fresh[i] = &binding{Binding: b, sel: sel, users: users}
 	}
 	return fresh, nil
 }
@@ -303,6 +325,18 @@ func newBindings(queue string, bindings []Binding) ([]*binding, error) {
 func (batch *commitBatch) putBinding(b *binding, id QID) {
 	b.id, b.batch = id, batch.n
 	batch.put(change.Edit{Kind: change.EditPutRecord, Key: []byte(b.record()), Value: b.append(nil)})
+	if b.users != nil {
+		value := storedUsers{id, b.users}.encode()
+		batch.put(change.Edit{Kind: change.EditPutRecord, Key: []byte(b.usersRecord()), Value: value})
+	}
+}
+
+// dropBinding deletes b from storage.
+func (batch *commitBatch) dropBinding(b *binding) {
+	batch.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(b.record())})
+	if b.users != nil {
+		batch.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(b.usersRecord())})
+	}
 }
 
 // Bind creates or replaces a binding for an existing queue and returns once it is durable. Bindings of memory queues
@@ -313,12 +347,12 @@ func (batch *commitBatch) putBinding(b *binding, id QID) {
 func (c *Client) Bind(ctx context.Context, b Binding) error {
 	e := c.engine
 	if err := c.authorizeBind(b.Filter, b.Queue); err != nil {
-		if c.AuthorizeTopic(access.Read, b.Filter) == nil && c.isBound(ctx, b.Filter, b.Queue) {
+		if c.CheckTopic(access.Read, b.Filter) == nil && c.check(0, b.Queue) == nil && c.isBound(ctx, b.Filter, b.Queue) {
 			return nil
 		}
-		return err
+		return c.auditDenial(err)
 	}
-	fresh, err := newBindings(b.Queue, []Binding{b})
+	fresh, err := newBindings(b.Queue, []Binding{b}, c.bindingUsers())
 	if err != nil {
 		return err
 	}
@@ -327,11 +361,16 @@ func (c *Client) Bind(ctx context.Context, b Binding) error {
 	}
 	var done *commit
 	err = e.withQueue(b.Queue, func(q *queue) (err error) {
+		old, _ := e.bindings.find(q.id, b.Filter)
+		fresh[0].inheritUsers(c, old)
 		done, err = q.bindLocked(fresh[0])
 		return err
 	})
 	if err != nil {
 		return err
+	}
+	if done != nil {
+		c.auditChange("binding.create", b.Queue)
 	}
 	return wait(ctx, done)
 }
@@ -359,21 +398,35 @@ func (q *queue) bindLocked(b *binding) (*commit, error) {
 	e := q.engine
 	old, n := e.bindings.find(q.id, b.Filter)
 	switch {
-	case old != nil && old.same(&b.Binding):
+	case b.Options.FallbackFor != 0 && q.memory == nil:
+		return nil, ErrInvalidArgument
+	case old != nil && old.same(&b.Binding) && slices.EqualFunc(old.users, b.users, bindingUser.equal):
 		return e.seq.commitOf(old.batch), nil
 	case old == nil && n >= MaxQueueBindings:
 		return nil, ErrTooManyBindings
 	}
+	defer e.resolver.bindingsChangedLocked(q)
 	if q.memory != nil {
-		b.id = q.id
-		e.bindings.put(b)
-		return nil, nil
+		b.id, b.session = q.id, q.memory.owner
+		err := e.budget.admitTransient(b.session.Account, b)
+		if err == nil {
+			e.bindings.put(b)
+		}
+		return nil, err
+	}
+	if old == nil || b.memoryBytes() > old.memoryBytes() {
+		if err := e.budget.admitStored(&e.bindings, b); err != nil {
+			return nil, err
+		}
 	}
 	batch, err := e.seq.begin()
 	if err != nil {
 		return nil, err
 	}
 	defer e.seq.end()
+	if old != nil && old.users != nil && b.users == nil {
+		batch.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(b.usersRecord())})
+	}
 	batch.putBinding(b, q.id)
 	e.bindings.put(b)
 	return batch.done, nil
@@ -383,7 +436,7 @@ func (q *queue) bindLocked(b *binding) (*commit, error) {
 func (b *binding) same(o *Binding) bool {
 	x, y := &b.Options, &o.Options
 	return b.Origin == o.Origin && x.NoLocal == y.NoLocal && x.Accept == y.Accept && x.QoS == y.QoS &&
-		x.Selector == y.Selector && string(x.Data) == string(y.Data)
+		x.Selector == y.Selector && x.FallbackFor == y.FallbackFor && string(x.Data) == string(y.Data)
 }
 
 // Unbind durably removes a binding, or returns ErrNoBinding. Messages already enqueued are unaffected.
@@ -397,6 +450,7 @@ func (c *Client) Unbind(ctx context.Context, filter, name string) error {
 	}
 	var done *commit
 	err := e.withQueue(name, func(q *queue) error {
+		defer e.resolver.bindingsChangedLocked(q)
 		b, _ := e.bindings.find(q.id, filter)
 		switch {
 		case b == nil:
@@ -410,13 +464,16 @@ func (c *Client) Unbind(ctx context.Context, filter, name string) error {
 			return err
 		}
 		defer e.seq.end()
-		batch.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(b.record())})
+		batch.dropBinding(b)
 		e.bindings.remove(q.id, filter)
 		done = batch.done
 		return nil
 	})
 	if err != nil {
 		return err
+	}
+	if done != nil {
+		c.auditChange("binding.delete", name)
 	}
 	return wait(ctx, done)
 }

@@ -6,9 +6,9 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
 )
@@ -21,10 +21,13 @@ const retainedSlots = 1 << 12
 
 // retainedStore writes, lists and expires retained messages.
 type retainedStore struct {
-	store change.Catalog
-	seq   *sequencer
-	clock *clock.Clock
-	life  *lifecycle
+	discards *discard.Counter
+	store    change.Catalog
+	seq      *sequencer
+	clock    *clock.Clock
+	life     *lifecycle
+	usage    retainedUsage
+	fence    publishFence
 
 	// wrote lets the sweep detect that a retained message may have been replaced. It is indexed by a hash of the topic,
 	// and holds the number of the newest batch that wrote such a topic. The sequencer lock guards it.
@@ -32,29 +35,52 @@ type retainedStore struct {
 	expiry atomic.Int64 // no retained message expires before this time; 0 forces a sweep
 }
 
+// retainsNow reports whether the publish sets the topic's retained message. A delayed message does so when it is due.
+func (f *fanout) retainsNow() bool {
+	return f.publish.Retain && (len(f.msgs) == 0 || f.msgs[len(f.msgs)-1].Delay <= 0)
+}
+
 // retain updates the topic's retained message if the publish requests it.
-func (f *fanout) retain(batch *commitBatch) {
-	if last := len(f.base) - 1; f.publish.Retain && last >= 0 {
-		f.engine.retained.put(batch, f.publish.Topic, f.base[last].rec, len(f.msgs[last].Body) == 0)
+func (f *fanout) retain(c *Client, batch *commitBatch) {
+	if !f.publish.Retain || len(f.msgs) == 0 {
+		return
+	}
+	rec := f.retainedRecord()
+	f.engine.retained.put(batch, f.publish.Topic, rec)
+	if rec != nil {
+		batch.putRetainedBy(f.publisher(c), f.publish.Topic, message.RecordID(rec))
 	}
 }
 
-// put replaces the retained message of a topic with rec, or removes it. The sequencer lock is held.
-func (t *retainedStore) put(batch *commitBatch, topic string, rec []byte, remove bool) {
+// retainedRecord returns the message to retain, or nil if the publish clears the topic's retained message.
+func (f *fanout) retainedRecord() []byte {
+	if last := len(f.msgs) - 1; len(f.msgs[last].Body) > 0 {
+		return f.base[last].rec
+	}
+	return nil
+}
+
+// publisher returns the client on whose behalf c commits the publish. That is usually c itself.
+func (f *fanout) publisher(c *Client) *Client { return cmp.Or(f.publish.by, c) }
+
+// put replaces the retained message of a topic with rec, or removes it if rec is nil. The sequencer lock is held.
+func (t *retainedStore) put(batch *commitBatch, topic string, rec []byte) {
 	t.wrote[groupHash(topic)%retainedSlots] = batch.n
-	name := []byte(retainedPrefix + topic)
-	if remove {
-		batch.put(change.Edit{Kind: change.EditDropRecord, Key: name})
+	if rec == nil {
+		batch.dropRetained(topic)
 		return
 	}
-	batch.put(change.Edit{Kind: change.EditPutRecord, Key: name, Value: rec})
+	batch.put(change.Edit{Kind: change.EditPutRecord, Key: []byte(retainedPrefix + topic), Value: rec})
 	if at := message.ExpiresAt(rec); at != 0 && at < t.expiry.Load() {
 		t.expiry.Store(at)
 	}
 }
 
 // Retained calls visit with the retained message of each topic that matches filter, until visit returns false. The
-// callback runs without locks. Retained sees all earlier publishes and may see concurrent ones.
+// callback runs without locks. Retained sees all earlier publishes and may see concurrent ones. It skips the topics
+// that the client may not read.
+//
+// A client that calls Bind and then Retained gets a concurrently published message in at least one of the two ways.
 func (c *Client) Retained(ctx context.Context, filter string, visit func(topic string, m *Stored) bool) error {
 	return c.RetainedAfter(ctx, filter, "", visit)
 }
@@ -65,15 +91,16 @@ func (c *Client) RetainedAfter(ctx context.Context, filter, after string, visit 
 	if match.CheckFilter(filter) != nil {
 		return ErrInvalidTopic
 	}
-	if err := c.AuthorizeTopic(access.Read, filter); err != nil {
+	if err := c.AuthorizeSubscribe(filter); err != nil {
 		return err
 	}
+	e.retained.fence.wait()
 	if err := e.readBarrier(ctx); err != nil {
 		return err
 	}
 	more := true
 	show := func(topic string, rec []byte) (bool, error) {
-		if at := message.ExpiresAt(rec); at != 0 && at <= e.clock.Now() || !match.Matches(filter, topic) {
+		if at := message.ExpiresAt(rec); at != 0 && at <= e.clock.Now() || !match.Matches(filter, topic) || !c.mayRead(topic) {
 			return true, nil
 		}
 		var m Stored
@@ -194,13 +221,17 @@ func (t *retainedStore) sweep() {
 // is the number of the last batch committed before the sweep began its scan. If a later batch may have written to the
 // topic, drop does nothing.
 func (t *retainedStore) drop(topic string, durable uint64) error {
+	t.usage.changing.RLock()
+	defer t.usage.changing.RUnlock()
 	batch, err := t.seq.begin()
 	if err != nil {
 		return err
 	}
 	defer t.seq.end()
 	if t.wrote[groupHash(topic)%retainedSlots] <= durable {
-		batch.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(retainedPrefix + topic)})
+		t.discards.Add(discard.Expired, topic, 1)
+		batch.dropRetained(topic)
+		t.usage.set(t.usage.key(topic), retainedCharge{})
 	}
 	return nil
 }

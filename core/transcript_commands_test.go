@@ -28,7 +28,8 @@ func commands() map[string]func(*call) string {
 		"session": session, "end": endSession,
 		"bind": bind, "unbind": unbind, "bindings": bindings, "pub": publishTopic, "pub-async": publishTopicAsync, "retained": retained,
 		"tx": tx, "commit": commitTx, "rollback": rollback, "record": record, "records": records, "refused": refused,
-		"bg": background, "cancel": cancel, "waiting": waiting, "drain": drain, "close": closeEngine,
+		"discarded": discarded,
+		"bg":        background, "cancel": cancel, "waiting": waiting, "drain": drain, "close": closeEngine,
 		"hold": hold, "go": resume, "fail-commits": failCommits, "refuse-producers": refuseProducers,
 		"changes": changes, "skip-changes": func(c *call) string { c.s.print.take(); return "" },
 	}
@@ -64,7 +65,13 @@ func (c *call) configure(cfg *core.QueueConfig) {
 		r.Multiplier, _ = strconv.ParseFloat(v, 64)
 	}
 	if v, ok := c.take("dlq"); ok {
+		r.DeadLetterQueue, r.ClientTarget = v, v
+	}
+	if v, ok := c.take("auto-dlq"); ok {
 		r.DeadLetterQueue = v
+	}
+	if v, _ := c.take("retention-from"); v == "arrival" {
+		cfg.RetentionFrom = core.RetentionFromArrival
 	}
 	if v, ok := c.take("overflow"); ok {
 		cfg.Overflow = map[string]core.Overflow{"drop-oldest": core.OverflowDropOldest, "close": core.OverflowClose}[v]

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/discard"
 )
 
 // bind implements the command "bind FILTER QUEUE". It accepts options such as qos=N and no-local=VALUE.
@@ -83,7 +84,7 @@ func (c *call) publish() core.TopicPublish {
 	p.From, _ = c.take("from")
 	p.Retain = c.flag("retain")
 	p.Unreliable = c.flag("unreliable")
-	p.AllOrNothing = c.flag("whole")
+	p.SkipFull = c.flag("skip-full")
 	bodies := slices.Clone(c.args[1:])
 	for i, b := range bodies {
 		if b == "(nothing)" {
@@ -156,6 +157,17 @@ func declareMemory(c *call) string {
 	c.configure(&cfg)
 	_, err := c.s.n.client.DeclareMemory(c.arg(0), cfg, c.s.owner(c.arg(1)), func() { c.s.closed(c.arg(0)) })
 	return errorText(err)
+}
+
+// discarded prints the nonzero counts of discarded messages.
+func discarded(c *call) string {
+	var counts []string
+	for r := range discard.NumReasons {
+		if n := c.s.n.engine.Discarded(r); n > 0 {
+			counts = append(counts, fmt.Sprintf("%v=%d", r, n))
+		}
+	}
+	return strings.Join(counts, " ")
 }
 
 // refused prints how many messages the destination queues have rejected, by reason.

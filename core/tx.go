@@ -22,6 +22,8 @@ type Tx struct {
 	done     bool
 	rerouted bool // an interceptor changed the target of an operation
 	topics   []TopicResult
+	// alreadyStored exempts the messages from the store's size limit. They cannot be consumed until they are published.
+	alreadyStored bool
 }
 
 // txOp is a queue publish (msg is set), a topic publish (topic is set) or a settlement.
@@ -73,9 +75,10 @@ func (t *Tx) PublishTopic(p TopicPublish) error { return t.PublishTopicAs(t.clie
 // PublishTopicAs is like PublishTopic, but the ACL and the interceptors see c as the publisher. It lets a frontend
 // publish on behalf of a disconnected client. After an error, the transaction is unchanged.
 func (t *Tx) PublishTopicAs(c *Client, p TopicPublish) error {
-	if err := c.AuthorizeTopic(access.Write, p.Topic); err != nil {
+	if err := c.authorizePublish(&p); err != nil {
 		return err
 	}
+	p.by = c
 	msgs, ops, err := c.intercept(context.Background(), "", p, p.Messages)
 	if err != nil {
 		return err
@@ -147,13 +150,19 @@ func (t *Tx) commit(async func([]Published, error)) ([]Published, *commit, error
 	}
 	e := t.client.engine
 	if t.sends+t.copies > 0 {
-		if err := e.producersBlocked(); err != nil {
+		if err := e.producersBlocked(); err != nil && (err != ErrStoreFull || !t.alreadyStored) {
+			return nil, nil, err
+		}
+		if err := t.client.limitRate(t.countExternal()); err != nil {
 			return nil, nil, err
 		}
 	}
 	size := t.bytes()
 	e.seq.admit(size)
 	defer e.seq.releaseAdmission(size)
+	if t.sends+t.copies > 0 {
+		defer e.retained.fence.enter().RUnlock()
+	}
 	for {
 		out := make([]Published, t.sends)
 		parts, retain, err := t.parts(out)
@@ -161,11 +170,8 @@ func (t *Tx) commit(async func([]Published, error)) ([]Published, *commit, error
 			return nil, nil, err
 		}
 		t.topics = make([]TopicResult, t.copies)
-		done, err := e.commitOps(t.client.principal.Name, parts, func(batch *commitBatch) {
+		done, err := e.commitOps(t.client, parts, retain, func(batch *commitBatch) {
 			countCopies(parts, t.topics)
-			for _, f := range retain {
-				f.retain(batch)
-			}
 			for i := range t.records {
 				t.records[i].write(batch)
 			}
@@ -207,20 +213,16 @@ func (t *Tx) bytes() (n int) {
 
 // queueOpsList groups operations by queue.
 type queueOpsList struct {
-	parts  []queueOps
-	index  map[*queue]int
-	retain []*fanout // topic publishes with Retain set
-	bytes  int       // total size of all messages
+	publisher *Client
+	parts     []queueOps
+	index     map[*queue]int
+	retain    []*fanout // topic publishes with Retain set
+	bytes     int       // total size of all messages
+	rounds    int       // calls of excludeSubscriptions
 }
 
-func newQueueOpsList() queueOpsList { return queueOpsList{index: make(map[*queue]int)} }
-
-// count adds n bytes to the total size of the operations. It returns ErrTooLarge if the total exceeds maxFanoutBytes.
-func (l *queueOpsList) count(n int) error {
-	if l.bytes += n; l.bytes > maxFanoutBytes {
-		return ErrTooLarge
-	}
-	return nil
+func newQueueOpsList(publisher *Client) queueOpsList {
+	return queueOpsList{publisher: publisher, index: make(map[*queue]int)}
 }
 
 // of returns the operations for q. The pointer is valid until the next call.
@@ -239,7 +241,7 @@ func (l *queueOpsList) of(q *queue) *queueOps {
 // If a message is sent to a queue that has routes, parts also writes the message's ID to the out slice.
 func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 	e := t.client.engine
-	l := newQueueOpsList()
+	l := newQueueOpsList(t.client)
 	byName := make(map[string]*queue)
 	sends, copies := int32(0), int32(0)
 	now := e.clock.Now()
@@ -250,7 +252,7 @@ func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 			if err != nil {
 				return nil, nil, fmt.Errorf("topic %q: %w", op.topic.Topic, err)
 			}
-			if op.topic.Retain {
+			if f.retainsNow() {
 				l.retain = append(l.retain, f)
 			}
 			copies += int32(len(op.topic.Messages))
@@ -279,8 +281,8 @@ func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 		p := l.of(q)
 		if op.msg == nil {
 			p.settle = append(p.settle, op.settle)
-			if op.settle.Action >= SettleReject && p.dlq == nil {
-				if p.dlq = e.deadLetterQueue(q); p.dlq != nil {
+			if p.dlq == nil {
+				if p.dlq = (deadLetterTarget{q}).resolveFor(&op.settle); p.dlq != nil {
 					l.of(p.dlq) // add the dead-letter queue so that it is locked too; this invalidates the pointer p
 				}
 			}
@@ -291,10 +293,10 @@ func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 		}
 		d := pendingMessage{counted: int64(op.msg.CountedBytes()), op: sends}
 		d.init(op.msg, cfg, now, nil)
+		p.pending = append(p.pending, d)
 		if err := l.count(len(d.rec)); err != nil {
 			return nil, nil, fmt.Errorf("queue %q: %w", q.name, err)
 		}
-		p.pending = append(p.pending, d)
 		sends++
 	}
 	return l.parts, l.retain, nil
@@ -303,7 +305,7 @@ func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 // addCopies copies the messages of p for each queue bound to the topic, and adds the copies to l. The outcome of
 // message i is reported at index first+i of the caller's results.
 func (e *Engine) addCopies(l *queueOpsList, p *TopicPublish, first int32) (*fanout, error) {
-	f, err := e.topicFanout(p)
+	f, err := e.topicFanout(l.publisher, p)
 	if err != nil {
 		return nil, err
 	}
@@ -311,15 +313,16 @@ func (e *Engine) addCopies(l *queueOpsList, p *TopicPublish, first int32) (*fano
 	if err != nil {
 		return nil, err
 	}
-	if err := l.count(f.bytes); err != nil {
-		return nil, err
-	}
 	for i := range parts {
 		to := l.of(parts[i].q)
+		if to.excluded > 0 {
+			to.excluded += len(parts[i].pending)
+			parts[i].pending = nil
+		}
 		for _, d := range parts[i].pending {
 			d.op += first
 			to.pending = append(to.pending, d)
 		}
 	}
-	return f, nil
+	return f, l.count(storedBytes(parts))
 }

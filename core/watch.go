@@ -4,6 +4,8 @@ package core
 type Watch struct {
 	w waiter
 	q *queue // queue on which the watch is waiting, or on which it last fired
+
+	returning *queue // see setReturning
 }
 
 // NewWatch returns a Watch to pass in ReceiveOptions.
@@ -17,6 +19,7 @@ func NewWatch(ready func()) *Watch { return &Watch{w: waiter{ready: ready}} }
 // Cancel stops watching. If w has fired but no receive has followed, another waiter is woken to take the message.
 // Cancel must not be called during a receive that uses w.
 func (w *Watch) Cancel() {
+	w.setReturning(nil)
 	if q := w.q; q != nil {
 		w.q = nil
 		if q.unpark(&w.w) {
@@ -34,6 +37,9 @@ func (q *queue) receiveOrWatch(o *ReceiveOptions, out []Delivery) ([]Delivery, e
 	}
 	w.q, w.w.want, w.w.options = q, o.Max, o
 	out, err := q.receive(o, &w.w, out)
+	if got := len(out) - n; err != nil || got == 0 || got == o.Max && !o.MoreCredit {
+		w.setReturning(nil)
+	}
 	switch {
 	case err != nil && w.w.woken:
 		q.forwardWakeup(&w.w)

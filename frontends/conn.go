@@ -1,24 +1,27 @@
 package frontends
 
 import (
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"io"
 	"net"
-	"net/netip"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/leasemq/broker/internal/connlimit"
 )
 
 // Conn is a connection tracked by a [Listener].
 type Conn struct {
 	net.Conn
 	listener *Listener
-	address  netip.Addr
+	slot     connlimit.Slot
 	busy     atomic.Bool
 	linger   atomic.Int64 // duration passed to SetLinger, in nanoseconds
 	unsent   atomic.Pointer[func()]
+	endWait  atomic.Pointer[context.CancelCauseFunc] // see SetWaiting
 	once     sync.Once
 	err      error // result of the first Close
 }
@@ -32,6 +35,34 @@ func (c *Conn) SetBusy(busy bool) {
 		c.unsent.Store(nil)
 	}
 	c.busy.Store(busy)
+}
+
+// SetWaiting marks a request, such as a long poll, that waits without reading from c and so cannot notice a disconnect.
+// [Listener.CloseAbandoned] ends the request with cancel. Pass nil when the wait is over.
+func (c *Conn) SetWaiting(cancel *context.CancelCauseFunc) { c.endWait.Store(cancel) }
+
+// EndWait cancels the request that SetWaiting marked, if any.
+func (c *Conn) EndWait(cause error) {
+	if cancel := c.endWait.Load(); cancel != nil {
+		(*cancel)(cause)
+	}
+}
+
+// Listener returns the listener that accepted c.
+func (c *Conn) Listener() *Listener { return c.listener }
+
+// SetEvictable sets whether c may be closed to make room for a new connection; see Limits.Evict. Pass false once the
+// client has logged in. c must be or wrap a [Conn].
+func SetEvictable(c net.Conn, evictable bool) {
+	switch c := c.(type) {
+	case *Conn:
+		c.listener.slots.SetEvictable(&c.slot, evictable)
+	case interface{ SetEvictable(bool) }: // the relay between nodes has a connection limit of its own
+		c.SetEvictable(evictable)
+	}
+	if w, ok := c.(interface{ NetConn() net.Conn }); ok {
+		SetEvictable(w.NetConn(), evictable)
+	}
 }
 
 // OnUnsent registers f to be called if writing the current response fails. f runs at most once, on the writing
@@ -113,4 +144,12 @@ func findTLS(c net.Conn) *tls.Conn {
 		return findTLS(c.NetConn())
 	}
 	return nil
+}
+
+// TLSBytes estimates the memory of a connection's TLS buffers. It is 0 for a plaintext connection.
+func TLSBytes(c net.Conn) int {
+	if IsTLS(c) {
+		return 32 << 10
+	}
+	return 0
 }

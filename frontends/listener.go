@@ -1,14 +1,17 @@
 package frontends
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
 	"net"
-	"net/netip"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
+
+	"github.com/leasemq/broker/internal/connlimit"
 )
 
 // MaxDrain is the time that a frontend has to finish its requests and close its connections at shutdown. A node must
@@ -27,14 +30,23 @@ const refusalTimeout = 100 * time.Millisecond
 // Limits bounds the connections of one Listener. 0 means no limit.
 type Limits struct {
 	Connections int // maximum open connections
-	PerAddress  int // maximum open connections per IP address
-	// Replace makes the Listener close an idle connection to admit a new one when the Connections limit is
-	// reached, so that idle clients cannot lock out other clients.
-	Replace bool
+	PerAddress  int // maximum open connections per IPv4 address or IPv6 /64
+	// Evict lets a full Listener close a connection that has not logged in, to admit a new one. The frontend must then
+	// call [SetEvictable] after each login.
+	Evict bool
 	// Refusal is the message written to a connection that exceeds a limit, just before the connection is
 	// closed. TLS connections do not get the message, because the write would have to wait for the handshake.
 	Refusal []byte
+	// OnDrop, if set, is called for each connection that is refused or evicted.
+	OnDrop func(remote net.Addr, reason string)
 }
+
+// Reasons passed to Limits.OnDrop.
+const (
+	DropFull       = "full"
+	DropPerAddress = "per_address"
+	DropEvicted    = "evicted"
+)
 
 // Listener enforces [Limits] and tracks its open connections, so that a frontend can drain them. Its methods
 // are safe for concurrent use.
@@ -44,32 +56,47 @@ type Limits struct {
 type Listener struct {
 	inner  net.Listener
 	limits Limits
+	slots  connlimit.Table
 	log    *slog.Logger
 	done   chan struct{} // closed by Close
 
 	accepted atomic.Uint64
 	refused  atomic.Uint64
 
-	mu        sync.Mutex
-	conns     map[*Conn]struct{}
-	addresses map[netip.Addr]int
-	changed   chan struct{} // closed and replaced when conns becomes empty
-	closed    bool
+	scanning sync.Mutex // held by CloseAbandoned
+	nextScan time.Time
+
+	mu      sync.Mutex
+	conns   map[*Conn]struct{}
+	changed chan struct{} // closed and replaced when conns becomes empty
+	closed  bool
 }
 
 // NewListener wraps ln. If log is nil, it uses slog.Default.
+//
+// The listeners that a node passes to frontends are already of this type, and carry the configured PerAddress limit and
+// an OnDrop function. The result replaces such a listener and inherits both, unless limits overrides them.
 func NewListener(ln net.Listener, limits Limits, log *slog.Logger) *Listener {
 	if log == nil {
 		log = slog.Default()
 	}
+	if base, ok := ln.(*Listener); ok {
+		ln, limits.PerAddress = base.inner, cmp.Or(limits.PerAddress, base.limits.PerAddress)
+		if limits.OnDrop == nil {
+			limits.OnDrop = base.limits.OnDrop
+		}
+	}
+	if limits.OnDrop == nil {
+		limits.OnDrop = func(net.Addr, string) {}
+	}
 	return &Listener{
-		inner:     ln,
-		limits:    limits,
-		log:       log,
-		done:      make(chan struct{}),
-		conns:     make(map[*Conn]struct{}),
-		addresses: make(map[netip.Addr]int),
-		changed:   make(chan struct{}),
+		inner:   ln,
+		limits:  limits,
+		log:     log,
+		done:    make(chan struct{}),
+		conns:   make(map[*Conn]struct{}),
+		slots:   connlimit.Table{Max: limits.Connections, PerAddress: limits.PerAddress},
+		changed: make(chan struct{}),
 	}
 }
 
@@ -91,6 +118,9 @@ func (l *Listener) Accept() (net.Conn, error) {
 		}
 		if !isTemporary(err) {
 			return nil, err
+		}
+		if errors.Is(err, syscall.EMFILE) && l.slots.EvictOne() {
+			continue // the process ran out of file descriptors before the listener was full
 		}
 		pause = min(max(2*pause, minAcceptPause), maxAcceptPause)
 		l.log.Warn("accept failed", "address", l.inner.Addr().String(), "error", err, "retry_in", pause)
@@ -122,31 +152,29 @@ func (l *Listener) pause(d time.Duration) bool {
 // admit tracks a newly accepted connection. If a limit is reached or the Listener is closed, admit refuses
 // the connection and returns nil.
 func (l *Listener) admit(inner net.Conn) *Conn {
-	c := &Conn{Conn: inner, listener: l, address: addressOf(inner)}
-	l.mu.Lock()
-	if l.limits.Replace && !l.closed && len(l.conns) >= l.limits.Connections {
-		for other := range l.conns {
-			if !other.busy.Load() {
-				l.mu.Unlock()
-				_ = other.Close() // fails only if already closed
-				l.mu.Lock()
-				break
-			}
-		}
+	c := &Conn{Conn: inner, listener: l}
+	err := l.slots.Admit(&c.slot, inner.RemoteAddr(), evicter{c})
+	if err != nil && l.CloseAbandoned() {
+		err = l.slots.Admit(&c.slot, inner.RemoteAddr(), evicter{c})
 	}
-	full := l.closed ||
-		l.limits.Connections > 0 && len(l.conns) >= l.limits.Connections ||
-		l.limits.PerAddress > 0 && l.addresses[c.address] >= l.limits.PerAddress
-	if !full {
+	l.mu.Lock()
+	admitted := err == nil && !l.closed
+	if admitted {
 		l.conns[c] = struct{}{}
-		l.addresses[c.address]++
 	}
 	l.mu.Unlock()
-	if full {
+	if !admitted {
+		l.slots.Release(&c.slot)
 		l.refused.Add(1)
+		if errors.Is(err, connlimit.ErrPerAddress) {
+			l.limits.OnDrop(inner.RemoteAddr(), DropPerAddress)
+		} else if err != nil {
+			l.limits.OnDrop(inner.RemoteAddr(), DropFull)
+		}
 		l.refuse(inner)
 		return nil
 	}
+	SetEvictable(c, l.limits.Evict)
 	l.accepted.Add(1)
 	return c
 }
@@ -196,6 +224,29 @@ func (l *Listener) Counts() (open int, accepted, refused uint64) {
 // CloseIdle closes the connections that are not busy; see Conn.SetBusy.
 func (l *Listener) CloseIdle() { l.closeConns(func(c *Conn) bool { return !c.busy.Load() }) }
 
+// CloseAbandoned closes the waiting connections whose clients have disconnected, and reports whether there were any; see
+// [Conn.SetWaiting]. Call it when a connection limit is reached. It inspects every waiting socket, so it skips calls as
+// necessary to run at most 5% of the time.
+func (l *Listener) CloseAbandoned() (found bool) {
+	l.scanning.Lock()
+	defer l.scanning.Unlock()
+	start := time.Now()
+	if start.Before(l.nextScan) {
+		return false
+	}
+	l.closeConns(func(c *Conn) bool {
+		if c.endWait.Load() == nil || PeerAlive(c) {
+			return false
+		}
+		_ = Unwrap(c).Close()
+		c.EndWait(nil)
+		found = true
+		return true
+	})
+	l.nextScan = start.Add(20 * time.Since(start))
+	return found
+}
+
 // CloseConns closes every open connection immediately. For TLS connections it closes the underlying socket, because a
 // TLS close writes an alert and could block if the peer is not reading.
 func (l *Listener) CloseConns() {
@@ -240,19 +291,19 @@ func (l *Listener) untrack(c *Conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.conns, c)
-	if l.addresses[c.address]--; l.addresses[c.address] <= 0 {
-		delete(l.addresses, c.address)
-	}
+	l.slots.Release(&c.slot)
 	if len(l.conns) == 0 {
 		close(l.changed)
 		l.changed = make(chan struct{})
 	}
 }
 
-// addressOf returns the peer's IP address, or the zero Addr if it has none.
-func addressOf(c net.Conn) netip.Addr {
-	if a, ok := c.RemoteAddr().(*net.TCPAddr); ok {
-		return a.AddrPort().Addr().Unmap()
-	}
-	return netip.Addr{}
+// evicter implements connlimit.Evicter.
+type evicter struct{ conn *Conn }
+
+// Evict closes the socket first, because closing a TLS or lingering connection could block.
+func (e evicter) Evict() {
+	e.conn.listener.limits.OnDrop(e.conn.RemoteAddr(), DropEvicted)
+	_ = Unwrap(e.conn).Close()
+	_ = e.conn.Close()
 }

@@ -6,6 +6,7 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"runtime"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -81,19 +82,19 @@ func TestConnectionLimits(t *testing.T) {
 	}
 }
 
-// When the connection limit is reached, the listener closes an idle connection to admit a new client. If every
-// connection is busy, the new client is refused.
-func TestOnlyIdleConnectionsAreReplaced(t *testing.T) {
-	l := listen(t, Limits{Connections: 2, Replace: true, Refusal: []byte("full")})
+// When the connection limit is reached, the listener closes an evictable connection to admit a new client. If there
+// is none, the new client is refused.
+func TestOnlyEvictableConnectionsAreReplaced(t *testing.T) {
+	l := listen(t, Limits{Connections: 2, Evict: true, Refusal: []byte("full")})
 	idle, busy := dial(t, l), dial(t, l)
 	conns := map[string]*Conn{}
 	for range 2 {
 		c := accept(t, l)
 		conns[c.RemoteAddr().String()] = c
 	}
-	conns[busy.LocalAddr().String()].SetBusy(true)
+	SetEvictable(conns[busy.LocalAddr().String()], false)
 	dial(t, l)
-	accept(t, l).SetBusy(true)
+	SetEvictable(accept(t, l), false)
 	if _, err := idle.Read(make([]byte, 1)); err != io.EOF {
 		t.Errorf("idle connection: got %v, want EOF", err)
 	}
@@ -256,5 +257,27 @@ func TestOnUnsentReportsFailedWrite(t *testing.T) {
 	}
 	if called != "second " {
 		t.Errorf("the failed writes ran the callbacks %q, want only the second callback, once", called)
+	}
+}
+
+func TestAbandonedWaitGivesUpItsSlot(t *testing.T) {
+	if runtime.GOOS == "windows" {
+		t.Skip("PeerAlive cannot inspect sockets")
+	}
+	l := listen(t, Limits{PerAddress: 2})
+	wait := func() (net.Conn, *Conn, context.Context) {
+		client, c := dial(t, l), accept(t, l)
+		ctx, cancel := context.WithCancelCause(t.Context())
+		c.SetWaiting(&cancel)
+		return client, c, ctx
+	}
+	_, _, live := wait()
+	client, c, abandoned := wait()
+	_ = client.Close()
+	_, _ = io.ReadAll(c) // returns once the disconnect has arrived
+	defer time.AfterFunc(time.Minute, func() { _ = l.Close() }).Stop()
+	wait()
+	if live.Err() != nil || abandoned.Err() == nil {
+		t.Errorf("live wait: %v; abandoned wait: %v; want only the latter canceled", live.Err(), abandoned.Err())
 	}
 }

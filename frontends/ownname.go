@@ -9,7 +9,8 @@ import (
 // points its own domain at a loopback address, so that the browser lets it call local servers.
 //
 // If the server's local address is a loopback address, IsOwnName accepts only hosts that no website can own: an IP
-// address, localhost or a name without a dot. On any other address, it accepts every host.
+// address, a name without a dot, a name in a domain for local use, or an endpoint of Amazon SQS. On any other address,
+// it accepts every host.
 func IsOwnName(host string, local net.Addr) bool {
 	if tcp, ok := local.(*net.TCPAddr); !ok || !tcp.IP.IsLoopback() {
 		return true
@@ -18,5 +19,23 @@ func IsOwnName(host string, local net.Addr) bool {
 		host = name
 	}
 	host = strings.ToLower(strings.Trim(host, "[]"))
-	return !strings.Contains(host, ".") || strings.HasSuffix(host, ".localhost") || net.ParseIP(host) != nil
+	for _, domain := range []string{".localhost", ".localdomain", ".internal", ".svc.cluster.local", ".localhost.localstack.cloud"} {
+		if strings.HasSuffix("."+host, domain) {
+			return true
+		}
+	}
+	return !strings.Contains(host, ".") || net.ParseIP(host) != nil || isAmazonEndpoint(host)
+}
+
+// isAmazonEndpoint reports whether host is an endpoint of Amazon SQS, which a proxy or hosts file may redirect to the
+// broker. Other Amazon names, such as those of S3 buckets, can serve an attacker's page.
+func isAmazonEndpoint(host string) bool {
+	for _, domain := range []string{".amazonaws.com", ".amazonaws.com.cn", ".api.aws"} {
+		if name, ok := strings.CutSuffix(host, domain); ok {
+			first, rest, _ := strings.Cut(name, ".")
+			isRegion := strings.IndexByte(rest, '-') == 2 && !strings.HasPrefix(rest, "s3") && !strings.Contains(rest, ".")
+			return (first == "sqs" || first == "sqs-fips") && isRegion || rest == "queue" || name == "queue"
+		}
+	}
+	return false
 }

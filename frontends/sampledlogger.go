@@ -1,6 +1,7 @@
 package frontends
 
 import (
+	"fmt"
 	"log/slog"
 	"net"
 	"strings"
@@ -14,8 +15,8 @@ const (
 	maxLoggedNameBytes = 64 // longer names are truncated
 )
 
-// SampledLogger logs warnings that clients can trigger, such as failed logins. It writes at most ten entries every ten
-// seconds, so that password guessing is visible but cannot fill the disk. After warnings have been dropped, the next
+// SampledLogger logs warnings that clients can trigger, such as protocol errors. It writes at most ten entries every
+// ten seconds, so that a faulty client is visible but cannot fill the disk. After warnings have been dropped, the next
 // entry reports how many.
 type SampledLogger struct {
 	log      *slog.Logger
@@ -28,7 +29,7 @@ type SampledLogger struct {
 }
 
 // NewSampledLogger returns a logger whose entries all have the given frontend name and log message, such as
-// "login refused".
+// "client disconnected".
 func NewSampledLogger(frontend, message string, log *slog.Logger) *SampledLogger {
 	return &SampledLogger{log: log, frontend: frontend, message: message}
 }
@@ -48,7 +49,7 @@ func (r *SampledLogger) Warn(peer net.Addr, key, name string, more ...any) {
 	if !sampled {
 		return
 	}
-	attrs := []any{"frontend", r.frontend, "peer", peer.String(), key, strings.ToValidUTF8(name[:min(len(name), maxLoggedNameBytes)], "?")}
+	attrs := []any{"frontend", r.frontend, "peer", fmt.Sprint(peer), key, strings.ToValidUTF8(name[:min(len(name), maxLoggedNameBytes)], "?")}
 	attrs = append(attrs, more...)
 	if suppressed > 0 {
 		attrs = append(attrs, "more_before", suppressed)

@@ -33,7 +33,7 @@ func TestChain(t *testing.T) {
 		"unknown user with a certificate":   {plugins.Chain{skip}, "ann", cert, "denied"},
 	} {
 		got, err := c.chain.Authenticate(t.Context(), plugins.Credentials{User: c.user, Cert: c.cert, ClientID: "id"})
-		if (err != nil) != (c.want == "denied") || err == nil && got != (core.Principal{Name: c.want, ClientID: "id"}) {
+		if (err != nil) != (c.want == "denied") || err == nil && (got.Name != c.want || got.ClientID != "id" || got.Broker) {
 			t.Errorf("%s: got %+v, %v; want %q", name, got, err, c.want)
 		}
 	}

@@ -7,3 +7,10 @@ type BannerProvider interface {
 	// listener names to addresses.
 	Banner(addrs map[string]string) []string
 }
+
+// A Warner is a [Plugin] that reports settings that are valid but probably unintended. The warnings appear at startup
+// and in "broker config check".
+type Warner interface {
+	// Warnings examines the plugin's configuration. It may be called before Init.
+	Warnings() []string
+}

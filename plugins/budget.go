@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"golang.org/x/sync/semaphore"
+
+	"github.com/leasemq/broker/core/budget"
 )
 
 const (
@@ -27,8 +29,10 @@ func NewReceiveBudget(bytes int64) *ReceiveBudget {
 
 // Reservation is the memory that one connection has taken from a [ReceiveBudget]. It is not safe for concurrent use.
 type Reservation struct {
-	Budget   *ReceiveBudget // nil means unlimited
+	Budget   *ReceiveBudget  // nil means unlimited
+	Account  *budget.Account // the connection's account, which is also charged; may be nil
 	reserved int64
+	charged  int
 }
 
 // Resize reserves memory for a read buffer of the given size. Call it before resizing the connection's buffer.
@@ -37,6 +41,12 @@ type Reservation struct {
 // If the budget has too little memory left, Resize waits for some to be freed. It gives up after 10 seconds with
 // ErrBudgetExhausted, or with the context's error if ctx ends first.
 func (a *Reservation) Resize(ctx context.Context, size int) error {
+	if more := size - a.charged; more <= 0 {
+		a.Account.Add(more)
+	} else if a.Account.Reserve(ctx, more) != nil {
+		return cmp.Or(ctx.Err(), ErrBudgetExhausted)
+	}
+	a.charged = size
 	if a.Budget == nil {
 		return nil
 	}

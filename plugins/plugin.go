@@ -4,7 +4,7 @@
 // [core.Interceptor] or [core.Observer].
 //
 // It may also implement these optional interfaces: [Reloader], [Enabler], [QueueReserver], [FileChecker], [Describer],
-// [BannerProvider] and [io.Closer].
+// [TopicReserver], [SessionManager], [AccessSource], [BannerProvider] and [io.Closer].
 package plugins
 
 import (
@@ -16,6 +16,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/audit"
+	"github.com/leasemq/broker/core/budget"
 )
 
 // Plugin is implemented by every plugin. A Plugin value must not be shared between nodes.
@@ -29,7 +31,8 @@ type Plugin interface {
 	// Config must always return the same pointer. The node loads the settings into that struct before it calls any
 	// other method.
 	Config() any
-	// Init is called once on every broker, standbys included, unless the plugin is disabled.
+	// Init is called once on every broker, standbys included, unless the plugin is disabled. A witness initializes only
+	// authenticators.
 	Init(Host) error
 }
 
@@ -42,18 +45,25 @@ type Host struct {
 	// plugin's name.
 	Metrics prometheus.Registerer
 	// Admin adds an HTTP handler to the admin API, below /api/v1/plugins/NAME. It takes an [http.ServeMux] pattern such
-	// as "GET /stats", and may be called only during Init.
+	// as "GET /stats", and may be called only during Init. Clients need the admin role to use the handler.
 	//
 	// A standby serves these requests itself instead of forwarding them to the primary.
 	Admin func(pattern string, h http.Handler)
-	// Auth authenticates clients. It is a [Chain] of the node's enabled authenticators.
+	// Auth authenticates clients. It is a [Chain] of the node's enabled authenticators, behind a [Guard].
 	Auth Authenticator
 	// AuthRequired reports whether an authenticator is configured. If not, Auth admits every client.
 	AuthRequired bool
-	// Track adds a connection to the list shown at /api/v1/connections. Call the returned function to remove it.
-	Track func(Conn) (untrack func())
+	// Audit is the audit log. The core already records ACL denials and changes to queues.
+	Audit *audit.Log
+	// Track registers a connection after login, so that operators can list and close it. The node also closes it when
+	// its credentials are revoked or expire. Call the returned function when the connection ends.
+	//
+	// If Track fails, for example because of a quota, the frontend must refuse the client.
+	Track func(Conn) (untrack func(), err error)
 	// Budget limits the memory used for messages that clients are still uploading. All frontends share it.
 	Budget *ReceiveBudget
+	// Memory limits the total memory that connections hold. Open an account in it for each connection.
+	Memory *budget.Pool
 	// NewQueue applies the auto_create_queue settings to c. Call it before creating a queue automatically on first use.
 	NewQueue func(name string, c *core.QueueConfig)
 }
@@ -90,19 +100,6 @@ type Listener struct {
 	AuthKey  string // configuration key that turns on the frontend's own authentication; shown in error messages
 }
 
-// Conn is a client connection registered with Host.Track. Its methods must be safe for concurrent use.
-type Conn interface {
-	Info() ConnInfo
-	// Close disconnects the client and must not block. It tells the client the reason, if the protocol allows that.
-	Close(reason error)
-}
-
-// ConnInfo describes a connection's current state.
-type ConnInfo struct {
-	User, ClientID, Remote string
-	Subscriptions, Unacked int
-}
-
 // A Runner performs background work on the primary.
 type Runner interface {
 	// Run is called each time the node becomes primary, and must return when ctx is canceled. If Run fails or
@@ -129,6 +126,13 @@ type Enabler interface {
 	Enabled() bool
 }
 
+// An AccessSource is a plugin whose settings decide who has access, and must therefore match on all cluster nodes.
+type AccessSource interface {
+	// AccessSettings returns a configuration key and the entries now in effect for it, in any order. It is called after
+	// Init and after each reload. The entries may contain secrets: only a keyed digest of them leaves the node.
+	AccessSettings() (key string, entries []string)
+}
+
 // A FileChecker is a plugin whose settings refer to files.
 type FileChecker interface {
 	// CheckFiles reports missing or invalid files, without side effects. The "broker config check" command calls it on
@@ -152,6 +156,21 @@ type QueueReserver interface {
 	// ReservedQueuePrefixes returns queue name prefixes, each ending in "/". Clients cannot directly use a queue whose
 	// name has such a prefix. The prefixes remain reserved when the frontend is disabled.
 	ReservedQueuePrefixes() []string
+}
+
+// A QueueDefaulter is a [QueueReserver] whose settings also apply to the internal queues that it created earlier.
+type QueueDefaulter interface {
+	// QueueDefaults may update q.Config, without modifying its maps or slices. It is called whenever a stored internal
+	// queue of any plugin is loaded or changed. It must be fast, work without Init, and not call the broker.
+	QueueDefaults(q *core.Queue)
+}
+
+// A TopicReserver is a plugin that publishes to topics of its own. While it is enabled, clients cannot publish to those
+// topics, and observers get no events about their messages or subscribers.
+type TopicReserver interface {
+	// ReservedTopicPrefixes returns topic prefixes. To publish there, the plugin must use a principal with Broker set,
+	// and mark its messages as Internal.
+	ReservedTopicPrefixes() []string
 }
 
 // A Describer tells tools such as the web console how clients can connect to the plugin.

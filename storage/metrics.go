@@ -29,7 +29,7 @@ type Metrics struct {
 
 	DiskFreeBytes  uint64 // 0 if unknown
 	DiskTotalBytes uint64
-	DiskFull       bool // free space is so low that publishes are rejected; see Options.MinFreeBytes
+	DiskFull       bool // publishes are rejected for lack of space; see Options.MinFreeBytes and Options.MaxBytes
 
 	Damaged       bool // see DB.Damaged
 	ScrubbedBytes uint64
@@ -52,7 +52,7 @@ func (d *DB) Metrics() Metrics {
 		Syncs:             d.guard.logSyncs.Load(),
 		DiskFreeBytes:     d.watch.free.Load(),
 		DiskTotalBytes:    d.watch.total.Load(),
-		DiskFull:          d.watch.full.Load(),
+		DiskFull:          d.watch.needsSpace(),
 		Damaged:           d.Damage() != nil,
 		ScrubbedBytes:     d.damage.scrubbedBytes.Load(),
 		ScrubPasses:       d.damage.scrubPasses.Load(),

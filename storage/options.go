@@ -141,6 +141,8 @@ type Options struct {
 	Dir    string // the data directory; created with mode 0700 if absent
 	FS     vfs.FS // defaults to the real file system, or to an in-memory one if Memory is set
 	Memory bool   // disables the WAL; all data is lost when the process exits
+	// MemoryBytes is the size of the in-memory file system, which then fills up like a disk. 0 means unlimited.
+	MemoryBytes uint64
 
 	Sync         SyncPolicy
 	SyncInterval time.Duration // for the SyncInterval policy; defaults to DefaultSyncInterval
@@ -166,6 +168,11 @@ type Options struct {
 	MinFreeBytes    uint64
 	MinFreeFraction float64
 
+	// MaxBytes, if not 0, limits the size of the store's tables. OnLimit is called, in the same way as OnDisk, when the
+	// store reaches that size and when it has shrunk again. The store itself refuses no writes.
+	MaxBytes uint64
+	OnLimit  func(reached bool)
+
 	// OnLock, if set, is called after Open locks the directory and before it replays the WAL. The callback can delete
 	// files to free disk space for the replay.
 	OnLock func()
@@ -180,6 +187,9 @@ func (o Options) withDefaults() Options {
 		o.FS = vfs.Default
 		if o.Memory {
 			o.FS = vfs.NewMem()
+			if o.MemoryBytes > 0 {
+				o.FS = sizedMemFS{o.FS, o.MemoryBytes}
+			}
 		}
 	}
 	if o.Dir == "" && o.Memory {

@@ -44,9 +44,9 @@ type spanID struct {
 type keySpan struct{ first, last []byte }
 
 // record remembers the keys that c deletes, so that they can be compacted later. It does nothing unless the disk is
-// full.
+// full or the store is at its size limit.
 func (r *reclaimer) record(c *change.Change) {
-	if !r.db.watch.full.Load() {
+	if !r.db.watch.needsSpace() {
 		return
 	}
 	r.mu.Lock()
@@ -64,6 +64,13 @@ func (r *reclaimer) record(c *change.Change) {
 			r.dropped.add(uint64(e.QID), wholeSpan(spaceBody, e.QID, change.QID(e.Seq)))
 		}
 	}
+}
+
+// recordAll requests a compaction of the whole store.
+func (r *reclaimer) recordAll() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.dropped.add(0, keySpan{[]byte{0}, []byte{0xff}})
 }
 
 // wholeSpan returns the range of all keys in one key space that belong to the queue or segment IDs in [from, to].
@@ -116,7 +123,7 @@ func (r *reclaimer) maybeStart() {
 			return
 		}
 	}
-	full, now := r.db.watch.full.Load(), time.Since(r.db.openedAt)
+	full, now := r.db.watch.needsSpace(), time.Since(r.db.openedAt)
 	if full && now-r.collectedAt < reclaimDelay {
 		return
 	}

@@ -19,6 +19,7 @@ type watcher struct {
 
 	free, total atomic.Uint64
 	full        atomic.Bool
+	limit       sizeLimit
 	noSpaceAt   atomic.Int64 // when a write last ran out of space; 0 if never
 	compactedAt atomic.Int64 // when a compaction was last allowed
 
@@ -72,7 +73,7 @@ func (w *watcher) run() {
 	for {
 		w.check()
 		var again <-chan time.Time
-		if w.full.Load() {
+		if w.needsSpace() {
 			// Poll, because another process may free space.
 			again = time.After(fullCheckDelay)
 		}
@@ -89,9 +90,23 @@ func (w *watcher) check() {
 	w.written.Store(0)
 	w.checkedAt.Store(int64(time.Since(w.db.openedAt)))
 	left := w.checkDisk()
-	w.checkAfter.Store(min(max(left/8, minWatchBytes), maxWatchBytes, int64(w.db.opts.Profile.MaxLiveLogBytes)/4))
+	w.limit.check(w.db)
+	w.checkAfter.Store(min(max(left/8, minWatchBytes), maxWatchBytes, int64(w.maxLogBytes())/4))
 	w.checkLog()
 	w.db.reclaim.maybeStart()
+}
+
+// needsSpace reports whether the disk is full or the store has reached its size limit.
+func (w *watcher) needsSpace() bool { return w.full.Load() || w.limit.reached.Load() }
+
+// maxLogBytes returns the WAL size that triggers a flush. The store's size limit counts only flushed data, so a small
+// limit needs earlier flushes.
+func (w *watcher) maxLogBytes() uint64 {
+	o := &w.db.opts
+	if o.MaxBytes == 0 {
+		return uint64(o.Profile.MaxLiveLogBytes)
+	}
+	return min(uint64(o.Profile.MaxLiveLogBytes), o.MaxBytes/8)
 }
 
 // onExhausted records that a write ran out of space or file descriptors. It never blocks.
@@ -197,8 +212,8 @@ func (w *watcher) checkLog() {
 			return
 		}
 	}
-	limit := uint64(w.db.opts.Profile.MaxLiveLogBytes)
-	if w.full.Load() {
+	limit := w.maxLogBytes()
+	if w.needsSpace() {
 		limit = min(limit, max(w.free.Load()/maxLiveLogDiskShare, minFullLiveLogBytes))
 		if time.Since(w.db.openedAt)-w.flushedAt >= fullFlushDelay {
 			limit = 0

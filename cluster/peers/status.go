@@ -49,6 +49,10 @@ type Status struct {
 	LogFaulty  bool   `json:"log_faulty,omitempty"`  // the node's log replica cannot vote, even if it has every record
 	RelayState string `json:"relay_state,omitempty"` // whether the node's relay reaches the primary
 	StoreState string `json:"store_state,omitempty"` // condition of the node's store
+
+	Digests map[string]string `json:"digests,omitempty"` // digests of the access settings, by configuration key
+
+	Connections map[string]int `json:"connections,omitempty"` // number of client connections by protocol
 }
 
 // Size limits of a Status.
@@ -106,6 +110,11 @@ func (s *Status) check() error {
 		return fmt.Errorf("relay_state or store_state field: %w", errField)
 	case !isText(s.Degraded, maxDegradedBytes):
 		return fmt.Errorf("degraded field: %w", errField)
+	}
+	for key, digest := range s.Digests {
+		if !isText(key+digest, maxDegradedBytes) {
+			return fmt.Errorf("digests field: %w", errField)
+		}
 	}
 	for name, address := range s.Clients {
 		if !isWord(name, maxClientBytes) || !isText(address, maxAddressBytes) {

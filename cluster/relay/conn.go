@@ -6,6 +6,8 @@ import (
 	"net"
 	"sync"
 	"syscall"
+
+	"github.com/leasemq/broker/internal/connlimit"
 )
 
 // errPeerGone is returned by SyscallConn after the peer has disconnected.
@@ -51,19 +53,24 @@ func closeWrite(c net.Conn) error {
 // socket is the TCP connection below TLS. Closing it frees its slot in the connection limit.
 type socket struct {
 	net.Conn
-	once   sync.Once
-	closed func(*socket)
-	err    error // result of the first Close
+	once     sync.Once
+	receiver *Receiver
+	slot     connlimit.Slot // entry in Receiver.clients
+	err      error          // result of the first Close
 }
 
 // Close closes the connection immediately, without a TLS close_notify alert.
 func (s *socket) Close() error {
-	s.once.Do(func() {
-		s.err = s.Conn.Close()
-		s.closed(s)
-	})
+	s.once.Do(func() { s.err = s.Conn.Close() })
+	s.receiver.untrack(s) // on every call, because an eviction can close the socket before it is registered
 	return s.err
 }
+
+// Evict implements connlimit.Evicter.
+func (s *socket) Evict() { _ = s.Close() }
+
+// SetEvictable lets the frontend decide whether the Receiver may close this connection to admit another.
+func (s *socket) SetEvictable(evictable bool) { s.receiver.clients.SetEvictable(&s.slot, evictable) }
 
 // CloseWrite half-closes the connection.
 func (s *socket) CloseWrite() error { return closeWrite(s.Conn) }

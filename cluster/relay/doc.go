@@ -1,5 +1,6 @@
 // Package relay lets clients connect to any node. A standby's [Forwarder] proxies client TCP connections to
 // the primary, whose [Receiver] passes them to the frontends as if the clients had connected directly.
+// [TrustProxies] does the same for the clients of an external load balancer.
 //
 // # Protocol
 //
@@ -10,7 +11,7 @@
 //
 // # Invariants
 //
-//   - PROXY headers are accepted only from peers with a cluster certificate. An invalid header closes the
+//   - A Receiver accepts PROXY headers only from peers with a cluster certificate. An invalid header closes the
 //     connection.
 //   - The relay never responds to a client itself. Without a primary, a connection waits for a limited time
 //     and is then closed.

@@ -13,6 +13,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/leasemq/broker/internal/connlimit"
 )
 
 // Defaults of ForwarderOptions and ReceiverOptions.
@@ -43,7 +45,7 @@ type Primary struct {
 type ForwarderOptions struct {
 	// TLS must contain this node's certificate, and the cluster's CA in RootCAs.
 	TLS              *tls.Config
-	Connections      int           // connection limit across all listeners; defaults to DefaultConnections
+	Connections      int           // connection limit across all listeners; defaults to DefaultConnections + DefaultHandshakes
 	PrimaryWait      time.Duration // how long a client waits for a reachable primary; defaults to DefaultPrimaryWait
 	HandshakeTimeout time.Duration // timeout of one attempt to reach the primary; defaults to DefaultHandshakeTimeout
 	// StallTimeout is the write timeout for a client that stops reading. It defaults to DefaultStallTimeout,
@@ -59,6 +61,7 @@ type Forwarder struct {
 	log     *slog.Logger
 	buffers sync.Pool
 	warn    logLimiter
+	slots   connlimit.Table
 
 	open                       atomic.Int64
 	relayed, refused, unserved atomic.Uint64
@@ -86,14 +89,16 @@ func NewForwarder(o ForwarderOptions) (*Forwarder, error) {
 	if err != nil {
 		return nil, err
 	}
-	o.Connections = cmp.Or(o.Connections, DefaultConnections)
+	// Only the primary knows which clients have logged in. Allow more connections than it does, so that a new client
+	// still reaches the primary, which can then evict another.
+	o.Connections = cmp.Or(o.Connections, DefaultConnections+DefaultHandshakes)
 	o.PrimaryWait = cmp.Or(o.PrimaryWait, DefaultPrimaryWait)
 	o.HandshakeTimeout = cmp.Or(o.HandshakeTimeout, DefaultHandshakeTimeout)
 	o.StallTimeout = cmp.Or(o.StallTimeout, DefaultStallTimeout)
 	if o.Connections < 0 || o.PrimaryWait < 0 || o.HandshakeTimeout < 0 || o.StallTimeout < 0 {
 		return nil, errors.New("relay limits and timeouts must not be negative")
 	}
-	f := &Forwarder{o: o, tls: config, log: o.Logger, term: newTerm(Primary{})}
+	f := &Forwarder{o: o, tls: config, log: o.Logger, term: newTerm(Primary{}), slots: connlimit.Table{Max: o.Connections}}
 	if f.log == nil {
 		f.log = slog.Default()
 	}
@@ -156,16 +161,22 @@ func (f *Forwarder) Serve(ctx context.Context, listener string, ln net.Listener)
 	}
 	return serve(ctx, ln, f.log, func(ctx context.Context, client net.Conn) {
 		defer func() { _ = client.Close() }()
-		defer f.open.Add(-1)
-		if f.open.Add(1) > int64(f.o.Connections) {
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		p := &pair{client: client}
+		if f.slots.Admit(&p.slot, client.RemoteAddr(), evictFunc(cancel)) != nil {
 			f.refused.Add(1)
 			return
 		}
-		f.handle(ctx, listener, client)
+		f.open.Add(1)
+		defer f.open.Add(-1)
+		defer f.slots.Release(&p.slot)
+		f.handle(ctx, listener, p)
 	})
 }
 
-func (f *Forwarder) handle(ctx context.Context, listener string, client net.Conn) {
+func (f *Forwarder) handle(ctx context.Context, listener string, p *pair) {
+	client := p.client
 	h := header{client: addrPort(client.RemoteAddr()), standby: addrPort(client.LocalAddr()), listener: listener}
 	proxyHeader, err := h.append(nil)
 	if err != nil {
@@ -182,7 +193,8 @@ func (f *Forwarder) handle(ctx context.Context, listener string, client net.Conn
 		return
 	}
 	f.relayed.Add(1)
-	p := &pair{client: client, link: link}
+	p.link = link
+	f.slots.SetEvictable(&p.slot, false)
 	defer p.close()
 	defer context.AfterFunc(e.ended, p.close)()
 	defer context.AfterFunc(ctx, p.close)()
@@ -288,6 +300,7 @@ func (f *Forwarder) dial(ctx context.Context, e *term, proxyHeader []byte) (*tls
 type pair struct {
 	client net.Conn
 	link   *tls.Conn
+	slot   connlimit.Slot // evictable until the primary is reached, and again after the primary has closed its side
 }
 
 // close closes both connections immediately. It skips the TLS close_notify alert, which could block.
@@ -312,6 +325,7 @@ func (f *Forwarder) relay(p *pair) error {
 		}
 	}()
 	err := f.copy(p.client, p.link, f.o.StallTimeout)
+	f.slots.SetEvictable(&p.slot, true)
 	if err == nil {
 		err = closeWrite(p.client)
 	}

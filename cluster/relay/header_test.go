@@ -57,6 +57,7 @@ func TestBadHeadersAreRefused(t *testing.T) {
 	}
 	edit := func(f func(b []byte) []byte) []byte { return f(bytes.Clone(good)) }
 	at := func(i int, v byte) []byte { return edit(func(b []byte) []byte { b[i] = v; return b }) }
+	const addressBytes4 = 2*4 + 2*2
 	tlv := func(s string) []byte {
 		return edit(func(b []byte) []byte {
 			b = append(b[:fixedBytes+addressBytes4], s...)

@@ -11,6 +11,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/leasemq/broker/internal/connlimit"
 )
 
 // DefaultHandshakes is the default limit on concurrent handshakes.
@@ -38,10 +40,12 @@ type Receiver struct {
 
 	accepted, refused atomic.Uint64
 
-	mu         sync.Mutex
-	listeners  map[string]*listener
-	sockets    map[*socket]struct{}
-	handshakes int
+	handshakes connlimit.Table // by the peer's address
+	clients    connlimit.Table // by the client's address
+
+	mu        sync.Mutex
+	listeners map[string]*listener
+	sockets   map[*socket]struct{}
 }
 
 // NewReceiver validates o and returns a Receiver without listeners.
@@ -58,6 +62,7 @@ func NewReceiver(o ReceiverOptions) (*Receiver, error) {
 	}
 	r := &Receiver{
 		o: o, tls: config, log: o.Logger,
+		handshakes: connlimit.Table{Max: o.Handshakes, OnlyEvictOthers: true}, clients: connlimit.Table{Max: o.Connections},
 		listeners: make(map[string]*listener), sockets: make(map[*socket]struct{}),
 	}
 	if r.log == nil {
@@ -90,16 +95,18 @@ func (r *Receiver) Listen(name string) (net.Listener, error) {
 func (r *Receiver) Serve(ctx context.Context, ln net.Listener) error {
 	defer r.CloseConns()
 	return serve(ctx, ln, r.log, func(ctx context.Context, c net.Conn) {
-		s := &socket{Conn: c, closed: r.untrack}
-		if !r.admit(s) {
+		s := &socket{Conn: c, receiver: r}
+		var slot connlimit.Slot
+		if r.handshakes.Admit(&slot, c.RemoteAddr(), s) != nil {
 			r.refused.Add(1)
 			_ = c.Close()
 			return
 		}
-		err := r.handshake(ctx, s)
 		r.mu.Lock()
-		r.handshakes--
+		r.sockets[s] = struct{}{}
 		r.mu.Unlock()
+		err := r.handshake(ctx, s)
+		r.handshakes.Release(&slot)
 		if err == nil {
 			return
 		}
@@ -111,19 +118,8 @@ func (r *Receiver) Serve(ctx context.Context, ln net.Listener) error {
 	})
 }
 
-// admit registers s, or returns false if the connection or handshake limit is reached.
-func (r *Receiver) admit(s *socket) bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if len(r.sockets) >= r.o.Connections || r.handshakes >= r.o.Handshakes {
-		return false
-	}
-	r.sockets[s] = struct{}{}
-	r.handshakes++
-	return true
-}
-
 func (r *Receiver) untrack(s *socket) {
+	r.clients.Release(&s.slot)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.sockets, s)
@@ -159,6 +155,10 @@ func (r *Receiver) handshake(ctx context.Context, s *socket) error {
 		Conn: link, socket: s,
 		client: net.TCPAddrFromAddrPort(h.client), standby: net.TCPAddrFromAddrPort(h.standby),
 	}
+	if err := r.clients.Admit(&s.slot, c.client, s); err != nil {
+		return err
+	}
+	s.SetEvictable(false) // until the frontend decides otherwise
 	return l.deliver(ctx, c, r.o.HandshakeTimeout)
 }
 

@@ -374,7 +374,9 @@ func TestTooManyConnectionsAreClosed(t *testing.T) {
 	t.Run("standby", func(t *testing.T) {
 		p := start(t, func(f *ForwarderOptions, _ *ReceiverOptions) { f.Connections = 1 })
 		p.forwarder.SetPrimary(p.primary)
-		p.connect(t)
+		client, server := p.connect(t)
+		send(t, client, "relayed")
+		receive(t, server, "relayed")
 		awaitClosed(t, dial(t, p.address))
 		if c := p.forwarder.Counts(); c.Refused != 1 {
 			t.Errorf("forwarder counts are %+v, want Refused 1", c)
@@ -384,7 +386,7 @@ func TestTooManyConnectionsAreClosed(t *testing.T) {
 		p := start(t, func(_ *ForwarderOptions, r *ReceiverOptions) { r.Connections = 1 })
 		p.forwarder.SetPrimary(p.primary)
 		p.connect(t)
-		awaitClosed(t, dial(t, p.primary.Address))
+		awaitClosed(t, dial(t, p.address))
 	})
 	t.Run("handshakes", func(t *testing.T) {
 		p := start(t, func(_ *ForwarderOptions, r *ReceiverOptions) { r.Handshakes = 1 })

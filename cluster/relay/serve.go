@@ -75,10 +75,16 @@ func sleep(ctx context.Context, d time.Duration) bool {
 // addrPort converts a TCP address. It returns the zero value for any other type.
 func addrPort(a net.Addr) netip.AddrPort {
 	if t, ok := a.(*net.TCPAddr); ok {
-		return t.AddrPort()
+		return netip.AddrPortFrom(t.AddrPort().Addr().Unmap(), t.AddrPort().Port())
 	}
 	return netip.AddrPort{}
 }
+
+// evictFunc adapts a function to connlimit.Evicter.
+type evictFunc func()
+
+// Evict calls f.
+func (f evictFunc) Evict() { f() }
 
 // logLimiter allows one log message per second, so that a peer cannot flood the log output.
 type logLimiter struct {

@@ -21,6 +21,9 @@ type Options struct {
 	Dir           string // data directory, locked by the caller
 	Secret        []byte // shared cluster secret; nil is only safe on loopback
 
+	// Digests, if set, returns digests of the node's access settings by configuration key. Status reports differences.
+	Digests func() map[string]string
+
 	GossipAddr, LogAddr, RelayAddr netip.AddrPort
 	Advertise                      string   // IP address announced to peers; empty means the bound address
 	Join                           []string // gossip addresses of seed nodes
@@ -31,6 +34,9 @@ type Options struct {
 	LogSize                  int64  // capacity of the replication log in bytes
 	Sync                     string // "quorum", "any", "all" or "async"
 	Lease, TrimAfter         time.Duration
+
+	// Connections, if set, returns the number of client connections by protocol.
+	Connections func() map[string]int
 
 	Addrs   map[string]string        // client and admin addresses to announce, by listener name
 	Sockets map[string]*relay.Socket // client sockets by listener name; a standby relays their connections

@@ -54,6 +54,8 @@ type NodeStatus struct {
 	Reachable, KeepsLog bool
 	Version             string
 	Addresses           map[string]string // by listener name
+	Connections         map[string]int    // client connections by protocol
+	Digests             map[string]string // see Options.Digests
 	Relay               string            // "ok" or "failing"; empty if unknown or if the node does not relay
 	Store               string            // "ok", "damaged", "diverged" or "closed"; empty if unknown or on a witness
 	Warning             string
@@ -87,8 +89,8 @@ func (r *Replica) Status(ctx context.Context) Status {
 	for _, s := range responses {
 		byName[s.Node] = NodeStatus{
 			Node: s.Node, Role: string(s.Role), Epoch: uint64(s.Epoch), Applied: s.Applied, Durable: s.Durable,
-			Reachable: true, Version: s.Version, Addresses: s.Clients, Warning: s.Degraded,
-			Relay: s.RelayState, Store: s.StoreState, faulty: s.Faulty,
+			Reachable: true, Version: s.Version, Addresses: s.Clients, Connections: s.Connections, Warning: s.Degraded,
+			Relay: s.RelayState, Store: s.StoreState, faulty: s.Faulty, Digests: s.Digests,
 		}
 		if i := slices.Index(st.Log.Replicas, LogReplica{s.Node, jetstream.ReplicaCurrent}); i >= 0 && s.LogFaulty {
 			st.Log.Replicas[i].State = jetstream.ReplicaBehind
@@ -168,6 +170,12 @@ func (r *Replica) localStatus() peers.Status {
 		s.Durable = min(durable, s.Applied)
 	} else {
 		s.Generation = r.meta.get().Generation
+	}
+	if r.opts.Connections != nil {
+		s.Connections = r.opts.Connections()
+	}
+	if r.opts.Digests != nil {
+		s.Digests = r.opts.Digests()
 	}
 	s.RelayState, _ = r.relayState()
 	s.Degraded = r.fault(s.Role)

@@ -40,6 +40,7 @@ type options struct {
 	Memory       bool          `json:"memory,omitempty"`
 	Sync         string        `json:"sync,omitempty"`
 	TLS          bool          `json:"tls,omitempty"`
+	Restricted   bool          `json:"restricted,omitempty"`
 
 	ordered    bool // Each consumer must see each producer's messages in order.
 	textBodies bool // The protocol cannot carry arbitrary bytes.
@@ -95,6 +96,7 @@ func (o *options) addServerFlags(cmd *cobra.Command, defaultTarget string) {
 	f.StringVar(&o.caFile, "tls-ca", "", "trust the CA certificates in this PEM `FILE`; implies --tls")
 	f.BoolVar(&o.spawn, "spawn", false, "start a broker for this run instead of using --target")
 	f.StringVar(&o.broker, "broker", "", "`BINARY` to start; implies --spawn (default: broker, next to this program or in PATH)")
+	f.BoolVar(&o.Restricted, "restricted", false, "give the spawned broker an ACL and quotas; compare with a run without them to measure their cost")
 	f.StringArrayVar(&o.brokerArgs, "broker-arg", nil, "extra `ARGUMENT` for the spawned broker; may be repeated")
 }
 
@@ -133,7 +135,7 @@ func (o *options) validate() error {
 	}
 	o.spawn = o.spawn || o.broker != ""
 	external := !o.spawn && o.Protocol != "core"
-	reject(external, "requires --spawn", "data", "memory", "sync", "broker-arg")
+	reject(external, "requires --spawn", "data", "memory", "sync", "broker-arg", "restricted")
 	reject(o.spawn, "cannot be used with --spawn", "target", "pid", "tls", "tls-ca")
 	reject(!o.FIFO, "requires --fifo", "groups")
 	reject(o.Idle == 0, "requires --idle", "heart-beat", "subscribed")

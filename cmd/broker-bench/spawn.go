@@ -37,6 +37,16 @@ func spawnBroker(ctx context.Context, o *options) (*brokerProcess, error) {
 	if o.Protocol != "sqs" {
 		args = append(args, "--"+o.Protocol+"-ws-listen", freePort)
 	}
+	if o.Restricted {
+		acl := filepath.Join(dir, "acl")
+		if err := os.WriteFile(acl, benchmarkACL(o), 0o600); err != nil {
+			return nil, err
+		}
+		args = append(args, "--acl-file", acl)
+		for _, name := range []string{"connections", "queues", "subscriptions", "retained-size", "publish-rate"} {
+			args = append(args, "--quotas-"+name, "1000000000") // checked, but never reached
+		}
+	}
 	if o.Memory {
 		args = append(args, "--memory")
 	} else {
@@ -59,6 +69,15 @@ func spawnBroker(ctx context.Context, o *options) (*brokerProcess, error) {
 		}
 	}
 	return nil, errors.Join(errors.New("broker did not start"), ctx.Err(), b.stop())
+}
+
+// benchmarkACL returns an ACL that allows the workload. The rules that allow it follow several that do not match.
+func benchmarkACL(o *options) []byte {
+	acl := []byte("user *\ntopic deny secret/#\nqueue deny secret-*\n")
+	for i := range 4 {
+		acl = fmt.Appendf(acl, "topic readwrite app%d/+/events/#\nqueue all app%d-*\n", i, i)
+	}
+	return fmt.Appendf(acl, "topic readwrite #\nqueue all %s*\n", o.prefix)
 }
 
 func brokerBinary(o *options) string {

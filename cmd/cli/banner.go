@@ -31,6 +31,12 @@ func printBanner(w io.Writer, cfg configs.Config, list []plugins.Plugin, bound m
 		}
 	}
 	t.add("  Admin", strings.Join(urls, "  "))
+	if addr := bound["admin_tls"]; addr != "" {
+		t.add("", "https://"+reachable(addr)+"/")
+	}
+	if addr := bound["metrics"]; addr != "" {
+		t.add("  Metrics", "http://"+reachable(addr)+"/metrics")
+	}
 	t.add()
 	_ = t.write(w) // ignore the error: failing to print the banner must not stop the node
 }

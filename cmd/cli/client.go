@@ -3,6 +3,7 @@ package cli
 import (
 	"bytes"
 	"context"
+	"crypto/tls"
 	"errors"
 	"io"
 	"net/http"
@@ -10,6 +11,8 @@ import (
 	"os"
 	"regexp"
 	"strings"
+	"sync"
+	"syscall"
 
 	"github.com/go-json-experiment/json"
 	"github.com/spf13/cobra"
@@ -27,6 +30,12 @@ const maxResponseBytes = 64 << 20
 type client struct {
 	base  string
 	stomp *stompConn // connection used by the "pub" command if --admin is a stomp:// address
+
+	credentials credentials
+	load        sync.Once // sets the following fields before the first request
+	http        *http.Client
+	header      http.Header
+	loadErr     error
 }
 
 func isSTOMP(address string) bool { return strings.HasPrefix(strings.ToLower(address), "stomp://") }
@@ -36,7 +45,7 @@ func (c *client) redacted() string {
 	return regexp.MustCompile(`(?s)^([\w+]+://)?.*@`).ReplaceAllString(c.base, "$1")
 }
 
-// addClient adds the --admin flag to cmd and its subcommands.
+// addClient adds the --admin flag and the credential flags to cmd and its subcommands.
 func addClient(cmd *cobra.Command) *client {
 	c := &client{}
 	base := os.Getenv("BROKER_ADMIN")
@@ -45,6 +54,7 @@ func addClient(cmd *cobra.Command) *client {
 	}
 	cmd.PersistentFlags().StringVar(&c.base, "admin", base, "`URL` of the broker's admin listener (environment: BROKER_ADMIN)")
 	cmd.Flag("admin").DefValue = c.redacted() // keep credentials out of the default shown by --help
+	c.credentials.addFlags(cmd.PersistentFlags())
 	return c
 }
 
@@ -73,10 +83,17 @@ func (c *client) do(ctx context.Context, method, path string, in, out any) error
 	if err != nil {
 		return fail(exitUsage, err)
 	}
+	c.load.Do(func() { c.http, c.header, c.loadErr = c.credentials.load() })
+	if c.loadErr != nil {
+		return fail(exitUsage, c.loadErr)
+	}
+	if req.URL.User == nil { // credentials in the URL take precedence
+		req.Header = c.header.Clone()
+	}
 	if in != nil {
 		req.Header.Set("Content-Type", "application/json")
 	}
-	res, err := http.DefaultClient.Do(req)
+	res, err := c.http.Do(req)
 	if err != nil {
 		return c.unreachable(ctx, err)
 	}
@@ -104,6 +121,18 @@ func (c *client) unreachable(ctx context.Context, err error) error {
 	if inner := (*url.Error)(nil); errors.As(err, &inner) {
 		err = inner.Err
 	}
+	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
+		return failf(exitCannotConnect, "cannot verify the certificate of %s: %w; check the host name and --ca", c.redacted(), err)
+	}
+	// crypto/tls does not export the type of the alerts that it receives.
+	if _, alert, _ := strings.Cut(err.Error(), "remote error: tls: "); strings.Contains(alert, "certificate") {
+		return failf(exitUnauthorized, "authentication failed at %s: %s; use --cert and --key with a certificate that the broker trusts", c.redacted(), alert)
+	}
+	// A TLS listener closes the connection when it receives plain text.
+	closed := errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)
+	if closed && !isSTOMP(c.base) && !strings.HasPrefix(c.base, "https://") {
+		return failf(exitCannotConnect, "%s closed the connection; if it is a TLS listener, use https:// in --admin", c.redacted())
+	}
 	return failf(exitCannotConnect, "no broker at %s: %w", c.redacted(), err)
 }
 
@@ -117,6 +146,9 @@ func (c *client) responseError(res *http.Response, body []byte) error {
 			code = exitUnauthorized // a proxy in front of the broker may require authentication
 		}
 		return failf(code, "no broker admin API at %s: the server returned %s", c.redacted(), res.Status)
+	}
+	if res.StatusCode == http.StatusUnauthorized && res.Request.Header.Get("Authorization") == "" {
+		e.Error.Message += "; " + credentialsHint
 	}
 	return failf(exitCodeOf(res.StatusCode, e.Error.Code), "%s", e.Error.Message)
 }

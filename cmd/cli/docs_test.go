@@ -41,8 +41,11 @@ func TestConfigurationReference(t *testing.T) {
 		}
 		fmt.Fprintf(&b, "| `%s` | %s | %s | %s |\n", f.Key, code("--", f.Flag), code("", f.Readable(f.Default)), settingHelp(f))
 		for _, child := range f.Children() {
-			if f.Kind == "list" {
-				fmt.Fprintf(&b, "| `%s[].%s` | none | none | %s |\n", f.Key, child.Key, settingHelp(child))
+			if f.Key == "policies" && child.Key != "match" && child.Key != "apply_to" {
+				continue // the queue settings have their own table
+			}
+			if item, ok := map[string]string{"list": "[]", "map": ".NAME"}[f.Kind]; ok {
+				fmt.Fprintf(&b, "| `%s%s.%s` | none | none | %s |\n", f.Key, item, child.Key, settingHelp(child))
 			}
 		}
 	}
@@ -81,6 +84,11 @@ func describe(b *strings.Builder, cmd *cobra.Command) {
 		fmt.Fprintf(b, "\n```\n%s\n", cmd.UseLine())
 		if cmd.HasExample() {
 			fmt.Fprintf(b, "\nExamples:\n%s\n", cmd.Example)
+		}
+		for _, o := range new(credentials).options() {
+			if f := cmd.InheritedFlags().Lookup(o.flag); f != nil {
+				f.Hidden = true // the parent command's section already lists it
+			}
 		}
 		b.WriteString(flagHelp(cmd))
 		b.WriteString("```\n")

@@ -22,7 +22,8 @@ func newPasswdCommand(std streams) *cobra.Command {
 		Use:   "passwd NAME",
 		Short: "Hash a password and print an entry for users_file",
 		Long: "Prompts for the password, or reads it from standard input and ignores a trailing newline. To add a\n" +
-			"user, run 'broker passwd app >> users' and send SIGHUP to the broker.",
+			"user, run 'broker passwd app >> users', add its rules to acl_file if you use one, and send SIGHUP\n" +
+			"to the broker. To change a password, replace the user's line.",
 		Args: cobra.ExactArgs(1),
 	}
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/queuesettings"
 )
 
 func newQueueCommand(std streams) *cobra.Command {
@@ -29,6 +30,7 @@ func newQueueCommand(std streams) *cobra.Command {
 		newQueueListCommand(std, c),
 		newQueueCreateCommand(std, c),
 		newQueueShowCommand(std, c),
+		newQueueConsumersCommand(std, c),
 		newQueueSetCommand(std, c),
 		newQueueRemoveCommand(std, c),
 		newQueuePurgeCommand(std, c),
@@ -45,8 +47,9 @@ func newQueueCommand(std streams) *cobra.Command {
 func newQueueListCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{Use: "ls [PREFIX]", Short: "List queues with their message counts", Args: cobra.MaximumNArgs(1)}
 	out := addOutput(cmd, std.out, "table")
+	internal := cmd.Flags().Bool("internal", false, "include the internal queues of sessions and subscriptions")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		query := url.Values{"limit": {"500"}}
+		query := url.Values{"limit": {"500"}, "internal": {strconv.FormatBool(*internal)}}
 		if len(args) == 1 {
 			query.Set("prefix", args[0])
 		}
@@ -91,15 +94,16 @@ func showQueue(out *output, q admin.Queue) error {
 	t.add("kind", q.Kind)
 	t.add("created", q.CreatedAt.Format(time.RFC3339))
 	t.add("messages", fmt.Sprintf("%d (%d ready, %d in flight, %d delayed)", q.Stats.Messages, q.Stats.Ready, q.Stats.InFlight, q.Stats.Delayed))
+	t.add("consumers", strconv.Itoa(q.Consumers))
 	t.add("bytes", bytesText(q.Stats.Bytes))
 	t.add("oldest", age(q.Stats.Oldest))
 	for _, f := range configs.QueueFields() {
 		if entries, ok := q.Settings[f.Key].(map[string]string); ok {
 			for _, name := range sortedKeys(entries) {
-				t.add(f.Key, name+"="+entries[name])
+				t.add(f.Key, name+"="+entries[name], q.Origins[f.Key])
 			}
 		} else if text := f.Format(q.Settings[f.Key]); text != "" {
-			t.add(f.Key, text)
+			t.add(f.Key, text, q.Origins[f.Key])
 		}
 	}
 	return out.show(q, t, q.Name)
@@ -150,10 +154,14 @@ func newQueueSetCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{Use: "set NAME", Short: "Change a queue's settings", Args: cobra.ExactArgs(1)}
 	out := addOutput(cmd, std.out, "table")
 	collect := addQueueFlags(cmd)
+	unset := cmd.Flags().StringSlice("unset", nil, "Remove the explicit value of a `SETTING`, so that a policy or the default applies. Repeatable or comma-separated.")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		settings, err := collect()
 		if err != nil {
 			return err
+		}
+		if len(*unset) > 0 {
+			settings[queuesettings.UnsetKey] = *unset
 		}
 		if len(settings) == 0 {
 			return failf(exitUsage, "nothing to set; see --help")

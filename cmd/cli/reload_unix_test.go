@@ -58,13 +58,13 @@ func TestSIGHUPReloadsConfiguration(t *testing.T) {
 	next("msg=ready")
 	write("{id: a, secret: y}, {id: b, secret: z}")
 	hangup()
-	if got := next("configuration"); !strings.Contains(got, "configuration reloaded") {
+	if got := next(`msg="configuration`); !strings.Contains(got, "configuration reloaded") {
 		t.Errorf("after a valid change, the node logged %s; want a successful reload", got)
 	}
 	write("{id: a, secret: y}", ", region: eu-west-1")
 	hangup()
-	next("configuration")
-	if got := next("configuration"); !strings.Contains(got, "need a restart") || !strings.Contains(got, "keys=sqs.region") {
+	next(`msg="configuration`)
+	if got := next(`msg="configuration`); !strings.Contains(got, "need a restart") || !strings.Contains(got, "keys=sqs.region") {
 		t.Errorf("after changing sqs.region, the node logged %s; want a restart warning for that key", got)
 	}
 	// A reload must reset a removed setting to its default, not to the value that it had at startup.
@@ -72,13 +72,13 @@ func TestSIGHUPReloadsConfiguration(t *testing.T) {
 		t.Fatal(err)
 	}
 	hangup()
-	next("configuration")
-	if got := next("configuration"); !strings.HasSuffix(got, "keys=sqs.listen") {
+	next(`msg="configuration`)
+	if got := next(`msg="configuration`); !strings.HasSuffix(got, "keys=sqs.listen") {
 		t.Errorf("after removing keys, the node logged %s; want a restart warning for sqs.listen only", got)
 	}
 	write("{id: a}")
 	hangup()
-	if got := next("configuration"); !strings.Contains(got, "reload failed") || !strings.Contains(got, "sqs.access_keys") {
+	if got := next(`msg="configuration`); !strings.Contains(got, "reload failed") || !strings.Contains(got, "sqs.access_keys") {
 		t.Errorf("after an invalid change, the node logged %s; want a reload failure that names sqs.access_keys", got)
 	}
 	// Replace the file with a named pipe so that the next reload blocks while reading it. The node must still be able

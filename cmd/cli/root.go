@@ -36,9 +36,11 @@ func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
 			root.AddCommand(cmd)
 		}
 	}
-	group("Server commands", newServeCommand(std, "serve", settings), newConfigCommand(std, settings), newPasswdCommand(std),
-		newBackupCommand(std), newStoreCommand(std), newClusterCommand(std, list))
-	group("Messaging commands", newQueueCommand(std), newTopicCommand(std), newPubCommand(std), newSubCommand(std))
+	group("Server commands", newInitCommand(std, list),
+		newServeCommand(std, "serve", settings), newConfigCommand(std, settings), newPasswdCommand(std),
+		newACLCommand(std, list), newBackupCommand(std), newStoreCommand(std), newClusterCommand(std, list))
+	group("Messaging commands", newQueueCommand(std), newTopicCommand(std), newPubCommand(std), newSubCommand(std),
+		newConnectionCommand(std), newSessionCommand(std))
 	group("Other commands", newVersionCommand(std))
 	root.SetCompletionCommandGroupID("Other commands")
 	return root

@@ -75,7 +75,7 @@ func exits(ts *testscript.TestScript, neg bool, args []string) {
 const portsPoll = 5 * time.Millisecond
 
 // ports implements the script command "ports FILE", which waits for a broker to start and sets BROKER_ADMIN,
-// SQS and STOMP to its addresses.
+// ADMIN_TLS, SQS and STOMP to its addresses.
 func ports(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) != 1 {
 		ts.Fatalf("usage: ports FILE")
@@ -104,6 +104,7 @@ func ports(ts *testscript.TestScript, neg bool, args []string) {
 	var addrs map[string]string
 	ts.Check(json.Unmarshal(content, &addrs))
 	ts.Setenv("BROKER_ADMIN", "http://"+addrs["admin"])
+	ts.Setenv("ADMIN_TLS", "https://"+reachable(addrs["admin_tls"]))
 	ts.Setenv("STOMP", addrs["stomp"])
 	ts.Setenv("SQS", "http://"+addrs["sqs"])
 }

@@ -22,6 +22,7 @@ import (
 
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -32,7 +33,7 @@ func newServeCommand(std streams, name string, settings *settingFlags) *cobra.Co
 		Use:   name,
 		Short: "Run a node",
 		Long: "On SIGINT or SIGTERM, the node stops accepting requests, sends pending responses and exits; a second\n" +
-			"signal exits immediately. SIGHUP reloads certificates, the ACL and reloadable plugin settings.",
+			"signal exits immediately. SIGHUP reloads certificates, the ACL, policies and reloadable plugin settings.",
 		Example: "  broker serve --data /var/lib/broker\n  broker serve --config broker.yaml --log-level debug",
 		Args:    cobra.NoArgs,
 	}
@@ -43,10 +44,10 @@ func newServeCommand(std streams, name string, settings *settingFlags) *cobra.Co
 		if err != nil {
 			return err
 		}
-		load := func() (configs.Config, error) {
+		load := func() (*configs.Loaded, error) {
 			next, err := settings.load(cmd)
 			logWarnings(std.err, next)
-			return next.Config, err
+			return next, err
 		}
 		return serve(cmd.Context(), loaded.Config, settings.plugins, load, portsFile, std.err)
 	})
@@ -72,10 +73,13 @@ var spareThreads = sync.OnceFunc(func() {
 const gcPercentCluster = 200
 
 // serve runs a node until ctx is canceled or the node fails. On SIGHUP, it calls load to reload the configuration.
-func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load func() (configs.Config, error), portsFile string, stderr io.Writer) error {
+func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load func() (*configs.Loaded, error), portsFile string, stderr io.Writer) error {
 	log := newLogger(cfg.Log, stderr)
 	if cfg.Cluster.Node != "" && cfg.Cluster.NATS == "" && os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(gcPercentCluster)
+	}
+	if os.Getenv("GOMEMLIMIT") == "" {
+		debug.SetMemoryLimit(node.RuntimeMemoryLimit(cfg.Node))
 	}
 	spareThreads()
 	hangups := make(chan os.Signal, 1)
@@ -134,7 +138,7 @@ const reloadWait = time.Second
 // current one stays in effect.
 //
 // The given fields are the settings that need a restart. If one of them has changed, reload logs a warning.
-func reload(node *broker.Node, fixed []configs.Field, signals <-chan os.Signal, stopped <-chan struct{}, load func() (configs.Config, error), log *slog.Logger) {
+func reload(node *broker.Node, fixed []configs.Field, signals <-chan os.Signal, stopped <-chan struct{}, load func() (*configs.Loaded, error), log *slog.Logger) {
 	for {
 		select {
 		case <-signals:
@@ -143,14 +147,14 @@ func reload(node *broker.Node, fixed []configs.Field, signals <-chan os.Signal, 
 		}
 		next, err := load()
 		if err == nil {
-			err = node.Reload(next)
+			err = next.Locate(node.Reload(next.Config))
 		}
 		if err != nil {
 			log.Error("configuration reload failed", "error", err)
 			continue
 		}
 		log.Info("configuration reloaded")
-		if keys := changedKeys(fixed, node.Config(), next); len(keys) > 0 {
+		if keys := changedKeys(fixed, node.Config(), next.Config); len(keys) > 0 {
 			log.Warn("configuration changes need a restart", "keys", strings.Join(keys, ", "))
 		}
 	}
@@ -161,7 +165,7 @@ func reload(node *broker.Node, fixed []configs.Field, signals <-chan os.Signal, 
 //
 // The caller must first load cfg into the plugins, so that they know whether they are enabled.
 func restartOnlyFields(cfg configs.Config, list []plugins.Plugin) []configs.Field {
-	reloads := map[string]bool{}
+	reloads := map[string]bool{"": true} // the node's own keys have no section
 	for _, p := range list {
 		if e, ok := p.(plugins.Enabler); !ok || e.Enabled() {
 			_, reloads[p.Name()] = p.(plugins.Reloader)

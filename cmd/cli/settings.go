@@ -59,6 +59,7 @@ func checkPlugins(list []plugins.Plugin) error {
 		"--config", "--import", "--set", "--ports-file", "--origin", "--output", "--help", "--version",
 		"BROKER_CONFIG", "BROKER_IMPORT", "BROKER_ADMIN",
 	}
+	reserved = append(reserved, credentialVariables()...)
 	for _, f := range defaults.Fields() {
 		for _, name := range []string{"--" + f.Flag, f.Env} {
 			if slices.Contains(reserved, name) {
@@ -136,7 +137,12 @@ func (s *settingFlags) load(cmd *cobra.Command) (*configs.Loaded, error) {
 			flags[v.field.Key] = v.text
 		}
 	}
-	return configs.Load(configs.Sources{Import: elasticmq.Importer(s.importFile, os.Environ()), File: s.file, Environ: os.Environ(), Set: s.set, Flags: flags}, s.defaults.Sections()...)
+	// Hide the CLI's credentials, whose variables would otherwise be reported as misspelled settings.
+	environ := slices.DeleteFunc(os.Environ(), func(kv string) bool {
+		name, _, _ := strings.Cut(kv, "=")
+		return slices.Contains(credentialVariables(), name)
+	})
+	return configs.Load(configs.Sources{Import: elasticmq.Importer(s.importFile, os.Environ()), File: s.file, Environ: environ, Set: s.set, Flags: flags}, s.defaults.Sections()...)
 }
 
 // loadAndCheck loads and validates the settings, and returns all errors joined. It calls warn to print warnings to w.

@@ -146,7 +146,7 @@ func isProtocolHeader(name string) bool {
 func sendHeaders(m admin.NewMessage, retain bool) (*frame.Header, error) {
 	h := frame.NewHeader()
 	for _, a := range m.Attributes {
-		if isProtocolHeader(a.Name) {
+		if isProtocolHeader(a.Name) || a.Name == "JMSXUserID" {
 			return nil, failf(exitUsage, "--attribute %s cannot be sent over STOMP, where this header has a special meaning", a.Name)
 		}
 		h.Add(a.Name, a.Value)

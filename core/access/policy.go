@@ -2,6 +2,8 @@ package access
 
 import (
 	"bufio"
+	"crypto/sha256"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
@@ -35,6 +37,7 @@ type rule struct {
 	queue   bool // applies to queues instead of topics
 	deny    bool
 	verbs   Verb
+	line    int32  // line number in the file
 	pattern string // topic filter, or queue name in which * matches any text
 	prefix  string // text before the first wildcard; comparing it first rejects most rules cheaply
 }
@@ -65,15 +68,22 @@ func (r *rules) add(u rule, named bool) {
 
 // Policy is a parsed ACL file.
 type Policy struct {
-	users    map[string]*rules // keyed by user name; "" is the anonymous user
-	everyone rules
+	users        map[string]*rules // keyed by user name; "" is the anonymous user
+	groups       map[string]*rules
+	everyone     rules
+	usesClientID bool
+	digest       [sha256.Size]byte
 }
+
+// Digest identifies the content of the file, ignoring comments, blank lines and indentation.
+func (p *Policy) Digest() string { return hex.EncodeToString(p.digest[:]) }
 
 // Parse parses an ACL file. Errors include the line number.
 func Parse(r io.Reader) (*Policy, error) {
 	p := &Policy{users: make(map[string]*rules)}
 	// The members map records, for each group member, the number of a line that names it. Error messages use it.
 	groups, members := make(map[string]*rules), make(map[string]int)
+	p.groups = groups
 	lines := bufio.NewScanner(r)
 	lines.Buffer(nil, maxLineBytes)
 	// The file is divided into sections. Rules belong to the current group if there is one, and otherwise to the
@@ -87,6 +97,7 @@ func Parse(r io.Reader) (*Policy, error) {
 		if n > MaxLines {
 			return nil, fmt.Errorf("more than %d lines", MaxLines)
 		}
+		p.digest = sha256.Sum256(append(p.digest[:], line...))
 		kind, rest, _ := strings.Cut(line, " ")
 		rest = strings.TrimSpace(rest)
 		switch {
@@ -113,6 +124,8 @@ func Parse(r io.Reader) (*Policy, error) {
 		if err != nil {
 			return nil, fmt.Errorf("line %d: %w", n, err)
 		}
+		u.line = int32(n)
+		p.usesClientID = p.usesClientID || strings.Contains(u.pattern, "%c")
 		to := group
 		if kind == "pattern" {
 			to = &p.everyone
@@ -194,11 +207,20 @@ func (p *Policy) Named() bool {
 	return false
 }
 
-// Of returns the permissions of a user with the given client ID. Either may be empty.
-func (p *Policy) Of(user, client string) *Rights {
+// UsesClientID reports whether permissions can depend on the client ID.
+func (p *Policy) UsesClientID() bool { return p.usesClientID }
+
+// Of returns the permissions of a user with the given client ID. Either may be empty. The user belongs to the given
+// groups in addition to those that list it as a member.
+func (p *Policy) Of(user, client string, groups ...string) *Rights {
 	from := append([]*rules{&p.everyone}, p.everyone.groups...)
 	if own := p.users[user]; own != nil {
 		from = append(append(from, own), own.groups...)
+	}
+	for _, name := range groups {
+		if group := p.groups[name]; group != nil && !slices.Contains(from, group) {
+			from = append(from, group)
+		}
 	}
 	r := &Rights{rules: make([][]rule, 0, len(from)+1)}
 	var named []rule

@@ -60,6 +60,7 @@ type Message struct {
 	Priority    uint8         // 0 to MaxPriority; used by priority queues
 	Delay       time.Duration // rounded up to milliseconds; negative uses the queue's default
 	TTL         time.Duration // if 0, only the queue's retention applies
+	ExpiresAt   int64         // optional expiry time in Unix milliseconds; with a TTL, the earlier one applies
 	Origin      Origin
 	// Internal makes the message bypass interceptors. It is set on messages that the broker generates itself, and on
 	// copies of messages that were already published.

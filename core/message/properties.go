@@ -1,9 +1,10 @@
 package message
 
 import (
-	"net/url"
 	"strings"
-	"unicode/utf8"
+	"unicode"
+
+	"github.com/leasemq/broker/core/match"
 )
 
 // Names of the standard properties: attributes of kind AttributeProperty that mean the same in every protocol. The
@@ -15,6 +16,21 @@ const (
 	PropertyReplyTo       = "mqtt.responseTopic"   // the topic for replies
 	PropertyCorrelationID = "mqtt.correlationData" // opaque bytes that match a reply to its request
 )
+
+// Headers in which ActiveMQ and RabbitMQ name a message's sender. Consumers trust them, so the STOMP frontend verifies
+// them on every send.
+const (
+	HeaderJMSUserID = "JMSXUserID"
+	HeaderUserID    = "user-id"
+)
+
+// UnverifiedIdentity reports whether an attribute with this name would pass for the sender's identity although the
+// broker did not verify it. On other protocols these names are ordinary attributes, which any sender can set. Such an
+// attribute is hidden from selectors and must not be delivered as a header.
+func (s *Stored) UnverifiedIdentity(name string) bool {
+	bare := strings.TrimFunc(name, func(r rune) bool { return r <= ' ' || unicode.IsSpace(r) }) // clients trim header names
+	return (bare == HeaderJMSUserID || bare == HeaderUserID) && (s.Origin != OriginSTOMP || bare != name)
+}
 
 // MetadataStyle says how to interpret a message's attributes, for example as JMS-like headers.
 //
@@ -78,15 +94,8 @@ func parseTopicDestination(destination string) (topic string, ok bool) {
 	if !ok || topic == "" {
 		return "", false
 	}
-	levels := strings.Split(strings.ReplaceAll(topic, ".", "/"), "/")
-	for i, level := range levels {
-		decoded, err := url.PathUnescape(level)
-		if err != nil || !utf8.ValidString(decoded) || strings.ContainsAny(decoded, "+#/\x00") {
-			return "", false
-		}
-		levels[i] = decoded
-	}
-	return strings.Join(levels, "/"), true
+	topic, wild, ok := match.ParseDotted(topic)
+	return topic, ok && !wild
 }
 
 // property returns the value of a standard property, or nil if the message lacks it. If the property appears more than

@@ -155,13 +155,16 @@ func AppendRecord(b []byte, m *Message, id ID, counted int, enqueuedAt, expiresA
 		b = binary.AppendUvarint(b, uint64(len(m.Attributes)))
 	}
 	for i := range m.Attributes {
-		a := &m.Attributes[i]
-		b = append(b, byte(a.Kind))
-		b = change.AppendString(b, a.Name)
-		b = change.AppendString(b, a.Type)
-		b = change.AppendBytes(b, a.Value)
+		b = appendAttribute(b, &m.Attributes[i])
 	}
 	return append(b, m.Body...)
+}
+
+func appendAttribute(b []byte, a *Attribute) []byte {
+	b = append(b, byte(a.Kind))
+	b = change.AppendString(b, a.Name)
+	b = change.AppendString(b, a.Type)
+	return change.AppendBytes(b, a.Value)
 }
 
 // SharedRecord converts rec into a record whose body is stored separately. The length argument is the size of the body.

@@ -52,6 +52,8 @@ func (x *SelectorEnv) Match(sel *selector.Selector) bool { return sel.Match(x.ge
 // message has no value for that name.
 func (x *SelectorEnv) Value(name string) (selector.Value, bool) {
 	switch name {
+	case selector.TopicName:
+		return selector.Bytes(x.s.Topic), true
 	case "JMSPriority":
 		return selector.Int(int64(x.s.Priority)), true
 	case "JMSTimestamp":
@@ -94,7 +96,7 @@ func (x *SelectorEnv) deliveryMode() selector.Value {
 func (x *SelectorEnv) attribute(name string) (selector.Value, bool) {
 	b, typ, ok := x.find(name)
 	switch {
-	case !ok || bytes.HasPrefix(typ, []byte("Binary")):
+	case !ok || x.s.UnverifiedIdentity(name) || bytes.HasPrefix(typ, []byte("Binary")):
 		return selector.Value{}, false
 	case bytes.HasPrefix(typ, []byte("Number")):
 		return selector.Number(b), true

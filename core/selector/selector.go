@@ -18,8 +18,18 @@ var ErrSyntax = errors.New("invalid selector")
 
 // Selector is a parsed selector. A nil Selector selects all messages.
 type Selector struct {
-	text string
-	root *node
+	text  string
+	root  *node
+	topic func(string) bool // replaces root in a selector made by ByTopic
+}
+
+// TopicName is the name under which a selector made by [ByTopic] looks up a message's topic.
+const TopicName = "\x00topic"
+
+// ByTopic returns a selector for the messages whose topic satisfies accept. Selectors with the same key must accept the
+// same topics.
+func ByTopic(key string, accept func(topic string) bool) *Selector {
+	return &Selector{text: TopicName + key, topic: accept}
 }
 
 // Selector prefixes defined by ActiveMQ.
@@ -73,7 +83,7 @@ func (s *Selector) Text() string {
 // Equality looks for a condition of the form name = 'text' that a message must satisfy to be selected. Callers use the
 // condition to index selectors by value. ok is false if the selector has no such condition.
 func (s *Selector) Equality() (name, text string, ok bool) {
-	if s == nil {
+	if s == nil || s.topic != nil {
 		return "", "", false
 	}
 	return s.root.equality()
@@ -106,5 +116,18 @@ func (n *node) equality() (name, text string, ok bool) {
 // Match reports whether a message is selected. The get function looks up a header or property of the message and
 // returns false if it is missing. Repeated lookups must return the same result.
 func (s *Selector) Match(get func(name string) (Value, bool)) bool {
+	if s != nil && s.topic != nil {
+		v, _ := get(TopicName)
+		return s.topic(v.text)
+	}
 	return s == nil || condition(s.root.eval(get)).isTrue()
+}
+
+// MemoryBytes estimates the memory that the compiled selector uses. It is 0 for a nil selector.
+func (s *Selector) MemoryBytes() int {
+	const bytesPerCharacter = 64 // almost every character can be a node of the syntax tree
+	if s == nil {
+		return 0
+	}
+	return bytesPerCharacter * len(s.text)
 }

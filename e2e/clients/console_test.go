@@ -19,6 +19,15 @@ func TestConsoleInABrowser(t *testing.T) {
 	}
 	harness.NeedPackage(t, "playwright-core")
 	harness.NeedPackage(t, "@axe-core/playwright")
+	config := filepath.Join(t.TempDir(), "broker.yaml")
+	const settings = `admin:
+  roles: { admin: [ann], monitor: [bob] }
+  tokens: [{ name: ann, secret: token-of-the-admin }, { name: bob, secret: token-of-the-monitor }]
+`
+	if err := os.WriteFile(config, []byte(settings), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	secured := harness.StartNode(t, "--memory", "--config", config)
 	n := harness.StartNode(t, "--data", t.TempDir())
-	harness.RunScript(t, n, node, filepath.Join("testdata", "js", "console.mjs"), chromium, "http://"+n.Admin)
+	harness.RunScript(t, n, node, filepath.Join("testdata", "js", "console.mjs"), chromium, "http://"+n.Admin, "http://"+secured.Admin)
 }

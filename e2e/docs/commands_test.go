@@ -3,6 +3,7 @@ package docs
 import (
 	"context"
 	"net"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -37,13 +38,43 @@ func TestCommandsRun(t *testing.T) {
 	} {
 		t.Run(page, func(t *testing.T) {
 			t.Parallel()
-			out := runScript(t, pageScript(t, page))
+			dir := t.TempDir()
+			n := harness.StartNode(t, "--data", filepath.Join(dir, "data"))
+			out := runScript(t, n, dir, pageScript(t, page))
 			for _, want := range wants {
 				if !strings.Contains(out, want) {
 					t.Errorf("output does not contain %q:\n%s", want, out)
 				}
 			}
 		})
+	}
+}
+
+// TestSecurityGuideRuns runs the security guide's examples against a broker that "broker init" has configured.
+func TestSecurityGuideRuns(t *testing.T) {
+	t.Parallel()
+	harness.Program(t, "LEASEMQ_MOSQUITTO_PUB", "mosquitto_pub")
+	_, script, _ := strings.Cut(pageScript(t, "docs/security.md"), "broker serve --config leasemq/broker.yaml\n")
+	dir := t.TempDir()
+	check(t, exec.CommandContext(t.Context(), os.Getenv(harness.BrokerVariable), "init", dir+"/leasemq").Run())
+	defaultPorts := map[string]string{"sqs": "9334", "stomp": "61614", "mqtt": "8883", "admin": "9335"}
+	args := []string{"--config", dir + "/leasemq/broker.yaml"}
+	for name := range defaultPorts {
+		args = append(args, "--"+name+"-tls-listen", "127.0.0.1:0")
+	}
+	n := harness.StartNode(t, args...)
+	replacements := []string{"mq.example.org", "localhost"}
+	for name, defaultPort := range defaultPorts {
+		_, port, _ := net.SplitHostPort(n.Listeners[name+"_tls"])
+		replacements = append(replacements, ":"+defaultPort, ":"+port, " "+defaultPort, " "+port)
+	}
+	script += "broker sub orders --count 1\n"
+	script += "! broker queue ls --admin http://mq.example.org:9335\n"
+	out := runScript(t, n, dir, strings.NewReplacer(replacements...).Replace(script))
+	for _, want := range []string{`"QueueUrl": "https://`, "\nallowed\n", "\nhello\n", "use https://"} {
+		if !strings.Contains(out, want) {
+			t.Errorf("output does not contain %q:\n%s", want, out)
+		}
 	}
 }
 
@@ -78,11 +109,9 @@ func pageScript(t *testing.T, page string) (script string) {
 	return script
 }
 
-// runScript runs a script against a new broker and returns the output. It first replaces the default port numbers in
-// the script with the ports of that broker.
-func runScript(t *testing.T, script string) string {
-	dir := t.TempDir()
-	n := harness.StartNode(t, "--data", filepath.Join(dir, "data"))
+// runScript runs a script in dir against the broker n and returns the output. It first replaces the default port
+// numbers in the script with the ports of that broker.
+func runScript(t *testing.T, n *harness.Node, dir, script string) string {
 	_, stompPort, _ := net.SplitHostPort(n.STOMP)
 	_, mqttPort, _ := net.SplitHostPort(n.MQTT)
 	script = strings.NewReplacer("127.0.0.1:9324", n.SQS, "61613", stompPort, "-m stomp", "-m stomp -P "+stompPort).Replace(script)

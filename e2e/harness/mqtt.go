@@ -28,6 +28,8 @@ type MQTTSession struct {
 	CleanStart bool   // discard any existing session
 	Expiry     uint32 // session expiry in seconds; 0 ends the session with the connection
 	ReceiveMax uint16 // limit on unacknowledged deliveries (Receive Maximum); 0 omits the property
+
+	User, Password string // omitted if empty
 }
 
 // DialMQTT connects to addr and waits for a successful CONNACK. Test cleanup closes the connection.
@@ -47,10 +49,16 @@ func TryDialMQTT(t *testing.T, addr string, s MQTTSession) (*MQTTClient, error) 
 		return nil, err
 	}
 	t.Cleanup(func() { _ = conn.Close() })
+	return ConnectMQTT(conn, s)
+}
+
+// ConnectMQTT logs in on an open connection.
+func ConnectMQTT(conn net.Conn, s MQTTSession) (*MQTTClient, error) {
 	p := &MQTTClient{Conn: conn, r: bufio.NewReader(conn)}
 	connect := packets.NewControlPacket(packets.CONNECT)
 	c := connect.Content.(*packets.Connect)
 	c.ClientID, c.CleanStart, c.KeepAlive = s.ID, s.CleanStart, 60
+	c.Username, c.UsernameFlag, c.Password, c.PasswordFlag = s.User, s.User != "", []byte(s.Password), s.Password != ""
 	c.Properties.SessionExpiryInterval = &s.Expiry
 	if s.ReceiveMax > 0 {
 		c.Properties.ReceiveMaximum = &s.ReceiveMax
@@ -63,8 +71,11 @@ func TryDialMQTT(t *testing.T, addr string, s MQTTSession) (*MQTTClient, error) 
 		return nil, err
 	}
 	ack, ok := got.Content.(*packets.Connack)
-	if !ok || ack.ReasonCode != 0 {
+	if !ok {
 		return nil, fmt.Errorf("unexpected response to CONNECT: %v", got)
+	}
+	if ack.ReasonCode != 0 {
+		return nil, fmt.Errorf("CONNECT was refused with reason code 0x%02x", ack.ReasonCode)
 	}
 	p.SessionPresent = ack.SessionPresent
 	return p, nil

@@ -73,6 +73,8 @@ type Node struct {
 	Log    *LogBuffer
 	Exited chan struct{}
 	Err    error // result of Cmd.Wait; valid once Exited is closed
+
+	Listeners map[string]string // addresses of all listeners, by name
 }
 
 // StartNode starts a broker on free loopback ports and waits for its listeners. Test cleanup kills it.
@@ -139,7 +141,7 @@ func (n *Node) AwaitListeners(ports string) {
 		n.T.Fatalf("the broker did not come up: %v\n%s", err, n.Log)
 	}
 	n.SQS, n.STOMP, n.WS, n.Admin = listeners["sqs"], listeners["stomp"], listeners["stomp_ws"], listeners["admin"]
-	n.MQTT, n.MQTTWS = listeners["mqtt"], listeners["mqtt_ws"]
+	n.MQTT, n.MQTTWS, n.Listeners = listeners["mqtt"], listeners["mqtt_ws"], listeners
 }
 
 // URL returns the SQS endpoint.

@@ -45,6 +45,11 @@ func TryDialSTOMP(t *testing.T, addr string, pairs ...string) (*STOMPClient, err
 		return nil, err
 	}
 	t.Cleanup(func() { _ = conn.Close() })
+	return ConnectSTOMP(conn, pairs...)
+}
+
+// ConnectSTOMP logs in on an open connection.
+func ConnectSTOMP(conn net.Conn, pairs ...string) (*STOMPClient, error) {
 	p := &STOMPClient{Conn: conn}
 	p.reader = frame.NewReader(conn, frame.Limits{CommandBytes: 32, HeaderBytes: 256 << 10, Headers: 1024, BodyBytes: 16 << 20})
 	p.reader.SetVersion(frame.V12)

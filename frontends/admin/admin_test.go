@@ -331,10 +331,10 @@ func TestSettingsRoundTrip(t *testing.T) {
 		`"redelivery":{"dead_letter_queue":"dead.fifo","max_receives":4,"initial_delay":"1s","multiplier":2,"max_delay":"1m"},` +
 		`"expired_to_dlq":true,"attributes":{"Policy":"{}"},"tags":{"team":"shop"}`
 	n.create("q.fifo", formerNames)
-	want := `"settings":{"content_dedup":true,"copy_to":[],"dead_letter":{"expired":true,"max_receives":4,"queue":"dead.fifo"},` +
-		`"dedup_scope":"group","delay":"8s","fifo":true,"marks":"sync","max_message_size":"2KiB","max_messages":5,"max_size":"6kB",` +
-		`"move_to":"","overflow":"drop-oldest","priority":false,"publish_topic":"","receive_wait":"3s",` +
-		`"redelivery":{"delay":"1s","max_delay":"1m","multiplier":2},"retention":"9h","sqs_attributes":{"Policy":"{}"},` +
+	want := `"settings":{"content_dedup":true,"copy_to":[],"dead_letter":{"expired":true,"max_receives":4,"persistent_only":false,"queue":"dead.fifo"},` +
+		`"dedup_scope":"group","delay":"8s","fifo":true,"idle_expiry":"0s","marks":"sync","max_message_size":"2KiB","max_messages":5,"max_size":"6kB",` +
+		`"move_to":"","overflow":"drop-oldest","prefetch":0,"priority":false,"publish_topic":"","receive_wait":"3s",` +
+		`"redelivery":{"delay":"1s","max_delay":"1m","multiplier":2},"retention":"9h","retention_from":"send","sqs_attributes":{"Policy":"{}"},` +
 		`"tags":{"team":"shop"},"visibility_timeout":"7s"}`
 	if _, body := n.call("GET", admin.QueuePath("q.fifo"), ""); !strings.Contains(body, want) {
 		t.Errorf("GET = %s, want it to contain %s", body, want)

@@ -15,6 +15,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/plugins"
 )
 
 // API limits.
@@ -52,6 +53,12 @@ func (s *Server) api(maxBody int64, h handler) http.Handler {
 			s.relay(w, r)
 			return
 		}
+		charged := newChargedWriter(w, s.options.Memory)
+		defer charged.close()
+		if err := charged.reserve(r, maxBody); err != nil {
+			s.respond(w, r, 0, nil, err)
+			return
+		}
 		var body []byte
 		if maxBody > 0 {
 			release, err := s.reserveBody(r)
@@ -65,7 +72,7 @@ func (s *Server) api(maxBody int64, h handler) http.Handler {
 			}
 		}
 		status, response, err := s.call(h, r, body)
-		s.respond(w, r, status, response, err)
+		s.respond(charged, r, status, response, err)
 	})
 }
 
@@ -88,6 +95,9 @@ func (s *Server) reserveBody(r *http.Request) (release func(), err error) {
 
 // call runs the handler with the current engine. The engine counts as in use until the handler returns.
 func (s *Server) call(h handler, r *http.Request, body []byte) (int, any, error) {
+	if err := r.Context().Err(); err != nil { // access may have been revoked during a slow upload
+		return 0, nil, err
+	}
 	a := s.acquire()
 	if a == nil {
 		return 0, nil, fmt.Errorf("%w: its term has ended", core.ErrNotPrimary)
@@ -121,6 +131,12 @@ func (s *Server) respond(w http.ResponseWriter, r *http.Request, status int, bod
 	if err == nil {
 		writeJSON(w, status, body)
 		return
+	}
+	if errors.Is(context.Cause(r.Context()), errRevoked) {
+		err = errRevoked
+	}
+	if errors.Is(err, plugins.ErrUnauthenticated) {
+		challenge(w, r)
 	}
 	status, e := mapError(withQueueName(err, r.PathValue("queue")))
 	if status == http.StatusInternalServerError {
@@ -245,6 +261,7 @@ func errorTable() []errorMapping {
 		{core.ErrInvalidName, http.StatusBadRequest, "invalid_name"},
 		{core.ErrDeadLetterQueue, http.StatusBadRequest, "invalid_dead_letter_queue"},
 		{core.ErrMoveActive, http.StatusConflict, "move_active"},
+		{core.ErrQuota, http.StatusTooManyRequests, "quota_exceeded"},
 		{core.ErrTooManyMoves, http.StatusTooManyRequests, "too_many_moves"},
 		{core.ErrNoMove, http.StatusNotFound, "no_move"},
 		{core.ErrMoveTarget, http.StatusNotFound, "no_move_target"},
@@ -255,6 +272,10 @@ func errorTable() []errorMapping {
 		{core.ErrTooManyBindings, http.StatusTooManyRequests, "too_many_bindings"},
 		{core.ErrInvalidConfig, http.StatusBadRequest, "invalid_settings"},
 		{core.ErrInvalidArgument, http.StatusBadRequest, "invalid_argument"},
+		{errNoConnection, http.StatusNotFound, "no_connection"},
+		{plugins.ErrNoSession, http.StatusNotFound, "no_session"},
+		{plugins.ErrUnauthenticated, http.StatusUnauthorized, "unauthenticated"},
+		{plugins.ErrUnavailable, http.StatusServiceUnavailable, "busy"},
 		{errNoRoute, http.StatusNotFound, "no_route"},
 		{errNoCluster, http.StatusNotFound, "no_cluster"},
 		{ErrBackupExists, http.StatusConflict, "backup_exists"},

@@ -10,6 +10,8 @@ import (
 type backend struct {
 	engine        *core.Engine
 	client        *core.Client
+	conns         *connections
+	sessions      sessions
 	setAttributes func(cfg *core.QueueConfig, attributes map[string]string) error
 
 	// calls packs two values into one atomic integer:
@@ -61,6 +63,8 @@ func (s *Server) SetEngine(engine *core.Engine) <-chan struct{} {
 		next = &backend{
 			engine:        engine,
 			client:        engine.Client(core.Principal{Broker: true}),
+			conns:         &s.conns,
+			sessions:      s.options.Sessions,
 			setAttributes: s.options.SetAttributes,
 			idle:          make(chan struct{}),
 		}

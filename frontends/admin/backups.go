@@ -68,6 +68,7 @@ func (s *Server) createBackup(w http.ResponseWriter, r *http.Request) (int, any,
 	if err != nil {
 		return 0, nil, err
 	}
+	auditResource(r, req.Name)
 	backup, err := s.options.Backups.Create(req.Name)
 	return http.StatusCreated, backup, err
 }

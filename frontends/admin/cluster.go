@@ -85,10 +85,12 @@ type ClusterNode struct {
 	KeepsLog  bool              `json:"keeps_log"` // whether the node stores the log; writes need a majority of such nodes
 	Version   string            `json:"version,omitempty"`
 	Addresses map[string]string `json:"addresses,omitempty"` // listener addresses by listener name
-	Clients   map[string]int    `json:"clients,omitempty"`   // connection counts by listener name
+	Clients   map[string]int    `json:"clients,omitempty"`   // connection counts by protocol; the primary counts relayed ones too
 	Relay     string            `json:"relay,omitempty"`     // whether a standby reaches the primary: ok or failing
 	Store     string            `json:"store,omitempty"`     // ok, damaged, diverged or closed
 	Warning   string            `json:"warning,omitempty"`   // the node's most severe problem
+	// Digests identifies the access settings in effect, by configuration key. It is empty without a cluster secret.
+	Digests map[string]string `json:"digests,omitempty"`
 }
 
 // ClusterVerify is the result of comparing the brokers' stores.
@@ -128,6 +130,7 @@ func (s *Server) clusterStatus(w http.ResponseWriter, r *http.Request) (int, any
 func (s *Server) clusterHandover(w http.ResponseWriter, r *http.Request) (int, any, error) {
 	var req HandoverRequest
 	return http.StatusNoContent, nil, s.callCluster(w, r, handoverTimeout, &req, func(ctx context.Context, c Cluster) error {
+		auditResource(r, req.To)
 		return c.Handover(ctx, req.To)
 	})
 }
@@ -147,6 +150,7 @@ func (s *Server) clusterReseed(w http.ResponseWriter, r *http.Request) (int, any
 		if req.Confirm == "" {
 			return fmt.Errorf("%w: confirm must be the node's name", core.ErrInvalidArgument)
 		}
+		auditResource(r, req.Confirm)
 		return c.Reseed(ctx, req.Confirm)
 	})
 }

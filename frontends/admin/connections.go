@@ -2,37 +2,157 @@ package admin
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"net/http"
+	"net/url"
+	"slices"
 	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/leasemq/broker/plugins"
 )
 
-// Page sizes of GET /api/v1/connections.
+// Limits of the connection and session lists.
 const (
-	defaultConnectionPage = 100
-	maxConnectionPage     = 1000
+	defaultClientPage      = 100
+	maxClientPage          = 1000
+	maxListedSubscriptions = 20 // per entry of a list
 )
+
+var errNoConnection = errors.New("the connection does not exist")
+
+// Conn is an open client connection.
+type Conn interface {
+	ID() uint64
+	Protocol() string
+	Since() int64 // login time in Unix milliseconds
+	Info() (plugins.ConnInfo, error)
+	Close(reason error)
+}
 
 // ConnectionList is one page of the primary's client connections, oldest first.
 type ConnectionList struct {
 	Connections []Connection `json:"connections"`
-	Total       int          `json:"total"`         // number of connections on all pages
+	Total       int          `json:"total"`         // number of matching connections on all pages
 	Next        uint64       `json:"next,omitzero"` // "after" parameter for the next page; absent on the last page
 }
 
 // Connection describes a client connection.
 type Connection struct {
-	ID            uint64 `json:"id"`       // unique until the node restarts
-	Protocol      string `json:"protocol"` // name of the frontend
-	User          string `json:"user,omitempty"`
-	ClientID      string `json:"client_id,omitempty"`
-	Remote        string `json:"remote"`
-	Subscriptions int    `json:"subscriptions"`
-	Unacked       int    `json:"unacked"`
+	ID            uint64    `json:"id"`
+	Protocol      string    `json:"protocol"` // name of the frontend
+	User          string    `json:"user,omitempty"`
+	ClientID      string    `json:"client_id,omitempty"`
+	Remote        string    `json:"remote"`
+	Subscriptions int       `json:"subscriptions"`
+	Unacked       int       `json:"unacked"`
+	ConnectedAt   time.Time `json:"connected_at"`
+	// Consumers describes the subscriptions. In a list of connections, it has at most 20 entries.
+	Consumers []Consumer `json:"consumers"`
 }
 
-func (s *Server) listConnections(_ *backend, r *http.Request) (int, any, error) {
-	limit, err := queryInt(r, "limit", defaultConnectionPage, maxConnectionPage)
+// Consumer describes a subscription or a waiting receive request; see [plugins.Subscription].
+type Consumer struct {
+	Topic    string `json:"topic,omitempty"`
+	Queue    string `json:"queue"`
+	Prefetch int    `json:"prefetch,omitzero"`
+	Unacked  int    `json:"unacked"`
+}
+
+// ClosedConnections is the response to closing all connections that match a filter.
+type ClosedConnections struct {
+	Closed int `json:"closed"`
+}
+
+// clientFilter selects connections or sessions. An empty field matches everything.
+type clientFilter struct{ protocol, user, clientID, remote, queue string }
+
+func parseClientFilter(q url.Values) clientFilter {
+	return clientFilter{q.Get("protocol"), q.Get("user"), q.Get("client_id"), q.Get("remote"), q.Get("queue")}
+}
+
+func (f clientFilter) matchesClient(protocol, user, clientID string) bool {
+	return cmp.Or(f.protocol, protocol) == protocol && cmp.Or(f.user, user) == user && cmp.Or(f.clientID, clientID) == clientID
+}
+
+func (f clientFilter) excludes(c Conn) bool {
+	if f == (clientFilter{}) {
+		return false
+	}
+	info, err := c.Info()
+	host := strings.Trim(info.Remote[:max(0, strings.LastIndexByte(info.Remote, ':'))], "[]")
+	return err != nil || !f.matchesClient(c.Protocol(), info.Principal.Name, info.ClientID) ||
+		f.remote != "" && f.remote != info.Remote && f.remote != host ||
+		f.queue != "" && !slices.ContainsFunc(info.Subscriptions, func(s plugins.Subscription) bool { return s.Queue == f.queue })
+}
+
+// describeConnection converts c for the API. If a queue is given, the result covers only that queue's subscriptions.
+func describeConnection(c Conn, queue string) (Connection, error) {
+	info, err := c.Info()
+	out := Connection{
+		ID: c.ID(), Protocol: c.Protocol(), ConnectedAt: fromMillis(c.Since()),
+		User: info.Principal.Name, ClientID: info.ClientID, Remote: info.Remote,
+	}
+	for _, s := range info.Subscriptions {
+		if queue == "" || s.Queue == queue {
+			out.Consumers = append(out.Consumers, Consumer(s))
+			out.Subscriptions++
+			out.Unacked += s.Unacked
+		}
+	}
+	if queue == "" {
+		out.Unacked = info.Unacked // includes messages of subscriptions that have ended
+	}
+	slices.SortFunc(out.Consumers, func(a, b Consumer) int {
+		return cmp.Or(cmp.Compare(a.Queue, b.Queue), cmp.Compare(a.Topic, b.Topic))
+	})
+	return out, err
+}
+
+// connections serves the routes for client connections.
+type connections struct {
+	all func() []Conn // may be nil
+
+	mu          sync.Mutex
+	cached      map[string]int // the last result of consumerCounts
+	cachedUntil time.Time
+}
+
+func (cs *connections) matching(f clientFilter) []Conn {
+	if cs.all == nil {
+		return nil
+	}
+	return slices.DeleteFunc(cs.all(), f.excludes)
+}
+
+// consumerCounts returns the number of subscriptions on each queue. The caller must not modify the result. Counting
+// visits every connection, so with more than 1,000 connections the result is reused for two seconds.
+func (cs *connections) consumerCounts() map[string]int {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	if time.Now().Before(cs.cachedUntil) {
+		return cs.cached
+	}
+	all := cs.matching(clientFilter{})
+	cs.cached = map[string]int{}
+	for _, c := range all {
+		info, _ := c.Info() // a faulty plugin must not make the queues unavailable
+		for _, s := range info.Subscriptions {
+			cs.cached[s.Queue]++
+		}
+	}
+	if len(all) > 1000 {
+		cs.cachedUntil = time.Now().Add(2 * time.Second)
+	}
+	return cs.cached
+}
+
+// list lists all connections, or the consumers of the queue that the path names.
+func (cs *connections) list(a *backend, r *http.Request) (int, any, error) {
+	limit, err := queryInt(r, "limit", defaultClientPage, maxClientPage)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -40,9 +160,74 @@ func (s *Server) listConnections(_ *backend, r *http.Request) (int, any, error) 
 	if err != nil {
 		return 0, nil, fmt.Errorf("%w: the parameter \"after\" must be a connection ID", errBadRequest)
 	}
-	var list ConnectionList
-	if s.options.Connections != nil {
-		list, err = s.options.Connections(after, limit)
+	filter := parseClientFilter(r.URL.Query())
+	if queue := r.PathValue("queue"); queue != "" {
+		if _, err := a.client.Queue(r.Context(), queue); err != nil {
+			return 0, nil, err
+		}
+		filter.queue = queue
 	}
-	return http.StatusOK, list, err
+	page := cs.matching(filter)
+	list := ConnectionList{Total: len(page)}
+	if page = slices.DeleteFunc(page, func(c Conn) bool { return c.ID() <= after }); len(page) > limit {
+		page, list.Next = page[:limit], page[limit-1].ID()
+	}
+	for _, c := range page {
+		out, err := describeConnection(c, filter.queue)
+		if err != nil {
+			return 0, nil, err
+		}
+		out.Consumers = slices.Clone(out.Consumers[:min(len(out.Consumers), maxListedSubscriptions)])
+		list.Connections = append(list.Connections, out)
+	}
+	return http.StatusOK, list, nil
+}
+
+func (cs *connections) find(r *http.Request) (Conn, error) {
+	if id, err := strconv.ParseUint(r.PathValue("connection"), 10, 64); err == nil {
+		for _, c := range cs.matching(clientFilter{}) {
+			if c.ID() == id {
+				return c, nil
+			}
+		}
+	}
+	return nil, fmt.Errorf("%w: %s", errNoConnection, r.PathValue("connection"))
+}
+
+func (cs *connections) get(_ *backend, r *http.Request) (int, any, error) {
+	c, err := cs.find(r)
+	if err != nil {
+		return 0, nil, err
+	}
+	out, err := describeConnection(c, "")
+	return http.StatusOK, out, err
+}
+
+func (cs *connections) close(_ *backend, r *http.Request) (int, any, error) {
+	c, err := cs.find(r)
+	if err == nil {
+		info, _ := c.Info() // close the connection even if it cannot be described
+		auditResource(r, fmt.Sprintf("%d %s@%s", c.ID(), info.Principal.Name, info.Remote))
+		c.Close(plugins.ErrClosedByOperator)
+	}
+	return http.StatusNoContent, nil, err
+}
+
+// closeMatching closes the connections that match a filter. It rejects empty and unknown parameters, because ignoring
+// one would close more connections than intended.
+func (cs *connections) closeMatching(_ *backend, r *http.Request) (int, any, error) {
+	query, err := url.ParseQuery(r.URL.RawQuery)
+	valid := err == nil && len(query) > 0
+	for name, values := range query {
+		valid = valid && len(values) == 1 && parseClientFilter(url.Values{name: values}) != clientFilter{}
+	}
+	if !valid {
+		return 0, nil, fmt.Errorf("%w: select the connections to close with a non-empty user, protocol, client_id, remote or queue", errBadRequest)
+	}
+	auditResource(r, query.Encode())
+	matched := cs.matching(parseClientFilter(query))
+	for _, c := range matched {
+		c.Close(plugins.ErrClosedByOperator)
+	}
+	return http.StatusOK, ClosedConnections{len(matched)}, nil
 }

@@ -16,5 +16,5 @@
 //     been read, and releases it before the response is sent.
 //   - Cross-origin writes are rejected.
 //   - A loopback listener checks the Host header to prevent DNS rebinding.
-//   - The API has no authentication of its own.
+//   - Every route declares the role that it needs; see routes.go. A relayed request is authorized on both nodes.
 package admin

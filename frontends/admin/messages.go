@@ -2,6 +2,7 @@ package admin
 
 import (
 	"cmp"
+	"context"
 	"encoding/base64"
 	"encoding/binary"
 	"fmt"
@@ -272,7 +273,7 @@ func (a *backend) peek(r *http.Request) (int, any, error) {
 	if err != nil {
 		return 0, nil, err
 	}
-	got, next, err := a.client.Peek(r.Context(), r.PathValue("queue"), after, limit)
+	got, next, err := a.peekUnexpired(r.Context(), r.PathValue("queue"), after, limit)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -303,6 +304,26 @@ func (a *backend) peek(r *http.Request) (int, any, error) {
 		list.Next = formatCursor(next)
 	}
 	return http.StatusOK, list, nil
+}
+
+// peekUnexpired is like core.Client.Peek, but skips expired messages unless they are in flight.
+func (a *backend) peekUnexpired(ctx context.Context, queue string, pos core.PeekPos, limit int) (out []core.Peeked, _ core.PeekPos, _ error) {
+	for size := 0; ctx.Err() == nil; {
+		page, next, err := a.client.Peek(ctx, queue, pos, limit)
+		if err != nil || next == pos {
+			return out, pos, err
+		}
+		for _, p := range page {
+			if p.Expired && !p.InFlight {
+				continue
+			}
+			if out, size = append(out, p), size+len(p.Body); len(out) == limit || size >= core.MaxPeekBytes {
+				return out, core.PeekPos{Place: p.Place, Seq: p.Seq + 1}, nil
+			}
+		}
+		pos = next
+	}
+	return nil, pos, ctx.Err()
 }
 
 // cursorBytes is the size of the pagination cursor in a peek response, before base64 encoding. The cursor holds a

@@ -98,7 +98,7 @@ func (c *queueCollector) Collect(ch chan<- prometheus.Metric) {
 	c.dropped.Add(float64(max(0, all.queues-max(0, c.limit))))
 	ch <- prometheus.MustNewConstMetric(c.total, prometheus.GaugeValue, float64(all.queues))
 	n := a.engine.Refused()
-	for reason, v := range map[string]int64{"full": n.Full, "too_large": n.TooLarge, "no_queue": n.NoQueue} {
+	for reason, v := range map[string]int64{"full": n.Full, "too_large": n.TooLarge, "no_queue": n.NoQueue, "denied": n.Denied} {
 		ch <- prometheus.MustNewConstMetric(c.refused, prometheus.CounterValue, float64(v), reason)
 	}
 }

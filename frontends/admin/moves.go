@@ -21,6 +21,8 @@ func (a *backend) startMove(r *http.Request, b []byte) (int, any, error) {
 		if err := a.checkDeadLetters(r, source); err != nil {
 			return 0, nil, err
 		}
+	} else {
+		auditResource(r, source+" -> "+req.Destination)
 	}
 	t, err := a.client.StartMove(r.Context(), core.MoveOptions{Source: source, Destination: req.Destination, Rate: req.Rate, SkipUnroutable: true})
 	if err != nil {

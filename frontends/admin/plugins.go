@@ -1,16 +1,17 @@
 package admin
 
 import (
+	"cmp"
 	"net/http"
 	"runtime/debug"
 )
 
-// mountPlugin serves h below /api/v1/plugins/NAME. Requests are handled locally, even on a standby. A panic in
-// h fails only the request.
-func (s *Server) mountPlugin(mux *http.ServeMux, name string, h http.Handler) {
+// pluginRoute serves h below /api/v1/plugins/NAME. Requests are handled locally, even on a standby. A panic in
+// h fails only the request. The broker cannot know what a plugin exposes, so the route needs the highest role.
+func (s *Server) pluginRoute(name string, h http.Handler) route {
 	prefix := "/api/v1/plugins/" + name
 	h = http.StripPrefix(prefix, http.MaxBytesHandler(h, maxPublishBytes))
-	mux.HandleFunc(prefix+"/", func(w http.ResponseWriter, r *http.Request) {
+	return route{prefix + "/", roleAdmin, "plugin." + name, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		tracked := &trackedWriter{ResponseWriter: w}
 		defer func() {
 			v := recover()
@@ -20,28 +21,28 @@ func (s *Server) mountPlugin(mux *http.ServeMux, name string, h http.Handler) {
 			if v != http.ErrAbortHandler {
 				s.log.Error("plugin panicked", "plugin", name, "hook", r.Method+" "+r.URL.Path, "panic", v, "stack", string(debug.Stack()))
 			}
-			if v == http.ErrAbortHandler || tracked.started {
+			if v == http.ErrAbortHandler || tracked.status != 0 {
 				panic(http.ErrAbortHandler) // drop the connection, so that a partial response does not look complete
 			}
 			writeError(w, http.StatusInternalServerError, Error{Code: "internal", Message: "plugin failed; see the broker's log"})
 		}()
 		h.ServeHTTP(tracked, r)
-	})
+	})}
 }
 
-// trackedWriter records whether a response has been started.
+// trackedWriter records the status of a response.
 type trackedWriter struct {
 	http.ResponseWriter
-	started bool
+	status int // zero until the response has been started
 }
 
 func (w *trackedWriter) WriteHeader(status int) {
-	w.started = true
+	w.status = status
 	w.ResponseWriter.WriteHeader(status)
 }
 
 func (w *trackedWriter) Write(b []byte) (int, error) {
-	w.started = true
+	w.status = cmp.Or(w.status, http.StatusOK)
 	return w.ResponseWriter.Write(b)
 }
 

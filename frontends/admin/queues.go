@@ -1,15 +1,19 @@
 package admin
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/plugins"
 )
 
 // createRequest is the body of POST /api/v1/queues. It embeds Queue so that a client can GET a queue and POST the same
@@ -24,14 +28,14 @@ func (a *backend) listQueues(r *http.Request) (int, any, error) {
 	if err != nil {
 		return 0, nil, err
 	}
-	q := r.URL.Query()
-	names, err := a.client.Queues(r.Context(), q.Get("prefix"), q.Get("after"), limit)
+	names, err := a.queueNames(r, limit)
 	if err != nil {
 		return 0, nil, err
 	}
 	list := QueueList{Queues: make([]Queue, 0, len(names))}
+	consumers := a.conns.consumerCounts()
 	for _, name := range names {
-		queue, err := a.describeQueue(r, name)
+		queue, err := a.describeQueue(r, name, consumers)
 		if status, _ := mapError(err); err != nil && status == http.StatusNotFound {
 			continue // deleted since it was listed
 		}
@@ -46,8 +50,34 @@ func (a *backend) listQueues(r *http.Request) (int, any, error) {
 	return http.StatusOK, list, nil
 }
 
+// queueNames returns one page of queue names. It omits the frontends' internal queues, unless the request sets
+// internal=true or its prefix selects only internal queues.
+func (a *backend) queueNames(r *http.Request, limit int) (names []string, err error) {
+	q := r.URL.Query()
+	prefix, after := q.Get("prefix"), q.Get("after")
+	internal, err := strconv.ParseBool(cmp.Or(q.Get("internal"), "false"))
+	if err != nil {
+		return nil, fmt.Errorf("%w: internal must be true or false", errBadRequest)
+	}
+	if internal || a.client.ReservedQueue(prefix) {
+		return a.client.Queues(r.Context(), prefix, after, limit)
+	}
+	for len(names) < limit {
+		page, err := a.client.Queues(r.Context(), prefix, after, limit)
+		if err != nil || len(page) == 0 {
+			return names, err
+		}
+		after = page[len(page)-1]
+		if root := after[:strings.IndexByte(after, '/')+1]; a.client.ReservedQueue(root) {
+			after = max(after, root+"\xff") // there may be a queue for every device, so skip them all at once
+		}
+		names = append(names, slices.DeleteFunc(page, a.client.ReservedQueue)...)
+	}
+	return names[:limit], nil
+}
+
 // describeQueue returns a queue's settings and statistics.
-func (a *backend) describeQueue(r *http.Request, name string) (Queue, error) {
+func (a *backend) describeQueue(r *http.Request, name string, consumers map[string]int) (Queue, error) {
 	q, err := a.client.Queue(r.Context(), name)
 	if err != nil {
 		return Queue{}, err
@@ -56,7 +86,9 @@ func (a *backend) describeQueue(r *http.Request, name string) (Queue, error) {
 	if err != nil {
 		return Queue{}, err
 	}
-	return apiQueue(q, st), nil
+	out := apiQueue(q, st)
+	out.Consumers = consumers[name]
+	return out, nil
 }
 
 func (a *backend) createQueue(r *http.Request, b []byte) (int, any, error) {
@@ -64,6 +96,7 @@ func (a *backend) createQueue(r *http.Request, b []byte) (int, any, error) {
 	if err := decode(b, &req); err != nil {
 		return 0, nil, err
 	}
+	auditResource(r, req.Name)
 	settings, err := parseSettings(req.Settings)
 	if err != nil {
 		return 0, nil, err
@@ -93,12 +126,12 @@ func (a *backend) createQueue(r *http.Request, b []byte) (int, any, error) {
 			return 0, nil, fmt.Errorf("%w: %s: %s", core.ErrQueueExists, req.Name, strings.Join(found, "; "))
 		}
 	}
-	queue, err := a.describeQueue(r, req.Name)
+	queue, err := a.describeQueue(r, req.Name, a.conns.consumerCounts())
 	return status, queue, err
 }
 
 func (a *backend) getQueue(r *http.Request) (int, any, error) {
-	queue, err := a.describeQueue(r, r.PathValue("queue"))
+	queue, err := a.describeQueue(r, r.PathValue("queue"), a.conns.consumerCounts())
 	return http.StatusOK, queue, err
 }
 
@@ -138,7 +171,7 @@ func (a *backend) patchQueue(r *http.Request, b []byte) (int, any, error) {
 	if _, err := a.client.Configure(r.Context(), name, edit); err != nil {
 		return 0, nil, err
 	}
-	queue, err := a.describeQueue(r, name)
+	queue, err := a.describeQueue(r, name, a.conns.consumerCounts())
 	return http.StatusOK, queue, err
 }
 
@@ -146,7 +179,7 @@ func (a *backend) patchQueue(r *http.Request, b []byte) (int, any, error) {
 // messages could not be moved to it.
 func (a *backend) checkDeadLetterQueue(r *http.Request, cfg core.QueueConfig) error {
 	name := cfg.Redelivery.DeadLetterQueue
-	if name == "" {
+	if name == "" || strings.Contains(name, core.QueuePlaceholder) {
 		return nil
 	}
 	dlq, err := a.client.Queue(r.Context(), name)
@@ -161,8 +194,15 @@ func (a *backend) checkDeadLetterQueue(r *http.Request, cfg core.QueueConfig) er
 	return nil
 }
 
+// deleteQueue deletes a queue. If the queue belongs to a session, it deletes the whole session.
 func (a *backend) deleteQueue(r *http.Request) (int, any, error) {
-	return http.StatusNoContent, nil, a.client.Delete(r.Context(), r.PathValue("queue"))
+	name := r.PathValue("queue")
+	if a.client.ReservedQueue(name) {
+		if err := a.sessions.deleteByID(r.Context(), name); !errors.Is(err, plugins.ErrNoSession) {
+			return http.StatusNoContent, nil, err
+		}
+	}
+	return http.StatusNoContent, nil, a.client.Delete(r.Context(), name)
 }
 
 func (a *backend) purgeQueue(r *http.Request) (int, any, error) {

@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httputil"
+	"net/netip"
 	"net/url"
 	"time"
 
@@ -15,6 +16,9 @@ import (
 
 // relayedHeader marks a relayed request. Such a request is never relayed again; otherwise it would loop
 // between two nodes that each consider the other the primary.
+//
+// The value describes the client as a URL query, and is trusted only on connections from other nodes. Older versions
+// set it to "1". Because every version overwrites this header, clients cannot forge it through an older node.
 const relayedHeader = "Leasemq-Relayed"
 
 // Limits for relayed requests.
@@ -29,12 +33,24 @@ type primaryKey struct{}
 
 // relay streams the request to the primary.
 func (s *Server) relay(w http.ResponseWriter, r *http.Request) {
+	callerOf(r).forwarded = true
 	to, err := s.primary(r)
 	if err != nil {
 		s.respond(w, r, 0, nil, err)
 		return
 	}
 	s.proxy.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), primaryKey{}, to)))
+}
+
+// readRelayedCaller copies the identity that another node reported into c. The role is not relayed. The primary uses
+// its own settings, so that a node without authentication cannot be used to bypass them.
+func readRelayedCaller(r *http.Request, c *caller) {
+	header := r.Header.Get(relayedHeader)
+	client, _ := url.ParseQuery(header) // a malformed header leaves the client anonymous
+	c.peer, c.principal = header == "", core.Principal{Name: client.Get("user"), Groups: client["group"]}
+	if remote, err := netip.ParseAddrPort(client.Get("remote")); err == nil {
+		c.remote = net.TCPAddrFromAddrPort(remote)
+	}
 }
 
 // primary returns the URL of the primary to which r should be relayed.
@@ -77,7 +93,10 @@ func (s *Server) newProxy() http.Handler {
 		Rewrite: func(p *httputil.ProxyRequest) {
 			p.SetURL(p.In.Context().Value(primaryKey{}).(*url.URL))
 			p.SetXForwarded()
-			p.Out.Header.Set(relayedHeader, "1")
+			c := callerOf(p.In)
+			client := url.Values{"user": {c.principal.Name}, "group": c.principal.Groups, "remote": {c.remote.String()}}
+			p.Out.Header.Set(relayedHeader, client.Encode())
+			p.Out.Header.Del("Cookie")
 			// The Host and Origin headers name this standby, so the primary might reject them. This node has already
 			// checked them, so it is safe to replace or remove them.
 			p.Out.Host = "localhost"

@@ -7,16 +7,18 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
-	"net/http/pprof"
 	"runtime/debug"
 	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/audit"
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends"
-	"github.com/leasemq/broker/frontends/admin/console"
+	"github.com/leasemq/broker/plugins"
 )
 
 // HTTP server limits.
@@ -33,6 +35,10 @@ const (
 // Options configures a Server. The zero value serves health, metrics and API.
 type Options struct {
 	Logger *slog.Logger // defaults to slog.Default()
+	// Audit records failed logins, denied requests and changes. It may be nil.
+	Audit *audit.Log
+	// Memory is charged for request and response bodies. It may be nil.
+	Memory *budget.Pool
 	// Checks are run by /readyz and /healthz, in addition to the engine check.
 	Checks []Check
 	// Collectors and Gatherers add metrics to /metrics.
@@ -61,23 +67,38 @@ type Options struct {
 	Backups Backups
 	// Node serves /api/v1/node. If nil, the response has only zero values.
 	Node func() (Node, error)
-	// Connections returns one page of client connections, starting after the given connection ID. The limit argument is
-	// the page size. The function may be nil.
-	Connections func(after uint64, limit int) (ConnectionList, error)
+	// Connections returns a new slice with the open client connections, in order of their IDs. It may be nil.
+	Connections func() []Conn
+	// Sessions holds the frontends that store sessions, by name.
+	Sessions map[string]plugins.SessionManager
 	// Plugins maps plugin names to the handlers for /api/v1/plugins/NAME.
 	Plugins map[string]http.Handler
 	// Console serves the web console at /console/ and redirects / to it.
 	Console bool
+	// Access holds the initial roles and tokens; see [Server.SetAccess]. Its other fields are ignored.
+	Access configs.Admin
+	// Auth verifies all credentials except static tokens, and records its own failures in the audit log. It is nil if
+	// the node has no authenticators.
+	Auth plugins.Authenticator
+	// InGroup reports whether the ACL lists a user as a member of a group. It may be nil.
+	InGroup func(user, group string) bool
+	// AllowPublic gives anonymous clients full access on any listener while no authentication is configured. Without
+	// it, they have access only on loopback listeners.
+	AllowPublic bool
 }
 
 // Server is the admin frontend of one node.
 type Server struct {
-	backend atomic.Pointer[backend] // nil while the node has no engine
-	log     *slog.Logger
-	options Options
-	proxy   http.Handler
-	handler http.Handler
-	large   chan struct{} // semaphore for large request bodies
+	backend    atomic.Pointer[backend] // nil while the node has no engine
+	log        *slog.Logger
+	options    Options
+	proxy      http.Handler
+	handler    http.Handler
+	monitoring http.Handler // serves the metrics listener
+	access     accessControl
+	logins     loginStore
+	conns      connections
+	large      chan struct{} // semaphore for large request bodies
 }
 
 // New returns a Server that uses the given engine. The engine may be nil and set later with [Server.SetEngine]. New
@@ -90,91 +111,45 @@ func New(engine *core.Engine, o Options) (*Server, error) {
 		o.MetricQueues = defaultMetricQueues
 	}
 	s := &Server{log: o.Logger, options: o, large: make(chan struct{}, maxLargeBodies)}
+	s.conns.all = o.Connections
+	s.access.inGroup, s.access.watched = o.InGroup, map[*caller]func(){}
+	s.SetAccess(o.Access)
 	s.SetEngine(engine)
 	s.proxy = s.newProxy()
 	metrics, err := s.metrics()
 	if err != nil {
 		return nil, err
 	}
-	s.handler = crashOnPanic(sameOriginOnly(s.routes(metrics)))
+	s.handler = crashOnPanic(sameOriginOnly(s.newMux(s.routes(metrics))))
+	s.monitoring = crashOnPanic(s.newMux(s.monitoringRoutes(metrics, roleNone)))
 	return s, nil
-}
-
-func (s *Server) routes(metrics http.Handler) http.Handler {
-	mux := http.NewServeMux()
-	mux.HandleFunc("GET /livez", s.livez)
-	mux.HandleFunc("GET /readyz", s.readyz)
-	mux.HandleFunc("GET /healthz", s.readyz)
-	mux.HandleFunc("GET /health", s.readyz)
-	mux.Handle("GET /metrics", metrics)
-
-	s.apiRoutes(mux)
-	for name, h := range s.options.Plugins {
-		s.mountPlugin(mux, name, h)
-	}
-	if s.options.Console {
-		mux.Handle("GET "+console.Path, console.New())
-		mux.Handle("GET /{$}", http.RedirectHandler(console.Path, http.StatusTemporaryRedirect))
-	}
-	if s.options.Profiles {
-		mux.HandleFunc("GET /debug/pprof/", pprof.Index)
-		mux.HandleFunc("GET /debug/pprof/cmdline", pprof.Cmdline)
-		mux.HandleFunc("GET /debug/pprof/profile", pprof.Profile)
-		mux.HandleFunc("GET /debug/pprof/symbol", pprof.Symbol)
-		mux.HandleFunc("GET /debug/pprof/trace", pprof.Trace)
-	}
-	return mux
-}
-
-// apiRoutes registers the routes below /api.
-func (s *Server) apiRoutes(mux *http.ServeMux) {
-	noBody := func(pattern string, h func(*backend, *http.Request) (int, any, error)) {
-		mux.Handle(pattern, s.api(0, func(a *backend, r *http.Request, _ []byte) (int, any, error) { return h(a, r) }))
-	}
-	withBody := func(pattern string, maxBody int64, h handler) { mux.Handle(pattern, s.api(maxBody, h)) }
-
-	noBody("GET /api/v1/overview", (*backend).overview)
-	noBody("GET /api/v1/connections", s.listConnections)
-	noBody("GET /api/v1/dead-letters", (*backend).deadLetters)
-	noBody("GET /api/v1/queues", (*backend).listQueues)
-	withBody("POST /api/v1/queues", maxSettingsBytes, (*backend).createQueue)
-	noBody("GET /api/v1/queues/{queue}", (*backend).getQueue)
-	withBody("PATCH /api/v1/queues/{queue}", maxSettingsBytes, (*backend).patchQueue)
-	noBody("DELETE /api/v1/queues/{queue}", (*backend).deleteQueue)
-	noBody("POST /api/v1/queues/{queue}/purge", (*backend).purgeQueue)
-	noBody("GET /api/v1/queues/{queue}/messages", (*backend).peek)
-	withBody("POST /api/v1/queues/{queue}/messages", maxPublishBytes, (*backend).publish)
-	withBody("POST /api/v1/queues/{queue}/receive", maxSettingsBytes, (*backend).receive)
-	withBody("POST /api/v1/queues/{queue}/settle", maxSettingsBytes, (*backend).settle)
-	noBody("GET /api/v1/queues/{queue}/moves", (*backend).listMoves)
-	withBody("POST /api/v1/queues/{queue}/moves", maxSettingsBytes, (*backend).startMove)
-	noBody("DELETE /api/v1/queues/{queue}/moves/{move}", (*backend).cancelMove)
-	noBody("GET /api/v1/topics/bindings", (*backend).listBindings)
-	withBody("POST /api/v1/topics/bindings", maxSettingsBytes, (*backend).bind)
-	noBody("DELETE /api/v1/topics/bindings", (*backend).unbind)
-	withBody("POST /api/v1/topics/messages", maxPublishBytes, (*backend).publishTopic)
-	noBody("GET /api/v1/topics/retained", (*backend).listRetained)
-
-	mux.Handle("GET /api/v1/node", s.local(s.node))
-	mux.Handle("GET /api/v1/backups", s.local(s.listBackups))
-	mux.Handle("POST /api/v1/backups", s.local(s.createBackup))
-	mux.Handle("DELETE /api/v1/backups/{backup}", s.local(s.deleteBackup))
-	mux.Handle("GET /api/v1/cluster", s.local(s.clusterStatus))
-	mux.Handle("POST /api/v1/cluster/handover", s.local(s.clusterHandover))
-	mux.Handle("POST /api/v1/cluster/verify", s.local(s.clusterVerify))
-	mux.Handle("POST /api/v1/cluster/reseed", s.local(s.clusterReseed))
-	mux.Handle("/api/", s.local(func(http.ResponseWriter, *http.Request) (int, any, error) { return 0, nil, errNoRoute }))
 }
 
 // Serve handles requests on ln until ctx is canceled. It then closes ln, lets active requests finish, and
 // returns nil.
 func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
+	addr, ok := ln.Addr().(*net.TCPAddr)
+	return s.serve(ctx, ln, s.handler, source{open: s.options.AllowPublic || ok && addr.IP.IsLoopback()})
+}
+
+// ServeRelay is like [Server.Serve] for requests from other nodes. It trusts the user names that they report, so ln must
+// accept only authenticated members of the cluster.
+func (s *Server) ServeRelay(ctx context.Context, ln net.Listener) error {
+	return s.serve(ctx, ln, s.handler, source{open: true, relay: true})
+}
+
+// ServeMetrics is like [Server.Serve], but serves only health checks and metrics, without authentication.
+func (s *Server) ServeMetrics(ctx context.Context, ln net.Listener) error {
+	return s.serve(ctx, ln, s.monitoring, source{})
+}
+
+func (s *Server) serve(ctx context.Context, ln net.Listener, h http.Handler, from source) error {
 	// Requests that are running at shutdown should still get their responses, so they use a context that outlives ctx.
 	// Long polls do not delay the shutdown, because Engine.Drain ends them.
 	requests, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	srv := &http.Server{
-		Handler:           checkHost(s.handler),
+		Handler:           checkHost(h),
 		ReadHeaderTimeout: headerWait,
 		ReadTimeout:       readWait,
 		WriteTimeout:      writeWait,
@@ -182,13 +157,17 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 		MaxHeaderBytes:    maxHeaderBytes,
 		ErrorLog:          slog.NewLogLogger(s.log.Handler(), slog.LevelDebug),
 		BaseContext:       func(net.Listener) context.Context { return requests },
+		ConnContext: func(ctx context.Context, c net.Conn) context.Context {
+			return context.WithValue(ctx, sourceKey{}, source{conn: c, open: from.open, relay: from.relay})
+		},
 		ConnState: func(c net.Conn, state http.ConnState) {
 			if c, ok := c.(*frontends.Conn); ok {
 				c.SetBusy(state == http.StateActive)
+				frontends.SetEvictable(c, true) // until guard has authorized a request
 			}
 		},
 	}
-	limited := frontends.NewListener(ln, frontends.Limits{Connections: maxConnections, Replace: true}, s.log)
+	limited := frontends.NewListener(ln, frontends.Limits{Connections: maxConnections, Evict: true}, s.log)
 	served := make(chan error, 1)
 	go func() { served <- srv.Serve(limited) }()
 

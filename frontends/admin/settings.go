@@ -16,6 +16,7 @@ func apiQueue(q core.Queue, st core.QueueStats) Queue {
 		ModifiedAt: fromMillis(q.ModifiedAt),
 		Stats:      apiStats(st),
 		Settings:   queuesettings.Of(q.Config),
+		Origins:    queuesettings.Origins(q.Config),
 	}
 }
 

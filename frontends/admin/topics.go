@@ -40,6 +40,7 @@ func (a *backend) bind(r *http.Request, b []byte) (int, any, error) {
 	if err := decode(b, &req); err != nil {
 		return 0, nil, err
 	}
+	auditResource(r, req.Filter+" -> "+req.Queue)
 	binding := core.Binding{Filter: req.Filter, Queue: req.Queue, Origin: core.OriginAdmin}
 	binding.Options.Selector = req.Selector
 	if err := a.client.Bind(r.Context(), binding); err != nil {
@@ -50,6 +51,7 @@ func (a *backend) bind(r *http.Request, b []byte) (int, any, error) {
 
 func (a *backend) unbind(r *http.Request) (int, any, error) {
 	q := r.URL.Query()
+	auditResource(r, q.Get("filter")+" -> "+q.Get("queue"))
 	err := a.client.Unbind(r.Context(), q.Get("filter"), q.Get("queue"))
 	return http.StatusNoContent, nil, withQueueName(err, q.Get("queue"))
 }
@@ -59,6 +61,7 @@ func (a *backend) publishTopic(r *http.Request, b []byte) (int, any, error) {
 	if err := decode(b, &req); err != nil {
 		return 0, nil, err
 	}
+	auditResource(r, req.Topic)
 	msgs, err := coreMessages(req.Messages)
 	if err != nil {
 		return 0, nil, err

@@ -73,16 +73,13 @@ func TestTopicReachesBoundQueues(t *testing.T) {
 	}
 }
 
-func TestFullQueuesAreCounted(t *testing.T) {
+func TestFullQueueFailsTopicPublish(t *testing.T) {
 	n := start(t)
 	n.create("q", `"max_messages":1`)
 	n.bind("t", "q")
 	var res admin.TopicResponse
 	n.want(200, "POST", topicsPath, `{"topic":"t","messages":[{"body":"one"}]}`, &res)
-	n.want(200, "POST", topicsPath, `{"topic":"t","messages":[{"body":"two"}]}`, &res)
-	if got := res.Messages[0]; got.Queues != 0 || got.Full != 1 {
-		t.Errorf("publish to a full queue = %+v, want Queues 0 and Full 1", got)
-	}
+	n.want(507, "POST", topicsPath, `{"topic":"t","messages":[{"body":"two"}]}`, nil)
 }
 
 func TestRetainedValues(t *testing.T) {

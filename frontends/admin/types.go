@@ -37,8 +37,11 @@ type Queue struct {
 	Kind       string    `json:"kind"` // read-only: standard, fifo, priority or memory
 	CreatedAt  time.Time `json:"created_at,omitzero"`
 	ModifiedAt time.Time `json:"modified_at,omitzero"`
+	Consumers  int       `json:"consumers"` // read-only: number of subscriptions and waiting long polls
 	Stats      Stats     `json:"stats"`
 	Settings   Settings  `json:"settings"`
+	// Origins is read-only. It maps each setting to "explicit", "default" or "policy PATTERN".
+	Origins map[string]string `json:"origins,omitempty"`
 }
 
 // Stats holds a queue's message counts.

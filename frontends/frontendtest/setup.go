@@ -40,7 +40,7 @@ func NewEngine(t testing.TB, tune ...func(*core.Options)) *core.Engine {
 	return e
 }
 
-// WithPlugins is an option for NewEngine that installs the plugins' interceptors, observers and reserved queue
+// WithPlugins is an option for NewEngine that installs the plugins' interceptors, observers and reserved name
 // prefixes, as a node does.
 func WithPlugins(list ...any) func(*core.Options) {
 	return func(o *core.Options) {
@@ -50,6 +50,9 @@ func WithPlugins(list ...any) func(*core.Options) {
 			}
 			if observer, ok := p.(core.Observer); ok {
 				o.Observers = append(o.Observers, observer)
+			}
+			if r, ok := p.(plugins.TopicReserver); ok {
+				o.ReservedTopicPrefixes = append(o.ReservedTopicPrefixes, r.ReservedTopicPrefixes()...)
 			}
 			if r, ok := p.(plugins.QueueReserver); ok {
 				o.ReservedQueuePrefixes = append(o.ReservedQueuePrefixes, r.ReservedQueuePrefixes()...)

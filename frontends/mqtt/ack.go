@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
@@ -89,6 +90,8 @@ func (c *conn) settleLater(d inFlight, r wire.Reason) {
 	s, settlement := d.source, deletion(d.receipt)
 	if r.Failed() && s.kind == sourceShared && !s.shared.isGroup() {
 		settlement.Action = core.SettleReject
+	} else if r.Failed() {
+		c.Client.CountDiscarded(discard.Rejected, s.queue, 1)
 	}
 	if len(s.acked) == 0 {
 		c.unsettled = append(c.unsettled, s)

@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"github.com/mochi-mqtt/server/v2/packets"
+
+	"github.com/leasemq/broker/frontends/mqtt/mqtttest"
 )
 
 // BenchmarkRoundTrip publishes and receives over loopback, with 100 messages in flight and an in-memory
@@ -36,7 +38,7 @@ func roundTrip(b *testing.B, qos string) {
 	}
 	go handleAcks(pub, slots)
 	version := byte(5)
-	one, err := encodePackets("PUBLISH t qos="+qos+" id=1 big=200", &version)
+	one, err := mqtttest.Encode("PUBLISH t qos="+qos+" id=1 big=200", &version)
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -99,7 +101,7 @@ func handleAcks(p *peer, slots chan<- uint16) {
 func BenchmarkConnect(b *testing.B) {
 	s := newPipeServer(b)
 	version := byte(5)
-	stream, err := encodePackets("CONNECT v=5 id=a clean; DISCONNECT", &version)
+	stream, err := mqtttest.Encode("CONNECT v=5 id=a clean; DISCONNECT", &version)
 	if err != nil {
 		b.Fatal(err)
 	}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/leasemq/broker/frontends/mqtt/mqtttest"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
 
@@ -17,7 +18,7 @@ func TestEncoderAliasesAndSizeLimit(t *testing.T) {
 		{"a", "3", "PUBLISH a p=3"},
 	} {
 		b, ok := e.appendPublish(nil, &wire.Outgoing{Topic: []byte(c.topic), Payload: []byte(c.payload)})
-		got, _ := formatPacket(b, 5)
+		got, _ := mqtttest.Format(b, 5)
 		equal(t, "packet", got, c.want)
 		equal(t, "sent", ok, c.want != "")
 	}

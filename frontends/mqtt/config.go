@@ -1,9 +1,11 @@
 package mqtt
 
 import (
+	"slices"
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/frontends/push"
 )
 
@@ -15,39 +17,45 @@ type Config struct {
 	ReceiveMaximum int           `yaml:"receive_maximum" min:"1" max:"32767" doc:"Maximum number of unacknowledged QoS 1 and 2 messages sent to a client, or accepted from an MQTT 5 client."`
 	SessionExpiry  time.Duration `yaml:"session_expiry" min:"1s" max:"8784h" doc:"Maximum time that an offline session is kept. Persistent MQTT 3 sessions always use this value."`
 	KeepAliveMax   time.Duration `yaml:"keep_alive_max" min:"0s" max:"65535s" doc:"Maximum keep-alive interval for MQTT 5 clients, sent in CONNACK. 0 accepts the client's value."`
-	DenySubscribe  []string      `yaml:"deny_subscribe" doc:"Topic filters, such as internal/#. A subscription to one of these filters, or to a topic name that it matches, is refused."`
+	DenySubscribe  []string      `yaml:"deny_subscribe" doc:"Topic filters, such as internal/#. MQTT topic subscriptions never receive these topics, and a subscription to nothing else is refused."`
 	QueueMessages  int           `yaml:"queue_messages" min:"1" max:"1000000" doc:"Maximum number of messages queued in memory for a connection. On overflow, the oldest QoS 0 messages are dropped; for QoS 1 and 2, a client without a persistent session is disconnected."`
 	QueueSize      int64         `yaml:"queue_size" unit:"bytes" min:"1KiB" max:"1GiB" doc:"Maximum total size of the messages queued in memory for a connection. See mqtt.queue_messages."`
 
-	SessionMessages int64  `yaml:"session_messages" min:"1000" max:"1000000000" doc:"Maximum number of messages stored for a persistent session."`
-	SessionSize     int64  `yaml:"session_size" unit:"bytes" min:"1MiB" max:"1TiB" doc:"Maximum total size of the messages stored for a persistent session."`
-	SessionOverflow string `yaml:"session_overflow" oneof:"reject|drop-oldest" doc:"Action when a persistent session is full: reject refuses any PUBLISH that matches the session (reason code 0x97); drop-oldest accepts it and drops the session's oldest messages."`
+	SessionMessages int64  `yaml:"session_messages" min:"1000" max:"1000000000" doc:"Maximum number of messages stored for a persistent session or a new shared subscription group."`
+	SessionSize     int64  `yaml:"session_size" unit:"bytes" min:"1MiB" max:"1TiB" doc:"Maximum total size of the messages stored for a persistent session or a new shared subscription group."`
+	SessionOverflow string `yaml:"session_overflow" oneof:"reject|drop-oldest" doc:"Action when a persistent session is full (default drop-oldest): reject refuses any PUBLISH that matches the session (reason code 0x97); drop-oldest accepts it and drops the session's oldest messages."`
 }
 
 func defaultConfig() Config {
 	return Config{
 		Config:          push.Config{Listen: ":1883", WSListen: ":8083", MaxConnections: 100_000},
-		MaxPacket:       1<<20 + 64<<10,
+		MaxPacket:       8 << 20,
 		ReceiveMaximum:  1000,
 		SessionExpiry:   7 * 24 * time.Hour,
 		QueueMessages:   10_000,
 		QueueSize:       16 << 20,
 		SessionMessages: 1_000_000,
 		SessionSize:     1 << 30,
-		SessionOverflow: "reject",
 	}
 }
 
 // Validate checks the constraints that the struct tags cannot express.
 func (c *Config) Validate() error { return c.Check("mqtt") }
 
-// applySessionLimits sets the limits of a persistent session's queue and reports whether they changed.
-func (c *Config) applySessionLimits(q *core.QueueConfig) (changed bool) {
-	overflow := core.OverflowReject
-	if c.SessionOverflow == "drop-oldest" {
-		overflow = core.OverflowDropOldest
+// applySessionLimits sets the limits of a persistent session's queue.
+func (c *Config) applySessionLimits(q *core.QueueConfig) {
+	q.MaxMessages, q.MaxBytes, q.Overflow = c.SessionMessages, c.SessionSize, core.OverflowDropOldest
+	if c.SessionOverflow == "reject" {
+		q.Overflow = core.OverflowReject
 	}
-	changed = q.MaxMessages != c.SessionMessages || q.MaxBytes != c.SessionSize || q.Overflow != overflow
-	q.MaxMessages, q.MaxBytes, q.Overflow = c.SessionMessages, c.SessionSize, overflow
-	return changed
+}
+
+// capExpiry limits a session expiry interval to the configured maximum.
+func (c *Config) capExpiry(seconds uint32) uint32 {
+	return min(seconds, uint32(c.SessionExpiry/time.Second))
+}
+
+// denies reports whether an entry of DenySubscribe covers the topic or filter.
+func (c *Config) denies(filter string) bool {
+	return slices.ContainsFunc(c.DenySubscribe, func(denied string) bool { return match.Covers(denied, filter) })
 }

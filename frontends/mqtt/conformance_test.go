@@ -16,6 +16,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/frontendtest"
+	"github.com/leasemq/broker/frontends/mqtt/mqtttest"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -91,7 +92,7 @@ func (p *peer) connect(options string) error {
 
 func (p *peer) write(text string) error {
 	version := byte(5)
-	b, err := encodePackets(text, &version)
+	b, err := mqtttest.Encode(text, &version)
 	if err == nil {
 		_, err = p.conn.Write(b)
 	}

@@ -7,6 +7,8 @@ import (
 	"net"
 	"os"
 
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 	"github.com/leasemq/broker/frontends/push"
@@ -32,19 +34,21 @@ type conn struct {
 	session *session
 
 	// Used only by the goroutine that reads the client's packets.
-	reader                   *wire.Reader
-	keepAlive                keepAlive
-	decoder                  publishDecoder
-	claim                    *claim           // lock on the client ID; nil if not acquired
-	reliableQueue, qos0Queue string           // the session's queues for QoS 1-2 and QoS 0; "" until first used
-	unsettled                []*source        // queues with acknowledgements not yet passed to the core
-	transitions              []qos2Transition // QoS 2 state changes not yet passed to the core
-	disconnect               *wire.Disconnect // the client's DISCONNECT, if any
+	reader      *wire.Reader
+	keepAlive   keepAlive
+	decoder     publishDecoder
+	claim       *claim           // lock on the client ID; nil if not acquired
+	unsettled   []*source        // queues with acknowledgements not yet passed to the core
+	transitions []qos2Transition // QoS 2 state changes not yet passed to the core
+	reliableID  core.QID         // ID of the session's queue for QoS 1 and 2; 0 if there is none
+	disconnect  *wire.Disconnect // the client's DISCONNECT, if any
 
-	// The fields below are guarded by the connection's lock. Only the reader goroutine writes c.loggedIn and c.shared,
-	// so it may read those two without the lock.
-	loggedIn  bool
-	shared    map[string]*source // shared subscriptions by filter
+	// The fields below are guarded by the connection's lock. Only the reader goroutine writes the first four,
+	// so it may read those without the lock.
+	loggedIn                 bool
+	shared                   map[string]*source // shared subscriptions by filter
+	reliableQueue, qos0Queue string             // the session's queues for QoS 1-2 and QoS 0; "" until first used
+
 	encoder   encoder
 	inbound   receiveWindow
 	outbound  sendWindow
@@ -177,21 +181,48 @@ func (c *conn) unconfirmed() []uint64 {
 func (c *conn) Info() plugins.ConnInfo {
 	c.Lock()
 	defer c.Unlock()
-	return plugins.ConnInfo{
-		User: c.session.record.Principal, ClientID: c.session.id, Remote: c.Socket.RemoteAddr().String(),
-		Subscriptions: c.subs.len() + len(c.shared), Unacked: c.outbound.len(),
+	info := plugins.ConnInfo{Principal: c.Client.Principal(), ClientID: c.session.id, Remote: c.Socket.RemoteAddr().String()}
+	if !c.loggedIn {
+		return info
 	}
+	info.Unacked = c.outbound.len()
+	unacked := c.outbound.countByQueue()
+	add := func(topic, queue string, qos byte) {
+		sub := plugins.Subscription{Topic: topic, Queue: queue, Unacked: unacked[queue]}
+		if qos > 0 {
+			sub.Prefetch = c.outbound.limit
+		}
+		info.Subscriptions = append(info.Subscriptions, sub)
+		delete(unacked, queue)
+	}
+	for _, s := range c.shared {
+		add(s.shared.filter, s.queue, s.sub.QoS)
+	}
+	for _, s := range c.subs.sorted() {
+		if s.QoS == 0 {
+			add(s.Filter, c.qos0Queue, 0)
+		} else {
+			add(s.Filter, c.reliableQueue, s.QoS)
+		}
+	}
+	return info
 }
 
-// Close implements [plugins.Conn]. The MQTT reason code for the DISCONNECT is "Administrative action", unless the
-// argument is a *wire.Error with its own code.
+// Close implements [plugins.Conn]. If the argument is a *wire.Error, the DISCONNECT has that error's reason code.
 func (c *conn) Close(reason error) {
-	var fault *wire.Error
-	if !errors.As(reason, &fault) {
-		fault = wire.Errorf(wire.AdministrativeAction, "%.400v", reason)
+	code := wire.AdministrativeAction
+	if plugins.CredentialsEnded(reason) {
+		code = wire.NotAuthorized
+	} else if errors.Is(reason, budget.ErrExhausted) {
+		code = wire.QuotaExceeded
 	}
 	c.Lock()
 	defer c.Unlock()
+	var fault *wire.Error
+	if !errors.As(reason, &fault) {
+		fault = wire.Errorf(code, "%.400v", reason)
+		c.HurryLocked()
+	}
 	c.closeLocked(fault)
 }
 
@@ -229,6 +260,8 @@ func (c *conn) Finish(err error) {
 		c.closeLocked(&wire.Error{Reason: wire.ServerShuttingDown})
 	case errors.As(err, &fault):
 		c.closeLocked(fault)
+	case errors.Is(err, budget.ErrExhausted):
+		c.closeLocked(wire.Errorf(wire.QuotaExceeded, "%v", err))
 	case errors.Is(err, plugins.ErrBudgetExhausted):
 		c.closeLocked(wire.Errorf(wire.ServerBusy, "%v", err))
 	case errors.Is(err, os.ErrDeadlineExceeded):
@@ -270,6 +303,7 @@ func (c *conn) closeSession(drained bool) {
 	}
 	logError(c.server.log, "releasing deliveries failed", c.Client.ReleaseOwner(c.Owner, nil))
 	if !c.session.persistent {
+		c.server.sessions.usage.set(c.session.key, sessionCharge{})
 		for _, s := range c.shared {
 			c.server.sessions.groups.leave(s.shared, c.session.key)
 		}

@@ -7,10 +7,11 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
+	"github.com/leasemq/broker/plugins"
 )
 
 // maxAliases limits the topic aliases in each direction.
@@ -22,6 +23,7 @@ const maxWillUserProperties = core.MaxAttributes - 16
 
 // connect handles the first packet.
 func (c *conn) connect(pk *wire.Packet) error {
+	c.Account.Add(2 * pk.Size) // the session keeps copies of the client ID and the will
 	in, err := wire.ParseConnect(pk)
 	c.version, c.bridge, c.encoder = min(in.Version, wire.V5), in.Bridge, newEncoder(in)
 	if err != nil {
@@ -33,29 +35,29 @@ func (c *conn) connect(pk *wire.Packet) error {
 	}
 	config := c.server.config
 	ack := wire.Connack{ReceiveMax: uint16(config.ReceiveMaximum), MaxPacket: uint32(config.MaxPacket), AliasMax: maxAliases}
-	if err := c.login(in, &ack); err != nil {
-		return c.refuse(err)
-	}
 	interval := time.Duration(in.KeepAlive) * time.Second
 	if limit := config.KeepAliveMax; limit > 0 && (interval == 0 || interval > limit) && c.version == wire.V5 {
 		interval = limit
 		ack.HasKeepAlive, ack.KeepAlive = true, uint16(limit/time.Second)
 	}
-	ack.SessionExpiry = c.session.record.Expiry
+	ack.SessionExpiry = config.capExpiry(in.SessionExpiry)
 	ack.HasExpiry = ack.SessionExpiry != in.SessionExpiry
+	if err := c.login(in, &ack); err != nil {
+		return c.refuse(err)
+	}
 	c.keepAlive = keepAlive{timeout: interval * 3 / 2} // allow 1.5 times the interval (MQTT-3.1.2-22)
 	c.outbound = newSendWindow(min(int(in.ReceiveMax), config.ReceiveMaximum), c.session.record.Sent)
 	if c.version == wire.V5 {
 		c.inbound = receiveWindow{limit: config.ReceiveMaximum}
 	}
 	c.replayer = replayer{session: c.session, subs: &c.subs, system: c.server.systemValues}
-	c.reader.SetMax(int(config.MaxPacket))
-	c.BeginSession(c.session.client)
+	c.reader.Connected(c.version, int(config.MaxPacket))
 	c.server.connects.Add(1)
 	c.Lock()
 	c.loggedIn = true
 	c.WriteLocked(ack.Append(c.BufferLocked(), c.version))
 	c.Unlock()
+	c.Announce()
 	if !ack.Present {
 		return nil
 	}
@@ -67,16 +69,21 @@ func (c *conn) connect(pk *wire.Packet) error {
 
 // login authenticates the client, claims its client ID and opens its session.
 func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
-	if in.AuthMethod != "" {
+	if in.EnhancedAuth {
 		return wire.Errorf(wire.BadAuthentication, "enhanced authentication is not supported")
 	}
 	principal, err := c.Login(in.User, in.Password, in.ClientID)
 	// The credentials could not be checked in time. Report that the server is unavailable, so that the client tries
 	// again. It might give up if told that its password is wrong.
-	if isAny(err, context.Canceled, context.DeadlineExceeded) {
-		return wire.Errorf(wire.ServerUnavailable, "authentication did not finish in time")
+	if errors.Is(err, plugins.ErrBusy) {
+		return wire.Errorf(wire.ServerBusy, "too many logins are waiting")
+	} else if isAny(err, plugins.ErrUnavailable, context.Canceled, context.DeadlineExceeded) {
+		return wire.Errorf(wire.ServerUnavailable, "authentication is temporarily unavailable")
 	} else if err != nil {
 		return wire.Errorf(wire.BadUserOrPassword, "invalid user name or password")
+	}
+	if in.Will != nil && c.LoginAbandoned() {
+		return wire.Errorf(wire.ServerUnavailable, "the client disconnected during authentication")
 	}
 	if err := checkWill(in.Will); err != nil {
 		return err
@@ -91,18 +98,22 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 	principal.ClientID = id
 	client, store := c.server.broker.Client(principal), c.server.sessions
 	c.session, c.decoder = store.newSession(client, id), newPublishDecoder(id, c.version)
-	if in.Will != nil && client.AuthorizeTopic(access.Write, in.Will.Topic) != nil {
-		return wire.Errorf(wire.NotAuthorized, "not authorized to publish to the will topic")
-	}
-	largest := *ack
-	largest.HasExpiry, largest.HasKeepAlive = true, true
-	if !c.encoder.fits(largest.Append(nil, c.version)) {
+	if !c.encoder.fits(ack.Append(nil, c.version)) {
 		return wire.Errorf(wire.PacketTooLarge, "CONNACK exceeds the client's maximum packet size")
 	}
+	defer func() {
+		if errors.Is(err, errClientIDOwned) {
+			client.Audit(audit.Denied, "session.resume", id)
+		}
+	}()
 	if c.claim, err = store.registry.claim(id, principal.Name, c); err != nil {
 		return err
 	}
-	if ack.Present, err = c.session.open(principal.Name, in); err != nil {
+	// Register the connection first, so that a refusal leaves the stored session unchanged.
+	if err = c.BeginSession(client); err == nil {
+		ack.Present, err = c.session.open(principal.Name, in)
+	}
+	if err != nil {
 		store.registry.release(c.claim)
 		c.claim = nil
 		// A session's will and expiry timers do nothing while its client ID is locked. One may have fired during this
@@ -112,11 +123,19 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 	return err
 }
 
+// superseded reports whether a login must leave a client ID to its current holder. Logins can finish out of order, so
+// the holder may be the same device's newer connection.
+func superseded(claimant, holder evictable) bool {
+	c, _ := claimant.(*conn)
+	h, _ := holder.(*conn)
+	return c != nil && h != nil && c.LoginSupersededBy(h.Conn)
+}
+
 // refuse sends a negative CONNACK and stops the connection.
 func (c *conn) refuse(err error) error {
 	var fault *wire.Error
 	if !errors.As(err, &fault) {
-		logError(c.server.log, "opening session failed", err)
+		logError(c.server.log, "opening session failed", ignore(err, core.ErrQuota))
 		fault = coreError("open the session", err)
 	}
 	c.Lock()
@@ -172,18 +191,28 @@ func (c *conn) resumeQoS2() error {
 func (c *conn) resumeSubscriptions() error {
 	ctx := c.Context()
 	subs, hasQueue, err := c.session.subscriptions(ctx)
+	if hasQueue {
+		err = c.preferReliable(state.Queue(c.session.key))
+	}
 	for i := 0; i < len(subs) && err == nil; i++ {
 		sub := &subs[i]
 		if _, shared := parseShared(sub.Filter); authorizeFilter(c.Client, sub.Filter) != nil {
 			err = c.session.revoke(ctx, sub.Filter)
 		} else if shared {
 			err = c.joinShared(sub)
-			hasQueue = hasQueue || err == nil && sub.QoS == 2
-			err = ignore(err, core.ErrNoQueue, core.ErrInvalidTopic) // skip a queue that is gone or has a reserved name
+			if err == nil && sub.QoS == 2 && !hasQueue {
+				hasQueue, err = true, c.preferReliable(state.Queue(c.session.key))
+			}
+			// Skip a queue that is gone or has a reserved name, and a filter that mqtt.deny_subscribe now lists.
+			err = ignore(err, core.ErrNoQueue, core.ErrInvalidTopic, errDenied)
 		} else {
 			c.subs.put(*sub)
 			err = c.bindQoS0(sub)
 		}
+	}
+	if err == nil {
+		c.recountSubscriptions()
+		c.Announce()
 	}
 	if err != nil || !hasQueue {
 		return err
@@ -191,7 +220,9 @@ func (c *conn) resumeSubscriptions() error {
 	if err := c.session.updateQueue(ctx); err != nil {
 		return err
 	}
-	c.reliableQueue = state.Queue(c.session.key)
-	c.consume(&source{queue: c.reliableQueue, kind: sourceReliable})
+	if err := c.Client.ResumeBindings(ctx, state.Queue(c.session.key)); err != nil {
+		return err
+	}
+	c.consume(&source{queue: state.Queue(c.session.key), kind: sourceReliable})
 	return c.replayer.resume(ctx, c.reliableQueue, c.qos0Queue)
 }

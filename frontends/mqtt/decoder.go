@@ -18,13 +18,14 @@ const (
 // publishDecoder converts a client's PUBLISH packets to core messages, reusing its buffers. Only the
 // connection's reader uses it.
 type publishDecoder struct {
-	clientID string
-	from     string // the client's name as a publisher; see publisherName
-	version  wire.Version
-	attrs    []core.Attribute
-	msgs     [1]core.Message
-	topics   map[string]string // cache of topic names, which avoids allocating a string for each PUBLISH
-	aliases  []string          // topic names, indexed by the aliases that the client has defined
+	clientID   string
+	from       string // the client's name as a publisher; see publisherName
+	version    wire.Version
+	attrs      []core.Attribute
+	msgs       [1]core.Message
+	topics     map[string]string // cache of topic names, which avoids allocating a string for each PUBLISH
+	aliases    []string          // topic names, indexed by the aliases that the client has defined
+	aliasBytes int               // total length of those names
 }
 
 func newPublishDecoder(clientID string, v wire.Version) publishDecoder {
@@ -63,6 +64,7 @@ func (d *publishDecoder) topic(p *wire.Publish) (string, error) {
 		}
 	}
 	if p.Alias > 0 {
+		d.aliasBytes += len(topic) - len(d.aliases[p.Alias])
 		d.aliases[p.Alias] = topic
 	}
 	return topic, nil
@@ -85,17 +87,20 @@ func (d *publishDecoder) message(topic string, p *wire.Publish) core.TopicPublis
 	if p.Format {
 		a = append(a, property(propFormat, []byte("1")))
 	}
+	if p.Zeros != 0 {
+		a = append(a, property(propZeros, []byte{'0' + p.Zeros}))
+	}
 	if p.Users > 0 {
 		p.EachUser(func(name, value []byte) { a = append(a, userProperty(string(name), value)) })
 	}
 	d.attrs = a
 	d.msgs[0] = core.Message{Body: p.Payload, Attributes: a, ContentType: string(p.ContentType), Origin: core.OriginMQTT}
 	if p.HasExpiry {
-		d.msgs[0].TTL = max(1, time.Duration(p.Expiry)) * time.Second
+		d.msgs[0].TTL = max(time.Duration(p.Expiry)*time.Second, core.TTLImmediate)
 	}
 	return core.TopicPublish{
 		Topic: topic, Messages: d.msgs[:], Retain: p.Retain, From: d.from, Unreliable: p.QoS == 0,
-		AllOrNothing: p.QoS > 0 && d.version != wire.V5, // MQTT 3 cannot report that only some queues accepted it
+		SkipFull: p.QoS == 0,
 	}
 }
 
@@ -113,7 +118,8 @@ func willPublish(rec *state.Session) core.TopicPublish {
 	w := rec.Will
 	d := newPublishDecoder(rec.ClientID, wire.V5)
 	p := d.message(w.Topic, &wire.Publish{
-		Payload: w.Payload, QoS: w.QoS, Retain: w.Retain, Format: w.Format, HasExpiry: w.Expiry > 0, Expiry: w.Expiry,
+		Payload: w.Payload, QoS: w.QoS, Retain: w.Retain, Format: w.Format, Zeros: w.Zeros,
+		HasExpiry: w.Expiry > 0 || w.Zeros&wire.ZeroExpiry != 0, Expiry: w.Expiry,
 		ContentType: []byte(w.ContentType), ResponseTopic: []byte(w.ResponseTopic), Correlation: w.Correlation,
 	})
 	for _, u := range w.Users {

@@ -50,6 +50,7 @@ func (e *encoder) failure(t wire.Type, id uint16, fault *wire.Error) []byte {
 type outgoing struct {
 	wire.Outgoing
 	publishedRetain bool   // the publisher set RETAIN
+	zeros           byte   // see propZeros
 	moved           bool   // the message came from a shared subscription; see source.moveToSession
 	filter          string // if set, only the subscription with this topic filter gets the message
 }
@@ -71,7 +72,7 @@ func (e *encoder) convert(p *outgoing, d *core.Delivery, queue string, now int64
 		p.Topic = []byte(queue)
 	}
 	v5 := e.version == wire.V5
-	if v5 && len(d.ContentType) > 0 && len(d.ContentType) <= wire.MaxString && utf8.Valid(d.ContentType) {
+	if v5 && len(d.ContentType) > 0 && len(d.ContentType) <= wire.MaxString && wire.ValidText(d.ContentType) {
 		p.Properties = wire.AppendContentType(p.Properties, d.ContentType)
 	}
 	if v5 && d.ExpiresAt > 0 {
@@ -85,6 +86,10 @@ func (e *encoder) convert(p *outgoing, d *core.Delivery, queue string, now int64
 		}
 		return true
 	})
+	if len(d.ContentType) > 0 {
+		p.zeros &^= wire.ZeroContentType // an interceptor has set a content type
+	}
+	p.Properties = wire.AppendZeros(p.Properties, p.zeros)
 }
 
 func (p *outgoing) addProperty(a *core.Attribute, v5 bool) {
@@ -104,12 +109,14 @@ func (p *outgoing) addProperty(a *core.Attribute, v5 bool) {
 		p.Properties = wire.AppendCorrelation(p.Properties, a.Value)
 	case a.Name == propFormat:
 		p.Properties = wire.AppendFormat(p.Properties)
+	case a.Name == propZeros && len(a.Value) == 1:
+		p.zeros = a.Value[0] - '0'
 	}
 }
 
 // addUserProperty adds a user property, unless MQTT cannot represent it. Binary values are encoded as base64.
 func (p *outgoing) addUserProperty(name string, value []byte) {
-	if !utf8.Valid(value) {
+	if !wire.ValidText(value) {
 		value = base64.StdEncoding.AppendEncode(nil, value)
 	}
 	if max(len(name), len(value)) <= wire.MaxString && utf8.ValidString(name) && strings.IndexByte(name, 0) < 0 {
@@ -126,7 +133,7 @@ func (e *encoder) appendPublish(b []byte, o *wire.Outgoing) ([]byte, bool) {
 	tooLarge := func() bool { return e.maxPacket > 0 && uint32(o.Len(e.version)) > e.maxPacket }
 	if alias, ok := e.aliases[string(o.Topic)]; ok {
 		o.Alias, o.Topic = alias, nil
-	} else if len(e.aliases) < e.maxAliases {
+	} else if len(e.aliases) < e.maxAliases && len(o.Topic) <= maxCachedTopicBytes {
 		if e.aliases == nil {
 			e.aliases = make(map[string]uint16)
 		}

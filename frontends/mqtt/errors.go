@@ -8,10 +8,12 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
+	"github.com/leasemq/broker/plugins"
 )
 
 var (
 	errClientIDOwned = wire.Errorf(wire.NotAuthorized, "client identifier belongs to another user")
+	errSuperseded    = wire.Errorf(wire.ServerUnavailable, "a newer connection uses the client identifier")
 	errTakenOver     = wire.Errorf(wire.SessionTakenOver, "another connection took over the client identifier")
 )
 
@@ -39,7 +41,7 @@ func subscribeReason(err error) wire.Reason {
 	switch {
 	case isAny(err, core.ErrInvalidTopic, core.ErrInvalidName, core.ErrNoQueue):
 		return wire.BadFilter
-	case isAny(err, core.ErrTooManyBindings, core.ErrOverLimit):
+	case isAny(err, core.ErrTooManyBindings, core.ErrOverLimit, core.ErrQuota):
 		return wire.QuotaExceeded
 	case isAny(err, core.ErrForbidden):
 		return wire.NotAuthorized
@@ -52,9 +54,11 @@ func reasonOf(err error) wire.Reason {
 	switch {
 	case isAny(err, core.ErrRejected):
 		return wire.ImplementationError // MQTT 5 uses this code for a valid packet that the server declines
+	case plugins.CredentialsEnded(err):
+		return wire.NotAuthorized
 	case isAny(err, core.ErrInvalidTopic):
 		return wire.BadTopic
-	case isAny(err, core.ErrQueueFull, core.ErrDiskFull, core.ErrTooLarge, core.ErrInvalidArgument):
+	case isAny(err, core.ErrQuota, core.ErrQueueFull, core.ErrDiskFull, core.ErrTooLarge, core.ErrInvalidArgument):
 		return wire.QuotaExceeded
 	case isAny(err, core.ErrStopped, core.ErrDraining, context.Canceled):
 		return wire.ServerShuttingDown
@@ -73,5 +77,8 @@ func unavailable(r wire.Reason) bool {
 
 // coreError converts a core error for the client. It names the failed action but hides internal details.
 func coreError(action string, err error) *wire.Error {
+	if isAny(err, core.ErrQuota) {
+		return wire.Errorf(wire.QuotaExceeded, "cannot %s: %v", action, err)
+	}
 	return wire.Errorf(reasonOf(err), "cannot %s", action)
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/frontends/frontendtest"
+	"github.com/leasemq/broker/frontends/mqtt/mqtttest"
 )
 
 // seeds returns typical client packet streams.
@@ -20,7 +21,7 @@ func seeds(t testing.TB) (all [][]byte) {
 		"CONNECT v=3 id=c clean; PUBLISH t p=x; PUBREC 4; PUBCOMP 5; HEX f0 00",
 	} {
 		version := byte(5)
-		b, err := encodePackets(text, &version)
+		b, err := mqtttest.Encode(text, &version)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -98,7 +99,7 @@ func TestMutatedStreams(t *testing.T) {
 func TestDeclaredLengthIsNotPreallocated(t *testing.T) {
 	s := newPipeServer(t, func(p *Plugin) { p.config.MaxPacket = 16 << 20 })
 	version := byte(5)
-	hello, err := encodePackets("CONNECT v=5 id=a clean", &version)
+	hello, err := mqtttest.Encode("CONNECT v=5 id=a clean", &version)
 	if err != nil {
 		t.Fatal(err)
 	}

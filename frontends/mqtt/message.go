@@ -2,7 +2,6 @@ package mqtt
 
 import (
 	"slices"
-	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
@@ -16,6 +15,9 @@ const (
 	propResponseTopic = message.PropertyReplyTo
 	propCorrelation   = message.PropertyCorrelationID
 	propFormat        = "mqtt.payloadFormat" // "1" if the payload is UTF-8
+	// propZeros holds wire.Publish.Zeros as one digit. A format of 0 cannot be stored in propFormat, because older
+	// versions read any value of that property as 1.
+	propZeros = "mqtt.zeroProperties"
 	// propRetained marks a retained message that was queued for a new subscription. Its value is that subscription's
 	// topic filter.
 	propRetained = "mqtt.retained"
@@ -44,13 +46,14 @@ func findProperty(m *core.Stored, name string) (value []byte) {
 }
 
 // copyMessage returns a deep copy of m, with an extra attribute, for publishing to a session's queue.
-func copyMessage(m *core.Stored, topic string, now int64, extra core.Attribute) core.Message {
+func copyMessage(m *core.Stored, topic string, extra core.Attribute) core.Message {
 	out := core.Message{
 		ID: m.ID, Body: slices.Clone(m.Body), Topic: topic, Delay: -1, Origin: m.Origin, Internal: true,
 		ContentType: string(m.ContentType), TraceParent: string(m.TraceParent),
+		ExpiresAt: m.ExpiresAt,
 	}
-	if m.ExpiresAt > 0 {
-		out.TTL = max(time.Duration(m.ExpiresAt-now), 1) * time.Millisecond
+	if m.Immediate() {
+		out.ExpiresAt, out.TTL = 0, core.TTLImmediate
 	}
 	m.Attributes(func(a core.Attribute) bool {
 		a.Value = slices.Clone(a.Value)

@@ -19,9 +19,9 @@ func TestTrackedConnectionCanBeInspectedAndClosed(t *testing.T) {
 	tracked := make(chan plugins.Conn, 1)
 	address, _ := listenAndServe(t, "mqtt", func(p *Plugin) {
 		p.host.Auth = plugins.Chain{testHooks{}}
-		p.host.Track = func(c plugins.Conn) func() {
+		p.host.Track = func(c plugins.Conn) (func(), error) {
 			tracked <- c
-			return func() { close(tracked) }
+			return func() { close(tracked) }, nil
 		}
 	})
 	p := dialPeer(t, address)
@@ -30,7 +30,10 @@ func TestTrackedConnectionCanBeInspectedAndClosed(t *testing.T) {
 	_, err := p.await(packets.Publish, testTimeout)
 	must(t, err)
 	c := <-tracked
-	equal(t, "info", c.Info(), plugins.ConnInfo{User: "ann", ClientID: "a", Remote: p.conn.LocalAddr().String(), Subscriptions: 2, Unacked: 1})
+	info := c.Info()
+	equal(t, "identity", info.Principal.Name+" "+info.ClientID+" "+info.Remote, "ann a "+p.conn.LocalAddr().String())
+	equal(t, "counts", [3]int{len(info.Subscriptions), info.Unacked, info.Subscriptions[1].Unacked}, [3]int{2, 1, 1})
+	equal(t, "shared queue", info.Subscriptions[0].Queue, "share/g/u")
 	c.Close(errors.New("bye"))
 	_, err = p.await(packets.Disconnect, testTimeout)
 	equal(t, "result", fmt.Sprint(err), fmt.Sprintf("disconnected: 98061f0003%x", "bye"))
@@ -61,6 +64,7 @@ func TestValidateRejectsURLAsOrigin(t *testing.T) {
 
 // testHooks is an authenticator and interceptor for tests.
 //   - A user's password is "of-" followed by the user name, such as "of-ann".
+//   - A user named like "ann@staff" is in the group "staff".
 //   - Logging in as "slow" times out.
 //   - Publishing a message with the body "reject" or "panic" fails.
 type testHooks struct{}
@@ -72,7 +76,7 @@ func (testHooks) Authenticate(_ context.Context, c plugins.Credentials) (core.Pr
 	if c.Password != "of-"+c.User {
 		return core.Principal{}, plugins.ErrUnauthenticated
 	}
-	return core.Principal{Name: c.User}, nil
+	return core.Principal{Name: c.User, Groups: strings.Split(c.User, "@")[1:]}, nil
 }
 
 func (testHooks) BeforePublish(_ context.Context, _ core.Principal, _ *core.Target, m *core.Message) error {

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
@@ -27,7 +28,9 @@ func (c *conn) publish(pk *wire.Packet) error {
 	if err := wire.ParsePublish(pk, c.version, &p); err != nil {
 		return err
 	}
+	before := c.decoder.aliasBytes
 	topic, err := c.decoder.topic(&p)
+	c.Account.Add(c.decoder.aliasBytes - before)
 	if err != nil {
 		return err
 	}
@@ -58,8 +61,10 @@ func (c *conn) publishQoS0(m *core.TopicPublish) error {
 		if c.version != wire.V5 {
 			return wire.Errorf(wire.BadTopic, "%v", errReservedTopic)
 		}
+		c.Client.CountDiscarded(discard.Refused, m.Topic, 1)
 	} else if err := c.Client.PublishTopicAsync(*m, nil); err != nil {
 		c.server.dropped.Add(1)
+		c.Client.CountDiscarded(discard.Refused, m.Topic, 1)
 		if r := reasonOf(err); unavailable(r) || r == wire.BadTopic {
 			return coreError("publish", err)
 		}
@@ -93,13 +98,9 @@ func (c *conn) publishReliable(m *core.TopicPublish, ticket uint64, qos byte, id
 // published is the commit callback of a QoS 1 or 2 publish.
 func (c *conn) published(ticket uint64, qos byte, id uint16, results []core.TopicResult, err error) {
 	switch {
-	case err == nil && len(results) > 0 && results[0].Full+results[0].TooLarge > 0 && c.version == wire.V5:
-		// Some subscribers did not get the message, because their queues are full or the message is too large for them.
-		// Tell the MQTT 5 publisher.
-		//
-		// MQTT 3 cannot report a partial failure, so its publishers are treated differently:
-		//   - If a queue is full, the whole publish has already failed.
-		//   - If the message is too large, it is acknowledged anyway. Otherwise the client would resend it forever.
+	case err == nil && len(results) > 0 && results[0].TooLarge > 0 && c.version == wire.V5:
+		// The message was too large for some queues, so tell the MQTT 5 publisher. MQTT 3 cannot report a partial
+		// failure. Its publishers get a normal acknowledgement, or they would resend the message forever.
 		if qos == 1 || !c.session.persistent {
 			c.finishPublish(ticket, wire.QuotaExceeded, nil)
 			return
@@ -129,16 +130,21 @@ func (c *conn) finishPublish(ticket uint64, reason wire.Reason, err error) {
 }
 
 // refusePublish tells the client that its PUBLISH was refused and had no effect. MQTT 3 has no negative
-// acknowledgement, so an MQTT 3 connection is closed.
+// acknowledgement, so an MQTT 3 connection is closed, unless the ACL refused the message.
 func (c *conn) refusePublish(ticket uint64, p *wire.Publish, err error) error {
 	fault := wire.Errorf(reasonOf(err), "%v", err)
 	var raw []byte
 	switch {
 	case unavailable(fault.Reason):
 		return coreError("publish", err)
+	case fault.Reason == wire.NotAuthorized:
+		// As in Mosquitto, an MQTT 3 client gets a normal acknowledgement. Otherwise it would resend the message forever.
+		if c.version != wire.V5 {
+			c.Client.CountDiscarded(discard.Refused, string(p.Topic), 1)
+		}
 	case c.version != wire.V5:
 		return fault // MQTT 3 cannot send the error to the client, so it is only logged
-	case isAny(err, core.ErrRejected, core.ErrInterceptorPanic):
+	case isAny(err, core.ErrRejected, core.ErrQuota, core.ErrInterceptorPanic):
 		raw = c.encoder.failure(responseType(p.QoS), p.ID, fault)
 	case fault.Reason == wire.Unspecified:
 		logError(c.server.log, "publish failed", ignore(err, core.ErrCorrupt))

@@ -3,6 +3,9 @@ package mqtt
 import (
 	"sync"
 	"sync/atomic"
+	"time"
+
+	"github.com/leasemq/broker/plugins"
 )
 
 // registry locks client IDs, so that only one connection or background task at a time works on a session. The zero
@@ -38,6 +41,8 @@ func (r *registry) claim(id, user string, conn evictable) (*claim, error) {
 	defer r.mu.Unlock()
 	if c := r.claims[id]; c != nil && c.holder != nil && c.user != user {
 		return nil, errClientIDOwned
+	} else if c != nil && superseded(conn, c.holder) {
+		return nil, errSuperseded
 	}
 	c := r.refLocked(id)
 	c.tickets++
@@ -67,6 +72,33 @@ func (r *registry) tryClaim(id string) *claim {
 	c := r.refLocked(id)
 	c.token <- struct{}{}
 	return c
+}
+
+// seize locks a client ID for an operator. It disconnects the client that holds the ID, whoever its user is.
+func (r *registry) seize(id string) *claim {
+	r.mu.Lock()
+	c := r.refLocked(id)
+	r.mu.Unlock()
+	for {
+		if holder, ok := r.holder(id).(plugins.Conn); ok {
+			holder.Close(plugins.ErrClosedByOperator)
+		}
+		select {
+		case c.token <- struct{}{}:
+			return c
+		case <-time.After(100 * time.Millisecond): // a login may have locked the ID first
+		}
+	}
+}
+
+// holder returns the connection that holds a client ID, or nil.
+func (r *registry) holder(id string) evictable {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if c := r.claims[id]; c != nil {
+		return c.holder
+	}
+	return nil
 }
 
 func (r *registry) refLocked(id string) *claim {

@@ -196,7 +196,7 @@ func (p *replayer) run(ctx context.Context) {
 			r.after = ""
 		}
 		if ctx.Err() == nil {
-			logError(p.session.store.log, "replaying retained messages failed", err)
+			logError(p.session.store.log, "replaying retained messages failed", ignore(err, core.ErrForbidden))
 		}
 		p.mu.Lock()
 	}
@@ -243,7 +243,7 @@ func (p *replayer) runPass(ctx context.Context, r *replay) (err error) {
 		if r.sub.QoS == 0 || string(findProperty(m, propQoS)) == "0" {
 			batch = &r.qos0
 		}
-		batch.messages = append(batch.messages, copyMessage(m, topic, p.session.store.now(), marker))
+		batch.messages = append(batch.messages, copyMessage(m, topic, marker))
 		r.bytes += int64(len(m.Body))
 		if int64(len(r.reliable.messages)+len(r.qos0.messages)) >= batchSize || r.bytes >= min(replayBatchBytes, maxBytes/4) {
 			err = p.flush(ctx, r)

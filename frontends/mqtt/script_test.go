@@ -26,6 +26,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/frontends/frontendtest"
+	"github.com/leasemq/broker/frontends/mqtt/mqtttest"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/plugins/plugintest"
 	"github.com/leasemq/broker/storage"
@@ -36,9 +37,9 @@ func discardLogger() *slog.Logger { return slog.New(slog.NewTextHandler(io.Disca
 // TestScripts runs the transcripts in testdata against a real server and core, in fake time. Each script
 // starts with "== NAME", followed by one command per line:
 //
-//	a> PACKET        client a sends a packet (see encodePackets), dialing first if needed
+//	a> PACKET        client a sends a packet (see mqtttest.Encode), dialing first if needed
 //	a> HEX 10 0c     client a sends raw bytes
-//	a< PACKET        expect the next packet (see formatPacket); $x matches any word, the same one
+//	a< PACKET        expect the next packet (see mqtttest.Format); $x matches any word, the same one
 //	                 throughout; a PUBLISH may precede or follow a PUBACK, PUBREC or PUBCOMP
 //	a<? PACKET       expect the packet anywhere among those received
 //	a< closed        expect the connection to be closed
@@ -181,7 +182,8 @@ func (w *testNode) start() {
 	}
 	w.gate.Committer = w.db
 	if w.engine, err = core.Open(core.Options{
-		Store: w.db, Committer: w.gate, Boot: boot, Logger: discardLogger(), Access: w.access.Load,
+		QueueDefaults: w.plugin.QueueDefaults,
+		Store:         w.db, Committer: w.gate, Boot: boot, Logger: discardLogger(), Access: w.access.Load,
 		ReservedQueuePrefixes: w.plugin.ReservedQueuePrefixes(), Interceptors: w.interceptors,
 	}); err != nil {
 		w.t.Fatal(err)
@@ -252,6 +254,9 @@ func (w *testNode) line(line string) error {
 	case "acl":
 		p, err := access.Parse(strings.NewReader(strings.ReplaceAll(rest, "; ", "\n")))
 		w.access.Store(p)
+		if w.engine != nil {
+			w.engine.Reauthorize()
+		}
 		return err
 	case "put", "take", "queue", "purge", "delete", "declare":
 		synctest.Wait()
@@ -290,7 +295,7 @@ func (w *testNode) option(text string) error {
 		w.plugin.config.QueueMessages, _ = strconv.Atoi(value)
 	case "session":
 		w.plugin.config.SessionMessages, _ = strconv.ParseInt(value, 10, 64)
-	case "drop-oldest":
+	case "reject", "drop-oldest":
 		w.plugin.config.SessionOverflow = name
 	case "packet":
 		w.plugin.config.MaxPacket, _ = strconv.ParseInt(value, 10, 64)
@@ -312,6 +317,8 @@ func (w *testNode) core(what string, words []string) error {
 			switch name, value, _ := strings.Cut(word, "="); name {
 			case "max":
 				cfg.MaxMessages, _ = strconv.ParseInt(value, 10, 64)
+			case "prefetch":
+				cfg.Prefetch, _ = strconv.Atoi(value)
 			case "bound":
 				filter = value
 			default:
@@ -398,7 +405,7 @@ func (p *scriptPeer) read(stalled chan struct{}) {
 		n, err := p.conn.Read(chunk)
 		p.buf.Write(chunk[:n])
 		for {
-			text, size := formatPacket(p.buf.Bytes(), p.version)
+			text, size := mqtttest.Format(p.buf.Bytes(), p.version)
 			if size == 0 {
 				break
 			}
@@ -435,7 +442,7 @@ func (w *testNode) send(client, text string) error {
 	for name, value := range w.vars {
 		text = strings.ReplaceAll(text, "$"+name, value)
 	}
-	b, err := encodePackets(text, &p.version)
+	b, err := mqtttest.Encode(text, &p.version)
 	if err != nil {
 		return err
 	}

@@ -27,6 +27,10 @@ const termIDOffset = 20250
 // Only a client with a very large Receive Maximum can reach the limit.
 const maxStoredUnconfirmed = 8192
 
+// bridgeWindow limits the unacknowledged messages of an MQTT 3 bridge that receives QoS 2. By default, Mosquitto
+// acknowledges but discards QoS 2 messages beyond this number, and MQTT 3 gives it no way to announce the limit.
+const bridgeWindow = 20
+
 // packetID computes a message's packet ID from its sequence number. A message that is resent after a crash therefore
 // has the same ID as before.
 func packetID(s core.Seq) uint16 {
@@ -88,6 +92,17 @@ func newSendWindow(limit int, unconfirmed []uint64) sendWindow {
 	return w
 }
 
+// countByQueue returns the number of unfinished deliveries from each queue.
+func (w *sendWindow) countByQueue() map[string]int {
+	counts := map[string]int{}
+	for _, d := range w.deliveries {
+		if d.source != nil {
+			counts[d.source.queue]++
+		}
+	}
+	return counts
+}
+
 // credit returns how many more messages may be sent now. Pass true to ask about a shared subscription's queue, or false
 // for the session's own queue.
 func (w *sendWindow) credit(shared bool) int {
@@ -101,6 +116,7 @@ func (w *sendWindow) credit(shared bool) int {
 }
 
 func (w *sendWindow) len() int                      { return len(w.deliveries) }
+func (w *sendWindow) shrink(limit int)              { w.limit = min(w.limit, limit) }
 func (w *sendWindow) reserve()                      { w.reserved++ }
 func (w *sendWindow) unreserve(n int)               { w.reserved = max(0, w.reserved-n) }
 func (w *sendWindow) isInherited(seq core.Seq) bool { return w.inherited[seq] }
@@ -150,6 +166,16 @@ func (w *sendWindow) add(id uint16, d inFlight) {
 		w.deliveries = make(map[uint16]inFlight)
 	}
 	w.deliveries[id] = d
+	if d.source != nil {
+		d.source.unacked++
+	}
+}
+
+func (w *sendWindow) remove(id uint16) {
+	if s := w.deliveries[id].source; s != nil {
+		s.unacked--
+	}
+	delete(w.deliveries, id)
 }
 
 // acknowledge applies a PUBACK, PUBREC or PUBCOMP and returns the delivery that it refers to.
@@ -169,7 +195,7 @@ func (w *sendWindow) acknowledge(t wire.Type, a wire.Ack) (inFlight, ackAction, 
 	case t == wire.PUBREC && d.state != stateSent:
 		return d, ackResend, nil
 	case t == wire.PUBACK, t == wire.PUBREC && a.Reason.Failed():
-		delete(w.deliveries, a.ID)
+		w.remove(a.ID)
 		return d, ackSettle, nil
 	case t == wire.PUBREC:
 		d.state = stateReceived
@@ -178,7 +204,7 @@ func (w *sendWindow) acknowledge(t wire.Type, a wire.Ack) (inFlight, ackAction, 
 		// resend PUBREL. If a new message had the same ID, the client would apply the PUBREL to the wrong message.
 		d.state = stateCompleted
 	default:
-		delete(w.deliveries, a.ID)
+		w.remove(a.ID)
 		return d, ackDone, nil
 	}
 	w.deliveries[a.ID] = d
@@ -192,7 +218,7 @@ func (w *sendWindow) committed(id uint16) {
 		d.state = stateReleased
 		w.deliveries[id] = d
 	} else {
-		delete(w.deliveries, id)
+		w.remove(id)
 	}
 }
 

@@ -27,6 +27,7 @@ type server struct {
 	broker       plugins.Broker
 	log          *slog.Logger
 	disconnects  *frontends.SampledLogger
+	refusals     *frontends.SampledLogger
 	push         *push.Server
 	sessions     *sessionStore
 	memoryQueues atomic.Uint64 // counter for unique queue names
@@ -38,9 +39,10 @@ type server struct {
 func newServer(config *Config, host plugins.Host, b plugins.Broker) *server {
 	s := &server{config: config, version: host.Version, broker: b, log: host.Logger.With("frontend", "mqtt")}
 	s.disconnects = frontends.NewSampledLogger("mqtt", "client disconnected", host.Logger)
+	s.refusals = frontends.NewSampledLogger("mqtt", "subscription refused", host.Logger)
 	s.sessions = newSessionStore(b, config, s.log)
 	s.push = push.NewServer(push.Options{
-		Name: "mqtt", Host: host, Config: config.Config, NewHandler: s.newConn,
+		Name: "mqtt", Host: host, Config: config.Config, Broker: b, NewHandler: s.newConn,
 		Paths: []string{"/mqtt", "/"}, Subprotocols: []string{"mqtt", "mqttv3.1"}, BinaryOnly: true,
 	})
 	return s
@@ -64,7 +66,7 @@ func (s *server) publishSystem(ctx context.Context) {
 		for topic, value := range s.systemValues() {
 			if previous[topic] != value {
 				previous[topic] = value
-				p := core.TopicPublish{Topic: topic, Unreliable: true, Messages: []core.Message{systemMessage(value)}}
+				p := core.TopicPublish{Topic: topic, Unreliable: true, SkipFull: true, Messages: []core.Message{systemMessage(value)}}
 				_ = client.PublishTopicAsync(p, nil) // statistics are best effort
 			}
 		}

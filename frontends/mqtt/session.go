@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"context"
 	"encoding/binary"
+	"encoding/json"
 	"math"
 	"slices"
-	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/mqtt/state"
@@ -16,6 +16,10 @@ import (
 // maxRecordSubBytes is how much of a stored session record the subscriptions may use. The rest is needed for the will
 // and for the list of QoS 2 deliveries that await PUBREC.
 const maxRecordSubBytes = 80 << 10
+
+// maxRecordQoS0Bytes is the size at which a session record stops taking QoS 0 subscriptions. Further ones are stored as
+// bindings, which leaves room for shared subscriptions.
+const maxRecordQoS0Bytes = 16 << 10
 
 // session manages the stored state of a connected client. Only the connection's reader goroutine modifies s.record. The
 // other fields do not change after s.open returns.
@@ -56,6 +60,7 @@ func (s *session) open(user string, in *wire.Connect) (resumed bool, err error) 
 		}
 	}
 	s.record = state.Session{ClientID: s.id, Principal: user, Connected: true, Will: (*state.Will)(in.Will)}
+	s.record.HasGroups = in.Will != nil && len(s.client.Principal().Groups) > 0 || resumed && old.HasGroups
 	s.setExpiry(in.SessionExpiry)
 	if in.Version != wire.V5 && !in.Clean {
 		s.setExpiry(math.MaxUint32)
@@ -68,15 +73,23 @@ func (s *session) open(user string, in *wire.Connect) (resumed bool, err error) 
 			return false, err
 		}
 	}
+	if s.persistent && !resumed {
+		if err := s.store.usage.reserve(s.key, s.client, 1); err != nil {
+			return false, err
+		}
+	}
 	if old == nil && !s.hasRecord() {
 		return false, nil
 	}
-	return resumed, s.save()
+	if err = s.save(); err != nil && !resumed {
+		s.store.usage.set(s.key, sessionCharge{})
+	}
+	return resumed, err
 }
 
 // setExpiry sets the session expiry interval, capped at the configured maximum.
 func (s *session) setExpiry(seconds uint32) {
-	s.record.Expiry = min(seconds, uint32(s.store.config.SessionExpiry/time.Second))
+	s.record.Expiry = s.store.config.capExpiry(seconds)
 }
 
 func (s *session) hasRecord() bool { return s.persistent || s.record.Will != nil }
@@ -86,6 +99,12 @@ func (s *session) save() error {
 	return transact(context.Background(), s.client, func(tx *core.Tx) error {
 		if !s.hasRecord() {
 			return tx.DropRecord(state.Name(s.key))
+		}
+		if s.record.HasGroups {
+			groups, err := json.Marshal(s.client.Principal().Groups)
+			if err := cmp.Or(err, tx.PutRecord(state.Groups(s.key), groups)); err != nil {
+				return err
+			}
 		}
 		return tx.PutRecord(state.Name(s.key), s.record.Append(nil))
 	})
@@ -165,7 +184,9 @@ func (s *session) subscriptions(ctx context.Context) (subs []state.Sub, hasQueue
 		// A binding created by SUBSCRIBE has the subscription's options in its Data field. If that field does not
 		// decode, the binding was created in another way, so skip it.
 		if sub, err := state.DecodeSub(bindings[i].Filter, bindings[i].Options.Data); err == nil {
+			sub.Bound = true
 			subs = append(subs, sub)
+			s.removeSub(sub.Filter) // a crash during a change of QoS can leave the previous version in the record
 		}
 	}
 	return append(subs, s.record.Subs...), err == nil, ignore(err, core.ErrNoQueue)
@@ -175,7 +196,7 @@ func (s *session) subscriptions(ctx context.Context) (subs []state.Sub, hasQueue
 //
 // One SUBSCRIBE can have several filters, so the caller keeps a running total of their bytes in *reserved. If a new
 // filter fits, reserveSub adds its size to that total.
-func (s *session) reserveSub(filter string, reserved *int) bool {
+func (s *session) reserveSub(filter string, reserved *int, limit int) bool {
 	const overhead = 8 // encoded bytes per subscription, excluding the filter
 	total := *reserved + len(filter) + overhead
 	for _, sub := range s.record.Subs {
@@ -184,7 +205,7 @@ func (s *session) reserveSub(filter string, reserved *int) bool {
 		}
 		total += len(sub.Filter) + overhead
 	}
-	if s.persistent && total > maxRecordSubBytes {
+	if s.persistent && total > limit {
 		return false
 	}
 	*reserved += len(filter) + overhead
@@ -197,7 +218,7 @@ func (s *session) saveSubs(requests []subscribeRequest) error {
 	for i := range requests {
 		if r := &requests[i]; s.persistent && !r.code.Failed() {
 			changed = s.removeSub(r.Filter) || changed
-			if r.inRecord() {
+			if !r.Bound {
 				s.record.Subs, changed = append(s.record.Subs, r.Sub), true
 			}
 		}
@@ -232,24 +253,30 @@ func (s *session) revoke(ctx context.Context, filter string) error {
 // declareQueue creates the queue of a persistent session if it does not exist.
 func (s *session) declareQueue(ctx context.Context) error {
 	cfg := core.DefaultQueueConfig(core.KindStandard)
-	cfg.Retention, cfg.InOrder = 0, true
+	cfg.Retention, cfg.InOrder, cfg.Charge = 0, true, core.ChargeNone
 	s.store.config.applySessionLimits(&cfg)
-	_, _, err := s.client.Declare(ctx, state.Queue(s.key), cfg)
-	return err
-}
-
-// updateQueue applies the configured limits, which may have changed since the queue was created.
-func (s *session) updateQueue(ctx context.Context) error {
-	q, err := s.client.Queue(ctx, state.Queue(s.key))
-	if err != nil {
+	if _, _, err := s.client.Declare(ctx, state.Queue(s.key), cfg); err != nil || s.record.HasQueue {
 		return err
 	}
-	if current := q.Config; s.store.config.applySessionLimits(&current) {
-		_, err = s.client.Configure(ctx, state.Queue(s.key), func(cfg *core.QueueConfig) error {
-			s.store.config.applySessionLimits(cfg)
-			return nil
-		})
+	// If the broker crashes and the queue then expires, the client must learn that its subscriptions are gone.
+	s.record.HasQueue = true
+	return s.save()
+}
+
+// updateQueue gives the current default overflow policy to a queue that an older version created, once the client has
+// consumed the messages from before the upgrade.
+func (s *session) updateQueue(ctx context.Context) error {
+	q, err := s.client.Queue(ctx, state.Queue(s.key))
+	if err != nil || !rejectsByOldDefault(&q) {
+		return err
 	}
+	if stats, err := s.client.Stats(ctx, q.Name); err != nil || stats.Messages > 0 && stats.OldestAt < s.store.startedAt {
+		return err
+	}
+	_, err = s.client.Configure(ctx, q.Name, func(cfg *core.QueueConfig) error {
+		cfg.Overflow = core.OverflowDropOldest
+		return nil
+	})
 	return err
 }
 
@@ -266,7 +293,7 @@ func (s *session) close(d *wire.Disconnect, hasQueue bool, unconfirmed []uint64)
 	if d != nil && d.HasExpiry {
 		s.setExpiry(d.SessionExpiry)
 	}
-	if d != nil && d.Reason != wire.DisconnectWithWill {
+	if d != nil && d.Reason == wire.Success { // every other reason code keeps the will (MQTT-3.1.2-8)
 		rec.Will = nil
 	}
 	rec.Connected, rec.Deadline = false, now+int64(rec.Expiry)*1000

@@ -3,12 +3,14 @@ package mqtt
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"log/slog"
 	"slices"
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 	"github.com/leasemq/broker/plugins"
@@ -33,6 +35,7 @@ type sessionStore struct {
 	registry  registry
 	timers    *timers
 	groups    *groups
+	usage     sessionUsage
 }
 
 func newSessionStore(b plugins.Broker, config *Config, log *slog.Logger) *sessionStore {
@@ -40,6 +43,7 @@ func newSessionStore(b plugins.Broker, config *Config, log *slog.Logger) *sessio
 	return &sessionStore{
 		config: config, broker: b, client: client, log: log, startedAt: b.Now(),
 		timers: timers, groups: newGroups(client, b.Now, timers),
+		usage: sessionUsage{loaded: make(chan struct{}), charges: make(map[string]sessionCharge)},
 	}
 }
 
@@ -112,7 +116,7 @@ func (s *sessionStore) resumeOrErase(ctx context.Context, rec *state.Session, cl
 	resume = !clean && !s.expired(rec)
 	if resume && rec.HasQueue {
 		// If the session's queue was deleted, end the session, so that the client knows to subscribe again.
-		_, err := s.client.Queue(ctx, state.Queue(state.Key(rec.ClientID)))
+		_, err := s.client.Touch(ctx, state.Queue(state.Key(rec.ClientID)))
 		if ignore(err, core.ErrNoQueue) != nil {
 			return false, err
 		}
@@ -122,7 +126,7 @@ func (s *sessionStore) resumeOrErase(ctx context.Context, rec *state.Session, cl
 		if err := s.publishWill(ctx, rec); reasonOf(err) == wire.QuotaExceeded {
 			// There is no space to store the will message. Refusing the login would keep the client from consuming its
 			// backlog, so drop the will message instead.
-			s.log.Warn("will discarded", "client", rec.ClientID, "reason", err)
+			s.reportLostWill(rec, err)
 			rec.Will = nil
 		} else if err != nil {
 			return false, err
@@ -143,6 +147,9 @@ func (s *sessionStore) saveOffline(ctx context.Context, rec *state.Session) erro
 			next.Will, err = nil, s.addWill(tx, rec)
 		}
 		if rec.Expiry == 0 {
+			if rec.HasGroups {
+				err = cmp.Or(err, tx.DropRecord(state.Groups(state.Key(rec.ClientID))))
+			}
 			return cmp.Or(err, tx.DropRecord(name))
 		}
 		return cmp.Or(err, tx.PutRecord(name, next.Append(nil)))
@@ -156,13 +163,30 @@ func (s *sessionStore) saveOffline(ctx context.Context, rec *state.Session) erro
 // addWill publishes the session's will as part of tx. It discards the will if the user may no longer publish to the
 // will's topic, or if an interceptor rejects the message or panics.
 func (s *sessionStore) addWill(tx *core.Tx, rec *state.Session) error {
-	user := s.broker.Client(core.Principal{Name: rec.Principal, ClientID: rec.ClientID})
-	err := tx.PublishTopicAs(user, willPublish(rec))
+	var groups []string
+	if rec.HasGroups {
+		b, err := s.client.Record(context.Background(), state.Groups(state.Key(rec.ClientID)))
+		if b != nil {
+			err = json.Unmarshal(b, &groups)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	user := s.broker.Client(core.Principal{Name: rec.Principal, ClientID: rec.ClientID, Protocol: "mqtt", Groups: groups})
+	will := willPublish(rec)
+	will.SkipFull = true
+	err := tx.PublishTopicAs(user, will)
 	if !isAny(err, core.ErrForbidden, core.ErrRejected, core.ErrInterceptorPanic) {
 		return err
 	}
-	s.log.Warn("will discarded", "client", rec.ClientID, "reason", err)
+	s.reportLostWill(rec, err)
 	return nil
+}
+
+func (s *sessionStore) reportLostWill(rec *state.Session, err error) {
+	s.log.Warn("will discarded", "client", rec.ClientID, "reason", err)
+	s.client.CountDiscarded(discard.Refused, string(rec.Will.Topic), 1)
 }
 
 // publishWill atomically publishes the will, if any, and removes it from the record.
@@ -199,6 +223,9 @@ func (s *sessionStore) erase(ctx context.Context, rec *state.Session) error {
 		}
 	}
 	var names []string
+	if rec.HasGroups {
+		names = append(names, state.Groups(key))
+	}
 	for _, prefix := range []string{state.Replays(key), state.Out(key), state.In(key)} {
 		err := s.client.Records(ctx, prefix, "", func(name string, _ []byte) bool {
 			names = append(names, name)
@@ -208,7 +235,11 @@ func (s *sessionStore) erase(ctx context.Context, rec *state.Session) error {
 			return err
 		}
 	}
-	return dropRecords(ctx, s.client, append(names, state.Name(key))...)
+	if err := dropRecords(ctx, s.client, append(names, state.Name(key))...); err != nil {
+		return err
+	}
+	s.usage.set(key, sessionCharge{})
+	return nil
 }
 
 // dropRecords deletes records in order, in as many transactions as needed.
@@ -231,6 +262,7 @@ func dropRecords(ctx context.Context, client *core.Client, names ...string) erro
 // groups that have expired.
 func (s *sessionStore) run(ctx context.Context) {
 	logError(s.log, "loading sessions failed", s.scan(ctx))
+	s.usage.finishLoading()
 	for {
 		t, ok := s.timers.wait(ctx, s.now)
 		if !ok {
@@ -248,14 +280,15 @@ func (s *sessionStore) run(ctx context.Context) {
 	}
 }
 
-// scan reads the stored sessions to rebuild their will and expiry timers and their $share group memberships.
+// scan reads the stored sessions to rebuild their timers, $share group memberships and quota usage.
 func (s *sessionStore) scan(ctx context.Context) error {
 	// After startup, publishers are blocked until the core has loaded its topic bindings. Scanning sessions would slow
-	// that loading down, so let it finish first. Bindings is called only because it blocks until then.
-	if _, err := s.client.Bindings(ctx, "", "", 1); err != nil {
+	// that loading down, so let it finish first. BindingCounts blocks until then.
+	bindings, err := s.client.BindingCounts(state.Queue(""))
+	if err != nil {
 		return err
 	}
-	err := s.client.Records(ctx, state.Prefix, "", func(name string, value []byte) bool {
+	err = s.client.Records(ctx, state.Prefix, "", func(name string, value []byte) bool {
 		rec, err := state.Decode(value)
 		if err != nil {
 			s.log.Error("skipping unreadable session", "record", name, "error", err)
@@ -265,6 +298,10 @@ func (s *sessionStore) scan(ctx context.Context) error {
 			if q, _ := parseShared(sub.Filter); q.isGroup() {
 				s.groups.addMember(q.name, state.Key(rec.ClientID))
 			}
+		}
+		if key := state.Key(rec.ClientID); rec.Expiry > 0 {
+			account := s.broker.Client(core.Principal{Name: rec.Principal}).Account()
+			s.usage.restore(key, sessionCharge{account, max(1, len(rec.Subs)+bindings[state.Queue(key)])})
 		}
 		s.schedule(rec)
 		return ctx.Err() == nil

@@ -62,7 +62,7 @@ func authorizeFilter(client *core.Client, filter string) error {
 	if shared && !q.isGroup() {
 		return client.AuthorizeQueue(access.Read, q.name)
 	}
-	return client.AuthorizeTopic(access.Read, cmp.Or(q.filter, filter))
+	return client.AuthorizeSubscribe(cmp.Or(q.filter, filter))
 }
 
 // groups tracks which sessions, online or offline, belong to each $share group. It deletes the queues of groups that
@@ -87,15 +87,17 @@ func newGroups(client *core.Client, now func() int64, t *timers) *groups {
 
 // join adds a session to a $share group, creating the group's queue if needed. A subscription to $queue/NAME has no
 // group, so in that case join only checks that the queue exists.
-func (g *groups) join(ctx context.Context, user *core.Client, q sharedQueue, key string) error {
+func (g *groups) join(ctx context.Context, user *core.Client, q sharedQueue, key string, config *Config) error {
 	if !q.isGroup() {
-		_, err := user.Queue(ctx, q.name)
+		_, err := user.Touch(ctx, q.name)
 		return err
 	}
 	g.lifecycle.RLock()
 	defer g.lifecycle.RUnlock()
 	cfg := core.DefaultQueueConfig(core.KindStandard)
 	cfg.Retention = groupRetention
+	cfg.MaxMessages, cfg.MaxBytes, cfg.Overflow = config.SessionMessages, config.SessionSize, core.OverflowDropOldest
+	cfg.SaveDefaults()
 	if _, _, err := user.Declare(ctx, q.name, cfg); err != nil {
 		return err
 	}

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 	"github.com/leasemq/broker/frontends/push"
@@ -29,6 +29,7 @@ type source struct {
 	consumer *push.Consumer
 	queue    string
 	kind     sourceKind
+	unacked  int32             // unfinished deliveries; guarded by the connection's lock
 	shared   sharedQueue       // set only if kind is sourceShared
 	sub      state.Sub         // the subscription, if kind is sourceShared; guarded by the connection's lock
 	acked    []core.Settlement // acknowledgements not yet passed to the core; only the reader goroutine uses it
@@ -44,10 +45,16 @@ type source struct {
 
 // consume starts delivering the source's messages to the client.
 func (c *conn) consume(s *source) {
-	s.conn, s.consumer = c, c.Consume(s.queue, push.ConsumeOptions{Shared: s.kind == sourceShared}, s)
+	options := push.ConsumeOptions{Shared: s.kind == sourceShared, GroupFilter: s.shared.filter}
+	s.conn, s.consumer = c, c.Consume(s.queue, options, s)
 	c.Lock()
 	defer c.Unlock()
-	if s.kind == sourceShared {
+	switch s.kind {
+	case sourceReliable:
+		c.reliableQueue = s.queue
+	case sourceQoS0:
+		c.qos0Queue = s.queue
+	case sourceShared:
 		if c.shared == nil {
 			c.shared = make(map[string]*source)
 		}
@@ -69,7 +76,11 @@ func (s *source) CreditLocked() (int, int64) {
 	if s.kind == sourceQoS0 {
 		return push.MaxBatch, push.HighWater
 	}
-	return s.conn.outbound.credit(s.kind == sourceShared), push.HighWater
+	credit := s.conn.outbound.credit(s.kind == sourceShared)
+	if prefetch := s.consumer.Prefetch(); prefetch > 0 {
+		credit = min(credit, prefetch-int(s.unacked))
+	}
+	return credit, push.HighWater
 }
 
 // BeforeDeliver keeps a queued retained message from being sent if a publisher has since replaced or removed it.
@@ -132,7 +143,8 @@ func (s *source) appendLocked(b *[]byte, d *core.Delivery, now int64) bool {
 	c := s.conn
 	var p outgoing
 	c.encoder.convert(&p, d, s.queue, now)
-	send := s.applySubscriptionsLocked(&p, d)
+	s.applySubscriptionsLocked(&p)
+	send := s.admit(d)
 	if s.kind == sourceReliable && c.outbound.isInherited(d.Seq) {
 		p.QoS = 2
 	}
@@ -140,6 +152,9 @@ func (s *source) appendLocked(b *[]byte, d *core.Delivery, now int64) bool {
 		c.outbound.reserve()
 		s.moves = append(s.moves, *d)
 		return true
+	}
+	if p.QoS == 2 && c.bridge {
+		c.outbound.shrink(bridgeWindow)
 	}
 	flow := inFlight{source: s, receipt: d.Receipt, qos: p.QoS, persistent: c.session.persistent && s.kind == sourceReliable}
 	// If this QoS 2 message was sent before, the client may still hold its packet ID, and only a PUBREL frees it. The
@@ -153,11 +168,16 @@ func (s *source) appendLocked(b *[]byte, d *core.Delivery, now int64) bool {
 	if s.kind == sourceReliable {
 		c.outbound.dequeued(d.Seq, p.moved)
 	}
-	if send = send && (d.ExpiresAt <= 0 || d.ExpiresAt > now); send {
+	if send && d.ExpiresAt > 0 && d.ExpiresAt <= now && (!d.Immediate() || d.Redelivered) {
+		send = false
+		c.Client.CountDiscarded(discard.Expired, s.queue, 1)
+	}
+	if send {
 		if *b, send = c.encoder.appendPublish(*b, &p.Outgoing); send {
 			c.server.sent.Add(1)
 		} else {
 			c.server.tooLarge.Add(1)
+			c.Client.CountDiscarded(discard.TooLarge, s.queue, 1)
 		}
 	}
 	switch {
@@ -174,13 +194,13 @@ func (s *source) appendLocked(b *[]byte, d *core.Delivery, now int64) bool {
 }
 
 // applySubscriptionsLocked finds the client's subscriptions that match a message. It uses their options to set the QoS,
-// RETAIN flag and subscription identifiers of packet p. It reports whether the packet should be sent.
-func (s *source) applySubscriptionsLocked(p *outgoing, d *core.Delivery) bool {
+// RETAIN flag and subscription identifiers of packet p.
+func (s *source) applySubscriptionsLocked(p *outgoing) {
 	c := s.conn
 	if s.kind == sourceShared {
 		p.Retain = false
 		p.QoS = min(p.QoS, p.apply(&s.sub))
-		return true
+		return
 	}
 	// A retained message, or one moved from a $share group, was queued for one particular subscription. Only that
 	// subscription's options apply.
@@ -189,25 +209,37 @@ func (s *source) applySubscriptionsLocked(p *outgoing, d *core.Delivery) bool {
 			p.QoS = min(p.QoS, p.apply(&shared.sub))
 		} else if sub := c.subs.find(p.filter); sub != nil {
 			p.QoS = min(p.QoS, p.apply(sub))
+		} else if !p.moved {
+			p.QoS = min(p.QoS, c.subs.leftoverQoS())
 		}
 	} else if subs := c.subs.match(p.Topic, &s.matches); len(subs) > 0 {
 		// The client may have lowered its subscription to QoS 0 after this message was queued. Do not let that lower
 		// the message's QoS below 1.
 		granted := byte(1)
 		for _, sub := range subs {
-			if s.kind == sourceQoS0 && p.QoS > 0 && sub.QoS > 0 && sub.ReliableSince <= uint64(d.Seq) {
-				return false // avoid a duplicate: the session's QoS 1 and 2 queue also has this message
-			}
 			granted = max(granted, p.apply(sub))
 		}
 		p.QoS = min(p.QoS, granted)
+	} else {
+		p.QoS = min(p.QoS, c.subs.leftoverQoS())
 	}
 	if s.kind == sourceQoS0 {
 		p.QoS = 0
-		return true
 	}
-	// The user may have lost access to the topic while offline, so authorize messages queued before this login.
-	return d.EnqueuedAt > c.session.openedAt || len(d.Topic) == 0 || c.Client.AuthorizeTopic(access.Read, string(d.Topic)) == nil
+}
+
+// admit reports whether the ACL and mqtt.deny_subscribe allow a delivery. MQTT cannot leave this to the consumer's
+// DiscardDenied option, because a discarded QoS 2 message may still need a PUBREL.
+func (s *source) admit(d *core.Delivery) bool {
+	if s.kind == sourceShared && !s.shared.isGroup() {
+		return true // queue rules decide who may read the messages in an ordinary queue
+	}
+	if config := s.conn.server.config; len(config.DenySubscribe) > 0 && config.denies(string(d.Topic)) {
+		s.conn.server.dropped.Add(1)
+		s.conn.Client.CountDiscarded(discard.Denied, s.queue, 1)
+		return false
+	}
+	return s.kind == sourceShared || s.conn.Client.AdmitDelivery(d) // a group's consumer selects by topic
 }
 
 // moveToSession transfers QoS 2 messages from a $share group's queue to this client's persistent queue.
@@ -222,7 +254,7 @@ func (s *source) moveToSession() {
 	err := transact(c.Context(), c.Client, func(tx *core.Tx) (err error) {
 		for i := range s.moves {
 			d := &s.moves[i]
-			m := copyMessage(&d.Stored, string(d.Topic), c.server.broker.Now(), marker)
+			m := copyMessage(&d.Stored, string(d.Topic), marker)
 			err = cmp.Or(err, tx.Settle(s.queue, deletion(d.Receipt)), tx.Publish(state.Queue(c.session.key), m))
 		}
 		return err

@@ -251,7 +251,7 @@ func TestSharedSubscriptionLimit(t *testing.T) {
 	}
 }
 
-// A persistent session stores its QoS 0 subscriptions in one record of limited size. A subscription that does not fit
+// A persistent session stores its shared subscriptions in one record of limited size. A subscription that does not fit
 // is refused, and the session continues.
 func TestSessionRecordSizeLimit(t *testing.T) {
 	address, _ := listenAndServe(t, "mqtt")
@@ -259,7 +259,7 @@ func TestSessionRecordSizeLimit(t *testing.T) {
 	if err := p.connect("v=5 clean id=a expiry=60"); err != nil {
 		t.Fatal(err)
 	}
-	long := func(s string) string { return strings.Repeat(s, maxRecordSubBytes/2-100) + ":qos=0" }
+	long := func(s string) string { return "$share/" + strings.Repeat(s, maxRecordSubBytes/2-100) + "/t" }
 	for _, c := range []struct {
 		filters string
 		codes   []byte

@@ -3,7 +3,7 @@ package mqtt
 import (
 	"cmp"
 	"errors"
-	"math"
+	"fmt"
 	"strconv"
 
 	"golang.org/x/sync/errgroup"
@@ -22,34 +22,43 @@ const maxConcurrentBinds = 32
 // so that it cannot learn which filters are listed.
 var errDenied = errors.New("filter is listed in mqtt.deny_subscribe")
 
+var errSharedFilters = fmt.Errorf("%w: the session's shared subscription filters are too long", core.ErrOverLimit)
+
 // subscribeRequest tracks the processing of one filter of a SUBSCRIBE.
 type subscribeRequest struct {
 	state.Sub
 	retainHandling byte
 	shared         bool
-	replaces       bool // the session already subscribes to this filter
-	previousQoS    byte
+	previous       *state.Sub  // the subscription that this one replaces, or nil
 	code           wire.Reason // code for the SUBACK: the granted QoS, or the reason for failure
+	err            error
 }
 
 func (r *subscribeRequest) wantsRetained() bool {
-	return !r.code.Failed() && !r.shared && (r.retainHandling == 0 || r.retainHandling == 1 && !r.replaces)
+	return !r.code.Failed() && !r.shared && (r.retainHandling == 0 || r.retainHandling == 1 && r.previous == nil)
 }
 
-// inRecord reports whether the subscription is saved in the session's record, as shared and QoS 0 subscriptions are.
-// Any other subscription is saved as a binding of the session's queue.
-func (r *subscribeRequest) inRecord() bool { return r.shared || r.QoS == 0 }
+// leavesQoS0 reports whether the request raises an existing subscription from QoS 0.
+func (r *subscribeRequest) leavesQoS0() bool {
+	return r.previous != nil && r.previous.QoS == 0 && r.QoS > 0
+}
 
-// check returns true if err is nil. Otherwise it stores the matching MQTT reason code in r and returns false.
+// check returns true if err is nil. Otherwise it marks the request as failed and returns false.
 func (r *subscribeRequest) check(err error) bool {
 	if err != nil {
-		r.code = subscribeReason(err)
+		r.code, r.err = subscribeReason(err), err
 	}
 	return err == nil
 }
 
 // changeSubscriptions handles SUBSCRIBE and UNSUBSCRIBE.
 func (c *conn) changeSubscriptions(pk *wire.Packet) error {
+	// A packet full of short filters takes far more memory to process than its own size.
+	const expansion = 32
+	if err := c.Account.Reserve(c.Context(), expansion*pk.Size); err != nil {
+		return err
+	}
+	defer c.Account.Add(-expansion * pk.Size)
 	in, err := wire.ParseSubscribe(pk, c.version)
 	if err != nil {
 		return err
@@ -65,6 +74,8 @@ func (c *conn) changeSubscriptions(pk *wire.Packet) error {
 	if err := c.unsubscribe(in, codes); err != nil {
 		return coreError("unsubscribe", err)
 	}
+	c.recountSubscriptions()
+	c.Announce()
 	c.respond(wire.AppendSuback(nil, c.version, wire.UNSUBACK, in.ID, codes))
 	return nil
 }
@@ -86,6 +97,7 @@ func (c *conn) subscribe(in *wire.Subscribe, codes []byte) error {
 		r.retainHandling, r.shared, r.code = f.RetainHandling, shared, wire.Reason(f.QoS)
 	}
 	c.bindAll(requests)
+	c.recountSubscriptions()
 	err := c.session.saveSubs(requests)
 	if err == nil {
 		err = c.replayer.register(c.Context(), requests)
@@ -94,10 +106,15 @@ func (c *conn) subscribe(in *wire.Subscribe, codes []byte) error {
 		return coreError("subscribe", err)
 	}
 	for i := range requests {
+		if r := &requests[i]; r.err != nil && c.Context().Err() == nil {
+			filter := fmt.Sprintf("%.200s", r.Filter)
+			c.server.refusals.Warn(c.Socket.RemoteAddr(), "client", c.session.id, "filter", filter, "reason", r.err)
+		}
 		if codes[i] = byte(requests[i].code); c.version != wire.V5 {
 			codes[i] = min(codes[i], byte(wire.Unspecified)) // MQTT 3 has a single failure code
 		}
 	}
+	c.Announce()
 	c.respond(wire.AppendSuback(nil, c.version, wire.SUBACK, in.ID, codes))
 	for i := range requests {
 		if r := &requests[i]; r.wantsRetained() {
@@ -118,8 +135,11 @@ func (c *conn) bindAll(requests []subscribeRequest) {
 			_ = binds.Wait() // an earlier request for the same filter must finish first
 		}
 		seen[r.Filter] = true
-		if r.inRecord() && !c.session.reserveSub(r.Filter, &reserved) {
-			r.code = wire.QuotaExceeded
+		if r.shared && !c.session.reserveSub(r.Filter, &reserved, maxRecordSubBytes) {
+			r.check(errSharedFilters)
+			continue
+		}
+		if !r.check(c.reserveSubscription(r.Filter)) {
 			continue
 		}
 		if r.shared {
@@ -128,10 +148,11 @@ func (c *conn) bindAll(requests []subscribeRequest) {
 			}
 			continue
 		}
-		if !r.check(c.addSubscription(r)) {
-			continue
-		}
-		if usesReliable := r.QoS > 0 || r.previousQoS > 0; !usesReliable || !r.check(c.openReliable()) {
+		// A subscription that has a stored binding keeps it, so that lowering its QoS is a single atomic write.
+		r.previous = c.subs.find(r.Filter)
+		r.Bound = r.QoS > 0 || r.previous != nil && r.previous.Bound ||
+			!c.session.reserveSub(r.Filter, &reserved, maxRecordQoS0Bytes)
+		if !r.check(c.addSubscription(r)) || !r.Bound {
 			continue
 		}
 		if len(requests) == 1 {
@@ -151,53 +172,53 @@ func (c *conn) addSubscription(r *subscribeRequest) error {
 	if match.CheckFilter(r.Filter) != nil || r.Filter == "$share" || r.Filter == "$queue" {
 		return core.ErrInvalidTopic
 	}
-	for _, denied := range c.server.config.DenySubscribe {
-		if denied == r.Filter || match.CheckTopic(r.Filter) == nil && match.Matches(denied, r.Filter) {
-			return errDenied
-		}
+	if c.server.config.denies(r.Filter) {
+		return errDenied
 	}
-	if r.QoS > 0 {
-		r.ReliableSince = math.MaxUint64 // placeholder until bindReliable sets the real value
+	if err := c.Client.AuthorizeSubscribe(r.Filter); err != nil {
+		return err
 	}
-	if old := c.subs.find(r.Filter); old != nil {
-		r.replaces, r.previousQoS = true, old.QoS
-		if old.QoS > 0 && r.QoS > 0 {
-			r.ReliableSince = old.ReliableSince
-		}
-	} else if c.subs.len() >= core.MaxQueueBindings {
+	if r.previous == nil && c.subs.len() >= core.MaxQueueBindings {
 		return core.ErrTooManyBindings
 	}
-	c.subs.put(r.Sub)
-	if r.previousQoS == 2 && r.QoS < 2 {
-		if err := c.session.saveUnconfirmed(c.unconfirmed()); err != nil {
+	if r.Bound {
+		if err := c.openReliable(); err != nil {
 			return err
 		}
 	}
-	if r.replaces && r.previousQoS == 0 && r.QoS > 0 {
-		// The client is raising this subscription from QoS 0. Its QoS 0 queue must keep accepting every message until
-		// bindReliable has bound the QoS 1 and 2 queue. Otherwise messages published in between would be lost.
+	c.subs.put(r.Sub)
+	if r.previous != nil && r.previous.QoS == 2 && r.QoS < 2 {
+		if err := c.session.saveUnconfirmed(c.unconfirmed()); err != nil {
+			return c.undoOnError(r, err)
+		}
+	}
+	if r.leavesQoS0() {
+		// The QoS 0 queue must keep accepting every message until bindReliable has bound the QoS 1 and 2 queue.
+		// Otherwise messages published in between would be lost.
 		return nil
 	}
-	err := c.bindQoS0(&r.Sub)
-	if err != nil {
-		c.subs.remove(r.Filter)
-	}
-	return err
+	return c.undoOnError(r, c.bindQoS0(&r.Sub))
 }
 
-// bindReliable binds a filter to the session's queue for QoS 1 and 2 messages. If the client has resubscribed with QoS
-// 0, it removes that binding instead.
+// bindReliable binds a filter to the session's queue for QoS 1 and 2 messages.
 func (c *conn) bindReliable(r *subscribeRequest) error {
-	if r.QoS == 0 {
-		return c.unbind(r.Filter, c.reliableQueue)
-	}
 	err := c.bind(&r.Sub, c.reliableQueue, core.AcceptReliable)
-	if err == nil && r.ReliableSince == math.MaxUint64 {
-		r.ReliableSince = uint64(c.Client.LastSeq(c.reliableQueue)) + 1
-		c.subs.put(r.Sub)
-		if r.replaces {
-			err = c.bindQoS0(&r.Sub)
-		}
+	if err == nil && r.leavesQoS0() {
+		_ = c.bindQoS0(&r.Sub) // if this fails, the previous binding stays and still causes no duplicates
+	}
+	return c.undoOnError(r, err)
+}
+
+// undoOnError reverts addSubscription if err is not nil, so that a refused request has no effect. It returns err.
+func (c *conn) undoOnError(r *subscribeRequest, err error) error {
+	switch {
+	case err == nil:
+	case r.previous != nil:
+		c.subs.put(*r.previous)
+		_ = c.bindQoS0(r.previous) // the first error is the one to report
+	default:
+		c.subs.remove(r.Filter)
+		_ = c.unbind(r.Filter, c.qos0Queue) // the queue may not exist
 	}
 	return err
 }
@@ -209,7 +230,6 @@ func (c *conn) bindQoS0(sub *state.Sub) error {
 		if err != nil {
 			return err
 		}
-		c.qos0Queue = queue
 		c.consume(&source{queue: queue, kind: sourceQoS0})
 	}
 	if sub.QoS == 0 {
@@ -223,8 +243,14 @@ func (c *conn) bind(sub *state.Sub, queue string, accept core.Accept) error {
 	if sub.NoLocal {
 		b.Options.NoLocal = publisherName(c.session.id)
 	}
-	if accept == core.AcceptReliable {
+	switch accept {
+	case core.AcceptAll:
+		b.Options.FallbackFor = c.reliableID
+	case core.AcceptReliable:
 		b.Options.QoS, b.Options.Data = sub.QoS, sub.Append(nil)
+		if sub.QoS == 0 {
+			b.Options.Selector = core.SelectNothing
+		}
 	}
 	return c.Client.Bind(c.Context(), b)
 }
@@ -245,8 +271,24 @@ func (c *conn) openReliable() (err error) {
 		queue, err = c.declareMemory("mqtt/~reliable/", core.OverflowClose)
 	}
 	if err == nil {
-		c.reliableQueue = queue
+		err = c.preferReliable(queue)
+	}
+	if err == nil {
 		c.consume(&source{queue: queue, kind: sourceReliable})
+	}
+	return err
+}
+
+// preferReliable makes current and future QoS 0 subscriptions skip the messages that the session's QoS 1 and 2 queue
+// gets. A client with overlapping subscriptions then receives one copy.
+func (c *conn) preferReliable(queue string) error {
+	q, err := c.Client.Queue(c.Context(), queue)
+	if err != nil {
+		return err
+	}
+	c.reliableID = q.ID
+	for _, sub := range c.subs.sorted() {
+		err = cmp.Or(err, ignore(c.bindQoS0(sub), core.ErrForbidden)) // a forbidden filter receives nothing
 	}
 	return err
 }
@@ -270,6 +312,9 @@ func (c *conn) joinShared(sub *state.Sub) error {
 	if !q.valid(c.Client) {
 		return core.ErrInvalidTopic
 	}
+	if q.isGroup() && c.server.config.denies(q.filter) {
+		return errDenied
+	}
 	if err := authorizeFilter(c.Client, sub.Filter); err != nil {
 		return err
 	}
@@ -279,7 +324,7 @@ func (c *conn) joinShared(sub *state.Sub) error {
 	}
 	var err error
 	if existing == nil {
-		err = c.server.sessions.groups.join(c.Context(), c.Client, q, c.session.key)
+		err = c.server.sessions.groups.join(c.Context(), c.Client, q, c.session.key, c.server.config)
 	}
 	if err == nil && sub.QoS == 2 && c.session.persistent {
 		err = c.session.declareQueue(c.Context())
@@ -309,7 +354,7 @@ func (c *conn) unsubscribe(in *wire.Subscribe, codes []byte) (err error) {
 			c.server.sessions.groups.leave(s.shared, c.session.key)
 		} else if sub := c.subs.find(filter); sub == nil {
 			codes[i] = byte(wire.NoSubscription)
-		} else if err = c.removeSubscription(sub); err == nil && sub.QoS > 0 && c.reliableQueue != "" {
+		} else if err = c.removeSubscription(sub); err == nil && sub.Bound {
 			unbinds.Go(func() error { return c.unbind(filter, c.reliableQueue) })
 		}
 	}

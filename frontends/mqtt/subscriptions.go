@@ -1,6 +1,9 @@
 package mqtt
 
 import (
+	"cmp"
+	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -14,12 +17,12 @@ type subscriptions struct {
 	tree    match.Tree[*state.Sub]
 	changes atomic.Uint64 // incremented on every change, which invalidates each matchCache
 
-	mu       sync.Mutex
-	byFilter map[string]*state.Sub
+	mu         sync.Mutex
+	byFilter   map[string]*state.Sub
+	removedQoS byte // highest QoS of the subscriptions that were removed
 }
 
-// put adds or replaces a subscription. It inserts the new entry before removing the old one, so a concurrent
-// lookup always finds the subscription.
+// put adds or replaces a subscription.
 func (s *subscriptions) put(sub state.Sub) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -41,8 +44,16 @@ func (s *subscriptions) remove(filter string) {
 	if old := s.byFilter[filter]; old != nil {
 		s.tree.Remove(filter, old)
 		delete(s.byFilter, filter)
+		s.removedQoS = max(s.removedQoS, old.QoS)
 		s.changes.Add(1)
 	}
+}
+
+// leftoverQoS returns the maximum QoS for a queued message whose subscription no longer exists.
+func (s *subscriptions) leftoverQoS() byte {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return cmp.Or(s.removedQoS, 2)
 }
 
 // find returns the subscription with the given filter, or nil.
@@ -58,6 +69,13 @@ func (s *subscriptions) len() int {
 	return len(s.byFilter)
 }
 
+// sorted returns the subscriptions in order of their filters.
+func (s *subscriptions) sorted() []*state.Sub {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.SortedFunc(maps.Values(s.byFilter), func(a, b *state.Sub) int { return cmp.Compare(a.Filter, b.Filter) })
+}
+
 // matchCache holds the subscriptions that matched the last topic that a consumer looked up.
 type matchCache struct {
 	topic   string
@@ -68,6 +86,8 @@ type matchCache struct {
 // match returns the subscriptions that match a topic. The result is valid until the cache is used again.
 func (s *subscriptions) match(topic []byte, cache *matchCache) []*state.Sub {
 	if changes := s.changes.Load(); cache.changes != changes || cache.topic != string(topic) {
+		s.mu.Lock() // during put, the tree holds both versions of a subscription
+		defer s.mu.Unlock()
 		cache.topic, cache.changes = string(topic), changes
 		cache.subs = s.tree.Append(cache.subs[:0], cache.topic)
 	}

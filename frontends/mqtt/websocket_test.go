@@ -7,6 +7,8 @@ import (
 
 	"github.com/coder/websocket"
 	"github.com/mochi-mqtt/server/v2/packets"
+
+	"github.com/leasemq/broker/frontends/mqtt/mqtttest"
 )
 
 func dialWebSocket(t *testing.T, address string) *websocket.Conn {
@@ -33,7 +35,7 @@ func TestWebSocket(t *testing.T) {
 		t.Fatal(err)
 	}
 	version := byte(5)
-	b, err := encodePackets("SUBSCRIBE 1 t:qos=1; PUBLISH t qos=1 id=1 p=hello", &version)
+	b, err := mqtttest.Encode("SUBSCRIBE 1 t:qos=1; PUBLISH t qos=1 id=1 p=hello", &version)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -15,7 +15,8 @@ type browseCursor struct {
 // browse passes the queue's next messages to the Sink, up to the given limit, without leasing them. It returns true if
 // it reached the end of the queue or the queue was deleted.
 func (k *Consumer) browse(limit int) (end bool, err error) {
-	if !k.reserve(HighWater) {
+	defer k.memory.release(k.conn.Account)
+	if !k.admit(HighWater) {
 		return false, nil
 	}
 	cursor := k.cursor
@@ -28,7 +29,7 @@ func (k *Consumer) browse(limit int) (end bool, err error) {
 	for i := range page {
 		p := &page[i]
 		size += len(p.Body)
-		if k.options.Selector == nil || p.Selected(k.options.Selector) {
+		if !p.Expired && (k.options.Selector == nil || p.Selected(k.options.Selector)) {
 			batch = append(batch, core.Delivery{Stored: p.Stored, State: p.State, Redelivered: p.State.Receives > 0})
 		}
 	}

@@ -16,7 +16,7 @@ type Config struct {
 	WSListen       string   `yaml:"ws_listen" address:"plain" doc:"Address of the WebSocket listener. Empty disables it."`
 	TLSListen      string   `yaml:"tls_listen" address:"tls" doc:"Address of the TLS listener. Requires tls.cert_file. Empty disables it."`
 	WSTLSListen    string   `yaml:"ws_tls_listen" address:"tls" doc:"Address of the listener for WebSocket over TLS. Requires tls.cert_file. Empty disables it."`
-	WSOrigins      []string `yaml:"ws_origins" doc:"Origin hosts allowed to open WebSocket connections in addition to the broker's own host, such as *.example.org."`
+	WSOrigins      []string `yaml:"ws_origins" doc:"Origin hosts allowed to open WebSocket connections in addition to the broker's own host, such as *.example.org or localhost:3000. A host without a port matches any port."`
 	MaxConnections int      `yaml:"max_connections" min:"1" max:"1000000" doc:"Maximum number of connections per listener."`
 }
 

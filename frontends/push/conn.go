@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/plugins"
 )
@@ -35,6 +36,9 @@ type Conn struct {
 	Socket  net.Conn     // for inspection only; read and write through the Conn
 	Client  *core.Client // set by BeginSession
 	Owner   *core.Owner  // holds the connection's leases; BeginSession sets it, and the Handler must release it
+	// Account is charged for the connection's buffers and consumers. The Handler adds any other state that a client can
+	// make large. Closing the connection releases all charges.
+	Account *budget.Account
 	// OnFlush, if set by NewHandler, is called without the lock after each successful write to the socket.
 	OnFlush func()
 
@@ -43,9 +47,11 @@ type Conn struct {
 	cancel context.CancelFunc
 
 	// Used only by the handler's goroutine.
+	login          loginState
 	readBuffer     plugins.Reservation
 	missedDeadline int64 // the last expired deadline for which ReadBy tried an extra read, in Unix nanoseconds
 	untrack        func()
+	presence       *core.Presence // nil until Announce, or if no observer needs it
 
 	// Guarded by the mutex.
 	changed   sync.Cond
@@ -57,6 +63,8 @@ func (s *Server) newConn(socket net.Conn) *Conn {
 	c := &Conn{Socket: socket, server: s, readBuffer: plugins.Reservation{Budget: s.options.Host.Budget}}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	c.changed.L = &c.Mutex
+	c.Account = s.options.Host.Memory.Open(idleBytes(socket), c.evict)
+	c.readBuffer.Account = c.Account
 	c.Handler = s.options.NewHandler(c)
 	_ = socket.SetReadDeadline(time.Now().Add(s.options.loginTimeout)) // if this fails, so will the first read
 	s.mu.Lock()
@@ -69,7 +77,15 @@ func (s *Server) newConn(socket net.Conn) *Conn {
 }
 
 func (c *Conn) serve() {
-	c.Handler.Finish(c.runHandler())
+	err := c.runHandler()
+	// Untrack before Finish frees the client ID. Otherwise a client that reconnects could count twice toward its quota.
+	if c.untrack != nil {
+		c.untrack()
+	}
+	if c.presence != nil {
+		c.presence.Close() // also before Finish, so that observers see this disconnect before the client's next login
+	}
+	c.Handler.Finish(err)
 	c.close()
 }
 
@@ -79,14 +95,12 @@ func (c *Conn) runHandler() (err error) {
 }
 
 func (c *Conn) close() {
-	if c.untrack != nil {
-		c.untrack()
-	}
 	c.Lock()
 	c.StopLocked()
 	c.WaitFlushedLocked()
 	linger := !c.out.aborted
 	c.Unlock()
+	c.Account.Close()
 	if socket, ok := c.Socket.(interface{ SetLinger(time.Duration) }); ok && linger {
 		socket.SetLinger(lingerTime)
 		if c.Draining() {
@@ -105,29 +119,36 @@ func (c *Conn) Context() context.Context { return c.ctx }
 // Draining reports whether the server is shutting down.
 func (c *Conn) Draining() bool { return c.server.ctx.Err() != nil }
 
-// Login authenticates the client with the given credentials and its TLS certificate, if any. It logs failures.
-// Authentication is canceled after the login timeout or when the server shuts down.
+// Login authenticates the client with the given credentials and its TLS certificate, if any.
+// Authentication is canceled after the login timeout, when the client disconnects or when the server shuts down.
+//
+// If the credentials could not be checked, the error wraps [plugins.ErrUnavailable].
 func (c *Conn) Login(user, password, clientID string) (core.Principal, error) {
 	o := &c.server.options
 	// Derive the timeout from the server's context to save memory. A parent context allocates a map of its children and
 	// keeps the map after they end. If c.ctx were the parent, every idle connection would hold such a map.
 	ctx, cancel := context.WithTimeout(c.server.ctx, o.loginTimeout)
 	defer cancel()
-	p, err := o.Host.Auth.Authenticate(ctx, plugins.Credentials{
+	if o.Host.AuthRequired {
+		defer c.watchLogin(cancel)()
+	}
+	return o.Host.Auth.Authenticate(ctx, plugins.Credentials{
 		Protocol: o.Name, User: user, Password: password, ClientID: clientID,
 		Cert: frontends.PeerCertificate(c.Socket), Remote: c.Socket.RemoteAddr(),
 	})
-	if err != nil {
-		c.server.failedLogins.Warn(c.Socket.RemoteAddr(), "user", user, "error", err)
-	}
-	return p, err
 }
 
 // BeginSession sets c.Client and c.Owner after login, and adds c to the node's list of connections. Call it at most
-// once, and do not hold the connection's lock.
-func (c *Conn) BeginSession(client *core.Client) {
+// once, and do not hold the connection's lock. If it fails, the handler must refuse the login.
+func (c *Conn) BeginSession(client *core.Client) (err error) {
+	frontends.SetEvictable(c.Socket, false)
+	c.Lock() // Conn.evict reads c.Client
 	c.Client, c.Owner = client, client.NewOwner()
-	c.untrack = c.server.options.Host.Track(c.Handler)
+	c.Unlock()
+	c.Owner.Account = c.Account
+	c.Account.SetUser(client.Principal().Name)
+	c.untrack, err = c.server.options.Host.Track(c.Handler)
+	return err
 }
 
 // ResizeReadBuffer counts a read buffer of the given size against the node-wide memory limit for incoming data. It may
@@ -141,6 +162,12 @@ func (c *Conn) Read(p []byte) (int, error) {
 	if err := c.ctx.Err(); err != nil {
 		return 0, err
 	}
+	if len(c.login.input) > 0 {
+		return c.login.read(p), nil
+	}
+	if err := c.Account.Reserve(c.ctx, 0); err != nil {
+		return 0, err
+	}
 	n, err := c.Socket.Read(p)
 	c.server.bytesIn.Add(int64(n))
 	return n, err
@@ -151,7 +178,7 @@ func (c *Conn) Read(p []byte) (int, error) {
 // If the broker process is paused, the deadline can pass even though the client's data arrived in time. After a
 // timeout, ReadBy therefore tries one more short read. It does so only once per deadline.
 func (c *Conn) ReadBy(p []byte, deadline time.Time) (int, error) {
-	if err := c.Socket.SetReadDeadline(deadline); err != nil {
+	if err := c.Socket.SetReadDeadline(deadline); err != nil && len(c.login.input) == 0 {
 		return 0, err
 	}
 	n, err := c.Read(p)
@@ -220,7 +247,8 @@ func (c *Conn) SettleAsync(queue string, batch []core.Settlement, done func([]er
 
 // Settle is SettleAsync for callers that do not need the result. If it fails, the messages are redelivered.
 func (c *Conn) Settle(queue string, batch []core.Settlement) {
-	if err := c.SettleAsync(queue, batch, func([]error, error) {}); err != nil && !errors.Is(err, core.ErrNoQueue) {
+	err := c.SettleAsync(queue, batch, func([]error, error) {})
+	if err != nil && !errors.Is(err, core.ErrNoQueue) && !errors.Is(err, core.ErrForbidden) {
 		c.server.LogError("settling deliveries failed", err)
 	}
 }

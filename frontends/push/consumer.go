@@ -73,6 +73,15 @@ type ConsumeOptions struct {
 	//
 	// A consumer with a selector never blocks lower-priority consumers.
 	Priority int
+
+	// Authorize, if set, is called without the lock whenever the ACL may have changed. An error ends the consumer. Read
+	// permission on a queue that is not reserved is always checked.
+	Authorize func() error
+	// DiscardDenied deletes messages whose topic the client may not read. Use it for one user's topic subscription.
+	DiscardDenied bool
+	// GroupFilter is the topic filter of a subscription that several users share. Messages whose topic this client may
+	// not read stay in the queue for the others. Do not combine GroupFilter with Selector or Sticky.
+	GroupFilter string
 }
 
 type consumerState uint8
@@ -89,37 +98,43 @@ const (
 // It leases messages only while the Sink has credit and the write buffer has space. A client that stops reading
 // therefore ties up only a few messages.
 type Consumer struct {
-	conn    *Conn
-	queue   string
-	sink    Sink
-	options ConsumeOptions
-	busy    atomic.Bool // out of credit or buffer space, so lower-priority consumers may receive
+	conn       *Conn
+	queue      string
+	sink       Sink
+	attachment core.Attachment
+	options    ConsumeOptions
+	busy       atomic.Bool // out of credit or buffer space, so lower-priority consumers may receive
 
 	// Guarded by the connection's lock.
 	state    consumerState
+	started  bool
 	stopped  bool
+	denied   error // set when the client has lost access
 	refused  bool  // the Sink did not accept a whole batch; cleared by WakeLocked
 	reserved int64 // bytes of write buffer space reserved for this consumer's next batch
 
 	// Used only by the goroutine that runs the consumer.
 	watch  *core.Watch
-	grant  func(bytes int64) bool // k.reserve, stored here so that passing it to Receive does not allocate
+	grant  func(bytes int64) bool // k.admit, stored here so that passing it to Receive does not allocate
 	held   []core.Delivery        // leased, but not yet taken by the Sink
 	cursor *browseCursor
+
+	readable      *selector.Selector // selects the topics of GroupFilter that the client may read
+	readableUntil <-chan struct{}    // closed when readable is out of date
+	memory        batchMemory
 }
 
 // Consume creates a consumer, which delivers nothing until it is started. Call it without the lock, after
 // BeginSession and before WaitConsumers.
 func (c *Conn) Consume(queue string, o ConsumeOptions, sink Sink) *Consumer {
-	k := &Consumer{conn: c, queue: queue, sink: sink, options: o}
+	k := &Consumer{conn: c, queue: queue, sink: sink, options: o, attachment: c.Client.Attach(queue)}
 	k.watch = core.NewWatch(func() {
 		c.Lock()
 		defer c.Unlock()
 		k.scheduleLocked()
 	})
-	if o.Reserve {
-		k.grant = k.reserve
-	}
+	k.grant = k.admit
+	c.Account.Add(k.memoryBytes())
 	if o.Browse {
 		k.cursor = &browseCursor{pageSize: 1}
 	}
@@ -127,8 +142,9 @@ func (c *Conn) Consume(queue string, o ConsumeOptions, sink Sink) *Consumer {
 		c.server.ranking.add(k)
 	}
 	c.Lock()
-	defer c.Unlock()
 	c.consumers = append(c.consumers, k)
+	c.Unlock()
+	k.reauthorize() // the ACL may have changed since the caller checked it
 	return k
 }
 
@@ -152,8 +168,14 @@ func (c *Conn) WaitConsumers() {
 	c.WaitLocked(func() bool { return len(c.consumers) == 0 })
 }
 
+// Prefetch returns the queue's limit on unacknowledged messages per subscriber, or 0 if it has none. The Sink applies it.
+func (k *Consumer) Prefetch() int { return k.attachment.Prefetch() }
+
 // StartLocked begins delivery. Call it at most once.
-func (k *Consumer) StartLocked() { k.scheduleLocked() }
+func (k *Consumer) StartLocked() {
+	k.started = true
+	k.scheduleLocked()
+}
 
 // WakeLocked resumes a blocked consumer. Call it whenever the Sink's credit may have grown.
 func (k *Consumer) WakeLocked() {
@@ -218,6 +240,7 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 			// The connection is unlocked during these calls, so the consumer may gain credit or buffer space. Check
 			// again before blocking.
 			k.watch.Cancel()
+			k.memory.release(c.Account)
 			c.server.ranking.yield(k)
 			messages, bytes, err = k.capacity(true)
 		}
@@ -227,6 +250,8 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 			return err
 		case len(k.held) > 0:
 			k.offer(k.held)
+		case k.memory.wanted > 0:
+			err = k.awaitMemory()
 		case k.options.Browse:
 			empty, err = k.browse(messages)
 		case k.options.Shared && !frontends.PeerAlive(c.Socket):
@@ -238,13 +263,14 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 		default:
 			*scratch, err = c.Client.Receive(c.ctx, k.queue, core.ReceiveOptions{
 				Max: messages, MaxBytes: bytes, Owner: c.Owner, Watch: k.watch, Grant: k.grant,
-				Selector: k.options.Selector, Consumer: k.options.Sticky,
+				Selector: k.currentSelector(), Consumer: k.options.Sticky, MoreCredit: messages == MaxBatch,
 			}, (*scratch)[:0])
 			empty = err == nil && len(*scratch) == 0
 			k.offer(*scratch)
+			k.memory.release(c.Account)
 			clear(*scratch) // do not keep message bodies alive
 		}
-		// Receive also returns context.Canceled when k.reserve finds the write buffer full, so that error must not end
+		// Receive also returns context.Canceled when k.admit finds no room for a message, so that error must not end
 		// the consumer.
 		if err != nil && !errors.Is(err, context.Canceled) {
 			return err
@@ -265,6 +291,9 @@ func (k *Consumer) capacity(block bool) (messages int, bytes int64, err error) {
 	defer c.Unlock()
 	if k.stopped || c.ctx.Err() != nil {
 		return 0, 0, errStopped
+	}
+	if k.denied != nil {
+		return 0, 0, k.denied
 	}
 	k.state = consumerRunning
 	messages, bytes = k.sink.CreditLocked()
@@ -317,6 +346,9 @@ func (k *Consumer) reserve(bytes int64) bool {
 // offer passes a batch to the Sink, which may accept only some of the messages. If the Shared option is set, the rest
 // are requeued. Otherwise they are kept for the next attempt.
 func (k *Consumer) offer(batch []core.Delivery) {
+	if k.options.DiscardDenied {
+		batch, k.held = k.discardDenied(batch), nil
+	}
 	if len(batch) > 0 {
 		k.sink.BeforeDeliver(batch)
 	} else if k.reserved == 0 {
@@ -368,7 +400,10 @@ func (k *Consumer) finish(err error) {
 	if c.ctx.Err() == nil {
 		k.Release(k.held)
 	}
+	k.attachment.Close()
 	k.held = nil
+	k.memory.release(c.Account)
+	c.Account.Add(-k.memoryBytes())
 	switch {
 	case err == errStopped, stopped && errors.Is(err, core.ErrNoQueue):
 		err = nil

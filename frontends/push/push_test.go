@@ -88,7 +88,9 @@ func (h *testHandler) Info() plugins.ConnInfo { return plugins.ConnInfo{} }
 func (h *testHandler) Close(error)            { h.locked(h.StopLocked) }
 
 func (h *testHandler) Serve() error {
-	h.BeginSession(h.fixture.client)
+	if err := h.BeginSession(h.fixture.client); err != nil {
+		return err
+	}
 	h.fixture.accepted <- h
 	for p := make([]byte, 1); ; h.write(string(p)) {
 		if _, err := h.ReadBy(p, time.Time{}); err != nil {

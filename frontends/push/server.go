@@ -25,6 +25,7 @@ type Options struct {
 	Name       string // plugin name, as passed to [Config.Listeners]
 	Host       plugins.Host
 	Config     Config
+	Broker     plugins.Broker // if set, consumers are checked again whenever the ACL changes
 	NewHandler func(*Conn) Handler
 
 	Refusal      []byte   // sent to a plaintext client that exceeds the connection limit
@@ -53,14 +54,15 @@ type Handler interface {
 
 // Server serves one protocol until this node stops being the primary.
 type Server struct {
-	options      Options
-	ctx          context.Context // set by Serve; canceled when draining begins
-	handlers     sync.WaitGroup
-	workers      workerPool
-	ranking      consumerRanking
-	buffers      sync.Pool // *[]byte
-	deliveries   sync.Pool // *[]core.Delivery
-	failedLogins *frontends.SampledLogger
+	options    Options
+	ctx        context.Context // set by Serve; canceled when draining begins
+	handlers   sync.WaitGroup
+	workers    workerPool
+	ranking    consumerRanking
+	buffers    sync.Pool // *[]byte
+	deliveries sync.Pool // *[]core.Delivery
+
+	refusedOrigins *frontends.SampledLogger
 
 	bytesIn, bytesOut, stalled atomic.Int64
 
@@ -74,11 +76,12 @@ func NewServer(o Options) *Server {
 	o.loginTimeout = cmp.Or(o.loginTimeout, 10*time.Second)
 	o.stallTimeout = cmp.Or(o.stallTimeout, time.Minute)
 	return &Server{
-		options:      o,
-		workers:      workerPool{tasks: make(chan task)},
-		ranking:      consumerRanking{queues: make(map[string]*queueConsumers)},
-		failedLogins: frontends.NewSampledLogger(o.Name, "login refused", o.Host.Logger),
-		conns:        make(map[*Conn]struct{}),
+		options: o,
+		workers: workerPool{tasks: make(chan task)},
+		ranking: consumerRanking{queues: make(map[string]*queueConsumers)},
+		conns:   make(map[*Conn]struct{}),
+
+		refusedOrigins: frontends.NewSampledLogger(o.Name, "WebSocket origin refused", o.Host.Logger),
 	}
 }
 
@@ -91,8 +94,11 @@ func (s *Server) Serve(ctx context.Context, listeners map[string]net.Listener) e
 	group, ctx := errgroup.WithContext(ctx)
 	s.ctx = ctx
 	o := &s.options
+	if o.Broker != nil {
+		group.Go(func() error { s.watchAccess(ctx, o.Broker.Client(core.Principal{Broker: true})); return nil })
+	}
 	for name, ln := range listeners {
-		l := frontends.NewListener(ln, frontends.Limits{Connections: o.Config.MaxConnections, Refusal: o.Refusal}, o.Host.Logger)
+		l := frontends.NewListener(ln, frontends.Limits{Connections: o.Config.MaxConnections, Evict: true, Refusal: o.Refusal}, o.Host.Logger)
 		s.mu.Lock()
 		s.listeners = append(s.listeners, l)
 		s.mu.Unlock()

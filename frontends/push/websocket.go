@@ -60,6 +60,8 @@ func (s *Server) upgrade(w http.ResponseWriter, r *http.Request) {
 	case !slices.Contains(o.Paths, r.URL.Path):
 		http.Error(w, "WebSocket is served at "+strings.Join(o.Paths, " and ")+".", http.StatusNotFound)
 	case !o.allowsOrigin(r):
+		peer := r.Context().Value(connKey{}).(net.Conn).RemoteAddr()
+		s.refusedOrigins.Warn(peer, "origin", r.Header.Get("Origin"), "setting", o.Name+".ws_origins")
 		http.Error(w, "This origin is not allowed. Add it to "+o.Name+".ws_origins.", http.StatusForbidden)
 	case len(offered) > 0 && !o.supportsAny(offered):
 		http.Error(w, "The supported subprotocols are "+strings.Join(o.Subprotocols, " and ")+".", http.StatusBadRequest)
@@ -96,7 +98,7 @@ func (o *Options) supportsAny(offered []string) bool {
 
 // allowsOrigin reports whether a request may open a WebSocket. One of these must be true:
 //   - There is no Origin header.
-//   - The origin matches a configured pattern.
+//   - The origin matches a configured pattern. A pattern without a port matches any port.
 //   - The origin has the same host as the Host header, on any port.
 //
 // An attacker's page can meet the last condition by pointing its own domain at the broker (DNS rebinding). If
@@ -116,8 +118,11 @@ func (o *Options) allowsOrigin(r *http.Request) bool {
 		return true
 	}
 	for _, pattern := range o.Config.WSOrigins {
-		if ok, err := path.Match(strings.ToLower(pattern), strings.ToLower(u.Host)); ok && err == nil {
-			return true
+		for _, host := range []string{u.Host, strings.TrimSuffix(u.Host, ":"+u.Port())} {
+			// Also compare literally, because path.Match treats the brackets of an IPv6 address as a character class.
+			if ok, _ := path.Match(strings.ToLower(pattern), strings.ToLower(host)); ok || strings.EqualFold(pattern, host) {
+				return true
+			}
 		}
 	}
 	return false

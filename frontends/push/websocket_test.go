@@ -6,8 +6,10 @@ import (
 	"context"
 	"errors"
 	"io"
+	"log/slog"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
 	"time"
@@ -170,5 +172,30 @@ func TestWebSocketDeadlineInterruptsWrite(t *testing.T) {
 	case <-over:
 	case <-time.After(testTimeout):
 		t.Error("the write is still blocked")
+	}
+}
+
+func TestOriginPatterns(t *testing.T) {
+	var log strings.Builder
+	host := plugintest.NewHost()
+	host.Logger = slog.New(slog.NewTextHandler(&log, nil))
+	s := NewServer(Options{
+		Name: "test", Host: host, Paths: []string{"/"},
+		Config: Config{WSOrigins: []string{"localhost", "*.example.org", "app:3000", "[::1]"}},
+	})
+	conn, _ := net.Pipe()
+	for origin, want := range map[string]bool{
+		"http://localhost:3000": true, "https://a.example.org:8443": true, "http://app:3000": true, "http://[::1]:3000": true,
+		"http://app:3001": false, "http://localhost.evil.example": false, "null": false,
+	} {
+		r := httptest.NewRequestWithContext(context.WithValue(t.Context(), connKey{}, conn), "GET", "/", nil)
+		r.Header.Set("Origin", origin)
+		r.Header.Set("Sec-WebSocket-Protocol", "unknown") // ends an allowed request before the upgrade
+		w := httptest.NewRecorder()
+		s.upgrade(w, r)
+		logged := strings.Contains(log.String(), "origin="+origin+" setting=test.ws_origins")
+		if (w.Code != http.StatusForbidden) != want || logged == want {
+			t.Errorf("origin %s: status %d, logged = %t; want allowed = %t", origin, w.Code, logged, want)
+		}
 	}
 }

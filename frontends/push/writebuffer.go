@@ -19,6 +19,7 @@ const (
 	// reads slowly but steadily does not time out.
 	writeChunk   = 64 << 10
 	abortTimeout = 20 * time.Millisecond // write timeout after AbortLocked
+	hurryTimeout = 500 * time.Millisecond
 )
 
 // writeBuffer holds a connection's unsent output. While the connection is idle, it holds no buffer memory and runs no
@@ -48,6 +49,7 @@ func (c *Conn) WriteLocked(b []byte) {
 	w := &c.out
 	if !w.closed {
 		w.queued += int64(len(b) - len(*w.buf))
+		c.Account.Add(len(b) - len(*w.buf))
 		*w.buf = b
 	}
 	if len(*w.buf) == 0 {
@@ -76,6 +78,18 @@ func (c *Conn) WaitFlushedLocked() { c.WaitLocked(func() bool { return !c.out.wr
 func (c *Conn) AbortLocked() {
 	c.out.aborted = true
 	_ = c.Socket.SetWriteDeadline(time.Now().Add(abortTimeout))
+}
+
+// HurryLocked gives the client a short time to read the remaining output, then aborts the connection. Call it when
+// disconnecting a client, so that one that has stopped reading cannot hold on to its unacknowledged messages.
+func (c *Conn) HurryLocked() {
+	time.AfterFunc(hurryTimeout, func() {
+		c.Lock()
+		defer c.Unlock()
+		if c.out.writing {
+			c.AbortLocked()
+		}
+	})
 }
 
 func (s *Server) recycle(buf *[]byte) {
@@ -108,6 +122,7 @@ func (w *writer) run() {
 			c.OnFlush()
 			c.Lock()
 		}
+		c.Account.Add(-len(*buf))
 		c.server.recycle(buf)
 		c.changed.Broadcast()
 	}

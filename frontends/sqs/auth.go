@@ -2,11 +2,11 @@ package sqs
 
 import (
 	"errors"
+	"net/url"
 	"strings"
 	"time"
 
-	"github.com/valyala/fasthttp"
-
+	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/sqs/sigv4"
 )
@@ -22,14 +22,19 @@ const unauthenticated = "Unauthenticated"
 type keyring struct {
 	verifier *sigv4.Verifier
 	clients  map[string]*backend // keyed by access key ID
+	secrets  map[string]string   // keyed by access key ID
 }
 
 func (s *server) setKeys(keys []AccessKey, verifier *sigv4.Verifier) {
 	ring := &keyring{verifier: verifier, clients: make(map[string]*backend, len(keys))}
+	ring.secrets = make(map[string]string, len(keys))
 	for _, k := range keys {
+		ring.secrets[k.ID] = string(k.Secret)
 		ring.clients[k.ID] = newBackend(s.broker, k.ID)
 	}
-	s.keys.Store(ring)
+	if s.keys.Swap(ring) == nil {
+		close(s.keysSet)
+	}
 }
 
 // authenticate reads the body and verifies the request's signature.
@@ -42,7 +47,12 @@ func (req *request) authenticate() (action string, err error) {
 		if err := req.readBody(); err != nil {
 			return "", err
 		}
-		return "", req.checkSameSite()
+		if err := req.checkSameSite(); err != nil {
+			req.identify()
+			req.client.Audit(audit.Denied, "request.cross_site", string(req.http.Host()))
+			return "", err
+		}
+		return "", req.track("")
 	}
 	uri, h := req.http.URI(), &req.http.Request.Header
 	signed := sigv4.Request{
@@ -67,10 +77,7 @@ func (req *request) authenticate() (action string, err error) {
 		return unauthenticated, req.authFailure(err)
 	}
 	req.client = keys.clients[id]
-	if c, ok := req.http.Conn().(*conn); ok && c.signer.Load() != req.client {
-		c.signer.Store(req.client)
-	}
-	return "", nil
+	return "", req.track(keys.secrets[id])
 }
 
 // checkSameSite rejects requests that a browser sends on behalf of another website. Otherwise, on a broker that does
@@ -78,21 +85,34 @@ func (req *request) authenticate() (action string, err error) {
 func (req *request) checkSameSite() error {
 	h := &req.http.Request.Header
 	site := string(h.Peek("Sec-Fetch-Site"))
-	if site == "cross-site" || site == "same-site" || fromBrowser(h) && !req.isOwnHost(string(h.Host())) {
+	if site == "cross-site" || site == "same-site" {
 		return fail(faultAccessDenied, "Cross-site browser requests must be signed.")
+	}
+	if !req.isOwnHost(h.Host()) {
+		return fail(faultAccessDenied, "The host %s is not allowed. Use localhost or an IP address, or set sqs.url_base or sqs.access_keys.", h.Host())
 	}
 	return nil
 }
 
-// fromBrowser reports whether the request appears to come from a browser. All browsers send Accept-Language.
-func fromBrowser(h *fasthttp.RequestHeader) bool {
-	return len(h.Peek("Accept-Language")) > 0 || len(h.Peek("Origin")) > 0
-}
-
 // isOwnHost reports whether a request's Host header is a legitimate name for this server. The check prevents DNS
 // rebinding, in which an attacker points their own domain at the broker's address.
-func (req *request) isOwnHost(host string) bool {
-	return frontends.IsOwnName(host, req.http.LocalAddr()) || strings.HasSuffix(req.server.config.URLBase, "://"+host)
+//
+// It applies to all clients, because a script can change the headers that would identify a browser. TLS needs no check:
+// the broker's certificate is not valid for the attacker's domain.
+func (req *request) isOwnHost(header []byte) bool {
+	c, ok := req.http.Conn().(*conn)
+	if !ok || c.checkedHost == string(header) {
+		return true
+	}
+	host := string(header)
+	if !frontends.IsOwnName(host, c.LocalAddr()) && !frontends.IsTLS(c) {
+		base, err := url.Parse(req.server.config.URLBase)
+		if err != nil || !strings.EqualFold(base.Hostname(), (&url.URL{Host: host}).Hostname()) {
+			return false
+		}
+	}
+	c.checkedHost = host
+	return true
 }
 
 // skipBody discards a short request body so that the connection can be reused. If the body is long or cannot
@@ -105,12 +125,24 @@ func (req *request) skipBody() {
 	}
 }
 
-// authFailure converts a sigv4 error to an SQS error.
+// authFailure records a sigv4 error in the audit log and converts it to an SQS error.
 func (req *request) authFailure(err error) error {
 	var e *sigv4.Error
 	if !errors.As(err, &e) {
 		return err
 	}
+	// The error's text is not recorded, because it can quote signed headers such as a session token.
+	reason := "invalid signature"
+	switch e.Kind {
+	case sigv4.NoCredentials:
+		reason = "unsigned request"
+	case sigv4.UnknownKey:
+		reason = "unknown access key or refused session token"
+	}
+	req.server.host.Audit.Record(audit.Entry{
+		Kind: audit.LoginFailed, Protocol: "sqs", User: req.claim.KeyID(), Remote: req.http.RemoteAddr(),
+		Action: "login", Reason: reason,
+	})
 	switch e.Kind {
 	case sigv4.NoCredentials:
 		return fail(faultAccessDenied, "Access to the resource %s is denied.", req.urlBase()+string(req.http.URI().PathOriginal()))

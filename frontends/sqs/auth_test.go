@@ -464,7 +464,7 @@ func TestCrossSiteRequestsAreRejected(t *testing.T) {
 // In a DNS rebinding attack, the attacker points their own domain at the broker's address. A browser then treats the
 // attacker's page and the broker as the same origin.
 //
-// The broker therefore rejects browser requests with an unknown Host header. Other clients may use any host name.
+// The broker therefore rejects every request with an unknown Host header, whatever its other headers are.
 func TestDNSRebindingIsRejected(t *testing.T) {
 	defer ranCases.note(t)
 	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), Config{URLBase: "http://queues.example.org"}))
@@ -474,7 +474,8 @@ func TestDNSRebindingIsRejected(t *testing.T) {
 	}{
 		{"evil.example:9324", "Origin", 403},
 		{"evil.example:9324", "Accept-Language", 403},
-		{"evil.example:9324", "User-Agent", 200},
+		{"evil.example:9324", "User-Agent", 403},
+		{"host.docker.internal:9324", "User-Agent", 200},
 		{"queues.example.org", "Origin", 200},
 		{"localhost:9324", "Origin", 200},
 	} {

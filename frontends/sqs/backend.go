@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -24,4 +25,26 @@ type messageOps interface {
 func newBackend(b plugins.Broker, user string) *backend {
 	client := b.Client(core.Principal{Name: user})
 	return &backend{Client: client, user: user, messages: client}
+}
+
+// identify replaces req.client, which all connections of a user share, with a client that knows the connection's
+// address. If there are no access keys, the common name of a client certificate becomes the user name.
+func (req *request) identify() {
+	c, ok := req.http.Conn().(*conn)
+	if !ok {
+		return
+	}
+	if c.shared != req.client {
+		own, p := *req.client, req.client.Principal()
+		if cert := frontends.PeerCertificate(c); cert != nil && p.Name == "" {
+			p.Name = cert.Subject.CommonName
+		}
+		p.Protocol, p.Remote = "sqs", c.RemoteAddr()
+		own.Client, own.user = req.server.broker.Client(p), p.Name
+		if own.messages == req.client.Client {
+			own.messages = own.Client
+		}
+		c.shared, c.own = req.client, &own
+	}
+	req.client = c.own
 }

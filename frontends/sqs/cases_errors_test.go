@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/quota"
 )
 
 // AWS error codes and messages shared by several cases.
@@ -196,6 +197,7 @@ func coreErrorCases() []rawCase {
 	return []rawCase{
 		{name: "error/too many in flight", injectedErr: core.ErrOverLimit, action: "ReceiveMessage", in: `{"QueueUrl":"q"}`, code: "OverLimit", text: "Too many messages are in flight."},
 		{name: "error/not in flight", injectedErr: core.ErrNotInFlight, action: "ChangeMessageVisibility", in: `{"QueueUrl":"q","ReceiptHandle":"h","VisibilityTimeout":1}`, code: "AWS.SimpleQueueService.MessageNotInflight", text: "The message is not in flight."},
+		{name: "error/publish rate", injectedErr: quota.ErrRate, action: "SendMessage", in: in, code: "RequestThrottled", text: "publishing too fast"},
 		{name: "error/disk full", injectedErr: fmt.Errorf("queue 7: %w", core.ErrDiskFull), action: "SendMessage", in: in, code: "ServiceUnavailable", text: "The node is low on disk space. Sends are rejected, but messages can still be received and deleted."},
 		{name: "error/queue full", injectedErr: core.ErrQueueFull, action: "SendMessage", in: in, code: "ServiceUnavailable", text: "The queue is full."},
 		{name: "error/node stopped", injectedErr: core.ErrStopped, action: "SendMessage", in: in, code: "ServiceUnavailable", text: "The node has stopped."},

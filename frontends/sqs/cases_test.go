@@ -74,6 +74,7 @@ func documentedErrors() []wireError {
 		{"ReceiptHandleIsInvalid", of + "ReceiptHandleIsInvalid", 404, false},
 		{old + "MessageNotInflight", of + "MessageNotInflight", 400, false},
 		{old + "PurgeQueueInProgress", of + "PurgeQueueInProgress", 403, false},
+		{"RequestThrottled", of + "RequestThrottled", 403, false},
 		{"OverLimit", of + "OverLimit", 403, false},
 		{old + "EmptyBatchRequest", of + "EmptyBatchRequest", 400, false},
 		{old + "TooManyEntriesInBatchRequest", of + "TooManyEntriesInBatchRequest", 400, false},

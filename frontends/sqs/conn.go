@@ -1,37 +1,56 @@
 package sqs
 
 import (
+	"context"
 	"net"
-	"sync/atomic"
+	"strings"
+	"sync"
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/plugins"
 )
 
-// conn is a client connection that is listed in the node's registry of open connections.
+// conn is a client connection. From its first authenticated request on, it is listed in the node's registry of open
+// connections.
 type conn struct {
 	*frontends.Conn
-	signer  atomic.Pointer[backend] // the user who signed the most recent signed request on this connection
-	untrack func()
+	// shared is the backend of the latest request's user, and own is this connection's copy; see request.identify.
+	shared, own *backend
+
+	// Used only by the connection's goroutine.
+	checkedHost string // the last Host header that isOwnHost allowed
+	tracked     *trackedConn
+
+	account *budget.Account
 }
 
-// trackingListener adds each accepted connection to the node's registry of open connections. The connState function
-// removes the entry when the connection closes.
+// connBytes estimates the memory of a connection: its buffers, its goroutine and a small request.
+const connBytes = 40 << 10
+
+// evict closes a connection that holds too much memory.
+func (c *conn) evict() {
+	_ = frontends.Unwrap(c).Close()
+	c.EndWait(budget.ErrExhausted)
+}
+
+// trackingListener returns each accepted connection as a *conn.
 type trackingListener struct {
 	*frontends.Listener
-	track func(plugins.Conn) (untrack func())
+	memory *budget.Pool
 }
 
-// Accept waits for the next connection, registers it and returns it as a *conn.
+// Accept waits for the next connection.
 func (l trackingListener) Accept() (net.Conn, error) {
 	inner, err := l.Listener.Accept()
 	if err != nil {
 		return nil, err
 	}
 	c := &conn{Conn: inner.(*frontends.Conn)}
-	c.untrack = l.track(connHandle{c})
+	c.account = l.memory.Open(connBytes+frontends.TLSBytes(inner), c.evict)
 	return c, nil
 }
 
@@ -41,22 +60,113 @@ func connState(nc net.Conn, state fasthttp.ConnState) {
 	c := nc.(*conn)
 	c.SetBusy(state == fasthttp.StateActive)
 	if state == fasthttp.StateClosed {
+		c.account.Close()
 		c.untrack()
 	}
 }
 
-// connHandle adapts a conn to [plugins.Conn]. A separate type is needed because plugins.Conn and net.Conn
-// declare Close with different signatures.
-type connHandle struct{ conn *conn }
+func (c *conn) untrack() {
+	if c.tracked != nil {
+		c.tracked.untrack()
+		c.tracked.cancel(nil)
+		c.tracked = nil
+	}
+}
+
+// track registers the request's connection under the request's user, unless it is already registered that way.
+// The secret is the one that verified the request, or empty if signatures are not checked.
+func (req *request) track(secret string) (err error) {
+	req.identify()
+	c, ok := req.http.Conn().(*conn)
+	if !ok {
+		return nil
+	}
+	if t := c.tracked; t != nil && t.client.user == req.client.user && t.secret == secret && t.ctx.Err() == nil {
+		return nil
+	}
+	c.untrack()
+	t := &trackedConn{conn: c, server: req.server, client: req.client, secret: secret}
+	t.ctx, t.cancel = context.WithCancelCause(req.ctx)
+	if t.untrack, err = req.server.host.Track(t); err != nil {
+		t.cancel(nil)
+		c.Listener().CloseAbandoned() // abandoned long polls count toward the quota, so free them for the client's retry
+		req.http.SetConnectionClose()
+		return revokedFailure(err)
+	}
+	c.tracked = t
+	c.account.SetUser(req.client.user)
+	frontends.SetEvictable(c.Conn, false)
+	return nil
+}
+
+// revokedFailure returns the SQS error for a removed access key if err reports one, and err otherwise.
+func revokedFailure(err error) error {
+	if plugins.CredentialsEnded(err) {
+		return fail(faultUnknownKey, "The access key was removed or changed.")
+	}
+	return err
+}
+
+// receive receives messages. While it waits, the connection is listed as a consumer of the queue.
+func (req *request) receive(queue string, o core.ReceiveOptions) ([]core.Delivery, error) {
+	ctx := req.ctx
+	if c, ok := req.http.Conn().(*conn); ok && c.tracked != nil {
+		ctx = c.tracked.ctx
+		c.tracked.setPolling(queue)
+		defer c.tracked.setPolling("")
+		c.SetWaiting(&c.tracked.cancel)
+		defer c.SetWaiting(nil)
+	}
+	if err := req.reservation.Account.Throttle(ctx); err != nil {
+		return nil, fail(faultUnavailable, "The server is short of memory. Try again later.")
+	}
+	deliveries, err := req.client.messages.Receive(ctx, queue, o, req.deliveries[:0])
+	if err != nil && plugins.CredentialsEnded(context.Cause(ctx)) {
+		err = revokedFailure(context.Cause(ctx))
+	}
+	return deliveries, err
+}
+
+// trackedConn implements [plugins.Conn] for as long as a connection's requests come from the same user.
+type trackedConn struct {
+	conn    *conn
+	server  *server
+	client  *backend
+	secret  string
+	ctx     context.Context // ends long polls when Close is called
+	cancel  context.CancelCauseFunc
+	untrack func()
+
+	mu      sync.Mutex
+	polling string // queue of the ReceiveMessage call in progress; points into the request's buffer
+}
+
+func (t *trackedConn) setPolling(queue string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.polling = queue
+}
 
 // Info describes the connection. Unacked is always 0, because SQS receipt handles do not belong to a connection.
-func (h connHandle) Info() plugins.ConnInfo {
-	info := plugins.ConnInfo{Remote: h.conn.RemoteAddr().String()}
-	if signer := h.conn.signer.Load(); signer != nil {
-		info.User = signer.user
+func (t *trackedConn) Info() plugins.ConnInfo {
+	info := plugins.ConnInfo{Principal: t.client.Principal(), Remote: t.conn.RemoteAddr().String()}
+	info.Principal.Valid = func() bool {
+		keys := t.server.keys.Load()
+		return keys == nil || t.secret != "" && keys.secrets[t.client.user] == t.secret
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.polling != "" {
+		info.Subscriptions = []plugins.Subscription{{Queue: strings.Clone(t.polling)}}
 	}
 	return info
 }
 
-// Close closes the underlying socket directly. Closing the TLS connection instead could block.
-func (h connHandle) Close(error) { _ = frontends.Unwrap(h.conn).Close() }
+// Close ends a waiting long poll and closes the socket. If the access key was revoked, the socket stays open so that
+// the client gets an error response. That is safe because every request is authenticated separately.
+func (t *trackedConn) Close(reason error) {
+	if !plugins.CredentialsEnded(reason) {
+		_ = frontends.Unwrap(t.conn).Close() // closing the TLS connection instead could block
+	}
+	t.cancel(reason)
+}

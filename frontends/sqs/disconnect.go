@@ -14,6 +14,7 @@ import (
 // releaseIfUnsent that the poll waited.
 func (req *request) peerAlive() bool {
 	req.waited = true
+	_ = req.reservation.Account.Throttle(req.ctx) // many polls may wake at once; pause them while memory is exhausted
 	return frontends.PeerAlive(req.http.Conn())
 }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/quota"
 )
 
 // fault identifies an SQS error type.
@@ -26,6 +27,7 @@ const (
 	faultNotInFlight
 	faultPurgeInProgress
 	faultOverLimit
+	faultThrottled
 	faultNotFound
 	faultEmptyBatch
 	faultTooManyEntries
@@ -96,6 +98,8 @@ func (f fault) info() faultInfo {
 		return faultInfo{code: legacyPrefix + "PurgeQueueInProgress", shape: "PurgeQueueInProgress", status: 403}
 	case faultOverLimit:
 		return faultInfo{code: "OverLimit", shape: "OverLimit", status: 403}
+	case faultThrottled:
+		return faultInfo{code: "RequestThrottled", shape: "RequestThrottled", status: 403}
 	case faultNotFound:
 		return faultInfo{code: "ResourceNotFoundException", shape: "ResourceNotFoundException", status: 404}
 	}
@@ -224,6 +228,8 @@ func coreFaults() []coreFault {
 		{err: core.ErrReceiptExpired, fault: faultInvalidParameter, message: "The receipt handle has expired."},
 		{err: core.ErrNotInFlight, fault: faultNotInFlight, message: "The message is not in flight."},
 		{err: core.ErrOverLimit, fault: faultOverLimit, message: "Too many messages are in flight."},
+		{err: quota.ErrRate, fault: faultThrottled},
+		{err: core.ErrQuota, fault: faultOverLimit},
 		{err: core.ErrQueueFull, fault: faultUnavailable, message: "The queue is full.", retryAfter: retrySeconds},
 		{err: core.ErrMissingGroup, fault: faultMissingParameter, message: textNoGroup},
 		{err: core.ErrMissingDedupID, fault: faultInvalidParameter, message: textNoDedupID},

@@ -3,6 +3,8 @@ package sqs
 import (
 	"bytes"
 	"sync/atomic"
+
+	"github.com/leasemq/broker/core/budget"
 )
 
 // maxBufferedBytes limits the total size of large responses that are waiting to be written. It protects against clients
@@ -21,7 +23,7 @@ func (req *request) grantBytes(n int64) bool {
 		req.granted = size // small responses are exempt from the limit
 		return true
 	}
-	if !first && req.server.buffered.Load()+size-req.held > maxBufferedBytes {
+	if !first && (req.server.buffered.Load()+size-req.held > maxBufferedBytes || req.reservation.Account.OverShare()) {
 		return false
 	}
 	req.granted = size
@@ -35,11 +37,13 @@ type largeResponse struct {
 	bytes.Reader
 	buffered *atomic.Int64
 	held     int64
+	account  *budget.Account
 }
 
 // Close releases the response buffer and subtracts its size from server.buffered.
 func (l *largeResponse) Close() error {
 	l.buffered.Add(-l.held)
+	l.account.Add(-int(l.held))
 	l.held = 0
 	l.Reset(nil)
 	return nil
@@ -48,6 +52,7 @@ func (l *largeResponse) Close() error {
 // hold counts n more bytes of this request's response toward the server-wide limit, maxBufferedBytes.
 func (req *request) hold(n int64) {
 	req.held += n
+	req.reservation.Account.Add(int(n))
 	req.server.buffered.Add(n)
 }
 
@@ -57,7 +62,7 @@ func (req *request) largeBody() *largeResponse {
 	if size := int64(cap(req.response.b)); size > req.held {
 		req.hold(size - req.held)
 	}
-	l := &largeResponse{buffered: &req.server.buffered, held: req.held}
+	l := &largeResponse{buffered: &req.server.buffered, held: req.held, account: req.reservation.Account}
 	l.Reset(req.response.b)
 	req.held = 0 // largeResponse.Close will release these bytes
 	return l

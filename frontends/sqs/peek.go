@@ -88,9 +88,8 @@ func peekMessages(req *request) error {
 // delayed messages are shown only if the client asked for them.
 func (req *request) peekIncludes(q *core.Queue, p *core.Peeked) bool {
 	now := req.server.broker.Now()
-	expires := p.EnqueuedAt + q.Config.Retention.Milliseconds()
 	switch {
-	case p.ExpiresAt > 0 && p.ExpiresAt <= now, q.Config.Retention > 0 && expires <= now:
+	case p.Expired:
 		return false
 	case p.InFlight:
 		return req.params.showInvisible

@@ -64,8 +64,8 @@ func (p *Plugin) Init(host plugins.Host) error {
 	return host.Metrics.Register(p.latency)
 }
 
-// Reload replaces the access keys, whether or not this node is the primary. Requests that are already authenticated are
-// not affected.
+// Reload replaces the access keys, whether or not this node is the primary. The node then ends the long polls of removed
+// keys.
 //
 // Removing all keys is an error, because that would turn authentication off.
 func (p *Plugin) Reload(config any) error {
@@ -108,6 +108,7 @@ func (p *Plugin) Serve(ctx context.Context, b plugins.Broker, listeners map[stri
 	for _, ln := range listeners {
 		group.Go(func() error { return s.serve(ctx, ln) })
 	}
+	s.warnAboutDenyPolicies(ctx)
 	<-ctx.Done()
 	return group.Wait()
 }
@@ -132,11 +133,26 @@ type Description struct {
 
 // Describe returns a [Description].
 func (p *Plugin) Describe() any {
-	p.mu.Lock()
-	defer p.mu.Unlock()
 	c := &p.config
 	return Description{
 		URLBase: c.URLBase, Account: c.Account, Region: cmp.Or(c.SigningRegion, c.Region),
-		Signed: len(c.AccessKeys) > 0 || len(p.keys) > 0,
+		Signed: p.hasKeys(),
 	}
+}
+
+// hasKeys reports whether requests must be signed. It works without Init.
+func (p *Plugin) hasKeys() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return len(p.config.AccessKeys) > 0 || len(p.keys) > 0
+}
+
+// AccessSettings implements [plugins.AccessSource].
+func (p *Plugin) AccessSettings() (key string, entries []string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, k := range p.keys {
+		entries = append(entries, k.ID+":"+string(k.Secret))
+	}
+	return "sqs.access_keys", entries
 }

@@ -149,16 +149,16 @@ func TestRequestMetrics(t *testing.T) {
 func TestConnectionsAreTracked(t *testing.T) {
 	tracked, untracked := make(chan plugins.Conn, 1), make(chan struct{})
 	client := connect(t, listen(t, newTestServer(t, frontendtest.NewEngine(t), signedConfig(), func(h *plugins.Host) {
-		h.Track = func(c plugins.Conn) func() {
+		h.Track = func(c plugins.Conn) (func(), error) {
 			tracked <- c
-			return func() { close(untracked) }
+			return func() { close(untracked) }, nil
 		}
 	})))
 	client.sendSigned(t, keyID, keySecret, 200)
 	client.sendSigned(t, "other", "wrong", 403)
 	c := <-tracked
-	if got, want := c.Info(), (plugins.ConnInfo{User: keyID, Remote: client.conn.LocalAddr().String()}); got != want {
-		t.Errorf("got %+v, want %+v", got, want)
+	if got := c.Info(); got.Principal.Name != keyID || got.Remote != client.conn.LocalAddr().String() {
+		t.Errorf("Info() = %+v, want the signer and the client's address", got)
 	}
 	c.Close(errors.New("closed by the test"))
 	select {

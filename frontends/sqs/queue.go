@@ -69,6 +69,9 @@ func (req *request) autoCreate(name string) (core.Queue, error) {
 	cfg := core.DefaultQueueConfig(kind)
 	// Enable content-based deduplication on an auto-created FIFO queue, so that sends need no deduplication ID.
 	cfg.ContentDedup = kind == core.KindFIFO
+	if cfg.ContentDedup {
+		cfg.SaveDefaults()
+	}
 	req.server.host.NewQueue(name, &cfg)
 	q, _, err := req.client.Declare(uncancelable(), name, cfg)
 	return q, err
@@ -161,7 +164,7 @@ func (req *request) requestedKind(name string) (core.QueueKind, error) {
 // because a queue created outside SQS need not follow the ".fifo" naming rule.
 func (req *request) compareConfig(present *core.Queue, wanted core.QueueConfig) error {
 	const different = "A queue already exists with the same name and a different value for %s"
-	if (present.Config.Kind == core.KindFIFO) != (wanted.Kind == core.KindFIFO) {
+	if (present.Config.Kind == core.KindFIFO) != (wanted.Kind == core.KindFIFO) && present.Config.KindPolicy == "" {
 		return fail(faultQueueExists, different, "attribute "+attrFIFOQueue)
 	}
 	w := core.Queue{Name: present.Name, Config: wanted}

@@ -86,7 +86,7 @@ func (s *server) attribute(q *core.Queue, stats *core.QueueStats, name string) (
 		}
 		return strconv.FormatInt(c.MaxMessageBytes, 10), true
 	case attrRedrive:
-		return s.redrivePolicy(c)
+		return s.redrivePolicy(q)
 	case attrPublishTopic:
 		return c.Routes.PublishTopic, c.Routes.PublishTopic != ""
 	}
@@ -193,8 +193,24 @@ func (req *request) setAttributes(cfg *core.QueueConfig, create bool) error {
 			return err
 		}
 		sse.record(name, a.value.view())
+		cfg.SetExplicit(settingKeys(name)...)
 	}
 	return reconcile(cfg, sse)
+}
+
+// settingKeys returns the queue settings that an attribute sets.
+func settingKeys(attribute string) []string {
+	return map[string][]string{
+		attrDelay:          {"delay"},
+		attrVisibility:     {"visibility_timeout"},
+		attrRetention:      {"retention"},
+		attrWait:           {"receive_wait"},
+		attrMaxMessageSize: {"max_message_size"},
+		attrRedrive:        {"dead_letter.queue", "dead_letter.max_receives"},
+		attrContentDedup:   {"content_dedup"},
+		attrDedupScope:     {"dedup_scope"},
+		attrPublishTopic:   {"publish_topic"},
+	}[attribute]
 }
 
 // encryption records the types of server-side encryption that a request enables.
@@ -242,6 +258,10 @@ func (req *request) setAttribute(cfg *core.QueueConfig, name, value string, crea
 		}
 		cfg.MaxMessageBytes = n
 		return nil
+	case attrPolicy:
+		if err := checkNoDeny(value); err != nil && req.server.keys.Load() != nil {
+			return err
+		}
 	case attrRedrive:
 		return req.setRedrivePolicy(cfg, value)
 	case attrRedriveAllow:

@@ -21,7 +21,7 @@ func (p *Plugin) AllowDeadLetter(dlq *core.QueueConfig, source string) bool {
 //
 // The values are validated as in SetQueueAttributes. On failure, cfg is unchanged and the error wraps
 // [core.ErrInvalidConfig].
-func (*Plugin) SetAttributes(cfg *core.QueueConfig, attributes map[string]string) error {
+func (p *Plugin) SetAttributes(cfg *core.QueueConfig, attributes map[string]string) error {
 	next := *cfg
 	next.Attributes = nil
 	var sse encryption
@@ -33,6 +33,9 @@ func (*Plugin) SetAttributes(cfg *core.QueueConfig, attributes map[string]string
 			err = setRedriveAllow(&next, value, "")
 		case attrPolicy, attrKMSKey, attrKMSReuse, attrManagedEncryption:
 			err = setStoredAttribute(&next, name, value)
+			if err == nil && name == attrPolicy && p.hasKeys() {
+				err = checkNoDeny(value)
+			}
 		case attrThroughput:
 			err = setFIFOAttribute(&next, name, value, true)
 		default:

@@ -31,7 +31,7 @@ func receiveMessage(req *request) error {
 		return err
 	}
 	wanted := req.systemNames()
-	req.deliveries, err = req.client.messages.Receive(req.ctx, name, o, req.deliveries[:0])
+	req.deliveries, err = req.receive(name, o)
 	switch {
 	case errors.Is(err, context.Canceled):
 		// The server is shutting down or the client disconnected. Return no messages instead of an error.

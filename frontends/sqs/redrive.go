@@ -15,12 +15,13 @@ import (
 
 // redrivePolicy returns the queue's RedrivePolicy attribute. The formatting must match AWS exactly, because Terraform
 // compares the value with its saved state.
-func (s *server) redrivePolicy(c *core.QueueConfig) (string, bool) {
+func (s *server) redrivePolicy(q *core.Queue) (string, bool) {
+	c := &q.Config
 	if c.Redelivery.DeadLetterQueue == "" {
 		return "", false
 	}
 	b := append([]byte(nil), `{"deadLetterTargetArn":`...)
-	b = appendQuoted(b, bytesOf(s.config.arn(c.Redelivery.DeadLetterQueue)))
+	b = appendQuoted(b, bytesOf(s.config.arn(core.DeadLetterName(c.Redelivery.DeadLetterQueue, q.Name))))
 	b = append(b, `,"maxReceiveCount":`...)
 	b = strconv.AppendInt(b, int64(c.Redelivery.MaxReceives), 10)
 	return string(append(b, '}')), true
@@ -40,6 +41,7 @@ const (
 func (req *request) setRedrivePolicy(cfg *core.QueueConfig, value string) error {
 	if value == "" {
 		cfg.Redelivery.DeadLetterQueue, cfg.Redelivery.MaxReceives = "", 0
+		cfg.Redelivery.ClientTarget = ""
 		return nil
 	}
 	wrong := func(reason string) error { return invalid(text(value), attrRedrive, reason) }
@@ -68,6 +70,7 @@ func (req *request) setRedrivePolicy(cfg *core.QueueConfig, value string) error 
 		return wrong("Dead letter target does not exist.")
 	}
 	cfg.Redelivery.DeadLetterQueue, cfg.Redelivery.MaxReceives = name, n
+	cfg.Redelivery.ClientTarget = name
 	return nil
 }
 

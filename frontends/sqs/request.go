@@ -75,6 +75,7 @@ func (req *request) reset() {
 		req.body = nil
 	}
 	_ = req.reservation.Resize(context.Background(), 0) // shrinking never fails
+	req.reservation.Account = nil
 	if cap(req.scratch) > maxPooledBufferBytes {
 		req.scratch = nil
 	}
@@ -93,6 +94,9 @@ func (req *request) reset() {
 func (s *server) handle(ctx context.Context, rc *fasthttp.RequestCtx) {
 	req := s.requests.Get().(*request)
 	req.server, req.ctx, req.http, req.client = s, ctx, rc, s.anonymous
+	if c, ok := rc.Conn().(*conn); ok {
+		req.reservation.Account = c.account
+	}
 	req.beginResponse()
 	start := time.Now()
 	name, code := req.serve()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"math"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -46,6 +47,7 @@ type server struct {
 	latency *prometheus.HistogramVec
 	actions map[string]action
 
+	keysSet         chan struct{} // closed once access keys are configured
 	anonymous       *backend
 	keys            atomic.Pointer[keyring] // nil if signatures are not checked
 	requests        sync.Pool               // holds *request values
@@ -57,7 +59,7 @@ type server struct {
 func (p *Plugin) newServer(b plugins.Broker) *server {
 	s := &server{
 		config: p.config.resolve(p.host.Dev), host: p.host, broker: b, latency: p.latency,
-		actions: make(map[string]action), anonymous: newBackend(b, ""),
+		actions: make(map[string]action), keysSet: make(chan struct{}), anonymous: newBackend(b, ""),
 	}
 	for _, a := range actions() {
 		s.actions[a.name] = a
@@ -71,11 +73,12 @@ func (p *Plugin) newServer(b plugins.Broker) *server {
 func (s *server) serve(ctx context.Context, ln net.Listener) error {
 	l := frontends.NewListener(ln, frontends.Limits{
 		Connections: s.config.maxConnections,
+		Evict:       true,
 		Refusal:     refusal(),
 	}, s.host.Logger)
 	http := s.newHTTP(ctx)
 	served := make(chan error, 1)
-	go func() { served <- http.Serve(trackingListener{l, s.host.Track}) }()
+	go func() { served <- http.Serve(trackingListener{l, s.host.Memory}) }()
 	select {
 	case err := <-served:
 		_ = l.Close() // ignore this error and report the accept error instead
@@ -118,7 +121,7 @@ func (s *server) newHTTP(ctx context.Context) *fasthttp.Server {
 		ErrorHandler:       s.badHTTP,
 		HeaderReceived:     s.refuseLarge,
 		ConnState:          connState,
-		Concurrency:        s.config.maxConnections + 1, // never reached: frontends.Listener refuses excess clients first
+		Concurrency:        math.MaxInt32, // frontends.Listener limits the connections
 		ReadBufferSize:     readBufferBytes,
 		WriteBufferSize:    writeBufferBytes,
 		ReadTimeout:        headerTimeout,

@@ -83,6 +83,7 @@ func docErrors() []docRow {
 		{"`ReceiptHandleIsInvalid`", "404", reported, "", []string{"error/malformed handle/*"}},
 		{old + "MessageNotInflight`", "400; sources disagree on when it is returned", unknown, "not returned in practice: a visibility change after the timeout succeeds", []string{"error/not in flight", "feature/change after expiry hides again"}},
 		row(old+"PurgeQueueInProgress`", "403", "error/second purge in 60 s"),
+		row("`RequestThrottled`", "403", "error/publish rate"),
 		row("`OverLimit`", "403", "error/too many in flight", "TestInFlightLimit", "limit/actions of a permission/8"),
 		row(old+"EmptyBatchRequest`", "400", "error/SendMessageBatch/empty", "error/DeleteMessageBatch/empty", "error/ChangeMessageVisibilityBatch/empty"),
 		row(old+"TooManyEntriesInBatchRequest`", "400", "error/SendMessageBatch/11 entries", "error/DeleteMessageBatch/11 entries", "error/ChangeMessageVisibilityBatch/11 entries"),

@@ -1,6 +1,9 @@
 package stomp
 
 import (
+	"cmp"
+	"encoding/hex"
+	"math"
 	"strconv"
 	"strings"
 
@@ -38,9 +41,51 @@ func parseAckID(text string) (id ackID, ok bool) {
 	return id, len(session) == sessionBytes && err == nil && err2 == nil
 }
 
-// messageIDBytes is the length of a message's UUID as text. In STOMP 1.0 and 1.1, the message-id header holds this UUID
-// followed by an [ackID].
-const messageIDBytes = 36
+// parseMessageID parses the UUID at the start of a message-id header. Older versions of the broker added a suffix.
+func parseMessageID(text string) (id core.MessageID, ok bool) {
+	if len(text) < 36 {
+		return id, false
+	}
+	var digits [32]byte
+	_, err := hex.Decode(id[:], append(digits[:0], text[:8]+text[9:13]+text[14:18]+text[19:23]+text[24:36]...))
+	return id, err == nil
+}
+
+// findDelivery returns the unacknowledged delivery of a message, or the zero ackID. Clients before STOMP 1.2 identify
+// a delivery by its message ID and an optional subscription ID. If several match, the oldest open delivery is chosen.
+func (c *conn) findDelivery(id core.MessageID, subscriptionID string) (found ackID) {
+	c.Lock()
+	defer c.Unlock()
+	if c.subCount == 1 {
+		subscriptionID = "" // RabbitMQ ignores the header, so some of its clients send a wrong value
+	}
+	best := int64(math.MaxInt64)
+	for _, s := range c.byNumber {
+		if subscriptionID != "" && s.id != "" && s.id != subscriptionID {
+			continue
+		}
+		if s.mode == ackAuto {
+			if s.lastSeq > 0 && (subscriptionID != "" || len(c.byNumber) == 1) { // a needless ACK is harmless
+				found = cmp.Or(found, ackID{c.session[:sessionBytes], s.number, s.lastSeq})
+			}
+			continue
+		}
+		s.unacked.each(func(d *delivery) bool {
+			if d.id != id {
+				return true
+			}
+			rank := d.end
+			if d.state != deliveryOpen {
+				rank = math.MaxInt64
+			}
+			if rank <= best {
+				best, found = rank, ackID{c.session[:sessionBytes], s.number, d.seq}
+			}
+			return d.state != deliveryOpen
+		})
+	}
+	return found
+}
 
 // deliveryOf returns the ID of the delivery that an ACK or NACK refers to.
 func (c *conn) deliveryOf(f *frame.Frame) (delivery ackID, bad *fault) {
@@ -52,14 +97,11 @@ func (c *conn) deliveryOf(f *frame.Frame) (delivery ackID, bad *fault) {
 	if !exists {
 		return delivery, missingHeader(f.Command, name)
 	}
-	id, ok := value, true
-	if c.version != frame.V12 {
-		if ok = len(value) > messageIDBytes+1; ok {
-			id = value[messageIDBytes+1:]
-		}
-	}
-	if ok {
-		delivery, ok = parseAckID(id)
+	var ok bool
+	if c.version == frame.V12 {
+		delivery, ok = parseAckID(value)
+	} else if id, valid := parseMessageID(value); valid {
+		return c.findDelivery(id, f.Get("subscription")), nil
 	}
 	if !ok {
 		wants := "the 'message-id' header of a MESSAGE"
@@ -127,7 +169,7 @@ func (c *conn) acknowledge(f *frame.Frame) *fault {
 }
 
 // acknowledgeStale handles an ACK or NACK for a message that was delivered on an earlier connection and has since been
-// requeued.
+// requeued. Before STOMP 1.2, a repeated ACK looks the same.
 //   - Outside a transaction, the frame is ignored. An ERROR would close this connection too, and the client would
 //     reconnect with even more outdated ACKs.
 //   - Inside a transaction, the frame is an error, because COMMIT must apply every operation or none.

@@ -1,7 +1,9 @@
 package stomp
 
 import (
+	"cmp"
 	"maps"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -13,8 +15,14 @@ import (
 // unlimited deliveries, but here a queue with a dead-letter queue must have a limit.
 const maxDeliveries = 1000
 
+// reconnectGrace is how long the consumers of an auto-delete queue have to return after a restart or failover.
+const reconnectGrace = 30 * time.Second
+
+// maxExpires caps the x-expires header at the largest value of the idle_expiry setting.
+const maxExpires = 3650 * 24 * time.Hour
+
 // queueArguments holds RabbitMQ's queue arguments, such as x-dead-letter-exchange, parsed from a frame's headers. They
-// are ignored if the queue already exists.
+// never change an existing queue.
 type queueArguments struct {
 	retention     time.Duration // 0 if not set
 	messages      int64
@@ -26,7 +34,10 @@ type queueArguments struct {
 	deadLetterKey string
 	deliveries    int
 	autoDelete    bool
-	bad           *fault // the error for the first invalid argument, or nil
+	expires       time.Duration // 0 if not set
+	orphanExpiry  time.Duration // how long an auto-delete queue waits for its consumers after a restart; 0 for SEND
+	explicit      []string      // the queue settings that the headers set
+	bad           *fault        // the error for the first invalid argument, or nil
 }
 
 // autoDelete is the attribute that marks a queue for deletion when its last consumer leaves.
@@ -36,10 +47,22 @@ const autoDelete = "stomp.auto-delete"
 func isArgument(name string) bool {
 	switch name {
 	case "x-message-ttl", "x-max-length", "x-max-length-bytes", "x-overflow", "x-max-priority", "x-expires", "x-queue-type",
-		"x-dead-letter-exchange", "x-dead-letter-routing-key", "x-delivery-limit", "auto-delete":
+		"x-dead-letter-exchange", "x-dead-letter-routing-key", "x-delivery-limit", "auto-delete", "x-max-age":
 		return true
 	}
 	return false
+}
+
+// settingOf returns the queue setting that a header protects from policies, or "" if there is none.
+func settingOf(header string) string {
+	return map[string]string{
+		"x-message-ttl":             "retention",
+		"x-max-length":              "max_messages",
+		"x-max-length-bytes":        "max_size",
+		"x-overflow":                "overflow",
+		"x-max-priority":            "priority",
+		"x-dead-letter-routing-key": "dead_letter.queue",
+	}[header]
 }
 
 // with sets one argument and returns the updated arguments. If the receiver is nil, it allocates them first.
@@ -48,17 +71,20 @@ func (a *queueArguments) with(name, value string) *queueArguments {
 		a = new(queueArguments)
 	}
 	a.set(name, value)
+	if key := settingOf(name); key != "" {
+		a.explicit = append(a.explicit, key)
+	}
 	return a
 }
 
 func (a *queueArguments) set(name, value string) {
 	switch name {
 	case "x-message-ttl":
-		a.retention = max(milliseconds(a.number(name, value)), time.Millisecond)
+		a.retention = max(milliseconds(a.number(name, value)), core.RetentionImmediate)
 	case "x-max-length":
-		a.messages = a.number(name, value)
+		a.messages = a.limit(name, value)
 	case "x-max-length-bytes":
-		a.bytes = a.number(name, value)
+		a.bytes = a.limit(name, value)
 	case "x-overflow":
 		a.rejects = value == "reject-publish"
 		if !a.rejects && value != "drop-head" {
@@ -72,6 +98,8 @@ func (a *queueArguments) set(name, value string) {
 		a.deadLetterKey = value
 	case "x-delivery-limit":
 		a.deliveries = int(min(a.number(name, value)+1, maxDeliveries))
+	case "x-max-age":
+		a.refuse(unsupportedHeader(name, "there are no streams. Use 'x-message-ttl'"))
 	case "x-queue-type":
 		if value != "classic" && value != "quorum" {
 			a.refuse(invalidHeader(name, value, "classic or quorum"))
@@ -79,7 +107,9 @@ func (a *queueArguments) set(name, value string) {
 	case "auto-delete":
 		a.autoDelete = isTrue(value)
 	case "x-expires":
-		a.refuse(fail("Unsupported header", "'%s' is not supported: queues do not expire.", name))
+		if a.expires = min(milliseconds(a.number(name, value)), maxExpires); a.expires == 0 {
+			a.refuse(invalidHeader(name, value, "a positive number of milliseconds"))
+		}
 	}
 }
 
@@ -96,6 +126,38 @@ func (a *queueArguments) number(name, value string) int64 {
 		return 0
 	}
 	return min(n, 1<<53)
+}
+
+// limit parses a queue's capacity. In RabbitMQ 0 means no capacity at all, which the core cannot express.
+func (a *queueArguments) limit(name, value string) int64 {
+	n := a.number(name, value)
+	if n == 0 {
+		a.refuse(invalidHeader(name, value, "at least 1"))
+	}
+	return n
+}
+
+// applyToMemory is like apply, for a non-durable topic subscription. The arguments can only lower its limits.
+func (a *queueArguments) applyToMemory(cfg *core.QueueConfig) error {
+	switch {
+	case a == nil:
+		return nil
+	case a.bad != nil:
+		return a.bad
+	case a.needsStoredQueue():
+		return fail("Unsupported header", "Priorities, dead-lettering and 'reject-publish' need a queue or a durable subscription.")
+	}
+	cfg.SetExplicit(a.explicit...)
+	if a.retention > 0 {
+		cfg.Retention = a.retention
+	}
+	if a.messages > 0 {
+		cfg.MaxMessages = min(cfg.MaxMessages, a.messages)
+	}
+	if a.bytes > 0 {
+		cfg.MaxBytes = min(cfg.MaxBytes, a.bytes)
+	}
+	return nil
 }
 
 func setAttribute(cfg *core.QueueConfig, name, value string) {
@@ -122,18 +184,26 @@ func (a *queueArguments) apply(client *core.Client, queue string, cfg *core.Queu
 	}
 	if a.autoDelete {
 		setAttribute(cfg, autoDelete, "true")
+		cfg.OrphanExpiry = a.orphanExpiry
 	}
+	if a.expires > 0 {
+		cfg.IdleExpiry, cfg.DiscardIdle = a.expires, true
+		cfg.SetExplicit("idle_expiry")
+	}
+	cfg.SetExplicit(a.explicit...)
 	if a.retention > 0 {
 		cfg.Retention = a.retention
 	}
-	if a.messages > 0 || a.bytes > 0 {
-		cfg.MaxMessages, cfg.MaxBytes, cfg.Overflow = a.messages, a.bytes, core.OverflowDropOldest
-		if a.rejects {
-			cfg.Overflow = core.OverflowReject
-		}
+	if a.messages > 0 || a.bytes > 0 || slices.Contains(a.explicit, "overflow") {
+		cfg.MaxMessages, cfg.MaxBytes = cmp.Or(a.messages, cfg.MaxMessages), cmp.Or(a.bytes, cfg.MaxBytes)
+		cfg.Overflow = core.OverflowDropOldest
+	}
+	if a.rejects {
+		cfg.Overflow = core.OverflowReject
 	}
 	if a.deadLettered {
 		cfg.Redelivery.DeadLetterQueue, cfg.Redelivery.MaxReceives, cfg.ExpiredToDLQ = a.deadLetterKey, maxDeliveries, true
+		cfg.Redelivery.ClientTarget = a.deadLetterKey
 		if a.deliveries > 0 {
 			cfg.Redelivery.MaxReceives = a.deliveries
 		}

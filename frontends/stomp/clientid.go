@@ -3,6 +3,8 @@ package stomp
 import (
 	"time"
 
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/frontends"
 )
 
@@ -16,7 +18,7 @@ const (
 
 // claimClientID takes exclusive use of a client-id. If the ID belongs to a connection whose client has
 // already disconnected, that connection is closed first.
-func (c *conn) claimClientID(id string) error {
+func (c *conn) claimClientID(client *core.Client, id string) error {
 	if id == "" {
 		return nil
 	}
@@ -24,6 +26,12 @@ func (c *conn) claimClientID(id string) error {
 		return invalidHeader("client-id", id, "at most 1024 bytes long")
 	}
 	s := c.server
+	c.claimKey = escapeName(id) + "/"
+	// A user who cannot resume other users' durable subscriptions must not be able to block them by taking their
+	// client-id. Such a user therefore has a separate set of IDs.
+	if client.CheckQueue(access.Read|access.Manage, durablePrefix+c.claimKey) != nil {
+		c.claimKey += "/" + c.user
+	}
 	began := time.Now()
 	timeout := time.NewTimer(claimTimeout)
 	defer timeout.Stop()
@@ -31,9 +39,9 @@ func (c *conn) claimClientID(id string) error {
 	defer poll.Stop()
 	for {
 		s.mu.Lock()
-		old := s.clientIDs[id]
+		old := s.clientIDs[c.claimKey]
 		if old == nil {
-			s.clientIDs[id] = c
+			s.clientIDs[c.claimKey] = c
 			s.mu.Unlock()
 			c.clientID = id
 			return nil
@@ -68,7 +76,7 @@ func (c *conn) stopped() bool {
 func (s *server) releaseClientID(c *conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if c.clientID != "" && s.clientIDs[c.clientID] == c {
-		delete(s.clientIDs, c.clientID)
+	if c.clientID != "" && s.clientIDs[c.claimKey] == c {
+		delete(s.clientIDs, c.claimKey)
 	}
 }

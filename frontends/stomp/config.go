@@ -21,6 +21,7 @@ type Config struct {
 	Hold           time.Duration `yaml:"hold" min:"0s" max:"30d" doc:"Acknowledgement timeout. A client that leaves a message unacknowledged for this long is disconnected. 0 disables the timeout."`
 	Nack           string        `yaml:"nack" oneof:"requeue|dead-letter" doc:"Effect of a NACK without a requeue header: requeue redelivers the message according to the queue's policy; dead-letter rejects it permanently."`
 	StickyGroups   bool          `yaml:"sticky_groups" doc:"Assign each message group (JMSXGroupID) of a standard queue to one subscription for that subscription's lifetime, as ActiveMQ does. If false, all subscriptions share each group."`
+	PopulateUserID bool          `yaml:"populate_user_id" doc:"Add the name of the authenticated sender to each message, in the JMSXUserID header."`
 
 	maxTxMemory int64 // overrides defaultMaxTxMemory in tests
 }
@@ -44,3 +45,11 @@ func defaultConfig() Config {
 
 // Validate checks the constraints that the struct tags cannot express.
 func (c *Config) Validate() error { return c.Check("stomp") }
+
+// Warnings implements plugins.Warner.
+func (p *Plugin) Warnings() []string {
+	if p.config.TopicSize > 2*p.config.MaxBody {
+		return nil
+	}
+	return []string{"stomp.topic_size should be more than twice stomp.max_body, or even fast subscribers can lose large messages"}
+}

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/frontends/stomp/frame"
@@ -32,7 +34,9 @@ type conn struct {
 	version     frame.Version
 	loggedIn    bool
 	user        string // empty if anonymous
+	sender      string // the only valid user-id header: the user, or the login if authentication is disabled
 	clientID    string
+	claimKey    string        // key in server.clientIDs
 	session     string        // unique ID of this connection
 	readTimeout time.Duration // 0 if the client sends no heart-beats
 
@@ -41,12 +45,13 @@ type conn struct {
 	firstBytes   []byte                 // start of the input, used to detect other protocols
 	destinations map[string]destination // cache of parsed destination headers
 	temps        map[string]string      // maps temporary destination names to random IDs; see conn.token
+	tempQueues   int                    // temporary queues counted toward the user's quota
 	attrs        []core.Attribute       // scratch space for SEND
 
 	// Guarded by the connection's lock.
 	replies   replyQueue
 	heartBeat heartBeat
-	clean     bool                     // the session ended by DISCONNECT or shutdown
+	clean     bool                     // the session ended by DISCONNECT, shutdown or a call to Close
 	subs      map[string]*subscription // active subscriptions, indexed by subscription.key
 	// byNumber finds a subscription by the number in an [ackID]. Unlike subs, it keeps a subscription after
 	// UNSUBSCRIBE, for as long as the subscription has unacknowledged messages.
@@ -151,7 +156,9 @@ func (c *conn) release() {
 		c.freeTx(tx)
 	}
 	failed := make(map[core.Seq]bool)
+	c.Client.Account().Add(quota.Queues, -int64(c.tempQueues))
 	for _, s := range c.byNumber {
+		s.releaseQuota()
 		if d := s.unacked.oldest(); d != nil && !c.clean && d.end <= c.FlushedLocked() {
 			failed[d.receipt.Ref.Seq] = true
 		}
@@ -171,8 +178,8 @@ func (c *conn) release() {
 	}
 	for _, s := range active {
 		// An auto-delete queue is deleted when its last consumer leaves. Skip that during a shutdown, because the
-		// clients will reconnect.
-		if s.consumer.Unrank() && !c.Draining() {
+		// clients will reconnect. An exclusive queue always ends with its connection.
+		if s.consumer.Unrank() && (s.private || !c.Draining()) {
 			c.server.deleteIfAutoDelete(s.queue)
 		}
 	}
@@ -195,7 +202,14 @@ func (c *conn) flushed() {
 func (c *conn) Info() plugins.ConnInfo {
 	c.Lock()
 	defer c.Unlock()
-	info := plugins.ConnInfo{User: c.user, ClientID: c.clientID, Remote: c.Socket.RemoteAddr().String(), Subscriptions: len(c.subs)}
+	info := plugins.ConnInfo{Principal: c.Client.Principal(), ClientID: c.clientID, Remote: c.Socket.RemoteAddr().String()}
+	for _, s := range c.subs {
+		sub := plugins.Subscription{Topic: s.filter, Queue: s.queue, Unacked: s.unacked.len()}
+		if s.mode != ackAuto {
+			sub.Prefetch = s.maxMessages
+		}
+		info.Subscriptions = append(info.Subscriptions, sub)
+	}
 	for _, s := range c.byNumber {
 		info.Unacked += s.unacked.len()
 	}
@@ -203,4 +217,14 @@ func (c *conn) Info() plugins.ConnInfo {
 }
 
 // Close implements [plugins.Conn].
-func (c *conn) Close(reason error) { c.end(fail("Connection closed", "%v", reason)) }
+func (c *conn) Close(reason error) {
+	f := fail("Connection closed", "%v", reason)
+	if plugins.CredentialsEnded(reason) || errors.Is(reason, budget.ErrExhausted) {
+		f = coreFault(reason, "")
+	}
+	c.Lock()
+	defer c.Unlock()
+	c.clean = true // no message caused the disconnect, so none counts as a failed delivery
+	c.HurryLocked()
+	c.endLocked(f, "")
+}

@@ -365,9 +365,9 @@ func TestBrowsersRespectWriteBufferLimit(t *testing.T) {
 func TestConnectionRegistry(t *testing.T) {
 	tracked, untracked := make(chan plugins.Conn, 1), make(chan struct{})
 	address, _ := listenAndServe(t, func(p *Plugin) {
-		p.host.Track = func(c plugins.Conn) func() {
+		p.host.Track = func(c plugins.Conn) (func(), error) {
 			tracked <- c
-			return func() { close(untracked) }
+			return func() { close(untracked) }, nil
 		}
 	})
 	p, err := dialPeer(address)
@@ -382,8 +382,8 @@ func TestConnectionRegistry(t *testing.T) {
 		t.Fatalf("Receive returned no message: %v", err)
 	}
 	c := <-tracked
-	if got, want := c.Info(), (plugins.ConnInfo{Remote: p.conn.LocalAddr().String(), Subscriptions: 1, Unacked: 1}); got != want {
-		t.Errorf("Info() = %+v, want %+v", got, want)
+	if got := c.Info(); got.Remote != p.conn.LocalAddr().String() || got.Unacked != 1 || len(got.Subscriptions) != 1 || got.Subscriptions[0].Queue != "q" {
+		t.Errorf("Info() = %+v, want one subscription to q with one unacknowledged message", got)
 	}
 	c.Close(errors.New("maintenance"))
 	if _, err := p.read(); err == nil || !strings.Contains(err.Error(), "Connection closed: maintenance") {

@@ -32,7 +32,7 @@ func (s *subscription) DeliverLocked(batch []core.Delivery) int {
 		size := int64(len(d.Body))
 		s.usedMessages++
 		s.usedBytes += size
-		s.unacked.add(delivery{seq: s.lastSeq, receipt: d.Receipt, size: size, at: s.batchTime, failed: d.State.Failures, end: offset + int64(len(b))})
+		s.unacked.add(delivery{seq: s.lastSeq, id: d.ID, receipt: d.Receipt, size: size, at: s.batchTime, failed: d.State.Failures, end: offset + int64(len(b))})
 		if s.mode == ackAuto {
 			c.autoPending++
 		}
@@ -87,8 +87,7 @@ func (s *subscription) IdleLocked() {
 		b = frame.AppendHeader(b, c.version, "subscription", s.id)
 	}
 	b = appendQueue(append(b, "destination:"...), c.version, s.queue)
-	s.lastSeq++
-	b = s.appendMessageID(b, core.NewMessageID(), s.lastSeq)
+	b = appendMessageID(b, core.NewMessageID())
 	c.WriteLocked(frame.AppendBody(append(b, "browser:end\n"...), nil))
 }
 
@@ -165,6 +164,7 @@ func (c *conn) pruneLocked() {
 	for n, s := range c.byNumber {
 		if s.unsubscribed && s.done && s.unacked.len() == 0 {
 			delete(c.byNumber, n)
+			c.Account.Add(-s.frameBytes)
 			if s.options.Sticky != nil {
 				c.background.Go(s.options.Sticky.Close) // the core must not be called under the lock
 			}

@@ -1,7 +1,6 @@
 package stomp
 
 import (
-	"net/url"
 	"strings"
 	"unicode/utf8"
 
@@ -28,7 +27,7 @@ type destination struct {
 	text      string          // the header's value, as the client wrote it
 	queue     string          // the queue's name, as the core knows it
 	topic     string          // topic or filter in the core's syntax
-	canonical bool            // the client spelled the destination exactly as the broker would
+	canonical bool            // the client spelled the topic exactly as the broker would
 	wild      bool            // topic has wildcards
 	create    bool            // create the queue if it is missing
 	parts     []destination   // the individual destinations, if the header is a comma-separated list
@@ -37,6 +36,7 @@ type destination struct {
 
 const (
 	maxCachedDestinations = 64 // per connection
+	maxCachedTextBytes    = 256
 	maxParts              = 64 // maximum number of destinations that one header can list
 )
 
@@ -54,6 +54,9 @@ func (c *conn) resolve(text string) (destination, *fault) {
 		for i := range d.parts {
 			d.parts[i].create = false
 		}
+	}
+	if len(text) > maxCachedTextBytes || d.kind == toMany {
+		return d, nil
 	}
 	if c.destinations == nil || len(c.destinations) >= maxCachedDestinations {
 		c.destinations = make(map[string]destination)
@@ -85,11 +88,12 @@ const (
 // A composite destination is a list, such as "/queue/a,/topic/b". Names may contain commas, so only a comma followed by
 // a slash separates two destinations.
 func parseDestination(client *core.Client, text string) (destination, *fault) {
-	if !strings.HasPrefix(text, "/") || !strings.Contains(text, ",/") {
+	list := strings.ReplaceAll(text, ", /", ",/")
+	if !strings.HasPrefix(text, "/") || !strings.Contains(list, ",/") {
 		return parseOne(client, text)
 	}
 	d := destination{kind: toMany, text: text}
-	for rest := text; rest != ""; {
+	for rest := list; rest != ""; {
 		one := rest
 		if i := strings.Index(rest, ",/"); i >= 0 {
 			one, rest = rest[:i], rest[i+1:]
@@ -108,18 +112,24 @@ func parseDestination(client *core.Client, text string) (destination, *fault) {
 }
 
 func parseOne(client *core.Client, text string) (destination, *fault) {
-	// Strip options such as "?consumer.prefetchSize=1". ActiveMQ also ignores them for STOMP clients.
-	named, _, _ := strings.Cut(text, "?consumer.")
+	named, _, _ := strings.Cut(text, optionsPrefix) // SUBSCRIBE applies the options
 	d, bad := parseKind(client, named)
 	d.text = text
-	switch {
-	case bad != nil:
-	case d.kind == toTopic:
-		d.canonical = text == topicPrefix+string(appendTopic(nil, d.topic))
-	case d.kind == toQueue:
-		d.canonical = text == queuePrefix+d.queue
-	}
+	d.canonical = bad == nil && d.kind == toTopic && messageDestination(text) == topicPrefix+string(appendTopic(nil, d.topic))
 	return d, bad
+}
+
+// messageDestination converts a client's destination to the form that ActiveMQ and RabbitMQ use in a MESSAGE. It
+// replaces alternative prefixes, but keeps the spelling of the name.
+func messageDestination(text string) string {
+	text, _, _ = strings.Cut(text, optionsPrefix)
+	if key, ok := strings.CutPrefix(text, "/exchange/amq.topic/"); ok {
+		return topicPrefix + key
+	}
+	if name, ok := strings.CutPrefix(text, "/amq/queue/"); ok || !strings.HasPrefix(text, "/") {
+		return queuePrefix + name
+	}
+	return text
 }
 
 func parseKind(client *core.Client, text string) (destination, *fault) {
@@ -186,19 +196,19 @@ func validName(name string) bool {
 }
 
 func queueDestination(client *core.Client, text, name string) (destination, *fault) {
-	d := destination{text: text, queue: unescapePath(name), create: true}
+	d := destination{text: text, queue: match.Unescape(name), create: true}
 	if !validName(d.queue) || client.ReservedQueue(d.queue) {
 		return d, invalidDestination(name, "queue")
 	}
-	return d, rejectQueueWildcards(text, name)
+	return d, rejectForeignSyntax(client, text, name)
 }
 
 // rejectQueueWildcards rejects queue names that use * or > as wildcards.
 //
 // ActiveMQ supports wildcards for queues, but this broker does not. Treating "orders.*" as an ordinary name would leave
 // the client waiting on a queue that nobody sends to. For the literal characters, clients can write %2A and %3E.
-func rejectQueueWildcards(text, name string) *fault {
-	if len(virtualBindings(name)) > 0 {
+func rejectQueueWildcards(client *core.Client, text, name string) *fault {
+	if len(client.VirtualBindings(name)) > 0 {
 		return nil // the queue subscribes to an ActiveMQ virtual topic, so its wildcards are a valid topic filter
 	}
 	for level := range strings.SplitSeq(name, ".") {
@@ -212,9 +222,13 @@ func rejectQueueWildcards(text, name string) *fault {
 func topicDestination(text, name string) (destination, *fault) {
 	d := destination{kind: toTopic, text: text}
 	var ok bool
-	d.topic, d.wild, ok = topicFilter(name)
+	d.topic, d.wild, ok = match.ParseDotted(name)
 	if !ok || strings.HasPrefix(d.topic, "$") {
-		return d, invalidDestination(name, "topic")
+		bad := invalidDestination(name, "topic")
+		if name != "" {
+			bad.detail += ". The wildcards # and > must come last. A topic must be UTF-8 text within the length limits and must not start with $."
+		}
+		return d, bad
 	}
 	return d, nil
 }
@@ -230,7 +244,7 @@ func exchangeDestination(text, rest string) (destination, *fault) {
 	case "amq.fanout":
 		d.topic = exchangeTopic + exchange
 	case "amq.direct":
-		key = unescapePath(key)
+		key = match.Unescape(key)
 		d.topic = exchangeTopic + exchange + "/" + strings.NewReplacer("%", "%25", "/", "%2F", "+", "%2B", "#", "%23").Replace(key)
 		if match.CheckTopic(d.topic) != nil {
 			return d, invalidDestination(rest, "exchange")
@@ -241,17 +255,6 @@ func exchangeDestination(text, rest string) (destination, *fault) {
 		return d, fail("not_found", "no exchange '%.200s'. Use amq.topic, amq.fanout or amq.direct.", exchange)
 	}
 	return d, nil
-}
-
-// unescapePath decodes percent escapes. A name with an invalid escape is returned unchanged.
-func unescapePath(name string) string {
-	if strings.IndexByte(name, '%') < 0 {
-		return name
-	}
-	if decoded, err := url.PathUnescape(name); err == nil {
-		return decoded
-	}
-	return name
 }
 
 // authorizeDurable checks the ACL for /dsub/ destinations. Such a destination names the queue of a durable
@@ -280,6 +283,7 @@ func defaultQueueConfig(name string) core.QueueConfig {
 	cfg := core.DefaultQueueConfig(kind)
 	cfg.ContentDedup = kind == core.KindFIFO
 	cfg.Retention = 0
+	cfg.SaveDefaults()
 	return cfg
 }
 
@@ -288,7 +292,7 @@ func (c *conn) declare(d destination) error {
 	if !d.create {
 		return core.ErrNoQueue
 	}
-	_, err := c.declareNamed(d.queue, d.args, virtualBindings(d.queue)...)
+	_, err := c.declareNamed(d.queue, d.args)
 	return err
 }
 
@@ -296,14 +300,19 @@ func (c *conn) declare(d destination) error {
 func (c *conn) declareNamed(name string, args *queueArguments, bindings ...core.Binding) (created bool, err error) {
 	cfg := defaultQueueConfig(name)
 	c.server.host.NewQueue(name, &cfg)
-	if err := args.apply(c.Client, name, &cfg); err != nil {
+	if strings.HasPrefix(name, durablePrefix) {
+		err = c.configureDurable(name, args, &cfg)
+	} else {
+		err = args.apply(c.Client, name, &cfg)
+	}
+	if err != nil {
 		return false, err
 	}
 	if c.user != "" && strings.HasPrefix(name, durablePrefix) {
 		setAttribute(&cfg, ownerAttribute, c.user)
 	}
 	if args != nil && args.deadLettered {
-		if err := c.ensureQueue(destination{queue: args.deadLetterKey, create: c.server.config.AutoCreate}); err != nil {
+		if err := c.ensureQueue(destination{queue: core.DeadLetterName(args.deadLetterKey, name), create: c.server.config.AutoCreate}); err != nil {
 			return false, err
 		}
 	}

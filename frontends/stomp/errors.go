@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 	"github.com/leasemq/broker/plugins"
 )
@@ -49,16 +50,22 @@ func coreFault(err error, destination string) *fault {
 	switch {
 	case errors.Is(err, core.ErrRejected): // checked first, because a rejection may wrap any other error
 		message, detail = "Message rejected", err.Error()
+	case plugins.CredentialsEnded(err):
+		message, detail = "Access refused", err.Error()
 	case errors.Is(err, core.ErrNoQueue):
 		message, detail = "not_found", "the queue does not exist"
 	case errors.Is(err, core.ErrForbidden):
 		message, detail = "Access refused", "the user lacks permission for this operation"
+	case errors.Is(err, core.ErrQuota), errors.Is(err, budget.ErrExhausted):
+		message, detail = "Quota exceeded", err.Error()
 	case errors.Is(err, core.ErrQueueFull):
 		message, detail = "Queue is full", "the queue has reached its size limit"
+	case errors.Is(err, core.ErrStoreFull):
+		message, detail = "Store is full", "the store has reached storage.max_size; messages are refused until consumers free space"
 	case errors.Is(err, core.ErrDiskFull):
 		message, detail = "Disk is nearly full", "messages are refused until disk space is freed"
 	case errors.Is(err, core.ErrTooLarge):
-		message, detail = "Message is too large", "the message exceeds the broker's size limit"
+		message, detail = "Message is too large", "the message exceeds the size limit of the queue or the broker"
 	case errors.Is(err, core.ErrMissingGroup):
 		message, detail = "Missing header", "a FIFO queue needs 'JMSXGroupID' on every message"
 	case errors.Is(err, core.ErrMissingDedupID):
@@ -102,6 +109,8 @@ func readFault(err error) *fault {
 		return fail("Frame too large", "%s.", reason(err))
 	case errors.Is(err, frame.ErrMalformed):
 		return fail("Malformed frame", "%s.", reason(err))
+	case errors.Is(err, budget.ErrExhausted):
+		return coreFault(err, "")
 	case errors.Is(err, plugins.ErrBudgetExhausted):
 		return fail("Server busy", "Too many large messages are being received. Try again later.")
 	case errors.Is(err, os.ErrDeadlineExceeded):

@@ -1,6 +1,7 @@
 package stomp
 
 import (
+	"bytes"
 	"strings"
 
 	"github.com/leasemq/broker/frontends/stomp/frame"
@@ -8,7 +9,7 @@ import (
 
 // handle executes one frame. If it fails, the client gets an ERROR frame and is disconnected.
 func (c *conn) handle(f *frame.Frame) *fault {
-	if len(f.Body) > 0 && f.Command != frame.Send {
+	if f.Command != frame.Send && hasBody(f) {
 		return fail("Malformed frame", "%.32s must not have a body.", f.Command)
 	}
 	switch f.Command {
@@ -30,6 +31,10 @@ func (c *conn) handle(f *frame.Frame) *fault {
 	}
 	return fail("Bad command", "Could not interpret command %q", strings.ToValidUTF8(f.Command, "?"))
 }
+
+// hasBody reports whether a control frame has a body. Many clients write extra line endings before the NUL, so those
+// do not count.
+func hasBody(f *frame.Frame) bool { return len(bytes.TrimLeft(f.Body, "\r\n")) > 0 }
 
 // sendReceipt queues a RECEIPT for a frame that has been handled, if the client asked for one.
 func (c *conn) sendReceipt(f *frame.Frame) {

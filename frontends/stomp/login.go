@@ -2,6 +2,7 @@ package stomp
 
 import (
 	"cmp"
+	"errors"
 	"strconv"
 	"strings"
 	"time"
@@ -9,6 +10,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/frontends/stomp/frame"
+	"github.com/leasemq/broker/plugins"
 )
 
 // versions lists the supported protocol versions.
@@ -19,7 +21,7 @@ func (c *conn) login(f *frame.Frame) error {
 	if f.Command != frame.Connect && f.Command != frame.Stomp {
 		return fail("Not connected", "The first frame must be CONNECT or STOMP.")
 	}
-	if len(f.Body) > 0 {
+	if hasBody(f) {
 		return fail("Malformed frame", "%s must not have a body.", f.Command)
 	}
 	version, ok := negotiate(f)
@@ -39,11 +41,13 @@ func (c *conn) login(f *frame.Frame) error {
 		}
 	}
 	principal, err := c.Login(get("login"), get("passcode"), get("client-id"))
-	if err != nil {
+	if errors.Is(err, plugins.ErrUnavailable) {
+		return fail("Server busy", "The login could not be checked. Try again later.")
+	} else if err != nil {
 		return fail("Access refused", "Invalid login or passcode.")
 	}
 	principal.ClientID = "" // ACL rules that use the client ID do not apply to STOMP
-	c.user = principal.Name
+	c.user, c.sender = principal.Name, cmp.Or(principal.Name, get("login"))
 	sends, wants, err := parseHeartBeat(get("heart-beat"))
 	if err != nil {
 		return err
@@ -52,7 +56,8 @@ func (c *conn) login(f *frame.Frame) error {
 	ours, theirs := negotiateInterval(wants, minimum), negotiateInterval(sends, minimum)
 
 	c.session = core.NewMessageID().String()
-	if err := c.claimClientID(get("client-id")); err != nil {
+	client := c.server.broker.Client(principal)
+	if err := c.claimClientID(client, get("client-id")); err != nil {
 		return err
 	}
 	c.reader.SetVersion(version)
@@ -60,7 +65,10 @@ func (c *conn) login(f *frame.Frame) error {
 	if theirs > 0 {
 		c.readTimeout = 2*theirs + time.Second
 	}
-	c.BeginSession(c.server.broker.Client(principal))
+	if err := c.BeginSession(client); err != nil {
+		return coreFault(err, "")
+	}
+	c.Announce()
 
 	c.Lock()
 	defer c.Unlock()

@@ -34,7 +34,7 @@ func (s *subscription) appendMessage(b []byte, d *core.Delivery, seq uint64) []b
 		b = frame.AppendHeader(b, v, "subscription", s.id)
 	}
 	b = s.appendDestination(b, v, d)
-	b = s.appendMessageID(b, d.ID, seq)
+	b = appendMessageID(b, d.ID)
 	if v == frame.V12 && s.mode != ackAuto {
 		b = append(b, "ack:"...)
 		b = s.appendAckID(b, seq)
@@ -52,14 +52,8 @@ func (s *subscription) appendMessage(b []byte, d *core.Delivery, seq uint64) []b
 }
 
 // appendMessageID appends the message-id header.
-//
-// STOMP 1.0 and 1.1 clients identify a message in ACK by this header. For those versions, the value therefore ends with
-// the delivery's [ackID]. This applies even in ack:auto mode, because some clients send ACK anyway.
-func (s *subscription) appendMessageID(b []byte, id core.MessageID, seq uint64) []byte {
+func appendMessageID(b []byte, id core.MessageID) []byte {
 	b, _ = id.AppendText(append(b, "message-id:"...)) // never fails
-	if s.conn.version < frame.V12 {
-		b = s.appendAckID(append(b, '-'), seq)
-	}
 	return append(b, '\n')
 }
 
@@ -69,40 +63,49 @@ func appendNumber(b []byte, name string, n int64) []byte {
 	return append(strconv.AppendInt(b, n, 10), '\n')
 }
 
-// appendDestination appends the destination header of a MESSAGE.
-//   - Normally, the value is what the sender wrote in SEND.
-//   - For a dead-lettered message, the value is the dead-letter queue. Extra headers name the original queue.
+// appendDestination appends the destination header of a MESSAGE. Some clients find the subscription by this header, so
+// it names the subscriber's queue or topic. If the message was sent elsewhere, original-destination says where.
 func (s *subscription) appendDestination(b []byte, v frame.Version, d *core.Delivery) []byte {
 	if s.destination != "" {
 		return frame.AppendHeader(b, v, "destination", s.destination)
 	}
 	dead := d.DeadLetter.Reason != core.DeadLetterNone
-	sent := []byte(nil)
-	if !dead && d.Style() == message.StyleHeaders {
-		d.Attributes(func(a core.Attribute) bool {
-			if a.Kind == core.AttributeProperty && a.Name == destinationName {
-				sent = a.Value
-			}
-			return false // stop after the first attribute, because a stored destination always comes first
-		})
+	switch {
+	case s.kind == kindQueue && !strings.HasPrefix(s.queue, durablePrefix):
+		b = frame.AppendHeader(b, v, "destination", s.subscribed)
+	case dead || d.Topic == nil:
+		b = appendQueue(append(b, "destination:"...), v, s.queue)
+	case string(d.Topic) == s.filter && !strings.HasPrefix(s.filter, exchangeTopic):
+		return frame.AppendHeader(b, v, "destination", s.subscribed)
+	default:
+		return appendSentTopic(b, v, "destination", d)
 	}
-	if sent != nil {
-		return frame.AppendHeader(b, v, "destination", sent)
-	}
-	b = append(b, "destination:"...)
-	if !dead && d.Topic != nil {
-		b = append(b, topicPrefix...)
-		b = append(frame.AppendValue(b, v, appendTopic(nil, string(d.Topic))), '\n')
-		return b
-	}
-	b = appendQueue(b, v, s.queue)
 	if dead {
-		b = append(b, originalName+":"...)
-		b = appendQueue(b, v, d.DeadLetter.Source)
+		b = appendQueue(append(b, originalName+":"...), v, d.DeadLetter.Source)
 		b = frame.AppendHeader(b, v, deathQueueName, d.DeadLetter.Source)
 		b = frame.AppendHeader(b, v, deathReasonName, deathReason(d.DeadLetter.Reason))
+	} else if d.Topic != nil {
+		b = appendSentTopic(b, v, originalName, d)
 	}
 	return b
+}
+
+// appendSentTopic appends a header that names the message's topic, in the sender's spelling if that was stored.
+func appendSentTopic(b []byte, v frame.Version, name string, d *core.Delivery) []byte {
+	sent := ""
+	if d.Style() == message.StyleHeaders {
+		d.Attributes(func(a core.Attribute) bool {
+			if a.Kind == core.AttributeProperty && a.Name == destinationName {
+				sent = messageDestination(string(a.Value))
+			}
+			return false // a stored destination is always the first attribute
+		})
+	}
+	if sent != "" {
+		return frame.AppendHeader(b, v, name, sent)
+	}
+	b = append(append(b, name...), ":"+topicPrefix...)
+	return append(frame.AppendValue(b, v, appendTopic(nil, string(d.Topic))), '\n')
 }
 
 // appendQueue appends the STOMP destination for a queue name, such as "/queue/orders", followed by a newline.
@@ -138,11 +141,19 @@ func appendStored(b []byte, v frame.Version, m *core.Stored) []byte {
 		b = appendProperties(b, v, m)
 	}
 	stamped, grouped := false, len(m.Group) == 0
+	hasPriority, hasExpiry := false, m.Style() == message.StyleProperties && m.ExpiresAt > 0
 	m.Attributes(func(a core.Attribute) bool {
 		if a.Kind == core.AttributeProperty && m.Style() == message.StyleProperties {
 			return true // already written by appendProperties
 		}
+		if m.UnverifiedIdentity(a.Name) {
+			return true
+		}
 		switch a.Name {
+		case "priority":
+			hasPriority = true
+		case "expires", "expiration", "ttl":
+			hasExpiry = true
 		case "timestamp":
 			stamped = true
 		case groupName, "message_group":
@@ -168,6 +179,12 @@ func appendStored(b []byte, v frame.Version, m *core.Stored) []byte {
 	}
 	if !stamped {
 		b = appendNumber(b, "timestamp", m.EnqueuedAt)
+	}
+	if !hasExpiry {
+		b = appendNumber(b, "expires", m.ExpiresAt)
+	}
+	if !hasPriority {
+		b = appendNumber(b, "priority", int64(m.Priority))
 	}
 	return b
 }

@@ -7,7 +7,6 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
@@ -16,12 +15,6 @@ func TestMetrics(t *testing.T) {
 	e := newEngine(t)
 	plugin := newPlugin(t, func(p *Plugin) { p.config.MaxConnections = 1 })
 	address := serveTCP(t, plugin, e)
-	client := e.Client(core.Principal{})
-	full := core.DefaultQueueConfig(core.KindStandard)
-	full.MaxMessages, full.Overflow = 1, core.OverflowReject
-	if _, _, err := client.DeclareBound(t.Context(), "full", full, core.Binding{Filter: "t"}); err != nil {
-		t.Fatal(err)
-	}
 	p, err := dialPeer(address)
 	if err != nil {
 		t.Fatal(err)
@@ -46,7 +39,7 @@ func TestMetrics(t *testing.T) {
 		return m.Token
 	}
 	for range 2 {
-		do(frame.Send, "x", "destination", "/topic/t") // the second message is refused because the queue is full
+		do(frame.Send, "x", "destination", "/topic/t")
 	}
 	do(frame.Send, "x", "destination", "/queue/q")
 	do(frame.Subscribe, "", "id", "s", "destination", "/queue/q", "ack", "client-individual", "prefetch-count", "1")
@@ -66,7 +59,7 @@ func TestMetrics(t *testing.T) {
 	p.HangUp()
 	want := map[string]float64{
 		"connections_refused_total": 1, "delivered_messages_total": 2, "acked_messages_total": 1, "nacked_messages_total": 1,
-		"topic_copies_refused_total": 1, "frames_total CONNECT in": 1, "frames_total SEND in": 3, "frames_total SUBSCRIBE in": 1,
+		"frames_total CONNECT in": 1, "frames_total SEND in": 3, "frames_total SUBSCRIBE in": 1,
 		"frames_total ACK in": 1, "frames_total NACK in": 1, "frames_total other in": 1, "frames_total CONNECTED out": 1,
 		"frames_total MESSAGE out": 2, "frames_total RECEIPT out": 6, "frames_total ERROR out": 1,
 	}

@@ -31,7 +31,7 @@ func appendProperties(b []byte, v frame.Version, m *core.Stored) []byte {
 			b = frame.AppendHeader(b, v, "reply-to", topicPrefix+string(appendTopic(nil, string(a.Value))))
 		case message.PropertyCorrelationID:
 			b = frame.AppendHeader(b, v, "correlation-id", correlationID(a.Value))
-		case message.PropertyClientID:
+		case message.PropertyClientID, message.PropertyOriginalExpiration:
 			b = frame.AppendHeader(b, v, a.Name, a.Value)
 		}
 		return true

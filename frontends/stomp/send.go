@@ -9,6 +9,8 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
@@ -29,6 +31,7 @@ func (c *conn) send(f *frame.Frame) *fault {
 		return coreFault(err, d.text)
 	}
 	o, bad := c.outgoing(f, d)
+	defer clear(c.attrs) // the attributes would keep the read buffer alive
 	if bad != nil {
 		return bad
 	}
@@ -37,7 +40,7 @@ func (c *conn) send(f *frame.Frame) *fault {
 	}
 	n := c.reserveReply(reply{receipt: f.Get("receipt"), size: len(f.Body) * max(1, len(d.parts))})
 	done := func(err error) {
-		if err == nil || d.kind == toReply && isUndeliverableReply(err) {
+		if err == nil || d.kind == toReply && c.dropReply(d.queue, err) {
 			c.completeReply(n, nil)
 			return
 		}
@@ -49,9 +52,19 @@ func (c *conn) send(f *frame.Frame) *fault {
 	return nil
 }
 
-// isUndeliverableReply reports whether a SEND to a temporary reply queue failed because the queue is deleted or full.
-// Such a message is dropped without an error, like a message to a topic without subscribers.
-func isUndeliverableReply(err error) bool { return isNoQueue(err) || errors.Is(err, core.ErrQueueFull) }
+// dropReply reports whether a SEND to a temporary reply queue failed because the queue is deleted or full. Such a
+// message is counted and dropped without an error, so that a requester cannot make the responder fail.
+func (c *conn) dropReply(queue string, err error) bool {
+	switch {
+	case isNoQueue(err):
+		c.Client.CountDiscarded(discard.NoQueue, queue, 1)
+	case errors.Is(err, core.ErrQueueFull):
+		c.Client.CountDiscarded(discard.Overflow, queue, 1)
+	default:
+		return false
+	}
+	return true
+}
 
 // outgoing is a message from a SEND frame, with its destination.
 type outgoing struct {
@@ -66,10 +79,7 @@ type outgoing struct {
 func (c *conn) publish(o *outgoing, done func(error)) error {
 	switch o.to.kind {
 	case toTopic:
-		return c.Client.PublishTopicAsync(c.topicPublish(o), func(results []core.TopicResult, err error) {
-			c.server.counters.published(results)
-			done(err)
-		})
+		return c.Client.PublishTopicAsync(c.topicPublish(o), func(_ []core.TopicResult, err error) { done(err) })
 	case toMany:
 		return c.publishMany(o, done)
 	}
@@ -95,10 +105,7 @@ func (c *conn) publishMany(o *outgoing, done func(error)) error {
 			return err
 		}
 	}
-	return tx.CommitAsync(func(_ []core.Published, err error) {
-		c.server.counters.published(tx.Topics())
-		done(err)
-	})
+	return tx.CommitAsync(func(_ []core.Published, err error) { done(err) })
 }
 
 // parts returns one copy of the message per destination.
@@ -121,7 +128,7 @@ func (c *conn) ensureQueue(d destination) error {
 	if d.kind != toQueue {
 		return nil
 	}
-	_, err := c.Client.Queue(c.Context(), d.queue)
+	_, err := c.Client.Touch(c.Context(), d.queue)
 	if errors.Is(err, core.ErrNoQueue) {
 		err = c.declare(d)
 	}
@@ -134,7 +141,7 @@ func (c *conn) stage(tx *core.Tx, o *outgoing) error {
 		return tx.PublishTopic(c.topicPublish(o))
 	}
 	if o.to.kind == toReply {
-		if _, err := c.Client.Queue(c.Context(), o.to.queue); isNoQueue(err) {
+		if _, err := c.Client.Queue(c.Context(), o.to.queue); c.dropReply(o.to.queue, err) {
 			return nil
 		}
 	}
@@ -153,6 +160,9 @@ func (c *conn) outgoing(f *frame.Frame, d destination) (outgoing, *fault) {
 		if f.Repeats(i) {
 			continue // only the first occurrence counts
 		}
+		if bad := c.checkSendHeader(f, h, &d); bad != nil {
+			return o, bad
+		}
 		kind, bad := c.applyHeader(&o, h)
 		if bad != nil {
 			return o, bad
@@ -168,14 +178,17 @@ func (c *conn) outgoing(f *frame.Frame, d destination) (outgoing, *fault) {
 			c.attrs = append(c.attrs, a)
 		}
 	}
+	if c.server.config.PopulateUserID && c.user != "" {
+		c.attrs = append(c.attrs, core.Attribute{Name: message.HeaderJMSUserID, Value: []byte(c.user)})
+	}
 	o.msg.Attributes = c.attrs
-	return o, nil
+	return o, c.checkTarget(&o, &d)
 }
 
-// appendSentDestination lets consumers see the destination header exactly as the sender wrote it. A destination can
-// have several spellings. If the sender did not use the canonical one, the header is stored as an attribute.
+// appendSentDestination stores the sender's spelling of a topic as an attribute, unless it is the canonical one.
+// Subscribers with wildcards then see /topic/a/b, for example, instead of /topic/a.b.
 func appendSentDestination(attrs []core.Attribute, d destination) []core.Attribute {
-	if d.canonical || d.kind == toMany || d.kind == toReply {
+	if d.canonical || d.kind != toTopic {
 		return attrs
 	}
 	return append(attrs, core.Attribute{Kind: core.AttributeProperty, Name: destinationName, Value: []byte(d.text)})
@@ -198,31 +211,31 @@ func (c *conn) applyHeader(o *outgoing, h *frame.Header) (headerKind, *fault) {
 	m := &o.msg
 	switch h.Name {
 	case "destination", frame.ContentLength, "receipt", "transaction", "message-id", "ack", "subscription", "redelivered",
-		deliveryCountName, jmsCountName, originalName, deathQueueName, deathReasonName, groupFirstName:
+		deliveryCountName, jmsCountName, originalName, deathQueueName, deathReasonName, groupFirstName, message.HeaderJMSUserID:
 		return headerConsumed, nil
 	case "content-type":
 		return headerConsumed, setShort(&m.ContentType, h)
-	case "traceparent":
-		return headerConsumed, setShort(&m.TraceParent, h)
-	case groupName, "message_group":
+	case groupName, "message_group", "_AMQ_GROUP_ID":
 		return headerProperty, setShort(&m.Group, h)
 	case "_AMQ_DUPL_ID":
 		return headerProperty, setShort(&m.DedupID, h)
 	case "persistent":
-		o.transient = isFalse(h.Value)
+		if o.transient = isFalse(h.Value); o.transient {
+			copy(h.Bytes, "false") // the core compares the stored value exactly, but Python clients send "False"
+		}
 		return headerProperty, nil
 	case "reply-to":
 		return headerUser, c.replyTo(h)
-	case "retain":
+	case "retain", "ActiveMQ.Retain":
 		return headerProperty, o.setRetain(h)
 	case "priority":
 		return headerProperty, setPriority(m, h)
 	case "expires", "expiration", "ttl":
-		return headerProperty, c.setExpiry(m, h)
-	case "AMQ_SCHEDULED_DELAY", "x-delay", "AMQ_SCHEDULED_TIME":
+		return headerProperty, setExpiry(m, h)
+	case "AMQ_SCHEDULED_DELAY", "x-delay", "AMQ_SCHEDULED_TIME", "_AMQ_SCHED_DELIVERY":
 		return headerProperty, c.setDelay(m, h)
 	case "AMQ_SCHEDULED_PERIOD", "AMQ_SCHEDULED_REPEAT", "AMQ_SCHEDULED_CRON":
-		return headerProperty, fail("Unsupported header", "'%s' is not supported: messages cannot be scheduled to repeat.", h.Name)
+		return headerProperty, nil
 	}
 	return headerUser, nil
 }
@@ -259,36 +272,27 @@ func setPriority(m *core.Message, h *frame.Header) *fault {
 	return nil
 }
 
-// setExpiry sets the message's TTL from one of these headers, all in milliseconds:
-//   - "expiration" (RabbitMQ) is a duration. With 0, the message expires almost at once.
+// setExpiry applies one of these headers, all in milliseconds. If a message has several, the earliest expiry wins.
+//   - "expiration" (RabbitMQ) is a duration. With 0, only a consumer that is ready gets the message.
 //   - "ttl" (Apollo) is a duration. With 0, it never expires.
 //   - "expires" (ActiveMQ) is a Unix time. With 0, it never expires.
-func (c *conn) setExpiry(m *core.Message, h *frame.Header) *fault {
+func setExpiry(m *core.Message, h *frame.Header) *fault {
 	ms, err := strconv.ParseInt(h.Value, 10, 64)
 	if err != nil || ms < 0 {
 		return invalidHeader(h.Name, h.Value, "a number of milliseconds")
 	}
-	if h.Name == "expires" {
-		if ms == 0 {
-			return nil
-		}
-		ms = max(ms-c.server.broker.Now(), 1)
+	if ttl := max(milliseconds(ms), core.TTLImmediate); h.Name == "expires" {
+		m.ExpiresAt = ms
+	} else if (ms > 0 || h.Name == "expiration") && (m.TTL == 0 || ttl < m.TTL) {
+		m.TTL = ttl
 	}
-	if ms == 0 {
-		// RabbitMQ drops a message with expiration 0 unless a consumer is waiting. Approximate that with a 1 ms TTL.
-		if h.Name == "expiration" {
-			m.TTL = time.Millisecond
-		}
-		return nil
-	}
-	m.TTL = milliseconds(ms)
 	return nil
 }
 
 // setDelay parses a delivery delay or a scheduled time.
 func (c *conn) setDelay(m *core.Message, h *frame.Header) *fault {
 	ms, err := strconv.ParseInt(h.Value, 10, 64)
-	if err == nil && h.Name == "AMQ_SCHEDULED_TIME" {
+	if err == nil && (h.Name == "AMQ_SCHEDULED_TIME" || h.Name == "_AMQ_SCHED_DELIVERY") {
 		ms = max(ms-c.server.broker.Now(), 0)
 	}
 	if err != nil || ms < 0 || milliseconds(ms) > core.MaxDelay {

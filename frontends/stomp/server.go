@@ -35,7 +35,7 @@ func newServer(p *Plugin, b plugins.Broker) *server {
 		clientIDs: make(map[string]*conn),
 	}
 	s.Server = push.NewServer(push.Options{
-		Name: p.Name(), Host: p.host, Config: p.config.Config, NewHandler: s.newConn,
+		Name: p.Name(), Host: p.host, Config: p.config.Config, Broker: b, NewHandler: s.newConn,
 		Refusal: appendError(nil, frame.V10, fail("Too many connections", "Try again later."), ""),
 		Paths:   []string{"/ws", "/stomp"}, Subprotocols: []string{"v12.stomp", "v11.stomp", "v10.stomp"},
 	})

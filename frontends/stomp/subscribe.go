@@ -1,6 +1,7 @@
 package stomp
 
 import (
+	"cmp"
 	"strconv"
 	"strings"
 	"time"
@@ -40,7 +41,9 @@ type subscription struct {
 	queue       string
 	kind        subscriptionKind
 	destination string // if set, replaces the destination header of every MESSAGE
+	subscribed  string // the destination of SUBSCRIBE, as a MESSAGE spells it
 	mode        ackMode
+	frameBytes  int   // size of the SUBSCRIBE headers, which the subscription keeps in memory
 	maxMessages int   // prefetch limit in messages
 	maxBytes    int64 // prefetch limit in body bytes
 	ackTimeout  int64 // time that the client has to acknowledge a message, in milliseconds; 0 means no limit
@@ -57,6 +60,7 @@ type subscription struct {
 
 	// Guarded by the connection's lock.
 	unsubscribed bool
+	charged      bool  // counted toward the user's quota
 	done         bool  // the consumer has finished
 	graceStart   int64 // when the grace period for ACKs after UNSUBSCRIBE began, in Unix milliseconds
 	unacked      unackedList
@@ -75,7 +79,15 @@ func (c *conn) subscribe(f *frame.Frame) *fault {
 	if bad != nil {
 		return bad
 	}
-	s := &subscription{conn: c}
+	s := &subscription{conn: c, subscribed: messageDestination(text)}
+	addDestinationOptions(f, text)
+	normalizeConsumerHeaders(f)
+	for i, h := range f.Headers {
+		s.frameBytes += len(h.Name) + len(h.Value)
+		if bad := checkSubscribeHeader(&h, &d); bad != nil && !f.Repeats(i) {
+			return bad
+		}
+	}
 	s.id, ok = f.Lookup("id")
 	s.key = s.id
 	switch {
@@ -94,6 +106,7 @@ func (c *conn) subscribe(f *frame.Frame) *fault {
 		bad = s.open(f, d)
 	}
 	if bad != nil {
+		s.releaseQuota()
 		return bad
 	}
 	c.addSubscription(s, f.Get("receipt"))
@@ -112,6 +125,11 @@ func (s *subscription) open(f *frame.Frame, d destination) *fault {
 	if s.private && d.kind == toQueue {
 		s.makePrivate()
 	}
+	if d.kind == toQueue || d.kind == toTemp {
+		if bad := s.takeQuota(); bad != nil {
+			return bad
+		}
+	}
 	switch d.kind {
 	case toTopic:
 		return s.openTopic(f, d)
@@ -123,6 +141,9 @@ func (s *subscription) open(f *frame.Frame, d destination) *fault {
 		}
 		return s.openTransient(c.server.client, d) // the connection owns this topic, so bypass the ACL
 	case toTemp:
+		if s.args.configuresQueue() {
+			return fail("Unsupported header", "A temporary queue cannot have queue arguments.")
+		}
 		s.kind, s.destination = kindTemporary, d.text
 		var bad *fault
 		if s.queue, bad = c.temporaryQueue(d.text); bad == nil {
@@ -134,8 +155,12 @@ func (s *subscription) open(f *frame.Frame, d destination) *fault {
 	case toReply:
 		return fail("Access refused", "'%.200s' is a send-only destination.", d.text)
 	}
+	if bad := c.checkArguments(d.queue, s.args); bad != nil {
+		return bad
+	}
 	s.queue, d.args = d.queue, s.args
-	err := c.Client.AuthorizeQueue(access.Read, d.queue)
+	s.options.Authorize = s.authorizeQueue
+	err := s.authorizeQueue()
 	if err == nil {
 		err = c.ensureQueue(d)
 	}
@@ -148,11 +173,22 @@ func (s *subscription) open(f *frame.Frame, d destination) *fault {
 	return nil
 }
 
+// authorizeQueue checks that the client may consume the queue that it named, and the queue's virtual topic, if any.
+func (s *subscription) authorizeQueue() error {
+	for _, b := range s.conn.Client.VirtualBindings(s.queue) {
+		if err := s.conn.Client.AuthorizeSubscribe(b.Filter); err != nil {
+			return err
+		}
+	}
+	return s.conn.Client.AuthorizeQueue(access.Read, s.queue)
+}
+
 // makePrivate applies RabbitMQ's 'exclusive' header. The subscription becomes the queue's only consumer. If
 // the subscription creates the queue, the queue is marked auto-delete.
 func (s *subscription) makePrivate() {
 	s.options.Exclusive = true
 	s.args = s.args.with("auto-delete", "true")
+	s.args.orphanExpiry = time.Millisecond // the connection cannot outlive a restart
 }
 
 // checkNewSubscription rejects a subscription that has a duplicate ID or exceeds the connection's limit. It
@@ -180,17 +216,22 @@ func (c *conn) addSubscription(s *subscription, receipt string) {
 	}
 	s.consumer = c.Consume(s.queue, *o, s)
 	c.Lock()
-	defer c.Unlock()
+	s.maxMessages = cmp.Or(s.maxMessages, s.consumer.Prefetch(), c.server.config.Prefetch)
+	c.Account.Add(s.frameBytes)
 	c.subCount++
 	s.number = c.subCount
 	c.subs[s.key], c.byNumber[s.number] = s, s
+	c.Unlock()
+	c.Announce()
+	c.Lock()
+	defer c.Unlock()
 	c.replyLocked(reply{receipt: receipt, starts: s})
 }
 
 // parseOptions parses the headers of SUBSCRIBE.
 func (s *subscription) parseOptions(f *frame.Frame) *fault {
 	config := s.conn.server.config
-	s.maxMessages, s.maxBytes, s.ackTimeout = config.Prefetch, config.PrefetchSize, config.Hold.Milliseconds()
+	s.maxBytes, s.ackTimeout = config.PrefetchSize, config.Hold.Milliseconds()
 	switch mode, ok := f.Lookup("ack"); {
 	case !ok || mode == "auto":
 	case mode == "client":
@@ -207,7 +248,10 @@ func (s *subscription) parseOptions(f *frame.Frame) *fault {
 		}
 		s.options.Selector = sel
 	}
-	for _, h := range f.Headers {
+	for i, h := range f.Headers {
+		if f.Repeats(i) {
+			continue
+		}
 		if bad := s.parseOption(h.Name, strings.TrimSpace(h.Value)); bad != nil {
 			return bad
 		}
@@ -274,6 +318,10 @@ func (s *subscription) parseOption(name, value string) *fault {
 		return parseBool(&s.options.Exclusive, name, value)
 	case "exclusive":
 		return parseBool(&s.private, name, value)
+	case "activemq.maximumPendingMessageLimit":
+		if value != "0" && value != "-1" { // these select the broker's limit
+			s.args = s.args.with("x-max-length", value)
+		}
 	case "browser":
 		return parseBool(&s.options.Browse, name, value)
 	case "browser-end":
@@ -291,6 +339,7 @@ func (s *subscription) parseOption(name, value string) *fault {
 	}
 	if isArgument(name) {
 		s.args = s.args.with(name, value)
+		s.args.orphanExpiry = reconnectGrace
 	}
 	return nil
 }
@@ -311,6 +360,7 @@ func isFalse(value string) bool { return strings.EqualFold(value, "false") }
 
 // unsubscribe handles UNSUBSCRIBE. Unacknowledged messages are redelivered after unsubscribeGrace.
 func (c *conn) unsubscribe(f *frame.Frame) *fault {
+	normalizeConsumerHeaders(f)
 	key, ok := f.Lookup("id")
 	name := subscriptionName(f)
 	if !ok {
@@ -322,7 +372,7 @@ func (c *conn) unsubscribe(f *frame.Frame) *fault {
 	}
 	c.Lock()
 	s := c.subs[key]
-	if s == nil && name != "" {
+	if name != "" {
 		s = c.durableLocked(c.durableQueue(name))
 	}
 	if s == nil {
@@ -332,8 +382,13 @@ func (c *conn) unsubscribe(f *frame.Frame) *fault {
 		}
 		return fail("Subscription not found", "There is no subscription identified by '%.200s'.", key)
 	}
+	if f.Get("activemq.subscriptionName") != "" && !isTrue(f.Get("durable")) { // RabbitMQ's header forces deletion
+		c.Unlock()
+		return fail("Durable consumer is in use", "To delete '%.200s', first send UNSUBSCRIBE without 'activemq.subscriptionName'.", name)
+	}
 	s.stopLocked()
 	c.Unlock()
+	c.Announce()
 	if s.consumer.Unrank() {
 		c.server.deleteIfAutoDelete(s.queue)
 	}
@@ -348,6 +403,7 @@ func (c *conn) unsubscribe(f *frame.Frame) *fault {
 // unsubscribeGrace.
 func (s *subscription) stopLocked() {
 	delete(s.conn.subs, s.key)
+	s.releaseQuota()
 	s.unsubscribed, s.graceStart = true, s.conn.server.broker.Now()
 	s.consumer.StopLocked()
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
@@ -34,6 +35,7 @@ func (c *conn) token(text string) string {
 	}
 	t := hex.EncodeToString(b[:])
 	c.temps[text] = t
+	c.Account.Add(len(text) + len(t))
 	return t
 }
 
@@ -47,7 +49,11 @@ func (c *conn) temporaryQueue(text string) (string, *fault) {
 	if exists {
 		return queue, nil
 	}
-	if err := c.declareMemory(queue, text); err != nil {
+	if err := c.Client.TakeQuota(quota.Queues); err != nil {
+		return "", coreFault(err, text)
+	}
+	c.tempQueues++
+	if err := c.declareMemory(nil, queue, text); err != nil {
 		return "", coreFault(err, text)
 	}
 	return queue, nil

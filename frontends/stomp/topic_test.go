@@ -29,10 +29,10 @@ func TestTopicFilter(t *testing.T) {
 		{text: "%252E", filter: "%2E"},
 		{text: "a.>.b"},
 		{text: "#.b"},
-		{text: "a+"},
-		{text: "+"},
-		{text: "%2B"},
-		{text: "a%23"},
+		{text: "a+", filter: "a%2B"},
+		{text: "+", filter: "%2B"},
+		{text: "%2B.%23", filter: "%2B/%23", back: "+.%23"},
+		{text: "a%23", filter: "a%23", back: "a#"},
 		{text: ""},
 		{text: "a\x00"},
 		{text: "%00"},
@@ -40,9 +40,9 @@ func TestTopicFilter(t *testing.T) {
 		{text: strings.Repeat("a.", 200)},
 	}
 	for _, c := range cases {
-		filter, wild, ok := topicFilter(c.text)
+		filter, wild, ok := match.ParseDotted(c.text)
 		if ok != (c.filter != "") || ok && (filter != c.filter || wild != c.wild) {
-			t.Errorf("topicFilter(%q) = %q, wild=%v, ok=%v; want %q", c.text, filter, wild, ok, c.filter)
+			t.Errorf("match.ParseDotted(%q) = %q, wild=%v, ok=%v; want %q", c.text, filter, wild, ok, c.filter)
 			continue
 		}
 		if !ok {
@@ -69,7 +69,7 @@ func FuzzTopicNames(f *testing.F) {
 			t.Skip()
 		}
 		text := string(appendTopic(nil, topic))
-		got, wild, ok := topicFilter(text)
+		got, wild, ok := match.ParseDotted(text)
 		if got != topic || wild || !ok {
 			t.Errorf("topic %q encodes as %q and decodes as %q (wildcard %v, ok %v), want the original without wildcards",
 				topic, text, got, wild, ok)

@@ -5,10 +5,10 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
@@ -20,7 +20,7 @@ const (
 	kindTransient                  // memory queue, deleted with the subscription
 	kindTemporary                  // memory queue, deleted with the connection
 	kindDurable                    // stored queue, kept until the client removes the subscription
-	kindNamed                      // like kindDurable, but the client names the queue in the x-queue-name header
+	kindNamed                      // stored queue that the client names in the x-queue-name header
 )
 
 // subscriptionName returns the durable subscription name from the ActiveMQ or Artemis headers. Each client-id has its
@@ -56,10 +56,19 @@ func escapeName(s string) string {
 	return strings.NewReplacer("%", "%25", "/", "%2F").Replace(s)
 }
 
+// escapeTopic returns a filter as one segment of a queue name. The name is stored, so it keeps the spelling of %2B and
+// %23 that older versions used.
+func escapeTopic(filter string) string {
+	return escapeName(strings.NewReplacer("+", "%252B", "#", "%2523", "%23", "%2523").Replace(string(appendTopic(nil, filter))))
+}
+
 // openTopic subscribes to a topic.
 func (s *subscription) openTopic(f *frame.Frame, d destination) *fault {
 	c, name, given := s.conn, subscriptionName(f), f.Get("x-queue-name")
-	if err := c.Client.AuthorizeTopic(access.Read, d.topic); err != nil {
+	topic := d.topic
+	s.options.Authorize = func() error { return c.Client.AuthorizeSubscribe(topic) }
+	s.options.DiscardDenied = given == "" // queue rules decide who may read the messages in an ordinary queue
+	if err := s.options.Authorize(); err != nil {
 		return coreFault(err, d.text) // fail before modifying an existing durable subscription
 	}
 	switch {
@@ -70,6 +79,10 @@ func (s *subscription) openTopic(f *frame.Frame, d destination) *fault {
 	case given != "":
 		if s.private {
 			s.makePrivate()
+		} else if name == "" && !wantsDurable(f) && !isFalse(f.Get("auto-delete")) {
+			// As in RabbitMQ, naming the queue does not make the subscription durable.
+			s.args = s.args.with("auto-delete", "true")
+			s.args.orphanExpiry = reconnectGrace
 		}
 		if !validName(given) || c.Client.ReservedQueue(given) {
 			return invalidHeader("x-queue-name", given, "a valid queue name")
@@ -87,7 +100,7 @@ func (s *subscription) openTopic(f *frame.Frame, d destination) *fault {
 		if s.id == "" {
 			return missingHeader(frame.Subscribe, "id")
 		}
-		s.kind, s.queue = kindDurable, sharedPrefix+escapeName(string(appendTopic(nil, d.topic)))+"/"+escapeName(s.id)
+		s.kind, s.queue = kindDurable, sharedPrefix+escapeTopic(d.topic)+"/"+escapeName(s.id)
 	default:
 		return s.openTransient(c.Client, d)
 	}
@@ -99,6 +112,12 @@ func (s *subscription) openTopic(f *frame.Frame, d destination) *fault {
 	if len(s.queue) > core.MaxQueueNameBytes {
 		return fail("Invalid destination", "The durable subscription's queue name exceeds %d bytes.", core.MaxQueueNameBytes)
 	}
+	if bad := c.checkArguments(s.queue, s.args); bad != nil {
+		return bad
+	}
+	if bad := s.takeTopicQuota(); bad != nil {
+		return bad
+	}
 	if err := s.bindDurable(s.kind == kindDurable || c.server.config.AutoCreate); err != nil {
 		return coreFault(err, d.text)
 	}
@@ -108,10 +127,13 @@ func (s *subscription) openTopic(f *frame.Frame, d destination) *fault {
 // openTransient opens a non-durable topic subscription. It uses the permissions of the given core.Client.
 func (s *subscription) openTransient(client *core.Client, d destination) *fault {
 	c := s.conn
+	if bad := s.takeQuota(); bad != nil {
+		return bad
+	}
 	s.kind, s.filter = kindTransient, d.topic
 	s.topicSelector, s.options.Selector = s.options.Selector, nil
 	s.queue = temporaryPrefix + c.session + "/" + strconv.FormatUint(c.subCount+1, 10)
-	err := c.declareMemory(s.queue, d.text)
+	err := c.declareMemory(s.args, s.queue, d.text)
 	if err == nil {
 		err = client.Bind(c.Context(), s.binding(nil))
 	}
@@ -134,13 +156,16 @@ func (s *subscription) binding(data []byte) core.Binding {
 }
 
 // declareMemory creates a memory queue that is deleted when the connection ends.
-func (c *conn) declareMemory(name, text string) error {
+func (c *conn) declareMemory(args *queueArguments, name, text string) error {
 	o := c.server.config
 	cfg := core.QueueConfig{
 		Kind: core.KindMemory, MaxMessages: int64(o.TopicMessages), MaxBytes: o.TopicSize, Overflow: core.OverflowDropOldest,
 	}
 	if o.SlowSubscriber == "close" {
 		cfg.Overflow = core.OverflowClose
+	}
+	if err := args.applyToMemory(&cfg); err != nil {
+		return err
 	}
 	_, err := c.Client.DeclareMemory(name, cfg, c.Owner, func() {
 		c.server.counters.slow.Add(1)
@@ -164,6 +189,9 @@ func (s *subscription) bindDurable(create bool) error {
 	}
 	if s.kind == kindDurable {
 		if err := c.authorizeResume(s.queue); err != nil {
+			return err
+		}
+		if err := c.Client.ResumeBindings(c.Context(), s.queue); err != nil {
 			return err
 		}
 	}
@@ -199,12 +227,13 @@ const ownerAttribute = "stomp.user"
 // A matching client-id is not enough, because clients choose their own. If another user created the subscription, the
 // client needs read and manage permission on its queue.
 func (c *conn) authorizeResume(queue string) error {
-	refused := c.Client.AuthorizeQueue(access.Read|access.Manage, queue)
+	refused := c.Client.CheckQueue(access.Read|access.Manage, queue)
 	if refused == nil {
 		return nil
 	}
 	q, err := c.Client.Queue(c.Context(), queue)
 	if owner, known := q.Config.Attributes[ownerAttribute]; known && owner != c.user {
+		c.Client.Audit(audit.Denied, "subscription.resume", queue)
 		return refused
 	}
 	return err
@@ -236,10 +265,9 @@ const (
 func (s *subscription) replay(client *core.Client) error {
 	c := s.conn
 	var msgs []core.Message
-	now := c.server.broker.Now()
 	err := client.Retained(c.Context(), s.filter, func(topic string, m *core.Stored) bool {
 		if m.Selected(s.topicSelector) {
-			msgs = append(msgs, copyRetained(s.queue, topic, m, now))
+			msgs = append(msgs, copyRetained(s.queue, topic, m))
 		}
 		return len(msgs) < maxReplay
 	})
@@ -254,13 +282,11 @@ func (s *subscription) replay(client *core.Client) error {
 
 // copyRetained returns a copy of a retained message that can be published to a queue. FIFO queues require a message
 // group and a deduplication ID, so for them it supplies whichever is missing.
-func copyRetained(queue, topic string, m *core.Stored, now int64) core.Message {
+func copyRetained(queue, topic string, m *core.Stored) core.Message {
 	out := core.Message{
 		Body: slices.Clone(m.Body), Topic: topic, Delay: -1, Priority: m.Priority, Origin: m.Origin, Internal: true,
 		Group: string(m.Group), ContentType: string(m.ContentType), TraceParent: string(m.TraceParent),
-	}
-	if m.ExpiresAt > 0 {
-		out.TTL = max(time.Duration(m.ExpiresAt-now), 1) * time.Millisecond
+		ExpiresAt: m.ExpiresAt,
 	}
 	if out.Group == "" && strings.HasSuffix(queue, ".fifo") {
 		out.Group, out.DedupID = topic[:min(len(topic), 128)], core.NewMessageID().String()

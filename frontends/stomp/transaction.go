@@ -23,11 +23,12 @@ const defaultMaxTxMemory = 256 << 20
 
 // transaction buffers operations until COMMIT. The connection's lock guards it.
 type transaction struct {
-	sends  []outgoing
-	acks   []txAck
-	bytes  int                    // total message size
-	memory int                    // bytes of memory held by the transaction's SEND frames
-	queues map[string]destination // destination queues, by name
+	nameBytes int
+	sends     []outgoing
+	acks      []txAck
+	bytes     int                    // total message size
+	memory    int                    // bytes of memory held by the transaction's SEND frames
+	queues    map[string]destination // destination queues, by name
 }
 
 // txAck is an ACK or NACK within a transaction.
@@ -70,14 +71,18 @@ func (c *conn) transact(f *frame.Frame) *fault {
 }
 
 // freeTx returns a finished transaction's memory to the server-wide budget.
-func (c *conn) freeTx(tx *transaction) { c.server.txBytes.Add(-int64(tx.memory)) }
+func (c *conn) freeTx(tx *transaction) {
+	c.server.txBytes.Add(-int64(tx.memory))
+	c.Account.Add(-tx.memory - tx.nameBytes)
+}
 
 func (c *conn) begin(f *frame.Frame, name string) *fault {
 	c.Lock()
 	_, exists := c.txs[name]
 	full := len(c.txs) >= maxTxs
 	if !exists && !full {
-		c.txs[name] = &transaction{queues: make(map[string]destination)}
+		c.txs[name] = &transaction{queues: make(map[string]destination), nameBytes: len(name)}
+		c.Account.Add(len(name))
 	}
 	c.Unlock()
 	switch {
@@ -111,6 +116,7 @@ func (c *conn) sendInTx(f *frame.Frame, name string, o outgoing) *fault {
 		tx.sends = append(tx.sends, parts...)
 		tx.bytes += size
 		tx.memory += memory
+		c.Account.Add(memory)
 		for _, part := range parts {
 			if _, exists := tx.queues[part.to.queue]; !exists && part.to.kind == toQueue {
 				tx.queues[part.to.queue] = part.to
@@ -129,7 +135,7 @@ func (c *conn) sendInTx(f *frame.Frame, name string, o outgoing) *fault {
 func overheadOf(parts []outgoing) int {
 	n := len(parts) * int(unsafe.Sizeof(outgoing{}))
 	for i := range parts {
-		n += cap(parts[i].msg.Attributes) * int(unsafe.Sizeof(core.Attribute{}))
+		n += len(parts[i].to.text) + len(parts[i].to.topic) + cap(parts[i].msg.Attributes)*int(unsafe.Sizeof(core.Attribute{}))
 	}
 	return n
 }
@@ -222,7 +228,6 @@ func (c *conn) commit(f *frame.Frame, t *transaction) *fault {
 	c.Unlock()
 	if err == nil {
 		err = tx.CommitAsync(func(_ []core.Published, err error) {
-			c.server.counters.published(tx.Topics())
 			c.completeReply(n, coreFault(err, ""))
 		})
 	}

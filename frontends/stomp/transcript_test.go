@@ -51,6 +51,7 @@ func (passwordAuth) Authenticate(_ context.Context, c plugins.Credentials) (core
 //	take QUEUE                 receives and deletes one message through the core
 //	stats QUEUE
 //	server [OPTION ...]        restarts the server with these options
+//	all-headers                shows the default expires and priority headers from now on
 //	drain                      stops the server
 //	acl                        installs the input as the ACL
 //
@@ -85,6 +86,8 @@ type fixture struct {
 	clients map[string]*client
 	ids     []string
 	options []datadriven.CmdArg // arguments of the script's most recent "server" command
+
+	allHeaders bool
 }
 
 func (w *fixture) start(tune ...func(*Plugin)) {
@@ -158,6 +161,8 @@ func (w *fixture) command(t *testing.T, d *datadriven.TestData) string {
 			_ = c.conn.Close()
 			delete(w.clients, a.Key)
 		}
+	case "all-headers":
+		w.allHeaders = true
 	case "drain":
 		if took := w.stop(); took > time.Second {
 			t.Fatalf("server shutdown took %v, want at most 1s", took)
@@ -168,6 +173,7 @@ func (w *fixture) command(t *testing.T, d *datadriven.TestData) string {
 			t.Fatal(err)
 		}
 		w.access.Store(p)
+		w.engine.Reauthorize()
 	case "declare":
 		return w.declare(d)
 	case "delete":
@@ -214,6 +220,8 @@ func setOption(t *testing.T, p *Plugin, a datadriven.CmdArg) {
 		p.config.SlowSubscriber = "close"
 	case "users":
 		p.host = plugintest.NewHost(passwordAuth{})
+	case "populate-user-id":
+		p.config.PopulateUserID = true
 	case "nack-dead":
 		p.config.Nack = "dead-letter"
 	default:
@@ -233,6 +241,8 @@ func (w *fixture) declare(d *datadriven.TestData) string {
 			cfg.Redelivery.DeadLetterQueue = a.Vals[0]
 		case "max-receives":
 			cfg.Redelivery.MaxReceives, _ = strconv.Atoi(a.Vals[0])
+		case "prefetch":
+			cfg.Prefetch, _ = strconv.Atoi(a.Vals[0])
 		case "max-messages":
 			cfg.MaxMessages, _ = strconv.ParseInt(a.Vals[0], 10, 64)
 		}
@@ -333,8 +343,10 @@ func (w *fixture) resolve(s string) string {
 var (
 	sessions = regexp.MustCompile(`session:[0-9a-f-]{36}`)
 	// An ack ID starts with part of the session ID, which differs between runs. Transcripts omit that part.
-	sessionsOfAcks = regexp.MustCompile(`(ack:|message-id:\S{36}-)[0-9a-f]{8}-`)
-	ackIDs         = regexp.MustCompile(`(?m)^(id:|message-id:\S{36}-)(\d+-\d+)$`)
+	sessionsOfAcks = regexp.MustCompile(`(ack:)[0-9a-f]{8}-`)
+	ackIDs         = regexp.MustCompile(`(?m)^(id:)(\d+-\d+)$`)
+	// Almost every MESSAGE ends with the default expiry and priority. Transcripts omit them.
+	defaultHeaders = regexp.MustCompile(`(timestamp:\d+)( expires:0)?( priority:[04])?`)
 	timestamps     = regexp.MustCompile(`timestamp:\d{13}`)
 	uuids          = regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}|\b[0-9a-f]{32}\b`)
 )
@@ -342,6 +354,9 @@ var (
 // normalize replaces values that differ between runs with placeholders.
 func (w *fixture) normalize(s string) string {
 	s = sessionsOfAcks.ReplaceAllString(s, "$1")
+	if !w.allHeaders {
+		s = defaultHeaders.ReplaceAllString(s, "$1")
+	}
 	s = sessions.ReplaceAllString(s, "session:[session]")
 	s = timestamps.ReplaceAllString(s, "timestamp:[time]")
 	return uuids.ReplaceAllStringFunc(s, func(id string) string {

@@ -19,6 +19,7 @@ const (
 // delivery is a message sent to a subscription.
 type delivery struct {
 	seq     uint64
+	id      core.MessageID
 	receipt core.Receipt
 	size    int64
 	at      int64  // delivery time in Unix milliseconds

@@ -14,6 +14,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin"
 )
@@ -22,21 +23,30 @@ func (n *Node) openAdmin() (err error) {
 	c := n.config
 	o := admin.Options{
 		Logger:        n.log,
+		Audit:         n.audit,
+		Memory:        n.memory.clients,
 		MetricQueues:  cmp.Or(c.Admin.MetricQueues, -1),
 		Collectors:    []prometheus.Collector{n.store.fsync, newBuildInfo(n.opts.Version, n.opts.Revision), nodeCollector{n}},
 		Gatherers:     n.plugins.metrics,
 		Plugins:       n.plugins.routes,
 		Connections:   n.conns.list,
+		Sessions:      n.plugins.sessionManagers(),
 		Profiles:      c.Dev,
 		Node:          n.describe,
 		Console:       c.Admin.Console,
 		SetAttributes: n.plugins.policy().SetAttributes,
+		Access:        c.Admin,
+		AllowPublic:   c.Dev,
+		InGroup:       func(user, group string) bool { return n.files.acl.Load().InGroup(user, group) },
 		Checks: []admin.Check{
 			{Name: "disk", Run: n.store.checkSpace},
 			{Name: "storage", Run: n.store.checkCommits},
 			{Name: "listeners", Run: n.checkListening},
 			{Name: "cluster", Run: n.checkCluster},
 		},
+	}
+	if len(n.plugins.auth) > 0 {
+		o.Auth = n.plugins.hostAuth
 	}
 	if !c.Node.Memory && !c.Cluster.Witness {
 		o.Backups = &backups{store: n.store, dir: filepath.Join(c.Node.Data, backupsDir), replicated: c.Cluster.On(), log: n.log}
@@ -58,6 +68,22 @@ func (n *Node) openAdmin() (err error) {
 	return n.bind(n.ctx, adminListeners(c.Admin), n.adminSockets)
 }
 
+// adminWarnings reports admin settings that are valid, but unsafe or ineffective.
+func adminWarnings(c configs.Config) (warnings []string) {
+	for _, l := range adminListeners(c.Admin) {
+		addr, err := c.Resolve(l.Address)
+		public := err == nil && configs.Config{}.CheckExposure(addr) != nil
+		switch {
+		case c.Admin.AuthRequired() || l.Name == metricsListener:
+		case l.TLS && c.ClientAuth(l.Name).Required:
+			warnings = append(warnings, "admin.roles is empty, so the admin API refuses every client certificate")
+		case public:
+			warnings = append(warnings, "the admin API has no authentication: anyone who can reach "+addr+" has full access; set admin.roles")
+		}
+	}
+	return warnings
+}
+
 // serveAdmin serves the admin listeners until the returned stop function is called. A listener failure shuts the node
 // down, and the stop function returns that error.
 func (n *Node) serveAdmin() (stop func() error) {
@@ -66,8 +92,12 @@ func (n *Node) serveAdmin() (stop func() error) {
 	errs := make([]error, len(listeners))
 	var wg sync.WaitGroup
 	for i, l := range listeners {
+		serve := n.admin.Serve
+		if l.Name == metricsListener {
+			serve = n.admin.ServeMetrics
+		}
 		wg.Go(func() {
-			if err := n.admin.Serve(ctx, n.secure(l, n.adminSockets[l.Name].Listener(nil))); err != nil && ctx.Err() == nil {
+			if err := serve(ctx, n.secure(l, n.adminSockets[l.Name].Listener(nil))); err != nil && ctx.Err() == nil {
 				errs[i] = fmt.Errorf("listener %s: %w", l.Name, err)
 				n.cancel()
 			}

@@ -23,14 +23,21 @@ func Check(l *configs.Loaded, list []plugins.Plugin) error {
 
 func configure(l *configs.Loaded, list []plugins.Plugin, log *slog.Logger) (*pluginSet, error) {
 	s, err := newPluginSet(l.Config, list, log)
-	return s, errors.Join(err, l.Check(s.frontends), checkListeners(l, s), checkQueues(l.Config, s.policy()))
+	_, virtualErr := virtualTopics(l)
+	return s, errors.Join(err, virtualErr, l.Check(s.frontends), checkListeners(l, s), checkQueues(l.Config, s.policy()),
+		l.Locate(checkPolicies(l.Config, s)))
 }
 
 // checkListeners checks that listener names are unique. It also uses checkExposure to reject public listeners that have
 // no authentication.
 func checkListeners(l *configs.Loaded, s *pluginSet) error {
-	var errs []error
-	owners := map[string]string{adminListener: "the admin API", adminTLSListener: "the admin API"}
+	usesTLS := map[string]bool{}
+	for _, ln := range slices.Concat(s.listeners, adminListeners(l.Config.Admin)) {
+		usesTLS[ln.Name] = ln.TLS
+	}
+	usesTLS[adminTLSListener], usesTLS[metricsListener] = true, false // known even if they are disabled
+	errs := l.CheckListeners(usesTLS)
+	owners := map[string]string{adminListener: "the admin API", adminTLSListener: "the admin API", metricsListener: "the admin API"}
 	fields := l.Config.Fields()
 	for _, p := range s.enabled {
 		for _, ln := range p.listeners {
@@ -62,7 +69,7 @@ func checkListeners(l *configs.Loaded, s *pluginSet) error {
 
 // checkExposure fails if other machines could use the listener without authenticating.
 func checkExposure(c configs.Config, s *pluginSet, ln plugins.Listener) error {
-	if ln.OwnAuth || ln.UsesAuth && len(s.auth) > 0 || ln.TLS && c.TLS.ClientCAFile != "" {
+	if ln.OwnAuth || ln.UsesAuth && len(s.auth) > 0 || ln.TLS && c.ClientAuth(ln.Name).Required {
 		return nil
 	}
 	addr, err := c.Resolve(ln.Address)
@@ -82,7 +89,11 @@ func checkExposure(c configs.Config, s *pluginSet, ln plugins.Listener) error {
 			keys = append(keys, fields[i].Key)
 		}
 	}
-	if ln.TLS {
+	// Suggest top-level settings, such as users_file, first.
+	slices.SortStableFunc(keys, func(a, b string) int { return strings.Count(a, ".") - strings.Count(b, ".") })
+	if ln.TLS && c.Listeners[ln.Name].ClientCert != "" {
+		keys = append(keys, "listeners."+ln.Name+".client_cert to required")
+	} else if ln.TLS {
 		keys = append(keys, "tls.client_ca_file")
 	}
 	if len(keys) > 0 {

@@ -40,7 +40,9 @@ func (n *Node) openReplica() error {
 		Cluster: c.Name, Node: c.Node, Version: n.opts.Version, Witness: c.Witness, Dir: dir, Secret: n.files.secret,
 		Advertise: c.Advertise, Join: c.Join, NATS: c.NATS, NATSUser: n.files.natsUser, NATSSystemUser: n.files.natsSystemUser,
 		AllowUnsyncedLog: c.AllowUnsyncedLog, LogSize: c.LogSize, Sync: c.Sync, Lease: c.Lease, TrimAfter: c.TrimAfter,
-		Addrs: n.addrs, Sockets: n.clientSockets, Host: replicaHost{n}, Storage: n.store, Logger: n.log,
+		Connections: n.conns.countByProtocol,
+		Addrs:       n.addrs, Sockets: n.clientSockets, Host: replicaHost{n}, Storage: n.store, Logger: n.log,
+		Digests: n.accessDigests,
 	}
 	if o.GossipAddr, err = resolveAddr(n.config.Listen, c.GossipListen); err != nil {
 		return fmt.Errorf("cluster.gossip_listen: %w", err)
@@ -77,7 +79,7 @@ func (h replicaHost) OpenTerm(ctx context.Context, o core.Options) (replica.Term
 }
 
 func (h replicaHost) ServeAdmin(ctx context.Context, ln net.Listener) error {
-	return h.node.admin.Serve(ctx, ln)
+	return h.node.admin.ServeRelay(ctx, ln)
 }
 
 func (h replicaHost) Shutdown() {
@@ -101,8 +103,13 @@ func (a clusterAdmin) Status(ctx context.Context) (admin.ClusterStatus, error) {
 		out.Log.Replicas = append(out.Log.Replicas, admin.ClusterLogReplica(l))
 	}
 	for _, n := range s.Nodes {
+		if a.node.files.secret == nil {
+			n.Digests = nil // without a key, a digest would let the reader test guesses of a secret
+		}
 		out.Nodes = append(out.Nodes, admin.ClusterNode{
 			Node: n.Node, Role: n.Role, Epoch: n.Epoch, Applied: n.Applied, Durable: n.Durable, Lag: n.Lag, Relay: n.Relay, Store: n.Store,
+			Digests:   n.Digests,
+			Clients:   n.Connections,
 			Reachable: n.Reachable, KeepsLog: n.KeepsLog, Version: n.Version, Addresses: n.Addresses, Warning: n.Warning,
 		})
 	}

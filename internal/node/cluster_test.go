@@ -173,11 +173,24 @@ func (c *testCluster) expectMessages(i int, want ...string) {
 // Messages sent through either node must survive.
 func TestClusterHandsOver(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t)
+	withACL := func(rules string) broker.Option {
+		file := filepath.Join(t.TempDir(), "acl")
+		if err := os.WriteFile(file, []byte(rules), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		return broker.Set("acl_file", file)
+	}
+	c := startClusterIn(t, t.TempDir(), withACL("queue all *\n"), withACL("# comment\nqueue all *\n"), withACL(""))
 	first := c.primary()
 	second := 1 - first
 	c.send(second, "one")
 	c.send(first, "two")
+	// Any node can count and disconnect a client of the standby.
+	relayed := stompAs(t, c.nodes[second], "", "relayed")
+	awaitAdmin(t, c.nodes[2], "/api/v1/cluster", 200, `"stomp":1`)
+	deleteAdmin(t, c.nodes[second], "connections?remote="+relayed.LocalAddr().String(), 200)
+	relayed.exchange("", "disconnected by an operator").awaitClose()
+	expectAccessMismatch(c, second)
 	start, other := time.Now(), c.nodes[second]
 	led := make(chan time.Duration, 1)
 	go func() {
@@ -202,6 +215,18 @@ func TestClusterHandsOver(t *testing.T) {
 	c.expectMessages(first, "three")
 	c.start(second)
 	awaitAdmin(t, c.nodes[2], "/readyz", 200, "")
+}
+
+// expectAccessMismatch changes the ACL of one node. The status must report that without counting it as a failure.
+func expectAccessMismatch(c *testCluster, i int) {
+	c.await("matching access settings", func(st admin.ClusterStatus) bool { return len(st.Problems) == 0 })
+	config := c.nodes[i].Config()
+	if err := errors.Join(os.WriteFile(config.ACLFile, []byte("queue all q*\n"), 0o600), c.nodes[i].Reload(config)); err != nil {
+		c.t.Fatal(err)
+	}
+	c.await("an ACL mismatch", func(st admin.ClusterStatus) bool {
+		return len(st.Problems) == 1 && strings.HasSuffix(st.Problems[0], " in acl_file") && *st.FailuresTolerated == 1
+	})
 }
 
 // await polls the cluster status until it meets the condition.

@@ -1,46 +1,97 @@
 package node
 
 import (
+	"fmt"
+	"maps"
+	"math/rand/v2"
 	"sync"
+	"time"
 
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/plugins"
 )
 
 // connRegistry lists the open client connections, oldest first. It is a linked list because a map would allocate spare
 // capacity and keep its memory after a spike in connections. The zero value is an empty list.
+//
+// Never call a connection's methods while holding mu. They may need the connection's lock, and a closing connection may
+// hold that lock while it waits for mu.
 type connRegistry struct {
+	quotas quota.Ledger // counts the connections of each user
+	limit  int          // maximum number of connections; 0 means no limit
+	onFull func(protocol string, info plugins.ConnInfo)
+
 	mu         sync.Mutex
 	head, tail *connEntry
-	count      int
+	counts     map[string]int // by plugin name
+	open       int
 	lastID     uint64
 }
 
+// connEntry implements admin.Conn.
 type connEntry struct {
+	registry *connRegistry
+	plugin   *plugin
+	conn     plugins.Conn
+	user     string
+	id       uint64
+	since    int64 // Unix milliseconds
+
+	// Guarded by the registry's lock.
 	prev, next *connEntry
-	id         uint64
-	plugin     *plugin
-	conn       plugins.Conn // nil once removed
+	expiry     *time.Timer // nil unless the credentials expire
+	removed    bool
 }
 
 // track implements plugins.Host.Track. Calling the returned function more than once has no further effect.
-func (r *connRegistry) track(p *plugin, c plugins.Conn) (untrack func()) {
+func (r *connRegistry) track(p *plugin, c plugins.Conn) (untrack func(), err error) {
+	e := &connEntry{registry: r, plugin: p, conn: c, since: time.Now().UnixMilli()}
+	info, err := e.Info()
+	if err != nil {
+		return nil, err
+	}
+	e.user = info.Principal.Name
+	if err := r.quotas.Take(e.user, quota.Connections); err != nil {
+		return nil, err
+	}
+	if !r.add(e, info.Principal.Expires) {
+		r.quotas.Add(e.user, quota.Connections, -1)
+		r.onFull(p.name, info)
+		return nil, fmt.Errorf("%w: the broker's max_connections limit is %d", core.ErrQuota, r.limit)
+	}
+	// Check the credentials after adding the entry. A concurrent reload then either finds the entry or is noticed here.
+	if err := e.checkCredentials(info.Principal); err != nil {
+		e.remove()
+		return nil, err
+	}
+	return e.remove, nil
+}
+
+// add registers a connection. It returns false if the node's connection limit has been reached.
+func (r *connRegistry) add(e *connEntry, expires int64) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	if r.limit > 0 && r.open >= r.limit {
+		return false
+	}
+	r.open++
+	if r.counts == nil {
+		r.counts = map[string]int{}
+		// Start at a random ID, so that an ID from before a restart or failover does not select another client. IDs
+		// stay far below 2^53, the largest integer that JavaScript represents exactly.
+		r.lastID = (1 + rand.Uint64N(1e7)) * 1e7
+	}
 	r.lastID++
-	r.count++
-	e := &connEntry{id: r.lastID, plugin: p, conn: c}
+	r.counts[e.plugin.name]++
+	e.id = r.lastID
 	r.linkLocked(r.tail, e)
 	r.tail = e
-	return func() {
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		if e.conn != nil {
-			r.linkLocked(e.prev, e.next)
-			r.count--
-			*e = connEntry{}
-		}
+	if expires != 0 {
+		e.expiry = time.AfterFunc(time.Until(time.UnixMilli(expires)), func() { e.revoke(plugins.ErrCredentialsExpired) })
 	}
+	return true
 }
 
 // linkLocked links b directly after a. If a is nil, b becomes the head. If b is nil, a becomes the tail.
@@ -57,30 +108,85 @@ func (r *connRegistry) linkLocked(a, b *connEntry) {
 	}
 }
 
-// list returns one page of the open connections for the admin API. It implements admin.Options.Connections.
-func (r *connRegistry) list(after uint64, limit int) (admin.ConnectionList, error) {
-	var page []connEntry
+// list implements admin.Options.Connections.
+func (r *connRegistry) list() (all []admin.Conn) {
 	r.mu.Lock()
-	out := admin.ConnectionList{Total: r.count}
-	for e := r.head; e != nil && out.Next == 0; e = e.next {
-		if len(page) == limit {
-			out.Next = e.prev.id
-		} else if e.id > after {
-			page = append(page, *e)
+	defer r.mu.Unlock()
+	for e := r.head; e != nil; e = e.next {
+		all = append(all, e)
+	}
+	return all
+}
+
+// countByProtocol returns the number of connections of each frontend that has any.
+func (r *connRegistry) countByProtocol() map[string]int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return maps.Clone(r.counts)
+}
+
+// closeRevoked closes the connections whose credentials are no longer valid.
+func (r *connRegistry) closeRevoked() {
+	for _, c := range r.list() {
+		e := c.(*connEntry)
+		info, err := e.Info()
+		if err == nil {
+			err = e.checkCredentials(info.Principal)
+		}
+		if err != nil {
+			e.revoke(err)
 		}
 	}
-	// Unlock before calling Conn.Info, to avoid a deadlock. Info may need the connection's lock, and a closing
-	// connection may hold that lock while it waits for r.mu.
-	r.mu.Unlock()
-	for _, e := range page {
-		var info plugins.ConnInfo
-		if err := e.plugin.do("Conn.Info", func() { info = e.conn.Info() }); err != nil {
-			return out, err
+}
+
+func (e *connEntry) checkCredentials(p core.Principal) error {
+	return e.plugin.call("Principal.Valid", func() error {
+		switch {
+		case p.Expires != 0 && p.Expires <= time.Now().UnixMilli():
+			return plugins.ErrCredentialsExpired
+		case p.Valid != nil && !p.Valid():
+			return plugins.ErrCredentialsRevoked
 		}
-		out.Connections = append(out.Connections, admin.Connection{
-			ID: e.id, Protocol: e.plugin.name, User: info.User, ClientID: info.ClientID, Remote: info.Remote,
-			Subscriptions: info.Subscriptions, Unacked: info.Unacked,
-		})
+		return nil
+	})
+}
+
+func (e *connEntry) revoke(reason error) {
+	info, _ := e.Info() // a panic is already logged
+	e.Close(reason)
+	e.plugin.log.Info("connection closed", "protocol", e.plugin.name, "user", info.Principal.Name, "remote", info.Remote, "reason", reason)
+}
+
+func (e *connEntry) remove() {
+	r := e.registry
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if e.removed {
+		return
 	}
-	return out, nil
+	r.linkLocked(e.prev, e.next)
+	r.open--
+	r.quotas.Add(e.user, quota.Connections, -1)
+	e.prev, e.next, e.removed = nil, nil, true
+	if r.counts[e.plugin.name]--; r.counts[e.plugin.name] == 0 {
+		delete(r.counts, e.plugin.name)
+	}
+	if e.expiry != nil {
+		e.expiry.Stop()
+	}
+}
+
+func (e *connEntry) ID() uint64       { return e.id }
+func (e *connEntry) Protocol() string { return e.plugin.name }
+func (e *connEntry) Since() int64     { return e.since }
+
+func (e *connEntry) Info() (info plugins.ConnInfo, err error) {
+	err = e.plugin.do("Conn.Info", func() { info = e.conn.Info() })
+	return info, err
+}
+
+func (e *connEntry) Close(reason error) {
+	if e.plugin.do("Conn.Close", func() { e.conn.Close(reason) }) == nil {
+		e.remove()
+	}
 }

@@ -21,7 +21,7 @@ var ErrFile = errors.New("unusable file")
 // files holds data read from the files that the node's configuration names, such as certificates and the ACL. A field
 // is zero if its file is not configured.
 type files struct {
-	certs   *certificates
+	certs   *listenerCertificates
 	aclPath string
 	acl     atomic.Pointer[access.Policy]
 
@@ -37,7 +37,7 @@ func CheckFiles(c configs.Config, list []plugins.Plugin) (warnings []string, err
 		return nil, err
 	}
 	f, err := openFiles(c, s, slog.Default())
-	return f.warnings(s), err
+	return append(f.warnings(s), adminWarnings(c)...), err
 }
 
 // openFiles reads the files named in the node's configuration, and asks each plugin to check its own files. The error
@@ -51,7 +51,7 @@ func openFiles(c configs.Config, s *pluginSet, log *slog.Logger) (f *files, err 
 		}
 	}
 	if c.TLS.CertFile != "" {
-		f.certs, err = openCertificates(c.TLS, log)
+		f.certs, err = openListenerCertificates(c, log)
 		check("", err)
 	}
 	for p, checker := range implementing[plugins.FileChecker](s.enabled) {
@@ -111,16 +111,19 @@ func readNATSUser(path string) (replica.NATSUser, error) {
 	return replica.NATSUser{Name: name, Password: password}, err
 }
 
-// warnings returns a warning if the ACL has user rules that cannot apply because authentication is off.
-func (f *files) warnings(s *pluginSet) []string {
+// warnings returns the plugins' warnings. It adds one if the ACL has user rules although authentication is off.
+func (f *files) warnings(s *pluginSet) (warnings []string) {
 	identified := len(s.auth) > 0
 	for _, p := range s.enabled {
+		if w, ok := p.impl.(plugins.Warner); ok {
+			warnings = append(warnings, w.Warnings()...)
+		}
 		for _, l := range p.listeners {
-			identified = identified || l.OwnAuth || l.UsesAuth && l.TLS && f.certs != nil && f.certs.files.ClientCAFile != ""
+			identified = identified || l.OwnAuth || l.TLS && f.certs != nil && f.certs.clientAuth(l.Name).CAFile != ""
 		}
 	}
 	if acl := f.acl.Load(); acl != nil && acl.Named() && !identified {
-		return []string{"acl_file has rules for users, but no authentication is configured: all clients are anonymous"}
+		return append(warnings, "acl_file has rules for users, but no authentication is configured: all clients are anonymous")
 	}
-	return nil
+	return warnings
 }

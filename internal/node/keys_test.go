@@ -116,11 +116,24 @@ func TestAccessKeysAreReloaded(t *testing.T) {
 		}
 	}
 	want("after failed reloads", "", mismatch, unknown)
+	queue, polled := "polled", make(chan error, 1)
+	created, err := old.CreateQueue(t.Context(), &sqs.CreateQueueInput{QueueName: &queue})
+	if err != nil {
+		t.Fatal(err)
+	}
+	go func() {
+		_, err := old.ReceiveMessage(t.Context(), &sqs.ReceiveMessageInput{QueueUrl: created.QueueUrl, WaitTimeSeconds: 20})
+		polled <- err
+	}()
+	awaitAdmin(t, node, "/api/v1/queues/polled/consumers", 200, `"user":"orders-api"`)
 	settings.Section("sqs").(*sqsplugin.Config).AccessKeys = []sqsplugin.AccessKey{{ID: "orders-api", Secret: "new"}, {ID: "added", Secret: "c-secret"}}
 	if err := node.Reload(settings); err != nil {
 		t.Fatal(err)
 	}
 	want("after the reload", mismatch, "", "")
+	if got := errorCode(<-polled); got != unknown {
+		t.Errorf("a long poll with the old secret ended with error code %q, want %q", got, unknown)
+	}
 }
 
 func TestReloadAddsFirstAccessKeys(t *testing.T) {

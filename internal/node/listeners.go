@@ -11,16 +11,22 @@ import (
 
 	"github.com/leasemq/broker/cluster/relay"
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/plugins"
 )
 
 const (
 	adminListener    = "admin"
 	adminTLSListener = "admin_tls"
+	metricsListener  = "metrics"
 )
 
 func adminListeners(c configs.Admin) []plugins.Listener {
-	return withAddress([]plugins.Listener{{Name: adminListener, Address: c.Listen}, {Name: adminTLSListener, Address: c.TLSListen, TLS: true}})
+	return withAddress([]plugins.Listener{
+		{Name: adminListener, Address: c.Listen},
+		{Name: adminTLSListener, Address: c.TLSListen, TLS: true},
+		{Name: metricsListener, Address: c.MetricsListen},
+	})
 }
 
 // withAddress returns the enabled listeners. A listener is disabled if its address is empty.
@@ -39,6 +45,10 @@ func (s sockets) close() {
 
 // bind opens a socket for each listener, adds the socket to the given map and records its address.
 func (n *Node) bind(ctx context.Context, list []plugins.Listener, into sockets) error {
+	listen := n.opts.listen
+	if listen == nil {
+		listen = new(net.ListenConfig).Listen
+	}
 	for _, l := range list {
 		addr, err := n.config.Resolve(l.Address)
 		if l.TLS && n.files.certs == nil {
@@ -46,7 +56,7 @@ func (n *Node) bind(ctx context.Context, list []plugins.Listener, into sockets) 
 		}
 		var ln net.Listener
 		if err == nil {
-			ln, err = new(net.ListenConfig).Listen(ctx, "tcp", addr)
+			ln, err = listen(ctx, "tcp", addr)
 		}
 		if errors.Is(err, syscall.EADDRINUSE) {
 			err = fmt.Errorf("%w: choose another port, or move all listeners to another address with --listen", err)
@@ -54,15 +64,35 @@ func (n *Node) bind(ctx context.Context, list []plugins.Listener, into sockets) 
 		if err != nil {
 			return fmt.Errorf("listen for %s: %w", l.Name, err)
 		}
+		ln = relay.TrustProxies(ln, n.config.Listeners[l.Name].TrustedProxies, n.log)
 		n.addrs[l.Name], into[l.Name] = ln.Addr().String(), relay.NewSocket(ln)
 	}
 	return nil
 }
 
-// secure wraps ln in TLS if the listener's configuration requires TLS.
+// secure applies the listener's TLS settings and per-address limit to ln.
 func (n *Node) secure(l plugins.Listener, ln net.Listener) net.Listener {
-	if !l.TLS {
-		return ln
+	if l.TLS {
+		ln = tls.NewListener(ln, n.files.certs.server(l.Name))
 	}
-	return tls.NewListener(ln, n.files.certs.server())
+	warnings := frontends.NewSampledLogger(l.Name, "connection limit reached", n.log)
+	return frontends.NewListener(ln, frontends.Limits{
+		PerAddress: n.config.AddressLimit(l.Name),
+		OnDrop: func(remote net.Addr, reason string) {
+			n.dropped.WithLabelValues(l.Name, reason).Inc()
+			warnings.Warn(remote, "reason", reason)
+		},
+	}, n.log)
+}
+
+// limitConnections applies max_connections. It counts connections from their login, so that clients without
+// credentials cannot use up the limit.
+func (n *Node) limitConnections() {
+	const reason = "max_connections"
+	warnings := frontends.NewSampledLogger("all", "connection limit reached", n.log)
+	n.conns.limit = n.config.MaxConnections
+	n.conns.onFull = func(protocol string, info plugins.ConnInfo) {
+		n.dropped.WithLabelValues(protocol, reason).Inc()
+		warnings.Warn(info.Principal.Remote, "reason", reason)
+	}
 }

@@ -16,6 +16,13 @@ func newFsyncHistogram() prometheus.Histogram {
 	})
 }
 
+func newDroppedConnections() *prometheus.CounterVec {
+	return prometheus.NewCounterVec(prometheus.CounterOpts{
+		Name: "broker_listeners_dropped_connections_total",
+		Help: "Connections refused or evicted because of a connection limit, by listener and reason.",
+	}, []string{"listener", "reason"})
+}
+
 func newBuildInfo(version, revision string) prometheus.Collector {
 	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name:        "broker_build_info",
@@ -32,15 +39,20 @@ type nodeCollector struct{ node *Node }
 func (nodeCollector) Describe(chan<- *prometheus.Desc) {}
 
 func (c nodeCollector) Collect(ch chan<- prometheus.Metric) {
+	c.node.memory.collect(ch)
 	if db := c.node.store.db.Load(); db != nil {
 		collectStore(ch, db.Metrics())
 	}
 	if t := c.node.term.Load(); t != nil {
+		collectQuotas(ch, t.engine, &c.node.conns.quotas)
+		collectDiscards(ch, t.engine)
 		s := t.engine.HookStats()
 		counter(ch, "broker_plugin_events_dropped_total", "Events dropped because an observer fell behind.", s.DroppedEvents)
 		counter(ch, "broker_plugin_observer_panics_total", "Panics in observers.", s.ObserverPanics)
 		counter(ch, "broker_plugin_interceptor_panics_total", "Panics in interceptors.", s.InterceptorPanics)
 	}
+	collectAudit(ch, c.node.audit, c.node.plugins.frontends)
+	c.node.dropped.Collect(ch)
 	if r := c.node.replica; r != nil {
 		r.Collect(ch)
 	}

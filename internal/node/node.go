@@ -10,10 +10,14 @@ import (
 	"maps"
 	"sync/atomic"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/leasemq/broker/cluster/replica"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/queuesettings"
 	"github.com/leasemq/broker/plugins"
@@ -24,19 +28,26 @@ type Node struct {
 	opts    Options
 	config  configs.Config // the configuration at startup
 	log     *slog.Logger
+	audit   *audit.Log
 	files   *files
 	plugins *pluginSet
 	store   *store
+	memory  *memory
 	admin   *admin.Server
 	replica *replica.Replica // nil on a standalone node
 	dirLock io.Closer        // lock on a cluster node's data directory; a standalone store takes its own lock
 	conns   connRegistry
 
+	policies destinationPolicies
+
 	clientSockets, adminSockets sockets
-	addrs                       map[string]string // maps each listener's name to its bound address
+	addrs                       map[string]string      // maps each listener's name to its bound address
+	dropped                     *prometheus.CounterVec // connections that the listeners refused or evicted
 
 	term    atomic.Pointer[term] // nil unless the node is serving clients
-	blocked atomic.Bool          // set if a plugin did not stop in time; see term.awaitPlugins
+	quotas  atomic.Pointer[quota.Policy]
+	digests atomic.Value // holds a map[string]string; see updateDigests
+	blocked atomic.Bool  // set if a plugin did not stop in time; see term.awaitPlugins
 
 	ctx    context.Context // canceled when shutdown begins
 	cancel context.CancelFunc
@@ -53,7 +64,7 @@ func Run(ctx context.Context, o Options) (*Node, error) {
 	}
 	n := &Node{
 		opts: o, log: cmp.Or(o.Logger, slog.Default()), done: make(chan struct{}),
-		clientSockets: sockets{}, adminSockets: sockets{}, addrs: map[string]string{},
+		clientSockets: sockets{}, adminSockets: sockets{}, addrs: map[string]string{}, dropped: newDroppedConnections(),
 	}
 	if n.config, err = o.config(); err != nil {
 		return nil, err
@@ -61,13 +72,24 @@ func Run(ctx context.Context, o Options) (*Node, error) {
 	if n.plugins, err = configure(&configs.Loaded{Config: n.config}, o.Plugins, n.log); err != nil {
 		return nil, err
 	}
+	if err = n.policies.set(n.config.Policies, n.plugins); err != nil {
+		return nil, err
+	}
 	if n.files, err = openFiles(n.config, n.plugins, n.log); err != nil {
 		return nil, err
 	}
-	for _, warning := range n.files.warnings(n.plugins) {
+	for _, warning := range append(n.files.warnings(n.plugins), adminWarnings(n.config)...) {
 		n.log.Warn(warning)
 	}
+	if n.audit, err = openAudit(n.config.Log.AuditFile, n.log); err != nil {
+		return nil, err
+	}
+	n.setQuotas(n.config.Quotas)
+	n.conns.quotas.Source = n.quotas.Load
+	n.limitConnections()
 	n.store = newStore(n.config, n.log, o.editStorage)
+	n.memory = newMemory(n.config.Node, n.log)
+	n.memory.fitStore(&n.store.options)
 	n.ctx, n.cancel = context.WithCancel(ctx)
 	context.AfterFunc(n.ctx, n.store.beginShutdown)
 	if err := n.open(); err != nil {
@@ -93,21 +115,45 @@ func (n *Node) Client() *core.Client {
 	return t.engine.Client(core.Principal{Broker: true})
 }
 
-// Reload validates c and, if it is valid, does two things:
+// Reload validates c and, if it is valid, does the following:
 //   - It rereads the TLS and ACL files from the paths that the node was started with.
 //   - It passes each plugin its section of c.
+//   - It applies the quotas, and the admin roles and tokens.
+//   - If all of that succeeds, it applies the policies.
 //
 // Other settings in c do not take effect.
 func (n *Node) Reload(c configs.Config) error {
+	entry := audit.Entry{Kind: audit.Changed, Protocol: "admin", Action: "config.reload", Resource: "configuration"}
+	err := n.reload(c)
+	if err != nil {
+		entry.Reason = "some settings were not applied" // the error itself could quote a file that contains secrets
+	}
+	n.audit.Record(entry)
+	return err
+}
+
+func (n *Node) reload(c configs.Config) error {
 	for _, p := range n.plugins.all {
 		if n.config.Section(p.name) != nil && c.Section(p.name) == nil {
 			return fmt.Errorf("the configuration has no section for plugin %s; start from Node.Config", p.name)
 		}
 	}
-	if err := errors.Join(c.Check(n.plugins.frontends), checkQueues(c, n.plugins.policy())); err != nil {
+	if err := errors.Join(c.Check(n.plugins.frontends), checkQueues(c, n.plugins.policy()), checkPolicies(c, n.plugins)); err != nil {
 		return err
 	}
-	return errors.Join(n.files.reload(), n.plugins.reload(c.With()))
+	defer n.conns.closeRevoked() // even a reload that partly fails may have removed credentials
+	defer n.updateDigests(c.Admin)
+	n.setQuotas(c.Quotas)
+	defer func() {
+		if t := n.term.Load(); t != nil {
+			t.engine.Reauthorize()
+		}
+	}()
+	defer n.admin.SetAccess(c.Admin) // deferred, so that it sees which users and groups were removed
+	if err := errors.Join(n.files.reload(), n.plugins.reload(c.With())); err != nil {
+		return err
+	}
+	return n.policies.set(c.Policies, n.plugins)
 }
 
 // Config returns a copy of the settings that the node was started with.
@@ -127,15 +173,17 @@ func (n *Node) Close() error {
 
 // open acquires the node's resources. If it fails, call n.close to release the ones that it has already acquired.
 func (n *Node) open() error {
-	if !n.config.Cluster.Witness {
-		if err := n.openPlugins(); err != nil {
-			return err
-		}
+	if n.config.Cluster.Witness {
+		n.plugins.keepAuthenticators()
+	}
+	if err := n.openPlugins(); err != nil {
+		return err
 	}
 	if err := n.openAdmin(); err != nil {
 		return err
 	}
 	if n.config.Cluster.On() {
+		n.updateDigests(n.config.Admin)
 		return n.openReplica()
 	}
 	boot, err := n.store.openStandalone()
@@ -159,12 +207,13 @@ func (n *Node) openPlugins() error {
 		}
 	}
 	return n.plugins.init(plugins.Host{
-		Logger: n.log, Version: n.opts.Version, Dev: n.config.Dev,
-		Budget: plugins.NewReceiveBudget(n.config.Node.ReceiveBuffers),
+		Logger: n.log, Version: n.opts.Version, Dev: n.config.Dev, Audit: n.audit,
+		Budget: plugins.NewReceiveBudget(n.config.Node.ReceiveBuffers), Memory: n.memory.clients,
 		NewQueue: func(name string, c *core.QueueConfig) {
 			if template := n.config.AutoCreateQueue; template != nil {
 				settings := queuesettings.Declared(template.Instantiate(name))
 				_ = settings.Apply(c, n.plugins.policy().SetAttributes) // cannot fail: checkQueues validated the template
+				c.SaveDefaults()
 			}
 		},
 	}, &n.conns)
@@ -173,6 +222,7 @@ func (n *Node) openPlugins() error {
 // serve runs the node until it has to stop, and then closes it.
 func (n *Node) serve() {
 	defer close(n.done)
+	defer n.memory.start(n.store.setMemoryFull)()
 	stopAdmin := n.serveAdmin()
 	var cause error
 	if n.replica != nil {

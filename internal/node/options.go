@@ -1,8 +1,10 @@
 package node
 
 import (
+	"context"
 	"fmt"
 	"log/slog"
+	"net"
 	"reflect"
 	"strings"
 
@@ -21,6 +23,8 @@ type Options struct {
 	Version, Revision string
 
 	editStorage func(*storage.Options) // lets tests inject faults
+	// listen lets tests with fake time replace the sockets.
+	listen func(ctx context.Context, network, address string) (net.Listener, error)
 }
 
 func (o *Options) config() (configs.Config, error) {

@@ -80,8 +80,11 @@ func checkPluginMethods(p plugins.Plugin) error {
 		reflect.TypeFor[plugins.QueuePolicy](), reflect.TypeFor[core.Interceptor](), reflect.TypeFor[core.Observer](),
 	}
 	extras := []reflect.Type{
+		reflect.TypeFor[plugins.QueueDefaulter](),
 		reflect.TypeFor[plugins.Reloader](), reflect.TypeFor[plugins.Enabler](), reflect.TypeFor[plugins.QueueReserver](),
 		reflect.TypeFor[plugins.FileChecker](), reflect.TypeFor[plugins.BannerProvider](), reflect.TypeFor[io.Closer](),
+		reflect.TypeFor[plugins.AccessSource](), reflect.TypeFor[plugins.TopicReserver](),
+		reflect.TypeFor[plugins.SessionManager](),
 	}
 	// A prometheus.Collector also has a method named Describe. Do not mistake it for a faulty plugins.Describer.
 	if _, ok := p.(prometheus.Collector); !ok {

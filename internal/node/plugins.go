@@ -23,13 +23,14 @@ import (
 // pluginSet manages the lifecycle of a node's plugins. All lists are in registration order.
 type pluginSet struct {
 	all       []*plugin
-	enabled   []*plugin // the plugins not turned off by their own settings or by the "frontends" setting
-	frontends []string  // names of all frontends, enabled or not
-	reserved  []string  // reserved queue name prefixes
+	enabled   []*plugin          // the plugins not turned off by their own settings or by the "frontends" setting
+	frontends []string           // names of all frontends, enabled or not
+	listeners []plugins.Listener // listeners of all frontends, enabled or not
+	reserved  []string           // reserved queue name prefixes
 	auth      plugins.Chain
+	hostAuth  plugins.Authenticator // the value of Host.Auth; set by init
 
-	// pluginSet.init collects the plugins' admin routes and metrics here. A witness does not initialize plugins, so it
-	// leaves both fields empty.
+	// pluginSet.init collects the plugins' admin routes and metrics here.
 	routes  map[string]http.Handler // by plugin name
 	metrics prometheus.Gatherers
 
@@ -59,6 +60,9 @@ func (s *pluginSet) add(p *plugin, c configs.Config) error {
 	}
 	if settings := p.impl.Config(); settings != nil {
 		reflect.ValueOf(settings).Elem().Set(reflect.ValueOf(c.Section(p.name)).Elem())
+	}
+	if isFrontend {
+		s.listeners = append(s.listeners, frontend.Listeners()...)
 	}
 	if r, ok := p.impl.(plugins.QueueReserver); ok {
 		for _, prefix := range r.ReservedQueuePrefixes() {
@@ -94,14 +98,30 @@ func (s *pluginSet) add(p *plugin, c configs.Config) error {
 // turned off.
 func (s *pluginSet) policy() plugins.QueuePolicy { return queuePolicies(s.all) }
 
+// keepAuthenticators disables all client listeners, and all plugins except authenticators. A witness serves no clients,
+// but its admin API must verify logins.
+func (s *pluginSet) keepAuthenticators() {
+	var kept []*plugin
+	for p := range implementing[plugins.Authenticator](s.enabled) {
+		p.listeners = nil
+		kept = append(kept, p)
+	}
+	s.enabled = kept
+}
+
 // init initializes the enabled plugins and stops at the first failure. Each plugin gets its own copy of the Host,
 // because some services, such as the metrics registry, are separate for each plugin.
 func (s *pluginSet) init(host plugins.Host, conns *connRegistry) error {
 	host.Auth, host.AuthRequired = s.auth, len(s.auth) > 0
+	if host.AuthRequired {
+		host.Auth = plugins.Guard(host.Auth)
+	}
+	host.Auth = auditedAuthenticator{host.Auth, host.Audit}
+	s.hostAuth = host.Auth
 	for _, p := range s.enabled {
 		mux, metrics := http.NewServeMux(), pluginRegistry{p, prometheus.NewRegistry()}
 		host.Admin, host.Metrics = mux.Handle, metrics
-		host.Track = func(c plugins.Conn) func() { return conns.track(p, c) }
+		host.Track = func(c plugins.Conn) (func(), error) { return conns.track(p, c) }
 		if err := p.run("Init", func() error { return p.impl.Init(host) }); err != nil {
 			return err
 		}
@@ -114,6 +134,22 @@ func (s *pluginSet) init(host plugins.Host, conns *connRegistry) error {
 // hooks.
 func (s *pluginSet) addHooks(o *core.Options) {
 	o.AllowDeadLetter, o.ReservedQueuePrefixes = s.policy().AllowDeadLetter, s.reserved
+	for p, defaulter := range implementing[plugins.QueueDefaulter](s.all) {
+		others := o.QueueDefaults
+		o.QueueDefaults = func(q *core.Queue) {
+			_ = p.do("QueueDefaults", func() { defaulter.QueueDefaults(q) }) // fails only after a panic, which p.do logs
+			if others != nil {
+				others(q)
+			}
+		}
+	}
+	for _, directory := range implementing[plugins.UserDirectory](s.enabled) {
+		others := o.HasUser
+		o.HasUser = func(name string) bool { return directory.HasUser(name) || others != nil && others(name) }
+	}
+	for _, r := range implementing[plugins.TopicReserver](s.enabled) {
+		o.ReservedTopicPrefixes = append(o.ReservedTopicPrefixes, r.ReservedTopicPrefixes()...)
+	}
 	for _, hook := range implementing[core.Interceptor](s.enabled) {
 		o.Interceptors = append(o.Interceptors, hook)
 	}

@@ -140,7 +140,16 @@ func (fakeConn) Close(error) {}
 
 func (c fakeConn) Info() plugins.ConnInfo {
 	c.f.record("Info")
-	return plugins.ConnInfo{User: "ann", ClientID: "c", Remote: "host:1", Subscriptions: 2, Unacked: 3}
+	return plugins.ConnInfo{Principal: core.Principal{Name: "ann"}, ClientID: "c", Remote: "host:1", Subscriptions: make([]plugins.Subscription, 2), Unacked: 3}
+}
+
+// track registers a fakeConn. If that fails, the returned function does nothing.
+func (f *fake) track() (untrack func()) {
+	untrack, err := f.host.Track(fakeConn{f})
+	if err != nil {
+		return func() {}
+	}
+	return untrack
 }
 
 // Each of these plugins implements the plugin API incorrectly, so the node must reject it at startup.
@@ -295,15 +304,24 @@ func TestConnectionList(t *testing.T) {
 	n := run(t, broker.WithPlugins(a))
 	var untrack []func()
 	for range 5 {
-		untrack = append(untrack, a.host.Track(fakeConn{a}))
+		untrack = append(untrack, a.track())
 	}
 	for _, i := range []int{0, 2, 4, 2} {
 		untrack[i]()
 	}
-	untrack = append(untrack, a.host.Track(fakeConn{a}))
-	const rest = `,"protocol":"a","user":"ann","client_id":"c","remote":"host:1","subscriptions":2,"unacked":3}`
-	awaitAdmin(t, n, "/api/v1/connections?limit=2", 200, `[{"id":2`+rest+`,{"id":4`+rest+`],"total":3,"next":4}`)
-	awaitAdmin(t, n, "/api/v1/connections?limit=1&after=4", 200, `[{"id":6`+rest+`],"total":3}`)
+	untrack = append(untrack, a.track())
+	const rest = `,"protocol":"a","user":"ann","client_id":"c","remote":"host:1","subscriptions":2,"unacked":3,`
+	page := getAdmin[admin.ConnectionList](t, n, "connections?limit=2")
+	if len(page.Connections) != 2 || page.Total != 3 || page.Next != page.Connections[0].ID+2 {
+		t.Fatalf("first page = %+v, want the second and fourth of three open connections", page)
+	}
+	awaitAdmin(t, n, fmt.Sprint("/api/v1/connections?limit=1&after=", page.Next), 200, fmt.Sprint(`[{"id":`, page.Next+2, rest))
+	for query, want := range map[string]int{
+		"user=ann&protocol=a&client_id=c": 3, "remote=host": 3, "remote=host:1": 3,
+		"user=an": 0, "protocol=b": 0, "client_id=d": 0, "remote=host:2": 0, "queue=q": 0,
+	} {
+		awaitAdmin(t, n, "/api/v1/connections?"+query, 200, fmt.Sprintf(`"total":%d}`, want))
+	}
 	awaitAdmin(t, n, "/api/v1/connections?limit=1001", 400, "limit")
 	awaitAdmin(t, n, "/api/v1/connections?after=x", 400, "after")
 	for _, f := range untrack {
@@ -333,8 +351,8 @@ func provokePanic(t *testing.T, n *broker.Node, f *fake) {
 	case "Describe":
 		awaitAdmin(t, n, "/api/v1/node", 500, "internal")
 	case "Info":
-		defer f.host.Track(fakeConn{f})()
-		awaitAdmin(t, n, "/api/v1/connections", 500, "internal")
+		_, err := f.host.Track(fakeConn{f})
+		wantError(t, err, "panic in Conn.Info")
 	case "Collect", "GaugeFunc":
 		awaitAdmin(t, n, "/metrics", 200, "broker_build_info")
 	case "BeforePublish":
@@ -419,7 +437,7 @@ func TestPluginsInitOnceAndServeEachTerm(t *testing.T) {
 		}
 		c.await("the handover", func(st admin.ClusterStatus) bool { return st.Nodes[to].Role == "primary" })
 	}
-	defer fakes[first].host.Track(fakeConn{fakes[first]})()
+	defer fakes[first].track()()
 	awaitAdmin(t, c.nodes[1-first], "/api/v1/connections", 200, `"total":1`)
 	c.stop(first)
 	count := func(hook string) int { return len(fakes[first].calls.lines("a." + hook)) }

@@ -34,6 +34,16 @@ func (p provisioner) provision(ctx context.Context, c configs.Config) error {
 	return concurrently(len(c.Topics.Bindings), func(i int) error { return p.createBinding(ctx, c.Topics.Bindings[i]) })
 }
 
+// permanentQueues returns the names of the declared queues. The idle_expiry of a policy must not delete them,
+// because nothing would create them and their bindings again before the next start.
+func permanentQueues(c configs.Config) map[string]bool {
+	names := make(map[string]bool, len(c.Queues))
+	for _, q := range c.Queues {
+		names[q.Name] = true
+	}
+	return names
+}
+
 // concurrently calls f for 0 to n-1, at most maxConcurrentCreates at a time, and joins the errors.
 func concurrently(n int, f func(i int) error) error {
 	errs := make([]error, n)
@@ -92,6 +102,22 @@ func checkQueues(c configs.Config, policy plugins.QueuePolicy) error {
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// virtualTopics parses the topics.virtual setting.
+func virtualTopics(l *configs.Loaded) (rules []match.VirtualTopic, err error) {
+	source := "topics.virtual"
+	if file, ok := strings.CutPrefix(l.Origin(source), "file "); ok {
+		source = file + ": " + source
+	}
+	for _, v := range l.Config.Topics.Virtual {
+		rule, err := match.ParseVirtualTopic(v.Match, v.Prefix)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", source, err)
+		}
+		rules = append(rules, rule)
+	}
+	return rules, nil
 }
 
 // createQueue creates q. An existing queue is left unchanged, and a warning lists any settings that differ from q.

@@ -58,6 +58,7 @@ func config(t *testing.T, node *broker.Node, name string) core.QueueConfig {
 	if err != nil {
 		t.Fatalf("queue %s: %v", name, err)
 	}
+	q.Config.Provenance = core.Provenance{} // the policy tests check where values come from
 	return q.Config
 }
 
@@ -188,10 +189,10 @@ func TestManyQueuesAreCreated(t *testing.T) {
 
 func TestInvalidQueuesFailStartup(t *testing.T) {
 	node, err := broker.Run(t.Context(), broker.Edit(func(c *configs.Config) {
-		c.Queues = []configs.Queue{{Name: "a", DeadLetter: configs.DeadLetter{Queue: "b", MaxReceives: new(1)}}}
+		c.Queues = []configs.Queue{{Name: "a", DeadLetter: configs.DeadLetter{Queue: "b.fifo", MaxReceives: new(1)}}}
 	}))
 	if err == nil {
-		t.Error(errors.Join(errors.New("Run accepted an undeclared dead-letter queue"), node.Close()))
+		t.Error(errors.Join(errors.New("Run accepted a dead-letter queue of the wrong kind"), node.Close()))
 	}
 }
 

@@ -21,7 +21,7 @@ import (
 // maxCommitWait is how long a commit may stall before the node reports that it is not ready.
 const maxCommitWait = 5 * time.Second
 
-// store owns the node's database and blocks producers while the disk or the cluster's log is full.
+// store owns the node's database and blocks producers while the disk, memory or the cluster's log is full.
 // It implements replica.Storage.
 type store struct {
 	options  storage.Options
@@ -29,10 +29,12 @@ type store struct {
 	db       atomic.Pointer[storage.DB] // nil while closed
 	stopping atomic.Bool
 
-	mu       sync.Mutex
-	engine   *core.Engine // nil while the node is not serving clients
-	diskFull error        // core.ErrDiskFull or nil
-	logFull  error
+	mu         sync.Mutex
+	engine     *core.Engine // nil while the node is not serving clients
+	diskFull   error        // core.ErrDiskFull or nil
+	logFull    error
+	memoryFull error
+	storeFull  error
 }
 
 func newStore(c configs.Config, log *slog.Logger, edit func(*storage.Options)) *store {
@@ -43,6 +45,8 @@ func newStore(c configs.Config, log *slog.Logger, edit func(*storage.Options)) *
 		Profile:      storage.DefaultProfile(),
 		Logger:       log,
 		OnDisk:       s.setDiskFull,
+		MaxBytes:     uint64(c.Storage.MaxSize),
+		OnLimit:      s.setStoreFull,
 		OnSync:       func(took time.Duration) { s.fsync.Observe(took.Seconds()) },
 	}
 	if !c.Node.Memory {
@@ -125,19 +129,20 @@ func (s *store) Close() error {
 	// The node may open another database later. If the disk has space by then, that database never calls setDiskFull.
 	// Clear the disk-full state now, or producers would stay blocked.
 	defer s.setDiskFull(false, 0)
+	defer s.setStoreFull(false)
 	return db.Close()
 }
 
 func (s *store) Verify(ctx context.Context, dir string) error { return storage.Verify(ctx, dir) }
 
-// update calls the given function with s.mu held. Afterward, it blocks producers if the disk or the replication log is
-// full, and unblocks them otherwise.
+// update calls the given function with s.mu held. Afterward, it blocks producers if the disk, memory or the replication
+// log is full, and unblocks them otherwise.
 func (s *store) update(edit func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	edit()
 	if s.engine != nil {
-		s.engine.BlockProducers(cmp.Or(s.diskFull, s.logFull))
+		s.engine.BlockProducers(cmp.Or(s.diskFull, s.logFull, s.memoryFull, s.storeFull))
 	}
 }
 
@@ -145,12 +150,23 @@ func (s *store) setEngine(engine *core.Engine) { s.update(func() { s.engine = en
 
 func (s *store) SetLogFull(err error) { s.update(func() { s.logFull = err }) }
 
+func (s *store) setMemoryFull(err error) { s.update(func() { s.memoryFull = err }) }
+
 func (s *store) setDiskFull(full bool, _ uint64) {
 	var err error
 	if full {
 		err = core.ErrDiskFull
 	}
 	s.update(func() { s.diskFull = err })
+}
+
+// setStoreFull does not affect DiskFull. All brokers of a cluster hold the same data, so a handover would not help.
+func (s *store) setStoreFull(full bool) {
+	var err error
+	if full {
+		err = core.ErrStoreFull
+	}
+	s.update(func() { s.storeFull = err })
 }
 
 func (s *store) DiskFull() bool {
@@ -164,7 +180,7 @@ func (s *store) DiskFull() bool {
 func (s *store) checkSpace() (string, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := cmp.Or(s.diskFull, s.logFull); err != nil {
+	if err := cmp.Or(s.diskFull, s.logFull, s.memoryFull, s.storeFull); err != nil {
 		return fmt.Sprintf("producers are refused: %v", err), nil
 	}
 	return "enough free space", nil

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/plugins"
 )
@@ -32,8 +33,13 @@ type term struct {
 // openTerm opens the engine and creates the configured queues. After an error nothing is left open.
 func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	o.Store, o.Logger, o.Access = n.store.db.Load(), n.log, n.files.acl.Load
+	o.Audit = n.audit
+	o.PermanentQueues = permanentQueues(n.config)
+	o.VirtualTopics, _ = virtualTopics(&configs.Loaded{Config: n.config}) // validated at startup
+	o.Quotas = n.quotas.Load
 	n.plugins.addHooks(&o)
-	engine, err := core.Open(o)
+	n.memory.fitEngine(&o)
+	engine, err := n.policies.openEngine(o)
 	if err != nil {
 		return nil, fmt.Errorf("open core: %w", err)
 	}
@@ -86,6 +92,7 @@ func (t *term) Start(relayed func(listener string) (net.Listener, error)) (err e
 		})
 	}
 	n.term.Store(t)
+	t.engine.Reauthorize() // a concurrent reload may not have seen this term
 	n.admin.SetEngine(t.engine)
 	return nil
 }
@@ -166,6 +173,7 @@ func (t *term) awaitPlugins(done <-chan struct{}) {
 // close closes the engine and returns any error from doing so. It also waits for admin requests that still use the
 // engine.
 func (t *term) close() error {
+	t.node.policies.detach(t.engine)
 	t.node.term.CompareAndSwap(t, nil)
 	idle := t.node.admin.SetEngine(nil)
 	t.node.store.setEngine(nil)

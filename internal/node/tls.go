@@ -1,12 +1,14 @@
 package node
 
 import (
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"maps"
 	"os"
 	"slices"
 	"sync"
@@ -18,12 +20,13 @@ import (
 // certificateCheckInterval is the minimum time between checks for changed files.
 const certificateCheckInterval = 5 * time.Second
 
-// certificates holds the server certificate and client CAs of the TLS listeners.
+// certificates holds the server certificate and client CAs of the TLS listeners that share the same settings.
 //
 // It reloads them when their files change, which affects only new connections. The files are checked during TLS
 // handshakes, so an idle node does not poll.
 type certificates struct {
 	files    configs.TLS
+	mode     tls.ClientAuthType // applies if there is a client CA
 	log      *slog.Logger
 	interval time.Duration
 
@@ -42,9 +45,46 @@ type fileState struct {
 	changed time.Time
 }
 
+// listenerCertificates holds the certificates for each distinct client certificate setting in a configuration.
+type listenerCertificates struct {
+	clientAuth func(listener string) configs.ClientAuth
+	loaded     map[configs.ClientAuth]*certificates
+}
+
+func openListenerCertificates(c configs.Config, log *slog.Logger) (_ *listenerCertificates, err error) {
+	lc := &listenerCertificates{c.ClientAuth, map[configs.ClientAuth]*certificates{}}
+	// The empty name selects the defaults, which apply to listeners that have no settings of their own.
+	for _, name := range append(slices.Sorted(maps.Keys(c.Listeners)), "") {
+		if auth := c.ClientAuth(name); lc.loaded[auth] == nil {
+			if lc.loaded[auth], err = openCertificates(c.TLS, auth, log); err != nil {
+				return nil, err
+			}
+		}
+	}
+	return lc, nil
+}
+
+// server returns the TLS configuration of the named listener. Each result has its own session ticket keys, so a client
+// cannot resume a session on a listener that trusts another CA.
+func (lc *listenerCertificates) server(listener string) *tls.Config {
+	return lc.loaded[lc.clientAuth(listener)].server()
+}
+
+// reload rereads all files and returns the first error.
+func (lc *listenerCertificates) reload() (err error) {
+	for _, cs := range lc.loaded {
+		err = cmp.Or(err, cs.reload())
+	}
+	return err
+}
+
 // openCertificates reads the configured certificate, key and client CA files.
-func openCertificates(c configs.TLS, log *slog.Logger) (*certificates, error) {
-	cs := &certificates{files: c, log: log, interval: certificateCheckInterval}
+func openCertificates(c configs.TLS, auth configs.ClientAuth, log *slog.Logger) (*certificates, error) {
+	c.ClientCAFile = auth.CAFile
+	cs := &certificates{files: c, mode: tls.VerifyClientCertIfGiven, log: log, interval: certificateCheckInterval}
+	if auth.Required {
+		cs.mode = tls.RequireAndVerifyClientCert
+	}
 	if err := cs.reload(); err != nil {
 		return nil, err
 	}
@@ -109,13 +149,13 @@ func (cs *certificates) reload() error {
 	if name := cs.files.ClientCAFile; name != "" {
 		pem, err := os.ReadFile(name)
 		if err != nil {
-			return fmt.Errorf("tls.client_ca_file: %w", err)
+			return fmt.Errorf("client_ca_file: %w", err)
 		}
 		config.ClientCAs = x509.NewCertPool()
 		if !config.ClientCAs.AppendCertsFromPEM(pem) {
-			return fmt.Errorf("tls.client_ca_file: no certificates found in %s", name)
+			return fmt.Errorf("client_ca_file: no certificates found in %s", name)
 		}
-		config.ClientAuth = tls.RequireAndVerifyClientCert
+		config.ClientAuth = cs.mode
 	}
 	cs.mu.Lock()
 	defer cs.mu.Unlock()

@@ -131,7 +131,7 @@ func TestRefusedLoginsAreLogged(t *testing.T) {
 		t.Errorf("MQTT login with a wrong password returned %q (error %v), want a CONNACK that refuses it", response, err)
 	}
 	for _, frontend := range []string{"stomp", "mqtt"} {
-		if want := "frontend=" + frontend + " peer=127.0.0.1:"; strings.Count(out.String(), want) != 1 {
+		if want := "protocol=" + frontend + " user=worker remote=127.0.0.1:"; strings.Count(out.String(), want) != 1 {
 			t.Errorf("want %q exactly once in the log, got:\n%s", want, out.String())
 		}
 	}

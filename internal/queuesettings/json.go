@@ -53,6 +53,9 @@ func (s Settings) SetKind(kind string) error {
 // object, and a duration becomes a string such as "30s".
 func (s Settings) MarshalJSON() ([]byte, error) {
 	out := map[string]any{}
+	if keys, ok := s[UnsetKey]; ok {
+		out[UnsetKey] = keys
+	}
 	for _, f := range configs.QueueFields() {
 		value, ok := s[f.Key]
 		if !ok {
@@ -81,12 +84,18 @@ func (s *Settings) UnmarshalJSON(b []byte) error {
 	return err
 }
 
-// ParseRequest is like UnmarshalJSON, but rejects unknown keys and accepts the deprecated "kind" setting.
+// ParseRequest is like UnmarshalJSON, but rejects unknown keys and accepts UnsetKey and the deprecated "kind" setting.
 func ParseRequest(b []byte) (Settings, error) {
 	s := Settings{}
 	rest, err := s.decode(b)
 	if err != nil {
 		return nil, err
+	}
+	if raw, ok := rest[UnsetKey]; ok {
+		if s[UnsetKey], err = decodeAs[[]string](raw, "an array of setting names"); err != nil {
+			return nil, fmt.Errorf("%s: %w", UnsetKey, err)
+		}
+		delete(rest, UnsetKey)
 	}
 	var kind string
 	for _, key := range slices.Sorted(maps.Keys(rest)) {

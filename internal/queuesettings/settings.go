@@ -47,6 +47,9 @@ func engineFields(c *core.QueueConfig) map[string]any {
 		"delay":                    &c.Delay,
 		"receive_wait":             &c.ReceiveWait,
 		"retention":                &c.Retention,
+		"idle_expiry":              &c.IdleExpiry,
+		"prefetch":                 &c.Prefetch,
+		"retention_from":           enum{(*uint8)(&c.RetentionFrom), []string{"send", "arrival"}},
 		"max_message_size":         &c.MaxMessageBytes,
 		"max_messages":             &c.MaxMessages,
 		"max_size":                 &c.MaxBytes,
@@ -65,6 +68,8 @@ func engineFields(c *core.QueueConfig) map[string]any {
 		"redelivery.max_delay":     &c.Redelivery.MaxDelay,
 		"tags":                     &c.Tags,
 		"sqs_attributes":           &c.Attributes,
+
+		"dead_letter.persistent_only": &c.Redelivery.PersistentOnly,
 	}
 }
 
@@ -115,12 +120,23 @@ func (s Settings) NewConfig(name string, setAttributes AttributeSetter) (core.Qu
 	return c, err
 }
 
-// Apply copies the settings to c. Maps and lists are replaced, not merged. After an error, c may be partly updated.
+// Apply copies the settings to c and marks them as explicit. Maps and lists are replaced, not merged. After an error,
+// c may be partly updated.
 //
 // Apply does not check that values are within their limits. The engine does that when it stores c.
 func (s Settings) Apply(c *core.QueueConfig, setAttributes AttributeSetter) error {
 	old, fields := *c, engineFields(c)
+	unsetKeys, _ := s[UnsetKey].([]string)
+	for _, key := range unsetKeys {
+		if err := unset(c, key); err != nil {
+			return err
+		}
+	}
 	for _, key := range slices.Sorted(maps.Keys(s)) {
+		if key == UnsetKey {
+			continue
+		}
+		c.SetExplicit(key)
 		switch field := fields[key].(type) {
 		case nil: // the key is "fifo" or "priority"; these have no entry in engineFields
 			if s[key] != Of(old)[key] {

@@ -40,6 +40,9 @@ func TestEverySettingIsMapped(t *testing.T) {
 	if diff := cmp.Diff(want, got); err != nil || diff != "" {
 		t.Errorf("round trip: error %v, settings (-want +got):\n%s", err, diff)
 	}
+	c.Redelivery.ClientTarget = "x"                      // set by frontends
+	c.ForDeadLetters = true                              // set by the engine
+	c.DiscardIdle, c.OrphanExpiry, c.Charge = true, 1, 1 // set by frontends
 	for _, part := range []any{c, c.Redelivery, c.Routes} {
 		for field, value := range reflect.ValueOf(part).Fields() {
 			if value.IsZero() && field.Name != "InOrder" { // only MQTT sessions set InOrder

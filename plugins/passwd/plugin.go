@@ -5,11 +5,17 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"runtime"
 	"sync/atomic"
+
+	"golang.org/x/sync/semaphore"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/plugins"
 )
+
+// hashMemoryBudget limits the memory of concurrent Argon2 hashes, in KiB. A hash that needs more runs alone.
+const hashMemoryBudget = 128 << 10
 
 // Config holds the plugin's settings.
 type Config struct {
@@ -20,10 +26,16 @@ type Config struct {
 type Plugin struct {
 	config Config
 	users  atomic.Pointer[Users]
+	queue  *plugins.FairQueue
+	memory *semaphore.Weighted
+
+	maxMemory int64 // hashMemoryBudget, or less on a node with little memory
 }
 
 // New returns the plugin. It is disabled until users_file is set.
-func New() *Plugin { return new(Plugin) }
+func New() *Plugin {
+	return &Plugin{queue: plugins.NewFairQueue(runtime.GOMAXPROCS(0))}
+}
 
 // Name implements [plugins.Plugin].
 func (*Plugin) Name() string { return "passwd" }
@@ -35,7 +47,14 @@ func (p *Plugin) Config() any { return &p.config }
 func (p *Plugin) Enabled() bool { return p.config.UsersFile != "" }
 
 // Init reads the password file.
-func (p *Plugin) Init(plugins.Host) error { return p.Reload(&p.config) }
+func (p *Plugin) Init(h plugins.Host) error {
+	p.maxMemory = min(hashMemoryBudget, h.Memory.Stats().Capacity/2>>10)
+	p.memory = semaphore.NewWeighted(p.maxMemory)
+	return p.Reload(&p.config)
+}
+
+// HasUser implements [plugins.UserDirectory].
+func (p *Plugin) HasUser(name string) bool { return p.users.Load().accounts[name] != nil }
 
 // CheckFiles implements [plugins.FileChecker].
 func (p *Plugin) CheckFiles() error {
@@ -43,7 +62,7 @@ func (p *Plugin) CheckFiles() error {
 	return err
 }
 
-// Reload rereads the password file. Established connections are not affected.
+// Reload rereads the password file. The logins of users who were removed or changed become invalid.
 func (p *Plugin) Reload(config any) error {
 	path := config.(*Config).UsersFile
 	if path == "" {
@@ -51,9 +70,20 @@ func (p *Plugin) Reload(config any) error {
 	}
 	users, err := readUsers(path)
 	if err == nil {
+		if old := p.users.Load(); old != nil {
+			users.keepUnchanged(old)
+		}
 		p.users.Store(users)
 	}
 	return err
+}
+
+// AccessSettings implements [plugins.AccessSource].
+func (p *Plugin) AccessSettings() (key string, entries []string) {
+	for name, a := range p.users.Load().accounts {
+		entries = append(entries, name+":"+a.text)
+	}
+	return "users_file", entries
 }
 
 func readUsers(path string) (*Users, error) {
@@ -72,15 +102,38 @@ func readUsers(path string) (*Users, error) {
 	return users, nil
 }
 
-// Authenticate implements [plugins.Authenticator]. It returns [plugins.ErrSkip] for an unknown user.
-//
-// The password is hashed even then, so that response times do not reveal which users exist.
-func (p *Plugin) Authenticate(_ context.Context, c plugins.Credentials) (core.Principal, error) {
-	switch users := p.users.Load(); {
-	case c.User != "" && users.Verify(c.User, c.Password):
-		return core.Principal{Name: c.User}, nil
-	case users.hashes[c.User] == nil:
+// Authenticate implements [plugins.Authenticator]. It returns a [plugins.Decoy] for an unknown user.
+func (p *Plugin) Authenticate(ctx context.Context, c plugins.Credentials) (core.Principal, error) {
+	switch {
+	case c.User == "":
 		return core.Principal{}, plugins.ErrSkip
+	case p.users.Load().accounts[c.User] == nil:
+		return core.Principal{}, plugins.Decoy(func() error { _, err := p.verify(ctx, c); return err })
+	}
+	return p.verify(ctx, c)
+}
+
+// verify waits for its turn and then checks the password.
+//
+// Even a cached password must wait, and a cache miss is always hashed. Otherwise an attacker could test passwords for
+// free, by disconnecting whenever the response is not immediate.
+func (p *Plugin) verify(ctx context.Context, c plugins.Credentials) (core.Principal, error) {
+	release, err := p.queue.Acquire(ctx, c)
+	if err != nil {
+		return core.Principal{}, err
+	}
+	defer release()
+	users, name := p.users.Load(), c.User
+	if size := min(users.hashMemory(name), p.maxMemory); size > 0 {
+		if err := p.memory.Acquire(ctx, size); err != nil {
+			return core.Principal{}, fmt.Errorf("%w: %w", plugins.ErrBusy, err)
+		}
+		defer p.memory.Release(size)
+	}
+	account := users.accounts[name]
+	valid := func() bool { return p.users.Load().accounts[name] == account }
+	if users.Verify(name, c.Password) && valid() {
+		return core.Principal{Name: name, Valid: valid}, nil
 	}
 	return core.Principal{}, plugins.ErrUnauthenticated
 }

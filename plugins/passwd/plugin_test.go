@@ -1,10 +1,13 @@
 package passwd
 
 import (
+	"context"
 	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/plugintest"
@@ -33,6 +36,7 @@ func TestPluginAuthenticatesAndReloads(t *testing.T) {
 	login("ann", "wrong", plugins.ErrUnauthenticated)
 	login("", "", plugins.ErrSkip)
 	login("bob", "old", plugins.ErrSkip)
+	_, _ = plugins.Chain{p}.Authenticate(t.Context(), plugins.Credentials{User: "bob"})
 	if decoy.n != 1 {
 		t.Errorf("the unknown user's password was hashed %d times, want 1", decoy.n)
 	}
@@ -47,4 +51,54 @@ func TestPluginAuthenticatesAndReloads(t *testing.T) {
 	}
 	login("ann", "old", plugins.ErrUnauthenticated)
 	login("ann", "new", nil)
+}
+
+func loadUsers(t *testing.T, p *Plugin, lines ...string) {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "users")
+	if err := errors.Join(os.WriteFile(path, []byte(strings.Join(lines, "\n")), 0o600), p.Reload(&Config{UsersFile: path})); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestReloadKeepsOnlyUnchangedLogins(t *testing.T) {
+	for line, want := range map[string]bool{argonLine("ann", "x"): true, argonLine("ann", "y"): false, "": false} {
+		p := New()
+		loadUsers(t, p, argonLine("ann", "x"))
+		ann, err := p.Authenticate(t.Context(), plugins.Credentials{User: "ann", Password: "x"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		loadUsers(t, p, line, argonLine("bob", "x"))
+		a := p.users.Load().accounts["ann"]
+		if cached := a != nil && a.verified.Load() != nil; cached != want || ann.Valid() != want {
+			t.Errorf("after reloading %q: cached %t, valid %t; want %t", line, cached, ann.Valid(), want)
+		}
+	}
+}
+
+func TestCachedPasswordDoesNotSkipTheQueue(t *testing.T) {
+	p, ann := New(), plugins.Credentials{User: "ann", Password: "x"}
+	loadUsers(t, p, argonLine("ann", "x"))
+	if _, err := p.Authenticate(t.Context(), ann); err != nil {
+		t.Fatal(err)
+	}
+	p.queue = plugins.NewFairQueue(0)
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
+	defer cancel()
+	if _, err := p.Authenticate(ctx, ann); !errors.Is(err, plugins.ErrBusy) {
+		t.Errorf("got %v, want ErrBusy", err)
+	}
+}
+
+func TestUsersOfLaterAuthenticatorsSkipTheDecoyHash(t *testing.T) {
+	first, second := New(), New()
+	loadUsers(t, first, argonLine("ann", "x"))
+	loadUsers(t, second, argonLine("bob", "x"))
+	decoy := &countingHash{hash: first.users.Load().decoy}
+	first.users.Load().decoy = decoy
+	_, err := plugins.Chain{first, second}.Authenticate(t.Context(), plugins.Credentials{User: "bob", Password: "x"})
+	if err != nil || decoy.n != 0 {
+		t.Errorf("error %v after %d decoy hashes, want neither", err, decoy.n)
+	}
 }

@@ -14,7 +14,7 @@ import (
 	"io"
 	"strconv"
 	"strings"
-	"sync"
+	"sync/atomic"
 
 	"golang.org/x/crypto/argon2"
 	"golang.org/x/crypto/bcrypt"
@@ -28,7 +28,6 @@ const (
 	maxPasswordBytes = 1 << 10
 	maxBcryptBytes   = 72 // bcrypt ignores password bytes beyond this length
 	maxBcryptCost    = 16 // verifying a password at this cost takes about four seconds
-	maxVerifiers     = 2  // maximum number of concurrent hash computations
 
 	maxArgonMemory  = 256 << 10 // KiB
 	maxArgonTime    = 16
@@ -44,13 +43,16 @@ const (
 // Hashing a password is deliberately slow. Successful logins are therefore cached, so that clients can reconnect
 // quickly.
 type Users struct {
-	hashes map[string]hash
-	decoy  hash          // hash checked for unknown users, so that timing does not reveal which users exist
-	slots  chan struct{} // semaphore that limits concurrent hashing
-	key    [32]byte      // random key for the HMACs in the cache below
+	accounts map[string]*account
+	decoy    hash // hash checked for unknown users, so that timing does not reveal which users exist
+}
 
-	mu       sync.Mutex
-	verified map[string][sha256.Size]byte // cache of successful logins: user name to HMAC of the name and password
+// An account is one line of the password file. A reload keeps the account if the line is unchanged.
+type account struct {
+	hash
+	text     string                 // the hash as written in the file
+	key      [16]byte               // random key for the HMAC below
+	verified atomic.Pointer[[]byte] // HMAC of the password, once a login has succeeded
 }
 
 // hash is the stored form of a password.
@@ -60,10 +62,7 @@ type hash interface {
 
 // ParseUsers parses a password file. Errors include the line number but never the hash.
 func ParseUsers(r io.Reader) (*Users, error) {
-	u := &Users{hashes: make(map[string]hash), verified: make(map[string][sha256.Size]byte), slots: make(chan struct{}, maxVerifiers)}
-	if _, err := rand.Read(u.key[:]); err != nil {
-		return nil, err
-	}
+	u := &Users{accounts: make(map[string]*account)}
 	lines := bufio.NewScanner(r)
 	lines.Buffer(nil, maxLineBytes)
 	n := 1
@@ -76,24 +75,26 @@ func ParseUsers(r io.Reader) (*Users, error) {
 		if !ok || name == "" || len(name) > maxNameBytes {
 			return nil, fmt.Errorf("line %d: expected NAME:HASH, with a name of 1-%d bytes", n, maxNameBytes)
 		}
-		if u.hashes[name] != nil {
-			return nil, fmt.Errorf("line %d: user %q is defined twice", n, name)
+		if u.accounts[name] != nil {
+			return nil, fmt.Errorf("line %d: user %q is defined twice; keep only the line with the current password", n, name)
 		}
-		if len(u.hashes) == MaxUsers {
+		if len(u.accounts) == MaxUsers {
 			return nil, fmt.Errorf("line %d: more than %d users", n, MaxUsers)
 		}
 		h, err := parseHash(text)
 		if err != nil {
 			return nil, fmt.Errorf("line %d: user %q: %w", n, name, err)
 		}
-		u.hashes[name], u.decoy = h, h
+		a := &account{hash: h, text: text}
+		_, _ = rand.Read(a.key[:]) // never fails
+		u.accounts[name], u.decoy = a, h
 	}
 	switch err := lines.Err(); {
 	case errors.Is(err, bufio.ErrTooLong):
 		return nil, fmt.Errorf("line %d: longer than %d bytes", n, maxLineBytes)
 	case err != nil:
 		return nil, err
-	case len(u.hashes) == 0:
+	case len(u.accounts) == 0:
 		return nil, errors.New("the file contains no users")
 	}
 	return u, nil
@@ -112,43 +113,48 @@ func Line(name, password string) (string, error) {
 }
 
 // Len returns the number of users.
-func (u *Users) Len() int { return len(u.hashes) }
+func (u *Users) Len() int { return len(u.accounts) }
 
 // Verify reports whether the user's password is correct. It blocks while computing the hash.
 func (u *Users) Verify(name, password string) bool {
 	if len(password) > maxPasswordBytes {
 		return false
 	}
-	digest := u.digest(name, password)
-	u.mu.Lock()
-	known, ok := u.verified[name]
-	u.mu.Unlock()
-	if ok && subtle.ConstantTimeCompare(digest[:], known[:]) == 1 {
-		return true
-	}
-	h, exists := u.hashes[name]
-	if !exists {
-		h = u.decoy
-	}
-	u.slots <- struct{}{}
-	matches := h.matches(password)
-	<-u.slots
-	if !matches || !exists {
+	a := u.accounts[name]
+	if a == nil {
+		u.decoy.matches(password)
 		return false
 	}
-	u.mu.Lock()
-	u.verified[name] = digest
-	u.mu.Unlock()
+	mac := hmac.New(sha256.New, a.key[:])
+	_, _ = io.WriteString(mac, password)
+	digest := mac.Sum(nil)
+	if known := a.verified.Load(); known != nil && hmac.Equal(digest, *known) {
+		return true
+	}
+	if !a.matches(password) {
+		return false
+	}
+	a.verified.Store(&digest)
 	return true
 }
 
-// digest returns the HMAC of a user name and password. The cache of successful logins stores this HMAC instead of the
-// password. The HMAC never leaves the process.
-func (u *Users) digest(name, password string) (m [sha256.Size]byte) {
-	h := hmac.New(sha256.New, u.key[:])
-	_, _ = fmt.Fprintf(h, "%d:%s%s", len(name), name, password)
-	h.Sum(m[:0])
-	return m
+// hashMemory returns the KiB of memory that Verify may need for the user. It is 0 unless the hash is Argon2.
+func (u *Users) hashMemory(name string) int64 {
+	h := u.decoy
+	if a := u.accounts[name]; a != nil {
+		h = a.hash
+	}
+	argon, _ := h.(argonHash)
+	return int64(argon.memory)
+}
+
+// keepUnchanged reuses the accounts of old that have the same hash in u. Call it before u is shared.
+func (u *Users) keepUnchanged(old *Users) {
+	for name, a := range u.accounts {
+		if previous := old.accounts[name]; previous != nil && previous.text == a.text {
+			u.accounts[name] = previous
+		}
+	}
 }
 
 func parseHash(s string) (hash, error) {

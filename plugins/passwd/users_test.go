@@ -54,8 +54,10 @@ func TestVerify(t *testing.T) {
 			}
 		}
 	}
-	if len(u.verified) != 2 {
-		t.Errorf("%d passwords are cached, want 2", len(u.verified))
+	for name, a := range u.accounts {
+		if a.verified.Load() == nil {
+			t.Errorf("the password of %q is not cached", name)
+		}
 	}
 }
 
@@ -64,8 +66,8 @@ func TestCorrectPasswordIsHashedOnce(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	hashed := &countingHash{hash: u.hashes["worker"]}
-	u.hashes["worker"] = hashed
+	hashed := &countingHash{hash: u.accounts["worker"].hash}
+	u.accounts["worker"].hash = hashed
 	for range 10 {
 		if !u.Verify("worker", "secret") {
 			t.Fatal("unexpectedly denied")

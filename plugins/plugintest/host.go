@@ -10,6 +10,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/audit"
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -18,13 +20,15 @@ import (
 func NewHost(chain ...plugins.Authenticator) plugins.Host {
 	return plugins.Host{
 		Logger:       slog.New(slog.DiscardHandler),
+		Audit:        audit.New(slog.DiscardHandler),
 		Version:      "test",
 		Metrics:      prometheus.NewRegistry(),
 		Admin:        http.NewServeMux().Handle,
 		Auth:         plugins.Chain(chain),
 		AuthRequired: len(chain) > 0,
-		Track:        func(plugins.Conn) func() { return func() {} },
+		Track:        func(plugins.Conn) (func(), error) { return func() {}, nil },
 		Budget:       plugins.NewReceiveBudget(512 << 20),
+		Memory:       budget.NewPool(4<<30, slog.New(slog.DiscardHandler)),
 		NewQueue:     func(string, *core.QueueConfig) {},
 	}
 }

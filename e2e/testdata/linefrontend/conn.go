@@ -21,12 +21,12 @@ type conn struct {
 	broker  plugins.Broker
 	socket  net.Conn
 	client  *core.Client // nil until LOGIN succeeds
-	user    string
+	user    core.Principal
 	untrack func()
 }
 
 func (c *conn) Info() plugins.ConnInfo {
-	return plugins.ConnInfo{User: c.user, Remote: c.socket.RemoteAddr().String()}
+	return plugins.ConnInfo{Principal: c.user, Remote: c.socket.RemoteAddr().String()}
 }
 
 func (c *conn) Close(error) { _ = c.socket.Close() }
@@ -88,8 +88,11 @@ func (c *conn) login(ctx context.Context, user, password string) error {
 	if err != nil {
 		return plugins.ErrUnauthenticated // do not reveal why
 	}
-	c.client, c.user = c.broker.Client(principal), principal.Name
-	c.untrack = c.plugin.host.Track(c)
+	c.user = principal
+	if c.untrack, err = c.plugin.host.Track(c); err != nil {
+		return err
+	}
+	c.client = c.broker.Client(principal)
 	return nil
 }
 

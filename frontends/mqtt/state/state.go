@@ -58,6 +58,10 @@ func Queue(key string) string { return "mqtt/" + key }
 // Name returns the name of a session's record.
 func Name(key string) string { return Prefix + key }
 
+// Groups returns the name of the record that holds the user's groups as a JSON array. They are needed to authorize the
+// will. Older versions would reject a session record that included them.
+func Groups(key string) string { return "mqtt/groups/" + key }
+
 // In returns the name prefix of the records that track a client's unfinished QoS 2 publishes. There is one record for
 // each packet ID that awaits PUBREL.
 func In(key string) string { return "mqtt/in/" + key + "/" }
@@ -99,8 +103,9 @@ type Session struct {
 	Deadline  int64 // expiry time in Unix milliseconds; 0 while connected
 	WillAt    int64 // time to publish the will, in Unix milliseconds; 0 while connected
 	Will      *Will
-	Subs      []Sub // QoS 0 and shared subscriptions; the others are stored as queue bindings
+	Subs      []Sub // the subscriptions that are not stored as queue bindings
 	HasQueue  bool  // the session's queue was created; if it is later found missing, the session ends
+	HasGroups bool  // the session has a record named by [Groups]
 	// Sent lists the sequence numbers of the QoS 2 deliveries that awaited PUBREC when the record was written.
 	Sent []uint64
 }
@@ -125,6 +130,7 @@ type Will struct {
 	ResponseTopic string
 	Correlation   []byte
 	Users         [][2]string
+	Zeros         byte // bit set of the properties that the client sent with a zero value; at most 5 bits
 }
 
 // Sub is a subscription.
@@ -135,12 +141,8 @@ type Sub struct {
 	RetainPublished bool
 	ID              uint32
 
-	// ReliableSince records when the subscription was bound to the session's queue for QoS 1 and 2, as a message
-	// sequence number. Messages with lower numbers were published earlier, so this subscription did not put them in
-	// that queue.
-	//
-	// The field is not stored.
-	ReliableSince uint64
+	// Bound is true if the subscription has a binding on the session's queue for QoS 1 and 2. It is not encoded.
+	Bound bool
 }
 
 // Flag bits in the encodings of Session, Will and Sub.
@@ -150,12 +152,14 @@ const (
 	flagSent
 	_ // reserved: used by prerelease versions
 	flagQueue
+	flagGroups
 )
 
 const (
 	flagRetain = 1 << iota
 	flagFormat
 	flagCorrelation
+	zerosShift = iota // the remaining bits hold Will.Zeros
 )
 
 const (
@@ -165,7 +169,7 @@ const (
 
 // Append appends the binary form of s.
 func (s *Session) Append(b []byte) []byte {
-	b = append(b, version, flags(s.Connected, s.Will != nil, len(s.Sent) > 0, false, s.HasQueue))
+	b = append(b, version, flags(s.Connected, s.Will != nil, len(s.Sent) > 0, false, s.HasQueue, s.HasGroups))
 	b = appendString(b, s.ClientID)
 	b = appendString(b, s.Principal)
 	b = binary.AppendUvarint(b, uint64(s.Expiry))
@@ -189,7 +193,7 @@ func (s *Session) Append(b []byte) []byte {
 }
 
 func (w *Will) append(b []byte) []byte {
-	b = append(b, w.QoS, flags(w.Retain, w.Format, w.Correlation != nil))
+	b = append(b, w.QoS, flags(w.Retain, w.Format, w.Correlation != nil)|w.Zeros<<zerosShift)
 	b = appendString(b, w.Topic)
 	b = appendString(b, string(w.Payload))
 	b = binary.AppendUvarint(b, uint64(w.Delay))
@@ -217,7 +221,7 @@ func Decode(b []byte) (*Session, error) {
 		return nil, ErrCorrupt
 	}
 	f := r.byte()
-	s := &Session{Connected: f&flagConnected != 0, HasQueue: f&flagQueue != 0}
+	s := &Session{Connected: f&flagConnected != 0, HasQueue: f&flagQueue != 0, HasGroups: f&flagGroups != 0}
 	s.ClientID, s.Principal = r.string(), r.string()
 	s.Expiry, s.Deadline, s.WillAt = uint32(r.uvarint()), int64(r.uvarint()), int64(r.uvarint())
 	if f&flagWill != 0 {
@@ -276,7 +280,7 @@ type reader struct {
 func (r *reader) will() *Will {
 	w := &Will{QoS: r.byte()}
 	f := r.byte()
-	w.Retain, w.Format = f&flagRetain != 0, f&flagFormat != 0
+	w.Retain, w.Format, w.Zeros = f&flagRetain != 0, f&flagFormat != 0, f>>zerosShift
 	w.Topic, w.Payload = r.string(), []byte(r.string())
 	w.Delay, w.Expiry = uint32(r.uvarint()), uint32(r.uvarint())
 	w.ContentType, w.ResponseTopic = r.string(), r.string()

@@ -70,6 +70,17 @@ func AppendExpiry(b []byte, seconds uint32) []byte {
 // AppendFormat appends a Payload Format Indicator property that declares UTF-8.
 func AppendFormat(b []byte) []byte { return append(b, propFormat, 1) }
 
+// AppendZeros appends the Payload Format Indicator 0 and an empty content type, if their bits are set in zeros.
+func AppendZeros(b []byte, zeros byte) []byte {
+	if zeros&ZeroFormat != 0 {
+		b = append(b, propFormat, 0)
+	}
+	if zeros&ZeroContentType != 0 {
+		b = AppendContentType(b, "")
+	}
+	return b
+}
+
 // AppendContentType appends a content type.
 func AppendContentType[T string | []byte](b []byte, v T) []byte {
 	return appendBytes(append(b, propContentType), v)
@@ -147,7 +158,7 @@ type Connack struct {
 // Append appends the encoded packet to b.
 func (c *Connack) Append(b []byte, v Version) []byte {
 	present := byte(0)
-	if c.Present {
+	if c.Present && v != V31 { // MQTT 3.1 reserves this byte
 		present = 1
 	}
 	if v != V5 {

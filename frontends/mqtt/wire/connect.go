@@ -2,9 +2,8 @@ package wire
 
 import (
 	"bytes"
-	"slices"
-
-	"github.com/mochi-mqtt/server/v2/packets"
+	"cmp"
+	"encoding/binary"
 )
 
 // Connect is a CONNECT packet. It shares no memory with the read buffer.
@@ -21,8 +20,8 @@ type Connect struct {
 	ReceiveMax    uint16 // how many unacknowledged messages the client accepts, from 1 to 65,535
 	MaxPacket     uint32 // bytes; 0 means no limit
 	AliasMax      uint16
-	ProblemInfo   bool   // the client accepts reason strings and user properties in error responses
-	AuthMethod    string // set if the client requests enhanced authentication
+	ProblemInfo   bool // the client accepts reason strings and user properties in error responses
+	EnhancedAuth  bool // the client named an authentication method
 }
 
 // Will is the message to publish if the client disconnects unexpectedly.
@@ -33,11 +32,12 @@ type Will struct {
 	Retain        bool
 	Format        bool   // the payload is declared to be UTF-8
 	Delay         uint32 // seconds
-	Expiry        uint32 // message expiry interval in seconds; 0 means never
+	Expiry        uint32 // message expiry interval in seconds; 0 means never, unless Zeros has ZeroExpiry
 	ContentType   string
 	ResponseTopic string
 	Correlation   []byte      // nil if absent
 	Users         [][2]string // user properties: name and value
+	Zeros         byte        // see Publish.Zeros
 }
 
 // The flags of a CONNECT.
@@ -57,109 +57,82 @@ const flagBridge = 0x80
 
 // ParseConnect decodes a CONNECT. Even on error the result is non-nil and holds the protocol version, if known.
 func ParseConnect(pk *Packet) (*Connect, error) {
-	version, err := checkConnect(pk.Body)
-	c := &Connect{Version: version &^ flagBridge, Bridge: version&flagBridge != 0, ReceiveMax: 65535, ProblemInfo: true}
+	c := &Connect{ReceiveMax: 65535, ProblemInfo: true}
+	name, b, err := cutBytes(pk.Body)
+	switch {
+	case err != nil || len(b) < 4:
+		return c, Errorf(MalformedPacket, "truncated CONNECT")
+	case string(name) != "MQTT" && string(name) != "MQIsdp":
+		return c, Errorf(MalformedPacket, "the protocol is not MQTT")
+	}
+	c.Version, c.Bridge = Version(b[0]&^flagBridge), b[0]&flagBridge != 0
+	if v := c.Version; v < V31 || v > V5 || (v == V31) != (string(name) == "MQIsdp") || v == V5 && c.Bridge {
+		return c, Errorf(UnsupportedVersion, "unsupported MQTT version %d", b[0])
+	}
+	flags := b[1]
+	c.Clean, c.KeepAlive, b = flags&flagClean != 0, binary.BigEndian.Uint16(b[2:]), b[4:]
+	if err = checkFlags(c.Version, flags); err == nil && c.Version == V5 {
+		b, err = c.parseProperties(b)
+	}
 	if err != nil {
 		return c, err
 	}
-	m := packets.Packet{FixedHeader: packets.FixedHeader{Type: packets.Connect}}
-	if err := decode(m.ConnectDecode, pk.Body); err != nil {
-		return c, err
-	}
-	in, props := &m.Connect, &m.Properties
-	c.ClientID, c.Clean, c.KeepAlive = in.ClientIdentifier, in.Clean, in.Keepalive
-	c.User, c.Password = string(in.Username), string(in.Password)
-	if c.Version == V5 {
-		c.SessionExpiry, c.MaxPacket, c.AliasMax = props.SessionExpiryInterval, props.MaximumPacketSize, props.TopicAliasMaximum
-		c.AuthMethod = props.AuthenticationMethod
-		if props.ReceiveMaximum > 0 {
-			c.ReceiveMax = props.ReceiveMaximum
-		}
-		c.ProblemInfo = !props.RequestProblemInfoFlag || props.RequestProblemInfo == 1
-	}
-	if in.WillFlag {
-		p := &in.WillProperties
-		c.Will = &Will{
-			Topic: in.WillTopic, Payload: in.WillPayload, QoS: in.WillQos, Retain: in.WillRetain,
-			Format: p.PayloadFormat == 1, Delay: p.WillDelayInterval, Expiry: p.MessageExpiryInterval,
-			ContentType: p.ContentType, ResponseTopic: p.ResponseTopic, Correlation: p.CorrelationData,
-		}
-		for _, u := range p.User {
-			c.Will.Users = append(c.Will.Users, [2]string{u.Key, u.Val})
-		}
-	}
-	return c, nil
+	return c, c.parsePayload(b, flags)
 }
 
-// decode runs f, a decoder from the mochi-mqtt library, with two precautions:
-//   - It passes a copy of the body, because the decoded values point into f's input.
-//   - It converts a panic to an error, because f can panic on malformed input.
-func decode(f func([]byte) error, body []byte) (err error) {
-	defer func() {
-		if recover() != nil {
-			err = Errorf(MalformedPacket, "truncated packet")
+func (c *Connect) parseProperties(b []byte) ([]byte, error) {
+	s, rest, err := properties(b, CONNECT)
+	for s.next() {
+		switch s.id {
+		case propSessionExpiry:
+			c.SessionExpiry = s.number
+		case propReceiveMax:
+			c.ReceiveMax = uint16(s.number)
+		case propMaxPacket:
+			c.MaxPacket = s.number
+		case propAliasMax:
+			c.AliasMax = uint16(s.number)
+		case propProblemInfo:
+			c.ProblemInfo = s.number == 1
+		case propAuthMethod:
+			c.EnhancedAuth = true
 		}
-	}()
-	if err := f(slices.Clone(body)); err != nil {
-		return Errorf(MalformedPacket, "%v", err)
 	}
-	return nil
+	if s.err == nil && s.seen&(1<<propAuthData) != 0 && !c.EnhancedAuth {
+		s.err = Errorf(ProtocolError, "authentication data without an authentication method")
+	}
+	return rest, cmp.Or(err, s.err)
 }
 
-// checkConnect performs the validation that the mochi-mqtt decoder omits.
-func checkConnect(b []byte) (Version, error) {
-	name, b, err := cutBytes(b)
-	if err != nil {
-		return 0, err
+func (c *Connect) parsePayload(b []byte, flags byte) error {
+	id, b, err := cutText(b)
+	if err == nil && flags&flagWill != 0 {
+		c.Will = &Will{QoS: flags >> 3 & 3, Retain: flags&flagWillRetain != 0}
+		b, err = c.Will.parse(b, c.Version)
 	}
-	if len(b) < 4 {
-		return 0, Errorf(MalformedPacket, "truncated CONNECT")
+	// In MQTT 3.1, the packet may end before a user name or password that its flags announce.
+	var user, password []byte
+	if err == nil && flags&flagUser != 0 && (len(b) > 0 || c.Version != V31) {
+		user, b, err = cutText(b)
 	}
-	version, flags := Version(b[0]), b[1]
-	switch known := version &^ flagBridge; {
-	case !bytes.Equal(name, []byte("MQTT")) && !bytes.Equal(name, []byte("MQIsdp")):
-		return 0, Errorf(MalformedPacket, "the protocol is not MQTT")
-	case known == V31 && len(name) == 6, known == V311 && len(name) == 4, version == V5 && len(name) == 4:
-	default:
-		return version, Errorf(UnsupportedVersion, "unsupported MQTT version %d", version)
-	}
-	if err := checkFlags(version, flags); err != nil {
-		return version, err
-	}
-	b = b[4:]
-	if version == V5 {
-		if b, err = skipProperties(b, CONNECT); err != nil {
-			return version, err
-		}
-	}
-	if _, b, err = cutText(b); err == nil && flags&flagWill != 0 {
-		if version == V5 {
-			b, err = skipProperties(b, will)
-		}
-		if err == nil {
-			b, err = checkWill(b)
-		}
-	}
-	if err == nil && flags&flagUser != 0 {
-		_, b, err = cutText(b)
-	}
-	if err == nil && flags&flagPassword != 0 {
-		_, b, err = cutBytes(b)
+	if err == nil && flags&flagPassword != 0 && (len(b) > 0 || c.Version != V31) {
+		password, b, err = cutBytes(b)
 	}
 	if err == nil && len(b) > 0 {
 		err = Errorf(MalformedPacket, "trailing bytes in CONNECT")
 	}
-	return version, err
+	c.ClientID, c.User, c.Password = string(id), string(user), string(password)
+	return err
 }
 
 func checkFlags(version Version, flags byte) error {
 	qos := flags >> 3 & 3
 	switch {
-	case flags&flagReserved != 0:
+	case version != V31 && flags&flagReserved != 0:
 		return Errorf(MalformedPacket, "the reserved flag of CONNECT is set")
 	case qos == 3:
 		return Errorf(MalformedPacket, "invalid will QoS 3")
-	case flags&flagWill == 0 && flags&(flagWillQoS1|flagWillQoS2|flagWillRetain) != 0:
+	case version != V31 && flags&flagWill == 0 && flags&(flagWillQoS1|flagWillQoS2|flagWillRetain) != 0:
 		return Errorf(MalformedPacket, "will QoS or retain flag set without a will")
 	case version != V5 && flags&flagPassword != 0 && flags&flagUser == 0:
 		return Errorf(MalformedPacket, "CONNECT has a password but no user name")
@@ -167,7 +140,13 @@ func checkFlags(version Version, flags byte) error {
 	return nil
 }
 
-func checkWill(b []byte) ([]byte, error) {
+// parse decodes the will at the start of b and returns the remaining bytes.
+func (w *Will) parse(b []byte, v Version) (_ []byte, err error) {
+	if v == V5 {
+		if b, err = w.parseProperties(b); err != nil {
+			return nil, err
+		}
+	}
 	topic, b, err := cutText(b)
 	if err != nil {
 		return nil, err
@@ -175,21 +154,31 @@ func checkWill(b []byte) ([]byte, error) {
 	if len(topic) == 0 || bytes.ContainsAny(topic, "+#") {
 		return nil, Errorf(BadTopic, "will topic is empty or contains a wildcard")
 	}
-	_, b, err = cutBytes(b)
+	payload, b, err := cutBytes(b)
+	w.Topic, w.Payload = string(topic), bytes.Clone(payload)
 	return b, err
 }
 
-// skipProperties validates the properties at the start of b and returns the remaining bytes.
-func skipProperties(b []byte, packetType Type) ([]byte, error) {
-	s, rest, err := properties(b, packetType)
-	if err != nil {
-		return nil, err
-	}
+func (w *Will) parseProperties(b []byte) ([]byte, error) {
+	s, rest, err := properties(b, will)
 	for s.next() {
+		switch s.id {
+		case propFormat:
+			w.Format = s.number == 1
+		case propWillDelay:
+			w.Delay = s.number
+		case propExpiry:
+			w.Expiry = s.number
+		case propContentType:
+			w.ContentType = string(s.value)
+		case propResponseTopic:
+			w.ResponseTopic = string(s.value)
+		case propCorrelation:
+			w.Correlation = bytes.Clone(s.value)
+		case propUser:
+			w.Users = append(w.Users, [2]string{string(s.value), string(s.second)})
+		}
 	}
-	const method, data = 1 << propAuthMethod, 1 << propAuthData
-	if s.err == nil && s.seen&data != 0 && s.seen&method == 0 {
-		s.err = Errorf(ProtocolError, "authentication data without an authentication method")
-	}
-	return rest, s.err
+	w.Zeros = s.zeros
+	return rest, cmp.Or(err, s.err)
 }

@@ -97,6 +97,14 @@ type Packet struct {
 	Size  int // bytes, including the fixed header
 }
 
+// Bits of Publish.Zeros and Will.Zeros, which distinguish a property with a zero value from an absent one. The values
+// are persisted.
+const (
+	ZeroFormat = 1 << iota
+	ZeroContentType
+	ZeroExpiry
+)
+
 // Publish is a PUBLISH from a client. Its slices alias the packet body.
 type Publish struct {
 	ID          uint16
@@ -104,6 +112,7 @@ type Publish struct {
 	Dup, Retain bool
 	HasExpiry   bool
 	Format      bool   // the payload is declared to be UTF-8
+	Zeros       byte   // bit set of the properties that were sent with a zero value
 	Alias       uint16 // topic alias, or 0
 	Expiry      uint32 // seconds
 	Users       int    // number of user properties
@@ -122,7 +131,7 @@ func ParsePublish(pk *Packet, v Version, p *Publish) error {
 	switch {
 	case p.QoS == 3:
 		return Errorf(MalformedPacket, "invalid QoS 3 in PUBLISH")
-	case p.QoS == 0 && p.Dup:
+	case p.QoS == 0 && p.Dup && v != V31:
 		return Errorf(MalformedPacket, "DUP flag set in a QoS 0 PUBLISH")
 	}
 	b := pk.Body
@@ -184,6 +193,7 @@ func (p *Publish) parseProperties(b []byte) ([]byte, error) {
 			p.Users++
 		}
 	}
+	p.Zeros = s.zeros
 	return rest, s.err
 }
 
@@ -258,13 +268,14 @@ func cutBytes(b []byte) (value, rest []byte, err error) {
 }
 
 func cutText(b []byte) (value, rest []byte, err error) {
-	if value, rest, err = cutBytes(b); err == nil && !validText(value) {
+	if value, rest, err = cutBytes(b); err == nil && !ValidText(value) {
 		err = Errorf(MalformedPacket, "string contains invalid UTF-8 or a null character")
 	}
 	return value, rest, err
 }
 
-func validText(b []byte) bool {
+// ValidText reports whether b is UTF-8 without null characters, as MQTT requires of strings.
+func ValidText(b []byte) bool {
 	ascii := true
 	for _, c := range b {
 		if c == 0 {

@@ -89,6 +89,7 @@ type scanner struct {
 	all        []byte
 	pos        int
 	seen       uint64
+	zeros      byte // see Publish.Zeros
 	err        error
 
 	// The current property, set by next.
@@ -135,7 +136,7 @@ func (s *scanner) next() bool {
 	s.pos++
 	f, packetType := propertyType(s.id)
 	if packetType&(1<<s.packetType) == 0 {
-		s.err = Errorf(ProtocolError, "property %d is not allowed in this packet", s.id)
+		s.err = Errorf(MalformedPacket, "property %d is not allowed in this packet", s.id)
 		return false
 	}
 	if s.seen&(1<<s.id) != 0 && s.id != propUser && (s.id != propSubscriptionID || s.packetType != PUBLISH) {
@@ -146,6 +147,14 @@ func (s *scanner) next() bool {
 	s.err = s.read(f)
 	if s.err == nil {
 		s.err = s.validate()
+	}
+	switch {
+	case s.id == propFormat && s.number == 0:
+		s.zeros |= ZeroFormat
+	case s.id == propContentType && len(s.value) == 0:
+		s.zeros |= ZeroContentType
+	case s.id == propExpiry && s.number == 0:
+		s.zeros |= ZeroExpiry
 	}
 	return s.err == nil
 }

@@ -18,15 +18,15 @@ type Reader struct {
 	r   int
 	w   int
 	max int
-	// first is true until SetMax is called. During that time, only CONNECT is accepted.
-	first  bool
-	resize func(size int) error
+	// version is 0 until Connected is called. During that time, only CONNECT is accepted.
+	version Version
+	resize  func(size int) error
 }
 
 // NewReader returns a Reader for a new connection. At first it accepts only CONNECT packets, up to the given size. Call
-// SetMax after CONNECT to accept the other packet types.
+// Connected after CONNECT to accept the other packet types.
 func NewReader(src io.Reader, maxBytes int) *Reader {
-	return &Reader{src: src, max: maxBytes, first: true, resize: func(int) error { return nil }}
+	return &Reader{src: src, max: maxBytes, resize: func(int) error { return nil }}
 }
 
 // OnResize registers f to be called with the new size before each resize of the buffer. If f fails, Fill returns the
@@ -39,8 +39,8 @@ func (r *Reader) Close() {
 	r.buf, r.r, r.w = nil, 0, 0
 }
 
-// SetMax sets the size limit for the packets that follow CONNECT.
-func (r *Reader) SetMax(maxBytes int) { r.max, r.first = maxBytes, false }
+// Connected sets the protocol version and size limit for the packets that follow CONNECT.
+func (r *Reader) Connected(v Version, maxBytes int) { r.version, r.max = v, maxBytes }
 
 // Next returns the next buffered packet. If it is incomplete, ok is false and the caller should call Fill.
 func (r *Reader) Next() (pk Packet, ok bool, err error) {
@@ -49,10 +49,10 @@ func (r *Reader) Next() (pk Packet, ok bool, err error) {
 		return pk, false, nil
 	}
 	pk.Type, pk.Flags = Type(b[0]>>4), b[0]&15
-	if r.first && b[0] != byte(CONNECT)<<4 {
+	if r.version == 0 && b[0] != byte(CONNECT)<<4 {
 		return pk, false, Errorf(ProtocolError, "the first packet is not CONNECT")
 	}
-	if err := checkHeader(pk.Type, pk.Flags); err != nil {
+	if err := checkHeader(pk.Type, pk.Flags, r.version); err != nil {
 		return pk, false, err
 	}
 	n, size, short, err := r.length(b[1:])
@@ -86,7 +86,7 @@ func (r *Reader) length(b []byte) (n, size int, short bool, err error) {
 }
 
 // checkHeader validates the type and flags of a packet from a client.
-func checkHeader(t Type, flags byte) error {
+func checkHeader(t Type, flags byte, v Version) error {
 	want := byte(0)
 	switch t {
 	case PUBLISH:
@@ -97,7 +97,7 @@ func checkHeader(t Type, flags byte) error {
 	default:
 		return Errorf(ProtocolError, "clients must not send packet type %d", t)
 	}
-	if flags != want {
+	if flags != want && v != V31 { // MQTT 3.1 sets DUP on repeated packets and does not reserve unused flags
 		return Errorf(MalformedPacket, "packet type %d has invalid flags %d", t, flags)
 	}
 	return nil
@@ -128,7 +128,7 @@ func (r *Reader) Fill() error {
 	n, err := r.src.Read(r.buf[r.w:])
 	r.w += n
 	if n > 0 {
-		if r.w == len(r.buf) && r.w < maxIdleBufferBytes && len(have) == 0 {
+		if r.w == len(r.buf) && r.w < maxIdleBufferBytes && len(have) == 0 && r.resize(2*len(r.buf)) == nil {
 			r.buf = slices.Grow(r.buf, len(r.buf))
 			r.buf = r.buf[:cap(r.buf)]
 		}

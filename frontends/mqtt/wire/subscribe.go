@@ -1,7 +1,8 @@
 package wire
 
 import (
-	"github.com/mochi-mqtt/server/v2/packets"
+	"cmp"
+	"strings"
 )
 
 // Filter is a topic filter with its subscription options.
@@ -25,65 +26,68 @@ const maxFilters = 10_000
 
 // ParseSubscribe decodes a SUBSCRIBE or an UNSUBSCRIBE.
 func ParseSubscribe(pk *Packet, v Version) (*Subscribe, error) {
-	if err := checkSubscribe(pk.Body, v, pk.Type); err != nil {
-		return nil, err
-	}
-	m := packets.Packet{ProtocolVersion: byte(v), FixedHeader: packets.FixedHeader{Type: byte(pk.Type)}}
-	decoder := m.SubscribeDecode
-	if pk.Type == UNSUBSCRIBE {
-		decoder = m.UnsubscribeDecode
-	}
-	if err := decode(decoder, pk.Body); err != nil {
-		return nil, err
-	}
-	s := &Subscribe{ID: m.PacketID, Filters: make([]Filter, len(m.Filters))}
-	if ids := m.Properties.SubscriptionIdentifier; len(ids) > 0 {
-		s.SubscriptionID = uint32(ids[0])
-	}
-	for i, f := range m.Filters {
-		s.Filters[i] = Filter{
-			Filter: f.Filter, QoS: f.Qos, NoLocal: f.NoLocal, RetainPublished: f.RetainAsPublished, RetainHandling: f.RetainHandling,
-		}
-	}
-	return s, nil
-}
-
-// checkSubscribe performs the validation that the mochi-mqtt decoder omits.
-func checkSubscribe(b []byte, v Version, t Type) error {
-	_, b, err := cutID(b)
+	id, b, err := cutID(pk.Body)
+	in := &Subscribe{ID: id}
 	if err == nil && v == V5 {
-		b, err = skipProperties(b, t)
+		var s scanner
+		for s, b, err = properties(b, pk.Type); s.next(); {
+			if s.id == propSubscriptionID {
+				in.SubscriptionID = s.number
+			}
+		}
+		err = cmp.Or(err, s.err)
 	}
-	if err != nil {
-		return err
-	}
-	n := 0
-	for ; len(b) > 0; n++ {
-		if _, b, err = cutText(b); err != nil {
-			return err
-		}
-		if t == UNSUBSCRIBE {
-			continue
-		}
-		if len(b) == 0 {
-			return Errorf(MalformedPacket, "truncated SUBSCRIBE")
-		}
-		o := b[0]
-		if o&3 == 3 || v == V5 && o>>6 != 0 || v != V5 && o>>2 != 0 {
-			return Errorf(MalformedPacket, "invalid subscription options 0x%02X", o)
-		}
-		if o>>4&3 == 3 {
-			return Errorf(ProtocolError, "invalid retain handling option 3")
-		}
-		b = b[1:]
+	for err == nil && len(b) > 0 && len(in.Filters) < maxFilters {
+		var f Filter
+		b, err = f.parse(b, v, pk.Type)
+		in.Filters = append(in.Filters, f)
 	}
 	switch {
-	case n == 0:
-		return Errorf(ProtocolError, "at least one topic filter is required")
-	case n > maxFilters:
-		return Errorf(QuotaExceeded, "packet has more than %d topic filters", maxFilters)
+	case err != nil:
+		return nil, err
+	case len(in.Filters) == 0:
+		return nil, Errorf(ProtocolError, "at least one topic filter is required")
+	case len(b) > 0:
+		return nil, Errorf(QuotaExceeded, "packet has more than %d topic filters", maxFilters)
 	}
-	return nil
+	return in, nil
+}
+
+// parse decodes the filter at the start of b and returns the remaining bytes.
+func (f *Filter) parse(b []byte, v Version, t Type) ([]byte, error) {
+	text, b, err := cutText(b)
+	switch f.Filter = string(text); {
+	case err != nil:
+		return nil, err
+	case !validFilter(f.Filter):
+		return nil, Errorf(MalformedPacket, "topic filter %.100q is empty or has a misplaced wildcard", f.Filter)
+	case t == UNSUBSCRIBE:
+		return b, nil
+	case len(b) == 0:
+		return nil, Errorf(MalformedPacket, "truncated SUBSCRIBE")
+	}
+	o := b[0]
+	if v == V31 {
+		o &= 3 // the other bits are unused
+	}
+	f.QoS, f.NoLocal, f.RetainPublished, f.RetainHandling = o&3, o&4 != 0, o&8 != 0, o>>4&3
+	if f.QoS == 3 || o>>6 != 0 || v != V5 && o>>2 != 0 {
+		return nil, Errorf(MalformedPacket, "invalid subscription options 0x%02X", o)
+	}
+	if f.RetainHandling == 3 {
+		return nil, Errorf(ProtocolError, "invalid retain handling option 3")
+	}
+	return b[1:], nil
+}
+
+// validFilter checks the syntax of a filter (section 4.7). It does not apply the broker's limits.
+func validFilter(filter string) bool {
+	for level := range strings.SplitSeq(filter, "/") {
+		if len(level) > 1 && strings.ContainsAny(level, "+#") {
+			return false
+		}
+	}
+	return filter != "" && !strings.Contains(filter, "#/")
 }
 
 // Disconnect is a DISCONNECT from a client.
@@ -113,11 +117,11 @@ func ParseDisconnect(pk *Packet, v Version) (*Disconnect, error) {
 	if err := checkProperties(b[1:], DISCONNECT); err != nil {
 		return nil, err
 	}
-	m := packets.Packet{ProtocolVersion: byte(v), FixedHeader: packets.FixedHeader{Type: packets.Disconnect, Remaining: len(b)}}
-	if err := decode(m.DisconnectDecode, b); err != nil {
-		return nil, err
+	for s, _, _ := properties(b[1:], DISCONNECT); s.next(); { // validated above
+		if s.id == propSessionExpiry {
+			d.HasExpiry, d.SessionExpiry = true, s.number
+		}
 	}
-	d.HasExpiry, d.SessionExpiry = m.Properties.SessionExpiryIntervalFlag, m.Properties.SessionExpiryInterval
 	return d, nil
 }
 

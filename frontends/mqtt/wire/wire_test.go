@@ -12,7 +12,7 @@ import (
 // parse decodes packets from the stream and returns the first error.
 func parse(stream io.Reader, v Version) error {
 	r := NewReader(stream, 64<<10)
-	r.SetMax(1 << 20)
+	r.Connected(V5, 1<<20)
 	var p Publish
 	for {
 		pk, ok, err := r.Next()
@@ -79,7 +79,7 @@ func TestPublishRoundTrip(t *testing.T) {
 			t.Errorf("encoded %d bytes, but Len returns %d", len(b), o.Len(V5))
 		}
 		r := NewReader(iotest.HalfReader(bytes.NewReader(append(b, 0xc0, 0))), 1<<20)
-		r.SetMax(1 << 20)
+		r.Connected(V5, 1<<20)
 		for {
 			pk, ok, err := r.Next()
 			if err != nil {
@@ -108,7 +108,7 @@ func TestReaderFreesLargeBuffer(t *testing.T) {
 	o.Topic, o.Payload = []byte("t"), make([]byte, 900<<10)
 	big := o.Append(nil, V311)
 	r := NewReader(io.MultiReader(bytes.NewReader(big), strings.NewReader("\xc0\x00")), 1<<10)
-	r.SetMax(1 << 20)
+	r.Connected(V5, 1<<20)
 	for n := 0; n < 2; {
 		_, ok, err := r.Next()
 		if err != nil {

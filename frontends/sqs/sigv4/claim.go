@@ -240,3 +240,6 @@ func (c *Claim) hashBody(body []byte) error {
 	}
 	return nil
 }
+
+// KeyID returns the access key ID that the request claims, which may be unverified. It is empty if there is none.
+func (c *Claim) KeyID() string { return string(c.id) }

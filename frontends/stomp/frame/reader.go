@@ -67,7 +67,7 @@ func (r *Reader) OnResize(f func(size int) error) { r.resize = f }
 // Close frees the buffer. The Reader must not be used afterwards.
 func (r *Reader) Close() {
 	_ = r.resize(0) // shrinking never fails
-	r.buf, r.start, r.end = nil, 0, 0
+	r.buf, r.start, r.end, r.frame = nil, 0, 0, Frame{}
 }
 
 // SetVersion sets the protocol version for subsequent frames.
@@ -339,6 +339,7 @@ func (r *Reader) parseBody() (bool, error) {
 // complete fills in the current frame, given the offset at which its body ends.
 func (r *Reader) complete(b []byte, end int) {
 	f := &r.frame
+	clear(f.Headers)
 	f.Headers = f.Headers[:0]
 	block := ""
 	if len(r.spans) > 0 && r.bodyStart <= maxSharedHead {
@@ -403,7 +404,7 @@ func (r *Reader) ensureSpace() error {
 		}
 		buf := make([]byte, size)
 		copy(buf, r.buf[r.start:r.end])
-		r.buf = buf
+		r.buf, r.frame.Headers, r.frame.Body = buf, nil, nil // the previous frame would keep the old buffer alive
 	case r.start > 0 && (used == 0 || r.end == size):
 		copy(r.buf, r.buf[r.start:r.end])
 	default:

@@ -1,11 +1,12 @@
 // Tests the web console in a browser.
 //
-// usage: console.mjs CHROMIUM URL
+// usage: console.mjs CHROMIUM URL SECURED_URL
 import assert from "node:assert/strict";
+import { connect } from "node:net";
 import { AxeBuilder } from "@axe-core/playwright";
 import { chromium } from "playwright-core";
 
-const [executablePath, url] = process.argv.slice(2);
+const [executablePath, url, securedURL] = process.argv.slice(2);
 const hostile = `50%2F/🦊 <img src=x onerror="console.error('XSS in name')">`;
 const body = `{"id":12345678901234567890,"html":"<script>console.error('XSS in body')</script>${hostile.replaceAll('"', "'")}"}`;
 
@@ -16,9 +17,9 @@ page.setDefaultTimeout(120_000);
 const failures = [];
 page.on("pageerror", (err) => failures.push(`exception: ${err.stack}`));
 const missing = "queues/none";
-const expected = (m) => m.location().url.endsWith(missing) || m.text().includes("ERR_INTERNET_DISCONNECTED");
+const expected = (m) => (m.location().url.startsWith(securedURL) && m.text().includes("401")) || m.location().url.endsWith(missing) || m.text().includes("ERR_INTERNET_DISCONNECTED");
 page.on("console", (m) => m.type() === "error" && !expected(m) && failures.push(`${page.url()}: ${m.text()}`));
-page.on("request", (r) => r.url().startsWith(`${url}/`) || r.url().startsWith("data:") || failures.push(`external request: ${r.url()}`));
+page.on("request", (r) => [`${url}/`, `${securedURL}/`, "data:"].some((own) => r.url().startsWith(own)) || failures.push(`external request: ${r.url()}`));
 
 const began = performance.now();
 const step = (what) => console.log(`${((performance.now() - began) / 1000).toFixed(1)} s: ${what}`);
@@ -116,6 +117,28 @@ try {
   await heading("Dead letters");
   step("dead letter redriven");
 
+  const [host, port] = (await api("node")).listeners.stomp.split(":");
+  connect(port, host).unref().resume().write("CONNECT\nclient-id:app\n\n\0SUBSCRIBE\nid:1\ndestination:/topic/t\n" +
+    "durable-subscription-name:s\n\n\0SUBSCRIBE\nid:2\ndestination:/queue/dead\n\n\0");
+  await page.goto(`${url}/console/#/queues/dead/consumers`);
+  await page.getByRole("cell", { name: "app", exact: true }).waitFor();
+  await page.goto(`${url}/console/#/connections`);
+  await heading("Connections");
+  await button("Disconnect").waitFor();
+  await accessible("the connections");
+  await button("Disconnect").click();
+  await button("Disconnect", page.getByRole("dialog")).click();
+  await page.getByText("No connections found").waitFor();
+  await page.goto(`${url}/console/#/queues`);
+  await page.getByLabel("Show internal queues").check();
+  await page.getByRole("link", { name: "dsub/app/s" }).waitFor();
+  await page.goto(`${url}/console/#/sessions`);
+  await button("Delete").click();
+  await field("Type dsub/app/s to confirm").fill("dsub/app/s");
+  await button("Delete", page.getByRole("dialog")).click();
+  await page.getByText("No sessions found").waitFor();
+  step("client disconnected and its session deleted");
+
   for (const [at, name] of [["queues", "Queues"], ["topics", "Topics"], ["backups", "Backups"], ["cluster", "Cluster"]]) {
     await page.goto(`${url}/console/#/${at}`);
     await heading(name);
@@ -158,6 +181,30 @@ try {
   await page.getByRole("link", { name: "dead", exact: true }).waitFor();
   assert.equal(await page.getByRole("link", { name: hostile, exact: true }).count(), 0, "the deleted queue is still listed");
   step("the queue is purged and deleted");
+
+  const logIn = async (token) => {
+    await page.getByLabel("Password or token").fill(token);
+    await button("Log in").click();
+  };
+  await page.goto(`${securedURL}/console/#/queues`);
+  await logIn("wrong");
+  await page.getByText("invalid user name, password or token").waitFor();
+  await accessible("the login page");
+  await logIn("token-of-the-admin");
+  await button("Add a new queue").click();
+  await field("Name").fill("private");
+  await field("Name").press("Enter");
+  await heading("private");
+  await button("Log out").click();
+  await logIn("token-of-the-monitor");
+  await page.getByText("Viewing messages requires the operator role.").waitFor();
+  assert.equal(await button("Purge").count(), 0, "a monitor is offered the Purge button");
+  await page.getByRole("link", { name: "Topics", exact: true }).click();
+  await page.getByText("No bindings.").waitFor();
+  await context.clearCookies();
+  await page.getByRole("link", { name: "LeaseMQ", exact: true }).click();
+  await heading("Log in");
+  step("logged in and out with two roles");
 } catch (err) {
   console.log(await page.locator("body").innerText().catch(() => "the page cannot be read"));
   throw err;

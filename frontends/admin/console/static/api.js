@@ -4,6 +4,12 @@ const base = new URL('../', document.baseURI);
 const readTimeout = 15_000;
 let skew = 0; // broker clock minus browser clock, in milliseconds
 
+// identity is the latest response of GET /login. It is empty until that has loaded.
+export const identity = {};
+
+// canReadMessages reports whether the user's role gives access to messages.
+export const canReadMessages = () => identity.role !== 'monitor';
+
 // APIError is an error response from the API.
 export class APIError extends Error {
   constructor(status, code, message) {
@@ -42,7 +48,8 @@ async function send(method, endpoint, body, signal, wait) {
     method,
     cache: 'no-store',
     signal: withTimeout(signal, wait),
-    headers: body === undefined ? {} : { 'Content-Type': 'application/json' },
+    // Even without a session, the CSRF header tells the broker not to trigger the browser's own login dialog.
+    headers: { 'X-CSRF-Token': identity.csrf_token ?? 'none', ...(body !== undefined && { 'Content-Type': 'application/json' }) },
     body: body === undefined ? undefined : JSON.stringify(body),
   });
   const date = Date.parse(response.headers.get('Date') ?? '');

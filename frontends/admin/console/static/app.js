@@ -5,12 +5,14 @@
 //   - node: the page's DOM node.
 //   - poll(signal): fetches data and updates the node. The signal is aborted when the user leaves the page.
 
-import { APIError, get } from './api.js';
+import { APIError, get, identity } from './api.js';
 import { el, fill, setText } from './dom.js';
-import { reason } from './components.js';
+import { notice, reason } from './components.js';
 import { backupsPage } from './backupspage.js';
+import { connectionsPage, sessionsPage } from './clientspage.js';
 import { clusterPage } from './clusterpage.js';
 import { deadLettersPage } from './deadletterspage.js';
+import { identify, loginPage } from './loginpage.js';
 import { overviewPage } from './overviewpage.js';
 import { queuePage } from './queuepage.js';
 import { queuesPage } from './queuespage.js';
@@ -26,6 +28,8 @@ const pages = [
   { at: 'queues', name: 'Queues', open: ([queue, part], query, app) => (queue ? queuePage(queue, part, query, app) : queuesPage(query, app)) },
   { at: 'dead-letters', name: 'Dead letters', open: (_, query, app) => deadLettersPage(query, app) },
   { at: 'topics', name: 'Topics', open: topicsPage },
+  { at: 'connections', name: 'Connections', open: connectionsPage },
+  { at: 'sessions', name: 'Sessions', open: sessionsPage },
   { at: 'cluster', name: 'Cluster', open: clusterPage, clustered: true },
   { at: 'backups', name: 'Backups', open: backupsPage },
 ];
@@ -34,6 +38,7 @@ const main = document.getElementById('main');
 const link = document.getElementById('link');
 const node = {}; // response of GET /node; empty until it has loaded
 let open = { end: new AbortController() };
+let loggedOut = false; // whether the login page replaces all others
 let due = false; // whether an immediate poll has been requested since the latest poll started
 let cancelPause = () => {};
 const wake = () => { due = true; cancelPause(); };
@@ -52,7 +57,8 @@ function show() {
   open = { end: new AbortController() };
   document.getElementById('notice')?.remove();
   document.querySelector('dialog')?.close(); // any open dialog belongs to the previous page
-  if (page) Object.assign(open, page.open(parts.slice(1), new URLSearchParams(query), { node, refresh: wake }));
+  if (loggedOut) Object.assign(open, loginPage());
+  else if (page) Object.assign(open, page.open(parts.slice(1), new URLSearchParams(query), { node, refresh: wake }));
   else Object.assign(open, { title: 'Page not found', node: el('p', {}, 'This page does not exist. ', el('a', { href: '#/' }, 'Go to the overview')) });
   document.title = `${open.title} – LeaseMQ`;
   open.errorBanner = el('p', { class: 'problem', role: 'alert', hidden: true });
@@ -92,6 +98,11 @@ async function loop() {
     due = false;
     const began = performance.now();
     try {
+      // With authentication, the role can change at any time, and a login in another tab replaces the CSRF token.
+      if (identity.user !== '' && await identify(page.end.signal) && identity.user) {
+        show();
+        continue;
+      }
       if (!node.version) await describe(page.end.signal);
       await page.poll?.(page.end.signal);
       offlineSince = null;
@@ -99,6 +110,13 @@ async function loop() {
       page.node.hidden = false;
     } catch (err) {
       if (page !== open) continue; // the user navigated away
+      if (err.status === 401 || (err.code === 'forbidden' && !identity.role)) {
+        loggedOut = link.hidden = true;
+        document.body.dataset.role = 'none';
+        show();
+        if (err.status === 403) notice(reason(err)); // the client certificate has no role
+        return; // a successful login reloads the page
+      }
       if (err instanceof APIError) {
         offlineSince = null;
         page.errorBanner.hidden = false;

@@ -14,13 +14,13 @@ export function backupsPage(_, __, { refresh }) {
   list.node.hidden = true;
   return {
     title: 'Backups',
-    node: el('div', {}, el('div', { class: 'tools' }, button('Create backup', () => create(refresh), 'main')), list.node, none,
+    node: el('div', {}, el('div', { class: 'tools needs-admin' }, button('Create backup', () => create(refresh), 'main')), list.node, none,
       el('p', { class: 'about' }, 'A backup shares files with the live database, so it prevents the space of deleted messages from being reclaimed. Copy it to another disk, then delete it here.')),
     async poll(signal) {
       const backups = (await get('backups', {}, signal)).backups ?? [];
       list.node.hidden = !backups.length;
       none.hidden = !list.node.hidden;
-      sync(list.body, backups, (b) => b.name + b.created_at, (b) => row([b.name, el('time', {}, timestamp(b.created_at)), bytes(b.bytes), el('code', {}, b.path), button('Delete', () => remove(b.name, refresh))], columns));
+      sync(list.body, backups, (b) => b.name + b.created_at, (b) => row([b.name, el('time', {}, timestamp(b.created_at)), bytes(b.bytes), el('code', {}, b.path), button('Delete', () => remove(b.name, refresh), 'needs-admin')], columns));
     },
   };
 }

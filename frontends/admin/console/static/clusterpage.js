@@ -29,7 +29,7 @@ export function clusterPage(_, __, { node, refresh }) {
   const standalone = empty('This node is standalone. A cluster needs two brokers and a witness, or three brokers. Run');
   standalone.append(' ', el('code', {}, 'broker cluster demo'), ' to try one locally.');
   const rest = el('div', { class: 'stack', hidden: true },
-    el('div', { class: 'tools' }, button('Hand over', () => handover(refresh)), verify), failed.node, compared,
+    el('div', { class: 'tools needs-admin' }, button('Hand over', () => handover(refresh)), verify), failed.node, compared,
     metrics, loss, troubles, list.node, el('h2', {}, 'CLI equivalent'), code(`${cli('cluster status')}\n${cli('cluster verify')}`).node);
   return {
     title: 'Cluster',

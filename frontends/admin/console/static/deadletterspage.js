@@ -33,7 +33,7 @@ function queueSummary({ name }) {
   const why = el('ul');
   const from = el('p', { class: 'about' });
   let back = true; // whether any message may have a source queue to redrive to
-  const redrive = button('Redrive', () => moveDialog(name, back));
+  const redrive = button('Redrive', () => moveDialog(name, back), 'needs-operator');
   const node = el('section', { class: 'dlq' }, el('div', { class: 'head' }, el('h2', {}, queueLink(name)), total, redrive), from, why);
   return { node, update(q) {
     setText(total, q.missing ? 'does not exist; failed messages stay in their source queues' : q.stats.messages ? plural(q.stats.messages, 'message') : 'empty');

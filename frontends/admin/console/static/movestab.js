@@ -13,7 +13,7 @@ const failures = {
 
 export function movesTab(name, app) {
   const list = table('Moves', columns);
-  const none = empty('No move tasks for this queue. ', button('Move messages', () => moveDialog(name), 'plain'));
+  const none = empty('No move tasks for this queue. ', button('Move messages', () => moveDialog(name), 'plain needs-operator'));
   const failed = problem();
   return {
     node: el('section', {}, el('h2', { class: 'hidden' }, 'Moves'), failed.node, list.node, none),
@@ -38,7 +38,7 @@ function moveRow(queue, m, app, failed) {
       cancel.disabled = false;
       failed.setText(err);
     }
-  });
+  }, 'needs-operator');
   const r = row(['', m.destination ? queueLink(m.destination) : 'source queues', '', bar, '', cancel], columns);
   return { node: r.node, update(next) {
     r.setText(0, `${age(next.started_at)} ago`);

@@ -1,11 +1,12 @@
 // The queue page shows one queue's statistics and actions. Each tab has its own URL.
 
-import { request, get, path } from './api.js';
+import { canReadMessages, request, get, path } from './api.js';
 import { charts, history, sample } from './chart.js';
+import { consumersTab } from './clientspage.js';
 import { el, fill, setText, sync } from './dom.js';
 import { messagesTab } from './messagestab.js';
 import { movesTab, moveDialog } from './movestab.js';
-import { button, dialog, queueHash, queueLink } from './components.js';
+import { button, dialog, empty, queueHash, queueLink } from './components.js';
 import { sendDialog } from './send.js';
 import { settingsTab } from './settingstab.js';
 import { snippets } from './snippets.js';
@@ -13,8 +14,9 @@ import { bindingsTab } from './topicspage.js';
 import { age, bytes, cli, count, rate } from './format.js';
 
 const parts = [
-  { at: '', name: 'Messages', open: messagesTab, charts: true },
+  { at: '', name: 'Messages', open: (...args) => (canReadMessages() ? messagesTab(...args) : { node: empty('Viewing messages requires the operator role.') }), charts: true },
   { at: 'settings', name: 'Settings', open: settingsTab },
+  { at: 'consumers', name: 'Consumers', open: consumersTab },
   { at: 'bindings', name: 'Bindings', open: (name) => bindingsTab(name) },
   { at: 'moves', name: 'Moves', open: movesTab, charts: true },
   { at: 'connect', name: 'Connect', open: connectTab },
@@ -36,6 +38,7 @@ export function queuePage(name, at = '', query, app) {
     sync(metrics, [
       ['Ready', count(stats.ready)], ['In flight', count(stats.in_flight)], ['Delayed', count(stats.delayed)],
       ['Size', bytes(stats.bytes)], ['Oldest', age(stats.oldest) || '–'], ['Waiting receives', count(stats.waiters)],
+      ['Consumers', count(q.consumers ?? 0)],
     ], (f) => f[0], metric);
     const dead = settings.dead_letter.queue;
     const key = q.kind + dead + settings.dead_letter.max_receives;
@@ -48,7 +51,7 @@ export function queuePage(name, at = '', query, app) {
     lines.update(samples);
     await part.poll?.(signal, q);
   }
-  const actions = el('div', { class: 'tools' },
+  const actions = el('div', { class: 'tools needs-operator' },
     button('Publish message', () => sendDialog(name, queue.now?.kind, () => { queue.reload?.(); app.refresh(); }), 'main'),
     button('Move messages', () => moveDialog(name)),
     button('Purge', () => purge(queue, app.refresh)),

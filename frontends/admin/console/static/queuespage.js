@@ -6,7 +6,7 @@ import { button, choice, dialog, empty, field, link, queueHash, queueLink, row, 
 import { age, bytes, cli, count } from './format.js';
 
 const perPage = 50;
-const columns = ['Queue', 'Kind', '#Ready', '#In flight', '#Delayed', '#Size', '#Oldest', 'Dead-letter queue'];
+const columns = ['Queue', 'Kind', '#Ready', '#In flight', '#Delayed', '#Size', '#Oldest', '#Consumers', 'Dead-letter queue'];
 
 export function queuesPage(query) {
   let prefix = query.get('prefix') ?? '';
@@ -25,12 +25,15 @@ export function queuesPage(query) {
       refresh();
     },
   });
-  const hash = (from) => `#/queues${from || prefix ? `?${new URLSearchParams({ ...(prefix && { prefix }), ...(from && { after: from }) })}` : ''}`;
+  const internal = el('input', {
+    type: 'checkbox', checked: query.get('internal') === 'true', onchange: () => filter.dispatchEvent(new Event('input')),
+  });
+  const hash = (from) => `#/queues${from || prefix || internal.checked ? `?${new URLSearchParams({ ...(prefix && { prefix }), ...(internal.checked && { internal: true }), ...(from && { after: from }) })}` : ''}`;
 
   let lastRequest = 0;
   async function poll(signal) {
     const requestID = ++lastRequest;
-    const page = await get('queues', { prefix, after, limit: perPage }, signal);
+    const page = await get('queues', { prefix, after, internal: internal.checked, limit: perPage }, signal);
     if (requestID !== lastRequest) return; // superseded by a newer request
     sync(list.body, page.queues, (q) => q.name, queueRow);
     list.node.hidden = !page.queues.length;
@@ -45,16 +48,16 @@ export function queuesPage(query) {
 
   return {
     title: 'Queues', poll,
-    node: el('div', {}, el('div', { class: 'tools' }, filter, button('Add a new queue', () => create(prefix), 'main')),
+    node: el('div', {}, el('div', { class: 'tools' }, filter, el('label', {}, internal, ' Show internal queues'), button('Add a new queue', () => create(prefix), 'main needs-operator')),
       list.node, none, el('p', { class: 'pages' }, first, next)),
   };
 }
 
 function queueRow(q) {
   const dead = el('span');
-  const r = row([queueLink(q.name), '', '', '', '', '', '', dead], columns);
-  return { node: r.node, update({ kind, stats, settings }) {
-    [kind, count(stats.ready), count(stats.in_flight), count(stats.delayed), bytes(stats.bytes), age(stats.oldest)].forEach((t, i) => r.setText(i + 1, t));
+  const r = row([queueLink(q.name), '', '', '', '', '', '', '', dead], columns);
+  return { node: r.node, update({ kind, stats, settings, consumers = 0 }) {
+    [kind, count(stats.ready), count(stats.in_flight), count(stats.delayed), bytes(stats.bytes), age(stats.oldest), count(consumers)].forEach((t, i) => r.setText(i + 1, t));
     const name = settings.dead_letter.queue;
     if (dead.textContent !== name) dead.replaceChildren(...(name ? [queueLink(name)] : []));
   } };

@@ -1,6 +1,6 @@
 // The Settings tab has a form for common queue settings and a read-only list of all settings.
 
-import { request, path } from './api.js';
+import { identity, request, path } from './api.js';
 import { el, fill } from './dom.js';
 import { choice, empty, field, form, notice, pairs, text } from './components.js';
 import { cli, timestamp } from './format.js';
@@ -11,6 +11,8 @@ const edited = [
   { key: 'delay', flag: 'delay', label: 'Delay', detail: 'How long a new message is hidden.' },
   { key: 'retention', flag: 'retention', label: 'Retention', detail: 'How long a message is kept, such as 4d; 0s: forever.' },
   { key: 'receive_wait', flag: 'receive-wait', label: 'Receive wait', detail: 'Default long-polling wait time.' },
+  { key: 'idle_expiry', flag: 'idle-expiry', label: 'Idle expiry', detail: 'Delete the queue after it is unused for this long; 0s: never.' },
+  { key: 'prefetch', flag: 'prefetch', label: 'Prefetch', detail: 'Unacknowledged messages per subscriber; 0: use the protocol limit.', number: true },
   { key: 'dead_letter.queue', flag: 'dead-letter-queue', label: 'Dead-letter queue', detail: 'Optional.' },
   { key: 'dead_letter.max_receives', flag: 'dead-letter-max-receives', label: 'Max receives', detail: 'Receives allowed before a message is dead-lettered.', number: true },
   { key: 'max_message_size', flag: 'max-message-size', label: 'Max message size', detail: 'Such as 64KiB; 0: use the protocol limit.' },
@@ -23,10 +25,11 @@ export function settingsTab(name, app) {
   const node = el('section', {}, el('h2', { class: 'hidden' }, 'Settings'));
   let drawn = '';
   return { node, poll(_, q) {
-    // Redraw only if the queue was modified, so that polling does not discard the user's edits.
-    if (drawn === q.modified_at + q.created_at) return;
-    drawn = q.modified_at + q.created_at;
-    fill(node, el('h2', { class: 'hidden' }, 'Settings'), edit(q, app), all(q));
+    // Redraw only if the queue or its policies changed, so that polling does not discard the user's edits.
+    const current = JSON.stringify([q.modified_at, q.created_at, q.settings, Object.entries(q.origins ?? {}).sort()]);
+    if (drawn === current) return;
+    drawn = current;
+    fill(node, el('h2', { class: 'hidden' }, 'Settings'), el('div', { class: 'needs-operator' }, edit(q, app)), all(q));
   } };
 }
 
@@ -71,7 +74,11 @@ function all(q) {
   const flat = (value, at) => (value && typeof value === 'object' && !Array.isArray(value)
     ? Object.entries(value).flatMap(([k, v]) => flat(v, at ? `${at}.${k}` : k))
     : [[at, value]]);
+  const origin = (key) => {
+    const from = q.origins?.[key] ?? q.origins?.[key.split('.')[0]];
+    return from ? ` (${from})` : '';
+  };
   const rows = [['created', timestamp(q.created_at)], ['modified', timestamp(q.modified_at)], ...flat(q.settings, '')];
-  return el('details', {}, el('summary', {}, 'All settings'),
-    rows.length ? el('dl', { class: 'properties' }, rows.map(([k, v]) => [el('dt', {}, k), el('dd', {}, Array.isArray(v) ? v.join(', ') : String(v))])) : empty('None.'));
+  return el('details', { open: identity.role === 'monitor' }, el('summary', {}, 'All settings'),
+    rows.length ? el('dl', { class: 'properties' }, rows.map(([k, v]) => [el('dt', {}, k), el('dd', {}, Array.isArray(v) ? v.join(', ') : String(v), origin(k))])) : empty('None.'));
 }

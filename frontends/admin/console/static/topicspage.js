@@ -1,6 +1,6 @@
 // The Topics page shows bindings and retained messages.
 
-import { request, get } from './api.js';
+import { canReadMessages, request, get } from './api.js';
 import { el, setText, set, sync } from './dom.js';
 import { publishDialog } from './send.js';
 import { message } from './messagestab.js';
@@ -11,12 +11,12 @@ const perPage = 100;
 const retainedPerPage = 50;
 
 export function topicsPage(_, query, app) {
-  const values = retained(query);
+  const values = canReadMessages() ? retained(query) : null;
   const bindings = bindingsTab('', query, app);
   return {
     title: 'Topics',
-    node: el('div', {}, el('div', { class: 'tools' }, button('Publish', () => publishDialog('', app.refresh), 'main')), bindings.node, values.node),
-    poll: (signal) => Promise.all([bindings.poll(signal), values.poll(signal)]),
+    node: el('div', {}, el('div', { class: 'tools needs-operator' }, button('Publish', () => publishDialog('', app.refresh), 'main')), bindings.node, values?.node),
+    poll: (signal) => Promise.all([bindings.poll(signal), values?.poll(signal)]),
   };
 }
 
@@ -30,14 +30,14 @@ export function bindingsTab(queue, query = new URLSearchParams(), app = undefine
   let last = () => {};
   const refresh = () => { last(); app?.refresh(); };
   return {
-    node: el('section', {}, el('div', { class: 'head' }, el('h2', {}, 'Bindings'), button('Add binding', () => bind(queue, refresh))), list.node, none, el('p', { class: 'pages' }, next)),
+    node: el('section', {}, el('div', { class: 'head' }, el('h2', {}, 'Bindings'), button('Add binding', () => bind(queue, refresh), 'needs-operator')), list.node, none, el('p', { class: 'pages' }, next)),
     async poll(signal) {
       last = () => this.poll().catch(() => {});
       const page = await get('topics/bindings', { queue, after, limit: perPage }, signal);
       list.node.hidden = !page.bindings.length;
       none.hidden = !list.node.hidden;
       sync(list.body, page.bindings, (b) => JSON.stringify([b.filter, b.queue, b.selector]), (b) => row([
-        el('code', {}, b.filter), queueLink(b.queue), b.selector ?? '', b.origin, button('Unbind', () => unbind(b, refresh)),
+        el('code', {}, b.filter), queueLink(b.queue), b.selector ?? '', b.origin, button('Unbind', () => unbind(b, refresh), 'needs-operator'),
       ], columns));
       next.hidden = !page.next;
       if (page.next) set(next, 'href', `${queue ? queueHash(queue, 'bindings') : '#/topics'}?${new URLSearchParams({ bindings: page.next })}`);

@@ -1,4 +1,5 @@
-package mqtt
+// Package mqtttest converts MQTT packets to and from the text that test scripts use.
+package mqtttest
 
 import (
 	"bytes"
@@ -11,7 +12,7 @@ import (
 	"github.com/mochi-mqtt/server/v2/packets"
 )
 
-// encodePackets encodes packet descriptions separated by ";". It uses the mochi-mqtt encoder, which is
+// Encode encodes packet descriptions separated by ";". It uses the mochi-mqtt encoder, which is
 // independent of the code under test.
 //
 //	CONNECT [v=5] id=a [clean] [keepalive=10] [user=u] [pass=p] [will=TOPIC:PAYLOAD] [willqos=1] [willretain]
@@ -22,7 +23,7 @@ import (
 //	UNSUBSCRIBE 1 FILTER ...
 //	PINGREQ    DISCONNECT [0x04] [expiry=5]
 //	HEX BYTES            a word ending in *N is repeated N times
-func encodePackets(text string, version *byte) ([]byte, error) {
+func Encode(text string, version *byte) ([]byte, error) {
 	var out bytes.Buffer
 	for one := range strings.SplitSeq(text, ";") {
 		words := strings.Fields(one)
@@ -204,8 +205,8 @@ func (o packetOptions) connect(pk *packets.Packet, version byte) {
 	}
 }
 
-// formatPacket returns the first packet in b as text, along with its size. The size is 0 if the packet is incomplete.
-func formatPacket(b []byte, version byte) (string, int) {
+// Format returns the first packet in b as text, along with its size. The size is 0 if the packet is incomplete.
+func Format(b []byte, version byte) (string, int) {
 	if len(b) < 2 {
 		return "", 0
 	}
@@ -289,7 +290,8 @@ func describePublish(out *strings.Builder, pk *packets.Packet) {
 	words(out, p.ContentType != "", "ct=%s", p.ContentType)
 	words(out, p.ResponseTopic != "", "rt=%s", p.ResponseTopic)
 	words(out, len(p.CorrelationData) > 0, "cd=%s", p.CorrelationData)
-	words(out, p.PayloadFormatFlag, "fmt")
+	words(out, p.PayloadFormat == 1, "fmt")
+	words(out, p.PayloadFormatFlag && p.PayloadFormat == 0, "fmt=0")
 	slices.Sort(p.SubscriptionIdentifier)
 	for _, id := range p.SubscriptionIdentifier {
 		words(out, true, "sub=%d", id)

@@ -1,0 +1,115 @@
+package relay
+
+import (
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/leasemq/broker/internal/connlimit"
+)
+
+// maxPendingHeaders limits the connections per listener that are waiting for their PROXY header or for Accept.
+const maxPendingHeaders = 4096
+
+// proxyListener reads the PROXY headers of load balancers. It reads them concurrently, so a slow sender delays no other
+// connection.
+type proxyListener struct {
+	net.Listener
+	trusted []netip.Prefix
+	log     *slog.Logger
+	warn    logLimiter
+	pending connlimit.Table
+	ready   chan net.Conn
+	stop    context.CancelFunc
+	done    chan struct{}
+	err     error // why the listener stopped; set before done is closed
+}
+
+// TrustProxies wraps a TCP listener. Connections from the trusted networks must start with a PROXY protocol header, and
+// then report the client address in that header. Connections from elsewhere are passed on unchanged.
+func TrustProxies(ln net.Listener, trusted []netip.Prefix, log *slog.Logger) net.Listener {
+	if len(trusted) == 0 {
+		return ln
+	}
+	ctx, stop := context.WithCancel(context.Background())
+	l := &proxyListener{
+		Listener: ln, trusted: trusted, log: log, pending: connlimit.Table{Max: maxPendingHeaders},
+		ready: make(chan net.Conn), stop: stop, done: make(chan struct{}),
+	}
+	go func() {
+		defer close(l.done)
+		if l.err = serve(ctx, ln, log, l.handle); l.err == nil {
+			l.err = net.ErrClosed
+		}
+	}()
+	return l
+}
+
+func (l *proxyListener) handle(ctx context.Context, socket net.Conn) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var slot connlimit.Slot
+	_ = l.pending.Admit(&slot, socket.RemoteAddr(), evictFunc(cancel)) // cannot fail: every entry is evictable
+	defer l.pending.Release(&slot)
+	stop := context.AfterFunc(ctx, func() { _ = socket.Close() })
+	c, err := l.identify(socket)
+	if stop() && err == nil {
+		select {
+		case l.ready <- c:
+			return
+		case <-ctx.Done():
+		}
+	}
+	_ = socket.Close()
+	// A TCP health check disconnects without sending anything, which needs no warning.
+	if ctx.Err() == nil && !errors.Is(err, io.EOF) && l.warn.allow() {
+		l.log.Warn("connection from a trusted proxy rejected", "peer", socket.RemoteAddr(), "address", l.Addr(), "error", err)
+	}
+}
+
+// identify returns a connection whose RemoteAddr is the client's address.
+func (l *proxyListener) identify(c net.Conn) (net.Conn, error) {
+	peer := addrPort(c.RemoteAddr()).Addr().WithZone("")
+	if !slices.ContainsFunc(l.trusted, func(p netip.Prefix) bool { return p.Contains(peer) }) {
+		return c, nil
+	}
+	_ = c.SetReadDeadline(time.Now().Add(DefaultHandshakeTimeout)) // if this fails, so will the read
+	h, err := readProxyHeader(c)
+	if err != nil {
+		return nil, err
+	}
+	// A proxy's own connections, such as health checks, have a header without a client address.
+	if client, _, ok := h.TCPAddrs(); ok && h.Command.IsProxy() {
+		c = &proxiedConn{c.(*net.TCPConn), client}
+	}
+	return c, c.SetReadDeadline(time.Time{})
+}
+
+func (l *proxyListener) Accept() (net.Conn, error) {
+	select {
+	case c := <-l.ready:
+		return c, nil
+	case <-l.done:
+		return nil, l.err
+	}
+}
+
+func (l *proxyListener) Close() error {
+	l.stop()
+	<-l.done
+	return nil
+}
+
+// proxiedConn is a connection from a load balancer.
+type proxiedConn struct {
+	*net.TCPConn
+	client net.Addr
+}
+
+// RemoteAddr returns the client's address.
+func (c *proxiedConn) RemoteAddr() net.Addr { return c.client }

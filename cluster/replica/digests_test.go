@@ -1,0 +1,32 @@
+package replica
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestAccessDigestsAreComparedWithThePrimary(t *testing.T) {
+	type digests = map[string]string
+	full := digests{"acl": "1", "users": "2"}
+	for name, c := range map[string]struct {
+		role           string
+		primary, other digests
+		want           string
+	}{
+		"equal":             {"standby", full, full, ""},
+		"changed":           {"standby", full, digests{"acl": "1", "users": "3"}, "users"},
+		"missing and extra": {"standby", full, digests{"keys": "1", "users": "2"}, "acl, keys"},
+		"old standby":       {"standby", full, nil, ""},
+		"old primary":       {"standby", nil, full, ""},
+		"partial witness":   {"witness", full, digests{"users": "2"}, ""},
+		"stale witness":     {"witness", full, digests{"users": "3"}, "users"},
+	} {
+		st := Status{Primary: "a", Nodes: []NodeStatus{
+			{Node: "a", Role: "primary", Digests: c.primary}, {Node: "b", Role: c.role, Digests: c.other},
+		}}
+		got := strings.Join(st.digestMismatches(), "; ")
+		if strings.TrimPrefix(got, "access settings mismatch: b differs from primary a in ") != c.want {
+			t.Errorf("%s: got %q, want a mismatch in %q", name, got, c.want)
+		}
+	}
+}

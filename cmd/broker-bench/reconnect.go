@@ -1,0 +1,136 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/leasemq/broker/plugins/passwd"
+)
+
+// reconnectStorm measures how long MQTT devices need to log in to a broker that has just started.
+type reconnectStorm struct {
+	options
+	devices        int
+	timeout, retry time.Duration
+
+	attempts, connected, displaced atomic.Int64
+}
+
+// reconnectCommand returns the command. It sets exitCode once the flags are known to be valid.
+func reconnectCommand(ctx context.Context, exitCode *int) *cobra.Command {
+	s := &reconnectStorm{options: options{Protocol: "mqtt", Sync: "commit", Destinations: 1, prefix: "storm"}}
+	cmd := &cobra.Command{
+		Use:   "reconnect",
+		Short: "Measure how fast MQTT devices log in after a restart",
+		Long: "Start a broker and connect all devices at once, each with its own password and a persistent session.\n" +
+			"The time is compared with hashing the passwords on all CPUs. The run fails if a connection is displaced.",
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if s.devices < 1 || s.devices > passwd.MaxUsers || s.timeout <= 0 || s.retry <= 0 {
+				return fmt.Errorf("--devices must be 1 to %d, and --timeout and --retry must be positive", passwd.MaxUsers)
+			}
+			*exitCode = exitError
+			return s.run(ctx, cmd.OutOrStdout())
+		},
+	}
+	f := cmd.Flags()
+	f.IntVar(&s.devices, "devices", 2000, "number of devices")
+	f.DurationVar(&s.timeout, "timeout", 10*time.Second, "time after which a device abandons a login")
+	f.DurationVar(&s.retry, "retry", time.Second, "time that a device waits before it tries again")
+	f.StringVar(&s.broker, "broker", "", "`BINARY` to start (default: broker, next to this program or in PATH)")
+	return cmd
+}
+
+func (s *reconnectStorm) run(ctx context.Context, out io.Writer) (err error) {
+	dir, err := os.MkdirTemp("", "broker-bench-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	users, start := filepath.Join(dir, "users"), time.Now()
+	if err := s.writeUsers(ctx, users); err != nil {
+		return err
+	}
+	hashing := time.Since(start) // Creating a hash costs as much as verifying it.
+	s.data, s.brokerArgs = filepath.Join(dir, "data"), []string{"--users-file", users}
+	b, err := spawnBroker(ctx, &s.options)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, b.stop()) }()
+	s.address = b.address
+
+	var devices sync.WaitGroup
+	defer devices.Wait()
+	ctx, cancel := context.WithTimeout(ctx, time.Minute+5*hashing)
+	defer cancel()
+	start = time.Now()
+	for i := range s.devices {
+		devices.Go(func() {
+			for ctx.Err() == nil && !s.connect(ctx, i) {
+				_ = sleep(ctx, s.retry)
+			}
+		})
+	}
+	for s.connected.Load() < int64(s.devices) {
+		if err := sleep(ctx, pollInterval); err != nil {
+			return fmt.Errorf("only %d of %d devices connected: %w", s.connected.Load(), s.devices, err)
+		}
+	}
+	elapsed := time.Since(start)
+	err = sleep(ctx, s.retry) // An abandoned login could still displace a connection.
+	fmt.Fprintf(out, "devices    %d\nattempts   %d\nhashing    %.2f s\nreconnect  %.2f s\nratio      %.2f\ndisplaced  %d\n",
+		s.devices, s.attempts.Load(), hashing.Seconds(), elapsed.Seconds(), elapsed.Seconds()/hashing.Seconds(), s.displaced.Load())
+	if s.displaced.Load() > 0 {
+		return errors.New("the broker closed live connections")
+	}
+	return err
+}
+
+// writeUsers writes a password file in which each device's number is both its user name and its password.
+func (s *reconnectStorm) writeUsers(ctx context.Context, path string) error {
+	var group errgroup.Group
+	group.SetLimit(runtime.GOMAXPROCS(0))
+	lines := make([]string, s.devices)
+	for i := 0; i < s.devices && ctx.Err() == nil; i++ {
+		group.Go(func() (err error) {
+			lines[i], err = passwd.Line(strconv.Itoa(i), strconv.Itoa(i))
+			return err
+		})
+	}
+	if err := errors.Join(group.Wait(), ctx.Err()); err != nil {
+		return err
+	}
+	return os.WriteFile(path, []byte(strings.Join(lines, "\n")), 0o600)
+}
+
+// connect makes one login attempt and reports whether it succeeded. If so, it blocks until the connection ends.
+func (s *reconnectStorm) connect(ctx context.Context, device int) bool {
+	ctx, hangUp := context.WithCancel(ctx)
+	defer hangUp()
+	s.attempts.Add(1)
+	timeout := time.AfterFunc(s.timeout, hangUp)
+	d := mqttDriver{o: &s.options, Version: "5", username: strconv.Itoa(device), password: strconv.Itoa(device)}
+	c, err := d.dial(ctx, "d", device, true)
+	if !timeout.Stop() || err != nil || c.conn.SetDeadline(time.Time{}) != nil {
+		return false
+	}
+	s.connected.Add(1)
+	if _, _ = io.Copy(io.Discard, c.conn); ctx.Err() == nil {
+		s.displaced.Add(1)
+	}
+	return true
+}

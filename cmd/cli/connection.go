@@ -1,0 +1,185 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/leasemq/broker/frontends/admin"
+)
+
+const connectionsPath = "/api/v1/connections"
+
+func newConnectionCommand(std streams) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "connection", Aliases: []string{"connections"}, Short: "List and disconnect clients",
+		Args: onlyCommands, RunE: action(needSubcommand),
+	}
+	c := addClient(cmd)
+	cmd.AddCommand(newConnectionListCommand(std, c), newConnectionShowCommand(std, c), newConnectionCloseCommand(std, c))
+	return cmd
+}
+
+// addClientFilter adds the flags that select sessions or connections. The returned query is filled in when the flags
+// are parsed.
+func addClientFilter(cmd *cobra.Command, connections bool) url.Values {
+	query := url.Values{}
+	add := func(flag, parameter, usage string) {
+		cmd.Flags().Func(flag, usage, func(value string) error {
+			query.Add(parameter, value)
+			return nil
+		})
+	}
+	add("user", "user", "select clients that logged in as `USER`")
+	add("client-id", "client_id", "select clients with this client `ID`")
+	add("protocol", "protocol", "select clients of one `PROTOCOL`, such as mqtt")
+	if connections {
+		add("remote", "remote", "select clients that connect from `ADDRESS`, with or without a port")
+		add("queue", "queue", "select the consumers of `QUEUE`")
+	}
+	return query
+}
+
+func newConnectionListCommand(std streams, c *client) *cobra.Command {
+	cmd := &cobra.Command{Use: "ls", Short: "List client connections", Args: cobra.NoArgs}
+	out, query := addOutput(cmd, std.out, "table"), addClientFilter(cmd, true)
+	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
+		return listConnections(cmd.Context(), c, out, connectionsPath, query)
+	})
+	return cmd
+}
+
+func newQueueConsumersCommand(std streams, c *client) *cobra.Command {
+	cmd := &cobra.Command{Use: "consumers NAME", Short: "List the connections that consume a queue", Args: cobra.ExactArgs(1)}
+	out := addOutput(cmd, std.out, "table")
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
+		return listConnections(cmd.Context(), c, out, admin.QueuePath(args[0], "consumers"), url.Values{})
+	})
+	return cmd
+}
+
+func listConnections(ctx context.Context, c *client, out *output, path string, query url.Values) error {
+	var all []admin.Connection
+	query.Set("limit", "1000")
+	for more := true; more; {
+		var page admin.ConnectionList
+		if err := c.do(ctx, http.MethodGet, path+"?"+query.Encode(), nil, &page); err != nil {
+			return err
+		}
+		all, more = append(all, page.Connections...), page.Next != 0
+		query.Set("after", fmt.Sprint(page.Next))
+	}
+	t := table{header: []string{"ID", "PROTOCOL", "USER", "CLIENT-ID", "ADDRESS", "SUBSCRIPTIONS", "UNACKED", "AGE"}}
+	ids := make([]string, len(all))
+	for i, conn := range all {
+		ids[i] = fmt.Sprint(conn.ID)
+		t.add(ids[i], conn.Protocol, dash(conn.User), dash(conn.ClientID), conn.Remote,
+			strconv.Itoa(conn.Subscriptions), strconv.Itoa(conn.Unacked), age(conn.ConnectedAt))
+	}
+	return out.show(all, t, ids...)
+}
+
+func newConnectionShowCommand(std streams, c *client) *cobra.Command {
+	cmd := &cobra.Command{Use: "show ID", Short: "Show one connection and its subscriptions", Args: cobra.ExactArgs(1)}
+	out := addOutput(cmd, std.out, "table")
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
+		var conn admin.Connection
+		if err := c.do(cmd.Context(), http.MethodGet, connectionsPath+"/"+url.PathEscape(args[0]), nil, &conn); err != nil {
+			return err
+		}
+		t := table{}
+		t.add("protocol", conn.Protocol)
+		t.add("user", dash(conn.User))
+		t.add("client ID", dash(conn.ClientID))
+		t.add("address", conn.Remote)
+		t.add("connected", conn.ConnectedAt.Format(time.RFC3339))
+		for _, s := range conn.Consumers {
+			kind, name := "queue", s.Queue
+			if s.Topic != "" {
+				kind, name = "topic", s.Topic
+			}
+			t.add(kind, fmt.Sprintf("%s (%d unacknowledged)", name, s.Unacked))
+		}
+		return out.show(conn, t, args[0])
+	})
+	return cmd
+}
+
+func newConnectionCloseCommand(std streams, c *client) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "close [ID...]", Short: "Disconnect clients by connection ID or by filter",
+		Long:    "Unacknowledged STOMP and MQTT messages return to their queues. The clients may connect again.",
+		Example: "  broker connection close --user ann",
+	}
+	query := addClientFilter(cmd, true)
+	cmd.RunE = action(func(cmd *cobra.Command, ids []string) error {
+		if (len(ids) == 0) == (len(query) == 0) {
+			return failf(exitUsage, "pass either connection IDs or a filter, such as --user NAME")
+		}
+		result := admin.ClosedConnections{Closed: len(ids)}
+		for _, id := range ids {
+			if err := c.do(cmd.Context(), http.MethodDelete, connectionsPath+"/"+url.PathEscape(id), nil, nil); err != nil {
+				return err
+			}
+		}
+		if len(query) > 0 {
+			if err := c.do(cmd.Context(), http.MethodDelete, connectionsPath+"?"+query.Encode(), nil, &result); err != nil {
+				return err
+			}
+		}
+		printEscaped(std.out, "Connections closed: %d\n", result.Closed)
+		return nil
+	})
+	return cmd
+}
+
+func newSessionCommand(std streams) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "session", Aliases: []string{"sessions"}, Short: "List and delete persistent sessions and durable subscriptions",
+		Args: onlyCommands, RunE: action(needSubcommand),
+	}
+	c := addClient(cmd)
+	remove := func(cmd *cobra.Command, id string) error {
+		return c.do(cmd.Context(), http.MethodDelete, "/api/v1/sessions/"+url.PathEscape(id), nil, nil)
+	}
+	cmd.AddCommand(newSessionListCommand(std, c),
+		newDestructiveCommand(std, "rm ID...", "Delete sessions and their messages, and disconnect their clients", "delete", remove))
+	return cmd
+}
+
+func newSessionListCommand(std streams, c *client) *cobra.Command {
+	cmd := &cobra.Command{Use: "ls", Short: "List persistent sessions and durable subscriptions", Args: cobra.NoArgs}
+	out, query := addOutput(cmd, std.out, "table"), addClientFilter(cmd, false)
+	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
+		var all []admin.Session
+		query.Set("limit", "500")
+		for more := true; more; {
+			var page admin.SessionList
+			if err := c.do(cmd.Context(), http.MethodGet, "/api/v1/sessions?"+query.Encode(), nil, &page); err != nil {
+				return err
+			}
+			all, more = append(all, page.Sessions...), page.Next != ""
+			query.Set("after", page.Next)
+		}
+		t := table{header: []string{"ID", "PROTOCOL", "USER", "STATE", "MESSAGES", "UNACKED", "EXPIRES", "TOPICS"}}
+		ids := make([]string, len(all))
+		for i, s := range all {
+			state, expires := "offline", "-"
+			if s.Connected {
+				state = "connected"
+			} else if !s.ExpiresAt.IsZero() {
+				expires = s.ExpiresAt.Format(time.RFC3339)
+			}
+			ids[i] = s.ID
+			t.add(s.ID, s.Protocol, dash(s.User), state, count(s.Messages), count(s.Unacked), expires, dash(strings.Join(s.Topics, " ")))
+		}
+		return out.show(all, t, ids...)
+	})
+	return cmd
+}

@@ -1,0 +1,39 @@
+package cli
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+func TestClientUsesCertificateAndCA(t *testing.T) {
+	server := httptest.NewUnstartedServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	server.TLS = &tls.Config{ClientAuth: tls.RequireAnyClientCert}
+	server.StartTLS()
+	defer server.Close()
+	write := func(kind string, der []byte) string {
+		path := filepath.Join(t.TempDir(), "file.pem")
+		if err := os.WriteFile(path, pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		return path
+	}
+	der, err := x509.MarshalPKCS8PrivateKey(server.TLS.Certificates[0].PrivateKey)
+	if err != nil {
+		t.Fatal(err)
+	}
+	cert, key := write("CERTIFICATE", server.Certificate().Raw), write("PRIVATE KEY", der)
+	for want, given := range map[int]credentials{
+		exitOK: {ca: cert, cert: cert, key: key}, exitUnauthorized: {ca: cert}, exitCannotConnect: {ca: ""}, exitUsage: {ca: key},
+	} {
+		err := (&client{base: server.URL, credentials: given}).do(t.Context(), "GET", "/", nil, nil)
+		if !hasExitCode(err, want) && (err != nil || want != exitOK) {
+			t.Errorf("request with %+v = %v, want exit code %d", given, err, want)
+		}
+	}
+}

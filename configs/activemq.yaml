@@ -1,0 +1,44 @@
+# A typical production setup of ActiveMQ Classic. docs/migrating-from-activemq.md maps activemq.xml to these settings.
+node:
+  data: /var/lib/broker
+  memory_limit: 2GiB
+storage:
+  max_size: 50GiB
+max_connections: 1000
+
+users_file: /etc/broker/users        # add users with "broker passwd"
+acl_file: /etc/broker/activemq.acl   # defines the groups; an example is next to this file
+
+topics:
+  virtual:
+    # The queue VConsumers.billing.orders receives the messages of the topic orders.
+    - { match: ">", prefix: "VConsumers.*." }
+
+# For each setting, the first matching policy that sets it wins.
+policies:
+  - match: ActiveMQ.DLQ
+    apply_to: [queues]
+    retention: 3d
+    retention_from: arrival
+
+  - match: ">"
+    apply_to: [queues, durable]
+    # Six redeliveries, after 1, 5, 25, 125, 625 and 3,125 seconds.
+    redelivery: { delay: 1s, multiplier: 5 }
+    dead_letter: { queue: ActiveMQ.DLQ, max_receives: 7, expired: false, persistent_only: true }
+    # Removes empty, unused queues, and offline durable subscriptions with their messages.
+    idle_expiry: 7d
+
+  - match: ">"
+    apply_to: [queues]
+    prefetch: 1000
+    retention: 0s   # keep messages until they are consumed
+
+  - match: ">"
+    apply_to: [durable]
+    prefetch: 200
+
+  - match: ">"
+    apply_to: [non-durable]
+    max_messages: 256
+    overflow: drop-oldest

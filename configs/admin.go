@@ -1,0 +1,62 @@
+package configs
+
+import (
+	"net"
+	"slices"
+	"strings"
+)
+
+// AdminRoles grants access to the admin API. Each entry is the name of a user or static token, "cert:NAME", "jwt:NAME" or
+// "group:NAME".
+type AdminRoles struct {
+	Monitor  []string `yaml:"monitor" reload:"true" doc:"Users who can view status, settings and metrics, but no messages. Each entry is a user name, token name, cert:COMMON_NAME, jwt:NAME or group:NAME. Granting any role turns on admin authentication."`
+	Operator []string `yaml:"operator" reload:"true" doc:"Users who have the monitor role and can also manage queues, messages, bindings and clients."`
+	Admin    []string `yaml:"admin" reload:"true" doc:"Users who have the operator role and can also manage backups, the cluster and plugins."`
+}
+
+// AdminToken is a static bearer token for the admin API.
+type AdminToken struct {
+	Name       string `yaml:"name" required:"true" doc:"Name of the token in admin.roles and in the audit log."`
+	Secret     Secret `yaml:"secret" doc:"The token: at least 16 characters (openssl rand -hex 32)."`
+	SecretFile string `yaml:"secret_file" doc:"File containing the token."`
+}
+
+// AuthRequired reports whether admin authentication is configured.
+func (a Admin) AuthRequired() bool {
+	return len(a.Roles.Monitor)+len(a.Roles.Operator)+len(a.Roles.Admin)+len(a.Tokens) > 0
+}
+
+// minTokenBytes rules out tokens that are short enough to guess.
+const minTokenBytes = 16
+
+func (k *checker) admin(a Admin) {
+	for _, name := range slices.Concat(a.Roles.Monitor, a.Roles.Operator, a.Roles.Admin) {
+		if _, rest, prefixed := strings.Cut(name, ":"); name == "" || name == "*" || prefixed && (rest == "" || rest == "*") {
+			k.fail("admin.roles", "invalid entry %q: use a user or token name, cert:NAME, jwt:NAME or group:NAME", name)
+		}
+	}
+	seen := map[Secret]bool{}
+	for _, t := range a.Tokens {
+		unprintable := strings.ContainsFunc(string(t.Secret), func(r rune) bool { return r <= ' ' || r > '~' })
+		if len(t.Secret) < minTokenBytes || unprintable {
+			k.fail("admin.tokens", "token %q needs a secret of at least %d printable ASCII characters without spaces", t.Name, minTokenBytes)
+		} else if seen[t.Secret] {
+			k.fail("admin.tokens", "token %q has the same secret as another token", t.Name)
+		}
+		seen[t.Secret] = true
+	}
+}
+
+// adminExposure rejects an admin listener that other machines could reach while it has no authentication.
+func (k *checker) adminExposure(c Config, key, addr string) {
+	// Mutual TLS without roles is safe, because every certificate is refused.
+	anonymous := key == "admin.listen" || key == "admin.tls_listen" && !c.ClientAuth("admin_tls").Required
+	if !anonymous || c.Admin.AuthRequired() || c.CheckExposure(addr) == nil {
+		return
+	}
+	_, port, _ := net.SplitHostPort(addr)
+	k.fail(key, "%s can be reached from other machines, but the admin API has no authentication; "+
+		"give a user from users_file or a token from admin.tokens a role in admin.roles (--admin-roles-admin NAME), "+
+		"generate a secure configuration with 'broker init DIR', or keep the API local with --%s 127.0.0.1:%s",
+		addr, strings.NewReplacer(".", "-", "_", "-").Replace(key), port)
+}

@@ -1,0 +1,60 @@
+package configs
+
+import (
+	"cmp"
+	"maps"
+	"net/netip"
+	"slices"
+)
+
+// Listener holds the settings that the node applies to one listener, whatever its protocol.
+type Listener struct {
+	ClientCAFile             string         `yaml:"client_ca_file" doc:"PEM file of the CAs that sign this listener's client certificates. Defaults to tls.client_ca_file."`
+	ClientCert               string         `yaml:"client_cert" oneof:"none|optional|required" doc:"Whether clients must present a certificate. Defaults to 'required' if the listener has a client CA, and to 'none' otherwise."`
+	MaxConnectionsPerAddress *int           `yaml:"max_connections_per_address" min:"0" max:"1000000" doc:"Overrides the top-level max_connections_per_address. 0: no limit."`
+	TrustedProxies           []netip.Prefix `yaml:"trusted_proxies" doc:"Networks of load balancers, such as 10.0.0.0/24 or 10.0.0.7/32. Connections from them must start with a PROXY protocol header (version 1 or 2), which supplies the client's address."`
+}
+
+// ClientAuth describes how a TLS listener treats client certificates. The zero value does not ask for one.
+type ClientAuth struct {
+	CAFile   string
+	Required bool // if false, a client may connect without a certificate
+}
+
+// ClientAuth returns the effective client certificate settings of the named TLS listener.
+func (c Config) ClientAuth(listener string) ClientAuth {
+	l := c.Listeners[listener]
+	file := cmp.Or(l.ClientCAFile, c.TLS.ClientCAFile)
+	if file == "" || l.ClientCert == "none" {
+		return ClientAuth{}
+	}
+	return ClientAuth{CAFile: file, Required: l.ClientCert != "optional"}
+}
+
+// AddressLimit returns how many connections one address may have on the named listener. 0 means no limit.
+func (c Config) AddressLimit(listener string) int {
+	return *cmp.Or(c.Listeners[listener].MaxConnectionsPerAddress, &c.MaxConnectionsPerAddress)
+}
+
+// CheckListeners validates the "listeners" section and returns every error. The map has an entry for each listener that
+// the node knows, enabled or not, which is true if the listener uses TLS.
+func (l *Loaded) CheckListeners(usesTLS map[string]bool) []error {
+	k, known := checker{origins: l.origins}, slices.Sorted(maps.Keys(usesTLS))
+	for _, name := range slices.Sorted(maps.Keys(l.Config.Listeners)) {
+		key, s := "listeners."+name, l.Config.Listeners[name]
+		wantsCert := s.ClientCert != "" && s.ClientCert != "none"
+		switch isTLS, ok := usesTLS[name]; {
+		case !ok:
+			k.fail(key, "unknown listener; the names are %v%s", known, didYouMean(name, known))
+		case !isTLS && (wantsCert || s.ClientCAFile != ""):
+			k.fail(key, "client certificates need a TLS listener, and %s does not use TLS", name)
+		case wantsCert && l.Config.ClientAuth(name).CAFile == "":
+			k.fail(key+".client_cert", "requires %s.client_ca_file or tls.client_ca_file", key)
+		case s.ClientCert == "none" && s.ClientCAFile != "":
+			k.fail(key+".client_ca_file", "has no effect, because client_cert is none")
+		case slices.ContainsFunc(s.TrustedProxies, func(p netip.Prefix) bool { return !p.IsValid() || p.Addr().Is4In6() }):
+			k.fail(key+".trusted_proxies", "each entry must be a network such as 10.0.0.0/24 or 2001:db8::/64")
+		}
+	}
+	return k.errs
+}

@@ -1,0 +1,29 @@
+package configs
+
+// Policy supplies settings to the queues and topic subscriptions that match a pattern.
+type Policy struct {
+	Match   string   `yaml:"match" required:"true" doc:"Pattern for queue names and topics, such as orders.*.eu or orders.>. A * matches one level, and a final > matches all remaining levels."`
+	ApplyTo []string `yaml:"apply_to" oneof:"queues|topics|durable|non-durable|temporary" doc:"Restricts the policy to some of: queues, topics (all topic subscriptions), durable or non-durable (subscriptions), temporary (queues). Empty: all of them."`
+	Queue   `yaml:",inline"`
+}
+
+const maxPolicies = 1000
+
+// policies validates the settings of the policies. Package queuesettings validates their patterns.
+func (k *checker) policies(list []Policy, queues map[string]Queue) {
+	if len(list) > maxPolicies {
+		k.fail("policies", "%d policies exceed the limit of %d", len(list), maxPolicies)
+		return
+	}
+	for i, p := range list {
+		key := itemKey("policies", i)
+		k.queue(key, p.Queue)
+		k.routes(key, p.Queue, queues)
+		if p.FIFO != nil && *p.FIFO && p.Priority != nil && *p.Priority {
+			k.fail(key+".priority", "a FIFO queue cannot have priorities")
+		}
+		if p.DeadLetter.Queue == queuePlaceholder {
+			k.fail(key+".dead_letter.queue", "a queue cannot be its own dead-letter queue")
+		}
+	}
+}

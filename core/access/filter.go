@@ -1,0 +1,84 @@
+package access
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"slices"
+
+	"github.com/leasemq/broker/core/match"
+)
+
+// Subscription returns only the rules that decide which topics of the filter may be read. Checking a message against
+// them is cheap, however long the ACL is. The result is nil if the subscription could never receive a message.
+func (r *Rights) Subscription(filter string) *Rights {
+	allow, deny := r.topicRules(Read, filter)
+	if len(allow) == 0 {
+		return nil
+	}
+	return &Rights{rules: [][]rule{append(deny, allow...)}}
+}
+
+// topicRules returns the rules that grant or deny v on some topic of the filter. It leaves out a granting rule if a
+// deny rule covers that rule or the whole filter.
+func (r *Rights) topicRules(v Verb, filter string) (allow, deny []rule) {
+	for _, rules := range r.rules {
+		for _, u := range rules {
+			switch {
+			case u.queue || !match.Overlap(u.pattern, filter):
+			case u.deny:
+				deny = append(deny, u)
+			case u.verbs&v != 0:
+				allow = append(allow, u)
+			}
+		}
+	}
+	return slices.DeleteFunc(allow, func(a rule) bool {
+		return slices.ContainsFunc(deny, func(d rule) bool {
+			return match.Covers(d.pattern, filter) || match.Covers(d.pattern, a.pattern)
+		})
+	}), deny
+}
+
+// Key returns a short string that is equal for two Rights only if they have the same rules.
+func (r *Rights) Key() string {
+	h := sha256.New()
+	for _, u := range slices.Concat(r.rules...) {
+		fmt.Fprintf(h, "%t %t %d %q\n", u.queue, u.deny, u.verbs, u.pattern)
+	}
+	return string(h.Sum(nil))
+}
+
+// Decision explains the outcome of an access check.
+type Decision struct {
+	Allowed  bool
+	Filtered bool  // the subscription is allowed, but receives only some of its topics
+	Lines    []int // line numbers of the deciding rules, in order; empty if no rule applies
+}
+
+// ExplainTopic explains whether the client may subscribe to a filter (Read) or publish to a topic (Write).
+func (r *Rights) ExplainTopic(v Verb, filter string) Decision {
+	allow, deny := r.topicRules(v, filter)
+	all := r.Topic(v, filter)
+	if all {
+		allow = slices.DeleteFunc(allow, func(u rule) bool { return !match.Covers(u.pattern, filter) })
+	}
+	return Decision{Allowed: len(allow) > 0, Filtered: len(allow) > 0 && !all, Lines: lineNumbers(append(deny, allow...))}
+}
+
+// ExplainQueue explains whether the client has one permission on a queue.
+func (r *Rights) ExplainQueue(v Verb, name string) Decision {
+	allowed := r.Queue(v, name)
+	deciding := slices.DeleteFunc(slices.Concat(r.rules...), func(u rule) bool {
+		decides := u.deny || allowed && u.verbs&v != 0
+		return !decides || !u.queue || !match.Glob(u.pattern, name)
+	})
+	return Decision{Allowed: allowed, Lines: lineNumbers(deciding)}
+}
+
+func lineNumbers(rules []rule) (lines []int) {
+	for _, u := range rules {
+		lines = append(lines, int(u.line))
+	}
+	slices.Sort(lines)
+	return lines
+}

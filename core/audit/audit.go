@@ -1,0 +1,117 @@
+// Package audit records failed logins, denied operations and administrative changes.
+package audit
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"net"
+	"strings"
+	"sync"
+	"time"
+)
+
+// maxFieldBytes limits each field of a failure entry, because unauthorized clients choose most of the values.
+const maxFieldBytes = 256
+
+// Kind classifies an entry.
+type Kind string
+
+// Kinds of entries.
+const (
+	LoginFailed Kind = "login_failed" // a client presented invalid credentials
+	Denied      Kind = "denied"       // a client lacked the permission for an operation
+	Changed     Kind = "changed"      // a client or an operator made an administrative change
+)
+
+// Entry describes one event. No field may contain a password, a token or message content.
+type Entry struct {
+	Kind     Kind
+	Protocol string   // name of the frontend, or "admin"; it becomes a metric label, so clients must not choose it
+	User     string   // for a failed login, the name that the client claimed
+	Remote   net.Addr // nil if no client connection is involved
+	Action   string   // for example "queue.delete"
+	Resource string   // name of the queue, topic or other object
+	Reason   string   // optional explanation
+}
+
+// Counter identifies the entries that Log.Counts adds up.
+type Counter struct {
+	Kind     Kind
+	Protocol string
+}
+
+// Log writes audit entries. It is safe for concurrent use, and a nil Log discards all entries.
+type Log struct {
+	out slog.Handler
+
+	mu      sync.Mutex
+	counts  map[Counter]uint64
+	limiter limiter
+}
+
+// New returns a Log that writes to the handler, regardless of the handler's level.
+func New(out slog.Handler) *Log { return &Log{out: out, counts: map[Counter]uint64{}} }
+
+// Record counts the entry and writes it. Failed logins and denials are rate-limited, but changes are always written.
+func (l *Log) Record(e Entry) {
+	if l == nil {
+		return
+	}
+	if e.Kind == LoginFailed && strings.HasPrefix(e.User, "eyJ") && strings.Contains(e.User, ".") {
+		e.User = "(token)" // some brokers expect a JWT in the user name, so clients may send one there
+	}
+	if e.Kind != Changed {
+		e.User, e.Action, e.Resource, e.Reason = clip(e.User), clip(e.Action), clip(e.Resource), clip(e.Reason)
+	}
+	now, allowed, suppressed := time.Now(), true, 0
+	l.mu.Lock()
+	l.counts[Counter{e.Kind, e.Protocol}]++
+	if e.Kind != Changed {
+		allowed, suppressed = l.limiter.allow(now, &e)
+	}
+	l.mu.Unlock()
+	if !allowed {
+		return
+	}
+	r := e.record(now)
+	if suppressed > 0 {
+		r.AddAttrs(slog.Int("suppressed", suppressed))
+	}
+	_ = l.out.Handle(context.Background(), r) // as with slog.Logger, the handler deals with its own write errors
+}
+
+// Counts returns the number of recorded entries, including those that the rate limit suppressed.
+func (l *Log) Counts() map[Counter]uint64 {
+	if l == nil {
+		return nil
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return maps.Clone(l.counts)
+}
+
+func (e *Entry) record(now time.Time) slog.Record {
+	level, message, remote := slog.LevelInfo, "administrative change", ""
+	switch e.Kind {
+	case LoginFailed:
+		level, message = slog.LevelWarn, "login refused"
+	case Denied:
+		level, message = slog.LevelWarn, "access denied"
+	}
+	if e.Remote != nil {
+		remote = e.Remote.String()
+	}
+	r := slog.NewRecord(now, level, message, 0)
+	r.Add("audit", string(e.Kind), "protocol", e.Protocol, "user", e.User, "remote", remote,
+		"action", e.Action, "resource", e.Resource)
+	if e.Reason != "" {
+		r.Add("reason", e.Reason)
+	}
+	return r
+}
+
+// clip truncates s. It returns a copy, because s may refer to a request buffer that the caller will reuse.
+func clip(s string) string {
+	return strings.Clone(strings.ToValidUTF8(s[:min(len(s), maxFieldBytes)], "?"))
+}

@@ -1,0 +1,69 @@
+package audit
+
+import (
+	"net"
+	"net/netip"
+	"time"
+)
+
+// Limits on the failed logins and denials that are written in each interval.
+const (
+	interval     = 10 * time.Second
+	maxRepeats   = 10   // identical entries from one source
+	maxPerSource = 30   // all entries from one source
+	softLimit    = 300  // above this total, only the first entry of each source is written
+	hardLimit    = 1000 // total for each kind, which also bounds the limiter's memory
+)
+
+// A source is the unit among which the rate limit is shared, so that one attacker cannot hide the others.
+type source struct {
+	Counter
+	network netip.Prefix
+	user    string // empty for failed logins, where the attacker chooses the name
+}
+
+// An event identifies entries that repeat each other.
+type event struct {
+	source
+	user, action, resource string
+}
+
+// limiter counts the entries written in the current interval.
+type limiter struct {
+	start      time.Time
+	kinds      map[Kind]int
+	sources    map[source]int
+	events     map[event]int
+	suppressed int
+}
+
+// allow reports whether e may be written and, if so, how many entries were suppressed since the last written one.
+func (l *limiter) allow(now time.Time, e *Entry) (ok bool, suppressed int) {
+	if now.Sub(l.start) >= interval {
+		l.start, l.kinds, l.sources, l.events = now, map[Kind]int{}, map[source]int{}, map[event]int{}
+	}
+	from := source{Counter: Counter{e.Kind, e.Protocol}, network: network(e.Remote)}
+	if e.Kind == Denied {
+		from.user = e.User
+	}
+	key, total, written := event{from, e.User, e.Action, e.Resource}, l.kinds[e.Kind], l.sources[from]
+	if l.events[key] >= maxRepeats || written >= maxPerSource || total >= softLimit && written > 0 || total >= hardLimit {
+		l.suppressed++
+		return false, 0
+	}
+	l.kinds[e.Kind]++
+	l.sources[from]++
+	l.events[key]++
+	suppressed, l.suppressed = l.suppressed, 0
+	return true, suppressed
+}
+
+// network returns the client's IPv4 address or IPv6 /64 network. It returns the zero value for other addresses.
+func network(remote net.Addr) netip.Prefix {
+	if remote == nil {
+		return netip.Prefix{}
+	}
+	parsed, _ := netip.ParseAddrPort(remote.String())
+	ip := parsed.Addr().Unmap()
+	return netip.PrefixFrom(ip, min(ip.BitLen(), 64)).Masked()
+}

@@ -1,0 +1,224 @@
+package budget
+
+import (
+	"cmp"
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// SmallBytes is the largest allocation that does not wait when the pool is above its capacity.
+const SmallBytes = 64 << 10
+
+const (
+	maxWait = 10 * time.Second
+	// An account updates the pool only after it has changed by reportBytes. Most small messages therefore touch no
+	// state that connections share.
+	reportBytes = 4 << 10
+)
+
+// Account records the memory that one connection holds. It is safe for concurrent use. A nil Account has no limit.
+type Account struct {
+	pool       *Pool
+	number     uint64 // higher for newer accounts
+	disconnect func()
+	used       atomic.Int64
+	evicted    atomic.Bool
+
+	mu       sync.Mutex           // held while writing the fields below
+	reported atomic.Int64         // bytes that the totals of the pool and the user include
+	user     atomic.Pointer[user] // nil after Close
+	gone     chan struct{}        // closed on eviction; created by the first wait
+}
+
+// Open returns an account that belongs to the anonymous user and starts with the given number of bytes. A nil pool
+// returns a nil account.
+//
+// If the account is evicted, the pool calls disconnect once, possibly after Close. That function must end the
+// connection without blocking.
+func (p *Pool) Open(bytes int, disconnect func()) *Account {
+	if p == nil {
+		return nil
+	}
+	a := &Account{pool: p, disconnect: disconnect}
+	a.used.Store(int64(bytes))
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.opened++
+	a.number = p.opened
+	a.joinLocked("")
+	a.report()
+	return a
+}
+
+// SetUser assigns the account to a user who has authenticated.
+func (a *Account) SetUser(name string) {
+	if a == nil {
+		return
+	}
+	if u := a.user.Load(); u == nil || u.name == name {
+		return
+	}
+	a.pool.mu.Lock()
+	defer a.pool.mu.Unlock()
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.leaveLocked() {
+		a.joinLocked(name)
+	}
+}
+
+// Close returns all of the account's memory to the pool. Later charges have no effect.
+func (a *Account) Close() {
+	if a == nil {
+		return
+	}
+	a.pool.mu.Lock()
+	defer a.pool.mu.Unlock()
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.leaveLocked() {
+		a.pool.add(-a.reported.Load())
+	}
+}
+
+func (a *Account) joinLocked(name string) {
+	u := a.pool.users[name]
+	if u == nil {
+		u = &user{name: name, accounts: make(map[*Account]struct{})}
+		a.pool.users[name] = u
+	}
+	u.accounts[a] = struct{}{}
+	u.used.Add(a.reported.Load())
+	a.user.Store(u)
+}
+
+// leaveLocked removes the account from its user. It returns false if the account is closed.
+func (a *Account) leaveLocked() bool {
+	u := a.user.Swap(nil)
+	if u == nil {
+		return false
+	}
+	u.used.Add(-a.reported.Load())
+	if delete(u.accounts, a); len(u.accounts) == 0 {
+		delete(a.pool.users, u.name)
+	}
+	return true
+}
+
+// Add charges n bytes even if memory is short. A negative n releases memory. The caller may hold any lock.
+func (a *Account) Add(n int) {
+	if a == nil || n == 0 {
+		return
+	}
+	if change := a.used.Add(int64(n)) - a.reported.Load(); max(change, -change) >= reportBytes {
+		a.report()
+	}
+}
+
+func (a *Account) report() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	u := a.user.Load()
+	// Repeat, because a concurrent Add may have compared its result with the previous value of a.reported.
+	for u != nil {
+		change := a.used.Load() - a.reported.Load()
+		if max(change, -change) < reportBytes {
+			return
+		}
+		a.reported.Add(change)
+		u.used.Add(change)
+		a.pool.add(change)
+	}
+}
+
+// OverShare reports whether memory is short and the account's user holds more than an eighth of the capacity.
+func (a *Account) OverShare() bool {
+	if a == nil || a.pool.used.Load() <= a.pool.capacity {
+		return false
+	}
+	u := a.user.Load()
+	return u != nil && u.used.Load() > a.pool.capacity/8
+}
+
+func (a *Account) paused() bool { return a.pool.used.Load() > a.pool.ceiling }
+
+// Throttle waits like Reserve while the pool is above its ceiling and the user is over its share. Call it before an
+// operation that may charge a large amount without a reservation.
+func (a *Account) Throttle(ctx context.Context) error {
+	if !a.OverShare() || !a.paused() {
+		return nil
+	}
+	err := a.wait(ctx, SmallBytes)
+	if err == nil {
+		a.Add(-SmallBytes)
+	}
+	return err
+}
+
+// TryReserve charges n bytes if they are available now, and reports whether it did. An account that has not been
+// evicted may always grow to SmallBytes.
+func (a *Account) TryReserve(n int) bool {
+	if a != nil && (a.evicted.Load() || a.paused() && a.used.Load()+int64(n) > SmallBytes || n > SmallBytes && a.OverShare()) {
+		return false
+	}
+	a.Add(n)
+	return true
+}
+
+// Reserve charges n bytes, waiting for them if necessary. It returns ErrExhausted after 10 seconds or if the account
+// is evicted. If n is 0, it only waits until the pool is below its ceiling; do that before reading more requests.
+func (a *Account) Reserve(ctx context.Context, n int) error {
+	if a.TryReserve(n) {
+		return nil
+	}
+	return a.wait(ctx, n)
+}
+
+func (a *Account) wait(ctx context.Context, n int) error {
+	waiting, cancel := context.WithTimeout(ctx, maxWait)
+	defer cancel()
+	if n > SmallBytes && a.OverShare() {
+		select {
+		case <-a.eviction():
+		case a.pool.turn <- struct{}{}:
+			defer func() { <-a.pool.turn }()
+		case <-waiting.Done():
+		}
+	}
+	for pause := pollInterval; !a.TryReserve(n); pause = min(2*pause, 8*pollInterval) {
+		switch {
+		case ctx.Err() != nil, a.evicted.Load():
+			return cmp.Or(ctx.Err(), ErrExhausted)
+		case waiting.Err() != nil:
+			return a.pool.Refuse()
+		}
+		time.Sleep(pause)
+	}
+	return nil
+}
+
+// eviction returns a channel that is closed when the account is evicted.
+func (a *Account) eviction() chan struct{} {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.gone == nil {
+		a.gone = make(chan struct{})
+	}
+	return a.gone
+}
+
+// Evict asks the pool to end the account's connection. The caller may hold any lock.
+func (a *Account) Evict() {
+	if a == nil || a.evicted.Load() {
+		return
+	}
+	a.pool.mu.Lock()
+	defer a.pool.mu.Unlock()
+	a.pool.evictLocked(a)
+	a.pool.signal()
+}
+
+// Evicted reports whether the account's connection is being closed to free memory.
+func (a *Account) Evicted() bool { return a != nil && a.evicted.Load() }

@@ -1,0 +1,199 @@
+// Package budget limits the memory that clients can make a node hold.
+//
+// Each connection has an [Account] in the node's [Pool], and charges its buffers, memory queues and subscriptions to
+// that account. The pool responds to a shortage in three steps:
+//  1. Above its capacity, large allocations wait, unless their user holds little memory.
+//  2. If the shortage lasts, the largest connections of the user who holds the most memory are evicted.
+//  3. At the ceiling, which is a quarter above the capacity, eviction starts at once, and only small accounts
+//     may grow.
+package budget
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	evictAfter    = 500 * time.Millisecond // how long a shortage may last before connections are evicted
+	pollInterval  = 5 * time.Millisecond   // used only during a shortage
+	warnInterval  = 10 * time.Second
+	sizeClassStep = 128 << 10 // among connections of about the same size, the newest is evicted first
+)
+
+// ErrExhausted means that a request was refused, or a connection closed, for lack of memory.
+var ErrExhausted = errors.New("the broker's memory limit for this client is reached")
+
+// Pool is the memory that all connections of a node share. It is safe for concurrent use.
+type Pool struct {
+	capacity, ceiling int64
+	log               *slog.Logger
+	wake              chan struct{} // tells Run to look for connections to evict
+	turn              chan struct{} // held by the oldest of the large allocations that are waiting
+
+	used             atomic.Int64
+	recovered        atomic.Bool // usage has fallen to the capacity since Run last checked
+	refused, evicted atomic.Int64
+	shared           sharedBuffers
+
+	mu     sync.Mutex // taken before Account.mu
+	users  map[string]*user
+	opened uint64     // number of accounts opened so far
+	doomed []*Account // evicted accounts whose connections Run has yet to close
+}
+
+// user groups the accounts of one user. Clients that have not logged in count as the anonymous user.
+type user struct {
+	name     string
+	used     atomic.Int64
+	accounts map[*Account]struct{} // guarded by Pool.mu
+}
+
+// NewPool returns a pool with the given capacity in bytes. It closes connections only while [Pool.Run] is running.
+func NewPool(capacity int64, log *slog.Logger) *Pool {
+	return &Pool{
+		capacity: capacity, ceiling: capacity + capacity/4, log: log,
+		wake: make(chan struct{}, 1), turn: make(chan struct{}, 1), users: make(map[string]*user),
+	}
+}
+
+// Stats describes the state of a [Pool].
+type Stats struct {
+	Capacity, Used int64 // in bytes
+	Refused        int64 // requests refused and messages dropped
+	Evicted        int64 // connections closed
+}
+
+// Stats returns the pool's current state.
+func (p *Pool) Stats() Stats {
+	return Stats{Capacity: p.capacity, Used: p.used.Load(), Refused: p.refused.Load(), Evicted: p.evicted.Load()}
+}
+
+// Refuse counts a refusal for lack of memory and returns ErrExhausted. The pool may be nil.
+func (p *Pool) Refuse() error {
+	if p != nil {
+		p.refused.Add(1)
+	}
+	return ErrExhausted
+}
+
+func (p *Pool) add(n int64) {
+	used := p.used.Add(n)
+	if short, wasShort := used > p.capacity, used-n > p.capacity; short && !wasShort {
+		p.signal()
+	} else if wasShort && !short {
+		p.recovered.Store(true)
+	}
+}
+
+func (p *Pool) signal() {
+	select {
+	case p.wake <- struct{}{}:
+	default:
+	}
+}
+
+// Run evicts connections as needed until ctx is canceled. It does no work while there is enough memory.
+func (p *Pool) Run(ctx context.Context) {
+	var poll <-chan time.Time
+	var shortSince, warnedAt time.Time
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-p.wake:
+		case <-poll:
+		}
+		if p.recovered.Swap(false) || poll == nil {
+			shortSince = time.Now()
+		}
+		used := p.used.Load()
+		if poll = nil; used > p.capacity {
+			poll = time.After(pollInterval)
+		}
+		p.mu.Lock()
+		if used > p.ceiling || used > p.capacity && time.Since(shortSince) >= evictAfter {
+			p.reclaimLocked()
+		}
+		doomed := p.doomed
+		p.doomed = nil
+		p.mu.Unlock()
+		for _, a := range doomed {
+			a.disconnect()
+		}
+		if time.Since(warnedAt) >= warnInterval {
+			warnedAt = time.Now()
+			p.log.Warn("clients have reached the memory limit", "largest_user", p.largestUser(),
+				"used_bytes", used, "capacity_bytes", p.capacity, "evictions", p.evicted.Load(), "refusals", p.refused.Load())
+		}
+	}
+}
+
+func (p *Pool) largestUser() (name string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	most := int64(0)
+	for _, u := range p.users {
+		if used := u.used.Load(); used > most {
+			name, most = u.name, used
+		}
+	}
+	return name
+}
+
+// reclaimLocked evicts enough accounts to free an eighth of the capacity. Each one is the largest account of the user
+// who holds the most memory at that point.
+func (p *Pool) reclaimLocked() {
+	type candidate struct {
+		account *Account
+		size    int64
+		rank    int64 // memory that the user still holds when this account is next in line
+	}
+	var all []candidate
+	before, leaving := p.used.Load(), int64(0)
+	for _, u := range p.users {
+		from, total := len(all), int64(0)
+		for a := range u.accounts {
+			if size := a.used.Load(); a.evicted.Load() {
+				leaving += size // this memory is about to be freed
+			} else {
+				all = append(all, candidate{account: a, size: size})
+				total += size
+			}
+		}
+		own := all[from:]
+		slices.SortFunc(own, func(a, b candidate) int {
+			return cmp.Or(cmp.Compare(b.size/sizeClassStep, a.size/sizeClassStep), cmp.Compare(b.account.number, a.account.number))
+		})
+		for i := range own {
+			own[i].rank = total
+			total -= own[i].size
+		}
+	}
+	// Usage changes during the scan. Take the lower value, so that no connection is evicted needlessly.
+	remaining := min(before, p.used.Load()) - leaving
+	if remaining <= p.capacity {
+		return
+	}
+	slices.SortFunc(all, func(a, b candidate) int { return cmp.Compare(b.rank, a.rank) })
+	for ; len(all) > 0 && remaining > p.capacity-p.capacity/8; all = all[1:] {
+		if all[0].size < sizeClassStep && remaining <= p.capacity-p.capacity/64 {
+			break // close no more ordinary connections than necessary
+		}
+		p.evictLocked(all[0].account)
+		remaining -= all[0].size
+	}
+}
+
+func (p *Pool) evictLocked(a *Account) {
+	if !a.evicted.Swap(true) {
+		close(a.eviction())
+		p.evicted.Add(1)
+		p.doomed = append(p.doomed, a)
+	}
+}

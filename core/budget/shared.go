@@ -1,0 +1,44 @@
+package budget
+
+import "sync"
+
+// minSharedBytes is the smallest buffer that the pool counts only once when several accounts hold it. For smaller
+// buffers, tracking the holders would cost too much CPU time.
+const minSharedBytes = 8 << 10
+
+// sharedBuffers counts the holders of large buffers, which it identifies by address.
+type sharedBuffers struct {
+	mu      sync.Mutex
+	holders map[*byte]int
+}
+
+// add changes the number of holders of b and returns the new number.
+func (s *sharedBuffers) add(b []byte, n int) int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.holders == nil {
+		s.holders = make(map[*byte]int)
+	}
+	n += s.holders[&b[0]]
+	if s.holders[&b[0]] = n; n == 0 {
+		delete(s.holders, &b[0])
+	}
+	return n
+}
+
+// Hold charges a buffer that other accounts may also hold, such as a message with many subscribers, plus the given
+// overhead in bytes. Every Hold needs a matching Release, even if the account is closed.
+func (a *Account) Hold(b []byte, overhead int) {
+	if a != nil && len(b) >= minSharedBytes && a.pool.shared.add(b, 1) > 1 {
+		a.pool.add(-int64(len(b)))
+	}
+	a.Add(len(b) + overhead)
+}
+
+// Release undoes Hold.
+func (a *Account) Release(b []byte, overhead int) {
+	a.Add(-len(b) - overhead)
+	if a != nil && len(b) >= minSharedBytes && a.pool.shared.add(b, -1) > 0 {
+		a.pool.add(int64(len(b)))
+	}
+}

@@ -1,0 +1,62 @@
+package core
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/audit"
+)
+
+// A denial is an ErrForbidden that names the missing permission.
+type denial struct {
+	user     string
+	kind     string // "queue" or "topic"
+	verb     access.Verb
+	resource string
+}
+
+func (d *denial) Error() string {
+	return fmt.Sprintf("%v: user %q, %s %q", ErrForbidden, d.user, d.kind, d.resource)
+}
+
+func (*denial) Unwrap() error { return ErrForbidden }
+
+// action names the strongest permission that the operation needed.
+func (d *denial) action() string {
+	switch {
+	case d.verb&access.Manage != 0:
+		return d.kind + ".manage"
+	case d.verb&access.Write != 0:
+		return d.kind + ".write"
+	case d.verb&access.Read != 0:
+		return d.kind + ".read"
+	}
+	return d.kind + ".access"
+}
+
+// Audit writes an entry with the client's user, protocol and address to the audit log. Frontends call it for decisions
+// that the core does not make. It does nothing for the broker's own clients: the admin API records its requests itself.
+func (c *Client) Audit(kind audit.Kind, action, resource string) {
+	if p := &c.principal; !p.Broker {
+		c.engine.audit.Record(audit.Entry{
+			Kind: kind, Protocol: p.Protocol, User: p.Name, Remote: p.Remote, Action: action, Resource: resource,
+		})
+	}
+}
+
+// auditDenial records err if it is a denial, and returns it unchanged.
+func (c *Client) auditDenial(err error) error {
+	if d, ok := errors.AsType[*denial](err); ok {
+		c.Audit(audit.Denied, d.action(), d.resource)
+	}
+	return err
+}
+
+// auditChange records a change to a queue, unless the queue is internal to a frontend. Call it before waiting for the
+// commit, because the change takes effect even if the client stops waiting.
+func (c *Client) auditChange(action, queue string) {
+	if !c.ReservedQueue(queue) {
+		c.Audit(audit.Changed, action, queue)
+	}
+}

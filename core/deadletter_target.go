@@ -1,0 +1,153 @@
+package core
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+)
+
+// QueuePlaceholder stands for the name of the source queue in Redelivery.DeadLetterQueue.
+const QueuePlaceholder = "{queue}"
+
+// These delays apply while a dead-letter queue is unusable.
+const (
+	deadLetterRetry = 10 * time.Second // until the next attempt to move an expired or exhausted message
+	keptRejectDelay = time.Second      // until a rejected message is delivered again
+)
+
+// DeadLetterName returns the name of a queue's dead-letter queue. It replaces QueuePlaceholder in the configured name
+// with the name of the source, adjusted as follows:
+//   - The suffix ".fifo" moves to the end of the result.
+//   - Slashes become dots, so that the dead letters of an internal queue are in a queue that clients can read.
+//   - A result that is too long is shortened and ends in a hash.
+func DeadLetterName(configured, source string) string {
+	if !strings.Contains(configured, QueuePlaceholder) {
+		return configured
+	}
+	base := strings.TrimSuffix(source, ".fifo")
+	suffix := source[len(base):]
+	name := strings.ReplaceAll(strings.TrimSuffix(configured, ".fifo"), QueuePlaceholder, strings.ReplaceAll(base, "/", "."))
+	if len(name)+len(suffix) > MaxQueueNameBytes {
+		suffix = fmt.Sprintf("-%016x%s", groupHash(source), suffix)
+		name = strings.ToValidUTF8(name[:MaxQueueNameBytes-len(suffix)], "")
+	}
+	return name + suffix
+}
+
+// onDemand reports whether the broker creates the dead-letter queue when a message needs it.
+func (r *Redelivery) onDemand() bool {
+	return r.DeadLetterQueue != "" && r.DeadLetterQueue != r.ClientTarget
+}
+
+// deadLetterTarget finds or creates the dead-letter queue of one queue. Call its methods without a queue lock.
+type deadLetterTarget struct{ source *queue }
+
+// expected reports whether messages should be set aside for the dead-letter queue. It creates nothing.
+func (t deadLetterTarget) expected() bool {
+	return t.source.config().Redelivery.onDemand() || t.resolve() != nil
+}
+
+// takesExpired reports whether expired messages are dead-lettered instead of dropped.
+func (t deadLetterTarget) takesExpired() bool { return t.source.config().ExpiredToDLQ && t.expected() }
+
+// resolveFor returns the dead-letter queue if the settlement may move a message there, and otherwise nil.
+func (t deadLetterTarget) resolveFor(s *Settlement) *queue {
+	q := t.source
+	if s.Action < SettleReject {
+		return nil
+	}
+	if policy := &q.config().Redelivery; s.Action == SettleReject && policy.onDemand() {
+		r, err := q.receiptOf(s)
+		if err != nil || !policy.exhausted(r.Receives) { // a message cannot fail more often than it is received
+			return nil
+		}
+	}
+	return t.resolve()
+}
+
+// resolve returns the dead-letter queue, or nil if it is unset or unusable.
+func (t deadLetterTarget) resolve() *queue {
+	q, e := t.source, t.source.engine
+	policy := &q.config().Redelivery
+	if policy.DeadLetterQueue == "" {
+		return nil
+	}
+	name := DeadLetterName(policy.DeadLetterQueue, q.name)
+	dlq, err := e.queue(name)
+	if err == nil && dlq.isDeleted() {
+		err = ErrNoQueue
+	}
+	if !policy.onDemand() {
+		if err != nil || dlq.memory != nil {
+			return nil
+		}
+		return dlq
+	}
+	if errors.Is(err, ErrNoQueue) {
+		dlq, err = t.create(name, name != policy.DeadLetterQueue)
+	}
+	if err == nil {
+		err = t.check(name, dlq.config().Kind)
+	}
+	if err == nil {
+		q.deadLetterRetryAt.Store(0)
+		return dlq
+	}
+	if now := e.clock.Now(); now >= q.deadLetterRetryAt.Load() {
+		q.deadLetterRetryAt.Store(now + deadLetterRetry.Milliseconds())
+		e.life.logError("dead-letter queue is unusable; keeping messages", err, "queue", q.name, "dead_letter_queue", name)
+	}
+	return nil
+}
+
+// check returns an error if a queue of the given name and kind cannot hold the source's dead letters.
+func (t deadLetterTarget) check(name string, kind QueueKind) error {
+	switch q := t.source; {
+	case name == q.name:
+		return errors.New("a queue cannot be its own dead-letter queue")
+	case kind == KindMemory || q.engine.Client(Principal{Broker: true}).ReservedQueue(name):
+		return errors.New("the name is reserved for internal queues")
+	case (kind == KindFIFO) != (q.config().Kind == KindFIFO):
+		return errors.New("wrong kind: a queue and its dead-letter queue must both be FIFO queues, or neither")
+	}
+	return nil
+}
+
+// create creates the dead-letter queue. It need not wait for the commit, because dead letters are committed later.
+//
+// A queue that is dedicated to one source counts toward the quota of the user who created the source. Otherwise that
+// user could leave any number of queues behind.
+func (t deadLetterTarget) create(name string, dedicated bool) (*queue, error) {
+	e := t.source.engine
+	cfg := DefaultQueueConfig(KindStandard)
+	if strings.HasSuffix(name, ".fifo") {
+		cfg = DefaultQueueConfig(KindFIFO)
+	}
+	cfg.ForDeadLetters, cfg.Retention, cfg.RetentionFrom = true, 0, RetentionFromArrival
+	cfg.SaveDefaults()
+	if err := t.check(name, cfg.Kind); err != nil {
+		return nil, err
+	}
+	by := Principal{Broker: true}
+	if creator := t.source.shared.Load().Creator; dedicated && creator != nil {
+		by = Principal{Name: *creator}
+	}
+	c := e.Client(by)
+	if err := e.queueUsage.loadFor(c, cfg.Charge.resource()); err != nil {
+		return nil, err
+	}
+	e.queueUsage.changing.RLock()
+	defer e.queueUsage.changing.RUnlock()
+	e.loadMu.Lock()
+	defer e.loadMu.Unlock()
+	if dlq, err := e.loadQueue(name); err != ErrNoQueue && (err != nil || !dlq.isDeleted()) {
+		return dlq, err
+	}
+	if _, _, err := e.create(&by, name, cfg, nil); err != nil {
+		return nil, err
+	}
+	c.auditChange("queue.create", name)
+	e.life.log.Info("dead-letter queue created", "queue", name, "source", t.source.name)
+	return e.loadQueue(name)
+}

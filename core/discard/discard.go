@@ -1,0 +1,79 @@
+// Package discard counts the messages that the broker discards, so that none is lost without a trace.
+package discard
+
+import (
+	"log/slog"
+	"sync/atomic"
+	"time"
+)
+
+// Reason is the cause of a discard.
+type Reason uint8
+
+// The values of Reason.
+const (
+	Expired           Reason = iota // the message's TTL or the queue's retention period ended
+	Overflow                        // the queue or subscription was full, or the node was short of memory
+	Rejected                        // a consumer rejected the message, and it was not dead-lettered
+	MaxReceives                     // the message ran out of delivery attempts, and it was not dead-lettered
+	TooLarge                        // a copy exceeded a size limit of its queue or subscriber
+	NoQueue                         // the destination of a route or reply did not exist
+	Denied                          // the subscriber may not read the topic
+	Refused                         // a publish failed, and the publisher could not be notified
+	Purged                          // the queue was purged
+	QueueDeleted                    // the stored queue, session or durable subscription was deleted or expired
+	SubscriptionEnded               // the memory queue of a subscription or connection was deleted
+	Corrupt                         // the stored message could not be decoded
+	NumReasons
+)
+
+// String returns the label that metrics and logs use for r.
+func (r Reason) String() string {
+	return [NumReasons]string{
+		"expired", "overflow", "rejected", "max_receives", "too_large", "no_queue", "denied", "refused", "purged",
+		"queue_deleted", "subscription_ended", "corrupt",
+	}[r]
+}
+
+// warnInterval is the minimum time between two warnings for the same reason.
+const warnInterval = 10 * time.Second
+
+// Counter counts discarded messages by reason. It is safe for concurrent use.
+type Counter struct {
+	log      *slog.Logger
+	start    time.Time
+	totals   [NumReasons]atomic.Int64
+	nextWarn [NumReasons]atomic.Int64 // nanoseconds since start
+	nextFull atomic.Int64             // like nextWarn, for WarnFull
+}
+
+// NewCounter returns a Counter that writes its warnings to log.
+func NewCounter(log *slog.Logger) *Counter { return &Counter{log: log, start: time.Now()} }
+
+// Add counts n messages that were meant for a queue or topic. Unless they expired, it also logs a rate-limited warning.
+func (c *Counter) Add(reason Reason, destination string, n int64) {
+	if n <= 0 {
+		return
+	}
+	total := c.totals[reason].Add(n)
+	if reason != Expired && c.warningDue(&c.nextWarn[reason]) {
+		c.log.Warn("messages discarded", "reason", reason.String(), "destination", destination[:min(len(destination), 256)],
+			"count", n, "total", total)
+	}
+}
+
+// WarnFull logs a rate-limited warning that a full queue made a publish to a topic or route fail. Nothing was discarded,
+// but the publisher may be unable to tell which queue was responsible.
+func (c *Counter) WarnFull(queue string) {
+	if c.warningDue(&c.nextFull) {
+		c.log.Warn("publish refused because a queue is full", "queue", queue)
+	}
+}
+
+func (c *Counter) warningDue(next *atomic.Int64) bool {
+	now, due := time.Since(c.start), next.Load()
+	return int64(now) >= due && next.CompareAndSwap(due, int64(now+warnInterval))
+}
+
+// Total returns the number of messages that were discarded for a reason.
+func (c *Counter) Total(reason Reason) int64 { return c.totals[reason].Load() }

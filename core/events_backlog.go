@@ -1,0 +1,89 @@
+package core
+
+import "sync/atomic"
+
+const (
+	backlogReportMS = 1000   // minimum interval between two reports that the same queue is full or stalled
+	stalledAfterMS  = 5000   // how long subscribers may leave ready messages untouched before they count as slow
+	pollerPresentMS = 60_000 // how long a polling client, as in SQS, counts as a consumer after its last request
+)
+
+// backlogWatch holds one queue's state for EventQueueFull, EventSlowConsumer and EventNoConsumer. These conditions are
+// checked only when a message arrives, so they need no timer. Times are in Unix milliseconds.
+type backlogWatch struct {
+	polledAt    atomic.Int64 // last receive without a session
+	unreadSince atomic.Int64 // first arrival since the last receive, or 0
+	reportedAt  int64        // guarded by the queue's lock
+}
+
+// noteReceive records that a consumer is asking q for messages.
+func (b *eventBus) noteReceive(q *queue, o *ReceiveOptions) {
+	if b.backlogs {
+		q.backlog.unreadSince.Store(0)
+	}
+	if b.unconsumed && o.Owner == nil {
+		q.backlog.polledAt.Store(q.engine.Now())
+	}
+}
+
+// checkBacklog emits events if messages are offered to a queue that is full or has stalled consumers. The caller holds
+// q.mu. The events do not wait for a commit, because a refused publish has none.
+func (b *eventBus) checkBacklog(q *queue, pending []pendingMessage) {
+	if !b.backlogs {
+		return
+	}
+	var n, size int64
+	var last []byte
+	for i := range pending {
+		if d := &pending[i]; d.original == nil && d.sameAs == nil && !b.reserved(recordTopic(d.rec)) {
+			n, size, last = n+1, size+d.counted, d.rec
+		}
+	}
+	if n == 0 {
+		return
+	}
+	w, now := &q.backlog, q.engine.Now()
+	since := w.unreadSince.Load()
+	if since == 0 {
+		since = now
+		w.unreadSince.Store(now)
+	}
+	if now-w.reportedAt < backlogReportMS {
+		return
+	}
+	report := func(kind string) {
+		w.reportedAt = now
+		b.emit(Event{Kind: kind, Queue: q.name, Topic: eventName(recordTopic(last)), At: now})
+	}
+	full := q.wouldExceedLocked(n, size)
+	if full {
+		report(EventQueueFull)
+	}
+	// A consumer with a selector may be ignoring the ready messages on purpose.
+	stalled := now-since >= stalledAfterMS && q.lanes.available() && len(q.dispatch.selectors.cursors) == 0
+	if full && q.engine.reservedQueue(q.name) || stalled && b.consumers.ofQueue(q.name) > 0 {
+		report(EventSlowConsumer)
+	}
+}
+
+// checkConsumers records EventNoConsumer if a message enters an ordinary queue that nobody consumes. The caller holds
+// the sequencer lock.
+func (b *eventBus) checkConsumers(batch *commitBatch, q *queue, rec []byte) {
+	e := q.engine
+	if b.unconsumed && !e.reservedQueue(q.name) && e.Now()-q.backlog.polledAt.Load() > pollerPresentMS &&
+		b.consumers.ofQueue(q.name) == 0 {
+		e.recordEvent(batch, EventNoConsumer, q.name, rec)
+	}
+}
+
+// reportUnrouted emits EventNoConsumer for the messages of a topic publish that matches no binding.
+func (b *eventBus) reportUnrouted(f *fanout) {
+	if !b.unconsumed || b.reserved(f.publish.Topic) {
+		return
+	}
+	for i := range f.msgs {
+		if m := &f.msgs[i]; !m.Internal && m.Delay <= 0 {
+			b.emit(Event{Kind: EventNoConsumer, Topic: eventName(m.Topic), ID: m.ID, At: f.base[i].at})
+		}
+	}
+}

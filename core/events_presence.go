@@ -1,0 +1,98 @@
+package core
+
+import (
+	"strconv"
+	"sync"
+)
+
+// Peer identifies the connection that an [Event] concerns. Observers must not modify it.
+type Peer struct {
+	ID                         string // unique across restarts and nodes
+	Protocol, ClientID, Remote string
+}
+
+// Presence reports one connection and its subscriptions to observers. It is not safe for concurrent use.
+type Presence struct {
+	client    *Client
+	peer      *Peer
+	consumers map[Target][]string // consumer IDs by queue or topic filter
+	started   int                 // number of consumer IDs assigned so far
+}
+
+// PresenceObserved reports whether any observer depends on [Client.Connected]. If not, a frontend can skip that call.
+func (c *Client) PresenceObserved() bool { return c.engine.events.presence }
+
+// Connected emits EventConnected, assigning peer.ID. A frontend calls it once a login can no longer be refused, and
+// must close the result when the connection ends.
+func (c *Client) Connected(peer Peer) *Presence {
+	peer.ID, peer.ClientID = NewMessageID().String(), eventName(peer.ClientID)
+	p := &Presence{client: c, peer: &peer}
+	p.emit(Event{Kind: EventConnected})
+	return p
+}
+
+// SetSubscriptions replaces the list of queues and topic filters that the connection consumes, and emits an event for
+// each difference. A target appears once per subscription.
+func (p *Presence) SetSubscriptions(targets []Target) {
+	current := make(map[Target][]string, len(targets))
+	for _, t := range targets {
+		var id string
+		if ids := p.consumers[t]; len(ids) > 0 {
+			id, p.consumers[t] = ids[0], ids[1:]
+		} else {
+			p.started++
+			id = p.peer.ID + ":" + strconv.Itoa(p.started)
+			p.count(EventConsumerStarted, t, id, 1)
+		}
+		current[t] = append(current[t], id)
+	}
+	for t, ids := range p.consumers {
+		for _, id := range ids {
+			p.count(EventConsumerStopped, t, id, -1)
+		}
+	}
+	p.consumers = current
+}
+
+// Close ends the remaining subscriptions and emits EventDisconnected.
+func (p *Presence) Close() {
+	p.SetSubscriptions(nil)
+	p.emit(Event{Kind: EventDisconnected})
+}
+
+func (p *Presence) count(kind string, t Target, id string, delta int) {
+	if bus := &p.client.engine.events; !bus.reserved(t.Topic) {
+		bus.consumers.add(t, delta, func(total int) {
+			p.emit(Event{Kind: kind, Queue: eventName(t.Queue), Topic: eventName(t.Topic), Consumer: id, Consumers: total})
+		})
+	}
+}
+
+func (p *Presence) emit(event Event) {
+	e := p.client.engine
+	event.Peer, event.User, event.At = p.peer, eventName(p.client.principal.Name), e.Now()
+	e.events.emit(event)
+}
+
+// consumerCounts counts the subscriptions of connected clients by destination. Observers cannot do that reliably
+// themselves, because they may miss events.
+type consumerCounts struct {
+	mu     sync.RWMutex
+	totals map[Target]int
+}
+
+// add changes a count. It calls report with the lock held, so that the last reported total is the current one.
+func (c *consumerCounts) add(t Target, delta int, report func(total int)) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.totals[t] += delta; c.totals[t] == 0 {
+		delete(c.totals, t)
+	}
+	report(c.totals[t])
+}
+
+func (c *consumerCounts) ofQueue(name string) int {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	return c.totals[Target{Queue: name}]
+}

@@ -1,0 +1,230 @@
+package core
+
+import (
+	"cmp"
+	"errors"
+	"sync"
+	"time"
+)
+
+// Idle expiry deletes unused queues. It has two parts:
+//   - Each queue stores a time that its last use did not exceed (see queue_use.go).
+//   - The idleExpirer keeps one deadline per queue in memory. It loads a queue only when that deadline has passed.
+
+// maxIdleGrace limits the time that clients get to return to an overdue queue after a restart or failover.
+const maxIdleGrace = 5 * time.Minute
+
+// A search for due queues reads every deadline, so the pause between searches grows with the number of queues.
+const (
+	idlePause         = 50 * time.Millisecond
+	idlePausePerQueue = 20 * time.Microsecond
+)
+
+// idlePage is the number of queues that the idleExpirer lists, or changes, in one step.
+const idlePage = 512
+
+// errInUse cancels the deletion of a queue that has not expired.
+var errInUse = errors.New("queue is in use")
+
+// idleRule says when an unused queue is deleted. The zero value means never.
+type idleRule struct {
+	after   time.Duration
+	discard bool // delete the queue even if it has messages; publishes do not count as use
+}
+
+// idleExpirer deletes the queues whose idleRule has been met.
+type idleExpirer struct {
+	client    *Client // acts as the broker itself
+	permanent map[string]bool
+	startedAt int64
+	wake      chan struct{}
+
+	mu      sync.Mutex       // take no other lock while holding it
+	checkAt map[string]int64 // by queue name; a check may come too early, but never too late
+	next    int64            // no value in checkAt is earlier; 0 if there is nothing to check
+	stale   bool             // the stored queues must be scanned
+}
+
+func newIdleExpirer(e *Engine, permanent map[string]bool) *idleExpirer {
+	return &idleExpirer{
+		client: e.Client(Principal{Broker: true}), permanent: permanent, startedAt: e.clock.Now(),
+		wake: make(chan struct{}, 1), checkAt: make(map[string]int64), stale: true,
+	}
+}
+
+// rule returns the rule for a queue. It takes no locks.
+func (x *idleExpirer) rule(rec *queueRecord) idleRule {
+	switch c := &rec.Config; {
+	case c.IdleExpiry == 0 && c.OrphanExpiry == 0, c.Kind == KindMemory:
+		return idleRule{}
+	case x.permanent[rec.Name] && (c.OrphanExpiry > 0 || c.InheritedFrom("idle_expiry") != ""):
+		return idleRule{}
+	case c.OrphanExpiry > 0 && Seq(rec.ID).Term() < x.client.engine.boot.Term:
+		return idleRule{after: c.OrphanExpiry, discard: true}
+	default:
+		subscription := !c.ForDeadLetters && x.client.ReservedQueue(rec.Name)
+		return idleRule{after: c.IdleExpiry, discard: subscription || c.DiscardIdle && c.InheritedFrom("idle_expiry") == ""}
+	}
+}
+
+// deadline returns when a queue expires unless it is used again. If the time of its last use is unknown, the result is
+// in the past, so that the queue is checked at once.
+func (x *idleExpirer) deadline(rec *queueRecord, rule idleRule) int64 {
+	if rule.needsStart(rec, x.client.engine.clock.Now()) {
+		return x.startedAt
+	}
+	return max(rec.UsedUntil+ceilMS(rule.after), x.startedAt+ceilMS(min(rule.after/10, maxIdleGrace)))
+}
+
+// schedule requests a check of the named queue at or before the given time.
+func (x *idleExpirer) schedule(name string, at int64) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.checkAt[name] = earliest(x.checkAt[name], at)
+	if x.next == 0 || at < x.next {
+		x.next = at
+		x.signal()
+	}
+}
+
+// forget cancels the check of a deleted queue.
+func (x *idleExpirer) forget(name string) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	delete(x.checkAt, name)
+}
+
+// rescan requests a scan of the stored queues, because their rules may have changed.
+func (x *idleExpirer) rescan() {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.stale = true
+	x.signal()
+}
+
+func (x *idleExpirer) signal() {
+	select {
+	case x.wake <- struct{}{}:
+	default:
+	}
+}
+
+func (x *idleExpirer) run() {
+	e := x.client.engine
+	for !e.life.stopped() && !e.life.isDraining() {
+		x.mu.Lock()
+		stale, next, queues := x.stale, x.next, len(x.checkAt)
+		x.stale = false
+		x.mu.Unlock()
+		switch now := e.clock.Now(); {
+		case stale:
+			if err := x.scan(); err != nil {
+				e.life.logError("failed to scan for idle queues", err)
+				e.life.sleep(sweepInterval, nil)
+				x.rescan()
+			}
+		case next == 0 || next > now:
+			// The wait is limited because the wall clock can jump.
+			e.life.sleep(time.Duration(earliest(next, now+time.Hour.Milliseconds())-now)*time.Millisecond, x.wake)
+		default:
+			for i, name := range x.takeDue(now) {
+				if x.check(name); (i+1)%idlePage == 0 {
+					e.seq.flush() // keeps the commits of clients small
+				}
+			}
+			e.life.sleep(idlePause+time.Duration(queues)*idlePausePerQueue, nil)
+		}
+	}
+}
+
+// takeDue removes and returns the names of the queues to check now.
+func (x *idleExpirer) takeDue(now int64) (names []string) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.next = 0
+	for name, at := range x.checkAt {
+		if at <= now {
+			names = append(names, name)
+			delete(x.checkAt, name)
+		} else {
+			x.next = earliest(x.next, at)
+		}
+	}
+	return names
+}
+
+// scan schedules the stored queues that can expire, without loading them.
+func (x *idleExpirer) scan() error {
+	e := x.client.engine
+	for after := ""; !e.life.stopped(); {
+		var page []QID
+		err := e.store.Names("", after, func(name string, qid QID) bool {
+			page, after = append(page, qid), name
+			return len(page) < idlePage
+		})
+		if err != nil || len(page) == 0 {
+			return err
+		}
+		for _, qid := range page {
+			x.scanQueue(qid)
+		}
+	}
+	return nil
+}
+
+func (x *idleExpirer) scanQueue(qid QID) {
+	e := x.client.engine
+	b, readErr := e.store.QueueRecord(qid)
+	rec, err := decodeQueueRecord(b)
+	if cmp.Or(readErr, err) != nil {
+		return // the queue was just deleted or purged, or it is damaged and must be kept
+	}
+	rule := x.rule(e.resolver.resolve(rec))
+	if rule.after == 0 {
+		return
+	}
+	if !rule.discard && rec.UsedUntil == 0 {
+		if st, err := readQueueState(e.store, qid); err != nil || st.Messages > 0 {
+			return // the queue is scheduled when it becomes empty
+		}
+	}
+	x.schedule(rec.Name, x.deadline(rec, rule))
+}
+
+// check deletes the named queue if it has expired. The decision and the deletion happen under one hold of the queue's
+// lock, so no publish or consumer can come between them.
+func (x *idleExpirer) check(name string) {
+	e := x.client.engine
+	_, err := x.client.deleteIf(name, x.expiredLocked)
+	switch {
+	case err == nil:
+		e.life.log.Info("idle queue deleted", "queue", name)
+	case err != errInUse && err != ErrNoQueue:
+		if !errors.Is(err, ErrNotPrimary) {
+			e.life.logError("failed to check idle queue", err, "queue", name)
+		}
+		x.schedule(name, e.clock.Now()+sweepInterval.Milliseconds())
+	}
+}
+
+// expiredLocked reports whether q must be deleted. If not, it schedules the next check, if one is needed.
+func (x *idleExpirer) expiredLocked(q *queue) bool {
+	q.use.scheduled = false
+	rule, now := x.rule(q.rec), q.engine.clock.Now()
+	switch {
+	case rule.after == 0:
+	case !rule.discard && q.journal.state.Messages > 0:
+		q.use.store(q, nil, 0) // the idle period starts when the queue becomes empty
+	case rule.needsStart(q.rec, now), q.use.consumers > 0, q.dispatch.parked() > 0, q.leases.held() > 0:
+		q.use.touch(q, nil)
+	case x.deadline(q.rec, rule) > now:
+		q.use.schedule(q, rule)
+	case q.journal.configBatch > q.engine.seq.durableBatch():
+		x.schedule(q.name, now+rule.margin()) // a client that is about to subscribe may be waiting for this commit
+	case !rule.discard && !q.rec.Config.ForDeadLetters && hasSources(q.engine.store, q.name):
+		x.schedule(q.name, now+ceilMS(rule.after)) // a dead-letter queue that a client chose would not be created again
+	default:
+		return true
+	}
+	return false
+}

@@ -1,0 +1,70 @@
+package match
+
+import (
+	"errors"
+	"strings"
+)
+
+// Pattern is a destination pattern with ActiveMQ's wildcards: "*" matches one level, and a final ">" matches zero or
+// more. Its levels are separated by dots, or by slashes if it contains any.
+type Pattern struct {
+	levels    []string
+	separator string
+}
+
+// ParsePattern parses a pattern such as "orders.*.eu" or "sensors/>".
+func ParsePattern(text string) (Pattern, error) {
+	p := Pattern{separator: "."}
+	if strings.Contains(text, "/") {
+		p.separator = "/"
+	}
+	p.levels = strings.Split(text, p.separator)
+	for i, level := range p.levels {
+		switch {
+		case level == "+" || level == "#":
+			return p, errors.New("use * instead of +, and > instead of #")
+		case len(level) > 1 && strings.ContainsAny(level, "*>"):
+			return p, errors.New("a wildcard must be a whole level, as in orders.* or orders.>")
+		case level == ">" && i < len(p.levels)-1:
+			return p, errors.New("> must be the last level")
+		case level == "" && p.separator == ".":
+			return p, errors.New("a level must not be empty")
+		}
+	}
+	return p, nil
+}
+
+// MatchesName reports whether p matches a queue name.
+func (p Pattern) MatchesName(name string) bool { return p.matches(name, p.separator) }
+
+// CoversFilter reports whether p matches every topic that a topic filter matches.
+func (p Pattern) CoversFilter(filter string) bool {
+	return p.matches(filter, "/") && (!strings.HasSuffix(filter, "#") ||
+		p.levels[len(p.levels)-1] == ">" && len(p.levels) <= strings.Count(filter, "/")+1)
+}
+
+// Overlaps reports whether a sequence of levels exists that both patterns match.
+func (p Pattern) Overlaps(other Pattern) bool {
+	a, b := p.levels, other.levels
+	for len(a) > 0 && len(b) > 0 && a[0] != ">" && b[0] != ">" && (a[0] == b[0] || a[0] == "*" || b[0] == "*") {
+		a, b = a[1:], b[1:]
+	}
+	return len(a)+len(b) == 0 || len(a) > 0 && a[0] == ">" || len(b) > 0 && b[0] == ">"
+}
+
+func (p Pattern) matches(rest, separator string) bool {
+	more := true
+	for _, want := range p.levels {
+		if want == ">" {
+			return true
+		}
+		if !more || want != "*" && !strings.HasPrefix(rest, want) {
+			return false
+		}
+		var level string
+		if level, rest, more = strings.Cut(rest, separator); want != "*" && want != level {
+			return false
+		}
+	}
+	return !more
+}

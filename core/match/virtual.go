@@ -1,0 +1,62 @@
+package match
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// VirtualTopic is a naming rule that subscribes queues to topics, as in ActiveMQ. With the prefix "Consumer.*.", the
+// queue Consumer.A.orders.eu subscribes to the topic orders/eu.
+type VirtualTopic struct {
+	prefix []string // levels; "*" matches any level
+	topics string   // filter for the topics that the rule applies to
+}
+
+// DefaultVirtualTopic returns ActiveMQ's default rule, for queues named Consumer.NAME.VirtualTopic.TOPIC.
+func DefaultVirtualTopic() VirtualTopic {
+	return VirtualTopic{prefix: []string{"Consumer", "*"}, topics: "VirtualTopic/#"}
+}
+
+// ParseVirtualTopic parses a topic pattern such as "orders.>" and a queue name prefix such as "Consumer.*.".
+func ParseVirtualTopic(topics, prefix string) (VirtualTopic, error) {
+	filter, _, ok := ParseDotted(topics)
+	if !ok || strings.HasPrefix(filter, "$") {
+		return VirtualTopic{}, fmt.Errorf(`invalid topic pattern %q: use a form such as "orders.>" or ">"`, topics)
+	}
+	trimmed, ok := strings.CutSuffix(prefix, ".")
+	levels := strings.Split(trimmed, ".")
+	invalid := func(level string) bool { return level == "" || level != "*" && strings.ContainsAny(level, "*>") }
+	if !ok || slices.ContainsFunc(levels, invalid) {
+		return VirtualTopic{}, fmt.Errorf(`invalid prefix %q: use a form such as "Consumer.*.", ending in a dot`, prefix)
+	}
+	return VirtualTopic{prefix: levels, topics: filter}, nil
+}
+
+// Filter returns the topic filter that the rule subscribes a queue to, or "" if the rule does not apply to it.
+func (v VirtualTopic) Filter(queue string) string {
+	for _, want := range v.prefix {
+		level, rest, ok := strings.Cut(queue, ".")
+		if !ok || level == "" || want != "*" && want != level {
+			return ""
+		}
+		queue = rest
+	}
+	filter, _, ok := ParseDotted(queue)
+	if !ok || strings.HasPrefix(filter, "$") || !Overlap(v.topics, filter) {
+		return ""
+	}
+	// Wildcards in the queue's name must not reach topics that are not virtual.
+	levels, allowed := strings.Split(filter, "/"), strings.Split(v.topics, "/")
+	for i, level := range levels {
+		switch {
+		case level == "#":
+			return strings.Join(append(levels[:i], allowed[i:]...), "/")
+		case allowed[i] == "#":
+			return strings.Join(levels, "/")
+		case level == "+":
+			levels[i] = allowed[i]
+		}
+	}
+	return strings.Join(levels, "/")
+}

@@ -1,0 +1,38 @@
+package message
+
+import "strconv"
+
+// PropertyOriginalExpiration names the property that holds the expiry time, in Unix milliseconds, that a message had
+// before it was dead-lettered.
+const PropertyOriginalExpiration = "originalExpiration"
+
+// Immediate reports whether the message was published with a time to live of zero.
+func (s *Stored) Immediate() bool { return s.ExpiresAt == s.EnqueuedAt }
+
+// ClearExpiry removes the message's expiry time and resets the headers that requested it. It saves the time as
+// PropertyOriginalExpiration, unless the message already has MaxAttributes attributes.
+func (s *Stored) ClearExpiry() {
+	if s.ExpiresAt == 0 {
+		return
+	}
+	var encoded []byte
+	count := 0
+	add := func(a Attribute) {
+		if count < MaxAttributes {
+			encoded = appendAttribute(encoded, &a)
+			count++
+		}
+	}
+	s.Attributes(func(a Attribute) bool {
+		switch property := a.Kind == AttributeProperty; {
+		case property && a.Name == "expires":
+			add(Attribute{Kind: a.Kind, Name: a.Name, Value: []byte("0")})
+		case property && (a.Name == "expiration" || a.Name == "ttl"), a.Name == PropertyOriginalExpiration:
+		default:
+			add(a)
+		}
+		return true
+	})
+	add(Attribute{Kind: AttributeProperty, Name: PropertyOriginalExpiration, Value: strconv.AppendInt(nil, s.ExpiresAt, 10)})
+	s.ExpiresAt, s.attributes, s.attributeCount = 0, encoded, count
+}

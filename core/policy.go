@@ -1,0 +1,165 @@
+package core
+
+import (
+	"slices"
+	"sync/atomic"
+)
+
+// Provenance records where the settings of a QueueConfig came from. Settings are identified by their keys in the
+// configuration file, such as "dead_letter.queue".
+//
+// A setting is explicit if it is listed in Explicit or differs from its default. Policies override only the other
+// settings. In a memory queue, only the listed settings are explicit.
+type Provenance struct {
+	Explicit []string `json:"explicit,omitzero"`
+	// Defaults holds the defaults of the frontend that created the queue. If it is nil, DefaultQueueConfig applies.
+	Defaults *QueueConfig `json:"defaults,omitzero"`
+	// KindPolicy is the pattern of the policy that chose the queue's kind when the queue was created.
+	KindPolicy string `json:"kind_policy,omitzero"`
+	// OverflowConfigured is set by Options.QueueDefaults if the operator chose the frontend's default overflow policy.
+	OverflowConfigured bool `json:"-"`
+	// Inherited lists the settings that policies currently supply.
+	Inherited []InheritedSetting `json:"-"`
+}
+
+// InheritedSetting names a setting and the pattern of the policy that supplies its value.
+type InheritedSetting struct{ Key, Policy string }
+
+// SetExplicit records that a user chose the given settings, so that no policy overrides them even if they equal their
+// defaults.
+func (p *Provenance) SetExplicit(keys ...string) {
+	all := slices.Concat(p.Explicit, keys)
+	slices.Sort(all)
+	p.Explicit = slices.Compact(all)
+}
+
+// InheritedFrom returns the pattern of the policy that supplies a setting, or "" if no policy does.
+func (p *Provenance) InheritedFrom(key string) string {
+	for _, s := range p.Inherited {
+		if s.Key == key {
+			return s.Policy
+		}
+	}
+	return ""
+}
+
+// SaveDefaults declares the current values of c to be defaults, which policies may override. A frontend calls it after
+// setting its own defaults for a new queue, and before applying the client's settings.
+func (c *QueueConfig) SaveDefaults() {
+	c.Provenance = Provenance{}
+	c.Defaults = new(c.clone())
+}
+
+// PolicyTarget describes a queue to Policies.
+type PolicyTarget struct {
+	Name     string
+	Internal bool     // the queue belongs to a session or subscription; see Client.ReservedQueue
+	Filters  []string // topic filters that an internal queue is bound to
+	// NoDeadLetter means that the queue inherits no dead-letter settings, for example because it holds dead letters.
+	NoDeadLetter bool
+}
+
+// maxPolicyFilters limits PolicyTarget.Filters, so that the cost of adding a subscription to a session is bounded.
+const maxPolicyFilters = 100
+
+// Policies supplies settings to queues by pattern. Its methods run under engine locks and must not call the engine or
+// modify the maps and slices of a configuration.
+type Policies interface {
+	// ChooseKind may change the kind of a stored queue that is about to be created.
+	ChooseKind(q PolicyTarget, cfg *QueueConfig)
+	// Apply overrides the settings of cfg that are not explicit, and lists them in cfg.Inherited.
+	Apply(q PolicyTarget, cfg *QueueConfig)
+	// DeadLetterQueues lists the dead-letter queues that the policies name, with any placeholder unexpanded.
+	DeadLetterQueues() []string
+}
+
+// resolver computes the effective configuration of queues. The result is never stored, so a change of policies writes
+// nothing and costs nothing for queues that are not loaded.
+type resolver struct {
+	policies atomic.Pointer[Policies]
+	defaults func(*Queue) // Options.QueueDefaults; may be nil
+	broker   *Client
+}
+
+// current returns the policies, or nil if there are none.
+func (r *resolver) current() Policies { return *r.policies.Load() }
+
+func (r *resolver) target(rec *queueRecord) PolicyTarget {
+	return PolicyTarget{Name: rec.Name, Internal: rec.Config.Kind == KindMemory || r.broker.ReservedQueue(rec.Name)}
+}
+
+// chooseKind lets the policies choose the kind of a new queue.
+func (r *resolver) chooseKind(rec *queueRecord, bound []*binding) {
+	if p := r.current(); p != nil && rec.Name != scheduleQueue {
+		target := r.target(rec)
+		target.Filters = policyFilters(bound)
+		p.ChooseKind(target, &rec.Config)
+	}
+}
+
+// resolve returns a record whose Config is the effective configuration. It does not modify rec.
+func (r *resolver) resolve(rec *queueRecord) *queueRecord {
+	rec = rec.withoutPolicies()
+	target := r.target(rec)
+	if r.defaults != nil && target.Internal && rec.Config.Kind != KindMemory {
+		q := Queue{Name: rec.Name, Config: rec.Config, Creator: rec.Creator}
+		r.defaults(&q)
+		rec = new(*rec)
+		rec.Config = q.Config
+	}
+	p := r.current()
+	if p == nil || rec.Name == scheduleQueue {
+		return rec
+	}
+	if table := &r.broker.engine.bindings; target.Internal && table.awaitLoaded() == nil {
+		table.mu.Lock()
+		target.Filters = policyFilters(table.byQueue[rec.ID])
+		table.mu.Unlock()
+	}
+	target.NoDeadLetter = rec.Config.ForDeadLetters
+	effective := *rec
+	p.Apply(target, &effective.Config)
+	if effective.Config.Redelivery.DeadLetterQueue != rec.Config.Redelivery.DeadLetterQueue && !target.Internal && r.holdsDeadLetters(p, rec) {
+		effective, target.NoDeadLetter = *rec, true
+		p.Apply(target, &effective.Config)
+	}
+	if len(effective.Config.Inherited) == 0 {
+		return rec
+	}
+	effective.own = rec
+	return &effective
+}
+
+func policyFilters(bound []*binding) (filters []string) {
+	for _, b := range bound[:min(len(bound), maxPolicyFilters)] {
+		filters = append(filters, b.Filter)
+	}
+	return filters
+}
+
+// bindingsChangedLocked updates the configuration of a subscription's queue, which policies match by its bindings.
+func (r *resolver) bindingsChangedLocked(q *queue) {
+	if r.current() != nil && r.target(q.rec).Internal {
+		q.applyRecordLocked(q.rec)
+	}
+}
+
+// SetPolicies replaces the policies, which may be nil, and applies them to all queues.
+func (e *Engine) SetPolicies(p Policies) {
+	e.loadMu.Lock() // a queue that is being loaded with the old policies must reach the catalog first
+	e.resolver.policies.Store(&p)
+	e.loadMu.Unlock()
+	for _, q := range e.queues.all() {
+		e.resolver.refresh(q)
+	}
+	e.idle.rescan()
+}
+
+// refresh resolves the configuration of a loaded queue again.
+func (r *resolver) refresh(q *queue) {
+	q.mu.Lock()
+	if !q.deleted && !q.evicted {
+		q.applyRecordLocked(q.rec)
+	}
+	q.mu.Unlock()
+}

@@ -1,0 +1,108 @@
+package core
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+)
+
+// Source records cover only the dead-letter queues that are configured explicitly. The functions in this file derive
+// the same information for the dead-letter queues that policies name.
+
+// sourceInName reports whether DeadLetterName can produce the given name from the configured one. If so, it also
+// returns the text that replaced the placeholder.
+func sourceInName(configured, name string) (source string, ok bool) {
+	prefix, suffix, perQueue := strings.Cut(strings.TrimSuffix(configured, ".fifo"), QueuePlaceholder)
+	if !perQueue {
+		return "", configured == name
+	}
+	base := strings.TrimSuffix(name, ".fifo")
+	source, hasPrefix := strings.CutPrefix(base, prefix)
+	if source, ok = strings.CutSuffix(source, suffix); !ok || !hasPrefix || source == "" {
+		return "", false
+	}
+	return source + name[len(base):], true
+}
+
+// holdsDeadLetters reports whether a policy or another queue uses the given queue as a dead-letter queue.
+func (r *resolver) holdsDeadLetters(p Policies, rec *queueRecord) bool {
+	for _, configured := range p.DeadLetterQueues() {
+		if _, ok := sourceInName(configured, rec.Name); ok {
+			return true
+		}
+	}
+	return hasSources(r.broker.engine.store, rec.Name)
+}
+
+// sourcesChanged updates the dead-letter queues that a queue has started or stopped using. Call it without locks, once
+// the change is durable.
+func (r *resolver) sourcesChanged(source string, configured ...string) {
+	for _, name := range configured {
+		if name == "" || r.current() == nil {
+			continue
+		}
+		if q := r.broker.engine.queues.get(DeadLetterName(name, source)); q != nil {
+			r.refresh(q)
+		}
+	}
+}
+
+// inheritingSources is like Client.Sources, for the queues that inherit their dead-letter queue. The result is unsorted
+// and may be longer than max.
+func (r *resolver) inheritingSources(c *Client, name, after string, max int) (names []string, err error) {
+	p := r.current()
+	if p == nil {
+		return nil, nil
+	}
+	for _, configured := range p.DeadLetterQueues() {
+		prefix, ok := sourceInName(configured, name)
+		if !ok {
+			continue
+		}
+		if root, _, _ := strings.Cut(prefix, "."); c.ReservedQueue(root + "/") {
+			prefix = root // DeadLetterName may have replaced slashes
+		}
+		limit := len(names) + max
+		err = cmp.Or(err, c.engine.store.Names(prefix, after, func(source string, qid QID) bool {
+			if DeadLetterName(configured, source) == name && c.check(0, source) == nil && r.inherits(p, source, qid, configured) {
+				names = append(names, source)
+			}
+			return len(names) < limit
+		}))
+	}
+	return names, err
+}
+
+// inherits reports whether a policy gives a stored queue the configured dead-letter queue. It does not load the queue.
+func (r *resolver) inherits(p Policies, name string, qid QID, configured string) bool {
+	if !r.broker.ReservedQueue(name) { // the name alone rules out most queues
+		probe := DefaultQueueConfig(KindStandard)
+		if p.Apply(PolicyTarget{Name: name}, &probe); probe.Redelivery.DeadLetterQueue != configured {
+			return false
+		}
+	}
+	b, readErr := r.broker.engine.store.QueueRecord(qid)
+	rec, err := decodeQueueRecord(b)
+	return readErr == nil && err == nil && r.resolve(rec).Config.Redelivery.DeadLetterQueue == configured
+}
+
+// addDeadLetterQueues merges the existing dead-letter queues of the policies into a page of Client.DeadLetterQueues.
+func (r *resolver) addDeadLetterQueues(c *Client, names []string, after string, max int) (_ []string, err error) {
+	p := r.current()
+	if p == nil {
+		return names, nil
+	}
+	order := func(a, b string) int { return cmp.Or(len(a)-len(b), strings.Compare(a, b)) }
+	for _, configured := range p.DeadLetterQueues() {
+		prefix, _, perQueue := strings.Cut(configured, QueuePlaceholder)
+		err = cmp.Or(err, c.engine.store.Names(prefix, "", func(name string, _ QID) bool {
+			i, listed := slices.BinarySearchFunc(names, name, order)
+			if _, ok := sourceInName(configured, name); ok && !listed && order(name, after) > 0 && c.check(0, name) == nil {
+				names = slices.Insert(names, i, name)
+				names = names[:min(len(names), max)]
+			}
+			return perQueue
+		}))
+	}
+	return names, err
+}

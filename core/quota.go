@@ -1,0 +1,162 @@
+package core
+
+import (
+	"cmp"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"github.com/leasemq/broker/core/quota"
+)
+
+// Charge says which quota of its creator a stored queue counts toward. The values are persisted.
+type Charge uint8
+
+// The values of Charge.
+const (
+	ChargeQueue Charge = 0
+	// ChargeSubscription marks the queue of a durable subscription. Settings that could make a publish to the topic
+	// fail need the Manage permission, even if the queue's name is reserved.
+	ChargeSubscription Charge = 1
+	ChargeNone         Charge = 2 // the frontend counts the subscriptions that use the queue
+)
+
+func (c Charge) resource() quota.Resource {
+	if c == ChargeSubscription {
+		return quota.Subscriptions
+	}
+	return quota.Queues
+}
+
+// Quotas returns the usage of all users.
+func (e *Engine) Quotas() *quota.Ledger { return &e.quotas }
+
+// Account returns the quota account of the client's user. The broker itself has the zero Account.
+func (c *Client) Account() quota.Account {
+	if c.principal.Broker {
+		return quota.Account{}
+	}
+	return c.engine.quotas.Account(c.principal.Name)
+}
+
+// TakeQuota counts one subscription or temporary queue toward the user's quota, or returns ErrQuota. The
+// frontend releases it through [Client.Account]. The core itself counts stored queues, retained messages and publishes.
+func (c *Client) TakeQuota(r quota.Resource) error {
+	if c.principal.Broker {
+		return nil
+	}
+	if err := c.engine.queueUsage.loadFor(c, r); err != nil {
+		return err
+	}
+	return c.engine.quotas.Take(c.principal.Name, r)
+}
+
+// limitRate counts n published messages toward the user's publish rate.
+func (c *Client) limitRate(n int) error {
+	if c.principal.Broker {
+		return nil
+	}
+	return c.engine.quotas.Publish(c.principal.Name, n)
+}
+
+// countExternal returns how many of the messages come from a client, as opposed to copies made by a frontend.
+func countExternal(msgs []Message) (n int) {
+	for i := range msgs {
+		if !msgs[i].Internal {
+			n++
+		}
+	}
+	return n
+}
+
+func (t *Tx) countExternal() (n int) {
+	for i := range t.ops {
+		if op := &t.ops[i]; op.topic != nil {
+			n += countExternal(op.topic.Messages)
+		} else if op.msg != nil && !op.msg.Internal {
+			n++
+		}
+	}
+	return n
+}
+
+// BindingCounts returns the number of bindings of each reserved queue whose name has the prefix. It loads no queues.
+func (c *Client) BindingCounts(prefix string) (map[string]int, error) {
+	t := &c.engine.bindings
+	if err := t.awaitLoaded(); err != nil {
+		return nil, err
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	counts := make(map[string]int)
+	for _, bindings := range t.byQueue {
+		if name := bindings[0].Queue; strings.HasPrefix(name, prefix) && c.ReservedQueue(name) {
+			counts[name] = len(bindings)
+		}
+	}
+	return counts, nil
+}
+
+// queueUsage counts stored queues toward the quotas of their creators. Counting requires reading every queue's record,
+// so it starts only when a limit first has to be checked.
+type queueUsage struct {
+	ledger *quota.Ledger
+	// changing is read-locked while a queue is created, purged or deleted, and write-locked while the queues are
+	// counted. Take it before any other engine lock.
+	changing sync.RWMutex
+	loaded   atomic.Bool
+}
+
+// loadFor counts the stored queues if that is needed to check the client's limit for a resource.
+func (u *queueUsage) loadFor(c *Client, r quota.Resource) error {
+	if u.loaded.Load() || !c.Account().Limited(r) {
+		return nil
+	}
+	u.changing.Lock()
+	defer u.changing.Unlock()
+	e := c.engine
+	if err := e.life.checkServing(); err != nil || u.loaded.Load() {
+		return err
+	}
+	e.seq.flush()
+	type key struct {
+		user     string
+		resource quota.Resource
+	}
+	counts := make(map[key]int64)
+	var readErr error
+	err := e.store.Names("", "", func(_ string, qid QID) bool {
+		var b []byte
+		b, readErr = e.store.QueueRecord(qid)
+		// A damaged record is reported when its queue is used. It must not prevent the creation of other queues.
+		if rec, err := decodeQueueRecord(b); err == nil && rec.charged() {
+			counts[key{*rec.Creator, rec.Config.Charge.resource()}]++
+		}
+		return readErr == nil && !e.life.stopped()
+	})
+	if err = cmp.Or(err, readErr); err != nil {
+		return err
+	}
+	for k, n := range counts {
+		u.ledger.Add(k.user, k.resource, n)
+	}
+	u.loaded.Store(true)
+	return nil
+}
+
+func (r *queueRecord) charged() bool { return r.Creator != nil && r.Config.Charge != ChargeNone }
+
+// take counts a new queue. The caller holds u.changing.
+func (u *queueUsage) take(rec *queueRecord) error {
+	if !u.loaded.Load() || !rec.charged() {
+		return nil
+	}
+	return u.ledger.Take(*rec.Creator, rec.Config.Charge.resource())
+}
+
+// release stops counting a deleted queue. The caller holds u.changing.
+func (u *queueUsage) release(rec *queueRecord) {
+	if u.loaded.Load() && rec.charged() {
+		u.ledger.Add(*rec.Creator, rec.Config.Charge.resource(), -1)
+	}
+}

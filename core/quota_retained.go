@@ -1,0 +1,153 @@
+package core
+
+import (
+	"bytes"
+	"cmp"
+	"hash/maphash"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/quota"
+)
+
+// The publisher of a retained message is stored in a separate record, which older versions ignore. The record holds a
+// version byte, the message ID and the user name. It is out of date if the retained message has a different ID.
+const (
+	retainedByPrefix  = "retained-by/"
+	retainedByVersion = 1
+	retainedByHeader  = 1 + len(MessageID{})
+)
+
+// retainedOverhead is added to the size of each retained message, so that the quota also limits the number of topics.
+const retainedOverhead = 128
+
+// retainedUsage counts retained messages toward the quotas of their publishers. It tracks only users who have a limit,
+// so those limits also bound its memory. It counts again after the limits change.
+type retainedUsage struct {
+	ledger *quota.Ledger
+	seed   maphash.Seed
+	// changing is read-locked while a retained message is written, and write-locked while the messages are counted. Take
+	// it before any other engine lock.
+	changing sync.RWMutex
+	policy   atomic.Pointer[quota.Policy] // the limits at the time of the last count
+	// topics is keyed by a hash of the topic. To use it under the read lock, also hold the sequencer lock.
+	topics map[uint64]retainedCharge
+}
+
+// retainedCharge is the cost of one retained message. The zero value means that the message is not counted.
+type retainedCharge struct {
+	user  string
+	bytes int64
+}
+
+func chargeFor(user, topic string, rec []byte) retainedCharge {
+	return retainedCharge{user, int64(len(topic) + len(rec) + retainedOverhead)}
+}
+
+// loadFor counts the stored retained messages if that is needed to check the client's limit.
+func (u *retainedUsage) loadFor(c *Client) error {
+	if u.policy.Load() == u.ledger.Policy() || !c.Account().Limited(quota.RetainedBytes) {
+		return nil
+	}
+	u.changing.Lock()
+	defer u.changing.Unlock()
+	e, policy := c.engine, u.ledger.Policy()
+	if err := e.life.checkServing(); err != nil || u.policy.Load() == policy {
+		return err
+	}
+	e.seq.flush()
+	for key := range u.topics {
+		u.set(key, retainedCharge{})
+	}
+	var readErr error
+	err := walkRecords(e.store, retainedByPrefix, "", func(name string, v []byte) bool {
+		if len(v) < retainedByHeader || v[0] != retainedByVersion {
+			return true
+		}
+		topic, user := name[len(retainedByPrefix):], string(v[retainedByHeader:])
+		var rec []byte
+		if policy.Limit(user, quota.RetainedBytes) > 0 {
+			rec, readErr = e.store.Record(retainedPrefix + topic)
+		}
+		if rec != nil && message.CheckRecord(rec) == nil {
+			if id := message.RecordID(rec); bytes.Equal(id[:], v[1:retainedByHeader]) {
+				u.set(u.key(topic), chargeFor(user, topic, rec))
+			}
+		}
+		return readErr == nil && !e.life.stopped()
+	})
+	if err = cmp.Or(err, readErr); err == nil {
+		u.policy.Store(policy)
+	}
+	return err
+}
+
+func (u *retainedUsage) key(topic string) uint64 { return maphash.String(u.seed, topic) }
+
+// set replaces the charge for a topic without checking the limit.
+func (u *retainedUsage) set(key uint64, next retainedCharge) {
+	if old, ok := u.topics[key]; ok {
+		u.ledger.Add(old.user, quota.RetainedBytes, -old.bytes)
+		delete(u.topics, key)
+	}
+	if next.bytes > 0 {
+		u.ledger.Add(next.user, quota.RetainedBytes, next.bytes)
+		u.topics[key] = next
+	}
+}
+
+// take counts the retained messages of one operation by c. If one does not fit, it counts none and returns ErrQuota.
+//
+// A message published on behalf of a disconnected client is an exception, because nobody could handle the error. If it
+// does not fit, it is delivered but not retained.
+func (u *retainedUsage) take(c *Client, publishes []*fanout) error {
+	policy := u.policy.Load()
+	if policy == nil {
+		return nil
+	}
+	previous := make([]retainedCharge, 0, 1)
+	for _, f := range publishes {
+		key, by := u.key(f.publish.Topic), &f.publisher(c).principal
+		old, next := u.topics[key], retainedCharge{}
+		if previous = append(previous, old); len(f.msgs) == 0 {
+			continue
+		}
+		if rec := f.retainedRecord(); rec != nil && !by.Broker && policy.Limit(by.Name, quota.RetainedBytes) > 0 {
+			next = chargeFor(by.Name, f.publish.Topic, rec)
+		}
+		growth := next.bytes
+		if old.user == next.user {
+			growth -= old.bytes
+		}
+		switch err := u.ledger.Check(next.user, quota.RetainedBytes, growth); {
+		case err == nil:
+			u.set(key, next)
+		case f.publisher(c) != c:
+			f.publish.Retain = false
+		default:
+			for i, old := range slices.Backward(previous) {
+				u.set(u.key(publishes[i].publish.Topic), old)
+			}
+			return err
+		}
+	}
+	return nil
+}
+
+// putRetainedBy stores who published a retained message. To save the write on brokers without authentication, it skips
+// anonymous clients unless they have a limit.
+func (batch *commitBatch) putRetainedBy(c *Client, topic string, id MessageID) {
+	if p := &c.principal; p.Name != "" && !p.Broker || c.Account().Limited(quota.RetainedBytes) {
+		value := slices.Concat([]byte{retainedByVersion}, id[:], []byte(p.Name))
+		batch.put(change.Edit{Kind: change.EditPutRecord, Key: []byte(retainedByPrefix + topic), Value: value})
+	}
+}
+
+// dropRetained deletes a retained message and the record of its publisher.
+func (batch *commitBatch) dropRetained(topic string) {
+	batch.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(retainedPrefix + topic)})
+	batch.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(retainedByPrefix + topic)})
+}

@@ -1,0 +1,162 @@
+package core_test
+
+import (
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/quota"
+)
+
+// quotaNode is a node whose quotas can be changed while it runs.
+type quotaNode struct {
+	node
+	policy atomic.Pointer[quota.Policy]
+}
+
+func testQuotas(t *testing.T, test func(*testing.T, *quotaNode)) {
+	synctest.Test(t, func(t *testing.T) {
+		n := &quotaNode{node: node{t: t, fs: vfs.NewCrashableMem()}}
+		n.tune = func(o *core.Options) { o.Quotas = n.policy.Load }
+		n.open()
+		defer n.close()
+		test(t, n)
+	})
+}
+
+func (n *quotaNode) limit(l quota.Limits) { n.policy.Store(&quota.Policy{Default: l}) }
+
+func (n *quotaNode) as(user string) *core.Client {
+	return n.engine.Client(core.Principal{Name: user, Broker: user == "operator"})
+}
+
+func (n *quotaNode) expect(got, want error) {
+	n.t.Helper()
+	if !errors.Is(got, want) {
+		n.t.Fatalf("got error %v, want %v", got, want)
+	}
+}
+
+func TestQueueQuotaSurvivesConcurrencyAndCrashes(t *testing.T) {
+	testQuotas(t, func(t *testing.T, n *quotaNode) {
+		declare := func(user, name string) error {
+			_, _, err := n.as(user).Declare(t.Context(), name, core.DefaultQueueConfig(core.KindStandard))
+			return err
+		}
+		n.expect(declare("ann", "early"), nil)
+		n.limit(quota.Limits{quota.Queues: 4})
+		var wg sync.WaitGroup
+		for i := range 10 {
+			wg.Go(func() { _ = declare("ann", fmt.Sprint("ann", i)) })
+			wg.Go(func() { _ = declare("operator", fmt.Sprint("operator", i)) })
+		}
+		wg.Wait()
+		if got := n.engine.Quotas().Refused(quota.Queues); got != 7 {
+			t.Errorf("%d queues were refused, want 7", got)
+		}
+		n.expect(n.as("bob").Purge(t.Context(), "early"), nil)
+		n.crash()
+		n.expect(declare("ann", "more"), core.ErrQuota)
+		n.expect(declare("ann", "early"), nil)
+		n.expect(declare("bob", "other"), nil)
+		n.expect(n.as("bob").Delete(t.Context(), "early"), nil)
+		n.expect(declare("ann", "more"), nil)
+		n.expect(declare("ann", "early"), core.ErrQuota)
+	})
+}
+
+func TestRetainedQuotaFollowsTheLastPublisher(t *testing.T) {
+	testQuotas(t, func(t *testing.T, n *quotaNode) {
+		retained := func(topic string, size int) core.TopicPublish {
+			return core.TopicPublish{Topic: topic, Retain: true, Messages: []core.Message{{Body: make([]byte, size), TTL: time.Minute}}}
+		}
+		retain := func(user string, size int, topics ...string) error {
+			tx := n.as(user).Begin()
+			for _, topic := range topics {
+				n.expect(tx.PublishTopic(retained(topic, size)), nil)
+			}
+			_, err := tx.Commit(t.Context())
+			return err
+		}
+		n.expect(retain("ann", 1000, "a"), nil)
+		n.limit(quota.Limits{quota.RetainedBytes: 2400}) // two messages
+		n.expect(retain("ann", 1000, "b", "c"), core.ErrQuota)
+		n.expect(retain("ann", 1000, "d", "d", "a"), nil)
+		n.expect(retain("ann", 1, "tiny"), core.ErrQuota)
+		n.expect(retain("bob", 1000, "d"), nil)
+		n.expect(retain("ann", 1000, "b"), nil)
+		n.expect(retain("operator", 1000, "a"), nil)
+		n.crash()
+		n.expect(retain("ann", 1000, "c"), nil)
+		n.expect(retain("ann", 1000, "a"), core.ErrQuota)
+
+		will := n.as("operator").Begin()
+		n.expect(will.PublishTopicAs(n.as("ann"), retained("will", 1000)), nil)
+		_, err := will.Commit(t.Context())
+		n.expect(err, nil)
+		n.expect(n.client.Retained(t.Context(), "will", func(string, *core.Stored) bool {
+			t.Error("a will that exceeds the quota was retained")
+			return false
+		}), nil)
+
+		n.expect(retain("ann", 0, "b"), nil)
+		n.expect(retain("ann", 1000, "e"), nil)
+		time.Sleep(3 * time.Minute)
+		n.expect(retain("ann", 1000, "f", "g"), nil)
+		n.limit(quota.Limits{quota.RetainedBytes: 100})
+		n.expect(retain("ann", 900, "f"), nil)
+		n.expect(retain("ann", 901, "f"), core.ErrQuota)
+	})
+}
+
+func TestPublishRateCountsEveryMessage(t *testing.T) {
+	testQuotas(t, func(t *testing.T, n *quotaNode) {
+		n.limit(quota.Limits{quota.PublishRate: 3})
+		publish := func(user string, count int) error {
+			_, err := n.as(user).Publish(t.Context(), "q", make([]core.Message, count), nil)
+			return err
+		}
+		n.expect(publish("ann", 3), core.ErrNoQueue)
+		_, _, err := n.client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard))
+		n.expect(err, nil)
+		n.expect(publish("ann", 2), nil)
+		tx := n.as("ann").Begin()
+		n.expect(tx.Publish("q", core.Message{}), nil)
+		n.expect(tx.PublishTopic(core.TopicPublish{Topic: "t", Messages: make([]core.Message, 1)}), nil)
+		_, err = tx.Commit(t.Context())
+		n.expect(err, quota.ErrRate)
+		n.expect(publish("ann", 1), nil)
+		_, err = n.as("ann").Publish(t.Context(), "q", []core.Message{{Internal: true}}, nil)
+		n.expect(err, nil)
+
+		n.expect(publish("bob", 300), nil) // 100 seconds' worth
+		time.Sleep(98 * time.Second)
+		n.expect(publish("bob", 1), core.ErrQuota)
+		time.Sleep(2 * time.Second)
+		n.expect(publish("bob", 2), nil)
+	})
+}
+
+func TestStalledSubscriberIsNotReportedToPublishers(t *testing.T) {
+	testQuotas(t, func(t *testing.T, n *quotaNode) {
+		c, owner := n.client, n.client.NewOwner()
+		_, err := c.DeclareMemory("sub", core.QueueConfig{Kind: core.KindMemory, MaxMessages: 1, Overflow: core.OverflowDropOldest}, owner, nil)
+		n.expect(err, nil)
+		n.expect(c.Bind(t.Context(), core.Binding{Filter: "t", Queue: "sub"}), nil)
+		for range 2 {
+			got, err := c.PublishTopic(t.Context(), core.TopicPublish{Topic: "t", Messages: make([]core.Message, 1)}, nil)
+			if err != nil || got[0].Full != 0 {
+				t.Fatalf("publish = %+v, %v; want no full queue", got, err)
+			}
+			_, err = c.Receive(t.Context(), "sub", core.ReceiveOptions{Max: 1, Owner: owner}, nil)
+			n.expect(err, nil)
+		}
+	})
+}

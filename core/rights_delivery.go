@@ -1,0 +1,131 @@
+package core
+
+import (
+	"strings"
+	"unsafe"
+
+	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/selector"
+)
+
+// accessEpoch is the period between two calls of Engine.Reauthorize. Cached decisions are valid for one epoch.
+type accessEpoch struct {
+	ended     chan struct{}
+	unlimited bindingAccess // shared by all bindings that may collect every topic of their filter
+}
+
+func newAccessEpoch() *accessEpoch {
+	epoch := &accessEpoch{ended: make(chan struct{})}
+	epoch.unlimited.epoch = epoch
+	return epoch
+}
+
+// Reauthorize applies the current ACL and users to existing bindings and waiting receives. Call it whenever the result
+// of Options.Access or Options.HasUser may have changed.
+func (e *Engine) Reauthorize() {
+	close(e.epoch.Swap(newAccessEpoch()).ended)
+	if e.policy() == nil {
+		return
+	}
+	for _, q := range e.queues.all() {
+		q.mu.Lock()
+		// The queues of single sessions can be very numerous, and their messages are checked on delivery anyway.
+		if q.memory == nil && !q.rec.Config.InOrder {
+			q.dispatch.wakeAll()
+		}
+		q.mu.Unlock()
+	}
+}
+
+// policy returns the current ACL, or nil if there is none.
+func (e *Engine) policy() *access.Policy {
+	if e.access == nil {
+		return nil
+	}
+	return e.access()
+}
+
+// AccessChanged returns a channel that is closed at the next call of [Engine.Reauthorize].
+func (c *Client) AccessChanged() <-chan struct{} { return c.engine.epoch.Load().ended }
+
+// AuthorizeSubscribe returns ErrForbidden unless c may read at least one topic that the filter matches. The client's
+// bindings and [Client.Retained] skip the other topics.
+func (c *Client) AuthorizeSubscribe(filter string) error {
+	return c.auditDenial(c.checkSubscribe(filter))
+}
+
+func (c *Client) checkSubscribe(filter string) error {
+	if r := c.rights(); r == nil || r.Topic(access.Read, filter) || r.Subscription(filter) != nil {
+		return nil
+	}
+	return c.CheckTopic(access.Read, filter)
+}
+
+// mayRead reports whether c may read a topic. A message without a topic is not subject to topic rules.
+func (c *Client) mayRead(topic string) bool {
+	r := c.rights()
+	return r == nil || topic == "" || r.Topic(access.Read, topic)
+}
+
+// AdmitDelivery reports whether c may read the topic of a message from its own subscription. The ACL may have changed
+// since the message was queued. If the result is false, the message is counted as discarded, and the caller must delete
+// it.
+//
+// AdmitDelivery takes no engine locks.
+func (c *Client) AdmitDelivery(d *Delivery) bool {
+	if c.mayRead(unsafe.String(unsafe.SliceData(d.Topic), len(d.Topic))) {
+		return true
+	}
+	c.engine.refused[refusedDenied].Add(1)
+	c.engine.discards.Add(discard.Denied, string(d.Topic), 1)
+	return c.AuthorizeTopic(access.Read, string(d.Topic)) == nil // records the denial
+}
+
+// ReadableSelector returns a selector for the topics of the filter that c may read, or nil if it may read them all.
+// When several users share a subscription, the selector leaves the other messages for the users who may read them.
+//
+// The result is valid until the channel from [Client.AccessChanged] is closed.
+func (c *Client) ReadableSelector(filter string) *selector.Selector {
+	r := c.rights()
+	if r == nil || r.Topic(access.Read, filter) {
+		return nil
+	}
+	if r = r.Subscription(filter); r == nil {
+		r = new(access.Rights)
+	}
+	return selector.ByTopic(r.Key(), func(topic string) bool { return r.Topic(access.Read, topic) })
+}
+
+// replyTopicPrefix starts the name of a temporary reply topic.
+const replyTopicPrefix = "$temp/"
+
+// authorizePublish checks that c may publish p.
+//
+// A client that knows the name of a live reply topic needs no permission to publish to it. Such a message cannot be
+// retained, and reaches only the topic's owner.
+func (c *Client) authorizePublish(p *TopicPublish) error {
+	if c.principal.Broker && countExternal(p.Messages) == 0 {
+		return nil // the broker's own messages may use reserved topics
+	}
+	if strings.HasPrefix(p.Topic, replyTopicPrefix) && !p.Retain {
+		if r := c.rights(); r != nil && !r.Topic(access.Write, p.Topic) && (p.Reply || c.isLiveReplyTopic(p.Topic)) {
+			p.ownerOnly = true
+			return nil
+		}
+	}
+	return c.AuthorizeTopic(access.Write, p.Topic)
+}
+
+func (c *Client) isLiveReplyTopic(topic string) bool {
+	var buf [4]*binding
+	for _, b := range c.engine.bindings.tree.Append(buf[:0], topic) {
+		if b.ownsReplyTopic(topic) && c.ReservedQueue(b.Queue) {
+			return true
+		}
+	}
+	return false
+}
+
+// ownsReplyTopic reports whether the broker itself bound exactly this topic, as it does for the topic's owner.
+func (b *binding) ownsReplyTopic(topic string) bool { return b.users == nil && b.Filter == topic }

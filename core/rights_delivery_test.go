@@ -1,0 +1,186 @@
+package core_test
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/storage"
+)
+
+// aclNode is a node whose ACL and users can change. It has the ordinary queue "q" and the reserved queue "session/s".
+type aclNode struct {
+	*node
+	policy  atomic.Pointer[access.Policy]
+	removed atomic.Bool // whether the user "ann" has been removed
+}
+
+func newACLNode(t *testing.T, rules string) *aclNode {
+	n := new(aclNode)
+	n.node = &node{t: t, fs: vfs.NewMem(), tune: func(o *core.Options) {
+		o.Access, o.ReservedQueuePrefixes = n.policy.Load, []string{"session/"}
+		o.HasUser = func(name string) bool { return name == "ann" && !n.removed.Load() }
+	}}
+	n.open()
+	t.Cleanup(n.close)
+	n.reload(rules)
+	for _, name := range []string{"q", "session/s"} {
+		_, _, err := n.as("operator").Declare(t.Context(), name, core.DefaultQueueConfig(core.KindStandard))
+		n.ok(err)
+	}
+	return n
+}
+
+func (n *aclNode) ok(err error) {
+	n.t.Helper()
+	if err != nil {
+		n.t.Fatalf("unexpected error: %v", err)
+	}
+}
+
+func (n *aclNode) as(user string) *core.Client {
+	return n.engine.Client(core.Principal{Name: user, Broker: user == "operator", Valid: func() bool { return true }})
+}
+
+func (n *aclNode) reload(rules string) {
+	p, err := access.Parse(strings.NewReader(strings.ReplaceAll(rules, "; ", "\n")))
+	n.ok(err)
+	n.policy.Store(p)
+	n.engine.Reauthorize()
+}
+
+func (n *aclNode) bindAs(user, filter, queue string) {
+	n.t.Helper()
+	n.ok(n.as(user).Bind(context.Background(), core.Binding{Filter: filter, Queue: queue}))
+}
+
+// collects checks which of the topics a, b and c reach a queue, both before and after a restart.
+func (n *aclNode) collects(want string) {
+	n.t.Helper()
+	for restarts := range 2 {
+		if restarts > 0 {
+			n.close()
+			n.open()
+		}
+		got := ""
+		for _, topic := range []string{"a", "b", "c"} {
+			p := core.TopicPublish{Topic: topic, Messages: make([]core.Message, 1)}
+			results, err := n.as("operator").PublishTopic(context.Background(), p, nil)
+			n.ok(err)
+			got += strings.Repeat(topic, results[0].Matched)
+		}
+		if got != want {
+			n.t.Fatalf("collected topics after %d restarts = %q, want %q", restarts, got, want)
+		}
+	}
+}
+
+func TestBindingCollectsWhatItsUsersMayRead(t *testing.T) {
+	n := newACLNode(t, "user *; queue all q; user ann; topic read a; user bob; topic read b")
+	n.bindAs("ann", "#", "q")
+	n.collects("a")
+	n.bindAs("bob", "#", "q")
+	n.collects("ab")
+	n.removed.Store(true)
+	n.engine.Reauthorize()
+	n.collects("b")
+	n.reload("user bob; topic read b")
+	n.collects("")
+
+	// A client cannot narrow an operator's binding by repeating it.
+	n.reload("user bob; queue all q; topic read b")
+	n.bindAs("operator", "#", "q")
+	n.bindAs("bob", "#", "q")
+	n.collects("abc")
+}
+
+func TestResumedSubscriptionRecordsItsUserAndGroups(t *testing.T) {
+	n := newACLNode(t, "user ann; topic read a; group staff; topic read b")
+	n.bindAs("operator", "#", "session/s") // stored without users, as by older versions
+	n.ok(n.as("ann").ResumeBindings(t.Context(), "session/s"))
+	n.collects("a")
+	promoted := n.engine.Client(core.Principal{Name: "ann", Groups: []string{"staff"}})
+	n.ok(promoted.ResumeBindings(t.Context(), "session/s"))
+	n.collects("ab")
+}
+
+func TestReloadEndsOnlyRevokedLongPolls(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newACLNode(t, "user *; queue read q")
+		results := make(chan error, 2)
+		for _, user := range []string{"ann", "bob"} {
+			go func() {
+				got, err := n.as(user).Receive(t.Context(), "q", core.ReceiveOptions{Max: 1, Wait: time.Minute}, nil)
+				if err == nil && len(got) == 0 {
+					err = errors.New("no message")
+				}
+				results <- err
+			}()
+		}
+		synctest.Wait()
+		n.reload("user bob; queue read q")
+		if err := <-results; !errors.Is(err, core.ErrForbidden) {
+			t.Errorf("revoked receive = %v, want ErrForbidden", err)
+		}
+		synctest.Wait()
+		_, err := n.as("operator").Publish(t.Context(), "q", make([]core.Message, 1), nil)
+		n.ok(errors.Join(err, <-results))
+	})
+}
+
+func TestOnlyLiveReplyTopicsNeedNoPermission(t *testing.T) {
+	n := newACLNode(t, "")
+	n.bindAs("operator", "$temp/live", "session/s")
+	n.bindAs("operator", "$temp/#", "q")
+	for _, c := range []struct {
+		publish core.TopicPublish
+		copies  int
+		err     error
+	}{
+		{core.TopicPublish{Topic: "$temp/live"}, 1, nil},
+		{core.TopicPublish{Topic: "$temp/live", Reply: true, Retain: true}, 0, core.ErrForbidden},
+		{core.TopicPublish{Topic: "$temp/gone"}, 0, core.ErrForbidden},
+		{core.TopicPublish{Topic: "$temp/gone", Reply: true}, 0, nil},
+	} {
+		c.publish.Messages = make([]core.Message, 1)
+		results, err := n.as("none").PublishTopic(t.Context(), c.publish, nil)
+		if !errors.Is(err, c.err) || err == nil && results[0].Matched != c.copies {
+			t.Errorf("publish %+v = %v, %v; want %d copies, %v", c.publish, results, err, c.copies, c.err)
+		}
+	}
+}
+
+func TestRepairKeepsOnlyTheUsersOfCurrentBindings(t *testing.T) {
+	n := newACLNode(t, "user ann; queue all q; topic read a")
+	repair := func(edits ...change.Edit) {
+		store := &storage.Salvage{DB: n.db}
+		n.ok(errors.Join(n.engine.Close(), store.Commit(edits)))
+		_, err := core.Repair(store)
+		n.ok(errors.Join(err, n.db.Close()))
+		n.open()
+	}
+	n.bindAs("ann", "#", "q")
+	repair()
+	n.collects("a")
+
+	// An older version leaves this record behind when it deletes the queue.
+	const record = "binders/001/q/#"
+	users, err := n.db.Record(record)
+	if len(users) == 0 {
+		t.Fatalf("record %s is missing; error %v", record, err)
+	}
+	n.ok(n.as("operator").Delete(t.Context(), "q"))
+	_, _, err = n.as("operator").DeclareBound(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard), core.Binding{Filter: "#"})
+	n.ok(err)
+	repair(change.Edit{Kind: change.EditPutRecord, Key: []byte(record), Value: users})
+	n.collects("abc")
+}

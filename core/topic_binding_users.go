@@ -1,0 +1,228 @@
+package core
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/change"
+)
+
+// A binding remembers the users who created it, and collects only the topics that at least one of them may read.
+//
+// The users are stored in a second record, because older versions reject a binding record with more fields. Those
+// versions do not delete the second record. It therefore includes the queue's ID, so that it cannot apply to a later
+// queue with the same name.
+const (
+	bindingUsersPrefix  = "binders/"
+	bindingUsersVersion = 1
+	maxBindingUsers     = 64
+)
+
+// bindingUser holds the parts of a Principal that are needed to authorize it while it is offline.
+type bindingUser struct {
+	name, clientID string
+	groups         []string
+	listed         bool // Options.HasUser knew the user, so the user's removal can be detected
+}
+
+func (u bindingUser) equal(o bindingUser) bool {
+	return u.name == o.name && u.clientID == o.clientID && u.listed == o.listed && slices.Equal(u.groups, o.groups)
+}
+
+// bindingUsers returns the users of a new binding made by c. It returns nil if c has no access that could be revoked.
+func (c *Client) bindingUsers() []bindingUser {
+	p, e := &c.principal, c.engine
+	if p.Broker || p.Name == "" && e.policy() == nil {
+		return nil
+	}
+	// A credential that is no longer valid may belong to a user who was removed a moment ago.
+	listed := e.hasUser != nil && p.Valid != nil && (e.hasUser(p.Name) || !p.Valid())
+	return []bindingUser{{name: p.Name, clientID: p.ClientID, groups: p.Groups, listed: listed}}
+}
+
+// inheritUsers is called when b, which c has just made, replaces old. It keeps the earlier users, so that a user with
+// fewer permissions does not reduce what the queue collects for them.
+func (b *binding) inheritUsers(c *Client, old *binding) {
+	switch {
+	case old == nil || b.users == nil:
+	case b.Options.Selector != old.Options.Selector || b.Options.Accept != old.Options.Accept:
+		// The binding now selects different messages, and must not collect those with another user's permissions.
+	case old.users == nil:
+		b.users = nil
+	default:
+		b.users = old.withUser(c, b.users[0])
+	}
+}
+
+// withUser returns b's users, with u added or updated.
+func (b *binding) withUser(c *Client, u bindingUser) []bindingUser {
+	policy := c.engine.policy()
+	users := slices.Clone(b.users)
+	for i, have := range users {
+		if have.name == u.name && (have.clientID == u.clientID || policy == nil || !policy.UsesClientID()) {
+			users[i].groups, users[i].listed = u.groups, u.listed
+			return users
+		}
+	}
+	switch {
+	case len(users) < maxBindingUsers:
+		return append(users, u)
+	case c.ReservedQueue(b.Queue):
+		return nil // collect everything; the frontend still checks each delivery
+	}
+	return append(users[1:], u)
+}
+
+// bindingAccess caches which topics a binding may collect.
+type bindingAccess struct {
+	epoch  *accessEpoch
+	rights []*access.Rights // one entry for each user who may read some topics of the filter
+}
+
+// authorized reports whether b may collect the messages of p.
+func (b *binding) authorized(e *Engine, p *TopicPublish) bool {
+	if p.ownerOnly && strings.HasPrefix(p.Topic, replyTopicPrefix) { // an interceptor may have changed the topic
+		return b.ownsReplyTopic(p.Topic)
+	}
+	if b.users == nil {
+		return true
+	}
+	epoch, a := e.epoch.Load(), b.access.Load()
+	if a == nil || a.epoch != epoch {
+		a = b.evaluate(e, epoch)
+		b.access.Store(a)
+	}
+	if a == &epoch.unlimited {
+		return true
+	}
+	for _, r := range a.rights {
+		if r.Topic(access.Read, p.Topic) {
+			return true
+		}
+	}
+	e.refused[refusedDenied].Add(int64(len(p.Messages)))
+	return false
+}
+
+// evaluate applies the current ACL to each of b's users that still exists.
+func (b *binding) evaluate(e *Engine, epoch *accessEpoch) *bindingAccess {
+	var rights []*access.Rights
+	for _, u := range b.users {
+		if u.listed && e.hasUser != nil && !e.hasUser(u.name) {
+			continue
+		}
+		c := Client{engine: e, principal: Principal{Name: u.name, ClientID: u.clientID, Groups: u.groups}}
+		r := c.rights()
+		if r != nil && !c.ReservedQueue(b.Queue) && !r.Queue(access.Write, b.Queue) {
+			continue
+		}
+		if r == nil || r.Topic(access.Read, b.Filter) {
+			return &epoch.unlimited
+		}
+		if r = r.Subscription(b.Filter); r != nil {
+			rights = append(rights, r)
+		}
+	}
+	return &bindingAccess{epoch: epoch, rights: rights}
+}
+
+// ResumeBindings records c as a user of every binding of a reserved queue. Call it when a client resumes a stored
+// subscription: the user's groups may have changed, and older versions did not record users at all.
+func (c *Client) ResumeBindings(ctx context.Context, name string) error {
+	e, self := c.engine, c.bindingUsers()
+	if self == nil || !c.ReservedQueue(name) {
+		return nil
+	}
+	// Loading all bindings at startup can be slow. A session that needs no update should not wait for it.
+	if !isClosed(e.bindings.ready) && hasStoredUser(e.store, name, self[0]) {
+		return nil
+	}
+	if err := e.awaitBindings(name); err != nil {
+		return err
+	}
+	var done *commit
+	err := e.withQueue(name, func(q *queue) (err error) {
+		for _, old := range e.bindings.list(q.id) {
+			if slices.ContainsFunc(old.users, self[0].equal) {
+				continue
+			}
+			b := &binding{Binding: old.Binding, sel: old.sel, users: old.withUser(c, self[0])}
+			if done, err = q.bindLocked(b); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return wait(ctx, done)
+}
+
+// hasStoredUser reports whether users are stored for the queue's bindings, and u is always among them.
+func hasStoredUser(store change.Catalog, queue string, u bindingUser) (found bool) {
+	err := store.Records((&Binding{Queue: queue}).usersRecord(), "", func(name string, value []byte) bool {
+		stored, err := decodeBindingUsers(name, value)
+		found = err == nil && slices.ContainsFunc(stored.users, u.equal)
+		return found
+	})
+	return err == nil && found
+}
+
+// usersRecord returns the name under which b's users are stored.
+func (b *Binding) usersRecord() string { return bindingUsersPrefix + b.After() }
+
+// storedUsers is the content of a record under bindingUsersPrefix.
+type storedUsers struct {
+	queue QID
+	users []bindingUser
+}
+
+func (s storedUsers) encode() []byte {
+	v := binary.AppendUvarint([]byte{bindingUsersVersion}, uint64(s.queue))
+	for _, u := range s.users {
+		var listed byte
+		if u.listed {
+			listed = 1
+		}
+		v = change.AppendString(change.AppendString(append(v, listed), u.name), u.clientID)
+		v = binary.AppendUvarint(v, uint64(len(u.groups)))
+		for _, g := range u.groups {
+			v = change.AppendString(v, g)
+		}
+	}
+	return v
+}
+
+func decodeBindingUsers(name string, v []byte) (storedUsers, error) {
+	r := change.Reader{Rest: v}
+	version := r.Byte()
+	s := storedUsers{queue: QID(r.Uvarint())}
+	for len(r.Rest) > 0 && !r.Failed {
+		u := bindingUser{listed: r.Byte() == 1, name: string(r.Bytes()), clientID: string(r.Bytes())}
+		for n := r.Uvarint(); n > 0 && !r.Failed; n-- {
+			u.groups = append(u.groups, string(r.Bytes()))
+		}
+		s.users = append(s.users, u)
+	}
+	if r.Failed || version != bindingUsersVersion || s.users == nil {
+		return s, fmt.Errorf("decode record %q: %w", name, ErrCorrupt)
+	}
+	return s, nil
+}
+
+// loadBindingUsers returns the users of all stored bindings. The keys are the record names without their prefix.
+func loadBindingUsers(store change.Catalog, life *lifecycle) (map[string]storedUsers, error) {
+	all := make(map[string]storedUsers)
+	var bad error
+	err := store.Records(bindingUsersPrefix, "", func(name string, value []byte) bool {
+		all[name[len(bindingUsersPrefix):]], bad = decodeBindingUsers(name, value)
+		return bad == nil && !life.stopped()
+	})
+	return all, cmp.Or(err, bad)
+}

@@ -1,0 +1,42 @@
+package core
+
+import (
+	"sync"
+	"sync/atomic"
+)
+
+// publishFence lets a new subscriber wait for the publishes that may have missed its binding.
+//
+// A publish looks up bindings before it joins a commit. A client that subscribed and read the retained message between
+// those two steps would get the old message and never the new one.
+type publishFence struct {
+	waiting sync.Mutex // serializes calls of wait
+	// Each publish holds a read lock. There are two locks, so that new publishes can use one while the other is drained.
+	locks   [2]sync.RWMutex
+	current atomic.Uint32 // index of the lock for new publishes
+}
+
+// enter must be called before looking up the bindings for a message that may be retained. Call RUnlock on the result
+// once the publish has joined a commit or failed.
+func (f *publishFence) enter() *sync.RWMutex {
+	for {
+		if lock := &f.locks[f.current.Load()]; lock.TryRLock() {
+			return lock
+		}
+	}
+}
+
+// wait blocks until every publish that has already entered has joined a commit or failed.
+func (f *publishFence) wait() {
+	f.waiting.Lock()
+	defer f.waiting.Unlock()
+	for i := range f.locks {
+		f.drain(i)
+	}
+}
+
+func (f *publishFence) drain(i int) {
+	f.current.Store(uint32(1 - i))
+	f.locks[i].Lock()
+	defer f.locks[i].Unlock()
+}

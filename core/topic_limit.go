@@ -1,0 +1,107 @@
+package core
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/leasemq/broker/core/message"
+)
+
+const (
+	// maxFanoutBytes limits the total stored size of the messages of one publish or transaction, including all copies.
+	maxFanoutBytes = 64 << 20
+	// editOverhead estimates the space that a message takes in a Change in addition to its record.
+	editOverhead = 32
+	// maxExclusionRounds limits the work spent on making one publish or transaction fit.
+	maxExclusionRounds = 64
+)
+
+// storedBytes returns the size of d in a Change, assuming that its body is shared if possible. It also returns that body.
+func (d *pendingMessage) storedBytes() (int, *sharedBody) {
+	if d.share == nil || &d.rec[0] != &d.share.base[0] {
+		return editOverhead + len(d.rec), nil
+	}
+	return editOverhead + len(d.rec) - d.share.length + message.BodyRefBytes, d.share
+}
+
+// storedBytes returns the size of the pending messages in a Change. A shared body counts only once, and messages for
+// memory queues do not count.
+func storedBytes(parts []queueOps) (total int) {
+	copies := make(map[*sharedBody]int)
+	for i := range parts {
+		if parts[i].q.memory != nil {
+			continue
+		}
+		for j := range parts[i].pending {
+			n, body := parts[i].pending[j].storedBytes()
+			if total += n; body != nil {
+				copies[body]++
+			}
+		}
+	}
+	for body, n := range copies {
+		if n >= minShareCopies {
+			n = 1
+		}
+		total += n * body.length
+	}
+	return total
+}
+
+// count records that n bytes of messages were added to l, and keeps the total within maxFanoutBytes.
+//
+// A user must not be able to make other users' publishes fail by subscribing many times. If the total is too large,
+// count therefore excludes subscriptions. It returns ErrTooLarge only if that does not help.
+func (l *queueOpsList) count(n int) error {
+	for l.bytes += n; l.bytes > maxFanoutBytes; l.bytes = storedBytes(l.parts) {
+		if l.rounds++; l.rounds > maxExclusionRounds || !l.excludeSubscriptions() {
+			return ErrTooLarge
+		}
+	}
+	return nil
+}
+
+// excludeSubscriptions finds the user whose subscriptions take the most space, and limits every user to half of that.
+// Newer subscriptions lose their copies first, and a user's oldest one never does. It reports whether any were excluded.
+func (l *queueOpsList) excludeSubscriptions() bool {
+	type candidate struct {
+		*queueOps
+		user  string
+		usage int // bytes for this subscription and the user's older ones, except the oldest
+	}
+	var candidates []candidate
+	for i := range l.parts {
+		if user, ok := l.parts[i].excludable(l.publisher); ok {
+			candidates = append(candidates, candidate{queueOps: &l.parts[i], user: user})
+		}
+	}
+	slices.SortFunc(candidates, func(a, b candidate) int { return cmp.Compare(a.q.id, b.q.id) })
+	usage, largest := make(map[string]int), 0
+	for i := range candidates {
+		c := &candidates[i]
+		if older, ok := usage[c.user]; ok {
+			c.usage = older
+			for j := range c.pending {
+				n, _ := c.pending[j].storedBytes()
+				c.usage += n
+			}
+		}
+		usage[c.user], largest = c.usage, max(largest, c.usage)
+	}
+	for _, c := range candidates {
+		if c.usage > largest/2 {
+			c.excluded, c.pending = c.excluded+len(c.pending), nil
+		}
+	}
+	return largest > 0
+}
+
+// excludable returns the creator of p's queue, if the queue is another user's stored subscription that may drop messages.
+func (p *queueOps) excludable(publisher *Client) (user string, ok bool) {
+	rec := p.q.shared.Load()
+	if rec.Creator == nil || *rec.Creator == publisher.principal.Name || rec.Config.Overflow != OverflowDropOldest {
+		return "", false
+	}
+	subscription := rec.Config.Charge == ChargeSubscription || publisher.ReservedQueue(rec.Name)
+	return *rec.Creator, subscription && p.q.memory == nil && len(p.pending) > 0 && p.onlyCopies()
+}

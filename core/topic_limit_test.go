@@ -1,0 +1,48 @@
+package core_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/leasemq/broker/core"
+)
+
+func TestManySubscriptionsCannotFailAnotherUsersPublish(t *testing.T) {
+	testQuotas(t, func(t *testing.T, n *quotaNode) {
+		// A topic name is stored with each copy, so a long one reaches the limit with few messages.
+		p := core.TopicPublish{Topic: strings.Repeat("t", 60_000), Messages: make([]core.Message, 12)}
+		subscribe := func(user string, count int, maxMessageBytes int64) {
+			cfg := core.DefaultQueueConfig(core.KindStandard)
+			cfg.Charge, cfg.Overflow, cfg.MaxMessageBytes = core.ChargeSubscription, core.OverflowDropOldest, maxMessageBytes
+			for i := range count {
+				_, _, err := n.as(user).Declare(t.Context(), fmt.Sprint(user, i), cfg)
+				n.expect(err, nil)
+				n.expect(n.as(user).Bind(t.Context(), core.Binding{Filter: "#", Queue: fmt.Sprint(user, i)}), nil)
+			}
+		}
+		for i := range p.Messages {
+			p.Messages[i].Body = make([]byte, 2048)
+		}
+		subscribe("greedy", 100, 1024) // the size limit saves the test from writing the copies that are not excluded
+		subscribe("modest", 2, 0)
+
+		_, err := n.as("greedy").PublishTopic(t.Context(), p, nil)
+		n.expect(err, core.ErrTooLarge)
+		_, err = n.as("writer").PublishTopic(t.Context(), p, nil)
+		n.expect(err, nil)
+		tx := n.as("writer").Begin()
+		for range 3 {
+			n.expect(tx.PublishTopic(p), nil)
+		}
+		_, err = tx.Commit(t.Context())
+		n.expect(err, nil)
+
+		if stats, err := n.client.Stats(t.Context(), "modest1"); err != nil || stats.Messages != 4*12 {
+			t.Errorf("the newest subscription has %d messages (%v), want 48", stats.Messages, err)
+		}
+		if got := n.engine.Refused().TooLarge; got != 4*12*100 {
+			t.Errorf("%d skipped copies were counted, want 4800", got)
+		}
+	})
+}

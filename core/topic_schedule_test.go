@@ -1,0 +1,110 @@
+package core_test
+
+import (
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/leasemq/broker/core"
+)
+
+type scheduleNode struct {
+	node
+	t *testing.T
+}
+
+func withScheduleNode(t *testing.T, test func(n *scheduleNode)) {
+	synctest.Test(t, func(t *testing.T) {
+		n := &scheduleNode{node{t: t, fs: vfs.NewCrashableMem()}, t}
+		n.open()
+		defer n.close()
+		test(n)
+	})
+}
+
+func (n *scheduleNode) ok(err error) {
+	n.t.Helper()
+	if err != nil {
+		n.t.Fatal(err)
+	}
+}
+
+func (n *scheduleNode) subscribe(queue, topic string, cfg core.QueueConfig, o core.BindingOptions) {
+	_, _, err := n.client.DeclareBound(n.t.Context(), queue, cfg, core.Binding{Filter: topic, Options: o})
+	n.ok(err)
+}
+
+func (n *scheduleNode) publish(p core.TopicPublish, body string, delay time.Duration) {
+	p.Messages = append(p.Messages, core.Message{Body: []byte(body), Delay: delay})
+	_, err := n.client.PublishTopic(n.t.Context(), p, nil)
+	n.ok(err)
+}
+
+// expect waits, receives the queue's ready messages and compares their bodies.
+func (n *scheduleNode) expect(wait time.Duration, queue, want string) {
+	n.t.Helper()
+	time.Sleep(wait)
+	got, err := n.client.Receive(n.t.Context(), queue, core.ReceiveOptions{Max: 10, Visibility: time.Hour}, nil)
+	n.ok(err)
+	var bodies []string
+	for _, d := range got {
+		if bodies = append(bodies, string(d.Body)); d.AttributeCount() != 0 {
+			n.t.Errorf("message %s has gained an attribute", d.Body)
+		}
+	}
+	if strings.Join(bodies, " ") != want {
+		n.t.Errorf("queue %s delivered %q, want %q", queue, bodies, want)
+	}
+}
+
+func TestDelayedTopicMessageIsPublishedOnceWhenDue(t *testing.T) {
+	withScheduleNode(t, func(n *scheduleNode) {
+		retained := func() (found bool) {
+			n.ok(n.client.Retained(n.t.Context(), "t", func(string, *core.Stored) bool { found = true; return true }))
+			return found
+		}
+		n.subscribe("q.fifo", "t", core.DefaultQueueConfig(core.KindFIFO), core.BindingOptions{})
+		n.subscribe("own", "t", core.QueueConfig{}, core.BindingOptions{NoLocal: "me"})
+		expires := core.Message{Body: []byte("expired"), Delay: time.Minute, TTL: time.Second}
+		n.publish(core.TopicPublish{Topic: "t", From: "me", Retain: true, Messages: []core.Message{expires}}, "a", time.Minute)
+		n.crash()
+		n.subscribe("late", "t", core.QueueConfig{}, core.BindingOptions{})
+		n.engine.BlockProducers(core.ErrStoreFull)
+		if n.expect(59*time.Second, "q.fifo", ""); retained() {
+			t.Error("the message was retained before it was due")
+		}
+		if n.expect(2*time.Second, "q.fifo", "a"); !retained() {
+			t.Error("the message was not retained")
+		}
+		n.crash()
+		n.expect(time.Minute, "late", "a")
+		n.expect(0, "own", "")
+	})
+}
+
+func TestDelayedTopicMessageWaitsForAFullQueue(t *testing.T) {
+	withScheduleNode(t, func(n *scheduleNode) {
+		n.subscribe("full", "t", core.QueueConfig{MaxMessages: 1}, core.BindingOptions{})
+		n.subscribe("other", "u", core.QueueConfig{}, core.BindingOptions{})
+		n.publish(core.TopicPublish{Topic: "t"}, "a", time.Second)
+		n.publish(core.TopicPublish{Topic: "t"}, "filler", 0)
+		n.publish(core.TopicPublish{Topic: "u"}, "b", time.Second)
+		n.expect(time.Minute, "other", "b")
+		n.ok(n.client.Purge(n.t.Context(), "full"))
+		n.expect(time.Minute, "full", "a")
+	})
+}
+
+func TestDeletingTheScheduleCancelsOnlyEarlierMessages(t *testing.T) {
+	withScheduleNode(t, func(n *scheduleNode) {
+		n.subscribe("q", "t", core.QueueConfig{}, core.BindingOptions{})
+		n.publish(core.TopicPublish{Topic: "t"}, "a", time.Second)
+		n.ok(n.client.Delete(n.t.Context(), "$scheduled/topics"))
+		n.expect(time.Minute, "q", "")
+		n.publish(core.TopicPublish{Topic: "t"}, "b", time.Second)
+		n.expect(2*time.Second, "q", "b")
+	})
+}

@@ -1,0 +1,183 @@
+package differential
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/frontends/mqtt/mqtttest"
+)
+
+// TestMosquitto plays each scenario of testdata/mqtt.txt against a new instance of both brokers.
+func TestMosquitto(t *testing.T) {
+	text, err := os.ReadFile("testdata/mqtt.txt")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var starting sync.Mutex // keeps other brokers from taking the port that was chosen for Mosquitto
+	start := func(t *testing.T) (mosquitto, leasemq string) {
+		starting.Lock()
+		defer starting.Unlock()
+		return startMosquitto(t), harness.StartNode(t, "--memory").MQTT
+	}
+	listed := map[string]bool{}
+	for name, cells := range documentedDifferences(t, "mqtt-differences.md") {
+		for version := range strings.SplitSeq(cells[0], ", ") {
+			listed[name+"/"+version] = true
+		}
+	}
+	for _, scenario := range strings.Split(string(text), "\n== ")[1:] {
+		lines := strings.Split(strings.TrimSpace(scenario), "\n")
+		heading := strings.Fields(lines[0])
+		for _, version := range heading[1:] {
+			name := heading[0] + "/" + version
+			differs := listed[name]
+			delete(listed, name)
+			t.Run(name, func(t *testing.T) {
+				t.Parallel()
+				mqttCompare(t, start, lines[1:], map[string]byte{"3.1": 3, "3.1.1": 4, "5": 5}[version], differs)
+			})
+		}
+	}
+	for name := range listed {
+		t.Errorf("the documented difference %s has no scenario", name)
+	}
+}
+
+// mqttCompare checks whether the brokers' responses differ. MQTT cannot confirm that no more messages are on their way,
+// so an unexpected result is checked again with longer waits.
+func mqttCompare(t *testing.T, start func(*testing.T) (string, string), lines []string, level byte, wantDifference bool) {
+	var diff string
+	for _, quiet := range []time.Duration{20 * time.Millisecond, 500 * time.Millisecond} {
+		mosquitto, leasemq := start(t)
+		theirs := mqttPlay(t, mosquitto, lines, level, quiet)
+		ours := mqttPlay(t, leasemq, lines, level, quiet)
+		if diff = cmp.Diff(theirs, ours); (diff != "") == wantDifference {
+			t.Logf("LeaseMQ: %q\n%s", ours, diff)
+			return
+		}
+	}
+	if wantDifference {
+		t.Fatal("the brokers agree: remove the scenario from docs/mqtt-differences.md")
+	}
+	t.Errorf("undocumented difference (-Mosquitto +LeaseMQ):\n%s", diff)
+}
+
+func startMosquitto(t *testing.T) (address string) {
+	port, config := freePort(t), filepath.Join(t.TempDir(), "mosquitto.conf")
+	text := fmt.Appendf(nil, "listener %d 127.0.0.1\nallow_anonymous true\nset_tcp_nodelay true\n", port)
+	if err := os.WriteFile(config, text, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return startServer(t, port, harness.Program(t, "LEASEMQ_MOSQUITTO", "/usr/sbin/mosquitto"), "-c", config)
+}
+
+// mqttPlay returns the packets that the clients receive after each line, without the values that brokers may choose.
+func mqttPlay(t *testing.T, address string, lines []string, level byte, quiet time.Duration) (transcript []string) {
+	clients := map[string]*mqttClient{}
+	chosen := regexp.MustCompile(`( id=| assigned=|^PUBREL )\S+`)
+	for i, line := range lines {
+		name, packets, _ := strings.Cut(line, "> ")
+		c := clients[name]
+		if c == nil || c.closed {
+			conn, err := net.Dial("tcp", address)
+			if err != nil {
+				t.Fatal(err)
+			}
+			t.Cleanup(func() { conn.Close() })
+			c = &mqttClient{t: t, conn: conn, level: level}
+			clients[name] = c
+			if !strings.HasPrefix(packets, "CONNECT") && !strings.HasPrefix(packets, "HEX 1") {
+				c.exchange("CONNECT clean id=" + name)
+			}
+		}
+		c.exchange(packets)
+		for _, name := range slices.Sorted(maps.Keys(clients)) {
+			for _, packet := range clients[name].collect(quiet) {
+				transcript = append(transcript, fmt.Sprintf("%d %s< %s", i+1, name, chosen.ReplaceAllString(packet, "$1*")))
+			}
+		}
+	}
+	return transcript
+}
+
+type mqttClient struct {
+	t        *testing.T
+	conn     net.Conn
+	level    byte
+	closed   bool
+	buffer   []byte
+	received []string
+	lastID   string // packet ID of the newest delivery
+}
+
+// exchange sends packets and waits until the broker has processed them or closed the connection.
+func (c *mqttClient) exchange(packets string) {
+	if packets == "drop" {
+		c.conn.Close()
+		c.closed = true
+		return
+	}
+	if strings.HasPrefix(packets, "CONNECT") {
+		packets += fmt.Sprintf(" v=%d keepalive=60", c.level)
+	}
+	b, err := mqtttest.Encode(strings.ReplaceAll(packets, "$id", c.lastID)+"; UNSUBSCRIBE 999 barrier", &c.level)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	_, _ = c.conn.Write(b) // reading reports a closed connection
+	isBarrier := func(packet string) bool { return strings.HasPrefix(packet, "UNSUBACK 999") }
+	for !c.closed && !slices.ContainsFunc(c.received, isBarrier) {
+		if !c.read(harness.MQTTTimeout) {
+			c.t.Fatalf("no response to %s", packets)
+		}
+	}
+	c.received = slices.DeleteFunc(c.received, isBarrier)
+}
+
+// read reads once from the connection. It returns false on a timeout.
+func (c *mqttClient) read(timeout time.Duration) bool {
+	chunk := make([]byte, 64<<10)
+	_ = c.conn.SetReadDeadline(time.Now().Add(timeout))
+	n, err := c.conn.Read(chunk)
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		return false
+	}
+	for c.buffer = append(c.buffer, chunk[:n]...); ; {
+		packet, size := mqtttest.Format(c.buffer, c.level)
+		if size == 0 {
+			break
+		}
+		if _, rest, ok := strings.Cut(packet, " id="); ok {
+			c.lastID, _, _ = strings.Cut(rest, " ")
+		}
+		c.received, c.buffer = append(c.received, packet), c.buffer[size:]
+	}
+	if c.closed = err != nil; c.closed {
+		c.received = append(c.received, "closed")
+	}
+	return true
+}
+
+// collect returns the packets that arrive until the connection goes quiet. It groups them by type and topic, because
+// MQTT defines no order between those groups.
+func (c *mqttClient) collect(quiet time.Duration) (packets []string) {
+	for !c.closed && c.read(quiet) {
+	}
+	packets, c.received = c.received, nil
+	group := regexp.MustCompile(`^(PUBLISH )?\S+`)
+	slices.SortStableFunc(packets, func(a, b string) int { return strings.Compare(group.FindString(a), group.FindString(b)) })
+	return packets
+}

@@ -1,0 +1,177 @@
+package plugins
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/frontendtest"
+	"github.com/leasemq/broker/plugins/advisory"
+	"github.com/leasemq/broker/plugins/plugintest"
+)
+
+const advisoryPrefix = "ActiveMQ/Advisory/"
+
+// advisoryFixture runs the plugin on an engine whose queue "monitor" collects all advisories.
+type advisoryFixture struct {
+	*testing.T
+	client  *core.Client
+	metrics *prometheus.Registry
+}
+
+func withAdvisories(t *testing.T, events string, test func(f advisoryFixture)) {
+	synctest.Test(t, func(t *testing.T) {
+		p := advisory.New()
+		*p.Config().(*advisory.Config) = advisory.Config{Enabled: true, Events: strings.Fields(events), MaxRate: 1}
+		_, metrics := plugintest.Init(t, p)
+		e := frontendtest.NewEngine(t, frontendtest.WithPlugins(p), func(o *core.Options) { o.ReservedQueuePrefixes = []string{"sub/"} })
+		f := advisoryFixture{t, e.Client(core.Principal{Name: "ann"}), metrics}
+		f.declare("monitor", core.QueueConfig{}, core.Binding{Filter: advisoryPrefix + "#"})
+		go func() { _ = p.Run(t.Context(), e) }()
+		test(f)
+	})
+}
+
+func (f advisoryFixture) check(err error) {
+	f.Helper()
+	if err != nil {
+		f.Fatal(err)
+	}
+}
+
+func (f advisoryFixture) declare(name string, cfg core.QueueConfig, bindings ...core.Binding) {
+	_, _, err := f.client.DeclareBound(f.Context(), name, cfg, bindings...)
+	f.check(err)
+}
+
+func (f advisoryFixture) send(queue string) error {
+	_, err := f.client.Publish(f.Context(), queue, []core.Message{{Body: []byte("secret")}}, nil)
+	return err
+}
+
+func (f advisoryFixture) publish(topic string) error {
+	_, err := f.client.PublishTopic(f.Context(), core.TopicPublish{Topic: topic, Messages: []core.Message{{Body: []byte("secret")}}}, nil)
+	return err
+}
+
+func (f advisoryFixture) take(queue string, action core.SettleAction) []core.Delivery {
+	time.Sleep(100 * time.Millisecond)
+	all, err := f.client.Receive(f.Context(), queue, core.ReceiveOptions{Max: 100, Visibility: time.Hour}, nil)
+	f.check(err)
+	for _, d := range all {
+		_, err = f.client.Settle(f.Context(), queue, []core.Settlement{{Receipt: d.Receipt, Action: action}}, nil)
+		f.check(err)
+	}
+	return all
+}
+
+func (f advisoryFixture) expect(topics ...string) {
+	f.Helper()
+	var got []string
+	for _, d := range f.take("monitor", core.SettleDelete) {
+		got = append(got, strings.TrimPrefix(string(d.Topic), advisoryPrefix))
+		if strings.Contains(string(d.Body), "secret") {
+			f.Errorf("advisory reveals a secret: %s", d.Body)
+		}
+	}
+	if !slices.Equal(got, topics) {
+		f.Fatalf("advisories = %q, want %q", got, topics)
+	}
+}
+
+func TestOnlyOrdinaryMessagesCauseAdvisories(t *testing.T) {
+	withAdvisories(t, "queue-full expired dead-letter no-consumer slow-consumer", func(f advisoryFixture) {
+		cfg := core.QueueConfig{MaxMessages: 1, Retention: time.Minute}
+		cfg.Redelivery.MaxReceives, cfg.Redelivery.DeadLetterQueue = 5, "dlq"
+		f.declare("dlq", core.QueueConfig{})
+		f.declare("a.b", cfg)
+		// This queue gets the same treatment as "a.b", but holds advisories.
+		f.declare("loop", cfg, core.Binding{Filter: advisoryPrefix + "#"})
+		f.check(f.send("a.b"))
+		for range 3 {
+			if err := f.send("a.b"); !errors.Is(err, core.ErrQueueFull) {
+				f.Fatalf("send to a full queue: %v", err)
+			}
+		}
+		f.expect("NoConsumer/Queue/a/b", "FULL/Queue/a/b")
+		if len(f.take("loop", core.SettleDeadLetter)) != 1 {
+			f.Fatal("no advisory was dead-lettered")
+		}
+		f.take("a.b", core.SettleDeadLetter)
+		f.expect("MessageDLQd/Queue/a/b", "NoConsumer/Queue/dlq")
+		f.check(f.send("a.b")) // the recent poll counts as a consumer
+		time.Sleep(2 * time.Minute)
+		f.take("loop", core.SettleDelete)
+		f.take("a.b", core.SettleDelete)
+		f.expect("Expired/Queue/a/b")
+	})
+}
+
+func TestSlowConsumerAdvisories(t *testing.T) {
+	withAdvisories(t, "slow-consumer no-consumer", func(f advisoryFixture) {
+		f.declare("sub/1", core.QueueConfig{MaxMessages: 1, Overflow: core.OverflowDropOldest}, core.Binding{Filter: "t/+"})
+		f.check(errors.Join(f.publish("t/1"), f.publish("t/2"), f.publish("t/3")))
+		f.expect("SlowConsumer/Topic/t/2")
+
+		f.declare("q", core.QueueConfig{})
+		f.client.Connected(core.Peer{}).SetSubscriptions([]core.Target{{Queue: "q"}})
+		f.check(f.send("q"))
+		time.Sleep(10 * time.Second)
+		f.check(f.send("q"))
+		f.expect("SlowConsumer/Queue/q")
+		f.take("q", core.SettleDelete)
+		time.Sleep(10 * time.Second)
+		f.check(errors.Join(f.send("q"), f.send("q")))
+		f.expect()
+	})
+}
+
+func TestAdvisoriesOmitInternalDestinations(t *testing.T) {
+	withAdvisories(t, "destination consumer no-consumer", func(f advisoryFixture) {
+		f.expect("Queue")
+		f.declare("sub/secret", core.QueueConfig{})
+		f.check(errors.Join(f.send("sub/secret"), f.publish("$temp/secret")))
+		c := f.client.Connected(core.Peer{})
+		c.SetSubscriptions([]core.Target{{Queue: "sub/secret"}, {Topic: "$temp/secret"}, {Topic: "a/#"}})
+		c.Close()
+		f.expect("Topic", "Consumer/Topic/a/>", "Topic", "Consumer/Topic/a/>")
+	})
+}
+
+func TestRoutesCannotForgeAdvisories(t *testing.T) {
+	withAdvisories(t, "connection", func(f advisoryFixture) {
+		for _, topic := range []string{advisoryPrefix + "Connection", "$SYS/brokers/x"} {
+			f.declare("to "+topic, core.QueueConfig{Routes: core.Routes{PublishTopic: topic}})
+			if err := f.send("to " + topic); !errors.Is(err, core.ErrRoute) {
+				f.Errorf("route to %s: %v", topic, err)
+			}
+		}
+	})
+}
+
+func TestAdvisoryFloodIsLimitedAndSparesOtherEvents(t *testing.T) {
+	withAdvisories(t, "no-consumer connection", func(f advisoryFixture) {
+		for range 100 {
+			f.check(f.publish("t"))
+		}
+		f.client.Connected(core.Peer{})
+		f.expect(append(slices.Repeat([]string{"NoConsumer/Topic/t"}, 10), "Connection")...)
+		families, err := f.metrics.Gather()
+		f.check(err)
+		if dropped := families[0]; dropped.Metric[0].Counter.GetValue() != 90 {
+			f.Errorf("wrong number of dropped events: %v", dropped)
+		}
+	})
+}
+
+func TestUnknownAdvisoryIsRejected(t *testing.T) {
+	if err := (&advisory.Config{Events: []string{"expiry"}}).Validate(); err == nil || !strings.Contains(err.Error(), "expired") {
+		t.Errorf("error = %v, want one that lists the valid events", err)
+	}
+}

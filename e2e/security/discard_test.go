@@ -1,0 +1,57 @@
+package security
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/leasemq/broker/e2e/harness"
+)
+
+func (f *fixture) awaitDiscarded(reason string, n int) {
+	f.t.Helper()
+	f.awaitMetric(fmt.Sprintf("broker_messages_discarded_total{reason=%q} %d", reason, n))
+	f.await("a warning", func() bool { return f.logged("messages discarded", reason) > 0 })
+}
+
+func TestFullQueueFailsPublishOnEveryProtocol(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t, driver{})
+	config := f.write("full.yaml", `
+queues: {b-full: {max_messages: 1}, b-free: {}, b-in: {publish_topic: b/x}}
+topics: {bindings: [{filter: b/x, queue: b-full}, {filter: b/x, queue: b-free}]}`)
+	f.node = harness.StartNode(t, "--memory", "--config", config)
+	publish := func() error {
+		_, err := f.tryAdmin("POST", "/api/v1/topics/messages", `{"topic":"b/x","messages":[{"body":"x"}]}`)
+		return err
+	}
+	must(t, publish())
+	f.wantError(publish(), "queue_full")
+	for _, f.driver = range drivers() {
+		if c, ok := f.as("bob").(topicClient); !ok {
+			f.wantError(f.as("bob").send("b-in"), "The queue is full")
+		} else if err := c.publish("b/x", "x", false); strings.HasPrefix(f.name, "mqtt") {
+			f.wantError(err, "0x97")
+		} else {
+			f.wantError(err, "Queue is full")
+		}
+	}
+	f.await("a warning that names the queue", func() bool { return f.logged("queue is full", "b-full") > 0 })
+	f.admin("DELETE", "/api/v1/queues/b-free")
+	f.awaitDiscarded("queue_deleted", 1) // the failed publishes stored nothing
+}
+
+func TestSlowSubscriberLossIsCounted(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t, driver{name: "stomp", login: loginSTOMP})
+	f.start("--stomp-topic-messages", "4", "--stomp-max-body", "16MiB")
+	f.await("a warning about the buffer size", func() bool { return f.logged("stomp.topic_size") > 0 })
+	slow, sender := f.as("bob").(stompClient), f.as("bob").(stompClient)
+	slow.Must(t, "SUBSCRIBE", "", "id", "s", "destination", "/topic/b.x", "ack", "client", "prefetch-count", "1")
+	for range 10 {
+		must(t, sender.publish("b/x", "x", false))
+	}
+	f.awaitDiscarded("overflow", 6)
+	f.admin("DELETE", "/api/v1/connections?user=bob")
+	f.awaitDiscarded("subscription_ended", 4)
+}

@@ -1,0 +1,144 @@
+// Package security runs the same security probes against every frontend. A new frontend adds only a driver.
+package security
+
+import (
+	"crypto/tls"
+	"os"
+	"slices"
+	"testing"
+
+	"github.com/leasemq/broker"
+	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/plugins"
+)
+
+func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
+
+// A probe checks one behavior. It adjusts the fixture's settings and then starts the broker.
+type probe struct {
+	name  string
+	run   func(*testing.T, *fixture)
+	needs feature
+}
+
+func probes() []probe {
+	return []probe{
+		{name: "bad login", run: badLoginIsRefused},
+		{name: "queue denial", run: foreignQueuesAreDenied},
+		{name: "topic denial", run: foreignTopicsAreDenied, needs: topics},
+		{name: "connection quota", run: connectionsAreLimited},
+		{name: "queue quota", run: queuesAreLimited, needs: queueCreation},
+		{name: "topic quotas", run: subscriptionsAndRetainedBytesAreLimited, needs: topics},
+		{name: "rate quota", run: publishRateIsLimited},
+		{name: "queue permission revoked", run: aclReloadEndsWaitingConsumer},
+		{name: "topic filtering", run: aclFiltersOpenSubscription, needs: topics},
+		{name: "queue creation", run: queueCreationIsAudited, needs: queueCreation},
+		{name: "certificate identity", run: certificateNamesTheUser},
+		{name: "removed user", run: revocationEndsConsumer(func(f *fixture) { delete(f.passwords, "alice") })},
+		{name: "changed password", run: revocationEndsConsumer(func(f *fixture) { f.passwords["alice"] += "2" })},
+		{name: "disconnect", run: operatorDisconnectsUser},
+		{name: "address limit", run: addressLimitRefusesConnections},
+	}
+}
+
+func TestProbes(t *testing.T) {
+	for _, p := range probes() {
+		for _, d := range drivers() {
+			if d.has&p.needs == p.needs {
+				t.Run(p.name+"/"+d.name, func(t *testing.T) {
+					t.Parallel()
+					p.run(t, newFixture(t, d))
+				})
+			}
+		}
+	}
+}
+
+func TestEveryFrontendHasADriver(t *testing.T) {
+	for _, p := range broker.Standard() {
+		_, frontend := p.(plugins.Frontend)
+		if frontend && !slices.ContainsFunc(drivers(), func(d driver) bool { return d.name == p.Name() }) {
+			t.Errorf("frontend %s has no driver", p.Name())
+		}
+	}
+}
+
+func badLoginIsRefused(t *testing.T, f *fixture) {
+	f.start()
+	f.wantError(f.tryLogin("alice", secret+"-guess"), f.badLogin)
+	f.wantError(f.tryLogin("mallory", password), f.badLogin)
+	f.wantError(f.tryLogin("", ""), f.badLogin)
+	f.wantError(f.tryLogin("eyJ."+secret, password), f.badLogin) // a token in the wrong field must not be logged
+	must(t, f.tryLogin("alice", password))
+	f.wantAudit("login_failed", "alice", "action=login")
+	f.wantAudit("login_failed", "mallory")
+	f.wantCount("broker_audit_login_failures_total", 4)
+}
+
+func foreignQueuesAreDenied(t *testing.T, f *fixture) {
+	f.start()
+	must(t, f.as("alice").send("a-q"))
+	must(t, f.as("alice").consume("a-q"))
+	f.wantCount("broker_audit_denials_total", 0)
+	f.wantError(f.as("alice").send("b-q"), f.denied)
+	f.wantAudit("denied", "alice", "resource=b")
+	f.wantError(f.as("bob").consume("a-q"), f.denied)
+	f.wantAudit("denied", "bob", "resource=a-q")
+	f.wantCount("broker_audit_denials_total", 2)
+}
+
+func queueCreationIsAudited(t *testing.T, f *fixture) {
+	f.acl += "user alice\nqueue readwrite b-*\n"
+	f.start()
+	for _, queue := range []string{"a-new", "a-new", "b-q"} { // only the first is a change, and none is a denial
+		must(t, f.as("alice").(queueCreator).create(queue))
+	}
+	f.wantAudit("changed", "alice", "action=queue.create resource=a-new")
+	f.wantError(f.as("alice").(queueCreator).create("b-new"), f.denied)
+	f.wantAudit("denied", "alice", "action=queue.manage resource=b-new")
+	f.wantCount("broker_audit_denials_total", 1)
+	f.wantCount("broker_audit_changes_total", 1)
+}
+
+func foreignTopicsAreDenied(t *testing.T, f *fixture) {
+	f.start()
+	subscriber := f.as("alice").(topicClient)
+	must(t, subscriber.subscribe("a/x"))
+	must(t, f.as("alice").(topicClient).publish("a/x", messageBody, false))
+	must(t, subscriber.next())
+	f.wantError(f.as("bob").(topicClient).publish("a/x", messageBody, false), f.denied)
+	f.wantAudit("denied", "bob", "action=topic.write resource=a/x")
+	f.wantCount("broker_audit_denials_total", 1)
+	f.wantCount("broker_audit_changes_total", 0)
+}
+
+func certificateNamesTheUser(t *testing.T, f *fixture) {
+	f.passwords = nil
+	config := f.startTLS("alice")
+	c, err := f.login(t, tls.Client(f.dial(f.name+"_tls"), config), "", "")
+	must(t, err)
+	must(t, c.consume("a-q"))
+	// Without configured users, a claimed name must not override the certificate.
+	c, err = f.login(t, tls.Client(f.dial(f.name+"_tls"), config), "bob", password)
+	must(t, err)
+	f.wantError(c.consume("b-q"), f.denied)
+	f.wantAudit("denied", "alice", "resource=b-q")
+	f.wantError(f.as("alice").consume("a-q"), f.denied)
+	if f.logged("all clients are anonymous") > 0 {
+		t.Error("the broker warned that all clients are anonymous")
+	}
+}
+
+func addressLimitRefusesConnections(t *testing.T, f *fixture) {
+	f.yaml = "max_connections_per_address: 1"
+	f.start()
+	conn := f.dial(f.name)
+	c, err := f.login(t, conn, "alice", password)
+	must(t, err)
+	must(t, c.consume("a-q"))
+	if f.tryLogin("bob", password) == nil {
+		t.Fatal("a second connection from the same address was accepted")
+	}
+	must(t, conn.Close())
+	f.await("a free slot", func() bool { return f.tryLogin("bob", password) == nil })
+}

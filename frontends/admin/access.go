@@ -1,0 +1,128 @@
+package admin
+
+import (
+	"context"
+	"crypto/sha256"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/core"
+)
+
+// digest is the SHA-256 hash of a secret. Secrets are looked up by digest, so that timing reveals nothing about them.
+type digest = [sha256.Size]byte
+
+// grants is an immutable version of the access settings.
+type grants struct {
+	required      bool // whether clients must authenticate
+	users, groups map[string]role
+	tokens        map[digest]string // the names of the static tokens
+}
+
+// accessControl decides which role a user has, and cancels requests when their user loses access.
+type accessControl struct {
+	grants  atomic.Pointer[grants]
+	inGroup func(user, group string) bool // see Options.InGroup
+
+	mu      sync.Mutex
+	watched map[*caller]func() // for each running request, a function that cancels it unless it is still allowed
+}
+
+// SetAccess applies the roles and tokens in c. It also ends the console sessions and waiting requests of users who have
+// lost access, so call it after reloading the authenticators.
+//
+// Once authentication is on, it stays on. Removing the last role must not open the API to everyone.
+func (s *Server) SetAccess(c configs.Admin) {
+	s.access.set(c)
+	s.logins.removeIf(func(l *login) bool { return s.access.roleOf(l.principal) == roleNone })
+}
+
+func (a *accessControl) set(c configs.Admin) {
+	g := &grants{users: map[string]role{}, groups: map[string]role{}, tokens: map[digest]string{}}
+	for r, names := range [][]string{roleMonitor: c.Roles.Monitor, roleOperator: c.Roles.Operator, roleAdmin: c.Roles.Admin} {
+		for _, name := range names {
+			if group, ok := strings.CutPrefix(name, "group:"); ok {
+				g.groups[group] = role(r)
+			} else {
+				g.users[name] = role(r)
+			}
+		}
+	}
+	for _, t := range c.Tokens {
+		if t.Secret != "" {
+			g.tokens[sha256.Sum256([]byte(t.Secret))] = t.Name
+		}
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	before := a.grants.Load()
+	g.required = c.AuthRequired() || before != nil && before.required
+	a.grants.Store(g)
+	for _, check := range a.watched {
+		check()
+	}
+}
+
+func (a *accessControl) required() bool { return a.grants.Load().required }
+
+// token returns the identity of a static token.
+func (a *accessControl) token(secret string) (core.Principal, bool) {
+	key := sha256.Sum256([]byte(secret))
+	name, ok := a.grants.Load().tokens[key]
+	return core.Principal{Name: name, Valid: func() bool { return a.grants.Load().tokens[key] == name }}, ok
+}
+
+// roleOf returns the highest role of p. Credentials that have expired or been revoked have none.
+func (a *accessControl) roleOf(p core.Principal) role {
+	if p.Name == "" || p.Valid != nil && !p.Valid() || p.Expires != 0 && time.Now().UnixMilli() >= p.Expires {
+		return roleNone
+	}
+	g := a.grants.Load()
+	highest := max(roleNone, g.users[p.Name])
+	for group, r := range g.groups {
+		if slices.Contains(p.Groups, group) || a.inGroup != nil && a.inGroup(p.Name, group) {
+			highest = max(highest, r)
+		}
+	}
+	return highest
+}
+
+// callerRole returns the role that c has now.
+func (a *accessControl) callerRole(c *caller) role {
+	switch {
+	case c.open && !a.required():
+		return roleAdmin
+	case c.peer:
+		return roleMonitor
+	}
+	return a.roleOf(c.principal)
+}
+
+// watch returns a context that is canceled with errRevoked when c loses the role. Call stop when the request is done.
+func (a *accessControl) watch(ctx context.Context, c *caller, needed role) (_ context.Context, stop func()) {
+	stopTimer := func() {}
+	if expires := c.principal.Expires; expires != 0 {
+		ctx, stopTimer = context.WithDeadlineCause(ctx, time.UnixMilli(expires), errRevoked)
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	check := func() {
+		if a.callerRole(c) < needed {
+			cancel(errRevoked)
+		}
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.watched[c] = check
+	check() // a reload may have finished since the request was authorized
+	return ctx, func() {
+		stopTimer()
+		cancel(nil)
+		a.mu.Lock()
+		defer a.mu.Unlock()
+		delete(a.watched, c)
+	}
+}

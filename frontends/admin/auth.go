@@ -1,0 +1,198 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/audit"
+	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/plugins"
+)
+
+// protocol identifies the admin API to authenticators and in the audit log.
+const protocol = "admin"
+
+// loginWait limits how long a request waits for the authenticators.
+const loginWait = 10 * time.Second
+
+// Names from certificates and JWTs get a prefix. Their issuers often serve devices or the public too, and a name that
+// they assign must not inherit the role of a password user or static token.
+const (
+	certPrefix = "cert:"
+	jwtPrefix  = "jwt:"
+)
+
+var (
+	errNoCredentials  = fmt.Errorf("%w: a password, token or client certificate is required", plugins.ErrUnauthenticated)
+	errBadCredentials = fmt.Errorf("%w: invalid user name, password or token", plugins.ErrUnauthenticated)
+	errRevoked        = fmt.Errorf("%w: the credentials have expired or been revoked", plugins.ErrUnauthenticated)
+)
+
+// source describes the connection that a request arrived on.
+type source struct {
+	conn  net.Conn
+	open  bool // the listener may serve anonymous clients while no authentication is configured
+	relay bool // the other end is a node of this cluster
+}
+
+// caller describes who sent one request.
+type caller struct {
+	source    source
+	remote    net.Addr       // the client's address, even if another node relayed the request
+	principal core.Principal // zero if the client is anonymous
+	login     *login         // the console session, if the client used one
+	open      bool           // the client has full access as long as no authentication is configured
+	peer      bool           // another node sent the request on its own behalf
+
+	resource  string // the object of the request, for the audit log
+	forwarded bool   // this node passed the request to the primary, which records any change
+}
+
+// Context keys for a request's source and caller.
+type (
+	sourceKey struct{}
+	callerKey struct{}
+)
+
+func callerOf(r *http.Request) *caller { return r.Context().Value(callerKey{}).(*caller) }
+
+// guard wraps a route's handler with authentication, authorization and auditing.
+func (s *Server) guard(rt route) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		from := r.Context().Value(sourceKey{}).(source)
+		c := &caller{source: from, remote: from.conn.RemoteAddr(), resource: resourceInURL(r)}
+		r = r.WithContext(context.WithValue(r.Context(), callerKey{}, c))
+		if rt.role == roleNone {
+			rt.handler.ServeHTTP(w, r)
+			return
+		}
+		err := s.identify(r, c)
+		if err == nil {
+			err = s.authorize(r, c, rt.role, rt.action)
+		}
+		if err != nil {
+			s.respond(w, r, 0, nil, err)
+			return
+		}
+		frontends.SetEvictable(from.conn, false)
+		if rt.role < roleAdmin { // backups and cluster operations must not be interrupted halfway
+			ctx, stop := s.access.watch(r.Context(), c, rt.role)
+			defer stop()
+			r = r.WithContext(ctx)
+		}
+		if !readOnly(r) {
+			tracked := &trackedWriter{ResponseWriter: w}
+			defer func() { s.recordChange(c, rt, tracked.status) }()
+			w = tracked
+		}
+		rt.handler.ServeHTTP(w, r)
+	})
+}
+
+func readOnly(r *http.Request) bool {
+	return r.Method == http.MethodGet || r.Method == http.MethodHead || r.Method == http.MethodOptions
+}
+
+// identify authenticates a request and stores the result in c. The Authorization header takes precedence over a console
+// session, and a session over a client certificate.
+func (s *Server) identify(r *http.Request, c *caller) (err error) {
+	if c.source.relay {
+		readRelayedCaller(r, c)
+	}
+	cert := frontends.PeerCertificate(c.source.conn)
+	if c.open = c.source.open && cert == nil && !s.access.required(); c.open {
+		return nil
+	}
+	if header := r.Header.Get("Authorization"); header != "" {
+		user, secret, _ := r.BasicAuth()
+		if scheme, token, _ := strings.Cut(header, " "); strings.EqualFold(scheme, "Bearer") {
+			secret = strings.TrimSpace(token)
+		}
+		c.principal, err = s.authenticate(r, plugins.Credentials{User: user, Password: secret})
+		return err
+	}
+	switch session := s.logins.find(r); {
+	case c.peer || c.principal.Name != "": // another node has checked the session or certificate
+	case session != nil && s.access.roleOf(session.principal) > roleNone:
+		c.principal, c.login = session.principal, session
+	case cert == nil:
+		return errNoCredentials
+	case s.options.Auth == nil:
+		c.principal.Name = certPrefix + cert.Subject.CommonName
+	default:
+		c.principal, err = s.authenticate(r, plugins.Credentials{Cert: cert})
+	}
+	return err
+}
+
+// authenticate verifies credentials. It returns the client under the name that admin.roles uses for it.
+func (s *Server) authenticate(r *http.Request, given plugins.Credentials) (core.Principal, error) {
+	given.Protocol, given.Remote = protocol, callerOf(r).remote
+	// Clients put static tokens in either field. Treating one as a login would leak it to the audit log or to an
+	// external authenticator.
+	for _, secret := range []string{given.Password, given.User} {
+		if p, ok := s.access.token(secret); ok {
+			return p, nil
+		}
+	}
+	if s.options.Auth == nil {
+		s.options.Audit.Record(audit.Entry{
+			Kind: audit.LoginFailed, Protocol: protocol, User: given.User, Remote: given.Remote, Action: "login",
+		})
+		return core.Principal{}, errBadCredentials
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), loginWait)
+	defer cancel()
+	p, err := s.options.Auth.Authenticate(ctx, given)
+	switch {
+	case err == nil:
+		p.Name = qualifiedName(p, given)
+		return p, nil
+	case errors.Is(err, plugins.ErrUnavailable) || ctx.Err() != nil:
+		return core.Principal{}, plugins.ErrUnavailable
+	}
+	return core.Principal{}, errBadCredentials // the authenticator's error might reveal whether the user exists
+}
+
+// qualifiedName returns p's name with the prefix for its kind of credential.
+func qualifiedName(p core.Principal, given plugins.Credentials) string {
+	switch {
+	case given.Cert != nil:
+		return certPrefix + p.Name
+	case p.FromJWT:
+		return jwtPrefix + p.Name
+	case strings.Contains(p.Name, ":"): // the name could imitate a prefix
+		return "user:" + p.Name
+	}
+	return p.Name
+}
+
+// authorize checks the caller's role and, for a console session, the CSRF token. It records any denial.
+func (s *Server) authorize(r *http.Request, c *caller, needed role, action string) error {
+	var reason string
+	switch {
+	case s.access.callerRole(c) < needed:
+		reason = fmt.Sprintf("user %q needs the %s role in admin.roles", c.principal.Name, needed)
+	case c.login != nil && !readOnly(r) && !c.login.checkCSRF(r):
+		reason = "the " + csrfHeader + " header is missing or wrong; reload the page"
+	default:
+		return nil
+	}
+	s.options.Audit.Record(c.entry(audit.Denied, action, reason))
+	return fmt.Errorf("%w: %s", core.ErrForbidden, reason)
+}
+
+// challenge lists the authentication schemes in a 401 response.
+func challenge(w http.ResponseWriter, r *http.Request) {
+	// The console always sends the CSRF header. Offering it Basic would make the browser open its own login dialog.
+	if r.Header.Get(csrfHeader) == "" {
+		w.Header().Add("WWW-Authenticate", `Basic realm="LeaseMQ", charset="UTF-8"`)
+	}
+	w.Header().Add("WWW-Authenticate", `Bearer realm="LeaseMQ"`)
+}

@@ -1,0 +1,160 @@
+package admin
+
+import (
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/subtle"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/plugins"
+)
+
+// Limits of console sessions. When there are too many sessions, a new one replaces the oldest.
+const (
+	loginLifetime    = 8 * time.Hour
+	maxLogins        = 1024
+	maxLoginsPerUser = 16
+	maxLoginBytes    = 32 << 10 // size limit of a login request
+)
+
+// csrfHeader carries a console session's CSRF token.
+const csrfHeader = "X-CSRF-Token"
+
+// LoginRequest is the body of POST /api/v1/login. To log in with a token, send it as the password without a user.
+type LoginRequest struct {
+	User     string `json:"user"`
+	Password string `json:"password"`
+}
+
+// Identity describes the client. It is the response of /api/v1/login.
+type Identity struct {
+	User      string `json:"user"` // empty if authentication is off
+	Role      string `json:"role"`
+	CSRFToken string `json:"csrf_token,omitempty"` // set for a console session
+}
+
+// login is a console session. It is immutable.
+type login struct {
+	cookie    digest
+	csrfToken string
+	principal core.Principal // its Expires field holds the end of the session
+}
+
+func (l *login) checkCSRF(r *http.Request) bool {
+	return subtle.ConstantTimeCompare([]byte(r.Header.Get(csrfHeader)), []byte(l.csrfToken)) == 1
+}
+
+// loginStore holds this node's console sessions.
+type loginStore struct {
+	mu  sync.Mutex
+	all []*login // oldest first
+}
+
+// add starts a session and returns it with the value of its cookie.
+func (s *loginStore) add(p core.Principal) (*login, string) {
+	if end := time.Now().Add(loginLifetime).UnixMilli(); p.Expires == 0 || p.Expires > end {
+		p.Expires = end
+	}
+	cookie := rand.Text()
+	l := &login{cookie: sha256.Sum256([]byte(cookie)), csrfToken: rand.Text(), principal: p}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	count, oldest := 0, 0
+	for i, other := range slices.Backward(s.all) {
+		if other.principal.Name == p.Name {
+			count, oldest = count+1, i
+		}
+	}
+	if count >= maxLoginsPerUser {
+		s.all = slices.Delete(s.all, oldest, oldest+1)
+	} else if len(s.all) >= maxLogins {
+		s.all = slices.Delete(s.all, 0, 1)
+	}
+	s.all = append(s.all, l)
+	return l, cookie
+}
+
+// find returns the session that the request's cookie refers to, or nil. The session may have expired.
+func (s *loginStore) find(r *http.Request) *login {
+	cookie, err := r.Cookie(cookieName(r))
+	if err != nil {
+		return nil
+	}
+	key := sha256.Sum256([]byte(cookie.Value))
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if i := slices.IndexFunc(s.all, func(l *login) bool { return l.cookie == key }); i >= 0 {
+		return s.all[i]
+	}
+	return nil
+}
+
+func (s *loginStore) removeIf(ended func(*login) bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.all = slices.DeleteFunc(s.all, ended)
+}
+
+// cookieName depends on the host and port. Browsers share cookies among the ports of a host, so with a fixed name, the
+// nodes on one machine would overwrite each other's sessions.
+func cookieName(r *http.Request) string {
+	return fmt.Sprintf("leasemq_session_%.4x", sha256.Sum256([]byte(r.Host)))
+}
+
+// setCookie sets the session cookie, or deletes it if the lifetime is negative. The cookie has no path, so browsers limit
+// it to the API's directory, even if a reverse proxy adds a prefix.
+func setCookie(w http.ResponseWriter, r *http.Request, value string, lifetime time.Duration) {
+	http.SetCookie(w, &http.Cookie{
+		Name: cookieName(r), Value: value, MaxAge: int(lifetime.Seconds()), HttpOnly: true, SameSite: http.SameSiteStrictMode,
+		Secure: frontends.IsTLS(callerOf(r).source.conn) || strings.HasPrefix(r.Header.Get("Origin"), "https:"),
+	})
+}
+
+// logIn starts a console session. Other sites cannot forge this request, because of sameOriginOnly and readBody.
+func (s *Server) logIn(w http.ResponseWriter, r *http.Request) (int, any, error) {
+	if !s.access.required() {
+		return 0, nil, fmt.Errorf("%w: admin.roles is not set on this node", errBadRequest)
+	}
+	b, err := readBody(r, maxLoginBytes)
+	if err != nil {
+		return 0, nil, err
+	}
+	var req LoginRequest
+	if err := decode(b, &req); err != nil {
+		return 0, nil, err
+	}
+	c := callerOf(r)
+	if c.principal, err = s.authenticate(r, plugins.Credentials{User: req.User, Password: req.Password}); err != nil {
+		return 0, nil, err
+	}
+	if err := s.authorize(r, c, roleMonitor, "login"); err != nil {
+		return 0, nil, err
+	}
+	var cookie string
+	c.login, cookie = s.logins.add(c.principal)
+	setCookie(w, r, cookie, loginLifetime)
+	return s.identity(w, r)
+}
+
+func (s *Server) identity(_ http.ResponseWriter, r *http.Request) (int, any, error) {
+	c := callerOf(r)
+	id := Identity{User: c.principal.Name, Role: s.access.callerRole(c).String()}
+	if c.login != nil {
+		id.CSRFToken = c.login.csrfToken
+	}
+	return http.StatusOK, id, nil
+}
+
+func (s *Server) logOut(w http.ResponseWriter, r *http.Request) (int, any, error) {
+	current := callerOf(r).login
+	s.logins.removeIf(func(l *login) bool { return l == current })
+	setCookie(w, r, "", -time.Second)
+	return http.StatusNoContent, nil, nil
+}

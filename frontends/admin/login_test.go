@@ -1,0 +1,46 @@
+package admin
+
+import (
+	"slices"
+	"strconv"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/core"
+)
+
+func TestConsoleSessionsExpire(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var s Server
+		s.SetAccess(configs.Admin{Roles: configs.AdminRoles{Admin: []string{"ann"}}})
+		password, _ := s.logins.add(core.Principal{Name: "ann"})
+		token, _ := s.logins.add(core.Principal{Name: "ann", Expires: time.Now().Add(time.Minute).UnixMilli()})
+		time.Sleep(time.Minute)
+		if s.access.roleOf(token.principal) != roleNone || s.access.roleOf(password.principal) != roleAdmin {
+			t.Error("want only the session of the expired token to have ended")
+		}
+		time.Sleep(loginLifetime)
+		if s.access.roleOf(password.principal) != roleNone {
+			t.Error("a session is valid after its lifetime")
+		}
+	})
+}
+
+func TestConsoleSessionsAreBounded(t *testing.T) {
+	var s loginStore
+	first, _ := s.add(core.Principal{Name: "ann"})
+	for range maxLogins {
+		s.add(core.Principal{Name: "bob"})
+	}
+	if !slices.Contains(s.all, first) {
+		t.Error("one user's logins displaced another user's session")
+	}
+	for i := range maxLogins {
+		s.add(core.Principal{Name: strconv.Itoa(i)})
+	}
+	if len(s.all) != maxLogins {
+		t.Errorf("got %d sessions, want %d", len(s.all), maxLogins)
+	}
+}

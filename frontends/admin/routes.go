@@ -1,0 +1,131 @@
+package admin
+
+import (
+	"net/http"
+	"net/http/pprof"
+	"slices"
+
+	"github.com/leasemq/broker/frontends/admin/console"
+)
+
+// role is a level of access. Each role includes the ones before it. The zero value is invalid.
+type role int
+
+const (
+	roleNone     role = iota + 1 // needs no authentication
+	roleMonitor                  // reads everything except messages
+	roleOperator                 // manages queues, messages, bindings and clients
+	roleAdmin                    // manages backups, the cluster and plugins
+)
+
+func (r role) String() string {
+	return [...]string{roleNone: "none", roleMonitor: "monitor", roleOperator: "operator", roleAdmin: "admin"}[r]
+}
+
+// route is one entry in the route table.
+type route struct {
+	pattern string // in the syntax of http.ServeMux
+	role    role   // the lowest role that may use the route
+	action  string // names the operation in the audit log
+	handler http.Handler
+}
+
+// routes lists everything that the admin listener serves.
+func (s *Server) routes(metrics http.Handler) []route {
+	all := slices.Concat(s.monitoringRoutes(metrics, roleMonitor), s.engineRoutes(), s.nodeRoutes())
+	for name, h := range s.options.Plugins {
+		all = append(all, s.pluginRoute(name, h))
+	}
+	if s.options.Console {
+		all = append(all,
+			route{"GET " + console.Path, roleNone, "console", console.New()},
+			route{"GET /{$}", roleNone, "console", http.RedirectHandler(console.Path, http.StatusTemporaryRedirect)})
+	}
+	if s.options.Profiles {
+		for name, h := range map[string]http.HandlerFunc{
+			"": pprof.Index, "cmdline": pprof.Cmdline, "profile": pprof.Profile, "symbol": pprof.Symbol, "trace": pprof.Trace,
+		} {
+			all = append(all, route{"GET /debug/pprof/" + name, roleAdmin, "profile", h})
+		}
+	}
+	return all
+}
+
+// monitoringRoutes lists the health checks and metrics.
+func (s *Server) monitoringRoutes(metrics http.Handler, metricsRole role) []route {
+	return []route{
+		{"GET /livez", roleNone, "health", http.HandlerFunc(s.livez)},
+		{"GET /readyz", roleNone, "health", http.HandlerFunc(s.readyz)},
+		{"GET /healthz", roleNone, "health", http.HandlerFunc(s.readyz)},
+		{"GET /health", roleNone, "health", http.HandlerFunc(s.readyz)},
+		{"GET /metrics", metricsRole, "metrics", metrics},
+	}
+}
+
+// engineRoutes lists the routes that need the engine. Other nodes relay them to the primary.
+func (s *Server) engineRoutes() []route {
+	noBody := func(h func(*backend, *http.Request) (int, any, error)) http.Handler {
+		return s.api(0, func(a *backend, r *http.Request, _ []byte) (int, any, error) { return h(a, r) })
+	}
+	withBody := func(h handler) http.Handler { return s.api(maxSettingsBytes, h) }
+	return []route{
+		{"GET /api/v1/overview", roleMonitor, "overview", noBody((*backend).overview)},
+		{"GET /api/v1/connections", roleMonitor, "connection.list", noBody(s.conns.list)},
+		{"DELETE /api/v1/connections", roleOperator, "connection.close", noBody(s.conns.closeMatching)},
+		{"GET /api/v1/connections/{connection}", roleMonitor, "connection.get", noBody(s.conns.get)},
+		{"DELETE /api/v1/connections/{connection}", roleOperator, "connection.close", noBody(s.conns.close)},
+		{"GET /api/v1/sessions", roleMonitor, "session.list", noBody(sessions(s.options.Sessions).list)},
+		{"DELETE /api/v1/sessions/{session...}", roleOperator, "session.delete", noBody(sessions(s.options.Sessions).delete)},
+		{"GET /api/v1/queues/{queue}/consumers", roleMonitor, "connection.list", noBody(s.conns.list)},
+		{"GET /api/v1/dead-letters", roleMonitor, "queue.list", noBody((*backend).deadLetters)},
+		{"GET /api/v1/queues", roleMonitor, "queue.list", noBody((*backend).listQueues)},
+		{"POST /api/v1/queues", roleOperator, "queue.create", withBody((*backend).createQueue)},
+		{"GET /api/v1/queues/{queue}", roleMonitor, "queue.get", noBody((*backend).getQueue)},
+		{"PATCH /api/v1/queues/{queue}", roleOperator, "queue.update", withBody((*backend).patchQueue)},
+		{"DELETE /api/v1/queues/{queue}", roleOperator, "queue.delete", noBody((*backend).deleteQueue)},
+		{"POST /api/v1/queues/{queue}/purge", roleOperator, "queue.purge", noBody((*backend).purgeQueue)},
+		{"GET /api/v1/queues/{queue}/messages", roleOperator, "queue.peek", noBody((*backend).peek)},
+		{"POST /api/v1/queues/{queue}/messages", roleOperator, "queue.send", s.api(maxPublishBytes, (*backend).publish)},
+		{"POST /api/v1/queues/{queue}/receive", roleOperator, "queue.receive", withBody((*backend).receive)},
+		{"POST /api/v1/queues/{queue}/settle", roleOperator, "queue.settle", withBody((*backend).settle)},
+		{"GET /api/v1/queues/{queue}/moves", roleMonitor, "move.list", noBody((*backend).listMoves)},
+		{"POST /api/v1/queues/{queue}/moves", roleOperator, "move.start", withBody((*backend).startMove)},
+		{"DELETE /api/v1/queues/{queue}/moves/{move}", roleOperator, "move.cancel", noBody((*backend).cancelMove)},
+		{"GET /api/v1/topics/bindings", roleMonitor, "binding.list", noBody((*backend).listBindings)},
+		{"POST /api/v1/topics/bindings", roleOperator, "binding.create", withBody((*backend).bind)},
+		{"DELETE /api/v1/topics/bindings", roleOperator, "binding.delete", noBody((*backend).unbind)},
+		{"POST /api/v1/topics/messages", roleOperator, "topic.publish", s.api(maxPublishBytes, (*backend).publishTopic)},
+		{"GET /api/v1/topics/retained", roleOperator, "retained.list", noBody((*backend).listRetained)},
+	}
+}
+
+// nodeRoutes lists the API routes that every node serves itself.
+func (s *Server) nodeRoutes() []route {
+	notFound := func(http.ResponseWriter, *http.Request) (int, any, error) { return 0, nil, errNoRoute }
+	return []route{
+		{"POST /api/v1/login", roleNone, "login", s.local(s.logIn)},
+		{"GET /api/v1/login", roleMonitor, "login", s.local(s.identity)},
+		{"DELETE /api/v1/login", roleMonitor, "logout", s.local(s.logOut)},
+		{"GET /api/v1/node", roleMonitor, "node.get", s.local(s.node)},
+		{"GET /api/v1/backups", roleMonitor, "backup.list", s.local(s.listBackups)},
+		{"POST /api/v1/backups", roleAdmin, "backup.create", s.local(s.createBackup)},
+		{"DELETE /api/v1/backups/{backup}", roleAdmin, "backup.delete", s.local(s.deleteBackup)},
+		{"GET /api/v1/cluster", roleMonitor, "cluster.status", s.local(s.clusterStatus)},
+		{"POST /api/v1/cluster/handover", roleAdmin, "cluster.handover", s.local(s.clusterHandover)},
+		{"POST /api/v1/cluster/verify", roleAdmin, "cluster.verify", s.local(s.clusterVerify)},
+		{"POST /api/v1/cluster/reseed", roleAdmin, "cluster.reseed", s.local(s.clusterReseed)},
+		{"/api/", roleMonitor, "unknown", s.local(notFound)},
+	}
+}
+
+// newMux returns a handler for the routes. It panics if a route is incomplete.
+func (s *Server) newMux(routes []route) http.Handler {
+	mux := http.NewServeMux()
+	for _, rt := range routes {
+		if rt.role == 0 || rt.action == "" {
+			panic("admin: route " + rt.pattern + " declares no role or action")
+		}
+		mux.Handle(rt.pattern, s.guard(rt))
+	}
+	return mux
+}

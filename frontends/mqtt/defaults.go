@@ -1,0 +1,51 @@
+package mqtt
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/mqtt/state"
+)
+
+// QueueDefaults implements [plugins.QueueDefaulter]. It applies the configured limits to every stored session, even if
+// the session is offline or was created with other limits. Limits that an operator set on one session are kept.
+func (p *Plugin) QueueDefaults(q *core.Queue) {
+	cfg, defaults := &q.Config, core.DefaultQueueConfig(core.KindStandard)
+	switch {
+	case strings.HasPrefix(q.Name, sharePrefix) && cfg.Defaults == nil: // a group that an older version created
+		defaults.Retention, defaults.Overflow = groupRetention, cfg.Overflow
+		defaults.MaxMessages, defaults.MaxBytes = p.config.SessionMessages, p.config.SessionSize
+		if cfg.Overflow == core.OverflowReject { // the new limits then discard only new messages
+			cfg.MaxMessages, cfg.MaxBytes = cmp.Or(cfg.MaxMessages, defaults.MaxMessages), cmp.Or(cfg.MaxBytes, defaults.MaxBytes)
+		}
+	case strings.HasPrefix(q.Name, state.Queue("")):
+		defaults.Retention = 0
+		p.config.applySessionLimits(&defaults)
+		if !slices.Contains(cfg.Explicit, "max_messages") {
+			cfg.MaxMessages = defaults.MaxMessages
+		}
+		if !slices.Contains(cfg.Explicit, "max_size") {
+			cfg.MaxBytes = defaults.MaxBytes
+		}
+		cfg.OverflowConfigured = p.config.SessionOverflow != ""
+		// Older versions rejected by default. The new default must not discard the messages that they stored.
+		if rejectsByOldDefault(q) {
+			defaults.Overflow = core.OverflowReject
+		}
+		if !slices.Contains(cfg.Explicit, "overflow") {
+			cfg.Overflow = defaults.Overflow
+		}
+	default:
+		return
+	}
+	cfg.Defaults = &defaults
+}
+
+// rejectsByOldDefault reports whether a session has OverflowReject only because an older version created it.
+func rejectsByOldDefault(q *core.Queue) bool {
+	cfg := &q.Config
+	return q.Creator == nil && cfg.Overflow == core.OverflowReject && !cfg.OverflowConfigured &&
+		!slices.Contains(cfg.Explicit, "overflow") && cfg.InheritedFrom("overflow") == ""
+}

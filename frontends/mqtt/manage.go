@@ -1,0 +1,78 @@
+package mqtt
+
+import (
+	"context"
+	"errors"
+	"net/url"
+	"strings"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/mqtt/state"
+	"github.com/leasemq/broker/plugins"
+)
+
+// Sessions implements [plugins.SessionManager]. It lists the persistent sessions.
+func (p *Plugin) Sessions(ctx context.Context, after string, visit func(plugins.Session) bool) error {
+	server := p.server.Load()
+	if server == nil {
+		return core.ErrNotPrimary
+	}
+	store, start := server.sessions, ""
+	if key, ok := strings.CutPrefix(after, state.Queue("")); ok {
+		start = state.Name(key)
+	} else if after > state.Queue("") {
+		return nil
+	}
+	return store.client.Records(ctx, state.Prefix, start, func(name string, value []byte) bool {
+		out := plugins.Session{ID: state.Queue(strings.TrimPrefix(name, state.Prefix))}
+		rec, err := state.Decode(value)
+		if err != nil {
+			return visit(out) // list an unreadable session too, so that the operator can delete it
+		}
+		if rec.Expiry == 0 && !rec.HasQueue {
+			return true // the record holds only the will of a clean session
+		}
+		out.User, out.ClientID, out.Connected = rec.Principal, rec.ClientID, store.registry.holder(rec.ClientID) != nil
+		if !out.Connected {
+			out.Expires = store.deadline(rec)
+		}
+		for _, sub := range rec.Subs {
+			out.Topics = append(out.Topics, sub.Filter)
+		}
+		return visit(out)
+	})
+}
+
+// DeleteSession implements [plugins.SessionManager]. It frees the client ID for any user. A pending will is published,
+// as it is whenever a session ends.
+func (p *Plugin) DeleteSession(ctx context.Context, id string) error {
+	key, ok := strings.CutPrefix(id, state.Queue(""))
+	if !ok {
+		return plugins.ErrNoSession
+	}
+	server := p.server.Load()
+	if server == nil {
+		return core.ErrNotPrimary
+	}
+	store := server.sessions
+	load := func() (*state.Session, error) {
+		rec, err := store.load(ctx, key)
+		if clientID, _ := url.PathUnescape(key); errors.Is(err, state.ErrCorrupt) && state.Key(clientID) == key {
+			return &state.Session{ClientID: clientID}, nil
+		}
+		return rec, err
+	}
+	rec, err := load()
+	if err != nil {
+		return err
+	} else if rec == nil {
+		return plugins.ErrNoSession
+	}
+	claim := store.registry.seize(rec.ClientID)
+	defer store.registry.release(claim)
+	// The connection may have changed or deleted the record while it was closing.
+	if rec, err = load(); rec != nil {
+		_, err = store.resumeOrErase(context.WithoutCancel(ctx), rec, true)
+	}
+	return err
+}

@@ -1,0 +1,106 @@
+package mqtt
+
+import (
+	"maps"
+	"sync"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/quota"
+)
+
+// sessionUsage counts the subscriptions of online and offline sessions toward their users' quotas. A persistent session
+// without subscriptions counts as one, because it is stored too.
+//
+// Lock a session's client ID in the registry before calling reserve or set.
+type sessionUsage struct {
+	loaded chan struct{} // closed once the stored sessions have been counted
+
+	mu      sync.Mutex
+	charges map[string]sessionCharge // by session key
+}
+
+type sessionCharge struct {
+	account quota.Account
+	count   int
+}
+
+// reserve makes room for a session's nth subscription, or returns core.ErrQuota.
+func (u *sessionUsage) reserve(key string, client *core.Client, n int) error {
+	account := client.Account()
+	if account.Limited(quota.Subscriptions) {
+		<-u.loaded
+	}
+	u.mu.Lock()
+	held := u.charges[key].count
+	u.mu.Unlock()
+	if n <= held {
+		return nil
+	}
+	err := client.TakeQuota(quota.Subscriptions)
+	if err == nil {
+		u.mu.Lock()
+		defer u.mu.Unlock()
+		u.charges[key] = sessionCharge{account, u.charges[key].count + 1}
+	}
+	return err
+}
+
+// set changes a session's charge without checking the limit.
+func (u *sessionUsage) set(key string, next sessionCharge) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	old := u.charges[key]
+	if old.account != next.account {
+		old.account.Add(quota.Subscriptions, -int64(old.count))
+		old.count = 0
+	}
+	next.account.Add(quota.Subscriptions, int64(next.count-old.count))
+	u.charges[key] = next
+	select {
+	case <-u.loaded:
+		if next.count == 0 {
+			delete(u.charges, key)
+		}
+	default: // keep even an empty entry, so that restore does not count a session that has just ended
+	}
+}
+
+// restore counts a stored session at startup, unless the session has already been resumed or erased.
+func (u *sessionUsage) restore(key string, stored sessionCharge) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if _, known := u.charges[key]; !known {
+		u.charges[key] = stored
+		stored.account.Add(quota.Subscriptions, int64(stored.count))
+	}
+}
+
+// finishLoading is called after the last call to restore.
+func (u *sessionUsage) finishLoading() {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	maps.DeleteFunc(u.charges, func(_ string, c sessionCharge) bool { return c.count == 0 })
+	close(u.loaded)
+}
+
+// reserveSubscription counts a filter toward the user's quota, unless the session already subscribes to it.
+func (c *conn) reserveSubscription(filter string) error {
+	c.Lock()
+	exists, n := c.shared[filter] != nil || c.subs.find(filter) != nil, c.subs.len()+len(c.shared)
+	c.Unlock()
+	if exists {
+		return nil
+	}
+	return c.server.sessions.usage.reserve(c.session.key, c.Client, n+1)
+}
+
+// recountSubscriptions updates the user's quota after subscriptions were restored, removed or refused.
+func (c *conn) recountSubscriptions() {
+	c.Lock()
+	n := c.subs.len() + len(c.shared)
+	c.Unlock()
+	if c.session.persistent {
+		n = max(n, 1)
+	}
+	c.server.sessions.usage.set(c.session.key, sessionCharge{c.Client.Account(), n})
+}

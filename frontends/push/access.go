@@ -1,0 +1,78 @@
+package push
+
+import (
+	"context"
+	"slices"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/selector"
+)
+
+// watchAccess checks every consumer after each change of the ACL, until ctx is canceled. Without it, a consumer that is
+// out of credit would keep its unacknowledged messages after losing access.
+func (s *Server) watchAccess(ctx context.Context, client *core.Client) {
+	for {
+		changed := client.AccessChanged()
+		for _, c := range s.Conns() {
+			c.Lock()
+			consumers := slices.Clone(c.consumers)
+			c.Unlock()
+			for _, k := range consumers {
+				k.reauthorize()
+			}
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// reauthorize ends the consumer if the ACL no longer allows it.
+func (k *Consumer) reauthorize() {
+	c := k.conn
+	var err error
+	if !c.Client.ReservedQueue(k.queue) {
+		err = c.Client.AuthorizeQueue(access.Read, k.queue)
+	}
+	if err == nil && k.options.Authorize != nil {
+		err = k.options.Authorize()
+	}
+	if err == nil {
+		return
+	}
+	c.Lock()
+	defer c.Unlock()
+	if k.denied = err; k.started {
+		k.scheduleLocked()
+	}
+}
+
+// currentSelector returns the selector for the next receive.
+func (k *Consumer) currentSelector() *selector.Selector {
+	if k.options.GroupFilter == "" {
+		return k.options.Selector
+	}
+	if changed := k.conn.Client.AccessChanged(); changed != k.readableUntil {
+		k.readable, k.readableUntil = k.conn.Client.ReadableSelector(k.options.GroupFilter), changed
+	}
+	return k.readable
+}
+
+// discardDenied deletes the messages whose topics the client may not read, and returns the others.
+func (k *Consumer) discardDenied(batch []core.Delivery) []core.Delivery {
+	var denied []core.Settlement
+	for i := range batch {
+		if !k.conn.Client.AdmitDelivery(&batch[i]) {
+			denied = append(denied, core.Settlement{Receipt: batch[i].Receipt, Action: core.SettleDelete})
+		} else if len(denied) > 0 {
+			batch[i-len(denied)] = batch[i]
+		}
+	}
+	if len(denied) > 0 {
+		k.conn.Settle(k.queue, denied)
+	}
+	return batch[:len(batch)-len(denied)]
+}

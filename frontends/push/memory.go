@@ -1,0 +1,88 @@
+package push
+
+import (
+	"net"
+
+	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/frontends"
+)
+
+// Estimates of memory use, including goroutine stacks.
+const (
+	connBytes      = 8 << 10
+	webSocketBytes = 48 << 10
+	consumerBytes  = 1 << 10
+)
+
+// idleBytes estimates the memory of a connection that has no subscriptions or buffered data.
+func idleBytes(socket net.Conn) int {
+	if _, ok := socket.(*webSocket); ok {
+		return webSocketBytes + frontends.TLSBytes(socket)
+	}
+	return connBytes + frontends.TLSBytes(socket)
+}
+
+// evict closes a connection that holds too much memory.
+func (c *Conn) evict() {
+	c.Lock()
+	loggedIn := c.Client != nil
+	if !loggedIn || c.BufferedLocked() >= budget.SmallBytes {
+		c.AbortLocked()
+	}
+	if !loggedIn {
+		c.StopLocked()
+	}
+	c.Unlock()
+	if loggedIn {
+		c.Handler.Close(budget.ErrExhausted)
+	}
+}
+
+// batchMemory reserves memory for a consumer's next batch, from before the messages are leased until they are in the
+// write buffer. A large message with many subscribers is therefore copied only as fast as the subscribers read it.
+type batchMemory struct {
+	size     int // bytes in the batch so far
+	reserved int // bytes charged to the account
+	wanted   int // size of a message for which there was no memory
+}
+
+// grant reports whether a message of n bytes may join the batch. Small batches need no reservation.
+func (m *batchMemory) grant(account *budget.Account, n int) bool {
+	if size := m.size + n; size > max(budget.SmallBytes, m.reserved) {
+		if !account.TryReserve(size) {
+			if m.size == 0 {
+				m.wanted = n
+			}
+			return false
+		}
+		m.reserved += size
+	}
+	m.size += n
+	return true
+}
+
+func (m *batchMemory) release(account *budget.Account) {
+	account.Add(-m.reserved)
+	m.size, m.reserved = 0, 0
+}
+
+// admit reports whether there is room for a message that is about to be leased.
+func (k *Consumer) admit(bytes int64) bool {
+	return k.memory.grant(k.conn.Account, int(bytes)) && (!k.options.Reserve || k.reserve(bytes))
+}
+
+// awaitMemory waits for the memory that the last receive lacked. After a timeout, the consumer simply tries again.
+func (k *Consumer) awaitMemory() error {
+	k.watch.Cancel()
+	c, m := k.conn, &k.memory
+	if c.Account.Reserve(c.ctx, m.wanted) == nil {
+		m.reserved += m.wanted
+	}
+	m.wanted = 0
+	if c.Account.Evicted() {
+		return errStopped
+	}
+	return nil
+}
+
+func (k *Consumer) memoryBytes() int { return consumerBytes + k.options.Selector.MemoryBytes() }

@@ -1,0 +1,229 @@
+package stomp
+
+import (
+	"strings"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/frontends/stomp/frame"
+)
+
+// A header that ActiveMQ, Artemis or RabbitMQ interprets must either take effect or be rejected with a reason. The
+// functions in this file reject the headers that cannot take effect.
+
+func unsupportedHeader(name, why string) *fault {
+	return fail("Unsupported header", "'%.100s' is not supported: %s.", name, why)
+}
+
+// checkSendHeader checks one header of a SEND frame against the sender and the destination.
+func (c *conn) checkSendHeader(f *frame.Frame, h *frame.Header, d *destination) *fault {
+	const noRepeats = "messages cannot be scheduled to repeat"
+	switch h.Name {
+	case message.HeaderUserID:
+		if h.Value != c.sender {
+			return fail("Access refused", "'%s' is '%.100s', but the user is '%.100s'.", h.Name, h.Value, c.sender)
+		}
+	case "AMQ_SCHEDULED_REPEAT", "AMQ_SCHEDULED_PERIOD":
+		if h.Value != "0" && f.Get("AMQ_SCHEDULED_REPEAT") != "0" {
+			return unsupportedHeader(h.Name, noRepeats)
+		}
+	case "AMQ_SCHEDULED_CRON":
+		if h.Value != "" {
+			return unsupportedHeader(h.Name, noRepeats)
+		}
+	case "AMQ_SCHEDULER_ACTION":
+		return unsupportedHeader(h.Name, "scheduled messages cannot be managed over STOMP")
+	case "transformation":
+		return checkTransformation(h)
+	case "destination-type":
+		return checkRoutingType(h, d)
+	}
+	return nil
+}
+
+// checkTransformation accepts only the ActiveMQ transformations that need no conversion. Advisories are already JSON.
+func checkTransformation(h *frame.Header) *fault {
+	if strings.EqualFold(h.Value, "jms-byte") || strings.EqualFold(h.Value, "jms-advisory-json") {
+		return nil
+	}
+	return unsupportedHeader(h.Name, "message bodies are never converted")
+}
+
+// checkRoutingType checks that an Artemis routing type agrees with the destination's prefix.
+func checkRoutingType(h *frame.Header, d *destination) *fault {
+	want := "ANYCAST"
+	if d.kind == toTopic || d.kind == toTempTopic {
+		want = "MULTICAST"
+	}
+	if h.Value != want {
+		return invalidHeader(h.Name, h.Value, want+" for this destination. Use the prefix /queue/ or /topic/ to choose the type")
+	}
+	return nil
+}
+
+// checkTarget checks that d, which is one of the message's destinations, can do what the headers ask for.
+func (c *conn) checkTarget(o *outgoing, d *destination) *fault {
+	for i := range d.parts {
+		if bad := c.checkTarget(o, &d.parts[i]); bad != nil {
+			return bad
+		}
+	}
+	switch args := o.to.args; {
+	case d.kind == toMany:
+	case d.kind == toTopic && args.configuresQueue() && o.to.kind != toMany:
+		return fail("Unsupported header", "A SEND to a topic cannot have queue arguments. To make a message expire, use 'expiration'.")
+	case d.kind == toTopic:
+	case o.retain:
+		return unsupportedHeader("retain", "only topics retain messages")
+	case d.kind == toReply && o.msg.Delay > 0:
+		return fail("Unsupported header", "A message to a temporary queue cannot be delayed.")
+	case o.msg.DedupID != "" && !strings.HasSuffix(d.queue, ".fifo"):
+		return c.checkDeduplicates(*d, args)
+	case d.kind == toQueue:
+		return c.checkArguments(d.queue, args)
+	}
+	return nil
+}
+
+// checkDeduplicates rejects a deduplication ID unless the queue is FIFO. Policies can choose the kind of a new queue,
+// so a missing queue is created first.
+func (c *conn) checkDeduplicates(d destination, args *queueArguments) *fault {
+	d.args = args
+	if err := c.ensureQueue(d); err != nil {
+		return coreFault(err, d.text)
+	}
+	if q, err := c.Client.Queue(c.Context(), d.queue); err == nil && q.Config.Kind != core.KindFIFO {
+		return unsupportedHeader("_AMQ_DUPL_ID", "only FIFO queues deduplicate messages")
+	}
+	return c.checkArguments(d.queue, args)
+}
+
+// configuresQueue reports whether the arguments are invalid or change how a queue treats its messages.
+func (a *queueArguments) configuresQueue() bool {
+	return a != nil && (a.bad != nil || a.retention > 0 || a.messages > 0 || a.bytes > 0 || a.needsStoredQueue())
+}
+
+// needsStoredQueue reports whether the arguments ask for something that a memory queue cannot do.
+func (a *queueArguments) needsStoredQueue() bool {
+	return a.rejects || a.priorities || a.deadLettered || a.deadLetterKey != "" || a.deliveries > 0
+}
+
+// checkArguments rejects queue arguments that are invalid. Arguments never change an existing queue, so it also rejects
+// those that contradict the queue's settings, as RabbitMQ does.
+func (c *conn) checkArguments(queue string, a *queueArguments) *fault {
+	switch {
+	case a == nil || !a.configuresQueue() && a.expires == 0:
+		return nil
+	case a.bad != nil:
+		return a.bad
+	case !a.deadLettered && (a.deadLetterKey != "" || a.deliveries > 0):
+		return fail("Missing header", "'x-dead-letter-routing-key' and 'x-delivery-limit' need an empty 'x-dead-letter-exchange'.")
+	}
+	q, err := c.Client.Queue(c.Context(), queue)
+	if err != nil {
+		return nil // the caller creates the queue or gets the same error
+	}
+	var name string
+	switch cfg := &q.Config; {
+	case a.retention > 0 && a.retention != cfg.Retention:
+		name = "x-message-ttl"
+	case a.messages > 0 && a.messages != cfg.MaxMessages:
+		name = "x-max-length"
+	case a.bytes > 0 && a.bytes != cfg.MaxBytes:
+		name = "x-max-length-bytes"
+	case a.rejects && cfg.Overflow != core.OverflowReject:
+		name = "x-overflow"
+	case a.priorities && cfg.Kind != core.KindPriority:
+		name = "x-max-priority"
+	case a.expires > 0 && a.expires != cfg.IdleExpiry:
+		name = "x-expires"
+	case a.exchange != "":
+		name = "x-dead-letter-exchange"
+	case a.deadLettered && a.deadLetterKey != cfg.Redelivery.DeadLetterQueue:
+		name = "x-dead-letter-routing-key"
+	case a.deliveries > 0 && a.deliveries != cfg.Redelivery.MaxReceives:
+		name = "x-delivery-limit"
+	default:
+		return nil
+	}
+	return fail("precondition_failed", "'%s' differs from the setting of the existing queue '%.200s'. Omit the header or change the queue.", name, queue)
+}
+
+// checkSubscribeHeader checks one header of a SUBSCRIBE frame against the destination.
+func checkSubscribeHeader(h *frame.Header, d *destination) *fault {
+	topic := d.kind == toTopic || d.kind == toTempTopic
+	switch h.Name {
+	case "transformation":
+		return checkTransformation(h)
+	case "subscription-type":
+		return checkRoutingType(h, d)
+	case "durable", "persistent", "auto-delete", "activemq.retroactive", "activemq.dispatchAsync":
+		return parseBool(new(bool), h.Name, h.Value)
+	case "activemq.noLocal", "no-local":
+		if !topic && isTrue(h.Value) {
+			return unsupportedHeader(h.Name, "a queue delivers a client's own messages too")
+		}
+	case "x-queue-name":
+		if d.kind != toTopic && h.Value != d.queue {
+			return unsupportedHeader(h.Name, "it applies only to topics")
+		}
+	case "activemq.maximumPendingMessageLimit":
+		if !topic {
+			return unsupportedHeader(h.Name, "it applies only to topics")
+		}
+	case "activemq.prefetchSize", "activemq.exclusive", "activemq.priority", "activemq.subscriptionName":
+	default:
+		if strings.HasPrefix(h.Name, "x-stream-") {
+			return unsupportedHeader(h.Name, "there are no streams")
+		}
+		if strings.HasPrefix(h.Name, "activemq.") {
+			return unsupportedHeader(h.Name, "the consumer option is unknown")
+		}
+	}
+	return nil
+}
+
+// normalizeConsumerHeaders replaces ActiveMQ's alternative header names and values with the usual ones.
+func normalizeConsumerHeaders(f *frame.Frame) {
+	for i := range f.Headers {
+		switch h := &f.Headers[i]; h.Name {
+		case "activemq.selector", "activemq.browser":
+			h.Name = strings.TrimPrefix(h.Name, "activemq.")
+		case "activemq.prefetchSize":
+			if h.Value == "0" { // asks for one message at a time by polling, which STOMP does not have
+				h.Value = "1"
+			}
+		case "activemq.subcriptionName": // ActiveMQ accepts this misspelling, and old clients send it
+			h.Name = "activemq.subscriptionName"
+		}
+	}
+}
+
+// optionsPrefix starts ActiveMQ's destination options, as in "/queue/a?consumer.prefetchSize=1".
+const optionsPrefix = "?consumer."
+
+// addDestinationOptions appends the equivalent header for each option in a destination.
+func addDestinationOptions(f *frame.Frame, text string) {
+	const maxOptions = 16 // any further options become part of the last value
+	_, options, ok := strings.Cut(text, optionsPrefix)
+	if !ok {
+		return
+	}
+	for _, option := range strings.SplitN(options, "&", maxOptions) {
+		name, value, _ := strings.Cut(strings.TrimPrefix(option, "consumer."), "=")
+		f.Headers = append(f.Headers, frame.Header{Name: "activemq." + name, Value: match.Unescape(value)})
+	}
+}
+
+// rejectForeignSyntax rejects queue names that have a special meaning in ActiveMQ. Treating one as an ordinary name
+// would store messages where no consumer expects them.
+func rejectForeignSyntax(client *core.Client, text, name string) *fault {
+	switch {
+	case strings.Contains(name, "queue://"), strings.Contains(name, "topic://"):
+		return fail("Invalid destination", "'%.300s' is a JMS destination URI. Write /queue/NAME or /topic/NAME.", text)
+	case strings.HasPrefix(name, "ActiveMQ.Statistics."):
+		return fail("Invalid destination", "'%.300s' needs ActiveMQ's statistics plugin. Use the admin API or the metrics.", text)
+	}
+	return rejectQueueWildcards(client, text, name)
+}

@@ -1,0 +1,55 @@
+package stomp
+
+import (
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/cockroachdb/datadriven"
+
+	"github.com/leasemq/broker/core"
+)
+
+func TestInputThatCannotTakeEffectIsRejected(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := &fixture{t: t, clients: map[string]*client{}, engine: newEngine(t)}
+		defer w.stop()
+		cfg := core.DefaultQueueConfig(core.KindStandard)
+		cfg.MaxMessageBytes = 1024
+		if _, _, err := w.engine.Client(core.Principal{Broker: true}).Declare(t.Context(), "q", cfg); err != nil {
+			t.Fatal(err)
+		}
+		// Each input is a command, a destination and headers.
+		for _, c := range []struct{ input, reason string }{
+			{"SEND q a:" + strings.Repeat("x", 1024), "size limit"},
+			{"SEND q AMQ_SCHEDULED_PERIOD:5 AMQ_SCHEDULED_REPEAT:1", "scheduled to repeat"},
+			{"SEND q transformation:jms-map-json", "never converted"},
+			{"SEND q destination-type:MULTICAST", "must be ANYCAST"},
+			{"SEND q retain:remove", "only topics"},
+			{"SEND /topic/t,/queue/q _AMQ_DUPL_ID:1", "only FIFO"},
+			{"SEND q x-message-ttl:5", "existing queue"},
+			{"SEND new x-max-length:0", "at least 1"},
+			{"SEND new x-delivery-limit:3", "x-dead-letter-exchange"},
+			{"SEND /temp-queue/t x-delay:5", "cannot be delayed"},
+			{"SEND /topic/t x-message-ttl:5", "use 'expiration'"},
+			{"SEND /topic/t AMQ_SCHEDULER_ACTION:BROWSE", "cannot be managed"},
+			{"SEND /queue/q,topic://t", "destination URI"},
+			{"SEND ActiveMQ.Statistics.Broker", "statistics plugin"},
+			{"SUBSCRIBE q x-max-priority:5", "existing queue"},
+			{"SUBSCRIBE q x-queue-type:stream", "classic or quorum"},
+			{"SUBSCRIBE q x-stream-offset:first", "no streams"},
+			{"SUBSCRIBE q x-queue-name:other", "only to topics"},
+			{"SUBSCRIBE q activemq.noLocal:true", "own messages"},
+			{"SUBSCRIBE q?consumer.color=red", "option is unknown"},
+			{"SUBSCRIBE /topic/t durable:yes", "true or false"},
+			{"SUBSCRIBE /topic/t x-max-priority:5", "durable subscription"},
+			{"SUBSCRIBE /temp-queue/t x-max-length:5", "queue arguments"},
+		} {
+			text := strings.ReplaceAll(strings.Replace(c.input, " ", " id:1 destination:", 1), " ", "\n")
+			got := w.run(t, &datadriven.TestData{Cmd: "a", Input: "CONNECT\n\n^@" + text})
+			if !strings.Contains(got, "ERROR") || !strings.Contains(got, c.reason) {
+				t.Fatalf("%.80s: got %q, want an ERROR that contains %q", c.input, got, c.reason)
+			}
+		}
+	})
+}

@@ -1,0 +1,62 @@
+package stomp
+
+import (
+	"cmp"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/quota"
+)
+
+// Default limits of a durable subscription. The auto_create_queue settings override them.
+const (
+	durableMessages = 1_000_000
+	durableBytes    = 1 << 30
+)
+
+// configureDurable applies the default limits and the client's arguments to a new durable subscription's queue. Read
+// permission is enough to create one, so by default it is bounded and never makes a publish fail.
+func (c *conn) configureDurable(name string, args *queueArguments, cfg *core.QueueConfig) error {
+	messages, bytes := cmp.Or(cfg.MaxMessages, durableMessages), cmp.Or(cfg.MaxBytes, durableBytes)
+	cfg.Charge, cfg.Overflow, cfg.MaxMessageBytes = core.ChargeSubscription, core.OverflowDropOldest, 0
+	cfg.MaxMessages, cfg.MaxBytes = messages, bytes
+	cfg.SaveDefaults()
+	if err := args.apply(c.Client, name, cfg); err != nil {
+		return err
+	}
+	cfg.MaxMessages, cfg.MaxBytes = cmp.Or(cfg.MaxMessages, messages), cmp.Or(cfg.MaxBytes, bytes)
+	if cfg.MaxMessages <= messages && cfg.MaxBytes <= bytes {
+		return nil
+	}
+	if _, err := c.Client.Queue(c.Context(), name); !isNoQueue(err) {
+		return err // an existing queue keeps its limits
+	}
+	return c.Client.AuthorizeQueue(access.Manage, name)
+}
+
+// takeQuota counts the subscription toward its user's quota.
+func (s *subscription) takeQuota() *fault {
+	err := s.conn.Client.TakeQuota(quota.Subscriptions)
+	s.charged = err == nil
+	return coreFault(err, "")
+}
+
+// releaseQuota undoes takeQuota. It does nothing if the subscription is not counted.
+func (s *subscription) releaseQuota() {
+	if s.charged {
+		s.charged = false
+		s.conn.Client.Account().Add(quota.Subscriptions, -1)
+	}
+}
+
+// takeTopicQuota is like takeQuota, for a topic subscription with a stored queue. The core already counts the queue of
+// a durable subscription, so a connection's first consumer of that queue is free.
+func (s *subscription) takeTopicQuota() *fault {
+	s.conn.Lock()
+	free := s.kind == kindDurable && s.conn.durableLocked(s.queue) == nil
+	s.conn.Unlock()
+	if free {
+		return nil
+	}
+	return s.takeQuota()
+}

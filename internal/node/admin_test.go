@@ -1,0 +1,49 @@
+package node_test
+
+import (
+	"crypto/tls"
+	"net"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/leasemq/broker"
+)
+
+func TestAdminCertificateNeedsARole(t *testing.T) {
+	ca := newAuthority(t, "devices")
+	files := tlsFiles(t, ca, 1)
+	files.ClientCAFile = filepath.Join(t.TempDir(), "ca.pem")
+	if err := os.WriteFile(files.ClientCAFile, ca.pem(), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	n, err := broker.Run(t.Context(), withListeners(files, "0.0.0.0"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer n.Close()
+	_, port, _ := net.SplitHostPort(n.Addr("admin_tls"))
+	expect := func(name string, status int) {
+		t.Helper()
+		cert, err := tls.X509KeyPair(ca.issueTo(t, name, 2))
+		if err != nil {
+			t.Fatal(err)
+		}
+		res, err := ca.client(cert).Get("https://127.0.0.1:" + port + "/api/v1/queues")
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer res.Body.Close()
+		if res.StatusCode != status {
+			t.Errorf("the certificate of %s got %s, want %d", name, res.Status, status)
+		}
+	}
+	expect("ann", 403)
+	next := n.Config()
+	next.Admin.Roles.Monitor = []string{"cert:ann", "sensor-17"} // the second entry is a password user
+	if err := n.Reload(next); err != nil {
+		t.Fatal(err)
+	}
+	expect("ann", 200)
+	expect("sensor-17", 403)
+}

@@ -1,0 +1,92 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/audit"
+	"github.com/leasemq/broker/plugins"
+)
+
+// openAudit returns an audit log that writes to the file at path, or to the main log if path is empty.
+func openAudit(path string, log *slog.Logger) (*audit.Log, error) {
+	if path == "" {
+		return audit.New(log.Handler()), nil
+	}
+	file := auditFile{path, log}
+	if err := file.append(nil); err != nil {
+		return nil, fmt.Errorf("%w: log.audit_file: %w", ErrFile, err)
+	}
+	return audit.New(slog.NewJSONHandler(file, nil)), nil
+}
+
+// auditFile appends entries to a file. It opens the file for each entry, so log rotation needs no signal.
+type auditFile struct {
+	path string
+	log  *slog.Logger
+}
+
+// Write appends one entry. If that fails, the entry goes to the main log, so that it is not lost.
+func (f auditFile) Write(entry []byte) (int, error) {
+	if err := f.append(entry); err != nil {
+		f.log.Error("audit file write failed", "error", err, "entry", string(entry))
+	}
+	return len(entry), nil
+}
+
+func (f auditFile) append(b []byte) error {
+	file, err := os.OpenFile(f.path, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = file.Write(b)
+	return errors.Join(err, file.Close())
+}
+
+// auditedAuthenticator records the failed logins of every protocol.
+type auditedAuthenticator struct {
+	inner plugins.Authenticator
+	log   *audit.Log
+}
+
+func (a auditedAuthenticator) Authenticate(ctx context.Context, c plugins.Credentials) (core.Principal, error) {
+	p, err := a.inner.Authenticate(ctx, c)
+	if err != nil {
+		a.log.Record(audit.Entry{
+			Kind: audit.LoginFailed, Protocol: c.Protocol, User: c.User, Remote: c.Remote,
+			Action: "login", Resource: c.ClientID, Reason: err.Error(),
+		})
+	}
+	return p, err
+}
+
+// collectAudit reports the audit counters. Each protocol starts at zero, so that an alert sees the first increase.
+func collectAudit(ch chan<- prometheus.Metric, log *audit.Log, frontends []string) {
+	counts, protocols := log.Counts(), map[string]bool{"admin": true}
+	for _, name := range frontends {
+		protocols[name] = true
+	}
+	for c := range counts {
+		protocols[c.Protocol] = true
+	}
+	for _, m := range []struct {
+		kind       audit.Kind
+		name, help string
+	}{
+		{audit.LoginFailed, "broker_audit_login_failures_total", "Failed logins and rejected request signatures."},
+		{audit.Denied, "broker_audit_denials_total", "Operations denied for lack of permission."},
+		{audit.Changed, "broker_audit_changes_total", "Administrative changes."},
+	} {
+		desc := prometheus.NewDesc(m.name, m.help, []string{"protocol"}, nil)
+		for protocol := range protocols {
+			n := counts[audit.Counter{Kind: m.kind, Protocol: protocol}]
+			ch <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, float64(n), protocol)
+		}
+	}
+}

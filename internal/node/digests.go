@@ -1,0 +1,60 @@
+package node
+
+import (
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
+	"slices"
+
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/plugins"
+)
+
+// updateDigests recomputes the digests of the access settings and policies in effect, which cluster nodes compare.
+//
+// The digests are keyed with the cluster secret, so that they cannot be used to test guesses of a password or key.
+func (n *Node) updateDigests(admin configs.Admin) {
+	// A witness uses access settings only for its admin API.
+	witness := n.config.Cluster.Witness
+	if !n.config.Cluster.On() || witness && !admin.AuthRequired() {
+		return
+	}
+	digests := map[string]string{}
+	add := func(setting string, entries []string) {
+		mac := hmac.New(sha256.New, n.files.secret)
+		fmt.Fprintf(mac, "access digest %q %q", setting, slices.Sorted(slices.Values(entries)))
+		digests[setting] = hex.EncodeToString(mac.Sum(nil)[:8])
+	}
+	var roles, tokens []string
+	for role, names := range [][]string{admin.Roles.Monitor, admin.Roles.Operator, admin.Roles.Admin} {
+		for _, name := range names {
+			roles = append(roles, fmt.Sprint(role, ":", name))
+		}
+	}
+	for _, t := range admin.Tokens {
+		tokens = append(tokens, t.Name+":"+string(t.Secret))
+	}
+	add("admin.roles", roles)
+	add("admin.tokens", tokens)
+	if acl := n.files.acl.Load(); acl != nil && !witness {
+		add("acl_file", []string{acl.Digest()})
+	}
+	if entries := n.policies.digestEntries(); len(entries) > 0 && !witness {
+		add("policies", entries)
+	}
+	for p, source := range implementing[plugins.AccessSource](n.plugins.running) {
+		_ = p.do("AccessSettings", func() { // fails only after a panic, which p.do logs
+			if setting, entries := source.AccessSettings(); len(entries) > 0 {
+				add(setting, entries)
+			}
+		})
+	}
+	n.digests.Store(digests)
+}
+
+// accessDigests returns the result of the latest updateDigests call, or nil.
+func (n *Node) accessDigests() map[string]string {
+	digests, _ := n.digests.Load().(map[string]string)
+	return digests
+}

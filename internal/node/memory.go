@@ -1,0 +1,129 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"runtime"
+	"runtime/debug"
+	"runtime/metrics"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/KimMachineGun/automemlimit/memlimit"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/storage"
+)
+
+const (
+	fallbackMemoryLimit = 4 << 30  // applies if the system does not report its memory
+	programBytes        = 32 << 20 // resident part of the executable, which the Go runtime does not count
+	heapCheckInterval   = time.Second
+)
+
+var errHeapFull = fmt.Errorf("%w: the node is close to node.memory_limit", core.ErrQuota)
+
+// memoryLimit returns node.memory_limit. The default is the cgroup's limit or the system's memory, whichever is lower.
+func memoryLimit(c configs.Node) int64 {
+	if c.MemoryLimit > 0 {
+		return c.MemoryLimit
+	}
+	limit, err := memlimit.FromSystem()
+	if err != nil {
+		limit = fallbackMemoryLimit
+	}
+	if cgroup, err := memlimit.FromCgroup(); err == nil {
+		limit = min(limit, cgroup)
+	}
+	return max(int64(limit), configs.MinMemoryLimit)
+}
+
+// RuntimeMemoryLimit returns the soft limit for the Go runtime of a process that runs only this node. It leaves a
+// margin, because the heap keeps growing during a garbage collection.
+func RuntimeMemoryLimit(c configs.Node) int64 {
+	limit := memoryLimit(c)
+	return limit - limit/8 - programBytes
+}
+
+// memory divides the node's memory limit among its components. About half remains for garbage, commits in progress,
+// password hashing and replication.
+type memory struct {
+	limit   int64
+	clients *budget.Pool
+	log     *slog.Logger
+	alarm   atomic.Bool // producers are refused because the heap is nearly full
+}
+
+func newMemory(c configs.Node, log *slog.Logger) *memory {
+	limit := memoryLimit(c)
+	return &memory{limit: limit, clients: budget.NewPool(limit/5, log), log: log}
+}
+
+func (m *memory) fitStore(o *storage.Options) {
+	o.Profile.CacheBytes = int(min(int64(o.Profile.CacheBytes), m.limit/8))
+	o.Profile.MemTableBytes = int(min(int64(o.Profile.MemTableBytes), m.limit/32))
+	o.MemoryBytes = uint64(m.limit / 4)
+}
+
+func (m *memory) fitEngine(o *core.Options) {
+	o.Memory, o.WindowBytes, o.BindingBytes = m.clients, min(core.DefaultWindowBytes, m.limit/16), m.limit/8
+}
+
+// start enforces the limit until the returned function is called.
+func (m *memory) start(blockProducers func(error)) (stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	running.Go(func() { m.clients.Run(ctx) })
+	// If the process may use more memory than the node, as when the node is embedded, the heap's size proves nothing.
+	if debug.SetMemoryLimit(-1) <= m.limit {
+		running.Go(func() { m.watchHeap(ctx, blockProducers) })
+	}
+	return func() { cancel(); running.Wait() }
+}
+
+// watchHeap refuses producers while the live heap is close to the limit. It is the last resort against state that
+// belongs to no connection, such as millions of message groups. Consumers keep running and free that memory.
+func (m *memory) watchHeap(ctx context.Context, blockProducers func(error)) {
+	sample := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
+	full := func() bool {
+		metrics.Read(sample)
+		return int64(sample[0].Value.Uint64()) > m.limit/4*3-programBytes
+	}
+	for tick := time.Tick(heapCheckInterval); ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick:
+		}
+		if full() {
+			runtime.GC() // the measurement dates from the last collection
+		}
+		switch alarm := full(); {
+		case m.alarm.Swap(alarm) == alarm:
+		case alarm:
+			m.log.Warn("memory is nearly full; rejecting publishes", "limit_bytes", m.limit)
+			blockProducers(errHeapFull)
+		default:
+			m.log.Info("memory is available again")
+			blockProducers(nil)
+		}
+	}
+}
+
+func (m *memory) collect(ch chan<- prometheus.Metric) {
+	s, alarm := m.clients.Stats(), 0
+	if m.alarm.Load() {
+		alarm = 1
+	}
+	gauge(ch, "broker_memory_limit_bytes", "The node's memory limit.", m.limit)
+	gauge(ch, "broker_memory_client_budget_bytes", "Memory that all connections together may hold.", s.Capacity)
+	gauge(ch, "broker_memory_client_bytes", "Estimated memory that connections hold.", s.Used)
+	gauge(ch, "broker_memory_full", "1 while producers are refused because memory is low.", alarm)
+	counter(ch, "broker_memory_refusals_total", "Requests refused and buffered messages dropped for lack of memory.", s.Refused)
+	counter(ch, "broker_memory_evictions_total", "Connections closed for holding too much memory.", s.Evicted)
+}

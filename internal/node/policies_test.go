@@ -1,0 +1,186 @@
+package node_test
+
+import (
+	"fmt"
+	"log/slog"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/aws/aws-sdk-go-v2/service/sqs"
+	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
+
+	"github.com/leasemq/broker"
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/admin"
+	internal "github.com/leasemq/broker/internal/node"
+)
+
+func reloadPolicies(t *testing.T, n *broker.Node, policies string) error {
+	t.Helper()
+	c := n.Config()
+	noError(t, c.Set("policies", policies))
+	return n.Reload(c)
+}
+
+// wantSetting checks a setting's value and origin, such as "5s explicit".
+func wantSetting(t *testing.T, n *broker.Node, queue, key, want string) {
+	t.Helper()
+	q := getAdmin[admin.Queue](t, n, "queues/"+url.PathEscape(queue))
+	if got := fmt.Sprintf("%v %s", q.Settings[key], q.Origins[key]); got != want {
+		t.Errorf("%s of %s = %q, want %q", key, queue, got, want)
+	}
+}
+
+func TestPolicyPrecedenceAcrossReloadAndRestart(t *testing.T) {
+	dir := t.TempDir()
+	n := run(t, broker.Data(dir), broker.WithFrontends("stomp"), broker.Set("queues", "{orders.eu: {delay: 0s}}"),
+		broker.Set("auto_create_queue", "{max_messages: 9}"))
+	stompAs(t, n, "ann", "").exchange("SEND\ndestination:/queue/orders.us\nx-message-ttl:60000\nreceipt:r\n\n\x00", "RECEIPT").Close()
+	noError(t, reloadPolicies(t, n, `[{match: "orders.*", delay: 1s}, {match: ">", delay: 2s, retention: 1h, max_messages: 1, priority: true}]`))
+	wantError(t, reloadPolicies(t, n, `[{match: "a.>.b"}]`), "policies[0].match")
+	wantSetting(t, n, "orders.eu", "delay", "0s explicit")
+	wantSetting(t, n, "orders.us", "delay", "1s policy orders.*")
+	wantSetting(t, n, "orders.us", "priority", "false default")
+	wantSetting(t, n, "orders.us", "retention", "1m0s explicit")
+	if _, err := n.Client().Publish(t.Context(), "orders.us", []core.Message{{}}, nil); err == nil {
+		t.Error("the queue accepted more messages than its policy allows")
+	}
+	callAdmin(t, n, "PATCH", "/api/v1/queues/orders.us", `{"unset":["retention"]}`)
+	wantSetting(t, n, "orders.us", "retention", "1h0m0s policy >")
+	callAdmin(t, n, "POST", "/api/v1/queues", `{"name":"new"}`)
+	noError(t, n.Client().Purge(t.Context(), "orders.us"))
+	noError(t, n.Close())
+
+	n = run(t, broker.Data(dir), broker.Set("policies", `[{match: ">", delay: 3s}]`))
+	wantSetting(t, n, "orders.eu", "delay", "0s explicit")
+	wantSetting(t, n, "orders.us", "delay", "3s policy >")
+	wantSetting(t, n, "orders.us", "retention", "0s default")
+	wantSetting(t, n, "orders.us", "max_messages", "9 default")
+	wantSetting(t, n, "new", "priority", "true policy >")
+}
+
+func TestSQSSeesEffectiveSettings(t *testing.T) {
+	c := sqsClient(run(t, broker.Set("policies", `[{match: ">", delay: 5s, visibility_timeout: 1m, fifo: true}]`)))
+	for range 2 {
+		q, err := c.CreateQueue(t.Context(), &sqs.CreateQueueInput{QueueName: new("q"), Attributes: map[string]string{"VisibilityTimeout": "30"}})
+		noError(t, err)
+		out, err := c.GetQueueAttributes(t.Context(), &sqs.GetQueueAttributesInput{QueueUrl: q.QueueUrl, AttributeNames: []types.QueueAttributeName{"All"}})
+		noError(t, err)
+		if a := out.Attributes; a["DelaySeconds"] != "5" || a["VisibilityTimeout"] != "30" || a["FifoQueue"] != "true" {
+			t.Errorf("attributes = %v", a)
+		}
+	}
+}
+
+func TestPoliciesMatchSubscriptionsByTopic(t *testing.T) {
+	dir, frontends := t.TempDir(), broker.WithFrontends("stomp", "mqtt")
+	n := run(t, broker.Data(dir), frontends, broker.Set("mqtt.session_overflow", "reject"), broker.Set("policies",
+		`[{match: ">", apply_to: [queues], max_messages: 1}, {match: t, apply_to: [durable], max_messages: 2}, {match: t, max_messages: 3}]`))
+	mqttAs(t, n, "ann", "dev", "\x00").exchange(mqttSubscribeQoS1, mqttGrantedQoS1).Close()
+	stomp := stompAs(t, n, "ann", "app").exchange(durableSubscribe, "RECEIPT")
+	wantSetting(t, n, "mqtt/dev", "max_messages", "2 policy t")
+	wantSetting(t, n, "dsub/app/s", "max_messages", "2 policy t")
+	_, err := n.Client().DeclareMemory("memory", core.QueueConfig{Kind: core.KindMemory}, n.Client().NewOwner(), nil)
+	noError(t, err)
+	noError(t, n.Client().Bind(t.Context(), core.Binding{Queue: "memory", Filter: "t"}))
+	wantSetting(t, n, "memory", "max_messages", "3 policy t")
+	stomp.Close()
+	noError(t, n.Close())
+
+	// New session limits reach a session that stays offline.
+	n = run(t, broker.Data(dir), frontends, broker.Set("mqtt.session_messages", "1000"), broker.Set("policies", "[{match: t, retention: 1h}]"))
+	wantSetting(t, n, "mqtt/dev", "overflow", "drop-oldest default")
+	wantSetting(t, n, "mqtt/dev", "max_messages", "1000 default")
+	wantSetting(t, n, "mqtt/dev", "retention", "1h0m0s policy t")
+}
+
+func TestDeadLetterQueuesInheritNoDeadLetterPolicy(t *testing.T) {
+	n := run(t, broker.Set("queues", "{a: {}, b: {}, c: {}, DLQ.a: {}, ActiveMQ.DLQ: {}, own: {}}"), broker.Set("policies",
+		`[{match: a, dead_letter: {queue: "DLQ.{queue}"}}, {match: ">", dead_letter: {queue: ActiveMQ.DLQ, max_receives: 7}}]`))
+	callAdmin(t, n, "PATCH", "/api/v1/queues/c", `{"dead_letter":{"queue":"own"}}`)
+	for dlq, want := range map[string]string{"DLQ.a": "[a]", "ActiveMQ.DLQ": "[b]", "own": "[c]"} {
+		wantSetting(t, n, dlq, "dead_letter.max_receives", "0 default")
+		if got, err := n.Client().Sources(t.Context(), dlq, "", 10); err != nil || fmt.Sprint(got) != want {
+			t.Errorf("sources of %s = %v, %v, want %s", dlq, got, err, want)
+		}
+	}
+	if got, err := n.Client().DeadLetterQueues(t.Context(), "", 10); err != nil || fmt.Sprint(got) != "[own DLQ.a ActiveMQ.DLQ]" {
+		t.Errorf("dead-letter queues = %v, %v", got, err)
+	}
+	noError(t, n.Client().Delete(t.Context(), "c"))
+	wantSetting(t, n, "own", "dead_letter.max_receives", "7 policy >")
+}
+
+func TestInvalidPolicyIsReportedWithFileAndLine(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "broker.yaml")
+	for _, policy := range []string{
+		"delay: 1s", "match: a*", "match: a.#", "match: a, delay: 1h", "match: a, copy_to: [missing]",
+		"match: a, dead_letter: {queue: d}", "match: a, apply_to: [topics], fifo: true",
+	} {
+		noError(t, os.WriteFile(file, []byte("policies:\n  - match: b\n  - {"+policy+"}\n"), 0o600))
+		loaded, err := configs.Load(configs.Sources{File: file})
+		noError(t, err)
+		wantError(t, internal.Check(loaded, nil), "broker.yaml:3: policies[1]")
+	}
+}
+
+// BenchmarkPolicies sends, receives and deletes one message per queue in turn. Every queue matches two policies.
+func BenchmarkPolicies(b *testing.B) {
+	const workers = 50
+	queues := 100_000
+	if testing.Short() {
+		queues = 1000
+	}
+	forEach := func(b *testing.B, count int, f func(queue string) error) {
+		var wg sync.WaitGroup
+		for first := range workers {
+			wg.Go(func() {
+				for i := first; i < count && !b.Failed(); i += workers {
+					if err := f(fmt.Sprintf("app%d.q%d", i%queues%99, i%queues)); err != nil {
+						b.Error(err)
+					}
+				}
+			})
+		}
+		wg.Wait()
+	}
+	var policies []string
+	for i := range 99 {
+		policies = append(policies, fmt.Sprintf(`{match: "app%d.>", max_messages: 1000, dead_letter: {queue: DLQ, max_receives: 7}}`, i))
+	}
+	policies = append(policies, `{match: ">", retention: 7d}`)
+	for _, count := range []int{0, 100} {
+		ctx := b.Context()
+		n, err := broker.Run(ctx, broker.WithLogger(slog.New(slog.DiscardHandler)), broker.Set("policies", "["+strings.Join(policies[:count], ",")+"]"))
+		if err != nil {
+			b.Fatal(err)
+		}
+		c := n.Client()
+		forEach(b, queues, func(queue string) error {
+			_, _, err := c.Declare(ctx, queue, core.DefaultQueueConfig(core.KindStandard))
+			return err
+		})
+		b.Run(fmt.Sprint("policies=", count), func(b *testing.B) {
+			b.ReportAllocs()
+			forEach(b, b.N, func(queue string) error {
+				if _, err := c.Publish(ctx, queue, []core.Message{{Body: make([]byte, 256)}}, nil); err != nil {
+					return err
+				}
+				got, err := c.Receive(ctx, queue, core.ReceiveOptions{Max: 1, Visibility: -1}, nil)
+				if err != nil {
+					return err
+				}
+				_, err = c.Settle(ctx, queue, []core.Settlement{{Receipt: got[0].Receipt, Action: core.SettleDelete}}, nil)
+				return err
+			})
+		})
+		if err := n.Close(); err != nil {
+			b.Fatal(err)
+		}
+	}
+}

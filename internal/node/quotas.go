@@ -1,0 +1,48 @@
+package node
+
+import (
+	"cmp"
+	"maps"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/quota"
+)
+
+// setQuotas puts the configured limits into effect.
+func (n *Node) setQuotas(c configs.Quotas) {
+	limits := func(u configs.UserQuota) quota.Limits {
+		return quota.Limits{
+			quota.Connections:   *cmp.Or(u.Connections, &c.Connections),
+			quota.Queues:        *cmp.Or(u.Queues, &c.Queues),
+			quota.Subscriptions: *cmp.Or(u.Subscriptions, &c.Subscriptions),
+			quota.RetainedBytes: *cmp.Or(u.RetainedSize, &c.RetainedSize),
+			quota.PublishRate:   *cmp.Or(u.PublishRate, &c.PublishRate),
+		}
+	}
+	next := &quota.Policy{Default: limits(configs.UserQuota{}), Users: make(map[string]quota.Limits, len(c.Users))}
+	for _, u := range c.Users {
+		next.Users[u.Name] = limits(u)
+	}
+	// A new policy makes the core count the retained messages again, so keep the old one if nothing has changed.
+	if old := n.quotas.Load(); old == nil || old.Default != next.Default || !maps.Equal(old.Users, next.Users) {
+		n.quotas.Store(next)
+	}
+}
+
+func collectQuotas(ch chan<- prometheus.Metric, e *core.Engine, conns *quota.Ledger) {
+	desc := prometheus.NewDesc("broker_quota_refusals_total", "Requests refused because a user reached a quota.", []string{"quota"}, nil)
+	for r := range quota.NumResources {
+		ch <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, float64(e.Quotas().Refused(r)+conns.Refused(r)), r.String())
+	}
+}
+
+func collectDiscards(ch chan<- prometheus.Metric, e *core.Engine) {
+	desc := prometheus.NewDesc("broker_messages_discarded_total", "Messages that the broker discarded, by reason.", []string{"reason"}, nil)
+	for r := range discard.NumReasons {
+		ch <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, float64(e.Discarded(r)), r.String())
+	}
+}

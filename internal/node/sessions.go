@@ -1,0 +1,32 @@
+package node
+
+import (
+	"context"
+
+	"github.com/leasemq/broker/plugins"
+)
+
+// sessionManagers returns the running frontends that store sessions, by name.
+func (s *pluginSet) sessionManagers() map[string]plugins.SessionManager {
+	managers := map[string]plugins.SessionManager{}
+	for p, m := range implementing[plugins.SessionManager](s.enabled) {
+		if len(p.listeners) > 0 {
+			managers[p.name] = guardedSessions{p, m}
+		}
+	}
+	return managers
+}
+
+// guardedSessions turns a panic into an error.
+type guardedSessions struct {
+	plugin *plugin
+	inner  plugins.SessionManager
+}
+
+func (g guardedSessions) Sessions(ctx context.Context, after string, visit func(plugins.Session) bool) error {
+	return g.plugin.call("Sessions", func() error { return g.inner.Sessions(ctx, after, visit) })
+}
+
+func (g guardedSessions) DeleteSession(ctx context.Context, id string) error {
+	return g.plugin.call("DeleteSession", func() error { return g.inner.DeleteSession(ctx, id) })
+}

@@ -1,0 +1,108 @@
+package queuesettings
+
+import (
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/leasemq/broker/core"
+)
+
+// UnsetKey is an entry of Settings that lists, as a []string, the settings whose explicit values to remove.
+const UnsetKey = "unset"
+
+// field locates a setting in core.QueueConfig.
+type field struct {
+	key   string
+	index []int // see reflect.Value.FieldByIndex
+}
+
+// locateFields returns a field for each entry of engineFields. Using them is much cheaper than calling engineFields for
+// every queue.
+func locateFields() (fields []field) {
+	c := new(core.QueueConfig)
+	keys := map[uintptr]string{}
+	for key, pointer := range engineFields(c) {
+		if e, ok := pointer.(enum); ok {
+			pointer = e.value
+		}
+		keys[reflect.ValueOf(pointer).Pointer()] = key
+	}
+	var walk func(v reflect.Value, index []int)
+	walk = func(v reflect.Value, index []int) {
+		for sf, value := range v.Fields() {
+			if at := slices.Concat(index, sf.Index); value.Kind() == reflect.Struct {
+				walk(value, at)
+			} else if key, ok := keys[value.Addr().Pointer()]; ok {
+				fields = append(fields, field{key, at})
+			}
+		}
+	}
+	walk(reflect.ValueOf(c).Elem(), nil)
+	return fields
+}
+
+func (f field) in(c *core.QueueConfig) reflect.Value {
+	return reflect.ValueOf(c).Elem().FieldByIndex(f.index)
+}
+
+// isExplicit applies the rule described at [core.Provenance].
+func (f field) isExplicit(c, defaults *core.QueueConfig) bool {
+	if slices.Contains(c.Explicit, f.key) {
+		return true
+	}
+	a, b := f.in(c), f.in(defaults)
+	if a.Type().Comparable() {
+		return !a.Equal(b)
+	}
+	return a.Len()+b.Len() > 0 && !reflect.DeepEqual(a.Interface(), b.Interface())
+}
+
+func defaultsOf(c *core.QueueConfig) *core.QueueConfig {
+	switch {
+	case c.Defaults != nil:
+		return c.Defaults
+	case c.Kind == core.KindMemory:
+		return c
+	}
+	return new(core.DefaultQueueConfig(c.Kind))
+}
+
+// Origins tells where each of a queue's settings comes from: "explicit", "default" or "policy PATTERN".
+func Origins(c core.QueueConfig) map[string]string {
+	origins, defaults := map[string]string{}, defaultsOf(&c)
+	add := func(key, policy string, explicit bool) {
+		switch {
+		case policy != "":
+			origins[key] = "policy " + policy
+		case explicit:
+			origins[key] = "explicit"
+		default:
+			origins[key] = "default"
+		}
+	}
+	for _, f := range locateFields() {
+		add(f.key, c.InheritedFrom(f.key), f.isExplicit(&c, defaults))
+	}
+	for key, kind := range map[string]core.QueueKind{"fifo": core.KindFIFO, "priority": core.KindPriority} {
+		if c.Kind == kind {
+			add(key, c.KindPolicy, true)
+		} else {
+			add(key, "", slices.Contains(c.Explicit, key))
+		}
+	}
+	return origins
+}
+
+// unset restores the default of a setting, or of every setting in a section such as "dead_letter".
+func unset(c *core.QueueConfig, key string) error {
+	fields := slices.DeleteFunc(locateFields(), func(f field) bool { return !strings.HasPrefix(f.key+".", key+".") })
+	if len(fields) == 0 {
+		return invalid("cannot unset %.100q: name a queue setting other than fifo and priority, such as max_messages", key)
+	}
+	for _, f := range fields {
+		f.in(c).Set(f.in(defaultsOf(c)))
+		c.Explicit = slices.DeleteFunc(slices.Clone(c.Explicit), func(k string) bool { return k == f.key })
+	}
+	return nil
+}

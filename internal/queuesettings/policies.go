@@ -1,0 +1,198 @@
+package queuesettings
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/match"
+)
+
+// policySet implements core.Policies. It is immutable.
+type policySet struct {
+	list        []*policy
+	deadLetters []string
+}
+
+// policy is a compiled configs.Policy.
+type policy struct {
+	configs.Policy
+	pattern match.Pattern
+	fields  []field          // the settings that the policy sets, except fifo and priority
+	values  core.QueueConfig // holds the values of those settings
+}
+
+// CompilePolicies validates a list of policies and prepares it for the engine. It returns nil for an empty list. Each
+// error starts with a configuration key, such as "policies[0].match".
+func CompilePolicies(list []configs.Policy, setAttributes AttributeSetter) (core.Policies, error) {
+	if len(list) == 0 {
+		return nil, nil
+	}
+	set := new(policySet)
+	var errs []error
+	check := func(i int, key string, err error) {
+		if err != nil {
+			errs = append(errs, fmt.Errorf("policies[%d]%s: %w", i, key, err))
+		}
+	}
+	for i, declared := range list {
+		pattern, err := match.ParsePattern(declared.Match)
+		if declared.Match != "" { // package configs reports a missing pattern
+			check(i, ".match", err)
+		}
+		// A FIFO queue accepts every attribute.
+		p := &policy{Policy: declared, pattern: pattern, values: core.DefaultQueueConfig(core.KindFIFO)}
+		declared.FIFO, declared.Priority = nil, nil
+		settings := Declared(declared.Queue)
+		p.fields = slices.DeleteFunc(locateFields(), func(f field) bool { return settings[f.key] == nil })
+		check(i, ".sqs_attributes", settings.Apply(&p.values, setAttributes))
+		check(i, "", p.values.Routes.Check(""))
+		check(i, ".apply_to", p.checkScope())
+		set.list = append(set.list, p)
+		if name := p.DeadLetter.Queue; name != "" && !slices.Contains(set.deadLetters, name) {
+			set.deadLetters = append(set.deadLetters, name)
+		}
+	}
+	for i, p := range set.list {
+		check(i, ".dead_letter", set.checkDeadLetter(p))
+	}
+	return set, errors.Join(errs...)
+}
+
+// checkScope rejects settings that have no effect on anything that the policy applies to.
+func (p *policy) checkScope() error {
+	switch {
+	case !p.appliesTo("queues") && (!p.values.Routes.Empty() || p.FIFO != nil):
+		return errors.New("fifo, copy_to, move_to and publish_topic apply only to queues")
+	case !p.appliesTo("queues", "topics", "durable") && (p.DeadLetter != configs.DeadLetter{} || p.Priority != nil || p.Delay != nil):
+		return errors.New("priority, delay and dead_letter apply only to queues and durable subscriptions")
+	}
+	return nil
+}
+
+func (s *policySet) checkDeadLetter(p *policy) error {
+	name := p.DeadLetter.Queue
+	if len(name) > core.MaxQueueNameBytes || strings.ContainsAny(strings.Replace(name, core.QueuePlaceholder, "", 1), "{}") {
+		return fmt.Errorf("invalid queue %.100q: use at most %d bytes and no placeholder other than one %s", name, core.MaxQueueNameBytes, core.QueuePlaceholder)
+	}
+	hasQueue, hasLimit := false, false
+	for _, other := range s.list {
+		if other.pattern.Overlaps(p.pattern) {
+			hasQueue, hasLimit = hasQueue || other.DeadLetter.Queue != "", hasLimit || other.DeadLetter.MaxReceives != nil
+		}
+	}
+	if p.DeadLetter.Queue != "" && !hasLimit || p.DeadLetter.MaxReceives != nil && !hasQueue {
+		return errors.New("set both queue and max_receives, here or in another policy for the same destinations")
+	}
+	return nil
+}
+
+func (p *policy) appliesTo(scopes ...string) bool {
+	return len(p.ApplyTo) == 0 || slices.ContainsFunc(p.ApplyTo, func(s string) bool { return slices.Contains(scopes, s) })
+}
+
+func (p *policy) matches(q *core.PolicyTarget, kind core.QueueKind) bool {
+	if !q.Internal {
+		return p.pattern.MatchesName(q.Name) && p.appliesTo("queues")
+	}
+	// An internal name, such as mqtt/laptop, must not match a pattern such as "*" by accident.
+	byName := p.Match == ">" || p.Match[0] != '*' && strings.Contains(p.Match, "/") && p.pattern.MatchesName(q.Name)
+	switch {
+	case !byName && !slices.ContainsFunc(q.Filters, p.pattern.CoversFilter):
+		return false
+	case kind != core.KindMemory:
+		return p.appliesTo("topics", "durable")
+	case len(q.Filters) > 0:
+		return p.appliesTo("topics", "non-durable")
+	}
+	return p.appliesTo("temporary")
+}
+
+// DeadLetterQueues implements core.Policies.
+func (s *policySet) DeadLetterQueues() []string { return s.deadLetters }
+
+// ChooseKind implements core.Policies.
+func (s *policySet) ChooseKind(q core.PolicyTarget, c *core.QueueConfig) {
+	// A dead-letter queue must suit its source, and a session relies on the order of its queue.
+	fifoDecided := q.Internal || c.ForDeadLetters || slices.Contains(c.Explicit, "fifo")
+	priorityDecided := c.InOrder || slices.Contains(c.Explicit, "priority")
+	for _, p := range s.list {
+		switch {
+		case c.Kind != core.KindStandard || !p.matches(&q, c.Kind):
+		case !fifoDecided && p.FIFO != nil && *p.FIFO:
+			c.Kind, c.KindPolicy, c.Marks = core.KindFIFO, p.Match, core.MarksSync
+		case !priorityDecided && p.Priority != nil && *p.Priority:
+			c.Kind, c.KindPolicy = core.KindPriority, p.Match
+		default:
+			fifoDecided, priorityDecided = fifoDecided || p.FIFO != nil, priorityDecided || p.Priority != nil
+		}
+	}
+}
+
+// Apply implements core.Policies.
+func (s *policySet) Apply(q core.PolicyTarget, c *core.QueueConfig) {
+	own := *c
+	var defaults *core.QueueConfig
+	for _, p := range s.list {
+		if !p.matches(&q, c.Kind) {
+			continue
+		}
+		if defaults == nil {
+			defaults = defaultsOf(c)
+		}
+		c.Inherited = slices.Grow(c.Inherited, len(p.fields))
+		for _, f := range p.fields {
+			if c.InheritedFrom(f.key) == "" && (f.key == "sqs_attributes" || !f.isExplicit(c, defaults)) && p.supply(f, &q, c) {
+				c.Inherited = append(c.Inherited, core.InheritedSetting{Key: f.key, Policy: p.Match})
+			}
+		}
+	}
+	// Without a dead-letter queue, an inherited limit on receives would discard messages.
+	if r := &c.Redelivery; (r.DeadLetterQueue == "" || r.MaxReceives == 0) &&
+		slices.ContainsFunc(c.Inherited, func(s core.InheritedSetting) bool { return isDeadLetterKey(s.Key) }) {
+		*c, q.NoDeadLetter = own, true
+		s.Apply(q, c)
+	}
+}
+
+func isDeadLetterKey(key string) bool { return strings.HasPrefix(key, "dead_letter.") }
+
+// supply copies one setting to c. It returns false, and leaves c unchanged, if the setting does not suit the queue.
+func (p *policy) supply(f field, q *core.PolicyTarget, c *core.QueueConfig) (suits bool) {
+	value, stored := f.in(&p.values), c.Kind != core.KindMemory
+	switch f.key {
+	case "content_dedup", "dedup_scope":
+		suits = c.Kind == core.KindFIFO
+	case "marks":
+		suits = stored && c.Kind != core.KindFIFO
+	case "delay":
+		suits = stored
+	case "max_messages", "max_size":
+		suits = stored || !value.IsZero() // a memory queue is always bounded
+	case "copy_to", "move_to", "publish_topic":
+		before := c.Routes
+		f.in(c).Set(value)
+		c.Routes.CopyTo = slices.DeleteFunc(slices.Clone(c.Routes.CopyTo), func(to string) bool { return to == q.Name })
+		if suits = !q.Internal && c.Routes.Check(q.Name) == nil; !suits {
+			c.Routes = before
+		}
+		return suits
+	case "sqs_attributes": // frontends keep their own data in this map, so merge instead of replacing it
+		merged := maps.Collect(maps.All(p.values.Attributes))
+		maps.Copy(merged, c.Attributes)
+		if suits = len(merged) > len(c.Attributes); suits {
+			c.Attributes = merged
+		}
+		return suits
+	default:
+		suits = !isDeadLetterKey(f.key) || stored && !q.NoDeadLetter
+	}
+	if suits {
+		f.in(c).Set(value)
+	}
+	return suits
+}

@@ -1,0 +1,183 @@
+package advisory
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"strings"
+
+	"github.com/leasemq/broker/core"
+)
+
+const (
+	advisoryPrefix = "ActiveMQ/Advisory/"
+	presencePrefix = "$SYS/brokers/"
+	brokerName     = "leasemq" // the same on every node, because clients see a cluster as one broker
+)
+
+type fields map[string]any
+
+// notice is an advisory or a presence message, before it is encoded.
+type notice struct {
+	name    string // the entry in Config.Events that enables it
+	topic   string
+	command string // the ActiveMQ command that wraps the fields in the body, if any
+	fields  fields // sent both as headers and as a JSON body
+}
+
+// noticesFor returns the messages that describe an event.
+func noticesFor(client *core.Client, e *core.Event) []notice {
+	if e.Kind == core.EventConnected || e.Kind == core.EventDisconnected {
+		return connectionNotices(e)
+	}
+	d, public := destinationOf(client, e)
+	if !public {
+		return nil
+	}
+	about := func(name, level string) []notice {
+		f := fields{"orignalDestination": d.uri()} // ActiveMQ misspells these two headers
+		if e.ID != (core.MessageID{}) {
+			f["orignalMessageId"] = e.ID.String()
+		}
+		return []notice{{name: name, topic: d.topic(level), fields: f}}
+	}
+	switch e.Kind {
+	case core.EventConsumerStarted, core.EventConsumerStopped:
+		return consumerNotices(e, d)
+	case core.EventQueueCreated, core.EventQueueDeleted:
+		return []notice{d.notice(e.Kind == core.EventQueueCreated)}
+	case core.EventSlowConsumer:
+		return about("slow-consumer", "SlowConsumer")
+	case core.EventNoConsumer:
+		return about("no-consumer", "NoConsumer")
+	case core.EventQueueFull:
+		return about("queue-full", "FULL")
+	case core.EventExpired:
+		return about("expired", "Expired")
+	case core.EventDeadLettered:
+		return about("dead-letter", "MessageDLQd")
+	}
+	return nil
+}
+
+func peerFields(e *core.Event) fields {
+	p := e.Peer
+	return fields{"connectionId": p.ID, "clientId": p.ClientID, "userName": e.User, "clientIp": p.Remote, "protocol": p.Protocol}
+}
+
+func connectionNotices(e *core.Event) []notice {
+	n := notice{"connection", advisoryPrefix + "Connection", "ConnectionInfo", peerFields(e)}
+	if e.Kind == core.EventDisconnected {
+		n.command = "RemoveInfo"
+	}
+	if e.Peer.Protocol != "mqtt" {
+		return []notice{n}
+	}
+	// The topic and the field names follow EMQX.
+	address, _, _ := net.SplitHostPort(e.Peer.Remote) // empty unless the transport is IP
+	return []notice{n, {
+		name:   "presence",
+		topic:  presencePrefix + brokerName + "/clients/" + escape(e.Peer.ClientID) + "/" + e.Kind,
+		fields: fields{"clientid": e.Peer.ClientID, "username": e.User, "ipaddress": address, "ts": e.At, e.Kind + "_at": e.At},
+	}}
+}
+
+func consumerNotices(e *core.Event, d destination) []notice {
+	n := notice{"consumer", d.topic("Consumer"), "RemoveInfo", peerFields(e)}
+	maps.Copy(n.fields, fields{"consumerId": e.Consumer, "consumerCount": e.Consumers, "orignalDestination": d.uri()})
+	started := e.Kind == core.EventConsumerStarted
+	if started {
+		n.command = "ConsumerInfo"
+	}
+	// Topics are never created or deleted, so the first and the last subscriber stand in for those events.
+	if e.Topic != "" && (e.Consumers == 0 || started && e.Consumers == 1) {
+		return []notice{d.notice(started), n}
+	}
+	return []notice{n}
+}
+
+// destination is a queue, topic or topic filter as ActiveMQ would name it.
+type destination struct {
+	kind   string // "Queue" or "Topic"
+	levels []string
+}
+
+// destinationOf returns the destination that an event concerns. For a subscription's queue, that is the topic.
+//
+// It returns false for internal and temporary destinations. Their names must stay secret, because any client that knows
+// the name of a reply destination may send to it.
+func destinationOf(client *core.Client, e *core.Event) (d destination, public bool) {
+	if e.Queue != "" && !client.ReservedQueue(e.Queue) {
+		return destination{"Queue", strings.Split(e.Queue, ".")}, true
+	}
+	d = destination{"Topic", strings.Split(e.Topic, "/")}
+	for i, level := range d.levels {
+		switch level {
+		case "+":
+			d.levels[i] = "*"
+		case "#":
+			d.levels[i] = ">"
+		}
+	}
+	return d, e.Topic != "" && e.Topic[0] != '$'
+}
+
+func (d destination) uri() string {
+	return strings.ToLower(d.kind) + "://" + strings.Join(d.levels, ".")
+}
+
+// topic returns the topic for one type of advisory about d.
+func (d destination) topic(advisory string) string {
+	levels := []string{advisoryPrefix + advisory, d.kind}
+	for _, level := range d.levels {
+		levels = append(levels, escape(level))
+	}
+	return strings.Join(levels, "/")
+}
+
+// notice announces that d was added or removed.
+func (d destination) notice(added bool) notice {
+	operation := 1
+	if added {
+		operation = 0
+	}
+	return notice{"destination", advisoryPrefix + d.kind, "DestinationInfo", fields{"orignalDestination": d.uri(), "operationType": operation}}
+}
+
+// escape percent-encodes a name for use as one topic level, so that it cannot imitate another name.
+func escape(name string) string {
+	var b []byte
+	for _, c := range []byte(name) {
+		if c < ' ' || strings.IndexByte("%/+#", c) >= 0 {
+			b = fmt.Appendf(b, "%%%02X", c)
+		} else {
+			b = append(b, c)
+		}
+	}
+	return string(b)
+}
+
+// encode returns the request that publishes n. Advisories are non-persistent, as in ActiveMQ. Presence messages have
+// QoS 1, so that an offline session can collect them.
+func (n *notice) encode() (p core.TopicPublish, err error) {
+	p = core.TopicPublish{Topic: n.topic, SkipFull: true, Unreliable: n.name != "presence"}
+	m := core.Message{Origin: core.OriginPlugin, Internal: true, ContentType: "application/json"}
+	body, headers := n.fields, fields{"type": "Advisory", "originBrokerName": brokerName}
+	if n.command != "" {
+		body, headers["command"] = fields{n.command: n.fields}, n.command
+	}
+	if p.Unreliable {
+		m.Attributes = []core.Attribute{{Kind: core.AttributeProperty, Name: "persistent", Value: []byte("false")}}
+		maps.Copy(headers, n.fields)
+		for _, name := range slices.Sorted(maps.Keys(headers)) {
+			if value := fmt.Append(nil, headers[name]); len(value) > 0 {
+				m.Attributes = append(m.Attributes, core.Attribute{Name: name, Value: value})
+			}
+		}
+	}
+	m.Body, err = json.Marshal(body)
+	p.Messages = []core.Message{m}
+	return p, err
+}

@@ -1,0 +1,161 @@
+// Package advisory is a plugin that publishes broker events as messages: ActiveMQ's advisories, and the presence of
+// MQTT clients under $SYS.
+//
+// The plugin reserves its topics. The core therefore keeps clients from publishing to them, and emits no events about
+// their messages.
+package advisory
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/time/rate"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/plugins"
+)
+
+const (
+	burstSeconds = 10       // a burst may use this many seconds' worth of Config.MaxRate
+	maxPending   = 16 << 10 // events waiting to be published
+	// maxAge keeps events that were left over from an earlier term from being published long after they happened.
+	maxAge = 30 * time.Second
+)
+
+// Config holds the plugin's settings.
+type Config struct {
+	Enabled bool     `yaml:"enabled" doc:"Publish broker events on the ActiveMQ.Advisory topics, and MQTT presence events under $SYS."`
+	Events  []string `yaml:"events" doc:"Events to publish: connection, presence, consumer, destination, slow-consumer, no-consumer, queue-full, expired and dead-letter."`
+	MaxRate int      `yaml:"max_rate" min:"1" max:"1000000" doc:"Maximum events per second of each kind, with bursts of ten times as many. Further events are dropped and counted."`
+}
+
+// kindsByName maps each value of Config.Events to the core events that it needs.
+func kindsByName() map[string][]string {
+	return map[string][]string{
+		"connection":    {core.EventConnected, core.EventDisconnected},
+		"presence":      {core.EventConnected, core.EventDisconnected},
+		"consumer":      {core.EventConsumerStarted, core.EventConsumerStopped},
+		"destination":   {core.EventQueueCreated, core.EventQueueDeleted, core.EventConsumerStarted, core.EventConsumerStopped},
+		"slow-consumer": {core.EventSlowConsumer},
+		"no-consumer":   {core.EventNoConsumer},
+		"queue-full":    {core.EventQueueFull},
+		"expired":       {core.EventExpired},
+		"dead-letter":   {core.EventDeadLettered},
+	}
+}
+
+// Validate checks the event names.
+func (c *Config) Validate() error {
+	known := slices.Sorted(maps.Keys(kindsByName()))
+	for _, name := range c.Events {
+		if !slices.Contains(known, name) {
+			return fmt.Errorf("advisory.events: unknown event %q: use %s", name, strings.Join(known, ", "))
+		}
+	}
+	return nil
+}
+
+// Plugin publishes advisories.
+type Plugin struct {
+	config             Config
+	host               plugins.Host
+	limits             map[string]*rate.Limiter // by event kind, so that a flood of one kind does not suppress the others
+	pending            chan *core.Event
+	published, dropped prometheus.Counter
+	warnings           rate.Sometimes
+}
+
+// New returns the plugin, which is disabled by default.
+func New() *Plugin {
+	events := []string{"connection", "presence", "consumer", "destination", "slow-consumer", "queue-full", "expired", "dead-letter"}
+	return &Plugin{config: Config{Events: events, MaxRate: 1000}, warnings: rate.Sometimes{Interval: time.Minute}}
+}
+
+// Name implements [plugins.Plugin].
+func (*Plugin) Name() string { return "advisory" }
+
+// Config implements [plugins.Plugin].
+func (p *Plugin) Config() any { return &p.config }
+
+// Enabled implements [plugins.Enabler].
+func (p *Plugin) Enabled() bool { return p.config.Enabled }
+
+// ReservedTopicPrefixes implements [plugins.TopicReserver].
+func (*Plugin) ReservedTopicPrefixes() []string { return []string{advisoryPrefix, presencePrefix} }
+
+// EventKinds implements [core.SelectiveObserver].
+func (p *Plugin) EventKinds() (kinds []string) {
+	for _, name := range p.config.Events {
+		kinds = append(kinds, kindsByName()[name]...)
+	}
+	return kinds
+}
+
+// Init implements [plugins.Plugin].
+func (p *Plugin) Init(host plugins.Host) error {
+	p.host, p.pending, p.limits = host, make(chan *core.Event, maxPending), map[string]*rate.Limiter{}
+	for _, kind := range p.EventKinds() {
+		p.limits[kind] = rate.NewLimiter(rate.Limit(p.config.MaxRate), burstSeconds*p.config.MaxRate)
+	}
+	p.published = prometheus.NewCounter(prometheus.CounterOpts{Name: "published_total", Help: "Advisories published."})
+	p.dropped = prometheus.NewCounter(prometheus.CounterOpts{Name: "dropped_total", Help: "Advisories that could not be published."})
+	return errors.Join(host.Metrics.Register(p.published), host.Metrics.Register(p.dropped))
+}
+
+// Observe implements [core.Observer]. It queues the event, because events can occur before Run has started.
+func (p *Plugin) Observe(e core.Event) {
+	if !p.limits[e.Kind].Allow() {
+		p.drop(e.Kind, "advisory.max_rate exceeded")
+		return
+	}
+	select {
+	case p.pending <- new(e):
+	default:
+		p.drop(e.Kind, "too many events are waiting")
+	}
+}
+
+// Run implements [plugins.Runner].
+func (p *Plugin) Run(ctx context.Context, b plugins.Broker) error {
+	client := b.Client(core.Principal{Broker: true})
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case e := <-p.pending:
+			if b.Now()-e.At > maxAge.Milliseconds() {
+				p.drop(e.Kind, "the event is out of date")
+			} else {
+				p.publish(client, e)
+			}
+		}
+	}
+}
+
+func (p *Plugin) publish(client *core.Client, e *core.Event) {
+	for _, n := range noticesFor(client, e) {
+		if !slices.Contains(p.config.Events, n.name) {
+			continue
+		}
+		request, err := n.encode()
+		if err == nil {
+			err = client.PublishTopicAsync(request, nil)
+		}
+		if err != nil {
+			p.drop(e.Kind, err.Error())
+		} else {
+			p.published.Inc()
+		}
+	}
+}
+
+func (p *Plugin) drop(kind, reason string) {
+	p.dropped.Inc()
+	p.warnings.Do(func() { p.host.Logger.Warn("advisory dropped", "event", kind, "reason", reason) })
+}

@@ -1,0 +1,70 @@
+package plugins
+
+import (
+	"context"
+	"errors"
+
+	"github.com/leasemq/broker/core"
+)
+
+// Reasons that the node passes to [Conn.Close]. Host.Track returns the first two if they already apply.
+var (
+	ErrCredentialsRevoked = errors.New("the credentials were removed or changed")
+	ErrCredentialsExpired = errors.New("the credentials have expired")
+	ErrClosedByOperator   = errors.New("disconnected by an operator")
+)
+
+// CredentialsEnded reports whether err is [ErrCredentialsRevoked] or [ErrCredentialsExpired].
+func CredentialsEnded(err error) bool {
+	return errors.Is(err, ErrCredentialsRevoked) || errors.Is(err, ErrCredentialsExpired)
+}
+
+// Conn is a client connection registered with Host.Track. Its methods must be safe for concurrent use, and may be
+// called before Track returns.
+type Conn interface {
+	Info() ConnInfo
+	// Close disconnects the client and must not block. It tells the client the reason, if the protocol allows that.
+	Close(reason error)
+}
+
+// ConnInfo describes a connection's current state.
+type ConnInfo struct {
+	Principal        core.Principal // must not change while the connection is tracked
+	ClientID, Remote string
+	Subscriptions    []Subscription
+	Unacked          int // messages that were delivered but not yet acknowledged
+}
+
+// Subscription describes a subscription or a waiting receive request.
+type Subscription struct {
+	Topic    string // topic filter; empty if the client consumes a queue directly
+	Queue    string // queue that the messages are delivered from
+	Prefetch int    // limit on unacknowledged messages; 0 if none applies
+	// Unacked counts unacknowledged messages. If several subscriptions share one stream of deliveries, as in an MQTT
+	// session, only the first reports them.
+	Unacked int
+}
+
+// ErrNoSession is returned by [SessionManager.DeleteSession] for an unknown ID.
+var ErrNoSession = errors.New("the session does not exist")
+
+// A SessionManager is a [Frontend] that keeps state for disconnected clients, such as persistent sessions or durable
+// subscriptions. It lets operators list and delete that state. Its methods return core.ErrNotPrimary unless Serve is
+// running.
+type SessionManager interface {
+	// Sessions calls visit for each session whose ID sorts after the given one, in order, until visit returns false.
+	Sessions(ctx context.Context, after string, visit func(Session) bool) error
+	// DeleteSession disconnects the session's client and deletes the session with its messages.
+	DeleteSession(ctx context.Context, id string) error
+}
+
+// Session describes a persistent session or a durable subscription.
+type Session struct {
+	// ID is the name of the queue that holds the session's messages, even if that queue does not exist yet. It starts
+	// with one of the frontend's reserved prefixes; see [QueueReserver].
+	ID             string
+	User, ClientID string
+	Connected      bool
+	Expires        int64    // Unix milliseconds; 0 while connected, or if the session never expires
+	Topics         []string // subscribed topic filters, other than the bindings of the session's queue
+}

@@ -1,0 +1,140 @@
+package plugins
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"hash/maphash"
+	"net"
+	"net/netip"
+	"runtime"
+	"sync"
+	"time"
+
+	"github.com/leasemq/broker/core"
+)
+
+const (
+	loginTimeout       = 10 * time.Second
+	minSlotsPerAddress = 16
+	failurePenalty     = 500 * time.Millisecond
+	maxReturning       = 100_000
+)
+
+// Guard returns an authenticator that protects inner against password guessing. The node applies it to Host.Auth.
+//
+// Each client address has a few slots for concurrent logins, and user names take turns at them. A failed login
+// occupies its slot for at least half a second. This limits the rate of guesses without slowing down successful logins
+// or locking any account.
+func Guard(inner Authenticator) Authenticator {
+	return &guard{
+		inner: inner, slots: max(minSlotsPerAddress, runtime.GOMAXPROCS(0)), seed: maphash.MakeSeed(),
+		addresses: make(map[netip.Addr]*addressQueue), returning: make(map[uint64]bool),
+	}
+}
+
+type guard struct {
+	inner Authenticator
+	slots int
+	seed  maphash.Seed
+
+	mu        sync.Mutex
+	addresses map[netip.Addr]*addressQueue
+	// returning holds a hash of the user and address of each successful login. The next attempt with the same pair
+	// removes the entry and does not wait for a slot.
+	returning map[uint64]bool
+}
+
+type addressQueue struct {
+	*FairQueue
+	logins int // logins that hold or wait for a slot; guarded by guard.mu
+}
+
+func (g *guard) Authenticate(ctx context.Context, c Credentials) (core.Principal, error) {
+	ctx, cancel := context.WithTimeout(ctx, loginTimeout)
+	defer cancel()
+	pair := g.pair(c.User, c.source())
+	g.mu.Lock()
+	c.returning = g.returning[pair]
+	delete(g.returning, pair)
+	g.mu.Unlock()
+	release, err := g.admit(ctx, c)
+	if err != nil {
+		return core.Principal{}, err
+	}
+	start := time.Now()
+	p, err := g.inner.Authenticate(ctx, c)
+	switch {
+	case err == nil:
+		// Use the verified name. A token is accepted with any c.User, and must not earn a free guess for that user.
+		g.remember(g.pair(p.Name, c.source()))
+		release()
+	case errors.Is(err, ErrBusy):
+		release()
+	default:
+		time.AfterFunc(failurePenalty-time.Since(start), release)
+		if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
+			err = fmt.Errorf("%w: %w", ErrUnavailable, err)
+		}
+	}
+	return p, err
+}
+
+// admit waits for one of the slots of the client's address.
+func (g *guard) admit(ctx context.Context, c Credentials) (func(), error) {
+	if c.returning {
+		return func() {}, nil
+	}
+	source := c.source()
+	g.mu.Lock()
+	q := g.addresses[source]
+	if q == nil {
+		q = &addressQueue{FairQueue: NewFairQueue(g.slots)}
+		g.addresses[source] = q
+	}
+	q.logins++
+	g.mu.Unlock()
+	leave := func() {
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		if q.logins--; q.logins == 0 {
+			delete(g.addresses, source)
+		}
+	}
+	release, err := q.acquire(ctx, "user "+c.User) // the prefix keeps an empty name out of the priority lane
+	if err != nil {
+		leave()
+		return nil, err
+	}
+	return func() { release(); leave() }, nil
+}
+
+func (g *guard) pair(user string, source netip.Addr) uint64 {
+	return maphash.String(g.seed, source.String()+" "+user)
+}
+
+func (g *guard) remember(pair uint64) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if len(g.returning) == maxReturning {
+		for arbitrary := range g.returning {
+			delete(g.returning, arbitrary)
+			break
+		}
+	}
+	g.returning[pair] = true
+}
+
+// source returns the client's IP address, or the zero value if it is unknown. An IPv6 address is reduced to its /64
+// prefix, because one host can usually use all addresses in that range.
+func (c *Credentials) source() netip.Addr {
+	if c.Remote == nil {
+		return netip.Addr{}
+	}
+	host, _, _ := net.SplitHostPort(c.Remote.String())
+	ip, _ := netip.ParseAddr(host)
+	if ip = ip.Unmap(); ip.Is6() {
+		return netip.PrefixFrom(ip, 64).Masked().Addr()
+	}
+	return ip
+}

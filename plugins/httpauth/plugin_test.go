@@ -1,0 +1,106 @@
+package httpauth
+
+import (
+	"errors"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/leasemq/broker/plugins"
+	"github.com/leasemq/broker/plugins/plugintest"
+)
+
+func start(t *testing.T, timeout time.Duration, handler http.HandlerFunc) *Plugin {
+	server := httptest.NewServer(handler)
+	t.Cleanup(server.Close)
+	p := New()
+	p.config.URL, p.config.Token, p.config.CacheTTL = server.URL, "token", time.Hour
+	plugintest.Init(t, p)
+	p.service.Load().Timeout = timeout
+	return p
+}
+
+func expect(t *testing.T, p *Plugin, c plugins.Credentials, want error) {
+	t.Helper()
+	if _, err := p.Authenticate(t.Context(), c); !errors.Is(err, want) {
+		t.Errorf("login with %+v: got %v, want %v", c, err, want)
+	}
+}
+
+func TestOnlyAnExplicitApprovalAdmitsTheClient(t *testing.T) {
+	for _, c := range []struct {
+		status int
+		body   string
+		want   error
+	}{
+		{200, `{"allow":true}`, nil},
+		{200, `{"allow":false}`, plugins.ErrUnauthenticated},
+		{200, `{}`, plugins.ErrUnauthenticated},
+		{200, `{"allow":true,"expires_at":1}`, plugins.ErrUnauthenticated},
+		{200, `{"allow":true,"expires_at":4000000000.5}`, nil},
+		{200, `{"allow":true,"expires_at":4000000000000}`, plugins.ErrUnavailable},
+		{403, `{"allow":true}`, plugins.ErrUnauthenticated},
+		{200, `{"allow":true,"groups":1}`, plugins.ErrUnavailable},
+		{200, `<html>`, plugins.ErrUnavailable},
+		{200, ``, plugins.ErrUnavailable},
+		{307, `{"allow":true}`, plugins.ErrUnavailable},
+		{500, `{"allow":true}`, plugins.ErrUnavailable},
+	} {
+		p := start(t, time.Minute, func(w http.ResponseWriter, _ *http.Request) {
+			w.WriteHeader(c.status)
+			_, _ = io.WriteString(w, c.body)
+		})
+		expect(t, p, plugins.Credentials{User: "ann", Password: c.body}, c.want)
+	}
+}
+
+func TestSlowServiceFailsClosed(t *testing.T) {
+	p := start(t, 20*time.Millisecond, func(http.ResponseWriter, *http.Request) { <-t.Context().Done() })
+	expect(t, p, plugins.Credentials{User: "ann"}, plugins.ErrUnavailable)
+	expect(t, p, plugins.Credentials{}, plugins.ErrSkip)
+	expect(t, p, plugins.Credentials{Password: "\xff"}, plugins.ErrUnauthenticated)
+}
+
+func TestCacheCoversIdenticalLoginsUntilExpiryOrReload(t *testing.T) {
+	p := start(t, time.Minute, func(w http.ResponseWriter, r *http.Request) {
+		const want = `{"user":"ann","password":"x","client_id":"d","protocol":"mqtt","address":"192.0.2.1"}`
+		if body, _ := io.ReadAll(r.Body); string(body) == want && r.Header.Get("Authorization") == "Bearer token" {
+			_, _ = io.WriteString(w, `{"allow":true,"user":"Ann","groups":["ops"],"expires_at":4000000000}`)
+		}
+	})
+	ann := plugins.Credentials{User: "ann", Password: "x", ClientID: "d", Protocol: "mqtt", Remote: &net.TCPAddr{IP: net.IPv4(192, 0, 2, 1)}}
+	s := p.service.Load()
+	loginThenBreakService := func(ttl time.Duration) {
+		s.Token, s.CacheTTL = "token", ttl
+		got, err := p.Authenticate(t.Context(), ann)
+		if err != nil || got.Name != "Ann" || !slices.Equal(got.Groups, []string{"ops"}) || got.Expires != 4e12 {
+			t.Fatalf("got %+v, %v", got, err)
+		}
+		s.Token = "wrong"
+		time.Sleep(time.Millisecond)
+	}
+	loginThenBreakService(time.Nanosecond)
+	expect(t, p, ann, plugins.ErrUnavailable)
+	loginThenBreakService(time.Hour)
+	expect(t, p, ann, nil)
+	guess := ann
+	guess.Password = "y"
+	expect(t, p, guess, plugins.ErrUnavailable)
+	if p.Reload(&s.Config) != nil || p.Reload(&Config{}) == nil {
+		t.Error("a reload must succeed unless it disables the plugin")
+	}
+	expect(t, p, ann, plugins.ErrUnavailable)
+}
+
+func TestAccessSettingsFollowAReload(t *testing.T) {
+	p := start(t, time.Minute, http.NotFound)
+	const url = "https://other.example"
+	err := p.Reload(&Config{URL: url})
+	if _, got := plugins.AccessSource(p).AccessSettings(); err != nil || !slices.Equal(got, []string{url}) {
+		t.Errorf("got %q, %v; want %q", got, err, url)
+	}
+}

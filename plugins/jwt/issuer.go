@@ -1,0 +1,197 @@
+package jwt
+
+import (
+	"context"
+	"crypto/sha256"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net/http"
+	"os"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/MicahParks/keyfunc/v3"
+	"github.com/golang-jwt/jwt/v5"
+	"golang.org/x/time/rate"
+
+	"github.com/leasemq/broker/plugins"
+)
+
+const (
+	refreshAge     = 5 * time.Minute // a login reloads keys that are older than this
+	maxKeyAge      = 24 * time.Hour  // keys that cannot be reloaded are trusted for this long
+	loadInterval   = 5 * time.Second // limits the requests that forged tokens can cause
+	loadBurst      = 3
+	fetchTimeout   = 3 * time.Second
+	maxKeySetBytes = 1 << 20
+)
+
+// An issuer holds the settings and the cached keys of a token issuer. Logins refresh the keys, so an idle broker makes
+// no requests.
+type issuer struct {
+	Config
+	parser  *jwt.Parser
+	log     *slog.Logger
+	keys    atomic.Pointer[keySet]
+	loads   *rate.Limiter
+	loading chan struct{} // a lock that is held while the keys are being loaded
+}
+
+func newIssuer(c Config, log *slog.Logger) *issuer {
+	// HMAC algorithms are excluded, because anyone who can read the key set could sign tokens with them.
+	algorithms := []string{"RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"}
+	i := &issuer{
+		Config: c, log: log, loads: rate.NewLimiter(rate.Every(loadInterval), loadBurst), loading: make(chan struct{}, 1),
+		parser: jwt.NewParser(jwt.WithValidMethods(algorithms), jwt.WithIssuer(c.Issuer), jwt.WithAudience(c.Audience),
+			jwt.WithExpirationRequired(), jwt.WithLeeway(clockSkew)),
+	}
+	i.keys.Store(new(keySet))
+	return i
+}
+
+// key returns the key that signed the token. It first reloads the key set if that is old or lacks the key.
+func (i *issuer) key(ctx context.Context, token *jwt.Token) (any, error) {
+	set := i.keys.Load()
+	age := time.Since(set.loaded)
+	key := set.signer(token)
+	id, _ := token.Header["kid"].(string)
+	missing := key == nil && (id == "" || !set.ids[id])
+	// A login that can use the cached keys does not wait for a refresh that another login has started.
+	if missing || age > maxKeyAge || age > refreshAge && len(i.loading) == 0 {
+		select {
+		case i.loading <- struct{}{}:
+		case <-ctx.Done():
+			return nil, fmt.Errorf("%w: %w", plugins.ErrUnavailable, ctx.Err())
+		}
+		if i.keys.Load() == set && i.loads.Allow() {
+			_ = i.loadLocked() // a failure is logged, and the cached keys remain
+		}
+		set = i.keys.Load()
+		<-i.loading
+		key = set.signer(token)
+	}
+	if time.Since(set.loaded) > maxKeyAge {
+		return nil, fmt.Errorf("%w: the signing keys could not be loaded", plugins.ErrUnavailable)
+	}
+	if key == nil {
+		return nil, errors.New("no signing key matches the token")
+	}
+	return key, nil
+}
+
+func (i *issuer) loadLocked() error {
+	set, err := loadKeys(&i.Config)
+	if err != nil {
+		i.log.Warn("loading token signing keys failed", "error", err)
+		return err
+	}
+	i.keys.Store(set)
+	return nil
+}
+
+// A keySet is an immutable JSON Web Key Set (RFC 7517).
+type keySet struct {
+	lookup       jwt.Keyfunc
+	ids          map[string]bool
+	fingerprints map[fingerprint]bool
+	loaded       time.Time
+}
+
+// signer returns the key in the set that signed the token, or nil. A token without a key ID may use any key.
+func (s *keySet) signer(token *jwt.Token) jwt.VerificationKey {
+	if s.lookup == nil {
+		return nil // no keys have been loaded yet
+	}
+	found, err := s.lookup(token)
+	if err != nil {
+		return nil
+	}
+	candidates, ok := found.(jwt.VerificationKeySet)
+	if !ok {
+		candidates.Keys = []jwt.VerificationKey{found}
+	}
+	signed := token.Raw[:strings.LastIndexByte(token.Raw, '.')]
+	for _, key := range candidates.Keys {
+		if token.Method.Verify(signed, token.Signature, key) == nil {
+			return key
+		}
+	}
+	return nil
+}
+
+// A fingerprint identifies a public key. A key ID does not, because it is optional and can be reused.
+type fingerprint [sha256.Size]byte
+
+func fingerprintOf(key jwt.VerificationKey) fingerprint {
+	der, _ := x509.MarshalPKIXPublicKey(key) // fails only for key types that no accepted algorithm uses
+	return sha256.Sum256(der)
+}
+
+func loadKeys(c *Config) (set *keySet, err error) {
+	setting, source, read := "jwt.jwks_url", c.JWKSURL, fetch
+	if c.JWKSFile != "" {
+		setting, source, read = "jwt.jwks_file", c.JWKSFile, os.ReadFile
+	}
+	text, err := read(source)
+	if err == nil {
+		set, err = parseKeys(text)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", setting, err)
+	}
+	return set, nil
+}
+
+// parseKeys parses a key set. It ignores encryption keys and, as RFC 7517 section 5 recommends, unsupported keys.
+func parseKeys(text []byte) (*keySet, error) {
+	var all, usable struct {
+		Keys []json.RawMessage `json:"keys"`
+	}
+	if json.Unmarshal(text, &all) != nil || all.Keys == nil {
+		return nil, errors.New(`invalid key set: expected a JSON object with a "keys" array`)
+	}
+	ids := make(map[string]bool)
+	for _, raw := range all.Keys {
+		var key struct{ Kid, Use string }
+		if _, err := keyfunc.NewJWKJSON(raw); err == nil && json.Unmarshal(raw, &key) == nil && key.Use != "enc" {
+			usable.Keys, ids[key.Kid] = append(usable.Keys, raw), true
+		}
+	}
+	text, _ = json.Marshal(usable) // cannot fail, because every key is valid JSON
+	keys, err := keyfunc.NewJWKSetJSON(text)
+	if err != nil {
+		return nil, err
+	}
+	public, err := keys.VerificationKeySet(context.Background())
+	if err != nil {
+		return nil, err
+	}
+	set := &keySet{lookup: keys.Keyfunc, ids: ids, fingerprints: make(map[fingerprint]bool), loaded: time.Now()}
+	for _, key := range public.Keys {
+		set.fingerprints[fingerprintOf(key)] = true
+	}
+	return set, nil
+}
+
+func fetch(url string) ([]byte, error) {
+	client := http.Client{
+		Timeout:   fetchTimeout,
+		Transport: &http.Transport{Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true},
+		// A redirect could lead from HTTPS to an unauthenticated source of keys.
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+	}
+	response, err := client.Get(url)
+	if err != nil {
+		return nil, err
+	}
+	defer response.Body.Close()
+	if response.StatusCode != http.StatusOK {
+		return nil, fmt.Errorf("the server responded with status %d", response.StatusCode)
+	}
+	return io.ReadAll(io.LimitReader(response.Body, maxKeySetBytes))
+}

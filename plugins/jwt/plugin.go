@@ -1,0 +1,174 @@
+// Package jwt authenticates clients that send a signed JSON Web Token (RFC 7519) as their password.
+package jwt
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/golang-jwt/jwt/v5"
+
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/plugins"
+)
+
+const (
+	maxNameBytes = 128
+	// clockSkew is how long before its "nbf" time a token is accepted, in case the issuer's clock is ahead.
+	clockSkew = 30 * time.Second
+)
+
+// Config holds the plugin's settings.
+type Config struct {
+	JWKSURL     string `yaml:"jwks_url" reload:"true" doc:"URL of the JSON Web Key Set (JWKS) with the issuer's public keys. Setting it lets clients log in with a token as their password."`
+	JWKSFile    string `yaml:"jwks_file" reload:"true" doc:"File containing the key set, as an alternative to jwks_url."`
+	Issuer      string `yaml:"issuer" reload:"true" doc:"Required value of a token's iss claim."`
+	Audience    string `yaml:"audience" reload:"true" doc:"Value that a token's aud claim must contain."`
+	UserClaim   string `yaml:"user_claim" reload:"true" doc:"Claim that contains the user name."`
+	GroupsClaim string `yaml:"groups_claim" reload:"true" doc:"Claim that lists the user's groups, for ACLs and admin roles. Use dots for a nested claim, as in realm_access.roles."`
+}
+
+func (c *Config) enabled() bool { return c.JWKSURL != "" || c.JWKSFile != "" }
+
+// Validate checks the settings without loading the keys.
+func (c *Config) Validate() error {
+	switch {
+	case !c.enabled() && c.Issuer == "" && c.Audience == "":
+		return nil
+	case (c.JWKSURL == "") == (c.JWKSFile == ""):
+		return errors.New("jwt.jwks_url: set exactly one of jwt.jwks_url and jwt.jwks_file")
+	case c.Issuer == "":
+		return errors.New("jwt.issuer: set it to the iss claim of your tokens")
+	case c.Audience == "":
+		return errors.New("jwt.audience: set it to the aud claim of the tokens that are meant for this broker")
+	case c.UserClaim == "":
+		return errors.New("jwt.user_claim: set it to the name of a claim, such as sub")
+	}
+	return configs.CheckHTTPURL("jwt.jwks_url", c.JWKSURL)
+}
+
+// Plugin authenticates clients by their tokens.
+type Plugin struct {
+	config Config
+	log    *slog.Logger
+	issuer atomic.Pointer[issuer]
+}
+
+// New returns the plugin. It is disabled until a key set is configured.
+func New() *Plugin { return &Plugin{config: Config{UserClaim: "sub", GroupsClaim: "groups"}} }
+
+// Name implements [plugins.Plugin].
+func (*Plugin) Name() string { return "jwt" }
+
+// Config implements [plugins.Plugin].
+func (p *Plugin) Config() any { return &p.config }
+
+// Enabled implements [plugins.Enabler].
+func (p *Plugin) Enabled() bool { return p.config.enabled() }
+
+// Init loads the keys. An unreachable URL does not prevent the broker from starting.
+func (p *Plugin) Init(host plugins.Host) error {
+	p.log = host.Logger
+	return p.Reload(&p.config)
+}
+
+// CheckFiles implements [plugins.FileChecker].
+func (p *Plugin) CheckFiles() error {
+	if p.config.JWKSFile == "" {
+		return nil
+	}
+	_, err := loadKeys(&p.config)
+	return err
+}
+
+// AccessSettings implements [plugins.AccessSource]. It omits the keys, which nodes fetch at different times.
+func (p *Plugin) AccessSettings() (key string, entries []string) {
+	c := &p.issuer.Load().Config
+	return "jwt", []string{"iss:" + c.Issuer, "aud:" + c.Audience, "user:" + c.UserClaim, "groups:" + c.GroupsClaim}
+}
+
+// Reload loads the keys again. Existing logins become invalid if the settings changed or their key was removed.
+func (p *Plugin) Reload(config any) error {
+	c := *config.(*Config)
+	if !c.enabled() {
+		return errors.New("jwt.jwks_url: disabling authentication requires a restart")
+	}
+	old := p.issuer.Load()
+	next := old
+	if old == nil || old.Config != c {
+		next = newIssuer(c, p.log)
+	}
+	next.loading <- struct{}{}
+	defer func() { <-next.loading }()
+	// Invalid new settings must not replace working ones. An outage of the current URL is only logged.
+	if err := next.loadLocked(); err != nil && (c.JWKSFile != "" || old != nil && next != old) {
+		return err
+	}
+	p.issuer.Store(next)
+	return nil
+}
+
+// Authenticate implements [plugins.Authenticator]. It returns [plugins.ErrSkip] unless the password is a token. The
+// identity comes from the token alone; the user name that the client sent is ignored.
+func (p *Plugin) Authenticate(ctx context.Context, c plugins.Credentials) (core.Principal, error) {
+	from, claims := p.issuer.Load(), jwt.MapClaims{}
+	var signer fingerprint
+	token, err := from.parser.ParseWithClaims(c.Password, claims, func(t *jwt.Token) (any, error) {
+		key, err := from.key(ctx, t)
+		signer = fingerprintOf(key)
+		return key, err
+	})
+	switch {
+	case errors.Is(err, jwt.ErrTokenMalformed):
+		return core.Principal{}, plugins.ErrSkip
+	case errors.Is(err, plugins.ErrUnavailable):
+		return core.Principal{}, err
+	case err != nil:
+		return core.Principal{}, fmt.Errorf("%w: %w", plugins.ErrUnauthenticated, err)
+	}
+	expires, _ := claims.GetExpirationTime() // the parser requires this claim, but allows for clock skew
+	name, _ := claim(claims, from.UserClaim).(string)
+	switch {
+	case !expires.After(time.Now()):
+		return core.Principal{}, fmt.Errorf("%w: %w", plugins.ErrUnauthenticated, jwt.ErrTokenExpired)
+	case token.Header["crit"] != nil:
+		return core.Principal{}, fmt.Errorf("%w: the token requires an unsupported extension", plugins.ErrUnauthenticated)
+	case name == "" || len(name) > maxNameBytes || strings.ContainsRune(name, 0):
+		return core.Principal{}, fmt.Errorf("%w: claim %q must be a name of 1-%d bytes", plugins.ErrUnauthenticated, from.UserClaim, maxNameBytes)
+	}
+	return core.Principal{
+		Name: name, FromJWT: true, Groups: groups(claim(claims, from.GroupsClaim)), Expires: expires.UnixMilli(),
+		Valid: func() bool { return p.issuer.Load() == from && from.keys.Load().fingerprints[signer] },
+	}, nil
+}
+
+// claim returns the claim with the given name. If there is none, dots in the name select nested objects.
+func claim(claims map[string]any, name string) any {
+	if value, ok := claims[name]; ok {
+		return value
+	}
+	outer, rest, _ := strings.Cut(name, ".")
+	if nested, ok := claims[outer].(map[string]any); ok {
+		return claim(nested, rest)
+	}
+	return nil
+}
+
+// groups returns the names in a claim that is either one string or a list of strings.
+func groups(claim any) (names []string) {
+	list, ok := claim.([]any)
+	if !ok {
+		list = []any{claim}
+	}
+	for _, item := range list {
+		if name, _ := item.(string); name != "" {
+			names = append(names, name)
+		}
+	}
+	return names
+}
