@@ -33,7 +33,7 @@ func newServeCommand(std streams, name string, settings *settingFlags) *cobra.Co
 		Use:   name,
 		Short: "Run a node",
 		Long: "On SIGINT or SIGTERM, the node stops accepting requests, sends pending responses and exits; a second\n" +
-			"signal exits immediately. SIGHUP reloads certificates, the ACL, policies and reloadable plugin settings.",
+			"signal exits immediately. SIGHUP reloads certificates, the ACL, policies and some plugin settings.",
 		Example: "  broker serve --data /var/lib/broker\n  broker serve --config broker.yaml --log-level debug",
 		Args:    cobra.NoArgs,
 	}
