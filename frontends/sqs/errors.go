@@ -233,6 +233,7 @@ func coreFaults() []coreFault {
 		{err: core.ErrQueueFull, fault: faultUnavailable, message: "The queue is full.", retryAfter: retrySeconds},
 		{err: core.ErrMissingGroup, fault: faultMissingParameter, message: textNoGroup},
 		{err: core.ErrMissingDedupID, fault: faultInvalidParameter, message: textNoDedupID},
+		{err: core.ErrStoreFull, fault: faultUnavailable, message: "The store has reached storage.max_size. Sends are rejected, but messages can still be received and deleted.", retryAfter: retrySeconds},
 		{err: core.ErrDiskFull, fault: faultUnavailable, message: "The node is low on disk space. Sends are rejected, but messages can still be received and deleted.", retryAfter: retrySeconds},
 		{err: core.ErrStopped, fault: faultUnavailable, message: "The node has stopped.", retryAfter: retrySeconds},
 		{err: core.ErrDraining, fault: faultUnavailable, message: "The node is shutting down.", retryAfter: retrySeconds},
