@@ -42,7 +42,7 @@ func fatal(err error) error {
 // A degraded node waits longer, so that a healthy standby can take over first. It extends the wait only once, unless
 // the log advances meanwhile.
 func (m *Member) follow(ctx context.Context) error {
-	postponedAt := uint64(0) // log position at which the deadline was last postponed
+	postponedAt := uint64(0) // log position at which this node last postponed its attempt to take over
 	for ctx.Err() == nil {
 		if err := m.tail(ctx); err != nil {
 			return err

@@ -45,7 +45,7 @@ func CompareHistories(local, other change.History) Relation {
 	ours, oursKnown := transitionInto(local, at)
 	theirs, theirsKnown := transitionInto(other, at)
 	switch endKnown := compareEpochs(end, at) == 0; {
-	case endKnown && end.Hash == at.Hash: // heartbeats advance the sequence number, but not the hash
+	case endKnown && end.Hash == at.Hash: // compare hashes, because a heartbeat changes the sequence number but not the data
 		return Prefix
 	case endKnown && end.Seq <= at.Seq, !endKnown && skipped:
 		return NotPrefix

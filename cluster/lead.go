@@ -20,7 +20,8 @@ func (m *Member) lead(ctx context.Context, l *Lease) error {
 		m.o.OnFull(nil) // producers may still be blocked from the last time this node was the primary
 	}
 	leading, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	// Keep trimming after Lead is canceled, because changes submitted during shutdown also need log space.
+	// Keep trimming the log while Options.Lead shuts down, because the changes that it submits then also need log
+	// space.
 	submitting, cancelTrim := context.WithCancel(context.WithoutCancel(ctx))
 	returned := make(chan error, 1)
 	go func() { returned <- m.o.Lead(leading, l) }()

@@ -41,7 +41,7 @@ type Lease struct {
 	waiting    []*pending    // with SyncAll, changes that standbys have yet to apply; only Member.Run uses it
 	committed  atomic.Uint64 // highest committed sequence number
 	trimSet    atomic.Pointer[[]string]
-	trimNeeded chan struct{} // wakes the trimmer; capacity 1
+	trimNeeded chan struct{} // wakes the goroutine that trims the log; capacity 1
 
 	notifyMu     sync.Mutex // serializes calls to the OnFull callback, which reports a full log; acquired before mu
 	notifiedFull bool       // true if the last call to OnFull said that the log is full
@@ -61,7 +61,7 @@ type pending struct {
 	sentAt    time.Duration
 	appliedAt time.Duration  // when this node applied the record
 	internal  bool           // true for a trim set update, which does not wait for standbys or log space
-	time      int64          // the caller's timestamp; the record gets a later one if its predecessor is newer
+	time      int64          // requested timestamp; raised if necessary, so that record times never decrease
 	change    *change.Change // change and done are set only on the last record of a batch
 	done      func(change.Pos, error)
 	acked     bool
@@ -271,7 +271,7 @@ func (l *Lease) wakeMember() {
 	}
 }
 
-// wakeTrimmer requests a trimming round.
+// wakeTrimmer wakes the goroutine that deletes old log records.
 func (l *Lease) wakeTrimmer() {
 	select {
 	case l.trimNeeded <- struct{}{}:

@@ -41,7 +41,7 @@ const (
 	validityPerMille    = 800  // an acknowledged record keeps the lease valid for 0.8 * Lease
 	failoverPerMille    = 1000 // failover starts after 1.0 * Lease without a valid record
 	heartbeatsPerLease  = 5    // an idle primary writes a heartbeat record every Lease/5
-	jitterDivisor       = 8    // each step in Options.Rank delays a standby's takeover by Lease/8
+	jitterDivisor       = 8    // a standby delays its takeover by Options.Rank * Lease/8
 	moveLeaderDivisor   = 4    // moving the log leader times out after Lease/4
 	retryDivisor        = 8    // failed operations are retried after Lease/8
 	degradedDelayLeases = 2    // a degraded node waits an extra 2 * Lease before taking over
@@ -108,7 +108,7 @@ type Member struct {
 	clock func() time.Duration
 	rand  *mathrand.Rand
 
-	// Owned by the goroutine of Run.
+	// Only the goroutine that calls Run may use the following fields.
 	chain         *Chain
 	unsyncedBytes int           // bytes applied since the last sync request
 	epoch         *Epoch        // latest epoch record; nil if none was seen since startup

@@ -352,7 +352,7 @@ func (l *movingLog) Leader(context.Context) (string, error) {
 
 func (l *movingLog) MoveLeader(_ context.Context, from string) error {
 	if from != l.leader {
-		return fmt.Errorf("%s does not lead", from)
+		return fmt.Errorf("%s is not the log leader", from)
 	}
 	l.moved.Add(1 + 100*l.inFlight.Load())
 	time.Sleep(testLease / 20)

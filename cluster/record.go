@@ -139,7 +139,7 @@ func sum(b []byte) uint32 { return crc32.Checksum(b, crc32.MakeTable(crc32.Casta
 type Epoch struct {
 	Node     string   // name of the primary; if Vacant is set, name of the preferred successor
 	Instance [16]byte // random ID of the process that wrote the record
-	Vacant   bool     // the writer stepped down, and this epoch has no primary
+	Vacant   bool     // the writer gave up the primary role, and this epoch has no primary
 	Clean    bool     // the writer shut down its engine cleanly; only set together with Vacant
 }
 

@@ -174,7 +174,7 @@ func TestStaleRecordsAreSkipped(t *testing.T) {
 	w.skip(stale)
 	w.skip(beat)
 	if w.chain.Resumable() {
-		t.Error("chain is resumable directly after a skipped record")
+		t.Error("Resumable() = true directly after a skipped record, want false")
 	}
 	// The primary sent two records, but a record from an old primary took the first one's sequence number. The second
 	// record refers to a predecessor that is not in the log, so it must be skipped too.
@@ -216,7 +216,7 @@ func TestBatchPartsAreReassembled(t *testing.T) {
 	w.add(KindHeartbeat, "")
 	w.add(KindBatch, "\x00bb")
 	if w.chain.Resumable() {
-		t.Error("chain is resumable in the middle of a batch")
+		t.Error("Resumable() = true in the middle of a batch, want false")
 	}
 	if s := w.add(KindBatch, "\x02cc"); string(s.Batch) != "aabbcc" || !w.chain.Resumable() {
 		t.Errorf("reassembled batch is %q, want aabbcc and a resumable chain", s.Batch)

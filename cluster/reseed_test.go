@@ -113,7 +113,7 @@ func (w *reseedCluster) write(db *storage.DB, n int) {
 	}
 }
 
-// follow runs a standby briefly and returns its error.
+// follow runs a standby for a short time, and returns the error that stopped it, if any.
 func (w *reseedCluster) follow(db *storage.DB) error {
 	w.t.Helper()
 	m, err := w.member(db, 9, func(context.Context, *cluster.Lease) error { return nil })

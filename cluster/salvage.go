@@ -10,7 +10,7 @@ import (
 
 // Salvaged describes the result of [Salvage].
 type Salvaged struct {
-	Last uint64   // sequence number of the last log record that the state now includes
+	Last uint64   // sequence number of the last log record that the salvaged store includes
 	Gaps []uint64 // sequence numbers at which replay resumed after missing or unreadable records
 }
 

@@ -104,7 +104,8 @@ func (t *trimmer) round(ctx context.Context) (urgent bool, err error) {
 			return true, fmt.Errorf("update the list of brokers for which the log is retained: %w", err)
 		}
 	}
-	// Just after promotion, some brokers may not have reported their positions yet. Trim only if space is short.
+	// Just after this node becomes the primary, some brokers may not have reported which records they still need.
+	// During that time, trim only if the log is running out of space.
 	early := t.m.clock()-t.began < trimLeases*t.m.o.Lease
 	if p.to <= t.trimmed || early && !p.urgent {
 		return p.urgent, nil
@@ -120,7 +121,7 @@ func (t *trimmer) round(ctx context.Context) (urgent bool, err error) {
 	return p.urgent, err
 }
 
-// trimPlan holds the new trim set and the position to trim to.
+// trimPlan says which brokers the log is kept for (the trim set), and which records can be deleted.
 type trimPlan struct {
 	set    []string
 	to     uint64
@@ -201,7 +202,7 @@ func (t *trimmer) evictionReason(name string, h *peerReport, now time.Duration) 
 	return ""
 }
 
-// commit replicates a new trim set.
+// commit writes a new trim set to the replication log and waits for the result.
 func (t *trimmer) commit(ctx context.Context, set []string) error {
 	c := &change.Change{Time: time.Now().UnixMilli(), Edits: []change.Edit{
 		{Kind: change.EditPutRecord, Key: []byte(TrimSetRecord), Value: encodeTrimSet(set)},

@@ -29,7 +29,7 @@ type logUsage struct {
 	queried        bool   // the first size query has finished or failed; no batch is sent before that
 	capacity       uint64 // in bytes; 0 means unlimited
 	measured       uint64 // size at the last measurement
-	sentInMeasured uint64 // how many of the bytes sent in this epoch that measurement is known to include
+	sentInMeasured uint64 // how many of the sent bytes the last measurement is known to include
 	sent           uint64 // bytes sent in this epoch
 	acked          uint64
 	rejecting      bool           // producers are being rejected
@@ -46,7 +46,7 @@ const maxSamples = 128
 
 func (r *logUsage) used() uint64 { return r.measured + r.sent - r.sentInMeasured }
 
-// add accounts for a sent record.
+// add counts a record that the primary has just sent toward the log's estimated size.
 func (r *logUsage) add(seq uint64, size int) {
 	if n := len(r.samples); n == 0 || r.sent-r.samples[n-1].sent >= r.capacity/maxSamples {
 		if r.samples = append(r.samples, offsetSample{seq - 1, r.sent}); n >= 2*maxSamples {
@@ -71,8 +71,8 @@ func (r *logUsage) exceeds(bytes uint64, percent uint64) bool {
 	return r.capacity > 0 && bytes >= r.capacity/100*percent
 }
 
-// due reports whether it is time to query the log's size again. That is the case once 1/16 of the log's capacity has
-// been sent since the last query.
+// due reports whether it is time to query the log's size again. A query is due once the records sent since the previous
+// query add up to 1/16 of the log's capacity.
 func (r *logUsage) due() bool { return r.capacity > 0 && r.sent-r.sentAtQuery >= r.capacity/16 }
 
 // updateBackpressure reports whether to reject producers. Rejection starts when the log's usage reaches rejectPercent.

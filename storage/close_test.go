@@ -27,7 +27,7 @@ func TestShutdownFailsStalledCommits(t *testing.T) {
 	a.submit(d, changeOf(put(ref(1, 2), body(2))))
 	time.Sleep(5 * d.drainWait)
 	if d.Err() != nil || d.Stalled() < 5*d.drainWait {
-		t.Errorf("commits stalled for %v with error %v, want a long stall and no error before shutdown", d.Stalled(), d.Err())
+		t.Errorf("before shutdown, Stalled() = %v and Err() = %v; want a long stall and no error", d.Stalled(), d.Err())
 	}
 	d.BeginShutdown()
 	a.all.Wait()

@@ -44,7 +44,7 @@ func TestCallbacksRunInOrder(t *testing.T) {
 				t.Errorf("%d messages, want %d", len(got), n)
 			}
 			if m := d.Metrics(); m.Commits != n || (m.Syncs > 0) == o.Memory {
-				t.Errorf("metrics report %d commits and %d fsyncs, want every commit counted and fsyncs only on disk", m.Commits, m.Syncs)
+				t.Errorf("metrics report %d commits and %d fsyncs; want every commit counted, and fsyncs unless the store is in memory", m.Commits, m.Syncs)
 			}
 		})
 	}

@@ -156,7 +156,7 @@ func (n *crashNode) recover(o Options, clone *vfs.MemFS, survivors change.Pos) (
 		return nil, fmt.Errorf("%d changes were committed, but only %d survived", survivors, d.pos)
 	}
 	if int(d.pos) >= len(n.history) {
-		n.t.Fatalf("position %d is beyond the %d submitted changes", d.pos, len(n.history)-1)
+		n.t.Fatalf("the store recovered up to change %d, but only %d changes were submitted", d.pos, len(n.history)-1)
 	}
 	history := n.history[:d.pos+1]
 	truth := newModel()

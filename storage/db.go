@@ -28,7 +28,8 @@ var (
 	ErrStandalone  = errors.New("database belongs to a standalone node")
 )
 
-// maxTerm limits the term, a number that each Open increments. It must fit in the top 24 bits of a sequence number.
+// maxTerm is the highest possible term. The term is a counter that each Open increments, and it must fit in the top 24
+// bits of a message's sequence number.
 const maxTerm = 1<<24 - 1
 
 // DB stores one node's state. It implements change.Store and change.Committer. All methods except Submit,

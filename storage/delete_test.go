@@ -131,6 +131,6 @@ func TestExpiredDedupEntriesAreRemoved(t *testing.T) {
 		}
 	}
 	if v, err := d.Dedup(5, 1, [16]byte{}); v != nil || err != nil {
-		t.Errorf("Dedup for a dropped minute = %x, %v; want no entry", v, err)
+		t.Errorf("Dedup after the entry was deleted = %x, %v; want no entry", v, err)
 	}
 }

@@ -171,7 +171,7 @@ func (d *DB) snapshotForDigestsLocked() {
 	})
 }
 
-// hashAll hashes every key space except the node-local metadata.
+// hashAll hashes all keys and values, except for the metadata keys, which differ between nodes.
 func (d *DB) hashAll(ctx context.Context, from pebble.Reader, h hash.Hash) (err error) {
 	it, err := from.NewIter(&pebble.IterOptions{LowerBound: []byte{spaceMetadata + 1}, UpperBound: []byte{0xff}})
 	if err != nil {

@@ -309,7 +309,7 @@ func TestCompactionsLeaveSpaceForLogAndFlushes(t *testing.T) {
 	})
 }
 
-// countingFS calls create each time a file is created.
+// countingFS is a file system that runs a callback each time a file is created.
 type countingFS struct {
 	vfs.FS
 	create func(vfs.DiskWriteCategory)
@@ -456,7 +456,7 @@ func TestWALIsPreallocated(t *testing.T) {
 	mustCommit(t, d, put(ref(1, 1), body(1)))
 	before := sizes()
 	if len(before) != 1 || before[0] != logAheadBytes {
-		t.Errorf("log files of %d bytes after a small commit, want one of %d", before, logAheadBytes)
+		t.Errorf("after a small commit, the WAL file sizes are %d, want one file of %d bytes", before, logAheadBytes)
 	}
 	for i := change.Seq(2); i <= 100; i++ {
 		mustCommit(t, d, put(ref(1, i), body(i)))
@@ -470,7 +470,7 @@ func TestWALIsPreallocated(t *testing.T) {
 		large = large || n == 4*logAheadBytes
 	}
 	if !large {
-		t.Errorf("log files of %d bytes after a large commit, want one of %d", sizes(), 4*logAheadBytes)
+		t.Errorf("after a large commit, the WAL file sizes are %d, want one file of %d bytes", sizes(), 4*logAheadBytes)
 	}
 	if err := d.Close(); err != nil {
 		t.Fatal(err)

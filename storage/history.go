@@ -32,7 +32,7 @@ func recordTransition(b *pebble.Batch, t change.Transition) error {
 func (d *DB) History() (h change.History, err error) {
 	s := d.scan()
 	defer s.release()
-	s.within(spaceMetadata, "", "") // a single scan reads the position and the transitions consistently
+	s.within(spaceMetadata, "", "") // use one scan, so that the position and the transitions come from the same moment
 	err = s.walk("history", func(key, v []byte) (_ bool, err error) {
 		if string(key) == keyPosition {
 			h.At, err = decodeLogPosition(v)

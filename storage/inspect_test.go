@@ -191,10 +191,10 @@ func sweepImage(t *testing.T, image storeImage, isReplicated bool, messages int)
 		d, _, err := Open(o)
 		if err != nil {
 			if !errors.Is(err, change.ErrCorrupt) || !strings.Contains(err.Error(), "broker store salvage") {
-				t.Errorf("%s: Open returned %q, want ErrCorrupt and a remedy", what, err)
+				t.Errorf("%s: Open returned %q, want ErrCorrupt with advice on how to recover", what, err)
 			}
 			if !inTableBlock && !maps.EqualFunc(imageOf(t, o.FS, o.Dir), damaged, bytes.Equal) {
-				t.Errorf("%s: the refused Open modified the directory", what)
+				t.Errorf("%s: Open rejected the damaged store but also modified its files", what)
 			}
 			lock, err := pebble.LockDirectory(o.Dir, o.FS)
 			noError(t, err)

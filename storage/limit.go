@@ -5,8 +5,10 @@ import (
 	"time"
 )
 
-// compactAllRate decides how long a store stays at its limit before all of it is compacted: one second for this many
-// bytes. The larger the store, the more that compaction costs, and the smaller the share of space that it frees.
+// compactAllRate sets a delay. If a store stays at its size limit for that long, the whole store is compacted to free
+// space. The delay is one second per compactAllRate bytes of data, so a 320 MiB store waits 10 seconds.
+//
+// A larger store waits longer, because compacting it costs more and frees a smaller share of its space.
 const compactAllRate = 32 << 20
 
 // sizeLimit enforces Options.MaxBytes. Except for the reached flag, only the watcher goroutine uses it.
@@ -32,7 +34,8 @@ func (l *sizeLimit) check(d *DB) {
 		d.log.Info("store is below its size limit again", "size_bytes", size)
 		l.set(d, false)
 	case reached && !l.compactAt.IsZero() && time.Now().After(l.compactAt):
-		// The reclaimer knows only the deletions made since the limit was reached. Earlier ones may also hold space.
+		// The store is still at its limit. So far, the reclaimer has compacted only the keys deleted since the limit
+		// was reached. Keys deleted earlier may still take up space too, so compact the whole store.
 		l.compactAt = time.Time{}
 		d.reclaim.recordAll()
 	}

@@ -19,7 +19,7 @@ type model struct {
 	messages map[change.Ref]string
 	states   map[change.Ref]change.MessageState
 	queues   map[change.QID]string
-	counts   map[change.QID]string // queue states
+	counts   map[change.QID]string // encoded state record of each queue
 	names    map[string]change.QID
 	lanes    map[change.Ref]string // lane records; the Seq of each key is 0
 	dedup    map[dedupID]string

@@ -50,7 +50,7 @@ func TestTermIsDurableWhenOpenReturns(t *testing.T) {
 	d, second := mustOpen(t, Options{FS: crashed})
 	defer d.Close()
 	if second.Term != first.Term+1 {
-		t.Errorf("term %d after a crash in term %d, want the next term", second.Term, first.Term)
+		t.Errorf("the store reopened in term %d after a crash in term %d, want the term to increase by 1", second.Term, first.Term)
 	}
 }
 

@@ -100,8 +100,8 @@ const (
 	fullFlushDelay          = 5 * time.Second // flush interval while the disk is full
 	reclaimDelay            = 5 * time.Second // compaction interval while the disk is full
 	maxReclaimSpans         = 1000            // limit on the deleted key ranges remembered for compaction
-	maxLiveLogDiskShare     = 4               // on a full disk, flush when the WAL is 1/4 of free space
-	rotateLogShare          = 4               // a flush is assumed to need free space of 1/4 of the WAL's size
+	maxLiveLogDiskShare     = 4               // on a full disk, flush once the WAL is 1/4 as large as the free space
+	rotateLogShare          = 4               // a flush is assumed to write 1/4 as many bytes as the WAL holds
 	rotateWait              = 3 * time.Second
 	rotatePollDelay         = 20 * time.Millisecond
 	spaceRetryDelay         = 100 * time.Millisecond
@@ -168,8 +168,11 @@ type Options struct {
 	MinFreeBytes    uint64
 	MinFreeFraction float64
 
-	// MaxBytes, if not 0, limits the size of the store's tables. OnLimit is called, in the same way as OnDisk, when the
-	// store reaches that size and when it has shrunk again. The store itself refuses no writes.
+	// MaxBytes, if not 0, is the size limit for the store's table files. The store keeps accepting writes beyond the
+	// limit, so the caller must enforce it.
+	//
+	// OnLimit is called with true when the store reaches the limit, and with false when it has shrunk below 95% of the
+	// limit. The rules for OnDisk calls also apply to OnLimit.
 	MaxBytes uint64
 	OnLimit  func(reached bool)
 

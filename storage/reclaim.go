@@ -19,7 +19,7 @@ type reclaimer struct {
 	mu      sync.Mutex
 	dropped keySpans
 
-	// Owned by the watcher goroutine.
+	// Only the watcher goroutine uses the following fields.
 	ready       keySpans      // key ranges to compact next; held for reclaimDelay so that the deletes commit first
 	collectedAt time.Duration // when r.dropped was last moved to r.ready, relative to DB.openedAt
 	done        chan struct{} // closed when the current compaction run ends; nil if there is none

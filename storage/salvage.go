@@ -47,7 +47,7 @@ type Salvage struct {
 	Reached change.LogPosition // the newest log position found in the damaged database
 
 	term   uint32    // the highest term found
-	ranges []keySpan // key ranges [first, last) for Finish to delete; a deleted range is never written to again
+	ranges []keySpan // key ranges [first, last) that Finish deletes; the delay is safe, as their keys are never reused
 }
 
 // Read copies the newest readable version of every key from the damaged database in dir to the new database. The caller

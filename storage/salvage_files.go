@@ -90,7 +90,7 @@ func (s *Salvage) readTable(path string) error {
 		defer deletions.Close()
 		var span *sstable.Span
 		for span, err = deletions.First(); span != nil; span, err = deletions.Next() {
-			_ = s.merge(pebble.InternalKeyKindRangeDelete, 0, span.Start, span.End) // cannot fail for a range
+			_ = s.merge(pebble.InternalKeyKindRangeDelete, 0, span.Start, span.End) // merge never fails for a range deletion
 		}
 	}
 	if err != nil {

@@ -23,8 +23,8 @@ func (d *DB) scan() *scan {
 	return s
 }
 
-// within limits the scan to one key space, and to names that start with the given prefix. To resume an earlier scan,
-// pass the name at which it stopped as the final argument.
+// within limits the scan to keys that start with the given key space byte, followed by the given prefix. To resume an
+// earlier scan, pass the name at which it stopped as the final argument.
 func (s *scan) within(space byte, prefix, after string) {
 	s.lower = append(append(s.lower, space), prefix...)
 	s.upper = successor(append(s.upper, s.lower...))

@@ -142,7 +142,7 @@ func (d *DB) State(r change.Ref) (st change.MessageState, ok bool, err error) {
 	return st, ok, nil
 }
 
-// Dedup implements change.Catalog. Most lookups find nothing.
+// Dedup implements change.Catalog. Duplicate messages are rare, so most calls find no entry.
 func (d *DB) Dedup(minute uint32, q change.QID, hash [16]byte) ([]byte, error) {
 	s := d.scan()
 	defer s.release()

@@ -99,8 +99,10 @@ func (w *watcher) check() {
 // needsSpace reports whether the disk is full or the store has reached its size limit.
 func (w *watcher) needsSpace() bool { return w.full.Load() || w.limit.reached.Load() }
 
-// maxLogBytes returns the WAL size that triggers a flush. The store's size limit counts only flushed data, so a small
-// limit needs earlier flushes.
+// maxLogBytes returns the WAL size that triggers a flush.
+//
+// Options.MaxBytes counts only data that has been flushed to tables. If that limit is small, flushes must happen
+// sooner, or the store could grow far beyond the limit unnoticed.
 func (w *watcher) maxLogBytes() uint64 {
 	o := &w.db.opts
 	if o.MaxBytes == 0 {

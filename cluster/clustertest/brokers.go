@@ -9,8 +9,8 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// broadcast returns node i's Broadcast function. Reports are delayed, sometimes lost, and blocked by
-// partitions.
+// broadcast returns the function with which node i sends progress reports to the other nodes. The simulated network
+// delays the reports, loses some of them, and delivers none during a partition.
 func (w *simulation) broadcast(i int, gate *Gate, conn *Conn) func(cluster.Report) {
 	return func(r cluster.Report) {
 		if gate.Pass() != nil || conn.isPartitioned() || w.intN(20) == 0 {

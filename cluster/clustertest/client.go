@@ -12,7 +12,8 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// client stands in for the core on a primary: it reads the local state and submits changes based on it.
+// client simulates the broker's core on the primary. It reads the node's store, and submits changes that depend on the
+// values it read.
 type client struct {
 	world *simulation
 	node  *node

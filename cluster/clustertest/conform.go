@@ -52,7 +52,7 @@ func (c *conformance) context() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.Background(), testTimeout)
 }
 
-// send appends without waiting.
+// send starts an append and does not wait for its result.
 func send(l cluster.Log, prev uint64, data string) <-chan appendResult {
 	got := make(chan appendResult, 1)
 	var once sync.Once
@@ -91,7 +91,7 @@ func (c *conformance) chain() {
 	c.refused((<-send(c.log, c.last+1, "ahead")).err)
 }
 
-// competition checks that exactly one of two writers wins a sequence number.
+// competition has two writers append at the same sequence number, and checks that exactly one succeeds.
 func (c *conformance) competition() {
 	for i := range 20 {
 		data := [2]string{fmt.Sprint("one ", i), fmt.Sprint("two ", i)}

@@ -52,7 +52,7 @@ type Conn struct {
 	appended chan struct{} // signals a new record; capacity 1
 
 	partitionedUntil time.Time // all traffic is blocked until this time
-	holding          bool      // requests are held until another node begins an epoch
+	holding          bool      // if true, requests are delayed until another node becomes the primary
 	held             []*request
 	arrived          time.Time  // scheduled arrival time of the latest request
 	inTransit        []*request // requests in transit, delivered in order
@@ -171,7 +171,8 @@ func (s *Server) announceLocked() {
 	}
 }
 
-// storeLocked appends the request's records if the log ends at r.prev, as the real log leader would.
+// storeLocked appends the request's records. Like the real log, it rejects them unless its last sequence number is
+// r.prev.
 func (s *Server) storeLocked(c *Conn, r *request) (first uint64, err error) {
 	last := uint64(len(s.entries))
 	if r.prev != last {

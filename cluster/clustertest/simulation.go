@@ -17,7 +17,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Sim configures one simulation run, called a history.
+// Sim configures one simulation run. This package also calls such a run a history.
 type Sim struct {
 	Seed uint64
 	Tune func(o *cluster.Options) // optionally adjusts each member's options
@@ -63,7 +63,7 @@ type simulation struct {
 	rng        *rand.Rand
 	ops        uint64
 	events     []event
-	sums       map[uint64]uint64 // state checksum by sequence number
+	sums       map[uint64]uint64 // expected checksum of a store's data after each log sequence number
 	forged     map[uint64]bool   // sequence numbers of forged records
 	violations []string
 
@@ -75,8 +75,8 @@ type node struct {
 	name string
 	process
 	member atomic.Pointer[cluster.Member] // nil until the member is created
-	pinned atomic.Pointer[uint64]         // position of the snapshot being served, if any
-	full   atomic.Bool                    // producers are being rejected
+	pinned atomic.Pointer[uint64]         // log position of the snapshot that a peer is copying; nil if there is none
+	full   atomic.Bool                    // true while the node rejects producers because the log is nearly full
 	stop   context.CancelFunc
 	exited chan error
 	failed error // exit error of the last process, unless it was killed
@@ -101,7 +101,7 @@ type event struct {
 	read       bool
 	node       string
 	epoch      uint32
-	seq        uint64 // position of the acknowledged record or of the state that was read
+	seq        uint64 // log sequence number of the acknowledged change, or of the store at the time of the read
 	leaseValid bool   // the node still held the primary lease, so the client got a response
 	op         op
 }
@@ -229,7 +229,7 @@ func (w *simulation) start(i int, disk func(g *Gate) *Store) {
 	w.mu.Lock()
 	n.process = p
 	w.mu.Unlock()
-	// Clock rates are off by up to 5%.
+	// Make this process's clock run fast or slow, by up to 5%.
 	rate := 0.95 + float64(w.intN(1000))/10000
 	began := time.Now()
 	o := cluster.Options{

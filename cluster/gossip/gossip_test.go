@@ -105,7 +105,7 @@ func TestThreeNodesFindEachOther(t *testing.T) {
 	all := startThree(t)
 	want := []Member{all[0].Self(), all[1].Self(), all[2].Self()}
 	if got := []string{want[0].ID, want[1].ID, want[2].ID}; !slices.IsSorted(got) {
-		t.Fatalf("ids %v are not in order: the test is wrong", got)
+		t.Fatalf("test setup: node IDs %v must be sorted", got)
 	}
 	for _, g := range all {
 		if diff := cmp.Diff(want, g.Members(), cmpopts.IgnoreFields(Member{}, "Since"), cmpopts.EquateComparable(netip.AddrPort{})); diff != "" {
@@ -149,7 +149,7 @@ func TestUnauthorizedNodesCannotJoin(t *testing.T) {
 			c(&o)
 			x := start(t, o)
 			if n, err := x.joinOnce(); n != 0 || err == nil {
-				t.Errorf("an unauthorized node reached %d seeds with error %v, want none and an error", n, err)
+				t.Errorf("an unauthorized node joined through %d seeds and got error %v; want 0 seeds and an error", n, err)
 			}
 			o = options("b", address(a))
 			o.Keys = [][]byte{key}
@@ -367,7 +367,7 @@ func TestDepartedMembersArePruned(t *testing.T) {
 	}
 	members := a.Members()
 	if len(members) != maxGone+1 {
-		t.Errorf("%d members are known, want %d gone ones and the node itself", len(members), maxGone)
+		t.Errorf("the node remembers %d members, want itself plus %d departed members", len(members), maxGone)
 	}
 	if last := fmt.Sprintf("gone-%03d", 2*maxGone-1); member(members, last).State != Dead {
 		t.Errorf("%s, the most recently departed member, was pruned", last)

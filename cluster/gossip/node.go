@@ -22,7 +22,7 @@ type Node struct {
 	Name         string            `json:"n"`           // 1 to 64 letters, digits and . _ -; unique in the cluster
 	Route        string            `json:"r,omitempty"` // host:port on which this node's log server accepts its peers
 	Clients      map[string]string `json:"c,omitempty"` // addresses that clients connect to, by listener name, such as "stomp"
-	Relay        string            `json:"y,omitempty"` // host and port of the relay
+	Relay        string            `json:"y,omitempty"` // host:port on which this node accepts clients relayed by a standby
 	Roles        []string          `json:"o,omitempty"`
 	Version      string            `json:"v,omitempty"`
 	PrimaryEpoch uint32            `json:"e,omitempty"` // epoch in which the node believes it is the primary, or 0

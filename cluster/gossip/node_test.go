@@ -119,7 +119,7 @@ func TestSplitSeed(t *testing.T) {
 	}
 }
 
-// FuzzDecode checks that accepted metadata survives a round trip.
+// FuzzDecode checks that any metadata that decodes successfully is unchanged after being encoded and decoded again.
 func FuzzDecode(f *testing.F) {
 	full := Node{
 		Name: "a", Route: "h:1", Clients: map[string]string{"sqs": "h:2"}, Relay: "h:3", Roles: []string{RoleLog},

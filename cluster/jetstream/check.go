@@ -89,8 +89,8 @@ func inspect(dir string, p progress) *inspection {
 			in.empty = log.PIndex == 0
 		} else if log.PIndex > 0 {
 			hasEntries = true
-			// A Raft snapshot counts as new by comparison with the progress file. If that file lists no groups, the
-			// snapshot's age is unknown.
+			// A Raft snapshot is new if it is ahead of the position saved in the progress file. If that file has no
+			// positions, there is nothing to compare with, so do not treat the snapshot as new.
 			log.newSnapshot = log.newSnapshot && len(p.Groups) > 0
 			stream := in.checkConfig(filepath.Join(groupsDir, group))
 			unchecked = slices.DeleteFunc(unchecked, func(name string) bool { return name == stream })

@@ -41,7 +41,7 @@ func (l *Log) elect(group string) {
 		}
 		now := time.Now()
 		if now.Sub(lastPoll) > pauseThreshold {
-			quiet = now.Add(maxCampaignTime) // this process was paused and its view may be stale, so hold off elections
+			quiet = now.Add(maxCampaignTime) // this process was paused and may have missed a new leader, so delay elections
 		}
 		lastPoll = now
 		if n := l.o.Server.nats().NumRoutes(); n != routes || now.Sub(peersAt) > peersInterval {
@@ -101,7 +101,7 @@ func (s *Server) peers() []string {
 
 // election tracks whether a Raft group has lost its leader.
 type election struct {
-	known bool      // a leader has been seen
+	known bool      // this server has seen the group have a leader at least once
 	since time.Time // when the leader was lost
 	next  time.Time // earliest time at which this server may start another election
 }

@@ -81,7 +81,7 @@ type fence struct {
 	onlyPeer string                        // if set, the only peer that can have the entries this replica lost
 	targets  map[string]position           // per Raft group, the position to reach in order to have every committed entry
 	votes    map[string]*nats.Subscription // per Raft group, a subscription that lets vote requests bypass denyVotes
-	complete time.Time                     // since when all peers have been responding without interruption
+	complete time.Time                     // start of the period in which every peer has answered every query
 }
 
 func newFence() *fence {

@@ -46,7 +46,7 @@ type Log struct {
 	mu      sync.Mutex
 	appends []*pendingAppend         // pending Append calls, oldest first
 	batches map[uint64]*pendingBatch // pending AppendAtomic calls, by the number in their reply subject
-	last    uint64                   // number in the most recent reply subject
+	last    uint64                   // counter that gives each request its own NATS reply subject
 	closed  bool
 
 	resend        chan struct{} // wakes resendLoop; capacity 1

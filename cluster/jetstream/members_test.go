@@ -18,7 +18,7 @@ import (
 
 const testLease = 1500 * time.Millisecond
 
-// broker is a member with in-memory state that writes continuously while it is the primary.
+// broker is a cluster.Member with an in-memory store. It submits changes continuously while it is the primary.
 type broker struct {
 	node   string
 	store  *clustertest.Store

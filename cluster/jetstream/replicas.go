@@ -34,7 +34,7 @@ const (
 type replicaTracker struct {
 	mu       sync.Mutex
 	states   map[string]string    // by server name
-	caughtUp map[string]time.Time // for each replica in state ReplicaCurrent, when its lag was last acceptable
+	caughtUp map[string]time.Time // when each replica in state ReplicaCurrent was last seen keeping up
 	observed time.Time
 
 	windowStart       time.Time

@@ -45,8 +45,8 @@ type supervisor struct {
 	onlyPeer string // see progress.OnlyPeer
 	rebuilds int    // how many times this process has moved its log aside to rebuild it
 
-	liftedAt     time.Time           // when the fence was lifted, which allowed voting again
-	liftedRoutes []*server.RouteInfo // the peer connections that were established when the fence was lifted
+	liftedAt     time.Time           // when this server was last allowed back into elections
+	liftedRoutes []*server.RouteInfo // the peer connections that existed at liftedAt
 
 	checkedAt time.Time // time of the last health check
 	activity  uint64    // changes whenever the replica stores or applies anything

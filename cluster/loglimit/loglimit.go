@@ -53,7 +53,7 @@ func (h handler) WithGroup(name string) slog.Handler {
 	return handler{h.Handler.WithGroup(name), h.limit}
 }
 
-// limit tracks the suppressed messages of each kind.
+// limit holds the rate limit of each distinct log message, and counts the repeats that were suppressed.
 type limit struct {
 	mu    sync.Mutex
 	kinds map[string]*kind

@@ -34,7 +34,7 @@ type checkpointStore struct {
 
 	mu       sync.Mutex
 	closed   bool
-	creating map[*uint64]struct{}   // for each checkpoint being created, the applied log position when it began
+	creating map[*uint64]struct{}   // one entry per unfinished checkpoint: the store's log position when it was requested
 	byID     map[string]*checkpoint // by checkpoint ID
 	pins     []pin
 }

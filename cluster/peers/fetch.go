@@ -18,7 +18,7 @@ import (
 
 // Limits and timeouts of Fetch.
 const (
-	fetchWindow    = 4 // chunks requested ahead
+	fetchWindow    = 4 // how many chunks may be requested ahead of the one being written
 	fetchTries     = 4 // attempts per chunk
 	fetchRetry     = 100 * time.Millisecond
 	checkpointWait = 5 * time.Minute // timeout for creating the checkpoint

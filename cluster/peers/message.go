@@ -41,7 +41,8 @@ const (
 	opRelease    = "release" // delete a checkpoint
 )
 
-// Message limits. Responses fit within the smallest max_payload that a log server may have.
+// Limits on requests and responses. Every response must fit in one NATS message, even at the lowest max_payload setting
+// that the cluster accepts.
 const (
 	maxRequestBytes  = 4 << 10
 	maxResponseBytes = 768 << 10

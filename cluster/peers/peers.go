@@ -19,7 +19,7 @@ import (
 
 // Bounds and defaults of Peers.
 const (
-	maxNodes     = 64                     // maximum responses that All collects
+	maxNodes     = 64                     // maximum number of responses that Peers.All collects
 	defaultWait  = 2 * time.Second        // request timeout
 	defaultQuiet = 200 * time.Millisecond // see ClientOptions.Quiet
 	waitGrace    = time.Second            // added to a request's timeout, so that the peer's own timeout error can arrive
@@ -40,7 +40,7 @@ type ClientOptions struct {
 	// Peers.All returns once no response has arrived for the Quiet duration.
 	Nodes func() []string
 	Wait  time.Duration // timeout for fetching a status or a checkpoint chunk; defaults to 2 s
-	Quiet time.Duration // how long All waits for one more response; defaults to 200 ms
+	Quiet time.Duration // how long Peers.All waits for one more response; defaults to 200 ms
 }
 
 // New returns a client that uses nc. The caller remains responsible for closing nc.
@@ -158,7 +158,7 @@ func (p *Peers) Handover(ctx context.Context, node, to string) error {
 	return err
 }
 
-// Digest is the hash of a node's state at a position.
+// Digest holds a hash of a node's store, and the log position at which the hash was computed.
 type Digest struct {
 	Node string
 	At   change.LogPosition

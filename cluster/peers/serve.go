@@ -28,7 +28,7 @@ const (
 	maxBacklog         = 1024
 	maxBacklogBytes    = 8 << 20
 	DefaultIdleTimeout = 2 * time.Minute
-	pinAfterRelease    = time.Minute // how long a peer has to start catching up after its checkpoint is deleted; see pin
+	pinAfterRelease    = time.Minute // how long log records are kept for a peer after it finishes a download; see pin
 	maxDrain           = 300 * time.Millisecond
 	subjectPrefix      = "lease.peer."
 	subjectAll         = ".all"
@@ -272,7 +272,8 @@ func (s *Server) handle(r *request) (data []byte, err error) {
 func (s *Server) status() ([]byte, error) {
 	st := s.o.Status()
 	st.Node, st.Features = s.o.Node, features()
-	// Degraded can hold any error text. Sanitize it, or validation could fail and peers would get no status at all.
+	// The Degraded field can hold any error text. Sanitize that text, because an unprintable character would fail
+	// validation and peers would then get no status at all.
 	st.Version, st.Degraded = printable(st.Version, maxVersionBytes), printable(st.Degraded, maxDegradedBytes)
 	if err := st.check(); err != nil {
 		return nil, fmt.Errorf("status of this node: %w", err)

@@ -50,7 +50,7 @@ type Status struct {
 	RelayState string `json:"relay_state,omitempty"` // whether the node's relay reaches the primary
 	StoreState string `json:"store_state,omitempty"` // condition of the node's store
 
-	Digests map[string]string `json:"digests,omitempty"` // digests of the access settings, by configuration key
+	Digests map[string]string `json:"digests,omitempty"` // a hash of each authentication or ACL setting, by configuration key
 
 	Connections map[string]int `json:"connections,omitempty"` // number of client connections by protocol
 }

@@ -17,9 +17,9 @@ var (
 // Limits of Verify.
 const (
 	verifyTries = 5
-	// verifyAhead is how far ahead of the most advanced node Verify picks the position to compare, in log records.
-	// Writes continue, so the request must reach each node before the node passes that position. Each retry multiplies
-	// the distance by 8.
+	// verifyAhead is a number of log records. Verify asks all nodes to hash their stores at a future log position,
+	// which is this far ahead of the most advanced node. The margin lets the request reach each node before ongoing
+	// writes carry the node past that position. Each retry multiplies the margin by 8.
 	verifyAhead       = 8
 	verifyCatchUpWait = 3 * time.Second
 )

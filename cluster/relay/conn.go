@@ -62,7 +62,7 @@ type socket struct {
 // Close closes the connection immediately, without a TLS close_notify alert.
 func (s *socket) Close() error {
 	s.once.Do(func() { s.err = s.Conn.Close() })
-	s.receiver.untrack(s) // on every call, because an eviction can close the socket before it is registered
+	s.receiver.untrack(s) // runs on every Close, because an eviction may call Close before the socket is tracked
 	return s.err
 }
 

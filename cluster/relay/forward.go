@@ -89,8 +89,9 @@ func NewForwarder(o ForwarderOptions) (*Forwarder, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Only the primary knows which clients have logged in. Allow more connections than it does, so that a new client
-	// still reaches the primary, which can then evict another.
+	// At its connection limit, the primary can admit a new client by evicting one that has not logged in. A standby
+	// cannot tell which clients have logged in. Its limit is therefore higher than the primary's, so that a new client
+	// still reaches the primary.
 	o.Connections = cmp.Or(o.Connections, DefaultConnections+DefaultHandshakes)
 	o.PrimaryWait = cmp.Or(o.PrimaryWait, DefaultPrimaryWait)
 	o.HandshakeTimeout = cmp.Or(o.HandshakeTimeout, DefaultHandshakeTimeout)
@@ -300,7 +301,9 @@ func (f *Forwarder) dial(ctx context.Context, e *term, proxyHeader []byte) (*tls
 type pair struct {
 	client net.Conn
 	link   *tls.Conn
-	slot   connlimit.Slot // evictable until the primary is reached, and again after the primary has closed its side
+	// slot counts the client toward the connection limit. The client may be evicted to admit another one, but only
+	// before the primary is reached or after the primary has closed its side.
+	slot connlimit.Slot
 }
 
 // close closes both connections immediately. It skips the TLS close_notify alert, which could block.

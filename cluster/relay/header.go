@@ -31,7 +31,7 @@ type header struct {
 	listener string
 }
 
-// append appends h in its binary form.
+// append appends the binary encoding of h to b.
 func (h header) append(b []byte) ([]byte, error) {
 	if !h.client.IsValid() || !h.standby.IsValid() {
 		return b, fmt.Errorf("%v or %v is not an IP address", h.client, h.standby)
@@ -68,7 +68,8 @@ func readHeader(r io.Reader) (header, error) {
 
 // readProxyHeader reads a PROXY header of either version without consuming any bytes after it.
 func readProxyHeader(r io.Reader) (h *proxyproto.Header, err error) {
-	// The parser reads ahead, so find the end of the header first. The connection then needs no read buffer.
+	// The PROXY parser would read past the header and consume client data. To prevent that, find the end of the header
+	// here and give the parser only those bytes.
 	var b bytes.Buffer
 	_, err = io.CopyN(&b, r, int64(len(proxyproto.SIGV2)))
 	if bytes.Equal(b.Bytes(), proxyproto.SIGV2) {

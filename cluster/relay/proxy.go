@@ -30,8 +30,9 @@ type proxyListener struct {
 	err     error // why the listener stopped; set before done is closed
 }
 
-// TrustProxies wraps a TCP listener. Connections from the trusted networks must start with a PROXY protocol header, and
-// then report the client address in that header. Connections from elsewhere are passed on unchanged.
+// TrustProxies wraps a TCP listener. A connection from one of the trusted networks must start with a PROXY protocol
+// header. Its RemoteAddr method then returns the client address from that header. Connections from elsewhere are passed
+// on unchanged.
 func TrustProxies(ln net.Listener, trusted []netip.Prefix, log *slog.Logger) net.Listener {
 	if len(trusted) == 0 {
 		return ln
@@ -54,7 +55,7 @@ func (l *proxyListener) handle(ctx context.Context, socket net.Conn) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var slot connlimit.Slot
-	_ = l.pending.Admit(&slot, socket.RemoteAddr(), evictFunc(cancel)) // cannot fail: every entry is evictable
+	_ = l.pending.Admit(&slot, socket.RemoteAddr(), evictFunc(cancel)) // cannot fail: a full table evicts another connection
 	defer l.pending.Release(&slot)
 	stop := context.AfterFunc(ctx, func() { _ = socket.Close() })
 	c, err := l.identify(socket)

@@ -21,7 +21,7 @@ func (p *fixture) behindProxy(t *testing.T, network string) string {
 func TestProxiedAddressReachesThePrimary(t *testing.T) {
 	p := startRelaying(t)
 	address := p.behindProxy(t, "127.0.0.0/8")
-	dial(t, address) // never sends its header
+	dial(t, address) // a client that never sends its PROXY header must not block the others
 	_, v2 := sample(t, "[2001:db8::7]:51000", "[2001:db8::1]:1", "admin")
 	for header, want := range map[string]string{
 		proxyV1: "192.0.2.7:51000", string(v2): "[2001:db8::7]:51000",

@@ -40,8 +40,8 @@ type Receiver struct {
 
 	accepted, refused atomic.Uint64
 
-	handshakes connlimit.Table // by the peer's address
-	clients    connlimit.Table // by the client's address
+	handshakes connlimit.Table // limits connections that are still in the handshake; grouped by the sender's address
+	clients    connlimit.Table // limits relayed connections; grouped by the original client's address
 
 	mu        sync.Mutex
 	listeners map[string]*listener
@@ -158,7 +158,7 @@ func (r *Receiver) handshake(ctx context.Context, s *socket) error {
 	if err := r.clients.Admit(&s.slot, c.client, s); err != nil {
 		return err
 	}
-	s.SetEvictable(false) // until the frontend decides otherwise
+	s.SetEvictable(false) // from now on, the frontend decides whether this connection may be evicted
 	return l.deliver(ctx, c, r.o.HandshakeTimeout)
 }
 

@@ -9,8 +9,10 @@ import (
 	"github.com/leasemq/broker/cluster/peers"
 )
 
-// digestMismatches describes each node whose access settings differ from the primary's. A failover to such a node would
-// change who can connect. Nodes that report no digests, such as older versions, are not compared.
+// digestMismatches describes each node whose authentication or ACL settings differ from the primary's. A failover to
+// such a node would change who can connect.
+//
+// Nodes report these settings as hashes (digests). Nodes that report none, such as older versions, are not compared.
 func (st *Status) digestMismatches() (problems []string) {
 	i := slices.IndexFunc(st.Nodes, func(n NodeStatus) bool { return n.Node == st.Primary })
 	if i < 0 || len(st.Nodes[i].Digests) == 0 {

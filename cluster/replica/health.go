@@ -78,7 +78,7 @@ func (r *Replica) Ready() (string, error) {
 	return fmt.Sprintf("%s; node failures tolerated: %d", detail, st.FailuresTolerated), nil
 }
 
-// fault returns the reason why this node cannot fill its role, or "" if it can.
+// fault returns the reason why this node cannot work as a broker or witness, or "" if it can.
 func (r *Replica) fault(role peers.Role) string {
 	if store := r.store(); store != nil {
 		if err := cmp.Or(store.Damage(), store.Err()); err != nil {
@@ -129,7 +129,7 @@ func (st *Status) assess() {
 		cutOff[n.Node] = n.KeepsLog && (!n.Reachable || n.Relay == relayFailing)
 		switch role := peers.Role(n.Role); {
 		case !n.Reachable && n.faulty:
-			// The warning arrived by gossip, and the node may have crashed since then.
+			// The warning arrived earlier by gossip. The unreachable node may have crashed since then.
 			st.Problems = append(st.Problems, n.Node+" cannot be reached; its last report was: "+n.Warning)
 		case !n.Reachable:
 			st.Problems = append(st.Problems, n.Node+" cannot be reached")
@@ -145,7 +145,7 @@ func (st *Status) assess() {
 	for _, l := range st.Log.Replicas {
 		known = known || l.State != jetstream.ReplicaUnknown
 		switch {
-		case cutOff[l.Name], l.State == jetstream.ReplicaUnknown: // reported separately
+		case cutOff[l.Name], l.State == jetstream.ReplicaUnknown: // other checks in this function report these cases
 		case l.State == jetstream.ReplicaCurrent:
 			replicas++
 		default:
@@ -156,7 +156,7 @@ func (st *Status) assess() {
 		st.Problems = append(st.Problems, "this node cannot reach a log leader that has a quorum")
 	}
 	st.Problems = append(st.Problems, st.digestMismatches()...)
-	if st.Primary != "" { // service needs one broker and a majority of the log replicas
+	if st.Primary != "" { // to serve clients, the cluster needs one broker and a majority of the log replicas
 		st.FailuresTolerated = max(0, min(brokers-1, replicas-(logMemberCount/2+1)))
 	}
 }

@@ -37,7 +37,7 @@ func TestFailuresToleratedAndProblems(t *testing.T) {
 		c.edit(&st)
 		st.assess()
 		if got := strings.Join(st.Problems, "; "); got != c.problems || st.FailuresTolerated != c.tolerated {
-			t.Errorf("%s: tolerates %d failures with problems %q, want %d and %q", name, st.FailuresTolerated, got, c.tolerated, c.problems)
+			t.Errorf("%s: FailuresTolerated = %d and Problems = %q, want %d and %q", name, st.FailuresTolerated, got, c.tolerated, c.problems)
 		}
 	}
 }

@@ -18,7 +18,7 @@ import (
 )
 
 const (
-	generationPollInterval = 2 * time.Second // how often a halted node or a witness checks for a reseed
+	generationPollInterval = 2 * time.Second // how often to check for a new log, on a witness or a broker awaiting a reseed
 	stepDownTimeout        = time.Second
 	stepDownPollInterval   = 20 * time.Millisecond
 )

@@ -21,7 +21,8 @@ type Options struct {
 	Dir           string // data directory, locked by the caller
 	Secret        []byte // shared cluster secret; nil is only safe on loopback
 
-	// Digests, if set, returns digests of the node's access settings by configuration key. Status reports differences.
+	// Digests, if set, returns a hash of each authentication or ACL setting, by configuration key. Replica.Status
+	// compares the hashes to find nodes whose settings differ from the primary's.
 	Digests func() map[string]string
 
 	GossipAddr, LogAddr, RelayAddr netip.AddrPort

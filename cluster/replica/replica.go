@@ -248,7 +248,7 @@ func (r *Replica) follow(ctx context.Context) error {
 	o, store, mode := r.opts, r.store(), cluster.SyncQuorum
 	if o.Sync == "all" {
 		mode = cluster.SyncAll
-	} else if o.async() { // the core implements async mode; log writes still need a quorum
+	} else if o.async() { // in async mode, the core responds early, but log writes still need a quorum
 		r.logger.Warn(asyncWarning)
 	}
 	member, err := cluster.New(cluster.Options{

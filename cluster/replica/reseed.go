@@ -21,7 +21,8 @@ type reseedRequest struct {
 	done    chan error
 }
 
-// Reseed starts a new log generation from this node's store. The node must be halted and have the newest store.
+// Reseed starts a new log generation from this node's store. The node must have stopped following the old log, and its
+// store must be the newest in the cluster.
 //
 // The confirm argument is the node's name, followed by " without NAME" for each unreachable broker. For example, pass
 // "a without b" on node a while broker b is down.

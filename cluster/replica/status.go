@@ -59,7 +59,7 @@ type NodeStatus struct {
 	Relay               string            // "ok" or "failing"; empty if unknown or if the node does not relay
 	Store               string            // "ok", "damaged", "diverged" or "closed"; empty if unknown or on a witness
 	Warning             string
-	faulty              bool // the node cannot fill its role; Warning gives the reason
+	faulty              bool // the node cannot work as a broker or witness; Warning gives the reason
 }
 
 func followsLog(s peers.Status) bool {

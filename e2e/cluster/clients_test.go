@@ -106,7 +106,7 @@ func TestPahoSurvivesFailover(t *testing.T) {
 	const messages = 300
 	for i := range messages {
 		for p, pub := range publishers {
-			for to := range publishers { // the topic name must end in "2" for Collector.Check to reject duplicates
+			for to := range publishers { // Collector.Check rejects duplicates only on topics whose names end in "2" (for QoS 2)
 				topic := fmt.Sprintf("t%d/%d-qos2", to, p)
 				if i == 0 {
 					topics = append(topics, topic)

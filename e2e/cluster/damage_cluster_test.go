@@ -28,7 +28,7 @@ const replaceRemedy = "empty data directory"
 type damageCluster struct {
 	*testCluster
 	ledger      *ledger
-	replaceable *member // if not nil, this node may exit once with an error that asks for an empty data directory
+	replaceable *member // the node, if any, whose data the test may erase if it exits; see supervise
 }
 
 // startDamageCluster starts a healthy cluster that holds some messages.

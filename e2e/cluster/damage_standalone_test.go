@@ -80,7 +80,7 @@ func runStandaloneDamage(t *testing.T, r *rand.Rand, combo combination) {
 	case lost > 0 && combo.file != "wal" && combo.file != "table":
 		t.Error("salvage lost data although the damaged file was neither a write-ahead log nor a table file")
 	case lost > maxMessagesPerBlock && combo.damage == flip:
-		t.Error("salvage lost more than the damaged block")
+		t.Error("salvage lost more messages than the damaged block could have held")
 	}
 	l.createQueue()
 	l.write(ledgerBatch)

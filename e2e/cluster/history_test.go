@@ -26,7 +26,7 @@ type opKind string
 
 const (
 	opSend    opKind = "send"
-	opReceive opKind = "receive" // one operation per received message
+	opReceive opKind = "receive" // a batch receive is recorded as one operation per message
 	opDelete  opKind = "delete"
 	opClaim   opKind = "claim" // a node reported that it is the primary
 	opFault   opKind = "fault" // an outage, from the fault until the cluster serves clients again
@@ -49,7 +49,7 @@ type op struct {
 	Node    string `json:",omitempty"` // node that the request went to; for opFault, a description of the fault
 	Queue   string `json:",omitempty"`
 	Group   string `json:",omitempty"` // FIFO message group
-	ID      string `json:",omitempty"` // identifier in the body, unique per send
+	ID      string `json:",omitempty"` // unique ID that the test puts in the message body
 
 	MessageID  string        `json:",omitempty"`
 	Receipt    string        `json:",omitempty"`
@@ -212,8 +212,8 @@ func newHistory(ops []op) *history {
 	return s
 }
 
-// lastFaultEnd looks at the outages that had begun by the given time and returns when the last of them ended. It
-// returns -1 if none had begun.
+// lastFaultEnd returns the end time of the latest outage that began at or before the given time. It returns -1 if there
+// is no such outage.
 func (s *history) lastFaultEnd(before int64) int64 {
 	last := int64(-1)
 	for _, f := range s.faults {

@@ -361,7 +361,7 @@ func simulate(r *rand.Rand, groups, messages int) (ops []op) {
 		clock := int64(g)
 		at := func(o op) {
 			o.Outcome, o.Group, o.Queue = outcomeOK, "g"+strconv.Itoa(g), groupQueue
-			clock += 10 // the instant at which the operation takes effect; its call and return times surround it
+			clock += 10 // the operation takes effect now; its request starts earlier and its response arrives later
 			o.Call, o.Return = clock-r.Int64N(30), clock+r.Int64N(30)
 			ops = append(ops, o)
 		}

@@ -44,7 +44,7 @@ func (h *mixedHistory) receive(queue string, count int, numbers ...int) (got []*
 	return got
 }
 
-// delete records confirmed deletions.
+// delete tells the checker that a client deleted these messages and the broker confirmed it.
 func (h *mixedHistory) delete(leases ...*mixedLease) {
 	h.settling(leases...)
 	h.settled(leases...)

@@ -65,8 +65,8 @@ type mixedEntry struct {
 	sent       bool // the send was confirmed
 	aborted    bool // the message was sent in a transaction that was aborted
 	arrivals   int
-	counts     map[int]bool // receive counts that the message had when its original queue delivered it
-	failures   int          // at least this many deliveries have failed and count toward maxReceiveCount
+	counts     map[int]bool // the receive counts seen so far, excluding deliveries from the dead-letter queue
+	failures   int          // lower bound on the number of failed deliveries that count toward maxReceiveCount
 	rejected   bool         // a client requested dead-lettering
 	settling   bool         // a client requested deletion
 	deletedAt  time.Time    // when deletion was confirmed, or zero

@@ -229,7 +229,7 @@ func (s *mixedMQTT) subscribe(queue string) error {
 	return err
 }
 
-// unsubscribe ends a subscription. Its deliveries can still be acknowledged.
+// unsubscribe ends a subscription. The client can still acknowledge the messages that it has already received.
 func (s *mixedMQTT) unsubscribe(queue string) error {
 	if s.subs[queue] == nil {
 		return nil

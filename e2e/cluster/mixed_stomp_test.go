@@ -300,7 +300,8 @@ func (s *mixedSTOMP) consume(r *rand.Rand, queue string) error {
 	return err
 }
 
-// unsubscribe ends a subscription. Its deliveries can still be acknowledged during a grace period.
+// unsubscribe ends a random subscription. For a short time afterward, the broker still accepts ACKs for the messages
+// that the subscription received.
 func (s *mixedSTOMP) unsubscribe(r *rand.Rand) error {
 	s.subs = slices.DeleteFunc(s.subs, func(sub *mixedSub) bool { return sub.ended && len(sub.unacked) == 0 })
 	if len(s.subs) == 0 {

@@ -21,7 +21,7 @@ import (
 const (
 	mixedRounds       = 3
 	mixedRoundsSoak   = 20
-	mixedTime         = 1500 * time.Millisecond // duration of a round, excluding the drain
+	mixedTime         = 1500 * time.Millisecond // how long clients run in each round before the test empties the queues
 	mixedTimeSoak     = 10 * time.Second
 	mixedClients      = 4 // per protocol
 	maxMixedDrain     = time.Minute
@@ -118,7 +118,7 @@ func (m *mixedTest) run(r *rand.Rand) {
 	before := goroutines(m.t, m.n)
 	var client *harness.SQSClient
 	m.runClients(r, time.Duration(harness.SoakOr(int(mixedTime), int(mixedTimeSoak))), func() {
-		client = harness.DialSQS(m.t, m.n) // connect late, because a connection opened before the workload would time out
+		client = harness.DialSQS(m.t, m.n) // connect only now, because the connection would time out while idle during the workload
 		m.drain(client)
 	})
 	m.n.RequireAlive()
@@ -406,7 +406,8 @@ const (
 	mixedColor = "color"
 )
 
-// body returns a message body made of the group, the number and deterministic padding.
+// body returns a message body that holds the message's group and number, followed by filler bytes. The same arguments
+// always give the same body.
 func (m *mixedTest) body(group string, number int) string {
 	return fmt.Sprintf("%s %d %s", group, number, strings.Repeat("x", number*7919%m.maxPadding))
 }

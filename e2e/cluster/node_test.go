@@ -23,7 +23,7 @@ import (
 
 // Timeouts and polling interval for cluster tests.
 const (
-	clusterTimeout = 90 * time.Second // generous; only guards against hangs
+	clusterTimeout = 90 * time.Second // time limit for each wait; long enough that only a hang exceeds it
 	statusTimeout  = 10 * time.Second // time limit for one status request, during which the node queries its peers
 	pollInterval   = 50 * time.Millisecond
 	clusterLease   = 2 * time.Second // default duration of the primary lease

@@ -12,7 +12,7 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// oldRevision is the oldest revision from which a rolling upgrade is supported.
+// oldRevision is the Git commit of the oldest broker version from which a rolling upgrade is supported.
 const oldRevision = "fc4e5ae"
 
 // snapshotInstalled matches the message that either version logs after restoring a snapshot.

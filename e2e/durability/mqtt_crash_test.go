@@ -14,7 +14,7 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// Number of kills in the MQTT crash test.
+// These constants set how many times the MQTT crash test kills the broker.
 const (
 	defaultMQTTKills = 5
 	mqttKillsSoak    = 500

@@ -37,7 +37,7 @@ func (h *history) receive(count int, keys ...key) {
 	h.received(h.now, h.now, batch)
 }
 
-// delete records an acknowledged delete. It uses the same receipt handle that h.receive records.
+// delete records a delete that the broker acknowledged. The delete uses the receipt handle from the receive method.
 func (h *history) delete(k key) {
 	h.advance(time.Second)
 	h.deleting(k)

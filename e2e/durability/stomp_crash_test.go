@@ -87,7 +87,7 @@ func (l *stompChecker) update(queue, body string, change func(e *stompEntry)) {
 	change(l.entry(queue, body))
 }
 
-// arrived checks and records a delivery to a session.
+// arrived checks and records that a consumer connection received a message.
 func (l *stompChecker) arrived(session int, queue, body string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -20,7 +20,7 @@ type stompDisk struct {
 	t       *testing.T
 	n       *harness.Node
 	padding string
-	stored  map[string]bool // keys are the numbers of confirmed messages; a value is true until that message is consumed
+	stored  map[string]bool // the confirmed messages, by message number; the value becomes false once the message is consumed
 	next    int
 }
 
