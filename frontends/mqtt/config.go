@@ -1,6 +1,8 @@
 package mqtt
 
 import (
+	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -40,7 +42,15 @@ func defaultConfig() Config {
 }
 
 // Validate checks the constraints that the struct tags cannot express.
-func (c *Config) Validate() error { return c.Check("mqtt") }
+func (c *Config) Validate() error {
+	errs := []error{c.Check("mqtt")}
+	for _, filter := range c.DenySubscribe {
+		if match.CheckFilter(filter) != nil {
+			errs = append(errs, fmt.Errorf("mqtt.deny_subscribe: %q is not a topic filter such as internal/# or +/secret", filter))
+		}
+	}
+	return errors.Join(errs...)
+}
 
 // applySessionLimits sets the limits of a persistent session's queue.
 func (c *Config) applySessionLimits(q *core.QueueConfig) {

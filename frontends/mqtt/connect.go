@@ -37,8 +37,8 @@ func (c *conn) connect(pk *wire.Packet) error {
 	ack := wire.Connack{ReceiveMax: uint16(config.ReceiveMaximum), MaxPacket: uint32(config.MaxPacket), AliasMax: maxAliases}
 	interval := time.Duration(in.KeepAlive) * time.Second
 	if limit := config.KeepAliveMax; limit > 0 && (interval == 0 || interval > limit) && c.version == wire.V5 {
-		interval = limit
-		ack.HasKeepAlive, ack.KeepAlive = true, uint16(limit/time.Second)
+		interval = max(limit, time.Second) // a Server Keep Alive of 0 would tell the client not to send pings
+		ack.HasKeepAlive, ack.KeepAlive = true, uint16(interval/time.Second)
 	}
 	ack.SessionExpiry = config.capExpiry(in.SessionExpiry)
 	ack.HasExpiry = ack.SessionExpiry != in.SessionExpiry

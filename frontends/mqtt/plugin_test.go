@@ -62,6 +62,14 @@ func TestValidateRejectsURLAsOrigin(t *testing.T) {
 	}
 }
 
+func TestValidateRejectsMalformedDenyFilter(t *testing.T) {
+	c := defaultConfig()
+	c.DenySubscribe = []string{"a/#", "internal#"}
+	if err := c.Validate(); err == nil || !strings.HasPrefix(err.Error(), `mqtt.deny_subscribe: "internal#"`) {
+		t.Errorf("got %v, want an error for the second filter", err)
+	}
+}
+
 // testHooks is an authenticator and interceptor for tests.
 //   - A user's password is "of-" followed by the user name, such as "of-ann".
 //   - A user named like "ann@staff" is in the group "staff".

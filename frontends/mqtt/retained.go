@@ -44,6 +44,10 @@ type replayer struct {
 	copied  atomic.Bool              // true once this connection has begun queuing retained messages
 	worker  sync.WaitGroup
 
+	// delivering makes the session's two queues take turns. Otherwise one could send a topic's new retained message
+	// after the other has checked the old one with expireStale, but before it has sent it.
+	delivering sync.Mutex
+
 	// mu guards the fields below. It stays locked while a replay's progress is written to storage, so that the stored
 	// records match the pending map.
 	mu      sync.Mutex
@@ -236,7 +240,7 @@ func (p *replayer) runPass(ctx context.Context, r *replay) (err error) {
 			return false
 		}
 		r.after = topic
-		if r.sub.NoLocal && string(findProperty(m, propClientID)) == p.session.id {
+		if p.session.skipsOwn(&r.sub, m) {
 			return true
 		}
 		batch := &r.reliable

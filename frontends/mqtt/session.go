@@ -94,6 +94,11 @@ func (s *session) setExpiry(seconds uint32) {
 
 func (s *session) hasRecord() bool { return s.persistent || s.record.Will != nil }
 
+// skipsOwn reports whether the subscription has the No Local option and this client published the message.
+func (s *session) skipsOwn(sub *state.Sub, m *core.Stored) bool {
+	return sub.NoLocal && string(findProperty(m, propClientID)) == s.id
+}
+
 // save writes the session record, or deletes it if there is nothing to store.
 func (s *session) save() error {
 	return transact(context.Background(), s.client, func(tx *core.Tx) error {

@@ -46,6 +46,9 @@ type source struct {
 // consume starts delivering the source's messages to the client.
 func (c *conn) consume(s *source) {
 	options := push.ConsumeOptions{Shared: s.kind == sourceShared, GroupFilter: s.shared.filter}
+	if !options.Shared {
+		options.Serialize = &c.replayer.delivering
+	}
 	s.conn, s.consumer = c, c.Consume(s.queue, options, s)
 	c.Lock()
 	defer c.Unlock()
@@ -143,7 +146,7 @@ func (s *source) appendLocked(b *[]byte, d *core.Delivery, now int64) bool {
 	c := s.conn
 	var p outgoing
 	c.encoder.convert(&p, d, s.queue, now)
-	s.applySubscriptionsLocked(&p)
+	s.applySubscriptionsLocked(&p, d)
 	send := s.admit(d)
 	if s.kind == sourceReliable && c.outbound.isInherited(d.Seq) {
 		p.QoS = 2
@@ -195,7 +198,7 @@ func (s *source) appendLocked(b *[]byte, d *core.Delivery, now int64) bool {
 
 // applySubscriptionsLocked finds the client's subscriptions that match a message. It uses their options to set the QoS,
 // RETAIN flag and subscription identifiers of packet p.
-func (s *source) applySubscriptionsLocked(p *outgoing) {
+func (s *source) applySubscriptionsLocked(p *outgoing, d *core.Delivery) {
 	c := s.conn
 	if s.kind == sourceShared {
 		p.Retain = false
@@ -217,7 +220,9 @@ func (s *source) applySubscriptionsLocked(p *outgoing) {
 		// the message's QoS below 1.
 		granted := byte(1)
 		for _, sub := range subs {
-			granted = max(granted, p.apply(sub))
+			if !c.session.skipsOwn(sub, &d.Stored) {
+				granted = max(granted, p.apply(sub))
+			}
 		}
 		p.QoS = min(p.QoS, granted)
 	} else {

@@ -187,7 +187,7 @@ func (c *conn) addSubscription(r *subscribeRequest) error {
 		}
 	}
 	c.subs.put(r.Sub)
-	if r.previous != nil && r.previous.QoS == 2 && r.QoS < 2 {
+	if r.previous != nil && r.previous.QoS == 2 && (r.QoS < 2 || r.NoLocal) {
 		if err := c.session.saveUnconfirmed(c.unconfirmed()); err != nil {
 			return c.undoOnError(r, err)
 		}
@@ -312,7 +312,7 @@ func (c *conn) joinShared(sub *state.Sub) error {
 	if !q.valid(c.Client) {
 		return core.ErrInvalidTopic
 	}
-	if q.isGroup() && c.server.config.denies(q.filter) {
+	if config := c.server.config; config.denies(sub.Filter) || q.isGroup() && config.denies(q.filter) {
 		return errDenied
 	}
 	if err := authorizeFilter(c.Client, sub.Filter); err != nil {

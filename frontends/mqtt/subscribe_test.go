@@ -82,3 +82,34 @@ func TestBridgeGetsAtMostTwentyUnfinishedQoS2Messages(t *testing.T) {
 		b< PUBLISH t qos=2 id=$next p=21`
 	synctest.Test(t, func(t *testing.T) { runScript(t, script) })
 }
+
+// The old and new values have different QoS levels, so two goroutines deliver them to the subscriber.
+func TestRetainedMessageNeverFollowsItsReplacement(t *testing.T) {
+	const rounds, topics = 50, 64
+	synctest.Test(t, func(t *testing.T) {
+		ln := frontendtest.NewPipeListener()
+		serveOn(t, "mqtt", ln)
+		sub, pub := newPeer(ln.Dial(t)), newPeer(ln.Dial(t))
+		defer sub.HangUp()
+		defer pub.HangUp()
+		must(t, sub.connect("v=5 id=s clean"))
+		must(t, pub.connect("v=5 id=p clean"))
+		for round := range rounds {
+			must(t, pub.write(numbered(topics, fmt.Sprintf("PUBLISH %d/%%02d retain p=old;", round))+"PINGREQ"))
+			synctest.Wait()
+			must(t, sub.write(fmt.Sprintf("SUBSCRIBE 1 %d/#:qos=1", round)))
+			topic, last := fmt.Sprintf("%d/01", round), ""
+			must(t, pub.write("PUBLISH "+topic+" retain qos=1 id=1 p=new"))
+			for {
+				pk, err := sub.await(packets.Publish, time.Second)
+				if err != nil {
+					break
+				}
+				if pk.TopicName == topic {
+					last = string(pk.Payload)
+				}
+			}
+			equal(t, "last value", last, "new")
+		}
+	})
+}

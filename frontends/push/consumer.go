@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -82,6 +83,9 @@ type ConsumeOptions struct {
 	// GroupFilter is the topic filter of a subscription that several users share. Messages whose topic this client may
 	// not read stay in the queue for the others. Do not combine GroupFilter with Selector or Sticky.
 	GroupFilter string
+	// Serialize, if set, is held from the start of BeforeDeliver to the end of DeliverLocked. Among consumers that share
+	// it, none can write a message between another's two calls.
+	Serialize *sync.Mutex
 }
 
 type consumerState uint8
@@ -349,9 +353,7 @@ func (k *Consumer) offer(batch []core.Delivery) {
 	if k.options.DiscardDenied {
 		batch, k.held = k.discardDenied(batch), nil
 	}
-	if len(batch) > 0 {
-		k.sink.BeforeDeliver(batch)
-	} else if k.reserved == 0 {
+	if len(batch) == 0 && k.reserved == 0 {
 		return
 	}
 	taken, offered := k.deliver(batch)
@@ -366,10 +368,17 @@ func (k *Consumer) offer(batch []core.Delivery) {
 }
 
 // deliver passes a batch to the Sink and returns how many messages the Sink accepted. If the batch is empty or the
-// consumer has stopped, the Sink is not called and the second result is false.
+// consumer has stopped, DeliverLocked is not called and the second result is false.
 //
 // Either way, deliver frees the write buffer space that was reserved for the batch.
 func (k *Consumer) deliver(batch []core.Delivery) (taken int, offered bool) {
+	if mu := k.options.Serialize; mu != nil {
+		mu.Lock()
+		defer mu.Unlock()
+	}
+	if len(batch) > 0 {
+		k.sink.BeforeDeliver(batch)
+	}
 	c := k.conn
 	c.Lock()
 	defer c.Unlock()
