@@ -69,7 +69,8 @@ type Options struct {
 	Observers []Observer
 	// ReservedQueuePrefixes identifies the internal queues of frontends; see [Client.ReservedQueue].
 	ReservedQueuePrefixes []string
-	// ReservedTopicPrefixes identifies topics that accept only messages marked Internal. Those messages cause no events.
+	// ReservedTopicPrefixes identifies topics that accept only messages marked Internal. Those messages cause no events,
+	// and do not match filters that start with a wildcard.
 	ReservedTopicPrefixes []string
 	// VirtualTopics bind new queues to topics by name. If it is empty, match.DefaultVirtualTopic applies.
 	VirtualTopics []match.VirtualTopic

@@ -121,8 +121,13 @@ func (b *eventBus) start(observers []Observer, log *slog.Logger) {
 
 func (b *eventBus) wants(kind string) bool { return len(b.queues) > 0 && b.byKind[kind] != nil }
 
-// reserved reports whether a topic or filter belongs to a plugin, and therefore causes no events.
-func (b *eventBus) reserved(topic string) bool { return hasAnyPrefix(topic, b.reservedTopics) }
+// reserved reports whether a topic or filter belongs to a plugin, and therefore causes no events. The prefix "a/"
+// also reserves the topic "a", because subscribers to "a/#" receive it.
+func (b *eventBus) reserved(topic string) bool {
+	return slices.ContainsFunc(b.reservedTopics, func(prefix string) bool {
+		return strings.HasPrefix(topic, prefix) || topic == strings.TrimSuffix(prefix, "/")
+	})
+}
 
 // recordTopic returns the topic of an encoded message, or "". The result shares memory with rec.
 func recordTopic(rec []byte) string {

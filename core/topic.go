@@ -158,6 +158,10 @@ func (e *Engine) targets(p *TopicPublish) ([]target, error) {
 	}
 	var buf [16]*binding
 	bindings := e.bindings.tree.Append(buf[:0], p.Topic)
+	if e.events.reserved(p.Topic) {
+		// Like topics that start with '$', a plugin's topics do not match filters that start with a wildcard.
+		bindings = slices.DeleteFunc(bindings, func(b *binding) bool { return b.Filter[0] == '#' || b.Filter[0] == '+' })
+	}
 	targets := make([]target, 0, len(bindings))
 	for _, b := range bindings {
 		if !b.Options.accepts(p) || !b.authorized(e, p) {

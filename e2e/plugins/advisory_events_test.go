@@ -175,3 +175,14 @@ func TestUnknownAdvisoryIsRejected(t *testing.T) {
 		t.Errorf("error = %v, want one that lists the valid events", err)
 	}
 }
+
+func TestLeadingWildcardsDoNotMatchAdvisories(t *testing.T) {
+	withAdvisories(t, "destination", func(f advisoryFixture) {
+		f.declare("all", core.QueueConfig{}, core.Binding{Filter: "#"}, core.Binding{Filter: "+/+/+"})
+		f.expect("Queue", "Queue")
+		f.check(f.publish("ActiveMQ/AdvisoryBoard"))
+		if got := f.take("all", core.SettleDelete); len(got) != 1 {
+			f.Errorf("received %d messages, want only the client's message", len(got))
+		}
+	})
+}

@@ -42,8 +42,10 @@ func TestConsumerAdvisoriesCountAllProtocols(t *testing.T) {
 	expect("RemoveInfo m 0")
 	expect("ConsumerInfo m 1")
 
-	if err := s.Do("SEND", "forged", "destination", "/topic/ActiveMQ.Advisory.Connection"); err == nil {
-		t.Error("a client published an advisory")
+	for _, topic := range []string{"/topic/ActiveMQ.Advisory.Connection", "/topic/ActiveMQ.Advisory"} {
+		if err := harness.DialSTOMP(t, n.Addr("stomp")).Do("SEND", "forged", "destination", topic); err == nil {
+			t.Errorf("a client published to %s", topic)
+		}
 	}
 }
 
