@@ -139,7 +139,7 @@ func (p *queueOps) checkSkipped() error {
 			if q.memory == nil {
 				q.startExpiryLocked() // without consumers, expired messages could otherwise block the topic forever
 			}
-			return fmt.Errorf("queue %q: %w", q.name, ErrQueueFull)
+			return fmt.Errorf("queue %q: %w", q.name, ErrCopyRefused)
 		}
 	}
 	return nil

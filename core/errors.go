@@ -49,3 +49,6 @@ var (
 	// messages from the source queue.
 	ErrDeadLetterQueue = errors.New("dead-letter queue is not valid")
 )
+
+// ErrCopyRefused is an ErrQueueFull from a queue that the message reached through a topic or route.
+var ErrCopyRefused = fmt.Errorf("%w", ErrQueueFull)

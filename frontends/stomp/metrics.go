@@ -1,6 +1,7 @@
 package stomp
 
 import (
+	"errors"
 	"sync/atomic"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -25,7 +26,7 @@ type counters struct {
 	in                                    [12]atomic.Int64 // counts of received frames, in the order of commands()
 	connected, messages, receipts, faults atomic.Int64     // counts of sent CONNECTED, MESSAGE, RECEIPT and ERROR frames
 	acked, nacked                         atomic.Int64     // counts of messages; one ACK or NACK can cover several
-	slow, ackTimeouts                     atomic.Int64
+	slow, ackTimeouts, topicFull          atomic.Int64
 }
 
 // read counts a received frame.
@@ -53,6 +54,18 @@ func (c *counters) settled(action core.SettleAction, n int) {
 		c.acked.Add(int64(n))
 	} else {
 		c.nacked.Add(int64(n))
+	}
+}
+
+// published counts the copies of topic messages that full queues refused, whether or not the publish failed.
+func (c *counters) published(results []core.TopicResult, err error) {
+	if errors.Is(err, core.ErrCopyRefused) {
+		c.topicFull.Add(1)
+	}
+	for _, r := range results {
+		if r.Full > 0 {
+			c.topicFull.Add(int64(r.Full))
+		}
 	}
 }
 
@@ -107,6 +120,7 @@ func (p *Plugin) collect(ch chan<- prometheus.Metric) {
 	counter("stalled_total", s.Stalled, "STOMP connections closed because the client stopped reading.")
 	counter("slow_subscribers_total", n.slow.Load(), "STOMP connections closed because a topic subscription overflowed.")
 	counter("held_too_long_total", n.ackTimeouts.Load(), "STOMP connections closed by the acknowledgement timeout.")
+	counter("topic_copies_refused_total", n.topicFull.Load(), "Copies of STOMP topic messages refused by a full queue.")
 	frames := prometheus.NewDesc("frames_total", "STOMP frames received and sent.", []string{"direction", "command"}, nil)
 	count := func(direction, command string, v *atomic.Int64) {
 		ch <- prometheus.MustNewConstMetric(frames, prometheus.CounterValue, float64(v.Load()), direction, command)

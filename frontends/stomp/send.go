@@ -79,7 +79,12 @@ type outgoing struct {
 func (c *conn) publish(o *outgoing, done func(error)) error {
 	switch o.to.kind {
 	case toTopic:
-		return c.Client.PublishTopicAsync(c.topicPublish(o), func(_ []core.TopicResult, err error) { done(err) })
+		err := c.Client.PublishTopicAsync(c.topicPublish(o), func(results []core.TopicResult, err error) {
+			c.server.counters.published(results, err)
+			done(err)
+		})
+		c.server.counters.published(nil, err)
+		return err
 	case toMany:
 		return c.publishMany(o, done)
 	}
@@ -105,7 +110,17 @@ func (c *conn) publishMany(o *outgoing, done func(error)) error {
 			return err
 		}
 	}
-	return tx.CommitAsync(func(_ []core.Published, err error) { done(err) })
+	return c.commitAsync(tx, done)
+}
+
+// commitAsync starts committing tx. If it returns nil, the done callback is called later with the result.
+func (c *conn) commitAsync(tx *core.Tx, done func(error)) error {
+	err := tx.CommitAsync(func(_ []core.Published, err error) {
+		c.server.counters.published(tx.Topics(), err)
+		done(err)
+	})
+	c.server.counters.published(nil, err)
+	return err
 }
 
 // parts returns one copy of the message per destination.

@@ -227,9 +227,7 @@ func (c *conn) commit(f *frame.Frame, t *transaction) *fault {
 	n := c.replies.add(reply{receipt: f.Get("receipt"), size: t.bytes})
 	c.Unlock()
 	if err == nil {
-		err = tx.CommitAsync(func(_ []core.Published, err error) {
-			c.completeReply(n, coreFault(err, ""))
-		})
+		err = c.commitAsync(tx, func(err error) { c.completeReply(n, coreFault(err, "")) })
 	}
 	if err != nil {
 		c.completeReply(n, coreFault(err, ""))
