@@ -59,3 +59,22 @@ func TestSlowSubscriberLossIsCounted(t *testing.T) {
 	f.admin("DELETE", "/api/v1/connections?user=bob")
 	f.awaitDiscarded("subscription_ended", 4)
 }
+
+func TestSubscriberQueuesBlockTopicsOnlyByChoice(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t, driver{})
+	f.node = harness.StartNode(t, "--memory", "--config", f.write("limits.yaml", `
+auto_create_queue: {max_size: 1MiB}
+policies: [{match: "Consumer.strict.>", overflow: reject}, {match: ">", max_messages: 1}]`))
+	c := harness.DialSTOMP(t, f.node.STOMP)
+	overfill := func(topic string, headers ...string) error {
+		c.Must(t, "SUBSCRIBE", "", append(headers, "id", "1")...)
+		c.Must(t, "UNSUBSCRIBE", "", "id", "1")
+		c.Must(t, "SEND", "x", "destination", topic)
+		return c.Do("SEND", "x", "destination", topic)
+	}
+	must(t, overfill("/topic/a", "destination", "/topic/a", "x-queue-name", "named", "durable", "true"))
+	must(t, overfill("/topic/VirtualTopic.b", "destination", "/queue/Consumer.A.VirtualTopic.b"))
+	f.awaitDiscarded("overflow", 2)
+	f.wantError(overfill("/topic/VirtualTopic.c", "destination", "/queue/Consumer.strict.VirtualTopic.c"), "Queue is full")
+}

@@ -72,6 +72,7 @@ func (req *request) autoCreate(name string) (core.Queue, error) {
 	if cfg.ContentDedup {
 		cfg.SaveDefaults()
 	}
+	req.client.ApplyVirtualDefaults(name, &cfg)
 	req.server.host.NewQueue(name, &cfg)
 	q, _, err := req.client.Declare(uncancelable(), name, cfg)
 	return q, err
@@ -123,6 +124,7 @@ func (req *request) newConfig(name string) (core.QueueConfig, error) {
 		return core.QueueConfig{}, err
 	}
 	cfg := core.DefaultQueueConfig(kind)
+	req.client.ApplyVirtualDefaults(name, &cfg)
 	if err := req.applyAttributes(&cfg, name, true); err != nil {
 		return cfg, err
 	}

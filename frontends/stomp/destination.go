@@ -299,6 +299,11 @@ func (c *conn) declare(d destination) error {
 // declareNamed creates a queue together with its bindings and reports whether it is new.
 func (c *conn) declareNamed(name string, args *queueArguments, bindings ...core.Binding) (created bool, err error) {
 	cfg := defaultQueueConfig(name)
+	if len(bindings) > 0 { // a topic subscription, which must not block its topic or fill the store
+		cfg.MaxMessages, cfg.MaxBytes, cfg.Overflow = durableMessages, durableBytes, core.OverflowDropOldest
+		cfg.SaveDefaults()
+	}
+	c.Client.ApplyVirtualDefaults(name, &cfg)
 	c.server.host.NewQueue(name, &cfg)
 	if strings.HasPrefix(name, durablePrefix) {
 		err = c.configureDurable(name, args, &cfg)

@@ -2,6 +2,8 @@ package stomp
 
 import (
 	"cmp"
+	"slices"
+	"strings"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
@@ -32,6 +34,20 @@ func (c *conn) configureDurable(name string, args *queueArguments, cfg *core.Que
 		return err // an existing queue keeps its limits
 	}
 	return c.Client.AuthorizeQueue(access.Manage, name)
+}
+
+// QueueDefaults implements [plugins.QueueDefaulter]. It bounds the durable subscriptions that an older version created
+// without limits. They keep OverflowReject, so the limits discard only new messages.
+func (*Plugin) QueueDefaults(q *core.Queue) {
+	cfg := &q.Config
+	old := strings.HasPrefix(q.Name, durablePrefix) && cfg.Defaults == nil && cfg.Overflow == core.OverflowReject
+	limitChosen := cfg.MaxMessages > 0 || cfg.MaxBytes > 0 ||
+		slices.Contains(cfg.Explicit, "max_messages") || slices.Contains(cfg.Explicit, "max_size")
+	if old && !limitChosen {
+		cfg.MaxMessages, cfg.MaxBytes = durableMessages, durableBytes
+		cfg.Defaults = new(core.DefaultQueueConfig(cfg.Kind))
+		cfg.Defaults.MaxMessages, cfg.Defaults.MaxBytes = durableMessages, durableBytes // policies may override them
+	}
 }
 
 // takeQuota counts the subscription toward its user's quota.
