@@ -78,3 +78,24 @@ policies: [{match: "Consumer.strict.>", overflow: reject}, {match: ">", max_mess
 	f.awaitDiscarded("overflow", 2)
 	f.wantError(overfill("/topic/VirtualTopic.c", "destination", "/queue/Consumer.strict.VirtualTopic.c"), "Queue is full")
 }
+
+func TestDeniedMessagesAreCounted(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t, driver{name: "stomp", login: loginSTOMP})
+	f.acl += "user alice\ntopic read b/#\n"
+	f.start()
+	alice := f.as("alice").(stompClient)
+	subscribe := []string{"id", "1", "destination", "/topic/b.>", "durable", "true"}
+	alice.Must(t, "SUBSCRIBE", "", subscribe...)
+	alice.Must(t, "UNSUBSCRIBE", "", "id", "1")
+	must(t, f.as("bob").(stompClient).publish("b/x", "x", false))
+	f.acl += "topic deny b/x\n"
+	f.reload()
+	alice.Must(t, "SUBSCRIBE", "", subscribe...)
+	f.awaitDiscarded("denied", 1)
+
+	// A QoS 0 publisher cannot be told that it was denied.
+	c := harness.DialMQTT(t, f.node.MQTT, harness.MQTTSession{ID: "a", User: "alice", Password: password})
+	must(t, c.Write(harness.Publication{Topic: "b/x"}.Packet()))
+	f.awaitDiscarded("refused", 1)
+}
