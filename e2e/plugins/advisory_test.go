@@ -42,6 +42,12 @@ func TestConsumerAdvisoriesCountAllProtocols(t *testing.T) {
 	expect("RemoveInfo m 0")
 	expect("ConsumerInfo m 1")
 
+	s.Must(t, "SUBSCRIBE", "", "id", "2", "destination", "/topic/a.b", "x-queue-name", "named")
+	expect("ConsumerInfo s 2")
+	if got := monitor.Next(t).Headers["destination"]; got != "/topic/ActiveMQ.Advisory.Consumer.Queue.named" {
+		t.Errorf("got an advisory on %s, want one for the named queue", got)
+	}
+
 	for _, topic := range []string{"/topic/ActiveMQ.Advisory.Connection", "/topic/ActiveMQ.Advisory"} {
 		if err := harness.DialSTOMP(t, n.Addr("stomp")).Do("SEND", "forged", "destination", topic); err == nil {
 			t.Errorf("a client published to %s", topic)

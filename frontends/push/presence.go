@@ -13,10 +13,14 @@ func (c *Conn) Announce() {
 	if c.presence == nil {
 		c.presence = c.Client.Connected(core.Peer{Protocol: c.server.options.Name, ClientID: info.ClientID, Remote: info.Remote})
 	}
-	targets := make([]core.Target, len(info.Subscriptions))
-	for i, s := range info.Subscriptions {
-		if targets[i].Topic = s.Topic; s.Topic == "" {
-			targets[i].Queue = s.Queue
+	targets := make([]core.Target, 0, len(info.Subscriptions))
+	for _, s := range info.Subscriptions {
+		if s.Topic != "" {
+			targets = append(targets, core.Target{Topic: s.Topic})
+		}
+		// A client that reads a topic through an ordinary queue is also a consumer of that queue.
+		if s.Topic == "" || s.Queue != "" && !c.Client.ReservedQueue(s.Queue) {
+			targets = append(targets, core.Target{Queue: s.Queue})
 		}
 	}
 	c.presence.SetSubscriptions(targets)
