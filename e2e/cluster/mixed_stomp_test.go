@@ -192,8 +192,10 @@ func (s *mixedSTOMP) send(r *rand.Rand, tx *mixedTx) error {
 		"priority", strconv.Itoa(r.IntN(10)),
 	}
 	switch {
-	case slices.ContainsFunc(queues, isFIFO) || chance(r, 30):
+	case slices.ContainsFunc(queues, isFIFO):
 		headers = append(headers, "JMSXGroupID", s.group, "_AMQ_DUPL_ID", fmt.Sprint(s.group, "-", s.next))
+	case chance(r, 30):
+		headers = append(headers, "JMSXGroupID", s.group)
 	case chance(r, 10):
 		headers = append(headers, "AMQ_SCHEDULED_DELAY", strconv.Itoa(r.IntN(500)))
 	}

@@ -338,3 +338,16 @@ func TestSQSDrainsADurableSubscription(t *testing.T) {
 		t.Errorf("unexpected extra message: %+v, %v", got, err)
 	}
 }
+
+func TestCompositeSendDeduplicatesOnlyInFIFOQueue(t *testing.T) {
+	n := harness.StartNode(t, "--memory")
+	sqs, stomp := harness.DialSQS(t, n), harness.DialSTOMP(t, n.STOMP)
+	for _, to := range []string{"/queue/q,/queue/q.fifo", "/queue/q.fifo,/queue/q"} {
+		stomp.Must(t, "SEND", "x", "destination", to, "JMSXGroupID", "g", "_AMQ_DUPL_ID", "1")
+	}
+	for queue, want := range map[string]string{"q": "2", "q.fifo": "1"} {
+		if got := sqs.Attributes(t, n.URL()+"/000000000000/"+queue)["ApproximateNumberOfMessages"]; got != want {
+			t.Errorf("queue %s has %s messages, want %s", queue, got, want)
+		}
+	}
+}

@@ -79,24 +79,36 @@ func (c *conn) checkTarget(o *outgoing, d *destination) *fault {
 	case d.kind == toReply && o.msg.Delay > 0:
 		return fail("Unsupported header", "A message to a temporary queue cannot be delayed.")
 	case o.msg.DedupID != "" && !strings.HasSuffix(d.queue, ".fifo"):
-		return c.checkDeduplicates(*d, args)
+		if bad := c.checkDeduplicates(o.to); bad != nil {
+			return bad
+		}
+		return c.checkArguments(d.queue, args)
 	case d.kind == toQueue:
 		return c.checkArguments(d.queue, args)
 	}
 	return nil
 }
 
-// checkDeduplicates rejects a deduplication ID unless the queue is FIFO. Policies can choose the kind of a new queue,
-// so a missing queue is created first.
-func (c *conn) checkDeduplicates(d destination, args *queueArguments) *fault {
-	d.args = args
-	if err := c.ensureQueue(d); err != nil {
-		return coreFault(err, d.text)
+// checkDeduplicates rejects a deduplication ID unless at least one destination is a FIFO queue. Policies can choose the
+// kind of a new queue, so a missing queue is created first.
+func (c *conn) checkDeduplicates(to destination) *fault {
+	targets := to.parts
+	if to.kind != toMany {
+		targets = []destination{to}
 	}
-	if q, err := c.Client.Queue(c.Context(), d.queue); err == nil && q.Config.Kind != core.KindFIFO {
-		return unsupportedHeader("_AMQ_DUPL_ID", "only FIFO queues deduplicate messages")
+	for _, d := range targets {
+		if d.kind == toTopic {
+			continue
+		}
+		d.args = to.args
+		if err := c.ensureQueue(d); err != nil {
+			return coreFault(err, d.text)
+		}
+		if q, err := c.Client.Queue(c.Context(), d.queue); err != nil || q.Config.Kind == core.KindFIFO {
+			return nil
+		}
 	}
-	return c.checkArguments(d.queue, args)
+	return unsupportedHeader("_AMQ_DUPL_ID", "only FIFO queues deduplicate messages")
 }
 
 // configuresQueue reports whether the arguments are invalid or change how a queue treats its messages.
