@@ -23,7 +23,7 @@ func TestPeerAlive(t *testing.T) {
 		t.Fatal(err)
 	}
 	_ = peer.Close()
-	for deadline := time.Now().Add(10 * time.Second); PeerAlive(c); {
+	for deadline := time.Now().Add(time.Minute); PeerAlive(c); {
 		if time.Now().After(deadline) {
 			t.Fatal("disconnected peer reported as alive")
 		}

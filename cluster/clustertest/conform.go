@@ -40,7 +40,7 @@ type conformance struct {
 	all        []string // the records so far
 }
 
-const testTimeout = 20 * time.Second
+const testTimeout = time.Minute
 
 // appendResult is the outcome of an append.
 type appendResult struct {

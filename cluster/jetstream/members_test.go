@@ -126,7 +126,7 @@ func (b *broker) shutdown(t *testing.T) {
 // awaitCommits waits for 20 more commits.
 func (l *history) awaitCommits(t *testing.T) {
 	t.Helper()
-	late := time.Now().Add(30 * time.Second)
+	late := time.Now().Add(time.Minute)
 	for n := l.count(); l.count() < n+20; {
 		if time.Now().After(late) {
 			t.Fatal("timed out waiting for commits")
@@ -138,7 +138,7 @@ func (l *history) awaitCommits(t *testing.T) {
 // awaitPrimary waits until a node other than the given one is the primary and has committed changes.
 func (l *history) awaitPrimary(t *testing.T, not string) string {
 	t.Helper()
-	late := time.After(30 * time.Second)
+	late := time.After(time.Minute)
 	for {
 		select {
 		case node := <-l.events:

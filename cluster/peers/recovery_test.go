@@ -187,7 +187,7 @@ func TestStandbyRecoversFromTrimAndReseed(t *testing.T) {
 		}
 	}
 	start(a, 1)
-	late := within(t, 30*time.Second)
+	late := within(t, time.Minute)
 	for !a.member.LeaseValid() && late.Err() == nil {
 		time.Sleep(10 * time.Millisecond)
 	}

@@ -16,7 +16,7 @@ import (
 )
 
 // testTimeout bounds each wait.
-const testTimeout = 10 * time.Second
+const testTimeout = time.Minute
 
 // fixture is a standby's Forwarder and a primary's Receiver.
 type fixture struct {

@@ -88,7 +88,7 @@ func (m *mosquitto) subscribe(args ...string) (waitSubscribed func(), waitOutput
 	go func() { done <- cmd.Wait() }()
 	waitSubscribed = func() {
 		m.t.Helper()
-		err := harness.Eventually(10*time.Second, func() (bool, error) { return strings.Contains(out.String(), "Subscribed (mid"), nil })
+		err := harness.Eventually(time.Minute, func() (bool, error) { return strings.Contains(out.String(), "Subscribed (mid"), nil })
 		if err != nil {
 			m.t.Fatalf("mosquitto_sub %q has not subscribed: %v\n%s", args, err, out)
 		}

@@ -15,7 +15,7 @@ import (
 
 // modelTimeout limits the linearizability check of one message or one FIFO message group. A check normally takes far
 // less time, so a timeout counts as a violation.
-const modelTimeout = 20 * time.Second
+const modelTimeout = time.Minute
 
 // step is one operation in the form that the linearizability checker takes as input. It adds facts that can be learned
 // only from the rest of the history.

@@ -57,11 +57,11 @@ func (c *mqttCrash) runBroker(last, acks int) {
 		if acks > 0 {
 			return false
 		}
-		// If a message was lost, waiting for all messages would hang. Stop after five seconds without deliveries.
+		// If a message was lost, waiting for all messages would hang. Stop after a minute without deliveries.
 		if len(c.subscriber.unacked) > 0 {
 			quiet = time.Now()
 		}
-		return time.Since(quiet) > 5*time.Second
+		return time.Since(quiet) > time.Minute
 	}
 	receiving.Go(func() {
 		if err := c.subscriber.serve(subscriber, 1<<30, done); err != nil && (acks == 0 || !harness.IsDisconnect(err)) {

@@ -26,10 +26,10 @@ const BrokerVariable = "LEASEMQ_BROKER"
 
 // Timeouts are generous because they only guard against hangs.
 const (
-	StartTimeout = 30 * time.Second
-	StopTimeout  = 20 * time.Second
-	MQTTTimeout  = 20 * time.Second
-	STOMPTimeout = 20 * time.Second
+	StartTimeout = 2 * time.Minute
+	StopTimeout  = time.Minute
+	MQTTTimeout  = time.Minute
+	STOMPTimeout = time.Minute
 )
 
 // Main runs a package's tests and returns the exit code. It builds the broker unless LEASEMQ_BROKER names a

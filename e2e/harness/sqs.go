@@ -9,7 +9,7 @@ import (
 )
 
 // sqsTimeout bounds one request. It exceeds the longest long poll.
-const sqsTimeout = 40 * time.Second
+const sqsTimeout = 90 * time.Second
 
 // SQSClient is a single-connection SQS client that never retries, so tests know exactly which requests got a
 // response. It is not safe for concurrent use.

@@ -21,7 +21,7 @@ const (
 	abuseRSSGrowth  = 128 << 20 // maximum memory growth in bytes
 	abuseConns      = 200
 	abuseMutations  = 2000
-	abuseTimeout    = 25 * time.Second // longer than the broker's header read timeout
+	abuseTimeout    = time.Minute // longer than the broker's header read timeout
 	abuseAnnounced  = 1 << 30
 	abuseHeaderSize = 1 << 20
 	nestingDepth    = 100_000

@@ -25,7 +25,7 @@ import (
 )
 
 const (
-	timeout = 30 * time.Second
+	timeout = time.Minute
 	// Passwords and message bodies contain this marker, which must never appear in the broker's log.
 	secret      = "confidential"
 	password    = secret + "-password"

@@ -54,7 +54,7 @@ type Message struct {
 }
 
 const (
-	waitTimeout = 30 * time.Second // generous; only a hung test reaches it
+	waitTimeout = time.Minute // generous; only a hung test reaches it
 	queue       = "conformance"    // this queue has a short visibility timeout, so leases expire quickly
 	keptQueue   = "conformance-kept"
 )

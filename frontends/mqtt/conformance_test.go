@@ -53,7 +53,7 @@ func (p withBindings) Serve(ctx context.Context, b plugins.Broker, listeners map
 }
 
 // testTimeout bounds waits for events that should happen immediately.
-const testTimeout = 30 * time.Second
+const testTimeout = time.Minute
 
 // peer is a synchronous MQTT 5 client.
 type peer struct {

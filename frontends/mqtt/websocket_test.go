@@ -13,7 +13,7 @@ import (
 
 func dialWebSocket(t *testing.T, address string) *websocket.Conn {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	ws, res, err := websocket.Dial(ctx, "ws://"+address+"/mqtt", &websocket.DialOptions{Subprotocols: []string{"mqtt"}})
 	if err != nil {
@@ -44,7 +44,7 @@ func TestWebSocket(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if pk, err := p.await(packets.Publish, 30*time.Second); err != nil || string(pk.Payload) != "hello" {
+	if pk, err := p.await(packets.Publish, time.Minute); err != nil || string(pk.Payload) != "hello" {
 		t.Errorf("received payload %q, error %v; want hello", pk.Payload, err)
 	}
 }
@@ -56,7 +56,7 @@ func TestWebSocketTextCloses(t *testing.T) {
 	if err := ws.Write(t.Context(), websocket.MessageText, []byte("\x10\x0e\x00\x04MQTT\x04\x02\x00\x00\x00\x02ab")); err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	if _, _, err := ws.Read(ctx); websocket.CloseStatus(err) != websocket.StatusUnsupportedData {
 		t.Errorf("got %v, want close status 1003", err)

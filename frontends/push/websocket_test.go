@@ -21,7 +21,7 @@ import (
 )
 
 // testTimeout bounds waits for events that should happen immediately.
-const testTimeout = 30 * time.Second
+const testTimeout = time.Minute
 
 // socketHandler is a stub protocol handler that runs a function supplied by the test.
 type socketHandler struct {

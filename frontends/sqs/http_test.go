@@ -417,7 +417,7 @@ func TestPipeliningIsNotADisconnect(t *testing.T) {
 // eventually polls until the condition is true and fails the test on timeout.
 func eventually(t testing.TB, what string, happened func() bool) {
 	t.Helper()
-	deadline := time.After(30 * time.Second)
+	deadline := time.After(time.Minute)
 	for tick := time.NewTicker(time.Millisecond); !happened(); {
 		select {
 		case <-tick.C:

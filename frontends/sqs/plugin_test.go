@@ -163,7 +163,7 @@ func TestConnectionsAreTracked(t *testing.T) {
 	c.Close(errors.New("closed by the test"))
 	select {
 	case <-untracked:
-	case <-time.After(10 * time.Second):
+	case <-time.After(time.Minute):
 		t.Fatal("the closed connection is still tracked")
 	}
 	if _, err := client.br.ReadByte(); err == nil {

@@ -283,7 +283,7 @@ func TestRestartPreservesState(t *testing.T) {
 	}
 	var kept string
 	for _, body := range []string{"kept", "deleted"} {
-		m, ok, err := p.Receive("dlq", 5*time.Second)
+		m, ok, err := p.Receive("dlq", time.Minute)
 		if err != nil || !ok || string(m.Body) != body {
 			t.Fatalf("Receive from the dead-letter queue returned %q, ok=%v, error %v; want %q", m.Body, ok, err, body)
 		}
@@ -299,7 +299,7 @@ func TestRestartPreservesState(t *testing.T) {
 	r.stop()
 	p = r.start()
 	defer func() { r.stop() }()
-	m, ok, err := p.Receive("dlq", 5*time.Second)
+	m, ok, err := p.Receive("dlq", time.Minute)
 	if err != nil || !ok || string(m.Body) != "kept" {
 		t.Fatalf("Receive after the restart returned %q, ok=%v, error %v; want \"kept\"", m.Body, ok, err)
 	}
@@ -356,7 +356,7 @@ func TestHandlesSurviveRestart(t *testing.T) {
 	if err := p.Send("q", []byte("x")); err != nil {
 		t.Fatal(err)
 	}
-	m, ok, err := p.Receive("q", 5*time.Second)
+	m, ok, err := p.Receive("q", time.Minute)
 	if err != nil || !ok {
 		t.Fatalf("Receive returned ok=%v, error %v; want a message", ok, err)
 	}

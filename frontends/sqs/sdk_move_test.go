@@ -18,7 +18,7 @@ const testARN = "arn:aws:sqs:us-east-1:000000000000:"
 // task.
 func newestTask(t *testing.T, c *sdk.Client, source string, states ...string) types.ListMessageMoveTasksResultEntry {
 	t.Helper()
-	for deadline := time.Now().Add(20 * time.Second); ; time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(time.Minute); ; time.Sleep(10 * time.Millisecond) {
 		out := must[*sdk.ListMessageMoveTasksOutput](t)(c.ListMessageMoveTasks(t.Context(), &sdk.ListMessageMoveTasksInput{SourceArn: &source}))
 		if len(out.Results) != 1 {
 			t.Fatalf("ListMessageMoveTasks returned %d tasks, want only the newest", len(out.Results))

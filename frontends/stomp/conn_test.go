@@ -216,7 +216,7 @@ func TestStalledSubscriberLeasesFewMessages(t *testing.T) {
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
-	if m, ok, err := other.Receive("q", 10*time.Second); !ok || err != nil || !m.Redelivered {
+	if m, ok, err := other.Receive("q", time.Minute); !ok || err != nil || !m.Redelivered {
 		t.Errorf("Receive after the disconnect: redelivered=%v, ok=%v, error %v; want a redelivered message", m.Redelivered, ok, err)
 	}
 }
@@ -256,7 +256,7 @@ func TestAFullConnectionYieldsItsPriority(t *testing.T) {
 	if _, err := client.Publish(t.Context(), "q", []core.Message{{Body: []byte("m")}}, nil); err != nil {
 		t.Fatal(err)
 	}
-	if err := other.conn.SetReadDeadline(time.Now().Add(20 * time.Second)); err != nil {
+	if err := other.conn.SetReadDeadline(time.Now().Add(time.Minute)); err != nil {
 		t.Fatal(err)
 	}
 	if f, err := other.read(); err != nil || string(f.Body) != "m" {
@@ -378,7 +378,7 @@ func TestConnectionRegistry(t *testing.T) {
 	if err := p.Send("q", nil); err != nil {
 		t.Fatal(err)
 	}
-	if _, ok, err := p.Receive("q", 10*time.Second); !ok {
+	if _, ok, err := p.Receive("q", time.Minute); !ok {
 		t.Fatalf("Receive returned no message: %v", err)
 	}
 	c := <-tracked

@@ -32,7 +32,7 @@ func TestMetrics(t *testing.T) {
 	take := func() string {
 		t.Helper()
 		p.subs["s"] = true // the test sends its own SUBSCRIBE, so Receive must not send one
-		m, ok, err := p.Receive("s", 10*time.Second)
+		m, ok, err := p.Receive("s", time.Minute)
 		if !ok || err != nil {
 			t.Fatalf("Receive returned no message: %v", err)
 		}

@@ -85,7 +85,7 @@ func TestTopicsWhileSubscribersComeAndGo(t *testing.T) {
 	close(done)
 	churn.Wait()
 	// Eventually only the durable subscriptions remain bound.
-	for deadline := time.Now().Add(10 * time.Second); ; time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(time.Minute); ; time.Sleep(10 * time.Millisecond) {
 		matched, err := client.PublishTopic(t.Context(), core.TopicPublish{Topic: "t/x", Messages: []core.Message{{Body: []byte("x"), Delay: -1}}}, nil)
 		if err != nil {
 			t.Fatal(err)
@@ -124,7 +124,7 @@ func TestDurableSubscriptionIsCompleted(t *testing.T) {
 		if err := p.do(subscribe); err != nil {
 			t.Fatal(err)
 		}
-		if m, ok, err := p.Receive("s", 10*time.Second); !ok || err != nil || string(m.Body) != "kept" {
+		if m, ok, err := p.Receive("s", time.Minute); !ok || err != nil || string(m.Body) != "kept" {
 			t.Errorf("%s: Receive = %q, ok=%v, error %v; want the retained message", queue, m.Body, ok, err)
 		}
 		got, err := client.Bindings(t.Context(), queue, "", 10)

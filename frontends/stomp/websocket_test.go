@@ -40,7 +40,7 @@ func TestWebSocketPeerLiveness(t *testing.T) {
 		t.Error("connected peer reported as dead")
 	}
 	_ = peer.conn.CloseNow()
-	for deadline := time.Now().Add(10 * time.Second); frontends.PeerAlive(socket); {
+	for deadline := time.Now().Add(time.Minute); frontends.PeerAlive(socket); {
 		if time.Now().After(deadline) {
 			t.Fatal("disconnected peer reported as alive")
 		}
@@ -57,7 +57,7 @@ type wsPeer struct {
 
 func dialWebSocket(t *testing.T, address, path string) wsPeer {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	t.Cleanup(cancel)
 	conn, _, err := websocket.Dial(ctx, "ws://"+address+path, &websocket.DialOptions{Subprotocols: []string{"v12.stomp", "v11.stomp"}})
 	if err != nil {

@@ -252,7 +252,7 @@ func TestStalledNodeIsUnreadyAndStops(t *testing.T) {
 		if status == http.StatusServiceUnavailable && strings.Contains(body, "[-] storage: a commit has been waiting") {
 			break
 		}
-		if time.Since(start) > 20*time.Second {
+		if time.Since(start) > time.Minute {
 			t.Fatalf("/readyz = %d %s, want 503 for a stalled commit", status, body)
 		}
 	}

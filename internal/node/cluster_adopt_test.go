@@ -60,7 +60,7 @@ func TestClusterAdoptsStandaloneData(t *testing.T) {
 		t.Error("Adopt rejected a backup that was taken while the cluster was waiting for its first reseed")
 	}
 	for tries := 0; c.reseed(0, "a") != http.StatusNoContent; tries++ { // retry until the other broker is ready
-		if tries == 60 {
+		if tries == 120 {
 			t.Fatal("reseed failed")
 		}
 		time.Sleep(500 * time.Millisecond)

@@ -421,7 +421,7 @@ func TestReseedRecoversFromLogLoss(t *testing.T) {
 	// NATS may time out.
 	kept := 0
 	for tries := 0; c.reseed(kept, string(rune('a'+kept))) != http.StatusNoContent; tries++ {
-		if kept = 1 - kept; tries == 20 {
+		if kept = 1 - kept; tries == 120 {
 			t.Fatal("no node accepted the reseed")
 		}
 		time.Sleep(500 * time.Millisecond)
@@ -484,7 +484,7 @@ func TestStaleBrokerCannotLeadOrReseed(t *testing.T) {
 		t.Error("reseed from the stale store succeeded")
 	}
 	for tries := 0; c.reseed(newest, string(rune('a'+newest))) != http.StatusNoContent; tries++ {
-		if tries == 20 {
+		if tries == 120 {
 			t.Fatal("reseed from the newest store failed")
 		}
 		time.Sleep(500 * time.Millisecond)

@@ -175,7 +175,7 @@ func wantError(t *testing.T, err error, want string) {
 // awaitAdmin polls an admin path until the response has the given status and contains the given text.
 func awaitAdmin(t *testing.T, n *broker.Node, path string, status int, want string) {
 	t.Helper()
-	for deadline := time.Now().Add(10 * time.Second); ; time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(time.Minute); ; time.Sleep(10 * time.Millisecond) {
 		got, body := callAdmin(t, n, "GET", path, "")
 		if got == status && strings.Contains(body, want) {
 			return

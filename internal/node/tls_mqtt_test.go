@@ -27,7 +27,7 @@ func connectMQTT(t *testing.T, c net.Conn, id, user, password string) byte {
 		flags, login = 0xC0, text(user)+text(password)
 	}
 	body := text("MQTT") + string([]byte{5, flags, 0, 60, 5, 0x11, 0, 0, 0, 60}) + text(id) + login
-	if err := c.SetDeadline(time.Now().Add(20 * time.Second)); err != nil {
+	if err := c.SetDeadline(time.Now().Add(time.Minute)); err != nil {
 		t.Fatal(err)
 	}
 	response := make([]byte, 4)

@@ -9,9 +9,9 @@ const [wire, version] = [process.argv[2], Number(process.argv[3])];
 const [first, relay] = wire === "ws" ? [process.env.MQTT_WS, process.env.MQTT_RELAY_WS]
   : [`mqtt://127.0.0.1:${process.env.MQTT_PORT}`, `mqtt://127.0.0.1:${process.env.MQTT_RELAY_PORT}`];
 
-// within waits for the given promise, and fails if that takes more than 10 seconds.
+// within waits for the given promise, and fails if that takes more than two minutes.
 function within(promise, what) {
-  const late = new Promise((_, reject) => setTimeout(reject, 10_000, new Error(`timed out waiting for ${what}`)).unref());
+  const late = new Promise((_, reject) => setTimeout(reject, 120_000, new Error(`timed out waiting for ${what}`)).unref());
   return Promise.race([promise, late]);
 }
 

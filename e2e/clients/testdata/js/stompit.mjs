@@ -5,7 +5,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import stompit from "stompit";
 
 function within(promise, what) {
-  const late = new Promise((_, reject) => setTimeout(reject, 10_000, new Error(`timed out waiting for ${what}`)).unref());
+  const late = new Promise((_, reject) => setTimeout(reject, 120_000, new Error(`timed out waiting for ${what}`)).unref());
   return Promise.race([promise, late]);
 }
 

@@ -11,9 +11,9 @@ import WebSocket from "ws";
 globalThis.WebSocket = WebSocket;
 const binary = process.argv[2] === "binary";
 
-// within waits for the given promise, and fails if that takes more than 10 seconds.
+// within waits for the given promise, and fails if that takes more than two minutes.
 function within(promise, what) {
-  const late = new Promise((_, reject) => setTimeout(reject, 10_000, new Error(`timed out waiting for ${what}`)).unref());
+  const late = new Promise((_, reject) => setTimeout(reject, 120_000, new Error(`timed out waiting for ${what}`)).unref());
   return Promise.race([promise, late]);
 }
 

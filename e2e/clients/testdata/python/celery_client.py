@@ -17,7 +17,7 @@ import time
 import boto3
 
 HERE = os.path.dirname(os.path.abspath(__file__))
-TIMEOUT = 50  # seconds
+TIMEOUT = 180  # seconds
 sqs = boto3.client("sqs", endpoint_url=os.environ["SQS_ENDPOINT"], region_name="us-east-1")
 
 

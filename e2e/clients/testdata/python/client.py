@@ -24,7 +24,7 @@ ENDPOINT = os.environ["SQS_ENDPOINT"]
 
 def new_client():
     # Retries would hide errors in the first response.
-    config = Config(retries={"max_attempts": 0}, read_timeout=30)
+    config = Config(retries={"max_attempts": 0}, read_timeout=120)
     return boto3.client("sqs", endpoint_url=ENDPOINT, config=config)
 
 

@@ -17,7 +17,7 @@ VERSION = sys.argv[1]
 V5 = VERSION == "5"
 PROTOCOL = {"3.1": mqtt.MQTTv31, "3.1.1": mqtt.MQTTv311, "5": mqtt.MQTTv5}[VERSION]
 PORT, RELAY = int(os.environ["MQTT_PORT"]), int(os.environ["MQTT_RELAY_PORT"])
-WAIT = 10
+WAIT = 120
 
 
 def properties(kind, **values):

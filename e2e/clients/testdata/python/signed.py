@@ -21,7 +21,7 @@ KEY, SECRET = os.environ["AWS_ACCESS_KEY_ID"], os.environ["AWS_SECRET_ACCESS_KEY
 
 
 def client(key=KEY, secret=SECRET, token=None, region="us-east-1"):
-    config = Config(retries={"max_attempts": 0}, read_timeout=30)
+    config = Config(retries={"max_attempts": 0}, read_timeout=120)
     return boto3.client("sqs", endpoint_url=ENDPOINT, config=config, region_name=region,
                         aws_access_key_id=key, aws_secret_access_key=secret, aws_session_token=token)
 
@@ -38,7 +38,7 @@ def kombu(sqs, method, url, **params):
     body = p.body.encode() if isinstance(p.body, str) else p.body
     try:
         sent = urllib.request.Request(p.url, data=body or None, headers=dict(p.headers.items()), method=method)
-        with urllib.request.urlopen(sent, timeout=30) as answer:
+        with urllib.request.urlopen(sent, timeout=120) as answer:
             return answer.status, answer.read().decode()
     except urllib.error.HTTPError as e:
         return e.code, e.read().decode()

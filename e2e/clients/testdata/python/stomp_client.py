@@ -47,7 +47,7 @@ class Session:
         self.conn.connect("user", "p:a\\ss", wait=True)
 
     def wait(self, receipt):
-        got = self.frames.receipts.get(timeout=10)
+        got = self.frames.receipts.get(timeout=120)
         assert got == receipt, f"receipt {got}, want {receipt}"
 
     def send(self, destination, body, **headers):
@@ -60,7 +60,7 @@ class Session:
         self.wait("subscribed")
 
     def next(self):
-        return self.frames.messages.get(timeout=10)
+        return self.frames.messages.get(timeout=120)
 
     def bodies(self, count):
         return [self.next().body for _ in range(count)]

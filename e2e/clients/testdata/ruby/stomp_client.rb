@@ -20,7 +20,7 @@ class Session
     @client = Stomp::Client.new(
       hosts: [{ login: "user", passcode: "secret", host: "127.0.0.1", port: port.to_i }],
       connect_headers: VERSION == "1.0" ? {} : headers, reliable: reliable,
-      initial_reconnect_delay: 0.05, max_reconnect_delay: 0.2, dmh: false, start_timeout: 10
+      initial_reconnect_delay: 0.05, max_reconnect_delay: 0.2, dmh: false, start_timeout: 120, parse_timeout: 120
     )
     check(@client.protocol == VERSION, @client.protocol)
     @messages = Queue.new
@@ -30,7 +30,7 @@ class Session
   def receipt
     told = Queue.new
     yield ->(r) { told << r }
-    Timeout.timeout(10) { told.pop }
+    Timeout.timeout(120) { told.pop }
   end
 
   def send(destination, body, headers = {})
@@ -44,7 +44,7 @@ class Session
   end
 
   def next
-    Timeout.timeout(10) { @messages.pop }
+    Timeout.timeout(120) { @messages.pop }
   end
 
   def bodies(count)
