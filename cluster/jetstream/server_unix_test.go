@@ -16,7 +16,7 @@ import (
 func TestSlowLogRecoveryDoesNotTimeOut(t *testing.T) {
 	skipIfShort(t)
 	const limit = time.Second
-	s := startServers(t, func(_ int, o *ServerOptions) { o.startWait = limit })
+	s := startServers(t, nil)
 	s.open(0)
 	s.stop(0)
 	index, err := filepath.Glob(filepath.Join(s.options[0].Dir, "jetstream", "*", "streams", "*", "msgs", "index.db"))
@@ -33,6 +33,7 @@ func TestSlowLogRecoveryDoesNotTimeOut(t *testing.T) {
 			t.Error(err)
 		}
 	}()
+	s.options[0].startWait = limit
 	s.start(0)
 	s.open(0)
 }

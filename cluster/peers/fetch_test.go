@@ -242,7 +242,7 @@ func TestCheckpointsAreBounded(t *testing.T) {
 	origin := openState(t, t.TempDir())
 	origin.applyTo(10)
 	served := filepath.Join(t.TempDir(), "checkpoints")
-	const idle = 500 * time.Millisecond
+	const idle = 3 * time.Second // must outlast the creation of all checkpoints on a busy machine
 	server := origin.serve(w, 1, Options{Dir: served, IdleTimeout: idle})
 	for range maxCheckpoints {
 		if _, err := w.peers.call(testContext(t), "n1", &request{Op: opCheckpoint}, time.Minute); err != nil {

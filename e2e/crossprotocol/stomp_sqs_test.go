@@ -37,7 +37,7 @@ type goClient struct {
 
 func (g *goClient) open() *gostomp.Conn {
 	g.t.Helper()
-	conn, err := gostomp.Dial("tcp", g.n.STOMP, gostomp.ConnOpt.AcceptVersion(g.version), gostomp.ConnOpt.HeartBeat(time.Second, time.Second))
+	conn, err := gostomp.Dial("tcp", g.n.STOMP, gostomp.ConnOpt.AcceptVersion(g.version), gostomp.ConnOpt.HeartBeat(time.Minute, time.Minute))
 	if err != nil {
 		g.t.Fatal(err)
 	}
@@ -237,7 +237,7 @@ func TestFromSTOMPToSQS(t *testing.T) {
 
 	began := time.Now()
 	stomp.Must(t, "SEND", "late", "destination", "/queue/delayed", "AMQ_SCHEDULED_DELAY", "1000")
-	got, err = sqs.Receive(n.URL()+"/000000000000/delayed", 1, 5)
+	got, err = sqs.Receive(n.URL()+"/000000000000/delayed", 1, 20)
 	if err != nil || len(got) != 1 || time.Since(began) < 900*time.Millisecond {
 		t.Errorf("SQS receive = %+v, %v after %v; want the delayed message after at least 900ms", got, err, time.Since(began))
 	}

@@ -36,8 +36,8 @@ func TestGracefulShutdown(t *testing.T) {
 	if code := n.Stop(); code != 0 {
 		t.Errorf("exit code %d after SIGTERM, want 0\n%s", code, n.Log)
 	}
-	if took := time.Since(began); took > 10*time.Second {
-		t.Errorf("shutdown took %v, want at most 10s", took)
+	if took, limit := time.Since(began), harness.TimeLimit(10*time.Second); took > limit {
+		t.Errorf("shutdown took %v, want at most %v", took, limit)
 	} else {
 		t.Logf("shutdown took %v", took)
 	}

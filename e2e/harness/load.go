@@ -61,3 +61,7 @@ func Concurrently(n int, f func(i int)) {
 	close(next)
 	workers.Wait()
 }
+
+// TimeLimit adjusts a time limit that holds on an idle machine. Soak runs enforce it as given. Other runs share the
+// machine with many tests, so they allow ten times as long.
+func TimeLimit(idle time.Duration) time.Duration { return idle * time.Duration(SoakOr(10, 1)) }

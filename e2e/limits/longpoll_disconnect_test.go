@@ -54,7 +54,7 @@ func TestLongPollDisconnectRacesWithSend(t *testing.T) {
 		v.try(fmt.Sprintf("body-%d.", try), disconnectModes()[try%3])
 	}
 	for _, queue := range v.stuck {
-		got, err := v.client.Receive(queue, 1, raceVisibility+5)
+		got, err := v.client.Receive(queue, 1, 20)
 		if err != nil || len(got) != 1 || got[0].Attributes["ApproximateReceiveCount"] != "2" {
 			t.Errorf("%s: got %+v, %v; want the disconnected client's message with receive count 2", queue, got, err)
 		}

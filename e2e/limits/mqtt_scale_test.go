@@ -106,8 +106,8 @@ func TestMQTTManyOfflineSessions(t *testing.T) {
 	n = harness.StartNode(t, "--data", data)
 	started := time.Since(began)
 	t.Logf("restarted in %v", started)
-	if started > mqttOfflineStart {
-		t.Errorf("restart took %v, want at most %v", started, mqttOfflineStart)
+	if started > harness.TimeLimit(mqttOfflineStart) {
+		t.Errorf("restart took %v, want at most %v", started, harness.TimeLimit(mqttOfflineStart))
 	}
 	var took []time.Duration
 	resumes := harness.SoakOr(3, 300)

@@ -69,16 +69,16 @@ func TestMQTTStalledClientDoesNotBlockOthers(t *testing.T) {
 	all := slices.Sorted(slices.Values(slices.Concat(late...)))
 	if len(all) == mqttLiveClients*mqttLiveMessages {
 		t.Logf("delivery latency: p50 %v, p99 %v, max %v", all[len(all)/2], all[len(all)*99/100], all[len(all)-1])
-		if p99 := all[len(all)*99/100]; p99 > maxMQTTLatency {
-			t.Errorf("p99 latency = %v, want at most %v", p99, maxMQTTLatency)
+		if p99 := all[len(all)*99/100]; p99 > harness.TimeLimit(maxMQTTLatency) {
+			t.Errorf("p99 latency = %v, want at most %v", p99, harness.TimeLimit(maxMQTTLatency))
 		}
 	}
 
 	asked := time.Now()
 	next := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "stuck", Expiry: 60})
-	if took := time.Since(asked); took > maxMQTTTakeover || !next.SessionPresent {
+	if took := time.Since(asked); took > harness.TimeLimit(maxMQTTTakeover) || !next.SessionPresent {
 		t.Errorf("reconnecting with the stalled client's ID took %v with Session Present = %v; want a resumed session within %v",
-			took, next.SessionPresent, maxMQTTTakeover)
+			took, next.SessionPresent, harness.TimeLimit(maxMQTTTakeover))
 	} else {
 		t.Logf("session takeover took %v", took)
 	}

@@ -235,7 +235,7 @@ func TestSTOMPRedeliversAfterDisconnect(t *testing.T) {
 				t.Fatalf("try %d: got frame %+v, want body %d with the header redelivered:true", try, m, i)
 			}
 		}
-		if took := time.Since(began); took > maxSTOMPHandOver {
+		if took := time.Since(began); took > harness.TimeLimit(maxSTOMPHandOver) {
 			t.Errorf("try %d: redelivery to the next consumer took %v, want it to be immediate", try, took)
 		}
 		_ = sender.Conn.Close()

@@ -2,19 +2,14 @@ package limits
 
 import (
 	"encoding/binary"
-	"errors"
 	"io"
 	"net"
-	"os"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
 )
-
-// stompWSReadTimeout is the read timeout for raw connections.
-const stompWSReadTimeout = 4 * time.Second
 
 // wsFrame encodes a masked WebSocket frame. The first argument is the frame's first byte, which holds the FIN bit and
 // the opcode.
@@ -96,13 +91,11 @@ func TestSTOMPOverOddWebSocketFrames(t *testing.T) {
 			if _, err := conn.Write(c.wire); err != nil && !closedByPeer(err) {
 				t.Fatal(err)
 			}
-			_ = conn.SetReadDeadline(time.Now().Add(stompWSReadTimeout))
-			got, err := io.ReadAll(conn)
-			if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) && !closedByPeer(err) {
-				t.Error(err)
-			}
-			if !strings.Contains(string(got), c.want) {
-				t.Errorf("got %q, want %q", got, c.want)
+			var got []byte
+			for one := make([]byte, 1); !strings.HasSuffix(string(got), c.want); got = append(got, one...) {
+				if _, err := io.ReadFull(conn, one); err != nil {
+					t.Fatalf("got %q and then %v, want %q", got, err, c.want)
+				}
 			}
 		})
 	}

@@ -2,7 +2,10 @@ package mqttspec
 
 import (
 	"strings"
+	"sync"
 	"time"
+
+	"github.com/leasemq/broker/e2e/harness"
 )
 
 // specConnects returns the test cases for CONNECT and CONNACK.
@@ -164,16 +167,21 @@ func (s *spec) passwordWithoutUser() {
 
 func (s *spec) keepAlive() {
 	watch := s.subscriber(s.topic("will"), 0)
-	c := s.connect(specConnect{keepAlive: 1, will: &mqMessage{topic: s.topic("will"), payload: "gone"}})
-	other := s.connect(specConnect{keepAlive: 1})
 	begin := time.Now()
-	go func() {
-		time.Sleep(time.Second)
-		other.send(mqRaw(mqPINGREQ << 4))
-	}()
+	c := s.connect(specConnect{keepAlive: 1, will: &mqMessage{topic: s.topic("will"), payload: "gone"}})
+	// The other client pings often, so that a delayed ping does not end its connection.
+	other := s.connect(specConnect{keepAlive: 1})
+	var pings sync.WaitGroup
+	defer pings.Wait()
+	pings.Go(func() {
+		for end := time.Now().Add(1600 * time.Millisecond); time.Now().Before(end); {
+			time.Sleep(50 * time.Millisecond)
+			other.send(mqRaw(mqPINGREQ << 4))
+		}
+	})
 	c.expectClosed(mqKeepAliveTimeout)
-	if took := time.Since(begin); took < 1400*time.Millisecond || took > 4*time.Second {
-		s.Errorf("the keep-alive timeout closed the connection after %v, want 1.4s to 4s", took)
+	if took := time.Since(begin); took < 1400*time.Millisecond || took > harness.TimeLimit(4*time.Second) {
+		s.Errorf("the keep-alive timeout closed the connection after %v, want about 1.5s", took)
 	}
 	watch.expect("gone") // the broker treats a keep-alive timeout as a network failure and publishes the will
 	other.want(mqPINGRESP)
@@ -404,8 +412,8 @@ func (s *spec) takeover() {
 	first.subscribe(s.topic("x"), 0)
 	begin := time.Now()
 	second := s.connect(specConnect{id: id, persistent: true})
-	if took := time.Since(begin); took > 2*time.Second {
-		s.Errorf("the session takeover took %v, want at most 2s", took)
+	if took := time.Since(begin); took > harness.TimeLimit(2*time.Second) {
+		s.Errorf("the session takeover took %v, want it to be immediate", took)
 	}
 	first.expectClosed(mqTakenOver)
 	second.ping()

@@ -151,17 +151,20 @@ func (s *spec) messageExpires() {
 	c := s.connect(specConnect{id: id, persistent: true})
 	c.subscribe(s.topic("x"), 1)
 	c.disconnect()
+	sent := time.Now()
+	tooLow := func(left float64) bool { return left < 99-time.Since(sent).Seconds() }
 	s.put(mqMessage{topic: s.topic("x"), payload: "short", qos: 1, props: mqProps{mqLong(mqMessageExpiry, 1)}},
 		mqMessage{topic: s.topic("x"), payload: "long", qos: 1, props: mqProps{mqLong(mqMessageExpiry, 100)}})
 	time.Sleep(2100 * time.Millisecond)
 	c = s.connect(specConnect{id: id, persistent: true})
 	m := c.receive()
-	if left := m.props.number(mqMessageExpiry, 0); m.payload != "long" || left < 90 || left > 98 {
-		s.Errorf("got message %q with %d s until expiry, want message \"long\" with 90 to 98 s", m.payload, left)
+	if left := m.props.number(mqMessageExpiry, 0); m.payload != "long" || tooLow(float64(left)) || left > 98 {
+		s.Errorf("got message %q with %d s until expiry, want message \"long\" with about 98 s", m.payload, left)
 	}
 	c.expectSilence()
+	sent = time.Now()
 	s.put(mqMessage{topic: s.topic("x"), qos: 1, props: mqProps{mqLong(mqMessageExpiry, 100)}})
-	if left := c.receive().props.number(mqMessageExpiry, 0); left < 99 || left > 100 {
+	if left := c.receive().props.number(mqMessageExpiry, 0); tooLow(float64(left)) || left > 100 {
 		s.Errorf("a message that was delivered immediately has %d s until expiry, want 99 or 100", left)
 	}
 }

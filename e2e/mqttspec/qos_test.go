@@ -150,10 +150,10 @@ func (s *spec) pubrelIsSentAgain() {
 func (s *spec) sentDoesNotExpire() {
 	c := s.persistent("same")
 	for _, payload := range []string{"a", "b"} {
-		s.put(mqMessage{topic: s.topic("x"), payload: payload, qos: 2, props: mqProps{mqLong(mqMessageExpiry, 1)}})
+		s.put(mqMessage{topic: s.topic("x"), payload: payload, qos: 2, props: mqProps{mqLong(mqMessageExpiry, 3)}})
 	}
 	a, b := c.message(), c.message()
-	time.Sleep(1500 * time.Millisecond)
+	time.Sleep(3500 * time.Millisecond)
 	c.send(mqAck(mqPUBREC, a.pid))
 	c.expectAck(mqPUBREL, a.pid)
 	c.send(mqAck(mqPUBCOMP, a.pid))

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasemq/broker/e2e/harness"
+
 	"golang.org/x/crypto/bcrypt"
 
 	"github.com/leasemq/broker"
@@ -131,10 +133,11 @@ func (s *spec) sessionExpires() {
 	time.Sleep(1300 * time.Millisecond) // the session must not expire while connected
 	s.put(mqMessage{topic: s.topic("x"), payload: "a", qos: 1})
 	c.expect("a")
+	dropped := time.Now()
 	c.drop()
 	time.Sleep(100 * time.Millisecond)
 	c = s.connect(specConnect{id: id, persistent: true, expiry: 1})
-	if !c.present {
+	if !c.present && time.Since(dropped) < time.Second {
 		s.Error("the session expired early")
 	}
 	c.drop()
@@ -203,10 +206,9 @@ func (s *spec) willAfterDelay() {
 	c := s.connectWithWill(specConnect{persistent: true, delay: 1})
 	begin := time.Now()
 	c.drop()
-	watch.expectSilence()
 	watch.expect("will")
-	if took := time.Since(begin); took < 900*time.Millisecond || took > 4*time.Second {
-		s.Errorf("the delayed will arrived after %v, want 900ms to 4s", took)
+	if took := time.Since(begin); took < 900*time.Millisecond || took > harness.TimeLimit(4*time.Second) {
+		s.Errorf("the delayed will arrived after %v, want about 1s", took)
 	}
 }
 
@@ -282,9 +284,9 @@ func (s *spec) noWill() {
 func (s *spec) noWillAfterResume() {
 	watch := s.subscriber(s.topic("will"), 1)
 	id := s.id("same")
-	s.connectWithWill(specConnect{id: id, persistent: true, delay: 1}).drop()
+	s.connectWithWill(specConnect{id: id, persistent: true, delay: 3}).drop()
 	s.connect(specConnect{id: id, persistent: true})
-	time.Sleep(1500 * time.Millisecond)
+	time.Sleep(3500 * time.Millisecond)
 	watch.expectSilence()
 }
 

@@ -22,7 +22,7 @@ const targetVariable = "MQTT_TARGET"
 
 // Timeouts and limits of the conformance suite.
 const (
-	responseTimeout  = time.Minute        // how long to wait for an expected packet
+	responseTimeout  = time.Minute            // how long to wait for an expected packet
 	specSilence      = 100 * time.Millisecond // how long to wait to confirm that no packet arrives
 	maxParallelCases = 24                     // maximum concurrent test cases
 )

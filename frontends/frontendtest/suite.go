@@ -55,14 +55,14 @@ type Message struct {
 
 const (
 	waitTimeout = time.Minute // generous; only a hung test reaches it
-	queue       = "conformance"    // this queue has a short visibility timeout, so leases expire quickly
+	queue       = "conformance"
 	keptQueue   = "conformance-kept"
 )
 
 // Run runs each check as a subtest, with a new plugin and engine.
 func (s Suite) Run(t *testing.T) {
 	t.Run("SendReceiveAck", func(t *testing.T) { sendReceiveAck(t, s.start(t)) })
-	t.Run("RedeliveryAfterHangUp", func(t *testing.T) { redeliveryAfterHangUp(t, s.start(t)) })
+	t.Run("RedeliveryAfterHangUp", func(t *testing.T) { redeliveryAfterHangUp(t, s.startWithVisibility(t, time.Second)) })
 	t.Run("TooLarge", func(t *testing.T) { tooLarge(t, s.start(t)) })
 	t.Run("Garbage", func(t *testing.T) { garbage(t, s.start(t)) })
 	t.Run("Drain", func(t *testing.T) { drain(t, s.start(t)) })
@@ -79,11 +79,18 @@ type fixture struct {
 	client  *core.Client
 	address string
 	stop    func()
+
+	visibility time.Duration // visibility timeout of the queue
 }
 
 func (s Suite) start(t *testing.T) *fixture {
 	t.Helper()
-	r := &fixture{Suite: s, t: t, plugin: s.New()}
+	return s.startWithVisibility(t, time.Hour)
+}
+
+func (s Suite) startWithVisibility(t *testing.T, visibility time.Duration) *fixture {
+	t.Helper()
+	r := &fixture{Suite: s, t: t, plugin: s.New(), visibility: visibility}
 	plugintest.Init(t, r.plugin)
 	r.startTerm()
 	return r
@@ -95,7 +102,7 @@ func (r *fixture) startTerm() {
 	engine := NewEngine(r.t, WithPlugins(r.plugin, failingInterceptor{}))
 	r.client = engine.Client(core.Principal{})
 	cfg := core.DefaultQueueConfig(core.KindStandard)
-	cfg.VisibilityTimeout = time.Second
+	cfg.VisibilityTimeout = r.visibility
 	if _, _, err := r.client.Declare(r.t.Context(), queue, cfg); err != nil {
 		r.t.Fatalf("declare queue: %v", err)
 	}

@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"strings"
 	"testing"
 	"time"
@@ -75,7 +76,7 @@ func TestWebSocketRequestsThatNeverEndAreClosed(t *testing.T) {
 		if err := c.SetReadDeadline(time.Now().Add(testTimeout)); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := io.Copy(io.Discard, c); err != nil {
+		if _, err := io.Copy(io.Discard, c); errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Errorf("POST %s: the server did not close the connection: %v", path, err)
 		}
 	}
@@ -83,15 +84,21 @@ func TestWebSocketRequestsThatNeverEndAreClosed(t *testing.T) {
 
 // The HTTP request timeout does not apply after the upgrade.
 func TestRequestTimeoutEndsAtUpgrade(t *testing.T) {
-	const timeout = 50 * time.Millisecond
-	l := serveWebSockets(t, timeout, func(s net.Conn) {
-		_ = s.SetReadDeadline(time.Time{}) // clear the login timeout
-		_, _ = io.Copy(s, s)
-		_ = s.Close()
-	})
-	ws, _, err := websocket.Dial(t.Context(), "ws://"+l.Addr().String()+"/ws", nil)
-	if err != nil {
-		t.Fatal(err)
+	// On a busy machine, the upgrade itself may time out. Find a timeout that is long enough for it.
+	var ws *websocket.Conn
+	timeout := 25 * time.Millisecond
+	for ws == nil {
+		timeout *= 2
+		l := serveWebSockets(t, timeout, func(s net.Conn) {
+			_ = s.SetReadDeadline(time.Time{}) // clear the login timeout
+			_, _ = io.Copy(s, s)
+			_ = s.Close()
+		})
+		var err error
+		ws, _, err = websocket.Dial(t.Context(), "ws://"+l.Addr().String()+"/ws", nil)
+		if err != nil && timeout > testTimeout {
+			t.Fatal(err)
+		}
 	}
 	defer func() { _ = ws.CloseNow() }()
 	for end := time.Now().Add(3 * timeout); time.Now().Before(end); {

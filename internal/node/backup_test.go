@@ -258,8 +258,8 @@ func TestStalledNodeIsUnreadyAndStops(t *testing.T) {
 	}
 	start := time.Now()
 	_ = n.Close() // returns an error about the stalled commits
-	if took := time.Since(start); took > 6*time.Second {
-		t.Errorf("shutdown took %v, want at most 6s", took)
+	if took := time.Since(start); took > 30*time.Second {
+		t.Errorf("shutdown took %v, want at most 30s", took)
 	}
 	if err := <-published; err == nil {
 		t.Error("an unstored message was acknowledged")

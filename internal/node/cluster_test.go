@@ -2,6 +2,7 @@ package node_test
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -40,7 +41,8 @@ type testCluster struct {
 	log     []string
 	nodes   []*broker.Node
 	perNode []broker.Option
-	polled  int // index of the node that testCluster.await asks for the cluster status
+	lease   time.Duration // zero selects the default
+	polled  int           // index of the node that testCluster.await asks for the cluster status
 	// Settings for an external NATS cluster, if one is used.
 	nats, natsUser, natsSystem string
 }
@@ -61,8 +63,19 @@ func startCluster(t *testing.T) *testCluster {
 // given, it has one extra option for each node.
 func startClusterIn(t *testing.T, dir string, perNode ...broker.Option) *testCluster {
 	t.Helper()
+	return startNodes(t, &testCluster{dir: dir, perNode: perNode})
+}
+
+// startSteadyCluster uses a long primary lease, so that a busy machine does not cause an unplanned failover.
+func startSteadyCluster(t *testing.T, perNode ...broker.Option) *testCluster {
+	t.Helper()
+	return startNodes(t, &testCluster{dir: t.TempDir(), perNode: perNode, lease: 8 * time.Second})
+}
+
+func startNodes(t *testing.T, c *testCluster) *testCluster {
+	t.Helper()
 	skipIfShort(t)
-	c := &testCluster{polled: 2, perNode: perNode, t: t, dir: dir, nodes: make([]*broker.Node, 3)}
+	c.t, c.polled, c.nodes = t, 2, make([]*broker.Node, 3)
 	addr := clustertest.FreeAddresses(t, 6)
 	c.gossip, c.log = addr[:3], addr[3:]
 	for i := range c.nodes {
@@ -89,6 +102,7 @@ func (c *testCluster) start(i int) {
 			s.Cluster.Listen, s.Cluster.GossipListen, s.Cluster.Join = c.log[i], c.gossip[i], c.gossip
 			s.Cluster.NATS, s.Cluster.NATSUserFile, s.Cluster.NATSSystemUserFile = c.nats, c.natsUser, c.natsSystem
 			s.Cluster.LogSize, s.Cluster.TrimAfter = 64<<20, time.Second
+			s.Cluster.Lease = cmp.Or(c.lease, s.Cluster.Lease)
 		}))
 	if err != nil {
 		c.t.Fatal(err)
@@ -180,7 +194,7 @@ func TestClusterHandsOver(t *testing.T) {
 		}
 		return broker.Set("acl_file", file)
 	}
-	c := startClusterIn(t, t.TempDir(), withACL("queue all *\n"), withACL("# comment\nqueue all *\n"), withACL(""))
+	c := startSteadyCluster(t, withACL("queue all *\n"), withACL("# comment\nqueue all *\n"), withACL(""))
 	first := c.primary()
 	second := 1 - first
 	c.send(second, "one")

@@ -428,7 +428,7 @@ func TestDrainTimeoutClosesTheEngine(t *testing.T) {
 func TestPluginsInitOnceAndServeEachTerm(t *testing.T) {
 	t.Parallel()
 	fakes := []*fake{newFake("a"), newFake("a"), newFake("a")}
-	c := startClusterIn(t, t.TempDir(), broker.WithPlugins(fakes[0]), broker.WithPlugins(fakes[1]), broker.WithPlugins(fakes[2]))
+	c := startSteadyCluster(t, broker.WithPlugins(fakes[0]), broker.WithPlugins(fakes[1]), broker.WithPlugins(fakes[2]))
 	first := c.primary()
 	for _, to := range []int{1 - first, first} {
 		c.awaitStandby()

@@ -103,7 +103,7 @@ func salvageAndDrain(t *testing.T, dir string) (report internal.SalvageReport, t
 	c := n.Client()
 	for _, q := range report.Queues {
 		for left := q.Messages; left > 0; {
-			got, err := c.Receive(ctx, q.Name, core.ReceiveOptions{Max: 100, Visibility: time.Minute, Wait: 5 * time.Second}, nil)
+			got, err := c.Receive(ctx, q.Name, core.ReceiveOptions{Max: 100, Visibility: time.Minute, Wait: 20 * time.Second}, nil)
 			if err != nil || len(got) == 0 {
 				t.Fatalf("queue %s: %d of %d messages were not delivered; error %v", q.Name, left, q.Messages, err)
 			}

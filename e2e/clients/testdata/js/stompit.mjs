@@ -20,7 +20,7 @@ class Session {
   static open(heartBeat = "0,0", port = process.env.STOMP_PORT) {
     const opened = new Promise((resolve, reject) => {
       const connectHeaders = { host: "/", login: "user", passcode: "secret", "heart-beat": heartBeat };
-      stompit.connect({ host: "127.0.0.1", port, connectHeaders }, (err, client) => (err ? reject(err) : resolve(client)));
+      stompit.connect({ host: "127.0.0.1", port, connectHeaders, heartbeatDelayMargin: 1500 }, (err, client) => (err ? reject(err) : resolve(client)));
     });
     return within(opened, "CONNECTED").then((client) => new Session(client));
   }

@@ -201,7 +201,7 @@ def test_prefetch():
 def test_heart_beats():
     if VERSION == "1.0":
         return
-    s = Session(heartbeats=(1000, 1000))
+    s = Session(heartbeats=(1000, 1000), heart_beat_receive_scale=2.5)
     assert s.frames.connected["heart-beat"] == "1000,1000", s.frames.connected
     time.sleep(3.2)
     assert s.conn.is_connected() and not s.frames.lost
@@ -217,7 +217,10 @@ def test_restart():
     s.settle("ack", got[1])
     print("RESTART", flush=True)
     sys.stdin.readline()
-    assert s.frames.lost
+    deadline = time.monotonic() + 120
+    while not s.frames.lost:
+        assert time.monotonic() < deadline, "the client did not notice the restart"
+        time.sleep(0.01)
     s = Session(port=os.environ["STOMP_RELAY_PORT"])
     s.subscribe("/queue/restart", "client-individual")
     assert s.bodies(2) == ["0", "2"]
