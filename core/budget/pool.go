@@ -192,8 +192,8 @@ func (p *Pool) reclaimLocked() {
 
 func (p *Pool) evictLocked(a *Account) {
 	if !a.evicted.Swap(true) {
-		close(a.eviction())
 		p.evicted.Add(1)
+		close(a.eviction())
 		p.doomed = append(p.doomed, a)
 	}
 }
