@@ -131,11 +131,14 @@ func (m *mixedTest) run(r *rand.Rand) {
 	if code := m.n.Stop(); code != 0 {
 		m.t.Errorf("broker exited with code %d after SIGTERM, want 0\n%s", code, m.n.Log)
 	}
+	requested := regexp.MustCompile(`audit=changed |"messages discarded" reason=(rejected|purged|queue_deleted|subscription_ended) `)
 	for line := range strings.Lines(m.n.Log.String()) {
-		// Two events are expected to cause warnings:
+		// These events are expected to be logged:
+		//   - A client changes a queue or causes messages to be discarded.
 		//   - An MQTT client reconnects before the broker notices that its old connection has closed.
 		//   - A queue is deleted while it has subscribers.
-		expected := strings.Contains(line, "another connection took over the client identifier") ||
+		expected := requested.MatchString(line) ||
+			strings.Contains(line, "another connection took over the client identifier") ||
 			m.deletes && strings.Contains(line, "cannot receive from the subscription's queue")
 		if strings.Contains(line, "level=") && !expected {
 			m.t.Errorf("unexpected broker log line: %s", line)
