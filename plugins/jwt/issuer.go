@@ -38,6 +38,7 @@ type issuer struct {
 	parser  *jwt.Parser
 	log     *slog.Logger
 	keys    atomic.Pointer[keySet]
+	failing atomic.Bool // the latest attempt to load the keys failed
 	loads   *rate.Limiter
 	loading chan struct{} // a lock that is held while the keys are being loaded
 }
@@ -60,9 +61,9 @@ func (i *issuer) key(ctx context.Context, token *jwt.Token) (any, error) {
 	age := time.Since(set.loaded)
 	key := set.signer(token)
 	id, _ := token.Header["kid"].(string)
-	missing := key == nil && (id == "" || !set.ids[id])
+	missing := func() bool { return key == nil && (id == "" || !set.ids[id]) }
 	// A login that can use the cached keys does not wait for a refresh that another login has started.
-	if missing || age > maxKeyAge || age > refreshAge && len(i.loading) == 0 {
+	if missing() || age > maxKeyAge || age > refreshAge && len(i.loading) == 0 {
 		select {
 		case i.loading <- struct{}{}:
 		case <-ctx.Done():
@@ -75,7 +76,8 @@ func (i *issuer) key(ctx context.Context, token *jwt.Token) (any, error) {
 		<-i.loading
 		key = set.signer(token)
 	}
-	if time.Since(set.loaded) > maxKeyAge {
+	// During an outage, an unknown key may be one that the issuer has just introduced.
+	if time.Since(set.loaded) > maxKeyAge || missing() && i.failing.Load() {
 		return nil, fmt.Errorf("%w: the signing keys could not be loaded", plugins.ErrUnavailable)
 	}
 	if key == nil {
@@ -86,6 +88,7 @@ func (i *issuer) key(ctx context.Context, token *jwt.Token) (any, error) {
 
 func (i *issuer) loadLocked() error {
 	set, err := loadKeys(&i.Config)
+	i.failing.Store(err != nil)
 	if err != nil {
 		i.log.Warn("loading token signing keys failed", "error", err)
 		return err

@@ -134,7 +134,7 @@ func TestKeyRotationAndProviderOutage(t *testing.T) {
 	age(2 * refreshAge)
 	expect(t, p, sign("c", nil), nil)
 	for range 20 {
-		expect(t, p, sign("unknown", nil), plugins.ErrUnauthenticated)
+		expect(t, p, sign("unknown", nil), plugins.ErrUnavailable)
 	}
 	if n := fetches.Load(); n > 11 {
 		t.Errorf("the keys were fetched %d times, want at most 11", n)
