@@ -4,34 +4,28 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"time"
-
-	"golang.org/x/sync/semaphore"
 
 	"github.com/leasemq/broker/core/budget"
 )
 
-const (
-	maxUnbudgetedBytes = 64 << 10         // buffers up to this size are not charged to the budget
-	maxBudgetWait      = 10 * time.Second // longest wait for capacity
-)
+const maxUnbudgetedBytes = 64 << 10 // buffers up to this size are not charged to the budget
 
 // ErrBudgetExhausted means that a connection timed out waiting for memory in which to read a large message.
 var ErrBudgetExhausted = errors.New("too many large messages are arriving: try again")
 
 // ReceiveBudget limits the memory used for large messages that clients are still uploading. All connections share it.
-type ReceiveBudget struct{ capacity *semaphore.Weighted }
+type ReceiveBudget = budget.Limit
 
 // NewReceiveBudget returns a budget of the given size.
 func NewReceiveBudget(bytes int64) *ReceiveBudget {
-	return &ReceiveBudget{semaphore.NewWeighted(bytes)}
+	return budget.NewLimit(bytes)
 }
 
 // Reservation is the memory that one connection has taken from a [ReceiveBudget]. It is not safe for concurrent use.
 type Reservation struct {
 	Budget   *ReceiveBudget  // nil means unlimited
 	Account  *budget.Account // the connection's account, which is also charged; may be nil
-	reserved int64
+	reserved budget.Claim
 	charged  int
 }
 
@@ -54,17 +48,11 @@ func (a *Reservation) Resize(ctx context.Context, size int) error {
 	if size <= maxUnbudgetedBytes {
 		needs = 0
 	}
-	more := needs - a.reserved
-	switch {
-	case more <= 0:
-		a.Budget.capacity.Release(-more)
-	case !a.Budget.capacity.TryAcquire(more):
-		waiting, cancel := context.WithTimeout(ctx, maxBudgetWait)
-		defer cancel()
-		if a.Budget.capacity.Acquire(waiting, more) != nil {
-			return cmp.Or(ctx.Err(), ErrBudgetExhausted)
-		}
+	if a.Budget.Resize(ctx, &a.reserved, a.Account, needs) {
+		return nil
 	}
-	a.reserved = needs
-	return nil
+	if ctx.Err() == nil {
+		a.Account.CountRefusal()
+	}
+	return cmp.Or(ctx.Err(), ErrBudgetExhausted)
 }

@@ -222,3 +222,10 @@ func (a *Account) Evict() {
 
 // Evicted reports whether the account's connection is being closed to free memory.
 func (a *Account) Evicted() bool { return a != nil && a.evicted.Load() }
+
+// CountRefusal records that a request of the account's connection was refused because a [Limit] was reached.
+func (a *Account) CountRefusal() {
+	if a != nil {
+		a.pool.refused.Add(1)
+	}
+}

@@ -200,8 +200,8 @@ func TestTransactionMemoryIsBounded(t *testing.T) {
 		}
 	}
 	peers := fill()
-	if len(peers) != 11 {
-		t.Errorf("the memory limit was reached on connection number %d, want number 11", len(peers))
+	if len(peers) != 8 { // one user may take three quarters of the limit
+		t.Errorf("the memory limit was reached on connection number %d, want number 8", len(peers))
 	}
 	// Ending a transaction by COMMIT, ABORT or disconnecting frees enough memory for a new transaction.
 	for i, command := range []string{frame.Commit, frame.Abort} {

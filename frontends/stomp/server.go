@@ -1,12 +1,13 @@
 package stomp
 
 import (
+	"cmp"
 	"context"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 	"github.com/leasemq/broker/plugins"
@@ -23,7 +24,7 @@ type server struct {
 	broker   plugins.Broker
 	client   *core.Client // exempt from the ACL
 	counters counters
-	txBytes  atomic.Int64 // memory used by all open transactions
+	txMemory *budget.Limit // shared by all open transactions
 
 	mu        sync.Mutex // never held together with a connection's lock
 	clientIDs map[string]*conn
@@ -32,7 +33,7 @@ type server struct {
 func newServer(p *Plugin, b plugins.Broker) *server {
 	s := &server{
 		config: &p.config, host: p.host, broker: b, client: b.Client(core.Principal{Broker: true}),
-		clientIDs: make(map[string]*conn),
+		clientIDs: make(map[string]*conn), txMemory: budget.NewLimit(cmp.Or(p.config.maxTxMemory, defaultMaxTxMemory)),
 	}
 	s.Server = push.NewServer(push.Options{
 		Name: p.Name(), Host: p.host, Config: p.config.Config, Broker: b, NewHandler: s.newConn,

@@ -2,12 +2,12 @@ package stomp
 
 import (
 	"bytes"
-	"cmp"
 	"errors"
 	"strings"
 	"unsafe"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
@@ -28,6 +28,7 @@ type transaction struct {
 	acks      []txAck
 	bytes     int                    // total message size
 	memory    int                    // bytes of memory held by the transaction's SEND frames
+	claim     budget.Claim           // the same memory, as taken from the limit for all transactions
 	queues    map[string]destination // destination queues, by name
 }
 
@@ -72,7 +73,7 @@ func (c *conn) transact(f *frame.Frame) *fault {
 
 // freeTx returns a finished transaction's memory to the server-wide budget.
 func (c *conn) freeTx(tx *transaction) {
-	c.server.txBytes.Add(-int64(tx.memory))
+	c.server.txMemory.TryResize(&tx.claim, c.Account, 0)
 	c.Account.Add(-tx.memory - tx.nameBytes)
 }
 
@@ -108,9 +109,9 @@ func (c *conn) sendInTx(f *frame.Frame, name string, o outgoing) *fault {
 		return noTransaction(name)
 	}
 	bad := c.checkTxLimitsLocked(len(parts), size)
-	if limit := cmp.Or(c.server.config.maxTxMemory, defaultMaxTxMemory); bad == nil && c.server.txBytes.Add(int64(memory)) > limit {
-		c.server.txBytes.Add(-int64(memory))
-		bad = fail("Too many transactions", "Open transactions are limited to %d bytes across all connections.", limit)
+	if bad == nil && !c.server.txMemory.TryResize(&tx.claim, c.Account, int64(tx.memory+memory)) {
+		c.Account.CountRefusal()
+		bad = fail("Too many transactions", "Open transactions have reached the memory limit of this user or node.")
 	}
 	if bad == nil {
 		tx.sends = append(tx.sends, parts...)
