@@ -184,3 +184,21 @@ func TestRepairKeepsOnlyTheUsersOfCurrentBindings(t *testing.T) {
 	repair(change.Edit{Kind: change.EditPutRecord, Key: []byte(record), Value: users})
 	n.collects("abc")
 }
+
+func TestClientBindingFromAnOlderVersionFollowsTheACL(t *testing.T) {
+	n := newACLNode(t, "user ann; queue all q; topic read a; user bob; queue all q; topic read b; user eve; topic read #")
+	overSTOMP := core.Binding{Filter: "#", Queue: "q", Origin: core.OriginSTOMP}
+	n.ok(n.as("operator").Bind(t.Context(), overSTOMP)) // stored without users, as by older versions
+	n.collects("ab")
+	n.reload("user *; queue all %u; topic read #") // the creator may be a user named "q"
+	n.collects("abc")
+	n.reload("user ann; queue all q; topic read a; user bob; queue all q; topic read #")
+	n.ok(n.as("ann").Bind(t.Context(), overSTOMP))
+	n.collects("a")
+
+	n.bindAs("operator", "#", "q")
+	for range 2 {
+		n.ok(n.as("ann").Bind(t.Context(), overSTOMP))
+	}
+	n.collects("abc")
+}

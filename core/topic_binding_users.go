@@ -48,8 +48,13 @@ func (c *Client) bindingUsers() []bindingUser {
 // inheritUsers is called when b, which c has just made, replaces old. It keeps the earlier users, so that a user with
 // fewer permissions does not reduce what the queue collects for them.
 func (b *binding) inheritUsers(c *Client, old *binding) {
+	if old != nil && old.users == nil && old.Origin != OriginSTOMP && b.Origin == OriginSTOMP && !c.principal.Broker {
+		b.Origin = old.Origin // an operator's binding must not look as if a client had made it
+	}
 	switch {
 	case old == nil || b.users == nil:
+	case old.hasUnknownUser(c):
+		// The client becomes the first known user.
 	case b.Options.Selector != old.Options.Selector || b.Options.Accept != old.Options.Accept:
 		// The binding now selects different messages, and must not collect those with another user's permissions.
 	case old.users == nil:
@@ -57,6 +62,12 @@ func (b *binding) inheritUsers(c *Client, old *binding) {
 	default:
 		b.users = old.withUser(c, b.users[0])
 	}
+}
+
+// hasUnknownUser reports whether a client bound an ordinary queue without being recorded, as happened in older versions.
+// Only STOMP clients could do that.
+func (b *binding) hasUnknownUser(c *Client) bool {
+	return b.users == nil && b.Origin == OriginSTOMP && b.session == nil && !c.ReservedQueue(b.Queue)
 }
 
 // withUser returns b's users, with u added or updated.
@@ -89,7 +100,7 @@ func (b *binding) authorized(e *Engine, p *TopicPublish) bool {
 	if p.ownerOnly && strings.HasPrefix(p.Topic, replyTopicPrefix) { // an interceptor may have changed the topic
 		return b.ownsReplyTopic(p.Topic)
 	}
-	if b.users == nil {
+	if b.users == nil && b.Origin != OriginSTOMP {
 		return true
 	}
 	epoch, a := e.epoch.Load(), b.access.Load()
@@ -111,6 +122,9 @@ func (b *binding) authorized(e *Engine, p *TopicPublish) bool {
 
 // evaluate applies the current ACL to each of b's users that still exists.
 func (b *binding) evaluate(e *Engine, epoch *accessEpoch) *bindingAccess {
+	if b.users == nil {
+		return b.evaluateUnknownUser(e, epoch)
+	}
 	var rights []*access.Rights
 	for _, u := range b.users {
 		if u.listed && e.hasUser != nil && !e.hasUser(u.name) {
@@ -129,6 +143,26 @@ func (b *binding) evaluate(e *Engine, epoch *accessEpoch) *bindingAccess {
 		}
 	}
 	return &bindingAccess{epoch: epoch, rights: rights}
+}
+
+// evaluateUnknownUser applies the current ACL to everyone who could have created b. In case of doubt, the binding
+// collects everything, so that an upgrade loses no messages.
+func (b *binding) evaluateUnknownUser(e *Engine, epoch *accessEpoch) *bindingAccess {
+	policy := e.policy()
+	if policy == nil || !b.hasUnknownUser(e.resolver.broker) {
+		return &epoch.unlimited
+	}
+	writers, complete := policy.Writers(b.Queue)
+	if !complete || slices.ContainsFunc(writers, func(r *access.Rights) bool { return r.Topic(access.Read, b.Filter) }) {
+		return &epoch.unlimited
+	}
+	a := &bindingAccess{epoch: epoch}
+	for _, r := range writers {
+		if r = r.Subscription(b.Filter); r != nil {
+			a.rights = append(a.rights, r)
+		}
+	}
+	return a
 }
 
 // ResumeBindings records c as a user of every binding of a reserved queue. Call it when a client resumes a stored
