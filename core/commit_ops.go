@@ -195,9 +195,12 @@ func (p *queueOps) checkSends() error {
 			return err
 		}
 	}
-	fresh, size := 0, int64(0)
+	fresh, groups, size := 0, 0, int64(0)
 	for i := range p.pending {
 		if d := &p.pending[i]; !d.copy && d.original == nil && d.sameAs == nil {
+			if err := q.lanes.admitGroup(d, &groups); err != nil {
+				return err
+			}
 			fresh++
 			size += d.counted
 		}
@@ -214,7 +217,7 @@ func (p *queueOps) checkSends() error {
 		switch {
 		case d.tooLarge(&q.rec.Config):
 			d.skip = skipTooLarge
-		case q.checkCapacityLocked(fresh+1, size+d.counted) != nil:
+		case q.checkCapacityLocked(fresh+1, size+d.counted) != nil, q.lanes.admitGroup(d, &groups) != nil:
 			d.skip = skipFull
 		default:
 			fresh++

@@ -35,6 +35,10 @@ type Options struct {
 	WindowBytes int64
 	// BindingBytes limits the memory of the stored bindings. It applies only to new bindings. 0 means no limit.
 	BindingBytes int64
+	// GroupBytes limits the memory of message groups. It applies only to publishes that start a group. 0 means no limit.
+	GroupBytes int64
+	// LeaseBytes limits the memory of the leases that have a visibility timeout. 0 means no limit.
+	LeaseBytes int64
 	// Memory, if set, counts the requests that the engine refuses for lack of memory.
 	Memory *budget.Pool
 	// AllowDeadLetter reports whether the queue named source may use another queue as its dead-letter queue. The first
@@ -154,6 +158,7 @@ func Open(o Options) (*Engine, error) {
 	e.discards = discard.NewCounter(log)
 	e.budget.returnedMax.Store(maxReturned)
 	e.budget.pool, e.budget.bindingMax = o.Memory, o.BindingBytes
+	e.budget.groups.Capacity, e.budget.leases.Capacity = int(o.GroupBytes/groupBytes), int(o.LeaseBytes/timedLeaseBytes)
 	e.budget.windowMax = cmp.Or(o.WindowBytes, DefaultWindowBytes)
 	e.reservedPrefixes, e.interceptors = append([]string{schedulePrefix}, o.ReservedQueuePrefixes...), o.Interceptors
 	e.events.reservedTopics = o.ReservedTopicPrefixes

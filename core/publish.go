@@ -297,6 +297,12 @@ func (q *queue) publishLocked(user string, pending []pendingMessage, async func(
 	if err := q.checkCapacityLocked(fresh, size); err != nil {
 		return nil, err
 	}
+	groups := 0
+	for i := range pending {
+		if err := q.lanes.admitGroup(&pending[i], &groups); err != nil {
+			return nil, err
+		}
+	}
 	if fresh == 0 && async == nil {
 		return e.seq.commitOf(waitFor), nil
 	}

@@ -51,7 +51,7 @@ type queue struct {
 // newQueue returns a queue with the counters and cursors in st. It does not load the queue's lanes or leases.
 func (e *Engine) newQueue(rec *queueRecord, qid QID, st QueueState) *queue {
 	q := &queue{engine: e, name: rec.Name, id: rec.ID}
-	q.lanes = laneSet{leases: &q.leases, budget: &e.budget, timer: q, durableTail: e.seq.lastSeq()}
+	q.lanes = laneSet{leases: &q.leases, budget: &e.budget, share: newQueueShare(rec), timer: q, durableTail: e.seq.lastSeq()}
 	q.dispatch.init(&q.lanes, e.clock)
 	q.pager = pager{store: e.store, name: q.name, lanes: &q.lanes, dispatch: &q.dispatch, paged: sync.Cond{L: &q.mu}}
 	q.journal = journal{listener: q, lanes: &q.lanes, ages: &q.ages, bodies: &e.bodies, qid: qid, state: st}
@@ -127,6 +127,9 @@ func (q *queue) onDurable(n uint64, delta *queueDelta) {
 		if q.dispatch.forget(s) && q.memory != nil {
 			q.memory.dropLeased(s)
 		}
+	}
+	if q.leases.len() == 0 {
+		q.lanes.releaseLeases()
 	}
 	if delta.published > 0 && len(q.dispatch.selectors.cursors) > 0 {
 		reserved = q.dispatch.selectors.onDurable(delta.lanes, old)

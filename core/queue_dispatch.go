@@ -68,6 +68,7 @@ func (dp *dispatcher) ensureLane(p Place, ls laneState, fresh bool) *lane {
 		dp.lanes.byPlace = make(map[Place]*lane)
 	}
 	dp.lanes.byPlace[p] = l
+	dp.lanes.countGroups(len(dp.lanes.byPlace))
 	dp.sticky.restoreHolder(l)
 	return l
 }
@@ -209,6 +210,7 @@ func (dp *dispatcher) dropIfEmpty(l *lane) {
 	l.recent.reset()
 	if dp.lanes.byPlace[l.place] == l {
 		delete(dp.lanes.byPlace, l.place)
+		dp.lanes.countGroups(len(dp.lanes.byPlace))
 		dp.sticky.rememberHolder(l)
 		dp.selectors.forgetLane(l)
 	}

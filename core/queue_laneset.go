@@ -16,6 +16,7 @@ type laneSet struct {
 	cfg    *QueueConfig
 	leases *leaseTable
 	budget *memoryBudget
+	share  queueShare
 	timer  queueTimer
 
 	tail           *lane // messages without a group, priority or delay
@@ -43,6 +44,8 @@ type memoryBudget struct {
 	bindingMax  int64        // see Options.BindingBytes
 	pool        *budget.Pool // may be nil
 	returnedMax atomic.Int64 // most requeued messages per lane whose leases stay in memory
+
+	groups, leases budget.Ledger // see Options.GroupBytes and Options.LeaseBytes
 }
 
 // hasCapacity reports whether more messages may be cached.
@@ -62,8 +65,10 @@ func (ls *laneSet) reset(st *QueueState) {
 	ls.byPlace, ls.ring, ls.sleeping = nil, nil, nil
 }
 
-// release empties the message caches of all lanes and returns their bytes to the node's memory budget.
+// release empties the message caches of all lanes and returns all of the queue's memory to the node's memory budget.
 func (ls *laneSet) release() {
+	ls.countGroups(0)
+	ls.releaseLeases()
 	ls.due.win.reset()
 	for _, l := range ls.all() {
 		l.win.reset()

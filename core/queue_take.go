@@ -22,7 +22,7 @@ func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *selectorCursor, to
 	}
 	var last *lane
 	for taken < o.Max && drops < maxDrops && len(dead) < maxDead {
-		if q.leases.inFlight >= MaxInFlight && o.Owner == nil || v != nil && q.leases.len() >= maxLeases {
+		if o.Owner == nil && !q.lanes.admitLease() || v != nil && q.leases.len() >= maxLeases {
 			q.dispatch.selectors.limited = q.dispatch.selectors.limited || v != nil
 			break
 		}

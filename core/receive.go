@@ -226,7 +226,8 @@ func (q *queue) receiveOnce(o *ReceiveOptions, w *waiter, out []Delivery) ([]Del
 	}
 	if len(picks) == 0 && len(dead) == 0 {
 		defer q.mu.Unlock()
-		if o.Wait == 0 && o.Watch == nil && q.leases.inFlight >= MaxInFlight && q.rec.Config.Kind == KindStandard && q.lanes.available() {
+		if o.Wait == 0 && o.Watch == nil && o.Owner == nil && q.rec.Config.Kind == KindStandard && q.lanes.available() && !q.lanes.admitLease() {
+			_ = e.budget.pool.Refuse() // counts the refusal
 			return out, false, ErrOverLimit
 		}
 		if list, _ := q.dispatch.waitersOf(o, q.stickyConsumerLocked(o)); w != nil && !w.last {

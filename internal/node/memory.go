@@ -50,7 +50,7 @@ func RuntimeMemoryLimit(c configs.Node) int64 {
 	return limit - limit/8 - programBytes
 }
 
-// memory divides the node's memory limit among its components. About half remains for garbage, commits in progress,
+// memory divides the node's memory limit among its components. The rest remains for garbage, commits in progress,
 // password hashing and replication.
 type memory struct {
 	limit   int64
@@ -72,6 +72,7 @@ func (m *memory) fitStore(o *storage.Options) {
 
 func (m *memory) fitEngine(o *core.Options) {
 	o.Memory, o.WindowBytes, o.BindingBytes = m.clients, min(core.DefaultWindowBytes, m.limit/16), m.limit/8
+	o.GroupBytes, o.LeaseBytes = m.limit/8, m.limit/16
 }
 
 // start enforces the limit until the returned function is called.
@@ -87,7 +88,7 @@ func (m *memory) start(blockProducers func(error)) (stop func()) {
 }
 
 // watchHeap refuses producers while the live heap is close to the limit. It is the last resort against state that
-// belongs to no connection, such as millions of message groups. Consumers keep running and free that memory.
+// no budget can refuse, such as groups loaded from storage. Consumers keep running and free that memory.
 func (m *memory) watchHeap(ctx context.Context, blockProducers func(error)) {
 	sample := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
 	full := func() bool {

@@ -1,0 +1,83 @@
+package core_test
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/leasemq/broker/core"
+)
+
+// testShares runs a test on a node that has memory for 1,024 groups and as many leases. The user "ann" has created the
+// queues "ann1" and "ann2", and "bob" the queue "bob1".
+func testShares(t *testing.T, cfg core.QueueConfig, test func(*testing.T, *quotaNode)) {
+	testQuotas(t, func(t *testing.T, n *quotaNode) {
+		n.tune = func(o *core.Options) { o.GroupBytes, o.LeaseBytes = 512<<10, 160<<10 }
+		n.crash()
+		for _, name := range []string{"ann1", "ann2", "bob1"} {
+			_, _, err := n.as(name[:3]).Declare(t.Context(), name, cfg)
+			n.expect(err, nil)
+		}
+		test(t, n)
+	})
+}
+
+func (n *quotaNode) sendGroups(queue string, from, to int) error {
+	var msgs []core.Message
+	for i := from; i < to; i++ {
+		msgs = append(msgs, core.Message{Group: fmt.Sprint(i)})
+	}
+	_, err := n.as("operator").Publish(context.Background(), queue, msgs, nil)
+	return err
+}
+
+func TestOneUsersGroupsLeaveMemoryForOthers(t *testing.T) {
+	testShares(t, core.DefaultQueueConfig(core.KindStandard), func(t *testing.T, n *quotaNode) {
+		n.expect(n.sendGroups("ann1", 0, 800), nil)
+		n.crash()
+		n.expect(n.sendGroups("ann1", 800, 1000), core.ErrQuota)
+		n.expect(n.sendGroups("ann1", 0, 200), nil)
+		n.expect(n.sendGroups("ann2", 0, 200), core.ErrQuota)
+		n.expect(n.sendGroups("bob1", 0, 200), nil)
+		n.expect(n.as("ann").Purge(t.Context(), "ann1"), nil)
+		n.expect(n.sendGroups("ann2", 0, 600), nil)
+	})
+}
+
+func TestGroupsOfDroppedMessagesAreFreed(t *testing.T) {
+	cfg := core.DefaultQueueConfig(core.KindStandard)
+	cfg.MaxMessages, cfg.Overflow = 10, core.OverflowDropOldest
+	testShares(t, cfg, func(_ *testing.T, n *quotaNode) {
+		for i := 0; i < 1500; i += 100 {
+			n.expect(n.sendGroups("ann1", i, i+100), nil)
+			time.Sleep(time.Second)
+			synctest.Wait()
+		}
+	})
+}
+
+func TestOneUsersLeasesLeaveMemoryForOthers(t *testing.T) {
+	testShares(t, core.DefaultQueueConfig(core.KindStandard), func(t *testing.T, n *quotaNode) {
+		c := n.as("operator")
+		expectLeases := func(queue string, want int) {
+			t.Helper()
+			_, err := c.Publish(t.Context(), queue, make([]core.Message, 1000), nil)
+			var got []core.Delivery
+			for i := 0; i < 100 && err == nil; i++ {
+				got, err = c.Receive(t.Context(), queue, core.ReceiveOptions{Max: 10, Visibility: time.Second}, got)
+			}
+			if n.expect(err, core.ErrOverLimit); len(got) != want {
+				t.Fatalf("received %d messages from %s, want %d", len(got), queue, want)
+			}
+		}
+		expectLeases("ann1", 895)
+		expectLeases("ann2", 127)
+		expectLeases("bob1", 255)
+		time.Sleep(2 * time.Second)
+		expectLeases("ann1", 895)
+		n.expect(c.Delete(t.Context(), "ann1"), nil)
+		expectLeases("ann2", 767)
+	})
+}
