@@ -29,7 +29,7 @@ func (st *Status) digestMismatches() (problems []string) {
 		}
 		maps.DeleteFunc(differing, func(setting, _ string) bool { return n.Digests[setting] == primary[setting] })
 		if len(differing) > 0 {
-			problems = append(problems, fmt.Sprintf("access settings mismatch: %s differs from primary %s in %s",
+			problems = append(problems, fmt.Sprintf("configuration mismatch: %s differs from primary %s in %s",
 				n.Node, st.Primary, strings.Join(slices.Sorted(maps.Keys(differing)), ", ")))
 		}
 	}

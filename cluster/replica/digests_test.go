@@ -25,7 +25,7 @@ func TestAccessDigestsAreComparedWithThePrimary(t *testing.T) {
 			{Node: "a", Role: "primary", Digests: c.primary}, {Node: "b", Role: c.role, Digests: c.other},
 		}}
 		got := strings.Join(st.digestMismatches(), "; ")
-		if strings.TrimPrefix(got, "access settings mismatch: b differs from primary a in ") != c.want {
+		if strings.TrimPrefix(got, "configuration mismatch: b differs from primary a in ") != c.want {
 			t.Errorf("%s: got %q, want a mismatch in %q", name, got, c.want)
 		}
 	}

@@ -204,7 +204,7 @@ func TestClusterHandsOver(t *testing.T) {
 	awaitAdmin(t, c.nodes[2], "/api/v1/cluster", 200, `"stomp":1`)
 	deleteAdmin(t, c.nodes[second], "connections?remote="+relayed.LocalAddr().String(), 200)
 	relayed.exchange("", "disconnected by an operator").awaitClose()
-	expectAccessMismatch(c, second)
+	expectConfigMismatch(c, second)
 	start, other := time.Now(), c.nodes[second]
 	led := make(chan time.Duration, 1)
 	go func() {
@@ -231,15 +231,16 @@ func TestClusterHandsOver(t *testing.T) {
 	awaitAdmin(t, c.nodes[2], "/readyz", 200, "")
 }
 
-// expectAccessMismatch changes the ACL of one node. The status must report that without counting it as a failure.
-func expectAccessMismatch(c *testCluster, i int) {
+// expectConfigMismatch changes the ACL and policies of one node. The status must report that, but not as a failure.
+func expectConfigMismatch(c *testCluster, i int) {
 	c.await("matching access settings", func(st admin.ClusterStatus) bool { return len(st.Problems) == 0 })
 	config := c.nodes[i].Config()
+	noError(c.t, config.Set("policies", "[{match: unused, delay: 1s}]"))
 	if err := errors.Join(os.WriteFile(config.ACLFile, []byte("queue all q*\n"), 0o600), c.nodes[i].Reload(config)); err != nil {
 		c.t.Fatal(err)
 	}
-	c.await("an ACL mismatch", func(st admin.ClusterStatus) bool {
-		return len(st.Problems) == 1 && strings.HasSuffix(st.Problems[0], " in acl_file") && *st.FailuresTolerated == 1
+	c.await("a mismatch", func(st admin.ClusterStatus) bool {
+		return len(st.Problems) == 1 && strings.HasSuffix(st.Problems[0], " in acl_file, policies") && *st.FailuresTolerated == 1
 	})
 }
 
