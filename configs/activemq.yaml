@@ -24,7 +24,7 @@ policies:
   - match: ">"
     apply_to: [queues, durable]
     # Six redeliveries, after 1, 5, 25, 125, 625 and 3,125 seconds.
-    redelivery: { delay: 1s, multiplier: 5 }
+    redelivery: { delay: 1s, multiplier: 5, after_timeout: true }
     dead_letter: { queue: ActiveMQ.DLQ, max_receives: 7, expired: false, persistent_only: true }
     # Removes empty, unused queues, and offline durable subscriptions with their messages.
     idle_expiry: 7d

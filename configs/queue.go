@@ -68,9 +68,11 @@ func (q Queue) deadLetterKindDiffers() bool {
 
 // Redelivery configures the backoff after a failed delivery.
 type Redelivery struct {
-	Delay      *time.Duration `yaml:"delay" min:"0s" max:"12h" doc:"Delay after the first rejection or visibility timeout (default 0s)."`
+	Delay      *time.Duration `yaml:"delay" min:"0s" max:"12h" doc:"Delay after the first rejection, such as a STOMP NACK (default 0s)."`
 	Multiplier *float64       `yaml:"multiplier" min:"0" max:"1000" doc:"Factor applied to the delay after each further failure (default 1)."`
 	MaxDelay   *time.Duration `yaml:"max_delay" min:"0s" max:"12h" doc:"Maximum delay (default 0s, unlimited)."`
+
+	AfterTimeout *bool `yaml:"after_timeout" doc:"Also apply the delay after an SQS or REST visibility timeout (default false)."`
 }
 
 // fifoSuffix is the name suffix that identifies a FIFO queue.

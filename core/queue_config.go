@@ -104,6 +104,7 @@ type Redelivery struct {
 	InitialDelay    time.Duration `json:"initial_delay,omitzero"`
 	Multiplier      float64       `json:"multiplier,omitzero"` // backoff factor; values below 1 mean 1
 	MaxDelay        time.Duration `json:"max_delay,omitzero"`
+	AfterTimeout    bool          `json:"after_timeout,omitzero"`   // the backoff also follows a visibility timeout
 	PersistentOnly  bool          `json:"persistent_only,omitzero"` // discard non-persistent messages instead of dead-lettering them
 
 	// ClientTarget equals DeadLetterQueue if a client chose that queue, as opposed to the operator. The broker then does
@@ -265,7 +266,7 @@ func (r *Redelivery) exhausted(failures uint32) bool {
 
 // afterTimeout returns how many milliseconds a message stays hidden after its visibility timeout has ended.
 func (r *Redelivery) afterTimeout(failures uint32) int64 {
-	if r.exhausted(failures) {
+	if !r.AfterTimeout || r.exhausted(failures) {
 		return 0
 	}
 	return r.backoff(int(failures), 0).Milliseconds()

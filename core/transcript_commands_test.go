@@ -59,6 +59,7 @@ func (c *call) configure(cfg *core.QueueConfig) {
 	cfg.MaxBytes = int64(c.number("max-bytes", int(cfg.MaxBytes)))
 	r := &cfg.Redelivery
 	r.MaxReceives = c.number("max-receives", r.MaxReceives)
+	r.AfterTimeout = c.flag("after-timeout") || r.AfterTimeout
 	r.InitialDelay = c.duration("initial-delay", r.InitialDelay)
 	r.MaxDelay = c.duration("max-delay", r.MaxDelay)
 	if v, ok := c.take("multiplier"); ok {

@@ -66,6 +66,7 @@ func engineFields(c *core.QueueConfig) map[string]any {
 		"redelivery.delay":         &c.Redelivery.InitialDelay,
 		"redelivery.multiplier":    &c.Redelivery.Multiplier,
 		"redelivery.max_delay":     &c.Redelivery.MaxDelay,
+		"redelivery.after_timeout": &c.Redelivery.AfterTimeout,
 		"tags":                     &c.Tags,
 		"sqs_attributes":           &c.Attributes,
 
