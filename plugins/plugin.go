@@ -9,6 +9,7 @@ package plugins
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"net"
 	"net/http"
@@ -140,12 +141,16 @@ type FileChecker interface {
 	CheckFiles() error
 }
 
+// ErrNotEnforced means that a [QueuePolicy] applied valid attributes, but will not enforce a restriction that they
+// express. The admin API and policies reject such attributes. Queues in the configuration file may keep them.
+var ErrNotEnforced = errors.New("unsupported restriction")
+
 // A QueuePolicy interprets protocol-specific queue attributes, such as SQS's RedriveAllowPolicy. If several plugins
 // implement it, an operation is allowed only if all of them accept it.
 //
 // Its methods must work without Init, because the node calls them even when the plugin is disabled.
 type QueuePolicy interface {
-	// SetAttributes validates the attributes and applies them to the queue's configuration.
+	// SetAttributes validates the attributes and applies them to the queue's configuration. See [ErrNotEnforced].
 	SetAttributes(*core.QueueConfig, map[string]string) error
 	// AllowDeadLetter reports whether the queue named source may use dlq as its dead-letter queue.
 	AllowDeadLetter(dlq *core.QueueConfig, source string) bool

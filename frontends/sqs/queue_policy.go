@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/plugins"
 )
 
 // AllowDeadLetter reports whether the source queue may use dlq as its dead-letter queue, according to dlq's
@@ -20,7 +21,7 @@ func (p *Plugin) AllowDeadLetter(dlq *core.QueueConfig, source string) bool {
 //   - FifoThroughputLimit, for FIFO queues
 //
 // The values are validated as in SetQueueAttributes. On failure, cfg is unchanged and the error wraps
-// [core.ErrInvalidConfig].
+// [core.ErrInvalidConfig]. With access keys, a Deny statement is applied but causes [plugins.ErrNotEnforced].
 func (p *Plugin) SetAttributes(cfg *core.QueueConfig, attributes map[string]string) error {
 	next := *cfg
 	next.Attributes = nil
@@ -33,9 +34,6 @@ func (p *Plugin) SetAttributes(cfg *core.QueueConfig, attributes map[string]stri
 			err = setRedriveAllow(&next, value, "")
 		case attrPolicy, attrKMSKey, attrKMSReuse, attrManagedEncryption:
 			err = setStoredAttribute(&next, name, value)
-			if err == nil && name == attrPolicy && p.hasKeys() {
-				err = checkNoDeny(value)
-			}
 		case attrThroughput:
 			err = setFIFOAttribute(&next, name, value, true)
 		default:
@@ -53,5 +51,8 @@ func (p *Plugin) SetAttributes(cfg *core.QueueConfig, attributes map[string]stri
 		return fmt.Errorf("%w: %w", core.ErrInvalidConfig, err)
 	}
 	*cfg = next
+	if err := checkNoDeny(attributes[attrPolicy]); err != nil && p.hasKeys() {
+		return fmt.Errorf("%w: %w: %w", core.ErrInvalidConfig, plugins.ErrNotEnforced, err)
+	}
 	return nil
 }

@@ -212,7 +212,7 @@ func (n *Node) openPlugins() error {
 		NewQueue: func(name string, c *core.QueueConfig) {
 			if template := n.config.AutoCreateQueue; template != nil {
 				settings := queuesettings.Declared(template.Instantiate(name))
-				_ = settings.Apply(c, n.plugins.policy().SetAttributes) // cannot fail: checkQueues validated the template
+				_ = settings.Apply(c, allowUnenforced(n.plugins.policy())) // cannot fail: checkQueues validated the template
 				c.SaveDefaults()
 			}
 		},

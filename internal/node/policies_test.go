@@ -129,6 +129,14 @@ func TestInvalidPolicyIsReportedWithFileAndLine(t *testing.T) {
 	}
 }
 
+func TestConfiguredDenyStatementDoesNotPreventStartup(t *testing.T) {
+	const deny = `sqs_attributes: {Policy: '{"Statement":{"Effect":"Deny","Principal":"*","Action":"sqs:*"}}'}`
+	n := run(t, broker.Set("sqs.access_keys", "[{id: ann, secret: 0123456789abcdef}]"),
+		broker.Set("queues", "{q: {"+deny+"}}"), broker.Set("auto_create_queue", "{"+deny+"}"))
+	noError(t, n.Reload(n.Config()))
+	wantError(t, reloadPolicies(t, n, "[{match: q, "+deny+"}]"), "Deny statements are not enforced")
+}
+
 // BenchmarkPolicies sends, receives and deletes one message per queue in turn. Every queue matches two policies.
 func BenchmarkPolicies(b *testing.B) {
 	const workers = 50

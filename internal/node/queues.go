@@ -28,6 +28,11 @@ type provisioner struct {
 }
 
 func (p provisioner) provision(ctx context.Context, c configs.Config) error {
+	if q := c.AutoCreateQueue; q != nil { // plugins warn only about the queues that already exist
+		if err := p.policy.SetAttributes(&core.QueueConfig{Kind: core.KindFIFO}, q.SQSAttributes); errors.Is(err, plugins.ErrNotEnforced) {
+			p.log.Warn("auto_create_queue has an attribute that is not enforced", "error", err)
+		}
+	}
 	if err := concurrently(len(c.Queues), func(i int) error { return p.createQueue(ctx, c.Queues[i]) }); err != nil {
 		return err
 	}
@@ -60,6 +65,17 @@ func concurrently(n int, f func(i int) error) error {
 	return errors.Join(errs...)
 }
 
+// allowUnenforced returns a setter that ignores plugins.ErrNotEnforced, because older versions accepted such attributes
+// in the configuration file.
+func allowUnenforced(policy plugins.QueuePolicy) queuesettings.AttributeSetter {
+	return func(c *core.QueueConfig, attributes map[string]string) error {
+		if err := policy.SetAttributes(c, attributes); !errors.Is(err, plugins.ErrNotEnforced) {
+			return err
+		}
+		return nil
+	}
+}
+
 // checkQueues validates the parts of c that package configs cannot: queue attributes, routes, topic filters
 // and selectors.
 func checkQueues(c configs.Config, policy plugins.QueuePolicy) error {
@@ -67,7 +83,7 @@ func checkQueues(c configs.Config, policy plugins.QueuePolicy) error {
 	byName := make(map[string]*core.QueueConfig, len(c.Queues))
 	for _, q := range c.Queues {
 		q.FIFO, q.Priority = nil, nil // package configs already reports errors in these two settings
-		cfg, err := queuesettings.Declared(q).NewConfig(q.Name, policy.SetAttributes)
+		cfg, err := queuesettings.Declared(q).NewConfig(q.Name, allowUnenforced(policy))
 		if err != nil {
 			errs = append(errs, fmt.Errorf("queues.%s.sqs_attributes: %w", q.Name, err))
 		}
@@ -85,7 +101,7 @@ func checkQueues(c configs.Config, policy plugins.QueuePolicy) error {
 		template := *q
 		template.FIFO, template.Priority = nil, nil
 		template.Name = "template.fifo" // validate the template as a FIFO queue, which accepts every setting
-		cfg, err := queuesettings.Declared(template).NewConfig(template.Name, policy.SetAttributes)
+		cfg, err := queuesettings.Declared(template).NewConfig(template.Name, allowUnenforced(policy))
 		if err != nil {
 			errs = append(errs, fmt.Errorf("auto_create_queue.sqs_attributes: %w", err))
 		}
@@ -123,7 +139,7 @@ func virtualTopics(l *configs.Loaded) (rules []match.VirtualTopic, err error) {
 // createQueue creates q. An existing queue is left unchanged, and a warning lists any settings that differ from q.
 func (p provisioner) createQueue(ctx context.Context, q configs.Queue) error {
 	settings := queuesettings.Declared(q)
-	cfg, err := settings.NewConfig(q.Name, p.policy.SetAttributes)
+	cfg, err := settings.NewConfig(q.Name, allowUnenforced(p.policy))
 	if err != nil {
 		return fmt.Errorf("create queue %s: %w", q.Name, err)
 	}
