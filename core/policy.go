@@ -123,7 +123,7 @@ func (r *resolver) resolve(rec *queueRecord) *queueRecord {
 		effective, target.NoDeadLetter = *rec, true
 		p.Apply(target, &effective.Config)
 	}
-	if len(effective.Config.Inherited) == 0 {
+	if len(effective.Config.Inherited) == 0 && len(effective.Config.Explicit) == len(rec.Config.Explicit) {
 		return rec
 	}
 	effective.own = rec

@@ -18,6 +18,14 @@ func ParsePattern(text string) (Pattern, error) {
 	if strings.Contains(text, "/") {
 		p.separator = "/"
 	}
+	for _, prefix := range []string{"/queue/", "/topic/", "queue://", "topic://", "^"} {
+		if strings.HasPrefix(text, prefix) {
+			return p, errors.New("write a name with wildcards, such as orders.>, without the leading " + prefix)
+		}
+	}
+	if p.separator == "." && strings.Contains(text, ",") {
+		return p, errors.New("a pattern cannot be a comma-separated list")
+	}
 	p.levels = strings.Split(text, p.separator)
 	for i, level := range p.levels {
 		switch {

@@ -99,11 +99,26 @@ func createQueue(req *request) error {
 		}
 	case err == nil:
 		err = req.compareConfig(&q, cfg)
+		if err != nil && len(q.Config.Inherited) > 0 && req.overridePolicies(q, cfg) {
+			err = nil
+		}
 	}
 	if err != nil {
 		return err
 	}
 	return req.writeQueueURL("CreateQueue", name)
+}
+
+// overridePolicies makes the requested attributes explicit if they differ from q only because of policies, and reports
+// whether it did. Otherwise, a new policy would break an application that repeats its CreateQueue call at every start:
+// older versions did not record attributes that equal their defaults.
+func (req *request) overridePolicies(q core.Queue, requested core.QueueConfig) bool {
+	_, err := req.client.Configure(uncancelable(), q.Name, func(own *core.QueueConfig) error {
+		own.SetExplicit(requested.Explicit...)
+		q.Config = *own
+		return req.compareConfig(&q, requested)
+	})
+	return err == nil
 }
 
 // checkNamed returns an error if QueueName is missing or empty.

@@ -72,7 +72,7 @@ func Run(ctx context.Context, o Options) (*Node, error) {
 	if n.plugins, err = configure(&configs.Loaded{Config: n.config}, o.Plugins, n.log); err != nil {
 		return nil, err
 	}
-	if err = n.policies.set(n.config.Policies, n.plugins); err != nil {
+	if err = n.policies.set(n.config.Policies, n.config.Queues, n.plugins); err != nil {
 		return nil, err
 	}
 	if n.files, err = openFiles(n.config, n.plugins, n.log); err != nil {
@@ -138,7 +138,8 @@ func (n *Node) reload(c configs.Config) error {
 			return fmt.Errorf("the configuration has no section for plugin %s; start from Node.Config", p.name)
 		}
 	}
-	if err := errors.Join(c.Check(n.plugins.frontends), checkQueues(c, n.plugins.policy()), checkPolicies(c, n.plugins)); err != nil {
+	if err := errors.Join(c.Check(n.plugins.frontends), checkQueues(c, n.plugins.policy()), checkPolicies(c, n.plugins),
+		checkReloadedRoutes(c, n.config)); err != nil {
 		return err
 	}
 	defer n.conns.closeRevoked() // even a reload that partly fails may have removed credentials
@@ -153,7 +154,7 @@ func (n *Node) reload(c configs.Config) error {
 	if err := errors.Join(n.files.reload(), n.plugins.reload(c.With())); err != nil {
 		return err
 	}
-	return n.policies.set(c.Policies, n.plugins)
+	return n.policies.set(c.Policies, n.config.Queues, n.plugins)
 }
 
 // Config returns a copy of the settings that the node was started with.

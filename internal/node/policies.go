@@ -1,7 +1,9 @@
 package node
 
 import (
+	"errors"
 	"fmt"
+	"strings"
 	"sync"
 
 	"github.com/leasemq/broker/configs"
@@ -18,13 +20,34 @@ type destinationPolicies struct {
 }
 
 func checkPolicies(c configs.Config, s *pluginSet) error {
-	_, err := queuesettings.CompilePolicies(c.Policies, s.policy().SetAttributes)
-	return err
+	_, err := queuesettings.CompilePolicies(c.Policies, nil, s.policy().SetAttributes)
+	errs := []error{err}
+	for i, p := range c.Policies {
+		for _, prefix := range append([]string{"/queue/", "/topic/"}, s.reserved...) {
+			if strings.HasPrefix(p.DeadLetter.Queue, prefix) {
+				errs = append(errs, fmt.Errorf("policies[%d].dead_letter.queue: a queue name cannot start with %s", i, prefix))
+			}
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// checkReloadedRoutes rejects routes to queues that were declared after startup, because a reload does not create them.
+func checkReloadedRoutes(reloaded, startup configs.Config) error {
+	declared, created := permanentQueues(reloaded), permanentQueues(startup)
+	for i, p := range reloaded.Policies {
+		for _, to := range append([]string{p.MoveTo}, p.CopyTo...) {
+			if declared[to] && !created[to] {
+				return fmt.Errorf("policies[%d]: the route to %s needs a restart, because a reload does not create queues", i, to)
+			}
+		}
+	}
+	return nil
 }
 
 // set replaces the policies, unless they are invalid.
-func (d *destinationPolicies) set(list []configs.Policy, s *pluginSet) error {
-	compiled, err := queuesettings.CompilePolicies(list, s.policy().SetAttributes)
+func (d *destinationPolicies) set(list []configs.Policy, queues []configs.Queue, s *pluginSet) error {
+	compiled, err := queuesettings.CompilePolicies(list, queues, s.policy().SetAttributes)
 	if err != nil {
 		return err
 	}

@@ -64,6 +64,35 @@ func TestPolicyPrecedenceAcrossReloadAndRestart(t *testing.T) {
 	wantSetting(t, n, "new", "priority", "true policy >")
 }
 
+func TestRedeclaredDefaultsOverridePolicies(t *testing.T) {
+	dir := t.TempDir()
+	noError(t, run(t, broker.Data(dir), broker.Set("queues", "{file: {}, api: {}}")).Close())
+	n := run(t, broker.Data(dir), broker.Set("queues", "{file: {delay: 0s, max_messages: 0}}"),
+		broker.Set("policies", `[{match: ">", delay: 5s, max_messages: 1}]`))
+	wantSetting(t, n, "file", "delay", "0s explicit")
+	wantSetting(t, n, "file", "max_messages", "0 explicit")
+
+	create := func(delay string) error {
+		_, err := sqsClient(n).CreateQueue(t.Context(), &sqs.CreateQueueInput{QueueName: new("api"), Attributes: map[string]string{"DelaySeconds": delay}})
+		return err
+	}
+	wantError(t, create("1"), "different value")
+	noError(t, create("5"))
+	wantSetting(t, n, "api", "delay", "5s policy >")
+	noError(t, create("0"))
+	wantSetting(t, n, "api", "delay", "0s explicit")
+	wantSetting(t, n, "api", "max_messages", "1 policy >")
+}
+
+func TestReloadRejectsRouteToQueueThatItCannotCreate(t *testing.T) {
+	n := run(t, broker.Set("queues", "{old: {}}"))
+	noError(t, reloadPolicies(t, n, "[{match: a, copy_to: [old]}]"))
+	c := n.Config()
+	noError(t, c.Set("queues", "{added: {}}"))
+	noError(t, c.Set("policies", "[{match: a, copy_to: [added]}]"))
+	wantError(t, n.Reload(c), "policies[0]: the route to added needs a restart")
+}
+
 func TestSQSSeesEffectiveSettings(t *testing.T) {
 	c := sqsClient(run(t, broker.Set("policies", `[{match: ">", delay: 5s, visibility_timeout: 1m, fifo: true}]`)))
 	for range 2 {
@@ -121,6 +150,8 @@ func TestInvalidPolicyIsReportedWithFileAndLine(t *testing.T) {
 	for _, policy := range []string{
 		"delay: 1s", "match: a*", "match: a.#", "match: a, delay: 1h", "match: a, copy_to: [missing]",
 		"match: a, dead_letter: {queue: d}", "match: a, apply_to: [topics], fifo: true",
+		"match: /queue/a", "match: 'topic://a'", "match: ^a.*", "match: 'a,b'", "match: a, apply_to: [temporary], marks: sync",
+		"match: a, apply_to: [topics], content_dedup: true", "match: a, dead_letter: {queue: /queue/d, max_receives: 1}",
 	} {
 		noError(t, os.WriteFile(file, []byte("policies:\n  - match: b\n  - {"+policy+"}\n"), 0o600))
 		loaded, err := configs.Load(configs.Sources{File: file})

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -16,6 +17,7 @@ import (
 type policySet struct {
 	list        []*policy
 	deadLetters []string
+	declared    map[string]Settings // the queues of the configuration file, by name
 }
 
 // policy is a compiled configs.Policy.
@@ -28,11 +30,14 @@ type policy struct {
 
 // CompilePolicies validates a list of policies and prepares it for the engine. It returns nil for an empty list. Each
 // error starts with a configuration key, such as "policies[0].match".
-func CompilePolicies(list []configs.Policy, setAttributes AttributeSetter) (core.Policies, error) {
+func CompilePolicies(list []configs.Policy, queues []configs.Queue, setAttributes AttributeSetter) (core.Policies, error) {
 	if len(list) == 0 {
 		return nil, nil
 	}
-	set := new(policySet)
+	set := &policySet{declared: map[string]Settings{}}
+	for _, q := range queues {
+		set.declared[q.Name] = Declared(q)
+	}
 	var errs []error
 	check := func(i int, key string, err error) {
 		if err != nil {
@@ -65,11 +70,17 @@ func CompilePolicies(list []configs.Policy, setAttributes AttributeSetter) (core
 
 // checkScope rejects settings that have no effect on anything that the policy applies to.
 func (p *policy) checkScope() error {
-	switch {
-	case !p.appliesTo("queues") && (!p.values.Routes.Empty() || p.FIFO != nil):
-		return errors.New("fifo, copy_to, move_to and publish_topic apply only to queues")
-	case !p.appliesTo("queues", "topics", "durable") && (p.DeadLetter != configs.DeadLetter{} || p.Priority != nil || p.Delay != nil):
-		return errors.New("priority, delay and dead_letter apply only to queues and durable subscriptions")
+	for _, key := range slices.Sorted(maps.Keys(Declared(p.Queue))) {
+		switch section, _, _ := strings.Cut(key, "."); section {
+		case "fifo", "content_dedup", "dedup_scope", "copy_to", "move_to", "publish_topic":
+			if !p.appliesTo("queues") {
+				return fmt.Errorf("%s applies only to queues", key)
+			}
+		case "priority", "delay", "marks", "dead_letter":
+			if !p.appliesTo("queues", "topics", "durable") {
+				return fmt.Errorf("%s applies only to queues and durable subscriptions", key)
+			}
+		}
 	}
 	return nil
 }
@@ -125,6 +136,10 @@ func (s *policySet) ChooseKind(q core.PolicyTarget, c *core.QueueConfig) {
 		case c.Kind != core.KindStandard || !p.matches(&q, c.Kind):
 		case !fifoDecided && p.FIFO != nil && *p.FIFO:
 			c.Kind, c.KindPolicy, c.Marks = core.KindFIFO, p.Match, core.MarksSync
+			if c.Defaults != nil {
+				c.Defaults = new(*c.Defaults)
+				c.Defaults.Marks = c.Marks
+			}
 		case !priorityDecided && p.Priority != nil && *p.Priority:
 			c.Kind, c.KindPolicy = core.KindPriority, p.Match
 		default:
@@ -135,6 +150,7 @@ func (s *policySet) ChooseKind(q core.PolicyTarget, c *core.QueueConfig) {
 
 // Apply implements core.Policies.
 func (s *policySet) Apply(q core.PolicyTarget, c *core.QueueConfig) {
+	s.markDeclared(q.Name, c)
 	own := *c
 	var defaults *core.QueueConfig
 	for _, p := range s.list {
@@ -156,6 +172,18 @@ func (s *policySet) Apply(q core.PolicyTarget, c *core.QueueConfig) {
 		slices.ContainsFunc(c.Inherited, func(s core.InheritedSetting) bool { return isDeadLetterKey(s.Key) }) {
 		*c, q.NoDeadLetter = own, true
 		s.Apply(q, c)
+	}
+}
+
+// markDeclared marks the values that the configuration file gives a queue as explicit. The stored queue lacks that mark
+// if an older version wrote it, or if the value was added to the file later.
+func (s *policySet) markDeclared(name string, c *core.QueueConfig) {
+	if declared := s.declared[name]; len(declared) > 0 {
+		for key, value := range Of(*c) {
+			if reflect.DeepEqual(value, declared[key]) {
+				c.SetExplicit(key)
+			}
+		}
 	}
 }
 

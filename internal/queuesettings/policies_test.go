@@ -20,7 +20,7 @@ func TestEverySettingHasAnOrigin(t *testing.T) {
 
 func TestOldQueuesKeepValuesThatDifferFromTheDefault(t *testing.T) {
 	settings := configs.Queue{Retention: new(time.Hour), VisibilityTimeout: new(time.Minute), CopyTo: []string{"q", "audit"}}
-	policies, err := CompilePolicies([]configs.Policy{{Match: ">", Queue: settings}}, nil)
+	policies, err := CompilePolicies([]configs.Policy{{Match: ">", Queue: settings}}, nil, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
