@@ -12,6 +12,7 @@ import (
 
 	"github.com/aws/aws-sdk-go-v2/service/sqs"
 	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
+	"github.com/prometheus/procfs"
 
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
@@ -206,6 +207,7 @@ func BenchmarkPolicies(b *testing.B) {
 		})
 		b.Run(fmt.Sprint("policies=", count), func(b *testing.B) {
 			b.ReportAllocs()
+			defer reportCPU(b)()
 			forEach(b, b.N, func(queue string) error {
 				if _, err := c.Publish(ctx, queue, []core.Message{{Body: make([]byte, 256)}}, nil); err != nil {
 					return err
@@ -222,4 +224,21 @@ func BenchmarkPolicies(b *testing.B) {
 			b.Fatal(err)
 		}
 	}
+}
+
+// reportCPU returns a function that reports the process's CPU time per message since the call. It needs /proc.
+func reportCPU(b *testing.B) func() {
+	self, err := procfs.Self()
+	if err != nil {
+		return func() {}
+	}
+	seconds := func() float64 {
+		stat, err := self.Stat()
+		if err != nil {
+			b.Fatal(err)
+		}
+		return stat.CPUTime()
+	}
+	start := seconds()
+	return func() { b.ReportMetric((seconds()-start)*1e9/float64(b.N), "cpu-ns/msg") }
 }
