@@ -121,7 +121,7 @@ func (t deadLetterTarget) check(name string, kind QueueKind) error {
 func (t deadLetterTarget) create(name string, dedicated bool) (*queue, error) {
 	e := t.source.engine
 	cfg := DefaultQueueConfig(KindStandard)
-	if strings.HasSuffix(name, ".fifo") {
+	if strings.HasSuffix(name, ".fifo") || dedicated && t.source.config().Kind == KindFIFO { // a policy can make any queue FIFO
 		cfg = DefaultQueueConfig(KindFIFO)
 	}
 	cfg.ForDeadLetters, cfg.Retention, cfg.RetentionFrom = true, 0, RetentionFromArrival

@@ -146,6 +146,20 @@ func TestDeadLetterQueuesInheritNoDeadLetterPolicy(t *testing.T) {
 	wantSetting(t, n, "own", "dead_letter.max_receives", "7 policy >")
 }
 
+func TestQueueMadeFIFOByPolicyGetsFIFODeadLetterQueue(t *testing.T) {
+	n := run(t, broker.Set("queues", "{q: {}}"),
+		broker.Set("policies", `[{match: q, fifo: true, dead_letter: {queue: "DLQ.{queue}", max_receives: 1}}]`))
+	_, err := sqsClient(n).SendMessage(t.Context(), &sqs.SendMessageInput{
+		QueueUrl: new("q"), MessageBody: new("m"), MessageGroupId: new("g"), MessageDeduplicationId: new("d"),
+	})
+	noError(t, err)
+	got, err := n.Client().Receive(t.Context(), "q", core.ReceiveOptions{Max: 1, Visibility: -1}, nil)
+	noError(t, err)
+	_, err = n.Client().Settle(t.Context(), "q", []core.Settlement{{Receipt: got[0].Receipt, Action: core.SettleReject}}, nil)
+	noError(t, err)
+	wantSetting(t, n, "DLQ.q", "fifo", "true explicit")
+}
+
 func TestInvalidPolicyIsReportedWithFileAndLine(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "broker.yaml")
 	for _, policy := range []string{
