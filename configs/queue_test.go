@@ -41,6 +41,7 @@ const everything = `queues:
       expired: true
       persistent_only: true
     redelivery:
+      after_timeout: true
       delay: 1s
       multiplier: 1.5
       max_delay: 1m
@@ -68,7 +69,7 @@ func everyKey() ([]configs.Queue, *configs.Queue) {
 			Overflow: "drop-oldest", ContentDedup: new(true), DedupScope: "group", Marks: "sync", RetentionFrom: "arrival",
 			CopyTo: []string{"dead.fifo", "plain"}, MoveTo: "other", PublishTopic: "a/{b}",
 			DeadLetter: configs.DeadLetter{Queue: "dead.fifo", MaxReceives: new(3), Expired: new(true), PersistentOnly: new(true)},
-			Redelivery: configs.Redelivery{Delay: new(time.Second), Multiplier: new(1.5), MaxDelay: new(time.Minute)},
+			Redelivery: configs.Redelivery{Delay: new(time.Second), Multiplier: new(1.5), MaxDelay: new(time.Minute), AfterTimeout: new(true)},
 			Tags:       map[string]string{"team": "shop", "a b": "007", "empty": ""},
 
 			SQSAttributes: map[string]string{"Policy": `{"Statement":[]}`, "KmsDataKeyReusePeriodSeconds": "300"},

@@ -9,8 +9,8 @@ import (
 	"github.com/leasemq/broker/cluster/peers"
 )
 
-// digestMismatches describes each node whose authentication or ACL settings differ from the primary's. A failover to
-// such a node would change who can connect.
+// digestMismatches describes each node whose credentials, ACL or policies differ from the primary's. A failover to
+// such a node would change who can connect or how queues behave.
 //
 // Nodes report these settings as hashes (digests). Nodes that report none, such as older versions, are not compared.
 func (st *Status) digestMismatches() (problems []string) {
