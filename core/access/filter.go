@@ -8,8 +8,9 @@ import (
 	"github.com/leasemq/broker/core/match"
 )
 
-// Subscription returns only the rules that decide which topics of the filter may be read. Checking a message against
-// them is cheap, however long the ACL is. The result is nil if the subscription could never receive a message.
+// Subscription returns the subset of the rules that affect a subscription to the given filter. Each message can then be
+// checked against these few rules instead of the whole ACL. The result is nil if the subscription could never receive a
+// message.
 func (r *Rights) Subscription(filter string) *Rights {
 	allow, deny := r.topicRules(Read, filter)
 	if len(allow) == 0 {
@@ -18,8 +19,8 @@ func (r *Rights) Subscription(filter string) *Rights {
 	return &Rights{rules: [][]rule{append(deny, allow...)}}
 }
 
-// topicRules returns the rules that grant or deny v on some topic of the filter. It leaves out a granting rule if a
-// deny rule covers that rule or the whole filter.
+// topicRules returns the rules that allow or deny the verb v for at least one topic that the filter matches. It omits
+// an allow rule that has no effect, because a deny rule covers all of that rule's topics or all of the filter's.
 func (r *Rights) topicRules(v Verb, filter string) (allow, deny []rule) {
 	for _, rules := range r.rules {
 		for _, u := range rules {
@@ -39,7 +40,7 @@ func (r *Rights) topicRules(v Verb, filter string) (allow, deny []rule) {
 	}), deny
 }
 
-// Key returns a short string that is equal for two Rights only if they have the same rules.
+// Key returns a short hash of the rules. If two Rights have the same key, they have the same rules.
 func (r *Rights) Key() string {
 	h := sha256.New()
 	for _, u := range slices.Concat(r.rules...) {
@@ -51,7 +52,7 @@ func (r *Rights) Key() string {
 // Decision explains the outcome of an access check.
 type Decision struct {
 	Allowed  bool
-	Filtered bool  // the subscription is allowed, but receives only some of its topics
+	Filtered bool  // the client may subscribe, but may read only some of the topics that the filter matches
 	Lines    []int // line numbers of the deciding rules, in order; empty if no rule applies
 }
 
@@ -65,7 +66,7 @@ func (r *Rights) ExplainTopic(v Verb, filter string) Decision {
 	return Decision{Allowed: len(allow) > 0, Filtered: len(allow) > 0 && !all, Lines: lineNumbers(append(deny, allow...))}
 }
 
-// ExplainQueue explains whether the client has one permission on a queue.
+// ExplainQueue explains whether the client has permission v on the named queue. v must be a single permission.
 func (r *Rights) ExplainQueue(v Verb, name string) Decision {
 	allowed := r.Queue(v, name)
 	deciding := slices.DeleteFunc(slices.Concat(r.rules...), func(u rule) bool {

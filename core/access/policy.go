@@ -54,7 +54,7 @@ func (u *rule) set(pattern string) {
 // rules holds the rules of one user, one group or all clients.
 type rules struct {
 	plain     []rule
-	templates []rule   // rules that may contain %u or %c
+	templates []rule   // rules that may contain %u (user name) or %c (client ID)
 	groups    []*rules // groups that the user belongs to
 }
 
@@ -75,13 +75,13 @@ type Policy struct {
 	digest       [sha256.Size]byte
 }
 
-// Digest identifies the content of the file, ignoring comments, blank lines and indentation.
+// Digest returns a hash of the ACL file that ignores comments, blank lines and indentation.
 func (p *Policy) Digest() string { return hex.EncodeToString(p.digest[:]) }
 
 // Parse parses an ACL file. Errors include the line number.
 func Parse(r io.Reader) (*Policy, error) {
 	p := &Policy{users: make(map[string]*rules)}
-	// The members map records, for each group member, the number of a line that names it. Error messages use it.
+	// The members map gives the line number at which each group member appears, for use in error messages.
 	groups, members := make(map[string]*rules), make(map[string]int)
 	p.groups = groups
 	lines := bufio.NewScanner(r)
@@ -210,8 +210,8 @@ func (p *Policy) Named() bool {
 // UsesClientID reports whether permissions can depend on the client ID.
 func (p *Policy) UsesClientID() bool { return p.usesClientID }
 
-// Of returns the permissions of a user with the given client ID. Either may be empty. The user belongs to the given
-// groups in addition to those that list it as a member.
+// Of returns the permissions of a user who connects with the given client ID. The user name and the client ID may be
+// empty. The groups argument adds group memberships to those that the ACL file declares.
 func (p *Policy) Of(user, client string, groups ...string) *Rights {
 	from := append([]*rules{&p.everyone}, p.everyone.groups...)
 	if own := p.users[user]; own != nil {

@@ -11,7 +11,8 @@ import (
 	"time"
 )
 
-// maxFieldBytes limits each field of a failure entry, because unauthorized clients choose most of the values.
+// maxFieldBytes limits the length of each field in an entry for a failed login or a denied operation. Most of those
+// values come from an unauthorized client, which could otherwise fill the log.
 const maxFieldBytes = 256
 
 // Kind classifies an entry.
@@ -27,7 +28,7 @@ const (
 // Entry describes one event. No field may contain a password, a token or message content.
 type Entry struct {
 	Kind     Kind
-	Protocol string   // name of the frontend, or "admin"; it becomes a metric label, so clients must not choose it
+	Protocol string   // name of the frontend, or "admin"; never client input, because it becomes a metric label
 	User     string   // for a failed login, the name that the client claimed
 	Remote   net.Addr // nil if no client connection is involved
 	Action   string   // for example "queue.delete"
@@ -35,7 +36,7 @@ type Entry struct {
 	Reason   string   // optional explanation
 }
 
-// Counter identifies the entries that Log.Counts adds up.
+// Counter is a key of the map that Log.Counts returns. Entries with the same kind and protocol are counted together.
 type Counter struct {
 	Kind     Kind
 	Protocol string
@@ -59,7 +60,7 @@ func (l *Log) Record(e Entry) {
 		return
 	}
 	if e.Kind == LoginFailed && strings.HasPrefix(e.User, "eyJ") && strings.Contains(e.User, ".") {
-		e.User = "(token)" // some brokers expect a JWT in the user name, so clients may send one there
+		e.User = "(token)" // keep JWTs out of the log: some brokers expect one as the user name, so clients may send it there
 	}
 	if e.Kind != Changed {
 		e.User, e.Action, e.Resource, e.Reason = clip(e.User), clip(e.Action), clip(e.Resource), clip(e.Reason)

@@ -42,7 +42,7 @@ func TestFloodsAreLimitedAndCounted(t *testing.T) {
 			time.Sleep(interval)
 			log.Record(c.entry("0"))
 			if want := "suppressed=" + strconv.Itoa(attempts-c.want); c.want < attempts && !strings.Contains(out.String(), want) {
-				t.Errorf("%s: the next interval wrote %q, want %s", name, out, want)
+				t.Errorf("%s: the first entry of the next rate limit interval is %q, want it to contain %s", name, out, want)
 			}
 		})
 	}
@@ -55,7 +55,7 @@ func TestFloodDoesNotHideOtherClients(t *testing.T) {
 	}
 	log.Record(Entry{Kind: Denied, User: "bob", Remote: address("192.0.2.1")})
 	if !strings.Contains(out.String(), "user=bob") {
-		t.Error("the denial of another user was suppressed")
+		t.Error("bob's denied operation was not logged after a different user hit the rate limit")
 	}
 }
 

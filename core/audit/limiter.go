@@ -11,18 +11,19 @@ const (
 	interval     = 10 * time.Second
 	maxRepeats   = 10   // identical entries from one source
 	maxPerSource = 30   // all entries from one source
-	softLimit    = 300  // above this total, only the first entry of each source is written
-	hardLimit    = 1000 // total for each kind, which also bounds the limiter's memory
+	softLimit    = 300  // once a kind has this many entries, only the first entry of each source is written
+	hardLimit    = 1000 // all entries of one Kind; this also bounds the limiter's memory
 )
 
-// A source is the unit among which the rate limit is shared, so that one attacker cannot hide the others.
+// A source identifies where entries come from. Each source has its own rate limit, so that a flood from one attacker
+// cannot keep other attackers out of the log.
 type source struct {
 	Counter
 	network netip.Prefix
-	user    string // empty for failed logins, where the attacker chooses the name
+	user    string // empty for failed logins, or an attacker could evade the limit by varying the name
 }
 
-// An event identifies entries that repeat each other.
+// An event holds the fields that are compared to decide whether an entry is a repeat of an earlier one.
 type event struct {
 	source
 	user, action, resource string
@@ -37,7 +38,8 @@ type limiter struct {
 	suppressed int
 }
 
-// allow reports whether e may be written and, if so, how many entries were suppressed since the last written one.
+// allow reports whether the rate limit lets e be written. If it does, allow also returns the number of entries that
+// were suppressed since the last one was written.
 func (l *limiter) allow(now time.Time, e *Entry) (ok bool, suppressed int) {
 	if now.Sub(l.start) >= interval {
 		l.start, l.kinds, l.sources, l.events = now, map[Kind]int{}, map[source]int{}, map[event]int{}

@@ -5,8 +5,9 @@ import (
 	"strings"
 )
 
-// ParseDotted converts an ActiveMQ-style name such as a.b to this package's syntax. '*' matches one level, and a final '>'
-// or '#' matches all remaining levels.
+// ParseDotted converts an ActiveMQ-style name to a topic filter, for example "a.*.>" to "a/+/#". In the name, '*'
+// matches one level, and a final '>' or '#' matches all remaining levels. The wild result reports whether the name has
+// a wildcard.
 func ParseDotted(name string) (filter string, wild, ok bool) {
 	levels := strings.Split(strings.ReplaceAll(name, ".", "/"), "/")
 	for i, level := range levels {

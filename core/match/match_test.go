@@ -146,7 +146,7 @@ func TestTreeAgreesWithLinearScan(t *testing.T) {
 			slices.Sort(got)
 			slices.Sort(want)
 			if !slices.Equal(got, want) {
-				t.Fatalf("seed %d: %q matches %v, want %v", seed, topic, got, want)
+				t.Fatalf("seed %d: looking up topic %q returned the values %v, want %v", seed, topic, got, want)
 			}
 		}
 		if tree.Len() != len(list) {
@@ -156,7 +156,7 @@ func TestTreeAgreesWithLinearScan(t *testing.T) {
 			tree.Remove(p.filter, p.v)
 		}
 		if !tree.Empty() {
-			t.Errorf("seed %d: nodes are left in an empty tree", seed)
+			t.Errorf("seed %d: the tree still has nodes after all filters were removed", seed)
 		}
 	}
 }
@@ -189,7 +189,7 @@ func TestConcurrentUse(t *testing.T) {
 				f := fmt.Sprintf("a/%d/+", j%10)
 				tree.Insert(f, i)
 				if !slices.Contains(tree.Append(nil, fmt.Sprintf("a/%d/x", j%10)), i) {
-					t.Error("the inserted filter does not match")
+					t.Error("looking up a matching topic did not return the value that was just inserted")
 				}
 				tree.Remove(f, i)
 			}

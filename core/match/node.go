@@ -22,7 +22,7 @@ type edge[V comparable] struct {
 	node  *node[V]
 }
 
-// child returns the child for a literal level, or nil.
+// child returns the child node for a topic level that is not a wildcard, or nil if there is none.
 func (n *node[V]) child(level string) *node[V] {
 	if n.many != nil {
 		return n.many[level]
@@ -47,7 +47,7 @@ func (n *node[V]) ensureChild(level string) *node[V] {
 	if c != nil {
 		return c
 	}
-	c, level = new(node[V]), strings.Clone(level) // avoid retaining the whole filter string
+	c, level = new(node[V]), strings.Clone(level) // clone the substring, or it would keep the whole filter in memory
 	switch {
 	case n.many != nil:
 		n.many[level] = c
@@ -126,10 +126,10 @@ type set[V comparable] struct{ items *values[V] }
 
 type values[V comparable] struct {
 	list  []V
-	index map[V]int // positions in list; nil for small sets
+	index map[V]int // maps each value to its position in list; nil for small sets
 }
 
-// indexThreshold is the size at which a set builds its index.
+// indexThreshold is the size at which a set adds a map, so that it can find a value without scanning its list.
 const indexThreshold = 32
 
 func (s *set[V]) len() int {

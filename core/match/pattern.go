@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// Pattern is a destination pattern with ActiveMQ's wildcards: "*" matches one level, and a final ">" matches zero or
-// more. Its levels are separated by dots, or by slashes if it contains any.
+// Pattern matches queue or topic names with ActiveMQ's wildcards: "*" matches one level, and a final ">" matches zero
+// or more. If the pattern contains a slash, slashes separate its levels. Otherwise dots do.
 type Pattern struct {
 	levels    []string
 	separator string
@@ -51,7 +51,7 @@ func (p Pattern) CoversFilter(filter string) bool {
 		p.levels[len(p.levels)-1] == ">" && len(p.levels) <= strings.Count(filter, "/")+1)
 }
 
-// Overlaps reports whether a sequence of levels exists that both patterns match.
+// Overlaps reports whether some name matches both patterns. It compares only their levels and ignores their separators.
 func (p Pattern) Overlaps(other Pattern) bool {
 	a, b := p.levels, other.levels
 	for len(a) > 0 && len(b) > 0 && a[0] != ">" && b[0] != ">" && (a[0] == b[0] || a[0] == "*" || b[0] == "*") {

@@ -17,7 +17,7 @@ func TestPatternWildcards(t *testing.T) {
 	} {
 		p, err := ParsePattern(c.pattern)
 		if name, filter := p.MatchesName(c.name), p.CoversFilter(c.filter); err != nil || name != c.want || filter != c.want {
-			t.Errorf("%+v: error %v, name %v, filter %v", c, err, name, filter)
+			t.Errorf("case %+v: parse error %v, MatchesName = %v, CoversFilter = %v", c, err, name, filter)
 		}
 	}
 }

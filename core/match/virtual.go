@@ -9,7 +9,7 @@ import (
 // VirtualTopic is a naming rule that subscribes queues to topics, as in ActiveMQ. With the prefix "Consumer.*.", the
 // queue Consumer.A.orders.eu subscribes to the topic orders/eu.
 type VirtualTopic struct {
-	prefix []string // levels; "*" matches any level
+	prefix []string // levels of the queue name prefix; "*" matches any level
 	topics string   // filter for the topics that the rule applies to
 }
 
@@ -33,7 +33,8 @@ func ParseVirtualTopic(topics, prefix string) (VirtualTopic, error) {
 	return VirtualTopic{prefix: levels, topics: filter}, nil
 }
 
-// Filter returns the topic filter that the rule subscribes a queue to, or "" if the rule does not apply to it.
+// Filter returns the topic filter to which the named queue should be subscribed. It returns "" if the queue's name does
+// not fit this rule.
 func (v VirtualTopic) Filter(queue string) string {
 	for _, want := range v.prefix {
 		level, rest, ok := strings.Cut(queue, ".")
@@ -46,7 +47,8 @@ func (v VirtualTopic) Filter(queue string) string {
 	if !ok || strings.HasPrefix(filter, "$") || !Overlap(v.topics, filter) {
 		return ""
 	}
-	// Wildcards in the queue's name must not reach topics that are not virtual.
+	// The queue's name may contain wildcards, which could match topics that this rule does not apply to. Restrict the
+	// filter to the topics in v.topics.
 	levels, allowed := strings.Split(filter, "/"), strings.Split(v.topics, "/")
 	for i, level := range levels {
 		switch {

@@ -20,7 +20,7 @@ func TestVirtualTopicFilter(t *testing.T) {
 	} {
 		v, err := ParseVirtualTopic(c.topics, c.prefix)
 		if got := v.Filter(c.queue); err != nil || got != c.want {
-			t.Errorf("%+v: got %q, error %v", c, got, err)
+			t.Errorf("case %+v: got unexpected topic filter %q, error %v", c, got, err)
 		}
 	}
 	for _, c := range [][2]string{{">", "V.*"}, {">", "."}, {">", "V.>."}, {">", "V*."}, {">.a", "V."}, {"$SYS.>", "V."}} {

@@ -63,7 +63,7 @@ func (f *finder) after(s string) (string, bool) {
 		r, size := utf8.DecodeRuneInString(s)
 		n, known := slices.BinarySearch(f.runes, r)
 		if !known || r == utf8.RuneError && size == 1 {
-			n = len(f.runes) // other runes and invalid UTF-8 match only wildcards
+			n = len(f.runes) // invalid UTF-8, or a rune that is not in the segment, matches only the _ wildcard
 		}
 		mask, carry := &f.masks[n], uint64(1)
 		for i := range f.last/64 + 1 {

@@ -38,11 +38,11 @@ func FuzzParse(f *testing.F) {
 		}
 		matched := s.Match(get)
 		if not := (&Selector{root: &node{op: opNot, a: rootOf(s)}}); s != nil && matched && not.Match(get) {
-			t.Errorf("%q and its negation both match", text)
+			t.Errorf("selector %q and its negation both match the same message", text)
 		}
 		if name, value, ok := s.Equality(); ok && matched {
 			if v, _ := get(name); v != String(value) {
-				t.Errorf("%q matches although %s is not %q", text, name, value)
+				t.Errorf("selector %q matched, but property %s does not have the value %q that Equality reported as required", text, name, value)
 			}
 		}
 		if took := time.Since(began); took > time.Second {

@@ -75,7 +75,7 @@ func (p *pattern) match(s string) bool {
 	return p.segments[last].suffix(s)
 }
 
-// prefix matches the segment at the start of s and returns the number of bytes matched.
+// prefix reports whether s starts with text that matches the segment, and returns that text's length in bytes.
 func (p *segment) prefix(s string) (int, bool) {
 	n := 0
 	for i, part := range p.parts {

@@ -304,7 +304,7 @@ func (p *parser) between(n *node, at int) (err error) {
 		return err
 	}
 	for _, part := range []**node{&n.b, &n.c} {
-		if err := p.advance(); err != nil { // consumes BETWEEN, then AND
+		if err := p.advance(); err != nil { // skips the keyword BETWEEN in the first iteration, and AND in the second
 			return err
 		}
 		at = p.token.at

@@ -20,19 +20,19 @@ var ErrSyntax = errors.New("invalid selector")
 type Selector struct {
 	text  string
 	root  *node
-	topic func(string) bool // replaces root in a selector made by ByTopic
+	topic func(string) bool // set by ByTopic; Match then calls it instead of evaluating root
 }
 
-// TopicName is the name under which a selector made by [ByTopic] looks up a message's topic.
+// TopicName is a special attribute name that stands for a message's topic. Selectors made by [ByTopic] look it up.
 const TopicName = "\x00topic"
 
-// ByTopic returns a selector for the messages whose topic satisfies accept. Selectors with the same key must accept the
-// same topics.
+// ByTopic returns a selector that matches a message if the accept function returns true for its topic. The key
+// identifies the selector, so two selectors with the same key must accept the same topics.
 func ByTopic(key string, accept func(topic string) bool) *Selector {
 	return &Selector{text: TopicName + key, topic: accept}
 }
 
-// Selector prefixes defined by ActiveMQ.
+// ActiveMQ lets a selector start with these prefixes to turn on optional behavior.
 const (
 	prefixConvert    = "convert_string_expressions:"
 	prefixHyphenated = "hyphenated_props:"

@@ -44,7 +44,7 @@ func value(t *testing.T, text string) string {
 	yes, no := match(text), match("NOT ("+text+")")
 	switch {
 	case yes && no:
-		t.Errorf("%s and its negation both match", text)
+		t.Errorf("selector %s and its negation both match the same message", text)
 	case yes:
 		return "true"
 	case no:
@@ -68,7 +68,7 @@ func TestLogicHasThreeValues(t *testing.T) {
 			}
 		}
 		if got := value(t, strings.Join(words, " ")); got[:1] != want {
-			t.Errorf("%s is %s, want %s", table, got, want)
+			t.Errorf("truth table row %s evaluates to %s, want %s", table, got, want)
 		}
 	}
 }
@@ -85,8 +85,8 @@ func TestValues(t *testing.T) {
 			continue
 		}
 		if strings.Contains(text, "_props:") || strings.Contains(text, "_expressions:") {
-			// An option prefix such as "hyphenated_props:" must come first, so these selectors cannot be
-			// wrapped in NOT.
+			// The value helper also evaluates the selector wrapped in NOT. That is impossible here, because a prefix
+			// such as "hyphenated_props:" must come first. Evaluate the selector directly instead.
 			s, err := selector.Parse(text)
 			if err != nil || s.Match(get(headers())) != (want == "true") {
 				t.Errorf("selector %s failed to parse or gave the wrong result (error %v), want %s", text, err, want)
@@ -94,7 +94,7 @@ func TestValues(t *testing.T) {
 			continue
 		}
 		if got := value(t, text); got != want {
-			t.Errorf("%s is %s, want %s", text, got, want)
+			t.Errorf("selector %s evaluates to %s, want %s", text, got, want)
 		}
 	}
 }

@@ -46,7 +46,7 @@ func Bool(b bool) Value {
 	return Value{kind: kindBool}
 }
 
-// Number parses b as a decimal number. It returns the unknown Value on failure.
+// Number parses b as a decimal number. If b is not a number, the result is unknown (SQL NULL).
 func Number(b []byte) Value {
 	v, _ := parseNumber(Bytes(b).text)
 	return v

@@ -212,7 +212,7 @@ func (s *spec) aliasesOfServer() {
 		if n := m.props.number(mqAlias, -1); n >= 0 {
 			alias, _ := m.props.value(mqAlias)
 			if n < 1 || n > 2 {
-				s.Fatalf("unexpected topic alias %d", n)
+				s.Fatalf("got topic alias %d, want 1 or 2", n)
 			}
 			if m.topic != "" {
 				names[alias] = m.topic
@@ -311,7 +311,7 @@ func (s *spec) clientIDs() {
 		c := s.connect(specConnect{id: id, persistent: true})
 		c.ping()
 		if c.props.number(mqAssignedID, 0) != 0 {
-			s.Errorf("the client identifier %q was changed", id)
+			s.Errorf("the client connected with ID %q, but the broker assigned it another one", id)
 		}
 		c.disconnect()
 		s.connect(specConnect{id: id})
@@ -357,7 +357,7 @@ func (s *spec) refusedClientID() {
 	}
 	if err == nil && p.body[1] != 0 { // a broker may accept this long client ID; if it refuses, check the reason code
 		if p.body[1] != mqBadClientID && p.body[1] != mqTooLarge {
-			s.Errorf("unexpected CONNACK reason code %#x", p.body[1])
+			s.Errorf("CONNACK reason code = %#x, want Client Identifier Not Valid or Packet Too Large", p.body[1])
 		}
 		c.expectClosed()
 	}
@@ -444,7 +444,7 @@ func (s *spec) connackIsFirst() {
 	c = s.dial()
 	c.send(s.connectPacket(specConnect{id: id, persistent: true}), s.subscribe(1, "", mqFilter(s.topic("y"), 0)), mqRaw(mqPINGREQ<<4))
 	if code := c.connack(); code != 0 || !c.present {
-		s.Fatalf("unexpected CONNACK reason code %#x, session present: %v", code, c.present)
+		s.Fatalf("CONNACK has reason code %#x and Session Present = %v, want success and true", code, c.present)
 	}
 	c.suback(1)
 	c.want(mqPINGRESP)
@@ -493,7 +493,7 @@ func (s *spec) acksFitMaxPacketSize() {
 	c.want(mqPUBREC)
 	c.send(mqAck(mqPUBREL, 999))
 	if r := c.expectAck(mqPUBCOMP, 999); r != mqNoIdentifier {
-		s.Errorf("unexpected PUBCOMP reason code %#x", r)
+		s.Errorf("PUBCOMP reason code = %#x, want Packet Identifier Not Found", r)
 	}
 	c.send(mqAck(mqPUBREC, 31999))
 	c.expectAck(mqPUBREL, 31999)
@@ -508,7 +508,7 @@ func (s *spec) noExpiryFromServer() {
 	id := s.id("same")
 	first := s.connect(specConnect{id: id, persistent: true})
 	s.connect(specConnect{id: id, persistent: true})
-	first.expectClosed(mqTakenOver) // also checks that DISCONNECT has no session expiry
+	first.expectClosed(mqTakenOver) // also checks that the broker's DISCONNECT has no Session Expiry Interval
 }
 
 func (s *spec) unknownAuthMethod() {

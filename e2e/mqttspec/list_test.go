@@ -112,7 +112,7 @@ func statements(t *testing.T, name, text string, column int) []string {
 		}
 		for _, n := range strings.Fields(cells[1+column]) {
 			if seen[n] {
-				t.Errorf("%s: %s is listed twice", name, n)
+				t.Errorf("%s: the conformance page lists statement %s twice", name, n)
 			}
 			seen[n] = true
 		}

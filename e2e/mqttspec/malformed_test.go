@@ -121,8 +121,8 @@ func (s *spec) minimalVarints() {
 		"\xc0\x80\x00",                 // overlong encoding of length 0
 		"\x30\x84\x00\x00\x01a\x00",    // overlong encoding of length 4
 		"\x30\x05\x00\x01a\x80\x00",    // overlong encoding of property length 0
-		"\xc0\x80\x80\x80\x80\x00",     // five-byte length
-		"\x30\xff\xff\xff\xff\x01\x00", // five-byte length
+		"\xc0\x80\x80\x80\x80\x00",     // Remaining Length in five bytes; the limit is four
+		"\x30\xff\xff\xff\xff\x01\x00", // Remaining Length in five bytes; the limit is four
 	}, mqMalformed, mqProtocolError, mqTooLarge)
 }
 

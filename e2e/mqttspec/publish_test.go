@@ -137,7 +137,7 @@ func (s *spec) propertiesArePassedOn() {
 	for _, c := range []*specClient{here, loose, s.connect(specConnect{id: id, persistent: true}), s.subscriber(s.topic("x"), 1)} {
 		m := c.receive()
 		if got := m.props.all(mqUserProperty); !slices.Equal(got, sent.all(mqUserProperty)) {
-			s.Errorf("unexpected user properties %q", got)
+			s.Errorf("got user properties %q, want the published ones in their original order", got)
 		}
 		got, want := slices.Sorted(slices.Values(m.props)), slices.Sorted(slices.Values(sent))
 		if !slices.Equal(got, want) {

@@ -65,7 +65,7 @@ func (s *spec) resendOnReconnect() {
 		for i, want := range []string{"a", "b"} {
 			m := c.message()
 			if m.payload != want || m.qos != byte(i+1) || m.dup != (round > 0) {
-				s.Errorf("unexpected message %+v in round %d", m, round)
+				s.Errorf("got message %+v after %d reconnects, want the original payload and QoS, with DUP set only on a resend", m, round)
 			}
 			if round == 0 {
 				c.last = m.pid
@@ -197,7 +197,7 @@ func (s *spec) qos2Twice() {
 	for range 4 {
 		c.publish(m)
 		if reason := c.expectAck(mqPUBREC, 3); reason >= 0x80 {
-			s.Errorf("unexpected PUBREC reason code %#x", reason)
+			s.Errorf("PUBREC has the error code %#x, want success", reason)
 		}
 		m.dup = true
 	}
@@ -255,7 +255,7 @@ func (s *spec) qos2CompletesAfterExpiry() {
 	c.expectAck(mqPUBREC, 3)
 	c.send(mqAck(mqPUBREL, 3))
 	if reason := c.expectAck(mqPUBCOMP, 3); reason != 0 {
-		s.Errorf("unexpected PUBCOMP reason code %#x", reason)
+		s.Errorf("PUBCOMP reason code = %#x, want Success", reason)
 	}
 }
 

@@ -172,7 +172,7 @@ func (s *spec) retainedOutlivesSession() {
 	s.subscriber(s.topic("x"), 0).expect("a")
 }
 
-// connectWithWill connects with a will.
+// connectWithWill connects a client that has a will message. It uses a default will if o has none.
 func (s *spec) connectWithWill(o specConnect) *specClient {
 	s.Helper()
 	if o.will == nil {
@@ -334,7 +334,7 @@ func TestMQTTConformanceAuthentication(t *testing.T) {
 			} {
 				c, code := s.tryConnect(bad)
 				if allowed := pick(s, []byte{mqBadUser, mqNotAuthorized}, []byte{4, 5}); code != allowed[0] && code != allowed[1] || c.present {
-					t.Errorf("unexpected CONNACK reason code %#x, session present: %v", code, c.present)
+					t.Errorf("CONNACK has reason code %#x and Session Present = %v, want an authentication failure and false", code, c.present)
 				}
 				c.expectClosed()
 			}

@@ -17,7 +17,7 @@ import (
 	"github.com/leasemq/broker"
 )
 
-// targetVariable is the environment variable that points the suite at an external broker.
+// targetVariable names an environment variable. Set it to run the suite against an external broker.
 const targetVariable = "MQTT_TARGET"
 
 // Timeouts and limits of the conformance suite.
@@ -276,7 +276,7 @@ func (c *specClient) expectAck(kind byte, pid uint16) byte {
 		c.s.Fatalf("got packet %#x %x, want identifier %d", p.head, p.body, pid)
 	}
 	if kind == mqPUBREL && p.head != mqPUBREL<<4|2 || kind != mqPUBREL && p.head&15 != 0 {
-		c.s.Errorf("the flags of packet %#x are wrong", p.head)
+		c.s.Errorf("packet header byte %#x has the wrong flags for its packet type", p.head)
 	}
 	if c.s.v < 5 && len(p.body) != 2 {
 		c.s.Errorf("packet %#x %x is not valid in MQTT 3.1.1", p.head, p.body)
@@ -367,7 +367,7 @@ func (c *specClient) expectClosed(reasons ...byte) {
 	case err == nil:
 		c.s.Fatalf("got packet %#x %x after DISCONNECT", p.head, p.body)
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		c.s.Fatal("the connection is not closed")
+		c.s.Fatal("the connection is still open, want the broker to close it")
 	}
 }
 

@@ -53,11 +53,11 @@ func (s *spec) identifiersOfSubscribe() {
 	for _, pid := range []uint16{1, 255, 256, 65535} {
 		c.send(s.subscribe(pid, "", mqFilter(s.topic("x"), 1)))
 		if codes := c.suback(pid); codes != "\x01" {
-			s.Errorf("unexpected SUBACK codes %x", codes)
+			s.Errorf("SUBACK codes = %x, want 01 (granted QoS 1)", codes)
 		}
 		c.send(s.unsubscribe(pid, s.topic("x")))
 		if codes := c.codes(mqUNSUBACK, pid); codes != pick(s, "\x00", "") {
-			s.Errorf("unexpected UNSUBACK codes %x", codes)
+			s.Errorf("UNSUBACK codes = %x, want 00 (Success) in MQTT 5 and none in MQTT 3.1.1", codes)
 		}
 	}
 }
@@ -94,7 +94,8 @@ func (s *spec) subscriptionIsReplaced() {
 	}
 }
 
-// replacementLosesNothing resubscribes repeatedly while messages are being published.
+// replacementLosesNothing checks that replacing a subscription loses no messages. It subscribes to the same filter
+// repeatedly while messages are being published.
 func (s *spec) replacementLosesNothing() {
 	const messages = 100
 	s.put(mqMessage{topic: s.topic("x"), payload: "kept", qos: 1, retain: true})
@@ -179,7 +180,7 @@ func (s *spec) unsubscribed() {
 		s.put(mqMessage{topic: s.topic("x"), payload: "a", qos: 2})
 		c.expect("a")
 		if codes := c.unsubscribe(s.topic("x")); codes != pick(s, "\x00", "") {
-			s.Errorf("unexpected UNSUBACK codes %x", codes)
+			s.Errorf("UNSUBACK codes = %x, want 00 (Success) in MQTT 5 and none in MQTT 3.1.1", codes)
 		}
 		s.put(mqMessage{topic: s.topic("x"), payload: "b", qos: 2}, mqMessage{topic: s.topic("x"), payload: "c"})
 		c.expectSilence()
@@ -223,7 +224,7 @@ func (s *spec) unsubscribeFromMany() {
 		c.subscribe(s.topic(topic), 1)
 	}
 	if codes := c.unsubscribe(s.topic("a"), s.topic("none"), s.topic("c"), s.topic("a")); codes != pick(s, "\x00\x11\x00\x11", "") {
-		s.Errorf("unexpected UNSUBACK codes %x", codes)
+		s.Errorf("UNSUBACK codes = %x, want 00 11 00 11 in MQTT 5 (11 is No subscription existed) and none in MQTT 3.1.1", codes)
 	}
 	for _, topic := range []string{"a", "b", "c"} {
 		s.put(mqMessage{topic: s.topic(topic), payload: topic, qos: 1})
@@ -442,7 +443,8 @@ func (s *spec) emptyTopics() {
 	s.badFilter("")
 }
 
-// longTopics uses topics of the maximum encodable length, which a broker may reject.
+// longTopics checks that a long topic is delivered. It then publishes to a 65,535-byte topic, the longest that MQTT can
+// encode. A broker may accept or reject that one.
 func (s *spec) longTopics() {
 	topic := s.topic(strings.Repeat("x", 200))
 	c := s.subscriber(topic, 1)
@@ -458,7 +460,7 @@ func (s *spec) longTopics() {
 		return
 	}
 	if err == nil && p.reason() != mqBadTopic && p.reason() != mqTooLarge {
-		s.Errorf("unexpected DISCONNECT reason code %#x", p.reason())
+		s.Errorf("DISCONNECT reason code = %#x, want Topic Name Invalid or Packet Too Large", p.reason())
 	}
 }
 

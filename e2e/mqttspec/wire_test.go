@@ -131,7 +131,7 @@ func mqShort(id byte, n uint16) string { return string([]byte{id}) + mq16(n) }
 func mqLong(id byte, n uint32) string  { return string([]byte{id}) + mq32(n) }
 func mqSubID(n int) string             { return "\x0b" + mqVar(n) }
 
-// mqVar writes a variable byte integer.
+// mqVar encodes n as an MQTT Variable Byte Integer.
 func mqVar(n int) string {
 	var b []byte
 	for ; n >= 128; n >>= 7 {
@@ -325,7 +325,7 @@ func (s *spec) decodeMessage(p mqPacket) mqMessage {
 	m.topic, b = b[2:n], b[n:]
 	if m.qos > 0 {
 		if len(b) < 2 {
-			s.Fatalf("PUBLISH of %q has no packet identifier", m.topic)
+			s.Fatalf("the PUBLISH for topic %q has no packet identifier", m.topic)
 		}
 		m.pid, b = binary.BigEndian.Uint16([]byte(b)), b[2:]
 	}

@@ -110,7 +110,7 @@ func (c *conn) settleQoS2(one []qos2Transition) {
 		c.transitionsCommitted(one, err)
 	})
 	if err != nil {
-		c.transitionsCommitted(one, nil) // the message was already deleted with its queue
+		c.transitionsCommitted(one, nil) // the queue was deleted, so the message is already gone
 	}
 }
 
@@ -150,7 +150,7 @@ func (c *conn) storeTransitions(batch []qos2Transition) {
 // also deletes the messages that the client acknowledged with PUBREC.
 func (c *conn) commitTransitions(batch []qos2Transition, settle bool) error {
 	tx := c.Client.Begin()
-	for i := range batch { // these operations are far below the transaction's limits and cannot fail
+	for i := range batch { // ignore errors: a batch is far too small to exceed the transaction's limits
 		switch t := &batch[i]; t.kind {
 		case wire.PUBREC:
 			_ = c.session.putReleased(tx, t.id, t.delivery.receipt.Ref.Seq)

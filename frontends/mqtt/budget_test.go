@@ -61,16 +61,16 @@ func TestReceiveBudget(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := publish(300 << 10); got != 0xe0 {
-			t.Errorf("budget exhausted, large PUBLISH: got %#x, want DISCONNECT", got)
+			t.Errorf("with the memory budget exhausted, the response to a large PUBLISH starts with byte %#x, want DISCONNECT", got)
 		}
 		if got := publish(20 << 10); got != 0x40 {
-			t.Errorf("budget exhausted, small PUBLISH: got %#x, want PUBACK", got)
+			t.Errorf("with the memory budget exhausted, the response to a small PUBLISH starts with byte %#x, want PUBACK", got)
 		}
 		if err := taken.Resize(t.Context(), 0); err != nil {
 			t.Fatal(err)
 		}
 		if got := publish(300 << 10); got != 0x40 {
-			t.Errorf("budget available, large PUBLISH: got %#x, want PUBACK", got)
+			t.Errorf("with the memory budget available, the response to a large PUBLISH starts with byte %#x, want PUBACK", got)
 		}
 		synctest.Wait()
 		if began := time.Now(); taken.Resize(t.Context(), capacity) != nil || time.Since(began) > 0 {

@@ -33,7 +33,7 @@ func TestEncoderSendsReasonStringOnlyIfAccepted(t *testing.T) {
 	} {
 		e := newEncoder(&in)
 		if got := e.failure(wire.PUBACK, 7, wire.Errorf(wire.ImplementationError, "no")); string(got) != want {
-			t.Errorf("%+v: got %x, want %x", in, got, want)
+			t.Errorf("client with CONNECT %+v: encoded PUBACK = %x, want %x", in, got, want)
 		}
 	}
 }

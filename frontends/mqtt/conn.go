@@ -78,7 +78,8 @@ func (c *conn) Serve() error {
 	}
 }
 
-// handleBuffered handles all complete packets in the read buffer. It then blocks while too much output is unsent.
+// handleBuffered handles all complete packets in the read buffer. If too many responses or bytes are then waiting to be
+// sent, it blocks until that backlog shrinks.
 func (c *conn) handleBuffered() error {
 	pk, ok, err := c.reader.Next()
 	for ; ok; pk, ok, err = c.reader.Next() {
@@ -104,7 +105,8 @@ func (c *conn) canReadLocked() bool {
 	return false
 }
 
-// Read reads from the socket and, after login, enforces the keep-alive.
+// Read reads from the socket. After login, it times out if the client stays silent for longer than its keep-alive
+// allows.
 func (c *conn) Read(p []byte) (int, error) {
 	if !c.loggedIn {
 		return c.Conn.Read(p)
@@ -159,7 +161,7 @@ func (c *conn) flushRepliesLocked() {
 	c.WriteLocked(c.inbound.appendReady(c.BufferLocked(), c.version))
 }
 
-// addCallbacks adjusts the number of core callbacks that Finish waits for.
+// addCallbacks adds n to the count of core callbacks that have yet to run. Finish waits for the count to reach zero.
 func (c *conn) addCallbacks(n int) {
 	c.Lock()
 	defer c.Unlock()

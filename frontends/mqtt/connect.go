@@ -14,16 +14,16 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// maxAliases limits the topic aliases in each direction.
+// maxAliases is the number of topic aliases that each side of a connection may define.
 const maxAliases = 64
 
 // maxWillUserProperties is the number of user properties that a will may have. Each one is stored as a message
 // attribute. The limit leaves room for 16 attributes that the broker may add.
 const maxWillUserProperties = core.MaxAttributes - 16
 
-// connect handles the first packet.
+// connect handles the client's first packet, which must be a CONNECT.
 func (c *conn) connect(pk *wire.Packet) error {
-	c.Account.Add(2 * pk.Size) // the session keeps copies of the client ID and the will
+	c.Account.Add(2 * pk.Size) // count the memory for the session's copies of the client ID and the will
 	in, err := wire.ParseConnect(pk)
 	c.version, c.bridge, c.encoder = min(in.Version, wire.V5), in.Bridge, newEncoder(in)
 	if err != nil {
@@ -109,7 +109,8 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 	if c.claim, err = store.registry.claim(id, principal.Name, c); err != nil {
 		return err
 	}
-	// Register the connection first, so that a refusal leaves the stored session unchanged.
+	// BeginSession registers the connection and may refuse it. Call it before opening the stored session, so that a
+	// refused client leaves that session unchanged.
 	if err = c.BeginSession(client); err == nil {
 		ack.Present, err = c.session.open(principal.Name, in)
 	}
@@ -123,8 +124,9 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 	return err
 }
 
-// superseded reports whether a login must leave a client ID to its current holder. Logins can finish out of order, so
-// the holder may be the same device's newer connection.
+// superseded reports whether the connection that wants a client ID (claimant) must yield to the one that has it
+// (holder). When a device connects twice in quick succession, the older login can finish last. It must not disconnect
+// the newer connection.
 func superseded(claimant, holder evictable) bool {
 	c, _ := claimant.(*conn)
 	h, _ := holder.(*conn)
@@ -140,7 +142,7 @@ func (c *conn) refuse(err error) error {
 	}
 	c.Lock()
 	defer c.Unlock()
-	if fault.Reason != wire.BadUserOrPassword { // already logged by Login
+	if fault.Reason != wire.BadUserOrPassword { // Login has already logged a wrong user name or password
 		c.failure = fault
 	}
 	for _, text := range []string{fault.Text, ""} {
@@ -203,7 +205,8 @@ func (c *conn) resumeSubscriptions() error {
 			if err == nil && sub.QoS == 2 && !hasQueue {
 				hasQueue, err = true, c.preferReliable(state.Queue(c.session.key))
 			}
-			// Skip a queue that is gone or has a reserved name, and a filter that mqtt.deny_subscribe now lists.
+			// A stored subscription may no longer be usable: its queue was deleted or has a reserved name, or
+			// mqtt.deny_subscribe now forbids its filter. Skip that subscription and resume the others.
 			err = ignore(err, core.ErrNoQueue, core.ErrInvalidTopic, errDenied)
 		} else {
 			c.subs.put(*sub)

@@ -14,10 +14,10 @@ import (
 func (p *Plugin) QueueDefaults(q *core.Queue) {
 	cfg, defaults := &q.Config, core.DefaultQueueConfig(core.KindStandard)
 	switch {
-	case strings.HasPrefix(q.Name, sharePrefix) && cfg.Defaults == nil: // a group that an older version created
+	case strings.HasPrefix(q.Name, sharePrefix) && cfg.Defaults == nil: // a $share group from an older broker version
 		defaults.Retention, defaults.Overflow = groupRetention, cfg.Overflow
 		defaults.MaxMessages, defaults.MaxBytes = p.config.SessionMessages, p.config.SessionSize
-		if cfg.Overflow == core.OverflowReject { // the new limits then discard only new messages
+		if cfg.Overflow == core.OverflowReject { // safe to add limits: a full queue refuses new messages and keeps stored ones
 			cfg.MaxMessages, cfg.MaxBytes = cmp.Or(cfg.MaxMessages, defaults.MaxMessages), cmp.Or(cfg.MaxBytes, defaults.MaxBytes)
 		}
 	case strings.HasPrefix(q.Name, state.Queue("")):
@@ -30,7 +30,9 @@ func (p *Plugin) QueueDefaults(q *core.Queue) {
 			cfg.MaxBytes = defaults.MaxBytes
 		}
 		cfg.OverflowConfigured = p.config.SessionOverflow != ""
-		// Older versions rejected by default. The new default must not discard the messages that they stored.
+		// In older versions, a full session queue rejected new messages by default. The default is now to drop the
+		// oldest ones. A queue that was created with the old default keeps it, so that an upgrade discards no stored
+		// messages.
 		if rejectsByOldDefault(q) {
 			defaults.Overflow = core.OverflowReject
 		}
@@ -43,7 +45,8 @@ func (p *Plugin) QueueDefaults(q *core.Queue) {
 	cfg.Defaults = &defaults
 }
 
-// rejectsByOldDefault reports whether a session has OverflowReject only because an older version created it.
+// rejectsByOldDefault reports whether a session's queue rejects messages when full only because that was the default in
+// the broker version that created it.
 func rejectsByOldDefault(q *core.Queue) bool {
 	cfg := &q.Config
 	return q.Creator == nil && cfg.Overflow == core.OverflowReject && !cfg.OverflowConfigured &&

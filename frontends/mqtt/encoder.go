@@ -11,7 +11,8 @@ import (
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
 
-// maxIdlePropertyBytes is the largest property buffer that an encoder reuses.
+// maxIdlePropertyBytes limits the size of the buffer in which an encoder builds MQTT properties. A buffer that grows
+// larger is not kept for the next packet.
 const maxIdlePropertyBytes = 4 << 10
 
 // encoder builds packets within the limits that a client announced in CONNECT.
@@ -50,7 +51,7 @@ func (e *encoder) failure(t wire.Type, id uint16, fault *wire.Error) []byte {
 type outgoing struct {
 	wire.Outgoing
 	publishedRetain bool   // the publisher set RETAIN
-	zeros           byte   // see propZeros
+	zeros           byte   // bit set of the properties that the publisher sent with a zero value; see propZeros
 	moved           bool   // the message came from a shared subscription; see source.moveToSession
 	filter          string // if set, only the subscription with this topic filter gets the message
 }
@@ -87,7 +88,7 @@ func (e *encoder) convert(p *outgoing, d *core.Delivery, queue string, now int64
 		return true
 	})
 	if len(d.ContentType) > 0 {
-		p.zeros &^= wire.ZeroContentType // an interceptor has set a content type
+		p.zeros &^= wire.ZeroContentType // the publisher's content type may have been empty until an interceptor set it
 	}
 	p.Properties = wire.AppendZeros(p.Properties, p.zeros)
 }

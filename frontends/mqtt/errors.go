@@ -75,7 +75,8 @@ func unavailable(r wire.Reason) bool {
 	return r == wire.ServerShuttingDown || r == wire.ServerUnavailable
 }
 
-// coreError converts a core error for the client. It names the failed action but hides internal details.
+// coreError converts an error from the core into one that can be sent to the client. The text names the failed action
+// but hides internal details.
 func coreError(action string, err error) *wire.Error {
 	if isAny(err, core.ErrQuota) {
 		return wire.Errorf(wire.QuotaExceeded, "cannot %s: %v", action, err)

@@ -30,7 +30,8 @@ func TestIdleConnectionsHaveOneGoroutine(t *testing.T) {
 	}
 }
 
-// connectSubscribers connects clients that each subscribe to a private topic and to topic u.
+// connectSubscribers connects the given number of clients. Each subscribes to a topic of its own and to the common
+// topic "u".
 func connectSubscribers(t *testing.T, address string, connections int) (peers []*peer) {
 	t.Helper()
 	for i := range connections {
@@ -92,8 +93,8 @@ func heapBytes() int64 {
 	return int64(m.HeapAlloc)
 }
 
-// largePublish returns an MQTT 5 PUBLISH with the given payload size and number of 4,000-byte user
-// properties.
+// largePublish returns an MQTT 5 PUBLISH. The payload argument is the payload size in bytes, and users is the number of
+// user properties, which have 4,000 bytes each.
 func largePublish(topic string, payload, users int) []byte {
 	var properties []byte
 	for range users {

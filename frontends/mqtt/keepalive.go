@@ -10,7 +10,7 @@ const progressBytes = 16 << 10
 type keepAlive struct {
 	timeout  time.Duration // 0 disables the deadline
 	due      time.Time     // read deadline; restart() clears it, and the next read sets it again
-	received int           // bytes read since the last restart
+	received int           // bytes read since restart() was last called
 }
 
 // restart resets the timeout. The new timeout starts at the next read, so that the broker's processing time

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// logBuffer is a log that may be read while it is written.
+// logBuffer collects log output. A test may read it while the server is writing to it.
 type logBuffer struct {
 	mu  sync.Mutex
 	buf bytes.Buffer

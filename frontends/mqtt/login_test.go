@@ -13,7 +13,8 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// heldLogins admits every client, but a login with the password "held" first waits to be released or canceled.
+// heldLogins is an authenticator that accepts every client. If the password is "held", the login blocks until the test
+// releases it or its context is canceled.
 type heldLogins struct{ entered, release chan struct{} }
 
 func (h heldLogins) Authenticate(ctx context.Context, c plugins.Credentials) (core.Principal, error) {
@@ -27,7 +28,8 @@ func (h heldLogins) Authenticate(ctx context.Context, c plugins.Credentials) (co
 	return core.Principal{Name: c.User}, nil
 }
 
-// holdLogin starts a server and a login for the client ID "a", which waits until release is closed.
+// holdLogin starts a server and sends it a CONNECT with the client ID "a". Authentication blocks until the caller
+// closes the returned release channel.
 func holdLogin(t *testing.T, options string) (address string, p *peer, release chan struct{}) {
 	h := heldLogins{make(chan struct{}), make(chan struct{})}
 	address, _ = listenAndServe(t, "mqtt", func(p *Plugin) { p.host.Auth, p.host.AuthRequired = h, true })
@@ -65,7 +67,7 @@ func TestAbandonedLoginDoesNotRegisterItsWill(t *testing.T) {
 func TestPacketsSentDuringSlowLoginAreExecuted(t *testing.T) {
 	_, p, release := holdLogin(t, "")
 	must(t, p.write("SUBSCRIBE 1 t; PUBLISH t p=x"))
-	time.Sleep(50 * time.Millisecond) // long enough for the server to start reading ahead
+	time.Sleep(50 * time.Millisecond) // give the server time to read these packets while the login is still blocked
 	close(release)
 	_, err := p.await(packets.Publish, testTimeout)
 	must(t, err)

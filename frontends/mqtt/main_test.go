@@ -52,7 +52,7 @@ func serveOn(t testing.TB, name string, ln net.Listener, options ...func(*Plugin
 	return s
 }
 
-// listenAndServe is serveOn with a free TCP port.
+// listenAndServe runs the MQTT frontend on a free TCP port until the test ends. See serveOn for the arguments.
 func listenAndServe(t testing.TB, name string, options ...func(*Plugin)) (address string, s *server) {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")

@@ -30,7 +30,7 @@ func (p *Plugin) Sessions(ctx context.Context, after string, visit func(plugins.
 			return visit(out) // list an unreadable session too, so that the operator can delete it
 		}
 		if rec.Expiry == 0 && !rec.HasQueue {
-			return true // the record holds only the will of a clean session
+			return true // skip a non-persistent session, which has a record only to store its will
 		}
 		out.User, out.ClientID, out.Connected = rec.Principal, rec.ClientID, store.registry.holder(rec.ClientID) != nil
 		if !out.Connected {
@@ -43,8 +43,9 @@ func (p *Plugin) Sessions(ctx context.Context, after string, visit func(plugins.
 	})
 }
 
-// DeleteSession implements [plugins.SessionManager]. It frees the client ID for any user. A pending will is published,
-// as it is whenever a session ends.
+// DeleteSession implements [plugins.SessionManager]. A session reserves its client ID for one user; after the deletion,
+// any user may connect with that ID. If the session has a pending will, the will is published, as it is whenever a
+// session ends.
 func (p *Plugin) DeleteSession(ctx context.Context, id string) error {
 	key, ok := strings.CutPrefix(id, state.Queue(""))
 	if !ok {
@@ -70,7 +71,8 @@ func (p *Plugin) DeleteSession(ctx context.Context, id string) error {
 	}
 	claim := store.registry.seize(rec.ClientID)
 	defer store.registry.release(claim)
-	// The connection may have changed or deleted the record while it was closing.
+	// Seizing the client ID disconnects the client, which can change or delete its session record. Load the record
+	// again.
 	if rec, err = load(); rec != nil {
 		_, err = store.resumeOrErase(context.WithoutCancel(ctx), rec, true)
 	}

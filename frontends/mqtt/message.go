@@ -15,8 +15,11 @@ const (
 	propResponseTopic = message.PropertyReplyTo
 	propCorrelation   = message.PropertyCorrelationID
 	propFormat        = "mqtt.payloadFormat" // "1" if the payload is UTF-8
-	// propZeros holds wire.Publish.Zeros as one digit. A format of 0 cannot be stored in propFormat, because older
-	// versions read any value of that property as 1.
+	// propZeros records which MQTT properties the publisher explicitly set to zero. It holds the bit set
+	// wire.Publish.Zeros as one digit.
+	//
+	// A Payload Format Indicator of 0 is recorded here and not in propFormat, because older broker versions treat any
+	// value of propFormat as 1.
 	propZeros = "mqtt.zeroProperties"
 	// propRetained marks a retained message that was queued for a new subscription. Its value is that subscription's
 	// topic filter.

@@ -9,7 +9,8 @@ import (
 	"github.com/leasemq/broker/frontends/frontendtest"
 )
 
-// A subscription that an older version stored has no creator and the overflow policy OverflowReject.
+// This test publishes to a full subscription queue that an older broker version created. Such a queue has no recorded
+// creator, and its overflow policy is OverflowReject.
 func TestFullSubscriptionOfAnOlderVersion(t *testing.T) {
 	for _, c := range []struct {
 		queue, setting string
@@ -32,10 +33,10 @@ func TestFullSubscriptionOfAnOlderVersion(t *testing.T) {
 		}
 		got, err := client.PublishTopic(t.Context(), core.TopicPublish{Topic: "t", Messages: make([]core.Message, 2)}, nil)
 		if !errors.Is(err, c.err) || err == nil && got[1].Matched != c.copies {
-			t.Errorf("%+v: publish returned %+v, %v", c, got, err)
+			t.Errorf("case %+v: publish returned unexpected results %+v, error %v", c, got, err)
 		}
 		if n := e.Discarded(discard.Overflow); err == nil && c.copies == 0 && n != 1 {
-			t.Errorf("%+v: %d messages were counted as discarded, want 1", c, n)
+			t.Errorf("case %+v: %d messages were counted as discarded, want 1", c, n)
 		}
 	}
 }

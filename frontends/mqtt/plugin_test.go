@@ -66,7 +66,7 @@ func TestValidateRejectsMalformedDenyFilter(t *testing.T) {
 	c := defaultConfig()
 	c.DenySubscribe = []string{"a/#", "internal#"}
 	if err := c.Validate(); err == nil || !strings.HasPrefix(err.Error(), `mqtt.deny_subscribe: "internal#"`) {
-		t.Errorf("got %v, want an error for the second filter", err)
+		t.Errorf("Validate returned %v, want an error that names the invalid filter internal#", err)
 	}
 }
 

@@ -87,7 +87,8 @@ func (c *conn) publishReliable(m *core.TopicPublish, ticket uint64, qos byte, id
 	if slices.ContainsFunc(c.transitions, func(t qos2Transition) bool { return t.kind == wire.PUBREL && t.id == id }) {
 		c.flushAcks() // the packet ID is being reused, so its old record must be deleted first
 	}
-	// Store the packet ID with the message, to detect a duplicate even after a crash.
+	// Store the packet ID in the same transaction as the message. If the client resends the PUBLISH, the broker can
+	// then recognize the duplicate, even after a crash.
 	tx := c.Client.Begin()
 	if err := cmp.Or(tx.PublishTopic(*m), tx.PutRecord(state.WithID(c.session.inPrefix, id), nil)); err != nil {
 		return err
@@ -95,7 +96,7 @@ func (c *conn) publishReliable(m *core.TopicPublish, ticket uint64, qos byte, id
 	return tx.CommitAsync(func(_ []core.Published, err error) { c.published(ticket, qos, id, tx.Topics(), err) })
 }
 
-// published is the commit callback of a QoS 1 or 2 publish.
+// published is called with the result of committing a client's QoS 1 or 2 message.
 func (c *conn) published(ticket uint64, qos byte, id uint16, results []core.TopicResult, err error) {
 	switch {
 	case err == nil && len(results) > 0 && results[0].TooLarge > 0 && c.version == wire.V5:
@@ -129,8 +130,10 @@ func (c *conn) finishPublish(ticket uint64, reason wire.Reason, err error) {
 	c.flushRepliesLocked()
 }
 
-// refusePublish tells the client that its PUBLISH was refused and had no effect. MQTT 3 has no negative
-// acknowledgement, so an MQTT 3 connection is closed, unless the ACL refused the message.
+// refusePublish tells the client that its PUBLISH was refused and had no effect.
+//
+// MQTT 3 has no negative acknowledgement, so the broker closes an MQTT 3 connection instead. The exception is a message
+// that the ACL denies: it is dropped and the connection stays open.
 func (c *conn) refusePublish(ticket uint64, p *wire.Publish, err error) error {
 	fault := wire.Errorf(reasonOf(err), "%v", err)
 	var raw []byte
@@ -138,7 +141,8 @@ func (c *conn) refusePublish(ticket uint64, p *wire.Publish, err error) error {
 	case unavailable(fault.Reason):
 		return coreError("publish", err)
 	case fault.Reason == wire.NotAuthorized:
-		// As in Mosquitto, an MQTT 3 client gets a normal acknowledgement. Otherwise it would resend the message forever.
+		// The ACL denied the message. An MQTT 3 client still gets a normal acknowledgement, because it would otherwise
+		// resend the message forever. Mosquitto does the same.
 		if c.version != wire.V5 {
 			c.Client.CountDiscarded(discard.Refused, string(p.Topic), 1)
 		}

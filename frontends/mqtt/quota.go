@@ -9,7 +9,7 @@ import (
 )
 
 // sessionUsage counts the subscriptions of online and offline sessions toward their users' quotas. A persistent session
-// without subscriptions counts as one, because it is stored too.
+// takes up storage even if it has no subscriptions, so it always counts as at least one subscription.
 //
 // Lock a session's client ID in the registry before calling reserve or set.
 type sessionUsage struct {
@@ -24,7 +24,8 @@ type sessionCharge struct {
 	count   int
 }
 
-// reserve makes room for a session's nth subscription, or returns core.ErrQuota.
+// reserve counts a session's nth subscription toward its user's quota. It returns core.ErrQuota if the quota is used
+// up.
 func (u *sessionUsage) reserve(key string, client *core.Client, n int) error {
 	account := client.Account()
 	if account.Limited(quota.Subscriptions) {
@@ -45,7 +46,7 @@ func (u *sessionUsage) reserve(key string, client *core.Client, n int) error {
 	return err
 }
 
-// set changes a session's charge without checking the limit.
+// set updates how many subscriptions a session counts toward its user's quota. It does not enforce the limit.
 func (u *sessionUsage) set(key string, next sessionCharge) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -61,11 +62,12 @@ func (u *sessionUsage) set(key string, next sessionCharge) {
 		if next.count == 0 {
 			delete(u.charges, key)
 		}
-	default: // keep even an empty entry, so that restore does not count a session that has just ended
+	default: // still loading stored sessions: keep a zero count, or restore could count a session that has just ended
 	}
 }
 
-// restore counts a stored session at startup, unless the session has already been resumed or erased.
+// restore adds a stored session's subscriptions to its user's quota usage at startup. It skips a session that has
+// already been resumed or erased, because that session's count is up to date.
 func (u *sessionUsage) restore(key string, stored sessionCharge) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -75,7 +77,7 @@ func (u *sessionUsage) restore(key string, stored sessionCharge) {
 	}
 }
 
-// finishLoading is called after the last call to restore.
+// finishLoading signals that all stored sessions have been counted. Call it after the last call to restore.
 func (u *sessionUsage) finishLoading() {
 	u.mu.Lock()
 	defer u.mu.Unlock()

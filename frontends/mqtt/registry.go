@@ -74,7 +74,8 @@ func (r *registry) tryClaim(id string) *claim {
 	return c
 }
 
-// seize locks a client ID for an operator. It disconnects the client that holds the ID, whoever its user is.
+// seize locks a client ID on behalf of an operator. If a client is connected with that ID, seize disconnects it, no
+// matter which user it logged in as.
 func (r *registry) seize(id string) *claim {
 	r.mu.Lock()
 	c := r.refLocked(id)
@@ -86,7 +87,7 @@ func (r *registry) seize(id string) *claim {
 		select {
 		case c.token <- struct{}{}:
 			return c
-		case <-time.After(100 * time.Millisecond): // a login may have locked the ID first
+		case <-time.After(100 * time.Millisecond): // a new connection may have taken the ID first; disconnect it too
 		}
 	}
 }

@@ -44,8 +44,10 @@ type replayer struct {
 	copied  atomic.Bool              // true once this connection has begun queuing retained messages
 	worker  sync.WaitGroup
 
-	// delivering makes the session's two queues take turns. Otherwise one could send a topic's new retained message
-	// after the other has checked the old one with expireStale, but before it has sent it.
+	// delivering lets only one of the session's two queues deliver at a time. It prevents this race:
+	//   1. Queue A checks with expireStale that a retained message is still current.
+	//   2. Queue B sends a newer message for the same topic.
+	//   3. Queue A sends its message, so the client ends up with the old value.
 	delivering sync.Mutex
 
 	// mu guards the fields below. It stays locked while a replay's progress is written to storage, so that the stored
@@ -59,7 +61,7 @@ type replayer struct {
 // replay tracks the copying of retained messages for one subscription.
 type replay struct {
 	sub            state.Sub
-	after          string // last topic read
+	after          string // last topic whose retained message was read; the replay continues after it
 	reliable, qos0 replayBatch
 	bytes          int64            // body bytes in both batches
 	passes         int              // how many more times to send the retained messages; each SUBSCRIBE adds one (MQTT-3.8.4-3)

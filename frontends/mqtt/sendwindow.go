@@ -27,8 +27,10 @@ const termIDOffset = 20250
 // Only a client with a very large Receive Maximum can reach the limit.
 const maxStoredUnconfirmed = 8192
 
-// bridgeWindow limits the unacknowledged messages of an MQTT 3 bridge that receives QoS 2. By default, Mosquitto
-// acknowledges but discards QoS 2 messages beyond this number, and MQTT 3 gives it no way to announce the limit.
+// bridgeWindow is the maximum number of unacknowledged messages sent to an MQTT 3 bridge that subscribes with QoS 2.
+//
+// By default, a Mosquitto bridge handles only 20 unfinished QoS 2 messages. It acknowledges any further ones but
+// discards them. MQTT 3 has no Receive Maximum, so the bridge cannot tell the broker about this limit.
 const bridgeWindow = 20
 
 // packetID computes a message's packet ID from its sequence number. A message that is resent after a crash therefore
@@ -83,7 +85,7 @@ type sendWindow struct {
 
 func newSendWindow(limit int, unconfirmed []uint64) sendWindow {
 	w := sendWindow{limit: limit}
-	if len(unconfirmed) > 0 { // both maps are allocated on demand, to keep idle connections small
+	if len(unconfirmed) > 0 { // a sendWindow allocates its maps only when needed, to keep idle connections small
 		w.inherited = make(map[core.Seq]bool, len(unconfirmed))
 	}
 	for _, seq := range unconfirmed {

@@ -55,7 +55,7 @@ func TestSendWindowPersistentQoS2Flow(t *testing.T) {
 	w.add(1, d)
 	for _, packet := range []wire.Type{wire.PUBACK, wire.PUBCOMP} {
 		if _, _, err := w.acknowledge(packet, wire.Ack{ID: 1}); err == nil {
-			t.Errorf("accepted packet type %d instead of PUBREC", packet)
+			t.Errorf("a QoS 2 delivery that awaits PUBREC accepted packet type %d, want an error", packet)
 		}
 	}
 	ack := func(packet wire.Type) ackAction {

@@ -17,8 +17,8 @@ import (
 // and for the list of QoS 2 deliveries that await PUBREC.
 const maxRecordSubBytes = 80 << 10
 
-// maxRecordQoS0Bytes is the size at which a session record stops taking QoS 0 subscriptions. Further ones are stored as
-// bindings, which leaves room for shared subscriptions.
+// maxRecordQoS0Bytes keeps QoS 0 subscriptions from filling the session record, which shared subscriptions also need.
+// Once the subscriptions in the record reach this size, new QoS 0 subscriptions are stored as queue bindings instead.
 const maxRecordQoS0Bytes = 16 << 10
 
 // session manages the stored state of a connected client. Only the connection's reader goroutine modifies s.record. The
@@ -191,7 +191,7 @@ func (s *session) subscriptions(ctx context.Context) (subs []state.Sub, hasQueue
 		if sub, err := state.DecodeSub(bindings[i].Filter, bindings[i].Options.Data); err == nil {
 			sub.Bound = true
 			subs = append(subs, sub)
-			s.removeSub(sub.Filter) // a crash during a change of QoS can leave the previous version in the record
+			s.removeSub(sub.Filter) // if the broker crashed while the QoS was changing, the record may still list the old subscription
 		}
 	}
 	return append(subs, s.record.Subs...), err == nil, ignore(err, core.ErrNoQueue)
@@ -263,13 +263,15 @@ func (s *session) declareQueue(ctx context.Context) error {
 	if _, _, err := s.client.Declare(ctx, state.Queue(s.key), cfg); err != nil || s.record.HasQueue {
 		return err
 	}
-	// If the broker crashes and the queue then expires, the client must learn that its subscriptions are gone.
+	// Record right away that the queue exists. Suppose the broker crashes, and the queue later expires together with
+	// its bindings. This flag lets the broker notice the loss and tell the client to subscribe again.
 	s.record.HasQueue = true
 	return s.save()
 }
 
-// updateQueue gives the current default overflow policy to a queue that an older version created, once the client has
-// consumed the messages from before the upgrade.
+// updateQueue switches a session's queue from the default overflow policy of older broker versions (reject) to the
+// current default. It does nothing until the client has consumed the messages from before the upgrade, so that none of
+// them is dropped.
 func (s *session) updateQueue(ctx context.Context) error {
 	q, err := s.client.Queue(ctx, state.Queue(s.key))
 	if err != nil || !rejectsByOldDefault(&q) {
@@ -298,7 +300,7 @@ func (s *session) close(d *wire.Disconnect, hasQueue bool, unconfirmed []uint64)
 	if d != nil && d.HasExpiry {
 		s.setExpiry(d.SessionExpiry)
 	}
-	if d != nil && d.Reason == wire.Success { // every other reason code keeps the will (MQTT-3.1.2-8)
+	if d != nil && d.Reason == wire.Success { // only a normal disconnect cancels the will (MQTT-3.1.2-8)
 		rec.Will = nil
 	}
 	rec.Connected, rec.Deadline = false, now+int64(rec.Expiry)*1000

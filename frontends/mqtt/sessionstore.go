@@ -115,7 +115,8 @@ func (s *sessionStore) recheck(key string, delay time.Duration) {
 func (s *sessionStore) resumeOrErase(ctx context.Context, rec *state.Session, clean bool) (resume bool, err error) {
 	resume = !clean && !s.expired(rec)
 	if resume && rec.HasQueue {
-		// If the session's queue was deleted, end the session, so that the client knows to subscribe again.
+		// Deleting the session's queue also deletes the subscriptions bound to it. In that case, end the session, so
+		// that CONNACK tells the client to subscribe again.
 		_, err := s.client.Touch(ctx, state.Queue(state.Key(rec.ClientID)))
 		if ignore(err, core.ErrNoQueue) != nil {
 			return false, err

@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	// sharePrefix is the queue name prefix of every shared subscription group.
+	// sharePrefix starts the name of each $share group's queue.
 	sharePrefix = "share/"
 	// groupRetention is how long a message stays in a $share group's queue. After the last member leaves, a queue that
 	// still has messages is also kept for this long.
@@ -118,7 +118,7 @@ func (g *groups) addMember(queue, key string) {
 	delete(g.abandoned, queue)
 }
 
-// leave removes a session from a group. It does nothing for $queue.
+// leave removes a session from a $share group. A subscription to $queue/NAME has no group, so leave then does nothing.
 func (g *groups) leave(q sharedQueue, key string) {
 	if q.isGroup() {
 		g.mu.Lock()

@@ -74,7 +74,8 @@ func (s *source) stop() {
 	s.consumer.StopLocked()
 }
 
-// CreditLocked returns how much may be sent now. The client's Receive Maximum limits only QoS 1 and 2 messages.
+// CreditLocked returns how many messages and how many bytes may be sent now. The client's Receive Maximum limits only
+// QoS 1 and 2 messages.
 func (s *source) CreditLocked() (int, int64) {
 	if s.kind == sourceQoS0 {
 		return push.MaxBatch, push.HighWater
@@ -93,7 +94,8 @@ func (s *source) BeforeDeliver(batch []core.Delivery) {
 	}
 }
 
-// DeliverLocked writes messages until the client's Receive Maximum is reached or a needed packet ID is in use.
+// DeliverLocked writes messages from the batch to the client and returns how many it handled. It stops early if the
+// client's Receive Maximum is reached, or if the next message needs a packet ID that is still in use.
 func (s *source) DeliverLocked(batch []core.Delivery) (taken int) {
 	b, now := s.conn.BufferLocked(), s.conn.server.broker.Now()
 	for taken < len(batch) && s.appendLocked(&b, &batch[taken], now) {
@@ -233,18 +235,20 @@ func (s *source) applySubscriptionsLocked(p *outgoing, d *core.Delivery) {
 	}
 }
 
-// admit reports whether the ACL and mqtt.deny_subscribe allow a delivery. MQTT cannot leave this to the consumer's
-// DiscardDenied option, because a discarded QoS 2 message may still need a PUBREL.
+// admit reports whether the ACL and mqtt.deny_subscribe allow a delivery.
+//
+// Package push can drop denied messages itself (the DiscardDenied option), but MQTT cannot use that. If a denied QoS 2
+// message was sent earlier, the client may still need a PUBREL to free its packet ID.
 func (s *source) admit(d *core.Delivery) bool {
 	if s.kind == sourceShared && !s.shared.isGroup() {
-		return true // queue rules decide who may read the messages in an ordinary queue
+		return true // a $queue subscription is governed by the ACL's queue rules, not its topic rules
 	}
 	if config := s.conn.server.config; len(config.DenySubscribe) > 0 && config.denies(string(d.Topic)) {
 		s.conn.server.dropped.Add(1)
 		s.conn.Client.CountDiscarded(discard.Denied, s.queue, 1)
 		return false
 	}
-	return s.kind == sourceShared || s.conn.Client.AdmitDelivery(d) // a group's consumer selects by topic
+	return s.kind == sourceShared || s.conn.Client.AdmitDelivery(d) // a $share consumer takes only topics that its client may read
 }
 
 // moveToSession transfers QoS 2 messages from a $share group's queue to this client's persistent queue.

@@ -154,7 +154,7 @@ func (r *faultSimulation) publishStep() {
 	}
 	pk, err := r.pub.read(testTimeout)
 	if err != nil {
-		r.t.Fatalf("reading the publisher's response: %v", err)
+		r.t.Fatalf("the publisher failed to read the broker's response: %v", err)
 	}
 	r.waiting--
 	switch pk.FixedHeader.Type {
@@ -174,7 +174,7 @@ func (r *faultSimulation) connectSubscriber() {
 	}
 }
 
-// subscribeStep randomly reads a packet or acknowledges an earlier one.
+// subscribeStep makes the subscriber take one random step: it reads a packet or acknowledges one that it read earlier.
 func (r *faultSimulation) subscribeStep() {
 	if len(r.unacked) > 0 && r.rng.IntN(2) == 0 {
 		i := r.rng.IntN(len(r.unacked))

@@ -38,7 +38,7 @@ func (r *subscribeRequest) wantsRetained() bool {
 	return !r.code.Failed() && !r.shared && (r.retainHandling == 0 || r.retainHandling == 1 && r.previous == nil)
 }
 
-// leavesQoS0 reports whether the request raises an existing subscription from QoS 0.
+// leavesQoS0 reports whether the request changes an existing QoS 0 subscription to QoS 1 or 2.
 func (r *subscribeRequest) leavesQoS0() bool {
 	return r.previous != nil && r.previous.QoS == 0 && r.QoS > 0
 }
@@ -53,7 +53,8 @@ func (r *subscribeRequest) check(err error) bool {
 
 // changeSubscriptions handles SUBSCRIBE and UNSUBSCRIBE.
 func (c *conn) changeSubscriptions(pk *wire.Packet) error {
-	// A packet full of short filters takes far more memory to process than its own size.
+	// Processing a packet with many short filters takes far more memory than the packet itself, so reserve a multiple
+	// of its size.
 	const expansion = 32
 	if err := c.Account.Reserve(c.Context(), expansion*pk.Size); err != nil {
 		return err
@@ -148,7 +149,8 @@ func (c *conn) bindAll(requests []subscribeRequest) {
 			}
 			continue
 		}
-		// A subscription that has a stored binding keeps it, so that lowering its QoS is a single atomic write.
+		// A QoS 0 subscription normally goes into the session record. But if it replaces one that is stored as a queue
+		// binding, it stays a binding. Lowering the QoS then takes a single atomic write.
 		r.previous = c.subs.find(r.Filter)
 		r.Bound = r.QoS > 0 || r.previous != nil && r.previous.Bound ||
 			!c.session.reserveSub(r.Filter, &reserved, maxRecordQoS0Bytes)
@@ -204,7 +206,7 @@ func (c *conn) addSubscription(r *subscribeRequest) error {
 func (c *conn) bindReliable(r *subscribeRequest) error {
 	err := c.bind(&r.Sub, c.reliableQueue, core.AcceptReliable)
 	if err == nil && r.leavesQoS0() {
-		_ = c.bindQoS0(&r.Sub) // if this fails, the previous binding stays and still causes no duplicates
+		_ = c.bindQoS0(&r.Sub) // if this fails, the old QoS 0 binding stays, which is safe: it causes no duplicates
 	}
 	return c.undoOnError(r, err)
 }
@@ -215,10 +217,10 @@ func (c *conn) undoOnError(r *subscribeRequest, err error) error {
 	case err == nil:
 	case r.previous != nil:
 		c.subs.put(*r.previous)
-		_ = c.bindQoS0(r.previous) // the first error is the one to report
+		_ = c.bindQoS0(r.previous) // if this also fails, still report the original error
 	default:
 		c.subs.remove(r.Filter)
-		_ = c.unbind(r.Filter, c.qos0Queue) // the queue may not exist
+		_ = c.unbind(r.Filter, c.qos0Queue) // ignore the error, because the queue may not exist yet
 	}
 	return err
 }
@@ -279,8 +281,9 @@ func (c *conn) openReliable() (err error) {
 	return err
 }
 
-// preferReliable makes current and future QoS 0 subscriptions skip the messages that the session's QoS 1 and 2 queue
-// gets. A client with overlapping subscriptions then receives one copy.
+// preferReliable prevents duplicates when a message matches both a QoS 0 subscription and a QoS 1 or 2 subscription of
+// this client. After the call, the QoS 0 queue skips any message that also goes to the session's queue for QoS 1 and 2.
+// This applies to existing and future subscriptions.
 func (c *conn) preferReliable(queue string) error {
 	q, err := c.Client.Queue(c.Context(), queue)
 	if err != nil {
@@ -288,7 +291,7 @@ func (c *conn) preferReliable(queue string) error {
 	}
 	c.reliableID = q.ID
 	for _, sub := range c.subs.sorted() {
-		err = cmp.Or(err, ignore(c.bindQoS0(sub), core.ErrForbidden)) // a forbidden filter receives nothing
+		err = cmp.Or(err, ignore(c.bindQoS0(sub), core.ErrForbidden)) // a filter that the ACL forbids gets no messages anyway
 	}
 	return err
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/leasemq/broker/frontends/frontendtest"
 )
 
-// numbered repeats a format for each number from 1 to n.
+// numbered formats each number from 1 to n with the given format and concatenates the results.
 func numbered(n int, format string) string {
 	var b strings.Builder
 	for i := range n {
@@ -35,7 +35,8 @@ func TestChangingSubscriptionsNeitherLosesNorRepeatsMessages(t *testing.T) {
 			must(t, pub.connect("v=5 id=p clean"))
 			must(t, sub.write("SUBSCRIBE 1 c/# c/x:qos=1"))
 			synctest.Wait()
-			// The subscriber does not read yet, so the changes meet both a backlog and concurrent publishes.
+			// The subscriber is not reading yet, so a backlog builds up. It then changes its subscriptions while that
+			// backlog exists and more messages are being published.
 			must(t, pub.write(numbered(total/2, "PUBLISH c/x qos=1 id=%[1]d ct=a%[1]d big=30000;")+"PINGREQ"))
 			go func() { _ = sub.write(strings.Repeat(strings.Join(changes, ";")+";", 10) + changes[0]) }()
 			must(t, pub.write(numbered(total/2, "PUBLISH c/x qos=1 id=10%[1]d ct=b%[1]d;")+"PINGREQ"))
@@ -83,7 +84,8 @@ func TestBridgeGetsAtMostTwentyUnfinishedQoS2Messages(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { runScript(t, script) })
 }
 
-// The old and new values have different QoS levels, so two goroutines deliver them to the subscriber.
+// A publisher replaces a retained message while a client subscribes. The client must not get the old message after the
+// new one. The two messages have different QoS levels, so separate goroutines deliver them and can race.
 func TestRetainedMessageNeverFollowsItsReplacement(t *testing.T) {
 	const rounds, topics = 50, 64
 	synctest.Test(t, func(t *testing.T) {

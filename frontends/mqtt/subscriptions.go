@@ -86,7 +86,7 @@ type matchCache struct {
 // match returns the subscriptions that match a topic. The result is valid until the cache is used again.
 func (s *subscriptions) match(topic []byte, cache *matchCache) []*state.Sub {
 	if changes := s.changes.Load(); cache.changes != changes || cache.topic != string(topic) {
-		s.mu.Lock() // during put, the tree holds both versions of a subscription
+		s.mu.Lock() // wait for a concurrent put, during which the tree has both the old and the new subscription
 		defer s.mu.Unlock()
 		cache.topic, cache.changes = string(topic), changes
 		cache.subs = s.tree.Append(cache.subs[:0], cache.topic)

@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// maxTimerSleep bounds each sleep, because the broker's clock may be adjusted in the meantime.
+// maxTimerSleep is the longest sleep while waiting for a timer. The broker's clock may be adjusted during a sleep, so
+// the time must be checked again regularly.
 const maxTimerSleep = time.Minute
 
 // timer schedules one of these jobs: publishing a will, expiring a session or deleting an unused $share group.

@@ -26,7 +26,7 @@ func dialWebSocket(t *testing.T, address string) *websocket.Conn {
 	return ws
 }
 
-// MQTT packets need not align with WebSocket messages.
+// A WebSocket message may hold part of an MQTT packet or several packets. The broker must not depend on the boundaries.
 func TestWebSocket(t *testing.T) {
 	address, _ := listenAndServe(t, "mqtt_ws")
 	ws := dialWebSocket(t, address)
@@ -59,7 +59,7 @@ func TestWebSocketTextCloses(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	if _, _, err := ws.Read(ctx); websocket.CloseStatus(err) != websocket.StatusUnsupportedData {
-		t.Errorf("got %v, want close status 1003", err)
+		t.Errorf("got %v, want WebSocket close status 1003 (unsupported data)", err)
 	}
 }
 

@@ -58,8 +58,10 @@ func Queue(key string) string { return "mqtt/" + key }
 // Name returns the name of a session's record.
 func Name(key string) string { return Prefix + key }
 
-// Groups returns the name of the record that holds the user's groups as a JSON array. They are needed to authorize the
-// will. Older versions would reject a session record that included them.
+// Groups returns the name of the record that lists the ACL groups of the session's user, as a JSON array. The broker
+// needs the groups to check whether the user may publish the will.
+//
+// This is a separate record because older broker versions would reject a session record with an extra field.
 func Groups(key string) string { return "mqtt/groups/" + key }
 
 // In returns the name prefix of the records that track a client's unfinished QoS 2 publishes. There is one record for
@@ -105,7 +107,7 @@ type Session struct {
 	Will      *Will
 	Subs      []Sub // the subscriptions that are not stored as queue bindings
 	HasQueue  bool  // the session's queue was created; if it is later found missing, the session ends
-	HasGroups bool  // the session has a record named by [Groups]
+	HasGroups bool  // the user's ACL groups are stored in a separate record; see [Groups]
 	// Sent lists the sequence numbers of the QoS 2 deliveries that awaited PUBREC when the record was written.
 	Sent []uint64
 }
@@ -124,7 +126,7 @@ type Will struct {
 	QoS           byte
 	Retain        bool
 	Format        bool
-	Delay         uint32 // seconds
+	Delay         uint32 // Will Delay Interval, in seconds
 	Expiry        uint32 // message expiry interval in seconds; 0 means never
 	ContentType   string
 	ResponseTopic string
@@ -141,7 +143,8 @@ type Sub struct {
 	RetainPublished bool
 	ID              uint32
 
-	// Bound is true if the subscription has a binding on the session's queue for QoS 1 and 2. It is not encoded.
+	// Bound is true if the subscription has a binding on the session's queue for QoS 1 and 2. Append does not store
+	// this field.
 	Bound bool
 }
 

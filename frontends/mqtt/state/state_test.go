@@ -36,7 +36,7 @@ func TestDecodeRejectsWrongLength(t *testing.T) {
 		}
 	}
 	if _, err := Decode(append(b, 0)); !errors.Is(err, ErrCorrupt) {
-		t.Errorf("trailing byte: got %v, want ErrCorrupt", err)
+		t.Errorf("decoding a record with a trailing byte returned %v, want ErrCorrupt", err)
 	}
 }
 
@@ -44,14 +44,14 @@ func TestKeys(t *testing.T) {
 	long := strings.Repeat("x", 201)
 	for id, want := range map[string]string{"a-B_9.": "a-B_9.", "a/b": "a%2Fb", "%": "%25", "é": "%C3%A9"} {
 		if got := Key(id); got != want {
-			t.Errorf("%q: got %q, want %q", id, got, want)
+			t.Errorf("Key(%q) = %q, want %q", id, got, want)
 		}
 	}
 	if a, b := Key(long), Key(long+"x"); a == b || len(Queue(a)) > 256 || len(a) != 65 {
 		t.Errorf("long client IDs have keys %q and %q, want distinct digests", a, b)
 	}
 	if id, ok := ID(WithID(In("a"), 0xbeef)); !ok || id != 0xbeef {
-		t.Errorf("packet ID = %x, want beef", id)
+		t.Errorf("packet ID read from the record name = %#x, want 0xbeef", id)
 	}
 }
 

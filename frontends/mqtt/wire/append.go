@@ -70,7 +70,8 @@ func AppendExpiry(b []byte, seconds uint32) []byte {
 // AppendFormat appends a Payload Format Indicator property that declares UTF-8.
 func AppendFormat(b []byte) []byte { return append(b, propFormat, 1) }
 
-// AppendZeros appends the Payload Format Indicator 0 and an empty content type, if their bits are set in zeros.
+// AppendZeros appends the properties that a publisher explicitly set to a zero value. The zeros argument is a bit set:
+// ZeroFormat adds a Payload Format Indicator of 0, and ZeroContentType adds an empty content type.
 func AppendZeros(b []byte, zeros byte) []byte {
 	if zeros&ZeroFormat != 0 {
 		b = append(b, propFormat, 0)
@@ -158,7 +159,7 @@ type Connack struct {
 // Append appends the encoded packet to b.
 func (c *Connack) Append(b []byte, v Version) []byte {
 	present := byte(0)
-	if c.Present && v != V31 { // MQTT 3.1 reserves this byte
+	if c.Present && v != V31 { // MQTT 3.1 has no Session Present flag; the byte is reserved
 		present = 1
 	}
 	if v != V5 {

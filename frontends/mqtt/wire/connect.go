@@ -21,7 +21,7 @@ type Connect struct {
 	MaxPacket     uint32 // bytes; 0 means no limit
 	AliasMax      uint16
 	ProblemInfo   bool // the client accepts reason strings and user properties in error responses
-	EnhancedAuth  bool // the client named an authentication method
+	EnhancedAuth  bool // the client asked for MQTT 5 enhanced authentication by naming a method
 }
 
 // Will is the message to publish if the client disconnects unexpectedly.
@@ -31,13 +31,13 @@ type Will struct {
 	QoS           byte
 	Retain        bool
 	Format        bool   // the payload is declared to be UTF-8
-	Delay         uint32 // seconds
-	Expiry        uint32 // message expiry interval in seconds; 0 means never, unless Zeros has ZeroExpiry
+	Delay         uint32 // Will Delay Interval, in seconds
+	Expiry        uint32 // seconds until the message expires; 0 means never, unless the client sent 0 explicitly (ZeroExpiry)
 	ContentType   string
 	ResponseTopic string
 	Correlation   []byte      // nil if absent
 	Users         [][2]string // user properties: name and value
-	Zeros         byte        // see Publish.Zeros
+	Zeros         byte        // bit set of the properties that were sent with a zero value
 }
 
 // The flags of a CONNECT.
@@ -110,7 +110,7 @@ func (c *Connect) parsePayload(b []byte, flags byte) error {
 		c.Will = &Will{QoS: flags >> 3 & 3, Retain: flags&flagWillRetain != 0}
 		b, err = c.Will.parse(b, c.Version)
 	}
-	// In MQTT 3.1, the packet may end before a user name or password that its flags announce.
+	// An MQTT 3.1 client may set the user name or password flag and then omit the field. Later versions forbid that.
 	var user, password []byte
 	if err == nil && flags&flagUser != 0 && (len(b) > 0 || c.Version != V31) {
 		user, b, err = cutText(b)

@@ -6,7 +6,7 @@ import (
 	"unicode/utf8"
 )
 
-// Version is the protocol level in CONNECT.
+// Version identifies an MQTT version by the Protocol Level byte of the CONNECT packet.
 type Version byte
 
 // Supported protocol versions.
@@ -97,8 +97,8 @@ type Packet struct {
 	Size  int // bytes, including the fixed header
 }
 
-// Bits of Publish.Zeros and Will.Zeros, which distinguish a property with a zero value from an absent one. The values
-// are persisted.
+// These are the bits of Publish.Zeros and Will.Zeros. A set bit means that the client sent the property with a zero
+// value instead of omitting it. The bits are stored on disk, so they must not be renumbered.
 const (
 	ZeroFormat = 1 << iota
 	ZeroContentType
@@ -114,7 +114,7 @@ type Publish struct {
 	Format      bool   // the payload is declared to be UTF-8
 	Zeros       byte   // bit set of the properties that were sent with a zero value
 	Alias       uint16 // topic alias, or 0
-	Expiry      uint32 // seconds
+	Expiry      uint32 // Message Expiry Interval, in seconds
 	Users       int    // number of user properties
 	Topic       []byte
 	Payload     []byte

@@ -89,7 +89,7 @@ type scanner struct {
 	all        []byte
 	pos        int
 	seen       uint64
-	zeros      byte // see Publish.Zeros
+	zeros      byte // bit set of the properties read so far that had a zero value; see Publish.Zeros
 	err        error
 
 	// The current property, set by next.
@@ -97,7 +97,7 @@ type scanner struct {
 	at     int // offset of the property in scanner.all
 	number uint32
 	value  []byte
-	second []byte // for a user property, which is a name-value pair, the value
+	second []byte // set for a user property: this field holds its value, and the field above holds its name
 }
 
 // properties returns a scanner for the properties at the start of b. It also returns the bytes that follow them.

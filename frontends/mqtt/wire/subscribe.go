@@ -68,7 +68,7 @@ func (f *Filter) parse(b []byte, v Version, t Type) ([]byte, error) {
 	}
 	o := b[0]
 	if v == V31 {
-		o &= 3 // the other bits are unused
+		o &= 3 // keep only the QoS; MQTT 3.1 does not use the other bits
 	}
 	f.QoS, f.NoLocal, f.RetainPublished, f.RetainHandling = o&3, o&4 != 0, o&8 != 0, o>>4&3
 	if f.QoS == 3 || o>>6 != 0 || v != V5 && o>>2 != 0 {
@@ -80,7 +80,8 @@ func (f *Filter) parse(b []byte, v Version, t Type) ([]byte, error) {
 	return b[1:], nil
 }
 
-// validFilter checks the syntax of a filter (section 4.7). It does not apply the broker's limits.
+// validFilter reports whether a topic filter has valid syntax (MQTT 5, section 4.7). It does not check the broker's
+// limits on length and number of levels.
 func validFilter(filter string) bool {
 	for level := range strings.SplitSeq(filter, "/") {
 		if len(level) > 1 && strings.ContainsAny(level, "+#") {
