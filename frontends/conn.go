@@ -37,11 +37,12 @@ func (c *Conn) SetBusy(busy bool) {
 	c.busy.Store(busy)
 }
 
-// SetWaiting marks a request, such as a long poll, that waits without reading from c and so cannot notice a disconnect.
-// [Listener.CloseAbandoned] ends the request with cancel. Pass nil when the wait is over.
+// SetWaiting registers the cancel function of a waiting request, such as a long poll. Such a request does not read from
+// the connection, so it cannot notice that the client has disconnected. [Listener.CloseAbandoned] detects that and
+// calls the function. Pass nil when the wait is over.
 func (c *Conn) SetWaiting(cancel *context.CancelCauseFunc) { c.endWait.Store(cancel) }
 
-// EndWait cancels the request that SetWaiting marked, if any.
+// EndWait cancels the connection's waiting request, if one was registered with SetWaiting.
 func (c *Conn) EndWait(cause error) {
 	if cancel := c.endWait.Load(); cancel != nil {
 		(*cancel)(cause)
@@ -57,7 +58,7 @@ func SetEvictable(c net.Conn, evictable bool) {
 	switch c := c.(type) {
 	case *Conn:
 		c.listener.slots.SetEvictable(&c.slot, evictable)
-	case interface{ SetEvictable(bool) }: // the relay between nodes has a connection limit of its own
+	case interface{ SetEvictable(bool) }: // a connection relayed from another node; the relay has its own limit
 		c.SetEvictable(evictable)
 	}
 	if w, ok := c.(interface{ NetConn() net.Conn }); ok {

@@ -31,8 +31,8 @@ const refusalTimeout = 100 * time.Millisecond
 type Limits struct {
 	Connections int // maximum open connections
 	PerAddress  int // maximum open connections per IPv4 address or IPv6 /64
-	// Evict lets a full Listener close a connection that has not logged in, to admit a new one. The frontend must then
-	// call [SetEvictable] after each login.
+	// Evict lets a Listener that is at its limit admit a new connection by closing one that has not logged in. If Evict
+	// is set, the frontend must call [SetEvictable] with false after each login, to protect that connection.
 	Evict bool
 	// Refusal is the message written to a connection that exceeds a limit, just before the connection is
 	// closed. TLS connections do not get the message, because the write would have to wait for the handshake.
@@ -74,8 +74,9 @@ type Listener struct {
 
 // NewListener wraps ln. If log is nil, it uses slog.Default.
 //
-// The listeners that a node passes to frontends are already of this type, and carry the configured PerAddress limit and
-// an OnDrop function. The result replaces such a listener and inherits both, unless limits overrides them.
+// The listener that a node passes to a frontend is already a *Listener, with Limits.PerAddress and Limits.OnDrop set.
+// In that case the new Listener replaces the old one instead of wrapping it. It inherits those two settings, unless the
+// caller provides its own.
 func NewListener(ln net.Listener, limits Limits, log *slog.Logger) *Listener {
 	if log == nil {
 		log = slog.Default()
@@ -100,8 +101,8 @@ func NewListener(ln net.Listener, limits Limits, log *slog.Logger) *Listener {
 	}
 }
 
-// Accept returns the next connection within the limits, as a *Conn. After Close it returns net.ErrClosed.
-// Only one goroutine may call it.
+// Accept returns the next connection as a *Conn. Connections that exceed a limit are refused and never returned. After
+// Close, Accept returns net.ErrClosed. Only one goroutine may call it.
 func (l *Listener) Accept() (net.Conn, error) {
 	var pause time.Duration
 	for {
@@ -120,7 +121,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 			return nil, err
 		}
 		if errors.Is(err, syscall.EMFILE) && l.slots.EvictOne() {
-			continue // the process ran out of file descriptors before the listener was full
+			continue // out of file descriptors, but evicting a connection has freed one
 		}
 		pause = min(max(2*pause, minAcceptPause), maxAcceptPause)
 		l.log.Warn("accept failed", "address", l.inner.Addr().String(), "error", err, "retry_in", pause)
@@ -200,7 +201,7 @@ func (l *Listener) isClosed() bool {
 // Addr returns the address of the wrapped listener.
 func (l *Listener) Addr() net.Addr { return l.inner.Addr() }
 
-// Close stops accepting. Open connections stay open. Further calls do nothing.
+// Close stops accepting new connections, but leaves existing ones open. Calling it again does nothing.
 func (l *Listener) Close() error {
 	l.mu.Lock()
 	if l.closed {
@@ -213,7 +214,7 @@ func (l *Listener) Close() error {
 	return l.inner.Close()
 }
 
-// Counts returns the number of open connections and the totals accepted and refused.
+// Counts returns how many connections are open now, and how many have been accepted and refused so far.
 func (l *Listener) Counts() (open int, accepted, refused uint64) {
 	l.mu.Lock()
 	open = len(l.conns)
@@ -224,9 +225,11 @@ func (l *Listener) Counts() (open int, accepted, refused uint64) {
 // CloseIdle closes the connections that are not busy; see Conn.SetBusy.
 func (l *Listener) CloseIdle() { l.closeConns(func(c *Conn) bool { return !c.busy.Load() }) }
 
-// CloseAbandoned closes the waiting connections whose clients have disconnected, and reports whether there were any; see
-// [Conn.SetWaiting]. Call it when a connection limit is reached. It inspects every waiting socket, so it skips calls as
-// necessary to run at most 5% of the time.
+// CloseAbandoned closes connections whose client disconnected during a waiting request, such as a long poll; see
+// [Conn.SetWaiting]. It reports whether it found any. Call it when a connection limit is reached.
+//
+// A scan inspects every waiting socket, which is expensive. A call that comes too soon after the previous scan does
+// nothing, so that scanning takes at most 5% of the time.
 func (l *Listener) CloseAbandoned() (found bool) {
 	l.scanning.Lock()
 	defer l.scanning.Unlock()
@@ -301,7 +304,8 @@ func (l *Listener) untrack(c *Conn) {
 // evicter implements connlimit.Evicter.
 type evicter struct{ conn *Conn }
 
-// Evict closes the socket first, because closing a TLS or lingering connection could block.
+// Evict closes the connection to make room for a new one. It closes the underlying socket first, because a normal Close
+// can block if the connection uses TLS or SetLinger.
 func (e evicter) Evict() {
 	e.conn.listener.limits.OnDrop(e.conn.RemoteAddr(), DropEvicted)
 	_ = Unwrap(e.conn).Close()

@@ -278,6 +278,6 @@ func TestAbandonedWaitGivesUpItsSlot(t *testing.T) {
 	defer time.AfterFunc(time.Minute, func() { _ = l.Close() }).Stop()
 	wait()
 	if live.Err() != nil || abandoned.Err() == nil {
-		t.Errorf("live wait: %v; abandoned wait: %v; want only the latter canceled", live.Err(), abandoned.Err())
+		t.Errorf("context errors: connected client %v, disconnected client %v; want only the latter canceled", live.Err(), abandoned.Err())
 	}
 }

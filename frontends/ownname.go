@@ -27,8 +27,9 @@ func IsOwnName(host string, local net.Addr) bool {
 	return !strings.Contains(host, ".") || net.ParseIP(host) != nil || isAmazonEndpoint(host)
 }
 
-// isAmazonEndpoint reports whether host is an endpoint of Amazon SQS, which a proxy or hosts file may redirect to the
-// broker. Other Amazon names, such as those of S3 buckets, can serve an attacker's page.
+// isAmazonEndpoint reports whether host is an endpoint of Amazon SQS. Users may redirect such a name to the broker with
+// a proxy or a hosts file. Other Amazon host names do not count, because some, such as those of S3 buckets, can serve
+// an attacker's web page.
 func isAmazonEndpoint(host string) bool {
 	for _, domain := range []string{".amazonaws.com", ".amazonaws.com.cn", ".api.aws"} {
 		if name, ok := strings.CutSuffix(host, domain); ok {

@@ -19,13 +19,16 @@ var (
 	// ErrUnavailable means that the login was neither accepted nor rejected, for example because an identity provider is
 	// down. A frontend should tell the client to try again, not that its password is wrong.
 	ErrUnavailable = errors.New("authentication is unavailable")
-	// ErrBusy is the kind of ErrUnavailable for a login that was dropped before its password was examined in any way.
-	// [Guard] does not count it as a guess.
+	// ErrBusy means that a login was turned away because of overload, before its password was checked in any way.
+	// [Guard] therefore does not count the login as a password guess. ErrBusy wraps ErrUnavailable.
 	ErrBusy = fmt.Errorf("%w: too many logins are waiting", ErrUnavailable)
 )
 
-// A Decoy is an [ErrSkip] that hides which users exist. It should take as long as checking a known user's password. A
-// [Chain] calls it only before rejecting the login, so users of later authenticators do not pay for it.
+// A Decoy keeps response times from revealing which users exist. An authenticator returns one in place of [ErrSkip]
+// when it does not know the user. The function should take as long as checking a known user's password.
+//
+// A [Chain] calls the function only just before it rejects the login. A login that a later authenticator accepts is
+// therefore not delayed.
 type Decoy func() error
 
 // Error implements the error interface.
@@ -40,8 +43,9 @@ type Authenticator interface {
 	Authenticate(context.Context, Credentials) (core.Principal, error)
 }
 
-// A UserDirectory is an [Authenticator] that knows its users even while they are offline. When a reload removes a user,
-// the user's stored subscriptions stop collecting messages. The authenticator must also set [core.Principal.Valid].
+// A UserDirectory is an [Authenticator] that can tell whether a user exists, even if that user is not connected. When a
+// reload removes a user, this lets the broker stop collecting messages for the user's stored subscriptions. The
+// authenticator must also set [core.Principal.Valid] in the principals that it returns.
 type UserDirectory interface {
 	// HasUser reports whether the user exists. It must be cheap and safe for concurrent use.
 	HasUser(name string) bool
@@ -78,7 +82,9 @@ func (chain Chain) Authenticate(ctx context.Context, c Credentials) (core.Princi
 			decoy = d
 		} else if !errors.Is(err, ErrSkip) {
 			if errors.Is(err, ErrUnauthenticated) {
-				_ = decoy() // the password was examined, so the result must not become ErrBusy
+				// Run the decoy only for its delay, and ignore its error. It may return ErrBusy, which would keep Guard from
+				// counting this rejected password as a guess.
+				_ = decoy()
 			}
 			return core.Principal{}, err
 		}

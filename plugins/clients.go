@@ -7,7 +7,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// Reasons that the node passes to [Conn.Close]. Host.Track returns the first two if they already apply.
+// These errors are the reasons that the node passes to [Conn.Close]. Host.Track also returns ErrCredentialsRevoked or
+// ErrCredentialsExpired if the credentials are already invalid when it is called.
 var (
 	ErrCredentialsRevoked = errors.New("the credentials were removed or changed")
 	ErrCredentialsExpired = errors.New("the credentials have expired")
@@ -66,5 +67,5 @@ type Session struct {
 	User, ClientID string
 	Connected      bool
 	Expires        int64    // Unix milliseconds; 0 while connected, or if the session never expires
-	Topics         []string // subscribed topic filters, other than the bindings of the session's queue
+	Topics         []string // subscribed topic filters, except those stored as bindings of the session's queue
 }

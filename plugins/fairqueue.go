@@ -12,8 +12,9 @@ const (
 	maxWaiters       = 1 << 16
 	maxWaitersPerKey = 1 << 13
 
-	// turnLength is how long a key may keep a slot for further logins. Without it, each cheap login, such as a cache hit,
-	// would wait for one slow login of every other key.
+	// When a login finishes, its slot can go straight to the next login with the same key. turnLength limits how long
+	// one key may keep a slot in this way. If each turn covered only one login, every fast login, such as a cache hit,
+	// would have to wait for one slow login of every other key.
 	turnLength = 10 * time.Millisecond
 )
 
@@ -27,10 +28,11 @@ type FairQueue struct {
 	rotation list.List        // the same lanes, in the order of their next turn
 }
 
-// A lane holds the waiting logins that have the same key.
+// A lane holds the waiting logins that have the same key, such as a client address. It is unrelated to the lanes of a
+// message queue.
 type lane struct {
 	key      string
-	position *list.Element // in FairQueue.rotation
+	position *list.Element // this lane's element in FairQueue.rotation
 	waiters  list.List     // oldest first; each is a channel that receives the start time of the key's turn
 }
 
@@ -65,7 +67,8 @@ func (q *FairQueue) acquire(ctx context.Context, key string) (release func(), er
 	return func() { q.release(key, turn) }, nil
 }
 
-// wait takes a slot and returns the time at which the key's turn began.
+// wait blocks until it gets a slot for the given key. It returns the time at which that key's turn began; see
+// turnLength.
 func (q *FairQueue) wait(ctx context.Context, key string) (turn time.Time, err error) {
 	q.mu.Lock()
 	l := q.lanes[key]

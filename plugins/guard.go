@@ -21,11 +21,11 @@ const (
 	maxReturning       = 100_000
 )
 
-// Guard returns an authenticator that protects inner against password guessing. The node applies it to Host.Auth.
+// Guard wraps an authenticator to protect it against password guessing. The node applies it to Host.Auth.
 //
-// Each client address has a few slots for concurrent logins, and user names take turns at them. A failed login
-// occupies its slot for at least half a second. This limits the rate of guesses without slowing down successful logins
-// or locking any account.
+// Each client address has a few slots for concurrent logins. When they are all in use, waiting logins are served
+// round-robin by user name. A failed login occupies its slot for at least half a second. This limits the rate of
+// guesses without slowing down successful logins or locking any account.
 func Guard(inner Authenticator) Authenticator {
 	return &guard{
 		inner: inner, slots: max(minSlotsPerAddress, runtime.GOMAXPROCS(0)), seed: maphash.MakeSeed(),
@@ -40,8 +40,9 @@ type guard struct {
 
 	mu        sync.Mutex
 	addresses map[netip.Addr]*addressQueue
-	// returning holds a hash of the user and address of each successful login. The next attempt with the same pair
-	// removes the entry and does not wait for a slot.
+	// returning records successful logins, as hashes of the user name and client address. The user's next login from
+	// that address does not have to wait for a slot. That login removes the entry, so each success exempts only one
+	// attempt.
 	returning map[uint64]bool
 }
 
@@ -66,7 +67,8 @@ func (g *guard) Authenticate(ctx context.Context, c Credentials) (core.Principal
 	p, err := g.inner.Authenticate(ctx, c)
 	switch {
 	case err == nil:
-		// Use the verified name. A token is accepted with any c.User, and must not earn a free guess for that user.
+		// Remember the verified name, not the one that the client sent. A token is accepted with any user name. Its
+		// holder could otherwise name a victim, and then guess the victim's password without waiting for a slot.
 		g.remember(g.pair(p.Name, c.source()))
 		release()
 	case errors.Is(err, ErrBusy):
@@ -80,7 +82,8 @@ func (g *guard) Authenticate(ctx context.Context, c Credentials) (core.Principal
 	return p, err
 }
 
-// admit waits for one of the slots of the client's address.
+// admit limits concurrent logins from one address by waiting for one of that address's slots. It returns a function
+// that frees the slot. A user whose previous login from this address succeeded needs no slot.
 func (g *guard) admit(ctx context.Context, c Credentials) (func(), error) {
 	if c.returning {
 		return func() {}, nil
@@ -101,7 +104,7 @@ func (g *guard) admit(ctx context.Context, c Credentials) (func(), error) {
 			delete(g.addresses, source)
 		}
 	}
-	release, err := q.acquire(ctx, "user "+c.User) // the prefix keeps an empty name out of the priority lane
+	release, err := q.acquire(ctx, "user "+c.User) // without the prefix, an empty user name would equal priorityKey
 	if err != nil {
 		leave()
 		return nil, err

@@ -14,7 +14,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// slowChecker accepts the password "right", and "token" as the user eve. It checks one login at a time.
+// slowChecker is an authenticator that checks one login at a time. It accepts the password "right" for any user. The
+// password "token" logs the client in as the user eve.
 type slowChecker struct {
 	queue   *FairQueue
 	cost    time.Duration
@@ -53,7 +54,7 @@ func withGuard(t *testing.T, cost time.Duration, test func(*testing.T, *slowChec
 		time.Sleep(time.Minute)
 		synctest.Wait()
 		if len(s.guard.addresses) != 0 || len(s.queue.lanes) != 0 || s.queue.free != 1 {
-			t.Errorf("when idle: %d addresses, %d lanes, %d free slots", len(s.guard.addresses), len(s.queue.lanes), s.queue.free)
+			t.Errorf("after all logins ended: %d tracked addresses, %d lanes, %d free slots; want 0, 0 and 1", len(s.guard.addresses), len(s.queue.lanes), s.queue.free)
 		}
 	})
 }
@@ -72,7 +73,7 @@ func TestGuessingDoesNotLockOutValidUsers(t *testing.T) {
 		synctest.Wait()
 		expect("192.0.2.2", "bob", 3*s.cost)
 		expect("192.0.2.1", "ann", 2*time.Second)
-		expect("192.0.2.1", "ann", 2*s.cost) // a returning user goes first
+		expect("192.0.2.1", "ann", 2*s.cost) // ann has now logged in from this address, so she skips the queue
 	})
 }
 
@@ -89,7 +90,7 @@ func TestGuessesAreThrottledPerIPv6Network(t *testing.T) {
 		}
 		all.Wait()
 		if n := s.checked.Load(); n > 21*minSlotsPerAddress || n+busy.Load() != 800 {
-			t.Errorf("%d guesses were checked in 10 seconds and %d got ErrBusy", n, busy.Load())
+			t.Errorf("in 10 seconds, %d guesses were checked and %d got ErrBusy; want at most 21 checks per slot and ErrBusy for the rest", n, busy.Load())
 		}
 	})
 }
@@ -107,7 +108,7 @@ func TestDevicesBehindOneAddressLogInAtHashingSpeed(t *testing.T) {
 		}
 		all.Wait()
 		if took, hashing := time.Since(start), 2000*s.cost; took > hashing*11/10 {
-			t.Errorf("the logins took %v, but hashing takes only %v", took, hashing)
+			t.Errorf("the logins took %v, want at most 10%% more than the total hashing time of %v", took, hashing)
 		}
 	})
 }
@@ -121,7 +122,7 @@ func TestAbandonedLoginsAreNotChecked(t *testing.T) {
 		synctest.Wait()
 		cancel()
 		if err := s.login(t.Context(), "192.0.2.1", "ann", "right"); err != nil || s.checked.Load() != 2 {
-			t.Errorf("error %v after %d checks, want success after 2", err, s.checked.Load())
+			t.Errorf("the login returned error %v, and %d passwords were checked in total; want no error and 2 checks", err, s.checked.Load())
 		}
 	})
 }
@@ -134,7 +135,7 @@ func TestTokenLoginsEarnNoFreeGuesses(t *testing.T) {
 			_ = s.login(t.Context(), "192.0.2.1", "bob", "guess")
 		}
 		if took := time.Since(start); took < 2*failurePenalty {
-			t.Errorf("three guesses per slot took only %v", took)
+			t.Errorf("three wrong guesses per login slot took %v, want at least twice failurePenalty", took)
 		}
 	})
 }

@@ -32,8 +32,8 @@ type Plugin interface {
 	// Config must always return the same pointer. The node loads the settings into that struct before it calls any
 	// other method.
 	Config() any
-	// Init is called once on every broker, standbys included, unless the plugin is disabled. A witness initializes only
-	// authenticators.
+	// Init is called once on every broker, including standbys, unless the plugin is disabled. On a witness node, it is
+	// called only if the plugin is an [Authenticator].
 	Init(Host) error
 }
 
@@ -63,9 +63,11 @@ type Host struct {
 	Track func(Conn) (untrack func(), err error)
 	// Budget limits the memory used for messages that clients are still uploading. All frontends share it.
 	Budget *ReceiveBudget
-	// Memory limits the total memory that connections hold. Open an account in it for each connection.
+	// Memory limits the total memory that connections hold. A frontend should open one [budget.Account] in this pool
+	// for each connection.
 	Memory *budget.Pool
-	// NewQueue applies the auto_create_queue settings to c. Call it before creating a queue automatically on first use.
+	// NewQueue applies the auto_create_queue settings to a queue configuration. Call it before automatically creating a
+	// queue that a client uses for the first time.
 	NewQueue func(name string, c *core.QueueConfig)
 }
 
@@ -127,10 +129,12 @@ type Enabler interface {
 	Enabled() bool
 }
 
-// An AccessSource is a plugin whose settings decide who has access, and must therefore match on all cluster nodes.
+// An AccessSource is a plugin whose settings decide who has access. Those settings must be the same on all nodes of a
+// cluster.
 type AccessSource interface {
-	// AccessSettings returns a configuration key and the entries now in effect for it, in any order. It is called after
-	// Init and after each reload. The entries may contain secrets: only a keyed digest of them leaves the node.
+	// AccessSettings returns the name of the setting that controls access, and its current entries (such as users), in
+	// any order. It is called after Init and after each reload. The entries may contain secrets, because other nodes
+	// receive only a keyed hash of them.
 	AccessSettings() (key string, entries []string)
 }
 
@@ -163,18 +167,20 @@ type QueueReserver interface {
 	ReservedQueuePrefixes() []string
 }
 
-// A QueueDefaulter is a [QueueReserver] whose settings also apply to the internal queues that it created earlier.
+// A QueueDefaulter is a [QueueReserver] that keeps its existing internal queues up to date when the plugin's settings
+// change.
 type QueueDefaulter interface {
-	// QueueDefaults may update q.Config, without modifying its maps or slices. It is called whenever a stored internal
-	// queue of any plugin is loaded or changed. It must be fast, work without Init, and not call the broker.
+	// QueueDefaults lets the plugin apply its current settings to q.Config. It must not modify existing maps or slices
+	// in place. It is called whenever a stored internal queue is loaded or changed, even if the queue belongs to
+	// another plugin. It must be fast, work without Init, and not call the broker.
 	QueueDefaults(q *core.Queue)
 }
 
 // A TopicReserver is a plugin that publishes to topics of its own. While it is enabled, clients cannot publish to those
 // topics, and observers get no events about their messages or subscribers.
 type TopicReserver interface {
-	// ReservedTopicPrefixes returns topic prefixes. To publish there, the plugin must use a principal with Broker set,
-	// and mark its messages as Internal.
+	// ReservedTopicPrefixes returns the prefixes of the plugin's topics. To publish to such a topic, the plugin must
+	// set the Broker field of its [core.Principal] and mark its messages as Internal.
 	ReservedTopicPrefixes() []string
 }
 

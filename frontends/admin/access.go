@@ -13,14 +13,15 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// digest is the SHA-256 hash of a secret. Secrets are looked up by digest, so that timing reveals nothing about them.
+// digest is the SHA-256 hash of a secret. Secrets are looked up by their hash, so that the duration of a lookup reveals
+// nothing about the secret.
 type digest = [sha256.Size]byte
 
-// grants is an immutable version of the access settings.
+// grants holds the roles and tokens from the access settings. It is never modified; a reload replaces it.
 type grants struct {
 	required      bool // whether clients must authenticate
 	users, groups map[string]role
-	tokens        map[digest]string // the names of the static tokens
+	tokens        map[digest]string // maps the hash of each static token to the token's name
 }
 
 // accessControl decides which role a user has, and cancels requests when their user loses access.
@@ -29,7 +30,7 @@ type accessControl struct {
 	inGroup func(user, group string) bool // see Options.InGroup
 
 	mu      sync.Mutex
-	watched map[*caller]func() // for each running request, a function that cancels it unless it is still allowed
+	watched map[*caller]func() // for each running request, a function that cancels it if its user has lost access
 }
 
 // SetAccess applies the roles and tokens in c. It also ends the console sessions and waiting requests of users who have
@@ -69,14 +70,15 @@ func (a *accessControl) set(c configs.Admin) {
 
 func (a *accessControl) required() bool { return a.grants.Load().required }
 
-// token returns the identity of a static token.
+// token looks up a static token by its secret, and returns the identity that it grants. It returns false if there is no
+// such token.
 func (a *accessControl) token(secret string) (core.Principal, bool) {
 	key := sha256.Sum256([]byte(secret))
 	name, ok := a.grants.Load().tokens[key]
 	return core.Principal{Name: name, Valid: func() bool { return a.grants.Load().tokens[key] == name }}, ok
 }
 
-// roleOf returns the highest role of p. Credentials that have expired or been revoked have none.
+// roleOf returns the user's highest role. It returns roleNone if the user's credentials have expired or been revoked.
 func (a *accessControl) roleOf(p core.Principal) role {
 	if p.Name == "" || p.Valid != nil && !p.Valid() || p.Expires != 0 && time.Now().UnixMilli() >= p.Expires {
 		return roleNone
@@ -102,7 +104,8 @@ func (a *accessControl) callerRole(c *caller) role {
 	return a.roleOf(c.principal)
 }
 
-// watch returns a context that is canceled with errRevoked when c loses the role. Call stop when the request is done.
+// watch returns a context for a running request. If the caller loses the role that the request needs, the context is
+// canceled with errRevoked. Call the returned function when the request is done.
 func (a *accessControl) watch(ctx context.Context, c *caller, needed role) (_ context.Context, stop func()) {
 	stopTimer := func() {}
 	if expires := c.principal.Expires; expires != 0 {
@@ -117,7 +120,7 @@ func (a *accessControl) watch(ctx context.Context, c *caller, needed role) (_ co
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.watched[c] = check
-	check() // a reload may have finished since the request was authorized
+	check() // the access settings may have been reloaded since the request was authorized
 	return ctx, func() {
 		stopTimer()
 		cancel(nil)

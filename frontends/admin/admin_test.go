@@ -380,7 +380,7 @@ func TestDeadLetterQueueMustExist(t *testing.T) {
 	}
 	n.create("q", policy("dead"))
 	n.want(200, "PATCH", admin.QueuePath("plain"), `{`+policy("dead")+`}`, nil)
-	// Once its dead-letter queue is deleted, a source queue can still be declared again and updated.
+	// A queue can still be declared again and updated after its dead-letter queue has been deleted.
 	n.want(204, "DELETE", admin.QueuePath("dead"), "", nil)
 	n.want(200, "POST", "/api/v1/queues", `{"name":"q","settings":{`+policy("dead")+`}}`, nil)
 	n.want(200, "PATCH", admin.QueuePath("plain"), `{"delay":"1s"}`, nil)

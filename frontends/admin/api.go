@@ -196,7 +196,8 @@ func decode(b []byte, v any) error {
 	return nil
 }
 
-// badJSON describes a decoding error and its location without mentioning Go types.
+// badJSON converts a JSON decoding error into an error for the client. The text says where in the request the problem
+// is, and does not mention Go types.
 func badJSON(err error) error {
 	semantic := (*json.SemanticError)(nil)
 	if !errors.As(err, &semantic) {

@@ -22,7 +22,8 @@ func resourceInURL(r *http.Request) string {
 	return strings.Join(names, " ")
 }
 
-// auditResource names the object of a request in the audit log. Handlers call it if the URL's path lacks the name.
+// auditResource sets the resource name, such as a queue name, that the audit log records for this request. A handler
+// calls it when that name is not part of the URL's path.
 func auditResource(r *http.Request, name string) { callerOf(r).resource = name }
 
 func (c *caller) entry(kind audit.Kind, action, reason string) audit.Entry {
@@ -32,14 +33,15 @@ func (c *caller) entry(kind audit.Kind, action, reason string) audit.Entry {
 	}
 }
 
-// recordChange records a request that may have changed the broker's state.
+// recordChange writes an audit log entry for a request that may have changed the broker's state.
 func (s *Server) recordChange(c *caller, rt route, status int) {
 	switch {
-	case c.forwarded || rt.role == roleMonitor: // a monitor can only log out
+	case c.forwarded || rt.role == roleMonitor: // the only change that the monitor role allows is logging out
 	case status < http.StatusBadRequest:
 		s.options.Audit.Record(c.entry(audit.Changed, rt.action, ""))
 	case status >= http.StatusInternalServerError && status != http.StatusInsufficientStorage, status == http.StatusUnauthorized:
-		// An interrupted request can still take effect. Otherwise a client could hide a change by disconnecting early.
+		// An interrupted request can still take effect, so record it too. If it were not recorded, a client could hide
+		// a change by disconnecting early.
 		s.options.Audit.Record(c.entry(audit.Changed, rt.action, fmt.Sprintf("outcome unknown (status %d)", status)))
 	}
 }

@@ -21,8 +21,9 @@ const protocol = "admin"
 // loginWait limits how long a request waits for the authenticators.
 const loginWait = 10 * time.Second
 
-// Names from certificates and JWTs get a prefix. Their issuers often serve devices or the public too, and a name that
-// they assign must not inherit the role of a password user or static token.
+// User names from certificates and JWTs get a prefix. A certificate authority or token issuer often serves devices or
+// the public too. Without the prefix, anyone who obtained a certificate for the name "ann" would get the role of the
+// password user or static token with that name.
 const (
 	certPrefix = "cert:"
 	jwtPrefix  = "jwt:"
@@ -48,10 +49,10 @@ type caller struct {
 	principal core.Principal // zero if the client is anonymous
 	login     *login         // the console session, if the client used one
 	open      bool           // the client has full access as long as no authentication is configured
-	peer      bool           // another node sent the request on its own behalf
+	peer      bool           // the request comes from another node itself, not from a client of that node
 
-	resource  string // the object of the request, for the audit log
-	forwarded bool   // this node passed the request to the primary, which records any change
+	resource  string // name of the queue or other resource that the request acts on, for the audit log
+	forwarded bool   // this node relayed the request, so the primary writes the audit log entry
 }
 
 // Context keys for a request's source and caller.
@@ -81,7 +82,9 @@ func (s *Server) guard(rt route) http.Handler {
 			return
 		}
 		frontends.SetEvictable(from.conn, false)
-		if rt.role < roleAdmin { // backups and cluster operations must not be interrupted halfway
+		// Cancel the request if its user loses access. Routes for the admin role are exempt, because backups and cluster
+		// operations must not be interrupted halfway.
+		if rt.role < roleAdmin {
 			ctx, stop := s.access.watch(r.Context(), c, rt.role)
 			defer stop()
 			r = r.WithContext(ctx)
@@ -131,11 +134,12 @@ func (s *Server) identify(r *http.Request, c *caller) (err error) {
 	return err
 }
 
-// authenticate verifies credentials. It returns the client under the name that admin.roles uses for it.
+// authenticate verifies credentials and returns the client's identity. The name in the result has the form that the
+// admin.roles setting uses, which may include a prefix such as "jwt:".
 func (s *Server) authenticate(r *http.Request, given plugins.Credentials) (core.Principal, error) {
 	given.Protocol, given.Remote = protocol, callerOf(r).remote
-	// Clients put static tokens in either field. Treating one as a login would leak it to the audit log or to an
-	// external authenticator.
+	// A client may send a static token as the password or as the user name, so check both first. If a token were
+	// handled as an ordinary login, it would leak to the audit log or to an external authenticator.
 	for _, secret := range []string{given.Password, given.User} {
 		if p, ok := s.access.token(secret); ok {
 			return p, nil
@@ -157,23 +161,25 @@ func (s *Server) authenticate(r *http.Request, given plugins.Credentials) (core.
 	case errors.Is(err, plugins.ErrUnavailable) || ctx.Err() != nil:
 		return core.Principal{}, plugins.ErrUnavailable
 	}
-	return core.Principal{}, errBadCredentials // the authenticator's error might reveal whether the user exists
+	return core.Principal{}, errBadCredentials // hide the original error, which might reveal whether the user exists
 }
 
-// qualifiedName returns p's name with the prefix for its kind of credential.
+// qualifiedName returns the user's name as it appears in admin.roles. A prefix shows how the user authenticated, as in
+// "cert:ann" or "jwt:ann". Password users normally have no prefix.
 func qualifiedName(p core.Principal, given plugins.Credentials) string {
 	switch {
 	case given.Cert != nil:
 		return certPrefix + p.Name
 	case p.FromJWT:
 		return jwtPrefix + p.Name
-	case strings.Contains(p.Name, ":"): // the name could imitate a prefix
+	case strings.Contains(p.Name, ":"): // a user named "jwt:ann" must not pass for the JWT user ann
 		return "user:" + p.Name
 	}
 	return p.Name
 }
 
-// authorize checks the caller's role and, for a console session, the CSRF token. It records any denial.
+// authorize checks that the caller has the required role. For a console session, it also checks the CSRF token. Denials
+// are recorded in the audit log.
 func (s *Server) authorize(r *http.Request, c *caller, needed role, action string) error {
 	var reason string
 	switch {
@@ -188,9 +194,10 @@ func (s *Server) authorize(r *http.Request, c *caller, needed role, action strin
 	return fmt.Errorf("%w: %s", core.ErrForbidden, reason)
 }
 
-// challenge lists the authentication schemes in a 401 response.
+// challenge sets the WWW-Authenticate headers of a 401 response, which list the supported authentication schemes.
 func challenge(w http.ResponseWriter, r *http.Request) {
-	// The console always sends the CSRF header. Offering it Basic would make the browser open its own login dialog.
+	// Do not offer Basic authentication to the web console, or the browser would open its built-in login dialog. The
+	// console's requests can be recognized because they always have the CSRF header.
 	if r.Header.Get(csrfHeader) == "" {
 		w.Header().Add("WWW-Authenticate", `Basic realm="LeaseMQ", charset="UTF-8"`)
 	}

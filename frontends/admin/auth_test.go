@@ -24,7 +24,8 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// testAccess has one token per role, named after the role, and the token "none" without a role.
+// testAccess returns access settings with one static token for each role, named after that role. An additional token,
+// named "none", has no role.
 func testAccess() configs.Admin {
 	c := configs.Admin{Roles: configs.AdminRoles{
 		Monitor: []string{"monitor", "admin"}, Operator: []string{"operator", "group:ops"}, Admin: []string{"admin"},
@@ -226,7 +227,7 @@ func TestRelayKeepsIdentityAndAuditsOnce(t *testing.T) {
 	unsecured.expect(503, remove, forged)
 	unsecured.expect(401, "GET /api/v1/queues", "Connection: Leasemq-Relayed")
 	relay.expect(401, remove, "Leasemq-Relayed: 1") // as sent by an older node
-	relay.expect(200, "GET /api/v1/node")           // a node's own request
+	relay.expect(200, "GET /api/v1/node")           // without the header, the request counts as coming from a node itself
 	standby.expect(403, remove, bearer("monitor"))
 	unsecured.expect(204, remove, bearer("operator"))
 	standby.expect(404, remove, bearer("operator"))

@@ -79,7 +79,7 @@ func (s *Server) SetEngine(engine *core.Engine) <-chan struct{} {
 	return before.idle
 }
 
-// acquire returns the current backend, which the caller must release, or nil if there is no engine.
+// acquire returns the current backend, or nil if the node has no engine. The caller must release the backend.
 func (s *Server) acquire() *backend {
 	for {
 		a := s.backend.Load()

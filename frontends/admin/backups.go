@@ -14,7 +14,8 @@ var (
 
 var errNoStore = errors.New("this node stores no messages on disk")
 
-// backupTimeout allows time to flush the store, hard-link its table files and copy its write-ahead log.
+// backupTimeout is the time limit for creating a backup. It must be long enough to flush the store, hard-link its table
+// files and copy its write-ahead log.
 const backupTimeout = 10 * time.Minute
 
 // Backups manages snapshots of the node's store. Its methods must be safe for concurrent use.

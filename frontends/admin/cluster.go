@@ -27,12 +27,12 @@ const (
 // Cluster is a node's view of its cluster. Its methods must be safe for concurrent use on a node of any role.
 // They report expected failures with core errors or [ErrClusterState].
 type Cluster interface {
-	// Status describes the cluster. Unreachable nodes are listed and are not an error.
+	// Status describes the cluster. An unreachable node does not cause an error, and is still listed in the result.
 	Status(ctx context.Context) (ClusterStatus, error)
 	// Handover promotes the named node, or any standby if the name is empty. It returns once the current
 	// primary has stepped down.
 	Handover(ctx context.Context, to string) error
-	// Verify compares the brokers' stores at one log position.
+	// Verify checks that all brokers store the same data. It compares them at the same position in the replication log.
 	Verify(ctx context.Context) (ClusterVerify, error)
 	// Reseed replaces the replication log with a new one that starts from the data in this node's store. To prevent
 	// accidents, the caller must pass this node's name as confirmation.
@@ -58,7 +58,7 @@ type ClusterStatus struct {
 // ClusterLog is the state of the replication log.
 type ClusterLog struct {
 	Leader     string `json:"leader,omitempty"` // the log's Raft leader
-	Durability string `json:"durability"`       // synced if every log server fsyncs each write; otherwise unsynced, or unverified if unknown
+	Durability string `json:"durability"`       // "synced" if all log servers fsync each write, "unsynced" if not, "unverified" if unknown
 	First      uint64 `json:"first"`
 	Last       uint64 `json:"last"`
 	Bytes      int64  `json:"bytes"`
@@ -89,7 +89,8 @@ type ClusterNode struct {
 	Relay     string            `json:"relay,omitempty"`     // whether a standby reaches the primary: ok or failing
 	Store     string            `json:"store,omitempty"`     // ok, damaged, diverged or closed
 	Warning   string            `json:"warning,omitempty"`   // the node's most severe problem
-	// Digests identifies the access settings in effect, by configuration key. It is empty without a cluster secret.
+	// Digests holds a hash of each access setting in effect, keyed by the setting's name, so that nodes can be
+	// compared. It is empty if no cluster secret is configured.
 	Digests map[string]string `json:"digests,omitempty"`
 }
 

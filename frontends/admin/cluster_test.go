@@ -112,7 +112,7 @@ func TestClusterErrors(t *testing.T) {
 	n.wantError(400, "invalid_argument", "POST", "/api/v1/cluster/reseed", `{}`)
 	n.wantError(404, "no_route", "GET", "/api/v1/cluster/handover", "")
 	if len(c.calls) > 0 {
-		t.Errorf("unexpected calls %q", c.calls)
+		t.Errorf("invalid requests reached the cluster as calls %q, want none", c.calls)
 	}
 	for _, e := range []struct {
 		err    error
@@ -138,6 +138,6 @@ func TestStandaloneNodeRejectsClusterRequests(t *testing.T) {
 	n.wantError(404, "no_cluster", "POST", "/api/v1/cluster/verify", "")
 	n.wantError(404, "no_cluster", "POST", "/api/v1/cluster/reseed", `{"confirm":"a"}`)
 	if _, body := n.call("GET", "/api/v1/cluster", ""); !strings.Contains(body, "not a member of a cluster") {
-		t.Errorf("the response lacks the reason: %s", body)
+		t.Errorf("response = %s, want it to say that the node is not a cluster member", body)
 	}
 }

@@ -19,7 +19,7 @@ import (
 const (
 	defaultClientPage      = 100
 	maxClientPage          = 1000
-	maxListedSubscriptions = 20 // per entry of a list
+	maxListedSubscriptions = 20 // subscriptions shown for each listed connection or session
 )
 
 var errNoConnection = errors.New("the connection does not exist")
@@ -89,7 +89,8 @@ func (f clientFilter) excludes(c Conn) bool {
 		f.queue != "" && !slices.ContainsFunc(info.Subscriptions, func(s plugins.Subscription) bool { return s.Queue == f.queue })
 }
 
-// describeConnection converts c for the API. If a queue is given, the result covers only that queue's subscriptions.
+// describeConnection converts a connection to its API representation. If a queue is given, the result includes only the
+// subscriptions to that queue.
 func describeConnection(c Conn, queue string) (Connection, error) {
 	info, err := c.Info()
 	out := Connection{
@@ -128,8 +129,9 @@ func (cs *connections) matching(f clientFilter) []Conn {
 	return slices.DeleteFunc(cs.all(), f.excludes)
 }
 
-// consumerCounts returns the number of subscriptions on each queue. The caller must not modify the result. Counting
-// visits every connection, so with more than 1,000 connections the result is reused for two seconds.
+// consumerCounts returns the number of subscriptions on each queue. The caller must not modify the result.
+//
+// Counting requires a pass over all connections. If there are more than 1,000, the result is cached for two seconds.
 func (cs *connections) consumerCounts() map[string]int {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
@@ -139,7 +141,7 @@ func (cs *connections) consumerCounts() map[string]int {
 	all := cs.matching(clientFilter{})
 	cs.cached = map[string]int{}
 	for _, c := range all {
-		info, _ := c.Info() // a faulty plugin must not make the queues unavailable
+		info, _ := c.Info() // ignore errors, so that a faulty plugin cannot break requests for queue details
 		for _, s := range info.Subscriptions {
 			cs.cached[s.Queue]++
 		}
@@ -150,7 +152,8 @@ func (cs *connections) consumerCounts() map[string]int {
 	return cs.cached
 }
 
-// list lists all connections, or the consumers of the queue that the path names.
+// list returns a page of connections. If the URL path names a queue, it includes only the connections that consume from
+// that queue.
 func (cs *connections) list(a *backend, r *http.Request) (int, any, error) {
 	limit, err := queryInt(r, "limit", defaultClientPage, maxClientPage)
 	if err != nil {

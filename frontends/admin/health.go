@@ -35,12 +35,12 @@ func (s *Server) engineCheck() Check {
 	}}
 }
 
-// livez fails if the process needs a restart.
+// livez serves the liveness check, which fails if the process needs a restart.
 func (s *Server) livez(w http.ResponseWriter, r *http.Request) {
 	writeChecks(w, r, []Check{s.engineCheck()})
 }
 
-// readyz fails if this node cannot serve clients.
+// readyz serves the readiness check, which fails if this node cannot serve clients.
 func (s *Server) readyz(w http.ResponseWriter, r *http.Request) {
 	writeChecks(w, r, append([]Check{s.engineCheck()}, s.options.Checks...))
 }

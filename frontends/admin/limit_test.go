@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// Anonymous clients that never finish a request must not fill the listener.
+// Anonymous clients that never finish a request must not use up the listener's connection limit.
 func TestUnfinishedLoginsAreEvicted(t *testing.T) {
 	n := start(t, secured)
 	for i := range 260 { // more than the listener's limit

@@ -44,7 +44,7 @@ type Identity struct {
 type login struct {
 	cookie    digest
 	csrfToken string
-	principal core.Principal // its Expires field holds the end of the session
+	principal core.Principal // principal.Expires is the time at which the session ends
 }
 
 func (l *login) checkCSRF(r *http.Request) bool {
@@ -102,14 +102,16 @@ func (s *loginStore) removeIf(ended func(*login) bool) {
 	s.all = slices.DeleteFunc(s.all, ended)
 }
 
-// cookieName depends on the host and port. Browsers share cookies among the ports of a host, so with a fixed name, the
-// nodes on one machine would overwrite each other's sessions.
+// cookieName returns the name of the session cookie, which includes a hash of the host and port. Browsers share cookies
+// among all ports of a host. With a fixed name, nodes on the same machine would overwrite each other's cookies.
 func cookieName(r *http.Request) string {
 	return fmt.Sprintf("leasemq_session_%.4x", sha256.Sum256([]byte(r.Host)))
 }
 
-// setCookie sets the session cookie, or deletes it if the lifetime is negative. The cookie has no path, so browsers limit
-// it to the API's directory, even if a reverse proxy adds a prefix.
+// setCookie sets the session cookie, or deletes it if the lifetime is negative.
+//
+// The cookie has no Path attribute, so browsers use the directory of the login URL, normally /api/v1. Unlike a fixed
+// path, this still works if a reverse proxy adds a prefix.
 func setCookie(w http.ResponseWriter, r *http.Request, value string, lifetime time.Duration) {
 	http.SetCookie(w, &http.Cookie{
 		Name: cookieName(r), Value: value, MaxAge: int(lifetime.Seconds()), HttpOnly: true, SameSite: http.SameSiteStrictMode,
@@ -117,7 +119,8 @@ func setCookie(w http.ResponseWriter, r *http.Request, value string, lifetime ti
 	})
 }
 
-// logIn starts a console session. Other sites cannot forge this request, because of sameOriginOnly and readBody.
+// logIn starts a console session. Another website cannot forge this request: sameOriginOnly rejects cross-origin
+// requests, and readBody requires a JSON content type, which an HTML form cannot send.
 func (s *Server) logIn(w http.ResponseWriter, r *http.Request) (int, any, error) {
 	if !s.access.required() {
 		return 0, nil, fmt.Errorf("%w: admin.roles is not set on this node", errBadRequest)

@@ -9,7 +9,8 @@ import (
 )
 
 const (
-	// memoryUser is the user to whom admin requests are charged. All of them share one user's part of the budget.
+	// memoryUser is the user name under which admin requests are charged to the client memory budget. Together, they
+	// may therefore use only as much memory as a single user.
 	memoryUser = "(admin API)"
 	// bodyCopies is how many copies of a request or response body exist while it is decoded or encoded.
 	bodyCopies = 3
@@ -31,12 +32,15 @@ func newChargedWriter(w http.ResponseWriter, pool *budget.Pool) *chargedWriter {
 	return c
 }
 
-// reserve waits for the memory to handle a request whose body has at most maxBody bytes.
+// reserve charges the memory budget for the request's body, which has at most maxBody bytes. It waits if the memory is
+// not available yet.
 func (c *chargedWriter) reserve(r *http.Request, maxBody int64) error {
 	if r.ContentLength >= 0 {
 		maxBody = min(maxBody, r.ContentLength)
 	} else {
-		maxBody = min(maxBody, maxSettingsBytes) // the size is unknown; maxLargeBodies limits such requests
+		// The body's size is unknown, so reserve memory for only a small body. It may turn out to be larger, but at most
+		// maxLargeBodies such requests run at once.
+		maxBody = min(maxBody, maxSettingsBytes)
 	}
 	if c.account.Reserve(r.Context(), bodyCopies*int(maxBody)) != nil {
 		return errBusy
@@ -44,7 +48,7 @@ func (c *chargedWriter) reserve(r *http.Request, maxBody int64) error {
 	return nil
 }
 
-// Write sends part of the response, which stays charged until the request ends.
+// Write sends part of the response. The bytes count against the memory budget until the request ends.
 func (c *chargedWriter) Write(p []byte) (int, error) {
 	c.account.Add(bodyCopies * len(p))
 	return c.ResponseWriter.Write(p)
@@ -53,7 +57,8 @@ func (c *chargedWriter) Write(p []byte) (int, error) {
 // Unwrap lets an [http.ResponseController] reach the underlying writer.
 func (c *chargedWriter) Unwrap() http.ResponseWriter { return c.ResponseWriter }
 
-// evict interrupts a stalled upload or download.
+// evict is called when the memory budget needs this request's memory back. It interrupts the stalled upload or
+// download.
 func (c *chargedWriter) evict() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

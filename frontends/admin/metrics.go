@@ -12,7 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 )
 
-// maxScrapes limits concurrent scrapes.
+// maxScrapes limits the number of concurrent requests for /metrics.
 const maxScrapes = 4
 
 // scrapeWait limits the time that one scrape spends reading queues.

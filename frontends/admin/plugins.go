@@ -6,8 +6,9 @@ import (
 	"runtime/debug"
 )
 
-// pluginRoute serves h below /api/v1/plugins/NAME. Requests are handled locally, even on a standby. A panic in
-// h fails only the request. The broker cannot know what a plugin exposes, so the route needs the highest role.
+// pluginRoute serves a plugin's HTTP handler below /api/v1/plugins/NAME. Requests are handled locally, even on a
+// standby. If the handler panics, only that request fails. The broker cannot know what a plugin exposes, so the route
+// requires the admin role.
 func (s *Server) pluginRoute(name string, h http.Handler) route {
 	prefix := "/api/v1/plugins/" + name
 	h = http.StripPrefix(prefix, http.MaxBytesHandler(h, maxPublishBytes))

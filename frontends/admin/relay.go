@@ -14,11 +14,12 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// relayedHeader marks a relayed request. Such a request is never relayed again; otherwise it would loop
-// between two nodes that each consider the other the primary.
+// relayedHeader marks a request that a standby has relayed to the primary. Such a request is never relayed again;
+// otherwise it would loop between two nodes that each consider the other the primary.
 //
-// The value describes the client as a URL query, and is trusted only on connections from other nodes. Older versions
-// set it to "1". Because every version overwrites this header, clients cannot forge it through an older node.
+// The header's value identifies the original client and is encoded like a URL query string. It is trusted only on
+// connections from other nodes. Older broker versions set it to "1". Every version overwrites the header when it
+// relays, so a client cannot forge it by going through an older node.
 const relayedHeader = "Leasemq-Relayed"
 
 // Limits for relayed requests.
@@ -42,8 +43,10 @@ func (s *Server) relay(w http.ResponseWriter, r *http.Request) {
 	s.proxy.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), primaryKey{}, to)))
 }
 
-// readRelayedCaller copies the identity that another node reported into c. The role is not relayed. The primary uses
-// its own settings, so that a node without authentication cannot be used to bypass them.
+// readRelayedCaller reads the original client's identity from a relayed request and stores it in c.
+//
+// The request does not carry the client's role. The primary looks up the role in its own settings. Otherwise a client
+// could bypass those settings by going through a node that has authentication turned off.
 func readRelayedCaller(r *http.Request, c *caller) {
 	header := r.Header.Get(relayedHeader)
 	client, _ := url.ParseQuery(header) // a malformed header leaves the client anonymous

@@ -8,11 +8,12 @@ import (
 	"github.com/leasemq/broker/frontends/admin/console"
 )
 
-// role is a level of access. Each role includes the ones before it. The zero value is invalid.
+// role is a level of access to the admin API. Each role has all permissions of the lower roles. The zero value is
+// invalid.
 type role int
 
 const (
-	roleNone     role = iota + 1 // needs no authentication
+	roleNone     role = iota + 1 // for routes that need no authentication
 	roleMonitor                  // reads everything except messages
 	roleOperator                 // manages queues, messages, bindings and clients
 	roleAdmin                    // manages backups, the cluster and plugins
@@ -62,7 +63,8 @@ func (s *Server) monitoringRoutes(metrics http.Handler, metricsRole role) []rout
 	}
 }
 
-// engineRoutes lists the routes that need the engine. Other nodes relay them to the primary.
+// engineRoutes lists the routes that need the engine, which runs only on the primary. Other nodes relay these requests
+// to the primary.
 func (s *Server) engineRoutes() []route {
 	noBody := func(h func(*backend, *http.Request) (int, any, error)) http.Handler {
 		return s.api(0, func(a *backend, r *http.Request, _ []byte) (int, any, error) { return h(a, r) })

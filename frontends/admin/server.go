@@ -32,14 +32,14 @@ const (
 	defaultMetricQueues = 200 // default for Options.MetricQueues
 )
 
-// Options configures a Server. The zero value serves health, metrics and API.
+// Options configures a Server. With the zero value, the server provides health checks, metrics and the API.
 type Options struct {
 	Logger *slog.Logger // defaults to slog.Default()
 	// Audit records failed logins, denied requests and changes. It may be nil.
 	Audit *audit.Log
-	// Memory is charged for request and response bodies. It may be nil.
+	// Memory is the budget that request and response bodies count against. It may be nil.
 	Memory *budget.Pool
-	// Checks are run by /readyz and /healthz, in addition to the engine check.
+	// Checks lists extra health checks for /readyz and /healthz. Those endpoints always check the engine as well.
 	Checks []Check
 	// Collectors and Gatherers add metrics to /metrics.
 	Collectors []prometheus.Collector
@@ -67,7 +67,7 @@ type Options struct {
 	Backups Backups
 	// Node serves /api/v1/node. If nil, the response has only zero values.
 	Node func() (Node, error)
-	// Connections returns a new slice with the open client connections, in order of their IDs. It may be nil.
+	// Connections returns a new slice with the open client connections, sorted by ID. The function is optional.
 	Connections func() []Conn
 	// Sessions holds the frontends that store sessions, by name.
 	Sessions map[string]plugins.SessionManager
@@ -75,7 +75,7 @@ type Options struct {
 	Plugins map[string]http.Handler
 	// Console serves the web console at /console/ and redirects / to it.
 	Console bool
-	// Access holds the initial roles and tokens; see [Server.SetAccess]. Its other fields are ignored.
+	// Access holds the initial roles and tokens; see [Server.SetAccess]. The other fields of configs.Admin are ignored.
 	Access configs.Admin
 	// Auth verifies all credentials except static tokens, and records its own failures in the audit log. It is nil if
 	// the node has no authenticators.
@@ -132,8 +132,8 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 	return s.serve(ctx, ln, s.handler, source{open: s.options.AllowPublic || ok && addr.IP.IsLoopback()})
 }
 
-// ServeRelay is like [Server.Serve] for requests from other nodes. It trusts the user names that they report, so ln must
-// accept only authenticated members of the cluster.
+// ServeRelay is like [Server.Serve], but serves requests from other nodes. It trusts the user names that those nodes
+// report, so the listener must accept only authenticated members of the cluster.
 func (s *Server) ServeRelay(ctx context.Context, ln net.Listener) error {
 	return s.serve(ctx, ln, s.handler, source{open: true, relay: true})
 }
@@ -163,7 +163,7 @@ func (s *Server) serve(ctx context.Context, ln net.Listener, h http.Handler, fro
 		ConnState: func(c net.Conn, state http.ConnState) {
 			if c, ok := c.(*frontends.Conn); ok {
 				c.SetBusy(state == http.StateActive)
-				frontends.SetEvictable(c, true) // until guard has authorized a request
+				frontends.SetEvictable(c, true) // Server.guard turns this off once it has authorized the request
 			}
 		},
 	}
@@ -193,8 +193,8 @@ func (s *Server) serve(ctx context.Context, ln net.Listener, h http.Handler, fro
 	return nil
 }
 
-// crashOnPanic terminates the process if a handler panics. net/http would recover and keep running, possibly
-// with an engine lock still held.
+// crashOnPanic terminates the process if a handler panics. By default, net/http would recover and keep running,
+// although the handler may have left an engine lock held.
 func crashOnPanic(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		defer func() {

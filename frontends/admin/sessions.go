@@ -33,7 +33,7 @@ type Session struct {
 	Unacked       int64     `json:"unacked"`
 }
 
-// sessions serves the routes for sessions. Its keys are frontend names.
+// sessions maps frontend names to their session managers. Its methods serve the API routes for persistent sessions.
 type sessions map[string]plugins.SessionManager
 
 func (ss sessions) list(a *backend, r *http.Request) (int, any, error) {
@@ -47,7 +47,7 @@ func (ss sessions) list(a *backend, r *http.Request) (int, any, error) {
 		if filter.protocol != "" && filter.protocol != protocol {
 			continue
 		}
-		full := len(list.Sessions) + limit // one session beyond this shows that there is another page
+		full := len(list.Sessions) + limit // collect one session more than this, to find out whether there is a next page
 		err := manager.Sessions(r.Context(), r.URL.Query().Get("after"), func(s plugins.Session) bool {
 			if filter.matchesClient(protocol, s.User, s.ClientID) {
 				list.Sessions = append(list.Sessions, Session{
@@ -73,7 +73,7 @@ func (ss sessions) list(a *backend, r *http.Request) (int, any, error) {
 	return http.StatusOK, list, nil
 }
 
-// addQueue adds the bindings and message counts of the session's queue.
+// addQueue reads the bindings and message counts of the session's queue, and adds them to s.
 func (s *Session) addQueue(ctx context.Context, client *core.Client) error {
 	bindings, bindingsErr := client.Bindings(ctx, s.ID, "", core.MaxQueueBindings)
 	for i := range bindings {

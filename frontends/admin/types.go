@@ -40,7 +40,7 @@ type Queue struct {
 	Consumers  int       `json:"consumers"` // read-only: number of subscriptions and waiting long polls
 	Stats      Stats     `json:"stats"`
 	Settings   Settings  `json:"settings"`
-	// Origins is read-only. It maps each setting to "explicit", "default" or "policy PATTERN".
+	// Origins shows where each setting's value comes from: "explicit", "default" or "policy PATTERN". It is read-only.
 	Origins map[string]string `json:"origins,omitempty"`
 }
 
@@ -87,7 +87,7 @@ type NewMessage struct {
 	TTL         Duration    `json:"ttl,omitzero"`
 }
 
-// PublishRequest sends messages atomically.
+// PublishRequest is a request to send messages to a queue. Either all of them are stored or none.
 type PublishRequest struct {
 	Messages []NewMessage `json:"messages"`
 }
@@ -169,7 +169,7 @@ type SettleResponse struct {
 	Results []SettleResult `json:"results"`
 }
 
-// SettleResult is empty if the settlement succeeded.
+// SettleResult is the outcome of one [Settlement]. Error is nil if it succeeded.
 type SettleResult struct {
 	Error *Error `json:"error,omitempty"`
 }
@@ -209,7 +209,7 @@ type MoveCancelled struct {
 type BindRequest struct {
 	Filter   string `json:"filter"`
 	Queue    string `json:"queue"`
-	Selector string `json:"selector,omitempty"` // JMS selector that messages must also match
+	Selector string `json:"selector,omitempty"` // optional JMS selector; only messages that match it are copied
 }
 
 // Binding is a rule that copies a message to a queue if the message's topic matches a filter.
@@ -277,7 +277,7 @@ func reasonNames() []string {
 	return []string{"", "max_receives", "expired", "rejected"}
 }
 
-// enumName returns the name of n, or its number if it has none.
+// enumName returns the name of an enum value. A value without a name is formatted as a number.
 func enumName[T ~uint8](n T, names []string) string {
 	if int(n) < len(names) {
 		return names[n]

@@ -9,8 +9,9 @@ import (
 	"github.com/leasemq/broker/core/selector"
 )
 
-// watchAccess checks every consumer after each change of the ACL, until ctx is canceled. Without it, a consumer that is
-// out of credit would keep its unacknowledged messages after losing access.
+// watchAccess rechecks every consumer's permissions each time the ACL changes, until ctx is canceled. A consumer that
+// is out of credit makes no receive calls, so it would not notice by itself that it has lost access. It would then keep
+// its unacknowledged messages.
 func (s *Server) watchAccess(ctx context.Context, client *core.Client) {
 	for {
 		changed := client.AccessChanged()
@@ -30,7 +31,7 @@ func (s *Server) watchAccess(ctx context.Context, client *core.Client) {
 	}
 }
 
-// reauthorize ends the consumer if the ACL no longer allows it.
+// reauthorize ends the consumer if its client no longer has permission to consume.
 func (k *Consumer) reauthorize() {
 	c := k.conn
 	var err error

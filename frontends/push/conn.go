@@ -36,10 +36,12 @@ type Conn struct {
 	Socket  net.Conn     // for inspection only; read and write through the Conn
 	Client  *core.Client // set by BeginSession
 	Owner   *core.Owner  // holds the connection's leases; BeginSession sets it, and the Handler must release it
-	// Account is charged for the connection's buffers and consumers. The Handler adds any other state that a client can
-	// make large. Closing the connection releases all charges.
+	// Account tracks the connection's share of the memory budget. Buffers and consumers are charged to it
+	// automatically. The Handler must charge any other state that a client can make large. Closing the connection
+	// releases all charges.
 	Account *budget.Account
-	// OnFlush, if set by NewHandler, is called without the lock after each successful write to the socket.
+	// OnFlush is an optional callback that Options.NewHandler may set. It is called after each successful write to the
+	// socket, without the connection's lock.
 	OnFlush func()
 
 	server *Server
@@ -78,12 +80,13 @@ func (s *Server) newConn(socket net.Conn) *Conn {
 
 func (c *Conn) serve() {
 	err := c.runHandler()
-	// Untrack before Finish frees the client ID. Otherwise a client that reconnects could count twice toward its quota.
+	// Handler.Finish frees the client ID, after which the client can reconnect. Unregister this connection first, or
+	// both the old and the new connection could count toward the user's quota.
 	if c.untrack != nil {
 		c.untrack()
 	}
 	if c.presence != nil {
-		c.presence.Close() // also before Finish, so that observers see this disconnect before the client's next login
+		c.presence.Close() // must precede Finish, so that observers see this disconnect before the client's next login
 	}
 	c.Handler.Finish(err)
 	c.close()
@@ -113,7 +116,7 @@ func (c *Conn) close() {
 	c.server.mu.Unlock()
 }
 
-// Context is canceled when the connection is stopped or the server drains.
+// Context returns a context that is canceled when the connection is stopped or the server begins to shut down.
 func (c *Conn) Context() context.Context { return c.ctx }
 
 // Draining reports whether the server is shutting down.
@@ -142,7 +145,7 @@ func (c *Conn) Login(user, password, clientID string) (core.Principal, error) {
 // once, and do not hold the connection's lock. If it fails, the handler must refuse the login.
 func (c *Conn) BeginSession(client *core.Client) (err error) {
 	frontends.SetEvictable(c.Socket, false)
-	c.Lock() // Conn.evict reads c.Client
+	c.Lock() // needed because Conn.evict may read c.Client concurrently
 	c.Client, c.Owner = client, client.NewOwner()
 	c.Unlock()
 	c.Owner.Account = c.Account
@@ -192,14 +195,14 @@ func (c *Conn) ReadBy(p []byte, deadline time.Time) (int, error) {
 	return c.Read(p)
 }
 
-// interrupt ends reads and deliveries. Responses can still be written.
+// interrupt stops reading from the client and delivering messages to it. Responses can still be written.
 func (c *Conn) interrupt() {
 	c.cancel() // cancel first, so that Read still fails if ReadBy overwrites the deadline set below
 	_ = c.Socket.SetReadDeadline(time.Unix(1, 0))
 }
 
-// StopLocked ends reads and deliveries and discards later writes. Output that is already buffered is still
-// sent. A failed write also stops the connection.
+// StopLocked stops reading from the client and delivering to it. Later writes are discarded, but output that is already
+// buffered is still sent. A failed write stops the connection in the same way.
 func (c *Conn) StopLocked() {
 	if !c.out.closed {
 		c.out.closed = true

@@ -75,16 +75,19 @@ type ConsumeOptions struct {
 	// A consumer with a selector never blocks lower-priority consumers.
 	Priority int
 
-	// Authorize, if set, is called without the lock whenever the ACL may have changed. An error ends the consumer. Read
-	// permission on a queue that is not reserved is always checked.
+	// Authorize is an optional extra permission check. It is called, without the connection's lock, whenever the ACL
+	// may have changed. If it returns an error, the consumer ends. With or without Authorize, the consumer checks that
+	// the client may read the queue, unless the queue's name is reserved by a plugin.
 	Authorize func() error
-	// DiscardDenied deletes messages whose topic the client may not read. Use it for one user's topic subscription.
+	// DiscardDenied makes the consumer delete messages whose topic the client may not read. Use it for a topic
+	// subscription that belongs to a single user.
 	DiscardDenied bool
 	// GroupFilter is the topic filter of a subscription that several users share. Messages whose topic this client may
 	// not read stay in the queue for the others. Do not combine GroupFilter with Selector or Sticky.
 	GroupFilter string
-	// Serialize, if set, is held from the start of BeforeDeliver to the end of DeliverLocked. Among consumers that share
-	// it, none can write a message between another's two calls.
+	// Serialize is an optional mutex that several consumers can share. Each holds it from the start of
+	// Sink.BeforeDeliver to the end of Sink.DeliverLocked, so the others cannot write a message between those two
+	// calls.
 	Serialize *sync.Mutex
 }
 
@@ -120,16 +123,16 @@ type Consumer struct {
 	// Used only by the goroutine that runs the consumer.
 	watch  *core.Watch
 	grant  func(bytes int64) bool // k.admit, stored here so that passing it to Receive does not allocate
-	held   []core.Delivery        // leased, but not yet taken by the Sink
+	held   []core.Delivery        // messages that are leased but that the Sink has not accepted yet
 	cursor *browseCursor
 
-	readable      *selector.Selector // selects the topics of GroupFilter that the client may read
-	readableUntil <-chan struct{}    // closed when readable is out of date
+	readable      *selector.Selector // matches the messages under GroupFilter whose topic the client may read
+	readableUntil <-chan struct{}    // closed when the selector above must be rebuilt
 	memory        batchMemory
 }
 
-// Consume creates a consumer, which delivers nothing until it is started. Call it without the lock, after
-// BeginSession and before WaitConsumers.
+// Consume creates a consumer, which delivers nothing until [Consumer.StartLocked] is called. Call Consume after
+// BeginSession and before WaitConsumers, without holding the connection's lock.
 func (c *Conn) Consume(queue string, o ConsumeOptions, sink Sink) *Consumer {
 	k := &Consumer{conn: c, queue: queue, sink: sink, options: o, attachment: c.Client.Attach(queue)}
 	k.watch = core.NewWatch(func() {
@@ -172,7 +175,8 @@ func (c *Conn) WaitConsumers() {
 	c.WaitLocked(func() bool { return len(c.consumers) == 0 })
 }
 
-// Prefetch returns the queue's limit on unacknowledged messages per subscriber, or 0 if it has none. The Sink applies it.
+// Prefetch returns the queue's limit on unacknowledged messages per subscriber, or 0 if there is no limit. Enforcing
+// the limit is up to the Sink.
 func (k *Consumer) Prefetch() int { return k.attachment.Prefetch() }
 
 // StartLocked begins delivery. Call it at most once.
@@ -272,7 +276,7 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 			empty = err == nil && len(*scratch) == 0
 			k.offer(*scratch)
 			k.memory.release(c.Account)
-			clear(*scratch) // do not keep message bodies alive
+			clear(*scratch) // let the garbage collector free the message bodies
 		}
 		// Receive also returns context.Canceled when k.admit finds no room for a message, so that error must not end
 		// the consumer.

@@ -11,7 +11,8 @@ const (
 	slowLogin = 10 * time.Millisecond
 	// finalReadTimeout is the timeout of the last check for a disconnect, after a slow login.
 	finalReadTimeout = 2 * time.Millisecond
-	// maxReadAhead limits the input that is buffered during a login. A client that sends more is assumed to be connected.
+	// maxReadAhead limits the input that is buffered while watching for a disconnect during a login. At the limit, the
+	// server stops reading and assumes that the client is still connected.
 	maxReadAhead = 16 << 10
 )
 
@@ -22,22 +23,26 @@ type loginState struct {
 	input     []byte // read from the socket, but not yet by the handler
 }
 
-// LoginAbandoned reports whether the client closed its side of the connection during [Conn.Login]. The handler may
-// still execute the requests that the client sent, but must not replace another connection or publish a will.
+// LoginAbandoned reports whether the client closed its side of the connection during [Conn.Login]. If so, the handler
+// may still execute the requests that the client sent. It must not take over the session of another connection, or
+// publish the client's will message.
 func (c *Conn) LoginAbandoned() bool { return c.login.abandoned }
 
-// LoginSupersededBy reports whether c must not replace other, because c's login was abandoned or began earlier. Call it
-// only after Login has returned on both connections.
+// LoginSupersededBy decides between two connections that claim the same session. It reports whether c must give way to
+// the other connection. That is the case if c's client disconnected during its login, or if c's login began first. Call
+// it only after Login has returned on both connections.
 func (c *Conn) LoginSupersededBy(other *Conn) bool {
 	return c.login.abandoned || c.login.started.Before(other.login.started)
 }
 
-// watchLogin calls cancel if the client disconnects. The caller must not read from c until it has called stop.
+// watchLogin calls cancel if the client disconnects during authentication. The caller must not read from the connection
+// until it has called the returned function.
 //
-// Reading is the only way to detect a disconnect that works with every transport and behind pipelined requests.
+// watchLogin detects a disconnect by reading ahead. No other method works with every transport, or when the client has
+// sent more requests after its login request.
 func (c *Conn) watchLogin(cancel func()) (stop func()) {
 	c.login.started = time.Now()
-	// Setting a deadline fails only on a closed socket, and then the read fails too.
+	// The error from SetReadDeadline can be ignored. It occurs only on a closed socket, where the read fails too.
 	readFor := func(d time.Duration) { _ = c.Socket.SetReadDeadline(time.Now().Add(d)) }
 	readFor(c.server.options.loginTimeout)
 	done := make(chan struct{})
@@ -54,7 +59,8 @@ func (c *Conn) watchLogin(cancel func()) (stop func()) {
 		} else if time.Since(c.login.started) < slowLogin {
 			return
 		}
-		// On a busy machine, the watcher may not have run since the client disconnected.
+		// Check once more for a disconnect. On a busy machine, the goroutine that watches for one may not have run
+		// since the client left.
 		readFor(finalReadTimeout)
 		c.readAhead()
 		readFor(c.server.options.loginTimeout)
@@ -75,7 +81,7 @@ func (c *Conn) readAhead() {
 	}
 }
 
-// read moves buffered input to p.
+// read fills p with input that was buffered during the login, and removes those bytes from the buffer.
 func (l *loginState) read(p []byte) int {
 	n := copy(p, l.input)
 	if l.input = l.input[n:]; len(l.input) == 0 {

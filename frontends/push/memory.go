@@ -38,15 +38,17 @@ func (c *Conn) evict() {
 	}
 }
 
-// batchMemory reserves memory for a consumer's next batch, from before the messages are leased until they are in the
-// write buffer. A large message with many subscribers is therefore copied only as fast as the subscribers read it.
+// batchMemory reserves memory for a consumer's next batch. The reservation starts before the messages are leased, and
+// ends when they are in the write buffer. A large message with many subscribers is therefore copied only as fast as the
+// subscribers read it.
 type batchMemory struct {
 	size     int // bytes in the batch so far
 	reserved int // bytes charged to the account
 	wanted   int // size of a message for which there was no memory
 }
 
-// grant reports whether a message of n bytes may join the batch. Small batches need no reservation.
+// grant reports whether there is memory to add a message of n bytes to the batch, and reserves it if so. Small batches
+// need no reservation.
 func (m *batchMemory) grant(account *budget.Account, n int) bool {
 	if size := m.size + n; size > max(budget.SmallBytes, m.reserved) {
 		if !account.TryReserve(size) {
@@ -71,7 +73,8 @@ func (k *Consumer) admit(bytes int64) bool {
 	return k.memory.grant(k.conn.Account, int(bytes)) && (!k.options.Reserve || k.reserve(bytes))
 }
 
-// awaitMemory waits for the memory that the last receive lacked. After a timeout, the consumer simply tries again.
+// awaitMemory is called after a receive found no memory for the next message. It waits until that much memory is
+// available. If the wait times out, the consumer simply tries again.
 func (k *Consumer) awaitMemory() error {
 	k.watch.Cancel()
 	c, m := k.conn, &k.memory

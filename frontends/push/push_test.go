@@ -15,7 +15,7 @@ import (
 	"github.com/leasemq/broker/plugins/plugintest"
 )
 
-// fixture is a server with an engine and one queue, "q", in fake time.
+// fixture is a test server that runs on a fake clock. Its engine has one queue, named "q".
 type fixture struct {
 	*Server
 	t        *testing.T

@@ -50,8 +50,9 @@ func (r *consumerRanking) add(k *Consumer) {
 	}
 }
 
-// Unrank keeps a stopped consumer's Priority or Exclusive option from blocking the queue's other consumers. It reports
-// whether k was the queue's last consumer with the Ranked option. Call it once, without the connection's lock.
+// Unrank removes a stopped consumer from its queue's ranking, so that its Priority or Exclusive option no longer blocks
+// other consumers. It reports whether this was the queue's last consumer with the Ranked option. Call it once, without
+// the connection's lock.
 //
 // When a connection ends, release Conn.Owner before calling Unrank. That requeues the unacknowledged messages first, so
 // the next consumer receives them in order.

@@ -1,7 +1,7 @@
 package push
 
-// Replies is a queue of responses that complete in any order but must be sent in request order. The zero
-// value is empty. The caller provides locking and bounds the length.
+// Replies is a queue of responses that complete in any order but must be sent in request order. The zero value is an
+// empty queue. The caller is responsible for locking and for limiting the queue's length.
 type Replies[T any] struct {
 	ring       []replySlot[T] // the length is zero or a power of two
 	head, tail uint64         // positions of the oldest reply and of the next one to be reserved

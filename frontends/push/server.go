@@ -25,7 +25,7 @@ type Options struct {
 	Name       string // plugin name, as passed to [Config.Listeners]
 	Host       plugins.Host
 	Config     Config
-	Broker     plugins.Broker // if set, consumers are checked again whenever the ACL changes
+	Broker     plugins.Broker // if set, consumers' permissions are rechecked whenever the ACL changes
 	NewHandler func(*Conn) Handler
 
 	Refusal      []byte   // sent to a plaintext client that exceeds the connection limit

@@ -172,7 +172,8 @@ func (s *webSocket) receive() {
 			if s.pipeReader.SetReadDeadline(time.Time{}) == nil {
 				return
 			}
-			// Close has closed the pipe. Discard input until the client's close frame arrives.
+			// The pipe was closed, so webSocket.Close has been called. Discard input until the client's close frame
+			// arrives.
 			if _, err := io.Copy(io.Discard, message); err != nil {
 				return
 			}
@@ -226,7 +227,7 @@ func (s *webSocket) LocalAddr() net.Addr { return s.conn.LocalAddr() }
 // RemoteAddr returns the client's address.
 func (s *webSocket) RemoteAddr() net.Addr { return s.conn.RemoteAddr() }
 
-// SetDeadline sets both deadlines.
+// SetDeadline sets the read and write deadlines.
 func (s *webSocket) SetDeadline(t time.Time) error {
 	if err := s.SetWriteDeadline(t); err != nil {
 		return err
@@ -234,7 +235,7 @@ func (s *webSocket) SetDeadline(t time.Time) error {
 	return s.SetReadDeadline(t)
 }
 
-// SetReadDeadline sets the read deadline. The connection remains usable after it expires.
+// SetReadDeadline sets the read deadline. A read that times out leaves the connection usable.
 func (s *webSocket) SetReadDeadline(t time.Time) error { return s.pipeReader.SetReadDeadline(t) }
 
 // SetWriteDeadline sets the deadline of current and future writes. A write that times out closes the connection.

@@ -197,12 +197,12 @@ func TestOriginPatterns(t *testing.T) {
 	} {
 		r := httptest.NewRequestWithContext(context.WithValue(t.Context(), connKey{}, conn), "GET", "/", nil)
 		r.Header.Set("Origin", origin)
-		r.Header.Set("Sec-WebSocket-Protocol", "unknown") // ends an allowed request before the upgrade
+		r.Header.Set("Sec-WebSocket-Protocol", "unknown") // if the origin is allowed, the request fails on this instead of upgrading
 		w := httptest.NewRecorder()
 		s.upgrade(w, r)
 		logged := strings.Contains(log.String(), "origin="+origin+" setting=test.ws_origins")
 		if (w.Code != http.StatusForbidden) != want || logged == want {
-			t.Errorf("origin %s: status %d, logged = %t; want allowed = %t", origin, w.Code, logged, want)
+			t.Errorf("origin %s: status %d, refusal logged = %t; want allowed = %t, and a log entry only if refused", origin, w.Code, logged, want)
 		}
 	}
 }

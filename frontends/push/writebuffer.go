@@ -81,7 +81,8 @@ func (c *Conn) AbortLocked() {
 }
 
 // HurryLocked gives the client a short time to read the remaining output, then aborts the connection. Call it when
-// disconnecting a client, so that one that has stopped reading cannot hold on to its unacknowledged messages.
+// disconnecting a client. Without this limit, a client that has stopped reading could hold on to its unacknowledged
+// messages.
 func (c *Conn) HurryLocked() {
 	time.AfterFunc(hurryTimeout, func() {
 		c.Lock()

@@ -23,7 +23,7 @@ type fields map[string]any
 type notice struct {
 	name    string // the entry in Config.Events that enables it
 	topic   string
-	command string // the ActiveMQ command that wraps the fields in the body, if any
+	command string // optional ActiveMQ command name; the JSON body nests the fields under this key
 	fields  fields // sent both as headers and as a JSON body
 }
 
@@ -37,7 +37,7 @@ func noticesFor(client *core.Client, e *core.Event) []notice {
 		return nil
 	}
 	about := func(name, level string) []notice {
-		f := fields{"orignalDestination": d.uri()} // ActiveMQ misspells these two headers
+		f := fields{"orignalDestination": d.uri()} // "orignal" is ActiveMQ's spelling, here and below
 		if e.ID != (core.MessageID{}) {
 			f["orignalMessageId"] = e.ID.String()
 		}
@@ -75,8 +75,8 @@ func connectionNotices(e *core.Event) []notice {
 	if e.Peer.Protocol != "mqtt" {
 		return []notice{n}
 	}
-	// The topic and the field names follow EMQX.
-	address, _, _ := net.SplitHostPort(e.Peer.Remote) // empty unless the transport is IP
+	// Presence messages use the same topic and field names as the EMQX broker.
+	address, _, _ := net.SplitHostPort(e.Peer.Remote) // empty if the client's address is not an IP address and port
 	return []notice{n, {
 		name:   "presence",
 		topic:  presencePrefix + brokerName + "/clients/" + escape(e.Peer.ClientID) + "/" + e.Kind,
@@ -91,7 +91,8 @@ func consumerNotices(e *core.Event, d destination) []notice {
 	if started {
 		n.command = "ConsumerInfo"
 	}
-	// Topics are never created or deleted, so the first and the last subscriber stand in for those events.
+	// ActiveMQ reports when a topic is created or deleted, but topics here have no such events. Report a topic as
+	// created when it gets its first subscriber, and as deleted when it loses its last.
 	if e.Topic != "" && (e.Consumers == 0 || started && e.Consumers == 1) {
 		return []notice{d.notice(started), n}
 	}
@@ -104,10 +105,11 @@ type destination struct {
 	levels []string
 }
 
-// destinationOf returns the destination that an event concerns. For a subscription's queue, that is the topic.
+// destinationOf returns the queue or topic that an event is about. If the event is about the internal queue of a topic
+// subscription, it returns the subscribed topic.
 //
-// It returns false for internal and temporary destinations. Their names must stay secret, because any client that knows
-// the name of a reply destination may send to it.
+// It returns false for other internal destinations and for temporary ones. Their names must stay secret, because any
+// client that knows the name of a reply destination may send to it.
 func destinationOf(client *core.Client, e *core.Event) (d destination, public bool) {
 	if e.Queue != "" && !client.ReservedQueue(e.Queue) {
 		return destination{"Queue", strings.Split(e.Queue, ".")}, true
@@ -128,7 +130,7 @@ func (d destination) uri() string {
 	return strings.ToLower(d.kind) + "://" + strings.Join(d.levels, ".")
 }
 
-// topic returns the topic for one type of advisory about d.
+// topic returns the topic on which advisories of the given type are published for this destination.
 func (d destination) topic(advisory string) string {
 	levels := []string{advisoryPrefix + advisory, d.kind}
 	for _, level := range d.levels {
@@ -137,7 +139,7 @@ func (d destination) topic(advisory string) string {
 	return strings.Join(levels, "/")
 }
 
-// notice announces that d was added or removed.
+// notice returns the advisory that reports the creation or deletion of this destination.
 func (d destination) notice(added bool) notice {
 	operation := 1
 	if added {
@@ -146,7 +148,8 @@ func (d destination) notice(added bool) notice {
 	return notice{"destination", advisoryPrefix + d.kind, "DestinationInfo", fields{"orignalDestination": d.uri(), "operationType": operation}}
 }
 
-// escape percent-encodes a name for use as one topic level, so that it cannot imitate another name.
+// escape percent-encodes a name for use as one topic level. Otherwise a name that contains "/" could produce a topic
+// that appears to be about another client or destination.
 func escape(name string) string {
 	var b []byte
 	for _, c := range []byte(name) {
@@ -159,8 +162,8 @@ func escape(name string) string {
 	return string(b)
 }
 
-// encode returns the request that publishes n. Advisories are non-persistent, as in ActiveMQ. Presence messages have
-// QoS 1, so that an offline session can collect them.
+// encode converts the notice to a publish request. Advisories are non-persistent, as in ActiveMQ. Presence messages use
+// QoS 1, so that they are queued for subscribers that are offline.
 func (n *notice) encode() (p core.TopicPublish, err error) {
 	p = core.TopicPublish{Topic: n.topic, SkipFull: true, Unreliable: n.name != "presence"}
 	m := core.Message{Origin: core.OriginPlugin, Internal: true, ContentType: "application/json"}

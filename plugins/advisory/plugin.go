@@ -1,8 +1,8 @@
-// Package advisory is a plugin that publishes broker events as messages: ActiveMQ's advisories, and the presence of
-// MQTT clients under $SYS.
+// Package advisory is a plugin that publishes broker events as messages. It provides ActiveMQ's advisory topics, and
+// topics under $SYS that report when MQTT clients connect and disconnect.
 //
 // The plugin reserves its topics. The core therefore keeps clients from publishing to them, and emits no events about
-// their messages.
+// messages on those topics.
 package advisory
 
 import (
@@ -24,7 +24,8 @@ import (
 const (
 	burstSeconds = 10       // a burst may use this many seconds' worth of Config.MaxRate
 	maxPending   = 16 << 10 // events waiting to be published
-	// maxAge keeps events that were left over from an earlier term from being published long after they happened.
+	// maxAge is how old an event may be and still be published. When a node stops being the primary, some events may
+	// remain pending. Without this limit, they would be published much later, when it becomes the primary again.
 	maxAge = 30 * time.Second
 )
 
@@ -61,7 +62,7 @@ func (c *Config) Validate() error {
 	return nil
 }
 
-// Plugin publishes advisories.
+// Plugin publishes advisories, which are messages about broker events such as a client connecting.
 type Plugin struct {
 	config             Config
 	host               plugins.Host
@@ -108,7 +109,8 @@ func (p *Plugin) Init(host plugins.Host) error {
 	return errors.Join(host.Metrics.Register(p.published), host.Metrics.Register(p.dropped))
 }
 
-// Observe implements [core.Observer]. It queues the event, because events can occur before Run has started.
+// Observe implements [core.Observer]. It buffers the event for Run to publish. It cannot publish the event itself,
+// because events can occur before Run has started.
 func (p *Plugin) Observe(e core.Event) {
 	if !p.limits[e.Kind].Allow() {
 		p.drop(e.Kind, "advisory.max_rate exceeded")

@@ -125,7 +125,8 @@ func (p *Plugin) Authenticate(ctx context.Context, c plugins.Credentials) (core.
 	}
 	release, err := p.queue.Acquire(ctx, c)
 	if err != nil {
-		// The cache was consulted, so this attempt must count as a guess. ErrBusy would exempt it.
+		// A correct password could have been accepted from the cache above, so this failure gives an attacker
+		// information. Do not return ErrBusy, because plugins.Guard would not count the attempt as a password guess.
 		return core.Principal{}, fmt.Errorf("%w: too many requests to httpauth.url are pending", plugins.ErrUnavailable)
 	}
 	defer release()
@@ -158,14 +159,15 @@ type response struct {
 	ExpiresAt float64  `json:"expires_at"` // Unix seconds
 }
 
-// A service holds one version of the settings and the logins that succeeded with it.
+// A service holds the settings for the HTTP authentication service and a cache of the logins that the service accepted.
+// A reload replaces both.
 type service struct {
 	Config
 	transport http.RoundTripper
-	key       []byte // random HMAC key
+	key       []byte // random secret for the HMACs that serve as cache keys
 
 	mu    sync.Mutex
-	cache map[string]cached // by HMAC of the request body, so that no password is kept
+	cache map[string]cached // keyed by an HMAC of the request body, so that passwords are not kept in memory
 }
 
 type cached struct {
@@ -173,7 +175,8 @@ type cached struct {
 	until     time.Time
 }
 
-// ask posts a login to the service. It does not follow redirects, which would send the password elsewhere.
+// ask sends a client's credentials to the authentication service in a POST request. It does not follow redirects,
+// because that could send the password to another server.
 func (s *service) ask(ctx context.Context, body []byte) (r response, err error) {
 	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
 	defer cancel()
@@ -182,7 +185,9 @@ func (s *service) ask(ctx context.Context, body []byte) (r response, err error) 
 		return r, err
 	}
 	post.Header.Set("Content-Type", "application/json")
-	post.Header["Idempotency-Key"] = nil // not sent, but lets the transport retry if an idle connection was closed
+	// With this header, net/http retries a POST if the service has just closed the idle connection. The nil value keeps
+	// the header itself from being sent.
+	post.Header["Idempotency-Key"] = nil
 	if s.Token != "" {
 		post.Header.Set("Authorization", "Bearer "+string(s.Token))
 	}

@@ -78,7 +78,7 @@ func TestCacheCoversIdenticalLoginsUntilExpiryOrReload(t *testing.T) {
 		s.Token, s.CacheTTL = "token", ttl
 		got, err := p.Authenticate(t.Context(), ann)
 		if err != nil || got.Name != "Ann" || !slices.Equal(got.Groups, []string{"ops"}) || got.Expires != 4e12 {
-			t.Fatalf("got %+v, %v", got, err)
+			t.Fatalf("Authenticate = %+v, %v; want user Ann in group ops, with the expiry time that the service sent", got, err)
 		}
 		s.Token = "wrong"
 		time.Sleep(time.Millisecond)
@@ -91,7 +91,7 @@ func TestCacheCoversIdenticalLoginsUntilExpiryOrReload(t *testing.T) {
 	guess.Password = "y"
 	expect(t, p, guess, plugins.ErrUnavailable)
 	if p.Reload(&s.Config) != nil || p.Reload(&Config{}) == nil {
-		t.Error("a reload must succeed unless it disables the plugin")
+		t.Error("want Reload to accept the current settings, and to reject empty settings, which would disable the plugin")
 	}
 	expect(t, p, ann, plugins.ErrUnavailable)
 }
@@ -101,6 +101,6 @@ func TestAccessSettingsFollowAReload(t *testing.T) {
 	const url = "https://other.example"
 	err := p.Reload(&Config{URL: url})
 	if _, got := plugins.AccessSource(p).AccessSettings(); err != nil || !slices.Equal(got, []string{url}) {
-		t.Errorf("got %q, %v; want %q", got, err, url)
+		t.Errorf("after Reload: AccessSettings = %q, reload error %v; want only the URL %q", got, err, url)
 	}
 }

@@ -88,7 +88,7 @@ func TestEveryMatchingRuleApplies(t *testing.T) {
 		{core.Target{Topic: "shop/a", Retain: true}, "", true},
 	} {
 		if err := publish(t, p, c.to, c.body); (err == nil) != c.ok {
-			t.Errorf("%q to %+v: error %v, want accepted = %t", c.body, c.to, err, c.ok)
+			t.Errorf("publishing %q to %+v returned error %v; want accepted = %t", c.body, c.to, err, c.ok)
 		}
 	}
 }

@@ -25,14 +25,14 @@ import (
 const (
 	refreshAge     = 5 * time.Minute // a login reloads keys that are older than this
 	maxKeyAge      = 24 * time.Hour  // keys that cannot be reloaded are trusted for this long
-	loadInterval   = 5 * time.Second // limits the requests that forged tokens can cause
+	loadInterval   = 5 * time.Second // rate limit on key reloads, which forged tokens can trigger
 	loadBurst      = 3
 	fetchTimeout   = 3 * time.Second
 	maxKeySetBytes = 1 << 20
 )
 
-// An issuer holds the settings and the cached keys of a token issuer. Logins refresh the keys, so an idle broker makes
-// no requests.
+// An issuer holds the settings and the cached keys of a token issuer. The keys are refreshed during logins rather than
+// on a timer, so an idle broker sends no requests to the issuer.
 type issuer struct {
 	Config
 	parser  *jwt.Parser
@@ -55,7 +55,8 @@ func newIssuer(c Config, log *slog.Logger) *issuer {
 	return i
 }
 
-// key returns the key that signed the token. It first reloads the key set if that is old or lacks the key.
+// key returns the public key that verifies the token. If the cached key set is old or lacks that key, it is reloaded
+// first.
 func (i *issuer) key(ctx context.Context, token *jwt.Token) (any, error) {
 	set := i.keys.Load()
 	age := time.Since(set.loaded)
@@ -105,7 +106,8 @@ type keySet struct {
 	loaded       time.Time
 }
 
-// signer returns the key in the set that signed the token, or nil. A token without a key ID may use any key.
+// signer returns the key that verifies the token's signature, or nil if the set has none. If the token has no key ID,
+// every key is tried.
 func (s *keySet) signer(token *jwt.Token) jwt.VerificationKey {
 	if s.lookup == nil {
 		return nil // no keys have been loaded yet
@@ -127,7 +129,8 @@ func (s *keySet) signer(token *jwt.Token) jwt.VerificationKey {
 	return nil
 }
 
-// A fingerprint identifies a public key. A key ID does not, because it is optional and can be reused.
+// A fingerprint is a hash that identifies a public key. The key's ID ("kid") cannot serve that purpose, because IDs are
+// optional and can be reused.
 type fingerprint [sha256.Size]byte
 
 func fingerprintOf(key jwt.VerificationKey) fingerprint {
@@ -150,7 +153,8 @@ func loadKeys(c *Config) (set *keySet, err error) {
 	return set, nil
 }
 
-// parseKeys parses a key set. It ignores encryption keys and, as RFC 7517 section 5 recommends, unsupported keys.
+// parseKeys parses a JSON Web Key Set. It ignores keys that are meant for encryption. It also ignores unsupported keys,
+// as RFC 7517 section 5 recommends.
 func parseKeys(text []byte) (*keySet, error) {
 	var all, usable struct {
 		Keys []json.RawMessage `json:"keys"`
@@ -185,7 +189,7 @@ func fetch(url string) ([]byte, error) {
 	client := http.Client{
 		Timeout:   fetchTimeout,
 		Transport: &http.Transport{Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true},
-		// A redirect could lead from HTTPS to an unauthenticated source of keys.
+		// Do not follow redirects. One could lead from HTTPS to plain HTTP, where an attacker could replace the keys.
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
 	response, err := client.Get(url)

@@ -19,7 +19,8 @@ import (
 
 const (
 	maxNameBytes = 128
-	// clockSkew is how long before its "nbf" time a token is accepted, in case the issuer's clock is ahead.
+	// clockSkew allows for an issuer whose clock is ahead of the broker's. A token is accepted this much earlier than
+	// its "nbf" (not before) claim permits.
 	clockSkew = 30 * time.Second
 )
 
@@ -71,7 +72,7 @@ func (p *Plugin) Config() any { return &p.config }
 // Enabled implements [plugins.Enabler].
 func (p *Plugin) Enabled() bool { return p.config.enabled() }
 
-// Init loads the keys. An unreachable URL does not prevent the broker from starting.
+// Init loads the issuer's public keys. The broker starts even if jwks_url is unreachable.
 func (p *Plugin) Init(host plugins.Host) error {
 	p.log = host.Logger
 	return p.Reload(&p.config)
@@ -86,13 +87,15 @@ func (p *Plugin) CheckFiles() error {
 	return err
 }
 
-// AccessSettings implements [plugins.AccessSource]. It omits the keys, which nodes fetch at different times.
+// AccessSettings implements [plugins.AccessSource]. It omits the signing keys. Nodes fetch them at different times, so
+// they can differ even when the nodes' settings match.
 func (p *Plugin) AccessSettings() (key string, entries []string) {
 	c := &p.issuer.Load().Config
 	return "jwt", []string{"iss:" + c.Issuer, "aud:" + c.Audience, "user:" + c.UserClaim, "groups:" + c.GroupsClaim}
 }
 
-// Reload loads the keys again. Existing logins become invalid if the settings changed or their key was removed.
+// Reload applies the settings and loads the signing keys again. If the settings changed, all existing logins become
+// invalid. A login also becomes invalid if the key that signed its token was removed.
 func (p *Plugin) Reload(config any) error {
 	c := *config.(*Config)
 	if !c.enabled() {
@@ -105,7 +108,9 @@ func (p *Plugin) Reload(config any) error {
 	}
 	next.loading <- struct{}{}
 	defer func() { <-next.loading }()
-	// Invalid new settings must not replace working ones. An outage of the current URL is only logged.
+	// If a reload changes the settings and the keys then cannot be loaded, fail, so that the working settings stay in
+	// effect. A bad key file is always an error. At startup or with unchanged settings, a failure to fetch jwks_url is
+	// only logged.
 	if err := next.loadLocked(); err != nil && (c.JWKSFile != "" || old != nil && next != old) {
 		return err
 	}
@@ -131,7 +136,8 @@ func (p *Plugin) Authenticate(ctx context.Context, c plugins.Credentials) (core.
 	case err != nil:
 		return core.Principal{}, fmt.Errorf("%w: %w", plugins.ErrUnauthenticated, err)
 	}
-	expires, _ := claims.GetExpirationTime() // the parser requires this claim, but allows for clock skew
+	// The parser has checked that the token has an expiry time, but it tolerates clock skew. The check below is exact.
+	expires, _ := claims.GetExpirationTime()
 	name, _ := claim(claims, from.UserClaim).(string)
 	switch {
 	case !expires.After(time.Now()):
@@ -147,7 +153,8 @@ func (p *Plugin) Authenticate(ctx context.Context, c plugins.Credentials) (core.
 	}, nil
 }
 
-// claim returns the claim with the given name. If there is none, dots in the name select nested objects.
+// claim returns the claim with the given name. If no claim has exactly that name, the name is treated as a
+// dot-separated path into nested objects, as in realm_access.roles.
 func claim(claims map[string]any, name string) any {
 	if value, ok := claims[name]; ok {
 		return value

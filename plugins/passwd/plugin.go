@@ -14,7 +14,8 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// hashMemoryBudget limits the memory of concurrent Argon2 hashes, in KiB. A hash that needs more runs alone.
+// hashMemoryBudget limits the total memory, in KiB, of the Argon2 hashes that are computed concurrently. A single hash
+// that needs more than this is still computed, but with no other Argon2 hash at the same time.
 const hashMemoryBudget = 128 << 10
 
 // Config holds the plugin's settings.
@@ -62,7 +63,8 @@ func (p *Plugin) CheckFiles() error {
 	return err
 }
 
-// Reload rereads the password file. The logins of users who were removed or changed become invalid.
+// Reload rereads the password file. If a user was removed or has a new password hash, that user's existing logins
+// become invalid.
 func (p *Plugin) Reload(config any) error {
 	path := config.(*Config).UsersFile
 	if path == "" {
@@ -113,10 +115,11 @@ func (p *Plugin) Authenticate(ctx context.Context, c plugins.Credentials) (core.
 	return p.verify(ctx, c)
 }
 
-// verify waits for its turn and then checks the password.
+// verify waits for a slot in the login queue and then checks the password.
 //
-// Even a cached password must wait, and a cache miss is always hashed. Otherwise an attacker could test passwords for
-// free, by disconnecting whenever the response is not immediate.
+// A login waits even if its password is cached, and a password that is not cached is always hashed. If cached passwords
+// were accepted immediately, any delay would reveal a wrong guess. An attacker could then disconnect and try the next
+// guess without waiting for the hash.
 func (p *Plugin) verify(ctx context.Context, c plugins.Credentials) (core.Principal, error) {
 	release, err := p.queue.Acquire(ctx, c)
 	if err != nil {

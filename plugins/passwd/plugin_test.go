@@ -72,7 +72,7 @@ func TestReloadKeepsOnlyUnchangedLogins(t *testing.T) {
 		loadUsers(t, p, line, argonLine("bob", "x"))
 		a := p.users.Load().accounts["ann"]
 		if cached := a != nil && a.verified.Load() != nil; cached != want || ann.Valid() != want {
-			t.Errorf("after reloading %q: cached %t, valid %t; want %t", line, cached, ann.Valid(), want)
+			t.Errorf("after reloading the file with %q: password cached = %t, earlier login valid = %t; want both %t", line, cached, ann.Valid(), want)
 		}
 	}
 }
@@ -99,6 +99,6 @@ func TestUsersOfLaterAuthenticatorsSkipTheDecoyHash(t *testing.T) {
 	first.users.Load().decoy = decoy
 	_, err := plugins.Chain{first, second}.Authenticate(t.Context(), plugins.Credentials{User: "bob", Password: "x"})
 	if err != nil || decoy.n != 0 {
-		t.Errorf("error %v after %d decoy hashes, want neither", err, decoy.n)
+		t.Errorf("login through the second authenticator: error %v, %d decoy hashes computed; want no error and no decoy hash", err, decoy.n)
 	}
 }

@@ -38,7 +38,7 @@ const main = document.getElementById('main');
 const link = document.getElementById('link');
 const node = {}; // response of GET /node; empty until it has loaded
 let open = { end: new AbortController() };
-let loggedOut = false; // whether the login page replaces all others
+let loggedOut = false; // if true, the login page is shown instead of the requested page
 let due = false; // whether an immediate poll has been requested since the latest poll started
 let cancelPause = () => {};
 const wake = () => { due = true; cancelPause(); };
@@ -50,7 +50,7 @@ function show() {
   try {
     parts = where.split('/').map(decodeURIComponent);
   } catch {
-    parts = ['?']; // invalid percent-encoding
+    parts = ['?']; // the URL has invalid percent-encoding, so show "Page not found"
   }
   const page = pages.find((p) => p.at === parts[0]);
   open.end.abort();
@@ -75,7 +75,7 @@ function draw(page) {
   if (page !== open || page.errorBanner.isConnected) return;
   const first = !main.querySelector('h1');
   fill(main, el('h1', {}, page.title), page.errorBanner, page.node);
-  for (const a of document.querySelectorAll('nav [aria-current]')) { // scroll into view on narrow screens
+  for (const a of document.querySelectorAll('nav [aria-current]')) { // on narrow screens, scroll to the active link
     const nav = a.parentNode;
     nav.scrollLeft = a.offsetLeft + a.offsetWidth - nav.offsetLeft - nav.offsetWidth;
   }
@@ -98,7 +98,8 @@ async function loop() {
     due = false;
     const began = performance.now();
     try {
-      // With authentication, the role can change at any time, and a login in another tab replaces the CSRF token.
+      // If authentication is on, reload the user's identity on every poll. The user's role can change at any time, and a
+      // login in another browser tab replaces the CSRF token.
       if (identity.user !== '' && await identify(page.end.signal) && identity.user) {
         show();
         continue;
@@ -115,7 +116,7 @@ async function loop() {
         document.body.dataset.role = 'none';
         show();
         if (err.status === 403) notice(reason(err)); // the client certificate has no role
-        return; // a successful login reloads the page
+        return; // stop polling; a successful login reloads the page
       }
       if (err instanceof APIError) {
         offlineSince = null;
@@ -144,7 +145,7 @@ async function loop() {
   }
 }
 
-// pause sleeps for wait milliseconds or until wake is called.
+// pause sleeps for the given number of milliseconds, or until wake() is called.
 async function pause(wait) {
   if (due) return;
   await new Promise((resolve) => {

@@ -21,8 +21,8 @@ export function loginPage() {
   };
 }
 
-// identify asks the broker who the user is, and reports whether the role has changed. The style sheet uses the role to
-// hide elements of the classes needs-operator and needs-admin.
+// identify asks the broker who the user is, and reports whether the user's role has changed. Elements with the CSS
+// class "needs-operator" or "needs-admin" are hidden from users who lack that role.
 export async function identify(signal) {
   const next = await get('login', {}, signal);
   const changed = next.role !== identity.role;

@@ -7,7 +7,8 @@ import { link, queueLink, row, table } from './components.js';
 import { age, count, plural, rate } from './format.js';
 import { snippets } from './snippets.js';
 
-// The Ready, In flight and Delayed totals count only the largest queues. maxSampled is how many queues they cover.
+// maxSampled is how many of the largest queues the page adds up for its "Ready", "In flight" and "Delayed" totals.
+// Smaller queues are not counted.
 const maxSampled = 100;
 const maxListed = 8;
 const maxNamed = 5; // maximum number of dead-letter queues that the warning banner lists by name
