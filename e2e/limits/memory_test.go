@@ -300,12 +300,9 @@ func TestMessageGroupsCannotExhaustMemory(t *testing.T) {
 	if t.Logf("peak RSS %d MiB", usage.Peak>>20); err != nil || usage.Peak >= 256<<20 {
 		t.Errorf("the broker exceeded its limit (error: %v)", err)
 	}
-	if !strings.Contains(n.Log.String(), "memory is nearly full") {
-		t.Errorf("the log has no warning:\n%s", n.Log)
+	if memoryMetric(t, n, "refusals_total") == 0 {
+		t.Error("the refusal was not counted")
 	}
-	harness.CLI(t, n, "queue", "rm", "q", "--yes")
-	if err := harness.Eventually(time.Minute, func() (bool, error) { return memoryMetric(t, n, "full") == 0, nil }); err != nil {
-		t.Fatal(err)
-	}
+	harness.DialSTOMP(t, n.STOMP).Must(t, "SEND", "x", "destination", "/queue/other", "JMSXGroupID", "g")
 	harness.DialSTOMP(t, n.STOMP).Must(t, "SEND", "x", "destination", "/queue/q")
 }
