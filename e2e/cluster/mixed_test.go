@@ -136,10 +136,11 @@ func (m *mixedTest) run(r *rand.Rand) {
 		// These events are expected to be logged:
 		//   - A client changes a queue or causes messages to be discarded.
 		//   - An MQTT client reconnects before the broker notices that its old connection has closed.
-		//   - A queue is deleted while it has subscribers.
+		//   - A queue is deleted while it has subscribers, or just before a client subscribes.
 		expected := requested.MatchString(line) ||
 			strings.Contains(line, "another connection took over the client identifier") ||
-			m.deletes && strings.Contains(line, "cannot receive from the subscription's queue")
+			m.deletes && strings.Contains(line, "cannot receive from the subscription's queue") ||
+			m.deletes && strings.Contains(line, "filter=$queue/"+mixedTransient+" ")
 		if strings.Contains(line, "level=") && !expected {
 			m.t.Errorf("unexpected broker log line: %s", line)
 		}
