@@ -9,14 +9,22 @@ import (
 // matches one level, and a final '>' or '#' matches all remaining levels. The wild result reports whether the name has
 // a wildcard.
 func ParseDotted(name string) (filter string, wild, ok bool) {
+	filter, pattern, wild, ok := ParseRoutingPattern(name)
+	return filter, wild, ok && pattern == ""
+}
+
+// ParseRoutingPattern is like [ParseDotted], but allows '#' at any level, as RabbitMQ does. A filter cannot express a
+// name such as a.#.b. For that name, it returns the wider filter a/# and the pattern a/#/b for [MatchesRoutingPattern].
+// The pattern is empty if the filter is exact.
+func ParseRoutingPattern(name string) (filter, pattern string, wild, ok bool) {
 	levels := strings.Split(strings.ReplaceAll(name, ".", "/"), "/")
 	for i, level := range levels {
 		switch {
 		case level == "*":
 			levels[i], wild = "+", true
 		case level == ">" || level == "#":
-			if i < len(levels)-1 {
-				return "", false, false
+			if level == ">" && i < len(levels)-1 {
+				return "", "", false, false
 			}
 			levels[i], wild = "#", true
 		default:
@@ -25,7 +33,45 @@ func ParseDotted(name string) (filter string, wild, ok bool) {
 		}
 	}
 	filter = strings.Join(levels, "/")
-	return filter, wild, CheckFilter(filter) == nil
+	ok = CheckFilter(strings.ReplaceAll(filter, "#", "+")) == nil
+	if i := strings.Index(filter, "#/"); i >= 0 {
+		filter, pattern = filter[:i+1], filter
+	}
+	return filter, pattern, wild, ok
+}
+
+// MatchesRoutingPattern reports whether a topic matches a filter that can have '#' at any level.
+func MatchesRoutingPattern(pattern, topic string) bool {
+	p, t := 0, 0            // offsets of the next levels
+	retryP, retryT := -1, 0 // offsets after the latest '#' and after the levels that it has matched
+	for t <= len(topic) {
+		want, nextP := levelAt(pattern, p)
+		got, nextT := levelAt(topic, t)
+		switch {
+		case want == "#":
+			p, retryP, retryT = nextP, nextP, t
+		case p <= len(pattern) && (want == "+" || want == got):
+			p, t = nextP, nextT
+		case retryP < 0:
+			return false
+		default: // let the latest '#' match one more level
+			_, retryT = levelAt(topic, retryT)
+			p, t = retryP, retryT
+		}
+	}
+	for p <= len(pattern) {
+		var want string
+		if want, p = levelAt(pattern, p); want != "#" {
+			return false
+		}
+	}
+	return true
+}
+
+// levelAt returns the level at an offset and the offset of the next level, which exceeds len(s) if there is none.
+func levelAt(s string, offset int) (level string, next int) {
+	level, _, _ = strings.Cut(s[min(offset, len(s)):], "/")
+	return level, offset + len(level) + 1
 }
 
 // Unescape decodes percent escapes. A name with an invalid escape is returned unchanged.

@@ -2,8 +2,11 @@ package message
 
 import (
 	"bytes"
+	"strings"
+	"unsafe"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/selector"
 )
 
@@ -65,6 +68,10 @@ func (x *SelectorEnv) Value(name string) (selector.Value, bool) {
 		return selector.Bytes(x.s.Group), len(x.s.Group) > 0
 	case "JMSDeliveryMode":
 		return x.deliveryMode(), true
+	}
+	if pattern, ok := strings.CutPrefix(name, selector.TopicOutside); ok {
+		topic := unsafe.String(unsafe.SliceData(x.s.Topic), len(x.s.Topic)) // avoids a copy for each message
+		return selector.Bool(true), !match.MatchesRoutingPattern(pattern, topic)
 	}
 	if v, ok := x.attribute(name); ok {
 		return v, true

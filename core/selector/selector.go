@@ -32,6 +32,32 @@ func ByTopic(key string, accept func(topic string) bool) *Selector {
 	return &Selector{text: TopicName + key, topic: accept}
 }
 
+// TopicOutside starts a name that is NULL if the message's topic matches the pattern in the rest of the name. Older
+// versions treat it as a missing header, so during an upgrade they select too many messages instead of losing some.
+const TopicOutside = "$topic-outside:"
+
+// WithTopicPattern returns a selector that also requires the topic to match a pattern, unless the pattern is empty.
+// Unlike the result of [ByTopic], it can be stored as text.
+func (s *Selector) WithTopicPattern(pattern string) (*Selector, error) {
+	if pattern == "" {
+		return s, nil
+	}
+	text := `"` + TopicOutside + strings.ReplaceAll(pattern, `"`, `""`) + `" IS NULL`
+	if s != nil {
+		p := parser{lexer: lexer{text: s.text}}
+		p.skipPrefixes()
+		text = s.text[:p.at] + "(" + s.text[p.at:] + ") AND " + text
+	}
+	return Parse(text)
+}
+
+// SameTopicPattern reports whether two selector texts got the same pattern, or none, from [Selector.WithTopicPattern].
+func SameTopicPattern(a, b string) bool {
+	_, a, _ = strings.Cut(a, TopicOutside)
+	_, b, _ = strings.Cut(b, TopicOutside)
+	return a == b
+}
+
 // ActiveMQ lets a selector start with these prefixes to turn on optional behavior.
 const (
 	prefixConvert    = "convert_string_expressions:"
