@@ -52,3 +52,7 @@ var (
 
 // ErrCopyRefused is an ErrQueueFull from a queue that the message reached through a topic or route.
 var ErrCopyRefused = fmt.Errorf("%w", ErrQueueFull)
+
+// ErrFIFODelay is returned when a frontend sends a delayed message to a FIFO queue, where later messages must not
+// overtake it. For a message with OriginCore, the queue ignores the delay instead.
+var ErrFIFODelay = fmt.Errorf("%w: a FIFO queue cannot delay individual messages", ErrInvalidArgument)

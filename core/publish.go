@@ -271,6 +271,8 @@ func checkMessage(m *Message, cfg *QueueConfig) error {
 		return ErrInvalidArgument
 	case m.Topic != "" && match.CheckTopic(m.Topic) != nil:
 		return ErrInvalidTopic
+	case cfg.Kind == KindFIFO && m.Delay > 0 && m.Origin != OriginCore:
+		return ErrFIFODelay
 	case cfg.Kind == KindFIFO && m.Group == "":
 		return ErrMissingGroup
 	case cfg.Kind == KindFIFO && m.DedupID == "" && !cfg.ContentDedup:

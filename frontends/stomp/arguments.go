@@ -3,7 +3,6 @@ package stomp
 import (
 	"cmp"
 	"maps"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -28,6 +27,7 @@ type queueArguments struct {
 	messages      int64
 	bytes         int64
 	rejects       bool // on overflow, reject new messages instead of dropping the oldest
+	dropsOldest   bool // x-overflow is drop-head
 	priorities    bool
 	exchange      string // dead-letter exchange
 	deadLettered  bool   // x-dead-letter-exchange is present
@@ -35,7 +35,7 @@ type queueArguments struct {
 	deliveries    int
 	autoDelete    bool
 	expires       time.Duration // 0 if not set
-	orphanExpiry  time.Duration // how long an auto-delete queue waits for its consumers after a restart; 0 for SEND
+	orphanExpiry  time.Duration // how long an auto-delete queue waits for its consumers after a restart; 0 means forever
 	explicit      []string      // the queue settings that the headers set
 	bad           *fault        // the error for the first invalid argument, or nil
 }
@@ -86,8 +86,8 @@ func (a *queueArguments) set(name, value string) {
 	case "x-max-length-bytes":
 		a.bytes = a.limit(name, value)
 	case "x-overflow":
-		a.rejects = value == "reject-publish"
-		if !a.rejects && value != "drop-head" {
+		a.rejects, a.dropsOldest = value == "reject-publish", value == "drop-head"
+		if !a.rejects && !a.dropsOldest {
 			a.refuse(invalidHeader(name, value, "drop-head or reject-publish"))
 		}
 	case "x-max-priority":
@@ -105,7 +105,7 @@ func (a *queueArguments) set(name, value string) {
 			a.refuse(invalidHeader(name, value, "classic or quorum"))
 		}
 	case "auto-delete":
-		a.autoDelete = isTrue(value)
+		a.refuse(parseBool(&a.autoDelete, name, value))
 	case "x-expires":
 		if a.expires = min(milliseconds(a.number(name, value)), maxExpires); a.expires == 0 {
 			a.refuse(invalidHeader(name, value, "a positive number of milliseconds"))
@@ -157,6 +157,9 @@ func (a *queueArguments) applyToMemory(cfg *core.QueueConfig) error {
 	if a.bytes > 0 {
 		cfg.MaxBytes = min(cfg.MaxBytes, a.bytes)
 	}
+	if a.dropsOldest {
+		cfg.Overflow = core.OverflowDropOldest
+	}
 	return nil
 }
 
@@ -194,7 +197,7 @@ func (a *queueArguments) apply(client *core.Client, queue string, cfg *core.Queu
 	if a.retention > 0 {
 		cfg.Retention = a.retention
 	}
-	if a.messages > 0 || a.bytes > 0 || slices.Contains(a.explicit, "overflow") {
+	if a.messages > 0 || a.bytes > 0 || a.dropsOldest {
 		cfg.MaxMessages, cfg.MaxBytes = cmp.Or(a.messages, cfg.MaxMessages), cmp.Or(a.bytes, cfg.MaxBytes)
 		cfg.Overflow = core.OverflowDropOldest
 	}

@@ -27,6 +27,7 @@ type destination struct {
 	text      string          // the header's value, as the client wrote it
 	queue     string          // the queue's name, as the core knows it
 	topic     string          // topic or filter in the core's syntax
+	pattern   string          // narrows the filter if the name has a # before its last level
 	canonical bool            // the client spelled the topic exactly as the broker would
 	wild      bool            // topic has wildcards
 	create    bool            // create the queue if it is missing
@@ -222,11 +223,11 @@ func rejectQueueWildcards(client *core.Client, text, name string) *fault {
 func topicDestination(text, name string) (destination, *fault) {
 	d := destination{kind: toTopic, text: text}
 	var ok bool
-	d.topic, d.wild, ok = match.ParseDotted(name)
+	d.topic, d.pattern, d.wild, ok = match.ParseRoutingPattern(name)
 	if !ok || strings.HasPrefix(d.topic, "$") {
 		bad := invalidDestination(name, "topic")
 		if name != "" {
-			bad.detail += ". The wildcards # and > must come last. A topic must be UTF-8 text within the length limits and must not start with $."
+			bad.detail += ". The wildcard > must come last. A topic must be UTF-8 text within the length limits and must not start with $."
 		}
 		return d, bad
 	}

@@ -1,6 +1,8 @@
 package stomp
 
 import (
+	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/leasemq/broker/core"
@@ -34,6 +36,12 @@ func (c *conn) checkSendHeader(f *frame.Frame, h *frame.Header, d *destination) 
 		}
 	case "AMQ_SCHEDULER_ACTION":
 		return unsupportedHeader(h.Name, "scheduled messages cannot be managed over STOMP")
+	case "_AMQ_LVQ_NAME":
+		return unsupportedHeader(h.Name, "there are no last-value queues. Use 'retain' with a topic")
+	case groupSeqName:
+		if _, err := strconv.ParseInt(h.Value, 10, 64); err != nil {
+			return invalidHeader(h.Name, h.Value, "a number")
+		}
 	case "transformation":
 		return checkTransformation(h)
 	case "destination-type":
@@ -71,8 +79,8 @@ func (c *conn) checkTarget(o *outgoing, d *destination) *fault {
 	}
 	switch args := o.to.args; {
 	case d.kind == toMany:
-	case d.kind == toTopic && args.configuresQueue() && o.to.kind != toMany:
-		return fail("Unsupported header", "A SEND to a topic cannot have queue arguments. To make a message expire, use 'expiration'.")
+	case args != nil && (args.configuresQueue() || args.expires > 0) && !o.to.hasQueue():
+		return fail("Unsupported header", "A SEND to a topic or temporary queue cannot have queue arguments. To make a message expire, use 'expiration'.")
 	case d.kind == toTopic:
 	case o.retain:
 		return unsupportedHeader("retain", "only topics retain messages")
@@ -87,6 +95,11 @@ func (c *conn) checkTarget(o *outgoing, d *destination) *fault {
 		return c.checkArguments(d.queue, args)
 	}
 	return nil
+}
+
+// hasQueue reports whether the destination is or includes a stored queue.
+func (d destination) hasQueue() bool {
+	return d.kind == toQueue || slices.ContainsFunc(d.parts, destination.hasQueue)
 }
 
 // checkDeduplicates rejects a deduplication ID unless at least one destination is a FIFO queue. Policies can choose the
@@ -125,7 +138,7 @@ func (a *queueArguments) needsStoredQueue() bool {
 // those that contradict the queue's settings, as RabbitMQ does.
 func (c *conn) checkArguments(queue string, a *queueArguments) *fault {
 	switch {
-	case a == nil || !a.configuresQueue() && a.expires == 0:
+	case a == nil || !a.configuresQueue() && a.expires == 0 && !a.dropsOldest:
 		return nil
 	case a.bad != nil:
 		return a.bad
@@ -144,7 +157,8 @@ func (c *conn) checkArguments(queue string, a *queueArguments) *fault {
 		name = "x-max-length"
 	case a.bytes > 0 && a.bytes != cfg.MaxBytes:
 		name = "x-max-length-bytes"
-	case a.rejects && cfg.Overflow != core.OverflowReject:
+	case a.rejects && cfg.Overflow != core.OverflowReject,
+		a.dropsOldest && cfg.Overflow == core.OverflowReject && (cfg.MaxMessages > 0 || cfg.MaxBytes > 0):
 		name = "x-overflow"
 	case a.priorities && cfg.Kind != core.KindPriority:
 		name = "x-max-priority"

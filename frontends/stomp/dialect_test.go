@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/cockroachdb/datadriven"
 
@@ -15,7 +16,7 @@ func TestInputThatCannotTakeEffectIsRejected(t *testing.T) {
 		w := &fixture{t: t, clients: map[string]*client{}, engine: newEngine(t)}
 		defer w.stop()
 		cfg := core.DefaultQueueConfig(core.KindStandard)
-		cfg.MaxMessageBytes = 1024
+		cfg.MaxMessageBytes, cfg.MaxMessages, cfg.Overflow = 1024, 10, core.OverflowReject
 		if _, _, err := w.engine.Client(core.Principal{Broker: true}).Declare(t.Context(), "q", cfg); err != nil {
 			t.Fatal(err)
 		}
@@ -28,6 +29,16 @@ func TestInputThatCannotTakeEffectIsRejected(t *testing.T) {
 			{"SEND q retain:remove", "only topics"},
 			{"SEND /topic/t,/queue/q _AMQ_DUPL_ID:1", "only FIFO"},
 			{"SEND q x-message-ttl:5", "existing queue"},
+			{"SEND q x-overflow:drop-head", "existing queue"},
+			{"SEND q.fifo JMSXGroupID:g x-delay:5", "cannot delay"},
+			{"SEND q auto-delete:yes", "true or false"},
+			{"SEND q JMSXGroupSeq:last", "a number"},
+			{"SEND q _AMQ_LVQ_NAME:k", "last-value"},
+			{"SEND /topic/t x-expires:5", "queue arguments"},
+			{"SEND /topic/t,/topic/u x-message-ttl:5", "queue arguments"},
+			{"SEND /temp-queue/t x-message-ttl:5", "queue arguments"},
+			{"SEND /topic/a.#.b", "wildcards"},
+			{"SUBSCRIBE q consumer-priority:high", "a number"},
 			{"SEND new x-max-length:0", "at least 1"},
 			{"SEND new x-delivery-limit:3", "x-dead-letter-exchange"},
 			{"SEND /temp-queue/t x-delay:5", "cannot be delayed"},
@@ -49,6 +60,22 @@ func TestInputThatCannotTakeEffectIsRejected(t *testing.T) {
 			got := w.run(t, &datadriven.TestData{Cmd: "a", Input: "CONNECT\n\n^@" + text})
 			if !strings.Contains(got, "ERROR") || !strings.Contains(got, c.reason) {
 				t.Fatalf("%.80s: got %q, want an ERROR that contains %q", c.input, got, c.reason)
+			}
+		}
+	})
+}
+
+func TestDurableAutoDeleteQueueHasNoDeadlineAfterRestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := &fixture{t: t, clients: map[string]*client{}, engine: newEngine(t)}
+		defer w.stop()
+		w.run(t, &datadriven.TestData{Cmd: "a", Input: "CONNECT"})
+		for durable, want := range map[string]time.Duration{"true": 0, "false": reconnectGrace} {
+			queue := "durable-" + durable
+			w.run(t, &datadriven.TestData{Cmd: "a", Input: "SUBSCRIBE\nauto-delete:true\ndestination:" + queue + "\ndurable:" + durable})
+			q, err := w.engine.Client(core.Principal{Broker: true}).Queue(t.Context(), queue)
+			if err != nil || q.Config.OrphanExpiry != want {
+				t.Errorf("%s: got OrphanExpiry %v, error %v; want %v", queue, q.Config.OrphanExpiry, err, want)
 			}
 		}
 	})

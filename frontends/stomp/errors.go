@@ -66,6 +66,8 @@ func coreFault(err error, destination string) *fault {
 		message, detail = "Disk is nearly full", "messages are refused until disk space is freed"
 	case errors.Is(err, core.ErrTooLarge):
 		message, detail = "Message is too large", "the message exceeds the size limit of the queue or the broker"
+	case errors.Is(err, core.ErrFIFODelay):
+		message, detail = "Unsupported header", "a FIFO queue cannot delay individual messages; set the queue's delay instead"
 	case errors.Is(err, core.ErrMissingGroup):
 		message, detail = "Missing header", "a FIFO queue needs 'JMSXGroupID' on every message"
 	case errors.Is(err, core.ErrMissingDedupID):

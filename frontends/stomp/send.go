@@ -304,7 +304,7 @@ func setExpiry(m *core.Message, h *frame.Header) *fault {
 	return nil
 }
 
-// setDelay parses a delivery delay or a scheduled time.
+// setDelay parses a delivery delay or a scheduled time. If a message has several, the latest time wins.
 func (c *conn) setDelay(m *core.Message, h *frame.Header) *fault {
 	ms, err := strconv.ParseInt(h.Value, 10, 64)
 	if err == nil && (h.Name == "AMQ_SCHEDULED_TIME" || h.Name == "_AMQ_SCHED_DELIVERY") {
@@ -313,7 +313,7 @@ func (c *conn) setDelay(m *core.Message, h *frame.Header) *fault {
 	if err != nil || ms < 0 || milliseconds(ms) > core.MaxDelay {
 		return invalidHeader(h.Name, h.Value, "milliseconds, at most a year from now")
 	}
-	m.Delay = milliseconds(ms)
+	m.Delay = max(m.Delay, milliseconds(ms))
 	return nil
 }
 

@@ -130,6 +130,10 @@ func (s *subscription) open(f *frame.Frame, d destination) *fault {
 			return bad
 		}
 	}
+	var err error
+	if s.topicSelector, err = s.options.Selector.WithTopicPattern(d.pattern); err != nil {
+		return fail("Invalid destination", "The topic pattern and the selector are too large together: %v.", err)
+	}
 	switch d.kind {
 	case toTopic:
 		return s.openTopic(f, d)
@@ -160,7 +164,7 @@ func (s *subscription) open(f *frame.Frame, d destination) *fault {
 	}
 	s.queue, d.args = d.queue, s.args
 	s.options.Authorize = s.authorizeQueue
-	err := s.authorizeQueue()
+	err = s.authorizeQueue()
 	if err == nil {
 		err = c.ensureQueue(d)
 	}
@@ -256,6 +260,9 @@ func (s *subscription) parseOptions(f *frame.Frame) *fault {
 			return bad
 		}
 	}
+	if s.args != nil && !wantsDurable(f) {
+		s.args.orphanExpiry = reconnectGrace
+	}
 	if s.options.Browse {
 		s.mode = ackAuto
 	}
@@ -308,7 +315,7 @@ func (s *subscription) parseOption(name, value string) *fault {
 			return invalidHeader(name, value, "a number of milliseconds")
 		}
 		s.ackTimeout = n
-	case "activemq.priority", "x-priority":
+	case "activemq.priority", "x-priority", "consumer-priority":
 		n, err := strconv.Atoi(value)
 		if err != nil {
 			return invalidHeader(name, value, "a number")
@@ -339,7 +346,6 @@ func (s *subscription) parseOption(name, value string) *fault {
 	}
 	if isArgument(name) {
 		s.args = s.args.with(name, value)
-		s.args.orphanExpiry = reconnectGrace
 	}
 	return nil
 }

@@ -1,6 +1,7 @@
 package stomp
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 	"strconv"
@@ -9,6 +10,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/audit"
+	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
@@ -100,11 +102,10 @@ func (s *subscription) openTopic(f *frame.Frame, d destination) *fault {
 		if s.id == "" {
 			return missingHeader(frame.Subscribe, "id")
 		}
-		s.kind, s.queue = kindDurable, sharedPrefix+escapeTopic(d.topic)+"/"+escapeName(s.id)
+		s.kind, s.queue = kindDurable, sharedPrefix+escapeTopic(cmp.Or(d.pattern, d.topic))+"/"+escapeName(s.id)
 	default:
 		return s.openTransient(c.Client, d)
 	}
-	s.topicSelector = s.options.Selector
 	if s.kind == kindDurable {
 		s.options.Selector = nil // the selector is applied as messages enter the queue, so the consumer needs none
 	}
@@ -131,7 +132,7 @@ func (s *subscription) openTransient(client *core.Client, d destination) *fault 
 		return bad
 	}
 	s.kind, s.filter = kindTransient, d.topic
-	s.topicSelector, s.options.Selector = s.options.Selector, nil
+	s.options.Selector = nil
 	s.queue = temporaryPrefix + c.session + "/" + strconv.FormatUint(c.subCount+1, 10)
 	err := c.declareMemory(s.args, s.queue, d.text)
 	if err == nil {
@@ -203,6 +204,8 @@ func (s *subscription) bindDurable(create bool) error {
 	i := slices.IndexFunc(bindings, func(b core.Binding) bool { return b.Filter == s.filter })
 	changed := i >= 0 && own && bindings[i].Options.Selector != s.topicSelector.Text()
 	switch {
+	case i >= 0 && s.kind == kindNamed && !selector.SameTopicPattern(bindings[i].Options.Selector, s.topicSelector.Text()):
+		return fail("Invalid destination", "The queue '%.200s' already has a pattern that differs only after the first #. Use another queue.", s.queue)
 	case i >= 0 && !changed && string(bindings[i].Options.Data) == freshMark:
 		return s.initDurable() // a crash interrupted the creation of this subscription, so finish it
 	case i >= 0 && !changed:
