@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"maps"
 	"runtime"
 	"slices"
 	"strings"
@@ -474,5 +475,25 @@ func TestWALIsPreallocated(t *testing.T) {
 	}
 	if err := d.Close(); err != nil {
 		t.Fatal(err)
+	}
+}
+
+func TestWholeStoreIsCompactedInSteps(t *testing.T) {
+	d := openForTest(t, onMem())
+	for seq := range change.Seq(3) {
+		key := appendMessageKey(nil, ref(1, seq+1))
+		if err := errors.Join(d.pebble.Set(key, nil, nil), d.pebble.Compact(t.Context(), key, append(key, 0), false)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	r := reclaimer{db: d}
+	r.recordAll()
+	spans := slices.Collect(maps.Values(r.take().spans))
+	for seq := range change.Seq(3) {
+		key := appendMessageKey(nil, ref(1, seq+1))
+		covers := func(s keySpan) bool { return bytes.Compare(s.first, key) <= 0 && bytes.Compare(key, s.last) <= 0 }
+		if len(spans) < 2 || !slices.ContainsFunc(spans, covers) {
+			t.Errorf("got the ranges %x, want several that cover %x", spans, key)
+		}
 	}
 }

@@ -3,8 +3,11 @@ package storage
 import (
 	"bytes"
 	"context"
+	"slices"
 	"sync"
 	"time"
+
+	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/leasemq/broker/core/change"
 )
@@ -66,11 +69,23 @@ func (r *reclaimer) record(c *change.Change) {
 	}
 }
 
-// recordAll requests a compaction of the whole store.
+// compactAllSteps is the most key ranges into which recordAll divides the store.
+const compactAllSteps = 100
+
+// recordAll requests a compaction of the whole store, one key range at a time. A single compaction could
+// need as much free space as the store occupies, and Close would have to wait for all of it.
 func (r *reclaimer) recordAll() {
+	levels, _ := r.db.pebble.SSTables() // it fails only when asked to read table properties
+	tables := slices.Concat(levels...)
+	slices.SortFunc(tables, func(a, b pebble.SSTableInfo) int { return bytes.Compare(a.Largest.UserKey, b.Largest.UserKey) })
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.dropped.add(0, keySpan{[]byte{0}, []byte{0xff}})
+	first, number := []byte{0}, uint64(0)
+	for step := range slices.Chunk(tables, 1+len(tables)/compactAllSteps) {
+		last := slices.Clip(bytes.Clone(step[len(step)-1].Largest.UserKey))
+		r.dropped.add(number, keySpan{first, last})
+		first, number = last, number+1
+	}
 }
 
 // wholeSpan returns the range of all keys in one key space that belong to the queue or segment IDs in [from, to].
