@@ -2,7 +2,6 @@ package core
 
 import (
 	"math"
-	"slices"
 	"time"
 
 	"github.com/leasemq/broker/core/discard"
@@ -26,6 +25,9 @@ const (
 	expirePause = time.Second
 	expireLanes = 1000
 )
+
+// sweepLanes is the number of groups or priorities per queue in which a sweep looks for an expired TTL.
+const sweepLanes = 32
 
 // dropBatch is the most messages that one commit removes because they have expired or their queue is over its limits.
 const dropBatch = 512
@@ -130,28 +132,36 @@ func (e *Engine) mayHaveExpired(qid QID, head int64) bool {
 		headExpired(e.store, qid, &st, &rec.Config, e.clock.Now()))
 }
 
-// headExpired reports whether the first stored message of one of a queue's first lanes has expired. This finds messages
-// with a TTL in queues that have no consumer, without loading those queues. Read errors are left for a receive to report.
+// headExpired reports whether the first stored message of one of a queue's lanes has expired. This finds messages with
+// a TTL in queues that have no consumer, without loading those queues. Read errors are left for a receive to report.
 func headExpired(store Store, qid QID, st *QueueState, cfg *QueueConfig, now int64) (found bool) {
 	if st.Messages == 0 || cfg.InOrder { // an InOrder queue may have to keep its first message
 		return false
 	}
-	lanes := []Place{{}}
-	_ = store.Lanes(qid, Place{}, func(p Place, _ []byte) bool {
-		lanes = append(lanes, p)
-		return len(lanes) <= MaxPriority+1
-	})
-	return slices.ContainsFunc(lanes, func(p Place) bool {
-		from := Seq(0)
-		if p.Kind == PlaceTail {
-			from = min(st.OldState, st.Cursor)
+	check := func(_ Seq, rec []byte) bool {
+		found = found || message.CheckRecord(rec) == nil && cfg.expired(rec, now)
+		return false
+	}
+	// Starting at a cursor avoids stepping over deleted messages. Only received messages can be before a cursor.
+	due, starts := uint64(0), []Ref{{Seq: min(st.OldState, st.Cursor)}}
+	if st.Received == 0 {
+		due = st.DueCursor
+	}
+	if st.Delayed+st.Received > 0 {
+		_ = store.Delayed(qid, due, 0, uint64(now)+1, func(_ uint64, s Seq, rec []byte) bool { return check(s, rec) })
+	}
+	_ = store.Lanes(qid, Place{}, func(p Place, value []byte) bool {
+		start := Ref{Place: p}
+		if l, err := decodeLaneState(value); err == nil && st.Received == 0 {
+			start.Seq = l.Cursor
 		}
-		_ = store.Messages(qid, p, from, math.MaxUint64, func(_ Seq, rec []byte) bool {
-			found = message.CheckRecord(rec) == nil && cfg.expired(rec, now)
-			return false
-		})
-		return found
+		starts = append(starts, start)
+		return len(starts) <= sweepLanes
 	})
+	for i := 0; i < len(starts) && !found; i++ {
+		_ = store.Messages(qid, starts[i].Place, starts[i].Seq, math.MaxUint64, check)
+	}
+	return found
 }
 
 // evict unloads the queue if it is idle. Callers that still have a pointer to q then get errEvicted.

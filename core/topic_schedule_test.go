@@ -1,6 +1,7 @@
 package core_test
 
 import (
+	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -82,6 +83,24 @@ func TestDelayedTopicMessageIsPublishedOnceWhenDue(t *testing.T) {
 		n.crash()
 		n.expect(time.Minute, "late", "a")
 		n.expect(0, "own", "")
+	})
+}
+
+func TestCrashWhilePublishingDelayedTopicMessagesLosesAndRepeatsNothing(t *testing.T) {
+	withScheduleNode(t, func(n *scheduleNode) {
+		n.subscribe("a", "t", core.QueueConfig{}, core.BindingOptions{})
+		n.subscribe("b", "t", core.QueueConfig{}, core.BindingOptions{})
+		var bodies []string
+		for i := range 9 {
+			bodies = append(bodies, strings.Repeat(strconv.Itoa(i), 1+i*150)) // the larger bodies are shared
+			n.publish(core.TopicPublish{Topic: "t"}, bodies[i], time.Duration(1+i/3)*time.Second)
+		}
+		for range 3 {
+			time.Sleep(time.Second) // the crash races with the scheduler
+			n.crash()
+		}
+		n.expect(time.Minute, "a", strings.Join(bodies, " "))
+		n.expect(0, "b", strings.Join(bodies, " "))
 	})
 }
 
