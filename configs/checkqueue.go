@@ -12,7 +12,7 @@ import (
 const (
 	MaxQueues           = 10_000
 	maxQueueNameBytes   = 256
-	minRetention        = time.Minute
+	minRetention        = time.Second
 	maxTags             = 50
 	maxTagKey           = 128 // maximum length of a tag name, in characters
 	maxTagValue         = 256 // maximum length of a tag value, in characters

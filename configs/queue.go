@@ -20,7 +20,7 @@ type Queue struct {
 	VisibilityTimeout *time.Duration `yaml:"visibility_timeout" min:"0s" max:"12h" doc:"How long a received message is hidden from other consumers (default 30s)."`
 	Delay             *time.Duration `yaml:"delay" min:"0s" max:"15m" doc:"Delivery delay for new messages (default 0s)."`
 	ReceiveWait       *time.Duration `yaml:"receive_wait" min:"0s" max:"20s" doc:"Long-poll wait time of a receive (default 0s)."`
-	Retention         *time.Duration `yaml:"retention" doc:"How long a message is kept (default 4d): at least 1m, or 0s for unlimited."`
+	Retention         *time.Duration `yaml:"retention" doc:"How long a message is kept (default 4d): at least 1s, or 0s for unlimited."`
 	IdleExpiry        *time.Duration `yaml:"idle_expiry" min:"0s" max:"3650d" doc:"Delete the queue when it is empty and has been unused for this long (default 0s, never). A durable subscription is deleted with its messages when it has been offline for this long."`
 	Prefetch          *int           `yaml:"prefetch" min:"0" max:"120000" doc:"Maximum number of unacknowledged messages per subscriber (default 0, the protocol's limit). A STOMP subscriber can choose another value."`
 	RetentionFrom     string         `yaml:"retention_from" oneof:"send|arrival" doc:"For a dead-letter queue: whether retention counts from the original send (the default, as in SQS) or from the arrival in this queue. FIFO queues always count from the arrival."`

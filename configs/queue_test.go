@@ -225,7 +225,7 @@ func TestCheckQueues(t *testing.T) {
 		"delay":                {"a: {delay: 16m}", "queues.a.delay"},
 		"wait":                 {"a: {receive_wait: 21s}", "queues.a.receive_wait"},
 		"negative":             {"a: {delay: -1s}", "queues.a.delay"},
-		"retention":            {"a: {retention: 59s}", "queues.a.retention: 59s is neither"},
+		"retention":            {"a: {retention: 999ms}", "queues.a.retention: 999ms is neither"},
 		"size":                 {"a: {max_message_size: 2MiB}", "queues.a.max_message_size: 2MiB is not between 1KiB and 1MiB"},
 		"multiplier":           {"a: {redelivery: {multiplier: NaN}}", "queues.a.redelivery.multiplier: NaN"},
 		"tag":                  {`a: {tags: {"": x}}`, "queues.a.tags: the name"},
