@@ -80,12 +80,15 @@ func (s *subscription) appendDestination(b []byte, v frame.Version, d *core.Deli
 	default:
 		return appendSentTopic(b, v, "destination", d)
 	}
-	if dead {
+	switch {
+	case d.Topic != nil && (!dead || s.conn.Client.ReservedQueue(d.DeadLetter.Source)):
+		b = appendSentTopic(b, v, originalName, d)
+	case dead:
 		b = appendQueue(append(b, originalName+":"...), v, d.DeadLetter.Source)
+	}
+	if dead {
 		b = frame.AppendHeader(b, v, deathQueueName, d.DeadLetter.Source)
 		b = frame.AppendHeader(b, v, deathReasonName, deathReason(d.DeadLetter.Reason))
-	} else if d.Topic != nil {
-		b = appendSentTopic(b, v, originalName, d)
 	}
 	return b
 }
