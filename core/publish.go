@@ -368,7 +368,7 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 		}
 		if q.memory != nil {
 			before := q.journal.state.Messages
-			fits := q.memory.makeRoom(&q.rec.Config, &q.journal.state, q.lanes.tail, d.counted)
+			fits := q.memory.makeRoom(&q.rec.Config, &q.journal.state, &q.dispatch, d.counted)
 			dropped := before - q.journal.state.Messages
 			if !fits && !d.copy {
 				dropped++ // countRefused counts the skipped copies

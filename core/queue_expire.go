@@ -483,6 +483,9 @@ func (q *queue) trimBatch() bool {
 func (q *queue) needsTrimLocked(n, size int64) bool {
 	c := &q.rec.Config
 	waiting := q.journal.state.Messages - q.leases.held() + n
+	if q.memory != nil && waiting > c.MaxMessages {
+		waiting = min(waiting, q.journal.state.Messages+n-int64(q.memory.uncounted(c, &q.dispatch)))
+	}
 	return c.MaxMessages > 0 && waiting > c.MaxMessages || c.MaxBytes > 0 && waiting > 1 && q.journal.state.Bytes+size > c.MaxBytes
 }
 

@@ -29,7 +29,7 @@ func (ls *laneSet) expired(e *entry, now int64) bool {
 
 // expireUnattended makes the messages with TTLImmediate expire if no consumer is ready. Call it before taking messages.
 func (dp *dispatcher) expireUnattended() {
-	if dp.returning.Load() == 0 && dp.waiters.wakeups.waiters == 0 && dp.parked() == 0 {
+	if !dp.attended() {
 		dp.lanes.unattended = dp.lanes.durableTail
 	}
 }
@@ -45,4 +45,9 @@ func (w *Watch) setReturning(q *queue) {
 	if w.returning = q; q != nil {
 		q.dispatch.returning.Add(1)
 	}
+}
+
+// attended reports whether a consumer is ready to take messages.
+func (dp *dispatcher) attended() bool {
+	return dp.returning.Load() != 0 || dp.waiters.wakeups.waiters != 0 || dp.parked() != 0
 }

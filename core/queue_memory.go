@@ -29,6 +29,27 @@ type memoryBuffer struct {
 	onOverflow func()         // called once when OverflowClose closes the queue
 	closed     bool           // the queue overflowed and accepts no more messages
 	leased     map[Seq][]byte // records of messages that have a lease
+	prefetch   int            // see Attachment.SetPrefetch
+	takenAt    int64          // when the subscriber last took a message, in Unix milliseconds
+}
+
+// readyGraceMS is how long a subscriber counts as ready after it took a message. Even a fast subscriber pauses while
+// its write buffer is flushed.
+const readyGraceMS = 250
+
+// uncounted returns the number of messages that do not count toward MaxMessages.
+//
+// A frontend's limit covers the whole buffer, but a policy limits only the backlog. That excludes the prefetch window,
+// because a burst would otherwise drop messages for a fast subscriber. If the window is very large or unlimited, its
+// unused part is excluded only while the subscriber is ready.
+func (m *memoryBuffer) uncounted(cfg *QueueConfig, dp *dispatcher) int {
+	switch {
+	case cfg.Overflow != OverflowDropOldest || cfg.InheritedFrom("max_messages") == "":
+		return 0
+	case m.prefetch < DefaultMemoryMessages || dp.attended() || dp.clock.Now() < m.takenAt+readyGraceMS:
+		return max(len(m.leased), m.prefetch)
+	}
+	return len(m.leased)
 }
 
 // full reports whether n more messages of the given total size would exceed a limit.
@@ -74,7 +95,8 @@ func (m *memoryBuffer) rejects(cfg *QueueConfig, st *QueueState, n int, size int
 
 // makeRoom reports whether another message of the given size fits in the queue. Under OverflowDropOldest, it first
 // drops the oldest ready messages as needed.
-func (m *memoryBuffer) makeRoom(cfg *QueueConfig, st *QueueState, tail *lane, size int64) bool {
+func (m *memoryBuffer) makeRoom(cfg *QueueConfig, st *QueueState, dp *dispatcher, size int64) bool {
+	tail := dp.lanes.tail
 	if cfg.exceeded(1, size) {
 		return false // the message would not even fit in an empty queue
 	}
@@ -82,7 +104,7 @@ func (m *memoryBuffer) makeRoom(cfg *QueueConfig, st *QueueState, tail *lane, si
 		_ = m.pool.Refuse() // only counts the drop
 		m.dropOldest(st, tail)
 	}
-	for m.full(cfg, st, 1, size) {
+	for m.full(cfg, st, 1, size) && m.full(cfg, st, 1-m.uncounted(cfg, dp), size) {
 		if cfg.Overflow != OverflowDropOldest || tail.win.len() == 0 {
 			return false
 		}
@@ -170,7 +192,9 @@ func (c *Client) DeclareMemory(name string, cfg QueueConfig, o *Owner, closed fu
 			e.life.background(closed)
 		}
 	}
-	q.memory = &memoryBuffer{pool: e.budget.pool, owner: o, onOverflow: notify, leased: make(map[Seq][]byte)}
+	q.memory = &memoryBuffer{
+		pool: e.budget.pool, owner: o, onOverflow: notify, leased: make(map[Seq][]byte), prefetch: DefaultMemoryMessages,
+	}
 	info := q.infoLocked()
 	o.Account.Add(memoryQueueBytes)
 	e.queues.add(q)

@@ -117,7 +117,7 @@ func (q *queue) leaseLocked(c *candidate, o *ReceiveOptions, now int64) pick {
 	le := &q.leases.slab[i]
 	rec := c.e.rec
 	if q.memory != nil {
-		rec = q.memory.leased[le.seq]
+		rec, q.memory.takenAt = q.memory.leased[le.seq], now
 	}
 	if le.receives == 0 {
 		le.firstReceived = now

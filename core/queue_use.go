@@ -129,6 +129,16 @@ func (a Attachment) Prefetch() int {
 	return a.q.config().Prefetch
 }
 
+// SetPrefetch tells a memory queue how many messages its subscriber can take without acknowledging any. The default
+// and the maximum are DefaultMemoryMessages.
+func (a Attachment) SetPrefetch(messages int) {
+	if q := a.q; q != nil && q.memory != nil {
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		q.memory.prefetch = min(messages, DefaultMemoryMessages)
+	}
+}
+
 // Close unregisters the subscriber. Call it exactly once.
 func (a Attachment) Close() {
 	if q := a.q; q != nil {

@@ -50,6 +50,12 @@ func (c *conn) consume(s *source) {
 		options.Serialize = &c.replayer.delivering
 	}
 	s.conn, s.consumer = c, c.Consume(s.queue, options, s)
+	if s.kind == sourceReliable {
+		c.Lock()
+		credit, _ := s.CreditLocked()
+		c.Unlock()
+		s.consumer.SetPrefetch(credit)
+	}
 	c.Lock()
 	defer c.Unlock()
 	switch s.kind {

@@ -179,6 +179,9 @@ func (c *Conn) WaitConsumers() {
 // the limit is up to the Sink.
 func (k *Consumer) Prefetch() int { return k.attachment.Prefetch() }
 
+// SetPrefetch reports the limit that the Sink applies; see [core.Attachment.SetPrefetch].
+func (k *Consumer) SetPrefetch(messages int) { k.attachment.SetPrefetch(messages) }
+
 // StartLocked begins delivery. Call it at most once.
 func (k *Consumer) StartLocked() {
 	k.started = true

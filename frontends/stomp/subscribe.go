@@ -226,6 +226,7 @@ func (c *conn) addSubscription(s *subscription, receipt string) {
 	s.number = c.subCount
 	c.subs[s.key], c.byNumber[s.number] = s, s
 	c.Unlock()
+	s.consumer.SetPrefetch(s.maxMessages)
 	c.Announce()
 	c.Lock()
 	defer c.Unlock()

@@ -169,23 +169,54 @@ func TestActiveMQExampleRemovesDeadLettersIdleQueuesAndOfflineSubscribers(t *tes
 	})
 }
 
-func TestActiveMQExampleLimitsPrefetchAndSlowSubscribers(t *testing.T) {
+func TestActiveMQExampleLimitsPrefetch(t *testing.T) {
 	withActiveMQExample(t, func(t *testing.T, n *exampleNode) {
 		c := n.login("app")
 		c.Subscribe(t, "VConsumers.a.orders", "client")
 		c.Must(t, "SUBSCRIBE", "", "id", "durable", "destination", "/topic/orders", "ack", "client", "activemq.subscriptionName", "d")
-		c.Must(t, "SUBSCRIBE", "", "id", "slow", "destination", "/topic/orders", "ack", "client")
+		c.Must(t, "SUBSCRIBE", "", "id", "fast", "destination", "/topic/orders", "ack", "client")
+		synctest.Wait()
 		n.publish(1100)
 		got := readUntilIdle(c)
-		for id, want := range map[string]int{"VConsumers.a.orders": 1000, "durable": 200, "slow": 256} {
+		for id, want := range map[string]int{"VConsumers.a.orders": 1000, "durable": 200, "fast": 1100} {
 			if len(got[id]) != want {
 				t.Fatalf("subscription %s got %d messages, want %d", id, len(got[id]), want)
 			}
 		}
-		if last := got["slow"][255]; last != "1099" {
-			t.Errorf("the slow subscriber's last message is %s, want the newest", last)
-		}
 	}, "stomp.prefetch=5000")
+}
+
+func TestActiveMQExampleKeepsTheNewestMessagesForASlowSubscriber(t *testing.T) {
+	withActiveMQExample(t, func(t *testing.T, n *exampleNode) {
+		c, ack := n.login("app"), ""
+		c.Must(t, "SUBSCRIBE", "", "id", "slow", "destination", "/topic/orders", "ack", "client", "prefetch-count", "300")
+		synctest.Wait()
+		n.publish(300)
+		for range 300 {
+			ack = c.Next(t).Headers["ack"]
+		}
+		synctest.Wait()
+		n.publish(1000)
+		c.Must(t, "ACK", "", "id", ack)
+		for want := 1000 - 256; want < 1000; want++ {
+			if got := c.Next(t).Body; got != strconv.Itoa(want) {
+				t.Fatalf("got message %s, want %d", got, want)
+			}
+		}
+	})
+}
+
+func TestDeadLetterOfADurableSubscriptionNamesItsTopic(t *testing.T) {
+	withActiveMQExample(t, func(t *testing.T, n *exampleNode) {
+		c := n.login("admin")
+		c.Must(t, "SUBSCRIBE", "", "id", "d", "destination", "/topic/orders", "ack", "client", "activemq.subscriptionName", "d")
+		n.publish(1)
+		c.Must(t, "NACK", "", "id", c.Next(t).Headers["ack"], "requeue", "false")
+		c.Subscribe(t, "ActiveMQ.DLQ", "auto")
+		if h := c.Next(t).Headers; h["original-destination"] != "/topic/orders" || h["x-first-death-queue"] != "dsub/admin/d" {
+			t.Errorf("wrong source in %v", h)
+		}
+	})
 }
 
 func TestActiveMQExampleMakesEveryTopicVirtual(t *testing.T) {
