@@ -406,6 +406,12 @@ func (q *queue) dropLeased(seqs []Seq, setAside bool) error {
 // startTrimLocked starts dropping the oldest messages in the background if the queue is over its limits and uses
 // OverflowDropOldest.
 func (q *queue) startTrimLocked() {
+	if m := q.memory; m != nil && m.prefetch == DefaultMemoryMessages &&
+		q.journal.state.Messages-int64(len(m.leased)) > q.rec.Config.MaxMessages && m.uncounted(&q.rec.Config, &q.dispatch) > len(m.leased) {
+		// The subscriber may stall before it has taken this burst, so check again later.
+		q.scheduleExpiryLocked(q.engine.clock.Now() + readyGraceMS)
+		q.armLocked()
+	}
 	if q.trimming || q.rec.Config.Overflow != OverflowDropOldest || !q.needsTrimLocked(0, 0) {
 		return
 	}

@@ -49,6 +49,7 @@ func (q *queue) tick() {
 	}
 	if q.expiryScanAt != 0 && q.expiryScanAt <= now {
 		q.expiryScanAt = 0
+		q.startTrimLocked()
 		q.startExpiryLocked()
 	}
 	if freed > 0 {

@@ -206,6 +206,19 @@ func TestActiveMQExampleKeepsTheNewestMessagesForASlowSubscriber(t *testing.T) {
 	})
 }
 
+func TestActiveMQExampleTrimsABurstForAStalledSubscriber(t *testing.T) {
+	withActiveMQExample(t, func(t *testing.T, n *exampleNode) {
+		c := n.login("app")
+		c.Must(t, "SUBSCRIBE", "", "id", "auto", "destination", "/topic/orders")
+		synctest.Wait()
+		n.publish(9000)
+		time.Sleep(2 * time.Second)
+		if got := readUntilIdle(c)["auto"]; len(got) < 256 || len(got) == 9000 || got[len(got)-256] != "8744" {
+			t.Errorf("got %d messages, want a gap before the newest 256", len(got))
+		}
+	})
+}
+
 func TestDeadLetterOfADurableSubscriptionNamesItsTopic(t *testing.T) {
 	withActiveMQExample(t, func(t *testing.T, n *exampleNode) {
 		c := n.login("admin")
