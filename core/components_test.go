@@ -78,7 +78,8 @@ func TestAttemptCacheRejectsExpiredOrChangedAttempts(t *testing.T) {
 func TestDedupOverlayWaitsForOriginalBatch(t *testing.T) {
 	overlay := dedupOverlay{{1}: {batch: 7}}
 	overlay.durable(6, []dedupKey{{1}}) // the entry belongs to batch 7, so committing batch 6 must keep it
-	pending := []pendingMessage{{dedup: dedupKey{1}}, {dedup: dedupKey{2}}, {dedup: dedupKey{2}}}
+	key := func(b byte) dedupKeys { return dedupKeys{byScope: [2]dedupKey{DedupQueue: {b}}} }
+	pending := []pendingMessage{{dedup: key(1)}, {dedup: key(2)}, {dedup: key(2)}}
 	fresh, _, batch, err := overlay.findDuplicates(&dedupIndex{clock: newTestSequencer().clock}, 1, pending)
 	if fresh != 1 || batch != 7 || err != nil {
 		t.Errorf("got %d new messages, batch %d, error %v; want 1, 7, nil", fresh, batch, err)

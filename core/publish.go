@@ -22,7 +22,7 @@ type pendingMessage struct {
 	at       int64 // enqueue time
 	due      int64 // delivery time; 0 if not delayed
 	lane     Place
-	dedup    dedupKey
+	dedup    dedupKeys
 	hasID    bool // the message has a deduplication ID
 	copy     bool // created by a topic binding or a route
 	skip     skipReason
@@ -213,7 +213,7 @@ func (d *pendingMessage) assignLane(m *Message, cfg *QueueConfig) {
 		d.lane = Place{Kind: PlaceGroup, N: groupHash(m.Group)}
 		d.hasID = m.DedupID != ""
 		if d.hasID {
-			d.dedup = dedupHash(cfg, m)
+			d.dedup = newDedupKeys(cfg.DedupScope, m)
 		}
 	case cfg.Kind == KindPriority:
 		d.lane = Place{Kind: PlacePriority, N: uint64(MaxPriority - m.Priority)}
@@ -396,7 +396,7 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 		delta.tail = d.seq
 		if d.hasID {
 			q.dedup.add(q.engine.dedup, batch, q.journal.qid, d)
-			delta.dedup = append(delta.dedup, d.dedup)
+			delta.dedup = append(delta.dedup, d.dedup.current())
 		}
 		delta.firstExpiry = earliest(delta.firstExpiry, q.rec.Config.deadLetterAt(d.rec))
 		if d.lane.Kind == PlaceDelayed {

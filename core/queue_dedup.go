@@ -25,17 +25,23 @@ const (
 	dedupMinutes = int64(dedupWindow/time.Minute) + 1 // number of one-minute buckets that dedupWindow can overlap
 )
 
-// dedupHash hashes the message's deduplication ID, and also its group if the scope is DedupGroup. The queue
-// is not hashed, because it is already part of the storage key.
-func dedupHash(cfg *QueueConfig, m *Message) dedupKey {
-	b := make([]byte, 0, len(m.Group)+1+len(m.DedupID))
-	if cfg.DedupScope == DedupGroup {
-		b = append(b, m.Group...)
-	}
-	b = append(append(b, 0), m.DedupID...)
-	sum := sha256.Sum256(b)
-	return dedupKey(sum[:16])
+// dedupKeys holds a message's key in each scope. Its entry is stored under the key for the queue's current scope.
+// Lookups try both keys, because the scope may have changed since the original was sent.
+type dedupKeys struct {
+	byScope [2]dedupKey
+	scope   DedupScope
 }
+
+// newDedupKeys hashes the message's deduplication ID with and without its group. The queue is not hashed, because it is
+// already part of the storage key.
+func newDedupKeys(scope DedupScope, m *Message) dedupKeys {
+	b := append(make([]byte, 0, 260), m.Group...) // the constant capacity keeps the buffer on the stack
+	b = append(append(b, 0), m.DedupID...)
+	inQueue, inGroup := sha256.Sum256(b[len(m.Group):]), sha256.Sum256(b)
+	return dedupKeys{[2]dedupKey{DedupQueue: dedupKey(inQueue[:16]), DedupGroup: dedupKey(inGroup[:16])}, scope}
+}
+
+func (k *dedupKeys) current() dedupKey { return k.byScope[k.scope] }
 
 // dedupOverlay holds the deduplication entries of one queue that are not durable yet.
 type dedupOverlay map[dedupKey]pendingDedup
@@ -63,25 +69,23 @@ func (o dedupOverlay) findDuplicates(x *dedupIndex, qid QID, pending []pendingMe
 	for i := range pending {
 		d := &pending[i]
 		d.original, d.sameAs = nil, nil
-		if p, ok := o[d.dedup]; ok && d.at-p.sentAt < dedupWindow.Milliseconds() {
-			d.original, waitFor = &p.dedupEntry, max(waitFor, p.batch)
-			continue
-		}
-		if d.original, err = x.find(qid, d.dedup, max(d.at, now)); err != nil {
+		original, n, err := o.findOriginal(x, qid, d, max(d.at, now))
+		if err != nil {
 			return 0, 0, 0, err
 		}
-		if d.original != nil {
+		if original != nil {
+			d.original, waitFor = original, max(waitFor, n)
 			continue
 		}
 		if len(pending) > 1 {
-			if first := batch[d.dedup]; first != nil {
+			if first := batch[d.dedup.current()]; first != nil {
 				d.sameAs = first
 				continue
 			}
 			if batch == nil {
 				batch = make(map[dedupKey]*pendingMessage)
 			}
-			batch[d.dedup] = d
+			batch[d.dedup.current()] = d
 		}
 		fresh++
 		size += d.counted
@@ -89,28 +93,47 @@ func (o dedupOverlay) findDuplicates(x *dedupIndex, qid QID, pending []pendingMe
 	return fresh, size, waitFor, nil
 }
 
+// findOriginal returns the entry of the earlier publish that d duplicates, or nil. If that entry is not durable yet, it
+// also returns the number of its commit batch.
+func (o dedupOverlay) findOriginal(x *dedupIndex, qid QID, d *pendingMessage, now int64) (e *dedupEntry, batch uint64, err error) {
+	for _, scope := range [...]DedupScope{DedupGroup, DedupQueue} {
+		key := d.dedup.byScope[scope]
+		p, ok := o[key]
+		if ok && d.at-p.sentAt < dedupWindow.Milliseconds() {
+			e = new(p.dedupEntry)
+		} else if e, err = x.find(qid, scope, key, now); err != nil {
+			return nil, 0, err
+		}
+		// An entry without a group keeps the scope in which it was stored.
+		if e != nil && (d.dedup.scope == DedupQueue || e.group == 0 || e.group == d.lane.N) {
+			return e, p.batch, nil
+		}
+	}
+	return nil, 0, nil
+}
+
 // add stores a message's deduplication entry in the same batch as the message.
 func (o *dedupOverlay) add(x *dedupIndex, batch *commitBatch, qid QID, d *pendingMessage) {
-	entry := dedupEntry{seq: d.seq, id: d.id, sentAt: d.at}
+	entry := dedupEntry{seq: d.seq, id: d.id, sentAt: d.at, group: d.lane.N}
+	key := d.dedup.current()
 	if *o == nil {
 		*o = make(dedupOverlay)
 	}
-	(*o)[d.dedup] = pendingDedup{dedupEntry: entry, batch: batch.n}
+	(*o)[key] = pendingDedup{dedupEntry: entry, batch: batch.n}
 	minute := uint32(d.at / minuteMS)
-	x.filter.add(minute, qid, d.dedup)
-	key := d.dedup
-	batch.put(change.Edit{Kind: change.EditPutDedup, Ref: Ref{QID: qid}, Minute: minute, Key: key[:], Value: entry.append(make([]byte, 0, 33))})
+	x.filter.add(minute, qid, d.dedup.scope, key)
+	batch.put(change.Edit{Kind: change.EditPutDedup, Ref: Ref{QID: qid}, Minute: minute, Key: key[:], Value: entry.append(make([]byte, 0, 41))})
 	x.arm()
 }
 
 // dedupFilter tells when a deduplication ID is certainly new, which saves a storage read. It keeps one Bloom filter for
-// each minute's IDs, at about 1.5 bytes per ID.
+// each minute and scope, at about 1.5 bytes per ID.
 //
 // There are no filters for the minutes before the engine started. Those minutes must be checked in storage.
 type dedupFilter struct {
 	mu      sync.Mutex
 	from    uint32 // first minute covered by the filters
-	minutes map[uint32]*bloom
+	minutes map[uint32]*[2]bloom
 }
 
 // bloom is a Bloom filter that grows by adding blocks. Each block holds a fixed number of keys (bloomKeys).
@@ -145,14 +168,13 @@ func (k dedupKey) bits(q QID, visit func(word, bit uint32) bool) bool {
 	return true
 }
 
-func (f *dedupFilter) add(minute uint32, q QID, k dedupKey) {
+func (f *dedupFilter) add(minute uint32, q QID, scope DedupScope, k dedupKey) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	b := f.minutes[minute]
-	if b == nil {
-		b = &bloom{}
-		f.minutes[minute] = b
+	if f.minutes[minute] == nil {
+		f.minutes[minute] = new([2]bloom)
 	}
+	b := &f.minutes[minute][scope]
 	if len(b.blocks) == 0 || b.n == bloomKeys {
 		b.blocks, b.n = append(b.blocks, new([bloomWords]uint64)), 0
 	}
@@ -161,9 +183,17 @@ func (f *dedupFilter) add(minute uint32, q QID, k dedupKey) {
 	k.bits(q, func(word, bit uint32) bool { block[word] |= 1 << bit; return true })
 }
 
-func (f *dedupFilter) maybe(minute uint32, q QID, k dedupKey) bool {
+// candidates reports which minutes may have an entry for k. Element i stands for the minute last-i.
+func (f *dedupFilter) candidates(last uint32, q QID, scope DedupScope, k dedupKey) (found [dedupMinutes]bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	for i := range min(last, uint32(dedupMinutes)) {
+		found[i] = f.maybeLocked(last-i, q, scope, k)
+	}
+	return found
+}
+
+func (f *dedupFilter) maybeLocked(minute uint32, q QID, scope DedupScope, k dedupKey) bool {
 	if minute < f.from {
 		return true
 	}
@@ -171,7 +201,7 @@ func (f *dedupFilter) maybe(minute uint32, q QID, k dedupKey) bool {
 	if b == nil {
 		return false
 	}
-	for _, block := range b.blocks {
+	for _, block := range b[scope].blocks {
 		if k.bits(q, func(word, bit uint32) bool { return block[word]&(1<<bit) != 0 }) {
 			return true
 		}
@@ -196,7 +226,7 @@ func (x *dedupIndex) start() error {
 	// The Bloom filters start empty, but storage may hold IDs from earlier in this minute. The filters are therefore
 	// reliable only from the next minute on.
 	x.filter.from = uint32(x.clock.Now()/minuteMS) + 1
-	x.filter.minutes = make(map[uint32]*bloom)
+	x.filter.minutes = make(map[uint32]*[2]bloom)
 	x.timer = time.AfterFunc(time.Hour, x.expire)
 	x.timer.Stop()
 	_, ok, err := x.store.DedupFrom()
@@ -214,13 +244,13 @@ func (x *dedupIndex) start() error {
 
 // find returns the stored deduplication entry for k, or nil if it is missing or expired. It checks a Bloom filter
 // first, so looking up a new key rarely reads storage.
-func (x *dedupIndex) find(qid QID, k dedupKey, now int64) (*dedupEntry, error) {
-	last := now / minuteMS
-	for m := last; m > last-dedupMinutes && m > 0; m-- {
-		if !x.filter.maybe(uint32(m), qid, k) {
+func (x *dedupIndex) find(qid QID, scope DedupScope, k dedupKey, now int64) (*dedupEntry, error) {
+	last := uint32(now / minuteMS)
+	for age, maybe := range x.filter.candidates(last, qid, scope, k) {
+		if !maybe {
 			continue
 		}
-		b, err := x.store.Dedup(uint32(m), qid, k)
+		b, err := x.store.Dedup(last-uint32(age), qid, k)
 		if err != nil {
 			return nil, err
 		}
@@ -252,7 +282,7 @@ func (x *dedupIndex) expire() {
 	}
 	below := uint32(x.clock.Now()/minuteMS - dedupMinutes + 1)
 	x.filter.mu.Lock()
-	maps.DeleteFunc(x.filter.minutes, func(m uint32, _ *bloom) bool { return m < below })
+	maps.DeleteFunc(x.filter.minutes, func(m uint32, _ *[2]bloom) bool { return m < below })
 	live := len(x.filter.minutes) > 0
 	x.filter.mu.Unlock()
 	from, ok, err := x.store.DedupFrom()

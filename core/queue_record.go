@@ -176,14 +176,15 @@ func decodeLaneState(b []byte) (laneState, error) {
 type dedupEntry struct {
 	seq    Seq
 	id     MessageID
-	sentAt int64 // Unix milliseconds
+	sentAt int64  // Unix milliseconds
+	group  uint64 // hash of the message group; 0 if an older version stored the entry
 }
 
 func (d dedupEntry) append(b []byte) []byte {
 	b = append(b, dedupVersion)
 	b = binary.BigEndian.AppendUint64(b, uint64(d.seq))
 	b = binary.BigEndian.AppendUint64(b, uint64(d.sentAt))
-	return append(b, d.id[:]...)
+	return binary.BigEndian.AppendUint64(append(b, d.id[:]...), d.group) // older versions ignore trailing bytes
 }
 
 func decodeDedup(b []byte) (dedupEntry, error) {
@@ -191,6 +192,9 @@ func decodeDedup(b []byte) (dedupEntry, error) {
 	v := r.Byte()
 	d := dedupEntry{seq: Seq(r.Uint64()), sentAt: int64(r.Uint64())}
 	copy(d.id[:], r.Take(16))
+	if len(r.Rest) > 0 {
+		d.group = r.Uint64()
+	}
 	if r.Failed || v != dedupVersion {
 		return dedupEntry{}, fmt.Errorf("decode deduplication entry: %w", ErrCorrupt)
 	}

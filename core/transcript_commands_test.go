@@ -83,8 +83,8 @@ func (c *call) configure(cfg *core.QueueConfig) {
 	if v, ok := c.take("dedup"); ok {
 		cfg.ContentDedup = v == "content"
 	}
-	if v, ok := c.take("scope"); ok && v == "group" {
-		cfg.DedupScope = core.DedupGroup
+	if v, ok := c.take("scope"); ok {
+		cfg.DedupScope = map[string]core.DedupScope{"queue": core.DedupQueue, "group": core.DedupGroup}[v]
 	}
 	if v, ok := c.take("expired"); ok {
 		cfg.ExpiredToDLQ = v == "dlq"
