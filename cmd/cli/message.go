@@ -80,6 +80,8 @@ func addPub(cmd *cobra.Command, std streams, c *client, send func(ctx context.Co
 		switch {
 		case p.lines && !fromInput:
 			return failf(exitUsage, "--lines reads standard input and cannot be combined with a BODY argument")
+		case p.lines && p.message.DedupID != "":
+			return failf(exitUsage, "--lines cannot be combined with --dedup-id: every line after the first would be a duplicate")
 		case p.lines:
 			return p.sendLines(std.in, send)
 		case fromInput:

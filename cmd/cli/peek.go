@@ -60,6 +60,9 @@ func newQueuePeekCommand(std streams, c *client) *cobra.Command {
 	cmd.Flags().BoolVar(&all, "all", false, "show all messages")
 	cmd.Flags().StringVar(&after, "after", "", "continue from the cursor printed by an earlier peek")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
+		if all && cmd.Flags().Changed("count") {
+			return failf(exitUsage, "--all cannot be combined with --count")
+		}
 		if all {
 			maxCount = 0
 		} else if maxCount < 1 {

@@ -33,6 +33,7 @@ type settingFlags struct {
 type settingValue struct {
 	field configs.Field
 	text  string
+	uses  int // how often the flag was given
 }
 
 // String implements pflag.Value.
@@ -41,6 +42,7 @@ func (v *settingValue) String() string { return v.text }
 // Set implements pflag.Value.
 func (v *settingValue) Set(s string) error {
 	v.text = s
+	v.uses++
 	return nil
 }
 
@@ -115,6 +117,9 @@ func newSettingFlags(list []plugins.Plugin) *settingFlags {
 		v := &settingValue{field: f, text: f.Readable(f.Default)}
 		s.values = append(s.values, v)
 		flag := flags.VarPF(v, f.Flag, "", settingHelp(f))
+		if f.Kind == "list" {
+			flag.DefValue = strings.ReplaceAll(flag.DefValue, ",", ", ") // lets the help wrap a long list
+		}
 		flag.Annotations = map[string][]string{groupAnnotation: {settingGroup(f)}}
 		if f.Kind == "bool" {
 			flag.NoOptDefVal = "true"
@@ -153,6 +158,11 @@ func (s *settingFlags) loadAndCheck(cmd *cobra.Command, w io.Writer, warn func(i
 		return nil, failf(exitUsage, "--data and --memory are mutually exclusive")
 	}
 	loaded, err := s.load(cmd)
+	for _, v := range s.values {
+		if v.uses > 1 && v.field.Kind == "list" {
+			loaded.Warnings = append(loaded.Warnings, "only the last --"+v.field.Flag+" is used; separate several values with commas")
+		}
+	}
 	warn(w, loaded)
 	if err := errors.Join(err, node.Check(loaded, s.plugins)); err != nil {
 		return nil, fail(exitUsage, err)

@@ -46,7 +46,7 @@ type handler func(a *backend, r *http.Request, body []byte) (status int, respons
 // api wraps a handler that needs the engine. If this node has no engine, the request is relayed to the primary.
 //
 // The wrapper reads the request body before it acquires the engine, so that a slow upload cannot delay the engine's
-// shutdown. The body may have up to maxBody bytes. If maxBody is 0, the body is not read.
+// shutdown. The body may have up to maxBody bytes. If maxBody is 0, the request must have no body.
 func (s *Server) api(maxBody int64, h handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if s.backend.Load() == nil {
@@ -70,6 +70,9 @@ func (s *Server) api(maxBody int64, h handler) http.Handler {
 				s.respond(w, r, 0, nil, err)
 				return
 			}
+		} else if err := checkNoBody(r); err != nil {
+			s.respond(w, r, 0, nil, err)
+			return
 		}
 		status, response, err := s.call(h, r, body)
 		s.respond(charged, r, status, response, err)

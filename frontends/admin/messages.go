@@ -35,8 +35,8 @@ func (a *backend) publish(r *http.Request, b []byte) (int, any, error) {
 		return 0, nil, err
 	}
 	for i := range msgs {
-		if n, limit := messageBytes(&msgs[i]), q.Config.MaxMessageBytes; limit > 0 && n > limit {
-			return 0, nil, fmt.Errorf("%w: %d bytes exceeds the queue's limit of %d", core.ErrTooLarge, n, limit)
+		if err := checkSuitsQueue(&msgs[i], &q.Config); err != nil {
+			return 0, nil, err
 		}
 	}
 	out, err := a.client.Publish(r.Context(), r.PathValue("queue"), msgs, nil)
@@ -48,6 +48,21 @@ func (a *backend) publish(r *http.Request, b []byte) (int, any, error) {
 		res.Messages[i] = Published{ID: p.ID.String(), Sequence: uint64(p.Seq), Duplicate: p.Duplicate}
 	}
 	return http.StatusOK, res, nil
+}
+
+// checkSuitsQueue rejects a message that is too large for a queue, or that has an option which the queue would ignore.
+// If the queue has routes, the option may take effect in another queue.
+func checkSuitsQueue(m *core.Message, c *core.QueueConfig) error {
+	switch n := messageBytes(m); {
+	case c.MaxMessageBytes > 0 && n > c.MaxMessageBytes:
+		return fmt.Errorf("%w: %d bytes exceeds the queue's limit of %d", core.ErrTooLarge, n, c.MaxMessageBytes)
+	case !c.Routes.Empty():
+	case m.DedupID != "" && c.Kind != core.KindFIFO:
+		return fmt.Errorf("%w: dedup_id requires a FIFO queue", core.ErrInvalidArgument)
+	case m.Delay > 0 && (c.Kind == core.KindFIFO || c.Kind == core.KindMemory):
+		return fmt.Errorf("%w: a message in a FIFO or memory queue cannot have its own delay", core.ErrInvalidArgument)
+	}
+	return nil
 }
 
 // coreMessages validates and converts the messages of a request.
@@ -211,6 +226,11 @@ func (a *backend) receive(r *http.Request, b []byte) (int, any, error) {
 			return 0, nil, fmt.Errorf("%w: visibility must not be negative", core.ErrInvalidArgument)
 		}
 	}
+	if req.AttemptID != "" {
+		if q, err := a.client.Queue(r.Context(), r.PathValue("queue")); err == nil && q.Config.Kind != core.KindFIFO {
+			return 0, nil, fmt.Errorf("%w: attempt_id requires a FIFO queue", core.ErrInvalidArgument)
+		}
+	}
 	got, err := a.client.Receive(r.Context(), r.PathValue("queue"), o, nil)
 	if err != nil {
 		return 0, nil, err
@@ -242,6 +262,9 @@ func (a *backend) settle(r *http.Request, b []byte) (int, any, error) {
 		}
 		if x.Delay < 0 {
 			return 0, nil, fmt.Errorf("%w: delay must not be negative", core.ErrInvalidArgument)
+		}
+		if x.Delay > 0 && (action == core.SettleDelete || action == core.SettleDeadLetter) {
+			return 0, nil, fmt.Errorf("%w: the action %s takes no delay", core.ErrInvalidArgument, x.Action)
 		}
 		settlements[i] = core.Settlement{Handle: x.Receipt, Action: action, Delay: time.Duration(x.Delay)}
 	}

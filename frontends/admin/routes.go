@@ -33,7 +33,7 @@ type route struct {
 
 // routes lists everything that the admin listener serves.
 func (s *Server) routes(metrics http.Handler) []route {
-	all := slices.Concat(s.monitoringRoutes(metrics, roleMonitor), s.engineRoutes(), s.nodeRoutes())
+	all := slices.Concat(s.monitoringRoutes(metrics, roleMonitor), s.rejectUnusedQuery(slices.Concat(s.engineRoutes(), s.nodeRoutes())))
 	for name, h := range s.options.Plugins {
 		all = append(all, s.pluginRoute(name, h))
 	}
@@ -79,7 +79,7 @@ func (s *Server) engineRoutes() []route {
 		{"GET /api/v1/sessions", roleMonitor, "session.list", noBody(sessions(s.options.Sessions).list)},
 		{"DELETE /api/v1/sessions/{session...}", roleOperator, "session.delete", noBody(sessions(s.options.Sessions).delete)},
 		{"GET /api/v1/queues/{queue}/consumers", roleMonitor, "connection.list", noBody(s.conns.list)},
-		{"GET /api/v1/dead-letters", roleMonitor, "queue.list", noBody((*backend).deadLetters)},
+		{"GET /api/v1/dead-letters", roleMonitor, "dead_letter.list", noBody((*backend).deadLetters)},
 		{"GET /api/v1/queues", roleMonitor, "queue.list", noBody((*backend).listQueues)},
 		{"POST /api/v1/queues", roleOperator, "queue.create", withBody((*backend).createQueue)},
 		{"GET /api/v1/queues/{queue}", roleMonitor, "queue.get", noBody((*backend).getQueue)},

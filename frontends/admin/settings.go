@@ -36,13 +36,16 @@ func parseSettings(b []byte) (Settings, error) {
 	return s, err
 }
 
-// checkKind enforces two rules that the engine does not check itself:
+// checkKind enforces rules that the engine does not check itself:
 //   - Memory queues cannot be configured.
 //   - Only FIFO queues may have deduplication settings.
+//   - FIFO queues always record deliveries synchronously.
 func checkKind(c core.QueueConfig) error {
 	switch {
 	case c.Kind == core.KindMemory:
 		return fmt.Errorf("%w: a memory queue belongs to a session and cannot be changed", core.ErrInvalidConfig)
+	case c.Kind == core.KindFIFO && c.Marks != core.MarksSync:
+		return fmt.Errorf("%w: marks must be sync for a FIFO queue", core.ErrInvalidConfig)
 	case c.Kind != core.KindFIFO && (c.ContentDedup || c.DedupScope != core.DedupQueue):
 		return fmt.Errorf("%w: content_dedup and dedup_scope require a FIFO queue", core.ErrInvalidConfig)
 	}

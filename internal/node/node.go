@@ -8,6 +8,7 @@ import (
 	"io"
 	"log/slog"
 	"maps"
+	"slices"
 	"sync/atomic"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -78,7 +79,7 @@ func Run(ctx context.Context, o Options) (*Node, error) {
 	if n.files, err = openFiles(n.config, n.plugins, n.log); err != nil {
 		return nil, err
 	}
-	for _, warning := range append(n.files.warnings(n.plugins), adminWarnings(n.config)...) {
+	for _, warning := range slices.Concat(n.files.warnings(n.plugins), adminWarnings(n.config), queueWarnings(n.config)) {
 		n.log.Warn(warning)
 	}
 	if n.audit, err = openAudit(n.config.Log.AuditFile, n.log); err != nil {

@@ -176,3 +176,22 @@ func (p provisioner) createBinding(ctx context.Context, b configs.Binding) error
 	}
 	return nil
 }
+
+// queueWarnings reports queue settings that have no effect. They are not errors, because older versions accepted them.
+func queueWarnings(c configs.Config) (warnings []string) {
+	check := func(key string, q *configs.Queue) {
+		if m := q.Redelivery.Multiplier; m != nil && *m > 0 && *m < 1 {
+			warnings = append(warnings, key+".redelivery.multiplier is below 1, so the delay stays constant")
+		}
+	}
+	for _, q := range c.Queues {
+		check("queues."+q.Name, &q)
+	}
+	for i, p := range c.Policies {
+		check(fmt.Sprintf("policies[%d]", i), &p.Queue)
+	}
+	if c.AutoCreateQueue != nil {
+		check("auto_create_queue", c.AutoCreateQueue)
+	}
+	return warnings
+}

@@ -106,7 +106,21 @@ func ParseRequest(b []byte) (Settings, error) {
 			return nil, errors.New("kind: expected a string")
 		}
 	}
-	return s, s.SetKind(kind)
+	return s, cmp.Or(s.SetKind(kind), s.checkEffective())
+}
+
+// checkEffective reports a setting that the engine would accept but ignore.
+func (s Settings) checkEffective() error {
+	if m, _ := s["redelivery.multiplier"].(float64); m > 0 && m < 1 {
+		return invalid("redelivery.multiplier %v cannot shorten the delay: use 1 or more", m)
+	}
+	unsetKeys, _ := s[UnsetKey].([]string)
+	for _, key := range unsetKeys {
+		if s[key] != nil {
+			return invalid("%s is both set and unset", key)
+		}
+	}
+	return nil
 }
 
 // decode adds the settings in a JSON object to s. It returns the members of the object that it did not recognize.
