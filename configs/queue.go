@@ -28,7 +28,7 @@ type Queue struct {
 	MaxMessages       *int64         `yaml:"max_messages" min:"0" max:"4611686018427387904" doc:"Maximum number of messages (default 0, unlimited)."`
 	MaxSize           *int64         `yaml:"max_size" min:"0" max:"4194304TiB" unit:"bytes" doc:"Maximum total size of all messages (default 0, unlimited)."`
 	Overflow          string         `yaml:"overflow" oneof:"reject|drop-oldest" doc:"Policy when max_messages or max_size is reached (default reject). With drop-oldest, in-flight messages are never dropped and do not count toward max_messages."`
-	ContentDedup      *bool          `yaml:"content_dedup" doc:"FIFO only: if a message has no deduplication ID, use a hash of its body as the ID (default false)."`
+	ContentDedup      *bool          `yaml:"content_dedup" doc:"FIFO only: if a message has no deduplication ID, use a hash of its body as the ID (default false, or true if SQS creates the queue on first use)."`
 	DedupScope        string         `yaml:"dedup_scope" oneof:"queue|group" doc:"FIFO only: whether duplicates are detected across the whole queue (the default) or within each message group."`
 	Marks             string         `yaml:"marks" oneof:"async|sync" doc:"With 'sync', a receive waits until the broker has recorded the delivery on disk. With 'async' (the default), it does not wait. FIFO queues always wait."`
 	CopyTo            []string       `yaml:"copy_to" doc:"Up to 16 queues that receive a copy of each message sent to this queue."`
@@ -69,7 +69,7 @@ func (q Queue) deadLetterKindDiffers() bool {
 // Redelivery configures the backoff after a failed delivery.
 type Redelivery struct {
 	Delay      *time.Duration `yaml:"delay" min:"0s" max:"12h" doc:"Delay after the first rejection, such as a STOMP NACK (default 0s)."`
-	Multiplier *float64       `yaml:"multiplier" min:"0" max:"1000" doc:"Factor applied to the delay after each further failure (default 1)."`
+	Multiplier *float64       `yaml:"multiplier" min:"0" max:"1000" doc:"Factor applied to the delay after each further failure. With 0 (the default) or 1, the delay stays constant."`
 	MaxDelay   *time.Duration `yaml:"max_delay" min:"0s" max:"12h" doc:"Maximum delay (default 0s, unlimited)."`
 
 	AfterTimeout *bool `yaml:"after_timeout" doc:"Also apply the delay after an SQS or REST visibility timeout (default false)."`

@@ -147,9 +147,9 @@ func (m *importer) section(key string, v *hocon.Value) {
 		m.each(v, key, func(name string, v *hocon.Value) bool {
 			switch name {
 			case "region":
-				m.put("sqs.region", v.Text(), v)
+				m.put("sqs.region", m.text(v), v)
 			case "accountId":
-				m.put("sqs.account", v.Text(), v)
+				m.put("sqs.account", m.text(v), v)
 			default:
 				return false
 			}
@@ -158,26 +158,46 @@ func (m *importer) section(key string, v *hocon.Value) {
 	case "auto-create-queues":
 		m.autoCreate(v)
 	case "queues-storage":
-		if m.enabled(v) {
-			m.warn(v, "queues-storage: the file %q is not read, but can be imported separately; all queues are stored in node.data", v.Get("path").Text())
-		}
+		m.storage(v, key, "path", "the file%s is not read, but can be imported separately; all queues are stored in node.data")
 	case "messages-storage":
-		if m.enabled(v) {
-			m.warn(v, "messages-storage: the database %q is not read; messages are kept in node.data", v.Get("uri").Text())
-		}
+		m.storage(v, key, "uri", "the database%s is not read; messages are kept in node.data")
 	default:
 		m.warn(v, "%s: no equivalent setting; ignored", key)
 	}
 }
 
+// storage warns if one of ElasticMQ's storage sections is enabled. The warning has a placeholder for the location.
+func (m *importer) storage(v *hocon.Value, key, locationKey, warning string) {
+	m.each(v, key, func(name string, _ *hocon.Value) bool {
+		return slices.Contains([]string{"enabled", locationKey, "driver-class", "username", "password", "prune-data-on-init"}, name)
+	})
+	if !m.enabled(v) {
+		return
+	}
+	location := m.text(v.Get(locationKey))
+	if location != "" {
+		location = " " + strconv.Quote(location)
+	}
+	m.warn(v, "%s: %s", key, fmt.Sprintf(warning, location))
+}
+
+// text returns the string v, or "" if v is missing or null. It records an error for a list or an object.
+func (m *importer) text(v *hocon.Value) string {
+	if v.Kind() != hocon.Text && v.Kind() != hocon.Null {
+		m.fail("import: %s: %s is not a string", v.Pos(), v.Kind())
+	}
+	return v.Text()
+}
+
 // each calls read for every key of the object v. If read returns false, the key is unsupported and produces a warning.
+// A key whose value is null counts as absent.
 func (m *importer) each(v *hocon.Value, parent string, read func(name string, v *hocon.Value) bool) {
 	if v.Kind() != hocon.Object {
 		m.fail("import: %s: %s: expected keys with values", v.Pos(), parent)
 		return
 	}
 	for _, name := range v.Keys() {
-		if child := v.Get(name); !read(name, child) {
+		if child := v.Get(name); child.Kind() != hocon.Null && !read(name, child) {
 			m.warn(child, "%s.%s: no equivalent setting; ignored", parent, name)
 		}
 	}
@@ -219,19 +239,22 @@ func (m *importer) nodeAddress(root *hocon.Value) {
 	m.each(v, "node-address", func(name string, v *hocon.Value) bool {
 		switch name {
 		case "protocol":
-			protocol = v.Text()
+			protocol = m.text(v)
 		case "host":
-			host = v.Text()
+			host = m.text(v)
 		case "port":
-			port = v.Text()
+			port = m.text(v)
 		case "context-path":
-			context = strings.Trim(v.Text(), "/")
+			context = strings.Trim(m.text(v), "/")
 		default:
 			return false
 		}
 		return true
 	})
 	if host == "*" {
+		if protocol != "http" {
+			m.warn(v, "node-address.protocol: ignored when the host is *; set sqs.url_base")
+		}
 		if context != "" {
 			m.warn(v, "node-address.context-path: ignored when the host is *; set sqs.url_base")
 		}
@@ -273,7 +296,7 @@ func (m *importer) restSQS(v *hocon.Value) {
 // bind builds a listener address from the "bind-hostname" and "bind-port" keys of the ElasticMQ section v. It returns
 // "" if neither key is set. The port argument is the default port.
 func (m *importer) bind(v *hocon.Value, parent, port string) string {
-	host := v.Get("bind-hostname").Text()
+	host := m.text(v.Get("bind-hostname"))
 	if p := v.Get("bind-port"); p != nil {
 		n, err := p.Int()
 		if !m.check(parent+".bind-port", err) {
@@ -307,17 +330,16 @@ func (m *importer) restStats(v *hocon.Value) {
 
 func (m *importer) autoCreate(v *hocon.Value) {
 	enabled := m.enabled(v)
+	q := configs.Queue{ContentDedup: new(false)} // unlike LeaseMQ, ElasticMQ turns this off for auto-created queues
 	m.each(v, "auto-create-queues", func(name string, v *hocon.Value) bool {
 		switch {
 		case name == "template" && enabled:
-			q := configs.Queue{}
 			m.queue(&q, "auto-create-queues.template", v)
 			if q.FIFO != nil && *q.FIFO {
 				m.warn(v, "auto-create-queues.template.fifo: ignored; a queue is FIFO only if its name ends in %s", fifoSuffix)
 			}
 			q.FIFO = nil
-			m.out.Config.AutoCreateQueue, m.template = &q, v
-			m.out.SetOrigin("auto_create_queue", "import "+m.path)
+			m.template = v
 		case name != "template" && name != "enabled":
 			return false
 		}
@@ -325,6 +347,8 @@ func (m *importer) autoCreate(v *hocon.Value) {
 	})
 	if enabled {
 		m.put("sqs.auto_create", "always", v)
+		m.out.Config.AutoCreateQueue = &q
+		m.out.SetOrigin("auto_create_queue", "import "+m.path)
 	}
 }
 
@@ -334,6 +358,9 @@ func (m *importer) readQueues(v *hocon.Value) {
 		m.queue(&q, "queues."+name, v)
 		if q.FIFO != nil && *q.FIFO && !q.IsFIFO() {
 			q.Name += fifoSuffix // ElasticMQ also appends the missing suffix
+		}
+		if first := m.sources[q.Name]; first != nil {
+			m.warn(v, "queues.%s: replaces the declaration of %s at %s", name, q.Name, first.Pos())
 		}
 		m.sources[q.Name] = v
 		m.queues = append(m.queues, q)
@@ -357,17 +384,17 @@ func (m *importer) queue(q *configs.Queue, parent string, v *hocon.Value) {
 				q.FIFO = &b
 			}
 		case "contentBasedDeduplication":
-			if b, err := v.Bool(); m.check(key, err) && b {
+			if b, err := v.Bool(); m.check(key, err) {
 				q.ContentDedup = &b
 			}
 		case "deadLettersQueue":
 			m.deadLetters(q, key, v)
 		case "copyTo":
-			if v.Text() != "" {
+			if m.text(v) != "" {
 				q.CopyTo = []string{v.Text()}
 			}
 		case "moveTo":
-			q.MoveTo = v.Text()
+			q.MoveTo = m.text(v)
 		case "tags":
 			m.each(v, key, func(name string, v *hocon.Value) bool {
 				if v.Kind() != hocon.Text {
@@ -407,7 +434,7 @@ func (m *importer) deadLetters(q *configs.Queue, parent string, v *hocon.Value) 
 	m.each(v, parent, func(name string, v *hocon.Value) bool {
 		switch name {
 		case "name":
-			q.DeadLetter.Queue = v.Text()
+			q.DeadLetter.Queue = m.text(v)
 		case "maxReceiveCount":
 			if n, err := v.Int(); m.check(parent+"."+name, err) {
 				limit := int(n)
@@ -437,7 +464,9 @@ func (m *importer) finishQueues() {
 			m.warn(source, "queues.%s: a queue whose name ends in %s is always FIFO in LeaseMQ", q.Name, fifoSuffix)
 		}
 		if !q.IsFIFO() && q.ContentDedup != nil {
-			m.warn(source, "queues.%s.contentBasedDeduplication: only FIFO queues deduplicate; ignored", q.Name)
+			if *q.ContentDedup {
+				m.warn(source, "queues.%s.contentBasedDeduplication: only FIFO queues deduplicate; ignored", q.Name)
+			}
 			q.ContentDedup = nil
 		}
 		m.finishDeadLetters(&q, declared, "queues."+q.Name, source)
@@ -453,6 +482,9 @@ func (m *importer) finishQueues() {
 	}
 	if q := m.out.Config.AutoCreateQueue; q != nil {
 		m.finishDeadLetters(q, declared, "auto-create-queues.template", m.template)
+		if q.DeadLetter.Queue != "" {
+			m.warn(m.template, "auto-create-queues.template.deadLettersQueue: applies only to queues of the same kind (FIFO or standard) as %s", q.DeadLetter.Queue)
+		}
 		m.finishRoutes(q, declared, "auto-create-queues.template", m.template)
 	}
 }

@@ -71,6 +71,9 @@ func TestInvalidFiles(t *testing.T) {
 		"incomplete dead-letter queue": {"queues.a.deadLettersQueue.name = b", "queues.a.deadLettersQueue: name and maxReceiveCount are needed"},
 		"not a count":                  {"queues.a.deadLettersQueue { name = b, maxReceiveCount = x }", `"x" is not a whole number (queues.a.deadLettersQueue.maxReceiveCount)`},
 		"not a tag":                    {"queues.a.tags.x = []", "queues.a.tags.x: a list is not a string"},
+		"a list of targets":            {"queues.a.copyTo = [b]", "x.conf:1:19: a list is not a string"},
+		"a list of hosts":              {"rest-sqs.bind-hostname = [b]", "a list is not a string"},
+		"not a section":                {"messages-storage = true", "messages-storage: expected keys with values"},
 		"limits":                       {"rest-sqs.sqs-limits = lax", `"lax" is not strict or relaxed`},
 		"port":                         {"rest-sqs.bind-port = x", `"x" is not a whole number (rest-sqs.bind-port)`},
 		"flag":                         {"generate-node-address = maybe", `"maybe" is not true or false (generate-node-address)`},
@@ -107,6 +110,16 @@ func TestOtherSourcesWinOverAnImport(t *testing.T) {
 	}
 	if got := l.Origin("sqs.account"); !strings.HasPrefix(got, "import ") || !strings.HasSuffix(got, "x.conf:1") {
 		t.Errorf("origin of sqs.account = %q, want line 1 of the imported file", got)
+	}
+}
+
+func TestContentDeduplicationOfAutoCreatedQueues(t *testing.T) {
+	for template, want := range map[string]bool{"": false, "template {}": false, "template.contentBasedDeduplication = true": true} {
+		file := write(t, "x.conf", "auto-create-queues { enabled = true\n"+template+"}")
+		q := load(t, configs.Sources{Import: elasticmq.Importer(file, nil)}).Config.AutoCreateQueue
+		if q == nil || q.ContentDedup == nil || *q.ContentDedup != want {
+			t.Errorf("%q: auto_create_queue = %+v, want content_dedup: %v", template, q, want)
+		}
 	}
 }
 

@@ -2,6 +2,7 @@
 # testdata/full.conf:32:16: queues-storage: the file "/data/queues.conf" is not read, but can be imported separately; all queues are stored in node.data
 # testdata/full.conf:37:18: messages-storage: the database "jdbc:h2:/data/storage" is not read; messages are kept in node.data
 # testdata/full.conf:56:10: defaults: no equivalent setting; ignored
+# testdata/full.conf:44:12: auto-create-queues.template.deadLettersQueue: applies only to queues of the same kind (FIFO or standard) as queue1-dead-letters
 frontends: [sqs]
 sqs:
   listen: "127.0.0.1:9999"

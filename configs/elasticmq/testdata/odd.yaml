@@ -4,6 +4,8 @@
 # testdata/odd.conf:5:42: rest-sqs.sqs-limits: the SQS limits on message and batch sizes still apply
 # testdata/odd.conf:5:61: rest-sqs.threads: no equivalent setting; ignored
 # testdata/odd.conf:6:24: rest-stats.enabled: ignored; the admin listener is always started
+# testdata/odd.conf:7:42: messages-storage.url: no equivalent setting; ignored
+# testdata/odd.conf:7:18: messages-storage: the database is not read; messages are kept in node.data
 # testdata/odd.conf:8:36: akka: no equivalent setting; ignored
 # testdata/odd.conf:9:47: auto-create-queues.template.fifo: ignored; a queue is FIFO only if its name ends in .fifo
 # testdata/odd.conf:11:38: queues.plain.defaultVisibilityTimeout: 10ms is truncated to 0s, as in ElasticMQ
@@ -12,15 +14,18 @@
 # testdata/odd.conf:11:125: queues.plain.lastModified: ignored; the broker records its own creation and modification times
 # testdata/odd.conf:11:136: queues.plain.color: no equivalent setting; ignored
 # testdata/odd.conf:14:69: queues.self.deadLettersQueue.age: no equivalent setting; ignored
+# testdata/odd.conf:16:16: queues.twice.fifo: replaces the declaration of twice.fifo at testdata/odd.conf:15:9
 # testdata/odd.conf:4:65: node-address.path: no equivalent setting; ignored
+# testdata/odd.conf:4:14: node-address.protocol: ignored when the host is *; set sqs.url_base
 # testdata/odd.conf:4:14: node-address.context-path: ignored when the host is *; set sqs.url_base
 # testdata/odd.conf:11:9: queues.plain.contentBasedDeduplication: only FIFO queues deduplicate; ignored
 # testdata/odd.conf:12:16: queues.named.fifo: a queue whose name ends in .fifo is always FIFO in LeaseMQ
 # testdata/odd.conf:13:17: queues.called.fifo: a queue whose name ends in .fifo is always FIFO in LeaseMQ
 # testdata/odd.conf:13:17: queues.called.fifo.deadLettersQueue: plain is ignored because SQS requires both queues or neither to be FIFO; messages are redelivered indefinitely
 # testdata/odd.conf:14:8: queues.self.deadLettersQueue: refers to the queue itself; ignored
-# testdata/odd.conf:15:10: queues.lonely.deadLettersQueue: gone is not declared in queues and will be created
+# testdata/odd.conf:17:10: queues.lonely.deadLettersQueue: gone is not declared in queues and will be created
 # testdata/odd.conf:9:47: auto-create-queues.template.deadLettersQueue: none is not declared in queues and will be created
+# testdata/odd.conf:9:47: auto-create-queues.template.deadLettersQueue: applies only to queues of the same kind (FIFO or standard) as none
 frontends: [sqs]
 sqs:
   region: elasticmq
@@ -33,6 +38,8 @@ queues:
   named.fifo: {}
   called.fifo: {}
   self: {}
+  twice.fifo:
+    fifo: true
   gone: {}
   lonely:
     dead_letter:
@@ -40,6 +47,7 @@ queues:
       max_receives: 3
   none: {}
 auto_create_queue:
+  content_dedup: false
   dead_letter:
     queue: none
     max_receives: 1
