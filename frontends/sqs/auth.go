@@ -83,6 +83,9 @@ func (req *request) authenticate() (action string, err error) {
 // checkSameSite rejects requests that a browser sends on behalf of another website. Otherwise, on a broker that does
 // not require signatures, any web page could make a visitor's browser purge a queue.
 func (req *request) checkSameSite() error {
+	if req.allowedOrigin() != nil {
+		return nil
+	}
 	h := &req.http.Request.Header
 	site := string(h.Peek("Sec-Fetch-Site"))
 	if site == "cross-site" || site == "same-site" {

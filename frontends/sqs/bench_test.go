@@ -116,7 +116,7 @@ func BenchmarkEncodeReceive10(b *testing.B) {
 				c.response.open("ReceiveMessage")
 				c.response.beginList("Messages")
 				for i := range deliveries {
-					c.writeMessage(&deliveries[i], bc.wanted, false)
+					c.writeMessage(&deliveries[i], bc.wanted)
 				}
 				c.response.endList()
 				c.response.close("ReceiveMessage", "id")

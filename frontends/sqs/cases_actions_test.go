@@ -85,9 +85,9 @@ func messageActionCases() []rawCase {
 		{
 			name: "action/ChangeMessageVisibilityBatch", given: []string{makeQ, sendTwo, receive10}, action: "ChangeMessageVisibilityBatch",
 			in:   `{"QueueUrl":"q","Entries":[{"Id":"a","ReceiptHandle":"[handle 1]","VisibilityTimeout":0},{"Id":"b","ReceiptHandle":"garbage","VisibilityTimeout":0}]}`,
-			json: `{"Successful":[{"Id":"a"}],"Failed":[{"Id":"b","SenderFault":true,"Code":"ReceiptHandleIsInvalid","Message":"The input receipt handle is invalid."}]}`,
+			json: `{"Successful":[{"Id":"a"}],"Failed":[{"Id":"b","SenderFault":true,"Code":"ReceiptHandleIsInvalid","Message":"The input receipt handle \"garbage\" is not a valid receipt handle."}]}`,
 			xml: "<ChangeMessageVisibilityBatchResultEntry><Id>a</Id></ChangeMessageVisibilityBatchResultEntry><BatchResultErrorEntry><Id>b</Id><SenderFault>true</SenderFault>" +
-				"<Code>ReceiptHandleIsInvalid</Code><Message>The input receipt handle is invalid.</Message></BatchResultErrorEntry>",
+				"<Code>ReceiptHandleIsInvalid</Code><Message>The input receipt handle &quot;garbage&quot; is not a valid receipt handle.</Message></BatchResultErrorEntry>",
 			then: []string{`ReceiveMessage {"QueueUrl":"q"} => "Body":"x"`},
 		},
 		{

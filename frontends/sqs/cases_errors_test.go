@@ -75,7 +75,7 @@ func errorCases() []rawCase {
 	for _, action := range []string{"DeleteMessage", "ChangeMessageVisibility"} {
 		cases = append(cases, rawCase{
 			name: "error/malformed handle/" + action, given: []string{makeQ}, action: action, in: `{"QueueUrl":"q","ReceiptHandle":"garbage","VisibilityTimeout":1}`,
-			code: "ReceiptHandleIsInvalid", text: "The input receipt handle is invalid.",
+			code: "ReceiptHandleIsInvalid", text: "The input receipt handle \"garbage\" is not a valid receipt handle.",
 		})
 	}
 	for _, kind := range []string{"StringListValues", "BinaryListValues"} {

@@ -148,11 +148,11 @@ func firstUseCases() []rawCase {
 		{name: "feature/created on first use", config: Config{AutoCreate: "messages"}, action: "SendMessage", in: `{"QueueUrl":"q","MessageBody":"x"}`},
 		{
 			name: "feature/created on first use by a delete", config: Config{AutoCreate: "messages"}, action: "DeleteMessage", in: `{"QueueUrl":"q","ReceiptHandle":"old"}`,
-			code: "ReceiptHandleIsInvalid", text: "The input receipt handle is invalid.", then: []string{`ListQueues {} => /q`},
+			code: "ReceiptHandleIsInvalid", text: "The input receipt handle \"old\" is not a valid receipt handle.", then: []string{`ListQueues {} => /q`},
 		},
 		{
 			name: "feature/created on first use by a batch of changes", config: Config{AutoCreate: "messages"}, action: "ChangeMessageVisibilityBatch", in: `{"QueueUrl":"q","Entries":[{"Id":"1","ReceiptHandle":"old","VisibilityTimeout":1}]}`, only: awsJSON,
-			json: `{"Failed":[{"Id":"1","SenderFault":true,"Code":"ReceiptHandleIsInvalid","Message":"The input receipt handle is invalid."}]}`,
+			json: `{"Failed":[{"Id":"1","SenderFault":true,"Code":"ReceiptHandleIsInvalid","Message":"The input receipt handle \"old\" is not a valid receipt handle."}]}`,
 		},
 	}
 }

@@ -24,6 +24,8 @@ type Config struct {
 	SessionTokens string      `yaml:"session_tokens" oneof:"accept|refuse" doc:"Whether to accept signed requests that include a session token. The token itself is never checked."`
 	SigningRegion string      `yaml:"signing_region" doc:"Region that requests must be signed for. If empty, any region is accepted."`
 
+	CORSOrigins []string `yaml:"cors_origins" doc:"Origins of web pages that may call SQS from a browser, such as http://localhost:8000, or * for any origin. Without access keys, these pages have the same access as any other client."`
+
 	MQTTPayload string `yaml:"mqtt_payload" oneof:"auto|base64" doc:"How MQTT payloads are encoded for SQS consumers. With 'auto', a payload is base64-encoded only if it is not valid SQS text. With 'base64', every payload is encoded."`
 
 	maxBodyBytes, maxConnections int // changed only by tests
@@ -67,6 +69,10 @@ func (c *Config) Validate() error {
 	check(validRegion(c.Region), "region", badRegion, c.Region)
 	check(c.SigningRegion == "" || validRegion(c.SigningRegion), "signing_region", badRegion, c.SigningRegion)
 	check(c.URLBase == "" || validURLBase(c.URLBase), "url_base", "invalid URL %q: use a URL such as http://broker:9324", c.URLBase)
+	for _, origin := range c.CORSOrigins {
+		check(validOrigin(origin), "cors_origins",
+			"invalid origin %q: use * or SCHEME://HOST[:PORT], without a wildcard, a path or the default port", origin)
+	}
 
 	const keys = "access_keys"
 	check(len(c.AccessKeys) <= maxAccessKeys, keys, "%d access keys exceed the limit of %d", len(c.AccessKeys), maxAccessKeys)

@@ -106,8 +106,8 @@ func TestQueryParameters(t *testing.T) {
 	form := "Action=SendMessage&QueueUrl=http%3A%2F%2Fh%2F000000000000%2Fq&MessageBody=a+b%2Bc%26&&Empty&DelaySeconds=x" +
 		"&MessageAttribute.10.Name=ten&MessageAttribute.2.Name=two&MessageAttribute.2.Value.DataType=String&MessageAttribute.2.Value.StringValue=v" +
 		"&AttributeName=All&AttributeName.1=SenderId&MessageSystemAttributeName.1=SentTimestamp&Attribute.2.Name=b&Attribute.2.Value=2&Attribute.1.Name=a&Attribute.1.Value=1" +
-		"&Tag.1.Key=k&Tag.1.Value=v&DeleteMessageBatchRequestEntry.2.Id=second&DeleteMessageBatchRequestEntry.1.Id=first&DeleteMessageBatchRequestEntry.x.Id=none" +
-		"&MessageAttribute.99999999999999999999.Name=none&MessageAttribute.3.Value.StringListValue.1=x&MessageBody=last"
+		"&Tag.1.Key=k&Tag.1.Value=v&DeleteMessageBatchRequestEntry.2.Id=second&DeleteMessageBatchRequestEntry.1.Id=first" +
+		"&MessageAttribute.3.Value.StringListValue.1=x&MessageBody=last"
 	var p params
 	action, err := decodeQuery([]byte(form), new(arena), &p, nil)
 	if err != nil {
@@ -135,6 +135,11 @@ func TestQueryParameters(t *testing.T) {
 }
 
 func TestQueryDecoderLimits(t *testing.T) {
+	for _, form := range []string{"DeleteMessageBatchRequestEntry.x.Id=a", "MessageAttribute.99999999999999999999.Name=a"} {
+		if _, err := decodeQuery([]byte(form), new(arena), new(params), nil); !errors.Is(err, errQueryIndex) {
+			t.Errorf("decodeQuery(%s) returned %v, want errQueryIndex", form, err)
+		}
+	}
 	for _, form := range []string{strings.Repeat("a=b&", maxQueryPairs+1), strings.Repeat("AttributeName.1=x&", maxNames+1)} {
 		if _, err := decodeQuery([]byte(form), new(arena), new(params), nil); !errors.Is(err, errQueryPairs) {
 			t.Errorf("decodeQuery(%.20s...) returned %v, want errQueryPairs", form, err)
@@ -265,8 +270,8 @@ func FuzzDecodeQuery(f *testing.F) {
 		var p params
 		action, err := decodeQuery(form, new(arena), &p, nil)
 		if err != nil {
-			if !errors.Is(err, errQueryPairs) && !errors.Is(err, errQuerySyntax) {
-				t.Fatalf("decodeQuery returned %v, want errQueryPairs or errQuerySyntax", err)
+			if !errors.Is(err, errQueryPairs) && !errors.Is(err, errQueryIndex) && !errors.Is(err, errQuerySyntax) {
+				t.Fatalf("decodeQuery returned %v, want errQueryPairs, errQueryIndex or errQuerySyntax", err)
 			}
 			return
 		}

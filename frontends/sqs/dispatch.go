@@ -53,6 +53,7 @@ func (req *request) dispatch() (name string, err error) {
 	json := target != nil || bytes.HasPrefix(req.http.Request.Header.ContentType(), []byte("application/x-amz-json"))
 	req.response.wrapped = !json && prefersJSON(req.http.Request.Header.Peek("Accept"))
 	req.response.xml = !json && !req.response.wrapped
+	req.response.localStack = req.response.wrapped && isPeekPath(req.http.Path())
 	if name, err := req.authenticate(); err != nil {
 		return name, err
 	}
@@ -70,6 +71,8 @@ func (req *request) dispatchJSON(target []byte) (string, error) {
 	}
 	if isPeekPath(req.http.Path()) {
 		a = peekAction(a)
+		query := req.http.QueryArgs()
+		req.params.showInvisible, req.params.showDelayed = query.Peek("ShowInvisible"), query.Peek("ShowDelayed")
 	}
 	if err := decodeJSON(req.body, &req.arena, &req.params); err != nil {
 		return a.name, err

@@ -291,6 +291,8 @@ func settleFailure(err error, e *entry) *failure {
 	switch {
 	case errors.Is(err, core.ErrForeignReceipt):
 		return fail(faultReceiptHandle, `The receipt handle "%s" is not valid for this queue.`, handle)
+	case errors.Is(err, core.ErrBadReceipt) && len(handle) > 0 && len(handle) <= maxReceiptHandle:
+		return fail(faultReceiptHandle, `The input receipt handle "%s" is not a valid receipt handle.`, handle)
 	case errors.Is(err, core.ErrReceiptExpired):
 		return invalid(handle, "ReceiptHandle", "The receipt handle has expired.")
 	case errors.Is(err, core.ErrNoMessage):

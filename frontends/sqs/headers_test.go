@@ -11,6 +11,7 @@ import (
 
 	"github.com/aws/aws-sdk-go-v2/aws"
 	sdk "github.com/aws/aws-sdk-go-v2/service/sqs"
+	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/frontendtest"
@@ -83,6 +84,28 @@ func TestDigestUsesSanitizedNames(t *testing.T) {
 		}
 		if _, body := readResponse(t, bufio.NewReader(conn)); !strings.Contains(body, "a\uFFFD\uFFFD") || !strings.Contains(body, want) {
 			t.Errorf("response %s\nlacks the sanitized attribute name or the digest %s", body, want)
+		}
+	}
+}
+
+// A policy can create a FIFO queue whose name does not end in .fifo.
+func TestSequenceNumberDependsOnTheQueueKind(t *testing.T) {
+	e := frontendtest.NewEngine(t)
+	c, client := newSDKForEngine(t, e, Config{}), e.Client(core.Principal{})
+	for name, kind := range map[string]core.QueueKind{"ordered": core.KindFIFO, "fair": core.KindStandard} {
+		cfg := core.DefaultQueueConfig(kind)
+		cfg.ContentDedup = kind == core.KindFIFO
+		if _, _, err := client.Declare(t.Context(), name, cfg); err != nil {
+			t.Fatal(err)
+		}
+		sent := must[*sdk.SendMessageOutput](t)(c.SendMessage(t.Context(), &sdk.SendMessageInput{
+			QueueUrl: &name, MessageBody: new("m"), MessageGroupId: new("g"),
+		}))
+		got := must[*sdk.ReceiveMessageOutput](t)(c.ReceiveMessage(t.Context(), &sdk.ReceiveMessageInput{
+			QueueUrl: &name, MessageSystemAttributeNames: []types.MessageSystemAttributeName{"All"},
+		}))
+		if got, want := got.Messages[0].Attributes["SequenceNumber"], aws.ToString(sent.SequenceNumber); got != want {
+			t.Errorf("queue %s: SequenceNumber = %q, want %q", name, got, want)
 		}
 	}
 }

@@ -73,8 +73,8 @@ type params struct {
 	accounts       []text // AWSAccountIds
 	grants         []text // Actions parameter of AddPermission
 	label          text
-	showInvisible  bool // whether a peek includes in-flight messages
-	showDelayed    bool
+	showInvisible  text // whether a peek includes in-flight messages
+	showDelayed    text
 	names          []text // AttributeNames and MessageSystemAttributeNames
 	messageNames   []text // MessageAttributeNames
 

@@ -2,6 +2,9 @@ package sqs
 
 import (
 	"bytes"
+	"cmp"
+	"strconv"
+	"strings"
 
 	"github.com/leasemq/broker/core"
 )
@@ -47,9 +50,16 @@ func peekMessages(req *request) error {
 	if err != nil {
 		return err
 	}
+	states, err := req.params.peekStates()
+	if err != nil {
+		return err
+	}
+	wanted := nameAll
+	if q.Config.Kind != core.KindFIFO {
+		wanted &^= nameSequenceNumber
+	}
 	req.params.messageNames = append(req.params.messageNames[:0], text("All"))
 	w := &req.response
-	w.single = true // name JSON lists in the singular ("Message" instead of "Messages"), as LocalStack does
 	w.open(peekedAction)
 	shown, size := 0, 0
 	var pos core.PeekPos
@@ -60,14 +70,15 @@ func peekMessages(req *request) error {
 		}
 		for i := range page {
 			p := &page[i]
-			if shown == maxPeekMessages || size > maxReceiveBytes || !req.peekIncludes(&q, p) {
+			state := peekedState(&q, p, req.server.broker.Now())
+			if shown == maxPeekMessages || size > maxReceiveBytes || state&states == 0 {
 				continue
 			}
 			if shown == 0 {
 				w.beginList("Messages")
 			}
 			d := core.Delivery{Stored: p.Stored, State: p.State}
-			req.writeMessage(&d, nameAll, q.Config.Kind == core.KindFIFO)
+			req.writeMessage(&d, wanted|state)
 			shown, size = shown+1, size+len(p.Body)
 		}
 		if next == pos || shown == maxPeekMessages || size > maxReceiveBytes {
@@ -84,20 +95,39 @@ func peekMessages(req *request) error {
 	return nil
 }
 
-// peekIncludes reports whether a peek response should show the message. Expired messages are never shown. In-flight and
-// delayed messages are shown only if the client asked for them.
-func (req *request) peekIncludes(q *core.Queue, p *core.Peeked) bool {
-	now := req.server.broker.Now()
+// peekStates returns the states of the messages that the client asked to see.
+func (p *params) peekStates() (systemName, error) {
+	states := stateReady
+	for _, option := range []struct {
+		name  string
+		value text
+		state systemName
+	}{{"ShowInvisible", p.showInvisible, stateInFlight}, {"ShowDelayed", p.showDelayed, stateDelayed}} {
+		show, err := strconv.ParseBool(cmp.Or(strings.ToLower(option.value.view()), "false"))
+		if err != nil {
+			return 0, invalid(option.value, option.name, "Must be true or false.")
+		}
+		if show {
+			states |= option.state
+		}
+	}
+	return states, nil
+}
+
+// peekedState returns the state of a message, or 0 if it has expired.
+func peekedState(q *core.Queue, p *core.Peeked, now int64) systemName {
 	switch {
 	case p.Expired:
-		return false
+		return 0
 	case p.InFlight:
-		return req.params.showInvisible
-	case p.State.Receives > 0 || req.params.showDelayed:
-		return true
+		return stateInFlight
+	case p.State.VisibleAt > now: // waiting for a redelivery
+		return stateDelayed
+	case p.State.Receives > 0:
+		return stateReady
+	case q.Config.Kind == core.KindFIFO && p.EnqueuedAt+q.Config.Delay.Milliseconds() > now,
+		p.Place.Kind == core.PlaceDelayed && p.Place.N > uint64(now):
+		return stateDelayed
 	}
-	if q.Config.Kind == core.KindFIFO {
-		return p.EnqueuedAt+q.Config.Delay.Milliseconds() <= now
-	}
-	return p.Place.Kind != core.PlaceDelayed || p.Place.N <= uint64(now)
+	return stateReady
 }

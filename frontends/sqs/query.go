@@ -15,6 +15,7 @@ const maxQueryPairs = 4096
 var (
 	errQuerySyntax = errors.New("a percent sign is not followed by two hexadecimal digits")
 	errQueryPairs  = errors.New("there are too many parameters")
+	errQueryIndex  = errors.New("the index in the name of a list parameter is not a number")
 )
 
 // decodeQuery adds the parameters in a query string or form body to p, and returns the value of Action.
@@ -88,12 +89,15 @@ func cutName(key text) (name string, rest text) {
 // and "Name".
 //
 // The old Python SDK (boto2) omits the index, sending "AttributeName" instead of "AttributeName.1". The input is then
-// empty, and the index is 0.
+// empty, and the index is 0. The same goes for "Attribute.Name" and "Tag.Key", which AWS also accepts.
 func cutIndex(rest text) (index int, after text, ok bool) {
 	if len(rest) == 0 {
 		return 0, nil, true
 	}
 	head, tail, _ := bytes.Cut(rest, []byte{'.'})
+	if name := text(head).view(); name == "Name" || name == "Key" || name == "Value" {
+		return 0, rest, true
+	}
 	if len(head) == 0 || len(head) > 9 {
 		return 0, nil, false
 	}
@@ -114,6 +118,12 @@ func (p *params) set(key, value text) error {
 	}
 	index, after, ok := cutIndex(rest)
 	if !ok {
+		switch name {
+		case "Attribute", "Tag", "TagKey", "AttributeName", "MessageAttribute", "MessageAttributeName",
+			"MessageSystemAttribute", "MessageSystemAttributeName", "AWSAccountId", "ActionName",
+			"SendMessageBatchRequestEntry", "DeleteMessageBatchRequestEntry", "ChangeMessageVisibilityBatchRequestEntry":
+			return errQueryIndex
+		}
 		return nil
 	}
 	switch name {
@@ -158,9 +168,9 @@ func (p *params) setScalar(name string, value text) bool {
 	case "Label":
 		p.label = value
 	case "ShowInvisible":
-		p.showInvisible = value.view() == "true"
+		p.showInvisible = value
 	case "ShowDelayed":
-		p.showDelayed = value.view() == "true"
+		p.showDelayed = value
 	case "MaxResults":
 		p.maxResults = parseInteger(value)
 	case "MaxNumberOfMessages":

@@ -42,12 +42,14 @@ func receiveMessage(req *request) error {
 	}
 	req.releaseIfUnsent(name)
 	req.growResponse()
-	isFIFO := strings.HasSuffix(name, fifoSuffix)
+	if wanted&nameSequenceNumber != 0 && !req.receivedFromFIFO(name) {
+		wanted &^= nameSequenceNumber
+	}
 	req.response.open("ReceiveMessage")
 	if len(req.deliveries) > 0 {
 		req.response.beginList("Messages")
 		for i := range req.deliveries {
-			req.writeMessage(&req.deliveries[i], wanted, isFIFO)
+			req.writeMessage(&req.deliveries[i], wanted)
 		}
 		req.response.endList()
 	} else {
@@ -55,6 +57,19 @@ func receiveMessage(req *request) error {
 	}
 	req.response.close("ReceiveMessage", req.id())
 	return nil
+}
+
+// receivedFromFIFO reports whether req.deliveries came from a FIFO queue. A policy can create a FIFO queue whose name
+// lacks the suffix, so such a queue is looked up if its messages have a group.
+func (req *request) receivedFromFIFO(name string) bool {
+	if strings.HasSuffix(name, fifoSuffix) {
+		return true
+	}
+	if len(req.deliveries) == 0 || len(req.deliveries[0].Group) == 0 {
+		return false
+	}
+	q, err := req.client.Queue(uncancelable(), name)
+	return err == nil && q.Config.Kind == core.KindFIFO
 }
 
 // growResponse preallocates the buffer for a large response. The buffer counts toward maxBufferedBytes.
@@ -117,7 +132,13 @@ const (
 	nameGroupID
 	nameTraceHeader
 	nameSourceARN
-	nameAll = 1<<iota - 1
+
+	// Only a peek reports the state of a message, as IsVisible and IsDelayed. It sets one of these bits.
+	stateReady
+	stateInFlight
+	stateDelayed
+
+	nameAll = stateReady - 1
 )
 
 // systemNames returns the requested system attributes, ignoring unknown names.
@@ -150,7 +171,7 @@ func (req *request) systemNames() (wanted systemName) {
 }
 
 // writeMessage writes one received message.
-func (req *request) writeMessage(d *core.Delivery, wanted systemName, isFIFO bool) {
+func (req *request) writeMessage(d *core.Delivery, wanted systemName) {
 	w := &req.response
 	body, encoded := req.server.encodeBody(d)
 	req.attributes = req.attributes[:0]
@@ -174,7 +195,7 @@ func (req *request) writeMessage(d *core.Delivery, wanted systemName, isFIFO boo
 	w.field("Body", body)
 	if wanted != 0 {
 		start := w.beginMap("Attributes")
-		req.writeSystem(d, wanted, isFIFO)
+		req.writeSystem(d, wanted)
 		w.endMap(start)
 	}
 	req.writeAttributes()
@@ -208,7 +229,7 @@ func (req *request) loadAttributes(d *core.Delivery, encoded bool) {
 }
 
 // writeSystem writes the requested system attributes, omitting those that the delivery does not have.
-func (req *request) writeSystem(d *core.Delivery, wanted systemName, isFIFO bool) {
+func (req *request) writeSystem(d *core.Delivery, wanted systemName) {
 	w := &req.response
 	if wanted&nameSenderID != 0 {
 		w.member("Attribute", "SenderId", bytesOf(req.server.config.Account))
@@ -222,7 +243,7 @@ func (req *request) writeSystem(d *core.Delivery, wanted systemName, isFIFO bool
 	if wanted&nameFirstReceived != 0 {
 		w.number("ApproximateFirstReceiveTimestamp", d.State.FirstReceived)
 	}
-	if wanted&nameSequenceNumber != 0 && isFIFO {
+	if wanted&nameSequenceNumber != 0 {
 		w.beginMember("Attribute", "SequenceNumber")
 		w.b = appendSequence(w.b, d.Seq)
 		w.endMember("Attribute")
@@ -242,6 +263,10 @@ func (req *request) writeSystem(d *core.Delivery, wanted systemName, isFIFO bool
 	}
 	if wanted&nameSourceARN != 0 && d.DeadLetter.Source != "" {
 		w.member("Attribute", "DeadLetterQueueSourceArn", bytesOf(req.server.config.arn(d.DeadLetter.Source)))
+	}
+	if state := wanted &^ nameAll; state != 0 {
+		w.member("Attribute", "IsVisible", bytesOf(strconv.FormatBool(state != stateInFlight)))
+		w.member("Attribute", "IsDelayed", bytesOf(strconv.FormatBool(state == stateDelayed)))
 	}
 }
 

@@ -121,7 +121,7 @@ func (req *request) serve() (name, code string) {
 			code = req.fail(fail(faultInternal, textInternal))
 		}
 	}()
-	if req.health() {
+	if req.cors() || req.health() {
 		return "", ""
 	}
 	name, err := req.dispatch()

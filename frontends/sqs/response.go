@@ -23,11 +23,11 @@ const (
 //
 // Every method appends immediately, so calls must be made in document order.
 type responseWriter struct {
-	b       []byte
-	xml     bool
-	wrapped bool // whether to write "wrapped" JSON, the Query protocol's JSON format
-	single  bool // whether wrapped JSON uses singular keys for lists and maps: "Message" instead of "Messages"
-	start   int  // offset in b where the XML result's content begins; used to detect an empty result
+	b          []byte
+	xml        bool
+	wrapped    bool // whether to write "wrapped" JSON, the Query protocol's JSON format
+	localStack bool // whether wrapped JSON follows LocalStack: "Message" for "Messages", and errors in "ErrorResponse"
+	start      int  // offset in b where the XML result's content begins; used to detect an empty result
 }
 
 // open starts the response for the named action.
@@ -136,7 +136,7 @@ func (w *responseWriter) key(name, suffix string) {
 // collectionKey writes the JSON member name of a list or map.
 func (w *responseWriter) collectionKey(name string) {
 	switch {
-	case w.wrapped && w.single:
+	case w.wrapped && w.localStack:
 		name = strings.TrimSuffix(name, "s")
 	case w.wrapped && name == "Messages": // when a Query request asks for JSON, AWS starts this key and the next in lowercase
 		name = "messages"
@@ -395,6 +395,9 @@ func (w *responseWriter) fail(f *failure, requestID string) {
 		message = noQueueXML
 	}
 	if w.wrapped {
+		if w.localStack {
+			w.b = append(w.b, `{"ErrorResponse":`...)
+		}
 		w.b = append(w.b, `{"Error":{`...)
 		w.plainField("Code", info.code)
 		w.field("Message", bytesOf(message))
@@ -402,6 +405,9 @@ func (w *responseWriter) fail(f *failure, requestID string) {
 		w.b = append(w.b, '}')
 		w.plainField("RequestId", requestID)
 		w.b = append(w.b, '}')
+		if w.localStack {
+			w.b = append(w.b, '}')
+		}
 		return
 	}
 	if !w.xml {

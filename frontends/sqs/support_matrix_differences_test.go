@@ -76,8 +76,10 @@ func docDifferences() []docRow {
 		differs("An invalidated attempt ID starts a new receive", "AWS rejects a ReceiveRequestAttemptId after one of its messages was deleted or had its visibility changed. LeaseMQ treats it as a new receive.", "feature/invalidated attempt id"),
 		differs("A trace header is kept as it was sent", "AWS drops an AWSTraceHeader that X-Ray could not read.", "feature/malformed trace header"),
 		differs("Starting a second move task for a queue returns InvalidParameterValue", "This matches observed AWS behavior; the documentation specifies UnsupportedOperation. Exceeding 100 active tasks returns OverLimit.", "error/second move of a source", "limit/active moves/101"),
+		differs("A new DeduplicationScope applies at once", "AWS has been observed to use the old scope for a while. A retry with the same group and deduplication ID is a duplicate in either scope.", "setting/DeduplicationScope"),
+		differs("Number attributes keep their zeros", "AWS documents that it trims leading and trailing zeros. LeaseMQ returns `000123.4500` as it was sent.", "transcript parameters"),
 		differs("Rates are not limited", "AWS limits FIFO queues to 300 calls per second per action. FifoThroughputLimit is stored and returned but has no effect.", "setting/FifoThroughputLimit"),
-		differs("Cross-site requests are rejected", "Cross-site browser requests must be signed. Otherwise any web page could purge the queues of a broker without access keys.", "TestCrossSiteRequestsAreRejected"),
+		differs("Cross-site requests are rejected", "Browsers may call the broker only from the origins in `sqs.cors_origins`, or with a presigned URL. Otherwise any web page could purge the queues of a broker without access keys.", "TestCrossSiteRequestsAreRejected"),
 		differs("Temporary failures return 503", "Low disk space, a full queue or a shutdown returns ServiceUnavailable with Retry-After, which SDKs retry. Consumers keep working where possible.", "error/disk full", "error/queue full", "error/node drains"),
 	}
 }

@@ -237,8 +237,8 @@ func docSignatures() []docRow {
 		{"session tokens", unknown, "no", "ignored, or rejected with `sqs.session_tokens`", []string{"TestSignatureSettings"}},
 		{"region of the signature", "part of the credential scope", "no", "any, or `sqs.signing_region`", []string{"TestSignatureSettings"}},
 		{"UNSIGNED-PAYLOAD", unknown, "no", "only over TLS", []string{"TestUnsignedBodyIsAcceptedOverTLS", "TestSignatureVerification"}},
-		{"permissions of IAM and of Policy", "enforced", "no", "**not enforced**: [`acl_file`](permissions.md) controls access", []string{"feature/policy is not enforced"}},
-		{"cross-site browser requests", unknown, unknown, "refused unless signed", []string{"TestCrossSiteRequestsAreRejected", "error/cross-site request"}},
+		{"access control with IAM policies or a queue's Policy attribute", "enforced", "no", "**not enforced**: [`acl_file`](permissions.md) controls access", []string{"feature/policy is not enforced"}},
+		{"cross-site browser requests", unknown, unknown, "allowed from [`sqs.cors_origins`](sqs.md#browsers-cors)", []string{"TestCORS", "TestCrossSiteRequestsAreRejected", "error/cross-site request"}},
 	}
 }
 

@@ -48,6 +48,7 @@ func docTests() map[string]func(*testing.T) {
 		"TestGroupHasOneReceiverAtATime":              TestGroupHasOneReceiverAtATime,
 		"TestSignatureSettings":                       TestSignatureSettings,
 		"TestEveryMoveFailureHasACode":                TestEveryMoveFailureHasACode,
+		"TestCORS":                                    TestCORS,
 		"TestCrossSiteRequestsAreRejected":            TestCrossSiteRequestsAreRejected,
 		"TestLongPollsDoNotBlockOtherRequests":        TestLongPollsDoNotBlockOtherRequests,
 		"TestPoliciesAreBounded":                      TestPoliciesAreBounded,
