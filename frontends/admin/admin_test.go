@@ -256,8 +256,8 @@ func TestForgedCursors(t *testing.T) {
 	paths := []string{"/api/v1/queues?", "/api/v1/dead-letters?", bindingsPath + "?", bindingsPath + "?queue=standard", retainedPath + "?", retainedPath + "?filter=a/%23"}
 	for _, kind := range []string{"standard", "priority", "fifo"} {
 		name := strings.Replace(kind, "fifo", "q.fifo", 1)
-		n.create(name, fmt.Sprintf(`"kind":%q`, kind))
-		n.want(200, "POST", admin.QueuePath(name)+"/messages", `{"messages":[{"body":"a","group":"g","dedup_id":"a"}]}`, nil)
+		n.create(name, fmt.Sprintf(`"kind":%q,"content_dedup":%t`, kind, kind == "fifo"))
+		n.want(200, "POST", admin.QueuePath(name)+"/messages", `{"messages":[{"body":"a","group":"g"}]}`, nil)
 		n.bind("a/+", name)
 		paths = append(paths, admin.QueuePath(name)+"/messages?")
 	}
