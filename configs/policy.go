@@ -22,6 +22,10 @@ func (k *checker) policies(list []Policy, queues map[string]Queue) {
 		if p.FIFO != nil && *p.FIFO && p.Priority != nil && *p.Priority {
 			k.fail(key+".priority", "a FIFO queue cannot have priorities")
 		}
+		if _, set := k.origins[key+".dead_letter.queue"]; set && p.DeadLetter.Queue == "" {
+			k.fail(key+".dead_letter.queue", "an empty name does not turn off dead-lettering; to exempt queues, "+
+				"remove this setting and narrow match or apply_to in the policies that set dead_letter")
+		}
 		if p.DeadLetter.Queue == queuePlaceholder {
 			k.fail(key+".dead_letter.queue", "a queue cannot be its own dead-letter queue")
 		}

@@ -256,3 +256,18 @@ func reportCPU(b *testing.B) func() {
 	start := seconds()
 	return func() { b.ReportMetric((seconds()-start)*1e9/float64(b.N), "cpu-ns/msg") }
 }
+
+func TestPolicyWithEmptyDeadLetterQueueIsRejected(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "broker.yaml")
+	noError(t, os.WriteFile(file, []byte(`policies:
+  - match: audit.>
+    dead_letter: {queue: ""}
+  - match: ">"
+    dead_letter: {queue: dead, max_receives: 3}
+`), 0o600))
+	loaded, err := configs.Load(configs.Sources{File: file})
+	noError(t, err)
+	err = internal.Check(loaded, nil)
+	wantError(t, err, "broker.yaml:3: policies[0].dead_letter.queue")
+	wantError(t, err, "narrow match or apply_to")
+}
