@@ -75,7 +75,7 @@ func TestDriversDeliverEveryMessage(t *testing.T) {
 		t.Run(line, func(t *testing.T) {
 			res, output := bench(t, exitOK, line+" --count 333")
 			if want := (check{Sent: 333, Received: 333 * copies}); res.Check != want || res.Messages != 333*max(copies, 1) {
-				t.Errorf("got %d messages and %v, want %v", res.Messages, res.Check, want)
+				t.Errorf("the result counts %d messages and the verifier reports %v; want the verifier to report %v", res.Messages, res.Check, want)
 			}
 			wantText(t, output, "P99.9", "333 sent", " 0 lost")
 		})
@@ -88,7 +88,7 @@ func TestReportsServerUsage(t *testing.T) {
 	}
 	res, output := bench(t, exitOK, "stomp --spawn --count 10000 -o json")
 	if res.Cost.ServerCPU <= 0 || res.ServerMemory.RSS < 1<<20 || !json.Valid([]byte(output)) {
-		t.Errorf("incomplete result: %s", output)
+		t.Errorf("want valid JSON with the server's CPU time and memory use, got: %s", output)
 	}
 	for _, protocol := range []string{"stomp", "mqtt"} {
 		t.Run("idle "+protocol, func(t *testing.T) {

@@ -110,7 +110,8 @@ func (o *options) addQueueFlags(cmd *cobra.Command, defaultBatch int) {
 	f.BoolVar(&o.Backlog, "backlog", false, "send all --count messages first, then measure only their consumption")
 }
 
-// addPushFlags adds the flags of drivers whose server pushes messages over a long-lived connection.
+// addPushFlags adds the flags for protocols in which the server pushes messages over a long-lived connection, such as
+// STOMP and MQTT.
 func (o *options) addPushFlags(cmd *cobra.Command) {
 	f := cmd.Flags()
 	o.ordered = true

@@ -29,7 +29,8 @@ type reconnectStorm struct {
 	attempts, connected, displaced atomic.Int64
 }
 
-// reconnectCommand returns the command. It sets exitCode once the flags are known to be valid.
+// reconnectCommand returns the "reconnect" command. After validating its flags, the command sets *exitCode to
+// exitError, so that a later failure is not reported as a usage error.
 func reconnectCommand(ctx context.Context, exitCode *int) *cobra.Command {
 	s := &reconnectStorm{options: options{Protocol: "mqtt", Sync: "commit", Destinations: 1, prefix: "storm"}}
 	cmd := &cobra.Command{
@@ -64,7 +65,7 @@ func (s *reconnectStorm) run(ctx context.Context, out io.Writer) (err error) {
 	if err := s.writeUsers(ctx, users); err != nil {
 		return err
 	}
-	hashing := time.Since(start) // Creating a hash costs as much as verifying it.
+	hashing := time.Since(start) // This also estimates the time that the broker needs to verify the passwords.
 	s.data, s.brokerArgs = filepath.Join(dir, "data"), []string{"--users-file", users}
 	b, err := spawnBroker(ctx, &s.options)
 	if err != nil {
@@ -91,7 +92,7 @@ func (s *reconnectStorm) run(ctx context.Context, out io.Writer) (err error) {
 		}
 	}
 	elapsed := time.Since(start)
-	err = sleep(ctx, s.retry) // An abandoned login could still displace a connection.
+	err = sleep(ctx, s.retry) // The broker may still finish a timed-out login and close that device's new connection.
 	fmt.Fprintf(out, "devices    %d\nattempts   %d\nhashing    %.2f s\nreconnect  %.2f s\nratio      %.2f\ndisplaced  %d\n",
 		s.devices, s.attempts.Load(), hashing.Seconds(), elapsed.Seconds(), elapsed.Seconds()/hashing.Seconds(), s.displaced.Load())
 	if s.displaced.Load() > 0 {

@@ -24,7 +24,8 @@ const (
 // When the context passed to connect or subscribe is canceled, the driver must interrupt any blocked I/O on that
 // connection.
 type driver interface {
-	// configure checks the driver's flags and adjusts the shared options before they are validated.
+	// configure checks the driver's flags and adjusts the options that all drivers share. It runs before
+	// options.validate.
 	configure() error
 	// setup creates the resources of a run, such as queues.
 	setup(context.Context) error

@@ -12,7 +12,7 @@ import (
 
 // loopback is a fake driver that passes messages directly from one producer to one consumer.
 type loopback struct {
-	// route returns the bodies to deliver after each send, given all bodies sent so far.
+	// route is called after each send with all bodies sent so far. It returns the bodies to deliver to the consumer.
 	route    func(sent [][]byte) [][]byte
 	neverAck bool
 	sent     [][]byte
@@ -91,7 +91,7 @@ func TestVerifierRejectsUnexpectedMessages(t *testing.T) {
 	v.recordSend(1, 1)
 	for name, s := range map[string]stamp{"unsent": {}, "misrouted": {producer: 1}, "unknown producer": {producer: 2}} {
 		if v.recordDelivery(0, s) {
-			t.Errorf("%s: message was accepted", name)
+			t.Errorf("case %q: the verifier accepted an invalid delivery", name)
 		}
 	}
 }

@@ -44,7 +44,7 @@ func spawnBroker(ctx context.Context, o *options) (*brokerProcess, error) {
 		}
 		args = append(args, "--acl-file", acl)
 		for _, name := range []string{"connections", "queues", "subscriptions", "retained-size", "publish-rate"} {
-			args = append(args, "--quotas-"+name, "1000000000") // checked, but never reached
+			args = append(args, "--quotas-"+name, "1000000000") // the broker must check each quota, but the run never reaches it
 		}
 	}
 	if o.Memory {
@@ -71,7 +71,8 @@ func spawnBroker(ctx context.Context, o *options) (*brokerProcess, error) {
 	return nil, errors.Join(errors.New("broker did not start"), ctx.Err(), b.stop())
 }
 
-// benchmarkACL returns an ACL that allows the workload. The rules that allow it follow several that do not match.
+// benchmarkACL returns an ACL that allows the benchmark's operations. It starts with several unrelated rules, so that
+// the measurement includes the cost of skipping them.
 func benchmarkACL(o *options) []byte {
 	acl := []byte("user *\ntopic deny secret/#\nqueue deny secret-*\n")
 	for i := range 4 {
@@ -92,7 +93,7 @@ func brokerBinary(o *options) string {
 	return "broker"
 }
 
-// stop shuts the broker down, kills it if that takes too long, and reports an unsuccessful exit.
+// stop shuts the broker down, and kills it if that takes too long. It returns an error unless the broker exits cleanly.
 func (b *brokerProcess) stop() error {
 	kill := time.AfterFunc(requestTimeout, func() { _ = b.cmd.Process.Kill() })
 	defer kill.Stop()

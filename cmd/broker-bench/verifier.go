@@ -82,7 +82,7 @@ type check struct {
 	Received   int64 `json:"received"`
 	Lost       int64 `json:"lost"`
 	Duplicated int64 `json:"duplicated"`
-	Corrupt    int64 `json:"corrupt"` // Altered, misrouted or not sent by this run.
+	Corrupt    int64 `json:"corrupt"` // Messages that were altered, misrouted or not sent by this run.
 	Reordered  int64 `json:"reordered"`
 }
 

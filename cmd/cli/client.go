@@ -124,7 +124,7 @@ func (c *client) unreachable(ctx context.Context, err error) error {
 	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
 		return failf(exitCannotConnect, "cannot verify the certificate of %s: %w; check the host name and --ca", c.redacted(), err)
 	}
-	// crypto/tls does not export the type of the alerts that it receives.
+	// crypto/tls does not export the error type for a TLS alert from the server, so match the error's text.
 	if _, alert, _ := strings.Cut(err.Error(), "remote error: tls: "); strings.Contains(alert, "certificate") {
 		return failf(exitUnauthorized, "authentication failed at %s: %s; use --cert and --key with a certificate that the broker trusts", c.redacted(), alert)
 	}

@@ -33,7 +33,7 @@ const (
 // demoLogSize is cluster.log_size on each node.
 const demoLogSize = "256MiB"
 
-// demoNode is one process of a demo.
+// demoNode is one node of the demo cluster. It runs as a child process.
 type demoNode struct {
 	name    string
 	witness bool

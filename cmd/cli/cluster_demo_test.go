@@ -39,7 +39,7 @@ func TestDemoReusesFreePorts(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !reflect.DeepEqual(again, first) {
-		t.Errorf("ports = %v, want %v", again, first)
+		t.Errorf("the second run chose ports %v, want those of the first run: %v", again, first)
 	}
 	// Occupy one TCP port and one UDP port.
 	ln, err := net.Listen("tcp", loopbackAt(first["a"]["sqs"]))
@@ -166,7 +166,7 @@ func TestChildStopsOnSIGTERM(t *testing.T) {
 		t.Errorf("after SIGTERM: await = %v, running = %t; want nil and false", err, c.running())
 	}
 	if got := lastLines(c.log); !reflect.DeepEqual(got, []string{"up", "bye"}) {
-		t.Errorf("the child's log is %q, want the lines up and bye", got)
+		t.Errorf("the child's log is %q, want the lines 'up' and 'bye'", got)
 	}
 	c.terminate() // terminating a process that has already exited must be harmless
 }

@@ -106,10 +106,10 @@ func (n fakeNode) Handover(_ context.Context, to string) error {
 	return nil
 }
 
-// Verify returns the prepared result.
+// Verify returns the response that the test script supplied in FILE.verify; see the cluster function.
 func (n fakeNode) Verify(context.Context) (admin.ClusterVerify, error) { return n.verify, nil }
 
-// Reseed checks the node name and always fails.
+// Reseed always fails. The error depends on whether the confirmation matches this node's name.
 func (n fakeNode) Reseed(_ context.Context, confirm string) error {
 	if confirm != n.name {
 		return fmt.Errorf("%w: the confirmation names %s, but this node is %s", core.ErrInvalidArgument, confirm, n.name)

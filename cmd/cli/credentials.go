@@ -15,7 +15,8 @@ import (
 	"github.com/leasemq/broker/configs"
 )
 
-// Environment variables for secrets. They have no flags, because other users can see a command line.
+// These environment variables hold secrets. No flag accepts the secrets directly, because other users of the machine
+// can see a process's command line.
 const (
 	passwordVariable = "BROKER_ADMIN_PASSWORD"
 	tokenVariable    = "BROKER_ADMIN_TOKEN"
@@ -66,7 +67,8 @@ func (c *credentials) addFlags(flags *pflag.FlagSet) {
 
 // load reads the credentials. It returns an HTTP client and the headers for its requests.
 func (c credentials) load() (*http.Client, http.Header, error) {
-	// A flag that selects one way to log in overrides environment variables that select another.
+	// Flags take precedence in choosing how to log in. For example, with --token-file, a password in the environment is
+	// ignored.
 	flagged := c.user+c.passwordFile+c.tokenFile+c.cert != ""
 	useToken, usePassword := !flagged || c.tokenFile != "", !flagged || c.user+c.passwordFile != ""
 	for _, o := range c.options() {

@@ -131,7 +131,8 @@ func newInitCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	return cmd
 }
 
-// generateSetup returns the contents of the files by name, and instructions for the user.
+// generateSetup returns the files that "broker init" writes, as a map from names to contents. It also returns the
+// instructions to print for the user.
 func generateSetup(dir string, hosts []string, list []plugins.Plugin) (files map[string]string, instructions string, err error) {
 	compiled := map[string]bool{}
 	for _, p := range list {

@@ -14,7 +14,8 @@ import (
 	"time"
 )
 
-// certificateLifetime is the longest that Apple's TLS clients accept from a private CA.
+// certificateLifetime is the validity period of generated certificates. It is the longest period that Apple's TLS
+// clients accept for a certificate from a private CA.
 const certificateLifetime = 824 * 24 * time.Hour
 
 func validCertificateHost(host string) bool {
@@ -39,8 +40,10 @@ func withLocalHosts(hosts []string) []string {
 	return hosts
 }
 
-// generateCertificates returns a server certificate, its key and the CA that signed it, by file name. The CA's key is
-// discarded, so a client that trusts the CA trusts only this server.
+// generateCertificates creates a CA certificate, and a server certificate with its key. It returns a map from file
+// names to contents.
+//
+// The CA's key is discarded, so a client that trusts the CA trusts only this server.
 func generateCertificates(hosts []string) (map[string]string, error) {
 	start := time.Now().Add(-time.Hour) // tolerate clients whose clocks are behind
 	ca := &x509.Certificate{

@@ -14,7 +14,8 @@ import (
 	"github.com/leasemq/broker/plugins/passwd"
 )
 
-// maxPasswordBytes limits how much of standard input is read. Package passwd sets a lower limit on the password itself.
+// maxPasswordBytes limits how much of standard input is read. Package passwd has a stricter limit on the length of the
+// password itself.
 const maxPasswordBytes = 1 << 10
 
 func newPasswdCommand(std streams) *cobra.Command {

@@ -91,7 +91,7 @@ func TestDemoAssignsPortsToThirdPartyFrontends(t *testing.T) {
 	}
 	wantMatches(t, strings.Join(d.args(d.nodes[0]), " "), `MiB --acme-bind 127.0.0.1:\d{5} --acme-port \d{5} --admin-listen`)
 	if _, err := demoListeners([]plugins.Plugin{withConfig{newAcme(), nil}}); err == nil {
-		t.Error("a frontend with a fixed port was accepted")
+		t.Error("the demo accepted a frontend whose port cannot be changed")
 	}
 }
 

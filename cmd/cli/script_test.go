@@ -97,7 +97,7 @@ func ports(ts *testscript.TestScript, neg bool, args []string) {
 		select {
 		case <-ticker.C:
 		case <-timeout:
-			ts.Fatalf("no broker came up")
+			ts.Fatalf("timed out waiting for the broker to write its ports file")
 		}
 	}
 	// The broker writes the file atomically, so this read cannot have returned partial JSON.

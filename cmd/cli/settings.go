@@ -134,7 +134,7 @@ func (s *settingFlags) addTo(cmd *cobra.Command) {
 	cmd.Flags().AddFlagSet(s.flags)
 }
 
-// load reads the settings from all sources.
+// load reads the settings from the configuration files, the environment and the flags.
 func (s *settingFlags) load(cmd *cobra.Command) (*configs.Loaded, error) {
 	flags := map[string]string{}
 	for _, v := range s.values {
@@ -142,7 +142,8 @@ func (s *settingFlags) load(cmd *cobra.Command) (*configs.Loaded, error) {
 			flags[v.field.Key] = v.text
 		}
 	}
-	// Hide the CLI's credentials, whose variables would otherwise be reported as misspelled settings.
+	// The CLI reads its credentials from variables such as BROKER_ADMIN_TOKEN. Leave those out, or package configs
+	// would report them as misspelled settings.
 	environ := slices.DeleteFunc(os.Environ(), func(kv string) bool {
 		name, _, _ := strings.Cut(kv, "=")
 		return slices.Contains(credentialVariables(), name)

@@ -35,7 +35,7 @@ type Table struct {
 type address struct {
 	ip        netip.Addr
 	open      int
-	evictable list.List // of *Slot, oldest first
+	evictable list.List // connections that may be evicted, as *Slot values, oldest first
 	rank      int       // index in Table.ranking, if there are evictable connections
 }
 
@@ -53,7 +53,7 @@ type Evicter interface {
 	Evict()
 }
 
-// Admit adds a connection, which is evictable at first.
+// Admit adds a connection to the table. The connection may be evicted until [Table.SetEvictable] protects it.
 //
 // If the table is full, Admit finds the address with the most evictable connections and evicts the oldest of them.
 func (t *Table) Admit(s *Slot, remote net.Addr, conn Evicter) error {
@@ -80,7 +80,7 @@ func (t *Table) admit(s *Slot, ip netip.Addr, conn Evicter) (victim *Slot, err e
 		}
 		from := t.ranking[0]
 		if a.evictable.Len() == from.evictable.Len() {
-			from = a // counting the new connection, this address has the most
+			from = a // break the tie by evicting from the address that is opening another connection
 		}
 		if from == a && t.OnlyEvictOthers {
 			return nil, ErrFull
@@ -161,7 +161,8 @@ func (t *Table) releaseLocked(s *Slot) {
 
 func (a *address) oldest() *Slot { return a.evictable.Front().Value.(*Slot) }
 
-// addressOf returns the address under which a client is counted. One IPv6 host usually controls a whole /64.
+// addressOf returns the address under which a client's connections are counted. One IPv6 host usually controls a whole
+// /64 network, so all addresses in that network count as one.
 func addressOf(remote net.Addr) netip.Addr {
 	tcp, _ := remote.(*net.TCPAddr)
 	ip := tcp.AddrPort().Addr().Unmap()
@@ -171,7 +172,8 @@ func addressOf(remote net.Addr) netip.Addr {
 	return ip
 }
 
-// ranking is a heap of the addresses that have evictable connections. The first address is the next to lose one.
+// ranking is a heap of the client addresses that have evictable connections. The next connection to evict belongs to
+// the address at the top.
 type ranking []*address
 
 func (r ranking) Len() int { return len(r) }

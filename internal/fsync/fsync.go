@@ -6,7 +6,7 @@ import (
 	"os"
 )
 
-// Dir makes the creation, renaming and removal of a directory's entries durable.
+// Dir calls fsync on a directory. If files in it were created, renamed or removed, those changes then survive a crash.
 func Dir(path string) error {
 	d, err := os.Open(path)
 	if err != nil {

@@ -69,11 +69,12 @@ func (n *exampleNode) login(user string) *harness.STOMPClient {
 
 const noQueue = -1
 
-// expect waits and then checks the number of messages in a queue.
+// expect lets the given time pass and then checks the number of messages in a queue.
 func (n *exampleNode) expect(wait time.Duration, queue string, want int64) {
 	n.t.Helper()
 	if wait > 24*time.Hour {
-		// A running node's tickers make days of fake time expensive, so stop it for most of the wait.
+		// Simulating days of fake time is slow while the node's tickers keep firing. Stop the node for most of the
+		// wait.
 		if err := n.Close(); err != nil {
 			n.t.Fatal(err)
 		}
@@ -214,7 +215,7 @@ func TestActiveMQExampleTrimsABurstForAStalledSubscriber(t *testing.T) {
 		n.publish(9000)
 		time.Sleep(2 * time.Second)
 		if got := readUntilIdle(c)["auto"]; len(got) < 256 || len(got) == 9000 || got[len(got)-256] != "8744" {
-			t.Errorf("got %d messages, want a gap before the newest 256", len(got))
+			t.Errorf("got %d messages, want some older ones dropped and the newest 256 delivered", len(got))
 		}
 	})
 }
@@ -227,7 +228,7 @@ func TestDeadLetterOfADurableSubscriptionNamesItsTopic(t *testing.T) {
 		c.Must(t, "NACK", "", "id", c.Next(t).Headers["ack"], "requeue", "false")
 		c.Subscribe(t, "ActiveMQ.DLQ", "auto")
 		if h := c.Next(t).Headers; h["original-destination"] != "/topic/orders" || h["x-first-death-queue"] != "dsub/admin/d" {
-			t.Errorf("wrong source in %v", h)
+			t.Errorf("the dead letter has headers %v, want them to name topic orders and queue dsub/admin/d as its source", h)
 		}
 	})
 }
@@ -241,7 +242,7 @@ func TestActiveMQExampleMakesEveryTopicVirtual(t *testing.T) {
 		c.Subscribe(t, "VConsumers.a.orders.eu", "auto")
 		c.Must(t, "SEND", "x", "destination", "/topic/orders.eu")
 		if h := c.Next(t).Headers; h["destination"] != "/queue/VConsumers.a.orders.eu" || h["original-destination"] != "/topic/orders.eu" {
-			t.Errorf("wrong destinations in %v", h)
+			t.Errorf("the message has headers %v, want the consumer's queue in destination and the topic in original-destination", h)
 		}
 		n.expect(0, "VConsumers.b.orders.>", 1)
 	})
@@ -253,7 +254,7 @@ func TestDelayedTopicMessageReachesANewNonDurableSubscriber(t *testing.T) {
 		c.Must(t, "SEND", "x", "destination", "/topic/orders/eu", "AMQ_SCHEDULED_DELAY", "3000")
 		c.Must(t, "SUBSCRIBE", "", "id", "1", "destination", "/topic/orders.*")
 		if h := c.Next(t).Headers; h["destination"] != "/topic/orders/eu" || time.Since(start).Round(time.Second) != 3*time.Second {
-			t.Errorf("got %v after %v", h, time.Since(start))
+			t.Errorf("got a message with headers %v after %v, want destination /topic/orders/eu after 3s", h, time.Since(start))
 		}
 	})
 }
@@ -265,17 +266,18 @@ func TestActiveMQExampleGrantsPermissionsByGroup(t *testing.T) {
 			c := n.login(user)
 			c.Must(t, "SUBSCRIBE", "", "id", "1", "destination", "/topic/orders")
 			if c.Do("SEND", "x", "destination", destination) == nil {
-				t.Errorf("%s could send to %s", user, destination)
+				t.Errorf("user %s was allowed to send to %s, want an error", user, destination)
 			}
 		}
 	})
 }
 
-// The two tests after this one check the effect of these limits at smaller sizes.
+// The example's limits are too large to reach in a test, so this test only checks their values. The next two tests
+// check enforcement with smaller limits.
 func TestActiveMQExampleSetsNodeLimits(t *testing.T) {
 	withActiveMQExample(t, func(t *testing.T, n *exampleNode) {
 		if memory, store, conns := (*internal.Node)(n.Node).Limits(); memory != 2<<30 || store != 50<<30 || conns != 1000 {
-			t.Errorf("the limits are: memory %d, store %d, connections %d", memory, store, conns)
+			t.Errorf("the limits are %d bytes of memory, %d bytes of storage and %d connections; want 2 GiB, 50 GiB and 1000", memory, store, conns)
 		}
 	})
 }
@@ -287,14 +289,14 @@ func TestConnectionLimitCoversAllProtocols(t *testing.T) {
 	dialWire(t, n.Addr("stomp")).exchange("CONNECT\n\n\x00", "max_connections")
 	mqttAs(t, n, "bob", "two", "\x03")
 	if _, metrics := get(t, "http://"+n.Addr("admin")+"/metrics"); !strings.Contains(metrics, `reason="max_connections"} 1`) {
-		t.Error("the refusals were not counted")
+		t.Error("the metrics do not count the connections refused because of max_connections")
 	}
 	first.exchange("DISCONNECT\nreceipt:1\n\n\x00", "RECEIPT").awaitClose()
 	for deadline := time.Now().Add(time.Minute); ; time.Sleep(10 * time.Millisecond) {
 		if _, err := harness.TryDialSTOMP(t, n.Addr("stomp")); err == nil {
 			return
 		} else if time.Now().After(deadline) {
-			t.Fatalf("a closed connection still counts: %v", err)
+			t.Fatalf("a closed connection still counts toward max_connections: %v", err)
 		}
 	}
 }
@@ -309,7 +311,7 @@ func TestStoreLimitRefusesProducersUntilConsumersFreeSpace(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		if sent < 31 || sent > 48 || !strings.Contains(err.Error(), "storage.max_size") {
-			t.Fatalf("%d messages were accepted, then: %v", sent, err)
+			t.Fatalf("sending failed after %d messages with %v; want a storage.max_size error after 31 to 48 messages", sent, err)
 		}
 		n.expect(time.Minute, "orders", int64(sent))
 		c = n.login("admin")

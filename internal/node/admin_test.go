@@ -35,12 +35,12 @@ func TestAdminCertificateNeedsARole(t *testing.T) {
 		}
 		defer res.Body.Close()
 		if res.StatusCode != status {
-			t.Errorf("the certificate of %s got %s, want %d", name, res.Status, status)
+			t.Errorf("a request with the certificate of user %s returned status %s, want %d", name, res.Status, status)
 		}
 	}
 	expect("ann", 403)
 	next := n.Config()
-	next.Admin.Roles.Monitor = []string{"cert:ann", "sensor-17"} // the second entry is a password user
+	next.Admin.Roles.Monitor = []string{"cert:ann", "sensor-17"} // without "cert:", a name does not match a certificate
 	if err := n.Reload(next); err != nil {
 		t.Fatal(err)
 	}

@@ -26,7 +26,8 @@ func openAudit(path string, log *slog.Logger) (*audit.Log, error) {
 	return audit.New(slog.NewJSONHandler(file, nil)), nil
 }
 
-// auditFile appends entries to a file. It opens the file for each entry, so log rotation needs no signal.
+// auditFile appends audit entries to a file. It reopens the file for each entry, so a tool such as logrotate can rename
+// the file without signaling the broker.
 type auditFile struct {
 	path string
 	log  *slog.Logger
@@ -66,7 +67,8 @@ func (a auditedAuthenticator) Authenticate(ctx context.Context, c plugins.Creden
 	return p, err
 }
 
-// collectAudit reports the audit counters. Each protocol starts at zero, so that an alert sees the first increase.
+// collectAudit exports the audit counters as metrics. It reports zero for a protocol that has no events yet, because
+// Prometheus needs an earlier sample to detect the first increase.
 func collectAudit(ch chan<- prometheus.Metric, log *audit.Log, frontends []string) {
 	counts, protocols := log.Counts(), map[string]bool{"admin": true}
 	for _, name := range frontends {

@@ -77,7 +77,7 @@ func TestBackupContainsAcknowledgedMessages(t *testing.T) {
 	close(stop)
 	sending.Wait()
 	if b.Bytes < before*1000/10 {
-		t.Errorf("backup size %d is too small for %d messages", b.Bytes, before)
+		t.Errorf("the backup has %d bytes, which is too small for %d messages", b.Bytes, before)
 	}
 
 	st, err := run(t, broker.Data(b.Path)).Client().Stats(t.Context(), "q")
@@ -270,6 +270,6 @@ func TestStalledNodeIsUnreadyAndStops(t *testing.T) {
 	}
 	st, err := run(t, broker.Data(copied)).Client().Stats(t.Context(), "q")
 	if err != nil || st.Messages == 0 {
-		t.Errorf("%d messages after restart, error %v; want the acknowledged one", st.Messages, err)
+		t.Errorf("the queue has %d messages after the restart (error %v), want it to keep the acknowledged message", st.Messages, err)
 	}
 }

@@ -35,7 +35,7 @@ func checkListeners(l *configs.Loaded, s *pluginSet) error {
 	for _, ln := range slices.Concat(s.listeners, adminListeners(l.Config.Admin)) {
 		usesTLS[ln.Name] = ln.TLS
 	}
-	usesTLS[adminTLSListener], usesTLS[metricsListener] = true, false // known even if they are disabled
+	usesTLS[adminTLSListener], usesTLS[metricsListener] = true, false // the configuration may name these listeners even if they are disabled
 	errs := l.CheckListeners(usesTLS)
 	owners := map[string]string{adminListener: "the admin API", adminTLSListener: "the admin API", metricsListener: "the admin API"}
 	fields := l.Config.Fields()

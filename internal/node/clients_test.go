@@ -60,7 +60,7 @@ func (c *wireClient) exchange(request, want string) *wireClient {
 	for got := []byte{}; !strings.HasSuffix(string(got), want); {
 		b, err := c.reader.ReadByte()
 		if err != nil {
-			c.t.Fatalf("read %q and then %v, want %q", got, err, want)
+			c.t.Fatalf("received %q before the read failed with %v, want %q", got, err, want)
 		}
 		got = append(got, b)
 	}
@@ -93,7 +93,8 @@ func stompAs(t *testing.T, n *broker.Node, user, clientID string) *wireClient {
 	return dialWire(t, n.Addr("stomp")).exchange("CONNECT\naccept-version:1.2\npasscode:p\nlogin:"+user+"\nclient-id:"+clientID+"\n\n\x00", "CONNECTED")
 }
 
-// mqttAs opens a new persistent session and expects a CONNACK with the given code. Both names must have three letters.
+// mqttAs opens a new persistent session and expects a CONNACK with the given code. The packet's lengths are hard-coded,
+// so the user name and the client ID must each have three letters.
 func mqttAs(t *testing.T, n *broker.Node, user, clientID, code string) *wireClient {
 	t.Helper()
 	connect := "\x10\x17\x00\x04MQTT\x04\xc0\x00\x00\x00\x03" + clientID + "\x00\x03" + user + "\x00\x01p"
@@ -150,7 +151,7 @@ func TestDeletingASessionFreesItsClientID(t *testing.T) {
 
 func TestSessionsAreListedApartFromQueues(t *testing.T) {
 	n, _ := runWithUsers(t)
-	stompAs(t, n, "ann", "app") // another user's connection must not block the client-id
+	stompAs(t, n, "ann", "app") // ann's use of the client ID "app" must not prevent bob from using it
 	durable := stompAs(t, n, "bob", "app").exchange(durableSubscribe, "RECEIPT")
 	for _, id := range []string{"one", "two"} {
 		mqttAs(t, n, "ann", id, "\x00").exchange(mqttSubscribeQoS1, mqttGrantedQoS1)
@@ -187,7 +188,7 @@ func TestReloadDisconnectsOnlyRemovedUsers(t *testing.T) {
 	bob.exchange(durableSubscribe, "RECEIPT")
 }
 
-// principalConn reports the reason for which it was closed.
+// principalConn is a fake connection with a fixed principal. When the node closes it, it sends the reason on a channel.
 type principalConn struct {
 	principal core.Principal
 	closed    chan error

@@ -41,7 +41,7 @@ type testCluster struct {
 	log     []string
 	nodes   []*broker.Node
 	perNode []broker.Option
-	lease   time.Duration // zero selects the default
+	lease   time.Duration // duration of the primary lease; zero selects the default
 	polled  int           // index of the node that testCluster.await asks for the cluster status
 	// Settings for an external NATS cluster, if one is used.
 	nats, natsUser, natsSystem string
@@ -66,7 +66,7 @@ func startClusterIn(t *testing.T, dir string, perNode ...broker.Option) *testClu
 	return startNodes(t, &testCluster{dir: dir, perNode: perNode})
 }
 
-// startSteadyCluster uses a long primary lease, so that a busy machine does not cause an unplanned failover.
+// startSteadyCluster starts a cluster with a long primary lease, so that a busy machine does not cause a failover.
 func startSteadyCluster(t *testing.T, perNode ...broker.Option) *testCluster {
 	t.Helper()
 	return startNodes(t, &testCluster{dir: t.TempDir(), perNode: perNode, lease: 8 * time.Second})
@@ -199,7 +199,8 @@ func TestClusterHandsOver(t *testing.T) {
 	second := 1 - first
 	c.send(second, "one")
 	c.send(first, "two")
-	// Any node can count and disconnect a client of the standby.
+	// A client connects through the standby. The cluster status must count it, even on the witness, and the standby's
+	// admin API must be able to disconnect it.
 	relayed := stompAs(t, c.nodes[second], "", "relayed")
 	awaitAdmin(t, c.nodes[2], "/api/v1/cluster", 200, `"stomp":1`)
 	deleteAdmin(t, c.nodes[second], "connections?remote="+relayed.LocalAddr().String(), 200)
@@ -231,7 +232,8 @@ func TestClusterHandsOver(t *testing.T) {
 	awaitAdmin(t, c.nodes[2], "/readyz", 200, "")
 }
 
-// expectConfigMismatch changes the ACL and policies of one node. The status must report that, but not as a failure.
+// expectConfigMismatch changes the ACL and policies of node i only. The cluster status must report that the nodes'
+// settings differ, without treating the difference as a failure.
 func expectConfigMismatch(c *testCluster, i int) {
 	c.await("matching access settings", func(st admin.ClusterStatus) bool { return len(st.Problems) == 0 })
 	config := c.nodes[i].Config()

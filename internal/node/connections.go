@@ -25,12 +25,12 @@ type connRegistry struct {
 
 	mu         sync.Mutex
 	head, tail *connEntry
-	counts     map[string]int // by plugin name
+	counts     map[string]int // number of open connections, by plugin name
 	open       int
 	lastID     uint64
 }
 
-// connEntry implements admin.Conn.
+// connEntry is the registry's record of one open connection. It implements admin.Conn.
 type connEntry struct {
 	registry *connRegistry
 	plugin   *plugin
@@ -41,7 +41,7 @@ type connEntry struct {
 
 	// Guarded by the registry's lock.
 	prev, next *connEntry
-	expiry     *time.Timer // nil unless the credentials expire
+	expiry     *time.Timer // fires when the client's credentials expire; nil if they never do
 	removed    bool
 }
 
@@ -61,7 +61,8 @@ func (r *connRegistry) track(p *plugin, c plugins.Conn) (untrack func(), err err
 		r.onFull(p.name, info)
 		return nil, fmt.Errorf("%w: the broker's max_connections limit is %d", core.ErrQuota, r.limit)
 	}
-	// Check the credentials after adding the entry. A concurrent reload then either finds the entry or is noticed here.
+	// A concurrent reload may revoke the client's credentials, so check them only after adding the entry. This check
+	// catches an earlier reload. A later reload finds the entry and closes the connection.
 	if err := e.checkCredentials(info.Principal); err != nil {
 		e.remove()
 		return nil, err
@@ -118,7 +119,7 @@ func (r *connRegistry) list() (all []admin.Conn) {
 	return all
 }
 
-// countByProtocol returns the number of connections of each frontend that has any.
+// countByProtocol maps each frontend's name to its number of open connections. Frontends with none are omitted.
 func (r *connRegistry) countByProtocol() map[string]int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -152,7 +153,7 @@ func (e *connEntry) checkCredentials(p core.Principal) error {
 }
 
 func (e *connEntry) revoke(reason error) {
-	info, _ := e.Info() // a panic is already logged
+	info, _ := e.Info() // Info fails only if the plugin panics, and it logs that itself
 	e.Close(reason)
 	e.plugin.log.Info("connection closed", "protocol", e.plugin.name, "user", info.Principal.Name, "remote", info.Remote, "reason", reason)
 }

@@ -11,11 +11,12 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// updateDigests recomputes the digests of the access settings and policies in effect, which cluster nodes compare.
+// updateDigests recomputes the hashes of the current access settings and policies. Cluster nodes compare these hashes
+// to detect differences in their configurations.
 //
-// The digests are keyed with the cluster secret, so that they cannot be used to test guesses of a password or key.
+// Each hash is an HMAC keyed with the cluster secret, so it cannot be used to test guesses of a password or key.
 func (n *Node) updateDigests(admin configs.Admin) {
-	// A witness uses access settings only for its admin API.
+	// A witness serves no clients. Its access settings matter only if its admin API requires authentication.
 	witness := n.config.Cluster.Witness
 	if !n.config.Cluster.On() || witness && !admin.AuthRequired() {
 		return

@@ -16,7 +16,7 @@ func WithStorage(edit func(*storage.Options)) func(*Options) {
 	return func(o *Options) { o.editStorage = edit }
 }
 
-// SetLogFull simulates a full cluster log; nil clears the condition.
+// SetLogFull simulates a full replication log. Pass nil to report that the log has space again.
 func (n *Node) SetLogFull(err error) { n.store.SetLogFull(err) }
 
 // Replica returns the node's cluster replica.
@@ -33,7 +33,7 @@ func WatchCertificates(c configs.TLS, log *slog.Logger) (func() *tls.Config, err
 	return cs.current, nil
 }
 
-// WithListen is a broker.Option that replaces the node's sockets.
+// WithListen is a broker.Option that makes the node get its listeners from the given function instead of the network.
 func WithListen(listen func(address string) net.Listener) func(*Options) {
 	return func(o *Options) {
 		o.listen = func(_ context.Context, _, address string) (net.Listener, error) { return listen(address), nil }

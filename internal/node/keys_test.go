@@ -22,7 +22,8 @@ func withKeys(c *sqsplugin.Config) {
 	c.AccessKeys = []sqsplugin.AccessKey{{ID: "orders-api", Secret: "a-secret"}, {ID: "billing", Secret: "b-secret"}}
 }
 
-// errorCode returns the SQS error code, "" for nil, or the text of any other error.
+// errorCode returns the code of an SQS error. For any other error it returns the error's text, and for nil it returns
+// "".
 func errorCode(err error) string {
 	var api smithy.APIError
 	switch {

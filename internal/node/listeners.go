@@ -85,8 +85,8 @@ func (n *Node) secure(l plugins.Listener, ln net.Listener) net.Listener {
 	}, n.log)
 }
 
-// limitConnections applies max_connections. It counts connections from their login, so that clients without
-// credentials cannot use up the limit.
+// limitConnections applies max_connections. A connection counts only after its client has logged in, so that clients
+// without credentials cannot use up the limit.
 func (n *Node) limitConnections() {
 	const reason = "max_connections"
 	warnings := frontends.NewSampledLogger("all", "connection limit reached", n.log)

@@ -31,13 +31,14 @@ func withListenerSettings(name string, l configs.Listener) broker.Option {
 }
 
 func TestClientCertificatesAreSetPerListener(t *testing.T) {
-	// The client CAs share a name, so that a client also offers a certificate that the listener does not trust.
+	// A TLS client offers its certificate only if the server asks for the issuing CA by name. Give both client CAs the
+	// same name, so that clients also offer certificates that the listener does not trust.
 	server, shared, own := newAuthority(t, "server"), newAuthority(t, "clients"), newAuthority(t, "clients")
 	files := tlsFiles(t, server, 1)
 	files.ClientCAFile = shared.file(t)
 	for _, c := range []struct {
 		settings configs.Listener
-		want     [3]bool // without a certificate, with one from the shared CA, with one from the listener's own CA
+		want     [3]bool // whether a client may connect with no certificate, the shared CA's, or the listener CA's
 	}{
 		{configs.Listener{ClientCert: "none"}, [3]bool{true, true, true}},
 		{configs.Listener{ClientCert: "optional"}, [3]bool{true, true, false}},
@@ -55,7 +56,7 @@ func TestClientCertificatesAreSetPerListener(t *testing.T) {
 			}
 			for listener, want := range map[string]bool{"sqs_tls": c.want[i], "admin_tls": issuer == shared} {
 				if _, _, err := createQueue(t, client, n.Addr(listener)); (err == nil) != want {
-					t.Errorf("%+v: client %d on %s: error %v, want success = %t", c.settings, i, listener, err, want)
+					t.Errorf("with settings %+v, client %d on listener %s got error %v; want success = %t", c.settings, i, listener, err, want)
 				}
 			}
 		}
@@ -107,7 +108,7 @@ func TestAddressLimitUsesTheProxiedAddress(t *testing.T) {
 		_, metrics := get(t, "http://"+n.Addr("admin")+"/metrics")
 		want := fmt.Sprintf("broker_listeners_dropped_connections_total{listener=%q,reason=\"per_address\"} 1\n", name)
 		if client != "192.0.2.1" || !strings.Contains(metrics, want) {
-			t.Errorf("%s closed a connection from %s; want 192.0.2.1 and the metric %s", name, client, want)
+			t.Errorf("listener %s closed a connection from %s; want it to close one from 192.0.2.1 and report the metric %s", name, client, want)
 		}
 	}
 }

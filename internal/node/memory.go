@@ -43,20 +43,20 @@ func memoryLimit(c configs.Node) int64 {
 	return max(int64(limit), configs.MinMemoryLimit)
 }
 
-// RuntimeMemoryLimit returns the soft limit for the Go runtime of a process that runs only this node. It leaves a
-// margin, because the heap keeps growing during a garbage collection.
+// RuntimeMemoryLimit returns the soft memory limit to give the Go runtime, assuming that the process runs only this
+// node. The result is below the node's memory limit, because the heap keeps growing during a garbage collection.
 func RuntimeMemoryLimit(c configs.Node) int64 {
 	limit := memoryLimit(c)
 	return limit - limit/8 - programBytes
 }
 
-// memory divides the node's memory limit among its components. The rest remains for garbage, commits in progress,
-// password hashing and replication.
+// memory divides the node's memory limit among its components. It leaves part of the limit unassigned, for uncollected
+// garbage, commits in progress, password hashing and replication.
 type memory struct {
 	limit   int64
 	clients *budget.Pool
 	log     *slog.Logger
-	alarm   atomic.Bool // producers are refused because the heap is nearly full
+	alarm   atomic.Bool // true while producers are blocked because the heap is nearly full
 }
 
 func newMemory(c configs.Node, log *slog.Logger) *memory {
@@ -75,20 +75,23 @@ func (m *memory) fitEngine(o *core.Options) {
 	o.GroupBytes, o.LeaseBytes = m.limit/8, m.limit/16
 }
 
-// start enforces the limit until the returned function is called.
+// start enforces the node's memory limit in the background until the returned function is called.
 func (m *memory) start(blockProducers func(error)) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() { m.clients.Run(ctx) })
-	// If the process may use more memory than the node, as when the node is embedded, the heap's size proves nothing.
+	// If the Go runtime's memory limit is higher than the node's, the node may be embedded in a larger program. The
+	// size of the heap then does not show how much memory the node uses, so do not watch it.
 	if debug.SetMemoryLimit(-1) <= m.limit {
 		running.Go(func() { m.watchHeap(ctx, blockProducers) })
 	}
 	return func() { cancel(); running.Wait() }
 }
 
-// watchHeap refuses producers while the live heap is close to the limit. It is the last resort against state that
-// no budget can refuse, such as groups loaded from storage. Consumers keep running and free that memory.
+// watchHeap blocks producers while the live heap is close to the memory limit. Consumers keep running and free memory.
+//
+// This is a last resort. Some memory use cannot be refused in advance, such as that of message groups loaded from
+// storage.
 func (m *memory) watchHeap(ctx context.Context, blockProducers func(error)) {
 	sample := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
 	full := func() bool {
@@ -102,7 +105,7 @@ func (m *memory) watchHeap(ctx context.Context, blockProducers func(error)) {
 		case <-tick:
 		}
 		if full() {
-			runtime.GC() // the measurement dates from the last collection
+			runtime.GC() // measure again: the live heap size is updated only by a garbage collection
 		}
 		switch alarm := full(); {
 		case m.alarm.Swap(alarm) == alarm:

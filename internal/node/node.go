@@ -107,7 +107,8 @@ func (n *Node) Addr(listener string) string { return n.addrs[listener] }
 // Addrs returns the addresses of all listeners by name.
 func (n *Node) Addrs() map[string]string { return maps.Clone(n.addrs) }
 
-// Client returns a client that bypasses the ACL, or nil if the engine is not running, as on a standby.
+// Client returns an in-process client that bypasses the ACL. It returns nil if the engine is not running, for example
+// on a standby.
 func (n *Node) Client() *core.Client {
 	t := n.term.Load()
 	if t == nil {
@@ -151,7 +152,7 @@ func (n *Node) reload(c configs.Config) error {
 			t.engine.Reauthorize()
 		}
 	}()
-	defer n.admin.SetAccess(c.Admin) // deferred, so that it sees which users and groups were removed
+	defer n.admin.SetAccess(c.Admin) // must run after the reloads below, which may remove users and groups
 	if err := errors.Join(n.files.reload(), n.plugins.reload(c.With())); err != nil {
 		return err
 	}

@@ -171,7 +171,7 @@ func TestFailedStartReleasesResources(t *testing.T) {
 	}
 	if node, err := broker.Run(t.Context(), options...); err == nil {
 		node.Close()
-		t.Fatal("Run bound a port that is taken")
+		t.Fatal("Run succeeded although its port was already in use")
 	}
 	run(t, broker.Data(dir)) // the failed Run must have released the directory lock
 }
@@ -234,7 +234,7 @@ func TestLongPollEndsEmptyWhenTheNodeStops(t *testing.T) {
 	}
 }
 
-// sqsClient returns a client for a node without access keys.
+// sqsClient returns an SQS client with placeholder credentials. It works only if the node has no access keys.
 func sqsClient(node *broker.Node) *sqs.Client { return signingClient(node, "us-east-1", "x", "x", "") }
 
 // signingClient returns a client with the given access key.
@@ -394,7 +394,7 @@ func TestDevModeDefaults(t *testing.T) {
 		}
 	}
 	if _, err := client.SendMessage(t.Context(), &sqs.SendMessageInput{QueueUrl: url, MessageBody: new("x")}); err != nil {
-		t.Errorf("send to a missing queue: %v", err)
+		t.Errorf("sending to a missing queue returned %v, want the queue to be created automatically", err)
 	}
 
 	node = run(t, broker.Set("dev", "true"), broker.Set("sqs.auto_create", "never"))

@@ -11,12 +11,12 @@ import (
 	"github.com/leasemq/broker/internal/queuesettings"
 )
 
-// destinationPolicies holds the policies in effect and keeps the current engine up to date.
+// destinationPolicies holds the policies in effect. When they are reloaded, it passes them to the running engine.
 type destinationPolicies struct {
 	mu       sync.Mutex
 	compiled core.Policies
 	entries  []string     // the policies as text, for the digest that cluster nodes compare
-	engine   *core.Engine // nil between terms
+	engine   *core.Engine // nil while the node is not serving clients
 }
 
 func checkPolicies(c configs.Config, s *pluginSet) error {
@@ -32,7 +32,8 @@ func checkPolicies(c configs.Config, s *pluginSet) error {
 	return errors.Join(errs...)
 }
 
-// checkReloadedRoutes rejects routes to queues that were declared after startup, because a reload does not create them.
+// checkReloadedRoutes rejects a policy that routes messages to a queue added to the configuration since startup. A
+// reload does not create queues, so that queue may not exist.
 func checkReloadedRoutes(reloaded, startup configs.Config) error {
 	declared, created := permanentQueues(reloaded), permanentQueues(startup)
 	for i, p := range reloaded.Policies {
@@ -45,7 +46,8 @@ func checkReloadedRoutes(reloaded, startup configs.Config) error {
 	return nil
 }
 
-// set replaces the policies, unless they are invalid.
+// set replaces the current policies with the given list. If the list is invalid, it returns an error and changes
+// nothing.
 func (d *destinationPolicies) set(list []configs.Policy, queues []configs.Queue, s *pluginSet) error {
 	compiled, err := queuesettings.CompilePolicies(list, queues, s.policy().SetAttributes)
 	if err != nil {
@@ -64,7 +66,8 @@ func (d *destinationPolicies) set(list []configs.Policy, queues []configs.Queue,
 	return nil
 }
 
-// openEngine opens an engine that follows the policies until detach is called.
+// openEngine opens an engine with the current policies. The engine also receives reloaded policies until detach is
+// called.
 func (d *destinationPolicies) openEngine(o core.Options) (_ *core.Engine, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

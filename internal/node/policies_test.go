@@ -33,7 +33,7 @@ func wantSetting(t *testing.T, n *broker.Node, queue, key, want string) {
 	t.Helper()
 	q := getAdmin[admin.Queue](t, n, "queues/"+url.PathEscape(queue))
 	if got := fmt.Sprintf("%v %s", q.Settings[key], q.Origins[key]); got != want {
-		t.Errorf("%s of %s = %q, want %q", key, queue, got, want)
+		t.Errorf("setting %s of queue %s has the value and origin %q, want %q", key, queue, got, want)
 	}
 }
 
@@ -102,7 +102,7 @@ func TestSQSSeesEffectiveSettings(t *testing.T) {
 		out, err := c.GetQueueAttributes(t.Context(), &sqs.GetQueueAttributesInput{QueueUrl: q.QueueUrl, AttributeNames: []types.QueueAttributeName{"All"}})
 		noError(t, err)
 		if a := out.Attributes; a["DelaySeconds"] != "5" || a["VisibilityTimeout"] != "30" || a["FifoQueue"] != "true" {
-			t.Errorf("attributes = %v", a)
+			t.Errorf("queue attributes = %v, want DelaySeconds 5, VisibilityTimeout 30 and FifoQueue true", a)
 		}
 	}
 }
@@ -122,7 +122,7 @@ func TestPoliciesMatchSubscriptionsByTopic(t *testing.T) {
 	stomp.Close()
 	noError(t, n.Close())
 
-	// New session limits reach a session that stays offline.
+	// Restart with a different mqtt.session_messages. The new limit must apply even though the session stays offline.
 	n = run(t, broker.Data(dir), frontends, broker.Set("mqtt.session_messages", "1000"), broker.Set("policies", "[{match: t, retention: 1h}]"))
 	wantSetting(t, n, "mqtt/dev", "overflow", "drop-oldest default")
 	wantSetting(t, n, "mqtt/dev", "max_messages", "1000 default")
@@ -136,11 +136,11 @@ func TestDeadLetterQueuesInheritNoDeadLetterPolicy(t *testing.T) {
 	for dlq, want := range map[string]string{"DLQ.a": "[a]", "ActiveMQ.DLQ": "[b]", "own": "[c]"} {
 		wantSetting(t, n, dlq, "dead_letter.max_receives", "0 default")
 		if got, err := n.Client().Sources(t.Context(), dlq, "", 10); err != nil || fmt.Sprint(got) != want {
-			t.Errorf("sources of %s = %v, %v, want %s", dlq, got, err, want)
+			t.Errorf("source queues of dead-letter queue %s = %v (error %v), want %s", dlq, got, err, want)
 		}
 	}
 	if got, err := n.Client().DeadLetterQueues(t.Context(), "", 10); err != nil || fmt.Sprint(got) != "[own DLQ.a ActiveMQ.DLQ]" {
-		t.Errorf("dead-letter queues = %v, %v", got, err)
+		t.Errorf("dead-letter queues = %v (error %v), want [own DLQ.a ActiveMQ.DLQ]", got, err)
 	}
 	noError(t, n.Client().Delete(t.Context(), "c"))
 	wantSetting(t, n, "own", "dead_letter.max_receives", "7 policy >")
@@ -183,7 +183,8 @@ func TestConfiguredDenyStatementDoesNotPreventStartup(t *testing.T) {
 	wantError(t, reloadPolicies(t, n, "[{match: q, "+deny+"}]"), "Deny statements are not enforced")
 }
 
-// BenchmarkPolicies sends, receives and deletes one message per queue in turn. Every queue matches two policies.
+// BenchmarkPolicies cycles through many queues. On each visit, it sends, receives and deletes one message. Every queue
+// matches two policies.
 func BenchmarkPolicies(b *testing.B) {
 	const workers = 50
 	queues := 100_000
@@ -240,7 +241,8 @@ func BenchmarkPolicies(b *testing.B) {
 	}
 }
 
-// reportCPU returns a function that reports the process's CPU time per message since the call. It needs /proc.
+// reportCPU starts measuring the process's CPU time, which it reads from /proc. The returned function reports the CPU
+// time used per message since then.
 func reportCPU(b *testing.B) func() {
 	self, err := procfs.Self()
 	if err != nil {

@@ -39,8 +39,10 @@ func (p provisioner) provision(ctx context.Context, c configs.Config) error {
 	return concurrently(len(c.Topics.Bindings), func(i int) error { return p.createBinding(ctx, c.Topics.Bindings[i]) })
 }
 
-// permanentQueues returns the names of the declared queues. The idle_expiry of a policy must not delete them,
-// because nothing would create them and their bindings again before the next start.
+// permanentQueues returns the names of the queues that the configuration declares.
+//
+// The node creates these queues and their bindings only when it starts serving. A policy's idle_expiry setting must
+// therefore not delete them.
 func permanentQueues(c configs.Config) map[string]bool {
 	names := make(map[string]bool, len(c.Queues))
 	for _, q := range c.Queues {
@@ -49,7 +51,8 @@ func permanentQueues(c configs.Config) map[string]bool {
 	return names
 }
 
-// concurrently calls f for 0 to n-1, at most maxConcurrentCreates at a time, and joins the errors.
+// concurrently calls f(i) for each i from 0 to n-1 and returns the joined errors. At most maxConcurrentCreates calls
+// run at once.
 func concurrently(n int, f func(i int) error) error {
 	errs := make([]error, n)
 	slots := make(chan struct{}, maxConcurrentCreates)
@@ -65,8 +68,8 @@ func concurrently(n int, f func(i int) error) error {
 	return errors.Join(errs...)
 }
 
-// allowUnenforced returns a setter that ignores plugins.ErrNotEnforced, because older versions accepted such attributes
-// in the configuration file.
+// allowUnenforced returns an AttributeSetter that also accepts attributes that the broker does not enforce (see
+// plugins.ErrNotEnforced). Older versions allowed them in the configuration file, and those files must keep working.
 func allowUnenforced(policy plugins.QueuePolicy) queuesettings.AttributeSetter {
 	return func(c *core.QueueConfig, attributes map[string]string) error {
 		if err := policy.SetAttributes(c, attributes); !errors.Is(err, plugins.ErrNotEnforced) {
@@ -177,7 +180,8 @@ func (p provisioner) createBinding(ctx context.Context, b configs.Binding) error
 	return nil
 }
 
-// queueWarnings reports queue settings that have no effect. They are not errors, because older versions accepted them.
+// queueWarnings returns a warning for each queue setting that has no effect. Older versions accepted such settings, so
+// they must not cause an error.
 func queueWarnings(c configs.Config) (warnings []string) {
 	check := func(key string, q *configs.Queue) {
 		if m := q.Redelivery.Multiplier; m != nil && *m > 0 && *m < 1 {

@@ -58,7 +58,7 @@ func config(t *testing.T, node *broker.Node, name string) core.QueueConfig {
 	if err != nil {
 		t.Fatalf("queue %s: %v", name, err)
 	}
-	q.Config.Provenance = core.Provenance{} // the policy tests check where values come from
+	q.Config.Provenance = core.Provenance{} // ignore the origin of each setting, which the policy tests cover
 	return q.Config
 }
 
@@ -96,7 +96,7 @@ func TestConfiguredQueuesAreCreated(t *testing.T) {
 		"d":      d,
 	} {
 		if diff := cmp.Diff(want, config(t, node, name)); diff != "" {
-			t.Errorf("%s (-want +got):\n%s", name, diff)
+			t.Errorf("settings of queue %s differ (-want +got):\n%s", name, diff)
 		}
 	}
 }
@@ -170,7 +170,7 @@ func TestExistingQueueIsNotModified(t *testing.T) {
 	want := core.DefaultQueueConfig(core.KindStandard)
 	want.Delay, want.VisibilityTimeout, want.Tags = time.Second, time.Hour, map[string]string{"k": "v"}
 	if diff := cmp.Diff(want, config(t, node, "a")); diff != "" {
-		t.Errorf("the queue (-want +got):\n%s", diff)
+		t.Errorf("settings of queue a differ (-want +got):\n%s", diff)
 	}
 }
 
@@ -221,7 +221,7 @@ func TestAutoCreatedQueueUsesTemplate(t *testing.T) {
 		}
 		want.VisibilityTimeout, want.Tags = 5*time.Minute, map[string]string{"env": "dev"}
 		if diff := cmp.Diff(want, config(t, node, name)); diff != "" {
-			t.Errorf("%s (-want +got):\n%s", name, diff)
+			t.Errorf("settings of queue %s differ (-want +got):\n%s", name, diff)
 		}
 	}
 

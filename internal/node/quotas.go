@@ -27,7 +27,8 @@ func (n *Node) setQuotas(c configs.Quotas) {
 	for _, u := range c.Users {
 		next.Users[u.Name] = limits(u)
 	}
-	// A new policy makes the core count the retained messages again, so keep the old one if nothing has changed.
+	// When the quota.Policy is replaced, the core counts all retained messages again. Avoid that work if the quotas
+	// have not changed.
 	if old := n.quotas.Load(); old == nil || old.Default != next.Default || !maps.Equal(old.Users, next.Users) {
 		n.quotas.Store(next)
 	}

@@ -14,7 +14,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// dlqAllowing returns a queue that only the given sources may use as their dead-letter queue.
+// dlqAllowing returns the configuration of a dead-letter queue. Its RedriveAllowPolicy allows only the given source
+// queues.
 func dlqAllowing(name string, sources ...string) configs.Queue {
 	policy := `{"redrivePermission":"denyAll"}`
 	if len(sources) > 0 {

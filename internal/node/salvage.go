@@ -38,7 +38,8 @@ func withStoppedStore(dir string, use func(store, log string) error) error {
 		return err
 	}
 	defer lock.Close()
-	// Any one kind of Pebble file identifies dir as a store, because a damaged store may have lost the others.
+	// A damaged store may have lost some of its files. Treat dir as a store if it has a Pebble manifest, a table file
+	// or a write-ahead log.
 	for _, pattern := range []string{"MANIFEST-*", "[0-9]*.sst", "[0-9]*.log"} {
 		if found, _ := fs.Glob(os.DirFS(dir), pattern); len(found) > 0 {
 			return use(dir, "")

@@ -76,7 +76,7 @@ func buildMixedStore(t *testing.T) (dir string, messages int64) {
 	return dir, messages
 }
 
-// fingerprint describes the names, times and contents of all files below dir.
+// fingerprint returns a string that changes if the name, modification time or contents of any file below dir change.
 func fingerprint(t *testing.T, dir string) (all string) {
 	noError(t, filepath.Walk(dir, func(path string, info fs.FileInfo, err error) error {
 		content, _ := os.ReadFile(path)
@@ -94,7 +94,7 @@ func salvageAndDrain(t *testing.T, dir string) (report internal.SalvageReport, t
 	report, err := internal.Salvage(ctx, dir, out, slog.New(slog.DiscardHandler))
 	noError(t, errors.Join(err, internal.VerifyStore(ctx, out)))
 	if errors.Is(damage, core.ErrCorrupt) != (len(report.Damage) > 0) {
-		t.Errorf("verify returned %v, but salvage reported %q", damage, report.Damage)
+		t.Errorf("VerifyStore and Salvage disagree about damage: VerifyStore returned %v, but Salvage reported %q", damage, report.Damage)
 	}
 	if fingerprint(t, dir) != before {
 		t.Error("salvaging modified the source directory")
@@ -236,6 +236,6 @@ func TestSalvageReplaysTheReplicationLog(t *testing.T) {
 	}
 	damageFirst(t, filepath.Join(dir, "store", "*.log"), "delete", 0)
 	if report, got := salvageAndDrain(t, dir); got != 2 {
-		t.Errorf("without the store's WAL: recovered %d of 2 messages: %+v", got, report)
+		t.Errorf("after the store's write-ahead log was deleted, salvage recovered %d of 2 messages; report: %+v", got, report)
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// sessionManagers returns the running frontends that store sessions, by name.
+// sessionManagers returns the running frontends that store sessions. The map's keys are plugin names.
 func (s *pluginSet) sessionManagers() map[string]plugins.SessionManager {
 	managers := map[string]plugins.SessionManager{}
 	for p, m := range implementing[plugins.SessionManager](s.enabled) {
@@ -17,7 +17,7 @@ func (s *pluginSet) sessionManagers() map[string]plugins.SessionManager {
 	return managers
 }
 
-// guardedSessions turns a panic into an error.
+// guardedSessions wraps a plugin's SessionManager. If one of its methods panics, the caller gets an error instead.
 type guardedSessions struct {
 	plugin *plugin
 	inner  plugins.SessionManager

@@ -21,8 +21,8 @@ import (
 // maxCommitWait is how long a commit may stall before the node reports that it is not ready.
 const maxCommitWait = 5 * time.Second
 
-// store owns the node's database and blocks producers while the disk, memory or the cluster's log is full.
-// It implements replica.Storage.
+// store owns the node's database. It blocks producers while the disk, memory or replication log is full. It implements
+// replica.Storage.
 type store struct {
 	options  storage.Options
 	fsync    prometheus.Histogram
@@ -160,7 +160,10 @@ func (s *store) setDiskFull(full bool, _ uint64) {
 	s.update(func() { s.diskFull = err })
 }
 
-// setStoreFull does not affect DiskFull. All brokers of a cluster hold the same data, so a handover would not help.
+// setStoreFull records whether the store has reached storage.max_size.
+//
+// This does not change the result of DiskFull, which can cause a handover. All brokers of a cluster hold the same data,
+// so a handover would not help.
 func (s *store) setStoreFull(full bool) {
 	var err error
 	if full {

@@ -25,7 +25,7 @@ type term struct {
 	node      *Node
 	engine    *core.Engine
 	listeners []net.Listener
-	cancel    context.CancelFunc // stops the frontends and runners
+	cancel    context.CancelFunc // stops the frontends and Runner plugins
 	running   sync.WaitGroup
 	failed    chan error // receives the error of each frontend that stops early; buffered so that none blocks
 }
@@ -35,7 +35,7 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	o.Store, o.Logger, o.Access = n.store.db.Load(), n.log, n.files.acl.Load
 	o.Audit = n.audit
 	o.PermanentQueues = permanentQueues(n.config)
-	o.VirtualTopics, _ = virtualTopics(&configs.Loaded{Config: n.config}) // validated at startup
+	o.VirtualTopics, _ = virtualTopics(&configs.Loaded{Config: n.config}) // startup has already checked for errors
 	o.Quotas = n.quotas.Load
 	n.plugins.addHooks(&o)
 	n.memory.fitEngine(&o)
@@ -92,7 +92,7 @@ func (t *term) Start(relayed func(listener string) (net.Listener, error)) (err e
 		})
 	}
 	n.term.Store(t)
-	t.engine.Reauthorize() // a concurrent reload may not have seen this term
+	t.engine.Reauthorize() // a concurrent ACL reload may have missed this engine, because n.term was not set yet
 	n.admin.SetEngine(t.engine)
 	return nil
 }

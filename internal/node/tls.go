@@ -17,7 +17,7 @@ import (
 	"github.com/leasemq/broker/configs"
 )
 
-// certificateCheckInterval is the minimum time between checks for changed files.
+// certificateCheckInterval is the minimum time between two checks of whether the certificate files have changed.
 const certificateCheckInterval = 5 * time.Second
 
 // certificates holds the server certificate and client CAs of the TLS listeners that share the same settings.
@@ -26,7 +26,7 @@ const certificateCheckInterval = 5 * time.Second
 // handshakes, so an idle node does not poll.
 type certificates struct {
 	files    configs.TLS
-	mode     tls.ClientAuthType // applies if there is a client CA
+	mode     tls.ClientAuthType // whether client certificates are required; used only if a client CA is configured
 	log      *slog.Logger
 	interval time.Duration
 
@@ -38,14 +38,15 @@ type certificates struct {
 	checked time.Time
 }
 
-// fileState identifies a version of a file.
+// fileState holds the metadata that is compared to detect a change to a file.
 type fileState struct {
 	name    string
 	size    int64
 	changed time.Time
 }
 
-// listenerCertificates holds the certificates for each distinct client certificate setting in a configuration.
+// listenerCertificates holds the certificates of all TLS listeners. Listeners share an entry if they have the same
+// settings for client certificates.
 type listenerCertificates struct {
 	clientAuth func(listener string) configs.ClientAuth
 	loaded     map[configs.ClientAuth]*certificates
@@ -64,8 +65,10 @@ func openListenerCertificates(c configs.Config, log *slog.Logger) (_ *listenerCe
 	return lc, nil
 }
 
-// server returns the TLS configuration of the named listener. Each result has its own session ticket keys, so a client
-// cannot resume a session on a listener that trusts another CA.
+// server returns the TLS configuration of the named listener.
+//
+// Each returned configuration has its own session ticket keys. Otherwise, a client could start a TLS session on one
+// listener and resume it on another that does not trust its certificate.
 func (lc *listenerCertificates) server(listener string) *tls.Config {
 	return lc.loaded[lc.clientAuth(listener)].server()
 }
@@ -99,7 +102,8 @@ func (cs *certificates) server() *tls.Config {
 	}
 }
 
-// current returns the configuration for a new connection, reloading changed files first.
+// current returns the TLS configuration for a new connection. At most once per cs.interval, it first checks the
+// certificate files and reloads them if they have changed.
 func (cs *certificates) current() *tls.Config {
 	cs.mu.Lock()
 	now := time.Now()

@@ -247,7 +247,7 @@ func TestChangedCertificatesAreReloaded(t *testing.T) {
 	change()
 	for range 3 {
 		if current() != first {
-			t.Error("a broken certificate is used")
+			t.Error("the TLS configuration was replaced although the new certificate is invalid")
 		}
 	}
 	if n := strings.Count(log.String(), "certificate reload failed"); n != 1 {

@@ -84,7 +84,8 @@ func (s *Settings) UnmarshalJSON(b []byte) error {
 	return err
 }
 
-// ParseRequest is like UnmarshalJSON, but rejects unknown keys and accepts UnsetKey and the deprecated "kind" setting.
+// ParseRequest decodes the queue settings in an API request. Unlike UnmarshalJSON, it rejects unknown keys. It also
+// accepts two extra keys: UnsetKey and the deprecated "kind".
 func ParseRequest(b []byte) (Settings, error) {
 	s := Settings{}
 	rest, err := s.decode(b)
@@ -109,7 +110,7 @@ func ParseRequest(b []byte) (Settings, error) {
 	return s, cmp.Or(s.SetKind(kind), s.checkEffective())
 }
 
-// checkEffective reports a setting that the engine would accept but ignore.
+// checkEffective returns an error if s has a value that the engine would accept but ignore.
 func (s Settings) checkEffective() error {
 	if m, _ := s["redelivery.multiplier"].(float64); m > 0 && m < 1 {
 		return invalid("redelivery.multiplier %v cannot shorten the delay: use 1 or more", m)

@@ -8,17 +8,18 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// UnsetKey is an entry of Settings that lists, as a []string, the settings whose explicit values to remove.
+// UnsetKey is a special key in Settings. Its value is a []string of setting names. The queue loses its explicit values
+// for those settings, so that policies and defaults apply again.
 const UnsetKey = "unset"
 
-// field locates a setting in core.QueueConfig.
+// field identifies the struct field of core.QueueConfig that holds a setting.
 type field struct {
 	key   string
-	index []int // see reflect.Value.FieldByIndex
+	index []int // path to the struct field, for reflect.Value.FieldByIndex
 }
 
-// locateFields returns a field for each entry of engineFields. Using them is much cheaper than calling engineFields for
-// every queue.
+// locateFields finds where each setting of engineFields is stored in core.QueueConfig. The result works for any queue,
+// and reusing it is much cheaper than calling engineFields for each one.
 func locateFields() (fields []field) {
 	c := new(core.QueueConfig)
 	keys := map[uintptr]string{}
@@ -46,7 +47,8 @@ func (f field) in(c *core.QueueConfig) reflect.Value {
 	return reflect.ValueOf(c).Elem().FieldByIndex(f.index)
 }
 
-// isExplicit applies the rule described at [core.Provenance].
+// isExplicit reports whether the queue has its own value for the setting, which policies must not override. See
+// [core.Provenance] for the rule.
 func (f field) isExplicit(c, defaults *core.QueueConfig) bool {
 	if slices.Contains(c.Explicit, f.key) {
 		return true

@@ -25,7 +25,7 @@ type policy struct {
 	configs.Policy
 	pattern match.Pattern
 	fields  []field          // the settings that the policy sets, except fifo and priority
-	values  core.QueueConfig // holds the values of those settings
+	values  core.QueueConfig // the policy's value for each setting in policy.fields
 }
 
 // CompilePolicies validates a list of policies and prepares it for the engine. It returns nil for an empty list. Each
@@ -49,7 +49,7 @@ func CompilePolicies(list []configs.Policy, queues []configs.Queue, setAttribute
 		if declared.Match != "" { // package configs reports a missing pattern
 			check(i, ".match", err)
 		}
-		// A FIFO queue accepts every attribute.
+		// Store the policy's values in a FIFO queue's configuration, because that kind accepts every SQS attribute.
 		p := &policy{Policy: declared, pattern: pattern, values: core.DefaultQueueConfig(core.KindFIFO)}
 		declared.FIFO, declared.Priority = nil, nil
 		settings := Declared(declared.Queue)
@@ -68,7 +68,8 @@ func CompilePolicies(list []configs.Policy, queues []configs.Queue, setAttribute
 	return set, errors.Join(errs...)
 }
 
-// checkScope rejects settings that have no effect on anything that the policy applies to.
+// checkScope rejects a setting that cannot take effect because of the policy's apply_to list. For example, fifo has no
+// effect in a policy that applies only to topics.
 func (p *policy) checkScope() error {
 	for _, key := range slices.Sorted(maps.Keys(Declared(p.Queue))) {
 		switch section, _, _ := strings.Cut(key, "."); section {
@@ -110,7 +111,8 @@ func (p *policy) matches(q *core.PolicyTarget, kind core.QueueKind) bool {
 	if !q.Internal {
 		return p.pattern.MatchesName(q.Name) && p.appliesTo("queues")
 	}
-	// An internal name, such as mqtt/laptop, must not match a pattern such as "*" by accident.
+	// Internal queues have names such as mqtt/laptop, which a pattern such as "*" would match by accident. They match
+	// by name only if the pattern is ">", or if it contains a slash and does not start with "*".
 	byName := p.Match == ">" || p.Match[0] != '*' && strings.Contains(p.Match, "/") && p.pattern.MatchesName(q.Name)
 	switch {
 	case !byName && !slices.ContainsFunc(q.Filters, p.pattern.CoversFilter):
@@ -128,7 +130,8 @@ func (s *policySet) DeadLetterQueues() []string { return s.deadLetters }
 
 // ChooseKind implements core.Policies.
 func (s *policySet) ChooseKind(q core.PolicyTarget, c *core.QueueConfig) {
-	// A dead-letter queue must suit its source, and a session relies on the order of its queue.
+	// Policies must not change the kind of some queues. A dead-letter queue is FIFO only if its source queue is. A
+	// session relies on the order of its internal queue, which priorities would change.
 	fifoDecided := q.Internal || c.ForDeadLetters || slices.Contains(c.Explicit, "fifo")
 	priorityDecided := c.InOrder || slices.Contains(c.Explicit, "priority")
 	for _, p := range s.list {
@@ -167,7 +170,8 @@ func (s *policySet) Apply(q core.PolicyTarget, c *core.QueueConfig) {
 			}
 		}
 	}
-	// Without a dead-letter queue, an inherited limit on receives would discard messages.
+	// Dead-lettering needs both a queue and a limit on receives; a limit alone would discard messages. If either is
+	// missing, start over without inheriting any dead-letter settings.
 	if r := &c.Redelivery; (r.DeadLetterQueue == "" || r.MaxReceives == 0) &&
 		slices.ContainsFunc(c.Inherited, func(s core.InheritedSetting) bool { return isDeadLetterKey(s.Key) }) {
 		*c, q.NoDeadLetter = own, true
@@ -175,8 +179,11 @@ func (s *policySet) Apply(q core.PolicyTarget, c *core.QueueConfig) {
 	}
 }
 
-// markDeclared marks the values that the configuration file gives a queue as explicit. The stored queue lacks that mark
-// if an older version wrote it, or if the value was added to the file later.
+// markDeclared marks a queue's setting as explicit if the configuration file declares the same value. Policies do not
+// override explicit settings.
+//
+// The stored queue may lack the mark because an older version wrote it, or because the value was added to the file
+// after the queue was created.
 func (s *policySet) markDeclared(name string, c *core.QueueConfig) {
 	if declared := s.declared[name]; len(declared) > 0 {
 		for key, value := range Of(*c) {
@@ -189,7 +196,8 @@ func (s *policySet) markDeclared(name string, c *core.QueueConfig) {
 
 func isDeadLetterKey(key string) bool { return strings.HasPrefix(key, "dead_letter.") }
 
-// supply copies one setting to c. It returns false, and leaves c unchanged, if the setting does not suit the queue.
+// supply copies the policy's value for one setting to c. If the setting does not apply to the queue, such as
+// content_dedup on a standard queue, it returns false and leaves c unchanged.
 func (p *policy) supply(f field, q *core.PolicyTarget, c *core.QueueConfig) (suits bool) {
 	value, stored := f.in(&p.values), c.Kind != core.KindMemory
 	switch f.key {
@@ -200,7 +208,7 @@ func (p *policy) supply(f field, q *core.PolicyTarget, c *core.QueueConfig) (sui
 	case "delay":
 		suits = stored
 	case "max_messages", "max_size":
-		suits = stored || !value.IsZero() // a memory queue is always bounded
+		suits = stored || !value.IsZero() // zero means no limit, which a memory queue does not allow
 	case "copy_to", "move_to", "publish_topic":
 		before := c.Routes
 		f.in(c).Set(value)

@@ -27,6 +27,6 @@ func TestOldQueuesKeepValuesThatDifferFromTheDefault(t *testing.T) {
 	c := core.QueueConfig{VisibilityTimeout: 30 * time.Second}
 	policies.Apply(core.PolicyTarget{Name: "q"}, &c)
 	if got, want := fmt.Sprint(c.Retention, c.VisibilityTimeout, c.Routes.CopyTo), "0s 1m0s [audit]"; got != want {
-		t.Errorf("settings = %s, want %s", got, want)
+		t.Errorf("retention, visibility timeout and copy_to = %s, want %s", got, want)
 	}
 }

@@ -163,8 +163,8 @@ func (s Settings) Apply(c *core.QueueConfig, setAttributes AttributeSetter) erro
 
 // Differences lists how a queue's current configuration (the first argument) differs from the requested one.
 //
-// Only the keys of s are used, to select the settings to compare. Its values are ignored, because its attributes have
-// not been normalized like those in a QueueConfig.
+// The keys of s select the settings to compare. The values in s are ignored, because SQS attributes are normalized only
+// when they are stored in a QueueConfig.
 func (s Settings) Differences(have, want core.QueueConfig) (out []string) {
 	haveValues, wantValues := Of(have), Of(want)
 	for _, f := range configs.QueueFields() {
