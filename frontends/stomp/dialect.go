@@ -36,6 +36,8 @@ func (c *conn) checkSendHeader(f *frame.Frame, h *frame.Header, d *destination) 
 		}
 	case "AMQ_SCHEDULER_ACTION":
 		return unsupportedHeader(h.Name, "scheduled messages cannot be managed over STOMP")
+	case "persistent":
+		return parseBool(new(bool), h.Name, h.Value)
 	case "_AMQ_LVQ_NAME":
 		return unsupportedHeader(h.Name, "there are no last-value queues. Use 'retain' with a topic")
 	case groupSeqName:

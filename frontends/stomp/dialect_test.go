@@ -32,6 +32,7 @@ func TestInputThatCannotTakeEffectIsRejected(t *testing.T) {
 			{"SEND q x-overflow:drop-head", "existing queue"},
 			{"SEND q.fifo JMSXGroupID:g x-delay:5", "cannot delay"},
 			{"SEND q auto-delete:yes", "true or false"},
+			{"SEND q persistent:no", "true or false"},
 			{"SEND q JMSXGroupSeq:last", "a number"},
 			{"SEND q _AMQ_LVQ_NAME:k", "last-value"},
 			{"SEND /topic/t x-expires:5", "queue arguments"},
