@@ -64,7 +64,7 @@ func TestAsyncOperationsCompleteInCommitOrder(t *testing.T) {
 	n.gate.release()
 	for _, want := range []string{"first", "first again", "transaction"} {
 		if what := <-completed; what != want {
-			t.Errorf("%q completed, want %q", what, want)
+			t.Errorf("operations completed out of order: got %q, want %q", what, want)
 		}
 	}
 	if err := n.client.SettleAsync("q", del(got[0]), ok("nothing to do")); err != nil || <-completed != "nothing to do" {

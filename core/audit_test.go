@@ -6,7 +6,7 @@ import (
 	"slices"
 )
 
-// LockQueue blocks all operations on an existing queue until the result is called.
+// LockQueue blocks all operations on an existing queue until the returned unlock function is called.
 func LockQueue(e *Engine, name string) (unlock func()) {
 	q, _ := e.queue(name)
 	q.mu.Lock()
@@ -256,7 +256,8 @@ func (q *queue) auditSelectors() (errs []error) {
 	return errs
 }
 
-// SelectorCursors counts the selector cursors in all loaded queues.
+// SelectorCursors returns how many selectors the loaded queues are tracking. A queue keeps one cursor (search position)
+// per selector.
 func SelectorCursors(e *Engine) int {
 	e.queues.mu.RLock()
 	defer e.queues.mu.RUnlock()

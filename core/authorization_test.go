@@ -65,7 +65,7 @@ topic read t/a
 	}
 	names, err := n.engine.Client(core.Principal{Name: "owner"}).Sources(ctx, "dlq", "", 10)
 	if err != nil || !slices.Equal(names, []string{"q"}) {
-		t.Errorf("sources visible to owner = %q, %v; want only q", names, err)
+		t.Errorf("user \"owner\" listed the queues that dead-letter to dlq and got %q, %v; want only q", names, err)
 	}
 	seen := map[string]bool{}
 	for _, user := range []string{"manager", "reader"} {
@@ -144,7 +144,7 @@ func queueOps(ctx context.Context) []authorizationCase {
 		{"declare another", "", func(c *core.Client) error { _, _, err := c.Declare(ctx, "new", cfg); return err }},
 		{"purge", "manager owner", func(c *core.Client) error { return c.Purge(ctx, "q") }},
 		{"bind", "owner reader", func(c *core.Client) error { return c.Bind(ctx, core.Binding{Filter: "t/a", Queue: "q"}) }},
-		// Repeating an existing binding needs fewer permissions than creating it.
+		// If a binding already exists, a Bind call for it needs fewer permissions than the call that created it.
 		{"repeat a binding", "manager owner reader", func(c *core.Client) error { return c.Bind(ctx, core.Binding{Filter: "t/a", Queue: "q"}) }},
 		{"bind an unreadable filter", "", func(c *core.Client) error { return c.Bind(ctx, core.Binding{Filter: "u/#", Queue: "q"}) }},
 		{"bind a partly readable filter", "owner reader", func(c *core.Client) error { return c.Bind(ctx, core.Binding{Filter: "t/#", Queue: "q"}) }},

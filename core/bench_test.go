@@ -149,7 +149,7 @@ func BenchmarkPublishPipelined(b *testing.B) {
 	b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "msg/s")
 }
 
-// deepMessages is the queue depth at the start of each drain in BenchmarkFIFODeep.
+// deepMessages is the number of messages that BenchmarkFIFODeep puts in the queue before it starts to receive.
 const deepMessages = 216_000
 
 // BenchmarkFIFODeep empties a FIFO queue with a large backlog, in batches of ten. One operation is one message, so
@@ -196,7 +196,7 @@ type deepQueue struct {
 	stop   func()
 
 	sent, left int
-	toKeep     int               // number of upcoming messages to keep in flight
+	toKeep     int               // how many of the next received messages to leave in flight instead of deleting them
 	kept       []core.Settlement // postponed deletes of the messages kept in flight
 	got        []core.Delivery
 	errs       []error
@@ -206,7 +206,7 @@ func (d *deepQueue) open() {
 	d.client, d.stop = openNode(d.b, storage.Options{Dir: d.dir})
 }
 
-// fill sends deepMessages, spread over the groups.
+// fill builds a backlog of deepMessages messages, spread over the message groups.
 func (d *deepQueue) fill() {
 	const batch = 500
 	body := make([]byte, 200)
@@ -231,7 +231,8 @@ func (d *deepQueue) fill() {
 	}
 }
 
-// receive receives and deletes up to ten messages. The first d.held messages are deleted last.
+// receive receives and deletes up to ten messages. As an exception, the first d.held messages of the backlog stay in
+// flight and are deleted after all the others.
 func (d *deepQueue) receive() int {
 	var err error
 	d.got, err = d.client.Receive(d.b.Context(), "q", core.ReceiveOptions{Max: 10, Visibility: time.Hour}, d.got[:0])

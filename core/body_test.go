@@ -68,7 +68,7 @@ func takeBody(t *testing.T, n *node, queue string, want []byte, action core.Sett
 	t.Helper()
 	got, err := n.client.Receive(t.Context(), queue, core.ReceiveOptions{Max: 1, Visibility: time.Minute}, nil)
 	if err != nil || len(got) != 1 || !bytes.Equal(got[0].Body, want) {
-		t.Fatalf("%s delivered %d messages, %v, want one of %d bytes: %v", queue, len(got), err, len(want), got)
+		t.Fatalf("queue %s delivered %d messages (error %v), want one with the expected %d-byte body; deliveries: %v", queue, len(got), err, len(want), got)
 	}
 	errs, err := n.client.Settle(t.Context(), queue, []core.Settlement{{Receipt: got[0].Receipt, Action: action}}, nil)
 	if err != nil || errs[0] != nil {
@@ -76,7 +76,7 @@ func takeBody(t *testing.T, n *node, queue string, want []byte, action core.Sett
 	}
 }
 
-// putCounter counts the shared bodies and value bytes written by Changes.
+// putCounter counts how many shared message bodies are written to storage, and the total size of all values written.
 type putCounter struct{ bodies, bytes atomic.Int64 }
 
 func (p *putCounter) watch(n *node) {
@@ -104,7 +104,7 @@ func TestLargeFanOutBodyIsStoredOnce(t *testing.T) {
 			t.Errorf("stored %d bodies and %d bytes for 6 copies of a %d-byte body, want the body stored once", bodies, size, len(body))
 		}
 		if got := segmentCounts(t, n); !slices.Equal(got, []uint64{6}) {
-			t.Errorf("reference counts are %v, want 6", got)
+			t.Errorf("body segments have reference counts %v, want one segment with 6 references", got)
 		}
 		takeBody(t, n, "q0", body, core.SettleDelete) // served from memory
 		takeBody(t, n, "q1", body, core.SettleRelease)
@@ -124,12 +124,12 @@ func TestLargeFanOutBodyIsStoredOnce(t *testing.T) {
 		}
 		synctest.Wait()
 		if got := segmentCounts(t, n); !slices.Equal(got, []uint64{1}) {
-			t.Errorf("reference counts are %v, want 1", got)
+			t.Errorf("body segments have reference counts %v, want one segment with 1 reference", got)
 		}
 		takeBody(t, n, "q5", body, core.SettleDelete)
 		time.Sleep(time.Minute)
 		if got := segmentCounts(t, n); len(got) != 0 {
-			t.Errorf("reference counts are %v, want none", got)
+			t.Errorf("body segments remain, with reference counts %v; want all of them removed", got)
 		}
 	})
 }
@@ -196,7 +196,7 @@ func TestOnlyStoredCopiesShareBodies(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := segmentCounts(t, n); !slices.Equal(got, []uint64{4}) {
-		t.Errorf("reference counts are %v, want 4", got)
+		t.Errorf("body segments have reference counts %v, want one segment with 4 references", got)
 	}
 }
 
@@ -220,18 +220,18 @@ func TestMovesPreserveSharedBodies(t *testing.T) {
 		mustStartMove(t, n, core.MoveOptions{Source: "dead", Destination: "other"})
 		time.Sleep(time.Second)
 		if got := segmentCounts(t, n); !slices.Equal(got, []uint64{4}) || puts.bodies.Load() != 1 {
-			t.Errorf("reference counts are %v for %d bodies, want 4 references to one body", got, puts.bodies.Load())
+			t.Errorf("body segments have reference counts %v and %d bodies were stored; want one segment with 4 references, and 1 body", got, puts.bodies.Load())
 		}
 		got, _, err := n.client.Peek(t.Context(), "other", core.PeekPos{}, 1)
 		if err != nil || len(got) != 1 || got[0].AttributeCount() != 1 || !bytes.Equal(got[0].Body, body) {
-			t.Fatalf("peek other = %v, %v; want one message with its body and attribute", got, err)
+			t.Fatalf("Peek of queue \"other\" = %v, %v; want one message with its body and attribute", got, err)
 		}
 		takeBody(t, n, "other", body, core.SettleRelease)
 		n.close()
 		n.open()
 		takeBody(t, n, "other", body, core.SettleDelete)
 		if got := segmentCounts(t, n); !slices.Equal(got, []uint64{3}) {
-			t.Errorf("reference counts are %v, want 3", got)
+			t.Errorf("body segments have reference counts %v, want one segment with 3 references", got)
 		}
 	})
 }
@@ -281,7 +281,7 @@ func TestFIFOAndTransactionsShareBodies(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := segmentCounts(t, n); !slices.Equal(got, []uint64{10}) || puts.bodies.Load() != 2 {
-		t.Errorf("reference counts are %v for %d bodies, want 10 references to two bodies", got, puts.bodies.Load())
+		t.Errorf("body segments have reference counts %v and %d bodies were stored; want one segment with 10 references, and 2 bodies", got, puts.bodies.Load())
 	}
 	takeBody(t, n, "a.fifo", first, core.SettleDelete)
 	n.close()
@@ -437,6 +437,6 @@ func TestDeletingSpilledLeaseReleasesBody(t *testing.T) {
 		}
 	}
 	if got := segmentCounts(t, n); !slices.Equal(got, []uint64{15}) {
-		t.Errorf("reference counts are %v, want 15", got)
+		t.Errorf("body segments have reference counts %v, want one segment with 15 references", got)
 	}
 }

@@ -15,18 +15,18 @@ func TestConfigurationsAreBounded(t *testing.T) {
 		cfg.Tags = map[string]string{"t": ""}
 		cfg.Attributes = map[string]string{"a": strings.Repeat("x", core.MaxConfigBytes-2)}
 		if _, _, err := n.client.Declare(t.Context(), "r", cfg); err != nil {
-			t.Errorf("declare with %d bytes: %v", core.MaxConfigBytes, err)
+			t.Errorf("Declare with a queue configuration of exactly the maximum size (%d bytes) failed: %v", core.MaxConfigBytes, err)
 		}
 		_, err := n.client.Configure(t.Context(), "r", func(c *core.QueueConfig) error { c.Tags["t"] = "y"; return nil })
 		if !errors.Is(err, core.ErrInvalidConfig) {
-			t.Errorf("configure with %d bytes: %v, want ErrInvalidConfig", core.MaxConfigBytes+1, err)
+			t.Errorf("Configure with a queue configuration of %d bytes returned %v, want ErrInvalidConfig", core.MaxConfigBytes+1, err)
 		}
 		if q, err := n.client.Queue(t.Context(), "r"); err != nil || q.Config.Tags["t"] != "" {
 			t.Errorf("after a rejected Configure, the tag is %q (error %v), want it unset", q.Config.Tags["t"], err)
 		}
 		cfg.Tags = map[string]string{"tt": ""}
 		if _, _, err := n.client.Declare(t.Context(), "s", cfg); !errors.Is(err, core.ErrInvalidConfig) {
-			t.Errorf("declare with %d bytes: %v, want ErrInvalidConfig", core.MaxConfigBytes+1, err)
+			t.Errorf("Declare with a queue configuration of %d bytes returned %v, want ErrInvalidConfig", core.MaxConfigBytes+1, err)
 		}
 		cfg = core.DefaultQueueConfig(core.KindStandard)
 		cfg.Redelivery = core.Redelivery{DeadLetterQueue: strings.Repeat("d", core.MaxQueueNameBytes+1), MaxReceives: 1}
@@ -52,7 +52,7 @@ func TestGrantBoundsAReceive(t *testing.T) {
 				return left >= 0
 			}})
 			if len(got) != c.want {
-				t.Errorf("Grant allowed %d bytes: received %d messages, want %d", c.capacity, len(got), c.want)
+				t.Errorf("a receive whose Grant callback allows %d bytes returned %d messages, want %d", c.capacity, len(got), c.want)
 			}
 		}
 	})
@@ -68,7 +68,7 @@ func TestRecordsAreBounded(t *testing.T) {
 			tx.PutRecord("a", append(large, 0)),
 		} {
 			if !errors.Is(bad, core.ErrInvalidArgument) {
-				t.Errorf("a record out of bounds: %v, want ErrInvalidArgument", bad)
+				t.Errorf("an operation on a record with an invalid name or value size returned %v, want ErrInvalidArgument", bad)
 			}
 		}
 		if err := errors.Join(tx.PutRecord(long, large), tx.PutRecord("empty", nil)); err != nil {
@@ -80,7 +80,7 @@ func TestRecordsAreBounded(t *testing.T) {
 			}
 		}
 		if err := tx.DropRecord("none"); !errors.Is(err, core.ErrInvalidArgument) {
-			t.Errorf("operation %d: %v, want ErrInvalidArgument", core.MaxTxOps+1, err)
+			t.Errorf("adding operation number %d, one more than a transaction allows, returned %v; want ErrInvalidArgument", core.MaxTxOps+1, err)
 		}
 		if _, err := tx.Commit(t.Context()); err != nil {
 			t.Fatal(err)

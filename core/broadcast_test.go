@@ -47,7 +47,7 @@ func TestLargeMessagesReachManyQueues(t *testing.T) {
 		t.Errorf("publish returned %+v, %v; want every queue to accept the message", got, err)
 	}
 	if used := pool.Stats().Used; used < 1<<20 || used > 2<<20 {
-		t.Errorf("%d bytes are charged, want one copy of the message", used)
+		t.Errorf("the memory budget counts %d bytes, want the size of one copy of the message", used)
 	}
 	_, err = n.client.DeclareMemory("reader", core.QueueConfig{Kind: core.KindMemory, Overflow: core.OverflowClose, MaxBytes: 1 << 30}, owner, nil)
 	bind("reader", err)
@@ -68,6 +68,6 @@ func TestLargeMessagesReachManyQueues(t *testing.T) {
 		t.Error(err)
 	}
 	if used := pool.Stats().Used; max(used, -used) > 4<<10 {
-		t.Errorf("%d bytes are still charged after the queues were deleted", used)
+		t.Errorf("the memory budget still counts %d bytes after the queues were deleted, want about 0", used)
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// latencyCommitter delays each Change and counts its messages.
+// latencyCommitter simulates a slow disk by delaying each commit. It also records how many messages each commit stores.
 type latencyCommitter struct {
 	core.Committer
 	delay    time.Duration

@@ -56,7 +56,7 @@ func TestDelayedLaneReadsStopAtUncommittedMessage(t *testing.T) {
 	d.add(2, 70)
 	for batch, want := range []uint64{50, 70, 101} {
 		if d.durable(uint64(batch)); d.end(100) != want {
-			t.Errorf("after batch %d became durable, reads stop at due time %d, want %d", batch, d.end(100), want)
+			t.Errorf("after batch %d was committed, delayed messages can be read only if they are due before time %d, want %d", batch, d.end(100), want)
 		}
 	}
 }
@@ -82,7 +82,7 @@ func TestDedupOverlayWaitsForOriginalBatch(t *testing.T) {
 	pending := []pendingMessage{{dedup: key(1)}, {dedup: key(2)}, {dedup: key(2)}}
 	fresh, _, batch, err := overlay.findDuplicates(&dedupIndex{clock: newTestSequencer().clock}, 1, pending)
 	if fresh != 1 || batch != 7 || err != nil {
-		t.Errorf("got %d new messages, batch %d, error %v; want 1, 7, nil", fresh, batch, err)
+		t.Errorf("findDuplicates returned %d new messages, commit batch %d to wait for, and error %v; want 1, 7, nil", fresh, batch, err)
 	}
 }
 
@@ -114,9 +114,9 @@ func TestRetainedExpirySparesReplacedMessage(t *testing.T) {
 	seq := newTestSequencer()
 	store := retainedStore{discards: discard.NewCounter(nil), seq: seq, usage: retainedUsage{seed: maphash.MakeSeed()}}
 	store.put(seq.open, "topic", message.AppendRecord(nil, &Message{}, MessageID{}, 0, 0, 0))
-	for durable, want := range []int{1, 3} { // expiry deletes the message and the record of its publisher
+	for durable, want := range []int{1, 3} { // a deletion adds two edits: one for the message, one for its publisher record
 		if err := store.drop("topic", uint64(durable)); err != nil || len(seq.open.change.Edits) != want {
-			t.Errorf("expiring the retained message as read after batch %d: the open batch has %d edits (error %v), want %d", durable, len(seq.open.change.Edits), err, want)
+			t.Errorf("after an expiry scan that saw commits up to batch %d, the open batch has %d edits (error %v), want %d", durable, len(seq.open.change.Edits), err, want)
 		}
 	}
 }
@@ -127,7 +127,7 @@ func TestCatalogKeepsRecreatedQueue(t *testing.T) {
 	c.add(deleted)
 	c.add(recreated)
 	if c.remove(deleted); c.get("q") != recreated {
-		t.Error("removing a deleted queue also removed its replacement")
+		t.Error("removing a deleted queue from the catalog also removed a newer queue with the same name")
 	}
 }
 

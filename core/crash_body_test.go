@@ -41,7 +41,8 @@ type ledgerSegment struct {
 	bodies map[core.Seq][]byte
 }
 
-// Thresholds for sharing a body, as documented in FORMAT.md.
+// A published body is stored once and shared between queues if both its size and the number of queues reach these
+// thresholds. See FORMAT.md.
 const (
 	minSharedBytes  = 512
 	minSharedCopies = 4
@@ -120,7 +121,7 @@ func (l *ledger) updateRefs(m *ledgerMessage, added bool) error {
 	return nil
 }
 
-// checkSegments compares the stored reference counts with the actual references.
+// checkSegments checks that each body segment's stored reference count equals the number of messages that refer to it.
 func (l *ledger) checkSegments() error {
 	for segment, b := range l.segments {
 		if !b.stored || b.count != b.refs {
@@ -222,7 +223,7 @@ func (b *history) checkShared(c *change.Change) error {
 	}
 	for at, n := range puts {
 		if n < minSharedCopies {
-			return fmt.Errorf("shared body %d was written for an unexpected number of copies: %d", at, n)
+			return fmt.Errorf("body %d was stored as a shared body for only %d copies, fewer than minSharedCopies", at, n)
 		}
 	}
 	return nil

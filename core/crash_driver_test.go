@@ -71,7 +71,7 @@ type driverQueue struct {
 	lastID   string // the last deduplication id that was sent
 }
 
-// dedupSend records the first send with a deduplication ID.
+// dedupSend records the first message that was sent with a particular deduplication ID.
 type dedupSend struct {
 	key string
 	id  core.MessageID
@@ -209,7 +209,7 @@ func (w *crashDriver) open(base *ledger, pos change.Pos, later []*change.Change)
 	}
 	w.db = db
 	if boot.Term != term {
-		w.failf("term %d, want %d", boot.Term, term)
+		w.failf("the reopened storage reports term number %d, want %d", boot.Term, term)
 	}
 	found, n, idle := w.recovered(base, later, boot)
 	w.tap = &tap{db: db, term: term, history: w.history, report: w.report, latency: w.latency, head: found.clone(), durable: found, basePos: pos + change.Pos(n), posSlack: change.Pos(idle)}
@@ -256,11 +256,11 @@ func (w *crashDriver) recovered(base *ledger, later []*change.Change, boot core.
 			break
 		}
 		if err := base.apply(later[n], uint32(w.restarts)); err != nil {
-			w.failf("unacknowledged change: %w", err)
+			w.failf("apply an unacknowledged Change to the expected state: %w", err)
 		}
 	}
 	if found == nil {
-		w.failf("storage does not match the acknowledged state plus any prefix of the next %d changes: %w", len(later), first)
+		w.failf("the recovered storage should hold all acknowledged Changes, followed in order by zero or more of the %d later ones, but it differs: %w", len(later), first)
 		return base, n, 0
 	}
 	return found, n + 1 - idle, idle - 1
@@ -286,7 +286,8 @@ func (w *crashDriver) stop() {
 	})
 }
 
-// restart closes and reopens the node. Even unacknowledged Changes must survive.
+// restart shuts the node down cleanly and reopens it. Every Change must survive, even one that was unacknowledged when
+// the shutdown began.
 func (w *crashDriver) restart() {
 	w.note("restart")
 	for _, o := range w.owners {
@@ -295,7 +296,7 @@ func (w *crashDriver) restart() {
 	w.stop()
 	w.collectTasks()
 	if !w.tap.idle() {
-		w.failf("changes are not acknowledged after a clean shutdown")
+		w.failf("some Changes are still unacknowledged after a clean shutdown")
 	}
 	base, n := w.tap.snapshot()
 	w.restarts++
@@ -333,7 +334,7 @@ func (w *crashDriver) crash() {
 	w.afterOpen()
 }
 
-// startPendingOps starts operations for a crash to interrupt.
+// startPendingOps starts several operations without waiting for them, so that the next crash can interrupt them.
 func (w *crashDriver) startPendingOps() {
 	if w.chance(30) {
 		w.move(false)
@@ -401,11 +402,11 @@ func (y *driverQueue) keepDedup(b *history, l *ledger, qid core.QID) {
 	}
 }
 
-// afterOpen updates the message's lease from the recovered state.
+// afterOpen runs after a restart. It updates the test's record of the message's lease to match the recovered data.
 func (p *sentMessage) afterOpen(l *ledger) {
 	ref, ok := p.where(l)
 	if !ok {
-		p.lost = true // lost or deleted; either way it must not reappear
+		p.lost = true // the message was deleted or lost in the crash; either way it must not reappear
 		for _, h := range p.leases {
 			h.ended, h.pending = true, false
 		}
@@ -483,12 +484,12 @@ func (w *crashDriver) declare(y *driverQueue, awaited bool) {
 		case errors.Is(err, core.ErrStopped):
 			return
 		case err != nil || created == y.exists:
-			w.failf("declare %s: created=%t, %v", y.name, created, err)
+			w.failf("Declare(%s) returned created=%t, error %v; want no error, and created=true only for a new queue", y.name, created, err)
 		}
 		y.exists = true
 		w.tap.withLedgers(func(l, _ *ledger) {
 			if l.names[y.name] == 0 {
-				w.failf("queue %s was declared and is not stored", y.name)
+				w.failf("the engine acknowledged creating queue %s, but the queue is not in storage", y.name)
 			}
 		})
 	})

@@ -21,7 +21,7 @@ import (
 	"github.com/leasemq/broker/storage"
 )
 
-// faultsVariable is the environment variable that marks the fault-injection subprocess.
+// faultsVariable names an environment variable. It is set only in the subprocess in which the test injects faults.
 const faultsVariable = "CORE_TEST_FAULTS"
 
 // hangTimeout is how long an operation may take before it counts as hung.
@@ -77,7 +77,7 @@ func TestFailedStorageStopsTheEngine(t *testing.T) {
 		}
 		t.Logf("%s: stopped %d nodes", f.name, stopped)
 		if stopped < f.minStops {
-			t.Errorf("%s: only %d runs stopped the engine, too few for coverage", f.name, stopped)
+			t.Errorf("%s: the injected fault stopped the engine in only %d runs, which is too few for a meaningful test", f.name, stopped)
 		}
 	}
 	if t.Failed() {
@@ -193,7 +193,7 @@ func failsAt(t *testing.T, f faultCase, n int) bool {
 	default:
 	}
 	if l.unexpected != nil {
-		t.Errorf("%s, n=%d: unexpected client error: %v", f.name, n, l.unexpected)
+		t.Errorf("%s, fault at file operation %d: unexpected client error: %v", f.name, n, l.unexpected)
 	}
 	if stopped {
 		within(t, "a later operation", func() { l.checkStopped(t, n, e) })
@@ -202,12 +202,12 @@ func failsAt(t *testing.T, f faultCase, n int) bool {
 	within(t, "close", func() {
 		err := errors.Join(e.Close(), db.Close())
 		if stopped && !errors.Is(err, core.ErrStopped) || err != nil && !inject.failing() {
-			t.Errorf("%s, n=%d: close: %v", f.name, n, err)
+			t.Errorf("%s, fault at file operation %d: close: %v", f.name, n, err)
 		}
 	})
 	checkNoLeaks(t)
 	if l.called != l.accepted {
-		t.Errorf("%s, n=%d: %d asynchronous sends were accepted, %d completed; want all to complete",
+		t.Errorf("%s, fault at file operation %d: %d asynchronous sends were accepted, %d completed; want all to complete",
 			f.name, n, l.accepted, l.called)
 	}
 	l.checkRecovery(t, n, crashed, quiet)
@@ -283,7 +283,7 @@ func (l *load) run() {
 	consumers.Go(func() {
 		_, err := l.client.Receive(ctx, "idle", core.ReceiveOptions{Max: 1, Wait: 12 * time.Hour}, nil)
 		if !errors.Is(err, core.ErrStopped) && !errors.Is(err, context.Canceled) {
-			l.recordError(fmt.Errorf("a waiting receive returned %w", err))
+			l.recordError(fmt.Errorf("a waiting receive returned %w, want ErrStopped or context.Canceled", err))
 		}
 	})
 	work.Wait()
@@ -436,7 +436,7 @@ func (l *load) checkStopped(t *testing.T, n int, e *core.Engine) {
 	}
 	for name, op := range ops {
 		if err := op(); !errors.Is(err, core.ErrStopped) {
-			t.Errorf("n=%d: %s on a node that has failed: got %v, want ErrStopped", n, name, err)
+			t.Errorf("fault at file operation %d: %s on a node that has failed: got %v, want ErrStopped", n, name, err)
 		}
 	}
 }
@@ -446,7 +446,7 @@ func (l *load) checkRecovery(t *testing.T, n int, fs vfs.FS, quiet *slog.Logger)
 	t.Helper()
 	db, boot, err := storage.Open(storage.Options{Dir: "data", FS: fs, Logger: quiet})
 	if err != nil {
-		t.Fatalf("n=%d: open after the failure: %v", n, err)
+		t.Fatalf("fault at file operation %d: open after the failure: %v", n, err)
 	}
 	e, err := core.Open(core.Options{Store: db, Committer: db, Boot: boot, Logger: quiet})
 	if err != nil {
@@ -473,14 +473,14 @@ func (l *load) checkRecovery(t *testing.T, n int, fs vfs.FS, quiet *slog.Logger)
 		gone, asked := l.deleted[id]
 		switch {
 		case acked && !asked && found[id] != 1:
-			t.Errorf("n=%d: acknowledged message %s is stored %d times, want once", n, id, found[id])
+			t.Errorf("fault at file operation %d: acknowledged message %s is stored %d times, want once", n, id, found[id])
 		case gone && found[id] != 0:
-			t.Errorf("n=%d: deleted message %s is still stored", n, id)
+			t.Errorf("fault at file operation %d: deleted message %s is still stored", n, id)
 		case found[id] > 1:
-			t.Errorf("n=%d: message %s is stored %d times, want at most once", n, id, found[id])
+			t.Errorf("fault at file operation %d: message %s is stored %d times, want at most once", n, id, found[id])
 		}
 	}
 	if err := errors.Join(e.Close(), db.Close()); err != nil {
-		t.Errorf("n=%d: close after recovery: %v", n, err)
+		t.Errorf("fault at file operation %d: close after recovery: %v", n, err)
 	}
 }

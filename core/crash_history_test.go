@@ -55,7 +55,7 @@ type heldLease struct {
 	queue       string
 	receipt     core.Receipt
 	handle      string
-	deadline    int64 // in milliseconds; timed leases only
+	deadline    int64 // when the visibility timeout ends, in milliseconds; unused if a session holds the lease
 	owner       *core.Owner
 	batch       *received // the Receive call that returned this delivery
 	at          int64     // the latest time at which the delivery can have happened, in milliseconds
@@ -170,7 +170,7 @@ func (b *history) justifyPut(c *change.Change, i int, before *ledger, moved map[
 		p = b.byBody(&s)
 	}
 	if p == nil || p.lost || isNew && moved[p] == nil {
-		return fmt.Errorf("message %v should not be stored (sent by the test: %t)", s.ID, p != nil)
+		return fmt.Errorf("message %v was stored although no send or move explains it (known to the test: %t)", s.ID, p != nil)
 	}
 	if err := p.sameAs(&s); err != nil {
 		return err
@@ -195,7 +195,8 @@ func (b *history) justifyPut(c *change.Change, i int, before *ledger, moved map[
 	case s.DeadLetter.Source != source.name || s.DeadLetter.Reason == core.DeadLetterNone || s.DeadLetter.FirstAt == 0:
 		return fmt.Errorf("wrong dead-letter metadata %+v", s.DeadLetter)
 	case s.PriorReceives < source.states[from.Ref].Receives && s.DeadLetter.Reason != core.DeadLetterExpired:
-		// Expired messages are exempt, because the receive that finds a message expired does not count as a delivery.
+		// A receive that finds a message expired does not count as a delivery. The two counts may therefore differ for
+		// an expired message.
 		return fmt.Errorf("dead-lettered after %d receives, but PriorReceives is %d", source.states[from.Ref].Receives, s.PriorReceives)
 	}
 	return nil
@@ -229,7 +230,7 @@ func (b *history) justifyDrop(c *change.Change, i int, before *ledger, moved map
 	case keep > 0 && m.at+keep <= c.Time:
 	case s.cfg.Overflow == core.OverflowDropOldest && (s.cfg.MaxMessages > 0 || s.cfg.MaxBytes > 0):
 	default:
-		return fmt.Errorf("message %v is dropped without a reason", m.id)
+		return fmt.Errorf("message %v was removed, but no client request, expiry or queue limit explains the removal", m.id)
 	}
 	return nil
 }

@@ -11,7 +11,8 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// ledger is the crash model's reference storage. It applies the edits of each Change to plain maps.
+// ledger holds the data that the crash test expects storage to contain. It builds that data by applying the edits of
+// each Change to plain maps.
 type ledger struct {
 	queues   map[core.QID]*ledgerQueue // includes deleted and purged queues whose data has not been removed yet
 	names    map[string]core.QID
@@ -95,11 +96,11 @@ func (l *ledger) queue(q core.QID) *ledgerQueue {
 	return s
 }
 
-// apply applies a Change made in the given term. It returns an error if an edit violates the storage
-// contract.
+// apply updates the ledger with the edits of a Change. The term argument identifies the run of the engine that made the
+// Change. It returns an error if an edit breaks the rules of the storage interface.
 func (l *ledger) apply(c *change.Change, term uint32) error {
 	if c.Time < l.time {
-		return fmt.Errorf("time goes back from %d to %d", l.time, c.Time)
+		return fmt.Errorf("the timestamps of consecutive Changes decreased from %d to %d", l.time, c.Time)
 	}
 	l.time = c.Time
 	for i := range c.Edits {
@@ -139,7 +140,7 @@ func (l *ledger) edit(e *change.Edit, term uint32) error {
 			return errors.New("edit deletes a delivery record that does not exist")
 		}
 		if e.Single && (m.sets != 1 || m.term != term) {
-			return fmt.Errorf("SingleDelete needs a record written once in the current term, but this one was written %d times, first in term %d", m.sets, m.term)
+			return fmt.Errorf("Pebble's SingleDelete is safe only for a record written exactly once since the last restart; this one was written %d times, first in term %d", m.sets, m.term)
 		}
 		delete(s.states, e.Ref)
 	case change.EditPutQueueState:
@@ -167,7 +168,7 @@ func (l *ledger) putMessage(s *ledgerQueue, e *change.Edit) error {
 		return err
 	}
 	if at, ok := l.where[stored.ID]; ok && len(stored.Topic) == 0 {
-		return fmt.Errorf("message %v is already stored at %v", stored.ID, at)
+		return fmt.Errorf("message %v is stored twice; the first copy is at %v", stored.ID, at)
 	}
 	m := &ledgerMessage{record: bytes.Clone(e.Value), whole: bytes.Clone(whole), id: stored.ID, at: stored.EnqueuedAt, expires: stored.ExpiresAt, counted: int64(len(stored.Body)), copy: len(stored.Topic) > 0}
 	for _, a := range sentAttributes(&stored) {
@@ -331,7 +332,7 @@ func (s *ledgerQueue) checkCursors(st *core.QueueState) error {
 	for r := range s.bodies {
 		if _, ok := s.states[r]; ok {
 			if r.Place.Kind == core.PlaceTail && r.Seq < st.OldState {
-				return fmt.Errorf("message %v has a delivery record, but QueueState.OldState says that none exists below sequence number %d", r, st.OldState)
+				return fmt.Errorf("message %v has a delivery record, but according to QueueState.OldState no message below sequence number %d has one", r, st.OldState)
 			}
 			continue
 		}
@@ -378,7 +379,7 @@ func (s *ledgerQueue) checkLanes() error {
 	}
 	for p := range counts {
 		if s.lanes[p] == nil {
-			return fmt.Errorf("lane %v has messages and no record", p)
+			return fmt.Errorf("lane %v holds messages, but storage has no lane record for it", p)
 		}
 	}
 	return nil
@@ -420,7 +421,7 @@ func (l *ledger) checkFIFOOrder(delivered map[core.Ref]bool, b *history) error {
 		s := l.queue(r.QID)
 		for other := range s.bodies {
 			if other.Place == r.Place && other.Seq < r.Seq && !delivered[other] && !s.leaving(other, l.time) {
-				return fmt.Errorf("%v (%+v) was delivered ahead of %v (%+v) in the same group", r, s.states[r], other, s.states[other])
+				return fmt.Errorf("FIFO message %v (state %+v) was delivered before the earlier message %v (state %+v) of its group", r, s.states[r], other, s.states[other])
 			}
 		}
 	}

@@ -12,8 +12,11 @@ import (
 	"github.com/leasemq/broker/storage"
 )
 
-// TestCrashModel runs the crash model with many seeds. LEASEMQ_SEED selects a single seed. LEASEMQ_SEEDS sets
-// the number of seeds, or a duration for which to run random ones.
+// TestCrashModel runs random operations, simulates power failures, and checks the recovered data. It repeats this with
+// many random seeds.
+//
+// LEASEMQ_SEED selects a single seed. LEASEMQ_SEEDS sets either the number of seeds or how long to keep trying random
+// ones.
 func TestCrashModel(t *testing.T) {
 	trace := 60
 	if os.Getenv("LEASEMQ_SEED") != "" {

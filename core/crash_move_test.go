@@ -14,7 +14,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// movesPrefix is the name prefix of move task records.
+// movesPrefix starts the name of every storage record that holds a move task.
 const movesPrefix = "move/"
 
 // move either starts a move task or cancels a queue's newest task. The source is usually a dead-letter queue.
@@ -56,7 +56,7 @@ func (w *crashDriver) move(awaited bool) {
 						return
 					}
 				}
-				w.failf("move from %s: the task was acknowledged and is not stored", y.name)
+				w.failf("the engine acknowledged a move task for queue %s, but the task is not in storage", y.name)
 			})
 		}
 	})
@@ -85,11 +85,11 @@ func (w *crashDriver) checkMovesEnd() {
 	for _, y := range w.queues {
 		tasks, err := w.client.MoveTasks(context.Background(), y.name, core.MoveTasksKept)
 		if err != nil {
-			w.failf("moves from %s: %w", y.name, err)
+			w.failf("list the move tasks of queue %s: %w", y.name, err)
 		}
 		for _, t := range tasks {
 			if t.State == core.MoveRunning || t.State == core.MoveCancelling || t.Moved+t.Expired > t.ToMove {
-				w.failf("move task is unfinished or miscounted: %+v", t)
+				w.failf("the move task is still active, or reports more messages than it had to move: %+v", t)
 			}
 		}
 	}
@@ -98,7 +98,7 @@ func (w *crashDriver) checkMovesEnd() {
 // sourceMoves describes what one Change does to the tasks that move messages out of one queue.
 type sourceMoves struct {
 	tasks map[string]core.MoveTask // each task after the Change, by its key in the store
-	moved int64                    // messages that the Change moves
+	moved int64                    // number of messages that the Change moves
 }
 
 // movesOf decodes the move tasks that c writes. It groups them by the Queue.ID of their source queue.
@@ -170,9 +170,9 @@ func (b *history) justifyMoved(p *sentMessage, s *core.Stored, e, from *change.E
 	case m == nil:
 		return fmt.Errorf("message was moved out of %s, but the Change updates no move task of that queue", source.name)
 	case target.name != "" && !m.goesTo(target.name, was.DeadLetter.Source):
-		return fmt.Errorf("message moved to %s with dead-letter source %q, which matches none of the tasks %+v", target.name, was.DeadLetter.Source, m.tasks)
+		return fmt.Errorf("a message was moved to queue %s (it was dead-lettered from %q), but no move task would send it there; tasks: %+v", target.name, was.DeadLetter.Source, m.tasks)
 	case s.DeadLetter != core.DeadLetter{} || s.PriorReceives != 0 || s.EnqueuedAt < was.EnqueuedAt || s.ExpiresAt != was.ExpiresAt:
-		return fmt.Errorf("moved message has wrong metadata: %+v, was %+v", s, was)
+		return fmt.Errorf("the message has wrong metadata after the move: %+v; before the move: %+v", s, was)
 	}
 	m.moved++
 	b.messages[s.ID] = p

@@ -169,7 +169,7 @@ func (w *crashDriver) sent(y *driverQueue, ps []*sentMessage, out []core.Publish
 		}
 		return
 	case err != nil || len(out) != len(ps):
-		w.failf("send to %s: %d results, %w", y.name, len(out), err)
+		w.failf("send to %s returned %d results and error %w; want one result per message and no error", y.name, len(out), err)
 		return
 	}
 	w.tap.withLedgers(func(durable, head *ledger) {
@@ -272,14 +272,15 @@ func (w *crashDriver) receive(y *driverQueue, limit int, awaited bool, owner *co
 			r := received{driverQueue: y, o: &o, launched: launched, racy: racy || y.parked > 0 || n != y.received}
 			for i := range out {
 				if err := w.received(&r, &out[i]); err != nil {
-					w.failf("receive from %s: %v %v: %w", y.name, out[i].ID, out[i].Receipt.Ref, err)
+					w.failf("queue %s made an invalid delivery of message %v (stored at %v): %w", y.name, out[i].ID, out[i].Receipt.Ref, err)
 				}
 			}
 		}
 	})
 }
 
-// selectsPriority reports whether s matches the priority, the only field this test's selectors use.
+// selectsPriority reports whether the selector matches a message with the given priority. The selectors in this test
+// look at no other field.
 func selectsPriority(s *selector.Selector, priority uint8) bool {
 	return s.Match(func(string) (selector.Value, bool) { return selector.Int(int64(priority)), true })
 }
@@ -307,7 +308,7 @@ func (w *crashDriver) received(r *received, d *core.Delivery) error {
 	case p.deleted == ref:
 		return errors.New("delivered after its delete was acknowledged")
 	case r.o.Selector != nil && !selectsPriority(r.o.Selector, d.Priority):
-		return fmt.Errorf("priority %d is not selected by %q", d.Priority, r.o.Selector.Text())
+		return fmt.Errorf("delivered a message with priority %d, which does not match the selector %q", d.Priority, r.o.Selector.Text())
 	case d.ExpiresAt != 0 && d.ExpiresAt <= r.launched:
 		return fmt.Errorf("message expired at %d but was delivered at %d", d.ExpiresAt, r.launched)
 	case ref.Place.Kind == core.PlaceDelayed && int64(ref.Place.N) > w.engine.Now():
@@ -442,7 +443,7 @@ func (w *crashDriver) ended(y *driverQueue, purge bool) {
 	w.tap.withLedgers(func(l, _ *ledger) {
 		qid, ok := l.names[y.name]
 		if ok != purge {
-			w.failf("after a purge or delete of %s, the stored queue ID is %d; want an ID only after a purge", y.name, qid)
+			w.failf("the name %s maps to queue ID %d in storage; a purge must keep the name and a delete must remove it", y.name, qid)
 		}
 		for _, p := range w.history.order {
 			if h := p.newest(); h != nil && h.queue == y.name && h.receipt.Ref.QID != qid {
@@ -452,7 +453,7 @@ func (w *crashDriver) ended(y *driverQueue, purge bool) {
 	})
 }
 
-// recreateQueue declares one deleted queue again.
+// recreateQueue picks one of the deleted queues and creates it again.
 func (w *crashDriver) recreateQueue() {
 	for _, y := range w.queues {
 		if !y.exists {
@@ -462,7 +463,8 @@ func (w *crashDriver) recreateQueue() {
 	}
 }
 
-// configure randomly changes the visibility timeout and receive limit.
+// configure randomly changes a queue's visibility timeout and the number of receives after which it dead-letters a
+// message.
 func (w *crashDriver) configure(y *driverQueue, awaited bool) {
 	if !y.exists {
 		return

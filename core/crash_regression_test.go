@@ -67,7 +67,7 @@ func TestReleaseOwnerIgnoresEvictedQueue(t *testing.T) {
 		n.open()
 		st, err := n.client.Stats(t.Context(), "q")
 		if err != nil || st.Messages != 3 || st.Bytes != 3 {
-			t.Errorf("stats %+v, %v, want 3 messages of 3 bytes", st, err)
+			t.Errorf("Stats = %+v, %v; want 3 messages with 3 bytes in total", st, err)
 		}
 	})
 }
@@ -115,7 +115,7 @@ func TestSessionsWaitForPendingWatermark(t *testing.T) {
 		}
 		mu.Lock()
 		if acked > 0 {
-			t.Errorf("%d deliveries before the watermark was durable, want 0", acked)
+			t.Errorf("%d messages were delivered before the queue's watermark was written to disk, want 0", acked)
 		}
 		mu.Unlock()
 		n.gate.release()
@@ -210,7 +210,7 @@ func TestMessageDueDuringPageReadIsDelivered(t *testing.T) {
 		}
 		var reading sync.WaitGroup
 		reading.Go(receive)
-		synctest.Wait() // the receive is now reading the page
+		synctest.Wait() // the receive is now blocked in the slow storage read
 		publish(t, n, b)
 		reading.Wait()
 		time.Sleep(time.Second)
@@ -218,7 +218,7 @@ func TestMessageDueDuringPageReadIsDelivered(t *testing.T) {
 			receive()
 		}
 		if !got["a"] || !got["b"] || !got["leased"] {
-			t.Errorf("got %v, want leased, a and b", got)
+			t.Errorf("received the bodies %v, want \"leased\", \"a\" and \"b\"", got)
 		}
 	})
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// settling is a pending settlement.
+// settling is a request to settle a message, such as a delete or release, that has not completed yet.
 type settling struct {
 	h      *heldLease
 	action core.SettleAction
@@ -105,7 +105,7 @@ func (w *crashDriver) settle(y *driverQueue, n int, awaited bool) {
 				s.alive = false
 			}
 		case err != nil || len(errs) != len(list):
-			w.failf("settle %s: %d results, %w", y.name, len(errs), err)
+			w.failf("Settle on queue %s returned %d results and error %w; want one result per settlement and no error", y.name, len(errs), err)
 			return
 		}
 		for i, s := range ss {
@@ -130,7 +130,7 @@ func (w *crashDriver) settled(y *driverQueue, s *settling, err error, at int64) 
 			}
 			err = nil
 		case y.cfg.Kind != core.KindFIFO && s.action == core.SettleDelete && y.exists:
-			err = fmt.Errorf("delete with an old receipt returned %w", err)
+			err = fmt.Errorf("a delete with an old receipt handle must succeed on a non-FIFO queue, but returned %w", err)
 		case errors.Is(err, core.ErrNoMessage), errors.Is(err, core.ErrReceiptExpired), errors.Is(err, core.ErrNotInFlight):
 			err = nil
 		}
@@ -370,7 +370,7 @@ func (w *crashDriver) compare(y *driverQueue, st *core.QueueStats, seen map[core
 		}
 		leased++
 		if !recorded && now > h.at+core.RecordDeferMS+1 {
-			return fmt.Errorf("%v has been held for %d ms without a delivery record", h.receipt.Ref, now-h.at)
+			return fmt.Errorf("message %v has been in flight for %d ms, but its delivery record is still not stored", h.receipt.Ref, now-h.at)
 		}
 	}
 	switch {
@@ -432,7 +432,7 @@ func (w *crashDriver) drain(y *driverQueue) {
 		list := make([]core.Settlement, len(ds))
 		for i := range ds {
 			if err := w.received(&r, &ds[i]); err != nil {
-				w.failf("drain %s: %v: %w", y.name, ds[i].Receipt.Ref, err)
+				w.failf("while draining queue %s, the delivery of message %v was invalid: %w", y.name, ds[i].Receipt.Ref, err)
 			}
 			w.history.mayDrop(w.history.message(ds[i].ID))
 			list[i].Receipt = ds[i].Receipt

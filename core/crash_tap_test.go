@@ -119,7 +119,7 @@ func (t *tap) commit(n int, pos change.Pos) {
 	}
 	t.acked++
 	if err := t.durable.apply(t.log[n-1], t.term); err != nil {
-		t.report(fmt.Errorf("acknowledged change %d: %w", n, err))
+		t.report(fmt.Errorf("apply acknowledged Change number %d to the expected state: %w", n, err))
 	}
 }
 
@@ -152,7 +152,7 @@ func (t *tap) snapshot() (*ledger, int) {
 	return t.durable.clone(), t.acked
 }
 
-// since returns the Changes submitted after the n-th.
+// since returns all submitted Changes except the first n.
 func (t *tap) since(n int) []*change.Change {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -186,8 +186,8 @@ func (p pages) Delayed(q core.QID, due uint64, seq core.Seq, dueEnd uint64, visi
 	return err
 }
 
-// slowFS slows down fsyncs of WAL files and tables. Half of the delay comes before the fsync and half after
-// it.
+// slowFS is a file system that slows down each fsync of a Pebble write-ahead log or table file. Half of the delay comes
+// before the fsync and half after it.
 type slowFS struct {
 	vfs.FS
 	delay func() time.Duration
@@ -247,7 +247,7 @@ type latency struct {
 
 // rangeDeletes records that a range deletion was submitted.
 func (p *latency) rangeDeletes() {
-	const flushDelay = 10 * time.Second // must match the storage package
+	const flushDelay = 10 * time.Second // must equal the storage package's delay between a range deletion and its flush
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.flushes = append(p.flushes, time.Now().Add(flushDelay))
@@ -381,7 +381,7 @@ func readLedger(db *storage.DB, known *ledger) (*ledger, error) {
 		ours = ours || row.minute == first
 	}
 	if some && !ours {
-		return nil, fmt.Errorf("deduplication entries of minute %d reappeared", first)
+		return nil, fmt.Errorf("storage has deduplication entries for minute %d, but the ledger expects none for that minute", first)
 	}
 	for row := range known.dedup {
 		v, e := db.Dedup(row.minute, row.qid, row.hash)

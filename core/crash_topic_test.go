@@ -125,7 +125,7 @@ func (w *crashDriver) published(publishes []*topicMessage, out []core.TopicResul
 	case errors.Is(err, core.ErrStopped):
 		return
 	case err != nil || len(out) != len(publishes):
-		w.failf("publish to %s: %d results, %w", publishes[0].topic, len(out), err)
+		w.failf("publish to topic %s returned %d results and error %w; want one result per message and no error", publishes[0].topic, len(out), err)
 		return
 	}
 	w.tap.mu.Lock()
@@ -166,7 +166,7 @@ func (w *crashDriver) bind(y *driverQueue, awaited bool) {
 						return
 					}
 				}
-				w.failf("bind %s to %s was acknowledged and is not stored", y.name, b.Filter)
+				w.failf("the engine acknowledged binding queue %s to filter %s, but the binding is not in storage", y.name, b.Filter)
 			})
 		}
 	})
@@ -199,10 +199,10 @@ func (w *crashDriver) take(y *driverQueue, limit int) (n int) {
 		p := w.history.publishes[d.ID]
 		switch {
 		case p == nil || string(d.Topic) != p.topic || !bytes.Equal(d.Body, p.msg.Body):
-			w.failf("%s delivered %v, of %d bytes, which differs from the published message", y.name, d.ID, len(d.Body))
+			w.failf("queue %s delivered message %v with a %d-byte body, but no published message has that ID, topic and body", y.name, d.ID, len(d.Body))
 			continue
 		case p.deleted[d.Receipt.Ref]:
-			w.failf("%s delivered %v, whose deletion was acknowledged", y.name, d.ID)
+			w.failf("queue %s delivered message %v after the engine had acknowledged its deletion", y.name, d.ID)
 		}
 		if limit > 20 || w.chance(70) {
 			p.dropped[d.Receipt.Ref] = true
@@ -245,7 +245,8 @@ func (w *crashDriver) drainSubs() {
 	}
 }
 
-// checkTopics compares bindings and retained messages with the ledger, unless operations are pending.
+// checkTopics compares the engine's bindings and retained messages with the expected ones in the ledger. It does
+// nothing while any operation is still in progress.
 func (w *crashDriver) checkTopics() {
 	if !w.tap.idle() || len(w.tasks) > 0 {
 		return
@@ -294,7 +295,7 @@ func (w *crashDriver) checkTopics() {
 			}
 		}
 		if len(kept) > 0 {
-			w.failf("retained messages returned but not stored: %v", kept)
+			w.failf("the engine returned retained messages that are not in storage: %v", kept)
 		}
 	})
 }
@@ -336,7 +337,7 @@ func (b *storedBinding) selects(p *topicMessage, unreliable bool) bool {
 func (b *history) justifyCopy(s *core.Stored, edits []change.Edit, before *ledger) error {
 	p := b.publishes[s.ID]
 	if p == nil || p.topic != string(s.Topic) || !bytes.Equal(p.msg.Body, s.Body) {
-		return fmt.Errorf("copy %v matches no published message", s.ID)
+		return fmt.Errorf("a queue stores topic message %v, but the test published no message with that ID, topic and body", s.ID)
 	}
 	if s.DeadLetter.Reason == core.DeadLetterNone {
 		return nil
@@ -350,7 +351,7 @@ func (b *history) justifyCopy(s *core.Stored, edits []change.Edit, before *ledge
 			return nil
 		}
 	}
-	return fmt.Errorf("dead-lettered copy %v was not removed from its source", s.ID)
+	return fmt.Errorf("topic message %v was added to a dead-letter queue but not removed from its source queue", s.ID)
 }
 
 // justifyLoss checks that c.Edits[i] has a valid reason to delete or dead-letter m, which is one queue's copy of a
@@ -376,7 +377,7 @@ func (b *history) checkFanOuts(c *change.Change, before *ledger, n int, term uin
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	bound, names := before.bindings(), maps.Clone(before.names)
-	ids := map[core.QID]core.QID{} // maps Queue.ID to the queue's current QID
+	ids := map[core.QID]core.QID{} // maps each queue's permanent ID to its QID, which changes with every purge
 	for _, qid := range names {
 		ids[before.queue(qid).id] = qid
 	}
@@ -403,7 +404,7 @@ func (b *history) checkFanOuts(c *change.Change, before *ledger, n int, term uin
 				return err
 			}
 			if p := b.publishes[s.ID]; p == nil || !p.retain || retainedPrefix+p.topic != string(e.Key) {
-				return fmt.Errorf("%s retains unexpected message %v", e.Key, s.ID)
+				return fmt.Errorf("record %s stores message %v as retained, but no publish asked to retain it on that topic", e.Key, s.ID)
 			}
 			kept[s.ID] = true
 			b.publishes[s.ID].change, b.publishes[s.ID].term = n, term

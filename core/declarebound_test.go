@@ -36,7 +36,8 @@ func (c *changeTap) Submit(ch *change.Change, done func(change.Pos, error)) {
 	c.Committer.Submit(ch, done)
 }
 
-// A queue and its bindings are written in one Change, so a crash cannot separate them.
+// DeclareBound must commit a new queue and its bindings atomically, so that a crash cannot leave the queue without
+// them.
 func TestDeclareBound(t *testing.T) {
 	fs := vfs.NewMem()
 	open := func() (*core.Client, *changeTap, func()) {
@@ -66,7 +67,7 @@ func TestDeclareBound(t *testing.T) {
 	}
 	want := [][]change.EditKind{{change.EditPutQueue, change.EditPutRecord}}
 	if !slices.EqualFunc(tap.seen, want, slices.Equal) {
-		t.Errorf("changes %v, want %v", tap.seen, want)
+		t.Errorf("the committed Changes have the edit kinds %v, want %v: one Change with both the queue and its binding", tap.seen, want)
 	}
 	b.Filter = "b"
 	if _, created, err := c.DeclareBound(t.Context(), "q", cfg, b); created || err != nil {

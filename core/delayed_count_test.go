@@ -61,7 +61,7 @@ func TestDelayedCountDoesNotBlockQueue(t *testing.T) {
 		n.open()
 		store.records.Store(0)
 		var sent atomic.Int64
-		reading := func() { // runs on each storage read, both for Stats and for dropping the oldest messages
+		reading := func() { // runs on each storage read, whether the queue is computing Stats or dropping its oldest messages
 			if i := sent.Add(1); i <= young { // this send would deadlock if Stats held the queue lock while reading
 				sendDelayed(t, n, 0, 2*old+int(i))
 			}

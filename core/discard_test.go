@@ -28,7 +28,7 @@ func TestUndeliverableMessagesAreCounted(t *testing.T) {
 		}
 		for _, reason := range []discard.Reason{discard.TooLarge, discard.Rejected, discard.MaxReceives} {
 			if got := n.engine.Discarded(reason); got != 1 {
-				t.Errorf("%v: counted %d messages, want 1", reason, got)
+				t.Errorf("the engine counted discards for reason %v: got %d, want 1", reason, got)
 			}
 		}
 	})
@@ -48,7 +48,7 @@ func TestCorruptDeadLetterIsCounted(t *testing.T) {
 		if _, _, err := n.client.DeclareBound(t.Context(), "source", cfg, core.Binding{Filter: "t"}); err != nil {
 			t.Fatal(err)
 		}
-		publishTo(t, n, core.TopicPublish{Topic: "t", Messages: make([]core.Message, 1)}) // no body, so the header is cut
+		publishTo(t, n, core.TopicPublish{Topic: "t", Messages: make([]core.Message, 1)}) // the body is empty, so cutting the last byte corrupts the header
 		takeBody(t, n, "source", nil, core.SettleDeadLetter)
 		if got := n.engine.Discarded(discard.Corrupt); got != 1 {
 			t.Errorf("counted %d corrupt messages, want 1", got)

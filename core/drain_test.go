@@ -37,9 +37,9 @@ func TestDrainStopsSessionDeliveries(t *testing.T) {
 		t.Fatal(err)
 	}
 	if receive(n.client.NewOwner()) != 0 {
-		t.Error("the next session was delivered the message")
+		t.Error("a new session received the released message after Drain, want no delivery")
 	}
 	if receive(nil) != 1 {
-		t.Error("a receive with a timed lease returned no message")
+		t.Error("a receive without a session returned no message after Drain, want one")
 	}
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// Idle queues are evicted from memory and reloaded on use. Queues with waiters or in-flight messages stay
-// loaded.
+// An idle queue is evicted from memory and reloaded when it is next used. A queue stays in memory while it has a
+// waiting receive or an in-flight message.
 func TestIdleQueuesAreEvicted(t *testing.T) {
 	n := &node{t: t, fs: vfs.NewCrashableMem()}
 	n.open()
@@ -36,7 +36,7 @@ func TestIdleQueuesAreEvicted(t *testing.T) {
 		t.Helper()
 		got, err := n.client.Receive(ctx, name, core.ReceiveOptions{Max: 10, Visibility: core.MaxVisibility, Watch: w}, nil)
 		if err != nil || len(got) != want {
-			t.Errorf("%s: received %d, %v, want %d", name, len(got), err, want)
+			t.Errorf("received from queue %s: got %d messages (error %v), want %d", name, len(got), err, want)
 		}
 	}
 	publish(20)

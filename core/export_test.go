@@ -32,7 +32,8 @@ func DecodeMoveTask(b []byte) (MoveTask, error) {
 	return t.MoveTask, nil
 }
 
-// RecordRef returns the location of a record's shared body, if it has one.
+// RecordRef returns where a message's body is stored if several queues share that body. For a message record that
+// contains its own body, ok is false.
 func RecordRef(rec []byte) (segment QID, body Seq, ok bool) {
 	ref := message.RecordRef(rec)
 	if ref == nil {
@@ -64,5 +65,5 @@ func StickInHalves(c *Consumer, on bool) (rest func()) {
 	return func() { q.removeConsumer(c) }
 }
 
-// ScanIdle schedules the stored queues for idle expiry.
+// ScanIdle scans the stored queues and schedules the checks that delete them once they have been idle for too long.
 func ScanIdle(e *Engine) error { return e.idle.scan() }

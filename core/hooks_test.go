@@ -93,7 +93,8 @@ func expectBodies(t *testing.T, c *core.Client, queue string, want ...string) []
 	return deliveries
 }
 
-// publishVia publishes through the named method and waits for the results.
+// publishVia publishes the messages and waits for the results. The method argument names the API to use, such as
+// "Tx.Publish".
 func publishVia(c *core.Client, method, to string, msgs []core.Message) (sent []core.Published, topics []core.TopicResult, err error) {
 	ctx, p, done, tx := context.Background(), core.TopicPublish{Topic: to, Messages: msgs}, make(chan error, 1), c.Begin()
 	switch method {
@@ -143,10 +144,10 @@ func TestInterceptorEditsAndReroutes(t *testing.T) {
 		a, b := expectBodies(t, n.client, "a", "by ann"), expectBodies(t, n.client, "b", "topic:b", "queue:b")
 		if strings.Contains(method, "Topic") {
 			if want := []core.TopicResult{{Matched: 1}, {Matched: 1}, {}, {Matched: 1}}; len(sent) > 0 || !slices.Equal(topics, want) {
-				t.Errorf("results = %v and %v, want only %v", sent, topics, want)
+				t.Errorf("got queue results %v and topic results %v, want only the topic results %v", sent, topics, want)
 			}
 		} else if len(topics) > 0 || len(sent) != 4 || sent[0].ID != b[0].ID || sent[1].ID != b[1].ID || sent[3].ID != a[0].ID {
-			t.Errorf("results = %v and %v, want the IDs of the four messages in order", sent, topics)
+			t.Errorf("got queue results %v and topic results %v, want only queue results, with the IDs of the four messages in order", sent, topics)
 		}
 	})
 }
@@ -189,7 +190,7 @@ func TestInterceptorRerouteKeepsAsyncOrderAndRetain(t *testing.T) {
 	}
 	for _, want := range bodies {
 		if got := <-completed; got != want {
-			t.Errorf("%q completed, want %q", got, want)
+			t.Errorf("publishes completed out of order: got %q, want %q", got, want)
 		}
 	}
 	var retained []string

@@ -54,7 +54,7 @@ func (n idleNode) send(names ...string) {
 	}
 }
 
-// expectAfter waits and then checks which queues exist.
+// expectAfter sleeps for d, then checks that exactly the named queues exist.
 func (n idleNode) expectAfter(d time.Duration, want ...string) {
 	n.t.Helper()
 	time.Sleep(d)
@@ -131,7 +131,7 @@ func TestIdlePeriodSurvivesCrashes(t *testing.T) {
 	})
 }
 
-// idlePolicy gives every queue an idle period.
+// idlePolicy is a policy that deletes any queue once it has been unused for this duration.
 type idlePolicy time.Duration
 
 func (idlePolicy) ChooseKind(core.PolicyTarget, *core.QueueConfig) {}
@@ -165,11 +165,11 @@ func TestIdleExpiryNeverDeletesAcknowledgedPublish(t *testing.T) {
 			name := fmt.Sprint("q", i)
 			n.declare(core.QueueConfig{IdleExpiry: 10 * time.Second}, name)
 			senders.Go(func() {
-				time.Sleep(11 * time.Second) // the moment at which the queue expires
+				time.Sleep(11 * time.Second) // publish just when the idle queue is due to be deleted
 				_, sent := n.client.Publish(n.t.Context(), name, []core.Message{{}}, nil)
 				time.Sleep(time.Minute)
 				if _, found := n.client.Queue(n.t.Context(), name); !errors.Is(found, sent) {
-					n.t.Errorf("%s: publish returned %v, but the lookup returned %v", name, sent, found)
+					n.t.Errorf("queue %s: Publish returned %v and a later Queue call returned %v; want both to agree on whether the queue exists", name, sent, found)
 				}
 			})
 		}
@@ -189,14 +189,14 @@ func TestIdleExpiryLeavesQueuesUnloaded(t *testing.T) {
 			}
 			time.Sleep(50 * time.Second)
 			if got := core.Loaded(n.engine); got != 0 {
-				n.t.Fatalf("step %d: %d queues are loaded", i, got)
+				n.t.Fatalf("step %d: %d idle queues are still in memory, want all of them evicted", i, got)
 			}
 		}
 	})
 }
 
-// BenchmarkIdleScan measures the scan that follows a start or a policy reload. Idle expiry does no other work for
-// queues that are not due.
+// BenchmarkIdleScan measures the scan for queues that can be deleted when idle. The engine runs it at startup and after
+// a policy reload. After the scan, idle expiry costs nothing for a queue until its deadline arrives.
 func BenchmarkIdleScan(b *testing.B) {
 	perWorker := 1000
 	if testing.Short() {

@@ -22,7 +22,7 @@ type workerPool struct {
 	got  [][]string
 	work sync.WaitGroup
 	ctx  context.Context
-	done func(d *core.Delivery) core.SettleAction // chooses the settlement; if nil, messages stay in flight
+	done func(d *core.Delivery) core.SettleAction // decides how to settle each delivery; if nil, messages stay in flight
 }
 
 // withWorkers starts workers on queue "q". Each string in the list describes one worker:
@@ -124,7 +124,8 @@ func (c *workerPool) counts(prefix string) (n []int) {
 	return n
 }
 
-// Waiting workers get equal shares, regardless of batch size and receive style.
+// Waiting workers must each get the same number of messages, whatever their batch size and whether they receive like an
+// SQS, STOMP or MQTT consumer.
 func TestWaitingWorkersShareMessages(t *testing.T) {
 	for _, workers := range [][]string{
 		{"push", "push", "push", "push"},
@@ -147,7 +148,7 @@ func TestWaitingWorkersShareMessages(t *testing.T) {
 	}
 }
 
-// Waiting workers also get equal shares of a priority queue.
+// When several workers are waiting on a priority queue, each must receive the same number of messages.
 func TestWaitingWorkersSharePriorityQueue(t *testing.T) {
 	withWorkers(t, core.KindPriority, []string{"watch", "watch", "watch", "watch"}, func(t *testing.T, c *workerPool) {
 		publish(t, c.n, colored(40, "red")...)

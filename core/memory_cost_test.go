@@ -10,8 +10,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// testShares runs a test on a node that has memory for 1,024 groups and as many leases. The user "ann" has created the
-// queues "ann1" and "ann2", and "bob" the queue "bob1".
+// testShares runs a test on a node that has enough memory for 1,024 message groups and 1,024 leases. The user "ann" has
+// created the queues "ann1" and "ann2". The user "bob" has created the queue "bob1".
 func testShares(t *testing.T, cfg core.QueueConfig, test func(*testing.T, *quotaNode)) {
 	testQuotas(t, func(t *testing.T, n *quotaNode) {
 		n.tune = func(o *core.Options) { o.GroupBytes, o.LeaseBytes = 512<<10, 160<<10 }

@@ -85,7 +85,7 @@ func (r *modelRun) opDeclare(t *rapid.T) {
 	cfg := r.config(t, kind)
 	info, created, err := r.n.client.Declare(r.t.Context(), q.name, cfg)
 	if err != nil || created == q.exists {
-		r.failf("declare %s: created %v, error %v", q.name, created, err)
+		r.failf("Declare(%s) returned created=%v, error %v; want no error, and created=true only for a new queue", q.name, created, err)
 	}
 	if !created {
 		if info.ID != q.info.ID || info.Config.Kind != q.cfg().Kind {

@@ -23,7 +23,7 @@ type mQueue struct {
 func (q *mQueue) cfg() *core.QueueConfig { return &q.info.Config }
 func (q *mQueue) fifo() bool             { return q.info.Config.Kind == core.KindFIFO }
 
-// mDedup records the first send with a deduplication ID.
+// mDedup records the first message that was sent with a particular deduplication ID.
 type mDedup struct {
 	id     core.MessageID
 	seq    core.Seq
@@ -35,7 +35,7 @@ type mStatus string
 
 const (
 	mReady  mStatus = "ready"
-	mLeased mStatus = "leased" // under a timed or session lease
+	mLeased mStatus = "leased" // in flight, until its visibility timeout or its session ends
 	mHidden mStatus = "hidden" // released with a delay
 )
 
@@ -61,7 +61,7 @@ type mMessage struct {
 	owner       *mOwner
 	leasedAt    int64
 	received    bool // the engine has a lease or delivery record for the message
-	picked      bool // received through a selector, possibly out of lane order
+	picked      bool // received with a selector, so it may have overtaken earlier messages
 	state       core.MessageState
 	storedState core.MessageState // last state known to be stored
 	receipts    []core.Receipt    // all issued receipts, oldest first
@@ -85,7 +85,7 @@ type mReceipt struct {
 	m *mMessage // nil if the message was removed
 }
 
-// mOwner is a session.
+// mOwner models a client session. It wraps the core.Owner that holds the session's leases.
 type mOwner struct {
 	o    *core.Owner
 	name string
@@ -207,7 +207,7 @@ func (q *mQueue) overflows() bool {
 func (r *modelRun) deliverable(q *mQueue, sel *mSelector, now int64) []*mMessage {
 	var out []*mMessage
 	if q.overflows() {
-		return nil // the queue is over its limit, so it may have dropped any message
+		return nil // the queue is over its limit, so no message is certain to remain in it
 	}
 	for _, m := range q.msgs {
 		if !sel.selects(m) || m.seq == 0 || !m.mustBeReady(now) || m.expired(now) || r.exhausted(m, now) {

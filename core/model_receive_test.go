@@ -33,13 +33,13 @@ func (r *modelRun) received(q *mQueue, o *core.ReceiveOptions, owner *mOwner, go
 		case slices.Contains(delivered, m):
 			r.failf("one receive from %s delivered %s twice", q.name, m.body)
 		case !sel.selects(m):
-			r.failf("%s delivered %s, which %s does not select", q.name, m.body, sel.text)
+			r.failf("queue %s delivered message %s, which does not match the selector %s", q.name, m.body, sel.text)
 		case m.expired(now):
 			r.failf("queue %s delivered message %s, which expired at time %d; the time is now %d", q.name, m.body, m.expires, now)
 		case !m.mayBeReady(now):
 			r.failf("queue %s delivered message %s, which is still %s until time %d (session %v); the time is now %d", q.name, m.body, m.status, m.until, m.owner, now)
 		case r.exhausted(m, now):
-			r.failf("%s delivered %s, which has failed %d times", q.name, m.body, m.state.Failures)
+			r.failf("queue %s delivered message %s, which should have been dead-lettered after %d failed deliveries", q.name, m.body, m.state.Failures)
 		case m.blocked(delivered, now):
 			r.failf("%s delivered %s although an earlier message blocks its group", q.name, m.body)
 		}
@@ -101,10 +101,11 @@ func (r *modelRun) lease(m *mMessage, o *core.ReceiveOptions, owner *mOwner, d *
 	m.receipts = append(m.receipts, receipt)
 }
 
-// checkOrder checks that m may follow the messages already delivered.
+// checkOrder checks that the queue's ordering rules allow m to be delivered next, given the messages that this receive
+// has already delivered.
 func (r *modelRun) checkOrder(q *mQueue, sel *mSelector, m *mMessage, delivered []*mMessage, now int64) {
 	if q.overflows() {
-		return // any message may have been dropped
+		return // the queue is over its limit, so it may have dropped any of the earlier messages
 	}
 	var ready []*mMessage
 	for _, n := range q.msgs {
@@ -125,11 +126,11 @@ func (r *modelRun) checkOrder(q *mQueue, sel *mSelector, m *mMessage, delivered 
 		starves := q.starved(n.lane(), delivered, now) || sel != nil && n.state.Receives > 3
 		switch {
 		case !m.received && !n.received && n.before(m), m.received && n.received && n.older(m, sel) && !(sel != nil && starves):
-			r.failf("%s delivered %s before %s of the same lane", q.name, m.body, n.body)
+			r.failf("queue %s delivered message %s before message %s, which is ahead of it in the same lane", q.name, m.body, n.body)
 		case m.received && !n.received && mixed && n.before(m):
-			r.failf("%s redelivered %s before the earlier message %s: %v", q.name, m.body, n.body, q)
+			r.failf("queue %s redelivered message %s before the earlier message %s; model queue: %v", q.name, m.body, n.body, q)
 		case !m.received && n.received && !starves && (!mixed || n.before(m)):
-			r.failf("%s delivered new message %s before returned message %s: %v", q.name, m.body, n.body, q)
+			r.failf("queue %s delivered new message %s before message %s, which was waiting for redelivery; model queue: %v", q.name, m.body, n.body, q)
 		case q.fifo() && n.seq < m.seq:
 			r.failf("%s delivered %s before %s of the same group", q.name, m.body, n.body)
 		}
@@ -194,7 +195,7 @@ func (r *modelRun) checkRank(q *mQueue, sel *mSelector, m *mMessage, ready, deli
 		if n.received && !(m.received && m.state.Receives > 3) && q.starved(n.lane(), delivered, now) {
 			continue
 		}
-		r.failf("%s delivered %s before %s: %v", q.name, m.body, n.body, q)
+		r.failf("queue %s delivered message %s before message %s, want the opposite order; model queue: %v", q.name, m.body, n.body, q)
 	}
 }
 
@@ -255,7 +256,8 @@ func (r *modelRun) moved(to *mQueue, s *core.Stored, seq core.Seq, now int64) *m
 	}
 	if m.seq != 0 || m.q != to {
 		if hop := r.dlqOf(m.q); hop != to {
-			// The message may have expired in an intermediate dead-letter queue.
+			// The message is not in its own queue's dead-letter queue. That is valid only if it went there first,
+			// expired, and was dead-lettered a second time.
 			if m.seq == 0 || hop == nil || r.dlqOf(hop) != to || !r.exhausted(m, r.verifiedAt) {
 				r.failf("%s unexpectedly holds %s from queue %s: metadata %+v, model message %+v in %+v; verified at %d, now is %d", to.name, m.body, m.q.name, s.DeadLetter, m, m.q, r.verifiedAt, now)
 			}
@@ -270,10 +272,10 @@ func (r *modelRun) moved(to *mQueue, s *core.Stored, seq core.Seq, now int64) *m
 		case reason == core.DeadLetterExpired && m.expired(now) && m.q.cfg().ExpiredToDLQ && m.dead.Reason != core.DeadLetterExpired:
 			r.deadLetter(m, to, core.DeadLetterExpired, now)
 		default:
-			r.failf("%s was moved from %s to %s for no reason: %+v", m.body, m.q.name, to.name, m)
+			r.failf("message %s was dead-lettered from %s to %s, but the model finds no reason for that; model message: %+v", m.body, m.q.name, to.name, m)
 		}
 	} else if s.DeadLetter.Reason == core.DeadLetterExpired && m.dead.Reason != core.DeadLetterExpired && r.dlqOf(to) == to {
-		r.deadLetter(m, to, core.DeadLetterExpired, now) // expired on arrival and was dead-lettered again
+		r.deadLetter(m, to, core.DeadLetterExpired, now) // the queue is its own dead-letter queue, and the message expired there
 	}
 	// The model does not know exactly when the message was dead-lettered. Accept any time since the last verification.
 	at := s.DeadLetter.FirstAt

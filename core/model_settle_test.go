@@ -181,7 +181,8 @@ func (m *mMessage) requeue(until int64) {
 	m.storedState = m.state
 }
 
-// rejected applies the queue's redelivery policy to m.
+// rejected updates the model after a consumer has rejected m. The queue's redelivery policy decides what happens to the
+// message.
 func (r *modelRun) rejected(m *mMessage, now int64) {
 	p := &m.q.cfg().Redelivery
 	failures := m.state.Failures
@@ -242,7 +243,7 @@ func (r *modelRun) opTx(t *rapid.T) {
 		x := sends{q: q, msgs: r.messages(t, q)}
 		for i := range x.msgs {
 			if err := tx.Publish(q.name, x.msgs[i]); err != nil {
-				r.failf("tx publish: %v", err)
+				r.failf("add a publish to the transaction: %v", err)
 			}
 		}
 		var err error
@@ -261,7 +262,7 @@ func (r *modelRun) opTx(t *rapid.T) {
 		s := r.drawSettlement(t, x.m, core.SettleRelease)
 		s.Receipt = x.r
 		if err := tx.Settle(x.q.name, s); err != nil {
-			r.failf("tx settle: %v", err)
+			r.failf("add a settlement to the transaction: %v", err)
 		}
 		err := r.settleResult(x, &s, r.now())
 		gone := x.r.Queue != x.q.info.ID || err == core.ErrNoMessage && s.Action >= core.SettleRelease
@@ -376,7 +377,7 @@ func (r *modelRun) reopened() {
 		q.cold = true
 		for _, m := range q.msgs {
 			if m.status == mHidden {
-				m.status = mLeased // in storage, a delayed release looks the same as a lease
+				m.status = mLeased // in storage, a message that was released with a delay looks like a leased message
 			}
 		}
 		for _, p := range r.peekAll(q) {
@@ -434,7 +435,7 @@ func (r *modelRun) drainAll() {
 	r.recount()
 	for _, q := range r.queues {
 		if len(q.msgs) > 0 {
-			r.failf("%d messages of %s are left, first %+v", len(q.msgs), q.name, q.msgs[0])
+			r.failf("%d messages remain in queue %s after it was drained; the first is %+v", len(q.msgs), q.name, q.msgs[0])
 		}
 	}
 }

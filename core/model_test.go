@@ -34,7 +34,7 @@ func TestModel(t *testing.T) {
 				setRapid(t, "rapid.seed", 1) // use a fixed seed unless LEASEMQ_SEEDS is a duration
 			}
 			if raceEnabled {
-				p.steps /= 3 // verification gets slower with every step
+				p.steps /= 3 // the race detector is slow, and each step makes verification take longer
 			}
 			setRapid(t, "rapid.steps", p.steps)
 			for began := time.Now(); ; {
@@ -49,7 +49,7 @@ func TestModel(t *testing.T) {
 	}
 }
 
-// profile configures a model run.
+// profile is one configuration of TestModel. It sets the number and length of the runs, and the engine's options.
 type profile struct {
 	name        string
 	runs        int
@@ -166,7 +166,8 @@ func (r *modelRun) failf(format string, args ...any) {
 
 func (r *modelRun) now() int64 { return r.n.engine.Now() }
 
-// quiesce waits for pending work and checks the receives that have finished.
+// quiesce waits until all background goroutines are blocked. It then checks the results of any long polls that have
+// finished.
 func (r *modelRun) quiesce() {
 	synctest.Wait()
 	r.endWaits()

@@ -43,8 +43,8 @@ func (r *modelRun) opBind(t *rapid.T) {
 	q.bound[b.Filter] = sel
 }
 
-// opBindAll binds all queues to one filter. This exercises shared bodies: the engine stores a large body only once if
-// the publish reaches enough queues.
+// opBindAll binds every queue to the same topic filter. When a publish reaches enough queues, the engine stores a large
+// body once and shares it between them. This operation makes that case likely.
 func (r *modelRun) opBindAll(t *rapid.T) {
 	filter := r.filter(t)
 	for _, q := range r.queues {
@@ -90,7 +90,7 @@ func (r *modelRun) opPublish(t *rapid.T) {
 	for i := range p.Messages {
 		m := &p.Messages[i]
 		m.ID = core.NewMessageID()
-		m.Delay = min(m.Delay, 0) // a delayed message reaches no queue yet; see topic_schedule_test.go
+		m.Delay = min(m.Delay, 0) // remove any delay; topic_schedule_test.go tests delayed publishes
 		if n := rapid.SampledFrom([]int{0, 0, 511, 512, 512, 1500}).Draw(t, "body bytes"); len(m.Body) < n {
 			m.Body = append(m.Body, bytes.Repeat([]byte("."), n-len(m.Body))...)
 		}
@@ -115,7 +115,7 @@ func (r *modelRun) opPublish(t *rapid.T) {
 	got, err := r.n.client.PublishTopic(r.t.Context(), p, nil)
 	r.wantErr("publish", err, nil)
 	if !slices.Equal(got, want) {
-		r.failf("publish to %s: %+v, want %+v", p.Topic, got, want)
+		r.failf("publish to topic %s returned %+v, want %+v", p.Topic, got, want)
 	}
 	now := r.now()
 	for _, q := range r.queues {
@@ -179,7 +179,7 @@ func (r *modelRun) takeCopies(q *mQueue, p *core.TopicPublish, stored []int, now
 		case seq != 0:
 			r.add(q, m, core.Published{ID: m.ID, Seq: seq}, now)
 		case q.cfg().Overflow != core.OverflowDropOldest && q.cfg().Retention == 0:
-			r.failf("%s has no copy of %s", q.name, m.Body)
+			r.failf("queue %s is bound to the topic but did not get a copy of message %s", q.name, m.Body)
 		}
 	}
 }
@@ -192,7 +192,7 @@ func (r *modelRun) checkTopics() {
 		}
 		got, err := r.n.client.Bindings(r.t.Context(), q.name, "", 100)
 		if err != nil || len(got) != len(q.bound) {
-			r.failf("bindings of %s: %v, %v, want %v", q.name, got, err, q.bound)
+			r.failf("Bindings(%s) returned %v, error %v; want %v", q.name, got, err, q.bound)
 		}
 		for _, b := range got {
 			sel, ok := q.bound[b.Filter]

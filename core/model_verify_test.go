@@ -53,7 +53,7 @@ func (r *modelRun) peekAll(q *mQueue) []core.Peeked {
 		}
 		all = append(all, got...)
 		if next == pos || len(got) == 0 || len(got) < limit && r.steps%4 != 0 {
-			return all // in most steps, stop at a partial page instead of reading on to an empty one
+			return all // a partial page usually ends the loop; every fourth test step continues until a page is empty
 		}
 		pos = next
 	}
@@ -73,7 +73,7 @@ func (r *modelRun) missing(m *mMessage, now int64) {
 			}
 		}
 	default:
-		r.failf("message %s disappeared without a reason at time %d: %v", m.body, now, q)
+		r.failf("message %s disappeared at time %d, and the model finds no reason for that; model queue: %v", m.body, now, q)
 	}
 	r.forgetReceipts(m)
 	r.remove(m)
@@ -206,11 +206,12 @@ func (r *modelRun) recountSegments(refs map[core.QID]uint64) {
 		return true
 	}))
 	if err != nil || len(refs) > 0 {
-		r.failf("referenced segments %v are missing: %v", refs, err)
+		r.failf("stored messages refer to body segments that do not exist: %v (read error: %v)", refs, err)
 	}
 }
 
-// refers reports whether rec references a shared body, and counts the reference in refs.
+// refers reports whether the body of a stored message is shared between queues. If so, it adds one to the count of that
+// body's segment in the refs map.
 func (r *modelRun) refers(q *mQueue, rec []byte, refs map[core.QID]uint64) bool {
 	segment, body, ok := core.RecordRef(rec)
 	if !ok {
@@ -245,7 +246,7 @@ func (r *modelRun) recountQueue(q *mQueue, qid core.QID, refs map[core.QID]uint6
 	if err := db.Lanes(qid, core.Place{}, func(p core.Place, v []byte) bool {
 		cursor, n, err := core.DecodeLaneState(v)
 		if err != nil || n <= 0 {
-			r.failf("lane %v of %s: count %d, %v; want a positive count", p, q.name, n, err)
+			r.failf("lane %v of queue %s has a stored message count of %d (error %v), want a positive count", p, q.name, n, err)
 		}
 		lanes[p], counts[p] = cursor, n
 		return true
@@ -271,7 +272,7 @@ func (r *modelRun) recountQueue(q *mQueue, qid core.QID, refs map[core.QID]uint6
 		case core.PlaceTail:
 			passed = ref.Seq < st.Cursor
 			if recorded && ref.Seq < st.OldState {
-				r.failf("%s: message %d has a delivery record, but QueueState.OldState says that none exists below sequence number %d", q.name, ref.Seq, st.OldState)
+				r.failf("queue %s: message %d has a delivery record, but according to QueueState.OldState no message below sequence number %d has one", q.name, ref.Seq, st.OldState)
 			}
 		case core.PlaceDelayed:
 			passed = ref.Place.N < st.DueCursor || ref.Place.N == st.DueCursor && ref.Seq < st.DueSeq
@@ -283,7 +284,7 @@ func (r *modelRun) recountQueue(q *mQueue, qid core.QID, refs map[core.QID]uint6
 			counts[ref.Place]--
 		}
 		if passed && !recorded {
-			r.failf("%s: the cursor has passed %v, which has no delivery record: %+v", q.name, ref, st)
+			r.failf("queue %s: message %v lies before the read cursor but has no delivery record, so it would never be delivered; queue state: %+v", q.name, ref, st)
 		}
 		if q.bySeq(ref.Seq) == nil {
 			r.failf("%s: message %v is in storage but not in the model", q.name, ref)

@@ -57,7 +57,7 @@ func TestMoveTaskKeysOrderByAge(t *testing.T) {
 	}{{1, 9}, {1, 10}, {1, MakeSeq(2)}, {2, 1}, {1 << 41, 1}, {1 << 63, 1}} {
 		key := string((&moveTask{source: c.source, MoveTask: MoveTask{ID: c.id}}).key())
 		if key <= last {
-			t.Errorf("key %q of task %d of queue %d sorts before %q", key, c.id, c.source, last)
+			t.Errorf("storage key %q (task %d, queue %d) must sort after the previous key %q", key, c.id, c.source, last)
 		}
 		last = key
 	}

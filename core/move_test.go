@@ -54,7 +54,7 @@ func newestMove(t *testing.T, n *node, source string) core.MoveTask {
 	return tasks[0]
 }
 
-// count tallies a queue's message bodies in the given map and returns the number of messages.
+// count increments seen[body] for each message in the queue. It returns the number of messages.
 func count(t *testing.T, n *node, queue string, seen map[string]int) (messages int) {
 	t.Helper()
 	var pos core.PeekPos
@@ -73,8 +73,8 @@ func count(t *testing.T, n *node, queue string, seen map[string]int) (messages i
 	}
 }
 
-// This test crashes a move task at different points and keeps different amounts of unsynced data. Each message must end
-// up in exactly one queue. After the restart, the task must finish and report the right count.
+// This test crashes the node at different points during a move task, and varies how much unsynced data survives. Each
+// message must end up in exactly one queue. After the restart, the task must finish and report the right count.
 func TestMoveSurvivesACrashAfterEachChange(t *testing.T) {
 	const total = 300
 	for _, rate := range []int{0, core.MaxMoveRate} {
@@ -116,8 +116,8 @@ func crashKeeping(t *testing.T, n *node, percent int) {
 	n.open()
 }
 
-// checkMoved checks that a crash during a move task lost or duplicated no message. If the task survived the crash, it
-// must have moved all messages. Pass durable=true to require that it survived.
+// checkMoved checks that no message was lost or duplicated by a crash during a move task. If the task survived the
+// crash, it must have moved all messages. Pass durable=true to require that the task survived.
 func checkMoved(t *testing.T, n *node, total int, durable bool) {
 	t.Helper()
 	time.Sleep(time.Minute)
@@ -137,7 +137,8 @@ func checkMoved(t *testing.T, n *node, total int, durable bool) {
 	}
 }
 
-// Every message is consumed exactly once, from either the source or the destination.
+// Producers and consumers keep working while move tasks run. Every message must be consumed exactly once, from either
+// the source queue or the destination queue.
 func TestMoveWithConcurrentProducersAndConsumers(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		declareAll(t, n, "to")
@@ -238,7 +239,7 @@ func TestMoveCancellationSurvivesCrash(t *testing.T) {
 	})
 }
 
-// MaxMoveTime is measured from the start of the task, across restarts.
+// A move task times out once it has run for MaxMoveTime. Restarting the node does not reset that timer.
 func TestMoveTaskTimesOut(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		declareAll(t, n, "to")
@@ -269,7 +270,8 @@ func TestMoveTaskTimesOut(t *testing.T) {
 	})
 }
 
-// The limit on active tasks holds across a restart. Finishing a task or deleting its source frees a slot.
+// The number of active move tasks is limited, and the limit still applies after a restart. Another task can start once
+// a task finishes or its source queue is deleted.
 func TestActiveMoveTasksAreLimited(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		declareAll(t, n, "to")
@@ -289,23 +291,23 @@ func TestActiveMoveTasksAreLimited(t *testing.T) {
 		}
 		synctest.Wait()
 		if err := start(1000); !errors.Is(err, core.ErrTooManyMoves) {
-			t.Errorf("task over the limit: %v, want ErrTooManyMoves", err)
+			t.Errorf("starting more than MaxMoveTasks tasks returned %v, want ErrTooManyMoves", err)
 		}
 		n.close()
 		n.open()
 		synctest.Wait()
 		if err := start(1000); !errors.Is(err, core.ErrTooManyMoves) {
-			t.Errorf("task over the limit after a restart: %v, want ErrTooManyMoves", err)
+			t.Errorf("after a restart, starting more than MaxMoveTasks tasks returned %v, want ErrTooManyMoves", err)
 		}
 		if err := n.client.Delete(t.Context(), "d0"); err != nil {
 			t.Fatal(err)
 		}
 		if err := start(1000); err != nil {
-			t.Errorf("start after deleting a source: %v", err)
+			t.Errorf("deleting a task's source queue should make room for another move task, but starting one returned %v", err)
 		}
 		time.Sleep(time.Minute)
 		if err := start(1001); err != nil {
-			t.Errorf("start after all tasks finished: %v", err)
+			t.Errorf("starting a move task after all others had finished returned %v, want success", err)
 		}
 	})
 }
@@ -356,7 +358,7 @@ func TestMoveResetsMessageMetadata(t *testing.T) {
 		}
 		d, b := &got[0], &before[0].Stored
 		if d.ID == pub[0].ID || d.Seq == pub[0].Seq || d.EnqueuedAt != b.EnqueuedAt+60_000 || d.State.Receives != 1 || d.PriorReceives != 0 || d.Redelivered {
-			t.Errorf("metadata was not reset: %+v", d)
+			t.Errorf("the move did not reset the message's ID, enqueue time and receive counts: %+v", d)
 		}
 		if string(d.Body) != "body" || string(d.Group) != "g" || d.Priority != 7 || d.ExpiresAt != b.ExpiresAt || string(d.ContentType) != "text/plain" ||
 			string(d.TraceParent) != "trace" || d.Origin != core.OriginSTOMP || d.AttributeCount() != 1 {

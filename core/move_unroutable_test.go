@@ -114,8 +114,8 @@ func TestMoveFailsOnUnroutableMessage(t *testing.T) {
 	})
 }
 
-// A move task holds the messages it skips in memory, so it fails if it skips too many. Skipping the same messages again
-// does not count toward that limit.
+// A move task keeps every skipped message in memory, so the task fails if it skips too many. A message that is skipped
+// repeatedly counts only once toward that limit.
 func TestMoveLimitsSkippedMessages(t *testing.T) {
 	for _, c := range []struct {
 		unroutable, letters, rate int

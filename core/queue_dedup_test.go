@@ -17,7 +17,7 @@ func TestDedupEntryOfOlderVersionSurvivesScopeChange(t *testing.T) {
 		retry := pendingMessage{at: 2}
 		retry.assignLane(&Message{Group: "g", DedupID: "id"}, &QueueConfig{Kind: KindFIFO, DedupScope: newScope})
 		if got, _, err := entries.findOriginal(new(dedupIndex), 1, &retry, 2); err != nil || got == nil || got.seq != 9 {
-			t.Errorf("key %q: original = %v, %v; want sequence number 9", oldKey, got, err)
+			t.Errorf("looking up a retried send whose original is stored under key %q returned %v, %v; want sequence number 9", oldKey, got, err)
 		}
 	}
 }

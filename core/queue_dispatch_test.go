@@ -162,7 +162,7 @@ func TestSelectorCursorLeavesOtherMessagesReady(t *testing.T) {
 	cursor.due.behind, cursor.lanes[dp.lanes.tail].behind = false, false // there is no backlog to scan
 	w := parkWaiter(&dp.waiters, &cursor.waiters, 1)
 	if addDurable(dp, "a"); w.woken {
-		t.Fatal("a message that does not match woke the waiter")
+		t.Fatal("the waiting receive was woken by a message that does not match its selector")
 	}
 	addDurable(dp, "b", "a")
 	c, result := dp.selectors.next(cursor, 0)
@@ -199,7 +199,7 @@ func TestJournalUsesSingleDeleteOnlyAfterOneWrite(t *testing.T) {
 		}
 		j.putDrop(batch, le)
 		if e := batch.change.Edits[writes+1]; e.Kind != change.EditDropState || e.Single != (writes == 1) {
-			t.Errorf("deleting a delivery record that was written %d times produced %+v, want EditDropState with Single set only after one write", writes, e)
+			t.Errorf("deleting a delivery record that was written %d times produced %+v; want EditDropState, with Single=true only if the record was written once", writes, e)
 		}
 	}
 }

@@ -86,7 +86,7 @@ func TestRetainedQuotaFollowsTheLastPublisher(t *testing.T) {
 			return err
 		}
 		n.expect(retain("ann", 1000, "a"), nil)
-		n.limit(quota.Limits{quota.RetainedBytes: 2400}) // two messages
+		n.limit(quota.Limits{quota.RetainedBytes: 2400}) // enough for two 1000-byte messages
 		n.expect(retain("ann", 1000, "b", "c"), core.ErrQuota)
 		n.expect(retain("ann", 1000, "d", "d", "a"), nil)
 		n.expect(retain("ann", 1, "tiny"), core.ErrQuota)
@@ -102,7 +102,7 @@ func TestRetainedQuotaFollowsTheLastPublisher(t *testing.T) {
 		_, err := will.Commit(t.Context())
 		n.expect(err, nil)
 		n.expect(n.client.Retained(t.Context(), "will", func(string, *core.Stored) bool {
-			t.Error("a will that exceeds the quota was retained")
+			t.Error("the broker retained an MQTT will message although it exceeds the user's quota")
 			return false
 		}), nil)
 
@@ -136,7 +136,7 @@ func TestPublishRateCountsEveryMessage(t *testing.T) {
 		_, err = n.as("ann").Publish(t.Context(), "q", []core.Message{{Internal: true}}, nil)
 		n.expect(err, nil)
 
-		n.expect(publish("bob", 300), nil) // 100 seconds' worth
+		n.expect(publish("bob", 300), nil) // uses up the rate quota for the next 100 seconds
 		time.Sleep(98 * time.Second)
 		n.expect(publish("bob", 1), core.ErrQuota)
 		time.Sleep(2 * time.Second)

@@ -50,7 +50,7 @@ func TestRetainedTopicWithEmptyLevel(t *testing.T) {
 			got = append(got, topic)
 			return true
 		}); err != nil || fmt.Sprint(got) != want {
-			t.Errorf("%q matches %q, %v; want %s", filter, got, err, want)
+			t.Errorf("filter %q matched the retained topics %q (error %v), want %s", filter, got, err, want)
 		}
 	}
 }

@@ -17,7 +17,8 @@ import (
 	"github.com/leasemq/broker/storage"
 )
 
-// aclNode is a node whose ACL and users can change. It has the ordinary queue "q" and the reserved queue "session/s".
+// aclNode is a node whose ACL and users a test can change. It has an ordinary queue, "q", and a session's internal
+// queue, "session/s".
 type aclNode struct {
 	*node
 	policy  atomic.Pointer[access.Policy]
@@ -63,7 +64,8 @@ func (n *aclNode) bindAs(user, filter, queue string) {
 	n.ok(n.as(user).Bind(context.Background(), core.Binding{Filter: filter, Queue: queue}))
 }
 
-// collects checks which of the topics a, b and c reach a queue, both before and after a restart.
+// collects publishes to the topics a, b and c, and checks which messages reach the queue. For example, "ac" expects
+// only those from topics a and c. It repeats the check after a restart.
 func (n *aclNode) collects(want string) {
 	n.t.Helper()
 	for restarts := range 2 {
@@ -79,7 +81,7 @@ func (n *aclNode) collects(want string) {
 			got += strings.Repeat(topic, results[0].Matched)
 		}
 		if got != want {
-			n.t.Fatalf("collected topics after %d restarts = %q, want %q", restarts, got, want)
+			n.t.Fatalf("after %d restarts, the topics whose messages reach the queue are %q, want %q", restarts, got, want)
 		}
 	}
 }
@@ -96,7 +98,8 @@ func TestBindingCollectsWhatItsUsersMayRead(t *testing.T) {
 	n.reload("user bob; topic read b")
 	n.collects("")
 
-	// A client cannot narrow an operator's binding by repeating it.
+	// The operator binds the queue to all topics. Bob, who may read only topic b, then creates the same binding. His
+	// permissions must not restrict which messages the operator's binding delivers.
 	n.reload("user bob; queue all q; topic read b")
 	n.bindAs("operator", "#", "q")
 	n.bindAs("bob", "#", "q")
@@ -105,7 +108,7 @@ func TestBindingCollectsWhatItsUsersMayRead(t *testing.T) {
 
 func TestResumedSubscriptionRecordsItsUserAndGroups(t *testing.T) {
 	n := newACLNode(t, "user ann; topic read a; group staff; topic read b")
-	n.bindAs("operator", "#", "session/s") // stored without users, as by older versions
+	n.bindAs("operator", "#", "session/s") // like a binding from an older version, this one does not record its creator
 	n.ok(n.as("ann").ResumeBindings(t.Context(), "session/s"))
 	n.collects("a")
 	promoted := n.engine.Client(core.Principal{Name: "ann", Groups: []string{"staff"}})
@@ -129,7 +132,7 @@ func TestReloadEndsOnlyRevokedLongPolls(t *testing.T) {
 		synctest.Wait()
 		n.reload("user bob; queue read q")
 		if err := <-results; !errors.Is(err, core.ErrForbidden) {
-			t.Errorf("revoked receive = %v, want ErrForbidden", err)
+			t.Errorf("a waiting receive returned %v after its user lost read permission, want ErrForbidden", err)
 		}
 		synctest.Wait()
 		_, err := n.as("operator").Publish(t.Context(), "q", make([]core.Message, 1), nil)
@@ -172,7 +175,8 @@ func TestRepairKeepsOnlyTheUsersOfCurrentBindings(t *testing.T) {
 	repair()
 	n.collects("a")
 
-	// An older version leaves this record behind when it deletes the queue.
+	// This record lists the users who created a binding. Older broker versions do not remove it when they delete the
+	// queue. A leftover record must not restrict a new binding with the same queue name and filter.
 	const record = "binders/001/q/#"
 	users, err := n.db.Record(record)
 	if len(users) == 0 {
@@ -188,9 +192,9 @@ func TestRepairKeepsOnlyTheUsersOfCurrentBindings(t *testing.T) {
 func TestClientBindingFromAnOlderVersionFollowsTheACL(t *testing.T) {
 	n := newACLNode(t, "user ann; queue all q; topic read a; user bob; queue all q; topic read b; user eve; topic read #")
 	overSTOMP := core.Binding{Filter: "#", Queue: "q", Origin: core.OriginSTOMP}
-	n.ok(n.as("operator").Bind(t.Context(), overSTOMP)) // stored without users, as by older versions
+	n.ok(n.as("operator").Bind(t.Context(), overSTOMP)) // like a binding from an older version, this one does not record its creator
 	n.collects("ab")
-	n.reload("user *; queue all %u; topic read #") // the creator may be a user named "q"
+	n.reload("user *; queue all %u; topic read #") // a user named "q" could have created the binding, and may read every topic
 	n.collects("abc")
 	n.reload("user ann; queue all q; topic read a; user bob; queue all q; topic read #")
 	n.ok(n.as("ann").Bind(t.Context(), overSTOMP))

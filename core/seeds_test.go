@@ -40,8 +40,8 @@ func runBudgetOf(t *testing.T, n int) runBudget {
 	return runBudget{time: d}
 }
 
-// seeds yields consecutive seeds. They start at 1 if the budget is a number of runs, and at a random value if it is a
-// duration.
+// seeds yields consecutive random-number seeds. If the test runs a fixed number of times, they start at 1. If it runs
+// for a duration, they start at a random value.
 func (a runBudget) seeds() iter.Seq[uint64] {
 	first := uint64(1)
 	if a.time > 0 {

@@ -99,7 +99,8 @@ func receiveOne(t testing.TB, c *core.Client, o core.ReceiveOptions) string {
 	return string(got[0].Body)
 }
 
-// A selector scans a large non-matching backlog only once.
+// A queue has a large backlog of messages that do not match a selector. Repeated receives with that selector must scan
+// the backlog only once in total.
 func TestSelectorScansBacklogOnce(t *testing.T) {
 	const backlog = 20_000
 	n, s := openCounted(t)
@@ -134,7 +135,8 @@ func TestSelectorScansBacklogOnce(t *testing.T) {
 	}
 }
 
-// The test counts wake-ups through the Alive callback, which runs each time the receive is woken.
+// A waiting receive with a selector must be woken only by a matching message. The test counts wake-ups with the
+// ReceiveOptions.Alive callback, which runs each time the receive is woken.
 func TestSelectorWakesOnlyForMatches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &node{t: t, fs: vfs.NewMem()}
@@ -186,7 +188,8 @@ func TestSelectorsInUseAreBounded(t *testing.T) {
 			}
 			return err
 		}
-		// At its selector limit, the queue evicts selectors that no receive is waiting on.
+		// A queue tracks only a limited number of selectors. At that limit, it makes room by evicting selectors that no
+		// waiting receive is using.
 		for i := range 3000 {
 			if err := receive(i, 0); err != nil {
 				t.Fatal(err)
@@ -216,7 +219,7 @@ func TestSelectorsInUseAreBounded(t *testing.T) {
 		if err := core.Audit(n.engine); err != nil {
 			t.Error(err)
 		}
-		// Idle selectors expire.
+		// The queue must free the state of a selector that has not been used for a while.
 		time.Sleep(10 * time.Minute)
 		if got := core.SelectorCursors(n.engine); got != 0 {
 			t.Errorf("%d idle selectors remain in memory, want 0", got)

@@ -7,7 +7,7 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// Backlogs returns the same counts for loaded and unloaded queues.
+// The Backlogs method must report the same counts for a queue whether it is loaded in memory or exists only in storage.
 func TestBacklogsIncludeUnloadedQueues(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		declareAll(t, n, "a", "b", "c")
@@ -56,7 +56,8 @@ func TestArrivedCountsEnqueuedMessages(t *testing.T) {
 	})
 }
 
-// DeadLetterQueues returns the names that queues have configured as their dead-letter queue. Each name appears once.
+// DeadLetterQueues lists the name of every queue that is configured as a dead-letter queue. A name appears once, even
+// if several queues use it.
 func TestDeadLetterQueuesAreListed(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		declareAll(t, n, "dead", "a/dead", "none")

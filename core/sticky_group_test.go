@@ -24,7 +24,7 @@ type groupFixture struct {
 	n *node
 }
 
-// member is a sticky consumer and its session.
+// member is a consumer to which the queue can assign message groups, together with the Owner that holds its leases.
 type member struct {
 	*core.Consumer
 	owner *core.Owner
@@ -68,7 +68,8 @@ func (g *groupFixture) send(bodies ...string) {
 	}
 }
 
-// take receives messages for the given sticky consumer, or without a consumer if m is nil.
+// take receives messages as consumer m, to which the queue may assign message groups. If m is nil, the receive has no
+// consumer and ignores those assignments.
 func (g *groupFixture) take(m *member, limit int) []core.Delivery {
 	g.t.Helper()
 	o := core.ReceiveOptions{Max: limit, Visibility: time.Hour}
@@ -146,7 +147,7 @@ func TestAGroupStaysWithItsConsumer(t *testing.T) {
 		}
 		slices.Sort(rest)
 		if want := []string{"b 1", "b 2", "b 3", "c 1"}; !slices.Equal(rest, want) {
-			t.Errorf("after the other consumer closed: %v, want %v", rest, want)
+			t.Errorf("after the other consumer closed, the remaining consumer got %v, want %v", rest, want)
 		}
 	})
 }
@@ -164,7 +165,8 @@ func TestReceivesWithoutAConsumerTakeFromAllGroups(t *testing.T) {
 	})
 }
 
-// A receive claims only its share of the unassigned groups, leaving some for other consumers.
+// When several message groups have no consumer yet, one receive must not claim them all. It takes only a fair share and
+// leaves the rest to the other consumers.
 func TestGroupsAreShared(t *testing.T) {
 	withGroups(t, func(g *groupFixture) {
 		members := []*member{g.member(), g.member(), g.member()}
@@ -176,7 +178,7 @@ func TestGroupsAreShared(t *testing.T) {
 		}
 		for i, want := range []int{3, 2, 2} {
 			if got := g.take(members[i], 100); len(got) != want {
-				t.Errorf("consumer %d got %q, want %d groups", i, bodyList(got), want)
+				t.Errorf("consumer %d got %q, want messages from %d message groups", i, bodyList(got), want)
 			}
 		}
 	})
@@ -221,7 +223,8 @@ func TestNonStickyConsumerOwnsNoGroups(t *testing.T) {
 	})
 }
 
-// A waiting consumer is woken for messages in its own groups and in unassigned ones.
+// A waiting consumer must wake up when a message arrives for a message group that is assigned to it, or for a group
+// that is not assigned to any consumer.
 func TestWaitingConsumersAreWoken(t *testing.T) {
 	withGroups(t, func(g *groupFixture) {
 		t := g.t
@@ -267,7 +270,7 @@ func TestWaitingConsumersAreWoken(t *testing.T) {
 			t.Errorf("after the group's consumer closed, the other consumer got %q, want \"a 1, a 2\"", got)
 		}
 		if took := time.Since(began); took != 0 {
-			t.Errorf("missed wake-up: a receive timed out after %v", took)
+			t.Errorf("a waiting receive was not woken for its message and timed out after %v", took)
 		}
 		if got := first(); got != "" { // consumer one's session has ended
 			t.Errorf("the closed consumer got %q, want nothing", got)
@@ -380,11 +383,11 @@ func TestConsumerRejoinsDuringRemoval(t *testing.T) {
 		second := g.take(m, 1)
 		leave()
 		if len(first) != 1 || len(second) != 1 || len(g.take(other, 1)) != 0 {
-			t.Errorf("got %d and %d messages, want one each and none for the other consumer", len(first), len(second))
+			t.Errorf("the consumer's two receives returned %d and %d messages; want one from each, and none for the other consumer", len(first), len(second))
 		}
 		m.Close()
 		if got := g.take(other, 1); len(got) != 1 {
-			t.Errorf("got %d messages from the released group, want 1", len(got))
+			t.Errorf("after the group's consumer closed, the other consumer got %d messages, want 1", len(got))
 		}
 		other.Close()
 	})
@@ -416,7 +419,7 @@ func TestConsumerChurn(t *testing.T) {
 				}
 				wg.Wait()
 				if took := time.Since(began); took > 10*time.Minute {
-					t.Errorf("missed wake-up: the run took %v", took)
+					t.Errorf("the run took %v, which suggests that a waiting consumer was not woken for a message", took)
 				}
 				if n := core.Groups(g.n.engine); n != 0 {
 					t.Errorf("%d message groups remain in memory, want 0", n)

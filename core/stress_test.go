@@ -84,7 +84,7 @@ func (s *stress) run() {
 	}
 	wg.Wait()
 	if took := time.Since(began); took > 10*time.Minute {
-		s.t.Errorf("missed wake-up: the run took %v", took)
+		s.t.Errorf("the run took %v, which suggests that a waiting receive was not woken for a message", took)
 	}
 	st, err := s.n.client.Stats(s.t.Context(), s.name)
 	if err != nil || st.Messages != 0 || st.InFlight != 0 || st.Waiters != 0 {
@@ -124,11 +124,11 @@ func (s *stress) receive(i int, rng *rand.Rand) {
 		ctx, cancel := context.WithCancel(s.ctx)
 		o := core.ReceiveOptions{Max: 1 + rng.IntN(4), Visibility: 30 * time.Second, Wait: time.Hour}
 		if len(s.sels) > 0 {
-			o.Selector = s.sels[i%len(s.sels)] // every selector always has a receiver
+			o.Selector = s.sels[i%len(s.sels)] // assign selectors round-robin, so that each one has a receiver
 		}
 		var owner *core.Owner
 		switch rng.IntN(4) {
-		case 0: // cancel, racing with a wake-up
+		case 0: // cancel the receive at a random time, possibly just as a message wakes it
 			time.AfterFunc(time.Duration(rng.IntN(30))*time.Millisecond, cancel)
 		case 1: // simulate a disconnected client
 			o.Alive = func() bool { return rng.IntN(3) > 0 }
@@ -265,7 +265,7 @@ func TestQueueChurn(t *testing.T) {
 		time.Sleep(10 * time.Minute) // wait until the data of deleted and purged queues has been removed
 		synctest.Wait()
 		if err := n.db.Reaps(func(q core.QID) bool {
-			t.Errorf("queue incarnation %d was not removed by the reaper", q)
+			t.Errorf("the data of a purged or deleted queue (QID %d) was never removed from storage", q)
 			return true
 		}); err != nil {
 			t.Error(err)

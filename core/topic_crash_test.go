@@ -65,7 +65,8 @@ func fanQueues() map[string][]string {
 	}
 }
 
-// fanRoutes returns the routes of the queues that only forward messages.
+// fanRoutes returns the forwarding settings, by queue name, of the queues that pass messages on instead of storing
+// them.
 func fanRoutes() map[string]core.Routes {
 	return map[string]core.Routes{
 		"to-topic": {CopyTo: []string{"plain"}, PublishTopic: "{a}/{b}"}, "to-queue": {CopyTo: []string{"plain"}, MoveTo: "some"},

@@ -13,7 +13,9 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// The test locks an existing subscriber's queue, which pauses a publish between finding its bindings and committing.
+// A client that subscribes while a retained message is being published must still get that message. To create this
+// race, the test locks an existing subscriber's queue. The publish then pauses after it has looked up the bindings, but
+// before it commits.
 func TestNewSubscriberSeesConcurrentRetainedPublish(t *testing.T) {
 	n := &node{t: t, fs: vfs.NewCrashableMem()}
 	n.open()

@@ -10,7 +10,8 @@ import (
 
 func TestManySubscriptionsCannotFailAnotherUsersPublish(t *testing.T) {
 	testQuotas(t, func(t *testing.T, n *quotaNode) {
-		// A topic name is stored with each copy, so a long one reaches the limit with few messages.
+		// The total size of one publish is limited. Each queue's copy of a message includes the topic name, so a long
+		// name lets a few messages reach that limit.
 		p := core.TopicPublish{Topic: strings.Repeat("t", 60_000), Messages: make([]core.Message, 12)}
 		subscribe := func(user string, count int, maxMessageBytes int64) {
 			cfg := core.DefaultQueueConfig(core.KindStandard)
@@ -24,7 +25,7 @@ func TestManySubscriptionsCannotFailAnotherUsersPublish(t *testing.T) {
 		for i := range p.Messages {
 			p.Messages[i].Body = make([]byte, 2048)
 		}
-		subscribe("greedy", 100, 1024) // the size limit saves the test from writing the copies that are not excluded
+		subscribe("greedy", 100, 1024) // these queues reject the 2048-byte messages, so the test writes little data
 		subscribe("modest", 2, 0)
 
 		_, err := n.as("greedy").PublishTopic(t.Context(), p, nil)
@@ -42,7 +43,7 @@ func TestManySubscriptionsCannotFailAnotherUsersPublish(t *testing.T) {
 			t.Errorf("the newest subscription has %d messages (%v), want 48", stats.Messages, err)
 		}
 		if got := n.engine.Refused().TooLarge; got != 4*12*100 {
-			t.Errorf("%d skipped copies were counted, want 4800", got)
+			t.Errorf("the engine counted %d message copies as refused for their size, want 4800", got)
 		}
 	})
 }

@@ -44,7 +44,8 @@ func (n *scheduleNode) publish(p core.TopicPublish, body string, delay time.Dura
 	n.ok(err)
 }
 
-// expect waits, receives the queue's ready messages and compares their bodies.
+// expect sleeps for the given time, then receives the queue's ready messages. Their bodies, joined by spaces, must
+// equal the last argument.
 func (n *scheduleNode) expect(wait time.Duration, queue, want string) {
 	n.t.Helper()
 	time.Sleep(wait)
@@ -53,7 +54,7 @@ func (n *scheduleNode) expect(wait time.Duration, queue, want string) {
 	var bodies []string
 	for _, d := range got {
 		if bodies = append(bodies, string(d.Body)); d.AttributeCount() != 0 {
-			n.t.Errorf("message %s has gained an attribute", d.Body)
+			n.t.Errorf("message %s was published without attributes but was delivered with some", d.Body)
 		}
 	}
 	if strings.Join(bodies, " ") != want {
@@ -92,11 +93,11 @@ func TestCrashWhilePublishingDelayedTopicMessagesLosesAndRepeatsNothing(t *testi
 		n.subscribe("b", "t", core.QueueConfig{}, core.BindingOptions{})
 		var bodies []string
 		for i := range 9 {
-			bodies = append(bodies, strings.Repeat(strconv.Itoa(i), 1+i*150)) // the larger bodies are shared
+			bodies = append(bodies, strings.Repeat(strconv.Itoa(i), 1+i*150)) // the larger bodies are stored once for all queues
 			n.publish(core.TopicPublish{Topic: "t"}, bodies[i], time.Duration(1+i/3)*time.Second)
 		}
 		for range 3 {
-			time.Sleep(time.Second) // the crash races with the scheduler
+			time.Sleep(time.Second) // let the crash coincide with the publishing of due messages
 			n.crash()
 		}
 		n.expect(time.Minute, "a", strings.Join(bodies, " "))

@@ -49,7 +49,7 @@ func declare(c *call) string {
 	return errorText(err)
 }
 
-// configure applies the call's queue settings to cfg.
+// configure copies the queue settings in the command's arguments, such as visibility=30s, to cfg.
 func (c *call) configure(cfg *core.QueueConfig) {
 	cfg.VisibilityTimeout = c.duration("visibility", cfg.VisibilityTimeout)
 	cfg.Delay = c.duration("delay", cfg.Delay)
@@ -167,7 +167,7 @@ func send(c *call) string {
 	return c.s.published(c.args[1:], pub)
 }
 
-// flood sends numbered messages, in batches of a hundred: "flood q 5000".
+// flood sends numbered messages in batches of 100. For example, "flood q 5000" sends 5000 messages to queue q.
 func flood(c *call) string {
 	n, err := strconv.Atoi(c.arg(1))
 	if err != nil {
@@ -358,7 +358,7 @@ func settleMany(c *call) string {
 	return c.settle(batch, c.args[1:])
 }
 
-// settlement reads "action:message" or "action:message:delay".
+// settlement parses a command argument of the form ACTION:MESSAGE or ACTION:MESSAGE:DELAY, such as "delete:a".
 func (s *script) settlement(word string) core.Settlement {
 	part := strings.Split(word, ":")
 	actions := map[string]core.SettleAction{
@@ -397,7 +397,8 @@ func (c *call) settle(batch []core.Settlement, names []string) string {
 	return strings.Join(out, ", ")
 }
 
-// handle returns the receipt handle for name; see settler for the syntax.
+// handle returns the receipt handle of the message that a transcript refers to by the given name. The comment on the
+// settler function describes the syntax of such names.
 func (s *script) handle(name string) string {
 	if name == "garbage" {
 		return name
@@ -537,7 +538,8 @@ func rollback(c *call) string {
 	return ""
 }
 
-// background runs the rest of the line as a background job: "bg w receive q wait=20s".
+// background runs a command as a named background job. For example, "bg w receive q wait=20s" runs "receive q wait=20s"
+// as job w.
 func background(c *call) string {
 	c.s.spawn(c.arg(0), strings.Join(c.args[1:], " "))
 	return ""

@@ -8,7 +8,7 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// startMove starts a move task: "move d", "move d to=q rate=10".
+// startMove implements the command "move SOURCE [to=QUEUE] [rate=N]", which starts a move task.
 func startMove(c *call) string {
 	o := core.MoveOptions{Source: c.arg(0), Rate: c.number("rate", 0)}
 	o.Destination, _ = c.take("to")
@@ -65,7 +65,8 @@ func cancelMove(c *call) string {
 	return fmt.Sprintf("moved=%d", moved)
 }
 
-// bury sends messages to a queue and immediately dead-letters them: "bury q a b".
+// bury sends messages to a queue and immediately dead-letters them. For example, "bury q a b" does that with messages a
+// and b on queue q.
 func bury(c *call) string {
 	q := c.arg(0)
 	if res := send(c); res != "" {

@@ -33,7 +33,7 @@ func TestCoreTranscripts(t *testing.T) {
 	})
 }
 
-// script is a running scenario.
+// script holds the state of one transcript test while its commands run.
 type script struct {
 	t       *testing.T
 	n       *node
@@ -104,7 +104,7 @@ func (s *script) emit(what, res string) {
 	s.out = append(s.out, what+" ->"+res)
 }
 
-// finish cancels background jobs, audits the engine and closes the node.
+// finish cancels background jobs, checks the engine's internal invariants and closes the node.
 func (s *script) finish() {
 	s.n.gate.release()
 	for _, j := range s.jobs {
@@ -126,7 +126,7 @@ func (s *script) finish() {
 	}
 }
 
-// reap reports the jobs that have ended.
+// reap adds to the transcript any memory queues that have closed and any background jobs that have finished.
 func (s *script) reap() {
 	s.mu.Lock()
 	for _, name := range s.closedQueues {

@@ -150,8 +150,9 @@ func (s *script) closed(name string) {
 	s.closedQueues = append(s.closedQueues, name)
 }
 
-// declareMemory implements "declare-memory q session", which accepts the same settings as the "declare" command. If the
-// queue overflows and is closed, the transcript reports that under the queue's name.
+// declareMemory implements the command "declare-memory QUEUE SESSION", which creates a memory queue. It accepts the
+// same settings as the "declare" command. If an overflow later closes the queue, the transcript reports the closure
+// with the queue's name.
 func declareMemory(c *call) string {
 	cfg := core.QueueConfig{Kind: core.KindMemory, VisibilityTimeout: 30 * time.Second}
 	c.configure(&cfg)

@@ -11,7 +11,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// watcher receives from a queue through a Watch.
+// watcher is a test consumer that does not block on an empty queue. It registers a Watch, whose callback tells it when
+// to receive again.
 type watcher struct {
 	t      *testing.T
 	client *core.Client

@@ -8,8 +8,8 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// TestConsoleInABrowser drives the web console in a browser. The names and message bodies that it enters contain HTML.
-// It fails on accessibility violations and browser errors.
+// TestConsoleInABrowser drives the web console in a browser. It enters names and message bodies that contain HTML, to
+// check that the console escapes them. Any accessibility violation or browser error fails the test.
 func TestConsoleInABrowser(t *testing.T) {
 	t.Parallel() // This test spends most of its time waiting.
 	node := harness.Program(t, "LEASEMQ_NODE", "node")

@@ -170,7 +170,7 @@ func TestMQTTClientMosquittoRequestResponse(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := waitOutput(); got != "answer c1 question" {
-		t.Errorf("unexpected request %q", got)
+		t.Errorf("the responder received %q, want response topic \"answer\", correlation data \"c1\" and body \"question\"", got)
 	}
 	m.publish("-t", "answer", "-q", "1", "-m", "42", "-D", "publish", "correlation-data", "c1")
 	if err := cmd.Wait(); err != nil || strings.TrimSpace(out.String()) != "42" {

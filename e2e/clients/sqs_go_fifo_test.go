@@ -60,7 +60,7 @@ func TestGoSDKFIFOKeepsOrderAndLocksGroups(t *testing.T) {
 		t.Errorf("got attributes %v, want group g, a deduplication ID and a sequence number", a)
 	}
 	if got := s.receive(queue, 0); len(got) > 0 {
-		t.Errorf("received %v from a locked group", bodiesOf(got))
+		t.Errorf("received %v, want nothing while earlier messages of the group are in flight", bodiesOf(got))
 	}
 	s.sendTo(queue, "h", "", "h0")
 	if got := bodiesOf(s.receive(queue, 0)); !slices.Equal(got, []string{"h0"}) {

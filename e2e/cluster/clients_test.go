@@ -46,8 +46,8 @@ func (tc *testCluster) awaitStable() (primary, standby *member) {
 	return primary, standby
 }
 
-// TestStompJSSurvivesFailover relies on the automatic reconnect of @stomp/stompjs. Sends confirmed by a
-// RECEIPT must survive, and acknowledged messages must not be redelivered.
+// TestStompJSSurvivesFailover kills the primary while @stomp/stompjs clients are connected. The library must reconnect
+// by itself. Sends confirmed by a RECEIPT must survive, and acknowledged messages must not be redelivered.
 func TestStompJSSurvivesFailover(t *testing.T) {
 	t.Parallel()
 	node := harness.Program(t, "LEASEMQ_NODE", "node")
@@ -82,8 +82,9 @@ func TestStompJSSurvivesFailover(t *testing.T) {
 	}
 }
 
-// TestPahoSurvivesFailover uses autopaho with QoS 2 and persistent sessions. Each topic's messages must
-// arrive exactly once, in order.
+// TestPahoSurvivesFailover kills the primary while MQTT clients exchange QoS 2 messages on persistent sessions. The
+// clients use autopaho, the Paho library that reconnects by itself. Each topic's messages must arrive exactly once, in
+// order.
 func TestPahoSurvivesFailover(t *testing.T) {
 	t.Parallel()
 	tc := startCluster(t)
@@ -199,7 +200,8 @@ func defaultSDK(m *member) *sqs.Client {
 	})
 }
 
-// retryingSDK models an application that retries a failed call on its next endpoint.
+// retryingSDK acts like an application that knows several broker addresses. When an SQS call fails, it retries the call
+// on the next address.
 type retryingSDK struct {
 	t       *testing.T
 	ctx     context.Context

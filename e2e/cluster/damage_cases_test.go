@@ -11,8 +11,8 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// TestDamageScenarios replays faults that once caused data loss or an outage. The scenarios mostly wait, so
-// they all run at once.
+// TestDamageScenarios reproduces faults that caused data loss or an outage in the past. The scenarios spend most of
+// their time waiting, so they all run concurrently.
 func TestDamageScenarios(t *testing.T) {
 	t.Parallel()
 	var wg sync.WaitGroup

@@ -76,7 +76,7 @@ func runStandaloneDamage(t *testing.T, r *rand.Rand, combo combination) {
 	t.Logf("salvage lost %d messages and %d deletes:\n%s", l.missing(), l.revived, report)
 	switch lost := l.missing() + l.revived; {
 	case lost > 0 && !strings.Contains(report, "may be lost"):
-		t.Error("salvage did not report the loss")
+		t.Error("data was lost, but the output of \"broker store salvage\" does not warn about it")
 	case lost > 0 && combo.file != "wal" && combo.file != "table":
 		t.Error("salvage lost data although the damaged file was neither a write-ahead log nor a table file")
 	case lost > maxMessagesPerBlock && combo.damage == flip:
@@ -145,7 +145,7 @@ func TestDamageFoundAtStartupNamesTheRemedy(t *testing.T) {
 	}
 	damageLargestFile(t, m.dataDir(), storeFiles["table"], flip, 99)
 	if _, err := runBroker(t, m.process.Cmd.Args[1:]...); err == nil {
-		t.Fatal("the broker ran with a damaged table")
+		t.Fatal("the broker reported no error although one of its Pebble table files is damaged")
 	} else if _, reason, _ := strings.Cut(err.Error(), "\nbroker serve: "); !strings.Contains(reason, salvageRemedy) {
 		t.Errorf("the broker's exit error does not suggest 'broker store salvage': %v", err)
 	}

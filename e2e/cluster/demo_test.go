@@ -123,8 +123,8 @@ func clusterCommand(t *testing.T, admin string, args ...string) (int, string) {
 	return cmd.ProcessState.ExitCode(), string(out)
 }
 
-// drainThrough consumes messages through addr until it has seen all wanted bodies. It retries errors because
-// the cluster may temporarily have no primary.
+// drainThrough consumes messages from the SQS listener at addr until it has seen every body in the wanted set. It
+// retries failed requests, because the cluster may temporarily have no primary.
 func drainThrough(t *testing.T, addr, queue string, wanted map[string]bool) {
 	t.Helper()
 	var client *harness.SQSClient

@@ -14,7 +14,8 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// Queue names and lease duration for synthetic histories.
+// These tests feed hand-written operation histories to the checks. The histories use these queues and this lease
+// duration.
 const (
 	plainQueue     = "q"
 	groupQueue     = "q.fifo"
@@ -334,7 +335,8 @@ func TestHistoryFileRoundTrip(t *testing.T) {
 	}
 }
 
-// TestClusterChecksScale checks a valid history of realistic size.
+// TestClusterChecksScale runs the checks on a generated history that is as large as one from a real test. The valid
+// history must pass, and must fail once an operation is removed from it.
 func TestClusterChecksScale(t *testing.T) {
 	r := harness.NewRand(t)
 	ops := simulate(r, 8, 40)

@@ -11,7 +11,7 @@ import (
 // only rejection that the history checks allow.
 const expiredReceipt = "receipt handle has expired"
 
-// violations runs all checks on a history and returns their findings.
+// violations runs every check on the recorded operations and returns a description of each problem found.
 func violations(ops []op) []string {
 	s := newHistory(ops)
 	return slices.Concat(

@@ -120,7 +120,7 @@ func (l *clusterLoad) awaitProgress(n int) {
 	}
 }
 
-// finish drains the queues and checks the history.
+// finish drains the queues, then checks the recorded operations for violations such as lost messages.
 func (l *clusterLoad) finish() {
 	l.t.Helper()
 	l.drain()

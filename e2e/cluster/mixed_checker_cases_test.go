@@ -28,7 +28,7 @@ func (h *mixedHistory) send(queue string, numbers ...int) {
 	}
 }
 
-// push records a STOMP or MQTT delivery.
+// push records that the broker delivered a message to a STOMP or MQTT subscription.
 func (h *mixedHistory) push(holder *mixedHolder, queue string, number int) *mixedLease {
 	return h.arrived(mixedArrival{queue: queue, group: "g", number: number, intact: true, holder: holder})
 }

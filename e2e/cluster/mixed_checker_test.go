@@ -344,7 +344,8 @@ func (b *mixedChecker) receiptValid(h *mixedLease) bool {
 	return h.active(b.now()) && !b.cleared[h.queue]
 }
 
-// extended records a visibility timeout change requested at the given time.
+// extended records that a client changed the visibility timeout of delivery h. The client sent that request at
+// requestedAt.
 func (b *mixedChecker) extended(h *mixedLease, requestedAt time.Time, lease time.Duration) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -154,7 +154,7 @@ func (s *mixedMQTT) recordDeliveries() error {
 			queue = s.from[*id-1]
 		}
 		if s.subs[queue] == nil || m.QoS != 1 {
-			return fmt.Errorf("%s: %v matches no subscription", s.name, m)
+			return fmt.Errorf("%s: received %v, which belongs to none of the client's QoS 1 subscriptions", s.name, m)
 		}
 		var name, color string
 		for _, u := range m.Properties.User {

@@ -149,8 +149,8 @@ func (m *mixedTest) run(r *rand.Rand) {
 	m.checkEmpty(harness.DialSQS(m.t, m.n), "after a restart")
 }
 
-// runClients runs the workload for the given duration. It then calls the end function while the background
-// consumers are still running.
+// runClients runs the workload for the given duration. It then calls the callback, while the background consumers are
+// still running.
 func (m *mixedTest) runClients(r *rand.Rand, span time.Duration, end func()) {
 	m.stopping.Store(false)
 	m.killed.Store(false)
@@ -352,7 +352,7 @@ func (m *mixedTest) drain(client *harness.SQSClient) {
 	}
 }
 
-// nonzeroCounts returns the queue's message counts that are not zero.
+// nonzeroCounts returns those of the queue's ApproximateNumberOfMessages* attributes that are not zero.
 func (m *mixedTest) nonzeroCounts(client *harness.SQSClient, queue string) (left []string) {
 	for name, value := range client.Attributes(m.t, m.url(queue)) {
 		if strings.HasPrefix(name, "ApproximateNumberOfMessages") && value != "0" {

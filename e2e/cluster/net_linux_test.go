@@ -114,7 +114,7 @@ func TestClusterSurvivesPartitions(t *testing.T) {
 	load := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
 	for _, c := range []struct {
 		name         string
-		to, from     bool // whether to drop the packets that the primary sends to its peers, and receives from them
+		to, from     bool // to: drop packets from the primary to its peers; from: drop those in the other direction
 		clients      bool // drop the primary's packets to clients
 		wantFailover bool
 	}{

@@ -197,7 +197,7 @@ func startClusterAt(t *testing.T, where func(name string) placement, args ...str
 	return tc
 }
 
-// launchCluster starts three nodes and waits only for their listeners.
+// launchCluster starts three nodes and waits until they are listening. It does not wait for a primary to be elected.
 func launchCluster(t *testing.T, where func(name string) placement, args ...string) *testCluster {
 	t.Helper()
 	tc := &testCluster{t: t, recorder: newRecorder()}
@@ -391,7 +391,7 @@ func (tc *testCluster) awaitStandby() {
 		return false, nil
 	})
 	if err != nil {
-		tc.t.Fatalf("no primary with a replicating standby: %v\nlast: %+v", err, last)
+		tc.t.Fatalf("timed out waiting for a primary whose standby is replicating: %v\nlast status: %+v", err, last)
 	}
 }
 

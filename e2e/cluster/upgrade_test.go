@@ -15,7 +15,8 @@ import (
 // oldRevision is the Git commit of the oldest broker version from which a rolling upgrade is supported.
 const oldRevision = "fc4e5ae"
 
-// snapshotInstalled matches the message that either version logs after restoring a snapshot.
+// snapshotInstalled matches the log line that a broker writes after it restores a snapshot. The old and new versions
+// word that line differently.
 var snapshotInstalled = regexp.MustCompile(`snapshot installed|state is copied`)
 
 // oldBroker returns the path of the broker binary to upgrade from. LEASEMQ_OLD_BROKER can name an existing binary.
@@ -54,7 +55,7 @@ func TestRollingUpgrade(t *testing.T) {
 func testRollingUpgrade(t *testing.T, old string, witnessFirst bool) {
 	t.Parallel()
 	tc := startClusterAt(t, func(string) placement { return placement{binary: old} }, "--cluster-trim-after", "3s")
-	backlog := newLedger(t, harness.NewRand(t), tc.a.sqs, tc.b.sqs) // messages that stay queued throughout
+	backlog := newLedger(t, harness.NewRand(t), tc.a.sqs, tc.b.sqs) // tracks messages that stay queued during the whole upgrade
 	l := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
 	check := func(event string) {
 		t.Helper()

@@ -10,7 +10,7 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// TestFromMQTTToSQS publishes to a topic that a queue is bound to.
+// TestFromMQTTToSQS binds a queue to a topic, publishes to the topic over MQTT, and receives the message over SQS.
 func TestFromMQTTToSQS(t *testing.T) {
 	n := harness.StartNode(t, "--memory")
 	sqs, device := harness.DialSQS(t, n), harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "dev-7"})

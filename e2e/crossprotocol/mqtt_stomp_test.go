@@ -46,7 +46,7 @@ func TestFromMQTTToSTOMPAndBack(t *testing.T) {
 	late := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "late"})
 	late.Subscribe(t, "devices/+/down/state", 1)
 	if got = late.Next(t); !got.Retain || string(got.Payload) != "loose" {
-		t.Errorf("got %v, want the retained value", got)
+		t.Errorf("a new subscriber got %v, want the retained message \"loose\"", got)
 	}
 	n.RequireAlive()
 }

@@ -221,7 +221,8 @@ func TestFromSTOMPToSQS(t *testing.T) {
 		got[0].Attributes["ApproximateReceiveCount"] != "1" {
 		t.Fatalf("SQS receive = %+v, %v; want the STOMP message with receive count 1", got, err)
 	}
-	// A message in flight over SQS is hidden from STOMP until it is released.
+	// While an SQS consumer has a message in flight, STOMP consumers cannot receive it. They get it once the SQS
+	// consumer releases it.
 	stomp.Subscribe(t, "plain", "client-individual")
 	if err := sqs.SetVisibility(queue, got[0].ReceiptHandle, 0); err != nil {
 		t.Fatal(err)

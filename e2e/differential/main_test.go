@@ -33,7 +33,8 @@ func freePort(t *testing.T) int {
 	return ln.Addr().(*net.TCPAddr).Port
 }
 
-// startServer runs a command until the test ends. It waits for the loopback port to open and returns its address.
+// startServer starts a server process that runs until the test ends. It waits until the server listens on the given
+// loopback port, then returns the server's address.
 func startServer(t *testing.T, port int, command ...string) string {
 	t.Helper()
 	server, address := harness.SpawnCommand(t, command), fmt.Sprintf("127.0.0.1:%d", port)
@@ -51,8 +52,8 @@ func startServer(t *testing.T, port int, command ...string) string {
 	return address
 }
 
-// documentedDifferences reads the table rows of a page in docs that start with a scenario name in backticks. It returns
-// the other cells of each row, by scenario name.
+// documentedDifferences parses the tables of a page in the docs directory. It uses only rows whose first cell is a
+// scenario name in backticks. The result maps each scenario name to the other cells of its row.
 func documentedDifferences(t *testing.T, page string) map[string][]string {
 	t.Helper()
 	text, err := os.ReadFile("../../docs/" + page)

@@ -20,13 +20,14 @@ import (
 	"github.com/leasemq/broker/frontends/mqtt/mqtttest"
 )
 
-// TestMosquitto plays each scenario of testdata/mqtt.txt against a new instance of both brokers.
+// TestMosquitto runs each scenario in testdata/mqtt.txt against Mosquitto and LeaseMQ, and compares the results. Both
+// brokers are started fresh for each scenario.
 func TestMosquitto(t *testing.T) {
 	text, err := os.ReadFile("testdata/mqtt.txt")
 	if err != nil {
 		t.Fatal(err)
 	}
-	var starting sync.Mutex // keeps other brokers from taking the port that was chosen for Mosquitto
+	var starting sync.Mutex // serializes startup, so that no other broker takes a port before Mosquitto listens on it
 	start := func(t *testing.T) (mosquitto, leasemq string) {
 		starting.Lock()
 		defer starting.Unlock()
@@ -52,12 +53,13 @@ func TestMosquitto(t *testing.T) {
 		}
 	}
 	for name := range listed {
-		t.Errorf("the documented difference %s has no scenario", name)
+		t.Errorf("the documentation lists %s as a difference between the brokers, but no test scenario has that name", name)
 	}
 }
 
-// mqttCompare checks whether the brokers' responses differ. MQTT cannot confirm that no more messages are on their way,
-// so an unexpected result is checked again with longer waits.
+// mqttCompare runs a scenario on both brokers and checks whether their responses differ. An MQTT client cannot tell
+// whether more messages are coming, so it waits briefly and may miss a late one. If the result is unexpected, the
+// scenario therefore runs again with a longer wait.
 func mqttCompare(t *testing.T, start func(*testing.T) (string, string), lines []string, level byte, wantDifference bool) {
 	var diff string
 	for _, quiet := range []time.Duration{20 * time.Millisecond, 500 * time.Millisecond} {
@@ -84,7 +86,8 @@ func startMosquitto(t *testing.T) (address string) {
 	return startServer(t, port, harness.Program(t, "LEASEMQ_MOSQUITTO", "/usr/sbin/mosquitto"), "-c", config)
 }
 
-// mqttPlay returns the packets that the clients receive after each line, without the values that brokers may choose.
+// mqttPlay runs a scenario against one broker. It returns the packets that the clients receive after each line of the
+// scenario. Values that a broker is free to choose, such as packet IDs and assigned client IDs, are left out.
 func mqttPlay(t *testing.T, address string, lines []string, level byte, quiet time.Duration) (transcript []string) {
 	clients := map[string]*mqttClient{}
 	chosen := regexp.MustCompile(`( id=| assigned=|^PUBREL )\S+`)
@@ -137,7 +140,7 @@ func (c *mqttClient) exchange(packets string) {
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	_, _ = c.conn.Write(b) // reading reports a closed connection
+	_, _ = c.conn.Write(b) // ignore the error: if the connection is closed, the read below detects that
 	isBarrier := func(packet string) bool { return strings.HasPrefix(packet, "UNSUBACK 999") }
 	for !c.closed && !slices.ContainsFunc(c.received, isBarrier) {
 		if !c.read(harness.MQTTTimeout) {
@@ -171,8 +174,8 @@ func (c *mqttClient) read(timeout time.Duration) bool {
 	return true
 }
 
-// collect returns the packets that arrive until the connection goes quiet. It groups them by type and topic, because
-// MQTT defines no order between those groups.
+// collect reads packets until none has arrived for the given duration. It returns them grouped by packet type and
+// topic, because MQTT lets a broker send packets of different types or topics in any order.
 func (c *mqttClient) collect(quiet time.Duration) (packets []string) {
 	for !c.closed && c.read(quiet) {
 	}

@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	stompPatience = 10 * time.Second       // wait for a frame that should arrive
-	stompSilence  = 700 * time.Millisecond // wait for a frame that should not arrive
+	stompPatience = 10 * time.Second       // how long to wait for an expected frame
+	stompSilence  = 700 * time.Millisecond // how long to wait before concluding that no frame is coming
 )
 
 // runSTOMP runs one scenario and summarizes the responses. See testdata/stomp.txt for the syntax.
@@ -65,10 +65,11 @@ type stompClient struct {
 	reader   *frame.Reader
 	receipts int
 	messages []harness.STOMPFrame
-	reported int // number of messages that read has returned
+	reported int // number of messages already returned by the read method
 }
 
-// send writes a frame and waits for its confirmation. It returns "", or a word that describes the failure.
+// send writes a frame and waits for the broker to confirm it. It returns an empty string on success, and otherwise a
+// word that describes the failure.
 func (c *stompClient) send(command string, headers []string, body string) string {
 	command, unconfirmed := strings.CutSuffix(command, "!")
 	receipt := ""
@@ -122,7 +123,8 @@ func (c *stompClient) next(timeout time.Duration) (got harness.STOMPFrame, failu
 	return got, ""
 }
 
-// read waits for n messages and briefly for further ones. It returns their bodies and the named headers.
+// read waits for n messages, then waits a little longer in case more arrive. It returns the body and the requested
+// headers of each message.
 func (c *stompClient) read(n int, headers []string) string {
 	failure := ""
 	for failure == "" {

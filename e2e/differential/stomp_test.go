@@ -14,8 +14,8 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// TestSTOMP runs testdata/stomp.txt against three brokers. The documentation must list exactly the scenarios with
-// different results, and must show those results.
+// TestSTOMP runs the scenarios in testdata/stomp.txt against three brokers and compares the results. If the brokers
+// disagree on a scenario, the documentation must list it with each broker's result. It must list no other scenario.
 func TestSTOMP(t *testing.T) {
 	script, err := os.ReadFile("testdata/stomp.txt")
 	if err != nil {
@@ -54,12 +54,12 @@ func TestSTOMP(t *testing.T) {
 			continue
 		}
 		if row := documented[name]; len(row) != len(cells)+1 || !slices.Equal(row[:len(cells)], cells) {
-			t.Errorf("undocumented difference: | `%s` | %s | REASON |", name, strings.Join(cells, " | "))
+			t.Errorf("the brokers disagree; add this table row to the documentation and fill in the reason: | `%s` | %s | REASON |", name, strings.Join(cells, " | "))
 		}
 		delete(documented, name)
 	}
 	for name := range documented {
-		t.Errorf("%s is documented as a difference, but none was found", name)
+		t.Errorf("the documentation lists scenario %s as a difference between the brokers, but the test found no such difference", name)
 	}
 }
 
@@ -72,7 +72,8 @@ func startActiveMQ(t *testing.T) string {
 }
 
 func startRabbitMQ(t *testing.T) string {
-	// Erlang leaves a port mapper daemon behind unless one is already running.
+	// RabbitMQ needs epmd, the Erlang port mapper. If none is running, Erlang starts one that outlives the test. Start
+	// it here instead, so that the test can stop it.
 	mapper := freePort(t)
 	env := []string{"env", "ERL_EPMD_ADDRESS=127.0.0.1", fmt.Sprint("ERL_EPMD_PORT=", mapper)}
 	startServer(t, mapper, append(env, "epmd")...)

@@ -20,7 +20,7 @@ const (
 	mqttKillsSoak    = 500
 )
 
-// mqttCrash holds a publisher and a subscriber that keep their state across broker kills.
+// mqttCrash holds a publisher and a subscriber. Both keep their state when the test kills and restarts the broker.
 type mqttCrash struct {
 	t           *testing.T
 	r           *rand.Rand

@@ -58,7 +58,7 @@ func TestMQTTFullDisk(t *testing.T) {
 		t.Errorf("publish after a dropped QoS 0 message: reason code 0x%02X, want 0x97 (Quota exceeded)", code)
 	}
 	if code := n.Stop(); code != 0 {
-		t.Errorf("exit code %d on a full disk\n%s", code, n.Log)
+		t.Errorf("the broker was stopped while its disk was full and exited with code %d, want 0\n%s", code, n.Log)
 	}
 
 	n = harness.StartNode(t, "--data", data)

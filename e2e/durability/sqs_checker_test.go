@@ -36,7 +36,7 @@ type delivery struct {
 
 // entry is the tracked state of one message.
 type entry struct {
-	id          string // message ID from the send response; empty if unacknowledged
+	id          string // message ID from the send response; empty if the broker never confirmed the send
 	seenID      string // message ID seen on delivery
 	acked       bool
 	deliveries  int
@@ -91,8 +91,8 @@ func (l *sqsChecker) restarted() {
 	l.run++
 }
 
-// sending records that a send is about to start. An unacknowledged send may be retried with the same key if
-// the queue deduplicates.
+// sending records that a send is about to start. It may be called again for the same message, because on a queue with
+// deduplication the client retries a send that got no response.
 func (l *sqsChecker) sending(k key) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -118,7 +118,7 @@ func (l *sqsChecker) sent(k key, id string) {
 	}
 }
 
-// received checks and records one ReceiveMessage response, in order.
+// received checks and records each message of one ReceiveMessage response, in the order in which they were returned.
 func (l *sqsChecker) received(requestedAt, now time.Time, batch []delivery) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

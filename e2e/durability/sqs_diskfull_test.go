@@ -38,7 +38,7 @@ func TestFullDiskRefusesProducersOnly(t *testing.T) {
 	t.Logf("%d messages of %d bytes fit on %s", len(sent), diskBodyBytes, diskSize)
 
 	if code := n.Stop(); code != 0 {
-		t.Errorf("exit code %d after SIGTERM on a full disk\n%s", code, n.Log)
+		t.Errorf("the broker got SIGTERM while its disk was full and exited with code %d, want 0\n%s", code, n.Log)
 	}
 	n = harness.StartNode(t, "--data", data)
 	client = harness.DialSQS(t, n)
@@ -159,7 +159,7 @@ func TestDiskFilledByAnotherProcess(t *testing.T) {
 	filler := filepath.Join(data, "hog")
 	fillDisk(t, filler)
 	if err := harness.Eventually(harness.StartTimeout, func() (bool, error) { return rejected.Load() > 0, nil }); err != nil {
-		t.Errorf("no producer was refused on a disk without space: %v", err)
+		t.Errorf("the disk is full, but the broker did not reject any send: %v", err)
 	}
 	n.RequireAlive()
 	// A consumer may block until space is freed, but must not fail.

@@ -19,7 +19,7 @@ import (
 // Workload parameters for the STOMP crash test.
 const (
 	defaultSTOMPKills = 5
-	stompWindow       = 20 // in-flight frames per producer
+	stompWindow       = 20 // maximum number of unconfirmed frames per producer
 	stompPrefetch     = 50
 	stompMoverWindow  = 10
 	stompPlain        = "plain"

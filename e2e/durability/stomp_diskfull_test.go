@@ -44,7 +44,7 @@ func TestFullDiskRefusesSTOMPProducersOnly(t *testing.T) {
 	}
 	d.checkCommitRejected()
 	if code := d.n.Stop(); code != 0 {
-		t.Errorf("exit code %d after SIGTERM on a full disk\n%s", code, d.n.Log)
+		t.Errorf("the broker got SIGTERM while its disk was full and exited with code %d, want 0\n%s", code, d.n.Log)
 	}
 	d.n = harness.StartNode(t, "--data", data)
 	d.drain()
@@ -141,7 +141,8 @@ func (d *stompDisk) checkCommitRejected() {
 	}
 }
 
-// drain acknowledges all messages, some in transactions, and verifies that they match the confirmed sends.
+// drain receives and acknowledges every message, sometimes inside a transaction. It checks the messages against the
+// sends that the broker confirmed.
 func (d *stompDisk) drain() {
 	d.t.Helper()
 	p := harness.DialSTOMP(d.t, d.n.STOMP)

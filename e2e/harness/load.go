@@ -62,6 +62,7 @@ func Concurrently(n int, f func(i int)) {
 	workers.Wait()
 }
 
-// TimeLimit adjusts a time limit that holds on an idle machine. Soak runs enforce it as given. Other runs share the
-// machine with many tests, so they allow ten times as long.
+// TimeLimit takes the time that an operation may need on an idle machine and returns the limit to enforce. With
+// LEASEMQ_SOAK, that time is returned unchanged. Other runs share the machine with many tests, so they get ten times as
+// long.
 func TimeLimit(idle time.Duration) time.Duration { return idle * time.Duration(SoakOr(10, 1)) }

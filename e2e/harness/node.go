@@ -99,8 +99,8 @@ func spawn(t *testing.T, args ...string) *Node {
 	return SpawnWithPrefix(t, nil, args...)
 }
 
-// SpawnWithPrefix starts a broker without waiting for it. The optional prefix is a wrapper command, such as
-// "ip netns exec NAME", that must exec the broker.
+// SpawnWithPrefix starts a broker without waiting for it. The optional prefix is a wrapper command, such as "ip netns
+// exec NAME". The wrapper must replace itself with the broker (exec) rather than start a child process.
 func SpawnWithPrefix(t *testing.T, prefix []string, args ...string) *Node {
 	t.Helper()
 	return SpawnCommand(t, slices.Concat(prefix, []string{os.Getenv(BrokerVariable), "serve"}, args))

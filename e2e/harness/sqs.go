@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// sqsTimeout bounds one request. It exceeds the longest long poll.
+// sqsTimeout is the time limit for one request. It is longer than the maximum wait time of a long poll.
 const sqsTimeout = 90 * time.Second
 
 // SQSClient is a single-connection SQS client that never retries, so tests know exactly which requests got a

@@ -122,7 +122,7 @@ func TestIdleLongPollResourceUsage(t *testing.T) {
 	wakeEach(t, client, queue, polls)
 }
 
-// wakeEach sends one message per poll and checks that each poll receives exactly one.
+// wakeEach sends as many messages as there are waiting long polls, and checks that each poll receives exactly one.
 func wakeEach(t *testing.T, client *harness.SQSClient, queue string, polls []*harness.SQSClient) {
 	t.Helper()
 	for i := 0; i < len(polls); i += 10 {

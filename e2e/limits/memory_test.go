@@ -31,7 +31,7 @@ func memoryMetric(t *testing.T, n *harness.Node, name string) int64 {
 	return int64(value)
 }
 
-// awaitClientMemory waits until the clients hold no more than the given number of bytes.
+// awaitClientMemory waits until client connections use at most the given number of bytes of the broker's memory.
 func awaitClientMemory(t *testing.T, n *harness.Node, limit int64) {
 	t.Helper()
 	for end := time.Now().Add(time.Minute); ; time.Sleep(50 * time.Millisecond) {
@@ -39,7 +39,7 @@ func awaitClientMemory(t *testing.T, n *harness.Node, limit int64) {
 		if used >= 0 && used <= limit {
 			return
 		} else if time.Now().After(end) {
-			t.Fatalf("clients hold %d bytes, want 0 to %d", used, limit)
+			t.Fatalf("client connections use %d bytes of the broker's memory, want 0 to %d", used, limit)
 		}
 	}
 }
@@ -68,14 +68,14 @@ func TestDeliveredMessagesReleaseClientMemory(t *testing.T) {
 	stomp.Must(t, "BEGIN", "", "transaction", "x")
 	stomp.Must(t, "SEND", body, "destination", "/topic/t", "transaction", "x")
 	if used := memoryMetric(t, n, "client_bytes"); used < int64(len(body)) {
-		t.Errorf("only %d bytes are charged during the transaction", used)
+		t.Errorf("the broker counts only %d bytes of client memory, want at least the size of the message in the open transaction", used)
 	}
 	stomp.Must(t, "COMMIT", "", "transaction", "x")
 	stomp.Next(t)
 	mqtt.Next(t)
 	_, sendErr := sqs.Send(harness.SQSSend{QueueUrl: url, MessageBody: body})
 	if got, err := sqs.Receive(url, 1, 20); len(got) != 1 {
-		t.Fatalf("send: %v, receive: %v", sendErr, err)
+		t.Fatalf("the SQS message did not arrive; send error: %v, receive error: %v", sendErr, err)
 	}
 	awaitClientMemory(t, n, 256<<10)
 }
@@ -89,7 +89,8 @@ type attack struct {
 	request       func(i int) []byte
 }
 
-// run acts as one client. It keeps each connection for up to ten seconds and then starts over.
+// run simulates one hostile client until ctx is done. It keeps each connection open for up to ten seconds, then
+// reconnects.
 func (a attack) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		round, cancel := context.WithTimeout(ctx, 10*time.Second)
@@ -175,8 +176,8 @@ func roundTrip(t *testing.T, n *harness.Node, url, body string) {
 	}
 }
 
-// TestMemoryLimitUnderAbuse attacks a broker that has 512 MiB on all protocols. All clients are anonymous, so the user
-// name does not help the broker to recognize the well-behaved one.
+// TestMemoryLimitUnderAbuse limits a broker to 512 MiB and attacks it over every protocol, while one client behaves
+// normally. All clients are anonymous, so the broker cannot tell them apart by user name.
 //
 // LEASEMQ_ABUSE_TIME sets the duration. LEASEMQ_ABUSE_ONLY selects the attacks whose names contain the given text.
 func TestMemoryLimitUnderAbuse(t *testing.T) {
@@ -214,7 +215,7 @@ func TestMemoryLimitUnderAbuse(t *testing.T) {
 	t.Logf("peak RSS %d MiB, %d round trips, slowest %v, %d evictions, %d refusals", usage.Peak>>20, rounds, slowest,
 		memoryMetric(t, n, "evictions_total"), memoryMetric(t, n, "refusals_total"))
 	if err != nil || usage.Peak >= 512<<20 {
-		t.Errorf("the broker exceeded its limit (error: %v)", err)
+		t.Errorf("the broker's peak memory use reached its limit of 512 MiB (error: %v)", err)
 	}
 	awaitClientMemory(t, n, 256<<10)
 	if got := harness.DialSQS(t, n).Attributes(t, backlogURL)["ApproximateNumberOfMessages"]; got != fmt.Sprint(backlog) {
@@ -233,7 +234,7 @@ func TestFullMemoryStoreRefusesPublishesUntilDrained(t *testing.T) {
 	}
 	for ; send(); stored++ {
 		if stored > 400 {
-			t.Fatal("the store has no limit")
+			t.Fatal("the broker accepted more than 400 messages, want it to reject sends once its store is full")
 		}
 	}
 	for range stored {
@@ -247,7 +248,7 @@ func TestFullMemoryStoreRefusesPublishesUntilDrained(t *testing.T) {
 		}
 	}
 	if usage, err := harness.ProcessMemory(n.PID()); err != nil || usage.Peak >= 256<<20 {
-		t.Errorf("peak RSS is %d MiB (error: %v)", usage.Peak>>20, err)
+		t.Errorf("peak resident memory is %d MiB (error: %v), want less than 256 MiB", usage.Peak>>20, err)
 	}
 }
 
@@ -282,7 +283,7 @@ func TestLargeStoredBindingsLeaveRoomForOrdinaryOnes(t *testing.T) {
 		err = c.Do("SUBSCRIBE", "", "id", fmt.Sprint(i), "destination", "/topic/t", "durable", "true", "selector", selector)
 	}
 	if !strings.Contains(fmt.Sprint(err), "Quota exceeded") || memoryMetric(t, n, "refusals_total") != 1 {
-		t.Fatalf("got %v, want one counted quota error", err)
+		t.Fatalf("got error %v, want \"Quota exceeded\" and broker_memory_refusals_total = 1", err)
 	}
 	harness.DialSTOMP(t, n.STOMP).Must(t, "SUBSCRIBE", "", "id", "small", "destination", "/topic/t", "durable", "true")
 }
@@ -298,10 +299,10 @@ func TestMessageGroupsCannotExhaustMemory(t *testing.T) {
 	}
 	usage, err := harness.ProcessMemory(n.PID())
 	if t.Logf("peak RSS %d MiB", usage.Peak>>20); err != nil || usage.Peak >= 256<<20 {
-		t.Errorf("the broker exceeded its limit (error: %v)", err)
+		t.Errorf("the broker's peak memory use reached its limit of 256 MiB (error: %v)", err)
 	}
 	if memoryMetric(t, n, "refusals_total") == 0 {
-		t.Error("the refusal was not counted")
+		t.Error("a publish was refused, but the metric broker_memory_refusals_total is still 0")
 	}
 	harness.DialSTOMP(t, n.STOMP).Must(t, "SEND", "x", "destination", "/queue/other", "JMSXGroupID", "g")
 	harness.DialSTOMP(t, n.STOMP).Must(t, "SEND", "x", "destination", "/queue/q")

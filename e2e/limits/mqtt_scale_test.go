@@ -163,7 +163,7 @@ func TestMQTTRetainedReplaySurvivesKills(t *testing.T) {
 	for life, limit := range []int{0, 1, 1000, 2500, count} {
 		p := harness.DialMQTT(t, n.MQTT, session)
 		if p.SessionPresent != (life > 0) {
-			t.Fatalf("run %d: unexpected Session Present = %v", life, p.SessionPresent)
+			t.Fatalf("run %d: CONNACK has Session Present = %v, want false in run 0 and true afterward", life, p.SessionPresent)
 		}
 		if life == 0 {
 			p.Subscribe(t, "kept/#", 1)
@@ -189,7 +189,8 @@ func TestMQTTRetainedReplaySurvivesKills(t *testing.T) {
 	n.RequireAlive()
 }
 
-// TestMQTTLargeRetainedReplay replays many retained messages to one wildcard subscriber.
+// TestMQTTLargeRetainedReplay stores many retained messages, then subscribes with a wildcard. The subscriber must
+// receive each message once.
 func TestMQTTLargeRetainedReplay(t *testing.T) {
 	count := harness.SoakOr(mqttRetained, mqttRetainedSoak)
 	n := harness.StartNode(t, "--data", t.TempDir())

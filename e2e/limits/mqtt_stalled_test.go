@@ -49,14 +49,14 @@ func TestMQTTStalledClientDoesNotBlockOthers(t *testing.T) {
 			for range mqttLiveMessages {
 				c, err := p.Read()
 				if err != nil {
-					t.Errorf("live client: %v", err)
+					t.Errorf("a client that is not stalled could not read a message: %v", err)
 					return
 				}
 				m := c.Content.(*packets.Publish)
 				at, _ := strconv.ParseInt(string(m.Payload), 10, 64)
 				late[i] = append(late[i], time.Since(began)-time.Duration(at))
 				if err := p.Write(harness.MQTTAck(packets.PUBACK, m.PacketID)); err != nil {
-					t.Errorf("live client: %v", err)
+					t.Errorf("a client that is not stalled could not send PUBACK: %v", err)
 					return
 				}
 			}

@@ -50,7 +50,7 @@ func (a *abuseFixture) checkHealthy() {
 	a.n.RequireAlive()
 	client := harness.DialSQS(a.t, a.n)
 	if _, err := client.Send(harness.SQSSend{QueueUrl: a.queue, MessageBody: "x"}); err != nil {
-		a.t.Errorf("send after the abuse: %v", err)
+		a.t.Errorf("a valid send failed after the hostile traffic: %v", err)
 	}
 	if got, err := client.Receive(a.queue, 1, 1); err != nil || len(got) != 1 {
 		a.t.Errorf("received %d messages after the hostile traffic (error %v), want 1", len(got), err)
@@ -95,7 +95,7 @@ func (a *abuseFixture) exchange(wire []byte, halfClose bool) (status int, body s
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		a.t.Errorf("sent %.60q, but the broker neither responded nor closed the connection within %v", wire, abuseTimeout)
 	case !errors.Is(err, io.EOF) && !closedByPeer(err):
-		a.t.Errorf("%.60q: read response: %v", wire, err)
+		a.t.Errorf("sent %.60q, but could not read the response: %v", wire, err)
 	}
 	return 0, ""
 }
@@ -188,8 +188,8 @@ func TestSlowHeadersDoNotBlockOthers(t *testing.T) {
 	a.checkHealthy()
 }
 
-// TestSlowBodiesDoNotReserveMemory declares a large Content-Length on many connections but never sends the
-// bodies.
+// TestSlowBodiesDoNotReserveMemory sends a large Content-Length header on many connections but never sends the bodies.
+// The broker must not allocate memory for data that has not arrived.
 func TestSlowBodiesDoNotReserveMemory(t *testing.T) {
 	a := newAbuseFixture(t)
 	for range abuseConns {

@@ -51,7 +51,7 @@ func (a *stompAbuseFixture) exchange(wire []byte, halfClose bool) string {
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		a.t.Errorf("sent %.60q, but the broker did not close the connection within %v; response: %.200q", wire, abuseTimeout, response)
 	} else if err != nil && !closedByPeer(err) {
-		a.t.Errorf("%.60q: read response: %v", wire, err)
+		a.t.Errorf("sent %.60q, but could not read the response: %v", wire, err)
 	}
 	return string(response)
 }

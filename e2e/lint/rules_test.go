@@ -112,7 +112,8 @@ func TestRepositoryFollowsRules(t *testing.T) {
 	}
 }
 
-// TestRulesDetectViolations breaks each rule once.
+// TestRulesDetectViolations adds one rule violation at a time to a valid fake repository, and checks that it is
+// reported.
 func TestRulesDetectViolations(t *testing.T) {
 	lines := func(n int, line string) string { return strings.Repeat(line+"\n", n) }
 	const doc = "// Package x is an example.\npackage x\n"

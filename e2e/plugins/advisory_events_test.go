@@ -91,12 +91,13 @@ func TestOnlyOrdinaryMessagesCauseAdvisories(t *testing.T) {
 		cfg.Redelivery.MaxReceives, cfg.Redelivery.DeadLetterQueue = 5, "dlq"
 		f.declare("dlq", core.QueueConfig{})
 		f.declare("a.b", cfg)
-		// This queue gets the same treatment as "a.b", but holds advisories.
+		// The queue "loop" has the same settings as "a.b", but it collects the advisories themselves. Events on it must
+		// not produce further advisories.
 		f.declare("loop", cfg, core.Binding{Filter: advisoryPrefix + "#"})
 		f.check(f.send("a.b"))
 		for range 3 {
 			if err := f.send("a.b"); !errors.Is(err, core.ErrQueueFull) {
-				f.Fatalf("send to a full queue: %v", err)
+				f.Fatalf("a send to a full queue returned %v, want ErrQueueFull", err)
 			}
 		}
 		f.expect("NoConsumer/Queue/a/b", "FULL/Queue/a/b")
@@ -105,7 +106,7 @@ func TestOnlyOrdinaryMessagesCauseAdvisories(t *testing.T) {
 		}
 		f.take("a.b", core.SettleDeadLetter)
 		f.expect("MessageDLQd/Queue/a/b", "NoConsumer/Queue/dlq")
-		f.check(f.send("a.b")) // the recent poll counts as a consumer
+		f.check(f.send("a.b")) // no NoConsumer advisory is expected, because a client polled this queue recently
 		time.Sleep(2 * time.Minute)
 		f.take("loop", core.SettleDelete)
 		f.take("a.b", core.SettleDelete)
@@ -149,7 +150,7 @@ func TestRoutesCannotForgeAdvisories(t *testing.T) {
 		for _, topic := range []string{advisoryPrefix + "Connection", "$SYS/brokers/x"} {
 			f.declare("to "+topic, core.QueueConfig{Routes: core.Routes{PublishTopic: topic}})
 			if err := f.send("to " + topic); !errors.Is(err, core.ErrRoute) {
-				f.Errorf("route to %s: %v", topic, err)
+				f.Errorf("a send to a queue that forwards to topic %s returned %v, want ErrRoute", topic, err)
 			}
 		}
 	})
@@ -165,7 +166,7 @@ func TestAdvisoryFloodIsLimitedAndSparesOtherEvents(t *testing.T) {
 		families, err := f.metrics.Gather()
 		f.check(err)
 		if dropped := families[0]; dropped.Metric[0].Counter.GetValue() != 90 {
-			f.Errorf("wrong number of dropped events: %v", dropped)
+			f.Errorf("the metric of dropped events is %v, want 90", dropped)
 		}
 	})
 }

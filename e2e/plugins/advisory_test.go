@@ -50,7 +50,7 @@ func TestConsumerAdvisoriesCountAllProtocols(t *testing.T) {
 
 	for _, topic := range []string{"/topic/ActiveMQ.Advisory.Connection", "/topic/ActiveMQ.Advisory"} {
 		if err := harness.DialSTOMP(t, n.Addr("stomp")).Do("SEND", "forged", "destination", topic); err == nil {
-			t.Errorf("a client published to %s", topic)
+			t.Errorf("a client was allowed to publish to the advisory topic %s, want an error", topic)
 		}
 	}
 }
@@ -65,7 +65,7 @@ func TestPresenceIsOrderedAndFollowsTheACL(t *testing.T) {
 	}
 	for _, want := range []string{"connected", "disconnected", "connected"} {
 		if m := monitor.Next(t); m.Topic != device+want || !strings.Contains(string(m.Payload), `"clientid":"a/b"`) {
-			t.Fatalf("got %s on %s, want %s", m.Payload, m.Topic, want)
+			t.Fatalf("got payload %s on topic %s, want the %q event of client a/b", m.Payload, m.Topic, want)
 		}
 	}
 	err := harness.DialSTOMP(t, n.Addr("stomp")).Do("SUBSCRIBE", "", "id", "1", "destination", "/topic/ActiveMQ.Advisory.>")

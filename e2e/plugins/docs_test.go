@@ -59,7 +59,7 @@ func TestGuideMatchesTheExamples(t *testing.T) {
 	}
 	for _, snippet := range snippets(t, "go") {
 		if !strings.Contains(source, snippet) {
-			t.Errorf("docs/plugins.md quotes code that is in no example:\n%s", snippet)
+			t.Errorf("this Go snippet in docs/plugins.md does not appear in the source of any example:\n%s", snippet)
 		}
 	}
 }

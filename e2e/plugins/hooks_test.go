@@ -258,7 +258,7 @@ func TestReloadWarnsThatTheFirstRuleNeedsARestart(t *testing.T) {
 	config.Section("jsonschema").(*jsonschema.Config).Rules = []jsonschema.Rule{{Queue: "q", SchemaFile: "q.json"}}
 	check(t, n.Reload(config))
 	if got := log.String(); strings.Count(got, "needs a restart") != 1 || !strings.Contains(got, "plugin=jsonschema") {
-		t.Errorf("want one restart warning, for jsonschema:\n%s", got)
+		t.Errorf("want exactly one \"needs a restart\" warning, which must name the jsonschema plugin; log:\n%s", got)
 	}
 }
 

@@ -64,7 +64,7 @@ func startCluster(t *testing.T, args ...string) []member {
 			flags = []string{"--witness"}
 		}
 		members = append(members, member{harness.SpawnWithPrefix(t, nil, append(flags,
-			"--cluster-lease", "6s", // a busy machine must not cause an unplanned failover
+			"--cluster-lease", "6s", // a long lease prevents unplanned failovers on a busy machine
 			"--node", name, "--listen", "127.0.0.1", "--admin-listen", "127.0.0.1:0",
 			"--data", filepath.Join(dir, name), "--ports-file", filepath.Join(dir, name+".json"),
 			"--cluster-listen", peer[i], "--gossip-listen", gossip[i], "--join", strings.Join(gossip, ","))...), line[i]})

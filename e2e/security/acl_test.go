@@ -18,7 +18,7 @@ func aclReloadEndsWaitingConsumer(t *testing.T, f *fixture) {
 	f.wantError(c.next(), f.denied)
 	f.wantError(producer.send("a-q"), f.denied)
 	if f.logged("ERROR") > 0 {
-		t.Errorf("the revocation logged an error:\n%s", f.node.Log)
+		t.Errorf("the broker logged an error after the permissions were revoked:\n%s", f.node.Log)
 	}
 }
 
@@ -42,7 +42,7 @@ func TestRemovedUserStopsCollecting(t *testing.T) {
 	must(t, f.as("alice").(stompClient).Do("SUBSCRIBE", "", "id", "1", "destination", "/topic/b.x", "durable", "true"))
 	publisher := f.as("bob").(topicClient)
 
-	f.passwords["alice"] += "-changed" // a new password keeps the subscription
+	f.passwords["alice"] += "-changed" // changing her password must not remove her subscription
 	f.reload()
 	must(t, publisher.publish("b/x", messageBody, false))
 	f.awaitMetric(`broker_copies_refused_total{reason="denied"} 0`)

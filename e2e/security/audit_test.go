@@ -16,7 +16,7 @@ func TestAuditFileRecordsEachChangeOnce(t *testing.T) {
 	file := filepath.Join(f.dir, "audit.log")
 	f.start("--log-audit-file", file)
 	c := f.as("alice").(sqsClient)
-	// wantEntry removes the file after checking it, as log rotation would.
+	// wantEntry checks the entry in the audit log file. It then removes the file to simulate log rotation.
 	wantEntry := func(want string) {
 		t.Helper()
 		var b []byte
@@ -24,7 +24,7 @@ func TestAuditFileRecordsEachChangeOnce(t *testing.T) {
 		var e struct{ Protocol, User, Remote, Action, Resource string }
 		must(t, json.Unmarshal(b, &e))
 		if !strings.HasPrefix(strings.Join([]string{e.Protocol, e.User, e.Action, e.Resource, e.Remote}, ","), want+",127.0.0.1:") {
-			t.Errorf("got entry %s, want %s and the address", b, want)
+			t.Errorf("got audit log entry %s, want the fields %s and the client's address", b, want)
 		}
 		must(t, os.Remove(file))
 	}

@@ -94,7 +94,8 @@ func TestDeniedMessagesAreCounted(t *testing.T) {
 	alice.Must(t, "SUBSCRIBE", "", subscribe...)
 	f.awaitDiscarded("denied", 1)
 
-	// A QoS 0 publisher cannot be told that it was denied.
+	// A QoS 0 publish gets no response, so the broker cannot report a denial to the client. It must count the message
+	// as discarded.
 	c := harness.DialMQTT(t, f.node.MQTT, harness.MQTTSession{ID: "a", User: "alice", Password: password})
 	must(t, c.Write(harness.Publication{Topic: "b/x"}.Packet()))
 	f.awaitDiscarded("refused", 1)

@@ -19,26 +19,29 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// A driver adapts one frontend to the probes.
+// A driver holds the protocol-specific parts of the security tests, so that the same tests can run against every
+// frontend.
 type driver struct {
 	name string // name of the plugin and its plain listener; the TLS listener has the suffix "_tls"
 	// login authenticates on an open connection. An empty user sends no credentials.
 	login func(t *testing.T, conn net.Conn, user, password string) (client, error)
 	has   feature
-	// These fields hold the text that identifies the protocol's own error for each refusal.
+	// Each protocol words its errors differently. These fields hold a substring of its error for each kind of refusal.
 	badLogin, denied, revoked, overQuota, throttled string
 }
 
-// A client is one connection. Its methods wait for the broker's response. A refusal may close the connection.
+// A client is one connection to the broker, in any protocol. Its methods wait for the broker's response. When the
+// broker refuses a request, it may also close the connection.
 type client interface {
-	// send sends to a queue such as a-q. A protocol that cannot do so publishes to the topic a/q instead.
+	// send sends a message to a queue, such as a-q. If the protocol cannot send to queues, it publishes to the
+	// corresponding topic, such as a/q.
 	send(queue string) error
 	consume(queue string) error
-	// next waits for a message after consume.
+	// next waits for the next message. Call the consume method first.
 	next() error
 }
 
-// A feature is a set of abilities that only some protocols have.
+// A feature is a bit mask of capabilities that only some protocols support.
 type feature uint
 
 const (
@@ -112,7 +115,8 @@ func (c sqsClient) call(action, body string) error {
 	return c.next()
 }
 
-// onQueue returns a request body with the queue's URL and further JSON members.
+// onQueue builds the JSON body of an SQS request. The body has the queue's URL and the given fields, each written as
+// "Name":value.
 func onQueue(queue string, members ...string) string {
 	return "{" + strings.Join(append(members, `"QueueUrl":"http://localhost/000000000000/`+queue+`"`), ",") + "}"
 }
@@ -125,7 +129,8 @@ func (c sqsClient) send(queue string) error {
 	return c.call("SendMessage", onQueue(queue, `"MessageBody":"`+messageBody+`"`))
 }
 
-// consume makes a short poll, which reports a refusal, and then starts a long poll.
+// consume first makes a short poll, so that it can return the error if the broker refuses access. It then starts a long
+// poll.
 func (c sqsClient) consume(queue string) error {
 	if err := c.call("ReceiveMessage", onQueue(queue, `"VisibilityTimeout":0`)); err != nil {
 		return err

@@ -35,7 +35,7 @@ const (
 	allRules = "user alice\nqueue all a-*\ntopic readwrite a/#\n" + bobRules
 )
 
-// fixture is a broker with the users alice and bob. They own the queues a-q and b-q and the topics a/# and b/#.
+// fixture is a broker with two users. The user alice owns queue a-q and the topics a/#, and bob owns b-q and b/#.
 type fixture struct {
 	driver
 	t    *testing.T
@@ -43,7 +43,7 @@ type fixture struct {
 	node *harness.Node
 
 	// These settings take effect on start and reload.
-	passwords map[string]string // by user; each is also an SQS access key
+	passwords map[string]string // password by user name; each pair also serves as an SQS access key ID and secret
 	acl       string
 	yaml      string // additional top-level configuration
 }
@@ -72,7 +72,8 @@ func (f *fixture) writeConfig() string {
 	previous, _ := os.ReadFile(filepath.Join(f.dir, "users"))
 	var users, keys string
 	for user, password := range f.passwords {
-		// Keep the hash of an unchanged password, because a new salt would revoke the user's connections.
+		// Reuse the existing hash if the password is unchanged. Hashing it again would use a new salt, so the broker
+		// would assume a new password and disconnect the user.
 		_, rest, _ := strings.Cut(string(previous), user+":")
 		hash, _, _ := strings.Cut(rest, "\n")
 		if bcrypt.CompareHashAndPassword([]byte(hash), []byte(password)) != nil {
@@ -135,7 +136,7 @@ func (f *fixture) wantAudit(kind, user string, parts ...string) {
 func (f *fixture) wantCount(metric string, n int) {
 	f.t.Helper()
 	if want := fmt.Sprintf("%s{protocol=%q} %d\n", metric, f.name, n); !strings.Contains(f.admin("GET", "/metrics"), want) {
-		f.t.Errorf("the metrics lack %slog:\n%s", want, f.node.Log)
+		f.t.Errorf("/metrics does not contain the line %q; broker log:\n%s", want, f.node.Log)
 	}
 }
 
@@ -180,7 +181,7 @@ func (f *fixture) tryLogin(user, password string) error {
 	return err
 }
 
-// as opens a new connection and logs in.
+// as returns a new client connection that is logged in as the given user.
 func (f *fixture) as(user string) client {
 	f.t.Helper()
 	c, err := f.login(f.t, f.dial(f.name), user, f.passwords[user])
@@ -188,8 +189,8 @@ func (f *fixture) as(user string) client {
 	return c
 }
 
-// startTLS starts the broker with mutual TLS and returns a client configuration with a certificate for the user. One
-// self-signed certificate serves as the CA and for both ends.
+// startTLS starts the broker with mutual TLS and returns a client configuration with a certificate for the user. The
+// same self-signed certificate is used as the CA, the server certificate and the client certificate.
 func (f *fixture) startTLS(user string) *tls.Config {
 	public, private, err := ed25519.GenerateKey(nil)
 	must(f.t, err)

@@ -8,7 +8,8 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// wantRefusal checks that a request was refused with the protocol's quota error, and counted.
+// wantRefusal checks that err is the protocol's error for an exceeded quota, and that the metrics count one refusal for
+// the named quota.
 func (f *fixture) wantRefusal(quota string, err error) {
 	f.t.Helper()
 	f.wantError(err, f.overQuota)
@@ -108,7 +109,7 @@ func TestStoredSubscriptionsCountAfterACrash(t *testing.T) {
 	f.admin("DELETE", "/api/v1/sessions/mqtt%2Fempty")
 	c.Subscribe(t, "b/2", 1)
 
-	// The queues of subscriptions leave the queue quota free, but temporary queues use it.
+	// A subscription's internal queue does not count toward the user's queue quota, but a temporary queue does.
 	s := harness.DialSTOMP(t, f.node.STOMP, "login", "bob", "passcode", password)
 	s.Must(t, "SEND", "", "destination", "/temp-queue/1")
 	f.wantError(s.Do("SEND", "", "destination", "/temp-queue/2"), "Quota exceeded")
@@ -125,7 +126,8 @@ func TestReaderCannotStopPublishers(t *testing.T) {
 	f.wantError(f.subscribeDurably("alice", "k.fifo"), "Access refused")
 	must(t, f.subscribeDurably("alice", "k"))
 
-	// A client can take over its own connection even at the connection limit.
+	// An MQTT client that reconnects with the same client ID replaces its old connection. This must work even if the
+	// user has reached the connection quota.
 	f.passwords["device"], f.acl = password, f.acl+"user device\ntopic write b/#\n"
 	f.yaml += "\nquotas: {users: [{name: device, connections: 1}]}"
 	f.reload()

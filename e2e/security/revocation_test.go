@@ -7,7 +7,8 @@ import (
 	"testing"
 )
 
-// consumer returns a client that the broker lists as a consumer of the queue.
+// consumer connects as the user and starts consuming from the queue. It returns once the broker lists the client as a
+// consumer.
 func (f *fixture) consumer(user, queue string) client {
 	c := f.as(user)
 	must(f.t, c.consume(queue))

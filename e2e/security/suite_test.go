@@ -1,4 +1,5 @@
-// Package security runs the same security probes against every frontend. A new frontend adds only a driver.
+// Package security runs the same security tests against every protocol frontend. To cover a new frontend, add a driver
+// for it in drivers_test.go.
 package security
 
 import (
@@ -14,7 +15,8 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
 
-// A probe checks one behavior. It adjusts the fixture's settings and then starts the broker.
+// A probe is a test of one security behavior. Its run function adjusts the fixture's settings and then starts the
+// broker.
 type probe struct {
 	name  string
 	run   func(*testing.T, *fixture)
@@ -68,7 +70,7 @@ func badLoginIsRefused(t *testing.T, f *fixture) {
 	f.wantError(f.tryLogin("alice", secret+"-guess"), f.badLogin)
 	f.wantError(f.tryLogin("mallory", password), f.badLogin)
 	f.wantError(f.tryLogin("", ""), f.badLogin)
-	f.wantError(f.tryLogin("eyJ."+secret, password), f.badLogin) // a token in the wrong field must not be logged
+	f.wantError(f.tryLogin("eyJ."+secret, password), f.badLogin) // a token sent as the user name must not be logged
 	must(t, f.tryLogin("alice", password))
 	f.wantAudit("login_failed", "alice", "action=login")
 	f.wantAudit("login_failed", "mallory")
@@ -90,7 +92,7 @@ func foreignQueuesAreDenied(t *testing.T, f *fixture) {
 func queueCreationIsAudited(t *testing.T, f *fixture) {
 	f.acl += "user alice\nqueue readwrite b-*\n"
 	f.start()
-	for _, queue := range []string{"a-new", "a-new", "b-q"} { // only the first is a change, and none is a denial
+	for _, queue := range []string{"a-new", "a-new", "b-q"} { // only the first call creates a queue; the others must not be audited as changes or denials
 		must(t, f.as("alice").(queueCreator).create(queue))
 	}
 	f.wantAudit("changed", "alice", "action=queue.create resource=a-new")
@@ -118,7 +120,8 @@ func certificateNamesTheUser(t *testing.T, f *fixture) {
 	c, err := f.login(t, tls.Client(f.dial(f.name+"_tls"), config), "", "")
 	must(t, err)
 	must(t, c.consume("a-q"))
-	// Without configured users, a claimed name must not override the certificate.
+	// No users are configured, so the broker cannot verify the login name "bob". It must still identify the client by
+	// its certificate.
 	c, err = f.login(t, tls.Client(f.dial(f.name+"_tls"), config), "bob", password)
 	must(t, err)
 	f.wantError(c.consume("b-q"), f.denied)

@@ -86,7 +86,7 @@ func (c *conn) login(ctx context.Context, user, password string) error {
 		Protocol: "line", User: user, Password: password, Remote: c.socket.RemoteAddr(),
 	})
 	if err != nil {
-		return plugins.ErrUnauthenticated // do not reveal why
+		return plugins.ErrUnauthenticated // do not tell the client why the login failed
 	}
 	c.user = principal
 	if c.untrack, err = c.plugin.host.Track(c); err != nil {

@@ -45,7 +45,8 @@ async function accessible(what) {
     await page.setViewportSize({ width, height: 900 });
     const over = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
     if (over > 0) failures.push(`${what} is ${over} pixels wider than a window of ${width}`);
-    // Legacy mode saves opening a new page for each analysis. It skips cross-origin frames, but the console has none.
+    // In legacy mode, the axe accessibility checker does not open a new page for each analysis. That mode skips
+    // cross-origin frames, but the console has none.
     const { violations } = await new AxeBuilder({ page }).setLegacyMode().options({ resultTypes: ["violations"] }).analyze();
     for (const v of violations.filter((v) => ["serious", "critical"].includes(v.impact))) {
       failures.push(`${what}, ${colorScheme}: ${v.id}: ${v.help}\n${v.nodes.map((n) => `  ${n.html.slice(0, 200)}\n  ${n.failureSummary}`).join("\n")}`);
