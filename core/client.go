@@ -49,7 +49,8 @@ type ReceiveOptions struct {
 	// Watch, if set, makes the receive return at once instead of blocking, so Wait is ignored. If no message was ready,
 	// the Watch fires later, when a message may have become available. Do not reuse the Watch before it fires.
 	Watch *Watch
-	// MoreCredit means that a consumer with a Watch is ready for more than Max messages; see TTLImmediate.
+	// MoreCredit means that a consumer with a Watch can accept more than Max messages. It then still counts as ready
+	// after receiving Max of them, which matters for messages with TTLImmediate.
 	MoreCredit bool
 	// Grant, if set, is called before each message is taken, with engine locks held. It gets the message's size, or 0
 	// if that is unknown. It returns false to end the receive because the caller has no room for the message.

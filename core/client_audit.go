@@ -35,8 +35,9 @@ func (d *denial) action() string {
 	return d.kind + ".access"
 }
 
-// Audit writes an entry with the client's user, protocol and address to the audit log. Frontends call it for decisions
-// that the core does not make. It does nothing for the broker's own clients: the admin API records its requests itself.
+// Audit writes an entry with the client's user, protocol and address to the audit log. A frontend calls it for events
+// that the core does not see. It does nothing if Principal.Broker is set, because the admin API records its own
+// requests.
 func (c *Client) Audit(kind audit.Kind, action, resource string) {
 	if p := &c.principal; !p.Broker {
 		c.engine.audit.Record(audit.Entry{
@@ -45,7 +46,7 @@ func (c *Client) Audit(kind audit.Kind, action, resource string) {
 	}
 }
 
-// auditDenial records err if it is a denial, and returns it unchanged.
+// auditDenial writes an audit log entry if err reports a missing permission. It returns err unchanged.
 func (c *Client) auditDenial(err error) error {
 	if d, ok := errors.AsType[*denial](err); ok {
 		c.Audit(audit.Denied, d.action(), d.resource)

@@ -16,7 +16,7 @@ type queueOps struct {
 	settle    []Settlement
 	decisions []decision
 	routed    bool // some pending messages arrived through Routes
-	excluded  int  // copies left out to stay within maxFanoutBytes
+	excluded  int  // number of copies skipped to keep the publish within maxFanoutBytes
 }
 
 // commitOps validates operations on several queues and then writes them all to one Change. If extra is not nil, it is
@@ -107,7 +107,7 @@ func checkOps(parts []queueOps) error {
 		}
 	}
 	if slices.ContainsFunc(parts, func(p queueOps) bool { return p.routed }) {
-		skipDuplicateCopies(parts) // a retry must succeed even if the first attempt filled a queue
+		skipDuplicateCopies(parts) // a duplicate send must succeed even if the original's copy filled a queue
 	}
 	for i := range parts {
 		if err := parts[i].checkSkipped(); err != nil {
@@ -117,10 +117,11 @@ func checkOps(parts []queueOps) error {
 	return nil
 }
 
-// rejectsPublishes reports whether a copy that does not fit in the queue fails the whole publish.
+// rejectsPublishes reports whether the whole publish must fail if this queue has no room for its copy.
 //
-// Older versions gave subscriptions OverflowReject although nobody chose it. Such a subscription must neither block its
-// topic nor lose the messages that it already holds, so it misses the new ones instead.
+// That is normally the case with OverflowReject. However, older versions set OverflowReject on subscriptions by
+// default. When such a subscription is full, it skips new messages. That way it neither blocks publishers nor loses the
+// messages that it already holds.
 func (p *queueOps) rejectsPublishes() bool {
 	rec := p.q.rec
 	cfg := &rec.Config
@@ -137,7 +138,7 @@ func (p *queueOps) checkSkipped() error {
 			q.engine.refused[refusedFull].Add(1)
 			q.engine.discards.WarnFull(q.name)
 			if q.memory == nil {
-				q.startExpiryLocked() // without consumers, expired messages could otherwise block the topic forever
+				q.startExpiryLocked() // a queue without consumers could otherwise stay full of expired messages
 			}
 			return fmt.Errorf("queue %q: %w", q.name, ErrCopyRefused)
 		}

@@ -12,8 +12,8 @@ const QueuePlaceholder = "{queue}"
 
 // These delays apply while a dead-letter queue is unusable.
 const (
-	deadLetterRetry = 10 * time.Second // until the next attempt to move an expired or exhausted message
-	keptRejectDelay = time.Second      // until a rejected message is delivered again
+	deadLetterRetry = 10 * time.Second // delay before the next attempt to dead-letter a message
+	keptRejectDelay = time.Second      // delay before a rejected message is redelivered
 )
 
 // DeadLetterName returns the name of a queue's dead-letter queue. It replaces QueuePlaceholder in the configured name
@@ -43,7 +43,8 @@ func (r *Redelivery) onDemand() bool {
 // deadLetterTarget finds or creates the dead-letter queue of one queue. Call its methods without a queue lock.
 type deadLetterTarget struct{ source *queue }
 
-// expected reports whether messages should be set aside for the dead-letter queue. It creates nothing.
+// expected reports whether the source queue has a dead-letter queue to move messages to, counting one that would be
+// created on demand. Unlike resolve, it does not create that queue.
 func (t deadLetterTarget) expected() bool {
 	return t.source.config().Redelivery.onDemand() || t.resolve() != nil
 }
@@ -59,7 +60,7 @@ func (t deadLetterTarget) resolveFor(s *Settlement) *queue {
 	}
 	if policy := &q.config().Redelivery; s.Action == SettleReject && policy.onDemand() {
 		r, err := q.receiptOf(s)
-		if err != nil || !policy.exhausted(r.Receives) { // a message cannot fail more often than it is received
+		if err != nil || !policy.exhausted(r.Receives) { // the receive count is an upper bound on the failure count
 			return nil
 		}
 	}
@@ -114,10 +115,12 @@ func (t deadLetterTarget) check(name string, kind QueueKind) error {
 	return nil
 }
 
-// create creates the dead-letter queue. It need not wait for the commit, because dead letters are committed later.
+// create creates the dead-letter queue. It does not wait for the commit: commits are ordered, so the queue is durable
+// no later than the first message sent to it.
 //
-// A queue that is dedicated to one source counts toward the quota of the user who created the source. Otherwise that
-// user could leave any number of queues behind.
+// If the dead-letter queue serves only one source queue, it counts toward the quota of the user who created the source.
+// Otherwise a user could bypass the quota by creating and deleting source queues, each of which leaves a dead-letter
+// queue behind.
 func (t deadLetterTarget) create(name string, dedicated bool) (*queue, error) {
 	e := t.source.engine
 	cfg := DefaultQueueConfig(KindStandard)

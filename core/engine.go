@@ -33,11 +33,13 @@ type Options struct {
 	Logger    *slog.Logger // defaults to slog.Default()
 	// WindowBytes limits the total size of the messages that queues cache in memory. The default is 64 MiB.
 	WindowBytes int64
-	// BindingBytes limits the memory of the stored bindings. It applies only to new bindings. 0 means no limit.
+	// BindingBytes limits the memory used by stored bindings. The limit is checked only when a binding is added. 0
+	// means no limit.
 	BindingBytes int64
-	// GroupBytes limits the memory of message groups. It applies only to publishes that start a group. 0 means no limit.
+	// GroupBytes limits the memory used to track message groups. The limit is checked only when a publish would start a
+	// new group. 0 means no limit.
 	GroupBytes int64
-	// LeaseBytes limits the memory of the leases that have a visibility timeout. 0 means no limit.
+	// LeaseBytes limits the memory used to track in-flight messages that have a visibility timeout. 0 means no limit.
 	LeaseBytes int64
 	// Memory, if set, counts the requests that the engine refuses for lack of memory.
 	Memory *budget.Pool
@@ -48,8 +50,8 @@ type Options struct {
 	AllowDeadLetter func(deadLetter *QueueConfig, source string) bool
 	// Access returns the current ACL and must be cheap. A nil function or result allows everything.
 	Access func() *access.Policy
-	// HasUser, if set, reports whether a user exists. The bindings of a user who once existed stop collecting messages
-	// while it returns false. See also [Engine.Reauthorize].
+	// HasUser, if set, reports whether a user exists. If a user is removed, the bindings that the user created stop
+	// copying messages until the user exists again. See also [Engine.Reauthorize].
 	HasUser func(name string) bool
 	// Audit records denied operations and the changes that clients make to queues. It may be nil.
 	Audit *audit.Log
@@ -76,9 +78,10 @@ type Options struct {
 	// ReservedTopicPrefixes identifies topics that accept only messages marked Internal. Those messages cause no events,
 	// and do not match filters that start with a wildcard.
 	ReservedTopicPrefixes []string
-	// VirtualTopics bind new queues to topics by name. If it is empty, match.DefaultVirtualTopic applies.
+	// VirtualTopics lists rules that bind a new queue to a topic based on the queue's name. If it is empty,
+	// match.DefaultVirtualTopic applies.
 	VirtualTopics []match.VirtualTopic
-	// PermanentQueues holds the names of the queues that ignore the IdleExpiry of a policy.
+	// PermanentQueues holds the names of queues that are not deleted when idle, even if a policy sets IdleExpiry.
 	PermanentQueues map[string]bool
 	// Policies, if set, supplies queue settings by pattern. See also [Engine.SetPolicies].
 	Policies Policies

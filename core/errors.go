@@ -50,9 +50,9 @@ var (
 	ErrDeadLetterQueue = errors.New("dead-letter queue is not valid")
 )
 
-// ErrCopyRefused is an ErrQueueFull from a queue that the message reached through a topic or route.
+// ErrCopyRefused means that a publish failed because a topic or route led to a full queue. It wraps ErrQueueFull.
 var ErrCopyRefused = fmt.Errorf("%w", ErrQueueFull)
 
-// ErrFIFODelay is returned when a frontend sends a delayed message to a FIFO queue, where later messages must not
-// overtake it. For a message with OriginCore, the queue ignores the delay instead.
+// ErrFIFODelay is returned when a frontend sends a delayed message to a FIFO queue. A delay would let later messages
+// overtake that message. If the message has OriginCore, the queue ignores the delay and returns no error.
 var ErrFIFODelay = fmt.Errorf("%w: a FIFO queue cannot delay individual messages", ErrInvalidArgument)

@@ -23,7 +23,8 @@ type Observer interface {
 // events that no observer wants.
 type SelectiveObserver interface {
 	Observer
-	// EventKinds returns Event constants. It is called once, when the engine opens.
+	// EventKinds returns the kinds of events that the observer wants, such as EventPublished. It is called once, when
+	// the engine opens.
 	EventKinds() []string
 }
 
@@ -60,9 +61,9 @@ const (
 // Kinds of [Event] that only a [SelectiveObserver] can receive. They may be emitted without a commit.
 const (
 	EventConnected       = "connected"        // a client of a push protocol logged in
-	EventDisconnected    = "disconnected"     // its connection ended
-	EventConsumerStarted = "consumer-started" // it subscribed, or resumed a subscription
-	EventConsumerStopped = "consumer-stopped" // it unsubscribed or disconnected
+	EventDisconnected    = "disconnected"     // a client's connection ended
+	EventConsumerStarted = "consumer-started" // a client subscribed, or resumed a subscription
+	EventConsumerStopped = "consumer-stopped" // a subscriber unsubscribed or disconnected
 	EventSlowConsumer    = "slow-consumer"    // a subscription is full, or a queue's subscribers have stalled
 	EventNoConsumer      = "no-consumer"      // a message was sent to a queue or topic that nobody consumes
 	EventQueueFull       = "queue-full"       // a message was offered to a full queue
@@ -92,7 +93,8 @@ type eventBus struct {
 	byKind         map[string][]chan Event
 	reservedTopics []string // see Options.ReservedTopicPrefixes
 	consumers      consumerCounts
-	// These flags say whether any observer needs connections tracked, backlogs checked or missing consumers detected.
+	// These flags say which optional work the observers need: tracking connections (presence), checking for full or
+	// stalled queues (backlogs), and detecting messages that have no consumer (unconsumed).
 	presence, backlogs, unconsumed bool
 	// The closing channel tells the observers' goroutines to stop. Each one then sends a value on the exited channel.
 	closing, exited chan struct{}
@@ -121,8 +123,9 @@ func (b *eventBus) start(observers []Observer, log *slog.Logger) {
 
 func (b *eventBus) wants(kind string) bool { return len(b.queues) > 0 && b.byKind[kind] != nil }
 
-// reserved reports whether a topic or filter belongs to a plugin, and therefore causes no events. The prefix "a/"
-// also reserves the topic "a", because subscribers to "a/#" receive it.
+// reserved reports whether a topic or filter is reserved by a plugin. Activity on such topics emits no events.
+//
+// Reserving the prefix "a/" also reserves the topic "a", because the filter "a/#" matches that topic too.
 func (b *eventBus) reserved(topic string) bool {
 	return slices.ContainsFunc(b.reservedTopics, func(prefix string) bool {
 		return strings.HasPrefix(topic, prefix) || topic == strings.TrimSuffix(prefix, "/")
@@ -138,7 +141,7 @@ func recordTopic(rec []byte) string {
 	return unsafe.String(unsafe.SliceData(s.Topic), len(s.Topic))
 }
 
-// eventName returns a bounded copy of a name that a client chose.
+// eventName copies a client-supplied name for use in an event, truncating it to maxEventNameBytes.
 func eventName(name string) string {
 	return strings.Clone(strings.ToValidUTF8(name[:min(len(name), maxEventNameBytes)], ""))
 }

@@ -11,9 +11,9 @@ const (
 // backlogWatch holds one queue's state for EventQueueFull, EventSlowConsumer and EventNoConsumer. These conditions are
 // checked only when a message arrives, so they need no timer. Times are in Unix milliseconds.
 type backlogWatch struct {
-	polledAt    atomic.Int64 // last receive without a session
-	unreadSince atomic.Int64 // first arrival since the last receive, or 0
-	reportedAt  int64        // guarded by the queue's lock
+	polledAt    atomic.Int64 // time of the last polling receive (one without an Owner)
+	unreadSince atomic.Int64 // when the first message arrived after the last receive; 0 if none has
+	reportedAt  int64        // when the queue was last reported as full or stalled; guarded by the queue lock
 }
 
 // noteReceive records that a consumer is asking q for messages.
@@ -26,8 +26,8 @@ func (b *eventBus) noteReceive(q *queue, o *ReceiveOptions) {
 	}
 }
 
-// checkBacklog emits events if messages are offered to a queue that is full or has stalled consumers. The caller holds
-// q.mu. The events do not wait for a commit, because a refused publish has none.
+// checkBacklog emits events when messages are published to a queue that is full or has stalled consumers. It emits them
+// immediately, because a refused publish is never committed. The caller holds q.mu.
 func (b *eventBus) checkBacklog(q *queue, pending []pendingMessage) {
 	if !b.backlogs {
 		return
@@ -59,7 +59,7 @@ func (b *eventBus) checkBacklog(q *queue, pending []pendingMessage) {
 	if full {
 		report(EventQueueFull)
 	}
-	// A consumer with a selector may be ignoring the ready messages on purpose.
+	// A queue with selectors never counts as stalled, because its ready messages may simply match none of them.
 	stalled := now-since >= stalledAfterMS && q.lanes.available() && len(q.dispatch.selectors.cursors) == 0
 	if full && q.engine.reservedQueue(q.name) || stalled && b.consumers.ofQueue(q.name) > 0 {
 		report(EventSlowConsumer)

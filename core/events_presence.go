@@ -19,11 +19,12 @@ type Presence struct {
 	started   int                 // number of consumer IDs assigned so far
 }
 
-// PresenceObserved reports whether any observer depends on [Client.Connected]. If not, a frontend can skip that call.
+// PresenceObserved reports whether any observer needs to know about connections or their consumers. If none does, a
+// frontend need not call [Client.Connected].
 func (c *Client) PresenceObserved() bool { return c.engine.events.presence }
 
-// Connected emits EventConnected, assigning peer.ID. A frontend calls it once a login can no longer be refused, and
-// must close the result when the connection ends.
+// Connected assigns peer.ID and emits EventConnected. A frontend calls it after it has accepted a login, and must close
+// the returned Presence when the connection ends.
 func (c *Client) Connected(peer Peer) *Presence {
 	peer.ID, peer.ClientID = NewMessageID().String(), eventName(peer.ClientID)
 	p := &Presence{client: c, peer: &peer}
@@ -81,7 +82,8 @@ type consumerCounts struct {
 	totals map[Target]int
 }
 
-// add changes a count. It calls report with the lock held, so that the last reported total is the current one.
+// add changes the number of consumers of t by delta and passes the new total to report. It holds the lock during that
+// call, so that totals are reported in order.
 func (c *consumerCounts) add(t Target, delta int, report func(total int)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

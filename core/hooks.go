@@ -116,8 +116,8 @@ func (c *Client) intercept(ctx context.Context, queue string, p TopicPublish, ba
 			continue
 		}
 		if msgs[i].ID == (MessageID{}) {
-			// The message goes to a topic, and topic results contain no ID. But the caller may have sent it to a queue
-			// and would then expect an ID, so assign one now.
+			// An interceptor may have redirected this message from a queue to a topic. The caller then expects a
+			// message ID, but a topic publish does not return one. So assign the ID now.
 			msgs[i].ID = NewMessageID()
 		}
 		one := p

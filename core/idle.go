@@ -8,22 +8,25 @@ import (
 )
 
 // Idle expiry deletes unused queues. It has two parts:
-//   - Each queue stores a time that its last use did not exceed (see queue_use.go).
+//   - Each queue stores the time of its last use, rounded up to save writes (see queue_use.go).
 //   - The idleExpirer keeps one deadline per queue in memory. It loads a queue only when that deadline has passed.
 
-// maxIdleGrace limits the time that clients get to return to an overdue queue after a restart or failover.
+// maxIdleGrace limits the grace period after a restart or failover. A queue's idle period may have run out while the
+// broker was down, so its clients get time to reconnect before it is deleted.
 const maxIdleGrace = 5 * time.Minute
 
-// A search for due queues reads every deadline, so the pause between searches grows with the number of queues.
+// These constants set the pause between searches for queues whose idle check is due. A search reads the deadline of
+// every queue, so the pause grows with the number of queues.
 const (
 	idlePause         = 50 * time.Millisecond
 	idlePausePerQueue = 20 * time.Microsecond
 )
 
-// idlePage is the number of queues that the idleExpirer lists, or changes, in one step.
+// idlePage is how many queues the idleExpirer lists per storage read, and how many it checks before waiting for a
+// commit.
 const idlePage = 512
 
-// errInUse cancels the deletion of a queue that has not expired.
+// errInUse aborts the deletion of an idle queue when the final check finds that the queue has not expired after all.
 var errInUse = errors.New("queue is in use")
 
 // idleRule says when an unused queue is deleted. The zero value means never.
@@ -32,7 +35,7 @@ type idleRule struct {
 	discard bool // delete the queue even if it has messages; publishes do not count as use
 }
 
-// idleExpirer deletes the queues whose idleRule has been met.
+// idleExpirer deletes queues that have been unused for as long as their idleRule allows.
 type idleExpirer struct {
 	client    *Client // acts as the broker itself
 	permanent map[string]bool
@@ -40,8 +43,8 @@ type idleExpirer struct {
 	wake      chan struct{}
 
 	mu      sync.Mutex       // take no other lock while holding it
-	checkAt map[string]int64 // by queue name; a check may come too early, but never too late
-	next    int64            // no value in checkAt is earlier; 0 if there is nothing to check
+	checkAt map[string]int64 // time of the next idle check, by queue name; may be early, but never late
+	next    int64            // lower bound on the times in checkAt; 0 if there is nothing to check
 	stale   bool             // the stored queues must be scanned
 }
 
@@ -52,7 +55,7 @@ func newIdleExpirer(e *Engine, permanent map[string]bool) *idleExpirer {
 	}
 }
 
-// rule returns the rule for a queue. It takes no locks.
+// rule returns the idle expiry settings that apply to a queue. It takes no locks.
 func (x *idleExpirer) rule(rec *queueRecord) idleRule {
 	switch c := &rec.Config; {
 	case c.IdleExpiry == 0 && c.OrphanExpiry == 0, c.Kind == KindMemory:
@@ -87,14 +90,14 @@ func (x *idleExpirer) schedule(name string, at int64) {
 	}
 }
 
-// forget cancels the check of a deleted queue.
+// forget cancels the scheduled idle check of a queue that has been deleted.
 func (x *idleExpirer) forget(name string) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	delete(x.checkAt, name)
 }
 
-// rescan requests a scan of the stored queues, because their rules may have changed.
+// rescan requests a new scan of the stored queues, because their idle expiry settings may have changed.
 func (x *idleExpirer) rescan() {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -124,12 +127,12 @@ func (x *idleExpirer) run() {
 				x.rescan()
 			}
 		case next == 0 || next > now:
-			// The wait is limited because the wall clock can jump.
+			// Sleep for at most an hour at a time, because the wall clock can jump.
 			e.life.sleep(time.Duration(earliest(next, now+time.Hour.Milliseconds())-now)*time.Millisecond, x.wake)
 		default:
 			for i, name := range x.takeDue(now) {
 				if x.check(name); (i+1)%idlePage == 0 {
-					e.seq.flush() // keeps the commits of clients small
+					e.seq.flush() // limits the deletions per commit, because clients' writes share those commits
 				}
 			}
 			e.life.sleep(idlePause+time.Duration(queues)*idlePausePerQueue, nil)
@@ -153,7 +156,7 @@ func (x *idleExpirer) takeDue(now int64) (names []string) {
 	return names
 }
 
-// scan schedules the stored queues that can expire, without loading them.
+// scan schedules an idle check for every stored queue that can expire. It does not load the queues into memory.
 func (x *idleExpirer) scan() error {
 	e := x.client.engine
 	for after := ""; !e.life.stopped(); {
@@ -185,14 +188,14 @@ func (x *idleExpirer) scanQueue(qid QID) {
 	}
 	if !rule.discard && rec.UsedUntil == 0 {
 		if st, err := readQueueState(e.store, qid); err != nil || st.Messages > 0 {
-			return // the queue is scheduled when it becomes empty
+			return // an idle check is scheduled later, when the queue becomes empty
 		}
 	}
 	x.schedule(rec.Name, x.deadline(rec, rule))
 }
 
-// check deletes the named queue if it has expired. The decision and the deletion happen under one hold of the queue's
-// lock, so no publish or consumer can come between them.
+// check deletes the named queue if it has expired. It holds the queue lock from the decision until the deletion, so no
+// message or consumer can arrive in between.
 func (x *idleExpirer) check(name string) {
 	e := x.client.engine
 	_, err := x.client.deleteIf(name, x.expiredLocked)
@@ -222,7 +225,7 @@ func (x *idleExpirer) expiredLocked(q *queue) bool {
 	case q.journal.configBatch > q.engine.seq.durableBatch():
 		x.schedule(q.name, now+rule.margin()) // a client that is about to subscribe may be waiting for this commit
 	case !rule.discard && !q.rec.Config.ForDeadLetters && hasSources(q.engine.store, q.name):
-		x.schedule(q.name, now+ceilMS(rule.after)) // a dead-letter queue that a client chose would not be created again
+		x.schedule(q.name, now+ceilMS(rule.after)) // keep a dead-letter queue that is in use; the broker would not re-create it
 	default:
 		return true
 	}

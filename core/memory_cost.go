@@ -10,23 +10,24 @@ import (
 // Estimates of the memory that the core and a frontend together use for each object, in bytes.
 const (
 	leaseBytes       = 256
-	timedLeaseBytes  = 160 // a lease with a visibility timeout, for which frontends keep no state
+	timedLeaseBytes  = 160 // per lease with a visibility timeout; smaller because frontends do not track these
 	groupBytes       = 512
-	queuedBytes      = 64 // a message in a memory queue, not counting its record
+	queuedBytes      = 64 // overhead per message in a memory queue, in addition to the encoded message
 	memoryQueueBytes = 2 << 10
 	bindingBytes     = 256
 	filterLevelBytes = 128
 
-	largeBindingBytes = 2 << 10 // an ordinary binding needs less than this
+	largeBindingBytes = 2 << 10 // larger bindings may be refused when memory is short; typical ones are smaller
 )
 
-// memoryBytes estimates the memory that the binding uses. Frontends keep their own copy of the filter.
+// memoryBytes estimates the memory that the binding uses. It counts the filter twice, because the frontend keeps its
+// own copy.
 func (b *binding) memoryBytes() int {
 	return bindingBytes + 2*len(b.Filter) + filterLevelBytes*strings.Count(b.Filter, "/") +
 		len(b.Options.NoLocal) + len(b.Options.Data) + b.sel.MemoryBytes()
 }
 
-// charge records that a binding was added (sign 1) or removed (sign -1).
+// charge updates the memory usage when binding b is added (sign = 1) or removed (sign = -1).
 func (t *bindingTable) charge(b *binding, sign int) {
 	if b.session != nil {
 		b.session.Account.Add(sign * b.memoryBytes())
@@ -51,7 +52,7 @@ func (m *memoryBudget) admitStored(t *bindingTable, bindings ...*binding) error 
 	return nil
 }
 
-// admitTransient fails if a session must not add another binding to one of its memory queues.
+// admitTransient checks that a session has enough memory to add binding b to one of its memory queues.
 func (m *memoryBudget) admitTransient(session *budget.Account, b *binding) error {
 	if session.Evicted() || b.memoryBytes() > largeBindingBytes && session.OverShare() {
 		return m.refuse()
@@ -61,8 +62,8 @@ func (m *memoryBudget) admitTransient(session *budget.Account, b *binding) error
 
 func (m *memoryBudget) refuse() error { return fmt.Errorf("%w: %w", ErrQuota, m.pool.Refuse()) }
 
-// pageBytes returns how much to read from storage at once. Pages shrink when the cache is full, because every lane
-// that is being read keeps one.
+// pageBytes returns how much to read from storage at once. Every lane that is being read keeps one page in memory, so
+// smaller pages are used when the cache is full.
 func (m *memoryBudget) pageBytes() int {
 	if m.hasCapacity() {
 		return pageBytes
@@ -70,7 +71,8 @@ func (m *memoryBudget) pageBytes() int {
 	return pageBytes / 32
 }
 
-// queueShare is a queue's part of the node's memory for message groups and for leases with a visibility timeout.
+// queueShare records how much one queue uses of two node-wide memory budgets: one for message groups, and one for
+// leases with a visibility timeout.
 type queueShare struct {
 	owner          budget.Owner
 	groups, leases budget.Entry
@@ -83,7 +85,7 @@ func newQueueShare(rec *queueRecord) queueShare {
 	return queueShare{owner: budget.Owner{Queue: rec.Name}}
 }
 
-// countGroups records that the queue has n lanes in memory.
+// countGroups tells the node's memory budget that the queue now has n message groups or priorities in memory.
 func (ls *laneSet) countGroups(n int) {
 	if ls.closed {
 		n = 0
@@ -91,8 +93,8 @@ func (ls *laneSet) countGroups(n int) {
 	ls.budget.groups.Set(&ls.share.groups, ls.share.owner, n)
 }
 
-// admitGroup fails if d starts a message group for which there is no memory. The counter holds the number of groups
-// that earlier messages of the same publish may start.
+// admitGroup fails if message d would start a new message group and there is no memory for one. *started counts the new
+// groups needed by earlier messages of the same publish.
 func (ls *laneSet) admitGroup(d *pendingMessage, started *int) error {
 	if d.lane.Kind != PlaceGroup || d.original != nil || d.sameAs != nil || ls.byPlace[d.lane] != nil {
 		return nil
@@ -105,12 +107,13 @@ func (ls *laneSet) admitGroup(d *pendingMessage, started *int) error {
 
 // admitLease reports whether a receive with a visibility timeout may take another message.
 //
-// The lease table does not shrink until it is empty, so the queue is charged for its highest number of leases until then.
+// The lease table frees its memory only when it becomes empty. Until then, the queue's peak number of leases counts
+// toward the memory budget.
 func (ls *laneSet) admitLease() bool {
 	held := int(ls.leases.held())
 	ls.budget.leases.Grow(&ls.share.leases, ls.share.owner, held)
 	return ls.leases.inFlight < MaxInFlight && ls.budget.leases.Allows(&ls.share.leases, ls.share.owner, held+1)
 }
 
-// releaseLeases ends the charge that admitLease made.
+// releaseLeases returns to the node's budget the lease memory that admitLease counted for this queue.
 func (ls *laneSet) releaseLeases() { ls.budget.leases.Set(&ls.share.leases, ls.share.owner, 0) }

@@ -16,7 +16,7 @@ type MoveState uint8
 // Move task states. If a task is canceled or fails, the messages that it already moved stay at their destination.
 const (
 	MoveRunning    MoveState = 0
-	MoveCompleted  MoveState = 1 // the source has none of the messages that were ready when the task began
+	MoveCompleted  MoveState = 1 // all messages that were ready when the task began have left the source
 	MoveCancelling MoveState = 2 // the task stops after the current step
 	MoveCancelled  MoveState = 3
 	MoveFailed     MoveState = 4 // see MoveTask.Failure

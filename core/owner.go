@@ -11,7 +11,8 @@ import (
 // Owner holds the leases of one session, such as a STOMP connection. Session leases have no deadline: they
 // end when they are settled or the owner is released.
 type Owner struct {
-	// Account, if set before the owner is used, is charged for the session's leases and memory queues.
+	// Account, if set, records the memory used by the session's leases and memory queues. Set it before using the
+	// Owner.
 	Account *budget.Account
 
 	queued atomic.Int64 // total size of the messages in the session's memory queues

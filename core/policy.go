@@ -16,7 +16,8 @@ type Provenance struct {
 	Defaults *QueueConfig `json:"defaults,omitzero"`
 	// KindPolicy is the pattern of the policy that chose the queue's kind when the queue was created.
 	KindPolicy string `json:"kind_policy,omitzero"`
-	// OverflowConfigured is set by Options.QueueDefaults if the operator chose the frontend's default overflow policy.
+	// OverflowConfigured means that the overflow policy comes from the operator's configuration of the frontend, not
+	// from a built-in default. Options.QueueDefaults sets it.
 	OverflowConfigured bool `json:"-"`
 	// Inherited lists the settings that policies currently supply.
 	Inherited []InheritedSetting `json:"-"`
@@ -62,19 +63,20 @@ type PolicyTarget struct {
 // maxPolicyFilters limits PolicyTarget.Filters, so that the cost of adding a subscription to a session is bounded.
 const maxPolicyFilters = 100
 
-// Policies supplies settings to queues by pattern. Its methods run under engine locks and must not call the engine or
-// modify the maps and slices of a configuration.
+// Policies supplies settings to the queues that match a pattern. Its methods run under engine locks, so they must not
+// call the engine. They must also not modify the maps and slices inside a QueueConfig.
 type Policies interface {
 	// ChooseKind may change the kind of a stored queue that is about to be created.
 	ChooseKind(q PolicyTarget, cfg *QueueConfig)
-	// Apply overrides the settings of cfg that are not explicit, and lists them in cfg.Inherited.
+	// Apply writes the policies' values into cfg, except for settings that were set on the queue itself. It lists the
+	// settings that it wrote in cfg.Inherited.
 	Apply(q PolicyTarget, cfg *QueueConfig)
 	// DeadLetterQueues lists the dead-letter queues that the policies name, with any placeholder unexpanded.
 	DeadLetterQueues() []string
 }
 
-// resolver computes the effective configuration of queues. The result is never stored, so a change of policies writes
-// nothing and costs nothing for queues that are not loaded.
+// resolver computes a queue's effective configuration by combining its own settings with the policies. The result is
+// never stored. Changing the policies therefore needs no writes, and no work for queues that are not loaded.
 type resolver struct {
 	policies atomic.Pointer[Policies]
 	defaults func(*Queue) // Options.QueueDefaults; may be nil
@@ -137,7 +139,8 @@ func policyFilters(bound []*binding) (filters []string) {
 	return filters
 }
 
-// bindingsChangedLocked updates the configuration of a subscription's queue, which policies match by its bindings.
+// bindingsChangedLocked applies the policies to q again after its bindings have changed. This matters only for an
+// internal queue, because policies select such a queue by the topic filters of its bindings.
 func (r *resolver) bindingsChangedLocked(q *queue) {
 	if r.current() != nil && r.target(q.rec).Internal {
 		q.applyRecordLocked(q.rec)
@@ -146,7 +149,7 @@ func (r *resolver) bindingsChangedLocked(q *queue) {
 
 // SetPolicies replaces the policies, which may be nil, and applies them to all queues.
 func (e *Engine) SetPolicies(p Policies) {
-	e.loadMu.Lock() // a queue that is being loaded with the old policies must reach the catalog first
+	e.loadMu.Lock() // wait for any queue that is loading with the old policies, so the loop below sees it
 	e.resolver.policies.Store(&p)
 	e.loadMu.Unlock()
 	for _, q := range e.queues.all() {
@@ -155,7 +158,7 @@ func (e *Engine) SetPolicies(p Policies) {
 	e.idle.rescan()
 }
 
-// refresh resolves the configuration of a loaded queue again.
+// refresh applies the current policies to a queue that is loaded in memory.
 func (r *resolver) refresh(q *queue) {
 	q.mu.Lock()
 	if !q.deleted && !q.evicted {

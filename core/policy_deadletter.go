@@ -6,11 +6,13 @@ import (
 	"strings"
 )
 
-// Source records cover only the dead-letter queues that are configured explicitly. The functions in this file derive
-// the same information for the dead-letter queues that policies name.
+// If a queue names its dead-letter queue in its own configuration, a stored record links the two (see
+// queue_sources.go). There is no such record if a policy names the dead-letter queue. The functions in this file work
+// out those links from the policies.
 
-// sourceInName reports whether DeadLetterName can produce the given name from the configured one. If so, it also
-// returns the text that replaced the placeholder.
+// sourceInName is the inverse of DeadLetterName. It reports whether a queue name fits the configured name of a
+// dead-letter queue. If so, it also returns the text that replaced the placeholder. For example, "orders-dead" fits
+// "{queue}-dead", and the source is "orders".
 func sourceInName(configured, name string) (source string, ok bool) {
 	prefix, suffix, perQueue := strings.Cut(strings.TrimSuffix(configured, ".fifo"), QueuePlaceholder)
 	if !perQueue {
@@ -34,8 +36,9 @@ func (r *resolver) holdsDeadLetters(p Policies, rec *queueRecord) bool {
 	return hasSources(r.broker.engine.store, rec.Name)
 }
 
-// sourcesChanged updates the dead-letter queues that a queue has started or stopped using. Call it without locks, once
-// the change is durable.
+// sourcesChanged is called when the source queue starts or stops using the given dead-letter queues. It applies the
+// policies to those queues again, because a queue that holds dead letters inherits different settings. Call it without
+// locks, once the change is durable.
 func (r *resolver) sourcesChanged(source string, configured ...string) {
 	for _, name := range configured {
 		if name == "" || r.current() == nil {
@@ -47,8 +50,8 @@ func (r *resolver) sourcesChanged(source string, configured ...string) {
 	}
 }
 
-// inheritingSources is like Client.Sources, for the queues that inherit their dead-letter queue. The result is unsorted
-// and may be longer than max.
+// inheritingSources lists the queues that use the named dead-letter queue because a policy says so. Unlike the result
+// of Client.Sources, the list is unsorted and may be longer than max.
 func (r *resolver) inheritingSources(c *Client, name, after string, max int) (names []string, err error) {
 	p := r.current()
 	if p == nil {
@@ -73,7 +76,8 @@ func (r *resolver) inheritingSources(c *Client, name, after string, max int) (na
 	return names, err
 }
 
-// inherits reports whether a policy gives a stored queue the configured dead-letter queue. It does not load the queue.
+// inherits reports whether the named queue gets a particular dead-letter queue from a policy. The last argument is the
+// dead-letter queue's name as written in the policy. inherits does not load the queue into memory.
 func (r *resolver) inherits(p Policies, name string, qid QID, configured string) bool {
 	if !r.broker.ReservedQueue(name) { // the name alone rules out most queues
 		probe := DefaultQueueConfig(KindStandard)
@@ -86,7 +90,8 @@ func (r *resolver) inherits(p Policies, name string, qid QID, configured string)
 	return readErr == nil && err == nil && r.resolve(rec).Config.Redelivery.DeadLetterQueue == configured
 }
 
-// addDeadLetterQueues merges the existing dead-letter queues of the policies into a page of Client.DeadLetterQueues.
+// addDeadLetterQueues takes one page of results for Client.DeadLetterQueues and adds the dead-letter queues that
+// policies name, if those queues exist.
 func (r *resolver) addDeadLetterQueues(c *Client, names []string, after string, max int) (_ []string, err error) {
 	p := r.current()
 	if p == nil {

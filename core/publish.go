@@ -126,7 +126,8 @@ func (e *Engine) publish(c *Client, name string, msgs []Message, async func([]Pu
 	defer e.seq.releaseAdmission(size)
 	for first := true; ; first = false {
 		q, err := e.queue(name)
-		// Count the messages only if the queue exists. Otherwise the frontend may create it and publish them again.
+		// Count the messages toward the publish rate only if the queue exists. If it does not, the frontend may create
+		// it and retry, and the messages would be counted twice.
 		if err == nil && first {
 			err = c.limitRate(countExternal(msgs))
 		}
@@ -235,7 +236,7 @@ func (d *pendingMessage) encode(m *Message, mem []byte) []byte {
 		expires = d.at + (m.TTL - 1).Milliseconds() + 1 // rounds up without overflow
 	}
 	if expires = earliest(expires, m.ExpiresAt); m.ExpiresAt == d.at {
-		expires-- // the message has expired, and must not be mistaken for one with TTLImmediate
+		expires-- // already expired; an expiry equal to the enqueue time would mean TTLImmediate
 	}
 	from := len(mem)
 	mem = message.AppendRecord(mem, m, d.id, int(d.counted), d.at, expires)
@@ -264,7 +265,7 @@ func checkMessage(m *Message, cfg *QueueConfig) error {
 	case len(m.Body) > MaxBodyBytes || size > MaxAttributeBytes || len(m.Attributes) > MaxAttributes:
 		return ErrTooLarge
 	case m.Origin == OriginSTOMP && !m.Internal && cfg.MaxMessageBytes > 0 && int64(m.SizeBytes()) > cfg.MaxMessageBytes:
-		return ErrTooLarge // SQS and the admin API measure messages by their own rules
+		return ErrTooLarge // SQS and the admin API compute sizes differently, so they check this limit themselves
 	case max(len(m.Group), len(m.DedupID), len(m.ContentType), len(m.TraceParent)) > MaxGroupBytes:
 		return ErrInvalidArgument
 	case m.Priority > MaxPriority || m.Delay > MaxDelay || m.TTL < 0 || m.ExpiresAt < 0:
@@ -371,7 +372,7 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 			fits := q.memory.makeRoom(&q.rec.Config, &q.journal.state, &q.dispatch, d.counted)
 			dropped := before - q.journal.state.Messages
 			if !fits && !d.copy {
-				dropped++ // countRefused counts the skipped copies
+				dropped++ // skipped copies are not counted here, because countRefused counts them
 			}
 			q.engine.discards.Add(discard.Overflow, q.name, dropped)
 			if !fits {

@@ -64,7 +64,8 @@ func (c *catalog) remove(q *queue) {
 	}
 }
 
-// resetLimit lets the catalog grow by an eighth before idle queues are evicted again.
+// resetLimit sets the number of loaded queues that triggers the next eviction of idle queues. It allows the catalog to
+// grow by an eighth.
 func (c *catalog) resetLimit() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -262,8 +263,9 @@ func (c *Client) Configure(ctx context.Context, name string, edit func(*QueueCon
 	var done *commit
 	var deadLetters []string // the explicit dead-letter queue before and after the change
 	for asked := ""; ; {
-		// A new dead-letter queue must be checked without the queue lock. If the edit sets one, the callback below
-		// saves its name here. The loop then checks that queue and runs the edit again.
+		// A new dead-letter queue must be validated without holding the queue lock. So if the edit sets one, the
+		// callback below only saves its name in the ask variable. The loop then validates that queue and runs the edit
+		// again.
 		ask := ""
 		err := e.withQueue(name, func(q *queue) error {
 			own := &q.rec.withoutPolicies().Config
@@ -310,7 +312,7 @@ func (q *queue) configureLocked(cfg QueueConfig) (Queue, *commit, error) {
 		return Queue{}, nil, fmt.Errorf("%w: the kind cannot be changed", ErrInvalidConfig)
 	}
 	if r := &cfg.Redelivery; r.DeadLetterQueue != "" && r.MaxReceives == 0 && q.rec.Config.InheritedFrom("dead_letter.max_receives") != "" {
-		r.MaxReceives = q.rec.Config.Redelivery.MaxReceives // the queue's own settings must stay valid without the policy
+		r.MaxReceives = q.rec.Config.Redelivery.MaxReceives // copy the inherited limit, which DeadLetterQueue needs if the policy is removed
 	}
 	if err := cfg.check(q.name); err != nil {
 		return Queue{}, nil, err
@@ -411,8 +413,8 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 	return wait(ctx, done)
 }
 
-// deleteIf deletes a queue if a condition holds under the queue's lock, and returns errInUse otherwise. The commit is
-// nil for a memory queue.
+// deleteIf locks the named queue and deletes it if condition returns true. Otherwise it returns errInUse. It returns
+// the commit to wait for, which is nil for a memory queue.
 func (c *Client) deleteIf(name string, condition func(*queue) bool) (*commit, error) {
 	var done *commit
 	e := c.engine
@@ -465,8 +467,8 @@ func (c *Client) deleteIf(name string, condition func(*queue) bool) (*commit, er
 
 // Purge deletes all of a queue's messages, even those in flight, and its deduplication entries.
 //
-// Purge is fast even with a large backlog. It switches the queue to a new, empty key space, and the old one is deleted
-// in the background.
+// Purge is fast even with a large backlog. It gives the queue a new storage ID, and the data under the old ID is
+// deleted in the background.
 func (c *Client) Purge(ctx context.Context, name string) error {
 	if err := c.authorize(access.Manage, name); err != nil {
 		return err

@@ -66,14 +66,17 @@ const (
 //
 // If InOrder is set, requeued messages are always redelivered first, even if they have expired or have been received
 // many times. It is meant for a queue that belongs to one session, whose client remembers which messages it was sent.
+//
+// OrphanExpiry, if set, applies once the queue has survived a restart or failover. It then replaces IdleExpiry: a queue
+// that is unused for that long is deleted, even if it has messages.
 type QueueConfig struct {
 	Kind              QueueKind         `json:"kind,omitzero"`
 	VisibilityTimeout time.Duration     `json:"visibility_timeout"`     // 0 to MaxVisibility
 	Delay             time.Duration     `json:"delay,omitzero"`         // 0 to MaxDelay
 	Retention         time.Duration     `json:"retention"`              // 0 means forever
 	IdleExpiry        time.Duration     `json:"idle_expiry,omitzero"`   // 0 means that an unused queue is kept
-	DiscardIdle       bool              `json:"discard_idle,omitzero"`  // IdleExpiry also deletes a queue that has messages
-	OrphanExpiry      time.Duration     `json:"orphan_expiry,omitzero"` // after a restart or failover, replaces IdleExpiry and implies DiscardIdle
+	DiscardIdle       bool              `json:"discard_idle,omitzero"`  // if set, idle expiry deletes the queue even if it has messages
+	OrphanExpiry      time.Duration     `json:"orphan_expiry,omitzero"` // idle expiry after a restart or failover; see above
 	Prefetch          int               `json:"prefetch,omitzero"`      // 0 means the protocol's default; applied by frontends
 	ReceiveWait       time.Duration     `json:"receive_wait,omitzero"`
 	MaxMessageBytes   int64             `json:"max_message_bytes,omitzero"` // 0 means no limit; checked by frontends, topics and routes
@@ -104,11 +107,12 @@ type Redelivery struct {
 	InitialDelay    time.Duration `json:"initial_delay,omitzero"`
 	Multiplier      float64       `json:"multiplier,omitzero"` // backoff factor; values below 1 mean 1
 	MaxDelay        time.Duration `json:"max_delay,omitzero"`
-	AfterTimeout    bool          `json:"after_timeout,omitzero"`   // the backoff also follows a visibility timeout
+	AfterTimeout    bool          `json:"after_timeout,omitzero"`   // also apply the backoff when a visibility timeout expires
 	PersistentOnly  bool          `json:"persistent_only,omitzero"` // discard non-persistent messages instead of dead-lettering them
 
-	// ClientTarget equals DeadLetterQueue if a client chose that queue, as opposed to the operator. The broker then does
-	// not create it, because that would bypass the client's permissions. The frontend checks its kind.
+	// ClientTarget records who chose the dead-letter queue. It equals DeadLetterQueue if a client, not the operator,
+	// chose it. The broker does not create such a queue on demand, because that would bypass the client's permissions.
+	// The frontend must check that the queue is of the right kind.
 	ClientTarget string `json:"client_target,omitzero"`
 }
 
@@ -125,7 +129,7 @@ func DefaultQueueConfig(kind QueueKind) QueueConfig {
 type Queue struct {
 	Name       string
 	ID         QID         // QID of the queue when it was created; unchanged by purges
-	QID        QID         // key space that currently stores the messages; changed by every purge
+	QID        QID         // storage ID under which the messages are currently kept; changed by every purge
 	CreatedAt  int64       // Unix milliseconds
 	ModifiedAt int64       // Unix milliseconds
 	Config     QueueConfig // effective settings, including policies; its maps are shared and must not be modified

@@ -115,10 +115,11 @@ func (e *Engine) writeDeadLetters(q, dlq *queue, seqs []Seq) (*commit, error) {
 	return batch.done, nil
 }
 
-// keepLocked keeps the message of lease i for a later attempt, because the dead-letter queue is unusable.
+// keepLocked is called when the message of lease i should be dead-lettered, but the dead-letter queue is unusable. It
+// keeps the message in its queue for a later attempt.
 //
-// An expired message cannot be delivered, so it is hidden until that attempt. Hidden messages take memory. If there are
-// too many, keepLocked returns false, and the caller drops the message.
+// An expired message must not be delivered, so it is hidden until that attempt. Hidden messages take memory. If there
+// are too many, keepLocked returns false, and the caller drops the message.
 func (q *queue) keepLocked(i int32) bool {
 	le, now := &q.leases.slab[i], q.engine.clock.Now()
 	if rec, err := q.readLocked(le); err != nil || !q.config().expired(rec, now) {

@@ -25,15 +25,18 @@ const (
 	dedupMinutes = int64(dedupWindow/time.Minute) + 1 // number of one-minute buckets that dedupWindow can overlap
 )
 
-// dedupKeys holds a message's key in each scope. Its entry is stored under the key for the queue's current scope.
-// Lookups try both keys, because the scope may have changed since the original was sent.
+// dedupKeys holds a message's two possible deduplication keys: one for queue-wide deduplication and one for
+// deduplication within its group.
+//
+// The message is recorded under the key for the queue's current DedupScope. Lookups try both keys, because that setting
+// may have changed since the original message was sent.
 type dedupKeys struct {
 	byScope [2]dedupKey
 	scope   DedupScope
 }
 
-// newDedupKeys hashes the message's deduplication ID with and without its group. The queue is not hashed, because it is
-// already part of the storage key.
+// newDedupKeys computes two hashes of the message's deduplication ID: one that includes the message group and one that
+// does not. Neither includes the queue, because the queue's ID is already part of the storage key.
 func newDedupKeys(scope DedupScope, m *Message) dedupKeys {
 	b := append(make([]byte, 0, 260), m.Group...) // the constant capacity keeps the buffer on the stack
 	b = append(append(b, 0), m.DedupID...)
@@ -104,7 +107,8 @@ func (o dedupOverlay) findOriginal(x *dedupIndex, qid QID, d *pendingMessage, no
 		} else if e, err = x.find(qid, scope, key, now); err != nil {
 			return nil, 0, err
 		}
-		// An entry without a group keeps the scope in which it was stored.
+		// Older versions stored entries without a group hash (e.group == 0). The group of such an entry cannot be
+		// compared, so a matching key is enough to make the message a duplicate.
 		if e != nil && (d.dedup.scope == DedupQueue || e.group == 0 || e.group == d.lane.N) {
 			return e, p.batch, nil
 		}
@@ -183,7 +187,8 @@ func (f *dedupFilter) add(minute uint32, q QID, scope DedupScope, k dedupKey) {
 	k.bits(q, func(word, bit uint32) bool { block[word] |= 1 << bit; return true })
 }
 
-// candidates reports which minutes may have an entry for k. Element i stands for the minute last-i.
+// candidates reports which one-minute buckets may have a deduplication entry for key k. found[0] is for the newest
+// minute (the "last" parameter), found[1] for the minute before, and so on.
 func (f *dedupFilter) candidates(last uint32, q QID, scope DedupScope, k dedupKey) (found [dedupMinutes]bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

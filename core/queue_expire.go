@@ -11,8 +11,8 @@ import (
 // sweepInterval is how often the engine looks for expired messages to remove and idle queues to unload.
 const sweepInterval = time.Minute
 
-// evictAfter is the number of eviction passes (Engine.sweep or Engine.trim) after which an unused queue is
-// unloaded.
+// evictAfter says when an unused queue is unloaded from memory: after this many runs of Engine.sweep or Engine.trim
+// have found it unused.
 const evictAfter = 2
 
 // minCatalogLimit is the lowest value of catalog.limit. When the number of loaded queues exceeds catalog.limit, the
@@ -26,7 +26,7 @@ const (
 	expireLanes = 1000
 )
 
-// sweepLanes is the number of groups or priorities per queue in which a sweep looks for an expired TTL.
+// sweepLanes limits how many of a queue's message groups or priorities one sweep checks for expired messages.
 const sweepLanes = 32
 
 // dropBatch is the most messages that one commit removes because they have expired or their queue is over its limits.
@@ -132,8 +132,9 @@ func (e *Engine) mayHaveExpired(qid QID, head int64) bool {
 		headExpired(e.store, qid, &st, &rec.Config, e.clock.Now()))
 }
 
-// headExpired reports whether the first stored message of one of a queue's lanes has expired. This finds messages with
-// a TTL in queues that have no consumer, without loading those queues. Read errors are left for a receive to report.
+// headExpired reports whether the first stored message in one of a queue's lanes has expired. The sweep uses it to find
+// expired messages in a queue that has no consumer, without loading the queue. It ignores read errors, which a later
+// receive will report.
 func headExpired(store Store, qid QID, st *QueueState, cfg *QueueConfig, now int64) (found bool) {
 	if st.Messages == 0 || cfg.InOrder { // an InOrder queue may have to keep its first message
 		return false
@@ -142,7 +143,8 @@ func headExpired(store Store, qid QID, st *QueueState, cfg *QueueConfig, now int
 		found = found || message.CheckRecord(rec) == nil && cfg.expired(rec, now)
 		return false
 	}
-	// Starting at a cursor avoids stepping over deleted messages. Only received messages can be before a cursor.
+	// Start each read at the lane's stored cursor if possible, because stepping over deleted messages in storage is
+	// slow. A message can be before the cursor only if it has been received.
 	due, starts := uint64(0), []Ref{{Seq: min(st.OldState, st.Cursor)}}
 	if st.Received == 0 {
 		due = st.DueCursor
@@ -408,7 +410,8 @@ func (q *queue) dropLeased(seqs []Seq, setAside bool) error {
 func (q *queue) startTrimLocked() {
 	if m := q.memory; m != nil && m.prefetch == DefaultMemoryMessages &&
 		q.journal.state.Messages-int64(len(m.leased)) > q.rec.Config.MaxMessages && m.uncounted(&q.rec.Config, &q.dispatch) > len(m.leased) {
-		// The subscriber may stall before it has taken this burst, so check again later.
+		// The queue is over MaxMessages, which is tolerated only while its subscriber keeps taking messages. The
+		// subscriber may stall, so check again later.
 		q.scheduleExpiryLocked(q.engine.clock.Now() + readyGraceMS)
 		q.armLocked()
 	}

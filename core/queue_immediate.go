@@ -6,18 +6,21 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// TTLImmediate is the Message.TTL for what protocols call a time to live of zero. The message is delivered only if a
-// consumer is ready for it when it arrives, and it is never redelivered. Its expiry time equals its enqueue time.
+// TTLImmediate is the value of Message.TTL for a message that a client sent with a time to live of zero. The message is
+// delivered only if a consumer is ready when it arrives, and it is never redelivered. It is stored with an expiry time
+// equal to its enqueue time.
 const TTLImmediate = time.Nanosecond
 
 // RetentionImmediate is the QueueConfig.Retention that treats every message as if it had TTLImmediate.
 const RetentionImmediate = time.Millisecond
 
-// maxImmediateWait limits how long a message with TTLImmediate waits for a consumer that is ready but stalled.
+// maxImmediateWait is how long a message with TTLImmediate is kept if a consumer was ready for it but is slow to take
+// it.
 const maxImmediateWait = 5 * time.Second
 
-// expired is like QueueConfig.expired for a message that has never been delivered. It spares a message with
-// TTLImmediate if a consumer has been ready ever since the message arrived.
+// expired reports whether a message that has never been delivered has expired. It differs from QueueConfig.expired only
+// for TTLImmediate: such a message stays deliverable if a consumer has been ready ever since it arrived, up to
+// maxImmediateWait.
 func (ls *laneSet) expired(e *entry, now int64) bool {
 	if !ls.cfg.expired(e.rec, now) {
 		return false
@@ -34,7 +37,8 @@ func (dp *dispatcher) expireUnattended() {
 	}
 }
 
-// setReturning records the queue from which the consumer is about to receive again, or nil if there is none.
+// setReturning records that the consumer is about to receive from q again, so that it counts as ready between the two
+// receives. Pass nil to clear that state.
 func (w *Watch) setReturning(q *queue) {
 	if w.returning == q {
 		return

@@ -39,8 +39,8 @@ func (j *journal) stored() bool { return j.lanes.cfg.Kind != KindMemory }
 // their record is never written.
 const recordDeferMS = 100
 
-// watermarkStep keeps most deliveries from having to store a new QueueState.Watermark. When a delivery does raise the
-// watermark, it sets it this many sequence numbers above the delivered message.
+// watermarkStep is the headroom added when a delivery raises QueueState.Watermark. The watermark is set this many
+// sequence numbers above the delivered message, so that most later deliveries need not store a new one.
 const watermarkStep = 4096
 
 // deferredRecord identifies a lease whose delivery record has not been written yet.

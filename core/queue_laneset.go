@@ -28,7 +28,7 @@ type laneSet struct {
 	lastWasDelayed bool                 // the last message taken came from the delayed lane
 	closed         bool                 // the queue was deleted or evicted
 
-	unattended Seq // newest message that has been in the queue while no consumer was ready
+	unattended Seq // newest message that was waiting at a time when no consumer was ready; see TTLImmediate
 }
 
 // queueTimer is the interface through which the parts of a queue, such as its laneSet, set the queue's timer.
@@ -43,7 +43,7 @@ type memoryBudget struct {
 	windowBytes atomic.Int64 // total size of the messages that durable queues have cached
 	bindingMax  int64        // see Options.BindingBytes
 	pool        *budget.Pool // may be nil
-	returnedMax atomic.Int64 // most requeued messages per lane whose leases stay in memory
+	returnedMax atomic.Int64 // per-lane limit on the leases of requeued messages that are kept in memory
 
 	groups, leases budget.Ledger // see Options.GroupBytes and Options.LeaseBytes
 }
@@ -126,7 +126,7 @@ func (ls *laneSet) contains(l *lane) bool { return !ls.closed && ls.get(l.place)
 func (ls *laneSet) newLane(p Place, st laneState) *lane {
 	w := window{budget: &ls.budget.windowBytes}
 	if ls.cfg.Kind == KindMemory {
-		w.budget = nil // the messages are charged to the session instead
+		w.budget = nil // the messages count toward the session's memory instead
 	}
 	return &lane{
 		unbounded: ls.cfg.Kind == KindMemory,
@@ -246,7 +246,7 @@ func (ls *laneSet) nextDue() (candidate, findResult) {
 	return ls.nextDueFresh()
 }
 
-// nextDueFresh returns the next due message that has never been received.
+// nextDueFresh returns the next message whose delay has ended and that has never been received.
 func (ls *laneSet) nextDueFresh() (candidate, findResult) {
 	d := ls.due
 	ls.due.trim()

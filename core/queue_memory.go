@@ -39,9 +39,11 @@ const readyGraceMS = 250
 
 // uncounted returns the number of messages that do not count toward MaxMessages.
 //
-// A frontend's limit covers the whole buffer, but a policy limits only the backlog. That excludes the prefetch window,
-// because a burst would otherwise drop messages for a fast subscriber. If the window is very large or unlimited, its
-// unused part is excluded only while the subscriber is ready.
+// If the frontend set MaxMessages, every message counts. If a policy set it, only messages beyond the subscriber's
+// prefetch limit count. Otherwise a burst would drop messages even for a fast subscriber.
+//
+// If the prefetch limit is very large or absent, unused prefetch capacity is exempt only while the subscriber is ready
+// to receive.
 func (m *memoryBuffer) uncounted(cfg *QueueConfig, dp *dispatcher) int {
 	switch {
 	case cfg.Overflow != OverflowDropOldest || cfg.InheritedFrom("max_messages") == "":
@@ -63,8 +65,10 @@ func (m *memoryBuffer) mustShrink(cfg *QueueConfig, tail *lane) bool {
 		m.owner.Account.OverShare()
 }
 
-// hold charges a new message to the session. If the session's memory queues are too large in total, the session is
-// evicted; refusing the message would punish its publisher instead. There is always room for three full queues.
+// hold counts a new message toward the memory of the session that owns the queue.
+//
+// If the session's memory queues become too large in total, the session is evicted. Refusing the message instead would
+// punish the publisher for a slow subscriber. The limit is always at least three times this queue's MaxBytes.
 func (m *memoryBuffer) hold(cfg *QueueConfig, rec []byte) {
 	m.owner.Account.Hold(rec, queuedBytes)
 	if total := m.owner.queued.Add(message.CountedBytes(rec)); total > max(maxSessionBytes, 3*cfg.MaxBytes) {
@@ -101,7 +105,7 @@ func (m *memoryBuffer) makeRoom(cfg *QueueConfig, st *QueueState, dp *dispatcher
 		return false // the message would not even fit in an empty queue
 	}
 	if m.mustShrink(cfg, tail) {
-		_ = m.pool.Refuse() // only counts the drop
+		_ = m.pool.Refuse() // called only to count the drop in the pool's metrics
 		m.dropOldest(st, tail)
 	}
 	for m.full(cfg, st, 1, size) && m.full(cfg, st, 1-m.uncounted(cfg, dp), size) {

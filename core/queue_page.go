@@ -149,7 +149,8 @@ func (pg *pager) fetch(l *lane) error {
 	return nil
 }
 
-// fetchReturned restores a page of spilled leases (those dropped from memory) from their delivery records.
+// fetchReturned loads a page of messages that await redelivery but whose leases were dropped from memory ("spilled").
+// It rebuilds the leases from the stored delivery records.
 func (pg *pager) fetchReturned(l *lane) error {
 	l.paging = true
 	qid, from, end := pg.qid, l.spill, l.pos

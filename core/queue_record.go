@@ -29,7 +29,8 @@ type queueRecord struct {
 	// UsedUntil is an upper bound on the time of the queue's last use. It is 0 if no idle period has started.
 	UsedUntil int64 `json:"used_until,omitzero"`
 
-	// If policies have changed Config, own is the record without their settings. Only that record is stored.
+	// The own field holds the queue's record as it was before policies were applied. It is set if they changed Config.
+	// Storage always gets the record without the policies' settings.
 	own *queueRecord
 }
 

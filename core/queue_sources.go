@@ -42,7 +42,8 @@ func (batch *commitBatch) putSource(name, before, now string) {
 	}
 }
 
-// hasSources reports whether the named queue has a source record. It also returns true after a read error.
+// hasSources reports whether any queue has explicitly configured the named queue as its dead-letter queue. To be safe,
+// it returns true after a read error.
 func hasSources(store Store, name string) (found bool) {
 	err := store.Records(sourcePrefix(name), "", func(string, []byte) bool {
 		found = true

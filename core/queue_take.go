@@ -50,7 +50,7 @@ func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *selectorCursor, to
 		if deadLetters && q.shouldDeadLetterLocked(&c, now) {
 			dead = append(dead, q.reserveDeadLetterLocked(q.takeLocked(&c), now, &picks))
 			if c.index >= 0 && q.rec.Config.Redelivery.onDemand() {
-				q.lanes.blockGroup(&q.leases.slab[c.index]) // the message returns if the dead-letter queue is unusable
+				q.lanes.blockGroup(&q.leases.slab[c.index]) // keeps FIFO order in case dead-lettering fails and the message is requeued
 			}
 			q.dispatch.rotate(&c, to, false)
 			continue

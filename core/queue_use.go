@@ -7,8 +7,10 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// A use is stored with a time slightly in the future, so that further uses until then need no write. This margin is a
-// tenth of the idle period, within these bounds. A queue expires late by at most the margin.
+// Idle expiry needs to know when a queue was last used. To avoid a write for every use, the stored time is set a little
+// into the future, and uses before that time write nothing.
+//
+// This margin is a tenth of the idle period, within the bounds below. A queue expires late by at most the margin.
 const (
 	minUseMargin = 250 * time.Millisecond
 	maxUseMargin = 10 * time.Minute
@@ -16,15 +18,16 @@ const (
 
 func (r idleRule) margin() int64 { return ceilMS(min(max(r.after/10, minUseMargin), maxUseMargin)) }
 
-// needsStart reports whether a queue's idle period has not started, or was stored with the margin of a longer period.
+// needsStart reports whether the queue's idle period must be started now. That is the case if no time of use is stored.
+// It is also the case if the stored time is too far ahead, which happens after the idle period is shortened.
 func (r idleRule) needsStart(rec *queueRecord, now int64) bool {
 	return rec.UsedUntil == 0 || rec.UsedUntil > now+r.margin()
 }
 
-// useTracker maintains queueRecord.UsedUntil for idle expiry. Its methods need the queue's lock. If the batch
-// argument is nil, a method opens a batch itself.
+// useTracker records when a queue was last used (queueRecord.UsedUntil), for idle expiry. Callers must hold the queue
+// lock. A method that is passed a nil commit batch obtains one from the sequencer.
 type useTracker struct {
-	consumers int32 // open Attachments
+	consumers int32 // number of attached subscribers; see Attachment
 	scheduled bool  // the idleExpirer is known to have a check pending
 }
 
@@ -43,20 +46,21 @@ func (u *useTracker) touch(q *queue, batch *commitBatch) {
 	}
 }
 
-// published records a publish to q. Only consumers keep a queue alive if it expires together with its messages.
+// published counts a publish as a use of q, which restarts its idle period. The exception is a queue that idle expiry
+// deletes even if it has messages. Only consumers keep such a queue alive.
 func (u *useTracker) published(q *queue, batch *commitBatch) {
 	if !q.engine.idle.rule(q.rec).discard {
 		u.touch(q, batch)
 	}
 }
 
-// reschedule is called when the rule of q may have changed.
+// reschedule schedules a new idle check for q. Call it when the queue's idle expiry settings may have changed.
 func (u *useTracker) reschedule(q *queue) {
 	u.scheduled = false
 	u.schedule(q, q.engine.idle.rule(q.rec))
 }
 
-// schedule makes sure that q will be checked, if it can expire.
+// schedule makes sure that the idleExpirer has a check pending for q, unless q has subscribers or never expires.
 func (u *useTracker) schedule(q *queue, rule idleRule) {
 	if !u.scheduled && rule.after > 0 && u.consumers == 0 {
 		u.scheduled = true
@@ -71,7 +75,7 @@ func (*useTracker) store(q *queue, batch *commitBatch, until int64) {
 	if batch == nil {
 		var err error
 		if batch, err = q.engine.seq.begin(); err != nil {
-			return // the engine has stopped, so it deletes nothing either
+			return // safe to skip: a stopped engine does not delete idle queues
 		}
 		defer q.engine.seq.end()
 	}
@@ -102,8 +106,8 @@ func (c *Client) Touch(ctx context.Context, name string) (Queue, error) {
 	return c.Queue(ctx, name)
 }
 
-// An Attachment keeps a queue from expiring while it has a subscriber, even one that is not receiving. The zero value
-// is attached to nothing.
+// An Attachment represents a subscriber of a queue. While it is open, the queue is not deleted as idle, even if the
+// subscriber receives nothing. The zero value is attached to no queue.
 type Attachment struct{ q *queue }
 
 // Attach registers a subscriber of the named queue. If the queue is unavailable, it returns the zero Attachment, and
@@ -145,7 +149,8 @@ func (a Attachment) Close() {
 		q.mu.Lock()
 		defer q.mu.Unlock()
 		q.use.consumers--
-		// If a shutdown disconnected the subscriber, its idle period starts when it is able to return.
+		// A queue's idle period normally starts when a subscriber leaves. During a shutdown the subscriber cannot
+		// reconnect, so the period does not start until the broker is serving again.
 		if !q.engine.life.isDraining() {
 			q.use.touch(q, nil)
 		}

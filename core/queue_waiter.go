@@ -11,7 +11,8 @@ type waitQueue struct {
 	wakeups wakeups
 }
 
-// wakeups tracks receivers that have been woken but have not run yet, so that others leave messages for them.
+// wakeups tracks the receivers that have been woken but have not run yet. Other receivers use it to avoid taking the
+// messages meant for them.
 type wakeups struct {
 	parkedAt uint64 // counter that numbers waiters in arrival order
 	waiters  int    // signaled waiters that have not run yet
@@ -27,8 +28,8 @@ type wakeups struct {
 	// A waiter with a selector may match only a few messages, and a waiter without one could take those first. To
 	// prevent that, waiters without a selector are woken only after every woken waiter with a selector has run.
 	withSelector   int // number of woken waiters with a selector that have not run yet
-	deferred       int // number of ready messages whose wakeups are postponed for that reason
-	deferredGroups int // number of unassigned sticky groups whose wakeups are postponed for that reason
+	deferred       int // number of ready messages whose wakeups are postponed until those waiters run
+	deferredGroups int // number of unassigned sticky groups whose wakeups are postponed until those waiters run
 }
 
 // waiter is a receive that is waiting for messages. All fields except ch are guarded by the queue lock.
@@ -179,7 +180,7 @@ func (wq *waitQueue) assign(cursors []*selectorCursor, l *lane) *selectorCursor 
 	if len(cursors) == 0 {
 		return nil
 	}
-	const turn = 1 << 20 // one message advances a list's virtual time by this much, divided by its number of waiters
+	const turn = 1 << 20 // serving a list advances its virtualTime by turn / (number of waiters)
 	var chosen *selectorCursor
 	var list *waiterList
 	n := wq.plain.n

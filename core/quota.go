@@ -9,16 +9,18 @@ import (
 	"github.com/leasemq/broker/core/quota"
 )
 
-// Charge says which quota of its creator a stored queue counts toward. The values are persisted.
+// Charge selects the quota that a stored queue counts toward. The quota belongs to the user who created the queue. The
+// values are persisted.
 type Charge uint8
 
 // The values of Charge.
 const (
 	ChargeQueue Charge = 0
-	// ChargeSubscription marks the queue of a durable subscription. Settings that could make a publish to the topic
-	// fail need the Manage permission, even if the queue's name is reserved.
+	// ChargeSubscription marks the queue of a durable subscription. Internal queues normally bypass the ACL. For such a
+	// queue, however, a client needs the Manage permission to choose settings that could make publishes to the topic
+	// fail.
 	ChargeSubscription Charge = 1
-	ChargeNone         Charge = 2 // the frontend counts the subscriptions that use the queue
+	ChargeNone         Charge = 2 // the queue is not counted; the frontend counts its subscriptions instead
 )
 
 func (c Charge) resource() quota.Resource {
@@ -80,7 +82,8 @@ func (t *Tx) countExternal() (n int) {
 	return n
 }
 
-// BindingCounts returns the number of bindings of each reserved queue whose name has the prefix. It loads no queues.
+// BindingCounts returns how many bindings each internal queue has, for the queues whose names start with prefix. It
+// does not load the queues into memory.
 func (c *Client) BindingCounts(prefix string) (map[string]int, error) {
 	t := &c.engine.bindings
 	if err := t.awaitLoaded(); err != nil {
@@ -101,13 +104,14 @@ func (c *Client) BindingCounts(prefix string) (map[string]int, error) {
 // so it starts only when a limit first has to be checked.
 type queueUsage struct {
 	ledger *quota.Ledger
-	// changing is read-locked while a queue is created, purged or deleted, and write-locked while the queues are
-	// counted. Take it before any other engine lock.
+	// The changing lock keeps the set of queues stable while loadFor counts them. Creating, purging or deleting a queue
+	// takes the read lock, and counting takes the write lock. Take it before any other engine lock.
 	changing sync.RWMutex
 	loaded   atomic.Bool
 }
 
-// loadFor counts the stored queues if that is needed to check the client's limit for a resource.
+// loadFor scans the stored queues to find out how many each user has. The scan runs only once, and is put off until a
+// client has a limit on the requested resource r.
 func (u *queueUsage) loadFor(c *Client, r quota.Resource) error {
 	if u.loaded.Load() || !c.Account().Limited(r) {
 		return nil
@@ -128,7 +132,8 @@ func (u *queueUsage) loadFor(c *Client, r quota.Resource) error {
 	err := e.store.Names("", "", func(_ string, qid QID) bool {
 		var b []byte
 		b, readErr = e.store.QueueRecord(qid)
-		// A damaged record is reported when its queue is used. It must not prevent the creation of other queues.
+		// Skip a damaged queue record, so that it does not prevent the creation of other queues. The error is reported
+		// when that queue is used.
 		if rec, err := decodeQueueRecord(b); err == nil && rec.charged() {
 			counts[key{*rec.Creator, rec.Config.Charge.resource()}]++
 		}
@@ -146,7 +151,7 @@ func (u *queueUsage) loadFor(c *Client, r quota.Resource) error {
 
 func (r *queueRecord) charged() bool { return r.Creator != nil && r.Config.Charge != ChargeNone }
 
-// take counts a new queue. The caller holds u.changing.
+// take counts a new queue toward its creator's quota, or returns ErrQuota. The caller holds the u.changing lock.
 func (u *queueUsage) take(rec *queueRecord) error {
 	if !u.loaded.Load() || !rec.charged() {
 		return nil
@@ -154,7 +159,7 @@ func (u *queueUsage) take(rec *queueRecord) error {
 	return u.ledger.Take(*rec.Creator, rec.Config.Charge.resource())
 }
 
-// release stops counting a deleted queue. The caller holds u.changing.
+// release removes a deleted queue from its creator's quota usage. The caller holds the u.changing lock.
 func (u *queueUsage) release(rec *queueRecord) {
 	if u.loaded.Load() && rec.charged() {
 		u.ledger.Add(*rec.Creator, rec.Config.Charge.resource(), -1)

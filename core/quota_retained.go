@@ -24,16 +24,17 @@ const (
 // retainedOverhead is added to the size of each retained message, so that the quota also limits the number of topics.
 const retainedOverhead = 128
 
-// retainedUsage counts retained messages toward the quotas of their publishers. It tracks only users who have a limit,
-// so those limits also bound its memory. It counts again after the limits change.
+// retainedUsage counts retained messages toward the quotas of their publishers. It tracks only users who have a quota,
+// which keeps its own memory use bounded. When the quotas change, it recounts the stored messages.
 type retainedUsage struct {
 	ledger *quota.Ledger
 	seed   maphash.Seed
-	// changing is read-locked while a retained message is written, and write-locked while the messages are counted. Take
-	// it before any other engine lock.
+	// The changing lock keeps the retained messages stable while they are counted. Writing a retained message takes the
+	// read lock, and counting takes the write lock. Take it before any other engine lock.
 	changing sync.RWMutex
 	policy   atomic.Pointer[quota.Policy] // the limits at the time of the last count
-	// topics is keyed by a hash of the topic. To use it under the read lock, also hold the sequencer lock.
+	// The topics map is keyed by a hash of the topic. A caller that holds only the read lock above must also hold the
+	// sequencer lock to use the map.
 	topics map[uint64]retainedCharge
 }
 
@@ -47,7 +48,8 @@ func chargeFor(user, topic string, rec []byte) retainedCharge {
 	return retainedCharge{user, int64(len(topic) + len(rec) + retainedOverhead)}
 }
 
-// loadFor counts the stored retained messages if that is needed to check the client's limit.
+// loadFor scans the stored retained messages to compute each user's usage. It does so only if c has a quota on retained
+// bytes and no scan has run since the quotas last changed.
 func (u *retainedUsage) loadFor(c *Client) error {
 	if u.policy.Load() == u.ledger.Policy() || !c.Account().Limited(quota.RetainedBytes) {
 		return nil
@@ -87,7 +89,8 @@ func (u *retainedUsage) loadFor(c *Client) error {
 
 func (u *retainedUsage) key(topic string) uint64 { return maphash.String(u.seed, topic) }
 
-// set replaces the charge for a topic without checking the limit.
+// set records who owns a topic's retained message and how large it is, and updates the quota usage of the old and new
+// owners. It does not check the limit.
 func (u *retainedUsage) set(key uint64, next retainedCharge) {
 	if old, ok := u.topics[key]; ok {
 		u.ledger.Add(old.user, quota.RetainedBytes, -old.bytes)
@@ -99,10 +102,11 @@ func (u *retainedUsage) set(key uint64, next retainedCharge) {
 	}
 }
 
-// take counts the retained messages of one operation by c. If one does not fit, it counts none and returns ErrQuota.
+// take counts the retained messages of one publish or transaction toward their publishers' quotas. If any of them would
+// exceed a quota, it counts none and returns ErrQuota.
 //
 // A message published on behalf of a disconnected client is an exception, because nobody could handle the error. If it
-// does not fit, it is delivered but not retained.
+// exceeds the quota, it is delivered but not retained.
 func (u *retainedUsage) take(c *Client, publishes []*fanout) error {
 	policy := u.policy.Load()
 	if policy == nil {
@@ -137,8 +141,8 @@ func (u *retainedUsage) take(c *Client, publishes []*fanout) error {
 	return nil
 }
 
-// putRetainedBy stores who published a retained message. To save the write on brokers without authentication, it skips
-// anonymous clients unless they have a limit.
+// putRetainedBy stores the name of the user who published a retained message. For an anonymous client, it does so only
+// if a quota on retained bytes applies. That saves a write on brokers without authentication.
 func (batch *commitBatch) putRetainedBy(c *Client, topic string, id MessageID) {
 	if p := &c.principal; p.Name != "" && !p.Broker || c.Account().Limited(quota.RetainedBytes) {
 		value := slices.Concat([]byte{retainedByVersion}, id[:], []byte(p.Name))

@@ -199,8 +199,8 @@ func (rp *reaper) reapSharedOf(q QID) error {
 	})
 }
 
-// reapSharedIn removes the messages that have a shared body, several per commit. The walk function lists the messages
-// to check.
+// reapSharedIn deletes the messages of a purged or deleted queue that refer to a shared body, several per commit. It
+// calls walk to iterate over the messages.
 func (rp *reaper) reapSharedIn(walk func(after Ref, visit func(r Ref, rec []byte) bool) error) error {
 	type found struct {
 		r       Ref

@@ -253,8 +253,10 @@ func (rp *repair) repairBinding(name string, value []byte) bool {
 	return true
 }
 
-// repairBindingUsers is like repairBinding, for the record that lists a binding's users. It also deletes a record that
-// an older version left behind when it deleted an earlier queue with the same name.
+// repairBindingUsers is like repairBinding, for the record that lists a binding's users.
+//
+// Older broker versions leave this record behind when they delete a queue. If the record belongs to an earlier queue
+// with the same name, repairBindingUsers deletes it.
 func (rp *repair) repairBindingUsers(name string, value []byte) bool {
 	edit := change.Edit{Kind: change.EditDropRecord, Key: []byte(name)}
 	queue, _, _ := cutBinding(name[len(bindingUsersPrefix):])
@@ -267,7 +269,8 @@ func (rp *repair) repairBindingUsers(name string, value []byte) bool {
 	return true
 }
 
-// isBound reports whether the binding of a users record exists and has the queue ID. Call it before repairBinding.
+// isBound takes the name of a record that lists a binding's users. It reports whether that binding exists and refers to
+// the queue with the given ID. Call it before repairBinding.
 func (rp *repair) isBound(usersRecord string, id QID) bool {
 	name := bindingPrefix + usersRecord[len(bindingUsersPrefix):]
 	value, err := rp.store.Record(name)

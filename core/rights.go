@@ -49,7 +49,8 @@ func (c *Client) AuthorizeQueue(v access.Verb, name string) error {
 	return c.auditDenial(c.CheckQueue(v, name))
 }
 
-// CheckQueue is like AuthorizeQueue, but records nothing. Use it where a denial does not fail the client's request.
+// CheckQueue is like AuthorizeQueue, but does not record a denial in the audit log. Use it where a denial does not fail
+// the client's request.
 func (c *Client) CheckQueue(v access.Verb, name string) error {
 	if r := c.rights(); r != nil && !r.Queue(v, name) {
 		return &denial{c.principal.Name, "queue", v, name}
@@ -63,7 +64,7 @@ func (c *Client) AuthorizeTopic(v access.Verb, filter string) error {
 	return c.auditDenial(c.CheckTopic(v, filter))
 }
 
-// CheckTopic is like AuthorizeTopic, but records nothing.
+// CheckTopic is like AuthorizeTopic, but does not record a denial in the audit log.
 func (c *Client) CheckTopic(v access.Verb, filter string) error {
 	if r := c.rights(); r != nil && !r.Topic(v, filter) || v&access.Write != 0 && c.engine.events.reserved(filter) {
 		return &denial{c.principal.Name, "topic", v, filter}
@@ -75,7 +76,7 @@ func (c *Client) CheckTopic(v access.Verb, filter string) error {
 // frontend checks access to those itself.
 func (c *Client) authorize(v access.Verb, name string) error { return c.auditDenial(c.check(v, name)) }
 
-// check is like authorize, but records nothing.
+// check is like authorize, but does not record a denial in the audit log.
 func (c *Client) check(v access.Verb, name string) error {
 	if c.rights() == nil || c.ReservedQueue(name) {
 		return nil
@@ -86,7 +87,8 @@ func (c *Client) check(v access.Verb, name string) error {
 // Bindings, routes and move tasks forward messages on a client's behalf. Setting one up therefore requires the
 // permissions needed to forward by hand: Read on the source and Write on the destination.
 
-// authorizeBind checks that c may bind the queue to the given topic filter. The caller records a denial.
+// authorizeBind checks that c may bind the queue to the given topic filter. If permission is denied, the caller must
+// record that in the audit log.
 func (c *Client) authorizeBind(filter, name string) error {
 	if err := c.check(access.Manage|access.Write, name); err != nil {
 		return err
@@ -107,7 +109,8 @@ func (c *Client) authorizeMove(o *MoveOptions) error {
 }
 
 // authorizeConfigure checks a configuration change that adds a route or a dead-letter queue. The client needs the Read
-// permission on the named queue and the Write permission on each new destination. The caller records a denial.
+// permission on the named queue and the Write permission on each new destination. If permission is denied, the caller
+// must record that in the audit log.
 func (c *Client) authorizeConfigure(name string, from, to *QueueConfig) error {
 	if c.rights() == nil {
 		return nil
@@ -163,8 +166,10 @@ func (c *Client) authorizeDeclare(ctx context.Context, name string, cfg *QueueCo
 	if err == nil {
 		err = c.authorizeConfigure(name, new(QueueConfig), cfg)
 	}
-	// A full queue that rejects messages fails the publish. So can many FIFO queues, because their copies do not share a
-	// body and can exceed maxFanoutBytes.
+	// A subscription needs the Manage permission if it could make other clients' publishes fail. That can happen in two
+	// ways:
+	//   - Its queue uses OverflowReject and fills up.
+	//   - Its queue is FIFO. Each FIFO copy stores its own body, so many of them can exceed maxFanoutBytes.
 	if err == nil && cfg.Charge == ChargeSubscription && (cfg.Overflow == OverflowReject || cfg.Kind == KindFIFO) {
 		err = c.AuthorizeQueue(access.Manage, name)
 	}

@@ -9,10 +9,11 @@ import (
 	"github.com/leasemq/broker/core/selector"
 )
 
-// accessEpoch is the period between two calls of Engine.Reauthorize. Cached decisions are valid for one epoch.
+// accessEpoch is the period between two calls of Engine.Reauthorize. Cached ACL decisions are valid only within that
+// period. It is unrelated to the cluster's epoch.
 type accessEpoch struct {
 	ended     chan struct{}
-	unlimited bindingAccess // shared by all bindings that may collect every topic of their filter
+	unlimited bindingAccess // shared by all bindings whose users may read every topic that the filter matches
 }
 
 func newAccessEpoch() *accessEpoch {
@@ -30,7 +31,8 @@ func (e *Engine) Reauthorize() {
 	}
 	for _, q := range e.queues.all() {
 		q.mu.Lock()
-		// The queues of single sessions can be very numerous, and their messages are checked on delivery anyway.
+		// Wake the waiting receives, so that they check their permissions again. Skip queues that belong to a single
+		// session: there can be very many, and their messages are checked against the ACL on delivery anyway.
 		if q.memory == nil && !q.rec.Config.InOrder {
 			q.dispatch.wakeAll()
 		}
@@ -49,8 +51,8 @@ func (e *Engine) policy() *access.Policy {
 // AccessChanged returns a channel that is closed at the next call of [Engine.Reauthorize].
 func (c *Client) AccessChanged() <-chan struct{} { return c.engine.epoch.Load().ended }
 
-// AuthorizeSubscribe returns ErrForbidden unless c may read at least one topic that the filter matches. The client's
-// bindings and [Client.Retained] skip the other topics.
+// AuthorizeSubscribe returns ErrForbidden unless c may read at least one topic that the filter matches. The filter may
+// also match topics that c may not read. The client's bindings and [Client.Retained] skip those.
 func (c *Client) AuthorizeSubscribe(filter string) error {
 	return c.auditDenial(c.checkSubscribe(filter))
 }
@@ -68,9 +70,9 @@ func (c *Client) mayRead(topic string) bool {
 	return r == nil || topic == "" || r.Topic(access.Read, topic)
 }
 
-// AdmitDelivery reports whether c may read the topic of a message from its own subscription. The ACL may have changed
-// since the message was queued. If the result is false, the message is counted as discarded, and the caller must delete
-// it.
+// AdmitDelivery checks, just before a subscription delivers d, that the subscriber c may still read the message's
+// topic. The ACL may have changed since the message was queued. If the result is false, the message has been counted as
+// discarded, and the caller must delete it.
 //
 // AdmitDelivery takes no engine locks.
 func (c *Client) AdmitDelivery(d *Delivery) bool {
@@ -79,11 +81,12 @@ func (c *Client) AdmitDelivery(d *Delivery) bool {
 	}
 	c.engine.refused[refusedDenied].Add(1)
 	c.engine.discards.Add(discard.Denied, string(d.Topic), 1)
-	return c.AuthorizeTopic(access.Read, string(d.Topic)) == nil // records the denial
+	return c.AuthorizeTopic(access.Read, string(d.Topic)) == nil // called to record the denial in the audit log
 }
 
-// ReadableSelector returns a selector for the topics of the filter that c may read, or nil if it may read them all.
-// When several users share a subscription, the selector leaves the other messages for the users who may read them.
+// ReadableSelector is for a subscription that is shared by users with different permissions. It returns a selector that
+// matches only messages whose topics c may read, so that the others stay in the queue for other users. It returns nil
+// if c may read every topic that the filter matches.
 //
 // The result is valid until the channel from [Client.AccessChanged] is closed.
 func (c *Client) ReadableSelector(filter string) *selector.Selector {
@@ -102,8 +105,8 @@ const replyTopicPrefix = "$temp/"
 
 // authorizePublish checks that c may publish p.
 //
-// A client that knows the name of a live reply topic needs no permission to publish to it. Such a message cannot be
-// retained, and reaches only the topic's owner.
+// A client needs no permission to publish to a temporary reply topic that is still in use. Knowing the topic's name is
+// enough. A message allowed in this way cannot be retained, and reaches only the client that owns the topic.
 func (c *Client) authorizePublish(p *TopicPublish) error {
 	if c.principal.Broker && countExternal(p.Messages) == 0 {
 		return nil // the broker's own messages may use reserved topics
@@ -127,5 +130,6 @@ func (c *Client) isLiveReplyTopic(topic string) bool {
 	return false
 }
 
-// ownsReplyTopic reports whether the broker itself bound exactly this topic, as it does for the topic's owner.
+// ownsReplyTopic reports whether b delivers replies to the client that owns the given reply topic. The broker creates
+// that binding itself, so it has no users, and its filter is exactly the topic.
 func (b *binding) ownsReplyTopic(topic string) bool { return b.users == nil && b.Filter == topic }

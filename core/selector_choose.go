@@ -242,8 +242,8 @@ func (ss *selectorSet) nextHead(v *selectorCursor, now int64) (candidate, findRe
 			return c, foundOne
 		}
 		if c.index < 0 {
-			// The message does not match. Remembering that would keep cl from being freed, so forget it. The message is
-			// in memory, so testing it again is cheap.
+			// The message does not match. Do not cache that result, because cl cannot be freed while it caches
+			// anything. The message is in memory, so testing it again is cheap.
 			cl.headSeq = 0
 		}
 		v.leaveRing(0)

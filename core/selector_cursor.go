@@ -299,8 +299,8 @@ func (ss *selectorSet) onSpilled(le *lease) {
 	delete(ss.matches, le.seq)
 }
 
-// onDurable tests the selectors on the messages that have just become durable. Those are the messages whose sequence
-// numbers are above the last argument. It returns how many of them it assigned to waiters.
+// onDurable tests the selectors on the messages that have just become durable (sequence number > old). It returns how
+// many of those messages it assigned to waiting receives.
 func (ss *selectorSet) onDurable(lanes []*lane, old Seq) (reserved int) {
 	reserved = ss.onLaneDurable(ss.lanes.tail, old)
 	for _, l := range lanes {

@@ -55,7 +55,7 @@ func (e *Engine) Refused() Refused {
 	}
 }
 
-// Discarded returns how many messages were discarded for a reason since the engine was opened.
+// Discarded returns how many messages were discarded for the given reason since the engine was opened.
 func (e *Engine) Discarded(reason discard.Reason) int64 { return e.discards.Total(reason) }
 
 // CountDiscarded records that a frontend discarded n messages for the named queue or topic. It takes no engine locks.
@@ -64,7 +64,8 @@ func (c *Client) CountDiscarded(reason discard.Reason, destination string, n int
 	c.engine.discards.Add(reason, destination, n)
 }
 
-// discardReason returns the reason to count for a message that was dropped instead of being dead-lettered.
+// discardReason converts the reason for dead-lettering a message to a discard reason. It is used when the message is
+// dropped instead of being dead-lettered.
 func discardReason(reason DeadLetterReason, corrupt bool) discard.Reason {
 	switch {
 	case corrupt:

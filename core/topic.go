@@ -22,12 +22,14 @@ type TopicPublish struct {
 	From string
 	// Unreliable marks the messages as at-most-once (QoS 0). A binding can filter on this with BindingOptions.Accept.
 	Unreliable bool
-	// SkipFull discards the copy for a full queue with OverflowReject instead of failing the whole publish. Set it only
-	// if a failure cannot be reported to the publisher.
+	// SkipFull applies when a bound queue is full and uses OverflowReject. Normally the whole publish then fails. With
+	// SkipFull, only that queue's copy is discarded. Set it only if a failure cannot be reported to the publisher.
 	SkipFull bool
 
-	// Reply marks Topic as a temporary reply topic that the frontend handed out. If its owner has gone, the messages are
-	// dropped instead of being refused by the ACL, so that a requester cannot make the responder fail.
+	// Reply marks Topic as a temporary reply topic that the frontend created for a requester.
+	//
+	// Once the requester has disconnected, the ACL may no longer allow publishing to that topic. With Reply set, the
+	// messages are then dropped without an error, so that a requester cannot make the responder fail.
 	Reply bool
 
 	by        *Client // the publisher; see Tx.PublishTopicAs
@@ -47,7 +49,8 @@ type TopicResult struct {
 // It succeeds even if no queue is bound. It skips a queue for which the message is too large. If a queue with
 // OverflowReject is full, it stores nothing and returns ErrQueueFull, unless SkipFull is set.
 //
-// A message with a delay is stored, and goes to the queues that are bound when it is due. It counts as one match.
+// A delayed message is stored until it is due, and is then copied to the queues bound at that time. Its result reports
+// one matching queue.
 //
 // A FIFO queue needs a message group and a deduplication ID. If the group is missing, the topic is used. If the ID is
 // missing, the message is treated as unique, unless the queue uses content-based deduplication.
@@ -159,7 +162,8 @@ func (e *Engine) targets(p *TopicPublish) ([]target, error) {
 	var buf [16]*binding
 	bindings := e.bindings.tree.Append(buf[:0], p.Topic)
 	if e.events.reserved(p.Topic) {
-		// Like topics that start with '$', a plugin's topics do not match filters that start with a wildcard.
+		// A filter that starts with a wildcard never matches a topic reserved by a plugin. MQTT has the same rule for
+		// topics that start with '$'.
 		bindings = slices.DeleteFunc(bindings, func(b *binding) bool { return b.Filter[0] == '#' || b.Filter[0] == '+' })
 	}
 	targets := make([]target, 0, len(bindings))
@@ -180,7 +184,8 @@ func (e *Engine) targets(p *TopicPublish) ([]target, error) {
 	return dropFallbacks(targets), nil
 }
 
-// dropFallbacks applies BindingOptions.FallbackFor to targets, which are sorted by queue ID.
+// dropFallbacks removes each target whose BindingOptions.FallbackFor names a queue that is also a target. The targets
+// must be sorted by queue ID.
 func dropFallbacks(targets []target) []target {
 	for i, t := range targets {
 		if id := t.Options.FallbackFor; id != 0 {

@@ -23,10 +23,10 @@ const (
 	MaxBindingOptionBytes = 64 << 10 // combined size of NoLocal and Data
 )
 
-// Binding subscribes a queue to the topics that match a filter. The queue gets one copy of a message even if
-// several of its bindings match. Bindings survive a purge and are deleted with the queue.
+// Binding subscribes a queue to the topics that match a filter. The queue gets one copy of a message even if several of
+// its bindings match. Bindings survive a purge and are deleted with the queue.
 //
-// A binding made by a client collects only the topics that the current ACL lets that client read.
+// If a client created the binding, the queue gets messages only from topics that the current ACL lets that client read.
 type Binding struct {
 	Filter  string // topic filter; package match describes the syntax
 	Queue   string
@@ -42,13 +42,16 @@ type BindingOptions struct {
 	Selector string
 	QoS      uint8  // stored on behalf of the frontend
 	Data     []byte // opaque frontend data
-	// FallbackFor, if set, is the ID of another queue. The binding skips the messages that match that queue's bindings,
-	// which must not use selectors. A subscriber that reads both queues then gets one copy, even while bindings change.
-	// Only bindings of memory queues can use this option.
+	// FallbackFor prevents duplicates for a subscriber that reads two queues. Set it to the ID of the other queue. This
+	// binding then skips any message that matches a binding of that queue, so the subscriber gets one copy even while
+	// bindings change.
+	//
+	// Only a binding of a memory queue can use this option. The other queue's bindings must not use selectors.
 	FallbackFor QID
 }
 
-// SelectNothing is the selector for a binding that only stores frontend data.
+// SelectNothing is a selector that matches no message. Use it for a binding that exists only to store a frontend's
+// data.
 const SelectNothing = "FALSE"
 
 // Accept says whether a binding takes at-most-once (QoS 0) publishes, all other publishes, or both. The values are
@@ -83,7 +86,7 @@ func (b *Binding) After() string { return b.record()[len(bindingPrefix):] }
 type binding struct {
 	Binding
 	id      QID    // permanent ID of the bound queue (Queue.ID)
-	batch   uint64 // batch that stores the binding
+	batch   uint64 // number of the commit batch that writes the binding to storage
 	sel     *selector.Selector
 	users   []bindingUser // clients who created the binding; nil if the ACL does not restrict it
 	access  atomic.Pointer[bindingAccess]
@@ -154,7 +157,7 @@ func decodeBinding(name string, v []byte) (*binding, error) {
 	return b, nil
 }
 
-// cutBinding splits a record name into queue and filter.
+// cutBinding splits the name of a stored binding record into the queue name and the topic filter.
 func cutBinding(name string) (queue, filter string, ok bool) {
 	length, rest, _ := strings.Cut(name, "/")
 	n, err := strconv.ParseUint(length, 16, 16)

@@ -12,18 +12,20 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// A binding remembers the users who created it, and collects only the topics that at least one of them may read.
+// A binding remembers the users who created it. It copies a message to its queue only if at least one of them may read
+// the message's topic.
 //
-// The users are stored in a second record, because older versions reject a binding record with more fields. Those
-// versions do not delete the second record. It therefore includes the queue's ID, so that it cannot apply to a later
-// queue with the same name.
+// The users are stored in a second record, because older versions reject a binding record with extra fields. If an
+// older version deletes the queue, it leaves that second record behind. The record therefore includes the queue's ID,
+// so that it cannot apply to a later queue with the same name.
 const (
 	bindingUsersPrefix  = "binders/"
 	bindingUsersVersion = 1
 	maxBindingUsers     = 64
 )
 
-// bindingUser holds the parts of a Principal that are needed to authorize it while it is offline.
+// bindingUser identifies a client that created a binding. It holds enough of the client's Principal to check the ACL
+// while the client is offline.
 type bindingUser struct {
 	name, clientID string
 	groups         []string
@@ -34,19 +36,22 @@ func (u bindingUser) equal(o bindingUser) bool {
 	return u.name == o.name && u.clientID == o.clientID && u.listed == o.listed && slices.Equal(u.groups, o.groups)
 }
 
-// bindingUsers returns the users of a new binding made by c. It returns nil if c has no access that could be revoked.
+// bindingUsers returns the users to record in a new binding that c creates. It returns nil if the binding needs no ACL
+// checks: c is the broker itself, or c is anonymous and there is no ACL.
 func (c *Client) bindingUsers() []bindingUser {
 	p, e := &c.principal, c.engine
 	if p.Broker || p.Name == "" && e.policy() == nil {
 		return nil
 	}
-	// A credential that is no longer valid may belong to a user who was removed a moment ago.
+	// Record whether Options.HasUser knows this user, so that removing the user later disables the binding. The user
+	// may have been removed just before this call. The credential is then no longer valid, so treat that case as a
+	// known user too.
 	listed := e.hasUser != nil && p.Valid != nil && (e.hasUser(p.Name) || !p.Valid())
 	return []bindingUser{{name: p.Name, clientID: p.ClientID, groups: p.Groups, listed: listed}}
 }
 
-// inheritUsers is called when b, which c has just made, replaces old. It keeps the earlier users, so that a user with
-// fewer permissions does not reduce what the queue collects for them.
+// inheritUsers is called when client c replaces an existing binding with b. It copies the old binding's users to b.
+// Otherwise, if c has fewer permissions than those users, the queue would stop getting messages that they may read.
 func (b *binding) inheritUsers(c *Client, old *binding) {
 	if old != nil && old.users == nil && old.Origin != OriginSTOMP && b.Origin == OriginSTOMP && !c.principal.Broker {
 		b.Origin = old.Origin // an operator's binding must not look as if a client had made it
@@ -54,9 +59,10 @@ func (b *binding) inheritUsers(c *Client, old *binding) {
 	switch {
 	case old == nil || b.users == nil:
 	case old.hasUnknownUser(c):
-		// The client becomes the first known user.
+		// The old binding's creator was never recorded, so c becomes its only user.
 	case b.Options.Selector != old.Options.Selector || b.Options.Accept != old.Options.Accept:
-		// The binding now selects different messages, and must not collect those with another user's permissions.
+		// The client changed which messages the binding selects. Do not keep the earlier users, or the client could use
+		// their permissions to get messages that it may not read.
 	case old.users == nil:
 		b.users = nil
 	default:
@@ -64,8 +70,8 @@ func (b *binding) inheritUsers(c *Client, old *binding) {
 	}
 }
 
-// hasUnknownUser reports whether a client bound an ordinary queue without being recorded, as happened in older versions.
-// Only STOMP clients could do that.
+// hasUnknownUser reports whether a client created b, but the broker does not know which one. Older versions did not
+// record who bound a topic to an ordinary queue. Only STOMP clients could create such bindings.
 func (b *binding) hasUnknownUser(c *Client) bool {
 	return b.users == nil && b.Origin == OriginSTOMP && b.session == nil && !c.ReservedQueue(b.Queue)
 }
@@ -84,18 +90,18 @@ func (b *binding) withUser(c *Client, u bindingUser) []bindingUser {
 	case len(users) < maxBindingUsers:
 		return append(users, u)
 	case c.ReservedQueue(b.Queue):
-		return nil // collect everything; the frontend still checks each delivery
+		return nil // too many users to list, so allow all topics; the frontend checks each delivery
 	}
 	return append(users[1:], u)
 }
 
-// bindingAccess caches which topics a binding may collect.
+// bindingAccess caches an ACL decision: the topics whose messages a binding may copy to its queue.
 type bindingAccess struct {
 	epoch  *accessEpoch
 	rights []*access.Rights // one entry for each user who may read some topics of the filter
 }
 
-// authorized reports whether b may collect the messages of p.
+// authorized reports whether the ACL allows b to copy the messages of publish p to its queue.
 func (b *binding) authorized(e *Engine, p *TopicPublish) bool {
 	if p.ownerOnly && strings.HasPrefix(p.Topic, replyTopicPrefix) { // an interceptor may have changed the topic
 		return b.ownsReplyTopic(p.Topic)
@@ -120,7 +126,8 @@ func (b *binding) authorized(e *Engine, p *TopicPublish) bool {
 	return false
 }
 
-// evaluate applies the current ACL to each of b's users that still exists.
+// evaluate works out which topics b may copy under the current ACL. It combines the permissions of b's users, ignoring
+// any user who has been removed.
 func (b *binding) evaluate(e *Engine, epoch *accessEpoch) *bindingAccess {
 	if b.users == nil {
 		return b.evaluateUnknownUser(e, epoch)
@@ -145,8 +152,9 @@ func (b *binding) evaluate(e *Engine, epoch *accessEpoch) *bindingAccess {
 	return &bindingAccess{epoch: epoch, rights: rights}
 }
 
-// evaluateUnknownUser applies the current ACL to everyone who could have created b. In case of doubt, the binding
-// collects everything, so that an upgrade loses no messages.
+// evaluateUnknownUser authorizes a binding that an older version stored without recording its creator. It applies the
+// current ACL to every user who could have created b. In case of doubt, the binding may read every topic, so that an
+// upgrade loses no messages.
 func (b *binding) evaluateUnknownUser(e *Engine, epoch *accessEpoch) *bindingAccess {
 	policy := e.policy()
 	if policy == nil || !b.hasUnknownUser(e.resolver.broker) {
@@ -165,8 +173,9 @@ func (b *binding) evaluateUnknownUser(e *Engine, epoch *accessEpoch) *bindingAcc
 	return a
 }
 
-// ResumeBindings records c as a user of every binding of a reserved queue. Call it when a client resumes a stored
-// subscription: the user's groups may have changed, and older versions did not record users at all.
+// ResumeBindings records c as a user of every binding of the named internal queue. Call it when a client resumes a
+// stored subscription. The stored user may be outdated, because the user's groups can change. It may also be missing,
+// because older versions did not record users.
 func (c *Client) ResumeBindings(ctx context.Context, name string) error {
 	e, self := c.engine, c.bindingUsers()
 	if self == nil || !c.ReservedQueue(name) {
@@ -198,7 +207,8 @@ func (c *Client) ResumeBindings(ctx context.Context, name string) error {
 	return wait(ctx, done)
 }
 
-// hasStoredUser reports whether users are stored for the queue's bindings, and u is always among them.
+// hasStoredUser reads the stored user lists of a queue's bindings. It reports whether there is at least one list and
+// every list includes u.
 func hasStoredUser(store change.Catalog, queue string, u bindingUser) (found bool) {
 	err := store.Records((&Binding{Queue: queue}).usersRecord(), "", func(name string, value []byte) bool {
 		stored, err := decodeBindingUsers(name, value)

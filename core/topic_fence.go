@@ -5,10 +5,11 @@ import (
 	"sync/atomic"
 )
 
-// publishFence lets a new subscriber wait for the publishes that may have missed its binding.
+// publishFence keeps a new subscriber from missing an update of a retained message.
 //
-// A publish looks up bindings before it joins a commit. A client that subscribed and read the retained message between
-// those two steps would get the old message and never the new one.
+// A publish first looks up the topic's bindings and then joins a commit batch. Suppose that a client subscribes and
+// reads the retained message between those two steps. It would get the old message and never the new one. The fence
+// lets that client first wait for the publishes that are in progress.
 type publishFence struct {
 	waiting sync.Mutex // serializes calls of wait
 	// Each publish holds a read lock. There are two locks, so that new publishes can use one while the other is drained.
@@ -26,7 +27,7 @@ func (f *publishFence) enter() *sync.RWMutex {
 	}
 }
 
-// wait blocks until every publish that has already entered has joined a commit or failed.
+// wait blocks until every publish that has already called enter has either been added to a commit batch or failed.
 func (f *publishFence) wait() {
 	f.waiting.Lock()
 	defer f.waiting.Unlock()

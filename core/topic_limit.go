@@ -12,11 +12,13 @@ const (
 	maxFanoutBytes = 64 << 20
 	// editOverhead estimates the space that a message takes in a Change in addition to its record.
 	editOverhead = 32
-	// maxExclusionRounds limits the work spent on making one publish or transaction fit.
+	// maxExclusionRounds limits how often excludeSubscriptions runs to bring one publish or transaction within
+	// maxFanoutBytes.
 	maxExclusionRounds = 64
 )
 
-// storedBytes returns the size of d in a Change, assuming that its body is shared if possible. It also returns that body.
+// storedBytes returns how many bytes the message copy d adds to a Change. If d can share its body with other copies,
+// the size excludes the body, and the second result is that shared body.
 func (d *pendingMessage) storedBytes() (int, *sharedBody) {
 	if d.share == nil || &d.rec[0] != &d.share.base[0] {
 		return editOverhead + len(d.rec), nil
@@ -50,8 +52,9 @@ func storedBytes(parts []queueOps) (total int) {
 
 // count records that n bytes of messages were added to l, and keeps the total within maxFanoutBytes.
 //
-// A user must not be able to make other users' publishes fail by subscribing many times. If the total is too large,
-// count therefore excludes subscriptions. It returns ErrTooLarge only if that does not help.
+// Each subscription adds a copy, so a user with many subscriptions could push other users' publishes over the limit. To
+// prevent that, count drops the copies for some subscriptions (see excludeSubscriptions). It returns ErrTooLarge only
+// if the total is still too large.
 func (l *queueOpsList) count(n int) error {
 	for l.bytes += n; l.bytes > maxFanoutBytes; l.bytes = storedBytes(l.parts) {
 		if l.rounds++; l.rounds > maxExclusionRounds || !l.excludeSubscriptions() {
@@ -61,8 +64,11 @@ func (l *queueOpsList) count(n int) error {
 	return nil
 }
 
-// excludeSubscriptions finds the user whose subscriptions take the most space, and limits every user to half of that.
-// Newer subscriptions lose their copies first, and a user's oldest one never does. It reports whether any were excluded.
+// excludeSubscriptions shrinks a publish that has too many copies by skipping some subscriptions. It reports whether it
+// skipped any.
+//
+// It adds up the size of the copies for each user, and limits every user to half of the largest total. A user's newest
+// subscriptions are skipped first, and the oldest one is never skipped.
 func (l *queueOpsList) excludeSubscriptions() bool {
 	type candidate struct {
 		*queueOps
@@ -96,7 +102,8 @@ func (l *queueOpsList) excludeSubscriptions() bool {
 	return largest > 0
 }
 
-// excludable returns the creator of p's queue, if the queue is another user's stored subscription that may drop messages.
+// excludable reports whether an oversized publish may skip p's queue, and returns the user who created that queue. The
+// queue must be a stored subscription that uses OverflowDropOldest and does not belong to the publisher.
 func (p *queueOps) excludable(publisher *Client) (user string, ok bool) {
 	rec := p.q.shared.Load()
 	if rec.Creator == nil || *rec.Creator == publisher.principal.Name || rec.Config.Overflow != OverflowDropOldest {

@@ -29,13 +29,15 @@ type retainedStore struct {
 	usage    retainedUsage
 	fence    publishFence
 
-	// wrote lets the sweep detect that a retained message may have been replaced. It is indexed by a hash of the topic,
-	// and holds the number of the newest batch that wrote such a topic. The sequencer lock guards it.
+	// The expiry sweep must not delete a retained message that was replaced during its scan. To detect that,
+	// wrote[hash(topic)] holds the number of the newest commit batch that wrote a topic with that hash. The sequencer
+	// lock guards the array.
 	wrote  [retainedSlots]uint64
 	expiry atomic.Int64 // no retained message expires before this time; 0 forces a sweep
 }
 
-// retainsNow reports whether the publish sets the topic's retained message. A delayed message does so when it is due.
+// retainsNow reports whether the publish sets the topic's retained message immediately. A delayed message is retained
+// only when its delay ends.
 func (f *fanout) retainsNow() bool {
 	return f.publish.Retain && (len(f.msgs) == 0 || f.msgs[len(f.msgs)-1].Delay <= 0)
 }
@@ -80,7 +82,8 @@ func (t *retainedStore) put(batch *commitBatch, topic string, rec []byte) {
 // callback runs without locks. Retained sees all earlier publishes and may see concurrent ones. It skips the topics
 // that the client may not read.
 //
-// A client that calls Bind and then Retained gets a concurrently published message in at least one of the two ways.
+// A client that calls Bind and then Retained cannot miss a retained message that is published at the same time. It gets
+// the message through the binding, from Retained, or both.
 func (c *Client) Retained(ctx context.Context, filter string, visit func(topic string, m *Stored) bool) error {
 	return c.RetainedAfter(ctx, filter, "", visit)
 }

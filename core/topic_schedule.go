@@ -11,8 +11,8 @@ import (
 
 const (
 	schedulePrefix = "$scheduled/"
-	// scheduleQueue holds delayed topic messages until they are due. It is an ordinary stored queue, so an older
-	// version keeps its messages, although it does not publish them.
+	// scheduleQueue holds delayed topic messages until they are due. It is an ordinary stored queue, so its messages
+	// survive a downgrade to a broker version without this feature. That version does not publish them.
 	scheduleQueue = schedulePrefix + "topics"
 	// scheduleAttribute names the system attribute that holds the options of a delayed publish.
 	scheduleAttribute = "scheduled-publish"
@@ -29,7 +29,7 @@ type scheduler struct {
 	created chan struct{} // signaled when the queue is created, which happens again if an operator deletes it
 }
 
-// resume starts the scheduler if an earlier run has used it.
+// resume starts the scheduler at startup if a delayed message was published in an earlier run of the engine.
 func (s *scheduler) resume(e *Engine) error {
 	s.client, s.created = e.Client(Principal{Broker: true}), make(chan struct{}, 1)
 	qid, err := e.store.QueueID(scheduleQueue)
@@ -61,7 +61,8 @@ func (s *scheduler) queue() (*queue, error) {
 	return e.queue(scheduleQueue)
 }
 
-// hold appends the operations that store the delayed messages of f, if there are any.
+// hold sets aside the delayed messages of topic publish f until they are due. It appends to parts the operations that
+// store them in the scheduler's queue.
 func (s *scheduler) hold(parts []queueOps, f *fanout) (_ []queueOps, err error) {
 	var held queueOps
 	for i := range f.msgs {
@@ -84,11 +85,13 @@ func (s *scheduler) hold(parts []queueOps, f *fanout) (_ []queueOps, err error) 
 	if held.q, err = s.queue(); err != nil {
 		return nil, err
 	}
-	// An operator could have bound the queue to the topic, and a queue must not appear twice.
+	// A queue may appear in parts only once. If an operator has bound the scheduler's own queue to this topic, it is
+	// already there, so remove that entry first.
 	return append(slices.DeleteFunc(parts, func(p queueOps) bool { return p.q == held.q }), held), nil
 }
 
-// scheduledFlags lists the options that are stored as bits, lowest first. The order is persisted.
+// scheduledFlags returns pointers to the boolean options of a scheduled publish. Option i is stored as bit i, so the
+// order must not change.
 func scheduledFlags(p *TopicPublish, by *Principal) []*bool {
 	return []*bool{&p.Retain, &p.Unreliable, &p.ownerOnly, &by.Broker}
 }
@@ -105,7 +108,8 @@ func encodeScheduled(p *TopicPublish) Attribute {
 	return Attribute{Kind: AttributeSystem, Name: scheduleAttribute, Value: value}
 }
 
-// decode restores the request that hold stored. It returns nil if the message entered the queue in another way.
+// decode rebuilds the original topic publish from a message that scheduler.hold stored. It returns nil if something
+// else put the message in the scheduler's queue.
 func (s *scheduler) decode(d *Delivery) *TopicPublish {
 	e := s.client.engine
 	m := Message{
@@ -173,18 +177,21 @@ func (s *scheduler) publish(d *Delivery) error {
 	return s.settle(tx, Settlement{Receipt: d.Receipt, Action: action})
 }
 
-// retry makes a message due again later, so that one full queue does not hold up the messages of other topics.
+// retry postpones a delayed message that could not be published, for example because a bound queue is full. The
+// scheduler can then go on with the messages of other topics.
 func (s *scheduler) retry(d *Delivery) {
 	life := s.client.engine.life
 	delay := min(time.Duration(d.State.Receives)*time.Second, maxScheduleBackoff)
 	release := Settlement{Receipt: d.Receipt, Action: SettleRelease, Delay: delay}
-	// The primary lease may recover. Any other error means that the message is gone or that the engine has stopped.
+	// Retry after ErrNotPrimary, because the node may still renew its lease as primary. Any other error means that the
+	// message is gone or that the engine has stopped.
 	for errors.Is(s.settle(s.client.Begin(), release), ErrNotPrimary) && !life.stopped() {
 		life.sleep(time.Second, nil)
 	}
 }
 
-// settle adds a settlement to tx and commits it without waiting. A commit that fails later stops the engine.
+// settle adds a settlement to tx and commits tx without waiting. The result need not be checked, because a failed
+// commit stops the engine.
 func (s *scheduler) settle(tx *Tx, settlement Settlement) error {
 	if err := tx.Settle(scheduleQueue, settlement); err != nil {
 		return err

@@ -2,15 +2,18 @@ package core
 
 import "slices"
 
-// VirtualBindings returns the bindings that a queue gets because of its name; see Options.VirtualTopics.
+// VirtualBindings returns the bindings that a queue gets because its name matches a rule in Options.VirtualTopics.
 //
-// Declare creates them with the queue. A frontend should also bind them when a client subscribes to the queue, because
-// the queue may be older than the rule, and because a binding collects only the topics that its users may read.
+// Declare creates these bindings with the queue. A frontend should bind them again when a client subscribes, for two
+// reasons:
+//   - The queue may have been created before the rule was added.
+//   - A binding copies only topics that its creators may read, and binding again adds this client as a creator.
 func (c *Client) VirtualBindings(queue string) []Binding { return c.appendVirtualBindings(nil, queue) }
 
-// ApplyVirtualDefaults makes a new consumer queue of a virtual topic drop its oldest messages when it is full, so that
-// an absent consumer cannot block the topic. It ignores other queues. A frontend calls it before applying the settings
-// of the operator and the client.
+// ApplyVirtualDefaults sets the defaults for a new queue that consumes a virtual topic, and ignores other queues. Such
+// a queue drops its oldest messages when it is full, so that an absent consumer cannot block publishers.
+//
+// A frontend calls ApplyVirtualDefaults before it applies the operator's and the client's settings.
 func (c *Client) ApplyVirtualDefaults(queue string, cfg *QueueConfig) {
 	if len(c.VirtualBindings(queue)) > 0 {
 		cfg.Overflow = OverflowDropOldest

@@ -22,7 +22,8 @@ type Tx struct {
 	done     bool
 	rerouted bool // an interceptor changed the target of an operation
 	topics   []TopicResult
-	// alreadyStored exempts the messages from the store's size limit. They cannot be consumed until they are published.
+	// alreadyStored is set when the transaction publishes delayed topic messages that have become due. They are exempt
+	// from the store's size limit: they already take up space, and consumers cannot free it until they are published.
 	alreadyStored bool
 }
 
@@ -218,7 +219,7 @@ type queueOpsList struct {
 	index     map[*queue]int
 	retain    []*fanout // topic publishes with Retain set
 	bytes     int       // total size of all messages
-	rounds    int       // calls of excludeSubscriptions
+	rounds    int       // number of times that excludeSubscriptions has run
 }
 
 func newQueueOpsList(publisher *Client) queueOpsList {

@@ -8,13 +8,14 @@ import (
 	"time"
 )
 
-// SmallBytes is the largest allocation that does not wait when the pool is above its capacity.
+// SmallBytes is the size limit for small allocations. When the pool is above its capacity, only larger allocations have
+// to wait.
 const SmallBytes = 64 << 10
 
 const (
 	maxWait = 10 * time.Second
-	// An account updates the pool only after it has changed by reportBytes. Most small messages therefore touch no
-	// state that connections share.
+	// An account reports its usage to the pool only once the usage has changed by reportBytes. Most small messages
+	// therefore do not touch the counters that all connections share.
 	reportBytes = 4 << 10
 )
 
@@ -27,13 +28,13 @@ type Account struct {
 	evicted    atomic.Bool
 
 	mu       sync.Mutex           // held while writing the fields below
-	reported atomic.Int64         // bytes that the totals of the pool and the user include
+	reported atomic.Int64         // usage as last reported to the pool's and the user's totals
 	user     atomic.Pointer[user] // nil after Close
 	gone     chan struct{}        // closed on eviction; created by the first wait
 }
 
-// Open returns an account that belongs to the anonymous user and starts with the given number of bytes. A nil pool
-// returns a nil account.
+// Open returns a new account whose usage starts at the given number of bytes. It belongs to the anonymous user until
+// SetUser is called. A nil pool returns a nil account.
 //
 // If the account is evicted, the pool calls disconnect once, possibly after Close. That function must end the
 // connection without blocking.
@@ -69,7 +70,7 @@ func (a *Account) SetUser(name string) {
 	}
 }
 
-// Close returns all of the account's memory to the pool. Later charges have no effect.
+// Close returns all of the account's memory to the pool. Memory added to the account afterward is not counted.
 func (a *Account) Close() {
 	if a == nil {
 		return
@@ -107,7 +108,8 @@ func (a *Account) leaveLocked() bool {
 	return true
 }
 
-// Add charges n bytes even if memory is short. A negative n releases memory. The caller may hold any lock.
+// Add adds n bytes to the account's usage, even if memory is short. A negative n releases memory. It is safe to call
+// Add while holding any lock.
 func (a *Account) Add(n int) {
 	if a == nil || n == 0 {
 		return
@@ -121,7 +123,8 @@ func (a *Account) report() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	u := a.user.Load()
-	// Repeat, because a concurrent Add may have compared its result with the previous value of a.reported.
+	// A concurrent Add may have seen the old value of a.reported and wrongly concluded that it had nothing to report.
+	// So check again after each update.
 	for u != nil {
 		change := a.used.Load() - a.reported.Load()
 		if max(change, -change) < reportBytes {
@@ -144,8 +147,9 @@ func (a *Account) OverShare() bool {
 
 func (a *Account) paused() bool { return a.pool.used.Load() > a.pool.ceiling }
 
-// Throttle waits like Reserve while the pool is above its ceiling and the user is over its share. Call it before an
-// operation that may charge a large amount without a reservation.
+// Throttle slows down a heavy user when memory is very short. If the pool is above its hard limit (the ceiling) and
+// OverShare is true, it waits as Reserve does. Call it before an operation that may use a lot of memory without
+// reserving it first.
 func (a *Account) Throttle(ctx context.Context) error {
 	if !a.OverShare() || !a.paused() {
 		return nil
@@ -157,8 +161,8 @@ func (a *Account) Throttle(ctx context.Context) error {
 	return err
 }
 
-// TryReserve charges n bytes if they are available now, and reports whether it did. An account that has not been
-// evicted may always grow to SmallBytes.
+// TryReserve adds n bytes to the account's usage if that much memory is available now, and reports whether it did. An
+// account that has not been evicted may always grow to SmallBytes.
 func (a *Account) TryReserve(n int) bool {
 	if a != nil && (a.evicted.Load() || a.paused() && a.used.Load()+int64(n) > SmallBytes || n > SmallBytes && a.OverShare()) {
 		return false
@@ -167,8 +171,11 @@ func (a *Account) TryReserve(n int) bool {
 	return true
 }
 
-// Reserve charges n bytes, waiting for them if necessary. It returns ErrExhausted after 10 seconds or if the account
-// is evicted. If n is 0, it only waits until the pool is below its ceiling; do that before reading more requests.
+// Reserve adds n bytes to the account's usage, first waiting for free memory if necessary. It returns ErrExhausted
+// after 10 seconds or if the account is evicted.
+//
+// If n is 0, Reserve only waits until the pool is below its hard limit (the ceiling). Call it that way before reading
+// more requests from a client.
 func (a *Account) Reserve(ctx context.Context, n int) error {
 	if a.TryReserve(n) {
 		return nil

@@ -2,12 +2,15 @@ package budget
 
 import "sync"
 
-// ledgerStep is the unit, in objects, in which a [Ledger] counts. An entry may always hold fewer objects than this, and
-// takes the ledger's lock only once per step.
+// ledgerStep is the granularity of a [Ledger], which counts objects in blocks of this many. An Entry therefore takes
+// the ledger's lock only once per block. An Entry with less than one block is never refused.
 const ledgerStep = 128
 
-// Ledger limits a kind of object that belongs to a queue instead of a connection, such as message groups. One owner may
-// take three quarters of the capacity that the other owners leave. It is safe for concurrent use.
+// Ledger limits the number of objects of one kind, such as message groups. It is for objects that belong to queues, and
+// so cannot be counted in a connection's Account. It is safe for concurrent use.
+//
+// An owner may use up to three quarters of the capacity that other owners are not using. For example, if the capacity
+// is 10,000 and others use 2,000, it may use 6,000.
 type Ledger struct {
 	Capacity int // in objects; 0 means no limit
 
@@ -16,7 +19,8 @@ type Ledger struct {
 	owners map[Owner]int
 }
 
-// Owner identifies a user or, if the user is unknown, a single queue.
+// Owner says whose share of a [Ledger] an Entry counts toward. That is normally a user. If the user is unknown, the
+// queue is its own owner.
 type Owner struct{ User, Queue string }
 
 // Entry holds the number of objects that a [Ledger] counts for one queue. It is not safe for concurrent use.

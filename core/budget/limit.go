@@ -34,13 +34,14 @@ type Claim struct {
 	user  *userLimit // nil if the claim is empty or has no account
 }
 
-// TryResize changes the size of c, which belongs to the user of account a, and reports whether there was enough memory.
-// Shrinking always succeeds. If a is nil, only the total is limited.
+// TryResize grows or shrinks claim c to the given size, and reports whether there was enough memory. Shrinking always
+// succeeds. The claim counts toward the share of the account's user. If the account is nil, only the overall limit
+// applies.
 func (l *Limit) TryResize(c *Claim, a *Account, size int64) bool {
 	return l.resize(c, a, size, (*semaphore.Weighted).TryAcquire)
 }
 
-// Resize is like TryResize, but waits for memory until ctx ends, for at most 10 seconds.
+// Resize is like TryResize, but waits for memory to become free. It gives up when ctx ends or after 10 seconds.
 func (l *Limit) Resize(ctx context.Context, c *Claim, a *Account, size int64) bool {
 	if l.TryResize(c, a, size) {
 		return true
@@ -63,7 +64,7 @@ func (l *Limit) resize(c *Claim, a *Account, size int64, acquire func(*semaphore
 	case more < 0:
 		l.all.Release(-more)
 		c.user.release(-more)
-	case c.user != nil && !acquire(c.user.Weighted, more): // wait here first, so that other users do not queue behind c
+	case c.user != nil && !acquire(c.user.Weighted, more): // per-user limit first, so a user at that limit blocks no one else
 		return false
 	case !acquire(l.all, more):
 		c.user.release(more)

@@ -2,9 +2,9 @@
 //
 // Each connection has an [Account] in the node's [Pool], and charges its buffers, memory queues and subscriptions to
 // that account. The pool responds to a shortage in three steps:
-//  1. Above its capacity, large allocations wait, unless their user holds little memory.
-//  2. If the shortage lasts, the largest connections of the user who holds the most memory are evicted.
-//  3. At the ceiling, which is a quarter above the capacity, eviction starts at once, and only small accounts
+//  1. When usage exceeds the pool's capacity, large allocations wait, except for users who hold little memory.
+//  2. If the shortage lasts, the pool evicts (closes) the largest connections of the user with the most memory.
+//  3. When usage reaches the ceiling (125% of the capacity), eviction starts at once, and only small accounts
 //     may grow.
 package budget
 
@@ -23,7 +23,7 @@ const (
 	evictAfter    = 500 * time.Millisecond // how long a shortage may last before connections are evicted
 	pollInterval  = 5 * time.Millisecond   // used only during a shortage
 	warnInterval  = 10 * time.Second
-	sizeClassStep = 128 << 10 // among connections of about the same size, the newest is evicted first
+	sizeClassStep = 128 << 10 // sizes are compared in steps of this many bytes; ties evict the newest connection
 )
 
 // ErrExhausted means that a request was refused, or a connection closed, for lack of memory.
@@ -34,7 +34,7 @@ type Pool struct {
 	capacity, ceiling int64
 	log               *slog.Logger
 	wake              chan struct{} // tells Run to look for connections to evict
-	turn              chan struct{} // held by the oldest of the large allocations that are waiting
+	turn              chan struct{} // a lock that makes large allocations wait for memory one at a time, oldest first
 
 	used             atomic.Int64
 	recovered        atomic.Bool // usage has fallen to the capacity since Run last checked
@@ -54,7 +54,8 @@ type user struct {
 	accounts map[*Account]struct{} // guarded by Pool.mu
 }
 
-// NewPool returns a pool with the given capacity in bytes. It closes connections only while [Pool.Run] is running.
+// NewPool returns a pool with the given capacity in bytes. The caller must start [Pool.Run], or the pool cannot close
+// connections to free memory.
 func NewPool(capacity int64, log *slog.Logger) *Pool {
 	return &Pool{
 		capacity: capacity, ceiling: capacity + capacity/4, log: log,
@@ -146,13 +147,13 @@ func (p *Pool) largestUser() (name string) {
 	return name
 }
 
-// reclaimLocked evicts enough accounts to free an eighth of the capacity. Each one is the largest account of the user
-// who holds the most memory at that point.
+// reclaimLocked evicts enough accounts to free an eighth of the capacity. It repeatedly finds the user who holds the
+// most memory and evicts that user's largest account.
 func (p *Pool) reclaimLocked() {
 	type candidate struct {
 		account *Account
 		size    int64
-		rank    int64 // memory that the user still holds when this account is next in line
+		rank    int64 // memory that the user would hold once its accounts sorted before this one are evicted
 	}
 	var all []candidate
 	before, leaving := p.used.Load(), int64(0)
@@ -183,7 +184,7 @@ func (p *Pool) reclaimLocked() {
 	slices.SortFunc(all, func(a, b candidate) int { return cmp.Compare(b.rank, a.rank) })
 	for ; len(all) > 0 && remaining > p.capacity-p.capacity/8; all = all[1:] {
 		if all[0].size < sizeClassStep && remaining <= p.capacity-p.capacity/64 {
-			break // close no more ordinary connections than necessary
+			break // only small accounts remain, and usage is already just below the capacity
 		}
 		p.evictLocked(all[0].account)
 		remaining -= all[0].size

@@ -26,8 +26,10 @@ func (s *sharedBuffers) add(b []byte, n int) int {
 	return n
 }
 
-// Hold charges a buffer that other accounts may also hold, such as a message with many subscribers, plus the given
-// overhead in bytes. Every Hold needs a matching Release, even if the account is closed.
+// Hold adds the size of buffer b, plus overhead bytes, to the account's usage. Other accounts may hold the same buffer,
+// as when a message has many subscribers. The pool counts a large shared buffer only once.
+//
+// Every Hold needs a matching Release, even if the account is closed.
 func (a *Account) Hold(b []byte, overhead int) {
 	if a != nil && len(b) >= minSharedBytes && a.pool.shared.add(b, 1) > 1 {
 		a.pool.add(-int64(len(b)))

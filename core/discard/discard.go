@@ -43,14 +43,15 @@ type Counter struct {
 	log      *slog.Logger
 	start    time.Time
 	totals   [NumReasons]atomic.Int64
-	nextWarn [NumReasons]atomic.Int64 // nanoseconds since start
-	nextFull atomic.Int64             // like nextWarn, for WarnFull
+	nextWarn [NumReasons]atomic.Int64 // earliest time of the next warning, in nanoseconds since start
+	nextFull atomic.Int64             // earliest time at which WarnFull logs again, in nanoseconds since start
 }
 
 // NewCounter returns a Counter that writes its warnings to log.
 func NewCounter(log *slog.Logger) *Counter { return &Counter{log: log, start: time.Now()} }
 
-// Add counts n messages that were meant for a queue or topic. Unless they expired, it also logs a rate-limited warning.
+// Add counts n discarded messages. The destination is the queue or topic that they were meant for. Add also logs a
+// rate-limited warning, unless the reason is Expired.
 func (c *Counter) Add(reason Reason, destination string, n int64) {
 	if n <= 0 {
 		return
@@ -75,5 +76,5 @@ func (c *Counter) warningDue(next *atomic.Int64) bool {
 	return int64(now) >= due && next.CompareAndSwap(due, int64(now+warnInterval))
 }
 
-// Total returns the number of messages that were discarded for a reason.
+// Total returns the number of messages that were discarded for the given reason.
 func (c *Counter) Total(reason Reason) int64 { return c.totals[reason].Load() }

@@ -9,8 +9,8 @@ const PropertyOriginalExpiration = "originalExpiration"
 // Immediate reports whether the message was published with a time to live of zero.
 func (s *Stored) Immediate() bool { return s.ExpiresAt == s.EnqueuedAt }
 
-// ClearExpiry removes the message's expiry time and resets the headers that requested it. It saves the time as
-// PropertyOriginalExpiration, unless the message already has MaxAttributes attributes.
+// ClearExpiry removes the message's expiry time, and resets the headers with which the publisher set that time. The old
+// time is saved as PropertyOriginalExpiration, unless the message already has MaxAttributes attributes.
 func (s *Stored) ClearExpiry() {
 	if s.ExpiresAt == 0 {
 		return

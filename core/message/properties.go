@@ -24,9 +24,11 @@ const (
 	HeaderUserID    = "user-id"
 )
 
-// UnverifiedIdentity reports whether an attribute with this name would pass for the sender's identity although the
-// broker did not verify it. On other protocols these names are ordinary attributes, which any sender can set. Such an
-// attribute is hidden from selectors and must not be delivered as a header.
+// UnverifiedIdentity reports whether the named attribute could be used to impersonate another sender.
+//
+// Consumers trust HeaderJMSUserID and HeaderUserID, but only the STOMP frontend verifies them. A sender that uses
+// another protocol can set attributes with those names to any value. Such an attribute is hidden from selectors and
+// must not be delivered as a header.
 func (s *Stored) UnverifiedIdentity(name string) bool {
 	bare := strings.TrimFunc(name, func(r rune) bool { return r <= ' ' || unicode.IsSpace(r) }) // clients trim header names
 	return (bare == HeaderJMSUserID || bare == HeaderUserID) && (s.Origin != OriginSTOMP || bare != name)

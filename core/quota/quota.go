@@ -13,9 +13,10 @@ import (
 )
 
 var (
-	// ErrQuota is wrapped by every refusal.
+	// ErrQuota is wrapped by every error that reports an exceeded quota.
 	ErrQuota = errors.New("quota exceeded")
-	// ErrRate is also wrapped if the publish rate caused the refusal. The client can retry after a pause.
+	// ErrRate is wrapped, along with ErrQuota, when a user exceeds the publish rate. The client can retry after a
+	// pause.
 	ErrRate = errors.New("publishing too fast")
 )
 
@@ -103,7 +104,8 @@ func (l *Ledger) Take(user string, r Resource) error {
 	return err
 }
 
-// Add changes a user's usage without checking the limit. Use it to release a resource, or to count one that exists.
+// Add changes a user's usage by n without checking the limit. Use a negative n to release a resource, and a positive n
+// to count a resource that the user already holds.
 func (l *Ledger) Add(user string, r Resource, n int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -124,13 +126,13 @@ func (l *Ledger) refuse(user string, r Resource, limit int64) error {
 	return fmt.Errorf("%w: the %s limit of user %.100q is %d", ErrQuota, r, user, limit)
 }
 
-// Refused returns how many requests were refused because of a resource.
+// Refused returns how many requests were refused for exceeding a quota on resource r.
 func (l *Ledger) Refused(r Resource) int64 { return l.refused[r].Load() }
 
 // Publish counts n messages toward a user's publish rate, or refuses all of them.
 //
-// A user can save up one second's worth of messages. A larger batch would never fit, so it is accepted when the full
-// second has been saved up. Later publishes are then refused until the average is back at the limit.
+// The rate is enforced by a token bucket that holds one second's worth of messages. A batch larger than the bucket is
+// accepted only when the bucket is full. Later publishes are then refused until the average rate is back at the limit.
 func (l *Ledger) Publish(user string, n int) error {
 	limit := int(l.Policy().Limit(user, PublishRate))
 	if limit == 0 || n == 0 {
@@ -157,7 +159,8 @@ func (l *Ledger) Sweep() {
 
 // limiter is one user's token bucket.
 type limiter struct {
-	// The clock is read under mu. If a rate.Limiter is given times out of order, it credits the same interval twice.
+	// Read the clock only while holding mu. Otherwise concurrent callers could pass times to the rate.Limiter out of
+	// order, and it would add tokens for the same interval twice.
 	mu     sync.Mutex
 	limit  int
 	bucket *rate.Limiter
