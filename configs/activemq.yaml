@@ -11,7 +11,7 @@ acl_file: /etc/broker/activemq.acl   # defines the groups; an example is next to
 
 topics:
   virtual:
-    # The queue VConsumers.billing.orders receives the messages of the topic orders.
+    # The queue "VConsumers.billing.orders" receives the messages that are published to the topic "orders".
     - { match: ">", prefix: "VConsumers.*." }
 
 # For each setting, the first matching policy that sets it wins.
@@ -26,7 +26,8 @@ policies:
     # Six redeliveries, after 1, 5, 25, 125, 625 and 3,125 seconds.
     redelivery: { delay: 1s, multiplier: 5, after_timeout: true }
     dead_letter: { queue: ActiveMQ.DLQ, max_receives: 7, expired: false, persistent_only: true }
-    # Removes empty, unused queues, and offline durable subscriptions with their messages.
+    # After this time, an empty queue that is not in use is deleted. A durable subscription that has been offline this long
+    # is also deleted, even if it has messages.
     idle_expiry: 7d
 
   - match: ">"

@@ -26,7 +26,7 @@ func (a Admin) AuthRequired() bool {
 	return len(a.Roles.Monitor)+len(a.Roles.Operator)+len(a.Roles.Admin)+len(a.Tokens) > 0
 }
 
-// minTokenBytes rules out tokens that are short enough to guess.
+// minTokenBytes is the minimum length of an admin token. A shorter token could be guessed.
 const minTokenBytes = 16
 
 func (k *checker) admin(a Admin) {
@@ -47,9 +47,10 @@ func (k *checker) admin(a Admin) {
 	}
 }
 
-// adminExposure rejects an admin listener that other machines could reach while it has no authentication.
+// adminExposure records an error if an admin listener has no authentication and is reachable from other machines.
 func (k *checker) adminExposure(c Config, key, addr string) {
-	// Mutual TLS without roles is safe, because every certificate is refused.
+	// A listener that requires client certificates is safe even if no roles are configured. No certificate then has a
+	// role, so every client is refused.
 	anonymous := key == "admin.listen" || key == "admin.tls_listen" && !c.ClientAuth("admin_tls").Required
 	if !anonymous || c.Admin.AuthRequired() || c.CheckExposure(addr) == nil {
 		return

@@ -66,7 +66,8 @@ func (k *checker) natsServers(urls string) {
 	}
 }
 
-// clusterAddress validates a cluster listener, which must be on loopback unless a cluster secret is set.
+// clusterAddress validates the address of a cluster listener. Without a cluster secret, only loopback addresses are
+// allowed.
 func (k *checker) clusterAddress(key, given string, c Config) {
 	addr, err := c.Resolve(given)
 	if err != nil {

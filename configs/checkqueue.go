@@ -8,7 +8,7 @@ import (
 	"unicode/utf8"
 )
 
-// Limits on declared queues.
+// Limits on the queues that are declared in the configuration.
 const (
 	MaxQueues           = 10_000
 	maxQueueNameBytes   = 256

@@ -48,13 +48,14 @@ type Config struct {
 // Topics configures the routing of topic messages to queues.
 type Topics struct {
 	Bindings []Binding      `yaml:"bindings" doc:"Bindings to create at startup. Each routes copies of topic messages to a queue."`
-	Virtual  []VirtualTopic `yaml:"virtual" doc:"Rules that subscribe queues to topics by name, like ActiveMQ's virtual topics. Empty: the topics VirtualTopic.> with the prefix Consumer.*."`
+	Virtual  []VirtualTopic `yaml:"virtual" doc:"Rules that subscribe queues to topics by name, like ActiveMQ's virtual topics. If empty, one rule applies: match is 'VirtualTopic.>' and prefix is 'Consumer.*.'."`
 }
 
-// VirtualTopic subscribes each queue whose name consists of Prefix and a matching topic to that topic.
+// VirtualTopic subscribes queues to topics based on the queues' names, as ActiveMQ does. For example, with the prefix
+// "Consumer.*.", the queue Consumer.A.Orders is subscribed to the topic Orders if that topic matches Match.
 type VirtualTopic struct {
-	Match  string `yaml:"match" required:"true" doc:"Pattern for the topics, with dots and the wildcards * and >."`
-	Prefix string `yaml:"prefix" required:"true" doc:"Start of the queue names, ending in a dot. A * stands for the consumer's name."`
+	Match  string `yaml:"match" required:"true" doc:"Pattern that selects the topics. Levels are separated by dots, and * and > are wildcards."`
+	Prefix string `yaml:"prefix" required:"true" doc:"Text that precedes the topic in a subscribing queue's name. It must end in a dot. A * stands for the consumer's name."`
 }
 
 // MinMemoryLimit is the lowest value of node.memory_limit, in bytes.

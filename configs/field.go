@@ -23,7 +23,7 @@ const (
 	kindSize     = "size"
 	kindList     = "list"
 	kindMap      = "map"
-	kindObject   = "object" // a struct in a list, map or pointer; its fields cannot be overridden separately
+	kindObject   = "object" // a struct inside a list, map or pointer; it can be overridden only as a whole
 	kindQueues   = "queues" // the "queues" key: a mapping in YAML, but a slice in Go to preserve the order
 )
 

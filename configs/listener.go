@@ -36,8 +36,8 @@ func (c Config) AddressLimit(listener string) int {
 	return *cmp.Or(c.Listeners[listener].MaxConnectionsPerAddress, &c.MaxConnectionsPerAddress)
 }
 
-// CheckListeners validates the "listeners" section and returns every error. The map has an entry for each listener that
-// the node knows, enabled or not, which is true if the listener uses TLS.
+// CheckListeners validates the "listeners" section and returns every error. The usesTLS map says, for each listener
+// name, whether that listener uses TLS. It must include disabled listeners.
 func (l *Loaded) CheckListeners(usesTLS map[string]bool) []error {
 	k, known := checker{origins: l.origins}, slices.Sorted(maps.Keys(usesTLS))
 	for _, name := range slices.Sorted(maps.Keys(l.Config.Listeners)) {

@@ -10,7 +10,8 @@ import (
 	"strings"
 )
 
-// Sources lists the inputs of [Load]. Later fields override earlier ones.
+// Sources lists the inputs of [Load], from the lowest precedence to the highest. For example, a value in Flags
+// overrides one in File.
 type Sources struct {
 	Import  func(*Loaded) error // imports another server's configuration; may be nil
 	File    string              // path of a YAML file, or "" if there is none
@@ -71,8 +72,8 @@ func Load(s Sources, sections ...Section) (*Loaded, error) {
 	return b.out, errors.Join(b.errs...)
 }
 
-// Set changes one setting. The value is written as it would be in an environment variable. Set does not read secret
-// files.
+// Set changes one setting. The value has the same syntax as in an environment variable. If the setting names a secret
+// file, Set does not read that file.
 func (c *Config) Set(key, value string) error {
 	l := Loaded{Config: *c}
 	err := l.Set(key, value, "set")
@@ -216,7 +217,8 @@ func (b *builder) environ(environ []string) {
 	}
 }
 
-// maxSecretBytes is the size limit of a secret file or a file named by a *_FILE variable.
+// maxSecretBytes limits the size of a secret file. It also applies to any file that is named by an environment variable
+// ending in _FILE.
 const maxSecretBytes = 64 << 10
 
 // ReadFile reads the file at path and fails if it is larger than the given limit in bytes.

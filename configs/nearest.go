@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// shortWord is the length up to which Nearest tolerates only one typo. Two edits can easily turn such a short word into
-// an unrelated one.
+// shortWord is the length of the longest word that counts as short. Nearest tolerates only one typo in a short word,
+// because two edits can easily turn it into an unrelated word.
 const shortWord = 4
 
 // Nearest suggests a correction for the misspelled word s. It returns the closest candidate, or "" if none is close.
@@ -46,7 +46,7 @@ func completed(s string, words []string) string {
 	return found
 }
 
-// didYouMean returns a suggestion to append to an error, or "".
+// didYouMean returns an error suffix such as "; did you mean delay?". It returns "" if none of the words is close to s.
 func didYouMean(s string, words []string) string {
 	if w := Nearest(s, words); w != "" {
 		return fmt.Sprintf("; did you mean %s?", w)
@@ -54,8 +54,8 @@ func didYouMean(s string, words []string) string {
 	return ""
 }
 
-// distance returns the number of insertions, deletions, substitutions and adjacent transpositions that turn a
-// into b.
+// distance returns the edit distance between two strings. An edit inserts, deletes or replaces one byte, or swaps two
+// adjacent bytes.
 func distance(a, b string) int {
 	var before []int
 	last := make([]int, len(b)+1)

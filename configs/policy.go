@@ -9,7 +9,8 @@ type Policy struct {
 
 const maxPolicies = 1000
 
-// policies validates the settings of the policies. Package queuesettings validates their patterns.
+// policies validates the queue settings in each policy. The patterns that select a policy's queues are validated
+// elsewhere, in package queuesettings.
 func (k *checker) policies(list []Policy, queues map[string]Queue) {
 	if len(list) > maxPolicies {
 		k.fail("policies", "%d policies exceed the limit of %d", len(list), maxPolicies)

@@ -53,14 +53,15 @@ type DeadLetter struct {
 // queuePlaceholder stands for the name of the source queue in DeadLetter.Queue.
 const queuePlaceholder = "{queue}"
 
-// names reports whether the named queue is the dead-letter queue of some queue with these settings.
+// names reports whether queue matches the dead-letter queue name in d.Queue. That name may be a template: for example,
+// "orders-dlq" matches "{queue}-dlq".
 func (d DeadLetter) names(queue string) bool {
 	prefix, suffix, perQueue := strings.Cut(strings.TrimSuffix(d.Queue, fifoSuffix), queuePlaceholder)
 	rest, ok := strings.CutPrefix(strings.TrimSuffix(queue, fifoSuffix), prefix)
 	return d.Queue == queue || perQueue && ok && strings.HasSuffix(rest, suffix)
 }
 
-// deadLetterKindDiffers reports whether only one of q and its dead-letter queue is a FIFO queue.
+// deadLetterKindDiffers reports whether q is a FIFO queue and its dead-letter queue is not, or the reverse.
 func (q Queue) deadLetterKindDiffers() bool {
 	name := q.DeadLetter.Queue
 	return name != "" && !strings.Contains(name, queuePlaceholder) && strings.HasSuffix(name, fifoSuffix) != q.IsFIFO()

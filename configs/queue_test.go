@@ -94,7 +94,7 @@ func TestQueuesAreReadFromAFile(t *testing.T) {
 	}
 	for _, f := range configs.QueueFields() {
 		if _, ok := f.ValueOf(queues[0]); !ok {
-			t.Errorf("the test does not set %s", f.Key)
+			t.Errorf("the queue returned by everyKey does not set %s; add that setting to the test", f.Key)
 		}
 	}
 	if origin := l.Origin("queues"); !strings.HasSuffix(origin, "broker.yaml:2") {

@@ -18,7 +18,7 @@ queues:
     max_messages: 100000
     overflow: drop-oldest
     redelivery: { delay: 1s, multiplier: 2, max_delay: 5m }
-# Queues that receive copies of messages published to topics, over any protocol.
+# Each binding copies messages from matching topics into a queue, regardless of the protocol that published them.
 topics:
   bindings:
     - { filter: devices/+/up, queue: orders }

@@ -7,7 +7,7 @@ type Quotas struct {
 	Subscriptions int64       `yaml:"subscriptions" reload:"true" min:"0" doc:"Maximum number of subscriptions per user, including durable subscriptions and offline sessions. 0: unlimited."`
 	RetainedSize  int64       `yaml:"retained_size" reload:"true" unit:"bytes" min:"0" doc:"Maximum total size of one user's retained messages. 0: unlimited."`
 	PublishRate   int64       `yaml:"publish_rate" reload:"true" min:"0" max:"1000000000" doc:"Maximum number of messages that one user can publish per second. 0: unlimited."`
-	Users         []UserQuota `yaml:"users" reload:"true" doc:"Limits for individual users. A limit that an entry omits keeps the value for all users."`
+	Users         []UserQuota `yaml:"users" reload:"true" doc:"Limits for individual users. If an entry omits a limit, the general limit applies."`
 }
 
 // UserQuota overrides some of the limits for one user.

@@ -7,16 +7,16 @@ import (
 	"strings"
 )
 
-// Patterns for the syntax of ParseDuration and ParseSize.
+// Regular expressions that match the strings accepted by ParseDuration and ParseSize.
 const (
 	durationPattern = `^(\+?0|\d+d|(\d+d)?\+?((\d+\.?\d*|\.\d+)(ns|us|µs|μs|ms|s|m|h))+)$`
 	sizePattern     = `^\d+ *(KiB|MiB|GiB|TiB|kB|MB|GB|B)?$`
 )
 
-// queueSchema references the shared definition of a queue.
+// queueSchema is the JSON Schema reference ($ref) that points to the definition of a queue's settings.
 const queueSchema = "#/definitions/queue"
 
-// schema is a part of a JSON Schema.
+// schema is one object in a JSON Schema document.
 type schema map[string]any
 
 // Schema returns the JSON Schema (draft 7) of a configuration file. Editors use it for completion and validation.

@@ -108,8 +108,8 @@ func TestSchemaAgreesWithLoader(t *testing.T) {
 	}
 }
 
-// The schema must accept every file that the loader accepts. The only exceptions are the alternative ways to write a
-// value that docs/configuration.md lists.
+// The JSON Schema must accept every file that the loader accepts. The only exceptions are some alternative spellings of
+// values, which are listed in docs/configuration.md.
 func TestSchemaAcceptsValidFiles(t *testing.T) {
 	validate := compileSchema(t, sections()...)
 	values := []string{

@@ -69,7 +69,7 @@ func (f Field) secretFile(owner reflect.Value) string {
 	return owner.FieldByIndex(f.fileIndex).String()
 }
 
-// holdsSecret reports whether the value that c has for the setting f contains a non-empty secret.
+// holdsSecret reports whether a secret is set anywhere within the setting f in the configuration c.
 func (f Field) holdsSecret(c *Config) (found bool) {
 	walker{visit: func(f Field, _ string, v, _ reflect.Value) {
 		found = found || f.secret && f.isScalar() && !v.IsZero()

@@ -27,8 +27,8 @@ func (f Field) in(c *Config) reflect.Value { return f.owner(c).FieldByIndex(f.in
 // hidden. If the key belongs to a plugin, c must include that plugin's section.
 func (f Field) Text(c Config) string { return f.text(f.in(&c)) }
 
-// Differs reports whether the key has different values in a and b. Use it instead of comparing the results of
-// [Field.Text], which hides secrets.
+// Differs reports whether the setting has different values in a and b. Comparing the results of [Field.Text] would miss
+// a changed secret, because Text hides secrets.
 func (f Field) Differs(a, b Config) bool {
 	return f.Text(a) != f.Text(b) || f.holdsSecret(&a) && !reflect.DeepEqual(f.in(&a).Interface(), f.in(&b).Interface())
 }
@@ -239,7 +239,8 @@ func (f Field) Readable(text string) string {
 
 // walker traverses configuration values. It visits each value first, and then the values nested in it.
 type walker struct {
-	// visit is called for each value with its full key and the struct that contains the field.
+	// visit is called for each value v. It also receives the value's full dotted key and, as owner, the struct that
+	// contains the value.
 	visit  func(f Field, key string, v, owner reflect.Value)
 	writes bool // must be true if visit modifies values, so that changes to map elements are stored
 }

@@ -166,7 +166,8 @@ func (m *importer) section(key string, v *hocon.Value) {
 	}
 }
 
-// storage warns if one of ElasticMQ's storage sections is enabled. The warning has a placeholder for the location.
+// storage logs a warning if one of ElasticMQ's storage sections is enabled. The warning argument is a format string. It
+// is filled in with the storage location, which is read from the setting locationKey.
 func (m *importer) storage(v *hocon.Value, key, locationKey, warning string) {
 	m.each(v, key, func(name string, _ *hocon.Value) bool {
 		return slices.Contains([]string{"enabled", locationKey, "driver-class", "username", "password", "prune-data-on-init"}, name)
@@ -489,7 +490,8 @@ func (m *importer) finishQueues() {
 	}
 }
 
-// finishRoutes drops invalid copyTo and moveTo targets. It only warns, because ElasticMQ accepts such files.
+// finishRoutes drops a queue's copyTo or moveTo setting if its target is invalid. This produces a warning instead of an
+// error, because ElasticMQ accepts such files.
 func (m *importer) finishRoutes(q *configs.Queue, declared map[string]bool, key string, source *hocon.Value) {
 	usable := func(name, to string) string {
 		if !declared[to] && declared[to+fifoSuffix] {

@@ -139,7 +139,8 @@ func TestQueueURLsOfElasticMQ(t *testing.T) {
 	}
 }
 
-// FuzzElasticMQ checks that the importer terminates and that a valid result survives a YAML round trip.
+// FuzzElasticMQ checks that the importer never hangs. If the imported configuration is valid, writing it as YAML and
+// loading that file must give the same settings.
 func FuzzElasticMQ(f *testing.F) {
 	for _, name := range []string{"full", "odd"} {
 		b, err := os.ReadFile("testdata/" + name + ".conf")
@@ -181,8 +182,8 @@ func FuzzElasticMQ(f *testing.F) {
 	})
 }
 
-// Listing the fields of configs.Queue uses reflection. Doing that again for every imported queue would take seconds for
-// 10,000 queues.
+// Importing many queues must be fast. Listing the fields of configs.Queue uses reflection, and repeating that for each
+// of 10,000 queues would take seconds.
 //
 // The test counts allocations instead of measuring time, because timing depends on the machine.
 func TestManyQueuesAreConvertedCheaply(t *testing.T) {

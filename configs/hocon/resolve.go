@@ -10,7 +10,7 @@ import (
 
 // Limits on the expansion of substitutions.
 const (
-	maxResolve      = 4 << 20 // syntax nodes plus bytes of text; a value counts again each time it is substituted
+	maxResolve      = 4 << 20 // total number of syntax nodes and text bytes; every use of a value counts
 	maxResolveDepth = 2000    // nesting depth of substitutions
 )
 

@@ -15,7 +15,7 @@ import (
 // body lets the client reuse the connection. If the body is larger, the connection is closed.
 const maxDiscardBytes = 64 << 10
 
-// unauthenticated replaces the action name in the metrics of a request that fails authentication.
+// unauthenticated is a metric label value. It is used instead of the action name if a request fails authentication.
 const unauthenticated = "Unauthenticated"
 
 // keyring is an immutable set of access keys.
@@ -134,7 +134,8 @@ func (req *request) authFailure(err error) error {
 	if !errors.As(err, &e) {
 		return err
 	}
-	// The error's text is not recorded, because it can quote signed headers such as a session token.
+	// Write a fixed reason to the audit log instead of the error's text. That text can quote signed headers, such as a
+	// session token.
 	reason := "invalid signature"
 	switch e.Kind {
 	case sigv4.NoCredentials:

@@ -136,7 +136,7 @@ type authResult struct {
 	code, shape, text string
 }
 
-// authCase modifies a request before or after signing.
+// authCase is a test case for signature verification. It can modify the request before or after the request is signed.
 type authCase struct {
 	name   string
 	before func(*signedCall)
@@ -247,7 +247,7 @@ func TestSignatureVerification(t *testing.T) {
 	}
 }
 
-// X-Amz-Target selects the action, so it must be signed.
+// The signature must cover the X-Amz-Target header. Otherwise an attacker could change the action of a signed request.
 func TestUnsignedActionIsRefused(t *testing.T) {
 	defer ranCases.note(t)
 	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), signedConfig()))

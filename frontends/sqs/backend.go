@@ -27,8 +27,10 @@ func newBackend(b plugins.Broker, user string) *backend {
 	return &backend{Client: client, user: user, messages: client}
 }
 
-// identify replaces req.client, which all connections of a user share, with a client that knows the connection's
-// address. If there are no access keys, the common name of a client certificate becomes the user name.
+// identify gives the request a core client that belongs to its connection. Before the call, req.client is shared by all
+// connections of the same user. The replacement also knows the client's network address.
+//
+// If no access keys are configured, the common name in the client's TLS certificate becomes the user name.
 func (req *request) identify() {
 	c, ok := req.http.Conn().(*conn)
 	if !ok {

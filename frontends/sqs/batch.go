@@ -1,6 +1,7 @@
 package sqs
 
-// checkBatch validates the number and IDs of the entries. An error fails the entire batch.
+// checkBatch checks that a batch request has an allowed number of entries and that their IDs are valid. An error fails
+// the entire batch.
 func (req *request) checkBatch(action string) error {
 	p := &req.params
 	switch {

@@ -16,7 +16,7 @@ const (
 	md5Y      = "415290769594460e2e485922904f345d"
 )
 
-// actionCases returns a successful case for each queue action.
+// actionCases returns one test case for each SQS action on queues. Each case sends a valid request and expects success.
 func actionCases() []rawCase {
 	return []rawCase{
 		{
@@ -75,7 +75,8 @@ func actionCases() []rawCase {
 	}
 }
 
-// messageActionCases returns a successful case for each message action.
+// messageActionCases returns one test case for each SQS action on messages. Each case sends a valid request and expects
+// success.
 func messageActionCases() []rawCase {
 	return []rawCase{
 		{
@@ -150,7 +151,8 @@ func deadLettered(bodies ...string) []string {
 		`ReceiveMessage {"QueueUrl":"q","MaxNumberOfMessages":10} => {}`, "advance 1s")
 }
 
-// moveActionCases returns a successful case for each move task action.
+// moveActionCases returns one test case for each SQS action on move tasks. Each case sends a valid request and expects
+// success.
 func moveActionCases() []rawCase {
 	start := `StartMessageMoveTask {"SourceArn":"` + arnDLQ + `","MaxNumberOfMessagesPerSecond":1} => [task 1]`
 	return []rawCase{

@@ -225,7 +225,7 @@ func orderCases() []rawCase {
 	}
 }
 
-// movesActive returns steps that start n move tasks.
+// movesActive returns test setup steps that start n move tasks.
 func movesActive(n int) []string {
 	steps := []string{makeQ}
 	for i := range n {

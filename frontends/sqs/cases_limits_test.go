@@ -212,7 +212,7 @@ func attributeLimitCases() []rawCase {
 	)
 }
 
-// idLimitCases covers limits on group, deduplication and attempt IDs.
+// idLimitCases covers the limits on MessageGroupId, MessageDeduplicationId and ReceiveRequestAttemptId.
 func idLimitCases() []rawCase {
 	of := func(parameter, action, in string, given ...string) boundary {
 		const punctuation = `!#%&'()*+,-./:;<=>?@[]^_{|}~`

@@ -5,7 +5,8 @@ import (
 	"strings"
 )
 
-// recordedCases covers observed AWS behavior that is undocumented or contradicts the documentation.
+// recordedCases covers behavior that was observed on real AWS, but that AWS's documentation omits or describes
+// differently.
 func recordedCases() []rawCase {
 	const (
 		setPolicy = `{"QueueUrl":"q","Attributes":{"Policy":"{\"Statement\":%s}"}}`

@@ -20,7 +20,7 @@ import (
 	"github.com/leasemq/broker/frontends/frontendtest"
 )
 
-// protocol is a request and response encoding.
+// protocol is one of the two SQS protocols: AWS JSON or Query.
 type protocol string
 
 const (

@@ -14,11 +14,12 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// conn is a client connection. From its first authenticated request on, it is listed in the node's registry of open
-// connections.
+// conn is a client connection. It is added to the node's list of open connections when its first request has been
+// authenticated.
 type conn struct {
 	*frontends.Conn
-	// shared is the backend of the latest request's user, and own is this connection's copy; see request.identify.
+	// The shared field is the backend that all connections of the latest request's user have in common. The own field
+	// is this connection's copy of it; see request.identify.
 	shared, own *backend
 
 	// Used only by the connection's goroutine.
@@ -31,7 +32,7 @@ type conn struct {
 // connBytes estimates the memory of a connection: its buffers, its goroutine and a small request.
 const connBytes = 40 << 10
 
-// evict closes a connection that holds too much memory.
+// evict closes the connection. The node's memory budget calls it if the connection is using too much memory.
 func (c *conn) evict() {
 	_ = frontends.Unwrap(c).Close()
 	c.EndWait(budget.ErrExhausted)
@@ -54,8 +55,8 @@ func (l trackingListener) Accept() (net.Conn, error) {
 	return c, nil
 }
 
-// connState is called by fasthttp when a connection changes state. It marks the connection as busy during a request,
-// and removes a closed connection from the node's registry.
+// connState is called by fasthttp when a connection changes state. It marks the connection as busy during a request.
+// When the connection closes, connState removes it from the node's list of open connections.
 func connState(nc net.Conn, state fasthttp.ConnState) {
 	c := nc.(*conn)
 	c.SetBusy(state == fasthttp.StateActive)
@@ -73,8 +74,10 @@ func (c *conn) untrack() {
 	}
 }
 
-// track registers the request's connection under the request's user, unless it is already registered that way.
-// The secret is the one that verified the request, or empty if signatures are not checked.
+// track adds the request's connection to the node's list of connections, under the name of the request's user. It does
+// nothing if the connection is already listed that way.
+//
+// The secret argument is the secret access key that verified the request. It is empty if signatures are not checked.
 func (req *request) track(secret string) (err error) {
 	req.identify()
 	c, ok := req.http.Conn().(*conn)
@@ -89,7 +92,7 @@ func (req *request) track(secret string) (err error) {
 	t.ctx, t.cancel = context.WithCancelCause(req.ctx)
 	if t.untrack, err = req.server.host.Track(t); err != nil {
 		t.cancel(nil)
-		c.Listener().CloseAbandoned() // abandoned long polls count toward the quota, so free them for the client's retry
+		c.Listener().CloseAbandoned() // close the long polls of disconnected clients, to free quota for a retry
 		req.http.SetConnectionClose()
 		return revokedFailure(err)
 	}
@@ -99,7 +102,8 @@ func (req *request) track(secret string) (err error) {
 	return nil
 }
 
-// revokedFailure returns the SQS error for a removed access key if err reports one, and err otherwise.
+// revokedFailure converts err to an SQS error if it means that the client's access key was removed or changed. It
+// returns any other error unchanged.
 func revokedFailure(err error) error {
 	if plugins.CredentialsEnded(err) {
 		return fail(faultUnknownKey, "The access key was removed or changed.")
@@ -107,7 +111,8 @@ func revokedFailure(err error) error {
 	return err
 }
 
-// receive receives messages. While it waits, the connection is listed as a consumer of the queue.
+// receive fetches messages from the core for a ReceiveMessage request. While the call waits, the node lists the
+// connection as a consumer of the queue.
 func (req *request) receive(queue string, o core.ReceiveOptions) ([]core.Delivery, error) {
 	ctx := req.ctx
 	if c, ok := req.http.Conn().(*conn); ok && c.tracked != nil {
@@ -127,13 +132,14 @@ func (req *request) receive(queue string, o core.ReceiveOptions) ([]core.Deliver
 	return deliveries, err
 }
 
-// trackedConn implements [plugins.Conn] for as long as a connection's requests come from the same user.
+// trackedConn represents an SQS connection in the node's list of connections. It implements [plugins.Conn]. It belongs
+// to one user, and is replaced if a different user signs a request on the same connection.
 type trackedConn struct {
 	conn    *conn
 	server  *server
 	client  *backend
 	secret  string
-	ctx     context.Context // ends long polls when Close is called
+	ctx     context.Context // canceled by Close, to end a waiting long poll
 	cancel  context.CancelCauseFunc
 	untrack func()
 
@@ -162,11 +168,13 @@ func (t *trackedConn) Info() plugins.ConnInfo {
 	return info
 }
 
-// Close ends a waiting long poll and closes the socket. If the access key was revoked, the socket stays open so that
-// the client gets an error response. That is safe because every request is authenticated separately.
+// Close ends the connection's long poll, if one is waiting, and closes the socket.
+//
+// If the reason is a revoked access key, Close leaves the socket open so that the client gets an error response. The
+// client cannot keep using the key, because every request is authenticated separately.
 func (t *trackedConn) Close(reason error) {
 	if !plugins.CredentialsEnded(reason) {
-		_ = frontends.Unwrap(t.conn).Close() // closing the TLS connection instead could block
+		_ = frontends.Unwrap(t.conn).Close() // close the raw socket, because closing a TLS connection can block
 	}
 	t.cancel(reason)
 }

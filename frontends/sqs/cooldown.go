@@ -6,7 +6,8 @@ import (
 )
 
 // maxCooldowns limits how many recently purged queues the server remembers. The same limit applies separately to
-// deleted queues. Further queues can be purged again or recreated without the usual one-minute wait.
+// recently deleted queues. A queue that does not fit is not remembered, so it can be purged again or recreated without
+// the usual one-minute wait.
 const maxCooldowns = 10_000
 
 // cooldownMillis is how long clients must wait before purging a queue again or recreating a deleted queue. Earlier

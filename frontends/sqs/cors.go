@@ -26,8 +26,8 @@ func (req *request) allowedOrigin() []byte {
 	return nil
 }
 
-// cors adds the CORS headers for an allowed origin. It reports whether it has responded to a preflight request, which
-// browsers never sign.
+// cors adds the CORS response headers if the request's origin is allowed. It returns true if the request was a CORS
+// preflight and needs no further handling. Browsers never sign preflight requests, so they are not authenticated.
 func (req *request) cors() bool {
 	if len(req.server.config.CORSOrigins) == 0 {
 		return false
@@ -39,7 +39,7 @@ func (req *request) cors() bool {
 		return false
 	}
 	out.SetBytesV("Access-Control-Allow-Origin", origin)
-	// SDKs read the Date header to correct clock skew.
+	// Let browser scripts read these response headers. AWS SDKs need Date to correct for clock skew.
 	out.Set("Access-Control-Expose-Headers", "x-amzn-RequestId, x-amzn-query-error, Date, Retry-After")
 	if !req.http.IsOptions() {
 		return false

@@ -279,7 +279,7 @@ func FuzzDecodeQuery(f *testing.F) {
 		if bytes.IndexByte(form, ';') < 0 { // net/url rejects semicolons
 			values, err := url.ParseQuery(string(form))
 			if err != nil {
-				t.Fatalf("accepted %q, but net/url failed: %v", form, err)
+				t.Fatalf("decodeQuery accepted %q, but url.ParseQuery rejected it: %v", form, err)
 			}
 			if v := values["Action"]; len(v) > 0 && v[len(v)-1] != string(action) {
 				t.Fatalf("action %q, want %q", action, v[len(v)-1])

@@ -10,15 +10,19 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// The search for stored Deny policies pauses between pages, so that it does not slow down a failover.
+// When a node becomes the primary, it scans the queues and warns about SQS policies with Deny statements, which are not
+// enforced. The scan pauses after each page of queues, so that it does not slow down a failover.
 const (
 	denyScanPage    = 100
 	denyScanPause   = 50 * time.Millisecond
 	maxDenyWarnings = 100
 )
 
-// checkNoDeny rejects a policy that has a Deny statement. It applies when access keys are configured: policies are not
-// enforced, so accepting the statement would let an operator believe that the queue is protected.
+// checkNoDeny rejects an SQS access policy that has a Deny statement. Callers ignore the error unless access keys are
+// configured.
+//
+// The broker stores access policies but does not enforce them. Accepting a Deny statement would let an operator believe
+// that the queue is protected.
 func checkNoDeny(document string) error {
 	p, err := parsePolicy(document)
 	if err != nil {

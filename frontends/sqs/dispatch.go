@@ -18,7 +18,7 @@ type action struct {
 	service bool
 }
 
-// actions returns all actions in API reference order.
+// actions returns all SQS actions, in the order in which AWS's API reference lists them.
 func actions() []action {
 	return []action{
 		{name: "AddPermission", run: addPermission},

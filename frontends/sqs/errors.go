@@ -106,7 +106,7 @@ func (f fault) info() faultInfo {
 	return f.requestInfo()
 }
 
-// requestInfo is the part of the info method that handles batch, HTTP and authentication errors.
+// requestInfo is a helper for [fault.info]. It describes the errors that concern batches, HTTP and authentication.
 func (f fault) requestInfo() faultInfo {
 	switch f {
 	case faultEmptyBatch:

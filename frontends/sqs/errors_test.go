@@ -36,7 +36,7 @@ func sentinels(t *testing.T, path string) map[string]string {
 		}
 		call, ok := spec.Values[0].(*ast.CallExpr)
 		if ok && len(call.Args) > 1 && strings.Contains(call.Args[0].(*ast.BasicLit).Value, "%w") {
-			return true // the mapping of the wrapped sentinel covers this error
+			return true // this error wraps another sentinel, so it gets that sentinel's SQS error
 		}
 		if !ok || len(call.Args) != 1 {
 			t.Fatalf("sentinel error %s is not declared with errors.New", spec.Names[0].Name)

@@ -88,7 +88,8 @@ func TestDigestUsesSanitizedNames(t *testing.T) {
 	}
 }
 
-// A policy can create a FIFO queue whose name does not end in .fifo.
+// An operator's policy can create a FIFO queue whose name does not end in ".fifo". The queue's type, not its name, must
+// decide whether received messages have a SequenceNumber.
 func TestSequenceNumberDependsOnTheQueueKind(t *testing.T) {
 	e := frontendtest.NewEngine(t)
 	c, client := newSDKForEngine(t, e, Config{}), e.Client(core.Principal{})

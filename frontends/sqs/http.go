@@ -71,7 +71,7 @@ func isTimeout(err error) bool {
 	return errors.Is(err, os.ErrDeadlineExceeded) || errors.As(err, &t) && t.Timeout()
 }
 
-// refusal returns the raw HTTP response for connections over the limit.
+// refusal returns the raw HTTP response that a new client gets when the server has reached its connection limit.
 func refusal() []byte {
 	w := responseWriter{xml: true}
 	f := fail(faultUnavailable, "The server has reached its connection limit.")

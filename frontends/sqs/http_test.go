@@ -215,7 +215,7 @@ func TestIdleConnectionIsClosed(t *testing.T) {
 			t.Fatalf("got unexpected byte %q on an idle connection", b)
 		}
 		if took := time.Since(start); took != idleTimeout {
-			t.Errorf("closed after %v, want %v", took, idleTimeout)
+			t.Errorf("the server closed the idle connection after %v, want %v", took, idleTimeout)
 		}
 	})
 }

@@ -31,8 +31,8 @@ func (req *request) grantBytes(n int64) bool {
 	return true
 }
 
-// largeResponse is a response body that counts toward maxBufferedBytes. fasthttp closes it after the write
-// succeeds or fails.
+// largeResponse is a response body whose size counts toward maxBufferedBytes until it is closed. The fasthttp server
+// closes it after writing it, whether or not the write succeeded.
 type largeResponse struct {
 	bytes.Reader
 	buffered *atomic.Int64

@@ -79,17 +79,17 @@ func TestBufferLimitShrinksReceives(t *testing.T) {
 	waitUnbuffered(t, s)
 	s.buffered.Add(maxBufferedBytes)
 	if n := countMessages(roundTrip("ReceiveMessage", receiveTen)); n != 1 {
-		t.Errorf("at the buffer limit: got %d messages, want 1", n)
+		t.Errorf("with maxBufferedBytes already in use, ReceiveMessage returned %d messages, want 1", n)
 	}
 	s.buffered.Add(-maxBufferedBytes)
 	waitUnbuffered(t, s)
 	if n := countMessages(roundTrip("ReceiveMessage", receiveTen)); n != 10 {
-		t.Errorf("below the buffer limit: got %d messages, want 10", n)
+		t.Errorf("after the response buffers were freed, ReceiveMessage returned %d messages, want 10", n)
 	}
 	waitUnbuffered(t, s)
 }
 
-// Small receives are unaffected when large responses have reached the buffer limit.
+// Even when large responses have used up maxBufferedBytes, a receive with a small response still gets all its messages.
 func TestSmallResponsesIgnoreBufferLimit(t *testing.T) {
 	s, roundTrip, _ := largeMessages(t, 10, 1000)
 	s.buffered.Add(maxBufferedBytes)
@@ -109,7 +109,7 @@ func TestUnreadResponsesAreFreed(t *testing.T) {
 	// limit, so keep receiving until one response has all ten.
 	for tries := 0; countMessages(roundTrip("ReceiveMessage", receiveTen)) < 10; tries++ {
 		if tries == 100 {
-			t.Fatal("no receive returned all messages")
+			t.Fatal("after 100 attempts, ReceiveMessage has never returned all 10 messages in one response")
 		}
 	}
 	var conns []net.Conn
@@ -159,7 +159,7 @@ func TestInterruptedResponseReleasesMessages(t *testing.T) {
 	}
 	for range 5 { // the wait is shorter than the visibility timeout, so a message arrives only if the server released it
 		if n := countMessages(roundTrip("ReceiveMessage", `{"QueueUrl":"q","WaitTimeSeconds":20}`)); n != 1 {
-			t.Fatal("the undelivered messages are still in flight")
+			t.Fatal("received no message, want the server to release the messages that it could not deliver")
 		}
 	}
 }

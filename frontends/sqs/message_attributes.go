@@ -20,7 +20,8 @@ const (
 	minNumberExponent = -128
 )
 
-// addAttributes validates e's message attributes, appends them to req.attributes and returns their digest.
+// addAttributes validates the message attributes of the entry e and appends them to req.attributes. It returns their
+// MD5 digest.
 func (req *request) addAttributes(e *entry) (d digest, err error) {
 	if e.attributeCount > maxMessageAttributes {
 		return d, fail(faultInvalidParameter, "Number of message attributes [%d] exceeds the allowed maximum [%d].", e.attributeCount, maxMessageAttributes)
@@ -116,7 +117,7 @@ func hasPrefixFold(b text, prefix string) bool {
 	return len(b) >= len(prefix) && strings.EqualFold(b[:len(prefix)].view(), prefix)
 }
 
-// attributeValue validates a's type and value and returns the bytes to store.
+// attributeValue validates the type and value of a message attribute, and returns the bytes to store.
 func (req *request) attributeValue(a *attribute) ([]byte, error) {
 	if a.isList {
 		return nil, fail(faultUnsupported, "Message attribute list values in SendMessage operation are not supported.")

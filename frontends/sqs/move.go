@@ -40,7 +40,8 @@ func (s *scanner) moveParam(key string, p *moveParams) (known bool, err error) {
 	return true, err
 }
 
-// set stores a Query parameter and reports whether the name is known.
+// set stores a move task parameter, such as SourceArn, from a Query request. It returns false for any other parameter
+// name.
 func (p *moveParams) set(name string, value text) bool {
 	switch name {
 	case "SourceArn":
@@ -57,7 +58,8 @@ func (p *moveParams) set(name string, value text) bool {
 	return true
 }
 
-// moveQueue looks up the queue for an ARN parameter.
+// moveQueue looks up the source or destination queue of a move task by its ARN. Errors name the given request
+// parameter, such as SourceArn.
 func (req *request) moveQueue(arn text, parameter string) (core.Queue, error) {
 	if parts := strings.Split(arn.view(), ":"); len(parts) != 6 || parts[0] != "arn" || parts[2] != "sqs" {
 		return core.Queue{}, fail(faultInvalidParameter, "You must use this format to specify the %s: arn:<partition>:<service>:<region>:<account-id>:<resource-id>", parameter)
@@ -74,7 +76,8 @@ func noResource(parameter string) error {
 	return fail(faultNotFound, "The resource that you specified for the %s parameter doesn't exist.", parameter)
 }
 
-// mapNoQueue converts core.ErrNoQueue to ResourceNotFoundException for the given parameter.
+// mapNoQueue converts core.ErrNoQueue to a ResourceNotFoundException that names the given request parameter, such as
+// SourceArn.
 func mapNoQueue(err error, parameter string) error {
 	if errors.Is(err, core.ErrNoQueue) {
 		return noResource(parameter)
@@ -214,7 +217,7 @@ func cancelMessageMoveTask(req *request) error {
 	return nil
 }
 
-// maxMoveResults is the maximum number of tasks in a response.
+// maxMoveResults is the maximum number of move tasks that ListMessageMoveTasks returns.
 const maxMoveResults = core.MoveTasksKept
 
 func listMessageMoveTasks(req *request) error {

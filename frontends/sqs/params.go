@@ -69,7 +69,7 @@ type params struct {
 	attributesSent bool
 	tags           []pair
 	tagCount       int
-	tagKeys        []text // tagKeys, accounts and grants are nil if the parameter is absent
+	tagKeys        []text // this list and the next two are nil if the request omits the parameter
 	accounts       []text // AWSAccountIds
 	grants         []text // Actions parameter of AddPermission
 	label          text
@@ -83,8 +83,8 @@ type params struct {
 	entryCount int
 }
 
-// reset clears p for reuse, keeping slice capacity. Elements are zeroed so that a pooled request does not
-// retain old buffers.
+// reset clears p for reuse. Its slices keep their capacity, but their elements are zeroed so that old request buffers
+// can be garbage collected.
 func (p *params) reset() {
 	one, entries := p.one, p.entries
 	one.reset()
@@ -111,7 +111,8 @@ func (e *entry) reset() {
 	}
 }
 
-// resetSlice zeroes and truncates s, or returns nil if its capacity exceeds the given limit.
+// resetSlice empties s for reuse and zeroes its elements. It returns nil instead if cap(s) > keep, so that a large
+// array can be garbage collected.
 func resetSlice[T any](s []T, keep int) []T {
 	if cap(s) > keep {
 		return nil

@@ -15,7 +15,8 @@ const peekPath = "/_aws/sqs/messages"
 
 const peekedAction = "ReceiveMessage"
 
-// peekedHandle is the placeholder receipt handle of peeked messages.
+// peekedHandle is the dummy receipt handle in peek responses. A peek does not lease messages, so they have no real
+// handles.
 const peekedHandle = "SQS/BACKDOOR/ACCESS"
 
 // Peek limits. The total body size is limited by maxReceiveBytes.
@@ -39,8 +40,8 @@ func peekAction(a action) action {
 	return action{name: a.name, run: func(*request) error { return notValidHere(a.name) }}
 }
 
-// peekMessages lists visible messages, oldest first. ShowInvisible adds in-flight messages and ShowDelayed
-// adds delayed ones.
+// peekMessages lists visible messages, oldest first. The request parameter ShowInvisible adds in-flight messages, and
+// ShowDelayed adds delayed ones.
 func peekMessages(req *request) error {
 	name, err := req.queueName()
 	if err != nil {

@@ -11,7 +11,7 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// Limits on policies, their statements and AddPermission.
+// Limits on a queue's Policy attribute and on the parameters of AddPermission.
 const (
 	maxPolicyBytes      = 8192
 	maxPolicyStatements = 20
@@ -225,7 +225,7 @@ func mapUnique(values []text, f func(string) string) (out []string) {
 	return out
 }
 
-// appendOneOrMore appends a single value as a string, and several as an array.
+// appendOneOrMore appends values as JSON. It writes a string if there is exactly one value, and an array otherwise.
 func appendOneOrMore(b []byte, values []string) []byte {
 	if len(values) == 1 {
 		return appendQuoted(b, bytesOf(values[0]))
@@ -243,7 +243,7 @@ func (req *request) hasLabel(statement jsontext.Value) bool {
 	return json.Unmarshal(statement, &s) == nil && s.Sid == req.params.label.view()
 }
 
-// policy is a policy document.
+// policy is the parsed form of a queue's Policy attribute, which is an AWS access policy in JSON.
 type policy struct {
 	head       []policyMember // all members except Statement, in document order
 	statements []jsontext.Value

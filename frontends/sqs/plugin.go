@@ -64,8 +64,8 @@ func (p *Plugin) Init(host plugins.Host) error {
 	return host.Metrics.Register(p.latency)
 }
 
-// Reload replaces the access keys, whether or not this node is the primary. The node then ends the long polls of removed
-// keys.
+// Reload replaces the access keys, whether or not this node is the primary. The node then ends any long poll that was
+// signed with a removed key.
 //
 // Removing all keys is an error, because that would turn authentication off.
 func (p *Plugin) Reload(config any) error {
@@ -131,7 +131,7 @@ type Description struct {
 	Signed  bool   `json:"signed"` // whether requests must be signed
 }
 
-// Describe returns a [Description].
+// Describe returns a summary of the frontend's settings, as a [Description].
 func (p *Plugin) Describe() any {
 	c := &p.config
 	return Description{
@@ -140,7 +140,8 @@ func (p *Plugin) Describe() any {
 	}
 }
 
-// hasKeys reports whether requests must be signed. It works without Init.
+// hasKeys reports whether access keys are configured, in which case requests must be signed. It may be called before
+// Init.
 func (p *Plugin) hasKeys() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -204,7 +204,7 @@ func TestInterceptorErrors(t *testing.T) {
 	client := connect(t, listen(t, newTestServer(t, engine, Config{AutoCreate: "messages"})))
 	for body, want := range map[string]string{"bad": "^400 .*InvalidParameterValue.*schema mismatch", "panic": "^500 .*InternalFailure"} {
 		if err := client.Send("q", []byte(body)); !regexp.MustCompile(want).MatchString(fmt.Sprint(err)) {
-			t.Errorf("send %s: got %v, want %s", body, err, want)
+			t.Errorf("sending the body %s returned %v, want an error that matches %s", body, err, want)
 		}
 	}
 	// Batch entries can fail at two stages. The frontend rejects empty bodies and passes the other entries to the core.

@@ -105,7 +105,7 @@ func appendUserProperty(b []byte, a *core.Attribute) []byte {
 	return append(b, '}')
 }
 
-// appendQuotedText appends b as a JSON string, also escaping the characters that SQS text forbids.
+// appendQuotedText appends b as a JSON string. It also escapes the characters that SQS forbids in a String attribute.
 func appendQuotedText(dst, b []byte) []byte {
 	start := len(dst)
 	dst = appendQuoted(dst, b)

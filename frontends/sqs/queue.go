@@ -109,9 +109,13 @@ func createQueue(req *request) error {
 	return req.writeQueueURL("CreateQueue", name)
 }
 
-// overridePolicies makes the requested attributes explicit if they differ from q only because of policies, and reports
-// whether it did. Otherwise, a new policy would break an application that repeats its CreateQueue call at every start:
-// older versions did not record attributes that equal their defaults.
+// overridePolicies handles a CreateQueue call whose attributes differ from those of the existing queue q. If only the
+// operator's policies cause the difference, it marks the requested values as explicitly set, so that they override the
+// policies. It reports whether it did so.
+//
+// This matters for queues created by older versions of the broker, which did not mark an attribute as explicit if it
+// had the default value. A new policy can change such an attribute. An application that repeats its CreateQueue call at
+// every start would then get an error.
 func (req *request) overridePolicies(q core.Queue, requested core.QueueConfig) bool {
 	_, err := req.client.Configure(uncancelable(), q.Name, func(own *core.QueueConfig) error {
 		own.SetExplicit(requested.Explicit...)
@@ -358,7 +362,8 @@ func setQueueAttributes(req *request) error {
 	})
 }
 
-// configure edits a queue's configuration and writes an empty response for the named action.
+// configure applies edit to a queue's configuration and writes an empty success response. The action argument is the
+// name of the SQS action being handled.
 func (req *request) configure(action, queue string, edit func(*core.QueueConfig) error) error {
 	if _, err := req.client.Configure(uncancelable(), queue, edit); err != nil {
 		return err

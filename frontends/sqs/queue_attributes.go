@@ -198,7 +198,8 @@ func (req *request) setAttributes(cfg *core.QueueConfig, create bool) error {
 	return reconcile(cfg, sse)
 }
 
-// settingKeys returns the queue settings that an attribute sets.
+// settingKeys returns the configuration keys that correspond to an SQS queue attribute. For example, DelaySeconds
+// corresponds to "delay".
 func settingKeys(attribute string) []string {
 	return map[string][]string{
 		attrDelay:          {"delay"},

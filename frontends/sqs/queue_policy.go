@@ -21,7 +21,10 @@ func (p *Plugin) AllowDeadLetter(dlq *core.QueueConfig, source string) bool {
 //   - FifoThroughputLimit, for FIFO queues
 //
 // The values are validated as in SetQueueAttributes. On failure, cfg is unchanged and the error wraps
-// [core.ErrInvalidConfig]. With access keys, a Deny statement is applied but causes [plugins.ErrNotEnforced].
+// [core.ErrInvalidConfig].
+//
+// The broker does not enforce the Policy attribute. If access keys are configured and the policy has a Deny statement,
+// SetAttributes still updates cfg, but returns an error that matches [plugins.ErrNotEnforced].
 func (p *Plugin) SetAttributes(cfg *core.QueueConfig, attributes map[string]string) error {
 	next := *cfg
 	next.Attributes = nil

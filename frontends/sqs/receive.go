@@ -59,8 +59,10 @@ func receiveMessage(req *request) error {
 	return nil
 }
 
-// receivedFromFIFO reports whether req.deliveries came from a FIFO queue. A policy can create a FIFO queue whose name
-// lacks the suffix, so such a queue is looked up if its messages have a group.
+// receivedFromFIFO reports whether req.deliveries came from a FIFO queue.
+//
+// Usually the ".fifo" suffix decides. However, an operator's policy can make a queue FIFO without that suffix. So if
+// the messages have a group ID, receivedFromFIFO looks up the queue's type.
 func (req *request) receivedFromFIFO(name string) bool {
 	if strings.HasSuffix(name, fifoSuffix) {
 		return true
@@ -133,7 +135,8 @@ const (
 	nameTraceHeader
 	nameSourceARN
 
-	// Only a peek reports the state of a message, as IsVisible and IsDelayed. It sets one of these bits.
+	// A peek response includes each message's state, in the IsVisible and IsDelayed attributes. To request those
+	// attributes, the peek code sets the bit for the message's state. An ordinary receive sets none of these bits.
 	stateReady
 	stateInFlight
 	stateDelayed

@@ -74,7 +74,8 @@ func (req *request) setRedrivePolicy(cfg *core.QueueConfig, value string) error 
 	return nil
 }
 
-// unquoted returns the contents of a JSON string, or any other JSON value verbatim.
+// unquoted returns the contents of v if it is a JSON string. Any other JSON value, such as a number, is returned as it
+// was written.
 func unquoted(v jsontext.Value) string {
 	if s, err := jsontext.AppendUnquote(nil, v); err == nil {
 		return string(s)
@@ -116,7 +117,7 @@ func allowsDeadLetter(deadLetter *core.QueueConfig, source string) bool {
 	return allow.Permission != allowNone
 }
 
-// RedriveAllowPolicy permissions and limits.
+// Values of a RedriveAllowPolicy's redrivePermission field, and limits on the policy.
 const (
 	allowAll        = "allowAll"
 	allowNone       = "denyAll"
@@ -127,7 +128,7 @@ const (
 // textNoRedriveAllow is the prefix of AWS's RedriveAllowPolicy errors.
 const textNoRedriveAllow = "Amazon SQS can't create the redrive allow policy"
 
-// redriveAllow is a RedriveAllowPolicy.
+// redriveAllow is a parsed RedriveAllowPolicy. It says which queues may use a queue as their dead-letter queue.
 type redriveAllow struct {
 	Permission string   `json:"redrivePermission"`
 	Sources    []string `json:"sourceQueueArns"`

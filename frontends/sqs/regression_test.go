@@ -373,7 +373,8 @@ func TestHandlesSurviveRestart(t *testing.T) {
 	}
 }
 
-// At a standard queue's in-flight limit, short polls fail with OverLimit and long polls return no messages.
+// Once a standard queue has the maximum number of messages in flight, short polls fail with OverLimit and long polls
+// return no messages.
 func TestInFlightLimit(t *testing.T) {
 	defer ranCases.note(t)
 	const batch = 1000

@@ -26,7 +26,7 @@ type responseWriter struct {
 	b          []byte
 	xml        bool
 	wrapped    bool // whether to write "wrapped" JSON, the Query protocol's JSON format
-	localStack bool // whether wrapped JSON follows LocalStack: "Message" for "Messages", and errors in "ErrorResponse"
+	localStack bool // use LocalStack's JSON: singular keys such as "Message", and errors inside "ErrorResponse"
 	start      int  // offset in b where the XML result's content begins; used to detect an empty result
 }
 
@@ -138,7 +138,7 @@ func (w *responseWriter) collectionKey(name string) {
 	switch {
 	case w.wrapped && w.localStack:
 		name = strings.TrimSuffix(name, "s")
-	case w.wrapped && name == "Messages": // when a Query request asks for JSON, AWS starts this key and the next in lowercase
+	case w.wrapped && name == "Messages": // in JSON responses to Query requests, AWS writes "messages" and "queueUrls"
 		name = "messages"
 	case w.wrapped && name == "QueueUrls":
 		name = "queueUrls"
@@ -245,7 +245,7 @@ func (w *responseWriter) endItem(element string) {
 	w.b = append(w.b, '}')
 }
 
-// element writes a string in a list.
+// element writes one item of a list of strings. In XML, the first argument is the item's tag name.
 func (w *responseWriter) element(element string, value []byte) {
 	if w.xml {
 		w.tag(element)
@@ -352,7 +352,7 @@ func (w *responseWriter) tagMember(key, value string) {
 	w.b = appendQuoted(w.b, bytesOf(value))
 }
 
-// beginEntry starts a map entry whose value is a structure.
+// beginEntry starts a map entry whose value has fields of its own, such as a message attribute with its type and value.
 func (w *responseWriter) beginEntry(element, name string) {
 	if w.xml {
 		w.tag(element)

@@ -80,7 +80,8 @@ func (s *scanner) array(element func() error) error {
 	return s.list(']', element)
 }
 
-// list reads comma-separated items, starting at an opening bracket. The end argument is the closing bracket.
+// list reads the comma-separated items of a JSON array or object, calling item for each. The scanner must be at the
+// opening bracket, and end is the expected closing bracket: ']' or '}'.
 func (s *scanner) list(end byte, item func() error) error {
 	if s.depth == maxJSONDepth {
 		return s.fail("the nesting is too deep")

@@ -106,7 +106,7 @@ func TestSDKDeadLetterSources(t *testing.T) {
 		listed = append(listed, must[*sdk.ListDeadLetterSourceQueuesOutput](t)(pages.NextPage(ctx)).QueueUrls...)
 	}
 	if !slices.Equal(listed, urls) {
-		t.Errorf("sources: %v, want %v", listed, urls)
+		t.Errorf("ListDeadLetterSourceQueues returned %v, want %v", listed, urls)
 	}
 	_, err := c.ListDeadLetterSourceQueues(ctx, &sdk.ListDeadLetterSourceQueuesInput{QueueUrl: aws.String("nope")})
 	wantCode(t, err, "AWS.SimpleQueueService.NonExistentQueue")

@@ -56,7 +56,8 @@ func sendMessage(req *request) error {
 	return nil
 }
 
-// writeSent writes the result fields of a sent message.
+// writeSent writes the response fields for a message that was stored successfully, such as its MessageId and MD5
+// digests.
 func (req *request) writeSent(q *core.Queue, p *core.Published, d *digests) {
 	w := &req.response
 	w.digestField("MD5OfMessageBody", &d.body)
@@ -230,8 +231,8 @@ func (req *request) addMessage(q *core.Queue, e *entry) (d digests, err error) {
 		Origin:     core.OriginSQS,
 	}
 	if r := &q.Config.Routes; r.PublishTopic != "" {
-		// The queue forwards messages to a topic. Check now that the topic name for this message is valid, because an
-		// error from Publish would fail the whole batch.
+		// This queue forwards messages to a topic whose name can depend on the message's attributes. Validate that name
+		// now, so that only this entry fails. An error from Publish would fail the whole batch.
 		if _, err := r.Topic(&m); err != nil {
 			return d, err
 		}

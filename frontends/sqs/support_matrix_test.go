@@ -198,7 +198,7 @@ func TestReferencePageIsComplete(t *testing.T) {
 	}
 	regressions := docRegressions()
 	if len(regressions) != 40 {
-		t.Errorf("got %d regressions, want 40", len(regressions))
+		t.Errorf("docRegressions returned %d rows, want 40", len(regressions))
 	}
 	for i, r := range regressions {
 		number := strconv.Itoa(i + 1)
@@ -207,7 +207,7 @@ func TestReferencePageIsComplete(t *testing.T) {
 		}
 		numbered := regexp.MustCompile(`(?m)^# (\d+, )?` + number + `(, \d+)?: `).Match(transcript)
 		if slices.Contains(r.tests, "transcript regressions") && !numbered {
-			t.Errorf("regression %s is not in regressions.txt", number)
+			t.Errorf("row %s of docRegressions cites testdata/regressions.txt, but no comment there starts with that number", number)
 		}
 	}
 }

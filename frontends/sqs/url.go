@@ -66,7 +66,8 @@ func (req *request) matchesAccount(account text) bool {
 	return false
 }
 
-// splitQueueURL returns the last path segment of a queue URL and the account ID preceding it, if any.
+// splitQueueURL extracts the queue name and account ID from a queue URL that ends in /ACCOUNT/NAME. The account is nil
+// if the URL has none.
 func splitQueueURL(u text) (name, account text) {
 	if i := bytes.Index(u, []byte("://")); i >= 0 {
 		u = u[i+3:]

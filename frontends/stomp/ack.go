@@ -41,7 +41,8 @@ func parseAckID(text string) (id ackID, ok bool) {
 	return id, len(session) == sessionBytes && err == nil && err2 == nil
 }
 
-// parseMessageID parses the UUID at the start of a message-id header. Older versions of the broker added a suffix.
+// parseMessageID parses the UUID at the start of a message-id header. It ignores any text after the UUID, because older
+// versions of the broker added a suffix.
 func parseMessageID(text string) (id core.MessageID, ok bool) {
 	if len(text) < 36 {
 		return id, false
@@ -51,13 +52,16 @@ func parseMessageID(text string) (id core.MessageID, ok bool) {
 	return id, err == nil
 }
 
-// findDelivery returns the unacknowledged delivery of a message, or the zero ackID. Clients before STOMP 1.2 identify
-// a delivery by its message ID and an optional subscription ID. If several match, the oldest open delivery is chosen.
+// findDelivery finds the delivery that a STOMP 1.0 or 1.1 client is acknowledging. Such a client sends only the message
+// ID and, optionally, a subscription ID.
+//
+// If several deliveries match, findDelivery chooses the oldest that still awaits an ACK or NACK. If none matches, it
+// returns the zero ackID.
 func (c *conn) findDelivery(id core.MessageID, subscriptionID string) (found ackID) {
 	c.Lock()
 	defer c.Unlock()
 	if c.subCount == 1 {
-		subscriptionID = "" // RabbitMQ ignores the header, so some of its clients send a wrong value
+		subscriptionID = "" // ignore the "subscription" header, as RabbitMQ does; some clients get it wrong
 	}
 	best := int64(math.MaxInt64)
 	for _, s := range c.byNumber {
@@ -65,7 +69,7 @@ func (c *conn) findDelivery(id core.MessageID, subscriptionID string) (found ack
 			continue
 		}
 		if s.mode == ackAuto {
-			if s.lastSeq > 0 && (subscriptionID != "" || len(c.byNumber) == 1) { // a needless ACK is harmless
+			if s.lastSeq > 0 && (subscriptionID != "" || len(c.byNumber) == 1) { // ack:auto needs no ACK, but tolerate one
 				found = cmp.Or(found, ackID{c.session[:sessionBytes], s.number, s.lastSeq})
 			}
 			continue
@@ -145,8 +149,8 @@ func (c *conn) acknowledge(f *frame.Frame) *fault {
 	}
 	if tx != nil {
 		if bad = tx.reserveLocked(s, seq, action); bad == nil {
-			// The acknowledgement frees prefetch capacity, so more messages may follow. Queue the RECEIPT before
-			// unlocking, so that it goes first.
+			// The acknowledgement frees prefetch capacity, so more messages may be delivered. Queue the RECEIPT before
+			// unlocking, so that the client gets it before those messages.
 			c.sendReceiptLocked(f)
 		}
 		c.Unlock()
@@ -169,10 +173,12 @@ func (c *conn) acknowledge(f *frame.Frame) *fault {
 }
 
 // acknowledgeStale handles an ACK or NACK for a message that was delivered on an earlier connection and has since been
-// requeued. Before STOMP 1.2, a repeated ACK looks the same.
-//   - Outside a transaction, the frame is ignored. An ERROR would close this connection too, and the client would
-//     reconnect with even more outdated ACKs.
-//   - Inside a transaction, the frame is an error, because COMMIT must apply every operation or none.
+// requeued. In STOMP 1.0 and 1.1, the broker cannot tell this case from a second ACK for the same message.
+//
+// Outside a transaction, the frame is ignored. An ERROR would close this connection too, and the client would reconnect
+// with even more outdated ACKs.
+//
+// Inside a transaction, the frame is an error, because COMMIT must apply every operation or none.
 func (c *conn) acknowledgeStale(f *frame.Frame, transaction string) *fault {
 	if transaction != "" {
 		return fail("Message not found", "%s in a transaction refers to a message delivered on another connection.", f.Command)

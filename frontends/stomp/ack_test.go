@@ -35,7 +35,7 @@ func TestRedeliveryPrecedesLaterMessages(t *testing.T) {
 				t.Fatal(err)
 			}
 			if string(m.Body) != strconv.Itoa(i/2) {
-				t.Fatalf("%s: delivery %d is message %s, want %d", destination, i, m.Body, i/2)
+				t.Fatalf("%s: delivery number %d has the body %s, want %d", destination, i, m.Body, i/2)
 			}
 			command := frame.Nack
 			if i%2 == 1 {
@@ -69,7 +69,7 @@ func TestStaleAckIsIgnored(t *testing.T) {
 	defer p.HangUp()
 	for _, command := range []string{frame.Ack, frame.Nack} {
 		if err := p.do(&frame.Frame{Command: command, Headers: headers("id", old)}); err != nil {
-			t.Errorf("%s with a stale ID failed, want it ignored: %v", command, err)
+			t.Errorf("%s with an ID from an earlier connection returned %v, want the frame to be ignored", command, err)
 		}
 	}
 	if st, err := client.Stats(t.Context(), "b"); err != nil || st.InFlight != 1 {
@@ -80,11 +80,11 @@ func TestStaleAckIsIgnored(t *testing.T) {
 		err = p.do(&frame.Frame{Command: frame.Ack, Headers: headers("id", old, "transaction", "t")})
 	}
 	if err == nil || !strings.Contains(err.Error(), "Message not found") {
-		t.Errorf("stale ID in a transaction: got %v, want a 'Message not found' error", err)
+		t.Errorf("a transactional ACK with an ID from an earlier connection returned %v, want a 'Message not found' error", err)
 	}
 }
 
-// One cumulative ACK can cover more messages than fit in one commit.
+// A cumulative ACK must succeed even if it covers more messages than the core can delete in one storage commit.
 func TestLargeCumulativeAck(t *testing.T) {
 	address, client := listenAndServe(t)
 	const count = 2500 // more than the 1000 messages that one commit can settle
@@ -155,7 +155,7 @@ func TestOnlyPoisonMessageIsDeadLettered(t *testing.T) {
 	}
 	for queue, want := range map[string]int64{"dead": 1, "q": 7} {
 		if st, err := client.Stats(t.Context(), queue); err != nil || st.Messages != want {
-			t.Errorf("%s has %+v, error %v; want %d messages", queue, st, err, want)
+			t.Errorf("stats of queue %s = %+v, error %v; want %d messages", queue, st, err, want)
 		}
 	}
 }

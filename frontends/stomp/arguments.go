@@ -14,7 +14,8 @@ import (
 // unlimited deliveries, but here a queue with a dead-letter queue must have a limit.
 const maxDeliveries = 1000
 
-// reconnectGrace is how long the consumers of an auto-delete queue have to return after a restart or failover.
+// reconnectGrace is how long an auto-delete queue is kept after a restart or failover, to give its consumers time to
+// reconnect.
 const reconnectGrace = 30 * time.Second
 
 // maxExpires caps the x-expires header at the largest value of the idle_expiry setting.
@@ -27,7 +28,7 @@ type queueArguments struct {
 	messages      int64
 	bytes         int64
 	rejects       bool // on overflow, reject new messages instead of dropping the oldest
-	dropsOldest   bool // x-overflow is drop-head
+	dropsOldest   bool // the client sent x-overflow:drop-head, which drops the oldest message
 	priorities    bool
 	exchange      string // dead-letter exchange
 	deadLettered  bool   // x-dead-letter-exchange is present
@@ -36,7 +37,7 @@ type queueArguments struct {
 	autoDelete    bool
 	expires       time.Duration // 0 if not set
 	orphanExpiry  time.Duration // how long an auto-delete queue waits for its consumers after a restart; 0 means forever
-	explicit      []string      // the queue settings that the headers set
+	explicit      []string      // names of the queue settings that were given in headers
 	bad           *fault        // the error for the first invalid argument, or nil
 }
 
@@ -53,7 +54,9 @@ func isArgument(name string) bool {
 	return false
 }
 
-// settingOf returns the queue setting that a header protects from policies, or "" if there is none.
+// settingOf returns the name of the queue setting that a header sets, such as "retention" for x-message-ttl. That
+// setting is then marked as explicit, so that policies cannot override it. It returns "" if the header marks no
+// setting.
 func settingOf(header string) string {
 	return map[string]string{
 		"x-message-ttl":             "retention",
@@ -128,7 +131,8 @@ func (a *queueArguments) number(name, value string) int64 {
 	return min(n, 1<<53)
 }
 
-// limit parses a queue's capacity. In RabbitMQ 0 means no capacity at all, which the core cannot express.
+// limit parses a header that limits a queue's size, such as x-max-length. It rejects 0: in RabbitMQ that means a queue
+// that can hold nothing, but in the core it means unlimited.
 func (a *queueArguments) limit(name, value string) int64 {
 	n := a.number(name, value)
 	if n == 0 {
@@ -137,7 +141,8 @@ func (a *queueArguments) limit(name, value string) int64 {
 	return n
 }
 
-// applyToMemory is like apply, for a non-durable topic subscription. The arguments can only lower its limits.
+// applyToMemory is like apply, but configures the memory queue of a non-durable topic subscription. The arguments can
+// lower that queue's limits but cannot raise them.
 func (a *queueArguments) applyToMemory(cfg *core.QueueConfig) error {
 	switch {
 	case a == nil:

@@ -43,16 +43,16 @@ func TestLargeFramesUseReceiveBudget(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := send(300 << 10); got != "ERROR Server busy" {
-			t.Errorf("large frame with the budget exhausted: got %q, want ERROR Server busy", got)
+			t.Errorf("while the memory budget was exhausted, a large frame got the response %q, want ERROR Server busy", got)
 		}
 		if got := send(1 << 10); got != "RECEIPT r" {
-			t.Errorf("small frame with the budget exhausted: got %q, want a RECEIPT", got)
+			t.Errorf("while the memory budget was exhausted, a small frame got the response %q, want a RECEIPT", got)
 		}
 		if err := taken.Resize(t.Context(), 0); err != nil {
 			t.Fatal(err)
 		}
 		if got := send(300 << 10); got != "RECEIPT r" {
-			t.Errorf("large frame with budget available: got %q, want a RECEIPT", got)
+			t.Errorf("after the memory budget was freed, a large frame got the response %q, want a RECEIPT", got)
 		}
 		synctest.Wait()
 		if began := time.Now(); taken.Resize(t.Context(), capacity) != nil || time.Since(began) > 0 {

@@ -27,8 +27,9 @@ func (c *conn) claimClientID(client *core.Client, id string) error {
 	}
 	s := c.server
 	c.claimKey = escapeName(id) + "/"
-	// A user who cannot resume other users' durable subscriptions must not be able to block them by taking their
-	// client-id. Such a user therefore has a separate set of IDs.
+	// Client-ids are normally shared by all users, so one user could lock another out by connecting with the same ID.
+	// Allow that only if the ACL lets this user resume other users' durable subscriptions. Otherwise, scope the ID to
+	// this user.
 	if client.CheckQueue(access.Read|access.Manage, durablePrefix+c.claimKey) != nil {
 		c.claimKey += "/" + c.user
 	}

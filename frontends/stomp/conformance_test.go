@@ -48,7 +48,7 @@ func dialPeer(address string) (*peer, error) {
 	return connectPeer(conn)
 }
 
-// connectPeer logs in over conn, with additional header names and values.
+// connectPeer sends CONNECT over conn. The extra arguments add headers to that frame, as alternating names and values.
 func connectPeer(conn net.Conn, extra ...string) (*peer, error) {
 	p := &peer{conn: conn, subs: map[string]bool{}}
 	p.reader = frame.NewReader(conn, frame.Limits{CommandBytes: 32, HeaderBytes: 64 << 10, Headers: 128, BodyBytes: 16 << 20})

@@ -34,7 +34,7 @@ type conn struct {
 	version     frame.Version
 	loggedIn    bool
 	user        string // empty if anonymous
-	sender      string // the only valid user-id header: the user, or the login if authentication is disabled
+	sender      string // value that a user-id header must have: the user name, or the login header if authentication is off
 	clientID    string
 	claimKey    string        // key in server.clientIDs
 	session     string        // unique ID of this connection
@@ -133,7 +133,8 @@ func (c *conn) Finish(err error) {
 	c.reader.Close()
 	c.WaitConsumers()
 	c.Lock()
-	// Wait until the ack:auto messages in the write buffer are sent and deleted. Otherwise they would be requeued.
+	// An ack:auto message is deleted from its queue only after it is written to the socket. Wait for the write buffer
+	// to be flushed, or the messages in it would be requeued.
 	c.WaitFlushedLocked()
 	c.heartBeat.stop()
 	c.Unlock()
@@ -169,16 +170,16 @@ func (c *conn) release() {
 	if err := c.Client.ReleaseOwner(c.Owner, func(s core.Seq) bool { return failed[s] }); err != nil {
 		c.server.LogError("releasing a session failed", err)
 	}
-	// Let other consumers take over this connection's message groups and exclusive queues. The unacknowledged messages
-	// must already be requeued, or those consumers could get newer messages first.
+	// Let other consumers take over this connection's message groups and exclusive queues. This must come after the
+	// unacknowledged messages are requeued, or those consumers could get newer messages first.
 	for _, s := range all {
 		if s.options.Sticky != nil {
 			s.options.Sticky.Close()
 		}
 	}
 	for _, s := range active {
-		// An auto-delete queue is deleted when its last consumer leaves. Skip that during a shutdown, because the
-		// clients will reconnect. An exclusive queue always ends with its connection.
+		// An auto-delete queue is deleted when its last consumer leaves. During a shutdown it is kept, because the
+		// clients will reconnect. A queue created with the "exclusive" header is deleted even then.
 		if s.consumer.Unrank() && (s.private || !c.Draining()) {
 			c.server.deleteIfAutoDelete(s.queue)
 		}
@@ -224,7 +225,7 @@ func (c *conn) Close(reason error) {
 	}
 	c.Lock()
 	defer c.Unlock()
-	c.clean = true // no message caused the disconnect, so none counts as a failed delivery
+	c.clean = true // the broker is closing the connection, so unacknowledged messages do not count as failures
 	c.HurryLocked()
 	c.endLocked(f, "")
 }

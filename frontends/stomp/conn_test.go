@@ -103,7 +103,7 @@ func TestGoStomp(t *testing.T) {
 			for queue, want := range map[string]int64{"q": 0, "r": 1} {
 				st, err := core.Stats(t.Context(), queue)
 				if err != nil || st.Messages != want {
-					t.Errorf("%s has %+v, error %v; want %d messages", queue, st, err, want)
+					t.Errorf("stats of queue %s = %+v, error %v; want %d messages", queue, st, err, want)
 				}
 			}
 		})
@@ -132,7 +132,7 @@ func TestErrorReachesClientThatKeepsSending(t *testing.T) {
 	}
 }
 
-// A client that half-closes right after sending still receives all receipts.
+// A client sends its frames and immediately closes the write side of its socket. It must still receive all receipts.
 func TestReceiptsAfterHalfClose(t *testing.T) {
 	address, _ := listenAndServe(t)
 	p, err := dialPeer(address)
@@ -185,7 +185,7 @@ func TestStalledSubscriberLeasesFewMessages(t *testing.T) {
 		t.Fatal(err)
 	}
 	var before int64 = -1
-	for { // until delivery stalls
+	for { // poll until the server stops delivering to the client
 		time.Sleep(100 * time.Millisecond)
 		st, err := client.Stats(t.Context(), "q")
 		if err != nil {
@@ -300,7 +300,7 @@ func TestSubscriptionsShareWriteBufferLimit(t *testing.T) {
 		}
 	}
 	before := int64(-1)
-	for n := inFlight(); n != before || n == 0; n = inFlight() { // until delivery stalls
+	for n := inFlight(); n != before || n == 0; n = inFlight() { // poll until the in-flight count stops changing
 		before = n
 		time.Sleep(200 * time.Millisecond)
 	}
@@ -348,7 +348,7 @@ func TestBrowsersRespectWriteBufferLimit(t *testing.T) {
 		return c.FlushedLocked() + c.BufferedLocked(), c.BufferedLocked()
 	}
 	before, waiting := int64(-1), int64(0)
-	for all, _ := queued(); all != before || all < 1<<20; all, waiting = queued() { // until delivery stalls
+	for all, _ := queued(); all != before || all < 1<<20; all, waiting = queued() { // poll until the backlog stops changing
 		before = all
 		time.Sleep(200 * time.Millisecond)
 	}

@@ -9,7 +9,8 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// CreditLocked returns the unused part of the prefetch limits.
+// CreditLocked returns how many more messages and bytes the subscription can accept before it reaches its prefetch
+// limits.
 func (s *subscription) CreditLocked() (messages int, bytes int64) {
 	return s.maxMessages - s.usedMessages, s.maxBytes - s.usedBytes
 }
@@ -91,7 +92,7 @@ func (s *subscription) IdleLocked() {
 	c.WriteLocked(frame.AppendBody(append(b, "browser:end\n"...), nil))
 }
 
-// Done closes the connection if delivery has failed.
+// Done is called when the subscription stops delivering messages. If an error stopped it, Done closes the connection.
 func (s *subscription) Done(err error) {
 	c := s.conn
 	c.Lock()
@@ -105,7 +106,7 @@ func (s *subscription) Done(err error) {
 	c.pruneLocked()
 }
 
-// queueSettlements is a batch of settlements for one queue.
+// queueSettlements is a batch of requests to settle messages of one queue, for example by deleting them.
 type queueSettlements struct {
 	queue string
 	batch []core.Settlement
@@ -166,7 +167,7 @@ func (c *conn) pruneLocked() {
 			delete(c.byNumber, n)
 			c.Account.Add(-s.frameBytes)
 			if s.options.Sticky != nil {
-				c.background.Go(s.options.Sticky.Close) // the core must not be called under the lock
+				c.background.Go(s.options.Sticky.Close) // Close calls the core, so it must run without the lock
 			}
 		}
 	}

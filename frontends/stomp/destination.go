@@ -26,8 +26,8 @@ type destination struct {
 	kind      destinationKind
 	text      string          // the header's value, as the client wrote it
 	queue     string          // the queue's name, as the core knows it
-	topic     string          // topic or filter in the core's syntax
-	pattern   string          // narrows the filter if the name has a # before its last level
+	topic     string          // topic or topic filter, with "/" between its levels
+	pattern   string          // extra pattern that topics must match, for a name with an inner #, such as a.#.b
 	canonical bool            // the client spelled the topic exactly as the broker would
 	wild      bool            // topic has wildcards
 	create    bool            // create the queue if it is missing
@@ -113,15 +113,16 @@ func parseDestination(client *core.Client, text string) (destination, *fault) {
 }
 
 func parseOne(client *core.Client, text string) (destination, *fault) {
-	named, _, _ := strings.Cut(text, optionsPrefix) // SUBSCRIBE applies the options
+	named, _, _ := strings.Cut(text, optionsPrefix) // strip options such as ?consumer.priority=1; SUBSCRIBE handles them
 	d, bad := parseKind(client, named)
 	d.text = text
 	d.canonical = bad == nil && d.kind == toTopic && messageDestination(text) == topicPrefix+string(appendTopic(nil, d.topic))
 	return d, bad
 }
 
-// messageDestination converts a client's destination to the form that ActiveMQ and RabbitMQ use in a MESSAGE. It
-// replaces alternative prefixes, but keeps the spelling of the name.
+// messageDestination converts a client's destination to the form that ActiveMQ and RabbitMQ use in a MESSAGE frame.
+// Only the prefix is normalized: for example, "/exchange/amq.topic/a.b" becomes "/topic/a.b". The name keeps its
+// spelling.
 func messageDestination(text string) string {
 	text, _, _ = strings.Cut(text, optionsPrefix)
 	if key, ok := strings.CutPrefix(text, "/exchange/amq.topic/"); ok {
@@ -300,7 +301,7 @@ func (c *conn) declare(d destination) error {
 // declareNamed creates a queue together with its bindings and reports whether it is new.
 func (c *conn) declareNamed(name string, args *queueArguments, bindings ...core.Binding) (created bool, err error) {
 	cfg := defaultQueueConfig(name)
-	if len(bindings) > 0 { // a topic subscription, which must not block its topic or fill the store
+	if len(bindings) > 0 { // for a topic subscription, drop old messages rather than block publishers or fill the disk
 		cfg.MaxMessages, cfg.MaxBytes, cfg.Overflow = durableMessages, durableBytes, core.OverflowDropOldest
 		cfg.SaveDefaults()
 	}

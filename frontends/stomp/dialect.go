@@ -18,7 +18,8 @@ func unsupportedHeader(name, why string) *fault {
 	return fail("Unsupported header", "'%.100s' is not supported: %s.", name, why)
 }
 
-// checkSendHeader checks one header of a SEND frame against the sender and the destination.
+// checkSendHeader rejects a SEND header if this sender may not use it, or if the broker cannot honor it for the
+// destination d.
 func (c *conn) checkSendHeader(f *frame.Frame, h *frame.Header, d *destination) *fault {
 	const noRepeats = "messages cannot be scheduled to repeat"
 	switch h.Name {
@@ -52,7 +53,9 @@ func (c *conn) checkSendHeader(f *frame.Frame, h *frame.Header, d *destination) 
 	return nil
 }
 
-// checkTransformation accepts only the ActiveMQ transformations that need no conversion. Advisories are already JSON.
+// checkTransformation validates ActiveMQ's "transformation" header, which asks the broker to convert message bodies.
+// LeaseMQ converts nothing, so it accepts only two values: jms-byte, which means raw bytes, and jms-advisory-json,
+// because advisory messages are already JSON.
 func checkTransformation(h *frame.Header) *fault {
 	if strings.EqualFold(h.Value, "jms-byte") || strings.EqualFold(h.Value, "jms-advisory-json") {
 		return nil
@@ -60,7 +63,8 @@ func checkTransformation(h *frame.Header) *fault {
 	return unsupportedHeader(h.Name, "message bodies are never converted")
 }
 
-// checkRoutingType checks that an Artemis routing type agrees with the destination's prefix.
+// checkRoutingType validates a header that gives an Artemis routing type. The value must be ANYCAST if the destination
+// is a queue, and MULTICAST if it is a topic.
 func checkRoutingType(h *frame.Header, d *destination) *fault {
 	want := "ANYCAST"
 	if d.kind == toTopic || d.kind == toTempTopic {
@@ -72,7 +76,8 @@ func checkRoutingType(h *frame.Header, d *destination) *fault {
 	return nil
 }
 
-// checkTarget checks that d, which is one of the message's destinations, can do what the headers ask for.
+// checkTarget fails if the message's headers request a feature that the destination d does not support. For example, a
+// message to a temporary queue cannot be delayed.
 func (c *conn) checkTarget(o *outgoing, d *destination) *fault {
 	for i := range d.parts {
 		if bad := c.checkTarget(o, &d.parts[i]); bad != nil {
@@ -104,8 +109,10 @@ func (d destination) hasQueue() bool {
 	return d.kind == toQueue || slices.ContainsFunc(d.parts, destination.hasQueue)
 }
 
-// checkDeduplicates rejects a deduplication ID unless at least one destination is a FIFO queue. Policies can choose the
-// kind of a new queue, so a missing queue is created first.
+// checkDeduplicates is called for a message that has a deduplication ID. It fails unless at least one destination is a
+// FIFO queue.
+//
+// If a queue does not exist yet, it is created before the check, because a policy may decide whether it is FIFO.
 func (c *conn) checkDeduplicates(to destination) *fault {
 	targets := to.parts
 	if to.kind != toMany {
@@ -126,7 +133,8 @@ func (c *conn) checkDeduplicates(to destination) *fault {
 	return unsupportedHeader("_AMQ_DUPL_ID", "only FIFO queues deduplicate messages")
 }
 
-// configuresQueue reports whether the arguments are invalid or change how a queue treats its messages.
+// configuresQueue reports whether any argument changes how a queue treats its messages, as x-message-ttl does. It also
+// returns true if any argument is invalid.
 func (a *queueArguments) configuresQueue() bool {
 	return a != nil && (a.bad != nil || a.retention > 0 || a.messages > 0 || a.bytes > 0 || a.needsStoredQueue())
 }
@@ -136,8 +144,10 @@ func (a *queueArguments) needsStoredQueue() bool {
 	return a.rejects || a.priorities || a.deadLettered || a.deadLetterKey != "" || a.deliveries > 0
 }
 
-// checkArguments rejects queue arguments that are invalid. Arguments never change an existing queue, so it also rejects
-// those that contradict the queue's settings, as RabbitMQ does.
+// checkArguments validates RabbitMQ queue arguments, such as x-max-length.
+//
+// Arguments never change an existing queue. If the queue exists and an argument contradicts its settings,
+// checkArguments fails, as RabbitMQ does.
 func (c *conn) checkArguments(queue string, a *queueArguments) *fault {
 	switch {
 	case a == nil || !a.configuresQueue() && a.expires == 0 && !a.dropsOldest:
@@ -178,7 +188,7 @@ func (c *conn) checkArguments(queue string, a *queueArguments) *fault {
 	return fail("precondition_failed", "'%s' differs from the setting of the existing queue '%.200s'. Omit the header or change the queue.", name, queue)
 }
 
-// checkSubscribeHeader checks one header of a SUBSCRIBE frame against the destination.
+// checkSubscribeHeader rejects a SUBSCRIBE header that the broker cannot honor for the destination d.
 func checkSubscribeHeader(h *frame.Header, d *destination) *fault {
 	topic := d.kind == toTopic || d.kind == toTempTopic
 	switch h.Name {
@@ -219,7 +229,7 @@ func normalizeConsumerHeaders(f *frame.Frame) {
 		case "activemq.selector", "activemq.browser":
 			h.Name = strings.TrimPrefix(h.Name, "activemq.")
 		case "activemq.prefetchSize":
-			if h.Value == "0" { // asks for one message at a time by polling, which STOMP does not have
+			if h.Value == "0" { // in ActiveMQ, 0 means polling for each message; STOMP cannot poll, so use 1
 				h.Value = "1"
 			}
 		case "activemq.subcriptionName": // ActiveMQ accepts this misspelling, and old clients send it
@@ -231,7 +241,8 @@ func normalizeConsumerHeaders(f *frame.Frame) {
 // optionsPrefix starts ActiveMQ's destination options, as in "/queue/a?consumer.prefetchSize=1".
 const optionsPrefix = "?consumer."
 
-// addDestinationOptions appends the equivalent header for each option in a destination.
+// addDestinationOptions converts ActiveMQ's destination options to headers and appends them to f. The options follow
+// the destination's name, as in "/queue/q?consumer.prefetchSize=1".
 func addDestinationOptions(f *frame.Frame, text string) {
 	const maxOptions = 16 // any further options become part of the last value
 	_, options, ok := strings.Cut(text, optionsPrefix)

@@ -20,7 +20,7 @@ func TestInputThatCannotTakeEffectIsRejected(t *testing.T) {
 		if _, _, err := w.engine.Client(core.Principal{Broker: true}).Declare(t.Context(), "q", cfg); err != nil {
 			t.Fatal(err)
 		}
-		// Each input is a command, a destination and headers.
+		// Each input describes one frame as "COMMAND destination header:value ...".
 		for _, c := range []struct{ input, reason string }{
 			{"SEND q a:" + strings.Repeat("x", 1024), "size limit"},
 			{"SEND q AMQ_SCHEDULED_PERIOD:5 AMQ_SCHEDULED_REPEAT:1", "scheduled to repeat"},
@@ -76,7 +76,7 @@ func TestDurableAutoDeleteQueueHasNoDeadlineAfterRestart(t *testing.T) {
 			w.run(t, &datadriven.TestData{Cmd: "a", Input: "SUBSCRIBE\nauto-delete:true\ndestination:" + queue + "\ndurable:" + durable})
 			q, err := w.engine.Client(core.Principal{Broker: true}).Queue(t.Context(), queue)
 			if err != nil || q.Config.OrphanExpiry != want {
-				t.Errorf("%s: got OrphanExpiry %v, error %v; want %v", queue, q.Config.OrphanExpiry, err, want)
+				t.Errorf("queue %s has OrphanExpiry = %v (error: %v), want %v", queue, q.Config.OrphanExpiry, err, want)
 			}
 		}
 	})

@@ -48,7 +48,7 @@ func (b *groupChecker) delivered(s *groupSession, body string) (*groupEntry, int
 	}
 	switch {
 	case e.owner == s && n != e.last+1:
-		b.t.Errorf("%q followed message %d on the same session, want consecutive messages", body, e.last)
+		b.t.Errorf("a client received %q directly after message number %d of the same group, want consecutive numbers", body, e.last)
 	case e.owner != s && e.owner != nil && !e.owner.gone:
 		b.t.Errorf("message %q went to a new client, but the client that got message %d of the group is still connected", body, e.last)
 	case e.owner != s && n != e.acked:

@@ -32,8 +32,8 @@ func (c *conn) handle(f *frame.Frame) *fault {
 	return fail("Bad command", "Could not interpret command %q", strings.ToValidUTF8(f.Command, "?"))
 }
 
-// hasBody reports whether a control frame has a body. Many clients write extra line endings before the NUL, so those
-// do not count.
+// hasBody reports whether a frame has a body. It is used for frames other than SEND, which must not have one. Many
+// clients write extra line endings before the final NUL, so line endings alone do not count as a body.
 func hasBody(f *frame.Frame) bool { return len(bytes.TrimLeft(f.Body, "\r\n")) > 0 }
 
 // sendReceipt queues a RECEIPT for a frame that has been handled, if the client asked for one.

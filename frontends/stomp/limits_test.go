@@ -15,7 +15,7 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// eventually polls ok for up to ten seconds and reports whether it became true.
+// eventually polls ok for up to a minute and reports whether it returned true.
 func eventually(ok func() bool) bool {
 	for deadline := time.Now().Add(time.Minute); !ok(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(deadline) {
@@ -112,7 +112,8 @@ func TestHundredsOfSelectors(t *testing.T) {
 	}
 }
 
-// When consumers reject everything, individually or cumulatively, each message is dead-lettered exactly once.
+// Consumers reject every message, using individual or cumulative NACKs. Each message must be dead-lettered exactly
+// once.
 func TestRejectionStorm(t *testing.T) {
 	address, client := listenAndServe(t)
 	cfg := core.DefaultQueueConfig(core.KindStandard)
@@ -158,7 +159,7 @@ func TestRejectionStorm(t *testing.T) {
 		return err == nil && st.Messages == count
 	}) {
 		st, err := client.Stats(t.Context(), "dead")
-		t.Errorf("%d dead letters, error %v; want %d", st.Messages, err, count)
+		t.Errorf("the dead-letter queue has %d messages (error: %v), want %d", st.Messages, err, count)
 	}
 	for _, p := range peers {
 		p.HangUp()
@@ -200,7 +201,7 @@ func TestTransactionMemoryIsBounded(t *testing.T) {
 		}
 	}
 	peers := fill()
-	if len(peers) != 8 { // one user may take three quarters of the limit
+	if len(peers) != 8 { // a single user may use only three quarters of the memory limit
 		t.Errorf("the memory limit was reached on connection number %d, want number 8", len(peers))
 	}
 	// Ending a transaction by COMMIT, ABORT or disconnecting frees enough memory for a new transaction.

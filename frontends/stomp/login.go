@@ -132,8 +132,8 @@ func negotiateInterval(requested, minimum time.Duration) time.Duration {
 	return max(requested, minimum)
 }
 
-// heartBeat writes a newline whenever a connection has sent nothing for the interval. The connection's lock
-// guards it.
+// heartBeat holds the timer for a connection's outgoing heart-beats. If the broker has sent nothing for a whole
+// interval, it sends a newline. The fields are guarded by the connection's lock.
 type heartBeat struct {
 	interval time.Duration // 0 disables heart-beats
 	timer    *time.Timer

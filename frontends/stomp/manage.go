@@ -31,7 +31,7 @@ func (p *Plugin) Sessions(ctx context.Context, after string, visit func(plugins.
 			out := plugins.Session{ID: name, User: q.Config.Attributes[ownerAttribute], Connected: len(active[name]) > 0}
 			if !strings.HasPrefix(name, sharedPrefix) {
 				escaped, _, _ := strings.Cut(strings.TrimPrefix(name, durablePrefix), "/")
-				out.ClientID, _ = url.PathUnescape(escaped) // empty if an operator chose an invalid name
+				out.ClientID, _ = url.PathUnescape(escaped) // can fail only for a queue that an operator created by hand
 			}
 			if !visit(out) {
 				return nil
@@ -56,14 +56,16 @@ func (p *Plugin) DeleteSession(ctx context.Context, id string) error {
 	} else if err != nil {
 		return err
 	}
-	// A subscriber at its prefetch limit is not receiving, so it would not notice the deletion.
+	// Disconnect the subscribers explicitly. One that has reached its prefetch limit is not reading from the queue, so
+	// it would not notice that the queue is gone.
 	for _, c := range subscribers {
 		c.end(fail("Queue was deleted", "An operator deleted the durable subscription."))
 	}
 	return nil
 }
 
-// activeDurables returns the connections that consume each durable subscription, by queue name.
+// activeDurables returns a map from the queue name of each durable subscription to the connections that consume from
+// it.
 func (s *server) activeDurables() map[string][]*conn {
 	active := map[string][]*conn{}
 	for _, base := range s.Conns() {

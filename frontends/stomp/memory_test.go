@@ -10,7 +10,8 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// The server stops reading from a client that does not read its receipts, to bound memory.
+// A client keeps sending frames but never reads their receipts. The server must stop reading from it, so that unsent
+// receipts cannot use unlimited memory.
 func TestUnreadReceiptsPauseReading(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := &fixture{t: t, engine: newEngine(t)}
@@ -32,7 +33,7 @@ func TestUnreadReceiptsPauseReading(t *testing.T) {
 		synctest.Wait()
 		// Allow slack above the limit for the frame being handled and the receipt being written.
 		if n := taken.Load(); n*size < maxReceiptBytes/2 || n*size > maxReceiptBytes+4*size {
-			t.Errorf("server read %d frames from a client that reads no receipts, want about %d", n, maxReceiptBytes/size)
+			t.Errorf("while the client read no receipts, the server accepted %d frames from it, want about %d", n, maxReceiptBytes/size)
 		}
 		r := frame.NewReader(conn, frame.Limits{CommandBytes: 32, HeaderBytes: 64 << 10, Headers: 8, BodyBytes: 1})
 		for i := range 1 + count {

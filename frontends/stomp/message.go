@@ -63,8 +63,11 @@ func appendNumber(b []byte, name string, n int64) []byte {
 	return append(strconv.AppendInt(b, n, 10), '\n')
 }
 
-// appendDestination appends the destination header of a MESSAGE. Some clients find the subscription by this header, so
-// it names the subscriber's queue or topic. If the message was sent elsewhere, original-destination says where.
+// appendDestination appends the destination header of a MESSAGE.
+//
+// Some clients use this header to match a message to a subscription, so it must name the queue or topic that the client
+// subscribed to. If the producer sent the message to a different destination, that one goes in the original-destination
+// header.
 func (s *subscription) appendDestination(b []byte, v frame.Version, d *core.Delivery) []byte {
 	if s.destination != "" {
 		return frame.AppendHeader(b, v, "destination", s.destination)
@@ -93,7 +96,8 @@ func (s *subscription) appendDestination(b []byte, v frame.Version, d *core.Deli
 	return b
 }
 
-// appendSentTopic appends a header that names the message's topic, in the sender's spelling if that was stored.
+// appendSentTopic appends a header that names the message's topic. STOMP has several ways to write the same topic, so
+// it uses the sender's original destination header if that was stored with the message.
 func appendSentTopic(b []byte, v frame.Version, name string, d *core.Delivery) []byte {
 	sent := ""
 	if d.Style() == message.StyleHeaders {

@@ -57,7 +57,8 @@ func (c *counters) settled(action core.SettleAction, n int) {
 	}
 }
 
-// published counts the copies of topic messages that full queues refused, whether or not the publish failed.
+// published updates the topicFull counter after a publish to a topic. Each subscribed queue gets a copy of the message,
+// but a full queue may refuse it. Refused copies are counted even if the publish as a whole succeeded.
 func (c *counters) published(results []core.TopicResult, err error) {
 	if errors.Is(err, core.ErrCopyRefused) {
 		c.topicFull.Add(1)
@@ -69,7 +70,7 @@ func (c *counters) published(results []core.TopicResult, err error) {
 	}
 }
 
-// gauges holds totals over the open connections.
+// gauges holds the current values of the gauge metrics, summed over all open connections.
 type gauges struct{ sessions, subscriptions, unacked, outOfCredit, bufferFull int64 }
 
 func (g *gauges) add(c *conn) {

@@ -16,8 +16,10 @@ const (
 	durableBytes    = 1 << 30
 )
 
-// configureDurable applies the default limits and the client's arguments to a new durable subscription's queue. Read
-// permission is enough to create one, so by default it is bounded and never makes a publish fail.
+// configureDurable applies the default limits and the client's arguments to a new durable subscription's queue.
+//
+// Any user who may read a topic can create a durable subscription to it. By default, the queue therefore has a size
+// limit, and when it is full it drops old messages instead of making publishes fail.
 func (c *conn) configureDurable(name string, args *queueArguments, cfg *core.QueueConfig) error {
 	messages, bytes := cmp.Or(cfg.MaxMessages, durableMessages), cmp.Or(cfg.MaxBytes, durableBytes)
 	cfg.Charge, cfg.Overflow, cfg.MaxMessageBytes = core.ChargeSubscription, core.OverflowDropOldest, 0
@@ -36,8 +38,11 @@ func (c *conn) configureDurable(name string, args *queueArguments, cfg *core.Que
 	return c.Client.AuthorizeQueue(access.Manage, name)
 }
 
-// QueueDefaults implements [plugins.QueueDefaulter]. It bounds the durable subscriptions that an older version created
-// without limits. They keep OverflowReject, so the limits discard only new messages.
+// QueueDefaults implements [plugins.QueueDefaulter].
+//
+// Older versions of the broker created durable subscriptions without size limits. QueueDefaults gives them the default
+// limits. Their overflow policy stays OverflowReject, so a subscription that is over a limit refuses new messages and
+// keeps the stored ones.
 func (*Plugin) QueueDefaults(q *core.Queue) {
 	cfg := &q.Config
 	old := strings.HasPrefix(q.Name, durablePrefix) && cfg.Defaults == nil && cfg.Overflow == core.OverflowReject
@@ -57,7 +62,8 @@ func (s *subscription) takeQuota() *fault {
 	return coreFault(err, "")
 }
 
-// releaseQuota undoes takeQuota. It does nothing if the subscription is not counted.
+// releaseQuota stops counting the subscription toward the user's quota. It does nothing if the subscription is not
+// currently counted.
 func (s *subscription) releaseQuota() {
 	if s.charged {
 		s.charged = false
@@ -65,8 +71,10 @@ func (s *subscription) releaseQuota() {
 	}
 }
 
-// takeTopicQuota is like takeQuota, for a topic subscription with a stored queue. The core already counts the queue of
-// a durable subscription, so a connection's first consumer of that queue is free.
+// takeTopicQuota is like takeQuota, for a topic subscription with a stored queue.
+//
+// The core already counts a durable subscription's queue toward the user's subscription quota. To avoid counting the
+// subscription twice, the connection's first consumer of that queue is not counted.
 func (s *subscription) takeTopicQuota() *fault {
 	s.conn.Lock()
 	free := s.kind == kindDurable && s.conn.durableLocked(s.queue) == nil

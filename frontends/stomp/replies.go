@@ -5,7 +5,8 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// The broker stops reading a client's frames while the unsent replies are at any of these limits.
+// Limits on the RECEIPT and ERROR frames that are waiting to be sent to one client. While any limit is reached, the
+// broker stops reading that client's frames.
 const (
 	maxPendingReplies = 1024
 	maxPendingBytes   = 8 << 20 // total size of the client frames that await a reply; see reply.size
@@ -16,8 +17,8 @@ const (
 	maxReceiptBytes = 1 << 20
 )
 
-// reply is a RECEIPT or ERROR that is waiting to be sent. A client frame needs one only if it asks for a receipt or
-// starts an operation that can still fail.
+// reply is a RECEIPT or ERROR that is waiting to be sent. A reply is queued only for a client frame that asks for a
+// receipt, or that starts an operation that may fail later.
 type reply struct {
 	receipt string
 	fault   *fault
@@ -61,8 +62,8 @@ func (c *conn) reserveReply(r reply) uint64 {
 	return c.replies.add(r)
 }
 
-// completeReply fills in a reserved reply. The ticket is the position that reserveReply returned, and a nil f means
-// success. Core callbacks may call completeReply.
+// completeReply records the result of the frame for which reserveReply returned ticket. The argument f is the error, or
+// nil on success. It is safe to call completeReply from a core callback.
 func (c *conn) completeReply(ticket uint64, f *fault) {
 	c.Lock()
 	defer c.Unlock()
@@ -76,7 +77,8 @@ func (c *conn) replyLocked(r reply) {
 	c.flushRepliesLocked()
 }
 
-// flushRepliesLocked writes the completed replies at the front of the queue.
+// flushRepliesLocked moves completed replies to the connection's write buffer. It stops at the first reply whose result
+// is not known yet, so that replies stay in order.
 func (c *conn) flushRepliesLocked() {
 	for !c.StoppedLocked() {
 		r, ok := c.replies.Pop()

@@ -31,7 +31,7 @@ func (c *conn) send(f *frame.Frame) *fault {
 		return coreFault(err, d.text)
 	}
 	o, bad := c.outgoing(f, d)
-	defer clear(c.attrs) // the attributes would keep the read buffer alive
+	defer clear(c.attrs) // drop references to the read buffer so that it can be garbage collected
 	if bad != nil {
 		return bad
 	}
@@ -52,8 +52,11 @@ func (c *conn) send(f *frame.Frame) *fault {
 	return nil
 }
 
-// dropReply reports whether a SEND to a temporary reply queue failed because the queue is deleted or full. Such a
-// message is counted and dropped without an error, so that a requester cannot make the responder fail.
+// dropReply reports whether a failed SEND to a temporary reply queue should be dropped silently. That is the case if
+// the queue is deleted or full, and the drop is then counted.
+//
+// The reply queue belongs to the requester. An ERROR would disconnect the responder for a problem that the requester
+// caused.
 func (c *conn) dropReply(queue string, err error) bool {
 	switch {
 	case isNoQueue(err):
@@ -173,7 +176,7 @@ func (c *conn) outgoing(f *frame.Frame, d destination) (outgoing, *fault) {
 	for i := range f.Headers {
 		h := &f.Headers[i]
 		if f.Repeats(i) {
-			continue // only the first occurrence counts
+			continue // if a header is repeated, only its first value is used
 		}
 		if bad := c.checkSendHeader(f, h, &d); bad != nil {
 			return o, bad
@@ -200,8 +203,10 @@ func (c *conn) outgoing(f *frame.Frame, d destination) (outgoing, *fault) {
 	return o, c.checkTarget(&o, &d)
 }
 
-// appendSentDestination stores the sender's spelling of a topic as an attribute, unless it is the canonical one.
-// Subscribers with wildcards then see /topic/a/b, for example, instead of /topic/a.b.
+// appendSentDestination records how the sender wrote a topic's name, by appending an attribute to attrs.
+//
+// For example, /topic/a/b and /topic/a.b are the same topic. A wildcard subscriber should see the form that the sender
+// used. The broker writes /topic/a.b by default, so that form needs no attribute.
 func appendSentDestination(attrs []core.Attribute, d destination) []core.Attribute {
 	if d.canonical || d.kind != toTopic {
 		return attrs
@@ -236,7 +241,7 @@ func (c *conn) applyHeader(o *outgoing, h *frame.Header) (headerKind, *fault) {
 		return headerProperty, setShort(&m.DedupID, h)
 	case "persistent":
 		if o.transient = isFalse(h.Value); o.transient {
-			copy(h.Bytes, "false") // the core compares the stored value exactly, but Python clients send "False"
+			copy(h.Bytes, "false") // lowercase Python's "False", because the core recognizes only "false"
 		}
 		return headerProperty, nil
 	case "reply-to":
@@ -288,9 +293,9 @@ func setPriority(m *core.Message, h *frame.Header) *fault {
 }
 
 // setExpiry applies one of these headers, all in milliseconds. If a message has several, the earliest expiry wins.
-//   - "expiration" (RabbitMQ) is a duration. With 0, only a consumer that is ready gets the message.
-//   - "ttl" (Apollo) is a duration. With 0, it never expires.
-//   - "expires" (ActiveMQ) is a Unix time. With 0, it never expires.
+//   - "expiration" (RabbitMQ) is a duration. With 0, the message expires unless a consumer can take it immediately.
+//   - "ttl" (Apollo) is a duration. With 0, the message never expires.
+//   - "expires" (ActiveMQ) is a Unix time. With 0, the message never expires.
 func setExpiry(m *core.Message, h *frame.Header) *fault {
 	ms, err := strconv.ParseInt(h.Value, 10, 64)
 	if err != nil || ms < 0 {
@@ -304,7 +309,8 @@ func setExpiry(m *core.Message, h *frame.Header) *fault {
 	return nil
 }
 
-// setDelay parses a delivery delay or a scheduled time. If a message has several, the latest time wins.
+// setDelay parses a header that gives a delivery delay or a scheduled delivery time. If a message has several such
+// headers, the one that delays it longest applies.
 func (c *conn) setDelay(m *core.Message, h *frame.Header) *fault {
 	ms, err := strconv.ParseInt(h.Value, 10, 64)
 	if err == nil && (h.Name == "AMQ_SCHEDULED_TIME" || h.Name == "_AMQ_SCHED_DELIVERY") {

@@ -18,7 +18,7 @@ type ackMode uint8
 
 const (
 	ackAuto       ackMode = iota // a message is deleted once it is written to the socket
-	ackClient                    // an ACK is cumulative
+	ackClient                    // an ACK covers a message and all earlier ones
 	ackIndividual                // an ACK covers one message
 )
 
@@ -41,7 +41,7 @@ type subscription struct {
 	queue       string
 	kind        subscriptionKind
 	destination string // if set, replaces the destination header of every MESSAGE
-	subscribed  string // the destination of SUBSCRIBE, as a MESSAGE spells it
+	subscribed  string // destination header of SUBSCRIBE, in the form used in MESSAGE frames
 	mode        ackMode
 	frameBytes  int   // size of the SUBSCRIBE headers, which the subscription keeps in memory
 	maxMessages int   // prefetch limit in messages
@@ -177,7 +177,8 @@ func (s *subscription) open(f *frame.Frame, d destination) *fault {
 	return nil
 }
 
-// authorizeQueue checks that the client may consume the queue that it named, and the queue's virtual topic, if any.
+// authorizeQueue checks that the client may consume from the subscription's queue. If the queue's name subscribes it to
+// an ActiveMQ virtual topic, the client must also be allowed to subscribe to that topic.
 func (s *subscription) authorizeQueue() error {
 	for _, b := range s.conn.Client.VirtualBindings(s.queue) {
 		if err := s.conn.Client.AuthorizeSubscribe(b.Filter); err != nil {
@@ -192,11 +193,11 @@ func (s *subscription) authorizeQueue() error {
 func (s *subscription) makePrivate() {
 	s.options.Exclusive = true
 	s.args = s.args.with("auto-delete", "true")
-	s.args.orphanExpiry = time.Millisecond // the connection cannot outlive a restart
+	s.args.orphanExpiry = time.Millisecond // a restart ends the owning connection, so delete the queue right after it
 }
 
-// checkNewSubscription rejects a subscription that has a duplicate ID or exceeds the connection's limit. It
-// runs before any queue is created.
+// checkNewSubscription fails if the subscription's ID is already in use, or if the connection already has
+// maxSubscriptions subscriptions. It runs before any queue is created.
 func (c *conn) checkNewSubscription(s *subscription) *fault {
 	c.Lock()
 	defer c.Unlock()
@@ -268,13 +269,14 @@ func (s *subscription) parseOptions(f *frame.Frame) *fault {
 		s.mode = ackAuto
 	}
 	if s.mode == ackAuto {
-		// With ack:auto, prefetch limits do not apply, as in other brokers.
+		// Ignore prefetch limits for an ack:auto subscription. Other brokers do the same.
 		s.maxMessages, s.maxBytes = core.MaxInFlight, 1<<62
 	}
 	return nil
 }
 
-// parseOption parses one SUBSCRIBE header in the ActiveMQ, Artemis, Apollo or RabbitMQ dialect.
+// parseOption parses one SUBSCRIBE header. It understands the extension headers of ActiveMQ, Artemis, Apollo and
+// RabbitMQ.
 func (s *subscription) parseOption(name, value string) *fault {
 	switch name {
 	case "prefetch-count", "activemq.prefetchSize":
@@ -291,7 +293,7 @@ func (s *subscription) parseOption(name, value string) *fault {
 			return invalidHeader(name, value, "a number of bytes")
 		}
 		switch {
-		case n == 0: // one message at a time
+		case n == 0: // a window size of 0 asks for one message at a time
 			s.maxMessages = 1
 		case n > 0:
 			s.maxBytes = n
@@ -327,7 +329,7 @@ func (s *subscription) parseOption(name, value string) *fault {
 	case "exclusive":
 		return parseBool(&s.private, name, value)
 	case "activemq.maximumPendingMessageLimit":
-		if value != "0" && value != "-1" { // these select the broker's limit
+		if value != "0" && value != "-1" { // 0 and -1 keep the broker's default limit
 			s.args = s.args.with("x-max-length", value)
 		}
 	case "browser":
@@ -389,7 +391,7 @@ func (c *conn) unsubscribe(f *frame.Frame) *fault {
 		}
 		return fail("Subscription not found", "There is no subscription identified by '%.200s'.", key)
 	}
-	if f.Get("activemq.subscriptionName") != "" && !isTrue(f.Get("durable")) { // RabbitMQ's header forces deletion
+	if f.Get("activemq.subscriptionName") != "" && !isTrue(f.Get("durable")) { // RabbitMQ's durable:true deletes it even while in use
 		c.Unlock()
 		return fail("Durable consumer is in use", "To delete '%.200s', first send UNSUBSCRIBE without 'activemq.subscriptionName'.", name)
 	}

@@ -10,7 +10,7 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// maxTemps limits the temporary destinations of a connection.
+// maxTemps is the maximum number of temporary destinations per connection.
 const maxTemps = 1000
 
 // tokenBytes is the length of a temporary destination's random token. Anyone who knows the token can send to

@@ -17,7 +17,7 @@ func appendTopic(b []byte, filter string) []byte {
 			b = append(b, '*')
 		case "#":
 			b = append(b, '>')
-		case "%23": // unescaped, this level would be a wildcard
+		case "%23": // a literal "#" must stay escaped, or it would be read as a wildcard
 			b = append(b, level...)
 		default:
 			level = strings.ReplaceAll(strings.ReplaceAll(level, "%2B", "+"), "%23", "#")
@@ -52,7 +52,7 @@ func (c *conn) bindVirtual(queue string) error {
 	return nil
 }
 
-// topicPublish converts the message to a topic publish request.
+// topicPublish builds the request that asks the core to publish the message to its topic.
 func (c *conn) topicPublish(o *outgoing) core.TopicPublish {
 	token, temporary := strings.CutPrefix(o.to.topic, temporaryTopic)
 	return core.TopicPublish{

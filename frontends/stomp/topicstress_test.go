@@ -135,7 +135,7 @@ func TestDurableSubscriptionIsCompleted(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := client.Queue(t.Context(), queue); !isNoQueue(err) {
-			t.Errorf("%s still exists: %v", queue, err)
+			t.Errorf("looking up the deleted queue %s returned %v, want core.ErrNoQueue", queue, err)
 		}
 	}
 }

@@ -25,8 +25,8 @@ const (
 	kindNamed                      // stored queue that the client names in the x-queue-name header
 )
 
-// subscriptionName returns the durable subscription name from the ActiveMQ or Artemis headers. Each client-id has its
-// own set of names.
+// subscriptionName returns the name of a durable subscription, as given in ActiveMQ's or Artemis's headers. The name
+// needs to be unique only within one client-id.
 func subscriptionName(f *frame.Frame) string {
 	for _, name := range []string{"activemq.subscriptionName", "durable-subscription-name", "durable-subscriber-name"} {
 		if v := f.Get(name); v != "" {
@@ -58,8 +58,10 @@ func escapeName(s string) string {
 	return strings.NewReplacer("%", "%25", "/", "%2F").Replace(s)
 }
 
-// escapeTopic returns a filter as one segment of a queue name. The name is stored, so it keeps the spelling of %2B and
-// %23 that older versions used.
+// escapeTopic escapes a topic filter for use as one segment of a queue name.
+//
+// Older versions of the broker wrote a literal "+" or "#" in a topic as %2B or %23. Existing queues have those escapes
+// in their stored names, so escapeTopic must keep producing the same names.
 func escapeTopic(filter string) string {
 	return escapeName(strings.NewReplacer("+", "%252B", "#", "%2523", "%23", "%2523").Replace(string(appendTopic(nil, filter))))
 }
@@ -69,7 +71,7 @@ func (s *subscription) openTopic(f *frame.Frame, d destination) *fault {
 	c, name, given := s.conn, subscriptionName(f), f.Get("x-queue-name")
 	topic := d.topic
 	s.options.Authorize = func() error { return c.Client.AuthorizeSubscribe(topic) }
-	s.options.DiscardDenied = given == "" // queue rules decide who may read the messages in an ordinary queue
+	s.options.DiscardDenied = given == "" // a queue named by x-queue-name has its own ACL rules, so keep its messages
 	if err := s.options.Authorize(); err != nil {
 		return coreFault(err, d.text) // fail before modifying an existing durable subscription
 	}
@@ -82,7 +84,8 @@ func (s *subscription) openTopic(f *frame.Frame, d destination) *fault {
 		if s.private {
 			s.makePrivate()
 		} else if name == "" && !wantsDurable(f) && !isFalse(f.Get("auto-delete")) {
-			// As in RabbitMQ, naming the queue does not make the subscription durable.
+			// As in RabbitMQ, the x-queue-name header alone does not make the subscription durable. Its queue is
+			// deleted when the last consumer leaves.
 			s.args = s.args.with("auto-delete", "true")
 			s.args.orphanExpiry = reconnectGrace
 		}
@@ -258,7 +261,8 @@ const (
 	createdMark = "created" // retained messages have been copied
 )
 
-// A new subscription receives at most maxReplay retained messages, published in batches.
+// A new subscription receives at most maxReplay retained messages. They are copied into its queue in batches of
+// replayBatch.
 const (
 	maxReplay   = 1000
 	replayBatch = 64

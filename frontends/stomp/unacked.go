@@ -45,7 +45,8 @@ const (
 	maxNackDelay          = time.Minute
 )
 
-// nackDelay returns the redelivery delay after the given number of earlier failures.
+// nackDelay returns how long to wait before redelivering a message after a NACK. The argument is the number of earlier
+// deliveries of the message that failed.
 func nackDelay(failed uint32) time.Duration {
 	if failed < immediateRedeliveries {
 		return 0
@@ -101,7 +102,8 @@ func (l *unackedList) each(visit func(d *delivery) bool) {
 	}
 }
 
-// settle marks d as settled. Pointers into the list remain valid until compact.
+// settle marks d as settled without removing it. Pointers into the list remain valid until the compact method is
+// called.
 func (l *unackedList) settle(d *delivery) {
 	d.state = deliverySettled
 	l.settled++

@@ -77,13 +77,14 @@ func (p wsPeer) write(kind websocket.MessageType, text string) {
 	}
 }
 
-// expect reads messages of the given type until it has seen all texts, in order.
+// expect reads WebSocket messages until it has seen each of the given strings, in order. Every message must be of the
+// given type.
 func (p wsPeer) expect(kind websocket.MessageType, texts ...string) {
 	p.t.Helper()
 	for read := ""; len(texts) > 0; {
 		got, b, err := p.conn.Read(p.ctx)
 		if err != nil || got != kind {
-			p.t.Fatalf("read %v %q, error %v; want %v with %q", got, b, err, kind, texts[0])
+			p.t.Fatalf("got a WebSocket message of type %v with data %q, error %v; want type %v containing %q", got, b, err, kind, texts[0])
 		}
 		read += string(b)
 		for len(texts) > 0 && strings.Contains(read, texts[0]) {
@@ -112,7 +113,7 @@ func TestWebSocket(t *testing.T) {
 	b.write(binary, "SUBSCRIBE\nid:1\ndestination:/queue/q\nack:client\n\n\x00")
 	b.expect(binary, "MESSAGE\n", "\n\none\x00", "content-length:3\n\n\x00\xff\x00\x00")
 
-	// The ERROR arrives before the close frame.
+	// After a bad frame, the client gets the STOMP ERROR before the broker closes the WebSocket.
 	b.write(binary, "FOO\n\n\x00")
 	b.expect(binary, "ERROR\nmessage:Bad command\n")
 	if _, _, err := b.conn.Read(b.ctx); websocket.CloseStatus(err) != websocket.StatusNormalClosure {

@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// authorization holds the components of an Authorization header. The slices alias the header.
+// authorization holds the components of an Authorization header. The slices point into the header's bytes.
 type authorization struct {
 	credential, signed, signature []byte
 }
@@ -42,7 +42,8 @@ func parseAuthorization(header []byte) (a authorization, err error) {
 	return a, checkSignedHeaders(a.signed)
 }
 
-// field returns a pointer to the named component, or nil if the name is unknown.
+// field returns a pointer to the field that holds one part of the Authorization header, such as "Credential". It
+// returns nil if the name is unknown.
 func (a *authorization) field(name []byte) *[]byte {
 	switch string(name) {
 	case "Credential":

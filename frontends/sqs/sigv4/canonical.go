@@ -46,7 +46,7 @@ func (c *Claim) readQuery() error {
 	return nil
 }
 
-// parameter returns the first value of a query parameter and its number of occurrences.
+// parameter returns the first value of the named query parameter, and how many times the parameter appears.
 func (c *Claim) parameter(name string) (value []byte, times int) {
 	for i := range c.query {
 		if string(c.query[i].name) != name {
@@ -126,7 +126,7 @@ func appendNormalized(b, path []byte) []byte {
 	return b
 }
 
-// appendQuery appends the sorted query, without the signature itself.
+// appendQuery appends the request's query parameters in sorted order, omitting X-Amz-Signature.
 func (c *Claim) appendQuery(b []byte) []byte {
 	start := len(b)
 	for i := range c.query {

@@ -54,7 +54,7 @@ type Claim struct {
 	computed   [sha256.Size]byte
 
 	query []pair // query parameters, in canonical order
-	text  []byte // buffer that holds the names and values in the query field
+	text  []byte // backing storage for the names and values in Claim.query
 	buf   []byte
 }
 
@@ -179,7 +179,7 @@ func (c *Claim) setCredential(credential []byte) error {
 	return nil
 }
 
-// setStamp reads a time such as 20150830T123600Z.
+// setStamp parses and stores the time at which the request was signed, such as 20150830T123600Z.
 func (c *Claim) setStamp(b []byte) error {
 	b = bytes.TrimSpace(b)
 	at, err := time.Parse(stampLayout, view(b))
@@ -241,5 +241,6 @@ func (c *Claim) hashBody(body []byte) error {
 	return nil
 }
 
-// KeyID returns the access key ID that the request claims, which may be unverified. It is empty if there is none.
+// KeyID returns the access key ID in the request, or "" if there is none. The ID cannot be trusted until the signature
+// has been verified.
 func (c *Claim) KeyID() string { return string(c.id) }

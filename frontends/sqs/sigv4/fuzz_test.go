@@ -33,7 +33,7 @@ func FuzzAuthorization(f *testing.F) {
 	})
 }
 
-// FuzzRequest checks that the verifier never panics or accepts a forged request.
+// FuzzRequest checks that the verifier never panics and never accepts a forged request.
 func FuzzRequest(f *testing.F) {
 	for _, v := range vectors()[:4] {
 		f.Add(v.path, v.query, "AWS4-HMAC-SHA256 Credential="+suiteID+"/"+suiteScope+", SignedHeaders=host;x-amz-date, Signature="+v.inHeader, suiteStamp)

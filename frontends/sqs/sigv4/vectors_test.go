@@ -20,7 +20,8 @@ func (h header) PeekAll(name string) (values [][]byte) {
 	return values
 }
 
-// The key, scope and time of the signing test cases that AWS publishes.
+// AWS publishes a test suite for Signature Version 4. All of its requests are signed with this key, credential scope
+// and time.
 const (
 	suiteID     = "AKIDEXAMPLE"
 	suiteSecret = "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY"

@@ -31,7 +31,8 @@ const (
 	Incomplete                    // part of the signature is missing, malformed or unsupported
 )
 
-// Error is a verification failure. Text matches AWS's message where one exists, and may quote the request.
+// Error is a verification failure. Its Text field is the message that AWS returns for the same failure, if there is
+// one. The message may include values from the request.
 type Error struct {
 	Kind Kind
 	Text string

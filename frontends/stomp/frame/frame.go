@@ -45,7 +45,7 @@ const (
 // ContentLength is the header that gives the body size in bytes.
 const ContentLength = "content-length"
 
-// Errors that Read wraps. The stream is unusable after either error.
+// Read wraps these errors when it rejects a frame. After either one, no further frames can be read from the stream.
 var (
 	ErrMalformed = errors.New("malformed frame")
 	ErrTooLarge  = errors.New("frame too large")

@@ -130,7 +130,7 @@ func TestVersionChangesBetweenFrames(t *testing.T) {
 	}
 }
 
-// A large content-length allocates nothing until the body arrives.
+// A frame may announce a huge content-length. The reader must grow its buffer only as the body's bytes actually arrive.
 func TestBufferGrowsOnlyWithInput(t *testing.T) {
 	limits := Limits{CommandBytes: 32, HeaderBytes: 64 << 10, Headers: 128, BodyBytes: 1 << 30}
 	sent := "SEND\ncontent-length:1000000000\n\n" + strings.Repeat("x", 100_000)

@@ -30,7 +30,7 @@ type Limits struct {
 // The limit is low because a caller that keeps one value, such as a queue name, keeps the whole string in memory.
 const maxSharedHead = 1 << 10
 
-// span locates a header, as offsets from the start of its frame.
+// span records where a header's name and value start and end. The offsets count from the first byte of the frame.
 type span struct{ name, nameEnd, value, valueEnd int }
 
 // Reader reads frames from a stream.
@@ -255,7 +255,7 @@ func (r *Reader) unescape(b []byte, from, to int) (int, error) {
 	return w, nil
 }
 
-// unescaped returns the byte encoded by a backslash followed by c.
+// unescaped decodes the escape sequence that consists of a backslash and c. For example, 'n' gives a newline.
 func unescaped(c byte, v Version) (byte, bool) {
 	switch {
 	case c == 'n':
@@ -286,7 +286,7 @@ func (r *Reader) endHead(b []byte) error {
 			return fmt.Errorf("%w: the body is longer than %d bytes", ErrTooLarge, r.limits.BodyBytes)
 		}
 		r.length = n
-		return nil // only the first occurrence counts
+		return nil // if content-length is repeated, only its first value is used
 	}
 	return nil
 }
@@ -305,7 +305,8 @@ func parseLength(s string) (int, bool) {
 	return n, s != ""
 }
 
-// parseBody looks for the end of the body and then completes the frame.
+// parseBody looks for the end of the body in the buffered input. If it is there, parseBody fills in r.frame and returns
+// true.
 func (r *Reader) parseBody() (bool, error) {
 	b := r.buf[r.start:r.end]
 	body := r.bodyStart
@@ -404,7 +405,7 @@ func (r *Reader) ensureSpace() error {
 		}
 		buf := make([]byte, size)
 		copy(buf, r.buf[r.start:r.end])
-		r.buf, r.frame.Headers, r.frame.Body = buf, nil, nil // the previous frame would keep the old buffer alive
+		r.buf, r.frame.Headers, r.frame.Body = buf, nil, nil // clear the previous frame, which points into the old buffer
 	case r.start > 0 && (used == 0 || r.end == size):
 		copy(r.buf, r.buf[r.start:r.end])
 	default:
