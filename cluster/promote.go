@@ -50,17 +50,17 @@ func (m *Member) promote(ctx context.Context) (*Lease, error) {
 	}
 }
 
-// checkEnd makes sure that the log has not lost records before this node is promoted.
+// checkEnd prevents this node's promotion if the log has lost records.
 //
-// It fails if a peer has applied a record beyond the end of the log. Promoting this node would then discard the peer's
-// newer data. The check runs only if a peer has reported a position ahead of this node's.
+// It fails if a peer has applied a record beyond the end of the log, because promoting this node would discard the
+// peer's newer data. The check runs only if a peer has reported a position ahead of this node's.
 func (m *Member) checkEnd(ctx context.Context) error {
 	node, seq := m.furthestPeer()
 	if node == "" {
 		return nil
 	}
-	// To learn where the log really ends, try to append far past its end. The log rejects the append with an error that
-	// holds its last sequence number.
+	// To learn where the log really ends, try to append far past its end. The append fails with an error that holds the
+	// log's last sequence number.
 	const beyond = 1 << 40
 	pad := Record{Kind: KindPad, Epoch: m.chain.At().Epoch}
 	_, err := m.o.Log.AppendAtomic(ctx, seq+beyond, [][]byte{pad.Append(nil)})
@@ -77,8 +77,8 @@ func (m *Member) checkEnd(ctx context.Context) error {
 // claim tries to make this node the primary. It appends an epoch record right after the last record that the node
 // applied.
 //
-// The append fails if that is not the end of the log. claim then returns a nil lease and the log's last sequence
-// number.
+// If the log does not end at the last applied record, the append fails, and claim returns a nil lease and the log's
+// last sequence number.
 func (m *Member) claim(ctx context.Context) (l *Lease, last uint64, err error) {
 	at := m.chain.At()
 	if at.Epoch >= maxEpoch {
@@ -111,8 +111,8 @@ func (m *Member) claim(ctx context.Context) (l *Lease, last uint64, err error) {
 
 // epochRecords encodes the record that starts the next epoch, followed by empty pad records.
 //
-// The previous primary may still have records in flight, each bound to one sequence number. The pads take those numbers
-// first, so the log rejects the late records.
+// The pads make the log reject any records that the previous primary still has in flight. Each late record can be
+// stored only at one specific sequence number, and the pads occupy those numbers first.
 func (m *Member) epochRecords(body Epoch, pads int) [][]byte {
 	at := m.chain.At()
 	r := Record{Kind: KindEpoch, Epoch: at.Epoch + 1, Time: m.logTime(), Prev: at.Hash, Body: body.append(nil)}
@@ -145,8 +145,8 @@ func (m *Member) catchUp(ctx context.Context, last uint64) (alive bool, err erro
 			return stop(err)
 		}
 		if s.Epoch != nil {
-			// This record starts a new epoch, so activity in earlier epochs no longer counts. It shows that another
-			// node is the primary, unless this process wrote it or the epoch is vacant (has no primary).
+			// This record starts a new epoch, so activity in earlier epochs no longer counts. Another node is now the
+			// primary, unless this process started the epoch or the epoch is vacant (has no primary).
 			alive = !m.ownsEpoch && !s.Epoch.Vacant
 		} else if s.Valid && s.Kind != KindPad && !m.ownsEpoch && !m.vacant() {
 			alive = true

@@ -102,7 +102,7 @@ func (k *checker) tags(f Field, key string, v, _ reflect.Value) {
 	if f.secret && v.String() == hidden {
 		k.fail(key, "%s is the placeholder that \"config show\" prints; set the real secret", hidden)
 	}
-	// Load already checks the allowed values in the "oneof" struct tag. Check them again, because a Config that is
+	// Check the value against the choices in the field's "oneof" struct tag. Load does the same, but a Config that is
 	// built in Go code does not go through Load.
 	if err := errors.Join(f.checkOneOf(f.text(v)), f.checkBounds(v)); err != nil {
 		k.fail(key, "%w", err)

@@ -123,10 +123,10 @@ func TestSessionsWaitForPendingWatermark(t *testing.T) {
 	})
 }
 
-// After a purge, a background task deletes the old messages. It finds each message group through the group's stored
-// lane record. Without that record, the group's messages would never be deleted.
+// A message group's lane record must be written even if one Change holds both the group's first message and a purge.
 //
-// The record must therefore be written even if one Change holds both the group's first message and the purge.
+// After a purge, the background task that deletes the old messages finds each group through its lane record. Without
+// that record, the group's messages would never be deleted.
 func TestPurgeReapsLaneCreatedInSameChange(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		var mu sync.Mutex

@@ -30,8 +30,8 @@ type mover struct {
 	engine *Engine
 	// targets lists the destination queues seen most recently. Each step locks all of them.
 	targets []string
-	// missing is set when a dead letter cannot return to its original queue, because that queue is gone or has an
-	// incompatible kind. It holds the name of the most recent such queue.
+	// missing names the most recent queue to which a dead letter could not be returned, because the queue is gone or
+	// has an incompatible kind.
 	missing         string
 	unroutable      int // messages skipped since unroutableSince
 	unroutableSince int64

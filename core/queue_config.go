@@ -110,9 +110,9 @@ type Redelivery struct {
 	AfterTimeout    bool          `json:"after_timeout,omitzero"`   // also apply the backoff when a visibility timeout expires
 	PersistentOnly  bool          `json:"persistent_only,omitzero"` // discard non-persistent messages instead of dead-lettering them
 
-	// ClientTarget records who chose the dead-letter queue. It equals DeadLetterQueue if a client, not the operator,
-	// chose it. The broker does not create such a queue on demand, because that would bypass the client's permissions.
-	// The frontend must check that the queue is of the right kind.
+	// ClientTarget equals DeadLetterQueue if a client, not the operator, chose the dead-letter queue. In that case the
+	// broker does not create the dead-letter queue on demand, because the client may lack permission to create queues.
+	// The frontend must check that the chosen queue is of the right kind.
 	ClientTarget string `json:"client_target,omitzero"`
 }
 

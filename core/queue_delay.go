@@ -65,9 +65,9 @@ func (d *delayedLane) durable(n uint64) {
 
 // end returns the upper bound (exclusive) on the due times that may be read from storage.
 //
-// A read normally covers everything that is due by now. But it must stop before the due time of any message that is not
-// committed yet. The read position only moves forward, so a message that is later stored behind it would never be
-// found.
+// A read normally covers everything that is due by now, but it must stop before the due time of any uncommitted
+// message. Such a message is not in storage yet. If the read position moved past its due time, the message would never
+// be found, because the position never moves back.
 func (d *delayedLane) end(now int64) uint64 {
 	end := uint64(now) + 1
 	for _, p := range d.pending {

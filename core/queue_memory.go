@@ -33,17 +33,15 @@ type memoryBuffer struct {
 	takenAt    int64          // when the subscriber last took a message, in Unix milliseconds
 }
 
-// readyGraceMS is how long a subscriber counts as ready after it took a message. Even a fast subscriber pauses while
-// its write buffer is flushed.
+// readyGraceMS is how long a subscriber counts as ready after it took a message. The grace period is needed because
+// even a fast subscriber pauses while its write buffer is flushed.
 const readyGraceMS = 250
 
-// uncounted returns the number of messages that do not count toward MaxMessages.
+// uncounted returns the number of messages that do not count toward MaxMessages. This allowance keeps a fast subscriber
+// from losing messages in a burst. It applies only under OverflowDropOldest, and only if a policy set MaxMessages.
 //
-// If the frontend set MaxMessages, every message counts. If a policy set it, only messages beyond the subscriber's
-// prefetch limit count. Otherwise a burst would drop messages even for a fast subscriber.
-//
-// If the prefetch limit is very large or absent, unused prefetch capacity is exempt only while the subscriber is ready
-// to receive.
+// The allowance is normally the subscriber's prefetch limit. If the prefetch limit is very large or absent and the
+// subscriber is not ready to receive, the allowance covers only the leased messages.
 func (m *memoryBuffer) uncounted(cfg *QueueConfig, dp *dispatcher) int {
 	switch {
 	case cfg.Overflow != OverflowDropOldest || cfg.InheritedFrom("max_messages") == "":
@@ -67,8 +65,8 @@ func (m *memoryBuffer) mustShrink(cfg *QueueConfig, tail *lane) bool {
 
 // hold counts a new message toward the memory of the session that owns the queue.
 //
-// If the session's memory queues become too large in total, the session is evicted. Refusing the message instead would
-// punish the publisher for a slow subscriber. The limit is always at least three times this queue's MaxBytes.
+// The session is evicted if the total size of its memory queues exceeds maxSessionBytes or three times this queue's
+// MaxBytes, whichever is larger. Refusing the message instead would punish the publisher for a slow subscriber.
 func (m *memoryBuffer) hold(cfg *QueueConfig, rec []byte) {
 	m.owner.Account.Hold(rec, queuedBytes)
 	if total := m.owner.queued.Add(message.CountedBytes(rec)); total > max(maxSessionBytes, 3*cfg.MaxBytes) {

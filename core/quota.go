@@ -16,9 +16,9 @@ type Charge uint8
 // The values of Charge.
 const (
 	ChargeQueue Charge = 0
-	// ChargeSubscription marks the queue of a durable subscription. Internal queues normally bypass the ACL. For such a
-	// queue, however, a client needs the Manage permission to choose settings that could make publishes to the topic
-	// fail.
+	// ChargeSubscription marks the queue of a durable subscription. A client needs the Manage permission to make this
+	// queue FIFO or give it OverflowReject, because either setting can make other clients' publishes fail. This check
+	// is an exception: internal queues normally bypass the ACL.
 	ChargeSubscription Charge = 1
 	ChargeNone         Charge = 2 // the queue is not counted; the frontend counts its subscriptions instead
 )
@@ -41,8 +41,10 @@ func (c *Client) Account() quota.Account {
 	return c.engine.quotas.Account(c.principal.Name)
 }
 
-// TakeQuota counts one subscription or temporary queue toward the user's quota, or returns ErrQuota. The
-// frontend releases it through [Client.Account]. The core itself counts stored queues, retained messages and publishes.
+// TakeQuota counts one subscription or temporary queue toward the user's quota, or returns ErrQuota. To give the quota
+// back, the frontend uses [Client.Account].
+//
+// The core itself counts the other resources: stored queues, retained messages and publishes.
 func (c *Client) TakeQuota(r quota.Resource) error {
 	if c.principal.Broker {
 		return nil
@@ -104,8 +106,8 @@ func (c *Client) BindingCounts(prefix string) (map[string]int, error) {
 // so it starts only when a limit first has to be checked.
 type queueUsage struct {
 	ledger *quota.Ledger
-	// The changing lock keeps the set of queues stable while loadFor counts them. Creating, purging or deleting a queue
-	// takes the read lock, and counting takes the write lock. Take it before any other engine lock.
+	// changing keeps the set of queues stable while loadFor counts them. Creating, purging or deleting a queue takes
+	// the read lock, and counting takes the write lock. In either mode, take this mutex before any other engine lock.
 	changing sync.RWMutex
 	loaded   atomic.Bool
 }

@@ -11,8 +11,8 @@ import (
 
 const (
 	schedulePrefix = "$scheduled/"
-	// scheduleQueue holds delayed topic messages until they are due. It is an ordinary stored queue, so its messages
-	// survive a downgrade to a broker version without this feature. That version does not publish them.
+	// scheduleQueue holds delayed topic messages until they are due. It is an ordinary stored queue. After a downgrade
+	// to a version without delayed topic messages, the broker keeps the queue's messages but does not publish them.
 	scheduleQueue = schedulePrefix + "topics"
 	// scheduleAttribute names the system attribute that holds the options of a delayed publish.
 	scheduleAttribute = "scheduled-publish"
@@ -61,8 +61,8 @@ func (s *scheduler) queue() (*queue, error) {
 	return e.queue(scheduleQueue)
 }
 
-// hold sets aside the delayed messages of topic publish f until they are due. It appends to parts the operations that
-// store them in the scheduler's queue.
+// hold sets aside the delayed messages in f until they are due. It builds the operations that store those messages in
+// the scheduler's queue, and appends the operations to the parts slice.
 func (s *scheduler) hold(parts []queueOps, f *fanout) (_ []queueOps, err error) {
 	var held queueOps
 	for i := range f.msgs {
@@ -85,8 +85,8 @@ func (s *scheduler) hold(parts []queueOps, f *fanout) (_ []queueOps, err error) 
 	if held.q, err = s.queue(); err != nil {
 		return nil, err
 	}
-	// A queue may appear in parts only once. If an operator has bound the scheduler's own queue to this topic, it is
-	// already there, so remove that entry first.
+	// A queue may appear only once in the parts slice. The scheduler's queue already has an entry if an operator has
+	// bound it to this topic, so remove any existing entry first.
 	return append(slices.DeleteFunc(parts, func(p queueOps) bool { return p.q == held.q }), held), nil
 }
 

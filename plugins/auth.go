@@ -24,11 +24,12 @@ var (
 	ErrBusy = fmt.Errorf("%w: too many logins are waiting", ErrUnavailable)
 )
 
-// A Decoy keeps response times from revealing which users exist. An authenticator returns one in place of [ErrSkip]
-// when it does not know the user. The function should take as long as checking a known user's password.
+// A Decoy is a dummy password check that keeps response times from revealing which users exist. For an unknown user, an
+// authenticator returns a Decoy as its error, in place of [ErrSkip]. Calling the Decoy should take as long as checking
+// a known user's password.
 //
-// A [Chain] calls the function only just before it rejects the login. A login that a later authenticator accepts is
-// therefore not delayed.
+// A [Chain] calls the Decoy only when it is about to reject the login, so a login that a later authenticator accepts is
+// not delayed.
 type Decoy func() error
 
 // Error implements the error interface.
@@ -43,9 +44,9 @@ type Authenticator interface {
 	Authenticate(context.Context, Credentials) (core.Principal, error)
 }
 
-// A UserDirectory is an [Authenticator] that can tell whether a user exists, even if that user is not connected. When a
-// reload removes a user, this lets the broker stop collecting messages for the user's stored subscriptions. The
-// authenticator must also set [core.Principal.Valid] in the principals that it returns.
+// A UserDirectory is an [Authenticator] that can tell whether a user exists, even if that user is not connected. The
+// broker uses it to detect that a reload has removed a user, and then stops collecting messages for the user's stored
+// subscriptions. The authenticator must also set [core.Principal.Valid] in the principals that it returns.
 type UserDirectory interface {
 	// HasUser reports whether the user exists. It must be cheap and safe for concurrent use.
 	HasUser(name string) bool
@@ -82,8 +83,8 @@ func (chain Chain) Authenticate(ctx context.Context, c Credentials) (core.Princi
 			decoy = d
 		} else if !errors.Is(err, ErrSkip) {
 			if errors.Is(err, ErrUnauthenticated) {
-				// Run the decoy only for its delay, and ignore its error. It may return ErrBusy, which would keep Guard from
-				// counting this rejected password as a guess.
+				// Run the decoy only for its delay, and ignore its error. If the error were ErrBusy, passing it on
+				// would keep Guard from counting this rejected password as a guess.
 				_ = decoy()
 			}
 			return core.Principal{}, err

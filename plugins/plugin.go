@@ -146,7 +146,8 @@ type FileChecker interface {
 }
 
 // ErrNotEnforced means that a [QueuePolicy] applied valid attributes, but will not enforce a restriction that they
-// express. The admin API and policies reject such attributes. Queues in the configuration file may keep them.
+// express. Such attributes are rejected in the admin API and in policies. For backward compatibility, they are still
+// accepted on queues declared in the configuration file.
 var ErrNotEnforced = errors.New("unsupported restriction")
 
 // A QueuePolicy interprets protocol-specific queue attributes, such as SQS's RedriveAllowPolicy. If several plugins

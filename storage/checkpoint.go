@@ -96,8 +96,8 @@ func (d *DB) checkpoint(dir string) (change.LogPosition, error) {
 		return change.LogPosition{}, err
 	}
 	defer d.resumeWrites()
-	// The flush used disk space, so check the free space again. If the checkpoint filled the disk while writes are
-	// paused, it would block all commits.
+	// The flush consumed disk space, so check the free space again. If the checkpoint filled the disk while writes are
+	// paused, all commits would be blocked.
 	if d.watch.isFull() {
 		return change.LogPosition{}, change.ErrDiskFull
 	}

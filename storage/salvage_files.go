@@ -25,8 +25,8 @@ const (
 
 // readWAL copies the writes from every intact record of a WAL file to the new database. It continues past damage.
 //
-// The rank argument is added to the sequence number of each write. When two files hold the same key, the file with the
-// higher rank therefore wins; see liveRank.
+// The rank argument decides which file wins when two files hold the same key. The rank is added to each write's
+// sequence number, and the write with the highest sum is kept; see liveRank.
 func (s *Salvage) readWAL(path string, number uint64, rank pebble.SeqNum) (err error) {
 	var next pebble.SeqNum
 	_, readErr := scanRecords(vfs.Default, path, number, func(r logRecord) {
@@ -99,10 +99,10 @@ func (s *Salvage) readTable(path string) error {
 	return nil
 }
 
-// findBlocks locates a table's blocks without using its index. It finds nothing beyond the first damaged block.
+// findBlocks locates a table's blocks without using the table's index. It finds nothing beyond the first damaged block.
 //
-// Blocks are stored back to back, and each ends with a compression type and a checksum. To find that end, findBlocks
-// advances one byte at a time, until the next bytes hold the checksum of the block so far.
+// Blocks are stored back to back, and each ends with a compression type and a checksum. To find where a block ends,
+// findBlocks extends the block one byte at a time, until its checksum matches the bytes that follow.
 func findBlocks(f vfs.File) *sstable.Layout {
 	b, _ := io.ReadAll(f) // after an error, use the part that was read
 	layout, table := new(sstable.Layout), crc32.MakeTable(crc32.Castagnoli)

@@ -2,9 +2,10 @@
 // the gossip key and the password for the log servers.
 //
 // The certificate authority (CA) is a deterministic function of the cluster name and secret. Each process
-// generates a fresh key and issues its own certificate, so nothing needs to be distributed or renewed, and
-// clock skew does not matter. Anyone with the secret can impersonate any node. The secret must be changed on
-// all nodes at once.
+// generates a fresh key and issues its own certificate, so nothing needs to be distributed or renewed.
+// Certificates are valid from the year 2000 to 2200, so clock skew does not matter.
+//
+// Anyone with the secret can impersonate any node. The secret must be changed on all nodes at once.
 //
 // An [Identity] is immutable and safe for concurrent use.
 package identity

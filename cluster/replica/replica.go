@@ -135,9 +135,9 @@ func (r *Replica) join(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// If a reseed was interrupted, the store already belongs to a generation whose log does not exist yet. Passing the
-	// store's generation would create that log now. This node must check with its peers first (see resumeReseed), so
-	// pass 0.
+	// Pass 0 instead of the store's generation. After an interrupted reseed, the store belongs to a generation whose
+	// log does not exist yet, and openLogAt would create that log. This node must not create it before checking with
+	// its peers; see resumeReseed.
 	if err := r.openLogAt(ctx, 0); err != nil {
 		return err
 	}

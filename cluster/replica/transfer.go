@@ -162,10 +162,10 @@ func (r *Replica) fetchFrom(ctx context.Context, source peers.Status) (s snapsho
 	return s, err
 }
 
-// checkReplace decides whether the source broker's snapshot may replace the local store, and returns an error if not.
+// checkReplace returns an error unless the source broker's snapshot may replace the local store.
 //
-// The old store may hold writes that the snapshot lacks. It must then be moved to quarantine, and the returned string
-// gives the reason. If the string is empty, the old store can be deleted.
+// A local store that may hold writes missing from the snapshot must be moved to quarantine. In that case, the returned
+// string gives the reason. If the string is empty, the local store can be deleted.
 func (r *Replica) checkReplace(ctx context.Context, source peers.Status) (keep string, err error) {
 	local, err := r.history()
 	if r.closeIfDamaged() != nil {

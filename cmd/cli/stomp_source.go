@@ -74,10 +74,10 @@ func (s *stompSource) receive(ctx context.Context, limit int, wait time.Duration
 	}
 	s.conn.close(ctx)
 	s.conn = nil
-	// A standby disconnects its clients when the primary changes, so a lost connection may only mean a failover. Give
+	// A standby disconnects its clients when the primary changes, so a lost connection might be just a failover. Give
 	// the error the code exitNotPrimary, which makes the caller retry.
 	//
-	// Do not retry after a failure to dial, because that means that the node is down.
+	// Do not retry after a dial error, which means that the node is down.
 	op, ok := errors.AsType[*net.OpError](err)
 	if down := ok && op.Op == "dial"; s.sub != nil && !down && hasExitCode(err, exitCannotConnect) {
 		err = fail(exitNotPrimary, err)

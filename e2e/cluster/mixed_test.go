@@ -84,8 +84,8 @@ func TestKillWhileProtocolsShareQueues(t *testing.T) {
 	m.report()
 }
 
-// TestKillWhileProtocolsShareQueuesFindsLoss tests mixedChecker itself. It kills a broker that runs without fsync,
-// which loses acknowledged writes, and expects the checker to report violations.
+// TestKillWhileProtocolsShareQueuesFindsLoss tests mixedChecker itself. To lose acknowledged writes on purpose, the
+// test kills a broker that runs without fsync. The checker must then report violations.
 func TestKillWhileProtocolsShareQueuesFindsLoss(t *testing.T) {
 	m := &mixedTest{t: t, kills: harness.UnsyncedKills, args: []string{"--sync", "never"}, maxPadding: 100}
 	m.run(harness.NewRand(t))

@@ -21,9 +21,9 @@ const protocol = "admin"
 // loginWait limits how long a request waits for the authenticators.
 const loginWait = 10 * time.Second
 
-// User names from certificates and JWTs get a prefix. A certificate authority or token issuer often serves devices or
-// the public too. Without the prefix, anyone who obtained a certificate for the name "ann" would get the role of the
-// password user or static token with that name.
+// These prefixes keep user names from certificates and JWTs distinct from the names of password users and static
+// tokens. Without a prefix, anyone with a certificate for "ann" would get the role of the password user "ann". The risk
+// is real, because a certificate authority or token issuer often serves devices or the public too.
 const (
 	certPrefix = "cert:"
 	jwtPrefix  = "jwt:"

@@ -35,8 +35,8 @@ func TestChangingSubscriptionsNeitherLosesNorRepeatsMessages(t *testing.T) {
 			must(t, pub.connect("v=5 id=p clean"))
 			must(t, sub.write("SUBSCRIBE 1 c/# c/x:qos=1"))
 			synctest.Wait()
-			// The subscriber is not reading yet, so a backlog builds up. It then changes its subscriptions while that
-			// backlog exists and more messages are being published.
+			// The subscriber is not reading yet, so a backlog builds up. The subscriber then changes its subscriptions
+			// while the backlog exists and more messages are being published.
 			must(t, pub.write(numbered(total/2, "PUBLISH c/x qos=1 id=%[1]d ct=a%[1]d big=30000;")+"PINGREQ"))
 			go func() { _ = sub.write(strings.Repeat(strings.Join(changes, ";")+";", 10) + changes[0]) }()
 			must(t, pub.write(numbered(total/2, "PUBLISH c/x qos=1 id=10%[1]d ct=b%[1]d;")+"PINGREQ"))

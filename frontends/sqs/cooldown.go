@@ -17,7 +17,7 @@ const cooldownMillis = int64(time.Minute / time.Millisecond)
 // cooldowns tracks the queues that were purged or deleted in the last minute. During that minute, AWS refuses to purge
 // the queue again or to recreate it.
 //
-// The broker enforces the wait only for compatibility, so it keeps this state in memory.
+// This state is kept only in memory. Losing it in a restart is harmless, because the wait exists only to mimic AWS.
 type cooldowns struct {
 	mu sync.Mutex
 	at map[string]int64 // when each queue was purged or deleted, in Unix milliseconds

@@ -8,10 +8,10 @@ import (
 	"github.com/leasemq/broker/frontends"
 )
 
-// peerAlive reports whether the client is still connected.
+// peerAlive reports whether the client is still connected. The core calls it when a long poll has had to wait for
+// messages.
 //
-// The core calls it when a long poll has had to wait for messages. It therefore also sets req.waited, which tells
-// releaseIfUnsent that the poll waited.
+// As a side effect, peerAlive sets req.waited, because releaseIfUnsent needs to know whether the poll waited.
 func (req *request) peerAlive() bool {
 	req.waited = true
 	_ = req.reservation.Account.Throttle(req.ctx) // many polls may wake at once; pause them while memory is exhausted

@@ -190,10 +190,10 @@ func (req *request) finish() {
 	} else {
 		req.http.Response.SwapBody(req.response.b)
 	}
-	// The client may already have sent its next request (HTTP pipelining). fasthttp may then buffer this response until
-	// that request completes, which can be slow if it is a long poll.
+	// Set a write deadline, because fasthttp then flushes every response immediately.
 	//
-	// Set a write deadline to prevent that. With a deadline, fasthttp flushes every response immediately.
+	// Without a deadline, fasthttp may buffer this response until the client's next pipelined request completes. If
+	// that request is a long poll, the delay can be long.
 	_ = req.http.SetWriteDeadline(time.Now().Add(writeTimeout))
 }
 
