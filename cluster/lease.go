@@ -166,8 +166,8 @@ func (l *Lease) sendParts(body []byte, p *pending) bool {
 		if !l.send(KindBatch, part, &pending{time: p.time}) {
 			return false
 		}
-		// Advance to the next part. The slice still starts with the last few bytes of the part just sent. They have
-		// been copied, so the next record's header can overwrite them.
+		// Advance to the next part. The new slice starts with the last few bytes of the part just sent, as space for
+		// the next record's header. Overwriting those bytes is safe, because the part was sent from a copy.
 		body, flags = body[limit:], 0
 	}
 	body[head-1] = flags | partLast
@@ -231,8 +231,8 @@ func (l *Lease) heartbeat() {
 		return
 	}
 	defer l.sendMu.unlock()
-	// Calling send while records are in flight could deadlock. It may block until the log acknowledges one of them, and
-	// this goroutine is the one that processes acknowledgements.
+	// Send the heartbeat only if no records are in flight. Otherwise send might wait for an acknowledgement from the
+	// log, and would deadlock because this goroutine is the one that processes acknowledgements.
 	if l.idle() {
 		l.send(KindHeartbeat, make([]byte, recordHeaderBytes), &pending{time: time.Now().UnixMilli()})
 	}
@@ -313,9 +313,9 @@ func (l *Lease) failure() error {
 
 // chanMutex is a mutex built on a channel, so that it works with testing/synctest.
 //
-// The fake clock of synctest stands still while any goroutine waits for a sync.Mutex. A test would therefore hang if
-// the lock's holder waited on a timer, as it does while the log leader moves. Waiting on a channel lets the clock
-// advance.
+// The holder of the lock sometimes waits on a timer, for example while the log leader changes. With a sync.Mutex, a
+// test would then hang: synctest does not advance its fake clock while another goroutine waits for the mutex, so the
+// timer would never fire. Waiting on a channel lets the clock advance.
 type chanMutex chan struct{}
 
 func (l chanMutex) lock()   { l <- struct{}{} }

@@ -176,8 +176,8 @@ func TestStaleRecordsAreSkipped(t *testing.T) {
 	if w.chain.Resumable() {
 		t.Error("Resumable() = true directly after a skipped record, want false")
 	}
-	// The primary sent two records, but a record from an old primary took the first one's sequence number. The second
-	// record refers to a predecessor that is not in the log, so it must be skipped too.
+	// The primary sent two records. The first was lost, because a record from an old primary took its sequence number.
+	// The second names the lost record as its predecessor, so the second must be skipped too.
 	lost := w.record(KindBatch, whole+"lost")
 	prev := w.prev
 	w.prev = HashOf(lost)

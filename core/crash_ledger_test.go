@@ -96,8 +96,8 @@ func (l *ledger) queue(q core.QID) *ledgerQueue {
 	return s
 }
 
-// apply updates the ledger with the edits of a Change. The term argument identifies the run of the engine that made the
-// Change. It returns an error if an edit breaks the rules of the storage interface.
+// apply updates the ledger with the edits of a Change. It returns an error if an edit breaks the rules of the storage
+// interface. The term argument identifies the run of the engine that made the Change.
 func (l *ledger) apply(c *change.Change, term uint32) error {
 	if c.Time < l.time {
 		return fmt.Errorf("the timestamps of consecutive Changes decreased from %d to %d", l.time, c.Time)

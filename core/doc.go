@@ -37,7 +37,7 @@
 //  4. moveTable.mu, bindingTable.mu and Consumer.mu
 //
 // Commit callbacks run without sequencer.mu. A queue releases queue.mu while it reads a page of messages. It keeps the
-// lock while it loads, and during rare single-key reads such as a deduplication lookup.
+// lock during its initial load, and during rare single-key reads such as a deduplication lookup.
 //
 // # Invariants
 //

@@ -242,7 +242,7 @@ func (e *Engine) loadReceiptKey() error {
 // loadUnclean finds the last term (run of the engine) that ended in a crash.
 //
 // A crash can lose the record of a delivery, so messages published in that term or earlier are flagged as possibly
-// redelivered. The term's number is stored, so that they are still flagged after later clean restarts.
+// redelivered. loadUnclean stores the term's number, so that those messages stay flagged after later clean restarts.
 func (e *Engine) loadUnclean() error {
 	b, err := e.store.Record(uncleanRecord)
 	if err != nil {

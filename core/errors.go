@@ -53,6 +53,6 @@ var (
 // ErrCopyRefused means that a publish failed because a topic or route led to a full queue. It wraps ErrQueueFull.
 var ErrCopyRefused = fmt.Errorf("%w", ErrQueueFull)
 
-// ErrFIFODelay is returned when a frontend sends a delayed message to a FIFO queue. A delay would let later messages
-// overtake that message. If the message has OriginCore, the queue ignores the delay and returns no error.
+// ErrFIFODelay is returned when a frontend sends a delayed message to a FIFO queue. The delay is refused because later
+// messages would overtake the delayed one. For a message with OriginCore, the queue ignores the delay instead.
 var ErrFIFODelay = fmt.Errorf("%w: a FIFO queue cannot delay individual messages", ErrInvalidArgument)

@@ -41,8 +41,8 @@ func (e *InterceptError) Unwrap() error { return e.Err }
 // Target is the destination of a publish: either a queue or a topic.
 type Target struct {
 	Queue, Topic string
-	// Retain makes the message the topic's retained message. If the body is empty, the retained message is
-	// cleared instead. It is ignored for queues.
+	// Retain makes the message the topic's retained message. If the body is empty, the retained message is cleared
+	// instead. Retain is ignored if the target is a queue.
 	Retain bool
 }
 
@@ -86,8 +86,9 @@ func (c *Client) intercept(ctx context.Context, queue string, p TopicPublish, ba
 		return batch, nil, nil
 	}
 	if hooks := c.engine.life.hooks; ctx == context.Background() {
-		// The interceptors' context must be canceled when the engine closes. The caller's context is never canceled, so
-		// use the engine's context directly. That saves an allocation in every asynchronous publish.
+		// The interceptors' context must be canceled when either the caller cancels or the engine closes.
+		// context.Background is never canceled, so the engine's context is enough. Using it directly saves an
+		// allocation in every asynchronous publish.
 		ctx = hooks
 	} else {
 		var cancel context.CancelFunc
@@ -162,8 +163,9 @@ func (c *Client) interceptMessage(ctx context.Context, to *Target, m *Message) (
 
 // rejection returns an ErrRejected whose text is short and printable, so that every protocol can carry it.
 //
-// It copies the reason's text but does not wrap the reason. Suppose that a plugin returns ErrNoQueue for a queue of its
-// own. If errors.Is could find that error, the frontend would report that the client's queue does not exist.
+// The result includes the reason's text but does not wrap the reason, because a wrapped error could mislead the
+// frontend. For example, a plugin may return ErrNoQueue for a queue that only the plugin uses. If errors.Is matched
+// ErrNoQueue, the frontend would report that the client's queue does not exist.
 func rejection(reason error) error {
 	return fmt.Errorf("%w: %.400s", ErrRejected, strings.Map(func(r rune) rune {
 		if !unicode.IsPrint(r) {

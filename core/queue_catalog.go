@@ -263,9 +263,9 @@ func (c *Client) Configure(ctx context.Context, name string, edit func(*QueueCon
 	var done *commit
 	var deadLetters []string // the explicit dead-letter queue before and after the change
 	for asked := ""; ; {
-		// A new dead-letter queue must be validated without holding the queue lock. So if the edit sets one, the
-		// callback below only saves its name in the ask variable. The loop then validates that queue and runs the edit
-		// again.
+		// The edit runs under the queue lock, but a new dead-letter queue must be validated without that lock. If the
+		// edit sets a new dead-letter queue, the callback below only saves its name in the ask variable. The loop then
+		// validates the dead-letter queue and runs the edit again.
 		ask := ""
 		err := e.withQueue(name, func(q *queue) error {
 			own := &q.rec.withoutPolicies().Config
@@ -413,8 +413,8 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 	return wait(ctx, done)
 }
 
-// deleteIf locks the named queue and deletes it if condition returns true. Otherwise it returns errInUse. It returns
-// the commit to wait for, which is nil for a memory queue.
+// deleteIf locks the named queue and deletes it if condition returns true. The result is the commit to wait for, or nil
+// for a memory queue. If condition returns false, the error is errInUse.
 func (c *Client) deleteIf(name string, condition func(*queue) bool) (*commit, error) {
 	var done *commit
 	e := c.engine

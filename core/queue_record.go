@@ -29,8 +29,8 @@ type queueRecord struct {
 	// UsedUntil is an upper bound on the time of the queue's last use. It is 0 if no idle period has started.
 	UsedUntil int64 `json:"used_until,omitzero"`
 
-	// The own field holds the queue's record as it was before policies were applied. It is set if they changed Config.
-	// Storage always gets the record without the policies' settings.
+	// The own field holds the queue's record as it was before policies were applied. The field is set if a policy
+	// changed Config. Settings from policies are never written to storage.
 	own *queueRecord
 }
 

@@ -134,10 +134,10 @@ func (q *queue) longPoll(ctx context.Context, o *ReceiveOptions, wait time.Durat
 	}
 }
 
-// await blocks until the waiter is woken, and then returns false.
+// await blocks until the waiter is woken or the receive must end, for example because ctx was canceled.
 //
-// It returns true if the receive must end first, for example because ctx was canceled. The waiter has then been removed
-// from its list, and w.woken reports whether a wakeup arrived at the same time.
+// If the receive must end, await returns over=true. The waiter has then been removed from its list, and w.woken reports
+// whether a wakeup arrived at the same time.
 func (q *queue) await(ctx context.Context, w *waiter, timeout <-chan time.Time) (over bool, err error) {
 	select {
 	case <-w.ch:

@@ -7,9 +7,9 @@ import (
 
 // publishFence keeps a new subscriber from missing an update of a retained message.
 //
-// A publish first looks up the topic's bindings and then joins a commit batch. Suppose that a client subscribes and
-// reads the retained message between those two steps. It would get the old message and never the new one. The fence
-// lets that client first wait for the publishes that are in progress.
+// A publish first looks up the topic's bindings and then joins a commit batch. A client that subscribes between those
+// two steps is too late to get a copy, but too early to read the new retained message. The fence lets the client wait
+// for the publishes in progress before it reads the retained message.
 type publishFence struct {
 	waiting sync.Mutex // serializes calls of wait
 	// Each publish holds a read lock. There are two locks, so that new publishes can use one while the other is drained.

@@ -23,8 +23,8 @@ type applied struct {
 	digests digests
 }
 
-// checkMode returns an error if a replicated database is being opened as standalone, or the reverse. Either would let
-// its data diverge from the replication log.
+// checkMode returns an error if a replicated database is being opened as standalone, or the reverse. In both cases, the
+// database could end up with data that the replication log does not have.
 func (d *DB) checkMode(last position) error {
 	switch {
 	case last.log != nil && !d.opts.Replicated:
@@ -180,8 +180,8 @@ func (d *DB) Adopt(term uint32) error {
 	if err != nil {
 		return fmt.Errorf("convert to replicated: %w", err)
 	}
-	// New messages must get higher Seq values than the stored ones. On a standalone node, the high bits of a Seq hold
-	// the term. In a cluster they hold the epoch, so start the epoch at the current term.
+	// New messages must get higher Seq values than the stored ones. The high bits of a Seq hold the term on a
+	// standalone node, but the epoch in a cluster. To keep Seq increasing, start the epoch at the current term.
 	log := change.LogPosition{Epoch: term, Seq: max(at.Seq, 1), Time: at.Time}
 	if _, err := rand.Read(log.Hash[:]); err != nil {
 		return fmt.Errorf("convert to replicated: %w", err)
@@ -205,8 +205,9 @@ func (d *DB) MakeStandalone(term uint32) error {
 	at := d.Applied()
 	b := d.pebble.NewBatch()
 	err := errors.Join(
-		// New messages must get higher Seq values than the stored ones. In a cluster, the high bits of a Seq hold the
-		// epoch. On a standalone node they hold the term, so raise the term to at least the last epoch.
+		// New messages must get higher Seq values than the stored ones. The high bits of a Seq hold the epoch in a
+		// cluster, but the term on a standalone node. To keep Seq increasing, raise the term to at least the last
+		// epoch.
 		b.Set([]byte(keyTerm), appendNumber(nil, termVersion, max(term, at.Epoch)), nil),
 		b.Set([]byte(keyPosition), position{pos: change.Pos(max(at.Seq, 1)), time: at.Time}.append(nil), nil),
 	)

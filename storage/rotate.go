@@ -10,9 +10,9 @@ import (
 // When asked to flush or compact, Pebble "rotates": it starts a new in-memory write buffer (memtable) and a new WAL
 // file. The old memtable then waits to be flushed.
 //
-// On a full disk, it may wait indefinitely. If the number of waiting memtables reaches MaxMemTables, all commits stall,
-// including the deletes that would free space. This package therefore avoids rotating while a flush is pending, or when
-// a new WAL file would not fit.
+// On a full disk, the flush may never finish, so each rotation adds another waiting memtable. Once MaxMemTables are
+// waiting, all commits stall, including the deletes that would free space. This package therefore avoids rotating while
+// a flush is pending, or when a new WAL file would not fit.
 
 // mayRotate reports whether it is safe to request a flush or compaction.
 func (d *DB) mayRotate() bool {

@@ -43,8 +43,8 @@ const (
 
 // inspection is the result of checking a stopped server's files.
 //
-// Without this check, NATS would silently drop unreadable records. The server would then vote in elections as if it had
-// never acknowledged those records.
+// The check is needed because NATS silently drops unreadable records. If the loss went unnoticed, the server would vote
+// in elections as if it had never acknowledged those records.
 type inspection struct {
 	dir       string
 	damage    string   // describes the first data loss that was found; empty if there is none

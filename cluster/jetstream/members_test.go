@@ -39,8 +39,8 @@ type history struct {
 	members   map[string]*cluster.Member // members that receive progress reports, by node name
 }
 
-// broadcast delivers a progress report to the other members. The primary needs these reports to avoid trimming records
-// that the sender has not stored yet.
+// broadcast delivers one member's progress report to the others. The primary needs these reports to avoid trimming
+// records that the reporting member has not stored yet.
 func (l *history) broadcast(r cluster.Report) {
 	l.membersMu.Lock()
 	defer l.membersMu.Unlock()

@@ -79,13 +79,13 @@ func (v *supervisor) stop() {
 	v.s.nats().WaitForShutdown()
 }
 
-// prepare checks the log before NATS starts, and moves it aside if it is damaged.
+// prepare checks the log before NATS starts, and moves the log aside if it is damaged.
 //
 // A replica that may have lost records must be fenced (kept out of elections). NATS removes the signs of damage when it
-// starts, so prepare saves the fence in the progress file first.
+// starts, so a later check would not find them. prepare therefore records the fence in the progress file.
 //
-// A crash between moving the log and saving the fence is safe. The next start finds an empty log, and a replica with an
-// empty log is fenced too.
+// A crash between moving the log and recording the fence is safe. The next start finds an empty log, and a replica with
+// an empty log is fenced too.
 func (v *supervisor) prepare(damage string) error {
 	o := &v.s.o
 	p, err := readProgress(o.Dir)
@@ -156,9 +156,10 @@ func restoreTerm(dir string, term uint64) error {
 func (v *supervisor) run(ctx context.Context) {
 	logger := loglimit.New(v.s.o.Logger)
 	for wait(ctx, superviseInterval) == nil {
-		// The order of the next two calls matters. Suppose that peer B has just disconnected, leaving only peer A. The
-		// progress file will then state that only A can have Raft entries newer than the saved positions (see
-		// progress.OnlyPeer). That statement holds only if the positions are read after B has disconnected.
+		// Call trackPeers before reading the Raft positions. If only one peer is connected, the progress file will
+		// state that no other peer has entries newer than the saved positions (see progress.OnlyPeer). In the opposite
+		// order, a second peer could get newer entries and disconnect between the two calls, making the statement
+		// false.
 		v.trackPeers()
 		groups := v.s.groups()
 		damage, err := v.record(groups)
@@ -279,9 +280,9 @@ func (v *supervisor) deleted(name string, g groupProgress, replaced bool) bool {
 // votes only in the Raft groups that fence.decide allows.
 func (v *supervisor) updateFence(groups map[string]server.RaftzGroup) error {
 	if v.progress.Fence == "" {
-		// A fence blocks votes by setting permissions on each peer connection, and lifting the fence clears them. But
-		// NATS misses a connection that is still in its handshake at that moment, so that connection keeps blocking
-		// votes.
+		// Finish lifting a recent fence. A fence blocks votes through permissions on each peer connection. When the
+		// permissions are cleared, NATS skips any connection that is still in its handshake, so the skipped connection
+		// keeps blocking votes.
 		//
 		// If there is such a connection, set and clear the permissions once more.
 		if time.Since(v.liftedAt) < 2*startWait && slices.ContainsFunc(v.s.systemRoutes(), func(r *server.RouteInfo) bool {
@@ -295,9 +296,9 @@ func (v *supervisor) updateFence(groups map[string]server.RaftzGroup) error {
 	for name, g := range groups {
 		own[name] = groupState{position: position{g.PTerm, g.PIndex}, Term: g.Term}
 		if node := v.s.raftNode(name); node != nil {
-			// Stop the fenced replica from running for leader, by putting it in NATS's observer mode. It would lose
-			// every election, but each attempt would raise its Raft term. That higher term would later force the real
-			// leader to step down.
+			// Use NATS's observer mode to stop the fenced replica from running for leader. The replica would lose every
+			// election, but each attempt would raise its Raft term. The higher term would later force the real leader
+			// to step down.
 			node.SetObserver(true)
 		}
 	}
@@ -342,8 +343,8 @@ func (v *supervisor) stuck(groups map[string]server.RaftzGroup) bool {
 		return false
 	}
 	v.checkedAt = time.Now()
-	// Detect a Raft group that is in the progress file but has stopped running. A missing group is normal while no peer
-	// is connected, because NATS starts the stream's group only after connecting to one.
+	// Detect a Raft group that is in the progress file but has stopped running. Skip this check while no peer is
+	// connected, because NATS starts the stream's group only after connecting to a peer.
 	stopped := len(groups) < len(v.progress.Groups) && v.progress.Fence == "" && v.s.nats().NumRoutes() > 0
 	if !stopped && v.s.nats().Healthz(nil).Error == "" {
 		v.failures, v.restarts = 0, 0

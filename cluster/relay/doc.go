@@ -15,8 +15,8 @@
 //     connection.
 //   - The relay never responds to a client itself. Without a primary, a connection waits for a limited time
 //     and is then closed.
-//   - Only the primary has listeners for relayed connections. Other nodes close them, so nothing is relayed
-//     twice.
+//   - Only the primary has listeners for relayed connections. Any other node closes a relayed connection, so
+//     nothing is relayed twice.
 //   - Connections are closed when [Forwarder.SetPrimary] changes the primary or the epoch.
 //   - Each direction holds at most one buffer, so backpressure reaches the sender.
 //   - Half-closes are propagated. If the client half-closes, the primary may keep writing indefinitely. If the

@@ -48,8 +48,8 @@ func (r *Replica) monitor(ctx context.Context) error {
 // redundancy. It fails if:
 //   - The node has a fault.
 //   - The node is a broker that can neither serve nor relay clients.
-//   - The node is a standby or witness whose log replica is not up to date. A rolling restart that waits for readiness
-//     therefore preserves the quorum.
+//   - The node is a standby or witness whose log replica is not up to date. This keeps a rolling restart from
+//     stopping the next node before this replica can help form a quorum.
 func (r *Replica) Ready() (string, error) {
 	role, p := r.role(), r.members.primary()
 	// A primary stays ready while its own log replica is being repaired, because the other two form a quorum.

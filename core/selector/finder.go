@@ -5,15 +5,15 @@ import (
 	"unicode/utf8"
 )
 
-// finderWords is the number of 64-bit words in a finder's bit sets. A set needs one bit for each rune of the longest
-// allowed LIKE pattern.
+// finderWords is the number of 64-bit words in each of a finder's bitmaps. A bitmap needs one bit for each rune of the
+// longest allowed LIKE pattern.
 const finderWords = maxPatternBytes / 64
 
-// finder searches text for a piece of a LIKE pattern (a segment) that contains _ wildcards.
+// finder searches text for one segment (piece) of a LIKE pattern. It is used for segments that contain _ wildcards.
 //
 // A naive search would take O(text length × segment length) on crafted input, so finder uses the shift-and (bitap)
-// algorithm. That algorithm keeps a bit set as it reads the text. Bit i is set if the last i+1 runes read match the
-// first i+1 runes of the segment.
+// algorithm. The algorithm updates a bitmap as it reads the text. Bit i is 1 if the last i+1 runes of the text read so
+// far match the first i+1 runes of the segment.
 type finder struct {
 	runes []rune // distinct runes of the segment, sorted
 	// masks[i] has a bit set for each position in the segment that runes[i] matches. One extra mask at the end is used

@@ -51,7 +51,7 @@ func (a *backend) publish(r *http.Request, b []byte) (int, any, error) {
 }
 
 // checkSuitsQueue rejects a message that is too large for a queue, or that has an option which the queue would ignore.
-// If the queue has routes, the option may take effect in another queue.
+// Options are not checked if the queue has routes, because the message may be forwarded to a queue that supports them.
 func checkSuitsQueue(m *core.Message, c *core.QueueConfig) error {
 	switch n := messageBytes(m); {
 	case c.MaxMessageBytes > 0 && n > c.MaxMessageBytes:

@@ -19,8 +19,7 @@ const (
 // termIDOffset shifts the packet IDs after each restart or failover. It is coprime to maxDerivedID.
 //
 // Packet IDs are computed from a message counter, which starts over after a restart or failover. Without the shift, a
-// new message could get the ID of an older, unacknowledged one. It could not be sent until the older one was
-// acknowledged.
+// new message could get the ID of an older, unacknowledged message, and would have to wait for that ID to be freed.
 const termIDOffset = 20250
 
 // maxStoredUnconfirmed limits the length of state.Session.Sent, the stored list of QoS 2 messages that await PUBREC.
@@ -33,8 +32,8 @@ const maxStoredUnconfirmed = 8192
 // discards them. MQTT 3 has no Receive Maximum, so the bridge cannot tell the broker about this limit.
 const bridgeWindow = 20
 
-// packetID computes a message's packet ID from its sequence number. A message that is resent after a crash therefore
-// has the same ID as before.
+// packetID computes a message's packet ID from its sequence number. Sequence numbers are stored, so a message that is
+// resent after a crash gets the same packet ID as before.
 func packetID(s core.Seq) uint16 {
 	counter := uint64(s) & (1<<40 - 1)
 	return uint16(1 + (counter+termIDOffset*uint64(s.Term()))%maxDerivedID)
@@ -125,8 +124,8 @@ func (w *sendWindow) isInherited(seq core.Seq) bool { return w.inherited[seq] }
 
 // dequeued records that a message from the session's queue was sent or discarded.
 //
-// Pass moved=true if the message came from a $share group. Such a message already counts toward the client's Receive
-// Maximum while it waits in the queue, and dequeued ends that reservation.
+// Pass moved=true if the message came from a $share group. While such a message waits in the session's queue, a slot of
+// the client's Receive Maximum is reserved for it. dequeued frees the slot.
 func (w *sendWindow) dequeued(seq core.Seq, moved bool) {
 	delete(w.inherited, seq)
 	if moved {

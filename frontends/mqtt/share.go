@@ -72,8 +72,8 @@ type groups struct {
 	now    func() int64
 	timers *timers
 
-	// lifecycle keeps a group's queue from being deleted while it is being created. Creating takes the read lock and
-	// deleting takes the write lock. Take either before locking mu.
+	// lifecycle keeps a group's queue from being created and deleted at the same time. Creating takes the read lock and
+	// deleting takes the write lock. Lock lifecycle before mu.
 	lifecycle sync.RWMutex
 
 	mu        sync.Mutex

@@ -61,10 +61,11 @@ type ConsumeOptions struct {
 	//   - The consumer checks before each receive that its client is still connected.
 	//   - It requeues the messages that the Sink does not accept, instead of keeping them for later.
 	Shared bool
-	// Reserve makes the consumer claim write buffer space for each message before leasing it.
+	// Reserve makes the consumer claim write buffer space for each message before leasing the message. It costs one
+	// lock acquisition per message.
 	//
-	// All consumers on a connection share one write buffer. Without Reserve, several can see the same free space at
-	// once and fill the buffer far beyond HighWater. The cost is one lock acquisition per message.
+	// All consumers on a connection share one write buffer. Without Reserve, several consumers can see the same free
+	// space at once and fill the buffer far beyond HighWater.
 	Reserve bool
 	// Browse makes the consumer read through the queue once, like a JMS queue browser. The messages are not leased, so
 	// other consumers can still receive them. Do not combine Browse with Shared.
@@ -316,8 +317,8 @@ func (k *Consumer) capacity(block bool) (messages int, bytes int64, err error) {
 	if block {
 		k.state = consumerBlocked
 		if busy && !wasBusy {
-			// The consumer has just run out of capacity, and lower-priority consumers have not been told. Run it once
-			// more, so that it calls ranking.yield to wake them.
+			// Lower-priority consumers may receive now that this consumer has run out of capacity. Schedule this
+			// consumer once more, so that it calls ranking.yield to wake them.
 			k.scheduleLocked()
 		}
 	}

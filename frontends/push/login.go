@@ -38,8 +38,8 @@ func (c *Conn) LoginSupersededBy(other *Conn) bool {
 // watchLogin calls cancel if the client disconnects during authentication. The caller must not read from the connection
 // until it has called the returned function.
 //
-// watchLogin detects a disconnect by reading ahead. No other method works with every transport, or when the client has
-// sent more requests after its login request.
+// watchLogin detects a disconnect by reading ahead. Only reading works on every transport, and still works if the
+// client has sent more requests after its login request.
 func (c *Conn) watchLogin(cancel func()) (stop func()) {
 	c.login.started = time.Now()
 	// The error from SetReadDeadline can be ignored. It occurs only on a closed socket, where the read fails too.

@@ -84,8 +84,8 @@ func (k *Consumer) Unrank() (last bool) {
 
 // setSticky turns sticky message groups on or off for the given consumers.
 //
-// An exclusive or high-priority consumer can keep other consumers from receiving. A group assigned to one of those
-// others would be stuck. Sticky groups are therefore off while a queue has an exclusive or priority consumer.
+// Sticky groups must be off while a queue has an exclusive or priority consumer. Such a consumer can block the others
+// from receiving, and a group assigned to a blocked consumer would be stuck.
 func setSticky(on bool, consumers ...*Consumer) {
 	for _, k := range consumers {
 		if k.options.Sticky != nil {

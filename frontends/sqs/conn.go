@@ -18,8 +18,9 @@ import (
 // authenticated.
 type conn struct {
 	*frontends.Conn
-	// The shared field is the backend that all connections of the latest request's user have in common. The own field
-	// is this connection's copy of it; see request.identify.
+	// The own field is a backend whose principal includes this connection's details, such as the remote address.
+	// request.identify copies it from the user's backend, and saves the original in the shared field to detect when a
+	// request comes from a different user.
 	shared, own *backend
 
 	// Used only by the connection's goroutine.

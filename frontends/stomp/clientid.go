@@ -16,8 +16,8 @@ const (
 	claimPollInterval = 50 * time.Millisecond
 )
 
-// claimClientID takes exclusive use of a client-id. If the ID belongs to a connection whose client has
-// already disconnected, that connection is closed first.
+// claimClientID takes exclusive use of a client-id. If another connection still holds the ID but its client has
+// disconnected, claimClientID first closes the stale connection.
 func (c *conn) claimClientID(client *core.Client, id string) error {
 	if id == "" {
 		return nil
@@ -27,9 +27,11 @@ func (c *conn) claimClientID(client *core.Client, id string) error {
 	}
 	s := c.server
 	c.claimKey = escapeName(id) + "/"
-	// Client-ids are normally shared by all users, so one user could lock another out by connecting with the same ID.
-	// Allow that only if the ACL lets this user resume other users' durable subscriptions. Otherwise, scope the ID to
-	// this user.
+	// Only one connection can hold a client-id, so a user could lock out another user by taking the same ID first. To
+	// prevent this, add the user name to the key, which gives each user a separate set of IDs.
+	//
+	// The exception is a user whom the ACL allows to resume other users' durable subscriptions under this ID. Such
+	// users have access to the same subscriptions, so they compete for the same key.
 	if client.CheckQueue(access.Read|access.Manage, durablePrefix+c.claimKey) != nil {
 		c.claimKey += "/" + c.user
 	}

@@ -18,8 +18,8 @@ const (
 
 // configureDurable applies the default limits and the client's arguments to a new durable subscription's queue.
 //
-// Any user who may read a topic can create a durable subscription to it. By default, the queue therefore has a size
-// limit, and when it is full it drops old messages instead of making publishes fail.
+// Any user who may read a topic can create a durable subscription to it. The defaults keep such a user from filling the
+// disk or making publishes fail: the queue has a size limit, and drops its oldest messages when it is full.
 func (c *conn) configureDurable(name string, args *queueArguments, cfg *core.QueueConfig) error {
 	messages, bytes := cmp.Or(cfg.MaxMessages, durableMessages), cmp.Or(cfg.MaxBytes, durableBytes)
 	cfg.Charge, cfg.Overflow, cfg.MaxMessageBytes = core.ChargeSubscription, core.OverflowDropOldest, 0

@@ -80,8 +80,8 @@ func (m *memory) start(blockProducers func(error)) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() { m.clients.Run(ctx) })
-	// If the Go runtime's memory limit is higher than the node's, the node may be embedded in a larger program. The
-	// size of the heap then does not show how much memory the node uses, so do not watch it.
+	// Watch the heap only if the Go runtime's memory limit is at or below the node's. A higher limit suggests that the
+	// node is embedded in a larger program, whose heap size does not show how much memory the node uses.
 	if debug.SetMemoryLimit(-1) <= m.limit {
 		running.Go(func() { m.watchHeap(ctx, blockProducers) })
 	}

@@ -117,9 +117,9 @@ func (p *Plugin) Authenticate(ctx context.Context, c plugins.Credentials) (core.
 
 // verify waits for a slot in the login queue and then checks the password.
 //
-// A login waits even if its password is cached, and a password that is not cached is always hashed. If cached passwords
-// were accepted immediately, any delay would reveal a wrong guess. An attacker could then disconnect and try the next
-// guess without waiting for the hash.
+// To keep password guessing slow, every login waits in the queue, even if its password is cached as correct. Any
+// password that is not cached is hashed. If cached passwords skipped the queue, an attacker would know that a guess is
+// wrong as soon as it had to wait, and could move on to the next guess.
 func (p *Plugin) verify(ctx context.Context, c plugins.Credentials) (core.Principal, error) {
 	release, err := p.queue.Acquire(ctx, c)
 	if err != nil {
