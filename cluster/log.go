@@ -55,8 +55,8 @@ type Log interface {
 
 // LeaderMover is a Log that can move its leader to another node. The leader is the log server that orders appends.
 //
-// The leader should not run on the primary's node. If that node failed, a standby could take over only after the log
-// had elected a new leader, which is slow.
+// Keeping the leader off the primary's node speeds up failover. If one node had both roles and failed, a standby would
+// have to wait for the log to elect a new leader before taking over.
 type LeaderMover interface {
 	// Leader returns the node that leads the log, or "" if there is no leader or it is an external server.
 	Leader(ctx context.Context) (node string, err error)

@@ -55,8 +55,8 @@ func (m *Member) HandleReport(r Report) {
 	m.reportsMu.Lock()
 	before, known := m.reports[r.Node]
 	if known && before.Stopping && r.Stopping {
-		// A node that has stopped following the log may keep sending reports. Keep the time of the first one, so that
-		// the primary stops retaining records for that node once Options.TrimAfter has passed.
+		// The primary retains log records for a node until Options.TrimAfter has passed since h.at. A stopping node no
+		// longer follows the log but may keep sending reports. Do not let those reports extend the deadline.
 		h.at = before.at
 	}
 	if known || len(m.reports) < maxNodes {
@@ -115,9 +115,9 @@ func (m *Member) report(stopping bool) {
 		return
 	}
 	r := Report{Node: m.o.Node, Generation: m.o.Log.Generation(), Epoch: m.o.Store.Applied().Epoch, Durable: m.durable.Load(), Stopping: stopping}
-	// r.Durable must be read before Pinned is called, because a snapshot may be created just after that call. This
-	// report would not mention the snapshot, but the snapshot's position would be at least r.Durable. The primary keeps
-	// the records after r.Durable, so a peer could still catch up from the snapshot.
+	// Read r.Durable before calling Pinned, so that the primary never trims records that a peer needs to catch up from
+	// a snapshot. A snapshot created just after the call to Pinned is missing from this report. However, its position
+	// is at least r.Durable, and the primary keeps all records after r.Durable anyway.
 	r.Applied = max(m.applied.Load(), r.Durable)
 	if m.o.Pinned != nil {
 		r.Pinned = m.o.Pinned()

@@ -8,8 +8,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// While the engine drains for shutdown, a message released by one session is not delivered to another
-// session, because that session is about to end too.
+// While the engine drains for shutdown, all sessions are about to end. A message that one session releases must
+// therefore not be delivered to another.
 func TestDrainStopsSessionDeliveries(t *testing.T) {
 	n := &node{t: t, fs: vfs.NewCrashableMem()}
 	n.open()

@@ -79,8 +79,8 @@ func (r *modelRun) missing(m *mMessage, now int64) {
 	r.remove(m)
 }
 
-// mayBeDroppedFrom reports whether dead-letter queue d may have dropped m before the test could see it there. Since the
-// last call to r.verify, m could have arrived in d and then expired or been dropped to make room.
+// mayBeDroppedFrom reports whether dead-letter queue d may have dropped m before the test could see m there. Between
+// two calls to r.verify, a message can arrive in d and then expire or be dropped to make room.
 func (r *modelRun) mayBeDroppedFrom(d *mQueue, m *mMessage, now int64) bool {
 	keep := d.cfg().Retention.Milliseconds()
 	return d.cfg().Overflow == core.OverflowDropOldest || m.expires != 0 && m.expires <= now || keep > 0 && (m.sentAt+keep <= now && !d.fifo() || r.verifiedAt+keep <= now)

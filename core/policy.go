@@ -8,8 +8,8 @@ import (
 // Provenance records where the settings of a QueueConfig came from. Settings are identified by their keys in the
 // configuration file, such as "dead_letter.queue".
 //
-// A setting is explicit if it is listed in Explicit or differs from its default. Policies override only the other
-// settings. In a memory queue, only the listed settings are explicit.
+// Policies never override an explicit setting. A setting is explicit if it is listed in Explicit. Except in a memory
+// queue, a setting is also explicit if it differs from its default.
 type Provenance struct {
 	Explicit []string `json:"explicit,omitzero"`
 	// Defaults holds the defaults of the frontend that created the queue. If it is nil, DefaultQueueConfig applies.
@@ -68,15 +68,15 @@ const maxPolicyFilters = 100
 type Policies interface {
 	// ChooseKind may change the kind of a stored queue that is about to be created.
 	ChooseKind(q PolicyTarget, cfg *QueueConfig)
-	// Apply writes the policies' values into cfg, except for settings that were set on the queue itself. It lists the
-	// settings that it wrote in cfg.Inherited.
+	// Apply writes the policies' values into cfg, except for settings that were set on the queue itself. Each setting
+	// taken from a policy is added to cfg.Inherited.
 	Apply(q PolicyTarget, cfg *QueueConfig)
 	// DeadLetterQueues lists the dead-letter queues that the policies name, with any placeholder unexpanded.
 	DeadLetterQueues() []string
 }
 
-// resolver computes a queue's effective configuration by combining its own settings with the policies. The result is
-// never stored. Changing the policies therefore needs no writes, and no work for queues that are not loaded.
+// resolver computes a queue's effective configuration by combining the queue's own settings with the policies. The
+// result is kept only in memory, so a policy change needs no storage writes and no work for queues that are not loaded.
 type resolver struct {
 	policies atomic.Pointer[Policies]
 	defaults func(*Queue) // Options.QueueDefaults; may be nil

@@ -126,8 +126,8 @@ func (e *Engine) publish(c *Client, name string, msgs []Message, async func([]Pu
 	defer e.seq.releaseAdmission(size)
 	for first := true; ; first = false {
 		q, err := e.queue(name)
-		// Count the messages toward the publish rate only if the queue exists. If it does not, the frontend may create
-		// it and retry, and the messages would be counted twice.
+		// Count the messages toward the publish rate only if the queue exists. A frontend may create a missing queue
+		// and retry the publish, so counting the failed attempt would count the same messages twice.
 		if err == nil && first {
 			err = c.limitRate(countExternal(msgs))
 		}
@@ -341,8 +341,8 @@ func (q *queue) checkCapacityLocked(n int, size int64) error {
 		return nil
 	}
 	if c.InOrder && q.wouldExceedLocked(int64(n)+c.MaxMessages/8, size+c.MaxBytes/8) {
-		// The queue is nearly full, so make room by removing expired messages. Receives normally do that, but this
-		// queue belongs to one session, whose client may be offline.
+		// The queue is nearly full, so make room by removing expired messages. Receives normally remove them, but this
+		// queue belongs to one session and gets no receives while that session's client is offline.
 		q.startExpiryLocked()
 	}
 	if q.wouldExceedLocked(int64(n), size) {
@@ -382,11 +382,9 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 			q.memory.hold(&q.rec.Config, d.rec)
 		}
 		if d.lane.Kind == PlaceDelayed {
-			// If the due time is already in the past, use the current time instead. That can happen because the due
-			// time was computed before the queue was locked.
-			//
-			// Reads of the delayed lane only move forward in time, so they could miss a message stored under a past
-			// time.
+			// Never store a due time that is in the past. Reads of the delayed lane only move forward in time, so they
+			// could miss the message. The due time was computed before the queue was locked, and may have passed since
+			// then.
 			d.lane.N = max(d.lane.N, uint64(q.engine.clock.Now()))
 		}
 		d.seq = q.engine.seq.takeSeq()

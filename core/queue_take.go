@@ -167,9 +167,9 @@ func (q *queue) maybeDeliveredLocked(s Seq) bool { return s < q.redeliverBelow }
 
 // reserveDeadLetterLocked sets lease i aside, so that no receive takes the message before it is dead-lettered.
 //
-// If the message has no delivery record, it appends an entry to picks so that one is written. The record is needed
-// because the lane's stored cursor may pass the message before the message reaches the dead-letter queue. After a crash
-// at that point, only the delivery record leads to the message.
+// The message must survive a crash before it reaches the dead-letter queue. By then, the lane's stored cursor may have
+// passed the message, and recovery could find it only through a delivery record. If the message has no such record yet,
+// this method requests one by appending an entry to picks.
 func (q *queue) reserveDeadLetterLocked(i int32, now int64, picks *[]pick) Seq {
 	le := &q.leases.slab[i]
 	le.status = leaseDead

@@ -34,8 +34,8 @@ func (q *queue) tick() {
 	}
 	now := q.engine.clock.Now()
 	freed := 0
-	// Requeue messages whose lease has expired. Nothing is written to storage, because the deadline in a stored lease
-	// already shows that it has expired.
+	// Requeue messages whose lease has expired. No storage write is needed: the stored lease includes its deadline, so
+	// the expiry can be detected again after a restart.
 	for i := q.leases.expire(now); i >= 0; i = q.leases.expire(now) {
 		if q.leases.unhold(&q.leases.slab[i]) {
 			q.returnLeaseLocked(i)

@@ -166,10 +166,11 @@ func (c *Client) authorizeDeclare(ctx context.Context, name string, cfg *QueueCo
 	if err == nil {
 		err = c.authorizeConfigure(name, new(QueueConfig), cfg)
 	}
-	// A subscription needs the Manage permission if it could make other clients' publishes fail. That can happen in two
-	// ways:
-	//   - Its queue uses OverflowReject and fills up.
-	//   - Its queue is FIFO. Each FIFO copy stores its own body, so many of them can exceed maxFanoutBytes.
+	// Creating a subscription requires the Manage permission if the subscription could make other clients' publishes
+	// fail. There are two such cases:
+	//   - Its queue uses OverflowReject, so publishes fail once the queue is full.
+	//   - Its queue is FIFO. FIFO queues do not share message bodies, so a publish to many such queues can exceed
+	//     maxFanoutBytes.
 	if err == nil && cfg.Charge == ChargeSubscription && (cfg.Overflow == OverflowReject || cfg.Kind == KindFIFO) {
 		err = c.AuthorizeQueue(access.Manage, name)
 	}

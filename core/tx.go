@@ -22,8 +22,9 @@ type Tx struct {
 	done     bool
 	rerouted bool // an interceptor changed the target of an operation
 	topics   []TopicResult
-	// alreadyStored is set when the transaction publishes delayed topic messages that have become due. They are exempt
-	// from the store's size limit: they already take up space, and consumers cannot free it until they are published.
+	// alreadyStored is set when the transaction publishes delayed topic messages that have become due. These messages
+	// are exempt from the store's size limit. They already take up space, and rejecting them would keep consumers from
+	// ever freeing that space.
 	alreadyStored bool
 }
 
@@ -95,10 +96,10 @@ func (t *Tx) PublishTopicAs(c *Client, p TopicPublish) error {
 	return nil
 }
 
-// Settle adds a settlement to the transaction. An invalid settlement fails the whole transaction, except in two cases,
-// where it is ignored:
-//   - It releases a message that has been deleted.
-//   - Its queue has been deleted.
+// Settle adds a settlement to the transaction. An invalid settlement normally fails the whole transaction, but these
+// two kinds are ignored:
+//   - a release of a message that has been deleted
+//   - any settlement for a queue that has been deleted
 func (t *Tx) Settle(queue string, s Settlement) error {
 	if s.Action > SettleDeadLetter {
 		return ErrInvalidArgument
@@ -187,8 +188,8 @@ func (t *Tx) commit(async func([]Published, error)) ([]Published, *commit, error
 				out, t.topics = callerResults(t.ops, out, t.topics)
 			}
 			if async != nil {
-				// A variable that the callback captures is allocated on the heap. Capture a copy, so that only
-				// asynchronous commits pay for that.
+				// Capturing the outer variable in the callback would move it to the heap on every commit. Capture a
+				// copy, so that synchronous commits avoid the allocation.
 				out := out
 				batch.onPublished(async, func() []Published { return out })
 			}

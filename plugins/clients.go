@@ -7,8 +7,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// These errors are the reasons that the node passes to [Conn.Close]. Host.Track also returns ErrCredentialsRevoked or
-// ErrCredentialsExpired if the credentials are already invalid when it is called.
+// These errors are passed to [Conn.Close] as the reason for a disconnect. Host.Track also returns ErrCredentialsRevoked
+// or ErrCredentialsExpired if a new connection's credentials are already invalid.
 var (
 	ErrCredentialsRevoked = errors.New("the credentials were removed or changed")
 	ErrCredentialsExpired = errors.New("the credentials have expired")

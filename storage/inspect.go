@@ -29,11 +29,12 @@ type inspection struct {
 	synced, found  syncedLengths // file lengths known to have been fsynced, and lengths actually found intact
 }
 
-// inspect checks the store in dir for damage, without modifying it or reading its tables. If it finds damage, the error
-// wraps change.ErrCorrupt.
+// inspect checks the store in dir for damage, without modifying the store or reading its tables. Damage is reported as
+// an error that wraps change.ErrCorrupt.
 //
-// It must run before Pebble opens the store. Pebble usually treats a damaged record as the end of its file and ignores
-// the rest. It then deletes files that seem unused but may still hold data.
+// Call inspect before Pebble opens the store, because opening a damaged store can destroy data. Pebble usually mistakes
+// a damaged record for the end of the file and ignores all later records. Pebble then deletes files that seem unused
+// but may still hold data.
 func inspect(fs vfs.FS, dir string) (in inspection, err error) {
 	if in.synced, err = readSynced(fs, dir); err == nil {
 		err = in.check(fs, dir)
@@ -87,12 +88,12 @@ func (in *inspection) check(fs vfs.FS, dir string) error {
 		wals = append(wals, wal.num)
 	}
 	wals = slices.DeleteFunc(wals, func(num uint64) bool { return num == 0 || num < in.firstLiveWAL })
-	// If no WAL was found, decide whether one is missing. A WAL must exist if the store has not been flushed since it
-	// was last opened.
+	// If no WAL was found, decide whether one has been lost. A WAL must exist unless Pebble has flushed since it last
+	// opened the store.
 	//
-	// Pebble numbers its files in creation order, and each open creates a WAL and then an options file. A later flush
-	// would have raised in.firstLiveWAL above the number of that options file. So if the options file has the higher
-	// number, there was no flush.
+	// File numbers reveal whether such a flush happened. Pebble numbers all files in creation order, and creates an
+	// options file on each open, just after the WAL. A later flush switches to a new WAL, which raises in.firstLiveWAL
+	// above the options file's number. If the options file still has the higher number, there was no flush.
 	if len(wals) == 0 && fileNumber(fs.PathBase(desc.OptionsFilename)) > in.firstLiveWAL {
 		return corruptf("the write-ahead log is missing")
 	}
@@ -158,12 +159,12 @@ func (in *inspection) checkWAL(fs vfs.FS, path string, num uint64) error {
 			skipped = skipped || seq > in.nextSeq
 			lastSeq, in.nextSeq = seq, max(in.nextSeq, seq+uint64(batch.Count))
 		} else if r.syncOffset <= r.offset && seq >= lastSeq && seq <= in.nextSeq+uint64(r.offset) {
-			// There are unreadable bytes before this record. They could be damage, or just a write that a crash
-			// interrupted. The record says how far the WAL had been fsynced (r.syncOffset). Unreadable bytes before
-			// that offset must be damage.
+			// There are unreadable bytes before this record. Decide whether they are damage or just a write that a
+			// crash interrupted. r.syncOffset is how much of the WAL had been fsynced when this record was written. A
+			// crash cannot affect fsynced bytes, so require the WAL to be intact up to that offset.
 			//
-			// Part of a message body could look like a WAL record. The conditions above therefore check that the
-			// record's offset and sequence number are plausible.
+			// The conditions above reject implausible offsets and sequence numbers, because r could be a piece of a
+			// message body that merely looks like a WAL record.
 			want.length = max(want.length, r.syncOffset)
 		}
 	})
@@ -181,8 +182,8 @@ func (in *inspection) checkWAL(fs vfs.FS, path string, num uint64) error {
 	return nil
 }
 
-// checkLength checks that a WAL or manifest is intact up to the length that is known to have been fsynced. It reports
-// corruption if not, or if the file is missing. The scan and err arguments are the results of scanRecords.
+// checkLength reports corruption if a WAL or manifest is missing, or is damaged within the part known to have been
+// fsynced. The synced argument is the length of that part; scan and err are the results of scanRecords.
 func checkLength(name string, scan recordScan, synced int64, err error) error {
 	switch {
 	case errors.Is(err, os.ErrNotExist):
@@ -212,10 +213,10 @@ func checkOptionsFile(fs vfs.FS, path string) error {
 	return nil
 }
 
-// openError wraps an error from pebble.Open in change.ErrCorrupt if damage caused it.
+// openError takes an error from pebble.Open and marks it as change.ErrCorrupt if the cause is a damaged store.
 //
-// When a table is missing or truncated, Pebble fails without modifying the store, but does not label the error as
-// corruption. Those errors have to be recognized separately.
+// pebble.IsCorruptionError does not cover all damage. When a table is missing or truncated, Pebble leaves the store
+// unmodified and returns an ordinary error, so openError checks for those errors too.
 func openError(err error) error {
 	if err != nil && (pebble.IsCorruptionError(err) || errors.Is(err, os.ErrNotExist) ||
 		errors.Is(err, pebble.ErrDBNotPristine) || strings.Contains(err.Error(), "object size mismatch")) {

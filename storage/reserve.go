@@ -27,8 +27,8 @@ func (o *Options) reserveBytes(total uint64) uint64 {
 
 func (o *Options) reservePath() string { return o.FS.PathJoin(o.Dir, reserveName) }
 
-// freeReserve makes room for replaying the WAL. If the disk has too little free space for that, it deletes the reserve
-// file. It reports whether the file still exists. The caller holds the directory lock.
+// freeReserve deletes the reserve file if the disk has too little free space to replay the WAL. The result reports
+// whether the reserve file still exists. The caller holds the directory lock.
 func (o *Options) freeReserve() (kept bool, err error) {
 	info, err := o.FS.Stat(o.reservePath())
 	if err != nil {

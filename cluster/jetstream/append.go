@@ -196,11 +196,11 @@ func (l *Log) resendPending() (needed bool) {
 	return needed
 }
 
-// resolveConflict is called when the server rejects r because its sequence number is taken. An earlier attempt to send
-// r may have succeeded, so resolveConflict reads the stored record:
+// resolveConflict is called when the server rejects r because its sequence number is taken. The record stored there may
+// be r itself, from an earlier attempt, so resolveConflict reads that record:
 //   - If the record equals r, the append succeeds.
-//   - If it differs, the append fails with the given error.
-//   - If it cannot be read, r stays pending and is resent.
+//   - If the record differs, the append fails with the given error.
+//   - If the record cannot be read, r stays pending and is resent.
 func (l *Log) resolveConflict(r *pendingAppend, wrong error) {
 	ctx, cancel := context.WithTimeout(context.Background(), moveTryWait)
 	defer cancel()

@@ -91,8 +91,8 @@ func newFence() *fence {
 // decide reports whether the fenced replica has caught up. It also returns the Raft groups in which the replica may
 // vote despite the fence.
 //
-// If fenced replicas never voted, a cluster with several of them could never elect a leader. A fenced replica may
-// therefore vote in a group if no outdated replica can win that group's election.
+// Without this exception, a cluster with several fenced replicas would have too few voters to elect a leader. Voting in
+// a group is safe if every unfenced replica has the newest entries, because only unfenced replicas can win.
 func (f *fence) decide(now time.Time, own map[string]groupState, peers []peerState) (caughtUp bool, vote []string) {
 	all := len(peers) >= replicas-1 || len(peers) == 1 && peers[0].name == f.onlyPeer
 	if all {

@@ -58,8 +58,9 @@ func (r *Replica) awaitBootstrap(ctx context.Context) error {
 // that the node may follow the log.
 func (r *Replica) checkBootstrap(ctx context.Context) (pending string, err error) {
 	all, err := r.peers.Load().All(ctx)
-	// Query the log after the brokers. In the other order, a broker could apply the first record between the two
-	// queries, and the log would appear to have lost that record.
+	// Query the log after the brokers. In the other order, the first record could be written and applied between the
+	// two queries. This node would then see an empty log and a broker with data, and wrongly conclude that the log was
+	// lost.
 	info, logErr := r.log.current.Load().Info(ctx)
 	if logErr == nil && info.Last > 0 {
 		return "", nil

@@ -65,8 +65,8 @@ type Host interface {
 type Term interface {
 	// Start begins serving clients, including those that connect through a standby.
 	//
-	// The callback provides the connections from standbys. Start calls it with the name of each endpoint, such as
-	// "stomp", and serves the net.Listener that it returns.
+	// To accept connections from standbys, Start calls relayed with the name of each endpoint, such as "stomp", and
+	// serves the resulting net.Listener.
 	Start(relayed func(listener string) (net.Listener, error)) error
 	// Wait blocks until the term fails. It returns nil if the context is canceled first.
 	Wait(context.Context) error

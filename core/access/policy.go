@@ -258,8 +258,8 @@ func (u *rule) expand(user, client string) bool {
 	return u.queue || strings.HasPrefix(u.pattern, "$") == strings.HasPrefix(before, "$")
 }
 
-// Rights holds one client's permissions. To save memory, it shares most rules with the Policy. It copies only those
-// that differ between clients because they contain %u (user name) or %c (client ID).
+// Rights holds one client's permissions. To save memory, most rules are shared with the Policy. Only rules that contain
+// %u (user name) or %c (client ID) are copied, because they expand differently for each client.
 type Rights struct {
 	// rules first lists the rule sets shared with the Policy: those for all clients, for the user and for groups. It
 	// ends with this client's own copies of the rules that contain %u or %c.

@@ -2,8 +2,8 @@ package budget
 
 import "sync"
 
-// ledgerStep is the granularity of a [Ledger], which counts objects in blocks of this many. An Entry therefore takes
-// the ledger's lock only once per block. An Entry with less than one block is never refused.
+// ledgerStep reduces locking in a [Ledger]. Each Entry's count is rounded down to a multiple of ledgerStep, and the
+// lock is needed only when the rounded count changes. A count below ledgerStep rounds to zero and is always allowed.
 const ledgerStep = 128
 
 // Ledger limits the number of objects of one kind, such as message groups. It is for objects that belong to queues, and

@@ -65,8 +65,8 @@ func (n *node[V]) ensureChild(level string) *node[V] {
 
 // match finds the filters at or below n that match the topic, and appends their values to dst.
 //
-// The topic argument holds the levels that remain to be matched. When none remain, the more argument is false. An empty
-// topic cannot signal that, because "" is a valid level.
+// The topic argument holds the levels that remain to be matched, and more is false when none remain. The flag is needed
+// because topic == "" can also mean that one empty level remains, as at the end of "a/".
 func (n *node[V]) match(dst []V, topic string, more bool) []V {
 	dst = n.below.append(dst)
 	if !more {
@@ -119,9 +119,9 @@ func (n *node[V]) empty() bool {
 	return len(n.few) == 0 && len(n.many) == 0 && n.plus == nil && n.here.len() == 0 && n.below.len() == 0
 }
 
-// set holds the values stored under one filter. They stay in insertion order until one is removed.
+// set holds the values stored under one filter. Values are kept in insertion order, but a removal may reorder them.
 //
-// Most sets are empty or hold one value. Their contents are kept behind a pointer so that tree nodes stay small.
+// Most sets are empty or hold one value. To keep tree nodes small, a set is just a pointer to its contents.
 type set[V comparable] struct{ items *values[V] }
 
 type values[V comparable] struct {

@@ -45,8 +45,8 @@ func (s *Server) relay(w http.ResponseWriter, r *http.Request) {
 
 // readRelayedCaller reads the original client's identity from a relayed request and stores it in c.
 //
-// The request does not carry the client's role. The primary looks up the role in its own settings. Otherwise a client
-// could bypass those settings by going through a node that has authentication turned off.
+// The request does not carry the client's role; the primary looks up the role in its own settings. If the relaying node
+// chose the role, a client could gain access by going through a node that has authentication turned off.
 func readRelayedCaller(r *http.Request, c *caller) {
 	header := r.Header.Get(relayedHeader)
 	client, _ := url.ParseQuery(header) // a malformed header leaves the client anonymous

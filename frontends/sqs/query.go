@@ -88,8 +88,8 @@ func cutName(key text) (name string, rest text) {
 // cutIndex parses the list index in a Query parameter name. For "Attribute.1.Name", it is given "1.Name" and returns 1
 // and "Name".
 //
-// The old Python SDK (boto2) omits the index, sending "AttributeName" instead of "AttributeName.1". The input is then
-// empty, and the index is 0. The same goes for "Attribute.Name" and "Tag.Key", which AWS also accepts.
+// An omitted index counts as 0. For example, the old Python SDK (boto2) sends "AttributeName" instead of
+// "AttributeName.1", which leaves rest empty. AWS also accepts "Attribute.Name" and "Tag.Key" without an index.
 func cutIndex(rest text) (index int, after text, ok bool) {
 	if len(rest) == 0 {
 		return 0, nil, true

@@ -114,8 +114,8 @@ func sendMessageBatch(req *request) error {
 
 // publishBatch publishes req.messages.
 //
-// If an interceptor plugin rejects one message, the core stores none of them. SQS entries fail individually, so
-// publishBatch marks that entry as failed and retries with the remaining messages.
+// In SQS, each entry of a batch succeeds or fails on its own. The core, however, fails the whole batch if an
+// interceptor plugin rejects one message. publishBatch then marks the rejected entry as failed and retries the rest.
 func (req *request) publishBatch(queue string) (err error) {
 	for len(req.messages) > 0 {
 		req.published, err = req.client.messages.Publish(uncancelable(), queue, req.messages, req.published[:0])

@@ -385,10 +385,10 @@ func kindOf(value string) string {
 	return "handle"
 }
 
-// startServerDate must be called before synctest.Test.
+// startServerDate starts the fasthttp goroutine that refreshes the Date header. Call it before synctest.Test.
 //
-// On its first request, fasthttp starts a goroutine that refreshes the Date header and never exits. If that happened
-// inside synctest.Test, the test would wait for it forever. startServerDate triggers it beforehand.
+// fasthttp starts that goroutine on the first request and never stops it. If the first request ran inside
+// synctest.Test, the test would wait forever for the goroutine to exit.
 func startServerDate() {
 	near, far := net.Pipe()
 	go func() {

@@ -259,10 +259,10 @@ func exchangeDestination(text, rest string) (destination, *fault) {
 	return d, nil
 }
 
-// authorizeDurable checks the ACL for /dsub/ destinations. Such a destination names the queue of a durable
+// authorizeDurable checks the ACL for /dsub/ destinations. Such a destination names the internal queue of a durable
 // subscription, which may belong to another user.
 //
-// Other destinations need no check here, because the core authorizes them.
+// The core does not check access to internal queues, but it does authorize all other destinations.
 func (c *conn) authorizeDurable(v access.Verb, d destination) error {
 	for _, part := range d.parts {
 		if err := c.authorizeDurable(v, part); err != nil {

@@ -87,8 +87,8 @@ func (p *Plugin) CheckFiles() error {
 	return err
 }
 
-// AccessSettings implements [plugins.AccessSource]. It omits the signing keys. Nodes fetch them at different times, so
-// they can differ even when the nodes' settings match.
+// AccessSettings implements [plugins.AccessSource]. The result is compared between nodes. It omits the signing keys,
+// because nodes fetch keys at different times and can hold different keys even with identical settings.
 func (p *Plugin) AccessSettings() (key string, entries []string) {
 	c := &p.issuer.Load().Config
 	return "jwt", []string{"iss:" + c.Issuer, "aud:" + c.Audience, "user:" + c.UserClaim, "groups:" + c.GroupsClaim}
@@ -108,9 +108,11 @@ func (p *Plugin) Reload(config any) error {
 	}
 	next.loading <- struct{}{}
 	defer func() { <-next.loading }()
-	// If a reload changes the settings and the keys then cannot be loaded, fail, so that the working settings stay in
-	// effect. A bad key file is always an error. At startup or with unchanged settings, a failure to fetch jwks_url is
-	// only logged.
+	// A failure to load the keys is an error in two cases:
+	//   - The keys come from a file.
+	//   - A reload has changed the settings. Failing keeps the previous settings in effect.
+	//
+	// Otherwise, a failure to fetch jwks_url is only logged.
 	if err := next.loadLocked(); err != nil && (c.JWKSFile != "" || old != nil && next != old) {
 		return err
 	}
