@@ -160,8 +160,8 @@ func (m *Member) commit(l *Lease, p *pending) error {
 // ackReplicated implements SyncAll: it acknowledges the changes that every in-sync standby has applied. It returns how
 // soon it must be called again.
 //
-// A standby that delays a change for a full lease duration is marked as out of sync. Commits do not wait for it again
-// until it catches up.
+// A standby that delays a change for a full lease duration is marked as out of sync. Later commits do not wait for that
+// standby until it has caught up.
 func (m *Member) ackReplicated(l *Lease) (next time.Duration) {
 	if len(l.waiting) == 0 {
 		return m.o.Lease
@@ -347,8 +347,8 @@ func (m *Member) relocateLogLeader(ctx context.Context, l *Lease) {
 
 // moveLeader moves the log leader away from the named node.
 //
-// It first pauses sending and waits for the records in flight. The log may reject records during the move, and a
-// rejected record would end the lease.
+// The log may reject records during the move, and a rejected record would end the primary's lease. To avoid that,
+// moveLeader first pauses sending and waits for the records in flight.
 func (m *Member) moveLeader(ctx context.Context, l *Lease, mover LeaderMover, from string) error {
 	ctx, cancel := context.WithTimeout(ctx, m.o.Lease/moveLeaderDivisor)
 	defer cancel()

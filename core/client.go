@@ -49,11 +49,13 @@ type ReceiveOptions struct {
 	// Watch, if set, makes the receive return at once instead of blocking, so Wait is ignored. If no message was ready,
 	// the Watch fires later, when a message may have become available. Do not reuse the Watch before it fires.
 	Watch *Watch
-	// MoreCredit means that a consumer with a Watch can accept more than Max messages. It then still counts as ready
-	// after receiving Max of them, which matters for messages with TTLImmediate.
+	// MoreCredit means that a consumer with a Watch can accept more than Max messages, so the queue should still count
+	// the consumer as ready after delivering Max. This matters for messages with TTLImmediate, which are delivered only
+	// if a consumer is ready when they arrive.
 	MoreCredit bool
-	// Grant, if set, is called before each message is taken, with engine locks held. It gets the message's size, or 0
-	// if that is unknown. It returns false to end the receive because the caller has no room for the message.
+	// Grant, if set, lets the caller end the receive when it has no room for another message. Grant is called before
+	// each message is taken, with engine locks held. Its argument is the message's size, or 0 if the size is unknown.
+	// Returning false refuses the message.
 	//
 	// If Grant refuses the very first message, a receive with an Owner fails with context.Canceled. A receive without
 	// an Owner gets that message anyway.

@@ -117,11 +117,12 @@ func checkOps(parts []queueOps) error {
 	return nil
 }
 
-// rejectsPublishes reports whether the whole publish must fail if this queue has no room for its copy.
+// rejectsPublishes reports whether the whole publish must fail if this queue has no room for its copy. That is normally
+// the case with OverflowReject.
 //
-// That is normally the case with OverflowReject. However, older versions set OverflowReject on subscriptions by
-// default. When such a subscription is full, it skips new messages. That way it neither blocks publishers nor loses the
-// messages that it already holds.
+// The exception is a subscription that has OverflowReject only because older broker versions set it by default. When
+// full, such a subscription skips new messages, so it neither blocks publishers nor loses the messages that it already
+// holds.
 func (p *queueOps) rejectsPublishes() bool {
 	rec := p.q.rec
 	cfg := &rec.Config

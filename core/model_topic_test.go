@@ -43,8 +43,8 @@ func (r *modelRun) opBind(t *rapid.T) {
 	q.bound[b.Filter] = sel
 }
 
-// opBindAll binds every queue to the same topic filter. When a publish reaches enough queues, the engine stores a large
-// body once and shares it between them. This operation makes that case likely.
+// opBindAll binds every queue to the same topic filter, to exercise shared bodies. The engine shares a large body
+// between queues only when a publish reaches enough of them.
 func (r *modelRun) opBindAll(t *rapid.T) {
 	filter := r.filter(t)
 	for _, q := range r.queues {

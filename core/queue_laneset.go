@@ -202,8 +202,8 @@ func (ls *laneSet) estimateReady() int {
 
 // nextInLane returns the lane's oldest ready message, whether it was requeued or has never been received.
 //
-// Requeued messages are usually the oldest, but not always, because a receive with a selector can take messages out of
-// order.
+// A requeued message is usually older than all unreceived ones. The exception comes from selectors: a receive can skip
+// older messages to take a newer one, which may then be requeued.
 func (ls *laneSet) nextInLane(l *lane) (candidate, findResult) {
 	le := ls.leases.firstReturned(l)
 	switch {

@@ -22,8 +22,9 @@ const sourceVersion = 1
 // sourceRecords is the name prefix of the stored records that link a dead-letter queue to the queues that use it.
 const sourceRecords = "source/"
 
-// sourcePrefix returns the prefix of the records that list a dead-letter queue's source queues. Queue names may contain
-// '/', so the prefix includes the name's length to keep queues such as "a" and "a/b" apart.
+// sourcePrefix returns the prefix of the records that list a dead-letter queue's source queues. The prefix includes the
+// length of the dead-letter queue's name. Without the length, a scan for queue "a" would also find the records of queue
+// "a/b".
 func sourcePrefix(deadLetter string) string {
 	return fmt.Sprintf(sourceRecords+"%03x/%s/", len(deadLetter), deadLetter)
 }
@@ -42,8 +43,8 @@ func (batch *commitBatch) putSource(name, before, now string) {
 	}
 }
 
-// hasSources reports whether any queue has explicitly configured the named queue as its dead-letter queue. To be safe,
-// it returns true after a read error.
+// hasSources reports whether any queue has explicitly configured the named queue as its dead-letter queue. If storage
+// cannot be read, hasSources assumes that there is such a queue and returns true.
 func hasSources(store Store, name string) (found bool) {
 	err := store.Records(sourcePrefix(name), "", func(string, []byte) bool {
 		found = true
@@ -74,10 +75,10 @@ func (c *Client) Sources(ctx context.Context, name, after string, max int) ([]st
 	return names[:min(len(names), max)], cmp.Or(err, policyErr)
 }
 
-// DeadLetterQueues lists the names that queues have configured as their dead-letter queue, even if no queue has that
-// name. It omits names that the client may not see.
+// DeadLetterQueues lists the names of all configured dead-letter queues, including ones that do not currently exist. It
+// omits names that the client may not see.
 //
-// Names are sorted by length, then by their bytes. It returns up to max of them, starting after the given name.
+// The list is sorted by name length, then bytewise. It holds up to max names, starting after the given name.
 func (c *Client) DeadLetterQueues(ctx context.Context, after string, max int) ([]string, error) {
 	if err := c.engine.readBarrier(ctx); err != nil {
 		return nil, err

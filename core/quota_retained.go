@@ -13,8 +13,9 @@ import (
 	"github.com/leasemq/broker/core/quota"
 )
 
-// The publisher of a retained message is stored in a separate record, which older versions ignore. The record holds a
-// version byte, the message ID and the user name. It is out of date if the retained message has a different ID.
+// The publisher of a retained message is stored in a separate record, which older broker versions ignore. The record
+// holds a version byte, the message ID and the user name. If that ID differs from the ID of the topic's current
+// retained message, the record is out of date.
 const (
 	retainedByPrefix  = "retained-by/"
 	retainedByVersion = 1
@@ -29,8 +30,9 @@ const retainedOverhead = 128
 type retainedUsage struct {
 	ledger *quota.Ledger
 	seed   maphash.Seed
-	// The changing lock keeps the retained messages stable while they are counted. Writing a retained message takes the
-	// read lock, and counting takes the write lock. Take it before any other engine lock.
+	// This lock keeps the retained messages from changing while they are counted. Code that stores or deletes a
+	// retained message holds it in shared mode (RLock), and the count holds it exclusively. It must be taken before any
+	// other engine lock.
 	changing sync.RWMutex
 	policy   atomic.Pointer[quota.Policy] // the limits at the time of the last count
 	// The topics map is keyed by a hash of the topic. A caller that holds only the read lock above must also hold the
@@ -102,11 +104,11 @@ func (u *retainedUsage) set(key uint64, next retainedCharge) {
 	}
 }
 
-// take counts the retained messages of one publish or transaction toward their publishers' quotas. If any of them would
-// exceed a quota, it counts none and returns ErrQuota.
+// take counts the retained messages of one publish or transaction toward their publishers' quotas. If any message would
+// exceed a quota, none are counted and the result is ErrQuota.
 //
-// A message published on behalf of a disconnected client is an exception, because nobody could handle the error. If it
-// exceeds the quota, it is delivered but not retained.
+// A message published on behalf of a disconnected client is an exception, because nobody could handle the error. If
+// such a message exceeds the quota, it is delivered but not retained.
 func (u *retainedUsage) take(c *Client, publishes []*fanout) error {
 	policy := u.policy.Load()
 	if policy == nil {
@@ -141,8 +143,8 @@ func (u *retainedUsage) take(c *Client, publishes []*fanout) error {
 	return nil
 }
 
-// putRetainedBy stores the name of the user who published a retained message. For an anonymous client, it does so only
-// if a quota on retained bytes applies. That saves a write on brokers without authentication.
+// putRetainedBy stores the name of the user who published a retained message. To save a write on brokers without
+// authentication, it stores nothing for an anonymous client unless a quota on retained bytes applies.
 func (batch *commitBatch) putRetainedBy(c *Client, topic string, id MessageID) {
 	if p := &c.principal; p.Name != "" && !p.Broker || c.Account().Limited(quota.RetainedBytes) {
 		value := slices.Concat([]byte{retainedByVersion}, id[:], []byte(p.Name))

@@ -45,8 +45,8 @@ type reaper struct {
 	pending []reapTask
 }
 
-// batchDurable is called when a batch becomes durable. If the batch removed the last reference to a segment of shared
-// bodies, it wakes the reaper to delete the segment. The caller holds the sequencer lock.
+// batchDurable wakes the reaper if a batch that has just become durable removed the last reference to a segment of
+// shared bodies. The reaper then deletes the segment. The caller holds the sequencer lock.
 func (rp *reaper) batchDurable(batch *commitBatch) {
 	if len(batch.segments) > 0 && rp.bodies.markDead(batch) {
 		rp.wake()
@@ -199,8 +199,8 @@ func (rp *reaper) reapSharedOf(q QID) error {
 	})
 }
 
-// reapSharedIn deletes the messages of a purged or deleted queue that refer to a shared body, several per commit. It
-// calls walk to iterate over the messages.
+// reapSharedIn cleans up after a purged or deleted queue: it deletes each message that refers to a shared body, several
+// per commit. It calls walk to iterate over the queue's messages.
 func (rp *reaper) reapSharedIn(walk func(after Ref, visit func(r Ref, rec []byte) bool) error) error {
 	type found struct {
 		r       Ref

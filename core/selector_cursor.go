@@ -282,11 +282,11 @@ func (ss *selectorSet) onReturned(le *lease) {
 	}
 }
 
-// onSpilled is called when a message's lease is dropped to save memory. For the same reason, onSpilled forgets which
+// onSpilled is called when a message's lease is dropped from memory. To save more memory, onSpilled also forgets which
 // selectors matched the message.
 //
-// Those selectors must still be able to receive the message. Their cursors are therefore moved back, so that they find
-// it again in storage.
+// Receives with those selectors must still be able to get the message, so onSpilled moves each selector's cursor back.
+// The cursor then finds the message again in storage.
 func (ss *selectorSet) onSpilled(le *lease) {
 	for _, v := range ss.matches[le.seq] {
 		cl := v.laneOf(le.lane)

@@ -243,8 +243,9 @@ func (q *queue) decideLeaseLocked(s *Settlement, i int32, dlq *queue) (decision,
 	policy := &q.rec.Config.Redelivery
 	switch s.Action {
 	case SettleExtend:
-		// A message may stay invisible for at most 12 hours after it was received. Allow one extra minute, so that a
-		// client can request the full 12 hours just after receiving it.
+		// A message may stay invisible for at most 12 hours after it was received. An extension counts from now, so a
+		// request for the full 12 hours would exceed that limit even right after the receive. Allow one extra minute
+		// for such a request.
 		if le.receivedAt != 0 && d.until > le.receivedAt+MaxVisibility.Milliseconds()+minuteMS {
 			return decision{index: -1}, fmt.Errorf("%w: total visibility timeout exceeds %v", ErrInvalidArgument, MaxVisibility)
 		}

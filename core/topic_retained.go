@@ -29,9 +29,9 @@ type retainedStore struct {
 	usage    retainedUsage
 	fence    publishFence
 
-	// The expiry sweep must not delete a retained message that was replaced during its scan. To detect that,
-	// wrote[hash(topic)] holds the number of the newest commit batch that wrote a topic with that hash. The sequencer
-	// lock guards the array.
+	// The expiry sweep must not delete a retained message that was replaced while the sweep was scanning. This array
+	// lets the sweep detect a replacement. It is indexed by topic hash, and each element holds the number of the newest
+	// commit batch that wrote a topic with that hash. The sequencer lock guards the array.
 	wrote  [retainedSlots]uint64
 	expiry atomic.Int64 // no retained message expires before this time; 0 forces a sweep
 }

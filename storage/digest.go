@@ -85,10 +85,10 @@ func (d *DB) digest(ctx context.Context, seq uint64, wait time.Duration) (at cha
 	return at, sum, nil
 }
 
-// awaitBatch asks Apply to take a snapshot when it reaches log position seq. The snapshot arrives on the channel of the
-// returned digestWaiter. The result is nil if that position has already been applied.
+// awaitBatch asks Apply to take a snapshot on reaching log position seq. The snapshot arrives on the channel of the
+// returned digestWaiter. The digestWaiter is nil if seq has already been applied.
 //
-// It also increments the number of running digests, or returns an error if that number has reached maxDigests.
+// awaitBatch also increments the number of running digests, or returns an error if that number has reached maxDigests.
 func (d *DB) awaitBatch(seq uint64) (*digestWaiter, error) {
 	d.applied.mu.Lock()
 	defer d.applied.mu.Unlock()

@@ -117,8 +117,8 @@ type syncTracker struct {
 	buf          [syncedBytes]byte
 }
 
-// open writes a new SYNCED file in dir and keeps it open for updates. It does not reuse the old file, which may be
-// hard-linked to a backup.
+// open writes a new SYNCED file in dir and keeps it open for updates. The old file is not reused: it may be hard-linked
+// to a backup, and updating it would then change the backup too.
 func (t *syncTracker) open(fs vfs.FS, dir string) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -146,7 +146,8 @@ func (t *syncTracker) record(kind fileKind, l syncedLength) {
 
 // switchManifest updates the SYNCED file after Pebble has switched to a new manifest.
 //
-// A crash before the switch may discard the new manifest, so the SYNCED file must not list it any earlier.
+// The SYNCED file must not list the new manifest before the switch, because until then a crash may discard that
+// manifest.
 func (t *syncTracker) switchManifest() {
 	t.mu.Lock()
 	defer t.mu.Unlock()

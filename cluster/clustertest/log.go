@@ -208,8 +208,8 @@ func (s *Server) SetMaxBytes(bytes uint64) {
 	s.maxBytes = bytes
 }
 
-// releaseLocked runs when a node appends an epoch record. It delivers the requests that Hold delayed on all other
-// connections, so that they arrive right after the failover.
+// releaseLocked makes delayed requests arrive right after a failover. It runs when the promoted node appends its epoch
+// record, and delivers the requests that Hold has delayed on all other connections.
 func (s *Server) releaseLocked(promoted *Conn) {
 	for _, c := range s.conns {
 		if c == promoted || !c.holding {

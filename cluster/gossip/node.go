@@ -33,8 +33,8 @@ type Node struct {
 	Fault        string            `json:"w,omitempty"` // why the node is not working; may be truncated to fit MaxNodeBytes
 }
 
-// encode validates and encodes n. If the result exceeds MaxNodeBytes, it drops n.Clients and then shortens n.Fault.
-// Peers use those fields only for display.
+// encode validates and encodes n. If the result exceeds MaxNodeBytes, encode drops n.Clients and, if necessary,
+// shortens n.Fault. Both cuts are safe, because peers use those fields only for display.
 func (n Node) encode() ([]byte, error) {
 	if !validName(n.Name) {
 		return nil, fmt.Errorf("invalid node name %q: use 1 to 64 letters, digits, dots, - or _", n.Name)

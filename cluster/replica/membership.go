@@ -66,8 +66,8 @@ func isBroker(m gossip.Member) bool { return slices.Contains(m.Node.Roles, roleB
 // bootstrap waits until gossip finds all nodes that store the log, and saves the list. It does nothing if a list is
 // already saved.
 //
-// An existing cluster already has such a list, which askPrimary fetches. If this node is not on it, bootstrap fails.
-// Joining anyway would make NATS count this node as an extra voter forever.
+// An existing cluster already has such a list, which askPrimary fetches. If this node is not on the cluster's list,
+// bootstrap fails, because joining would make NATS count this node as an extra voter forever.
 func (m *membership) bootstrap(ctx context.Context, askPrimary func(context.Context) ([]string, error)) error {
 	if len(m.meta.get().Log) > 0 {
 		return nil
@@ -241,8 +241,8 @@ func (m *membership) brokers() (names []string) {
 	return slices.Compact(names)
 }
 
-// fallbackStatuses returns the status to show for each known node in case it does not respond. It omits nodes that have
-// left the cluster, except those that store the log.
+// fallbackStatuses returns, for each known node, the status to show if that node does not respond. A node that has left
+// the cluster is included only if it stores the log.
 func (m *membership) fallbackStatuses() map[string]NodeStatus {
 	role := func(witness bool) string {
 		if witness {

@@ -490,8 +490,8 @@ func (m *importer) finishQueues() {
 	}
 }
 
-// finishRoutes drops a queue's copyTo or moveTo setting if its target is invalid. This produces a warning instead of an
-// error, because ElasticMQ accepts such files.
+// finishRoutes drops a queue's copyTo or moveTo setting if the target queue is invalid. An invalid target produces only
+// a warning, because ElasticMQ itself accepts it.
 func (m *importer) finishRoutes(q *configs.Queue, declared map[string]bool, key string, source *hocon.Value) {
 	usable := func(name, to string) string {
 		if !declared[to] && declared[to+fifoSuffix] {

@@ -123,8 +123,8 @@ func (a *Account) report() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	u := a.user.Load()
-	// A concurrent Add may have seen the old value of a.reported and wrongly concluded that it had nothing to report.
-	// So check again after each update.
+	// Loop to pick up concurrent changes. An Add that runs just before a.reported is updated sees the old value, and
+	// may wrongly conclude that it has nothing to report.
 	for u != nil {
 		change := a.used.Load() - a.reported.Load()
 		if max(change, -change) < reportBytes {
@@ -147,9 +147,10 @@ func (a *Account) OverShare() bool {
 
 func (a *Account) paused() bool { return a.pool.used.Load() > a.pool.ceiling }
 
-// Throttle slows down a heavy user when memory is very short. If the pool is above its hard limit (the ceiling) and
-// OverShare is true, it waits as Reserve does. Call it before an operation that may use a lot of memory without
-// reserving it first.
+// Throttle slows down a user who holds much of the pool when memory is very short. It waits for free memory, as Reserve
+// does, if the pool is above its hard limit (the ceiling) and OverShare is true.
+//
+// Call Throttle before an operation that may allocate a lot of unreserved memory.
 func (a *Account) Throttle(ctx context.Context) error {
 	if !a.OverShare() || !a.paused() {
 		return nil

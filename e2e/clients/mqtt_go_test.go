@@ -103,8 +103,8 @@ func TestMQTTClientGo5(t *testing.T) {
 	w.n.RequireAlive()
 }
 
-// crashingBroker is a broker that the test kills and restarts. Clients reach it through a TCP proxy, so that its
-// address stays the same.
+// crashingBroker is a broker that the test kills and restarts. Clients reach it through a TCP proxy, so that they can
+// use the same address after a restart.
 type crashingBroker struct {
 	t        *testing.T
 	data     string

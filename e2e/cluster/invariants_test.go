@@ -127,9 +127,9 @@ func (s *history) soleReceiver(r, d *op) bool {
 	})
 }
 
-// supersedes checks whether a redelivery made a receipt handle stale before it was used. The receive request r returned
-// the handle, and the delete request d used it. The result is another receive of the same message that ran entirely
-// between the two, or nil if there is none.
+// supersedes checks whether a receipt handle was already stale when the delete request d used it. The handle came from
+// the receive request r. The result is another receive of the same message that ran entirely between r and d, or nil if
+// there is none.
 func (s *history) supersedes(r, d *op) *op {
 	for _, other := range s.deliveries[d.ID] {
 		if other.Call > r.Return && other.Return < d.Call {

@@ -190,9 +190,9 @@ func groupModel() porcupine.Model {
 				}
 				// This delete has a stale receipt handle, so it can succeed only if the message is already deleted.
 				//
-				// A delete that got no response may in fact have failed, and must not be reported as a violation. It
-				// passes because the checker is free to place it after all other operations. By then, the message is
-				// already deleted.
+				// A delete that got no response may in fact have failed, and must not be reported as a violation. No
+				// special case is needed: the checker may place such a delete after all other operations, when the
+				// message is already deleted.
 				return in.position < at.deleted, at
 			}
 			return false, at

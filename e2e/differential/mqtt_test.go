@@ -57,9 +57,10 @@ func TestMosquitto(t *testing.T) {
 	}
 }
 
-// mqttCompare runs a scenario on both brokers and checks whether their responses differ. An MQTT client cannot tell
-// whether more messages are coming, so it waits briefly and may miss a late one. If the result is unexpected, the
-// scenario therefore runs again with a longer wait.
+// mqttCompare runs a scenario on both brokers and checks whether their responses differ.
+//
+// An MQTT client cannot tell whether more messages are coming, so it waits briefly and may miss a late message. To rule
+// out such a miss, a scenario with an unexpected result runs again with a longer wait.
 func mqttCompare(t *testing.T, start func(*testing.T) (string, string), lines []string, level byte, wantDifference bool) {
 	var diff string
 	for _, quiet := range []time.Duration{20 * time.Millisecond, 500 * time.Millisecond} {

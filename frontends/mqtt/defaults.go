@@ -45,8 +45,8 @@ func (p *Plugin) QueueDefaults(q *core.Queue) {
 	cfg.Defaults = &defaults
 }
 
-// rejectsByOldDefault reports whether a session's queue rejects messages when full only because that was the default in
-// the broker version that created it.
+// rejectsByOldDefault reports whether a session's queue got OverflowReject as the default of an older broker version,
+// rather than from a setting or policy.
 func rejectsByOldDefault(q *core.Queue) bool {
 	cfg := &q.Config
 	return q.Creator == nil && cfg.Overflow == core.OverflowReject && !cfg.OverflowConfigured &&

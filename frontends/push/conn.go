@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// Before closing a socket, the server discards input for up to this long. Closing with unread input
-	// resets the connection, and the client could miss the last response.
+	// Before closing a socket, the server reads and discards input for up to this long. Closing a socket that has
+	// unread input would reset the connection, and the client could miss the last response.
 	lingerTime         = 2 * time.Second
 	drainingLingerTime = 500 * time.Millisecond
 

@@ -62,9 +62,8 @@ func (req *request) authenticate() (action string, err error) {
 		Header: h,
 		TLS:    frontends.IsTLS(req.http.Conn()),
 	}
-	// A signature contains a timestamp that must be close to the server's time. AWS SDKs learn the server's time from
-	// the Date header of responses, which comes from the wall clock. So use the wall clock here too, not the core's
-	// clock.
+	// Check the signature's timestamp against the wall clock, not the core's clock. AWS SDKs adjust their timestamps to
+	// match the Date header of our responses, and that header comes from the wall clock.
 	if err := keys.verifier.Open(&req.claim, signed, time.Now()); err != nil {
 		req.skipBody()
 		return unauthenticated, req.authFailure(err)
@@ -100,8 +99,9 @@ func (req *request) checkSameSite() error {
 // isOwnHost reports whether a request's Host header is a legitimate name for this server. The check prevents DNS
 // rebinding, in which an attacker points their own domain at the broker's address.
 //
-// It applies to all clients, because a script can change the headers that would identify a browser. TLS needs no check:
-// the broker's certificate is not valid for the attacker's domain.
+// The attack needs a browser, but all clients are checked, because the attacker's script can change the headers that
+// identify a browser. TLS connections are exempt, because the broker's certificate is not valid for the attacker's
+// domain.
 func (req *request) isOwnHost(header []byte) bool {
 	c, ok := req.http.Conn().(*conn)
 	if !ok || c.checkedHost == string(header) {

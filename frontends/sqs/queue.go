@@ -37,9 +37,9 @@ func (req *request) sendQueue() (core.Queue, error) {
 
 // consumeQueue returns the name of the queue that a receive, delete or visibility change applies to.
 //
-// If auto-creation is enabled, it creates a missing queue, even for DeleteMessage. Suppose that a queue is deleted
-// while a consumer is processing a message. The consumer's DeleteMessage then fails with ReceiptHandleIsInvalid instead
-// of QueueDoesNotExist, so the consumer can keep polling.
+// If auto-creation is enabled, a missing queue is created, even for DeleteMessage. This lets a consumer keep polling if
+// its queue is deleted while it is processing a message: the consumer's DeleteMessage fails with ReceiptHandleIsInvalid
+// instead of QueueDoesNotExist.
 func (req *request) consumeQueue() (string, error) {
 	name, err := req.queueName()
 	if err == nil && req.server.config.AutoCreate != "never" {
@@ -110,12 +110,12 @@ func createQueue(req *request) error {
 }
 
 // overridePolicies handles a CreateQueue call whose attributes differ from those of the existing queue q. If only the
-// operator's policies cause the difference, it marks the requested values as explicitly set, so that they override the
-// policies. It reports whether it did so.
+// operator's policies cause the difference, it marks the requested values as explicit, which overrides the policies,
+// and returns true.
 //
-// This matters for queues created by older versions of the broker, which did not mark an attribute as explicit if it
-// had the default value. A new policy can change such an attribute. An application that repeats its CreateQueue call at
-// every start would then get an error.
+// This matters for queues created by older broker versions, which did not mark default-valued attributes as explicit. A
+// new policy can change such an attribute. Without overridePolicies, an application that repeats its CreateQueue call
+// at every start would then get an error.
 func (req *request) overridePolicies(q core.Queue, requested core.QueueConfig) bool {
 	_, err := req.client.Configure(uncancelable(), q.Name, func(own *core.QueueConfig) error {
 		own.SetExplicit(requested.Explicit...)
@@ -351,8 +351,8 @@ func setQueueAttributes(req *request) error {
 	case len(req.params.attributes) == 0:
 		return missing("Attribute.Name")
 	}
-	// Validating a RedrivePolicy requires looking up its dead-letter queue, but the callback below must not look up
-	// queues. So validate the attributes first, on a copy of the configuration.
+	// Validate the attributes first, on a copy of the configuration. Validating a RedrivePolicy requires looking up its
+	// dead-letter queue. The callback below must not do that lookup, because it runs under the queue lock.
 	cfg := q.Config
 	if err := req.applyAttributes(&cfg, q.Name, false); err != nil {
 		return err

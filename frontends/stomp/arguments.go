@@ -131,8 +131,8 @@ func (a *queueArguments) number(name, value string) int64 {
 	return min(n, 1<<53)
 }
 
-// limit parses a header that limits a queue's size, such as x-max-length. It rejects 0: in RabbitMQ that means a queue
-// that can hold nothing, but in the core it means unlimited.
+// limit parses a header that limits a queue's size, such as x-max-length. It rejects 0, because RabbitMQ clients use 0
+// for a queue that can hold nothing, whereas the core would treat 0 as unlimited.
 func (a *queueArguments) limit(name, value string) int64 {
 	n := a.number(name, value)
 	if n == 0 {

@@ -126,8 +126,8 @@ func (s *store) Close() error {
 	if db == nil {
 		return nil
 	}
-	// The node may open another database later. If the disk has space by then, that database never calls setDiskFull.
-	// Clear the disk-full state now, or producers would stay blocked.
+	// Clear the disk-full state, or producers could stay blocked after the node opens another database. If the disk has
+	// space by then, the new database never calls setDiskFull, so nothing else would clear the state.
 	defer s.setDiskFull(false, 0)
 	defer s.setStoreFull(false)
 	return db.Close()
@@ -162,8 +162,8 @@ func (s *store) setDiskFull(full bool, _ uint64) {
 
 // setStoreFull records whether the store has reached storage.max_size.
 //
-// This does not change the result of DiskFull, which can cause a handover. All brokers of a cluster hold the same data,
-// so a handover would not help.
+// A full store is deliberately not reported by DiskFull, because such a report can trigger a handover. A handover would
+// not help: all brokers of a cluster hold the same data, so their stores are equally large.
 func (s *store) setStoreFull(full bool) {
 	var err error
 	if full {

@@ -124,8 +124,8 @@ func (t *term) Stop(cause error, graceful bool) error {
 
 // drain stops the frontends and Runner plugins and waits for them.
 //
-// In a graceful stop, they get the time set by drain.timeout to send pending responses. If they are still running after
-// that, drain closes the engine, so that their calls to it return errors.
+// In a graceful stop, they have until drain.timeout to send pending responses. If any are still running after the
+// timeout, drain closes the engine, which makes their engine calls fail.
 func (t *term) drain(graceful bool) {
 	t.engine.Drain()
 	t.cancel()
@@ -157,8 +157,9 @@ func (t *term) drain(graceful bool) {
 // After blockedTimeout, it gives up and stops the whole node. A stuck plugin would otherwise block shutdown, handover
 // and the start of the next term.
 func (t *term) awaitPlugins(done <-chan struct{}) {
-	// The whole process may be suspended during this wait. A single long timer would then expire before the plugins had
-	// a chance to stop. With a series of one-second timers, a suspension uses up only one of them.
+	// Count the timeout in one-second steps, in case the whole process is suspended during this wait. A single long
+	// timer could expire during the suspension, before the plugins had a chance to stop. With steps, a suspension of
+	// any length uses up only one second.
 	for range blockedTimeout / time.Second {
 		select {
 		case <-done:

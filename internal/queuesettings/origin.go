@@ -18,8 +18,8 @@ type field struct {
 	index []int // path to the struct field, for reflect.Value.FieldByIndex
 }
 
-// locateFields finds where each setting of engineFields is stored in core.QueueConfig. The result works for any queue,
-// and reusing it is much cheaper than calling engineFields for each one.
+// locateFields finds where each setting of engineFields is stored in core.QueueConfig. The locations are the same for
+// all queues, and reusing them is much cheaper than calling engineFields for every queue.
 func locateFields() (fields []field) {
 	c := new(core.QueueConfig)
 	keys := map[uintptr]string{}

@@ -111,8 +111,9 @@ func (p *policy) matches(q *core.PolicyTarget, kind core.QueueKind) bool {
 	if !q.Internal {
 		return p.pattern.MatchesName(q.Name) && p.appliesTo("queues")
 	}
-	// Internal queues have names such as mqtt/laptop, which a pattern such as "*" would match by accident. They match
-	// by name only if the pattern is ">", or if it contains a slash and does not start with "*".
+	// Internal queues have names such as mqtt/laptop, which a pattern such as "*" would match by accident. A pattern
+	// can therefore match an internal queue by name in only two cases: the pattern is ">", or it contains a slash and
+	// does not start with "*".
 	byName := p.Match == ">" || p.Match[0] != '*' && strings.Contains(p.Match, "/") && p.pattern.MatchesName(q.Name)
 	switch {
 	case !byName && !slices.ContainsFunc(q.Filters, p.pattern.CoversFilter):
@@ -130,8 +131,9 @@ func (s *policySet) DeadLetterQueues() []string { return s.deadLetters }
 
 // ChooseKind implements core.Policies.
 func (s *policySet) ChooseKind(q core.PolicyTarget, c *core.QueueConfig) {
-	// Policies must not change the kind of some queues. A dead-letter queue is FIFO only if its source queue is. A
-	// session relies on the order of its internal queue, which priorities would change.
+	// Policies must not change the kind of some queues. A dead-letter queue may be FIFO only if its source queue is
+	// FIFO. A session's internal queue must not become a priority queue, because the session relies on the message
+	// order.
 	fifoDecided := q.Internal || c.ForDeadLetters || slices.Contains(c.Explicit, "fifo")
 	priorityDecided := c.InOrder || slices.Contains(c.Explicit, "priority")
 	for _, p := range s.list {

@@ -48,8 +48,9 @@ func (p *Plugin) validate(schema *jsonschema.Schema, body []byte) error {
 	return fmt.Errorf("body does not match the JSON schema: %.300s", violation.Error())
 }
 
-// decoder decodes well-formed JSON, enforcing the limits above. It also rejects objects with duplicate keys. JSON
-// parsers disagree on which duplicate to use, so a consumer could read a value that was never validated.
+// decoder decodes well-formed JSON, enforcing the limits above. It also rejects objects with duplicate keys, because
+// JSON parsers disagree on which duplicate to use. The validator could otherwise check one value while a consumer reads
+// the other.
 type decoder struct {
 	*json.Decoder
 	values int // decoded so far
