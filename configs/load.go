@@ -178,8 +178,8 @@ func (b *builder) environ(environ []string) {
 		}
 	}
 	var names []string
-	// Users may guess a variable's name from a flag, such as BROKER_MEMORY from --memory. byFlag maps each such guess
-	// to the real name, here BROKER_NODE_MEMORY.
+	// byFlag supplies "did you mean" hints for variable names that users guess from a flag. For example, --memory
+	// suggests BROKER_MEMORY, which byFlag maps to the real name, BROKER_NODE_MEMORY.
 	byFlag := map[string]string{}
 	for _, f := range b.fields {
 		env := f.Env

@@ -190,8 +190,8 @@ func (w *crashDriver) note(format string, args ...any) {
 
 // open opens the node and checks the recovered data.
 //
-// The given ledger holds the state known to be durable, and the slice lists the Changes submitted after that. A crash
-// may lose any number of Changes from the end of that list, but must leave no gaps.
+// The "base" argument is the state known to be durable, and "later" lists the Changes submitted on top of that state. A
+// crash may lose any number of Changes from the end of the list, but must leave no gaps.
 func (w *crashDriver) open(base *ledger, pos change.Pos, later []*change.Change) error {
 	term := uint32(w.restarts) + 1
 	quiet := slog.New(errorLogHandler{w.report})
@@ -231,8 +231,8 @@ func (w *crashDriver) open(base *ledger, pos change.Pos, later []*change.Change)
 	return nil
 }
 
-// recovered works out which Changes survived a crash. The given ledger holds the state known to be durable, and the
-// slice lists the unacknowledged Changes submitted after that.
+// recovered works out which Changes survived a crash. The "base" argument is the state known to be durable, and "later"
+// lists the unacknowledged Changes submitted on top of that state.
 //
 // The Changes in later[:n] survived. Those in later[n:n+idle] modify no stored data, so the test cannot tell whether
 // they survived.

@@ -143,8 +143,8 @@ func headExpired(store Store, qid QID, st *QueueState, cfg *QueueConfig, now int
 		found = found || message.CheckRecord(rec) == nil && cfg.expired(rec, now)
 		return false
 	}
-	// Start each read at the lane's stored cursor if possible, because stepping over deleted messages in storage is
-	// slow. A message can be before the cursor only if it has been received.
+	// Stepping over deleted messages in storage is slow, so skip them by starting at each lane's stored cursor.
+	// Messages that were received but not deleted can lie before the cursor. If there are any, start earlier.
 	due, starts := uint64(0), []Ref{{Seq: min(st.OldState, st.Cursor)}}
 	if st.Received == 0 {
 		due = st.DueCursor
@@ -192,8 +192,8 @@ func (q *queue) evict() int64 {
 	return q.headAt
 }
 
-// trim unloads the queues that have not been used since it last ran. The periodic sweep does this too, but a client
-// that publishes to very many queues could exhaust memory before the next sweep.
+// trim unloads the queues that have not been used since the previous trim. The periodic sweep also unloads idle queues,
+// but too rarely: a client that publishes to very many queues could exhaust memory between two sweeps.
 func (e *Engine) trim() {
 	for _, q := range e.queues.all() {
 		if q.memory == nil && !e.life.stopped() {
@@ -446,8 +446,8 @@ func (q *queue) startExpiryLocked() {
 	})
 }
 
-// trimBatch drops a batch of the oldest messages. If it returns true, the caller should wait for the deletion to be
-// durable and call it again.
+// trimBatch drops a batch of the oldest messages. If the result is true, the caller should wait for the deletion to be
+// durable and then call trimBatch again.
 func (q *queue) trimBatch() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -290,10 +290,11 @@ func (t *leaseTable) pushReturned(h *minHeap[Seq], s Seq, n int) {
 	})
 }
 
-// releaseCursor is called when a leased message gets a delivery record or is deleted.
+// releaseCursor lets a lane's stored cursor move past a leased message. Call it when the message gets a delivery record
+// or is deleted.
 //
-// Until then, the lane's stored cursor had to stop at the message, so that a restart would not lose it (see
-// lane.storedCursor). releaseCursor lets the cursor move on.
+// Without a delivery record, a restarted broker can find the message only by reading the lane from the stored cursor,
+// so the cursor must not pass the message any earlier (see lane.storedCursor).
 func (t *leaseTable) releaseCursor(le *lease) {
 	l := le.lane
 	if l == nil {

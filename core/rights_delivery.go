@@ -84,9 +84,11 @@ func (c *Client) AdmitDelivery(d *Delivery) bool {
 	return c.AuthorizeTopic(access.Read, string(d.Topic)) == nil // called to record the denial in the audit log
 }
 
-// ReadableSelector is for a subscription that is shared by users with different permissions. It returns a selector that
-// matches only messages whose topics c may read, so that the others stay in the queue for other users. It returns nil
-// if c may read every topic that the filter matches.
+// ReadableSelector returns a selector that matches only messages whose topics c may read. It returns nil if c may read
+// every topic that the filter matches.
+//
+// Use the selector when users with different permissions share a subscription. Messages that c may not read then stay
+// in the queue for the other users.
 //
 // The result is valid until the channel from [Client.AccessChanged] is closed.
 func (c *Client) ReadableSelector(filter string) *selector.Selector {
@@ -130,6 +132,6 @@ func (c *Client) isLiveReplyTopic(topic string) bool {
 	return false
 }
 
-// ownsReplyTopic reports whether b delivers replies to the client that owns the given reply topic. The broker creates
-// that binding itself, so it has no users, and its filter is exactly the topic.
+// ownsReplyTopic reports whether b delivers replies to the client that owns the given reply topic. Such a binding has
+// exactly that topic as its filter. It also has no users, because the broker created it.
 func (b *binding) ownsReplyTopic(topic string) bool { return b.users == nil && b.Filter == topic }

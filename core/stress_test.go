@@ -207,8 +207,8 @@ func (s *stress) settle(rng *rand.Rand, d *core.Delivery, kept bool) bool {
 	return true
 }
 
-// stillStored reports whether a message is still in the queue although deleting it returned no error. That happens if
-// the message was redelivered first, because a delete with an outdated receipt is silently ignored.
+// stillStored reports whether a message is still in the queue after a delete that returned no error. If the message was
+// redelivered before the delete, the receipt was outdated and the engine silently ignored the delete.
 func (s *stress) stillStored(d *core.Delivery) bool {
 	var pos core.PeekPos
 	for {

@@ -12,12 +12,12 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// A binding remembers the users who created it. It copies a message to its queue only if at least one of them may read
-// the message's topic.
+// A binding remembers the users who created it. It copies a message to its queue only if at least one of those users
+// may read the message's topic.
 //
-// The users are stored in a second record, because older versions reject a binding record with extra fields. If an
-// older version deletes the queue, it leaves that second record behind. The record therefore includes the queue's ID,
-// so that it cannot apply to a later queue with the same name.
+// The users are stored in a separate record, because older broker versions reject a binding record with extra fields.
+// Those versions leave the separate record behind when they delete the queue. To keep a leftover record from applying
+// to a new queue with the same name, the record includes the queue's ID.
 const (
 	bindingUsersPrefix  = "binders/"
 	bindingUsersVersion = 1
@@ -43,15 +43,15 @@ func (c *Client) bindingUsers() []bindingUser {
 	if p.Broker || p.Name == "" && e.policy() == nil {
 		return nil
 	}
-	// Record whether Options.HasUser knows this user, so that removing the user later disables the binding. The user
-	// may have been removed just before this call. The credential is then no longer valid, so treat that case as a
-	// known user too.
+	// Removing a user must disable the user's bindings, but removal can be detected only for users that Options.HasUser
+	// knows. Mark those users as listed. Also mark a user whose credential is no longer valid, because that user may
+	// have been removed just before this call.
 	listed := e.hasUser != nil && p.Valid != nil && (e.hasUser(p.Name) || !p.Valid())
 	return []bindingUser{{name: p.Name, clientID: p.ClientID, groups: p.Groups, listed: listed}}
 }
 
-// inheritUsers is called when client c replaces an existing binding with b. It copies the old binding's users to b.
-// Otherwise, if c has fewer permissions than those users, the queue would stop getting messages that they may read.
+// inheritUsers copies the old binding's users to b when client c replaces the old binding with b. If c became the only
+// user and had fewer permissions, the queue would stop getting messages that the earlier users may read.
 func (b *binding) inheritUsers(c *Client, old *binding) {
 	if old != nil && old.users == nil && old.Origin != OriginSTOMP && b.Origin == OriginSTOMP && !c.principal.Broker {
 		b.Origin = old.Origin // an operator's binding must not look as if a client had made it

@@ -52,9 +52,9 @@ func storedBytes(parts []queueOps) (total int) {
 
 // count records that n bytes of messages were added to l, and keeps the total within maxFanoutBytes.
 //
-// Each subscription adds a copy, so a user with many subscriptions could push other users' publishes over the limit. To
-// prevent that, count drops the copies for some subscriptions (see excludeSubscriptions). It returns ErrTooLarge only
-// if the total is still too large.
+// Each subscription adds a copy of the message, so one user with many subscriptions could make other users' publishes
+// too large. Instead of failing such a publish, count skips some subscriptions (see excludeSubscriptions). It returns
+// ErrTooLarge only if the remaining copies still exceed the limit.
 func (l *queueOpsList) count(n int) error {
 	for l.bytes += n; l.bytes > maxFanoutBytes; l.bytes = storedBytes(l.parts) {
 		if l.rounds++; l.rounds > maxExclusionRounds || !l.excludeSubscriptions() {
@@ -67,8 +67,9 @@ func (l *queueOpsList) count(n int) error {
 // excludeSubscriptions shrinks a publish that has too many copies by skipping some subscriptions. It reports whether it
 // skipped any.
 //
-// It adds up the size of the copies for each user, and limits every user to half of the largest total. A user's newest
-// subscriptions are skipped first, and the oldest one is never skipped.
+// The users whose copies take the most space lose copies first. If the heaviest user's copies take N bytes, every user
+// is cut back to at most N/2 bytes, starting with the newest subscription. A user's oldest subscription is neither
+// counted nor skipped.
 func (l *queueOpsList) excludeSubscriptions() bool {
 	type candidate struct {
 		*queueOps

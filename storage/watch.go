@@ -101,8 +101,8 @@ func (w *watcher) needsSpace() bool { return w.full.Load() || w.limit.reached.Lo
 
 // maxLogBytes returns the WAL size that triggers a flush.
 //
-// Options.MaxBytes counts only data that has been flushed to tables. If that limit is small, flushes must happen
-// sooner, or the store could grow far beyond the limit unnoticed.
+// Data in the WAL does not count toward Options.MaxBytes until it is flushed to tables. To keep the store from growing
+// far beyond MaxBytes unnoticed, the result is at most an eighth of MaxBytes.
 func (w *watcher) maxLogBytes() uint64 {
 	o := &w.db.opts
 	if o.MaxBytes == 0 {
@@ -137,8 +137,8 @@ func (w *watcher) allowCompaction() bool {
 }
 
 // watermark returns the free space below which the disk counts as full. The default is a percentage of the disk's size,
-// up to a fixed limit. On a small disk, that would leave too little space for flushes and compactions, so a higher
-// value is used.
+// capped at a fixed number of bytes. On a small disk, the default is raised, because the percentage would leave too
+// little space for flushes and compactions.
 func (o *Options) watermark(total uint64) uint64 {
 	mark := min(o.MinFreeBytes, uint64(float64(total)*o.MinFreeFraction))
 	if o.MinFreeBytes == DefaultMinFreeBytes && o.MinFreeFraction == DefaultMinFreeFraction {

@@ -89,9 +89,9 @@ func NewForwarder(o ForwarderOptions) (*Forwarder, error) {
 	if err != nil {
 		return nil, err
 	}
-	// At its connection limit, the primary can admit a new client by evicting one that has not logged in. A standby
-	// cannot tell which clients have logged in. Its limit is therefore higher than the primary's, so that a new client
-	// still reaches the primary.
+	// A new client should reach the primary even when the primary is at its connection limit, because the primary can
+	// evict a client that has not logged in. A standby cannot do the same, since it does not know which clients have
+	// logged in. Its default limit is therefore higher than the primary's.
 	o.Connections = cmp.Or(o.Connections, DefaultConnections+DefaultHandshakes)
 	o.PrimaryWait = cmp.Or(o.PrimaryWait, DefaultPrimaryWait)
 	o.HandshakeTimeout = cmp.Or(o.HandshakeTimeout, DefaultHandshakeTimeout)
@@ -301,8 +301,8 @@ func (f *Forwarder) dial(ctx context.Context, e *term, proxyHeader []byte) (*tls
 type pair struct {
 	client net.Conn
 	link   *tls.Conn
-	// slot counts the client toward the connection limit. The client may be evicted to admit another one, but only
-	// before the primary is reached or after the primary has closed its side.
+	// slot counts the client toward the connection limit. The client may be evicted to admit a new client, but only
+	// while waiting for a connection to the primary, or after the primary has closed its side of that connection.
 	slot connlimit.Slot
 }
 

@@ -58,9 +58,9 @@ type logMember struct {
 
 // rank returns this node's place in the failover order. A node with a lower rank tries to become the primary sooner.
 //
-// Brokers are ranked by name, but the first two share rank 0. So a, b and c get the ranks 0, 0 and 1. That leaves a
-// standby with rank 0 even when a or b is the primary that failed. If c fails, both try, and the first to append its
-// epoch record wins.
+// Whichever primary fails, a standby with rank 0 should remain. Brokers are therefore sorted by name, and the first two
+// share rank 0: a, b and c get the ranks 0, 0 and 1. If c is the primary and fails, a and b compete, and the first to
+// append its epoch record wins.
 func (md *metadata) rank() int {
 	rank := -1
 	for _, l := range md.Log {

@@ -17,8 +17,10 @@ import (
 // record costs three fsyncs and wakes about twenty threads across three nodes.
 const commitDelay = 3 * time.Millisecond
 
-// lead serves clients for as long as this node is the primary. The context ctx is canceled when that period ends. The
-// node then goes back to relaying clients, unless nodeCtx is canceled too, which means that the node is shutting down.
+// lead serves clients while this node is the primary. Afterward, the node goes back to relaying clients, unless it is
+// shutting down.
+//
+// ctx is canceled when the node stops being the primary. nodeCtx is canceled when the node shuts down.
 func (r *Replica) lead(nodeCtx, ctx context.Context, lease *cluster.Lease) error {
 	r.relay.stop()
 	err := r.serveTerm(ctx, lease)

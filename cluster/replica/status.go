@@ -131,8 +131,9 @@ func (r *Replica) logReplicas() (list []LogReplica) {
 	if log := r.log.current.Load(); log != nil {
 		states = log.Replicas()
 	}
-	// The states come from the log leader, which does not know the name of a server that has been down since the leader
-	// started. Take the names from the metadata instead, and report any server that the leader omits as offline.
+	// The log leader reports the replica states, but its list may be incomplete: the leader does not know the name of a
+	// server that has been down since the leader started. Take the names from the metadata instead. If a server is
+	// missing from the leader's list, report that server as offline.
 	names, unlisted := r.meta.get().logMembers(), jetstream.ReplicaOffline
 	if states == nil {
 		unlisted = jetstream.ReplicaUnknown

@@ -43,7 +43,8 @@ func withLocalHosts(hosts []string) []string {
 // generateCertificates creates a CA certificate, and a server certificate with its key. It returns a map from file
 // names to contents.
 //
-// The CA's key is discarded, so a client that trusts the CA trusts only this server.
+// The CA's key is discarded, so the CA can never sign another certificate. A client that trusts the CA thus trusts only
+// this server.
 func generateCertificates(hosts []string) (map[string]string, error) {
 	start := time.Now().Add(-time.Hour) // tolerate clients whose clocks are behind
 	ca := &x509.Certificate{

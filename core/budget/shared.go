@@ -2,8 +2,8 @@ package budget
 
 import "sync"
 
-// minSharedBytes is the smallest buffer that the pool counts only once when several accounts hold it. For smaller
-// buffers, tracking the holders would cost too much CPU time.
+// minSharedBytes is the minimum size of a buffer whose holders are tracked. The pool counts such a buffer once, however
+// many accounts hold it. A smaller buffer is counted once per holder, because tracking would cost too much CPU time.
 const minSharedBytes = 8 << 10
 
 // sharedBuffers counts the holders of large buffers, which it identifies by address.

@@ -13,9 +13,11 @@ func ParseDotted(name string) (filter string, wild, ok bool) {
 	return filter, wild, ok && pattern == ""
 }
 
-// ParseRoutingPattern is like [ParseDotted], but allows '#' at any level, as RabbitMQ does. A filter cannot express a
-// name such as a.#.b. For that name, it returns the wider filter a/# and the pattern a/#/b for [MatchesRoutingPattern].
-// The pattern is empty if the filter is exact.
+// ParseRoutingPattern is like [ParseDotted], but allows '#' at any level, as RabbitMQ does.
+//
+// A topic filter allows '#' only at the end, so a name such as a.#.b needs two results: the wider filter a/#, and the
+// pattern a/#/b. Pass the pattern to [MatchesRoutingPattern] to narrow the filter's matches. The pattern is empty if
+// the filter alone is exact.
 func ParseRoutingPattern(name string) (filter, pattern string, wild, ok bool) {
 	levels := strings.Split(strings.ReplaceAll(name, ".", "/"), "/")
 	for i, level := range levels {

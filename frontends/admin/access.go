@@ -34,7 +34,7 @@ type accessControl struct {
 }
 
 // SetAccess applies the roles and tokens in c. It also ends the console sessions and waiting requests of users who have
-// lost access, so call it after reloading the authenticators.
+// lost access. Reload the authenticators first, so that SetAccess sees which credentials were revoked.
 //
 // Once authentication is on, it stays on. Removing the last role must not open the API to everyone.
 func (s *Server) SetAccess(c configs.Admin) {

@@ -100,8 +100,9 @@ func (c *conn) publishReliable(m *core.TopicPublish, ticket uint64, qos byte, id
 func (c *conn) published(ticket uint64, qos byte, id uint16, results []core.TopicResult, err error) {
 	switch {
 	case err == nil && len(results) > 0 && results[0].TooLarge > 0 && c.version == wire.V5:
-		// The message was too large for some queues, so tell the MQTT 5 publisher. MQTT 3 cannot report a partial
-		// failure. Its publishers get a normal acknowledgement, or they would resend the message forever.
+		// The message was too large for some queues, so tell the MQTT 5 publisher. MQTT 3 has no way to report a
+		// partial failure. An MQTT 3 publisher gets a normal acknowledgement, because it would otherwise resend the
+		// message forever.
 		if qos == 1 || !c.session.persistent {
 			c.finishPublish(ticket, wire.QuotaExceeded, nil)
 			return

@@ -26,9 +26,9 @@ const (
 // pendingRetained marks a subscription that has not yet been given all its retained messages. It is used only for QoS 1
 // and 2 subscriptions of persistent sessions.
 //
-// Before sending SUBACK, the broker stores a record to track its progress. It then copies the messages to the session's
-// queue in batches. One transaction copies a batch and updates the record, so a crash or session takeover neither loses
-// nor repeats a message.
+// A crash or session takeover must neither lose nor repeat one of these messages. The broker therefore stores a
+// progress record before sending SUBACK, and then copies the messages to the session's queue in batches. Each batch is
+// committed in the same transaction as the update to the progress record.
 type pendingRetained struct {
 	passes int // number of replays still to run; each SUBSCRIBE adds one
 }

@@ -110,13 +110,13 @@ func (s *sessionStore) recheck(key string, delay time.Duration) {
 	s.timers.add(timer{at: s.now() + delay.Milliseconds(), name: key})
 }
 
-// resumeOrErase decides at login whether the client's stored session can be resumed, and erases it if not. If the
-// session's will message is overdue, it is published.
+// resumeOrErase decides at login whether the client's stored session can be resumed, and erases the session if not. It
+// also publishes the session's will message if the will is overdue.
 func (s *sessionStore) resumeOrErase(ctx context.Context, rec *state.Session, clean bool) (resume bool, err error) {
 	resume = !clean && !s.expired(rec)
 	if resume && rec.HasQueue {
-		// Deleting the session's queue also deletes the subscriptions bound to it. In that case, end the session, so
-		// that CONNACK tells the client to subscribe again.
+		// Check that the session's queue still exists. If the queue was deleted, the subscriptions bound to it are gone
+		// too. The session must then end, so that CONNACK tells the client to subscribe again.
 		_, err := s.client.Touch(ctx, state.Queue(state.Key(rec.ClientID)))
 		if ignore(err, core.ErrNoQueue) != nil {
 			return false, err
@@ -283,8 +283,8 @@ func (s *sessionStore) run(ctx context.Context) {
 
 // scan reads the stored sessions to rebuild their timers, $share group memberships and quota usage.
 func (s *sessionStore) scan(ctx context.Context) error {
-	// After startup, publishers are blocked until the core has loaded its topic bindings. Scanning sessions would slow
-	// that loading down, so let it finish first. BindingCounts blocks until then.
+	// BindingCounts waits until the core has loaded its topic bindings. Call it before scanning the sessions:
+	// publishers are blocked while the bindings load, and a concurrent scan would keep them waiting longer.
 	bindings, err := s.client.BindingCounts(state.Queue(""))
 	if err != nil {
 		return err

@@ -149,8 +149,9 @@ func (c *conn) bindAll(requests []subscribeRequest) {
 			}
 			continue
 		}
-		// A QoS 0 subscription normally goes into the session record. But if it replaces one that is stored as a queue
-		// binding, it stays a binding. Lowering the QoS then takes a single atomic write.
+		// Decide where to store the subscription. QoS 1 and 2 subscriptions are stored as queue bindings, and QoS 0
+		// subscriptions normally go into the session record. However, a subscription that is already a binding stays a
+		// binding, so that lowering its QoS takes a single atomic write.
 		r.previous = c.subs.find(r.Filter)
 		r.Bound = r.QoS > 0 || r.previous != nil && r.previous.Bound ||
 			!c.session.reserveSub(r.Filter, &reserved, maxRecordQoS0Bytes)
@@ -307,9 +308,9 @@ func (c *conn) declareMemory(prefix string, overflow core.Overflow) (string, err
 
 // joinShared starts or updates a $share subscription.
 //
-// A persistent session does not receive QoS 2 messages directly from the group's queue. They are first moved to the
-// session's own queue (see source.moveToSession). For such a subscription, joinShared creates the session's queue, and
-// the caller must start delivery from it.
+// For a QoS 2 subscription of a persistent session, joinShared also creates the session's own queue, and the caller
+// must start delivery from that queue. The queue is needed because QoS 2 messages are moved there from the group's
+// queue before they are sent (see source.moveToSession).
 func (c *conn) joinShared(sub *state.Sub) error {
 	q, _ := parseShared(sub.Filter)
 	if !q.valid(c.Client) {

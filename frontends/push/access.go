@@ -9,9 +9,10 @@ import (
 	"github.com/leasemq/broker/core/selector"
 )
 
-// watchAccess rechecks every consumer's permissions each time the ACL changes, until ctx is canceled. A consumer that
-// is out of credit makes no receive calls, so it would not notice by itself that it has lost access. It would then keep
-// its unacknowledged messages.
+// watchAccess rechecks every consumer's permissions each time the ACL changes, until ctx is canceled.
+//
+// Receive calls check permissions too, but a consumer that is out of credit makes no such calls. Without watchAccess,
+// that consumer would keep its unacknowledged messages after losing access.
 func (s *Server) watchAccess(ctx context.Context, client *core.Client) {
 	for {
 		changed := client.AccessChanged()

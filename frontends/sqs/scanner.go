@@ -295,8 +295,8 @@ func (s *scanner) digits() bool {
 	return s.i > start
 }
 
-// null reads a JSON null. Callers use it when the next value is not of the type that they want, because null is allowed
-// in place of any type. If the value is not null either, the error names the wanted type, as in "expected an array".
+// null reads a JSON null, which is allowed in place of any type. Call it as a fallback when the next value does not
+// have the wanted type. If the value is not null either, the error names the wanted type, as in "expected an array".
 func (s *scanner) null(want string) error {
 	if !s.literal("null") {
 		return s.fail("expected " + want)

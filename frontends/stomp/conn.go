@@ -148,9 +148,9 @@ func (c *conn) Finish(err error) {
 
 // release aborts the open transactions and returns unacknowledged messages to their queues.
 //
-// If the client disconnected unexpectedly, a message may have crashed it. On each subscription, the likely cause is the
-// oldest message that was sent but not acknowledged, so that one counts as a failed delivery. Later messages do not,
-// because the client had probably only prefetched them.
+// An unexpected disconnect may mean that a message crashed the client. The likely cause is the oldest message that was
+// sent but not acknowledged, so release counts a failed delivery for that message on each subscription. Later messages
+// are not blamed, because the client had probably only prefetched them.
 func (c *conn) release() {
 	c.Lock()
 	for _, tx := range c.txs {

@@ -54,8 +54,8 @@ func (c *conn) checkSendHeader(f *frame.Frame, h *frame.Header, d *destination) 
 }
 
 // checkTransformation validates ActiveMQ's "transformation" header, which asks the broker to convert message bodies.
-// LeaseMQ converts nothing, so it accepts only two values: jms-byte, which means raw bytes, and jms-advisory-json,
-// because advisory messages are already JSON.
+// LeaseMQ accepts only the two values that need no conversion: jms-byte (raw bytes) and jms-advisory-json (advisory
+// messages are already JSON).
 func checkTransformation(h *frame.Header) *fault {
 	if strings.EqualFold(h.Value, "jms-byte") || strings.EqualFold(h.Value, "jms-advisory-json") {
 		return nil
@@ -109,10 +109,10 @@ func (d destination) hasQueue() bool {
 	return d.kind == toQueue || slices.ContainsFunc(d.parts, destination.hasQueue)
 }
 
-// checkDeduplicates is called for a message that has a deduplication ID. It fails unless at least one destination is a
-// FIFO queue.
+// checkDeduplicates rejects a deduplication ID that would have no effect. Only FIFO queues deduplicate, so at least one
+// of the message's destinations must be a FIFO queue.
 //
-// If a queue does not exist yet, it is created before the check, because a policy may decide whether it is FIFO.
+// A missing queue is created before the check, because a policy may decide whether the new queue is FIFO.
 func (c *conn) checkDeduplicates(to destination) *fault {
 	targets := to.parts
 	if to.kind != toMany {

@@ -444,8 +444,8 @@ func TestPluginsInitOnceAndServeEachTerm(t *testing.T) {
 	if count("Init") != 1 || count("Serve") < 2 || count("Run") != count("Serve") || count("Close") != 1 {
 		t.Errorf("want one Init, one Close, and a Serve and a Run per term; got these calls:\n%s", fakes[first].calls)
 	}
-	// A witness serves no clients, but its admin API needs authenticators. This plugin is one, so the witness
-	// initializes it without running it.
+	// A witness serves no clients, but its admin API needs authenticators. The fake plugin is an authenticator, so the
+	// witness must initialize the plugin but not run it.
 	if calls := fakes[2].calls.String(); strings.TrimSpace(calls) != "a.Init\na.Collector.Describe" {
 		t.Errorf("want only initialization on the witness, got:\n%s", calls)
 	}
