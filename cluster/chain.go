@@ -23,8 +23,8 @@ var ErrDiverged = errors.New("log and state have diverged")
 //   - A node applies all earlier records before it begins an epoch (its period as the primary).
 //   - Each record links to the last valid epoch or batch record by including that record's hash.
 //
-// A record with an outdated epoch is a late write from a former primary, and is skipped. It can also break the links of
-// later records:
+// A record with an outdated epoch is a late write from a former primary, and is skipped. A late write can also break
+// the links of later records:
 //  1. The current primary sends records 10 and 11.
 //  2. A late write takes number 10 first, so the log rejects the primary's record 10.
 //  3. The log accepts record 11. That record links to a missing one, so it is skipped too.

@@ -10,7 +10,7 @@
 //   - As a standby, it applies the log and does not run the core.
 //   - If no valid record arrives for one lease duration, it starts a failover. It applies the remaining
 //     records and appends a new epoch record. If the log has grown meanwhile, that append fails with a
-//     [WrongLastError], which holds the log's last sequence number. Only this error is sure to be current;
+//     [WrongLastError], from which the member learns the log's last sequence number. That number is always current;
 //     other ways to find the end of the log may return a stale value.
 //   - As the primary, it runs the core through [Options].Lead. The [Lease] passed to Lead is the core's
 //     Committer for one epoch.
@@ -32,8 +32,8 @@
 //   - The primary responds to clients only until 80% of the lease duration has passed since it sent its
 //     latest acknowledged record. A standby waits the full duration after receiving that record. Each uses
 //     its own clock. Clock rates must agree within 20%; clock offsets do not matter.
-//   - Each record contains the hash of an earlier one. If that hash does not match, and no late write from a
-//     deposed primary explains it, then the log lost acknowledged records or this node's state is wrong. The
+//   - Each record contains the hash of an earlier one. If there is a mismatch that no late write from a
+//     deposed primary explains, then the log lost acknowledged records or this node's state is wrong. The
 //     member stops with [ErrDiverged].
 //   - The trim set lists the brokers for which log records are kept. A record is trimmed only once all of
 //     them have it on stable storage. The set is itself replicated ([TrimSetRecord]), and removing a broker

@@ -40,8 +40,8 @@ type logUsage struct {
 // offsetSample records how many bytes the primary had sent in total when the log reached a sequence number.
 type offsetSample struct{ seq, sent uint64 }
 
-// maxSamples sets how often the primary takes an offsetSample: each time it has sent another 1/maxSamples of the log's
-// capacity. More samples let bytesAfter estimate more precisely.
+// maxSamples sets the precision of bytesAfter's estimate. The primary takes an offsetSample each time it has sent
+// another (log capacity / maxSamples) bytes.
 const maxSamples = 128
 
 func (r *logUsage) used() uint64 { return r.measured + r.sent - r.sentInMeasured }

@@ -11,8 +11,8 @@ import (
 //   - Each queue stores the time of its last use, rounded up to save writes (see queue_use.go).
 //   - The idleExpirer keeps one deadline per queue in memory. It loads a queue only when that deadline has passed.
 
-// maxIdleGrace limits the grace period after a restart or failover. A queue's idle period may have run out while the
-// broker was down, so its clients get time to reconnect before it is deleted.
+// maxIdleGrace limits the grace period after a restart or failover, during which idle queues are not deleted. The grace
+// period gives clients time to reconnect to a queue whose idle period ran out while the broker was down.
 const maxIdleGrace = 5 * time.Minute
 
 // These constants set the pause between searches for queues whose idle check is due. A search reads the deadline of

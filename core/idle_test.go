@@ -195,8 +195,8 @@ func TestIdleExpiryLeavesQueuesUnloaded(t *testing.T) {
 	})
 }
 
-// BenchmarkIdleScan measures the scan for queues that can be deleted when idle. The engine runs it at startup and after
-// a policy reload. After the scan, idle expiry costs nothing for a queue until its deadline arrives.
+// BenchmarkIdleScan measures the scan that finds the queues with idle expiry enabled. The engine runs this scan at
+// startup and after a policy reload. Afterward, idle expiry costs nothing for a queue until the queue's deadline.
 func BenchmarkIdleScan(b *testing.B) {
 	perWorker := 1000
 	if testing.Short() {

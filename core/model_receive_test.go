@@ -256,8 +256,8 @@ func (r *modelRun) moved(to *mQueue, s *core.Stored, seq core.Seq, now int64) *m
 	}
 	if m.seq != 0 || m.q != to {
 		if hop := r.dlqOf(m.q); hop != to {
-			// The message is not in its own queue's dead-letter queue. That is valid only if it went there first,
-			// expired, and was dead-lettered a second time.
+			// The message appeared somewhere other than hop, the dead-letter queue of its source. This is valid only if
+			// the message first moved to hop, expired there, and was dead-lettered a second time.
 			if m.seq == 0 || hop == nil || r.dlqOf(hop) != to || !r.exhausted(m, r.verifiedAt) {
 				r.failf("%s unexpectedly holds %s from queue %s: metadata %+v, model message %+v in %+v; verified at %d, now is %d", to.name, m.body, m.q.name, s.DeadLetter, m, m.q, r.verifiedAt, now)
 			}

@@ -158,10 +158,10 @@ func (j *journal) snapshot(batch *commitBatch) {
 	j.lastBatch = batch.n
 }
 
-// advanceOldState moves QueueState.OldState forward. When a queue is loaded, it starts reading its delivery records at
-// that sequence number.
+// advanceOldState reduces the work of loading the queue. A load reads delivery records starting at the sequence number
+// QueueState.OldState, so advanceOldState moves that number forward, but not past the oldest lease.
 //
-// Finding the new value requires a scan of all leases. To limit that cost, the scan runs only after enough messages
+// Finding the oldest lease requires a scan of all leases. To limit that cost, the scan runs only after enough messages
 // have been deleted.
 func (j *journal) advanceOldState() {
 	if j.lanes.tail.spill != 0 {
@@ -185,7 +185,7 @@ func (j *journal) advanceOldState() {
 // canDefer reports whether writing the delivery record of a timed lease may be postponed.
 //
 // Only a message's first record may be postponed. Once a record exists, the lease can be dropped from memory and
-// rebuilt from that record, so the record's receive count must stay up to date.
+// rebuilt from that record. If an update were postponed, the rebuilt lease could have an outdated receive count.
 func (j *journal) canDefer(le *lease) bool {
 	return j.lanes.cfg.Marks == MarksAsync && j.stored() && le.lane != nil && !le.recorded
 }

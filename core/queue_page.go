@@ -66,8 +66,8 @@ func (pg *pager) readPage(qid QID, place Place, from, end Seq, maxBytes int) ([]
 	return page, cmp.Or(err, bad)
 }
 
-// readMore is called when the search for the next message to deliver ended with needPage, because that message is not
-// in memory. The search result c says which lane to read from storage.
+// readMore loads messages from storage so that the search for the next message to deliver can continue. Call it when
+// the search ends with needPage. The search result c says which lane to read.
 func (pg *pager) readMore(c *candidate) error {
 	switch {
 	case c.cl != nil:
@@ -306,8 +306,8 @@ func (pg *pager) leaseOf(r *Receipt, action SettleAction) (int32, error) {
 	case recorded:
 	case pg.lanes.fifo():
 		return -1, ErrReceiptExpired
-	// The message has no delivery record, so it can only be deleted or have its visibility extended. Extending also
-	// requires that it was received. A receipt with a receive count of 0 comes from Peek.
+	// The message has no delivery record. The only actions allowed then are deleting it and extending its visibility.
+	// Extending is refused for a receipt from Peek (receive count 0), because a peek does not put a message in flight.
 	case action > SettleExtend, action == SettleExtend && r.Receives == 0:
 		return -1, ErrNotInFlight
 	}

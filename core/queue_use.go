@@ -7,10 +7,10 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Idle expiry needs to know when a queue was last used. To avoid a write for every use, the stored time is set a little
-// into the future, and uses before that time write nothing.
+// Idle expiry needs to know when a queue was last used. To avoid a write for every use, the queue stores the current
+// time plus a margin. Further uses within the margin write nothing.
 //
-// This margin is a tenth of the idle period, within the bounds below. A queue expires late by at most the margin.
+// The margin is a tenth of the idle period, within the bounds below. A queue expires late by at most the margin.
 const (
 	minUseMargin = 250 * time.Millisecond
 	maxUseMargin = 10 * time.Minute
@@ -18,8 +18,9 @@ const (
 
 func (r idleRule) margin() int64 { return ceilMS(min(max(r.after/10, minUseMargin), maxUseMargin)) }
 
-// needsStart reports whether the queue's idle period must be started now. That is the case if no time of use is stored.
-// It is also the case if the stored time is too far ahead, which happens after the idle period is shortened.
+// needsStart reports whether the queue's idle period must be counted from now, because the stored time of last use
+// (rec.UsedUntil) is missing or lies more than one margin in the future. The second case arises when the idle period is
+// shortened, which also shrinks the margin.
 func (r idleRule) needsStart(rec *queueRecord, now int64) bool {
 	return rec.UsedUntil == 0 || rec.UsedUntil > now+r.margin()
 }
@@ -46,8 +47,8 @@ func (u *useTracker) touch(q *queue, batch *commitBatch) {
 	}
 }
 
-// published counts a publish as a use of q, which restarts its idle period. The exception is a queue that idle expiry
-// deletes even if it has messages. Only consumers keep such a queue alive.
+// published counts a publish as a use of q, which restarts q's idle period. A publish does not count if q is set to
+// expire even while it holds messages (idleRule.discard). Only consumers keep such a queue alive.
 func (u *useTracker) published(q *queue, batch *commitBatch) {
 	if !q.engine.idle.rule(q.rec).discard {
 		u.touch(q, batch)
@@ -106,12 +107,12 @@ func (c *Client) Touch(ctx context.Context, name string) (Queue, error) {
 	return c.Queue(ctx, name)
 }
 
-// An Attachment represents a subscriber of a queue. While it is open, the queue is not deleted as idle, even if the
-// subscriber receives nothing. The zero value is attached to no queue.
+// An Attachment represents a subscriber of a queue. An open Attachment keeps the queue from being deleted as idle, even
+// if the subscriber receives nothing. The zero value is attached to no queue.
 type Attachment struct{ q *queue }
 
-// Attach registers a subscriber of the named queue. If the queue is unavailable, it returns the zero Attachment, and
-// Receive reports the reason.
+// Attach registers a subscriber of the named queue. If the queue is unavailable, Attach returns the zero Attachment,
+// and the caller learns the reason from its next Receive.
 func (c *Client) Attach(name string) (a Attachment) {
 	if c.check(0, name) != nil {
 		return a

@@ -28,8 +28,8 @@ const (
 // A copy keeps the ID and delay of the original. If the original has no delay, the destination queue's delay applies.
 // FIFO destinations fill in a missing group and deduplication ID; see [Client.PublishTopic].
 type Routes struct {
-	// CopyTo lists queues that get a copy. A queue is skipped if the message exceeds its size limit. If it is full
-	// and uses OverflowReject, the publish fails.
+	// CopyTo lists queues that get a copy. A destination is skipped if the message is too large for it. If a
+	// destination is full and uses OverflowReject, the publish fails.
 	CopyTo []string `json:"copy_to,omitzero"`
 	// MoveTo names a queue that gets the message instead of this queue. If that queue is full, the publish
 	// fails.
@@ -268,8 +268,8 @@ func (r *router) publish(routes *Routes) error {
 	return err
 }
 
-// noOp marks a copy of a message for which the publisher gets no result. It is stored in pendingMessage.op, which
-// otherwise holds an index into the results.
+// noOp is the value of pendingMessage.op for a routed copy whose result is not reported to the publisher. For other
+// messages, op is an index into the publisher's results.
 const noOp = -1 << 20
 
 // put adds the message to q.

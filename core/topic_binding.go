@@ -42,11 +42,11 @@ type BindingOptions struct {
 	Selector string
 	QoS      uint8  // stored on behalf of the frontend
 	Data     []byte // opaque frontend data
-	// FallbackFor prevents duplicates for a subscriber that reads two queues. Set it to the ID of the other queue. This
-	// binding then skips any message that matches a binding of that queue, so the subscriber gets one copy even while
-	// bindings change.
+	// FallbackFor prevents duplicates for a subscriber that reads both this binding's queue and a second queue. Set it
+	// to the second queue's ID. This binding then skips any message that matches a binding of the second queue, so the
+	// subscriber gets one copy even while bindings change.
 	//
-	// Only a binding of a memory queue can use this option. The other queue's bindings must not use selectors.
+	// Only a binding of a memory queue can use this option. The second queue's bindings must not use selectors.
 	FallbackFor QID
 }
 
@@ -238,8 +238,8 @@ func (t *bindingTable) put(b *binding) {
 	t.byQueue[b.id] = slices.Insert(of, i, b)
 }
 
-// searchBindings looks for the filter in a sorted list of bindings. It returns the index and true if it is found.
-// Otherwise it returns the index at which to insert it.
+// searchBindings looks for filter in a sorted list of bindings. It returns the index at which the filter is or would be
+// inserted, and whether the filter was found.
 func searchBindings(of []*binding, filter string) (int, bool) {
 	return slices.BinarySearchFunc(of, filter, func(b *binding, filter string) int { return strings.Compare(b.Filter, filter) })
 }

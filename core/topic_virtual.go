@@ -4,16 +4,17 @@ import "slices"
 
 // VirtualBindings returns the bindings that a queue gets because its name matches a rule in Options.VirtualTopics.
 //
-// Declare creates these bindings with the queue. A frontend should bind them again when a client subscribes, for two
-// reasons:
-//   - The queue may have been created before the rule was added.
-//   - A binding copies only topics that its creators may read, and binding again adds this client as a creator.
+// Declare creates these bindings together with the queue. A frontend should still pass them to Bind whenever a client
+// subscribes, because the queue may be older than the rule.
+//
+// Calling Bind also records the client as one of the binding's creators. The queue gets messages only from topics that
+// the creators may read.
 func (c *Client) VirtualBindings(queue string) []Binding { return c.appendVirtualBindings(nil, queue) }
 
-// ApplyVirtualDefaults sets the defaults for a new queue that consumes a virtual topic, and ignores other queues. Such
-// a queue drops its oldest messages when it is full, so that an absent consumer cannot block publishers.
+// ApplyVirtualDefaults makes a new queue that consumes a virtual topic drop its oldest messages when full, so that an
+// absent consumer cannot block publishers. For any other queue, cfg is left unchanged.
 //
-// A frontend calls ApplyVirtualDefaults before it applies the operator's and the client's settings.
+// A frontend calls ApplyVirtualDefaults before applying the operator's and the client's settings.
 func (c *Client) ApplyVirtualDefaults(queue string, cfg *QueueConfig) {
 	if len(c.VirtualBindings(queue)) > 0 {
 		cfg.Overflow = OverflowDropOldest

@@ -6,11 +6,10 @@ import (
 )
 
 // IsOwnName checks a request's Host header to protect loopback listeners from DNS rebinding. In that attack, a website
-// points its own domain at a loopback address, so that the browser lets it call local servers.
+// points its own domain at a loopback address, so that the browser lets the site's scripts call local servers.
 //
-// If the server's local address is a loopback address, IsOwnName accepts only hosts that no website can own: an IP
-// address, a name without a dot, a name in a domain for local use, or an endpoint of Amazon SQS. On any other address,
-// it accepts every host.
+// If local is a loopback address, IsOwnName accepts only hosts that no website can own: an IP address, a name without a
+// dot, a name in a domain for local use, or an endpoint of Amazon SQS. Otherwise, every host is accepted.
 func IsOwnName(host string, local net.Addr) bool {
 	if tcp, ok := local.(*net.TCPAddr); !ok || !tcp.IP.IsLoopback() {
 		return true

@@ -33,8 +33,8 @@ func noError(t testing.TB, err error) {
 // storeImage maps the names of a store's files to their contents.
 type storeImage map[string][]byte
 
-// imageOf reads the files in dir. If the store is open and idle, these are the files that would remain if the process
-// were killed.
+// imageOf reads the files in dir. For a store that is open and idle, the result is what killing the process would leave
+// on disk.
 func imageOf(t testing.TB, fs vfs.FS, dir string) storeImage {
 	t.Helper()
 	names, err := fs.List(dir)
@@ -93,8 +93,8 @@ func (m storeImage) options(t testing.TB) Options {
 
 // reopenOptions returns options that make Open fast on the in-memory file system.
 //
-// The store normally prefills each new WAL file with zeros, which is slow there. These options skip the prefill by
-// making its writes fail. The store ignores those errors.
+// The store normally prefills each new WAL file with zeros, which is slow on that file system. These options skip the
+// prefill by injecting a write error, which the store ignores.
 func reopenOptions(fs vfs.FS) Options {
 	noFill := fullDisk(errors.ErrUnsupported, ".log", errorfs.OpFileWriteAt)
 	noFill.set(true)

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// compactAllRate sets a delay. If a store stays at its size limit for that long, the whole store is compacted to free
-// space. The delay is one second per compactAllRate bytes of data, so a 320 MiB store waits 10 seconds.
+// compactAllRate determines how long a store may stay at its size limit before the whole store is compacted to free
+// space. The wait is one second per compactAllRate bytes of data, so a 320 MiB store waits 10 seconds.
 //
 // A larger store waits longer, because compacting it costs more and frees a smaller share of its space.
 const compactAllRate = 32 << 20

@@ -32,12 +32,15 @@ func ByTopic(key string, accept func(topic string) bool) *Selector {
 	return &Selector{text: TopicName + key, topic: accept}
 }
 
-// TopicOutside starts a name that is NULL if the message's topic matches the pattern in the rest of the name. Older
-// versions treat it as a missing header, so during an upgrade they select too many messages instead of losing some.
+// TopicOutside lets the text of a selector test a message's topic. TopicOutside followed by a topic pattern forms the
+// name of a pseudo-header, which is NULL if the topic matches the pattern.
+//
+// NULL stands for a match to make upgrades safe. An older broker does not know the pseudo-header and always finds it
+// NULL, so that broker selects too many messages instead of losing some.
 const TopicOutside = "$topic-outside:"
 
-// WithTopicPattern returns a selector that also requires the topic to match a pattern, unless the pattern is empty.
-// Unlike the result of [ByTopic], it can be stored as text.
+// WithTopicPattern returns a selector that requires a message to match s and the message's topic to match pattern. If
+// pattern is empty, the result is s. Unlike a selector from [ByTopic], the new selector can be stored as text.
 func (s *Selector) WithTopicPattern(pattern string) (*Selector, error) {
 	if pattern == "" {
 		return s, nil

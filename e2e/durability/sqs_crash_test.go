@@ -30,8 +30,8 @@ const (
 	crashMessageSalt = 0x9e3779b97f4a7c15
 )
 
-// crashMessage builds the message with key k. The same key always gives the same message, so a consumer can rebuild it
-// and compare it with what it received.
+// crashMessage builds the message with key k. The same key always gives the same message, so a consumer can call
+// crashMessage to check the contents of a received message.
 func crashMessage(k key) harness.SQSSend {
 	r := rand.New(rand.NewPCG(crashMessageSalt, uint64(k.group)<<32|uint64(k.number)))
 	head := k.queue + " " + strconv.Itoa(k.group) + " " + strconv.Itoa(k.number) + " "

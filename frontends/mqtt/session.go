@@ -17,8 +17,9 @@ import (
 // and for the list of QoS 2 deliveries that await PUBREC.
 const maxRecordSubBytes = 80 << 10
 
-// maxRecordQoS0Bytes keeps QoS 0 subscriptions from filling the session record, which shared subscriptions also need.
-// Once the subscriptions in the record reach this size, new QoS 0 subscriptions are stored as queue bindings instead.
+// maxRecordQoS0Bytes keeps QoS 0 subscriptions from filling the session record, so that space remains for shared
+// subscriptions. Once the subscriptions in the record reach this size, new QoS 0 subscriptions are stored as queue
+// bindings instead.
 const maxRecordQoS0Bytes = 16 << 10
 
 // session manages the stored state of a connected client. Only the connection's reader goroutine modifies s.record. The
@@ -129,8 +130,8 @@ func (s *session) saveUnconfirmed(seqs []uint64) error {
 
 // recoverUnconfirmed handles QoS 2 messages that were sent on the previous connection but got no PUBREC.
 //   - A message that is still in the queue will be resent.
-//   - For a message that is gone, a PUBREL is scheduled to free its packet ID. Otherwise the client might still hold
-//     that ID and discard the next message that uses it as a duplicate.
+//   - For a message that is gone, a PUBREL is scheduled to free its packet ID. Otherwise the client might mistake the
+//     next message with that ID for a duplicate and discard it.
 func (s *session) recoverUnconfirmed(ctx context.Context, old *state.Session) error {
 	if len(old.Sent) == 0 {
 		return nil
@@ -263,15 +264,16 @@ func (s *session) declareQueue(ctx context.Context) error {
 	if _, _, err := s.client.Declare(ctx, state.Queue(s.key), cfg); err != nil || s.record.HasQueue {
 		return err
 	}
-	// Record right away that the queue exists. Suppose the broker crashes, and the queue later expires together with
-	// its bindings. This flag lets the broker notice the loss and tell the client to subscribe again.
+	// HasQueue lets a resuming session detect that its queue has expired, along with the subscriptions bound to the
+	// queue. The client is then told to subscribe again. Save the flag now rather than at disconnect, in case the
+	// broker crashes first.
 	s.record.HasQueue = true
 	return s.save()
 }
 
-// updateQueue switches a session's queue from the default overflow policy of older broker versions (reject) to the
-// current default. It does nothing until the client has consumed the messages from before the upgrade, so that none of
-// them is dropped.
+// updateQueue upgrades a session's queue that still has the overflow policy "reject", the default of older broker
+// versions, to the current default. The new policy can drop messages, so updateQueue does nothing until the client has
+// consumed those from before the upgrade.
 func (s *session) updateQueue(ctx context.Context) error {
 	q, err := s.client.Queue(ctx, state.Queue(s.key))
 	if err != nil || !rejectsByOldDefault(&q) {

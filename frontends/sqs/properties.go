@@ -10,10 +10,10 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// propertyPrefix starts the names of the SQS attributes that carry MQTT metadata, such as "mqtt.topic".
+// propertyPrefix is the name prefix of the SQS attributes that carry MQTT metadata, such as "mqtt.topic".
 //
-// An MQTT user property normally becomes an SQS attribute of the same name. If its name has this prefix, it appears
-// only inside the "mqtt.userProperties" attribute.
+// An MQTT user property normally becomes an SQS attribute of the same name. The prefix is reserved, so a user property
+// that starts with it appears only inside the "mqtt.userProperties" attribute.
 const propertyPrefix = "mqtt."
 
 // Names of the SQS attributes that carry the metadata of an MQTT message.

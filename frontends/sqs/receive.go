@@ -61,8 +61,8 @@ func receiveMessage(req *request) error {
 
 // receivedFromFIFO reports whether req.deliveries came from a FIFO queue.
 //
-// Usually the ".fifo" suffix decides. However, an operator's policy can make a queue FIFO without that suffix. So if
-// the messages have a group ID, receivedFromFIFO looks up the queue's type.
+// The ".fifo" suffix is not enough to tell, because an operator's policy can make a queue FIFO. For a name without
+// the suffix, the queue's type is looked up, but only if the messages have a group ID, as all FIFO messages do.
 func (req *request) receivedFromFIFO(name string) bool {
 	if strings.HasSuffix(name, fifoSuffix) {
 		return true
@@ -336,8 +336,8 @@ func sanitizeName(name string) string {
 	}, name)
 }
 
-// dropRepeated keeps only the last attribute with each name. It takes a list of indexes into the attributes, sorted by
-// attribute name. It filters that list in place and returns it.
+// dropRepeated keeps only the last attribute with each name. The order slice holds indexes into attributes, sorted by
+// attribute name. dropRepeated filters order in place and returns the result.
 func dropRepeated(order []int, attributes []core.Attribute) []int {
 	kept := order[:0]
 	for n, i := range order {

@@ -10,8 +10,8 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// appendProperties appends a header for each standard message property. Call it before appending the user attributes:
-// if two headers have the same name, STOMP clients use the first.
+// appendProperties appends a header for each standard message property. Call it before appending the user attributes,
+// so that an attribute cannot override a property: STOMP clients use the first of two headers with the same name.
 func appendProperties(b []byte, v frame.Version, m *core.Stored) []byte {
 	m.Attributes(func(a core.Attribute) bool {
 		if a.Kind != core.AttributeProperty {

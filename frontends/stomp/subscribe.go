@@ -177,8 +177,8 @@ func (s *subscription) open(f *frame.Frame, d destination) *fault {
 	return nil
 }
 
-// authorizeQueue checks that the client may consume from the subscription's queue. If the queue's name subscribes it to
-// an ActiveMQ virtual topic, the client must also be allowed to subscribe to that topic.
+// authorizeQueue checks that the client may consume from the subscription's queue. If the queue consumes an ActiveMQ
+// virtual topic, the client must also be allowed to subscribe to that topic.
 func (s *subscription) authorizeQueue() error {
 	for _, b := range s.conn.Client.VirtualBindings(s.queue) {
 		if err := s.conn.Client.AuthorizeSubscribe(b.Filter); err != nil {

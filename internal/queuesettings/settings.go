@@ -161,10 +161,10 @@ func (s Settings) Apply(c *core.QueueConfig, setAttributes AttributeSetter) erro
 	return setAttributes(c, c.Attributes)
 }
 
-// Differences lists how a queue's current configuration (the first argument) differs from the requested one.
+// Differences lists how a queue's current configuration (have) differs from the requested one (want).
 //
-// The keys of s select the settings to compare. The values in s are ignored, because SQS attributes are normalized only
-// when they are stored in a QueueConfig.
+// Only the settings present in s are compared. The requested values are read from want rather than from s, because the
+// SQS attributes in s are not normalized yet.
 func (s Settings) Differences(have, want core.QueueConfig) (out []string) {
 	haveValues, wantValues := Of(have), Of(want)
 	for _, f := range configs.QueueFields() {

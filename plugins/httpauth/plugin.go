@@ -125,8 +125,9 @@ func (p *Plugin) Authenticate(ctx context.Context, c plugins.Credentials) (core.
 	}
 	release, err := p.queue.Acquire(ctx, c)
 	if err != nil {
-		// A correct password could have been accepted from the cache above, so this failure gives an attacker
-		// information. Do not return ErrBusy, because plugins.Guard would not count the attempt as a password guess.
+		// This failure reveals that the password missed the cache above, so an attacker could use it to test guesses
+		// against cached logins. plugins.Guard must therefore count the attempt as a guess. Return ErrUnavailable,
+		// because Guard does not count ErrBusy.
 		return core.Principal{}, fmt.Errorf("%w: too many requests to httpauth.url are pending", plugins.ErrUnavailable)
 	}
 	defer release()

@@ -45,7 +45,7 @@ async function accessible(what) {
     await page.setViewportSize({ width, height: 900 });
     const over = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
     if (over > 0) failures.push(`${what} is ${over} pixels wider than a window of ${width}`);
-    // In legacy mode, the axe accessibility checker does not open a new page for each analysis. That mode skips
+    // Use legacy mode to keep the axe accessibility checker from opening a new page for each analysis. Legacy mode skips
     // cross-origin frames, but the console has none.
     const { violations } = await new AxeBuilder({ page }).setLegacyMode().options({ resultTypes: ["violations"] }).analyze();
     for (const v of violations.filter((v) => ["serious", "critical"].includes(v.impact))) {

@@ -33,8 +33,8 @@ class Session {
     return this.receipt((r) => this.client.send({ destination, "content-length": Buffer.byteLength(body), ...headers }, r).end(body));
   }
 
-  // subscribe returns without a confirmation, because stompit cannot request a RECEIPT for SUBSCRIBE. That is safe
-  // because the broker processes a connection's frames in order.
+  // subscribe returns without a confirmation, because stompit cannot request a RECEIPT for SUBSCRIBE. None is needed: the
+  // broker handles the SUBSCRIBE before any later frame on this connection.
   subscribe(destination, ack, headers = {}) {
     this.client.subscribe({ destination, ack, ...headers }, (err, message) => {
       if (err) return;
