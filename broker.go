@@ -35,8 +35,8 @@ func Standard() []plugins.Plugin {
 	}
 }
 
-// Run starts a node and returns once every listener is bound. The node runs until ctx is canceled,
-// [Node.Close] is called, or it fails.
+// Run starts a node and returns once every listener is bound. The node runs until it fails, ctx is canceled, or
+// [Node.Close] is called.
 func Run(ctx context.Context, options ...Option) (*Node, error) {
 	o := node.Options{Plugins: Standard(), Version: "embedded"}
 	for _, option := range options {

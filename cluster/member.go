@@ -49,8 +49,9 @@ const (
 
 // maxPositionRecords limits how many log records a node must reread after a restart.
 //
-// The store normally saves its log position only when it applies a change. Heartbeats contain no changes, so the saved
-// position would fall behind on an idle cluster. After this many such records, the position is saved anyway.
+// The store normally saves its log position only when it applies a change. An idle cluster writes only heartbeats,
+// which contain no changes, so the saved position would fall behind. After this many records without a change, the
+// position is saved anyway.
 const maxPositionRecords = 64
 
 // Options configures a Member.

@@ -135,11 +135,11 @@ func (t *trimmer) plan() (trimPlan, error) {
 	if err != nil {
 		return trimPlan{}, err
 	}
-	// A peer that restores a snapshot needs the log records after it. Pinned returns the position of the oldest such
-	// snapshot.
+	// Keep the log records that a peer will need to catch up after restoring a snapshot. Pinned returns the position of
+	// the oldest snapshot that is being sent.
 	//
-	// Another snapshot may be created just after the call to Pinned. That is safe only because at.Seq was read first:
-	// the new snapshot needs only records after at.Seq, and this plan never trims those.
+	// Pinned misses a snapshot that is created just after the call. Missing it is safe only because at.Seq was read
+	// first: the new snapshot needs only records after at.Seq, and this plan never trims past at.Seq.
 	to := at.Seq
 	var pinned []uint64
 	if m.o.Pinned != nil {

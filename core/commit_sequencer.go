@@ -63,11 +63,11 @@ func newSequencer(life *lifecycle, clk *clock.Clock, events *eventBus, first Seq
 
 // admit applies backpressure by blocking while the open batch is full.
 //
-// For a large operation, it then reserves space in the batch. Without that, all the blocked operations would enter the
-// next batch at once and overfill it.
+// For a large operation, admit then reserves space in the batch. Without reservations, all the blocked operations would
+// enter the next batch at once and overfill it.
 //
-// Call admit before locking any queue, because commit callbacks need those locks. Call releaseAdmission once the
-// operation has been added to the batch or has failed.
+// Call admit before locking any queue. It may wait for a commit, and commit callbacks need the queue locks. Call
+// releaseAdmission once the operation has been added to the batch or has failed.
 func (s *sequencer) admit(bytes int) {
 	s.mu.Lock()
 	for s.open.bytes+s.admittedBytes > targetBatchBytes && s.err == nil {
@@ -279,14 +279,14 @@ func (s *sequencer) sealableLocked() bool {
 	return s.open.bytes >= minPipelinedBytes
 }
 
-// coalesceLocked keeps the open batch open a little longer, so that more operations can join it. It releases s.mu while
-// it waits.
+// coalesceLocked keeps the open batch open a little longer, so that more operations can join the batch. It releases
+// s.mu while it waits.
 //
-// First it yields the CPU, so that the goroutines woken by the last commit can add their next operations. This takes
-// about a microsecond on an idle broker.
+// First it yields the CPU, so that the goroutines woken by the last commit can add their next operations. Yielding
+// takes about a microsecond on an idle broker.
 //
-// If CommitDelay is set, it also sleeps while work keeps arriving. Remote clients need that time to send their next
-// request. Otherwise they tend to split into two groups whose writes land in alternating batches.
+// If CommitDelay is set, it also sleeps while work keeps arriving, to give remote clients time to send their next
+// request. Without the sleep, clients tend to split into two groups, and each batch serves only one of the groups.
 func (s *sequencer) coalesceLocked() {
 	began := time.Now()
 	for idle := 0; idle < maxIdleYields && time.Since(began) < maxYieldTime; {

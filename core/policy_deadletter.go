@@ -36,9 +36,9 @@ func (r *resolver) holdsDeadLetters(p Policies, rec *queueRecord) bool {
 	return hasSources(r.broker.engine.store, rec.Name)
 }
 
-// sourcesChanged is called when the source queue starts or stops using the given dead-letter queues. It applies the
-// policies to those queues again, because a queue that holds dead letters inherits different settings. Call it without
-// locks, once the change is durable.
+// sourcesChanged is called when the source queue starts or stops using the given dead-letter queues. It reapplies the
+// policies to the dead-letter queues, because the settings that a queue inherits depend on whether it serves as a
+// dead-letter queue. Call it without locks, once the change is durable.
 func (r *resolver) sourcesChanged(source string, configured ...string) {
 	for _, name := range configured {
 		if name == "" || r.current() == nil {
@@ -50,8 +50,8 @@ func (r *resolver) sourcesChanged(source string, configured ...string) {
 	}
 }
 
-// inheritingSources lists the queues that use the named dead-letter queue because a policy says so. Unlike the result
-// of Client.Sources, the list is unsorted and may be longer than max.
+// inheritingSources lists the queues to which a policy assigns the named dead-letter queue. Unlike the result of
+// Client.Sources, the list is unsorted and may be longer than max.
 func (r *resolver) inheritingSources(c *Client, name, after string, max int) (names []string, err error) {
 	p := r.current()
 	if p == nil {

@@ -34,8 +34,9 @@ type ageSpan struct {
 	n                 int64
 }
 
-// maxAgeSpans sets the precision of ageTracker, which divides the queue's delay into about this many intervals. With a
-// 15-minute delay, for example, a ready message may be counted as delayed for almost a second too long.
+// maxAgeSpans sets the precision of ageTracker, which divides the queue's delay into about this many intervals. A
+// message can still be counted as delayed for up to one interval after it becomes ready. With a 15-minute delay, an
+// interval is just under a second.
 const maxAgeSpans = 1024
 
 // add counts a new message as delayed. The message must be newer than all those counted so far.
@@ -177,8 +178,8 @@ type agedMessage struct {
 	at    int64
 }
 
-// maxLinearScan is how many messages a scan skips one by one while looking for the first that is still delayed. After
-// that, it switches to binary search.
+// maxLinearScan limits the linear search for the first message that is still delayed. After skipping this many
+// messages, the scan switches to binary search.
 const maxLinearScan = 64
 
 // run scans every message group and collects the still-delayed messages in r.found, oldest first.

@@ -22,9 +22,9 @@ func popFirst[T any](ring []*T) []*T {
 
 // next returns the next message to deliver.
 //
-// A message that keeps being redelivered (a poison message) could starve the messages behind it. So next alternates
-// between the poison message and the others. It does not alternate within a sticky group, whose messages must stay in
-// order.
+// A message that keeps being redelivered (a poison message) could starve the messages behind it. To prevent starvation,
+// deliveries alternate between the poison message and the others. Sticky groups are exempt, because their messages must
+// stay in order.
 func (dp *dispatcher) next(now int64, to *Consumer, left fairShare) (candidate, findResult) {
 	c, f := dp.nextInOrder(now, to, left)
 	if f != foundOne || !dp.lanes.isPoison(&c) || to != nil && c.l != nil && c.l != dp.lanes.tail {

@@ -60,14 +60,14 @@ func (o dedupOverlay) durable(n uint64, keys []dedupKey) {
 }
 
 // findDuplicates marks each pending message that duplicates an earlier publish or another pending message. It returns
-// the count and total size of the other messages.
+// the count and total size of the messages that are not duplicates.
 //
 // It also returns waitFor, the number of a commit batch. The caller must wait for that batch, so that no duplicate is
 // acknowledged before its original is durable.
 func (o dedupOverlay) findDuplicates(x *dedupIndex, qid QID, pending []pendingMessage) (fresh int, size int64, waitFor uint64, err error) {
 	var batch map[dedupKey]*pendingMessage
-	// The messages got their timestamps earlier, and a concurrent publish may have stored the same deduplication ID
-	// since then. So search for duplicates up to the current time.
+	// Search for duplicates up to the current time, not just up to each message's timestamp. A concurrent publish may
+	// have stored the same deduplication ID after that timestamp was assigned.
 	now := x.clock.Now()
 	for i := range pending {
 		d := &pending[i]

@@ -18,9 +18,10 @@ const RetentionImmediate = time.Millisecond
 // it.
 const maxImmediateWait = 5 * time.Second
 
-// expired reports whether a message that has never been delivered has expired. It differs from QueueConfig.expired only
-// for TTLImmediate: such a message stays deliverable if a consumer has been ready ever since it arrived, up to
-// maxImmediateWait.
+// expired reports whether a message has expired while waiting for its first delivery.
+//
+// It differs from QueueConfig.expired only for a message with TTLImmediate. Such a message stays deliverable for up to
+// maxImmediateWait, provided that a consumer has been ready ever since the message arrived.
 func (ls *laneSet) expired(e *entry, now int64) bool {
 	if !ls.cfg.expired(e.rec, now) {
 		return false
@@ -37,8 +38,8 @@ func (dp *dispatcher) expireUnattended() {
 	}
 }
 
-// setReturning records that the consumer is about to receive from q again, so that it counts as ready between the two
-// receives. Pass nil to clear that state.
+// setReturning keeps a consumer counted as ready between two receives, by recording that the consumer is about to
+// receive from q again. Pass nil to clear that state.
 func (w *Watch) setReturning(q *queue) {
 	if w.returning == q {
 		return

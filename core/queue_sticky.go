@@ -50,7 +50,7 @@ func (c *Consumer) update(apply func()) {
 }
 
 // detach calls apply with c.mu held. It then unlinks the consumer from its queue and returns that queue. The consumer's
-// next receive links it again.
+// next receive restores the link.
 func (c *Consumer) detach(apply func()) *queue {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -316,8 +316,8 @@ func (g *stickyGroups) rotate(c *Consumer, l *lane, delivered bool) (first bool)
 	return first
 }
 
-// rememberHolder runs when a message group becomes empty and its lane is freed. It remembers the group's consumer, so
-// that later messages of the group go to the same one.
+// rememberHolder runs when a message group becomes empty and its lane is freed. It records which consumer held the
+// group, so that the group's later messages go to the same consumer.
 func (g *stickyGroups) rememberHolder(l *lane) {
 	if l.holder == nil || g == nil {
 		return

@@ -11,8 +11,8 @@ type waitQueue struct {
 	wakeups wakeups
 }
 
-// wakeups tracks the receivers that have been woken but have not run yet. Other receivers use it to avoid taking the
-// messages meant for them.
+// wakeups tracks the receivers that have been woken but have not run yet, so that no other receiver takes the messages
+// reserved for the woken ones.
 type wakeups struct {
 	parkedAt uint64 // counter that numbers waiters in arrival order
 	waiters  int    // signaled waiters that have not run yet
@@ -279,8 +279,8 @@ func (dp *dispatcher) wakeList(list *waiterList, n int) {
 	}
 }
 
-// wakeSkipped gives a second chance to waiters that were passed over when messages were assigned. It wakes them if
-// every woken waiter has run and messages still remain.
+// wakeSkipped gives a second chance to waiters that were passed over when messages were assigned. It wakes those
+// waiters if messages remain after every previously woken waiter has run.
 func (dp *dispatcher) wakeSkipped() {
 	if !dp.waiters.wakeups.skipped || dp.waiters.wakeups.waiters > 0 {
 		return
@@ -409,8 +409,8 @@ func (dp *dispatcher) fairShare(o *ReceiveOptions, w *waiter) int {
 
 // unreserved estimates how many ready messages are not reserved for a woken waiter.
 //
-// Call it only if a message may be ready. When no waiter has been woken, that message cannot be reserved, so the result
-// is at least 1.
+// It assumes that at least one message is ready, so call it only if that may be true. If no waiter has been woken,
+// nothing is reserved, and the result is at least 1.
 func (dp *dispatcher) unreserved() int {
 	n := dp.lanes.estimateReady() - dp.waiters.wakeups.reserved
 	if dp.waiters.wakeups.waiters == 0 {

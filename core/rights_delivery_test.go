@@ -175,8 +175,8 @@ func TestRepairKeepsOnlyTheUsersOfCurrentBindings(t *testing.T) {
 	repair()
 	n.collects("a")
 
-	// This record lists the users who created a binding. Older broker versions do not remove it when they delete the
-	// queue. A leftover record must not restrict a new binding with the same queue name and filter.
+	// This record lists the users who created a binding. Older broker versions leave the record behind when the queue
+	// is deleted. A leftover record must not restrict a new binding with the same queue name and filter.
 	const record = "binders/001/q/#"
 	users, err := n.db.Record(record)
 	if len(users) == 0 {

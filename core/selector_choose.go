@@ -205,7 +205,7 @@ func (ss *selectorSet) rotate(cl *cursorLane) {
 func (ss *selectorSet) nextHead(v *selectorCursor, now int64) (candidate, findResult) {
 	for n := 0; len(v.ring)+len(v.heads) > 0; n++ {
 		if n == maxHeads {
-			// This search has held the queue lock for long enough. Request a read that names no lane, which makes
+			// Let other operations take the queue lock during a long search. Returning needPage without a lane makes
 			// readSelected release the lock briefly.
 			return candidate{cl: v.due}, needPage
 		}
@@ -242,8 +242,8 @@ func (ss *selectorSet) nextHead(v *selectorCursor, now int64) (candidate, findRe
 			return c, foundOne
 		}
 		if c.index < 0 {
-			// The message does not match. Do not cache that result, because cl cannot be freed while it caches
-			// anything. The message is in memory, so testing it again is cheap.
+			// The message does not match. Forget that result, because a cached result would keep cl from being freed.
+			// The message is in memory, so testing it again is cheap.
 			cl.headSeq = 0
 		}
 		v.leaveRing(0)
@@ -324,8 +324,8 @@ func (pg *pager) evaluatePage(cl *cursorLane) error {
 		return nil
 	}
 	v, qid, from := cl.cursor, pg.qid, cl.pos
-	// A message's delay may have ended although the queue's timer has not fired yet. This scan would find the message,
-	// so make it available to other receivers too.
+	// A message's delay may have ended although the queue's timer has not fired yet. Mark such messages as ready now.
+	// Otherwise this scan would see them, but other receivers would not.
 	if cl.l == nil && pg.dispatch.advance(pg.dispatch.clock.Now()) {
 		pg.dispatch.wake(1)
 	}

@@ -59,7 +59,7 @@ func (e *Engine) Refused() Refused {
 func (e *Engine) Discarded(reason discard.Reason) int64 { return e.discards.Total(reason) }
 
 // CountDiscarded records that a frontend discarded n messages for the named queue or topic. It takes no engine locks.
-// The core counts its own discards, including the messages of a queue that is deleted.
+// Do not call it for messages that the core discards, such as those of a deleted queue: they are already counted.
 func (c *Client) CountDiscarded(reason discard.Reason, destination string, n int64) {
 	c.engine.discards.Add(reason, destination, n)
 }

@@ -36,8 +36,8 @@ const (
 )
 
 const (
-	// queueStateMark is the last byte of the key that stores a queue's state. It makes that key sort after the queue's
-	// message keys, which have a smaller byte (the PlaceKind) in the same position.
+	// queueStateMark makes a queue's state key sort after the queue's message keys. The state key ends with this byte.
+	// Message keys have a smaller byte, the PlaceKind, at the same offset.
 	queueStateMark = 0xff
 	dueBytes       = 6
 	maxDue         = 1<<(8*dueBytes) - 1
@@ -162,8 +162,8 @@ func appendLanePrefix(b []byte, q change.QID, p change.Place) []byte {
 
 // appendQueueStateKey appends the key of a queue's state record.
 //
-// The key sorts right after the queue's messages, for speed. A send writes a message and then the state. Because the
-// keys are adjacent, Pebble has to search for the insertion point only once.
+// To speed up sends, this key sorts right after the queue's message keys. Each send writes a message and then the
+// state. When the two keys are adjacent, Pebble has to search for the insertion point only once.
 func appendQueueStateKey(b []byte, q change.QID) []byte {
 	return append(appendQID(b, spaceMessage, q), queueStateMark)
 }

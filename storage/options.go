@@ -53,20 +53,20 @@ const (
 	compactionL0Threshold = 16
 	// Pebble also starts a compaction when L0 has this many tables.
 	//
-	// Pebble prefers to compact the tables of busy queues, so the tables of idle queues with a backlog pile up in L0.
-	// With a low limit, those tables alone would exceed it, and the busy queues would be compacted after every flush.
-	// The limit is therefore high.
+	// The limit is high to avoid compacting busy queues after every flush. Pebble prefers to compact the tables of busy
+	// queues, so the tables of idle queues with a backlog pile up in L0. These leftover tables alone would keep L0
+	// above a low limit.
 	//
 	// With a backlog of 5 million messages, these settings give a write amplification of 1.3 in Pebble's level 5.
 	// Pebble's defaults (500 tables of 2 MiB) give 3.4.
 	compactionL0Tables = 4000
 	tableBytesL0       = 8 << 20
 	tableBytesLBase    = 4 << 20
-	// Pebble compacts tables that contain many deletion markers (tombstones). A busy queue's tables always do, so the
-	// default thresholds cause a compaction after every flush.
+	// Pebble compacts tables that contain many deletion markers (tombstones). A busy queue's tables always contain
+	// many, so the default thresholds cause a compaction after every flush.
 	//
-	// The next two thresholds select only tables that hold little besides tombstones. With a backlog of 2 million
-	// messages, this lowers write amplification from 4.9 to 3.1.
+	// With the two thresholds below, Pebble picks only tables that hold little besides tombstones. For a backlog of 2
+	// million messages, write amplification drops from 4.9 to 3.1.
 	minTombstoneTables     = 0.5
 	tombstonesPerBlock     = 1000
 	rangeDeleteFlushDelay  = 10 * time.Second

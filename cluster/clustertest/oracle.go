@@ -56,8 +56,8 @@ func replay(records [][]byte) *oracle {
 		case r.Epoch < epoch:
 			o.stale, skipping = append(o.stale, seq), true
 		case skipping && r.Epoch == epoch && r.Prev != last:
-			// A former primary's late write took the sequence number meant for the current primary's previous record.
-			// That record was never stored, so this one, which links to it, is skipped too.
+			// Skip this record, because it links to a predecessor that was never stored. A late write from a former
+			// primary took the predecessor's sequence number.
 		case r.Prev != last || (r.Kind == cluster.KindEpoch) != (r.Epoch > epoch):
 			o.broken = fmt.Sprint(seq, ": record does not continue the chain")
 		case r.Kind == cluster.KindEpoch:

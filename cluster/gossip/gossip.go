@@ -163,8 +163,8 @@ func (g *Gossip) UseKeys(keys [][]byte) error {
 
 // Conflict returns an error wrapping ErrConflict while another node has this node's ID or name.
 //
-// Copying a data directory causes a conflict. Restarting a node at a new address also causes a temporary one, if its
-// peers have not yet declared it dead.
+// Copying a data directory causes a conflict. A temporary conflict also arises if a node restarts at a new address
+// before its peers have declared the old process dead.
 func (g *Gossip) Conflict() error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -229,9 +229,9 @@ func (e NotMemberError) Error() string {
 		"and an empty data directory; more than %d nodes require an external log (cluster.nats)", e.Node, strings.Join(e.LogMembers, ", "), len(e.LogMembers))
 }
 
-// PublishedLogMembers finds out which nodes store the log. Each live node may publish its own list of them. The
-// function returns the most common list and the number of nodes that publish it. The list is nil if no node publishes
-// one.
+// PublishedLogMembers finds out which nodes store the log. Each live node may publish its own list of log members. The
+// function returns the most common list and the number of nodes that publish that list. It returns nil if no list has
+// been published.
 func PublishedLogMembers(members []Member) (names []string, most int) {
 	votes := map[string]int{}
 	for _, m := range members {

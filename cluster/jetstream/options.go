@@ -51,8 +51,8 @@ const (
 
 // Options configures a Log.
 type Options struct {
-	// Conn is the NATS connection. Create it with Connect, which turns off the buffering of messages during a
-	// reconnect. The Log does not close the connection.
+	// Conn is the NATS connection. Create it with Connect, which disables buffering so that no stale record is sent
+	// after a reconnect. The Log does not close the connection.
 	Conn *nats.Conn
 	// System is a connection to the NATS system account. It is used to check each server's version and fsync setting.
 	// If System is nil, those checks are skipped.
@@ -66,8 +66,8 @@ type Options struct {
 	// then lose acknowledged records.
 	AllowUnsynced bool
 
-	// Server is the embedded NATS server, or nil if the servers are external. Its name is the node's name. The Log uses
-	// it to speed up elections and to move the log leader away from the primary.
+	// Server is the embedded NATS server, or nil if the servers are external. It has the same name as the node. The Log
+	// uses the server to speed up elections and to move Raft leadership away from the primary.
 	Server *Server
 	// Prefer names the preferred log leader, such as a witness.
 	Prefer string

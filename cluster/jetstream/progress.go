@@ -41,8 +41,9 @@ func (p position) before(q position) bool {
 type progress struct {
 	Fence  string                   `json:"fence,omitempty"` // why the replica must not vote; empty if it may
 	Groups map[string]groupProgress `json:"groups,omitempty"`
-	// OnlyPeer is set while this server is connected to exactly one peer, and names that peer. If this server loses
-	// Raft entries newer than the positions in Groups, no other peer can have a copy of them.
+	// OnlyPeer lets recovery avoid waiting for a peer that was already disconnected. While this server is connected to
+	// exactly one peer, the field names that peer. If this server then loses Raft entries newer than the positions in
+	// Groups, only the named peer can have a copy of them.
 	OnlyPeer string `json:"only_peer,omitempty"`
 }
 

@@ -161,8 +161,8 @@ func DiskBytes(maxBytes int64) int64 { return maxBytes + maxBytes/4 }
 
 // routeURLs returns the URLs of the servers in sorted order.
 //
-// The order avoids a data race. When NATS reloads its options, it sorts the old URL list in place while another
-// goroutine may be reading it. If the list is already sorted, NATS does not write to it.
+// Sorting them here avoids a data race. When NATS reloads its options, it sorts the old URL list in place while another
+// goroutine may be reading the list. Sorting an already sorted list writes nothing.
 func (s *Server) routeURLs(addresses []string) []*url.URL {
 	var urls []*url.URL
 	for _, address := range slices.Sorted(slices.Values(addresses)) {

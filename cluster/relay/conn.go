@@ -77,9 +77,8 @@ func (s *socket) CloseWrite() error { return closeWrite(s.Conn) }
 
 // SyscallConn returns the raw socket, or an error if the standby has disconnected.
 //
-// Frontends inspect the raw socket to see whether a client is still connected, and they take unread bytes to mean yes.
-// But closing a TLS connection also leaves unread bytes: the close_notify alert. Without the error, a closed relay
-// connection would look alive.
+// The error keeps a closed relay connection from looking alive. Frontends assume that a client is still connected if
+// the raw socket has unread bytes. But a closed TLS connection also has unread bytes: the close_notify alert.
 func (s *socket) SyscallConn() (syscall.RawConn, error) {
 	sc, ok := s.Conn.(syscall.Conn)
 	if !ok {

@@ -55,7 +55,7 @@ func (r *Replica) awaitReseed(ctx context.Context, reason error) error {
 	return err
 }
 
-// halt announces the node's log position and then waits, handling reseed requests in the meantime.
+// halt waits for a reseed. While waiting, it announces the node's log position and handles reseed requests.
 //
 // It returns true once a new log generation is open or the store turns out to be damaged. It returns false on timeout.
 // With a nil timeout channel, there is no time limit.

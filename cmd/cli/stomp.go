@@ -117,8 +117,8 @@ func (c *stompConn) withExitCode(err error) error {
 
 // queueDestination converts a QUEUE argument to a STOMP destination. For example, "orders" becomes "/amq/queue/orders".
 //
-// The usual form, "/queue/orders", would create the queue if it is missing. The admin API does not do that, and a
-// command should behave the same over both protocols.
+// It avoids the usual form, "/queue/orders", which would create a missing queue. A command should behave the same over
+// STOMP as over the admin API, where a missing queue is not created.
 func queueDestination(queue string) string {
 	if strings.HasPrefix(queue, "/") {
 		return queue

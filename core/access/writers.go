@@ -6,8 +6,10 @@ import (
 	"github.com/leasemq/broker/core/match"
 )
 
-// Writers returns the rights of each user and group that may write to the queue. The second result is false if the
-// list may be incomplete, because a rule with %u may grant more to users whom the policy does not name.
+// Writers returns the rights of each user and group that may write to the queue.
+//
+// The second result is false if the writers cannot all be listed. The cause is a rule with the user name placeholder
+// %u, which can grant rights to users whom the policy does not name.
 func (p *Policy) Writers(queue string) (writers []*Rights, complete bool) {
 	add := func(r *Rights) bool {
 		ok := r.Queue(Write, queue)

@@ -232,8 +232,7 @@ func (l *sqsChecker) deleting(k key) {
 // A delete with a stale receipt handle can succeed without removing anything. The message therefore counts as deleted
 // only if both of these hold:
 //   - The handle is the newest one that any client has seen.
-//   - Its visibility timeout has not expired. After that, the broker may have delivered the message again in a response
-//     that was lost.
+//   - The visibility timeout has not expired. Once it expires, a newer handle may exist in a response that was lost.
 func (l *sqsChecker) deleted(k key, handle string, now time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -34,8 +34,8 @@ func queryParameters(action string) []string {
 	return nil
 }
 
-// rejectUnusedQuery makes the routes reject query parameters that they would ignore. For example, a DELETE with
-// "?if-empty=true" must not delete a queue that has messages.
+// rejectUnusedQuery makes the routes reject unsupported query parameters, because ignoring them is unsafe. For example,
+// ignoring "?if-empty=true" on a DELETE could delete a queue that has messages.
 func (s *Server) rejectUnusedQuery(routes []route) []route {
 	for i, rt := range routes {
 		if rt.action == "unknown" {

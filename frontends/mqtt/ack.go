@@ -130,10 +130,10 @@ func (c *conn) storeTransitions(batch []qos2Transition) {
 	if len(batch) == 0 || c.commitTransitions(batch, true) == nil {
 		return
 	}
-	// The core refused the whole transaction because it deletes a message that no longer exists. The client still
+	// One of the messages to delete no longer exists, so the core refused the whole transaction. The client still
 	// expects every QoS 2 handshake to finish.
 	//
-	// Retry with one transaction per acknowledgement. If that fails too, store only the QoS 2 state and skip the
+	// Retry with one transaction per acknowledgement. If a retry fails too, store only its QoS 2 state and skip the
 	// deletion.
 	for one := range slices.Chunk(batch, 1) {
 		if c.commitTransitions(one, true) == nil {

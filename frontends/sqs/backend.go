@@ -27,10 +27,10 @@ func newBackend(b plugins.Broker, user string) *backend {
 	return &backend{Client: client, user: user, messages: client}
 }
 
-// identify gives the request a core client that belongs to its connection. Before the call, req.client is shared by all
-// connections of the same user. The replacement also knows the client's network address.
+// identify tells the core which network address the request came from. It replaces req.client, which all connections of
+// a user share, with a core client that is specific to this connection.
 //
-// If no access keys are configured, the common name in the client's TLS certificate becomes the user name.
+// If no access keys are configured, the common name in the peer's TLS certificate becomes the user name.
 func (req *request) identify() {
 	c, ok := req.http.Conn().(*conn)
 	if !ok {

@@ -77,7 +77,7 @@ func endsGroup(d *core.Delivery) (ends bool) {
 }
 
 // IdleLocked is called when the queue has no more messages to deliver. If the client subscribed with browser:true,
-// IdleLocked tells it so by sending an empty MESSAGE with the header browser:end.
+// IdleLocked signals the end of the queue by sending an empty MESSAGE with the header browser:end.
 func (s *subscription) IdleLocked() {
 	if !s.options.Browse || s.noEndMarker {
 		return
@@ -176,7 +176,8 @@ func (c *conn) pruneLocked() {
 // checkAckTimeout closes the connection if a message has been unacknowledged for too long. A message that was
 // acknowledged inside a transaction can still time out until COMMIT.
 //
-// It also requeues a subscription's unacknowledged messages once the grace period after UNSUBSCRIBE has passed.
+// checkAckTimeout also requeues a subscription's unacknowledged messages once the grace period after UNSUBSCRIBE has
+// passed.
 func (c *conn) checkAckTimeout(now int64) {
 	c.Lock()
 	defer c.Unlock()

@@ -65,8 +65,8 @@ func appendNumber(b []byte, name string, n int64) []byte {
 
 // appendDestination appends the destination header of a MESSAGE.
 //
-// Some clients use this header to match a message to a subscription, so it must name the queue or topic that the client
-// subscribed to. If the producer sent the message to a different destination, that one goes in the original-destination
+// The header must name the queue or topic that the client subscribed to, because some clients use it to find the
+// subscription. If the producer sent the message elsewhere, the producer's destination goes in the original-destination
 // header.
 func (s *subscription) appendDestination(b []byte, v frame.Version, d *core.Delivery) []byte {
 	if s.destination != "" {
@@ -96,8 +96,8 @@ func (s *subscription) appendDestination(b []byte, v frame.Version, d *core.Deli
 	return b
 }
 
-// appendSentTopic appends a header that names the message's topic. STOMP has several ways to write the same topic, so
-// it uses the sender's original destination header if that was stored with the message.
+// appendSentTopic appends a header that names the message's topic. STOMP has several ways to spell the same topic. The
+// header uses the sender's spelling if the sender's destination header was stored with the message.
 func appendSentTopic(b []byte, v frame.Version, name string, d *core.Delivery) []byte {
 	sent := ""
 	if d.Style() == message.StyleHeaders {

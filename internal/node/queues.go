@@ -41,8 +41,8 @@ func (p provisioner) provision(ctx context.Context, c configs.Config) error {
 
 // permanentQueues returns the names of the queues that the configuration declares.
 //
-// The node creates these queues and their bindings only when it starts serving. A policy's idle_expiry setting must
-// therefore not delete them.
+// A policy's idle_expiry setting must not delete these queues, because they and their bindings would stay missing until
+// the node next starts serving.
 func permanentQueues(c configs.Config) map[string]bool {
 	names := make(map[string]bool, len(c.Queues))
 	for _, q := range c.Queues {

@@ -131,10 +131,10 @@ func (r *SalvageReport) salvage(ctx context.Context, s *storage.Salvage, store, 
 		return err
 	}
 	r.Damage = s.Damage
-	// The replication log may hold writes that the recovered data lacks, so replay it.
+	// Replay the replication log, which may hold writes that the recovered data lacks.
 	//
-	// Skip this for a store that "broker cluster adopt" has just copied from a standalone broker, because it has no log
-	// yet. The log position of such a store has generation 0 and a nonzero sequence number.
+	// A store that "broker cluster adopt" has just copied from a standalone broker has no log to replay. Such a store
+	// is recognized by its log position: generation 0 and a nonzero sequence number.
 	if at := s.Reached; log != "" && (at.Generation > 0 || at.Seq == 0) {
 		replayed, err := cluster.Salvage(jetstream.StoredRecords(log, at.Generation), at, func(c *change.Change) error {
 			return errors.Join(context.Cause(ctx), s.Replay(c))

@@ -91,8 +91,8 @@ type Verifier struct {
 	signers cache
 }
 
-// accessKey is a configured access key. A key ID parsed from a request is valid only until that request ends. The ID
-// here comes from Options.Secrets, so it is safe to keep.
+// accessKey is a configured access key. Its id comes from Options.Secrets and is safe to keep after a request ends,
+// unlike a key ID that was parsed from the request.
 type accessKey struct{ id, secret string }
 
 // New returns a Verifier.
