@@ -75,8 +75,8 @@ func walkDamaged(records iter.Seq2[uint64, []byte], at change.LogPosition, visit
 		}
 		resumed := err != nil
 		if resumed {
-			// The record does not link to the previous one. Start a new Chain just before it. If the record cannot be
-			// decoded, the Step call below fails too, so the error can be ignored here.
+			// The record does not link to its predecessor, so start a new Chain with this record as the first. Ignoring
+			// a decoding error is safe here, because chain.Step below fails on the same data.
 			r, _ := DecodeRecord(data)
 			if r.Kind == KindEpoch {
 				r.Epoch--

@@ -26,7 +26,8 @@ import (
 //   - segment reuse after a restart
 //   - the thresholds for sharing a body
 //
-// All but one were found within 20 seeds. Leaking a segment that is already empty when it closes took 51.
+// The model caught all but one of these bugs within 20 random seeds. The last bug took 51 seeds: it leaked a segment
+// that was already empty when closed.
 //
 // body_test.go covers the cases that the model does not reach:
 //   - removing a segment that a later commit batch touches

@@ -26,8 +26,8 @@ func (b *eventBus) noteReceive(q *queue, o *ReceiveOptions) {
 	}
 }
 
-// checkBacklog emits events when messages are published to a queue that is full or has stalled consumers. It emits them
-// immediately, because a refused publish is never committed. The caller holds q.mu.
+// checkBacklog emits events when messages are published to a queue that is full or has stalled consumers. These events
+// do not wait for a commit, because the publish may be refused and never commit. The caller holds q.mu.
 func (b *eventBus) checkBacklog(q *queue, pending []pendingMessage) {
 	if !b.backlogs {
 		return

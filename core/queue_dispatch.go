@@ -77,10 +77,11 @@ func (dp *dispatcher) ensureLane(p Place, ls laneState, fresh bool) *lane {
 func (dp *dispatcher) restore(r Ref, ms MessageState, now int64) {
 	l := dp.lanes.get(r.Place)
 	ready := ms.VisibleAt <= now || ms.Flags&change.StateSession != 0
-	// If the lane already has too many requeued messages in memory, leave this lease in storage to be read later.
+	// To save memory, skip loading this lease if the lane already holds too many messages that await redelivery. The
+	// lease is read from storage later.
 	//
-	// Do so only if the lane's cursor has passed the message. Otherwise the cursor would reach the message, find no
-	// lease in memory, and deliver it as new.
+	// Skipping is safe only if the lane's cursor has passed the message. Otherwise the cursor would reach the message,
+	// find no lease in memory, and deliver the message as new.
 	if ready && l != nil && r.Seq < l.pos && (l.spill != 0 || int64(l.numReturned) >= dp.lanes.budget.returnedMax.Load()) {
 		if l.spill == 0 {
 			l.spill = r.Seq
@@ -255,10 +256,9 @@ func (dp *dispatcher) sweepRing() {
 	}
 }
 
-// blockGroups is called after a receive has chosen messages from a FIFO queue. It stops further deliveries from those
-// messages' groups.
+// blockGroups stops further deliveries from the FIFO groups of the picked messages.
 //
-// The groups are not blocked any earlier, so that one receive can take several messages from the same group.
+// It runs only after a receive has picked its whole batch, so that the batch can hold several messages of one group.
 func (dp *dispatcher) blockGroups(picks []pick) {
 	if !dp.lanes.fifo() {
 		return

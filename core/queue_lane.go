@@ -69,8 +69,8 @@ type lane struct {
 
 // storedCursor returns the position from which to read the lane after a restart.
 //
-// A message before that position can then be found only through its delivery record. So the position must not pass a
-// leased message whose delivery record has not been written yet.
+// After a restart, messages before that position can be found only through their delivery records. A leased message
+// with no record yet would be lost, so the position stops at the first such message.
 func (l *lane) storedCursor() Seq {
 	if len(l.unrecorded) > 0 {
 		return min(l.unrecorded[0], l.pos)
@@ -78,8 +78,8 @@ func (l *lane) storedCursor() Seq {
 	return l.pos
 }
 
-// entry is a message cached in a window. If the message is taken out of order, its entry stays behind with a nil rec
-// and is called a hole.
+// entry is a message cached in a window. A message can be consumed before older ones, for example by a receive with a
+// selector. Its entry then stays in the window with a nil rec, and is called a hole.
 type entry struct {
 	seq Seq
 	due uint64 // due time; 0 outside the delayed lane
@@ -161,14 +161,13 @@ func (w *window) remove(p position) {
 	}
 }
 
-// startsWithHole reports whether the message of the first entry was already taken out of order.
+// startsWithHole reports whether the first entry is a hole (an entry whose message has been removed).
 func (w *window) startsWithHole() bool { return w.len() > 0 && w.front().rec == nil }
 
-// trim removes empty entries from the front of the cache and advances the read position, l.pos, past them. An entry is
-// empty if its message was taken out of order.
+// trim removes holes (see entry) from the front of the cache and advances the read position, l.pos, past them.
 //
-// Those messages can still be found after a restart. A message with a delivery record is found through that record. A
-// message without one is listed in l.unrecorded, and the cursor in storage never moves past such a message.
+// Skipping a hole cannot cause its message to be lost in a restart. A message with a delivery record is found through
+// that record. Any other leased message is listed in l.unrecorded, which keeps the stored cursor from passing it.
 func (l *lane) trim() {
 	for l.win.startsWithHole() {
 		l.pos = max(l.pos, l.win.pop().seq+1)

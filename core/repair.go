@@ -16,8 +16,8 @@ import (
 // repairBatchEdits is the number of edits that Repair commits at a time.
 const repairBatchEdits = 1024
 
-// SalvagedStore holds the records that could be read from a damaged store. Any record may be missing or outdated. It
-// has no records for lanes or body segments.
+// SalvagedStore holds the records that could be read from a damaged store. Any record may be missing or outdated. The
+// records for lanes and body segments are always missing; Repair rebuilds them.
 type SalvagedStore interface {
 	Store
 	// Scan visits, in key order, all records that edits of the given kind have written.

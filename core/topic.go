@@ -184,8 +184,8 @@ func (e *Engine) targets(p *TopicPublish) ([]target, error) {
 	return dropFallbacks(targets), nil
 }
 
-// dropFallbacks removes each target whose BindingOptions.FallbackFor names a queue that is also a target. The targets
-// must be sorted by queue ID.
+// dropFallbacks prevents duplicates for a subscriber that reads two queues. It removes a target if the queue in that
+// target's BindingOptions.FallbackFor also gets the message. The targets must be sorted by queue ID.
 func dropFallbacks(targets []target) []target {
 	for i, t := range targets {
 		if id := t.Options.FallbackFor; id != 0 {

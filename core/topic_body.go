@@ -134,8 +134,9 @@ func (t *bodyStore) add(batch *commitBatch, value []byte) (QID, Seq) {
 	s := t.seq.takeSeq()
 	if e := t.open; e != nil && e.bytes >= t.maxBytes {
 		t.open = nil
-		// The segment just closed, and all its messages may already be deleted. List it in the batch without changing
-		// its count, so that markDead checks whether it can be removed.
+		// The full segment is now closed to new bodies, and can be removed if all its messages are already deleted.
+		// markDead checks only the segments listed in a batch, so list this segment without changing its reference
+		// count.
 		batch.touchSegment(e, 0)
 	}
 	if t.open == nil {

@@ -10,8 +10,8 @@ type Watch struct {
 
 // NewWatch returns a Watch to pass in ReceiveOptions.
 //
-// If a receive finds no message, the Watch later calls ready, when a message may be available or the queue is deleted.
-// It makes at most one call per receive, and may make none after Engine.Drain.
+// After a receive finds no message, the Watch calls ready() as soon as a message may be available or the queue is
+// deleted. The callback runs at most once per receive, and might not run at all after Engine.Drain.
 //
 // The callback runs with engine locks held. It must not block or call the engine.
 func NewWatch(ready func()) *Watch { return &Watch{w: waiter{ready: ready}} }

@@ -37,9 +37,9 @@ func (c *Conn) SetBusy(busy bool) {
 	c.busy.Store(busy)
 }
 
-// SetWaiting registers the cancel function of a waiting request, such as a long poll. Such a request does not read from
-// the connection, so it cannot notice that the client has disconnected. [Listener.CloseAbandoned] detects that and
-// calls the function. Pass nil when the wait is over.
+// SetWaiting lets a waiting request, such as a long poll, be canceled if its client disconnects. The request cannot
+// notice the disconnect itself, because it is not reading from the connection. Instead, [Listener.CloseAbandoned]
+// checks the connection and calls cancel. Pass nil when the wait is over.
 func (c *Conn) SetWaiting(cancel *context.CancelCauseFunc) { c.endWait.Store(cancel) }
 
 // EndWait cancels the connection's waiting request, if one was registered with SetWaiting.
@@ -85,7 +85,7 @@ func (c *Conn) Write(p []byte) (int, error) {
 
 // SetLinger makes Close graceful: Close shuts down the write side, then reads and discards input for up to d.
 //
-// Closing a socket that has unread input sends a TCP reset, which can make the peer miss the last response.
+// Without this step, closing a socket that has unread input sends a TCP reset, and the peer may miss the last response.
 func (c *Conn) SetLinger(d time.Duration) { c.linger.Store(int64(d)) }
 
 // NetConn returns the connection that c wraps.

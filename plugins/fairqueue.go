@@ -12,9 +12,11 @@ const (
 	maxWaiters       = 1 << 16
 	maxWaitersPerKey = 1 << 13
 
-	// When a login finishes, its slot can go straight to the next login with the same key. turnLength limits how long
-	// one key may keep a slot in this way. If each turn covered only one login, every fast login, such as a cache hit,
-	// would have to wait for one slow login of every other key.
+	// turnLength is how long logins with the same key, such as a client address, may pass a slot among themselves
+	// before the next key gets a turn.
+	//
+	// Turns are measured in time so that many fast logins, such as cache hits, fit in one turn. With one login per
+	// turn, each fast login could have to wait behind a slow login from every other key.
 	turnLength = 10 * time.Millisecond
 )
 

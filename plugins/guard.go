@@ -67,8 +67,9 @@ func (g *guard) Authenticate(ctx context.Context, c Credentials) (core.Principal
 	p, err := g.inner.Authenticate(ctx, c)
 	switch {
 	case err == nil:
-		// Remember the verified name, not the one that the client sent. A token is accepted with any user name. Its
-		// holder could otherwise name a victim, and then guess the victim's password without waiting for a slot.
+		// Let this user's next login skip the wait for a slot. Use the verified name, because a client with a valid
+		// token can send any user name. An attacker could otherwise send a victim's name to earn an unthrottled guess
+		// at the victim's password.
 		g.remember(g.pair(p.Name, c.source()))
 		release()
 	case errors.Is(err, ErrBusy):

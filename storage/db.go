@@ -235,9 +235,8 @@ func (d *DB) prepareFiles() error {
 	if err != nil {
 		return err
 	}
-	// The SYNCED file records how many bytes of each WAL and of the manifest are durable, and the tracker keeps it up
-	// to date. Start the tracker from those recorded lengths, because the actual file sizes could include bytes that
-	// were never fsynced.
+	// The tracker maintains the SYNCED file, which records how many bytes of each WAL and of the manifest are durable.
+	// Initialize the tracker from SYNCED, because the actual file sizes could include bytes that were never fsynced.
 	d.guard.tracker.lengths, d.discardedBytes = in.synced, uint64(in.discardedBytes)
 	if in.manifest != "" && in.synced[0].num == 0 {
 		d.log.Warn("SYNCED file is missing or damaged; the store was only partly checked", "dir", d.opts.Dir,
@@ -246,10 +245,10 @@ func (d *DB) prepareFiles() error {
 	if d.watch.reserved, err = d.opts.freeReserve(); err != nil || in.manifest != "" {
 		return err
 	}
-	// This is a new store. By default, Pebble would write its first WAL in an older format. That format does not record
-	// how much of the WAL has been fsynced, which makes damage harder to detect.
+	// This is a new store. Write Pebble's format version file now, so that even the first WAL uses the current format.
 	//
-	// To avoid that, write Pebble's format version file before Pebble opens the store.
+	// Pebble would otherwise write that WAL in an older format. Damage is harder to detect in the older format, because
+	// it does not record how much of the WAL has been fsynced.
 	marker, _, err := atomicfs.LocateMarker(d.guard, d.opts.Dir, "format-version")
 	if err != nil {
 		return err

@@ -328,8 +328,8 @@ func (f *guardedFile) Sync() error { return f.synced(f.File.Sync()) }
 // SyncTo implements vfs.File.
 func (f *guardedFile) SyncTo(length int64) (bool, error) {
 	full, err := f.File.SyncTo(length)
-	// A successful SyncTo does not guarantee durability. Call f.synced only for errors, because on success it would
-	// record the data as durable.
+	// Pass only errors to f.synced. Given nil, f.synced would record the data as durable, but a successful SyncTo does
+	// not guarantee durability.
 	if err != nil {
 		err = f.synced(err)
 	}

@@ -14,8 +14,8 @@ import (
 
 // reclaimer frees space on a full disk by compacting the key ranges of deleted messages.
 //
-// Pebble starts compactions by itself only after it has written new tables. On a full disk, publishes are rejected, so
-// there are no new tables to trigger one.
+// Pebble would not start these compactions by itself. It compacts only after writing new tables, and it has none to
+// write while the full disk causes publishes to be rejected.
 type reclaimer struct {
 	db *DB
 

@@ -64,11 +64,12 @@ func (s *Salvage) Read(ctx context.Context, dir string) error {
 		s.Damage = append(s.Damage, damage.Error())
 	}
 	flushedBelow := found.firstLiveWAL
-	// Work out which WALs have already been flushed to tables, because their values may be outdated. The manifest
-	// normally says so, but a truncated manifest may have lost the latest flushes.
+	// A WAL that was already flushed to tables may hold outdated values, which must not replace newer ones. To
+	// recognize such WALs, compute flushedBelow: every WAL with a lower number has been flushed.
 	//
-	// In that case, use the SYNCED file, which lists the recent WALs and how much of each was fsynced. Pebble deletes a
-	// WAL only after flushing it. So if a listed WAL no longer exists, all earlier WALs have been flushed.
+	// The number normally comes from the manifest. If the manifest is truncated, it may lack the latest flushes, so
+	// also check the recent WALs listed in the SYNCED file. Pebble flushes WALs in order and deletes only flushed ones.
+	// If a listed WAL no longer exists, all earlier WALs must have been flushed.
 	for _, wal := range found.synced[1:] {
 		if found.found[0].length < found.synced[0].length && !slices.Contains(fileNumbers(names, ".log"), wal.num) {
 			flushedBelow = max(flushedBelow, wal.num)
@@ -121,8 +122,9 @@ func (s *Salvage) merge(kind pebble.InternalKeyKind, seq pebble.SeqNum, key, val
 	}
 	b := s.pebble.NewBatch()
 	err = b.Set(index, binary.BigEndian.AppendUint64(nil, uint64(seq)), nil)
-	// Delete the version copied earlier instead of just overwriting it. Messages are later removed with Pebble's
-	// SingleDelete, which cancels only the latest write. An overwritten version would then reappear.
+	// If an older version of this key was already copied, delete it explicitly. Overwriting is not enough: the broker
+	// removes messages with Pebble's SingleDelete, which cancels only the latest write, so the older version would
+	// reappear.
 	if seen {
 		err = errors.Join(err, b.Delete(key, nil))
 	}
@@ -141,8 +143,8 @@ func (s *Salvage) merge(kind pebble.InternalKeyKind, seq pebble.SeqNum, key, val
 
 // Replay applies a change from the replication log on top of the data that Read copied.
 //
-// Replaying a change that the damaged store had already applied sets its keys back to older values. That is safe as
-// long as the caller also replays every later change that the store had applied.
+// If the damaged store had already applied c, replaying c can overwrite newer values. To restore those values, the
+// caller must also replay every later change that the store had applied.
 func (s *Salvage) Replay(c *change.Change) error {
 	var b pebble.Batch
 	if err := Encode(c, &b); err != nil {
@@ -155,7 +157,8 @@ func (s *Salvage) Replay(c *change.Change) error {
 // Finish completes the new database. It applies the range deletions that Read and Replay collected, and writes the
 // metadata of a standalone database.
 //
-// The next Open reports an unclean shutdown, because the salvaged messages may already have been delivered.
+// The next Open reports an unclean shutdown. This tells the core that, as after a crash, some messages may have been
+// delivered even though they have no delivery record.
 func (s *Salvage) Finish() error {
 	err := s.readMetadata(keyTerm, func(v []byte) error {
 		term, err := decodeNumber(v, "term record", termVersion)

@@ -121,8 +121,8 @@ func (w *simulation) checkSyncAll(by *Store, seq uint64) {
 	w.count("SyncAll acknowledgements")
 	set := w.trimSet(by)
 	if !w.sim.SmallLog && len(set) < nodes {
-		// Every broker should be back in the trim set by now. Runs with a small log are exempt, because there one lost
-		// progress report is enough to remove a broker from the set.
+		// Every broker should be back in the trim set by now. Runs with a small log are exempt: in those runs, a single
+		// lost progress report can remove a broker from the set.
 		w.report("SyncAll: trim set %q is incomplete long after the last fault", set)
 	}
 	for _, n := range w.nodes {

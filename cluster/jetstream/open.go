@@ -421,9 +421,9 @@ func (l *Log) MoveLeader(ctx context.Context, from string) error {
 	return nil
 }
 
-// leaderMoved reports whether another server has replaced the named one as the log leader, and accepts records.
+// leaderMoved reports whether the log has a new leader that accepts records. The from argument names the old leader.
 //
-// It uses a short timeout, because requests get no response while there is no leader.
+// The check uses a short timeout, because requests get no response while there is no leader.
 func (l *Log) leaderMoved(ctx context.Context, from string) bool {
 	ctx, cancel := context.WithTimeout(ctx, moveTryWait)
 	defer cancel()

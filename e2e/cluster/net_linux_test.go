@@ -58,8 +58,8 @@ func newLAN(t *testing.T, n int) *lan {
 	return l
 }
 
-// removeStale removes the network namespaces and bridges that killed test runs have left behind. They use the same IP
-// addresses as the new network.
+// removeStale removes network namespaces and bridges left behind by interrupted test runs. Their IP addresses would
+// conflict with those of the new network.
 func (l *lan) removeStale() {
 	names, err := filepath.Glob("/run/netns/lq*")
 	if err != nil {

@@ -9,8 +9,8 @@ import (
 )
 
 const (
-	// memoryUser is the user name under which admin requests are charged to the client memory budget. Together, they
-	// may therefore use only as much memory as a single user.
+	// memoryUser is the user name under which admin requests are charged to the client memory budget. Because all admin
+	// requests share this name, their total memory is limited like that of a single user.
 	memoryUser = "(admin API)"
 	// bodyCopies is how many copies of a request or response body exist while it is decoded or encoded.
 	bodyCopies = 3
@@ -38,8 +38,8 @@ func (c *chargedWriter) reserve(r *http.Request, maxBody int64) error {
 	if r.ContentLength >= 0 {
 		maxBody = min(maxBody, r.ContentLength)
 	} else {
-		// The body's size is unknown, so reserve memory for only a small body. It may turn out to be larger, but at most
-		// maxLargeBodies such requests run at once.
+		// The body's size is unknown, so assume that it is small. The risk of reserving too little is limited, because
+		// at most maxLargeBodies requests of unknown size run at once.
 		maxBody = min(maxBody, maxSettingsBytes)
 	}
 	if c.account.Reserve(r.Context(), bodyCopies*int(maxBody)) != nil {

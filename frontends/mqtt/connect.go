@@ -73,8 +73,8 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 		return wire.Errorf(wire.BadAuthentication, "enhanced authentication is not supported")
 	}
 	principal, err := c.Login(in.User, in.Password, in.ClientID)
-	// The credentials could not be checked in time. Report that the server is unavailable, so that the client tries
-	// again. It might give up if told that its password is wrong.
+	// If the credentials could not be checked in time, report a temporary error so that the client tries again. A
+	// client that is told its password is wrong might give up.
 	if errors.Is(err, plugins.ErrBusy) {
 		return wire.Errorf(wire.ServerBusy, "too many logins are waiting")
 	} else if isAny(err, plugins.ErrUnavailable, context.Canceled, context.DeadlineExceeded) {
@@ -117,8 +117,8 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 	if err != nil {
 		store.registry.release(c.claim)
 		c.claim = nil
-		// A session's will and expiry timers do nothing while its client ID is locked. One may have fired during this
-		// login attempt, so schedule the check again.
+		// The session's will timer or expiry timer may have fired while this login had the client ID locked. A timer
+		// does nothing in that case, so schedule its check again.
 		store.recheck(c.session.key, 0)
 	}
 	return err

@@ -168,8 +168,8 @@ func (s *source) appendLocked(b *[]byte, d *core.Delivery, now int64) bool {
 		c.outbound.shrink(bridgeWindow)
 	}
 	flow := inFlight{source: s, receipt: d.Receipt, qos: p.QoS, persistent: c.session.persistent && s.kind == sourceReliable}
-	// If this QoS 2 message was sent before, the client may still hold its packet ID, and only a PUBREL frees it. The
-	// client therefore needs a PUBREL even if the message is discarded below.
+	// If this QoS 2 message was sent before, the client may still consider the packet ID to be in use. Only a PUBREL
+	// frees the ID, so a PUBREL is needed even if the message is discarded below.
 	needsPubrel := p.QoS == 2 && d.Redelivered && flow.persistent
 	if send && p.QoS > 0 || needsPubrel {
 		if p.ID, p.Dup = c.outbound.assignID(d.Seq, s.kind == sourceShared), d.Redelivered; p.ID == 0 {
@@ -224,8 +224,8 @@ func (s *source) applySubscriptionsLocked(p *outgoing, d *core.Delivery) {
 			p.QoS = min(p.QoS, c.subs.leftoverQoS())
 		}
 	} else if subs := c.subs.match(p.Topic, &s.matches); len(subs) > 0 {
-		// The client may have lowered its subscription to QoS 0 after this message was queued. Do not let that lower
-		// the message's QoS below 1.
+		// Deliver a QoS 1 or 2 message with at least QoS 1, even if the client changed its subscription to QoS 0 after
+		// the message was queued.
 		granted := byte(1)
 		for _, sub := range subs {
 			if !c.session.skipsOwn(sub, &d.Stored) {
@@ -243,8 +243,8 @@ func (s *source) applySubscriptionsLocked(p *outgoing, d *core.Delivery) {
 
 // admit reports whether the ACL and mqtt.deny_subscribe allow a delivery.
 //
-// Package push can drop denied messages itself (the DiscardDenied option), but MQTT cannot use that. If a denied QoS 2
-// message was sent earlier, the client may still need a PUBREL to free its packet ID.
+// MQTT does not use the DiscardDenied option of package push, because the frontend must see denied messages. If a
+// denied QoS 2 message was sent earlier, the client may still need a PUBREL to free the packet ID.
 func (s *source) admit(d *core.Delivery) bool {
 	if s.kind == sourceShared && !s.shared.isGroup() {
 		return true // a $queue subscription is governed by the ACL's queue rules, not its topic rules

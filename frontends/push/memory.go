@@ -38,9 +38,11 @@ func (c *Conn) evict() {
 	}
 }
 
-// batchMemory reserves memory for a consumer's next batch. The reservation starts before the messages are leased, and
-// ends when they are in the write buffer. A large message with many subscribers is therefore copied only as fast as the
-// subscribers read it.
+// batchMemory reserves memory for a consumer's next batch, from before the messages are leased until they are in the
+// write buffer.
+//
+// Each subscriber needs its own copy of a message, so one large message with many subscribers could exhaust memory. To
+// prevent this, a consumer that cannot get a reservation waits until memory is freed.
 type batchMemory struct {
 	size     int // bytes in the batch so far
 	reserved int // bytes charged to the account

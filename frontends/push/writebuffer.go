@@ -22,8 +22,7 @@ const (
 	hurryTimeout = 500 * time.Millisecond
 )
 
-// writeBuffer holds a connection's unsent output. While the connection is idle, it holds no buffer memory and runs no
-// goroutine for writing.
+// writeBuffer holds a connection's unsent output. An idle connection has no buffer memory and no writer goroutine.
 type writeBuffer struct {
 	buf      *[]byte // borrowed from Server.buffers, or nil
 	queued   int64   // total bytes accepted by WriteLocked

@@ -31,8 +31,8 @@ func (req *request) grantBytes(n int64) bool {
 	return true
 }
 
-// largeResponse is a response body whose size counts toward maxBufferedBytes until it is closed. The fasthttp server
-// closes it after writing it, whether or not the write succeeded.
+// largeResponse is a response body that counts toward maxBufferedBytes until Close is called. The fasthttp server calls
+// Close after writing the body, even if the write failed.
 type largeResponse struct {
 	bytes.Reader
 	buffered *atomic.Int64

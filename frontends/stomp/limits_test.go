@@ -101,8 +101,8 @@ func TestHundredsOfSelectors(t *testing.T) {
 			}
 		}
 		if err == nil && i < 5 {
-			// The broker checks the selector limit only when a subscription starts to receive, which is after its
-			// RECEIPT. The ERROR can therefore come late, so keep subscribing.
+			// The ERROR for too many selectors can arrive after the subscription's RECEIPT, because the broker checks
+			// the limit only when delivery starts. Keep subscribing until the ERROR arrives.
 			continue
 		}
 		if err == nil || !strings.Contains(err.Error(), "Too many selectors") {

@@ -62,8 +62,8 @@ func (c *conn) reserveReply(r reply) uint64 {
 	return c.replies.add(r)
 }
 
-// completeReply records the result of the frame for which reserveReply returned ticket. The argument f is the error, or
-// nil on success. It is safe to call completeReply from a core callback.
+// completeReply records the result of a client frame: f is the error, or nil on success. The ticket is the position
+// that reserveReply returned. It is safe to call completeReply from a core callback.
 func (c *conn) completeReply(ticket uint64, f *fault) {
 	c.Lock()
 	defer c.Unlock()

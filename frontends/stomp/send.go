@@ -52,8 +52,8 @@ func (c *conn) send(f *frame.Frame) *fault {
 	return nil
 }
 
-// dropReply reports whether a failed SEND to a temporary reply queue should be dropped silently. That is the case if
-// the queue is deleted or full, and the drop is then counted.
+// dropReply reports whether to ignore the failure of a SEND to a temporary reply queue. If the queue is deleted or
+// full, dropReply counts the message as discarded and returns true.
 //
 // The reply queue belongs to the requester. An ERROR would disconnect the responder for a problem that the requester
 // caused.

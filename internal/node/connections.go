@@ -61,8 +61,9 @@ func (r *connRegistry) track(p *plugin, c plugins.Conn) (untrack func(), err err
 		r.onFull(p.name, info)
 		return nil, fmt.Errorf("%w: the broker's max_connections limit is %d", core.ErrQuota, r.limit)
 	}
-	// A concurrent reload may revoke the client's credentials, so check them only after adding the entry. This check
-	// catches an earlier reload. A later reload finds the entry and closes the connection.
+	// A configuration reload may be revoking the client's credentials right now. Checking them after adding the entry
+	// covers both orders: if the reload came first, this check fails; if the reload comes later, it finds the entry and
+	// closes the connection.
 	if err := e.checkCredentials(info.Principal); err != nil {
 		e.remove()
 		return nil, err

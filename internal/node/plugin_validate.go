@@ -72,8 +72,8 @@ func checkPluginName(name string) error {
 //   - It has no role, such as Frontend or Authenticator.
 //   - It almost implements a plugin interface, but a method is missing or has the wrong signature.
 //
-// The node finds hooks by type assertion, so it would otherwise ignore the faulty hook silently. If it ignored an
-// authenticator, it would admit every client.
+// The node finds hooks by type assertion, so without this check a faulty hook would be silently ignored. If that hook
+// were an authenticator, the node would admit every client.
 func checkPluginMethods(p plugins.Plugin) error {
 	roles := []reflect.Type{
 		reflect.TypeFor[plugins.Frontend](), reflect.TypeFor[plugins.Authenticator](), reflect.TypeFor[plugins.Runner](),
@@ -102,8 +102,8 @@ func checkPluginMethods(p plugins.Plugin) error {
 	return nil
 }
 
-// checkComplete returns an error if type t seems meant to implement the interface but does not. One matching method
-// name counts as a sign of that intent. The usual causes are a missing method or a wrong signature.
+// checkComplete returns an error if type t has a method with the same name as one of iface's, but does not implement
+// iface. The plugin's author has probably left out a method or used a wrong signature.
 func checkComplete(t, iface reflect.Type) error {
 	if t.Implements(iface) {
 		return nil

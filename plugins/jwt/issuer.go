@@ -55,8 +55,8 @@ func newIssuer(c Config, log *slog.Logger) *issuer {
 	return i
 }
 
-// key returns the public key that verifies the token. If the cached key set is old or lacks that key, it is reloaded
-// first.
+// key returns the public key that verifies the token. It first reloads the cached key set if the set is old or lacks
+// that key.
 func (i *issuer) key(ctx context.Context, token *jwt.Token) (any, error) {
 	set := i.keys.Load()
 	age := time.Since(set.loaded)

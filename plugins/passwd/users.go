@@ -148,8 +148,8 @@ func (u *Users) hashMemory(name string) int64 {
 	return int64(argon.memory)
 }
 
-// keepUnchanged carries accounts over from the previous version of the password file. If a user's password hash is
-// unchanged, u reuses the existing account object. Call it before other goroutines can see u.
+// keepUnchanged preserves cached logins when the password file is reloaded. For each user whose password hash is
+// unchanged, u reuses the old account object. Call keepUnchanged before other goroutines can see u.
 func (u *Users) keepUnchanged(old *Users) {
 	for name, a := range u.accounts {
 		if previous := old.accounts[name]; previous != nil && previous.text == a.text {
