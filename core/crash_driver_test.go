@@ -134,6 +134,7 @@ func newDriverQueues(rng *rand.Rand) []*driverQueue {
 	}
 	dead := func(c core.QueueConfig, dlq string) core.QueueConfig {
 		c.Redelivery = core.Redelivery{DeadLetterQueue: dlq, ClientTarget: dlq, MaxReceives: 1 + rng.IntN(4), InitialDelay: pick(rng, 0, 2*time.Second), Multiplier: 2}
+		c.Redelivery.AfterTimeout = pick(rng, false, true)
 		c.ExpiredToDLQ = rng.IntN(2) == 0
 		return c
 	}

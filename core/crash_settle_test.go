@@ -158,7 +158,7 @@ func (w *crashDriver) checkSettled(y *driverQueue, s *settling, at int64, durabl
 		}
 	case core.SettleExtend:
 		h.deadline, h.ended = at+s.delay.Milliseconds(), false
-		if st.Receives == h.receipt.Receives {
+		if st.Receives == h.receipt.Receives && y.cfg.Redelivery.AfterTimeout {
 			h.deadline += backoff(&y.cfg.Redelivery, st.Failures)
 		}
 		if stored && st.Receives == h.receipt.Receives && st.VisibleAt != h.deadline {

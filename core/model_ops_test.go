@@ -69,6 +69,7 @@ func (r *modelRun) config(t *rapid.T, kind core.QueueKind) core.QueueConfig {
 		p.ClientTarget = p.DeadLetterQueue
 		p.InitialDelay = rapid.SampledFrom([]time.Duration{0, 500 * time.Millisecond, 1500 * time.Millisecond}).Draw(t, "initial delay")
 		p.Multiplier = rapid.SampledFrom([]float64{0, 3}).Draw(t, "multiplier")
+		p.AfterTimeout = rapid.Bool().Draw(t, "backoff after timeout")
 		cfg.ExpiredToDLQ = rapid.Bool().Draw(t, "expired to dlq")
 	}
 	if rapid.IntRange(0, 3).Draw(t, "marks") == 0 {

@@ -161,7 +161,7 @@ func (r *modelRun) settled(x mReceipt, s *core.Settlement, now int64) {
 		return
 	}
 	until := now + s.Delay.Milliseconds()
-	if s.Action == core.SettleExtend {
+	if s.Action == core.SettleExtend && m.q.cfg().Redelivery.AfterTimeout {
 		until += backoff(&m.q.cfg().Redelivery, m.state.Failures)
 	}
 	m.requeue(until)

@@ -6,6 +6,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"sync"
 	"testing"
@@ -183,8 +184,8 @@ func TestConfiguredDenyStatementDoesNotPreventStartup(t *testing.T) {
 	wantError(t, reloadPolicies(t, n, "[{match: q, "+deny+"}]"), "Deny statements are not enforced")
 }
 
-// BenchmarkPolicies cycles through many queues. On each visit, it sends, receives and deletes one message. Every queue
-// matches two policies.
+// BenchmarkPolicies reports the CPU time of a broker with 100 policies, divided by that of a broker with none. The
+// brokers take turns to send, receive and delete one message on each of their queues. Every queue matches two policies.
 func BenchmarkPolicies(b *testing.B) {
 	const workers = 50
 	queues := 100_000
@@ -209,21 +210,26 @@ func BenchmarkPolicies(b *testing.B) {
 		policies = append(policies, fmt.Sprintf(`{match: "app%d.>", max_messages: 1000, dead_letter: {queue: DLQ, max_receives: 7}}`, i))
 	}
 	policies = append(policies, `{match: ">", retention: 7d}`)
-	for _, count := range []int{0, 100} {
-		ctx := b.Context()
+	ctx := b.Context()
+	var clients [2]*core.Client
+	for i, count := range []int{0, 100} {
 		n, err := broker.Run(ctx, broker.WithLogger(slog.New(slog.DiscardHandler)), broker.Set("policies", "["+strings.Join(policies[:count], ",")+"]"))
 		if err != nil {
 			b.Fatal(err)
 		}
-		c := n.Client()
+		defer n.Close()
+		clients[i] = n.Client()
 		forEach(b, queues, func(queue string) error {
-			_, _, err := c.Declare(ctx, queue, core.DefaultQueueConfig(core.KindStandard))
+			_, _, err := clients[i].Declare(ctx, queue, core.DefaultQueueConfig(core.KindStandard))
 			return err
 		})
-		b.Run(fmt.Sprint("policies=", count), func(b *testing.B) {
-			b.ReportAllocs()
-			defer reportCPU(b)()
-			forEach(b, b.N, func(queue string) error {
+	}
+	var seconds [2]float64
+	for b.Loop() {
+		for _, i := range []int{0, 1, 1, 0} {
+			runtime.GC()
+			c, start := clients[i], cpuSeconds(b)
+			forEach(b, queues, func(queue string) error {
 				if _, err := c.Publish(ctx, queue, []core.Message{{Body: make([]byte, 256)}}, nil); err != nil {
 					return err
 				}
@@ -234,29 +240,23 @@ func BenchmarkPolicies(b *testing.B) {
 				_, err = c.Settle(ctx, queue, []core.Settlement{{Receipt: got[0].Receipt, Action: core.SettleDelete}}, nil)
 				return err
 			})
-		})
-		if err := n.Close(); err != nil {
-			b.Fatal(err)
+			seconds[i] += cpuSeconds(b) - start
 		}
 	}
+	b.ReportMetric(seconds[1]/seconds[0], "cpu-ratio")
 }
 
-// reportCPU starts measuring the process's CPU time, which it reads from /proc. The returned function reports the CPU
-// time used per message since then.
-func reportCPU(b *testing.B) func() {
+// cpuSeconds returns the CPU time that the process has used. It skips the benchmark on systems without /proc.
+func cpuSeconds(b *testing.B) float64 {
 	self, err := procfs.Self()
 	if err != nil {
-		return func() {}
+		b.Skip(err)
 	}
-	seconds := func() float64 {
-		stat, err := self.Stat()
-		if err != nil {
-			b.Fatal(err)
-		}
-		return stat.CPUTime()
+	stat, err := self.Stat()
+	if err != nil {
+		b.Fatal(err)
 	}
-	start := seconds()
-	return func() { b.ReportMetric((seconds()-start)*1e9/float64(b.N), "cpu-ns/msg") }
+	return stat.CPUTime()
 }
 
 func TestPolicyWithEmptyDeadLetterQueueIsRejected(t *testing.T) {
