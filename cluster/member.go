@@ -118,6 +118,7 @@ type Member struct {
 
 	failoverAt      atomic.Int64  // when this node will try to take over, according to Member.clock
 	validAt         atomic.Int64  // arrival time of the last valid record
+	suspected       atomic.Uint32 // epoch whose primary has probably crashed, or 0
 	deadlineChanged chan struct{} // signals that failoverAt may have moved to an earlier time; capacity 1
 	lease           atomic.Pointer[Lease]
 	handover        chan handover
@@ -193,6 +194,14 @@ func New(o Options) (*Member, error) {
 func (m *Member) LeaseValid() bool {
 	l := m.lease.Load()
 	return l != nil && l.Valid()
+}
+
+// SuspectPrimary tells a standby that the primary of the given epoch has probably crashed. While that epoch is the
+// current one, the standby takes over after a much shorter silence. Epoch 0 withdraws the hint.
+//
+// A false hint can cause a needless failover, but is never unsafe. SuspectPrimary does not block.
+func (m *Member) SuspectPrimary(epoch uint32) {
+	m.suspected.Store(epoch)
 }
 
 // SinceLastRecord returns the time since the last valid record. If it exceeds the lease duration, there is no
