@@ -72,7 +72,7 @@ func (r *Replica) Ready() (string, error) {
 	for _, l := range st.Log.Replicas {
 		detail += fmt.Sprintf("; log replica %s is %s", l.Name, l.State)
 	}
-	if role != peers.RolePrimary && r.opts.NATS == "" && !slices.Contains(st.Log.Replicas, LogReplica{r.opts.Node, jetstream.ReplicaCurrent}) {
+	if role != peers.RolePrimary && r.opts.embeddedLog() && !slices.Contains(st.Log.Replicas, LogReplica{r.opts.Node, jetstream.ReplicaCurrent}) {
 		return "", fmt.Errorf("this node's log replica is not current (%s)", detail)
 	}
 	return fmt.Sprintf("%s; node failures tolerated: %d", detail, st.FailuresTolerated), nil

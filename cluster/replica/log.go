@@ -34,7 +34,7 @@ type logClient struct {
 	system  *nats.Conn                       // connection to the NATS system account; may be nil
 	server  atomic.Pointer[jetstream.Server] // nil until started; always nil with external NATS servers
 	routes  []string                         // addresses of the server's peers; after startup, only updateRoutes uses it
-	current atomic.Pointer[jetstream.Log]    // nil until opened
+	current atomic.Pointer[openedLog]        // nil until opened
 }
 
 // startServer starts the embedded NATS server and connects to it. The metadata must already list the log members.
@@ -104,7 +104,7 @@ func (l *logClient) updateRoutes() {
 
 // newestGeneration returns the highest generation known to the log servers or to this node.
 func (l *logClient) newestGeneration(ctx context.Context) (uint32, error) {
-	found, err := jetstream.Generations(ctx, l.conn, l.opts.Cluster)
+	found, err := l.backend().generations(ctx)
 	return slices.Max(append(found, l.meta.get().Generation)), err
 }
 
@@ -125,27 +125,18 @@ func (l *logClient) open(ctx context.Context, storeGeneration uint32) error {
 	if err != nil {
 		return fmt.Errorf("open log: %w", err)
 	}
-	o := jetstream.Options{
-		Conn: l.conn, System: l.system, Server: l.server.Load(), Name: l.opts.Cluster,
-		Generation: max(newest, storeGeneration), ReplaceEarlier: storeGeneration > newest, MaxBytes: l.opts.LogSize,
-		AllowUnsynced: l.opts.AllowUnsyncedLog, AckTimeout: l.opts.Lease, Logger: l.opts.Logger,
-	}
-	for _, member := range l.meta.get().Log {
-		if member.Witness && o.Server != nil {
-			o.Prefer = member.Node
-		}
-	}
-	log, err := jetstream.Open(ctx, o)
+	generation := max(newest, storeGeneration)
+	log, err := l.backend().open(ctx, generation, storeGeneration > newest)
 	if err != nil {
 		return fmt.Errorf("open log: %w", err)
 	}
-	if o.Generation > l.meta.get().Generation {
-		if err := l.meta.update(func(md *metadata) { md.Generation = o.Generation }); err != nil {
+	if generation > l.meta.get().Generation {
+		if err := l.meta.update(func(md *metadata) { md.Generation = generation }); err != nil {
 			return errors.Join(err, log.Close())
 		}
 	}
-	previous := l.current.Swap(log)
-	l.opts.Logger.Info("log is open", "generation", o.Generation, "durability", log.Durability().String())
+	previous := l.current.Swap(&openedLog{log})
+	l.opts.Logger.Info("log is open", "generation", generation, "durability", log.Durability().String())
 	if previous != nil {
 		return previous.Close()
 	}

@@ -47,7 +47,7 @@ func startMembership(o *Options, id *identity.Identity, meta *metadataFile, rela
 	if !o.Witness {
 		self.Relay, self.Roles = o.advertised(relayAddr).String(), append(self.Roles, roleBroker)
 	}
-	if o.NATS == "" {
+	if o.embeddedLog() {
 		self.Route, self.Roles = o.advertised(o.LogAddr).String(), append(self.Roles, gossip.RoleLog)
 	}
 	options := gossip.Options{ID: meta.get().ID, Cluster: o.Cluster, Bind: o.GossipAddr, Seeds: o.Join, Logger: o.Logger, Node: self}

@@ -108,6 +108,9 @@ type Store interface {
 	Err() error
 }
 
+// embeddedLog reports whether the cluster's own nodes store the log.
+func (o *Options) embeddedLog() bool { return o.NATS == "" }
+
 func (o *Options) async() bool { return o.Sync == "async" }
 
 // advertised converts a socket's bound address to the address at which peers can reach it.

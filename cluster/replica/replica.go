@@ -83,7 +83,7 @@ func New(ctx context.Context, o Options) (_ *Replica, err error) {
 		return nil, err
 	}
 	r.log = &logClient{opts: &o, meta: r.meta}
-	if o.NATS == "" {
+	if o.embeddedLog() {
 		r.log.checkDiskSpace()
 	}
 	return r, nil
@@ -252,7 +252,7 @@ func (r *Replica) follow(ctx context.Context) error {
 		r.logger.Warn(asyncWarning)
 	}
 	member, err := cluster.New(cluster.Options{
-		Node: o.Node, Rank: r.meta.get().rank(), Log: r.log.current.Load(), Store: store, Sync: mode,
+		Node: o.Node, Rank: r.meta.get().rank(), Log: r.log.current.Load().backendLog, Store: store, Sync: mode,
 		Lease: o.Lease, OnEpoch: r.members.observeEpoch, Logger: r.logger,
 		TrimAfter: o.TrimAfter, Broadcast: r.peers.Load().Broadcast, Pinned: r.peerServer.Pinned,
 		OnFull: o.Storage.SetLogFull, Degraded: o.Storage.DiskFull,

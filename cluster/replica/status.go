@@ -137,7 +137,7 @@ func (r *Replica) logReplicas() (list []LogReplica) {
 	names, unlisted := r.meta.get().logMembers(), jetstream.ReplicaOffline
 	if states == nil {
 		unlisted = jetstream.ReplicaUnknown
-	} else if r.opts.NATS != "" {
+	} else if !r.opts.embeddedLog() {
 		names = slices.Sorted(maps.Keys(states))
 	}
 	for _, name := range names {
@@ -181,7 +181,7 @@ func (r *Replica) localStatus() peers.Status {
 	s.RelayState, _ = r.relayState()
 	s.Degraded = r.fault(s.Role)
 	s.Faulty, s.StoreState = s.Degraded != "", r.storeState()
-	s.LogFaulty = r.opts.NATS == "" && r.logWarning() != ""
+	s.LogFaulty = r.opts.embeddedLog() && r.logWarning() != ""
 	if err := r.members.gossip.Conflict(); err != nil && s.Degraded == "" {
 		s.Degraded = err.Error()
 	}
@@ -203,7 +203,7 @@ func (r *Replica) logWarning() string {
 		return problem
 	}
 	alive := r.members.alive()
-	if r.opts.NATS == "" && r.meta.get().Log == nil {
+	if r.opts.embeddedLog() && r.meta.get().Log == nil {
 		slices.Sort(alive)
 		return fmt.Sprintf("waiting for all %d nodes, which a node's first start requires; found %s", logMemberCount, strings.Join(alive, ", "))
 	}
