@@ -9,6 +9,8 @@
 // carries the client's address, the standby's address and, in a TLV of type 0xE0, the listener name, such as
 // "stomp". All further bytes are copied unchanged, so client TLS terminates at the frontend.
 //
+// Each standby also keeps one idle connection with the listener name "_watch"; see [Forwarder.Watch].
+//
 // # Invariants
 //
 //   - A Receiver accepts PROXY headers only from peers with a cluster certificate. An invalid header closes the
@@ -25,8 +27,8 @@
 // # Concurrency
 //
 // All methods are safe for concurrent use. Each Serve waits for the goroutines that it starts: two per
-// Forwarder connection and one per Receiver handshake. The caller of Accept owns the connections from a
-// Receiver's listener.
+// Forwarder connection and one per Receiver handshake or watch connection. The caller of Accept owns the
+// connections from a Receiver's listener.
 //
 // # Lock order
 //

@@ -155,16 +155,24 @@ func (f *Forwarder) Counts() ForwarderCounts {
 // frontend gets the connections. Serve may run concurrently for different names.
 //
 // When ctx ends, Serve closes ln and its connections and returns nil. It returns an error only if it fails before that.
+// If ln belongs to a [Socket], clients that are still waiting for a primary stay connected and go to the socket's next
+// listener. A standby that is promoted therefore serves them itself.
 func (f *Forwarder) Serve(ctx context.Context, listener string, ln net.Listener) error {
 	if err := checkName(listener); err != nil {
 		_ = ln.Close()
 		return err
 	}
-	return serve(ctx, ln, f.log, func(ctx context.Context, client net.Conn) {
-		defer func() { _ = client.Close() }()
-		ctx, cancel := context.WithCancel(ctx)
-		defer cancel()
+	return serve(ctx, ln, f.log, func(serving context.Context, client net.Conn) {
 		p := &pair{client: client}
+		defer func() {
+			if shared, ok := ln.(*socketListener); ok && p.link == nil && serving.Err() != nil {
+				shared.socket.requeue(client)
+			} else {
+				_ = client.Close()
+			}
+		}()
+		ctx, cancel := context.WithCancel(serving)
+		defer cancel()
 		if f.slots.Admit(&p.slot, client.RemoteAddr(), evictFunc(cancel)) != nil {
 			f.refused.Add(1)
 			return
@@ -187,8 +195,11 @@ func (f *Forwarder) handle(ctx context.Context, listener string, p *pair) {
 	}
 	link, e, err := f.connect(ctx, proxyHeader)
 	if err != nil {
+		if ctx.Err() != nil {
+			return
+		}
 		f.unserved.Add(1)
-		if ctx.Err() == nil && f.warn.allow() {
+		if f.warn.allow() {
 			f.log.Warn("cannot reach the primary, closing client connection", "listener", listener, "client", client.RemoteAddr(), "error", err)
 		}
 		return
@@ -211,8 +222,7 @@ func (f *Forwarder) handle(ctx context.Context, listener string, p *pair) {
 // Dial opens a connection from this node to the named listener on the primary. The connection is closed when the
 // primary changes.
 func (f *Forwarder) Dial(ctx context.Context, listener string) (net.Conn, error) {
-	self := netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), 0)
-	proxyHeader, err := header{client: self, standby: self, listener: listener}.append(nil)
+	proxyHeader, err := localHeader(listener)
 	if err != nil {
 		return nil, err
 	}
@@ -221,6 +231,12 @@ func (f *Forwarder) Dial(ctx context.Context, listener string) (net.Conn, error)
 		return nil, err
 	}
 	return &dialedConn{Conn: link, stopWatching: context.AfterFunc(e.ended, func() { _ = link.NetConn().Close() })}, nil
+}
+
+// localHeader returns the PROXY header for a connection that this node opens on its own behalf.
+func localHeader(listener string) ([]byte, error) {
+	self := netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), 0)
+	return header{client: self, standby: self, listener: listener}.append(nil)
 }
 
 // dialedConn is a connection returned by Dial.

@@ -105,7 +105,17 @@ func (r *Receiver) Serve(ctx context.Context, ln net.Listener) error {
 		r.mu.Lock()
 		r.sockets[s] = struct{}{}
 		r.mu.Unlock()
-		err := r.handshake(ctx, s)
+		link, h, err := r.handshake(ctx, s)
+		if err == nil && h.listener == watchListener {
+			r.handshakes.Release(&slot)
+			r.untrack(s) // this connection belongs to no client
+			serveWatch(ctx, link)
+			_ = s.Close()
+			return
+		}
+		if err == nil {
+			err = r.dispatch(ctx, s, link, h)
+		}
 		r.handshakes.Release(&slot)
 		if err == nil {
 			return
@@ -125,26 +135,28 @@ func (r *Receiver) untrack(s *socket) {
 	delete(r.sockets, s)
 }
 
-// handshake authenticates the peer, reads the header and passes the connection to the listener named in it.
-func (r *Receiver) handshake(ctx context.Context, s *socket) error {
+// handshake authenticates the peer and reads the header.
+func (r *Receiver) handshake(ctx context.Context, s *socket) (*tls.Conn, header, error) {
 	if err := s.SetDeadline(time.Now().Add(r.o.HandshakeTimeout)); err != nil {
-		return err
+		return nil, header{}, err
 	}
 	defer context.AfterFunc(ctx, func() { _ = s.Close() })()
 	link := tls.Server(s, r.tls)
 	if err := link.HandshakeContext(ctx); err != nil {
-		return err
+		return nil, header{}, err
 	}
 	if err := checkALPN(link); err != nil {
-		return err
+		return nil, header{}, err
 	}
 	h, err := readHeader(link)
 	if err != nil {
-		return err
+		return nil, header{}, err
 	}
-	if err := s.SetDeadline(time.Time{}); err != nil {
-		return err
-	}
+	return link, h, s.SetDeadline(time.Time{})
+}
+
+// dispatch passes a client's connection to the listener that the header names.
+func (r *Receiver) dispatch(ctx context.Context, s *socket, link *tls.Conn, h header) error {
 	r.mu.Lock()
 	l := r.listeners[h.listener]
 	r.mu.Unlock()

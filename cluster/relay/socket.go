@@ -15,6 +15,9 @@ type Socket struct {
 	closed   chan struct{}
 	once     sync.Once
 	done     chan struct{} // closed when the accept loop has exited
+
+	mu       sync.Mutex // keeps requeue from starting a goroutine after the socket is closed
+	requeued sync.WaitGroup
 }
 
 type acceptResult struct {
@@ -35,21 +38,45 @@ func (s *Socket) accept() {
 	defer close(s.done)
 	for {
 		c, err := s.ln.Accept()
-		select {
-		case s.accepted <- acceptResult{c, err}:
-		case <-s.closed:
-			if c != nil {
-				_ = c.Close()
-			}
+		if !s.offer(c, err) {
 			return
 		}
+	}
+}
+
+// offer waits for a listener to take the result of an Accept call. If the socket is closed first, offer closes the
+// connection and returns false.
+func (s *Socket) offer(c net.Conn, err error) bool {
+	select {
+	case s.accepted <- acceptResult{c, err}:
+		return true
+	case <-s.closed:
+		if c != nil {
+			_ = c.Close()
+		}
+		return false
+	}
+}
+
+// requeue returns an accepted connection to the socket. Nothing may have been read from the connection.
+func (s *Socket) requeue(c net.Conn) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	select {
+	case <-s.closed:
+		_ = c.Close()
+	default:
+		s.requeued.Go(func() { s.offer(c, nil) })
 	}
 }
 
 // Close unbinds the socket and unblocks Accept on its listeners. It may be called more than once.
 func (s *Socket) Close() {
 	s.once.Do(func() {
+		s.mu.Lock()
 		close(s.closed)
+		s.mu.Unlock()
+		s.requeued.Wait()
 		_ = s.ln.Close()
 		<-s.done
 	})

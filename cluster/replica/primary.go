@@ -49,11 +49,6 @@ func (r *Replica) serveTerm(ctx context.Context, lease *cluster.Lease) error {
 	var receiving sync.WaitGroup
 	defer receiving.Wait()
 	defer stop()
-	receiving.Go(func() {
-		if err := receiver.Serve(relayCtx, r.relay.inbound.Listener(nil)); err != nil {
-			r.logger.Error("relay listener failed", "error", err)
-		}
-	})
 	admin, err := receiver.Listen(adminListener)
 	if err == nil {
 		err = term.Start(receiver.Listen)
@@ -61,6 +56,12 @@ func (r *Replica) serveTerm(ctx context.Context, lease *cluster.Lease) error {
 	if err != nil {
 		return term.Stop(err, false)
 	}
+	// Other standbys are already connecting. Their clients would be rejected if they arrived before the listeners exist.
+	receiving.Go(func() {
+		if err := receiver.Serve(relayCtx, r.relay.inbound.Listener(nil)); err != nil {
+			r.logger.Error("relay listener failed", "error", err)
+		}
+	})
 	receiving.Go(func() {
 		if err := r.opts.Host.ServeAdmin(relayCtx, admin); err != nil && relayCtx.Err() == nil {
 			r.logger.Error("admin relay failed", "error", err)

@@ -268,7 +268,10 @@ func (r *Replica) follow(ctx context.Context) error {
 	r.member.Store(member)
 	defer r.member.Store(nil)
 	runCtx, cancel := context.WithCancelCause(ctx)
+	var watcher sync.WaitGroup
+	defer watcher.Wait()
 	defer cancel(nil)
+	watcher.Go(func() { r.relay.forwarder.Watch(runCtx, o.Node, member.SuspectPrimary) })
 	go func() {
 		select {
 		case <-store.Failed():
