@@ -35,7 +35,6 @@ type Gossip struct {
 	timing  timing
 	log     *slog.Logger
 	list    *memberlist.Memberlist
-	ring    *memberlist.Keyring
 	ctx     context.Context // canceled by Leave or Close
 	cancel  context.CancelFunc
 	loops   sync.WaitGroup
@@ -71,10 +70,11 @@ func Start(o Options) (*Gossip, error) {
 		return nil, err
 	}
 	g.node = clone(o.Node)
-	if g.ring, err = newKeyring(o.Keys); err != nil {
+	ring, err := newKeyring(o.Keys)
+	if err != nil {
 		return nil, err
 	}
-	c := o.config(log.New(logWriter{loglimit.New(o.Logger)}, "", 0), g.ring)
+	c := o.config(log.New(logWriter{loglimit.New(o.Logger)}, "", 0), ring)
 	d := &delegate{g}
 	c.Delegate, c.Events, c.Conflict = d, d, d
 	if g.list, err = memberlist.Create(c); err != nil {
@@ -136,29 +136,6 @@ func (g *Gossip) Update(edit func(*Node)) error {
 	default:
 	}
 	return nil
-}
-
-// UseKeys sets the encryption keys. The first key encrypts traffic, and every key can decrypt it.
-//
-// To rotate keys, first append the new key to the list on every node. Then move it to the front on every node.
-//
-// A key that is dropped from the list still decrypts until the node restarts, because memberlist cannot safely remove a
-// key while packets arrive.
-func (g *Gossip) UseKeys(keys [][]byte) error {
-	if len(keys) == 0 || len(g.o.Keys) == 0 {
-		return errors.New("gossip encryption cannot be enabled or disabled without a restart")
-	}
-	for _, k := range keys {
-		if err := memberlist.ValidateKey(k); err != nil {
-			return fmt.Errorf("invalid gossip key of %d bytes: use 16, 24 or 32 bytes", len(k))
-		}
-	}
-	for _, k := range keys {
-		if err := g.ring.AddKey(slices.Clone(k)); err != nil {
-			return err
-		}
-	}
-	return g.ring.UseKey(keys[0])
 }
 
 // Conflict returns an error wrapping ErrConflict while another node has this node's ID or name.

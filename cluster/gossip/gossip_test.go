@@ -289,38 +289,18 @@ func TestDuplicateNameIsAConflict(t *testing.T) {
 
 func TestKeyRotation(t *testing.T) {
 	first, second := bytes.Repeat([]byte{1}, 16), bytes.Repeat([]byte{2}, 32)
-	o := options("a")
-	o.Keys = [][]byte{first}
-	a := start(t, o)
-	o = options("b", address(a))
-	o.Keys = [][]byte{first}
-	b := start(t, o)
-	o = options("c", address(a))
-	o.Keys = [][]byte{second}
-	c := start(t, o)
+	withKeys := func(o Options, keys ...[]byte) *Gossip {
+		o.Keys = keys
+		return start(t, o)
+	}
+	a := withKeys(options("a"), first, second)
+	b := withKeys(options("b", address(a)), second, first)
 	awaitState(t, a, "id-b", Alive)
-	if n, err := c.joinOnce(); n != 0 || err == nil {
-		t.Fatalf("before the key rotation, a node with the new key reached %d seeds with error %v; want none and an error", n, err)
-	}
-	use := func(keys ...[]byte) {
-		for _, g := range []*Gossip{a, b} {
-			if err := g.UseKeys(keys); err != nil {
-				t.Fatal(err)
-			}
-		}
-	}
-	use(first, second)
-	use(second, first)
-	for _, g := range []*Gossip{a, b, c} {
-		await(t, g, "three members alive", func(ms []Member) bool { return alive(ms) == 3 })
-	}
-	for name, keys := range map[string][][]byte{"none": nil, "one of 5 bytes": {second, []byte("short")}} {
-		if err := a.UseKeys(keys); err == nil {
-			t.Errorf("invalid keys were accepted: %s", name)
-		}
-	}
-	if err := start(t, options("d")).UseKeys([][]byte{first}); err == nil {
-		t.Error("an unencrypted node accepted keys at run time")
+	awaitState(t, b, "id-a", Alive)
+
+	rotated := withKeys(options("c"), second)
+	if n, err := withKeys(options("d", address(rotated)), first, second).joinOnce(); n != 0 || err == nil {
+		t.Errorf("a node that uses a retired key reached %d seeds with error %v; want none and an error", n, err)
 	}
 }
 
