@@ -28,6 +28,9 @@ func (k *checker) cluster(c Config) {
 	if !regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9._-]{0,62}[A-Za-z0-9])?$`).MatchString(s.Node) {
 		k.fail("cluster.node", "invalid name %q: use 1-64 letters, digits, dots, hyphens or underscores, starting and ending with a letter or digit", s.Node)
 	}
+	if s.ExtraSecretFile != "" && s.SecretFile == "" {
+		k.fail("cluster.extra_secret_file", "requires cluster.secret_file")
+	}
 	if c.Node.Memory {
 		k.fail("node.memory", "a cluster node must store its state on disk")
 	}

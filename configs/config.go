@@ -96,6 +96,8 @@ type Cluster struct {
 	Advertise    string   `yaml:"advertise" doc:"IP address that other nodes use to reach this node. Required if a cluster listener binds a wildcard address."`
 	SecretFile   string   `yaml:"secret_file" doc:"File containing the shared cluster secret, at least 16 bytes (openssl rand -hex 32). Certificates and keys for traffic between nodes are derived from it. Empty: cluster listeners must be on loopback."`
 
+	ExtraSecretFile string `yaml:"extra_secret_file" doc:"File containing a second cluster secret, which this node accepts from other nodes but does not use itself. Set it to rotate the secret without an outage."`
+
 	NATS               string        `yaml:"nats" doc:"URLs of an external NATS cluster that stores the replication log, such as nats://a:4222,nats://b:4222. Empty: the nodes store the log themselves."`
 	NATSUserFile       string        `yaml:"nats_user_file" doc:"File containing USER:PASSWORD for cluster.nats. Empty: connect without credentials."`
 	NATSSystemUserFile string        `yaml:"nats_system_user_file" doc:"File containing USER:PASSWORD for the NATS system account, used to verify that the servers fsync every write. Empty: skip this check."`

@@ -5,14 +5,16 @@
 // generates a fresh key and issues its own certificate, so nothing needs to be distributed or renewed.
 // Certificates are valid from the year 2000 to 2200, so clock skew does not matter.
 //
-// Anyone with the secret can impersonate any node. The secret must be changed on all nodes at once.
+// Anyone with the secret can impersonate any node.
+//
+// To let operators replace the secret one node at a time, a node can accept extra secrets. It trusts their CAs and
+// decrypts gossip with their keys, but never uses them for its own credentials.
 //
 // An [Identity] is immutable and safe for concurrent use.
 package identity
 
 import (
 	"bytes"
-	"crypto"
 	"crypto/ecdsa"
 	"crypto/ed25519"
 	"crypto/elliptic"
@@ -26,6 +28,7 @@ import (
 	"fmt"
 	"math/big"
 	"os"
+	"slices"
 	"time"
 )
 
@@ -39,8 +42,15 @@ const (
 type Identity struct {
 	authority *x509.CertPool
 	own       tls.Certificate
-	gossip    []byte
-	password  string
+	keys      []keys // one entry per secret, starting with the secret in use
+}
+
+// keys holds everything that is derived from one secret.
+type keys struct {
+	root                  *x509.Certificate
+	signer                ed25519.PrivateKey // private key of root
+	gossip                []byte
+	password, fingerprint string
 }
 
 // ReadSecret reads the secret from a file and trims surrounding white space.
@@ -69,52 +79,64 @@ func ReadSecret(path string) ([]byte, error) {
 	}
 }
 
-// New derives the credentials of a node.
-func New(secret []byte, cluster, node string) (*Identity, error) {
-	if len(secret) < MinSecretBytes {
-		return nil, fmt.Errorf("secret has %d bytes, want at least %d", len(secret), MinSecretBytes)
+// New derives the credentials of a node from secret. The node also accepts peers that use one of the extra secrets.
+// Empty and repeated extra secrets are ignored.
+func New(secret []byte, cluster, node string, extra ...[]byte) (*Identity, error) {
+	id := &Identity{authority: x509.NewCertPool()}
+	for i, s := range append([][]byte{secret}, extra...) {
+		if i > 0 && len(s) == 0 {
+			continue
+		}
+		k, err := deriveKeys(s, cluster)
+		if err != nil {
+			return nil, err
+		}
+		if !slices.ContainsFunc(id.keys, func(known keys) bool { return known.root.Equal(k.root) }) {
+			id.keys = append(id.keys, k)
+			id.authority.AddCert(k.root)
+		}
 	}
-	derive := func(what string, bytes int) ([]byte, error) {
-		return hkdf.Key(sha256.New, secret, []byte("leasemq"), cluster+"\x00"+what, bytes)
-	}
-	seed, err := derive("authority", ed25519.SeedSize)
-	if err != nil {
-		return nil, err
-	}
-	id := &Identity{}
-	if id.gossip, err = derive("gossip", 32); err != nil {
-		return nil, err
-	}
-	password, err := derive("log", 32)
-	if err != nil {
-		return nil, err
-	}
-	id.password = hex.EncodeToString(password)
-	if err := id.issue(ed25519.NewKeyFromSeed(seed), cluster, node); err != nil {
+	if err := id.issue(node); err != nil {
 		return nil, fmt.Errorf("issue certificate for node %s: %w", node, err)
 	}
 	return id, nil
 }
 
-// issue creates the CA certificate and a node certificate signed by it.
-func (id *Identity) issue(authority crypto.Signer, cluster, node string) error {
-	valid := func(c x509.Certificate) *x509.Certificate {
-		c.NotBefore = time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC)
-		c.NotAfter = time.Date(2200, 1, 1, 0, 0, 0, 0, time.UTC)
-		return &c
+func deriveKeys(secret []byte, cluster string) (k keys, err error) {
+	if len(secret) < MinSecretBytes {
+		return k, fmt.Errorf("secret has %d bytes, want at least %d", len(secret), MinSecretBytes)
 	}
-	root := valid(x509.Certificate{
+	derived := map[string][]byte{}
+	for _, purpose := range []string{"authority", "gossip", "log", "fingerprint"} {
+		if derived[purpose], err = hkdf.Key(sha256.New, secret, []byte("leasemq"), cluster+"\x00"+purpose, 32); err != nil {
+			return k, err
+		}
+	}
+	k = keys{
+		signer: ed25519.NewKeyFromSeed(derived["authority"]), gossip: derived["gossip"],
+		password: hex.EncodeToString(derived["log"]), fingerprint: hex.EncodeToString(derived["fingerprint"][:4]),
+	}
+	root := withValidity(x509.Certificate{
 		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "LeaseMQ cluster " + cluster},
 		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
 	})
 	// Ed25519 signatures are deterministic, so every node produces the same CA certificate.
-	rootDER, err := x509.CreateCertificate(rand.Reader, root, root, authority.Public(), authority)
+	der, err := x509.CreateCertificate(rand.Reader, root, root, k.signer.Public(), k.signer)
 	if err != nil {
-		return err
+		return k, fmt.Errorf("create CA certificate: %w", err)
 	}
-	if root, err = x509.ParseCertificate(rootDER); err != nil {
-		return err
-	}
+	k.root, err = x509.ParseCertificate(der)
+	return k, err
+}
+
+func withValidity(c x509.Certificate) *x509.Certificate {
+	c.NotBefore = time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC)
+	c.NotAfter = time.Date(2200, 1, 1, 0, 0, 0, 0, time.UTC)
+	return &c
+}
+
+// issue creates the node's certificate, signed by the CA of the secret in use.
+func (id *Identity) issue(node string) error {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return err
@@ -123,15 +145,13 @@ func (id *Identity) issue(authority crypto.Signer, cluster, node string) error {
 	if err != nil {
 		return err
 	}
-	leaf, err := x509.CreateCertificate(rand.Reader, valid(x509.Certificate{
+	leaf, err := x509.CreateCertificate(rand.Reader, withValidity(x509.Certificate{
 		SerialNumber: serial, Subject: pkix.Name{CommonName: node}, DNSNames: []string{node}, BasicConstraintsValid: true,
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
-	}), root, key.Public(), authority)
+	}), id.keys[0].root, key.Public(), id.keys[0].signer)
 	if err != nil {
 		return err
 	}
-	id.authority = x509.NewCertPool()
-	id.authority.AddCert(root)
 	id.own = tls.Certificate{Certificate: [][]byte{leaf}, PrivateKey: key}
 	return nil
 }
@@ -167,8 +187,23 @@ func (id *Identity) Peers() *tls.Config {
 	return c
 }
 
-// GossipKey returns the 32-byte gossip encryption key.
-func (id *Identity) GossipKey() []byte { return bytes.Clone(id.gossip) }
+// GossipKeys returns a 32-byte gossip encryption key for each secret, starting with the secret in use.
+func (id *Identity) GossipKeys() (list [][]byte) {
+	for _, k := range id.keys {
+		list = append(list, bytes.Clone(k.gossip))
+	}
+	return list
+}
 
-// Password returns the password with which the log servers authenticate to each other.
-func (id *Identity) Password() string { return id.password }
+// Fingerprints returns eight hexadecimal digits for each secret, starting with the secret in use. They can be shown
+// to operators, because no secret or key can be computed from them.
+func (id *Identity) Fingerprints() (list []string) {
+	for _, k := range id.keys {
+		list = append(list, k.fingerprint)
+	}
+	return list
+}
+
+// Password returns the password that this node's log server sends to the other log servers. Nodes have different
+// passwords while the secret is being rotated.
+func (id *Identity) Password() string { return id.keys[0].password }

@@ -7,6 +7,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -66,7 +67,7 @@ func TestSharedSecretAuthenticatesNodes(t *testing.T) {
 	if err := handshake(b.Server(), client); err == nil {
 		t.Error("the certificate of node b was accepted for the name c")
 	}
-	if !bytes.Equal(a.GossipKey(), b.GossipKey()) || len(a.GossipKey()) != 32 || a.Password() != b.Password() {
+	if !bytes.Equal(a.GossipKeys()[0], b.GossipKeys()[0]) || len(a.GossipKeys()[0]) != 32 || a.Password() != b.Password() {
 		t.Error("two nodes of one cluster must derive the same 32-byte gossip key and the same password")
 	}
 }
@@ -89,7 +90,7 @@ func TestWrongSecretOrClusterIsRejected(t *testing.T) {
 		if err := handshake(a.Peers(), other.Peers()); err == nil {
 			t.Errorf("%s: accepted as a peer", name)
 		}
-		if bytes.Equal(a.GossipKey(), other.GossipKey()) || a.Password() == other.Password() {
+		if bytes.Equal(a.GossipKeys()[0], other.GossipKeys()[0]) || a.Password() == other.Password() {
 			t.Errorf("%s: derived the same gossip key or password as the real cluster", name)
 		}
 	}
@@ -97,6 +98,39 @@ func TestWrongSecretOrClusterIsRejected(t *testing.T) {
 	plain.Certificates = nil
 	if err := handshake(a.Peers(), plain); err == nil {
 		t.Error("a peer without a certificate was accepted")
+	}
+}
+
+// Nodes can connect to each other if they are at most one step of the rotation apart.
+func TestOnlyAdjacentRotationStepsConnect(t *testing.T) {
+	const next = "fedcba9876543210"
+	var steps []*identity.Identity
+	for _, s := range [][2]string{{secret, ""}, {secret, next}, {next, secret}, {next, next}} {
+		id, err := identity.New([]byte(s[0]), "c", "a", []byte(s[1]))
+		if err != nil {
+			t.Fatal(err)
+		}
+		steps = append(steps, id)
+	}
+	for i, a := range steps {
+		for j, b := range steps {
+			client := b.Client()
+			client.ServerName = "a"
+			want := max(i-j, j-i) <= 1
+			if err := handshake(a.Server(), client); (err == nil) != want {
+				t.Errorf("server at step %d, client at step %d: got error %v, want success: %t", i, j, err, want)
+			}
+			if err := handshake(a.Peers(), b.Peers()); (err == nil) != want {
+				t.Errorf("peers at steps %d and %d: got error %v, want success: %t", i, j, err, want)
+			}
+		}
+	}
+	before, during, after := steps[0], steps[2], steps[3]
+	if got := during.Fingerprints(); !slices.Equal(got, append(after.Fingerprints(), before.Fingerprints()...)) || got[0] == got[1] {
+		t.Errorf("got fingerprints %q, want those of the new and the old secret", got)
+	}
+	if !slices.EqualFunc(during.GossipKeys(), append(after.GossipKeys(), before.GossipKeys()...), bytes.Equal) {
+		t.Error("the gossip keys are not those of the new and the old secret")
 	}
 }
 

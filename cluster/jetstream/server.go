@@ -32,8 +32,8 @@ type ServerOptions struct {
 	Dir     string
 	Listen  string   // address on which other NATS servers connect; port 0 picks a free port
 	Routes  []string // addresses of the NATS servers, including this one; the first start needs all three
-	// Secret is the password with which the servers authenticate to each other. Unless the TLS field is set, the
-	// password and all other traffic are sent unencrypted.
+	// Secret is the password that this server sends to the others. Without TLS, it must be the same on all servers, and
+	// all traffic is unencrypted. With TLS, servers are authenticated by their certificates instead.
 	Secret string
 	TLS    *tls.Config // must require client certificates; nil disables TLS
 	// MaxBytes is the size limit of the log. It defaults to DefaultMaxBytes.
@@ -135,6 +135,7 @@ func (s *Server) start(fenced bool) error {
 	}
 	if o.TLS != nil {
 		so.Cluster.TLSTimeout = startWait.Seconds()
+		so.CustomRouterAuthentication = certificateAuth{}
 	}
 	if so.Host, so.Port, err = splitAddress(cmp.Or(o.listen, "127.0.0.1:0")); err != nil {
 		return err
@@ -154,6 +155,20 @@ func (s *Server) start(fenced bool) error {
 		return fmt.Errorf("log server is not accepting connections after %v; if it has logged damage, move %s aside to rebuild the log from the other nodes", limit, o.Dir)
 	}
 	return nil
+}
+
+// certificateAuth accepts any server that has presented a trusted certificate.
+//
+// It ignores the password, which differs between servers while the cluster secret is being rotated. Servers still send
+// a password because older broker versions require it.
+type certificateAuth struct{}
+
+// Check implements server.Authentication.
+func (certificateAuth) Check(c server.ClientAuthentication) bool {
+	state := c.GetTLSConnectionState()
+	// The handshake has verified the certificate. VerifiedChains is not checked, because it is empty on outgoing
+	// connections that are verified by tls.Config.VerifyConnection.
+	return state != nil && state.HandshakeComplete && len(state.PeerCertificates) > 0
 }
 
 // DiskBytes returns the disk space that a log with the given size limit can use.

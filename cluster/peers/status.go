@@ -52,6 +52,9 @@ type Status struct {
 
 	Digests map[string]string `json:"digests,omitempty"` // a hash of each authentication or ACL setting, by configuration key
 
+	// Secrets holds the fingerprints of the cluster secrets that the node accepts. The node itself uses the first one.
+	Secrets []string `json:"secrets,omitempty"`
+
 	Connections map[string]int `json:"connections,omitempty"` // number of client connections by protocol
 }
 
@@ -64,6 +67,7 @@ const (
 	maxAddressBytes  = 255
 	maxClients       = 32
 	maxClientBytes   = 64
+	maxSecretsBytes  = 256
 	maxDegradedBytes = 1024
 )
 
@@ -108,6 +112,8 @@ func (s *Status) check() error {
 		return fmt.Errorf("time_ms or heard_ms field is negative: %w", errField)
 	case !isWord(s.RelayState, maxRoleBytes) || !isWord(s.StoreState, maxRoleBytes):
 		return fmt.Errorf("relay_state or store_state field: %w", errField)
+	case !isWord(strings.Join(s.Secrets, "-"), maxSecretsBytes):
+		return fmt.Errorf("secrets field: %w", errField)
 	case !isText(s.Degraded, maxDegradedBytes):
 		return fmt.Errorf("degraded field: %w", errField)
 	}

@@ -23,6 +23,9 @@ func (st *Status) digestMismatches() (problems []string) {
 		if len(n.Digests) == 0 || n.Role == string(peers.RoleStarting) {
 			continue
 		}
+		if secrets := st.Nodes[i].Secrets; len(secrets) > 0 && len(n.Secrets) > 0 && secrets[0] != n.Secrets[0] {
+			continue // the digests are keyed with different cluster secrets, so they cannot be compared
+		}
 		differing := maps.Clone(n.Digests)
 		if n.Role != string(peers.RoleWitness) { // a witness serves no clients, so it may lack settings
 			maps.Copy(differing, primary)
@@ -31,6 +34,19 @@ func (st *Status) digestMismatches() (problems []string) {
 		if len(differing) > 0 {
 			problems = append(problems, fmt.Sprintf("configuration mismatch: %s differs from primary %s in %s",
 				n.Node, st.Primary, strings.Join(slices.Sorted(maps.Keys(differing)), ", ")))
+		}
+	}
+	return problems
+}
+
+// secretMismatches describes each pair of nodes that cannot connect to each other because a step of a secret rotation
+// was skipped. Only a node that can connect to both of them sees the problem.
+func (st *Status) secretMismatches() (problems []string) {
+	for _, n := range st.Nodes {
+		for _, peer := range st.Nodes {
+			if len(n.Secrets) > 0 && len(peer.Secrets) > 0 && !slices.Contains(n.Secrets, peer.Secrets[0]) {
+				problems = append(problems, fmt.Sprintf("%s does not accept cluster secret %s, which %s uses", n.Node, peer.Secrets[0], peer.Node))
+			}
 		}
 	}
 	return problems

@@ -30,3 +30,17 @@ func TestAccessDigestsAreComparedWithThePrimary(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlySkippedRotationStepsAreProblems(t *testing.T) {
+	st := Status{Primary: "a", Nodes: []NodeStatus{
+		{Node: "a", Secrets: []string{"old", "new"}, Digests: map[string]string{"acl": "1"}},
+		{Node: "b", Secrets: []string{"new", "old"}, Digests: map[string]string{"acl": "2"}},
+		{Node: "c", Secrets: []string{"old"}, Digests: map[string]string{"acl": "3"}},
+		{Node: "unreachable"},
+	}}
+	got := strings.Join(append(st.secretMismatches(), st.digestMismatches()...), "; ")
+	want := "c does not accept cluster secret new, which b uses; configuration mismatch: c differs from primary a in acl"
+	if got != want {
+		t.Errorf("got problems %q, want %q", got, want)
+	}
+}

@@ -155,7 +155,7 @@ func (st *Status) assess() {
 	if !known {
 		st.Problems = append(st.Problems, "this node cannot reach a log leader that has a quorum")
 	}
-	st.Problems = append(st.Problems, st.digestMismatches()...)
+	st.Problems = slices.Concat(st.Problems, st.digestMismatches(), st.secretMismatches())
 	if st.Primary != "" { // to serve clients, the cluster needs one broker and a majority of the log replicas
 		st.FailuresTolerated = max(0, min(brokers-1, replicas-(logMemberCount/2+1)))
 	}

@@ -52,7 +52,7 @@ func startMembership(o *Options, id *identity.Identity, meta *metadataFile, rela
 	}
 	options := gossip.Options{ID: meta.get().ID, Cluster: o.Cluster, Bind: o.GossipAddr, Seeds: o.Join, Logger: o.Logger, Node: self}
 	if o.Secret != nil {
-		options.Keys = [][]byte{id.GossipKey()}
+		options.Keys = id.GossipKeys()
 	}
 	if o.Advertise != "" {
 		options.Advertise = o.advertised(o.GossipAddr)

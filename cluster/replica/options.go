@@ -20,6 +20,7 @@ type Options struct {
 	Witness       bool   // store the log but no queues
 	Dir           string // data directory, locked by the caller
 	Secret        []byte // shared cluster secret; nil is only safe on loopback
+	ExtraSecret   []byte // another secret that peers may use during a rotation; may be nil
 
 	// Digests, if set, returns a hash of each authentication or ACL setting, by configuration key. Replica.Status
 	// compares the hashes to find nodes whose settings differ from the primary's.

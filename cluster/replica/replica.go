@@ -72,7 +72,7 @@ func New(ctx context.Context, o Options) (_ *Replica, err error) {
 	if secret == nil {
 		secret = []byte(loopbackSecret)
 	}
-	if r.id, err = identity.New(secret, o.Cluster, o.Node); err != nil {
+	if r.id, err = identity.New(secret, o.Cluster, o.Node, o.ExtraSecret); err != nil {
 		return nil, err
 	}
 	if r.relay, err = newClientRelay(ctx, &o, r.id); err != nil {

@@ -56,6 +56,7 @@ type NodeStatus struct {
 	Addresses           map[string]string // by listener name
 	Connections         map[string]int    // client connections by protocol
 	Digests             map[string]string // see Options.Digests
+	Secrets             []string          // see peers.Status.Secrets
 	Relay               string            // "ok" or "failing"; empty if unknown or if the node does not relay
 	Store               string            // "ok", "damaged", "diverged" or "closed"; empty if unknown or on a witness
 	Warning             string
@@ -90,7 +91,7 @@ func (r *Replica) Status(ctx context.Context) Status {
 		byName[s.Node] = NodeStatus{
 			Node: s.Node, Role: string(s.Role), Epoch: uint64(s.Epoch), Applied: s.Applied, Durable: s.Durable,
 			Reachable: true, Version: s.Version, Addresses: s.Clients, Connections: s.Connections, Warning: s.Degraded,
-			Relay: s.RelayState, Store: s.StoreState, faulty: s.Faulty, Digests: s.Digests,
+			Relay: s.RelayState, Store: s.StoreState, faulty: s.Faulty, Digests: s.Digests, Secrets: s.Secrets,
 		}
 		if i := slices.Index(st.Log.Replicas, LogReplica{s.Node, jetstream.ReplicaCurrent}); i >= 0 && s.LogFaulty {
 			st.Log.Replicas[i].State = jetstream.ReplicaBehind
@@ -174,6 +175,9 @@ func (r *Replica) localStatus() peers.Status {
 	}
 	if r.opts.Connections != nil {
 		s.Connections = r.opts.Connections()
+	}
+	if r.opts.Secret != nil {
+		s.Secrets = r.id.Fingerprints()
 	}
 	if r.opts.Digests != nil {
 		s.Digests = r.opts.Digests()

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -78,6 +79,9 @@ func newClusterStatusCommand(std streams, c *client) *cobra.Command {
 			}
 			if st.FailuresTolerated != nil {
 				printEscaped(std.out, "node failures tolerated: %d; log replicas: %s\n", *st.FailuresTolerated, dash(strings.Join(replicas, ", ")))
+			}
+			for _, line := range secretLines(st.Nodes) {
+				printEscaped(std.out, "%s\n", line)
 			}
 			printEscaped(std.out, "\n")
 		}
@@ -273,6 +277,24 @@ func yesNo(b bool) string {
 		return "yes"
 	}
 	return "no"
+}
+
+// secretLines returns one line for each cluster secret, which lists the nodes that use it and the nodes that accept it.
+func secretLines(nodes []admin.ClusterNode) (lines []string) {
+	using, accepting := map[string][]string{}, map[string][]string{}
+	for _, n := range nodes {
+		for i, fingerprint := range n.Secrets {
+			accepting[fingerprint] = append(accepting[fingerprint], n.Node)
+			if i == 0 {
+				using[fingerprint] = append(using[fingerprint], n.Node)
+			}
+		}
+	}
+	for _, fingerprint := range slices.Sorted(maps.Keys(accepting)) {
+		lines = append(lines, fmt.Sprintf("secret %s: used by %s; accepted by %s", fingerprint,
+			cmp.Or(strings.Join(using[fingerprint], ", "), "no node"), strings.Join(accepting[fingerprint], ", ")))
+	}
+	return lines
 }
 
 // clientsText formats the number of client connections on each listener. It omits listeners without clients.

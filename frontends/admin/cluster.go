@@ -92,6 +92,8 @@ type ClusterNode struct {
 	// Digests holds a hash of each access setting in effect, keyed by the setting's name, so that nodes can be
 	// compared. It is empty if no cluster secret is configured.
 	Digests map[string]string `json:"digests,omitempty"`
+	// Secrets holds the fingerprints of the cluster secrets that the node accepts. The node itself uses the first one.
+	Secrets []string `json:"secrets,omitempty"`
 }
 
 // ClusterVerify is the result of comparing the brokers' stores.

@@ -42,7 +42,7 @@ func (n *Node) openReplica() error {
 		AllowUnsyncedLog: c.AllowUnsyncedLog, LogSize: c.LogSize, Sync: c.Sync, Lease: c.Lease, TrimAfter: c.TrimAfter,
 		Connections: n.conns.countByProtocol,
 		Addrs:       n.addrs, Sockets: n.clientSockets, Host: replicaHost{n}, Storage: n.store, Logger: n.log,
-		Digests: n.accessDigests,
+		Digests: n.accessDigests, ExtraSecret: n.files.extraSecret,
 	}
 	if o.GossipAddr, err = resolveAddr(n.config.Listen, c.GossipListen); err != nil {
 		return fmt.Errorf("cluster.gossip_listen: %w", err)
@@ -109,6 +109,7 @@ func (a clusterAdmin) Status(ctx context.Context) (admin.ClusterStatus, error) {
 		out.Nodes = append(out.Nodes, admin.ClusterNode{
 			Node: n.Node, Role: n.Role, Epoch: n.Epoch, Applied: n.Applied, Durable: n.Durable, Lag: n.Lag, Relay: n.Relay, Store: n.Store,
 			Digests:   n.Digests,
+			Secrets:   n.Secrets,
 			Clients:   n.Connections,
 			Reachable: n.Reachable, KeepsLog: n.KeepsLog, Version: n.Version, Addresses: n.Addresses, Warning: n.Warning,
 		})

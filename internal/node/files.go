@@ -1,6 +1,7 @@
 package node
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -26,7 +27,7 @@ type files struct {
 	aclPath string
 	acl     atomic.Pointer[access.Policy]
 
-	secret                   []byte
+	secret, extraSecret      []byte
 	natsUser, natsSystemUser replica.NATSUser
 }
 
@@ -63,6 +64,10 @@ func openFiles(c configs.Config, s *pluginSet, log *slog.Logger) (f *files, err 
 		f.secret, err = identity.ReadSecret(c.Cluster.SecretFile)
 		check("cluster.secret_file: ", err)
 	}
+	if c.Cluster.On() && c.Cluster.ExtraSecretFile != "" {
+		f.extraSecret, err = identity.ReadSecret(c.Cluster.ExtraSecretFile)
+		check("cluster.extra_secret_file: ", err)
+	}
 	if c.Cluster.On() && c.Cluster.NATS != "" {
 		f.natsUser, err = readNATSUser(c.Cluster.NATSUserFile)
 		check("cluster.nats_user_file: ", err)
@@ -78,6 +83,20 @@ func (f *files) reload() (err error) {
 		err = f.certs.reload()
 	}
 	return errors.Join(err, f.loadACL())
+}
+
+// warnIfSecretsChanged logs a warning for each cluster secret file that has changed since startup. A reload does not
+// apply such a change, because connections that were authenticated with a retired secret would stay open.
+func (f *files) warnIfSecretsChanged(c configs.Cluster, log *slog.Logger) {
+	for path, loaded := range map[string][]byte{c.SecretFile: f.secret, c.ExtraSecretFile: f.extraSecret} {
+		// Reading a pipe for a second time could block.
+		if info, err := os.Stat(path); loaded == nil || err == nil && !info.Mode().IsRegular() {
+			continue
+		}
+		if current, err := identity.ReadSecret(path); err != nil || !bytes.Equal(current, loaded) {
+			log.Warn("cluster secret file changed; the change takes effect only after a restart", "file", path)
+		}
+	}
 }
 
 func (f *files) loadACL() error {

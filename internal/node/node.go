@@ -144,6 +144,7 @@ func (n *Node) reload(c configs.Config) error {
 		checkReloadedRoutes(c, n.config)); err != nil {
 		return err
 	}
+	n.files.warnIfSecretsChanged(n.config.Cluster, n.log)
 	defer n.conns.closeRevoked() // even a reload that partly fails may have removed credentials
 	defer n.updateDigests(c.Admin)
 	n.setQuotas(c.Quotas)
