@@ -1,0 +1,158 @@
+package postgres
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/leasemq/broker/cluster"
+)
+
+const (
+	maxQueued        = 1024 // far more than a cluster.Member has in flight
+	maxGroupRequests = 32
+)
+
+// request asks the writer to store all or none of the records after sequence number prev.
+type request struct {
+	prev     uint64
+	records  [][]byte
+	deadline time.Time
+	done     func(first uint64, err error)
+}
+
+// Append implements cluster.Log. If the connection fails, the record is resent until AckTimeout has passed.
+func (l *Log) Append(prev uint64, data []byte, done func(seq uint64, err error)) {
+	l.enqueue(request{prev: prev, records: [][]byte{data}, done: done})
+}
+
+// AppendAtomic implements cluster.Log.
+func (l *Log) AppendAtomic(ctx context.Context, prev uint64, records [][]byte) (uint64, error) {
+	result := make(chan error, 1)
+	deadline, _ := ctx.Deadline()
+	l.enqueue(request{prev: prev, records: records, deadline: deadline, done: func(_ uint64, err error) { result <- err }})
+	select {
+	case err := <-result:
+		if err != nil {
+			return 0, err
+		}
+		return prev + 1, nil
+	case <-ctx.Done():
+		return 0, fmt.Errorf("%w: %w", cluster.ErrUnknown, ctx.Err())
+	}
+}
+
+func (l *Log) enqueue(r request) {
+	if limit := time.Now().Add(l.o.AckTimeout); r.deadline.IsZero() || r.deadline.After(limit) {
+		r.deadline = limit
+	}
+	var err error
+	l.queueMu.Lock()
+	switch {
+	case l.open.Err() != nil:
+		err = errClosed
+	case len(l.queue) == cap(l.queue):
+		err = errors.New("too many pending appends")
+	default:
+		l.queue <- r
+	}
+	l.queueMu.Unlock()
+	if err != nil {
+		r.done(0, fmt.Errorf("%w: %w", cluster.ErrRefused, err))
+	}
+}
+
+// writeLoop writes the queued requests in order until the log is closed.
+func (l *Log) writeLoop() {
+	for first := range l.queue {
+		pending := []request{first}
+		for len(l.queue) > 0 && len(pending) < maxGroupRequests {
+			pending = append(pending, <-l.queue)
+		}
+		for len(pending) > 0 {
+			pending = pending[l.writeGroup(pending):]
+		}
+	}
+}
+
+// writeGroup commits the leading requests that have consecutive sequence numbers in one transaction. It returns the
+// number of requests that it completed.
+func (l *Log) writeGroup(pending []request) (n int) {
+	first := pending[0]
+	var records [][]byte
+	for ; n < len(pending) && pending[n].prev == first.prev+uint64(len(records)); n++ {
+		records = append(records, pending[n].records...)
+	}
+	ctx, cancel := context.WithDeadline(l.open, first.deadline)
+	defer cancel()
+	err := l.write(ctx, first.prev, records)
+	if _, wrong := errors.AsType[*cluster.WrongLastError](err); wrong {
+		n = 1 // the log may end exactly where one of the later requests expects
+	}
+	for _, r := range pending[:n] {
+		if err != nil {
+			r.done(0, err)
+		} else {
+			r.done(r.prev+1, nil)
+		}
+	}
+	return n
+}
+
+// write stores the records after prev, and returns the errors that cluster.Log.Append describes.
+func (l *Log) write(ctx context.Context, prev uint64, records [][]byte) error {
+	uncertain := false // an earlier attempt may have been committed, or may still be
+	for delay := time.Duration(0); ; delay = retryInterval {
+		var last uint64
+		// A connection can fail silently, so leave time for an attempt on a new one.
+		err := l.writes.try(ctx, l.o.AckTimeout/2, func(ctx context.Context, conn *pgx.Conn) error {
+			row := conn.QueryRow(ctx, "CALL "+l.prefix+"_append($1, $2, $3, $4, NULL)", l.o.Generation, l.o.MaxBytes, prev, records)
+			err := row.Scan(&last)
+			uncertain = uncertain || err != nil && !permanent(err)
+			if err == nil && uncertain && last >= prev+uint64(len(records)) {
+				var stored bool
+				if stored, err = l.contains(ctx, conn, prev+1, records); stored {
+					last = prev
+				}
+			}
+			return err
+		})
+		if err == nil {
+			l.problem.Store("")
+		} else {
+			l.problem.Store(err.Error())
+		}
+		switch {
+		case err == nil && last == prev:
+			return nil
+		case err == nil && last < prev && uncertain:
+			return fmt.Errorf("%w: the log ends at record %d, want %d", cluster.ErrUnknown, last, prev)
+		case err == nil, errors.Is(err, errMissing) && prev > 0 && !uncertain:
+			return &cluster.WrongLastError{Last: last}
+		case !permanent(err) && sleep(ctx, delay):
+		case uncertain:
+			// The cause is not wrapped. If it were ErrTrimmed, the caller would take it for the result of its own read.
+			return fmt.Errorf("%w: %s", cluster.ErrUnknown, err.Error())
+		default:
+			return fmt.Errorf("%w: %w", cluster.ErrRefused, err)
+		}
+	}
+}
+
+// contains reports whether the log has exactly these records, starting at the given sequence number.
+func (l *Log) contains(ctx context.Context, conn *pgx.Conn, from uint64, records [][]byte) (bool, error) {
+	for len(records) > 0 {
+		p, err := l.readPage(ctx, conn, from, from+uint64(len(records))-1)
+		n := len(p.records)
+		if err != nil || n == 0 || !slices.EqualFunc(p.records, records[:n], bytes.Equal) {
+			return false, err
+		}
+		from, records = from+uint64(n), records[n:]
+	}
+	return true, nil
+}

@@ -1,0 +1,159 @@
+package postgres
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/leasemq/broker/cluster"
+)
+
+// Errors returned by Open, and wrapped by the errors of later operations.
+var (
+	ErrUnsynced = errors.New("the database can lose acknowledged commits (set fsync and synchronous_commit to on)")
+	// ErrSuperseded means that a later generation exists, which the caller can open instead.
+	ErrSuperseded = errors.New("there is a later generation of the log")
+
+	errOldServer = errors.New("the log requires PostgreSQL 14 or later")
+	errMissing   = errors.New("the log is missing from the database")
+	errClosed    = errors.New("log is closed")
+)
+
+const (
+	minServerVersion = 14_00_00
+	connectTimeout   = 3 * time.Second // per host, unless the URL sets connect_timeout
+	queryTimeout     = 10 * time.Second
+	retryInterval    = 50 * time.Millisecond
+	connLifetime     = 10 * 365 * 24 * time.Hour // replacing a working connection would only delay appends
+)
+
+// sessionSettings overrides defaults that the database may have for other applications:
+//   - The procedures must see the latest commits after they have waited for a lock.
+//   - A statement timeout would end the wait for a synchronous replica, and the commit would still report success.
+//   - Plans are cached while a table is empty, and must use the index when it has grown.
+//   - The server must drop dead clients, because a listener that stops reading fills the notification queue.
+const sessionSettings = `
+	SET default_transaction_isolation = 'read committed';
+	SET statement_timeout = 0; SET idle_session_timeout = 0; SET lock_timeout = '2s';
+	SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off; SET plan_cache_mode = force_generic_plan;
+	SET tcp_keepalives_idle = 15; SET tcp_keepalives_interval = 5; SET tcp_user_timeout = '30s'`
+
+// pool holds connections to the writable server. A connection attempt continues after its caller has timed out, so
+// even callers with short deadlines get past an unresponsive host in the URL.
+type pool struct{ *pgxpool.Pool }
+
+func newPool(url string, size int32) (pool, error) {
+	config, err := parseURL(url)
+	if err != nil {
+		return pool{}, err
+	}
+	config.MaxConns, config.MinConns, config.MinIdleConns = size, 0, 0
+	config.MaxConnLifetime, config.MaxConnIdleTime = connLifetime, connLifetime
+	config.ShouldPing = func(context.Context, pgxpool.ShouldPingParams) bool { return false }
+	config.AfterConnect = prepareSession
+	c := config.ConnConfig
+	c.ConnectTimeout = cmp.Or(c.ConnectTimeout, connectTimeout)
+	c.ValidateConnect = pgconn.ValidateConnectTargetSessionAttrsReadWrite
+	c.DefaultQueryExecMode = pgx.QueryExecModeCacheStatement
+	c.RuntimeParams["application_name"] = cmp.Or(c.RuntimeParams["application_name"], "leasemq")
+	c.OnNotification = func(conn *pgconn.PgConn, _ *pgconn.Notification) { conn.CustomData()[notifiedKey] = true }
+	p, err := pgxpool.NewWithConfig(context.Background(), config)
+	return pool{p}, err
+}
+
+// prepareSession checks the server behind a new connection and applies sessionSettings.
+func prepareSession(ctx context.Context, conn *pgx.Conn) error {
+	ctx, cancel := context.WithTimeout(ctx, conn.Config().ConnectTimeout)
+	defer cancel()
+	var version int
+	var fsync, commit string
+	const query = `SELECT current_setting('server_version_num')::int, current_setting('fsync'), current_setting('synchronous_commit')`
+	switch err := conn.QueryRow(ctx, query).Scan(&version, &fsync, &commit); {
+	case err != nil:
+		return err
+	case version < minServerVersion:
+		return errOldServer
+	case fsync == "off" || commit == "off":
+		return fmt.Errorf("%w: fsync=%s, synchronous_commit=%s", ErrUnsynced, fsync, commit)
+	}
+	_, err := conn.Exec(ctx, sessionSettings)
+	return err
+}
+
+// operation uses a connection until ctx ends.
+type operation func(ctx context.Context, conn *pgx.Conn) error
+
+// try runs op once. After an unexpected error it replaces all connections, since the server may be gone or read-only.
+func (p pool) try(ctx context.Context, timeout time.Duration, op operation) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	conn, err := p.Acquire(ctx)
+	if err != nil {
+		return err
+	}
+	defer conn.Release()
+	if err = op(ctx, conn.Conn()); err != nil && !strings.HasPrefix(sqlState(err), "LM") {
+		// The pool would keep the slot occupied while it waits for an unreachable server to close the connection.
+		_ = conn.Hijack().Close(ctx)
+		p.Reset()
+	}
+	return translate(err)
+}
+
+// run runs an idempotent op. It retries once, because an idle connection may have broken since its last use.
+func (p pool) run(ctx context.Context, op operation) error {
+	err := p.try(ctx, queryTimeout, op)
+	if err != nil && !permanent(err) && ctx.Err() == nil {
+		err = p.try(ctx, queryTimeout, op)
+	}
+	return err
+}
+
+// sqlState returns the server's error code, or "" if err is not from the server. Class LM is raised by schema.sql.
+func sqlState(err error) string {
+	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
+		return e.Code
+	}
+	return ""
+}
+
+// translate wraps a server error in the matching sentinel error, if there is one.
+func translate(err error) error {
+	switch sqlState(err) {
+	case "LM001", "42P01", "42883": // the generation, a table or a procedure does not exist
+		return fmt.Errorf("%w: %w", errMissing, err)
+	case "LM002":
+		return fmt.Errorf("%w: %w", ErrSuperseded, err)
+	case "LM003":
+		return fmt.Errorf("%w: %w", ErrUnsynced, err)
+	case "LM004":
+		return fmt.Errorf("%w: %w", cluster.ErrTrimmed, err)
+	}
+	return err
+}
+
+// permanent reports whether the operation had no effect and would fail again if it were repeated.
+func permanent(err error) bool {
+	code := sqlState(err)
+	switch code[:min(len(code), 2)] {
+	case "LM", "28", "3D", "3F", "42": // schema.sql, authentication, unknown database, unknown schema, access rules
+		return true
+	}
+	return errors.Is(err, ErrUnsynced) || errors.Is(err, errOldServer)
+}
+
+// sleep waits for d and reports whether ctx is still active.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+	case <-time.After(d):
+	}
+	return ctx.Err() == nil
+}
