@@ -60,9 +60,11 @@ type Options struct {
 	// LeaseValid reports whether this node is still the cluster's primary. If it is nil, the node is always the
 	// primary.
 	//
-	// The engine calls it before every response that needs no commit, so that a former primary cannot serve stale data.
-	// It must therefore be cheap.
+	// The engine calls it for almost every operation, and rejects the operation if the result is false. It must be cheap
+	// and must not block.
 	LeaseValid func() bool
+	// ConfirmLease implements [Client.ConfirmPrimary]. If it is nil, the node is always the primary.
+	ConfirmLease func() error
 	// AsyncCommit acknowledges writes before they are durable; a crash can lose them. Reads see only durable
 	// data.
 	AsyncCommit bool
@@ -151,7 +153,7 @@ func Open(o Options) (*Engine, error) {
 		store: o.Store, boot: o.Boot, allowDeadLetter: o.AllowDeadLetter, access: o.Access, audit: o.Audit,
 		life: newLifecycle(log, o.LeaseValid), clock: clock.New(o.Boot.LastTime, log), queues: newCatalog(),
 	}
-	e.hasUser = o.HasUser
+	e.hasUser, e.life.confirmLease = o.HasUser, o.ConfirmLease
 	if e.virtualTopics = o.VirtualTopics; len(e.virtualTopics) == 0 {
 		e.virtualTopics = []match.VirtualTopic{match.DefaultVirtualTopic()}
 	}

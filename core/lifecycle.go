@@ -12,8 +12,9 @@ import (
 
 // lifecycle tracks whether the engine is running, draining, failed or closed, and owns its goroutines.
 type lifecycle struct {
-	log        *slog.Logger
-	leaseValid func() bool // Options.LeaseValid; may be nil
+	log          *slog.Logger
+	leaseValid   func() bool  // Options.LeaseValid; may be nil
+	confirmLease func() error // Options.ConfirmLease; may be nil
 
 	hooks       context.Context // passed to interceptors; canceled by close
 	cancelHooks context.CancelFunc
@@ -111,6 +112,18 @@ func (lc *lifecycle) checkServing() error {
 		return err
 	}
 	return ErrStopped
+}
+
+// ConfirmPrimary returns nil if the results of earlier calls may leave the process, because no other node had become
+// the primary when they were decided. Otherwise the error wraps ErrNotPrimary, and the results may be stale.
+//
+// It usually returns at once, but may wait for a round trip to the cluster's log. Do not call it from a callback of the
+// engine, or while holding a lock that such a callback needs.
+func (c *Client) ConfirmPrimary() error {
+	if confirm := c.engine.life.confirmLease; confirm != nil {
+		return confirm()
+	}
+	return nil
 }
 
 // logError logs a failure of background work, unless shutdown caused it.

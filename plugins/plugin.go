@@ -101,12 +101,17 @@ type Listener struct {
 	UsesAuth bool   // clients authenticate through Host.Auth
 	OwnAuth  bool   // the frontend authenticates clients itself
 	AuthKey  string // configuration key that turns on the frontend's own authentication; shown in error messages
+	// ConfirmsPrimary means that the frontend calls [core.Client.ConfirmPrimary] before it sends a response or message.
+	// Otherwise a cluster node makes that call before every write to a connection, even for a keep-alive.
+	ConfirmsPrimary bool
 }
 
 // A Runner performs background work on the primary.
 type Runner interface {
 	// Run is called each time the node becomes primary, and must return when ctx is canceled. If Run fails or
 	// panics before then, the failure is logged and Run is not called again until the next promotion.
+	//
+	// Call [core.Client.ConfirmPrimary] before passing messages or other results to an external system.
 	Run(ctx context.Context, b Broker) error
 }
 

@@ -107,6 +107,9 @@ func (s *Server) call(h handler, r *http.Request, body []byte) (int, any, error)
 	}
 	defer a.release()
 	status, response, err := h(a, r, body)
+	if deposed := a.client.ConfirmPrimary(); deposed != nil {
+		err = deposed
+	}
 	if isStop(err) && (s.clustered() || s.backend.Load() != a) {
 		// The engine stopped during the request. ErrNotPrimary makes the client retry and reach the next primary.
 		err = fmt.Errorf("%w: its term has ended, and the request may or may not have been applied", core.ErrNotPrimary)

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -68,6 +69,7 @@ func (s Suite) Run(t *testing.T) {
 	t.Run("Drain", func(t *testing.T) { drain(t, s.start(t)) })
 	t.Run("DisconnectedWaiterTakesNoLease", func(t *testing.T) { disconnectedWaiter(t, s.start(t)) })
 	t.Run("InterceptorFailure", func(t *testing.T) { interceptorFailure(t, s.start(t)) })
+	t.Run("DeposedPrimary", func(t *testing.T) { deposedPrimary(t, s.start(t)) })
 	t.Run("SecondTerm", func(t *testing.T) { secondTerm(t, s.start(t)) })
 }
 
@@ -79,6 +81,7 @@ type fixture struct {
 	client  *core.Client
 	address string
 	stop    func()
+	deposed atomic.Bool // makes ConfirmPrimary fail
 
 	visibility time.Duration // visibility timeout of the queue
 }
@@ -99,7 +102,7 @@ func (s Suite) startWithVisibility(t *testing.T, visibility time.Duration) *fixt
 // startTerm serves the plugin on a new engine, as a node does each time it becomes primary.
 func (r *fixture) startTerm() {
 	r.t.Helper()
-	engine := NewEngine(r.t, WithPlugins(r.plugin, failingInterceptor{}))
+	engine := NewEngine(r.t, WithPlugins(r.plugin, failingInterceptor{}), func(o *core.Options) { o.ConfirmLease = r.confirmLease })
 	r.client = engine.Client(core.Principal{})
 	cfg := core.DefaultQueueConfig(core.KindStandard)
 	cfg.VisibilityTimeout = r.visibility
@@ -108,6 +111,13 @@ func (r *fixture) startTerm() {
 	}
 	addresses, stop := Serve(r.t, r.plugin, engine)
 	r.address, r.stop = addresses[r.plugin.Listeners()[0].Name], stop
+}
+
+func (r *fixture) confirmLease() error {
+	if r.deposed.Load() {
+		return core.ErrNotPrimary
+	}
+	return nil
 }
 
 func (r *fixture) dial() Peer {
@@ -317,4 +327,20 @@ func secondTerm(_ *testing.T, r *fixture) {
 	p := r.dial()
 	r.send(p, "second term")
 	r.receive(p, "second term")
+}
+
+// deposedPrimary checks that nothing is acknowledged or delivered while the engine works but ConfirmPrimary fails.
+func deposedPrimary(t *testing.T, r *fixture) {
+	if !r.plugin.Listeners()[0].ConfirmsPrimary {
+		return // the node confirms this frontend's writes
+	}
+	producer, consumer := r.dial(), r.dial()
+	r.send(producer, "before")
+	r.deposed.Store(true)
+	if err := producer.Send(queue, []byte("after")); err == nil {
+		t.Error("a deposed primary acknowledged a send")
+	}
+	if m, ok, _ := consumer.Receive(queue, waitTimeout); ok {
+		t.Errorf("a deposed primary delivered %q", m.Body)
+	}
 }

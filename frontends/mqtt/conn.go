@@ -134,7 +134,7 @@ func (c *conn) handle(pk *wire.Packet) error {
 		}
 		c.Lock()
 		defer c.Unlock()
-		c.WriteLocked(wire.AppendPingresp(c.BufferLocked()))
+		c.WriteStatelessLocked(wire.AppendPingresp(c.BufferLocked()))
 		return nil
 	case wire.DISCONNECT:
 		d, err := wire.ParseDisconnect(pk, c.version)
@@ -234,7 +234,7 @@ func (c *conn) closeLocked(fault *wire.Error) {
 		c.failure = fault
 	}
 	if c.loggedIn {
-		c.WriteLocked(append(c.BufferLocked(), c.encoder.failure(wire.DISCONNECT, 0, fault)...))
+		c.WriteStatelessLocked(append(c.BufferLocked(), c.encoder.failure(wire.DISCONNECT, 0, fault)...))
 	}
 	c.StopLocked()
 }

@@ -147,7 +147,7 @@ func (c *conn) refuse(err error) error {
 	}
 	for _, text := range []string{fault.Text, ""} {
 		if b := (&wire.Connack{Reason: fault.Reason, Text: text}).Append(nil, c.version); c.encoder.fits(b) {
-			c.WriteLocked(append(c.BufferLocked(), b...))
+			c.WriteStatelessLocked(append(c.BufferLocked(), b...))
 			break
 		}
 	}

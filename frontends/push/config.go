@@ -23,10 +23,10 @@ type Config struct {
 // Listeners returns the four listeners of the named protocol: NAME, NAME_tls, NAME_ws and NAME_ws_tls.
 func (c *Config) Listeners(name string) []plugins.Listener {
 	return []plugins.Listener{
-		{Name: name, Address: c.Listen, UsesAuth: true},
-		{Name: name + "_tls", Address: c.TLSListen, UsesAuth: true, TLS: true},
-		{Name: name + "_ws", Address: c.WSListen, UsesAuth: true},
-		{Name: name + "_ws_tls", Address: c.WSTLSListen, UsesAuth: true, TLS: true},
+		{Name: name, Address: c.Listen, UsesAuth: true, ConfirmsPrimary: true},
+		{Name: name + "_tls", Address: c.TLSListen, UsesAuth: true, ConfirmsPrimary: true, TLS: true},
+		{Name: name + "_ws", Address: c.WSListen, UsesAuth: true, ConfirmsPrimary: true},
+		{Name: name + "_ws_tls", Address: c.WSTLSListen, UsesAuth: true, ConfirmsPrimary: true, TLS: true},
 	}
 }
 

@@ -28,6 +28,7 @@ type writeBuffer struct {
 	queued   int64   // total bytes accepted by WriteLocked
 	flushed  int64   // total bytes written to the socket
 	reserved int64   // space set aside for messages that consumers are about to write
+	confirm  bool    // buf holds output that only the primary may send
 	writing  bool    // a goroutine is writing the buffer to the socket
 	closed   bool    // further writes are discarded
 	aborted  bool    // a write failed, or AbortLocked was called
@@ -44,7 +45,19 @@ func (c *Conn) BufferLocked() []byte {
 }
 
 // WriteLocked queues output for sending. b must be the slice from BufferLocked with the new bytes appended.
+//
+// After login, the output is sent only once [core.Client.ConfirmPrimary] has succeeded. If that fails, the connection
+// is closed.
 func (c *Conn) WriteLocked(b []byte) {
+	if len(b) > len(*c.out.buf) && c.Client != nil && !c.out.closed {
+		c.out.confirm = true
+	}
+	c.WriteStatelessLocked(b)
+}
+
+// WriteStatelessLocked is like WriteLocked, for output that says nothing about queues or sessions, such as a keep-alive
+// or a shutdown notice. Such output needs no confirmation, so it causes no write to a cluster's log.
+func (c *Conn) WriteStatelessLocked(b []byte) {
 	w := &c.out
 	if !w.closed {
 		w.queued += int64(len(b) - len(*w.buf))
@@ -132,6 +145,15 @@ func (w *writer) run() {
 
 // flushLocked writes b to the socket, releasing the lock during each write.
 func (c *Conn) flushLocked(b []byte) error {
+	if c.out.confirm {
+		c.out.confirm = false
+		c.Unlock()
+		err := c.Client.ConfirmPrimary()
+		c.Lock()
+		if err != nil {
+			return err
+		}
+	}
 	size := writeChunk
 	if _, ok := c.Socket.(*webSocket); ok && !c.server.options.BinaryOnly {
 		size = max(size, len(b)) // use one write: splitting a WebSocket text message could cut a UTF-8 character in half

@@ -45,8 +45,8 @@ func (p *Plugin) Config() any { return &p.config }
 func (p *Plugin) Listeners() []plugins.Listener {
 	signed := len(p.config.AccessKeys) > 0
 	return []plugins.Listener{
-		{Name: "sqs", Address: p.config.Listen, OwnAuth: signed, AuthKey: "sqs.access_keys"},
-		{Name: "sqs_tls", Address: p.config.TLSListen, OwnAuth: signed, AuthKey: "sqs.access_keys", TLS: true},
+		{Name: "sqs", Address: p.config.Listen, OwnAuth: signed, AuthKey: "sqs.access_keys", ConfirmsPrimary: true},
+		{Name: "sqs_tls", Address: p.config.TLSListen, OwnAuth: signed, AuthKey: "sqs.access_keys", ConfirmsPrimary: true, TLS: true},
 	}
 }
 

@@ -125,6 +125,9 @@ func (req *request) serve() (name, code string) {
 		return "", ""
 	}
 	name, err := req.dispatch()
+	if deposed := req.client.ConfirmPrimary(); deposed != nil {
+		err = deposed
+	}
 	if err != nil {
 		return name, req.fail(asFailure(err))
 	}

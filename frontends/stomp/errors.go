@@ -15,10 +15,11 @@ import (
 
 // fault is the content of an ERROR frame. The broker always closes the connection after sending one.
 type fault struct {
-	message string // short summary, sent in the frame's "message" header
-	detail  string // explanation, sent as the frame's body
-	version bool   // add a header that lists the supported versions
-	http    bool   // send an HTTP response instead of a frame
+	message   string // short summary, sent in the frame's "message" header
+	detail    string // explanation, sent as the frame's body
+	version   bool   // add a header that lists the supported versions
+	http      bool   // send an HTTP response instead of a frame
+	stateless bool   // a node that is no longer the primary may send this frame
 }
 
 // Error returns the message and the detail.
@@ -91,14 +92,14 @@ func coreFault(err error, destination string) *fault {
 	case errors.Is(err, core.ErrNotPrimary):
 		message, detail = "Not primary", "this node is no longer the primary"
 	}
-	if destination == "" {
-		return &fault{message: message, detail: detail}
+	if destination != "" {
+		detail = fmt.Sprintf("%s (%s)", detail, destination)
 	}
-	return fail(message, "%s (%s)", detail, destination)
+	return &fault{message: message, detail: detail, stateless: errors.Is(err, core.ErrNotPrimary)}
 }
 
 func shuttingDown() *fault {
-	return fail("Server is shutting down", "Connect again.")
+	return &fault{message: "Server is shutting down", detail: "Connect again.", stateless: true}
 }
 
 // readFault returns the ERROR to send to the client after reading has failed, or nil if none should be sent.

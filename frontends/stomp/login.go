@@ -149,7 +149,7 @@ func (h *heartBeat) restart(c *push.Conn) {
 			c.Lock()
 			defer c.Unlock()
 			if c.BufferedLocked() == 0 {
-				c.WriteLocked(append(c.BufferLocked(), '\n'))
+				c.WriteStatelessLocked(append(c.BufferLocked(), '\n'))
 			}
 		})
 	}

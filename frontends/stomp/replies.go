@@ -114,7 +114,11 @@ func (c *conn) end(f *fault) {
 func (c *conn) endLocked(f *fault, receipt string) {
 	if f != nil && !c.StoppedLocked() {
 		c.server.counters.faults.Add(1)
-		c.WriteLocked(appendError(c.BufferLocked(), c.version, f, receipt))
+		if b := appendError(c.BufferLocked(), c.version, f, receipt); f.stateless {
+			c.WriteStatelessLocked(b)
+		} else {
+			c.WriteLocked(b)
+		}
 	}
 	c.StopLocked()
 }

@@ -71,7 +71,11 @@ func (t *term) Start(relayed func(listener string) (net.Listener, error)) (err e
 					return err
 				}
 			}
-			byName[l.Name] = n.secure(l, n.clientSockets[l.Name].Listener(extra))
+			ln := n.clientSockets[l.Name].Listener(extra)
+			if relayed != nil && !l.ConfirmsPrimary {
+				ln = confirmingListener{ln, t.engine.Client(core.Principal{Broker: true})}
+			}
+			byName[l.Name] = n.secure(l, ln)
 			t.listeners = append(t.listeners, byName[l.Name])
 		}
 		if len(byName) == 0 {
