@@ -84,14 +84,13 @@ type coreNode struct {
 // coreFrontend stands in for a protocol frontend on the primary.
 type coreFrontend struct {
 	gate   *clustertest.Gate
-	lease  *cluster.Lease
 	client *core.Client
 }
 
 // acknowledged reports whether a client would receive a success response for an operation that returned err. The
 // operation must have succeeded, and the node must still be alive and hold the primary's lease.
 func (f *coreFrontend) acknowledged(err error) bool {
-	return err == nil && f.gate.Pass() == nil && f.lease.Valid()
+	return err == nil && f.client.ConfirmPrimary() == nil && f.gate.Pass() == nil
 }
 
 // gatedDB is a store whose writes block while its process is paused.
@@ -180,14 +179,14 @@ func (n *coreNode) broadcast(gate *clustertest.Gate) func(cluster.Report) {
 // makes it available to the simulated clients.
 func (n *coreNode) lead(gate *clustertest.Gate, db *storage.DB) func(context.Context, *cluster.Lease) error {
 	return func(ctx context.Context, l *cluster.Lease) error {
-		engine, err := core.Open(core.Options{Store: db, Committer: l, Boot: l.Boot(), LeaseValid: l.Valid, AsyncCommit: n.w.asyncCommit, Logger: slog.New(slog.DiscardHandler)})
+		engine, err := core.Open(core.Options{Store: db, Committer: l, Boot: l.Boot(), LeaseValid: l.Valid, ConfirmLease: l.Confirm, AsyncCommit: n.w.asyncCommit, Logger: slog.New(slog.DiscardHandler)})
 		if errors.Is(err, core.ErrStopped) {
 			return nil // the node stopped being the primary while the core was opening
 		}
 		if err != nil {
 			return err
 		}
-		n.front.Store(&coreFrontend{gate, l, engine.Client(core.Principal{})})
+		n.front.Store(&coreFrontend{gate, engine.Client(core.Principal{})})
 		<-ctx.Done()
 		n.front.Store(nil)
 		_ = engine.Close() // Close may fail if the node is no longer the primary

@@ -8,10 +8,10 @@
 // connects the two:
 //
 //   - As a standby, it applies the log and does not run the core.
-//   - If no valid record arrives for one lease duration, it starts a failover. It applies the remaining
-//     records and appends a new epoch record. If the log has grown meanwhile, that append fails with a
-//     [WrongLastError], from which the member learns the log's last sequence number. That number is always current;
-//     other ways to find the end of the log may return a stale value.
+//   - If no valid record arrives for one lease duration, it starts a failover. After [Member.SuspectPrimary],
+//     15% of that time is enough. It applies the remaining records and appends a new epoch record. If the log has grown
+//     meanwhile, that append fails with a [WrongLastError], from which the member learns the log's last sequence
+//     number. That number is always current; other ways to find the end of the log may return a stale value.
 //   - As the primary, it runs the core through [Options].Lead. The [Lease] passed to Lead is the core's
 //     Committer for one epoch.
 //
@@ -29,9 +29,11 @@
 //     primary's epoch record takes number 10. The log rejects the old record 10, but would accept 11. The new
 //     primary therefore appends empty pad records atomically with its epoch record, one for each record that
 //     could be in flight. In addition, nodes skip records from a lower epoch.
-//   - The primary responds to clients only until 80% of the lease duration has passed since it sent its
-//     latest acknowledged record. A standby waits the full duration after receiving that record. Each uses
-//     its own clock. Clock rates must agree within 20%; clock offsets do not matter.
+//   - The primary responds to clients at once only within its cover: 12% of the lease duration after it sent its
+//     latest acknowledged record. Any other response waits for the log; see [Lease.Confirm].
+//   - A primary states its cover atomically with its epoch record. A standby waits at least 1.25 times that cover after
+//     receiving a record, or a full lease duration if no cover was stated. Each node uses its own clock. Clock rates
+//     must agree within 20%; clock offsets do not matter.
 //   - Each record contains the hash of an earlier one. If there is a mismatch that no late write from a
 //     deposed primary explains, then the log lost acknowledged records or this node's state is wrong. The
 //     member stops with [ErrDiverged].
@@ -51,8 +53,8 @@
 // The goroutine of [Member.Run] follows the log, promotes the node and maintains the lease. It owns the chain
 // and all writes to the store, and runs the callbacks of Log.Tail and Lease.Submit. Lead runs in its own
 // goroutine and may read the store until it returns. Calls to Submit must not be concurrent. [Lease.Valid],
-// [Member.LeaseValid] and [Member.HandleReport] may be called from any goroutine; the lease must be checked
-// immediately before each response is written. On the primary, another goroutine trims the log and commits
+// [Member.LeaseValid] and [Member.HandleReport] may be called from any goroutine, and [Lease.Confirm] from any
+// but that of Run. On the primary, another goroutine trims the log and commits
 // its changes the same way as the core.
 //
 // # Lock order

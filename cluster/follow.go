@@ -49,11 +49,11 @@ func (m *Member) follow(ctx context.Context) error {
 		}
 		at := m.chain.At().Seq
 		switch {
-		case int64(m.clock()) < m.failoverAt.Load():
+		case m.failover.remaining() > 0:
 			// A record arrived at the last moment and extended the deadline. The primary is alive, so keep following.
 		case postponedAt != at && m.degraded():
 			postponedAt = at
-			m.setFailoverDelay(degradedDelayLeases * m.o.Lease)
+			m.failover.expireIn(degradedDelayLeases * m.o.Lease)
 		default:
 			return nil
 		}
@@ -65,7 +65,10 @@ func (m *Member) follow(ctx context.Context) error {
 func (m *Member) tail(ctx context.Context) error {
 	tailing, cancel := context.WithCancel(ctx)
 	var watch sync.WaitGroup
-	watch.Go(func() { m.watchFailoverDeadline(cancel, tailing.Done()) })
+	watch.Go(func() {
+		m.failover.wait(tailing.Done())
+		cancel()
+	})
 	defer watch.Wait()
 	defer cancel()
 	for {
@@ -95,22 +98,14 @@ func (m *Member) tail(ctx context.Context) error {
 
 // recordActivity restarts the countdown to failover. It is called when a valid record arrives from another process.
 func (m *Member) recordActivity(s *Step) {
-	delay := m.failoverDelay
-	if s.Epoch != nil {
-		delay = m.newFailoverDelay()
-		m.failoverDelay = delay
-		switch {
-		case s.Epoch.Vacant && s.Epoch.Node == m.o.Node:
-			delay = 0
-		case s.Epoch.Vacant && s.Epoch.Node == "":
-			delay = m.jitter()
-		}
+	switch vacant := s.Epoch != nil && s.Epoch.Vacant; {
+	case vacant && s.Epoch.Node == m.o.Node:
+		m.failover.expireIn(0)
+	case vacant && s.Epoch.Node == "":
+		m.failover.expireIn(m.failover.jitter)
+	default:
+		m.failover.restart()
 	}
-	if at := int64(m.clock() + delay); at > m.failoverAt.Load() {
-		m.failoverAt.Store(at) // watchFailoverDeadline sees the later deadline when its timer fires
-		return
-	}
-	m.setFailoverDelay(delay)
 }
 
 // apply passes one record to the Chain. If the Chain accepts the record, apply writes it to the store.
@@ -132,6 +127,8 @@ func (m *Member) apply(e Entry, own *pending) (s Step, err error) {
 	}
 	if s.Epoch != nil {
 		m.epoch, m.ownsEpoch = s.Epoch, s.Epoch.Instance == m.o.Instance && !s.Epoch.Vacant
+		m.coverLoaded = false
+		m.failover.beginEpoch()
 		if m.o.OnEpoch != nil {
 			m.o.OnEpoch(m.chain.At().Epoch, *s.Epoch)
 		}
@@ -159,39 +156,11 @@ func (m *Member) apply(e Entry, own *pending) (s Step, err error) {
 		default:
 		}
 	}
+	if s.Batch != nil && !m.coverLoaded { // a primary states its cover in the first batch of its epoch
+		m.coverLoaded = true
+		return s, m.loadCover()
+	}
 	return s, nil
-}
-
-// setFailoverDelay schedules this node's attempt to take over as the primary. The delay counts from now.
-func (m *Member) setFailoverDelay(delay time.Duration) {
-	m.failoverAt.Store(int64(m.clock() + delay))
-	select {
-	case m.deadlineChanged <- struct{}{}:
-	default:
-	}
-}
-
-// watchFailoverDeadline waits until it is time for this node to try to take over, and then runs the callback. Closing
-// the channel cancels the wait.
-func (m *Member) watchFailoverDeadline(expired func(), ended <-chan struct{}) {
-	for {
-		left := time.Duration(m.failoverAt.Load()) - m.clock()
-		if left <= 0 {
-			expired()
-			return
-		}
-		// Check again after the timer fires: m.clock may run at a different rate, and the deadline may have
-		// been extended.
-		t := time.NewTimer(left)
-		select {
-		case <-t.C:
-		case <-m.deadlineChanged:
-		case <-ended:
-			t.Stop()
-			return
-		}
-		t.Stop()
-	}
 }
 
 // pause sleeps for d or until ctx ends.

@@ -13,6 +13,9 @@ import (
 // moveLeaderInterval is how often the primary checks which node leads the log.
 const moveLeaderInterval = 10 * time.Second
 
+// heartbeatRetry is how soon the primary tries again if responses are waiting for a heartbeat that could not be sent.
+const heartbeatRetry = 2 * time.Millisecond
+
 // lead does the work of the primary. It runs Options.Lead, and renews the lease until the lease is lost or handed over.
 // It always waits for Options.Lead to return. If lead returns an error, the member stops.
 func (m *Member) lead(ctx context.Context, l *Lease) error {
@@ -85,7 +88,7 @@ func (m *Member) advance(l *Lease) (next time.Duration, err error) {
 	defer func() { next = min(next, late) }()
 	now := m.clock()
 	l.mu.Lock()
-	sentAt, inFlight := l.sentAt, l.inFlight
+	sentAt, inFlight, awaited := l.sentAt, l.inFlight, l.renewed != nil
 	if inFlight > 0 {
 		sentAt = l.queue[0].sentAt
 	}
@@ -98,10 +101,12 @@ func (m *Member) advance(l *Lease) (next time.Duration, err error) {
 		return next, nil
 	}
 	every := m.o.Lease / heartbeatsPerLease
-	if next = sentAt + every - now; next > 0 {
+	if next = sentAt + every - now; next > 0 && !awaited {
 		return next, nil
 	}
-	l.heartbeat()
+	if l.heartbeat(); awaited && l.idle() {
+		return heartbeatRetry, nil
+	}
 	return every, nil
 }
 
@@ -138,7 +143,7 @@ func (m *Member) commit(l *Lease, p *pending) error {
 		p.done(0, fmt.Errorf("%w: %w", change.ErrNotPrimary, errHandedOver))
 		return nil
 	}
-	l.extend(p.sentAt)
+	l.extend(p.seq, p.sentAt)
 	if _, err := m.apply(Entry{Seq: p.seq, Data: p.data}, p); err != nil {
 		if p.done != nil {
 			p.done(0, fmt.Errorf("%w: %w", change.ErrStopped, err))

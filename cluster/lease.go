@@ -33,10 +33,12 @@ type Lease struct {
 	queue      []*pending // oldest first
 	inFlight   int        // how many entries of l.queue have been sent to the log
 	sentAt     time.Duration
-	err        error    // why the lease ended; nil while it is held
-	leaving    bool     // a handover has begun; only the epoch record that announces it may still be sent
-	closed     bool     // the member's goroutine has stopped processing the queue
-	usage      logUsage // estimated size of the log
+	err        error         // why the lease ended; nil while it is held
+	leaving    bool          // a handover has begun; only the epoch record that announces it may still be sent
+	closed     bool          // the member's goroutine has stopped processing the queue
+	usage      logUsage      // estimated size of the log
+	renewedBy  uint64        // sequence number of the last record that renewed the lease
+	renewed    chan struct{} // closed when the lease is renewed or ends; nil unless a call to Confirm is waiting
 
 	waiting    []*pending    // with SyncAll, changes that standbys have yet to apply; only Member.Run uses it
 	committed  atomic.Uint64 // highest committed sequence number
@@ -46,9 +48,10 @@ type Lease struct {
 	notifyMu     sync.Mutex // serializes calls to the OnFull callback, which reports a full log; acquired before mu
 	notifiedFull bool       // true if the last call to OnFull said that the log is full
 
-	validUntil atomic.Int64  // when the lease expires, according to Member.clock
-	wake       chan struct{} // wakes Member.lead; capacity 1
-	ended      chan struct{} // closed once the lease has shut down completely
+	validUntil   atomic.Int64  // when the lease expires, according to Member.clock
+	coveredUntil atomic.Int64  // until when Confirm need not wait, according to Member.clock
+	wake         chan struct{} // wakes Member.lead; capacity 1
+	ended        chan struct{} // closed once the lease has shut down completely
 }
 
 // pending is an entry in a Lease's queue. Usually it is a record that the log has yet to acknowledge. It can also be a
@@ -89,7 +92,7 @@ func newLease(m *Member, sent time.Duration, clean bool) (*Lease, error) {
 	l.trimSet.Store(&set)
 	l.committed.Store(at.Seq)
 	l.spaceFreed.L = &l.mu
-	l.extend(sent)
+	l.extend(at.Seq, sent)
 	return l, nil
 }
 
@@ -100,27 +103,23 @@ func (l *Lease) Epoch() uint32 { return l.epoch }
 // Boot returns the parameters for opening the core.
 func (l *Lease) Boot() change.Boot { return l.boot }
 
-// Valid reports whether this node may respond to clients. It must be checked immediately before writing any
-// response or delivery, including the results of reads.
+// Valid reports whether this node should accept requests. It does not block. Another node may have been promoted even
+// if the lease is valid, so responses need [Lease.Confirm].
 func (l *Lease) Valid() bool { return int64(l.member.clock()) < l.validUntil.Load() }
 
 // extend renews the lease when the log acknowledges a record. The new validity period counts from the time at which
 // that record was sent.
-func (l *Lease) extend(sent time.Duration) {
+func (l *Lease) extend(seq uint64, sent time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.err == nil && !l.leaving {
-		l.validUntil.Store(int64(sent + l.member.validity()))
+		l.renewedBy = seq
+		l.setExpiryLocked(sent+l.member.validity(), sent+l.member.leaseShare(l.member.o.coverPerMille))
 	}
 }
 
-// validity returns how long the primary may serve clients, counted from when it sent its last acknowledged record.
-//
-// A standby may take over one lease duration after receiving that record. The primary stops sooner than that, to allow
-// for clock drift.
-func (m *Member) validity() time.Duration {
-	return m.o.Lease * time.Duration(m.o.validityPerMille) / 1000
-}
+// validity returns how long the primary accepts requests, counted from when it sent its last acknowledged record.
+func (m *Member) validity() time.Duration { return m.leaseShare(validityPerMille) }
 
 // Submit implements change.Committer. If the done callback receives no error, the change is stored on a majority of the
 // log's replicas and applied locally. Any error means that the outcome is unknown and the lease has ended.
@@ -221,7 +220,7 @@ func (l *Lease) leave() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.leaving = true
-	l.validUntil.Store(0)
+	l.setExpiryLocked(0, 0)
 	l.spaceFreed.Broadcast()
 }
 
@@ -296,7 +295,7 @@ func (l *Lease) reject(done func(change.Pos, error)) {
 func (l *Lease) fail(err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.validUntil.Store(0)
+	l.setExpiryLocked(0, 0)
 	if l.err == nil {
 		l.err = fmt.Errorf("%w: the outcome is unknown: %w", change.ErrNotPrimary, err)
 	}

@@ -39,6 +39,7 @@ const (
 // Timing, relative to the lease duration.
 const (
 	validityPerMille    = 800  // an acknowledged record keeps the lease valid for 0.8 * Lease
+	coverPerMille       = 120  // an acknowledged record lets the primary respond without waiting for 0.12 * Lease
 	failoverPerMille    = 1000 // failover starts after 1.0 * Lease without a valid record
 	heartbeatsPerLease  = 5    // an idle primary writes a heartbeat record every Lease/5
 	jitterDivisor       = 8    // a standby delays its takeover by Options.Rank * Lease/8
@@ -98,7 +99,9 @@ type Options struct {
 	noPads    bool // write no pad records on promotion
 	partBytes int  // overrides maxPartBytes
 	// Overrides for the constants of the same names.
-	failoverPerMille, validityPerMille int
+	failoverPerMille, coverPerMille int
+	statedPerMille                  int  // the cover that the primary states; if negative, it states none
+	confirmEarly                    bool // Confirm accepts a record that was sent before the call
 }
 
 // Member is one broker in the cluster: either a standby that applies the log or the primary that writes it.
@@ -107,21 +110,18 @@ type Member struct {
 	o     Options
 	log   *slog.Logger
 	clock func() time.Duration
-	rand  *mathrand.Rand
 
 	// Only the goroutine that calls Run may use the following fields.
 	chain         *Chain
-	unsyncedBytes int           // bytes applied since the last sync request
-	epoch         *Epoch        // latest epoch record; nil if none was seen since startup
-	ownsEpoch     bool          // the latest epoch record made this process the primary
-	failoverDelay time.Duration // how long to wait for another valid record before trying to take over
+	unsyncedBytes int    // bytes applied since the last sync request
+	epoch         *Epoch // latest epoch record; nil if none was seen since startup
+	ownsEpoch     bool   // the latest epoch record made this process the primary
+	coverLoaded   bool   // loadCover has run after a batch of the current epoch
 
-	failoverAt      atomic.Int64  // when this node will try to take over, according to Member.clock
-	validAt         atomic.Int64  // arrival time of the last valid record
-	suspected       atomic.Uint32 // epoch whose primary has probably crashed, or 0
-	deadlineChanged chan struct{} // signals that failoverAt may have moved to an earlier time; capacity 1
-	lease           atomic.Pointer[Lease]
-	handover        chan handover
+	failover *failoverTimer
+	validAt  atomic.Int64 // arrival time of the last valid record
+	lease    atomic.Pointer[Lease]
+	handover chan handover
 
 	applied          atomic.Uint64 // highest log sequence number applied or skipped
 	stored           atomic.Uint64 // highest sequence number written to the store, possibly not yet synced
@@ -144,7 +144,8 @@ type handover struct {
 func New(o Options) (*Member, error) {
 	o.Lease, o.Depth, o.partBytes = cmp.Or(o.Lease, DefaultLease), cmp.Or(o.Depth, DefaultDepth), cmp.Or(o.partBytes, maxPartBytes)
 	o.TrimAfter = cmp.Or(o.TrimAfter, DefaultTrimAfter)
-	o.failoverPerMille, o.validityPerMille = cmp.Or(o.failoverPerMille, failoverPerMille), cmp.Or(o.validityPerMille, validityPerMille)
+	o.failoverPerMille, o.coverPerMille = cmp.Or(o.failoverPerMille, failoverPerMille), cmp.Or(o.coverPerMille, coverPerMille)
+	o.statedPerMille = cmp.Or(o.statedPerMille, o.coverPerMille)
 	switch {
 	case o.Node == "" || len(o.Node) > maxNodeNameBytes:
 		return nil, fmt.Errorf("invalid node name of %d bytes: use 1 to %d", len(o.Node), maxNodeNameBytes)
@@ -166,15 +167,18 @@ func New(o Options) (*Member, error) {
 	}
 	m := &Member{
 		o: o, log: o.Logger, clock: o.Clock,
-		handover: make(chan handover), deadlineChanged: make(chan struct{}, 1), syncNeeded: make(chan struct{}, 1), peerStopping: make(chan struct{}, 1),
+		handover: make(chan handover), syncNeeded: make(chan struct{}, 1), peerStopping: make(chan struct{}, 1),
 		maxUnsyncedBytes: maxUnsynced, reports: map[string]peerReport{},
-		rand: mathrand.New(mathrand.NewPCG(binary.BigEndian.Uint64(o.Instance[:]), binary.BigEndian.Uint64(o.Instance[8:]))),
 	}
 	if m.log == nil {
 		m.log = slog.Default()
 	}
 	if m.clock == nil {
 		m.clock = newBootClock()
+	}
+	m.failover = &failoverTimer{
+		clock: m.clock, rank: o.Rank, lease: o.Lease, silence: m.leaseShare(o.failoverPerMille), changed: make(chan struct{}, 1),
+		rand: mathrand.New(mathrand.NewPCG(binary.BigEndian.Uint64(o.Instance[:]), binary.BigEndian.Uint64(o.Instance[8:]))),
 	}
 	at := o.Store.Applied()
 	if err := checkGeneration(at, o.Log.Generation()); err != nil {
@@ -189,8 +193,7 @@ func New(o Options) (*Member, error) {
 	return m, nil
 }
 
-// LeaseValid reports whether this node is the primary and no other node can have been promoted yet. Check it
-// immediately before sending each response to a client.
+// LeaseValid reports whether this node considers itself the primary; see [Lease.Valid].
 func (m *Member) LeaseValid() bool {
 	l := m.lease.Load()
 	return l != nil && l.Valid()
@@ -200,9 +203,7 @@ func (m *Member) LeaseValid() bool {
 // current one, the standby takes over after a much shorter silence. Epoch 0 withdraws the hint.
 //
 // A false hint can cause a needless failover, but is never unsafe. SuspectPrimary does not block.
-func (m *Member) SuspectPrimary(epoch uint32) {
-	m.suspected.Store(epoch)
-}
+func (m *Member) SuspectPrimary(epoch uint32) { m.failover.suspect(epoch) }
 
 // SinceLastRecord returns the time since the last valid record. If it exceeds the lease duration, there is no
 // primary or this node is partitioned.
@@ -214,12 +215,15 @@ func (m *Member) SinceLastRecord() time.Duration { return m.clock() - time.Durat
 // Run returns early with ErrDiverged, ErrTrimmed, ErrMalformed, ErrNewer or an error from the store or Options.Lead.
 // The node must then stop or restore another node's checkpoint.
 func (m *Member) Run(ctx context.Context) error {
-	m.failoverDelay = m.newFailoverDelay()
-	m.setFailoverDelay(m.failoverDelay)
+	m.failover.beginEpoch()
+	if err := m.loadCover(); err != nil {
+		return err
+	}
+	m.failover.restart()
 	if info, err := m.o.Log.Info(ctx); err == nil {
 		m.maxUnsyncedBytes = max(maxUnsynced, int(info.MaxBytes/maxSamples))
 		if info.Last == 0 && m.chain.At().Seq == 0 {
-			m.setFailoverDelay(m.jitter()) // the log is new, so there is no earlier primary whose lease must expire
+			m.failover.expireIn(m.failover.jitter) // the log is new, so there is no earlier primary whose lease must expire
 		}
 	}
 	running, cancel := context.WithCancelCause(ctx)
@@ -257,7 +261,7 @@ func (m *Member) run(ctx context.Context) error {
 		if err != nil || ctx.Err() != nil {
 			return err
 		}
-		m.setFailoverDelay(m.failoverDelay)
+		m.failover.restart()
 	}
 }
 
@@ -289,14 +293,7 @@ func (m *Member) Handover(ctx context.Context, to string) error {
 	}
 }
 
-// newFailoverDelay returns how long the primary may be silent before this node tries to take over. The result includes
-// random jitter.
-func (m *Member) newFailoverDelay() time.Duration {
-	return m.o.Lease*time.Duration(m.o.failoverPerMille)/1000 + m.jitter()
-}
-
-// jitter returns a random delay that grows with Options.Rank. It keeps standbys from all trying to take over at once.
-func (m *Member) jitter() time.Duration {
-	step := m.o.Lease / jitterDivisor
-	return time.Duration(m.o.Rank)*step + time.Duration(m.rand.Int64N(int64(step/2)+1))
+// leaseShare returns the given number of thousandths of the lease duration.
+func (m *Member) leaseShare(perMille int) time.Duration {
+	return m.o.Lease * time.Duration(perMille) / 1000
 }

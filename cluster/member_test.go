@@ -28,7 +28,8 @@ type testCluster struct {
 	began  chan *cluster.Lease // receives the lease of each new primary
 	nodes  []*testNode
 	sync   cluster.Sync
-	full   atomic.Bool // true while the log is so full that producers must be rejected
+	tune   func(*cluster.Options) // optionally adjusts the members that start later
+	full   atomic.Bool            // true while the log is so full that producers must be rejected
 
 	mu      sync.Mutex
 	members map[*testNode]*cluster.Member // members that receive progress reports
@@ -100,14 +101,17 @@ func (w *testCluster) start(n *testNode, rank int, lead func(ctx context.Context
 			return nil
 		}
 	}
-	var err error
-	n.member, err = cluster.New(cluster.Options{
+	o := cluster.Options{
 		Node: n.name, Rank: rank, Log: n.conn, Store: n.store, Lead: lead, Lease: testLease,
 		Instance: [16]byte{byte(rank + 1)}, Logger: slog.New(slog.DiscardHandler),
 		Broadcast: w.broadcast(n), Pinned: n.pinned.Load, Degraded: n.degraded.Load, Sync: w.sync, TrimAfter: 10 * testLease,
 		OnFull: func(reason error) { w.full.Store(reason != nil) },
-	})
-	if err != nil {
+	}
+	if w.tune != nil {
+		w.tune(&o)
+	}
+	var err error
+	if n.member, err = cluster.New(o); err != nil {
 		w.t.Fatal(err)
 	}
 	w.mu.Lock()

@@ -16,7 +16,7 @@ func (m *Member) promote(ctx context.Context) (*Lease, error) {
 		return nil, fatal(err)
 	} else if err != nil {
 		m.log.Warn("promotion failed: cannot determine the end of the log", "error", err)
-		m.setFailoverDelay(m.o.Lease/retryDivisor + m.jitter())
+		m.failover.retry()
 		return nil, nil
 	}
 	for {
@@ -38,14 +38,14 @@ func (m *Member) promote(ctx context.Context) (*Lease, error) {
 			if err == nil && !alive {
 				continue
 			}
-			if err == nil {
+			if alive {
 				m.log.Info("promotion canceled: another node is the primary", "epoch", m.chain.At().Epoch)
-				m.setFailoverDelay(m.failoverDelay)
+				m.failover.restart()
 				return nil, nil
 			}
 			m.log.Warn("promotion failed: cannot read the log", "error", err)
 		}
-		m.setFailoverDelay(m.o.Lease/retryDivisor + m.jitter())
+		m.failover.retry()
 		return nil, nil
 	}
 }
@@ -86,7 +86,10 @@ func (m *Member) claim(ctx context.Context) (l *Lease, last uint64, err error) {
 	}
 	vacated := m.epoch
 	body := Epoch{Node: m.o.Node, Instance: m.o.Instance}
-	records := m.epochRecords(body, m.pads())
+	records, err := m.epochRecords(body, m.pads())
+	if err != nil {
+		return nil, 0, stop(err)
+	}
 	sent := m.clock()
 	first, err := m.o.Log.AppendAtomic(ctx, at.Seq, records)
 	var wrong *WrongLastError
@@ -109,19 +112,28 @@ func (m *Member) claim(ctx context.Context) (l *Lease, last uint64, err error) {
 	return l, 0, stop(err)
 }
 
-// epochRecords encodes the record that starts the next epoch, followed by empty pad records.
+// epochRecords encodes the record that starts the next epoch, the statement of its cover, and empty pad records.
 //
 // The pads make the log reject any records that the previous primary still has in flight. Each late record can be
 // stored only at one specific sequence number, and the pads occupy those numbers first.
-func (m *Member) epochRecords(body Epoch, pads int) [][]byte {
+func (m *Member) epochRecords(body Epoch, pads int) ([][]byte, error) {
 	at := m.chain.At()
 	r := Record{Kind: KindEpoch, Epoch: at.Epoch + 1, Time: m.logTime(), Prev: at.Hash, Body: body.append(nil)}
 	records := [][]byte{r.Append(nil)}
 	pad := Record{Kind: KindPad, Epoch: r.Epoch, Time: r.Time, Prev: HashOf(records[0])}
-	for range pads {
+	if m.o.statedPerMille > 0 {
+		statement, err := m.coverStatement(&r)
+		if err != nil {
+			return nil, err
+		}
+		batch := Record{Kind: KindBatch, Epoch: r.Epoch, Time: r.Time, Prev: pad.Prev, Body: statement}
+		records = append(records, batch.Append(nil))
+		pad.Prev = HashOf(records[1])
+	}
+	for len(records) <= pads { // the statement takes the place of one pad
 		records = append(records, pad.Append(nil))
 	}
-	return records
+	return records, nil
 }
 
 // pads returns the number of pad records to write on promotion: one for each record that the previous primary could

@@ -61,6 +61,17 @@ func simulate(t *testing.T, s clustertest.Sim, n int) (bad []string, seed uint64
 
 func parts(o *cluster.Options) { cluster.SmallParts(o, 100) }
 
+// mixedCovers makes some processes use a longer cover or behave like an earlier version.
+func mixedCovers(o *cluster.Options) {
+	parts(o)
+	switch o.Instance[14] % 6 { // this byte is random
+	case 0:
+		cluster.EarlierVersion(o)
+	case 1:
+		cluster.Cover(400)(o)
+	}
+}
+
 // runs returns how many simulations to run. By default, that is a fraction of n. Setting LEASEMQ_SOAK asks for all n.
 func runs(n int) int {
 	switch {
@@ -76,7 +87,7 @@ func runs(n int) int {
 
 // TestSimulatedHistories checks the safety invariants of three members under random faults.
 func TestSimulatedHistories(t *testing.T) {
-	s := clustertest.Sim{Seed: firstSeed(), Tune: parts, Seen: map[string]int{}}
+	s := clustertest.Sim{Seed: firstSeed(), Tune: mixedCovers, Seen: map[string]int{}}
 	n := runs(3_000)
 	s.Vary = true
 	if os.Getenv("LEASEMQ_SOAK") != "" {
@@ -87,6 +98,11 @@ func TestSimulatedHistories(t *testing.T) {
 	}
 	if bad, seed := simulate(t, s, n); len(bad) > 0 {
 		t.Fatalf("the simulation violated invariants (rerun with -sim.seed=%d):\n%s", seed, strings.Join(bad, "\n"))
+	}
+	for _, what := range []string{"false hints", "reads that waited", "reads refused"} {
+		if s.Seen[what] == 0 && n >= 100 {
+			t.Errorf("the simulation never produced the event '%s'", what)
+		}
 	}
 	t.Log(s.Seen)
 }
@@ -129,10 +145,13 @@ func TestSimulationCanFail(t *testing.T) {
 		tune func(o *cluster.Options)
 		want string
 	}{
-		"without pads":      {cluster.NoPads, "fencing: record"},
-		"without the chain": {cluster.AcceptAll, "fencing: state"},
-		"early failover":    {cluster.EarlyFailover, "stale read:"},
-		"late lease expiry": {cluster.LateExpiry, "stale read:"},
+		"without pads":                     {cluster.NoPads, "fencing: record"},
+		"without the chain":                {cluster.AcceptAll, "fencing: state"},
+		"early failover":                   {cluster.EarlyFailover, "stale read:"},
+		"late lease expiry":                {cluster.UnderstatedCover(3000), "stale read:"},
+		"reads do not wait":                {cluster.UnderstatedCover(800), "stale read:"},
+		"standbys ignore a longer cover":   {cluster.UnderstatedCover(400), "stale read:"},
+		"reads wait for an earlier record": {cluster.ConfirmEarly, "stale read:"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := clustertest.Sim{Seed: 1, Stale: true, Tune: func(o *cluster.Options) { parts(o); c.tune(o) }}

@@ -110,8 +110,8 @@ func (t *trimmer) round(ctx context.Context) (urgent bool, err error) {
 	if p.to <= t.trimmed || early && !p.urgent {
 		return p.urgent, nil
 	}
-	if !t.l.Valid() {
-		return false, change.ErrNotPrimary
+	if err := t.l.Confirm(); err != nil {
+		return false, err
 	}
 	if err := t.m.o.Log.Trim(ctx, p.to); err != nil {
 		return true, err

@@ -45,12 +45,24 @@ func (c *client) run(ctx context.Context) error {
 
 func (c *client) key() string { return "k" + strconv.Itoa(c.world.intN(keys)) }
 
-// read looks up a key. If the lease is still valid afterward, it logs the read for the final consistency check.
+// read looks up a key and logs the read for the final consistency check. The read counts only if the lease confirms it.
+// It must then reflect everything that was acknowledged before the lookup.
 func (c *client) read() {
+	w, began := c.world, time.Now()
 	_, _, at := c.store.Read(c.key())
-	if c.lease.Valid() {
-		c.world.recordEvent(event{read: true, node: c.node.name, epoch: c.lease.Epoch(), seq: at.Seq, leaseValid: true})
-	}
+	i := w.recordEvent(event{read: true, node: c.node.name, epoch: c.lease.Epoch(), seq: at.Seq})
+	c.pending.Go(func() {
+		if c.lease.Confirm() != nil {
+			w.count("reads refused")
+			return
+		}
+		if time.Since(began) > 0 {
+			w.count("reads that waited")
+		}
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.events[i].leaseValid = true
+	})
 }
 
 // submit picks a random key and submits a change to it. The change deletes the key if it exists, and creates it
@@ -103,10 +115,11 @@ func (w *simulation) newOp(key, owner string, claim bool) op {
 	return op{id: w.ops, key: key, claim: claim, previousOwner: owner}
 }
 
-func (w *simulation) recordEvent(e event) {
+func (w *simulation) recordEvent(e event) (index int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.events = append(w.events, e)
+	return len(w.events) - 1
 }
 
 // change returns the change that creates or deletes o's key. The value is the operation's ID followed by padding bytes,

@@ -54,8 +54,9 @@ type Conn struct {
 	partitionedUntil time.Time // all traffic is blocked until this time
 	holding          bool      // if true, requests are delayed until another node becomes the primary
 	held             []*request
-	arrived          time.Time  // scheduled arrival time of the latest request
-	inTransit        []*request // requests in transit, delivered in order
+	responseDelay    time.Duration // added to the latency of each response to an append
+	arrived          time.Time     // scheduled arrival time of the latest request
+	inTransit        []*request    // requests in transit, delivered in order
 }
 
 type request struct {
@@ -110,6 +111,13 @@ func (c *Conn) Hold() {
 	c.server.mu.Lock()
 	defer c.server.mu.Unlock()
 	c.holding = true
+}
+
+// DelayResponses makes the responses to the process's appends arrive later by d. The records are stored without delay.
+func (c *Conn) DelayResponses(d time.Duration) {
+	c.server.mu.Lock()
+	defer c.server.mu.Unlock()
+	c.responseDelay = d
 }
 
 // Heal ends all faults on the log and its current connections. Held requests are dropped.
@@ -366,7 +374,7 @@ func (c *Conn) respondLocked(r *request, first uint64, err error) {
 		times = 2
 	}
 	for range times {
-		time.AfterFunc(s.delay(), func() {
+		time.AfterFunc(s.delay()+c.responseDelay, func() {
 			s.mu.Lock()
 			lost := c.partitionedUntil.After(time.Now())
 			if lost {

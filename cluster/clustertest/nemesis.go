@@ -12,6 +12,9 @@ func (w *simulation) injectFaults() {
 	time.Sleep(w.between(lease/4, lease))
 	for range w.sim.FaultCount {
 		i := w.victim()
+		if w.intN(2) == 0 {
+			w.suspect()
+		}
 		switch {
 		case w.sim.Stale:
 			w.stale(i)
@@ -62,7 +65,7 @@ func (w *simulation) victim() int {
 func (w *simulation) fault(i int) {
 	n := w.nodes[i]
 	long := w.between(lease/10, 2*lease)
-	switch w.intN(8) {
+	switch w.intN(10) {
 	case 0, 1:
 		w.log.Info("fault: pause", "target", n.name, "duration", long)
 		n.gate.Pause()
@@ -93,6 +96,22 @@ func (w *simulation) fault(i int) {
 		time.Sleep(long)
 	case 7:
 		w.stale(i)
+	case 8, 9:
+		w.log.Info("fault: slow responses", "target", n.name, "duration", long)
+		n.conn.DelayResponses(w.between(lease/10, 3*lease/4))
+		time.Sleep(long)
+		n.conn.DelayResponses(0)
+	}
+}
+
+// suspect tells every node that the primary has crashed, although it is running. The next fault may make that true.
+func (w *simulation) suspect() {
+	w.log.Info("fault: false crash hint")
+	w.count("false hints")
+	for _, n := range w.nodes {
+		if m := n.member.Load(); m != nil {
+			m.SuspectPrimary(n.store.Applied().Epoch)
+		}
 	}
 }
 

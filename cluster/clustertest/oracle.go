@@ -166,7 +166,7 @@ func (w *simulation) checkEvents(o *oracle) {
 		nodeOf[e.epoch] = e.node
 		if e.read {
 			w.count("reads")
-			if e.seq < newest {
+			if e.leaseValid && e.seq < newest {
 				w.report("stale read: %s read the state at record %d in epoch %d after record %d was acknowledged", e.node, e.seq, e.epoch, newest)
 			}
 			continue

@@ -39,7 +39,8 @@ func (r *Replica) serveTerm(ctx context.Context, lease *cluster.Lease) error {
 		return err
 	}
 	term, err := r.opts.Host.OpenTerm(ctx, core.Options{
-		Committer: lease, Boot: lease.Boot(), LeaseValid: lease.Valid, AsyncCommit: r.opts.async(), CommitDelay: commitDelay,
+		Committer: lease, Boot: lease.Boot(), LeaseValid: lease.Valid, ConfirmLease: lease.Confirm,
+		AsyncCommit: r.opts.async(), CommitDelay: commitDelay,
 	})
 	if err != nil {
 		return ignoreCanceled(ctx, err)

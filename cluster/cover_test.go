@@ -1,0 +1,115 @@
+package cluster_test
+
+import (
+	"errors"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/core/change"
+)
+
+// awaitUncovered sleeps until the cover of a new record has ended, but the next heartbeat is not due yet.
+func awaitUncovered(t *testing.T, l *cluster.Lease) {
+	t.Helper()
+	time.Sleep(testLease) // let the trim set settle
+	if _, err := submit(l, putRecord("k", "v")); err != nil {
+		t.Fatal(err)
+	}
+	time.Sleep(testLease * 13 / 100)
+}
+
+func TestUncoveredResponsesShareOneHeartbeat(t *testing.T) {
+	for name, delay := range map[string]time.Duration{"fast log": 0, "round trip longer than the cover": testLease / 2} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, 1, func(t *testing.T, w *testCluster) {
+				l, n := w.nextPrimary()
+				awaitUncovered(t, l)
+				n.conn.DelayResponses(delay)
+				last, began := w.server.Last(), time.Now()
+				var responses sync.WaitGroup
+				for range 50 {
+					responses.Go(func() {
+						if err := l.Confirm(); err != nil {
+							t.Error(err)
+						}
+					})
+				}
+				responses.Wait()
+				// With a slow log, a call that just misses the first heartbeat needs the second.
+				want := uint64(1 + min(delay, 1))
+				if got := w.server.Last() - last; got == 0 || got > want || time.Since(began) > 2*delay+testLease/30 {
+					t.Errorf("the responses waited %v for %d records, want at most %d round trips", time.Since(began), got, want)
+				}
+				n.conn.DelayResponses(0)
+				time.Sleep(testLease)
+				last = w.server.Last()
+				time.Sleep(10 * testLease)
+				if got := w.server.Last() - last; got > 51 {
+					t.Errorf("the idle primary wrote %d records in 10 lease durations, want 50", got)
+				}
+			})
+		})
+	}
+}
+
+func TestDeposedPrimaryConfirmsNothing(t *testing.T) {
+	withCluster(t, 2, func(t *testing.T, w *testCluster) {
+		l, n := w.nextPrimary()
+		awaitUncovered(t, l)
+		n.conn.Partition(2 * testLease)
+		w.nodes[1].member.SuspectPrimary(l.Epoch())
+		<-w.began
+		if valid, err := l.Valid(), l.Confirm(); !valid || !errors.Is(err, change.ErrNotPrimary) {
+			t.Errorf("after a false hint, Valid = %t and Confirm = %v, want true and ErrNotPrimary", valid, err)
+		}
+	})
+}
+
+func TestCrashHintShortensFailover(t *testing.T) {
+	const fast = testLease * 15 / 100
+	for name, c := range map[string]struct {
+		primary func(*cluster.Options)
+		hints   []uint32
+		restart bool
+		want    time.Duration
+	}{
+		"hint":                    {hints: []uint32{1}, want: fast},
+		"restarted standby":       {hints: []uint32{1}, restart: true, want: fast},
+		"withdrawn hint":          {hints: []uint32{1, 0}, want: testLease},
+		"hint for another epoch":  {hints: []uint32{2}, want: testLease},
+		"earlier version":         {primary: cluster.EarlierVersion, hints: []uint32{1}, want: testLease},
+		"longer cover":            {primary: cluster.Cover(400), hints: []uint32{1}, want: testLease / 2},
+		"cover exceeds the lease": {primary: cluster.Cover(1600), restart: true, want: 2 * testLease},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, 0, func(t *testing.T, w *testCluster) {
+				w.tune = c.primary
+				w.add(0)
+				l, primary := w.nextPrimary()
+				w.tune = nil
+				w.add(1)
+				standby := w.nodes[1]
+				awaitUncovered(t, l)
+				if c.restart {
+					standby.stop()
+					<-standby.exited
+					w.start(standby, 1, nil)
+				}
+				for last := w.server.Last(); w.server.Last() == last; {
+					time.Sleep(time.Millisecond)
+				}
+				silent := time.Now()
+				primary.conn.Partition(5 * testLease)
+				for _, epoch := range c.hints {
+					standby.member.SuspectPrimary(epoch)
+				}
+				<-w.began
+				if gap := time.Since(silent); gap < c.want || gap > c.want*14/10 {
+					t.Errorf("the failover took %v, want a little more than %v", gap, c.want)
+				}
+			})
+		})
+	}
+}

@@ -1,0 +1,106 @@
+package cluster
+
+import (
+	"math/rand/v2"
+	"sync/atomic"
+	"time"
+)
+
+// failoverTimer decides when a standby tries to take over. It keeps two deadlines: the normal one, and an earlier one
+// that applies while the primary is suspected to have crashed. Neither falls within the primary's cover.
+//
+// Any goroutine may call suspect, remaining and wait. The other methods belong to the goroutine of Member.Run.
+type failoverTimer struct {
+	clock   func() time.Duration
+	rand    *rand.Rand
+	rank    int
+	lease   time.Duration
+	silence time.Duration // how long a primary that is not suspected may write nothing
+
+	jitter     time.Duration // added to the silence; drawn once per epoch
+	minSilence time.Duration // the primary's cover plus a margin for clock drift; 0 if it has stated no cover
+
+	coveredEpoch atomic.Uint32 // the current epoch if its primary has stated a cover, or else 0
+	suspected    atomic.Uint32 // epoch whose primary has probably crashed, or 0
+	normalAt     atomic.Int64
+	suspectedAt  atomic.Int64
+	changed      chan struct{} // signals that the deadline may have moved to an earlier time; capacity 1
+}
+
+// beginEpoch forgets the previous primary's cover.
+func (t *failoverTimer) beginEpoch() {
+	t.jitter = t.newJitter()
+	t.setCover(0, 0)
+}
+
+// setCover records the cover that the primary of the current epoch has stated.
+func (t *failoverTimer) setCover(epoch uint32, cover time.Duration) {
+	t.minSilence = cover * failoverPerMille / validityPerMille
+	t.coveredEpoch.Store(epoch)
+	t.notify()
+}
+
+func (t *failoverTimer) suspect(epoch uint32) {
+	t.suspected.Store(epoch)
+	t.notify()
+}
+
+// restart begins the countdown again, because the primary may have just renewed its lease.
+func (t *failoverTimer) restart() {
+	t.set(max(t.silence, t.minSilence)+t.jitter, max(shorten(t.silence), t.minSilence)+shorten(t.jitter))
+}
+
+// retry schedules another attempt after a promotion has failed.
+func (t *failoverTimer) retry() {
+	delay := t.lease/retryDivisor + t.newJitter()
+	t.set(delay, shorten(delay))
+}
+
+// expireIn sets the deadline, whether or not the primary is suspected.
+func (t *failoverTimer) expireIn(delay time.Duration) { t.set(delay, delay) }
+
+func (t *failoverTimer) set(normal, suspected time.Duration) {
+	now := t.clock()
+	normalAt, suspectedAt := int64(now+normal), int64(now+suspected)
+	// A later deadline needs no signal, because wait sees it when its timer fires.
+	if a, b := t.normalAt.Swap(normalAt), t.suspectedAt.Swap(suspectedAt); normalAt < a || suspectedAt < b {
+		t.notify()
+	}
+}
+
+func (t *failoverTimer) notify() {
+	select {
+	case t.changed <- struct{}{}:
+	default:
+	}
+}
+
+// remaining returns the time until the deadline that currently applies.
+func (t *failoverTimer) remaining() time.Duration {
+	if epoch := t.suspected.Load(); epoch != 0 && epoch == t.coveredEpoch.Load() {
+		return time.Duration(t.suspectedAt.Load()) - t.clock()
+	}
+	return time.Duration(t.normalAt.Load()) - t.clock()
+}
+
+// wait blocks until the deadline passes or the channel is closed.
+func (t *failoverTimer) wait(canceled <-chan struct{}) {
+	// Check again after each sleep: t.clock may run at a different rate, and the deadline may have been extended.
+	for left := t.remaining(); left > 0; left = t.remaining() {
+		select {
+		case <-time.After(left):
+		case <-t.changed:
+		case <-canceled:
+			return
+		}
+	}
+}
+
+// newJitter returns a random delay that grows with Options.Rank. It keeps standbys from all trying to take over at once.
+func (t *failoverTimer) newJitter() time.Duration {
+	step := t.lease / jitterDivisor
+	return time.Duration(t.rank)*step + time.Duration(t.rand.Int64N(int64(step/2)+1))
+}
+
+// shorten scales a delay down for a primary that is suspected to have crashed.
+func shorten(d time.Duration) time.Duration { return d * coverPerMille / validityPerMille }
