@@ -214,17 +214,28 @@ func (r *modelRun) opSend(t *rapid.T) {
 	}
 }
 
-// dedupKeyOf returns the deduplication key of m.
-func dedupKeyOf(q *mQueue, m *core.Message) string {
+// dedupKeyOf returns the deduplication key of m in the given scope.
+func dedupKeyOf(scope core.DedupScope, m *core.Message) string {
 	id := m.DedupID
 	if id == "" {
 		sum := sha256.Sum256(m.Body)
 		id = hex.EncodeToString(sum[:])
 	}
-	if q.cfg().DedupScope == core.DedupGroup {
+	if scope == core.DedupGroup {
 		return "group " + m.Group + " " + id
 	}
 	return "queue " + id
+}
+
+// original returns the earlier send that m duplicates. A retry in the same group is a duplicate even if the scope has
+// changed. Messages in different groups are duplicates only if both are sent while the scope is the whole queue.
+func (q *mQueue) original(m *core.Message, now int64) (mDedup, bool) {
+	for _, scope := range []core.DedupScope{core.DedupGroup, q.cfg().DedupScope} {
+		if d, ok := q.dedup[dedupKeyOf(scope, m)]; ok && now-d.sentAt < (5*time.Minute).Milliseconds() {
+			return d, true
+		}
+	}
+	return mDedup{}, false
 }
 
 // sendResult predicts the result of a send: which messages pass deduplication, and which error is returned.
@@ -242,9 +253,9 @@ func (r *modelRun) sendResult(q *mQueue, msgs []core.Message) (fresh []bool, err
 			if m.DedupID == "" && !q.cfg().ContentDedup {
 				return nil, core.ErrMissingDedupID
 			}
-			key := dedupKeyOf(q, m)
-			before, known := q.dedup[key]
-			fresh[i] = !seen[key] && !(known && r.now()-before.sentAt < (5*time.Minute).Milliseconds())
+			key := dedupKeyOf(q.cfg().DedupScope, m)
+			_, known := q.original(m, r.now())
+			fresh[i] = !seen[key] && !known
 			seen[key] = true
 		}
 		if fresh[i] {
@@ -272,7 +283,7 @@ func (r *modelRun) sent(q *mQueue, msgs []core.Message, fresh []bool, out []core
 			r.failf("send of %s to %s returned Duplicate=%v, want the opposite", m.Body, q.name, p.Duplicate)
 		}
 		if p.Duplicate {
-			if d := q.dedup[dedupKeyOf(q, m)]; p.ID != d.id || p.Seq != d.seq {
+			if d, _ := q.original(m, now); p.ID != d.id || p.Seq != d.seq {
 				r.failf("sending the duplicate %s returned %v, want the ID and sequence number of the original send %v", m.Body, p, d)
 			}
 			continue
@@ -305,7 +316,8 @@ func (r *modelRun) add(q *mQueue, m *core.Message, p core.Published, now int64) 
 			sum := sha256.Sum256(m.Body)
 			mm.dedupID = hex.EncodeToString(sum[:])
 		}
-		q.dedup[dedupKeyOf(q, m)] = mDedup{id: p.ID, seq: p.Seq, sentAt: now}
+		d := mDedup{id: p.ID, seq: p.Seq, sentAt: now}
+		q.dedup[dedupKeyOf(core.DedupGroup, m)], q.dedup[dedupKeyOf(q.cfg().DedupScope, m)] = d, d
 	case delay > 0:
 		mm.due = now + delay.Milliseconds()
 	}

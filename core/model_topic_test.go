@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"maps"
 	"slices"
-	"time"
 
 	"pgregory.net/rapid"
 
@@ -142,9 +141,8 @@ func (r *modelRun) copies(q *mQueue, p *core.TopicPublish, count []core.TopicRes
 			continue
 		}
 		if q.fifo() {
-			key := dedupKeyOf(q, m)
-			before, known := q.dedup[key]
-			if seen[key] || known && r.now()-before.sentAt < (5*time.Minute).Milliseconds() {
+			key := dedupKeyOf(q.cfg().DedupScope, m)
+			if _, known := q.original(m, r.now()); known || seen[key] {
 				count[i].Matched++
 				continue
 			}
