@@ -608,7 +608,7 @@ func TestHealth(t *testing.T) {
 	n := start(t, func(o *admin.Options) {
 		o.Checks = []admin.Check{{Name: "disk", Run: func() (string, error) { return "enough free space", failure }}}
 	})
-	for _, path := range []string{"/livez", "/readyz", "/healthz", "/health"} {
+	for _, path := range []string{"/livez", "/readyz", "/primaryz", "/healthz", "/health"} {
 		if status, body := n.call("GET", path, ""); status != 200 || body != "ok\n" {
 			t.Errorf("GET %s = %d %q, want 200 ok", path, status, body)
 		}
@@ -617,6 +617,9 @@ func TestHealth(t *testing.T) {
 		t.Errorf("GET /readyz?verbose = %q, want a line for each passing check", body)
 	}
 	failure = fmt.Errorf("disk failed")
+	if status, _ := n.call("GET", "/primaryz", ""); status != 503 {
+		t.Errorf("GET /primaryz on a primary that is not ready = %d, want 503", status)
+	}
 	if status, body := n.call("GET", "/readyz", ""); status != 503 || body != "[-] disk: disk failed\nfailed\n" {
 		t.Errorf("GET /readyz = %d %q, want 503 with the failed disk check", status, body)
 	}

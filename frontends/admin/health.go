@@ -1,8 +1,10 @@
 package admin
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"net"
 	"net/http"
 	"strings"
 
@@ -43,6 +45,27 @@ func (s *Server) livez(w http.ResponseWriter, r *http.Request) {
 // readyz serves the readiness check, which fails if this node cannot serve clients.
 func (s *Server) readyz(w http.ResponseWriter, r *http.Request) {
 	writeChecks(w, r, append([]Check{s.engineCheck()}, s.options.Checks...))
+}
+
+// primaryz serves the check that passes only on a ready primary or a ready standalone node.
+func (s *Server) primaryz(w http.ResponseWriter, r *http.Request) {
+	primary := Check{Name: "primary", Run: func() (string, error) {
+		a := s.backend.Load()
+		if a == nil {
+			return "", errors.New("this node is not the primary")
+		}
+		return "this node serves clients directly", a.engine.Err()
+	}}
+	writeChecks(w, r, append([]Check{primary}, s.options.Checks...))
+}
+
+// ServeStarting is like [Server.Serve] for a node that has not finished starting. It serves /livez, and responds to
+// every other request with the result of the given check.
+func (s *Server) ServeStarting(ctx context.Context, ln net.Listener, starting Check) error {
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET /livez", s.livez)
+	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) { writeChecks(w, r, []Check{starting}) })
+	return s.serve(ctx, ln, mux, source{})
 }
 
 // writeChecks runs the health checks. It writes one line per failed check, then the overall result. With ?verbose in

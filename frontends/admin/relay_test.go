@@ -38,6 +38,9 @@ func TestHealthWithoutEngine(t *testing.T) {
 			t.Errorf("GET %s = %d %q, want 200 ok", path, status, body)
 		}
 	}
+	if status, body := n.call("GET", "/primaryz", ""); status != 503 || !strings.Contains(body, "not the primary") {
+		t.Errorf("GET /primaryz on a ready standby = %d %q, want 503", status, body)
+	}
 	failure = errors.New("no primary")
 	if status, body := n.call("GET", "/readyz", ""); status != 503 || body != "[-] relay: no primary\nfailed\n" {
 		t.Errorf("GET /readyz = %d %q, want 503 with the failed relay check", status, body)

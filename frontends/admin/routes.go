@@ -57,6 +57,7 @@ func (s *Server) monitoringRoutes(metrics http.Handler, metricsRole role) []rout
 	return []route{
 		{"GET /livez", roleNone, "health", http.HandlerFunc(s.livez)},
 		{"GET /readyz", roleNone, "health", http.HandlerFunc(s.readyz)},
+		{"GET /primaryz", roleNone, "health", http.HandlerFunc(s.primaryz)},
 		{"GET /healthz", roleNone, "health", http.HandlerFunc(s.readyz)},
 		{"GET /health", roleNone, "health", http.HandlerFunc(s.readyz)},
 		{"GET /metrics", metricsRole, "metrics", metrics},
