@@ -1,7 +1,6 @@
 package configs
 
 import (
-	"fmt"
 	"net"
 	"net/url"
 	"regexp"
@@ -37,8 +36,8 @@ func (k *checker) cluster(c Config) {
 	if c.Storage.Sync != "commit" {
 		k.fail("storage.sync", "%q is only for standalone nodes; use cluster.sync in a cluster", c.Storage.Sync)
 	}
-	if s.Advertise != "" && net.ParseIP(s.Advertise) == nil {
-		k.fail("cluster.advertise", "%q is not an IP address", s.Advertise)
+	if host := strings.Trim(s.Advertise, "[]"); s.Advertise != "" && (checkHost(host) != nil || net.ParseIP(host).IsUnspecified()) {
+		k.fail("cluster.advertise", "other nodes cannot connect to %q: use this node's host name or IP address, without a port", s.Advertise)
 	}
 	if s.Witness && s.NATS != "" {
 		k.fail("cluster.witness", "a witness is not needed when an external NATS cluster stores the log")
@@ -82,13 +81,7 @@ func (k *checker) clusterAddress(key, given string, c Config) {
 		k.fail(key, "%w", err)
 		return
 	}
-	ip := net.ParseIP(host)
-	switch {
-	case ip == nil && host != "localhost":
-		k.fail(key, "%q is not an IP address", host)
-	case ip != nil && ip.IsUnspecified() && c.Cluster.Advertise == "":
-		k.fail(key, "other nodes cannot connect to the wildcard address %s: set cluster.advertise", fmt.Sprint(ip))
-	case !loopback(host) && c.Cluster.SecretFile == "":
+	if !loopback(host) && c.Cluster.SecretFile == "" {
 		k.fail(key, "%s can be reached from other machines: set cluster.secret_file", addr)
 	}
 }

@@ -93,7 +93,7 @@ type Cluster struct {
 	RelayListen  string   `yaml:"relay_listen" doc:"Address on which the primary accepts client connections relayed by standbys. The host defaults to that of cluster.gossip_listen. Port 0 picks a free port and announces it to the other nodes."`
 	GossipListen string   `yaml:"gossip_listen" flag:"gossip-listen" doc:"Address for node discovery, over TCP and UDP."`
 	Join         []string `yaml:"join" flag:"join" doc:"Gossip addresses of the nodes, including this one. List all three on the first start; later, any one is enough."`
-	Advertise    string   `yaml:"advertise" doc:"IP address that other nodes use to reach this node. Required if a cluster listener binds a wildcard address."`
+	Advertise    string   `yaml:"advertise" doc:"Host name or IP address that other nodes use to reach this node. Empty: the listener's address or, for a wildcard listener, this machine's address on the network that leads to cluster.join."`
 	SecretFile   string   `yaml:"secret_file" doc:"File containing the shared cluster secret, at least 16 bytes (openssl rand -hex 32). Certificates and keys for traffic between nodes are derived from it. Empty: cluster listeners must be on loopback."`
 
 	ExtraSecretFile string `yaml:"extra_secret_file" doc:"File containing a second cluster secret, which this node accepts from other nodes but does not use itself. Set it to rotate the secret without an outage."`

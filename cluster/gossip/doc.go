@@ -13,7 +13,7 @@
 //     membership. Views can differ between nodes, and gossiped positions are always stale.
 //   - [Dead] is a hint: the member may only be slow. It must never cause a failover before the primary's
 //     lease has expired.
-//   - A member's ID is stable across restarts and address changes. [Gossip.Conflict] reports duplicate IDs
+//   - A member's ID is stable across restarts, but see [MovedID]. [Gossip.Conflict] reports duplicate IDs
 //     and names, which are never resolved silently.
 //   - [Left] means that the node announced its departure. A peer that missed the announcement sees it as
 //     dead.

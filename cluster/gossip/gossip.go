@@ -94,7 +94,8 @@ func (g *Gossip) Self() Member {
 	return m
 }
 
-// Members returns all known members sorted by ID, including this node and departed ones.
+// Members returns all known members sorted by ID, including this node and departed ones. It omits the earlier entries
+// of a node that was moved or replaced.
 func (g *Gossip) Members() []Member {
 	members, _ := g.Watch()
 	return members
@@ -106,6 +107,9 @@ func (g *Gossip) Watch() ([]Member, <-chan struct{}) {
 	defer g.mu.Unlock()
 	members := make([]Member, 0, len(g.members))
 	for _, m := range g.members {
+		if g.replacedLocked(m) {
+			continue
+		}
 		m.Node = clone(m.Node)
 		members = append(members, m)
 	}
@@ -312,15 +316,19 @@ func (g *Gossip) join() {
 		return
 	}
 	pause := g.timing.retryMin
+	var warned time.Time
 	for {
 		reached, err := g.joinOnce()
 		wait := g.timing.rejoin
 		switch {
 		case g.ctx.Err() != nil:
 			return
-		case err != nil && reached == 0:
-			g.log.Warn("cannot reach any gossip seed", "error", err, "retry_in", pause)
-			fallthrough
+		case reached == 0: // the other nodes, or their DNS records, may appear at any moment
+			wait, pause = min(pause, g.timing.retryAlone), min(2*pause, g.timing.retryMax)
+			if err != nil && time.Since(warned) >= g.timing.retryMax {
+				g.log.Warn("cannot reach any gossip seed", "error", err, "retry_in", wait)
+				warned = time.Now()
+			}
 		case err != nil:
 			wait, pause = pause, min(2*pause, g.timing.retryMax)
 		default:

@@ -10,6 +10,7 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/memberlist"
@@ -45,6 +46,7 @@ type Options struct {
 // timing holds intervals and timeouts.
 type timing struct {
 	retryMin, retryMax time.Duration // backoff while a seed is unreachable
+	retryAlone         time.Duration // limit of the backoff while no seed is reachable
 	rejoin             time.Duration // how often to contact the seeds again, which heals network partitions
 	publish            time.Duration // minimum interval between metadata updates
 	resolve            time.Duration // DNS timeout
@@ -55,12 +57,12 @@ type timing struct {
 func (o Options) timing() timing {
 	if o.Fast {
 		return timing{
-			retryMin: 20 * time.Millisecond, retryMax: 200 * time.Millisecond, rejoin: time.Second,
+			retryMin: 20 * time.Millisecond, retryMax: 200 * time.Millisecond, retryAlone: 200 * time.Millisecond, rejoin: time.Second,
 			publish: 20 * time.Millisecond, resolve: time.Second, leave: time.Second, conflict: 2 * time.Second,
 		}
 	}
 	return timing{
-		retryMin: 200 * time.Millisecond, retryMax: 10 * time.Second, rejoin: 10 * time.Second,
+		retryMin: 200 * time.Millisecond, retryMax: 10 * time.Second, retryAlone: 2 * time.Second, rejoin: 10 * time.Second,
 		publish: time.Second, resolve: 5 * time.Second, leave: 2 * time.Second, conflict: time.Minute,
 	}
 }
@@ -95,6 +97,16 @@ func (o Options) check() error {
 	return nil
 }
 
+// SeedHosts returns the host of each valid seed.
+func SeedHosts(seeds []string) (hosts []string) {
+	for _, seed := range seeds {
+		if host, _, err := splitSeed(seed); err == nil {
+			hosts = append(hosts, host)
+		}
+	}
+	return hosts
+}
+
 // splitSeed returns host and port of a seed.
 func splitSeed(seed string) (string, uint16, error) {
 	if _, err := netip.ParseAddr(seed); err == nil {
@@ -102,7 +114,7 @@ func splitSeed(seed string) (string, uint16, error) {
 	}
 	host, port, err := net.SplitHostPort(seed)
 	if err != nil {
-		host, port = seed, strconv.Itoa(DefaultPort)
+		host, port = strings.Trim(seed, "[]"), strconv.Itoa(DefaultPort)
 	}
 	n, err := strconv.ParseUint(port, 10, 16)
 	if err != nil || n == 0 {

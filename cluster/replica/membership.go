@@ -50,13 +50,16 @@ func startMembership(o *Options, id *identity.Identity, meta *metadataFile, rela
 	if o.embeddedLog() {
 		self.Route, self.Roles = o.advertised(o.LogAddr).String(), append(self.Roles, gossip.RoleLog)
 	}
-	options := gossip.Options{ID: meta.get().ID, Cluster: o.Cluster, Bind: o.GossipAddr, Seeds: o.Join, Logger: o.Logger, Node: self}
+	options := gossip.Options{Cluster: o.Cluster, Bind: o.GossipAddr, Seeds: o.Join, Logger: o.Logger, Node: self}
 	if o.Secret != nil {
 		options.Keys = id.GossipKeys()
 	}
-	if o.Advertise != "" {
-		options.Advertise = o.advertised(o.GossipAddr)
+	options.Advertise = o.advertised(o.GossipAddr)
+	o.Logger.Info("announcing this node to its peers", "address", options.Advertise)
+	if err := meta.recordAddress(options.Advertise.String()); err != nil {
+		o.Logger.Warn("saving this node's address failed", "error", err) // a full disk must not prevent the start
 	}
+	options.ID = gossip.MovedID(meta.get().ID, meta.get().Moves)
 	g, err := gossip.Start(options)
 	return &membership{opts: o, gossip: g, meta: meta, changed: make(chan struct{}, 1)}, err
 }
@@ -261,6 +264,9 @@ func (m *membership) fallbackStatuses() map[string]NodeStatus {
 			s.Warning = "unreachable"
 		} else if n.Fault != "" {
 			s.Warning, s.faulty = n.Fault, true
+		}
+		if peer.State == gossip.Alive && slices.Contains(n.Roles, gossip.RoleLog) && m.meta.get().Log == nil {
+			s.Warning, s.discovered = cmp.Or(n.Fault, "waiting for the cluster to form"), true
 		}
 		// After a node is replaced, gossip can list both the old and the new node under one name. Keep the entry that
 		// reports a fault.

@@ -47,6 +47,9 @@ type metadata struct {
 	ID         string      `json:"id"` // random identifier of the data directory
 	Generation uint32      `json:"generation"`
 	Log        []logMember `json:"log,omitempty"` // nodes that store the log; empty before discovery, or if NATS is external
+
+	Address string `json:"address,omitempty"` // gossip address that the node announced at its latest start
+	Moves   uint32 `json:"moves,omitzero"`    // number of times that Address has changed
 }
 
 // logMember is a node that stores the log.
@@ -263,4 +266,17 @@ func CheckStandalone(dir string) error {
 			"start from a copy of a backup ('broker backup create'), or copy the data with 'broker store salvage'", dir, md.Node, md.Cluster)
 	}
 	return err
+}
+
+// recordAddress saves the node's gossip address and counts how often it has changed.
+func (f *metadataFile) recordAddress(address string) error {
+	if f.get().Address == address {
+		return nil
+	}
+	return f.update(func(md *metadata) {
+		if md.Address != "" {
+			md.Moves++
+		}
+		md.Address = address
+	})
 }

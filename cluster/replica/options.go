@@ -27,8 +27,9 @@ type Options struct {
 	Digests func() map[string]string
 
 	GossipAddr, LogAddr, RelayAddr netip.AddrPort
-	Advertise                      string   // IP address announced to peers; empty means the bound address
-	Join                           []string // gossip addresses of seed nodes
+	Advertise                      netip.Addr // if set, it is announced to peers in place of every bound address
+	HostAddr                       netip.Addr // announced in place of wildcard addresses, unless Advertise is set
+	Join                           []string   // gossip addresses of seed nodes
 
 	NATS                     string // URLs of an external NATS cluster; if empty, the node runs its own server
 	NATSUser, NATSSystemUser NATSUser
@@ -116,8 +117,11 @@ func (o *Options) async() bool { return o.Sync == "async" }
 
 // advertised converts a socket's bound address to the address at which peers can reach it.
 func (o *Options) advertised(a netip.AddrPort) netip.AddrPort {
-	if ip, err := netip.ParseAddr(o.Advertise); err == nil {
-		return netip.AddrPortFrom(ip, a.Port())
+	switch {
+	case o.Advertise.IsValid():
+		return netip.AddrPortFrom(o.Advertise, a.Port())
+	case a.Addr().IsUnspecified():
+		return netip.AddrPortFrom(o.HostAddr, a.Port())
 	}
 	return a
 }

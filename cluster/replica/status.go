@@ -61,6 +61,7 @@ type NodeStatus struct {
 	Store               string            // "ok", "damaged", "diverged" or "closed"; empty if unknown or on a witness
 	Warning             string
 	faulty              bool // the node cannot work as a broker or witness; Warning gives the reason
+	discovered          bool // gossip has found the node, but it cannot be queried until the cluster has formed
 }
 
 func followsLog(s peers.Status) bool {

@@ -97,6 +97,9 @@ func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load 
 		broker.WithLogger(log),
 		broker.WithBuild(b.Version, b.Revision),
 	)
+	if ctx.Err() != nil && errors.Is(err, context.Canceled) {
+		return nil // stopped by a signal during startup
+	}
 	if errors.Is(err, broker.ErrFile) {
 		return fail(exitUsage, err)
 	}

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"net/netip"
 	"os"
 	"strings"
 
@@ -15,7 +14,6 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/cluster/replica"
-	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/storage"
@@ -38,37 +36,19 @@ func (n *Node) openReplica() error {
 	}
 	o := replica.Options{
 		Cluster: c.Name, Node: c.Node, Version: n.opts.Version, Witness: c.Witness, Dir: dir, Secret: n.files.secret,
-		Advertise: c.Advertise, Join: c.Join, NATS: c.NATS, NATSUser: n.files.natsUser, NATSSystemUser: n.files.natsSystemUser,
+		Join: c.Join, NATS: c.NATS, NATSUser: n.files.natsUser, NATSSystemUser: n.files.natsSystemUser,
 		AllowUnsyncedLog: c.AllowUnsyncedLog, LogSize: c.LogSize, Sync: c.Sync, Lease: c.Lease, TrimAfter: c.TrimAfter,
 		Connections: n.conns.countByProtocol,
 		Addrs:       n.addrs, Sockets: n.clientSockets, Host: replicaHost{n}, Storage: n.store, Logger: n.log,
 		Digests: n.accessDigests, ExtraSecret: n.files.extraSecret,
 	}
-	if o.GossipAddr, err = resolveAddr(n.config.Listen, c.GossipListen); err != nil {
-		return fmt.Errorf("cluster.gossip_listen: %w", err)
-	}
-	if o.LogAddr, err = resolveAddr(n.config.Listen, c.Listen); err != nil {
-		return fmt.Errorf("cluster.listen: %w", err)
-	}
-	if o.RelayAddr, err = resolveAddr(o.GossipAddr.Addr().String(), c.RelayListen); err != nil {
-		return fmt.Errorf("cluster.relay_listen: %w", err)
+	if err := n.findClusterAddresses(&o); err != nil {
+		return err
 	}
 	if n.replica, err = replica.New(n.ctx, o); err == nil {
 		removeIncompleteBackups(dir, n.log)
 	}
 	return err
-}
-
-func resolveAddr(defaultHost, addr string) (netip.AddrPort, error) {
-	addr, err := configs.Config{Listen: defaultHost}.Resolve(addr)
-	if err != nil {
-		return netip.AddrPort{}, err
-	}
-	tcp, err := net.ResolveTCPAddr("tcp", addr)
-	if err != nil {
-		return netip.AddrPort{}, err
-	}
-	return netip.AddrPortFrom(tcp.AddrPort().Addr().Unmap(), tcp.AddrPort().Port()), nil
 }
 
 // replicaHost implements replica.Host.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"slices"
 	"syscall"
 
@@ -53,6 +54,11 @@ func (n *Node) bind(ctx context.Context, list []plugins.Listener, into sockets) 
 		addr, err := n.config.Resolve(l.Address)
 		if l.TLS && n.files.certs == nil {
 			err = errors.New("TLS requires tls.cert_file and tls.key_file")
+		}
+		if err == nil && n.config.Cluster.On() {
+			var resolved netip.AddrPort
+			resolved, err = n.addressFinder().Bind(ctx, addr)
+			addr = resolved.String()
 		}
 		var ln net.Listener
 		if err == nil {

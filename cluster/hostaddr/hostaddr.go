@@ -1,0 +1,221 @@
+// Package hostaddr finds the IP addresses that a cluster node binds and announces to its peers.
+//
+// Nodes resolve their own names at startup and exchange only IP addresses, so a failover never depends on DNS. In a
+// container network, a new container's name may not resolve yet, or may still resolve to the previous container. The
+// methods of [Finder] therefore retry until they have a usable address or their context is canceled.
+package hostaddr
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+)
+
+const (
+	retryInterval = 500 * time.Millisecond
+	warnInterval  = 10 * time.Second
+	lookupTimeout = 10 * time.Second
+	probeTimeout  = 500 * time.Millisecond
+	staleWait     = time.Minute // time allowed for an outdated DNS record to expire; Kubernetes caches them for 30 s
+)
+
+// Finder finds this machine's addresses.
+type Finder struct {
+	// Lookup resolves a host name or an IP address, like [net.Resolver.LookupNetIP].
+	Lookup func(ctx context.Context, network, host string) ([]netip.Addr, error)
+	Logger *slog.Logger
+}
+
+// Bind converts a listener's HOST:PORT to an IP address and port. If the host is a name, Bind waits until it resolves
+// to an address of this machine.
+func (f Finder) Bind(ctx context.Context, address string) (netip.AddrPort, error) {
+	host, port, err := net.SplitHostPort(address)
+	if err != nil {
+		return netip.AddrPort{}, err
+	}
+	ip, err := netip.ParseAddr(host)
+	if err != nil {
+		ip, err = f.retry(ctx, func() (netip.Addr, error) {
+			ips, err := f.resolve(ctx, host)
+			if err != nil {
+				return netip.Addr{}, err
+			}
+			return firstLocal(host, ips)
+		})
+	}
+	if err != nil {
+		return netip.AddrPort{}, err
+	}
+	return netip.ParseAddrPort(net.JoinHostPort(ip.Unmap().String(), port))
+}
+
+// Advertise resolves the host at which peers reach this node. The bind argument is the address of one of the node's
+// listeners, which must not be open yet.
+//
+// If a name resolves to an address that this machine does not have, either the record is outdated or the node is behind
+// NAT. Advertise accepts such an address as soon as a test connection to it arrives here. Some NAT devices do not
+// forward connections from the inside, so it also accepts the address once an outdated record would have expired.
+func (f Finder) Advertise(ctx context.Context, host string, bind netip.AddrPort) (netip.Addr, error) {
+	if ip, err := netip.ParseAddr(strings.Trim(host, "[]")); err == nil {
+		return ip.Unmap(), nil
+	}
+	began := time.Now()
+	return f.retry(ctx, func() (netip.Addr, error) {
+		ips, err := f.resolve(ctx, host)
+		if err != nil || slices.Contains(ips, bind.Addr()) {
+			return bind.Addr(), err
+		}
+		ip, err := firstLocal(host, ips)
+		if err != nil && (time.Since(began) > staleWait || forwardsTo(ips[0], bind)) {
+			return ips[0], nil
+		}
+		return ip, err
+	})
+}
+
+// Detect chooses the address to announce for a wildcard listener, given the hosts of the cluster's nodes. It takes the
+// first of these that exists:
+//   - A host's address that belongs to this machine.
+//   - The address from which this machine would connect to a host.
+//   - This machine's only address.
+//
+// It chooses a loopback address only if all the hosts have loopback addresses.
+func (f Finder) Detect(ctx context.Context, hosts []string) (netip.Addr, error) {
+	return f.retry(ctx, func() (netip.Addr, error) {
+		found, errs := make([][]netip.Addr, len(hosts)), make([]error, len(hosts))
+		var lookups sync.WaitGroup
+		for i, host := range hosts {
+			lookups.Go(func() { found[i], errs[i] = f.resolve(ctx, host) })
+		}
+		lookups.Wait()
+		ips, err := slices.Concat(found...), cmp.Or(errs...)
+		if err != nil || slices.ContainsFunc(ips, netip.Addr.IsGlobalUnicast) {
+			ips = slices.DeleteFunc(ips, netip.Addr.IsLoopback)
+		}
+		if i := slices.IndexFunc(ips, isLocal); i >= 0 {
+			return ips[i], nil
+		}
+		for _, ip := range ips {
+			if source := sourceFor(ip); source.IsValid() {
+				return source, nil
+			}
+		}
+		own := interfaceAddrs()
+		if len(own) == 1 {
+			return own[0], nil
+		}
+		return netip.Addr{}, fmt.Errorf("cannot choose among this machine's addresses %v; check cluster.join or set cluster.advertise: %w",
+			own, cmp.Or(err, errors.New("no route to the other nodes")))
+	})
+}
+
+// retry calls find until it succeeds or ctx is canceled.
+func (f Finder) retry(ctx context.Context, find func() (netip.Addr, error)) (netip.Addr, error) {
+	var warned time.Time
+	for {
+		ip, err := find()
+		if err == nil {
+			return ip, nil
+		}
+		if time.Since(warned) >= warnInterval {
+			f.Logger.Warn("waiting for this node's address", "error", err)
+			warned = time.Now()
+		}
+		select {
+		case <-time.After(retryInterval):
+		case <-ctx.Done():
+			return netip.Addr{}, fmt.Errorf("%w: %w", ctx.Err(), err)
+		}
+	}
+}
+
+// resolve returns a host's addresses, with routable ones first and IPv4 before IPv6. The order does not depend on the
+// DNS response, so all listeners that use one name get the same address.
+func (f Finder) resolve(ctx context.Context, host string) ([]netip.Addr, error) {
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
+	ips, err := f.Lookup(ctx, "ip", host)
+	var routable, others []netip.Addr
+	for _, ip := range ips {
+		if ip = ip.Unmap(); ip.IsGlobalUnicast() {
+			routable = append(routable, ip)
+		} else {
+			others = append(others, ip)
+		}
+	}
+	slices.SortFunc(routable, netip.Addr.Compare)
+	slices.SortFunc(others, netip.Addr.Compare)
+	return append(routable, others...), err
+}
+
+// firstLocal returns the first of a host's addresses that belongs to this machine.
+func firstLocal(host string, ips []netip.Addr) (netip.Addr, error) {
+	if i := slices.IndexFunc(ips, isLocal); i >= 0 {
+		return ips[i], nil
+	}
+	return netip.Addr{}, fmt.Errorf("%s resolves to %v, which is not an address of this machine", host, ips)
+}
+
+func isLocal(ip netip.Addr) bool {
+	return ip.IsLoopback() || sourceFor(ip) == ip || slices.Contains(interfaceAddrs(), ip)
+}
+
+// interfaceAddrs returns this machine's routable addresses, or nil if they cannot be listed.
+func interfaceAddrs() (ips []netip.Addr) {
+	addrs, _ := net.InterfaceAddrs()
+	for _, a := range addrs {
+		if p, err := netip.ParsePrefix(a.String()); err == nil && p.Addr().IsGlobalUnicast() {
+			ips = append(ips, p.Addr())
+		}
+	}
+	return ips
+}
+
+// sourceFor returns the address from which this machine reaches ip, or the zero Addr if there is no route. It sends no
+// packets.
+func sourceFor(ip netip.Addr) netip.Addr {
+	conn, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(netip.AddrPortFrom(ip, 1)))
+	if err != nil {
+		return netip.Addr{}
+	}
+	defer conn.Close()
+	return conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap()
+}
+
+// forwardsTo reports whether a connection to ip, on the port of bind, arrives at bind.
+func forwardsTo(ip netip.Addr, bind netip.AddrPort) bool {
+	ln, err := net.ListenTCP("tcp", net.TCPAddrFromAddrPort(bind))
+	if err != nil {
+		return false
+	}
+	defer ln.Close()
+	out, err := net.DialTimeout("tcp", netip.AddrPortFrom(ip, bind.Port()).String(), probeTimeout)
+	if err != nil {
+		return false
+	}
+	defer out.Close()
+	deadline := time.Now().Add(probeTimeout)
+	_ = ln.SetDeadline(deadline)
+	in, err := ln.Accept()
+	if err != nil {
+		return false
+	}
+	defer in.Close()
+	// The accepted connection could be from a peer. A random token proves that it is the test connection.
+	token := rand.Text()
+	received := make([]byte, len(token))
+	_, _ = io.WriteString(out, token)
+	_ = in.SetDeadline(deadline)
+	_, err = io.ReadFull(in, received)
+	return err == nil && string(received) == token
+}

@@ -1,0 +1,131 @@
+package cluster
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+// containerNetwork adds a second subnet to a lan. The nodes find each other there by name, and their addresses can
+// change. Clients keep using the fixed addresses of the lan.
+type containerNetwork struct {
+	*lan
+	prefix, mask string
+	hosts        string // file that the nodes see as /etc/hosts
+	numbers      [3]int // last part of each node's address
+}
+
+// move gives node i a new address, without updating its name.
+func (n *containerNetwork) move(i, number int) {
+	if n.numbers[i] != 0 {
+		n.ip(fmt.Sprintf("-n %s addr del %s%d%s dev eth0", n.names[i], n.prefix, n.numbers[i], n.mask))
+	}
+	n.numbers[i] = number
+	n.ip(fmt.Sprintf("-n %s addr add %s%d%s dev eth0 nodad", n.names[i], n.prefix, number, n.mask))
+	for _, namespace := range n.names {
+		n.ip("-n " + namespace + " neigh flush all")
+	}
+}
+
+// publish makes each node's name resolve to its current address.
+func (n *containerNetwork) publish() {
+	var hosts []byte
+	for i, number := range n.numbers {
+		if number != 0 {
+			hosts = fmt.Appendf(hosts, "%s%d mq-%c\n", n.prefix, number, "abw"[i])
+		}
+	}
+	if err := os.WriteFile(n.hosts, hosts, 0o600); err != nil {
+		n.t.Fatal(err)
+	}
+}
+
+// node configures node i without starting it.
+func (n *containerNetwork) node(i int, args ...string) *member {
+	dir := n.t.TempDir()
+	secret := filepath.Join(dir, "secret")
+	if err := os.WriteFile(secret, []byte("shared secret for the test cluster"), 0o600); err != nil {
+		n.t.Fatal(err)
+	}
+	m := &member{
+		t: n.t, name: "abw"[i : i+1], dir: dir, ports: filepath.Join(dir, "ports.json"),
+		sqs: n.address(i) + ":9324", admin: n.address(i) + ":9325",
+		// The mount is private, because "ip netns exec" creates a mount namespace.
+		prefix: []string{"ip", "netns", "exec", n.names[i], "sh", "-c", `mount --bind "$0" /etc/hosts && exec "$@"`, n.hosts},
+	}
+	m.args = append(args, "--node", m.name, "--data", m.dataDir(), "--ports-file", m.ports, "--log-level", "info", "--dev",
+		"--join", "mq-a,mq-b,mq-w", "--cluster-secret-file", secret, "--admin-listen", m.admin)
+	n.move(i, i+1)
+	return m
+}
+
+// TestContainerNetwork runs a cluster whose names resolve late and whose addresses change. Each node determines its own
+// address in a different way.
+func TestContainerNetwork(t *testing.T) {
+	if os.Getenv("LEASEMQ_SOAK") == "" {
+		t.Skip("set LEASEMQ_SOAK=1 to run this test")
+	}
+	t.Run("IPv4", func(t *testing.T) { checkContainerNetwork(t, "0.0.0.0", "198.18.78.", "/24") })
+	t.Run("IPv6", func(t *testing.T) { checkContainerNetwork(t, "::", "fd00:78::", "/64") })
+}
+
+func checkContainerNetwork(t *testing.T, wildcard, prefix, mask string) {
+	n := &containerNetwork{lan: newLAN(t, 3), prefix: prefix, mask: mask, hosts: filepath.Join(t.TempDir(), "hosts")}
+	n.publish()
+	tc := &testCluster{
+		t: t, recorder: newRecorder(),
+		a: n.node(0, "--listen", wildcard),
+		b: n.node(1, "--listen", wildcard, "--cluster-advertise", "mq-b"),
+		w: n.node(2, "--listen", "mq-w", "--witness"),
+	}
+	t.Cleanup(tc.saveLogs)
+	for _, m := range tc.members() {
+		m.launch()
+		m.awaitAdminText("/livez", "200 OK")
+		m.awaitAdminText("/readyz", "503 Service", "waiting for this node's address")
+	}
+	tc.w.stop()
+	n.publish()
+	tc.a.awaitAdminText("/api/v1/cluster", "b has been found, but a third node is missing")
+	tc.w.start()
+	tc.watch()
+	tc.awaitFullRedundancy()
+	load := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
+	settle := func() *member {
+		tc.awaitFullRedundancy()
+		load.awaitProgress(loadStep)
+		primary, standby := tc.awaitPrimary("")
+		primary.awaitAdminText("/primaryz", "200 OK")
+		standby.awaitAdminText("/readyz", "200 OK")
+		standby.awaitAdminText("/primaryz", "503 Service")
+		tc.w.awaitAdminText("/primaryz", "503 Service")
+		return primary
+	}
+
+	for _, number := range []int{11, 12} {
+		primary := settle()
+		primary.kill()
+		n.move(tc.index(primary), number)
+		n.publish()
+		tc.logEvent("moved " + primary.name)
+		primary.start()
+	}
+	// All nodes restart before their names are updated: first at new addresses, and then at each other's.
+	for _, numbers := range [][]int{{21, 22, 23}, {22, 23, 21}} {
+		settle()
+		for i, m := range tc.members() {
+			m.kill()
+			n.move(i, numbers[i])
+		}
+		for _, m := range tc.members() {
+			m.launch()
+			m.awaitAdminText("/livez", "200 OK")
+		}
+		n.publish()
+		tc.logEvent("moved all nodes")
+	}
+	settle()
+	load.finish()
+	tc.verifyReplicas(tc.a)
+}
