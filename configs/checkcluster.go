@@ -17,7 +17,7 @@ func (k *checker) cluster(c Config) {
 		for _, f := range []struct {
 			key string
 			set bool
-		}{{"cluster.join", len(s.Join) > 0}, {"cluster.witness", s.Witness}, {"cluster.nats", s.NATS != ""}} {
+		}{{"cluster.join", len(s.Join) > 0}, {"cluster.witness", s.Witness}, {"cluster.nats", s.NATS != ""}, {"cluster.postgres", s.Postgres != ""}} {
 			if f.set {
 				k.fail(f.key, "requires cluster.node (--node)")
 			}
@@ -46,10 +46,35 @@ func (k *checker) cluster(c Config) {
 		k.fail("cluster.join", "list the gossip addresses of the nodes, including this one")
 	}
 	k.natsServers(s.NATS)
+	k.postgres(s)
 	for key, addr := range map[string]string{
 		"cluster.listen": s.Listen, "cluster.relay_listen": s.RelayListen, "cluster.gossip_listen": s.GossipListen,
 	} {
 		k.clusterAddress(key, addr, c)
+	}
+}
+
+// postgres validates the settings for a log in PostgreSQL. Its errors never quote the URL, which may hold a password.
+func (k *checker) postgres(s Cluster) {
+	if s.Postgres == "" {
+		return
+	}
+	scheme, rest, _ := strings.Cut(string(s.Postgres), "://")
+	switch at := strings.LastIndexByte(rest, '@'); {
+	case scheme != "postgres" && scheme != "postgresql":
+		k.fail("cluster.postgres", "not a URL such as postgres://USER@HOST:5432/DATABASE")
+	case at >= 0 && strings.ContainsAny(rest[:at], "/?#@"):
+		// Part of the password would be taken for the host or the database name, which appear in error messages.
+		k.fail("cluster.postgres", "percent-encode special characters in the user name, password and parameters, such as %%2F for / and %%40 for @")
+	}
+	if s.NATS != "" {
+		k.fail("cluster.postgres", "set either cluster.postgres or cluster.nats, not both")
+	}
+	if s.Witness {
+		k.fail("cluster.witness", "a witness is not needed when PostgreSQL stores the log")
+	}
+	if s.AllowUnsyncedLog {
+		k.fail("cluster.allow_unsynced_log", "applies only to cluster.nats; PostgreSQL must have fsync and synchronous_commit on")
 	}
 }
 

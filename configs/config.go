@@ -98,6 +98,9 @@ type Cluster struct {
 
 	ExtraSecretFile string `yaml:"extra_secret_file" doc:"File containing a second cluster secret, which this node accepts from other nodes but does not use itself. Set it to rotate the secret without an outage."`
 
+	Postgres     Secret `yaml:"postgres" flag:"cluster-postgres" doc:"URL of a PostgreSQL database that stores the replication log, such as postgres://leasemq@db/leasemq. Two brokers then need no witness. If the URL contains a password, prefer cluster.postgres_file."`
+	PostgresFile string `yaml:"postgres_file" doc:"File containing the URL for cluster.postgres."`
+
 	NATS               string        `yaml:"nats" doc:"URLs of an external NATS cluster that stores the replication log, such as nats://a:4222,nats://b:4222. Empty: the nodes store the log themselves."`
 	NATSUserFile       string        `yaml:"nats_user_file" doc:"File containing USER:PASSWORD for cluster.nats. Empty: connect without credentials."`
 	NATSSystemUserFile string        `yaml:"nats_system_user_file" doc:"File containing USER:PASSWORD for the NATS system account, used to verify that the servers fsync every write. Empty: skip this check."`

@@ -163,7 +163,7 @@ func (b *builder) setOption(kv string) {
 		return
 	}
 	b.set(key, value, "--set")
-	if f, ok := findField(b.fields, key); ok && f.secret && f.holdsSecret(&b.out.Config) {
+	if f, ok := findField(b.fields, key); ok && f.secret && f.Flag == "" && f.holdsSecret(&b.out.Config) {
 		b.fail("--set: %s: other users can see a secret on the command line; use a secret file or %s", key, f.Env)
 	}
 }

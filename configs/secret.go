@@ -12,8 +12,8 @@ import (
 // hidden is printed in place of a secret.
 const hidden = "HIDDEN"
 
-// Secret is a string that is never printed. Secrets cannot be passed with a flag or --set, because command lines are
-// visible to other users.
+// Secret is a string that is never printed. A plugin's secrets cannot be passed with a flag or --set, because command
+// lines are visible to other users.
 //
 // A secret can also come from a file. For example, if a struct has a Secret with the key "password" and a string with
 // the key "password_file", [Load] reads the secret from the path in "password_file".

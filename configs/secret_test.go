@@ -168,3 +168,22 @@ func TestCheckAccessKeys(t *testing.T) {
 		})
 	}
 }
+
+func TestPostgresPasswordIsNeverShown(t *testing.T) {
+	const password, url = "hunter2", "postgres://app:hunter2@db1,db2:5433/app"
+	for setting, want := range map[string]string{
+		"cluster.postgres=" + url:                               "",
+		"cluster.postgres_file=" + write(t, "url", url+"\n"):    "",
+		"cluster.postgres=host=db password=" + password:         "not a URL",
+		"cluster.postgres=postgres://app:1/" + password + "@db": "percent-encode",
+	} {
+		c := load(t, configs.Sources{Set: []string{"cluster.node=a", "cluster.join=127.0.0.1:7946", setting}}).Config
+		err := c.Check(frontends)
+		if want == "" && (err != nil || c.Cluster.Postgres != url) || !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%s: URL %q and error %v, want error %q", setting, string(c.Cluster.Postgres), err, want)
+		}
+		if shown := fmt.Sprint(c, err); strings.Contains(shown, password) {
+			t.Errorf("%s: the password appears in %s", setting, shown)
+		}
+	}
+}

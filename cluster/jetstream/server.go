@@ -42,6 +42,8 @@ type ServerOptions struct {
 	// Quarantine moves the directory of a damaged log aside and returns its new path. If the function is nil, a server
 	// with a damaged log fails to start.
 	Quarantine func() (path string, err error)
+	// NoLog starts the server without JetStream. It then only carries messages between nodes, and does not use Dir.
+	NoLog bool
 
 	// The remaining fields are for tests only.
 	listen    string // client listener address; defaults to a free loopback port
@@ -83,10 +85,13 @@ func StartServer(o ServerOptions) (*Server, error) {
 	}
 	o.MaxBytes, o.Logger = cmp.Or(o.MaxBytes, DefaultMaxBytes), cmp.Or(o.Logger, slog.Default())
 	o.stuckWait, o.version = cmp.Or(o.stuckWait, stuckWait), cmp.Or(o.version, server.VERSION)
-	if o.version != testedVersion {
+	if o.version != testedVersion && !o.NoLog {
 		o.Logger.Warn("untested NATS version: early log elections are disabled, so failover can take 10 seconds", "version", o.version, "tested", testedVersion)
 	}
 	s := &Server{o: o, secret: rand.Text()}
+	if o.NoLog {
+		return s.startWithoutLog()
+	}
 	v := &supervisor{s: s}
 	if err := v.start(""); err != nil {
 		if s.nats() != nil {
@@ -97,6 +102,22 @@ func StartServer(o ServerOptions) (*Server, error) {
 	ctx, stop := context.WithCancel(context.Background())
 	s.stop = stop
 	s.running.Go(func() { v.run(ctx) })
+	return s, nil
+}
+
+// startWithoutLog starts a server that stores nothing, and therefore needs no supervisor.
+func (s *Server) startWithoutLog() (*Server, error) {
+	s.problem.Store("")
+	s.stop = func() {
+		if ns := s.nats(); ns != nil {
+			ns.Shutdown()
+			ns.WaitForShutdown()
+		}
+	}
+	if err := s.start(false); err != nil {
+		s.stop()
+		return nil, fmt.Errorf("listen for peers on %s: %w", s.o.Listen, err)
+	}
 	return s, nil
 }
 
@@ -120,7 +141,7 @@ func (s *Server) start(fenced bool) error {
 	system := server.NewAccount("$SYS")
 	so := &server.Options{
 		ServerName: o.Name, NoSigs: true, NoLog: true, MaxPayload: 8 << 20,
-		JetStream: true, StoreDir: o.Dir, JetStreamMaxMemory: 1 << 20, JetStreamMaxStore: DiskBytes(o.MaxBytes), SyncAlways: !o.unsynced,
+		JetStream: !o.NoLog, StoreDir: o.Dir, JetStreamMaxMemory: 1 << 20, JetStreamMaxStore: DiskBytes(o.MaxBytes), SyncAlways: !o.unsynced,
 		Cluster: server.ClusterOpts{
 			Name: o.Cluster, Host: host, Port: port, Username: userLog, Password: o.Secret, TLSConfig: o.TLS,
 			PingInterval: 2 * time.Second, ConnectRetries: 1 << 30,

@@ -2,8 +2,10 @@ package replica
 
 import (
 	"context"
+	"fmt"
 
 	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/cluster/gossip"
 	"github.com/leasemq/broker/cluster/jetstream"
 )
 
@@ -28,7 +30,53 @@ type backendLog interface {
 // openedLog lets an atomic.Pointer hold a backendLog. It hides optional interfaces such as cluster.LeaderMover.
 type openedLog struct{ backendLog }
 
-func (l *logClient) backend() logBackend { return jetStreamBackend{l} }
+func (l *logClient) backend() logBackend {
+	if l.database != nil {
+		return l.database
+	}
+	return jetStreamBackend{l}
+}
+
+// Names of the log backends. They are saved in the node's metadata and shown to operators.
+const (
+	backendNATS     = "NATS"
+	backendPostgres = "PostgreSQL"
+)
+
+func (o *Options) backendName() string {
+	if o.Postgres != "" {
+		return backendPostgres
+	}
+	return backendNATS
+}
+
+// checkBackend fails if the data directory has been used with another log backend. The configured backend would lack
+// the records that this node has not applied yet.
+func checkBackend(o *Options, md *metadata) error {
+	used := md.Backend
+	if md.Log != nil || hasLog(o.Dir) { // older versions did not save the backend
+		used = backendNATS
+	}
+	if used == "" || used == o.backendName() {
+		return nil
+	}
+	return fmt.Errorf("data directory %s belongs to a cluster whose log is in %s, but this node is configured for %s: correct cluster.postgres, "+
+		"or move the data to a new cluster with 'broker backup create' and 'broker cluster adopt'", o.Dir, used, o.backendName())
+}
+
+// checkPeerBackends fails if this node is new and has found a working cluster that uses another log backend.
+func checkPeerBackends(o *Options, md *metadata, members []gossip.Member) error {
+	if md.Backend != "" || md.Log != nil {
+		return nil
+	}
+	for _, m := range members {
+		established := m.Node.PrimaryEpoch > 0 || m.Node.LogMembers != nil
+		if m.State == gossip.Alive && established && usesPostgres(m) != (o.Postgres != "") {
+			return fmt.Errorf("this node is configured for a log in %s, but node %s is not: set cluster.postgres on all nodes or on none", o.backendName(), m.Node.Name)
+		}
+	}
+	return nil
+}
 
 // jetStreamBackend stores the log on the NATS servers to which the client is connected.
 type jetStreamBackend struct{ client *logClient }

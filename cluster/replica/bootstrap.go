@@ -66,6 +66,9 @@ func (r *Replica) checkBootstrap(ctx context.Context) (pending string, err error
 		return "", nil
 	}
 	absent := r.members.brokers()
+	if r.log.database != nil && len(absent) < min(len(r.opts.Join), 2) {
+		absent = append(absent, "a second broker")
+	}
 	for _, s := range all {
 		switch {
 		case s.Generation > r.meta.get().Generation:
@@ -75,6 +78,9 @@ func (r *Replica) checkBootstrap(ctx context.Context) (pending string, err error
 		case s.HasState() && logErr == nil:
 			return "", fmt.Errorf("the log is empty, but node %s has applied generation %d up to record %d: %w",
 				s.Node, s.Generation, s.Applied, cluster.ErrDiverged)
+		case r.log.database != nil && s.Node < r.opts.Node:
+			// Only the first broker by name starts the log. If the brokers were given different databases by mistake,
+			// each of them would otherwise become a primary.
 		case s.Opened():
 			absent = slices.DeleteFunc(absent, func(name string) bool { return name == s.Node })
 		}

@@ -25,7 +25,8 @@ const monitorInterval = time.Second
 // reason.
 func (r *Replica) monitor(ctx context.Context) error {
 	for previous := ""; ; {
-		if err := checkLogMembers(r.meta.get(), r.members.gossip.Members()); err != nil {
+		md, members := r.meta.get(), r.members.gossip.Members()
+		if err := cmp.Or(checkLogMembers(md, members), checkPeerBackends(r.opts, md, members)); err != nil {
 			r.opts.Host.Shutdown()
 			return err
 		}
@@ -154,11 +155,15 @@ func (st *Status) assess() {
 			st.Problems = append(st.Problems, fmt.Sprintf("the log replica on %s is %s", l.Name, l.State))
 		}
 	}
+	spareReplicas := replicas - (logMemberCount/2 + 1)
+	if st.database && replicas > 0 {
+		spareReplicas = brokers // the database does not depend on any node
+	}
 	if !known {
 		st.Problems = append(st.Problems, "this node cannot reach a log leader that has a quorum")
 	}
 	st.Problems = slices.Concat(st.Problems, st.digestMismatches(), st.secretMismatches())
 	if st.Primary != "" { // to serve clients, the cluster needs one broker and a majority of the log replicas
-		st.FailuresTolerated = max(0, min(brokers-1, replicas-(logMemberCount/2+1)))
+		st.FailuresTolerated = max(0, min(brokers-1, spareReplicas))
 	}
 }

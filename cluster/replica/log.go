@@ -35,17 +35,21 @@ type logClient struct {
 	server  atomic.Pointer[jetstream.Server] // nil until started; always nil with external NATS servers
 	routes  []string                         // addresses of the server's peers; after startup, only updateRoutes uses it
 	current atomic.Pointer[openedLog]        // nil until opened
+
+	database *postgresBackend // nil unless PostgreSQL stores the log
 }
 
 // startServer starts the embedded NATS server and connects to it. The metadata must already list the log members.
 func (l *logClient) startServer(id *identity.Identity) error {
-	l.routes = l.meta.get().routes()
+	l.routes = l.wantedRoutes()
 	o := jetstream.ServerOptions{
 		Name: l.opts.Node, Cluster: l.opts.Cluster, Dir: filepath.Join(l.opts.Dir, logDir), Listen: l.opts.LogAddr.String(),
 		Routes: l.routes, Secret: id.Password(), MaxBytes: l.opts.LogSize, Logger: l.opts.Logger,
 		Quarantine: func() (string, error) { return quarantine(l.opts.Dir, logDir) },
 	}
-	if l.opts.Secret != nil {
+	if l.database != nil {
+		o.NoLog, o.TLS = true, id.Peers()
+	} else if l.opts.Secret != nil {
 		o.TLS = l.meta.get().restrictToLogMembers(id.Peers())
 	}
 	server, err := jetstream.StartServer(o)
@@ -62,6 +66,9 @@ func (l *logClient) startServer(id *identity.Identity) error {
 // problem explains why this node's log replica cannot take part in elections, and how to fix that. It returns "" if
 // there is no problem.
 func (l *logClient) problem() string {
+	if l.database != nil {
+		return l.database.problem()
+	}
 	if server := l.server.Load(); server != nil {
 		return server.Problem()
 	}
@@ -90,9 +97,17 @@ func (l *logClient) connectExternal(ctx context.Context) (err error) {
 	return err
 }
 
+// wantedRoutes returns the addresses of the NATS servers to which the embedded server must connect.
+func (l *logClient) wantedRoutes() []string {
+	if l.database != nil {
+		return l.database.routes()
+	}
+	return l.meta.get().routes()
+}
+
 // updateRoutes passes changed peer addresses to the embedded server. Calls must not overlap.
 func (l *logClient) updateRoutes() {
-	server, routes := l.server.Load(), l.meta.get().routes()
+	server, routes := l.server.Load(), l.wantedRoutes()
 	if server == nil || slices.Equal(routes, l.routes) {
 		return
 	}
@@ -134,6 +149,9 @@ func (l *logClient) open(ctx context.Context, storeGeneration uint32) error {
 		if err := l.meta.update(func(md *metadata) { md.Generation = generation }); err != nil {
 			return errors.Join(err, log.Close())
 		}
+	}
+	if err := l.meta.update(func(md *metadata) { md.Backend = l.opts.backendName() }); err != nil {
+		l.opts.Logger.Warn("saving the cluster metadata failed", "error", err) // a full disk must not prevent a start
 	}
 	previous := l.current.Swap(&openedLog{log})
 	l.opts.Logger.Info("log is open", "generation", generation, "durability", log.Durability().String())

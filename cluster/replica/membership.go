@@ -50,6 +50,9 @@ func startMembership(o *Options, id *identity.Identity, meta *metadataFile, rela
 	if o.embeddedLog() {
 		self.Route, self.Roles = o.advertised(o.LogAddr).String(), append(self.Roles, gossip.RoleLog)
 	}
+	if o.Postgres != "" {
+		self.Route, self.Roles = o.advertised(o.LogAddr).String(), append(self.Roles, rolePostgres)
+	}
 	options := gossip.Options{Cluster: o.Cluster, Bind: o.GossipAddr, Seeds: o.Join, Logger: o.Logger, Node: self}
 	if o.Secret != nil {
 		options.Keys = id.GossipKeys()

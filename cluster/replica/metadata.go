@@ -44,7 +44,8 @@ type metadata struct {
 	Version    int         `json:"version"`
 	Cluster    string      `json:"cluster"`
 	Node       string      `json:"node"`
-	ID         string      `json:"id"` // random identifier of the data directory
+	Backend    string      `json:"backend,omitempty"` // where the log is stored; empty until the log is first opened
+	ID         string      `json:"id"`                // random identifier of the data directory
 	Generation uint32      `json:"generation"`
 	Log        []logMember `json:"log,omitempty"` // nodes that store the log; empty before discovery, or if NATS is external
 

@@ -31,6 +31,8 @@ type Options struct {
 	HostAddr                       netip.Addr // announced in place of wildcard addresses, unless Advertise is set
 	Join                           []string   // gossip addresses of seed nodes
 
+	Postgres string // URL of a database that stores the log; may contain a password
+
 	NATS                     string // URLs of an external NATS cluster; if empty, the node runs its own server
 	NATSUser, NATSSystemUser NATSUser
 	AllowUnsyncedLog         bool
@@ -111,7 +113,7 @@ type Store interface {
 }
 
 // embeddedLog reports whether the cluster's own nodes store the log.
-func (o *Options) embeddedLog() bool { return o.NATS == "" }
+func (o *Options) embeddedLog() bool { return o.NATS == "" && o.Postgres == "" }
 
 func (o *Options) async() bool { return o.Sync == "async" }
 

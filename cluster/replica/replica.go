@@ -27,6 +27,7 @@ import (
 	"github.com/leasemq/broker/cluster/identity"
 	"github.com/leasemq/broker/cluster/jetstream"
 	"github.com/leasemq/broker/cluster/peers"
+	"github.com/leasemq/broker/cluster/postgres"
 )
 
 // ErrState marks an operation that the cluster's current state does not allow.
@@ -68,6 +69,9 @@ func New(ctx context.Context, o Options) (_ *Replica, err error) {
 	if r.meta, err = openMetadata(o.Dir, o.Cluster, o.Node, o.Logger); err != nil {
 		return nil, err
 	}
+	if err := checkBackend(&o, r.meta.get()); err != nil {
+		return nil, err
+	}
 	secret := o.Secret
 	if secret == nil {
 		secret = []byte(loopbackSecret)
@@ -85,6 +89,9 @@ func New(ctx context.Context, o Options) (_ *Replica, err error) {
 	r.log = &logClient{opts: &o, meta: r.meta}
 	if o.embeddedLog() {
 		r.log.checkDiskSpace()
+	} else if o.Postgres != "" {
+		r.log.database = &postgresBackend{opts: &o, members: r.members}
+		r.log.database.address, _ = postgres.Address(o.Postgres) // opening the log reports an invalid URL
 	}
 	return r, nil
 }
@@ -126,7 +133,9 @@ func (r *Replica) Run(ctx context.Context) error {
 // join opens the log and starts serving requests from peers.
 func (r *Replica) join(ctx context.Context) error {
 	var err error
-	if r.opts.NATS != "" {
+	if r.log.database != nil {
+		err = r.connectBrokers(ctx)
+	} else if r.opts.NATS != "" {
 		err = r.log.connectExternal(ctx)
 	} else if err = r.members.bootstrap(ctx, r.relay.askLogMembers); err == nil {
 		err = r.log.startServer(r.id)
@@ -172,7 +181,7 @@ func (r *Replica) openLog(ctx context.Context) error {
 // store, a new log is created; see logClient.open.
 func (r *Replica) openLogAt(ctx context.Context, stored uint32) error {
 	for {
-		if err := r.log.open(ctx, stored); !errors.Is(err, jetstream.ErrSuperseded) {
+		if err := r.log.open(ctx, stored); !errors.Is(err, jetstream.ErrSuperseded) && !errors.Is(err, postgres.ErrSuperseded) {
 			return err
 		}
 	}
@@ -228,6 +237,11 @@ func (r *Replica) prepareStore(ctx context.Context) error {
 	}
 	if err := r.closeIfDamaged(); err != nil {
 		return err
+	}
+	if r.log.database != nil {
+		if err := r.checkLostCommits(ctx); err != nil {
+			return err
+		}
 	}
 	if r.store().Applied().Generation > r.meta.get().Generation {
 		if err := r.resumeReseed(ctx); err != nil {

@@ -32,6 +32,7 @@ type Status struct {
 	Nodes             []NodeStatus // sorted by name
 	Problems          []string     // empty if the cluster is healthy
 	FailuresTolerated int          // how many more nodes can fail, in the worst case, without an outage
+	database          bool         // PostgreSQL stores the log
 }
 
 // LogStatus describes the replicated log.
@@ -84,7 +85,7 @@ func (r *Replica) Status(ctx context.Context) Status {
 		r.logger.Debug("peer status query failed", "error", err)
 	}
 	wg.Wait()
-	st.Log.Replicas = r.logReplicas()
+	st.Log.Replicas, st.database = r.logReplicas(), r.log.database != nil
 
 	byName := r.members.fallbackStatuses()
 	var primaryApplied uint64
@@ -132,6 +133,8 @@ func (r *Replica) logReplicas() (list []LogReplica) {
 	var states map[string]string
 	if log := r.log.current.Load(); log != nil {
 		states = log.Replicas()
+	} else if r.log.database != nil {
+		states = map[string]string{backendPostgres: jetstream.ReplicaOffline}
 	}
 	// The log leader reports the replica states, but its list may be incomplete: the leader does not know the name of a
 	// server that has been down since the leader started. Take the names from the metadata instead. If a server is

@@ -204,7 +204,10 @@ func launchCluster(t *testing.T, where func(name string) placement, args ...stri
 	var join []string
 	members := []**member{&tc.a, &tc.b, &tc.w}
 	names := []string{"a", "b", "w"}
-	gossip := freePorts(t, len(members))
+	if slices.Contains(args, postgresFlag) {
+		names = names[:2] // the database replaces the witness
+	}
+	gossip := freePorts(t, len(names))
 	for i, p := range gossip {
 		join = append(join, net.JoinHostPort(cmp.Or(where(names[i]).host, "127.0.0.1"), p))
 	}
@@ -243,7 +246,9 @@ func launchCluster(t *testing.T, where func(name string) placement, args ...stri
 	return tc
 }
 
-func (tc *testCluster) members() []*member { return []*member{tc.a, tc.b, tc.w} }
+func (tc *testCluster) members() []*member {
+	return slices.DeleteFunc([]*member{tc.a, tc.b, tc.w}, func(m *member) bool { return m == nil })
+}
 
 func (tc *testCluster) index(m *member) int { return slices.Index(tc.members(), m) }
 

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 
 	"github.com/leasemq/broker/cluster/identity"
+	"github.com/leasemq/broker/cluster/postgres"
 	"github.com/leasemq/broker/cluster/replica"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core/access"
@@ -67,6 +68,10 @@ func openFiles(c configs.Config, s *pluginSet, log *slog.Logger) (f *files, err 
 	if c.Cluster.On() && c.Cluster.ExtraSecretFile != "" {
 		f.extraSecret, err = identity.ReadSecret(c.Cluster.ExtraSecretFile)
 		check("cluster.extra_secret_file: ", err)
+	}
+	if c.Cluster.Postgres != "" {
+		_, err = postgres.Address(string(c.Cluster.Postgres)) // also reads the certificates that the URL names
+		check("cluster.postgres: ", err)
 	}
 	if c.Cluster.On() && c.Cluster.NATS != "" {
 		f.natsUser, err = readNATSUser(c.Cluster.NATSUserFile)

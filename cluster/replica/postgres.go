@@ -1,0 +1,161 @@
+package replica
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/cluster/gossip"
+	"github.com/leasemq/broker/cluster/jetstream"
+	"github.com/leasemq/broker/cluster/peers"
+	"github.com/leasemq/broker/cluster/postgres"
+)
+
+const (
+	rolePostgres = "postgres" // gossip role of brokers whose log is in PostgreSQL
+
+	discoveryTimeout = time.Second     // how long a starting broker looks for another one before it continues alone
+	contactTimeout   = 5 * time.Second // how long it then waits for the brokers that it found to respond
+	contactInterval  = 50 * time.Millisecond
+)
+
+func usesPostgres(m gossip.Member) bool { return slices.Contains(m.Node.Roles, rolePostgres) }
+
+// postgresBackend stores the log in a PostgreSQL database.
+type postgresBackend struct {
+	opts    *Options
+	address string // names the database without its password
+	members *membership
+	latest  atomic.Pointer[postgresLog] // nil until a log is open
+}
+
+func (b *postgresBackend) options() postgres.Options {
+	o := b.opts
+	return postgres.Options{URL: o.Postgres, Name: o.Cluster, MaxBytes: o.LogSize, AckTimeout: o.Lease, Logger: o.Logger}
+}
+
+func (b *postgresBackend) generations(ctx context.Context) ([]uint32, error) {
+	return postgres.Generations(ctx, b.options())
+}
+
+// open may return an earlier generation than requested, if the database was restored to a time before a reseed. The
+// node must keep running in that case, so that it can report the divergence and accept another reseed.
+func (b *postgresBackend) open(ctx context.Context, generation uint32, replaceEarlier bool) (backendLog, error) {
+	found, err := b.generations(ctx)
+	if err != nil {
+		return nil, err
+	}
+	o := b.options()
+	if o.Generation, o.ReplaceEarlier = generation, replaceEarlier; !replaceEarlier {
+		o.Generation = slices.Min(append(found, generation))
+	}
+	opened, err := postgres.Open(ctx, o)
+	if err != nil {
+		return nil, err
+	}
+	log := &postgresLog{Log: opened}
+	b.latest.Store(log)
+	return log, nil
+}
+
+// problem explains why this node cannot write to the database. It returns "" if no problem is known.
+func (b *postgresBackend) problem() string {
+	log := b.latest.Load()
+	if log == nil {
+		return "connecting to PostgreSQL at " + b.address
+	}
+	return log.Problem()
+}
+
+// routes returns the addresses of the brokers' embedded NATS servers.
+func (b *postgresBackend) routes() (routes []string) {
+	for _, m := range b.members.nodes() {
+		if usesPostgres(m) && m.State != gossip.Left {
+			routes = append(routes, m.Node.Route)
+		}
+	}
+	slices.Sort(routes)
+	return slices.Compact(routes)
+}
+
+// postgresLog implements backendLog. It presents the database as the log's only replica.
+type postgresLog struct {
+	*postgres.Log
+	offline atomic.Bool // the latest call to State failed
+}
+
+func (l *postgresLog) State(ctx context.Context) (jetstream.State, error) {
+	info, err := l.Info(ctx)
+	l.offline.Store(err != nil)
+	return jetstream.State{Leader: backendPostgres, First: info.First, Last: info.Last, Bytes: int64(info.Bytes), MaxBytes: int64(info.MaxBytes)}, err
+}
+
+func (l *postgresLog) Replicas() map[string]string {
+	if l.offline.Load() {
+		return map[string]string{backendPostgres: jetstream.ReplicaOffline}
+	}
+	return map[string]string{backendPostgres: jetstream.ReplicaCurrent}
+}
+
+// Leader returns "", because no node leads the log.
+func (*postgresLog) Leader(context.Context) (string, error) { return "", nil }
+
+// Durability is always Synced, because the log refuses to write to a database that does not fsync.
+func (*postgresLog) Durability() jetstream.Durability { return jetstream.Synced }
+
+// connectBrokers looks for the other brokers and starts the NATS server that carries messages to them.
+func (r *Replica) connectBrokers(ctx context.Context) error {
+	for deadline := time.Now().Add(discoveryTimeout); len(r.members.alive()) < 2 && time.Now().Before(deadline); {
+		if !sleep(ctx, contactInterval) {
+			return ctx.Err()
+		}
+	}
+	if err := checkPeerBackends(r.opts, r.meta.get(), r.members.gossip.Members()); err != nil {
+		return err
+	}
+	defer r.members.notify() // addresses may change while the server is starting
+	return r.log.startServer(r.id)
+}
+
+// contactBrokers returns the statuses of the running brokers. The database can be reachable before they are, so it
+// allows some time for their connections to be established.
+func (r *Replica) contactBrokers(ctx context.Context) (all []peers.Status) {
+	deadline := time.Now().Add(contactTimeout)
+	for timeout := contactInterval; ; timeout = min(2*timeout, statusTimeout) {
+		attempt, cancel := context.WithTimeout(ctx, timeout)
+		all, _ = r.peerStatuses(attempt) // an error means that no broker responded
+		cancel()
+		if len(all) >= len(r.members.alive()) || time.Now().After(deadline) || !sleep(ctx, contactInterval) {
+			return all
+		}
+	}
+}
+
+// checkLostCommits returns an error that wraps cluster.ErrDiverged if the database lacks records that a broker has
+// applied. It keeps a starting broker with an outdated store from becoming the primary before it hears of a newer one.
+func (r *Replica) checkLostCommits(ctx context.Context) error {
+	log, own := r.log.current.Load(), r.localStatus()
+	if known := r.meta.get().Generation; log.Generation() < known {
+		return fmt.Errorf("the database holds log generation %d, but this node has reached %d: %w", log.Generation(), known, cluster.ErrDiverged)
+	}
+	all := r.contactBrokers(ctx)
+	if slices.ContainsFunc(all, func(s peers.Status) bool { return s.Role == peers.RolePrimary }) {
+		all = nil // the cluster is serving, so another broker's divergence is no reason to stop this one
+	}
+	// Query the database last, so that it includes every record that the brokers had applied when they responded.
+	info, err := log.Info(ctx)
+	if err != nil {
+		return nil // cluster.Member checks the end of the log again before it promotes this node
+	}
+	for _, s := range append(all, own) {
+		if s.Generation > log.Generation() && s.Applied > 0 && !r.log.superseded(ctx) ||
+			s.Generation == log.Generation() && s.Epoch >= own.Epoch && s.Applied > info.Last {
+			return fmt.Errorf("the database has lost commits: its log ends at record %d of generation %d, but node %s has applied record %d of generation %d: %w",
+				info.Last, log.Generation(), s.Node, s.Applied, s.Generation, cluster.ErrDiverged)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,255 @@
+package cluster
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/leasemq/broker/cluster/postgres/postgrestest"
+	"github.com/leasemq/broker/e2e/harness"
+)
+
+const (
+	postgresFlag = "--cluster-postgres"
+	dropTables   = "DROP SCHEMA public CASCADE; CREATE SCHEMA public"
+)
+
+// postgresPair is a cluster of two brokers whose log is in a real PostgreSQL server.
+type postgresPair struct {
+	*damageCluster
+	db *postgrestest.Server
+}
+
+// startPostgresPair starts a healthy pair that holds some messages.
+func startPostgresPair(t *testing.T, args ...string) *postgresPair {
+	t.Helper()
+	db := postgrestest.Start(t)
+	p := &postgresPair{startDamageCluster(t, harness.NewRand(t), append(args, postgresFlag, db.URL())...), db}
+	t.Cleanup(func() {
+		for _, m := range p.members() {
+			if strings.Contains(m.earlierOutput+m.process.Log.String(), postgrestest.Password) {
+				t.Errorf("node %s logged the database password", m.name)
+			}
+		}
+	})
+	return p
+}
+
+func (p *postgresPair) each(f func(*member)) {
+	f(p.a)
+	f(p.b)
+}
+
+// useDatabase sets the database URL for the node's next start.
+func (m *member) useDatabase(url string) { m.args[slices.Index(m.args, postgresFlag)+1] = url }
+
+// requireStartFails starts the node and expects it to exit with an error that contains the given text.
+func (m *member) requireStartFails(text string) {
+	m.t.Helper()
+	m.launch()
+	must(m.t, harness.Eventually(clusterTimeout, func() (bool, error) { return m.exited(), nil }))
+	m.requireRefusal(text)
+}
+
+// reseedAfterDivergence waits for both brokers to report divergence, and reseeds from the one that accepts the command.
+func (p *postgresPair) reseedAfterDivergence() {
+	p.t.Helper()
+	p.each(func(m *member) { m.awaitAdminText("/readyz", "503 Service", "diverged") })
+	if p.ledger.send() == nil {
+		p.t.Fatal("a send was acknowledged after the database lost commits")
+	}
+	retry(p.t, "reseed", func() (err error) {
+		for _, m := range p.members() {
+			if _, err = runBroker(p.t, "cluster", "reseed", "--confirm", m.name, "--admin", "http://"+m.admin); err == nil {
+				break
+			}
+		}
+		return err
+	})
+	p.ledger.write(20)
+	p.awaitHealthy()
+}
+
+// TestPostgresPairKeepsMessages takes one pair through a failover, a cut connection, a database crash and lost commits.
+func TestPostgresPairKeepsMessages(t *testing.T) {
+	t.Parallel()
+	p := startPostgresPair(t)
+	primary, standby := p.awaitPrimary("")
+	primary.kill()
+	p.ledger.write(20)
+	primary.useDatabase("")
+	primary.requireStartFails("whose log is in PostgreSQL")
+
+	standby.kill()
+	link := p.db.Proxy()
+	primary.useDatabase(link.URL())
+	primary.start()
+	p.ledger.write(20) // the restarted broker catches up and serves alone
+	standby.start()
+	link.Cut()
+	p.awaitPrimary(primary.name)
+	link.Heal()
+	p.ledger.write(20)
+
+	p.db.Crash()
+	standby.awaitAdminText("/api/v1/cluster", "PostgreSQL is offline", `"failures_tolerated":0`)
+	p.db.Start()
+	p.ledger.write(20)
+
+	p.awaitHealthy()
+	p.db.Exec(dropTables)
+	p.reseedAfterDivergence()
+	p.ledger.requireNoLoss()
+}
+
+// TestPostgresSurvivesFaultsUnderLoad injects each database fault and random broker faults, and checks the history.
+func TestPostgresSurvivesFaultsUnderLoad(t *testing.T) {
+	requireSoak(t)
+	t.Parallel()
+	p, r := startPostgresPair(t), harness.NewRand(t)
+	links := map[*member]*postgrestest.Proxy{p.a: p.db.Proxy(), p.b: p.db.Proxy()}
+	for m, link := range links {
+		m.useDatabase(link.URL())
+		p.restart(m)
+	}
+	p.watch()
+	p.awaitPrimary("")
+	l := startLoad(t, p.recorder, p.a.sqs, p.b.sqs)
+	for _, outage := range []time.Duration{clusterLease / 10, 2 * clusterLease} {
+		for i := range 5 {
+			l.awaitProgress(loadStep)
+			primary, _ := p.awaitPrimary("")
+			link := links[primary]
+			fault := []struct{ begin, end func() }{
+				{p.db.Stop, p.db.Start}, {p.db.Crash, p.db.Start}, {link.Cut, link.Heal}, {link.Freeze, link.Heal}, {link.DropResponses, link.Heal},
+			}[i]
+			p.logEvent(fmt.Sprintf("database fault %d for %v", i, outage))
+			fault.begin()
+			time.Sleep(outage)
+			fault.end()
+			l.awaitProgress(loadStep)
+			p.injectFault(oneOf(r, p.members()), r)
+			p.awaitStandby()
+		}
+	}
+	l.finish()
+	p.verifyReplicas(p.a)
+}
+
+// TestPostgresRecovery runs scenarios after which the pair must be healthy and have every acknowledged message.
+func TestPostgresRecovery(t *testing.T) {
+	requireSoak(t)
+	t.Parallel()
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	for name, scenario := range map[string]func(*postgresPair){
+		"restored-while-running":  (*postgresPair).restoreWhileRunning,
+		"restored-while-stopped":  (*postgresPair).restoreWhileStopped,
+		"restored-before-reseed":  (*postgresPair).restoreEarlierGeneration,
+		"outdated-broker-serves":  (*postgresPair).serveFromOutdatedBroker,
+		"emptied-with-one-broker": (*postgresPair).emptyDatabaseAndBroker,
+		"unsafe-settings":         (*postgresPair).useUnsafeSettings,
+		"adopted-backup":          (*postgresPair).adoptBackup,
+	} {
+		wg.Go(func() {
+			t.Run(name, func(t *testing.T) {
+				p := startPostgresPair(t)
+				scenario(p)
+				p.requireRecovery(p.b)
+			})
+		})
+	}
+}
+
+func (p *postgresPair) restoreWhileRunning() {
+	restore := p.db.Backup()
+	p.ledger.write(50)
+	restore()
+	p.reseedAfterDivergence()
+}
+
+// loseCommitsOfA stops both brokers and makes the database lose commits that only broker a has applied.
+func (p *postgresPair) loseCommitsOfA() {
+	p.b.stop()
+	restore := p.db.Backup()
+	p.ledger.write(50)
+	p.a.stop()
+	restore()
+}
+
+func (p *postgresPair) restoreWhileStopped() {
+	p.loseCommitsOfA()
+	p.each((*member).start)
+	p.reseedAfterDivergence()
+}
+
+func (p *postgresPair) serveFromOutdatedBroker() {
+	p.loseCommitsOfA()
+	p.b.start()
+	p.awaitPrimary("a")
+	p.a.start()
+	p.a.awaitAdminText("/readyz", "diverged")
+	p.b.stop()
+	_, err := runBroker(p.t, "cluster", "reseed", "--confirm", "a without b", "--admin", "http://"+p.a.admin)
+	must(p.t, err)
+	p.b.start()
+}
+
+func (p *postgresPair) restoreEarlierGeneration() {
+	restore := p.db.Backup()
+	p.db.Exec(dropTables)
+	p.reseedAfterDivergence()
+	p.each((*member).stop)
+	restore()
+	p.each((*member).start)
+	p.reseedAfterDivergence()
+}
+
+func (p *postgresPair) emptyDatabaseAndBroker() {
+	p.awaitEqualStores()
+	p.each((*member).stop)
+	p.db.Exec(dropTables)
+	must(p.t, os.RemoveAll(p.a.dataDir()))
+	p.a.start()
+	p.a.awaitAdminText("/readyz", "waiting for a second broker")
+	p.b.start()
+	p.reseedAfterDivergence()
+}
+
+func (p *postgresPair) useUnsafeSettings() {
+	p.b.stop()
+	for _, setting := range []string{"fsync", "synchronous_commit"} {
+		p.db.Set(setting, "off")
+		p.b.requireStartFails(setting + "=off")
+		p.a.awaitAdminText("/readyz", "503 Service", "can lose acknowledged commits")
+		p.db.Set(setting, "on")
+		p.ledger.write(20)
+	}
+	must(p.t, os.RemoveAll(p.b.dataDir()))
+	p.b.useDatabase("")
+	p.b.requireStartFails("on all nodes or on none")
+	p.db.Exec("CREATE DATABASE other")
+	p.b.useDatabase(strings.Replace(p.db.URL(), "/postgres?", "/other?", 1))
+	p.b.start()
+	p.b.awaitAdminText("/readyz", "diverged")
+	p.b.useDatabase(p.db.URL())
+	p.restart(p.b)
+}
+
+func (p *postgresPair) adoptBackup() {
+	p.awaitEqualStores()
+	_, err := runBroker(p.t, "backup", "create", "moved", "--admin", "http://"+p.b.admin)
+	must(p.t, err)
+	p.each((*member).stop)
+	p.each(func(m *member) { must(p.t, os.Rename(m.dataDir(), m.dataDir()+".old")) })
+	p.db.Exec(dropTables)
+	_, err = runBroker(p.t, "cluster", "adopt", filepath.Join(p.b.dataDir()+".old", "backups", "moved"), p.b.dataDir())
+	must(p.t, err)
+	p.each((*member).start)
+	p.b.reseed()
+}
