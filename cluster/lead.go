@@ -175,7 +175,7 @@ func (m *Member) ackReplicated(l *Lease) (next time.Duration) {
 	m.reportsMu.Lock()
 	for _, name := range *l.trimSet.Load() {
 		h, ok := m.reports[name]
-		if !ok || !h.inSync || now-h.at > m.o.Lease || name == m.o.Node {
+		if !ok || !h.inSync || now-h.at > m.o.Lease || name == m.o.Node || m.removed(name) {
 			continue
 		}
 		if first := l.waiting[0]; h.Applied < first.seq && now-first.appliedAt >= m.o.Lease {

@@ -81,6 +81,9 @@ type Options struct {
 	//
 	// Leave the field nil if the node never serves snapshots.
 	Pinned func() *uint64
+	// Removed, if set, reports whether a broker was removed from the cluster. The log is not retained for such a broker,
+	// and commits do not wait for it. Removed must not block.
+	Removed func(node string) bool
 	// OnFull, if set, is called on the primary with an error when the log is nearly full. The broker should then reject
 	// producers. OnFull is called with nil when the log has space again. It must not block.
 	OnFull func(reason error)

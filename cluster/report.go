@@ -43,7 +43,7 @@ const (
 
 // HandleReport records another node's report. It is safe for concurrent use.
 func (m *Member) HandleReport(r Report) {
-	if r.Node == m.o.Node || r.Node == "" || len(r.Node) > maxNodeNameBytes || r.Durable > r.Applied {
+	if r.Node == m.o.Node || r.Node == "" || len(r.Node) > maxNodeNameBytes || r.Durable > r.Applied || m.removed(r.Node) {
 		return
 	}
 	l := m.lease.Load()
@@ -89,12 +89,15 @@ func (m *Member) isStopping(node string) bool {
 	return h.Stopping && m.clock()-h.last <= m.o.Lease
 }
 
-// peerReports returns a copy of the latest reports from other nodes.
+// peerReports returns a copy of the latest reports from other nodes. It first forgets removed brokers.
 func (m *Member) peerReports() map[string]peerReport {
 	m.reportsMu.Lock()
 	defer m.reportsMu.Unlock()
+	maps.DeleteFunc(m.reports, func(node string, _ peerReport) bool { return m.removed(node) })
 	return maps.Clone(m.reports)
 }
+
+func (m *Member) removed(node string) bool { return m.o.Removed != nil && m.o.Removed(node) }
 
 // furthestPeer returns the node that has reported the highest applied position, and that position. The name is empty if
 // no peer is ahead of this one.

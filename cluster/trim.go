@@ -158,6 +158,7 @@ func (t *trimmer) plan() (trimPlan, error) {
 	for name := range others {
 		names[name] = true
 	}
+	maps.DeleteFunc(names, func(name string, _ bool) bool { return name != m.o.Node && m.removed(name) })
 	p := trimPlan{urgent: log.exceeds(log.used(), evictPercent)}
 	for _, name := range slices.Sorted(maps.Keys(names)) {
 		h, known := others[name]

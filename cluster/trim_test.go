@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -75,6 +76,36 @@ func TestLogIsTrimmedBelowTheSlowest(t *testing.T) {
 		w.start(late, 5, nil)
 		if err := <-late.exited; !errors.Is(err, cluster.ErrTrimmed) {
 			t.Errorf("a node without state stopped with %v, want ErrTrimmed", err)
+		}
+	})
+}
+
+func TestRemovedBrokerDelaysNeitherCommitsNorTrimming(t *testing.T) {
+	withCluster(t, 0, func(t *testing.T, w *testCluster) {
+		var removed atomic.Bool
+		w.sync = cluster.SyncAll
+		w.tune = func(o *cluster.Options) { o.Removed = func(node string) bool { return node == "d" && removed.Load() } }
+		for rank, name := range []string{"a", "d"} {
+			n := &testNode{name: name, gate: &clustertest.Gate{}}
+			n.store = clustertest.NewStore(n.gate, func(change.LogPosition, uint64) {})
+			w.nodes = append(w.nodes, n)
+			w.start(n, rank, nil)
+		}
+		l, a := w.nextPrimary()
+		time.Sleep(2 * testLease)
+		if got := a.trimSet(t); got != "a d" {
+			t.Fatalf("trim set before the removal = %q", got)
+		}
+		w.nodes[1].gate.Pause()
+		defer w.nodes[1].gate.Resume()
+		removed.Store(true)
+		began := time.Now()
+		if _, err := submit(l, putRecord("k", "v")); err != nil || time.Since(began) > testLease/4 {
+			t.Errorf("the commit took %v and returned %v", time.Since(began), err)
+		}
+		time.Sleep(3 * testLease)
+		if got := a.trimSet(t); got != "a" {
+			t.Errorf("trim set after the removal = %q", got)
 		}
 	})
 }

@@ -120,6 +120,7 @@ func (g *Gossip) Watch() ([]Member, <-chan struct{}) {
 // clone returns a deep copy of n.
 func clone(n Node) Node {
 	n.Clients, n.Roles, n.LogMembers = maps.Clone(n.Clients), slices.Clone(n.Roles), slices.Clone(n.LogMembers)
+	n.Proposal = slices.Clone(n.Proposal)
 	return n
 }
 
@@ -158,97 +159,6 @@ func (g *Gossip) Conflict() error {
 		}
 	}
 	return nil
-}
-
-// Bootstrap finds the nodes that will store the log. Use it only when the cluster first starts. It waits until n nodes
-// with RoleLog are alive, and returns them sorted by ID so that every node gets the same list.
-//
-// It fails if:
-//   - There are more than n such nodes, because each might then choose a different subset.
-//   - Two nodes share a name.
-//   - Two nodes were given different values of n.
-//
-// If peers have already published such a list, Bootstrap waits for exactly the nodes on it. It returns a
-// [NotMemberError] if this node is not among them.
-func (g *Gossip) Bootstrap(ctx context.Context, n int) ([]Member, error) {
-	if n < 1 {
-		return nil, fmt.Errorf("invalid number of log members %d", n)
-	}
-	if err := g.Update(func(node *Node) { node.Expect = n }); err != nil {
-		return nil, err
-	}
-	for {
-		members, changed := g.Watch()
-		if names, _ := PublishedLogMembers(members); names != nil {
-			if !slices.Contains(names, g.o.Node.Name) {
-				return nil, NotMemberError{g.o.Node.Name, names}
-			}
-			members = slices.DeleteFunc(members, func(m Member) bool { return !slices.Contains(names, m.Node.Name) })
-		}
-		if found, err := logMembers(members, n); err != nil || found != nil {
-			return found, err
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return nil, fmt.Errorf("wait for %d log members: %w", n, ctx.Err())
-		case <-g.ctx.Done():
-			return nil, ErrClosed
-		}
-	}
-}
-
-// NotMemberError reports that a node's name is not one of the cluster's log members.
-type NotMemberError struct {
-	Node       string
-	LogMembers []string
-}
-
-// Error describes the problem and its remedy.
-func (e NotMemberError) Error() string {
-	return fmt.Sprintf("node %s is not a member of this cluster, whose nodes are %s: to replace a lost node, use its name (--node) "+
-		"and an empty data directory; more than %d nodes require an external log (cluster.nats)", e.Node, strings.Join(e.LogMembers, ", "), len(e.LogMembers))
-}
-
-// PublishedLogMembers finds out which nodes store the log. Each live node may publish its own list of log members. The
-// function returns the most common list and the number of nodes that publish that list. It returns nil if no list has
-// been published.
-func PublishedLogMembers(members []Member) (names []string, most int) {
-	votes := map[string]int{}
-	for _, m := range members {
-		if key := strings.Join(m.Node.LogMembers, ","); key != "" && m.State == Alive {
-			if votes[key]++; votes[key] > most {
-				names, most = m.Node.LogMembers, votes[key]
-			}
-		}
-	}
-	return names, most
-}
-
-// logMembers returns the live nodes that store the log. It expects n of them, and returns nil while there are fewer.
-func logMembers(members []Member, n int) ([]Member, error) {
-	var found []Member
-	names := make(map[string]string)
-	for _, m := range members {
-		if m.State != Alive || m.Node.Leaving || !slices.Contains(m.Node.Roles, RoleLog) {
-			continue
-		}
-		if x := m.Node.Expect; x != 0 && x != n {
-			return nil, fmt.Errorf("node %s expects %d log members, but this node expects %d", m.Node.Name, x, n)
-		}
-		if id, ok := names[m.Node.Name]; ok {
-			return nil, fmt.Errorf("%w: %s is the name of %s and %s", ErrConflict, m.Node.Name, id, m.ID)
-		}
-		names[m.Node.Name] = m.ID
-		found = append(found, m)
-	}
-	switch {
-	case len(found) > n:
-		return nil, fmt.Errorf("found %d log members, expected %d: %s", len(found), n, strings.Join(slices.Sorted(maps.Keys(names)), ", "))
-	case len(found) < n:
-		return nil, nil
-	}
-	return found, nil
 }
 
 // Leave announces this node's departure and closes g. An error means that peers may have missed the
@@ -298,6 +208,10 @@ func (g *Gossip) publishLoop() {
 		case <-g.updated:
 		case <-g.ctx.Done():
 			return
+		}
+		if n := g.Self().Node; n.Expect != 0 && n.LogMembers == nil {
+			_ = g.list.UpdateNode(time.Millisecond) // Bootstrap takes several rounds, so do not pause between them
+			continue
 		}
 		// A timeout only means that the update is still propagating.
 		_ = g.list.UpdateNode(g.timing.publish)

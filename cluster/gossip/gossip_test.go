@@ -26,7 +26,7 @@ const testTimeout = time.Minute
 func options(name string, seeds ...string) Options {
 	return Options{
 		ID: "id-" + name, Cluster: "test", Fast: true, Logger: slog.New(slog.DiscardHandler),
-		Node:  Node{Name: name, Route: "127.0.0.1:1", Roles: []string{RoleLog}},
+		Node:  Node{Name: name, Route: "127.0.0.1:1", Roles: []string{RoleLog}, Elastic: true},
 		Bind:  netip.MustParseAddrPort("127.0.0.1:0"),
 		Seeds: seeds,
 	}
@@ -356,7 +356,7 @@ func TestDepartedMembersArePruned(t *testing.T) {
 
 // bootstrapped is the result of one Bootstrap call.
 type bootstrapped struct {
-	members []Member
+	members []string
 	err     error
 }
 
@@ -397,12 +397,8 @@ func TestBootstrapWaitsForAll(t *testing.T) {
 		if got.err != nil {
 			t.Fatal(got.err)
 		}
-		var ids []string
-		for _, m := range got.members {
-			ids = append(ids, m.ID)
-		}
-		if want := []string{"id-a", "id-b", "id-c"}; !slices.Equal(ids, want) {
-			t.Errorf("Bootstrap returned members %v, want %v", ids, want)
+		if want := []string{"a", "b", "c"}; !slices.Equal(got.members, want) {
+			t.Errorf("Bootstrap returned members %v, want %v", got.members, want)
 		}
 	}
 }

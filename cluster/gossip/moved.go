@@ -18,6 +18,12 @@ func MovedID(id string, moves uint32) string {
 	return fmt.Sprintf("%s%s%08x", id, moveSeparator, moves) // the fixed width makes later IDs sort last
 }
 
+// OriginalID returns the ID that the member had before any move.
+func (m Member) OriginalID() string {
+	id, _, _ := strings.Cut(m.ID, moveSeparator)
+	return id
+}
+
 // replaces reports whether m is a later process of the same node as old, because the node was moved or replaced.
 func (m Member) replaces(old Member) bool {
 	if m.Node.Name != old.Node.Name {
@@ -26,8 +32,7 @@ func (m Member) replaces(old Member) bool {
 	if (m.State == Alive) != (old.State == Alive) {
 		return m.State == Alive
 	}
-	id, _, _ := strings.Cut(old.ID, moveSeparator)
-	return strings.HasPrefix(m.ID, id+moveSeparator) && m.ID > old.ID
+	return strings.HasPrefix(m.ID, old.OriginalID()+moveSeparator) && m.ID > old.ID
 }
 
 // replacedLocked reports whether another member replaces old. This node itself is never replaced.

@@ -31,6 +31,10 @@ type Node struct {
 	Leaving      bool              `json:"l,omitempty"` // set by Gossip.Leave
 	LogMembers   []string          `json:"m,omitempty"` // sorted names of the log members; empty until the node knows them
 	Fault        string            `json:"w,omitempty"` // why the node is not working; may be truncated to fit MaxNodeBytes
+
+	Elastic  bool     `json:"s,omitempty"` // the node's version supports added brokers and the following fields
+	Ballot   string   `json:"b,omitempty"` // identifies the proposal that the node has made or accepted; see Gossip.Bootstrap
+	Proposal []string `json:"p,omitempty"` // sorted names of the log members that the node proposes
 }
 
 // encode validates and encodes n. If the result exceeds MaxNodeBytes, encode drops n.Clients and, if necessary,

@@ -25,17 +25,17 @@ func TestLogMembers(t *testing.T) {
 		found   int
 	}{
 		"all":                  {logs("a", "b", "c"), 3, "", 3},
-		"too few":              {logs("a", "b"), 3, "", 0},
-		"too many":             {logs("a", "b", "c", "d"), 3, "found 4 log members, expected 3: ", 0},
-		"one is dead":          {edit(logs("a", "b", "c"), func(m *Member) { m.State = Dead }), 3, "", 0},
-		"one leaves":           {edit(logs("a", "b", "c"), func(m *Member) { m.Node.Leaving = true }), 3, "", 0},
-		"one has another role": {edit(logs("a", "b", "c"), func(m *Member) { m.Node.Roles = []string{"x"} }), 3, "", 0},
+		"too few":              {logs("a", "b"), 3, "", 2},
+		"too many":             {logs("a", "b", "c", "d"), 3, "", 4},
+		"one is dead":          {edit(logs("a", "b", "c"), func(m *Member) { m.State = Dead }), 3, "", 2},
+		"one leaves":           {edit(logs("a", "b", "c"), func(m *Member) { m.Node.Leaving = true }), 3, "", 2},
+		"one has another role": {edit(logs("a", "b", "c"), func(m *Member) { m.Node.Roles = []string{"x"} }), 3, "", 2},
 		"one expects another":  {edit(logs("a", "b"), func(m *Member) { m.Node.Expect = 2 }), 3, "node b expects 2 log members, but this node expects 3", 0},
 		"a dead one expects":   {edit(logs("a", "b", "c"), func(m *Member) { m.Node.Expect, m.State = 2, Dead }), 2, "", 2},
 		"duplicate name":       {logs("a", "a"), 3, "a is the name of", 0},
 	} {
 		t.Run(name, func(t *testing.T) {
-			found, err := logMembers(c.members, c.n)
+			found, err := candidates(c.members, Member{}, c.n)
 			if len(found) != c.found || (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
 				t.Errorf("%d members, error %v; want %d, %q", len(found), err, c.found, c.want)
 			}

@@ -81,7 +81,7 @@ func (l *Log) stalled(now time.Time) bool {
 			since = w.since
 		}
 	}
-	return now.Sub(since) > l.o.AckTimeout/stallDivisor
+	return now.Sub(since) > l.o.AckTimeout/stallDivisor || now.Sub(l.stallReportedAt) < stallReportLifetime
 }
 
 // peers returns the IDs by which Raft knows the connected servers.

@@ -72,6 +72,9 @@ func Open(ctx context.Context, o Options) (*Log, error) {
 	l.background.Go(l.resendLoop)
 	if o.Server != nil {
 		l.background.Go(func() { l.elect(info.Cluster.RaftGroup) })
+		l.background.Go(l.receiveStalls)
+	} else if o.Remote {
+		l.background.Go(l.reportStalls)
 	}
 	return l, nil
 }
@@ -295,6 +298,10 @@ func (l *Log) checkPeers(ctx context.Context, info *jetstream.StreamInfo) error 
 	if len(peers) < replicas {
 		return fmt.Errorf("%w: found %d, want %d", ErrReplicas, len(peers), replicas)
 	}
+	if l.o.Remote {
+		l.synced.Store(uint32(Synced)) // embedded servers always fsync
+		return nil
+	}
 	if l.o.System == nil {
 		l.o.Logger.Warn("cannot verify that the log servers fsync every write without a NATS system account")
 		return nil
@@ -375,7 +382,7 @@ func (l *Log) queryServers(ctx context.Context, online []string) (map[string]ser
 
 // Leader implements cluster.LeaderMover.
 func (l *Log) Leader(ctx context.Context) (string, error) {
-	if l.o.Server == nil {
+	if l.o.Server == nil && !l.o.Remote {
 		return "", nil
 	}
 	info, err := l.stream.Info(ctx)
@@ -394,7 +401,7 @@ func (l *Log) MoveLeader(ctx context.Context, from string) error {
 	}
 	to := ""
 	for _, p := range info.Cluster.Replicas {
-		if p.Current && !p.Offline && (to == "" || to == l.o.Server.Name() || p.Name == l.o.Prefer) {
+		if p.Current && !p.Offline && (to == "" || to == l.nc.ConnectedServerName() || p.Name == l.o.Prefer) {
 			to = p.Name
 		}
 	}

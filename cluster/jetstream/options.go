@@ -69,6 +69,8 @@ type Options struct {
 	// Server is the embedded NATS server, or nil if the servers are external. It has the same name as the node. The Log
 	// uses the server to speed up elections and to move Raft leadership away from the primary.
 	Server *Server
+	// Remote means that the servers are embedded in other nodes; see ConnectRemote.
+	Remote bool
 	// Prefer names the preferred log leader, such as a witness.
 	Prefer string
 

@@ -9,8 +9,11 @@ type Feature string
 // FeatureHistory means that a node answers [Peers.History] requests.
 const FeatureHistory Feature = "history"
 
+// FeatureRoster means that a node keeps a [Roster] and answers [Peers.Remove] requests.
+const FeatureRoster Feature = "roster"
+
 // features returns the features that this binary supports.
-func features() []Feature { return []Feature{FeatureHistory} }
+func features() []Feature { return []Feature{FeatureHistory, FeatureRoster} }
 
 // Supported reports whether all the named nodes list f in their statuses. It returns false if a node's status is
 // missing, because that node may come back with an older binary.

@@ -34,6 +34,7 @@ const (
 	opHandover   = "handover"
 	opDigest     = "digest"
 	opHistory    = "history" // requires FeatureHistory
+	opRemove     = "remove"  // requires FeatureRoster
 	opCheckpoint = "checkpoint"
 	opFiles      = "files"   // list a checkpoint's file names and sizes
 	opChunk      = "chunk"   // read part of a checkpoint file
@@ -62,6 +63,8 @@ type request struct {
 	File       string `json:"file,omitempty"`
 	Offset     int64  `json:"offset,omitempty"`
 	Bytes      int    `json:"bytes,omitempty"`
+
+	Removal RosterEntry `json:"removal,omitzero"`
 }
 
 func decodeRequest(b []byte) (*request, error) {

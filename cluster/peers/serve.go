@@ -46,6 +46,8 @@ type Options struct {
 	// Digest waits until the log is applied up to the given sequence number, and then hashes the state. If the wait
 	// times out, it hashes the current state. See storage.DB.DigestAt.
 	Digest func(ctx context.Context, at uint64, wait time.Duration) (change.LogPosition, [32]byte, error)
+	// Remove records that a broker was removed from the cluster.
+	Remove func(RosterEntry) error
 	// History returns the history of the store; see storage.DB.History.
 	History func() (change.History, error)
 	// Checkpoint writes a snapshot of the store to dir; see cluster.Store.Checkpoint.
@@ -253,6 +255,8 @@ func (s *Server) handle(r *request) (data []byte, err error) {
 		return nil, s.handover(ctx, r)
 	case opDigest:
 		return s.digest(ctx, r)
+	case opRemove:
+		return nil, s.remove(r.Removal)
 	case opHistory:
 		return s.history()
 	case opCheckpoint:

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net"
+	"slices"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -56,6 +57,8 @@ type Status struct {
 	Secrets []string `json:"secrets,omitempty"`
 
 	Connections map[string]int `json:"connections,omitempty"` // number of client connections by protocol
+
+	Roster Roster `json:"roster,omitempty"`
 }
 
 // Size limits of a Status.
@@ -100,6 +103,8 @@ func (s *Status) check() error {
 		return fmt.Errorf("role field: %w", errField)
 	case s.Hash != "" && !isHash(s.Hash, 2*len(change.LogPosition{}.Hash)):
 		return fmt.Errorf("hash field: %w", errField)
+	case slices.ContainsFunc(s.Roster, RosterEntry.invalid):
+		return fmt.Errorf("roster field: %w", errField)
 	case s.Durable > s.Applied:
 		return fmt.Errorf("durable position exceeds applied position: %w", errField)
 	case !isText(s.Version, maxVersionBytes):

@@ -88,12 +88,12 @@ func (b jetStreamBackend) generations(ctx context.Context) ([]uint32, error) {
 func (b jetStreamBackend) open(ctx context.Context, generation uint32, replaceEarlier bool) (backendLog, error) {
 	l := b.client
 	o := jetstream.Options{
-		Conn: l.conn, System: l.system, Server: l.server.Load(), Name: l.opts.Cluster,
+		Conn: l.conn, System: l.system, Server: l.server.Load(), Remote: l.meta.get().added(), Name: l.opts.Cluster,
 		Generation: generation, ReplaceEarlier: replaceEarlier, MaxBytes: l.opts.LogSize,
 		AllowUnsynced: l.opts.AllowUnsyncedLog, AckTimeout: l.opts.Lease, Logger: l.opts.Logger,
 	}
 	for _, member := range l.meta.get().Log {
-		if member.Witness && o.Server != nil {
+		if member.Witness && l.opts.embeddedLog() {
 			o.Prefer = member.Node
 		}
 	}

@@ -22,8 +22,9 @@ const monitorInterval = time.Second
 // monitor runs until ctx is canceled. It refreshes the cached status, and announces any fault of this node by gossip.
 //
 // If the peers disagree with this node about which nodes store the log, monitor shuts the node down and returns the
-// reason.
+// reason. It also shuts down a node that was removed from the cluster.
 func (r *Replica) monitor(ctx context.Context) error {
+	started, logged := time.Now(), ""
 	for previous := ""; ; {
 		md, members := r.meta.get(), r.members.gossip.Members()
 		if err := cmp.Or(checkLogMembers(md, members), checkPeerBackends(r.opts, md, members)); err != nil {
@@ -34,7 +35,15 @@ func (r *Replica) monitor(ctx context.Context) error {
 		if st := r.Status(ctx); len(st.Problems) == 0 && st.Log.Leader != "" {
 			next = next.Add(monitorInterval)
 		}
+		if r.meta.get().removed() {
+			r.opts.Host.Shutdown()
+			return r.removalError(started)
+		}
 		fault := r.fault(r.role())
+		if r.opts.embeddedLog() && r.meta.get().Log == nil && fault == previous && fault != logged {
+			r.logger.Info("cannot join the cluster yet", "reason", fault)
+			logged = fault
+		}
 		if fault == "" || previous != "" { // ignore brief faults: announce one only if the previous check also failed
 			r.members.announceFault(fault)
 		}
@@ -73,7 +82,7 @@ func (r *Replica) Ready() (string, error) {
 	for _, l := range st.Log.Replicas {
 		detail += fmt.Sprintf("; log replica %s is %s", l.Name, l.State)
 	}
-	if role != peers.RolePrimary && r.opts.embeddedLog() && !slices.Contains(st.Log.Replicas, LogReplica{r.opts.Node, jetstream.ReplicaCurrent}) {
+	if role != peers.RolePrimary && r.opts.embeddedLog() && !r.meta.get().added() && !slices.Contains(st.Log.Replicas, LogReplica{r.opts.Node, jetstream.ReplicaCurrent}) {
 		return "", fmt.Errorf("this node's log replica is not current (%s)", detail)
 	}
 	return fmt.Sprintf("%s; node failures tolerated: %d", detail, st.FailuresTolerated), nil

@@ -36,7 +36,8 @@ type logClient struct {
 	routes  []string                         // addresses of the server's peers; after startup, only updateRoutes uses it
 	current atomic.Pointer[openedLog]        // nil until opened
 
-	database *postgresBackend // nil unless PostgreSQL stores the log
+	database    *postgresBackend // nil unless PostgreSQL stores the log
+	stopTunnels func()           // see runTunnels; may be nil
 }
 
 // startServer starts the embedded NATS server and connects to it. The metadata must already list the log members.
@@ -225,6 +226,9 @@ func (l *logClient) close() (err error) {
 		if c != nil {
 			c.Close()
 		}
+	}
+	if l.stopTunnels != nil {
+		l.stopTunnels()
 	}
 	if server := l.server.Load(); server != nil {
 		server.Close()

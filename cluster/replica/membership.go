@@ -29,6 +29,8 @@ type membership struct {
 	holder  atomic.Pointer[leaseHolder]
 	leading atomic.Uint32 // epoch in which this node is the primary, or 0
 	changed chan struct{} // wakes the watch loop; capacity 1
+
+	discovered atomic.Value // holds the names of the log members, as a []string, once bootstrap has found them
 }
 
 // leaseHolder is the primary of an epoch according to the log.
@@ -38,7 +40,7 @@ type leaseHolder struct {
 }
 
 func startMembership(o *Options, id *identity.Identity, meta *metadataFile, relayAddr netip.AddrPort) (*membership, error) {
-	self := gossip.Node{Name: o.Node, Version: o.Version, Clients: map[string]string{}, LogMembers: meta.get().logMembers()}
+	self := gossip.Node{Name: o.Node, Version: o.Version, Clients: map[string]string{}}
 	for name, addr := range o.Addrs {
 		if a, err := netip.ParseAddrPort(addr); err == nil {
 			self.Clients[name] = o.advertised(a).String()
@@ -53,6 +55,7 @@ func startMembership(o *Options, id *identity.Identity, meta *metadataFile, rela
 	if o.Postgres != "" {
 		self.Route, self.Roles = o.advertised(o.LogAddr).String(), append(self.Roles, rolePostgres)
 	}
+	meta.get().announce(&self)
 	options := gossip.Options{Cluster: o.Cluster, Bind: o.GossipAddr, Seeds: o.Join, Logger: o.Logger, Node: self}
 	if o.Secret != nil {
 		options.Keys = id.GossipKeys()
@@ -69,37 +72,53 @@ func startMembership(o *Options, id *identity.Identity, meta *metadataFile, rela
 
 func isBroker(m gossip.Member) bool { return slices.Contains(m.Node.Roles, roleBroker) }
 
-// bootstrap waits until gossip finds all nodes that store the log, and saves the list. It does nothing if a list is
-// already saved.
+// bootstrap finds out which nodes store the log, and saves the list. It does nothing if a list is already saved.
 //
-// An existing cluster already has such a list, which askPrimary fetches. If this node is not on the cluster's list,
-// bootstrap fails, because joining would make NATS count this node as an extra voter forever.
+// A broker that is not on the list becomes an added broker. It must never start a log server, because NATS would count
+// that server as an extra voter forever.
 func (m *membership) bootstrap(ctx context.Context, askPrimary func(context.Context) ([]string, error)) error {
 	if len(m.meta.get().Log) > 0 {
 		return nil
 	}
 	m.opts.Logger.Info("waiting for the initial cluster members", "nodes", logMemberCount, "join", strings.Join(m.opts.Join, ", "))
-	found, err := m.gossip.Bootstrap(ctx, logMemberCount)
+	names, err := m.gossip.Bootstrap(ctx, logMemberCount)
 	if err != nil {
 		return err
 	}
 	// Older versions do not gossip which nodes store the log. Get that list from the primary's cluster status instead.
-	if m.primary().Node != "" && !slices.ContainsFunc(found, func(p gossip.Member) bool { return p.Node.LogMembers != nil }) {
-		if names, err := askPrimary(ctx); err != nil {
+	if published, _ := gossip.PublishedLogMembers(m.gossip.Members()); published == nil && m.primary().Node != "" {
+		if listed, err := askPrimary(ctx); err != nil || len(listed) != logMemberCount {
 			m.opts.Logger.Warn("cannot verify that this node's name belongs to the cluster", "error", err)
-		} else if !slices.Contains(names, m.opts.Node) {
-			return gossip.NotMemberError{Node: m.opts.Node, LogMembers: names}
+		} else {
+			names = listed
 		}
 	}
-	var list []logMember
-	for _, peer := range found {
-		list = append(list, logMember{Node: peer.Node.Name, Route: peer.Node.Route, Witness: !isBroker(peer)})
+	if m.opts.Witness && !slices.Contains(names, m.opts.Node) {
+		return gossip.NotMemberError{Node: m.opts.Node, LogMembers: names}
 	}
-	slices.SortFunc(list, func(a, b logMember) int { return cmp.Compare(a.Node, b.Node) })
-	if err := m.meta.update(func(md *metadata) { md.Log = list }); err != nil {
+	m.discovered.Store(names)
+	// Pause before the first check too. Gossip reports members one at a time, and the next may have this node's name.
+	for sleep(ctx, joinPollInterval) && m.joinObstacle() != "" {
+	}
+	if err := cmp.Or(ctx.Err(), m.gossip.Conflict()); err != nil {
 		return err
 	}
-	return m.gossip.Update(func(n *gossip.Node) { n.LogMembers = m.meta.get().logMembers() })
+	var list []logMember
+	for _, name := range names {
+		list = append(list, logMember{Node: name})
+	}
+	if err := m.meta.update(func(md *metadata) { md.Log = withAddresses(list, m.gossip.Members()) }); err != nil {
+		return err
+	}
+	return m.gossip.Update(m.meta.get().announce)
+}
+
+// announce adds the list of log members to the node's gossip metadata. An added broker also drops gossip.RoleLog.
+func (md *metadata) announce(n *gossip.Node) {
+	n.LogMembers, n.Elastic = md.logMembers(), true
+	if md.added() {
+		n.Roles = []string{roleBroker}
+	}
 }
 
 // checkLogMembers verifies that this node and its peers agree on which nodes store the log. It fails if two peers
@@ -112,7 +131,7 @@ func checkLogMembers(md *metadata, members []gossip.Member) error {
 	switch names, votes := gossip.PublishedLogMembers(members); {
 	case md.Log == nil || votes <= logMemberCount/2 || slices.Equal(names, md.logMembers()):
 		return nil
-	case !slices.Contains(names, md.Node):
+	case !slices.Contains(names, md.Node) && !md.added():
 		return gossip.NotMemberError{Node: md.Node, LogMembers: names}
 	default:
 		return fmt.Errorf("this node lists the log members %v, but its peers list %v: remove %s and %s from the data directory and restart",
@@ -121,10 +140,13 @@ func checkLogMembers(md *metadata, members []gossip.Member) error {
 }
 
 // nodes returns the gossip members that belong to the cluster. It omits any node that claims to store the log but is
-// not on the saved list of log members.
+// not on the saved list of log members. It also omits removed brokers.
 func (m *membership) nodes() []gossip.Member {
 	names := m.meta.get().logMembers()
 	return slices.DeleteFunc(m.gossip.Members(), func(p gossip.Member) bool {
+		if e := m.meta.get().Brokers.Find(p.Node.Name); e.Removed && (e.ID == p.OriginalID() || p.State != gossip.Alive) {
+			return true
+		}
 		return names != nil && slices.Contains(p.Node.Roles, gossip.RoleLog) && !slices.Contains(names, p.Node.Name)
 	})
 }
@@ -158,17 +180,23 @@ func (m *membership) notify() {
 	}
 }
 
-// saveRoutes updates cluster.json when gossip reports a new address for a node that stores the log.
-func (m *membership) saveRoutes(members []gossip.Member) {
-	list, changed := slices.Clone(m.meta.get().Log), false
+// withAddresses returns a copy of the list in which the live members have their current address and role.
+func withAddresses(list []logMember, members []gossip.Member) []logMember {
+	list = slices.Clone(list)
 	for i := range list {
 		for _, peer := range members {
-			if n := peer.Node; peer.State == gossip.Alive && n.Name == list[i].Node && n.Route != "" && n.Route != list[i].Route {
-				list[i].Route, changed = n.Route, true
+			if n := peer.Node; peer.State == gossip.Alive && n.Name == list[i].Node && n.Route != "" {
+				list[i].Route, list[i].Witness = n.Route, !isBroker(peer)
 			}
 		}
 	}
-	if changed {
+	return list
+}
+
+// saveRoutes updates cluster.json when gossip reports a new address for a node that stores the log.
+func (m *membership) saveRoutes(members []gossip.Member) {
+	saved := m.meta.get().Log
+	if list := withAddresses(saved, members); !slices.Equal(list, saved) {
 		if err := m.meta.update(func(md *metadata) { md.Log = list }); err != nil {
 			m.opts.Logger.Error("saving peer addresses failed", "error", err)
 		}
@@ -233,6 +261,11 @@ func (m *membership) alive() (names []string) {
 
 // brokers returns the sorted names of all known brokers, reachable or not.
 func (m *membership) brokers() (names []string) {
+	for _, e := range m.meta.get().Brokers {
+		if !e.Removed {
+			names = append(names, e.Node)
+		}
+	}
 	for _, l := range m.meta.get().Log {
 		if !l.Witness {
 			names = append(names, l.Node)
@@ -247,8 +280,8 @@ func (m *membership) brokers() (names []string) {
 	return slices.Compact(names)
 }
 
-// fallbackStatuses returns, for each known node, the status to show if that node does not respond. A node that has left
-// the cluster is included only if it stores the log.
+// fallbackStatuses returns, for each known node, the status to show if that node does not respond. A stopped broker is
+// included until it is removed.
 func (m *membership) fallbackStatuses() map[string]NodeStatus {
 	role := func(witness bool) string {
 		if witness {
@@ -257,6 +290,9 @@ func (m *membership) fallbackStatuses() map[string]NodeStatus {
 		return string(peers.RoleStandby)
 	}
 	byName := map[string]NodeStatus{}
+	for _, name := range m.brokers() {
+		byName[name] = NodeStatus{Node: name, Role: role(false), Warning: "unreachable"}
+	}
 	for _, l := range m.meta.get().Log {
 		byName[l.Node] = NodeStatus{Node: l.Node, Role: role(l.Witness), Warning: "unreachable"}
 	}

@@ -20,6 +20,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/leasemq/broker/cluster/gossip"
+	"github.com/leasemq/broker/cluster/peers"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/internal/fsync"
 )
@@ -51,6 +52,8 @@ type metadata struct {
 
 	Address string `json:"address,omitempty"` // gossip address that the node announced at its latest start
 	Moves   uint32 `json:"moves,omitzero"`    // number of times that Address has changed
+
+	Brokers peers.Roster `json:"brokers,omitempty"`
 }
 
 // logMember is a node that stores the log.
@@ -64,11 +67,11 @@ type logMember struct {
 //
 // Whichever primary fails, a standby with rank 0 should remain. Brokers are therefore sorted by name, and the first two
 // share rank 0: a, b and c get the ranks 0, 0 and 1. If c is the primary and fails, a and b compete, and the first to
-// append its epoch record wins.
+// append its epoch record wins. Added brokers come after the brokers that store the log.
 func (md *metadata) rank() int {
 	rank := -1
 	for _, l := range md.Log {
-		if !l.Witness && l.Node < md.Node {
+		if !l.Witness && (l.Node < md.Node || md.added()) {
 			rank++
 		}
 	}
@@ -93,8 +96,8 @@ func (md *metadata) logMembers() (names []string) {
 
 // restrictToLogMembers makes c accept connections only from nodes that store the log, and returns c.
 //
-// A node that is missing from the cluster's list of log members normally refuses to start. Older broker versions start
-// anyway and try to connect, so their peers must reject them.
+// A node that is missing from the cluster's list of log members normally starts no server. Older broker versions start
+// one anyway and try to connect, so their peers must reject them.
 func (md *metadata) restrictToLogMembers(c *tls.Config) *tls.Config {
 	verifyChain, names := c.VerifyConnection, md.logMembers()
 	c.VerifyConnection = func(s tls.ConnectionState) error {

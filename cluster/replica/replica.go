@@ -19,6 +19,7 @@ import (
 	"fmt"
 	"log/slog"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -71,6 +72,9 @@ func New(ctx context.Context, o Options) (_ *Replica, err error) {
 	}
 	if err := checkBackend(&o, r.meta.get()); err != nil {
 		return nil, err
+	}
+	if r.meta.get().removed() {
+		return nil, errRemoved
 	}
 	secret := o.Secret
 	if secret == nil {
@@ -137,9 +141,8 @@ func (r *Replica) join(ctx context.Context) error {
 		err = r.connectBrokers(ctx)
 	} else if r.opts.NATS != "" {
 		err = r.log.connectExternal(ctx)
-	} else if err = r.members.bootstrap(ctx, r.relay.askLogMembers); err == nil {
-		err = r.log.startServer(r.id)
-		r.members.notify() // addresses may have changed while the server was starting
+	} else {
+		err = r.connectEmbedded(ctx)
 	}
 	if err != nil {
 		return err
@@ -154,7 +157,8 @@ func (r *Replica) join(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	o := peers.Options{Cluster: r.opts.Cluster, Node: r.opts.Node, Status: r.localStatus, Logger: r.logger}
+	r.members.syncRoster(nil)
+	o := peers.Options{Cluster: r.opts.Cluster, Node: r.opts.Node, Status: r.localStatus, Remove: r.recordRemoval, Logger: r.logger}
 	if !r.opts.Witness {
 		o.Handover, o.Digest, o.History, o.Checkpoint = r.handover, r.digest, r.history, r.checkpoint
 		o.Dir = filepath.Join(r.opts.Dir, checkpointsDir)
@@ -269,7 +273,7 @@ func (r *Replica) follow(ctx context.Context) error {
 		Node: o.Node, Rank: r.meta.get().rank(), Log: r.log.current.Load().backendLog, Store: store, Sync: mode,
 		Lease: o.Lease, OnEpoch: r.members.observeEpoch, Logger: r.logger,
 		TrimAfter: o.TrimAfter, Broadcast: r.peers.Load().Broadcast, Pinned: r.peerServer.Pinned,
-		OnFull: o.Storage.SetLogFull, Degraded: o.Storage.DiskFull,
+		OnFull: o.Storage.SetLogFull, Degraded: o.Storage.DiskFull, Removed: r.members.isRemoved,
 		Lead: func(termCtx context.Context, lease *cluster.Lease) error { return r.lead(ctx, termCtx, lease) },
 	})
 	if err != nil {
@@ -315,7 +319,7 @@ func (r *Replica) SubscribeReports(f func(cluster.Report)) (unsubscribe func() e
 }
 
 // peerStatuses returns the status of each responding node, including this one. It fails only if none
-// responds.
+// responds. It also updates the roster from the responses, and leaves out removed brokers.
 func (r *Replica) peerStatuses(ctx context.Context) ([]peers.Status, error) {
 	client := r.peers.Load()
 	if client == nil {
@@ -325,7 +329,8 @@ func (r *Replica) peerStatuses(ctx context.Context) ([]peers.Status, error) {
 	if len(all) == 0 {
 		return nil, err
 	}
-	return all, nil
+	r.members.syncRoster(all)
+	return slices.DeleteFunc(all, func(s peers.Status) bool { return r.members.isRemoved(s.Node) }), nil
 }
 
 // announceHalted tells peers that this node has stopped following the log, and at which position. This has two effects:

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"path/filepath"
 	"slices"
@@ -168,7 +167,7 @@ func (r *Replica) localStatus() peers.Status {
 	self := r.members.gossip.Self().Node
 	s := peers.Status{
 		Node: r.opts.Node, Role: r.role(), Version: r.opts.Version,
-		Relay: self.Relay, Clients: self.Clients, TimeMS: time.Now().UnixMilli(),
+		Relay: self.Relay, Clients: self.Clients, TimeMS: time.Now().UnixMilli(), Roster: r.meta.get().Brokers,
 	}
 	if store := r.store(); store != nil {
 		durable := store.Durable().Seq // read first, so that a concurrent sync cannot make Durable exceed Applied
@@ -212,14 +211,16 @@ func (r *Replica) logWarning() string {
 	}
 	alive := r.members.alive()
 	if r.opts.embeddedLog() && r.meta.get().Log == nil {
-		slices.Sort(alive)
-		return fmt.Sprintf("waiting for all %d nodes, which a node's first start requires; found %s", logMemberCount, strings.Join(alive, ", "))
+		return cmp.Or(r.members.joinObstacle(), "joining the cluster")
 	}
 	var absent []string
 	for _, l := range r.meta.get().Log {
 		if l.Node != r.opts.Node && !slices.Contains(alive, l.Node) {
 			absent = append(absent, l.Node)
 		}
+	}
+	if r.meta.get().added() {
+		problem = "the log members must have a quorum and be able to connect to this node's cluster.listen port"
 	}
 	if problem != "" {
 		problem = "; " + problem

@@ -39,6 +39,7 @@ func newClusterCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	cmd.AddCommand(
 		newClusterStatusCommand(std, c),
 		newClusterHandoverCommand(std, c),
+		newClusterRemoveCommand(std, c),
 		newClusterVerifyCommand(std, c),
 		newClusterReseedCommand(std, c),
 		newClusterAdoptCommand(std),
@@ -62,11 +63,11 @@ func newClusterStatusCommand(std streams, c *client) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		t := table{header: []string{"NODE", "ROLE", "EPOCH", "APPLIED", "DURABLE", "LAG", "REACHABLE", "STORE", "RELAY", "VERSION", "CLIENTS", "ADMIN", "WARNING"}}
+		t := table{header: []string{"NODE", "ROLE", "EPOCH", "APPLIED", "DURABLE", "LAG", "REACHABLE", "LOG", "STORE", "RELAY", "VERSION", "CLIENTS", "ADMIN", "WARNING"}}
 		var names []string
 		for _, n := range st.Nodes {
 			names = append(names, n.Node)
-			t.add(n.Node, n.Role, decimal(n.Epoch), decimal(n.Applied), decimal(n.Durable), decimal(n.Lag), yesNo(n.Reachable),
+			t.add(n.Node, n.Role, decimal(n.Epoch), decimal(n.Applied), decimal(n.Durable), decimal(n.Lag), yesNo(n.Reachable), yesNo(n.KeepsLog),
 				dash(n.Store), dash(n.Relay), dash(n.Version), dash(clientsText(n.Clients)), dash(n.Addresses["admin"]), dash(n.Warning))
 		}
 		if out.format == "table" {
@@ -180,6 +181,24 @@ func handOver(ctx context.Context, c *client, st admin.ClusterStatus, to string)
 			return none, ctx.Err()
 		}
 	}
+}
+
+func newClusterRemoveCommand(std streams, c *client) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "remove NAME",
+		Short: "Remove a broker from the cluster",
+		Long: "The broker may be running or down. A running broker stops, after a handover if it is the primary. It can\n" +
+			"join again with an empty data directory. The three nodes that hold a log replica cannot be removed.",
+		Args: cobra.ExactArgs(1),
+	}
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
+		if err := c.do(cmd.Context(), http.MethodPost, clusterPath+"/remove", admin.RemoveRequest{Node: args[0]}, nil); err != nil {
+			return err
+		}
+		printEscaped(std.err, "removed %s from the cluster\n", args[0])
+		return nil
+	})
+	return cmd
 }
 
 func newClusterVerifyCommand(std streams, c *client) *cobra.Command {

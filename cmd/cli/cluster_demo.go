@@ -46,6 +46,7 @@ type demoNode struct {
 type demo struct {
 	dir       string
 	portsFile string
+	brokers   int
 	self      string   // path of this executable
 	env       []string // environment of the nodes
 	out       io.Writer
@@ -58,14 +59,18 @@ func newClusterDemoCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "demo",
 		Short: "Run two brokers and a witness on this machine",
-		Long: "Starts three processes on free loopback ports and prints commands to try. Nodes are not restarted,\n" +
+		Long: "Starts the nodes on free loopback ports and prints commands to try. Nodes are not restarted,\n" +
 			"so you can kill one to watch a failover. Runs until interrupted; run it again with the same\n" +
 			"directory to resume with the same data.",
 		Args: cobra.NoArgs,
 	}
 	cmd.Flags().StringVar(&d.dir, "data", "cluster-demo", "`DIR` for the nodes' data, logs and ports; created if missing")
 	cmd.Flags().StringVar(&d.portsFile, "ports-file", "", "write each node's name, role, PID and addresses to `FILE` as JSON once all are up")
+	cmd.Flags().IntVar(&d.brokers, "brokers", minDemoBrokers, "run `N` brokers; only the first two hold a log replica")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) (err error) {
+		if d.brokers < minDemoBrokers || d.brokers > maxDemoBrokers {
+			return failf(exitUsage, "invalid --brokers %d: use %d to %d", d.brokers, minDemoBrokers, maxDemoBrokers)
+		}
 		if d.listeners, err = demoListeners(list); err != nil {
 			return err
 		}
@@ -138,15 +143,15 @@ func (d *demo) prepare() error {
 	if err := makeDemoSecret(secret); err != nil {
 		return err
 	}
-	// Drop inherited BROKER_* variables: they are meant for one node and would make the three nodes conflict.
+	// Drop inherited BROKER_* variables: they are meant for one node and would make the nodes conflict.
 	d.env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "BROKER_") })
 	d.env = append(d.env, demoSecretVariable+"="+secret)
-	ports, err := demoPorts(filepath.Join(d.dir, "ports.json"), d.listeners)
+	ports, err := demoPorts(filepath.Join(d.dir, "ports.json"), d.brokers, d.listeners)
 	if err != nil {
 		return err
 	}
 	d.nodes = nil
-	for _, name := range demoNames() {
+	for _, name := range demoNames(d.brokers) {
 		d.nodes = append(d.nodes, &demoNode{name: name, witness: name == demoWitness, ports: ports[name]})
 	}
 	return nil
@@ -283,7 +288,7 @@ func (d *demo) announce(st admin.ClusterStatus) error {
 			return err
 		}
 	}
-	fmt.Fprintf(d.out, "\nA cluster of two brokers and a witness is running; data and logs are in %s.\n\n", d.dir)
+	fmt.Fprintf(d.out, "\nA cluster of %d brokers and a witness is running; data and logs are in %s.\n\n", len(d.nodes)-1, d.dir)
 	if err := t.write(d.out); err != nil {
 		return err
 	}

@@ -18,7 +18,7 @@ import (
 
 func TestDemoReusesFreePorts(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "ports.json")
-	first, err := demoPorts(file, standardListeners(t))
+	first, err := demoPorts(file, minDemoBrokers, standardListeners(t))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -34,7 +34,7 @@ func TestDemoReusesFreePorts(t *testing.T) {
 			seen[port] = true
 		}
 	}
-	again, err := demoPorts(file, standardListeners(t))
+	again, err := demoPorts(file, minDemoBrokers, standardListeners(t))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -52,7 +52,7 @@ func TestDemoReusesFreePorts(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer packets.Close()
-	third, err := demoPorts(file, standardListeners(t))
+	third, err := demoPorts(file, minDemoBrokers, standardListeners(t))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -70,7 +70,7 @@ func TestDemoRejectsCorruptPortsFile(t *testing.T) {
 	if err := os.WriteFile(file, []byte("{"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := demoPorts(file, standardListeners(t)); err == nil {
+	if _, err := demoPorts(file, minDemoBrokers, standardListeners(t)); err == nil {
 		t.Error("invalid JSON was accepted")
 	}
 }

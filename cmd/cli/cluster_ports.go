@@ -35,7 +35,17 @@ const (
 	demoPortTries = 1000
 )
 
-func demoNames() []string { return []string{"a", "b", demoWitness} }
+// Limits of the --brokers flag.
+const minDemoBrokers, maxDemoBrokers = 2, 8
+
+// demoNames returns the names of the nodes. The first three store the log.
+func demoNames(brokers int) []string {
+	names := []string{"a", "b", demoWitness}
+	for i := minDemoBrokers; i < brokers; i++ {
+		names = append(names, string(rune('a'+i)))
+	}
+	return names
+}
 
 // demoListener is a listener that needs a different port on each node.
 type demoListener struct {
@@ -136,7 +146,7 @@ func makeDemoSecret(path string) error {
 
 // demoPorts assigns a free port to each listener of each node and saves the result at path. It reuses the
 // saved ports of a previous run if they are still free.
-func demoPorts(path string, listeners []demoListener) (map[string]map[string]int, error) {
+func demoPorts(path string, brokers int, listeners []demoListener) (map[string]map[string]int, error) {
 	before := map[string]map[string]int{}
 	b, err := os.ReadFile(path)
 	if err == nil {
@@ -153,7 +163,7 @@ func demoPorts(path string, listeners []demoListener) (map[string]map[string]int
 		}
 	}()
 	ports := map[string]map[string]int{}
-	for _, node := range demoNames() {
+	for _, node := range demoNames(brokers) {
 		ports[node] = map[string]int{}
 		for _, l := range listeners {
 			if node == demoWitness && l.plugin != "" {

@@ -109,6 +109,14 @@ func (n fakeNode) Handover(_ context.Context, to string) error {
 // Verify returns the response that the test script supplied in FILE.verify; see the cluster function.
 func (n fakeNode) Verify(context.Context) (admin.ClusterVerify, error) { return n.verify, nil }
 
+// Remove succeeds only for node d.
+func (n fakeNode) Remove(_ context.Context, node string) error {
+	if node != "d" {
+		return fmt.Errorf("%w: %s holds a log replica", admin.ErrClusterState, node)
+	}
+	return nil
+}
+
 // Reseed always fails. The error depends on whether the confirmation matches this node's name.
 func (n fakeNode) Reseed(_ context.Context, confirm string) error {
 	if confirm != n.name {

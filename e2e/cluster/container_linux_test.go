@@ -89,7 +89,7 @@ func checkContainerNetwork(t *testing.T, wildcard, prefix, mask string) {
 	n.publish()
 	tc.a.awaitAdminText("/api/v1/cluster", "b has been found, but a third node is missing")
 	tc.w.start()
-	tc.watch()
+	tc.watch(tc.a, tc.b)
 	tc.awaitFullRedundancy()
 	load := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
 	settle := func() *member {

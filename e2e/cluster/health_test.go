@@ -53,11 +53,11 @@ func (tc *testCluster) awaitFullRedundancy() {
 	}
 }
 
-// TestReplacementUnderNewNameIsRefused stops the witness, erases its data and starts a replacement with a different
+// TestWitnessUnderNewNameIsRefused stops the witness, erases its data and starts a replacement with a different
 // node name. The replacement must exit with an error in both of these cases:
 //   - Both brokers are running.
 //   - Only one broker is running, and it has just restarted.
-func TestReplacementUnderNewNameIsRefused(t *testing.T) {
+func TestWitnessUnderNewNameIsRefused(t *testing.T) {
 	t.Parallel()
 	tc := startCluster(t)
 	tc.awaitFullRedundancy()
@@ -76,7 +76,7 @@ func TestReplacementUnderNewNameIsRefused(t *testing.T) {
 		case <-time.After(clusterTimeout):
 			t.Fatalf("node d is still running, want it to exit because it is not a member of the cluster\n%s", d.Log)
 		}
-		if d.Err == nil || !strings.Contains(d.Log.String(), "whose nodes are a, b, w: to replace a lost node, use its name") {
+		if d.Err == nil || !strings.Contains(d.Log.String(), "stored on a, b, w: to replace a lost node, use its name") {
 			t.Errorf("node d exited with %v, want an error that tells the operator to reuse the lost node's name\n%s", d.Err, d.Log)
 		}
 		if _, err := os.Stat(filepath.Join(data, "log", "jetstream")); err == nil {

@@ -128,6 +128,7 @@ type memberNode struct {
 	Applied   uint64 `json:"applied"`
 	Lag       uint64 `json:"lag"`
 	Reachable bool   `json:"reachable"`
+	KeepsLog  bool   `json:"keeps_log"`
 }
 
 // status fetches the node's view of the cluster.
@@ -165,6 +166,7 @@ func (m *member) adminRequest(method, path string, timeout time.Duration, out an
 type testCluster struct {
 	t        *testing.T
 	a, b, w  *member
+	added    []*member // brokers without a log replica
 	recorder *recorder
 
 	mu     sync.Mutex
@@ -192,7 +194,7 @@ type placement struct {
 func startClusterAt(t *testing.T, where func(name string) placement, args ...string) *testCluster {
 	t.Helper()
 	tc := launchCluster(t, where, args...)
-	tc.watch()
+	tc.watch(tc.a, tc.b)
 	tc.awaitPrimary("")
 	return tc
 }
@@ -278,7 +280,7 @@ func (tc *testCluster) saveLogs() {
 	if !tc.t.Failed() {
 		return
 	}
-	for _, m := range tc.members() {
+	for _, m := range append(tc.members(), tc.added...) {
 		if m == nil || m.process == nil {
 			continue
 		}
@@ -288,14 +290,14 @@ func (tc *testCluster) saveLogs() {
 	}
 }
 
-// watch polls both brokers until the test ends and records which one reports being the primary.
+// watch polls the brokers until the test ends and records which one reports being the primary.
 //
 // A higher epoch in a response means that a broker has been promoted since the last poll. The test then adds an outage
 // (opFault) to the history, starting at the time when the previous primary was last seen.
-func (tc *testCluster) watch() {
+func (tc *testCluster) watch(brokers ...*member) {
 	stop := make(chan struct{})
 	var wg sync.WaitGroup
-	for _, m := range []*member{tc.a, tc.b} {
+	for _, m := range brokers {
 		wg.Go(func() {
 			for {
 				_, _ = tc.status(m)

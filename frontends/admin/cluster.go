@@ -32,6 +32,8 @@ type Cluster interface {
 	// Handover promotes the named node, or any standby if the name is empty. It returns once the current
 	// primary has stepped down.
 	Handover(ctx context.Context, to string) error
+	// Remove permanently removes a broker that holds no log replica. A running broker stops.
+	Remove(ctx context.Context, node string) error
 	// Verify checks that all brokers store the same data. It compares them at the same position in the replication log.
 	Verify(ctx context.Context) (ClusterVerify, error)
 	// Reseed replaces the replication log with a new one that starts from the data in this node's store. To prevent
@@ -116,6 +118,11 @@ type HandoverRequest struct {
 	To string `json:"to,omitempty"`
 }
 
+// RemoveRequest names the broker to remove from the cluster.
+type RemoveRequest struct {
+	Node string `json:"node"`
+}
+
 // ReseedRequest is the request body for [Cluster.Reseed]. Confirm must name the node that receives the request.
 type ReseedRequest struct {
 	Confirm string `json:"confirm"`
@@ -135,6 +142,14 @@ func (s *Server) clusterHandover(w http.ResponseWriter, r *http.Request) (int, a
 	return http.StatusNoContent, nil, s.callCluster(w, r, handoverTimeout, &req, func(ctx context.Context, c Cluster) error {
 		auditResource(r, req.To)
 		return c.Handover(ctx, req.To)
+	})
+}
+
+func (s *Server) clusterRemove(w http.ResponseWriter, r *http.Request) (int, any, error) {
+	var req RemoveRequest
+	return http.StatusNoContent, nil, s.callCluster(w, r, handoverTimeout, &req, func(ctx context.Context, c Cluster) error {
+		auditResource(r, req.Node)
+		return c.Remove(ctx, req.Node)
 	})
 }
 

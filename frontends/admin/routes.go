@@ -116,6 +116,7 @@ func (s *Server) nodeRoutes() []route {
 		{"GET /api/v1/cluster", roleMonitor, "cluster.status", s.local(s.clusterStatus)},
 		{"POST /api/v1/cluster/handover", roleAdmin, "cluster.handover", s.local(s.clusterHandover)},
 		{"POST /api/v1/cluster/verify", roleAdmin, "cluster.verify", s.local(s.clusterVerify)},
+		{"POST /api/v1/cluster/remove", roleAdmin, "cluster.remove", s.local(s.clusterRemove)},
 		{"POST /api/v1/cluster/reseed", roleAdmin, "cluster.reseed", s.local(s.clusterReseed)},
 		{"/api/", roleMonitor, "unknown", s.local(notFound)},
 	}

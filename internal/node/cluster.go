@@ -101,6 +101,10 @@ func (a clusterAdmin) Handover(ctx context.Context, to string) error {
 	return adminError(a.node.replica.Handover(ctx, to))
 }
 
+func (a clusterAdmin) Remove(ctx context.Context, node string) error {
+	return adminError(a.node.replica.Remove(ctx, node))
+}
+
 func (a clusterAdmin) Reseed(ctx context.Context, confirm string) error {
 	return adminError(a.node.replica.Reseed(ctx, confirm))
 }

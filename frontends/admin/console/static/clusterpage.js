@@ -29,7 +29,7 @@ export function clusterPage(_, __, { node, refresh }) {
   const standalone = empty('This node is standalone. A cluster needs two brokers and a witness, or three brokers. Run');
   standalone.append(' ', el('code', {}, 'broker cluster demo'), ' to try one locally.');
   const rest = el('div', { class: 'stack', hidden: true },
-    el('div', { class: 'tools needs-admin' }, button('Hand over', () => handover(refresh)), verify), failed.node, compared,
+    el('div', { class: 'tools needs-admin' }, button('Hand over', () => handover(refresh)), verify, button('Remove broker', () => remove(refresh))), failed.node, compared,
     metrics, loss, troubles, list.node, el('h2', {}, 'CLI equivalent'), code(`${cli('cluster status')}\n${cli('cluster verify')}`).node);
   return {
     title: 'Cluster',
@@ -80,7 +80,7 @@ function nodeRow(n) {
   return { node: r.node, update(next) {
     const clients = Object.values(next.clients ?? {}).reduce((a, b) => a + b, 0);
     const known = next.reachable && next.role !== 'witness'; // a witness stores the log but no queue state
-    [next.role, next.replica ?? '', next.store ?? '', next.relay ?? '',
+    [next.role, next.replica ?? 'none', next.store ?? '', next.relay ?? '',
       known ? count(next.lag) : '', known ? count(next.applied) : '', next.clients ? count(clients) : '', next.version ?? '', next.reachable ? next.warning ?? '' : next.warning ?? 'unreachable']
       .forEach((t, i) => r.setText(i + 1, t));
   } };
@@ -90,6 +90,23 @@ const outcome = (v) => [
   el('p', { role: 'status' }, v.equal ? `All replicas match at position ${count(v.sequence)} of the log.` : `Replicas differ or did not respond at position ${count(v.sequence)} of the log.`),
   el('dl', { class: 'properties' }, v.nodes.map((n) => [el('dt', {}, n.node), el('dd', {}, n.error ?? n.sha256)])),
 ];
+
+async function remove(refresh) {
+  const broker = el('select', { required: true }, el('option', { value: '' }, 'select a broker'));
+  dialog({
+    title: 'Remove broker',
+    about: 'The broker stops, and can join again only with an empty data directory. Nodes that hold a log replica cannot be removed.',
+    label: 'Remove', fields: [field('Broker', broker)],
+    command: () => cli('cluster remove', [broker.value || 'NAME']),
+    async run() {
+      await request('POST', 'cluster/remove', { node: broker.value });
+      refresh();
+      return `Removed ${broker.value}.`;
+    },
+  });
+  const { nodes } = await get('cluster').catch(() => ({ nodes: [] }));
+  broker.append(...nodes.filter((n) => !n.keeps_log).map((n) => el('option', { value: n.node }, n.node)));
+}
 
 async function handover(refresh) {
   const to = el('select', {}, el('option', { value: '' }, 'any standby'));

@@ -1,0 +1,191 @@
+package gossip
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+)
+
+const (
+	bootstrapPoll   = 50 * time.Millisecond
+	bootstrapSettle = 200 * time.Millisecond // time for more nodes to appear once there are enough
+	seedGrace       = 5 * time.Second        // replaces bootstrapSettle while a seed is missing
+	ballotBytes     = 8
+)
+
+// Bootstrap returns the sorted names of the n nodes that store the log. This node is not necessarily one of them.
+//
+// If a peer has published the list, Bootstrap returns it. Otherwise, the nodes with RoleLog agree on a list:
+//  1. The node with the lowest name proposes a list under a random ballot.
+//  2. Each node on the list accepts the ballot. It accepts no other for as long as that proposal stands.
+//  3. Once all have accepted, the proposer publishes the list.
+//
+// Two lists that share a node therefore cannot both be published, even if the nodes have different views.
+//
+// Older versions do not take part. If one is present, Bootstrap waits for exactly n nodes and publishes nothing.
+//
+// Bootstrap fails if two nodes share a name or were given different values of n.
+func (g *Gossip) Bootstrap(ctx context.Context, n int) ([]string, error) {
+	if n < 1 {
+		return nil, fmt.Errorf("invalid number of log members %d", n)
+	}
+	if err := g.Update(func(node *Node) { node.Expect = n }); err != nil {
+		return nil, err
+	}
+	for tooFewAt := time.Now(); ; {
+		members, changed := g.Watch()
+		if names, _ := PublishedLogMembers(members); names != nil {
+			return names, g.Update(func(node *Node) { node.Ballot, node.Proposal = "", nil })
+		}
+		found, err := candidates(members, g.Self(), n)
+		if err != nil {
+			return nil, err
+		}
+		if len(found) < n {
+			tooFewAt = time.Now()
+		}
+		if names, err := g.negotiate(found, n, time.Since(tooFewAt)); names != nil || err != nil {
+			return names, err
+		}
+		select {
+		case <-changed:
+		case <-time.After(bootstrapPoll):
+		case <-ctx.Done():
+			return nil, fmt.Errorf("wait for %d log members: %w", n, ctx.Err())
+		case <-g.ctx.Done():
+			return nil, ErrClosed
+		}
+	}
+}
+
+// negotiate takes one step of Bootstrap and returns the list if it is decided. The duration says for how long there
+// have been enough candidates.
+func (g *Gossip) negotiate(found []Member, n int, waited time.Duration) (decided []string, err error) {
+	settled := len(found) >= n && waited >= bootstrapSettle
+	if slices.ContainsFunc(found, func(m Member) bool { return !m.Node.Elastic }) {
+		if settled && len(found) == n {
+			decided = sortedNames(found)
+		}
+		return decided, nil
+	}
+	var preferred []string
+	if settled && found[0].ID == g.o.ID {
+		preferred = g.choose(found, n, waited)
+	}
+	err = g.Update(func(self *Node) {
+		self.vote(found, preferred)
+		decided = self.LogMembers
+	})
+	return decided, err
+}
+
+// vote updates the node's Ballot, Proposal and LogMembers, given its view of the candidates. The preferred list is nil
+// unless the node should propose it.
+func (n *Node) vote(found []Member, preferred []string) {
+	accepted, offered := 0, ""
+	for _, m := range found {
+		if slices.Contains(n.Proposal, m.Node.Name) && m.Node.Ballot == n.Ballot {
+			accepted++
+		}
+		if m.Node.Name != n.Name && slices.Contains(m.Node.Proposal, n.Name) {
+			if m.Node.Ballot == n.Ballot {
+				return // the proposal that this node accepted still stands
+			}
+			offered = cmp.Or(offered, m.Node.Ballot)
+		}
+	}
+	switch {
+	case preferred == nil:
+		n.Ballot, n.Proposal = offered, nil
+	case !slices.Equal(preferred, n.Proposal):
+		n.Ballot, n.Proposal = rand.Text()[:ballotBytes], preferred
+	case accepted == len(preferred):
+		n.Ballot, n.Proposal, n.LogMembers = "", nil, preferred
+	}
+}
+
+// choose selects n of the candidates. It prefers witnesses, which have no other use, and then seeds. It returns nil
+// while a missing seed is still worth waiting for.
+func (g *Gossip) choose(found []Member, n int, waited time.Duration) []string {
+	var seeds []netip.AddrPort
+	for _, seed := range g.o.Seeds {
+		addresses, _ := g.resolve(seed) // a seed that does not resolve counts as missing
+		if waited < seedGrace && !slices.ContainsFunc(found, func(m Member) bool { return slices.Contains(addresses, m.Address) }) {
+			return nil
+		}
+		seeds = append(seeds, addresses...)
+	}
+	rank := func(m Member) int {
+		switch {
+		case len(m.Node.Roles) == 1: // a witness has only RoleLog
+			return 0
+		case slices.Contains(seeds, m.Address):
+			return 1
+		}
+		return 2
+	}
+	return sortedNames(slices.SortedStableFunc(slices.Values(found), func(a, b Member) int { return rank(a) - rank(b) })[:n])
+}
+
+func sortedNames(members []Member) (names []string) {
+	for _, m := range members {
+		names = append(names, m.Node.Name)
+	}
+	slices.Sort(names)
+	return names
+}
+
+// candidates returns the live nodes that can store the log, sorted by name.
+func candidates(members []Member, self Member, n int) (found []Member, err error) {
+	ids := map[string]string{}
+	for _, m := range members {
+		if m.ID == self.ID {
+			m = self // includes updates that are not published yet
+		}
+		if m.State != Alive || m.Node.Leaving || !slices.Contains(m.Node.Roles, RoleLog) {
+			continue
+		}
+		if x := m.Node.Expect; x != 0 && x != n {
+			return nil, fmt.Errorf("node %s expects %d log members, but this node expects %d", m.Node.Name, x, n)
+		}
+		if id, ok := ids[m.Node.Name]; ok {
+			return nil, fmt.Errorf("%w: %s is the name of %s and %s", ErrConflict, m.Node.Name, id, m.ID)
+		}
+		ids[m.Node.Name] = m.ID
+		found = append(found, m)
+	}
+	slices.SortFunc(found, func(a, b Member) int { return strings.Compare(a.Node.Name, b.Node.Name) })
+	return found, nil
+}
+
+// NotMemberError reports that a node tries to store the log, but its name is not one of the cluster's log members.
+type NotMemberError struct {
+	Node       string
+	LogMembers []string
+}
+
+// Error describes the problem and its remedy.
+func (e NotMemberError) Error() string {
+	return fmt.Sprintf("node %s is not a member of this cluster's log, which is stored on %s: to replace a lost node, use its name (--node) "+
+		"and an empty data directory; to add a broker, use an empty data directory and omit --witness", e.Node, strings.Join(e.LogMembers, ", "))
+}
+
+// PublishedLogMembers finds out which nodes store the log. Each live node may publish its own list of log members. The
+// function returns the most common list and the number of nodes that publish that list. It returns nil if no list has
+// been published.
+func PublishedLogMembers(members []Member) (names []string, most int) {
+	votes := map[string]int{}
+	for _, m := range members {
+		if key := strings.Join(m.Node.LogMembers, ","); key != "" && m.State == Alive {
+			if votes[key]++; votes[key] > most {
+				names, most = m.Node.LogMembers, votes[key]
+			}
+		}
+	}
+	return names, most
+}

@@ -1,0 +1,66 @@
+package gossip
+
+import (
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+	"testing"
+)
+
+// Five nodes vote in random order. Each has a partial and outdated view of the others, and none ever sees a decision.
+func TestNodesWithDifferentViewsDecideOnOneList(t *testing.T) {
+	const nodes = 5
+	for seed := range uint64(500) {
+		r := rand.New(rand.NewPCG(seed, 0))
+		var views [nodes][nodes]Node
+		for i := range nodes {
+			views[i][i].Name = string(rune('a' + i))
+		}
+		var decided []string
+		for step := range 600 {
+			i, j := r.IntN(nodes), r.IntN(nodes)
+			// At first, nodes are slow to discover lower names, so that several nodes make proposals.
+			if views[j][j].LogMembers == nil && (j > i || views[i][j].Name != "" || r.IntN(300) < step) {
+				views[i][j] = views[j][j]
+			}
+			self := &views[i][i]
+			if self.LogMembers != nil {
+				continue
+			}
+			var found []Member
+			for _, n := range views[i] {
+				if n.Name != "" {
+					found = append(found, Member{Node: n})
+				}
+			}
+			var preferred []string
+			if len(found) >= 3 && found[0].Node.Name == self.Name {
+				preferred = sortedNames(found[:3])
+			}
+			if self.vote(found, preferred); decided == nil {
+				decided = self.LogMembers
+			} else if self.LogMembers != nil && !slices.Equal(decided, self.LogMembers) {
+				t.Fatalf("seed %d: nodes decided on both %v and %v", seed, decided, self.LogMembers)
+			}
+		}
+		if decided == nil {
+			t.Fatalf("seed %d: no node decided", seed)
+		}
+	}
+}
+
+func TestWitnessesAndSeedsArePreferredAsLogMembers(t *testing.T) {
+	g := &Gossip{o: Options{Seeds: []string{"127.0.0.1:2", "127.0.0.1:3"}}}
+	var found []Member
+	for port, name := range []string{"a", "b", "c", "d", "w"} {
+		address := netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), uint16(port))
+		found = append(found, Member{Address: address, Node: Node{Name: name, Roles: []string{"broker", RoleLog}}})
+	}
+	found[4].Node.Roles = []string{RoleLog}
+	if got := g.choose(found, 3, 0); !slices.Equal(got, []string{"c", "d", "w"}) {
+		t.Errorf("chose %v, want the seeds and the witness", got)
+	}
+	if early, late := g.choose(found[:3], 3, 0), g.choose(found[:3], 3, seedGrace); early != nil || len(late) != 3 {
+		t.Errorf("with a seed missing, chose %v at once and %v after the grace period", early, late)
+	}
+}

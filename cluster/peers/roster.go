@@ -1,0 +1,73 @@
+package peers
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// maxRoster limits the entries of a Roster, so that it fits in a Status.
+const maxRoster = 96
+
+// RosterEntry records that a broker has joined the cluster or was removed from it.
+type RosterEntry struct {
+	Node    string `json:"node"`
+	ID      string `json:"id"`      // identifies the broker's data directory
+	Version int64  `json:"version"` // grows with each change; a removal raises it to the time in Unix milliseconds
+	Removed bool   `json:"removed,omitzero"`
+}
+
+func (e RosterEntry) invalid() bool { return !isNode(e.Node) || !isNode(e.ID) }
+
+// Roster lists the brokers that hold no log replica, sorted by name. Nodes exchange and merge their rosters.
+type Roster []RosterEntry
+
+// Find returns the named broker's entry, or the zero value.
+func (r Roster) Find(node string) RosterEntry {
+	if i := slices.IndexFunc(r, func(e RosterEntry) bool { return e.Node == node }); i >= 0 {
+		return r[i]
+	}
+	return RosterEntry{}
+}
+
+// Merge returns a new roster with the latest entry for each name. The order of merges does not matter. If the result
+// is too long, the oldest removals are forgotten first.
+func (r Roster) Merge(entries ...RosterEntry) Roster {
+	removed := func(e RosterEntry) int {
+		if e.Removed {
+			return 1
+		}
+		return 0
+	}
+	byName := func(a, b RosterEntry) int {
+		return cmp.Or(strings.Compare(a.Node, b.Node), cmp.Compare(b.Version, a.Version), removed(b)-removed(a), strings.Compare(a.ID, b.ID))
+	}
+	all := slices.Concat(r, entries)
+	slices.SortFunc(all, byName)
+	all = slices.CompactFunc(all, func(a, b RosterEntry) bool { return a.Node == b.Node })
+	if len(all) > maxRoster {
+		slices.SortStableFunc(all, func(a, b RosterEntry) int { return cmp.Or(removed(a)-removed(b), cmp.Compare(b.Version, a.Version)) })
+		all = all[:maxRoster]
+		slices.SortFunc(all, byName)
+	}
+	return all
+}
+
+// Remove asks a node to record a broker's removal durably. The node must support [FeatureRoster].
+func (p *Peers) Remove(ctx context.Context, node string, removal RosterEntry) error {
+	_, err := p.call(ctx, node, &request{Op: opRemove, Removal: removal}, p.o.Wait)
+	return err
+}
+
+func (s *Server) remove(removal RosterEntry) error {
+	switch {
+	case s.o.Remove == nil:
+		return fmt.Errorf("remove: %w", errors.ErrUnsupported)
+	case removal.invalid() || !removal.Removed:
+		return fmt.Errorf("%w: invalid removal", errRequest)
+	}
+	return s.o.Remove(removal)
+}

@@ -1,0 +1,168 @@
+package relay
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"io"
+	"log/slog"
+	"maps"
+	"net"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/leasemq/broker/internal/connlimit"
+)
+
+const (
+	tunnelProtocol    = "leasemq-tunnel/1" // ALPN identifier
+	tunnelRetry       = 250 * time.Millisecond
+	tunnelDialTimeout = 3 * time.Second
+)
+
+var errNoTunnel = errors.New("no peer has offered a connection")
+
+// OfferTunnel lets the node at the given address use a local service, until ctx ends. It keeps one spare connection to
+// that node's [Tunnels]. When the node claims the connection, OfferTunnel joins it to the result of open and dials the
+// next spare.
+func OfferTunnel(ctx context.Context, address string, config *tls.Config, open func() (net.Conn, error)) {
+	dialer := tls.Dialer{Config: config.Clone(), NetDialer: &net.Dialer{
+		Timeout:         tunnelDialTimeout,
+		KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second, Count: 5},
+	}}
+	dialer.Config.NextProtos = []string{tunnelProtocol}
+	var running sync.WaitGroup
+	defer running.Wait()
+	for ctx.Err() == nil {
+		remote, err := dialer.DialContext(ctx, "tcp", address)
+		if err != nil {
+			sleep(ctx, tunnelRetry)
+			continue
+		}
+		connCtx, hangUp := context.WithCancel(ctx)
+		context.AfterFunc(connCtx, func() { _ = remote.(*tls.Conn).NetConn().Close() })
+		var local net.Conn
+		if _, err = remote.Read(make([]byte, 1)); err == nil {
+			local, err = open()
+		}
+		if err != nil {
+			hangUp()
+			sleep(ctx, tunnelRetry)
+			continue
+		}
+		context.AfterFunc(connCtx, func() { _ = local.Close() })
+		forward := func(to, from net.Conn) {
+			_, _ = io.Copy(to, from) // the other node reconnects, whatever the cause
+			hangUp()
+		}
+		running.Go(func() { forward(local, remote) })
+		running.Go(func() { forward(remote, local) })
+	}
+}
+
+// Tunnels holds the spare connections that peers offer with [OfferTunnel]. The connections are already authenticated,
+// so switching to another peer takes no handshake.
+type Tunnels struct {
+	TLS     *tls.Config   // as in ReceiverOptions
+	Peers   []string      // names of the nodes that may offer connections
+	Silence time.Duration // a claimed connection is closed once a read has waited this long
+	Logger  *slog.Logger
+
+	mu     sync.Mutex
+	spares map[string]*tunnelConn // by peer name
+	last   string                 // the peer that Dial chose last
+}
+
+// Serve accepts spare connections until ctx ends or ln fails. It then closes ln and the unclaimed connections.
+func (t *Tunnels) Serve(ctx context.Context, ln net.Listener) error {
+	config, err := serverTLS(t.TLS)
+	if err != nil {
+		return errors.Join(err, ln.Close())
+	}
+	config.NextProtos = []string{tunnelProtocol}
+	handshakes := connlimit.Table{Max: DefaultHandshakes, OnlyEvictOthers: true}
+	err = serve(ctx, ln, t.Logger, func(ctx context.Context, raw net.Conn) {
+		ctx, cancel := context.WithTimeout(ctx, DefaultHandshakeTimeout)
+		defer cancel()
+		c := &tunnelConn{tls.Server(raw, config), t.Silence}
+		var slot connlimit.Slot
+		err := handshakes.Admit(&slot, raw.RemoteAddr(), c)
+		if err == nil {
+			err = c.HandshakeContext(ctx)
+			handshakes.Release(&slot)
+		}
+		if err != nil || !t.keep(c) {
+			t.Logger.Debug("tunnel rejected", "peer", raw.RemoteAddr(), "error", err)
+			_ = c.Close()
+		}
+	})
+	for c := t.take(); c != nil; c = t.take() {
+		_ = c.Close()
+	}
+	return err
+}
+
+// keep makes c the spare connection of its peer. It returns false if the peer may not offer connections.
+func (t *Tunnels) keep(c *tunnelConn) bool {
+	state := c.ConnectionState()
+	name := state.PeerCertificates[0].Subject.CommonName
+	if state.NegotiatedProtocol != tunnelProtocol || !slices.Contains(t.Peers, name) {
+		return false
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.spares == nil {
+		t.spares = map[string]*tunnelConn{}
+	} else if old := t.spares[name]; old != nil {
+		_ = old.Close()
+	}
+	t.spares[name] = c
+	return true
+}
+
+// take removes and returns a spare connection, or nil. The peers take turns, because the last one has probably failed.
+func (t *Tunnels) take() *tunnelConn {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	names := slices.Sorted(maps.Keys(t.spares))
+	if len(names) == 0 {
+		return nil
+	}
+	t.last = names[max(0, slices.IndexFunc(names, func(name string) bool { return name > t.last }))]
+	c := t.spares[t.last]
+	delete(t.spares, t.last)
+	return c
+}
+
+// Dial claims a spare connection, or fails at once if there is none. It ignores its arguments.
+func (t *Tunnels) Dial(_, _ string) (net.Conn, error) {
+	for c := t.take(); c != nil; c = t.take() {
+		if _, err := c.Write([]byte{0}); err == nil {
+			return c, nil
+		}
+		_ = c.Close()
+	}
+	return nil, errNoTunnel
+}
+
+// tunnelConn is a connection that closes itself when its peer falls silent.
+type tunnelConn struct {
+	*tls.Conn
+	silence time.Duration
+}
+
+func (c *tunnelConn) Read(b []byte) (int, error) {
+	_ = c.SetReadDeadline(time.Now().Add(c.silence)) // if this fails, so does the read
+	n, err := c.Conn.Read(b)
+	if err != nil {
+		_ = c.Close() // unblocks a write to a frozen peer
+	}
+	return n, err
+}
+
+// Close skips the TLS closing message, which could block on a frozen peer.
+func (c *tunnelConn) Close() error { return c.NetConn().Close() }
+
+// Evict implements connlimit.Evicter.
+func (c *tunnelConn) Evict() { _ = c.Close() }

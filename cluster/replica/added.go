@@ -1,0 +1,152 @@
+package replica
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/leasemq/broker/cluster/gossip"
+	"github.com/leasemq/broker/cluster/identity"
+	"github.com/leasemq/broker/cluster/jetstream"
+	"github.com/leasemq/broker/cluster/relay"
+)
+
+// An added broker switches to another log member after a silence of Lease/silenceDivisor, but at least minSilence.
+const (
+	silenceDivisor = 5
+	minSilence     = 200 * time.Millisecond
+)
+
+// joinPollInterval is how often a node checks whether it can join, during its first start.
+const joinPollInterval = 50 * time.Millisecond
+
+// added reports whether this node is an added broker: other nodes of the cluster store the log. See ADR 17.
+func (md *metadata) added() bool { return md.Log != nil && !slices.Contains(md.logMembers(), md.Node) }
+
+// outdated returns the sorted names of the running log members whose version does not support added brokers.
+func (m *membership) outdated() (names []string) {
+	for _, peer := range m.nodes() {
+		if peer.State == gossip.Alive && !peer.Node.Elastic {
+			names = append(names, peer.Node.Name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// joinObstacle returns the reason why a node that starts for the first time cannot join yet, or "".
+func (m *membership) joinObstacle() string {
+	names, _ := m.discovered.Load().([]string)
+	alive, outdated := m.alive(), m.outdated()
+	slices.Sort(alive)
+	missing := slices.ContainsFunc(names, func(name string) bool { return !slices.Contains(alive, name) })
+	switch added := !slices.Contains(names, m.opts.Node); {
+	case added && outdated != nil && (names != nil || len(alive) > logMemberCount):
+		return "waiting for an upgrade of " + strings.Join(outdated, ", ") + ": a broker can be added only once all nodes run a version that supports it"
+	case names == nil && len(alive) >= logMemberCount:
+		return "choosing the nodes that will store the log; found " + strings.Join(alive, ", ")
+	case names == nil, missing && !added:
+		return fmt.Sprintf("waiting for all %d nodes, which a node's first start requires; found %s", logMemberCount, strings.Join(alive, ", "))
+	}
+	return ""
+}
+
+// connectAdded connects an added broker to the log members' servers, retrying until ctx is canceled. The broker has no
+// server of its own, so it uses that server's port to accept tunnels from the log members.
+func (l *logClient) connectAdded(ctx context.Context, id *identity.Identity) error {
+	ln, err := new(net.ListenConfig).Listen(ctx, "tcp", l.opts.LogAddr.String())
+	if err != nil {
+		return fmt.Errorf("cluster.listen: %w", err)
+	}
+	tunnels := &relay.Tunnels{
+		TLS: id.Server(), Peers: l.meta.get().logMembers(), Silence: max(l.opts.Lease/silenceDivisor, minSilence), Logger: l.opts.Logger,
+	}
+	l.opts.Logger.Info("joining as a broker without a log replica", "log_members", strings.Join(tunnels.Peers, ", "))
+	l.runTunnels(func(ctx context.Context) {
+		if err := tunnels.Serve(ctx, ln); err != nil {
+			l.opts.Logger.Error("accepting connections from the log members failed", "error", err)
+			l.opts.Host.Shutdown()
+		}
+	})
+	for sleep(ctx, retryInterval) {
+		if l.conn, err = jetstream.ConnectRemote(tunnels, tunnels.Silence); err == nil {
+			return nil
+		}
+	}
+	return ctx.Err()
+}
+
+// runTunnels runs f in the background until the client is closed.
+func (l *logClient) runTunnels(f func(context.Context)) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	running.Go(func() { f(ctx) })
+	l.stopTunnels = func() {
+		cancel()
+		running.Wait()
+	}
+}
+
+// offerLog gives every added broker access to this log member's server, until ctx is canceled. While the server is cut
+// off from the other servers, offerLog closes the tunnels, so that the brokers switch to another log member.
+//
+// A removed broker that is running gets access too, because that is how it learns of its removal.
+func (r *Replica) offerLog(ctx context.Context) {
+	type target struct{ name, address string }
+	server, offers := r.log.server.Load(), map[target]context.CancelFunc{}
+	var running sync.WaitGroup
+	defer running.Wait()
+	for ctx.Err() == nil {
+		members, changed := r.members.gossip.Watch()
+		wanted := map[target]bool{}
+		var recheck <-chan time.Time
+		for _, peer := range members {
+			n, entry := peer.Node, r.meta.get().Brokers.Find(peer.Node.Name)
+			expected := peer.State == gossip.Alive || peer.State == gossip.Dead && entry.ID == peer.OriginalID() && !entry.Removed
+			if expected && n.LogMembers != nil && !slices.Contains(n.LogMembers, n.Name) {
+				wanted[target{n.Name, n.Route}], recheck = !server.Isolated(), time.After(monitorInterval)
+			}
+		}
+		for t, cancel := range offers {
+			if !wanted[t] {
+				cancel()
+				delete(offers, t)
+			}
+		}
+		for t, want := range wanted {
+			if want && offers[t] == nil {
+				offerCtx, cancel := context.WithCancel(ctx)
+				config := r.id.Client()
+				offers[t], config.ServerName = cancel, t.name
+				running.Go(func() { relay.OfferTunnel(offerCtx, t.address, config, server.InProcessConn) })
+			}
+		}
+		select {
+		case <-changed:
+		case <-recheck:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// connectEmbedded connects to a log that the cluster's own nodes store, either as a log member or as an added broker.
+func (r *Replica) connectEmbedded(ctx context.Context) error {
+	switch err := r.members.bootstrap(ctx, r.relay.askLogMembers); {
+	case err != nil:
+		return err
+	case r.meta.get().added() && r.opts.Witness:
+		return gossip.NotMemberError{Node: r.opts.Node, LogMembers: r.meta.get().logMembers()}
+	case r.meta.get().added():
+		return r.log.connectAdded(ctx, r.id)
+	}
+	if err := r.log.startServer(r.id); err != nil {
+		return err
+	}
+	r.members.notify() // addresses may have changed while the server was starting
+	r.log.runTunnels(r.offerLog)
+	return nil
+}

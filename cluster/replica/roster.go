@@ -1,0 +1,149 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/leasemq/broker/cluster/gossip"
+	"github.com/leasemq/broker/cluster/peers"
+	"github.com/leasemq/broker/core"
+)
+
+var errRemoved = errors.New("this node was removed with 'broker cluster remove'; to add it again, start it with an empty data directory")
+
+// removed reports whether this node was removed from the cluster. A node with the same name and a new data directory
+// counts as a new node.
+func (md *metadata) removed() bool {
+	e := md.Brokers.Find(md.Node)
+	return e.Removed && e.ID == md.ID
+}
+
+// isRemoved reports whether the named broker was removed and has not joined again.
+func (m *membership) isRemoved(name string) bool { return m.meta.get().Brokers.Find(name).Removed }
+
+func (m *membership) saveRoster(entries ...peers.RosterEntry) error {
+	return m.meta.update(func(md *metadata) { md.Brokers = md.Brokers.Merge(entries...) })
+}
+
+// syncRoster merges the peers' rosters into this node's. If this node is a broker without a log replica, it then adds
+// itself, unless it was removed.
+func (m *membership) syncRoster(all []peers.Status) {
+	md := m.meta.get()
+	merged := md.Brokers
+	for _, s := range all {
+		merged = merged.Merge(s.Roster...)
+	}
+	if own := merged.Find(md.Node); own.ID != md.ID && !m.opts.Witness && !slices.Contains(md.logMembers(), md.Node) && m.gossip.Conflict() == nil {
+		merged = merged.Merge(peers.RosterEntry{Node: md.Node, ID: md.ID, Version: own.Version + 1})
+	}
+	if !slices.Equal(merged, md.Brokers) {
+		if err := m.saveRoster(merged...); err != nil {
+			m.opts.Logger.Error("saving the list of brokers failed", "error", err)
+		}
+	}
+}
+
+// Remove permanently removes a broker that holds no log replica. It may be called on any node.
+//
+// If the broker is the primary, it hands over first. A running broker then stops, and one that is down stops when it
+// next reaches the cluster. Its data directory is kept.
+func (r *Replica) Remove(ctx context.Context, name string) error {
+	st := r.Status(ctx)
+	if r.members.isRemoved(name) {
+		return nil
+	}
+	successor, err := st.checkRemove(name)
+	if err != nil {
+		return err
+	}
+	all, err := r.peerStatuses(ctx)
+	if err != nil {
+		return err
+	}
+	for _, s := range all {
+		if !peers.Supported(all, peers.FeatureRoster, s.Node) {
+			return fmt.Errorf("%w: %s runs a version that cannot remove brokers; upgrade it first", ErrState, s.Node)
+		}
+	}
+	if st.Primary == name {
+		if err := r.Handover(ctx, successor); err != nil {
+			return err
+		}
+		for epoch := st.Epoch; st.Primary == "" || st.Epoch <= epoch; st = r.Status(ctx) {
+			if !sleep(ctx, retryInterval) {
+				return fmt.Errorf("%w: %s was not removed because no other broker became the primary", ErrState, name)
+			}
+		}
+	}
+	// The primary records the removal first. It refuses its own, so concurrent calls cannot remove every broker.
+	removal := r.members.removal(name)
+	if err := r.peers.Load().Remove(ctx, st.Primary, removal); err != nil {
+		return fmt.Errorf("%w: the primary did not confirm the removal; try again: %w", ErrState, err)
+	}
+	for _, s := range all {
+		_ = r.peers.Load().Remove(ctx, s.Node, removal) // a node that misses this learns it from a peer's status
+	}
+	r.logger.Info("broker removed", "broker", name)
+	return nil
+}
+
+// removal returns the roster entry that removes the named broker.
+func (m *membership) removal(name string) peers.RosterEntry {
+	e := m.meta.get().Brokers.Find(name)
+	e.Node, e.Version, e.Removed = name, max(e.Version+1, time.Now().UnixMilli()), true
+	for _, peer := range m.nodes() { // a broker that has not reached the log yet is known only by gossip
+		if peer.Node.Name == name && (e.ID == "" || peer.State == gossip.Alive && peer.OriginalID() != e.ID) {
+			e.ID = peer.OriginalID()
+			break
+		}
+	}
+	return e
+}
+
+// checkRemove returns an error unless the cluster can do without the named node. It also returns the most up-to-date
+// of the other brokers.
+func (st *Status) checkRemove(name string) (successor string, err error) {
+	var target, best NodeStatus
+	for _, n := range st.Nodes {
+		switch {
+		case n.Node == name:
+			target = n
+		case !n.Reachable, n.Node != st.Primary && (n.faulty || n.Role != string(peers.RoleStandby)):
+		case best.Node == "" || n.Lag < best.Lag:
+			best = n
+		}
+	}
+	switch {
+	case target.Node == "":
+		return "", fmt.Errorf("%w: the cluster has no node named %.100q", core.ErrInvalidArgument, name)
+	case target.KeepsLog:
+		return "", fmt.Errorf("%w: %s holds one of the %d log replicas, so removing it would endanger the quorum; "+
+			"to replace it, start a node with the same name and an empty data directory", ErrState, name, logMemberCount)
+	case st.Primary == "":
+		return "", fmt.Errorf("%w: there is no primary, so %s may have the only current copy of the data", ErrState, name)
+	case best.Node == "":
+		return "", fmt.Errorf("%w: no healthy broker other than %s is reachable; start one first", ErrState, name)
+	}
+	return best.Node, nil
+}
+
+// recordRemoval handles a request from a node that is running Remove.
+func (r *Replica) recordRemoval(e peers.RosterEntry) error {
+	if e.Node == r.opts.Node && r.role() == peers.RolePrimary {
+		return fmt.Errorf("%s is the primary", e.Node)
+	}
+	return r.members.saveRoster(e)
+}
+
+// removalError returns the result of Run for a node that was removed. Stopping at an operator's request is not a
+// failure, but starting after the removal is.
+func (r *Replica) removalError(started time.Time) error {
+	if r.meta.get().Brokers.Find(r.opts.Node).Version < started.UnixMilli() {
+		return errRemoved
+	}
+	r.logger.Info("this node was removed from the cluster; stopping")
+	return nil
+}

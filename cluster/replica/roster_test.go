@@ -1,0 +1,26 @@
+package replica
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestUnsafeRemovalIsRefused(t *testing.T) {
+	nodes := []NodeStatus{
+		{Node: "a", Role: "standby", KeepsLog: true},
+		{Node: "b", Role: "standby", KeepsLog: true, Reachable: true, faulty: true},
+		{Node: "d", Role: "primary", Reachable: true},
+		{Node: "w", Role: "witness", KeepsLog: true, Reachable: true},
+	}
+	for _, c := range []struct{ primary, remove, want string }{
+		{"d", "a", "endanger the quorum"},
+		{"d", "x", "no node named"},
+		{"d", "d", "no healthy broker other than d"},
+		{"", "d", "there is no primary"},
+	} {
+		st := Status{Primary: c.primary, Nodes: nodes}
+		if _, err := st.checkRemove(c.remove); err == nil || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("removing %s with primary %q returned %v, want %q", c.remove, c.primary, err, c.want)
+		}
+	}
+}

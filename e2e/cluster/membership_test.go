@@ -1,0 +1,198 @@
+package cluster
+
+import (
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/leasemq/broker/e2e/harness"
+)
+
+// newBroker prepares another broker with the settings of node a. It does not start the broker.
+func (tc *testCluster) newBroker(name string) *member {
+	m := &member{t: tc.t, name: name, dir: tc.t.TempDir(), args: slices.Clone(tc.a.args)}
+	m.ports = filepath.Join(m.dir, "ports.json")
+	values := map[string]string{"--node": name, "--data": m.dataDir(), "--ports-file": m.ports}
+	for i, flag := range m.args {
+		if flag != "--listen" && strings.HasSuffix(flag, "-listen") {
+			values[flag] = "127.0.0.1:" + freePorts(tc.t, 1)[0]
+		}
+		if value, ok := values[flag]; ok {
+			m.args[i+1] = value
+		}
+	}
+	m.sqs, m.admin = values["--sqs-listen"], values["--admin-listen"]
+	tc.added = append(tc.added, m)
+	return m
+}
+
+// awaitNodes waits until the cluster is healthy, and every node lists exactly the log members and the given brokers.
+func (tc *testCluster) awaitNodes(added ...*member) {
+	tc.t.Helper()
+	all := append(tc.members(), added...)
+	for _, m := range all {
+		retry(tc.t, "wait for node "+m.name, func() error {
+			m.process.RequireAlive()
+			s, err := m.status()
+			wrongLog := slices.ContainsFunc(s.Nodes, func(n memberNode) bool { return n.KeepsLog != strings.Contains("abw", n.Node) })
+			if err != nil || len(s.Nodes) != len(all) || len(s.Problems) > 0 || wrongLog {
+				return fmt.Errorf("status %+v, error %v", s, err)
+			}
+			return m.adminRequest(http.MethodGet, "/readyz", statusTimeout, nil)
+		})
+	}
+	tc.logEvent(fmt.Sprintf("%d nodes are healthy", len(all)))
+}
+
+// remove asks this node to remove the target from the cluster, and waits until the target has exited.
+func (m *member) remove(target *member) {
+	m.t.Helper()
+	running := !target.exited()
+	retry(m.t, "remove "+target.name, func() error {
+		_, err := runBroker(m.t, "cluster", "remove", target.name, "--admin", m.admin)
+		return err
+	})
+	if target.awaitExit(); running && target.process.Err != nil {
+		m.t.Errorf("removed node %s exited with %v:\n%s", target.name, target.process.Err, target.outputTail())
+	}
+}
+
+func (m *member) awaitExit() {
+	m.t.Helper()
+	select {
+	case <-m.process.Exited:
+	case <-time.After(clusterTimeout):
+		m.t.Fatalf("node %s is still running:\n%s", m.name, m.outputTail())
+	}
+}
+
+// An added broker restores a snapshot, serves as the primary while a log member is down, and is removed.
+func TestMembershipOfAddedBroker(t *testing.T) {
+	t.Parallel()
+	tc := launchCluster(t, func(string) placement { return placement{} })
+	d := tc.newBroker("d")
+	backlog := newLedger(t, harness.NewRand(t), tc.a.sqs, tc.b.sqs, d.sqs)
+	backlog.write(20)
+	d.start()
+	tc.awaitNodes(d)
+	forceSnapshot(t, tc.a, d, true)
+	if hasServer, _ := filepath.Glob(filepath.Join(d.dataDir(), "log", "*")); hasServer != nil {
+		t.Errorf("the added broker started a log server: %v", hasServer)
+	}
+	if out, err := runBroker(t, "cluster", "remove", "w", "--admin", d.admin); err == nil || !strings.Contains(out, "quorum") {
+		t.Errorf("removing a log member printed %q, want a refusal", out)
+	}
+	tc.makePrimary(d)
+	tc.a.kill()
+	backlog.write(20)
+	tc.w.remove(d)
+	d.launch()
+	d.awaitExit()
+	d.requireRefusal(replaceRemedy)
+	backlog.requireNoLoss()
+}
+
+// The cluster repeatedly grows to five nodes and shrinks to three, under load and with faults on every node.
+func TestMembershipChangesUnderLoad(t *testing.T) {
+	requireSoak(t)
+	for _, mode := range []string{"quorum", "all"} {
+		t.Run(mode, func(t *testing.T) {
+			r, tc := harness.NewRand(t), startCluster(t, "--cluster-sync", mode)
+			d, e := tc.newBroker("d"), tc.newBroker("e")
+			tc.watch(d, e)
+			l := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs, d.sqs, e.sqs)
+			for _, victims := range [][]*member{{tc.a, d, tc.w}, {e, tc.b}} {
+				l.awaitProgress(loadStep)
+				d.start()
+				e.start()
+				for _, m := range victims {
+					tc.awaitNodes(d, e)
+					tc.makePrimary(d)
+					tc.injectFault(m, r)
+					l.awaitProgress(loadStep)
+				}
+				tc.awaitNodes(d, e)
+				tc.verifyReplicas(e)
+				tc.makePrimary(e)
+				e.kill()
+				tc.w.remove(e)
+				tc.makePrimary(d)
+				d.remove(d)
+				e.launch()
+				e.awaitExit()
+				e.requireRefusal(replaceRemedy)
+				tc.awaitNodes()
+				must(t, os.RemoveAll(d.dataDir()))
+				must(t, os.RemoveAll(e.dataDir()))
+			}
+			l.finish()
+			tc.verifyReplicas(tc.a)
+		})
+	}
+}
+
+// A broker that joins while a log member is lost does not become a voter, so two log members can still start alone.
+// They remember the broker until it is removed.
+func TestMembershipOutlastsRestartWithoutAddingVoters(t *testing.T) {
+	requireSoak(t)
+	tc := startCluster(t)
+	tc.awaitNodes()
+	tc.w.kill()
+	d := tc.newBroker("d")
+	d.start()
+	d.awaitAdminText("/api/v1/cluster", `"troubles":["w cannot be reached"]`, `"failures_tolerated":0`)
+	tc.makePrimary(d)
+	d.kill()
+	tc.a.kill()
+	tc.b.kill()
+	tc.a.start()
+	tc.b.start()
+	tc.b.awaitAdminText("/api/v1/cluster", `"troubles":["d cannot be reached","w cannot be reached"]`)
+	tc.b.remove(d)
+	tc.w.start()
+	tc.awaitNodes()
+}
+
+// After the log and both original brokers' data are lost, the cluster is reseeded from an added broker.
+func TestMembershipAllowsReseedFromAddedBroker(t *testing.T) {
+	requireSoak(t)
+	tc := launchCluster(t, func(string) placement { return placement{} })
+	d := tc.newBroker("d")
+	d.start()
+	tc.awaitNodes(d)
+	tc.makePrimary(d)
+	backlog := newLedger(t, harness.NewRand(t), d.sqs)
+	backlog.write(50)
+	for _, m := range tc.members() {
+		m.stop()
+		must(t, os.RemoveAll(m.dataDir()))
+	}
+	for _, m := range tc.members() {
+		m.start()
+	}
+	d.reseed()
+	tc.awaitNodes(d)
+	tc.makePrimary(tc.a)
+	backlog.requireNoLoss()
+}
+
+func TestMembershipWaitsForUpgrade(t *testing.T) {
+	requireSoak(t)
+	old := oldBroker(t)
+	tc := startClusterAt(t, func(string) placement { return placement{binary: old} })
+	d := tc.newBroker("d")
+	d.start()
+	for i, m := range tc.members() {
+		d.awaitAdminText("/readyz", "waiting for an upgrade of "+strings.Join([]string{"a", "b", "w"}[i:], ", ")+":")
+		m.stop()
+		m.binary = ""
+		m.start()
+		m.awaitAdminText("/readyz", "200 OK")
+	}
+	tc.awaitNodes(d)
+}
