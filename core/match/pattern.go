@@ -2,6 +2,7 @@ package match
 
 import (
 	"errors"
+	"slices"
 	"strings"
 )
 
@@ -40,6 +41,15 @@ func ParsePattern(text string) (Pattern, error) {
 		}
 	}
 	return p, nil
+}
+
+// LiteralPrefix returns the levels before the first wildcard, such as "orders.eu" for "orders.eu.*.new".
+func (p Pattern) LiteralPrefix() string {
+	levels := p.levels
+	if i := slices.IndexFunc(levels, func(level string) bool { return level == "*" || level == ">" }); i >= 0 {
+		levels = levels[:i]
+	}
+	return strings.Join(levels, p.separator)
 }
 
 // MatchesName reports whether p matches a queue name.

@@ -18,6 +18,10 @@ type policySet struct {
 	list        []*policy
 	deadLetters []string
 	declared    map[string]Settings // the queues of the configuration file, by name
+	standard    core.QueueConfig    // the defaults of a standard queue, kept here to save an allocation in Apply
+	// byPrefix has a key for the literal prefix of each pattern. The value lists, in order, the policies whose literal
+	// prefix is that key or the beginning of it.
+	byPrefix map[string][]*policy
 }
 
 // policy is a compiled configs.Policy.
@@ -34,7 +38,7 @@ func CompilePolicies(list []configs.Policy, queues []configs.Queue, setAttribute
 	if len(list) == 0 {
 		return nil, nil
 	}
-	set := &policySet{declared: map[string]Settings{}}
+	set := &policySet{declared: map[string]Settings{}, standard: core.DefaultQueueConfig(core.KindStandard)}
 	for _, q := range queues {
 		set.declared[q.Name] = Declared(q)
 	}
@@ -65,7 +69,39 @@ func CompilePolicies(list []configs.Policy, queues []configs.Queue, setAttribute
 	for i, p := range set.list {
 		check(i, ".dead_letter", set.checkDeadLetter(p))
 	}
+	set.byPrefix = indexByPrefix(set.list)
 	return set, errors.Join(errs...)
+}
+
+func indexByPrefix(list []*policy) map[string][]*policy {
+	index := map[string][]*policy{}
+	for _, p := range list {
+		index[p.pattern.LiteralPrefix()] = nil
+	}
+	for _, p := range list {
+		prefix := p.pattern.LiteralPrefix()
+		for key := range index {
+			if strings.HasPrefix(key, prefix) {
+				index[key] = append(index[key], p)
+			}
+		}
+	}
+	return index
+}
+
+// candidates returns the policies that may match a queue, in order. It looks up the longest indexed prefix of the name.
+func (s *policySet) candidates(q *core.PolicyTarget) []*policy {
+	if q.Internal { // an internal queue can also match by its topic filters
+		return s.list
+	}
+	for end := len(q.Name); end > 0; end-- {
+		if end == len(q.Name) || q.Name[end] == '.' || q.Name[end] == '/' {
+			if list, ok := s.byPrefix[q.Name[:end]]; ok {
+				return list
+			}
+		}
+	}
+	return s.byPrefix[""]
 }
 
 // checkScope rejects a setting that cannot take effect because of the policy's apply_to list. For example, fifo has no
@@ -136,7 +172,7 @@ func (s *policySet) ChooseKind(q core.PolicyTarget, c *core.QueueConfig) {
 	// order.
 	fifoDecided := q.Internal || c.ForDeadLetters || slices.Contains(c.Explicit, "fifo")
 	priorityDecided := c.InOrder || slices.Contains(c.Explicit, "priority")
-	for _, p := range s.list {
+	for _, p := range s.candidates(&q) {
 		switch {
 		case c.Kind != core.KindStandard || !p.matches(&q, c.Kind):
 		case !fifoDecided && p.FIFO != nil && *p.FIFO:
@@ -157,21 +193,22 @@ func (s *policySet) ChooseKind(q core.PolicyTarget, c *core.QueueConfig) {
 func (s *policySet) Apply(q core.PolicyTarget, c *core.QueueConfig) {
 	s.markDeclared(q.Name, c)
 	own := *c
-	var defaults *core.QueueConfig
-	for _, p := range s.list {
+	defaults := &s.standard
+	if c.Defaults != nil || c.Kind != core.KindStandard {
+		defaults = defaultsOf(c)
+	}
+	supplied := core.Provenance{Inherited: make([]core.InheritedSetting, 0, 16)} // the buffer stays on the stack
+	for _, p := range s.candidates(&q) {
 		if !p.matches(&q, c.Kind) {
 			continue
 		}
-		if defaults == nil {
-			defaults = defaultsOf(c)
-		}
-		c.Inherited = slices.Grow(c.Inherited, len(p.fields))
 		for _, f := range p.fields {
-			if c.InheritedFrom(f.key) == "" && (f.key == "sqs_attributes" || !f.isExplicit(c, defaults)) && p.supply(f, &q, c) {
-				c.Inherited = append(c.Inherited, core.InheritedSetting{Key: f.key, Policy: p.Match})
+			if supplied.InheritedFrom(f.key) == "" && (f.key == "sqs_attributes" || !f.isExplicit(c, defaults)) && p.supply(f, &q, c) {
+				supplied.Inherited = append(supplied.Inherited, core.InheritedSetting{Key: f.key, Policy: p.Match})
 			}
 		}
 	}
+	c.Inherited = append(c.Inherited, supplied.Inherited...)
 	// Dead-lettering needs both a queue and a limit on receives; a limit alone would discard messages. If either is
 	// missing, start over without inheriting any dead-letter settings.
 	if r := &c.Redelivery; (r.DeadLetterQueue == "" || r.MaxReceives == 0) &&

@@ -2,6 +2,7 @@ package queuesettings
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -28,5 +29,50 @@ func TestOldQueuesKeepValuesThatDifferFromTheDefault(t *testing.T) {
 	policies.Apply(core.PolicyTarget{Name: "q"}, &c)
 	if got, want := fmt.Sprint(c.Retention, c.VisibilityTimeout, c.Routes.CopyTo), "0s 1m0s [audit]"; got != want {
 		t.Errorf("retention, visibility timeout and copy_to = %s, want %s", got, want)
+	}
+}
+
+func TestPrefixIndexFindsEveryMatchingPolicyInOrder(t *testing.T) {
+	var list []configs.Policy
+	for _, pattern := range []string{"a.b.>", "*.b", "a", "a.b/*", "a/>", ">", "a.*.c", "ab.>", "/>", "/a/*", "a//>", "a/", "a.>", "a.b.c"} {
+		list = append(list, configs.Policy{Match: pattern})
+	}
+	policies, err := CompilePolicies(list, nil, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	set := policies.(*policySet)
+	for _, name := range []string{"a", "ab", "abc", "a.", "a/", "a.b", "a.b.c", "a.b.c.d", "a.b/c", "a.b/x.c", "a/x.b", "a//b", "/a/b", "/", "x.b"} {
+		q := &core.PolicyTarget{Name: name}
+		matching := func(list []*policy) (patterns []string) {
+			for _, p := range list {
+				if p.matches(q, core.KindStandard) {
+					patterns = append(patterns, p.Match)
+				}
+			}
+			return patterns
+		}
+		if got, want := matching(set.candidates(q)), matching(set.list); !slices.Equal(got, want) {
+			t.Errorf("policies of queue %s = %q, want %q", name, got, want)
+		}
+	}
+}
+
+// BenchmarkApply applies 100 policies to a queue that matches two of them.
+func BenchmarkApply(b *testing.B) {
+	var list []configs.Policy
+	for i := range 99 {
+		p := configs.Policy{Match: fmt.Sprintf("app%d.>", i)}
+		p.Delay, p.DeadLetter.Queue, p.DeadLetter.MaxReceives = new(time.Second), "DLQ", new(7)
+		list = append(list, p)
+	}
+	policies, err := CompilePolicies(append(list, configs.Policy{Match: ">", Queue: configs.Queue{Retention: new(time.Hour)}}), nil, nil)
+	if err != nil {
+		b.Fatal(err)
+	}
+	var c core.QueueConfig
+	for b.Loop() {
+		c = core.DefaultQueueConfig(core.KindStandard)
+		policies.Apply(core.PolicyTarget{Name: "app50.q12345"}, &c)
 	}
 }
