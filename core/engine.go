@@ -130,6 +130,7 @@ type Engine struct {
 	life     *lifecycle
 	queues   catalog
 	resolver resolver
+	sources  *sourceIndex
 	budget   memoryBudget
 	dedup    *dedupIndex
 	reaper   *reaper
@@ -159,6 +160,7 @@ func Open(o Options) (*Engine, error) {
 	}
 	e.resolver.defaults, e.resolver.broker = o.QueueDefaults, e.Client(Principal{Broker: true})
 	e.resolver.policies.Store(new(o.Policies))
+	e.sources = &sourceIndex{store: e.store, seed: maphash.MakeSeed()}
 	e.epoch.Store(newAccessEpoch())
 	e.discards = discard.NewCounter(log)
 	e.budget.returnedMax.Store(maxReturned)

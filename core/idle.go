@@ -224,7 +224,7 @@ func (x *idleExpirer) expiredLocked(q *queue) bool {
 		q.use.schedule(q, rule)
 	case q.journal.configBatch > q.engine.seq.durableBatch():
 		x.schedule(q.name, now+rule.margin()) // a client that is about to subscribe may be waiting for this commit
-	case !rule.discard && !q.rec.Config.ForDeadLetters && hasSources(q.engine.store, q.name):
+	case !rule.discard && !q.rec.Config.ForDeadLetters && q.engine.sources.hasSources(q.name):
 		x.schedule(q.name, now+ceilMS(rule.after)) // keep a dead-letter queue that is in use; the broker would not re-create it
 	default:
 		return true

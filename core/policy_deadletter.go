@@ -33,7 +33,7 @@ func (r *resolver) holdsDeadLetters(p Policies, rec *queueRecord) bool {
 			return true
 		}
 	}
-	return hasSources(r.broker.engine.store, rec.Name)
+	return r.broker.engine.sources.hasSources(rec.Name)
 }
 
 // sourcesChanged is called when the source queue starts or stops using the given dead-letter queues. It reapplies the

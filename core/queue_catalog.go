@@ -228,7 +228,7 @@ func (e *Engine) create(by *Principal, name string, cfg QueueConfig, bound []*bi
 	e.recordEvent(g, EventQueueCreated, name, nil)
 	g.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: qid}, Value: encodeQueueRecord(rec)})
 	g.put(change.Edit{Kind: change.EditPutName, Ref: Ref{QID: qid}, Key: []byte(name)})
-	g.putSource(name, "", cfg.Redelivery.DeadLetterQueue)
+	e.sources.put(g, name, "", cfg.Redelivery.DeadLetterQueue)
 	for _, b := range bound {
 		g.putBinding(b, qid)
 	}
@@ -330,7 +330,7 @@ func (q *queue) configureLocked(cfg QueueConfig) (Queue, *commit, error) {
 		return Queue{}, nil, err
 	}
 	batch.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: q.journal.qid}, Value: encodeQueueRecord(&rec)})
-	batch.putSource(q.name, q.rec.withoutPolicies().Config.Redelivery.DeadLetterQueue, cfg.Redelivery.DeadLetterQueue)
+	q.engine.sources.put(batch, q.name, q.rec.withoutPolicies().Config.Redelivery.DeadLetterQueue, cfg.Redelivery.DeadLetterQueue)
 	done := batch.done
 	q.journal.lastBatch, q.journal.configBatch = batch.n, batch.n
 	seq.end()
@@ -438,7 +438,7 @@ func (c *Client) deleteIf(name string, condition func(*queue) bool) (*commit, er
 		}
 		q.journal.endIncarnation(g)
 		g.put(change.Edit{Kind: change.EditDropName, Key: []byte(name)})
-		g.putSource(name, q.rec.withoutPolicies().Config.Redelivery.DeadLetterQueue, "")
+		q.engine.sources.put(g, name, q.rec.withoutPolicies().Config.Redelivery.DeadLetterQueue, "")
 		e.recordEvent(g, EventQueueDeleted, name, nil)
 		e.moves.forget(g, q.id)
 		e.bindings.removeQueue(g, q.id)

@@ -4,8 +4,11 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"hash/maphash"
 	"slices"
 	"strconv"
+	"sync"
+	"sync/atomic"
 
 	"github.com/leasemq/broker/core/change"
 )
@@ -29,9 +32,50 @@ func sourcePrefix(deadLetter string) string {
 	return fmt.Sprintf(sourceRecords+"%03x/%s/", len(deadLetter), deadLetter)
 }
 
-// putSource records that the named queue has changed its dead-letter queue. The last two arguments name the old and the
+// sourceIndex writes source records and tells whether a queue has any. Policies need that information whenever a queue
+// is loaded, so a Bloom filter of the dead-letter queues' names saves most of the storage reads.
+//
+// Names are never removed from the filter. A stale name or a hash collision only costs a storage read.
+type sourceIndex struct {
+	store Store
+	seed  maphash.Seed
+
+	filter   [sourceFilterBits / 64]atomic.Uint64
+	loadOnce sync.Once
+	complete bool // true if load added every stored record to the filter
+}
+
+const (
+	sourceFilterBits = 1 << 18
+	// maxSourceScan limits the time that loading the filter takes. If there are more records, the filter is not used.
+	maxSourceScan = 250_000
+)
+
+// bit returns the position of a name in the filter.
+func (x *sourceIndex) bit(name string) (word *atomic.Uint64, mask uint64) {
+	n := maphash.String(x.seed, name) % sourceFilterBits
+	return &x.filter[n/64], 1 << (n % 64)
+}
+
+func (x *sourceIndex) add(deadLetter string) {
+	word, mask := x.bit(deadLetter)
+	word.Or(mask)
+}
+
+// load adds the stored records to the filter. It may miss a record that is being written, but put adds those.
+func (x *sourceIndex) load() {
+	count := 0
+	err := x.store.Records(sourceRecords, "", func(record string, _ []byte) bool {
+		x.add(deadLetterOf(record))
+		count++
+		return count <= maxSourceScan
+	})
+	x.complete = err == nil && count <= maxSourceScan
+}
+
+// put records that the named queue has changed its dead-letter queue. The last two arguments name the old and the
 // new dead-letter queue. An empty name means none.
-func (batch *commitBatch) putSource(name, before, now string) {
+func (x *sourceIndex) put(batch *commitBatch, name, before, now string) {
 	if before, now = DeadLetterName(before, name), DeadLetterName(now, name); before == now {
 		return
 	}
@@ -39,14 +83,19 @@ func (batch *commitBatch) putSource(name, before, now string) {
 		batch.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(sourcePrefix(before) + name)})
 	}
 	if now != "" {
+		x.add(now)
 		batch.put(change.Edit{Kind: change.EditPutRecord, Key: []byte(sourcePrefix(now) + name), Value: []byte{sourceVersion}})
 	}
 }
 
 // hasSources reports whether any queue has explicitly configured the named queue as its dead-letter queue. If storage
 // cannot be read, hasSources assumes that there is such a queue and returns true.
-func hasSources(store Store, name string) (found bool) {
-	err := store.Records(sourcePrefix(name), "", func(string, []byte) bool {
+func (x *sourceIndex) hasSources(name string) (found bool) {
+	x.loadOnce.Do(x.load)
+	if word, mask := x.bit(name); x.complete && word.Load()&mask == 0 {
+		return false
+	}
+	err := x.store.Records(sourcePrefix(name), "", func(string, []byte) bool {
 		found = true
 		return false
 	})

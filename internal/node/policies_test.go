@@ -147,6 +147,14 @@ func TestDeadLetterQueuesInheritNoDeadLetterPolicy(t *testing.T) {
 	wantSetting(t, n, "own", "dead_letter.max_receives", "7 policy >")
 }
 
+func TestDeadLetterQueueIsRecognizedAfterRestart(t *testing.T) {
+	dir := t.TempDir()
+	noError(t, run(t, broker.Data(dir), broker.Set("queues", "{own: {}, plain: {}, q: {dead_letter: {queue: own, max_receives: 1}}}")).Close())
+	n := run(t, broker.Data(dir), broker.Set("policies", `[{match: ">", dead_letter: {queue: DLQ, max_receives: 7}}]`))
+	wantSetting(t, n, "own", "dead_letter.max_receives", "0 default")
+	wantSetting(t, n, "plain", "dead_letter.max_receives", "7 policy >")
+}
+
 func TestQueueMadeFIFOByPolicyGetsFIFODeadLetterQueue(t *testing.T) {
 	n := run(t, broker.Set("queues", "{q: {}}"),
 		broker.Set("policies", `[{match: q, fifo: true, dead_letter: {queue: "DLQ.{queue}", max_receives: 1}}]`))
