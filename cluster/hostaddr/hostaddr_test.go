@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/leasemq/broker/cluster/clustertest"
 )
 
 // foreign is an address that is reserved for documentation, so this machine does not have it.
@@ -63,5 +65,14 @@ func TestDetectUsesLoopbackOnlyInALocalCluster(t *testing.T) {
 	defer cancel()
 	if got, _ := f.Detect(ctx, []string{"127.0.1.1", foreign}); got.IsLoopback() || got.String() == foreign {
 		t.Errorf("Detect with a remote peer = %v, want a routable address of this machine", got)
+	}
+}
+
+func TestForwardingIsDetectedByConnecting(t *testing.T) {
+	bind := netip.MustParseAddrPort(clustertest.FreeAddresses(t, 1)[0])
+	for end := time.Now().Add(30 * time.Second); !forwardsTo(bind.Addr(), bind); time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(end) {
+			t.Fatalf("the test connection did not arrive at %v", bind)
+		}
 	}
 }
