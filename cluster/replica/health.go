@@ -138,8 +138,10 @@ func (st *Status) assess() {
 	for _, n := range st.Nodes {
 		cutOff[n.Node] = n.KeepsLog && (!n.Reachable || n.Relay == relayFailing)
 		switch role := peers.Role(n.Role); {
-		case n.discovered:
+		case n.discovered && len(st.Nodes) < logMemberCount:
 			st.Problems = append(st.Problems, n.Node+" has been found, but a third node is missing; start it and check its cluster.join")
+		case n.discovered:
+			st.Problems = append(st.Problems, n.Node+" has been found, but cannot be queried until this node has joined")
 		case !n.Reachable && n.faulty:
 			// The warning arrived earlier by gossip. The unreachable node may have crashed since then.
 			st.Problems = append(st.Problems, n.Node+" cannot be reached; its last report was: "+n.Warning)

@@ -305,7 +305,7 @@ func (m *membership) fallbackStatuses() map[string]NodeStatus {
 			s.Warning, s.faulty = n.Fault, true
 		}
 		if peer.State == gossip.Alive && slices.Contains(n.Roles, gossip.RoleLog) && m.meta.get().Log == nil {
-			s.Warning, s.discovered = cmp.Or(n.Fault, "waiting for the cluster to form"), true
+			s.Warning, s.discovered = cmp.Or(n.Fault, "found by gossip; status unknown"), true
 		}
 		// After a node is replaced, gossip can list both the old and the new node under one name. Keep the entry that
 		// reports a fault.
