@@ -12,8 +12,9 @@ import (
 type Principal struct {
 	Name     string // user name or access key ID; empty if anonymous
 	ClientID string // MQTT client identifier
-	Broker   bool   // the broker itself or its operator; bypasses the ACL
-	FromJWT  bool   // the name comes from a JSON Web Token
+	// Broker is set if the principal is the broker itself or its operator. The ACL does not apply to such a principal.
+	Broker  bool
+	FromJWT bool // the name comes from a JSON Web Token
 
 	Groups   []string // groups that the authenticator assigned to the user
 	Protocol string   // name of the frontend that the client uses

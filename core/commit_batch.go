@@ -8,7 +8,8 @@ import (
 
 // commitBatch collects the storage edits of many operations into one Change, plus the work to do once it is durable.
 type commitBatch struct {
-	n         uint64 // batch number; consecutive
+	// n is the batch's number. Batches are numbered consecutively.
+	n         uint64
 	change    change.Change
 	bytes     int
 	queues    []queueDelta
@@ -16,8 +17,9 @@ type commitBatch struct {
 	segments  []segmentDelta
 	callbacks []func(error)
 	events    []Event // emitted after the commit
-	user      string  // user whose operation holds the sequencer lock; copied into events
-	done      *commit
+	// user is the user whose operation currently holds the sequencer lock. That operation's events carry this name.
+	user string
+	done *commit
 }
 
 // commit lets callers wait for the result of a batch. It is separate from commitBatch because batches are reused.

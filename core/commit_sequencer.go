@@ -36,20 +36,21 @@ type sequencer struct {
 	asyncCommit bool               // Options.AsyncCommit
 	commitDelay time.Duration      // Options.CommitDelay
 
-	mu            sync.Mutex
-	sealable      sync.Cond // signaled when the open batch becomes non-empty, when a commit ends, and on close
-	capacity      sync.Cond // broadcast when the open batch has been sealed
-	open          *commitBatch
-	sealed        []*commitBatch // batches being committed, oldest first; at most maxBatchesInFlight
-	completing    *commit        // result of the batch whose callbacks are running now, or nil
-	next          Seq
-	err           error // once set, all operations fail with it
-	closed        bool
-	spare         []*commitBatch // completed batches kept for reuse
-	lastWork      int            // commitBatch.work of the last sealed batch
-	recentWork    int            // total size (commitBatch.work) of the last two sealed batches; a measure of load
-	blocked       int            // operations waiting in admit
-	admittedBytes int            // size of admitted operations that are not in the open batch yet
+	mu         sync.Mutex
+	sealable   sync.Cond // signaled when the open batch becomes non-empty, when a commit ends, and on close
+	capacity   sync.Cond // broadcast when the open batch has been sealed
+	open       *commitBatch
+	sealed     []*commitBatch // batches being committed, oldest first; at most maxBatchesInFlight
+	completing *commit        // result of the batch whose callbacks are running now, or nil
+	next       Seq
+	err        error // once set, all operations fail with it
+	closed     bool
+	spare      []*commitBatch // completed batches kept for reuse
+	lastWork   int            // commitBatch.work of the last sealed batch
+	// recentWork measures the current load. It is the total size (commitBatch.work) of the last two sealed batches.
+	recentWork    int
+	blocked       int // operations waiting in admit
+	admittedBytes int // size of admitted operations that are not in the open batch yet
 
 	durable atomic.Uint64 // number of the newest durable batch
 }

@@ -11,9 +11,11 @@ const (
 // backlogWatch holds one queue's state for EventQueueFull, EventSlowConsumer and EventNoConsumer. These conditions are
 // checked only when a message arrives, so they need no timer. Times are in Unix milliseconds.
 type backlogWatch struct {
-	polledAt    atomic.Int64 // time of the last polling receive (one without an Owner)
-	unreadSince atomic.Int64 // when the first message arrived after the last receive; 0 if none has
-	reportedAt  int64        // when the queue was last reported as full or stalled; guarded by the queue lock
+	polledAt atomic.Int64 // time of the last polling receive (one without an Owner)
+	// unreadSince is the arrival time of the first message since the last receive. It is 0 if no message has arrived
+	// since then.
+	unreadSince atomic.Int64
+	reportedAt  int64 // when the queue was last reported as full or stalled; guarded by the queue lock
 }
 
 // noteReceive records that a consumer is asking q for messages.

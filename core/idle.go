@@ -31,8 +31,10 @@ var errInUse = errors.New("queue is in use")
 
 // idleRule says when an unused queue is deleted. The zero value means never.
 type idleRule struct {
-	after   time.Duration
-	discard bool // delete the queue even if it has messages; publishes do not count as use
+	after time.Duration
+	// discard allows an idle queue to be deleted even if it has messages. If it is set, publishing to the queue does
+	// not count as using the queue.
+	discard bool
 }
 
 // idleExpirer deletes queues that have been unused for as long as their idleRule allows.
@@ -42,10 +44,12 @@ type idleExpirer struct {
 	startedAt int64
 	wake      chan struct{}
 
-	mu      sync.Mutex       // take no other lock while holding it
-	checkAt map[string]int64 // time of the next idle check, by queue name; may be early, but never late
-	next    int64            // lower bound on the times in checkAt; 0 if there is nothing to check
-	stale   bool             // the stored queues must be scanned
+	mu sync.Mutex // take no other lock while holding it
+	// checkAt maps a queue's name to the time of its next idle check. The check may come before the queue is due to
+	// expire, but is never scheduled later than that.
+	checkAt map[string]int64
+	next    int64 // lower bound on the times in checkAt; 0 if there is nothing to check
+	stale   bool  // the stored queues must be scanned
 }
 
 func newIdleExpirer(e *Engine, permanent map[string]bool) *idleExpirer {

@@ -16,7 +16,8 @@ type lifecycle struct {
 	leaseValid   func() bool  // Options.LeaseValid; may be nil
 	confirmLease func() error // Options.ConfirmLease; may be nil
 
-	hooks       context.Context // passed to interceptors; canceled by close
+	// hooks is the context that is passed to interceptors. The close method cancels it.
+	hooks       context.Context
 	cancelHooks context.CancelFunc
 
 	draining  chan struct{}

@@ -9,15 +9,19 @@ import (
 
 // Estimates of the memory that the core and a frontend together use for each object, in bytes.
 const (
-	leaseBytes       = 256
-	timedLeaseBytes  = 160 // per lease with a visibility timeout; smaller because frontends do not track these
+	leaseBytes = 256
+	// timedLeaseBytes is the memory counted for a lease with a visibility timeout. Such a lease costs less than a
+	// session's lease, because frontends do not track it.
+	timedLeaseBytes  = 160
 	groupBytes       = 512
 	queuedBytes      = 64 // overhead per message in a memory queue, in addition to the encoded message
 	memoryQueueBytes = 2 << 10
 	bindingBytes     = 256
 	filterLevelBytes = 128
 
-	largeBindingBytes = 2 << 10 // larger bindings may be refused when memory is short; typical ones are smaller
+	// largeBindingBytes is the size above which a binding may be refused when memory is short. Typical bindings are
+	// smaller.
+	largeBindingBytes = 2 << 10
 )
 
 // memoryBytes estimates the memory that the binding uses. It counts the filter twice, because the frontend keeps its

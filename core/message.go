@@ -25,9 +25,11 @@ const (
 
 // Published is the result of publishing one message.
 type Published struct {
-	ID        MessageID
-	Seq       Seq
-	Duplicate bool // nothing was stored; ID and Seq identify the original message
+	ID  MessageID
+	Seq Seq
+	// Duplicate is set if the message repeats an earlier one and was not stored. ID and Seq then identify the earlier
+	// message.
+	Duplicate bool
 }
 
 // Delivery is a leased message. Its byte slices may be retained but must not be modified.

@@ -13,15 +13,18 @@ import (
 
 // Limits of a running move task.
 const (
-	moveBatch       = 256     // messages per step
-	moveBatchBytes  = 1 << 20 // bytes per step; the last message may take the total over this limit
-	maxMoveTargets  = 16      // destination queues per step
+	moveBatch = 256 // messages per step
+	// moveBatchBytes limits the bytes that a task moves in one step. The step's last message may exceed the limit.
+	moveBatchBytes  = 1 << 20
+	maxMoveTargets  = 16 // destination queues per step
 	moveTick        = 100 * time.Millisecond
 	moveBlockedPoll = time.Second // polling interval while producers are blocked
 	// unroutableHideTime applies when a task skips a message that has no queue to return to. The message is hidden for
 	// this long, so that the task can reach the messages behind it.
 	unroutableHideTime = 30 * time.Second
-	maxUnroutable      = 10_000 // most messages that a task may skip per unroutableHideTime; bounds memory
+	// maxUnroutable is the most messages that a task may skip within one unroutableHideTime. The task remembers each
+	// skipped message, so this limit bounds its memory.
+	maxUnroutable = 10_000
 )
 
 // mover executes one move task in its own goroutine.

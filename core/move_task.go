@@ -38,14 +38,15 @@ const (
 
 // MoveTask describes a task that moves messages from one queue to others.
 type MoveTask struct {
-	ID             Seq    // increases with each task
-	Source         string // queue name
-	Destination    string // queue name; if empty, each message returns to the queue it was dead-lettered from
-	Rate           int    // messages per second; 0 means no limit
-	State          MoveState
-	Failure        MoveFailure
-	StartedAt      int64 // Unix milliseconds
-	ToMove         int64 // number of messages that were ready when the task began; it moves no more than this
+	ID          Seq    // increases with each task
+	Source      string // queue name
+	Destination string // queue name; if empty, each message returns to the queue it was dead-lettered from
+	Rate        int    // messages per second; 0 means no limit
+	State       MoveState
+	Failure     MoveFailure
+	StartedAt   int64 // Unix milliseconds
+	// ToMove is the number of messages that were ready when the task began. The task moves at most that many.
+	ToMove         int64
 	Moved          int64
 	Expired        int64 // expired messages that were dropped or dead-lettered instead of moved
 	SkipUnroutable bool  // see MoveOptions.SkipUnroutable
@@ -69,8 +70,10 @@ const (
 // moveTask is the stored form of a task. Its mutable fields are guarded by moveTable.mu.
 type moveTask struct {
 	MoveTask
-	source      QID           // Queue.ID of the source
-	incarnation QID           // the source's QID at the start; a purge changes the QID, which ends the task
+	source QID // Queue.ID of the source
+	// incarnation is the QID that the source queue had when the task began. A purge changes the queue's QID, which ends
+	// the task.
+	incarnation QID
 	forgotten   bool          // the record was deleted and must not be rewritten
 	stop        chan struct{} // closed on cancellation
 }

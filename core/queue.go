@@ -19,12 +19,15 @@ type queue struct {
 	// deadLetterRetryAt is in the future if the dead-letter queue was recently found to be unusable.
 	deadLetterRetryAt atomic.Int64
 
-	mu      sync.Mutex
-	rec     *queueRecord // immutable; replaced when the configuration changes
-	deleted bool         // the queue was deleted; it stays in the catalog until the deletion is durable
-	evicted bool         // no longer in the catalog; callers must look the name up again
-	loaded  bool         // leases and lanes have been read from storage
-	readErr error        // most recent storage read error
+	mu sync.Mutex
+	// rec is never modified. A configuration change replaces it with a new record.
+	rec     *queueRecord
+	deleted bool // the queue was deleted; it stays in the catalog until the deletion is durable
+	// evicted is set once this object has been removed from the catalog. A caller that still holds it must look up the
+	// queue by name again.
+	evicted bool
+	loaded  bool  // leases and lanes have been read from storage
+	readErr error // most recent storage read error
 
 	leases   leaseTable
 	lanes    laneSet

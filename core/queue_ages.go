@@ -20,7 +20,9 @@ type ageTracker struct {
 	n       int64     // total number of messages in all spans
 	scanned bool      // the scan of storage has finished, and spans includes its result
 	scan    *ageScan  // scan in progress, or nil
-	from    Seq       // first message that was counted on arrival; the scan stops before it; 0 if none
+	// from is the first message that was counted on arrival, or 0 if there is none. The scan of storage stops before
+	// this message, so that no message is counted twice.
+	from Seq
 
 	// received lists the messages that consumers received before the queue's delay was set. They do not count as
 	// delayed, even if their sequence numbers fall within a span.

@@ -18,7 +18,8 @@ const (
 	KindStandard QueueKind = 0
 	KindFIFO     QueueKind = 1
 	KindPriority QueueKind = 2
-	KindMemory   QueueKind = 3 // never stored; see Client.DeclareMemory
+	// KindMemory is a queue that is never written to storage. Client.DeclareMemory creates one.
+	KindMemory QueueKind = 3
 )
 
 // Marks determines whether a receive with a visibility timeout waits until its delivery record (receive count and
@@ -70,29 +71,35 @@ const (
 // OrphanExpiry, if set, applies once the queue has survived a restart or failover. It then replaces IdleExpiry: a queue
 // that is unused for that long is deleted, even if it has messages.
 type QueueConfig struct {
-	Kind              QueueKind         `json:"kind,omitzero"`
-	VisibilityTimeout time.Duration     `json:"visibility_timeout"`     // 0 to MaxVisibility
-	Delay             time.Duration     `json:"delay,omitzero"`         // 0 to MaxDelay
-	Retention         time.Duration     `json:"retention"`              // 0 means forever
-	IdleExpiry        time.Duration     `json:"idle_expiry,omitzero"`   // 0 means that an unused queue is kept
-	DiscardIdle       bool              `json:"discard_idle,omitzero"`  // if set, idle expiry deletes the queue even if it has messages
-	OrphanExpiry      time.Duration     `json:"orphan_expiry,omitzero"` // idle expiry after a restart or failover; see above
-	Prefetch          int               `json:"prefetch,omitzero"`      // 0 means the protocol's default; applied by frontends
-	ReceiveWait       time.Duration     `json:"receive_wait,omitzero"`
-	MaxMessageBytes   int64             `json:"max_message_bytes,omitzero"` // 0 means no limit; checked by frontends, topics and routes
-	MaxMessages       int64             `json:"max_messages,omitzero"`      // 0 means no limit
-	MaxBytes          int64             `json:"max_bytes,omitzero"`         // 0 means no limit
-	Overflow          Overflow          `json:"overflow,omitzero"`
-	InOrder           bool              `json:"in_order,omitzero"`
-	Charge            Charge            `json:"charge,omitzero"` // fixed when the queue is created
-	Marks             Marks             `json:"marks,omitzero"`
-	ContentDedup      bool              `json:"content_dedup,omitzero"`
-	DedupScope        DedupScope        `json:"dedup_scope,omitzero"`
-	Redelivery        Redelivery        `json:"redelivery,omitzero"`
-	ExpiredToDLQ      bool              `json:"expired_to_dlq,omitzero"` // dead-letter expired messages instead of dropping them
-	Routes            Routes            `json:"routes,omitzero"`
-	Attributes        map[string]string `json:"attributes,omitzero"` // opaque frontend data, such as the SQS Policy
-	Tags              map[string]string `json:"tags,omitzero"`
+	Kind              QueueKind     `json:"kind,omitzero"`
+	VisibilityTimeout time.Duration `json:"visibility_timeout"`    // 0 to MaxVisibility
+	Delay             time.Duration `json:"delay,omitzero"`        // 0 to MaxDelay
+	Retention         time.Duration `json:"retention"`             // 0 means forever
+	IdleExpiry        time.Duration `json:"idle_expiry,omitzero"`  // 0 means that an unused queue is kept
+	DiscardIdle       bool          `json:"discard_idle,omitzero"` // if set, idle expiry deletes the queue even if it has messages
+	// OrphanExpiry replaces IdleExpiry after a restart or failover, as described above.
+	OrphanExpiry time.Duration `json:"orphan_expiry,omitzero"`
+	// Prefetch limits each subscriber's unacknowledged messages. The frontends enforce it. Zero selects the protocol's
+	// default.
+	Prefetch    int           `json:"prefetch,omitzero"`
+	ReceiveWait time.Duration `json:"receive_wait,omitzero"`
+	// MaxMessageBytes is the size of the largest message that the queue accepts. Zero means no limit. A frontend must
+	// check the size of a message that it sends directly to the queue. The core checks messages that arrive through a
+	// topic or a route.
+	MaxMessageBytes int64             `json:"max_message_bytes,omitzero"`
+	MaxMessages     int64             `json:"max_messages,omitzero"` // 0 means no limit
+	MaxBytes        int64             `json:"max_bytes,omitzero"`    // 0 means no limit
+	Overflow        Overflow          `json:"overflow,omitzero"`
+	InOrder         bool              `json:"in_order,omitzero"`
+	Charge          Charge            `json:"charge,omitzero"` // fixed when the queue is created
+	Marks           Marks             `json:"marks,omitzero"`
+	ContentDedup    bool              `json:"content_dedup,omitzero"`
+	DedupScope      DedupScope        `json:"dedup_scope,omitzero"`
+	Redelivery      Redelivery        `json:"redelivery,omitzero"`
+	ExpiredToDLQ    bool              `json:"expired_to_dlq,omitzero"` // dead-letter expired messages instead of dropping them
+	Routes          Routes            `json:"routes,omitzero"`
+	Attributes      map[string]string `json:"attributes,omitzero"` // opaque frontend data, such as the SQS Policy
+	Tags            map[string]string `json:"tags,omitzero"`
 	Provenance
 
 	RetentionFrom RetentionStart `json:"retention_from,omitzero"`
@@ -102,13 +109,18 @@ type QueueConfig struct {
 
 // Redelivery is the retry and dead-letter policy for failed deliveries.
 type Redelivery struct {
-	DeadLetterQueue string        `json:"dead_letter_queue,omitzero"` // optional; see DeadLetterName
-	MaxReceives     int           `json:"max_receives,omitzero"`      // up to 1000; 0 means no limit and no dead-letter queue
-	InitialDelay    time.Duration `json:"initial_delay,omitzero"`
-	Multiplier      float64       `json:"multiplier,omitzero"` // backoff factor; values below 1 mean 1
-	MaxDelay        time.Duration `json:"max_delay,omitzero"`
-	AfterTimeout    bool          `json:"after_timeout,omitzero"`   // also apply the backoff when a visibility timeout expires
-	PersistentOnly  bool          `json:"persistent_only,omitzero"` // discard non-persistent messages instead of dead-lettering them
+	// DeadLetterQueue names the queue that receives dead letters, if any. The name may contain a placeholder, which
+	// DeadLetterName expands.
+	DeadLetterQueue string `json:"dead_letter_queue,omitzero"`
+	// MaxReceives is how many deliveries of a message may fail before it is dead-lettered, up to 1000. Zero means that
+	// there is no limit and no dead-letter queue.
+	MaxReceives  int           `json:"max_receives,omitzero"`
+	InitialDelay time.Duration `json:"initial_delay,omitzero"`
+	// Multiplier is the factor by which the delay grows after each failure. Values below 1 are treated as 1.
+	Multiplier     float64       `json:"multiplier,omitzero"`
+	MaxDelay       time.Duration `json:"max_delay,omitzero"`
+	AfterTimeout   bool          `json:"after_timeout,omitzero"`   // also apply the backoff when a visibility timeout expires
+	PersistentOnly bool          `json:"persistent_only,omitzero"` // discard non-persistent messages instead of dead-lettering them
 
 	// ClientTarget equals DeadLetterQueue if a client, not the operator, chose the dead-letter queue. In that case the
 	// broker does not create the dead-letter queue on demand, because the client may lack permission to create queues.
@@ -127,12 +139,15 @@ func DefaultQueueConfig(kind QueueKind) QueueConfig {
 
 // Queue describes a queue.
 type Queue struct {
-	Name       string
-	ID         QID         // QID of the queue when it was created; unchanged by purges
-	QID        QID         // storage ID under which the messages are currently kept; changed by every purge
-	CreatedAt  int64       // Unix milliseconds
-	ModifiedAt int64       // Unix milliseconds
-	Config     QueueConfig // effective settings, including policies; its maps are shared and must not be modified
+	Name string
+	// ID identifies the queue permanently. It is the QID that the queue was created with.
+	ID QID
+	// QID is the storage ID under which the messages are currently kept. Every purge assigns a new one.
+	QID        QID
+	CreatedAt  int64 // Unix milliseconds
+	ModifiedAt int64 // Unix milliseconds
+	// Config holds the settings in effect, including those from policies. Its maps are shared and must not be modified.
+	Config QueueConfig
 	// Creator names the user who created the queue; the name is empty for an anonymous client. Creator is nil if the
 	// broker or its operator created the queue, or if an older version did.
 	Creator *string

@@ -20,9 +20,11 @@ type delayedLane struct {
 	returned    minHeap[Seq]
 	numReturned int
 
-	paging        bool  // a page read is in progress
-	dueDuringRead bool  // a message became due during the read and may be missing from the page
-	deleted       []Seq // messages deleted during the read; the read may still return them
+	paging        bool // a page read is in progress
+	dueDuringRead bool // a message became due during the read and may be missing from the page
+	// deleted lists the messages that were deleted while a read from storage was in progress. The result of that read
+	// may still include them.
+	deleted []Seq
 }
 
 // maxDueTime is the largest due time that storage can encode.

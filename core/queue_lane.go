@@ -39,17 +39,21 @@ type lane struct {
 	atTail    bool
 	next      Seq // where the next page read starts; unused if atTail is set
 	recent    window
-	gapEnd    Seq // newest message that is in neither win nor recent; unused if atTail is set
-	newest    Seq // newest published message, if known
+	// gapEnd is the newest message in the gap between lane.win and lane.recent. It is unused if atTail is set.
+	gapEnd Seq
+	newest Seq // newest published message, if known
 
-	pos Seq // read cursor; all earlier messages have been taken
+	// pos is the read cursor. Every message before it has already been taken from the lane.
+	pos Seq
 	// unrecorded is a sorted list of the leased messages that have no delivery record yet. The cursor that is written
 	// to storage must not move past them; see storedCursor.
 	unrecorded []Seq
 
 	returned    minHeap[Seq] // messages ready for redelivery; may contain stale entries
 	numReturned int          // number of entries in the heap above that are not stale
-	spill       Seq          // sequence number from which to reload leases that were dropped from memory; 0 if none
+	// spill is the sequence number from which to reload the leases that were dropped from memory. It is 0 if no lease
+	// was dropped.
+	spill Seq
 
 	inFlight []Seq // in-flight messages that block the rest of a FIFO group, sorted
 
@@ -88,11 +92,12 @@ type entry struct {
 
 // window is an ordered in-memory buffer of messages.
 type window struct {
-	buf    []entry
-	head   int
-	holes  int
-	bytes  int
-	budget *atomic.Int64 // node-wide total of window bytes; nil for a memory queue
+	buf   []entry
+	head  int
+	holes int
+	bytes int
+	// budget points to the node-wide count of the bytes that windows hold. It is nil for a memory queue.
+	budget *atomic.Int64
 }
 
 func (w *window) add(n int) {

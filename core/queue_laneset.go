@@ -28,7 +28,9 @@ type laneSet struct {
 	lastWasDelayed bool                 // the last message taken came from the delayed lane
 	closed         bool                 // the queue was deleted or evicted
 
-	unattended Seq // newest message that was waiting at a time when no consumer was ready; see TTLImmediate
+	// unattended is the newest message that was in the queue at a moment when no consumer was ready. Messages up to
+	// this one that require immediate delivery (TTLImmediate) have expired.
+	unattended Seq
 }
 
 // queueTimer is the interface through which the parts of a queue, such as its laneSet, set the queue's timer.

@@ -34,12 +34,14 @@ type lease struct {
 	receives      uint32
 	failures      uint32
 	nonce         uint32
-	size          int32 // message size; -1 if size and segment have not been read yet
-	segment       QID   // segment of the shared body; 0 if the body is inline
+	// size is the message's size. It is -1 until the size and segment fields have been read from storage.
+	size    int32
+	segment QID // segment of the shared body; 0 if the body is inline
 
-	status   leaseStatus
-	sets     uint8 // number of times the delivery record was written; setsMany if several or unknown
-	recorded bool  // a delivery record is stored or being committed
+	status leaseStatus
+	// sets counts the writes of the delivery record. It is setsMany if there were several, or if the count is unknown.
+	sets     uint8
+	recorded bool // a delivery record is stored or being committed
 	// decided is set while a settlement of this lease has been validated but not yet added to the batch.
 	decided bool
 

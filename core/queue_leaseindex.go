@@ -11,9 +11,10 @@ const leaseRun = 8
 // messages are usually received and deleted together, so their lookups cost one CPU cache miss per block instead of one
 // per message.
 type leaseIndex struct {
-	runs map[Seq]int32     // maps seq/leaseRun to the index of a block in the slice below
-	all  [][leaseRun]int32 // the blocks; an entry is 1 + the lease's index in leaseTable.slab, or 0 for no lease
-	free []int32           // indexes of unused blocks
+	runs map[Seq]int32 // maps seq/leaseRun to the index of a block in the slice below
+	// all holds the blocks. Each entry is a lease's index in leaseTable.slab plus one, so that 0 can mean "no lease".
+	all  [][leaseRun]int32
+	free []int32 // indexes of unused blocks
 	n    int
 
 	last  Seq // most recently used key of the runs map

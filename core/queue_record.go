@@ -68,8 +68,10 @@ type QueueState struct {
 	OldState  Seq    // no message in the tail lane below this sequence number has a delivery record
 	Ordinal   uint64 // total number of messages ever enqueued
 	Watermark Seq    // if a delivery is not recorded yet, its message has a sequence number below this
-	OldestAt  int64  // no message was enqueued before this time (Unix milliseconds); 0 if the queue is empty
-	Shared    int64  // messages whose body is stored once for several queues
+	// OldestAt is a lower bound on the enqueue times of the queue's messages, in Unix milliseconds. It is 0 if the
+	// queue is empty.
+	OldestAt int64
+	Shared   int64 // messages whose body is stored once for several queues
 }
 
 // fields returns the values to encode. Sequence numbers are relative to Cursor to keep them small.

@@ -20,7 +20,8 @@ const (
 	// queue FIFO or give it OverflowReject, because either setting can make other clients' publishes fail. This check
 	// is an exception: internal queues normally bypass the ACL.
 	ChargeSubscription Charge = 1
-	ChargeNone         Charge = 2 // the queue is not counted; the frontend counts its subscriptions instead
+	// ChargeNone means that the queue counts toward no quota. The frontend counts the queue's subscriptions instead.
+	ChargeNone Charge = 2
 )
 
 func (c Charge) resource() quota.Resource {

@@ -16,7 +16,8 @@ import (
 const (
 	MaxCopyTo            = 16   // entries in Routes.CopyTo
 	MaxPublishTopicBytes = 1024 // length of Routes.PublishTopic
-	maxRouteQueues       = 64   // queues that one message may visit; routes to further queues are skipped
+	// maxRouteQueues is the most queues that one message may pass through. Routes to further queues are skipped.
+	maxRouteQueues = 64
 )
 
 // Routes forward the messages published to a queue, atomically with the publish. A destination's own routes are

@@ -35,7 +35,9 @@ type Refused struct {
 	Full     int64 // the queue was full
 	TooLarge int64 // the message exceeded QueueConfig.MaxMessageBytes
 	NoQueue  int64 // the route's destination did not exist
-	Denied   int64 // the subscriber may not read the topic; includes queued copies that were discarded on delivery
+	// Denied counts the copies withheld because the subscriber may not read the topic. It includes copies that were
+	// already queued and were discarded at delivery time.
+	Denied int64
 }
 
 // Indexes into Engine.refused.

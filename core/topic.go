@@ -38,8 +38,9 @@ type TopicPublish struct {
 
 // TopicResult is the result of publishing one message to a topic.
 type TopicResult struct {
-	Matched  int // queues that got a copy
-	Full     int // queues skipped because they are full; only queues with OverflowReject are counted
+	Matched int // queues that got a copy
+	// Full is the number of queues that were skipped because they are full. It counts only queues with OverflowReject.
+	Full     int
 	TooLarge int // queues skipped because of their MaxMessageBytes
 }
 

@@ -36,7 +36,9 @@ type Binding struct {
 
 // BindingOptions holds additional filters and frontend data for a binding.
 type BindingOptions struct {
-	NoLocal string // a publisher ID; the binding skips messages whose TopicPublish.From equals it
+	// NoLocal keeps a publisher from receiving its own messages. It holds that publisher's ID, and the binding skips
+	// messages that have the same ID in TopicPublish.From.
+	NoLocal string
 	Accept  Accept
 	// Selector, if set, filters messages at publish time. See package selector for the syntax.
 	Selector string
@@ -85,10 +87,11 @@ func (b *Binding) After() string { return b.record()[len(bindingPrefix):] }
 // binding is an entry in the bindingTable. Only its access cache changes after insertion.
 type binding struct {
 	Binding
-	id      QID    // permanent ID of the bound queue (Queue.ID)
-	batch   uint64 // number of the commit batch that writes the binding to storage
-	sel     *selector.Selector
-	users   []bindingUser // clients who created the binding; nil if the ACL does not restrict it
+	id    QID    // permanent ID of the bound queue (Queue.ID)
+	batch uint64 // number of the commit batch that writes the binding to storage
+	sel   *selector.Selector
+	// users lists the clients that created the binding. It is nil if the ACL does not restrict the binding.
+	users   []bindingUser
 	access  atomic.Pointer[bindingAccess]
 	session *Owner // owner of the bound memory queue; nil for a stored binding
 }
@@ -97,7 +100,8 @@ type binding struct {
 type bindingTable struct {
 	tree  match.Tree[*binding]
 	ready chan struct{} // closed once the stored bindings are loaded
-	err   error         // load error; set before ready is closed
+	// err is the error from loading the bindings. It is set before the ready channel is closed.
+	err error
 
 	storedBytes atomic.Int64 // estimated memory of the stored bindings
 

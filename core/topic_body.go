@@ -105,11 +105,12 @@ type bodyStore struct {
 	log *slog.Logger
 	seq *sequencer
 
-	byID     map[QID]*bodySegment
-	order    []*bodySegment // sorted by ID
-	open     *bodySegment   // receives new bodies; created on demand
-	dead     int            // number of segments that are marked dead and await removal
-	maxBytes int            // size at which a segment closes
+	byID  map[QID]*bodySegment
+	order []*bodySegment // sorted by ID
+	// open is the segment to which new bodies are added. It is created when first needed.
+	open     *bodySegment
+	dead     int // number of segments that are marked dead and await removal
+	maxBytes int // size at which a segment closes
 }
 
 // bodySegment is a set of shared bodies that are deleted together. Its ID is the sequence number of its first body.

@@ -32,8 +32,10 @@ type retainedStore struct {
 	// The expiry sweep must not delete a retained message that was replaced while the sweep was scanning. This array
 	// lets the sweep detect a replacement. It is indexed by topic hash, and each element holds the number of the newest
 	// commit batch that wrote a topic with that hash. The sequencer lock guards the array.
-	wrote  [retainedSlots]uint64
-	expiry atomic.Int64 // no retained message expires before this time; 0 forces a sweep
+	wrote [retainedSlots]uint64
+	// expiry is the earliest time at which a retained message can expire. Sweeps are skipped until then, so a value of
+	// 0 forces the next sweep to run.
+	expiry atomic.Int64
 }
 
 // retainsNow reports whether the publish sets the topic's retained message immediately. A delayed message is retained

@@ -35,7 +35,9 @@ type FairQueue struct {
 type lane struct {
 	key      string
 	position *list.Element // this lane's element in FairQueue.rotation
-	waiters  list.List     // oldest first; each is a channel that receives the start time of the key's turn
+	// waiters holds one channel per waiting login, oldest first. When this key's turn comes, the channel receives the
+	// time at which the turn started.
+	waiters list.List
 }
 
 // priorityKey identifies the lane that is served before all others.

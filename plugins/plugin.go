@@ -95,7 +95,9 @@ type Frontend interface {
 // Listener describes one TCP socket of a [Frontend]. A listener may bind an address other than loopback only
 // if its clients are authenticated or the node is in development mode.
 type Listener struct {
-	Name     string // unique on the node; identifies the listener in Frontend.Serve's map and in the --ports-file
+	// Name identifies the listener in the map passed to Frontend.Serve and in the --ports-file. It must be unique on
+	// the node.
+	Name     string
 	Address  string // HOST:PORT, or :PORT on the node's default host; empty disables the listener
 	TLS      bool   // the node terminates TLS
 	UsesAuth bool   // clients authenticate through Host.Auth

@@ -35,13 +35,14 @@ const maxTerm = 1<<24 - 1
 // DB stores one node's state. It implements change.Store and change.Committer. All methods except Submit,
 // Apply and Close are safe for concurrent use.
 type DB struct {
-	opts      Options
-	log       *slog.Logger
-	pebble    *pebble.DB
-	guard     *guardFS
-	lock      *pebble.Lock
-	openedAt  time.Time
-	drainWait time.Duration // how long commits may stall at shutdown; closeDrainWait except in tests
+	opts     Options
+	log      *slog.Logger
+	pebble   *pebble.DB
+	guard    *guardFS
+	lock     *pebble.Lock
+	openedAt time.Time
+	// drainWait is how long commits may stall at shutdown. It equals closeDrainWait, except in tests.
+	drainWait time.Duration
 
 	pipe         pipeline
 	interval     intervalSync
@@ -71,8 +72,10 @@ type DB struct {
 
 	failOnce sync.Once
 	failed   chan struct{}
-	failure  error // wraps change.ErrStopped and d.cause; both fields are set before d.failed is closed
-	cause    error
+	// failure is an error that wraps change.ErrStopped and d.cause. Both d.failure and d.cause are set before d.failed
+	// is closed.
+	failure error
+	cause   error
 }
 
 var (

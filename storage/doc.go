@@ -29,7 +29,7 @@
 //
 // After a failure or Close, a temporary goroutine calls the remaining callbacks with an error.
 //
-// The watcher checks free space and WAL size when woken by writes or Pebble events, and twice per second
+// A watcher goroutine checks free space and WAL size when woken by writes or Pebble events, and twice per second
 // while the disk is full. The disk also counts as full for a short time after any write runs out of space.
 // [DB.BeginShutdown] starts a goroutine that polls for stalled commits until the database fails or closes.
 //

@@ -17,10 +17,12 @@ import (
 // the package comment.
 type guardFS struct {
 	vfs.FS
-	dir             string
-	log             *slog.Logger
-	fail            func(error)         // marks the database failed; never blocks
-	onExhausted     func(error)         // tells the watcher that disk space or file descriptors ran out; never blocks
+	dir  string
+	log  *slog.Logger
+	fail func(error) // marks the database failed; never blocks
+	// onExhausted reports that disk space or file descriptors ran out to the goroutine that monitors the disk (see
+	// watcher). It never blocks.
+	onExhausted     func(error)
 	allowCompaction func() bool         // reports whether there is enough space for a compaction
 	onSync          func(time.Duration) // may be nil
 
@@ -28,10 +30,11 @@ type guardFS struct {
 	//
 	// During Open, such a write makes Open fail instead. Even a flush is not retried, because Open needs the flush to
 	// finish replaying the WAL.
-	armed     atomic.Bool
-	detached  atomic.Bool   // see blockIfDetached
-	closed    chan struct{} // closed by Close to end all waits for space
-	flushDone chan struct{} // capacity 1; signals that a flush succeeded after the last background error
+	armed    atomic.Bool
+	detached atomic.Bool   // see blockIfDetached
+	closed   chan struct{} // closed by Close to end all waits for space
+	// flushDone signals that a flush has succeeded since the last background error. Its capacity is 1.
+	flushDone chan struct{}
 	blocked   chan struct{} // closed when a goroutine may be blocked forever
 	once      sync.Once     // ensures that g.blocked is closed only once
 

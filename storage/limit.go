@@ -11,7 +11,8 @@ import (
 // A larger store waits longer, because compacting it costs more and frees a smaller share of its space.
 const compactAllRate = 32 << 20
 
-// sizeLimit enforces Options.MaxBytes. Except for the reached flag, only the watcher goroutine uses it.
+// sizeLimit enforces Options.MaxBytes. Any goroutine may read the reached flag. The other fields belong to the
+// goroutine that monitors the disk (see watcher).
 type sizeLimit struct {
 	reached   atomic.Bool
 	compactAt time.Time // when to compact the whole store; zero if that is not planned

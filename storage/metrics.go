@@ -39,7 +39,9 @@ type Metrics struct {
 	WriteStalls      uint64
 	BackgroundErrors uint64 // failed flush and compaction attempts
 	Corruptions      uint64 // corrupt blocks or records encountered
-	MisusedDeletes   uint64 // SingleDelete calls whose key may not have been written exactly once; should stay 0
+	// MisusedDeletes counts the SingleDelete calls whose key may not have been written exactly once, as Pebble
+	// requires. It should always be 0.
+	MisusedDeletes uint64
 
 	DiscardedLogBytes uint64 // size of the incomplete WAL tail that Open discarded
 }

@@ -77,9 +77,11 @@ const (
 
 // Commit pipeline limits.
 const (
-	pipelineDepth        = 4       // maximum pending changes
-	maxPooledBatchBytes  = 5 << 20 // larger batch buffers are not reused; the core's batches hold up to 4 MiB
-	batchOverhead        = 64      // estimated bytes in a batch, not counting its edits
+	pipelineDepth = 4 // maximum pending changes
+	// maxPooledBatchBytes is the size of the largest batch buffer that is reused. It leaves room for the core's
+	// batches, which hold up to 4 MiB.
+	maxPooledBatchBytes  = 5 << 20
+	batchOverhead        = 64 // estimated bytes in a batch, not counting its edits
 	batchOverheadPerEdit = 48
 )
 

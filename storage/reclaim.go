@@ -22,8 +22,11 @@ type reclaimer struct {
 	mu      sync.Mutex
 	dropped keySpans
 
-	// Only the watcher goroutine uses the following fields.
-	ready       keySpans      // key ranges to compact next; held for reclaimDelay so that the deletes commit first
+	// The remaining fields need no lock. Only the goroutine that monitors the disk (see watcher) uses them.
+
+	// ready holds the key ranges to compact next. They wait here for reclaimDelay, so that their deletions commit
+	// first.
+	ready       keySpans
 	collectedAt time.Duration // when r.dropped was last moved to r.ready, relative to DB.openedAt
 	done        chan struct{} // closed when the current compaction run ends; nil if there is none
 	cancel      context.CancelFunc
@@ -128,7 +131,7 @@ func (r *reclaimer) take() keySpans {
 	return dropped
 }
 
-// maybeStart starts a compaction run if one is due. The watcher calls it.
+// maybeStart starts a compaction run if one is due. It runs on the goroutine that monitors the disk (see watcher).
 func (r *reclaimer) maybeStart() {
 	if r.done != nil {
 		select {

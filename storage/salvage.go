@@ -46,8 +46,10 @@ type Salvage struct {
 	Damage  []string           // describes each unreadable part of the damaged database
 	Reached change.LogPosition // the newest log position found in the damaged database
 
-	term   uint32    // the highest term found
-	ranges []keySpan // key ranges [first, last) that Finish deletes; the delay is safe, as their keys are never reused
+	term uint32 // the highest term found
+	// ranges lists the key ranges [first, last) that Finish deletes. Postponing the deletions until then is safe,
+	// because keys in these ranges are never reused.
+	ranges []keySpan
 }
 
 // Read copies the newest readable version of every key from the damaged database in dir to the new database. The caller

@@ -28,9 +28,11 @@ const (
 
 // syncedLength is the durable length of one file.
 type syncedLength struct {
-	num      uint64 // file number; 0 if the entry is unused
-	length   int64
-	recycled int64 // initial size of a reused WAL file; up to this offset, it may still hold old data
+	num    uint64 // file number; 0 if the entry is unused
+	length int64
+	// recycled is the size that a reused WAL file had when it was reopened. Up to this offset, the file may still hold
+	// data from its previous use.
+	recycled int64
 }
 
 // syncedLengths is the content of the SYNCED file. Entry 0 describes the current manifest. The other entries describe

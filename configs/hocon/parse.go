@@ -12,8 +12,9 @@ import (
 // Input limits.
 const (
 	MaxTextBytes = 1 << 20 // total size of the input and its includes
-	maxDepth     = 64      // levels of nesting; also the number of parts in a key such as a.b.c
-	maxIncludes  = 32      // number of included files
+	// maxDepth limits both the levels of nesting and the number of parts in a key such as a.b.c.
+	maxDepth    = 64
+	maxIncludes = 32 // number of included files
 )
 
 // Include is an include statement.

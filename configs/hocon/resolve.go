@@ -10,8 +10,10 @@ import (
 
 // Limits on the expansion of substitutions.
 const (
-	maxResolve      = 4 << 20 // total number of syntax nodes and text bytes; every use of a value counts
-	maxResolveDepth = 2000    // nesting depth of substitutions
+	// maxResolve limits the total number of syntax nodes and text bytes that are resolved. A value counts again each
+	// time it is used.
+	maxResolve      = 4 << 20
+	maxResolveDepth = 2000 // nesting depth of substitutions
 )
 
 // resolver converts the syntax tree to Values and replaces each ${...} reference with the value that it refers to.

@@ -18,9 +18,11 @@ type Verb uint8
 
 // Permissions that a rule can grant.
 const (
-	Read   Verb = 1 << iota // subscribe to a topic; receive, peek and delete a queue's messages
-	Write                   // publish to a topic; send to a queue
-	Manage                  // create, change, bind, purge and delete a queue
+	// Read allows a user to subscribe to a topic, and to receive, peek at and delete a queue's messages.
+	Read Verb = 1 << iota
+	// Write allows a user to publish to a topic and to send to a queue.
+	Write
+	Manage // create, change, bind, purge and delete a queue
 )
 
 // Limits on an ACL file.

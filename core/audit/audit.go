@@ -27,8 +27,9 @@ const (
 
 // Entry describes one event. No field may contain a password, a token or message content.
 type Entry struct {
-	Kind     Kind
-	Protocol string   // name of the frontend, or "admin"; never client input, because it becomes a metric label
+	Kind Kind
+	// Protocol is the name of the frontend, or "admin". It becomes a metric label, so it must never come from a client.
+	Protocol string
 	User     string   // for a failed login, the name that the client claimed
 	Remote   net.Addr // nil if no client connection is involved
 	Action   string   // for example "queue.delete"

@@ -9,10 +9,11 @@ import (
 // Limits on the failed logins and denials that are written in each interval.
 const (
 	interval     = 10 * time.Second
-	maxRepeats   = 10   // identical entries from one source
-	maxPerSource = 30   // all entries from one source
-	softLimit    = 300  // once a kind has this many entries, only the first entry of each source is written
-	hardLimit    = 1000 // all entries of one Kind; this also bounds the limiter's memory
+	maxRepeats   = 10  // identical entries from one source
+	maxPerSource = 30  // all entries from one source
+	softLimit    = 300 // once a kind has this many entries, only the first entry of each source is written
+	// hardLimit caps the entries of one Kind from all sources together. It also bounds the limiter's memory.
+	hardLimit = 1000
 )
 
 // A source identifies where entries come from. Each source has its own rate limit, so that a flood from one attacker

@@ -30,7 +30,8 @@ type Account struct {
 	mu       sync.Mutex           // held while writing the fields below
 	reported atomic.Int64         // usage as last reported to the pool's and the user's totals
 	user     atomic.Pointer[user] // nil after Close
-	gone     chan struct{}        // closed on eviction; created by the first wait
+	// gone is closed when the account is evicted. It is nil until a goroutine first needs to wait on it.
+	gone chan struct{}
 }
 
 // Open returns a new account whose usage starts at the given number of bytes. It belongs to the anonymous user until

@@ -12,7 +12,8 @@ const ledgerStep = 128
 // An owner may use up to three quarters of the capacity that other owners are not using. For example, if the capacity
 // is 10,000 and others use 2,000, it may use 6,000.
 type Ledger struct {
-	Capacity int // in objects; 0 means no limit
+	// Capacity is the maximum number of objects. Zero means no limit.
+	Capacity int
 
 	mu     sync.Mutex
 	total  int

@@ -20,10 +20,12 @@ import (
 )
 
 const (
-	evictAfter    = 500 * time.Millisecond // how long a shortage may last before connections are evicted
-	pollInterval  = 5 * time.Millisecond   // used only during a shortage
-	warnInterval  = 10 * time.Second
-	sizeClassStep = 128 << 10 // sizes are compared in steps of this many bytes; ties evict the newest connection
+	evictAfter   = 500 * time.Millisecond // how long a shortage may last before connections are evicted
+	pollInterval = 5 * time.Millisecond   // used only during a shortage
+	warnInterval = 10 * time.Second
+	// sizeClassStep is the granularity, in bytes, at which connections' memory use is compared for eviction. Among
+	// connections of equal size, the newest is evicted.
+	sizeClassStep = 128 << 10
 )
 
 // ErrExhausted means that a request was refused, or a connection closed, for lack of memory.

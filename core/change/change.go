@@ -66,9 +66,10 @@ type MessageState struct {
 	VisibleAt     int64  // when the message is ready again, in Unix milliseconds
 	FirstReceived int64  // Unix milliseconds
 	Receives      uint32 // receive count reported to consumers
-	Failures      uint32 // failed deliveries; determines the redelivery delay and when to dead-letter
-	Nonce         uint32 // identifies the latest delivery; a receipt with another nonce is stale
-	Flags         StateFlags
+	// Failures counts the failed deliveries. It determines the redelivery delay and when the message is dead-lettered.
+	Failures uint32
+	Nonce    uint32 // identifies the latest delivery; a receipt with another nonce is stale
+	Flags    StateFlags
 }
 
 // StateFlags are the flags of a MessageState.

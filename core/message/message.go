@@ -51,17 +51,21 @@ const (
 
 // Message is a message to publish.
 type Message struct {
-	ID          ID     // generated if zero
-	Body        []byte // copied by Publish
-	Attributes  []Attribute
-	Group       string // required on FIFO queues; enables fair queuing on standard queues
+	ID         ID     // generated if zero
+	Body       []byte // copied by Publish
+	Attributes []Attribute
+	// Group names the message group. A FIFO queue requires it. A standard queue uses it to serve groups fairly.
+	Group       string
 	DedupID     string // deduplication ID for FIFO queues
 	ContentType string
-	Priority    uint8         // 0 to MaxPriority; used by priority queues
-	Delay       time.Duration // rounded up to milliseconds; negative uses the queue's default
-	TTL         time.Duration // if 0, only the queue's retention applies
-	ExpiresAt   int64         // optional expiry time in Unix milliseconds; with a TTL, the earlier one applies
-	Origin      Origin
+	Priority    uint8 // 0 to MaxPriority; used by priority queues
+	// Delay postpones delivery, and is rounded up to milliseconds. A negative value selects the queue's default delay.
+	Delay time.Duration
+	TTL   time.Duration // if 0, only the queue's retention applies
+	// ExpiresAt is an optional expiry time in Unix milliseconds. If the message also has a TTL, it expires at whichever
+	// time comes first.
+	ExpiresAt int64
+	Origin    Origin
 	// Internal makes the message bypass interceptors. It is set on messages that the broker generates itself, and on
 	// copies of messages that were already published.
 	Internal    bool
@@ -105,7 +109,8 @@ type Stored struct {
 	Topic       []byte // nil if published directly to a queue
 	Body        []byte
 
-	attributes     []byte // encoded; see Attributes
+	// attributes holds the message's attributes in encoded form. Read them with the Attributes method.
+	attributes     []byte
 	attributeCount int
 	ref            *BodyRef // set if the body is stored outside the record; Body is then nil until loaded
 }

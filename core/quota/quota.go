@@ -66,8 +66,9 @@ type Ledger struct {
 	refused  [NumResources]atomic.Int64
 	limiters sync.Map // maps the names of recent publishers to their *limiter
 
-	mu   sync.Mutex
-	used [NumResources]map[string]int64 // by user; has no zero entries
+	mu sync.Mutex
+	// used holds each user's usage of each resource. An entry is deleted when it reaches zero.
+	used [NumResources]map[string]int64
 }
 
 // Policy returns the current policy, which may be nil.

@@ -18,9 +18,11 @@ var ErrSyntax = errors.New("invalid selector")
 
 // Selector is a parsed selector. A nil Selector selects all messages.
 type Selector struct {
-	text  string
-	root  *node
-	topic func(string) bool // set by ByTopic; Match then calls it instead of evaluating root
+	text string
+	root *node
+	// topic is set only in a selector created by ByTopic. Match then calls it instead of evaluating the root
+	// expression.
+	topic func(string) bool
 }
 
 // TopicName is a special attribute name that stands for a message's topic. Selectors made by [ByTopic] look it up.

@@ -113,8 +113,9 @@ func TestClusterSurvivesPartitions(t *testing.T) {
 	checkPartitionBetweenBrokers(tc, l)
 	load := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
 	for _, c := range []struct {
-		name         string
-		to, from     bool // to: drop packets from the primary to its peers; from: drop those in the other direction
+		name string
+		// to drops the packets that the primary sends to its peers, and from drops the packets that they send back.
+		to, from     bool
 		clients      bool // drop the primary's packets to clients
 		wantFailover bool
 	}{

@@ -20,8 +20,9 @@ type stompDisk struct {
 	t       *testing.T
 	n       *harness.Node
 	padding string
-	stored  map[string]bool // the confirmed messages, by message number; the value becomes false once the message is consumed
-	next    int
+	// stored has a key for the number of each confirmed message. The value becomes false once the message is consumed.
+	stored map[string]bool
+	next   int
 }
 
 // TestFullDiskRefusesSTOMPProducersOnly fills a small disk over STOMP and checks the following:

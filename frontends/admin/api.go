@@ -20,12 +20,15 @@ import (
 
 // API limits.
 const (
-	maxSettingsBytes = 1 << 20  // size limit of a request body, except for publishing
-	maxPublishBytes  = 24 << 20 // size limit of a publish request; has room for the largest message body in base64
-	maxResponseBytes = 16 << 20 // total size of message bodies in a response; the first message may exceed it
-	maxQueues        = 1000     // queues per response
-	maxMessages      = 100      // messages per request or response
-	maxLargeBodies   = 8        // how many requests larger than maxSettingsBytes may run at once
+	maxSettingsBytes = 1 << 20 // size limit of a request body, except for publishing
+	// maxPublishBytes limits the size of a publish request. It leaves room for the largest message body in base64.
+	maxPublishBytes = 24 << 20
+	// maxResponseBytes limits the total size of the message bodies in a response. The first message is returned even if
+	// it is larger.
+	maxResponseBytes = 16 << 20
+	maxQueues        = 1000 // queues per response
+	maxMessages      = 100  // messages per request or response
+	maxLargeBodies   = 8    // how many requests larger than maxSettingsBytes may run at once
 
 	largeBodyWait = 10 * time.Second // how long a large request waits when maxLargeBodies is reached
 )

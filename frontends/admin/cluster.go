@@ -87,10 +87,12 @@ type ClusterNode struct {
 	KeepsLog  bool              `json:"keeps_log"` // whether the node stores the log; writes need a majority of such nodes
 	Version   string            `json:"version,omitempty"`
 	Addresses map[string]string `json:"addresses,omitempty"` // listener addresses by listener name
-	Clients   map[string]int    `json:"clients,omitempty"`   // connection counts by protocol; the primary counts relayed ones too
-	Relay     string            `json:"relay,omitempty"`     // whether a standby reaches the primary: ok or failing
-	Store     string            `json:"store,omitempty"`     // ok, damaged, diverged or closed
-	Warning   string            `json:"warning,omitempty"`   // the node's most severe problem
+	// Clients counts the node's connections by protocol. The primary's counts include connections that standbys relay
+	// to it.
+	Clients map[string]int `json:"clients,omitempty"`
+	Relay   string         `json:"relay,omitempty"`   // whether a standby reaches the primary: ok or failing
+	Store   string         `json:"store,omitempty"`   // ok, damaged, diverged or closed
+	Warning string         `json:"warning,omitempty"` // the node's most severe problem
 	// Digests holds a hash of each access setting in effect, keyed by the setting's name, so that nodes can be
 	// compared. It is empty if no cluster secret is configured.
 	Digests map[string]string `json:"digests,omitempty"`

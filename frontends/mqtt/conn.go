@@ -45,9 +45,11 @@ type conn struct {
 
 	// The fields below are guarded by the connection's lock. Only the reader goroutine writes the first four,
 	// so it may read those without the lock.
-	loggedIn                 bool
-	shared                   map[string]*source // shared subscriptions by filter
-	reliableQueue, qos0Queue string             // the session's queues for QoS 1-2 and QoS 0; "" until first used
+	loggedIn bool
+	shared   map[string]*source // shared subscriptions by filter
+	// reliableQueue names the session's queue for QoS 1 and 2, and qos0Queue names its queue for QoS 0. Each name is
+	// empty until the queue is first used.
+	reliableQueue, qos0Queue string
 
 	encoder   encoder
 	inbound   receiveWindow

@@ -17,9 +17,11 @@ type reply struct {
 // receiveWindow is the state machine for a client's QoS 1 and 2 publishes. It keeps responses in request
 // order, detects QoS 2 duplicates and enforces the server's Receive Maximum. The connection's lock guards it.
 type receiveWindow struct {
-	limit   int // 0 means unlimited
-	used    int
-	held    map[uint16]bool // QoS 2 packet IDs that await PUBREL; true if the ID counts toward the limit
+	limit int // 0 means unlimited
+	used  int
+	// held has a key for each QoS 2 packet ID that awaits PUBREL. The value says whether the ID counts toward the
+	// limit.
+	held    map[uint16]bool
 	replies push.Replies[reply]
 }
 

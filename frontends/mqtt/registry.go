@@ -22,12 +22,13 @@ type evictable interface{ evict() }
 
 // claim is the lock on one client ID.
 type claim struct {
-	id      string
-	token   chan struct{} // the lock itself: send to lock the ID, and receive to unlock it
-	refs    int           // number of goroutines that hold or wait for this lock
-	tickets uint64        // count of login attempts with this ID; if several wait, only the newest succeeds
-	holder  evictable     // nil unless a connection holds the ID
-	user    string        // user name of the connection that holds the ID
+	id    string
+	token chan struct{} // the lock itself: send to lock the ID, and receive to unlock it
+	refs  int           // number of goroutines that hold or wait for this lock
+	// tickets counts the login attempts with this client ID. If several attempts are waiting, only the newest succeeds.
+	tickets uint64
+	holder  evictable // nil unless a connection holds the ID
+	user    string    // user name of the connection that holds the ID
 }
 
 // claim locks a client ID for conn. If another connection holds the ID, claim closes that connection and waits for it

@@ -8,8 +8,10 @@ import (
 
 // browseCursor is the position of a consumer that reads a queue without consuming it; see ConsumeOptions.Browse.
 type browseCursor struct {
-	pos      core.PeekPos
-	pageSize int // messages per Peek; shrinks when messages are large, because Peek has no byte limit
+	pos core.PeekPos
+	// pageSize is the number of messages to request from each Peek. Peek has no byte limit, so the number is lowered
+	// when messages are large.
+	pageSize int
 }
 
 // browse passes the queue's next messages to the Sink, up to the given limit, without leasing them. It returns true if

@@ -33,9 +33,11 @@ type Conn struct {
 	sync.Mutex // guards the connection, its consumers and the protocol's state
 
 	Handler Handler
-	Socket  net.Conn     // for inspection only; read and write through the Conn
-	Client  *core.Client // set by BeginSession
-	Owner   *core.Owner  // holds the connection's leases; BeginSession sets it, and the Handler must release it
+	// Socket is the underlying connection. Use it only to inspect the connection, and read and write through the Conn.
+	Socket net.Conn
+	Client *core.Client // set by BeginSession
+	// Owner holds the connection's leases. BeginSession sets it, and the Handler must release it.
+	Owner *core.Owner
 	// Account tracks the connection's share of the memory budget. Buffers and consumers are charged to it
 	// automatically. The Handler must charge any other state that a client can make large. Closing the connection
 	// releases all charges.

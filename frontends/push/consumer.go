@@ -114,11 +114,12 @@ type Consumer struct {
 	busy       atomic.Bool // out of credit or buffer space, so lower-priority consumers may receive
 
 	// Guarded by the connection's lock.
-	state    consumerState
-	started  bool
-	stopped  bool
-	denied   error // set when the client has lost access
-	refused  bool  // the Sink did not accept a whole batch; cleared by WakeLocked
+	state   consumerState
+	started bool
+	stopped bool
+	denied  error // set when the client has lost access
+	// refused is set when the Sink accepts less than a whole batch. WakeLocked clears it.
+	refused  bool
 	reserved int64 // bytes of write buffer space reserved for this consumer's next batch
 
 	// Used only by the goroutine that runs the consumer.

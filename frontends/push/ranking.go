@@ -11,15 +11,19 @@ type consumerRanking struct {
 	// The membership mutex serializes adding and removing consumers. Those operations call the core (see setSticky)
 	// while they hold it, so never take it while holding one of the core's locks.
 	membership sync.Mutex
-	special    atomic.Int32 // number of exclusive or priority consumers on all queues; if 0, no checks are needed
+	// special counts the exclusive and priority consumers of all queues. While it is 0, all consumers rank equally and
+	// the ranking need not be checked.
+	special atomic.Int32
 
 	mu     sync.Mutex // may be taken under a connection's lock; take no other lock while holding it
 	queues map[string]*queueConsumers
 }
 
 type queueConsumers struct {
-	all     []*Consumer // oldest first; to modify, hold consumerRanking.membership and consumerRanking.mu
-	special int32       // number of exclusive or priority consumers
+	// all lists the queue's consumers, oldest first. To modify it, hold both consumerRanking.membership and
+	// consumerRanking.mu.
+	all     []*Consumer
+	special int32 // number of exclusive or priority consumers
 }
 
 // special returns 1 for an exclusive or priority consumer and 0 for any other.

@@ -144,8 +144,10 @@ type trackedConn struct {
 	cancel  context.CancelCauseFunc
 	untrack func()
 
-	mu      sync.Mutex
-	polling string // queue of the ReceiveMessage call in progress; points into the request's buffer
+	mu sync.Mutex
+	// polling names the queue of the ReceiveMessage call in progress. The string shares memory with the request's
+	// buffer.
+	polling string
 }
 
 func (t *trackedConn) setPolling(queue string) {

@@ -12,9 +12,10 @@ import (
 
 // Message attribute limits.
 const (
-	maxAttributeName  = 256
-	maxAttributeType  = 256
-	maxTraceHeader    = 1024 // in bytes; does not count toward the message size
+	maxAttributeName = 256
+	maxAttributeType = 256
+	// maxTraceHeader is the size limit of a trace header in bytes. The header does not count toward the message size.
+	maxTraceHeader    = 1024
 	maxNumberDigits   = 38
 	maxNumberExponent = 126
 	minNumberExponent = -128

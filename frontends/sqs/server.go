@@ -26,9 +26,12 @@ const (
 
 // Size and connection limits.
 const (
-	maxMessageBytes       = 1 << 20 // per message and per batch, as on AWS
-	defaultMaxBodyBytes   = 8 << 20 // limit on an HTTP request body; escaping can turn a 1 MiB batch into 6 MiB
-	defaultMaxConnections = 16_384  // per listener; enough for 10,000 long polls and their producers
+	maxMessageBytes = 1 << 20 // per message and per batch, as on AWS
+	// defaultMaxBodyBytes limits an HTTP request body. It allows for escaping, which can turn a 1 MiB batch into 6 MiB.
+	defaultMaxBodyBytes = 8 << 20
+	// defaultMaxConnections is the connection limit of each listener. It allows for 10,000 long polls and their
+	// producers.
+	defaultMaxConnections = 16_384
 )
 
 // HTTP timeouts.

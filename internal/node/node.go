@@ -36,7 +36,9 @@ type Node struct {
 	memory  *memory
 	admin   *admin.Server
 	replica *replica.Replica // nil on a standalone node
-	dirLock io.Closer        // lock on a cluster node's data directory; a standalone store takes its own lock
+	// dirLock locks a cluster node's data directory. A standalone node does not need it, because the store has its own
+	// lock.
+	dirLock io.Closer
 	conns   connRegistry
 
 	policies destinationPolicies

@@ -106,8 +106,9 @@ type Session struct {
 	WillAt    int64 // time to publish the will, in Unix milliseconds; 0 while connected
 	Will      *Will
 	Subs      []Sub // the subscriptions that are not stored as queue bindings
-	HasQueue  bool  // the session's queue was created; if it is later found missing, the session ends
-	HasGroups bool  // the user's ACL groups are stored in a separate record; see [Groups]
+	// HasQueue records that the session's queue was created. If the queue is later found missing, the session ends.
+	HasQueue  bool
+	HasGroups bool // the user's ACL groups are stored in a separate record; see [Groups]
 	// Sent lists the sequence numbers of the QoS 2 deliveries that awaited PUBREC when the record was written.
 	Sent []uint64
 }
@@ -132,7 +133,8 @@ type Will struct {
 	ResponseTopic string
 	Correlation   []byte
 	Users         [][2]string
-	Zeros         byte // bit set of the properties that the client sent with a zero value; at most 5 bits
+	// Zeros has one bit for each property that the client sent with a value of zero. At most 5 bits are used.
+	Zeros byte
 }
 
 // Sub is a subscription.

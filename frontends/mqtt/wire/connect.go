@@ -26,13 +26,15 @@ type Connect struct {
 
 // Will is the message to publish if the client disconnects unexpectedly.
 type Will struct {
-	Topic         string
-	Payload       []byte
-	QoS           byte
-	Retain        bool
-	Format        bool   // the payload is declared to be UTF-8
-	Delay         uint32 // Will Delay Interval, in seconds
-	Expiry        uint32 // seconds until the message expires; 0 means never, unless the client sent 0 explicitly (ZeroExpiry)
+	Topic   string
+	Payload []byte
+	QoS     byte
+	Retain  bool
+	Format  bool   // the payload is declared to be UTF-8
+	Delay   uint32 // Will Delay Interval, in seconds
+	// Expiry is the number of seconds until the message expires. Zero normally means that it never expires. If the
+	// client explicitly sent an expiry of 0, the ZeroExpiry flag is set to tell the two cases apart.
+	Expiry        uint32
 	ContentType   string
 	ResponseTopic string
 	Correlation   []byte      // nil if absent
