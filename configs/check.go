@@ -19,7 +19,7 @@ const maxHostnameBytes = 253
 // authentication. See [Config.CheckExposure].
 func (c Config) Check(frontends []string) error { return (&Loaded{Config: c}).Check(frontends) }
 
-// Check is like [Config.Check], but prefixes each error with the source of the invalid value.
+// Check validates the configuration with [Config.Check], and prefixes each error with the source of the invalid value.
 func (l *Loaded) Check(frontends []string) error {
 	c, k := l.Config, checker{origins: l.origins}
 	if err := c.CheckSections(); err != nil {

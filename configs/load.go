@@ -81,7 +81,7 @@ func (c *Config) Set(key, value string) error {
 	return err
 }
 
-// Set is like [Config.Set], but also records the value's origin.
+// Set assigns a value to a configuration key with [Config.Set], and records where the value came from.
 func (l *Loaded) Set(key, value, origin string) error {
 	b := newBuilder(l)
 	b.set(key, value, origin)

@@ -119,7 +119,8 @@ func (e *Engine) readBarrier(ctx context.Context) error {
 	return wait(ctx, e.seq.barrier())
 }
 
-// walkRecords is like store.Records, but copies a page at a time so that no iterator is open while the callback runs.
+// walkRecords visits the stored records whose names have the prefix, starting after the given name. It copies a page of
+// records at a time, so that no iterator is open while the callback runs.
 func walkRecords(store change.Catalog, prefix, after string, visit func(name string, value []byte) bool) error {
 	type record struct {
 		name  string

@@ -105,7 +105,8 @@ func bytesOf(msgs []Message) (n int) {
 // begin locks the sequencer and returns the open batch. On success, the caller must call end.
 func (s *sequencer) begin() (*commitBatch, error) { return s.beginAs("") }
 
-// beginAs is like begin, and attributes the events of the operation to the given user.
+// beginAs locks the sequencer and returns the open batch. The operation's events are attributed to the given user. On
+// success, the caller must call end.
 func (s *sequencer) beginAs(user string) (*commitBatch, error) {
 	s.mu.Lock()
 	if s.err != nil {
@@ -248,8 +249,8 @@ func (s *sequencer) hasAsyncAcksLocked() bool {
 	return s.asyncCommit && len(s.open.callbacks) > 0 && s.err == nil
 }
 
-// sendAsyncAcksLocked implements AsyncCommit by running the open batch's callbacks before the batch is
-// durable. It releases mu temporarily.
+// sendAsyncAcksLocked runs the open batch's callbacks before the batch is durable, as the AsyncCommit option requires.
+// It releases mu temporarily.
 func (s *sequencer) sendAsyncAcksLocked() {
 	for s.hasAsyncAcksLocked() {
 		acked := &commitBatch{callbacks: s.open.callbacks}

@@ -106,7 +106,7 @@ func startMoveCutOff(t *testing.T, n *node, o core.MoveOptions, changes int) {
 	synctest.Wait()
 }
 
-// crashKeeping is like node.crash but keeps a percentage of the unsynced data.
+// crashKeeping simulates a crash of the node in which the given percentage of the unsynced data survives.
 func crashKeeping(t *testing.T, n *node, percent int) {
 	t.Helper()
 	after := n.fs.(*vfs.MemFS).CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: percent, RNG: rand.New(rand.NewPCG(1, uint64(percent)))})

@@ -79,8 +79,9 @@ func (c *Client) Publish(ctx context.Context, name string, msgs []Message, out [
 	return appendPublished(out, pending), nil
 }
 
-// PublishAsync is like Publish but does not wait. If it returns nil, the done callback runs exactly once, when the
-// messages are durable or the node has failed. Callbacks run in commit order and must not block.
+// PublishAsync sends messages to a queue, as Publish does, without waiting for the commit. If it returns nil, the done
+// callback runs exactly once, when the messages are durable or the node has failed. Callbacks run in commit order and
+// must not block.
 func (c *Client) PublishAsync(name string, msgs []Message, done func([]Published, error)) error {
 	if err := c.authorize(access.Write, name); err != nil {
 		return err

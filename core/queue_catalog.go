@@ -142,8 +142,8 @@ func (c *Client) Declare(ctx context.Context, name string, cfg QueueConfig) (Que
 	return c.DeclareBound(ctx, name, cfg)
 }
 
-// DeclareBound is like Declare. If it creates the queue, it creates the given bindings in the same commit. Their Queue
-// fields are ignored.
+// DeclareBound creates a queue if it does not exist, as Declare does. If it creates the queue, it creates the given
+// bindings in the same commit. Their Queue fields are ignored.
 func (c *Client) DeclareBound(ctx context.Context, name string, cfg QueueConfig, bindings ...Binding) (Queue, bool, error) {
 	e := c.engine
 	if !validQueueName(name) {

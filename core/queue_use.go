@@ -91,8 +91,8 @@ func (*useTracker) store(q *queue, batch *commitBatch, until int64) {
 	q.setRecordLocked(&rec)
 }
 
-// Touch is like Queue, but also restarts the queue's idle period. Use it to find a queue that the client is about to
-// use, so that the queue does not expire in between.
+// Touch looks up a queue by name and restarts its idle period. Use it to find a queue that the client is about to use,
+// so that the queue does not expire in between.
 func (c *Client) Touch(ctx context.Context, name string) (Queue, error) {
 	err := c.authorize(0, name)
 	if err == nil {

@@ -253,7 +253,8 @@ func (rp *repair) repairBinding(name string, value []byte) bool {
 	return true
 }
 
-// repairBindingUsers is like repairBinding, for the record that lists a binding's users.
+// repairBindingUsers updates the queue ID in the record that lists a binding's users, because the repair may have
+// changed that ID. It deletes the record if the queue or the binding no longer exists.
 //
 // Older broker versions leave this record behind when they delete a queue. If the record belongs to an earlier queue
 // with the same name, repairBindingUsers deletes it.

@@ -49,8 +49,8 @@ func (c *Client) AuthorizeQueue(v access.Verb, name string) error {
 	return c.auditDenial(c.CheckQueue(v, name))
 }
 
-// CheckQueue is like AuthorizeQueue, but does not record a denial in the audit log. Use it where a denial does not fail
-// the client's request.
+// CheckQueue returns ErrForbidden unless the client has every permission in v on the queue. Unlike AuthorizeQueue, it
+// does not record a denial in the audit log. Use it where a denial does not fail the client's request.
 func (c *Client) CheckQueue(v access.Verb, name string) error {
 	if r := c.rights(); r != nil && !r.Queue(v, name) {
 		return &denial{c.principal.Name, "queue", v, name}
@@ -64,7 +64,8 @@ func (c *Client) AuthorizeTopic(v access.Verb, filter string) error {
 	return c.auditDenial(c.CheckTopic(v, filter))
 }
 
-// CheckTopic is like AuthorizeTopic, but does not record a denial in the audit log.
+// CheckTopic returns ErrForbidden unless the client has every permission in v on every topic that the filter matches.
+// Unlike AuthorizeTopic, it does not record a denial in the audit log.
 func (c *Client) CheckTopic(v access.Verb, filter string) error {
 	if r := c.rights(); r != nil && !r.Topic(v, filter) || v&access.Write != 0 && c.engine.events.reserved(filter) {
 		return &denial{c.principal.Name, "topic", v, filter}
@@ -72,11 +73,12 @@ func (c *Client) CheckTopic(v access.Verb, filter string) error {
 	return nil
 }
 
-// authorize is like AuthorizeQueue, but always allows access to a frontend's internal queues (see ReservedQueue). The
-// frontend checks access to those itself.
+// authorize checks the client's permissions on a queue, and records a denial in the audit log. It always allows access
+// to a frontend's internal queues (see ReservedQueue). The frontend checks access to those itself.
 func (c *Client) authorize(v access.Verb, name string) error { return c.auditDenial(c.check(v, name)) }
 
-// check is like authorize, but does not record a denial in the audit log.
+// check returns ErrForbidden unless the queue is internal or the client has every permission in v on it. It does not
+// record a denial in the audit log.
 func (c *Client) check(v access.Verb, name string) error {
 	if c.rights() == nil || c.ReservedQueue(name) {
 		return nil

@@ -290,7 +290,8 @@ func (r *router) put(q *queue, cfg *QueueConfig, main bool) error {
 	return r.parts.count(len(d.rec))
 }
 
-// publishRouted is like Engine.publish, for a queue that has routes.
+// publishRouted sends msgs along the routes of q, and adds them to the open batch for every destination. It returns the
+// commit to wait for. If async is not nil, it is called when that commit completes.
 func (e *Engine) publishRouted(c *Client, q *queue, msgs []Message, async func([]Published, error)) ([]pendingMessage, *commit, error) {
 	if q.isDeleted() {
 		return nil, nil, ErrNoQueue

@@ -21,8 +21,9 @@ func (v *selectorCursor) firstByPriority(i int) {
 // maxHeads is how many FIFO groups a receive with a selector may examine before it briefly releases the queue lock.
 const maxHeads = 256
 
-// next is like dispatcher.next, but considers only messages that match the cursor's selector. Within a lane,
-// new and requeued messages are merged in sequence order.
+// next returns the next message to deliver among those that match the cursor's selector. Like dispatcher.next, it keeps
+// a repeatedly redelivered message from starving the others. Within a lane, new and requeued messages are merged in
+// sequence order.
 func (ss *selectorSet) next(v *selectorCursor, now int64) (candidate, findResult) {
 	if ss.lanes.fifo() {
 		return ss.nextHead(v, now)
@@ -44,8 +45,8 @@ func (ss *selectorSet) mayMatch(v *selectorCursor) bool {
 	return f != foundNone
 }
 
-// nextInOrder is like dispatcher.nextInOrder, but considers only messages that match the selector. If the fresh
-// argument is true, it skips messages that have been redelivered repeatedly.
+// nextInOrder returns the first message in delivery order that matches the selector (compare dispatcher.nextInOrder).
+// If the fresh argument is true, it skips messages that have been redelivered repeatedly.
 func (ss *selectorSet) nextInOrder(v *selectorCursor, fresh bool) (candidate, findResult) {
 	if ss.lanes.multiLane() {
 		due, f := ss.nextInLane(v.due, fresh)

@@ -40,8 +40,8 @@ func (c *Client) Settle(ctx context.Context, name string, settlements []Settleme
 	return errs, err
 }
 
-// SettleAsync is like Settle but does not wait. If it returns nil, the done callback runs exactly once, when the result
-// is durable or the node has failed.
+// SettleAsync settles deliveries, as Settle does, without waiting for the commit. If it returns nil, the done callback
+// runs exactly once, when the result is durable or the node has failed.
 //
 // Callbacks run in commit order and must not block. If there is nothing to commit, the callback runs before SettleAsync
 // returns.

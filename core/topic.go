@@ -82,7 +82,8 @@ func (c *Client) PublishTopic(ctx context.Context, p TopicPublish, out []TopicRe
 	return append(out, results...), nil
 }
 
-// PublishTopicAsync is like PublishTopic but does not wait. It calls the done callback as [Client.PublishAsync] does.
+// PublishTopicAsync publishes to a topic, as PublishTopic does, without waiting for the commit. It calls the done
+// callback as [Client.PublishAsync] does.
 func (c *Client) PublishTopicAsync(p TopicPublish, done func([]TopicResult, error)) error {
 	if err := c.authorizePublish(&p); err != nil {
 		return err

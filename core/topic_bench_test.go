@@ -70,8 +70,8 @@ func bindMany(b *testing.B, c *core.Client, queues int) {
 	}
 }
 
-// BenchmarkFanOutDelivered is like BenchmarkFanOut, but each queue also has a consumer, which deletes messages in
-// batches of up to 50. The producer is never more than 200 publishes ahead of the slowest consumer.
+// BenchmarkFanOutDelivered measures publishing to a topic with many bound queues. Each queue has a consumer, which
+// deletes messages in batches of up to 50. The producer is never more than 200 publishes ahead of the slowest consumer.
 func BenchmarkFanOutDelivered(b *testing.B) {
 	const queues, ahead = 100, 200
 	db, boot, err := storage.Open(storage.Options{Dir: b.TempDir()})

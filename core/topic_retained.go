@@ -90,7 +90,8 @@ func (c *Client) Retained(ctx context.Context, filter string, visit func(topic s
 	return c.RetainedAfter(ctx, filter, "", visit)
 }
 
-// RetainedAfter is like Retained but starts after the given topic. Topics are visited in name order.
+// RetainedAfter visits the retained messages that match the filter, as Retained does, starting after the given topic.
+// Topics are visited in name order.
 func (c *Client) RetainedAfter(ctx context.Context, filter, after string, visit func(topic string, m *Stored) bool) error {
 	e := c.engine
 	if match.CheckFilter(filter) != nil {

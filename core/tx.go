@@ -74,8 +74,8 @@ func (t *Tx) Publish(queue string, m Message) error {
 // modify the messages until then.
 func (t *Tx) PublishTopic(p TopicPublish) error { return t.PublishTopicAs(t.client, p) }
 
-// PublishTopicAs is like PublishTopic, but the ACL and the interceptors see c as the publisher. It lets a frontend
-// publish on behalf of a disconnected client. After an error, the transaction is unchanged.
+// PublishTopicAs adds a topic publish to the transaction. The ACL and the interceptors see c as the publisher. This lets
+// a frontend publish on behalf of a disconnected client. After an error, the transaction is unchanged.
 func (t *Tx) PublishTopicAs(c *Client, p TopicPublish) error {
 	if err := c.authorizePublish(&p); err != nil {
 		return err
@@ -130,8 +130,8 @@ func (t *Tx) Commit(ctx context.Context) ([]Published, error) {
 	return out, nil
 }
 
-// CommitAsync is like Commit but does not wait. It calls the done callback as [Client.PublishAsync] does, or
-// immediately if the transaction is empty. If it returns an error, nothing was applied.
+// CommitAsync commits the transaction without waiting for it to become durable. It calls the done callback as
+// [Client.PublishAsync] does, or immediately if the transaction is empty. If it returns an error, nothing was applied.
 func (t *Tx) CommitAsync(done func([]Published, error)) error {
 	_, pending, err := t.commit(done)
 	if err == nil && pending == nil {

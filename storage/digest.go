@@ -45,8 +45,8 @@ func (d *DB) Digest(ctx context.Context) (change.LogPosition, [sha256.Size]byte,
 	return d.DigestAt(ctx, 0, 0)
 }
 
-// DigestAt is like Digest, but hashes the state at a future log position, seq. Log records are applied in batches, so
-// it uses the state right after the first batch that reaches or passes that position.
+// DigestAt waits until the database reaches log position seq, and then hashes its state as Digest does. Log records are
+// applied in batches, so it uses the state right after the first batch that reaches or passes that position.
 //
 // If that batch was already applied, or the wait times out, DigestAt hashes the current state instead. Callers must
 // therefore check the returned position.

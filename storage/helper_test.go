@@ -126,7 +126,8 @@ func (a *commitResults) submit(d *DB, c *change.Change) {
 	})
 }
 
-// faulty is like errorfs.Wrap, but it also injects errors into old WAL files that Pebble reopens with ReuseForWrite.
+// faulty returns a file system that injects errors into fs. Unlike errorfs.Wrap, it also covers old WAL files that
+// Pebble reopens with ReuseForWrite.
 func faulty(fs vfs.FS, inject errorfs.Injector) vfs.FS {
 	return &faultyFS{FS: errorfs.Wrap(fs, inject), inject: inject}
 }

@@ -41,7 +41,8 @@ func (l *Limit) TryResize(c *Claim, a *Account, size int64) bool {
 	return l.resize(c, a, size, (*semaphore.Weighted).TryAcquire)
 }
 
-// Resize is like TryResize, but waits for memory to become free. It gives up when ctx ends or after 10 seconds.
+// Resize grows or shrinks claim c to the given size, and reports whether it succeeded. Unlike TryResize, it waits for
+// memory to become free. It gives up when ctx ends or after 10 seconds.
 func (l *Limit) Resize(ctx context.Context, c *Claim, a *Account, size int64) bool {
 	if l.TryResize(c, a, size) {
 		return true

@@ -13,7 +13,8 @@ func ParseDotted(name string) (filter string, wild, ok bool) {
 	return filter, wild, ok && pattern == ""
 }
 
-// ParseRoutingPattern is like [ParseDotted], but allows '#' at any level, as RabbitMQ does.
+// ParseRoutingPattern converts a RabbitMQ-style dotted name to a topic filter. Unlike [ParseDotted], it allows '#' at
+// any level.
 //
 // A topic filter allows '#' only at the end, so a name such as a.#.b needs two results: the wider filter a/#, and the
 // pattern a/#/b. Pass the pattern to [MatchesRoutingPattern] to narrow the filter's matches. The pattern is empty if

@@ -190,7 +190,7 @@ type placement struct {
 	seed   bool // the new cluster starts with the existing store in dir/data
 }
 
-// startClusterAt is like startCluster, but calls the given function to choose where each node runs.
+// startClusterAt starts a test cluster, and calls the given function to choose where each node runs.
 func startClusterAt(t *testing.T, where func(name string) placement, args ...string) *testCluster {
 	t.Helper()
 	tc := launchCluster(t, where, args...)

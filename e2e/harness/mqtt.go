@@ -42,7 +42,7 @@ func DialMQTT(t *testing.T, addr string, s MQTTSession) *MQTTClient {
 	return p
 }
 
-// TryDialMQTT is like DialMQTT but returns an error instead of failing the test.
+// TryDialMQTT connects an MQTT client. Unlike DialMQTT, it returns an error instead of failing the test.
 func TryDialMQTT(t *testing.T, addr string, s MQTTSession) (*MQTTClient, error) {
 	conn, err := new(net.Dialer).DialContext(t.Context(), "tcp", addr)
 	if err != nil {

@@ -28,7 +28,7 @@ func DialSQS(t *testing.T, n *Node) *SQSClient {
 	return r
 }
 
-// TryDialSQS is like DialSQS but returns an error instead of failing the test.
+// TryDialSQS connects an SQS client. Unlike DialSQS, it returns an error instead of failing the test.
 func TryDialSQS(t *testing.T, addr string) (*SQSClient, error) {
 	r, err := NewSQSClient(addr, sqsTimeout)
 	if err == nil {
@@ -181,7 +181,7 @@ func (r *SQSClient) Attributes(t *testing.T, queue string) map[string]string {
 	return out.Attributes
 }
 
-// post is like Write but fails the test on error.
+// post sends a request without reading the response. It fails the test on error.
 func (r *SQSClient) post(t *testing.T, action string, in any) {
 	t.Helper()
 	if err := r.Write(action, in); err != nil {

@@ -38,7 +38,7 @@ func DialSTOMP(t *testing.T, addr string, pairs ...string) *STOMPClient {
 	return p
 }
 
-// TryDialSTOMP is like DialSTOMP but returns an error instead of failing the test.
+// TryDialSTOMP connects a STOMP client. Unlike DialSTOMP, it returns an error instead of failing the test.
 func TryDialSTOMP(t *testing.T, addr string, pairs ...string) (*STOMPClient, error) {
 	conn, err := new(net.Dialer).DialContext(t.Context(), "tcp", addr)
 	if err != nil {
@@ -131,7 +131,7 @@ func (p *STOMPClient) Do(command, body string, pairs ...string) error {
 	}
 }
 
-// Must is like Do but fails the test on error.
+// Must sends a frame and waits for its receipt. It fails the test on error.
 func (p *STOMPClient) Must(t *testing.T, command, body string, pairs ...string) {
 	t.Helper()
 	if err := p.Do(command, body, pairs...); err != nil {

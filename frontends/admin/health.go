@@ -59,8 +59,8 @@ func (s *Server) primaryz(w http.ResponseWriter, r *http.Request) {
 	writeChecks(w, r, append([]Check{primary}, s.options.Checks...))
 }
 
-// ServeStarting is like [Server.Serve] for a node that has not finished starting. It serves /livez, and responds to
-// every other request with the result of the given check.
+// ServeStarting handles HTTP requests on ln while the node is still starting. It serves /livez, and responds to every
+// other request with the result of the given check.
 func (s *Server) ServeStarting(ctx context.Context, ln net.Listener, starting Check) error {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /livez", s.livez)

@@ -132,13 +132,13 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 	return s.serve(ctx, ln, s.handler, source{open: s.options.AllowPublic || ok && addr.IP.IsLoopback()})
 }
 
-// ServeRelay is like [Server.Serve], but serves requests from other nodes. It trusts the user names that those nodes
+// ServeRelay serves the admin requests that other nodes relay to this one. It trusts the user names that those nodes
 // report, so the listener must accept only authenticated members of the cluster.
 func (s *Server) ServeRelay(ctx context.Context, ln net.Listener) error {
 	return s.serve(ctx, ln, s.handler, source{open: true, relay: true})
 }
 
-// ServeMetrics is like [Server.Serve], but serves only health checks and metrics, without authentication.
+// ServeMetrics serves only health checks and metrics on ln, without authentication.
 func (s *Server) ServeMetrics(ctx context.Context, ln net.Listener) error {
 	return s.serve(ctx, ln, s.monitoring, source{})
 }

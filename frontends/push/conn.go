@@ -178,7 +178,7 @@ func (c *Conn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// ReadBy is like Read, but first sets the deadline. The zero time means no deadline.
+// ReadBy reads from the client with the given deadline. The zero time means no deadline.
 //
 // If the broker process is paused, the deadline can pass even though the client's data arrived in time. After a
 // timeout, ReadBy therefore tries one more short read. It does so only once per deadline.
@@ -228,7 +228,8 @@ func (c *Conn) WaitLocked(done func() bool) {
 	}
 }
 
-// Wait is like WaitLocked, but takes the lock itself and returns false as soon as the connection is stopped.
+// Wait blocks until done() returns true, or returns false as soon as the connection is stopped. Unlike WaitLocked, it
+// takes the lock itself.
 func (c *Conn) Wait(done func() bool) bool {
 	c.Lock()
 	defer c.Unlock()
@@ -239,8 +240,8 @@ func (c *Conn) Wait(done func() bool) bool {
 // NotifyLocked makes Wait and WaitLocked check their conditions again. It is cheap if there is no waiter.
 func (c *Conn) NotifyLocked() { c.changed.Broadcast() }
 
-// SettleAsync is like [core.Client.SettleAsync], but splits a large batch into several commits. It waits for
-// each commit except the last.
+// SettleAsync settles deliveries through [core.Client.SettleAsync], splitting a large batch into several commits. It
+// waits for each commit except the last.
 func (c *Conn) SettleAsync(queue string, batch []core.Settlement, done func([]error, error)) error {
 	for ; len(batch) > maxSettleBatch; batch = batch[maxSettleBatch:] {
 		if _, err := c.Client.Settle(context.Background(), queue, batch[:maxSettleBatch], nil); err != nil {
@@ -250,7 +251,7 @@ func (c *Conn) SettleAsync(queue string, batch []core.Settlement, done func([]er
 	return c.Client.SettleAsync(queue, batch, done)
 }
 
-// Settle is SettleAsync for callers that do not need the result. If it fails, the messages are redelivered.
+// Settle settles a batch of deliveries and ignores the result. If it fails, the messages are redelivered.
 func (c *Conn) Settle(queue string, batch []core.Settlement) {
 	err := c.SettleAsync(queue, batch, func([]error, error) {})
 	if err != nil && !errors.Is(err, core.ErrNoQueue) && !errors.Is(err, core.ErrForbidden) {

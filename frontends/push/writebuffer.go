@@ -55,8 +55,9 @@ func (c *Conn) WriteLocked(b []byte) {
 	c.WriteStatelessLocked(b)
 }
 
-// WriteStatelessLocked is like WriteLocked, for output that says nothing about queues or sessions, such as a keep-alive
-// or a shutdown notice. Such output needs no confirmation, so it causes no write to a cluster's log.
+// WriteStatelessLocked queues output that says nothing about queues or sessions, such as a keep-alive or a shutdown
+// notice. Unlike WriteLocked, it does not require the node to confirm that it is still the primary, so it causes no
+// write to a cluster's log. b must be the slice from BufferLocked with the new bytes appended.
 func (c *Conn) WriteStatelessLocked(b []byte) {
 	w := &c.out
 	if !w.closed {

@@ -116,7 +116,8 @@ func plainXML(b []byte) (n int, ascii bool) {
 	return n, ascii
 }
 
-// appendValidXML is like appendValid but also replaces U+FFFE and U+FFFF, which XML forbids.
+// appendValidXML appends b, replacing each invalid UTF-8 byte with U+FFFD. It also replaces U+FFFE and U+FFFF, which
+// XML forbids.
 func appendValidXML(dst, b []byte) []byte {
 	for len(b) > 0 {
 		r, n := utf8.DecodeRune(b)

@@ -159,7 +159,7 @@ func invalidAttribute(name string) error {
 	return fail(faultInvalidAttributeValue, "Invalid value for the parameter %s.", name)
 }
 
-// invalidAttributeFor is invalidAttribute with a reason.
+// invalidAttributeFor returns the error for an invalid value of the named attribute, including the reason.
 func invalidAttributeFor(name, reason string) error {
 	return fail(faultInvalidAttributeValue, "Invalid value for the parameter %s. Reason: %s", name, reason)
 }

@@ -25,7 +25,8 @@ func changeMessageVisibilityBatch(req *request) error {
 	return req.settleBatch("ChangeMessageVisibilityBatch", core.SettleExtend)
 }
 
-// settleOne implements DeleteMessage and ChangeMessageVisibility.
+// settleOne deletes one message or changes its visibility timeout, for the SQS actions DeleteMessage and
+// ChangeMessageVisibility.
 func (req *request) settleOne(name string, do core.SettleAction) error {
 	queue, err := req.consumeQueue()
 	if err != nil {
@@ -50,7 +51,8 @@ func (req *request) settleOne(name string, do core.SettleAction) error {
 	return nil
 }
 
-// settleBatch implements DeleteMessageBatch and ChangeMessageVisibilityBatch.
+// settleBatch deletes several messages or changes their visibility timeouts, for the SQS actions DeleteMessageBatch and
+// ChangeMessageVisibilityBatch.
 func (req *request) settleBatch(name string, do core.SettleAction) error {
 	queue, err := req.consumeQueue()
 	if err != nil {

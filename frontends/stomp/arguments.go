@@ -141,8 +141,8 @@ func (a *queueArguments) limit(name, value string) int64 {
 	return n
 }
 
-// applyToMemory is like apply, but configures the memory queue of a non-durable topic subscription. The arguments can
-// lower that queue's limits but cannot raise them.
+// applyToMemory applies the arguments to cfg, which configures the memory queue of a non-durable topic subscription.
+// The arguments can lower that queue's limits but cannot raise them.
 func (a *queueArguments) applyToMemory(cfg *core.QueueConfig) error {
 	switch {
 	case a == nil:

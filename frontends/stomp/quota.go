@@ -71,7 +71,7 @@ func (s *subscription) releaseQuota() {
 	}
 }
 
-// takeTopicQuota is like takeQuota, for a topic subscription with a stored queue.
+// takeTopicQuota counts a topic subscription that has a stored queue toward its user's quota.
 //
 // The core already counts a durable subscription's queue toward the user's subscription quota. To avoid counting the
 // subscription twice, the connection's first consumer of that queue is not counted.

@@ -45,7 +45,9 @@ type connEntry struct {
 	removed    bool
 }
 
-// track implements plugins.Host.Track. Calling the returned function more than once has no further effect.
+// track registers a client connection and counts it toward the connection limits. Plugins call it as Host.Track. It
+// returns a function that unregisters the connection. Calling the returned function more than once has no further
+// effect.
 func (r *connRegistry) track(p *plugin, c plugins.Conn) (untrack func(), err error) {
 	e := &connEntry{registry: r, plugin: p, conn: c, since: time.Now().UnixMilli()}
 	info, err := e.Info()
@@ -110,7 +112,7 @@ func (r *connRegistry) linkLocked(a, b *connEntry) {
 	}
 }
 
-// list implements admin.Options.Connections.
+// list returns all registered connections, for the admin API.
 func (r *connRegistry) list() (all []admin.Conn) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -35,7 +35,7 @@ func (p *plugin) call(hook string, f func() error) (err error) {
 	return f()
 }
 
-// do is like plugin.call, but for a hook that returns no error.
+// do runs a plugin hook that has no result. If the hook panics, do logs the panic and returns an error.
 func (p *plugin) do(hook string, f func()) error {
 	return p.call(hook, func() error { f(); return nil })
 }

@@ -59,7 +59,7 @@ func (a *authority) issue(t *testing.T, serial int64) (cert, key []byte) {
 	return a.issueTo(t, "", serial)
 }
 
-// issueTo is like authority.issue, but also sets the certificate's common name (CN).
+// issueTo returns a new certificate with the given common name (CN), and its key.
 func (a *authority) issueTo(t *testing.T, name string, serial int64) (cert, key []byte) {
 	t.Helper()
 	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)

@@ -105,7 +105,8 @@ func hasDots(path []byte) bool {
 	return bytes.Contains(path, []byte("//")) || bytes.Contains(path, []byte("/."))
 }
 
-// appendNormalized is like appendPath, but first simplifies the path. For example, "/a/../b//c" becomes "/b/c".
+// appendNormalized simplifies a URL path and appends it to b, encoded as by appendPath. For example, "/a/../b//c"
+// becomes "/b/c".
 func appendNormalized(b, path []byte) []byte {
 	start := len(b)
 	open := bytes.HasSuffix(path, []byte{'/'})

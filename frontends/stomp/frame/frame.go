@@ -90,7 +90,7 @@ func (f *Frame) Repeats(i int) bool {
 	return false
 }
 
-// Get is like Lookup, but returns "" for a missing header.
+// Get returns the value of the named header, or "" if the header is missing.
 func (f *Frame) Get(name string) string {
 	v, _ := f.Lookup(name)
 	return v
