@@ -23,12 +23,16 @@ type fixture struct {
 	listener *frontendtest.PipeListener
 	accepted chan *testHandler
 	shutdown func() error
+	confirm  func() error // implements ConfirmPrimary
 }
 
 func withServer(t *testing.T, test func(*testing.T, *fixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fixture{t: t, listener: frontendtest.NewPipeListener(), accepted: make(chan *testHandler)}
-		f.client = frontendtest.NewEngine(t).Client(core.Principal{})
+		f.confirm = func() error { return nil }
+		f.client = frontendtest.NewEngine(t, func(o *core.Options) {
+			o.ConfirmLease = func() error { return f.confirm() }
+		}).Client(core.Principal{})
 		if _, _, err := f.client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
 			t.Fatal(err)
 		}
@@ -133,4 +137,26 @@ func (h *testHandler) expect(want string) {
 	if string(got) != want {
 		h.fixture.t.Errorf("client received %.40q (%d bytes), want %.40q (%d bytes)", got, len(got), want, len(want))
 	}
+}
+
+func TestOnlyStatelessOutputSkipsConfirmation(t *testing.T) {
+	withServer(t, func(t *testing.T, f *fixture) {
+		results := make(chan error)
+		f.confirm = func() error { return <-results }
+		h := f.dial()
+		ping := func() { h.WriteStatelessLocked(append(h.BufferLocked(), "ping"...)) }
+		h.write("first")
+		h.expect("")
+		h.write("second") // decided after the first confirmation began, so it needs its own
+		h.locked(ping)
+		results <- nil
+		h.expect("first")
+		results <- nil
+		h.expect("secondping")
+		h.locked(ping)
+		h.expect("ping")
+		h.write("stale")
+		results <- core.ErrNotPrimary
+		h.expect("<EOF>")
+	})
 }
