@@ -392,7 +392,7 @@ func TestBootstrapWaitsForAll(t *testing.T) {
 	default:
 	}
 	c := start(t, options("c", address(a)))
-	all := []bootstrapped{<-out, <-out, <-bootstrap(ctx, 3, c)}
+	all := []bootstrapped{<-bootstrap(ctx, 3, c), <-out, <-out}
 	for _, got := range all {
 		if got.err != nil {
 			t.Fatal(got.err)
