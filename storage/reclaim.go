@@ -22,7 +22,7 @@ type reclaimer struct {
 	mu      sync.Mutex
 	dropped keySpans
 
-	// The remaining fields need no lock. Only the goroutine that monitors the disk (see watcher) uses them.
+	// Only the goroutine that monitors the disk (see watcher) uses the following fields.
 
 	// ready holds the key ranges to compact next. They wait here for reclaimDelay, so that their deletions commit
 	// first.
