@@ -3,13 +3,12 @@ package cluster
 import (
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
 
-	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/cluster/postgres/postgrestest"
 )
 
 // writeSecrets creates two cluster secret files and returns their paths.
@@ -38,16 +37,40 @@ func TestClusterIsHealthyWithTwoSecrets(t *testing.T) {
 }
 
 // TestSecretRotation follows the documented procedure under load. Clients must make progress while each node is down,
-// which proves that the other two can work together whichever secrets they have.
-//
-// The cluster starts on the oldest supported version, so the first round also checks that both versions derive the same
-// credentials from a secret.
+// which proves that the others can work together whichever secrets they have.
 func TestSecretRotation(t *testing.T) {
 	requireSoak(t)
-	t.Parallel()
-	old, next := writeSecrets(t)
-	binary := oldBroker(t)
-	tc := startClusterAt(t, func(string) placement { return placement{binary: binary} }, "--cluster-secret-file", old)
+	// Starting on the oldest supported version checks that both versions derive the same credentials from a secret.
+	t.Run("upgrade", func(t *testing.T) {
+		old, next := writeSecrets(t)
+		binary := oldBroker(t)
+		tc := startClusterAt(t, func(string) placement { return placement{binary: binary} }, "--cluster-secret-file", old)
+		tc.rotateSecret(old, next, tc.a, tc.b, tc.w)
+	})
+	t.Run("added-broker", func(t *testing.T) {
+		old, next := writeSecrets(t)
+		tc := startCluster(t, "--cluster-secret-file", old)
+		d := tc.newBroker("d")
+		d.start()
+		tc.watch(d)
+		tc.awaitNodes(d)
+		tc.rotateSecret(old, next, tc.a, tc.b, d, tc.w)
+	})
+	t.Run("postgres", func(t *testing.T) {
+		old, next := writeSecrets(t)
+		tc := startCluster(t, "--cluster-secret-file", old, postgresFlag, postgrestest.Start(t).URL())
+		tc.rotateSecret(old, next, tc.a, tc.b)
+	})
+}
+
+// rotateSecret replaces the secret and then checks that the old one is refused. The nodes must be sorted by name.
+func (tc *testCluster) rotateSecret(old, next string, nodes ...*member) {
+	t := tc.t
+	var names []string
+	for _, m := range nodes {
+		names = append(names, m.name)
+	}
+	all := strings.Join(names, ", ")
 	retry(t, "wait for a healthy cluster", tc.health)
 	l := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
 	restart := func(m *member, secret, extra string) {
@@ -57,24 +80,23 @@ func TestSecretRotation(t *testing.T) {
 		m.args = append(m.args, "--cluster-secret-file", secret, "--cluster-extra-secret-file", extra)
 		m.start()
 	}
-	for i, round := range []struct{ secret, extra, status string }{
-		{old, next, "used by no node; accepted by a, b, w\n"},
-		{next, old, "used by no node; accepted by a, b, w\n"},
-		{next, "", "used by a, b, w; accepted by a, b, w\n"},
-	} {
-		for _, m := range tc.members() {
+	for i, round := range []struct{ secret, extra, usedBy string }{{old, next, "no node"}, {next, old, "no node"}, {next, "", all}} {
+		for _, m := range nodes {
 			restart(m, round.secret, round.extra)
 			retry(t, "wait for a healthy cluster", tc.health)
 			tc.logEvent(fmt.Sprintf("node %s completed round %d", m.name, i+1))
 		}
-		awaitText(t, round.status, tc.a.statusOutput)
+		awaitText(t, "used by "+round.usedBy+"; accepted by "+all+"\n", tc.a.statusOutput)
 	}
 
 	// This node trusts its peers, but they must refuse its retired secret, both for gossip and for the log.
 	restart(tc.b, old, next)
 	awaitText(t, "no installed keys could decrypt", tc.a.process.Log.String)
-	awaitText(t, "certificate signed by unknown authority", tc.a.process.Log.String)
+	if tc.w != nil { // on PostgreSQL, a node dials only the peers that it has found by gossip
+		awaitText(t, "certificate signed by unknown authority", tc.a.process.Log.String)
+	}
 	tc.a.awaitAdminText("/api/v1/cluster", "b cannot be reached")
+	tc.logEvent("the retired secret was refused")
 
 	must(t, os.WriteFile(old, []byte("a secret that was edited"), 0o600))
 	tc.b.signal(syscall.SIGHUP)
@@ -82,14 +104,15 @@ func TestSecretRotation(t *testing.T) {
 
 	restart(tc.b, next, next)
 	retry(t, "wait for a healthy cluster", tc.health)
+	tc.logEvent("node b rejoined")
 	l.finish()
 	tc.verifyReplicas(tc.a)
 }
 
 // statusOutput returns the output of "broker cluster status", whether or not the command succeeds.
 func (m *member) statusOutput() string {
-	out, _ := exec.CommandContext(m.t.Context(), os.Getenv(harness.BrokerVariable), "cluster", "status", "--admin", "http://"+m.admin).CombinedOutput()
-	return string(out)
+	out, _ := runBroker(m.t, "cluster", "status", "--admin", m.admin)
+	return out
 }
 
 // awaitText waits until the result of read contains want.
