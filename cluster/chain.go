@@ -71,8 +71,8 @@ func (c *Chain) Step(seq uint64, data []byte) (Step, error) {
 	return c.evaluate(seq, &r, func() Hash { return HashOf(data) })
 }
 
-// stepOwn is like Step, but for a record that this process wrote. The caller already has the decoded record and its
-// hash, so neither is computed again.
+// stepOwn advances the chain past a record that this process wrote, applying the same rules as Step. The caller already
+// has the decoded record and its hash, so neither is computed again.
 func (c *Chain) stepOwn(seq uint64, r *Record, hash Hash) (Step, error) {
 	if seq != c.at.Seq+1 {
 		return Step{}, fmt.Errorf("record %d is out of sequence after record %d: %w", seq, c.at.Seq, ErrDiverged)

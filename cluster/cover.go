@@ -14,22 +14,26 @@ import (
 // The value is big-endian: log generation (4 bytes), epoch (4) and cover in nanoseconds (8).
 const CoverRecord = "lease-cover"
 
-// Confirm returns nil if no other node had been promoted when it was called. Call it after deciding a response or
-// delivery, and before writing it to the client. Any error wraps change.ErrNotPrimary.
+// Confirm keeps a deposed primary from sending stale responses. It returns nil only if no other node had been promoted
+// when the call began. Call it after preparing a response or delivery, and before writing to the client. Any error
+// wraps change.ErrNotPrimary.
 //
-// Within the cover of an acknowledged record, Confirm returns at once. Otherwise it waits for the log, so it must not
-// be called from a commit callback, or with a lock that such a callback needs. Concurrent calls share one heartbeat.
+// For a short time after each acknowledged record (the cover), Confirm returns at once. Otherwise it waits for the log,
+// so it must not be called from a commit callback, or with a lock that such a callback needs. Concurrent calls share
+// one heartbeat.
 func (l *Lease) Confirm() error {
 	if l.covered() {
 		return nil
 	}
-	// The records in flight and then the heartbeat may each take one validity period. A slower log ends the lease, so
-	// this timeout matters only if the member itself is stalled, for example by its disk.
+	// Allow one validity period for the records in flight, and another for the heartbeat that follows them. If the log
+	// is slower than that, the lease ends first. This timeout therefore fires only if the member itself is stalled, for
+	// example by its disk.
 	timeout := time.NewTimer(2 * l.member.validity())
 	defer timeout.Stop()
 	l.mu.Lock()
-	// A record that is already in flight may have been stored just before a failover, so it counts only through its
-	// cover. The next record is proof however late its acknowledgement arrives.
+	// If the log accepts a record that is sent after this point, no failover can have happened before this call,
+	// however late the acknowledgement arrives. A record that is already in flight does not prove that, because it may
+	// have been stored just before a failover. Such a record helps only by extending the cover.
 	proof := l.seq + 1
 	if l.member.o.confirmEarly && l.inFlight > 0 {
 		proof--
@@ -68,10 +72,12 @@ func (l *Lease) setExpiryLocked(valid, covered time.Duration) {
 	}
 }
 
-// coverStatement returns the body of the batch record that states this node's cover for the epoch that r begins.
+// coverStatement returns the body of a batch record that tells the standbys how long this node's cover is, in the epoch
+// that r begins.
 //
-// The statement is an ordinary change for two reasons. Earlier versions reject any addition to the epoch record itself,
-// and a change is still in the store after a restart or in a snapshot.
+// The cover is written as an ordinary change, and not as a field of the epoch record, for two reasons. Earlier versions
+// reject an epoch record with extra fields. Also, a change ends up in the store, where a standby can still find it
+// after a restart or a snapshot restore.
 func (m *Member) coverStatement(r *Record) ([]byte, error) {
 	value := binary.BigEndian.AppendUint32(nil, m.chain.At().Generation)
 	value = binary.BigEndian.AppendUint32(value, r.Epoch)

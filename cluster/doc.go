@@ -1,4 +1,4 @@
-// Package cluster replicates the broker's state. Every node applies the same replicated log of changes, and a
+// Package cluster replicates the broker's state. Every node applies the same replication log of changes, and a
 // lease stored in that log determines which node may write.
 //
 // # Overview

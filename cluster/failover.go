@@ -17,8 +17,11 @@ type failoverTimer struct {
 	lease   time.Duration
 	silence time.Duration // how long a primary that is not suspected may write nothing
 
-	jitter     time.Duration // added to the silence; drawn once per epoch
-	minSilence time.Duration // the primary's cover plus a margin for clock drift; 0 if it has stated no cover
+	// jitter is a random delay that is added to the wait before a takeover. It is chosen once per epoch.
+	jitter time.Duration
+	// minSilence is the shortest safe wait before a takeover: the primary's cover plus a margin for clock drift. It is
+	// 0 if the primary has not stated a cover.
+	minSilence time.Duration
 
 	coveredEpoch atomic.Uint32 // the current epoch if its primary has stated a cover, or else 0
 	suspected    atomic.Uint32 // epoch whose primary has probably crashed, or 0

@@ -16,8 +16,8 @@ const moveLeaderInterval = 10 * time.Second
 // heartbeatRetry is how soon the primary tries again if responses are waiting for a heartbeat that could not be sent.
 const heartbeatRetry = 2 * time.Millisecond
 
-// lead does the work of the primary. It runs Options.Lead, and renews the lease until the lease is lost or handed over.
-// It always waits for Options.Lead to return. If lead returns an error, the member stops.
+// lead runs for as long as this node is the primary. It runs Options.Lead, and renews the lease until the lease is lost
+// or handed over. It always waits for Options.Lead to return. If lead returns an error, the member stops.
 func (m *Member) lead(ctx context.Context, l *Lease) error {
 	if m.o.OnFull != nil {
 		m.o.OnFull(nil) // producers may still be blocked from the last time this node was the primary
@@ -162,8 +162,8 @@ func (m *Member) commit(l *Lease, p *pending) error {
 	return nil
 }
 
-// ackReplicated implements SyncAll: it acknowledges the changes that every in-sync standby has applied. It returns how
-// soon it must be called again.
+// ackReplicated acknowledges the changes that every in-sync standby has applied, as SyncAll mode requires. It returns
+// how soon it must be called again.
 //
 // A standby that delays a change for a full lease duration is marked as out of sync. Later commits do not wait for that
 // standby until it has caught up.

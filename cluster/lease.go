@@ -33,20 +33,24 @@ type Lease struct {
 	queue      []*pending // oldest first
 	inFlight   int        // how many entries of l.queue have been sent to the log
 	sentAt     time.Duration
-	err        error         // why the lease ended; nil while it is held
-	leaving    bool          // a handover has begun; only the epoch record that announces it may still be sent
-	closed     bool          // the member's goroutine has stopped processing the queue
-	usage      logUsage      // estimated size of the log
-	renewedBy  uint64        // sequence number of the last record that renewed the lease
-	renewed    chan struct{} // closed when the lease is renewed or ends; nil unless a call to Confirm is waiting
+	err        error // why the lease ended; nil while it is held
+	// leaving is set once a handover has begun. From then on, the only record that may be sent is the epoch record that
+	// announces the handover.
+	leaving   bool
+	closed    bool          // the member's goroutine has stopped processing the queue
+	usage     logUsage      // estimated size of the log
+	renewedBy uint64        // sequence number of the last record that renewed the lease
+	renewed   chan struct{} // closed when the lease is renewed or ends; nil unless a call to Confirm is waiting
 
-	waiting    []*pending    // with SyncAll, changes that standbys have yet to apply; only Member.Run uses it
+	// waiting holds the changes that standbys have yet to apply, in SyncAll mode. Only Member.Run uses it.
+	waiting    []*pending
 	committed  atomic.Uint64 // highest committed sequence number
 	trimSet    atomic.Pointer[[]string]
 	trimNeeded chan struct{} // wakes the goroutine that trims the log; capacity 1
 
-	notifyMu     sync.Mutex // serializes calls to the OnFull callback, which reports a full log; acquired before mu
-	notifiedFull bool       // true if the last call to OnFull said that the log is full
+	// notifyMu serializes calls to the OnFull callback, which reports a full log. Acquire it before mu.
+	notifyMu     sync.Mutex
+	notifiedFull bool // true if the last call to OnFull said that the log is full
 
 	validUntil   atomic.Int64  // when the lease expires, according to Member.clock
 	coveredUntil atomic.Int64  // until when Confirm need not wait, according to Member.clock

@@ -23,7 +23,7 @@ type LogInfo struct {
 	MaxBytes uint64
 }
 
-// Log is the replicated log. Records have consecutive sequence numbers starting at 1. They are immutable and
+// Log is the replication log. Records have consecutive sequence numbers starting at 1. They are immutable and
 // are removed only by Trim. All methods are safe for concurrent use.
 type Log interface {
 	// Generation identifies the log. A log that replaces another has a higher generation.

@@ -27,7 +27,8 @@ type Report struct {
 // peerReport is the latest report from another node. Times are on the member's clock.
 type peerReport struct {
 	Report
-	at   time.Duration // when the report arrived; for a stopping node, when its first shutdown report arrived
+	// at is when the report arrived. For a node that is stopping, it is when the node's first shutdown report arrived.
+	at   time.Duration
 	last time.Duration // arrival time of the latest report
 	// target is the last record that was committed when this report arrived. If the peer's next report shows that it
 	// has applied that record, the peer counts as in sync.

@@ -76,7 +76,7 @@ func (m *Member) trimLoop(ctx context.Context, l *Lease) {
 		}
 		urgent, err := t.round(ctx)
 		if err != nil && !failed && ctx.Err() == nil && !errors.Is(err, change.ErrNotPrimary) {
-			m.log.Warn("cannot trim the replicated log, retrying", "error", err)
+			m.log.Warn("cannot trim the replication log, retrying", "error", err)
 		}
 		failed = err != nil
 		if urgent || failed {

@@ -21,12 +21,13 @@ const EntryOverhead = 200
 
 // errLogFull is the error that producers get while the log is nearly full. It wraps ErrDiskFull, because every frontend
 // already knows how to report that error to its clients.
-var errLogFull = fmt.Errorf("replicated log is nearly full: %w", change.ErrDiskFull)
+var errLogFull = fmt.Errorf("replication log is nearly full: %w", change.ErrDiskFull)
 
 // logUsage is the primary's estimate of the log's size: the last measurement plus the bytes sent since. Records that
 // were in flight during the measurement may be counted twice, so the estimate can be too high but never too low.
 type logUsage struct {
-	queried        bool   // the first size query has finished or failed; no batch is sent before that
+	// queried is set once the first query of the log's size has finished or failed. No batch is sent before then.
+	queried        bool
 	capacity       uint64 // in bytes; 0 means unlimited
 	measured       uint64 // size at the last measurement
 	sentInMeasured uint64 // how many of the sent bytes the last measurement is known to include
@@ -140,9 +141,9 @@ func (l *Lease) notifyBackpressure() {
 	}
 	l.notifiedFull = rejecting
 	if rejecting {
-		l.member.log.Warn("replicated log is nearly full, rejecting producers", "epoch", l.epoch, "percent", rejectPercent)
+		l.member.log.Warn("replication log is nearly full, rejecting producers", "epoch", l.epoch, "percent", rejectPercent)
 	} else {
-		l.member.log.Info("replicated log has space again, accepting producers", "epoch", l.epoch)
+		l.member.log.Info("replication log has space again, accepting producers", "epoch", l.epoch)
 	}
 	if notify := l.member.o.OnFull; notify != nil {
 		if rejecting {

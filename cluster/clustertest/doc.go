@@ -1,4 +1,4 @@
-// Package clustertest provides an in-memory replicated log with fault injection, and a three-node simulation
+// Package clustertest provides an in-memory replication log with fault injection, and a three-node simulation
 // that checks the cluster's safety invariants.
 //
 // [Server] is the log, and [Conn] is one node's connection to it. A [Gate] simulates pausing and killing a

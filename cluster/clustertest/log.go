@@ -20,7 +20,7 @@ type Faults struct {
 	SlowTail          int // a reader sees the record much later
 }
 
-// Server is an in-memory replicated log.
+// Server is an in-memory replication log.
 type Server struct {
 	// Timeout is how long a request waits for a response.
 	Timeout time.Duration

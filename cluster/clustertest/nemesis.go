@@ -104,7 +104,7 @@ func (w *simulation) fault(i int) {
 	}
 }
 
-// suspect tells every node that the primary has crashed, although it is running. The next fault may make that true.
+// suspect falsely tells every node that the primary has crashed. The next fault may then really crash the primary.
 func (w *simulation) suspect() {
 	w.log.Info("fault: false crash hint")
 	w.count("false hints")

@@ -109,8 +109,9 @@ func (n *Node) vote(found []Member, preferred []string) {
 	}
 }
 
-// choose selects n of the candidates. It prefers witnesses, which have no other use, and then seeds. It returns nil
-// while a missing seed is still worth waiting for.
+// choose selects n of the candidates to store the log. It prefers witnesses, because storing the log is their only
+// purpose, and then the seeds (the nodes in cluster.join). If a seed is missing, it returns nil until the wait for that
+// seed has timed out.
 func (g *Gossip) choose(found []Member, n int, waited time.Duration) []string {
 	var seeds []netip.AddrPort
 	for _, seed := range g.o.Seeds {

@@ -101,7 +101,7 @@ func (g *Gossip) Members() []Member {
 	return members
 }
 
-// Watch is like Members but also returns a channel that is closed on the next change.
+// Watch returns the known members, as Members does, and a channel that is closed when they next change.
 func (g *Gossip) Watch() ([]Member, <-chan struct{}) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

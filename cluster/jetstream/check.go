@@ -46,9 +46,11 @@ const (
 // The check is needed because NATS silently drops unreadable records. If the loss went unnoticed, the server would vote
 // in elections as if it had never acknowledged those records.
 type inspection struct {
-	dir       string
-	damage    string   // describes the first data loss that was found; empty if there is none
-	suspect   bool     // the end of a Raft log looks incomplete; it may be data loss or just an interrupted write
+	dir    string
+	damage string // describes the first data loss that was found; empty if there is none
+	// suspect is set if the end of a Raft log looks incomplete. The cause may be data loss or just an interrupted
+	// write.
+	suspect   bool
 	shortened bool     // a Raft log ends before the position saved in the progress file
 	empty     bool     // the server has no state
 	reindex   []string // index files to delete, so that NATS rescans the data and notices unreadable records

@@ -1,4 +1,4 @@
-// Package jetstream implements the replicated log on NATS JetStream, as one file-backed stream with three
+// Package jetstream implements the replication log on NATS JetStream, as one file-backed stream with three
 // replicas that fsync before they acknowledge. The NATS servers are either embedded in the brokers
 // ([StartServer]) or external.
 //

@@ -29,7 +29,7 @@ const (
 	headerStatus       = "Status"
 )
 
-// Log is the replicated log. It implements cluster.Log.
+// Log is the replication log. It implements cluster.Log.
 type Log struct {
 	o       Options
 	nc      *nats.Conn

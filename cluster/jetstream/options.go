@@ -33,7 +33,8 @@ const (
 	minLogBytes       = 16 << 20
 	DefaultAckTimeout = 2 * time.Second
 	minAckTimeout     = 10 * time.Millisecond
-	duplicateWindow   = 100 * time.Millisecond // JetStream's minimum; the log does not use deduplication
+	// duplicateWindow is the shortest deduplication window that JetStream allows. The log does not use deduplication.
+	duplicateWindow = 100 * time.Millisecond
 
 	maxReadRecords   = 256     // maximum number of records to read from JetStream in one request
 	maxReadBytes     = 4 << 20 // maximum number of bytes to read from JetStream in one request

@@ -13,10 +13,10 @@ const (
 )
 
 // ConnectRemote connects a broker that has no embedded server to the embedded servers of other nodes. The dialer must
-// lead to [Server.InProcessConn], and is responsible for authentication.
+// return connections that end at such a server's [Server.InProcessConn], and must authenticate them.
 //
-// Pings ensure that a working connection is never silent for the given duration. The dialer's connections must fail
-// after such a silence.
+// To detect a dead server, those connections must fail if they receive nothing for the given duration. The client pings
+// often enough that a working connection is never silent for that long.
 func ConnectRemote(dialer nats.CustomDialer, silence time.Duration) (*nats.Conn, error) {
 	return Connect("", nats.SetCustomDialer(dialer), nats.IgnoreDiscoveredServers(),
 		nats.PingInterval(silence/3), nats.MaxPingsOutstanding(100), // a response may be queued behind a snapshot
@@ -41,7 +41,8 @@ func (l *Log) reportStalls() {
 	}
 }
 
-// receiveStalls records the messages of reportStalls until the Log is closed.
+// receiveStalls listens for brokers without a server to report that their appends have stalled. It records the time of
+// the latest report, and runs until the Log is closed.
 func (l *Log) receiveStalls() {
 	sub, err := l.nc.Subscribe(l.tail+stallSuffix, func(*nats.Msg) {
 		l.mu.Lock()

@@ -58,10 +58,11 @@ type ServerOptions struct {
 // NATS accepts connections from other servers only if it also has a client port, so Server opens one. That port is on
 // loopback, and only this process knows its password.
 type Server struct {
-	o       ServerOptions                 // immutable except for o.Routes, which mu guards
-	secret  string                        // password for connections from this process
-	server  atomic.Pointer[server.Server] // replaced by a restart
-	problem atomic.Value                  // string; see Problem
+	o      ServerOptions                 // immutable except for o.Routes, which mu guards
+	secret string                        // password for connections from this process
+	server atomic.Pointer[server.Server] // replaced by a restart
+	// problem holds the string that the Problem method returns.
+	problem atomic.Value
 	stop    context.CancelFunc
 	running sync.WaitGroup
 

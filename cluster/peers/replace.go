@@ -27,7 +27,8 @@ func FinishReplace(dir string) error {
 	return finishReplace(filepath.Clean(dir), func(string) error { return nil })
 }
 
-// replace implements Replace. It runs the callback between operations, so that tests can simulate a crash.
+// replace moves a fetched directory into the place of dir, and deletes the old contents. It runs the callback between
+// operations, so that tests can simulate a crash.
 func replace(dir, with string, step func(name string) error) error {
 	dir, with = filepath.Clean(dir), filepath.Clean(with)
 	info, err := os.Stat(with)

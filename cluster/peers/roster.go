@@ -14,10 +14,11 @@ const maxRoster = 96
 
 // RosterEntry records that a broker has joined the cluster or was removed from it.
 type RosterEntry struct {
-	Node    string `json:"node"`
-	ID      string `json:"id"`      // identifies the broker's data directory
-	Version int64  `json:"version"` // grows with each change; a removal raises it to the time in Unix milliseconds
-	Removed bool   `json:"removed,omitzero"`
+	Node string `json:"node"`
+	ID   string `json:"id"` // identifies the broker's data directory
+	// Version grows with each change to the entry. A removal raises it to the current time in Unix milliseconds.
+	Version int64 `json:"version"`
+	Removed bool  `json:"removed,omitzero"`
 }
 
 func (e RosterEntry) invalid() bool { return !isNode(e.Node) || !isNode(e.ID) }

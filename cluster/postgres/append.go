@@ -136,7 +136,8 @@ func (l *Log) write(ctx context.Context, prev uint64, records [][]byte) error {
 			return &cluster.WrongLastError{Last: last}
 		case !permanent(err) && sleep(ctx, delay):
 		case uncertain:
-			// The cause is not wrapped. If it were ErrTrimmed, the caller would take it for the result of its own read.
+			// Include only the text of the cause. If the error wrapped ErrTrimmed, the caller would wrongly conclude
+			// that records it was reading had been trimmed.
 			return fmt.Errorf("%w: %s", cluster.ErrUnknown, err.Error())
 		default:
 			return fmt.Errorf("%w: %w", cluster.ErrRefused, err)

@@ -45,8 +45,10 @@ const sessionSettings = `
 	SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off; SET plan_cache_mode = force_generic_plan;
 	SET tcp_keepalives_idle = 15; SET tcp_keepalives_interval = 5; SET tcp_user_timeout = '30s'`
 
-// pool holds connections to the writable server. A connection attempt continues after its caller has timed out, so
-// even callers with short deadlines get past an unresponsive host in the URL.
+// pool holds connections to the server that accepts writes.
+//
+// If the URL lists an unresponsive host first, reaching the next host can take longer than a caller's deadline. A
+// connection attempt therefore continues after its caller has timed out, so that a later call can use the connection.
 type pool struct{ *pgxpool.Pool }
 
 func newPool(url string, size int32) (pool, error) {
@@ -100,7 +102,8 @@ func (p pool) try(ctx context.Context, timeout time.Duration, op operation) erro
 	}
 	defer conn.Release()
 	if err = op(ctx, conn.Conn()); err != nil && !strings.HasPrefix(sqlState(err), "LM") {
-		// The pool would keep the slot occupied while it waits for an unreachable server to close the connection.
+		// Take the connection out of the pool before closing it. Otherwise, it would occupy a slot while the pool waits
+		// for an unreachable server.
 		_ = conn.Hijack().Close(ctx)
 		p.Reset()
 	}

@@ -18,10 +18,12 @@ import (
 var ErrHeader = errors.New("invalid PROXY protocol header")
 
 const (
-	fixedBytes   = 16   // size of the part of a version 2 header that precedes the addresses
-	maxV1Bytes   = 107  // maximum size of a version 1 header
-	tlvListener  = 0xE0 // type of the extension field (TLV) for the listener name; reserved for applications
-	maxNameBytes = 64   // maximum length of a listener name
+	fixedBytes = 16  // size of the part of a version 2 header that precedes the addresses
+	maxV1Bytes = 107 // maximum size of a version 1 header
+	// tlvListener is the type of the extension field (TLV) that carries the listener name. It is in the range that the
+	// PROXY protocol reserves for applications.
+	tlvListener  = 0xE0
+	maxNameBytes = 64 // maximum length of a listener name
 )
 
 // header describes the original client connection.

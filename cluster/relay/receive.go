@@ -24,11 +24,13 @@ type ReceiverOptions struct {
 	// that CA is trusted to report client addresses.
 	//
 	// Set TLS.VerifyConnection to restrict peers further. Set TLS.GetCertificate to rotate this node's certificate.
-	TLS              *tls.Config
-	Connections      int           // connection limit across all listeners; defaults to DefaultConnections
-	Handshakes       int           // limit on concurrent handshakes; defaults to DefaultHandshakes
-	HandshakeTimeout time.Duration // limits the handshake and, separately, the wait for Accept; defaults to DefaultHandshakeTimeout
-	Logger           *slog.Logger  // defaults to slog.Default()
+	TLS         *tls.Config
+	Connections int // connection limit across all listeners; defaults to DefaultConnections
+	Handshakes  int // limit on concurrent handshakes; defaults to DefaultHandshakes
+	// HandshakeTimeout limits the handshake. The wait for Accept that follows gets the same amount of time again. The
+	// default is DefaultHandshakeTimeout.
+	HandshakeTimeout time.Duration
+	Logger           *slog.Logger // defaults to slog.Default()
 }
 
 // Receiver runs on the primary and passes relayed connections to the frontends.

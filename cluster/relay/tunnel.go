@@ -121,7 +121,8 @@ func (t *Tunnels) keep(c *tunnelConn) bool {
 	return true
 }
 
-// take removes and returns a spare connection, or nil. The peers take turns, because the last one has probably failed.
+// take removes and returns a spare connection, or nil if there is none. It rotates among the peers, because a new
+// connection is usually needed when the previously used peer has failed.
 func (t *Tunnels) take() *tunnelConn {
 	t.mu.Lock()
 	defer t.mu.Unlock()

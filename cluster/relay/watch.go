@@ -45,8 +45,8 @@ func (f *Forwarder) Watch(ctx context.Context, self string, suspect func(epoch u
 	}
 }
 
-// watchTerm watches one primary. A primary that was never reached is never suspected. Otherwise, a firewall that
-// rejects relay connections would cause one failover after another.
+// watchTerm watches one primary for a crash. It suspects the primary only after having connected to it at least once.
+// Without that rule, a firewall that rejects relay connections would cause one failover after another.
 func (f *Forwarder) watchTerm(ctx context.Context, e *term, suspect func(epoch uint32)) {
 	for pause := minRetry; ; pause = min(2*pause, maxPause) {
 		link, err := f.dialWatch(ctx, e, f.o.HandshakeTimeout)

@@ -15,7 +15,8 @@ import (
 	"github.com/leasemq/broker/cluster/relay"
 )
 
-// An added broker switches to another log member after a silence of Lease/silenceDivisor, but at least minSilence.
+// An added broker switches to another log member if its connection is silent for too long. The timeout is the lease
+// duration divided by silenceDivisor, but at least minSilence.
 const (
 	silenceDivisor = 5
 	minSilence     = 200 * time.Millisecond
@@ -55,8 +56,8 @@ func (m *membership) joinObstacle() string {
 	return ""
 }
 
-// connectAdded connects an added broker to the log members' servers, retrying until ctx is canceled. The broker has no
-// server of its own, so it uses that server's port to accept tunnels from the log members.
+// connectAdded connects an added broker to the log members' NATS servers, retrying until ctx is canceled. The log
+// members open tunnels to the broker's cluster.listen port, which is free because the broker runs no NATS server.
 func (l *logClient) connectAdded(ctx context.Context, id *identity.Identity) error {
 	ln, err := new(net.ListenConfig).Listen(ctx, "tcp", l.opts.LogAddr.String())
 	if err != nil {

@@ -79,8 +79,8 @@ func (r *Replica) checkBootstrap(ctx context.Context) (pending string, err error
 			return "", fmt.Errorf("the log is empty, but node %s has applied generation %d up to record %d: %w",
 				s.Node, s.Generation, s.Applied, cluster.ErrDiverged)
 		case r.log.database != nil && s.Node < r.opts.Node:
-			// Only the first broker by name starts the log. If the brokers were given different databases by mistake,
-			// each of them would otherwise become a primary.
+			// Only the broker whose name sorts first starts the log. Without this rule, brokers that were mistakenly
+			// given different databases would each start a log and become a primary.
 		case s.Opened():
 			absent = slices.DeleteFunc(absent, func(name string) bool { return name == s.Node })
 		}

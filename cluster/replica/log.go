@@ -36,8 +36,9 @@ type logClient struct {
 	routes  []string                         // addresses of the server's peers; after startup, only updateRoutes uses it
 	current atomic.Pointer[openedLog]        // nil until opened
 
-	database    *postgresBackend // nil unless PostgreSQL stores the log
-	stopTunnels func()           // see runTunnels; may be nil
+	database *postgresBackend // nil unless PostgreSQL stores the log
+	// stopTunnels stops the background work that runTunnels started. It is nil if none was started.
+	stopTunnels func()
 }
 
 // startServer starts the embedded NATS server and connects to it. The metadata must already list the log members.

@@ -78,7 +78,8 @@ func (r *Replica) Remove(ctx context.Context, name string) error {
 			}
 		}
 	}
-	// The primary records the removal first. It refuses its own, so concurrent calls cannot remove every broker.
+	// The primary records the removal first. It refuses to remove itself, so concurrent calls cannot remove every
+	// broker.
 	removal := r.members.removal(name)
 	if err := r.peers.Load().Remove(ctx, st.Primary, removal); err != nil {
 		return fmt.Errorf("%w: the primary did not confirm the removal; try again: %w", ErrState, err)
@@ -138,8 +139,8 @@ func (r *Replica) recordRemoval(e peers.RosterEntry) error {
 	return r.members.saveRoster(e)
 }
 
-// removalError returns the result of Run for a node that was removed. Stopping at an operator's request is not a
-// failure, but starting after the removal is.
+// removalError returns the error that Run reports for a removed node. It is nil if the node was removed while running,
+// because the operator asked for that stop. Starting a node that was already removed is an error.
 func (r *Replica) removalError(started time.Time) error {
 	if r.meta.get().Brokers.Find(r.opts.Node).Version < started.UnixMilli() {
 		return errRemoved

@@ -34,7 +34,7 @@ type Status struct {
 	database          bool         // PostgreSQL stores the log
 }
 
-// LogStatus describes the replicated log.
+// LogStatus describes the replication log.
 type LogStatus struct {
 	Leader, Durability string
 	First, Last        uint64 // sequence numbers of the retained records

@@ -180,7 +180,9 @@ func (r *Replica) checkReplace(ctx context.Context, source peers.Status) (keep s
 	return decideReplace(local, theirs, source)
 }
 
-// decideReplace implements checkReplace for an intact store.
+// decideReplace compares the history of an undamaged local store with that of the source broker. It returns an error if
+// the source's snapshot must not replace the store. Otherwise, the returned string is the reason to keep the old store
+// in quarantine, or "" if the old store can be deleted.
 func decideReplace(local, theirs change.History, source peers.Status) (keep string, err error) {
 	switch relation := cluster.CompareHistories(local, theirs); {
 	case relation == cluster.Prefix:
