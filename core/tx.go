@@ -74,8 +74,8 @@ func (t *Tx) Publish(queue string, m Message) error {
 // modify the messages until then.
 func (t *Tx) PublishTopic(p TopicPublish) error { return t.PublishTopicAs(t.client, p) }
 
-// PublishTopicAs adds a topic publish to the transaction. The ACL and the interceptors see c as the publisher. This lets
-// a frontend publish on behalf of a disconnected client. After an error, the transaction is unchanged.
+// PublishTopicAs adds a topic publish to the transaction. The ACL and the interceptors see c as the publisher. This
+// lets a frontend publish on behalf of a disconnected client. After an error, the transaction is unchanged.
 func (t *Tx) PublishTopicAs(c *Client, p TopicPublish) error {
 	if err := c.authorizePublish(&p); err != nil {
 		return err

@@ -1,7 +1,7 @@
 // Package replica runs the lifecycle of one cluster node.
 //
-// A node discovers its peers by gossip and opens the replication log. A witness does nothing more. A broker also applies
-// the log to its store. It serves clients while it is the primary, and otherwise relays them to the primary.
+// A node discovers its peers by gossip and opens the replication log. A witness does nothing more. A broker also
+// applies the log to its store. It serves clients while it is the primary, and otherwise relays them to the primary.
 //
 // A broker fetches a snapshot from a peer if its store is damaged, or if the log no longer has the records that it
 // needs. The old store is deleted only if the snapshot provably contains its changes, and is quarantined otherwise.
