@@ -1,0 +1,48 @@
+package cluster
+
+import (
+	"encoding/json"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+
+	"github.com/leasemq/broker/cluster/postgres/postgrestest"
+)
+
+// TestPostgresThroughput compares a pair on PostgreSQL with two brokers and a witness. LEASEMQ_BENCH_TIME sets the
+// duration of each measurement. The backends alternate, so that a change in the machine's speed affects both.
+func TestPostgresThroughput(t *testing.T) {
+	duration := os.Getenv("LEASEMQ_BENCH_TIME")
+	if duration == "" {
+		t.Skip("requires LEASEMQ_BENCH_TIME, such as 10s")
+	}
+	bench := filepath.Join(t.TempDir(), "broker-bench")
+	if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", bench, "../../cmd/broker-bench").CombinedOutput(); err != nil {
+		t.Fatalf("build broker-bench: %v\n%s", err, out)
+	}
+	loopback := func(string) placement { return placement{} }
+	embedded, pair := launchCluster(t, loopback), launchCluster(t, loopback, postgresFlag, postgrestest.Start(t).URL())
+	for _, workload := range [][]string{
+		{"sqs", "--batch", "10", "--senders", "64", "--receivers", "64"},
+		{"stomp", "--window", "1000"},
+		{"mqtt", "--qos", "1", "--window", "1000"},
+	} {
+		rates := map[*testCluster]float64{}
+		for _, tc := range []*testCluster{embedded, pair, pair, embedded} {
+			retry(t, "wait for a healthy cluster", tc.health)
+			primary, _ := tc.awaitPrimary("")
+			target := map[string]string{"sqs": "http://" + primary.sqs, "stomp": primary.process.STOMP, "mqtt": primary.process.MQTT}[workload[0]]
+			cmd := exec.CommandContext(t.Context(), bench, append(workload, "--target", target, "--duration", duration, "-o", "json")...)
+			cmd.Stderr = t.Output()
+			out, err := cmd.Output()
+			must(t, err)
+			var result struct {
+				Rate float64 `json:"messages_per_second"`
+			}
+			must(t, json.Unmarshal(out, &result))
+			rates[tc] += result.Rate / 2
+		}
+		t.Logf("%s: embedded %.0f messages/s, PostgreSQL %.0f messages/s (%.0f%%)", workload[0], rates[embedded], rates[pair], 100*rates[pair]/rates[embedded])
+	}
+}
