@@ -2,8 +2,10 @@ package replica
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -67,7 +69,10 @@ func (b *postgresBackend) problem() string {
 	if log == nil {
 		return "connecting to PostgreSQL at " + b.address
 	}
-	return log.Problem()
+	if problem := log.Problem(); problem != "" {
+		return "cannot write to PostgreSQL at " + b.address + ": " + strings.Join(strings.Fields(problem), " ")
+	}
+	return ""
 }
 
 // routes returns the addresses of the brokers' embedded NATS servers.
@@ -87,9 +92,21 @@ type postgresLog struct {
 	offline atomic.Bool // the latest call to State failed
 }
 
+// Tail reports a superseded log as trimmed, so that cluster.Member stops instead of retrying. A broker sees such a log
+// if it was paused or cut off during a reseed.
+func (l *postgresLog) Tail(ctx context.Context, from uint64, visit func(cluster.Entry) error) error {
+	err := l.Log.Tail(ctx, from, visit)
+	if errors.Is(err, postgres.ErrSuperseded) {
+		return fmt.Errorf("%w: %w", cluster.ErrTrimmed, err)
+	}
+	return err
+}
+
 func (l *postgresLog) State(ctx context.Context) (jetstream.State, error) {
 	info, err := l.Info(ctx)
-	l.offline.Store(err != nil)
+	if !errors.Is(ctx.Err(), context.Canceled) {
+		l.offline.Store(err != nil)
+	}
 	return jetstream.State{Leader: backendPostgres, First: info.First, Last: info.Last, Bytes: int64(info.Bytes), MaxBytes: int64(info.MaxBytes)}, err
 }
 
@@ -151,7 +168,7 @@ func (r *Replica) checkLostCommits(ctx context.Context) error {
 		return nil // cluster.Member checks the end of the log again before it promotes this node
 	}
 	for _, s := range append(all, own) {
-		if s.Generation > log.Generation() && s.Applied > 0 && !r.log.superseded(ctx) ||
+		if s.Generation > log.Generation() && s.Applied > 0 ||
 			s.Generation == log.Generation() && s.Epoch >= own.Epoch && s.Applied > info.Last {
 			return fmt.Errorf("the database has lost commits: its log ends at record %d of generation %d, but node %s has applied record %d of generation %d: %w",
 				info.Last, log.Generation(), s.Node, s.Applied, s.Generation, cluster.ErrDiverged)

@@ -216,6 +216,8 @@ func (r *Replica) runBroker(ctx context.Context) error {
 			return err
 		case r.closeIfDamaged() != nil:
 			err = r.restoreSnapshot(ctx)
+		case errors.Is(err, postgres.ErrSuperseded):
+			err = r.openLog(ctx)
 		case errors.Is(err, cluster.ErrTrimmed), errors.Is(err, cluster.ErrGeneration):
 			r.logger.Warn("cannot catch up from the log; fetching a snapshot", "reason", err)
 			err = r.restoreSnapshot(ctx)

@@ -153,6 +153,7 @@ func TestPostgresRecovery(t *testing.T) {
 		"restored-before-reseed":  (*postgresPair).restoreEarlierGeneration,
 		"outdated-broker-serves":  (*postgresPair).serveFromOutdatedBroker,
 		"emptied-with-one-broker": (*postgresPair).emptyDatabaseAndBroker,
+		"paused-during-reseed":    (*postgresPair).reseedWithoutPausedBroker,
 		"unsafe-settings":         (*postgresPair).useUnsafeSettings,
 		"adopted-backup":          (*postgresPair).adoptBackup,
 	} {
@@ -195,9 +196,23 @@ func (p *postgresPair) serveFromOutdatedBroker() {
 	p.a.start()
 	p.a.awaitAdminText("/readyz", "diverged")
 	p.b.stop()
-	_, err := runBroker(p.t, "cluster", "reseed", "--confirm", "a without b", "--admin", "http://"+p.a.admin)
-	must(p.t, err)
+	p.reseedWithoutB()
 	p.b.start()
+}
+
+func (p *postgresPair) reseedWithoutB() {
+	retry(p.t, "reseed without b", func() error {
+		_, err := runBroker(p.t, "cluster", "reseed", "--confirm", "a without b", "--admin", "http://"+p.a.admin)
+		return err
+	})
+}
+
+func (p *postgresPair) reseedWithoutPausedBroker() {
+	p.awaitEqualStores()
+	p.b.freeze()
+	p.db.Exec(dropTables)
+	p.reseedWithoutB()
+	p.b.thaw()
 }
 
 func (p *postgresPair) restoreEarlierGeneration() {
