@@ -325,27 +325,35 @@ func (m *Member) handOverIfDegraded(ctx context.Context) {
 }
 
 // relocateLogLeader keeps the log leader off the primary's node and off nodes that are shutting down; see LeaderMover
-// for the reason. It checks periodically until ctx ends.
+// for the reason. Until ctx ends, it checks periodically and whenever this node becomes the log leader.
 func (m *Member) relocateLogLeader(ctx context.Context, l *Lease) {
 	mover, ok := m.o.Log.(LeaderMover)
 	if !ok {
 		return
 	}
-	look := time.NewTicker(moveLeaderInterval)
-	defer look.Stop()
+	// A move pauses writes, so let the clients that have waited for the promotion go first.
+	next, backoff := m.o.Lease/2, time.Duration(0)
+	var leading <-chan struct{}
 	for {
-		at, err := mover.Leader(ctx)
+		select {
+		case <-time.After(next):
+		case <-leading:
+		case <-m.peerStopping:
+		case <-ctx.Done():
+			return
+		}
+		asking, cancel := context.WithTimeout(ctx, m.o.Lease) // there is no response during an election
+		at, err := mover.Leader(asking)
+		cancel()
 		if at != "" && (at == m.o.Node || m.isStopping(at)) {
 			err = m.moveLeader(ctx, l, mover, at)
 		}
 		if err != nil && ctx.Err() == nil {
 			m.log.Info("cannot move the log leader to another node", "node", at, "error", err)
-		}
-		select {
-		case <-look.C:
-		case <-m.peerStopping:
-		case <-ctx.Done():
-			return
+			backoff = min(2*backoff+m.o.Lease/2, moveLeaderInterval)
+			next, leading = backoff, nil
+		} else {
+			next, leading, backoff = moveLeaderInterval, mover.Leading(), 0
 		}
 	}
 }

@@ -60,6 +60,8 @@ type Log interface {
 type LeaderMover interface {
 	// Leader returns the node that leads the log, or "" if there is no leader or it is an external server.
 	Leader(ctx context.Context) (node string, err error)
+	// Leading returns a channel that receives values repeatedly while this node leads the log. It may return nil.
+	Leading() <-chan struct{}
 	// MoveLeader moves leadership away from a node and waits for the new leader. Concurrent appends may be
 	// rejected.
 	MoveLeader(ctx context.Context, from string) error

@@ -335,6 +335,7 @@ func TestLeadErrorStopsMember(t *testing.T) {
 type movingLog struct {
 	cluster.Log
 	leader   string
+	leading  chan struct{}
 	inFlight atomic.Int32
 	moved    atomic.Int32
 }
@@ -354,6 +355,8 @@ func (l *movingLog) Leader(context.Context) (string, error) {
 	return "other", nil
 }
 
+func (l *movingLog) Leading() <-chan struct{} { return l.leading }
+
 func (l *movingLog) MoveLeader(_ context.Context, from string) error {
 	if from != l.leader {
 		return fmt.Errorf("%s is not the log leader", from)
@@ -370,7 +373,7 @@ func TestLogLeaderMovesOnlyWhileIdle(t *testing.T) {
 	for _, leader := range []string{"n", "m"} {
 		synctest.Test(t, func(t *testing.T) {
 			gate := &clustertest.Gate{}
-			log := &movingLog{leader: leader, Log: clustertest.NewServer(rand.New(rand.NewPCG(1, 1)), testLease).Connect(gate, clustertest.Faults{})}
+			log := &movingLog{leader: leader, leading: make(chan struct{}, 1), Log: clustertest.NewServer(rand.New(rand.NewPCG(1, 1)), testLease).Connect(gate, clustertest.Faults{})}
 			done := errors.New("done")
 			var m *cluster.Member
 			o := cluster.Options{
@@ -384,6 +387,10 @@ func TestLogLeaderMovesOnlyWhileIdle(t *testing.T) {
 						if _, err := submit(l, putRecord("k", "v")); err != nil {
 							return err
 						}
+					}
+					if leader == "n" && log.moved.CompareAndSwap(1, 0) { // an election brings the leader back
+						log.leading <- struct{}{}
+						time.Sleep(testLease / 4)
 					}
 					return done
 				},

@@ -4,6 +4,8 @@ import (
 	"math/rand/v2"
 	"slices"
 	"time"
+
+	"github.com/nats-io/nats-server/v2/server"
 )
 
 // Timing of the elections that this package starts. They shorten two outages:
@@ -12,6 +14,7 @@ import (
 const (
 	electionPollInterval = 100 * time.Millisecond // time between leader checks
 	electGrace           = 100 * time.Millisecond // time for a planned leadership transfer to finish
+	electStagger         = 200 * time.Millisecond // time between the first attempts of the servers that survive a leader
 	electRetry           = time.Second            // time between election attempts, plus up to 50% jitter
 	maxCampaignTime      = 5 * time.Second        // stop starting elections after this long and rely on NATS's timers
 	stallDivisor         = 6                      // the leader counts as stalled after AckTimeout/6 without a response
@@ -50,19 +53,54 @@ func (l *Log) elect(group string) {
 		stalled := now.After(rest) && l.stalled(now)
 		for name, e := range groups {
 			node := l.o.Server.raftNode(name)
+			if node != nil && name == group && node.Leader() {
+				select {
+				case l.leading <- struct{}{}:
+				default:
+				}
+			}
 			if node == nil || now.Before(quiet) {
 				continue
 			}
 			wasLost := e.leaderLost()
-			campaign := e.shouldCampaign(now, groupView{
+			view := groupView{
 				self: node.ID(), leader: node.GroupLeader(), peers: peers, quorum: node.QuorumNeeded(), stalled: stalled && name == group,
-			})
-			if campaign && node.Campaign() == nil {
+			}
+			view.deposed = e.led && view.leader == "" && l.o.Server.groups()[name].Vote == ""
+			campaign := e.shouldCampaign(now, view)
+			if delay, ok := view.campaignDelay(); ok && !wasLost && e.leaderLost() {
+				campaignAfter(node, delay)
+				e.next = now.Add(delay + electRetry)
+				l.o.Logger.Info("log leader lost, starting an election", "group", name, "delay", delay)
+			} else if campaign && node.Campaign() == nil {
 				l.o.Logger.Info("log leader lost, starting an election", "group", name)
 			}
 			if wasLost && !e.leaderLost() && name == group {
 				rest = now.Add(stallCooldown)
 				l.resendNow()
+			}
+		}
+	}
+}
+
+// startupElections speeds up the first election of each Raft group after a server starts. It holds the groups that
+// have not had a leader yet, by name.
+type startupElections map[string]*election
+
+// run starts an election in each group that has heard from no leader, although a peer has been connected for longer
+// than the interval of Raft heartbeats. This is the case after all nodes have restarted.
+func (waiting startupElections) run(s *Server, groups map[string]server.RaftzGroup) {
+	now := time.Now()
+	for name, g := range groups {
+		switch e := waiting[name]; {
+		case g.EverHadLeader || s.nats().NumRoutes() == 0:
+			delete(waiting, name)
+		case e == nil:
+			waiting[name] = &election{since: now, next: now.Add(electRetry)}
+		case now.After(e.next) && now.Sub(e.since) < maxCampaignTime:
+			e.next = now.Add(electRetry + rand.N(electRetry/2))
+			if node := s.raftNode(name); node != nil {
+				_ = node.Campaign() // fails only if the node is already the leader
 			}
 		}
 	}
@@ -99,8 +137,15 @@ func (s *Server) peers() []string {
 	return all
 }
 
+// reaches reports whether the named server is this one or is connected to it. JetStream still lists a server as current
+// for a few seconds after it has crashed.
+func (s *Server) reaches(name string) bool {
+	return name == s.Name() || slices.ContainsFunc(s.systemRoutes(), func(r *server.RouteInfo) bool { return r.RemoteName == name })
+}
+
 // election tracks whether a Raft group has lost its leader.
 type election struct {
+	led   bool      // this server was the leader at the last check
 	known bool      // this server has seen the group have a leader at least once
 	since time.Time // when the leader was lost
 	next  time.Time // earliest time at which this server may start another election
@@ -113,6 +158,21 @@ type groupView struct {
 	peers   []string // connected servers
 	quorum  int
 	stalled bool // the leader is not responding, even if it is connected
+	deposed bool // this server was the leader until a candidate with an outdated log asked for its vote
+}
+
+// campaignDelay returns how soon to start an election after the leader is lost. It returns false if an election or a
+// transfer may be in progress, or if the leader may only be slow. A longer, random delay is then less disruptive.
+func (o groupView) campaignDelay() (delay time.Duration, ok bool) {
+	if o.deposed { // typically by a server that returns from a network partition
+		return 0, true
+	}
+	for _, peer := range o.peers { // the servers take turns, so that they do not split the vote
+		if peer < o.self {
+			delay += electStagger
+		}
+	}
+	return delay, o.leader != "" && !slices.Contains(o.peers, o.leader)
 }
 
 // leaderLost reports whether the group had a leader and now has none.
@@ -123,7 +183,7 @@ func (e *election) leaderLost() bool { return !e.since.IsZero() }
 func (e *election) shouldCampaign(now time.Time, o groupView) (campaign bool) {
 	switch {
 	case o.leader != "" && (o.leader == o.self || !o.stalled && slices.Contains(o.peers, o.leader)):
-		*e = election{known: true}
+		*e = election{known: true, led: o.leader == o.self}
 		return false
 	case !e.known:
 		return false
@@ -131,7 +191,7 @@ func (e *election) shouldCampaign(now time.Time, o groupView) (campaign bool) {
 		*e = election{}
 		return false
 	case !e.leaderLost():
-		e.since, e.next = now, now.Add(electGrace)
+		e.led, e.since, e.next = false, now, now.Add(electGrace)
 	}
 	if now.Before(e.next) {
 		return false

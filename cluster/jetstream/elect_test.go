@@ -42,6 +42,25 @@ func TestShouldCampaign(t *testing.T) {
 	}
 }
 
+func TestElectionStartsAtOnceOnlyIfTheLeaderIsGone(t *testing.T) {
+	both := []string{"b", "c"}
+	for name, c := range map[string]struct {
+		view  groupView
+		delay time.Duration
+		ok    bool
+	}{
+		"first survivor":       {groupView{self: "a", leader: "b", peers: []string{"c"}}, 0, true},
+		"second survivor":      {groupView{self: "c", leader: "b", peers: []string{"a"}}, electStagger, true},
+		"deposed leader":       {groupView{self: "d", peers: both, deposed: true}, 0, true},
+		"election in progress": {groupView{self: "a", peers: both}, 0, false},
+		"slow leader":          {groupView{self: "a", leader: "b", peers: both, stalled: true}, 0, false},
+	} {
+		if delay, ok := c.view.campaignDelay(); delay != c.delay || ok != c.ok {
+			t.Errorf("%s: campaignDelay() = %v, %t, want %v, %t", name, delay, ok, c.delay, c.ok)
+		}
+	}
+}
+
 // The package calls unexported NATS functions through go:linkname. A NATS upgrade could change them without causing a
 // compile error, so this test checks that they still work.
 func TestRaftLinknames(t *testing.T) {
@@ -59,6 +78,15 @@ func TestRaftLinknames(t *testing.T) {
 		}
 		if peers := one.peers(); len(peers) != replicas-1 || slices.Contains(peers, node.ID()) {
 			t.Errorf("server %d (Raft ID %s) has peers %v, want exactly the other servers", i, node.ID(), peers)
+		}
+	}
+	ctx, first := testContext(t), s.running[0].raftNode(group)
+	for term := first.Term(); first.Term() == term; {
+		for _, one := range s.running {
+			campaignAfter(one.raftNode(group), 0)
+		}
+		if err := wait(ctx, electionPollInterval); err != nil {
+			t.Fatal("campaignAfter started no election")
 		}
 	}
 }

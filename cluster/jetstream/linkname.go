@@ -2,7 +2,9 @@ package jetstream
 
 import (
 	"net/url"
-	_ "unsafe" // for go:linkname
+	"reflect"
+	"time"
+	"unsafe"
 
 	"github.com/nats-io/nats-server/v2/server"
 )
@@ -30,6 +32,16 @@ func diffRoutes(old, new []*url.URL) (add, remove []*url.URL)
 
 //go:linkname applyRoutes github.com/nats-io/nats-server/v2/server.(*routesOption).Apply
 func applyRoutes(r *routesOption, s *server.Server)
+
+//go:linkname resetElect github.com/nats-io/nats-server/v2/server.(*raft).resetElectWithLock
+func resetElect(raft unsafe.Pointer, delay time.Duration)
+
+// campaignAfter sets a follower's election timer, as RaftNode.Campaign does with a random delay of up to 800 ms.
+//
+// RaftNode.CampaignImmediately is no alternative. It also counts the votes of empty replicas, which can lose records.
+func campaignAfter(node server.RaftNode, delay time.Duration) {
+	resetElect(reflect.ValueOf(node).UnsafePointer(), delay)
+}
 
 // routesOption has the same memory layout as the NATS type of that name.
 type routesOption struct{ add, remove []*url.URL }

@@ -48,7 +48,7 @@ func Open(ctx context.Context, o Options) (*Log, error) {
 	}
 	l := &Log{
 		o: o, nc: o.Conn, batches: map[uint64]*pendingBatch{}, inbox: o.Conn.NewInbox() + ".",
-		resend: make(chan struct{}, 1), leaderElected: make(chan struct{}, 1), ended: make(chan struct{}),
+		resend: make(chan struct{}, 1), leading: make(chan struct{}), leaderElected: make(chan struct{}, 1), ended: make(chan struct{}),
 		name:    streamName(o.Name, o.Generation),
 		subject: fmt.Sprintf("lease.log.%s.g%d", o.Name, o.Generation),
 		tail:    fmt.Sprintf("lease.rep.%s.g%d", o.Name, o.Generation),
@@ -392,6 +392,9 @@ func (l *Log) Leader(ctx context.Context) (string, error) {
 	return info.Cluster.Leader, nil
 }
 
+// Leading implements cluster.LeaderMover.
+func (l *Log) Leading() <-chan struct{} { return l.leading }
+
 // MoveLeader implements cluster.LeaderMover. Its first choice for the new leader is the server named in Options.Prefer.
 // Next comes any other remote server, and last this node's own server.
 func (l *Log) MoveLeader(ctx context.Context, from string) error {
@@ -401,7 +404,8 @@ func (l *Log) MoveLeader(ctx context.Context, from string) error {
 	}
 	to := ""
 	for _, p := range info.Cluster.Replicas {
-		if p.Current && !p.Offline && (to == "" || to == l.nc.ConnectedServerName() || p.Name == l.o.Prefer) {
+		online := !p.Offline && (l.o.Server == nil || l.o.Server.reaches(p.Name))
+		if p.Current && online && (to == "" || to == l.nc.ConnectedServerName() || p.Name == l.o.Prefer) {
 			to = p.Name
 		}
 	}
@@ -420,7 +424,15 @@ func (l *Log) MoveLeader(ctx context.Context, from string) error {
 	if a.Error != nil {
 		return fmt.Errorf("move leader to %s: %s (%d)", to, a.Error.Description, a.Error.ErrCode)
 	}
-	for !l.leaderMoved(ctx, from) {
+	// A request that is sent during the election gets no response, and waiting for its timeout would prolong the pause.
+	electing := func() bool {
+		if l.o.Server == nil {
+			return false
+		}
+		node := l.o.Server.raftNode(info.Cluster.RaftGroup)
+		return node != nil && (node.Leaderless() || node.GroupLeader() == l.o.Server.peerID(from))
+	}
+	for electing() || !l.leaderMoved(ctx, from) {
 		if err := wait(ctx, movePoll); err != nil {
 			return fmt.Errorf("move leader to %s: %w", to, err)
 		}
@@ -448,7 +460,8 @@ const probeSeq = 1 << 62
 // error proves that the leader received it.
 func (l *Log) leaderReachable(ctx context.Context) bool {
 	got := make(chan error, 1)
-	l.Append(probeSeq, nil, func(_ uint64, err error) { got <- err })
+	probe := &nats.Msg{Subject: l.subject, Header: nats.Header{headerExpectedLast: {strconv.FormatUint(probeSeq, 10)}}}
+	l.publish(probe, func(_ *ack, err error) { got <- err })
 	select {
 	case err := <-got:
 		var wrong *cluster.WrongLastError

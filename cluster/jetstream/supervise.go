@@ -155,6 +155,7 @@ func restoreTerm(dir string, term uint64) error {
 // run supervises the server until ctx is canceled, and then stops it.
 func (v *supervisor) run(ctx context.Context) {
 	logger := loglimit.New(v.s.o.Logger)
+	elections := startupElections{}
 	for wait(ctx, superviseInterval) == nil {
 		// Call trackPeers before reading the Raft positions. If only one peer is connected, the progress file will
 		// state that no other peer has entries newer than the saved positions (see progress.OnlyPeer). In the opposite
@@ -171,6 +172,7 @@ func (v *supervisor) run(ctx context.Context) {
 		}
 		if v.progress.Fence == "" {
 			v.s.problem.Store(copyProblem(groups))
+			elections.run(v.s, groups)
 		}
 		if damage != "" || v.stuck(groups) {
 			v.restart(ctx, damage)
