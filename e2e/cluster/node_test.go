@@ -188,6 +188,8 @@ type placement struct {
 	binary string   // overrides the binary under test
 	dir    string
 	seed   bool // the new cluster starts with the existing store in dir/data
+
+	noWitness bool // node w is a third broker
 }
 
 // startClusterAt starts a test cluster, and calls the given function to choose where each node runs.
@@ -229,7 +231,7 @@ func launchCluster(t *testing.T, where func(name string) placement, args ...stri
 			"--cluster-listen", free[2], "--gossip-listen", join[i], "--join", strings.Join(join, ","),
 			"--admin-listen", m.admin,
 		}, args...)
-		if name == "w" {
+		if name == "w" && !at.noWitness {
 			m.args = append(m.args, "--witness")
 		} else {
 			m.args = append(m.args, "--frontends", "sqs,stomp,mqtt", "--sqs-listen", m.sqs,

@@ -1,0 +1,248 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/leasemq/broker/e2e/harness"
+)
+
+// The tests in this file are benchmarks that need an otherwise idle machine. See docs/failover.md.
+
+const (
+	measureClients = 64
+	measureQueues  = 8
+	measureBatch   = 10
+)
+
+// measureSize returns the value of LEASEMQ_MEASURE, a number of faults or seconds. It skips the test if there is none.
+func measureSize(t *testing.T) int {
+	t.Helper()
+	n, err := strconv.Atoi(os.Getenv("LEASEMQ_MEASURE"))
+	if err != nil || n < 1 {
+		t.Skip("requires LEASEMQ_MEASURE to be a positive number")
+	}
+	return n
+}
+
+// measuredCluster is a cluster without background status polling, which would distort the results.
+type measuredCluster struct {
+	*testCluster
+	clients *clusterLoad
+	queues  []string // URLs; the last one is for the sends that measure a gap
+}
+
+// startMeasured starts the given binary, or the one under test. With LEASEMQ_BROKERS=3, there is no witness.
+func startMeasured(t *testing.T, binary string) *measuredCluster {
+	t.Helper()
+	noWitness := os.Getenv("LEASEMQ_BROKERS") == "3"
+	tc := launchCluster(t, func(string) placement { return placement{binary: binary, noWitness: noWitness} })
+	c := &measuredCluster{testCluster: tc, clients: &clusterLoad{addrs: []string{tc.a.sqs, tc.b.sqs}}}
+	if noWitness {
+		c.clients.addrs = append(c.clients.addrs, tc.w.sqs)
+	}
+	retry(t, "wait for a healthy cluster", tc.health)
+	client := c.clients.newClient(callTimeout, 0)
+	defer client.close()
+	for i := range measureQueues + 1 {
+		var out struct{ QueueUrl string }
+		if o, rejection := client.callWithRetry("CreateQueue", map[string]any{"QueueName": fmt.Sprint("q", i)}, &out); o != outcomeOK {
+			t.Fatalf("create queue: %s", rejection)
+		}
+		c.queues = append(c.queues, out.QueueUrl)
+	}
+	return c
+}
+
+// primary waits until the primary reports no problems, and returns it with its status.
+func (c *measuredCluster) primary() (primary *member, s memberStatus) {
+	c.t.Helper()
+	must(c.t, harness.Eventually(clusterTimeout, func() (_ bool, err error) {
+		for _, primary = range c.members() {
+			if s, err = primary.status(); err == nil && s.Role == "primary" && len(s.Problems) == 0 {
+				return true, nil
+			}
+		}
+		time.Sleep(2 * pollInterval)
+		return false, nil
+	}))
+	return primary, s
+}
+
+// load sends, receives and deletes messages at the given rate per second, or as fast as possible if the rate is 0. The
+// returned function stops the load and returns the achieved rate.
+func (c *measuredCluster) load(rate int) (stop func() int) {
+	ctx, cancel := context.WithCancel(c.t.Context())
+	var running sync.WaitGroup
+	var deleted atomic.Int64
+	var interval time.Duration
+	if rate > 0 {
+		interval = measureClients * measureBatch * time.Second / time.Duration(rate)
+	}
+	began := time.Now()
+	for i := range measureClients {
+		running.Go(func() {
+			client := c.clients.newClient(callTimeout, 0)
+			defer client.close()
+			for ctx.Err() == nil {
+				next := time.Now().Add(interval/2 + rand.N(interval+1))
+				deleted.Add(int64(cycleBatch(client, c.queues[i%measureQueues])))
+				time.Sleep(time.Until(next))
+			}
+		})
+	}
+	return func() int {
+		cancel()
+		running.Wait()
+		return int(float64(deleted.Load()) / time.Since(began).Seconds())
+	}
+}
+
+// cycleBatch sends, receives and deletes one batch. It returns the number of deleted messages.
+func cycleBatch(client *loadClient, queue string) int {
+	var sends [measureBatch]harness.SQSSend
+	for i := range sends {
+		sends[i] = harness.SQSSend{Id: strconv.Itoa(i), MessageBody: strings.Repeat("x", 200)}
+	}
+	client.callOnce("SendMessageBatch", map[string]any{"QueueUrl": queue, "Entries": sends}, nil)
+	var got struct {
+		Messages []struct{ Id, ReceiptHandle string }
+	}
+	client.callOnce("ReceiveMessage", map[string]any{"QueueUrl": queue, "MaxNumberOfMessages": measureBatch}, &got)
+	for i := range got.Messages {
+		got.Messages[i].Id = strconv.Itoa(i)
+	}
+	if o, _ := client.callOnce("DeleteMessageBatch", map[string]any{"QueueUrl": queue, "Entries": got.Messages}, nil); o != outcomeOK {
+		return 0
+	}
+	return len(got.Messages)
+}
+
+// gap injects a fault and returns the time until a send is acknowledged. The client is connected to a random broker
+// other than the victim. A longer pause in the following half second counts instead.
+func (c *measuredCluster) gap(victim *member, fault func(*member)) (longest time.Duration) {
+	c.t.Helper()
+	others := slices.DeleteFunc(slices.Clone(c.clients.addrs), func(a string) bool { return a == victim.sqs })
+	client := (&clusterLoad{addrs: others}).newClient(callTimeout, rand.Uint64())
+	defer client.close()
+	send := func() time.Time {
+		if o, rejection := client.callWithRetry("SendMessage", harness.SQSSend{QueueUrl: c.queues[measureQueues], MessageBody: "x"}, nil); o != outcomeOK {
+			c.t.Fatalf("send: %s", rejection)
+		}
+		return time.Now()
+	}
+	last := send()
+	fault(victim)
+	for first := (time.Time{}); first.IsZero() || time.Since(first) < time.Second/2; time.Sleep(loadPause) {
+		now := send()
+		longest, last, first = max(longest, now.Sub(last)), now, cmp.Or(first, now)
+	}
+	return longest.Round(time.Millisecond)
+}
+
+// TestMeasureGap measures the interruption that each kind of fault causes at half of the maximum throughput.
+func TestMeasureGap(t *testing.T) {
+	faults := measureSize(t)
+	for name, f := range map[string]struct {
+		inject, repair func(*member)
+		logLeader      bool // the victim is the log's leader instead of the primary
+		median, p95    time.Duration
+	}{
+		"kill":    {(*member).kill, (*member).start, false, time.Second / 2, time.Second},
+		"restart": {func(m *member) { m.kill(); m.launch() }, (*member).await, false, time.Second / 2, time.Second},
+		"freeze":  {(*member).freeze, (*member).thaw, false, 2500 * time.Millisecond, 2500 * time.Millisecond},
+		"leader":  {(*member).kill, (*member).start, true, time.Second, 1500 * time.Millisecond},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := startMeasured(t, "")
+			stop := c.load(0)
+			time.Sleep(3 * time.Second)
+			full := stop()
+			stop = c.load(full / 2)
+			var gaps []time.Duration
+			for range faults {
+				victim, s := c.primary()
+				if f.logLeader {
+					victim = c.logLeader()
+				}
+				time.Sleep(time.Second/2 + rand.N(time.Second/2))
+				gap := c.gap(victim, f.inject)
+				gaps = append(gaps, gap)
+				c.logEvent(fmt.Sprintf("gap %v; node %s, epoch %d, log leader %s", gap, victim.name, s.Epoch, s.Log.Leader))
+				f.repair(victim)
+			}
+			slices.Sort(gaps)
+			median, p95 := gaps[faults/2], gaps[faults*95/100]
+			t.Logf("median %v, p95 %v, maximum %v; %d messages/s offered, %d achieved", median, p95, gaps[faults-1], full/2, stop())
+			if median > f.median || p95 > f.p95 {
+				t.Errorf("want a median of at most %v and a p95 of at most %v", f.median, f.p95)
+			}
+		})
+	}
+}
+
+// TestMeasureColdStart kills and restarts all nodes, and measures the time until a send is acknowledged.
+func TestMeasureColdStart(t *testing.T) {
+	restarts := measureSize(t)
+	c := startMeasured(t, "")
+	for range restarts {
+		c.primary()
+		t.Log("gap", c.gap(c.w, func(*member) {
+			for _, step := range []func(*member){(*member).kill, (*member).launch} {
+				for _, m := range c.members() {
+					step(m)
+				}
+			}
+		}))
+	}
+}
+
+// TestMeasureSaturation runs full load and four busy threads per CPU. The primary must not change.
+func TestMeasureSaturation(t *testing.T) {
+	duration := time.Duration(measureSize(t)) * time.Second
+	c := startMeasured(t, "")
+	_, before := c.primary()
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(5 * runtime.NumCPU()))
+	stop := c.load(0)
+	var spinning sync.WaitGroup
+	for range 4 * runtime.NumCPU() {
+		spinning.Go(func() { harness.Spin(duration) })
+	}
+	spinning.Wait()
+	rate := stop()
+	_, after := c.primary()
+	t.Logf("%d failovers in %v at %d messages/s", after.Epoch-before.Epoch, duration, rate)
+	if after.Epoch != before.Epoch {
+		t.Error("want no failover")
+	}
+}
+
+// TestMeasureIdleCPU reports the CPU usage of two idle clusters that run side by side: the binary under test, and the
+// one that oldBroker returns.
+func TestMeasureIdleCPU(t *testing.T) {
+	duration := time.Duration(measureSize(t)) * time.Second
+	old, current := startMeasured(t, oldBroker(t)), startMeasured(t, "")
+	percent := func(c *measuredCluster) (sum float64) {
+		for _, m := range c.members() {
+			used, err := harness.ProcessCPU(m.process.PID())
+			must(t, err)
+			sum += 100 * used.Seconds() / duration.Seconds()
+		}
+		return sum
+	}
+	time.Sleep(5 * time.Second)
+	oldBefore, currentBefore := percent(old), percent(current)
+	time.Sleep(duration)
+	t.Logf("three idle nodes use %.2f%% of one CPU; the old version uses %.2f%%", percent(current)-currentBefore, percent(old)-oldBefore)
+}
