@@ -302,7 +302,7 @@ Show the cluster, then promote the standby:
   %[1]s cluster status --admin %[3]s
   %[1]s cluster handover --admin %[3]s
 
-Kill the primary while a message is queued. The standby takes over in about two seconds
+Kill the primary while a message is queued. The standby takes over in under a second
 and delivers the message:
   %[1]s pub orders kept --admin %[2]s
   kill -9 %[4]d

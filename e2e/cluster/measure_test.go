@@ -47,7 +47,8 @@ type measuredCluster struct {
 func startMeasured(t *testing.T, binary string) *measuredCluster {
 	t.Helper()
 	noWitness := os.Getenv("LEASEMQ_BROKERS") == "3"
-	tc := launchCluster(t, func(string) placement { return placement{binary: binary, noWitness: noWitness} })
+	tc := launchCluster(t, func(string) placement { return placement{binary: binary, noWitness: noWitness} },
+strings.Fields(os.Getenv("LEASEMQ_ARGS"))...)
 	c := &measuredCluster{testCluster: tc, clients: &clusterLoad{addrs: []string{tc.a.sqs, tc.b.sqs}}}
 	if noWitness {
 		c.clients.addrs = append(c.clients.addrs, tc.w.sqs)
