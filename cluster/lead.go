@@ -331,7 +331,7 @@ func (m *Member) relocateLogLeader(ctx context.Context, l *Lease) {
 	if !ok {
 		return
 	}
-	// A move pauses writes, so let the clients that have waited for the promotion go first.
+	// Moving the log leader pauses writes. First give the clients that waited for this promotion time to be served.
 	next, backoff := m.o.Lease/2, time.Duration(0)
 	var leading <-chan struct{}
 	for {

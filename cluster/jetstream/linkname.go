@@ -36,9 +36,10 @@ func applyRoutes(r *routesOption, s *server.Server)
 //go:linkname resetElect github.com/nats-io/nats-server/v2/server.(*raft).resetElectWithLock
 func resetElect(raft unsafe.Pointer, delay time.Duration)
 
-// campaignAfter sets a follower's election timer, as RaftNode.Campaign does with a random delay of up to 800 ms.
+// campaignAfter makes a follower start an election after the given delay, by setting its election timer.
 //
-// RaftNode.CampaignImmediately is no alternative. It also counts the votes of empty replicas, which can lose records.
+// Neither public method is suitable. RaftNode.Campaign chooses a random delay of up to 800 ms.
+// RaftNode.CampaignImmediately counts the votes of empty replicas, which can lose records.
 func campaignAfter(node server.RaftNode, delay time.Duration) {
 	resetElect(reflect.ValueOf(node).UnsafePointer(), delay)
 }

@@ -53,7 +53,7 @@ type Log struct {
 
 	resend        chan struct{} // wakes resendLoop; capacity 1
 	leaderElected chan struct{} // signals that a leader was elected; capacity 1
-	leading       chan struct{} // see Leading; unbuffered
+	leading       chan struct{} // unbuffered channel that the Leading method returns
 	ended         chan struct{} // closed by Close
 	background    sync.WaitGroup
 }

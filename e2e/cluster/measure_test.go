@@ -40,7 +40,7 @@ func measureSize(t *testing.T) int {
 type measuredCluster struct {
 	*testCluster
 	clients *clusterLoad
-	queues  []string // URLs; the last one is for the sends that measure a gap
+	queues  []string // queue URLs, of which the last is used to measure interruptions
 }
 
 // startMeasured starts the given binary, or the one under test. With LEASEMQ_BROKERS=3, there is no witness.
@@ -48,7 +48,7 @@ func startMeasured(t *testing.T, binary string) *measuredCluster {
 	t.Helper()
 	noWitness := os.Getenv("LEASEMQ_BROKERS") == "3"
 	tc := launchCluster(t, func(string) placement { return placement{binary: binary, noWitness: noWitness} },
-strings.Fields(os.Getenv("LEASEMQ_ARGS"))...)
+		strings.Fields(os.Getenv("LEASEMQ_ARGS"))...)
 	c := &measuredCluster{testCluster: tc, clients: &clusterLoad{addrs: []string{tc.a.sqs, tc.b.sqs}}}
 	if noWitness {
 		c.clients.addrs = append(c.clients.addrs, tc.w.sqs)
@@ -130,8 +130,8 @@ func cycleBatch(client *loadClient, queue string) int {
 	return len(got.Messages)
 }
 
-// gap injects a fault and returns the time until a send is acknowledged. The client is connected to a random broker
-// other than the victim. A longer pause in the following half second counts instead.
+// gap injects a fault and returns the time until a send is acknowledged. If sends pause for even longer during the next
+// half second, it returns that pause instead. The client is connected to a random broker other than the victim.
 func (c *measuredCluster) gap(victim *member, fault func(*member)) (longest time.Duration) {
 	c.t.Helper()
 	others := slices.DeleteFunc(slices.Clone(c.clients.addrs), func(a string) bool { return a == victim.sqs })
