@@ -84,29 +84,29 @@ func TestRemovedBrokerDelaysNeitherCommitsNorTrimming(t *testing.T) {
 	withCluster(t, 0, func(t *testing.T, w *testCluster) {
 		var removed atomic.Bool
 		w.sync = cluster.SyncAll
-		w.tune = func(o *cluster.Options) { o.Removed = func(node string) bool { return node == "d" && removed.Load() } }
-		for rank, name := range []string{"a", "d"} {
-			n := &testNode{name: name, gate: &clustertest.Gate{}}
-			n.store = clustertest.NewStore(n.gate, func(change.LogPosition, uint64) {})
-			w.nodes = append(w.nodes, n)
-			w.start(n, rank, nil)
-		}
+		w.tune = func(o *cluster.Options) { o.Removed = func(node string) bool { return node == "n1" && removed.Load() } }
+		w.add(0)
+		w.add(1)
 		l, a := w.nextPrimary()
 		time.Sleep(2 * testLease)
-		if got := a.trimSet(t); got != "a d" {
+		if got := a.trimSet(t); got != "n0 n1" {
 			t.Fatalf("trim set before the removal = %q", got)
 		}
 		w.nodes[1].gate.Pause()
-		defer w.nodes[1].gate.Resume()
 		removed.Store(true)
 		began := time.Now()
 		if _, err := submit(l, putRecord("k", "v")); err != nil || time.Since(began) > testLease/4 {
 			t.Errorf("the commit took %v and returned %v", time.Since(began), err)
 		}
 		time.Sleep(3 * testLease)
-		if got := a.trimSet(t); got != "a" {
+		if got := a.trimSet(t); got != "n0" {
 			t.Errorf("trim set after the removal = %q", got)
 		}
+		w.nodes[1].gate.Resume()
+		if err := <-w.nodes[1].exited; !errors.Is(err, cluster.ErrTrimmed) {
+			t.Errorf("the removed broker stopped with %v, want ErrTrimmed", err)
+		}
+		w.nodes[1].exited <- nil
 	})
 }
 

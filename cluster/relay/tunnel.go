@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"maps"
 	"net"
+	"os"
 	"slices"
 	"sync"
 	"time"
@@ -153,9 +154,14 @@ type tunnelConn struct {
 	silence time.Duration
 }
 
-func (c *tunnelConn) Read(b []byte) (int, error) {
-	_ = c.SetReadDeadline(time.Now().Add(c.silence)) // if this fails, so does the read
-	n, err := c.Conn.Read(b)
+func (c *tunnelConn) Read(b []byte) (n int, err error) {
+	// Wait in two halves. A single deadline would also expire if this process, rather than the peer, was paused.
+	for range 2 {
+		_ = c.SetReadDeadline(time.Now().Add(c.silence / 2)) // if this fails, so does the read
+		if n, err = c.Conn.Read(b); n > 0 || !errors.Is(err, os.ErrDeadlineExceeded) {
+			break
+		}
+	}
 	if err != nil {
 		_ = c.Close() // unblocks a write to a frozen peer
 	}

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasemq/broker/cluster/postgres/postgrestest"
 	"github.com/leasemq/broker/e2e/harness"
 )
 
@@ -179,6 +180,45 @@ func TestMembershipAllowsReseedFromAddedBroker(t *testing.T) {
 	tc.awaitNodes(d)
 	tc.makePrimary(tc.a)
 	backlog.requireNoLoss()
+}
+
+// Whichever log member freezes, an added primary reaches the log again before its lease expires.
+func TestMembershipSurvivesFrozenLogMembers(t *testing.T) {
+	requireSoak(t)
+	const lease = 6 * time.Second
+	tc := startCluster(t, "--cluster-lease", lease.String())
+	d := tc.newBroker("d")
+	d.start()
+	for _, m := range tc.members() {
+		tc.awaitNodes(d)
+		tc.makePrimary(d)
+		time.Sleep(2 * lease) // early log elections are suspended for a while after the previous one
+		before, err := d.status()
+		must(t, err)
+		m.freeze()
+		time.Sleep(lease)
+		if after, err := d.status(); err != nil || after.Role != "primary" || after.Epoch != before.Epoch {
+			t.Errorf("freezing %s changed the status from %+v to %+v, error %v", m.name, before, after, err)
+		}
+		m.thaw()
+	}
+}
+
+func TestMembershipOnPostgres(t *testing.T) {
+	requireSoak(t)
+	tc := startCluster(t, postgresFlag, postgrestest.Start(t).URL())
+	d := tc.newBroker("d")
+	d.start()
+	tc.makePrimary(d)
+	tc.a.kill()
+	tc.b.remove(tc.a)
+	tc.a.launch()
+	tc.a.awaitExit()
+	tc.a.requireRefusal(replaceRemedy)
+	d.remove(tc.b)
+	if out, err := runBroker(t, "cluster", "remove", "d", "--admin", d.admin); err == nil {
+		t.Errorf("the last broker was removed: %s", out)
+	}
 }
 
 func TestMembershipWaitsForUpgrade(t *testing.T) {
