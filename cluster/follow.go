@@ -91,7 +91,7 @@ func (m *Member) tail(ctx context.Context) error {
 		if tailing.Err() != nil {
 			return nil
 		}
-		m.log.Warn("cannot follow the replication log, retrying", "error", err)
+		m.retryLog.Warn("cannot follow the replication log, retrying", "error", err)
 		m.pause(tailing, m.o.Lease/retryDivisor)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/leasemq/broker/cluster/loglimit"
 	"github.com/leasemq/broker/core/change"
 )
 
@@ -110,9 +111,10 @@ type Options struct {
 // Member is one broker in the cluster: either a standby that applies the log or the primary that writes it.
 // Run must be called only once. The other methods are safe for concurrent use.
 type Member struct {
-	o     Options
-	log   *slog.Logger
-	clock func() time.Duration
+	o        Options
+	log      *slog.Logger
+	retryLog *slog.Logger // rate-limits the warnings that repeat while the replication log is unavailable
+	clock    func() time.Duration
 
 	// Only the goroutine that calls Run may use the following fields.
 	chain         *Chain
@@ -176,6 +178,7 @@ func New(o Options) (*Member, error) {
 	if m.log == nil {
 		m.log = slog.Default()
 	}
+	m.retryLog = loglimit.New(m.log)
 	if m.clock == nil {
 		m.clock = newBootClock()
 	}

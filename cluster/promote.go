@@ -15,7 +15,7 @@ func (m *Member) promote(ctx context.Context) (*Lease, error) {
 	if err := m.checkEnd(trying); fatal(err) != nil {
 		return nil, fatal(err)
 	} else if err != nil {
-		m.log.Warn("promotion failed: cannot determine the end of the log", "error", err)
+		m.retryLog.Warn("promotion failed: cannot determine the end of the log", "error", err)
 		m.failover.retry()
 		return nil, nil
 	}
@@ -27,7 +27,7 @@ func (m *Member) promote(ctx context.Context) (*Lease, error) {
 		at := m.chain.At().Seq
 		switch {
 		case err != nil:
-			m.log.Warn("promotion failed: cannot append to the log", "error", err)
+			m.retryLog.Warn("promotion failed: cannot append to the log", "error", err)
 		case last < at:
 			return nil, fmt.Errorf("the log ends at record %d, but this node has applied %d: %w", last, at, ErrDiverged)
 		case last > at:
@@ -43,7 +43,7 @@ func (m *Member) promote(ctx context.Context) (*Lease, error) {
 				m.failover.restart()
 				return nil, nil
 			}
-			m.log.Warn("promotion failed: cannot read the log", "error", err)
+			m.retryLog.Warn("promotion failed: cannot read the log", "error", err)
 		}
 		m.failover.retry()
 		return nil, nil
