@@ -45,7 +45,13 @@ func (m *membership) joinObstacle() string {
 	alive, outdated := m.alive(), m.outdated()
 	slices.Sort(alive)
 	missing := slices.ContainsFunc(names, func(name string) bool { return !slices.Contains(alive, name) })
+	self := m.gossip.Self()
+	predecessor := func(p gossip.Member) bool {
+		return p.State == gossip.Alive && p.ID != self.ID && p.Address == self.Address && p.Node.Name == self.Node.Name
+	}
 	switch added := !slices.Contains(names, m.opts.Node); {
+	case slices.ContainsFunc(m.gossip.Members(), predecessor):
+		return "waiting for the other nodes to notice that the previous node with this name and address has stopped"
 	case added && outdated != nil && (names != nil || len(alive) > logMemberCount):
 		return "waiting for an upgrade of " + strings.Join(outdated, ", ") + ": a broker can be added only once all nodes run a version that supports it"
 	case names == nil && len(alive) >= logMemberCount:

@@ -146,6 +146,10 @@ func TestMembershipOutlastsRestartWithoutAddingVoters(t *testing.T) {
 	tc.w.kill()
 	d := tc.newBroker("d")
 	d.start()
+	d.awaitAdminText("/readyz", "200 OK")
+	d.kill() // the empty replacement starts while gossip still lists this process as alive
+	must(t, os.RemoveAll(d.dataDir()))
+	d.start()
 	d.awaitAdminText("/api/v1/cluster", `"troubles":["w cannot be reached"]`, `"failures_tolerated":0`)
 	tc.makePrimary(d)
 	d.kill()
