@@ -107,6 +107,9 @@ func (m *Member) claim(ctx context.Context) (l *Lease, last uint64, err error) {
 		}
 	}
 	clean := vacated != nil && vacated.Vacant && vacated.Clean
+	if !clean {
+		m.excludeFailedPrimary()
+	}
 	m.log.Info("this node is the primary", "epoch", at.Epoch+1, "from", first)
 	l, err = newLease(m, sent, clean)
 	return l, 0, stop(err)

@@ -22,6 +22,7 @@ type Report struct {
 	Pinned   *uint64
 	Stopping bool // the node is shutting down
 	Degraded bool // see Options.Degraded
+	Primary  bool // the node holds a lease
 }
 
 // peerReport is the latest report from another node. Times are on the member's clock.
@@ -82,6 +83,17 @@ func (m *Member) HandleReport(r Report) {
 	}
 }
 
+// excludeFailedPrimary marks the previous primary as out of sync. After an early failover its last report is still
+// recent, so SyncAll would otherwise wait for it.
+func (m *Member) excludeFailedPrimary() {
+	m.reportsMu.Lock()
+	defer m.reportsMu.Unlock()
+	for name, h := range m.reports {
+		h.inSync = h.inSync && !h.Primary
+		m.reports[name] = h
+	}
+}
+
 // isStopping reports whether the given node recently announced that it is shutting down.
 func (m *Member) isStopping(node string) bool {
 	m.reportsMu.Lock()
@@ -126,7 +138,7 @@ func (m *Member) report(stopping bool) {
 	if m.o.Pinned != nil {
 		r.Pinned = m.o.Pinned()
 	}
-	r.Degraded = m.degraded()
+	r.Degraded, r.Primary = m.degraded(), m.lease.Load() != nil
 	m.o.Broadcast(r)
 }
 

@@ -198,6 +198,9 @@ func TestSyncAllWaitsForStandbys(t *testing.T) {
 		}
 		// After a failover, commits on the new primary do not wait for the failed primary.
 		n.gate.Pause()
+		for _, other := range w.nodes {
+			other.member.SuspectPrimary(l.Epoch())
+		}
 		l, n = w.nextPrimary()
 		if d := took(); d > testLease/4 {
 			t.Errorf("commit took %v after failover to %s, want at most %v", d, n.name, testLease/4)

@@ -21,6 +21,7 @@ type report struct {
 	Pinned     *uint64 `json:"held,omitempty"`
 	Stopping   bool    `json:"ends,omitempty"`
 	Degraded   bool    `json:"hindered,omitempty"`
+	Primary    bool    `json:"primary,omitempty"`
 }
 
 func decodeReport(b []byte) (cluster.Report, error) {
