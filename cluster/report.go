@@ -17,8 +17,8 @@ type Report struct {
 	Epoch      uint32 // epoch that the node's store has reached
 	Applied    uint64 // highest log sequence number applied or skipped
 	Durable    uint64 // highest log sequence number that the node's store has synced to disk
-	// Pinned is the log position of the oldest snapshot that the node is sending or recently sent to a peer, or nil.
-	// The primary keeps the records after it, because the peer needs them to catch up from the snapshot.
+	// Pinned tells the primary to keep the log records after this position, because a peer needs them to catch up from
+	// a snapshot. It is the position of the oldest snapshot that the node is sending or recently sent, or nil.
 	Pinned   *uint64
 	Stopping bool // the node is shutting down
 	Degraded bool // see Options.Degraded
@@ -28,11 +28,12 @@ type Report struct {
 // peerReport is the latest report from another node. Times are on the member's clock.
 type peerReport struct {
 	Report
-	// at is when the report arrived. For a node that is stopping, it is when the node's first shutdown report arrived.
+	// The at field is the report's arrival time. For a node that is stopping, the field keeps the arrival time of the
+	// first shutdown report.
 	at   time.Duration
 	last time.Duration // arrival time of the latest report
-	// target is the last record that was committed when this report arrived. If the peer's next report shows that it
-	// has applied that record, the peer counts as in sync.
+	// The target field holds the log's last committed sequence number at the time this report arrived. The peer counts
+	// as in sync if it has applied that record by its next report.
 	target uint64
 	inSync bool // SyncAll waits for this node
 }
@@ -83,8 +84,8 @@ func (m *Member) HandleReport(r Report) {
 	}
 }
 
-// excludeFailedPrimary marks the previous primary as out of sync. After an early failover its last report is still
-// recent, so SyncAll would otherwise wait for it.
+// excludeFailedPrimary marks the previous primary as out of sync, so that SyncAll does not wait for that node. After a
+// quick failover, the failed node would otherwise look healthy, because its last report is still recent.
 func (m *Member) excludeFailedPrimary() {
 	m.reportsMu.Lock()
 	defer m.reportsMu.Unlock()
@@ -112,8 +113,8 @@ func (m *Member) peerReports() map[string]peerReport {
 
 func (m *Member) removed(node string) bool { return m.o.Removed != nil && m.o.Removed(node) }
 
-// furthestPeer returns the node that has reported the highest applied position, and that position. The name is empty if
-// no peer is ahead of this one.
+// furthestPeer returns the name and applied log position of the most advanced peer. The name is empty if no peer is
+// ahead of the local node.
 func (m *Member) furthestPeer() (node string, seq uint64) {
 	at := m.chain.At()
 	seq = at.Seq

@@ -64,7 +64,8 @@ func (k *checker) postgres(s Cluster) {
 	case scheme != "postgres" && scheme != "postgresql":
 		k.fail("cluster.postgres", "not a URL such as postgres://USER@HOST:5432/DATABASE")
 	case at >= 0 && strings.ContainsAny(rest[:at], "/?#@"):
-		// Part of the password would be taken for the host or the database name, which appear in error messages.
+		// Reject the URL to avoid leaking the password. The URL parser would mistake part of the password for the host
+		// or database name, and those names appear in error messages.
 		k.fail("cluster.postgres", "percent-encode special characters in the user name, password and parameters, such as %%2F for / and %%40 for @")
 	}
 	if s.NATS != "" {

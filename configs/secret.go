@@ -94,8 +94,8 @@ func readSecret(path string) (string, error) {
 	return strings.TrimRight(string(data), "\r\n"), err
 }
 
-// warnIfWorldReadable warns about a secret file that every user can access. This is not an error because
-// container platforms mount secrets that way.
+// warnIfWorldReadable warns about a secret file that every user can access. The file is still accepted, because
+// container platforms mount secrets with such permissions.
 func (b *builder) warnIfWorldReadable(path string) {
 	info, err := os.Stat(path)
 	if err != nil {

@@ -239,8 +239,7 @@ func (f Field) Readable(text string) string {
 
 // walker traverses configuration values. It visits each value first, and then the values nested in it.
 type walker struct {
-	// visit is called for each value v. It also receives the value's full dotted key and, as owner, the struct that
-	// contains the value.
+	// visit is called for each value v. The key is v's full dotted key, and owner is the struct that contains v.
 	visit  func(f Field, key string, v, owner reflect.Value)
 	writes bool // must be true if visit modifies values, so that changes to map elements are stored
 }

@@ -44,19 +44,19 @@ type ReceiveOptions struct {
 	MaxBytes   int64         // limit on total size, or 0 for none; the first message is returned even if it is larger
 	Visibility time.Duration // visibility timeout; negative uses the queue's default
 	Wait       time.Duration // how long to wait for the first message; negative uses the queue's ReceiveWait
-	// Alive, if set, reports whether the client is still connected. A receive that had to wait calls it before leasing
-	// any message. If it returns false, the receive fails with context.Canceled and the next waiter gets the message.
+	// Alive, if set, reports whether the client is still connected. After waiting, a receive calls Alive before leasing
+	// any message. If the client is gone, the receive fails with context.Canceled and the next waiter gets the message.
 	Alive func() bool
-	// Watch, if set, makes the receive return at once instead of blocking, so Wait is ignored. If no message was ready,
-	// the Watch fires later, when a message may have become available. Do not reuse the Watch before it fires.
+	// Watch, if set, makes the receive return at once, ignoring Wait. If no message was ready, the Watch fires later,
+	// when a message may have become available. Do not reuse the Watch before it fires.
 	Watch *Watch
 	// MoreCredit means that a consumer with a Watch can accept more than Max messages, so the queue should still count
 	// the consumer as ready after delivering Max. This matters for messages with TTLImmediate, which are delivered only
 	// if a consumer is ready when they arrive.
 	MoreCredit bool
-	// Grant, if set, lets the caller end the receive when it has no room for another message. Grant is called before
-	// each message is taken, with engine locks held. Its argument is the message's size, or 0 if the size is unknown.
-	// Returning false refuses the message.
+	// Grant, if set, lets a caller that runs out of room end the receive early. Grant is called before each message is
+	// taken, with engine locks held. Its argument is the message's size, or 0 if the size is unknown. Returning false
+	// refuses the message.
 	//
 	// If Grant refuses the very first message, a receive with an Owner fails with context.Canceled. A receive without
 	// an Owner gets that message anyway.
@@ -66,10 +66,11 @@ type ReceiveOptions struct {
 	AttemptID string
 	// Owner, if set, ties the leases to a session, so they have no visibility timeout.
 	Owner *Owner
-	// Selector, if set, restricts the receive to matching messages. A FIFO group is skipped until its first message is
-	// one that matches.
+	// Selector, if set, restricts the receive to matching messages. A FIFO group is skipped while its first message
+	// does not match.
 	//
-	// A queue supports 1,024 different selectors at a time. A receive that needs one more fails with ErrOverLimit.
+	// A queue supports 1,024 different selectors at a time. A receive that would exceed this limit fails with
+	// ErrOverLimit.
 	Selector *selector.Selector
 	// Consumer, if set, makes a standard queue keep delivering each message group to the same consumer.
 	Consumer *Consumer
@@ -114,6 +115,6 @@ type Peeked struct {
 	// Receipt lets the caller delete the message without receiving it. On a FIFO queue, this works only while the
 	// message is in flight. Receipt is zero for memory queues.
 	Receipt Receipt
-	// Expired is set if the message has expired but has not been removed yet. Do not show it to consumers.
+	// Expired is set if the message has expired but has not been removed yet. Hide such messages from consumers.
 	Expired bool
 }

@@ -111,7 +111,7 @@ func recordValue(v []byte) ([]byte, error) {
 	return v[1:], nil
 }
 
-// readBarrier waits until all accepted operations are durable and so visible in storage.
+// readBarrier waits until all accepted operations are durable, so that a later read from storage sees their effects.
 func (e *Engine) readBarrier(ctx context.Context) error {
 	if err := e.life.checkServing(); err != nil {
 		return err

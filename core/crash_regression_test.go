@@ -89,9 +89,9 @@ func TestRedeliveredFlagSurvivesCleanRestart(t *testing.T) {
 	})
 }
 
-// Each queue stores a watermark: a sequence number above that of every message it has delivered to a session. After a
-// crash, messages below the watermark are flagged as redelivered. The watermark must therefore be durable before a
-// delivery.
+// Each queue stores a watermark: a sequence number above that of every message delivered to a session. After a crash,
+// messages below the watermark are flagged as redelivered. A delivery must wait until the watermark is durable, or the
+// message could return after a crash without the flag.
 //
 // Here, one receive has raised the watermark, but that write has not committed yet. A second receive relies on the same
 // new watermark, so it must also wait for the commit.
@@ -223,8 +223,8 @@ func TestMessageDueDuringPageReadIsDelivered(t *testing.T) {
 	})
 }
 
-// A delayed message becomes due while a receive with a selector is reading a page from storage. The receive must scan
-// again, because no later event would wake it.
+// A delayed message becomes due while a Receive call with a selector is reading a page from storage. The call must
+// search the queue again. If it waited instead, no later event would wake it.
 func TestSelectorFindsMessageDueDuringPageRead(t *testing.T) {
 	slow := &node{tune: func(o *core.Options) { o.Store = slowPages{o.Store, 50 * time.Millisecond} }}
 	onNode(t, slow, func(t *testing.T, n *node) {

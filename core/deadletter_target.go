@@ -43,8 +43,8 @@ func (r *Redelivery) onDemand() bool {
 // deadLetterTarget finds or creates the dead-letter queue of one queue. Call its methods without a queue lock.
 type deadLetterTarget struct{ source *queue }
 
-// expected reports whether the source queue has a dead-letter queue to move messages to, counting one that would be
-// created on demand. Unlike resolve, it does not create that queue.
+// expected reports whether the source's dead-letter queue exists or would be created on demand. Unlike resolve, it
+// never creates the queue.
 func (t deadLetterTarget) expected() bool {
 	return t.source.config().Redelivery.onDemand() || t.resolve() != nil
 }
@@ -60,7 +60,9 @@ func (t deadLetterTarget) resolveFor(s *Settlement) *queue {
 	}
 	if policy := &q.config().Redelivery; s.Action == SettleReject && policy.onDemand() {
 		r, err := q.receiptOf(s)
-		if err != nil || !policy.exhausted(r.Receives) { // the receive count is an upper bound on the failure count
+		// Avoid creating the dead-letter queue before it is needed. A message fails at most once per receive, so it
+		// cannot have reached the failure limit while its receive count is below that limit.
+		if err != nil || !policy.exhausted(r.Receives) {
 			return nil
 		}
 	}
@@ -115,10 +117,10 @@ func (t deadLetterTarget) check(name string, kind QueueKind) error {
 	return nil
 }
 
-// create creates the dead-letter queue. It does not wait for the commit: commits are ordered, so the queue is durable
-// no later than the first message sent to it.
+// create creates the dead-letter queue without waiting for the commit. This is safe because commits are ordered: no
+// message in the queue can become durable before the queue itself.
 //
-// If the dead-letter queue serves only one source queue, it counts toward the quota of the user who created the source.
+// A dedicated dead-letter queue serves only one source queue, and counts toward the quota of the source's creator.
 // Otherwise a user could bypass the quota by creating and deleting source queues, each of which leaves a dead-letter
 // queue behind.
 func (t deadLetterTarget) create(name string, dedicated bool) (*queue, error) {

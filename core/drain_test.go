@@ -8,8 +8,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// While the engine drains for shutdown, all sessions are about to end. A message that one session releases must
-// therefore not be delivered to another.
+// While the engine drains for shutdown, a message that one session releases must not be delivered to another session.
+// That session is about to end too, and would only have to release the message again.
 func TestDrainStopsSessionDeliveries(t *testing.T) {
 	n := &node{t: t, fs: vfs.NewCrashableMem()}
 	n.open()

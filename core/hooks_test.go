@@ -273,8 +273,9 @@ func TestObserverFailuresAreIsolated(t *testing.T) {
 			synctest.Wait()
 		}
 		requireOK(t, n.engine.Close())
-		// There are 17005 events: 17000 published messages and five created queues. One observer panics on each. The
-		// other blocks on the first event and buffers the next 16384, so it misses the rest.
+		// There are 17005 events: 17000 published messages and five created queues. One observer panics on every event.
+		// The other observer blocks on the first event. The next 16384 events fill its buffer, and the rest are
+		// dropped.
 		if got, want := n.engine.HookStats(), (core.HookStats{ObserverPanics: 17005, DroppedEvents: 17005 - 1 - 16384}); got != want {
 			t.Errorf("stats = %+v, want %+v", got, want)
 		}

@@ -115,8 +115,9 @@ func (lc *lifecycle) checkServing() error {
 	return ErrStopped
 }
 
-// ConfirmPrimary returns nil if the results of earlier calls may leave the process, because no other node had become
-// the primary when they were decided. Otherwise the error wraps ErrNotPrimary, and the results may be stale.
+// ConfirmPrimary keeps a deposed primary from sending stale results to clients. It returns nil if no other node had
+// become the primary when the results of earlier calls were produced. Otherwise it returns an error that wraps
+// ErrNotPrimary, and those results must not be sent.
 //
 // It usually returns at once, but may wait for a round trip to the cluster's log. Do not call it from a callback of the
 // engine, or while holding a lock that such a callback needs.
@@ -127,7 +128,7 @@ func (c *Client) ConfirmPrimary() error {
 	return nil
 }
 
-// logError logs a failure of background work, unless shutdown caused it.
+// logError logs a failure of background work. Failures caused by shutdown are ignored.
 func (lc *lifecycle) logError(what string, err error, args ...any) {
 	if !errors.Is(err, ErrStopped) {
 		lc.log.Error(what, append(args, "error", err)...)

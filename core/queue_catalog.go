@@ -14,8 +14,8 @@ import (
 
 // catalog holds the queues that are loaded in memory, by name. A lookup tries the catalog first and then storage.
 //
-// While a queue's creation or deletion is being committed, storage may give the wrong answer. The queue therefore stays
-// in the catalog until that commit is durable.
+// A queue that is being created or deleted stays in the catalog until the commit is durable. Until then, storage may be
+// wrong about whether the queue exists.
 type catalog struct {
 	mu       sync.RWMutex
 	byName   map[string]*queue
@@ -64,8 +64,7 @@ func (c *catalog) remove(q *queue) {
 	}
 }
 
-// resetLimit sets the number of loaded queues that triggers the next eviction of idle queues. It allows the catalog to
-// grow by an eighth.
+// resetLimit postpones the next eviction of idle queues until the catalog has grown by an eighth.
 func (c *catalog) resetLimit() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -86,7 +85,8 @@ func (e *Engine) queue(name string) (*queue, error) {
 	return e.loadQueue(name)
 }
 
-// loadQueue reads a queue into the catalog if it is absent. The caller holds e.loadMu.
+// loadQueue returns the named queue, first reading it from storage into the catalog if needed. The caller holds
+// e.loadMu.
 func (e *Engine) loadQueue(name string) (*queue, error) {
 	q := e.queues.get(name)
 	if q != nil {
@@ -142,8 +142,8 @@ func (c *Client) Declare(ctx context.Context, name string, cfg QueueConfig) (Que
 	return c.DeclareBound(ctx, name, cfg)
 }
 
-// DeclareBound creates a queue if it does not exist, as Declare does. If it creates the queue, it creates the given
-// bindings in the same commit. Their Queue fields are ignored.
+// DeclareBound is like Declare, but a new queue gets the given bindings in the same commit. The bindings' Queue fields
+// are ignored.
 func (c *Client) DeclareBound(ctx context.Context, name string, cfg QueueConfig, bindings ...Binding) (Queue, bool, error) {
 	e := c.engine
 	if !validQueueName(name) {
@@ -343,7 +343,7 @@ func (q *queue) configureLocked(cfg QueueConfig) (Queue, *commit, error) {
 func (q *queue) applyRecordLocked(rec *queueRecord) {
 	rec = q.engine.resolver.resolve(rec)
 	if rec.Config.Delay != q.rec.Config.Delay {
-		q.ages = ageTracker{} // the counts were for the old delay
+		q.ages = ageTracker{} // discard the message counts, which depend on the delay
 	}
 	q.setRecordLocked(rec)
 	q.use.reschedule(q)
@@ -418,8 +418,8 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 func (c *Client) deleteIf(name string, condition func(*queue) bool) (*commit, error) {
 	var done *commit
 	e := c.engine
-	// The queue's bindings are deleted with it, so wait until they are loaded. If loading failed, bindings are disabled
-	// anyway, and the deletion can go ahead.
+	// Wait until the bindings are loaded, because the queue's bindings must be deleted too. A failed load does not
+	// prevent the deletion, because all bindings are then disabled anyway.
 	<-e.bindings.ready
 	e.queueUsage.changing.RLock()
 	defer e.queueUsage.changing.RUnlock()

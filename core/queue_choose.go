@@ -41,8 +41,8 @@ func (dp *dispatcher) next(now int64, to *Consumer, left fairShare) (candidate, 
 // nextInOrder returns the next message to deliver. Requeued messages come first, then messages whose delay has ended,
 // then new messages.
 //
-// On a standard queue with groups, the delayed lane instead takes turns with the other lanes, so that it cannot starve
-// a group.
+// On a standard queue with groups, that order would let delayed messages starve a group. There, the delayed lane takes
+// turns with the other lanes instead.
 func (dp *dispatcher) nextInOrder(now int64, to *Consumer, left fairShare) (candidate, findResult) {
 	if dp.lanes.multiLane() {
 		if to != nil && left.rest <= 0 {
@@ -68,8 +68,8 @@ func (dp *dispatcher) nextInOrder(now int64, to *Consumer, left fairShare) (cand
 	return tail, f
 }
 
-// nextBehind is called when lane l starts with a poison message, which is one that keeps being redelivered. It returns
-// another message to deliver instead. A nil l means the delayed lane.
+// nextBehind returns another message to deliver when lane l starts with a poison message (a message that keeps being
+// redelivered). A nil l means the delayed lane.
 func (dp *dispatcher) nextBehind(l *lane, now int64, to *Consumer, left fairShare) (candidate, findResult) {
 	if l != nil && dp.lanes.multiLane() {
 		return dp.lanes.nextInWindow(l)

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// The delays of many message groups can end at once, in any order. The queue must process them quickly, because it
-// holds its lock while doing so. Commits need that lock too, so one slow queue would stall all the others.
+// The delays of many message groups can end at once, in any order. The queue holds its lock while it wakes these
+// groups, and must finish quickly. Otherwise, commits would block on the lock and stall all other queues.
 func TestManyGroupsWakeAtOnce(t *testing.T) {
 	const groups = 300_000
 	dp := newTestDispatcher(KindFIFO)

@@ -14,8 +14,7 @@ const TTLImmediate = time.Nanosecond
 // RetentionImmediate is the QueueConfig.Retention that treats every message as if it had TTLImmediate.
 const RetentionImmediate = time.Millisecond
 
-// maxImmediateWait is how long a message with TTLImmediate is kept if a consumer was ready for it but is slow to take
-// it.
+// maxImmediateWait is how long a TTLImmediate message waits for a consumer that is ready but slow.
 const maxImmediateWait = 5 * time.Second
 
 // expired reports whether a message has expired while waiting for its first delivery.
@@ -31,7 +30,7 @@ func (ls *laneSet) expired(e *entry, now int64) bool {
 	return !immediate || e.seq <= ls.unattended || now >= sent+maxImmediateWait.Milliseconds()
 }
 
-// expireUnattended makes the messages with TTLImmediate expire if no consumer is ready. Call it before taking messages.
+// expireUnattended expires TTLImmediate messages if no consumer is ready. Call it before taking messages.
 func (dp *dispatcher) expireUnattended() {
 	if !dp.attended() {
 		dp.lanes.unattended = dp.lanes.durableTail

@@ -28,8 +28,8 @@ type laneSet struct {
 	lastWasDelayed bool                 // the last message taken came from the delayed lane
 	closed         bool                 // the queue was deleted or evicted
 
-	// unattended is the newest message that was in the queue at a moment when no consumer was ready. Messages up to
-	// this one that require immediate delivery (TTLImmediate) have expired.
+	// The unattended field decides which TTLImmediate messages have expired: all those with this Seq or a lower one.
+	// Whenever no consumer is found to be ready, the field advances to the queue's newest durable message.
 	unattended Seq
 }
 
@@ -96,8 +96,8 @@ type candidate struct {
 	cl    *cursorLane // set if a selector found the message
 }
 
-// poisonThreshold is the receive count above which a message is suspected of being unprocessable ("poison"). Later
-// messages may then be delivered ahead of it, so that it does not hold them up.
+// poisonThreshold is the receive count above which a message is suspected of being unprocessable ("poison"). To keep
+// the queue moving, later messages may overtake a poison message.
 const poisonThreshold = 3
 
 // all returns the tail lane followed by the other lanes in no particular order.
@@ -146,8 +146,8 @@ func (ls *laneSet) ready(l *lane) bool {
 	return !ls.fifo() || len(l.inFlight) == 0 || s < l.inFlight[0]
 }
 
-// head returns the sequence number of the lane's next message. If that message is not in memory, it returns the number
-// at which the next storage read starts. The second result is false if the lane has nothing to deliver.
+// head returns the sequence number of the lane's next message. If the message is not in memory, the result is the
+// number at which the next storage read starts. The boolean is false if the lane has nothing to deliver.
 func (ls *laneSet) head(l *lane) (Seq, bool) {
 	if le := ls.leases.firstReturned(l); le != nil {
 		return le.seq, true

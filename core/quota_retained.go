@@ -25,18 +25,17 @@ const (
 // retainedOverhead is added to the size of each retained message, so that the quota also limits the number of topics.
 const retainedOverhead = 128
 
-// retainedUsage counts retained messages toward the quotas of their publishers. It tracks only users who have a quota,
-// which keeps its own memory use bounded. When the quotas change, it recounts the stored messages.
+// retainedUsage counts retained messages toward the quotas of their publishers. Only users with a quota are tracked, so
+// the quotas also bound the number of tracked messages. When the quotas change, the stored messages are counted again.
 type retainedUsage struct {
 	ledger *quota.Ledger
 	seed   maphash.Seed
-	// This lock keeps the retained messages from changing while they are counted. Code that stores or deletes a
-	// retained message holds it in shared mode (RLock), and the count holds it exclusively. It must be taken before any
-	// other engine lock.
+	// This lock keeps the retained messages from changing while they are counted. Counting takes the write lock,
+	// whereas storing or deleting a retained message takes the read lock. Acquire it before any other engine lock.
 	changing sync.RWMutex
 	policy   atomic.Pointer[quota.Policy] // the limits at the time of the last count
-	// The topics map is keyed by a hash of the topic. A caller that holds only the read lock above must also hold the
-	// sequencer lock to use the map.
+	// The topics map is keyed by a hash of the topic. To use the map, either write-lock u.changing, or read-lock it and
+	// hold the sequencer lock.
 	topics map[uint64]retainedCharge
 }
 
@@ -143,8 +142,8 @@ func (u *retainedUsage) take(c *Client, publishes []*fanout) error {
 	return nil
 }
 
-// putRetainedBy stores the name of the user who published a retained message. To save a write on brokers without
-// authentication, it stores nothing for an anonymous client unless a quota on retained bytes applies.
+// putRetainedBy stores the name of the user who published a retained message. For an anonymous client, the record is
+// stored only if a quota on retained bytes applies. This saves a write on brokers without authentication.
 func (batch *commitBatch) putRetainedBy(c *Client, topic string, id MessageID) {
 	if p := &c.principal; p.Name != "" && !p.Broker || c.Account().Limited(quota.RetainedBytes) {
 		value := slices.Concat([]byte{retainedByVersion}, id[:], []byte(p.Name))

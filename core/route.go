@@ -16,7 +16,7 @@ import (
 const (
 	MaxCopyTo            = 16   // entries in Routes.CopyTo
 	MaxPublishTopicBytes = 1024 // length of Routes.PublishTopic
-	// maxRouteQueues is the most queues that one message may pass through. Routes to further queues are skipped.
+	// maxRouteQueues limits how many queues one message may pass through. Routes to further queues are skipped.
 	maxRouteQueues = 64
 )
 
@@ -29,11 +29,10 @@ const (
 // A copy keeps the ID and delay of the original. If the original has no delay, the destination queue's delay applies.
 // FIFO destinations fill in a missing group and deduplication ID; see [Client.PublishTopic].
 type Routes struct {
-	// CopyTo lists queues that get a copy. A destination is skipped if the message is too large for it. If a
-	// destination is full and uses OverflowReject, the publish fails.
+	// CopyTo lists queues that get a copy. A destination is skipped if the message exceeds its size limit. The publish
+	// fails if a destination is full and uses OverflowReject.
 	CopyTo []string `json:"copy_to,omitzero"`
-	// MoveTo names a queue that gets the message instead of this queue. If that queue is full, the publish
-	// fails.
+	// MoveTo redirects each message to the named queue. The publish fails if the destination is full.
 	MoveTo string `json:"move_to,omitzero"`
 	// PublishTopic is a topic that gets the message instead of this queue. It may contain placeholders: in
 	// "orders/{region}", {region} stands for the value of the message's "region" attribute. A missing attribute causes
@@ -290,8 +289,8 @@ func (r *router) put(q *queue, cfg *QueueConfig, main bool) error {
 	return r.parts.count(len(d.rec))
 }
 
-// publishRouted sends msgs along the routes of q, and adds them to the open batch for every destination. It returns the
-// commit to wait for. If async is not nil, it is called when that commit completes.
+// publishRouted follows the routes of q and adds msgs to the open commit batch, once for each destination. It returns
+// the commit to wait for. The optional async callback runs when that commit completes.
 func (e *Engine) publishRouted(c *Client, q *queue, msgs []Message, async func([]Published, error)) ([]pendingMessage, *commit, error) {
 	if q.isDeleted() {
 		return nil, nil, ErrNoQueue

@@ -49,7 +49,7 @@ const (
 	refusedReasons
 )
 
-// Refused returns how many messages could not be copied to a queue by a topic or route since the engine was opened.
+// Refused counts the message copies that topics and routes have failed to add to a queue since the engine was opened.
 func (e *Engine) Refused() Refused {
 	return Refused{
 		Full: e.refused[refusedFull].Load(), TooLarge: e.refused[refusedTooLarge].Load(), NoQueue: e.refused[refusedNoQueue].Load(),
@@ -66,8 +66,7 @@ func (c *Client) CountDiscarded(reason discard.Reason, destination string, n int
 	c.engine.discards.Add(reason, destination, n)
 }
 
-// discardReason converts the reason for dead-lettering a message to a discard reason. It is used when the message is
-// dropped instead of being dead-lettered.
+// discardReason returns the reason to report when a message is dropped instead of being dead-lettered.
 func discardReason(reason DeadLetterReason, corrupt bool) discard.Reason {
 	switch {
 	case corrupt:

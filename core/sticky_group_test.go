@@ -24,7 +24,7 @@ type groupFixture struct {
 	n *node
 }
 
-// member is a consumer to which the queue can assign message groups, together with the Owner that holds its leases.
+// member pairs a consumer of sticky message groups with the Owner that holds the consumer's leases.
 type member struct {
 	*core.Consumer
 	owner *core.Owner

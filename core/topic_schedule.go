@@ -22,11 +22,12 @@ const (
 	maxScheduleBackoff = 30 * time.Second
 )
 
-// scheduler publishes delayed topic messages when they are due, to the subscriptions that exist at that time.
+// scheduler publishes delayed topic messages when they are due. A message goes to the subscriptions that exist when its
+// delay ends.
 type scheduler struct {
 	client  *Client // acts as the broker
 	started sync.Once
-	created chan struct{} // signaled when the queue is created, which happens again if an operator deletes it
+	created chan struct{} // signaled each time the scheduler's queue is created or recreated
 }
 
 // resume starts the scheduler at startup if a delayed message was published in an earlier run of the engine.
@@ -61,8 +62,8 @@ func (s *scheduler) queue() (*queue, error) {
 	return e.queue(scheduleQueue)
 }
 
-// hold sets aside the delayed messages in f until they are due. It builds the operations that store those messages in
-// the scheduler's queue, and appends the operations to the parts slice.
+// hold sets aside the delayed messages in f until they are due. It returns the parts slice, extended with the
+// operations that store those messages in the scheduler's queue.
 func (s *scheduler) hold(parts []queueOps, f *fanout) (_ []queueOps, err error) {
 	var held queueOps
 	for i := range f.msgs {
@@ -85,8 +86,8 @@ func (s *scheduler) hold(parts []queueOps, f *fanout) (_ []queueOps, err error) 
 	if held.q, err = s.queue(); err != nil {
 		return nil, err
 	}
-	// A queue may appear only once in the parts slice. The scheduler's queue already has an entry if an operator has
-	// bound it to this topic, so remove any existing entry first.
+	// Remove any existing entry for the scheduler's queue, because a queue may appear only once in the parts slice.
+	// Such an entry exists if an operator has bound the scheduler's queue to this topic.
 	return append(slices.DeleteFunc(parts, func(p queueOps) bool { return p.q == held.q }), held), nil
 }
 
@@ -162,8 +163,8 @@ func (s *scheduler) run() {
 	}
 }
 
-// publish atomically publishes a due message and deletes it from the scheduler's queue. The ACL, the interceptors and
-// the publish rate were applied when the message was sent.
+// publish atomically publishes a due message and deletes it from the scheduler's queue. It skips the ACL, the
+// interceptors and the publish rate limit, which were all applied when the client sent the message.
 func (s *scheduler) publish(d *Delivery) error {
 	tx := s.client.Begin()
 	tx.alreadyStored = true

@@ -26,8 +26,8 @@ type Conn struct {
 	err      error // result of the first Close
 }
 
-// SetBusy records whether the client is waiting for a response. A connection that is not busy, such as a new one, may
-// be closed at any time during shutdown.
+// SetBusy records whether the client is waiting for a response. During shutdown, a connection that is not busy may be
+// closed at any time. A new connection is not busy.
 //
 // SetBusy(true) marks the start of a request. It clears the previous response's OnUnsent callback.
 func (c *Conn) SetBusy(busy bool) {

@@ -34,8 +34,8 @@ func NewSampledLogger(frontend, message string, log *slog.Logger) *SampledLogger
 	return &SampledLogger{log: log, frontend: frontend, message: message}
 }
 
-// Warn logs a warning about a client. The entry has the client's address, the name that it claims to have, and any
-// further attributes. For example, Warn(addr, "user", "ann") includes user=ann. Never pass a password.
+// Warn logs a warning with a client's address, the client's claimed name and any further attributes. For example,
+// Warn(addr, "user", "ann") includes user=ann. Never pass a password.
 func (r *SampledLogger) Warn(peer net.Addr, key, name string, more ...any) {
 	r.mu.Lock()
 	now, suppressed := time.Now(), 0

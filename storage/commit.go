@@ -222,7 +222,7 @@ func (p *pipeline) popLocked() {
 	p.notFull.Broadcast()
 }
 
-// rejectLocked starts a goroutine that fails the pending changes, unless there are none or it is already running.
+// rejectLocked starts a goroutine that fails any pending changes. At most one such goroutine runs at a time.
 func (p *pipeline) rejectLocked() {
 	if !p.rejecting && p.completed < p.submitted {
 		p.rejecting = true
@@ -230,8 +230,8 @@ func (p *pipeline) rejectLocked() {
 	}
 }
 
-// rejectPending passes p.err to the callback of every pending change. It does not return their batches to Pebble's
-// pool, because a goroutine that is blocked inside Pebble may still be using them.
+// rejectPending passes p.err to the callback of every pending change. The changes' batches are not returned to Pebble's
+// pool, because a goroutine that is blocked inside Pebble may still be using one.
 func (p *pipeline) rejectPending() {
 	p.callbackMu.Lock()
 	defer p.callbackMu.Unlock()
@@ -278,8 +278,8 @@ func (d *DB) apply(b *pebble.Batch, ranges bool) error {
 	return nil
 }
 
-// intervalSync fsyncs the WAL in the background. The first write after an fsync starts a timer for the next one, so no
-// timer runs while the database is idle.
+// intervalSync fsyncs the WAL in the background. To avoid running a timer while the database is idle, the next fsync is
+// scheduled only when there is a new write.
 type intervalSync struct {
 	db       *DB
 	interval time.Duration // 0 disables syncing

@@ -16,8 +16,8 @@ const (
 	scrubStartDelay     = time.Second
 	scrubBytesPerSecond = 16 << 20
 	scrubSliceBytes     = 1 << 20 // bytes read between pauses
-	// Between passes, the scrub rests for 100 times the duration of the last pass. The rest lasts at least
-	// minScrubInterval and at most maxScrubInterval.
+	// Between passes, the scrub sleeps for 100 times the duration of the last pass, but at least minScrubInterval and
+	// at most maxScrubInterval.
 	scrubIdleFactor  = 100
 	minScrubInterval = 10 * time.Minute
 	maxScrubInterval = 24 * time.Hour

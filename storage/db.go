@@ -229,7 +229,7 @@ func (d *DB) open() (change.Boot, error) {
 	return boot, nil
 }
 
-// prepareFiles checks the directory for damage and, if there is none, prepares it for Pebble.
+// prepareFiles prepares the directory for Pebble. It returns an error if the existing files are damaged.
 func (d *DB) prepareFiles() error {
 	if d.opts.Memory {
 		return nil
@@ -337,7 +337,7 @@ func (d *DB) checkFormat() (fresh bool, err error) {
 	return true, nil
 }
 
-// readMetadata calls the given function with the value of a metadata key, if it exists.
+// readMetadata passes the value of a metadata key to the callback. It does nothing if the key is absent.
 func (d *DB) readMetadata(key string, read func(v []byte) error) error {
 	v, closer, err := d.pebble.Get([]byte(key))
 	if errors.Is(err, pebble.ErrNotFound) {

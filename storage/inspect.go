@@ -88,8 +88,8 @@ func (in *inspection) check(fs vfs.FS, dir string) error {
 		wals = append(wals, wal.num)
 	}
 	wals = slices.DeleteFunc(wals, func(num uint64) bool { return num == 0 || num < in.firstLiveWAL })
-	// If no WAL was found, decide whether one has been lost. A WAL must exist unless Pebble has flushed since it last
-	// opened the store.
+	// If no WAL was found, decide whether one has been lost. Having no WAL is valid only if Pebble has flushed since it
+	// last opened the store.
 	//
 	// File numbers reveal whether such a flush happened. Pebble numbers all files in creation order, and creates an
 	// options file on each open, just after the WAL. A later flush switches to a new WAL, which raises in.firstLiveWAL
@@ -213,10 +213,10 @@ func checkOptionsFile(fs vfs.FS, path string) error {
 	return nil
 }
 
-// openError takes an error from pebble.Open and marks it as change.ErrCorrupt if the cause is a damaged store.
+// openError marks an error from pebble.Open as change.ErrCorrupt if the cause is a damaged store.
 //
-// pebble.IsCorruptionError does not cover all damage. When a table is missing or truncated, Pebble leaves the store
-// unmodified and returns an ordinary error, so openError checks for those errors too.
+// pebble.IsCorruptionError alone is not enough, because Pebble returns an ordinary error for a missing or truncated
+// table. Pebble leaves the store unmodified in that case.
 func openError(err error) error {
 	if err != nil && (pebble.IsCorruptionError(err) || errors.Is(err, os.ErrNotExist) ||
 		errors.Is(err, pebble.ErrDBNotPristine) || strings.Contains(err.Error(), "object size mismatch")) {

@@ -313,8 +313,8 @@ func TestDiscardedTailIsLoggedAndCounted(t *testing.T) {
 	}
 }
 
-// The SYNCED file records how much of each WAL was fsynced. Older broker versions do not update it, so it becomes
-// outdated after a downgrade. Open must not mistake that for damage.
+// Open must not mistake an outdated SYNCED file for damage. The file records how much of each WAL was fsynced. It
+// becomes outdated after a downgrade, because older broker versions do not maintain it.
 func TestOutdatedSyncedFileIsAccepted(t *testing.T) {
 	o := onMem()
 	var outdated []byte

@@ -44,18 +44,18 @@ const (
 	maxBaseLevelBytes      = 256 << 20
 	maxCompactions         = 4
 	compactionL0StopWrites = 1000
-	// Each flush adds tables to Pebble's level 0 (L0), where overlapping tables stack up in layers called sublevels.
-	// This threshold starts a compaction at eight sublevels. It is 16 because Pebble counts each sublevel twice.
+	// Each flush adds tables to Pebble's level 0 (L0), where overlapping tables stack up in layers called sublevels. A
+	// compaction starts at eight sublevels. The value is 16 because Pebble counts each sublevel twice.
 	//
 	// A compaction rewrites every message that still exists, so it pays to wait until more have been deleted. For
-	// messages that live five seconds, each committed byte causes 3.2 bytes of disk writes (the write amplification).
-	// With four sublevels, it causes 3.7.
+	// messages that live five seconds, the write amplification (bytes written to disk per committed byte) is 3.2 with
+	// eight sublevels and 3.7 with four.
 	compactionL0Threshold = 16
 	// Pebble also starts a compaction when L0 has this many tables.
 	//
-	// The limit is high to avoid compacting busy queues after every flush. Pebble prefers to compact the tables of busy
-	// queues, so the tables of idle queues with a backlog pile up in L0. These leftover tables alone would keep L0
-	// above a low limit.
+	// The limit is high because the tables of idle queues with a backlog pile up in L0: Pebble prefers to compact those
+	// of busy queues. With a low limit, L0 would always be over the limit, and Pebble would compact the busy queues
+	// after every flush.
 	//
 	// With a backlog of 5 million messages, these settings give a write amplification of 1.3 in Pebble's level 5.
 	// Pebble's defaults (500 tables of 2 MiB) give 3.4.
@@ -97,7 +97,7 @@ const (
 	noSpaceHold             = 2 * time.Second // how long the disk counts as full after ENOSPC
 	smallDiskReserve        = 64 << 20        // on a small disk, keep this much free, plus room for two memtables
 	compactionDiskShare     = 4               // compactions pause if free space is under watermark/4
-	compactionProbeDelay    = 5 * time.Second // minimum time between compactions while disk space is that low
+	compactionProbeDelay    = 5 * time.Second // minimum time between compactions below watermark/4
 	minFullLiveLogBytes     = 1 << 20
 	fullFlushDelay          = 5 * time.Second // flush interval while the disk is full
 	reclaimDelay            = 5 * time.Second // compaction interval while the disk is full
@@ -127,7 +127,8 @@ type Profile struct {
 // DefaultProfile returns the default sizes. With a GOMEMLIMIT of 250 MiB, they keep memory use under 300 MiB. Replaying
 // the WAL after a crash takes about a second.
 //
-// The cache is on the Go heap, so a larger one would leave the garbage collector no headroom.
+// The cache is on the Go heap and counts toward GOMEMLIMIT. A larger cache would leave the garbage collector no
+// headroom.
 func DefaultProfile() Profile {
 	return Profile{MemTableBytes: 40 << 20, MaxMemTables: 3, CacheBytes: 128 << 20, MaxLiveLogBytes: 64 << 20}
 }
@@ -230,8 +231,8 @@ func (o *Options) check() error {
 	return nil
 }
 
-// fitDisk shrinks the memtables, and therefore the WAL files, on a small disk. That leaves room for flushes and
-// compactions, which must write their new files before they can delete the old ones.
+// fitDisk leaves room on a small disk for flushes and compactions, which must write new files before deleting old ones.
+// It does so by shrinking the memtables, whose size also determines the size of the WAL files.
 func (p *Profile) fitDisk(total uint64) {
 	if limit := total / memTablesPerDisk; uint64(p.MemTableBytes) > limit {
 		p.MemTableBytes = int(max(limit, min(minMemTableBytes, uint64(p.MemTableBytes))))
@@ -258,8 +259,8 @@ func (o *Options) pebbleOptions() *pebble.Options {
 			return 1, min(max(1, runtime.GOMAXPROCS(0)/2), maxCompactions)
 		},
 	}
-	// A range deletion frees no space until it is flushed. In memory mode, let Pebble schedule that flush. For a
-	// database on disk, watcher.droppedRange schedules it.
+	// A range deletion frees no space until the memtable is flushed. In memory mode, let Pebble schedule the flush. A
+	// database on disk uses watcher.droppedRange instead.
 	if o.Memory {
 		p.FlushDelayDeleteRange = rangeDeleteFlushDelay
 	}

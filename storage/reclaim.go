@@ -14,8 +14,8 @@ import (
 
 // reclaimer frees space on a full disk by compacting the key ranges of deleted messages.
 //
-// Pebble would not start these compactions by itself. It compacts only after writing new tables, and it has none to
-// write while the full disk causes publishes to be rejected.
+// Pebble would not start these compactions by itself, because it compacts only after writing new tables. On a full
+// disk, publishes are rejected and no new tables are written.
 type reclaimer struct {
 	db *DB
 
@@ -49,7 +49,7 @@ type spanID struct {
 // keySpan is an inclusive key range.
 type keySpan struct{ first, last []byte }
 
-// record remembers the keys that c deletes, so that they can be compacted later. It does nothing unless the disk is
+// record remembers the keys that c deletes, so that they can be compacted later. It does this only while the disk is
 // full or the store is at its size limit.
 func (r *reclaimer) record(c *change.Change) {
 	if !r.db.watch.needsSpace() {
@@ -72,13 +72,13 @@ func (r *reclaimer) record(c *change.Change) {
 	}
 }
 
-// compactAllSteps is the most key ranges into which recordAll divides the store.
+// compactAllSteps limits the number of key ranges into which recordAll divides the store.
 const compactAllSteps = 100
 
-// recordAll requests a compaction of the whole store, one key range at a time. A single compaction could
-// need as much free space as the store occupies, and Close would have to wait for all of it.
+// recordAll requests a compaction of the whole store, one key range at a time. Compacting everything at once could
+// double the store's disk usage, and would block Close until the end.
 func (r *reclaimer) recordAll() {
-	levels, _ := r.db.pebble.SSTables() // it fails only when asked to read table properties
+	levels, _ := r.db.pebble.SSTables() // SSTables can fail only with an option that reads table properties
 	tables := slices.Concat(levels...)
 	slices.SortFunc(tables, func(a, b pebble.SSTableInfo) int { return bytes.Compare(a.Largest.UserKey, b.Largest.UserKey) })
 	r.mu.Lock()
@@ -173,7 +173,7 @@ func (r *reclaimer) compact(ctx context.Context, due keySpans) {
 	}
 }
 
-// close stops the reclaimer from starting more compactions. One that has already started continues, and Pebble's Close
+// close stops the reclaimer from starting more compactions. A running compaction is not interrupted: Pebble's Close
 // waits for it.
 func (r *reclaimer) close() {
 	if r.done != nil {

@@ -20,7 +20,7 @@ const (
 	reserveThreshold = 4
 )
 
-// reserveBytes returns the size of the reserve on a disk of the given total size.
+// reserveBytes returns the size of the reserve file for a disk with the given capacity.
 func (o *Options) reserveBytes(total uint64) uint64 {
 	return min(uint64(o.Profile.MaxMemTables)*uint64(o.Profile.MemTableBytes)+reserveSlack, total/reserveDiskShare)
 }

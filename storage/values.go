@@ -7,8 +7,8 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// FormatVersion is the version of the format in FORMAT.md. Open rejects newer versions, and versions below
-// minFormatVersion, which were never released.
+// FormatVersion is the version of the format in FORMAT.md. Open accepts versions from minFormatVersion to
+// FormatVersion. Older versions were never released.
 const (
 	FormatVersion    = 5
 	minFormatVersion = 5

@@ -26,8 +26,8 @@ type watcher struct {
 	rangeDropped atomic.Bool // a key range was deleted since the last requested flush
 	rangeDue     atomic.Bool // the timer set by droppedRange has fired, so it is time to flush
 
-	// reserved is set after one attempt to create the reserve file, or if the file already exists. Only the watcher
-	// goroutine uses it after Open.
+	// w.reserved prevents repeated attempts to create the reserve file. The flag is set after the first attempt, or if
+	// the file already exists. After Open, only the watcher goroutine uses the flag.
 	reserved bool
 
 	flushed   <-chan struct{} // closed when the requested flush completes; nil if there is none
@@ -147,8 +147,8 @@ func (o *Options) watermark(total uint64) uint64 {
 	return mark
 }
 
-// isFull reports whether the disk is full. If the last check found enough space, it checks again, because another
-// process may have filled the disk since then.
+// isFull reports whether the disk is full. A cached "not full" result is checked again, because another process may
+// have filled the disk in the meantime.
 func (w *watcher) isFull() bool {
 	if w.full.Load() {
 		return true
@@ -174,8 +174,8 @@ func (w *watcher) checkDisk() int64 {
 	w.total.Store(usage.TotalBytes)
 	left := int64(usage.AvailBytes) - int64(mark)
 	full := w.full.Load()
-	// If a write recently ran out of space, treat the disk as full even if it now has free space. A failed compaction
-	// frees space by deleting its output, but its retry will use that space up again.
+	// If a write recently ran out of space, treat the disk as full even if some space is free now. That space may come
+	// from a failed compaction that deleted its output and will need the space again to retry.
 	noSpaceAt := w.noSpaceAt.Load()
 	ranOut := noSpaceAt > 0 && w.checkedAt.Load()-noSpaceAt < int64(noSpaceHold)
 	switch {

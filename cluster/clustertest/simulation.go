@@ -29,7 +29,7 @@ type Sim struct {
 	// Regress makes the log lose records. Acknowledged changes may then be lost and nodes may stop, but no
 	// node may keep running with a state that contradicts the log.
 	Regress bool
-	// Vary chooses options by the random seed. Every third seed turns on SmallLog, and every fourth turns on SyncAll.
+	// Vary makes the options depend on the seed. Every third seed turns on SmallLog, and every fourth turns on SyncAll.
 	Vary bool
 	// SyncAll runs the members with cluster.SyncAll.
 	SyncAll bool
@@ -184,7 +184,7 @@ func (w *simulation) awaitRecovery() {
 	}
 }
 
-// acked reports whether any event, starting at the given index, is an acknowledgement to a client.
+// acked reports whether w.events[from:] contains an acknowledgement to a client.
 func (w *simulation) acked(from int) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -68,7 +68,7 @@ func (s *Server) applyOptions(old, next *server.Options) error {
 // raftNode returns the NATS object that runs the given Raft group on this server. It returns nil if the group is not
 // running here, or if the NATS version is not testedVersion.
 //
-// Because the result may be nil, use it only to speed up elections and never rely on it for correctness.
+// Use the object only to speed up elections. Callers must still work correctly when the result is nil.
 func (s *Server) raftNode(group string) server.RaftNode {
 	if s.o.version != testedVersion {
 		return nil

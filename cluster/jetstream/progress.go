@@ -36,14 +36,15 @@ func (p position) before(q position) bool {
 // progress is the content of the progress file, which is used to detect lost data. For each Raft log, it holds a
 // position up to which the log is known to have been fsynced.
 //
-// A log may extend past its saved position. If it ends before that position at the next start, its files were truncated
-// or deleted.
+// A log may extend past its saved position. A log that is found to be shorter at startup has had files truncated or
+// deleted.
 type progress struct {
 	Fence  string                   `json:"fence,omitempty"` // why the replica must not vote; empty if it may
 	Groups map[string]groupProgress `json:"groups,omitempty"`
-	// OnlyPeer lets recovery avoid waiting for a peer that was already disconnected. While this server is connected to
-	// exactly one peer, the field names that peer. If this server then loses Raft entries newer than the positions in
-	// Groups, only the named peer can have a copy of them.
+	// OnlyPeer names the connected peer while this server is connected to exactly one.
+	//
+	// If this server then loses Raft entries newer than the positions in Groups, only that peer can have a copy.
+	// Recovery therefore need not wait for the disconnected peer.
 	OnlyPeer string `json:"only_peer,omitempty"`
 }
 
@@ -54,7 +55,7 @@ type groupProgress struct {
 	Installing bool   `json:"installing,omitempty"` // the replica may still be fetching records that its snapshot covers
 }
 
-// readProgress loads the progress file. Earlier releases wrote none, so a missing file is not damage.
+// readProgress loads the progress file. A missing file is not damage, because earlier releases did not write the file.
 func readProgress(dir string) (progress, error) {
 	p := progress{Groups: map[string]groupProgress{}}
 	b, err := readOptional(dir, progressName)

@@ -18,8 +18,8 @@ const (
 )
 
 const (
-	// replicaGrace is how long a replica may be silent or lag and still count as up to date. An idle leader sends
-	// heartbeats up to 2 s apart, so even a healthy replica can be silent for that long.
+	// replicaGrace is how long a silent or lagging replica still counts as up to date. It must exceed the interval
+	// between an idle leader's heartbeats, which can be 2 s.
 	replicaGrace  = 3 * time.Second
 	replicaExpiry = 5 * time.Second // replica states become unknown this long after the leader's last report
 	// lagWindow is how often the log's last sequence number is sampled. A replica lags if it has not reached the

@@ -18,7 +18,7 @@ import (
 // repeats.
 const Interval = time.Minute
 
-// maxKinds is the number of distinct messages tracked per Interval. All further messages share one rate limit.
+// maxKinds is how many distinct log messages get their own rate limit in each Interval. Any others share one limit.
 const maxKinds = 100
 
 // New returns a rate-limited logger that writes to l.

@@ -13,7 +13,7 @@ import (
 type logBackend interface {
 	// generations lists the existing generations of this cluster's log.
 	generations(ctx context.Context) ([]uint32, error)
-	// open opens or creates a generation. If replaceEarlier is true, it may delete the records of earlier ones.
+	// open opens or creates a generation. If replaceEarlier is true, the records of earlier generations may be deleted.
 	open(ctx context.Context, generation uint32, replaceEarlier bool) (backendLog, error)
 }
 
@@ -27,7 +27,8 @@ type backendLog interface {
 	Close() error
 }
 
-// openedLog lets an atomic.Pointer hold a backendLog. It hides optional interfaces such as cluster.LeaderMover.
+// openedLog lets an atomic.Pointer hold a backendLog. To check for an optional interface such as cluster.LeaderMover,
+// use the embedded backendLog, because the wrapper does not have those methods.
 type openedLog struct{ backendLog }
 
 func (l *logClient) backend() logBackend {
@@ -50,11 +51,11 @@ func (o *Options) backendName() string {
 	return backendNATS
 }
 
-// checkBackend fails if the data directory has been used with another log backend. The configured backend would lack
-// the records that this node has not applied yet.
+// checkBackend fails if the data directory has been used with another log backend. Switching backends could lose data,
+// because any records that this node has not applied yet exist only in the old backend.
 func checkBackend(o *Options, md *metadata) error {
 	used := md.Backend
-	if md.Log != nil || hasLog(o.Dir) { // older versions did not save the backend
+	if md.Log != nil || hasLog(o.Dir) { // older versions always used NATS and did not set md.Backend
 		used = backendNATS
 	}
 	if used == "" || used == o.backendName() {

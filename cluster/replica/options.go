@@ -28,7 +28,7 @@ type Options struct {
 
 	GossipAddr, LogAddr, RelayAddr netip.AddrPort
 	Advertise                      netip.Addr // if set, it is announced to peers in place of every bound address
-	HostAddr                       netip.Addr // announced in place of wildcard addresses, unless Advertise is set
+	HostAddr                       netip.Addr // if Advertise is unset, announced in place of wildcard addresses
 	Join                           []string   // gossip addresses of seed nodes
 
 	Postgres string // URL of a database that stores the log; may contain a password
@@ -69,8 +69,8 @@ type Host interface {
 type Term interface {
 	// Start begins serving clients, including those that connect through a standby.
 	//
-	// To accept connections from standbys, Start calls relayed with the name of each endpoint, such as "stomp", and
-	// serves the resulting net.Listener.
+	// The callback maps a listener name, such as "stomp", to a net.Listener for the connections that standbys relay.
+	// Start calls it for each listener and serves the result.
 	Start(relayed func(listener string) (net.Listener, error)) error
 	// Wait blocks until the term fails. It returns nil if the context is canceled first.
 	Wait(context.Context) error

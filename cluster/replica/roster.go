@@ -28,8 +28,8 @@ func (m *membership) saveRoster(entries ...peers.RosterEntry) error {
 	return m.meta.update(func(md *metadata) { md.Brokers = md.Brokers.Merge(entries...) })
 }
 
-// syncRoster merges the peers' rosters into this node's. If this node is a broker without a log replica, it then adds
-// itself, unless it was removed.
+// syncRoster merges the peers' rosters into this node's roster. A broker without a log replica also adds its own entry,
+// provided that the broker has not been removed.
 func (m *membership) syncRoster(all []peers.Status) {
 	md := m.meta.get()
 	merged := md.Brokers
@@ -46,10 +46,10 @@ func (m *membership) syncRoster(all []peers.Status) {
 	}
 }
 
-// Remove permanently removes a broker that holds no log replica. It may be called on any node.
+// Remove permanently removes a broker that holds no log replica. Remove may be called on any node.
 //
-// If the broker is the primary, it hands over first. A running broker then stops, and one that is down stops when it
-// next reaches the cluster. Its data directory is kept.
+// The removed broker stops, after a handover if it is the primary. If the broker is down, it stops when it next
+// connects to the cluster. Its data directory is kept.
 func (r *Replica) Remove(ctx context.Context, name string) error {
 	st := r.Status(ctx)
 	if r.members.isRemoved(name) {
@@ -78,14 +78,14 @@ func (r *Replica) Remove(ctx context.Context, name string) error {
 			}
 		}
 	}
-	// The primary records the removal first. It refuses to remove itself, so concurrent calls cannot remove every
-	// broker.
+	// Ask the primary to record the removal first. The primary refuses to remove itself, which guarantees that at least
+	// one broker survives concurrent removals.
 	removal := r.members.removal(name)
 	if err := r.peers.Load().Remove(ctx, st.Primary, removal); err != nil {
 		return fmt.Errorf("%w: the primary did not confirm the removal; try again: %w", ErrState, err)
 	}
 	for _, s := range all {
-		_ = r.peers.Load().Remove(ctx, s.Node, removal) // a node that misses this learns it from a peer's status
+		_ = r.peers.Load().Remove(ctx, s.Node, removal) // on failure, the node learns of the removal from a peer
 	}
 	r.logger.Info("broker removed", "broker", name)
 	return nil
@@ -95,7 +95,7 @@ func (r *Replica) Remove(ctx context.Context, name string) error {
 func (m *membership) removal(name string) peers.RosterEntry {
 	e := m.meta.get().Brokers.Find(name)
 	e.Node, e.Version, e.Removed = name, max(e.Version+1, time.Now().UnixMilli()), true
-	for _, peer := range m.nodes() { // a broker that has not reached the log yet is known only by gossip
+	for _, peer := range m.nodes() { // only gossip knows of a broker that has not connected to the log yet
 		if peer.Node.Name == name && (e.ID == "" || peer.State == gossip.Alive && peer.OriginalID() != e.ID) {
 			e.ID = peer.OriginalID()
 			break
@@ -104,8 +104,8 @@ func (m *membership) removal(name string) peers.RosterEntry {
 	return e
 }
 
-// checkRemove returns an error unless the cluster can do without the named node. It also returns the most up-to-date
-// of the other brokers.
+// checkRemove returns an error if the named node cannot be safely removed. The successor is the most up-to-date of the
+// other brokers.
 func (st *Status) checkRemove(name string) (successor string, err error) {
 	var target, best NodeStatus
 	for _, n := range st.Nodes {

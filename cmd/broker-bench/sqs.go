@@ -201,8 +201,8 @@ func (c *sqsConn) send(slot int, batch []message) error {
 	return c.producer.ack(slot)
 }
 
-// submitEntries sends c.entries and clears the list. Unless --batch is 1, it uses the batch version of the action, such
-// as SendMessageBatch for SendMessage.
+// submitEntries sends c.entries and clears the list. With --batch above 1, it uses the batch version of the action,
+// such as SendMessageBatch for SendMessage.
 func (c *sqsConn) submitEntries(action string) error {
 	entries := c.entries
 	c.entries = entries[:0]

@@ -136,8 +136,8 @@ func (c *client) unreachable(ctx context.Context, err error) error {
 	return failf(exitCannotConnect, "no broker at %s: %w", c.redacted(), err)
 }
 
-// responseError converts an HTTP error response to an error with an exit code. If the body is not an admin API error,
-// it assumes that --admin points to the wrong server, such as the SQS listener.
+// responseError converts an HTTP error response to an error with an exit code. A body that is not an admin API error is
+// taken to mean that --admin points to the wrong server, such as the SQS listener.
 func (c *client) responseError(res *http.Response, body []byte) error {
 	var e admin.ErrorResponse
 	if err := json.Unmarshal(body, &e); err != nil || e.Error.Message == "" {

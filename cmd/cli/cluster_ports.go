@@ -88,8 +88,8 @@ func demoListeners(list []plugins.Plugin) (listeners []demoListener, err error) 
 
 // findAddressFlag finds the flag that sets the port of the named listener.
 //
-// Plugins do not have to mark that setting with the "address" struct tag, so the function finds it by trial and error.
-// It changes one setting at a time until the listener's address changes.
+// It changes one setting at a time until the listener's address changes. Looking for the "address" struct tag would not
+// be enough, because plugins may omit the tag.
 func findAddressFlag(p plugins.Plugin, frontend plugins.Frontend, name string) (demoListener, bool) {
 	if p.Config() == nil {
 		return demoListener{}, false
@@ -180,8 +180,8 @@ func demoPorts(path string, brokers int, listeners []demoListener) (map[string]m
 	return ports, writePorts(path, ports)
 }
 
-// freePort binds a loopback port and returns its number and sockets. It uses the requested port, or a random port if
-// that one is 0 or already in use. If udp is true, it binds UDP as well as TCP.
+// freePort binds a loopback port and returns its number and sockets. If the requested port is 0 or already in use, a
+// random port is chosen. If udp is true, the port is bound for UDP as well as TCP.
 func freePort(want int, udp bool) (int, []io.Closer, error) {
 	var last error
 	for range demoPortTries {

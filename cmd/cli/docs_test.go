@@ -56,7 +56,7 @@ func TestConfigurationReference(t *testing.T) {
 	checkGenerated(t, "../../docs/configuration.md", b.String())
 }
 
-// checkGenerated compares the generated part of a page with want, or rewrites it if -update is set.
+// checkGenerated checks that the generated part of a page has the expected text. With -update, it rewrites the page.
 func checkGenerated(t *testing.T, path, want string) {
 	t.Helper()
 	const command = "go test ./cmd/cli -run Reference -update"

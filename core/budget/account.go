@@ -148,8 +148,8 @@ func (a *Account) OverShare() bool {
 
 func (a *Account) paused() bool { return a.pool.used.Load() > a.pool.ceiling }
 
-// Throttle slows down a user who holds much of the pool when memory is very short. It waits for free memory, as Reserve
-// does, if the pool is above its hard limit (the ceiling) and OverShare is true.
+// Throttle slows down heavy users when memory is very short. If the pool is above its hard limit (the ceiling) and
+// OverShare is true, Throttle waits for free memory, as Reserve does.
 //
 // Call Throttle before an operation that may allocate a lot of unreserved memory.
 func (a *Account) Throttle(ctx context.Context) error {
@@ -232,7 +232,7 @@ func (a *Account) Evict() {
 // Evicted reports whether the account's connection is being closed to free memory.
 func (a *Account) Evicted() bool { return a != nil && a.evicted.Load() }
 
-// CountRefusal records that a request of the account's connection was refused because a [Limit] was reached.
+// CountRefusal increments the pool's counter of refused requests. Call it when a [Limit] makes a request fail.
 func (a *Account) CountRefusal() {
 	if a != nil {
 		a.pool.refused.Add(1)

@@ -7,8 +7,8 @@ import (
 	"golang.org/x/sync/semaphore"
 )
 
-// Limit bounds the memory for one purpose, such as uploads. One user may claim at most three quarters of it, so that
-// some remains for the others. It is safe for concurrent use.
+// Limit bounds the memory for one purpose, such as uploads. To leave room for other users, each user may claim at most
+// three quarters of that memory. A Limit is safe for concurrent use.
 type Limit struct {
 	all       *semaphore.Weighted
 	userBytes int64

@@ -18,8 +18,8 @@ func MakeSeq(term uint32) Seq { return Seq(uint64(term) << seqCounterBits) }
 // Term returns the number of the term (run of the engine) in which s was assigned.
 func (s Seq) Term() uint32 { return uint32(s >> seqCounterBits) }
 
-// QID identifies an incarnation of a queue: its contents from creation or a purge until the next purge or deletion.
-// Purging or recreating a queue assigns a new QID. A QID is never reused.
+// QID identifies an incarnation of a queue. An incarnation starts when the queue is created or purged, and ends with
+// the next purge or deletion. A QID is never reused.
 type QID uint64
 
 // PlaceKind identifies a type of lane. A lane is an ordered list of messages within a queue, such as the messages of

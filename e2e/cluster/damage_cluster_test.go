@@ -61,10 +61,8 @@ func (m *member) outputTail() string {
 	return strings.Join(lines[max(0, len(lines)-3):], "\n")
 }
 
-// requireRefusal checks that node m exited with an error and told the operator how to fix it. The last lines of its
-// output must contain the remedy string.
-//
-// Call it only after the process has exited.
+// requireRefusal checks that node m exited with an error and printed the given remedy in its last lines of output. The
+// process must already have exited.
 func (m *member) requireRefusal(remedy string) {
 	m.t.Helper()
 	if m.process.Err == nil || !strings.Contains(m.outputTail(), remedy) {
@@ -85,7 +83,7 @@ func (tc *testCluster) makePrimary(m *member) {
 	})
 }
 
-// health returns an error unless every node is ready and reports no problem.
+// health returns an error if any node is not ready or reports a problem.
 func (tc *testCluster) health() error {
 	for _, m := range tc.members() {
 		if err := m.adminRequest(http.MethodGet, "/readyz", statusTimeout, nil); err != nil {
@@ -100,10 +98,10 @@ func (tc *testCluster) health() error {
 	return nil
 }
 
-// supervise fails the test if one of the given nodes has exited.
+// supervise fails the test if one of the given nodes has exited unexpectedly.
 //
-// One exception applies to the node in c.replaceable. It may exit once, with an error that tells the operator to
-// restart it with an empty data directory. In that case, supervise erases the node's data and restarts the node.
+// Only the node in c.replaceable may exit, and only once. Its error must tell the operator to restart with an empty
+// data directory. supervise then follows that advice.
 func (c *damageCluster) supervise(running ...*member) {
 	c.t.Helper()
 	for _, m := range running {

@@ -117,7 +117,7 @@ func (l *ledger) consume() (int, error) {
 	return len(bodies), l.batch("DeleteMessageBatch", entries, bodies, mustNotExist)
 }
 
-// write sends n messages, and then receives and deletes one batch of messages. It retries each step until it succeeds.
+// write sends n messages, and then receives and deletes one batch of messages. Each step is retried until it succeeds.
 func (l *ledger) write(n int) {
 	l.t.Helper()
 	for range n / ledgerBatch {
@@ -126,7 +126,7 @@ func (l *ledger) write(n int) {
 	retry(l.t, "receive and delete", func() error { _, err := l.consume(); return err })
 }
 
-// drain consumes all visible messages. It returns an error unless the queue is then empty.
+// drain consumes all visible messages. It returns an error if any messages remain in the queue.
 func (l *ledger) drain() error {
 	for {
 		if n, err := l.consume(); err != nil {

@@ -54,7 +54,7 @@ type loadGroup struct {
 	left int // sends remaining before a new message group replaces this one
 }
 
-// startLoad creates the queues and starts the clients. Call finish to stop them and check the history.
+// startLoad creates the queues and starts the clients. Call finish to stop the clients and check the history.
 func startLoad(t *testing.T, j *recorder, addrs ...string) *clusterLoad {
 	t.Helper()
 	l := &clusterLoad{t: t, recorder: j, addrs: addrs, urls: make(map[string]string), backlog: make(map[string]*atomic.Int64)}

@@ -26,7 +26,8 @@ const (
 	measureBatch   = 10
 )
 
-// measureSize returns the value of LEASEMQ_MEASURE, a number of faults or seconds. It skips the test if there is none.
+// measureSize returns the value of LEASEMQ_MEASURE, a number of faults or seconds. It skips the test if the variable
+// does not hold a positive number.
 func measureSize(t *testing.T) int {
 	t.Helper()
 	n, err := strconv.Atoi(os.Getenv("LEASEMQ_MEASURE"))
@@ -43,7 +44,8 @@ type measuredCluster struct {
 	queues  []string // queue URLs, of which the last is used to measure interruptions
 }
 
-// startMeasured starts the given binary, or the one under test. With LEASEMQ_BROKERS=3, there is no witness.
+// startMeasured starts a cluster that runs the given binary. An empty path means the binary under test. With
+// LEASEMQ_BROKERS=3, there is no witness.
 func startMeasured(t *testing.T, binary string) *measuredCluster {
 	t.Helper()
 	noWitness := os.Getenv("LEASEMQ_BROKERS") == "3"
@@ -66,7 +68,7 @@ func startMeasured(t *testing.T, binary string) *measuredCluster {
 	return c
 }
 
-// primary waits until the primary reports no problems, and returns it with its status.
+// primary waits until the primary reports no problems, and returns that node and its status.
 func (c *measuredCluster) primary() (primary *member, s memberStatus) {
 	c.t.Helper()
 	must(c.t, harness.Eventually(clusterTimeout, func() (_ bool, err error) {
@@ -130,8 +132,9 @@ func cycleBatch(client *loadClient, queue string) int {
 	return len(got.Messages)
 }
 
-// gap injects a fault and returns the time until a send is acknowledged. If sends pause for even longer during the next
-// half second, it returns that pause instead. The client is connected to a random broker other than the victim.
+// gap injects a fault and measures the outage that a client sees. The result is the time until a send is acknowledged
+// or, if longer, the longest pause between sends in the following half second. The client connects to a random broker
+// other than the victim.
 func (c *measuredCluster) gap(victim *member, fault func(*member)) (longest time.Duration) {
 	c.t.Helper()
 	others := slices.DeleteFunc(slices.Clone(c.clients.addrs), func(a string) bool { return a == victim.sqs })
@@ -209,7 +212,8 @@ func TestMeasureColdStart(t *testing.T) {
 	}
 }
 
-// TestMeasureSaturation runs full load and four busy threads per CPU. The primary must not change.
+// TestMeasureSaturation checks that CPU starvation does not cause a failover. It runs the cluster at full load
+// alongside four busy threads per CPU.
 func TestMeasureSaturation(t *testing.T) {
 	duration := time.Duration(measureSize(t)) * time.Second
 	c := startMeasured(t, "")

@@ -188,11 +188,10 @@ func groupModel() porcupine.Model {
 				if in.position == at.deleted && at.receipt == in.Receipt {
 					return true, groupState{sent: at.sent, deleted: at.deleted + 1}
 				}
-				// This delete has a stale receipt handle, so it can succeed only if the message is already deleted.
+				// A delete with a stale receipt handle can succeed only if the message is already deleted.
 				//
-				// A delete that got no response may in fact have failed, and must not be reported as a violation. No
-				// special case is needed: the checker may place such a delete after all other operations, when the
-				// message is already deleted.
+				// This rule causes no false violation for a delete that got no response and in fact failed. The checker
+				// may place such a delete after all other operations, when the message is already deleted.
 				return in.position < at.deleted, at
 			}
 			return false, at

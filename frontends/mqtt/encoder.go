@@ -115,7 +115,8 @@ func (p *outgoing) addProperty(a *core.Attribute, v5 bool) {
 	}
 }
 
-// addUserProperty adds a user property, unless MQTT cannot represent it. Binary values are encoded as base64.
+// addUserProperty adds a user property, encoding a binary value as base64. Properties that MQTT cannot represent are
+// skipped.
 func (p *outgoing) addUserProperty(name string, value []byte) {
 	if !wire.ValidText(value) {
 		value = base64.StdEncoding.AppendEncode(nil, value)

@@ -27,7 +27,7 @@ func TestKeepAliveDeadline(t *testing.T) {
 	})
 }
 
-// pausedSocket simulates a broker process that is paused past its read deadline. Every second call to Read times out,
+// pausedSocket simulates a broker process that is paused past its read deadline. Every other call to Read times out,
 // even if data is available.
 type pausedSocket struct {
 	net.Conn

@@ -27,7 +27,7 @@ func (b *logBuffer) String() string {
 	return b.buf.String()
 }
 
-// MQTT 3 cannot report a disconnect reason to the client, so it must be logged.
+// The broker must log why it disconnected a client, because MQTT 3 has no way to tell the client.
 func TestDisconnectReasonIsLogged(t *testing.T) {
 	var log logBuffer
 	address, s := listenAndServe(t, "mqtt", func(p *Plugin) { p.host.Logger = slog.New(slog.NewTextHandler(&log, nil)) })

@@ -72,7 +72,7 @@ func (c *conn) publishQoS0(m *core.TopicPublish) error {
 	return nil
 }
 
-// publishReliable starts a QoS 1 or 2 publish. If it returns nil, conn.published is called later with the result.
+// publishReliable starts a QoS 1 or 2 publish. After a nil return, conn.published is called later with the result.
 //
 // The ticket is the position reserved for the PUBACK or PUBREC in the connection's reply queue.
 func (c *conn) publishReliable(m *core.TopicPublish, ticket uint64, qos byte, id uint16) error {
@@ -100,15 +100,16 @@ func (c *conn) publishReliable(m *core.TopicPublish, ticket uint64, qos byte, id
 func (c *conn) published(ticket uint64, qos byte, id uint16, results []core.TopicResult, err error) {
 	switch {
 	case err == nil && len(results) > 0 && results[0].TooLarge > 0 && c.version == wire.V5:
-		// The message was too large for some queues, so tell the MQTT 5 publisher. MQTT 3 has no way to report a
-		// partial failure. An MQTT 3 publisher gets a normal acknowledgement, because it would otherwise resend the
+		// Tell an MQTT 5 publisher that the message was too large for some queues. MQTT 3 cannot report a partial
+		// failure, so an MQTT 3 publisher gets a normal acknowledgement. Without one, the publisher would resend the
 		// message forever.
 		if qos == 1 || !c.session.persistent {
 			c.finishPublish(ticket, wire.QuotaExceeded, nil)
 			return
 		}
-		// The client may reuse the packet ID as soon as a PUBREC reports the failure, so delete the stored ID first.
-		// Use a goroutine, because deleting blocks and this function is a commit callback, which must not block.
+		// Delete the stored packet ID before reporting the failure, because the client may reuse the ID as soon as it
+		// gets the PUBREC. The deletion needs its own goroutine, because a commit callback like this one must not
+		// block.
 		name := state.WithID(c.session.inPrefix, id)
 		go func() { c.finishPublish(ticket, wire.QuotaExceeded, dropRecords(c.Context(), c.Client, name)) }()
 	case len(results) > 0 && results[0].Matched == 0:
@@ -142,8 +143,8 @@ func (c *conn) refusePublish(ticket uint64, p *wire.Publish, err error) error {
 	case unavailable(fault.Reason):
 		return coreError("publish", err)
 	case fault.Reason == wire.NotAuthorized:
-		// The ACL denied the message. An MQTT 3 client still gets a normal acknowledgement, because it would otherwise
-		// resend the message forever. Mosquitto does the same.
+		// The ACL denied the message. Acknowledge it to an MQTT 3 client anyway, as Mosquitto does. Otherwise, the
+		// client would resend the message forever.
 		if c.version != wire.V5 {
 			c.Client.CountDiscarded(discard.Refused, string(p.Topic), 1)
 		}

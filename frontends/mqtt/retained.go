@@ -159,8 +159,8 @@ func (p *replayer) dropPendingLocked(ctx context.Context, filter string) error {
 	return dropRecords(ctx, p.session.client, state.ReplayName(p.session.key, filter))
 }
 
-// start schedules the sending of retained messages to a subscription. Topics are processed in order. To resume an
-// interrupted attempt, pass the last topic that was copied; to start from the beginning, pass "".
+// start schedules the sending of retained messages to a subscription, in topic order. To resume an interrupted replay,
+// set the after argument to the last topic that was copied. Otherwise, leave the argument empty.
 func (p *replayer) start(ctx context.Context, sub state.Sub, after, reliableQueue, qos0Queue string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -294,7 +294,7 @@ func (p *replayer) flush(ctx context.Context, r *replay) error {
 	return nil
 }
 
-// commitReliable publishes the batch of QoS 1 and 2 messages and stores the replay's progress in one transaction.
+// commitReliable uses one transaction to publish the batch of QoS 1 and 2 messages and store the replay's progress.
 func (p *replayer) commitReliable(ctx context.Context, r *replay) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -149,8 +149,8 @@ func (g *gate) release() {
 
 // storesSession reports whether e writes a session record.
 //
-// The script command "hold N" lets N such writes through and then blocks commits. It does not count other commits,
-// because their number varies between runs.
+// The script command "hold N" lets N such writes through and then blocks commits. Counting all commits would be
+// unreliable, because the total varies between runs.
 func storesSession(e change.Edit) bool {
 	return e.Kind == change.EditPutRecord && strings.Contains(string(e.Key), state.Prefix)
 }

@@ -53,8 +53,8 @@ func (r *subscribeRequest) check(err error) bool {
 
 // changeSubscriptions handles SUBSCRIBE and UNSUBSCRIBE.
 func (c *conn) changeSubscriptions(pk *wire.Packet) error {
-	// Processing a packet with many short filters takes far more memory than the packet itself, so reserve a multiple
-	// of its size.
+	// Reserve a multiple of the packet's size, because processing many short filters takes far more memory than the
+	// packet itself.
 	const expansion = 32
 	if err := c.Account.Reserve(c.Context(), expansion*pk.Size); err != nil {
 		return err
@@ -125,7 +125,8 @@ func (c *conn) subscribe(in *wire.Subscribe, codes []byte) error {
 	return nil
 }
 
-// bindAll subscribes to each requested filter. If one fails, it stores the reason in that request's code field.
+// bindAll subscribes to each requested filter. The reason for a failed subscription is stored in the request's code
+// field.
 func (c *conn) bindAll(requests []subscribeRequest) {
 	var binds errgroup.Group // Wait always returns nil; failures are stored in the requests
 	binds.SetLimit(maxConcurrentBinds)
@@ -150,8 +151,8 @@ func (c *conn) bindAll(requests []subscribeRequest) {
 			continue
 		}
 		// Decide where to store the subscription. QoS 1 and 2 subscriptions are stored as queue bindings, and QoS 0
-		// subscriptions normally go into the session record. However, a subscription that is already a binding stays a
-		// binding, so that lowering its QoS takes a single atomic write.
+		// subscriptions normally go into the session record. A subscription that is downgraded to QoS 0 remains a
+		// binding, so that the downgrade takes a single atomic write.
 		r.previous = c.subs.find(r.Filter)
 		r.Bound = r.QoS > 0 || r.previous != nil && r.previous.Bound ||
 			!c.session.reserveSub(r.Filter, &reserved, maxRecordQoS0Bytes)
@@ -262,7 +263,8 @@ func (c *conn) unbind(filter, queue string) error {
 	return ignore(c.Client.Unbind(c.Context(), filter, queue), core.ErrNoBinding)
 }
 
-// openReliable creates the session's QoS 1 and 2 queue and starts delivery from it, if it is not open yet.
+// openReliable creates the session's QoS 1 and 2 queue and starts delivery. If the queue is already open, the call has
+// no effect.
 func (c *conn) openReliable() (err error) {
 	if c.reliableQueue != "" {
 		return nil
@@ -308,9 +310,9 @@ func (c *conn) declareMemory(prefix string, overflow core.Overflow) (string, err
 
 // joinShared starts or updates a $share subscription.
 //
-// For a QoS 2 subscription of a persistent session, joinShared also creates the session's own queue, and the caller
-// must start delivery from that queue. The queue is needed because QoS 2 messages are moved there from the group's
-// queue before they are sent (see source.moveToSession).
+// In a persistent session, each QoS 2 message moves from the group's queue to the session's queue before it is sent
+// (see source.moveToSession). For such a subscription, joinShared also creates the session's queue, and the caller must
+// start delivery from it.
 func (c *conn) joinShared(sub *state.Sub) error {
 	q, _ := parseShared(sub.Filter)
 	if !q.valid(c.Client) {

@@ -20,8 +20,7 @@ type timer struct {
 	name  string // the $share group's queue name if group is true; otherwise the session's key (see state.Key)
 }
 
-// timers holds the scheduled timers, earliest first. If a session or $share group has several, only its earliest one
-// fires.
+// timers holds the scheduled timers, earliest first. Only the earliest timer of each session or $share group fires.
 type timers struct {
 	wake chan struct{}
 
@@ -63,8 +62,8 @@ func (q *timers) wait(ctx context.Context, now func() int64) (timer, bool) {
 	return timer{}, false
 }
 
-// pop removes and returns the earliest timer that is due, with a duration of 0. If no timer is due, the duration is
-// positive and says how long to sleep before calling pop again.
+// pop removes the earliest due timer and returns (timer, 0). If no timer is due, the second result is positive and says
+// how long to sleep before calling pop again.
 func (q *timers) pop(now int64) (timer, time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

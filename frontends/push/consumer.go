@@ -35,8 +35,8 @@ type Sink interface {
 	CreditLocked() (messages int, bytes int64)
 	// BeforeDeliver may modify a batch before it is offered to DeliverLocked.
 	BeforeDeliver(batch []core.Delivery)
-	// DeliverLocked writes messages from the start of the batch and returns how many it accepted. If it does
-	// not accept them all, the consumer blocks until it is woken.
+	// DeliverLocked writes messages from the start of the batch and returns how many it accepted. If any messages are
+	// left over, the consumer pauses until it is woken.
 	DeliverLocked(batch []core.Delivery) (taken int)
 	// AfterDeliver is called after every DeliverLocked, with the accepted messages.
 	AfterDeliver(taken []core.Delivery)
@@ -49,23 +49,23 @@ type Sink interface {
 // ConsumeOptions configures a [Consumer].
 type ConsumeOptions struct {
 	Selector *selector.Selector // see [core.ReceiveOptions]
-	// Sticky, if set, keeps each message group with this consumer once it has received a message of that group. The
-	// caller must close Sticky.
+	// Sticky, if set, makes the queue assign message groups to this consumer: after the first message of a group, the
+	// consumer also gets the rest. The caller must close Sticky.
 	Sticky *core.Consumer
 
-	// Ranked enables the Priority and Exclusive options. Those options apply only among the consumers of a queue that
-	// have Ranked set. [Consumer.Unrank] takes a consumer out of that set.
+	// Ranked enables the Priority and Exclusive options. A ranked consumer competes only with the queue's other ranked
+	// consumers. [Consumer.Unrank] removes a consumer from the ranking.
 	Ranked    bool
 	Exclusive bool // if a queue has exclusive consumers, only the oldest of them receives
 	// Shared means that other connections may also consume from the queue. To leave messages available to them:
 	//   - The consumer checks before each receive that its client is still connected.
 	//   - It requeues the messages that the Sink does not accept, instead of keeping them for later.
 	Shared bool
-	// Reserve makes the consumer claim write buffer space for each message before leasing the message. It costs one
-	// lock acquisition per message.
+	// Reserve keeps the consumers of a connection from overfilling their shared write buffer. Without it, several
+	// consumers can see the same free space at once and fill the buffer far beyond HighWater.
 	//
-	// All consumers on a connection share one write buffer. Without Reserve, several consumers can see the same free
-	// space at once and fill the buffer far beyond HighWater.
+	// With Reserve, a consumer claims buffer space for each message before leasing the message. This costs one lock
+	// acquisition per message.
 	Reserve bool
 	// Browse makes the consumer read through the queue once, like a JMS queue browser. The messages are not leased, so
 	// other consumers can still receive them. Do not combine Browse with Shared.
@@ -76,19 +76,21 @@ type ConsumeOptions struct {
 	// A consumer with a selector never blocks lower-priority consumers.
 	Priority int
 
-	// Authorize is an optional extra permission check. It is called, without the connection's lock, whenever the ACL
-	// may have changed. If it returns an error, the consumer ends. With or without Authorize, the consumer checks that
-	// the client may read the queue, unless the queue's name is reserved by a plugin.
+	// Authorize is an optional extra permission check that ends the consumer by returning an error. It is called,
+	// without the connection's lock, whenever the ACL may have changed.
+	//
+	// The built-in check, that the client may read the queue, still applies. Only queues whose names are reserved by a
+	// plugin are exempt from the built-in check.
 	Authorize func() error
 	// DiscardDenied makes the consumer delete messages whose topic the client may not read. Use it for a topic
 	// subscription that belongs to a single user.
 	DiscardDenied bool
-	// GroupFilter is the topic filter of a subscription that several users share. Messages whose topic this client may
-	// not read stay in the queue for the others. Do not combine GroupFilter with Selector or Sticky.
+	// GroupFilter is the topic filter of a subscription that several users share. If this client may not read a
+	// message's topic, the message stays in the queue for other clients. Do not combine GroupFilter with Selector or
+	// Sticky.
 	GroupFilter string
-	// Serialize is an optional mutex that several consumers can share. Each holds it from the start of
-	// Sink.BeforeDeliver to the end of Sink.DeliverLocked, so the others cannot write a message between those two
-	// calls.
+	// Serialize is an optional mutex that several consumers can share. It keeps one consumer from writing a message
+	// between another's calls to Sink.BeforeDeliver and Sink.DeliverLocked. The mutex is held across both calls.
 	Serialize *sync.Mutex
 }
 
@@ -181,7 +183,7 @@ func (c *Conn) WaitConsumers() {
 // the limit is up to the Sink.
 func (k *Consumer) Prefetch() int { return k.attachment.Prefetch() }
 
-// SetPrefetch reports the limit that the Sink applies; see [core.Attachment.SetPrefetch].
+// SetPrefetch tells the core which prefetch limit the Sink enforces; see [core.Attachment.SetPrefetch].
 func (k *Consumer) SetPrefetch(messages int) { k.attachment.SetPrefetch(messages) }
 
 // StartLocked begins delivery. Call it at most once.
@@ -250,8 +252,8 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 		if messages == 0 && err == nil {
 			// This consumer cannot take messages now, so let other consumers have them.
 			//
-			// The connection is unlocked during these calls, so the consumer may gain credit or buffer space. Check
-			// again before blocking.
+			// Then check the capacity again before blocking. The connection is not locked here, and more credit or
+			// buffer space may have become available in the meantime.
 			k.watch.Cancel()
 			k.memory.release(c.Account)
 			c.server.ranking.yield(k)
@@ -283,8 +285,8 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 			k.memory.release(c.Account)
 			clear(*scratch) // let the garbage collector free the message bodies
 		}
-		// Receive also returns context.Canceled when k.admit finds no room for a message, so that error must not end
-		// the consumer.
+		// Keep the consumer running after context.Canceled. That error may only mean that k.admit found no room for a
+		// message.
 		if err != nil && !errors.Is(err, context.Canceled) {
 			return err
 		}
@@ -318,8 +320,8 @@ func (k *Consumer) capacity(block bool) (messages int, bytes int64, err error) {
 	if block {
 		k.state = consumerBlocked
 		if busy && !wasBusy {
-			// Lower-priority consumers may receive now that this consumer has run out of capacity. Schedule this
-			// consumer once more, so that it calls ranking.yield to wake them.
+			// This consumer has run out of capacity, so lower-priority consumers must be woken. Schedule this consumer
+			// once more to make it call ranking.yield, which wakes them.
 			k.scheduleLocked()
 		}
 	}
@@ -413,8 +415,8 @@ func (k *Consumer) finish(err error) {
 	c.Unlock()
 	// Requeue the messages that were leased but never sent.
 	//
-	// Skip this if the connection is ending. Releasing its core.Owner will then requeue all its messages together.
-	// Requeuing the unsent ones now could let them overtake older messages that were sent but not acknowledged.
+	// If the connection is ending, leave them leased: they must not overtake older messages that were sent but not
+	// acknowledged. Releasing the connection's core.Owner will requeue both kinds together.
 	if c.ctx.Err() == nil {
 		k.Release(k.held)
 	}

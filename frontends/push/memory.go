@@ -38,8 +38,8 @@ func (c *Conn) evict() {
 	}
 }
 
-// batchMemory reserves memory for a consumer's next batch, from before the messages are leased until they are in the
-// write buffer.
+// batchMemory reserves memory for a consumer's next batch. The reservation starts before the messages are leased, and
+// ends when they are in the write buffer.
 //
 // Each subscriber needs its own copy of a message, so one large message with many subscribers could exhaust memory. To
 // prevent this, a consumer that cannot get a reservation waits until memory is freed.
@@ -49,8 +49,8 @@ type batchMemory struct {
 	wanted   int // size of a message for which there was no memory
 }
 
-// grant reports whether there is memory to add a message of n bytes to the batch, and reserves it if so. Small batches
-// need no reservation.
+// grant tries to reserve memory for adding a message of n bytes to the batch, and reports success. Small batches need
+// no reservation.
 func (m *batchMemory) grant(account *budget.Account, n int) bool {
 	if size := m.size + n; size > max(budget.SmallBytes, m.reserved) {
 		if !account.TryReserve(size) {
@@ -75,8 +75,8 @@ func (k *Consumer) admit(bytes int64) bool {
 	return k.memory.grant(k.conn.Account, int(bytes)) && (!k.options.Reserve || k.reserve(bytes))
 }
 
-// awaitMemory is called after a receive found no memory for the next message. It waits until that much memory is
-// available. If the wait times out, the consumer simply tries again.
+// awaitMemory waits for enough memory to hold the message that the last receive had no room for. If the wait times out,
+// the consumer tries to receive again.
 func (k *Consumer) awaitMemory() error {
 	k.watch.Cancel()
 	c, m := k.conn, &k.memory

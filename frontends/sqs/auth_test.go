@@ -464,8 +464,8 @@ func TestCrossSiteRequestsAreRejected(t *testing.T) {
 // In a DNS rebinding attack, the attacker points their own domain at the broker's address. A browser then treats the
 // attacker's page and the broker as the same origin.
 //
-// The Host header still names the attacker's domain, so the broker rejects every request with an unknown Host,
-// regardless of the other headers.
+// Only the Host header, which still names the attacker's domain, reveals the attack. The broker must reject every
+// request with an unknown Host, regardless of the other headers.
 func TestDNSRebindingIsRejected(t *testing.T) {
 	defer ranCases.note(t)
 	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), Config{URLBase: "http://queues.example.org"}))

@@ -27,8 +27,8 @@ func newBackend(b plugins.Broker, user string) *backend {
 	return &backend{Client: client, user: user, messages: client}
 }
 
-// identify tells the core which network address the request came from. It replaces req.client, which all connections of
-// a user share, with a core client that is specific to this connection.
+// identify tells the core which network address the request came from. Initially, req.client is shared by all
+// connections of a user. identify gives the request a core client for this connection alone.
 //
 // If no access keys are configured, the common name in the peer's TLS certificate becomes the user name.
 func (req *request) identify() {

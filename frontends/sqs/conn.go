@@ -18,9 +18,9 @@ import (
 // authenticated.
 type conn struct {
 	*frontends.Conn
-	// The own field is a backend whose principal includes this connection's details, such as the remote address.
-	// request.identify copies it from the user's backend, and saves the original in the shared field to detect when a
-	// request comes from a different user.
+	// c.shared is the backend that all connections of the user share. c.own is a copy, made by request.identify, whose
+	// principal includes this connection's details, such as the remote address. c.shared is kept only to detect a
+	// request from a different user.
 	shared, own *backend
 
 	// Used only by the connection's goroutine.
@@ -103,8 +103,8 @@ func (req *request) track(secret string) (err error) {
 	return nil
 }
 
-// revokedFailure converts err to an SQS error if it means that the client's access key was removed or changed. It
-// returns any other error unchanged.
+// revokedFailure converts the error for a removed or changed access key to an SQS error. Other errors are returned
+// unchanged.
 func revokedFailure(err error) error {
 	if plugins.CredentialsEnded(err) {
 		return fail(faultUnknownKey, "The access key was removed or changed.")
@@ -173,8 +173,8 @@ func (t *trackedConn) Info() plugins.ConnInfo {
 
 // Close ends the connection's long poll, if one is waiting, and closes the socket.
 //
-// If the reason is a revoked access key, Close leaves the socket open so that the client gets an error response. The
-// client cannot keep using the key, because every request is authenticated separately.
+// If the reason is a revoked access key, the socket stays open so that the client gets an error response. This is safe,
+// because every later request is authenticated again.
 func (t *trackedConn) Close(reason error) {
 	if !plugins.CredentialsEnded(reason) {
 		_ = frontends.Unwrap(t.conn).Close() // close the raw socket, because closing a TLS connection can block

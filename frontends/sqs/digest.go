@@ -43,8 +43,8 @@ const (
 	transportBinary = 2
 )
 
-// digestAttributes returns the MD5 digest of some of the attributes. The second argument lists the indexes of the
-// attributes to include. As a side effect, that list is sorted by attribute name.
+// digestAttributes returns the MD5 digest of the attributes at the given indexes. As a side effect, it sorts the
+// indexes by attribute name.
 func (req *request) digestAttributes(attributes []core.Attribute, order []int) (d digest) {
 	if len(order) == 0 {
 		return d

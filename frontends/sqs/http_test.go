@@ -379,8 +379,8 @@ func testDisconnectedPoll(t *testing.T, overTLS, reset bool) {
 	}
 }
 
-// A client pipelines another request while its long poll is waiting. When the server checks whether the client is still
-// connected, it must not mistake those unread bytes for a disconnect.
+// A client pipelines another request behind a waiting long poll. The server's check for disconnected clients must not
+// mistake the unread request for a disconnect.
 func TestPipeliningIsNotADisconnect(t *testing.T) {
 	engine := frontendtest.NewEngine(t)
 	client := engine.Client(core.Principal{})

@@ -251,8 +251,8 @@ func addName(list *[]text, value text) error {
 	return nil
 }
 
-// indexed is the type constraint for list items in a Query request. Each item has an index, such as the 1 in
-// "Attribute.1.Name", and number() returns a pointer to it.
+// indexed is the type constraint for list items in a Query request. The number method returns a pointer to the item's
+// index, such as the 1 in "Attribute.1.Name".
 type indexed[T any] interface {
 	*T
 	number() *int

@@ -117,7 +117,7 @@ func (w *responseWriter) endTag(name, suffix string) {
 	w.b = append(w.b, '>')
 }
 
-// comma writes a JSON separator, unless an object or array was just opened.
+// comma writes a JSON separator if the current object or array already has an element.
 func (w *responseWriter) comma() {
 	if last := w.b[len(w.b)-1]; last != '{' && last != '[' {
 		w.b = append(w.b, ',')

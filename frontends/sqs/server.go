@@ -142,8 +142,8 @@ func (s *server) newHTTP(ctx context.Context) *fasthttp.Server {
 	}
 }
 
-// httpLog forwards fasthttp's log messages to slog. They concern client disconnects and malformed requests,
-// which need no operator attention.
+// httpLog forwards fasthttp's log messages to slog. It uses the debug level, because the messages only report client
+// disconnects and malformed requests.
 type httpLog struct{ log *slog.Logger }
 
 // Printf logs at debug level.

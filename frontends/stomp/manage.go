@@ -56,16 +56,15 @@ func (p *Plugin) DeleteSession(ctx context.Context, id string) error {
 	} else if err != nil {
 		return err
 	}
-	// Disconnect the subscribers explicitly. One that has reached its prefetch limit is not reading from the queue, so
-	// it would not notice that the queue is gone.
+	// Disconnect the subscribers explicitly. A subscriber at its prefetch limit does not read from the queue, and would
+	// never notice the deletion.
 	for _, c := range subscribers {
 		c.end(fail("Queue was deleted", "An operator deleted the durable subscription."))
 	}
 	return nil
 }
 
-// activeDurables returns a map from the queue name of each durable subscription to the connections that consume from
-// it.
+// activeDurables returns the connections that consume from each durable subscription, keyed by queue name.
 func (s *server) activeDurables() map[string][]*conn {
 	active := map[string][]*conn{}
 	for _, base := range s.Conns() {

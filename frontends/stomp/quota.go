@@ -40,9 +40,9 @@ func (c *conn) configureDurable(name string, args *queueArguments, cfg *core.Que
 
 // QueueDefaults implements [plugins.QueueDefaulter].
 //
-// Older versions of the broker created durable subscriptions without size limits. QueueDefaults gives them the default
-// limits. Their overflow policy stays OverflowReject, so a subscription that is over a limit refuses new messages and
-// keeps the stored ones.
+// It applies the default size limits to durable subscriptions that an older broker created without limits. The overflow
+// policy stays OverflowReject, so that an upgrade discards nothing: a subscription that is over a limit only refuses
+// new messages.
 func (*Plugin) QueueDefaults(q *core.Queue) {
 	cfg := &q.Config
 	old := strings.HasPrefix(q.Name, durablePrefix) && cfg.Defaults == nil && cfg.Overflow == core.OverflowReject
@@ -71,10 +71,10 @@ func (s *subscription) releaseQuota() {
 	}
 }
 
-// takeTopicQuota counts a topic subscription that has a stored queue toward its user's quota.
+// takeTopicQuota charges the user's quota for a topic subscription that has a stored queue.
 //
-// The core already counts a durable subscription's queue toward the user's subscription quota. To avoid counting the
-// subscription twice, the connection's first consumer of that queue is not counted.
+// The connection's first consumer of a durable subscription is free, because the core already charges for the
+// subscription's queue.
 func (s *subscription) takeTopicQuota() *fault {
 	s.conn.Lock()
 	free := s.kind == kindDurable && s.conn.durableLocked(s.queue) == nil

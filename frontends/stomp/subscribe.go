@@ -193,7 +193,7 @@ func (s *subscription) authorizeQueue() error {
 func (s *subscription) makePrivate() {
 	s.options.Exclusive = true
 	s.args = s.args.with("auto-delete", "true")
-	s.args.orphanExpiry = time.Millisecond // a restart ends the owning connection, so delete the queue right after it
+	s.args.orphanExpiry = time.Millisecond // delete the queue right after a restart, because its owner is gone
 }
 
 // checkNewSubscription fails if the subscription's ID is already in use, or if the connection already has
@@ -408,7 +408,7 @@ func (c *conn) unsubscribe(f *frame.Frame) *fault {
 	return nil
 }
 
-// stopLocked ends the subscription. The client can still acknowledge its messages for a short time; see
+// stopLocked ends the subscription. Messages already delivered can still be acknowledged for a short time; see
 // unsubscribeGrace.
 func (s *subscription) stopLocked() {
 	delete(s.conn.subs, s.key)

@@ -23,7 +23,8 @@ func (n *Node) addressFinder() hostaddr.Finder {
 	return hostaddr.Finder{Lookup: net.DefaultResolver.LookupNetIP, Logger: n.log}
 }
 
-// findClusterAddresses sets the addresses in o that the node binds and announces. It may wait for DNS.
+// findClusterAddresses determines which addresses the node binds and announces, and stores them in o. It may wait for
+// DNS.
 func (n *Node) findClusterAddresses(o *replica.Options) (err error) {
 	ctx, cancel := context.WithCancel(n.ctx)
 	var probes sync.WaitGroup

@@ -188,7 +188,7 @@ func TestReloadDisconnectsOnlyRemovedUsers(t *testing.T) {
 	bob.exchange(durableSubscribe, "RECEIPT")
 }
 
-// principalConn is a fake connection with a fixed principal. When the node closes it, it sends the reason on a channel.
+// principalConn is a fake connection with a fixed principal. The node's reason for closing it is sent on a channel.
 type principalConn struct {
 	principal core.Principal
 	closed    chan error

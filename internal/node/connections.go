@@ -14,10 +14,10 @@ import (
 )
 
 // connRegistry lists the open client connections, oldest first. It is a linked list because a map would allocate spare
-// capacity and keep its memory after a spike in connections. The zero value is an empty list.
+// capacity and never shrink after a spike in connections. The zero value is an empty list.
 //
-// Never call a connection's methods while holding mu. They may need the connection's lock, and a closing connection may
-// hold that lock while it waits for mu.
+// Calling a connection's methods while holding mu can deadlock. The methods may need the connection's lock, and a
+// closing connection may hold that lock while waiting for mu.
 type connRegistry struct {
 	quotas quota.Ledger // counts the connections of each user
 	limit  int          // maximum number of connections; 0 means no limit
@@ -156,7 +156,7 @@ func (e *connEntry) checkCredentials(p core.Principal) error {
 }
 
 func (e *connEntry) revoke(reason error) {
-	info, _ := e.Info() // Info fails only if the plugin panics, and it logs that itself
+	info, _ := e.Info() // Info fails only on a plugin panic, which is already logged
 	e.Close(reason)
 	e.plugin.log.Info("connection closed", "protocol", e.plugin.name, "user", info.Principal.Name, "remote", info.Remote, "reason", reason)
 }

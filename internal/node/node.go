@@ -58,8 +58,8 @@ type Node struct {
 	err    error // why the node stopped; set before n.done is closed
 }
 
-// Run starts a node and returns once every listener is bound. The node runs until ctx is canceled, Close is
-// called, or it fails.
+// Run starts a node and returns once every listener is bound. The node runs until it fails, ctx is canceled or Close is
+// called.
 func Run(ctx context.Context, o Options) (*Node, error) {
 	err := ValidatePlugins(o.Plugins)
 	if err != nil {
@@ -177,7 +177,7 @@ func (n *Node) Close() error {
 	return n.Wait()
 }
 
-// open acquires the node's resources. If it fails, call n.close to release the ones that it has already acquired.
+// open acquires the node's resources. After an error, call n.close to release any that were acquired.
 func (n *Node) open() error {
 	if n.config.Cluster.Witness {
 		n.plugins.keepAuthenticators()
@@ -225,7 +225,7 @@ func (n *Node) openPlugins() error {
 	}, &n.conns)
 }
 
-// serve runs the node until it has to stop, and then closes it.
+// serve runs the node until shutdown or failure, and then closes the node.
 func (n *Node) serve() {
 	defer close(n.done)
 	defer n.memory.start(n.store.setMemoryFull)()

@@ -190,8 +190,8 @@ func TestSalvageCopiesAllReadableMessages(t *testing.T) {
 
 func TestDamagedStandaloneBrokerNamesTheRemedy(t *testing.T) {
 	t.Parallel()
-	// The broker must be able to start despite the damage. Fill one large queue, so that the middle of the Pebble table
-	// file holds only messages. The broker does not read those at startup.
+	// Make the damage hit only messages, which the broker does not read at startup, so that the broker can still start.
+	// With one large queue, the middle of the Pebble table file holds nothing else.
 	dir := t.TempDir()
 	n := run(t, broker.Data(dir))
 	_, _, err := n.Client().Declare(t.Context(), "orders", core.DefaultQueueConfig(core.KindStandard))

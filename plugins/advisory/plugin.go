@@ -24,8 +24,8 @@ import (
 const (
 	burstSeconds = 10       // a burst may use this many seconds' worth of Config.MaxRate
 	maxPending   = 16 << 10 // events waiting to be published
-	// maxAge is how old an event may be and still be published. When a node stops being the primary, some events may
-	// remain pending. Without this limit, they would be published much later, when it becomes the primary again.
+	// maxAge is the age at which an unpublished event is dropped. Without this limit, a node that became the primary
+	// again would publish stale events left over from its previous term.
 	maxAge = 30 * time.Second
 )
 

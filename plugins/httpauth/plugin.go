@@ -125,9 +125,9 @@ func (p *Plugin) Authenticate(ctx context.Context, c plugins.Credentials) (core.
 	}
 	release, err := p.queue.Acquire(ctx, c)
 	if err != nil {
-		// This failure reveals that the password missed the cache above, so an attacker could use it to test guesses
-		// against cached logins. plugins.Guard must therefore count the attempt as a guess. Return ErrUnavailable,
-		// because Guard does not count ErrBusy.
+		// Return ErrUnavailable rather than ErrBusy, so that plugins.Guard counts this attempt as a password guess. A
+		// cached password still succeeds while the service is overloaded. If this failure were not counted, an attacker
+		// could test unlimited guesses against the cache.
 		return core.Principal{}, fmt.Errorf("%w: too many requests to httpauth.url are pending", plugins.ErrUnavailable)
 	}
 	defer release()

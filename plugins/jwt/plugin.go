@@ -120,7 +120,7 @@ func (p *Plugin) Reload(config any) error {
 	return nil
 }
 
-// Authenticate implements [plugins.Authenticator]. It returns [plugins.ErrSkip] unless the password is a token. The
+// Authenticate implements [plugins.Authenticator]. It returns [plugins.ErrSkip] if the password is not a token. The
 // identity comes from the token alone; the user name that the client sent is ignored.
 func (p *Plugin) Authenticate(ctx context.Context, c plugins.Credentials) (core.Principal, error) {
 	from, claims := p.issuer.Load(), jwt.MapClaims{}
@@ -138,7 +138,8 @@ func (p *Plugin) Authenticate(ctx context.Context, c plugins.Credentials) (core.
 	case err != nil:
 		return core.Principal{}, fmt.Errorf("%w: %w", plugins.ErrUnauthenticated, err)
 	}
-	// The parser has checked that the token has an expiry time, but it tolerates clock skew. The check below is exact.
+	// Check the expiry again, because the parser allows for clock skew and accepts a token that has just expired. The
+	// parser has already rejected tokens with no expiry time.
 	expires, _ := claims.GetExpirationTime()
 	name, _ := claim(claims, from.UserClaim).(string)
 	switch {
