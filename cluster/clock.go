@@ -20,9 +20,9 @@ func newBootClock() func() time.Duration {
 
 // bootClock returns a monotonic clock that also counts the time that the machine spends suspended.
 //
-// The clock is read several times per message, and measuring the suspended time costs system calls. That time is
-// therefore cached. It is measured again only when the wall clock jumps relative to Go's monotonic clock, which happens
-// after every suspend.
+// The suspended time is cached, because measuring it costs system calls and the clock is read several times per
+// message. Every suspend makes the wall clock jump relative to Go's monotonic clock, so the cache is refreshed only
+// after such a jump.
 func bootClock(read func() (run, wall time.Duration), suspended func() time.Duration) func() time.Duration {
 	// The suspended time is the difference between two clocks. They cannot be read at the same instant, so they can
 	// differ slightly even without a suspend. Ignore differences below this threshold.

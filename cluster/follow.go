@@ -36,11 +36,11 @@ func fatal(err error) error {
 	return nil
 }
 
-// follow applies the log as a standby. It returns nil when ctx ends, or when the primary has written nothing for so
-// long that this node should try to take over.
+// follow applies the log as a standby. It returns nil when ctx ends, or when the primary has been silent long enough
+// for this node to try to take over.
 //
-// A degraded node waits longer, so that a healthy standby can take over first. It extends the wait only once, unless
-// the log advances meanwhile.
+// A degraded node postpones its attempt, so that a healthy standby can take over first. It postpones at most once per
+// log position.
 func (m *Member) follow(ctx context.Context) error {
 	postponedAt := uint64(0) // log position at which this node last postponed its attempt to take over
 	for ctx.Err() == nil {

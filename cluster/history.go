@@ -28,8 +28,8 @@ const (
 func CompareHistories(local, other change.History) Relation {
 	at := local.At
 	if t, ok := transitionInto(local, at); ok && at.Seq == 0 {
-		// The store was just reseeded. That gave it a new position without changing its data, so compare the position
-		// that it had before.
+		// The store was just reseeded, which changed its position but not its data. Compare the position from before
+		// the reseed.
 		at = t.From
 	}
 	if at == (change.LogPosition{}) {
@@ -63,7 +63,7 @@ func Forked(a, b change.History) bool {
 	return CompareHistories(a, b) == NotPrefix && CompareHistories(b, a) == NotPrefix
 }
 
-// transitionInto finds the entry of h.Transitions with which the store entered the epoch of the given log position.
+// transitionInto searches h.Transitions for the transition into the epoch that contains the given log position.
 func transitionInto(h change.History, at change.LogPosition) (change.Transition, bool) {
 	for _, t := range h.Transitions {
 		if compareEpochs(t.To, at) == 0 {

@@ -66,7 +66,7 @@ const (
 	recordSumBytes    = 4
 	maxPartBytes      = 256 << 10 // maximum bytes of changes in one record; a larger batch is split
 	maxNodeNameBytes  = 255
-	// maxEpoch is the highest usable epoch number. Each message's change.Seq contains the epoch, in a 24-bit field.
+	// maxEpoch is the highest epoch number that fits in the 24-bit epoch field of a message's change.Seq.
 	maxEpoch = 1<<24 - 1
 )
 
@@ -180,8 +180,8 @@ const (
 	partLast  = 1 << 1
 )
 
-// appendBatch appends the length and encoding of c to a batch. The length is a varint padded to four bytes,
-// so that it can be filled in afterward.
+// appendBatch appends the length and encoding of c to a batch. The length is known only after encoding, so four bytes
+// are reserved for it and then filled with a padded varint.
 func appendBatch(b []byte, c *change.Change) ([]byte, error) {
 	const limit = 1<<28 - 1
 	from := len(b)

@@ -17,8 +17,9 @@ type Salvaged struct {
 // Salvage replays the surviving log records onto a store that may be damaged. The caller passes the log position that
 // the store has reached. Salvage iterates over the records twice.
 //
-// Damage may have erased changes that the store had already applied. Salvage therefore replays old records too,
-// provided that their hashes prove that the store once applied them. The apply function must tolerate such repeats.
+// Damage may have erased changes that the store had already applied. To restore them, Salvage also replays each older
+// record whose hash links it to the store's history. The apply function must therefore tolerate changes that the store
+// already contains.
 //
 // If the log conflicts with the store's history, nothing is applied and the error wraps ErrDiverged.
 func Salvage(records iter.Seq2[uint64, []byte], at change.LogPosition, apply func(*change.Change) error) (Salvaged, error) {

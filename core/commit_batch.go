@@ -79,8 +79,8 @@ func (batch *commitBatch) put(e change.Edit) {
 	batch.change.Edits = append(batch.change.Edits, e)
 }
 
-// onPublished registers the callback of an asynchronous publish. If the batch commits, it calls async(out(), nil). If
-// the commit fails, it calls async(nil, err).
+// onPublished registers the callback of an asynchronous publish. The batch calls async(out(), nil) after a successful
+// commit, and async(nil, err) after a failed commit.
 func (batch *commitBatch) onPublished(async func([]Published, error), out func() []Published) {
 	batch.callbacks = append(batch.callbacks, func(err error) {
 		if err != nil {
@@ -102,7 +102,7 @@ func (batch *commitBatch) work() int {
 	return len(batch.change.Edits) + len(batch.queues) + len(batch.callbacks)
 }
 
-// seal finishes the batch by storing the final state of each queue and lane that it modified.
+// seal finishes the batch by storing the final state of each queue and lane that the batch modified.
 func (batch *commitBatch) seal(now int64) {
 	arena := make([]byte, 0, 64*len(batch.queues)+12*len(batch.lanes))
 	for i := range batch.lanes {

@@ -131,7 +131,7 @@ func (p *queueOps) rejectsPublishes() bool {
 	return cfg.Overflow == OverflowReject && (chosen || !old)
 }
 
-// checkSkipped fails the publish if a copy did not fit in a queue that rejects messages when it is full.
+// checkSkipped fails the publish if a required copy was skipped because the queue is full and rejects new messages.
 func (p *queueOps) checkSkipped() error {
 	q := p.q
 	for i := range p.pending {
@@ -233,7 +233,7 @@ func (p *queueOps) checkSends() error {
 // delete is final.
 //
 // These settlements are ignored without error:
-//   - a release of a message that was purged or has expired
+//   - releasing, rejecting or dead-lettering a message that no longer exists
 //   - a settlement whose receipt is from a deleted queue with the same name
 func (p *queueOps) decide(s *Settlement, decided map[Seq]int) error {
 	q := p.q

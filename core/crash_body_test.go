@@ -42,8 +42,8 @@ type ledgerSegment struct {
 	bodies map[core.Seq][]byte
 }
 
-// A published body is stored once and shared between queues if both its size and the number of queues reach these
-// thresholds. See FORMAT.md.
+// A published body is stored once and shared if it has at least minSharedBytes and goes to at least minSharedCopies
+// queues. See FORMAT.md.
 const (
 	minSharedBytes  = 512
 	minSharedCopies = 4
@@ -104,8 +104,8 @@ func (l *ledger) bodyEdit(e *change.Edit) (err error) {
 	return err
 }
 
-// updateRefs records that m was added or removed. If m has a shared body, that changes the number of references to the
-// body's segment.
+// updateRefs adjusts the reference count of m's body segment after m was added or removed. It does nothing if m's body
+// is not shared.
 func (l *ledger) updateRefs(m *ledgerMessage, added bool) error {
 	if !m.shares {
 		return nil
@@ -122,7 +122,8 @@ func (l *ledger) updateRefs(m *ledgerMessage, added bool) error {
 	return nil
 }
 
-// checkSegments checks that each body segment's stored reference count equals the number of messages that refer to it.
+// checkSegments checks each body segment's stored reference count against the number of messages that refer to the
+// segment.
 func (l *ledger) checkSegments() error {
 	for segment, b := range l.segments {
 		if !b.stored || b.count != b.refs {
@@ -132,7 +133,7 @@ func (l *ledger) checkSegments() error {
 	return nil
 }
 
-// whole returns the record with its shared body appended, if it has one.
+// whole returns a message record that includes its body. If the body is shared, whole appends it to the record.
 func (l *ledger) whole(record []byte) ([]byte, error) {
 	segment, s, ok := core.RecordRef(record)
 	if !ok {
@@ -172,8 +173,8 @@ func (l *ledger) withBodies(c *change.Change) (*change.Change, error) {
 	return shown, nil
 }
 
-// checkShared checks that c shares a message body between queues exactly when it should. That requires both a large
-// enough body (minSharedBytes) and enough destination queues (minSharedCopies).
+// checkShared checks that c shares a message body between queues if and only if the body is large enough
+// (minSharedBytes) and goes to enough queues (minSharedCopies).
 func (b *history) checkShared(c *change.Change) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()

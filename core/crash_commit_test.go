@@ -14,8 +14,8 @@ type failing struct{ err error }
 
 func (f failing) Submit(_ *change.Change, done func(change.Pos, error)) { go done(0, f.err) }
 
-// Some operations wait for an earlier commit batch. For example, a duplicate send waits for the batch of the original
-// send. If that batch has already failed when the operation looks it up, the operation must fail too.
+// An operation that depends on an earlier commit batch must fail if that batch has already failed. For example, a
+// duplicate send depends on the batch of the original send.
 func TestFailedBatchIsNeverReportedDurable(t *testing.T) {
 	life := newLifecycle(slog.New(slog.DiscardHandler), nil)
 	seq := newSequencer(life, clock.New(0, life.log), new(eventBus), MakeSeq(1))

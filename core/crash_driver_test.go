@@ -377,9 +377,8 @@ func (w *crashDriver) afterOpen() {
 	})
 }
 
-// keepDedup updates the expected deduplication IDs after a restart:
-//   - It forgets an ID if the send that introduced it was lost.
-//   - It adds an ID if its send was stored but never acknowledged.
+// keepDedup updates the expected deduplication IDs after a restart. It removes the IDs that were introduced by lost
+// sends, and adds the IDs of sends that were stored but never acknowledged.
 //
 // The caller holds b.mu.
 func (y *driverQueue) keepDedup(b *history, l *ledger, qid core.QID) {

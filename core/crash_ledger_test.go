@@ -411,8 +411,8 @@ func (l *ledger) delivered(c *change.Change) map[core.Ref]bool {
 
 // checkFIFOOrder checks that no FIFO message was delivered ahead of an earlier message of its group.
 //
-// It infers the delivery order from the stored delivery records. Messages delivered to sessions are skipped, because
-// the engine writes their records only after a delay.
+// It infers the delivery order from the stored delivery records. It skips deliveries to sessions: the engine writes
+// those records after a delay, so they do not show the order.
 func (l *ledger) checkFIFOOrder(delivered map[core.Ref]bool, b *history) error {
 	for r := range delivered {
 		if b.wasInSession(r) {

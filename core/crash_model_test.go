@@ -12,11 +12,11 @@ import (
 	"github.com/leasemq/broker/storage"
 )
 
-// TestCrashModel runs random operations, simulates power failures, and checks the recovered data. It repeats this with
-// many random seeds.
+// TestCrashModel runs random operations, simulates power failures, and checks the recovered data, once for each of many
+// seeds.
 //
-// LEASEMQ_SEED selects a single seed. LEASEMQ_SEEDS sets either the number of seeds or how long to keep trying random
-// ones.
+// LEASEMQ_SEED selects a single seed. LEASEMQ_SEEDS is either a number of seeds or a duration for which to try random
+// seeds.
 func TestCrashModel(t *testing.T) {
 	trace := 60
 	if os.Getenv("LEASEMQ_SEED") != "" {

@@ -57,13 +57,13 @@ type Options struct {
 	Audit *audit.Log
 	// Quotas returns the current limits per user and must be cheap. A nil function or result means no limits.
 	Quotas func() *quota.Policy
-	// LeaseValid reports whether this node is still the cluster's primary. If it is nil, the node is always the
+	// LeaseValid reports whether this node is still the cluster's primary. Leave it nil on a node that is always the
 	// primary.
 	//
-	// The engine calls it for almost every operation, and rejects the operation if the result is false. It must be cheap
-	// and must not block.
+	// The function must be cheap and must not block. The engine calls it for almost every operation, and rejects the
+	// operation if the result is false.
 	LeaseValid func() bool
-	// ConfirmLease implements [Client.ConfirmPrimary]. If it is nil, the node is always the primary.
+	// ConfirmLease implements [Client.ConfirmPrimary]. Leave it nil on a node that is always the primary.
 	ConfirmLease func() error
 	// AsyncCommit acknowledges writes before they are durable; a crash can lose them. Reads see only durable
 	// data.
@@ -80,14 +80,14 @@ type Options struct {
 	// ReservedTopicPrefixes identifies topics that accept only messages marked Internal. Those messages cause no events,
 	// and do not match filters that start with a wildcard.
 	ReservedTopicPrefixes []string
-	// VirtualTopics lists rules that bind a new queue to a topic based on the queue's name. If it is empty,
+	// VirtualTopics lists rules that bind a new queue to a topic based on the queue's name. If there are no rules,
 	// match.DefaultVirtualTopic applies.
 	VirtualTopics []match.VirtualTopic
 	// PermanentQueues holds the names of queues that are not deleted when idle, even if a policy sets IdleExpiry.
 	PermanentQueues map[string]bool
 	// Policies, if set, supplies queue settings by pattern. See also [Engine.SetPolicies].
 	Policies Policies
-	// QueueDefaults, if set, may update the Config of a stored internal queue before policies are applied to it. It runs
+	// QueueDefaults, if set, may update a stored internal queue's Config before policies are applied. The function runs
 	// under engine locks.
 	QueueDefaults func(*Queue)
 }

@@ -40,7 +40,8 @@ var (
 	ErrTooManyBindings = errors.New("queue has too many bindings")
 	ErrRoute           = errors.New("message cannot be routed") // see Routes.PublishTopic
 	ErrForbidden       = errors.New("access is denied")         // see Options.Access
-	// ErrStoreFull means that the store has reached its size limit. Frontends can treat it as ErrDiskFull, which it wraps.
+	// ErrStoreFull means that the store has reached its size limit. It wraps ErrDiskFull, so frontends can handle both
+	// errors in the same way.
 	ErrStoreFull = fmt.Errorf("%w: the store has reached storage.max_size", ErrDiskFull)
 	// ErrQuota means that a user or the node has used up a resource. It is wrapped in an error that names the limit, and
 	// frontends may show that text to the client.
@@ -50,7 +51,8 @@ var (
 	ErrDeadLetterQueue = errors.New("dead-letter queue is not valid")
 )
 
-// ErrCopyRefused means that a publish failed because a topic or route led to a full queue. It wraps ErrQueueFull.
+// ErrCopyRefused means that a publish failed because a topic or route tried to copy the message to a full queue. It
+// wraps ErrQueueFull.
 var ErrCopyRefused = fmt.Errorf("%w", ErrQueueFull)
 
 // ErrFIFODelay is returned when a frontend sends a delayed message to a FIFO queue. The delay is refused because later

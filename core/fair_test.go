@@ -25,8 +25,8 @@ func floodTenant(t testing.TB, c *core.Client, tenant string, n int, delay time.
 	}
 }
 
-// receivesUntil receives repeatedly until the message with the given body arrives. It returns how many receives came
-// before the one that delivered it.
+// receivesUntil receives repeatedly until the message with the given body arrives. It returns the number of receives
+// that did not deliver that message.
 func receivesUntil(t testing.TB, c *core.Client, body string, batch int) int {
 	t.Helper()
 	for n := range 100 {

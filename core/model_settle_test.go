@@ -37,7 +37,7 @@ func (r *modelRun) drawSettlement(t *rapid.T, m *mMessage, limit core.SettleActi
 		s.Action = core.SettleDelete
 	}
 	if s.Action == core.SettleExtend && m != nil && m.owner != nil {
-		s.Action = core.SettleRelease // session leases have no deadline
+		s.Action = core.SettleRelease // a session lease has no deadline to extend
 	}
 	if (s.Action == core.SettleExtend || s.Action == core.SettleRelease) && rapid.Bool().Draw(t, "later") {
 		s.Delay = halves(t, "delay", 6)
@@ -266,7 +266,7 @@ func (r *modelRun) opTx(t *rapid.T) {
 		}
 		err := r.settleResult(x, &s, r.now())
 		gone := x.r.Queue != x.q.info.ID || err == core.ErrNoMessage && s.Action >= core.SettleRelease
-		if err != nil && !gone { // a transaction ignores a receipt if its message or queue has been deleted
+		if err != nil && !gone { // see Tx.Settle for the invalid settlements that a transaction ignores
 			want = err
 		}
 		done, settlements = append(done, x), append(settlements, s)
@@ -366,8 +366,8 @@ func (r *modelRun) opRestart(t *rapid.T) {
 	r.reopened()
 }
 
-// reopened checks the messages that sessions held before a restart. They must now be ready and have the receive count
-// that was last stored.
+// reopened checks the messages that sessions held before a restart. Each message must now be ready and have its last
+// stored receive count.
 func (r *modelRun) reopened() {
 	now := r.now()
 	for _, q := range r.queues {

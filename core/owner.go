@@ -66,10 +66,10 @@ func (o *Owner) forget(q *queue) {
 	delete(o.leases, q)
 }
 
-// ReleaseOwner ends a session. It requeues the session's leased messages at their original positions and deletes its
-// memory queues.
+// ReleaseOwner ends a session. It requeues the session's leased messages at their original positions and deletes the
+// session's memory queues.
 //
-// If failed(seq) returns true for a requeued message, that delivery counts as a failure. The function may be nil.
+// The optional callback failed reports whether a requeued message's delivery counts as a failure.
 func (c *Client) ReleaseOwner(o *Owner, failed func(Seq) bool) error {
 	o.mu.Lock()
 	leases, queues := o.leases, o.queues
@@ -139,10 +139,9 @@ func (q *queue) requeueLocked(seqs []Seq, selected func(*lease) bool) error {
 
 // leaseToSessionLocked gives lease i to the session o.
 //
-// The broker must be able to find the leased message after a restart. Normally it writes the delivery record later, and
-// until then keeps the lane's stored cursor from passing the message.
-//
-// The cursor of the delayed lane cannot be held back, so a delayed message gets its delivery record immediately.
+// After a restart, the broker finds a leased message only if it has a delivery record or the lane's stored cursor has
+// not passed it. Normally the record is written later, and the cursor is held back until then. The cursor of the
+// delayed lane cannot be held back, so a delayed message gets its delivery record immediately.
 func (q *queue) leaseToSessionLocked(i int32, o *Owner, now int64, p *pick) {
 	le := &q.leases.slab[i]
 	le.owner = o

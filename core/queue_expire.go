@@ -11,8 +11,8 @@ import (
 // sweepInterval is how often the engine looks for expired messages to remove and idle queues to unload.
 const sweepInterval = time.Minute
 
-// evictAfter says when an unused queue is unloaded from memory: after this many runs of Engine.sweep or Engine.trim
-// have found it unused.
+// evictAfter is how many runs of Engine.sweep or Engine.trim must find a queue unused before the queue is unloaded from
+// memory.
 const evictAfter = 2
 
 // minCatalogLimit is the lowest value of catalog.limit. When the number of loaded queues exceeds catalog.limit, the
@@ -29,7 +29,7 @@ const (
 // sweepLanes limits how many of a queue's message groups or priorities one sweep checks for expired messages.
 const sweepLanes = 32
 
-// dropBatch is the most messages that one commit removes because they have expired or their queue is over its limits.
+// dropBatch limits how many messages one commit removes when expiring messages or trimming a queue to its limits.
 const dropBatch = 512
 
 // sweep periodically removes expired messages and unloads idle queues. It runs until the engine stops.
@@ -55,10 +55,8 @@ func (e *Engine) sweep() {
 
 // sweepOnce calls sweepQueue for every stored queue.
 //
-// The heads map holds the enqueue time of each queue's oldest message, as found by the previous sweep. If that message
-// is too recent to have expired, the sweep avoids loading the queue.
-//
-// sweepOnce returns the heads map for the next sweep.
+// The heads map lets the sweep avoid loading queues whose messages are too recent to have expired. It holds the enqueue
+// time of each queue's oldest message, as found by the previous sweep. sweepOnce returns the map for the next sweep.
 func (e *Engine) sweepOnce(heads map[QID]int64) map[QID]int64 {
 	const pageNames = 1000
 	type named struct {
@@ -132,9 +130,9 @@ func (e *Engine) mayHaveExpired(qid QID, head int64) bool {
 		headExpired(e.store, qid, &st, &rec.Config, e.clock.Now()))
 }
 
-// headExpired reports whether the first stored message in one of a queue's lanes has expired. The sweep uses it to find
-// expired messages in a queue that has no consumer, without loading the queue. It ignores read errors, which a later
-// receive will report.
+// headExpired reports whether the first stored message in one of a queue's lanes has expired. The check does not load
+// the queue, so the sweep can use it on queues that have no consumer. Read errors are ignored, because a later receive
+// will report them.
 func headExpired(store Store, qid QID, st *QueueState, cfg *QueueConfig, now int64) (found bool) {
 	if st.Messages == 0 || cfg.InOrder { // an InOrder queue may have to keep its first message
 		return false
@@ -143,8 +141,8 @@ func headExpired(store Store, qid QID, st *QueueState, cfg *QueueConfig, now int
 		found = found || message.CheckRecord(rec) == nil && cfg.expired(rec, now)
 		return false
 	}
-	// Stepping over deleted messages in storage is slow, so skip them by starting at each lane's stored cursor.
-	// Messages that were received but not deleted can lie before the cursor. If there are any, start earlier.
+	// Start at each lane's stored cursor, because stepping over the deleted messages before it is slow. If some
+	// messages were received but not deleted, start earlier, because they can lie before the cursor too.
 	due, starts := uint64(0), []Ref{{Seq: min(st.OldState, st.Cursor)}}
 	if st.Received == 0 {
 		due = st.DueCursor
@@ -192,8 +190,8 @@ func (q *queue) evict() int64 {
 	return q.headAt
 }
 
-// trim unloads the queues that have not been used since the previous trim. The periodic sweep also unloads idle queues,
-// but too rarely: a client that publishes to very many queues could exhaust memory between two sweeps.
+// trim keeps a client that publishes to very many queues from exhausting memory between two periodic sweeps. It unloads
+// the queues that have not been used since the previous trim.
 func (e *Engine) trim() {
 	for _, q := range e.queues.all() {
 		if q.memory == nil && !e.life.stopped() {
@@ -227,8 +225,8 @@ func (q *queue) expireAll() {
 	}
 }
 
-// scheduleExpiryLocked requests a scan for expired messages at or before the given time. A time of 0 does nothing. The
-// caller must then call armLocked to set the timer.
+// scheduleExpiryLocked requests that an expiry scan run no later than the given time. The caller must then call
+// armLocked to set the timer. A time of 0 requests nothing.
 func (q *queue) scheduleExpiryLocked(at int64) { q.expiryScanAt = earliest(q.expiryScanAt, at) }
 
 // scheduleExpiryNowLocked requests an immediate expiry scan if the queue dead-letters expired messages.
@@ -428,7 +426,7 @@ func (q *queue) startTrimLocked() {
 	})
 }
 
-// startExpiryLocked starts a background expiry scan, unless one is running or ran recently.
+// startExpiryLocked starts a background expiry scan if no scan is running and none has run recently.
 func (q *queue) startExpiryLocked() {
 	now := q.engine.clock.Now()
 	if q.trimming || now < q.expiryPausedUntil {
@@ -481,14 +479,14 @@ func (q *queue) trimBatch() bool {
 	return false
 }
 
-// needsTrimLocked reports whether a queue with OverflowDropOldest must drop a message. Before comparing with the
-// limits, it adds n to the message count and size to the byte count.
+// needsTrimLocked reports whether a queue with OverflowDropOldest must drop a message, assuming that n more messages
+// with the given total size are added.
 //
-// In-flight messages cannot be dropped. If they alone filled the queue, every new message would be dropped on arrival.
-// Two rules prevent that:
-//   - In-flight messages do not count toward MaxMessages.
-//   - They do count toward MaxBytes, because their size is not tracked separately. However, the last waiting
-//     message is never dropped to meet that limit.
+// In-flight messages cannot be dropped, so a queue filled with them would drop every new message on arrival. Each limit
+// has a rule that prevents this:
+//   - MaxMessages does not count in-flight messages.
+//   - MaxBytes has to count them, because their size is not tracked separately. Instead, the last waiting
+//     message is never dropped to meet MaxBytes.
 func (q *queue) needsTrimLocked(n, size int64) bool {
 	c := &q.rec.Config
 	waiting := q.journal.state.Messages - q.leases.held() + n

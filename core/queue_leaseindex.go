@@ -36,7 +36,7 @@ func (x *leaseIndex) run(s Seq) *[leaseRun]int32 {
 	return &x.all[x.lastI]
 }
 
-// get returns the index in leaseTable.slab of the lease of message s, or -1 if it has no lease.
+// get finds the lease on message s and returns the lease's index in leaseTable.slab, or -1 if s is not leased.
 func (x *leaseIndex) get(s Seq) int32 {
 	if r := x.run(s); r != nil {
 		return r[s%leaseRun] - 1

@@ -242,8 +242,8 @@ func (pg *pager) fetchDue() error {
 	if len(page) < pageEntries && room > 0 {
 		d.unread = d.dueDuringRead
 		if d.next != 0 && d.next < end {
-			// A message is known to be due within the range that was just read. It may have become durable too late for
-			// this read to see it, so read again.
+			// Read again, because this read may have missed a message. The message is known to be due within the range
+			// just read, but may not have been durable in time.
 			d.next, d.unread = 0, true
 			pg.dispatch.selectors.onDue()
 		}
@@ -306,8 +306,8 @@ func (pg *pager) leaseOf(r *Receipt, action SettleAction) (int32, error) {
 	case recorded:
 	case pg.lanes.fifo():
 		return -1, ErrReceiptExpired
-	// The message has no delivery record. The only actions allowed then are deleting it and extending its visibility.
-	// Extending is refused for a receipt from Peek (receive count 0), because a peek does not put a message in flight.
+	// A message without a delivery record can only be deleted or have its visibility extended. A receipt from Peek
+	// (receive count 0) allows only deleting, because a peek does not put a message in flight.
 	case action > SettleExtend, action == SettleExtend && r.Receives == 0:
 		return -1, ErrNotInFlight
 	}

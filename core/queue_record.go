@@ -29,8 +29,8 @@ type queueRecord struct {
 	// UsedUntil is an upper bound on the time of the queue's last use. It is 0 if no idle period has started.
 	UsedUntil int64 `json:"used_until,omitzero"`
 
-	// The own field holds the queue's record as it was before policies were applied. The field is set if a policy
-	// changed Config. Settings from policies are never written to storage.
+	// If a policy changed Config, the own field keeps the original record, because settings from policies must never be
+	// written to storage.
 	own *queueRecord
 }
 
@@ -65,7 +65,7 @@ type QueueState struct {
 	Cursor    Seq    // all earlier messages in the tail lane have a delivery record or are deleted
 	DueCursor uint64 // DueCursor and DueSeq together form the cursor of the delayed lane
 	DueSeq    Seq
-	OldState  Seq    // no message in the tail lane below this sequence number has a delivery record
+	OldState  Seq    // in the tail lane, delivery records exist only at or above this sequence number
 	Ordinal   uint64 // total number of messages ever enqueued
 	Watermark Seq    // if a delivery is not recorded yet, its message has a sequence number below this
 	// OldestAt is a lower bound on the enqueue times of the queue's messages, in Unix milliseconds. It is 0 if the

@@ -32,10 +32,11 @@ func sourcePrefix(deadLetter string) string {
 	return fmt.Sprintf(sourceRecords+"%03x/%s/", len(deadLetter), deadLetter)
 }
 
-// sourceIndex writes source records and tells whether a queue has any. Policies need that information whenever a queue
-// is loaded, so a Bloom filter of the dead-letter queues' names saves most of the storage reads.
+// sourceIndex records which queues (the sources) use each dead-letter queue.
 //
-// Names are never removed from the filter. A stale name or a hash collision only costs a storage read.
+// Whenever a queue is loaded, policies need to know whether it has any sources. To avoid most of those storage reads,
+// sourceIndex keeps a Bloom filter of the dead-letter queues' names. Names are never removed from the filter: a stale
+// name or a hash collision only costs a storage read.
 type sourceIndex struct {
 	store Store
 	seed  maphash.Seed
@@ -47,7 +48,8 @@ type sourceIndex struct {
 
 const (
 	sourceFilterBits = 1 << 18
-	// maxSourceScan limits the time that loading the filter takes. If there are more records, the filter is not used.
+	// maxSourceScan is the maximum number of records to load into the filter, which bounds the loading time. If storage
+	// has more records, the filter is not used.
 	maxSourceScan = 250_000
 )
 
@@ -62,7 +64,8 @@ func (x *sourceIndex) add(deadLetter string) {
 	word.Or(mask)
 }
 
-// load adds the stored records to the filter. It may miss a record that is being written, but put adds those.
+// load adds the stored records to the filter. Missing a record that is being written concurrently is harmless, because
+// sourceIndex.put adds that record to the filter itself.
 func (x *sourceIndex) load() {
 	count := 0
 	err := x.store.Records(sourceRecords, "", func(record string, _ []byte) bool {
@@ -157,7 +160,7 @@ func (c *Client) DeadLetterQueues(ctx context.Context, after string, max int) ([
 	return c.engine.resolver.addDeadLetterQueues(c, names, after, max)
 }
 
-// afterSources returns a key that sorts after all source records of a dead-letter queue. It ends in 0xff, which is
+// afterSources returns a key that sorts after all source records of a dead-letter queue. The key ends in 0xff, which is
 // greater than any byte of a UTF-8 queue name.
 func afterSources(deadLetter string) string { return sourcePrefix(deadLetter) + "\xff" }
 

@@ -35,8 +35,8 @@ type Consumer struct {
 // NewConsumer returns a consumer with no message groups assigned to it.
 func (c *Client) NewConsumer() *Consumer { return &Consumer{} }
 
-// Close makes the consumer's message groups available to other consumers. To keep each group in order, first settle the
-// consumer's in-flight messages or release their Owner.
+// Close makes the consumer's message groups available to other consumers. To keep each group in order, settle the
+// consumer's in-flight messages, or release the Owner that holds them, before calling Close.
 func (c *Consumer) Close() { c.update(func() { c.closed = true }) }
 
 // Stick enables or disables sticky groups for the consumer. They are enabled initially.
@@ -49,8 +49,8 @@ func (c *Consumer) update(apply func()) {
 	}
 }
 
-// detach calls apply with c.mu held. It then unlinks the consumer from its queue and returns that queue. The consumer's
-// next receive restores the link.
+// detach unlinks the consumer from its queue and returns the queue. It first calls apply, with c.mu held. The
+// consumer's next receive restores the link.
 func (c *Consumer) detach(apply func()) *queue {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -74,8 +74,8 @@ func (q *queue) removeConsumer(c *Consumer) {
 	}
 }
 
-// CloseGroup unassigns the message group of the delivery that r identifies. The group's next message may then go to
-// another consumer.
+// CloseGroup unassigns a message group from the consumer, so that the group's next message may go to another consumer.
+// The receipt r identifies a delivery from that group.
 func (c *Consumer) CloseGroup(r Receipt) {
 	c.mu.Lock()
 	q := c.q
@@ -162,8 +162,8 @@ func (g *stickyGroups) forget(k *list.Element) {
 	delete(g.idle, k.Value.(idleGroup).place)
 }
 
-// stickyConsumerLocked registers o.Consumer with the queue, so that message groups can be assigned to it, and returns
-// that consumer. It returns nil if this receive does not use sticky groups.
+// stickyConsumerLocked makes o.Consumer eligible for the queue's message groups, and returns o.Consumer. It returns nil
+// if this receive does not use sticky groups.
 func (q *queue) stickyConsumerLocked(o *ReceiveOptions) *Consumer {
 	c := o.Consumer
 	if c == nil || o.Selector != nil || q.rec.Config.Kind != KindStandard {
@@ -193,7 +193,7 @@ func (g *stickyGroups) available(c *Consumer) bool {
 	return c != nil && len(c.ring) > 0 || len(g.free) > 0 || g.lanes.hasUngrouped()
 }
 
-// unassign takes a message group away from consumer c and reports whether its lane must be rescheduled.
+// unassign takes a message group away from consumer c and reports whether the group's lane must be rescheduled.
 func (g *stickyGroups) unassign(c *Consumer, p Place) bool {
 	if k := g.idle[p]; k != nil && k.Value.(idleGroup).by == c {
 		g.forget(k)
@@ -316,8 +316,8 @@ func (g *stickyGroups) rotate(c *Consumer, l *lane, delivered bool) (first bool)
 	return first
 }
 
-// rememberHolder runs when a message group becomes empty and its lane is freed. It records which consumer held the
-// group, so that the group's later messages go to the same consumer.
+// rememberHolder records which consumer held a message group, so that the group's later messages go to the same
+// consumer. It runs when the group becomes empty and its lane is freed.
 func (g *stickyGroups) rememberHolder(l *lane) {
 	if l.holder == nil || g == nil {
 		return
@@ -330,8 +330,8 @@ func (g *stickyGroups) rememberHolder(l *lane) {
 	l.holder = nil
 }
 
-// restoreHolder is called when a lane is created for a message group. If the group had a consumer before it became
-// empty, and that consumer is still registered, the consumer gets the group back.
+// restoreHolder gives a previously empty message group back to its former consumer, if that consumer is still
+// registered. It is called when a new lane is created for the group.
 func (g *stickyGroups) restoreHolder(l *lane) {
 	if g == nil {
 		return

@@ -51,8 +51,8 @@ func (c *Client) Receive(ctx context.Context, name string, o ReceiveOptions, out
 			continue
 		}
 		if err == nil && len(out) > n {
-			// If this node is no longer the primary, it must not deliver. The new primary may deliver the same
-			// messages.
+			// Check that this node is still the primary. After a failover, the old and the new primary could otherwise
+			// both deliver these messages.
 			err = c.engine.life.checkServing()
 		}
 		if err == nil {
@@ -177,7 +177,7 @@ func (q *queue) park(w *waiter) bool {
 	return true
 }
 
-// unpark removes w from its list and reports whether it had already been woken.
+// unpark removes w from its waiter list and reports whether w had already been woken.
 func (q *queue) unpark(w *waiter) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -227,7 +227,7 @@ func (q *queue) receiveOnce(o *ReceiveOptions, w *waiter, out []Delivery) ([]Del
 	if len(picks) == 0 && len(dead) == 0 {
 		defer q.mu.Unlock()
 		if o.Wait == 0 && o.Watch == nil && o.Owner == nil && q.rec.Config.Kind == KindStandard && q.lanes.available() && !q.lanes.admitLease() {
-			_ = e.budget.pool.Refuse() // counts the refusal
+			_ = e.budget.pool.Refuse() // increments the memory pool's Stats.Refused counter
 			return out, false, ErrOverLimit
 		}
 		if list, _ := q.dispatch.waitersOf(o, q.stickyConsumerLocked(o)); w != nil && !w.last {
@@ -367,7 +367,8 @@ func (q *queue) stillLeased(p *pick) bool {
 	return q.journal.qid == p.ref.QID && le != nil && le.nonce == p.state.Nonce && le.status == leaseInFlight
 }
 
-// prefetchLocked reads the lane's next page from storage in the background when few of its messages remain cached.
+// prefetchLocked starts reading the lane's next page from storage in the background if the lane is running out of
+// cached messages.
 func (q *queue) prefetchLocked(l *lane) {
 	if l.atTail || l.paging || l.spill != 0 || l.next > q.lanes.durableTail || l.win.full(prefetchBelow, maxPrefetchBytes) ||
 		!q.lanes.budget.hasCapacity() {

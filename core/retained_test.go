@@ -17,8 +17,8 @@ func retain(t *testing.T, n *node, topics ...string) {
 	}
 }
 
-// RetainedAfter jumps directly to the requested topic instead of scanning from the start. Listing all retained messages
-// page by page must therefore read each message only once.
+// Listing all retained messages page by page must read each message only once. RetainedAfter has to jump to the
+// requested topic instead of scanning from the start.
 func TestRetainedPagingSkipsEarlierTopics(t *testing.T) {
 	n, s := openCounted(t)
 	for i := range 1000 {

@@ -9,8 +9,8 @@ import (
 	"github.com/leasemq/broker/core/selector"
 )
 
-// accessEpoch is the period between two calls of Engine.Reauthorize. Cached ACL decisions are valid only within that
-// period. It is unrelated to the cluster's epoch.
+// accessEpoch is the period during which cached ACL decisions are valid. Each call of Engine.Reauthorize starts a new
+// period. Access epochs are unrelated to the cluster's epochs.
 type accessEpoch struct {
 	ended     chan struct{}
 	unlimited bindingAccess // shared by all bindings whose users may read every topic that the filter matches
@@ -51,8 +51,9 @@ func (e *Engine) policy() *access.Policy {
 // AccessChanged returns a channel that is closed at the next call of [Engine.Reauthorize].
 func (c *Client) AccessChanged() <-chan struct{} { return c.engine.epoch.Load().ended }
 
-// AuthorizeSubscribe returns ErrForbidden unless c may read at least one topic that the filter matches. The filter may
-// also match topics that c may not read. The client's bindings and [Client.Retained] skip those.
+// AuthorizeSubscribe allows a subscription if c may read at least one topic that the filter matches. Otherwise it
+// returns ErrForbidden. If the filter also matches forbidden topics, the client's bindings and [Client.Retained] skip
+// those topics.
 func (c *Client) AuthorizeSubscribe(filter string) error {
 	return c.auditDenial(c.checkSubscribe(filter))
 }

@@ -11,7 +11,7 @@ import (
 
 // Selector limits.
 const (
-	cursorPageEntries = 256 // most matching messages that a cursor caches from one storage read
+	cursorPageEntries = 256 // maximum number of matches that a cursor caches from one storage read
 	cursorPageBytes   = 64 << 10
 
 	maxSelectors     = 1024            // selectors in use per queue
@@ -141,8 +141,8 @@ func posOf(le *lease) position {
 	return position{seq: le.seq}
 }
 
-// selectorIndex avoids testing every selector on every message. For example, the selector color = 'red' requires an
-// exact value, so it is tested only on messages that have that value.
+// selectorIndex avoids testing every selector on every message. It indexes selectors by the exact value that they
+// require. For example, color = 'red' is tested only on messages whose color is red.
 type selectorIndex struct {
 	env    *message.SelectorEnv
 	names  []cursorsByValue
@@ -196,8 +196,8 @@ func (ss *selectorSet) cursorFor(sel *selector.Selector) (*selectorCursor, error
 			ss.cursors = make(map[string]*selectorCursor)
 		}
 		ss.cursors[sel.Text()], ss.index = v, nil
-		// The new cursor relies on the queue's timer to learn when a delayed message is due. If the queue had no
-		// selector cursors before, that timer may not be running (see dispatcher.nextDueAt), so set it now.
+		// Set the queue's timer, which tells the new cursor when a delayed message is due. The timer may not be running
+		// yet if this is the queue's first selector cursor; see dispatcher.nextDueAt.
 		ss.lanes.timer.armLocked()
 	}
 	if !v.started {
@@ -299,8 +299,8 @@ func (ss *selectorSet) onSpilled(le *lease) {
 	delete(ss.matches, le.seq)
 }
 
-// onDurable tests the selectors on the messages that have just become durable (sequence number > old). It returns how
-// many of those messages it assigned to waiting receives.
+// onDurable tests newly durable messages (sequence number > old) against the selectors. It returns the number of
+// messages that it assigned to waiting receives.
 func (ss *selectorSet) onDurable(lanes []*lane, old Seq) (reserved int) {
 	reserved = ss.onLaneDurable(ss.lanes.tail, old)
 	for _, l := range lanes {
@@ -466,7 +466,7 @@ func (ss *selectorSet) dropIdle(now int64) {
 	}
 }
 
-// dropOldest drops the least recently used cursor without waiters and reports whether there was one.
+// dropOldest drops the least recently used of the cursors that have no waiters. It reports whether it dropped a cursor.
 func (ss *selectorSet) dropOldest() bool {
 	var oldest *selectorCursor
 	for _, v := range ss.cursors {
@@ -498,7 +498,7 @@ func (ss *selectorSet) drop(v *selectorCursor) {
 	}
 }
 
-// liftLimit resumes receives that use a selector. Such receives are paused while the queue has too many leases.
+// liftLimit resumes the selector receives that were paused because the queue had too many leases.
 func (ss *selectorSet) liftLimit() {
 	if !ss.limited {
 		return

@@ -15,21 +15,22 @@ import (
 type TopicPublish struct {
 	Topic    string // levels joined by '/', see package match
 	Messages []Message
-	// Retain stores the last of Messages as the topic's retained message. If its body is empty, the topic's retained
-	// message is deleted instead.
+	// Retain stores the last of Messages as the topic's retained message. If the last message has an empty body, the
+	// topic's retained message is deleted instead.
 	Retain bool
 	// From identifies the publisher. Bindings whose NoLocal equals From are skipped.
 	From string
 	// Unreliable marks the messages as at-most-once (QoS 0). A binding can filter on this with BindingOptions.Accept.
 	Unreliable bool
-	// SkipFull applies when a bound queue is full and uses OverflowReject. Normally the whole publish then fails. With
-	// SkipFull, only that queue's copy is discarded. Set it only if a failure cannot be reported to the publisher.
+	// SkipFull discards the copy for a full queue that uses OverflowReject, instead of failing the whole publish. Set
+	// SkipFull only if a failure cannot be reported to the publisher.
 	SkipFull bool
 
 	// Reply marks Topic as a temporary reply topic that the frontend created for a requester.
 	//
-	// Once the requester has disconnected, the ACL may no longer allow publishing to that topic. With Reply set, the
-	// messages are then dropped without an error, so that a requester cannot make the responder fail.
+	// The flag keeps a responder from failing just because the requester has disconnected. After the disconnect, the
+	// ACL may no longer allow publishing to the reply topic. With Reply set, such a publish drops the messages instead
+	// of returning an error.
 	Reply bool
 
 	by        *Client // the publisher; see Tx.PublishTopicAs
@@ -156,7 +157,7 @@ type target struct {
 	*binding
 }
 
-// targets returns one entry per binding that matches p, sorted in the order in which their queues must be locked.
+// targets returns one entry per binding that matches p. The entries are sorted in queue lock order.
 func (e *Engine) targets(p *TopicPublish) ([]target, error) {
 	if err := e.bindings.awaitLoaded(); err != nil {
 		return nil, err
@@ -186,8 +187,9 @@ func (e *Engine) targets(p *TopicPublish) ([]target, error) {
 	return dropFallbacks(targets), nil
 }
 
-// dropFallbacks prevents duplicates for a subscriber that reads two queues. It removes a target if the queue in that
-// target's BindingOptions.FallbackFor also gets the message. The targets must be sorted by queue ID.
+// dropFallbacks prevents duplicates for a subscriber that reads two queues. If queue A's binding names queue B in
+// BindingOptions.FallbackFor, and B gets the message, A is removed from the targets. The targets must be sorted by
+// queue ID.
 func dropFallbacks(targets []target) []target {
 	for i, t := range targets {
 		if id := t.Options.FallbackFor; id != 0 {

@@ -96,8 +96,8 @@ func (d *DB) checkpoint(dir string) (change.LogPosition, error) {
 		return change.LogPosition{}, err
 	}
 	defer d.resumeWrites()
-	// The flush consumed disk space, so check the free space again. If the checkpoint filled the disk while writes are
-	// paused, all commits would be blocked.
+	// Check the free space again, because the flush has used some. Writes are now paused, so a checkpoint that runs out
+	// of space would block all commits.
 	if d.watch.isFull() {
 		return change.LogPosition{}, change.ErrDiskFull
 	}
@@ -114,8 +114,8 @@ func (d *DB) checkpoint(dir string) (change.LogPosition, error) {
 	return at, nil
 }
 
-// flush writes the memtables to table files and waits until that is done. It returns change.ErrDiskFull if the disk is
-// full. If an earlier flush is pending and does not finish soon, this one is skipped.
+// flush writes the memtables to table files and waits for the write. It returns change.ErrDiskFull if the disk is full.
+// If an earlier flush is pending and does not finish soon, no new flush is started.
 func (d *DB) flush() error {
 	if d.watch.isFull() {
 		return change.ErrDiskFull

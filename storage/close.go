@@ -19,8 +19,8 @@ func (d *DB) Stalled() time.Duration {
 
 // BeginShutdown signals that the process is about to exit. It may be called at any time.
 //
-// A stalled commit must not block the exit. After this call, the database is marked as failed if a commit stalls for a
-// few seconds; see closeDrainWait.
+// From then on, a commit that stalls for a few seconds (closeDrainWait) marks the database as failed, so that the
+// commit cannot block the exit.
 func (d *DB) BeginShutdown() {
 	d.shuttingDown.Store(true)
 	go d.failOnStall()

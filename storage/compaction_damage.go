@@ -31,10 +31,10 @@ func (d *DB) blockDoomedCompaction() {
 	}
 }
 
-// closePebble closes Pebble.
+// closePebble closes Pebble without hanging on a compaction that is stuck in blockDoomedCompaction.
 //
-// Pebble waits for its compactions, so it never finishes closing if one is stuck in blockDoomedCompaction. In that
-// case, closePebble stops waiting and cuts off Pebble's access to the directory; see blockIfDetached.
+// Pebble's Close would wait forever for such a compaction. closePebble then stops waiting and cuts off Pebble's access
+// to the directory; see blockIfDetached.
 func (d *DB) closePebble() error {
 	done := make(chan error, 1)
 	go func() { done <- d.pebble.Close() }()
@@ -47,8 +47,8 @@ func (d *DB) closePebble() error {
 	}
 }
 
-// blockIfDetached blocks forever if closePebble has stopped waiting for Pebble to close. Pebble's remaining goroutines
-// must not touch the directory after that, because it may now hold another store.
+// blockIfDetached keeps Pebble's leftover goroutines away from a directory that may now hold another store. It blocks
+// forever if closePebble has stopped waiting for Pebble to close.
 func (g *guardFS) blockIfDetached() {
 	if g.detached.Load() {
 		select {}
@@ -65,8 +65,8 @@ func (g *guardFS) Open(name string, options ...vfs.OpenOption) (vfs.File, error)
 	return f, err
 }
 
-// tableFile wraps a table file. If a read hits a bad sector or the file is truncated, it returns pebble.ErrCorruption,
-// so that Pebble treats the failure as damage.
+// tableFile wraps a table file so that Pebble treats a bad sector or a truncated file as damage. In both cases, ReadAt
+// returns pebble.ErrCorruption.
 type tableFile struct{ vfs.File }
 
 func (f tableFile) ReadAt(b []byte, offset int64) (int, error) {

@@ -30,8 +30,8 @@ func (l pebbleLogger) Errorf(format string, args ...any) {
 	l.log.Error(fmt.Sprintf(format, args...), "source", "pebble")
 }
 
-// Fatalf implements pebble.Logger. Pebble calls it when it cannot safely continue, so it must not return. Instead of
-// exiting the process, it marks the database as failed and blocks forever.
+// Fatalf implements pebble.Logger. It must not return, because Pebble cannot safely continue after a fatal error.
+// Instead of exiting the process, Fatalf marks the database as failed and blocks forever.
 func (l pebbleLogger) Fatalf(format string, args ...any) {
 	l.guard.failAndBlock(fmt.Errorf("pebble: "+format, args...))
 }
@@ -69,8 +69,8 @@ func (d *DB) listener() *pebble.EventListener {
 		},
 		FlushBegin: func(pebble.FlushInfo) { d.events.flushing.Store(true) },
 		FlushEnd: func(info pebble.FlushInfo) {
-			// If the flush ran out of disk space or file descriptors, Pebble will retry it, so it still counts as
-			// running.
+			// A flush that ran out of disk space or file descriptors still counts as running, because Pebble retries
+			// such a flush.
 			d.events.flushing.Store(isExhausted(info.Err))
 			if info.Err == nil {
 				d.guard.flushed()
@@ -99,9 +99,9 @@ func (d *DB) backgroundError(err error) {
 	if (last == 0 || now-last >= int64(backgroundErrorLogDelay)) && d.events.logged.CompareAndSwap(last, now) {
 		d.log.Error("storage flush or compaction failed; retrying", "error", err.Error())
 	}
-	// The error may come from Pebble's table statistics collector, which retries an unreadable table in a busy loop.
-	// Recognize the collector by its call stack, and sleep to slow the loop. Sleeping is safe because the collector
-	// holds no lock.
+	// Slow down Pebble's table statistics collector, which otherwise retries an unreadable table in a busy loop. The
+	// call stack shows whether this error came from the collector. Sleeping is safe, because the collector holds no
+	// lock.
 	if strings.Contains(string(debug.Stack()), ".scanReadStateTableStats") {
 		d.guard.pause(spaceRetryDelay)
 	}

@@ -39,8 +39,8 @@ type Metrics struct {
 	WriteStalls      uint64
 	BackgroundErrors uint64 // failed flush and compaction attempts
 	Corruptions      uint64 // corrupt blocks or records encountered
-	// MisusedDeletes counts the SingleDelete calls whose key may not have been written exactly once, as Pebble
-	// requires. It should always be 0.
+	// MisusedDeletes should always be 0. Pebble's SingleDelete requires a key that was written exactly once, and this
+	// field counts the calls that may have broken that rule.
 	MisusedDeletes uint64
 
 	DiscardedLogBytes uint64 // size of the incomplete WAL tail that Open discarded

@@ -118,9 +118,8 @@ func (s *recordScanner) scanBlock(b []byte, offset int64) {
 	}
 }
 
-// nextCandidate is called when b starts with an unreadable chunk. It returns the number of bytes before the next
-// position that could be a chunk header. It has to search for that position, because the unreadable chunk's length
-// field may itself be damaged.
+// nextCandidate returns the number of bytes to skip when b starts with an unreadable chunk. That chunk's length field
+// may be damaged, so nextCandidate searches for the next bytes that could be a chunk header.
 func (s *recordScanner) nextCandidate(b []byte) int {
 	if len(b) > manifestHeaderBytes {
 		if i := bytes.Index(b[1+manifestHeaderBytes:], s.walNum); i >= 0 {
@@ -143,8 +142,8 @@ func (s *recordScanner) readChunk(b []byte, offset int64) int {
 		return 0
 	}
 	intact := size <= len(b) && binary.LittleEndian.Uint32(b) == maskedCRC(b[6:size])
-	// Advance writtenEnd past this chunk, even if its checksum is wrong. The exception is a bad chunk that follows
-	// other unreadable bytes (s.gap). That could be old data that only happens to look like a chunk header.
+	// Advance writtenEnd past this chunk, even if its checksum is wrong. However, once the scan has passed unreadable
+	// bytes (s.gap), count only intact chunks: a bad chunk there could be old data that happens to look like a header.
 	if intact || !s.gap {
 		s.writtenEnd = max(s.writtenEnd, offset+int64(min(size, len(b))))
 	}

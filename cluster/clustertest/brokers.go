@@ -36,8 +36,8 @@ func (c *Conn) isPartitioned() bool {
 	return c.partitionedUntil.After(time.Now())
 }
 
-// restoreSnapshot replaces n's state with that of a node that is ahead. It returns false if the process ends first. It
-// returns cluster.ErrDiverged if n has changes that the other node lacks.
+// restoreSnapshot replaces n's state with a copy from a node that is ahead. It returns false if process p ends before
+// the copy is made, and cluster.ErrDiverged if n has changes that the other node lacks.
 func (w *simulation) restoreSnapshot(ctx context.Context, n *node, p process) (bool, error) {
 	for sleep(ctx, w.between(lease/20, lease/2)) == nil && p.gate.Pass() == nil {
 		for _, other := range w.nodes {
@@ -110,8 +110,8 @@ func (w *simulation) trimSet(s *Store) []string {
 	return set
 }
 
-// checkSyncAll is called with the primary's store when the primary acknowledges the record at seq. It verifies that
-// every broker in the trim set has applied that record.
+// checkSyncAll verifies that every broker in the trim set has applied the record at seq. Call it with the primary's
+// store when the primary acknowledges the record.
 //
 // The check runs only with SyncAll, and only long after the last fault.
 func (w *simulation) checkSyncAll(by *Store, seq uint64) {

@@ -13,7 +13,7 @@ import (
 	"github.com/leasemq/broker/cluster/clustertest"
 )
 
-// foreign is an address that is reserved for documentation, so this machine does not have it.
+// foreign is an address that does not belong to this machine. It comes from a range reserved for documentation.
 const foreign = "203.0.113.77"
 
 // resolving returns a Finder whose lookups return the given lists of addresses in turn. An empty list is an error.

@@ -222,9 +222,10 @@ func (l *Log) tryStream(ctx context.Context) (info *jetstream.StreamInfo, err er
 	return l.stream.CachedInfo(), nil
 }
 
-// removeEarlier deletes the streams of earlier generations. That frees their space and stops nodes from using them.
+// removeEarlier deletes the streams of earlier generations, to free disk space and to stop nodes from using those
+// streams.
 //
-// If records were ever written to a stream, deleting it requires Options.ReplaceEarlier.
+// A stream that has ever held records is deleted only if Options.ReplaceEarlier is set.
 func (l *Log) removeEarlier(ctx context.Context, found []uint32) error {
 	for _, g := range found {
 		name := streamName(l.o.Name, g)
@@ -424,7 +425,8 @@ func (l *Log) MoveLeader(ctx context.Context, from string) error {
 	if a.Error != nil {
 		return fmt.Errorf("move leader to %s: %s (%d)", to, a.Error.Description, a.Error.ErrCode)
 	}
-	// A request that is sent during the election gets no response, and waiting for its timeout would prolong the pause.
+	// Hold off on requests while the election is in progress. They would get no response, and waiting for their timeout
+	// would make the leader move take longer.
 	electing := func() bool {
 		if l.o.Server == nil {
 			return false
@@ -454,10 +456,10 @@ func (l *Log) leaderMoved(ctx context.Context, from string) bool {
 const probeSeq = 1 << 62
 
 // leaderReachable reports whether appends reach the leader. Just after an election, the local server may know the new
-// leader but be unable to route appends to it.
+// leader but have no route to it yet.
 //
 // The check sends an append that expects an impossible sequence number, so nothing is stored. A "wrong last sequence"
-// error proves that the leader received it.
+// error proves that the leader received the append.
 func (l *Log) leaderReachable(ctx context.Context) bool {
 	got := make(chan error, 1)
 	probe := &nats.Msg{Subject: l.subject, Header: nats.Header{headerExpectedLast: {strconv.FormatUint(probeSeq, 10)}}}

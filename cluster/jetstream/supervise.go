@@ -54,8 +54,8 @@ type supervisor struct {
 	restarts  int       // restarts since the replica was last healthy
 }
 
-// start starts the server. If the caller already knows that the log is damaged, it passes a description of the damage.
-// The log is then rebuilt even if its files look intact.
+// start starts the server. To force a rebuild of the log even if its files look intact, pass a description of known
+// damage.
 func (v *supervisor) start(damage string) (err error) {
 	if err := v.prepare(damage); err != nil {
 		return fmt.Errorf("check the log in %s: %w", v.s.o.Dir, err)
@@ -79,13 +79,13 @@ func (v *supervisor) stop() {
 	v.s.nats().WaitForShutdown()
 }
 
-// prepare checks the log before NATS starts, and moves the log aside if it is damaged.
+// prepare checks the log before NATS starts, and moves a damaged log aside.
 //
-// A replica that may have lost records must be fenced (kept out of elections). NATS removes the signs of damage when it
-// starts, so a later check would not find them. prepare therefore records the fence in the progress file.
+// A replica that may have lost records must be fenced (kept out of elections), even across a restart. prepare saves the
+// fence in the progress file, because NATS removes the signs of damage when it starts.
 //
-// A crash between moving the log and recording the fence is safe. The next start finds an empty log, and a replica with
-// an empty log is fenced too.
+// A crash between moving the log and saving the fence is safe. The next start finds an empty log, and a replica with an
+// empty log is fenced too.
 func (v *supervisor) prepare(damage string) error {
 	o := &v.s.o
 	p, err := readProgress(o.Dir)
@@ -135,8 +135,8 @@ func (v *supervisor) prepare(damage string) error {
 	return err
 }
 
-// restoreTerm raises the Raft term stored in dir to at least the given value. A rebuilt replica has forgotten its Raft
-// term, and might otherwise follow a deposed leader.
+// restoreTerm keeps a rebuilt replica, which has forgotten its Raft term, from following a deposed leader. It raises
+// the term stored in dir to at least the given value.
 func restoreTerm(dir string, term uint64) error {
 	b, err := readOptional(dir, termFile)
 	if err != nil || term == 0 || len(b) >= 8 && binary.LittleEndian.Uint64(b) >= term {
@@ -157,10 +157,10 @@ func (v *supervisor) run(ctx context.Context) {
 	logger := loglimit.New(v.s.o.Logger)
 	elections := startupElections{}
 	for wait(ctx, superviseInterval) == nil {
-		// Call trackPeers before reading the Raft positions. If only one peer is connected, the progress file will
-		// state that no other peer has entries newer than the saved positions (see progress.OnlyPeer). In the opposite
-		// order, a second peer could get newer entries and disconnect between the two calls, making the statement
-		// false.
+		// trackPeers must run before the Raft positions are read. If it finds a single peer, the progress file promises
+		// that no other peer has entries beyond the saved positions (see progress.OnlyPeer). If the positions were read
+		// first, a second peer could break that promise by receiving newer entries and disconnecting before trackPeers
+		// runs.
 		v.trackPeers()
 		groups := v.s.groups()
 		damage, err := v.record(groups)
@@ -230,11 +230,12 @@ func (s *Server) groups() map[string]server.RaftzGroup {
 	return groups
 }
 
-// record saves the position of each Raft group in the progress file. It skips the fsync unless one of these has
-// changed: progress.OnlyPeer, the set of groups, or a Raft term.
+// record saves the position of each Raft group in the progress file. It fsyncs the file only after a change to a Raft
+// term, to the set of groups, or to progress.OnlyPeer (the peer's name, while exactly one peer is connected).
 //
-// It also detects data loss. When NATS cannot read a Raft entry, it truncates the Raft log, even if that discards
-// committed entries. If that has happened, this method saves nothing and returns a description of the damage.
+// The saved positions also reveal data loss. When NATS cannot read a Raft entry, it truncates the Raft log and may
+// discard committed entries. If a committed entry is missing, record saves nothing and returns a description of the
+// damage.
 func (v *supervisor) record(groups map[string]server.RaftzGroup) (damage string, err error) {
 	next := v.progress
 	if next.Groups = maps.Clone(next.Groups); next.Fence == "" {
@@ -269,9 +270,8 @@ func (v *supervisor) record(groups map[string]server.RaftzGroup) (damage string,
 	return "", err
 }
 
-// deleted is called for a Raft group that is listed in the progress file but is not running. It reports whether the
-// group is gone permanently, because a reseed removed its stream. The last argument says whether another stream's group
-// is running in its place.
+// deleted reports whether a Raft group is gone permanently, because a reseed removed its stream. The group must be
+// listed in the progress file but not running. Pass replaced=true if another stream's group is running instead.
 func (v *supervisor) deleted(name string, g groupProgress, replaced bool) bool {
 	_, err := os.Stat(filepath.Join(v.s.o.Dir, groupsDir, name))
 	streams, _ := os.ReadDir(filepath.Join(v.s.o.Dir, streamsDir)) // NATS removes the directory once it is empty
@@ -345,8 +345,8 @@ func (v *supervisor) stuck(groups map[string]server.RaftzGroup) bool {
 		return false
 	}
 	v.checkedAt = time.Now()
-	// Detect a Raft group that is in the progress file but has stopped running. Skip this check while no peer is
-	// connected, because NATS starts the stream's group only after connecting to a peer.
+	// Detect a stopped Raft group: fewer groups are running than the progress file lists. The check needs a connected
+	// peer, because NATS does not start the stream's group until a peer connects.
 	stopped := len(groups) < len(v.progress.Groups) && v.progress.Fence == "" && v.s.nats().NumRoutes() > 0
 	if !stopped && v.s.nats().Healthz(nil).Error == "" {
 		v.failures, v.restarts = 0, 0
@@ -367,8 +367,8 @@ func (v *supervisor) stuck(groups map[string]server.RaftzGroup) bool {
 	return v.failures >= stuckChecks<<min(max(v.restarts-1, 0), 4)
 }
 
-// peersHaveLog reports whether at least n peers have a recent copy of the log. One of them must be the stream's leader.
-// A peer counts if it is not fenced and its last entry is from the leader's Raft term.
+// peersHaveLog reports whether at least n peers, including the stream's leader, have a recent copy of the log. A peer
+// counts if it is not fenced and its last entry is from the leader's Raft term.
 func (v *supervisor) peersHaveLog(n int) bool {
 	peers := v.s.queryPeers(v.system)
 	for _, leader := range peers {
@@ -385,7 +385,7 @@ func (v *supervisor) peersHaveLog(n int) bool {
 //
 // The second restart in a row also rebuilds the local log, if two conditions hold:
 //   - Both peers have a copy of the log.
-//   - JetStream is still enabled. NATS disables it when the disk is full, and a rebuild would not fix that.
+//   - JetStream is still enabled. NATS disables JetStream on a full disk, where a rebuild would not help.
 func (v *supervisor) restart(ctx context.Context, damage string) {
 	if v.restarts++; v.restarts == 2 && v.s.nats().JetStreamEnabled() && v.peersHaveLog(replicas-1) {
 		damage = cmp.Or(damage, "the replica did not catch up after a restart")

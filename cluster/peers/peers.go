@@ -133,7 +133,7 @@ func (p *Peers) nextStatus(ctx context.Context, responses *nats.Subscription, qu
 	return decodeStatus(data)
 }
 
-// Status returns the status of one node. The error wraps ErrNoNode if it does not respond.
+// Status returns the status of one node. If the node does not respond, the error wraps ErrNoNode.
 func (p *Peers) Status(ctx context.Context, node string) (Status, error) {
 	data, err := p.call(ctx, node, &request{Op: opStatus}, p.o.Wait)
 	if err != nil {

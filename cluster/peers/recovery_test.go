@@ -38,7 +38,7 @@ type broker struct {
 
 func (b *broker) name() string { return fmt.Sprint("n", b.i) }
 
-// open finishes any interrupted replacement of the store and then opens it, as a real node does at startup.
+// open opens the store. Like a real node at startup, it first finishes any interrupted replacement of the store.
 func (b *broker) open() {
 	b.t.Helper()
 	err := FinishReplace(b.dir)

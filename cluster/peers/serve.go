@@ -171,8 +171,8 @@ func (s *Server) drain() {
 // still be restoring, or nil if there is none.
 func (s *Server) Pinned() *uint64 { return s.checkpoints.pinned() }
 
-// dispatcher returns a NATS handler for requests. Pass true to handle requests that are broadcast to every node, and
-// false to handle those addressed to this node.
+// dispatcher returns a NATS handler for requests. Pass true for broadcast requests, and false for requests addressed to
+// this node.
 func (s *Server) dispatcher(all bool) nats.MsgHandler {
 	return func(m *nats.Msg) {
 		r, err := decodeRequest(m.Data)
@@ -198,8 +198,8 @@ func (s *Server) dispatcher(all bool) nats.MsgHandler {
 	}
 }
 
-// begin handles a request in a new goroutine. The channel is a semaphore that limits concurrent requests. If it is
-// full, the result is ErrBusy.
+// begin handles a request in a new goroutine. The slots channel is a semaphore that limits concurrent requests. If no
+// slot is free, begin returns ErrBusy.
 func (s *Server) begin(slots chan struct{}, m *nats.Msg, r *request) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -222,7 +222,8 @@ func (s *Server) begin(slots chan struct{}, m *nats.Msg, r *request) error {
 	return nil
 }
 
-// respond answers a peer's request with data or err. If the answer is lost, it is up to the peer to ask again.
+// respond sends data or err in response to a peer's request. It does not resend a lost response; the peer must repeat
+// the request.
 func (s *Server) respond(m *nats.Msg, data []byte, err error) {
 	if m.Reply == "" {
 		return

@@ -20,7 +20,8 @@ import (
 	"github.com/leasemq/broker/cluster/postgres/postgrestest"
 )
 
-// TestLog runs every case as its own cluster in one database, because creating a server is expensive.
+// TestLog shares one database among all cases, because starting a PostgreSQL server is expensive. Each case acts as a
+// separate cluster.
 func TestLog(t *testing.T) {
 	t.Setenv("PGCONNECT_TIMEOUT", "60") // the machine may be overloaded
 	server := postgrestest.Start(t, "shared_buffers=8MB")
@@ -216,7 +217,7 @@ func trimDuringDump(f *fixture) {
 }
 
 func tailWakes(f *fixture) {
-	f.o.AckTimeout = time.Hour // too long for polling to help
+	f.o.AckTimeout = time.Hour // makes polling so slow that only a notification can wake Tail
 	notified := f.open()
 	f.o.AckTimeout = 40 * time.Millisecond
 	polling := f.open()

@@ -96,8 +96,8 @@ func (md *metadata) logMembers() (names []string) {
 
 // restrictToLogMembers makes c accept connections only from nodes that store the log, and returns c.
 //
-// A node that is missing from the cluster's list of log members normally starts no server. Older broker versions start
-// one anyway and try to connect, so their peers must reject them.
+// The check guards against older broker versions, which start a log server and try to connect even if they are not log
+// members.
 func (md *metadata) restrictToLogMembers(c *tls.Config) *tls.Config {
 	verifyChain, names := c.VerifyConnection, md.logMembers()
 	c.VerifyConnection = func(s tls.ConnectionState) error {

@@ -111,8 +111,8 @@ func (c *clientRelay) setPrimary(p relay.Primary) {
 	}
 }
 
-// probe periodically tests the relay until ctx is canceled. Each probe opens a new connection, as a client
-// would. It does nothing on a witness, which relays no clients.
+// probe periodically tests the relay by opening a new connection, as a client would, until ctx is canceled. A witness
+// relays no clients, so there probe returns at once.
 func (c *clientRelay) probe(ctx context.Context, primary func() relay.Primary) {
 	for ctx.Err() == nil && !c.opts.Witness {
 		pause := probeInterval
@@ -131,7 +131,7 @@ func (c *clientRelay) probe(ctx context.Context, primary func() relay.Primary) {
 	}
 }
 
-// get requests a path from the primary's admin API and decodes the JSON response into out, unless that is nil.
+// get requests a path from the primary's admin API. If out is not nil, the JSON response is decoded into out.
 func (c *clientRelay) get(ctx context.Context, path string, out any) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -156,7 +156,7 @@ func (c *clientRelay) get(ctx context.Context, path string, out any) error {
 	return nil
 }
 
-// askLogMembers asks the primary which nodes store the log. It takes their names from the primary's cluster status.
+// askLogMembers fetches the primary's cluster status and returns the names of the nodes that store the log.
 func (c *clientRelay) askLogMembers(ctx context.Context) (names []string, err error) {
 	var status struct {
 		Nodes []struct {

@@ -102,8 +102,8 @@ func (r *Replica) Status(ctx context.Context) Status {
 		}
 	}
 	if st.Primary == "" {
-		// No node responded as the primary, but the primary may just be unreachable from here. If its records keep
-		// arriving through the log, it is still serving, so show it as the primary.
+		// No node responded as the primary, but the primary may just be unreachable from here. If log records are still
+		// arriving from the last known primary, that node is still serving. Show it as the primary.
 		n, member := byName[r.members.primary().Node], r.member.Load()
 		if n.Node != "" && !n.Reachable && member != nil && member.SinceLastRecord() < min(r.opts.Lease/2, statusTimeout) {
 			n.Role = string(peers.RolePrimary)
@@ -135,9 +135,8 @@ func (r *Replica) logReplicas() (list []LogReplica) {
 	} else if r.log.database != nil {
 		states = map[string]string{backendPostgres: jetstream.ReplicaOffline}
 	}
-	// The log leader reports the replica states, but its list may be incomplete: the leader does not know the name of a
-	// server that has been down since the leader started. Take the names from the metadata instead. If a server is
-	// missing from the leader's list, report that server as offline.
+	// Take the server names from the metadata, because the log leader's list of replicas may be incomplete. The leader
+	// cannot name a server that has been down since the leader started. Report such a server as offline.
 	names, unlisted := r.meta.get().logMembers(), jetstream.ReplicaOffline
 	if states == nil {
 		unlisted = jetstream.ReplicaUnknown
@@ -202,8 +201,8 @@ func (r *Replica) localStatus() peers.Status {
 // logWarning describes what is wrong with this node's log replica. It returns "" if the log is open and the replica can
 // vote.
 //
-// While the log is not yet open, the warning names the unreachable log members. Creating or rebuilding a log requires
-// all of them.
+// Creating or rebuilding a log requires every log member. Until the log is open, the warning therefore names the
+// members that are unreachable.
 func (r *Replica) logWarning() string {
 	problem := r.log.problem()
 	if r.log.current.Load() != nil {

@@ -21,7 +21,8 @@ type brokerProcess struct {
 	exited  chan error
 }
 
-// spawnBroker starts a broker with one frontend on free loopback ports and waits until it listens.
+// spawnBroker starts a broker that runs one frontend and uses free loopback ports. It returns once the broker is
+// listening.
 func spawnBroker(ctx context.Context, o *options) (*brokerProcess, error) {
 	dir, err := os.MkdirTemp("", "broker-ports-")
 	if err != nil {

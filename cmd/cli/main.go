@@ -12,7 +12,7 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// gcPercent is the default for GOGC. It is lower than Go's default, which saves about 100 MiB.
+// gcPercent is the default for GOGC. Setting it below Go's default saves about 100 MiB.
 //
 // The extra garbage collections are cheap. Most of the heap is storage caches and write buffers, which contain no
 // pointers to scan.

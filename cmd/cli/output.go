@@ -68,7 +68,8 @@ func (o *output) show(value any, t table, names ...string) error {
 	return t.write(o.w)
 }
 
-// exact prints text unchanged. If the output is a terminal, it escapes control characters other than newlines and tabs.
+// exact prints text unchanged to a file or pipe. On a terminal, it escapes control characters other than newlines and
+// tabs.
 func (o *output) exact(text string) error {
 	if isTerminal(o.w) {
 		text = printable(text, "\n\t")

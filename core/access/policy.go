@@ -77,7 +77,7 @@ type Policy struct {
 	digest       [sha256.Size]byte
 }
 
-// Digest returns a hash of the ACL file that ignores comments, blank lines and indentation.
+// Digest returns a hash of the ACL file. Comments, blank lines and indentation do not affect the hash.
 func (p *Policy) Digest() string { return hex.EncodeToString(p.digest[:]) }
 
 // Parse parses an ACL file. Errors include the line number.
@@ -213,7 +213,7 @@ func (p *Policy) Named() bool {
 func (p *Policy) UsesClientID() bool { return p.usesClientID }
 
 // Of returns the permissions of a user who connects with the given client ID. The user name and the client ID may be
-// empty. The groups argument adds group memberships to those that the ACL file declares.
+// empty. The user counts as a member of the given groups, in addition to any groups assigned in the ACL file.
 func (p *Policy) Of(user, client string, groups ...string) *Rights {
 	from := append([]*rules{&p.everyone}, p.everyone.groups...)
 	if own := p.users[user]; own != nil {

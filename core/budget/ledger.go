@@ -6,11 +6,11 @@ import "sync"
 // lock is needed only when the rounded count changes. A count below ledgerStep rounds to zero and is always allowed.
 const ledgerStep = 128
 
-// Ledger limits the number of objects of one kind, such as message groups. It is for objects that belong to queues, and
-// so cannot be counted in a connection's Account. It is safe for concurrent use.
+// Ledger limits the number of objects of one kind, such as message groups. It counts objects that belong to queues,
+// whereas an Account belongs to a connection. A Ledger is safe for concurrent use.
 //
 // An owner may use up to three quarters of the capacity that other owners are not using. For example, if the capacity
-// is 10,000 and others use 2,000, it may use 6,000.
+// is 10,000 and others use 2,000, the owner may use 6,000.
 type Ledger struct {
 	// Capacity is the maximum number of objects. Zero means no limit.
 	Capacity int
@@ -20,8 +20,8 @@ type Ledger struct {
 	owners map[Owner]int
 }
 
-// Owner says whose share of a [Ledger] an Entry counts toward. That is normally a user. If the user is unknown, the
-// queue is its own owner.
+// Owner identifies the user whose share of a [Ledger] an Entry counts toward. If the user is unknown, the queue gets a
+// share of its own.
 type Owner struct{ User, Queue string }
 
 // Entry holds the number of objects that a [Ledger] counts for one queue. It is not safe for concurrent use.

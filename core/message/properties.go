@@ -17,8 +17,8 @@ const (
 	PropertyCorrelationID = "mqtt.correlationData" // opaque bytes that match a reply to its request
 )
 
-// Headers in which ActiveMQ and RabbitMQ name a message's sender. Consumers trust them, so the STOMP frontend verifies
-// them on every send.
+// Headers in which ActiveMQ and RabbitMQ name a message's sender. Consumers trust these headers, so the STOMP frontend
+// verifies their values on every send.
 const (
 	HeaderJMSUserID = "JMSXUserID"
 	HeaderUserID    = "user-id"
@@ -67,8 +67,8 @@ func (s *Stored) Style() MetadataStyle {
 // Normalize converts an attribute to the equivalent standard property, if there is one. A frontend can then translate
 // all attributes in one pass.
 //
-// A client of a protocol other than MQTT may set the user attributes "mqtt.qos" and "mqtt.retain". These only control
-// how a queue forwards the message to a topic, so Normalize turns them into system attributes.
+// Normalize also turns the user attributes "mqtt.qos" and "mqtt.retain" into system attributes. They are not
+// application data: non-MQTT clients set them to control how a queue forwards the message to a topic.
 func (s *Stored) Normalize(a *Attribute) {
 	user, property := a.Kind == AttributeUser, a.Kind == AttributeProperty
 	switch style := s.Style(); {

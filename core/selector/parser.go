@@ -490,8 +490,8 @@ func (p *parser) primary() (*node, error) {
 	return n, p.expect(")")
 }
 
-// checkName rejects the four headers that JMS forbids in selectors. It also rejects JMSXDeliveryCount, which changes
-// between deliveries, because a selector's result for a message must never change.
+// checkName rejects the four headers that JMS forbids in selectors. It also rejects JMSXDeliveryCount: a selector must
+// always give the same result for a message, but the count changes with each delivery.
 func checkName(t *token) error {
 	switch t.text {
 	case "JMSDestination", "JMSReplyTo", "JMSExpiration", "JMSRedelivered", "JMSXDeliveryCount":

@@ -86,7 +86,7 @@ type awsCLI struct {
 	binary string
 }
 
-// run executes an "aws sqs" command and decodes its JSON output into the first argument, unless that is nil.
+// run executes an "aws sqs" command. If out is not nil, the command's JSON output is decoded into out.
 func (c *awsCLI) run(out any, args ...string) {
 	c.t.Helper()
 	stdout, stderr, err := c.try(args...)

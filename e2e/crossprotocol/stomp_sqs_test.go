@@ -221,8 +221,7 @@ func TestFromSTOMPToSQS(t *testing.T) {
 		got[0].Attributes["ApproximateReceiveCount"] != "1" {
 		t.Fatalf("SQS receive = %+v, %v; want the STOMP message with receive count 1", got, err)
 	}
-	// While an SQS consumer has a message in flight, STOMP consumers cannot receive it. They get it once the SQS
-	// consumer releases it.
+	// STOMP consumers must not receive the in-flight message until the SQS consumer releases it.
 	stomp.Subscribe(t, "plain", "client-individual")
 	if err := sqs.SetVisibility(queue, got[0].ReceiptHandle, 0); err != nil {
 		t.Fatal(err)

@@ -14,8 +14,8 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// TestSTOMP runs the scenarios in testdata/stomp.txt against three brokers and compares the results. If the brokers
-// disagree on a scenario, the documentation must list it with each broker's result. It must list no other scenario.
+// TestSTOMP runs the scenarios in testdata/stomp.txt against three brokers and compares the results. The documentation
+// must list exactly the scenarios on which the brokers disagree, with each broker's result.
 func TestSTOMP(t *testing.T) {
 	script, err := os.ReadFile("testdata/stomp.txt")
 	if err != nil {
@@ -72,8 +72,8 @@ func startActiveMQ(t *testing.T) string {
 }
 
 func startRabbitMQ(t *testing.T) string {
-	// RabbitMQ needs epmd, the Erlang port mapper. If none is running, Erlang starts one that outlives the test. Start
-	// it here instead, so that the test can stop it.
+	// RabbitMQ needs epmd, the Erlang port mapper. Start epmd explicitly so that the test can stop it. Otherwise Erlang
+	// would start an epmd process that outlives the test.
 	mapper := freePort(t)
 	env := []string{"env", "ERL_EPMD_ADDRESS=127.0.0.1", fmt.Sprint("ERL_EPMD_PORT=", mapper)}
 	startServer(t, mapper, append(env, "epmd")...)

@@ -42,8 +42,8 @@ type stompEntry struct {
 	holder  int  // ID of the consumer connection that has the message in flight, or 0
 }
 
-// stompChecker records the frames STOMP clients receive and detects violations. Each body is sent only once,
-// so any repeat is a redelivery by the broker.
+// stompChecker records the frames that STOMP clients receive, and detects violations. Producers send each body only
+// once, so a body that arrives twice was redelivered by the broker.
 type stompChecker struct {
 	mu         sync.Mutex
 	next       int

@@ -62,7 +62,6 @@ func Concurrently(n int, f func(i int)) {
 	workers.Wait()
 }
 
-// TimeLimit takes the time that an operation may need on an idle machine and returns the limit to enforce. With
-// LEASEMQ_SOAK, that time is returned unchanged. Other runs share the machine with many tests, so they get ten times as
-// long.
+// TimeLimit returns the time limit for an operation, given the time that it may need on an idle machine. Ordinary runs
+// share the machine with many tests, so they get ten times as long. Runs with LEASEMQ_SOAK get no extra time.
 func TimeLimit(idle time.Duration) time.Duration { return idle * time.Duration(SoakOr(10, 1)) }

@@ -169,7 +169,8 @@ func (s *spec) keepAlive() {
 	watch := s.subscriber(s.topic("will"), 0)
 	begin := time.Now()
 	c := s.connect(specConnect{keepAlive: 1, will: &mqMessage{topic: s.topic("will"), payload: "gone"}})
-	// The other client pings often, so that a delayed ping does not end its connection.
+	// The other client must stay connected. It pings more often than its keep-alive requires, in case a ping is
+	// delayed.
 	other := s.connect(specConnect{keepAlive: 1})
 	var pings sync.WaitGroup
 	defer pings.Wait()

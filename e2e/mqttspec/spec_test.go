@@ -27,7 +27,7 @@ const (
 	maxParallelCases = 24                     // maximum concurrent test cases
 )
 
-// specCase pairs a test function with the numbered requirements of the MQTT specifications that it covers.
+// specCase holds a test function and lists the numbered MQTT requirements that the function covers.
 type specCase struct {
 	v5, v3 string // space-separated statement IDs for MQTT 5 and 3.1.1; an empty string skips that version
 	run    func(*spec)
@@ -252,8 +252,7 @@ func (c *specClient) packet() mqPacket {
 	return p
 }
 
-// want returns the next packet, which must have the given type. It buffers any PUBLISH packets that precede
-// it.
+// want reads a packet, which must have the given type. PUBLISH packets that arrive first are buffered.
 func (c *specClient) want(kind byte) mqPacket {
 	c.s.Helper()
 	for {

@@ -127,8 +127,8 @@ func TestInvalidUTF8IsEncodable(t *testing.T) {
 	n.want(http.StatusOK, "POST", admin.QueuePath("q", "receive"), "{}", &list)
 }
 
-// The server reads only a few large request bodies at a time. While stalled uploads use up that limit, small requests
-// must still succeed. A large request must succeed once the stalled clients disconnect.
+// The server reads only a few large request bodies at a time. While stalled uploads occupy all of those slots, small
+// requests must still succeed. A large request must succeed once the stalled clients disconnect.
 func TestStalledUploadsDoNotBlockOthers(t *testing.T) {
 	n := start(t)
 	n.create("q", "")

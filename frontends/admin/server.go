@@ -82,8 +82,8 @@ type Options struct {
 	Auth plugins.Authenticator
 	// InGroup reports whether the ACL lists a user as a member of a group. It may be nil.
 	InGroup func(user, group string) bool
-	// AllowPublic gives anonymous clients full access on any listener while no authentication is configured. Without
-	// it, they have access only on loopback listeners.
+	// AllowPublic gives anonymous clients full access on every listener instead of only on loopback listeners. It
+	// applies only while no authentication is configured.
 	AllowPublic bool
 }
 

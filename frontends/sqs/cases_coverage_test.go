@@ -2,8 +2,8 @@ package sqs
 
 import "testing"
 
-// Every SQS action and every error needs a test case in both protocols, JSON and Query. The exception is an error that
-// the protocol cannot produce.
+// Each protocol, JSON and Query, needs a test case for every SQS action and for every error that the protocol can
+// produce.
 func TestCasesCoverAllActionsAndErrors(t *testing.T) {
 	succeeds, fails, names := map[string]bool{}, map[string]bool{}, map[string]bool{}
 	for _, rc := range rawCases() {

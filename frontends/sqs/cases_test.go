@@ -132,8 +132,8 @@ func TestRequestCases(t *testing.T) {
 	}
 }
 
-// results caches which tests passed. The generator of docs/sqs-reference.md needs the outcome of every test that the
-// page cites, and the cache saves it from running those tests again.
+// results caches which tests passed, so that the generator of docs/sqs-reference.md does not have to rerun the tests
+// that the page cites.
 type results struct {
 	mu     sync.Mutex
 	passed map[string]bool // keyed by test name
@@ -141,8 +141,8 @@ type results struct {
 
 var ranCases = &results{passed: map[string]bool{}}
 
-// run reports whether the named test passed. If the test has already run, it returns the cached outcome. Otherwise it
-// runs f as a subtest of t.
+// run reports whether the named test passed. It uses the cached outcome if there is one, and otherwise runs f as a
+// subtest of t.
 func (r *results) run(t *testing.T, name, subtest string, f func(t *testing.T)) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -186,8 +186,8 @@ func (rc *rawCase) run(t *testing.T) {
 	}
 }
 
-// note records whether a top-level test passed, for the generator of docs/sqs-reference.md. Tests that the page cites
-// start with "defer ranCases.note(t)".
+// note records whether a top-level test passed, for the generator of docs/sqs-reference.md. Every test cited on that
+// page starts with "defer ranCases.note(t)".
 func (r *results) note(t *testing.T) {
 	if t.Skipped() || strings.Contains(t.Name(), "/") {
 		return

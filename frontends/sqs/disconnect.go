@@ -18,11 +18,11 @@ func (req *request) peerAlive() bool {
 	return frontends.PeerAlive(req.http.Conn())
 }
 
-// releaseIfUnsent handles a ReceiveMessage response that cannot be sent. If the client has disconnected or the write
-// fails, the messages become visible again without waiting for their visibility timeout.
+// releaseIfUnsent makes received messages visible again at once if the ReceiveMessage response cannot be sent, because
+// the client has disconnected or the write fails.
 //
-// This applies only to the responses that are most likely to be lost: large responses, and responses to long polls that
-// had to wait.
+// It covers only the responses that are most likely to be lost: large responses, and responses to long polls that had
+// to wait. In other cases, the messages reappear after their visibility timeout.
 func (req *request) releaseIfUnsent(queue string) {
 	if len(req.deliveries) == 0 || !req.waited && req.granted <= maxPooledBufferBytes {
 		return

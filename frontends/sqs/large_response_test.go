@@ -138,7 +138,7 @@ func TestUnreadResponsesAreFreed(t *testing.T) {
 	waitUnbuffered(t, s)
 }
 
-// If a client disconnects while reading a large short-poll response, its messages become visible again.
+// If a client disconnects while reading a large short-poll response, the messages in the response become visible again.
 func TestInterruptedResponseReleasesMessages(t *testing.T) {
 	_, roundTrip, address := largeMessages(t, 5, 800_000)
 	conn, err := net.Dial("tcp", address)

@@ -101,11 +101,11 @@ func listNames(after string, limit int, names func(ctx context.Context, after st
 		if len(page) < maxList {
 			return found, nil
 		}
-		// Other protocols can create many queues with a slash in the name, such as "mqtt/x". Those names are not valid
-		// in SQS and are never listed, so reading them all would waste time.
+		// Avoid reading names that contain a slash, such as "mqtt/x". Other protocols can create many such queues, but
+		// SQS never lists them.
 		//
-		// If the page ends with "mqtt/x", skip ahead to "mqtt/\xff". That sorts after every name that starts with
-		// "mqtt/", because 0xFF is greater than any UTF-8 byte.
+		// If the page ends with "mqtt/x", skip ahead to "mqtt/" plus the byte 0xFF. This key sorts after every name
+		// that starts with "mqtt/", because 0xFF is greater than any UTF-8 byte.
 		if i := strings.IndexByte(after, '/'); i >= 0 {
 			after = after[:i+1] + "\xff"
 		}

@@ -61,8 +61,8 @@ func receiveMessage(req *request) error {
 
 // receivedFromFIFO reports whether req.deliveries came from a FIFO queue.
 //
-// The ".fifo" suffix is not enough to tell, because an operator's policy can make a queue FIFO. For a name without
-// the suffix, the queue's type is looked up, but only if the messages have a group ID, as all FIFO messages do.
+// An operator's policy can make a queue FIFO even if its name lacks the ".fifo" suffix, so the queue's type may have to
+// be looked up. Messages without a group ID need no lookup, because every FIFO message has a group ID.
 func (req *request) receivedFromFIFO(name string) bool {
 	if strings.HasSuffix(name, fifoSuffix) {
 		return true
@@ -135,8 +135,8 @@ const (
 	nameTraceHeader
 	nameSourceARN
 
-	// A peek response includes each message's state, in the IsVisible and IsDelayed attributes. To request those
-	// attributes, the peek code sets the bit for the message's state. An ordinary receive sets none of these bits.
+	// The state bits are used only by a peek. Setting the bit for a message's state adds the matching IsVisible and
+	// IsDelayed attributes to the response.
 	stateReady
 	stateInFlight
 	stateDelayed
@@ -205,15 +205,15 @@ func (req *request) writeMessage(d *core.Delivery, wanted systemName) {
 	w.endItem("Message")
 }
 
-// bodyEncoding is the name of the message attribute that marks a body as base64-encoded. Other protocols can publish
-// bodies that are not valid SQS text, and the server encodes those for SQS clients.
+// bodyEncoding is the name of the message attribute that marks a body as base64-encoded. The server encodes a body if
+// it was published through another protocol and is not valid SQS text.
 const bodyEncoding = "LeaseMQ.BodyEncoding"
 
 // contentType is the name of the SQS message attribute that carries the content type of a STOMP message.
 const contentType = "content-type"
 
-// loadAttributes copies a delivery's attributes to req.attributes. If the body is base64-encoded, it adds an attribute
-// that tells the client so.
+// loadAttributes copies a delivery's attributes to req.attributes. For a base64-encoded body, it adds an attribute that
+// tells the client about the encoding.
 func (req *request) loadAttributes(d *core.Delivery, encoded bool) {
 	if d.Style() == message.StyleProperties {
 		req.loadProperties(d, encoded)
@@ -298,7 +298,8 @@ func (req *request) writeAttributes() {
 			req.order = append(req.order, i)
 		}
 	}
-	// Other protocols allow several attributes with the same name, but SQS does not. Keep only the last of them.
+	// Other protocols allow several attributes with the same name, but SQS does not. Keep the last attribute of each
+	// name.
 	slices.SortStableFunc(req.order, func(i, j int) int { return strings.Compare(req.attributes[i].Name, req.attributes[j].Name) })
 	req.order = dropRepeated(req.order, req.attributes)
 	if len(req.order) == 0 {
@@ -336,8 +337,8 @@ func sanitizeName(name string) string {
 	}, name)
 }
 
-// dropRepeated keeps only the last attribute with each name. The order slice holds indexes into attributes, sorted by
-// attribute name. dropRepeated filters order in place and returns the result.
+// dropRepeated keeps only the last attribute with each name. Its first argument lists attribute indexes, sorted by
+// attribute name. dropRepeated filters that list in place and returns it.
 func dropRepeated(order []int, attributes []core.Attribute) []int {
 	kept := order[:0]
 	for n, i := range order {

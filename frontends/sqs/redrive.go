@@ -128,7 +128,7 @@ const (
 // textNoRedriveAllow is the prefix of AWS's RedriveAllowPolicy errors.
 const textNoRedriveAllow = "Amazon SQS can't create the redrive allow policy"
 
-// redriveAllow is a parsed RedriveAllowPolicy. It says which queues may use a queue as their dead-letter queue.
+// redriveAllow is a dead-letter queue's parsed RedriveAllowPolicy, which says which source queues may use it.
 type redriveAllow struct {
 	Permission string   `json:"redrivePermission"`
 	Sources    []string `json:"sourceQueueArns"`

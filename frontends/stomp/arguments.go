@@ -21,8 +21,8 @@ const reconnectGrace = 30 * time.Second
 // maxExpires caps the x-expires header at the largest value of the idle_expiry setting.
 const maxExpires = 3650 * 24 * time.Hour
 
-// queueArguments holds RabbitMQ's queue arguments, such as x-dead-letter-exchange, parsed from a frame's headers. They
-// never change an existing queue.
+// queueArguments holds RabbitMQ's queue arguments, such as x-dead-letter-exchange, parsed from a frame's headers. The
+// arguments never change an existing queue.
 type queueArguments struct {
 	retention     time.Duration // 0 if not set
 	messages      int64
@@ -54,9 +54,8 @@ func isArgument(name string) bool {
 	return false
 }
 
-// settingOf returns the name of the queue setting that a header sets, such as "retention" for x-message-ttl. That
-// setting is then marked as explicit, so that policies cannot override it. It returns "" if the header marks no
-// setting.
+// settingOf returns the queue setting to mark as explicit when a header is present, or "" if there is none. For
+// example, it returns "retention" for x-message-ttl. Policies cannot override an explicit setting.
 func settingOf(header string) string {
 	return map[string]string{
 		"x-message-ttl":             "retention",

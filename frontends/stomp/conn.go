@@ -133,8 +133,8 @@ func (c *conn) Finish(err error) {
 	c.reader.Close()
 	c.WaitConsumers()
 	c.Lock()
-	// An ack:auto message is deleted from its queue only after it is written to the socket. Wait for the write buffer
-	// to be flushed, or the messages in it would be requeued.
+	// Wait for the write buffer to be flushed, so that buffered ack:auto messages are not requeued. Such a message is
+	// deleted from its queue only after it is written to the socket.
 	c.WaitFlushedLocked()
 	c.heartBeat.stop()
 	c.Unlock()
@@ -178,16 +178,16 @@ func (c *conn) release() {
 		}
 	}
 	for _, s := range active {
-		// An auto-delete queue is deleted when its last consumer leaves. During a shutdown it is kept, because the
-		// clients will reconnect. A queue created with the "exclusive" header is deleted even then.
+		// Delete an auto-delete queue when its last consumer leaves. During a shutdown, delete only queues created with
+		// the "exclusive" header, and keep the others for the clients that will reconnect.
 		if s.consumer.Unrank() && (s.private || !c.Draining()) {
 			c.server.deleteIfAutoDelete(s.queue)
 		}
 	}
 }
 
-// flushed runs after each write to the socket. With ack:auto, a message counts as acknowledged once it is written, so
-// flushed deletes those messages from their queues.
+// flushed runs after each write to the socket. It deletes the written ack:auto messages from their queues, because in
+// that mode, writing a message counts as acknowledging it.
 func (c *conn) flushed() {
 	c.Lock()
 	c.replies.flushed(c.BufferedLocked())

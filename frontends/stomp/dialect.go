@@ -146,8 +146,8 @@ func (a *queueArguments) needsStoredQueue() bool {
 
 // checkArguments validates RabbitMQ queue arguments, such as x-max-length.
 //
-// Arguments never change an existing queue. If the queue exists and an argument contradicts its settings,
-// checkArguments fails, as RabbitMQ does.
+// Arguments never change an existing queue. As in RabbitMQ, an argument that contradicts an existing queue's settings
+// is an error.
 func (c *conn) checkArguments(queue string, a *queueArguments) *fault {
 	switch {
 	case a == nil || !a.configuresQueue() && a.expires == 0 && !a.dropsOldest:

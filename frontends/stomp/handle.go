@@ -32,11 +32,11 @@ func (c *conn) handle(f *frame.Frame) *fault {
 	return fail("Bad command", "Could not interpret command %q", strings.ToValidUTF8(f.Command, "?"))
 }
 
-// hasBody reports whether a frame has a body. It is used for frames other than SEND, which must not have one. Many
-// clients write extra line endings before the final NUL, so line endings alone do not count as a body.
+// hasBody reports whether a frame has a body. Among client frames, only SEND may have a body. Line endings alone do not
+// count as a body, because many clients write extra line endings before the final NUL.
 func hasBody(f *frame.Frame) bool { return len(bytes.TrimLeft(f.Body, "\r\n")) > 0 }
 
-// sendReceipt queues a RECEIPT for a frame that has been handled, if the client asked for one.
+// sendReceipt queues a RECEIPT if the frame f requested a receipt. Call it after handling f.
 func (c *conn) sendReceipt(f *frame.Frame) {
 	c.Lock()
 	defer c.Unlock()

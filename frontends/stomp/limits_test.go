@@ -52,8 +52,8 @@ func TestUnsubscribeLeavesNoWaiters(t *testing.T) {
 	}
 }
 
-// Hundreds of subscriptions consume one queue, each with a different selector. Each must receive its matching message
-// once. Exceeding the limit on distinct selectors per queue must produce an ERROR.
+// Hundreds of subscriptions consume one queue, each with a different selector. Every subscription must receive its
+// matching message once. Exceeding the limit on distinct selectors per queue must produce an ERROR.
 func TestHundredsOfSelectors(t *testing.T) {
 	address, _ := listenAndServe(t)
 	const each = 400
@@ -236,8 +236,8 @@ func TestTransactionMemoryIsBounded(t *testing.T) {
 	}
 }
 
-// A SEND that lists several destinations makes one copy of the message for each. The size limit applies to the total
-// size of the copies.
+// A SEND that lists several destinations makes one copy of the message per destination. The size limit applies to all
+// copies together.
 func TestCompositeSendSizeIsBounded(t *testing.T) {
 	address, client := listenAndServe(t)
 	var many []string

@@ -43,7 +43,7 @@ func TestConfiguredBindingsAreCreated(t *testing.T) {
 	}
 }
 
-// If a binding already exists with a different selector, the selector in the configuration replaces it at startup.
+// At startup, the selector in the configuration replaces the selector of an existing binding.
 func TestBindingSelectors(t *testing.T) {
 	dir, l := t.TempDir(), new(logs)
 	color := func(value string) core.TopicPublish {

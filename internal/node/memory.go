@@ -44,7 +44,8 @@ func memoryLimit(c configs.Node) int64 {
 }
 
 // RuntimeMemoryLimit returns the soft memory limit to give the Go runtime, assuming that the process runs only this
-// node. The result is below the node's memory limit, because the heap keeps growing during a garbage collection.
+// node. The result is below the node's memory limit, to leave room for the executable and for heap growth during a
+// garbage collection.
 func RuntimeMemoryLimit(c configs.Node) int64 {
 	limit := memoryLimit(c)
 	return limit - limit/8 - programBytes
@@ -80,17 +81,18 @@ func (m *memory) start(blockProducers func(error)) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() { m.clients.Run(ctx) })
-	// Watch the heap only if the Go runtime's memory limit is at or below the node's. A higher limit suggests that the
-	// node is embedded in a larger program, whose heap size does not show how much memory the node uses.
+	// Watch the heap only if the Go runtime's memory limit is at or below the node's limit. A higher runtime limit
+	// suggests that the node is embedded in a larger program, where the heap also holds that program's data.
 	if debug.SetMemoryLimit(-1) <= m.limit {
 		running.Go(func() { m.watchHeap(ctx, blockProducers) })
 	}
 	return func() { cancel(); running.Wait() }
 }
 
-// watchHeap blocks producers while the live heap is close to the memory limit. Consumers keep running and free memory.
+// watchHeap blocks producers while the live heap is close to the memory limit. Consumers keep running, which frees
+// memory.
 //
-// This is a last resort. Some memory use cannot be refused in advance, such as that of message groups loaded from
+// Blocking is a last resort for allocations that the node cannot refuse in advance, such as loading message groups from
 // storage.
 func (m *memory) watchHeap(ctx context.Context, blockProducers func(error)) {
 	sample := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}

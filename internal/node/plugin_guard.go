@@ -139,8 +139,8 @@ func (r pluginRegistry) Gather() (families []*dto.MetricFamily, err error) {
 	return families, err
 }
 
-// guardedCollector recovers from panics in a plugin's metrics collector. Prometheus runs collectors on separate
-// goroutines, so those panics never reach pluginRegistry.Gather.
+// guardedCollector recovers from panics in a plugin's metrics collector. pluginRegistry.Gather cannot catch those
+// panics, because Prometheus runs collectors on separate goroutines.
 type guardedCollector struct {
 	plugin *plugin
 	inner  prometheus.Collector

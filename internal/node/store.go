@@ -86,8 +86,8 @@ func (s *store) openStandalone() (core.Boot, error) {
 func (s *store) OpenReplicated(dir string) error {
 	o := s.options
 	o.Dir, o.Replicated = dir, true
-	// Ignore the configured interval between fsyncs. Zero selects the default, and a replicated store defaults to a
-	// longer interval than a standalone one. That is safe, because the replication log can restore unsynced writes.
+	// A replicated store can fsync less often than a standalone store, because the replication log can restore unsynced
+	// writes. Replace the configured interval with zero, which selects the longer default for replicated stores.
 	o.SyncInterval = 0
 	_, err := s.open(o)
 	return err
@@ -126,8 +126,8 @@ func (s *store) Close() error {
 	if db == nil {
 		return nil
 	}
-	// Clear the disk-full state, or producers could stay blocked after the node opens another database. If the disk has
-	// space by then, the new database never calls setDiskFull, so nothing else would clear the state.
+	// Clear the disk-full state, so that producers do not stay blocked after the node opens another database. The new
+	// database would not clear the state: if the disk has space from the start, it never calls setDiskFull.
 	defer s.setDiskFull(false, 0)
 	defer s.setStoreFull(false)
 	return db.Close()

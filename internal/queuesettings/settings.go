@@ -153,8 +153,8 @@ func (s Settings) Apply(c *core.QueueConfig, setAttributes AttributeSetter) erro
 			reflect.ValueOf(field).Elem().Set(reflect.ValueOf(s[key]))
 		}
 	}
-	// Validate the attributes only if they changed. Another broker version or frontend may have stored attributes that
-	// today's rules reject. Those must not block an update of other settings.
+	// Validate the attributes only if they changed. Otherwise an update of unrelated settings could fail because of
+	// attributes that another broker version or frontend stored under different rules.
 	if setAttributes == nil || maps.Equal(c.Attributes, old.Attributes) {
 		return nil
 	}

@@ -54,8 +54,8 @@ func New() http.Handler {
 	})
 }
 
-// readFiles returns the embedded files by name. It panics if a file is unreadable or has an unknown
-// extension; the tests request every file to rule that out.
+// readFiles returns the embedded files by name. It panics if a file is unreadable or has an unknown extension. The
+// tests request every file, so they catch either mistake before a release.
 func readFiles() map[string]file {
 	const folder = "static"
 	entries, err := static.ReadDir(folder)

@@ -31,8 +31,8 @@ const (
 	Incomplete                    // part of the signature is missing, malformed or unsupported
 )
 
-// Error is a verification failure. Its Text field is the message that AWS returns for the same failure, if there is
-// one. The message may include values from the request.
+// Error is a verification failure. If AWS has an error message for the same failure, Text is that message. Text may
+// include values from the request.
 type Error struct {
 	Kind Kind
 	Text string

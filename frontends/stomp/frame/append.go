@@ -70,7 +70,8 @@ func AppendBody(b, body []byte) []byte {
 // AppendEnd ends a frame that has no body.
 func AppendEnd(b []byte) []byte { return append(b, '\n', 0, '\n') }
 
-// Append appends a complete frame. It ignores any content-length in f and adds its own if there is a body.
+// Append appends a complete frame. It computes the content-length header from the body, ignoring any such header in f.
+// A frame without a body gets no content-length.
 func Append(b []byte, v Version, f *Frame) []byte {
 	b = AppendCommand(b, f.Command)
 	for i := range f.Headers {

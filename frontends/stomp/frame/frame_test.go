@@ -205,8 +205,8 @@ func TestAllocations(t *testing.T) {
 	}
 }
 
-// A caller may keep one header value, such as a queue name, for a long time. That must not prevent the frame's other,
-// large headers from being garbage collected.
+// A frame's large headers must be garbage collected even while a caller keeps another header value from the same frame,
+// such as a queue name.
 func TestRetainedHeadersPinLittleMemory(t *testing.T) {
 	const count, size = 200, 60 << 10
 	source := &repeat{b: []byte("SEND\ndestination:/queue/q\nlarge:" + strings.Repeat("x", size) + "\n\n\x00")}

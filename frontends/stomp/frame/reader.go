@@ -305,8 +305,7 @@ func parseLength(s string) (int, bool) {
 	return n, s != ""
 }
 
-// parseBody looks for the end of the body in the buffered input. If it is there, parseBody fills in r.frame and returns
-// true.
+// parseBody reports whether the whole body is in the buffered input. If so, it fills in r.frame.
 func (r *Reader) parseBody() (bool, error) {
 	b := r.buf[r.start:r.end]
 	body := r.bodyStart
