@@ -10,22 +10,26 @@ func NoPads(o *Options) { o.noPads = true }
 // SmallParts limits each log record to n bytes of changes. The primary splits a larger batch across several records.
 func SmallParts(o *Options, n int) { o.partBytes = n }
 
-// EarlyFailover promotes a standby too early after a primary that has stated no cover.
+// EarlyFailover injects a bug: a standby takes over while the primary's lease is still valid. The primary behaves as
+// with EarlierVersion.
 func EarlyFailover(o *Options) {
 	EarlierVersion(o)
 	o.failoverPerMille = 200
 }
 
-// EarlierVersion makes a primary state no cover, and respond without waiting for as long as its lease is valid.
+// EarlierVersion imitates an older broker version. Such a primary announces no cover (see Cover), and responds without
+// waiting for the log during its whole lease.
 func EarlierVersion(o *Options) { o.coverPerMille, o.statedPerMille = validityPerMille, -1 }
 
-// Cover sets a primary's cover, in thousandths of the lease duration.
+// Cover sets how long a primary may respond without another confirmed log write (its "cover"). The unit is a thousandth
+// of the lease duration.
 func Cover(perMille int) func(*Options) { return func(o *Options) { o.coverPerMille = perMille } }
 
-// UnderstatedCover makes a primary use the given cover, although standbys allow only for the default.
+// UnderstatedCover injects a bug: a primary uses the given cover (see Cover) but announces the default cover to the
+// standbys.
 func UnderstatedCover(perMille int) func(*Options) {
 	return func(o *Options) { o.coverPerMille, o.statedPerMille = perMille, coverPerMille }
 }
 
-// ConfirmEarly lets a record confirm a response that was decided after the record was sent.
+// ConfirmEarly injects a bug: Confirm accepts a log record that was sent before Confirm was called.
 func ConfirmEarly(o *Options) { o.confirmEarly = true }

@@ -13,18 +13,19 @@ import (
 // moveLeaderInterval is how often the primary checks which node leads the log.
 const moveLeaderInterval = 10 * time.Second
 
-// heartbeatRetry is how soon the primary tries again if responses are waiting for a heartbeat that could not be sent.
+// heartbeatRetry is the delay before the primary retries a heartbeat that it could not send. The delay applies when
+// client responses are waiting for that heartbeat.
 const heartbeatRetry = 2 * time.Millisecond
 
 // lead runs for as long as this node is the primary. It runs Options.Lead, and renews the lease until the lease is lost
 // or handed over. It always waits for Options.Lead to return. If lead returns an error, the member stops.
 func (m *Member) lead(ctx context.Context, l *Lease) error {
 	if m.o.OnFull != nil {
-		m.o.OnFull(nil) // producers may still be blocked from the last time this node was the primary
+		m.o.OnFull(nil) // unblock producers, which may still be blocked from this node's previous term
 	}
 	leading, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	// Keep trimming the log while Options.Lead shuts down, because the changes that it submits then also need log
-	// space.
+	// Keep trimming the log until Options.Lead has returned. Lead can submit changes while shutting down, and those
+	// changes need log space.
 	submitting, cancelTrim := context.WithCancel(context.WithoutCancel(ctx))
 	returned := make(chan error, 1)
 	go func() { returned <- m.o.Lead(leading, l) }()
@@ -324,14 +325,16 @@ func (m *Member) handOverIfDegraded(ctx context.Context) {
 	}
 }
 
-// relocateLogLeader keeps the log leader off the primary's node and off nodes that are shutting down; see LeaderMover
-// for the reason. Until ctx ends, it checks periodically and whenever this node becomes the log leader.
+// relocateLogLeader moves the log's leadership away from the primary's node and from nodes that are shutting down; see
+// LeaderMover for the reason. The check runs periodically, and also whenever this node becomes the log leader.
+// relocateLogLeader returns when ctx ends.
 func (m *Member) relocateLogLeader(ctx context.Context, l *Lease) {
 	mover, ok := m.o.Log.(LeaderMover)
 	if !ok {
 		return
 	}
-	// Moving the log leader pauses writes. First give the clients that waited for this promotion time to be served.
+	// Delay the first move, because moving the log leader pauses writes. Clients have been waiting for this node's
+	// promotion and should be served first.
 	next, backoff := m.o.Lease/2, time.Duration(0)
 	var leading <-chan struct{}
 	for {
@@ -342,7 +345,7 @@ func (m *Member) relocateLogLeader(ctx context.Context, l *Lease) {
 		case <-ctx.Done():
 			return
 		}
-		asking, cancel := context.WithTimeout(ctx, m.o.Lease) // there is no response during an election
+		asking, cancel := context.WithTimeout(ctx, m.o.Lease) // Leader blocks while an election is running
 		at, err := mover.Leader(asking)
 		cancel()
 		if at != "" && (at == m.o.Node || m.isStopping(at)) {

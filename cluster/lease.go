@@ -58,8 +58,9 @@ type Lease struct {
 	ended        chan struct{} // closed once the lease has shut down completely
 }
 
-// pending is an entry in a Lease's queue. Usually it is a record that the log has yet to acknowledge. It can also be a
-// change that was rejected without being sent, and whose callback has yet to receive the error.
+// pending is an entry in a Lease's queue. There are two kinds:
+//   - a record that was sent to the log and awaits an acknowledgement
+//   - a change that was rejected before being sent, and whose callback has not run yet
 type pending struct {
 	seq       uint64 // 0 if the change was rejected without being sent
 	data      []byte
@@ -107,8 +108,10 @@ func (l *Lease) Epoch() uint32 { return l.epoch }
 // Boot returns the parameters for opening the core.
 func (l *Lease) Boot() change.Boot { return l.boot }
 
-// Valid reports whether this node should accept requests. It does not block. Another node may have been promoted even
-// if the lease is valid, so responses need [Lease.Confirm].
+// Valid reports whether this node should accept requests. It does not block.
+//
+// A valid lease does not prove that no other node has been promoted. Call [Lease.Confirm] before responding to a
+// client.
 func (l *Lease) Valid() bool { return int64(l.member.clock()) < l.validUntil.Load() }
 
 // extend renews the lease when the log acknowledges a record. The new validity period counts from the time at which
@@ -122,7 +125,7 @@ func (l *Lease) extend(seq uint64, sent time.Duration) {
 	}
 }
 
-// validity returns how long the primary accepts requests, counted from when it sent its last acknowledged record.
+// validity returns how long an acknowledged record keeps the lease valid. The period starts when the record is sent.
 func (m *Member) validity() time.Duration { return m.leaseShare(validityPerMille) }
 
 // Submit implements change.Committer. If the done callback receives no error, the change is stored on a majority of the
@@ -234,8 +237,8 @@ func (l *Lease) heartbeat() {
 		return
 	}
 	defer l.sendMu.unlock()
-	// Send the heartbeat only if no records are in flight. Otherwise send might wait for an acknowledgement from the
-	// log, and would deadlock because this goroutine is the one that processes acknowledgements.
+	// Send the heartbeat only if no records are in flight. With records in flight, l.send might wait for an
+	// acknowledgement. That wait would never end, because this goroutine processes the acknowledgements.
 	if l.idle() {
 		l.send(KindHeartbeat, make([]byte, recordHeaderBytes), &pending{time: time.Now().UnixMilli()})
 	}

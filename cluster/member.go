@@ -40,7 +40,7 @@ const (
 // Timing, relative to the lease duration.
 const (
 	validityPerMille    = 800  // an acknowledged record keeps the lease valid for 0.8 * Lease
-	coverPerMille       = 120  // an acknowledged record lets the primary respond without waiting for 0.12 * Lease
+	coverPerMille       = 120  // responses need no new log write for 0.12 * Lease after an acknowledged record
 	failoverPerMille    = 1000 // failover starts after 1.0 * Lease without a valid record
 	heartbeatsPerLease  = 5    // an idle primary writes a heartbeat record every Lease/5
 	jitterDivisor       = 8    // a standby delays its takeover by Options.Rank * Lease/8
@@ -104,7 +104,7 @@ type Options struct {
 	partBytes int  // overrides maxPartBytes
 	// Overrides for the constants of the same names.
 	failoverPerMille, coverPerMille int
-	statedPerMille                  int  // the cover that the primary states; if negative, it states none
+	statedPerMille                  int  // cover announced to standbys; if negative, none is announced
 	confirmEarly                    bool // Confirm accepts a record that was sent before the call
 }
 
@@ -215,8 +215,8 @@ func (m *Member) SuspectPrimary(epoch uint32) { m.failover.suspect(epoch) }
 // primary or this node is partitioned.
 func (m *Member) SinceLastRecord() time.Duration { return m.clock() - time.Duration(m.validAt.Load()) }
 
-// Run follows the log, and promotes this node if the cluster has no primary. It returns when ctx ends. If this node is
-// the primary, it hands over first.
+// Run follows the log, and promotes this node if the cluster has no primary. When ctx ends, Run hands over the primary
+// role, if this node has it, and returns.
 //
 // Run returns early with ErrDiverged, ErrTrimmed, ErrMalformed, ErrNewer or an error from the store or Options.Lead.
 // The node must then stop or restore another node's checkpoint.

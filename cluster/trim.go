@@ -138,8 +138,8 @@ func (t *trimmer) plan() (trimPlan, error) {
 	// Keep the log records that a peer will need to catch up after restoring a snapshot. Pinned returns the position of
 	// the oldest snapshot that is being sent.
 	//
-	// Pinned misses a snapshot that is created just after the call. Missing it is safe only because at.Seq was read
-	// first: the new snapshot needs only records after at.Seq, and this plan never trims past at.Seq.
+	// at.Seq must be read before Pinned is called, because Pinned misses a snapshot that is created just after the
+	// call. Such a snapshot needs only records after at.Seq, and this plan never trims past at.Seq.
 	to := at.Seq
 	var pinned []uint64
 	if m.o.Pinned != nil {

@@ -135,8 +135,8 @@ func TestFrozenBrokerDoesNotFillTheLog(t *testing.T) {
 	})
 }
 
-// A node that downloads a snapshot also needs the log records that follow it. The primary retains those records while
-// the snapshot is being served, unless the log is about to fill up.
+// A node that downloads a snapshot also needs the log records that are newer than the snapshot. The primary retains
+// those records during the download, unless the log is about to fill up.
 func TestSnapshotPinsTheLog(t *testing.T) {
 	const size = 200 << 10
 	withCluster(t, 2, func(t *testing.T, w *testCluster) {

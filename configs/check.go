@@ -68,8 +68,8 @@ func (k *checker) fail(key, format string, args ...any) {
 // add records errors of the form "key: problem". It prefixes each error with the place where the key was set, such as a
 // file and line.
 //
-// If the key was never set, add uses the nearest enclosing key that was. For example, an error about queues.a.delay
-// then points to the line of queues.a.
+// For a key that was never set, add falls back to the nearest parent key with a known place. For example, an error
+// about queues.a.delay then points to the line of queues.a.
 func (k *checker) add(err error) {
 	if err == nil {
 		return

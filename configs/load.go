@@ -178,8 +178,8 @@ func (b *builder) environ(environ []string) {
 		}
 	}
 	var names []string
-	// byFlag supplies "did you mean" hints for variable names that users guess from a flag. For example, --memory
-	// suggests BROKER_MEMORY, which byFlag maps to the real name, BROKER_NODE_MEMORY.
+	// byFlag supplies "did you mean" hints when a user guesses a variable's name from a flag. For example, a user who
+	// knows --memory may try BROKER_MEMORY, but the real name is BROKER_NODE_MEMORY.
 	byFlag := map[string]string{}
 	for _, f := range b.fields {
 		env := f.Env
@@ -191,8 +191,8 @@ func (b *builder) environ(environ []string) {
 		path, file := vars[env+"_FILE"]
 		delete(vars, env)
 		if slices.ContainsFunc(b.fields, func(other Field) bool { return other.Env == env+"_FILE" }) {
-			// The variable X_FILE normally names a file that holds the value of X. In this case, however, X_FILE is the
-			// variable of a separate setting whose key ends in "_file". Leave the variable for that setting.
+			// The variable X_FILE normally names a file that holds the value of X. Here, X_FILE belongs to a separate
+			// setting whose key ends in "_file", so leave X_FILE in vars.
 			file = false
 		} else {
 			delete(vars, env+"_FILE")

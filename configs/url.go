@@ -5,8 +5,8 @@ import (
 	"net/url"
 )
 
-// CheckHTTPURL returns an error unless value is empty or an HTTP or HTTPS URL. The error names the setting key. The URL
-// must not contain credentials, because URL settings are printed and logged.
+// CheckHTTPURL checks that value is either empty or an HTTP or HTTPS URL. The URL must not contain credentials, because
+// URL settings are printed and logged. The key argument names the setting in the error.
 func CheckHTTPURL(key, value string) error {
 	u, err := url.Parse(value)
 	if value != "" && (err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || u.User != nil) {

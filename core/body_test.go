@@ -367,10 +367,10 @@ func (l *delayedAcks) release() {
 	l.waiting = nil
 }
 
-// A body segment is removed once no message refers to it and it is closed to new bodies. It must be removed only once,
-// even if those two events overlap:
+// A body segment is removed when it is both unreferenced and closed to new bodies. The segment must not be removed
+// twice if the two conditions are met by overlapping commits:
 //  1. One Change deletes the last message that refers to the segment.
-//  2. Before that Change is acknowledged, a second one closes the segment.
+//  2. Before that Change is acknowledged, a second Change closes the segment.
 func TestEmptySegmentIsRemovedOnce(t *testing.T) {
 	for range 10 {
 		synctest.Test(t, func(t *testing.T) {

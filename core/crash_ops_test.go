@@ -231,8 +231,8 @@ func (w *crashDriver) churn(y *driverQueue) {
 	}
 }
 
-// receive receives up to limit messages. If an owner is given, their leases last as long as that session. Otherwise
-// they end after a visibility timeout.
+// receive receives up to limit messages. With an owner, the leases last as long as the owner's session. Without an
+// owner, the leases end after a visibility timeout.
 func (w *crashDriver) receive(y *driverQueue, limit int, awaited bool, owner *core.Owner) {
 	o := core.ReceiveOptions{Max: limit, Owner: owner}
 	o.Visibility = pick(w.rng, -1, -1, 200*time.Millisecond, 5*time.Second, 20*time.Second)

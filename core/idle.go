@@ -74,8 +74,8 @@ func (x *idleExpirer) rule(rec *queueRecord) idleRule {
 	}
 }
 
-// deadline returns when a queue expires unless it is used again. If the time of its last use is unknown, the result is
-// in the past, so that the queue is checked at once.
+// deadline returns the time at which a queue will expire if it stays unused. If the time of the last use is unknown,
+// the result is in the past, so that the queue is checked at once.
 func (x *idleExpirer) deadline(rec *queueRecord, rule idleRule) int64 {
 	if rule.needsStart(rec, x.client.engine.clock.Now()) {
 		return x.startedAt
@@ -136,7 +136,7 @@ func (x *idleExpirer) run() {
 		default:
 			for i, name := range x.takeDue(now) {
 				if x.check(name); (i+1)%idlePage == 0 {
-					e.seq.flush() // limits the deletions per commit, because clients' writes share those commits
+					e.seq.flush() // keep commits small, because clients' writes wait for the same commits
 				}
 			}
 			e.life.sleep(idlePause+time.Duration(queues)*idlePausePerQueue, nil)
@@ -214,7 +214,8 @@ func (x *idleExpirer) check(name string) {
 	}
 }
 
-// expiredLocked reports whether q must be deleted. If not, it schedules the next check, if one is needed.
+// expiredLocked reports whether q must be deleted. For a queue that is kept, it schedules the next idle check as
+// needed.
 func (x *idleExpirer) expiredLocked(q *queue) bool {
 	q.use.scheduled = false
 	rule, now := x.rule(q.rec), q.engine.clock.Now()
@@ -227,7 +228,7 @@ func (x *idleExpirer) expiredLocked(q *queue) bool {
 	case x.deadline(q.rec, rule) > now:
 		q.use.schedule(q, rule)
 	case q.journal.configBatch > q.engine.seq.durableBatch():
-		x.schedule(q.name, now+rule.margin()) // a client that is about to subscribe may be waiting for this commit
+		x.schedule(q.name, now+rule.margin()) // wait: a new subscriber may be awaiting the commit of q's settings
 	case !rule.discard && !q.rec.Config.ForDeadLetters && q.engine.sources.hasSources(q.name):
 		x.schedule(q.name, now+ceilMS(rule.after)) // keep a dead-letter queue that is in use; the broker would not re-create it
 	default:

@@ -10,8 +10,8 @@ import (
 // Estimates of the memory that the core and a frontend together use for each object, in bytes.
 const (
 	leaseBytes = 256
-	// timedLeaseBytes is the memory counted for a lease with a visibility timeout. Such a lease costs less than a
-	// session's lease, because frontends do not track it.
+	// timedLeaseBytes is the memory counted for a lease with a visibility timeout. It is less than leaseBytes because
+	// frontends keep no state for timed leases.
 	timedLeaseBytes  = 160
 	groupBytes       = 512
 	queuedBytes      = 64 // overhead per message in a memory queue, in addition to the encoded message
@@ -119,5 +119,5 @@ func (ls *laneSet) admitLease() bool {
 	return ls.leases.inFlight < MaxInFlight && ls.budget.leases.Allows(&ls.share.leases, ls.share.owner, held+1)
 }
 
-// releaseLeases returns to the node's budget the lease memory that admitLease counted for this queue.
+// releaseLeases undoes admitLease: it removes this queue's leases from the node's memory budget.
 func (ls *laneSet) releaseLeases() { ls.budget.leases.Set(&ls.share.leases, ls.share.owner, 0) }

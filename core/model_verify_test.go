@@ -59,8 +59,8 @@ func (r *modelRun) peekAll(q *mQueue) []core.Peeked {
 	}
 }
 
-// missing handles a message that is in the model but no longer in its queue. It fails the test unless the engine had a
-// reason to drop the message, such as expiry.
+// missing handles a message that is in the model but no longer in its queue. The engine must have had a reason to drop
+// the message, such as expiry. Otherwise the test fails.
 func (r *modelRun) missing(m *mMessage, now int64) {
 	q := m.q
 	switch {
@@ -210,8 +210,8 @@ func (r *modelRun) recountSegments(refs map[core.QID]uint64) {
 	}
 }
 
-// refers reports whether the body of a stored message is shared between queues. If so, it adds one to the count of that
-// body's segment in the refs map.
+// refers reports whether the body of a stored message is shared between queues. For a shared body, it increments the
+// reference count of the body's segment in refs.
 func (r *modelRun) refers(q *mQueue, rec []byte, refs map[core.QID]uint64) bool {
 	segment, body, ok := core.RecordRef(rec)
 	if !ok {

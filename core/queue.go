@@ -8,7 +8,7 @@ import (
 )
 
 // queue is a queue that is loaded in memory. Its components, such as the dispatcher and journal, have no locks of their
-// own. Hold mu to use the fields below it or to call a method whose name ends in Locked.
+// own. Hold mu to use any field declared after mu, or to call a method whose name ends in Locked.
 type queue struct {
 	engine *Engine
 	name   string
@@ -23,8 +23,8 @@ type queue struct {
 	// rec is never modified. A configuration change replaces it with a new record.
 	rec     *queueRecord
 	deleted bool // the queue was deleted; it stays in the catalog until the deletion is durable
-	// evicted is set once this object has been removed from the catalog. A caller that still holds it must look up the
-	// queue by name again.
+	// evicted is set once this object has been removed from the catalog. A caller with an evicted object must look up
+	// the queue by name again.
 	evicted bool
 	loaded  bool  // leases and lanes have been read from storage
 	readErr error // most recent storage read error

@@ -5,9 +5,10 @@ import (
 	"time"
 )
 
-// ageTracker estimates how many messages are still delayed. It groups them by send time into buckets called spans.
+// ageTracker estimates how many messages are still delayed. It groups the messages by send time into buckets called
+// spans.
 //
-// The number of spans must stay bounded. The estimate may be too high, but only by the messages of one span.
+// The number of spans must stay bounded. The estimate may exceed the true count by at most the size of one span.
 func TestAgeTrackerIsBounded(t *testing.T) {
 	const every, messages = 3, 400_000 // one message every 3 ms, for longer than the delay
 	delay := (15 * time.Minute).Milliseconds()

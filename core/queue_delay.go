@@ -56,8 +56,8 @@ func (d *delayedLane) add(n, due uint64) {
 	d.pending = append(d.pending, pendingDue{batch: n, due: due})
 }
 
-// durable is called when batch n becomes durable. It updates d.next, the next due time, to take account of the delayed
-// messages in all batches up to n.
+// durable is called when batch n becomes durable. It lowers d.next, the next due time, if a delayed message in batch n
+// or an earlier batch is due sooner.
 func (d *delayedLane) durable(n uint64) {
 	for len(d.pending) > 0 && d.pending[0].batch <= n {
 		d.next = earliest(d.next, d.pending[0].due)

@@ -20,7 +20,7 @@ type dispatcher struct {
 	selectors  selectorSet
 	sticky     *stickyGroups // nil unless the queue has a sticky Consumer
 	skipPoison bool          // makes a repeatedly redelivered message alternate with the other messages
-	emptied    int           // number of lanes that became empty while in a ring, since sweepRing last ran
+	emptied    int           // lanes in a ring that have become empty since the last sweepRing
 
 	returning atomic.Int32 // number of consumers that are not waiting, but have credit and are about to receive
 }
@@ -153,7 +153,7 @@ func (dp *dispatcher) requeue(le *lease) {
 	}
 }
 
-// forget removes the lease of a durably deleted message and reports whether there was one.
+// forget removes the lease of a durably deleted message. It reports whether the message had a lease.
 func (dp *dispatcher) forget(s Seq) bool {
 	i, le := dp.lanes.leases.find(s)
 	if le == nil || le.status != leaseDeleting {
@@ -200,7 +200,7 @@ func (dp *dispatcher) reschedule(l *lane) {
 
 // dropIfEmpty frees the lane of a message group or priority if the lane has no messages and is not in use.
 //
-// Of the lane's two caches, it checks only l.win. The other, l.recent, holds no messages once the lane is empty.
+// There is no need to check the l.recent cache, which never holds messages in an empty lane.
 func (dp *dispatcher) dropIfEmpty(l *lane) {
 	if (l.inRing && (len(dp.selectors.cursors) > 0 || dp.sticky != nil) || l.inStickyRing) && l.count == 0 {
 		dp.sweepRing()
@@ -217,7 +217,7 @@ func (dp *dispatcher) dropIfEmpty(l *lane) {
 	}
 }
 
-// leaveRing removes the first lane from the ring and frees it if it is empty.
+// leaveRing removes the first lane from the ring. An empty lane is also freed.
 func (dp *dispatcher) leaveRing() {
 	l := dp.lanes.ring[0]
 	l.inRing = false
@@ -293,8 +293,7 @@ func (dp *dispatcher) advance(now int64) bool {
 	return dp.resume(now) > 0 || found
 }
 
-// resume restarts delivery from the FIFO lanes that were waiting for a delay that has now ended. It returns the number
-// of those lanes.
+// resume restarts delivery from each FIFO lane whose delay has ended. It returns the number of restarted lanes.
 func (dp *dispatcher) resume(now int64) (n int) {
 	for ; len(dp.lanes.sleeping) > 0 && dp.lanes.sleeping[0].at <= now; n++ {
 		l := dp.lanes.sleeping.pop(delayedHead.before).l
@@ -316,8 +315,8 @@ func (dp *dispatcher) joinGroups(c *Consumer) {
 	dp.sticky.join(c)
 }
 
-// leaveGroups unregisters a consumer of sticky message groups. When the last such consumer leaves, it discards
-// dp.sticky.
+// leaveGroups unregisters a consumer of sticky message groups. dp.sticky is discarded when the last such consumer
+// leaves.
 func (dp *dispatcher) leaveGroups(c *Consumer) {
 	g := dp.sticky
 	if g == nil || !g.leave(c) {

@@ -71,10 +71,11 @@ type lane struct {
 	offered   Seq // message of this FIFO group that was most recently offered to waiting receivers
 }
 
-// storedCursor returns the position from which to read the lane after a restart.
+// storedCursor returns the position from which to read the lane after a restart. The position never passes a leased
+// message that has no delivery record yet.
 //
-// After a restart, messages before that position can be found only through their delivery records. A leased message
-// with no record yet would be lost, so the position stops at the first such message.
+// Passing such a message would lose it: after a restart, messages before the position are found only through their
+// delivery records.
 func (l *lane) storedCursor() Seq {
 	if len(l.unrecorded) > 0 {
 		return min(l.unrecorded[0], l.pos)
@@ -171,8 +172,8 @@ func (w *window) startsWithHole() bool { return w.len() > 0 && w.front().rec == 
 
 // trim removes holes (see entry) from the front of the cache and advances the read position, l.pos, past them.
 //
-// Skipping a hole cannot cause its message to be lost in a restart. A message with a delivery record is found through
-// that record. Any other leased message is listed in l.unrecorded, which keeps the stored cursor from passing it.
+// A leased message that is skipped this way is still found after a restart. Either the message has a delivery record,
+// or it is listed in l.unrecorded, and the stored cursor never passes a message in that list.
 func (l *lane) trim() {
 	for l.win.startsWithHole() {
 		l.pos = max(l.pos, l.win.pop().seq+1)
@@ -270,8 +271,8 @@ func (l *lane) since(from Seq) (entries []entry, all bool) {
 	return live[i:], true
 }
 
-// estimateReady estimates the number of ready, durable messages. It counts the entries in memory. If more may be in
-// storage, it adds one page's worth (pageEntries).
+// estimateReady estimates the number of ready, durable messages. The estimate is the number of entries in memory, plus
+// pageEntries if storage may hold more messages.
 func (l *lane) estimateReady(durableTail Seq) int {
 	n := l.numReturned + l.win.countUpTo(durableTail)
 	if l.spill != 0 || !l.atTail && l.next <= durableTail {

@@ -81,8 +81,9 @@ func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *selectorCursor, to
 	return picks, dead, foundNone, candidate{}
 }
 
-// shouldDeadLetterLocked reports whether to dead-letter a message instead of delivering it. That is the case if it has
-// reached MaxReceives, or if it has expired and the queue has ExpiredToDLQ set.
+// shouldDeadLetterLocked reports whether to dead-letter a message instead of delivering it. There are two reasons:
+//   - The message has reached MaxReceives.
+//   - The message has expired, and the queue has ExpiredToDLQ set.
 func (q *queue) shouldDeadLetterLocked(c *candidate, now int64) bool {
 	cfg := &q.rec.Config
 	if c.index < 0 {
@@ -91,8 +92,8 @@ func (q *queue) shouldDeadLetterLocked(c *candidate, now int64) bool {
 	return cfg.Redelivery.exhausted(q.leases.slab[c.index].failures) && now >= q.deadLetterRetryAt.Load()
 }
 
-// takeLocked removes message c from the ready messages and returns the index of its lease. It creates the lease if
-// there is none. The caller must set the lease's status.
+// takeLocked marks message c as no longer ready and returns the index of c's lease, creating a lease if needed. The
+// caller must set the lease's status.
 func (q *queue) takeLocked(c *candidate) int32 {
 	q.dispatch.take(c)
 	if c.index >= 0 {
@@ -148,8 +149,8 @@ func (q *queue) leaseLocked(c *candidate, o *ReceiveOptions, now int64) pick {
 	}
 	p.state, p.setState = le.stateAt(until), true
 	if visibility == 0 {
-		// With a visibility timeout of 0, the message is ready again at once. If it were requeued here, this same
-		// receive could take it twice. So writePicksLocked requeues it later.
+		// With a visibility timeout of 0, the message is ready again at once. Leave the requeuing to writePicksLocked,
+		// so that the current receive cannot take the message twice.
 		p.zeroVisibility = true
 		return p
 	}
@@ -167,9 +168,9 @@ func (q *queue) maybeDeliveredLocked(s Seq) bool { return s < q.redeliverBelow }
 
 // reserveDeadLetterLocked sets lease i aside, so that no receive takes the message before it is dead-lettered.
 //
-// The message must survive a crash before it reaches the dead-letter queue. By then, the lane's stored cursor may have
-// passed the message, and recovery could find it only through a delivery record. If the message has no such record yet,
-// this method requests one by appending an entry to picks.
+// The broker may crash before the message reaches the dead-letter queue. If the lane's stored cursor has already passed
+// the message, recovery can find the message only through a delivery record. If that record does not exist yet, this
+// method requests it by appending an entry to picks.
 func (q *queue) reserveDeadLetterLocked(i int32, now int64, picks *[]pick) Seq {
 	le := &q.leases.slab[i]
 	le.status = leaseDead

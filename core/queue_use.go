@@ -8,7 +8,7 @@ import (
 )
 
 // Idle expiry needs to know when a queue was last used. To avoid a write for every use, the queue stores the current
-// time plus a margin. Further uses within the margin write nothing.
+// time plus a margin. Nothing more is written until the margin has passed.
 //
 // The margin is a tenth of the idle period, within the bounds below. A queue expires late by at most the margin.
 const (
@@ -19,8 +19,9 @@ const (
 func (r idleRule) margin() int64 { return ceilMS(min(max(r.after/10, minUseMargin), maxUseMargin)) }
 
 // needsStart reports whether the queue's idle period must be counted from now, because the stored time of last use
-// (rec.UsedUntil) is missing or lies more than one margin in the future. The second case arises when the idle period is
-// shortened, which also shrinks the margin.
+// (rec.UsedUntil) is unusable. There are two cases:
+//   - No time is stored.
+//   - The time is more than r.margin() in the future. It was stored when the idle period and the margin were longer.
 func (r idleRule) needsStart(rec *queueRecord, now int64) bool {
 	return rec.UsedUntil == 0 || rec.UsedUntil > now+r.margin()
 }
@@ -47,8 +48,10 @@ func (u *useTracker) touch(q *queue, batch *commitBatch) {
 	}
 }
 
-// published counts a publish as a use of q, which restarts q's idle period. A publish does not count if q is set to
-// expire even while it holds messages (idleRule.discard). Only consumers keep such a queue alive.
+// published restarts q's idle period after a publish.
+//
+// The exception is a queue that may expire while it holds messages (idleRule.discard). Only consumers keep such a queue
+// alive.
 func (u *useTracker) published(q *queue, batch *commitBatch) {
 	if !q.engine.idle.rule(q.rec).discard {
 		u.touch(q, batch)

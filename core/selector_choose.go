@@ -325,8 +325,8 @@ func (pg *pager) evaluatePage(cl *cursorLane) error {
 		return nil
 	}
 	v, qid, from := cl.cursor, pg.qid, cl.pos
-	// A message's delay may have ended although the queue's timer has not fired yet. Mark such messages as ready now.
-	// Otherwise this scan would see them, but other receivers would not.
+	// Keep this scan from seeing due messages that other receivers cannot see yet. A delay can end before the queue's
+	// timer fires, so mark all due messages as ready now.
 	if cl.l == nil && pg.dispatch.advance(pg.dispatch.clock.Now()) {
 		pg.dispatch.wake(1)
 	}
@@ -381,10 +381,10 @@ func (pg *pager) evaluatePage(cl *cursorLane) error {
 	return nil
 }
 
-// noteDue is called after a selector has scanned the delayed lane. If the scan reached a message that is not due yet,
-// noteDue makes the queue's timer fire by that message's due time.
+// noteDue makes sure that the queue wakes up when its next delayed message is due. It is called after a selector has
+// scanned the delayed lane, and uses the due time of the future message, if any, that the scan reached.
 //
-// The scan may miss messages that are not committed yet. queue.onDurable sets the timer for those.
+// The scan may miss uncommitted messages. queue.onDurable sets the timer for those messages.
 func (pg *pager) noteDue(page *selectorPage, now int64) {
 	d := pg.lanes.due
 	if ahead := page.ahead; int64(ahead) > now && (d.next == 0 || ahead < d.next) {

@@ -65,8 +65,7 @@ func fanQueues() map[string][]string {
 	}
 }
 
-// fanRoutes returns the forwarding settings, by queue name, of the queues that pass messages on instead of storing
-// them.
+// fanRoutes returns the routes of the test's forwarding queues, by queue name. These queues store no messages.
 func fanRoutes() map[string]core.Routes {
 	return map[string]core.Routes{
 		"to-topic": {CopyTo: []string{"plain"}, PublishTopic: "{a}/{b}"}, "to-queue": {CopyTo: []string{"plain"}, MoveTo: "some"},
@@ -263,8 +262,8 @@ func (w *fanOutDriver) crash() {
 	w.openMemory()
 }
 
-// check verifies the contents of the queues after a crash. A publish that survived is now durable, so check marks it as
-// acknowledged: it must survive later crashes too.
+// check verifies the contents of the queues after a crash. A publish that survived this crash must survive later
+// crashes too, so check marks each surviving publish as acknowledged.
 func (w *fanOutDriver) check() {
 	found := make([][]string, len(w.sent))
 	for name := range fanQueues() {

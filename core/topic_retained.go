@@ -33,8 +33,8 @@ type retainedStore struct {
 	// lets the sweep detect a replacement. It is indexed by topic hash, and each element holds the number of the newest
 	// commit batch that wrote a topic with that hash. The sequencer lock guards the array.
 	wrote [retainedSlots]uint64
-	// expiry is the earliest time at which a retained message can expire. Sweeps are skipped until then, so a value of
-	// 0 forces the next sweep to run.
+	// expiry is the earliest time at which a retained message can expire. Sweeps are skipped until then. Set expiry to
+	// 0 to force the next sweep to run.
 	expiry atomic.Int64
 }
 
@@ -221,11 +221,11 @@ func (t *retainedStore) sweep() {
 	}
 }
 
-// drop deletes a topic's retained message after the sweep has found it to be expired.
+// drop deletes a retained message that the sweep has found to be expired.
 //
-// A client may have published a new retained message during the sweep, and that one must be kept. The durable argument
-// is the number of the last batch committed before the sweep began its scan. If a later batch may have written to the
-// topic, drop does nothing.
+// If a client replaced the message during the sweep, the replacement must be kept. The durable argument is the number
+// of the last batch committed before the sweep began its scan. If a later batch may have written to the topic, drop
+// does nothing.
 func (t *retainedStore) drop(topic string, durable uint64) error {
 	t.usage.changing.RLock()
 	defer t.usage.changing.RUnlock()

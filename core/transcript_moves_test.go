@@ -65,8 +65,8 @@ func cancelMove(c *call) string {
 	return fmt.Sprintf("moved=%d", moved)
 }
 
-// bury sends messages to a queue and immediately dead-letters them. For example, "bury q a b" does that with messages a
-// and b on queue q.
+// bury sends messages to a queue and immediately dead-letters them. In "bury q a b", the queue is "q" and the messages
+// are "a" and "b".
 func bury(c *call) string {
 	q := c.arg(0)
 	if res := send(c); res != "" {

@@ -41,7 +41,7 @@ type txOp struct {
 // Begin starts a transaction.
 func (c *Client) Begin() *Tx { return &Tx{client: c} }
 
-// add appends op to the transaction. It counts as n toward the MaxTxOps limit.
+// add appends op to the transaction, and counts op as n operations toward the MaxTxOps limit.
 func (t *Tx) add(op txOp, n int) error {
 	if t.done || t.size+n > MaxTxOps {
 		return ErrInvalidArgument
@@ -98,7 +98,7 @@ func (t *Tx) PublishTopicAs(c *Client, p TopicPublish) error {
 
 // Settle adds a settlement to the transaction. An invalid settlement normally fails the whole transaction, but these
 // two kinds are ignored:
-//   - a release of a message that has been deleted
+//   - a SettleRelease, SettleReject or SettleDeadLetter for a message that was deleted before the transaction
 //   - any settlement for a queue that has been deleted
 func (t *Tx) Settle(queue string, s Settlement) error {
 	if s.Action > SettleDeadLetter {
@@ -130,8 +130,9 @@ func (t *Tx) Commit(ctx context.Context) ([]Published, error) {
 	return out, nil
 }
 
-// CommitAsync commits the transaction without waiting for it to become durable. It calls the done callback as
-// [Client.PublishAsync] does, or immediately if the transaction is empty. If it returns an error, nothing was applied.
+// CommitAsync commits the transaction without waiting for the commit to become durable. The done callback runs as for
+// [Client.PublishAsync], or immediately if the transaction is empty. If CommitAsync returns an error, nothing was
+// applied.
 func (t *Tx) CommitAsync(done func([]Published, error)) error {
 	_, pending, err := t.commit(done)
 	if err == nil && pending == nil {

@@ -12,7 +12,8 @@ import (
 )
 
 var (
-	// ErrSkip means that an [Authenticator] does not recognize the credentials, so a [Chain] tries the next one.
+	// ErrSkip means that an [Authenticator] does not recognize the credentials. A [Chain] then tries the next
+	// authenticator.
 	ErrSkip = errors.New("credentials not recognized")
 	// ErrUnauthenticated reports invalid or missing credentials.
 	ErrUnauthenticated = errors.New("authentication failed")
@@ -83,8 +84,8 @@ func (chain Chain) Authenticate(ctx context.Context, c Credentials) (core.Princi
 			decoy = d
 		} else if !errors.Is(err, ErrSkip) {
 			if errors.Is(err, ErrUnauthenticated) {
-				// Run the decoy only for its delay, and ignore its error. If the error were ErrBusy, passing it on
-				// would keep Guard from counting this rejected password as a guess.
+				// Run the decoy only for its delay, and ignore its error. The decoy can fail with ErrBusy, and Guard
+				// would not count the wrong password as a guess if ErrBusy were returned here.
 				_ = decoy()
 			}
 			return core.Principal{}, err

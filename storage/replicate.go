@@ -196,8 +196,8 @@ func (d *DB) Adopt(term uint32) error {
 // MakeStandalone durably converts a replicated database to a standalone one. The conversion takes effect at the next
 // Open, and the caller must not call Apply again.
 //
-// The next Open reports an unclean shutdown. The data was replicated from a running primary, so it is in the same state
-// as after a crash of that primary.
+// The next Open reports an unclean shutdown, because data copied from a running primary looks as if that primary had
+// crashed.
 func (d *DB) MakeStandalone(term uint32) error {
 	if !d.opts.Replicated {
 		return fmt.Errorf("convert to standalone: %w", ErrStandalone)

@@ -131,8 +131,8 @@ func TestMakeStandalone(t *testing.T) {
 	}
 }
 
-// The test simulates a power failure at a random point. The recovered database must hold exactly the log records up to
-// the position that it reports, including every record applied before the last SyncApplied.
+// The test simulates a power failure at a random point. After recovery, the database reports a log position and must
+// hold exactly the records up to that position. No record applied before the last SyncApplied may be lost.
 func TestCrashLeavesAPrefixOfTheLog(t *testing.T) {
 	for seed := range uint64(20 / slowdown) {
 		rng := rand.New(rand.NewPCG(seed, 1))

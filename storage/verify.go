@@ -32,8 +32,8 @@ func Verify(ctx context.Context, dir string) error {
 	return err
 }
 
-// LockForReading keeps other processes from opening the database in dir. It does not write to the directory. If another
-// process has the database open, the error wraps ErrLocked. The calling process must not have it open.
+// LockForReading keeps other processes from opening the database in dir, without writing to the directory. The calling
+// process must not have the database open. If another process has the database open, the error wraps ErrLocked.
 func LockForReading(dir string) (io.Closer, error) {
 	lock, err := lockShared(vfs.Default.PathJoin(dir, "LOCK"))
 	switch {
@@ -45,7 +45,7 @@ func LockForReading(dir string) (io.Closer, error) {
 	return lock, err
 }
 
-// unlockedFS keeps Pebble from writing a lock file, which it does even in read-only mode.
+// unlockedFS keeps Pebble from writing a lock file. Pebble normally writes that file even in read-only mode.
 type unlockedFS struct{ vfs.FS }
 
 func (unlockedFS) Lock(string) (io.Closer, error) { return io.NopCloser(nil), nil }
@@ -66,8 +66,8 @@ func verifyDir(fs vfs.FS, dir string, pace func(bytes int) error) ([]string, err
 	return tables, errors.Join(err, verifyTables(db, fs, dir, pace), db.Close())
 }
 
-// liveTables returns the file names of the tables that db currently uses. Pebble can also keep values in separate blob
-// files, but this package does not enable that.
+// liveTables returns the file names of the tables that db currently uses. There are no Pebble blob files to list,
+// because this package does not enable them.
 func liveTables(db *pebble.DB) (names []string, err error) {
 	levels, err := db.SSTables()
 	for _, t := range slices.Concat(levels...) {

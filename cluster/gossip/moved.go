@@ -9,8 +9,8 @@ const moveSeparator = ".moved-"
 
 // MovedID returns the ID for a node whose address has changed the given number of times.
 //
-// After a crash, memberlist rejects a known ID at a new address until it has declared the old process dead, which can
-// take 20 seconds. A new ID is accepted at once, and [Gossip.Watch] then omits the node's earlier IDs.
+// A new ID lets a moved node rejoin at once after a crash. The memberlist library rejects the old ID at a new address
+// until the old process has been declared dead, which can take 20 seconds. [Gossip.Watch] omits the node's earlier IDs.
 func MovedID(id string, moves uint32) string {
 	if moves == 0 {
 		return id
@@ -18,13 +18,14 @@ func MovedID(id string, moves uint32) string {
 	return fmt.Sprintf("%s%s%08x", id, moveSeparator, moves) // the fixed width makes later IDs sort last
 }
 
-// OriginalID returns the ID that the member had before any move.
+// OriginalID returns the member's ID without the suffix that is added when a node is moved.
 func (m Member) OriginalID() string {
 	id, _, _ := strings.Cut(m.ID, moveSeparator)
 	return id
 }
 
-// replaces reports whether m is a later process of the same node as old, because the node was moved or replaced.
+// replaces reports whether m and old are two processes of the same node and m is the newer one. A node gets a new
+// process when it is moved or replaced.
 func (m Member) replaces(old Member) bool {
 	if m.Node.Name != old.Node.Name {
 		return false

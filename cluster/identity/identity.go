@@ -195,8 +195,8 @@ func (id *Identity) GossipKeys() (list [][]byte) {
 	return list
 }
 
-// Fingerprints returns eight hexadecimal digits for each secret, starting with the secret in use. They can be shown
-// to operators, because no secret or key can be computed from them.
+// Fingerprints returns eight hexadecimal digits for each secret, starting with the secret in use. A fingerprint is safe
+// to show to operators, because it reveals no secret or key.
 func (id *Identity) Fingerprints() (list []string) {
 	for _, k := range id.keys {
 		list = append(list, k.fingerprint)

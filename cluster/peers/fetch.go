@@ -169,8 +169,8 @@ func (f *fetch) page(ctx context.Context) ([]fileInfo, error) {
 	return page, nil
 }
 
-// release tells the node to delete the checkpoint, even if the caller's context has ended. Errors are ignored
-// because the node also deletes idle checkpoints.
+// release tells the source node to delete the checkpoint, even if the caller's context has ended. Errors are ignored,
+// because the source node eventually deletes an unused checkpoint anyway.
 func (f *fetch) release() {
 	ctx, cancel := context.WithTimeout(context.Background(), releaseWait)
 	defer cancel()

@@ -40,8 +40,9 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// objectPrefix returns the prefix of a cluster's tables and procedures. SQL identifiers are short and ignore case, so a
-// name that has to be altered gets a hash that keeps it distinct.
+// objectPrefix returns the name prefix for a cluster's tables and procedures. To form a valid SQL identifier, it may
+// have to simplify or shorten the cluster name. In that case it adds a hash of the original name, so that two clusters
+// do not get the same prefix.
 func objectPrefix(name string) string {
 	plain := regexp.MustCompile(`[^a-z0-9]`).ReplaceAllString(strings.ToLower(name), "")
 	if plain = plain[:min(len(plain), 24)]; plain != name {
@@ -68,8 +69,10 @@ func Address(url string) (string, error) {
 
 func parseURL(url string) (*pgxpool.Config, error) {
 	config, err := pgxpool.ParseConfig(url)
-	// The parser's error can quote the password. An unescaped "@" or "/" can also move a part of the password into the
-	// host or database name, which appear in logs.
+	// Keep the password out of the logs:
+	//   - Do not return the parser's error, which can quote the password.
+	//   - Reject a host or database name that contains "@". These names are logged, and can hold part of a password
+	//     that has an unescaped "@" or "/".
 	if err != nil || strings.Contains(config.ConnConfig.Host+config.ConnConfig.Database, "@") {
 		return nil, errors.New("invalid PostgreSQL URL: use postgres://USER:PASSWORD@HOST:PORT/DATABASE, " +
 			"percent-encode special characters, and check the parameters and any certificate files")

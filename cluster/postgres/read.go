@@ -71,7 +71,7 @@ func (l *Log) Tail(ctx context.Context, from uint64, visit func(cluster.Entry) e
 	if err != nil {
 		return err
 	}
-	conn := pooled.Hijack() // a listening connection must not sit unread in the pool
+	conn := pooled.Hijack() // never return conn to the pool, where its notifications would go unread
 	defer conn.Close(ctx)
 	listening, stop := context.WithTimeout(ctx, queryTimeout)
 	defer stop()

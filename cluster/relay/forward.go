@@ -70,8 +70,8 @@ type Forwarder struct {
 	term *term
 }
 
-// term is a period during which the Forwarder relays to the same primary, or has none. When the period ends, the
-// connections that were relayed during it are closed.
+// term is a period during which the Forwarder's primary does not change. A period without a primary is a term too. When
+// a term ends, its relayed connections are closed.
 type term struct {
 	primary Primary
 	ended   context.Context
@@ -89,9 +89,9 @@ func NewForwarder(o ForwarderOptions) (*Forwarder, error) {
 	if err != nil {
 		return nil, err
 	}
-	// A new client should reach the primary even when the primary is at its connection limit, because the primary can
-	// evict a client that has not logged in. A standby cannot do the same, since it does not know which clients have
-	// logged in. Its default limit is therefore higher than the primary's.
+	// A standby's default limit is higher than the primary's, so that new clients still reach a full primary. The
+	// primary can then make room by evicting a client that has not logged in. A standby cannot make that choice,
+	// because it does not know which clients have logged in.
 	o.Connections = cmp.Or(o.Connections, DefaultConnections+DefaultHandshakes)
 	o.PrimaryWait = cmp.Or(o.PrimaryWait, DefaultPrimaryWait)
 	o.HandshakeTimeout = cmp.Or(o.HandshakeTimeout, DefaultHandshakeTimeout)
@@ -151,12 +151,14 @@ func (f *Forwarder) Counts() ForwarderCounts {
 	}
 }
 
-// Serve accepts clients on ln and relays them to the primary. The name, such as "stomp", tells the primary which
-// frontend gets the connections. Serve may run concurrently for different names.
+// Serve accepts clients on ln and relays them to the primary. The listener argument, such as "stomp", tells the primary
+// which frontend gets the connections. Serve may run concurrently for different listeners.
 //
-// When ctx ends, Serve closes ln and its connections and returns nil. It returns an error only if it fails before that.
-// If ln belongs to a [Socket], clients that are still waiting for a primary stay connected and go to the socket's next
-// listener. A standby that is promoted therefore serves them itself.
+// When ctx ends, Serve closes ln and the relayed connections and returns nil. An error means that Serve failed before
+// ctx ended.
+//
+// If ln belongs to a [Socket], clients that are still waiting for a primary are not disconnected. They pass to the
+// socket's next listener, which lets a newly promoted standby serve them.
 func (f *Forwarder) Serve(ctx context.Context, listener string, ln net.Listener) error {
 	if err := checkName(listener); err != nil {
 		_ = ln.Close()
@@ -211,8 +213,8 @@ func (f *Forwarder) handle(ctx context.Context, listener string, p *pair) {
 	defer context.AfterFunc(e.ended, p.close)()
 	defer context.AfterFunc(ctx, p.close)()
 	err = f.relay(p)
-	// In TLS 1.3, the dialing side finishes its handshake before the other side has checked its certificate. If the
-	// primary rejects this node's certificate, the error therefore appears only now, from the first read.
+	// Check whether the primary rejected this node's certificate. In TLS 1.3, the client finishes the handshake before
+	// the server checks the client's certificate, so a rejection appears only on the first read.
 	var refused *net.OpError
 	if errors.As(err, &refused) && refused.Op == "remote error" && f.warn.allow() {
 		f.log.Warn("primary rejected the relay connection", "primary", e.primary.Node, "error", err)
@@ -317,8 +319,10 @@ func (f *Forwarder) dial(ctx context.Context, e *term, proxyHeader []byte) (*tls
 type pair struct {
 	client net.Conn
 	link   *tls.Conn
-	// slot counts the client toward the connection limit. The client may be evicted to admit a new client, but only
-	// while waiting for a connection to the primary, or after the primary has closed its side of that connection.
+	// slot counts the client toward the connection limit. To make room for a new client, this client may be evicted in
+	// only two states:
+	//   - It is waiting for a connection to the primary.
+	//   - The primary has closed its side of the connection.
 	slot connlimit.Slot
 }
 
@@ -328,8 +332,8 @@ func (p *pair) close() {
 	_ = p.link.NetConn().Close()
 }
 
-// relay copies data in both directions until both reach EOF or one fails. It returns only errors in the direction from
-// the primary to the client.
+// relay copies data in both directions until both reach EOF or one fails. Only an error in copying from the primary to
+// the client is returned.
 func (f *Forwarder) relay(p *pair) error {
 	up := make(chan struct{})
 	go func() {
@@ -359,8 +363,8 @@ func (f *Forwarder) relay(p *pair) error {
 	return err
 }
 
-// copy transfers data from one connection to the other until EOF, which is not an error. Each write times out after the
-// given duration, unless that is 0.
+// copy transfers data from one connection to the other, and returns nil at EOF. The stall argument is the timeout for
+// each write, or 0 for no timeout.
 func (f *Forwarder) copy(to, from net.Conn, stall time.Duration) error {
 	buffer := f.buffers.Get().(*[bufferBytes]byte)
 	defer f.buffers.Put(buffer)

@@ -16,8 +16,8 @@ import (
 // maxPendingHeaders limits the connections per listener that are waiting for their PROXY header or for Accept.
 const maxPendingHeaders = 4096
 
-// proxyListener reads the PROXY headers of load balancers. It reads them concurrently, so a slow sender delays no other
-// connection.
+// proxyListener reads the PROXY header that a load balancer sends on each connection. Headers are read concurrently, so
+// a slow sender delays no other connection.
 type proxyListener struct {
 	net.Listener
 	trusted []netip.Prefix
@@ -30,9 +30,10 @@ type proxyListener struct {
 	err     error // why the listener stopped; set before done is closed
 }
 
-// TrustProxies wraps a TCP listener. A connection from one of the trusted networks must start with a PROXY protocol
-// header. Its RemoteAddr method then returns the client address from that header. Connections from elsewhere are passed
-// on unchanged.
+// TrustProxies wraps a TCP listener so that the broker sees the real address of a client behind a proxy.
+//
+// A connection from a trusted network must start with a PROXY protocol header, which supplies the connection's
+// RemoteAddr. Other connections are passed on unchanged.
 func TrustProxies(ln net.Listener, trusted []netip.Prefix, log *slog.Logger) net.Listener {
 	if len(trusted) == 0 {
 		return ln

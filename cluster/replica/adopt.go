@@ -31,7 +31,8 @@ func Adopt(dir string, write func(path string) error) error {
 // Paths returns the locations of the store and of the embedded log server's data in a node's data directory.
 func Paths(dir string) (store, log string) { return storePath(dir), filepath.Join(dir, logDir) }
 
-// adoptedError reports that a node has imported a standalone broker's data, so the log must be reseeded from it.
+// adoptedError reports that a node has imported a standalone broker's data. The cluster cannot serve that data until an
+// operator reseeds the log on the importing node.
 type adoptedError struct{ node string }
 
 func (e adoptedError) Error() string {

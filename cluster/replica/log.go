@@ -199,8 +199,8 @@ func (l *logClient) checkDiskSpace() {
 // stepDown moves log leadership off this node before shutdown. Simply stopping the log leader would force an election,
 // during which the primary's lease could expire.
 //
-// If this node's NATS server is the log leader, stepDown calls request, which asks the primary to move the leadership
-// elsewhere. stepDown then waits briefly for the move.
+// If this node's NATS server is the log leader, stepDown calls request() to ask the primary to move the leadership.
+// stepDown then waits briefly for the move.
 func (l *logClient) stepDown(request func()) {
 	ctx, cancel := context.WithTimeout(context.Background(), stepDownTimeout)
 	defer cancel()

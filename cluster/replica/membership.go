@@ -97,7 +97,8 @@ func (m *membership) bootstrap(ctx context.Context, askPrimary func(context.Cont
 		return gossip.NotMemberError{Node: m.opts.Node, LogMembers: names}
 	}
 	m.discovered.Store(names)
-	// Pause before the first check too. Gossip reports members one at a time, and the next may have this node's name.
+	// Sleep before every check, including the first, to give a name conflict time to appear. Gossip reports members one
+	// at a time, and a member not yet reported may have this node's name.
 	for sleep(ctx, joinPollInterval) && m.joinObstacle() != "" {
 	}
 	if err := cmp.Or(ctx.Err(), m.gossip.Conflict()); err != nil {
@@ -113,7 +114,8 @@ func (m *membership) bootstrap(ctx context.Context, askPrimary func(context.Cont
 	return m.gossip.Update(m.meta.get().announce)
 }
 
-// announce adds the list of log members to the node's gossip metadata. An added broker also drops gossip.RoleLog.
+// announce adds the list of log members to the node's gossip metadata. If the node joined without a log replica,
+// announce also removes gossip.RoleLog from the node's roles.
 func (md *metadata) announce(n *gossip.Node) {
 	n.LogMembers, n.Elastic = md.logMembers(), true
 	if md.added() {
@@ -121,8 +123,8 @@ func (md *metadata) announce(n *gossip.Node) {
 	}
 }
 
-// checkLogMembers verifies that this node and its peers agree on which nodes store the log. It fails if two peers
-// publish the same list, and md holds a different one.
+// checkLogMembers verifies that this node and its peers agree on the list of nodes that store the log. It fails if two
+// peers agree with each other but not with the local list in md.
 //
 // The local list can be wrong for two reasons:
 //   - An older version let this node join under a new name.
@@ -180,7 +182,7 @@ func (m *membership) notify() {
 	}
 }
 
-// withAddresses returns a copy of the list in which the live members have their current address and role.
+// withAddresses returns a copy of the list, updated with the current address and role of each live member.
 func withAddresses(list []logMember, members []gossip.Member) []logMember {
 	list = slices.Clone(list)
 	for i := range list {
@@ -222,7 +224,7 @@ func (m *membership) observeEpoch(epoch uint32, e cluster.Epoch) {
 	m.notify()
 }
 
-// leaseHolder returns the last primary seen in the log, unless it belongs to an earlier log generation.
+// leaseHolder returns the last primary seen in the current generation of the log, if any.
 func (m *membership) leaseHolder() leaseHolder {
 	if h := m.holder.Load(); h != nil && h.generation == m.meta.get().Generation {
 		return *h

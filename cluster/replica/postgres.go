@@ -20,7 +20,7 @@ const (
 	rolePostgres = "postgres" // gossip role of brokers whose log is in PostgreSQL
 
 	discoveryTimeout = time.Second     // how long a starting broker looks for another one before it continues alone
-	contactTimeout   = 5 * time.Second // how long it then waits for the brokers that it found to respond
+	contactTimeout   = 5 * time.Second // how long a starting broker waits for discovered brokers to respond
 	contactInterval  = 50 * time.Millisecond
 )
 
@@ -43,8 +43,10 @@ func (b *postgresBackend) generations(ctx context.Context) ([]uint32, error) {
 	return postgres.Generations(ctx, b.options())
 }
 
-// open may return an earlier generation than requested, if the database was restored to a time before a reseed. The
-// node must keep running in that case, so that it can report the divergence and accept another reseed.
+// open opens the log in the database.
+//
+// If the database was restored from a backup taken before a reseed, the log has an earlier generation than requested.
+// open still succeeds, because the node must keep running to report the divergence and accept another reseed.
 func (b *postgresBackend) open(ctx context.Context, generation uint32, replaceEarlier bool) (backendLog, error) {
 	found, err := b.generations(ctx)
 	if err != nil {
@@ -92,8 +94,8 @@ type postgresLog struct {
 	offline atomic.Bool // the latest call to State failed
 }
 
-// Tail reports a superseded log as trimmed, so that cluster.Member stops instead of retrying. A broker sees such a log
-// if it was paused or cut off during a reseed.
+// Tail follows the log. If a reseed has replaced the log, Tail returns cluster.ErrTrimmed, which makes cluster.Member
+// stop instead of retrying. A broker can miss a reseed while it is paused or cut off from the network.
 func (l *postgresLog) Tail(ctx context.Context, from uint64, visit func(cluster.Entry) error) error {
 	err := l.Log.Tail(ctx, from, visit)
 	if errors.Is(err, postgres.ErrSuperseded) {
@@ -137,8 +139,8 @@ func (r *Replica) connectBrokers(ctx context.Context) error {
 	return r.log.startServer(r.id)
 }
 
-// contactBrokers returns the statuses of the running brokers. The database can be reachable before they are, so it
-// allows some time for their connections to be established.
+// contactBrokers returns the statuses of the running brokers. The database can become reachable before the brokers do,
+// so contactBrokers retries for up to contactTimeout.
 func (r *Replica) contactBrokers(ctx context.Context) (all []peers.Status) {
 	deadline := time.Now().Add(contactTimeout)
 	for timeout := contactInterval; ; timeout = min(2*timeout, statusTimeout) {
@@ -151,8 +153,8 @@ func (r *Replica) contactBrokers(ctx context.Context) (all []peers.Status) {
 	}
 }
 
-// checkLostCommits returns an error that wraps cluster.ErrDiverged if the database lacks records that a broker has
-// applied. It keeps a starting broker with an outdated store from becoming the primary before it hears of a newer one.
+// checkLostCommits keeps a starting broker from becoming the primary while another broker has data that the database
+// has lost. If the database lacks records that a broker has applied, the returned error wraps cluster.ErrDiverged.
 func (r *Replica) checkLostCommits(ctx context.Context) error {
 	log, own := r.log.current.Load(), r.localStatus()
 	if known := r.meta.get().Generation; log.Generation() < known {
@@ -162,7 +164,8 @@ func (r *Replica) checkLostCommits(ctx context.Context) error {
 	if slices.ContainsFunc(all, func(s peers.Status) bool { return s.Role == peers.RolePrimary }) {
 		all = nil // the cluster is serving, so another broker's divergence is no reason to stop this one
 	}
-	// Query the database last, so that it includes every record that the brokers had applied when they responded.
+	// Query the database after the brokers, so that the result covers every record that the brokers reported as
+	// applied.
 	info, err := log.Info(ctx)
 	if err != nil {
 		return nil // cluster.Member checks the end of the log again before it promotes this node

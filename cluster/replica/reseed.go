@@ -46,8 +46,8 @@ func (r *Replica) Reseed(ctx context.Context, confirm string) error {
 	}
 }
 
-// awaitReseed halts the node until it or a peer starts a new log generation. Until then, the node's status
-// shows the given reason.
+// awaitReseed halts this node until any node starts a new log generation. While halted, the node shows the given reason
+// in its status.
 func (r *Replica) awaitReseed(ctx context.Context, reason error) error {
 	r.activity.Store(reason.Error())
 	defer r.activity.Store("")

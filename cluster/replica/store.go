@@ -32,9 +32,10 @@ func (r *Replica) storeDamage() error {
 	return nil
 }
 
-// openStore opens a broker's store, unless it is already open or known to be damaged.
+// openStore opens a broker's store, unless the store is already open or known to be damaged.
 //
-// Finding damage is not an error, because the node can recover from it. Call storeDamage to check for it.
+// openStore returns nil even if it finds damage, because the node can recover. Call storeDamage to learn whether the
+// store is damaged.
 func (r *Replica) openStore() error {
 	if r.opts.Witness || r.store() != nil || r.storeDamage() != nil {
 		return nil
@@ -94,7 +95,7 @@ func divergedFrom(node string, at change.LogPosition) error {
 	return fmt.Errorf("%w: this store, at record %d of epoch %d, has writes that are missing on node %s", cluster.ErrDiverged, at.Seq, at.Epoch, node)
 }
 
-// history returns the local store's log position and the changes of epoch that led to it.
+// history returns the local store's log position and past epoch changes.
 func (r *Replica) history() (change.History, error) {
 	store := r.store()
 	if store == nil {
@@ -103,7 +104,7 @@ func (r *Replica) history() (change.History, error) {
 	return store.History()
 }
 
-// checkpoint writes a snapshot for a peer to dir. It fails if the store is damaged.
+// checkpoint writes a snapshot to dir, for a peer to download. It fails if the store is damaged.
 func (r *Replica) checkpoint(dir string) (change.LogPosition, error) {
 	store := r.store()
 	if store == nil {

@@ -30,7 +30,7 @@ var errNoSource = errors.New("no broker with an intact, current store is reachab
 type snapshot struct {
 	source string
 	at     change.LogPosition
-	keep   string // the reason to quarantine the old store; empty if the snapshot has all of its changes
+	keep   string // why to quarantine the old store; empty if the old store can be deleted
 }
 
 // restoreSnapshot replaces an outdated or damaged store with a peer's snapshot. The old store stays in place until a
@@ -162,7 +162,7 @@ func (r *Replica) fetchFrom(ctx context.Context, source peers.Status) (s snapsho
 	return s, err
 }
 
-// checkReplace returns an error unless the source broker's snapshot may replace the local store.
+// checkReplace returns a nil error if the source broker's snapshot may replace the local store.
 //
 // A local store that may hold writes missing from the snapshot must be moved to quarantine. In that case, the returned
 // string gives the reason. If the string is empty, the local store can be deleted.

@@ -92,7 +92,7 @@ func (s *reconnectStorm) run(ctx context.Context, out io.Writer) (err error) {
 		}
 	}
 	elapsed := time.Since(start)
-	err = sleep(ctx, s.retry) // The broker may still finish a timed-out login and close that device's new connection.
+	err = sleep(ctx, s.retry) // Wait to see whether an old, timed-out login displaces a new connection.
 	fmt.Fprintf(out, "devices    %d\nattempts   %d\nhashing    %.2f s\nreconnect  %.2f s\nratio      %.2f\ndisplaced  %d\n",
 		s.devices, s.attempts.Load(), hashing.Seconds(), elapsed.Seconds(), elapsed.Seconds()/hashing.Seconds(), s.displaced.Load())
 	if s.displaced.Load() > 0 {
@@ -118,7 +118,8 @@ func (s *reconnectStorm) writeUsers(ctx context.Context, path string) error {
 	return os.WriteFile(path, []byte(strings.Join(lines, "\n")), 0o600)
 }
 
-// connect makes one login attempt and reports whether it succeeded. If so, it blocks until the connection ends.
+// connect makes one login attempt. After a successful login, it blocks until the connection ends and then returns true.
+// After a failed login, it returns false.
 func (s *reconnectStorm) connect(ctx context.Context, device int) bool {
 	ctx, hangUp := context.WithCancel(ctx)
 	defer hangUp()

@@ -86,7 +86,7 @@ func storageText(cfg configs.Config) string {
 	return "in " + cfg.Node.Data
 }
 
-// reachable replaces a wildcard host in addr with loopback, so that a local client can connect to it.
+// reachable returns an address that a local client can dial. It replaces a wildcard host in addr with 127.0.0.1.
 func reachable(addr string) string {
 	host, port, err := net.SplitHostPort(addr)
 	if ip := net.ParseIP(host); err == nil && ip.IsUnspecified() {

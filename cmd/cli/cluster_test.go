@@ -15,12 +15,12 @@ import (
 	"github.com/leasemq/broker/frontends/admin"
 )
 
-// cluster implements the script command "cluster FILE", which serves the admin API of each node of a fake cluster. It
-// reads these files:
+// cluster implements the script command "cluster FILE", which starts a fake cluster with one admin API per node. The
+// command reads these files:
 //   - FILE holds the cluster status.
 //   - FILE.verify is optional. It holds the response to a request to compare the brokers' stores.
 //
-// The command stores each reachable node's address in a variable, such as ADMIN_a for node a. BROKER_ADMIN points to
+// The command stores each reachable node's address in a variable, such as ADMIN_a for node "a". BROKER_ADMIN points to
 // the node named by the Node field of the status.
 func cluster(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) != 1 {

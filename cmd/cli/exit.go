@@ -43,11 +43,10 @@ func failf(code int, format string, args ...any) error {
 	return fail(code, fmt.Errorf(format, args...))
 }
 
-// action wraps a command's RunE function so that every error it returns has an exit code. The default code is
-// exitError.
+// action wraps a command's RunE function so that every error from RunE has an exit code. The default code is exitError.
 //
-// This lets the report function recognize usage errors. They come from cobra's argument parser, so they are the only
-// errors without a code.
+// An error without a code must then come from cobra's argument parser. The report function relies on this rule to
+// recognize usage errors.
 func action(f func(cmd *cobra.Command, args []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		err := f(cmd, args)

@@ -19,8 +19,10 @@ func (r *Rights) Subscription(filter string) *Rights {
 	return &Rights{rules: [][]rule{append(deny, allow...)}}
 }
 
-// topicRules returns the rules that allow or deny the verb v for at least one topic that the filter matches. An allow
-// rule is omitted if a deny rule cancels it, by covering either the allow rule's whole pattern or the whole filter.
+// topicRules returns the rules that allow or deny the verb v for at least one topic that the filter matches.
+//
+// An allow rule is omitted if it has no effect, because a deny rule covers the allow rule's whole pattern or the whole
+// filter.
 func (r *Rights) topicRules(v Verb, filter string) (allow, deny []rule) {
 	for _, rules := range r.rules {
 		for _, u := range rules {

@@ -23,8 +23,8 @@ const (
 	evictAfter   = 500 * time.Millisecond // how long a shortage may last before connections are evicted
 	pollInterval = 5 * time.Millisecond   // used only during a shortage
 	warnInterval = 10 * time.Second
-	// sizeClassStep is the granularity, in bytes, at which connections' memory use is compared for eviction. Among
-	// connections of equal size, the newest is evicted.
+	// sizeClassStep groups connections by memory use, in steps of this many bytes, when choosing one to evict. Within a
+	// group, the newest connection is evicted first.
 	sizeClassStep = 128 << 10
 )
 
@@ -77,7 +77,8 @@ func (p *Pool) Stats() Stats {
 	return Stats{Capacity: p.capacity, Used: p.used.Load(), Refused: p.refused.Load(), Evicted: p.evicted.Load()}
 }
 
-// Refuse counts a refusal for lack of memory and returns ErrExhausted. The pool may be nil.
+// Refuse increments the pool's counter of requests refused for lack of memory, and returns ErrExhausted. The pool may
+// be nil.
 func (p *Pool) Refuse() error {
 	if p != nil {
 		p.refused.Add(1)
@@ -155,7 +156,7 @@ func (p *Pool) reclaimLocked() {
 	type candidate struct {
 		account *Account
 		size    int64
-		rank    int64 // memory that the user would hold once its accounts sorted before this one are evicted
+		rank    int64 // this account's size plus that of the same user's accounts that sort after it
 	}
 	var all []candidate
 	before, leaving := p.used.Load(), int64(0)
@@ -178,7 +179,8 @@ func (p *Pool) reclaimLocked() {
 			total -= own[i].size
 		}
 	}
-	// Usage changes during the scan. Take the lower value, so that no connection is evicted needlessly.
+	// Usage may have changed during the scan. Use the lower of the readings from before and after the scan, so that no
+	// connection is evicted needlessly.
 	remaining := min(before, p.used.Load()) - leaving
 	if remaining <= p.capacity {
 		return

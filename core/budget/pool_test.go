@@ -10,7 +10,8 @@ import (
 
 const mib = 1 << 20
 
-// withPool runs a test with a pool of 80 MiB. The accounts that open returns close themselves when they are evicted.
+// withPool runs a test with a pool of 80 MiB. The test creates accounts by calling open(). Each account closes itself
+// when evicted.
 func withPool(t *testing.T, test func(t *testing.T, p *Pool, open func(user string, bytes int) *Account)) {
 	synctest.Test(t, func(t *testing.T) {
 		p := NewPool(80*mib, slog.New(slog.DiscardHandler))

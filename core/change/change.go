@@ -84,7 +84,7 @@ type Pos uint64
 
 // LogPosition is how far a node has applied the replication log. The zero value precedes the first record.
 //
-// A record counts as valid unless the node skipped it as stale, for example because a deposed primary wrote it.
+// A node skips stale records, such as those written by a deposed primary. All other records are called valid.
 type LogPosition struct {
 	Generation uint32   // log generation
 	Epoch      uint32   // current epoch; it increases each time a node becomes primary
@@ -102,8 +102,8 @@ type Transition struct {
 // History describes how a replicated store reached its position.
 type History struct {
 	At LogPosition
-	// Transitions lists the recent changes of epoch or generation, in no particular order. It omits any that happened
-	// under a broker version that did not record them.
+	// Transitions lists the recent changes of epoch or generation, in no particular order. The list may be incomplete,
+	// because older broker versions did not record transitions.
 	Transitions []Transition
 }
 

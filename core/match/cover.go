@@ -59,8 +59,8 @@ func isWild(filter string) bool {
 
 // normalize rewrites "#" as "+/#" and "/#" as "/+/#", which match the same topics.
 //
-// Usually '#' can match zero levels. In these two filters it cannot, because the topic would then be empty, which is
-// invalid. The rewritten filters make that explicit.
+// Usually '#' can match zero levels. In "#" and "/#" it must match at least one, because a topic cannot be empty. The
+// added '+' stands for that required level.
 func normalize(filter string) string {
 	switch filter {
 	case "#":

@@ -45,8 +45,8 @@ func ParseRoutingPattern(name string) (filter, pattern string, wild, ok bool) {
 
 // MatchesRoutingPattern reports whether a topic matches a filter that can have '#' at any level.
 func MatchesRoutingPattern(pattern, topic string) bool {
-	p, t := 0, 0            // offsets of the next levels
-	retryP, retryT := -1, 0 // offsets after the latest '#' and after the levels that it has matched
+	p, t := 0, 0            // offsets of the next level in pattern and in topic
+	retryP, retryT := -1, 0 // where to backtrack in pattern and in topic for the latest '#'
 	for t <= len(topic) {
 		want, nextP := levelAt(pattern, p)
 		got, nextT := levelAt(topic, t)
@@ -71,7 +71,8 @@ func MatchesRoutingPattern(pattern, topic string) bool {
 	return true
 }
 
-// levelAt returns the level at an offset and the offset of the next level, which exceeds len(s) if there is none.
+// levelAt returns the topic level that starts at the given offset in s, and the offset of the next level. After the
+// last level, the returned offset exceeds len(s).
 func levelAt(s string, offset int) (level string, next int) {
 	level, _, _ = strings.Cut(s[min(offset, len(s)):], "/")
 	return level, offset + len(level) + 1

@@ -36,7 +36,7 @@ func CheckTopic(topic string) error {
 	return nil
 }
 
-// CheckFilter returns ErrFilter unless filter is valid. Every valid topic is also a valid filter.
+// CheckFilter returns ErrFilter if filter is invalid. Every valid topic is also a valid filter.
 func CheckFilter(filter string) error {
 	if !wellFormed(filter) {
 		return ErrFilter

@@ -2,15 +2,15 @@ package message
 
 import "strconv"
 
-// PropertyOriginalExpiration names the property that holds the expiry time, in Unix milliseconds, that a message had
-// before it was dead-lettered.
+// PropertyOriginalExpiration names a property of dead-lettered messages. The value is the message's former expiry time,
+// in Unix milliseconds.
 const PropertyOriginalExpiration = "originalExpiration"
 
 // Immediate reports whether the message was published with a time to live of zero.
 func (s *Stored) Immediate() bool { return s.ExpiresAt == s.EnqueuedAt }
 
-// ClearExpiry removes the message's expiry time, and resets the headers with which the publisher set that time. The old
-// time is saved as PropertyOriginalExpiration, unless the message already has MaxAttributes attributes.
+// ClearExpiry removes the message's expiry time, and resets the headers that the publisher used to set the expiry. If
+// the message has fewer than MaxAttributes attributes, the old time is saved as PropertyOriginalExpiration.
 func (s *Stored) ClearExpiry() {
 	if s.ExpiresAt == 0 {
 		return

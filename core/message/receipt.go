@@ -27,7 +27,7 @@ var ErrBadReceipt = errors.New("receipt is not valid")
 // receiptVersion is the format version, stored in the first byte of an encoded Receipt.
 const receiptVersion = 1
 
-// receiptBytes is the size of a Receipt in binary form. The terms are the sizes of the format version, Queue, Ref.QID,
+// receiptBytes is the size of a Receipt in binary form. It adds up the sizes of the format version, Queue, Ref.QID,
 // Ref.Place.Kind, Ref.Place.N, Ref.Seq, Receives, Nonce and the signature (MAC).
 const receiptBytes = 1 + 8 + 8 + 1 + 8 + 8 + 4 + 4 + 8
 
@@ -52,7 +52,7 @@ func (k ReceiptKey) AppendHandle(dst []byte, r Receipt) []byte {
 	return base64.RawURLEncoding.AppendEncode(dst, b[:])
 }
 
-// ParseHandle decodes a handle. It returns ErrBadReceipt unless the handle was created with k.
+// ParseHandle decodes a receipt handle. It returns ErrBadReceipt if the handle is malformed or was not signed with k.
 func (k ReceiptKey) ParseHandle(s string) (Receipt, error) {
 	var b [receiptBytes + 2]byte
 	if len(s) != ReceiptHandleBytes {

@@ -28,8 +28,8 @@ type Selector struct {
 // TopicName is a special attribute name that stands for a message's topic. Selectors made by [ByTopic] look it up.
 const TopicName = "\x00topic"
 
-// ByTopic returns a selector that matches a message if the accept function returns true for its topic. The key
-// identifies the selector, so two selectors with the same key must accept the same topics.
+// ByTopic returns a selector that matches a message if accept(topic) returns true. The key identifies the selector, so
+// two selectors with the same key must accept the same topics.
 func ByTopic(key string, accept func(topic string) bool) *Selector {
 	return &Selector{text: TopicName + key, topic: accept}
 }
@@ -37,8 +37,8 @@ func ByTopic(key string, accept func(topic string) bool) *Selector {
 // TopicOutside lets the text of a selector test a message's topic. TopicOutside followed by a topic pattern forms the
 // name of a pseudo-header, which is NULL if the topic matches the pattern.
 //
-// NULL stands for a match to make upgrades safe. An older broker does not know the pseudo-header and always finds it
-// NULL, so that broker selects too many messages instead of losing some.
+// Using NULL for "matches" keeps rolling upgrades safe. On an older broker, the unknown pseudo-header is always NULL,
+// so that broker selects too many messages instead of losing some.
 const TopicOutside = "$topic-outside:"
 
 // WithTopicPattern returns a selector that requires a message to match s and the message's topic to match pattern. If
@@ -56,7 +56,8 @@ func (s *Selector) WithTopicPattern(pattern string) (*Selector, error) {
 	return Parse(text)
 }
 
-// SameTopicPattern reports whether two selector texts got the same pattern, or none, from [Selector.WithTopicPattern].
+// SameTopicPattern reports whether two selector texts have the same topic pattern (see [Selector.WithTopicPattern]). It
+// also returns true if neither has a pattern.
 func SameTopicPattern(a, b string) bool {
 	_, a, _ = strings.Cut(a, TopicOutside)
 	_, b, _ = strings.Cut(b, TopicOutside)

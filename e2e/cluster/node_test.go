@@ -314,7 +314,7 @@ func (tc *testCluster) watch(brokers ...*member) {
 	tc.t.Cleanup(func() { close(stop); wg.Wait() })
 }
 
-// status fetches the status of node m. If the node reports that it is the primary, that is recorded in the history.
+// status fetches the status of node m. If the node claims to be the primary, status records the claim in the history.
 func (tc *testCluster) status(m *member) (memberStatus, error) {
 	called := tc.recorder.now()
 	s, err := m.status()

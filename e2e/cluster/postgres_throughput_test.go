@@ -10,8 +10,12 @@ import (
 	"github.com/leasemq/broker/cluster/postgres/postgrestest"
 )
 
-// TestPostgresThroughput compares a pair on PostgreSQL with two brokers and a witness. LEASEMQ_BENCH_TIME sets the
-// duration of each measurement. The backends alternate, so that a change in the machine's speed affects both.
+// TestPostgresThroughput compares the throughput of two setups:
+//   - two brokers that keep their log in PostgreSQL
+//   - two brokers and a witness
+//
+// The setups take turns, so that a change in the machine's speed affects both. LEASEMQ_BENCH_TIME sets the duration of
+// each measurement.
 func TestPostgresThroughput(t *testing.T) {
 	duration := os.Getenv("LEASEMQ_BENCH_TIME")
 	if duration == "" {

@@ -15,12 +15,12 @@ import (
 // diskWindow is the number of SEND frames pipelined while filling the disk.
 const diskWindow = 50
 
-// stompDisk tracks the messages confirmed by a broker on a small disk.
+// stompDisk tracks which STOMP messages a broker has confirmed. The broker runs on a small disk.
 type stompDisk struct {
 	t       *testing.T
 	n       *harness.Node
 	padding string
-	// stored has a key for the number of each confirmed message. The value becomes false once the message is consumed.
+	// stored tracks the confirmed messages by message number. A value is true until the message is consumed.
 	stored map[string]bool
 	next   int
 }
@@ -159,8 +159,8 @@ func (d *stompDisk) drain() {
 		case known && !left:
 			d.t.Errorf("message %s was delivered twice", number)
 		case !known:
-			// The broker stored this message but never confirmed it, because an earlier SEND failed. The loop counts
-			// down only the confirmed messages, so this one must leave the count unchanged.
+			// The broker stored this message but never confirmed it, because an earlier SEND failed. The counter tracks
+			// only confirmed messages, so cancel the loop's decrement.
 			missing++
 		case m.Body != d.body(number):
 			d.t.Errorf("message %s has an altered body", number)

@@ -26,7 +26,8 @@ type driver struct {
 	// login authenticates on an open connection. An empty user sends no credentials.
 	login func(t *testing.T, conn net.Conn, user, password string) (client, error)
 	has   feature
-	// Each protocol words its errors differently. These fields hold a substring of its error for each kind of refusal.
+	// Each protocol words its errors differently. Each field below holds a substring of the error that this protocol
+	// returns for one kind of refusal.
 	badLogin, denied, revoked, overQuota, throttled string
 }
 
@@ -129,8 +130,7 @@ func (c sqsClient) send(queue string) error {
 	return c.call("SendMessage", onQueue(queue, `"MessageBody":"`+messageBody+`"`))
 }
 
-// consume first makes a short poll, so that it can return the error if the broker refuses access. It then starts a long
-// poll.
+// consume starts a long poll on the queue. It first makes a short poll, so that an access error is returned at once.
 func (c sqsClient) consume(queue string) error {
 	if err := c.call("ReceiveMessage", onQueue(queue, `"VisibilityTimeout":0`)); err != nil {
 		return err

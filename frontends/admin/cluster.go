@@ -32,7 +32,7 @@ type Cluster interface {
 	// Handover promotes the named node, or any standby if the name is empty. It returns once the current
 	// primary has stepped down.
 	Handover(ctx context.Context, to string) error
-	// Remove permanently removes a broker that holds no log replica. A running broker stops.
+	// Remove permanently removes a broker that holds no log replica. If the removed broker is running, it stops.
 	Remove(ctx context.Context, node string) error
 	// Verify checks that all brokers store the same data. It compares them at the same position in the replication log.
 	Verify(ctx context.Context) (ClusterVerify, error)

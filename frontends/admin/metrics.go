@@ -39,7 +39,7 @@ func (s *Server) metrics() (http.Handler, error) {
 	}), nil
 }
 
-// queueCollector reads queue statistics at scrape time, so they cost nothing between scrapes.
+// queueCollector reads queue statistics only when Prometheus scrapes the node. It does no work between scrapes.
 type queueCollector struct {
 	acquire func() *backend
 	limit   int

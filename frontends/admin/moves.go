@@ -31,8 +31,8 @@ func (a *backend) startMove(r *http.Request, b []byte) (int, any, error) {
 	return http.StatusCreated, apiMove(&t), nil
 }
 
-// checkDeadLetters fails unless the named queue is another queue's dead-letter queue. As in SQS, a move task
-// may omit its destination only if its source is a dead-letter queue.
+// checkDeadLetters checks that the named queue is another queue's dead-letter queue. As in SQS, a move task may omit
+// its destination only if its source is a dead-letter queue.
 func (a *backend) checkDeadLetters(r *http.Request, name string) error {
 	if _, err := a.client.Queue(r.Context(), name); err != nil {
 		return err

@@ -17,9 +17,8 @@ import (
 // and for the list of QoS 2 deliveries that await PUBREC.
 const maxRecordSubBytes = 80 << 10
 
-// maxRecordQoS0Bytes keeps QoS 0 subscriptions from filling the session record, so that space remains for shared
-// subscriptions. Once the subscriptions in the record reach this size, new QoS 0 subscriptions are stored as queue
-// bindings instead.
+// maxRecordQoS0Bytes saves space in the session record for shared subscriptions. Once the subscriptions in the record
+// reach this size, new QoS 0 subscriptions are stored as queue bindings, outside the record.
 const maxRecordQoS0Bytes = 16 << 10
 
 // session manages the stored state of a connected client. Only the connection's reader goroutine modifies s.record. The
@@ -264,16 +263,16 @@ func (s *session) declareQueue(ctx context.Context) error {
 	if _, _, err := s.client.Declare(ctx, state.Queue(s.key), cfg); err != nil || s.record.HasQueue {
 		return err
 	}
-	// HasQueue lets a resuming session detect that its queue has expired, along with the subscriptions bound to the
-	// queue. The client is then told to subscribe again. Save the flag now rather than at disconnect, in case the
-	// broker crashes first.
+	// Record that the queue exists. If the queue later expires, its subscriptions are lost too. HasQueue lets the
+	// resumed session detect the loss and tell the client to subscribe again. Save the flag now, because the broker may
+	// crash before the client disconnects.
 	s.record.HasQueue = true
 	return s.save()
 }
 
-// updateQueue upgrades a session's queue that still has the overflow policy "reject", the default of older broker
-// versions, to the current default. The new policy can drop messages, so updateQueue does nothing until the client has
-// consumed those from before the upgrade.
+// updateQueue switches a session's queue from the old default overflow policy, "reject", to the current default. The
+// current default can drop messages. To protect the messages stored before the broker was upgraded, updateQueue does
+// nothing until the client has consumed them.
 func (s *session) updateQueue(ctx context.Context) error {
 	q, err := s.client.Queue(ctx, state.Queue(s.key))
 	if err != nil || !rejectsByOldDefault(&q) {

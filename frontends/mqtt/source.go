@@ -127,9 +127,8 @@ func (s *source) AfterDeliver([]core.Delivery) {
 
 // IdleLocked is called when the queue is empty. It frees capacity that is reserved for messages that no longer exist.
 //
-// When moveToSession puts a message in the session's queue, the message starts to count toward the client's Receive
-// Maximum. Sending the message normally ends that reservation. If the message expires or is purged instead, the
-// reservation would stay forever.
+// moveToSession reserves a slot of the client's Receive Maximum for each message that it moves. Sending the message
+// ends the reservation. An expired or purged message is never sent, so its slot must be freed here.
 func (s *source) IdleLocked() {
 	if s.kind == sourceReliable {
 		s.conn.outbound.unreserve(math.MaxInt)
@@ -204,8 +203,8 @@ func (s *source) appendLocked(b *[]byte, d *core.Delivery, now int64) bool {
 	return true
 }
 
-// applySubscriptionsLocked finds the client's subscriptions that match a message. It uses their options to set the QoS,
-// RETAIN flag and subscription identifiers of packet p.
+// applySubscriptionsLocked sets the QoS, RETAIN flag and subscription identifiers of packet p. The values come from the
+// client's subscriptions that match the message.
 func (s *source) applySubscriptionsLocked(p *outgoing, d *core.Delivery) {
 	c := s.conn
 	if s.kind == sourceShared {
@@ -213,8 +212,8 @@ func (s *source) applySubscriptionsLocked(p *outgoing, d *core.Delivery) {
 		p.QoS = min(p.QoS, p.apply(&s.sub))
 		return
 	}
-	// A retained message, or one moved from a $share group, was queued for one particular subscription. Only that
-	// subscription's options apply.
+	// Retained messages, and messages moved from a $share group, are queued for one particular subscription, named by
+	// p.filter. Apply only that subscription's options.
 	if p.filter != "" {
 		if shared := c.shared[p.filter]; shared != nil {
 			p.QoS = min(p.QoS, p.apply(&shared.sub))

@@ -9,8 +9,8 @@ import (
 
 // HighWater is the number of unsent bytes at which message deliveries pause.
 //
-// It does not limit responses to the client's requests. To bound those, the protocol must stop reading requests when
-// too much output is waiting.
+// Responses to the client's requests do not pause. To keep responses from piling up, the frontend must stop reading
+// requests when too much output is waiting.
 const HighWater = 256 << 10
 
 const (
@@ -46,8 +46,8 @@ func (c *Conn) BufferLocked() []byte {
 
 // WriteLocked queues output for sending. b must be the slice from BufferLocked with the new bytes appended.
 //
-// After login, the output is sent only once [core.Client.ConfirmPrimary] has succeeded. If that fails, the connection
-// is closed.
+// To keep a deposed primary from responding, output to a logged-in client waits for [core.Client.ConfirmPrimary]. If
+// the confirmation fails, the connection is closed.
 func (c *Conn) WriteLocked(b []byte) {
 	if len(b) > len(*c.out.buf) && c.Client != nil && !c.out.closed {
 		c.out.confirm = true
@@ -56,8 +56,10 @@ func (c *Conn) WriteLocked(b []byte) {
 }
 
 // WriteStatelessLocked queues output that says nothing about queues or sessions, such as a keep-alive or a shutdown
-// notice. Unlike WriteLocked, it does not require the node to confirm that it is still the primary, so it causes no
-// write to a cluster's log. b must be the slice from BufferLocked with the new bytes appended.
+// notice. b must be the slice from BufferLocked with the new bytes appended.
+//
+// Output from WriteLocked waits until the node confirms that it is still the primary, which can cost a write to the
+// replication log. WriteStatelessLocked skips that confirmation.
 func (c *Conn) WriteStatelessLocked(b []byte) {
 	w := &c.out
 	if !w.closed {
@@ -164,7 +166,7 @@ func (c *Conn) flushLocked(b []byte) error {
 		if c.out.aborted {
 			timeout = abortTimeout
 		}
-		// Set the deadline under the lock, so that it cannot overwrite the deadline set by AbortLocked.
+		// Hold the lock while setting the deadline. Otherwise this call could overwrite a deadline set by AbortLocked.
 		if err := c.Socket.SetWriteDeadline(time.Now().Add(timeout)); err != nil {
 			return err
 		}

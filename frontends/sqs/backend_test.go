@@ -15,8 +15,8 @@ type stubMessages struct {
 	deliveries []core.Delivery
 }
 
-// install makes the server call the stub instead of the core to publish, receive and settle messages. This affects only
-// unsigned requests. It also creates the named queue, and returns the server.
+// install creates the named queue, connects the stub to s, and returns s. For unsigned requests, the server then calls
+// the stub instead of the core to publish, receive and settle messages.
 func (m *stubMessages) install(t testing.TB, s *server, queue string) *server {
 	t.Helper()
 	if _, _, err := s.anonymous.Declare(t.Context(), queue, core.DefaultQueueConfig(core.KindStandard)); err != nil {

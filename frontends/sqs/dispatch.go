@@ -145,7 +145,7 @@ func (req *request) decodeQuery() (text, error) {
 }
 
 // noAction returns the error for a request without an action. A GET without an action is typically a queue URL opened
-// in a browser. Like AWS, the server answers it with status 404 and XML, ignoring the Accept header.
+// in a browser. As on AWS, such a request gets status 404 and an XML body, regardless of its Accept header.
 func (req *request) noAction() error {
 	if req.http.IsPost() {
 		return fail(faultMissingAction, "The request is missing an action or a required parameter.")

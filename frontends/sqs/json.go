@@ -142,8 +142,7 @@ func (s *scanner) entries(p *params) error {
 // attributes decodes a JSON object of message attributes into *list. To limit memory use, it stores at most
 // maxMessageAttributes+1 of them.
 //
-// If a client sends too many attributes, the error must say how many it sent. So *count includes the attributes that
-// were not stored.
+// Every attribute is counted in *count, stored or not, because the error for too many attributes reports the total.
 func (s *scanner) attributes(list *[]attribute, count *int) error {
 	return s.object(func(name text) error {
 		if *count++; *count > maxMessageAttributes+1 {

@@ -16,7 +16,7 @@ const maxBufferedBytes = 128 << 20
 // grantBytes reports whether a message of n bytes can be added to a ReceiveMessage response without exceeding
 // maxBufferedBytes. If so, it reserves the space. The first message is always allowed, so that consumers make progress.
 //
-// The core calls grantBytes with the queue locked, so it must not block.
+// grantBytes must not block, because the core calls it with the queue locked.
 func (req *request) grantBytes(n int64) bool {
 	size, first := req.granted+n, req.granted == 0
 	if size <= maxPooledBufferBytes {

@@ -61,8 +61,8 @@ func mergeMaps(a, b map[string]string) map[string]string {
 	return out
 }
 
-// Terraform reads a queue's attributes and compares them with the values that it sent. The server must return them
-// unchanged. Otherwise every "terraform apply" would find a difference.
+// The server must return queue attributes exactly as the client set them. Terraform compares the returned values with
+// its configuration, and would otherwise report a difference on every "terraform apply".
 func TestProvisioningIsIdempotent(t *testing.T) {
 	defer ranCases.note(t)
 	c := newSDK(t, Config{})

@@ -200,8 +200,8 @@ func (req *request) finish() {
 	_ = req.http.SetWriteDeadline(time.Now().Add(writeTimeout))
 }
 
-// beginResponse generates a request ID and sets the x-amzn-RequestId header. It also takes over fasthttp's body buffer,
-// so that the response can be written directly into it.
+// beginResponse generates a request ID and sets the x-amzn-RequestId header. To avoid a copy, it also arranges for the
+// response to be written directly into fasthttp's body buffer.
 func (req *request) beginResponse() {
 	var b [16]byte
 	binary.LittleEndian.PutUint64(b[:8], rand.Uint64())

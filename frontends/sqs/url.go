@@ -38,10 +38,10 @@ func isAccount(s string) bool {
 	return len(s) == 12 && !strings.ContainsFunc(s, func(r rune) bool { return r < '0' || r > '9' })
 }
 
-// queueName extracts the queue name from QueueUrl, which may also be just the name.
+// queueName extracts the queue name from the QueueUrl parameter, which holds either a URL or a bare name.
 //
-// The host and any path prefix are ignored, because clients may use proxies and aliases. If an account ID precedes the
-// name, it must match sqs.account.
+// The host and any path prefix are ignored, because clients may use proxies and aliases. An account ID in the URL must
+// match sqs.account.
 func (req *request) queueName() (string, error) {
 	name, account := splitQueueURL(req.params.queueURL)
 	if !validQueueName(name.view()) || !req.matchesAccount(account) {

@@ -158,8 +158,8 @@ func TestReceiptsAfterHalfClose(t *testing.T) {
 	}
 }
 
-// A subscriber with a very high prefetch limit stops reading. Soon after its socket buffers fill, the broker must stop
-// leasing messages to it.
+// The broker must not keep leasing messages to a subscriber that has stopped reading, even if the prefetch limit is
+// very high. Leasing must stop soon after the socket buffers fill.
 func TestStalledSubscriberLeasesFewMessages(t *testing.T) {
 	address, client := listenAndServe(t, func(p *Plugin) { p.config.Prefetch, p.config.PrefetchSize = 100_000, 1<<40 })
 	if _, _, err := client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {

@@ -45,8 +45,8 @@ func (s *subscription) DeliverLocked(batch []core.Delivery) int {
 	return len(batch)
 }
 
-// AfterDeliver looks for messages that their sender marked as the last of a message group (see endsGroup). Such a group
-// stops being assigned to this subscription, so its later messages may go to another consumer.
+// AfterDeliver releases each sticky message group whose last message is in the batch (see endsGroup). If more messages
+// are later sent to such a group, they may go to another consumer.
 func (s *subscription) AfterDeliver(batch []core.Delivery) {
 	if s.options.Sticky == nil {
 		return
@@ -112,8 +112,8 @@ type queueSettlements struct {
 	batch []core.Settlement
 }
 
-// takeAutoAckedLocked stops tracking the ack:auto messages that have been written to the socket. It returns requests to
-// delete those messages, which the caller must pass to the core.
+// takeAutoAckedLocked stops tracking the ack:auto messages that have been written to the socket. The caller must delete
+// those messages by passing the returned settlements to the core.
 func (c *conn) takeAutoAckedLocked() (written []queueSettlements) {
 	if c.autoPending == 0 {
 		return nil
@@ -154,10 +154,10 @@ func (s *subscription) settleLocked(d *delivery) {
 	s.unacked.settle(d)
 }
 
-// pruneLocked removes each subscription that has ended and has no unacknowledged messages left. Its sticky message
-// groups become available to other consumers.
+// pruneLocked removes each subscription that has ended and has no unacknowledged messages left. The subscription's
+// sticky message groups become available to other consumers.
 //
-// If the connection is ending, conn.release does this instead.
+// On a closing connection, pruneLocked does nothing, because conn.release cleans up the subscriptions.
 func (c *conn) pruneLocked() {
 	if len(c.byNumber) == len(c.subs) || c.Context().Err() != nil {
 		return
@@ -204,8 +204,9 @@ func (c *conn) checkAckTimeout(now int64) {
 // releaseUnackedLocked requeues the unacknowledged messages that are not part of a transaction. It unlocks the
 // connection while it calls the core.
 //
-// Once s.unacked is empty, pruneLocked may hand the subscription's message groups to another consumer. That consumer
-// must see the requeued messages first, so they stay in s.unacked until they are back in the queue.
+// To preserve the order within message groups, the messages stay in s.unacked until they are back in the queue. If
+// s.unacked emptied sooner, pruneLocked could hand the groups to another consumer, which would get newer messages
+// first.
 func (s *subscription) releaseUnackedLocked() {
 	c := s.conn
 	var seqs []uint64

@@ -310,7 +310,7 @@ func setExpiry(m *core.Message, h *frame.Header) *fault {
 }
 
 // setDelay parses a header that gives a delivery delay or a scheduled delivery time. If a message has several such
-// headers, the one that delays it longest applies.
+// headers, the longest delay applies.
 func (c *conn) setDelay(m *core.Message, h *frame.Header) *fault {
 	ms, err := strconv.ParseInt(h.Value, 10, 64)
 	if err == nil && (h.Name == "AMQ_SCHEDULED_TIME" || h.Name == "_AMQ_SCHED_DELIVERY") {

@@ -14,10 +14,10 @@ import (
 )
 
 // All nodes restart at new addresses. Each node learns the others' addresses through gossip while its embedded NATS
-// server is still starting, and must not miss that update.
+// server is still starting. The server must still get the new addresses.
 //
-// To pause a server during startup, the test replaces its index file with a named pipe. The server then blocks when it
-// reads the file.
+// To pause a server during startup, the test replaces the server's index file with a named pipe. The server then blocks
+// when it reads the file.
 func TestAddressesChangeDuringLogStartup(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)

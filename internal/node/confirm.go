@@ -7,8 +7,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// confirmingListener keeps a deposed primary from sending stale responses through a frontend that does not call
-// ConfirmPrimary itself. Its connections make that call before every write.
+// confirmingListener keeps a deposed primary from sending stale responses. Each accepted connection calls
+// ConfirmPrimary before every write. The listener is used for frontends that do not make that call themselves.
 type confirmingListener struct {
 	net.Listener
 	client *core.Client

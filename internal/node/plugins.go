@@ -98,8 +98,8 @@ func (s *pluginSet) add(p *plugin, c configs.Config) error {
 // turned off.
 func (s *pluginSet) policy() plugins.QueuePolicy { return queuePolicies(s.all) }
 
-// keepAuthenticators prepares the plugins for a witness, which serves no clients. It disables all client listeners and
-// all plugins except authenticators, which the admin API needs to verify logins.
+// keepAuthenticators prepares the plugins for a witness, which serves no clients. Only the authenticators stay enabled,
+// because the admin API needs them to verify logins. All client listeners are disabled.
 func (s *pluginSet) keepAuthenticators() {
 	var kept []*plugin
 	for p := range implementing[plugins.Authenticator](s.enabled) {

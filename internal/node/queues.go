@@ -28,7 +28,7 @@ type provisioner struct {
 }
 
 func (p provisioner) provision(ctx context.Context, c configs.Config) error {
-	if q := c.AutoCreateQueue; q != nil { // plugins warn only about the queues that already exist
+	if q := c.AutoCreateQueue; q != nil { // check the template here; plugins warn only about existing queues
 		if err := p.policy.SetAttributes(&core.QueueConfig{Kind: core.KindFIFO}, q.SQSAttributes); errors.Is(err, plugins.ErrNotEnforced) {
 			p.log.Warn("auto_create_queue has an attribute that is not enforced", "error", err)
 		}
@@ -41,8 +41,8 @@ func (p provisioner) provision(ctx context.Context, c configs.Config) error {
 
 // permanentQueues returns the names of the queues that the configuration declares.
 //
-// A policy's idle_expiry setting must not delete these queues, because they and their bindings would stay missing until
-// the node next starts serving.
+// A policy's idle_expiry setting must not delete these queues. The node creates declared queues and their bindings only
+// when it starts serving, so a deleted queue would stay missing.
 func permanentQueues(c configs.Config) map[string]bool {
 	names := make(map[string]bool, len(c.Queues))
 	for _, q := range c.Queues {
@@ -68,8 +68,8 @@ func concurrently(n int, f func(i int) error) error {
 	return errors.Join(errs...)
 }
 
-// allowUnenforced returns an AttributeSetter that also accepts attributes that the broker does not enforce (see
-// plugins.ErrNotEnforced). Older versions allowed them in the configuration file, and those files must keep working.
+// allowUnenforced keeps old configuration files working. Such a file may set queue attributes that the broker does not
+// enforce, so the returned AttributeSetter ignores plugins.ErrNotEnforced.
 func allowUnenforced(policy plugins.QueuePolicy) queuesettings.AttributeSetter {
 	return func(c *core.QueueConfig, attributes map[string]string) error {
 		if err := policy.SetAttributes(c, attributes); !errors.Is(err, plugins.ErrNotEnforced) {
@@ -180,8 +180,8 @@ func (p provisioner) createBinding(ctx context.Context, b configs.Binding) error
 	return nil
 }
 
-// queueWarnings returns a warning for each queue setting that has no effect. Older versions accepted such settings, so
-// they must not cause an error.
+// queueWarnings returns a warning for each queue setting that has no effect. Such a setting is not an error, because
+// configuration files that older versions accepted must keep working.
 func queueWarnings(c configs.Config) (warnings []string) {
 	check := func(key string, q *configs.Queue) {
 		if m := q.Redelivery.Multiplier; m != nil && *m > 0 && *m < 1 {

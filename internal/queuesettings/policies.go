@@ -19,8 +19,9 @@ type policySet struct {
 	deadLetters []string
 	declared    map[string]Settings // the queues of the configuration file, by name
 	standard    core.QueueConfig    // the defaults of a standard queue, kept here to save an allocation in Apply
-	// byPrefix has a key for the literal prefix of each pattern. The value lists, in order, the policies whose literal
-	// prefix is that key or the beginning of it.
+	// byPrefix indexes the policies by literal prefix, which is the part of a pattern before its first wildcard. Each
+	// entry also includes the policies of shorter prefixes: the entry for "a.b" lists the policies with the prefix
+	// "a.b", "a" or "", in order.
 	byPrefix map[string][]*policy
 }
 
@@ -167,9 +168,9 @@ func (s *policySet) DeadLetterQueues() []string { return s.deadLetters }
 
 // ChooseKind implements core.Policies.
 func (s *policySet) ChooseKind(q core.PolicyTarget, c *core.QueueConfig) {
-	// Policies must not change the kind of some queues. A dead-letter queue may be FIFO only if its source queue is
-	// FIFO. A session's internal queue must not become a priority queue, because the session relies on the message
-	// order.
+	// Some queues have a fixed kind that policies must not change:
+	//   - A dead-letter queue may be FIFO only if its source queue is FIFO.
+	//   - A session's internal queue must not become a priority queue, because the session relies on message order.
 	fifoDecided := q.Internal || c.ForDeadLetters || slices.Contains(c.Explicit, "fifo")
 	priorityDecided := c.InOrder || slices.Contains(c.Explicit, "priority")
 	for _, p := range s.candidates(&q) {
@@ -218,11 +219,11 @@ func (s *policySet) Apply(q core.PolicyTarget, c *core.QueueConfig) {
 	}
 }
 
-// markDeclared marks a queue's setting as explicit if the configuration file declares the same value. Policies do not
-// override explicit settings.
+// markDeclared keeps policies from overriding the settings that the configuration file declares for a queue. It marks a
+// setting as explicit if the queue's value equals the value in the file.
 //
-// The stored queue may lack the mark because an older version wrote it, or because the value was added to the file
-// after the queue was created.
+// The mark may be missing because an older version stored the queue, or because the value was added to the file after
+// the queue was created.
 func (s *policySet) markDeclared(name string, c *core.QueueConfig) {
 	if declared := s.declared[name]; len(declared) > 0 {
 		for key, value := range Of(*c) {

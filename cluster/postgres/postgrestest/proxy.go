@@ -55,7 +55,7 @@ func (s *Server) Proxy() *Proxy {
 // URL returns the connection string for reaching the server through the proxy.
 func (p *Proxy) URL() string { return urlOf(p.Addr) }
 
-// Cut closes all connections, including new ones until Heal is called.
+// Cut closes all connections. Until Heal is called, the proxy also closes each new connection.
 func (p *Proxy) Cut() { p.set(cut) }
 
 // Freeze silently discards all traffic until Heal is called.

@@ -32,8 +32,9 @@ type Server struct {
 	process  *exec.Cmd // nil while the server is stopped
 }
 
-// Start creates and starts a server that is removed when the test ends. Each setting is a line of postgresql.conf. If
-// PostgreSQL is not installed, the test is skipped, or fails if CI=true.
+// Start creates and starts a server that is removed when the test ends. Each setting is a line of postgresql.conf.
+//
+// If PostgreSQL is not installed, Start skips the test. With CI=true, Start fails the test instead.
 func Start(t testing.TB, settings ...string) *Server {
 	t.Helper()
 	s := &Server{t: t, bin: findBinaries(t), Addr: clustertest.FreeAddresses(t, 1)[0]}
@@ -96,7 +97,8 @@ func (s *Server) run(name string, args ...string) {
 	}
 }
 
-// URL returns the connection string of a superuser. It has a query, so more parameters can be added with "&".
+// URL returns the connection string of a superuser. The string ends in a URL parameter, so callers can append more
+// parameters with "&".
 func (s *Server) URL() string { return urlOf(s.Addr) }
 
 func urlOf(addr string) string {
@@ -136,8 +138,10 @@ func (s *Server) Restart() {
 	s.Start()
 }
 
-// Backup restarts the server to copy its files. The returned function crashes the server and starts it from that copy,
-// which loses all later commits like a failover to an asynchronous replica. It may be called once.
+// Backup stops the server, copies its files and starts it again.
+//
+// The returned function simulates a failover to an asynchronous replica. It crashes the server and restarts from the
+// copy, losing every commit made after the backup. Call the function at most once.
 func (s *Server) Backup() (restore func()) {
 	name := fmt.Sprint("backup-", time.Now().UnixNano())
 	s.Stop()
@@ -152,7 +156,7 @@ func (s *Server) Backup() (restore func()) {
 	}
 }
 
-// query runs SQL on a new connection, and scans the first row if there are destinations.
+// query runs SQL on a new connection. If dest is not empty, the first result row is scanned into dest.
 func (s *Server) query(sql string, dest ...any) error {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()

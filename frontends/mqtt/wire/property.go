@@ -97,7 +97,7 @@ type scanner struct {
 	at     int // offset of the property in scanner.all
 	number uint32
 	value  []byte
-	second []byte // set for a user property: this field holds its value, and the field above holds its name
+	second []byte // for a user property, s.value holds the name and s.second holds the value
 }
 
 // properties returns a scanner for the properties at the start of b. It also returns the bytes that follow them.

@@ -314,7 +314,7 @@ func TestNewChecksItsOptions(t *testing.T) {
 }
 
 // The verifier caches the signing keys that it derives. The cache must have a size limit, and a request with an invalid
-// signature must not add to it.
+// signature must not add a cache entry.
 func TestSigningKeysAreBounded(t *testing.T) {
 	v := sqsVerifier(t, nil)
 	now := time.Now()
