@@ -11,8 +11,8 @@ import (
 // maxBatchBytes is the size limit of a batch that spans several records.
 const maxBatchBytes = change.MaxBytes
 
-// ErrDiverged means that the log does not continue from this node's state: either the log lost or changed
-// acknowledged records, or this node applied different ones. It stops the member.
+// ErrDiverged means that the log does not continue from this node's state. Either the log lost or changed acknowledged
+// records, or this node applied records that are not in the log. A Member stops on this error.
 var ErrDiverged = errors.New("log and state have diverged")
 
 // Chain decides, one record at a time, which log records to apply. The primary, standbys and restarting nodes all use
@@ -47,8 +47,8 @@ type Step struct {
 	Time  int64
 }
 
-// NewChain returns a chain that continues after the given log position. A batch can span several records, and the
-// position must not be in the middle of one.
+// NewChain returns a chain that continues after the given log position. The position must not be in the middle of a
+// batch that spans several records.
 func NewChain(at change.LogPosition) *Chain { return &Chain{at: at} }
 
 // At returns the current position.

@@ -7,7 +7,8 @@ import (
 )
 
 // failoverTimer decides when a standby tries to take over. It keeps two deadlines: the normal one, and an earlier one
-// that applies while the primary is suspected to have crashed. Neither falls within the primary's cover.
+// that applies while the primary is suspected to have crashed. Neither deadline falls within the primary's cover, the
+// period during which the primary may respond to clients without waiting for the log.
 //
 // Any goroutine may call suspect, remaining and wait. The other methods belong to the goroutine of Member.Run.
 type failoverTimer struct {
@@ -15,28 +16,28 @@ type failoverTimer struct {
 	rand    *rand.Rand
 	rank    int
 	lease   time.Duration
-	silence time.Duration // how long a primary that is not suspected may write nothing
+	silence time.Duration // how long the primary may write nothing before a normal failover
 
 	// jitter is a random delay that is added to the wait before a takeover. It is chosen once per epoch.
 	jitter time.Duration
-	// minSilence is the shortest safe wait before a takeover: the primary's cover plus a margin for clock drift. It is
-	// 0 if the primary has not stated a cover.
+	// minSilence is the shortest safe wait before a takeover: the primary's cover period plus a margin for clock drift.
+	// It is 0 if the primary has not announced a cover period.
 	minSilence time.Duration
 
-	coveredEpoch atomic.Uint32 // the current epoch if its primary has stated a cover, or else 0
+	coveredEpoch atomic.Uint32 // the current epoch if its primary has announced a cover period, or else 0
 	suspected    atomic.Uint32 // epoch whose primary has probably crashed, or 0
 	normalAt     atomic.Int64
 	suspectedAt  atomic.Int64
 	changed      chan struct{} // signals that the deadline may have moved to an earlier time; capacity 1
 }
 
-// beginEpoch forgets the previous primary's cover.
+// beginEpoch forgets the cover period that the previous primary announced.
 func (t *failoverTimer) beginEpoch() {
 	t.jitter = t.newJitter()
 	t.setCover(0, 0)
 }
 
-// setCover records the cover that the primary of the current epoch has stated.
+// setCover records the cover period announced by the primary of the current epoch (see failoverTimer).
 func (t *failoverTimer) setCover(epoch uint32, cover time.Duration) {
 	t.minSilence = cover * failoverPerMille / validityPerMille
 	t.coveredEpoch.Store(epoch)
@@ -48,7 +49,7 @@ func (t *failoverTimer) suspect(epoch uint32) {
 	t.notify()
 }
 
-// restart begins the countdown again, because the primary may have just renewed its lease.
+// restart begins the countdown again. Call it whenever the primary may have just renewed its lease.
 func (t *failoverTimer) restart() {
 	t.set(max(t.silence, t.minSilence)+t.jitter, max(shorten(t.silence), t.minSilence)+shorten(t.jitter))
 }
@@ -59,13 +60,13 @@ func (t *failoverTimer) retry() {
 	t.set(delay, shorten(delay))
 }
 
-// expireIn sets the deadline, whether or not the primary is suspected.
+// expireIn sets both deadlines to the same delay, so a suspected crash of the primary does not shorten the wait.
 func (t *failoverTimer) expireIn(delay time.Duration) { t.set(delay, delay) }
 
 func (t *failoverTimer) set(normal, suspected time.Duration) {
 	now := t.clock()
 	normalAt, suspectedAt := int64(now+normal), int64(now+suspected)
-	// A later deadline needs no signal, because wait sees it when its timer fires.
+	// Wake t.wait only if a deadline has moved earlier. t.wait notices a later deadline by itself when its timer fires.
 	if a, b := t.normalAt.Swap(normalAt), t.suspectedAt.Swap(suspectedAt); normalAt < a || suspectedAt < b {
 		t.notify()
 	}
@@ -105,5 +106,6 @@ func (t *failoverTimer) newJitter() time.Duration {
 	return time.Duration(t.rank)*step + time.Duration(t.rand.Int64N(int64(step/2)+1))
 }
 
-// shorten scales a delay down for a primary that is suspected to have crashed.
+// shorten converts a normal failover delay to the shorter delay that applies when the primary is suspected to have
+// crashed.
 func shorten(d time.Duration) time.Duration { return d * coverPerMille / validityPerMille }

@@ -126,7 +126,7 @@ func (w *chainWriter) begin(epoch uint32) {
 	w.add(KindEpoch, string(body.append(nil)))
 }
 
-// skip checks that the chain ignores the record in data and only advances its sequence number.
+// skip checks that the chain ignores the encoded record. Only the chain's sequence number may advance.
 func (w *chainWriter) skip(data []byte) {
 	w.t.Helper()
 	before := w.chain.At()

@@ -35,9 +35,10 @@ func (d *denial) action() string {
 	return d.kind + ".access"
 }
 
-// Audit writes an entry with the client's user, protocol and address to the audit log. A frontend calls it for events
-// that the core does not see. It does nothing if Principal.Broker is set, because the admin API records its own
-// requests.
+// Audit lets a frontend write an audit log entry for an event that the core does not see. The entry includes the
+// client's user, protocol and address.
+//
+// Audit does nothing if Principal.Broker is set. The admin API uses such a client and writes its own entries.
 func (c *Client) Audit(kind audit.Kind, action, resource string) {
 	if p := &c.principal; !p.Broker {
 		c.engine.audit.Record(audit.Entry{

@@ -17,7 +17,7 @@ const (
 	largeOperationBytes = 4 << 10  // sequencer.admit reserves batch space for operations of at least this size
 	minPipelinedBytes   = 64 << 10 // a batch below this size stays open until the previous commit ends
 
-	maxIdleYields = 4                      // coalesceLocked stops after yielding the CPU this often with no new work
+	maxIdleYields = 4                      // coalesceLocked stops after this many CPU yields without new work
 	maxYieldTime  = 100 * time.Microsecond // maximum total time that coalesceLocked spends yielding
 
 	minBusyWork     = 32                     // CommitDelay applies only if sequencer.recentWork is at least this high
@@ -243,8 +243,8 @@ func (s *sequencer) run(committer Committer) {
 	}
 }
 
-// hasAsyncAcksLocked reports whether the open batch has callbacks that should run before it is durable. That happens
-// only with Options.AsyncCommit.
+// hasAsyncAcksLocked reports whether the open batch has callbacks that should run without waiting for the commit. It
+// can be true only with Options.AsyncCommit.
 func (s *sequencer) hasAsyncAcksLocked() bool {
 	return s.asyncCommit && len(s.open.callbacks) > 0 && s.err == nil
 }
@@ -419,6 +419,6 @@ func (s *sequencer) drain() {
 // durableBatch returns the number of the newest durable batch. It takes no lock.
 func (s *sequencer) durableBatch() uint64 { return s.durable.Load() }
 
-// This constant is a compile-time check that a nearly full batch plus the largest operation fits in a Change. If it
-// does not fit, the difference is negative and cannot be converted to uint.
+// This constant is a compile-time check that a nearly full batch plus the largest operation fits in a Change. If their
+// sum is too large, the expression is negative and the conversion to uint does not compile.
 const _ = uint(change.MaxBytes - (targetBatchBytes + maxFanoutBytes + 16<<20))

@@ -44,8 +44,8 @@ type sentMessage struct {
 	leases      []*heldLease // deliveries, oldest first
 	superseded  bool         // the message may have been redelivered without the driver seeing it
 
-	// sessionRun tells when a session last received the message from its current queue: 1 before the first restart,
-	// 2 after it, and so on. It is 0 if no session has received the message there.
+	// sessionRun identifies the engine run in which a session last received the message from the message's current
+	// queue. Runs are numbered from 1, and each restart begins a new run. Zero means that there was no such receive.
 	sessionRun int
 }
 

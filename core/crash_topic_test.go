@@ -369,10 +369,10 @@ func (b *history) justifyLoss(m *ledgerMessage, c *change.Change, i int, s *ledg
 	return fmt.Errorf("a queue's copy of topic message %v was deleted without a reason", m.id)
 }
 
-// checkFanOuts checks that every topic publish in c is atomic. The Change must store the message in all bound queues
-// and no others. It must also include any update of the retained message.
+// checkFanOuts checks that every topic publish in c is atomic: c must store the message in exactly the bound queues,
+// and must include any update of the retained message.
 //
-// The given ledger holds the state before c, which is the nth Change since the node opened.
+// c is the nth Change since the node opened. The ledger argument holds the state before c was applied.
 func (b *history) checkFanOuts(c *change.Change, before *ledger, n int, term uint32) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()

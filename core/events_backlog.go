@@ -61,7 +61,7 @@ func (b *eventBus) checkBacklog(q *queue, pending []pendingMessage) {
 	if full {
 		report(EventQueueFull)
 	}
-	// A queue with selectors never counts as stalled, because its ready messages may simply match none of them.
+	// A queue with selectors never counts as stalled, because its ready messages may simply match no selector.
 	stalled := now-since >= stalledAfterMS && q.lanes.available() && len(q.dispatch.selectors.cursors) == 0
 	if full && q.engine.reservedQueue(q.name) || stalled && b.consumers.ofQueue(q.name) > 0 {
 		report(EventSlowConsumer)

@@ -80,7 +80,7 @@ func countAndSample(counter *atomic.Int64) bool {
 // intercept runs the interceptors on messages sent to the named queue, or to p.Topic if the name is empty. It returns
 // edited copies of the messages.
 //
-// If an interceptor rerouted any message, intercept also returns one txOp per message, which holds its destination.
+// If any message was rerouted, intercept also returns every message's destination, as one txOp per message.
 func (c *Client) intercept(ctx context.Context, queue string, p TopicPublish, batch []Message) ([]Message, []txOp, error) {
 	if len(c.engine.interceptors) == 0 || queue == "" && p.Topic == "" {
 		return batch, nil, nil
@@ -117,8 +117,8 @@ func (c *Client) intercept(ctx context.Context, queue string, p TopicPublish, ba
 			continue
 		}
 		if msgs[i].ID == (MessageID{}) {
-			// An interceptor may have redirected this message from a queue to a topic. The caller then expects a
-			// message ID, but a topic publish does not return one. So assign the ID now.
+			// Assign the message ID now, in case an interceptor redirected this message from a queue to a topic. The
+			// caller would still expect an ID, but a topic publish does not return one.
 			msgs[i].ID = NewMessageID()
 		}
 		one := p
@@ -153,8 +153,8 @@ func (c *Client) interceptMessage(ctx context.Context, to *Target, m *Message) (
 	if err == nil {
 		err = e.checkEdit(to.Queue, *to != from, &original, m)
 	}
-	// The checks above can also fail because the node has stopped serving. That is not reported as a rejection, because
-	// clients do not retry rejected messages.
+	// If the checks above failed because the node has stopped serving, the client should retry. Do not report that
+	// failure as a rejection, because clients do not retry rejected messages.
 	if err != nil && e.life.checkServing() == nil {
 		return rejection(fmt.Errorf("changed by a plugin: %w", err))
 	}
@@ -193,8 +193,8 @@ func (c *Client) checkReroute(to Target) error {
 // checkEdit returns an error if the interceptors made a message invalid for its destination. The queue name is empty if
 // the destination is a topic.
 //
-// If the original was invalid too and was not rerouted, the interceptors are not to blame. checkEdit then returns nil,
-// and the publish reports the usual validation error.
+// If the message was invalid before the interceptors ran and they did not reroute it, checkEdit returns nil. The
+// publish then fails with the usual validation error.
 func (e *Engine) checkEdit(queue string, rerouted bool, original, edited *Message) error {
 	cfg := new(QueueConfig)
 	if queue != "" {

@@ -227,8 +227,9 @@ func dedupKeyOf(scope core.DedupScope, m *core.Message) string {
 	return "queue " + id
 }
 
-// original returns the earlier send that m duplicates. A retry in the same group is a duplicate even if the scope has
-// changed. Messages in different groups are duplicates only if both are sent while the scope is the whole queue.
+// original returns the earlier send that m duplicates. Within one message group, a retry is a duplicate even if the
+// queue's deduplication scope has changed in between. Across groups, a message is a duplicate only if the scope was
+// DedupQueue for both sends.
 func (q *mQueue) original(m *core.Message, now int64) (mDedup, bool) {
 	for _, scope := range []core.DedupScope{core.DedupGroup, q.cfg().DedupScope} {
 		if d, ok := q.dedup[dedupKeyOf(scope, m)]; ok && now-d.sentAt < (5*time.Minute).Milliseconds() {

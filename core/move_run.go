@@ -22,8 +22,8 @@ const (
 	// unroutableHideTime applies when a task skips a message that has no queue to return to. The message is hidden for
 	// this long, so that the task can reach the messages behind it.
 	unroutableHideTime = 30 * time.Second
-	// maxUnroutable is the most messages that a task may skip within one unroutableHideTime. The task remembers each
-	// skipped message, so this limit bounds its memory.
+	// maxUnroutable bounds the memory that a task uses to remember skipped messages. A task may skip at most this many
+	// messages within one unroutableHideTime.
 	maxUnroutable = 10_000
 )
 
@@ -33,8 +33,8 @@ type mover struct {
 	engine *Engine
 	// targets lists the destination queues seen most recently. Each step locks all of them.
 	targets []string
-	// missing names the most recent queue to which a dead letter could not be returned, because the queue is gone or
-	// has an incompatible kind.
+	// missing names the queue that most recently could not take a dead letter back, because that queue is gone or has
+	// an incompatible kind.
 	missing         string
 	unroutable      int // messages skipped since unroutableSince
 	unroutableSince int64
@@ -87,8 +87,8 @@ func (r *mover) batch() int {
 	return max(1, r.Rate*int(moveTick/time.Millisecond)/1000)
 }
 
-// shouldContinue reports whether the task should move more messages. If the task was canceled or has timed out,
-// shouldContinue also stores its final state.
+// shouldContinue reports whether the task should move more messages. It also stores the final state of a task that was
+// canceled or has timed out.
 func (r *mover) shouldContinue() bool {
 	if r.engine.life.stopped() {
 		return false
@@ -378,7 +378,7 @@ func (r *mover) takeLocked(q *queue, targets map[string]*moveTarget, keepExpired
 func (r *mover) canSkip() bool { return r.SkipUnroutable && r.unroutable < maxUnroutable }
 
 // hideUnroutableLocked hides a message that a move task has skipped. The message stays hidden for unroutableHideTime.
-// On a FIFO queue, it blocks the rest of its group until then.
+// In a FIFO queue, the rest of the message's group is blocked during that time.
 func (q *queue) hideUnroutableLocked(c *candidate, now int64) (pick, Seq) {
 	i := q.takeLocked(c)
 	le := &q.leases.slab[i]

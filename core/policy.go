@@ -8,8 +8,8 @@ import (
 // Provenance records where the settings of a QueueConfig came from. Settings are identified by their keys in the
 // configuration file, such as "dead_letter.queue".
 //
-// Policies never override an explicit setting. A setting is explicit if it is listed in Explicit. Except in a memory
-// queue, a setting is also explicit if it differs from its default.
+// Policies never override an explicit setting. In a memory queue, only the settings listed in Explicit are explicit. In
+// a stored queue, any setting that differs from its default is explicit too.
 type Provenance struct {
 	Explicit []string `json:"explicit,omitzero"`
 	// Defaults holds the defaults of the frontend that created the queue. If it is nil, DefaultQueueConfig applies.
@@ -71,7 +71,7 @@ type Policies interface {
 	// Apply writes the policies' values into cfg, except for settings that were set on the queue itself. Each setting
 	// taken from a policy is added to cfg.Inherited.
 	Apply(q PolicyTarget, cfg *QueueConfig)
-	// DeadLetterQueues lists the dead-letter queues that the policies name, with any placeholder unexpanded.
+	// DeadLetterQueues lists the dead-letter queue names that appear in the policies. Placeholders are not expanded.
 	DeadLetterQueues() []string
 }
 
@@ -149,7 +149,7 @@ func (r *resolver) bindingsChangedLocked(q *queue) {
 
 // SetPolicies replaces the policies, which may be nil, and applies them to all queues.
 func (e *Engine) SetPolicies(p Policies) {
-	e.loadMu.Lock() // wait for any queue that is loading with the old policies, so the loop below sees it
+	e.loadMu.Lock() // let queues finish loading with the old policies, so that the loop below updates them
 	e.resolver.policies.Store(&p)
 	e.loadMu.Unlock()
 	for _, q := range e.queues.all() {

@@ -36,9 +36,9 @@ func (r *resolver) holdsDeadLetters(p Policies, rec *queueRecord) bool {
 	return r.broker.engine.sources.hasSources(rec.Name)
 }
 
-// sourcesChanged is called when the source queue starts or stops using the given dead-letter queues. It reapplies the
-// policies to the dead-letter queues, because the settings that a queue inherits depend on whether it serves as a
-// dead-letter queue. Call it without locks, once the change is durable.
+// sourcesChanged reapplies the policies to the given dead-letter queues after the source queue starts or stops using
+// them. This is needed because a queue inherits different settings while it serves as a dead-letter queue. Call
+// sourcesChanged without locks, once the change is durable.
 func (r *resolver) sourcesChanged(source string, configured ...string) {
 	for _, name := range configured {
 		if name == "" || r.current() == nil {
@@ -50,7 +50,7 @@ func (r *resolver) sourcesChanged(source string, configured ...string) {
 	}
 }
 
-// inheritingSources lists the queues to which a policy assigns the named dead-letter queue. Unlike the result of
+// inheritingSources lists the queues that use the named dead-letter queue because of a policy. Unlike the result of
 // Client.Sources, the list is unsorted and may be longer than max.
 func (r *resolver) inheritingSources(c *Client, name, after string, max int) (names []string, err error) {
 	p := r.current()
@@ -76,8 +76,8 @@ func (r *resolver) inheritingSources(c *Client, name, after string, max int) (na
 	return names, err
 }
 
-// inherits reports whether the named queue gets a particular dead-letter queue from a policy. The last argument is the
-// dead-letter queue's name as written in the policy. inherits does not load the queue into memory.
+// inherits reports whether a policy sets the named queue's dead-letter queue to the name in the last argument. That
+// name must be spelled as in the policy. inherits does not load the queue into memory.
 func (r *resolver) inherits(p Policies, name string, qid QID, configured string) bool {
 	if !r.broker.ReservedQueue(name) { // the name alone rules out most queues
 		probe := DefaultQueueConfig(KindStandard)
@@ -90,8 +90,8 @@ func (r *resolver) inherits(p Policies, name string, qid QID, configured string)
 	return readErr == nil && err == nil && r.resolve(rec).Config.Redelivery.DeadLetterQueue == configured
 }
 
-// addDeadLetterQueues takes one page of results for Client.DeadLetterQueues and adds the dead-letter queues that
-// policies name, if those queues exist.
+// addDeadLetterQueues completes one page of results for Client.DeadLetterQueues. It adds each existing queue that is
+// configured as a dead-letter queue by a policy.
 func (r *resolver) addDeadLetterQueues(c *Client, names []string, after string, max int) (_ []string, err error) {
 	p := r.current()
 	if p == nil {

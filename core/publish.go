@@ -114,10 +114,10 @@ func (d *pendingMessage) published() Published {
 	return Published{ID: d.id, Seq: d.seq}
 }
 
-// publish adds msgs to the open batch and returns the commit to wait for. If async is not nil, it is called when that
+// publish adds msgs to the open batch and returns the commit to wait for. The optional async callback runs when that
 // commit completes.
 //
-// The returned commit is nil if every message duplicates one that is already durable.
+// The returned commit is nil if all the messages are duplicates and their originals are already durable.
 func (e *Engine) publish(c *Client, name string, msgs []Message, async func([]Published, error)) ([]pendingMessage, *commit, error) {
 	if err := e.producersBlocked(); err != nil {
 		return nil, nil, err
@@ -228,7 +228,7 @@ func (d *pendingMessage) assignLane(m *Message, cfg *QueueConfig) {
 	}
 }
 
-// encode appends the record of m to mem and points d.rec at it.
+// encode appends the encoded form of m to mem, and sets d.rec to the appended bytes.
 func (d *pendingMessage) encode(m *Message, mem []byte) []byte {
 	expires := int64(0)
 	if m.TTL == TTLImmediate {
@@ -237,7 +237,7 @@ func (d *pendingMessage) encode(m *Message, mem []byte) []byte {
 		expires = d.at + (m.TTL - 1).Milliseconds() + 1 // rounds up without overflow
 	}
 	if expires = earliest(expires, m.ExpiresAt); m.ExpiresAt == d.at {
-		expires-- // already expired; an expiry equal to the enqueue time would mean TTLImmediate
+		expires-- // make it expired: an expiry equal to the enqueue time is reserved for TTLImmediate
 	}
 	from := len(mem)
 	mem = message.AppendRecord(mem, m, d.id, int(d.counted), d.at, expires)
@@ -383,9 +383,9 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 			q.memory.hold(&q.rec.Config, d.rec)
 		}
 		if d.lane.Kind == PlaceDelayed {
-			// Never store a due time that is in the past. Reads of the delayed lane only move forward in time, so they
-			// could miss the message. The due time was computed before the queue was locked, and may have passed since
-			// then.
+			// The due time was computed before the queue was locked, so it may now be in the past. If so, use the
+			// current time instead. Reads of the delayed lane only move forward in time and could miss a message with a
+			// past due time.
 			d.lane.N = max(d.lane.N, uint64(q.engine.clock.Now()))
 		}
 		d.seq = q.engine.seq.takeSeq()

@@ -24,7 +24,7 @@ type ageTracker struct {
 	// this message, so that no message is counted twice.
 	from Seq
 
-	// received lists the messages that consumers received before the queue's delay was set. They do not count as
+	// received lists the messages that were delivered before the queue's delay was set. These messages do not count as
 	// delayed, even if their sequence numbers fall within a span.
 	received map[Seq]struct{}
 }
@@ -69,7 +69,7 @@ func (a *ageTracker) drop(seq Seq) {
 	}
 }
 
-// prune removes the spans in which no message is delayed any longer.
+// prune removes each span whose messages have all reached the end of their delay.
 func (a *ageTracker) prune(now, delay int64) {
 	k := 0
 	for k < len(a.spans) && a.spans[k].last+delay <= now {
@@ -135,7 +135,8 @@ func (q *queue) countFIFODelayedLocked() (int64, error) {
 	}
 }
 
-// scanAgesLocked adds to q.ages the stored messages that were enqueued after the given time and are not counted yet.
+// scanAgesLocked finds the stored messages that were enqueued after the given time and are not counted yet, and adds
+// them to q.ages.
 //
 // It releases q.mu while it reads storage, so messages may be published or deleted during the scan. Those changes are
 // recorded by ageTracker.track and ageTracker.drop.
@@ -237,8 +238,7 @@ func (r *ageScan) lane(p Place, from Seq) error {
 	return read(math.MaxInt)
 }
 
-// bisect does a binary search for the first message in lane p that is still delayed. It moves r.low close to that
-// message.
+// bisect uses binary search to advance r.low close to the first still-delayed message of lane p.
 func (r *ageScan) bisect(p Place) error {
 	for high := r.end; high > r.low && high-r.low > maxLinearScan; {
 		middle := r.low + (high-r.low)/2

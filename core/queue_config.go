@@ -65,11 +65,11 @@ const (
 
 // QueueConfig holds the settings of a queue. See DefaultQueueConfig for the non-zero defaults.
 //
-// If InOrder is set, requeued messages are always redelivered first, even if they have expired or have been received
-// many times. It is meant for a queue that belongs to one session, whose client remembers which messages it was sent.
+// InOrder is for a queue that belongs to one session, whose client remembers the messages already sent. With InOrder,
+// requeued messages are always redelivered first, even if they have expired or have been received many times.
 //
-// OrphanExpiry, if set, applies once the queue has survived a restart or failover. It then replaces IdleExpiry: a queue
-// that is unused for that long is deleted, even if it has messages.
+// OrphanExpiry, if set, replaces IdleExpiry once the queue has survived a restart or failover. A queue that then stays
+// unused for OrphanExpiry is deleted, even if it has messages.
 type QueueConfig struct {
 	Kind              QueueKind     `json:"kind,omitzero"`
 	VisibilityTimeout time.Duration `json:"visibility_timeout"`    // 0 to MaxVisibility
@@ -103,7 +103,8 @@ type QueueConfig struct {
 	Provenance
 
 	RetentionFrom RetentionStart `json:"retention_from,omitzero"`
-	// ForDeadLetters marks a queue that the broker created to hold dead letters. It inherits no dead-letter settings.
+	// ForDeadLetters marks a queue that the broker created to hold dead letters. Such a queue inherits no dead-letter
+	// settings from policies.
 	ForDeadLetters bool `json:"for_dead_letters,omitzero"`
 }
 
@@ -300,8 +301,8 @@ func (c *QueueConfig) expired(rec []byte, now int64) bool {
 	return keep > 0 && message.EnqueuedAt(rec)+keep <= now
 }
 
-// deadLettersExpired reports whether expired messages go to the dead-letter queue. They must get there even if no one
-// receives from this queue, so a timer looks for them (see queue.expiryScanAt).
+// deadLettersExpired reports whether expired messages go to the dead-letter queue. If so, a timer looks for expired
+// messages (see queue.expiryScanAt), because they must be dead-lettered even if the queue has no consumers.
 func (c *QueueConfig) deadLettersExpired() bool { return c.Kind != KindMemory && c.ExpiredToDLQ }
 
 // deadLetterAt returns the time at which a message expires and is dead-lettered, or 0 if that never happens.

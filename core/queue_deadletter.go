@@ -49,8 +49,8 @@ func unlockBoth(a, b *queue) {
 	}
 }
 
-// deadLetter moves the given messages to the dead-letter queue of q and waits for the commit. They must already be
-// reserved with the status leaseDead.
+// deadLetter moves the given messages to the dead-letter queue of q and waits for the commit. The messages' leases must
+// already have the status leaseDead.
 func (e *Engine) deadLetter(q *queue, seqs []Seq) error {
 	done, err := e.writeDeadLetters(q, deadLetterTarget{q}.resolve(), seqs)
 	if done != nil {
@@ -115,11 +115,11 @@ func (e *Engine) writeDeadLetters(q, dlq *queue, seqs []Seq) (*commit, error) {
 	return batch.done, nil
 }
 
-// keepLocked is called when the message of lease i should be dead-lettered, but the dead-letter queue is unusable. It
-// keeps the message in its queue for a later attempt.
+// keepLocked keeps the message of lease i in its queue when the dead-letter queue is unusable, so that dead-lettering
+// can be retried later.
 //
-// An expired message must not be delivered, so it is hidden until that attempt. Hidden messages take memory. If there
-// are too many, keepLocked returns false, and the caller drops the message.
+// An expired message must not be delivered, so it is hidden until the retry. Because hidden messages take memory, their
+// number is limited. At the limit, keepLocked returns false, and the caller drops the message.
 func (q *queue) keepLocked(i int32) bool {
 	le, now := &q.leases.slab[i], q.engine.clock.Now()
 	if rec, err := q.readLocked(le); err != nil || !q.config().expired(rec, now) {

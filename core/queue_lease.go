@@ -173,7 +173,7 @@ func (t *leaseTable) schedule(i int32, deadline int64) {
 	b.n++
 }
 
-// unschedule removes lease i from its deadline bucket. If that empties the bucket, leaseTable.due deletes it later.
+// unschedule removes lease i from its deadline bucket. Empty buckets are deleted later, by leaseTable.due.
 func (t *leaseTable) unschedule(i int32) {
 	l := &t.slab[i]
 	b := l.bucket
@@ -295,8 +295,8 @@ func (t *leaseTable) pushReturned(h *minHeap[Seq], s Seq, n int) {
 // releaseCursor lets a lane's stored cursor move past a leased message. Call it when the message gets a delivery record
 // or is deleted.
 //
-// Without a delivery record, a restarted broker can find the message only by reading the lane from the stored cursor,
-// so the cursor must not pass the message any earlier (see lane.storedCursor).
+// Calling it earlier could lose the message. After a restart, a message without a delivery record is found only by
+// reading the lane from the stored cursor (see lane.storedCursor).
 func (t *leaseTable) releaseCursor(le *lease) {
 	l := le.lane
 	if l == nil {

@@ -1,6 +1,6 @@
 package core
 
-// maxExpected caps the number of future receivers for which a receive leaves messages (see wakeups.expected).
+// maxExpected caps wakeups.expected, the estimate of how many receivers will soon ask for messages.
 const maxExpected = 16
 
 // waitQueue holds the receives that are waiting for messages from one queue, and divides ready messages fairly among
@@ -25,8 +25,8 @@ type wakeups struct {
 	skipped     bool
 	virtualTime uint64 // counter used to share messages fairly among waiter lists; see waitQueue.assign
 
-	// A waiter with a selector may match only a few messages, and a waiter without one could take those first. To
-	// prevent that, waiters without a selector are woken only after every woken waiter with a selector has run.
+	// A waiter with a selector may match only a few messages. To keep other waiters from taking those messages first,
+	// waiters without a selector are woken only after every woken waiter with a selector has run.
 	withSelector   int // number of woken waiters with a selector that have not run yet
 	deferred       int // number of ready messages whose wakeups are postponed until those waiters run
 	deferredGroups int // number of unassigned sticky groups whose wakeups are postponed until those waiters run
@@ -70,7 +70,8 @@ func (w *waiterList) remove(x *waiter) {
 	w.n--
 }
 
-// setConsumerWaiter sets the waiter field of w's Consumer, if w has one. Pass nil when the consumer stops waiting.
+// setConsumerWaiter lets the dispatcher find a Consumer's waiting receive in order to wake it. Pass w when w starts
+// waiting, and nil when w stops. It does nothing for a receive without a Consumer.
 func (w *waiter) setConsumerWaiter(parked *waiter) {
 	if c := w.options.Consumer; c != nil {
 		c.waiter = parked
@@ -169,8 +170,8 @@ func (wq *waitQueue) signalSticky(n int) {
 	}
 }
 
-// assign decides which waiters get a message from lane l. The cursors argument lists the selectors that match the
-// message. assign returns the cursor whose waiters get it, or nil if the waiters without a selector do.
+// assign decides which waiter list gets a message from lane l. Each of the given cursors represents a selector that
+// matches the message. assign returns the chosen list's cursor, or nil if it chooses the waiters without a selector.
 //
 // The choice uses weighted fair queuing:
 //   - Each waiter list has a counter, called its virtual time.
@@ -256,8 +257,8 @@ func (dp *dispatcher) wake(n int) {
 		dp.waiters.wakeups.deferred += n
 		return
 	}
-	// Sticky consumers are woken here only if there are messages without a group. For messages in a group,
-	// stickyGroups.schedule wakes them.
+	// Wake sticky consumers here only for messages that have no group. Wakeups for grouped messages are handled by
+	// stickyGroups.schedule.
 	var consumers *waiterList
 	if dp.waiters.sticky.n > 0 && dp.lanes.hasUngrouped() {
 		consumers = &dp.waiters.sticky
@@ -266,8 +267,8 @@ func (dp *dispatcher) wake(n int) {
 	dp.wakeSkipped()
 }
 
-// wakeList wakes enough waiters to receive n messages. It chooses them from the given list and from other lists whose
-// waiters could take the same messages.
+// wakeList wakes enough waiters to receive n messages. The waiters come from the given list and from any other list
+// that competes for the same messages.
 func (dp *dispatcher) wakeList(list *waiterList, n int) {
 	switch {
 	case list == &dp.waiters.plain:
@@ -296,7 +297,8 @@ func (dp *dispatcher) wakeSkipped() {
 		}
 	}
 	if dp.waiters.wakeups.waiters > 0 {
-		// Waiters with a selector were just woken, and they go first. Try the other waiters after those have run.
+		// Waiters with a selector have priority and were just woken. Postpone waking the remaining waiters until the
+		// woken ones have run.
 		dp.waiters.wakeups.skipped = true
 		return
 	}
@@ -312,7 +314,7 @@ func (dp *dispatcher) wakeSkipped() {
 func (dp *dispatcher) wakeNext(o *ReceiveOptions, to *Consumer, w *waiter) {
 	list, available := dp.waitersOf(o, to)
 	if g := dp.sticky; g != nil && list == &dp.waiters.sticky {
-		available = g.available(nil) // ignore groups that already have a consumer, since no other may take them
+		available = g.available(nil) // count only unassigned groups; an assigned group can go only to its own consumer
 	}
 	if available && list.n > 0 {
 		if dp.unreserved() > 0 {
@@ -344,8 +346,8 @@ func (dp *dispatcher) forwardIfMoved(w *waiter, list *waiterList) {
 	}
 }
 
-// forward is called when w was woken but will not take any messages. It wakes other waiters to take the messages that
-// were reserved for w.
+// forward wakes other waiters to take the messages that were reserved for w. Call it when w was woken but will not take
+// any messages.
 func (dp *dispatcher) forward(w *waiter) {
 	n := max(1, dp.consumeWakeup(w))
 	list := w.list
@@ -361,8 +363,8 @@ func (dp *dispatcher) forward(w *waiter) {
 	dp.wakeSkipped()
 }
 
-// consumeWakeup is called when a woken waiter runs or is canceled. Some ready messages were reserved for the waiter
-// when it was woken. consumeWakeup releases them and returns how many there were.
+// consumeWakeup releases the messages that were reserved for x when x was woken, and returns their number. Call it when
+// a woken waiter runs or is canceled.
 func (dp *dispatcher) consumeWakeup(x *waiter) (reserved int) {
 	if x == nil || x.reserved == 0 {
 		return 0
@@ -409,8 +411,7 @@ func (dp *dispatcher) fairShare(o *ReceiveOptions, w *waiter) int {
 
 // unreserved estimates how many ready messages are not reserved for a woken waiter.
 //
-// It assumes that at least one message is ready, so call it only if that may be true. If no waiter has been woken,
-// nothing is reserved, and the result is at least 1.
+// Call it only if a message may be ready. When no waiter has been woken, it returns at least 1 even for an empty queue.
 func (dp *dispatcher) unreserved() int {
 	n := dp.lanes.estimateReady() - dp.waiters.wakeups.reserved
 	if dp.waiters.wakeups.waiters == 0 {

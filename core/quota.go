@@ -16,9 +16,10 @@ type Charge uint8
 // The values of Charge.
 const (
 	ChargeQueue Charge = 0
-	// ChargeSubscription marks the queue of a durable subscription. A client needs the Manage permission to make this
-	// queue FIFO or give it OverflowReject, because either setting can make other clients' publishes fail. This check
-	// is an exception: internal queues normally bypass the ACL.
+	// ChargeSubscription marks the queue of a durable subscription.
+	//
+	// Although internal queues normally bypass the ACL, a client needs the Manage permission to make such a queue FIFO
+	// or give it OverflowReject. Either setting can make other clients' publishes fail.
 	ChargeSubscription Charge = 1
 	// ChargeNone means that the queue counts toward no quota. The frontend counts the queue's subscriptions instead.
 	ChargeNone Charge = 2
@@ -103,8 +104,8 @@ func (c *Client) BindingCounts(prefix string) (map[string]int, error) {
 	return counts, nil
 }
 
-// queueUsage counts stored queues toward the quotas of their creators. Counting requires reading every queue's record,
-// so it starts only when a limit first has to be checked.
+// queueUsage counts stored queues toward the quotas of their creators. The initial count has to read every queue's
+// record, so it is postponed until the first time that a limit is checked.
 type queueUsage struct {
 	ledger *quota.Ledger
 	// changing keeps the set of queues stable while loadFor counts them. Creating, purging or deleting a queue takes
@@ -113,8 +114,8 @@ type queueUsage struct {
 	loaded   atomic.Bool
 }
 
-// loadFor scans the stored queues to find out how many each user has. The scan runs only once, and is put off until a
-// client has a limit on the requested resource r.
+// loadFor scans the stored queues to count how many each user has. The scan runs only once, on the first call in which
+// client c has a limit on resource r.
 func (u *queueUsage) loadFor(c *Client, r quota.Resource) error {
 	if u.loaded.Load() || !c.Account().Limited(r) {
 		return nil

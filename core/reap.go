@@ -45,8 +45,8 @@ type reaper struct {
 	pending []reapTask
 }
 
-// batchDurable wakes the reaper if a batch that has just become durable removed the last reference to a segment of
-// shared bodies. The reaper then deletes the segment. The caller holds the sequencer lock.
+// batchDurable is called when a batch becomes durable. If the batch removed the last reference to a segment of shared
+// bodies, batchDurable wakes the reaper to delete that segment. The caller holds the sequencer lock.
 func (rp *reaper) batchDurable(batch *commitBatch) {
 	if len(batch.segments) > 0 && rp.bodies.markDead(batch) {
 		rp.wake()
@@ -55,8 +55,8 @@ func (rp *reaper) batchDurable(batch *commitBatch) {
 
 // start resumes the queue deletions that were pending at shutdown.
 //
-// Storage does not record which of those queues have messages with shared bodies. So if the node stores any shared
-// bodies at all, start assumes that every one of the queues has some.
+// Storage does not record which queues use shared bodies. If the node stores any shared body, each pending deletion
+// must therefore check its queue's messages for shared bodies.
 func (rp *reaper) start() error {
 	shared := len(rp.bodies.order) > 0
 	err := rp.store.Reaps(func(q QID) bool {
@@ -172,7 +172,7 @@ func (rp *reaper) reapOne(r reapTask) error {
 	return err
 }
 
-// reapSharedOf removes every message of queue q that has a shared body. It can safely run again after an interruption.
+// reapSharedOf removes the messages with shared bodies from queue q. It can safely run again after an interruption.
 func (rp *reaper) reapSharedOf(q QID) error {
 	lanes := []Place{{}}
 	err := rp.store.Lanes(q, Place{}, func(p Place, _ []byte) bool {
@@ -199,8 +199,8 @@ func (rp *reaper) reapSharedOf(q QID) error {
 	})
 }
 
-// reapSharedIn cleans up after a purged or deleted queue: it deletes each message that refers to a shared body, several
-// per commit. It calls walk to iterate over the queue's messages.
+// reapSharedIn deletes the messages with shared bodies from a purged or deleted queue. Each commit deletes several
+// messages. The walk function iterates over the queue's messages.
 func (rp *reaper) reapSharedIn(walk func(after Ref, visit func(r Ref, rec []byte) bool) error) error {
 	type found struct {
 		r       Ref

@@ -36,8 +36,8 @@ type Binding struct {
 
 // BindingOptions holds additional filters and frontend data for a binding.
 type BindingOptions struct {
-	// NoLocal keeps a publisher from receiving its own messages. It holds that publisher's ID, and the binding skips
-	// messages that have the same ID in TopicPublish.From.
+	// NoLocal keeps a publisher from receiving its own messages. The binding skips any message whose publisher ID
+	// (TopicPublish.From) equals NoLocal.
 	NoLocal string
 	Accept  Accept
 	// Selector, if set, filters messages at publish time. See package selector for the syntax.
@@ -56,8 +56,8 @@ type BindingOptions struct {
 // data.
 const SelectNothing = "FALSE"
 
-// Accept says whether a binding takes at-most-once (QoS 0) publishes, all other publishes, or both. The values are
-// persisted.
+// Accept selects which messages a binding accepts: at-most-once (QoS 0) messages, all other messages, or both. The
+// values are persisted.
 type Accept uint8
 
 // The values of Accept.
@@ -171,11 +171,11 @@ func cutBinding(name string) (queue, filter string, ok bool) {
 	return rest[:n], rest[n+1:], true
 }
 
-// bindingLoadBatch is used at startup, when one goroutine reads the stored bindings and another indexes them. It is the
-// number of bindings passed between them at a time.
+// bindingLoadBatch is the number of bindings that the loading goroutine passes to the indexing goroutine at a time
+// during startup.
 const bindingLoadBatch = 256
 
-// start loads the bindings in the background. Operations that need them call awaitLoaded.
+// start loads the bindings in the background. An operation that needs the bindings must call awaitLoaded first.
 func (t *bindingTable) start(store change.Catalog, life *lifecycle) {
 	t.ready = make(chan struct{})
 	t.byQueue = make(map[QID][]*binding)
@@ -191,7 +191,7 @@ func (t *bindingTable) start(store change.Catalog, life *lifecycle) {
 	})
 }
 
-// load sends the stored bindings to the channel and closes it.
+// load sends the stored bindings to the given channel, and then closes the channel.
 func (t *bindingTable) load(store change.Catalog, life *lifecycle, to chan<- []*binding) {
 	defer close(to)
 	var some []*binding
@@ -389,8 +389,8 @@ func (c *Client) isBound(ctx context.Context, filter, queue string) bool {
 
 // awaitBindings blocks until the stored bindings have been loaded at startup.
 //
-// It returns at once if the named queue is a memory queue, which has no stored bindings. Such a queue cannot miss a
-// message during the load, because topic publishes wait for the load to finish.
+// It returns at once if the named queue is a memory queue. That is safe, because a memory queue has no stored bindings,
+// and no topic message can be published until the load has finished.
 func (e *Engine) awaitBindings(name string) error {
 	q, err := e.queue(name)
 	if err != nil || q.memory != nil {

@@ -12,8 +12,8 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// A binding remembers the users who created it. It copies a message to its queue only if at least one of those users
-// may read the message's topic.
+// A binding remembers the users who created it. A message is copied to the bound queue only if at least one of those
+// users may read the message's topic.
 //
 // The users are stored in a separate record, because older broker versions reject a binding record with extra fields.
 // Those versions leave the separate record behind when they delete the queue. To keep a leftover record from applying
@@ -43,15 +43,15 @@ func (c *Client) bindingUsers() []bindingUser {
 	if p.Broker || p.Name == "" && e.policy() == nil {
 		return nil
 	}
-	// Removing a user must disable the user's bindings, but removal can be detected only for users that Options.HasUser
-	// knows. Mark those users as listed. Also mark a user whose credential is no longer valid, because that user may
-	// have been removed just before this call.
+	// If a user marked as "listed" is removed, the user's bindings are disabled. A user is marked in two cases:
+	//   - Options.HasUser knows the user. The removal of any other user cannot be detected.
+	//   - The user's credential is no longer valid, so the user may have been removed just before this call.
 	listed := e.hasUser != nil && p.Valid != nil && (e.hasUser(p.Name) || !p.Valid())
 	return []bindingUser{{name: p.Name, clientID: p.ClientID, groups: p.Groups, listed: listed}}
 }
 
-// inheritUsers copies the old binding's users to b when client c replaces the old binding with b. If c became the only
-// user and had fewer permissions, the queue would stop getting messages that the earlier users may read.
+// inheritUsers copies the users of the old binding to its replacement b, which client c is creating. Without the copy,
+// c would be the only user, and the queue would stop getting messages that only the earlier users may read.
 func (b *binding) inheritUsers(c *Client, old *binding) {
 	if old != nil && old.users == nil && old.Origin != OriginSTOMP && b.Origin == OriginSTOMP && !c.principal.Broker {
 		b.Origin = old.Origin // an operator's binding must not look as if a client had made it
@@ -61,8 +61,8 @@ func (b *binding) inheritUsers(c *Client, old *binding) {
 	case old.hasUnknownUser(c):
 		// The old binding's creator was never recorded, so c becomes its only user.
 	case b.Options.Selector != old.Options.Selector || b.Options.Accept != old.Options.Accept:
-		// The client changed which messages the binding selects. Do not keep the earlier users, or the client could use
-		// their permissions to get messages that it may not read.
+		// The client changed which messages the binding selects, so drop the earlier users. Otherwise the client could
+		// use those users' permissions to get messages that its own permissions forbid.
 	case old.users == nil:
 		b.users = nil
 	default:
@@ -70,8 +70,8 @@ func (b *binding) inheritUsers(c *Client, old *binding) {
 	}
 }
 
-// hasUnknownUser reports whether a client created b, but the broker does not know which one. Older versions did not
-// record who bound a topic to an ordinary queue. Only STOMP clients could create such bindings.
+// hasUnknownUser reports whether b was created by a client whose identity was not recorded. Such bindings come from
+// older versions, which let STOMP clients bind a topic to an ordinary queue without recording the user.
 func (b *binding) hasUnknownUser(c *Client) bool {
 	return b.users == nil && b.Origin == OriginSTOMP && b.session == nil && !c.ReservedQueue(b.Queue)
 }
@@ -152,8 +152,8 @@ func (b *binding) evaluate(e *Engine, epoch *accessEpoch) *bindingAccess {
 	return &bindingAccess{epoch: epoch, rights: rights}
 }
 
-// evaluateUnknownUser authorizes a binding that an older version stored without recording its creator. It applies the
-// current ACL to every user who could have created b. In case of doubt, the binding may read every topic, so that an
+// evaluateUnknownUser authorizes a binding whose creator is unknown because an older version stored the binding. It
+// applies the current ACL to every user who could have created b. In case of doubt, it allows every topic, so that an
 // upgrade loses no messages.
 func (b *binding) evaluateUnknownUser(e *Engine, epoch *accessEpoch) *bindingAccess {
 	policy := e.policy()
@@ -181,7 +181,7 @@ func (c *Client) ResumeBindings(ctx context.Context, name string) error {
 	if self == nil || !c.ReservedQueue(name) {
 		return nil
 	}
-	// Loading all bindings at startup can be slow. A session that needs no update should not wait for it.
+	// At startup, loading all bindings can be slow. Do not wait for the load if this user is already recorded.
 	if !isClosed(e.bindings.ready) && hasStoredUser(e.store, name, self[0]) {
 		return nil
 	}
@@ -207,8 +207,8 @@ func (c *Client) ResumeBindings(ctx context.Context, name string) error {
 	return wait(ctx, done)
 }
 
-// hasStoredUser reads the stored user lists of a queue's bindings. It reports whether there is at least one list and
-// every list includes u.
+// hasStoredUser reports whether u appears in every user list that is stored for the queue's bindings. It returns false
+// if no list is stored.
 func hasStoredUser(store change.Catalog, queue string, u bindingUser) (found bool) {
 	err := store.Records((&Binding{Queue: queue}).usersRecord(), "", func(name string, value []byte) bool {
 		stored, err := decodeBindingUsers(name, value)

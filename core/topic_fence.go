@@ -12,7 +12,8 @@ import (
 // for the publishes in progress before it reads the retained message.
 type publishFence struct {
 	waiting sync.Mutex // serializes calls of wait
-	// Each publish holds a read lock. There are two locks, so that new publishes can use one while the other is drained.
+	// Each publish holds a read lock. There are two locks so that new publishes never block: they use one lock while
+	// f.wait waits for the readers of the other.
 	locks   [2]sync.RWMutex
 	current atomic.Uint32 // index of the lock for new publishes
 }

@@ -11,8 +11,8 @@ import "slices"
 // the creators may read.
 func (c *Client) VirtualBindings(queue string) []Binding { return c.appendVirtualBindings(nil, queue) }
 
-// ApplyVirtualDefaults makes a new queue that consumes a virtual topic drop its oldest messages when full, so that an
-// absent consumer cannot block publishers. For any other queue, cfg is left unchanged.
+// ApplyVirtualDefaults keeps an absent consumer of a virtual topic from blocking publishers. If the new queue consumes
+// a virtual topic, its default overflow policy becomes OverflowDropOldest. Otherwise, cfg is unchanged.
 //
 // A frontend calls ApplyVirtualDefaults before applying the operator's and the client's settings.
 func (c *Client) ApplyVirtualDefaults(queue string, cfg *QueueConfig) {

@@ -226,10 +226,10 @@ func (l *Listener) Counts() (open int, accepted, refused uint64) {
 func (l *Listener) CloseIdle() { l.closeConns(func(c *Conn) bool { return !c.busy.Load() }) }
 
 // CloseAbandoned closes connections whose client disconnected during a waiting request, such as a long poll; see
-// [Conn.SetWaiting]. It reports whether it found any. Call it when a connection limit is reached.
+// [Conn.SetWaiting]. It reports whether any were found. Call it when a connection limit is reached.
 //
-// A scan inspects every waiting socket, which is expensive. A call that comes too soon after the previous scan does
-// nothing, so that scanning takes at most 5% of the time.
+// Finding such connections requires an expensive scan of every waiting socket. To spend at most 5% of the time
+// scanning, CloseAbandoned does nothing if the previous scan was too recent.
 func (l *Listener) CloseAbandoned() (found bool) {
 	l.scanning.Lock()
 	defer l.scanning.Unlock()

@@ -50,8 +50,8 @@ type Subscription struct {
 var ErrNoSession = errors.New("the session does not exist")
 
 // A SessionManager is a [Frontend] that keeps state for disconnected clients, such as persistent sessions or durable
-// subscriptions. It lets operators list and delete that state. Its methods return core.ErrNotPrimary unless Serve is
-// running.
+// subscriptions. Its methods let operators list and delete that state. They work only while Serve is running, and
+// otherwise return core.ErrNotPrimary.
 type SessionManager interface {
 	// Sessions calls visit for each session whose ID sorts after the given one, in order, until visit returns false.
 	Sessions(ctx context.Context, after string, visit func(Session) bool) error

@@ -71,8 +71,8 @@ func (q *FairQueue) acquire(ctx context.Context, key string) (release func(), er
 	return func() { q.release(key, turn) }, nil
 }
 
-// wait blocks until it gets a slot for the given key. It returns the time at which that key's turn began; see
-// turnLength.
+// wait blocks until a slot is available for the given key, and takes the slot. It returns the start time of the key's
+// current turn (see turnLength).
 func (q *FairQueue) wait(ctx context.Context, key string) (turn time.Time, err error) {
 	q.mu.Lock()
 	l := q.lanes[key]
@@ -117,7 +117,7 @@ func (q *FairQueue) release(key string, turn time.Time) {
 	}
 	next := q.lanes[key]
 	if next == nil || time.Since(turn) >= turnLength {
-		// The priority lane gets only every other turn, so that it cannot starve the rest.
+		// The priority lane gets at most every second turn, so that it cannot starve the other lanes.
 		if next = q.lanes[priorityKey]; next == nil || key == priorityKey {
 			next = q.rotation.Front().Value.(*lane)
 		}

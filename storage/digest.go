@@ -45,11 +45,11 @@ func (d *DB) Digest(ctx context.Context) (change.LogPosition, [sha256.Size]byte,
 	return d.DigestAt(ctx, 0, 0)
 }
 
-// DigestAt waits until the database reaches log position seq, and then hashes its state as Digest does. Log records are
-// applied in batches, so it uses the state right after the first batch that reaches or passes that position.
+// DigestAt waits until the database reaches log position seq, and then hashes its state as Digest does.
 //
-// If that batch was already applied, or the wait times out, DigestAt hashes the current state instead. Callers must
-// therefore check the returned position.
+// Callers must check the returned position, which can differ from seq for two reasons:
+//   - Log records are applied in batches. The hash is taken after the first batch that reaches or passes seq.
+//   - If that batch was already applied, or the wait times out, DigestAt hashes the current state.
 func (d *DB) DigestAt(ctx context.Context, seq uint64, wait time.Duration) (change.LogPosition, [sha256.Size]byte, error) {
 	at, sum, err := d.digest(ctx, seq, wait)
 	if err != nil {

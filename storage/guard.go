@@ -20,8 +20,8 @@ type guardFS struct {
 	dir  string
 	log  *slog.Logger
 	fail func(error) // marks the database failed; never blocks
-	// onExhausted reports that disk space or file descriptors ran out to the goroutine that monitors the disk (see
-	// watcher). It never blocks.
+	// onExhausted notifies the goroutine that monitors the disk (see watcher) when disk space or file descriptors run
+	// out. It never blocks.
 	onExhausted     func(error)
 	allowCompaction func() bool         // reports whether there is enough space for a compaction
 	onSync          func(time.Duration) // may be nil
@@ -119,8 +119,9 @@ func (g *guardFS) pause(delay time.Duration) bool {
 
 // pauseUntilFlush waits until a flush succeeds or the time limit expires.
 //
-// A compaction that ran out of space waits here before it retries. An immediate retry would write just as much and fail
-// again. A flush adds recent deletes to the tables, which can shrink the compaction's output.
+// A compaction that ran out of space waits here, because an immediate retry would write just as much and fail again. A
+// retry after a flush may succeed: the flush adds recent deletes to the tables, which can shrink the compaction's
+// output.
 func (g *guardFS) pauseUntilFlush(limit time.Duration) {
 	t := time.NewTimer(limit)
 	defer t.Stop()
@@ -331,8 +332,8 @@ func (f *guardedFile) Sync() error { return f.synced(f.File.Sync()) }
 // SyncTo implements vfs.File.
 func (f *guardedFile) SyncTo(length int64) (bool, error) {
 	full, err := f.File.SyncTo(length)
-	// Pass only errors to f.synced. Given nil, f.synced would record the data as durable, but a successful SyncTo does
-	// not guarantee durability.
+	// A successful SyncTo does not guarantee durability. Do not report success to f.synced, which would record the data
+	// as durable.
 	if err != nil {
 		err = f.synced(err)
 	}

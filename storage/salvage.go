@@ -23,10 +23,10 @@ const (
 	// The salvage consults the index so that an older version never replaces a newer one. It can therefore read the
 	// files in any order, and without a manifest.
 	spaceSalvage = 0xfe
-	// salvageTermGap is how many term numbers a salvage skips, counting from the highest one in the readable data.
+	// salvageTermGap is how many term numbers a salvage skips after the highest term in the readable data.
 	//
-	// The unreadable data may contain higher terms, and the term is part of every message's sequence number. If the new
-	// store reused a term, an old receipt handle could refer to a new message.
+	// The gap avoids reusing a term that appears only in the unreadable data. The term is part of every message's
+	// sequence number, so reuse could make an old receipt handle refer to a new message.
 	salvageTermGap = 100
 	// liveRank gives current data priority over old WALs that have already been flushed to tables.
 	//

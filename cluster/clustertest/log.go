@@ -179,8 +179,8 @@ func (s *Server) announceLocked() {
 	}
 }
 
-// storeLocked appends the request's records. Like the real log, it rejects them unless its last sequence number is
-// r.prev.
+// storeLocked appends the request's records. As in the real log, the append fails if r.prev is not the log's last
+// sequence number.
 func (s *Server) storeLocked(c *Conn, r *request) (first uint64, err error) {
 	last := uint64(len(s.entries))
 	if r.prev != last {
@@ -216,8 +216,8 @@ func (s *Server) SetMaxBytes(bytes uint64) {
 	s.maxBytes = bytes
 }
 
-// releaseLocked makes delayed requests arrive right after a failover. It runs when the promoted node appends its epoch
-// record, and delivers the requests that Hold has delayed on all other connections.
+// releaseLocked makes the requests delayed by Hold arrive right after a failover. It runs when the promoted node
+// appends its epoch record, and applies to every connection except the promoted node's.
 func (s *Server) releaseLocked(promoted *Conn) {
 	for _, c := range s.conns {
 		if c == promoted || !c.holding {

@@ -16,8 +16,8 @@ const (
 	maxPort = 30000
 )
 
-// reservationHost is a second loopback address. FreeAddresses listens on it to mark a port number as taken. Other tests
-// then skip that port, even while the node that uses it on 127.0.0.1 is stopped.
+// reservationHost is a second loopback address, used to reserve port numbers. FreeAddresses keeps each chosen port open
+// on this address. Other tests then skip the port, even while its node on 127.0.0.1 is stopped.
 const reservationHost = "127.0.0.2"
 
 // FreeAddresses returns n loopback addresses that are free for TCP and UDP, and reserves them until the test

@@ -36,7 +36,7 @@ type Finder struct {
 	Logger *slog.Logger
 }
 
-// Bind converts a listener's HOST:PORT to an IP address and port. If the host is a name, Bind waits until it resolves
+// Bind converts a listener's HOST:PORT to an IP address and port. If HOST is a name, Bind waits until the name resolves
 // to an address of this machine.
 func (f Finder) Bind(ctx context.Context, address string) (netip.AddrPort, error) {
 	host, port, err := net.SplitHostPort(address)
@@ -60,11 +60,13 @@ func (f Finder) Bind(ctx context.Context, address string) (netip.AddrPort, error
 }
 
 // Advertise resolves the host at which peers reach this node. The bind argument is the address of one of the node's
-// listeners, which must not be open yet.
+// listeners. That listener must not be open yet.
 //
-// If a name resolves to an address that this machine does not have, either the record is outdated or the node is behind
-// NAT. Advertise accepts such an address as soon as a test connection to it arrives here. Some NAT devices do not
-// forward connections from the inside, so it also accepts the address once an outdated record would have expired.
+// If a name resolves to an address that this machine does not have, either the DNS record is outdated or the node is
+// behind NAT. Advertise accepts such an address in two cases:
+//   - A test connection to the address reaches this machine.
+//   - An outdated record would have expired by now (see staleWait). This case is needed because some NAT devices
+//     do not forward connections that come from the inside.
 func (f Finder) Advertise(ctx context.Context, host string, bind netip.AddrPort) (netip.Addr, error) {
 	if ip, err := netip.ParseAddr(strings.Trim(host, "[]")); err == nil {
 		return ip.Unmap(), nil
@@ -83,11 +85,11 @@ func (f Finder) Advertise(ctx context.Context, host string, bind netip.AddrPort)
 	})
 }
 
-// Detect chooses the address to announce for a wildcard listener, given the hosts of the cluster's nodes. It takes the
-// first of these that exists:
-//   - A host's address that belongs to this machine.
-//   - The address from which this machine would connect to a host.
-//   - This machine's only address.
+// Detect chooses the address to announce for a wildcard listener. The hosts argument lists the cluster's nodes. In
+// order of preference, Detect chooses:
+//   - An address of this machine that one of the hosts resolves to.
+//   - The local address from which this machine would connect to one of the hosts.
+//   - This machine's address, if it has only one.
 //
 // It chooses a loopback address only if all the hosts have loopback addresses.
 func (f Finder) Detect(ctx context.Context, hosts []string) (netip.Addr, error) {
@@ -192,7 +194,8 @@ func sourceFor(ip netip.Addr) netip.Addr {
 	return conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap()
 }
 
-// forwardsTo reports whether a connection to ip, on the port of bind, arrives at bind.
+// forwardsTo reports whether ip is forwarded to the local address "bind". It listens on that address and checks whether
+// a connection to the same port of ip reaches the listener.
 func forwardsTo(ip netip.Addr, bind netip.AddrPort) bool {
 	ln, err := net.ListenTCP("tcp", net.TCPAddrFromAddrPort(bind))
 	if err != nil {
@@ -211,7 +214,7 @@ func forwardsTo(ip netip.Addr, bind netip.AddrPort) bool {
 		return false
 	}
 	defer in.Close()
-	// The accepted connection could be from a peer. A random token proves that it is the test connection.
+	// A peer may have connected first. Send a random token to verify that the accepted connection is our own.
 	token := rand.Text()
 	received := make([]byte, len(token))
 	_, _ = io.WriteString(out, token)

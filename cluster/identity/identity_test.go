@@ -101,7 +101,7 @@ func TestWrongSecretOrClusterIsRejected(t *testing.T) {
 	}
 }
 
-// Nodes can connect to each other if they are at most one step of the rotation apart.
+// A secret rotation has several steps. Two nodes can connect only if they are at the same step or at adjacent steps.
 func TestOnlyAdjacentRotationStepsConnect(t *testing.T) {
 	const next = "fedcba9876543210"
 	var steps []*identity.Identity

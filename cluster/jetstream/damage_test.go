@@ -260,8 +260,9 @@ func TestDamagedAndStaleReplicasElectNoLeader(t *testing.T) {
 				}
 			}
 			if name == "untested version" {
-				// With an untested NATS version, the server does not call unexported NATS functions to stay out of
-				// elections. The permissions from denyVotes must be enough on their own.
+				// A fenced server normally stays out of elections by calling unexported NATS functions. It does not
+				// make those calls with an untested NATS version, so the permissions from denyVotes alone must keep the
+				// server out.
 				c.options[2].version = formatVersion + "999"
 			}
 			c.start(1)
@@ -329,8 +330,8 @@ func TestSeveralFencedReplicasRecover(t *testing.T) {
 	}
 }
 
-// Two servers restart with an incomplete last write. The third was already down during that write, so it cannot have
-// the record. The two must recover without waiting for the third.
+// Two servers restart, each with a partly written last record. They must recover without waiting for the third server,
+// which was down during that write and therefore cannot have the record.
 func TestTornTailsNeedOnlyTheConnectedPeer(t *testing.T) {
 	c := startDamageCluster(t)
 	c.stop(1)

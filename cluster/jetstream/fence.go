@@ -91,8 +91,8 @@ func newFence() *fence {
 // decide reports whether the fenced replica has caught up. It also returns the Raft groups in which the replica may
 // vote despite the fence.
 //
-// Without this exception, a cluster with several fenced replicas would have too few voters to elect a leader. Voting in
-// a group is safe if every unfenced replica has the newest entries, because only unfenced replicas can win.
+// If fenced replicas never voted, a cluster with several of them could not elect a leader. Only unfenced replicas can
+// win an election. Voting in a group is therefore safe if every unfenced replica has that group's newest entries.
 func (f *fence) decide(now time.Time, own map[string]groupState, peers []peerState) (caughtUp bool, vote []string) {
 	all := len(peers) >= replicas-1 || len(peers) == 1 && peers[0].name == f.onlyPeer
 	if all {
@@ -107,7 +107,8 @@ func (f *fence) decide(now time.Time, own map[string]groupState, peers []peerSta
 	}
 	if delete(groups, metaGroup); len(groups) == 0 {
 		// No server has reported a Raft group for a stream. Either the cluster is new, or a peer is still loading its
-		// streams.
+		// streams. Report the replica as caught up only if the metadata group suggests a new cluster: no peer is ahead
+		// of this replica, and no unfenced peer has any entries.
 		return all && !slices.ContainsFunc(peers, func(p peerState) bool {
 			meta := p.groups[metaGroup]
 			return own[metaGroup].before(meta.position) || meta.PIndex > 0 && !p.fenced

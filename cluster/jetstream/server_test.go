@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// When NATS reloads all of its options, it rebuilds its accounts. That is a data race with JetStream API requests in
-// progress, so SetRoutes must avoid a full reload. The test relies on the race detector to notice one.
+// SetRoutes must not make NATS reload all of its options. A full reload rebuilds the NATS accounts, which races with
+// JetStream API requests in progress. The test relies on the race detector to find that race.
 func TestSetRoutesDuringAPIRequests(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()

@@ -77,8 +77,8 @@ func (s *socket) CloseWrite() error { return closeWrite(s.Conn) }
 
 // SyscallConn returns the raw socket, or an error if the standby has disconnected.
 //
-// The error keeps a closed relay connection from looking alive. Frontends assume that a client is still connected if
-// the raw socket has unread bytes. But a closed TLS connection also has unread bytes: the close_notify alert.
+// Without the error, a closed relay connection would look alive. Closing a TLS connection leaves an unread close_notify
+// alert in the socket, and frontends take unread bytes to mean that the client is still connected.
 func (s *socket) SyscallConn() (syscall.RawConn, error) {
 	sc, ok := s.Conn.(syscall.Conn)
 	if !ok {

@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// watchListener is the listener name of the idle connection through which a standby notices a crash of the primary.
+// watchListener is the listener name that identifies a watch connection. A standby keeps this idle connection open to
+// notice when the primary crashes.
 const watchListener = "_watch"
 
 // The primary writes only these two bytes to a watch connection.
@@ -20,18 +21,21 @@ const (
 
 // redialTimeout is how long a primary has to accept a new watch connection after the previous one broke.
 //
-// The host of a crashed process usually refuses the connection at once. There is no response, however, if the address
-// disappeared with a container, or if a restarted process has already bound the port again.
+// After a crash, the host usually refuses the connection at once. The timeout is for two cases in which no response
+// comes: the primary's container and its address are gone, or a restarted process is already listening on the port.
 const redialTimeout = 200 * time.Millisecond
 
 // errWatchUnsupported means that the primary runs a version without watch connections.
 var errWatchUnsupported = errors.New("the primary does not accept watch connections")
 
-// Watch detects crashes of the primary until ctx ends. It does nothing while the node named self is the primary.
+// Watch detects crashes of the primary until ctx ends. The self argument is this node's name; Watch does nothing while
+// this node is the primary.
 //
-// Watch keeps an idle connection to the primary. If the other side closes that connection without notice and does not
-// accept a new one, Watch calls suspect with the primary's epoch. It calls suspect with 0 whenever a primary accepts a
-// connection. A suspicion can be wrong, and a frozen or unreachable primary causes none.
+// Watch keeps an idle connection to the primary and reports through the suspect callback:
+//   - suspect(epoch): the primary of that epoch closed the connection without notice and did not accept a new one.
+//   - suspect(0): a primary has accepted a connection, which clears any suspicion.
+//
+// A suspicion can be wrong. Watch does not detect a frozen or unreachable primary.
 func (f *Forwarder) Watch(ctx context.Context, self string, suspect func(epoch uint32)) {
 	for ctx.Err() == nil {
 		e := f.current()
@@ -45,8 +49,8 @@ func (f *Forwarder) Watch(ctx context.Context, self string, suspect func(epoch u
 	}
 }
 
-// watchTerm watches one primary for a crash. It suspects the primary only after having connected to it at least once.
-// Without that rule, a firewall that rejects relay connections would cause one failover after another.
+// watchTerm watches one primary for a crash. It reports a crash only after at least one successful connection to that
+// primary. Otherwise, a firewall that rejects relay connections would cause one failover after another.
 func (f *Forwarder) watchTerm(ctx context.Context, e *term, suspect func(epoch uint32)) {
 	for pause := minRetry; ; pause = min(2*pause, maxPause) {
 		link, err := f.dialWatch(ctx, e, f.o.HandshakeTimeout)
@@ -58,8 +62,8 @@ func (f *Forwarder) watchTerm(ctx context.Context, e *term, suspect func(epoch u
 			if !awaitBreak(ctx, link) {
 				break
 			}
-			// A dying process closes its sockets one by one. The pause lets it close its listener too, and limits the
-			// rate of redials.
+			// Pause before redialing. A dying process closes its sockets one by one, so its listener may still be open.
+			// The pause also limits the rate of redials.
 			sleep(ctx, minPause)
 			if link, err = f.dialWatch(ctx, e, redialTimeout); err != nil {
 				suspect(e.primary.Epoch)
@@ -94,8 +98,8 @@ func (f *Forwarder) dialWatch(ctx context.Context, e *term, timeout time.Duratio
 	return link, nil
 }
 
-// awaitBreak waits for a watch connection to end, and reports whether the other side closed it without notice. A TCP
-// keepalive timeout does not count, because it indicates a network failure.
+// awaitBreak waits for a watch connection to end, and reports whether the primary closed it without sending
+// watchGoodbye. It returns false for a TCP keepalive timeout, which indicates a network failure rather than a crash.
 func awaitBreak(ctx context.Context, link *tls.Conn) bool {
 	defer link.NetConn().Close()
 	err := awaitByte(ctx, link)
@@ -111,8 +115,8 @@ func awaitByte(ctx context.Context, c net.Conn) error {
 	return err
 }
 
-// serveWatch holds the primary's end of a watch connection until the standby closes it or ctx ends. The writes cannot
-// block, because the send buffer is empty.
+// serveWatch keeps the primary's end of a watch connection open until the standby disconnects or ctx ends. It writes
+// only two bytes, which fit in the socket's send buffer, so the writes cannot block.
 func serveWatch(ctx context.Context, link net.Conn) {
 	if _, err := link.Write([]byte{watchHello}); err == nil {
 		_ = awaitByte(ctx, link)

@@ -88,7 +88,8 @@ func TestPrimaryIsSuspectedUntilItAcceptsARedial(t *testing.T) {
 	w := startWatching(t)
 	w.serve()
 	func() {
-		// The lock stalls new connections, like a restarted process that has bound the port but is not the primary.
+		// Hold the receiver's lock so that new connections get no response. This simulates a restarted process that
+		// listens on the port but is not the primary.
 		w.receiver.mu.Lock()
 		defer w.receiver.mu.Unlock()
 		for range len(w.conns) {

@@ -298,7 +298,8 @@ func yesNo(b bool) string {
 	return "no"
 }
 
-// secretLines returns one line for each cluster secret, which lists the nodes that use it and the nodes that accept it.
+// secretLines returns one line per cluster secret. Each line lists the nodes that use the secret and the nodes that
+// accept it.
 func secretLines(nodes []admin.ClusterNode) (lines []string) {
 	using, accepting := map[string][]string{}, map[string][]string{}
 	for _, n := range nodes {

@@ -265,8 +265,8 @@ func (s *subscriber) run(ctx context.Context) (err error) {
 	}
 }
 
-// retry repeats an operation while the cluster has no primary. A failed attempt may already have taken effect, but
-// receiving, deleting and releasing messages are all safe to repeat.
+// retry repeats an operation while the cluster has no primary. The operation must be safe to repeat, because a failed
+// attempt may have taken effect. Receiving, deleting and releasing messages all qualify.
 func (s *subscriber) retry(operation func() error) error {
 	err := operation()
 	if hasExitCode(err, exitNotPrimary) {

@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// maxFieldBytes limits the length of each field in an entry for a failed login or a denied operation. Most of those
-// values come from an unauthorized client, which could otherwise fill the log.
+// maxFieldBytes keeps unauthorized clients from filling the log with long values. It limits the length of each field in
+// an entry for a failed login or a denied operation.
 const maxFieldBytes = 256
 
 // Kind classifies an entry.
@@ -61,7 +61,7 @@ func (l *Log) Record(e Entry) {
 		return
 	}
 	if e.Kind == LoginFailed && strings.HasPrefix(e.User, "eyJ") && strings.Contains(e.User, ".") {
-		e.User = "(token)" // keep JWTs out of the log: some brokers expect one as the user name, so clients may send it there
+		e.User = "(token)" // never log a JWT; clients written for other brokers may send one as the user name
 	}
 	if e.Kind != Changed {
 		e.User, e.Action, e.Resource, e.Reason = clip(e.User), clip(e.Action), clip(e.Resource), clip(e.Reason)

@@ -63,8 +63,8 @@ func (c *Counter) Add(reason Reason, destination string, n int64) {
 	}
 }
 
-// WarnFull logs a rate-limited warning that a full queue made a publish to a topic or route fail. Nothing was discarded,
-// but the publisher may be unable to tell which queue was responsible.
+// WarnFull logs a rate-limited warning when a publish to a topic or route fails because a queue is full. No message is
+// discarded in that case. The warning exists to name the full queue, which the publisher may be unable to identify.
 func (c *Counter) WarnFull(queue string) {
 	if c.warningDue(&c.nextFull) {
 		c.log.Warn("publish refused because a queue is full", "queue", queue)

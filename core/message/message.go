@@ -27,8 +27,8 @@ const (
 	AttributeProperty AttributeKind = 2 // protocol property that has no field in Message
 )
 
-// Attribute is a named value attached to a message. Attributes are stored unchanged and in order, so a consumer can
-// read them even if it uses a different protocol than the publisher.
+// Attribute is a named value attached to a message. Attributes are stored unchanged and in order. They are available to
+// consumers on any protocol, not only the publisher's.
 type Attribute struct {
 	Kind  AttributeKind
 	Name  string

@@ -79,8 +79,8 @@ func (l *Ledger) Policy() *Policy {
 	return l.Source()
 }
 
-// Check returns an error, and counts a refusal, if adding n to a user's usage would exceed the limit. It always
-// succeeds if n is zero or negative.
+// Check returns an error if adding n to a user's usage would exceed the limit. Each such error increments the counter
+// that [Ledger.Refused] returns. Check always succeeds if n is zero or negative.
 func (l *Ledger) Check(user string, r Resource, n int64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

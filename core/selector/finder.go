@@ -55,8 +55,8 @@ func newFinder(parts []string) *finder {
 	return f
 }
 
-// after searches s for the finder's part of a LIKE pattern. It returns the text that follows the first match, or false
-// if there is no match.
+// after returns the text that follows the first match of f's pattern segment in s. It returns false if there is no
+// match.
 func (f *finder) after(s string) (string, bool) {
 	var state [finderWords]uint64
 	for len(s) > 0 {

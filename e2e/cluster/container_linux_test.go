@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// containerNetwork adds a second subnet to a lan. The nodes find each other there by name, and their addresses can
-// change. Clients keep using the fixed addresses of the lan.
+// containerNetwork adds a second subnet to a test network (type lan). On that subnet, node addresses can change, and
+// the nodes find each other by name. Clients keep using the fixed addresses of the first subnet.
 type containerNetwork struct {
 	*lan
 	prefix, mask string
@@ -16,7 +16,7 @@ type containerNetwork struct {
 	numbers      [3]int // last part of each node's address
 }
 
-// move gives node i a new address, without updating its name.
+// move gives node i a new address. The node's host name still resolves to the old address.
 func (n *containerNetwork) move(i, number int) {
 	if n.numbers[i] != 0 {
 		n.ip(fmt.Sprintf("-n %s addr del %s%d%s dev eth0", n.names[i], n.prefix, n.numbers[i], n.mask))
@@ -51,7 +51,7 @@ func (n *containerNetwork) node(i int, args ...string) *member {
 	m := &member{
 		t: n.t, name: "abw"[i : i+1], dir: dir, ports: filepath.Join(dir, "ports.json"),
 		sqs: n.address(i) + ":9324", admin: n.address(i) + ":9325",
-		// The mount is private, because "ip netns exec" creates a mount namespace.
+		// The mount over /etc/hosts affects only this node, because "ip netns exec" creates a mount namespace.
 		prefix: []string{"ip", "netns", "exec", n.names[i], "sh", "-c", `mount --bind "$0" /etc/hosts && exec "$@"`, n.hosts},
 	}
 	m.args = append(args, "--node", m.name, "--data", m.dataDir(), "--ports-file", m.ports, "--log-level", "info", "--dev",
@@ -60,8 +60,8 @@ func (n *containerNetwork) node(i int, args ...string) *member {
 	return m
 }
 
-// TestContainerNetwork runs a cluster whose names resolve late and whose addresses change. Each node determines its own
-// address in a different way.
+// TestContainerNetwork runs a cluster in which host names do not resolve at first and IP addresses change. Each node
+// determines its own address in a different way.
 func TestContainerNetwork(t *testing.T) {
 	if os.Getenv("LEASEMQ_SOAK") == "" {
 		t.Skip("set LEASEMQ_SOAK=1 to run this test")
@@ -111,7 +111,8 @@ func checkContainerNetwork(t *testing.T, wildcard, prefix, mask string) {
 		tc.logEvent("moved " + primary.name)
 		primary.start()
 	}
-	// All nodes restart before their names are updated: first at new addresses, and then at each other's.
+	// Restart all nodes with changed addresses while their host names still resolve to the old ones. The first round
+	// uses new addresses. In the second round, the nodes swap addresses with each other.
 	for _, numbers := range [][]int{{21, 22, 23}, {22, 23, 21}} {
 		settle()
 		for i, m := range tc.members() {

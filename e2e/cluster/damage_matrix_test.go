@@ -124,12 +124,13 @@ func runClusterDamage(t *testing.T, r *rand.Rand, combo combination) {
 	c.makePrimary(c.a)
 	c.ledger.write(50)
 
-	// The victim is the node whose file is damaged. Choose the state of the other two nodes when the victim restarts:
-	//   - One node (absent) is down, except in the peersCurrent case.
-	//   - The other (present) is running. In the peerBehind case, it was killed earlier and has missed some writes.
+	// The victim is the node whose file is damaged. When the victim restarts, its peers are in one of these states:
+	//   - peersCurrent: both peers are running.
+	//   - peerDown: the peer "absent" is down, and the peer "present" is running.
+	//   - peerBehind: like peerDown, but "present" was killed earlier and has missed some writes.
 	//
-	// If the victim is the standby, the node that misses writes must be the witness. Killing the primary instead would
-	// promote the victim.
+	// The peers are assigned to the two variables at random, with one exception. In the peerBehind case with the
+	// standby as victim, "present" must be the witness, because killing the primary would promote the victim.
 	absent, present := c.others(victim)[0], c.others(victim)[1]
 	if r.IntN(2) == 0 && (victim != c.b || combo.peers != peerBehind) {
 		absent, present = present, absent
@@ -151,7 +152,7 @@ func runClusterDamage(t *testing.T, r *rand.Rand, combo combination) {
 	} else {
 		damageRandomFile(t, r, victim.dataDir(), nodeFiles[combo.file], combo.damage)
 	}
-	if combo.file == "node-meta" { // Only damage to this file may require an operator's help.
+	if combo.file == "node-meta" { // The node must recover from damage to any other file without an operator.
 		c.replaceable = victim
 	}
 	victim.launch()

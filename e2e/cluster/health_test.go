@@ -93,7 +93,7 @@ func TestWitnessUnderNewNameIsRefused(t *testing.T) {
 	tc.a.start()
 	expectRefusal()
 
-	// Replace the witness with an empty node of the same name. The cluster accepts it, but it cannot start its
+	// Replace the witness with an empty node of the same name. The new witness joins the cluster, but cannot start its
 	// replication log server while broker "b" is down. Both the witness and broker "a" must report that they are
 	// waiting for all three nodes.
 	wipe()

@@ -49,7 +49,8 @@ func (s *history) checkSends() (found []string) {
 //
 // A failed request removes nothing. Any other request could have removed the message in two cases:
 //   - The message had not been received again, so the receipt handle was still current.
-//   - The message had been received again from a standard queue, but a fault may have made the broker forget that.
+//   - The message had been received again from a standard queue, but a fault may have erased the broker's record
+//     of that later receive.
 func (s *history) mayHaveDeleted(d *op) bool {
 	r := s.receives[d.Receipt]
 	if d.Outcome == outcomeFailed || r == nil {
@@ -119,17 +120,17 @@ func (s *history) checkReceipts() (found []string) {
 	return found
 }
 
-// soleReceiver reports whether a message was delivered to no one else between the start of the receive request r and
-// the end of the delete request d. It returns false if another receive of that message overlaps this period.
+// soleReceiver reports whether r is the only receive that can have returned the message between the start of r and the
+// end of delete request d.
 func (s *history) soleReceiver(r, d *op) bool {
 	return !slices.ContainsFunc(s.deliveries[d.ID], func(other *op) bool {
 		return other != r && other.Return > r.Call && other.Call < d.Return
 	})
 }
 
-// supersedes checks whether a receipt handle was already stale when the delete request d used it. The handle came from
-// the receive request r. The result is another receive of the same message that ran entirely between r and d, or nil if
-// there is none.
+// supersedes checks whether delete request d used a stale receipt handle. The handle came from receive request r, and
+// is stale if another receive of the same message ran entirely between r and d. The result is that other receive, or
+// nil.
 func (s *history) supersedes(r, d *op) *op {
 	for _, other := range s.deliveries[d.ID] {
 		if other.Call > r.Return && other.Return < d.Call {
@@ -139,9 +140,8 @@ func (s *history) supersedes(r, d *op) *op {
 	return nil
 }
 
-// deletedBefore reports whether a message may already have been gone by the time that the delete request d returned.
-// That is possible if another request tried to delete the message with a different receipt handle. In that case, d can
-// succeed without removing anything.
+// deletedBefore reports whether another request, using a different receipt handle, may have deleted the message before
+// delete request d returned. If so, d can succeed without removing anything.
 func deletedBefore(deletes []*op, d *op) bool {
 	return slices.ContainsFunc(deletes, func(other *op) bool {
 		return other.Receipt != d.Receipt && other.Outcome != outcomeFailed && other.Call < d.Return
@@ -149,9 +149,9 @@ func deletedBefore(deletes []*op, d *op) bool {
 }
 
 // checkIdentity verifies two rules:
-//   - Every received message was sent. The receive may start before the send, because it can be a long poll.
-//   - Each message has only one message ID and one sequence number. A second one would mean that the broker stored
-//     a retried send instead of deduplicating it.
+//   - Every received message was sent. A long poll may start before the send of the message that it returns.
+//   - Each message has only one message ID and one sequence number. Otherwise, the broker has stored a retried
+//     send instead of deduplicating it.
 func (s *history) checkIdentity() (found []string) {
 	sends := make(map[string]*op)
 	for i := range s.ops {
@@ -211,8 +211,8 @@ func (s *history) checkEpochs() (found []string) {
 //   - Each number is unique.
 //   - If one send returns before another starts, the later send has the higher number.
 //
-// The high bits of a sequence number hold the epoch, which increases with each new primary. If an old primary still
-// acknowledges sends after a failover, its numbers are too low, so this check catches that too.
+// The second rule also catches an old primary that still acknowledges sends after a failover. The high bits of a
+// sequence number hold the epoch, so the old primary's numbers are lower than the new primary's.
 func (s *history) checkSequences() (found []string) {
 	var called []*op
 	seen := make(map[uint64]*op)

@@ -43,8 +43,8 @@ type mixedSTOMP struct {
 	written, writing []*mixedLease
 }
 
-// mixedSub is a STOMP subscription. After UNSUBSCRIBE, the client keeps this record as long as it has unacknowledged
-// messages.
+// mixedSub is a STOMP subscription. After UNSUBSCRIBE, the client keeps the mixedSub while any of the subscription's
+// messages are unacknowledged.
 type mixedSub struct {
 	*mixedHolder
 	id, queue, mode string
@@ -128,8 +128,8 @@ func (s *mixedSTOMP) confirm() {
 
 // sendFrame sends a frame and, half of the time, requests a receipt for it.
 //
-// A RECEIPT also confirms all earlier frames. The onConfirm callback therefore runs when the next RECEIPT arrives, even
-// if a later frame requested it.
+// The onConfirm callback runs when the next RECEIPT arrives. That may be the RECEIPT for a later frame, because a
+// RECEIPT also confirms all earlier frames.
 func (s *mixedSTOMP) sendFrame(r *rand.Rand, onConfirm func(), command, body string, pairs ...string) error {
 	s.unconfirmed = append(s.unconfirmed, onConfirm)
 	if chance(r, 50) {

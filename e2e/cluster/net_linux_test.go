@@ -114,7 +114,8 @@ func TestClusterSurvivesPartitions(t *testing.T) {
 	load := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
 	for _, c := range []struct {
 		name string
-		// to drops the packets that the primary sends to its peers, and from drops the packets that they send back.
+		// The "to" field drops packets from the primary to its peers. The "from" field drops packets in the other
+		// direction.
 		to, from     bool
 		clients      bool // drop the primary's packets to clients
 		wantFailover bool

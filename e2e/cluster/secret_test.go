@@ -20,8 +20,8 @@ func writeSecrets(t *testing.T) (old, next string) {
 	return old, next
 }
 
-// The two brokers use different secrets, as in the middle of a rotation. The cluster is healthy only if gossip, the log
-// and the relay all accept both.
+// The two brokers use different secrets, as in the middle of a rotation. The cluster is healthy only if gossip, the
+// replication log and the relay each accept both secrets.
 func TestClusterIsHealthyWithTwoSecrets(t *testing.T) {
 	t.Parallel()
 	old, next := writeSecrets(t)
@@ -40,7 +40,8 @@ func TestClusterIsHealthyWithTwoSecrets(t *testing.T) {
 // which proves that the others can work together whichever secrets they have.
 func TestSecretRotation(t *testing.T) {
 	requireSoak(t)
-	// Starting on the oldest supported version checks that both versions derive the same credentials from a secret.
+	// Start on the oldest supported version, to check that the old and current versions derive the same credentials
+	// from a secret.
 	t.Run("upgrade", func(t *testing.T) {
 		old, next := writeSecrets(t)
 		binary := oldBroker(t)
@@ -89,10 +90,11 @@ func (tc *testCluster) rotateSecret(old, next string, nodes ...*member) {
 		awaitText(t, "used by "+round.usedBy+"; accepted by "+all+"\n", tc.a.statusOutput)
 	}
 
-	// This node trusts its peers, but they must refuse its retired secret, both for gossip and for the log.
+	// Restart node b with the retired secret as its own. Node b also accepts the new secret, so it trusts its peers.
+	// The peers must still refuse node b, both for gossip and for the replication log.
 	restart(tc.b, old, next)
 	awaitText(t, "no installed keys could decrypt", tc.a.process.Log.String)
-	if tc.w != nil { // on PostgreSQL, a node dials only the peers that it has found by gossip
+	if tc.w != nil { // skip on PostgreSQL: there, nodes attempt TLS only with peers found by gossip
 		awaitText(t, "certificate signed by unknown authority", tc.a.process.Log.String)
 	}
 	tc.a.awaitAdminText("/api/v1/cluster", "b cannot be reached")

@@ -145,8 +145,8 @@ func (s *spec) pubrelIsSentAgain() {
 // sentDoesNotExpire checks that expiry does not interrupt a QoS 2 delivery. Two messages expire after the broker has
 // sent them, and their acknowledgement handshakes must still complete.
 //
-// The client reconnects before it acknowledges the second message. The broker may then resend the PUBLISH. If it no
-// longer stores the message, it may skip ahead to PUBREL.
+// The client reconnects before acknowledging the second message. The broker may then resend the PUBLISH or, if the
+// message is no longer stored, skip ahead to PUBREL.
 func (s *spec) sentDoesNotExpire() {
 	c := s.persistent("same")
 	for _, payload := range []string{"a", "b"} {
@@ -175,9 +175,8 @@ func (s *spec) sentDoesNotExpire() {
 	c.expectSilence()
 }
 
-// identifierIsFreeAfterRefusal checks that a client can reuse a packet identifier after the broker has rejected the
-// message that had it. To cause a rejection, it publishes to a $SYS topic. The test is skipped if the broker allows
-// that.
+// identifierIsFreeAfterRefusal checks that a client can reuse the packet identifier of a rejected message. To cause the
+// rejection, the test publishes to a $SYS topic. The test is skipped if the broker accepts that publish.
 func (s *spec) identifierIsFreeAfterRefusal() {
 	watch := s.subscriber(s.topic("x"), 2)
 	c := s.connect(specConnect{})

@@ -22,8 +22,8 @@ const protocol = "admin"
 const loginWait = 10 * time.Second
 
 // These prefixes keep user names from certificates and JWTs distinct from the names of password users and static
-// tokens. Without a prefix, anyone with a certificate for "ann" would get the role of the password user "ann". The risk
-// is real, because a certificate authority or token issuer often serves devices or the public too.
+// tokens. Certificates and JWTs are often issued to devices or the public as well as to operators. Without a prefix,
+// anyone with a certificate for "ann" would get the role of the password user "ann".
 const (
 	certPrefix = "cert:"
 	jwtPrefix  = "jwt:"
@@ -138,8 +138,8 @@ func (s *Server) identify(r *http.Request, c *caller) (err error) {
 // admin.roles setting uses, which may include a prefix such as "jwt:".
 func (s *Server) authenticate(r *http.Request, given plugins.Credentials) (core.Principal, error) {
 	given.Protocol, given.Remote = protocol, callerOf(r).remote
-	// A client may send a static token as the password or as the user name, so check both first. If a token were
-	// handled as an ordinary login, it would leak to the audit log or to an external authenticator.
+	// A client may send a static token as the password or as the user name. Check both fields for a token before trying
+	// an ordinary login, which would leak the token to the audit log or to an external authenticator.
 	for _, secret := range []string{given.Password, given.User} {
 		if p, ok := s.access.token(secret); ok {
 			return p, nil

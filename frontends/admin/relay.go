@@ -100,8 +100,8 @@ func (s *Server) newProxy() http.Handler {
 			client := url.Values{"user": {c.principal.Name}, "group": c.principal.Groups, "remote": {c.remote.String()}}
 			p.Out.Header.Set(relayedHeader, client.Encode())
 			p.Out.Header.Del("Cookie")
-			// The Host and Origin headers name this standby, so the primary might reject them. This node has already
-			// checked them, so it is safe to replace or remove them.
+			// Replace or remove the headers that refer to this standby, because the primary might reject them. This is
+			// safe: the standby has already checked these headers.
 			p.Out.Host = "localhost"
 			p.Out.Header.Del("Origin")
 			p.Out.Header.Del("Sec-Fetch-Site")

@@ -285,8 +285,8 @@ func enumName[T ~uint8](n T, names []string) string {
 	return fmt.Sprint(uint8(n))
 }
 
-// parseEnum converts the name of an enum value to its number, which is its index in the list of names. If the name is
-// not listed, it returns an error that mentions the given JSON key.
+// parseEnum converts an enum name to its value, which is the index of s in names. If s is not listed, the error
+// mentions the given JSON key.
 func parseEnum[T ~uint8](key, s string, names []string) (T, error) {
 	for i, name := range names {
 		if s == name {

@@ -329,10 +329,11 @@ func secondTerm(_ *testing.T, r *fixture) {
 	r.receive(p, "second term")
 }
 
-// deposedPrimary checks that nothing is acknowledged or delivered while the engine works but ConfirmPrimary fails.
+// deposedPrimary simulates a node that has lost the primary role: its engine still works, but ConfirmPrimary fails. The
+// frontend must not acknowledge or deliver anything.
 func deposedPrimary(t *testing.T, r *fixture) {
 	if !r.plugin.Listeners()[0].ConfirmsPrimary {
-		return // the node confirms this frontend's writes
+		return // for this frontend, the node checks the primary role before each write
 	}
 	producer, consumer := r.dial(), r.dial()
 	r.send(producer, "before")

@@ -101,8 +101,8 @@ func (c *conn) settleLater(d inFlight, r wire.Reason) {
 	}
 }
 
-// settleQoS2 handles a PUBREC for a delivery whose QoS 2 state is kept only in memory. There is no state to store, so
-// it just deletes the message from its queue.
+// settleQoS2 handles a PUBREC for a delivery whose QoS 2 state is kept only in memory. With no state to store, the only
+// work is to delete the message from its queue.
 func (c *conn) settleQoS2(one []qos2Transition) {
 	d := &one[0].delivery
 	c.addCallbacks(1)
@@ -114,8 +114,8 @@ func (c *conn) settleQoS2(one []qos2Transition) {
 	}
 }
 
-// flushAcks passes the acknowledgements collected so far to the core. They are collected first so that packets that
-// arrive together can share a commit.
+// flushAcks passes the acknowledgements collected so far to the core. Collecting them lets packets that arrive together
+// share a commit.
 func (c *conn) flushAcks() {
 	for i, s := range c.unsettled {
 		c.Settle(s.queue, s.acked)
@@ -171,8 +171,8 @@ func (c *conn) commitTransitions(batch []qos2Transition, settle bool) error {
 	return err
 }
 
-// transitionsCommitted receives the result of storing a batch of QoS 2 state changes. It sends the PUBREL and PUBCOMP
-// packets that were held back until then.
+// transitionsCommitted handles the result of committing a batch of QoS 2 state changes. It sends the PUBREL and PUBCOMP
+// packets that were waiting for the commit.
 func (c *conn) transitionsCommitted(batch []qos2Transition, err error) {
 	c.Lock()
 	defer c.Unlock()

@@ -117,16 +117,16 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 	if err != nil {
 		store.registry.release(c.claim)
 		c.claim = nil
-		// The session's will timer or expiry timer may have fired while this login had the client ID locked. A timer
-		// does nothing in that case, so schedule its check again.
+		// The session's will timer or expiry timer may have fired while this login had the client ID locked. The timers
+		// skip locked sessions, so schedule another check of this session.
 		store.recheck(c.session.key, 0)
 	}
 	return err
 }
 
-// superseded reports whether the connection that wants a client ID (claimant) must yield to the one that has it
-// (holder). When a device connects twice in quick succession, the older login can finish last. It must not disconnect
-// the newer connection.
+// superseded keeps an older login from disconnecting a newer one. When a device connects twice in quick succession, the
+// older login can finish last. superseded reports whether the connection that wants a client ID (claimant) must yield
+// to the connection that has the ID (holder).
 func superseded(claimant, holder evictable) bool {
 	c, _ := claimant.(*conn)
 	h, _ := holder.(*conn)

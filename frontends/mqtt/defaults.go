@@ -31,8 +31,8 @@ func (p *Plugin) QueueDefaults(q *core.Queue) {
 		}
 		cfg.OverflowConfigured = p.config.SessionOverflow != ""
 		// In older versions, a full session queue rejected new messages by default. The default is now to drop the
-		// oldest ones. A queue that was created with the old default keeps it, so that an upgrade discards no stored
-		// messages.
+		// oldest messages. Queues created with the old default continue to reject, so that an upgrade discards no
+		// stored messages.
 		if rejectsByOldDefault(q) {
 			defaults.Overflow = core.OverflowReject
 		}

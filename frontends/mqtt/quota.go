@@ -46,7 +46,8 @@ func (u *sessionUsage) reserve(key string, client *core.Client, n int) error {
 	return err
 }
 
-// set updates how many subscriptions a session counts toward its user's quota. It does not enforce the limit.
+// set updates the number of subscriptions that are charged to a user's quota for one session. It does not enforce the
+// limit.
 func (u *sessionUsage) set(key string, next sessionCharge) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -66,8 +67,8 @@ func (u *sessionUsage) set(key string, next sessionCharge) {
 	}
 }
 
-// restore adds a stored session's subscriptions to its user's quota usage at startup. It skips a session that has
-// already been resumed or erased, because that session's count is up to date.
+// restore runs at startup and counts a stored session's subscriptions toward the user's quota. It skips a session that
+// has already been resumed or erased, because that session's count is up to date.
 func (u *sessionUsage) restore(key string, stored sessionCharge) {
 	u.mu.Lock()
 	defer u.mu.Unlock()

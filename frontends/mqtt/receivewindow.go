@@ -30,8 +30,8 @@ func (w *receiveWindow) pending() int { return w.replies.Len() }
 // add queues a completed response, which is sent after all earlier responses.
 func (w *receiveWindow) add(r reply) { w.replies.Complete(w.replies.Reserve(r)) }
 
-// begin reserves a position in the reply queue for the response to a PUBLISH, and returns that position as ticket. Pass
-// it to w.complete when the result is known.
+// begin reserves a position in the reply queue for the response to a PUBLISH. When the result is known, pass the
+// returned position (the ticket) to w.complete.
 //
 // If the PUBLISH is a QoS 2 duplicate, begin queues the PUBREC itself. The caller must then neither publish the message
 // nor call w.complete.

@@ -75,8 +75,8 @@ func (r *registry) tryClaim(id string) *claim {
 	return c
 }
 
-// seize locks a client ID on behalf of an operator. If a client is connected with that ID, seize disconnects it, no
-// matter which user it logged in as.
+// seize locks a client ID on behalf of an operator. It disconnects any client that is using the ID, regardless of the
+// client's user.
 func (r *registry) seize(id string) *claim {
 	r.mu.Lock()
 	c := r.refLocked(id)

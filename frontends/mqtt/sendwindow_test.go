@@ -13,8 +13,8 @@ func TestPacketIDs(t *testing.T) {
 			t.Errorf("packetID(%d) = %d, and %d one full ID cycle later; want %d for both", seq, got, packetID(seq+maxDerivedID), want)
 		}
 	}
-	// Each restart or failover begins a new term, but clients may still be using packet IDs from before it. The first
-	// ID of a new term must therefore be far from the first ID of each of the previous 30 terms.
+	// Each restart or failover begins a new term, but clients may still be using packet IDs from earlier terms. To
+	// avoid collisions, the first ID of a new term must be far from the first IDs of the previous 30 terms.
 	for before := range uint32(30) {
 		was, is := int(packetID(core.MakeSeq(1))), int(packetID(core.MakeSeq(before+2)))
 		if apart := min((is-was+maxDerivedID)%maxDerivedID, (was-is+maxDerivedID)%maxDerivedID); apart < 200 {

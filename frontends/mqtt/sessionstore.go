@@ -85,7 +85,7 @@ func (s *sessionStore) deadline(rec *state.Session) int64 {
 
 func (s *sessionStore) expired(rec *state.Session) bool { return s.deadline(rec) <= s.now() }
 
-// dueAt returns when an offline session next needs attention, either to publish its will or to expire it.
+// dueAt returns the time of an offline session's next event: the publication of its will, or the session's expiry.
 func (s *sessionStore) dueAt(rec *state.Session) int64 {
 	if rec.Will == nil {
 		return s.deadline(rec)
@@ -208,8 +208,8 @@ func (s *sessionStore) publishWill(ctx context.Context, rec *state.Session) erro
 
 // erase ends a session. It publishes the will, then deletes the queue and all records.
 //
-// The main session record is deleted last. After a crash partway through, the broker can then still find the session
-// and finish erasing it.
+// The main session record is deleted last, so that the broker can still find a partly erased session after a crash and
+// finish the job.
 func (s *sessionStore) erase(ctx context.Context, rec *state.Session) error {
 	key := state.Key(rec.ClientID)
 	if err := s.publishWill(ctx, rec); err != nil {

@@ -6,10 +6,11 @@ import (
 	"sync/atomic"
 )
 
-// consumerRanking decides which consumers of a queue may receive when some are exclusive or have a priority.
+// consumerRanking decides which of a queue's consumers may receive messages if the queue has exclusive or priority
+// consumers.
 type consumerRanking struct {
-	// The membership mutex serializes adding and removing consumers. Those operations call the core (see setSticky)
-	// while they hold it, so never take it while holding one of the core's locks.
+	// The membership mutex serializes adding and removing consumers. It is held during calls to the core (see
+	// setSticky), so taking it while holding a core lock could deadlock.
 	membership sync.Mutex
 	// special counts the exclusive and priority consumers of all queues. While it is 0, all consumers rank equally and
 	// the ranking need not be checked.

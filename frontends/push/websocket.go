@@ -77,8 +77,8 @@ func (s *Server) upgrade(w http.ResponseWriter, r *http.Request) {
 		ws.SetReadLimit(-1) // the MQTT or STOMP parser enforces its own size limits
 		socket := &webSocket{ws: ws, conn: r.Context().Value(connKey{}).(net.Conn), binary: o.BinaryOnly}
 		socket.pipeReader, socket.pipeWriter = net.Pipe()
-		// Use a new goroutine, because net/http recovers every panic on this one. Some panics must crash the process
-		// (see recoverPanic).
+		// Some panics must crash the process (see recoverPanic), but net/http recovers every panic in a handler. Serve
+		// the connection on a new goroutine to avoid that recovery.
 		s.handlers.Go(func() { s.newConn(socket).serve() })
 		s.handlers.Go(socket.receive)
 	}
@@ -131,7 +131,8 @@ func (o *Options) allowsOrigin(r *http.Request) bool {
 // webSocket adapts a WebSocket connection to net.Conn.
 //
 // A net.Conn must stay usable after a read times out, but package websocket closes the connection when a read is
-// canceled. A goroutine therefore copies incoming messages into a pipe, and Read takes them from there.
+// canceled. To avoid canceling those reads, a goroutine copies incoming messages into a pipe. Read and its deadline
+// then affect only the pipe.
 type webSocket struct {
 	ws         *websocket.Conn
 	conn       net.Conn // underlying connection
@@ -167,8 +168,8 @@ func (s *webSocket) receive() {
 			first = false
 		}
 		if _, err := io.Copy(s.pipeWriter, message); err != nil {
-			// Either the socket failed or the pipe was closed. SetReadDeadline fails only on a closed pipe, so if it
-			// succeeds, the error came from the socket.
+			// Either the socket failed or the pipe was closed. To tell which, call SetReadDeadline, which fails only on
+			// a closed pipe.
 			if s.pipeReader.SetReadDeadline(time.Time{}) == nil {
 				return
 			}
@@ -247,7 +248,7 @@ func (s *webSocket) SetWriteDeadline(t time.Time) error {
 	return nil
 }
 
-// setCancelWrite records the current Write's cancel function, or nil when the Write has ended.
+// setCancelWrite records the function that cancels the Write in progress. Pass nil when that Write has ended.
 func (s *webSocket) setCancelWrite(f context.CancelFunc) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -27,7 +27,7 @@ func (req *request) allowedOrigin() []byte {
 }
 
 // cors adds the CORS response headers if the request's origin is allowed. It returns true if the request was a CORS
-// preflight and needs no further handling. Browsers never sign preflight requests, so they are not authenticated.
+// preflight and needs no further handling. Preflight requests skip authentication, because browsers never sign them.
 func (req *request) cors() bool {
 	if len(req.server.config.CORSOrigins) == 0 {
 		return false

@@ -10,8 +10,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// When a node becomes the primary, it scans the queues and warns about SQS policies with Deny statements, which are not
-// enforced. The scan pauses after each page of queues, so that it does not slow down a failover.
+// The broker does not enforce Deny statements in SQS policies, so a new primary scans the queues and warns about such
+// statements. To avoid slowing down a failover, the scan pauses after each page of queues.
 const (
 	denyScanPage    = 100
 	denyScanPause   = 50 * time.Millisecond

@@ -40,8 +40,8 @@ func closeAfter(rc *fasthttp.RequestCtx) {
 	}
 }
 
-// badHTTP responds to a request that fasthttp could not parse. The client's protocol is usually unknown at
-// this point, so the response is XML, as on AWS.
+// badHTTP responds to a request that fasthttp could not parse. At this point, it is usually unknown whether the client
+// expects JSON or XML. Like AWS, badHTTP responds with XML.
 func (s *server) badHTTP(rc *fasthttp.RequestCtx, err error) {
 	var f *failure
 	var small *fasthttp.ErrSmallBuffer

@@ -182,8 +182,8 @@ func (req *request) applyAttributes(cfg *core.QueueConfig, name string, create b
 	return nil
 }
 
-// setAttributes applies the request's attributes to cfg. It first clones the cfg.Attributes map, because other copies
-// of the configuration may share it.
+// setAttributes applies the request's attributes to cfg. It first clones cfg.Attributes, because that map may be shared
+// with other copies of the configuration.
 func (req *request) setAttributes(cfg *core.QueueConfig, create bool) error {
 	cfg.Attributes = maps.Clone(cfg.Attributes)
 	var sse encryption
@@ -229,8 +229,8 @@ func reconcile(cfg *core.QueueConfig, asked encryption) error {
 	case asked.kms && asked.managed:
 		return fail(faultInvalidAttributeName, "You can use one type of server-side encryption (SSE) at one time. You can either enable KMS SSE or SQS SSE.")
 	case asked.kms:
-		// SQS-managed encryption is on by default for a queue without a KMS key. Store "false" explicitly, so that it
-		// stays off if the key is removed later.
+		// SQS-managed encryption is on by default for a queue without a KMS key. Store "false" explicitly, so that
+		// removing the key later does not turn SQS-managed encryption on.
 		storeAttribute(cfg, attrManagedEncryption, "false")
 	case asked.managed:
 		delete(cfg.Attributes, attrKMSKey)

@@ -14,8 +14,8 @@ import (
 // ackID is the ID that a client sends in ACK or NACK to identify a delivery. It has three parts: the session, the
 // subscription's number and the delivery's sequence number.
 //
-// Because it includes the session, an ID from an earlier connection matches no message. Its text form has no colon, so
-// it needs no escaping in a header.
+// The session part ensures that an ID from an earlier connection matches no message. The ID's text form avoids colons,
+// which would need escaping in a header.
 type ackID struct {
 	session     string // the first sessionBytes bytes of the connection's session ID
 	number, seq uint64
@@ -164,7 +164,7 @@ func (c *conn) acknowledge(f *frame.Frame) *fault {
 	}
 	c.Unlock()
 	if len(batch) == 0 {
-		c.sendReceipt(f) // the message needs no acknowledgement: it already has one, or the mode is ack:auto
+		c.sendReceipt(f) // nothing to settle: the message is already acknowledged, or the mode is ack:auto
 		return nil
 	}
 	c.server.counters.settled(action, len(batch))
@@ -231,10 +231,10 @@ func (s *subscription) coveredLocked(seq uint64, visit func(d *delivery)) {
 	})
 }
 
-// takeLocked removes the deliveries that an ACK or NACK covers from s.unacked.
+// takeLocked removes from s.unacked the deliveries covered by an ACK or NACK.
 //
-// It returns a batch that tells the core what to do with those messages, and a callback. Pass the batch to the core,
-// and run the callback once the core has applied it.
+// The caller must pass the returned batch of settlements to the core, and call settled() once the core has applied the
+// batch.
 func (s *subscription) takeLocked(seq uint64, action core.SettleAction) (batch []core.Settlement, settled func()) {
 	settled = func() {}
 	if s == nil {
@@ -276,8 +276,8 @@ func (s *subscription) withholdCreditLocked(messages int, bytes int64) (free fun
 // settleFor passes the messages of one ACK or NACK frame to the core, to be deleted, rejected or dead-lettered.
 // Messages that were purged or have expired since their delivery are ignored.
 //
-// Afterward, even if the core failed, settleFor runs the settled callback and completes the frame's reply. n is that
-// reply's position in the reply queue.
+// Whether or not the core succeeds, settleFor then calls settled() and completes the frame's reply, which is at
+// position n in the reply queue.
 func (c *conn) settleFor(n uint64, queue string, batch []core.Settlement, settled func()) {
 	err := c.SettleAsync(queue, batch, func(_ []error, err error) {
 		settled()

@@ -22,8 +22,8 @@ func isToken(s string) bool {
 	return err == nil && len(b) == tokenBytes
 }
 
-// token returns the random ID of one of this connection's temporary destinations, generating it on first use. The
-// destination's name is private to this connection, so other connections send to it by this ID.
+// token returns the random ID that other connections use to send to one of this connection's temporary destinations.
+// They cannot use the destination's name, which is private to this connection. The ID is generated on first use.
 func (c *conn) token(text string) string {
 	if t, ok := c.temps[text]; ok {
 		return t
@@ -89,8 +89,8 @@ func (c *conn) sendTarget(d destination) (destination, *fault) {
 	return d, nil
 }
 
-// replyTo handles a reply-to header that names a temporary destination. Such a name is private to this connection, so
-// replyTo replaces it with one that other connections can send to.
+// replyTo rewrites a reply-to header that names a temporary destination. The client's name for the destination is
+// private to this connection, so it is replaced with a name that other connections can send to.
 //
 // RabbitMQ clients expect replies without sending SUBSCRIBE. For a temporary queue, replyTo therefore subscribes the
 // client if necessary, using the destination as the subscription ID.
@@ -138,8 +138,8 @@ func (c *conn) subscribeImplicitly(d destination) *fault {
 	return nil
 }
 
-// dropImplicit ends the automatic subscription that a reply-to header created on a temporary queue. It is called when
-// the client sends its own SUBSCRIBE for that queue.
+// dropImplicit ends the automatic subscription to a temporary queue when the client sends its own SUBSCRIBE for that
+// queue. The broker creates automatic subscriptions for temporary queues named in reply-to headers.
 func (c *conn) dropImplicit(queue string) {
 	c.Lock()
 	defer c.Unlock()

@@ -1,5 +1,5 @@
-// Package connlimit limits open connections, in total and per client address. When there is no room for a new
-// connection, it chooses one to evict, so that clients that never log in cannot keep others out.
+// Package connlimit limits open connections, in total and per client address. At the limit, an existing connection can
+// be evicted to make room for a new one. This prevents clients that never log in from using up all the connections.
 package connlimit
 
 import (
@@ -55,7 +55,8 @@ type Evicter interface {
 
 // Admit adds a connection to the table. The connection may be evicted until [Table.SetEvictable] protects it.
 //
-// If the table is full, Admit finds the address with the most evictable connections and evicts the oldest of them.
+// If the table is full, Admit makes room. It picks the address with the most evictable connections and evicts that
+// address's oldest evictable connection.
 func (t *Table) Admit(s *Slot, remote net.Addr, conn Evicter) error {
 	victim, err := t.admit(s, addressOf(remote), conn)
 	if victim != nil {

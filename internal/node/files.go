@@ -21,8 +21,8 @@ import (
 // ErrFile marks a missing or malformed file that the configuration refers to.
 var ErrFile = errors.New("unusable file")
 
-// files holds data read from the files that the node's configuration names, such as certificates and the ACL. A field
-// is zero if its file is not configured.
+// files holds data, such as certificates and the ACL, from the files listed in the node's configuration. A field is
+// zero if its file is not configured.
 type files struct {
 	certs   *listenerCertificates
 	aclPath string
@@ -136,7 +136,7 @@ func readNATSUser(path string) (replica.NATSUser, error) {
 	return replica.NATSUser{Name: name, Password: password}, err
 }
 
-// warnings returns the plugins' warnings. It adds one if the ACL has user rules although authentication is off.
+// warnings returns the plugins' warnings, plus a warning if the ACL has user rules but authentication is off.
 func (f *files) warnings(s *pluginSet) (warnings []string) {
 	identified := len(s.auth) > 0
 	for _, p := range s.enabled {

@@ -68,8 +68,8 @@ func VerifyStore(ctx context.Context, dir string) error {
 	})
 }
 
-// Salvage copies all readable data in dir to a new standalone store. It does not modify dir, which can be any directory
-// that VerifyStore accepts.
+// Salvage copies all readable data in dir to a new standalone store. It accepts the same directories as VerifyStore and
+// does not modify dir.
 //
 // The output directory must be absent or empty. The new store appears there only once it is complete.
 func Salvage(ctx context.Context, dir, out string, logger *slog.Logger) (report SalvageReport, err error) {

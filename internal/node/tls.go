@@ -67,8 +67,8 @@ func openListenerCertificates(c configs.Config, log *slog.Logger) (_ *listenerCe
 
 // server returns the TLS configuration of the named listener.
 //
-// Each returned configuration has its own session ticket keys. Otherwise, a client could start a TLS session on one
-// listener and resume it on another that does not trust its certificate.
+// Each returned configuration has its own session ticket keys. With shared keys, a client could start a TLS session on
+// one listener and resume the session on a listener that does not trust the client's certificate.
 func (lc *listenerCertificates) server(listener string) *tls.Config {
 	return lc.loaded[lc.clientAuth(listener)].server()
 }

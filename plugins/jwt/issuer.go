@@ -77,7 +77,8 @@ func (i *issuer) key(ctx context.Context, token *jwt.Token) (any, error) {
 		<-i.loading
 		key = set.signer(token)
 	}
-	// During an outage, an unknown key may be one that the issuer has just introduced.
+	// While the keys cannot be reloaded, an unknown key may be a valid one that the issuer has just introduced. Report
+	// the issuer as unavailable instead of rejecting the token.
 	if time.Since(set.loaded) > maxKeyAge || missing() && i.failing.Load() {
 		return nil, fmt.Errorf("%w: the signing keys could not be loaded", plugins.ErrUnavailable)
 	}
