@@ -8,32 +8,35 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// CoverRecord is the store's key for the latest cover that a primary has stated. The cover is how long the primary
-// responds to clients without consulting the log, counted from when it sent its last acknowledged record.
+// CoverRecord is the storage key of the cover that the latest primary announced. The cover is the period during which
+// the primary may respond to clients without consulting the log. Each record that the log acknowledges restarts the
+// period, counting from the time the record was sent.
 //
 // The value is big-endian: log generation (4 bytes), epoch (4) and cover in nanoseconds (8).
 const CoverRecord = "lease-cover"
 
-// Confirm keeps a deposed primary from sending stale responses. It returns nil only if no other node had been promoted
-// when the call began. Call it after preparing a response or delivery, and before writing to the client. Any error
-// wraps change.ErrNotPrimary.
+// Confirm keeps a deposed primary from sending stale responses. Call it after preparing a response or delivery, and
+// before writing to the client. A nil result guarantees that no other node was promoted before the call began. Any
+// error wraps change.ErrNotPrimary.
 //
-// For a short time after each acknowledged record (the cover), Confirm returns at once. Otherwise it waits for the log,
-// so it must not be called from a commit callback, or with a lock that such a callback needs. Concurrent calls share
-// one heartbeat.
+// For a short time after each acknowledged record (the cover), Confirm returns at once. At other times, it waits for
+// the log to acknowledge a record; concurrent calls share one heartbeat. To avoid a deadlock, never call Confirm from a
+// commit callback, or while holding a lock that such a callback needs.
 func (l *Lease) Confirm() error {
 	if l.covered() {
 		return nil
 	}
-	// Allow one validity period for the records in flight, and another for the heartbeat that follows them. If the log
-	// is slower than that, the lease ends first. This timeout therefore fires only if the member itself is stalled, for
-	// example by its disk.
+	// This timeout covers a stall in this node, for example on its disk. A slow log ends the lease before the timeout
+	// fires. Allow one lease validity period for the records in flight, and another for the heartbeat that follows
+	// them.
 	timeout := time.NewTimer(2 * l.member.validity())
 	defer timeout.Stop()
 	l.mu.Lock()
-	// If the log accepts a record that is sent after this point, no failover can have happened before this call,
-	// however late the acknowledgement arrives. A record that is already in flight does not prove that, because it may
-	// have been stored just before a failover. Such a record helps only by extending the cover.
+	// To prove that this node is still the primary, use a record that has not been sent yet. If the log accepts that
+	// record, no failover happened before this call, however late the acknowledgement arrives.
+	//
+	// A record that is already in flight is no proof, because it may have been stored just before a failover. Its
+	// acknowledgement can only extend the cover.
 	proof := l.seq + 1
 	if l.member.o.confirmEarly && l.inFlight > 0 {
 		proof--
@@ -62,7 +65,8 @@ func (l *Lease) Confirm() error {
 
 func (l *Lease) covered() bool { return int64(l.member.clock()) < l.coveredUntil.Load() }
 
-// setExpiryLocked sets the ends of the lease's validity and cover, and wakes the callers of Confirm.
+// setExpiryLocked sets when the lease expires and when its cover ends, and wakes the callers of Confirm. The cover is
+// the first part of the lease, during which the primary responds without waiting for the log.
 func (l *Lease) setExpiryLocked(valid, covered time.Duration) {
 	l.validUntil.Store(int64(valid))
 	l.coveredUntil.Store(int64(covered))
@@ -72,12 +76,12 @@ func (l *Lease) setExpiryLocked(valid, covered time.Duration) {
 	}
 }
 
-// coverStatement returns the body of a batch record that tells the standbys how long this node's cover is, in the epoch
-// that r begins.
+// coverStatement returns the body of a batch record that announces the length of this node's cover to the standbys; see
+// CoverRecord. The argument is the record that starts the epoch.
 //
-// The cover is written as an ordinary change, and not as a field of the epoch record, for two reasons. Earlier versions
-// reject an epoch record with extra fields. Also, a change ends up in the store, where a standby can still find it
-// after a restart or a snapshot restore.
+// The length is written as an ordinary change, and not as a field of the epoch record, for two reasons:
+//   - Earlier versions reject an epoch record with extra fields.
+//   - A change is saved in the store, so it survives a standby's restart or snapshot restore.
 func (m *Member) coverStatement(r *Record) ([]byte, error) {
 	value := binary.BigEndian.AppendUint32(nil, m.chain.At().Generation)
 	value = binary.BigEndian.AppendUint32(value, r.Epoch)
@@ -87,8 +91,8 @@ func (m *Member) coverStatement(r *Record) ([]byte, error) {
 	}})
 }
 
-// loadCover passes the current epoch's cover from the store to the failover timer. There is no cover if the epoch is
-// vacant or its primary runs an earlier version.
+// loadCover reads the cover that the current primary announced (see CoverRecord) and passes it to the failover timer.
+// There is no cover if the epoch has no primary, or if the primary runs an earlier version.
 func (m *Member) loadCover() error {
 	b, err := m.o.Store.Record(CoverRecord)
 	if err != nil {

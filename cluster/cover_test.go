@@ -10,7 +10,8 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// awaitUncovered sleeps until the cover of a new record has ended, but the next heartbeat is not due yet.
+// awaitUncovered brings the primary into a state in which Confirm must wait for the log. It writes a record, then
+// sleeps until the cover has ended but the next heartbeat is not yet due.
 func awaitUncovered(t *testing.T, l *cluster.Lease) {
 	t.Helper()
 	time.Sleep(testLease) // let the trim set settle

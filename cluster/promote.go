@@ -115,7 +115,8 @@ func (m *Member) claim(ctx context.Context) (l *Lease, last uint64, err error) {
 	return l, 0, stop(err)
 }
 
-// epochRecords encodes the record that starts the next epoch, the statement of its cover, and empty pad records.
+// epochRecords encodes the records that begin the next epoch: the epoch record, a record that announces the length of
+// this node's cover (see CoverRecord), and empty pad records.
 //
 // The pads make the log reject any records that the previous primary still has in flight. Each late record can be
 // stored only at one specific sequence number, and the pads occupy those numbers first.
@@ -133,7 +134,7 @@ func (m *Member) epochRecords(body Epoch, pads int) ([][]byte, error) {
 		records = append(records, batch.Append(nil))
 		pad.Prev = HashOf(records[1])
 	}
-	for len(records) <= pads { // the statement takes the place of one pad
+	for len(records) <= pads { // the record that announces the cover counts as one pad
 		records = append(records, pad.Append(nil))
 	}
 	return records, nil
@@ -151,8 +152,8 @@ func (m *Member) pads() int {
 // logTime returns the timestamp for the next record. It never decreases.
 func (m *Member) logTime() int64 { return max(time.Now().UnixMilli(), m.chain.At().Time) }
 
-// catchUp applies the records up to the given sequence number. It reports whether they show that another node is an
-// active primary.
+// catchUp applies the log up to the given sequence number. It reports whether the applied records show that another
+// node is an active primary.
 func (m *Member) catchUp(ctx context.Context, last uint64) (alive bool, err error) {
 	err = m.o.Log.Read(ctx, m.chain.At().Seq+1, last, func(e Entry) error {
 		s, err := m.apply(e, nil)
@@ -160,8 +161,8 @@ func (m *Member) catchUp(ctx context.Context, last uint64) (alive bool, err erro
 			return stop(err)
 		}
 		if s.Epoch != nil {
-			// This record starts a new epoch, so activity in earlier epochs no longer counts. Another node is now the
-			// primary, unless this process started the epoch or the epoch is vacant (has no primary).
+			// A new epoch overrides any activity seen in earlier epochs. Another node is now the primary if the epoch
+			// has a primary (is not vacant) and was started by another process.
 			alive = !m.ownsEpoch && !s.Epoch.Vacant
 		} else if s.Valid && s.Kind != KindPad && !m.ownsEpoch && !m.vacant() {
 			alive = true

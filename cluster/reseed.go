@@ -9,10 +9,11 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// ErrGeneration means that a node cannot follow the current log because of a reseed. Either its store belongs to
-// another generation, or its store is empty and so lacks the data from before the reseed.
+// ErrGeneration means that a node cannot follow the current log because of a reseed. The node's store either belongs to
+// another generation or is empty. An empty store cannot catch up from the log, which lacks the data from before the
+// reseed.
 //
-// The node must restore a snapshot from a node that follows the current log.
+// The node must restore a snapshot from a peer that follows the current log.
 var ErrGeneration = errors.New("state does not belong to this log generation")
 
 // NodePosition is the applied position of one node.

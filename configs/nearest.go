@@ -30,8 +30,7 @@ func Nearest(s string, words []string) string {
 	return best
 }
 
-// completed treats s as an abbreviation and returns the word that starts with it. It returns "" if there is no such
-// word, or more than one.
+// completed expands an abbreviation. It returns the only word that starts with s, or "" if there are none or several.
 func completed(s string, words []string) string {
 	found := ""
 	for _, w := range words {

@@ -32,8 +32,8 @@ func (c *Client) Connected(peer Peer) *Presence {
 	return p
 }
 
-// SetSubscriptions replaces the list of queues and topic filters that the connection consumes, and emits an event for
-// each difference. A target appears once per subscription.
+// SetSubscriptions replaces the connection's list of subscriptions, and emits an event for each one added or removed.
+// If several subscriptions have the same queue or topic filter, list that target once for each.
 func (p *Presence) SetSubscriptions(targets []Target) {
 	current := make(map[Target][]string, len(targets))
 	for _, t := range targets {
@@ -75,8 +75,8 @@ func (p *Presence) emit(event Event) {
 	e.events.emit(event)
 }
 
-// consumerCounts counts the subscriptions of connected clients by destination. Observers cannot do that reliably
-// themselves, because they may miss events.
+// consumerCounts counts the subscriptions of connected clients by destination. The core keeps these counts because an
+// observer may miss events and would then count wrong.
 type consumerCounts struct {
 	mu     sync.RWMutex
 	totals map[Target]int

@@ -211,7 +211,7 @@ func TestSelectorSharesFIFOGroupWithPlainReceivers(t *testing.T) {
 }
 
 // If a worker is woken for a message but does not take it, the queue must wake another worker. No lease expires in this
-// test, so nothing else would wake the workers, and the message would stay undelivered.
+// test, because an expiry would wake the workers and hide a lost wake-up.
 func TestWorkerWakeupsAreNotLost(t *testing.T) {
 	kinds := []string{"poll", "push", "watch", "color = 'red'", "color = 'blue'", "color <> 'green'"}
 	for seed := range uint64(runBudgetOf(t, 200).runs) {

@@ -121,7 +121,8 @@ func (m *mMessage) lane() string {
 	return "tail"
 }
 
-// before reports whether m is delivered before n, if both are in the same lane and neither has been received.
+// before reports whether m is delivered before n. It assumes that both messages are in the same lane and that neither
+// has been received.
 func (m *mMessage) before(n *mMessage) bool {
 	if m.due != n.due {
 		return m.due < n.due
@@ -153,8 +154,8 @@ func (m *mMessage) isReady(now, grain int64) bool {
 	return m.due <= now
 }
 
-// unsure reports whether the model cannot tell if m is ready. That happens just after a lease's deadline, when the
-// engine may not have ended the lease yet.
+// unsure reports whether m could be either ready or still leased. Just after a lease's deadline, the model cannot tell
+// whether the engine has ended the lease yet.
 func (m *mMessage) unsure(now int64) bool { return m.mayBeReady(now) != m.mustBeReady(now) }
 
 // exhausted reports whether the next receive would dead-letter m.

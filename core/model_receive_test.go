@@ -117,11 +117,11 @@ func (r *modelRun) checkOrder(q *mQueue, sel *mSelector, m *mMessage, delivered 
 		if n.lane() != m.lane() {
 			continue
 		}
-		// Usually, a redelivered message keeps its original position among the new messages of its lane (mixed is
-		// true).
+		// The mixed flag is true if a redelivered message keeps its original position among the new messages of its
+		// lane.
 		//
-		// The exception is a delayed message in a receive without a selector. All redeliveries then come first, in
-		// order of sequence number.
+		// The flag is false only for a delayed message that is received without a selector. All redeliveries then come
+		// first, in order of sequence number.
 		mixed := sel != nil || m.due == 0
 		starves := q.starved(n.lane(), delivered, now) || sel != nil && n.state.Receives > 3
 		switch {
@@ -150,11 +150,10 @@ func (r *modelRun) checkOrder(q *mQueue, sel *mSelector, m *mMessage, delivered 
 	}
 }
 
-// starved reports whether the next message that the lane will redeliver has already been received more than three
-// times.
+// starved reports whether a message that keeps failing is holding up the lane's new messages. This is assumed if the
+// next message to redeliver has been received more than three times.
 //
-// Redeliveries normally go first, so a message that keeps failing could block new messages forever. A standard queue
-// therefore alternates between such a message and new ones.
+// Redeliveries normally go first. In a starved lane, a standard queue alternates between redeliveries and new messages.
 func (q *mQueue) starved(lane string, delivered []*mMessage, now int64) bool {
 	if q.cfg().Kind != core.KindStandard {
 		return false
@@ -256,8 +255,8 @@ func (r *modelRun) moved(to *mQueue, s *core.Stored, seq core.Seq, now int64) *m
 	}
 	if m.seq != 0 || m.q != to {
 		if hop := r.dlqOf(m.q); hop != to {
-			// The message appeared somewhere other than hop, the dead-letter queue of its source. This is valid only if
-			// the message first moved to hop, expired there, and was dead-lettered a second time.
+			// The message is not in its own queue's dead-letter queue (the hop variable). This is valid only if the
+			// message moved to that dead-letter queue first, expired there, and was dead-lettered a second time.
 			if m.seq == 0 || hop == nil || r.dlqOf(hop) != to || !r.exhausted(m, r.verifiedAt) {
 				r.failf("%s unexpectedly holds %s from queue %s: metadata %+v, model message %+v in %+v; verified at %d, now is %d", to.name, m.body, m.q.name, s.DeadLetter, m, m.q, r.verifiedAt, now)
 			}

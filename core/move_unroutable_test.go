@@ -74,8 +74,8 @@ func readyIn(t *testing.T, n *node, queue string) []string {
 // A move task without a destination returns each message to the queue it was dead-lettered from. A message that has no
 // such queue is unroutable.
 //
-// With SkipUnroutable, the task skips those messages. They can be received again once the task ends, even after a
-// crash.
+// With SkipUnroutable, the task leaves unroutable messages in place. Consumers must be able to receive them once the
+// task ends, even after a crash.
 func TestMoveSkipsUnroutableMessages(t *testing.T) {
 	for _, kind := range []core.QueueKind{core.KindStandard, core.KindFIFO} {
 		for _, crash := range []bool{false, true} {

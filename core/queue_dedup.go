@@ -96,8 +96,8 @@ func (o dedupOverlay) findDuplicates(x *dedupIndex, qid QID, pending []pendingMe
 	return fresh, size, waitFor, nil
 }
 
-// findOriginal returns the entry of the earlier publish that d duplicates, or nil. If that entry is not durable yet, it
-// also returns the number of its commit batch.
+// findOriginal returns the deduplication entry of the original message if d is a duplicate, and nil otherwise. For an
+// entry that is not durable yet, the second result is the number of the commit batch that will store the entry.
 func (o dedupOverlay) findOriginal(x *dedupIndex, qid QID, d *pendingMessage, now int64) (e *dedupEntry, batch uint64, err error) {
 	for _, scope := range [...]DedupScope{DedupGroup, DedupQueue} {
 		key := d.dedup.byScope[scope]

@@ -39,8 +39,8 @@ func (j *journal) stored() bool { return j.lanes.cfg.Kind != KindMemory }
 // their record is never written.
 const recordDeferMS = 100
 
-// watermarkStep is the headroom added when a delivery raises QueueState.Watermark. The watermark is set this many
-// sequence numbers above the delivered message, so that most later deliveries need not store a new one.
+// watermarkStep is how many sequence numbers QueueState.Watermark is raised beyond a delivered message. With this
+// headroom, most deliveries do not have to write a new watermark.
 const watermarkStep = 4096
 
 // deferredRecord identifies a lease whose delivery record has not been written yet.
@@ -85,7 +85,8 @@ func (j *journal) edit(batch *commitBatch, e change.Edit) {
 	}
 }
 
-// putMessage stores a new message. If its body is shared, it also increments the segment's reference count.
+// putMessage stores a new message. For a body that is shared between queues, it also increments the reference count of
+// the body segment.
 func (j *journal) putMessage(batch *commitBatch, d *pendingMessage) {
 	value := d.rec
 	if ref := message.RecordRef(d.rec); ref != nil {
@@ -148,10 +149,10 @@ func (j *journal) snapshot(batch *commitBatch) {
 	}
 	delta.state = j.state
 	if delta.stateEdit == 0 && j.stored() {
-		// Add an empty edit for the queue state, which commitBatch.seal fills in later.
+		// Reserve an edit for the queue state, which commitBatch.seal fills in later.
 		//
-		// Adding it now puts it right after the queue's messages, which is also where its key sorts. Storage inserts
-		// keys faster when they arrive in sorted order.
+		// The position matters because storage inserts sorted keys faster. The state's key sorts right after the
+		// queue's messages, so the edit should directly follow them.
 		batch.change.Edits = append(batch.change.Edits, change.Edit{Kind: change.EditPutQueueState, Ref: Ref{QID: j.qid}})
 		delta.stateEdit = len(batch.change.Edits)
 	}
@@ -234,10 +235,8 @@ func (j *journal) flushDeferred(seq *sequencer, now int64) {
 	j.deferred = slices.Delete(j.deferred, 0, n)
 }
 
-// raiseWatermark keeps QueueState.Watermark above the Seq of every message delivered without a delivery record.
-//
-// The watermark is the only stored trace of those deliveries. After a crash, every message below it is flagged as
-// possibly redelivered.
+// raiseWatermark ensures that a message delivered without a delivery record is flagged as redelivered after a crash. It
+// keeps QueueState.Watermark above the Seq of every such message. Recovery then flags all messages below the watermark.
 //
 // The result is true if the delivery must wait until the new watermark is durable. Only session leases ever wait.
 func (j *journal) raiseWatermark(batch *commitBatch, picks []pick, session bool, durable uint64) bool {

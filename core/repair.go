@@ -20,7 +20,7 @@ const repairBatchEdits = 1024
 // records for lanes and body segments are always missing; Repair rebuilds them.
 type SalvagedStore interface {
 	Store
-	// Scan visits, in key order, all records that edits of the given kind have written.
+	// Scan visits every record of one type in key order. The type is identified by the kind of edit that writes it.
 	Scan(kind change.EditKind, visit func(r Ref, value []byte) error) error
 	Commit(edits []change.Edit) error
 }
@@ -67,8 +67,8 @@ func Repair(store SalvagedStore) ([]RepairedQueue, error) {
 	err := errors.Join(
 		rp.loadQueues(),
 		store.Scan(change.EditPutBody, func(r Ref, _ []byte) error {
-			// Start each segment with no references. If no message turns out to refer to it, the reaper removes it
-			// later.
+			// Start each body segment's reference count at zero. The reaper later removes any segment whose count stays
+			// zero.
 			rp.segments[r.QID] = 0
 			return nil
 		}),

@@ -73,12 +73,12 @@ func (c *Client) CheckTopic(v access.Verb, filter string) error {
 	return nil
 }
 
-// authorize checks the client's permissions on a queue, and records a denial in the audit log. It always allows access
-// to a frontend's internal queues (see ReservedQueue). The frontend checks access to those itself.
+// authorize checks the client's permissions on a queue, and records any denial in the audit log. Internal queues (see
+// ReservedQueue) always pass, because their frontend does its own access checks.
 func (c *Client) authorize(v access.Verb, name string) error { return c.auditDenial(c.check(v, name)) }
 
-// check returns ErrForbidden unless the queue is internal or the client has every permission in v on it. It does not
-// record a denial in the audit log.
+// check returns ErrForbidden if the client lacks any of the permissions in v on the queue. Internal queues always pass.
+// A denial is not recorded in the audit log.
 func (c *Client) check(v access.Verb, name string) error {
 	if c.rights() == nil || c.ReservedQueue(name) {
 		return nil
@@ -158,8 +158,8 @@ func coveringFilter(pattern string) string {
 	return strings.Join(all, "/")
 }
 
-// authorizeDeclare checks that the client may create the queue. If permission is denied but the queue already
-// exists and the client may see it, authorizeDeclare returns that queue instead of an error.
+// authorizeDeclare checks that the client may create the queue. A client without that permission may still declare an
+// existing queue that is visible to the client. In that case, the existing queue is returned with a nil error.
 func (c *Client) authorizeDeclare(ctx context.Context, name string, cfg *QueueConfig, bindings []Binding) (exists Queue, err error) {
 	if c.rights() == nil {
 		return Queue{}, nil

@@ -40,8 +40,8 @@ func runBudgetOf(t *testing.T, n int) runBudget {
 	return runBudget{time: d}
 }
 
-// seeds yields consecutive random-number seeds. If the test runs a fixed number of times, they start at 1. If it runs
-// for a duration, they start at a random value.
+// seeds yields consecutive seeds for a random number generator. The first seed is 1 if the test runs a fixed number of
+// times, and random if the test runs for a duration.
 func (a runBudget) seeds() iter.Seq[uint64] {
 	first := uint64(1)
 	if a.time > 0 {

@@ -211,7 +211,7 @@ func (q *queue) decideLocked(s *Settlement, dlq *queue) (decision, error) {
 	return q.decideLeaseLocked(s, i, dlq)
 }
 
-// receiptOf returns the settlement's receipt and checks that it belongs to q.
+// receiptOf returns the settlement's receipt, or an error if the receipt does not belong to q.
 func (q *queue) receiptOf(s *Settlement) (Receipt, error) {
 	r := s.Receipt
 	if s.Handle != "" {
@@ -243,9 +243,9 @@ func (q *queue) decideLeaseLocked(s *Settlement, i int32, dlq *queue) (decision,
 	policy := &q.rec.Config.Redelivery
 	switch s.Action {
 	case SettleExtend:
-		// A message may stay invisible for at most 12 hours after it was received. An extension counts from now, so a
-		// request for the full 12 hours would exceed that limit even right after the receive. Allow one extra minute
-		// for such a request.
+		// A message may stay invisible for at most 12 hours after it was received. Allow one extra minute, so that a
+		// client can ask for the full 12 hours right after the receive. An extension counts from now, so that request
+		// would otherwise always fail.
 		if le.receivedAt != 0 && d.until > le.receivedAt+MaxVisibility.Milliseconds()+minuteMS {
 			return decision{index: -1}, fmt.Errorf("%w: total visibility timeout exceeds %v", ErrInvalidArgument, MaxVisibility)
 		}

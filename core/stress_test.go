@@ -37,11 +37,11 @@ type stress struct {
 // disconnect while being woken, and release messages. The test checks that:
 //   - Every message is deleted once.
 //   - The messages of each FIFO group are deleted in order.
-//   - No wake-up is missed. The receiver would wait until its timeout, which shows as a jump of the fake clock.
+//   - The fake clock does not jump, which would mean that a receiver missed its wake-up and timed out.
 func TestConcurrentUseLosesNothing(t *testing.T) { concurrentUse(t) }
 
-// Every receiver in this test uses a selector. A receiver without one would pick up any message that the selectors
-// missed, and so hide the bug.
+// Every receiver in this test uses a selector. An unfiltered receiver would hide bugs by picking up any message that
+// the selectors missed.
 func TestConcurrentSelectorsLoseNothing(t *testing.T) {
 	concurrentUse(t, "JMSPriority < 3", "JMSPriority BETWEEN 3 AND 6", "JMSPriority > 6", "JMSTimestamp > 0")
 }
@@ -164,8 +164,8 @@ func (s *stress) receive(i int, rng *rand.Rand) {
 
 // settle usually deletes the message, but sometimes requeues it. It reports whether the message was deleted.
 //
-// Passing kept=false forces a requeue. The caller does that after an earlier message of the same FIFO batch was
-// requeued, to preserve their order.
+// Passing kept=false forces a requeue. Once one message of a FIFO batch has been requeued, the rest of the batch must
+// be requeued too, to stay in order.
 func (s *stress) settle(rng *rand.Rand, d *core.Delivery, kept bool) bool {
 	x := core.Settlement{Receipt: d.Receipt, Action: core.SettleDelete}
 	switch n := rng.IntN(8); {

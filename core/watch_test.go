@@ -11,8 +11,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// watcher is a test consumer that does not block on an empty queue. It registers a Watch, whose callback tells it when
-// to receive again.
+// watcher is a test consumer that does not block on an empty queue. Instead, it registers a Watch and receives again
+// after the Watch's callback has run.
 type watcher struct {
 	t      *testing.T
 	client *core.Client

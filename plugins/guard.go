@@ -21,11 +21,11 @@ const (
 	maxReturning       = 100_000
 )
 
-// Guard wraps an authenticator to protect it against password guessing. The node applies it to Host.Auth.
+// Guard wraps an authenticator to slow down password guessing, without delaying successful logins or locking any
+// account. The node wraps Host.Auth in a Guard.
 //
-// Each client address has a few slots for concurrent logins. When they are all in use, waiting logins are served
-// round-robin by user name. A failed login occupies its slot for at least half a second. This limits the rate of
-// guesses without slowing down successful logins or locking any account.
+// Each client address has a few slots for concurrent logins, and a failed login occupies its slot for at least half a
+// second. When all slots are in use, waiting logins are served round-robin by user name.
 func Guard(inner Authenticator) Authenticator {
 	return &guard{
 		inner: inner, slots: max(minSlotsPerAddress, runtime.GOMAXPROCS(0)), seed: maphash.MakeSeed(),
@@ -40,9 +40,8 @@ type guard struct {
 
 	mu        sync.Mutex
 	addresses map[netip.Addr]*addressQueue
-	// returning records successful logins, as hashes of the user name and client address. The user's next login from
-	// that address does not have to wait for a slot. That login removes the entry, so each success exempts only one
-	// attempt.
+	// returning lets a user who has logged in successfully skip the wait for a slot on the next login from the same
+	// address. Each key is a hash of the user name and the address. An entry is valid for only one attempt.
 	returning map[uint64]bool
 }
 
@@ -67,9 +66,9 @@ func (g *guard) Authenticate(ctx context.Context, c Credentials) (core.Principal
 	p, err := g.inner.Authenticate(ctx, c)
 	switch {
 	case err == nil:
-		// Let this user's next login skip the wait for a slot. Use the verified name, because a client with a valid
-		// token can send any user name. An attacker could otherwise send a victim's name to earn an unthrottled guess
-		// at the victim's password.
+		// Let this user's next login skip the wait for a slot. Remember the verified name, not the name that the client
+		// sent. Otherwise an attacker could log in with a valid token and a victim's name, and earn an unthrottled
+		// guess at the victim's password.
 		g.remember(g.pair(p.Name, c.source()))
 		release()
 	case errors.Is(err, ErrBusy):

@@ -87,8 +87,8 @@ type Frontend interface {
 	// Serve serves clients until ctx is canceled. It is called each time the node becomes primary, unless every
 	// listener is disabled. Calls never overlap.
 	//
-	// To stop it, the node cancels ctx and then closes the listeners. Serve must then send pending responses, close its
-	// connections and return nil. If Serve returns earlier or panics, the node stops.
+	// To stop the frontend, the node cancels ctx and then closes the listeners. Serve must then send pending responses,
+	// close its connections and return nil. If Serve panics, or returns before ctx is canceled, the node stops.
 	Serve(ctx context.Context, b Broker, listeners map[string]net.Listener) error
 }
 
@@ -152,15 +152,15 @@ type FileChecker interface {
 	CheckFiles() error
 }
 
-// ErrNotEnforced means that a [QueuePolicy] applied valid attributes, but will not enforce a restriction that they
-// express. Such attributes are rejected in the admin API and in policies. For backward compatibility, they are still
-// accepted on queues declared in the configuration file.
+// ErrNotEnforced is returned by a [QueuePolicy] when attributes are valid and have been applied, but ask for a
+// restriction that the broker does not enforce. Such attributes are rejected in the admin API and in policies. For
+// backward compatibility, queues declared in the configuration file may still have them.
 var ErrNotEnforced = errors.New("unsupported restriction")
 
 // A QueuePolicy interprets protocol-specific queue attributes, such as SQS's RedriveAllowPolicy. If several plugins
-// implement it, an operation is allowed only if all of them accept it.
+// implement QueuePolicy, an operation needs the approval of every one.
 //
-// Its methods must work without Init, because the node calls them even when the plugin is disabled.
+// The methods must work without Init, because the node calls them even when the plugin is disabled.
 type QueuePolicy interface {
 	// SetAttributes validates the attributes and applies them to the queue's configuration. See [ErrNotEnforced].
 	SetAttributes(*core.QueueConfig, map[string]string) error
@@ -184,8 +184,8 @@ type QueueDefaulter interface {
 	QueueDefaults(q *core.Queue)
 }
 
-// A TopicReserver is a plugin that publishes to topics of its own. While it is enabled, clients cannot publish to those
-// topics, and observers get no events about their messages or subscribers.
+// A TopicReserver is a plugin that publishes to topics of its own. While the plugin is enabled, clients cannot publish
+// to those topics, and messages and subscriptions on those topics produce no observer events.
 type TopicReserver interface {
 	// ReservedTopicPrefixes returns the prefixes of the plugin's topics. To publish to such a topic, the plugin must
 	// set the Broker field of its [core.Principal] and mark its messages as Internal.

@@ -199,8 +199,8 @@ func TestInvalidChangeFailsDatabase(t *testing.T) {
 	}
 }
 
-// failNth injects file system errors. After set(true), it counts the write operations that match, starting from 1, and
-// fails the nth one and all later ones.
+// failNth injects file system errors. After set(true), the first n-1 matching write operations succeed, and all later
+// ones fail.
 type failNth struct {
 	match func(errorfs.Op) bool
 	n     int

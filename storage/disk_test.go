@@ -235,8 +235,8 @@ func TestExplicitWatermarkIsUsed(t *testing.T) {
 	}
 }
 
-// While writes fail with ENOSPC, the disk counts as full even if the file system reports free space. That report can
-// mislead, because a failing compaction repeatedly fills the disk and then deletes its output.
+// While writes fail with ENOSPC, the disk counts as full even if the file system reports free space. The space may be
+// free only briefly, because a failing compaction repeatedly fills the disk and then deletes its output.
 func TestDiskIsFullWhileWritesFindNoSpace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := vfs.NewMem()
@@ -321,8 +321,8 @@ func (f *countingFS) Create(name string, category vfs.DiskWriteCategory) (vfs.Fi
 	return f.FS.Create(name, category)
 }
 
-// Deletes free disk space only after they are flushed. On a full disk, the database therefore flushes without waiting
-// for the memtable to fill.
+// Deleted data takes up disk space until the deletion is flushed. On a full disk, the database therefore flushes
+// without waiting for the memtable to fill.
 func TestFullDiskFlushesEarly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := vfs.NewMem()
@@ -411,8 +411,8 @@ func emptyOnFullDisk(t *testing.T, put, drop func(i int) change.Edit) {
 	}
 }
 
-// keySpans remembers one range of deleted keys per queue, to be compacted later. When there are too many ranges, it
-// merges those of neighboring queues. Every key must still be covered.
+// keySpans remembers one range of deleted keys per queue, to be compacted later. To bound the number of ranges, it
+// merges the ranges of neighboring queues. The merged ranges must still cover every deleted key.
 func TestReclaimSpansAreBounded(t *testing.T) {
 	const queues = 5 * maxReclaimSpans
 	var s keySpans

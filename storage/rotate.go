@@ -24,8 +24,8 @@ func (d *DB) mayRotate() bool {
 	return err != nil || usage.AvailBytes >= logAheadBytes+d.pebble.Metrics().WAL.Size/rotateLogShare
 }
 
-// awaitRotation waits until it is safe to request a flush or compaction. It returns false if that takes longer than
-// rotateWait, ctx is canceled, or the database stops.
+// awaitRotation waits until a flush or compaction can safely be requested. It gives up and returns false after
+// rotateWait, when ctx is canceled, or when the database stops.
 func (d *DB) awaitRotation(ctx context.Context) bool {
 	deadline := time.Now().Add(rotateWait)
 	for !d.mayRotate() {

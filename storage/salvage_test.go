@@ -10,8 +10,8 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// After a flush, Pebble keeps a few old WAL files for reuse, and not necessarily the newest ones. Their outdated values
-// must not replace newer data during a salvage.
+// After a flush, Pebble keeps a few old WAL files for reuse. These are not necessarily the newest files, so they may
+// hold outdated values. A salvage must not let those values replace newer data.
 func TestSalvageDoesNotRevertToAFlushedWAL(t *testing.T) {
 	for _, damaged := range []string{"table", "WAL", "manifest"} {
 		t.Run(damaged, func(t *testing.T) {
@@ -54,8 +54,8 @@ func TestSalvageDoesNotRevertToAFlushedWAL(t *testing.T) {
 				t.Errorf("got settings %q and damage %q, want the new settings and some damage", got, s.Damage)
 			}
 			// Message 1 now exists only in the old, flushed WAL. If a table or the manifest is damaged, the salvage
-			// must fall back to that WAL and find the message. If only the current WAL is damaged, it must ignore the
-			// old one.
+			// must fall back to the old WAL and find the message. If only the current WAL is damaged, the salvage must
+			// not read the old WAL.
 			if m, err := s.Message(ref(1, 1)); err != nil || (m != nil) != (damaged != "WAL") {
 				t.Errorf("reading the message from the old WAL returned %q, %v; want it only if a table or the manifest was damaged", m, err)
 			}

@@ -130,7 +130,7 @@ func (w *simulation) kill(i int) {
 }
 
 // stale injects a fault in which an old primary's records reach the log after a new primary has taken over. It either
-// delays node i's real requests until a failover, or forges such a record.
+// delays node i's real requests until a failover, or forges a record from an old primary.
 func (w *simulation) stale(i int) {
 	n := w.nodes[i]
 	if w.intN(3) == 0 {

@@ -18,8 +18,8 @@ func batchOf(c *change.Change) []byte {
 	return append(binary.AppendUvarint([]byte{3}, uint64(len(form))), form...)
 }
 
-// oracle computes the state that the log should produce. It does not use cluster.Chain, so that it can reveal bugs
-// there.
+// oracle computes the state that the log should produce. It is implemented independently of cluster.Chain, so that a
+// bug in Chain shows up as a mismatch.
 type oracle struct {
 	state    State
 	sums     []uint64                // state checksum after each sequence number
@@ -136,8 +136,8 @@ func (w *simulation) check() {
 	w.checkEvents(o)
 }
 
-// checkRegress checks a run in which the log lost records. The log cannot serve as the reference, because nodes may
-// have applied the lost records. The nodes that are still running are compared with each other instead.
+// checkRegress checks a run in which the log lost records. It compares the running nodes with each other. Comparing
+// them with the log would not work, because they may have applied the lost records.
 func (w *simulation) checkRegress(last uint64) {
 	alive := slices.DeleteFunc(slices.Clone(w.nodes[:]), func(n *node) bool { return n.failed != nil })
 	for _, n := range alive {

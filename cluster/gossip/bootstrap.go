@@ -13,21 +13,22 @@ import (
 
 const (
 	bootstrapPoll   = 50 * time.Millisecond
-	bootstrapSettle = 200 * time.Millisecond // time for more nodes to appear once there are enough
-	seedGrace       = 5 * time.Second        // replaces bootstrapSettle while a seed is missing
+	bootstrapSettle = 200 * time.Millisecond // once enough nodes are found, how long to wait for more
+	seedGrace       = 5 * time.Second        // how long to wait for a node that is listed in cluster.join
 	ballotBytes     = 8
 )
 
 // Bootstrap returns the sorted names of the n nodes that store the log. This node is not necessarily one of them.
 //
-// If a peer has published the list, Bootstrap returns it. Otherwise, the nodes with RoleLog agree on a list:
-//  1. The node with the lowest name proposes a list under a random ballot.
-//  2. Each node on the list accepts the ballot. It accepts no other for as long as that proposal stands.
+// If a peer has already published such a list, that list is returned. Otherwise, the nodes with RoleLog agree on one:
+//  1. The node with the lowest name proposes a list, identified by a random ID (the ballot).
+//  2. Each node on the list accepts the ballot, and accepts no other until the proposal is withdrawn.
 //  3. Once all have accepted, the proposer publishes the list.
 //
-// Two lists that share a node therefore cannot both be published, even if the nodes have different views.
+// Step 2 ensures that two overlapping lists cannot both be published, even if the nodes see different peers.
 //
-// Older versions do not take part. If one is present, Bootstrap waits for exactly n nodes and publishes nothing.
+// Older broker versions do not vote. If any node runs such a version, Bootstrap waits for exactly n nodes and publishes
+// nothing.
 //
 // Bootstrap fails if two nodes share a name or were given different values of n.
 func (g *Gossip) Bootstrap(ctx context.Context, n int) ([]string, error) {
@@ -63,8 +64,8 @@ func (g *Gossip) Bootstrap(ctx context.Context, n int) ([]string, error) {
 	}
 }
 
-// negotiate takes one step of Bootstrap and returns the list if it is decided. The duration says for how long there
-// have been enough candidates.
+// negotiate runs one round of Bootstrap. It returns the names of the log members, or nil if they are not decided yet.
+// The last argument is the time since enough candidates were found.
 func (g *Gossip) negotiate(found []Member, n int, waited time.Duration) (decided []string, err error) {
 	settled := len(found) >= n && waited >= bootstrapSettle
 	if slices.ContainsFunc(found, func(m Member) bool { return !m.Node.Elastic }) {
@@ -84,8 +85,9 @@ func (g *Gossip) negotiate(found []Member, n int, waited time.Duration) (decided
 	return decided, err
 }
 
-// vote updates the node's Ballot, Proposal and LogMembers, given its view of the candidates. The preferred list is nil
-// unless the node should propose it.
+// vote runs one round of choosing the log members. It updates the node's Ballot, Proposal and LogMembers from the
+// candidates found so far. If the preferred list is not nil, the node proposes that list. Otherwise, the node can only
+// accept another node's proposal.
 func (n *Node) vote(found []Member, preferred []string) {
 	accepted, offered := 0, ""
 	for _, m := range found {
@@ -109,9 +111,9 @@ func (n *Node) vote(found []Member, preferred []string) {
 	}
 }
 
-// choose selects n of the candidates to store the log. It prefers witnesses, because storing the log is their only
-// purpose, and then the seeds (the nodes in cluster.join). If a seed is missing, it returns nil until the wait for that
-// seed has timed out.
+// choose selects n of the candidates to store the log. Witnesses come first, because storing the log is their only
+// purpose. The seeds (the nodes in cluster.join) come next. While a seed is missing, choose returns nil, for up to
+// seedGrace.
 func (g *Gossip) choose(found []Member, n int, waited time.Duration) []string {
 	var seeds []netip.AddrPort
 	for _, seed := range g.o.Seeds {

@@ -7,7 +7,8 @@ import (
 	"testing"
 )
 
-// Five nodes vote in random order. Each has a partial and outdated view of the others, and none ever sees a decision.
+// Five nodes vote in random order, each with a partial and outdated view of the others. No node learns of another
+// node's decision, yet all decisions must name the same log members.
 func TestNodesWithDifferentViewsDecideOnOneList(t *testing.T) {
 	const nodes = 5
 	for seed := range uint64(500) {
@@ -19,7 +20,8 @@ func TestNodesWithDifferentViewsDecideOnOneList(t *testing.T) {
 		var decided []string
 		for step := range 600 {
 			i, j := r.IntN(nodes), r.IntN(nodes)
-			// At first, nodes are slow to discover lower names, so that several nodes make proposals.
+			// Only the node with the lowest known name makes a proposal. To provoke competing proposals, make the nodes
+			// slow to discover peers with lower names at first.
 			if views[j][j].LogMembers == nil && (j > i || views[i][j].Name != "" || r.IntN(300) < step) {
 				views[i][j] = views[j][j]
 			}

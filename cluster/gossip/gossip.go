@@ -223,8 +223,8 @@ func (g *Gossip) publishLoop() {
 
 // join contacts the seeds, with backoff after failures.
 //
-// After joining, it keeps contacting them at a slow rate to recover from network partitions. Each side of a partition
-// declares the other dead and stops gossiping with it, so only a new join reunites them.
+// To recover from network partitions, it keeps contacting the seeds at a slow rate after joining. Gossip alone would
+// not recover, because nodes stop gossiping with peers that they have declared dead.
 func (g *Gossip) join() {
 	if len(g.o.Seeds) == 0 {
 		return

@@ -19,7 +19,7 @@ const (
 	resendDivisor = 8                     // resend after AckTimeout/8 without a response
 	minResend     = 50 * time.Millisecond // initial backoff, which grows while there is no response
 	maxResend     = 200 * time.Millisecond
-	maxGapTries   = 3 // how often to try an append while the log lacks the record before it
+	maxGapTries   = 3 // attempts to append a record whose predecessor is not in the log
 )
 
 // pendingAppend is a record that Append has sent but the server has not acknowledged. Resending cannot create a
@@ -72,7 +72,7 @@ func (l *Log) transmit(r *pendingAppend) {
 	}
 }
 
-// handleTimeout schedules a resend of an unacknowledged record, or fails it once AckTimeout has passed.
+// handleTimeout schedules a resend of an unacknowledged record. Once AckTimeout has passed, the append fails instead.
 func (l *Log) handleTimeout(r *pendingAppend) {
 	left := l.o.AckTimeout - time.Since(r.since)
 	if left <= 0 {
@@ -173,8 +173,8 @@ func (l *Log) resendLoop() {
 	}
 }
 
-// resendPending checks whether any pending record may have failed to reach a leader. If so, it resends all pending
-// records, oldest first, and returns true.
+// resendPending resends all pending records, oldest first, if any of them may have failed to reach a leader. It reports
+// whether a resend was needed.
 func (l *Log) resendPending() (needed bool) {
 	l.mu.Lock()
 	all := slices.Clone(l.appends)

@@ -227,11 +227,11 @@ func (in *inspection) checkConfig(dir string) (stream string) {
 }
 
 // checkStream compares the stream's records with its Raft log. It reports damage in two cases:
-//   - The stream lacks a record that the Raft snapshot says it has.
+//   - A record covered by the Raft snapshot is missing from the stream.
 //   - The stream has more records than the Raft log accounts for, so the Raft log has lost entries.
 //
-// The stream may lack records that are newer than the snapshot. NATS does not fsync those, and restores them from the
-// Raft log.
+// A missing record that is newer than the snapshot is not damage. NATS does not fsync such records, and restores them
+// from the Raft log.
 func (in *inspection) checkStream(stream string, log raftLog) {
 	dir := filepath.Join(streamsDir, stream)
 	state, err := server.DecodeStreamState(log.snapshot)
@@ -261,8 +261,8 @@ func (in *inspection) checkStream(stream string, log raftLog) {
 //
 // NATS stores records in files called blocks. Like NATS, scan skips the rest of a block after an unreadable record.
 //
-// Killing the process during a large write often cuts a block off at a multiple of pageSize. That is not damage, so a
-// block of such a size counts as readable.
+// A block whose size is a multiple of pageSize always counts as readable. Killing the process during a large write
+// often cuts a block off at such a size, and an interrupted write is not damage.
 func (in *inspection) scan(dir string, visit func(seq uint64, data []byte)) (intact bool) {
 	msgs := filepath.Join(dir, "msgs")
 	var blocks []int
@@ -283,8 +283,8 @@ func (in *inspection) scan(dir string, visit func(seq uint64, data []byte)) (int
 	return intact
 }
 
-// scanRecords calls visit for each record in b, the contents of a NATS block file. It stops at the first unreadable
-// record, and reports whether it reached the end of the file.
+// scanRecords calls visit for each record in b, the contents of a NATS block file. It returns false as soon as a record
+// is unreadable, and true at the end of the file.
 func scanRecords(b []byte, key string, visit func(seq uint64, data []byte)) bool {
 	le, checksum := binary.LittleEndian, checksummer(key)
 	for len(b) >= recordHeader {
@@ -297,8 +297,8 @@ func scanRecords(b []byte, key string, visit func(seq uint64, data []byte)) bool
 			if len(data) < 4 {
 				return false
 			}
-			// The checksum does not cover the header length field. Verify it by finding the empty line that ends the
-			// headers.
+			// The checksum does not cover the header length, so compare that length with the position of the empty line
+			// that ends the headers.
 			if data, headers = data[4:], int(le.Uint32(data)); headers < 4 || bytes.Index(data, []byte("\r\n\r\n")) != headers-4 {
 				return false
 			}

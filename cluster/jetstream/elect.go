@@ -8,13 +8,14 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 )
 
-// Timing of the elections that this package starts. They shorten two outages:
-//   - On its own, NATS takes 4 to 9 s to detect a lost leader.
-//   - When a server rejoins after being down for longer than that, the Raft group has no leader for another 4 to 9 s.
+// Timing of the elections that this package starts. Without these elections, a Raft group would have no leader for 4 to
+// 9 s in two cases:
+//   - The leader is lost. NATS takes that long to notice.
+//   - A server rejoins after being down for longer than NATS's election timeout.
 const (
 	electionPollInterval = 100 * time.Millisecond // time between leader checks
 	electGrace           = 100 * time.Millisecond // time for a planned leadership transfer to finish
-	electStagger         = 200 * time.Millisecond // time between the first attempts of the servers that survive a leader
+	electStagger         = 200 * time.Millisecond // the remaining servers start their first elections this far apart
 	electRetry           = time.Second            // time between election attempts, plus up to 50% jitter
 	maxCampaignTime      = 5 * time.Second        // stop starting elections after this long and rely on NATS's timers
 	stallDivisor         = 6                      // the leader counts as stalled after AckTimeout/6 without a response
@@ -83,12 +84,13 @@ func (l *Log) elect(group string) {
 	}
 }
 
-// startupElections speeds up the first election of each Raft group after a server starts. It holds the groups that
-// have not had a leader yet, by name.
+// startupElections speeds up the first election of each Raft group after a server starts. Its keys are the names of the
+// groups that have not had a leader yet.
 type startupElections map[string]*election
 
-// run starts an election in each group that has heard from no leader, although a peer has been connected for longer
-// than the interval of Raft heartbeats. This is the case after all nodes have restarted.
+// run starts an election in each group that appears to have no leader, as happens after all nodes restart. It first
+// waits until a peer has been connected for longer than the Raft heartbeat interval, to give an existing leader time to
+// make contact.
 func (waiting startupElections) run(s *Server, groups map[string]server.RaftzGroup) {
 	now := time.Now()
 	for name, g := range groups {
@@ -137,8 +139,8 @@ func (s *Server) peers() []string {
 	return all
 }
 
-// reaches reports whether the named server is this one or is connected to it. JetStream still lists a server as current
-// for a few seconds after it has crashed.
+// reaches reports whether the named server is s itself or has a connection to s. This detects a crash sooner than
+// JetStream's replica status, which lists a crashed server as current for a few more seconds.
 func (s *Server) reaches(name string) bool {
 	return name == s.Name() || slices.ContainsFunc(s.systemRoutes(), func(r *server.RouteInfo) bool { return r.RemoteName == name })
 }
@@ -161,10 +163,12 @@ type groupView struct {
 	deposed bool // this server was the leader until a candidate with an outdated log asked for its vote
 }
 
-// campaignDelay returns how soon to start an election after the leader is lost. It returns false if an election or a
-// transfer may be in progress, or if the leader may only be slow. A longer, random delay is then less disruptive.
+// campaignDelay returns how soon to start an election after the leader is lost.
+//
+// It returns false if a quick election could be disruptive: another election or a leadership transfer may be in
+// progress, or the leader may just be slow. The caller then uses a longer, random delay.
 func (o groupView) campaignDelay() (delay time.Duration, ok bool) {
-	if o.deposed { // typically by a server that returns from a network partition
+	if o.deposed { // a leader is typically deposed by a server that returns from a network partition
 		return 0, true
 	}
 	for _, peer := range o.peers { // the servers take turns, so that they do not split the vote

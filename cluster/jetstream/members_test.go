@@ -88,8 +88,8 @@ func (l *history) lead(node string) func(context.Context, *cluster.Lease) error 
 	}
 }
 
-// run starts a member. To simulate a restart, pass the previous broker. The member then starts with the data that would
-// survive a crash of that broker.
+// run starts a cluster member. To simulate a restart after a crash, pass the result of an earlier call as the last
+// argument. The new member then gets only the data that would survive the crash.
 func (l *history) run(t *testing.T, rank int, log cluster.Log, before *broker) *broker {
 	t.Helper()
 	b := &broker{node: fmt.Sprint("s", rank), exited: make(chan error, 1)}

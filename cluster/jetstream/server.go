@@ -42,7 +42,8 @@ type ServerOptions struct {
 	// Quarantine moves the directory of a damaged log aside and returns its new path. If the function is nil, a server
 	// with a damaged log fails to start.
 	Quarantine func() (path string, err error)
-	// NoLog starts the server without JetStream. It then only carries messages between nodes, and does not use Dir.
+	// NoLog starts the server without JetStream. Such a server only carries messages between nodes and does not use
+	// Dir.
 	NoLog bool
 
 	// The remaining fields are for tests only.
@@ -122,7 +123,8 @@ func (s *Server) startWithoutLog() (*Server, error) {
 	return s, nil
 }
 
-// Problem returns why the replica cannot take part in elections, with the remedy, or "" if it can.
+// Problem explains why the replica cannot take part in elections, and how to fix that. It returns "" if there is no
+// problem.
 func (s *Server) Problem() string { return s.problem.Load().(string) }
 
 func (s *Server) nats() *server.Server { return s.server.Load() }

@@ -231,8 +231,8 @@ func (s *checkpointStore) find(id string) (*checkpoint, error) {
 	return k, nil
 }
 
-// release deletes a checkpoint. The log records that follow it are kept a while longer, so that the peer can catch up;
-// see pinAfterRelease.
+// release deletes a checkpoint. The peer that fetched it still has to catch up, so log records newer than the
+// checkpoint are kept for pinAfterRelease.
 func (s *checkpointStore) release(id string) error {
 	s.mu.Lock()
 	k := s.byID[id]

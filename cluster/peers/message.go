@@ -117,8 +117,8 @@ type errorKind struct {
 	err  error
 }
 
-// errorKinds lists the errors that still match errors.Is after being sent to a peer. An error that wraps several of
-// them is sent as the first in this list.
+// errorKinds lists the errors that still match errors.Is after being sent to a peer. If an error matches several
+// entries, only the first match is preserved.
 func errorKinds() []errorKind {
 	return []errorKind{
 		{"busy", ErrBusy},
@@ -147,7 +147,7 @@ func encodeError(err error) string {
 	return kind + " " + printable(err.Error(), maxErrorBytes)
 }
 
-// printable replaces the unprintable characters of s with spaces and truncates it, so that isText accepts it.
+// printable makes s acceptable to isText, by replacing unprintable characters with spaces and truncating the result.
 func printable(s string, limit int) string {
 	s = strings.Map(func(r rune) rune {
 		if !unicode.IsPrint(r) {

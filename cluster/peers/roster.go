@@ -35,7 +35,7 @@ func (r Roster) Find(node string) RosterEntry {
 }
 
 // Merge returns a new roster with the latest entry for each name. The order of merges does not matter. If the result
-// is too long, the oldest removals are forgotten first.
+// exceeds maxRoster entries, the entries of removed brokers are dropped first, starting with the oldest.
 func (r Roster) Merge(entries ...RosterEntry) Roster {
 	removed := func(e RosterEntry) int {
 		if e.Removed {

@@ -18,7 +18,7 @@ const (
 	maxGroupRequests = 32
 )
 
-// request asks the writer to store all or none of the records after sequence number prev.
+// request asks the writer goroutine to append records atomically, starting at sequence number prev+1.
 type request struct {
 	prev     uint64
 	records  [][]byte
@@ -80,8 +80,8 @@ func (l *Log) writeLoop() {
 	}
 }
 
-// writeGroup commits the leading requests that have consecutive sequence numbers in one transaction. It returns the
-// number of requests that it completed.
+// writeGroup commits several requests in one transaction. It takes requests from the start of the list for as long as
+// their sequence numbers are consecutive, and returns the number of requests completed.
 func (l *Log) writeGroup(pending []request) (n int) {
 	first := pending[0]
 	var records [][]byte
@@ -92,7 +92,7 @@ func (l *Log) writeGroup(pending []request) (n int) {
 	defer cancel()
 	err := l.write(ctx, first.prev, records)
 	if _, wrong := errors.AsType[*cluster.WrongLastError](err); wrong {
-		n = 1 // the log may end exactly where one of the later requests expects
+		n = 1 // fail only the first request, because a later one may still match the log's last sequence number
 	}
 	for _, r := range pending[:n] {
 		if err != nil {
@@ -106,10 +106,11 @@ func (l *Log) writeGroup(pending []request) (n int) {
 
 // write stores the records after prev, and returns the errors that cluster.Log.Append describes.
 func (l *Log) write(ctx context.Context, prev uint64, records [][]byte) error {
-	uncertain := false // an earlier attempt may have been committed, or may still be
+	uncertain := false // true if an earlier attempt may have committed, or may commit later
 	for delay := time.Duration(0); ; delay = retryInterval {
 		var last uint64
-		// A connection can fail silently, so leave time for an attempt on a new one.
+		// Use only half of the timeout, which leaves time to retry on a new connection if this connection has failed
+		// silently.
 		err := l.writes.try(ctx, l.o.AckTimeout/2, func(ctx context.Context, conn *pgx.Conn) error {
 			row := conn.QueryRow(ctx, "CALL "+l.prefix+"_append($1, $2, $3, $4, NULL)", l.o.Generation, l.o.MaxBytes, prev, records)
 			err := row.Scan(&last)
@@ -136,8 +137,8 @@ func (l *Log) write(ctx context.Context, prev uint64, records [][]byte) error {
 			return &cluster.WrongLastError{Last: last}
 		case !permanent(err) && sleep(ctx, delay):
 		case uncertain:
-			// Include only the text of the cause. If the error wrapped ErrTrimmed, the caller would wrongly conclude
-			// that records it was reading had been trimmed.
+			// Use %s so that err is not wrapped. It may be ErrTrimmed, which the caller would mistake for a sign that
+			// records had been trimmed before the caller could read them.
 			return fmt.Errorf("%w: %s", cluster.ErrUnknown, err.Error())
 		default:
 			return fmt.Errorf("%w: %w", cluster.ErrRefused, err)

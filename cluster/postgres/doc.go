@@ -6,14 +6,14 @@
 // leasemq_NAME_log_1. The single row of leasemq_NAME_head holds the generation and the trim position. See schema.sql.
 //
 // One record table is active and receives appends, and the other is sealed. Once every record of the sealed table has
-// been trimmed, that table is truncated and the two swap roles. Reclaiming their space therefore never needs VACUUM.
+// been trimmed, that table is truncated and the two swap roles. TRUNCATE frees the space without any need for VACUUM.
 //
 // # Invariants
 //
 //   - Writers lock the head row, which puts appends, trims and changes of the generation in one order.
 //   - No transaction that holds a lock waits for a broker. Each operation is a procedure that commits before it
 //     returns its result, so a frozen or disconnected broker cannot block another one.
-//   - Every append checks fsync and synchronous_commit in its own transaction, because a reload can change them.
+//   - Every append transaction checks fsync and synchronous_commit, because these settings can change at any time.
 //   - After a connection fails, the same records are resent for the same sequence numbers. If those numbers are taken,
 //     the stored bytes show whether the earlier attempt succeeded.
 //   - Only [Open] creates tables. If they disappear or go back to an earlier generation, appends report an empty log,

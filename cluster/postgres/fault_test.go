@@ -11,7 +11,8 @@ import (
 	"github.com/leasemq/broker/cluster/postgres/postgrestest"
 )
 
-// openProxied opens the log through a proxy and appends the record "first", which also prepares the append statement.
+// openProxied opens the log through a proxy. It appends the record "first", so that the SQL statement for appends is
+// already prepared when the test begins.
 func (f *fixture) openProxied() (*Log, *postgrestest.Proxy) {
 	proxy := f.server.Proxy()
 	f.o.URL = proxy.URL()
@@ -72,8 +73,9 @@ func synchronousReplica(f *fixture) {
 	}
 }
 
-// frozenBroker sends each call without the protocol's final Sync message, and never reads a response. An ordinary
-// statement would keep its transaction open.
+// frozenBroker checks that a broker that freezes in the middle of a procedure call does not block other brokers. It
+// sends each call without the PostgreSQL protocol's final Sync message, and never reads the response. With an ordinary
+// SQL statement, this would leave the transaction open and its locks held.
 func frozenBroker(f *fixture) {
 	l := f.open()
 	f.want(<-send(l, 0, megabyte(1)), nil)

@@ -73,8 +73,8 @@ func Open(ctx context.Context, o Options) (_ *Log, err error) {
 	return l, nil
 }
 
-// Generations lists the generations of a cluster's log in the database, of which there is at most one. It uses only
-// the URL, Name and Logger options, creates nothing, and waits for the server like Open.
+// Generations lists the generations of a cluster's log that the database holds. The list has at most one entry. Like
+// Open, Generations waits for the server, but it creates nothing. It uses only the URL, Name and Logger options.
 func Generations(ctx context.Context, o Options) (found []uint32, err error) {
 	p, err := newPool(o.URL, 1)
 	if err != nil {

@@ -15,7 +15,7 @@ import (
 	"github.com/leasemq/broker/cluster"
 )
 
-// Errors returned by Open, and wrapped by the errors of later operations.
+// Errors from Open. Later operations can return these errors too, in wrapped form.
 var (
 	ErrUnsynced = errors.New("the database can lose acknowledged commits (set fsync and synchronous_commit to on)")
 	// ErrSuperseded means that a later generation exists, which the caller can open instead.
@@ -31,24 +31,25 @@ const (
 	connectTimeout   = 3 * time.Second // per host, unless the URL sets connect_timeout
 	queryTimeout     = 10 * time.Second
 	retryInterval    = 50 * time.Millisecond
-	connLifetime     = 10 * 365 * 24 * time.Hour // replacing a working connection would only delay appends
+	connLifetime     = 10 * 365 * 24 * time.Hour // effectively unlimited, because reconnecting would delay appends
 )
 
-// sessionSettings overrides defaults that the database may have for other applications:
-//   - The procedures must see the latest commits after they have waited for a lock.
-//   - A statement timeout would end the wait for a synchronous replica, and the commit would still report success.
-//   - Plans are cached while a table is empty, and must use the index when it has grown.
-//   - The server must drop dead clients, because a listener that stops reading fills the notification queue.
+// sessionSettings overrides database defaults that may have been tuned for other applications:
+//   - Use "read committed", so that a procedure sees the commits made while it waited for a lock.
+//   - Disable the statement timeout. It could make a commit succeed before a synchronous replica has the data.
+//   - Force index scans. A plan that was cached while a table was empty must stay fast when the table grows.
+//   - Drop dead clients. A listener that stops reading would fill the notification queue.
 const sessionSettings = `
 	SET default_transaction_isolation = 'read committed';
 	SET statement_timeout = 0; SET idle_session_timeout = 0; SET lock_timeout = '2s';
 	SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off; SET plan_cache_mode = force_generic_plan;
 	SET tcp_keepalives_idle = 15; SET tcp_keepalives_interval = 5; SET tcp_user_timeout = '30s'`
 
-// pool holds connections to the server that accepts writes.
+// pool holds connections to the writable PostgreSQL server.
 //
-// If the URL lists an unresponsive host first, reaching the next host can take longer than a caller's deadline. A
-// connection attempt therefore continues after its caller has timed out, so that a later call can use the connection.
+// A connection attempt continues even after its caller has timed out, and a later call can use the result. This matters
+// if the first host in the URL is unresponsive, because reaching the next host can take longer than any single caller
+// waits.
 type pool struct{ *pgxpool.Pool }
 
 func newPool(url string, size int32) (pool, error) {
@@ -102,8 +103,8 @@ func (p pool) try(ctx context.Context, timeout time.Duration, op operation) erro
 	}
 	defer conn.Release()
 	if err = op(ctx, conn.Conn()); err != nil && !strings.HasPrefix(sqlState(err), "LM") {
-		// Take the connection out of the pool before closing it. Otherwise, it would occupy a slot while the pool waits
-		// for an unreachable server.
+		// Closing can be slow if the server is unreachable. Take the connection out of the pool first, so that its slot
+		// is free in the meantime.
 		_ = conn.Hijack().Close(ctx)
 		p.Reset()
 	}
@@ -119,7 +120,8 @@ func (p pool) run(ctx context.Context, op operation) error {
 	return err
 }
 
-// sqlState returns the server's error code, or "" if err is not from the server. Class LM is raised by schema.sql.
+// sqlState returns the SQLSTATE code of a PostgreSQL error, or "" for any other error. Codes that start with "LM" come
+// from the procedures in schema.sql.
 func sqlState(err error) string {
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
 		return e.Code
@@ -142,7 +144,7 @@ func translate(err error) error {
 	return err
 }
 
-// permanent reports whether the operation had no effect and would fail again if it were repeated.
+// permanent reports whether err means that the operation had no effect and that retrying cannot help.
 func permanent(err error) bool {
 	code := sqlState(err)
 	switch code[:min(len(code), 2)] {

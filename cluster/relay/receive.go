@@ -73,9 +73,10 @@ func NewReceiver(o ReceiverOptions) (*Receiver, error) {
 	return r, nil
 }
 
-// Listen returns a net.Listener that accepts relayed connections. The name, such as "stomp", selects which ones.
+// Listen returns a net.Listener for the connections that standbys relay from the named client listener, such as
+// "stomp".
 //
-// A name can be in use only once at a time. Only the primary should call Listen.
+// Only one listener per name can be open at a time. Only the primary should call Listen.
 func (r *Receiver) Listen(name string) (net.Listener, error) {
 	if err := checkName(name); err != nil {
 		return nil, err
@@ -157,7 +158,7 @@ func (r *Receiver) handshake(ctx context.Context, s *socket) (*tls.Conn, header,
 	return link, h, s.SetDeadline(time.Time{})
 }
 
-// dispatch passes a client's connection to the listener that the header names.
+// dispatch passes a client's connection to the listener named in the header.
 func (r *Receiver) dispatch(ctx context.Context, s *socket, link *tls.Conn, h header) error {
 	r.mu.Lock()
 	l := r.listeners[h.listener]

@@ -7,8 +7,8 @@ import (
 
 // Socket keeps a listening socket bound while the node switches between primary and standby.
 //
-// While the node is the primary, a frontend accepts the connections. While it is a standby, a [Forwarder] does.
-// Connections that arrive during a switch wait in the accept queue.
+// Connections are accepted by a frontend on the primary, and by a [Forwarder] on a standby. Connections that arrive
+// during a switch wait in the accept queue.
 type Socket struct {
 	ln       net.Listener
 	accepted chan acceptResult
@@ -58,7 +58,8 @@ func (s *Socket) offer(c net.Conn, err error) bool {
 	}
 }
 
-// requeue returns an accepted connection to the socket. Nothing may have been read from the connection.
+// requeue puts an accepted connection back, so that it can be accepted again. The caller must not have read from the
+// connection.
 func (s *Socket) requeue(c net.Conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

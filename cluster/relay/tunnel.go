@@ -24,9 +24,9 @@ const (
 
 var errNoTunnel = errors.New("no peer has offered a connection")
 
-// OfferTunnel lets the node at the given address use a local service, until ctx ends. It keeps one spare connection to
-// that node's [Tunnels]. When the node claims the connection, OfferTunnel joins it to the result of open and dials the
-// next spare.
+// OfferTunnel lets the remote node at the given address use a local service, until ctx ends. It keeps one spare
+// connection to the remote node's [Tunnels]. When the remote node claims the spare, OfferTunnel calls open to connect
+// to the local service, copies data between the two connections, and dials a new spare.
 func OfferTunnel(ctx context.Context, address string, config *tls.Config, open func() (net.Conn, error)) {
 	dialer := tls.Dialer{Config: config.Clone(), NetDialer: &net.Dialer{
 		Timeout:         tunnelDialTimeout,
@@ -54,7 +54,7 @@ func OfferTunnel(ctx context.Context, address string, config *tls.Config, open f
 		}
 		context.AfterFunc(connCtx, func() { _ = local.Close() })
 		forward := func(to, from net.Conn) {
-			_, _ = io.Copy(to, from) // the other node reconnects, whatever the cause
+			_, _ = io.Copy(to, from) // ignore the error: the remote node reconnects in any case
 			hangUp()
 		}
 		running.Go(func() { forward(local, remote) })
@@ -104,7 +104,8 @@ func (t *Tunnels) Serve(ctx context.Context, ln net.Listener) error {
 	return err
 }
 
-// keep makes c the spare connection of its peer. It returns false if the peer may not offer connections.
+// keep stores c as the spare connection to the peer that opened it. It returns false if that peer is not allowed to
+// offer connections.
 func (t *Tunnels) keep(c *tunnelConn) bool {
 	state := c.ConnectionState()
 	name := state.PeerCertificates[0].Subject.CommonName
@@ -137,7 +138,7 @@ func (t *Tunnels) take() *tunnelConn {
 	return c
 }
 
-// Dial claims a spare connection, or fails at once if there is none. It ignores its arguments.
+// Dial claims a spare connection, or fails at once if there is none. The network and address arguments are ignored.
 func (t *Tunnels) Dial(_, _ string) (net.Conn, error) {
 	for c := t.take(); c != nil; c = t.take() {
 		if _, err := c.Write([]byte{0}); err == nil {
@@ -155,7 +156,8 @@ type tunnelConn struct {
 }
 
 func (c *tunnelConn) Read(b []byte) (n int, err error) {
-	// Wait in two halves. A single deadline would also expire if this process, rather than the peer, was paused.
+	// Split the timeout across two reads, so that a pause of this process is not mistaken for a silent peer. A pause
+	// can make the first read time out, but the second read then finds the waiting data.
 	for range 2 {
 		_ = c.SetReadDeadline(time.Now().Add(c.silence / 2)) // if this fails, so does the read
 		if n, err = c.Conn.Read(b); n > 0 || !errors.Is(err, os.ErrDeadlineExceeded) {
@@ -168,7 +170,7 @@ func (c *tunnelConn) Read(b []byte) (n int, err error) {
 	return n, err
 }
 
-// Close skips the TLS closing message, which could block on a frozen peer.
+// Close closes the socket without sending TLS's close_notify alert, because that write could block on a frozen peer.
 func (c *tunnelConn) Close() error { return c.NetConn().Close() }
 
 // Evict implements connlimit.Evicter.

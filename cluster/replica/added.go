@@ -22,10 +22,10 @@ const (
 	minSilence     = 200 * time.Millisecond
 )
 
-// joinPollInterval is how often a node checks whether it can join, during its first start.
+// joinPollInterval is how often a new node checks whether it can join the cluster.
 const joinPollInterval = 50 * time.Millisecond
 
-// added reports whether this node is an added broker: other nodes of the cluster store the log. See ADR 17.
+// added reports whether this node is an added broker, that is, a broker without its own replica of the log. See ADR 17.
 func (md *metadata) added() bool { return md.Log != nil && !slices.Contains(md.logMembers(), md.Node) }
 
 // outdated returns the sorted names of the running log members whose version does not support added brokers.
@@ -39,7 +39,7 @@ func (m *membership) outdated() (names []string) {
 	return names
 }
 
-// joinObstacle returns the reason why a node that starts for the first time cannot join yet, or "".
+// joinObstacle explains why a new node cannot join the cluster yet. It returns "" if the node can join.
 func (m *membership) joinObstacle() string {
 	names, _ := m.discovered.Load().([]string)
 	alive, outdated := m.alive(), m.outdated()
@@ -62,8 +62,10 @@ func (m *membership) joinObstacle() string {
 	return ""
 }
 
-// connectAdded connects an added broker to the log members' NATS servers, retrying until ctx is canceled. The log
-// members open tunnels to the broker's cluster.listen port, which is free because the broker runs no NATS server.
+// connectAdded connects an added broker to the log members' NATS servers, retrying until ctx is canceled.
+//
+// The added broker does not dial. It listens on its cluster.listen port, and the log members open tunnels to that port.
+// The port is available because an added broker runs no NATS server.
 func (l *logClient) connectAdded(ctx context.Context, id *identity.Identity) error {
 	ln, err := new(net.ListenConfig).Listen(ctx, "tcp", l.opts.LogAddr.String())
 	if err != nil {
@@ -98,10 +100,11 @@ func (l *logClient) runTunnels(f func(context.Context)) {
 	}
 }
 
-// offerLog gives every added broker access to this log member's server, until ctx is canceled. While the server is cut
-// off from the other servers, offerLog closes the tunnels, so that the brokers switch to another log member.
+// offerLog opens a tunnel for each added broker, through which the broker reaches this node's NATS server. It runs
+// until ctx is canceled. While the server is cut off from its peers, offerLog closes the tunnels, so that the brokers
+// switch to another log member.
 //
-// A removed broker that is running gets access too, because that is how it learns of its removal.
+// A broker that was removed but is still running also gets a tunnel, which it needs to learn of its removal.
 func (r *Replica) offerLog(ctx context.Context) {
 	type target struct{ name, address string }
 	server, offers := r.log.server.Load(), map[target]context.CancelFunc{}
@@ -140,7 +143,8 @@ func (r *Replica) offerLog(ctx context.Context) {
 	}
 }
 
-// connectEmbedded connects to a log that the cluster's own nodes store, either as a log member or as an added broker.
+// connectEmbedded connects to the embedded log, which is stored on the cluster's own nodes. This node may be either a
+// log member or an added broker.
 func (r *Replica) connectEmbedded(ctx context.Context) error {
 	switch err := r.members.bootstrap(ctx, r.relay.askLogMembers); {
 	case err != nil:

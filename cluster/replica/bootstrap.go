@@ -53,9 +53,9 @@ func (r *Replica) awaitBootstrap(ctx context.Context) error {
 
 // checkBootstrap makes one attempt to decide whether this node, whose store is empty, may follow the log.
 //
-// The decision may need responses from the other brokers and from the log. If some have not responded, the returned
-// string names them, and the caller must try again. If the string is empty, the decision is final: a nil error means
-// that the node may follow the log.
+// The decision may need responses from the other brokers and from the log. If the returned string is not empty, it says
+// whose responses are missing, and the caller must try again. Otherwise the decision is final: a nil error means that
+// the node may follow the log.
 func (r *Replica) checkBootstrap(ctx context.Context) (pending string, err error) {
 	all, err := r.peers.Load().All(ctx)
 	// Query the log after the brokers. In the other order, the first record could be written and applied between the

@@ -168,7 +168,7 @@ func (st *Status) assess() {
 	}
 	spareReplicas := replicas - (logMemberCount/2 + 1)
 	if st.database && replicas > 0 {
-		spareReplicas = brokers // the database does not depend on any node
+		spareReplicas = brokers // the log is in an external database, so losing nodes does not affect it
 	}
 	if !known {
 		st.Problems = append(st.Problems, "this node cannot reach a log leader that has a quorum")

@@ -23,8 +23,8 @@ import (
 const metadataWithoutChecksum = `{"version":1,"cluster":"c","node":"a","id":"X","generation":2,
 "log":[{"node":"a","route":"h:1"},{"node":"b","route":"h:2"},{"node":"w","route":"h:3","witness":true}]}`
 
-// upgradedMetadata creates a metadata file in the old format and opens it, which rewrites it in the current format. It
-// returns the directory, the metadata and the file's new contents.
+// upgradedMetadata creates a metadata file in the old format, then opens the file to upgrade it. The results are the
+// directory, the metadata and the file's new contents.
 func upgradedMetadata(t *testing.T) (dir string, md *metadata, contents []byte) {
 	t.Helper()
 	dir = t.TempDir()

@@ -57,7 +57,8 @@ func (r *Replica) serveTerm(ctx context.Context, lease *cluster.Lease) error {
 	if err != nil {
 		return term.Stop(err, false)
 	}
-	// Other standbys are already connecting. Their clients would be rejected if they arrived before the listeners exist.
+	// Accept relayed connections only now that the frontends' listeners exist. The standbys are already connecting, and
+	// accepting earlier would cause their clients to be rejected.
 	receiving.Go(func() {
 		if err := receiver.Serve(relayCtx, r.relay.inbound.Listener(nil)); err != nil {
 			r.logger.Error("relay listener failed", "error", err)

@@ -1,10 +1,10 @@
 // Package replica runs the lifecycle of one cluster node.
 //
 // A node discovers its peers by gossip and opens the replication log. A witness does nothing more. A broker also
-// applies the log to its store. It serves clients while it is the primary, and otherwise relays them to the primary.
+// applies the log to its store. The primary serves clients, and the other brokers relay their clients to the primary.
 //
-// A broker fetches a snapshot from a peer if its store is damaged, or if the log no longer has the records that it
-// needs. The old store is deleted only if the snapshot provably contains its changes, and is quarantined otherwise.
+// A broker whose store is damaged, or too far behind to catch up from the log, fetches a snapshot from a peer. If the
+// snapshot provably contains every change in the old store, the old store is deleted. Otherwise it is quarantined.
 //
 // If the store has diverged from the log, the broker keeps the store and halts until an operator reseeds the cluster. A
 // reseed starts a new log generation from the newest store.
@@ -62,7 +62,8 @@ type Replica struct {
 	reseeds    chan reseedRequest             // carries requests from Reseed; read only while the node is halted
 }
 
-// New binds the cluster sockets and starts gossip. The caller must call Run, which releases them.
+// New binds the cluster sockets and starts gossip. The caller must then call Run, which releases these resources before
+// it returns.
 func New(ctx context.Context, o Options) (_ *Replica, err error) {
 	r := &Replica{opts: &o, logger: o.Logger, reseeds: make(chan reseedRequest)}
 	r.latest.Store(&Status{})
@@ -95,12 +96,12 @@ func New(ctx context.Context, o Options) (_ *Replica, err error) {
 		r.log.checkDiskSpace()
 	} else if o.Postgres != "" {
 		r.log.database = &postgresBackend{opts: &o, members: r.members}
-		r.log.database.address, _ = postgres.Address(o.Postgres) // opening the log reports an invalid URL
+		r.log.database.address, _ = postgres.Address(o.Postgres) // an invalid URL is reported when the log opens
 	}
 	return r, nil
 }
 
-// Run takes part in the cluster until ctx is canceled or the node fails, and then leaves it.
+// Run operates this node until ctx is canceled or the node fails. It leaves the cluster before returning.
 func (r *Replica) Run(ctx context.Context) error {
 	r.relay.start()
 	watchCtx, stopWatch := context.WithCancel(context.WithoutCancel(ctx))
@@ -147,9 +148,9 @@ func (r *Replica) join(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Pass 0 instead of the store's generation. After an interrupted reseed, the store belongs to a generation whose
-	// log does not exist yet, and openLogAt would create that log. This node must not create it before checking with
-	// its peers; see resumeReseed.
+	// Pass 0 instead of the store's generation, so that no log is created for that generation. After an interrupted
+	// reseed, the store's generation has no log yet, and this node must check with its peers before creating one; see
+	// resumeReseed.
 	if err := r.openLogAt(ctx, 0); err != nil {
 		return err
 	}
@@ -236,7 +237,7 @@ func (r *Replica) runBroker(ctx context.Context) error {
 	}
 }
 
-// prepareStore opens the store and waits until it is safe to apply the log to it.
+// prepareStore opens the store and waits until log records can safely be applied.
 func (r *Replica) prepareStore(ctx context.Context) error {
 	if err := r.openStore(); err != nil {
 		return err
@@ -320,8 +321,8 @@ func (r *Replica) SubscribeReports(f func(cluster.Report)) (unsubscribe func() e
 	return client.SubscribeReports(f)
 }
 
-// peerStatuses returns the status of each responding node, including this one. It fails only if none
-// responds. It also updates the roster from the responses, and leaves out removed brokers.
+// peerStatuses returns the status of each responding node, including this node but excluding removed brokers. It fails
+// only if no node responds. As a side effect, it updates the roster from the responses.
 func (r *Replica) peerStatuses(ctx context.Context) ([]peers.Status, error) {
 	client := r.peers.Load()
 	if client == nil {

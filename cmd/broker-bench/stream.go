@@ -77,8 +77,8 @@ func (s *stream) flushIfFull() error {
 	return s.flush()
 }
 
-// start starts goroutines that send heartbeats and call handleNext for each incoming frame. Call it after the
-// handshake.
+// start launches goroutines that send heartbeats and call handleNext for each incoming frame. The handshake must
+// already be complete.
 //
 // Until s.close is called, any error on the stream fails the benchmark.
 func (s *stream) start(ctx context.Context, r *runner, handleNext func() error) {

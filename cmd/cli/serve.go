@@ -54,11 +54,11 @@ func newServeCommand(std streams, name string, settings *settingFlags) *cobra.Co
 	return cmd
 }
 
-// spareThreads raises GOMAXPROCS by two, unless the GOMAXPROCS environment variable is set.
+// spareThreads reduces commit latency by raising GOMAXPROCS by two. It does nothing if the GOMAXPROCS environment
+// variable is set.
 //
-// A goroutine needs one of the scheduler's GOMAXPROCS slots to run, and loses its slot while it is blocked in fsync. If
-// all slots are busy when fsync returns, the goroutine has to wait, and so do the clients whose writes it synced. The
-// extra slots make that less likely.
+// A goroutine needs one of the scheduler's GOMAXPROCS slots to run, and loses its slot while blocked in fsync. If all
+// slots are busy when fsync returns, the acknowledgements to clients are delayed. Extra slots make this less likely.
 //
 // The drawback is that the runtime no longer adjusts GOMAXPROCS when a container's CPU limit changes.
 var spareThreads = sync.OnceFunc(func() {

@@ -55,10 +55,10 @@ func dialSTOMP(ctx context.Context, address string) (*stompConn, error) {
 	return c, nil
 }
 
-// call runs a blocking go-stomp operation. If the operation fails, call closes the connection.
+// call runs a blocking go-stomp operation, and closes the connection if the operation fails.
 //
-// go-stomp can wait forever for a RECEIPT frame, even after the socket is closed. The operation therefore runs in its
-// own goroutine, so that call can give up on it.
+// The operation gets its own goroutine so that it can be abandoned. go-stomp can wait forever for a RECEIPT frame, even
+// after the socket is closed.
 func (c *stompConn) call(ctx context.Context, operation func() error) (err error) {
 	done := make(chan error, 1)
 	go func() { done <- operation() }()

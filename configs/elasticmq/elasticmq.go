@@ -95,8 +95,8 @@ func (m *importer) warn(v *hocon.Value, format string, args ...any) {
 	m.out.Warnings = append(m.out.Warnings, fmt.Sprintf("%s: %s", v.Pos(), fmt.Sprintf(format, args...)))
 }
 
-// put sets one of the broker's configuration keys. The text came from the ElasticMQ value v, whose file and line are
-// recorded as the key's origin.
+// put sets a broker configuration key to the given text. It records the file and line of v, the original ElasticMQ
+// value, as the origin of the setting.
 func (m *importer) put(key, text string, v *hocon.Value) {
 	m.errs = append(m.errs, m.out.Set(key, text, origin(v)))
 }
@@ -166,8 +166,8 @@ func (m *importer) section(key string, v *hocon.Value) {
 	}
 }
 
-// storage logs a warning if one of ElasticMQ's storage sections is enabled. The warning argument is a format string. It
-// is filled in with the storage location, which is read from the setting locationKey.
+// storage logs a warning if one of ElasticMQ's storage sections is enabled. The warning parameter is a format string
+// that takes the storage location. locationKey names the setting that holds the location.
 func (m *importer) storage(v *hocon.Value, key, locationKey, warning string) {
 	m.each(v, key, func(name string, _ *hocon.Value) bool {
 		return slices.Contains([]string{"enabled", locationKey, "driver-class", "username", "password", "prune-data-on-init"}, name)
@@ -453,7 +453,7 @@ func (m *importer) deadLetters(q *configs.Queue, parent string, v *hocon.Value) 
 
 // finishQueues adds the parsed queues to the configuration. Call it after all queues have been parsed.
 //
-// ElasticMQ tolerates an invalid dead-letter queue, so the importer only warns about one.
+// An invalid dead-letter queue produces only a warning, because ElasticMQ accepts such a configuration.
 func (m *importer) finishQueues() {
 	declared := map[string]bool{}
 	for _, q := range m.queues {

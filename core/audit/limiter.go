@@ -16,12 +16,12 @@ const (
 	hardLimit = 1000
 )
 
-// A source identifies where entries come from. Each source has its own rate limit, so that a flood from one attacker
-// cannot keep other attackers out of the log.
+// A source identifies where entries come from. Each source has its own rate limit, so that a flood of entries from one
+// attacker cannot suppress the entries about other attackers.
 type source struct {
 	Counter
 	network netip.Prefix
-	user    string // empty for failed logins, or an attacker could evade the limit by varying the name
+	user    string // empty for failed logins, so that an attacker cannot evade the limit by varying the name
 }
 
 // An event holds the fields that are compared to decide whether an entry is a repeat of an earlier one.
@@ -39,8 +39,8 @@ type limiter struct {
 	suppressed int
 }
 
-// allow reports whether the rate limit lets e be written. If it does, allow also returns the number of entries that
-// were suppressed since the last one was written.
+// allow reports whether the rate limit lets e be written. For an allowed entry, the second result is the number of
+// entries suppressed since the previous allowed entry.
 func (l *limiter) allow(now time.Time, e *Entry) (ok bool, suppressed int) {
 	if now.Sub(l.start) >= interval {
 		l.start, l.kinds, l.sources, l.events = now, map[Kind]int{}, map[source]int{}, map[event]int{}

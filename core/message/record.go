@@ -367,7 +367,8 @@ func Decode(rec []byte, s *Stored) error {
 	return nil
 }
 
-// Attributes calls visit with each attribute in order until it returns false. Values must not be modified.
+// Attributes calls visit with each attribute in order, and stops when visit returns false. The values must not be
+// modified.
 func (s *Stored) Attributes(visit func(a Attribute) bool) {
 	r := change.Reader{Rest: s.attributes}
 	for range s.attributeCount {

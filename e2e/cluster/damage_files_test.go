@@ -54,7 +54,7 @@ type target struct {
 
 // findTargets returns the files in dir that match one of the patterns.
 //
-// A file that is empty or all zeros has no data to corrupt. It is returned only if the test is going to remove it.
+// Files that are empty or all zeros have no data to corrupt, so they are included only when the damage is a removal.
 //
 // findTargets fails the test if no file matches. Without this check, a test with an outdated pattern would damage
 // nothing and still pass.

@@ -137,8 +137,8 @@ func TestMembershipChangesUnderLoad(t *testing.T) {
 	}
 }
 
-// A broker that joins while a log member is lost does not become a voter, so two log members can still start alone.
-// They remember the broker until it is removed.
+// A broker joins while one log member is down. The new broker must not become a Raft voter, so the two remaining log
+// members must still form a quorum after a restart. They must also remember the new broker until it is removed.
 func TestMembershipOutlastsRestartWithoutAddingVoters(t *testing.T) {
 	requireSoak(t)
 	tc := startCluster(t)
@@ -186,7 +186,8 @@ func TestMembershipAllowsReseedFromAddedBroker(t *testing.T) {
 	backlog.requireNoLoss()
 }
 
-// Whichever log member freezes, an added primary reaches the log again before its lease expires.
+// The primary is an added broker, so it reaches the log through a log member. If any one log member freezes, the
+// primary must regain access to the log before the primary lease expires.
 func TestMembershipSurvivesFrozenLogMembers(t *testing.T) {
 	requireSoak(t)
 	const lease = 6 * time.Second
@@ -196,7 +197,7 @@ func TestMembershipSurvivesFrozenLogMembers(t *testing.T) {
 	for _, m := range tc.members() {
 		tc.awaitNodes(d)
 		tc.makePrimary(d)
-		time.Sleep(2 * lease) // early log elections are suspended for a while after the previous one
+		time.Sleep(2 * lease) // wait out the cooldown after the last election of a log leader
 		before, err := d.status()
 		must(t, err)
 		m.freeze()

@@ -267,11 +267,11 @@ func (b *mixedChecker) checkCounts(e *mixedEntry, a *mixedArrival) {
 	}
 	limit, limited := b.maxReceives[e.key.queue]
 	if a.queue != e.key.queue {
-		// The message came from a dead-letter queue. Unless a client rejected it, it must first have reached the source
-		// queue's maxReceiveCount.
+		// The message came from a dead-letter queue, so it must have been rejected by a client or have reached the
+		// source queue's maxReceiveCount.
 		//
-		// This can be checked only for SQS deliveries (a.lease > 0). Only their receive count includes the earlier
-		// receives from the source queue.
+		// Check only SQS deliveries (a.lease > 0). In other protocols, the receive count leaves out the receives from
+		// the source queue.
 		if a.lease > 0 && a.count <= limit && !e.rejected {
 			b.violateLocked("%s is in %s after %d receives; the limit is %d", e.key, a.queue, a.count-1, limit)
 		}
@@ -458,8 +458,8 @@ func (b *mixedChecker) crashed() {
 	}
 }
 
-// finish returns all violations. Call it after draining the queues. If no violation has been found so far, it first
-// checks for lost messages.
+// finish returns all violations. Call it after draining the queues. It also looks for lost messages, but only if there
+// are no other violations.
 func (b *mixedChecker) finish() []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()

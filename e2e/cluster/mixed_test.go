@@ -267,7 +267,7 @@ type mixedClient interface {
 }
 
 // mixedConn tracks the subscriptions of one STOMP or MQTT connection. When the connection closes, mixedConn tells the
-// checker that their unacknowledged messages may be redelivered.
+// checker to allow redelivery of the messages that those subscriptions did not acknowledge.
 type mixedConn struct {
 	holders  []*mixedHolder
 	mayClose bool // a disconnect is not an error, because the client uses a queue that may be deleted
@@ -275,8 +275,8 @@ type mixedConn struct {
 
 // addHolder records that the connection has subscribed to a queue.
 //
-// The mixedTransient queue may be deleted at any time, and the broker then disconnects its subscribers. A connection
-// that subscribes to it is therefore allowed to close unexpectedly.
+// If the queue is mixedTransient, an unexpected disconnect is no longer an error. That queue may be deleted at any
+// time, which disconnects its subscribers.
 func (c *mixedConn) addHolder(b *mixedChecker, queue string, holder *mixedHolder) {
 	c.holders = append(c.holders, holder)
 	c.uses(b, queue)
@@ -352,7 +352,7 @@ func (m *mixedTest) drain(client *harness.SQSClient) {
 	}
 }
 
-// nonzeroCounts returns those of the queue's ApproximateNumberOfMessages* attributes that are not zero.
+// nonzeroCounts returns the queue's nonzero ApproximateNumberOfMessages* attributes.
 func (m *mixedTest) nonzeroCounts(client *harness.SQSClient, queue string) (left []string) {
 	for name, value := range client.Attributes(m.t, m.url(queue)) {
 		if strings.HasPrefix(name, "ApproximateNumberOfMessages") && value != "0" {

@@ -151,7 +151,7 @@ func TestGarbageIsRefused(t *testing.T) {
 	a.checkHealthy()
 }
 
-// TestTruncatedRequestsAreClosed sends only the beginning of a valid request, cut at various lengths. None of them may
+// TestTruncatedRequestsAreClosed sends a valid request cut off at various lengths. A truncated request must never
 // enqueue a message.
 func TestTruncatedRequestsAreClosed(t *testing.T) {
 	a := newAbuseFixture(t)

@@ -16,8 +16,8 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// createRequest is the body of POST /api/v1/queues. It embeds Queue so that a client can GET a queue and POST the same
-// JSON to create one. Only the name and the settings are used.
+// createRequest is the body of POST /api/v1/queues. It embeds Queue so that the JSON returned by a GET is also a valid
+// POST body. Only the name and the settings are used.
 type createRequest struct {
 	Queue
 	Settings jsontext.Value `json:"settings"`
@@ -151,11 +151,10 @@ func (a *backend) patchQueue(r *http.Request, b []byte) (int, any, error) {
 		}
 		return checkKind(*c)
 	}
-	// Validate the new dead-letter queue before calling Configure. To learn its name, apply the requested changes to a
-	// copy of the configuration.
+	// Validate the new dead-letter queue before calling Configure. The check cannot run in Configure's callback, which
+	// holds this queue's lock and must not look up another queue.
 	//
-	// The check cannot run in Configure's callback. That callback runs under this queue's lock and must not look up
-	// another queue.
+	// To learn the dead-letter queue's name, apply the requested changes to a copy of the configuration.
 	q, err := a.client.Queue(r.Context(), name)
 	if err != nil {
 		return 0, nil, err
@@ -176,8 +175,7 @@ func (a *backend) patchQueue(r *http.Request, b []byte) (int, any, error) {
 	return http.StatusOK, queue, err
 }
 
-// checkDeadLetterQueue rejects a dead-letter queue that is missing or of an incompatible kind, because
-// messages could not be moved to it.
+// checkDeadLetterQueue checks that the dead-letter queue named in cfg exists and is of a compatible kind.
 func (a *backend) checkDeadLetterQueue(r *http.Request, cfg core.QueueConfig) error {
 	name := cfg.Redelivery.DeadLetterQueue
 	if name == "" || strings.Contains(name, core.QueuePlaceholder) {
@@ -195,7 +193,7 @@ func (a *backend) checkDeadLetterQueue(r *http.Request, cfg core.QueueConfig) er
 	return nil
 }
 
-// deleteQueue deletes a queue. If the queue belongs to a session, it deletes the whole session.
+// deleteQueue deletes a queue. Deleting a session's queue deletes the whole session.
 func (a *backend) deleteQueue(r *http.Request) (int, any, error) {
 	name := r.PathValue("queue")
 	if a.client.ReservedQueue(name) {

@@ -82,7 +82,7 @@ func (s *Server) newConn(socket net.Conn) *Conn {
 
 func (c *Conn) serve() {
 	err := c.runHandler()
-	// Handler.Finish frees the client ID, after which the client can reconnect. Unregister this connection first, or
+	// Unregister this connection before Handler.Finish frees the client ID and lets the client reconnect. Otherwise
 	// both the old and the new connection could count toward the user's quota.
 	if c.untrack != nil {
 		c.untrack()
@@ -144,7 +144,7 @@ func (c *Conn) Login(user, password, clientID string) (core.Principal, error) {
 }
 
 // BeginSession sets c.Client and c.Owner after login, and adds c to the node's list of connections. Call it at most
-// once, and do not hold the connection's lock. If it fails, the handler must refuse the login.
+// once, without holding the connection's lock. On error, the handler must refuse the login.
 func (c *Conn) BeginSession(client *core.Client) (err error) {
 	frontends.SetEvictable(c.Socket, false)
 	c.Lock() // needed because Conn.evict may read c.Client concurrently
@@ -228,8 +228,8 @@ func (c *Conn) WaitLocked(done func() bool) {
 	}
 }
 
-// Wait blocks until done() returns true, or returns false as soon as the connection is stopped. Unlike WaitLocked, it
-// takes the lock itself.
+// Wait blocks until done() returns true or the connection is stopped. It returns false if the connection is stopped.
+// The caller must not hold the lock.
 func (c *Conn) Wait(done func() bool) bool {
 	c.Lock()
 	defer c.Unlock()
@@ -251,7 +251,7 @@ func (c *Conn) SettleAsync(queue string, batch []core.Settlement, done func([]er
 	return c.Client.SettleAsync(queue, batch, done)
 }
 
-// Settle settles a batch of deliveries and ignores the result. If it fails, the messages are redelivered.
+// Settle settles a batch of deliveries without waiting for the result. Messages that cannot be settled are redelivered.
 func (c *Conn) Settle(queue string, batch []core.Settlement) {
 	err := c.SettleAsync(queue, batch, func([]error, error) {})
 	if err != nil && !errors.Is(err, core.ErrNoQueue) && !errors.Is(err, core.ErrForbidden) {

@@ -23,9 +23,9 @@ type loginState struct {
 	input     []byte // read from the socket, but not yet by the handler
 }
 
-// LoginAbandoned reports whether the client closed its side of the connection during [Conn.Login]. If so, the handler
-// may still execute the requests that the client sent. It must not take over the session of another connection, or
-// publish the client's will message.
+// LoginAbandoned reports whether the client closed its side of the connection during [Conn.Login]. After an abandoned
+// login, the handler may still execute the client's requests, but must neither take over another connection's session
+// nor publish the client's will message.
 func (c *Conn) LoginAbandoned() bool { return c.login.abandoned }
 
 // LoginSupersededBy decides between two connections that claim the same session. It reports whether c must give way to
@@ -35,11 +35,11 @@ func (c *Conn) LoginSupersededBy(other *Conn) bool {
 	return c.login.abandoned || c.login.started.Before(other.login.started)
 }
 
-// watchLogin calls cancel if the client disconnects during authentication. The caller must not read from the connection
-// until it has called the returned function.
+// watchLogin calls cancel if the client disconnects during authentication. Call the returned function before reading
+// from the connection again.
 //
-// watchLogin detects a disconnect by reading ahead. Only reading works on every transport, and still works if the
-// client has sent more requests after its login request.
+// watchLogin detects a disconnect by reading ahead. Unlike peeking at the socket, reading works on every transport, and
+// works even if the client has sent more requests after its login request.
 func (c *Conn) watchLogin(cancel func()) (stop func()) {
 	c.login.started = time.Now()
 	// The error from SetReadDeadline can be ignored. It occurs only on a closed socket, where the read fails too.
@@ -59,8 +59,8 @@ func (c *Conn) watchLogin(cancel func()) (stop func()) {
 		} else if time.Since(c.login.started) < slowLogin {
 			return
 		}
-		// Check once more for a disconnect. On a busy machine, the goroutine that watches for one may not have run
-		// since the client left.
+		// Check once more for a disconnect. On a busy machine, the watcher goroutine may not have run since the client
+		// left.
 		readFor(finalReadTimeout)
 		c.readAhead()
 		readFor(c.server.options.loginTimeout)

@@ -132,8 +132,8 @@ func (s *Server) acceptTCP(l *frontends.Listener) error {
 	}
 }
 
-// drain stops every connection from reading, then waits for the connections to send their pending responses. Those that
-// take too long are closed.
+// drain stops reading from all connections and waits until pending responses have been sent. It closes any connection
+// that takes too long.
 func (s *Server) drain() {
 	for _, c := range s.Conns() {
 		c.interrupt()

@@ -298,8 +298,8 @@ func settleFailure(err error, e *entry) *failure {
 	case errors.Is(err, core.ErrNoMessage):
 		return invalid(handle, "ReceiptHandle", "Message does not exist or is not available for visibility timeout change.")
 	case errors.Is(err, core.ErrInvalidArgument) && e.visibility.isSet():
-		// The requested visibility timeout is already known to be in range. The only other cause of this error is that
-		// the message would be in flight for more than 12 hours in total.
+		// This error has two possible causes: the visibility timeout is out of range, or the message would be in flight
+		// for more than 12 hours in total. The range was checked earlier, so report the second cause.
 		return invalid(e.visibility.raw, "VisibilityTimeout", "Total VisibilityTimeout for the message is beyond the limit [43200 seconds].")
 	}
 	return asFailure(err)

@@ -99,10 +99,10 @@ func startMessageMoveTask(req *request) error {
 		return err
 	}
 	o := core.MoveOptions{Source: source.Name, Rate: int(p.rate.n)}
-	// The source of a move task must be a dead-letter queue, so check that some other queue uses it as one.
+	// The source of a move task must be a dead-letter queue. Look for a queue that sends its dead letters there.
 	//
-	// The ACL may hide that other queue from the user, so search with the broker's permissions. The user learns only
-	// whether such a queue exists.
+	// Search with the broker's permissions, because the ACL may hide such a queue from the user. The search reveals no
+	// queue names to the user.
 	sources, err := req.server.broker.Client(core.Principal{Broker: true}).Sources(uncancelable(), source.Name, "", 1)
 	if err != nil {
 		return err
@@ -289,8 +289,8 @@ func moveStatus(s core.MoveState) string {
 	return "FAILED"
 }
 
-// moveFailureCode returns the FailureReason of a failed move task. If AWS defines no reason for the failure, it returns
-// the closest SQS error code.
+// moveFailureCode returns the FailureReason of a failed move task. A failure for which AWS defines no reason gets the
+// closest SQS error code.
 func moveFailureCode(f core.MoveFailure) string {
 	switch f {
 	case core.MoveFailureNoDestination:

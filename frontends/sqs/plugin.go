@@ -113,7 +113,7 @@ func (p *Plugin) Serve(ctx context.Context, b plugins.Broker, listeners map[stri
 	return group.Wait()
 }
 
-// setServer gives s the current access keys. It also stores s in the plugin, so that Reload can give it new keys later.
+// setServer gives s the current access keys, and registers s to receive new keys on each Reload.
 func (p *Plugin) setServer(s *server) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -140,8 +140,8 @@ func (p *Plugin) Describe() any {
 	}
 }
 
-// hasKeys reports whether access keys are configured, in which case requests must be signed. It may be called before
-// Init.
+// hasKeys reports whether access keys are configured, which means that requests must be signed. It is safe to call
+// before Init.
 func (p *Plugin) hasKeys() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -37,14 +37,14 @@ func (req *request) sendQueue() (core.Queue, error) {
 
 // consumeQueue returns the name of the queue that a receive, delete or visibility change applies to.
 //
-// If auto-creation is enabled, a missing queue is created, even for DeleteMessage. This lets a consumer keep polling if
-// its queue is deleted while it is processing a message: the consumer's DeleteMessage fails with ReceiptHandleIsInvalid
-// instead of QueueDoesNotExist.
+// If auto-creation is enabled, a missing queue is created, even for DeleteMessage. Suppose that a queue is deleted
+// while a consumer is processing a message. The consumer's DeleteMessage then fails with ReceiptHandleIsInvalid rather
+// than QueueDoesNotExist, which could make the consumer stop polling.
 func (req *request) consumeQueue() (string, error) {
 	name, err := req.queueName()
 	if err == nil && req.server.config.AutoCreate != "never" {
-		// Create a missing queue before the operation, rather than in response to ErrNoQueue. A long poll also gets
-		// ErrNoQueue if its queue is deleted while it waits. Creating the queue then would undo the deletion.
+		// Create a missing queue before the operation, rather than after an ErrNoQueue. Deleting a queue ends its long
+		// polls with ErrNoQueue, and creating the queue in response would undo the deletion.
 		_, err = req.queueNamed(name, true)
 	}
 	return name, err
@@ -59,8 +59,8 @@ func (req *request) queueNamed(name string, create bool) (core.Queue, error) {
 	return q, err
 }
 
-// autoCreate creates a queue on first use. It is never called for DeleteQueue, for peeks, or for actions that take an
-// ARN, because those are pointless on a new queue.
+// autoCreate creates a queue on first use. Actions that would be pointless on a new queue never call it: DeleteQueue,
+// peeks, and actions that take an ARN.
 func (req *request) autoCreate(name string) (core.Queue, error) {
 	kind := core.KindStandard
 	if strings.HasSuffix(name, fifoSuffix) {
@@ -109,13 +109,12 @@ func createQueue(req *request) error {
 	return req.writeQueueURL("CreateQueue", name)
 }
 
-// overridePolicies handles a CreateQueue call whose attributes differ from those of the existing queue q. If only the
-// operator's policies cause the difference, it marks the requested values as explicit, which overrides the policies,
-// and returns true.
+// overridePolicies keeps a new policy from breaking an application that repeats its CreateQueue call at every start. It
+// is called when the requested attributes differ from those of the existing queue q. If policies are the only cause, it
+// makes the requested values explicit, so that they override the policies, and returns true.
 //
-// This matters for queues created by older broker versions, which did not mark default-valued attributes as explicit. A
-// new policy can change such an attribute. Without overridePolicies, an application that repeats its CreateQueue call
-// at every start would then get an error.
+// The problem affects queues created by older broker versions. Those versions did not mark a requested attribute as
+// explicit if its value was the default, so a policy can change the attribute.
 func (req *request) overridePolicies(q core.Queue, requested core.QueueConfig) bool {
 	_, err := req.client.Configure(uncancelable(), q.Name, func(own *core.QueueConfig) error {
 		own.SetExplicit(requested.Explicit...)
@@ -210,8 +209,8 @@ func sameDocument(a, b string) bool {
 	return v != nil && reflect.DeepEqual(v, w)
 }
 
-// documentOf parses a JSON policy so that it can be compared with another. It removes each statement's label ("Sid"),
-// which does not affect the policy's meaning. It returns nil if s is not a JSON object.
+// documentOf parses a JSON policy for comparison with other policies. It removes each statement's label ("Sid"), which
+// does not affect the policy's meaning. It returns nil if s is not a JSON object.
 func documentOf(s string) map[string]any {
 	var d map[string]any
 	if err := json.Unmarshal([]byte(s), &d); err != nil {
@@ -351,8 +350,8 @@ func setQueueAttributes(req *request) error {
 	case len(req.params.attributes) == 0:
 		return missing("Attribute.Name")
 	}
-	// Validate the attributes first, on a copy of the configuration. Validating a RedrivePolicy requires looking up its
-	// dead-letter queue. The callback below must not do that lookup, because it runs under the queue lock.
+	// Validate the attributes first, on a copy of the configuration. Validating a RedrivePolicy looks up the
+	// dead-letter queue, which is not allowed in the callback below while the queue lock is held.
 	cfg := q.Config
 	if err := req.applyAttributes(&cfg, q.Name, false); err != nil {
 		return err

@@ -295,8 +295,8 @@ func (s *scanner) digits() bool {
 	return s.i > start
 }
 
-// null reads a JSON null, which is allowed in place of any type. Call it as a fallback when the next value does not
-// have the wanted type. If the value is not null either, the error names the wanted type, as in "expected an array".
+// null reads a JSON null, which is allowed in place of any type. Call it when the next value does not have the expected
+// type. The argument describes that type for the error message: "an array" gives "expected an array".
 func (s *scanner) null(want string) error {
 	if !s.literal("null") {
 		return s.fail("expected " + want)

@@ -16,8 +16,8 @@ const (
 	claimPollInterval = 50 * time.Millisecond
 )
 
-// claimClientID takes exclusive use of a client-id. If another connection still holds the ID but its client has
-// disconnected, claimClientID first closes the stale connection.
+// claimClientID takes exclusive use of a client-id. If the ID is still held by a connection whose client has gone away,
+// claimClientID first closes that connection.
 func (c *conn) claimClientID(client *core.Client, id string) error {
 	if id == "" {
 		return nil

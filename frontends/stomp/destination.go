@@ -262,7 +262,8 @@ func exchangeDestination(text, rest string) (destination, *fault) {
 // authorizeDurable checks the ACL for /dsub/ destinations. Such a destination names the internal queue of a durable
 // subscription, which may belong to another user.
 //
-// The core does not check access to internal queues, but it does authorize all other destinations.
+// The frontend must do this check because the core does not apply the ACL to internal queues. The core checks all other
+// destinations itself.
 func (c *conn) authorizeDurable(v access.Verb, d destination) error {
 	for _, part := range d.parts {
 		if err := c.authorizeDurable(v, part); err != nil {
@@ -298,7 +299,7 @@ func (c *conn) declare(d destination) error {
 	return err
 }
 
-// declareNamed creates a queue together with its bindings and reports whether it is new.
+// declareNamed creates a queue together with its bindings, and reports whether the queue is new.
 func (c *conn) declareNamed(name string, args *queueArguments, bindings ...core.Binding) (created bool, err error) {
 	cfg := defaultQueueConfig(name)
 	if len(bindings) > 0 { // for a topic subscription, drop old messages rather than block publishers or fill the disk

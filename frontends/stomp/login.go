@@ -123,8 +123,8 @@ func parseHeartBeat(s string) (sends, wants time.Duration, err error) {
 	return time.Duration(min(a, limit)) * time.Millisecond, time.Duration(min(b, limit)) * time.Millisecond, nil
 }
 
-// negotiateInterval returns the larger of the requested heart-beat interval and the minimum. If the client requested 0,
-// it returns 0, which disables heart-beats.
+// negotiateInterval raises the client's requested heart-beat interval to the minimum. An interval of 0 disables
+// heart-beats and is returned unchanged.
 func negotiateInterval(requested, minimum time.Duration) time.Duration {
 	if requested == 0 {
 		return 0

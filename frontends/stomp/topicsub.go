@@ -84,8 +84,8 @@ func (s *subscription) openTopic(f *frame.Frame, d destination) *fault {
 		if s.private {
 			s.makePrivate()
 		} else if name == "" && !wantsDurable(f) && !isFalse(f.Get("auto-delete")) {
-			// As in RabbitMQ, the x-queue-name header alone does not make the subscription durable. Its queue is
-			// deleted when the last consumer leaves.
+			// As in RabbitMQ, the x-queue-name header alone does not make the subscription durable. Have the queue
+			// deleted when its last consumer leaves.
 			s.args = s.args.with("auto-delete", "true")
 			s.args.orphanExpiry = reconnectGrace
 		}
@@ -230,8 +230,8 @@ const ownerAttribute = "stomp.user"
 
 // authorizeResume checks that the client may resume or delete an existing durable subscription.
 //
-// A matching client-id is not enough, because clients choose their own. If another user created the subscription, the
-// client needs read and manage permission on its queue.
+// A matching client-id is not enough, because a client can send any ID. If another user created the subscription, the
+// client needs read and manage permission on the subscription's queue.
 func (c *conn) authorizeResume(queue string) error {
 	refused := c.Client.CheckQueue(access.Read|access.Manage, queue)
 	if refused == nil {
@@ -245,8 +245,8 @@ func (c *conn) authorizeResume(queue string) error {
 	return err
 }
 
-// initDurable copies retained messages into a new durable subscription's queue. It then records in the binding that the
-// copying is done, so that the next SUBSCRIBE does not repeat it.
+// initDurable copies retained messages into a new durable subscription's queue. It then marks the binding, so that the
+// next SUBSCRIBE does not copy the messages again.
 func (s *subscription) initDurable() error {
 	if err := s.replay(s.conn.Client); err != nil {
 		return err
@@ -287,8 +287,8 @@ func (s *subscription) replay(client *core.Client) error {
 	return err
 }
 
-// copyRetained returns a copy of a retained message that can be published to a queue. FIFO queues require a message
-// group and a deduplication ID, so for them it supplies whichever is missing.
+// copyRetained returns a copy of a retained message that can be published to a queue. For a FIFO queue, it fills in the
+// required message group and deduplication ID if they are missing.
 func copyRetained(queue, topic string, m *core.Stored) core.Message {
 	out := core.Message{
 		Body: slices.Clone(m.Body), Topic: topic, Delay: -1, Priority: m.Priority, Origin: m.Origin, Internal: true,
@@ -335,8 +335,8 @@ func (s *subscription) cleanUp(f *frame.Frame, name string) *fault {
 	return nil
 }
 
-// unbind removes a topic subscription whose queue the client chose with the x-queue-name header. Normally it removes
-// only the binding. If a SUBSCRIBE created the queue and this is its last binding, unbind deletes the queue too.
+// unbind removes the binding of a topic subscription that uses the x-queue-name header. It also deletes the queue if
+// the queue was created by a SUBSCRIBE and has no other bindings.
 func (s *subscription) unbind() error {
 	c := s.conn
 	bindings, err := c.Client.Bindings(c.Context(), s.queue, "", core.MaxQueueBindings)

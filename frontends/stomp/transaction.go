@@ -192,10 +192,10 @@ func (tx *transaction) reserveLocked(s *subscription, seq uint64, action core.Se
 	return nil
 }
 
-// abortLocked undoes the transaction's ACKs and NACKs, so its messages are unacknowledged again.
+// abortLocked undoes the transaction's ACKs and NACKs, leaving the affected messages unacknowledged.
 //
-// The client may have unsubscribed in the meantime. In that case, it gets a new grace period in which to acknowledge
-// the messages (see unsubscribeGrace).
+// A client that has unsubscribed in the meantime gets a new grace period in which to acknowledge those messages (see
+// unsubscribeGrace).
 func (tx *transaction) abortLocked(now int64) {
 	for _, m := range tx.acks {
 		if d := m.sub.unacked.find(m.seq); d != nil {

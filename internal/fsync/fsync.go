@@ -6,7 +6,7 @@ import (
 	"os"
 )
 
-// Dir calls fsync on a directory. If files in it were created, renamed or removed, those changes then survive a crash.
+// Dir calls fsync on a directory, so that the creation, renaming or removal of its files survives a crash.
 func Dir(path string) error {
 	d, err := os.Open(path)
 	if err != nil {

@@ -199,8 +199,8 @@ func TestClusterHandsOver(t *testing.T) {
 	second := 1 - first
 	c.send(second, "one")
 	c.send(first, "two")
-	// A client connects through the standby. The cluster status must count it, even on the witness, and the standby's
-	// admin API must be able to disconnect it.
+	// A client connects through the standby. Even the witness must count this client in the cluster status, and the
+	// standby's admin API must be able to disconnect the client.
 	relayed := stompAs(t, c.nodes[second], "", "relayed")
 	awaitAdmin(t, c.nodes[2], "/api/v1/cluster", 200, `"stomp":1`)
 	deleteAdmin(t, c.nodes[second], "connections?remote="+relayed.LocalAddr().String(), 200)
@@ -274,7 +274,7 @@ func TestPrimarySurvivesLogLeaderRestart(t *testing.T) {
 	// Each broker reports the last log record that it has stored durably. The primary uses these reports to decide how
 	// much of the log to trim.
 	//
-	// A stopping broker must keep reporting its real position. Count the reports that say 0 instead.
+	// A stopping broker must keep reporting its real position. Count the reports that wrongly give position 0.
 	var zeroReports atomic.Int32
 	unsubscribe, err := (*internal.Node)(c.nodes[primary]).Replica().SubscribeReports(func(r cluster.Report) {
 		if r.Stopping && r.Node != "c" && r.Durable == 0 {

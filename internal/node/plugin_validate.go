@@ -27,7 +27,8 @@ func Sections(list []plugins.Plugin) (sections []configs.Section) {
 
 // ValidatePlugins reports programming errors in the plugins, such as an invalid name or a missing method.
 //
-// [Run] calls it automatically. Call it yourself before passing the list to any other function of this package.
+// [Run] validates its plugins automatically. All other functions in this package expect a list that is already
+// validated.
 func ValidatePlugins(list []plugins.Plugin) error {
 	var errs []error
 	seen := map[string]bool{}
@@ -102,8 +103,8 @@ func checkPluginMethods(p plugins.Plugin) error {
 	return nil
 }
 
-// checkComplete returns an error if type t has a method with the same name as one of iface's, but does not implement
-// iface. The plugin's author has probably left out a method or used a wrong signature.
+// checkComplete catches a plugin whose author left out a method or used a wrong signature. It returns an error if type
+// t shares a method name with iface but does not implement iface.
 func checkComplete(t, iface reflect.Type) error {
 	if t.Implements(iface) {
 		return nil

@@ -11,7 +11,7 @@ import (
 	"github.com/leasemq/broker/internal/queuesettings"
 )
 
-// destinationPolicies holds the policies in effect. When they are reloaded, it passes them to the running engine.
+// destinationPolicies holds the current policies, and passes reloaded policies to the running engine.
 type destinationPolicies struct {
 	mu       sync.Mutex
 	compiled core.Policies
@@ -46,8 +46,8 @@ func checkReloadedRoutes(reloaded, startup configs.Config) error {
 	return nil
 }
 
-// set replaces the current policies with the given list. If the list is invalid, it returns an error and changes
-// nothing.
+// set replaces the current policies with the given list. If the list is invalid, set returns an error and keeps the
+// current policies.
 func (d *destinationPolicies) set(list []configs.Policy, queues []configs.Queue, s *pluginSet) error {
 	compiled, err := queuesettings.CompilePolicies(list, queues, s.policy().SetAttributes)
 	if err != nil {

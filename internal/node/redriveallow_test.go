@@ -34,8 +34,8 @@ func source(name, deadLetter string) configs.Queue {
 	return configs.Queue{Name: name, DeadLetter: configs.DeadLetter{Queue: deadLetter, MaxReceives: new(3)}}
 }
 
-// A dead-letter queue's RedriveAllowPolicy restricts which queues may use it. Although it is an SQS attribute, it also
-// applies to the admin API, the in-process client and automatic queue creation.
+// RedriveAllowPolicy restricts which queues may use a dead-letter queue. Although the policy is an SQS attribute, it
+// also applies to the admin API, the in-process client and automatic queue creation.
 func TestRedriveAllowPolicyAppliesToAllAPIs(t *testing.T) {
 	node := run(t, broker.Set("sqs.auto_create", "always"), broker.Edit(func(c *configs.Config) {
 		c.Queues = []configs.Queue{dlqAllowing("none"), dlqAllowing("some", "in"), {Name: "plain"}}

@@ -112,10 +112,9 @@ func (t *term) Wait(ctx context.Context) error {
 	case <-db.Failed():
 		return db.Err()
 	case err := <-t.failed:
-		// A frontend may have failed only because the engine did, for example when the node lost the primary lease.
-		//
-		// Return the engine's error if there is one. A node that lost the lease then becomes a standby. Returning the
-		// frontend's error would shut the node down instead.
+		// Prefer the engine's error, because an engine failure also makes frontends fail. The choice matters when the
+		// node has lost the primary lease: the engine's error turns the node into a standby, whereas a frontend's error
+		// shuts the node down.
 		return cmp.Or(t.engine.Err(), err)
 	}
 }
@@ -128,8 +127,8 @@ func (t *term) Stop(cause error, graceful bool) error {
 
 // drain stops the frontends and Runner plugins and waits for them.
 //
-// In a graceful stop, they have until drain.timeout to send pending responses. If any are still running after the
-// timeout, drain closes the engine, which makes their engine calls fail.
+// A graceful stop gives these plugins until drain.timeout to send pending responses. After the timeout, drain closes
+// the engine, so that any calls still blocked in the engine fail.
 func (t *term) drain(graceful bool) {
 	t.engine.Drain()
 	t.cancel()
@@ -186,10 +185,10 @@ func (t *term) close() error {
 	select {
 	case <-idle:
 	case <-t.node.ctx.Done():
-		// The node is shutting down. Keep waiting for the admin requests, but now with a timeout.
+		// The node is shutting down, so limit the remaining wait for admin requests.
 		//
-		// The timeout applies only during shutdown, because awaitPlugins stops the node when it times out. A slow admin
-		// client must not be able to stop a running node.
+		// A running node waits without a limit. A timeout in awaitPlugins stops the node, and a slow admin client must
+		// not be able to cause that.
 		t.awaitPlugins(idle)
 	}
 	return err

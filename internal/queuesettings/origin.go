@@ -18,8 +18,8 @@ type field struct {
 	index []int // path to the struct field, for reflect.Value.FieldByIndex
 }
 
-// locateFields finds where each setting of engineFields is stored in core.QueueConfig. The locations are the same for
-// all queues, and reusing them is much cheaper than calling engineFields for every queue.
+// locateFields maps each setting listed by engineFields to its struct field in core.QueueConfig. The result is valid
+// for all queues, which avoids an expensive call to engineFields for each queue.
 func locateFields() (fields []field) {
 	c := new(core.QueueConfig)
 	keys := map[uintptr]string{}

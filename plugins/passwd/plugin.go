@@ -14,8 +14,8 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// hashMemoryBudget limits the total memory, in KiB, of the Argon2 hashes that are computed concurrently. A single hash
-// that needs more than this is still computed, but with no other Argon2 hash at the same time.
+// hashMemoryBudget limits the total memory, in KiB, of concurrent Argon2 computations. A computation that needs more
+// than the whole budget runs alone.
 const hashMemoryBudget = 128 << 10
 
 // Config holds the plugin's settings.
@@ -115,11 +115,11 @@ func (p *Plugin) Authenticate(ctx context.Context, c plugins.Credentials) (core.
 	return p.verify(ctx, c)
 }
 
-// verify waits for a slot in the login queue and then checks the password.
+// verify waits for a slot in the login queue and then checks the password, by hashing it unless it is cached as
+// correct.
 //
-// To keep password guessing slow, every login waits in the queue, even if its password is cached as correct. Any
-// password that is not cached is hashed. If cached passwords skipped the queue, an attacker would know that a guess is
-// wrong as soon as it had to wait, and could move on to the next guess.
+// To keep password guessing slow, even a login with a cached password waits in the queue. If such logins skipped the
+// queue, any wait would reveal that a guess is wrong, and an attacker could move on to the next guess at once.
 func (p *Plugin) verify(ctx context.Context, c plugins.Credentials) (core.Principal, error) {
 	release, err := p.queue.Acquire(ctx, c)
 	if err != nil {

@@ -5,8 +5,10 @@ import (
 	"syscall"
 )
 
-// processAttributes makes the server exit if the test process dies. PostgreSQL refuses to run as root, so for root it
-// also selects an unprivileged user and makes that user the owner of dir.
+// processAttributes returns attributes that make the server exit if the test process dies.
+//
+// PostgreSQL refuses to run as root. If the test runs as root, the attributes select an unprivileged user, and
+// ownership of dir is transferred to that user.
 func processAttributes(dir string) (*syscall.SysProcAttr, error) {
 	attr := &syscall.SysProcAttr{Pdeathsig: syscall.SIGQUIT}
 	if os.Geteuid() != 0 {

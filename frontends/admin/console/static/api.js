@@ -48,8 +48,8 @@ async function send(method, endpoint, body, signal, wait) {
     method,
     cache: 'no-store',
     signal: withTimeout(signal, wait),
-    // Send the CSRF header even before login. It tells the broker to send 401 responses in a form that does not open
-    // the browser's built-in login dialog.
+    // Send the CSRF header even before login, to keep the browser's own login dialog from opening. When the header is
+    // present, the broker sends 401 responses in a form that does not trigger the dialog.
     headers: { 'X-CSRF-Token': identity.csrf_token ?? 'none', ...(body !== undefined && { 'Content-Type': 'application/json' }) },
     body: body === undefined ? undefined : JSON.stringify(body),
   });

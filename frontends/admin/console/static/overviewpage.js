@@ -7,8 +7,7 @@ import { link, queueLink, row, table } from './components.js';
 import { age, count, plural, rate } from './format.js';
 import { snippets } from './snippets.js';
 
-// maxSampled is how many of the largest queues the page adds up for its "Ready", "In flight" and "Delayed" totals.
-// Smaller queues are not counted.
+// The page's "Ready", "In flight" and "Delayed" totals include only the maxSampled largest queues.
 const maxSampled = 100;
 const maxListed = 8;
 const maxNamed = 5; // maximum number of dead-letter queues that the warning banner lists by name
