@@ -55,11 +55,10 @@ func SetSegmentBytes(e *Engine, n int) {
 	e.bodies.maxBytes = n
 }
 
-// StickInHalves splits Consumer.Stick into two steps so that a test can act between them. Stick controls whether
-// message groups are assigned to the consumer.
+// StickInHalves performs Consumer.Stick in two steps, so that a test can act between them.
 //
-// The first step runs immediately: it applies the setting and clears the consumer's pointer to its queue. The returned
-// function is the second step: it unregisters the consumer from that queue.
+// The first step runs immediately: it enables or disables sticky groups and detaches the consumer from its queue. The
+// returned function is the second step: it unassigns the consumer's message groups, as every call to Stick does.
 func StickInHalves(c *Consumer, on bool) (rest func()) {
 	q := c.detach(func() { c.disabled = !on })
 	return func() { q.removeConsumer(c) }

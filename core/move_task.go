@@ -29,7 +29,7 @@ type MoveFailure uint8
 const (
 	MoveFailureNone          MoveFailure = 0
 	MoveFailureNoDestination MoveFailure = 1 // the destination or a message's original queue does not exist
-	MoveFailureNoOrigin      MoveFailure = 2 // a message was not dead-lettered, and no destination was named
+	MoveFailureNoOrigin      MoveFailure = 2 // no destination was named, and a message has no original queue to return to
 	MoveFailureKind          MoveFailure = 3 // the move is between a FIFO queue and a non-FIFO queue
 	MoveFailureFull          MoveFailure = 4 // the destination is full
 	MoveFailureUnreadable    MoveFailure = 5 // storage could not read a message

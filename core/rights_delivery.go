@@ -52,8 +52,8 @@ func (e *Engine) policy() *access.Policy {
 func (c *Client) AccessChanged() <-chan struct{} { return c.engine.epoch.Load().ended }
 
 // AuthorizeSubscribe allows a subscription if c may read at least one topic that the filter matches. Otherwise it
-// returns ErrForbidden. If the filter also matches forbidden topics, the client's bindings and [Client.Retained] skip
-// those topics.
+// returns ErrForbidden. If the filter also matches forbidden topics, the client receives neither live nor retained
+// messages from those topics.
 func (c *Client) AuthorizeSubscribe(filter string) error {
 	return c.auditDenial(c.checkSubscribe(filter))
 }

@@ -9,12 +9,11 @@
 //
 // # Invariants
 //
-//   - Gossip is advisory. The log determines the primary, and the operator determines the log's Raft
-//     membership. Views can differ between nodes, and gossiped positions are always stale.
-//   - [Dead] is a hint: the member may only be slow. It must never cause a failover before the primary's
-//     lease has expired.
-//   - A member's ID is stable across restarts, but see [MovedID]. [Gossip.Conflict] reports duplicate IDs
-//     and names, which are never resolved silently.
+//   - Gossip is advisory. The log determines the primary, and the log's Raft membership is fixed once the
+//     cluster has formed. Views can differ between nodes, and gossiped positions are always stale.
+//   - A member reported as [Dead] may only be slow, so that report must never trigger a failover.
+//   - A member keeps its ID across restarts, unless its address changes ([MovedID]). [Gossip.Conflict]
+//     reports duplicate IDs and names, which are never resolved silently.
 //   - [Left] means that the node announced its departure. A peer that missed the announcement sees it as
 //     dead.
 //   - Traffic is encrypted and authenticated with the key. Without a key, only loopback is allowed. Packets

@@ -168,8 +168,8 @@ func (s *webSocket) receive() {
 			first = false
 		}
 		if _, err := io.Copy(s.pipeWriter, message); err != nil {
-			// Either the socket failed or the pipe was closed. To tell which, call SetReadDeadline, which fails only on
-			// a closed pipe.
+			// Either the socket failed or the pipe was closed. To tell which, set a deadline on the pipe. That call
+			// succeeds as long as the pipe is open.
 			if s.pipeReader.SetReadDeadline(time.Time{}) == nil {
 				return
 			}
