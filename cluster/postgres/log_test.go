@@ -292,6 +292,8 @@ func TestAddressOmitsThePassword(t *testing.T) {
 		"postgres://u:secret@a:1,b:2/db":            "a:1,b:2/db",
 		"host=::1 port=1 dbname=db password=secret": "[::1]:1/db",
 		"postgres://u:1/secret@a/db":                "",
+		"postgres://u@a/db&password=secret":         "",
+		"postgres://a/db?user=u?password=secret":    "",
 		"postgres://u:secret%zz@a/db":               "",
 		"postgres://a/db?password=secret&sslmode=x": "",
 	} {

@@ -69,13 +69,17 @@ func Address(url string) (string, error) {
 
 func parseURL(url string) (*pgxpool.Config, error) {
 	config, err := pgxpool.ParseConfig(url)
-	// Keep the password out of the logs:
-	//   - Do not return the parser's error, which can quote the password.
-	//   - Reject a host or database name that contains "@". These names are logged, and can hold part of a password
-	//     that has an unescaped "@" or "/".
-	if err != nil || strings.Contains(config.ConnConfig.Host+config.ConnConfig.Database, "@") {
+	// The parser's error can quote the password, so it is not returned.
+	if err != nil || misplacedPassword(config) {
 		return nil, errors.New("invalid PostgreSQL URL: use postgres://USER:PASSWORD@HOST:PORT/DATABASE, " +
 			"percent-encode special characters, and check the parameters and any certificate files")
 	}
 	return config, nil
+}
+
+// misplacedPassword reports whether a typing mistake may have moved the password into a name that appears in logs. An
+// unescaped "@" or "/" has that effect, and so does a wrong separator before the password parameter.
+func misplacedPassword(config *pgxpool.Config) bool {
+	c := config.ConnConfig
+	return strings.Contains(c.Host+c.Database, "@") || strings.Contains(c.Host+c.Database+c.User, "password=")
 }
