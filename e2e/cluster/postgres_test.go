@@ -16,7 +16,9 @@ import (
 
 const (
 	postgresFlag = "--cluster-postgres"
-	dropTables   = "DROP SCHEMA public CASCADE; CREATE SCHEMA public"
+
+	// If this deadlocks with a broker's query, the long timeout makes PostgreSQL abort the broker's query instead.
+	dropTables = "SET deadlock_timeout = '1min'; DROP SCHEMA public CASCADE; CREATE SCHEMA public"
 )
 
 // postgresPair is a cluster of two brokers whose log is in a real PostgreSQL server.

@@ -38,9 +38,7 @@ type Server struct {
 func Start(t testing.TB, settings ...string) *Server {
 	t.Helper()
 	s := &Server{t: t, bin: findBinaries(t), Addr: clustertest.FreeAddresses(t, 1)[0]}
-	var err error
-	s.dir, err = os.MkdirTemp("", "leasemq-postgres-") // the server's user may be unable to enter t.TempDir
-	s.check(err)
+	s.createDir()
 	t.Cleanup(func() {
 		s.Crash()
 		if log, _ := os.ReadFile(filepath.Join(s.dir, "log")); t.Failed() {
@@ -48,8 +46,6 @@ func Start(t testing.TB, settings ...string) *Server {
 		}
 		s.check(os.RemoveAll(s.dir))
 	})
-	s.attr, err = processAttributes(s.dir)
-	s.check(err)
 	s.run("sh", "-c", "echo "+Password+" >password")
 	s.run(filepath.Join(s.bin, "initdb"), "-D", "data", "-U", "leasemq", "--pwfile=password", "--auth=md5",
 		"--no-sync", "--no-locale", "--encoding=UTF8")
@@ -61,6 +57,23 @@ func Start(t testing.TB, settings ...string) *Server {
 	s.check(os.WriteFile(filepath.Join(s.dir, "data", "postgresql.conf"), []byte(config), 0o600))
 	s.Start()
 	return s
+}
+
+// createDir creates a directory that the server's user can enter. If the tests run as root, that user may have no
+// access to t.TempDir or TMPDIR.
+func (s *Server) createDir() {
+	var err error
+	for _, parent := range []string{os.TempDir(), "/tmp"} {
+		s.dir, err = os.MkdirTemp(parent, "leasemq-postgres-")
+		s.check(err)
+		s.attr, err = processAttributes(s.dir)
+		s.check(err)
+		if err = s.command("true").Run(); err == nil {
+			return
+		}
+		s.check(os.Remove(s.dir))
+	}
+	s.check(err)
 }
 
 func findBinaries(t testing.TB) string {
