@@ -61,7 +61,7 @@ test-race:
 # Tests that test-race skips or runs with fewer seeds. They use fake time and are fastest on one processor.
 MODELS := $(UNRACED)|TestCrashModel|TestFanOutIsAllOrNothing|TestSimulatedHistories
 test-models:
-	GOMAXPROCS=1 $(GO) test -count=1 -vet=off -timeout 30m -run '^($(MODELS))$$' ./core/... ./storage ./frontends/... ./cluster
+	GOMAXPROCS=1 $(GO) test -count=1 -vet=off -timeout 30m -run '^($(MODELS))$$' ./core/... ./storage ./frontends/... ./configs ./cluster
 
 .PHONY: bench
 bench: build ## build bin/broker-bench and benchmark the core, SQS, STOMP and MQTT
