@@ -26,9 +26,9 @@ func (l *Lease) Confirm() error {
 	if l.covered() {
 		return nil
 	}
-	// This timeout covers a stall in this node, for example on its disk. A slow log ends the lease before the timeout
-	// fires. Allow one lease validity period for the records in flight, and another for the heartbeat that follows
-	// them.
+	// The timeout is needed only if this node itself stalls, for example on its disk. If the log is slow, the lease
+	// ends before the timeout fires. The timeout is two lease validity periods: one for the records in flight, and one
+	// for the heartbeat that follows them.
 	timeout := time.NewTimer(2 * l.member.validity())
 	defer timeout.Stop()
 	l.mu.Lock()
@@ -36,7 +36,7 @@ func (l *Lease) Confirm() error {
 	// record, no failover happened before this call, however late the acknowledgement arrives.
 	//
 	// A record that is already in flight is no proof, because it may have been stored just before a failover. Its
-	// acknowledgement can only extend the cover.
+	// acknowledgement ends the wait below only if it arrives soon enough to put the lease back within its cover.
 	proof := l.seq + 1
 	if l.member.o.confirmEarly && l.inFlight > 0 {
 		proof--
@@ -92,7 +92,8 @@ func (m *Member) coverStatement(r *Record) ([]byte, error) {
 }
 
 // loadCover reads the cover that the current primary announced (see CoverRecord) and passes it to the failover timer.
-// There is no cover if the epoch has no primary, or if the primary runs an earlier version.
+// It does nothing if no cover was announced for the current epoch. That happens if the epoch has no primary, or if the
+// primary runs an older broker version.
 func (m *Member) loadCover() error {
 	b, err := m.o.Store.Record(CoverRecord)
 	if err != nil {

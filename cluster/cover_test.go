@@ -10,11 +10,12 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// awaitUncovered brings the primary into a state in which Confirm must wait for the log. It writes a record, then
-// sleeps until the cover has ended but the next heartbeat is not yet due.
+// awaitUncovered brings the primary into a state in which Confirm must wait for the log. After each log write, Confirm
+// returns at once for a short period, called the cover. awaitUncovered writes a record, and then sleeps until that
+// period has ended but the next heartbeat is not yet due.
 func awaitUncovered(t *testing.T, l *cluster.Lease) {
 	t.Helper()
-	time.Sleep(testLease) // let the trim set settle
+	time.Sleep(testLease) // let the primary finish updating the trim set
 	if _, err := submit(l, putRecord("k", "v")); err != nil {
 		t.Fatal(err)
 	}
@@ -38,10 +39,11 @@ func TestUncoveredResponsesShareOneHeartbeat(t *testing.T) {
 					})
 				}
 				responses.Wait()
-				// With a slow log, a call that just misses the first heartbeat needs the second.
+				// All Confirm calls normally share one heartbeat. With a slow log, a call that starts just after that
+				// heartbeat was sent must wait for a second one.
 				want := uint64(1 + min(delay, 1))
 				if got := w.server.Last() - last; got == 0 || got > want || time.Since(began) > 2*delay+testLease/30 {
-					t.Errorf("the responses waited %v for %d records, want at most %d round trips", time.Since(began), got, want)
+					t.Errorf("the Confirm calls took %v and wrote %d log records, want at most %d records, each taking one round trip", time.Since(began), got, want)
 				}
 				n.conn.DelayResponses(0)
 				time.Sleep(testLease)
@@ -63,7 +65,7 @@ func TestDeposedPrimaryConfirmsNothing(t *testing.T) {
 		w.nodes[1].member.SuspectPrimary(l.Epoch())
 		<-w.began
 		if valid, err := l.Valid(), l.Confirm(); !valid || !errors.Is(err, change.ErrNotPrimary) {
-			t.Errorf("after a false hint, Valid = %t and Confirm = %v, want true and ErrNotPrimary", valid, err)
+			t.Errorf("on the deposed primary, Valid = %t and Confirm = %v, want true and ErrNotPrimary", valid, err)
 		}
 	})
 }

@@ -8,15 +8,16 @@
 // connects the two:
 //
 //   - As a standby, it applies the log and does not run the core.
-//   - If no valid record arrives for one lease duration, it starts a failover. After [Member.SuspectPrimary],
-//     15% of that time is enough. It applies the remaining records and appends a new epoch record. If the log has grown
-//     meanwhile, that append fails with a [WrongLastError], from which the member learns the log's last sequence
-//     number. That number is always current; other ways to find the end of the log may return a stale value.
+//   - If no valid record arrives for one lease duration, it starts a failover. If [Member.SuspectPrimary] has reported
+//     a likely crash, it waits only 15% of that time. To take over, the member applies the remaining records and
+//     appends a new epoch record. If the log has grown meanwhile, that append fails with a [WrongLastError], from which
+//     the member learns the log's last sequence number. That number is always current; other ways to find the end of
+//     the log may return a stale value.
 //   - As the primary, it runs the core through [Options].Lead. The [Lease] passed to Lead is the core's
 //     Committer for one epoch.
 //
-// [Record] defines the record format. [Chain] is the deterministic state machine that every node uses to
-// interpret records, including its own.
+// [Record] defines the record format. [Chain] is the deterministic state machine that decides which records to apply.
+// Every node passes all records through its Chain, including the records that it wrote itself.
 //
 // # Invariants
 //
@@ -31,12 +32,13 @@
 //     could be in flight. In addition, nodes skip records from a lower epoch.
 //   - The primary responds to clients at once only within its cover: 12% of the lease duration after it sent its
 //     latest acknowledged record. Any other response waits for the log; see [Lease.Confirm].
-//   - A primary states its cover atomically with its epoch record. A standby waits at least 1.25 times that cover after
-//     receiving a record, or a full lease duration if no cover was stated. Each node uses its own clock. Clock rates
-//     must agree within 20%; clock offsets do not matter.
-//   - Each record contains the hash of an earlier one. If there is a mismatch that no late write from a
-//     deposed primary explains, then the log lost acknowledged records or this node's state is wrong. The
-//     member stops with [ErrDiverged].
+//   - No standby takes over during the primary's cover. The primary announces the length of its cover atomically with
+//     its epoch record. After receiving a record, a standby waits at least 1.25 times that length before taking over.
+//     If no cover was announced, it waits a full lease duration. Each node uses its own clock. Clock rates must agree
+//     within 20%; clock offsets do not matter.
+//   - Each record contains the hash of an earlier one. A late write from a deposed primary can cause a harmless
+//     mismatch; see [Chain]. Any other mismatch means that the log lost acknowledged records or this node's state is
+//     wrong. The member then stops with [ErrDiverged].
 //   - The trim set lists the brokers for which log records are kept. A record is trimmed only once all of
 //     them have it on stable storage. The set is itself replicated ([TrimSetRecord]), and removing a broker
 //     takes effect only when that change is committed.
@@ -50,16 +52,16 @@
 //
 // # Concurrency
 //
-// The goroutine of [Member.Run] follows the log, promotes the node and maintains the lease. It owns the chain
-// and all writes to the store, and runs the callbacks of Log.Tail and Lease.Submit. Lead runs in its own
-// goroutine and may read the store until it returns. Calls to Submit must not be concurrent. [Lease.Valid],
-// [Member.LeaseValid] and [Member.HandleReport] may be called from any goroutine, and [Lease.Confirm] from any
-// but that of Run. On the primary, another goroutine trims the log and commits
-// its changes the same way as the core.
+// The goroutine of [Member.Run] follows the log, promotes the node and maintains the lease. It owns the chain and all
+// writes to the store, and runs the callbacks of Log.Tail and Lease.Submit. Options.Lead runs in its own goroutine and
+// may read the store until it returns. Calls to Submit must not be concurrent. [Lease.Valid], [Member.LeaseValid] and
+// [Member.HandleReport] may be called from any goroutine. [Lease.Confirm] may be called from any goroutine except the
+// one that runs Member.Run. On the primary, a separate goroutine trims the log. It commits changes to the trim set
+// through the Lease, as the core commits its own changes.
 //
 // # Lock order
 //
-// Lease.sendMu, Lease.notifyMu, Lease.mu. Member.reportsMu is never held with another lock. No lock is held
-// during callbacks, except that OnFull runs under notifyMu and may run under sendMu. Log.Append, which does
-// not block, is called under sendMu.
+// Locks are acquired in this order: Lease.sendMu, Lease.notifyMu, Lease.mu. Member.reportsMu is never held with another
+// lock. Callbacks run without locks, except for OnFull: it runs with notifyMu held, and sometimes with sendMu too.
+// Log.Append, which does not block, is called with sendMu held.
 package cluster

@@ -49,7 +49,7 @@ func (t *failoverTimer) suspect(epoch uint32) {
 	t.notify()
 }
 
-// restart begins the countdown again. Call it whenever the primary may have just renewed its lease.
+// restart resets the countdown to failover. Call it whenever the primary may have just renewed its lease.
 func (t *failoverTimer) restart() {
 	t.set(max(t.silence, t.minSilence)+t.jitter, max(shorten(t.silence), t.minSilence)+shorten(t.jitter))
 }

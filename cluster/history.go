@@ -23,8 +23,8 @@ const (
 //   - The hash of an epoch's first record covers all earlier history and the ID of the primary's process.
 //   - Only that process writes in the epoch, and it never reuses a sequence number.
 //
-// Suppose that two stores began an epoch with the same record. The store that got further in that epoch then has all of
-// the other's changes.
+// Together, these facts let two stores be compared if both began an epoch with the same record. The store that got
+// further in that epoch has all of the other store's changes.
 func CompareHistories(local, other change.History) Relation {
 	at := local.At
 	if t, ok := transitionInto(local, at); ok && at.Seq == 0 {

@@ -114,7 +114,8 @@ func (m *Member) advance(l *Lease) (next time.Duration, err error) {
 // popCompleted removes and returns the oldest entry of l.queue if that entry is finished. An entry is finished once the
 // log has acknowledged it, or if it was rejected before being sent.
 //
-// If the oldest entry is unfinished, popCompleted returns the first append error in the queue, or nil.
+// If the oldest entry is unfinished, popCompleted returns no entry. If any append in the queue has failed, it also
+// returns the first such error.
 func (l *Lease) popCompleted() (*pending, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -238,7 +239,8 @@ func (l *Lease) failPending() {
 	l.inFlight = 0
 }
 
-// close fails all pending changes. Later submissions fail without involving the member's goroutine.
+// close fails all pending changes. The goroutine of Member.Run no longer processes the queue after that, so later calls
+// to Submit report the failure themselves.
 func (l *Lease) close() {
 	l.mu.Lock()
 	l.closed = true

@@ -53,7 +53,7 @@ type Lease struct {
 	notifiedFull bool // true if the last call to OnFull said that the log is full
 
 	validUntil   atomic.Int64  // when the lease expires, according to Member.clock
-	coveredUntil atomic.Int64  // until when Confirm need not wait, according to Member.clock
+	coveredUntil atomic.Int64  // when the cover ends (see Confirm), according to Member.clock
 	wake         chan struct{} // wakes Member.lead; capacity 1
 	ended        chan struct{} // closed once the lease has shut down completely
 }
@@ -162,7 +162,8 @@ func newBody(bytes int) []byte {
 
 // sendParts sends a batch, splitting it across several records if necessary. The body must come from newBody.
 //
-// Only the last record is tracked by p, so p's callback runs once for the whole batch.
+// The argument p holds the batch's callback. It is attached only to the last record, so the callback runs once for the
+// whole batch.
 func (l *Lease) sendParts(body []byte, p *pending) bool {
 	const head = recordHeaderBytes + 1
 	limit, flags := l.member.o.partBytes, byte(partFirst)

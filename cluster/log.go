@@ -77,7 +77,7 @@ var (
 // WrongLastError means that Log.Append was rejected because the log does not end where the caller expected. Last is the
 // actual last sequence number.
 //
-// This error is the only way to read the end of the log that is guaranteed to be current (linearizable). Log.Info may
+// Only this error reports the end of the log with a guarantee that the value is current (linearizable). Log.Info may
 // return a stale value.
 type WrongLastError struct{ Last uint64 }
 

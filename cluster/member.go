@@ -73,7 +73,8 @@ type Options struct {
 	Lease   time.Duration // lease duration, equal on all nodes; defaults to DefaultLease
 	Depth   int           // maximum records in flight, 1 to 8; defaults to DefaultDepth
 	Sync    Sync          // what a commit waits for; must be equal on all nodes
-	// TrimAfter is how long the log is retained for an unresponsive broker. It defaults to DefaultTrimAfter.
+	// TrimAfter is how long the primary keeps log records that an unresponsive broker has not applied yet. It defaults
+	// to DefaultTrimAfter.
 	TrimAfter time.Duration
 	// Broadcast, if set, delivers a report to HandleReport on all other brokers. It must not block.
 	Broadcast func(Report)
@@ -82,8 +83,8 @@ type Options struct {
 	//
 	// Leave the field nil if the node never serves snapshots.
 	Pinned func() *uint64
-	// Removed, if set, reports whether a broker was removed from the cluster. The log is not retained for such a broker,
-	// and commits do not wait for it. Removed must not block.
+	// Removed, if set, reports whether a broker was removed from the cluster. The primary keeps no log records for a
+	// removed broker, and commits do not wait for that broker. Removed must not block.
 	Removed func(node string) bool
 	// OnFull, if set, is called on the primary with an error when the log is nearly full. The broker should then reject
 	// producers. OnFull is called with nil when the log has space again. It must not block.
@@ -121,7 +122,7 @@ type Member struct {
 	unsyncedBytes int    // bytes applied since the last sync request
 	epoch         *Epoch // latest epoch record; nil if none was seen since startup
 	ownsEpoch     bool   // the latest epoch record made this process the primary
-	coverLoaded   bool   // loadCover has run after a batch of the current epoch
+	coverLoaded   bool   // loadCover has already read the current epoch's CoverRecord
 
 	failover *failoverTimer
 	validAt  atomic.Int64 // arrival time of the last valid record

@@ -388,7 +388,7 @@ func TestLogLeaderMovesOnlyWhileIdle(t *testing.T) {
 							return err
 						}
 					}
-					if leader == "n" && log.moved.CompareAndSwap(1, 0) { // an election brings the leader back
+					if leader == "n" && log.moved.CompareAndSwap(1, 0) { // simulate an election that makes this node the log leader again
 						log.leading <- struct{}{}
 						time.Sleep(testLease / 4)
 					}

@@ -53,7 +53,7 @@ func (m *Member) promote(ctx context.Context) (*Lease, error) {
 // checkEnd prevents this node's promotion if the log has lost records.
 //
 // It fails if a peer has applied a record beyond the end of the log, because promoting this node would discard the
-// peer's newer data. The check runs only if a peer has reported a position ahead of this node's.
+// peer's newer data. If no peer has reported a position ahead of this node's, there is nothing to check.
 func (m *Member) checkEnd(ctx context.Context) error {
 	node, seq := m.furthestPeer()
 	if node == "" {
@@ -161,8 +161,8 @@ func (m *Member) catchUp(ctx context.Context, last uint64) (alive bool, err erro
 			return stop(err)
 		}
 		if s.Epoch != nil {
-			// A new epoch overrides any activity seen in earlier epochs. Another node is now the primary if the epoch
-			// has a primary (is not vacant) and was started by another process.
+			// Only the newest epoch matters, so overwrite the result from earlier records. Another node is the primary
+			// unless this process began the epoch or the epoch is vacant (has no primary).
 			alive = !m.ownsEpoch && !s.Epoch.Vacant
 		} else if s.Valid && s.Kind != KindPad && !m.ownsEpoch && !m.vacant() {
 			alive = true

@@ -17,8 +17,9 @@ type Report struct {
 	Epoch      uint32 // epoch that the node's store has reached
 	Applied    uint64 // highest log sequence number applied or skipped
 	Durable    uint64 // highest log sequence number that the node's store has synced to disk
-	// Pinned tells the primary to keep the log records after this position, because a peer needs them to catch up from
-	// a snapshot. It is the position of the oldest snapshot that the node is sending or recently sent, or nil.
+	// Pinned is the log position of the oldest snapshot that the node is sending or recently sent. It is nil if there
+	// is no such snapshot. The primary keeps the log records after this position, because the peer that restores the
+	// snapshot needs them to catch up.
 	Pinned   *uint64
 	Stopping bool // the node is shutting down
 	Degraded bool // see Options.Degraded
@@ -28,8 +29,8 @@ type Report struct {
 // peerReport is the latest report from another node. Times are on the member's clock.
 type peerReport struct {
 	Report
-	// The at field is the report's arrival time. For a node that is stopping, the field keeps the arrival time of the
-	// first shutdown report.
+	// The at field is the report's arrival time. Once a node reports that it is stopping, the field is no longer
+	// updated: it keeps the arrival time of the first report with Stopping set.
 	at   time.Duration
 	last time.Duration // arrival time of the latest report
 	// The target field holds the log's last committed sequence number at the time this report arrived. The peer counts
@@ -58,8 +59,9 @@ func (m *Member) HandleReport(r Report) {
 	m.reportsMu.Lock()
 	before, known := m.reports[r.Node]
 	if known && before.Stopping && r.Stopping {
-		// The primary retains log records for a node until Options.TrimAfter has passed since h.at. A stopping node no
-		// longer follows the log but may keep sending reports. Do not let those reports extend the deadline.
+		// Keep the arrival time of the first shutdown report. The primary retains log records for a node until
+		// Options.TrimAfter has passed since h.at. A stopping node no longer follows the log, so its further reports
+		// must not extend that period.
 		h.at = before.at
 	}
 	if known || len(m.reports) < maxNodes {
@@ -132,9 +134,10 @@ func (m *Member) report(stopping bool) {
 		return
 	}
 	r := Report{Node: m.o.Node, Generation: m.o.Log.Generation(), Epoch: m.o.Store.Applied().Epoch, Durable: m.durable.Load(), Stopping: stopping}
-	// Read r.Durable before calling Pinned, so that the primary never trims records that a peer needs to catch up from
-	// a snapshot. A snapshot created just after the call to Pinned is missing from this report. However, its position
-	// is at least r.Durable, and the primary keeps all records after r.Durable anyway.
+	// The order matters: r.Durable must be read before Pinned is called. Otherwise, the primary could trim records that
+	// a peer needs to catch up from a snapshot. A snapshot created just after the call to Pinned is missing from this
+	// report. With this order, that snapshot's position is at least r.Durable, and the primary keeps all records after
+	// r.Durable anyway.
 	r.Applied = max(m.applied.Load(), r.Durable)
 	if m.o.Pinned != nil {
 		r.Pinned = m.o.Pinned()

@@ -39,7 +39,7 @@ func Newest(all []NodePosition) (NodePosition, error) {
 		}
 	}
 	if best.Node == "" {
-		return NodePosition{}, fmt.Errorf("no node has any state: %w", change.ErrInvalidArgument)
+		return NodePosition{}, fmt.Errorf("cannot choose a node to reseed from: every node's store is empty: %w", change.ErrInvalidArgument)
 	}
 	for _, s := range all {
 		if comparePositions(s.At, best.At) == 0 && s.At.Hash != best.At.Hash {
@@ -67,11 +67,11 @@ func Reseed(store Store, generation uint32) (change.LogPosition, error) {
 	at := store.Applied()
 	switch {
 	case at == change.LogPosition{}:
-		return at, fmt.Errorf("reseed: there is no state: %w", change.ErrInvalidArgument)
+		return at, fmt.Errorf("reseed: the store is empty: %w", change.ErrInvalidArgument)
 	case at.Generation == generation && at.Seq == 0:
 		return store.SyncApplied() // already reseeded
 	case at.Generation >= generation:
-		return at, fmt.Errorf("reseed: current generation %d is not lower than %d: %w", at.Generation, generation, change.ErrInvalidArgument)
+		return at, fmt.Errorf("reseed: the store is at generation %d, so the new generation must be higher, but it is %d: %w", at.Generation, generation, change.ErrInvalidArgument)
 	}
 	base := change.LogPosition{Generation: generation, Epoch: at.Epoch, Hash: seedHash(at, generation), Time: at.Time}
 	if err := store.Apply(base, nil); err != nil {

@@ -154,7 +154,7 @@ func TestReseedBeginsAGeneration(t *testing.T) {
 		w.newLog() // the old log is lost
 		for name, db := range map[string]*storage.DB{"from the previous generation": base, "that is empty": w.open(fs, "empty")} {
 			if _, err := w.member(db, 1, func(context.Context, *cluster.Lease) error { return nil }); !errors.Is(err, cluster.ErrGeneration) {
-				t.Errorf("creating a member with a store %s returned %v, want ErrGeneration", name, err)
+				t.Errorf("case \"store %s\": creating a member returned %v, want ErrGeneration", name, err)
 			}
 		}
 		newest, err := cluster.Newest([]cluster.NodePosition{{Node: "behind", At: behind.Applied()}, {Node: "base", At: base.Applied()}})

@@ -17,9 +17,9 @@ type Salvaged struct {
 // Salvage replays the surviving log records onto a store that may be damaged. The caller passes the log position that
 // the store has reached. Salvage iterates over the records twice.
 //
-// Damage may have erased changes that the store had already applied. To restore them, Salvage also replays each older
-// record whose hash links it to the store's history. The apply function must therefore tolerate changes that the store
-// already contains.
+// Damage may have erased changes that the store had already applied. To restore them, Salvage also replays records from
+// before the store's position, as long as an unbroken chain of hashes leads from them to that position. The apply
+// function must therefore tolerate changes that the store already contains.
 //
 // If the log conflicts with the store's history, nothing is applied and the error wraps ErrDiverged.
 func Salvage(records iter.Seq2[uint64, []byte], at change.LogPosition, apply func(*change.Change) error) (Salvaged, error) {
@@ -61,8 +61,8 @@ func Salvage(records iter.Seq2[uint64, []byte], at change.LogPosition, apply fun
 // Each record contains the hash of its predecessor. Where that link is broken, walkDamaged starts a new Chain and
 // passes resumed=true to the callback.
 //
-// One link must be intact: the one from the store's own position to the next record. If it is broken, walkDamaged
-// fails.
+// The exception is the first record after the store's position, at. If that record's hash does not link to the store's
+// position, the log conflicts with the store, and walkDamaged fails.
 func walkDamaged(records iter.Seq2[uint64, []byte], at change.LogPosition, visit func(now change.LogPosition, step Step, resumed bool) error) error {
 	chain := NewChain(at)
 	for seq, data := range records {

@@ -61,8 +61,8 @@ func simulate(t *testing.T, s clustertest.Sim, n int) (bad []string, seed uint64
 
 func parts(o *cluster.Options) { cluster.SmallParts(o, 100) }
 
-// mixedCovers makes some processes behave like an earlier version, and gives others a longer cover. The cover is the
-// part of the lease during which a primary responds without waiting for the log.
+// mixedCovers varies the options at random: some simulated processes behave like an earlier broker version, and some
+// get a longer cover. The cover is the part of the lease during which a primary responds without waiting for the log.
 func mixedCovers(o *cluster.Options) {
 	parts(o)
 	switch o.Instance[14] % 6 { // this byte is random

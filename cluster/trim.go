@@ -211,8 +211,8 @@ func (t *trimmer) commit(ctx context.Context, set []string) error {
 	done := make(chan error, 1)
 	t.l.submit(&pending{change: c, time: c.Time, internal: true, done: func(_ change.Pos, err error) {
 		if err == nil {
-			// With SyncAll, commits wait for the brokers in the trim set. Update the set inside this callback, so that
-			// the very next change already uses it.
+			// Publish the new trim set here, in the commit callback, so that the very next change already uses it. The
+			// timing matters with SyncAll, where each commit waits for the brokers in the trim set.
 			t.l.trimSet.Store(&set)
 		}
 		done <- err

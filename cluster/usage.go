@@ -30,7 +30,7 @@ type logUsage struct {
 	queried        bool
 	capacity       uint64 // in bytes; 0 means unlimited
 	measured       uint64 // size at the last measurement
-	sentInMeasured uint64 // how many of the sent bytes the last measurement is known to include
+	sentInMeasured uint64 // the part of sent that is known to be included in measured
 	sent           uint64 // bytes sent in this epoch
 	acked          uint64
 	rejecting      bool           // producers are being rejected
@@ -106,7 +106,7 @@ func (l *Lease) measure(ctx context.Context) (LogInfo, error) {
 	l.mu.Unlock()
 	info, err := l.member.o.Log.Info(ctx)
 	if err == nil && info.Last+1 < last {
-		err = errors.New("log info is stale")
+		err = errors.New("the reported log size is stale: it omits acknowledged records")
 	}
 	l.mu.Lock()
 	l.usage.queried = true // set even after an error, so that a failing Log.Info does not block writes

@@ -49,8 +49,8 @@ func (k *checker) admin(a Admin) {
 
 // adminExposure records an error if an admin listener has no authentication and is reachable from other machines.
 func (k *checker) adminExposure(c Config, key, addr string) {
-	// A listener that requires client certificates is never open to anonymous clients. Each certificate must have a
-	// role, so if no roles are configured, the listener refuses everyone.
+	// A listener that requires client certificates does not count as anonymous, even if no admin roles are configured.
+	// It admits only certificates that have a role, so without roles it refuses everyone.
 	anonymous := key == "admin.listen" || key == "admin.tls_listen" && !c.ClientAuth("admin_tls").Required
 	if !anonymous || c.Admin.AuthRequired() || c.CheckExposure(addr) == nil {
 		return

@@ -129,7 +129,7 @@ func (k *checker) listeners(c Config, frontends []string) {
 			k.fail(key, "%w", err)
 			return
 		}
-		k.adminExposure(c, key, addr) // package node makes the corresponding check for the plugins' listeners
+		k.adminExposure(c, key, addr) // only for admin listeners; package node checks the exposure of the plugins' listeners
 		if other, ok := bound[addr]; ok && !strings.HasSuffix(addr, ":0") {
 			k.fail(key, "%s is also used by %s", addr, other)
 		}

@@ -64,8 +64,9 @@ func (k *checker) postgres(s Cluster) {
 	case scheme != "postgres" && scheme != "postgresql":
 		k.fail("cluster.postgres", "not a URL such as postgres://USER@HOST:5432/DATABASE")
 	case at >= 0 && strings.ContainsAny(rest[:at], "/?#@"):
-		// Reject the URL to avoid leaking the password. The URL parser would mistake part of the password for the host
-		// or database name, and those names appear in error messages.
+		// The user name or password seems to contain a special character that is not percent-encoded. The URL parser
+		// would mistake part of the password for the host or database name, and those names appear in error messages.
+		// Reject the URL to avoid leaking the password.
 		k.fail("cluster.postgres", "percent-encode special characters in the user name, password and parameters, such as %%2F for / and %%40 for @")
 	}
 	if s.NATS != "" {

@@ -175,8 +175,8 @@ func (d *describer) field(sf reflect.StructField, prefix string, index []int) ([
 	}
 	f.Key, f.index, f.Flag, f.Doc = prefix+name, index, sf.Tag.Get("flag"), sf.Tag.Get("doc")
 	f.required, f.Reload = sf.Tag.Get("required") == "true", sf.Tag.Get("reload") == "true"
-	// A plugin's secret may not have a flag. Built-in secrets are exempt, because a database URL counts as a secret but
-	// often contains no password.
+	// A plugin must not declare a flag for a secret, because command lines are visible to other users. The node's own
+	// secrets are exempt from this rule: a database URL counts as a secret, but often contains no password.
 	if f.Flag != "" && (f.secret && d.section != "" || !f.isFlat() || !validName(f.Flag, "-")) {
 		return nil, fmt.Errorf("invalid flag %q: use lowercase letters, digits and hyphens; secrets and structured values have no flags", f.Flag)
 	}

@@ -160,8 +160,8 @@ func (d decoder) value(f Field, key string, v reflect.Value, n ast.Node) {
 		})
 	case f.Kind == kindMap || f.Kind == kindQueues:
 		d.entries(f, key, v, n)
-	// Decode a list item by item. A []string is the exception: the default case parses it as text, which also splits an
-	// item such as "a,b" at the comma.
+	// Decode a list item by item, unless its type is []string. A []string is left to the default case below, which
+	// parses the whole list as text and thereby splits an item such as "a,b" at the comma.
 	case f.Kind == kindList && isList && f.typ != reflect.TypeFor[[]string]():
 		v = allocate(v)
 		for i, item := range list.Values {

@@ -147,8 +147,8 @@ func (b *builder) set(key, value, origin string) {
 		if n := d.parse(value); n != nil {
 			d.setting(f, n)
 		} else if f.Section != "" {
-			// The value is empty, which clears a plugin's setting. For the node's own settings, such as
-			// "queues", an empty value is ignored.
+			// The YAML text is empty and the key belongs to a plugin, so clear the setting. An empty value for one of
+			// the node's own settings, such as "queues", is ignored instead.
 			f.in(&b.out.Config).SetZero()
 			b.out.SetOrigin(key, origin)
 		}
@@ -191,8 +191,9 @@ func (b *builder) environ(environ []string) {
 		path, file := vars[env+"_FILE"]
 		delete(vars, env)
 		if slices.ContainsFunc(b.fields, func(other Field) bool { return other.Env == env+"_FILE" }) {
-			// The variable X_FILE normally names a file that holds the value of X. Here, X_FILE belongs to a separate
-			// setting whose key ends in "_file", so leave X_FILE in vars.
+			// The variable X_FILE normally names a file that holds the value of setting X. Here, X_FILE is the variable
+			// of another setting, whose key ends in "_file". Leave X_FILE in vars so that it is applied to that other
+			// setting.
 			file = false
 		} else {
 			delete(vars, env+"_FILE")

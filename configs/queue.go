@@ -53,8 +53,8 @@ type DeadLetter struct {
 // queuePlaceholder stands for the name of the source queue in DeadLetter.Queue.
 const queuePlaceholder = "{queue}"
 
-// names reports whether queue matches the dead-letter queue name in d.Queue. That name may be a template: for example,
-// "orders-dlq" matches "{queue}-dlq".
+// names reports whether d designates the given queue as a dead-letter queue. d.Queue is either an exact name or a
+// template. For example, the template "{queue}-dlq" matches the queue "orders-dlq".
 func (d DeadLetter) names(queue string) bool {
 	prefix, suffix, perQueue := strings.Cut(strings.TrimSuffix(d.Queue, fifoSuffix), queuePlaceholder)
 	rest, ok := strings.CutPrefix(strings.TrimSuffix(queue, fifoSuffix), prefix)

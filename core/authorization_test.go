@@ -144,7 +144,8 @@ func queueOps(ctx context.Context) []authorizationCase {
 		{"declare another", "", func(c *core.Client) error { _, _, err := c.Declare(ctx, "new", cfg); return err }},
 		{"purge", "manager owner", func(c *core.Client) error { return c.Purge(ctx, "q") }},
 		{"bind", "owner reader", func(c *core.Client) error { return c.Bind(ctx, core.Binding{Filter: "t/a", Queue: "q"}) }},
-		// If a binding already exists, a Bind call for it needs fewer permissions than the call that created it.
+		// The binding already exists here. Repeating it needs only read access to the filter and any permission on the
+		// queue, so more users are allowed than in the "bind" case.
 		{"repeat a binding", "manager owner reader", func(c *core.Client) error { return c.Bind(ctx, core.Binding{Filter: "t/a", Queue: "q"}) }},
 		{"bind an unreadable filter", "", func(c *core.Client) error { return c.Bind(ctx, core.Binding{Filter: "u/#", Queue: "q"}) }},
 		{"bind a partly readable filter", "owner reader", func(c *core.Client) error { return c.Bind(ctx, core.Binding{Filter: "t/#", Queue: "q"}) }},

@@ -187,7 +187,7 @@ func BenchmarkFIFODeep(b *testing.B) {
 type deepQueue struct {
 	name    string
 	groups  int
-	held    int  // number of messages to keep in flight until no others are ready
+	held    int  // how many messages stay in flight until the rest of the queue is drained
 	restart bool // restart the engine before draining
 
 	b      *testing.B

@@ -52,7 +52,7 @@ func TestSessionResumesWhileBindingsLoad(t *testing.T) {
 		t.Errorf("Bindings = %v, %v; want a/# and b", got, err)
 	}
 	if got, err = n.client.Bindings(ctx, "s", "a/#", 10); err != nil || len(got) != 1 || got[0].Filter != "b" {
-		t.Errorf("the page of bindings that follows filter a/# is %v (error %v), want only b", got, err)
+		t.Errorf("Bindings after filter a/# (the next page) = %v, %v; want only b", got, err)
 	}
 	owner := n.client.NewOwner()
 	if _, err := n.client.DeclareMemory("m", core.QueueConfig{Kind: core.KindMemory}, owner, nil); err != nil {

@@ -54,9 +54,9 @@ type ReceiveOptions struct {
 	// the consumer as ready after delivering Max. This matters for messages with TTLImmediate, which are delivered only
 	// if a consumer is ready when they arrive.
 	MoreCredit bool
-	// Grant, if set, lets a caller that runs out of room end the receive early. Grant is called before each message is
-	// taken, with engine locks held. Its argument is the message's size, or 0 if the size is unknown. Returning false
-	// refuses the message.
+	// Grant, if set, lets the caller end the receive early, for example when the caller has no room for more messages.
+	// The receive calls Grant before it takes each message, with engine locks held. The argument is the message's size,
+	// or 0 if the size is unknown. Grant returns false to refuse the message.
 	//
 	// If Grant refuses the very first message, a receive with an Owner fails with context.Canceled. A receive without
 	// an Owner gets that message anyway.

@@ -22,7 +22,8 @@ func (d *denial) Error() string {
 
 func (*denial) Unwrap() error { return ErrForbidden }
 
-// action names the strongest permission that the operation needed.
+// action returns the action name for the audit log, such as "queue.write". If the operation needed several permissions,
+// the name reflects the strongest one.
 func (d *denial) action() string {
 	switch {
 	case d.verb&access.Manage != 0:

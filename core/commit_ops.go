@@ -120,9 +120,9 @@ func checkOps(parts []queueOps) error {
 // rejectsPublishes reports whether the whole publish must fail if this queue has no room for its copy. That is normally
 // the case with OverflowReject.
 //
-// The exception is a subscription that has OverflowReject only because older broker versions set it by default. When
-// full, such a subscription skips new messages, so it neither blocks publishers nor loses the messages that it already
-// holds.
+// The exception is a subscription that an older broker version created, when OverflowReject was the default. Unless
+// OverflowReject was chosen explicitly, such a subscription skips new messages while it is full. This way, it does not
+// block publishers, and it keeps the messages that it already holds.
 func (p *queueOps) rejectsPublishes() bool {
 	rec := p.q.rec
 	cfg := &rec.Config
@@ -131,7 +131,8 @@ func (p *queueOps) rejectsPublishes() bool {
 	return cfg.Overflow == OverflowReject && (chosen || !old)
 }
 
-// checkSkipped fails the publish if a required copy was skipped because the queue is full and rejects new messages.
+// checkSkipped decides whether a copy that did not fit in the queue must fail the whole publish. It returns an error if
+// the copy is not optional and the queue rejects publishes when full (see rejectsPublishes).
 func (p *queueOps) checkSkipped() error {
 	q := p.q
 	for i := range p.pending {

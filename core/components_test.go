@@ -114,7 +114,7 @@ func TestRetainedExpirySparesReplacedMessage(t *testing.T) {
 	seq := newTestSequencer()
 	store := retainedStore{discards: discard.NewCounter(nil), seq: seq, usage: retainedUsage{seed: maphash.MakeSeed()}}
 	store.put(seq.open, "topic", message.AppendRecord(nil, &Message{}, MessageID{}, 0, 0, 0))
-	for durable, want := range []int{1, 3} { // a deletion adds two edits: one for the message, one for its publisher record
+	for durable, want := range []int{1, 3} { // a deletion adds two edits: the retained message and the record of its publisher
 		if err := store.drop("topic", uint64(durable)); err != nil || len(seq.open.change.Edits) != want {
 			t.Errorf("after an expiry scan that saw commits up to batch %d, the open batch has %d edits (error %v), want %d", durable, len(seq.open.change.Edits), err, want)
 		}

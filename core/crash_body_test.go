@@ -26,8 +26,8 @@ import (
 //   - segment reuse after a restart
 //   - the thresholds for sharing a body
 //
-// The model caught all but one of these bugs within 20 random seeds. The last bug took 51 seeds: it leaked a segment
-// that was already empty when closed.
+// The model caught all but one of these bugs within 20 random seeds. The remaining bug took 51 seeds. With that bug, a
+// segment was never removed if it was already empty when it stopped accepting new bodies.
 //
 // body_test.go covers the cases that the model does not reach:
 //   - removing a segment that a later commit batch touches
@@ -231,8 +231,8 @@ func (b *history) checkShared(c *change.Change) error {
 	return nil
 }
 
-// readSegments reads the reference count of every body segment in db. It also reads every message body that the given
-// ledger lists for those segments.
+// readSegments reads the reference count of every body segment in db. Bodies cannot be listed, so it reads only the
+// bodies that appear in the ledger passed as the "known" argument.
 func readSegments(db *storage.DB, known *ledger) (map[core.QID]*ledgerSegment, error) {
 	found := map[core.QID]*ledgerSegment{}
 	var bad error

@@ -192,7 +192,8 @@ func (w *crashDriver) note(format string, args ...any) {
 // open opens the node and checks the recovered data.
 //
 // The "base" argument is the state known to be durable, and "later" lists the Changes submitted on top of that state. A
-// crash may lose any number of Changes from the end of the list, but must leave no gaps.
+// crash may lose any number of Changes from the end of the list. If a Change survives, all earlier ones must survive
+// too.
 func (w *crashDriver) open(base *ledger, pos change.Pos, later []*change.Change) error {
 	term := uint32(w.restarts) + 1
 	quiet := slog.New(errorLogHandler{w.report})

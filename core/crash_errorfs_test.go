@@ -127,7 +127,8 @@ func (i *injector) set(on bool) {
 	i.on = on
 }
 
-// faulty is an errorfs.FS that also injects errors into the WAL files that Pebble reuses. A plain errorfs.FS does not.
+// faulty wraps errorfs.FS to cover the write-ahead log files that Pebble reuses. On its own, errorfs.FS injects no
+// errors into those files.
 type faulty struct {
 	*errorfs.FS
 	inject errorfs.Injector

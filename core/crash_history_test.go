@@ -195,8 +195,8 @@ func (b *history) justifyPut(c *change.Change, i int, before *ledger, moved map[
 	case s.DeadLetter.Source != source.name || s.DeadLetter.Reason == core.DeadLetterNone || s.DeadLetter.FirstAt == 0:
 		return fmt.Errorf("wrong dead-letter metadata %+v", s.DeadLetter)
 	case s.PriorReceives < source.states[from.Ref].Receives && s.DeadLetter.Reason != core.DeadLetterExpired:
-		// A receive that finds a message expired does not count as a delivery. The two counts may therefore differ for
-		// an expired message.
+		// The delivery record counts every receive, but PriorReceives leaves out a receive that found the message
+		// expired. For an expired message, PriorReceives may therefore be lower.
 		return fmt.Errorf("dead-lettered after %d receives, but PriorReceives is %d", source.states[from.Ref].Receives, s.PriorReceives)
 	}
 	return nil

@@ -332,7 +332,7 @@ func (s *ledgerQueue) checkCursors(st *core.QueueState) error {
 	for r := range s.bodies {
 		if _, ok := s.states[r]; ok {
 			if r.Place.Kind == core.PlaceTail && r.Seq < st.OldState {
-				return fmt.Errorf("message %v has a delivery record, but according to QueueState.OldState no message below sequence number %d has one", r, st.OldState)
+				return fmt.Errorf("message %v has a delivery record, but the queue's state says that delivery records start at the later sequence number %d (QueueState.OldState)", r, st.OldState)
 			}
 			continue
 		}

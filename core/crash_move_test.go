@@ -168,7 +168,7 @@ func (b *history) justifyMoved(p *sentMessage, s *core.Stored, e, from *change.E
 	case err != nil:
 		return err
 	case m == nil:
-		return fmt.Errorf("message was moved out of %s, but the Change updates no move task of that queue", source.name)
+		return fmt.Errorf("the Change moves a message out of queue %s without storing the progress of any move task for that queue", source.name)
 	case target.name != "" && !m.goesTo(target.name, was.DeadLetter.Source):
 		return fmt.Errorf("a message was moved to queue %s (it was dead-lettered from %q), but no move task would send it there; tasks: %+v", target.name, was.DeadLetter.Source, m.tasks)
 	case s.DeadLetter != core.DeadLetter{} || s.PriorReceives != 0 || s.EnqueuedAt < was.EnqueuedAt || s.ExpiresAt != was.ExpiresAt:

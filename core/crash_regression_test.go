@@ -244,8 +244,9 @@ func TestSelectorFindsMessageDueDuringPageRead(t *testing.T) {
 //   - Message "a" goes to a session, but the node crashes before recording that. The cursor stays at "a".
 //   - The deliveries of "b", "c" and "d" were recorded.
 //
-// When those three leases expire, the queue must keep them all in memory, although SetMaxReturned allows only one.
-// Otherwise, it would read the messages again as if they were new, and lose their receive counts.
+// When the leases of "b", "c" and "d" expire, the queue must keep all three in memory, although this test uses
+// SetMaxReturned to allow only one. Otherwise, the cursor would reach these messages, treat them as new, and lose their
+// receive counts.
 func TestReturnedBeyondTheCursorKeepsItsCount(t *testing.T) {
 	few := &node{opened: func(e *core.Engine) { core.SetMaxReturned(e, 1) }}
 	onNode(t, few, func(t *testing.T, n *node) {

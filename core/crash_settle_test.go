@@ -18,7 +18,7 @@ type settling struct {
 	delay  time.Duration
 	newest bool // the message has not been redelivered
 	alive  bool // this is the latest delivery, and its lease has not ended
-	toDead bool // the dead-letter queue exists
+	toDead bool // the queue's dead-letter queue existed when the request was made
 }
 
 // choose picks up to n deliveries from the queue. About nine in ten still have an active lease.

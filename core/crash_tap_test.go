@@ -362,8 +362,8 @@ func (s *ledgerQueue) difference(found *ledgerQueue) error {
 	return nil
 }
 
-// readLedger reads the contents of db into a new ledger. It finds queues by listing their names. It also looks up every
-// queue and deduplication entry in the ledger that the caller passes.
+// readLedger reads the contents of db into a new ledger. It finds queues by listing their names. Not all stored data
+// can be found that way, so it also looks up every queue and deduplication entry that appears in the "known" ledger.
 func readLedger(db *storage.DB, known *ledger) (*ledger, error) {
 	l := newLedger()
 	err := errors.Join(

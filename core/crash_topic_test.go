@@ -449,7 +449,7 @@ func (b *history) checkFanOuts(c *change.Change, before *ledger, n int, term uin
 // retainedCleared records that the nth Change deleted the topic's retained message.
 //
 // A client deletes a retained message by publishing an empty one. Several such publishes may be pending, and the Change
-// does not say which of them caused the deletion, so all are attributed to this Change.
+// does not say which of them caused the deletion. The test therefore treats all of them as committed by this Change.
 func (b *history) retainedCleared(topic string, n int, term uint32) {
 	for _, p := range b.publishes {
 		if p.topic == topic && p.retain && len(p.msg.Body) == 0 && p.change == 0 {

@@ -60,8 +60,9 @@ func (t deadLetterTarget) resolveFor(s *Settlement) *queue {
 	}
 	if policy := &q.config().Redelivery; s.Action == SettleReject && policy.onDemand() {
 		r, err := q.receiptOf(s)
-		// Avoid creating the dead-letter queue before it is needed. A message fails at most once per receive, so it
-		// cannot have reached the failure limit while its receive count is below that limit.
+		// Do not create the dead-letter queue until a message may need it. A message needs it only after MaxReceives
+		// failures, and each receive can fail at most once. So a message with fewer receives than that does not need it
+		// yet.
 		if err != nil || !policy.exhausted(r.Receives) {
 			return nil
 		}
@@ -120,13 +121,13 @@ func (t deadLetterTarget) check(name string, kind QueueKind) error {
 // create creates the dead-letter queue without waiting for the commit. This is safe because commits are ordered: no
 // message in the queue can become durable before the queue itself.
 //
-// A dedicated dead-letter queue serves only one source queue, and counts toward the quota of the source's creator.
-// Otherwise a user could bypass the quota by creating and deleting source queues, each of which leaves a dead-letter
-// queue behind.
+// The dedicated argument means that the dead-letter queue serves only this source queue. It then counts toward the
+// quota of the user who created the source. Otherwise, that user could bypass the quota by repeatedly creating and
+// deleting source queues, leaving a dead-letter queue behind each time.
 func (t deadLetterTarget) create(name string, dedicated bool) (*queue, error) {
 	e := t.source.engine
 	cfg := DefaultQueueConfig(KindStandard)
-	if strings.HasSuffix(name, ".fifo") || dedicated && t.source.config().Kind == KindFIFO { // a policy can make any queue FIFO
+	if strings.HasSuffix(name, ".fifo") || dedicated && t.source.config().Kind == KindFIFO { // a policy can make the source FIFO without the suffix
 		cfg = DefaultQueueConfig(KindFIFO)
 	}
 	cfg.ForDeadLetters, cfg.Retention, cfg.RetentionFrom = true, 0, RetentionFromArrival

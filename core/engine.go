@@ -43,8 +43,8 @@ type Options struct {
 	LeaseBytes int64
 	// Memory, if set, counts the requests that the engine refuses for lack of memory.
 	Memory *budget.Pool
-	// AllowDeadLetter reports whether the queue named source may use another queue as its dead-letter queue. The first
-	// argument is that other queue's configuration. A nil function allows every pair.
+	// AllowDeadLetter reports whether a dead-letter queue accepts messages from a source queue. It receives the
+	// dead-letter queue's configuration and the source queue's name. A nil function allows every pair.
 	//
 	// It runs without queue locks and must not call the engine.
 	AllowDeadLetter func(deadLetter *QueueConfig, source string) bool
@@ -87,8 +87,9 @@ type Options struct {
 	PermanentQueues map[string]bool
 	// Policies, if set, supplies queue settings by pattern. See also [Engine.SetPolicies].
 	Policies Policies
-	// QueueDefaults, if set, may update a stored internal queue's Config before policies are applied. The function runs
-	// under engine locks.
+	// QueueDefaults, if set, lets a frontend apply its current defaults to an internal queue that is kept in storage,
+	// such as an MQTT session. The function may modify the queue's Config. It runs before policies are applied, with
+	// engine locks held.
 	QueueDefaults func(*Queue)
 }
 

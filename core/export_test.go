@@ -58,7 +58,7 @@ func SetSegmentBytes(e *Engine, n int) {
 // StickInHalves performs Consumer.Stick in two steps, so that a test can act between them.
 //
 // The first step runs immediately: it enables or disables sticky groups and detaches the consumer from its queue. The
-// returned function is the second step: it unassigns the consumer's message groups, as every call to Stick does.
+// returned function performs the second step: it releases the message groups that were assigned to the consumer.
 func StickInHalves(c *Consumer, on bool) (rest func()) {
 	q := c.detach(func() { c.disabled = !on })
 	return func() { q.removeConsumer(c) }

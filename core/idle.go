@@ -45,8 +45,8 @@ type idleExpirer struct {
 	wake      chan struct{}
 
 	mu sync.Mutex // take no other lock while holding it
-	// checkAt maps a queue's name to the time of its next idle check. The check may come before the queue is due to
-	// expire, but is never scheduled later than that.
+	// checkAt maps a queue's name to the time of its next idle check. That time is at or before the time at which the
+	// queue would expire.
 	checkAt map[string]int64
 	next    int64 // lower bound on the times in checkAt; 0 if there is nothing to check
 	stale   bool  // the stored queues must be scanned
@@ -228,9 +228,9 @@ func (x *idleExpirer) expiredLocked(q *queue) bool {
 	case x.deadline(q.rec, rule) > now:
 		q.use.schedule(q, rule)
 	case q.journal.configBatch > q.engine.seq.durableBatch():
-		x.schedule(q.name, now+rule.margin()) // wait: a new subscriber may be awaiting the commit of q's settings
+		x.schedule(q.name, now+rule.margin()) // check later: a new subscriber may be waiting for q's settings to commit
 	case !rule.discard && !q.rec.Config.ForDeadLetters && q.engine.sources.hasSources(q.name):
-		x.schedule(q.name, now+ceilMS(rule.after)) // keep a dead-letter queue that is in use; the broker would not re-create it
+		x.schedule(q.name, now+ceilMS(rule.after)) // keep q: another queue dead-letters to it, and it would not be re-created
 	default:
 		return true
 	}

@@ -115,9 +115,9 @@ func (lc *lifecycle) checkServing() error {
 	return ErrStopped
 }
 
-// ConfirmPrimary keeps a deposed primary from sending stale results to clients. It returns nil if no other node had
-// become the primary when the results of earlier calls were produced. Otherwise it returns an error that wraps
-// ErrNotPrimary, and those results must not be sent.
+// ConfirmPrimary keeps a deposed primary from sending stale results to clients. Call it after an operation and before
+// sending the operation's result. A nil error confirms that no other node had become the primary when the result was
+// produced. Otherwise the error wraps ErrNotPrimary, and the result must not be sent.
 //
 // It usually returns at once, but may wait for a round trip to the cluster's log. Do not call it from a callback of the
 // engine, or while holding a lock that such a callback needs.

@@ -40,8 +40,9 @@ func (t *bindingTable) charge(b *binding, sign int) {
 	}
 }
 
-// admitStored fails if there is no memory for more stored bindings. Unusually large bindings may fill only half of the
-// budget, so that they cannot crowd out ordinary ones.
+// admitStored fails if the given bindings do not fit in the memory budget for stored bindings. A binding larger than
+// largeBindingBytes is accepted only if half of the budget stays free, so that large bindings cannot crowd out ordinary
+// ones.
 func (m *memoryBudget) admitStored(t *bindingTable, bindings ...*binding) error {
 	used := t.storedBytes.Load()
 	for _, b := range bindings {
@@ -111,8 +112,8 @@ func (ls *laneSet) admitGroup(d *pendingMessage, started *int) error {
 
 // admitLease reports whether a receive with a visibility timeout may take another message.
 //
-// The lease table frees its memory only when it becomes empty. Until then, the queue's peak number of leases counts
-// toward the memory budget.
+// The memory budget counts the queue's peak number of leases, not the current number. This is because the lease table
+// frees its memory only when it becomes empty.
 func (ls *laneSet) admitLease() bool {
 	held := int(ls.leases.held())
 	ls.budget.leases.Grow(&ls.share.leases, ls.share.owner, held)

@@ -29,7 +29,7 @@ func (r *modelRun) actions() map[string]func(*rapid.T) {
 		"trim": func(*rapid.T) {
 			core.Trim(r.n.engine)
 			for _, q := range r.queues {
-				q.cold = true // the queue may have been evicted
+				q.cold = true // Trim may have evicted the queue from memory
 			}
 		},
 	}

@@ -120,8 +120,8 @@ func (r *modelRun) checkOrder(q *mQueue, sel *mSelector, m *mMessage, delivered 
 		// The mixed flag is true if a redelivered message keeps its original position among the new messages of its
 		// lane.
 		//
-		// The flag is false only for a delayed message that is received without a selector. All redeliveries then come
-		// first, in order of sequence number.
+		// The flag is false only if m is a delayed message and the receive has no selector. In that case, all
+		// redeliveries come before the new messages, in order of sequence number.
 		mixed := sel != nil || m.due == 0
 		starves := q.starved(n.lane(), delivered, now) || sel != nil && n.state.Receives > 3
 		switch {
@@ -187,8 +187,9 @@ func (r *modelRun) checkRank(q *mQueue, sel *mSelector, m *mMessage, ready, deli
 			continue
 		}
 		if n.picked && n.due == 0 || sel != nil && n.state.Receives > 3 {
-			// When selectors are involved, the redelivery of n may have to wait behind new messages in its lane.
-			// Delayed messages that are due go before new messages, so they are allowed to overtake n as well.
+			// Message n awaits redelivery and would normally go first. With selectors, however, n may have to wait
+			// behind new messages in its lane. Delayed messages that are due outrank new messages, so they may overtake
+			// n as well.
 			continue
 		}
 		if n.received && !(m.received && m.state.Receives > 3) && q.starved(n.lane(), delivered, now) {
@@ -225,7 +226,8 @@ func (r *modelRun) movable(to *mQueue, s *core.Stored) *mMessage {
 		func(m *mMessage) bool {
 			return m.q.name == s.DeadLetter.Source && m.prior+m.state.Receives == s.PriorReceives && r.dlqOf(m.q) == to
 		},
-		// The message passed through another dead-letter queue without being received there.
+		// The message was dead-lettered twice: first to the queue hop, and from there to this queue. Nobody received it
+		// while it was in hop.
 		func(m *mMessage) bool {
 			hop := r.dlqOf(m.q)
 			return hop != nil && hop.name == s.DeadLetter.Source && m.prior+m.state.Receives == s.PriorReceives && r.exhausted(m, r.verifiedAt)
@@ -255,8 +257,9 @@ func (r *modelRun) moved(to *mQueue, s *core.Stored, seq core.Seq, now int64) *m
 	}
 	if m.seq != 0 || m.q != to {
 		if hop := r.dlqOf(m.q); hop != to {
-			// The message is not in its own queue's dead-letter queue (the hop variable). This is valid only if the
-			// message moved to that dead-letter queue first, expired there, and was dead-lettered a second time.
+			// The model has the message in m.q, whose dead-letter queue is hop. But the message appeared in a different
+			// queue. This is valid only if it was dead-lettered twice: it moved to hop, expired there, and then moved
+			// on.
 			if m.seq == 0 || hop == nil || r.dlqOf(hop) != to || !r.exhausted(m, r.verifiedAt) {
 				r.failf("%s unexpectedly holds %s from queue %s: metadata %+v, model message %+v in %+v; verified at %d, now is %d", to.name, m.body, m.q.name, s.DeadLetter, m, m.q, r.verifiedAt, now)
 			}

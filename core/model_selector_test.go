@@ -48,7 +48,7 @@ func (r *modelRun) drawSelector(t *rapid.T, o *core.ReceiveOptions) {
 	o.Selector = s
 }
 
-// older reports whether m is redelivered before n, if both are in the same lane.
+// older reports whether m should be redelivered before n. Both messages must be in the same lane.
 func (m *mMessage) older(n *mMessage, sel *mSelector) bool {
 	if sel != nil {
 		return m.before(n)

@@ -107,7 +107,7 @@ func (r *modelRun) opPublish(t *rapid.T) {
 			continue
 		}
 		if q.fifo() && q.cfg().MaxMessages > 0 && q.cfg().Overflow == core.OverflowDropOldest {
-			return // q may drop the message at once, and the model would then miss its deduplication ID
+			return // q may drop the message before the model can peek at its deduplication ID
 		}
 		stored[q] = r.copies(q, &p, want)
 	}

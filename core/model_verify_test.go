@@ -53,7 +53,7 @@ func (r *modelRun) peekAll(q *mQueue) []core.Peeked {
 		}
 		all = append(all, got...)
 		if next == pos || len(got) == 0 || len(got) < limit && r.steps%4 != 0 {
-			return all // a partial page usually ends the loop; every fourth test step continues until a page is empty
+			return all // stop at a partial page, except in every fourth test step, which reads until a page is empty
 		}
 		pos = next
 	}

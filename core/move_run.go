@@ -33,13 +33,13 @@ type mover struct {
 	engine *Engine
 	// targets lists the destination queues seen most recently. Each step locks all of them.
 	targets []string
-	// missing names the queue that most recently could not take a dead letter back, because that queue is gone or has
-	// an incompatible kind.
+	// missing names the destination queue that was most recently found to be deleted or of an incompatible kind. With
+	// SkipUnroutable, the task skips the messages that would go to this queue.
 	missing         string
 	unroutable      int // messages skipped since unroutableSince
 	unroutableSince int64
 	hidden          map[Seq]int64 // when each skipped message becomes visible again
-	flushed         bool          // the task found the source empty and has since waited for pending commits
+	flushed         bool          // no message was ready, so the task has waited for pending commits before a last try
 }
 
 // moveStep is the result of one step of a task.
@@ -304,7 +304,7 @@ func (r *mover) move(q *queue, keepExpired bool, limit int64) (moveStep, []Seq) 
 		if failure != MoveFailureNone {
 			return moveEnds(MoveFailed, failure), nil
 		}
-		return moveStep{}, nil // retry after reading more messages or adding a destination queue
+		return moveStep{}, nil // the next step reads more messages or adds the missing destination queue
 	}
 	done, err := r.write(q, picks, records, len(dead))
 	if err != nil {

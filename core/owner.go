@@ -125,7 +125,7 @@ func (q *queue) requeueLocked(seqs []Seq, selected func(*lease) bool) error {
 		if le == nil || !selected(le) {
 			continue
 		}
-		q.journal.putState(batch, le, le.stateAt(now)) // reads le.owner, so it must precede detachLocked
+		q.journal.putState(batch, le, le.stateAt(now)) // call before detachLocked, because stateAt reads le.owner
 		q.detachLocked(i)
 		q.returnLeaseLocked(i)
 		q.journal.touchLane(batch, le.lane)
@@ -139,9 +139,10 @@ func (q *queue) requeueLocked(seqs []Seq, selected func(*lease) bool) error {
 
 // leaseToSessionLocked gives lease i to the session o.
 //
-// After a restart, the broker finds a leased message only if it has a delivery record or the lane's stored cursor has
-// not passed it. Normally the record is written later, and the cursor is held back until then. The cursor of the
-// delayed lane cannot be held back, so a delayed message gets its delivery record immediately.
+// It also makes sure that the message is found after a restart. That requires either a delivery record, or a stored
+// cursor that has not passed the message. Normally the engine postpones the delivery record and holds back the lane's
+// cursor until the record is written. The cursor of the delayed lane cannot be held back, so a delayed message gets its
+// delivery record immediately.
 func (q *queue) leaseToSessionLocked(i int32, o *Owner, now int64, p *pick) {
 	le := &q.leases.slab[i]
 	le.owner = o

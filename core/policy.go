@@ -149,7 +149,7 @@ func (r *resolver) bindingsChangedLocked(q *queue) {
 
 // SetPolicies replaces the policies, which may be nil, and applies them to all queues.
 func (e *Engine) SetPolicies(p Policies) {
-	e.loadMu.Lock() // let queues finish loading with the old policies, so that the loop below updates them
+	e.loadMu.Lock() // wait for queues that are loading with the old policies, so that the loop below sees them
 	e.resolver.policies.Store(&p)
 	e.loadMu.Unlock()
 	for _, q := range e.queues.all() {

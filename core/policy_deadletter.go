@@ -63,7 +63,7 @@ func (r *resolver) inheritingSources(c *Client, name, after string, max int) (na
 			continue
 		}
 		if root, _, _ := strings.Cut(prefix, "."); c.ReservedQueue(root + "/") {
-			prefix = root // DeadLetterName may have replaced slashes
+			prefix = root // an internal source has slashes where this name has dots, so use only the first level
 		}
 		limit := len(names) + max
 		err = cmp.Or(err, c.engine.store.Names(prefix, after, func(source string, qid QID) bool {
@@ -76,10 +76,11 @@ func (r *resolver) inheritingSources(c *Client, name, after string, max int) (na
 	return names, err
 }
 
-// inherits reports whether a policy sets the named queue's dead-letter queue to the name in the last argument. That
-// name must be spelled as in the policy. inherits does not load the queue into memory.
+// inherits reports whether the named queue gets a particular dead-letter queue from a policy. The "configured" argument
+// is that dead-letter queue's name as written in the policy, with any placeholder unexpanded. inherits does not load
+// the queue into memory.
 func (r *resolver) inherits(p Policies, name string, qid QID, configured string) bool {
-	if !r.broker.ReservedQueue(name) { // the name alone rules out most queues
+	if !r.broker.ReservedQueue(name) { // try the name first, which rules out most queues without a storage read
 		probe := DefaultQueueConfig(KindStandard)
 		if p.Apply(PolicyTarget{Name: name}, &probe); probe.Redelivery.DeadLetterQueue != configured {
 			return false

@@ -28,7 +28,7 @@ type pendingMessage struct {
 	skip     skipReason
 	optional bool  // see TopicPublish.SkipFull
 	op       int32 // index of this message's entry in the caller's results; negative if it has none
-	sourceOp int32 // for a copy made by a route, 1 + the op field of the original message
+	sourceOp int32 // for a copy made by a route, the original message's op plus 1; otherwise 0
 	size     int64 // for a copy, the size checked against QueueConfig.MaxMessageBytes
 	seq      Seq
 	share    *sharedBody     // set if the body is large enough to share between copies
@@ -237,7 +237,7 @@ func (d *pendingMessage) encode(m *Message, mem []byte) []byte {
 		expires = d.at + (m.TTL - 1).Milliseconds() + 1 // rounds up without overflow
 	}
 	if expires = earliest(expires, m.ExpiresAt); m.ExpiresAt == d.at {
-		expires-- // make it expired: an expiry equal to the enqueue time is reserved for TTLImmediate
+		expires-- // expire it 1 ms earlier, because an expiry equal to the enqueue time means TTLImmediate
 	}
 	from := len(mem)
 	mem = message.AppendRecord(mem, m, d.id, int(d.counted), d.at, expires)
@@ -266,7 +266,7 @@ func checkMessage(m *Message, cfg *QueueConfig) error {
 	case len(m.Body) > MaxBodyBytes || size > MaxAttributeBytes || len(m.Attributes) > MaxAttributes:
 		return ErrTooLarge
 	case m.Origin == OriginSTOMP && !m.Internal && cfg.MaxMessageBytes > 0 && int64(m.SizeBytes()) > cfg.MaxMessageBytes:
-		return ErrTooLarge // SQS and the admin API compute sizes differently, so they check this limit themselves
+		return ErrTooLarge // STOMP only: SQS and the admin API measure size differently and check it themselves
 	case max(len(m.Group), len(m.DedupID), len(m.ContentType), len(m.TraceParent)) > MaxGroupBytes:
 		return ErrInvalidArgument
 	case m.Priority > MaxPriority || m.Delay > MaxDelay || m.TTL < 0 || m.ExpiresAt < 0:
@@ -373,7 +373,7 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 			fits := q.memory.makeRoom(&q.rec.Config, &q.journal.state, &q.dispatch, d.counted)
 			dropped := before - q.journal.state.Messages
 			if !fits && !d.copy {
-				dropped++ // skipped copies are not counted here, because countRefused counts them
+				dropped++ // count the new message too, unless it is a copy; countRefused counts those
 			}
 			q.engine.discards.Add(discard.Overflow, q.name, dropped)
 			if !fits {

@@ -117,7 +117,8 @@ func (q *queue) onDurable(n uint64, delta *queueDelta) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if delta.dropped && q.deleted && delta.qid == q.journal.qid {
-		// This batch deleted the queue. Comparing the QIDs rules out an earlier purge, which also sets delta.dropped.
+		// This batch deleted the queue. A purge also sets delta.dropped, but a purge gives the queue a new QID. The
+		// condition above compares the QIDs to tell the two cases apart.
 		q.engine.queues.remove(q)
 	}
 	q.dedup.durable(n, delta.dedup)
@@ -148,7 +149,7 @@ func (q *queue) onDurable(n uint64, delta *queueDelta) {
 		q.dispatch.schedule(l)
 	}
 	if delta.published > 0 {
-		q.dispatch.schedule(q.lanes.tail) // once a queue has groups, ungrouped messages need a turn too
+		q.dispatch.schedule(q.lanes.tail) // the tail lane holds ungrouped messages, which take turns with any groups
 	}
 	if delta.published > 0 || len(delta.drops) > 0 && q.lanes.fifo() {
 		q.dispatch.wake(max(delta.published-reserved, len(q.lanes.ring)))

@@ -263,9 +263,10 @@ func (c *Client) Configure(ctx context.Context, name string, edit func(*QueueCon
 	var done *commit
 	var deadLetters []string // the explicit dead-letter queue before and after the change
 	for asked := ""; ; {
-		// The edit runs under the queue lock, but a new dead-letter queue must be validated without that lock. If the
-		// edit sets a new dead-letter queue, the callback below only saves its name in the ask variable. The loop then
-		// validates the dead-letter queue and runs the edit again.
+		// The edit callback runs under the queue lock, but a new dead-letter queue must be validated without that lock.
+		// A change of dead-letter queue therefore takes two passes through this loop. The first pass only saves the new
+		// name in the ask variable, and validates it after unlocking. The second pass runs edit again and stores the
+		// result.
 		ask := ""
 		err := e.withQueue(name, func(q *queue) error {
 			own := &q.rec.withoutPolicies().Config
@@ -312,7 +313,7 @@ func (q *queue) configureLocked(cfg QueueConfig) (Queue, *commit, error) {
 		return Queue{}, nil, fmt.Errorf("%w: the kind cannot be changed", ErrInvalidConfig)
 	}
 	if r := &cfg.Redelivery; r.DeadLetterQueue != "" && r.MaxReceives == 0 && q.rec.Config.InheritedFrom("dead_letter.max_receives") != "" {
-		r.MaxReceives = q.rec.Config.Redelivery.MaxReceives // copy the inherited limit, which DeadLetterQueue needs if the policy is removed
+		r.MaxReceives = q.rec.Config.Redelivery.MaxReceives // store the policy's limit, so that dead-lettering outlives the policy
 	}
 	if err := cfg.check(q.name); err != nil {
 		return Queue{}, nil, err
@@ -350,7 +351,7 @@ func (q *queue) applyRecordLocked(rec *queueRecord) {
 	if q.memory != nil || !q.loaded {
 		return
 	}
-	q.scheduleExpiryNowLocked() // ExpiredToDLQ may have just been enabled
+	q.scheduleExpiryNowLocked() // the new configuration may enable ExpiredToDLQ
 	q.armLocked()
 	q.dispatch.recheckDelays()
 }

@@ -41,8 +41,8 @@ func (dp *dispatcher) next(now int64, to *Consumer, left fairShare) (candidate, 
 // nextInOrder returns the next message to deliver. Requeued messages come first, then messages whose delay has ended,
 // then new messages.
 //
-// On a standard queue with groups, that order would let delayed messages starve a group. There, the delayed lane takes
-// turns with the other lanes instead.
+// On a standard queue with message groups, a steady supply of delayed messages could starve the groups. Such a queue
+// therefore alternates between the delayed lane and the other lanes.
 func (dp *dispatcher) nextInOrder(now int64, to *Consumer, left fairShare) (candidate, findResult) {
 	if dp.lanes.multiLane() {
 		if to != nil && left.rest <= 0 {

@@ -65,8 +65,9 @@ const (
 
 // QueueConfig holds the settings of a queue. See DefaultQueueConfig for the non-zero defaults.
 //
-// InOrder is for a queue that belongs to one session, whose client remembers the messages already sent. With InOrder,
-// requeued messages are always redelivered first, even if they have expired or have been received many times.
+// InOrder is for a queue that belongs to one session, such as an MQTT session. The session's client remembers which
+// messages it has been sent, and expects them to be resent in the same order. With InOrder, requeued messages are
+// therefore always redelivered first, even if they have expired or have been received many times.
 //
 // OrphanExpiry, if set, replaces IdleExpiry once the queue has survived a restart or failover. A queue that then stays
 // unused for OrphanExpiry is deleted, even if it has messages.
@@ -123,9 +124,10 @@ type Redelivery struct {
 	AfterTimeout   bool          `json:"after_timeout,omitzero"`   // also apply the backoff when a visibility timeout expires
 	PersistentOnly bool          `json:"persistent_only,omitzero"` // discard non-persistent messages instead of dead-lettering them
 
-	// ClientTarget equals DeadLetterQueue if a client, not the operator, chose the dead-letter queue. In that case the
-	// broker does not create the dead-letter queue on demand, because the client may lack permission to create queues.
-	// The frontend must check that the chosen queue is of the right kind.
+	// ClientTarget records that a client, not the operator, chose the dead-letter queue. It holds the name that the
+	// client chose. While DeadLetterQueue has that same name, the broker does not create the dead-letter queue on
+	// demand, because the client may lack permission to create queues. The frontend must check that the chosen queue is
+	// of the right kind.
 	ClientTarget string `json:"client_target,omitzero"`
 }
 
@@ -259,8 +261,8 @@ func (c *QueueConfig) pastRetention(enqueuedAt, now int64) bool {
 	return keep > 0 && enqueuedAt != 0 && enqueuedAt+keep <= now
 }
 
-// backoff returns the redelivery delay after n failures. If the policy has no InitialDelay, it returns the given
-// fallback delay, capped at MaxVisibility.
+// backoff returns the redelivery delay after n failures. If r.InitialDelay is zero, it returns the "other" argument
+// instead, capped at MaxVisibility.
 func (r *Redelivery) backoff(n int, other time.Duration) time.Duration {
 	d := r.InitialDelay
 	if d == 0 {

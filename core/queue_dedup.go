@@ -28,8 +28,8 @@ const (
 // dedupKeys holds a message's two possible deduplication keys: one for queue-wide deduplication and one for
 // deduplication within its group.
 //
-// The message is recorded under the key for the queue's current DedupScope. Lookups try both keys, because that setting
-// may have changed since the original message was sent.
+// The message is recorded under only one of the keys, chosen by the queue's current DedupScope. Lookups try both keys,
+// because DedupScope may have changed since the original message was sent.
 type dedupKeys struct {
 	byScope [2]dedupKey
 	scope   DedupScope
@@ -187,8 +187,8 @@ func (f *dedupFilter) add(minute uint32, q QID, scope DedupScope, k dedupKey) {
 	k.bits(q, func(word, bit uint32) bool { block[word] |= 1 << bit; return true })
 }
 
-// candidates reports which one-minute buckets may have a deduplication entry for key k. found[0] is for the newest
-// minute (the "last" parameter), found[1] for the minute before, and so on.
+// candidates reports which one-minute buckets may have a deduplication entry for key k. It starts at the minute given
+// by the "last" argument and goes back in time: found[0] is for that minute, found[1] for the minute before, and so on.
 func (f *dedupFilter) candidates(last uint32, q QID, scope DedupScope, k dedupKey) (found [dedupMinutes]bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -10,7 +10,7 @@ type delayedLane struct {
 
 	win window // due messages, in order
 
-	due    uint64 // due and seq are the position at which the next page read starts
+	due    uint64 // the next page read starts at this due time and at the seq below
 	seq    Seq
 	unread bool // storage may hold due messages that have not been loaded into the window
 

@@ -19,7 +19,7 @@ type dispatcher struct {
 	waiters    waitQueue
 	selectors  selectorSet
 	sticky     *stickyGroups // nil unless the queue has a sticky Consumer
-	skipPoison bool          // makes a repeatedly redelivered message alternate with the other messages
+	skipPoison bool          // toggled so that a poison message alternates with other messages; see next
 	emptied    int           // lanes in a ring that have become empty since the last sweepRing
 
 	returning atomic.Int32 // number of consumers that are not waiting, but have credit and are about to receive
@@ -200,7 +200,7 @@ func (dp *dispatcher) reschedule(l *lane) {
 
 // dropIfEmpty frees the lane of a message group or priority if the lane has no messages and is not in use.
 //
-// There is no need to check the l.recent cache, which never holds messages in an empty lane.
+// Checking l.win for cached messages is enough. The other cache, l.recent, is always empty when the lane is empty.
 func (dp *dispatcher) dropIfEmpty(l *lane) {
 	if (l.inRing && (len(dp.selectors.cursors) > 0 || dp.sticky != nil) || l.inStickyRing) && l.count == 0 {
 		dp.sweepRing()

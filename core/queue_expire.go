@@ -134,15 +134,16 @@ func (e *Engine) mayHaveExpired(qid QID, head int64) bool {
 // the queue, so the sweep can use it on queues that have no consumer. Read errors are ignored, because a later receive
 // will report them.
 func headExpired(store Store, qid QID, st *QueueState, cfg *QueueConfig, now int64) (found bool) {
-	if st.Messages == 0 || cfg.InOrder { // an InOrder queue may have to keep its first message
+	if st.Messages == 0 || cfg.InOrder { // on an InOrder queue, an expired message may still need to be redelivered
 		return false
 	}
 	check := func(_ Seq, rec []byte) bool {
 		found = found || message.CheckRecord(rec) == nil && cfg.expired(rec, now)
 		return false
 	}
-	// Start at each lane's stored cursor, because stepping over the deleted messages before it is slow. If some
-	// messages were received but not deleted, start earlier, because they can lie before the cursor too.
+	// Start reading at each lane's stored cursor, because skipping the deleted messages before the cursor is slow.
+	// Messages that were received but not deleted can also lie before the cursor. If there are any, start early enough
+	// to include them.
 	due, starts := uint64(0), []Ref{{Seq: min(st.OldState, st.Cursor)}}
 	if st.Received == 0 {
 		due = st.DueCursor
@@ -408,8 +409,8 @@ func (q *queue) dropLeased(seqs []Seq, setAside bool) error {
 func (q *queue) startTrimLocked() {
 	if m := q.memory; m != nil && m.prefetch == DefaultMemoryMessages &&
 		q.journal.state.Messages-int64(len(m.leased)) > q.rec.Config.MaxMessages && m.uncounted(&q.rec.Config, &q.dispatch) > len(m.leased) {
-		// The queue is over MaxMessages, which is tolerated only while its subscriber keeps taking messages. The
-		// subscriber may stall, so check again later.
+		// This memory queue holds more than MaxMessages. The excess is allowed only while the subscriber keeps taking
+		// messages (see memoryBuffer.uncounted). Schedule another check, in case the subscriber stalls.
 		q.scheduleExpiryLocked(q.engine.clock.Now() + readyGraceMS)
 		q.armLocked()
 	}

@@ -37,8 +37,8 @@ func (dp *dispatcher) expireUnattended() {
 	}
 }
 
-// setReturning keeps a consumer counted as ready between two receives, by recording that the consumer is about to
-// receive from q again. Pass nil to clear that state.
+// setReturning records that the consumer is about to receive from q again. Until then, q counts the consumer as ready,
+// so that TTLImmediate messages do not expire between the two receives. Pass nil to stop counting the consumer.
 func (w *Watch) setReturning(q *queue) {
 	if w.returning == q {
 		return

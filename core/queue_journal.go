@@ -28,7 +28,7 @@ type journal struct {
 	lastBatch      uint64 // newest batch that touched the queue
 	configBatch    uint64 // newest batch that created, configured, purged or deleted the queue
 	watermarkBatch uint64 // newest batch that raised state.Watermark
-	deltaBatch     uint64 // newest batch with a queueDelta for this queue, at batch.queues[deltaIndex]
+	deltaBatch     uint64 // newest batch that has a queueDelta for this queue; deltaIndex is its index
 	deltaIndex     int
 }
 
@@ -151,8 +151,8 @@ func (j *journal) snapshot(batch *commitBatch) {
 	if delta.stateEdit == 0 && j.stored() {
 		// Reserve an edit for the queue state, which commitBatch.seal fills in later.
 		//
-		// The position matters because storage inserts sorted keys faster. The state's key sorts right after the
-		// queue's messages, so the edit should directly follow them.
+		// Reserving the edit now places it directly after the edits for the queue's messages. That matches the order of
+		// their storage keys, and storage inserts keys faster when they arrive in order.
 		batch.change.Edits = append(batch.change.Edits, change.Edit{Kind: change.EditPutQueueState, Ref: Ref{QID: j.qid}})
 		delta.stateEdit = len(batch.change.Edits)
 	}

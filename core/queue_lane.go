@@ -67,7 +67,7 @@ type lane struct {
 	deltaBatch uint64
 	deltaIndex int
 
-	evaluated Seq // newest message reported to the selector cursors
+	evaluated Seq // the selectors have been told about new messages up to this sequence number
 	offered   Seq // message of this FIFO group that was most recently offered to waiting receivers
 }
 
@@ -256,8 +256,8 @@ func (l *lane) spillAt(s Seq) {
 	l.unblock(s)
 }
 
-// since returns the cached entries at or after the given sequence number, and reports whether the cache holds
-// every such message.
+// since returns the cached entries whose sequence number is at least from. If some of those messages may be missing
+// from the cache, it returns no entries and false.
 func (l *lane) since(from Seq) (entries []entry, all bool) {
 	w := &l.win
 	if !l.atTail {

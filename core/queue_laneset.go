@@ -28,8 +28,9 @@ type laneSet struct {
 	lastWasDelayed bool                 // the last message taken came from the delayed lane
 	closed         bool                 // the queue was deleted or evicted
 
-	// The unattended field decides which TTLImmediate messages have expired: all those with this Seq or a lower one.
-	// Whenever no consumer is found to be ready, the field advances to the queue's newest durable message.
+	// unattended marks which messages with a time to live of zero (TTLImmediate) have expired: those with this Seq or a
+	// lower one. Such a message expires unless a consumer is ready for it. So whenever the queue finds that no consumer
+	// is ready, it advances unattended to its newest durable message.
 	unattended Seq
 }
 
@@ -45,7 +46,7 @@ type memoryBudget struct {
 	windowBytes atomic.Int64 // total size of the messages that durable queues have cached
 	bindingMax  int64        // see Options.BindingBytes
 	pool        *budget.Pool // may be nil
-	returnedMax atomic.Int64 // per-lane limit on the leases of requeued messages that are kept in memory
+	returnedMax atomic.Int64 // how many requeued messages per lane may keep their leases in memory
 
 	groups, leases budget.Ledger // see Options.GroupBytes and Options.LeaseBytes
 }
@@ -276,8 +277,9 @@ func (ls *laneSet) firstByPriority() {
 	}
 }
 
-// blocked reports whether a FIFO lane must wait, either for an earlier in-flight message or for the queue's delay to
-// end. In the second case, it also schedules a wakeup for that time.
+// blocked reports whether a FIFO lane must wait before it delivers message c. A lane waits if an earlier message is in
+// flight, or if the queue's delivery delay has not ended for c. If the delay is the reason, blocked also schedules a
+// wakeup for the end of the delay.
 func (ls *laneSet) blocked(l *lane, c *candidate, now int64) bool {
 	if !ls.fifo() {
 		return false

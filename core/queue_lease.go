@@ -260,8 +260,9 @@ func (t *leaseTable) unhold(le *lease) bool {
 
 func (t *leaseTable) has(s Seq) bool { return t.bySeq.get(s) >= 0 }
 
-// firstReturned returns the lease of the lane's oldest requeued message. It returns nil if there is none, or
-// if an older lease must first be restored from storage.
+// firstReturned returns the lease of the lane's oldest requeued message, or nil if the lane has no such message. It
+// also returns nil if an older lease may have been dropped from memory (spilled). The caller must then restore the
+// spilled leases from storage first.
 func (t *leaseTable) firstReturned(l *lane) *lease {
 	for len(l.returned) > 0 {
 		if _, le := t.find(l.returned[0]); le != nil && le.status == leaseReturned && le.lane == l {

@@ -19,8 +19,8 @@ const (
 	guaranteedMemoryBytes = 64 << 10 // a queue may use this much even if the node is short of memory
 )
 
-// memoryBuffer enforces the limits of a memory queue. It also holds the queue's leased messages, because there is no
-// stored copy to read for a redelivery.
+// memoryBuffer enforces the limits of a memory queue. It also keeps the queue's leased messages for possible
+// redelivery, because a memory queue cannot read them back from storage.
 //
 // Messages that have never been received are kept in lane.win instead.
 type memoryBuffer struct {
@@ -37,11 +37,13 @@ type memoryBuffer struct {
 // even a fast subscriber pauses while its write buffer is flushed.
 const readyGraceMS = 250
 
-// uncounted returns the number of messages that do not count toward MaxMessages. This allowance keeps a fast subscriber
-// from losing messages in a burst. It applies only under OverflowDropOldest, and only if a policy set MaxMessages.
+// uncounted returns how many messages the queue may hold in addition to MaxMessages. This allowance keeps a fast
+// subscriber from losing messages in a burst. It is 0 unless the queue uses OverflowDropOldest and its MaxMessages
+// comes from a policy.
 //
-// The allowance is normally the subscriber's prefetch limit. If the prefetch limit is very large or absent and the
-// subscriber is not ready to receive, the allowance covers only the leased messages.
+// The allowance is normally the subscriber's prefetch limit. The exception is a subscriber with a very large or
+// unlimited prefetch, which could otherwise build up a large backlog. While that subscriber is not ready to receive,
+// its allowance is only the number of leased messages.
 func (m *memoryBuffer) uncounted(cfg *QueueConfig, dp *dispatcher) int {
 	switch {
 	case cfg.Overflow != OverflowDropOldest || cfg.InheritedFrom("max_messages") == "":

@@ -242,8 +242,8 @@ func (pg *pager) fetchDue() error {
 	if len(page) < pageEntries && room > 0 {
 		d.unread = d.dueDuringRead
 		if d.next != 0 && d.next < end {
-			// Read again, because this read may have missed a message. The message is known to be due within the range
-			// just read, but may not have been durable in time.
+			// A message is known to be due within the range just read (d.next). The read may have missed that message
+			// if it was not durable yet, so read again.
 			d.next, d.unread = 0, true
 			pg.dispatch.selectors.onDue()
 		}

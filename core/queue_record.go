@@ -26,11 +26,12 @@ type queueRecord struct {
 	ModifiedAt int64       `json:"modified_at"`
 	Config     QueueConfig `json:"config"`
 	Creator    *string     `json:"creator,omitzero"` // see Queue.Creator
-	// UsedUntil is an upper bound on the time of the queue's last use. It is 0 if no idle period has started.
+	// UsedUntil is a time at or after the queue's last use. Idle expiry counts the idle period from this time. It is 0
+	// if no idle period has started.
 	UsedUntil int64 `json:"used_until,omitzero"`
 
-	// If a policy changed Config, the own field keeps the original record, because settings from policies must never be
-	// written to storage.
+	// own is the record as it was before policies were applied to Config, or nil if no policy changed Config. It is
+	// kept because settings from policies must never be written to storage.
 	own *queueRecord
 }
 
@@ -67,7 +68,7 @@ type QueueState struct {
 	DueSeq    Seq
 	OldState  Seq    // in the tail lane, delivery records exist only at or above this sequence number
 	Ordinal   uint64 // total number of messages ever enqueued
-	Watermark Seq    // if a delivery is not recorded yet, its message has a sequence number below this
+	Watermark Seq    // every delivered message that has no delivery record yet is below this Seq
 	// OldestAt is a lower bound on the enqueue times of the queue's messages, in Unix milliseconds. It is 0 if the
 	// queue is empty.
 	OldestAt int64

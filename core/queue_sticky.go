@@ -16,7 +16,8 @@ const maxIdleGroups = 4096
 //   - receives without a Consumer
 //   - delayed messages
 //
-// A Consumer serves one queue and one receive at a time. Close and Stick may be called concurrently.
+// A Consumer may be used with only one queue, and by only one receive, at a time. Its Close and Stick methods may be
+// called concurrently.
 type Consumer struct {
 	mu       sync.Mutex // must be taken after all other engine locks
 	q        *queue     // queue that the consumer last joined
@@ -49,8 +50,8 @@ func (c *Consumer) update(apply func()) {
 	}
 }
 
-// detach unlinks the consumer from its queue and returns the queue. It first calls apply, with c.mu held. The
-// consumer's next receive restores the link.
+// detach runs the apply function with c.mu held, and then unlinks the consumer from its queue. It returns that queue,
+// or nil if there was none. The consumer's next receive restores the link.
 func (c *Consumer) detach(apply func()) *queue {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -99,7 +100,7 @@ func (c *Consumer) CloseGroup(r Receipt) {
 type stickyGroups struct {
 	lanes   *laneSet
 	waiters *waitQueue
-	onIdle  func(*lane) // called when a lane leaves a sticky ring, to free the lane if it is empty
+	onIdle  func(*lane) // frees a lane if it is empty; called when the lane leaves g.free or a Consumer.ring
 
 	consumers map[*Consumer]struct{}
 	free      []*lane
@@ -287,8 +288,8 @@ func (g *stickyGroups) next(c *Consumer, left fairShare) (candidate, findResult)
 	return candidate{}, foundNone
 }
 
-// rotate ends a lane's round-robin turn. If a message was delivered from an unassigned group, rotate assigns
-// the group to consumer c and returns true.
+// rotate ends lane l's turn in the round-robin order. The delivered argument says whether consumer c got a message from
+// l. If it did and l's message group had no consumer yet, rotate assigns the group to c and returns true.
 func (g *stickyGroups) rotate(c *Consumer, l *lane, delivered bool) (first bool) {
 	if delivered {
 		c.turn++
@@ -375,7 +376,8 @@ func (g *stickyGroups) sweepRing(ring []*lane) (kept []*lane) {
 		l.inStickyRing = false
 		g.scheduled--
 		if !l.inRing {
-			// Free the lane if it is empty. Lanes that are still in laneSet.ring are left to dispatcher.sweepRing.
+			// Free the lane if it is empty. A lane that is still in laneSet.ring cannot be freed yet;
+			// dispatcher.sweepRing handles it.
 			g.onIdle(l)
 		}
 	}

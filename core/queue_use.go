@@ -7,8 +7,8 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// Idle expiry needs to know when a queue was last used. To avoid a write for every use, the queue stores the current
-// time plus a margin. Nothing more is written until the margin has passed.
+// Idle expiry needs to know when a queue was last used. Storing every use would cost too many writes, so the queue
+// stores a time slightly in the future: the current time plus a margin. Uses before that stored time need no write.
 //
 // The margin is a tenth of the idle period, within the bounds below. A queue expires late by at most the margin.
 const (
@@ -153,8 +153,9 @@ func (a Attachment) Close() {
 		q.mu.Lock()
 		defer q.mu.Unlock()
 		q.use.consumers--
-		// A queue's idle period normally starts when a subscriber leaves. During a shutdown the subscriber cannot
-		// reconnect, so the period does not start until the broker is serving again.
+		// Count the subscriber's departure as a use of the queue, which restarts the idle period. Skip this during a
+		// shutdown: the subscriber cannot reconnect, so the idle period must not start until the broker is serving
+		// again.
 		if !q.engine.life.isDraining() {
 			q.use.touch(q, nil)
 		}

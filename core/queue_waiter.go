@@ -28,8 +28,8 @@ type wakeups struct {
 	// A waiter with a selector may match only a few messages. To keep other waiters from taking those messages first,
 	// waiters without a selector are woken only after every woken waiter with a selector has run.
 	withSelector   int // number of woken waiters with a selector that have not run yet
-	deferred       int // number of ready messages whose wakeups are postponed until those waiters run
-	deferredGroups int // number of unassigned sticky groups whose wakeups are postponed until those waiters run
+	deferred       int // ready messages for which a wakeup is postponed until withSelector is 0
+	deferredGroups int // unassigned sticky groups for which a wakeup is postponed until withSelector is 0
 }
 
 // waiter is a receive that is waiting for messages. All fields except ch are guarded by the queue lock.
@@ -335,7 +335,8 @@ func (dp *dispatcher) wakeAll() {
 	}
 }
 
-// forwardIfMoved prevents a lost wakeup.
+// forwardIfMoved prevents a lost wakeup when waiter w changes waiter lists. The list argument is the list to which w
+// belongs now.
 //
 // After w is woken for a message, Consumer.Stick or Consumer.Close can move w to a different waiter list. Then w might
 // not take the message, and no other waiter would know about it. So if w has changed lists, forwardIfMoved wakes
@@ -404,7 +405,7 @@ func (dp *dispatcher) fairShare(o *ReceiveOptions, w *waiter) int {
 	free := max(0, dp.lanes.estimateReady()-c.reserved-own)
 	share := own + (free+sharing-1)/sharing
 	if c.waiters == 0 {
-		share = max(share, 1) // no other waiter is awake to take a message, so always allow one
+		share = max(share, 1) // no other woken waiter will take a message, so let this receive take at least one
 	}
 	return min(share, o.Max)
 }

@@ -21,7 +21,8 @@ const (
 	// Although internal queues normally bypass the ACL, a client needs the Manage permission to make such a queue FIFO
 	// or give it OverflowReject. Either setting can make other clients' publishes fail.
 	ChargeSubscription Charge = 1
-	// ChargeNone means that the queue counts toward no quota. The frontend counts the queue's subscriptions instead.
+	// ChargeNone means that the queue itself counts toward no quota. It is used for the queue of a persistent MQTT
+	// session, because the MQTT frontend counts the session's subscriptions toward the quota instead.
 	ChargeNone Charge = 2
 )
 
@@ -65,7 +66,8 @@ func (c *Client) limitRate(n int) error {
 	return c.engine.quotas.Publish(c.principal.Name, n)
 }
 
-// countExternal returns how many of the messages come from a client, as opposed to copies made by a frontend.
+// countExternal returns how many of the messages come from a client. It skips messages with Internal set, which the
+// broker generated itself or copied from an earlier publish.
 func countExternal(msgs []Message) (n int) {
 	for i := range msgs {
 		if !msgs[i].Internal {

@@ -13,9 +13,10 @@ import (
 	"github.com/leasemq/broker/core/quota"
 )
 
-// The publisher of a retained message is stored in a separate record, which older broker versions ignore. The record
-// holds a version byte, the message ID and the user name. If that ID differs from the ID of the topic's current
-// retained message, the record is out of date.
+// The name of the user who published a retained message is stored in a record of its own, next to the message. This
+// publisher record holds a version byte, the message ID and the user name. Older broker versions can replace the
+// message without updating the publisher record. The record is therefore valid only if its ID matches the topic's
+// current retained message.
 const (
 	retainedByPrefix  = "retained-by/"
 	retainedByVersion = 1
@@ -106,8 +107,8 @@ func (u *retainedUsage) set(key uint64, next retainedCharge) {
 // take counts the retained messages of one publish or transaction toward their publishers' quotas. If any message would
 // exceed a quota, none are counted and the result is ErrQuota.
 //
-// A message published on behalf of a disconnected client is an exception, because nobody could handle the error. If
-// such a message exceeds the quota, it is delivered but not retained.
+// The exception is a message published on behalf of a disconnected client, such as an MQTT will, because nobody could
+// handle the error. If such a message exceeds the quota, it is delivered but not retained.
 func (u *retainedUsage) take(c *Client, publishes []*fanout) error {
 	policy := u.policy.Load()
 	if policy == nil {
@@ -142,8 +143,9 @@ func (u *retainedUsage) take(c *Client, publishes []*fanout) error {
 	return nil
 }
 
-// putRetainedBy stores the name of the user who published a retained message. For an anonymous client, the record is
-// stored only if a quota on retained bytes applies. This saves a write on brokers without authentication.
+// putRetainedBy stores the name of the user who published a retained message, so that the message can be counted toward
+// that user's quota. It stores nothing for an anonymous client that has no quota on retained bytes. This saves a write
+// on brokers without authentication.
 func (batch *commitBatch) putRetainedBy(c *Client, topic string, id MessageID) {
 	if p := &c.principal; p.Name != "" && !p.Broker || c.Account().Limited(quota.RetainedBytes) {
 		value := slices.Concat([]byte{retainedByVersion}, id[:], []byte(p.Name))

@@ -17,8 +17,8 @@ const maxPointDeletes = 1000
 // reapRangeInterval is the minimum time between range deletions.
 const reapRangeInterval = 500 * time.Millisecond
 
-// reapRuns limits the range deletions in one commit. The reaper uses one range deletion for each run of adjacent body
-// segments that it removes.
+// reapRuns is the maximum number of range deletions in one commit. When the reaper removes body segments, one range
+// deletion covers a whole run of segments with adjacent IDs.
 const reapRuns = 16
 
 // reapShared is the most messages that the reaper removes per commit when the messages have shared bodies.
@@ -55,8 +55,9 @@ func (rp *reaper) batchDurable(batch *commitBatch) {
 
 // start resumes the queue deletions that were pending at shutdown.
 //
-// Storage does not record which queues use shared bodies. If the node stores any shared body, each pending deletion
-// must therefore check its queue's messages for shared bodies.
+// Deleting a message with a shared body must also decrement the body's reference count. A stored deletion task does not
+// say whether its queue had such messages. So if the node stores any shared body, every resumed task checks its queue's
+// messages for shared bodies.
 func (rp *reaper) start() error {
 	shared := len(rp.bodies.order) > 0
 	err := rp.store.Reaps(func(q QID) bool {

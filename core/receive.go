@@ -318,7 +318,7 @@ func (q *queue) deliver(picks []pick, out []Delivery) []Delivery {
 		if p.drop || p.deadLetter {
 			continue
 		}
-		returned := p.rec == nil || p.state.Receives > 1 // in a memory queue, p.rec is set even for a redelivery
+		returned := p.rec == nil || p.state.Receives > 1 // p.rec alone does not reveal a redelivery in a memory queue
 		if p.rec == nil {
 			rec, err := q.engine.store.Message(p.ref)
 			if err != nil || rec == nil {

@@ -270,8 +270,9 @@ func (rp *repair) repairBindingUsers(name string, value []byte) bool {
 	return true
 }
 
-// isBound takes the name of a record that lists a binding's users. It reports whether that binding exists and refers to
-// the queue with the given ID. Call it before repairBinding.
+// isBound reports whether a stored binding exists and refers to the queue with the given ID. The usersRecord argument
+// identifies the binding: it is the name of the record that lists the binding's users. Call isBound before
+// repairBinding, which may change the binding's queue ID.
 func (rp *repair) isBound(usersRecord string, id QID) bool {
 	name := bindingPrefix + usersRecord[len(bindingUsersPrefix):]
 	value, err := rp.store.Record(name)

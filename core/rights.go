@@ -99,7 +99,8 @@ func (c *Client) authorizeBind(filter, name string) error {
 }
 
 // authorizeMove checks that c may start a move task. A task without a destination returns dead letters to their
-// original queues, and needs only the Manage permission on the source.
+// original queues, and needs only the Manage permission on the source queue. Any other task also needs Read on the
+// source and Write on the destination.
 func (c *Client) authorizeMove(o *MoveOptions) error {
 	if o.Destination == "" {
 		return c.authorize(access.Manage, o.Source)
@@ -158,8 +159,9 @@ func coveringFilter(pattern string) string {
 	return strings.Join(all, "/")
 }
 
-// authorizeDeclare checks that the client may create the queue. A client without that permission may still declare an
-// existing queue that is visible to the client. In that case, the existing queue is returned with a nil error.
+// authorizeDeclare checks that the client may create the queue. Declaring a queue that already exists needs less
+// permission: the queue only has to be visible to the client. If the client may see the existing queue but may not
+// create it, authorizeDeclare returns that queue and a nil error.
 func (c *Client) authorizeDeclare(ctx context.Context, name string, cfg *QueueConfig, bindings []Binding) (exists Queue, err error) {
 	if c.rights() == nil {
 		return Queue{}, nil

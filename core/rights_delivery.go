@@ -13,7 +13,7 @@ import (
 // period. Access epochs are unrelated to the cluster's epochs.
 type accessEpoch struct {
 	ended     chan struct{}
-	unlimited bindingAccess // shared by all bindings whose users may read every topic that the filter matches
+	unlimited bindingAccess // the "allow every topic" decision, shared by all unrestricted bindings
 }
 
 func newAccessEpoch() *accessEpoch {
@@ -133,6 +133,7 @@ func (c *Client) isLiveReplyTopic(topic string) bool {
 	return false
 }
 
-// ownsReplyTopic reports whether b delivers replies to the client that owns the given reply topic. Such a binding has
-// exactly that topic as its filter. It also has no users, because the broker created it.
+// ownsReplyTopic reports whether b is the binding that delivers replies to the owner of the given reply topic. That
+// binding is recognized by two properties: its filter is exactly the topic, and it lists no users because the broker
+// created it.
 func (b *binding) ownsReplyTopic(topic string) bool { return b.users == nil && b.Filter == topic }

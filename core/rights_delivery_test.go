@@ -64,8 +64,8 @@ func (n *aclNode) bindAs(user, filter, queue string) {
 	n.ok(n.as(user).Bind(context.Background(), core.Binding{Filter: filter, Queue: queue}))
 }
 
-// collects publishes to the topics a, b and c, and checks which messages reach the queue. For example, "ac" expects
-// only those from topics a and c. It repeats the check after a restart.
+// collects checks which topics' messages reach the queue, both now and after a restart. It publishes to the topics a, b
+// and c. The want argument lists the expected topics: "ac" means a and c, but not b.
 func (n *aclNode) collects(want string) {
 	n.t.Helper()
 	for restarts := range 2 {
@@ -108,7 +108,7 @@ func TestBindingCollectsWhatItsUsersMayRead(t *testing.T) {
 
 func TestResumedSubscriptionRecordsItsUserAndGroups(t *testing.T) {
 	n := newACLNode(t, "user ann; topic read a; group staff; topic read b")
-	n.bindAs("operator", "#", "session/s") // like a binding from an older version, this one does not record its creator
+	n.bindAs("operator", "#", "session/s") // records no creator, which imitates a binding from an older version
 	n.ok(n.as("ann").ResumeBindings(t.Context(), "session/s"))
 	n.collects("a")
 	promoted := n.engine.Client(core.Principal{Name: "ann", Groups: []string{"staff"}})
@@ -192,9 +192,9 @@ func TestRepairKeepsOnlyTheUsersOfCurrentBindings(t *testing.T) {
 func TestClientBindingFromAnOlderVersionFollowsTheACL(t *testing.T) {
 	n := newACLNode(t, "user ann; queue all q; topic read a; user bob; queue all q; topic read b; user eve; topic read #")
 	overSTOMP := core.Binding{Filter: "#", Queue: "q", Origin: core.OriginSTOMP}
-	n.ok(n.as("operator").Bind(t.Context(), overSTOMP)) // like a binding from an older version, this one does not record its creator
+	n.ok(n.as("operator").Bind(t.Context(), overSTOMP)) // records no creator, which imitates a binding from an older version
 	n.collects("ab")
-	n.reload("user *; queue all %u; topic read #") // a user named "q" could have created the binding, and may read every topic
+	n.reload("user *; queue all %u; topic read #") // %u is the user name, so a user "q" could be the creator and may read all topics
 	n.collects("abc")
 	n.reload("user ann; queue all q; topic read a; user bob; queue all q; topic read #")
 	n.ok(n.as("ann").Bind(t.Context(), overSTOMP))

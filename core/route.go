@@ -200,11 +200,12 @@ func (e *Engine) route(l *queueOpsList, q *queue, m *Message, op int32) (Message
 	return f.msgs[0].ID, r.follow(q, true)
 }
 
-// follow applies the routes of q. The main flag is true for the original message and false for a copy.
+// follow applies the routes of q to the message. The main argument is true if the original message is being routed, and
+// false if it is a copy made by a CopyTo route.
 func (r *router) follow(q *queue, main bool) error {
 	r.visited = append(r.visited, q)
 	cfg := q.config()
-	if cfg.IdleExpiry > 0 || q.shared.Load().UsedUntil != 0 { // a queue that only forwards messages is in use too
+	if cfg.IdleExpiry > 0 || q.shared.Load().UsedUntil != 0 { // forwarding a message also restarts the queue's idle period
 		q.mu.Lock()
 		q.use.published(q, nil)
 		q.mu.Unlock()
@@ -268,8 +269,8 @@ func (r *router) publish(routes *Routes) error {
 	return err
 }
 
-// noOp is the value of pendingMessage.op for a routed copy whose result is not reported to the publisher. For other
-// messages, op is an index into the publisher's results.
+// noOp is a value of pendingMessage.op, which is normally an index into the results returned to the publisher. It marks
+// a copy made by a route. Such a copy has no result of its own.
 const noOp = -1 << 20
 
 // put adds the message to q.

@@ -243,8 +243,8 @@ func (ss *selectorSet) nextHead(v *selectorCursor, now int64) (candidate, findRe
 			return c, foundOne
 		}
 		if c.index < 0 {
-			// The message does not match. Forget that result, because a cached result would keep cl from being freed.
-			// The message is in memory, so testing it again is cheap.
+			// The message does not match. Do not cache that result: cl, the cursor's state for this lane, is freed only
+			// if it caches nothing. The message is in memory, so testing it again is cheap.
 			cl.headSeq = 0
 		}
 		v.leaveRing(0)
@@ -325,8 +325,8 @@ func (pg *pager) evaluatePage(cl *cursorLane) error {
 		return nil
 	}
 	v, qid, from := cl.cursor, pg.qid, cl.pos
-	// Keep this scan from seeing due messages that other receivers cannot see yet. A delay can end before the queue's
-	// timer fires, so mark all due messages as ready now.
+	// A delay can end shortly before the queue's timer fires. This scan would then find a due message that other
+	// receivers cannot see yet. To prevent that, mark all due messages as ready now.
 	if cl.l == nil && pg.dispatch.advance(pg.dispatch.clock.Now()) {
 		pg.dispatch.wake(1)
 	}
@@ -381,8 +381,8 @@ func (pg *pager) evaluatePage(cl *cursorLane) error {
 	return nil
 }
 
-// noteDue makes sure that the queue wakes up when its next delayed message is due. It is called after a selector has
-// scanned the delayed lane, and uses the due time of the future message, if any, that the scan reached.
+// noteDue sets the queue's timer for the next delayed message. It is called after a selector has scanned the delayed
+// lane. If the scan stopped at a message that is not due yet, page.ahead holds that message's due time.
 //
 // The scan may miss uncommitted messages. queue.onDurable sets the timer for those messages.
 func (pg *pager) noteDue(page *selectorPage, now int64) {

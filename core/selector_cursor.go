@@ -15,7 +15,7 @@ const (
 	cursorPageBytes   = 64 << 10
 
 	maxSelectors     = 1024            // selectors in use per queue
-	maxCursorMatches = 4096            // a cursor stops testing a lane's new messages above this many undelivered matches
+	maxCursorMatches = 4096            // with more undelivered matches, a cursor stops testing a lane's new messages
 	cursorActiveMS   = 10 * 1000       // an unused cursor stops evaluating new messages after this time
 	maxLeases        = 2 * MaxInFlight // receives with a selector pause while the queue has this many leases
 	cursorIdleMS     = minuteMS        // an unused cursor is dropped after this time
@@ -342,8 +342,8 @@ func (ss *selectorSet) onLaneDurable(l *lane, old Seq) (reserved int) {
 	return 0
 }
 
-// evaluateNew tests newly published messages against the queue's selectors. It skips a selector that still has stored
-// messages to scan in lane l.
+// evaluateNew tests the newly published messages of lane l against the queue's selectors. It skips a selector that is
+// still scanning the lane's older messages in storage, because that scan will reach the new messages too.
 //
 // When a message matches, evaluateNew assigns it to a receive that is waiting with that selector, and wakes the
 // receive. It returns the number of messages assigned.

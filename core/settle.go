@@ -193,15 +193,15 @@ func (q *queue) decideLocked(s *Settlement, dlq *queue) (decision, error) {
 	}
 	// Check that the receipt is from the latest delivery.
 	//
-	// If a crash lost the delivery record, the lease's receive count is too low. So also accept a receipt whose receive
-	// count is higher than the lease's.
+	// Normally, the receipt and the lease then have the same receive count. But if a crash lost the delivery record,
+	// the lease's count is too low, so also accept a receipt with a higher count.
 	newest := r.Receives > le.receives || r.Receives == le.receives && r.Nonce == le.nonce
 	if q.lanes.fifo() && (!newest || !le.held(q.engine.clock.Now())) {
 		return none, ErrReceiptExpired
 	}
 	if !newest {
 		if s.Action == SettleDelete {
-			return none, nil // a stale receipt succeeds without deleting the message
+			return none, nil // deleting with an outdated receipt reports success but keeps the message
 		}
 		return none, ErrReceiptExpired
 	}

@@ -164,8 +164,8 @@ func (s *stress) receive(i int, rng *rand.Rand) {
 
 // settle usually deletes the message, but sometimes requeues it. It reports whether the message was deleted.
 //
-// Passing kept=false forces a requeue. Once one message of a FIFO batch has been requeued, the rest of the batch must
-// be requeued too, to stay in order.
+// The kept argument is false if an earlier message of the same FIFO batch was requeued. The message is then always
+// requeued too, so that the batch stays in order.
 func (s *stress) settle(rng *rand.Rand, d *core.Delivery, kept bool) bool {
 	x := core.Settlement{Receipt: d.Receipt, Action: core.SettleDelete}
 	switch n := rng.IntN(8); {

@@ -22,15 +22,16 @@ type TopicPublish struct {
 	From string
 	// Unreliable marks the messages as at-most-once (QoS 0). A binding can filter on this with BindingOptions.Accept.
 	Unreliable bool
-	// SkipFull discards the copy for a full queue that uses OverflowReject, instead of failing the whole publish. Set
-	// SkipFull only if a failure cannot be reported to the publisher.
+	// SkipFull changes what happens if a bound queue is full and uses OverflowReject. Normally the whole publish fails.
+	// With SkipFull, only that queue misses the message. Set SkipFull only if a failure cannot be reported to the
+	// publisher.
 	SkipFull bool
 
 	// Reply marks Topic as a temporary reply topic that the frontend created for a requester.
 	//
-	// The flag keeps a responder from failing just because the requester has disconnected. After the disconnect, the
-	// ACL may no longer allow publishing to the reply topic. With Reply set, such a publish drops the messages instead
-	// of returning an error.
+	// The flag keeps a responder's publish from failing just because the requester has disconnected. While the
+	// requester is connected, publishing to its reply topic needs no permission. After it disconnects, the ACL applies
+	// again and may forbid the publish. With Reply set, the messages are then dropped without an error.
 	Reply bool
 
 	by        *Client // the publisher; see Tx.PublishTopicAs

@@ -349,8 +349,8 @@ func (batch *commitBatch) dropBinding(b *binding) {
 // Bind creates or replaces a binding for an existing queue and returns once it is durable. Bindings of memory queues
 // are not stored. An invalid selector yields an error that wraps both the syntax error and ErrInvalidArgument.
 //
-// A client may have permission to read the topics but not to manage the queue. For such a client, Bind changes nothing
-// and succeeds only if the binding already exists.
+// There is one exception to the permission check, for a client that may read the topics and see the queue but may not
+// bind it. If the binding already exists, Bind succeeds for such a client and changes nothing.
 func (c *Client) Bind(ctx context.Context, b Binding) error {
 	e := c.engine
 	if err := c.authorizeBind(b.Filter, b.Queue); err != nil {

@@ -50,11 +50,12 @@ func (c *Client) bindingUsers() []bindingUser {
 	return []bindingUser{{name: p.Name, clientID: p.ClientID, groups: p.Groups, listed: listed}}
 }
 
-// inheritUsers copies the users of the old binding to its replacement b, which client c is creating. Without the copy,
-// c would be the only user, and the queue would stop getting messages that only the earlier users may read.
+// inheritUsers is called when client c replaces the old binding with b. It copies the old binding's users to b. A queue
+// gets only messages that one of the binding's users may read. If c became the only user, the queue would stop getting
+// the messages that only the earlier users may read.
 func (b *binding) inheritUsers(c *Client, old *binding) {
 	if old != nil && old.users == nil && old.Origin != OriginSTOMP && b.Origin == OriginSTOMP && !c.principal.Broker {
-		b.Origin = old.Origin // an operator's binding must not look as if a client had made it
+		b.Origin = old.Origin // with OriginSTOMP, hasUnknownUser would mistake an operator's binding for a client's
 	}
 	switch {
 	case old == nil || b.users == nil:
@@ -103,7 +104,7 @@ type bindingAccess struct {
 
 // authorized reports whether the ACL allows b to copy the messages of publish p to its queue.
 func (b *binding) authorized(e *Engine, p *TopicPublish) bool {
-	if p.ownerOnly && strings.HasPrefix(p.Topic, replyTopicPrefix) { // an interceptor may have changed the topic
+	if p.ownerOnly && strings.HasPrefix(p.Topic, replyTopicPrefix) { // check the prefix again: an interceptor may have changed the topic
 		return b.ownsReplyTopic(p.Topic)
 	}
 	if b.users == nil && b.Origin != OriginSTOMP {
@@ -152,9 +153,10 @@ func (b *binding) evaluate(e *Engine, epoch *accessEpoch) *bindingAccess {
 	return &bindingAccess{epoch: epoch, rights: rights}
 }
 
-// evaluateUnknownUser authorizes a binding whose creator is unknown because an older version stored the binding. It
-// applies the current ACL to every user who could have created b. In case of doubt, it allows every topic, so that an
-// upgrade loses no messages.
+// evaluateUnknownUser works out which topics b may copy if an older broker version stored b without recording its
+// creator. Any user with the Write permission on b's queue could be the creator, so a topic is allowed if one of those
+// users may read it. If those users cannot all be determined, every topic is allowed, so that an upgrade loses no
+// messages.
 func (b *binding) evaluateUnknownUser(e *Engine, epoch *accessEpoch) *bindingAccess {
 	policy := e.policy()
 	if policy == nil || !b.hasUnknownUser(e.resolver.broker) {
@@ -207,8 +209,8 @@ func (c *Client) ResumeBindings(ctx context.Context, name string) error {
 	return wait(ctx, done)
 }
 
-// hasStoredUser reports whether u appears in every user list that is stored for the queue's bindings. It returns false
-// if no list is stored.
+// hasStoredUser reports whether u is already recorded in storage as a user of the queue's bindings. Each binding may
+// have a stored list of users. The result is true if at least one list exists and u is in all of them.
 func hasStoredUser(store change.Catalog, queue string, u bindingUser) (found bool) {
 	err := store.Records((&Binding{Queue: queue}).usersRecord(), "", func(name string, value []byte) bool {
 		stored, err := decodeBindingUsers(name, value)

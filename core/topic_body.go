@@ -135,9 +135,9 @@ func (t *bodyStore) add(batch *commitBatch, value []byte) (QID, Seq) {
 	s := t.seq.takeSeq()
 	if e := t.open; e != nil && e.bytes >= t.maxBytes {
 		t.open = nil
-		// The full segment is now closed to new bodies, and can be removed if all its messages are already deleted.
-		// markDead checks only the segments listed in a batch, so list this segment without changing its reference
-		// count.
+		// The segment is full and takes no more bodies. If all its messages are already deleted, it can be removed now.
+		// However, markDead checks only the segments that a batch lists. Add 0 to the reference count to get this
+		// segment listed.
 		batch.touchSegment(e, 0)
 	}
 	if t.open == nil {

@@ -51,7 +51,7 @@ type fanOutDriver struct {
 // fanSent records a publish. The message body starts with the number of the publish.
 type fanSent struct {
 	topic   string
-	also    string // a queue that the same transaction sends to
+	also    string // an additional queue that gets the message in the same transaction
 	retain  bool
 	acked   atomic.Bool
 	deleted []string // queues from which the message was deleted
@@ -254,7 +254,7 @@ func (w *fanOutDriver) crash() {
 	clone := w.fs.CrashClone(cfg)
 	w.stop()
 	for i, s := range w.sent {
-		s.acked.Store(acked[i]) // ignore acknowledgements after the crash point
+		s.acked.Store(acked[i]) // undo acknowledgements that arrived after the disk was cloned
 	}
 	w.fs = clone
 	w.open()

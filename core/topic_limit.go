@@ -12,8 +12,8 @@ const (
 	maxFanoutBytes = 64 << 20
 	// editOverhead estimates the space that a message takes in a Change in addition to its record.
 	editOverhead = 32
-	// maxExclusionRounds limits how often excludeSubscriptions runs to bring one publish or transaction within
-	// maxFanoutBytes.
+	// maxExclusionRounds is the maximum number of times that excludeSubscriptions runs for one publish or transaction.
+	// Each run skips more subscriptions, to bring the total size within maxFanoutBytes.
 	maxExclusionRounds = 64
 )
 
@@ -74,7 +74,7 @@ func (l *queueOpsList) excludeSubscriptions() bool {
 	type candidate struct {
 		*queueOps
 		user  string
-		usage int // bytes for this subscription and the user's older ones, except the oldest
+		usage int // total bytes of this user's subscriptions, from the second oldest up to this one
 	}
 	var candidates []candidate
 	for i := range l.parts {

@@ -184,15 +184,15 @@ func (s *scheduler) retry(d *Delivery) {
 	life := s.client.engine.life
 	delay := min(time.Duration(d.State.Receives)*time.Second, maxScheduleBackoff)
 	release := Settlement{Receipt: d.Receipt, Action: SettleRelease, Delay: delay}
-	// Retry after ErrNotPrimary, because the node may still renew its lease as primary. Any other error means that the
-	// message is gone or that the engine has stopped.
+	// Keep trying to release the message while the error is ErrNotPrimary, because the node may still renew its primary
+	// lease. Any other error means that the message is gone or that the engine has stopped.
 	for errors.Is(s.settle(s.client.Begin(), release), ErrNotPrimary) && !life.stopped() {
 		life.sleep(time.Second, nil)
 	}
 }
 
-// settle adds a settlement to tx and commits tx without waiting. The result need not be checked, because a failed
-// commit stops the engine.
+// settle adds a settlement to tx and commits tx without waiting for the commit to become durable. There is no need to
+// wait, because a commit that fails later stops the engine.
 func (s *scheduler) settle(tx *Tx, settlement Settlement) error {
 	if err := tx.Settle(scheduleQueue, settlement); err != nil {
 		return err

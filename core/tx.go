@@ -201,7 +201,8 @@ func (t *Tx) commit(async func([]Published, error)) ([]Published, *commit, error
 	}
 }
 
-// bytes returns the size of the transaction's messages for sequencer.admit.
+// bytes returns the total size of the transaction's messages. The sequencer uses this size to decide whether the
+// transaction must wait before it joins a commit batch (see sequencer.admit).
 func (t *Tx) bytes() (n int) {
 	for i := range t.ops {
 		switch op := &t.ops[i]; {
@@ -265,7 +266,7 @@ func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 		if q == nil {
 			var err error
 			if q, err = e.queue(op.queue); err == ErrNoQueue && op.msg == nil {
-				continue // the message was deleted with its queue
+				continue // skip this settlement: the queue was deleted, and the message with it
 			}
 			if err != nil {
 				return nil, nil, err

@@ -58,7 +58,7 @@ func SetEvictable(c net.Conn, evictable bool) {
 	switch c := c.(type) {
 	case *Conn:
 		c.listener.slots.SetEvictable(&c.slot, evictable)
-	case interface{ SetEvictable(bool) }: // a connection relayed from another node; the relay has its own limit
+	case interface{ SetEvictable(bool) }: // a connection relayed from another node counts toward the relay's own limit
 		c.SetEvictable(evictable)
 	}
 	if w, ok := c.(interface{ NetConn() net.Conn }); ok {

@@ -74,9 +74,9 @@ type Listener struct {
 
 // NewListener wraps ln. If log is nil, it uses slog.Default.
 //
-// The listener that a node passes to a frontend is already a *Listener, with Limits.PerAddress and Limits.OnDrop set.
-// In that case the new Listener replaces the old one instead of wrapping it. It inherits those two settings, unless the
-// caller provides its own.
+// A node passes each frontend a listener that is already a *Listener. If ln is a *Listener, NewListener wraps its
+// underlying net.Listener directly. The new Listener then inherits Limits.PerAddress and Limits.OnDrop from ln, unless
+// the limits argument sets them.
 func NewListener(ln net.Listener, limits Limits, log *slog.Logger) *Listener {
 	if log == nil {
 		log = slog.Default()

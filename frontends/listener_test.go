@@ -274,7 +274,7 @@ func TestAbandonedWaitGivesUpItsSlot(t *testing.T) {
 	_, _, live := wait()
 	client, c, abandoned := wait()
 	_ = client.Close()
-	_, _ = io.ReadAll(c) // returns once the disconnect has arrived
+	_, _ = io.ReadAll(c) // returns once the server side has seen the client disconnect
 	defer time.AfterFunc(time.Minute, func() { _ = l.Close() }).Stop()
 	wait()
 	if live.Err() != nil || abandoned.Err() == nil {

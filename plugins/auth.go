@@ -46,8 +46,9 @@ type Authenticator interface {
 }
 
 // A UserDirectory is an [Authenticator] that can tell whether a user exists, even if that user is not connected. The
-// broker uses it to detect that a reload has removed a user, and then stops collecting messages for the user's stored
-// subscriptions. The authenticator must also set [core.Principal.Valid] in the principals that it returns.
+// broker calls HasUser to detect that a reload has removed a user. It then stops copying messages to that user's stored
+// subscriptions. This works only if the authenticator also sets [core.Principal.Valid] in the principals that it
+// returns.
 type UserDirectory interface {
 	// HasUser reports whether the user exists. It must be cheap and safe for concurrent use.
 	HasUser(name string) bool
@@ -84,8 +85,9 @@ func (chain Chain) Authenticate(ctx context.Context, c Credentials) (core.Princi
 			decoy = d
 		} else if !errors.Is(err, ErrSkip) {
 			if errors.Is(err, ErrUnauthenticated) {
-				// Run the decoy only for its delay, and ignore its error. The decoy can fail with ErrBusy, and Guard
-				// would not count the wrong password as a guess if ErrBusy were returned here.
+				// This authenticator rejected the password. If an earlier one returned a Decoy, run the Decoy now for
+				// its delay, but ignore its error. That error could be ErrBusy, and returning ErrBusy would keep Guard
+				// from counting the wrong password as a guess.
 				_ = decoy()
 			}
 			return core.Principal{}, err

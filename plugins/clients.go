@@ -67,5 +67,5 @@ type Session struct {
 	User, ClientID string
 	Connected      bool
 	Expires        int64    // Unix milliseconds; 0 while connected, or if the session never expires
-	Topics         []string // subscribed topic filters, except those stored as bindings of the session's queue
+	Topics         []string // subscribed topic filters; omit bindings of the session's queue, which the admin API adds
 }

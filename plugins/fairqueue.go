@@ -12,8 +12,9 @@ const (
 	maxWaiters       = 1 << 16
 	maxWaitersPerKey = 1 << 13
 
-	// turnLength is how long logins with the same key, such as a client address, may pass a slot among themselves
-	// before the next key gets a turn.
+	// turnLength is the duration of one turn. Waiting logins are grouped by a key, such as the client address, and the
+	// groups take turns. During a group's turn, a login that finishes passes its slot to the next login of the same
+	// group.
 	//
 	// Turns are measured in time so that many fast logins, such as cache hits, fit in one turn. With one login per
 	// turn, each fast login could have to wait behind a slow login from every other key.
@@ -51,7 +52,8 @@ func NewFairQueue(slots int) *FairQueue {
 // Acquire waits for a slot. The caller must call release exactly once. If the queue is full or ctx ends first, the
 // error wraps [ErrBusy].
 //
-// A login goes first if [Guard] found that the user's previous login from the same address succeeded.
+// A login gets priority over other waiting logins if [Guard] found that the user's previous login from the same address
+// succeeded.
 func (q *FairQueue) Acquire(ctx context.Context, c Credentials) (release func(), err error) {
 	if c.returning {
 		return q.acquire(ctx, priorityKey)

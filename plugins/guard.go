@@ -40,8 +40,8 @@ type guard struct {
 
 	mu        sync.Mutex
 	addresses map[netip.Addr]*addressQueue
-	// returning lets a user who has logged in successfully skip the wait for a slot on the next login from the same
-	// address. Each key is a hash of the user name and the address. An entry is valid for only one attempt.
+	// returning is the set of users whose last login from an address succeeded. Each key is a hash of the user name and
+	// the address. The user's next login from that address skips the wait for a slot, and uses up the entry.
 	returning map[uint64]bool
 }
 
@@ -67,8 +67,8 @@ func (g *guard) Authenticate(ctx context.Context, c Credentials) (core.Principal
 	switch {
 	case err == nil:
 		// Let this user's next login skip the wait for a slot. Remember the verified name, not the name that the client
-		// sent. Otherwise an attacker could log in with a valid token and a victim's name, and earn an unthrottled
-		// guess at the victim's password.
+		// sent. Otherwise an attacker could log in with the attacker's own token while sending a victim's user name.
+		// The attacker's next guess at the victim's password would then skip the throttling.
 		g.remember(g.pair(p.Name, c.source()))
 		release()
 	case errors.Is(err, ErrBusy):

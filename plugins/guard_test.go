@@ -135,7 +135,7 @@ func TestTokenLoginsEarnNoFreeGuesses(t *testing.T) {
 			_ = s.login(t.Context(), "192.0.2.1", "bob", "guess")
 		}
 		if took := time.Since(start); took < 2*failurePenalty {
-			t.Errorf("three wrong guesses per login slot took %v, want at least twice failurePenalty", took)
+			t.Errorf("the wrong passwords were not throttled: three guesses per login slot took %v, want at least 2*failurePenalty", took)
 		}
 	})
 }

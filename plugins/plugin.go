@@ -3,8 +3,9 @@
 // A plugin implements [Plugin] and at least one role: [Frontend], [Authenticator], [Runner], [QueuePolicy],
 // [core.Interceptor] or [core.Observer].
 //
-// It may also implement these optional interfaces: [Reloader], [Enabler], [QueueReserver], [FileChecker], [Describer],
-// [TopicReserver], [SessionManager], [AccessSource], [BannerProvider] and [io.Closer].
+// It may also implement these optional interfaces: [Reloader], [Enabler], [QueueReserver], [QueueDefaulter],
+// [FileChecker], [Describer], [TopicReserver], [SessionManager], [UserDirectory], [AccessSource], [BannerProvider],
+// [Warner] and [io.Closer].
 package plugins
 
 import (
@@ -103,8 +104,9 @@ type Listener struct {
 	UsesAuth bool   // clients authenticate through Host.Auth
 	OwnAuth  bool   // the frontend authenticates clients itself
 	AuthKey  string // configuration key that turns on the frontend's own authentication; shown in error messages
-	// ConfirmsPrimary means that the frontend calls [core.Client.ConfirmPrimary] before it sends a response or message.
-	// Otherwise a cluster node makes that call before every write to a connection, even for a keep-alive.
+	// ConfirmsPrimary means that the frontend itself calls [core.Client.ConfirmPrimary] before it sends a response or
+	// message. That call keeps a deposed primary from sending stale data. If ConfirmsPrimary is false, a cluster node
+	// makes the call before every write to a connection, even for a keep-alive.
 	ConfirmsPrimary bool
 }
 
@@ -178,9 +180,9 @@ type QueueReserver interface {
 // A QueueDefaulter is a [QueueReserver] that keeps its existing internal queues up to date when the plugin's settings
 // change.
 type QueueDefaulter interface {
-	// QueueDefaults lets the plugin apply its current settings to q.Config. It must not modify existing maps or slices
-	// in place. It is called whenever a stored internal queue is loaded or changed, even if the queue belongs to
-	// another plugin. It must be fast, work without Init, and not call the broker.
+	// QueueDefaults lets the plugin apply its current settings to q.Config. It is called whenever a stored internal
+	// queue is loaded or changed. The queue may belong to another plugin, so check its name first. QueueDefaults must
+	// not modify existing maps or slices in place. It must be fast, work without Init, and not call the broker.
 	QueueDefaults(q *core.Queue)
 }
 

@@ -114,8 +114,8 @@ func (d *DB) checkpoint(dir string) (change.LogPosition, error) {
 	return at, nil
 }
 
-// flush writes the memtables to table files and waits for the write. It returns change.ErrDiskFull if the disk is full.
-// If an earlier flush is pending and does not finish soon, no new flush is started.
+// flush writes the memtables to table files and waits until that is done. It returns change.ErrDiskFull if the disk is
+// full. If an earlier flush is still pending after a short wait, flush returns without starting a new one.
 func (d *DB) flush() error {
 	if d.watch.isFull() {
 		return change.ErrDiskFull

@@ -48,7 +48,8 @@ func (d *DB) failOnStall() {
 // Close returns an error if the database has failed or if commits stall for longer than closeDrainWait. The directory
 // may then stay locked until the process exits.
 //
-// After BeginShutdown, Close does not wait for a slow compaction. It returns nil and leaves the directory locked.
+// After BeginShutdown, Close does not wait for a slow compaction. If one is still running, Close returns nil and leaves
+// the directory locked.
 func (d *DB) Close() error {
 	close(d.guard.closed)
 	drained, done := make(chan struct{}), make(chan error, 1)

@@ -208,7 +208,7 @@ func (p *pipeline) complete(item pending) bool {
 	p.mu.Lock()
 	p.popLocked()
 	p.mu.Unlock()
-	// Close returns the batch to Pebble's pool, discarding oversized buffers.
+	// Closing the batch returns it to Pebble's pool for reuse. Pebble discards the batch's buffer if it is oversized.
 	if err := item.batch.Close(); err != nil {
 		p.db.fail(fmt.Errorf("close batch: %w", err))
 		return false

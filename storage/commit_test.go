@@ -182,7 +182,7 @@ func TestInvalidChangeFailsDatabase(t *testing.T) {
 	}
 	<-d.Failed()
 	if _, again := commit(d, changeOf(put(ref(1, 2), body(2)))); again != err {
-		t.Errorf("later change got %v, want the first error", again)
+		t.Errorf("a commit after the failure returned %v, want the same error as the failed commit", again)
 	}
 	if got := seqs(t, d, 1); !slices.Equal(got, []change.Seq{1}) {
 		t.Errorf("got messages %v, want the committed ones to remain readable", got)

@@ -165,7 +165,7 @@ func (n *crashNode) recover(o Options, clone *vfs.MemFS, survivors change.Pos) (
 	}
 	own := metadataKeys
 	if d.pos == 0 {
-		own-- // the first commit creates the metadata key that holds the position
+		own-- // the position key does not exist until the first commit
 	}
 	truth.check(n.t, d, own)
 	if d.pos > 0 && boot.LastTime != history[d.pos].Time {

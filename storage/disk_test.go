@@ -411,8 +411,9 @@ func emptyOnFullDisk(t *testing.T, put, drop func(i int) change.Edit) {
 	}
 }
 
-// keySpans remembers one range of deleted keys per queue, to be compacted later. To bound the number of ranges, it
-// merges the ranges of neighboring queues. The merged ranges must still cover every deleted key.
+// The keySpans type remembers one range of deleted keys per queue, to be compacted later. To bound the number of
+// ranges, it merges the ranges of queues with neighboring IDs. The test checks that the merged ranges still cover every
+// deleted key.
 func TestReclaimSpansAreBounded(t *testing.T) {
 	const queues = 5 * maxReclaimSpans
 	var s keySpans

@@ -29,9 +29,10 @@
 //
 // After a failure or Close, a temporary goroutine calls the remaining callbacks with an error.
 //
-// A watcher goroutine checks free space and WAL size when woken by writes or Pebble events, and twice per second
-// while the disk is full. The disk also counts as full for a short time after any write runs out of space.
-// [DB.BeginShutdown] starts a goroutine that polls for stalled commits until the database fails or closes.
+// A watcher goroutine checks the free disk space and the WAL size. Writes and Pebble events wake it, and it also polls
+// twice per second while the disk is full. After any write runs out of space, the disk counts as full for a short time,
+// even if it reports free space. [DB.BeginShutdown] starts another goroutine, which polls for stalled commits until the
+// database fails or closes.
 //
 // # Failures
 //

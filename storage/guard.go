@@ -28,14 +28,14 @@ type guardFS struct {
 
 	// armed is set when Open completes. From then on, a write that runs out of disk space is retried.
 	//
-	// During Open, such a write makes Open fail instead. Even a flush is not retried, because Open needs the flush to
-	// finish replaying the WAL.
+	// During Open, a write that runs out of disk space is not retried and makes Open fail. This applies even to a
+	// flush, because Open cannot finish replaying the WAL until the flush succeeds.
 	armed    atomic.Bool
 	detached atomic.Bool   // see blockIfDetached
 	closed   chan struct{} // closed by Close to end all waits for space
 	// flushDone signals that a flush has succeeded since the last background error. Its capacity is 1.
 	flushDone chan struct{}
-	blocked   chan struct{} // closed when a goroutine may be blocked forever
+	blocked   chan struct{} // closed when a goroutine may be stuck, so that Open and Close stop waiting
 	once      sync.Once     // ensures that g.blocked is closed only once
 
 	tracker  syncTracker
@@ -332,8 +332,8 @@ func (f *guardedFile) Sync() error { return f.synced(f.File.Sync()) }
 // SyncTo implements vfs.File.
 func (f *guardedFile) SyncTo(length int64) (bool, error) {
 	full, err := f.File.SyncTo(length)
-	// A successful SyncTo does not guarantee durability. Do not report success to f.synced, which would record the data
-	// as durable.
+	// Handle only a failure here. A successful SyncTo does not guarantee durability, but calling f.synced with a nil
+	// error would record the data as durable.
 	if err != nil {
 		err = f.synced(err)
 	}

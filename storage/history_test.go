@@ -37,7 +37,8 @@ func TestHistoryKeepsTheLatestTransitions(t *testing.T) {
 	if err != nil || h.At != d.Applied() || !slices.Equal(h.Transitions, want[5:]) {
 		t.Errorf("History = %d transitions up to %+v, %v; want the last %d", len(h.Transitions), h.At, err, historySlots)
 	}
-	// Older broker versions do not store the history. The digest must exclude it, so that old and new versions agree.
+	// History entries must not affect the digest. Older broker versions do not store the history, and their digests
+	// must still match.
 	if _, sum, err := d.Digest(t.Context()); err != nil || sum != empty {
 		t.Errorf("the history changed the digest (error %v)", err)
 	}

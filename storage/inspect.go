@@ -91,9 +91,10 @@ func (in *inspection) check(fs vfs.FS, dir string) error {
 	// If no WAL was found, decide whether one has been lost. Having no WAL is valid only if Pebble has flushed since it
 	// last opened the store.
 	//
-	// File numbers reveal whether such a flush happened. Pebble numbers all files in creation order, and creates an
-	// options file on each open, just after the WAL. A later flush switches to a new WAL, which raises in.firstLiveWAL
-	// above the options file's number. If the options file still has the higher number, there was no flush.
+	// File numbers reveal whether Pebble has flushed since it last opened the store. Pebble numbers all files in
+	// creation order. Each open creates a WAL and then an options file, so the options file has the higher number. A
+	// later flush switches to a new WAL, which raises in.firstLiveWAL above the options file's number. If the options
+	// file still has the higher number, there was no flush, so the WAL has been lost.
 	if len(wals) == 0 && fileNumber(fs.PathBase(desc.OptionsFilename)) > in.firstLiveWAL {
 		return corruptf("the write-ahead log is missing")
 	}
@@ -163,8 +164,8 @@ func (in *inspection) checkWAL(fs vfs.FS, path string, num uint64) error {
 			// crash interrupted. r.syncOffset is how much of the WAL had been fsynced when this record was written. A
 			// crash cannot affect fsynced bytes, so require the WAL to be intact up to that offset.
 			//
-			// The conditions above reject implausible offsets and sequence numbers, because r could be a piece of a
-			// message body that merely looks like a WAL record.
+			// The if condition makes sure that r's offset and sequence number are plausible. After unreadable bytes, r
+			// could be a piece of a message body that merely looks like a WAL record.
 			want.length = max(want.length, r.syncOffset)
 		}
 	})

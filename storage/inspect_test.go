@@ -403,7 +403,7 @@ func TestUnreadableTableIsNotRetriedInABusyLoop(t *testing.T) {
 	o := onMem()
 	d, _ := mustOpen(t, o)
 	flush(t, d)
-	noError(t, d.pebble.Set([]byte("n"), nil, nil)) // goes into a table that Open does not read
+	noError(t, d.pebble.Set([]byte("n"), nil, nil)) // ends up in a table that Open does not read, so damage there cannot fail Open
 	flush(t, d)
 	noError(t, d.Close())
 	image := imageOf(t, o.FS, "data")

@@ -90,7 +90,7 @@ func takeNumber(b []byte) (n uint64, rest []byte, err error) {
 		return 0, nil, err
 	}
 	counter, b, err := takeOrdered(b)
-	end := uint64(change.MakeSeq(1)) // exclusive upper bound of a counter
+	end := uint64(change.MakeSeq(1)) // counters are below the first Seq of term 1
 	if err != nil || term > maxTerm || counter >= end {
 		return 0, nil, errKey
 	}

@@ -53,12 +53,12 @@ const (
 	compactionL0Threshold = 16
 	// Pebble also starts a compaction when L0 has this many tables.
 	//
-	// The limit is high because the tables of idle queues with a backlog pile up in L0: Pebble prefers to compact those
-	// of busy queues. With a low limit, L0 would always be over the limit, and Pebble would compact the busy queues
-	// after every flush.
+	// The limit is high because L0 normally holds many tables. Pebble prefers to compact the tables of busy queues, so
+	// the tables of idle queues with a backlog pile up there. A low limit would be exceeded permanently, and Pebble
+	// would then compact the busy queues' tables after every flush.
 	//
-	// With a backlog of 5 million messages, these settings give a write amplification of 1.3 in Pebble's level 5.
-	// Pebble's defaults (500 tables of 2 MiB) give 3.4.
+	// With a backlog of 5 million messages, this limit and the table sizes below give a write amplification of 1.3 in
+	// Pebble's level 5. Pebble's defaults (a limit of 500 tables, of 2 MiB each) give 3.4.
 	compactionL0Tables = 4000
 	tableBytesL0       = 8 << 20
 	tableBytesLBase    = 4 << 20
@@ -97,7 +97,7 @@ const (
 	noSpaceHold             = 2 * time.Second // how long the disk counts as full after ENOSPC
 	smallDiskReserve        = 64 << 20        // on a small disk, keep this much free, plus room for two memtables
 	compactionDiskShare     = 4               // compactions pause if free space is under watermark/4
-	compactionProbeDelay    = 5 * time.Second // minimum time between compactions below watermark/4
+	compactionProbeDelay    = 5 * time.Second // interval between compactions while free space is under watermark/4
 	minFullLiveLogBytes     = 1 << 20
 	fullFlushDelay          = 5 * time.Second // flush interval while the disk is full
 	reclaimDelay            = 5 * time.Second // compaction interval while the disk is full
@@ -259,8 +259,8 @@ func (o *Options) pebbleOptions() *pebble.Options {
 			return 1, min(max(1, runtime.GOMAXPROCS(0)/2), maxCompactions)
 		},
 	}
-	// A range deletion frees no space until the memtable is flushed. In memory mode, let Pebble schedule the flush. A
-	// database on disk uses watcher.droppedRange instead.
+	// A range deletion frees no space until the memtable is flushed, so a flush should follow soon. In memory mode, let
+	// Pebble schedule that flush. For a database on disk, watcher.droppedRange schedules it instead.
 	if o.Memory {
 		p.FlushDelayDeleteRange = rangeDeleteFlushDelay
 	}

@@ -24,8 +24,8 @@ type reclaimer struct {
 
 	// Only the goroutine that monitors the disk (see watcher) uses the following fields.
 
-	// ready holds the key ranges to compact next. They wait here for reclaimDelay, so that their deletions commit
-	// first.
+	// ready holds the key ranges to compact next. A range may be recorded before its deletions have committed, so it
+	// waits here for reclaimDelay to give them time to commit.
 	ready       keySpans
 	collectedAt time.Duration // when r.dropped was last moved to r.ready, relative to DB.openedAt
 	done        chan struct{} // closed when the current compaction run ends; nil if there is none
@@ -75,8 +75,8 @@ func (r *reclaimer) record(c *change.Change) {
 // compactAllSteps limits the number of key ranges into which recordAll divides the store.
 const compactAllSteps = 100
 
-// recordAll requests a compaction of the whole store, one key range at a time. Compacting everything at once could
-// double the store's disk usage, and would block Close until the end.
+// recordAll requests a compaction of the whole store. It divides the store into key ranges, which are compacted one at
+// a time. A single large compaction could double the store's disk usage, and Close would have to wait for it to finish.
 func (r *reclaimer) recordAll() {
 	levels, _ := r.db.pebble.SSTables() // SSTables can fail only with an option that reads table properties
 	tables := slices.Concat(levels...)

@@ -65,7 +65,7 @@ func (d *DB) Apply(at change.LogPosition, changes []*change.Change) error {
 	d.applied.began.Store(max(int64(time.Since(d.openedAt)), 1))
 	defer d.applied.began.Store(0)
 	// After a fatal WAL error, guardFS blocks the writing goroutine forever. Write from a separate goroutine, so that
-	// this one can still return the error.
+	// Apply can still return the error to its caller.
 	done := make(chan error, 1)
 	ranges := d.encoder.ranges
 	go func() { done <- d.apply(b, ranges) }()
@@ -181,7 +181,8 @@ func (d *DB) Adopt(term uint32) error {
 		return fmt.Errorf("convert to replicated: %w", err)
 	}
 	// New messages must get higher Seq values than the stored ones. The high bits of a Seq hold the term on a
-	// standalone node, but the epoch in a cluster. To keep Seq increasing, start the epoch at the current term.
+	// standalone node, but the epoch in a cluster. So that Seq keeps increasing after the conversion, use the current
+	// term as the initial epoch.
 	log := change.LogPosition{Epoch: term, Seq: max(at.Seq, 1), Time: at.Time}
 	if _, err := rand.Read(log.Hash[:]); err != nil {
 		return fmt.Errorf("convert to replicated: %w", err)

@@ -20,7 +20,8 @@ func (d *DB) mayRotate() bool {
 		return false
 	}
 	usage, err := d.opts.FS.GetDiskUsage(d.opts.Dir)
-	// A flush needs only a fraction of the WAL's size, because tables are compressed and omit deleted data.
+	// Require space for a new WAL file and for the flush's output. That output is only a fraction of the current WAL's
+	// size, because tables are compressed and omit deleted data.
 	return err != nil || usage.AvailBytes >= logAheadBytes+d.pebble.Metrics().WAL.Size/rotateLogShare
 }
 

@@ -47,8 +47,8 @@ type Salvage struct {
 	Reached change.LogPosition // the newest log position found in the damaged database
 
 	term uint32 // the highest term found
-	// ranges lists the key ranges [first, last) that Finish deletes. Postponing the deletions until then is safe,
-	// because keys in these ranges are never reused.
+	// ranges lists the range deletions found so far, each as [first, last). Finish applies them all at the end. That
+	// cannot remove newer data, because keys in a deleted range are never reused.
 	ranges []keySpan
 }
 
@@ -60,7 +60,7 @@ func (s *Salvage) Read(ctx context.Context, dir string) error {
 		return err
 	}
 	slices.Sort(names)
-	found, walOrManifestDamage := inspect(vfs.Default, dir) // verifyDir finds the same error, and it is reported below
+	found, walOrManifestDamage := inspect(vfs.Default, dir) // not reported here, because verifyDir returns the same error
 	live, damage := verifyDir(vfs.Default, dir, func(int) error { return ctx.Err() })
 	if damage != nil {
 		s.Damage = append(s.Damage, damage.Error())
@@ -110,8 +110,9 @@ func (s *Salvage) merge(kind pebble.InternalKeyKind, seq pebble.SeqNum, key, val
 	}
 	if len(key) == 0 || key[0] == spaceSalvage || key[0] == spaceLane || key[0] == spaceSegment ||
 		key[0] == spaceMetadata && !slices.Contains([]string{keyFormat, keyTerm, keyPosition}, string(key)) {
-		// Do not copy this key. The core will rebuild the lane records and the reference counts of body segments. Of
-		// the metadata, only the format version, term and position are still valid in the new database.
+		// Do not copy this key. Lane records and the reference counts of body segments are skipped because the core
+		// rebuilds them. Metadata keys are skipped because they are not valid in the new database, except for the
+		// format version, term and position.
 		return nil
 	}
 	index, seen, newer := append([]byte{spaceSalvage}, key...), false, false
@@ -130,8 +131,8 @@ func (s *Salvage) merge(kind pebble.InternalKeyKind, seq pebble.SeqNum, key, val
 	if seen {
 		err = errors.Join(err, b.Delete(key, nil))
 	}
-	// Message and queue keys contain a term number. Remember the highest, so that Finish can choose a term above it.
-	// Each parser returns zero if the key is of another kind.
+	// Track the highest term number in the copied message keys and queue keys, so that Finish can choose a higher term
+	// for the new database. The parse errors can be ignored: a parser returns zero for any other kind of key.
 	message, _ := parseRef(key)
 	queue, _ := parseQID(key, spaceQueue)
 	s.term = max(s.term, message.Seq.Term(), change.Seq(queue).Term())
@@ -145,8 +146,8 @@ func (s *Salvage) merge(kind pebble.InternalKeyKind, seq pebble.SeqNum, key, val
 
 // Replay applies a change from the replication log on top of the data that Read copied.
 //
-// If the damaged store had already applied c, replaying c can overwrite newer values. To restore those values, the
-// caller must also replay every later change that the store had applied.
+// If the damaged store had already applied c, replaying c can overwrite values that later changes wrote. The caller
+// must therefore also replay all of those later changes, which restores the newer values.
 func (s *Salvage) Replay(c *change.Change) error {
 	var b pebble.Batch
 	if err := Encode(c, &b); err != nil {

@@ -28,7 +28,7 @@ func TestSalvageDoesNotRevertToAFlushedWAL(t *testing.T) {
 			noError(t, err)
 			flush(t, d)
 			mustCommit(t, d, settings("new"), drop(ref(1, 1)))
-			noError(t, d.pebble.Compact(t.Context(), []byte{0}, []byte{0xff}, false)) // resets the sequence numbers
+			noError(t, d.pebble.Compact(t.Context(), []byte{0}, []byte{0xff}, false)) // Pebble resets the sequence numbers of compacted keys to zero
 			mustCommit(t, d, put(ref(1, 2), body(2)))
 			flush(t, d)
 			tables, err := liveTables(d.pebble)

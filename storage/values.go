@@ -24,7 +24,7 @@ const (
 	formatVersion       = 1
 	termVersion         = 1
 	positionVersion     = 1
-	// positionVersionLog is used by replicated databases.
+	// positionVersionLog is the version byte of the position record in a replicated database.
 	positionVersionLog = 2
 	cleanVersion       = 1
 )

@@ -105,7 +105,7 @@ func TestScrubIsRateLimited(t *testing.T) {
 func TestCompactingDeletesOverDamageDoesNotPanic(t *testing.T) {
 	for _, truncate := range []bool{false, true} {
 		d, table := openWithTable(t, 100)
-		_, err := d.Message(ref(1, 1)) // opens the table while its index is intact
+		_, err := d.Message(ref(1, 1)) // make Pebble open the table now, before the test damages it
 		noError(t, err)
 		if flipByte(t, table, 50_000); truncate {
 			noError(t, os.Truncate(table, 50_000))

@@ -26,8 +26,8 @@ type watcher struct {
 	rangeDropped atomic.Bool // a key range was deleted since the last requested flush
 	rangeDue     atomic.Bool // the timer set by droppedRange has fired, so it is time to flush
 
-	// w.reserved prevents repeated attempts to create the reserve file. The flag is set after the first attempt, or if
-	// the file already exists. After Open, only the watcher goroutine uses the flag.
+	// reserved is true once the watcher has tried to create the reserve file, or if the file already exists. It
+	// prevents repeated attempts. After Open, only the watcher goroutine uses this field.
 	reserved bool
 
 	flushed   <-chan struct{} // closed when the requested flush completes; nil if there is none

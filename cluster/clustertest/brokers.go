@@ -58,10 +58,11 @@ func (w *simulation) restoreSnapshot(ctx context.Context, n *node, p process) (b
 	return false, nil
 }
 
-// isPrefix reports whether the other store has ever been in the local store's current state.
+// isPrefix reports whether the local store's history is a prefix of the other store's. That is the case if the other
+// store has, or once had, exactly the state that the local store has now.
 //
-// It also tests cluster.CompareHistories, which must give the same answer. When given incomplete histories, that
-// function may be undecided but must not give the opposite answer.
+// isPrefix also checks that cluster.CompareHistories gives the same answer. If the histories are incomplete,
+// CompareHistories may return Undecided instead, but never the opposite answer.
 func (w *simulation) isPrefix(local, other *Store) bool {
 	ours, _ := local.lineage()
 	theirs, passed := other.lineage()

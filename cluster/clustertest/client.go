@@ -45,8 +45,8 @@ func (c *client) run(ctx context.Context) error {
 
 func (c *client) key() string { return "k" + strconv.Itoa(c.world.intN(keys)) }
 
-// read looks up a key and logs the read for the final consistency check. The check considers only reads for which
-// Lease.Confirm succeeded. Such a read must reflect every write that was acknowledged before the lookup.
+// read looks up a key and records the read for the final consistency check. A read counts as answered only if
+// Lease.Confirm succeeds afterward. An answered read must reflect every write that was acknowledged before the lookup.
 func (c *client) read() {
 	w, began := c.world, time.Now()
 	_, _, at := c.store.Read(c.key())

@@ -216,8 +216,8 @@ func (s *Server) SetMaxBytes(bytes uint64) {
 	s.maxBytes = bytes
 }
 
-// releaseLocked makes the requests delayed by Hold arrive right after a failover. It runs when the promoted node
-// appends its epoch record, and applies to every connection except the promoted node's.
+// releaseLocked delivers the requests that Hold has delayed. It runs when a newly promoted node appends its epoch
+// record, so the requests arrive right after the failover. The promoted node's own requests are not released.
 func (s *Server) releaseLocked(promoted *Conn) {
 	for _, c := range s.conns {
 		if c == promoted || !c.holding {

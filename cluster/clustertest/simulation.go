@@ -283,7 +283,7 @@ func (w *simulation) runProcess(ctx context.Context, n *node, p process, o clust
 	}
 }
 
-// faults chooses at random how often a process's log requests go wrong. For most processes, they never do.
+// faults chooses random fault probabilities for one process's log requests. Most processes get no faults.
 func (w *simulation) faults() Faults {
 	if w.intN(3) > 0 || w.sim.Stale {
 		return Faults{}

@@ -112,8 +112,8 @@ func (n *Node) vote(found []Member, preferred []string) {
 }
 
 // choose selects n of the candidates to store the log. Witnesses come first, because storing the log is their only
-// purpose. The seeds (the nodes in cluster.join) come next. While a seed is missing, choose returns nil, for up to
-// seedGrace.
+// purpose. The seeds (the nodes in cluster.join) come next. If a seed is not among the candidates, choose returns nil
+// so that the caller waits for it. After seedGrace, choose proceeds without the missing seed.
 func (g *Gossip) choose(found []Member, n int, waited time.Duration) []string {
 	var seeds []netip.AddrPort
 	for _, seed := range g.o.Seeds {
@@ -148,7 +148,7 @@ func candidates(members []Member, self Member, n int) (found []Member, err error
 	ids := map[string]string{}
 	for _, m := range members {
 		if m.ID == self.ID {
-			m = self // includes updates that are not published yet
+			m = self // self has this node's latest metadata, which may not be gossiped yet
 		}
 		if m.State != Alive || m.Node.Leaving || !slices.Contains(m.Node.Roles, RoleLog) {
 			continue

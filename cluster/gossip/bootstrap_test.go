@@ -20,8 +20,8 @@ func TestNodesWithDifferentViewsDecideOnOneList(t *testing.T) {
 		var decided []string
 		for step := range 600 {
 			i, j := r.IntN(nodes), r.IntN(nodes)
-			// Only the node with the lowest known name makes a proposal. To provoke competing proposals, make the nodes
-			// slow to discover peers with lower names at first.
+			// In this step, node i may learn node j's state. A node makes a proposal only if it knows of no node with a lower
+			// name. To provoke competing proposals, nodes rarely discover lower names during the early steps.
 			if views[j][j].LogMembers == nil && (j > i || views[i][j].Name != "" || r.IntN(300) < step) {
 				views[i][j] = views[j][j]
 			}

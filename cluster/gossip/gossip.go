@@ -94,8 +94,8 @@ func (g *Gossip) Self() Member {
 	return m
 }
 
-// Members returns all known members sorted by ID, including this node and departed ones. It omits the earlier entries
-// of a node that was moved or replaced.
+// Members returns all known members sorted by ID, including this node and departed ones. A node that was moved or
+// replaced has had several IDs, and only its current entry is returned.
 func (g *Gossip) Members() []Member {
 	members, _ := g.Watch()
 	return members
@@ -237,7 +237,7 @@ func (g *Gossip) join() {
 		switch {
 		case g.ctx.Err() != nil:
 			return
-		case reached == 0: // the other nodes, or their DNS records, may appear at any moment
+		case reached == 0: // retry soon: the seeds or their DNS records may appear at any moment
 			wait, pause = min(pause, g.timing.retryAlone), min(2*pause, g.timing.retryMax)
 			if err != nil && time.Since(warned) >= g.timing.retryMax {
 				g.log.Warn("cannot reach any gossip seed", "error", err, "retry_in", wait)

@@ -24,8 +24,8 @@ func (m Member) OriginalID() string {
 	return id
 }
 
-// replaces reports whether m and old are two processes of the same node and m is the newer one. A node gets a new
-// process when it is moved or replaced.
+// replaces reports whether m supersedes old, an earlier entry for the same node name. A node has several entries after
+// it has moved to a new address or has been replaced.
 func (m Member) replaces(old Member) bool {
 	if m.Node.Name != old.Node.Name {
 		return false

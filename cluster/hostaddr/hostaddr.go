@@ -194,8 +194,8 @@ func sourceFor(ip netip.Addr) netip.Addr {
 	return conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap()
 }
 
-// forwardsTo reports whether ip is forwarded to the local address "bind". It listens on that address and checks whether
-// a connection to the same port of ip reaches the listener.
+// forwardsTo reports whether connections to ip reach this machine, for example through NAT. It listens on the bind
+// address, connects to ip at the same port, and checks that the connection arrives at the listener.
 func forwardsTo(ip netip.Addr, bind netip.AddrPort) bool {
 	ln, err := net.ListenTCP("tcp", net.TCPAddrFromAddrPort(bind))
 	if err != nil {

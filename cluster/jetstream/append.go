@@ -36,8 +36,8 @@ type pendingAppend struct {
 	// conflict is set if the server says that sequence number prev+1 is taken. The record stored there may be this one,
 	// from an earlier attempt.
 	conflict error
-	// gaps counts how often the server rejected this record because the previous one is missing from the log. A
-	// rejection counts only if no earlier record is still pending.
+	// gaps counts how often the server rejected this record because the previous one is missing from the log.
+	// Rejections are not counted while an earlier record is pending, because that record may still fill the gap.
 	gaps int
 }
 

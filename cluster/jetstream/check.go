@@ -297,8 +297,8 @@ func scanRecords(b []byte, key string, visit func(seq uint64, data []byte)) bool
 			if len(data) < 4 {
 				return false
 			}
-			// The checksum does not cover the header length, so compare that length with the position of the empty line
-			// that ends the headers.
+			// The checksum does not cover the header length field. Verify the field separately: it must match the
+			// position of the empty line that ends the headers.
 			if data, headers = data[4:], int(le.Uint32(data)); headers < 4 || bytes.Index(data, []byte("\r\n\r\n")) != headers-4 {
 				return false
 			}

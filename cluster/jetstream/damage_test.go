@@ -219,7 +219,8 @@ func TestInspectTellsDamageFromCrashes(t *testing.T) {
 	// A restart must not change the stream's configuration file. NATS keeps that file's checksum in a second file, so a
 	// crash after updating only one of them would look like damage.
 	//
-	// Put back the configuration from before the restart. It must still match the checksum.
+	// To check that the restart did not change the file, restore the version from before the restart. That version must
+	// still match the checksum file.
 	var before []byte
 	editFile(t, stopped, streamsDir+"/*/meta.inf", func(b []byte) []byte { before = b; return b })
 	check("configuration from before the restart", killed, streamsDir+"/*/meta.inf", func([]byte) []byte { return before }, "intact")
@@ -260,9 +261,9 @@ func TestDamagedAndStaleReplicasElectNoLeader(t *testing.T) {
 				}
 			}
 			if name == "untested version" {
-				// A fenced server normally stays out of elections by calling unexported NATS functions. It does not
-				// make those calls with an untested NATS version, so the permissions from denyVotes alone must keep the
-				// server out.
+				// Two mechanisms keep a fenced server out of elections: calls to unexported NATS functions, and the
+				// permissions from denyVotes. An untested NATS version disables the calls, so this case checks that the
+				// permissions are enough.
 				c.options[2].version = formatVersion + "999"
 			}
 			c.start(1)
@@ -276,8 +277,8 @@ func TestDamagedAndStaleReplicasElectNoLeader(t *testing.T) {
 			c.start(2)
 			// Server 2 is now fenced (kept out of elections).
 			//
-			// Make server 1 look as if it had been fenced in the past, by giving it the subscriptions that admitVotes
-			// leaves behind. Those subscriptions must not let server 2 take part in an election.
+			// Give server 1 the subscriptions to vote requests that a server keeps after its own fence was lifted (see
+			// admitVotes). Those subscriptions must not let server 2 take part in an election.
 			nc, system := c.connect(1)
 			noError(t, newFence().admitVotes(system, metaGroup))
 			ctx, cancel := context.WithTimeout(t.Context(), 4*maxElectionTimeout)

@@ -160,7 +160,7 @@ type groupView struct {
 	peers   []string // connected servers
 	quorum  int
 	stalled bool // the leader is not responding, even if it is connected
-	deposed bool // this server was the leader until a candidate with an outdated log asked for its vote
+	deposed bool // this server just lost leadership to the higher Raft term of an outdated candidate
 }
 
 // campaignDelay returns how soon to start an election after the leader is lost.
@@ -168,7 +168,7 @@ type groupView struct {
 // It returns false if a quick election could be disruptive: another election or a leadership transfer may be in
 // progress, or the leader may just be slow. The caller then uses a longer, random delay.
 func (o groupView) campaignDelay() (delay time.Duration, ok bool) {
-	if o.deposed { // a leader is typically deposed by a server that returns from a network partition
+	if o.deposed { // this server was just the leader, so its log is current and it need not wait
 		return 0, true
 	}
 	for _, peer := range o.peers { // the servers take turns, so that they do not split the vote

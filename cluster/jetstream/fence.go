@@ -81,7 +81,7 @@ type fence struct {
 	onlyPeer string                        // if set, the only peer that can have the entries this replica lost
 	targets  map[string]position           // per Raft group, the position to reach in order to have every committed entry
 	votes    map[string]*nats.Subscription // per Raft group, a subscription that lets vote requests bypass denyVotes
-	complete time.Time                     // start of the period in which every peer has answered every query
+	complete time.Time                     // since when all peers have been answering queries without interruption
 }
 
 func newFence() *fence {
@@ -91,8 +91,9 @@ func newFence() *fence {
 // decide reports whether the fenced replica has caught up. It also returns the Raft groups in which the replica may
 // vote despite the fence.
 //
-// If fenced replicas never voted, a cluster with several of them could not elect a leader. Only unfenced replicas can
-// win an election. Voting in a group is therefore safe if every unfenced replica has that group's newest entries.
+// If fenced replicas never voted, a cluster with several of them could not elect a leader. A fenced replica may
+// therefore vote in a group if every unfenced replica has that group's newest entries. The vote is safe, because only
+// an unfenced replica can win, so the winner lacks no entries.
 func (f *fence) decide(now time.Time, own map[string]groupState, peers []peerState) (caughtUp bool, vote []string) {
 	all := len(peers) >= replicas-1 || len(peers) == 1 && peers[0].name == f.onlyPeer
 	if all {
@@ -107,8 +108,8 @@ func (f *fence) decide(now time.Time, own map[string]groupState, peers []peerSta
 	}
 	if delete(groups, metaGroup); len(groups) == 0 {
 		// No server has reported a Raft group for a stream. Either the cluster is new, or a peer is still loading its
-		// streams. Report the replica as caught up only if the metadata group suggests a new cluster: no peer is ahead
-		// of this replica, and no unfenced peer has any entries.
+		// streams. Only in a new cluster is there nothing to catch up on. The cluster counts as new if, in the metadata
+		// group, no peer is ahead of this replica and only fenced peers have entries.
 		return all && !slices.ContainsFunc(peers, func(p peerState) bool {
 			meta := p.groups[metaGroup]
 			return own[metaGroup].before(meta.position) || meta.PIndex > 0 && !p.fenced
@@ -144,7 +145,8 @@ func (f *fence) decide(now time.Time, own map[string]groupState, peers []peerSta
 //   - Vote requests use the subject "$NRG.V.GROUP". denyVotes hides subscriptions to that subject from peers.
 //   - admitVotes subscribes to "*.V.GROUP", which matches the same requests but is not hidden.
 //
-// Reloading the permissions instead would not work, because NATS then updates only one of the peers.
+// Changing the denyVotes permissions at run time would not work instead, because NATS sends the change to only one of
+// the peers.
 func (f *fence) admitVotes(system *nats.Conn, groups ...string) (err error) {
 	for _, name := range groups {
 		if f.votes[name] == nil {

@@ -38,8 +38,9 @@ func resetElect(raft unsafe.Pointer, delay time.Duration)
 
 // campaignAfter makes a follower start an election after the given delay, by setting its election timer.
 //
-// Neither public method is suitable. RaftNode.Campaign chooses a random delay of up to 800 ms.
-// RaftNode.CampaignImmediately counts the votes of empty replicas, which can lose records.
+// NATS has two public methods for starting an election, but neither is suitable. RaftNode.Campaign chooses a random
+// delay of up to 800 ms. RaftNode.CampaignImmediately counts the votes of empty replicas, so it can elect a leader that
+// lacks records.
 func campaignAfter(node server.RaftNode, delay time.Duration) {
 	resetElect(reflect.ValueOf(node).UnsafePointer(), delay)
 }

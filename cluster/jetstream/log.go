@@ -49,7 +49,7 @@ type Log struct {
 	last    uint64                   // counter that gives each request its own NATS reply subject
 	closed  bool
 
-	stallReportedAt time.Time // time of the last stall report, on a broker with no NATS server; guarded by mu
+	stallReportedAt time.Time // when a broker without a NATS server last reported a stalled leader; guarded by mu
 
 	resend        chan struct{} // wakes resendLoop; capacity 1
 	leaderElected chan struct{} // signals that a leader was elected; capacity 1

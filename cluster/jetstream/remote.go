@@ -19,7 +19,7 @@ const (
 // client pings often enough that a working connection is never silent for that long.
 func ConnectRemote(dialer nats.CustomDialer, silence time.Duration) (*nats.Conn, error) {
 	return Connect("", nats.SetCustomDialer(dialer), nats.IgnoreDiscoveredServers(),
-		nats.PingInterval(silence/3), nats.MaxPingsOutstanding(100), // a response may be queued behind a snapshot
+		nats.PingInterval(silence/3), nats.MaxPingsOutstanding(100), // a ping's reply can be delayed by a snapshot download
 		nats.CustomReconnectDelay(func(int) time.Duration { return remoteReconnectWait }))
 }
 

@@ -39,6 +39,6 @@ func TestReplicaStates(t *testing.T) {
 	now = now.Add(replicaExpiry + time.Second)
 	tracker.observe(now, last, &jetstream.ClusterInfo{Leader: "a", Replicas: []*jetstream.PeerInfo{{Name: "b", Offline: true}, {Name: "c", Active: replicaExpiry}}})
 	if got := tracker.get(now); got != nil {
-		t.Errorf("states according to an isolated leader = %v, want none", got)
+		t.Errorf("after a report from a leader that reaches no follower, replica states = %v, want none", got)
 	}
 }

@@ -129,7 +129,8 @@ func (s *Server) Problem() string { return s.problem.Load().(string) }
 
 func (s *Server) nats() *server.Server { return s.server.Load() }
 
-// InProcessConn implements nats.InProcessConnProvider. It lets connections reconnect after a restart.
+// InProcessConn implements nats.InProcessConnProvider. It always connects to the current NATS server, so clients can
+// reconnect after the supervisor has restarted that server.
 func (s *Server) InProcessConn() (net.Conn, error) { return s.nats().InProcessConn() }
 
 // start creates and starts the NATS server. A fenced server exchanges no vote requests with its peers.

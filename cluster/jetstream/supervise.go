@@ -25,7 +25,7 @@ const (
 	stuckWait         = 30 * time.Second // an unhealthy replica is restarted after this long without progress
 	stuckChecks       = 15               // number of health checks within stuckWait
 	restartRetry      = 5 * time.Second
-	maxRebuilds       = 3 // each rebuild keeps the damaged log, so unlimited rebuilds could fill a failing disk
+	maxRebuilds       = 3 // each rebuild leaves a damaged log in quarantine, so unlimited rebuilds could fill the disk
 )
 
 // supervisor manages the embedded NATS server:
@@ -135,8 +135,8 @@ func (v *supervisor) prepare(damage string) error {
 	return err
 }
 
-// restoreTerm keeps a rebuilt replica, which has forgotten its Raft term, from following a deposed leader. It raises
-// the term stored in dir to at least the given value.
+// restoreTerm raises the Raft term stored in dir to at least the given value. A rebuilt replica has forgotten its term.
+// Without the restored term, it could accept entries from a leader that has already been deposed.
 func restoreTerm(dir string, term uint64) error {
 	b, err := readOptional(dir, termFile)
 	if err != nil || term == 0 || len(b) >= 8 && binary.LittleEndian.Uint64(b) >= term {
@@ -157,10 +157,10 @@ func (v *supervisor) run(ctx context.Context) {
 	logger := loglimit.New(v.s.o.Logger)
 	elections := startupElections{}
 	for wait(ctx, superviseInterval) == nil {
-		// trackPeers must run before the Raft positions are read. If it finds a single peer, the progress file promises
-		// that no other peer has entries beyond the saved positions (see progress.OnlyPeer). If the positions were read
-		// first, a second peer could break that promise by receiving newer entries and disconnecting before trackPeers
-		// runs.
+		// Call trackPeers before reading the Raft positions. When trackPeers finds a single peer, the progress file
+		// states that only this peer can have entries newer than the saved positions (see progress.OnlyPeer). In the
+		// opposite order, that could be false: a second peer could receive newer entries and then disconnect between
+		// the two calls.
 		v.trackPeers()
 		groups := v.s.groups()
 		damage, err := v.record(groups)
@@ -178,7 +178,8 @@ func (v *supervisor) run(ctx context.Context) {
 			v.restart(ctx, damage)
 		}
 	}
-	// The results can be ignored. The next start finds any damage, and the progress file is written again below.
+	// Save the Raft positions one last time, and ignore the results. If there is damage, the next start finds it. If
+	// the write fails, the progress file is written again below.
 	_, _ = v.record(v.s.groups())
 	v.stop()
 	// Record the exact end of each Raft log, so that any later truncation is detected.
@@ -270,8 +271,9 @@ func (v *supervisor) record(groups map[string]server.RaftzGroup) (damage string,
 	return "", err
 }
 
-// deleted reports whether a Raft group is gone permanently, because a reseed removed its stream. The group must be
-// listed in the progress file but not running. Pass replaced=true if another stream's group is running instead.
+// deleted reports whether a Raft group is gone permanently, because a reseed removed its stream. Call it only for a
+// group that is listed in the progress file but is not running. Pass replaced=true if another stream's group is running
+// instead.
 func (v *supervisor) deleted(name string, g groupProgress, replaced bool) bool {
 	_, err := os.Stat(filepath.Join(v.s.o.Dir, groupsDir, name))
 	streams, _ := os.ReadDir(filepath.Join(v.s.o.Dir, streamsDir)) // NATS removes the directory once it is empty
@@ -282,11 +284,11 @@ func (v *supervisor) deleted(name string, g groupProgress, replaced bool) bool {
 // votes only in the Raft groups that fence.decide allows.
 func (v *supervisor) updateFence(groups map[string]server.RaftzGroup) error {
 	if v.progress.Fence == "" {
-		// Finish lifting a recent fence. A fence blocks votes through permissions on each peer connection. When the
-		// permissions are cleared, NATS skips any connection that is still in its handshake, so the skipped connection
-		// keeps blocking votes.
+		// The fence has been lifted, but a peer connection may still block votes. A fence works through permissions on
+		// each peer connection. When openRoutes clears the permissions, NATS skips any connection that is still in its
+		// handshake.
 		//
-		// If there is such a connection, set and clear the permissions once more.
+		// If a connection may have been skipped, set and clear the permissions once more.
 		if time.Since(v.liftedAt) < 2*startWait && slices.ContainsFunc(v.s.systemRoutes(), func(r *server.RouteInfo) bool {
 			return r.Start.Before(v.liftedAt) && !slices.ContainsFunc(v.liftedRoutes, func(l *server.RouteInfo) bool { return l.Rid == r.Rid })
 		}) {
@@ -327,8 +329,8 @@ func (v *supervisor) updateFence(groups map[string]server.RaftzGroup) error {
 
 func (v *supervisor) openRoutes() error {
 	v.liftedRoutes = v.s.systemRoutes()
-	// The permissions must be empty, not nil. With nil, NATS would keep withholding vote requests from wildcard
-	// subscriptions.
+	// Replace the denyVotes permissions with empty ones, not with nil. With nil, NATS would keep withholding vote
+	// requests from wildcard subscriptions.
 	err := v.s.reload(func(o *server.Options) { o.Cluster.Permissions = &server.RoutePermissions{} })
 	v.liftedAt = time.Now()
 	return err
@@ -345,8 +347,8 @@ func (v *supervisor) stuck(groups map[string]server.RaftzGroup) bool {
 		return false
 	}
 	v.checkedAt = time.Now()
-	// Detect a stopped Raft group: fewer groups are running than the progress file lists. The check needs a connected
-	// peer, because NATS does not start the stream's group until a peer connects.
+	// A Raft group has stopped if fewer groups are running than the progress file lists. This holds only while a peer
+	// is connected, because NATS does not start the stream's group until a peer connects.
 	stopped := len(groups) < len(v.progress.Groups) && v.progress.Fence == "" && v.s.nats().NumRoutes() > 0
 	if !stopped && v.s.nats().Healthz(nil).Error == "" {
 		v.failures, v.restarts = 0, 0

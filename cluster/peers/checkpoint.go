@@ -34,7 +34,7 @@ type checkpointStore struct {
 
 	mu       sync.Mutex
 	closed   bool
-	creating map[*uint64]struct{}   // one entry per unfinished checkpoint: the store's log position when it was requested
+	creating map[*uint64]struct{}   // one key per unfinished checkpoint; log records after *key are kept
 	byID     map[string]*checkpoint // by checkpoint ID
 	pins     []pin
 }
@@ -119,8 +119,8 @@ func (s *checkpointStore) create() ([]byte, error) {
 	if s.o.Checkpoint == nil {
 		return nil, fmt.Errorf("create checkpoint: %w", errors.ErrUnsupported)
 	}
-	// The checkpoint will include at least the records applied so far. Until its exact position is known, keep all
-	// later records from being trimmed.
+	// The peer will need all log records after the checkpoint's position, which is not known yet. That position cannot
+	// be lower than the one applied now, so keep all records after the applied position from being trimmed.
 	st := s.o.Status()
 	if err := s.reserve(&st.Applied); err != nil {
 		return nil, err

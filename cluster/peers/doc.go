@@ -33,5 +33,5 @@
 //
 // # Lock order
 //
-// Server.mu and checkpointStore.mu are never held together, during I/O or during callbacks.
+// Server.mu and checkpointStore.mu are never held together. Neither is held during I/O or during callbacks.
 package peers

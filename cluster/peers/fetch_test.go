@@ -166,7 +166,7 @@ func TestFetchedSnapshotCanCatchUp(t *testing.T) {
 		t.Error("the partial download directory was not removed")
 	}
 	if pinned := server.Pinned(); pinned == nil || *pinned != at.Seq {
-		t.Errorf("the serving node protects the log from trimming after record %v, want %d", pinned, at.Seq)
+		t.Errorf("Pinned() on the serving node = %v, want the snapshot's position %d", pinned, at.Seq)
 	}
 	if _, err := w.peers.Fetch(testContext(t), "n1", dir, nil); !errors.Is(err, os.ErrExist) {
 		t.Errorf("Fetch into an existing directory returned %v, want ErrExist", err)
@@ -254,7 +254,7 @@ func TestCheckpointsAreBounded(t *testing.T) {
 		t.Errorf("Fetch beyond the checkpoint limit returned %v, want ErrBusy and no leftover files", err)
 	}
 	if pinned := server.Pinned(); pinned == nil || *pinned != 10 {
-		t.Errorf("the serving node protects the log from trimming after record %v, want 10", pinned)
+		t.Errorf("Pinned() on the serving node = %v, want the checkpoints' position 10", pinned)
 	}
 	eventually(t, "idle checkpoints are removed", func() bool { return isEmpty(t, served) })
 	if _, err := w.peers.Fetch(testContext(t), "n1", dir, nil); err != nil {

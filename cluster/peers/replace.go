@@ -69,7 +69,8 @@ func finishReplace(dir string, step func(name string) error) error {
 	case err != nil:
 		return err
 	case !next && !here && old:
-		// Only the old contents remain. No crash can cause that, so someone moved the directories by hand.
+		// The old contents were set aside, but neither dir nor its replacement exists. No crash can leave this state,
+		// so someone moved the directories by hand.
 		return fmt.Errorf("%s is missing, but %s exists and holds obsolete state: move or remove it",
 			dir, dir+oldSuffix)
 	case next && here:

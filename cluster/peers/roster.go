@@ -23,7 +23,8 @@ type RosterEntry struct {
 
 func (e RosterEntry) invalid() bool { return !isNode(e.Node) || !isNode(e.ID) }
 
-// Roster lists the brokers that hold no log replica, sorted by name. Nodes exchange and merge their rosters.
+// Roster lists the added brokers, which joined the cluster without a log replica. It also keeps entries for brokers
+// that were removed. The list is sorted by name. Nodes exchange and merge their rosters.
 type Roster []RosterEntry
 
 // Find returns the named broker's entry, or the zero value.

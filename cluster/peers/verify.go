@@ -58,8 +58,8 @@ func (p *Peers) Verify(ctx context.Context, nodes []string) ([]Digest, error) {
 // targetPosition chooses the sequence number at which all nodes will hash their stores. A node cannot hash a past
 // state, so the result is normally a number that no node has reached yet.
 //
-// On Verify's first attempt, the nodes may already be at the same position. The result is then 0, which means "hash
-// now".
+// There is one exception. If all nodes are already at the same position on Verify's first attempt, the result is 0,
+// which tells them to hash their stores immediately.
 func (p *Peers) targetPosition(ctx context.Context, nodes []string, ahead uint64) (uint64, error) {
 	all, err := each(nodes, func(node string) (Status, error) { return p.Status(ctx, node) })
 	if err != nil {

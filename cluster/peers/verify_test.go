@@ -92,5 +92,5 @@ func TestVerifyDetectsMismatch(t *testing.T) {
 	if _, err := w.peers.Verify(testContext(t), []string{"n0", "n9"}); !errors.Is(err, ErrNoNode) {
 		t.Errorf("Verify with a missing node returned %v, want ErrNoNode", err)
 	}
-	w.serve(0, Options{Dir: filepath.Join(t.TempDir(), "x")}) // a second server named n0 can start; clients use the first response
+	w.serve(0, Options{Dir: filepath.Join(t.TempDir(), "x")}) // starting a second server named n0 must not fail
 }

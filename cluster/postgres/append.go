@@ -137,8 +137,8 @@ func (l *Log) write(ctx context.Context, prev uint64, records [][]byte) error {
 			return &cluster.WrongLastError{Last: last}
 		case !permanent(err) && sleep(ctx, delay):
 		case uncertain:
-			// Use %s so that err is not wrapped. It may be ErrTrimmed, which the caller would mistake for a sign that
-			// records had been trimmed before the caller could read them.
+			// Use %s so that err is not wrapped. The check for an earlier attempt may have failed with ErrTrimmed. If
+			// that error were wrapped, the caller would wrongly conclude that it had missed trimmed records.
 			return fmt.Errorf("%w: %s", cluster.ErrUnknown, err.Error())
 		default:
 			return fmt.Errorf("%w: %w", cluster.ErrRefused, err)

@@ -60,10 +60,10 @@ func unanswered(f *fixture) {
 func synchronousReplica(f *fixture) {
 	l := f.open()
 	f.server.Set("synchronous_standby_names", "absent")
-	f.server.Exec("CHECKPOINT; CHECKPOINT") // the checkpointer process activates the setting between checkpoints
+	f.server.Exec("CHECKPOINT; CHECKPOINT") // waits until the checkpointer has activated the new setting
 	result := send(l, 0, "record")
 	const waiting = " FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND application_name = 'leasemq'"
-	f.server.Await("pg_terminate_backend(pid, 60000)" + waiting) // makes the unreplicated record visible
+	f.server.Await("pg_terminate_backend(pid, 60000)" + waiting) // the record is now visible but not replicated
 	f.server.Await("true" + waiting)
 	early := len(result) > 0
 	f.server.Set("synchronous_standby_names", "")

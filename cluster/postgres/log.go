@@ -36,7 +36,7 @@ type Log struct {
 	cancel context.CancelFunc
 	writer sync.WaitGroup
 
-	queueMu sync.Mutex // orders sends on queue before Close closes it
+	queueMu sync.Mutex // keeps Close from closing queue during a send
 	queue   chan request
 
 	problem     atomic.Value // the string that Problem returns

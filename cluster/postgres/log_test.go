@@ -107,7 +107,7 @@ func (f *fixture) tryOpen() error {
 	return l.Close()
 }
 
-// sql inserts the cluster's prefix into a statement.
+// sql replaces "PREFIX" in a statement with the prefix of this cluster's table and procedure names.
 func (f *fixture) sql(s string) string {
 	return strings.ReplaceAll(s, "PREFIX", objectPrefix(f.o.Name))
 }
@@ -249,7 +249,7 @@ func unsafeSettings(f *fixture) {
 		f.want(appendErr, ErrUnsynced)
 		f.want(<-send(l, last, "safe"), nil)
 		if last++; !strings.Contains(problem, setting+"=off") || l.Problem() != "" {
-			f.Fatalf("Problem = %q with %s off, and %q afterward", problem, setting, l.Problem())
+			f.Fatalf("Problem() = %q while %s was off, and %q after it was turned on; want the setting's name, and then no problem", problem, setting, l.Problem())
 		}
 	}
 	f.o.URL += "&synchronous_commit=off"
@@ -283,7 +283,7 @@ func hostSelection(f *fixture) {
 	f.want(err, nil)
 	defer p.Close()
 	if err := p.Ping(f.ctx); err == nil || permanent(err) || !strings.Contains(err.Error(), "read only") {
-		f.Fatalf("got error %v, want a temporary refusal of a read-only server", err)
+		f.Fatalf("connecting to a read-only server returned %v, want a retryable read-only error", err)
 	}
 }
 

@@ -77,8 +77,9 @@ func parseURL(url string) (*pgxpool.Config, error) {
 	return config, nil
 }
 
-// misplacedPassword reports whether a typing mistake may have moved the password into a name that appears in logs. An
-// unescaped "@" or "/" has that effect, and so does a wrong separator before the password parameter.
+// misplacedPassword reports whether a typing mistake in the URL may have put the password into the host, database or
+// user name. Those names appear in logs. Typical mistakes are an unescaped "@" or "/" in the password, and a wrong
+// separator before the password parameter.
 func misplacedPassword(config *pgxpool.Config) bool {
 	c := config.ConnConfig
 	return strings.Contains(c.Host+c.Database, "@") || strings.Contains(c.Host+c.Database+c.User, "password=")

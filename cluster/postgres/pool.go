@@ -90,7 +90,7 @@ func prepareSession(ctx context.Context, conn *pgx.Conn) error {
 	return err
 }
 
-// operation uses a connection until ctx ends.
+// operation is a function that runs SQL on the given connection. It must stop when ctx ends.
 type operation func(ctx context.Context, conn *pgx.Conn) error
 
 // try runs op once. After an unexpected error it replaces all connections, since the server may be gone or read-only.

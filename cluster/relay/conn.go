@@ -77,8 +77,9 @@ func (s *socket) CloseWrite() error { return closeWrite(s.Conn) }
 
 // SyscallConn returns the raw socket, or an error if the standby has disconnected.
 //
-// Without the error, a closed relay connection would look alive. Closing a TLS connection leaves an unread close_notify
-// alert in the socket, and frontends take unread bytes to mean that the client is still connected.
+// The error is needed because frontends inspect the raw socket to see whether a client is still connected, and take
+// unread bytes to mean that it is. When the standby closes the TLS connection, it leaves an unread close_notify alert
+// in the socket. The closed connection would therefore look alive.
 func (s *socket) SyscallConn() (syscall.RawConn, error) {
 	sc, ok := s.Conn.(syscall.Conn)
 	if !ok {

@@ -255,8 +255,8 @@ func (d *dialedConn) Close() error {
 
 // connect dials the primary and sends the PROXY header. It retries until ctx ends or PrimaryWait passes.
 //
-// The returned *term signals when the connection must be closed, for example because the primary has changed. The
-// caller must watch for that signal, which may already have fired.
+// connect also returns the current term, which ends when the primary changes or CloseConns is called. The caller must
+// close the connection when that term ends. The term may already have ended when connect returns.
 func (f *Forwarder) connect(ctx context.Context, proxyHeader []byte) (*tls.Conn, *term, error) {
 	ctx, cancel := context.WithTimeout(ctx, f.o.PrimaryWait)
 	defer cancel()

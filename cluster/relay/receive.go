@@ -27,8 +27,8 @@ type ReceiverOptions struct {
 	TLS         *tls.Config
 	Connections int // connection limit across all listeners; defaults to DefaultConnections
 	Handshakes  int // limit on concurrent handshakes; defaults to DefaultHandshakes
-	// HandshakeTimeout limits the handshake. The wait for Accept that follows gets the same amount of time again. The
-	// default is DefaultHandshakeTimeout.
+	// HandshakeTimeout limits how long the handshake may take. After the handshake, the connection waits for a frontend
+	// to accept it, and this wait has a separate timeout of the same length. The default is DefaultHandshakeTimeout.
 	HandshakeTimeout time.Duration
 	Logger           *slog.Logger // defaults to slog.Default()
 }
@@ -111,7 +111,7 @@ func (r *Receiver) Serve(ctx context.Context, ln net.Listener) error {
 		link, h, err := r.handshake(ctx, s)
 		if err == nil && h.listener == watchListener {
 			r.handshakes.Release(&slot)
-			r.untrack(s) // this connection belongs to no client
+			r.untrack(s) // a watch connection is not a relayed client, so do not track it as one
 			serveWatch(ctx, link)
 			_ = s.Close()
 			return

@@ -121,8 +121,8 @@ func (l *socketListener) merge() {
 
 func (l *socketListener) Accept() (net.Conn, error) {
 	select {
-	// Check for closing first. Otherwise, a closed listener could take a connection meant for the socket's next
-	// listener.
+	// Check first whether this listener is closed, because the select below picks at random among its ready cases. A
+	// closed listener could otherwise take a connection meant for the socket's next listener.
 	case <-l.closed:
 		return nil, net.ErrClosed
 	default:

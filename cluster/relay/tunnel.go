@@ -123,8 +123,8 @@ func (t *Tunnels) keep(c *tunnelConn) bool {
 	return true
 }
 
-// take removes and returns a spare connection, or nil if there is none. It rotates among the peers, because a new
-// connection is usually needed when the previously used peer has failed.
+// take removes and returns a spare connection, or nil if there is none. Each call tries the next peer in turn. The
+// caller usually needs a new connection because the previous peer has failed, so another peer is the better choice.
 func (t *Tunnels) take() *tunnelConn {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -21,8 +21,9 @@ const (
 
 // redialTimeout is how long a primary has to accept a new watch connection after the previous one broke.
 //
-// After a crash, the host usually refuses the connection at once. The timeout is for two cases in which no response
-// comes: the primary's container and its address are gone, or a restarted process is already listening on the port.
+// After a crash, the host usually refuses the connection at once. The timeout covers two cases in which the standby
+// gets no response at all. The primary's container may be gone, along with its IP address. Or the broker may have
+// restarted and be listening on the port again, without being the primary.
 const redialTimeout = 200 * time.Millisecond
 
 // errWatchUnsupported means that the primary runs a version without watch connections.

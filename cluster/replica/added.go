@@ -15,8 +15,9 @@ import (
 	"github.com/leasemq/broker/cluster/relay"
 )
 
-// An added broker switches to another log member if its connection is silent for too long. The timeout is the lease
-// duration divided by silenceDivisor, but at least minSilence.
+// An added broker reaches the log through a connection to one log member. If nothing arrives on that connection for too
+// long, the broker switches to another log member. The timeout is the lease duration divided by silenceDivisor, but at
+// least minSilence.
 const (
 	silenceDivisor = 5
 	minSilence     = 200 * time.Millisecond
@@ -100,9 +101,9 @@ func (l *logClient) runTunnels(f func(context.Context)) {
 	}
 }
 
-// offerLog opens a tunnel for each added broker, through which the broker reaches this node's NATS server. It runs
-// until ctx is canceled. While the server is cut off from its peers, offerLog closes the tunnels, so that the brokers
-// switch to another log member.
+// offerLog gives the added brokers access to this node's NATS server, by opening a tunnel to each of them. It runs
+// until ctx is canceled. While the NATS server is cut off from the other log servers, offerLog closes the tunnels, so
+// that the added brokers switch to another log member.
 //
 // A broker that was removed but is still running also gets a tunnel, which it needs to learn of its removal.
 func (r *Replica) offerLog(ctx context.Context) {

@@ -53,9 +53,9 @@ func (r *Replica) awaitBootstrap(ctx context.Context) error {
 
 // checkBootstrap makes one attempt to decide whether this node, whose store is empty, may follow the log.
 //
-// The decision may need responses from the other brokers and from the log. If the returned string is not empty, it says
-// whose responses are missing, and the caller must try again. Otherwise the decision is final: a nil error means that
-// the node may follow the log.
+// The decision may need responses from the other brokers and from the log. The pending result lists those that have not
+// responded yet. If pending is not empty, the caller must try again. Otherwise the decision is final: a nil error means
+// that the node may follow the log.
 func (r *Replica) checkBootstrap(ctx context.Context) (pending string, err error) {
 	all, err := r.peers.Load().All(ctx)
 	// Query the log after the brokers. In the other order, the first record could be written and applied between the
@@ -79,8 +79,9 @@ func (r *Replica) checkBootstrap(ctx context.Context) (pending string, err error
 			return "", fmt.Errorf("the log is empty, but node %s has applied generation %d up to record %d: %w",
 				s.Node, s.Generation, s.Applied, cluster.ErrDiverged)
 		case r.log.database != nil && s.Node < r.opts.Node:
-			// Only the broker whose name sorts first starts the log. Without this rule, brokers that were mistakenly
-			// given different databases would each start a log and become a primary.
+			// Keep waiting for this peer, because its name sorts before this node's. With PostgreSQL, only the broker
+			// whose name sorts first writes the first log record. Without this rule, brokers that were mistakenly given
+			// different databases would each start a log and become a primary.
 		case s.Opened():
 			absent = slices.DeleteFunc(absent, func(name string) bool { return name == s.Node })
 		}

@@ -39,8 +39,9 @@ func (st *Status) digestMismatches() (problems []string) {
 	return problems
 }
 
-// secretMismatches describes each pair of nodes that cannot connect to each other because a step of a secret rotation
-// was skipped. Only a node that can connect to both of them sees the problem.
+// secretMismatches describes each pair of nodes in which one node does not accept the other's cluster secret. This
+// happens if an operator skips a step while rotating the secret. The two nodes cannot connect to each other, so only a
+// third node that can reach both sees the problem.
 func (st *Status) secretMismatches() (problems []string) {
 	for _, n := range st.Nodes {
 		for _, peer := range st.Nodes {

@@ -62,7 +62,8 @@ func (r *Replica) monitor(ctx context.Context) error {
 //     stopping the next node before this replica can help form a quorum.
 func (r *Replica) Ready() (string, error) {
 	role, p := r.role(), r.members.primary()
-	// A primary stays ready while its own log replica is being repaired, because the other two form a quorum.
+	// A primary stays ready while its own log replica is being repaired, because the other two log replicas still form
+	// a quorum.
 	if fault := r.fault(role); fault != "" && (role != peers.RolePrimary || fault != r.logWarning()) {
 		return "", errors.New(fault)
 	}
@@ -143,7 +144,8 @@ func (st *Status) assess() {
 		case n.discovered:
 			st.Problems = append(st.Problems, n.Node+" has been found, but cannot be queried until this node has joined")
 		case !n.Reachable && n.faulty:
-			// The warning arrived earlier by gossip. The unreachable node may have crashed since then.
+			// n.Warning is the last fault that the node announced by gossip. It may be outdated, because the node may
+			// have crashed since then.
 			st.Problems = append(st.Problems, n.Node+" cannot be reached; its last report was: "+n.Warning)
 		case !n.Reachable:
 			st.Problems = append(st.Problems, n.Node+" cannot be reached")

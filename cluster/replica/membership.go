@@ -97,8 +97,8 @@ func (m *membership) bootstrap(ctx context.Context, askPrimary func(context.Cont
 		return gossip.NotMemberError{Node: m.opts.Node, LogMembers: names}
 	}
 	m.discovered.Store(names)
-	// Sleep before every check, including the first, to give a name conflict time to appear. Gossip reports members one
-	// at a time, and a member not yet reported may have this node's name.
+	// Sleep before every check, including the first, so that gossip has time to detect another node with the same name
+	// as this one. Gossip discovers nodes one at a time and may not have found the conflicting node yet.
 	for sleep(ctx, joinPollInterval) && m.joinObstacle() != "" {
 	}
 	if err := cmp.Or(ctx.Err(), m.gossip.Conflict()); err != nil {

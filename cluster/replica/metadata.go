@@ -65,9 +65,10 @@ type logMember struct {
 
 // rank returns this node's place in the failover order. A node with a lower rank tries to become the primary sooner.
 //
-// Whichever primary fails, a standby with rank 0 should remain. Brokers are therefore sorted by name, and the first two
-// share rank 0: a, b and c get the ranks 0, 0 and 1. If c is the primary and fails, a and b compete, and the first to
-// append its epoch record wins. Added brokers come after the brokers that store the log.
+// Brokers are ranked in the order of their names, but the first two share rank 0. That way, a standby with rank 0
+// remains no matter which broker fails. For example, a, b and c get the ranks 0, 0 and 1. If c is the primary and
+// fails, a and b compete, and the first to append its epoch record wins. Added brokers come after the brokers that
+// store the log.
 func (md *metadata) rank() int {
 	rank := -1
 	for _, l := range md.Log {

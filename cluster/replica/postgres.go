@@ -45,8 +45,9 @@ func (b *postgresBackend) generations(ctx context.Context) ([]uint32, error) {
 
 // open opens the log in the database.
 //
-// If the database was restored from a backup taken before a reseed, the log has an earlier generation than requested.
-// open still succeeds, because the node must keep running to report the divergence and accept another reseed.
+// The opened log can have an earlier generation than requested. That happens if the database was restored from a backup
+// taken before a reseed. open does not treat this as an error, because the node must keep running to report the
+// divergence and accept another reseed.
 func (b *postgresBackend) open(ctx context.Context, generation uint32, replaceEarlier bool) (backendLog, error) {
 	found, err := b.generations(ctx)
 	if err != nil {
@@ -94,8 +95,8 @@ type postgresLog struct {
 	offline atomic.Bool // the latest call to State failed
 }
 
-// Tail follows the log. If a reseed has replaced the log, Tail returns cluster.ErrTrimmed, which makes cluster.Member
-// stop instead of retrying. A broker can miss a reseed while it is paused or cut off from the network.
+// Tail follows the log. A broker that is paused or cut off from the network can miss a reseed and keep reading the
+// replaced log. Tail then returns cluster.ErrTrimmed, which makes cluster.Member stop instead of retrying.
 func (l *postgresLog) Tail(ctx context.Context, from uint64, visit func(cluster.Entry) error) error {
 	err := l.Log.Tail(ctx, from, visit)
 	if errors.Is(err, postgres.ErrSuperseded) {
@@ -162,13 +163,13 @@ func (r *Replica) checkLostCommits(ctx context.Context) error {
 	}
 	all := r.contactBrokers(ctx)
 	if slices.ContainsFunc(all, func(s peers.Status) bool { return s.Role == peers.RolePrimary }) {
-		all = nil // the cluster is serving, so another broker's divergence is no reason to stop this one
+		all = nil // a primary is already serving, so compare only this node's store with the database
 	}
 	// Query the database after the brokers, so that the result covers every record that the brokers reported as
 	// applied.
 	info, err := log.Info(ctx)
 	if err != nil {
-		return nil // cluster.Member checks the end of the log again before it promotes this node
+		return nil // safe to skip: cluster.Member checks where the log ends before it promotes this node
 	}
 	for _, s := range append(all, own) {
 		if s.Generation > log.Generation() && s.Applied > 0 ||

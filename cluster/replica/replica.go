@@ -148,9 +148,9 @@ func (r *Replica) join(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Pass 0 instead of the store's generation, so that no log is created for that generation. After an interrupted
-	// reseed, the store's generation has no log yet, and this node must check with its peers before creating one; see
-	// resumeReseed.
+	// Pass generation 0, which makes openLogAt ignore the store. Given the store's real generation, openLogAt would
+	// create that generation's log if it were missing, as it is after an interrupted reseed. This node must check with
+	// its peers before it creates that log; see resumeReseed.
 	if err := r.openLogAt(ctx, 0); err != nil {
 		return err
 	}
@@ -269,7 +269,7 @@ func (r *Replica) follow(ctx context.Context) error {
 	o, store, mode := r.opts, r.store(), cluster.SyncQuorum
 	if o.Sync == "all" {
 		mode = cluster.SyncAll
-	} else if o.async() { // in async mode, the core responds early, but log writes still need a quorum
+	} else if o.async() { // mode stays SyncQuorum; async only makes the core respond before the commit
 		r.logger.Warn(asyncWarning)
 	}
 	member, err := cluster.New(cluster.Options{

@@ -78,8 +78,8 @@ func (r *Replica) Remove(ctx context.Context, name string) error {
 			}
 		}
 	}
-	// Ask the primary to record the removal first. The primary refuses to remove itself, which guarantees that at least
-	// one broker survives concurrent removals.
+	// Record the removal on the primary before telling the other nodes. The primary refuses to record its own removal,
+	// so even concurrent calls to Remove cannot remove every broker.
 	removal := r.members.removal(name)
 	if err := r.peers.Load().Remove(ctx, st.Primary, removal); err != nil {
 		return fmt.Errorf("%w: the primary did not confirm the removal; try again: %w", ErrState, err)
@@ -95,7 +95,7 @@ func (r *Replica) Remove(ctx context.Context, name string) error {
 func (m *membership) removal(name string) peers.RosterEntry {
 	e := m.meta.get().Brokers.Find(name)
 	e.Node, e.Version, e.Removed = name, max(e.Version+1, time.Now().UnixMilli()), true
-	for _, peer := range m.nodes() { // only gossip knows of a broker that has not connected to the log yet
+	for _, peer := range m.nodes() { // a broker that has not connected to the log yet is not in the roster, so get its ID from gossip
 		if peer.Node.Name == name && (e.ID == "" || peer.State == gossip.Alive && peer.OriginalID() != e.ID) {
 			e.ID = peer.OriginalID()
 			break
@@ -104,8 +104,8 @@ func (m *membership) removal(name string) peers.RosterEntry {
 	return e
 }
 
-// checkRemove returns an error if the named node cannot be safely removed. The successor is the most up-to-date of the
-// other brokers.
+// checkRemove returns an error if the named node cannot be safely removed. Otherwise, it returns the name of the most
+// up-to-date other broker, which can take over if the named node is the primary.
 func (st *Status) checkRemove(name string) (successor string, err error) {
 	var target, best NodeStatus
 	for _, n := range st.Nodes {
@@ -134,7 +134,7 @@ func (st *Status) checkRemove(name string) (successor string, err error) {
 // recordRemoval handles a request from a node that is running Remove.
 func (r *Replica) recordRemoval(e peers.RosterEntry) error {
 	if e.Node == r.opts.Node && r.role() == peers.RolePrimary {
-		return fmt.Errorf("%s is the primary", e.Node)
+		return fmt.Errorf("%s is the primary and cannot remove itself", e.Node)
 	}
 	return r.members.saveRoster(e)
 }

@@ -136,7 +136,8 @@ func (r *Replica) logReplicas() (list []LogReplica) {
 		states = map[string]string{backendPostgres: jetstream.ReplicaOffline}
 	}
 	// Take the server names from the metadata, because the log leader's list of replicas may be incomplete. The leader
-	// cannot name a server that has been down since the leader started. Report such a server as offline.
+	// does not know the name of a server that has been down ever since the leader started. Report a server that is
+	// missing from the leader's list as offline.
 	names, unlisted := r.meta.get().logMembers(), jetstream.ReplicaOffline
 	if states == nil {
 		unlisted = jetstream.ReplicaUnknown

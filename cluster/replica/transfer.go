@@ -155,8 +155,8 @@ func (r *Replica) fetchFrom(ctx context.Context, source peers.Status) (s snapsho
 	if err := r.opts.Storage.Verify(ctx, staging); err != nil {
 		return s, fmt.Errorf("verify the snapshot from node %s: %w", s.source, err)
 	}
-	// The peer's own store may have been replaced since the check at the top of this function. Repeat that check with
-	// the position of the snapshot that actually arrived.
+	// Call checkReplace again, this time with the position of the snapshot that actually arrived. The peer's own store
+	// may have been replaced since the call at the top of this function.
 	source.SetApplied(s.at)
 	s.keep, err = r.checkReplace(ctx, source)
 	return s, err
@@ -187,7 +187,7 @@ func decideReplace(local, theirs change.History, source peers.Status) (keep stri
 	switch relation := cluster.CompareHistories(local, theirs); {
 	case relation == cluster.Prefix:
 		return "", nil
-	case theirs.At.Generation > local.At.Generation: // the peer's log is newer, so an operator has confirmed a reseed
+	case theirs.At.Generation > local.At.Generation: // only a reseed, which an operator confirms, raises the generation
 		return "a reseed has overridden it, and it may have writes that the cluster lacks", nil
 	case relation == cluster.Undecided:
 		return "too little history is recorded to prove that the cluster has all of its writes", nil

@@ -76,7 +76,8 @@ func (p *bodyPool) parse(body []byte) (stamp, bool) {
 }
 
 func (p *bodyPool) padding(id, due uint64) []byte {
-	// Hash the message's ID and send time to an offset in the random data. The constant is that of Fibonacci hashing.
+	// Hash the message's ID and send time to an offset in the random data. This is Fibonacci hashing: the multiplier is
+	// 2^64 divided by the golden ratio.
 	offset := (id + due) * 0x9e3779b97f4a7c15 >> (64 - poolBits)
 	return p.random[offset:][:p.size-stampBytes]
 }

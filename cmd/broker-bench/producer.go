@@ -67,7 +67,8 @@ func (p *producer) produce(ctx context.Context, begin time.Duration) error {
 		batch = batch[:min(int64(o.Batch), quota-seq)]
 		var due time.Duration
 		if o.Rate > 0 {
-			// The producers share one schedule and take turns sending a batch. Find this batch's position in it.
+			// The producers take turns sending a batch, and together they send at the rate set by --rate. The position
+			// is the number of messages that all producers are scheduled to send before this batch.
 			position := seq*int64(o.Producers) + int64(p.index*o.Batch)
 			due = begin + time.Duration(float64(position)*float64(time.Second)/o.Rate)
 		}

@@ -29,7 +29,8 @@ type reconnectStorm struct {
 	attempts, connected, displaced atomic.Int64
 }
 
-// reconnectCommand returns the "reconnect" command. After validating its flags, the command sets *exitCode to
+// reconnectCommand returns the "reconnect" command. The exitCode argument points to the code with which the process
+// exits if the command fails. It starts as exitUsage. Once the flags are known to be valid, the command changes it to
 // exitError, so that a later failure is not reported as a usage error.
 func reconnectCommand(ctx context.Context, exitCode *int) *cobra.Command {
 	s := &reconnectStorm{options: options{Protocol: "mqtt", Sync: "commit", Destinations: 1, prefix: "storm"}}
@@ -65,7 +66,7 @@ func (s *reconnectStorm) run(ctx context.Context, out io.Writer) (err error) {
 	if err := s.writeUsers(ctx, users); err != nil {
 		return err
 	}
-	hashing := time.Since(start) // This also estimates the time that the broker needs to verify the passwords.
+	hashing := time.Since(start) // Verifying the passwords will take the broker about as long as hashing them did.
 	s.data, s.brokerArgs = filepath.Join(dir, "data"), []string{"--users-file", users}
 	b, err := spawnBroker(ctx, &s.options)
 	if err != nil {
@@ -92,11 +93,11 @@ func (s *reconnectStorm) run(ctx context.Context, out io.Writer) (err error) {
 		}
 	}
 	elapsed := time.Since(start)
-	err = sleep(ctx, s.retry) // Wait to see whether an old, timed-out login displaces a new connection.
+	err = sleep(ctx, s.retry) // Wait in case the broker completes a timed-out login and closes the device's newer connection.
 	fmt.Fprintf(out, "devices    %d\nattempts   %d\nhashing    %.2f s\nreconnect  %.2f s\nratio      %.2f\ndisplaced  %d\n",
 		s.devices, s.attempts.Load(), hashing.Seconds(), elapsed.Seconds(), elapsed.Seconds()/hashing.Seconds(), s.displaced.Load())
 	if s.displaced.Load() > 0 {
-		return errors.New("the broker closed live connections")
+		return errors.New("the broker disconnected devices that had already logged in")
 	}
 	return err
 }

@@ -45,7 +45,7 @@ func spawnBroker(ctx context.Context, o *options) (*brokerProcess, error) {
 		}
 		args = append(args, "--acl-file", acl)
 		for _, name := range []string{"connections", "queues", "subscriptions", "retained-size", "publish-rate"} {
-			args = append(args, "--quotas-"+name, "1000000000") // the broker must check each quota, but the run never reaches it
+			args = append(args, "--quotas-"+name, "1000000000") // so high that the quota is checked but never reached
 		}
 	}
 	if o.Memory {

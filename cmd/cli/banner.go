@@ -63,8 +63,8 @@ func bannerLines(p plugins.Plugin, bound map[string]string) (lines []string) {
 	return lines
 }
 
-// roleText describes what the node stores, which depends on its role. The banner appends the result of storageText to
-// form a sentence, such as "messages are kept" + "in memory".
+// roleText returns the first half of the banner's sentence about storage, such as "messages are kept". The text depends
+// on the node's role. storageText returns the second half, such as "in memory".
 func roleText(cfg configs.Config) string {
 	switch c := &cfg.Cluster; {
 	case c.Witness:

@@ -298,8 +298,8 @@ func yesNo(b bool) string {
 	return "no"
 }
 
-// secretLines returns one line per cluster secret. Each line lists the nodes that use the secret and the nodes that
-// accept it.
+// secretLines returns one line per cluster secret. Each line lists the nodes that use the secret as their own, and the
+// nodes that accept it from peers. The two lists can differ while a secret is being rotated.
 func secretLines(nodes []admin.ClusterNode) (lines []string) {
 	using, accepting := map[string][]string{}, map[string][]string{}
 	for _, n := range nodes {

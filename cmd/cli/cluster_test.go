@@ -122,5 +122,5 @@ func (n fakeNode) Reseed(_ context.Context, confirm string) error {
 	if confirm != n.name {
 		return fmt.Errorf("%w: the confirmation names %s, but this node is %s", core.ErrInvalidArgument, confirm, n.name)
 	}
-	return fmt.Errorf("%w: the log has lost nothing", admin.ErrClusterState)
+	return fmt.Errorf("%w: cannot reseed: the replication log has not lost any records", admin.ErrClusterState)
 }

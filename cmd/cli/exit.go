@@ -45,8 +45,8 @@ func failf(code int, format string, args ...any) error {
 
 // action wraps a command's RunE function so that every error from RunE has an exit code. The default code is exitError.
 //
-// An error without a code must then come from cobra's argument parser. The report function relies on this rule to
-// recognize usage errors.
+// As a result, the only errors without an exit code are those from cobra's argument parser. The report function
+// therefore treats every error without a code as a usage error.
 func action(f func(cmd *cobra.Command, args []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		err := f(cmd, args)
@@ -63,7 +63,7 @@ func report(w io.Writer, cmd *cobra.Command, err error) int {
 		return exitOK
 	}
 	text := err.Error()
-	if text == context.Canceled.Error() { // not errors.Is, which would also hide any errors joined with the cancellation
+	if text == context.Canceled.Error() { // compare the text, because errors.Is would also match a cancellation joined with real errors
 		text = "interrupted"
 	}
 	printEscaped(w, "%s: %s\n", cmd.CommandPath(), text)

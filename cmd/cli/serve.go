@@ -168,7 +168,7 @@ func reload(node *broker.Node, fixed []configs.Field, signals <-chan os.Signal, 
 //
 // The caller must first load cfg into the plugins, so that they know whether they are enabled.
 func restartOnlyFields(cfg configs.Config, list []plugins.Plugin) []configs.Field {
-	reloads := map[string]bool{"": true} // the node's own keys have no section
+	reloads := map[string]bool{"": true} // by section: whether it supports reloading; "" is the node's own settings
 	for _, p := range list {
 		if e, ok := p.(plugins.Enabler); !ok || e.Enabled() {
 			_, reloads[p.Name()] = p.(plugins.Reloader)

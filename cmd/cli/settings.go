@@ -21,7 +21,7 @@ import (
 type settingFlags struct {
 	flags      *pflag.FlagSet
 	plugins    []plugins.Plugin
-	defaults   configs.Config // copy of the defaults for reloads; the plugins' own structs are overwritten at startup
+	defaults   configs.Config // saved for reloads, because startup overwrites the defaults in the plugins' structs
 	file       string
 	importFile string
 	set        []string

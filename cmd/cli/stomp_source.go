@@ -144,7 +144,8 @@ func (s *stompSource) ack(ctx context.Context, n int) error {
 	if last {
 		return failf(exitCannotConnect, "the last message was not acknowledged and may be redelivered: %w", err)
 	}
-	// Ignore the failed ACK. The next receive reconnects, and the broker redelivers the batch.
+	// The ACK failed, but more messages are expected, so do not report an error. The next receive reconnects, and the
+	// broker redelivers the batch.
 	s.conn = nil
 	return nil
 }

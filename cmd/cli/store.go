@@ -55,7 +55,7 @@ func newStoreSalvageCommand(std streams) *cobra.Command {
 				expected, missing = fmt.Sprint(*q.Expected), fmt.Sprint(max(*q.Expected-q.Messages, 0))
 			}
 			if len(report.Damage) > 0 && (missing == "0" || missing == "-") {
-				missing = "unknown" // the expected count comes from the damaged store, so it may be out of date
+				missing = "unknown" // the count in Expected was read from the damaged store, so it may be outdated
 			}
 			t.add(q.Name, fmt.Sprint(q.Messages), expected, missing, yesNo(q.SettingsLost))
 			names = append(names, q.Name)

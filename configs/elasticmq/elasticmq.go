@@ -166,8 +166,9 @@ func (m *importer) section(key string, v *hocon.Value) {
 	}
 }
 
-// storage logs a warning if one of ElasticMQ's storage sections is enabled. The warning parameter is a format string
-// that takes the storage location. locationKey names the setting that holds the location.
+// storage handles an ElasticMQ section that configures persistence. Such a section is not imported, so storage records
+// a warning if it is enabled. locationKey names the setting in that section that says where the data is stored. The
+// warning argument is a format string into which that location is inserted.
 func (m *importer) storage(v *hocon.Value, key, locationKey, warning string) {
 	m.each(v, key, func(name string, _ *hocon.Value) bool {
 		return slices.Contains([]string{"enabled", locationKey, "driver-class", "username", "password", "prune-data-on-init"}, name)
@@ -331,7 +332,7 @@ func (m *importer) restStats(v *hocon.Value) {
 
 func (m *importer) autoCreate(v *hocon.Value) {
 	enabled := m.enabled(v)
-	q := configs.Queue{ContentDedup: new(false)} // unlike LeaseMQ, ElasticMQ turns this off for auto-created queues
+	q := configs.Queue{ContentDedup: new(false)} // ElasticMQ, unlike LeaseMQ, auto-creates queues without content deduplication
 	m.each(v, "auto-create-queues", func(name string, v *hocon.Value) bool {
 		switch {
 		case name == "template" && enabled:

@@ -202,7 +202,7 @@ func TestTypedAccessors(t *testing.T) {
 		for _, v := range root.Get("bad" + key).Items() {
 			_, err := read(v)
 			if e := (*hocon.Error)(nil); !errors.As(err, &e) || e.Pos.Line < 3 {
-				t.Errorf("invalid values for %s: parsing %s returned %v, want an error with the value's position", key, show(v), err)
+				t.Errorf("list bad%s: parsing the invalid value %s returned %v, want an error with the value's position", key, show(v), err)
 			}
 		}
 	}

@@ -21,8 +21,8 @@ func (r *Rights) Subscription(filter string) *Rights {
 
 // topicRules returns the rules that allow or deny the verb v for at least one topic that the filter matches.
 //
-// An allow rule is omitted if it has no effect, because a deny rule covers the allow rule's whole pattern or the whole
-// filter.
+// An allow rule is omitted if a deny rule cancels it. That is the case if the deny rule matches every topic of the
+// allow rule, or every topic of the filter.
 func (r *Rights) topicRules(v Verb, filter string) (allow, deny []rule) {
 	for _, rules := range r.rules {
 		for _, u := range rules {

@@ -11,7 +11,7 @@ const (
 	interval     = 10 * time.Second
 	maxRepeats   = 10  // identical entries from one source
 	maxPerSource = 30  // all entries from one source
-	softLimit    = 300 // once a kind has this many entries, only the first entry of each source is written
+	softLimit    = 300 // entries of one Kind; beyond this, only the first entry from each source is written
 	// hardLimit caps the entries of one Kind from all sources together. It also bounds the limiter's memory.
 	hardLimit = 1000
 )

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// SmallBytes is the size limit for small allocations. When the pool is above its capacity, only larger allocations have
-// to wait.
+// SmallBytes is the size up to which an allocation counts as small. When the pool is above its capacity, allocations
+// larger than SmallBytes have to wait, but small ones do not.
 const SmallBytes = 64 << 10
 
 const (
@@ -124,8 +124,9 @@ func (a *Account) report() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	u := a.user.Load()
-	// Loop to pick up concurrent changes. An Add that runs just before a.reported is updated sees the old value, and
-	// may wrongly conclude that it has nothing to report.
+	// Repeat until no significant change is left to report. A concurrent call to Add may compare the usage with
+	// a.reported just before this loop updates a.reported. That call can wrongly conclude that it has nothing to
+	// report, so this loop must report the change for it.
 	for u != nil {
 		change := a.used.Load() - a.reported.Load()
 		if max(change, -change) < reportBytes {
@@ -137,7 +138,8 @@ func (a *Account) report() {
 	}
 }
 
-// OverShare reports whether memory is short and the account's user holds more than an eighth of the capacity.
+// OverShare reports whether the account's user holds too much memory during a shortage. That is the case if the pool is
+// above its capacity and the user holds more than an eighth of that capacity.
 func (a *Account) OverShare() bool {
 	if a == nil || a.pool.used.Load() <= a.pool.capacity {
 		return false

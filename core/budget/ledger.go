@@ -9,8 +9,8 @@ const ledgerStep = 128
 // Ledger limits the number of objects of one kind, such as message groups. It counts objects that belong to queues,
 // whereas an Account belongs to a connection. A Ledger is safe for concurrent use.
 //
-// An owner may use up to three quarters of the capacity that other owners are not using. For example, if the capacity
-// is 10,000 and others use 2,000, the owner may use 6,000.
+// Each [Owner], usually a user, may use up to three quarters of the capacity that the other owners leave free. For
+// example, if the capacity is 10,000 and others use 2,000, the owner may use 6,000.
 type Ledger struct {
 	// Capacity is the maximum number of objects. Zero means no limit.
 	Capacity int
@@ -20,8 +20,8 @@ type Ledger struct {
 	owners map[Owner]int
 }
 
-// Owner identifies the user whose share of a [Ledger] an Entry counts toward. If the user is unknown, the queue gets a
-// share of its own.
+// Owner identifies who is charged for a queue's objects in a [Ledger]. Normally, User names the user who created the
+// queue. If the creator is unknown, Queue is set instead, and the queue counts as an owner of its own.
 type Owner struct{ User, Queue string }
 
 // Entry holds the number of objects that a [Ledger] counts for one queue. It is not safe for concurrent use.

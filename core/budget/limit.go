@@ -65,7 +65,7 @@ func (l *Limit) resize(c *Claim, a *Account, size int64, acquire func(*semaphore
 	case more < 0:
 		l.all.Release(-more)
 		c.user.release(-more)
-	case c.user != nil && !acquire(c.user.Weighted, more): // per-user limit first, so a user at that limit blocks no one else
+	case c.user != nil && !acquire(c.user.Weighted, more): // take the user's share first, so that a user waiting for it blocks no one else
 		return false
 	case !acquire(l.all, more):
 		c.user.release(more)

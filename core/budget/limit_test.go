@@ -16,13 +16,13 @@ func TestOneUserCannotFillALimit(t *testing.T) {
 		}
 		var first, waiting, other Claim
 		if !limit.TryResize(&first, as("ann"), 75) || limit.TryResize(&waiting, as("ann"), 1) {
-			t.Fatal("one user should get exactly three quarters")
+			t.Fatal("ann's claims were not limited to exactly 75 of the 100 bytes")
 		}
 		granted := make(chan bool)
 		go func() { granted <- limit.Resize(t.Context(), &waiting, as("ann"), 50) }()
 		synctest.Wait()
 		if limit.TryResize(&other, as("bob"), 26) || !limit.TryResize(&other, as("bob"), 25) {
-			t.Error("another user should get exactly the rest, without waiting")
+			t.Error("bob could not claim exactly the remaining 25 bytes while ann was waiting for memory")
 		}
 		limit.TryResize(&first, nil, 0)
 		if !<-granted {

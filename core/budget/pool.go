@@ -23,8 +23,8 @@ const (
 	evictAfter   = 500 * time.Millisecond // how long a shortage may last before connections are evicted
 	pollInterval = 5 * time.Millisecond   // used only during a shortage
 	warnInterval = 10 * time.Second
-	// sizeClassStep groups connections by memory use, in steps of this many bytes, when choosing one to evict. Within a
-	// group, the newest connection is evicted first.
+	// sizeClassStep affects which of a user's connections is evicted first. Each connection's memory use is rounded
+	// down to a multiple of sizeClassStep, and the largest goes first. In a tie, the newest connection goes first.
 	sizeClassStep = 128 << 10
 )
 
@@ -39,7 +39,7 @@ type Pool struct {
 	turn              chan struct{} // a lock that makes large allocations wait for memory one at a time, oldest first
 
 	used             atomic.Int64
-	recovered        atomic.Bool // usage has fallen to the capacity since Run last checked
+	recovered        atomic.Bool // a shortage has ended since Run last checked
 	refused, evicted atomic.Int64
 	shared           sharedBuffers
 
@@ -156,7 +156,7 @@ func (p *Pool) reclaimLocked() {
 	type candidate struct {
 		account *Account
 		size    int64
-		rank    int64 // this account's size plus that of the same user's accounts that sort after it
+		rank    int64 // memory that the user will still hold when this account is next to be evicted
 	}
 	var all []candidate
 	before, leaving := p.used.Load(), int64(0)
@@ -188,7 +188,7 @@ func (p *Pool) reclaimLocked() {
 	slices.SortFunc(all, func(a, b candidate) int { return cmp.Compare(b.rank, a.rank) })
 	for ; len(all) > 0 && remaining > p.capacity-p.capacity/8; all = all[1:] {
 		if all[0].size < sizeClassStep && remaining <= p.capacity-p.capacity/64 {
-			break // only small accounts remain, and usage is already just below the capacity
+			break // usage is safely below the capacity, so do not evict small accounts
 		}
 		p.evictLocked(all[0].account)
 		remaining -= all[0].size

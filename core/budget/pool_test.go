@@ -34,7 +34,7 @@ func TestEvictsNewestConnectionsOfLargestUser(t *testing.T) {
 		largest := open("ann", 20*mib)
 		time.Sleep(2 * evictAfter)
 		if s := p.Stats(); largest.Evicted() || oldest.Evicted() || s.Evicted != 21 || s.Used != 70*mib {
-			t.Errorf("evicted ann: %v, evicted eve's oldest connection: %v, %+v", largest.Evicted(), oldest.Evicted(), s)
+			t.Errorf("ann evicted = %v, eve's oldest connection evicted = %v, stats = %+v; want only eve's 21 newest evicted", largest.Evicted(), oldest.Evicted(), s)
 		}
 	})
 }
@@ -49,7 +49,7 @@ func TestShortageDelaysOnlyLargeAllocationsOfLargeUsers(t *testing.T) {
 		err := eve.Reserve(t.Context(), mib)
 		time.Sleep(time.Minute)
 		if s := p.Stats(); err != nil || s.Evicted != 0 {
-			t.Errorf("after a brief shortage: %v, %+v", err, s)
+			t.Errorf("after a brief shortage, Reserve returned %v with stats %+v; want no error and no evictions", err, s)
 		}
 	})
 }
@@ -100,7 +100,7 @@ func TestEvictionEndsTheWaitForMemory(t *testing.T) {
 		synctest.Wait()
 		began := time.Now()
 		if err := second.Reserve(t.Context(), mib); !errors.Is(err, ErrExhausted) || time.Since(began) > 2*evictAfter {
-			t.Errorf("Reserve returned %v after %v, want ErrExhausted at the eviction", err, time.Since(began))
+			t.Errorf("Reserve returned %v after %v, want ErrExhausted as soon as the account is evicted", err, time.Since(began))
 		}
 		second.Close()
 		if err := <-done; err != nil {

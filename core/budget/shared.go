@@ -2,8 +2,9 @@ package budget
 
 import "sync"
 
-// minSharedBytes is the size from which a shared buffer is counted only once, no matter how many accounts hold it. A
-// smaller buffer is counted once per account, because tracking its holders would cost too much CPU time.
+// minSharedBytes is the minimum size of a buffer that is tracked as shared. The pool counts a buffer of at least this
+// size only once, no matter how many accounts hold it. A smaller buffer is counted once per account, because tracking
+// its holders would cost too much CPU time.
 const minSharedBytes = 8 << 10
 
 // sharedBuffers counts the holders of large buffers, which it identifies by address.

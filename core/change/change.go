@@ -88,7 +88,7 @@ type Pos uint64
 type LogPosition struct {
 	Generation uint32   // log generation
 	Epoch      uint32   // current epoch; it increases each time a node becomes primary
-	Seq        uint64   // sequence number of the last log record processed, even if it was invalid
+	Seq        uint64   // sequence number of the last log record processed, even if it was skipped as stale
 	Hash       [16]byte // hash of the newest valid record; the next record must contain this hash
 	Time       int64    // latest timestamp of any valid record, in Unix milliseconds
 }

@@ -34,7 +34,8 @@ const (
 	PlaceDelayed  PlaceKind = 3 // N = due time in Unix milliseconds, below 1<<48
 )
 
-// Place is the lane or due time under which a message is stored. It never changes, even on redelivery.
+// Place says where a message is stored within its queue: in which lane or, for a delayed message, at which due time. A
+// message keeps its Place even when it is redelivered.
 type Place struct {
 	Kind PlaceKind
 	N    uint64

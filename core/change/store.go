@@ -40,7 +40,8 @@ type Catalog interface {
 	QueueID(name string) (QID, error)
 	// QueueRecord returns a copy of the stored configuration of queue q, or nil.
 	QueueRecord(q QID) ([]byte, error)
-	// Names walks the queue names that have the prefix and sort after the given name.
+	// DedupFrom returns the oldest minute that has deduplication entries, which are stored in one bucket per minute. If
+	// there are no entries, ok is false.
 	Names(prefix, after string, visit func(name string, q QID) bool) error
 	// Reaps walks the QIDs of deleted or purged queues whose old data has not been removed yet.
 	Reaps(visit func(q QID) bool) error

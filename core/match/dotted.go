@@ -31,7 +31,8 @@ func ParseRoutingPattern(name string) (filter, pattern string, wild, ok bool) {
 			}
 			levels[i], wild = "#", true
 		default:
-			// Topics cannot contain + or #, so these stay percent-encoded.
+			// Decode percent escapes, but keep "+" and "#" encoded, because a topic cannot contain those two
+			// characters.
 			levels[i] = strings.ReplaceAll(strings.ReplaceAll(Unescape(level), "+", "%2B"), "#", "%23")
 		}
 	}

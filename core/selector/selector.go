@@ -34,8 +34,9 @@ func ByTopic(key string, accept func(topic string) bool) *Selector {
 	return &Selector{text: TopicName + key, topic: accept}
 }
 
-// TopicOutside lets the text of a selector test a message's topic. TopicOutside followed by a topic pattern forms the
-// name of a pseudo-header, which is NULL if the topic matches the pattern.
+// TopicOutside is the prefix of a pseudo-header with which a selector can test a message's topic. The header's full
+// name is this prefix followed by a topic pattern. Its value is NULL if the topic matches the pattern, so the condition
+// "$topic-outside:PATTERN" IS NULL selects the matching messages.
 //
 // Using NULL for "matches" keeps rolling upgrades safe. On an older broker, the unknown pseudo-header is always NULL,
 // so that broker selects too many messages instead of losing some.

@@ -85,8 +85,9 @@ func TestValues(t *testing.T) {
 			continue
 		}
 		if strings.Contains(text, "_props:") || strings.Contains(text, "_expressions:") {
-			// The value helper also evaluates the selector wrapped in NOT. That is impossible here, because a prefix
-			// such as "hyphenated_props:" must come first. Evaluate the selector directly instead.
+			// This selector has a prefix such as "hyphenated_props:", which must come first in the text. The value
+			// function cannot handle that, because it also evaluates "NOT (selector)". Evaluate the selector directly
+			// instead.
 			s, err := selector.Parse(text)
 			if err != nil || s.Match(get(headers())) != (want == "true") {
 				t.Errorf("selector %s failed to parse or gave the wrong result (error %v), want %s", text, err, want)

@@ -107,7 +107,7 @@ func TestPahoSurvivesFailover(t *testing.T) {
 	const messages = 300
 	for i := range messages {
 		for p, pub := range publishers {
-			for to := range publishers { // Collector.Check rejects duplicates only on topics whose names end in "2" (for QoS 2)
+			for to := range publishers { // Collector.Check rejects duplicates only if the topic name ends in "2", hence the suffix "-qos2"
 				topic := fmt.Sprintf("t%d/%d-qos2", to, p)
 				if i == 0 {
 					topics = append(topics, topic)

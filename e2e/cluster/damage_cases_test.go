@@ -43,7 +43,7 @@ func TestDamageScenarios(t *testing.T) {
 
 // These values select when testShortenedLog restarts the old primary, the only node that still has every write.
 const (
-	afterTrim  = "after-trim"  // late enough that the other nodes may delete log records that the old primary needs
+	afterTrim  = "after-trim"  // so late that the other nodes may have trimmed log records that the old primary needs
 	beforeTrim = "before-trim" // after the other nodes restart, but before they may delete those records
 	together   = "together"    // at the same time as the other nodes
 )

@@ -158,7 +158,7 @@ func (c *damageCluster) writeDegraded(down *member, n int) bool {
 	}
 	c.logEvent(fmt.Sprintf("%d messages were acknowledged without node %s", sent, down.name))
 	if sent > 0 {
-		_, _ = c.ledger.consume() // A failure is acceptable here. The ledger records what was deleted.
+		_, _ = c.ledger.consume() // The ledger records whatever was deleted, so a failed request does no harm.
 		return true
 	}
 	for _, m := range c.others(down) {

@@ -152,7 +152,7 @@ func runClusterDamage(t *testing.T, r *rand.Rand, combo combination) {
 	} else {
 		damageRandomFile(t, r, victim.dataDir(), nodeFiles[combo.file], combo.damage)
 	}
-	if combo.file == "node-meta" { // The node must recover from damage to any other file without an operator.
+	if combo.file == "node-meta" { // For any other damaged file, the node must recover without having its data erased.
 		c.replaceable = victim
 	}
 	victim.launch()

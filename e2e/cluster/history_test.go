@@ -60,7 +60,7 @@ type op struct {
 
 	Call   int64
 	Return int64
-	Wall   int64 `json:",omitempty"` // total adjustment of the system clock, from the start of recording until the response
+	Wall   int64 `json:",omitempty"` // how far the system clock was adjusted between the start of recording and the response, in ns
 }
 
 // fifo reports whether the operation targets a FIFO queue.
@@ -231,8 +231,8 @@ func (s *history) lastFaultEnd(before int64) int64 {
 // On a standard queue, a delete with a stale handle succeeds but removes nothing. Success is therefore proof only if
 // the handle is known to be the newest.
 //
-// After a fault, a newer handle may exist that no client has seen. The broker may have forgotten the first delivery and
-// delivered the message again, and that response may have been lost.
+// A fault makes that uncertain, because a newer handle may exist that no client has seen. The broker may have forgotten
+// the first delivery and delivered the message again, and the response with the new handle may have been lost.
 func (s *history) mustHaveDeleted(d *op) bool {
 	if d.Outcome != outcomeOK {
 		return false

@@ -120,8 +120,8 @@ func (s *history) checkReceipts() (found []string) {
 	return found
 }
 
-// soleReceiver reports whether r is the only receive that can have returned the message between the start of r and the
-// end of delete request d.
+// soleReceiver reports whether the client that made receive request r had the message to itself until delete request d
+// returned. That is so if no other receive of the message overlaps the time from the start of r to the end of d.
 func (s *history) soleReceiver(r, d *op) bool {
 	return !slices.ContainsFunc(s.deliveries[d.ID], func(other *op) bool {
 		return other != r && other.Return > r.Call && other.Call < d.Return

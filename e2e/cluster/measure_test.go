@@ -132,9 +132,10 @@ func cycleBatch(client *loadClient, queue string) int {
 	return len(got.Messages)
 }
 
-// gap injects a fault and measures the outage that a client sees. The result is the time until a send is acknowledged
-// or, if longer, the longest pause between sends in the following half second. The client connects to a random broker
-// other than the victim.
+// gap injects a fault into the victim and returns the length of the outage that a client sees. The client sends
+// messages in a loop to a random broker other than the victim. It continues for half a second after the first send that
+// succeeds after the fault, in case service is interrupted again. The result is the longest interval between two
+// acknowledged sends.
 func (c *measuredCluster) gap(victim *member, fault func(*member)) (longest time.Duration) {
 	c.t.Helper()
 	others := slices.DeleteFunc(slices.Clone(c.clients.addrs), func(a string) bool { return a == victim.sqs })

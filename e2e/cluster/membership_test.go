@@ -32,7 +32,8 @@ func (tc *testCluster) newBroker(name string) *member {
 	return m
 }
 
-// awaitNodes waits until the cluster is healthy, and every node lists exactly the log members and the given brokers.
+// awaitNodes waits until the cluster is healthy and every node reports the expected membership: the three log members
+// (a, b and w), the given added brokers, and no other node.
 func (tc *testCluster) awaitNodes(added ...*member) {
 	tc.t.Helper()
 	all := append(tc.members(), added...)
@@ -72,7 +73,8 @@ func (m *member) awaitExit() {
 	}
 }
 
-// An added broker restores a snapshot, serves as the primary while a log member is down, and is removed.
+// TestMembershipOfAddedBroker adds a broker to a running cluster. The added broker must restore a snapshot and serve as
+// the primary while a log member is down. The test then removes the broker again.
 func TestMembershipOfAddedBroker(t *testing.T) {
 	t.Parallel()
 	tc := launchCluster(t, func(string) placement { return placement{} })
@@ -147,7 +149,7 @@ func TestMembershipOutlastsRestartWithoutAddingVoters(t *testing.T) {
 	d := tc.newBroker("d")
 	d.start()
 	d.awaitAdminText("/readyz", "200 OK")
-	d.kill() // the empty replacement starts while gossip still lists this process as alive
+	d.kill() // d restarts below without its data, while gossip still lists the killed process as alive
 	must(t, os.RemoveAll(d.dataDir()))
 	d.start()
 	d.awaitAdminText("/api/v1/cluster", `"troubles":["w cannot be reached"]`, `"failures_tolerated":0`)
@@ -163,7 +165,8 @@ func TestMembershipOutlastsRestartWithoutAddingVoters(t *testing.T) {
 	tc.awaitNodes()
 }
 
-// After the log and both original brokers' data are lost, the cluster is reseeded from an added broker.
+// TestMembershipAllowsReseedFromAddedBroker erases the data of all three log members, so that only an added broker
+// still has the messages. A reseed from the added broker must restore the cluster.
 func TestMembershipAllowsReseedFromAddedBroker(t *testing.T) {
 	requireSoak(t)
 	tc := launchCluster(t, func(string) placement { return placement{} })
@@ -197,7 +200,7 @@ func TestMembershipSurvivesFrozenLogMembers(t *testing.T) {
 	for _, m := range tc.members() {
 		tc.awaitNodes(d)
 		tc.makePrimary(d)
-		time.Sleep(2 * lease) // wait out the cooldown after the last election of a log leader
+		time.Sleep(2 * lease) // nodes start no early election of a log leader for a while after the previous one
 		before, err := d.status()
 		must(t, err)
 		m.freeze()
@@ -222,7 +225,7 @@ func TestMembershipOnPostgres(t *testing.T) {
 	tc.a.requireRefusal(replaceRemedy)
 	d.remove(tc.b)
 	if out, err := runBroker(t, "cluster", "remove", "d", "--admin", d.admin); err == nil {
-		t.Errorf("the last broker was removed: %s", out)
+		t.Errorf("removing the last broker succeeded, want a refusal; output: %s", out)
 	}
 }
 

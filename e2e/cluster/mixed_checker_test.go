@@ -71,7 +71,7 @@ type mixedEntry struct {
 	settling   bool         // a client requested deletion
 	deletedAt  time.Time    // when deletion was confirmed, or zero
 	purged     time.Time    // when the broker confirmed a purge that removed this message from its original queue, or zero
-	leftAt     time.Time    // time by which the message must have left its source queue; zero if unknown
+	leftAt     time.Time    // the message must not be delivered from its original queue after this time; zero if unknown
 	leftReason string       // the event that set leftAt; used in error reports
 	leases     []*mixedLease
 	seen       map[*mixedHolder]bool
@@ -270,8 +270,8 @@ func (b *mixedChecker) checkCounts(e *mixedEntry, a *mixedArrival) {
 		// The message came from a dead-letter queue, so it must have been rejected by a client or have reached the
 		// source queue's maxReceiveCount.
 		//
-		// Check only SQS deliveries (a.lease > 0). In other protocols, the receive count leaves out the receives from
-		// the source queue.
+		// The receive count is checked only for SQS deliveries, which are the ones with a.lease > 0. Over STOMP and
+		// MQTT, the count of a dead letter does not include the receives from its source queue.
 		if a.lease > 0 && a.count <= limit && !e.rejected {
 			b.violateLocked("%s is in %s after %d receives; the limit is %d", e.key, a.queue, a.count-1, limit)
 		}

@@ -269,7 +269,7 @@ func (s *mixedMQTT) settle(r *rand.Rand) error {
 		s.checker.settling(m.mixedLease)
 		s.unconfirmed = append(s.unconfirmed, func() { s.checker.settled(m.mixedLease) })
 	default:
-		s.checker.settling(m.mixedLease) // the message may or may not be deleted, because MQTT has no reply to a PUBACK
+		s.checker.settling(m.mixedLease) // A PUBACK gets no reply, so the checker is told only that the message may be deleted.
 	}
 	return s.client.Write(c)
 }

@@ -246,7 +246,7 @@ func (s *mixedSTOMP) subscribe(r *rand.Rand) error {
 	if s.deletes && chance(r, 10) {
 		queue = mixedTransient
 	}
-	mode := oneOf(r, []string{"client", "client-individual", "auto"}[:3-min(s.kills, 1)]) // Exclude auto-ack if the broker will be killed, because it could lose messages.
+	mode := oneOf(r, []string{"client", "client-individual", "auto"}[:3-min(s.kills, 1)]) // Auto-ack can lose messages in a crash, so use it only if the test never kills the broker.
 	prefetch := []string{"prefetch-count", strconv.Itoa(1 + r.IntN(20))}
 	switch n := r.IntN(20); {
 	case n < 4:

@@ -103,7 +103,7 @@ func (m *mixedTest) run(r *rand.Rand) {
 	m.args = append(m.args, "--data", m.t.TempDir())
 	m.n = harness.StartNode(m.t, m.args...)
 	m.createQueues(r)
-	if m.kills > 0 { // restart gracefully to flush the new queues to disk, even with --sync never
+	if m.kills > 0 { // With --sync never, a kill could lose the new queues. A graceful restart flushes them to disk.
 		m.n.Stop()
 		m.n = harness.StartNode(m.t, m.args...)
 	}

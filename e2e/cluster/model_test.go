@@ -22,7 +22,7 @@ const modelTimeout = time.Minute
 type step struct {
 	*op
 	definite bool  // the delete definitely took effect
-	faultEnd int64 // when the latest outage ended; the broker may have forgotten deliveries made before then
+	faultEnd int64 // end of the latest outage before the response; the broker may have forgotten earlier deliveries
 	position int   // zero-based position of the message in its group
 }
 
@@ -190,8 +190,9 @@ func groupModel() porcupine.Model {
 				}
 				// A delete with a stale receipt handle can succeed only if the message is already deleted.
 				//
-				// This rule causes no false violation for a delete that got no response and in fact failed. The checker
-				// may place such a delete after all other operations, when the message is already deleted.
+				// A delete that got no response is also treated as successful here, even if the broker in fact rejected
+				// it. That causes no false violation, because its return time is infinite. The checker can place it
+				// after all other operations, when the message is already deleted.
 				return in.position < at.deleted, at
 			}
 			return false, at

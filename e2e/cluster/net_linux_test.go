@@ -114,8 +114,8 @@ func TestClusterSurvivesPartitions(t *testing.T) {
 	load := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
 	for _, c := range []struct {
 		name string
-		// The "to" field drops packets from the primary to its peers. The "from" field drops packets in the other
-		// direction.
+		// If "to" is true, the test drops packets from the primary to its peers. If "from" is true, it drops packets
+		// from the peers to the primary.
 		to, from     bool
 		clients      bool // drop the primary's packets to clients
 		wantFailover bool

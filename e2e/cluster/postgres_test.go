@@ -17,7 +17,8 @@ import (
 const (
 	postgresFlag = "--cluster-postgres"
 
-	// If this deadlocks with a broker's query, the long timeout makes PostgreSQL abort the broker's query instead.
+	// dropTables is the SQL that erases the replication log. It can deadlock with a broker's query. PostgreSQL aborts
+	// the session that detects the deadlock, so the long deadlock_timeout makes it abort the broker's query instead.
 	dropTables = "SET deadlock_timeout = '1min'; DROP SCHEMA public CASCADE; CREATE SCHEMA public"
 )
 
@@ -58,7 +59,8 @@ func (m *member) requireStartFails(text string) {
 	m.requireRefusal(text)
 }
 
-// reseedAfterDivergence waits for both brokers to report divergence, and reseeds from the one that accepts the command.
+// reseedAfterDivergence waits until both brokers report that their stores have diverged from the log. It then tries a
+// reseed on each broker in turn, because only the broker with the newest data accepts the command.
 func (p *postgresPair) reseedAfterDivergence() {
 	p.t.Helper()
 	p.each(func(m *member) { m.awaitAdminText("/readyz", "503 Service", "diverged") })

@@ -36,8 +36,9 @@ func TestClusterIsHealthyWithTwoSecrets(t *testing.T) {
 	awaitText(t, "used by a, w; accepted by a, b, w\n", tc.b.statusOutput)
 }
 
-// TestSecretRotation follows the documented procedure under load. Clients must make progress while each node is down,
-// which proves that the others can work together whichever secrets they have.
+// TestSecretRotation rotates the cluster secret under load, following docs/secret-rotation.md. Clients must make
+// progress while each node is down. This proves that the remaining nodes can work together at every step of the
+// rotation.
 func TestSecretRotation(t *testing.T) {
 	requireSoak(t)
 	// Start on the oldest supported version, to check that the old and current versions derive the same credentials
@@ -94,7 +95,7 @@ func (tc *testCluster) rotateSecret(old, next string, nodes ...*member) {
 	// The peers must still refuse node b, both for gossip and for the replication log.
 	restart(tc.b, old, next)
 	awaitText(t, "no installed keys could decrypt", tc.a.process.Log.String)
-	if tc.w != nil { // skip on PostgreSQL: there, nodes attempt TLS only with peers found by gossip
+	if tc.w != nil { // with PostgreSQL (no witness), gossip has already refused b, so no TLS handshake is attempted
 		awaitText(t, "certificate signed by unknown authority", tc.a.process.Log.String)
 	}
 	tc.a.awaitAdminText("/api/v1/cluster", "b cannot be reached")

@@ -92,6 +92,6 @@ func startRabbitMQ(t *testing.T) string {
 		"RABBITMQ_NODENAME=differential@localhost", fmt.Sprint("RABBITMQ_DIST_PORT=", freePort(t)),
 		"RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS=+S 1 -kernel inet_dist_use_interface {127,0,0,1}",
 		"ERL_CRASH_DUMP_SECONDS=0",
-		"RUNNING_UNDER_SYSTEMD=true", // makes the script replace itself with Erlang, so that the test can kill it
+		"RUNNING_UNDER_SYSTEMD=true", // makes rabbitmq-server exec Erlang instead of forking it, so that the test can kill it
 		"/usr/lib/rabbitmq/bin/rabbitmq-server")...)
 }

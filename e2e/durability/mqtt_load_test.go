@@ -97,7 +97,7 @@ func (k *mqttSubscriber) ack(p *harness.MQTTClient) error {
 	o := k.unacked[i]
 	k.unacked = slices.Delete(k.unacked, i, i+1)
 	if o.qos == 1 {
-		delete(k.packetIDs, o.body) // After PUBACK, a duplicate of this message need not reuse the packet ID.
+		delete(k.packetIDs, o.body) // The delivery is complete, so a duplicate of the message may use a new packet ID.
 		return p.Write(harness.MQTTAck(packets.PUBACK, o.id))
 	}
 	k.pubrecSent[o.id] = true
@@ -164,7 +164,7 @@ func (k *mqttSubscriber) handlePublish(m *packets.Publish) {
 func (k *mqttSubscriber) checkRedelivery(m *packets.Publish, body int) {
 	id, open := k.packetIDs[body]
 	if !open {
-		return // A QoS 1 duplicate is allowed: the PUBACK was lost, or the publisher sent the message twice.
+		return // Already acknowledged. A QoS 1 duplicate is allowed: the PUBACK was lost, or the publisher sent it twice.
 	}
 	switch {
 	case id != m.PacketID && m.QoS == 1 && k.allowDuplicates:

@@ -269,7 +269,8 @@ func (c *crashLoad) drain(client *harness.SQSClient) {
 	// Messages from earlier receives may still be hidden, so at first each long poll waits longer than the visibility
 	// timeout.
 	//
-	// Once such a poll returns nothing, the old leases have expired in both queues. A shorter wait is then enough.
+	// Once one of these long polls returns nothing, a full visibility timeout has passed, so the old leases have
+	// expired in both queues. Later polls wait only one second.
 	wait := int(crashVisibility/time.Second) + 1
 	for _, queue := range []string{standardQueue, fifoQueue} {
 		for empty := 0; empty < harness.CrashDrainPolls; {

@@ -159,8 +159,8 @@ func (d *stompDisk) drain() {
 		case known && !left:
 			d.t.Errorf("message %s was delivered twice", number)
 		case !known:
-			// The broker stored this message but never confirmed it, because an earlier SEND failed. The counter tracks
-			// only confirmed messages, so cancel the loop's decrement.
+			// The broker stored this message but never confirmed it, because an earlier SEND failed. The variable
+			// missing counts only confirmed messages, so add 1 to offset the loop's missing--.
 			missing++
 		case m.Body != d.body(number):
 			d.t.Errorf("message %s has an altered body", number)

@@ -18,8 +18,8 @@ const (
 	CrashDrainPolls = 3                      // a queue counts as drained after this many empty receives in a row
 	MaxViolations   = 20                     // violations printed per test
 
-	// LeaseSlack is how much earlier than expected the tests allow a visibility timeout to expire. The margin is needed
-	// because the broker's clock can jump slightly across a restart.
+	// LeaseSlack is the tolerance for a visibility timeout that expires early. Tests need it because the broker's clock
+	// can jump slightly across a restart.
 	LeaseSlack = 200 * time.Millisecond
 )
 

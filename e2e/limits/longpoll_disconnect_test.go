@@ -116,7 +116,9 @@ func (v *disconnectTest) settle(body string, how disconnectMode, goneFirst bool,
 	v.t.Helper()
 	wait := 1
 	if goneFirst {
-		wait = raceVisibility - 2 // stay below the visibility timeout, so that a message wrongly leased to the closed poll cannot reappear
+		// Stop waiting before the visibility timeout ends. Otherwise, a message that was wrongly leased to the
+		// disconnected client would become visible again, and the test would miss the bug.
+		wait = raceVisibility - 2
 	}
 	got, err := v.client.Receive(v.queue, 1, wait)
 	if err != nil {

@@ -207,8 +207,8 @@ func validRepository() fstest.MapFS {
 	for i := range maxRootGoFiles - 1 { // one less than the limit, because doc.go is already in the root
 		repo[fmt.Sprintf("file%d.go", i)] = file("package broker\n")
 	}
-	// Give two packages a type with the same name and the maximum number of methods. The method limit must apply to
-	// each type separately.
+	// Two packages each get a type named "large" that has the maximum number of methods. This is valid: types with the
+	// same name in different packages must not have their methods counted together.
 	for _, pkg := range []string{"core", "storage"} {
 		source := "package " + pkg + "\ntype large[T any] struct{}\n"
 		for i := range maxTypeMethods {

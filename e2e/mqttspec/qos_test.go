@@ -145,8 +145,8 @@ func (s *spec) pubrelIsSentAgain() {
 // sentDoesNotExpire checks that expiry does not interrupt a QoS 2 delivery. Two messages expire after the broker has
 // sent them, and their acknowledgement handshakes must still complete.
 //
-// The client reconnects before acknowledging the second message. The broker may then resend the PUBLISH or, if the
-// message is no longer stored, skip ahead to PUBREL.
+// The client reconnects before it acknowledges the second message. The broker may then resend that PUBLISH. If the
+// broker has already deleted the expired message, it may send only the PUBREL.
 func (s *spec) sentDoesNotExpire() {
 	c := s.persistent("same")
 	for _, payload := range []string{"a", "b"} {

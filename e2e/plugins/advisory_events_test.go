@@ -91,8 +91,8 @@ func TestOnlyOrdinaryMessagesCauseAdvisories(t *testing.T) {
 		cfg.Redelivery.MaxReceives, cfg.Redelivery.DeadLetterQueue = 5, "dlq"
 		f.declare("dlq", core.QueueConfig{})
 		f.declare("a.b", cfg)
-		// The queue "loop" has the same settings as "a.b", but it collects the advisories themselves. Events on it must
-		// not produce further advisories.
+		// The queue "loop" has the same settings as "a.b", but it is bound to the advisory topics. Its own events, such
+		// as filling up, must not produce advisories, because those would be published back into the queue.
 		f.declare("loop", cfg, core.Binding{Filter: advisoryPrefix + "#"})
 		f.check(f.send("a.b"))
 		for range 3 {

@@ -42,7 +42,9 @@ topics: {bindings: [{filter: b/x, queue: b-full}, {filter: b/x, queue: b-free}]}
 	}
 	f.await("a warning that names the queue", func() bool { return f.logged("queue is full", "b-full") > 0 })
 	f.admin("DELETE", "/api/v1/queues/b-free")
-	f.awaitDiscarded("queue_deleted", 1) // the failed publishes stored nothing
+	// Deleting b-free must discard only the message from the first publish. The rejected publishes must not have left
+	// copies in that queue.
+	f.awaitDiscarded("queue_deleted", 1)
 }
 
 func TestSlowSubscriberLossIsCounted(t *testing.T) {
@@ -94,8 +96,8 @@ func TestDeniedMessagesAreCounted(t *testing.T) {
 	alice.Must(t, "SUBSCRIBE", "", subscribe...)
 	f.awaitDiscarded("denied", 1)
 
-	// A QoS 0 publish gets no response, so the broker cannot report a denial to the client. It must count the message
-	// as discarded.
+	// A QoS 0 publish gets no response, so the broker cannot tell the client that the ACL denied the publish. The
+	// broker must count the message as discarded.
 	c := harness.DialMQTT(t, f.node.MQTT, harness.MQTTSession{ID: "a", User: "alice", Password: password})
 	must(t, c.Write(harness.Publication{Topic: "b/x"}.Packet()))
 	f.awaitDiscarded("refused", 1)

@@ -70,7 +70,8 @@ func badLoginIsRefused(t *testing.T, f *fixture) {
 	f.wantError(f.tryLogin("alice", secret+"-guess"), f.badLogin)
 	f.wantError(f.tryLogin("mallory", password), f.badLogin)
 	f.wantError(f.tryLogin("", ""), f.badLogin)
-	f.wantError(f.tryLogin("eyJ."+secret, password), f.badLogin) // a token sent as the user name must not be logged
+	// A client may send a token as its user name by mistake. The broker must not log that name.
+	f.wantError(f.tryLogin("eyJ."+secret, password), f.badLogin)
 	must(t, f.tryLogin("alice", password))
 	f.wantAudit("login_failed", "alice", "action=login")
 	f.wantAudit("login_failed", "mallory")
@@ -92,7 +93,9 @@ func foreignQueuesAreDenied(t *testing.T, f *fixture) {
 func queueCreationIsAudited(t *testing.T, f *fixture) {
 	f.acl += "user alice\nqueue readwrite b-*\n"
 	f.start()
-	for _, queue := range []string{"a-new", "a-new", "b-q"} { // only the first call creates a queue; the others must not be audited as changes or denials
+	// Only the first call creates a queue. The other two name existing queues, so the audit log must record neither a
+	// change nor a denial for them.
+	for _, queue := range []string{"a-new", "a-new", "b-q"} {
 		must(t, f.as("alice").(queueCreator).create(queue))
 	}
 	f.wantAudit("changed", "alice", "action=queue.create resource=a-new")
@@ -120,8 +123,8 @@ func certificateNamesTheUser(t *testing.T, f *fixture) {
 	c, err := f.login(t, tls.Client(f.dial(f.name+"_tls"), config), "", "")
 	must(t, err)
 	must(t, c.consume("a-q"))
-	// No users are configured, so the broker cannot verify the login name "bob". It must still identify the client by
-	// its certificate.
+	// The client has a certificate for "alice" but logs in as "bob". No users are configured, so the broker cannot
+	// verify that login. It must treat the client as "alice".
 	c, err = f.login(t, tls.Client(f.dial(f.name+"_tls"), config), "bob", password)
 	must(t, err)
 	f.wantError(c.consume("b-q"), f.denied)

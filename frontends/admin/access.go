@@ -36,7 +36,8 @@ type accessControl struct {
 // SetAccess applies the roles and tokens in c. It also ends the console sessions and waiting requests of users who have
 // lost access. Reload the authenticators first, so that SetAccess sees which credentials were revoked.
 //
-// Once authentication is on, it stays on. Removing the last role must not open the API to everyone.
+// Once authentication is on, SetAccess never turns it off. Otherwise, removing the last role from the configuration
+// would open the API to everyone.
 func (s *Server) SetAccess(c configs.Admin) {
 	s.access.set(c)
 	s.logins.removeIf(func(l *login) bool { return s.access.roleOf(l.principal) == roleNone })
@@ -70,8 +71,8 @@ func (a *accessControl) set(c configs.Admin) {
 
 func (a *accessControl) required() bool { return a.grants.Load().required }
 
-// token looks up a static token by its secret, and returns the identity that it grants. It returns false if there is no
-// such token.
+// token looks up a static token, which is an API token defined in the configuration. It returns the identity that
+// belongs to the given secret, or false if no token has that secret.
 func (a *accessControl) token(secret string) (core.Principal, bool) {
 	key := sha256.Sum256([]byte(secret))
 	name, ok := a.grants.Load().tokens[key]

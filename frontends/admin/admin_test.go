@@ -651,7 +651,7 @@ func TestMetricsShowQueuesUpToTheLimit(t *testing.T) {
 		}
 	}
 	if strings.Contains(body, `queue="c"`) {
-		t.Error("the metrics include a third queue, which exceeds the MetricQueues limit")
+		t.Error("the metrics include queue c, want only the two queues that MetricQueues allows")
 	}
 	// When there are more queues than MetricQueues allows, the metrics omit the queues with the fewest messages.
 	n.want(200, "POST", admin.QueuePath("c")+"/messages", `{"messages":[{"body":"x"},{"body":"y"},{"body":"z"}]}`, nil)

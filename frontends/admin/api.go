@@ -82,8 +82,8 @@ func (s *Server) api(maxBody int64, h handler) http.Handler {
 	})
 }
 
-// reserveBody limits how many large request bodies are handled at once. If r's body is large or of unknown size, it
-// waits until fewer than maxLargeBodies are in use. Call the returned function when done with the body.
+// reserveBody limits how many large request bodies are handled at once. If r's body is large or of unknown size,
+// reserveBody waits for one of the maxLargeBodies slots. Call the returned function to free the slot.
 func (s *Server) reserveBody(r *http.Request) (release func(), err error) {
 	if r.ContentLength >= 0 && r.ContentLength <= maxSettingsBytes {
 		return func() {}, nil

@@ -36,7 +36,9 @@ func (c *caller) entry(kind audit.Kind, action, reason string) audit.Entry {
 // recordChange writes an audit log entry for a request that may have changed the broker's state.
 func (s *Server) recordChange(c *caller, rt route, status int) {
 	switch {
-	case c.forwarded || rt.role == roleMonitor: // the only change that the monitor role allows is logging out
+	case c.forwarded || rt.role == roleMonitor:
+		// Record nothing in two cases. If the request was relayed, the primary records it. If the route needs only the
+		// monitor role, the request can at most log the user out.
 	case status < http.StatusBadRequest:
 		s.options.Audit.Record(c.entry(audit.Changed, rt.action, ""))
 	case status >= http.StatusInternalServerError && status != http.StatusInsufficientStorage, status == http.StatusUnauthorized:

@@ -49,7 +49,7 @@ type caller struct {
 	principal core.Principal // zero if the client is anonymous
 	login     *login         // the console session, if the client used one
 	open      bool           // the client has full access as long as no authentication is configured
-	peer      bool           // the request comes from another node itself, not from a client of that node
+	peer      bool           // the sender is another cluster node, acting for itself rather than for a client
 
 	resource  string // name of the queue or other resource that the request acts on, for the audit log
 	forwarded bool   // this node relayed the request, so the primary writes the audit log entry
@@ -121,7 +121,9 @@ func (s *Server) identify(r *http.Request, c *caller) (err error) {
 		return err
 	}
 	switch session := s.logins.find(r); {
-	case c.peer || c.principal.Name != "": // another node has checked the session or certificate
+	case c.peer || c.principal.Name != "":
+		// The sender is a cluster node itself, or a standby has relayed the request and already identified the client.
+		// There is nothing left to check.
 	case session != nil && s.access.roleOf(session.principal) > roleNone:
 		c.principal, c.login = session.principal, session
 	case cert == nil:
@@ -172,7 +174,7 @@ func qualifiedName(p core.Principal, given plugins.Credentials) string {
 		return certPrefix + p.Name
 	case p.FromJWT:
 		return jwtPrefix + p.Name
-	case strings.Contains(p.Name, ":"): // a user named "jwt:ann" must not pass for the JWT user ann
+	case strings.Contains(p.Name, ":"): // otherwise a password user named "jwt:ann" would get the role of the JWT user ann
 		return "user:" + p.Name
 	}
 	return p.Name

@@ -226,8 +226,8 @@ func TestRelayKeepsIdentityAndAuditsOnce(t *testing.T) {
 	standby.expect(401, remove, forged)
 	unsecured.expect(503, remove, forged)
 	unsecured.expect(401, "GET /api/v1/queues", "Connection: Leasemq-Relayed")
-	relay.expect(401, remove, "Leasemq-Relayed: 1") // as sent by an older node
-	relay.expect(200, "GET /api/v1/node")           // without the header, the request counts as coming from a node itself
+	relay.expect(401, remove, "Leasemq-Relayed: 1") // older broker versions set the header to "1", which identifies no user
+	relay.expect(200, "GET /api/v1/node")           // without Leasemq-Relayed, the sender counts as a cluster node, not a client
 	standby.expect(403, remove, bearer("monitor"))
 	unsecured.expect(204, remove, bearer("operator"))
 	standby.expect(404, remove, bearer("operator"))

@@ -105,7 +105,7 @@ func describeConnection(c Conn, queue string) (Connection, error) {
 		}
 	}
 	if queue == "" {
-		out.Unacked = info.Unacked // includes messages of subscriptions that have ended
+		out.Unacked = info.Unacked // unlike the sum above, this includes deliveries of subscriptions that have ended
 	}
 	slices.SortFunc(out.Consumers, func(a, b Consumer) int {
 		return cmp.Or(cmp.Compare(a.Queue, b.Queue), cmp.Compare(a.Topic, b.Topic))

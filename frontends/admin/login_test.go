@@ -19,7 +19,7 @@ func TestConsoleSessionsExpire(t *testing.T) {
 		token, _ := s.logins.add(core.Principal{Name: "ann", Expires: time.Now().Add(time.Minute).UnixMilli()})
 		time.Sleep(time.Minute)
 		if s.access.roleOf(token.principal) != roleNone || s.access.roleOf(password.principal) != roleAdmin {
-			t.Error("after the token expired, want the token's session ended and the password user's session still valid")
+			t.Error("after the token expired, want its session to have no role and the password user's session to keep the admin role")
 		}
 		time.Sleep(loginLifetime)
 		if s.access.roleOf(password.principal) != roleNone {

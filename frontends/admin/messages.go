@@ -329,8 +329,8 @@ func (a *backend) peek(r *http.Request) (int, any, error) {
 	return http.StatusOK, list, nil
 }
 
-// peekUnexpired reads a queue's messages without leasing them. An expired message is included only while it is in
-// flight.
+// peekUnexpired reads a queue's messages without leasing them. It skips expired messages, except those that are still
+// in flight.
 func (a *backend) peekUnexpired(ctx context.Context, queue string, pos core.PeekPos, limit int) (out []core.Peeked, _ core.PeekPos, _ error) {
 	for size := 0; ctx.Err() == nil; {
 		page, next, err := a.client.Peek(ctx, queue, pos, limit)

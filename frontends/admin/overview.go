@@ -22,8 +22,8 @@ const (
 
 // Overview summarizes all queues.
 //
-// Counting ready, in-flight and delayed messages separately requires loading a queue into memory. That is done only for
-// the queues listed in Largest and DeadLetters.
+// The totals do not distinguish ready, in-flight and delayed messages, because getting those counts requires loading a
+// queue into memory. Only the queues listed in Largest and DeadLetters have the separate counts.
 type Overview struct {
 	Queues   int         `json:"queues"`
 	Messages int64       `json:"messages"`

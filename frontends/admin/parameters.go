@@ -69,7 +69,7 @@ func checkQuery(raw string, known []string) error {
 	return nil
 }
 
-// checkNoBody rejects a request whose body holds any options.
+// checkNoBody returns an error unless the request's body is empty, "{}" or "null".
 func checkNoBody(r *http.Request) error {
 	const maxBytes = 64
 	b, err := io.ReadAll(io.LimitReader(r.Body, maxBytes))

@@ -50,8 +50,8 @@ func (a *backend) listQueues(r *http.Request) (int, any, error) {
 	return http.StatusOK, list, nil
 }
 
-// queueNames returns one page of queue names. Internal queues are included only if the request sets internal=true, or
-// if its "prefix" parameter matches nothing but internal queues.
+// queueNames returns one page of queue names. It omits internal queues unless the request sets internal=true, or its
+// "prefix" parameter starts with a prefix that is reserved for internal queues, such as "mqtt/".
 func (a *backend) queueNames(r *http.Request, limit int) (names []string, err error) {
 	q := r.URL.Query()
 	prefix, after := q.Get("prefix"), q.Get("after")
@@ -69,7 +69,8 @@ func (a *backend) queueNames(r *http.Request, limit int) (names []string, err er
 		}
 		after = page[len(page)-1]
 		if root := after[:strings.IndexByte(after, '/')+1]; a.client.ReservedQueue(root) {
-			// Skip all queues with this reserved prefix at once. There can be very many, such as one per MQTT client.
+			// The page ends among internal queues, which are not listed. Skip the remaining queues with the same prefix
+			// without reading them, because there can be very many, such as one per MQTT client.
 			after = max(after, root+"\xff")
 		}
 		names = append(names, slices.DeleteFunc(page, a.client.ReservedQueue)...)

@@ -17,9 +17,9 @@ import (
 // relayedHeader marks a request that a standby has relayed to the primary. Such a request is never relayed again;
 // otherwise it would loop between two nodes that each consider the other the primary.
 //
-// The header's value identifies the original client and is encoded like a URL query string. It is trusted only on
-// connections from other nodes. Older broker versions set it to "1". Every version overwrites the header when it
-// relays, so a client cannot forge it by going through an older node.
+// The header's value identifies the original client and is encoded like a URL query string. The primary trusts the
+// value only on connections from other nodes. A client cannot pass a forged value through a standby, because the
+// standby overwrites the header. Older broker versions overwrite it too, with the value "1".
 const relayedHeader = "Leasemq-Relayed"
 
 // Limits for relayed requests.
@@ -100,8 +100,8 @@ func (s *Server) newProxy() http.Handler {
 			client := url.Values{"user": {c.principal.Name}, "group": c.principal.Groups, "remote": {c.remote.String()}}
 			p.Out.Header.Set(relayedHeader, client.Encode())
 			p.Out.Header.Del("Cookie")
-			// Replace or remove the headers that refer to this standby, because the primary might reject them. This is
-			// safe: the standby has already checked these headers.
+			// The headers Host, Origin and Sec-Fetch-Site describe the client's request to this standby, so the primary
+			// might reject them. It is safe to replace or remove them, because the standby has already checked them.
 			p.Out.Host = "localhost"
 			p.Out.Header.Del("Origin")
 			p.Out.Header.Del("Sec-Fetch-Site")

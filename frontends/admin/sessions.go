@@ -47,7 +47,8 @@ func (ss sessions) list(a *backend, r *http.Request) (int, any, error) {
 		if filter.protocol != "" && filter.protocol != protocol {
 			continue
 		}
-		full := len(list.Sessions) + limit // collect one session more than this, to find out whether there is a next page
+		// Collect limit+1 sessions from each frontend. The extra session shows whether there is a next page.
+		full := len(list.Sessions) + limit
 		err := manager.Sessions(r.Context(), r.URL.Query().Get("after"), func(s plugins.Session) bool {
 			if filter.matchesClient(protocol, s.User, s.ClientID) {
 				list.Sessions = append(list.Sessions, Session{

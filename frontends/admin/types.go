@@ -122,7 +122,7 @@ type Message struct {
 	FirstReceived time.Time   `json:"first_received,omitzero"`
 	DeadLetter    *DeadLetter `json:"dead_letter,omitempty"`
 
-	Receipt     string `json:"receipt,omitempty"`     // receipt handle; a handle returned by a peek can also delete the message
+	Receipt     string `json:"receipt,omitempty"`     // receipt handle; even a peeked message has one, for deleting it
 	Redelivered bool   `json:"redelivered,omitempty"` // set only in receive responses
 	State       string `json:"state,omitempty"`       // set only in peek responses: ready, in_flight or delayed
 	// VisibleAt is when a delayed or in-flight message will become available to consumers. It is set only in peek

@@ -333,7 +333,9 @@ func secondTerm(_ *testing.T, r *fixture) {
 // frontend must not acknowledge or deliver anything.
 func deposedPrimary(t *testing.T, r *fixture) {
 	if !r.plugin.Listeners()[0].ConfirmsPrimary {
-		return // for this frontend, the node checks the primary role before each write
+		// This frontend does not call ConfirmPrimary itself. The node calls it before each write to a connection
+		// instead, which this suite does not simulate.
+		return
 	}
 	producer, consumer := r.dial(), r.dial()
 	r.send(producer, "before")

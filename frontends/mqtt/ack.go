@@ -133,8 +133,8 @@ func (c *conn) storeTransitions(batch []qos2Transition) {
 	// One of the messages to delete no longer exists, so the core refused the whole transaction. The client still
 	// expects every QoS 2 handshake to finish.
 	//
-	// Retry with one transaction per acknowledgement. If a retry fails too, store only its QoS 2 state and skip the
-	// deletion.
+	// Retry with one transaction per acknowledgement. If one of those transactions is refused too, store the
+	// acknowledgement's QoS 2 state without deleting the message.
 	for one := range slices.Chunk(batch, 1) {
 		if c.commitTransitions(one, true) == nil {
 			continue

@@ -65,8 +65,8 @@ func (c *Config) capExpiry(seconds uint32) uint32 {
 	return min(seconds, uint32(c.SessionExpiry/time.Second))
 }
 
-// denies reports whether mqtt.deny_subscribe forbids a topic or topic filter. A filter is forbidden only if a single
-// entry of that setting matches all of the filter's topics.
+// denies reports whether mqtt.deny_subscribe forbids a topic or topic filter. A filter is forbidden only if one entry
+// of the setting covers every topic that the filter matches. For example, the entry "a/#" forbids "a/+" but not "#".
 func (c *Config) denies(filter string) bool {
 	return slices.ContainsFunc(c.DenySubscribe, func(denied string) bool { return match.Covers(denied, filter) })
 }

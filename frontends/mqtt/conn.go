@@ -43,8 +43,8 @@ type conn struct {
 	reliableID  core.QID         // ID of the session's queue for QoS 1 and 2; 0 if there is none
 	disconnect  *wire.Disconnect // the client's DISCONNECT, if any
 
-	// The fields below are guarded by the connection's lock. Only the reader goroutine writes the first four,
-	// so it may read those without the lock.
+	// The fields below are guarded by the connection's lock. The reader goroutine may read loggedIn, shared,
+	// reliableQueue and qos0Queue without the lock, because it is their only writer.
 	loggedIn bool
 	shared   map[string]*source // shared subscriptions by filter
 	// reliableQueue names the session's queue for QoS 1 and 2, and qos0Queue names its queue for QoS 0. Each name is
@@ -250,8 +250,8 @@ func (c *conn) evict() {
 
 // Finish implements [push.Handler].
 func (c *conn) Finish(err error) {
-	// Packets that were already read may still be waiting for a commit. Wait until they have all been answered, or
-	// until no commit is pending.
+	// The client's last packets may still be waiting for a commit. Before closing, wait until their responses have been
+	// sent, or until no commit is pending.
 	c.Wait(func() bool { return c.inbound.pending() == 0 || c.callbacks == 0 })
 	c.reader.Close()
 	c.Lock()
@@ -297,8 +297,8 @@ func (c *conn) Finish(err error) {
 func (c *conn) closeSession(drained bool) {
 	if !c.session.persistent {
 		for _, d := range c.outbound.sentQoS2() {
-			// The client may have received this QoS 2 message from a shared subscription. Requeuing it would deliver it
-			// to a second subscriber, so delete it instead (MQTT-4.8.2-5).
+			// The client may already have received this QoS 2 message. If the message came from a shared subscription,
+			// returning it to the queue would deliver it to a second subscriber. Delete it instead (MQTT-4.8.2-5).
 			if d.source.kind == sourceShared {
 				c.settleLater(d, wire.Success)
 			}

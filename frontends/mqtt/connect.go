@@ -37,7 +37,9 @@ func (c *conn) connect(pk *wire.Packet) error {
 	ack := wire.Connack{ReceiveMax: uint16(config.ReceiveMaximum), MaxPacket: uint32(config.MaxPacket), AliasMax: maxAliases}
 	interval := time.Duration(in.KeepAlive) * time.Second
 	if limit := config.KeepAliveMax; limit > 0 && (interval == 0 || interval > limit) && c.version == wire.V5 {
-		interval = max(limit, time.Second) // a Server Keep Alive of 0 would tell the client not to send pings
+		// The server overrides the client's keep-alive with a value in whole seconds. Use at least 1, because 0 would
+		// turn the keep-alive off.
+		interval = max(limit, time.Second)
 		ack.HasKeepAlive, ack.KeepAlive = true, uint16(interval/time.Second)
 	}
 	ack.SessionExpiry = config.capExpiry(in.SessionExpiry)
@@ -124,9 +126,9 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 	return err
 }
 
-// superseded keeps an older login from disconnecting a newer one. When a device connects twice in quick succession, the
-// older login can finish last. superseded reports whether the connection that wants a client ID (claimant) must yield
-// to the connection that has the ID (holder).
+// superseded reports whether a login must be refused because a newer login already has the same client ID. The claimant
+// is the connection that wants the ID, and the holder is the connection that has it. The check is needed because a
+// device can connect twice in quick succession, and its older login can finish last.
 func superseded(claimant, holder evictable) bool {
 	c, _ := claimant.(*conn)
 	h, _ := holder.(*conn)

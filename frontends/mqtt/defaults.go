@@ -14,10 +14,10 @@ import (
 func (p *Plugin) QueueDefaults(q *core.Queue) {
 	cfg, defaults := &q.Config, core.DefaultQueueConfig(core.KindStandard)
 	switch {
-	case strings.HasPrefix(q.Name, sharePrefix) && cfg.Defaults == nil: // a $share group from an older broker version
+	case strings.HasPrefix(q.Name, sharePrefix) && cfg.Defaults == nil: // the queue of a $share group, created by an older broker version
 		defaults.Retention, defaults.Overflow = groupRetention, cfg.Overflow
 		defaults.MaxMessages, defaults.MaxBytes = p.config.SessionMessages, p.config.SessionSize
-		if cfg.Overflow == core.OverflowReject { // safe to add limits: a full queue refuses new messages and keeps stored ones
+		if cfg.Overflow == core.OverflowReject { // adding limits is safe here: a full queue with this policy drops no stored messages
 			cfg.MaxMessages, cfg.MaxBytes = cmp.Or(cfg.MaxMessages, defaults.MaxMessages), cmp.Or(cfg.MaxBytes, defaults.MaxBytes)
 		}
 	case strings.HasPrefix(q.Name, state.Queue("")):

@@ -2,9 +2,10 @@
 //
 // # Connections
 //
-// Package push provides the sockets, write buffers and consumers, so an idle connection needs only its reader
-// goroutine. The reader passes each PUBLISH to the core without waiting for the commit, and a receiveWindow
-// orders the acknowledgements. When too many are pending, the reader pauses, which slows the client down.
+// Package push provides the sockets, write buffers and consumers. An idle connection has only one goroutine, which
+// reads the client's packets. This reader passes each PUBLISH to the core without waiting for the commit. A
+// receiveWindow keeps the acknowledgements in the order of the publishes. When too many acknowledgements are pending,
+// the reader pauses, which slows the client down.
 //
 // # Sessions
 //

@@ -88,7 +88,9 @@ func (e *encoder) convert(p *outgoing, d *core.Delivery, queue string, now int64
 		return true
 	})
 	if len(d.ContentType) > 0 {
-		p.zeros &^= wire.ZeroContentType // the publisher's content type may have been empty until an interceptor set it
+		// The publisher may have sent an empty content type that an interceptor then replaced. Clear the flag for an
+		// empty content type, so that the property is not sent twice.
+		p.zeros &^= wire.ZeroContentType
 	}
 	p.Properties = wire.AppendZeros(p.Properties, p.zeros)
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/leasemq/broker/frontends/frontendtest"
 )
 
-// This test publishes to a full subscription queue that an older broker version created. Such a queue has no recorded
-// creator, and its overflow policy is OverflowReject.
+// This test publishes to a full subscription queue that an older broker version created. Older versions set the
+// overflow policy OverflowReject, and did not record which user created the queue.
 func TestFullSubscriptionOfAnOlderVersion(t *testing.T) {
 	for _, c := range []struct {
 		queue, setting string

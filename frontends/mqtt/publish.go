@@ -85,7 +85,7 @@ func (c *conn) publishReliable(m *core.TopicPublish, ticket uint64, qos byte, id
 		})
 	}
 	if slices.ContainsFunc(c.transitions, func(t qos2Transition) bool { return t.kind == wire.PUBREL && t.id == id }) {
-		c.flushAcks() // the packet ID is being reused, so its old record must be deleted first
+		c.flushAcks() // the ID is being reused: first delete the record of the previous publish with this ID
 	}
 	// Store the packet ID in the same transaction as the message. If the client resends the PUBLISH, the broker can
 	// then recognize the duplicate, even after a crash.
@@ -100,9 +100,9 @@ func (c *conn) publishReliable(m *core.TopicPublish, ticket uint64, qos byte, id
 func (c *conn) published(ticket uint64, qos byte, id uint16, results []core.TopicResult, err error) {
 	switch {
 	case err == nil && len(results) > 0 && results[0].TooLarge > 0 && c.version == wire.V5:
-		// Tell an MQTT 5 publisher that the message was too large for some queues. MQTT 3 cannot report a partial
-		// failure, so an MQTT 3 publisher gets a normal acknowledgement. Without one, the publisher would resend the
-		// message forever.
+		// Tell an MQTT 5 publisher that the message was too large for some queues. An MQTT 3 publisher gets a normal
+		// acknowledgement instead: MQTT 3 cannot report a partial failure, and an unacknowledged message would be
+		// resent forever.
 		if qos == 1 || !c.session.persistent {
 			c.finishPublish(ticket, wire.QuotaExceeded, nil)
 			return

@@ -63,7 +63,9 @@ func (u *sessionUsage) set(key string, next sessionCharge) {
 		if next.count == 0 {
 			delete(u.charges, key)
 		}
-	default: // still loading stored sessions: keep a zero count, or restore could count a session that has just ended
+	default:
+		// Stored sessions are still being loaded. Keep the entry even if its count is 0, so that restore skips this
+		// session. Otherwise, restore could count a session that has just ended.
 	}
 }
 

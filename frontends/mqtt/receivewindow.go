@@ -19,8 +19,8 @@ type reply struct {
 type receiveWindow struct {
 	limit int // 0 means unlimited
 	used  int
-	// held has a key for each QoS 2 packet ID that awaits PUBREL. The value says whether the ID counts toward the
-	// limit.
+	// held has a key for each QoS 2 packet ID that awaits PUBREL. The value says whether the ID counts toward Receive
+	// Maximum. IDs restored from an earlier connection do not count.
 	held    map[uint16]bool
 	replies push.Replies[reply]
 }

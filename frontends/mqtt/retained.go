@@ -138,7 +138,8 @@ func (p *replayer) addPendingLocked(filter string) {
 	p.pending[filter].passes++
 }
 
-// isPendingLocked reports whether the replay has stored progress and has not been canceled.
+// isPendingLocked reports whether r's progress must still be stored. It returns false if r never had a progress record,
+// or if r has been canceled.
 func (p *replayer) isPendingLocked(r *replay) bool {
 	return r.pending != nil && p.pending[r.sub.Filter] == r.pending
 }

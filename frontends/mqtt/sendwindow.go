@@ -74,11 +74,11 @@ const (
 type sendWindow struct {
 	limit      int
 	deliveries map[uint16]inFlight
-	inherited  map[core.Seq]bool // QoS 2 messages to resend, because an earlier connection got no PUBREC
+	inherited  map[core.Seq]bool // QoS 2 messages that an earlier connection sent without getting PUBREC
 	// reserved counts the messages that were taken from $share groups for this client but have not been sent yet. They
 	// already count toward Receive Maximum. See source.moveToSession.
 	reserved   int
-	blockedID  uint16 // packet ID that the next message needs but an earlier one still uses; 0 if none
+	blockedID  uint16 // packet ID that must be freed before the next message can be sent; 0 if none
 	nextShared uint16
 }
 

@@ -17,8 +17,9 @@ import (
 // and for the list of QoS 2 deliveries that await PUBREC.
 const maxRecordSubBytes = 80 << 10
 
-// maxRecordQoS0Bytes saves space in the session record for shared subscriptions. Once the subscriptions in the record
-// reach this size, new QoS 0 subscriptions are stored as queue bindings, outside the record.
+// maxRecordQoS0Bytes keeps QoS 0 subscriptions from filling the session record. The space is needed for shared
+// subscriptions, which can be stored only in that record. Once the subscriptions in the record reach this size, new QoS
+// 0 subscriptions are stored as queue bindings instead.
 const maxRecordQoS0Bytes = 16 << 10
 
 // session manages the stored state of a connected client. Only the connection's reader goroutine modifies s.record. The
@@ -65,7 +66,8 @@ func (s *session) open(user string, in *wire.Connect) (resumed bool, err error) 
 	if in.Version != wire.V5 && !in.Clean {
 		s.setExpiry(math.MaxUint32)
 	}
-	// A resumed session already has its queue on disk, so it counts as persistent even if its new expiry is 0.
+	// A resumed session already has state on disk, so it counts as persistent even if this CONNECT sets the session
+	// expiry interval to 0.
 	s.persistent = s.record.Expiry > 0 || resumed
 	if resumed {
 		s.record.Subs, s.record.HasQueue = old.Subs, old.HasQueue
@@ -153,7 +155,9 @@ func (s *session) recoverUnconfirmed(ctx context.Context, old *state.Session) er
 		for _, n := range old.Sent {
 			if seq := core.Seq(n); queued[seq] {
 				s.record.Sent = append(s.record.Sent, n)
-			} else if !old.Connected { // old.Sent is accurate only if the previous connection saved it on closing
+			} else if !old.Connected {
+				// The message is gone. Schedule a PUBREL only if the previous connection saved old.Sent when it closed.
+				// If the session is still marked as connected, old.Sent may be out of date.
 				err = cmp.Or(err, s.putReleased(tx, packetID(seq), seq))
 			}
 		}
@@ -191,7 +195,9 @@ func (s *session) subscriptions(ctx context.Context) (subs []state.Sub, hasQueue
 		if sub, err := state.DecodeSub(bindings[i].Filter, bindings[i].Options.Data); err == nil {
 			sub.Bound = true
 			subs = append(subs, sub)
-			s.removeSub(sub.Filter) // if the broker crashed while the QoS was changing, the record may still list the old subscription
+			// Remove any copy of the subscription from the session record. A copy can remain if the broker crashed
+			// while upgrading the subscription from QoS 0.
+			s.removeSub(sub.Filter)
 		}
 	}
 	return append(subs, s.record.Subs...), err == nil, ignore(err, core.ErrNoQueue)
@@ -263,16 +269,16 @@ func (s *session) declareQueue(ctx context.Context) error {
 	if _, _, err := s.client.Declare(ctx, state.Queue(s.key), cfg); err != nil || s.record.HasQueue {
 		return err
 	}
-	// Record that the queue exists. If the queue later expires, its subscriptions are lost too. HasQueue lets the
-	// resumed session detect the loss and tell the client to subscribe again. Save the flag now, because the broker may
-	// crash before the client disconnects.
+	// Record that the session has a queue. The subscriptions are stored as bindings of the queue, so they are lost if
+	// the queue later expires. With HasQueue, the broker can detect that loss at the next login and tell the client to
+	// subscribe again. Save the flag now, because the broker may crash before the client disconnects.
 	s.record.HasQueue = true
 	return s.save()
 }
 
-// updateQueue switches a session's queue from the old default overflow policy, "reject", to the current default. The
-// current default can drop messages. To protect the messages stored before the broker was upgraded, updateQueue does
-// nothing until the client has consumed them.
+// updateQueue migrates a session's queue that an older broker version created. It changes the overflow policy from the
+// old default, "reject", to the current default, "drop-oldest". So that the upgrade drops no stored messages,
+// updateQueue does nothing while the queue holds messages from before this node became the primary.
 func (s *session) updateQueue(ctx context.Context) error {
 	q, err := s.client.Queue(ctx, state.Queue(s.key))
 	if err != nil || !rejectsByOldDefault(&q) {

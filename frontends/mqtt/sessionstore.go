@@ -283,8 +283,9 @@ func (s *sessionStore) run(ctx context.Context) {
 
 // scan reads the stored sessions to rebuild their timers, $share group memberships and quota usage.
 func (s *sessionStore) scan(ctx context.Context) error {
-	// BindingCounts waits until the core has loaded its topic bindings. Call it before scanning the sessions:
-	// publishers are blocked while the bindings load, and a concurrent scan would keep them waiting longer.
+	// Call BindingCounts before reading the sessions, because it waits until the core has loaded its topic bindings.
+	// Publishers are blocked until then. Reading the sessions at the same time would slow the loading and block the
+	// publishers for longer.
 	bindings, err := s.client.BindingCounts(state.Queue(""))
 	if err != nil {
 		return err

@@ -16,8 +16,8 @@ import (
 const (
 	// sharePrefix starts the name of each $share group's queue.
 	sharePrefix = "share/"
-	// groupRetention is how long a message stays in a $share group's queue. After the last member leaves, a queue that
-	// still has messages is also kept for this long.
+	// groupRetention has two uses. It is the maximum time that a message stays in a $share group's queue. It is also
+	// how long a nonempty queue is kept after the group's last member has left.
 	groupRetention     = 24 * time.Hour
 	groupSweepInterval = time.Minute
 	maxGroups          = 1000 // shared subscriptions per session

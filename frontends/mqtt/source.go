@@ -242,8 +242,9 @@ func (s *source) applySubscriptionsLocked(p *outgoing, d *core.Delivery) {
 
 // admit reports whether the ACL and mqtt.deny_subscribe allow a delivery.
 //
-// MQTT does not use the DiscardDenied option of package push, because the frontend must see denied messages. If a
-// denied QoS 2 message was sent earlier, the client may still need a PUBREL to free the packet ID.
+// The frontend makes this check itself instead of using push.ConsumeOptions.DiscardDenied, which would delete denied
+// messages silently. If a denied QoS 2 message was sent earlier, the frontend may still have to send a PUBREL so that
+// the client frees the packet ID.
 func (s *source) admit(d *core.Delivery) bool {
 	if s.kind == sourceShared && !s.shared.isGroup() {
 		return true // a $queue subscription is governed by the ACL's queue rules, not its topic rules
@@ -253,7 +254,9 @@ func (s *source) admit(d *core.Delivery) bool {
 		s.conn.Client.CountDiscarded(discard.Denied, s.queue, 1)
 		return false
 	}
-	return s.kind == sourceShared || s.conn.Client.AdmitDelivery(d) // a $share consumer takes only topics that its client may read
+	// A $share subscription needs no ACL check here. Its consumer receives only messages whose topic the client may
+	// read; see push.ConsumeOptions.GroupFilter.
+	return s.kind == sourceShared || s.conn.Client.AdmitDelivery(d)
 }
 
 // moveToSession transfers QoS 2 messages from a $share group's queue to this client's persistent queue.

@@ -53,8 +53,8 @@ func (r *subscribeRequest) check(err error) bool {
 
 // changeSubscriptions handles SUBSCRIBE and UNSUBSCRIBE.
 func (c *conn) changeSubscriptions(pk *wire.Packet) error {
-	// Reserve a multiple of the packet's size, because processing many short filters takes far more memory than the
-	// packet itself.
+	// Reserve much more memory than the packet's size. A packet can hold many short filters, and processing a filter
+	// takes far more memory than its encoded form.
 	const expansion = 32
 	if err := c.Account.Reserve(c.Context(), expansion*pk.Size); err != nil {
 		return err
@@ -152,7 +152,7 @@ func (c *conn) bindAll(requests []subscribeRequest) {
 		}
 		// Decide where to store the subscription. QoS 1 and 2 subscriptions are stored as queue bindings, and QoS 0
 		// subscriptions normally go into the session record. A subscription that is downgraded to QoS 0 remains a
-		// binding, so that the downgrade takes a single atomic write.
+		// binding, because moving it to the record would take two writes that are not atomic.
 		r.previous = c.subs.find(r.Filter)
 		r.Bound = r.QoS > 0 || r.previous != nil && r.previous.Bound ||
 			!c.session.reserveSub(r.Filter, &reserved, maxRecordQoS0Bytes)
@@ -197,8 +197,9 @@ func (c *conn) addSubscription(r *subscribeRequest) error {
 		}
 	}
 	if r.leavesQoS0() {
-		// The QoS 0 queue must keep accepting every message until bindReliable has bound the QoS 1 and 2 queue.
-		// Otherwise messages published in between would be lost.
+		// The subscription is being upgraded from QoS 0. Leave its binding on the QoS 0 queue unchanged for now, so
+		// that this queue still accepts messages of every QoS. bindReliable updates that binding after it has bound the
+		// QoS 1 and 2 queue. Updating it earlier would lose the messages published in between.
 		return nil
 	}
 	return c.undoOnError(r, c.bindQoS0(&r.Sub))

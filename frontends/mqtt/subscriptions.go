@@ -49,7 +49,8 @@ func (s *subscriptions) remove(filter string) {
 	}
 }
 
-// leftoverQoS returns the maximum QoS for a queued message whose subscription no longer exists.
+// leftoverQoS returns the highest QoS at which to deliver a queued message whose subscription has been removed. This is
+// the highest QoS among the removed subscriptions, or 2 if none had a QoS above 0.
 func (s *subscriptions) leftoverQoS() byte {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -76,7 +77,8 @@ func (s *subscriptions) sorted() []*state.Sub {
 	return slices.SortedFunc(maps.Values(s.byFilter), func(a, b *state.Sub) int { return cmp.Compare(a.Filter, b.Filter) })
 }
 
-// matchCache holds the subscriptions that matched the last topic that a consumer looked up.
+// matchCache holds the result of a consumer's last call to match, so that further messages on the same topic need no
+// lookup.
 type matchCache struct {
 	topic   string
 	changes uint64
@@ -86,7 +88,9 @@ type matchCache struct {
 // match returns the subscriptions that match a topic. The result is valid until the cache is used again.
 func (s *subscriptions) match(topic []byte, cache *matchCache) []*state.Sub {
 	if changes := s.changes.Load(); cache.changes != changes || cache.topic != string(topic) {
-		s.mu.Lock() // wait for a concurrent put, during which the tree has both the old and the new subscription
+		// While put replaces a subscription, the tree briefly holds both the old and the new one. Take the lock to
+		// avoid seeing both.
+		s.mu.Lock()
 		defer s.mu.Unlock()
 		cache.topic, cache.changes = string(topic), changes
 		cache.subs = s.tree.Append(cache.subs[:0], cache.topic)

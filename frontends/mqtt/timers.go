@@ -20,7 +20,8 @@ type timer struct {
 	name  string // the $share group's queue name if group is true; otherwise the session's key (see state.Key)
 }
 
-// timers holds the scheduled timers, earliest first. Only the earliest timer of each session or $share group fires.
+// timers holds the scheduled timers, earliest first. If a session or $share group has several timers, only the earliest
+// one fires.
 type timers struct {
 	wake chan struct{}
 

@@ -66,7 +66,7 @@ func TestWebSocketTextCloses(t *testing.T) {
 // A WebSocket client stops reading, so the server's write to it blocks. A new connection then logs in with the same
 // client ID, and must not have to wait for that write.
 //
-// If the login did wait, the test would time out before the write does.
+// The blocked write times out later than the test does, so a login that waits for the write fails the test.
 func TestTakeoverOfStalledWebSocket(t *testing.T) {
 	address, s := listenAndServe(t, "mqtt_ws")
 	connect := func(ws *websocket.Conn, id string) *peer {

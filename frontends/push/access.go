@@ -11,8 +11,9 @@ import (
 
 // watchAccess rechecks every consumer's permissions each time the ACL changes, until ctx is canceled.
 //
-// Receive calls check permissions too, but a consumer that is out of credit makes no such calls. Without watchAccess,
-// that consumer would keep its unacknowledged messages after losing access.
+// The core also checks permissions on each receive. However, a consumer that is out of credit does not try to receive,
+// so the core never checks it. Without watchAccess, that consumer would keep its unacknowledged messages after losing
+// access.
 func (s *Server) watchAccess(ctx context.Context, client *core.Client) {
 	for {
 		changed := client.AccessChanged()

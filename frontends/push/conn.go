@@ -55,7 +55,7 @@ type Conn struct {
 	readBuffer     plugins.Reservation
 	missedDeadline int64 // the last expired deadline for which ReadBy tried an extra read, in Unix nanoseconds
 	untrack        func()
-	presence       *core.Presence // nil until Announce, or if no observer needs it
+	presence       *core.Presence // reports c to observers; nil before Announce, or if no observer needs it
 
 	// Guarded by the mutex.
 	changed   sync.Cond
@@ -75,15 +75,16 @@ func (s *Server) newConn(socket net.Conn) *Conn {
 	s.conns[c] = struct{}{}
 	s.mu.Unlock()
 	if c.Draining() {
-		c.interrupt() // Server.drain may have listed the connections before this one was added
+		c.interrupt() // shutdown has begun, and Server.drain may have missed this new connection
 	}
 	return c
 }
 
 func (c *Conn) serve() {
 	err := c.runHandler()
-	// Unregister this connection before Handler.Finish frees the client ID and lets the client reconnect. Otherwise
-	// both the old and the new connection could count toward the user's quota.
+	// Remove this connection from the node's list before calling Handler.Finish. Finish frees the client ID, so the
+	// client can then reconnect. If this connection were still listed, both it and the new one would count toward the
+	// user's quota.
 	if c.untrack != nil {
 		c.untrack()
 	}

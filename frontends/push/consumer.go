@@ -21,7 +21,7 @@ const (
 	// message is read from disk.
 	assumedMessageSize = HighWater / 16
 	// deadPeerPause is how long a consumer sleeps after finding that its client has disconnected. The pause gives the
-	// reader goroutine time to notice too and end the connection.
+	// connection's reader goroutine time to detect the disconnect and end the connection.
 	deadPeerPause = 10 * time.Millisecond
 )
 
@@ -79,8 +79,8 @@ type ConsumeOptions struct {
 	// Authorize is an optional extra permission check that ends the consumer by returning an error. It is called,
 	// without the connection's lock, whenever the ACL may have changed.
 	//
-	// The built-in check, that the client may read the queue, still applies. Only queues whose names are reserved by a
-	// plugin are exempt from the built-in check.
+	// Authorize does not replace the built-in check that the client may read the queue. That check is skipped only for
+	// a queue whose name is reserved by a plugin.
 	Authorize func() error
 	// DiscardDenied makes the consumer delete messages whose topic the client may not read. Use it for a topic
 	// subscription that belongs to a single user.
@@ -89,8 +89,9 @@ type ConsumeOptions struct {
 	// message's topic, the message stays in the queue for other clients. Do not combine GroupFilter with Selector or
 	// Sticky.
 	GroupFilter string
-	// Serialize is an optional mutex that several consumers can share. It keeps one consumer from writing a message
-	// between another's calls to Sink.BeforeDeliver and Sink.DeliverLocked. The mutex is held across both calls.
+	// Serialize is an optional mutex that several consumers can share. A consumer holds it from its call to
+	// Sink.BeforeDeliver until Sink.DeliverLocked returns. The other consumers therefore cannot write a message between
+	// those two calls.
 	Serialize *sync.Mutex
 }
 
@@ -120,7 +121,7 @@ type Consumer struct {
 	started bool
 	stopped bool
 	denied  error // set when the client has lost access
-	// refused is set when the Sink accepts less than a whole batch. WakeLocked clears it.
+	// refused is set when the Sink accepts only part of a batch. It pauses the consumer until WakeLocked clears it.
 	refused  bool
 	reserved int64 // bytes of write buffer space reserved for this consumer's next batch
 
@@ -130,8 +131,8 @@ type Consumer struct {
 	held   []core.Delivery        // messages that are leased but that the Sink has not accepted yet
 	cursor *browseCursor
 
-	readable      *selector.Selector // matches the messages under GroupFilter whose topic the client may read
-	readableUntil <-chan struct{}    // closed when the selector above must be rebuilt
+	readable      *selector.Selector // with GroupFilter, selects messages whose topic the client may read
+	readableUntil <-chan struct{}    // closed when permissions change and k.readable must be rebuilt
 	memory        batchMemory
 }
 
@@ -285,8 +286,8 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 			k.memory.release(c.Account)
 			clear(*scratch) // let the garbage collector free the message bodies
 		}
-		// Keep the consumer running after context.Canceled. That error may only mean that k.admit found no room for a
-		// message.
+		// context.Canceled is not fatal here, because a receive also returns that error when k.admit finds no room for
+		// a message. If the connection really is closing, the next call to k.capacity ends the loop.
 		if err != nil && !errors.Is(err, context.Canceled) {
 			return err
 		}
@@ -298,8 +299,8 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 
 // capacity returns how many messages and bytes the consumer may receive now.
 //
-// If there is no capacity, capacity(true) also marks the consumer as blocked. The caller must then stop using the
-// consumer, because another goroutine may resume it at any time.
+// If there is no capacity and the block argument is true, the consumer is also marked as blocked. The caller must then
+// stop using the consumer, because another goroutine may resume it at any time.
 func (k *Consumer) capacity(block bool) (messages int, bytes int64, err error) {
 	c := k.conn
 	c.Lock()
@@ -320,8 +321,8 @@ func (k *Consumer) capacity(block bool) (messages int, bytes int64, err error) {
 	if block {
 		k.state = consumerBlocked
 		if busy && !wasBusy {
-			// This consumer has run out of capacity, so lower-priority consumers must be woken. Schedule this consumer
-			// once more to make it call ranking.yield, which wakes them.
+			// This consumer has just run out of capacity, so lower-priority consumers may now receive and must be
+			// woken. Schedule this consumer once more: deliverAll will then call ranking.yield, which wakes them.
 			k.scheduleLocked()
 		}
 	}

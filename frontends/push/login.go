@@ -29,8 +29,8 @@ type loginState struct {
 func (c *Conn) LoginAbandoned() bool { return c.login.abandoned }
 
 // LoginSupersededBy decides between two connections that claim the same session. It reports whether c must give way to
-// the other connection. That is the case if c's client disconnected during its login, or if c's login began first. Call
-// it only after Login has returned on both connections.
+// the other connection. The newer login wins, so c gives way if its login began first. It also gives way if its client
+// disconnected during the login. Call LoginSupersededBy only after Login has returned on both connections.
 func (c *Conn) LoginSupersededBy(other *Conn) bool {
 	return c.login.abandoned || c.login.started.Before(other.login.started)
 }

@@ -75,8 +75,9 @@ func (k *Consumer) admit(bytes int64) bool {
 	return k.memory.grant(k.conn.Account, int(bytes)) && (!k.options.Reserve || k.reserve(bytes))
 }
 
-// awaitMemory waits for enough memory to hold the message that the last receive had no room for. If the wait times out,
-// the consumer tries to receive again.
+// awaitMemory is called after a receive left a message in the queue for lack of memory. It waits until enough memory
+// for that message can be reserved. If the wait times out, awaitMemory still returns nil, so that the consumer tries to
+// receive again.
 func (k *Consumer) awaitMemory() error {
 	k.watch.Cancel()
 	c, m := k.conn, &k.memory

@@ -147,7 +147,7 @@ func TestOnlyStatelessOutputSkipsConfirmation(t *testing.T) {
 		ping := func() { h.WriteStatelessLocked(append(h.BufferLocked(), "ping"...)) }
 		h.write("first")
 		h.expect("")
-		h.write("second") // this write comes after the first confirmation began, so it needs a second confirmation
+		h.write("second") // ConfirmPrimary is already running for "first", so this write needs another call
 		h.locked(ping)
 		results <- nil
 		h.expect("first")

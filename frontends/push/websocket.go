@@ -41,8 +41,8 @@ func (s *Server) acceptWebSocket(l *frontends.Listener) error {
 	return web.Serve(l)
 }
 
-// addHandler counts a running HTTP handler, so that Server.drain waits for it. It returns false if the server is
-// already draining. Holding s.mu ensures that no handler is added after that wait has begun.
+// addHandler adds a running HTTP handler to the handlers that Server.drain waits for. It returns false if the server is
+// already draining. It holds s.mu, so that no handler can be added after Server.drain has started to wait.
 func (s *Server) addHandler() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

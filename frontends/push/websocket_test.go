@@ -197,7 +197,7 @@ func TestOriginPatterns(t *testing.T) {
 	} {
 		r := httptest.NewRequestWithContext(context.WithValue(t.Context(), connKey{}, conn), "GET", "/", nil)
 		r.Header.Set("Origin", origin)
-		r.Header.Set("Sec-WebSocket-Protocol", "unknown") // if the origin is allowed, the request fails on this instead of upgrading
+		r.Header.Set("Sec-WebSocket-Protocol", "unknown") // makes an allowed request fail after the origin check, so nothing is upgraded
 		w := httptest.NewRecorder()
 		s.upgrade(w, r)
 		logged := strings.Contains(log.String(), "origin="+origin+" setting=test.ws_origins")

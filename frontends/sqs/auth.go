@@ -99,9 +99,9 @@ func (req *request) checkSameSite() error {
 // isOwnHost reports whether a request's Host header is a legitimate name for this server. The check prevents DNS
 // rebinding, in which an attacker points their own domain at the broker's address.
 //
-// Only browsers are open to this attack. All clients are checked anyway, because the attacker's script can change the
-// headers that identify a browser. TLS connections are exempt, because the broker's certificate is not valid for the
-// attacker's domain.
+// Only browsers are open to this attack, but every request is checked. The server cannot reliably recognize a browser,
+// because the attacker's script can change the headers that identify one. TLS connections are exempt, because the
+// broker's certificate is not valid for the attacker's domain.
 func (req *request) isOwnHost(header []byte) bool {
 	c, ok := req.http.Conn().(*conn)
 	if !ok || c.checkedHost == string(header) {

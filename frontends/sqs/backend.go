@@ -27,8 +27,8 @@ func newBackend(b plugins.Broker, user string) *backend {
 	return &backend{Client: client, user: user, messages: client}
 }
 
-// identify tells the core which network address the request came from. Initially, req.client is shared by all
-// connections of a user. identify gives the request a core client for this connection alone.
+// identify replaces req.client with a core client that knows the network address that the request came from. The
+// original req.client cannot hold an address, because all connections of a user share it.
 //
 // If no access keys are configured, the common name in the peer's TLS certificate becomes the user name.
 func (req *request) identify() {

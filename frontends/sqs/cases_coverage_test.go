@@ -29,8 +29,8 @@ func TestCasesCoverAllActionsAndErrors(t *testing.T) {
 			}
 		}
 	}
-	// These combinations of protocol and error need no test case, because no request can produce them. The map values
-	// give the reason.
+	// Some errors cannot occur in one of the two protocols, so they need no test case there. Each map key names such a
+	// combination of protocol and error, and its value says why no request can produce it.
 	alone := map[string]string{
 		"json EmptyValue":                "only reported per batch entry",
 		"query EmptyValue":               "only reported per batch entry",

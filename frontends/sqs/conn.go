@@ -18,9 +18,9 @@ import (
 // authenticated.
 type conn struct {
 	*frontends.Conn
-	// c.shared is the backend that all connections of the user share. c.own is a copy, made by request.identify, whose
-	// principal includes this connection's details, such as the remote address. c.shared is kept only to detect a
-	// request from a different user.
+	// shared is the backend that all connections of the user have in common. own is this connection's copy, which
+	// request.identify creates. Its principal adds connection details, such as the remote address. Requests use own;
+	// shared is kept only to detect that a request comes from a different user.
 	shared, own *backend
 
 	// Used only by the connection's goroutine.
@@ -76,7 +76,7 @@ func (c *conn) untrack() {
 }
 
 // track adds the request's connection to the node's list of connections, under the name of the request's user. It does
-// nothing if the connection is already listed that way.
+// nothing if the connection is already listed for that user.
 //
 // The secret argument is the secret access key that verified the request. It is empty if signatures are not checked.
 func (req *request) track(secret string) (err error) {
@@ -93,7 +93,7 @@ func (req *request) track(secret string) (err error) {
 	t.ctx, t.cancel = context.WithCancelCause(req.ctx)
 	if t.untrack, err = req.server.host.Track(t); err != nil {
 		t.cancel(nil)
-		c.Listener().CloseAbandoned() // close the long polls of disconnected clients, to free quota for a retry
+		c.Listener().CloseAbandoned() // abandoned long polls may be using up the quota; free it for a retry
 		req.http.SetConnectionClose()
 		return revokedFailure(err)
 	}

@@ -18,7 +18,7 @@ const (
 	maxDenyWarnings = 100
 )
 
-// checkNoDeny rejects an SQS access policy that has a Deny statement. Callers ignore the error unless access keys are
+// checkNoDeny rejects an SQS access policy that has a Deny statement. Callers act on the error only if access keys are
 // configured.
 //
 // The broker stores access policies but does not enforce them. Accepting a Deny statement would let an operator believe

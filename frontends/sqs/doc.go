@@ -2,20 +2,20 @@
 //
 // # Request flow
 //
-// fasthttp parses the HTTP header. The handler then reads the body, detects the protocol and action, and
-// decodes the parameters (json.go, query.go) into a protocol-independent params value. The action validates
-// them, calls the core and writes its result to a responseWriter, which encodes either protocol. All errors
-// are converted to SQS errors in errors.go.
+// fasthttp parses the HTTP header. The handler then reads the body, detects the protocol and action, and decodes the
+// parameters (json.go, query.go) into a protocol-independent params value. The action validates the parameters, calls
+// the core and writes its result to a responseWriter, which encodes either protocol. All errors are converted to SQS
+// errors in errors.go.
 //
 // If access keys are configured, package sigv4 checks the credentials before the body is read and the
 // signature afterward. Each key is a separate principal in the core.
 //
 // # Memory
 //
-// Requests and their buffers are pooled. Values of type text alias those buffers, so anything that outlives
-// the request must be copied, either by core.Client.Publish (bodies, attributes, group and deduplication IDs)
-// or here (queue names, attempt IDs). Decoders store a bounded amount of data, and buffers grow with the
-// bytes received, not with Content-Length.
+// Requests and their buffers are pooled. A value of the type named text points into those buffers, so it must be copied
+// if it outlives the request. core.Client.Publish copies bodies, attributes, group IDs and deduplication IDs. This
+// package copies queue names and receive attempt IDs. Decoders store a bounded amount of data, and buffers grow with
+// the bytes received, not with Content-Length.
 //
 // # Goroutines
 //

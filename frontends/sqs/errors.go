@@ -61,8 +61,8 @@ type faultInfo struct {
 	receiver bool   // true for server errors, false for client errors
 }
 
-// Prefixes of error names. The first two appear in the "__type" field of a JSON error. The third starts some older
-// error codes, such as AWS.SimpleQueueService.NonExistentQueue.
+// Prefixes of error names. The first two constants appear in the "__type" field of a JSON error. The third is the
+// prefix of some older error codes, such as AWS.SimpleQueueService.NonExistentQueue.
 const (
 	sqsShapes     = "com.amazonaws.sqs#"
 	generalShapes = "com.amazon.coral.service#"
@@ -298,8 +298,9 @@ func settleFailure(err error, e *entry) *failure {
 	case errors.Is(err, core.ErrNoMessage):
 		return invalid(handle, "ReceiptHandle", "Message does not exist or is not available for visibility timeout change.")
 	case errors.Is(err, core.ErrInvalidArgument) && e.visibility.isSet():
-		// This error has two possible causes: the visibility timeout is out of range, or the message would be in flight
-		// for more than 12 hours in total. The range was checked earlier, so report the second cause.
+		// The core returns this error in two cases: the visibility timeout is out of range, or the message would be in
+		// flight for more than 12 hours in total. The frontend has already checked the range, so report the 12-hour
+		// limit.
 		return invalid(e.visibility.raw, "VisibilityTimeout", "Total VisibilityTimeout for the message is beyond the limit [43200 seconds].")
 	}
 	return asFailure(err)

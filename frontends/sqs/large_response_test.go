@@ -105,8 +105,8 @@ func TestSmallResponsesIgnoreBufferLimit(t *testing.T) {
 func TestUnreadResponsesAreFreed(t *testing.T) {
 	s, roundTrip, address := largeMessages(t, 10, 800_000)
 	// The test needs responses that contain all ten messages. The first receive may return fewer, because the core
-	// limits how much new message data it reads from the store at once. Redelivered messages do not count toward that
-	// limit, so keep receiving until one response has all ten.
+	// limits how many bytes of never-delivered messages it reads from the store at once. Redelivered messages do not
+	// count toward that limit, so repeat the receive until one response has all ten.
 	for tries := 0; countMessages(roundTrip("ReceiveMessage", receiveTen)) < 10; tries++ {
 		if tries == 100 {
 			t.Fatal("after 100 attempts, ReceiveMessage has never returned all 10 messages in one response")
@@ -157,7 +157,7 @@ func TestInterruptedResponseReleasesMessages(t *testing.T) {
 	if err := conn.Close(); err != nil {
 		t.Fatal(err)
 	}
-	for range 5 { // the wait is shorter than the visibility timeout, so a message arrives only if the server released it
+	for range 5 { // each poll ends before the visibility timeout, so it can only get a released message
 		if n := countMessages(roundTrip("ReceiveMessage", `{"QueueUrl":"q","WaitTimeSeconds":20}`)); n != 1 {
 			t.Fatal("received no message, want the server to release the messages that it could not deliver")
 		}

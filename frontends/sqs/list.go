@@ -27,8 +27,8 @@ func listDeadLetterSourceQueues(req *request) error {
 
 // list writes one page of queue URLs to the response.
 //
-// The callback fetches the queue names that sort after a given name. It must return maxList names, or fewer if there
-// are no more.
+// The names callback returns the queue names that sort after its "after" argument. It must return exactly maxList
+// names, unless fewer remain.
 func (req *request) list(action, member string, names func(ctx context.Context, after string) ([]string, error)) error {
 	limit, after, err := req.page()
 	if err != nil {

@@ -63,7 +63,7 @@ func (req *request) addSystemAttributes(e *entry) (d digest, err error) {
 		case a.name.view() != traceHeader || len(req.order) > 0:
 			return d, fail(faultInvalidParameter, "Message system attribute name '%s' is invalid.", a.name)
 		case a.dataType.view() != "String":
-			return d, nil // AWS accepts the message and drops the attribute
+			return d, nil // AWS ignores a trace header that is not a String, and accepts the message
 		case len(a.str) == 0:
 			return d, fail(faultInvalidParameter, "Message system attribute '%s' must contain a non-empty value of type 'String'.", a.name)
 		case len(a.str) > maxTraceHeader:
@@ -106,7 +106,7 @@ func checkAttributeName(name text) error {
 		return fail(faultInvalidParameter, "You can't use message attribute names beginning with 'AWS.' or 'Amazon'. These strings are reserved for internal use.")
 	}
 	for _, r := range name.view() {
-		// Any Unicode letter is allowed, despite the wording of the error.
+		// Any Unicode letter is allowed, although the error message below suggests that only ASCII letters are.
 		if !unicode.IsLetter(r) && !unicode.IsDigit(r) && r != '.' && r != '-' && r != '_' {
 			return wrong("contains invalid non-alphanumeric character '#x%X'. You can use only alphanumeric characters, hyphens (-), underscores (_), or periods (.).", r)
 		}

@@ -69,7 +69,7 @@ type params struct {
 	attributesSent bool
 	tags           []pair
 	tagCount       int
-	tagKeys        []text // this list and the next two are nil if the request omits the parameter
+	tagKeys        []text // tagKeys, accounts and grants are nil if the request omits them
 	accounts       []text // AWSAccountIds
 	grants         []text // Actions parameter of AddPermission
 	label          text

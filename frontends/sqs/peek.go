@@ -96,7 +96,8 @@ func peekMessages(req *request) error {
 	return nil
 }
 
-// peekStates returns the states of the messages that the client asked to see.
+// peekStates returns the set of message states that a peek must include. Ready messages are always included.
+// ShowInvisible adds in-flight messages, and ShowDelayed adds delayed ones.
 func (p *params) peekStates() (systemName, error) {
 	states := stateReady
 	for _, option := range []struct {

@@ -72,7 +72,7 @@ func checkStatement(statement jsontext.Value) error {
 		return fail(faultOverLimit, tooMany, len(s.Action), "actions", maxGrants)
 	case conditions > maxConditions:
 		return fail(faultOverLimit, tooMany, conditions, "conditions", maxConditions)
-	case len(principals["AWS"]) > maxPrincipals: // AWS uses a different error code for this limit
+	case len(principals["AWS"]) > maxPrincipals: // unlike the limits above, AWS does not report this as OverLimit
 		return fail(faultInvalidAttributeValue, "Invalid value for the parameter "+tooMany+".", len(principals["AWS"]), "principals", maxPrincipals)
 	}
 	return nil

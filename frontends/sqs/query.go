@@ -89,7 +89,8 @@ func cutName(key text) (name string, rest text) {
 // and "Name".
 //
 // An omitted index counts as 0. For example, the old Python SDK (boto2) sends "AttributeName" instead of
-// "AttributeName.1", which leaves rest empty. AWS also accepts "Attribute.Name" and "Tag.Key" without an index.
+// "AttributeName.1", so cutIndex is given an empty string. AWS also accepts "Attribute.Name" and "Tag.Key" without an
+// index.
 func cutIndex(rest text) (index int, after text, ok bool) {
 	if len(rest) == 0 {
 		return 0, nil, true

@@ -37,14 +37,15 @@ func (req *request) sendQueue() (core.Queue, error) {
 
 // consumeQueue returns the name of the queue that a receive, delete or visibility change applies to.
 //
-// If auto-creation is enabled, a missing queue is created, even for DeleteMessage. Suppose that a queue is deleted
-// while a consumer is processing a message. The consumer's DeleteMessage then fails with ReceiptHandleIsInvalid rather
-// than QueueDoesNotExist, which could make the consumer stop polling.
+// If auto-creation is enabled, a missing queue is created, even for DeleteMessage. This matters if a queue is deleted
+// while a consumer is processing a message. A QueueDoesNotExist error from DeleteMessage could make the consumer stop
+// polling. Because the queue is recreated, the consumer gets ReceiptHandleIsInvalid instead.
 func (req *request) consumeQueue() (string, error) {
 	name, err := req.queueName()
 	if err == nil && req.server.config.AutoCreate != "never" {
-		// Create a missing queue before the operation, rather than after an ErrNoQueue. Deleting a queue ends its long
-		// polls with ErrNoQueue, and creating the queue in response would undo the deletion.
+		// Create a missing queue now, instead of waiting for the operation to fail with ErrNoQueue. A long poll also
+		// fails with ErrNoQueue when someone deletes its queue. Creating the queue at that point would undo the
+		// deletion.
 		_, err = req.queueNamed(name, true)
 	}
 	return name, err
@@ -109,12 +110,13 @@ func createQueue(req *request) error {
 	return req.writeQueueURL("CreateQueue", name)
 }
 
-// overridePolicies keeps a new policy from breaking an application that repeats its CreateQueue call at every start. It
-// is called when the requested attributes differ from those of the existing queue q. If policies are the only cause, it
-// makes the requested values explicit, so that they override the policies, and returns true.
+// overridePolicies is called when a CreateQueue request's attributes differ from those of the existing queue q. If an
+// operator's policies caused all the differences, it marks the requested values as explicit settings, which override
+// policies, and returns true. Without this, adding a policy could break an application that repeats the same
+// CreateQueue call at every start.
 //
-// The problem affects queues created by older broker versions. Those versions did not mark a requested attribute as
-// explicit if its value was the default, so a policy can change the attribute.
+// Only queues created by older broker versions need this. Those versions did not mark a requested attribute as explicit
+// if its value equaled the default, so a later policy can change the attribute.
 func (req *request) overridePolicies(q core.Queue, requested core.QueueConfig) bool {
 	_, err := req.client.Configure(uncancelable(), q.Name, func(own *core.QueueConfig) error {
 		own.SetExplicit(requested.Explicit...)
@@ -180,8 +182,8 @@ func (req *request) requestedKind(name string) (core.QueueKind, error) {
 // compareConfig handles a CreateQueue request for a queue that already exists. It returns QueueAlreadyExists if any
 // requested attribute or tag differs from the queue's.
 //
-// It also fails if the request asks for a FIFO queue and the existing queue is not one, or the reverse. That can happen
-// because a queue created outside SQS need not follow the ".fifo" naming rule.
+// It also fails if the request and the existing queue disagree on whether the queue is FIFO. The same name does not
+// imply the same type, because a queue created outside SQS need not follow the ".fifo" naming rule.
 func (req *request) compareConfig(present *core.Queue, wanted core.QueueConfig) error {
 	const different = "A queue already exists with the same name and a different value for %s"
 	if (present.Config.Kind == core.KindFIFO) != (wanted.Kind == core.KindFIFO) && present.Config.KindPolicy == "" {
@@ -351,7 +353,7 @@ func setQueueAttributes(req *request) error {
 		return missing("Attribute.Name")
 	}
 	// Validate the attributes first, on a copy of the configuration. Validating a RedrivePolicy looks up the
-	// dead-letter queue, which is not allowed in the callback below while the queue lock is held.
+	// dead-letter queue. The callback below cannot do that lookup, because it runs with the queue lock held.
 	cfg := q.Config
 	if err := req.applyAttributes(&cfg, q.Name, false); err != nil {
 		return err

@@ -61,8 +61,8 @@ const (
 	defaultKMSReuse = "300"
 )
 
-// attribute returns a queue attribute's value for GetQueueAttributes and whether the attribute is set. The
-// stats argument is needed only for message counts.
+// attribute returns the value of the named queue attribute for GetQueueAttributes, and reports whether the attribute is
+// set. The stats argument is used only for attributes that count messages.
 func (s *server) attribute(q *core.Queue, stats *core.QueueStats, name string) (value string, ok bool) {
 	c := &q.Config
 	switch name {

@@ -80,7 +80,7 @@ func (req *request) growResponse() {
 	for i := range req.deliveries {
 		size += len(req.deliveries[i].Body)
 	}
-	req.releaseHeld() // undo the estimate that grantBytes added; the actual size is added below
+	req.releaseHeld() // drop grantBytes' estimate; req.hold below counts the real buffer size
 	if size > maxPooledBufferBytes {
 		req.response.b = slices.Grow(req.response.b, size+size/8) // extra space for escapes and metadata
 		req.hold(int64(cap(req.response.b)))
@@ -135,8 +135,8 @@ const (
 	nameTraceHeader
 	nameSourceARN
 
-	// The state bits are used only by a peek. Setting the bit for a message's state adds the matching IsVisible and
-	// IsDelayed attributes to the response.
+	// The following bits are not attributes but message states, and only a peek uses them. If a message's state bit is
+	// set, the response includes IsVisible and IsDelayed attributes that describe that state.
 	stateReady
 	stateInFlight
 	stateDelayed

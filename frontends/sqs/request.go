@@ -24,7 +24,7 @@ type request struct {
 	ctx    context.Context // canceled when the server starts to shut down
 	http   *fasthttp.RequestCtx
 	alive  func() bool      // req.peerAlive, stored once so that passing it as a callback does not allocate
-	grant  func(int64) bool // req.grantBytes, also stored once to avoid an allocation
+	grant  func(int64) bool // req.grantBytes, stored once so that passing it as a callback does not allocate
 
 	claim       sigv4.Claim
 	requestID   [36]byte

@@ -295,8 +295,9 @@ func (s *scanner) digits() bool {
 	return s.i > start
 }
 
-// null reads a JSON null, which is allowed in place of any type. Call it when the next value does not have the expected
-// type. The argument describes that type for the error message: "an array" gives "expected an array".
+// null accepts a JSON null and fails on any other value. Call it when the next value does not have the expected type,
+// because null is allowed in place of any type. The want argument names the expected type for the error message: "an
+// array" gives "expected an array".
 func (s *scanner) null(want string) error {
 	if !s.literal("null") {
 		return s.fail("expected " + want)

@@ -99,7 +99,7 @@ func sendMessageBatch(req *request) error {
 		r := result{index: len(req.messages)}
 		if r.digests, err = req.addEntry(&q, i); err != nil {
 			if q.Config.Kind == core.KindFIFO {
-				return err // fail the whole batch, because storing later entries without this one would break FIFO order
+				return err // fail the whole batch: skipping this entry but storing later ones would break FIFO order
 			}
 			r.failure = asFailure(err)
 		}

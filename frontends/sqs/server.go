@@ -29,8 +29,8 @@ const (
 	maxMessageBytes = 1 << 20 // per message and per batch, as on AWS
 	// defaultMaxBodyBytes limits an HTTP request body. It allows for escaping, which can turn a 1 MiB batch into 6 MiB.
 	defaultMaxBodyBytes = 8 << 20
-	// defaultMaxConnections is the connection limit of each listener. It allows for 10,000 long polls and their
-	// producers.
+	// defaultMaxConnections is the connection limit of each listener. It is high enough for 10,000 waiting long polls
+	// plus the producers that send to their queues.
 	defaultMaxConnections = 16_384
 )
 

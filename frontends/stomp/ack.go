@@ -61,7 +61,7 @@ func (c *conn) findDelivery(id core.MessageID, subscriptionID string) (found ack
 	c.Lock()
 	defer c.Unlock()
 	if c.subCount == 1 {
-		subscriptionID = "" // ignore the "subscription" header, as RabbitMQ does; some clients get it wrong
+		subscriptionID = "" // with one subscription, ignore this header as RabbitMQ does; some clients get it wrong
 	}
 	best := int64(math.MaxInt64)
 	for _, s := range c.byNumber {
@@ -69,7 +69,7 @@ func (c *conn) findDelivery(id core.MessageID, subscriptionID string) (found ack
 			continue
 		}
 		if s.mode == ackAuto {
-			if s.lastSeq > 0 && (subscriptionID != "" || len(c.byNumber) == 1) { // ack:auto needs no ACK, but tolerate one
+			if s.lastSeq > 0 && (subscriptionID != "" || len(c.byNumber) == 1) { // tolerate a needless ACK in ack:auto mode
 				found = cmp.Or(found, ackID{c.session[:sessionBytes], s.number, s.lastSeq})
 			}
 			continue
@@ -173,10 +173,11 @@ func (c *conn) acknowledge(f *frame.Frame) *fault {
 }
 
 // acknowledgeStale handles an ACK or NACK for a message that was delivered on an earlier connection and has since been
-// requeued. In STOMP 1.0 and 1.1, the broker cannot tell this case from a second ACK for the same message.
+// requeued. It also handles a repeated ACK in STOMP 1.0 and 1.1. Those versions send only the message ID, so the broker
+// cannot tell the two cases apart.
 //
-// Outside a transaction, the frame is ignored. An ERROR would close this connection too, and the client would reconnect
-// with even more outdated ACKs.
+// Outside a transaction, the frame is ignored. Sending an ERROR would close the current connection. The client would
+// then reconnect, and its ACKs for this connection's messages would be outdated too.
 //
 // Inside a transaction, the frame is an error, because COMMIT must apply every operation or none.
 func (c *conn) acknowledgeStale(f *frame.Frame, transaction string) *fault {

@@ -11,7 +11,7 @@ import (
 )
 
 // maxDeliveries is the default and maximum number of deliveries before a message is dead-lettered. RabbitMQ allows
-// unlimited deliveries, but here a queue with a dead-letter queue must have a limit.
+// unlimited deliveries, but LeaseMQ requires a limit on every queue that has a dead-letter queue.
 const maxDeliveries = 1000
 
 // reconnectGrace is how long an auto-delete queue is kept after a restart or failover, to give its consumers time to

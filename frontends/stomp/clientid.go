@@ -28,10 +28,11 @@ func (c *conn) claimClientID(client *core.Client, id string) error {
 	s := c.server
 	c.claimKey = escapeName(id) + "/"
 	// Only one connection can hold a client-id, so a user could lock out another user by taking the same ID first. To
-	// prevent this, add the user name to the key, which gives each user a separate set of IDs.
+	// prevent this, add the user name to c.claimKey, which gives each user a separate set of IDs.
 	//
-	// The exception is a user whom the ACL allows to resume other users' durable subscriptions under this ID. Such
-	// users have access to the same subscriptions, so they compete for the same key.
+	// The user name is left out if the ACL lets this user resume other users' durable subscriptions under this
+	// client-id. All users with that permission can reach the same subscriptions, so only one of them may hold the ID
+	// at a time.
 	if client.CheckQueue(access.Read|access.Manage, durablePrefix+c.claimKey) != nil {
 		c.claimKey += "/" + c.user
 	}

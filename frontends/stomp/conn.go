@@ -34,7 +34,7 @@ type conn struct {
 	version     frame.Version
 	loggedIn    bool
 	user        string // empty if anonymous
-	sender      string // value that a user-id header must have: the user name, or the login header if authentication is off
+	sender      string // required value of a SEND's user-id header: the user name, or the login header if anonymous
 	clientID    string
 	claimKey    string        // key in server.clientIDs
 	session     string        // unique ID of this connection

@@ -145,8 +145,8 @@ func (c *conn) takeAutoAckedLocked() (written []queueSettlements) {
 // settleLocked stops tracking a delivery, so that it no longer counts toward the prefetch limits. It does not tell the
 // core. Call s.unacked.compact afterward.
 func (s *subscription) settleLocked(d *delivery) {
-	// A reserved delivery, such as one acknowledged inside a transaction, has already stopped counting toward the
-	// prefetch limits. Do not subtract it twice.
+	// A delivery in the state deliveryReserved, such as one acknowledged inside a transaction, was already subtracted
+	// from usedMessages and usedBytes. Do not subtract it twice.
 	if d.state != deliveryReserved {
 		s.usedMessages--
 		s.usedBytes -= d.size

@@ -27,7 +27,7 @@ type destination struct {
 	text      string          // the header's value, as the client wrote it
 	queue     string          // the queue's name, as the core knows it
 	topic     string          // topic or topic filter, with "/" between its levels
-	pattern   string          // extra pattern that topics must match, for a name with an inner #, such as a.#.b
+	pattern   string          // for a name such as a.#.b, which no topic filter can express: an extra pattern to match
 	canonical bool            // the client spelled the topic exactly as the broker would
 	wild      bool            // topic has wildcards
 	create    bool            // create the queue if it is missing

@@ -159,7 +159,7 @@ func (c *conn) checkArguments(queue string, a *queueArguments) *fault {
 	}
 	q, err := c.Client.Queue(c.Context(), queue)
 	if err != nil {
-		return nil // the caller creates the queue or gets the same error
+		return nil // nothing to compare with; the caller will create the queue or hit this error itself
 	}
 	var name string
 	switch cfg := &q.Config; {
@@ -244,7 +244,7 @@ const optionsPrefix = "?consumer."
 // addDestinationOptions converts ActiveMQ's destination options to headers and appends them to f. The options follow
 // the destination's name, as in "/queue/q?consumer.prefetchSize=1".
 func addDestinationOptions(f *frame.Frame, text string) {
-	const maxOptions = 16 // any further options become part of the last value
+	const maxOptions = 16 // options beyond this limit are not split off, and stay in the last option's value
 	_, options, ok := strings.Cut(text, optionsPrefix)
 	if !ok {
 		return

@@ -19,7 +19,7 @@ type fault struct {
 	detail    string // explanation, sent as the frame's body
 	version   bool   // add a header that lists the supported versions
 	http      bool   // send an HTTP response instead of a frame
-	stateless bool   // a node that is no longer the primary may send this frame
+	stateless bool   // send without first confirming that this node is still the primary
 }
 
 // Error returns the message and the detail.

@@ -201,7 +201,7 @@ func TestTransactionMemoryIsBounded(t *testing.T) {
 		}
 	}
 	peers := fill()
-	if len(peers) != 8 { // a single user may use only three quarters of the memory limit
+	if len(peers) != 8 { // one user may use 3/4 of the limit, which is enough for 7 messages
 		t.Errorf("the memory limit was reached on connection number %d, want number 8", len(peers))
 	}
 	// Ending a transaction by COMMIT, ABORT or disconnecting frees enough memory for a new transaction.

@@ -105,7 +105,7 @@ func appendSentTopic(b []byte, v frame.Version, name string, d *core.Delivery) [
 			if a.Kind == core.AttributeProperty && a.Name == destinationName {
 				sent = messageDestination(string(a.Value))
 			}
-			return false // a stored destination is always the first attribute
+			return false // stop here: if the destination was stored, it is the first attribute
 		})
 	}
 	if sent != "" {

@@ -33,16 +33,16 @@ func (c *conn) configureDurable(name string, args *queueArguments, cfg *core.Que
 		return nil
 	}
 	if _, err := c.Client.Queue(c.Context(), name); !isNoQueue(err) {
-		return err // an existing queue keeps its limits
+		return err // only a new queue needs the permission check; an existing one keeps its limits
 	}
 	return c.Client.AuthorizeQueue(access.Manage, name)
 }
 
 // QueueDefaults implements [plugins.QueueDefaulter].
 //
-// It applies the default size limits to durable subscriptions that an older broker created without limits. The overflow
-// policy stays OverflowReject, so that an upgrade discards nothing: a subscription that is over a limit only refuses
-// new messages.
+// QueueDefaults applies the default size limits to durable subscriptions that an older broker version created without
+// limits. It leaves their overflow policy at OverflowReject, so that an upgrade discards no messages. A subscription
+// that is already over a limit only refuses new messages.
 func (*Plugin) QueueDefaults(q *core.Queue) {
 	cfg := &q.Config
 	old := strings.HasPrefix(q.Name, durablePrefix) && cfg.Defaults == nil && cfg.Overflow == core.OverflowReject
@@ -51,7 +51,7 @@ func (*Plugin) QueueDefaults(q *core.Queue) {
 	if old && !limitChosen {
 		cfg.MaxMessages, cfg.MaxBytes = durableMessages, durableBytes
 		cfg.Defaults = new(core.DefaultQueueConfig(cfg.Kind))
-		cfg.Defaults.MaxMessages, cfg.Defaults.MaxBytes = durableMessages, durableBytes // policies may override them
+		cfg.Defaults.MaxMessages, cfg.Defaults.MaxBytes = durableMessages, durableBytes // policies may override these
 	}
 }
 
@@ -73,8 +73,8 @@ func (s *subscription) releaseQuota() {
 
 // takeTopicQuota charges the user's quota for a topic subscription that has a stored queue.
 //
-// The connection's first consumer of a durable subscription is free, because the core already charges for the
-// subscription's queue.
+// The connection's first consumer of a durable subscription is not charged. The core already counts the subscription's
+// queue toward the quota, so the subscription would count twice.
 func (s *subscription) takeTopicQuota() *fault {
 	s.conn.Lock()
 	free := s.kind == kindDurable && s.conn.durableLocked(s.queue) == nil

@@ -17,7 +17,7 @@ func TestDurableSubscriptionOfAnOlderVersionIsBounded(t *testing.T) {
 	}{
 		"dsub/c/unlimited": {core.QueueConfig{}, durableMessages},
 		"dsub/c/limited":   {core.QueueConfig{MaxMessages: 5}, 5},
-		"dsub/c/dropping":  {core.QueueConfig{Overflow: core.OverflowDropOldest}, 0}, // a limit would drop stored messages
+		"dsub/c/dropping":  {core.QueueConfig{Overflow: core.OverflowDropOldest}, 0}, // gets no limit, which would drop messages
 		"ordinary":         {core.QueueConfig{}, 0},
 	} {
 		q, _, err := client.Declare(t.Context(), name, c.stored)

@@ -12,8 +12,9 @@ const (
 	maxPendingBytes   = 8 << 20 // total size of the client frames that await a reply; see reply.size
 	// maxReceiptBytes limits the total size of unsent RECEIPT frames.
 	//
-	// Unsent MESSAGE frames do not count. Some clients finish writing before they read any messages. If the broker
-	// stopped reading from such a client, each side would wait for the other forever.
+	// Unsent MESSAGE frames do not count toward this limit, because that could cause a deadlock. Some clients finish
+	// writing before they read any messages. If the broker stopped reading from such a client, each side would wait for
+	// the other forever.
 	maxReceiptBytes = 1 << 20
 )
 

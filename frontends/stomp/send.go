@@ -55,8 +55,8 @@ func (c *conn) send(f *frame.Frame) *fault {
 // dropReply reports whether to ignore the failure of a SEND to a temporary reply queue. If the queue is deleted or
 // full, dropReply counts the message as discarded and returns true.
 //
-// The reply queue belongs to the requester. An ERROR would disconnect the responder for a problem that the requester
-// caused.
+// In a request-reply exchange, the reply queue belongs to the client that sent the request. An ERROR would disconnect
+// the responding client, which is not at fault.
 func (c *conn) dropReply(queue string, err error) bool {
 	switch {
 	case isNoQueue(err):
@@ -241,7 +241,7 @@ func (c *conn) applyHeader(o *outgoing, h *frame.Header) (headerKind, *fault) {
 		return headerProperty, setShort(&m.DedupID, h)
 	case "persistent":
 		if o.transient = isFalse(h.Value); o.transient {
-			copy(h.Bytes, "false") // lowercase Python's "False", because the core recognizes only "false"
+			copy(h.Bytes, "false") // normalize "False" from Python clients; the core recognizes only "false"
 		}
 		return headerProperty, nil
 	case "reply-to":

@@ -193,7 +193,7 @@ func (s *subscription) authorizeQueue() error {
 func (s *subscription) makePrivate() {
 	s.options.Exclusive = true
 	s.args = s.args.with("auto-delete", "true")
-	s.args.orphanExpiry = time.Millisecond // delete the queue right after a restart, because its owner is gone
+	s.args.orphanExpiry = time.Millisecond // the exclusive consumer cannot survive a restart, so delete the queue at once
 }
 
 // checkNewSubscription fails if the subscription's ID is already in use, or if the connection already has
@@ -391,7 +391,7 @@ func (c *conn) unsubscribe(f *frame.Frame) *fault {
 		}
 		return fail("Subscription not found", "There is no subscription identified by '%.200s'.", key)
 	}
-	if f.Get("activemq.subscriptionName") != "" && !isTrue(f.Get("durable")) { // RabbitMQ's durable:true deletes it even while in use
+	if f.Get("activemq.subscriptionName") != "" && !isTrue(f.Get("durable")) { // only RabbitMQ's durable:true may delete an active subscription
 		c.Unlock()
 		return fail("Durable consumer is in use", "To delete '%.200s', first send UNSUBSCRIBE without 'activemq.subscriptionName'.", name)
 	}

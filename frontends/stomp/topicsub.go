@@ -71,7 +71,7 @@ func (s *subscription) openTopic(f *frame.Frame, d destination) *fault {
 	c, name, given := s.conn, subscriptionName(f), f.Get("x-queue-name")
 	topic := d.topic
 	s.options.Authorize = func() error { return c.Client.AuthorizeSubscribe(topic) }
-	s.options.DiscardDenied = given == "" // a queue named by x-queue-name has its own ACL rules, so keep its messages
+	s.options.DiscardDenied = given == "" // never discard from an x-queue-name queue, which has its own ACL rules
 	if err := s.options.Authorize(); err != nil {
 		return coreFault(err, d.text) // fail before modifying an existing durable subscription
 	}
@@ -316,8 +316,8 @@ func (c *conn) durableLocked(queue string) *subscription {
 	return nil
 }
 
-// cleanUp removes the queue or binding after UNSUBSCRIBE. Durable subscriptions are kept unless the frame
-// asks to remove them.
+// cleanUp deletes the subscription's queue or binding after the UNSUBSCRIBE frame f. A durable subscription is kept
+// unless f asks to remove it.
 func (s *subscription) cleanUp(f *frame.Frame, name string) *fault {
 	c := s.conn
 	var err error

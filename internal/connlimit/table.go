@@ -21,7 +21,8 @@ var (
 type Table struct {
 	Max        int
 	PerAddress int // all IPv6 addresses in a /64 count as one address
-	// OnlyEvictOthers refuses a new connection if admitting it would evict one from the same address.
+	// OnlyEvictOthers keeps a new connection from evicting a connection from its own address. If the table is full and
+	// the connection chosen for eviction has that address, the new connection is refused.
 	OnlyEvictOthers bool
 
 	mu        sync.Mutex
@@ -43,7 +44,7 @@ type address struct {
 type Slot struct {
 	address *address      // nil unless the connection is in the table
 	element *list.Element // nil unless the connection is evictable
-	since   uint64        // value of Table.sequence when the connection became evictable
+	since   uint64        // when the connection became evictable, as a value of Table.sequence
 	conn    Evicter
 }
 
@@ -81,7 +82,7 @@ func (t *Table) admit(s *Slot, ip netip.Addr, conn Evicter) (victim *Slot, err e
 		}
 		from := t.ranking[0]
 		if a.evictable.Len() == from.evictable.Len() {
-			from = a // break the tie by evicting from the address that is opening another connection
+			from = a // on a tie, evict from the new connection's own address
 		}
 		if from == a && t.OnlyEvictOthers {
 			return nil, ErrFull

@@ -15,8 +15,9 @@ func TestAdmission(t *testing.T) {
 	ips := map[byte]string{
 		'a': "192.0.2.1", 'b': "192.0.2.2", 'c': "192.0.2.3", 'x': "2001:db8::1", 'y': "2001:db8::2", 'z': "2001:db8:0:1::1",
 	}
-	// Each case lists connections by name. The first letter of a name selects the client's IP address from the map
-	// above. A trailing "!" means that the client logs in.
+	// Each case lists the connections that arrive, in order, and those that must be evicted or refused. A connection
+	// has a name such as "a1", whose first letter selects the client's IP address from the ips map. A trailing "!"
+	// means that the client logs in.
 	for name, c := range map[string]struct {
 		table                      *Table
 		arrivals, evicted, refused string

@@ -51,7 +51,8 @@ func (n *Node) openAdmin() (err error) {
 	if !c.Node.Memory && !c.Cluster.Witness {
 		o.Backups = &backups{store: n.store, dir: filepath.Join(c.Node.Data, backupsDir), replicated: c.Cluster.On(), log: n.log}
 	}
-	// n.replica is not set yet, but it will be before the first request reaches these callbacks.
+	// The cluster callbacks below use n.replica, which is still nil here. That is safe, because n.replica is set before
+	// the admin API serves its first request.
 	if c.Cluster.On() {
 		o.Cluster = clusterAdmin{n}
 		o.Primary = func() (string, bool) {

@@ -40,7 +40,7 @@ func TestAdminCertificateNeedsARole(t *testing.T) {
 	}
 	expect("ann", 403)
 	next := n.Config()
-	next.Admin.Roles.Monitor = []string{"cert:ann", "sensor-17"} // without "cert:", a name does not match a certificate
+	next.Admin.Roles.Monitor = []string{"cert:ann", "sensor-17"} // only names prefixed with "cert:" match certificates, so sensor-17 gets no role
 	if err := n.Reload(next); err != nil {
 		t.Fatal(err)
 	}

@@ -152,7 +152,7 @@ func TestDeleteBackupDuringCreate(t *testing.T) {
 		}
 		return nil
 	}))
-	backUp(t, n, "old") // flushes data to a Pebble table file; the test pauses the next backup when it links that file
+	backUp(t, n, "old") // creates a table file; the next backup is paused while it hard-links that file
 	hold.Store(true)
 	made := make(chan struct{})
 	go func() {

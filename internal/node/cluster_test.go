@@ -199,8 +199,9 @@ func TestClusterHandsOver(t *testing.T) {
 	second := 1 - first
 	c.send(second, "one")
 	c.send(first, "two")
-	// A client connects through the standby. Even the witness must count this client in the cluster status, and the
-	// standby's admin API must be able to disconnect the client.
+	// A client connects through the standby, which relays the connection to the primary. The client must appear in the
+	// cluster status, even if the witness is asked for that status. The standby's admin API must be able to disconnect
+	// the client.
 	relayed := stompAs(t, c.nodes[second], "", "relayed")
 	awaitAdmin(t, c.nodes[2], "/api/v1/cluster", 200, `"stomp":1`)
 	deleteAdmin(t, c.nodes[second], "connections?remote="+relayed.LocalAddr().String(), 200)
@@ -513,8 +514,8 @@ func TestStaleBrokerCannotLeadOrReseed(t *testing.T) {
 // A reseed replaces the replication log in two steps. It first saves the new log's generation number in the store, and
 // then creates that log. The test simulates a crash between these steps.
 //
-// After the restart, the old log may still reserve all the disk space allowed for logs. The node must finish the reseed
-// anyway.
+// The old log still exists after the restart, and may reserve all the disk space allowed for replication logs. The node
+// must create the new log and finish the reseed anyway.
 func TestReseedResumesAfterCrash(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
@@ -598,8 +599,8 @@ func TestForeignDataDirectoryIsRejected(t *testing.T) {
 
 // The relay listener accepts the client connections that standbys forward, so other nodes must be able to reach it.
 //
-// If the relay address has only a port, the node must take the host from its gossip address. It must not take the host
-// from the client listeners, which may be reachable only from the same machine.
+// If the relay address has only a port, the node must use the host of its gossip address. The host of the client
+// listeners is not suitable, because it may be a loopback address that other nodes cannot reach.
 func TestRelayDefaultsToGossipHost(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("requires multiple loopback addresses")

@@ -63,9 +63,9 @@ func (r *connRegistry) track(p *plugin, c plugins.Conn) (untrack func(), err err
 		r.onFull(p.name, info)
 		return nil, fmt.Errorf("%w: the broker's max_connections limit is %d", core.ErrQuota, r.limit)
 	}
-	// A configuration reload may be revoking the client's credentials right now. Checking them after adding the entry
-	// covers both orders: if the reload came first, this check fails; if the reload comes later, it finds the entry and
-	// closes the connection.
+	// Check the credentials only after adding the entry, because a concurrent configuration reload may be revoking
+	// them. If the reload came first, this check fails. If the reload comes later, it finds the entry and closes the
+	// connection.
 	if err := e.checkCredentials(info.Principal); err != nil {
 		e.remove()
 		return nil, err
@@ -83,8 +83,9 @@ func (r *connRegistry) add(e *connEntry, expires int64) bool {
 	r.open++
 	if r.counts == nil {
 		r.counts = map[string]int{}
-		// Start at a random ID, so that an ID from before a restart or failover does not select another client. IDs
-		// stay far below 2^53, the largest integer that JavaScript represents exactly.
+		// Start the connection IDs at a random number. An operator may still use an ID from before a restart or
+		// failover, and that ID should not match a different client now. IDs stay far below 2^53, the largest integer
+		// that JavaScript represents exactly.
 		r.lastID = (1 + rand.Uint64N(1e7)) * 1e7
 	}
 	r.lastID++

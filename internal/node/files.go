@@ -90,11 +90,13 @@ func (f *files) reload() (err error) {
 	return errors.Join(err, f.loadACL())
 }
 
-// warnIfSecretsChanged logs a warning for each cluster secret file that has changed since startup. A reload does not
-// apply such a change, because connections that were authenticated with a retired secret would stay open.
+// warnIfSecretsChanged logs a warning for each cluster secret file that has changed since startup. A new secret takes
+// effect only after a restart. Applying it during a reload would be unsafe, because connections that were authenticated
+// with the old secret would stay open.
 func (f *files) warnIfSecretsChanged(c configs.Cluster, log *slog.Logger) {
 	for path, loaded := range map[string][]byte{c.SecretFile: f.secret, c.ExtraSecretFile: f.extraSecret} {
-		// Reading a pipe for a second time could block.
+		// Skip a secret that is not configured. Also skip one that is not in a regular file: the path may be a pipe,
+		// and reading a pipe for a second time could block.
 		if info, err := os.Stat(path); loaded == nil || err == nil && !info.Mode().IsRegular() {
 			continue
 		}

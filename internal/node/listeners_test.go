@@ -38,7 +38,7 @@ func TestClientCertificatesAreSetPerListener(t *testing.T) {
 	files.ClientCAFile = shared.file(t)
 	for _, c := range []struct {
 		settings configs.Listener
-		want     [3]bool // whether a client may connect with no certificate, the shared CA's, or the listener CA's
+		want     [3]bool // whether a client may connect with: no certificate, one issued by shared, one issued by own
 	}{
 		{configs.Listener{ClientCert: "none"}, [3]bool{true, true, true}},
 		{configs.Listener{ClientCert: "optional"}, [3]bool{true, true, false}},

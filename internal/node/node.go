@@ -155,7 +155,7 @@ func (n *Node) reload(c configs.Config) error {
 			t.engine.Reauthorize()
 		}
 	}()
-	defer n.admin.SetAccess(c.Admin) // must run after the reloads below, which may remove users and groups
+	defer n.admin.SetAccess(c.Admin) // deferred so that it rechecks admin logins after the reloads below have updated the users
 	if err := errors.Join(n.files.reload(), n.plugins.reload(c.With())); err != nil {
 		return err
 	}

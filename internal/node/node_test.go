@@ -200,7 +200,7 @@ func TestPerQueueMetricsCanBeDisabled(t *testing.T) {
 
 func TestDrainLimitMatchesFrontends(t *testing.T) {
 	if configs.Default().Drain.Timeout != frontends.MaxDrain {
-		t.Errorf("drain.timeout allows %v, but frontends drain for %v", configs.Default().Drain.Timeout, frontends.MaxDrain)
+		t.Errorf("the default drain.timeout is %v, want it to equal frontends.MaxDrain (%v)", configs.Default().Drain.Timeout, frontends.MaxDrain)
 	}
 }
 

@@ -192,8 +192,9 @@ func TestConfiguredDenyStatementDoesNotPreventStartup(t *testing.T) {
 	wantError(t, reloadPolicies(t, n, "[{match: q, "+deny+"}]"), "Deny statements are not enforced")
 }
 
-// BenchmarkPolicies reports the CPU time of a broker with 100 policies, divided by that of a broker with none. The
-// brokers take turns to send, receive and delete one message on each of their queues. Every queue matches two policies.
+// BenchmarkPolicies measures the CPU overhead of policies. It reports the CPU time of a broker with 100 policies,
+// divided by the CPU time of a broker with none. The two brokers take turns. In each turn, a broker sends, receives and
+// deletes one message on each of its queues. On the broker with policies, every queue matches two of them.
 func BenchmarkPolicies(b *testing.B) {
 	const workers = 50
 	queues := 100_000

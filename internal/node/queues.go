@@ -28,7 +28,7 @@ type provisioner struct {
 }
 
 func (p provisioner) provision(ctx context.Context, c configs.Config) error {
-	if q := c.AutoCreateQueue; q != nil { // check the template here; plugins warn only about existing queues
+	if q := c.AutoCreateQueue; q != nil { // plugins warn about existing queues only, so warn about auto_create_queue here
 		if err := p.policy.SetAttributes(&core.QueueConfig{Kind: core.KindFIFO}, q.SQSAttributes); errors.Is(err, plugins.ErrNotEnforced) {
 			p.log.Warn("auto_create_queue has an attribute that is not enforced", "error", err)
 		}
@@ -68,8 +68,9 @@ func concurrently(n int, f func(i int) error) error {
 	return errors.Join(errs...)
 }
 
-// allowUnenforced keeps old configuration files working. Such a file may set queue attributes that the broker does not
-// enforce, so the returned AttributeSetter ignores plugins.ErrNotEnforced.
+// allowUnenforced returns an AttributeSetter that ignores plugins.ErrNotEnforced. It thus accepts queue attributes that
+// ask for a restriction that the broker does not enforce. Old configuration files may set such attributes, and those
+// files must keep working.
 func allowUnenforced(policy plugins.QueuePolicy) queuesettings.AttributeSetter {
 	return func(c *core.QueueConfig, attributes map[string]string) error {
 		if err := policy.SetAttributes(c, attributes); !errors.Is(err, plugins.ErrNotEnforced) {

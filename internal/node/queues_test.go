@@ -192,7 +192,7 @@ func TestInvalidQueuesFailStartup(t *testing.T) {
 		c.Queues = []configs.Queue{{Name: "a", DeadLetter: configs.DeadLetter{Queue: "b.fifo", MaxReceives: new(1)}}}
 	}))
 	if err == nil {
-		t.Error(errors.Join(errors.New("Run accepted a dead-letter queue of the wrong kind"), node.Close()))
+		t.Error(errors.Join(errors.New("Run accepted a standard queue with a FIFO dead-letter queue"), node.Close()))
 	}
 }
 

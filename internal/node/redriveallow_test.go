@@ -79,9 +79,9 @@ func TestRedriveAllowPolicyAppliesToAllAPIs(t *testing.T) {
 	if got := errorCode(err); got != "InvalidParameterValue" {
 		t.Errorf("automatic queue creation returned %v, want InvalidParameterValue", err)
 	}
-	// A stricter policy must not block updates to a queue that already uses the dead-letter queue. Here, the source
-	// queue is named "in" and its dead-letter queue is named "some". Make the policy deny all sources, then update the
-	// source queue.
+	// Tightening a dead-letter queue's RedriveAllowPolicy must not block updates to its existing source queues. Here,
+	// queue "in" already uses the dead-letter queue "some". Change the policy of "some" to deny all sources, then check
+	// that "in" can still be updated.
 	if _, err := c.Configure(t.Context(), "some", func(cfg *core.QueueConfig) error {
 		cfg.Attributes = config(t, node, "none").Attributes
 		return nil

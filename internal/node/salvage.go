@@ -133,8 +133,8 @@ func (r *SalvageReport) salvage(ctx context.Context, s *storage.Salvage, store, 
 	r.Damage = s.Damage
 	// Replay the replication log, which may hold writes that the recovered data lacks.
 	//
-	// A store that "broker cluster adopt" has just copied from a standalone broker has no log to replay. Such a store
-	// is recognized by its log position: generation 0 and a nonzero sequence number.
+	// Skip the replay for a store that "broker cluster adopt" has just copied from a standalone broker, because that
+	// store has no replication log yet. Its log position has generation 0 and a nonzero sequence number.
 	if at := s.Reached; log != "" && (at.Generation > 0 || at.Seq == 0) {
 		replayed, err := cluster.Salvage(jetstream.StoredRecords(log, at.Generation), at, func(c *change.Change) error {
 			return errors.Join(context.Cause(ctx), s.Replay(c))

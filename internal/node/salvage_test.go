@@ -190,8 +190,9 @@ func TestSalvageCopiesAllReadableMessages(t *testing.T) {
 
 func TestDamagedStandaloneBrokerNamesTheRemedy(t *testing.T) {
 	t.Parallel()
-	// Make the damage hit only messages, which the broker does not read at startup, so that the broker can still start.
-	// With one large queue, the middle of the Pebble table file holds nothing else.
+	// The broker must be able to start despite the damage. The test therefore damages only stored messages, which the
+	// broker does not read at startup. It fills one large queue, so that the middle of the Pebble table file holds
+	// nothing but messages.
 	dir := t.TempDir()
 	n := run(t, broker.Data(dir))
 	_, _, err := n.Client().Declare(t.Context(), "orders", core.DefaultQueueConfig(core.KindStandard))
@@ -232,7 +233,7 @@ func TestSalvageReplaysTheReplicationLog(t *testing.T) {
 	c.stop(standby)
 	dir = filepath.Join(dir, string(rune('a'+standby)))
 	if report, got := salvageAndDrain(t, filepath.Join(dir, "store")); got != 2 || len(report.Notes) != 1 {
-		t.Errorf("salvaging only the store recovered %d messages, want 2 and one note; report: %+v", got, report)
+		t.Errorf("salvaging without the replication log recovered %d messages, want 2 messages and one note in the report: %+v", got, report)
 	}
 	damageFirst(t, filepath.Join(dir, "store", "*.log"), "delete", 0)
 	if report, got := salvageAndDrain(t, dir); got != 2 {

@@ -187,8 +187,9 @@ func (t *term) close() error {
 	case <-t.node.ctx.Done():
 		// The node is shutting down, so limit the remaining wait for admin requests.
 		//
-		// A running node waits without a limit. A timeout in awaitPlugins stops the node, and a slow admin client must
-		// not be able to cause that.
+		// If the node is not shutting down, the select above waits for admin requests without a time limit. It cannot
+		// use awaitPlugins, because a timeout there stops the node, and a slow admin client must not be able to stop a
+		// node.
 		t.awaitPlugins(idle)
 	}
 	return err

@@ -54,7 +54,8 @@ type listenerCertificates struct {
 
 func openListenerCertificates(c configs.Config, log *slog.Logger) (_ *listenerCertificates, err error) {
 	lc := &listenerCertificates{c.ClientAuth, map[configs.ClientAuth]*certificates{}}
-	// The empty name selects the defaults, which apply to listeners that have no settings of their own.
+	// Load the certificates for each listener that has its own settings. Also load them for the empty name, for which
+	// c.ClientAuth returns the default settings that all other listeners use.
 	for _, name := range append(slices.Sorted(maps.Keys(c.Listeners)), "") {
 		if auth := c.ClientAuth(name); lc.loaded[auth] == nil {
 			if lc.loaded[auth], err = openCertificates(c.TLS, auth, log); err != nil {

@@ -28,8 +28,8 @@ func formerKeys() map[string]string {
 	}
 }
 
-// SetFormer sets s[key] when the user gave the setting by its deprecated name. It fails if s already has a different
-// value for the key.
+// SetFormer stores a setting that the user gave under a deprecated name. The key argument is the setting's current
+// name, and former is the deprecated one. SetFormer fails if s already has a different value for the key.
 func (s Settings) SetFormer(key, former string, value any) error {
 	if current, ok := s[key]; ok && !reflect.DeepEqual(current, value) {
 		return invalid("%s conflicts with its former name %s; set only one of them", key, former)

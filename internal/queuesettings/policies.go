@@ -17,7 +17,7 @@ import (
 type policySet struct {
 	list        []*policy
 	deadLetters []string
-	declared    map[string]Settings // the queues of the configuration file, by name
+	declared    map[string]Settings // settings of the queues declared in the configuration file, by queue name
 	standard    core.QueueConfig    // the defaults of a standard queue, kept here to save an allocation in Apply
 	// byPrefix indexes the policies by literal prefix, which is the part of a pattern before its first wildcard. Each
 	// entry also includes the policies of shorter prefixes: the entry for "a.b" lists the policies with the prefix
@@ -92,7 +92,7 @@ func indexByPrefix(list []*policy) map[string][]*policy {
 
 // candidates returns the policies that may match a queue, in order. It looks up the longest indexed prefix of the name.
 func (s *policySet) candidates(q *core.PolicyTarget) []*policy {
-	if q.Internal { // an internal queue can also match by its topic filters
+	if q.Internal { // an internal queue can match by topic filter, so the name index does not apply
 		return s.list
 	}
 	for end := len(q.Name); end > 0; end-- {
@@ -198,7 +198,7 @@ func (s *policySet) Apply(q core.PolicyTarget, c *core.QueueConfig) {
 	if c.Defaults != nil || c.Kind != core.KindStandard {
 		defaults = defaultsOf(c)
 	}
-	supplied := core.Provenance{Inherited: make([]core.InheritedSetting, 0, 16)} // the buffer stays on the stack
+	supplied := core.Provenance{Inherited: make([]core.InheritedSetting, 0, 16)} // preallocated on the stack to avoid a heap allocation
 	for _, p := range s.candidates(&q) {
 		if !p.matches(&q, c.Kind) {
 			continue
@@ -210,8 +210,9 @@ func (s *policySet) Apply(q core.PolicyTarget, c *core.QueueConfig) {
 		}
 	}
 	c.Inherited = append(c.Inherited, supplied.Inherited...)
-	// Dead-lettering needs both a queue and a limit on receives; a limit alone would discard messages. If either is
-	// missing, start over without inheriting any dead-letter settings.
+	// Dead-lettering needs both a dead-letter queue and max_receives; max_receives alone would discard messages. If the
+	// policies supplied dead-letter settings but one of these two is still missing, undo their changes. Then apply the
+	// policies again, this time ignoring their dead-letter settings.
 	if r := &c.Redelivery; (r.DeadLetterQueue == "" || r.MaxReceives == 0) &&
 		slices.ContainsFunc(c.Inherited, func(s core.InheritedSetting) bool { return isDeadLetterKey(s.Key) }) {
 		*c, q.NoDeadLetter = own, true
@@ -222,8 +223,8 @@ func (s *policySet) Apply(q core.PolicyTarget, c *core.QueueConfig) {
 // markDeclared keeps policies from overriding the settings that the configuration file declares for a queue. It marks a
 // setting as explicit if the queue's value equals the value in the file.
 //
-// The mark may be missing because an older version stored the queue, or because the value was added to the file after
-// the queue was created.
+// A declared setting is normally marked as explicit when the queue is created. The mark can be missing if an older
+// broker version created the queue, or if the setting was added to the file later.
 func (s *policySet) markDeclared(name string, c *core.QueueConfig) {
 	if declared := s.declared[name]; len(declared) > 0 {
 		for key, value := range Of(*c) {

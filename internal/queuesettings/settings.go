@@ -153,8 +153,8 @@ func (s Settings) Apply(c *core.QueueConfig, setAttributes AttributeSetter) erro
 			reflect.ValueOf(field).Elem().Set(reflect.ValueOf(s[key]))
 		}
 	}
-	// Validate the attributes only if they changed. Otherwise an update of unrelated settings could fail because of
-	// attributes that another broker version or frontend stored under different rules.
+	// Validate the attributes only if this update changes them. Another broker version or frontend may have stored
+	// attributes that fail the current validation, and they must not block an update of unrelated settings.
 	if setAttributes == nil || maps.Equal(c.Attributes, old.Attributes) {
 		return nil
 	}
@@ -163,8 +163,8 @@ func (s Settings) Apply(c *core.QueueConfig, setAttributes AttributeSetter) erro
 
 // Differences lists how a queue's current configuration (have) differs from the requested one (want).
 //
-// Only the settings present in s are compared. The requested values are read from want rather than from s, because the
-// SQS attributes in s are not normalized yet.
+// Only the settings present in s are compared. Their requested values are read from want, not from s, because want
+// holds the SQS attributes in the same normalized form as have.
 func (s Settings) Differences(have, want core.QueueConfig) (out []string) {
 	haveValues, wantValues := Of(have), Of(want)
 	for _, f := range configs.QueueFields() {

@@ -24,7 +24,7 @@ type notice struct {
 	name    string // the entry in Config.Events that enables it
 	topic   string
 	command string // optional ActiveMQ command name; the JSON body nests the fields under this key
-	fields  fields // sent both as headers and as a JSON body
+	fields  fields // the value in Config.Events that enables this notice
 }
 
 // noticesFor returns the messages that describe an event.

@@ -1,8 +1,8 @@
 // Package advisory is a plugin that publishes broker events as messages. It provides ActiveMQ's advisory topics, and
 // topics under $SYS that report when MQTT clients connect and disconnect.
 //
-// The plugin reserves its topics. The core therefore keeps clients from publishing to them, and emits no events about
-// messages on those topics.
+// The plugin reserves its topics; see [plugins.TopicReserver]. Clients therefore cannot publish to them. Messages on
+// those topics also produce no events, so one advisory never triggers another.
 package advisory
 
 import (
@@ -22,7 +22,7 @@ import (
 )
 
 const (
-	burstSeconds = 10       // a burst may use this many seconds' worth of Config.MaxRate
+	burstSeconds = 10       // the burst limit is Config.MaxRate * burstSeconds events
 	maxPending   = 16 << 10 // events waiting to be published
 	// maxAge is the age at which an unpublished event is dropped. Without this limit, a node that became the primary
 	// again would publish stale events left over from its previous term.

@@ -125,9 +125,9 @@ func (p *Plugin) Authenticate(ctx context.Context, c plugins.Credentials) (core.
 	}
 	release, err := p.queue.Acquire(ctx, c)
 	if err != nil {
-		// Return ErrUnavailable rather than ErrBusy, so that plugins.Guard counts this attempt as a password guess. A
-		// cached password still succeeds while the service is overloaded. If this failure were not counted, an attacker
-		// could test unlimited guesses against the cache.
+		// Return ErrUnavailable rather than ErrBusy, because plugins.Guard does not count ErrBusy as a password guess.
+		// This attempt must count: its password has already been compared with the cache, and a match would have
+		// succeeded. An attacker could otherwise overload the service and test unlimited guesses against the cache.
 		return core.Principal{}, fmt.Errorf("%w: too many requests to httpauth.url are pending", plugins.ErrUnavailable)
 	}
 	defer release()
@@ -186,8 +186,8 @@ func (s *service) ask(ctx context.Context, body []byte) (r response, err error) 
 		return r, err
 	}
 	post.Header.Set("Content-Type", "application/json")
-	// With this header, net/http retries a POST if the service has just closed the idle connection. The nil value keeps
-	// the header itself from being sent.
+	// The service may close an idle connection just as this request reuses it. net/http retries a POST in that case
+	// only if the request has an Idempotency-Key header. A nil value enables the retry without sending the header.
 	post.Header["Idempotency-Key"] = nil
 	if s.Token != "" {
 		post.Header.Set("Authorization", "Bearer "+string(s.Token))

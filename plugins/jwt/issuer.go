@@ -44,7 +44,8 @@ type issuer struct {
 }
 
 func newIssuer(c Config, log *slog.Logger) *issuer {
-	// HMAC algorithms are excluded, because anyone who can read the key set could sign tokens with them.
+	// Accept only public-key algorithms. With an HMAC algorithm, the key that verifies a token can also sign one, so
+	// anyone who can read the key set could forge tokens.
 	algorithms := []string{"RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"}
 	i := &issuer{
 		Config: c, log: log, loads: rate.NewLimiter(rate.Every(loadInterval), loadBurst), loading: make(chan struct{}, 1),

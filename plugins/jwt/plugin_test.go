@@ -124,7 +124,7 @@ func TestKeyRotationAndProviderOutage(t *testing.T) {
 	old := expect(t, p, sign("a", nil), nil)
 	published.Store("b")
 	if !expect(t, p, sign("b", nil), nil).Valid() || old.Valid() {
-		t.Error("only the login with the new key should be valid")
+		t.Error("after key rotation, want the login signed with the new key to be valid and the earlier login to be invalid")
 	}
 	published.Store("c")
 	age(2 * refreshAge)

@@ -118,8 +118,9 @@ func (p *Plugin) Authenticate(ctx context.Context, c plugins.Credentials) (core.
 // verify waits for a slot in the login queue and then checks the password, by hashing it unless it is cached as
 // correct.
 //
-// To keep password guessing slow, even a login with a cached password waits in the queue. If such logins skipped the
-// queue, any wait would reveal that a guess is wrong, and an attacker could move on to the next guess at once.
+// Even a login whose password is cached as correct waits in the queue. If cached logins skipped the queue, only wrong
+// passwords would have to wait. An attacker could then treat any delay as a failed guess and move on to the next guess
+// at once.
 func (p *Plugin) verify(ctx context.Context, c plugins.Credentials) (core.Principal, error) {
 	release, err := p.queue.Acquire(ctx, c)
 	if err != nil {

@@ -145,8 +145,8 @@ type Sub struct {
 	RetainPublished bool
 	ID              uint32
 
-	// Bound is true if the subscription has a binding on the session's queue for QoS 1 and 2. Append does not store
-	// this field.
+	// Bound is true if the subscription is stored as a binding on the session's reliable (QoS 1 and 2) queue, rather
+	// than in the session record. Append does not encode this field.
 	Bound bool
 }
 
@@ -164,7 +164,7 @@ const (
 	flagRetain = 1 << iota
 	flagFormat
 	flagCorrelation
-	zerosShift = iota // the remaining bits hold Will.Zeros
+	zerosShift = iota // Will.Zeros is stored in the same byte, shifted above these flags
 )
 
 const (

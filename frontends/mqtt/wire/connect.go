@@ -32,8 +32,8 @@ type Will struct {
 	Retain  bool
 	Format  bool   // the payload is declared to be UTF-8
 	Delay   uint32 // Will Delay Interval, in seconds
-	// Expiry is the number of seconds until the message expires. Zero normally means that it never expires. If the
-	// client explicitly sent an expiry of 0, the ZeroExpiry flag is set to tell the two cases apart.
+	// Expiry is the number of seconds until the message expires. It is 0 both if the client sent no expiry (the message
+	// never expires) and if the client explicitly sent 0. In the second case, the ZeroExpiry bit is set in Zeros.
 	Expiry        uint32
 	ContentType   string
 	ResponseTopic string

@@ -89,7 +89,7 @@ type scanner struct {
 	all        []byte
 	pos        int
 	seen       uint64
-	zeros      byte // bit set of the properties read so far that had a zero value; see Publish.Zeros
+	zeros      byte // ZeroExpiry and similar bits, for the zero-valued properties read so far
 	err        error
 
 	// The current property, set by next.

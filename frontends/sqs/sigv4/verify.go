@@ -91,8 +91,8 @@ type Verifier struct {
 	signers cache
 }
 
-// accessKey is a configured access key. Its id comes from Options.Secrets and is safe to keep after a request ends,
-// unlike a key ID that was parsed from the request.
+// accessKey is a configured access key. Its id field comes from Options.Secrets, so it is safe to keep after a request
+// ends. A key ID that was parsed from a request is not, because it points into the request's buffers.
 type accessKey struct{ id, secret string }
 
 // New returns a Verifier.

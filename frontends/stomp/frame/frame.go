@@ -60,8 +60,8 @@ type Header struct {
 
 // Frame is a decoded frame. Its slices (Headers, Header.Bytes and Body) are valid only until the next Read.
 //
-// Its strings stay valid, but may share memory. Keeping any of them can keep up to 1 KiB of other headers from being
-// garbage collected.
+// Its strings stay valid after the next Read. They may be substrings of one larger string, so keeping one of them can
+// keep up to 1 KiB of other headers from being garbage collected.
 type Frame struct {
 	Command string
 	Headers []Header

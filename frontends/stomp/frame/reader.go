@@ -164,7 +164,8 @@ func trimCR(line []byte) []byte {
 	return line
 }
 
-// checkHead checks the command and headers read so far against the limits.
+// checkHead checks the command and headers read so far against the limits. The head argument is their total size in
+// bytes, and line is the length of the current line.
 func (r *Reader) checkHead(head, line int) error {
 	switch {
 	case r.lines == 0 && line > r.limits.CommandBytes:

@@ -20,7 +20,7 @@ import { topicsPage } from './topicspage.js';
 
 const pollInterval = 2000; // milliseconds
 const maxPollInterval = 20_000; // backoff limit while the broker is unreachable
-const slowPollFactor = 10; // the pause between polls is at least this many times as long as the last poll took
+const slowPollFactor = 10; // after a poll, pause for at least its duration times this factor
 const renderDelay = 400; // milliseconds to keep showing the previous page while the next one loads
 
 const pages = [
@@ -115,7 +115,7 @@ async function loop() {
         loggedOut = link.hidden = true;
         document.body.dataset.role = 'none';
         show();
-        if (err.status === 403) notice(reason(err)); // the client certificate has no role
+        if (err.status === 403) notice(reason(err)); // the user has a valid client certificate but no admin role
         return; // stop polling; a successful login reloads the page
       }
       if (err instanceof APIError) {
