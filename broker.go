@@ -18,7 +18,8 @@ import (
 	"github.com/leasemq/broker/plugins/passwd"
 )
 
-// ErrFile indicates that a file named in the configuration is missing or malformed. [Run] wraps it.
+// ErrFile indicates that a file named in the configuration is missing or malformed. In that case, [Run] returns an
+// error that wraps ErrFile.
 var ErrFile = node.ErrFile
 
 // Standard returns new instances of the built-in plugins.
@@ -59,7 +60,8 @@ func (n *Node) Addrs() map[string]string { return (*node.Node)(n).Addrs() }
 // the primary, and the client stops working when the node loses that role.
 func (n *Node) Client() *core.Client { return (*node.Node)(n).Client() }
 
-// Config returns a copy of the settings that the node was started with, to edit and pass to [Node.Reload].
+// Config returns a copy of the settings that the node was started with. To change settings at run time, edit the copy
+// and pass it to [Node.Reload].
 func (n *Node) Config() configs.Config { return (*node.Node)(n).Config() }
 
 // Reload validates c, rereads the TLS and ACL files, and applies reloadable plugin settings such as
@@ -88,8 +90,8 @@ func WithFrontends(names ...string) Option {
 	return Edit(func(c *configs.Config) { c.Frontends = names })
 }
 
-// FromConfig replaces all settings with c, so the listeners use the ports in c instead of picking free ones.
-// A plugin with no section in c gets its defaults.
+// FromConfig replaces all settings with c. By default, [Run] picks free ports for the listeners; with this option, it
+// uses the ports in c. If c has no section for a plugin, that plugin uses its default settings.
 func FromConfig(c configs.Config) Option { return Edit(func(to *configs.Config) { *to = c }) }
 
 // Set sets a configuration key, like the --set flag: Set("mqtt.max_packet", "4MiB").

@@ -54,8 +54,9 @@ func NewChain(at change.LogPosition) *Chain { return &Chain{at: at} }
 // At returns the current position.
 func (c *Chain) At() change.LogPosition { return c.at }
 
-// Resumable reports whether a node could restart from the position c.At() without losing any of the Chain's state. It
-// returns false in the middle of a batch that spans several records, and directly after a skipped record.
+// Resumable reports whether c.At() is a safe position to restart from, that is, whether NewChain(c.At()) would have the
+// same state as c. It returns false in the middle of a batch that spans several records, and directly after a skipped
+// record.
 func (c *Chain) Resumable() bool { return !c.partial && !c.skipped }
 
 // Step evaluates the record at seq, which must be the next sequence number. After an error the chain must not
@@ -71,8 +72,8 @@ func (c *Chain) Step(seq uint64, data []byte) (Step, error) {
 	return c.evaluate(seq, &r, func() Hash { return HashOf(data) })
 }
 
-// stepOwn advances the chain past a record that this process wrote, applying the same rules as Step. The caller already
-// has the decoded record and its hash, so neither is computed again.
+// stepOwn is Step for a record that this process wrote. It applies the same rules, but takes the decoded record and its
+// hash from the caller, who already has both.
 func (c *Chain) stepOwn(seq uint64, r *Record, hash Hash) (Step, error) {
 	if seq != c.at.Seq+1 {
 		return Step{}, fmt.Errorf("record %d is out of sequence after record %d: %w", seq, c.at.Seq, ErrDiverged)

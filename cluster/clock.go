@@ -24,8 +24,9 @@ func newBootClock() func() time.Duration {
 // message. Every suspend makes the wall clock jump relative to Go's monotonic clock, so the cache is refreshed only
 // after such a jump.
 func bootClock(read func() (run, wall time.Duration), suspended func() time.Duration) func() time.Duration {
-	// The suspended time is the difference between two clocks. They cannot be read at the same instant, so they can
-	// differ slightly even without a suspend. Ignore differences below this threshold.
+	// The suspended time is measured as the difference between a clock that counts suspends and one that does not. The
+	// two clocks cannot be read at the same instant, so they can differ slightly even without a suspend. Ignore
+	// differences below this threshold.
 	const noise = 50 * time.Millisecond
 	var (
 		mu    sync.Mutex   // serializes updates, which must call slept.Store before ahead.Store

@@ -32,6 +32,6 @@ func TestBootClockCountsSuspensions(t *testing.T) {
 		}
 	}
 	if asked != 4 {
-		t.Errorf("suspended time was read %d times, want once at startup and once per wall clock shift", asked)
+		t.Errorf("the suspended time was read %d times; want one read at startup and one for each jump of the wall clock", asked)
 	}
 }

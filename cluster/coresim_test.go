@@ -226,8 +226,9 @@ func (w *coreSim) run() {
 	for range 2 {
 		w.work.Go(w.consume)
 	}
-	// This test cannot transfer snapshots, so the primary must not trim records that a node still needs. Before
-	// injecting faults, give the primary time to learn every node's position.
+	// This test cannot transfer snapshots, so the primary must not trim records that a node still needs. The primary
+	// keeps records only for the nodes that it knows of. Before injecting faults, give it time to learn every node's
+	// position.
 	time.Sleep(coreLease)
 	for range 5 {
 		time.Sleep(w.upTo(2 * coreLease))

@@ -8,9 +8,9 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// CoverRecord is the storage key of the cover that the latest primary announced. The cover is the period during which
-// the primary may respond to clients without consulting the log. Each record that the log acknowledges restarts the
-// period, counting from the time the record was sent.
+// CoverRecord is the storage key under which each new primary announces the length of its cover to the standbys. The
+// cover is the period during which the primary may respond to clients without consulting the log. A new cover begins
+// whenever the log acknowledges a record. It is measured from the time at which the primary sent that record.
 //
 // The value is big-endian: log generation (4 bytes), epoch (4) and cover in nanoseconds (8).
 const CoverRecord = "lease-cover"
@@ -19,24 +19,25 @@ const CoverRecord = "lease-cover"
 // before writing to the client. A nil result guarantees that no other node was promoted before the call began. Any
 // error wraps change.ErrNotPrimary.
 //
-// For a short time after each acknowledged record (the cover), Confirm returns at once. At other times, it waits for
-// the log to acknowledge a record; concurrent calls share one heartbeat. To avoid a deadlock, never call Confirm from a
-// commit callback, or while holding a lock that such a callback needs.
+// For a short time after each acknowledged record (the cover), Confirm returns at once. At other times, it has the
+// primary write a heartbeat record, and waits until the log acknowledges it. Concurrent calls share one heartbeat. To
+// avoid a deadlock, never call Confirm from a commit callback, or while holding a lock that such a callback needs.
 func (l *Lease) Confirm() error {
 	if l.covered() {
 		return nil
 	}
-	// The timeout is needed only if this node itself stalls, for example on its disk. If the log is slow, the lease
-	// ends before the timeout fires. The timeout is two lease validity periods: one for the records in flight, and one
-	// for the heartbeat that follows them.
+	// Bound the wait in case this node itself stalls, for example on its disk. A slow log does not need the timeout,
+	// because it makes the lease expire, which ends the wait earlier. The timeout is twice the time for which the lease
+	// is valid: once for the records already in flight, and once for the heartbeat that follows them.
 	timeout := time.NewTimer(2 * l.member.validity())
 	defer timeout.Stop()
 	l.mu.Lock()
 	// To prove that this node is still the primary, use a record that has not been sent yet. If the log accepts that
 	// record, no failover happened before this call, however late the acknowledgement arrives.
 	//
-	// A record that is already in flight is no proof, because it may have been stored just before a failover. Its
-	// acknowledgement ends the wait below only if it arrives soon enough to put the lease back within its cover.
+	// A record that is already in flight is no proof, because it may have been stored just before a failover. Such a
+	// record can still end the wait below in another way. Its acknowledgement starts a new cover, measured from when
+	// the record was sent. If that cover has not ended yet, no proof is needed.
 	proof := l.seq + 1
 	if l.member.o.confirmEarly && l.inFlight > 0 {
 		proof--

@@ -39,8 +39,8 @@ func TestUncoveredResponsesShareOneHeartbeat(t *testing.T) {
 					})
 				}
 				responses.Wait()
-				// All Confirm calls normally share one heartbeat. With a slow log, a call that starts just after that
-				// heartbeat was sent must wait for a second one.
+				// All Confirm calls normally share one heartbeat, so expect one record. With a slow log, expect up to
+				// two: a call that starts just after the first heartbeat was sent must wait for a second heartbeat.
 				want := uint64(1 + min(delay, 1))
 				if got := w.server.Last() - last; got == 0 || got > want || time.Since(began) > 2*delay+testLease/30 {
 					t.Errorf("the Confirm calls took %v and wrote %d log records, want at most %d records, each taking one round trip", time.Since(began), got, want)
@@ -65,7 +65,7 @@ func TestDeposedPrimaryConfirmsNothing(t *testing.T) {
 		w.nodes[1].member.SuspectPrimary(l.Epoch())
 		<-w.began
 		if valid, err := l.Valid(), l.Confirm(); !valid || !errors.Is(err, change.ErrNotPrimary) {
-			t.Errorf("on the deposed primary, Valid = %t and Confirm = %v, want true and ErrNotPrimary", valid, err)
+			t.Errorf("on the deposed primary, Valid = %t and Confirm = %v; want true (its lease has not expired yet) and ErrNotPrimary", valid, err)
 		}
 	})
 }

@@ -52,12 +52,12 @@
 //
 // # Concurrency
 //
-// The goroutine of [Member.Run] follows the log, promotes the node and maintains the lease. It owns the chain and all
-// writes to the store, and runs the callbacks of Log.Tail and Lease.Submit. Options.Lead runs in its own goroutine and
-// may read the store until it returns. Calls to Submit must not be concurrent. [Lease.Valid], [Member.LeaseValid] and
-// [Member.HandleReport] may be called from any goroutine. [Lease.Confirm] may be called from any goroutine except the
-// one that runs Member.Run. On the primary, a separate goroutine trims the log. It commits changes to the trim set
-// through the Lease, as the core commits its own changes.
+// The goroutine of [Member.Run] follows the log, promotes the node and maintains the lease. It owns the Chain and all
+// writes to the store, and runs the callbacks of Log.Tail and Lease.Submit. Options.Lead runs in its own goroutine, and
+// may read the store until Lead returns. On the primary, a third goroutine trims the log. When it changes the trim set,
+// it commits the change through the Lease, just as the core does. Calls to Lease.Submit must not be concurrent.
+// [Lease.Valid], [Member.LeaseValid] and [Member.HandleReport] may be called from any goroutine. [Lease.Confirm] may be
+// called from any goroutine except the one that runs Member.Run.
 //
 // # Lock order
 //

@@ -10,23 +10,23 @@ func NoPads(o *Options) { o.noPads = true }
 // SmallParts limits each log record to n bytes of changes. The primary splits a larger batch across several records.
 func SmallParts(o *Options, n int) { o.partBytes = n }
 
-// EarlyFailover injects a bug: a standby takes over while the primary's lease is still valid. The primary behaves as
-// with EarlierVersion.
+// EarlyFailover injects a bug: a standby takes over while the primary's lease is still valid. It also applies
+// EarlierVersion, so the old primary keeps responding to clients without checking the log.
 func EarlyFailover(o *Options) {
 	EarlierVersion(o)
 	o.failoverPerMille = 200
 }
 
-// EarlierVersion imitates an older broker version. Such a primary announces no cover (see Cover), and responds without
-// waiting for the log during its whole lease.
+// EarlierVersion makes a member imitate an older broker version. As the primary, the member responds to clients during
+// its whole lease without waiting for the log. It also announces no cover to the standbys (see Cover).
 func EarlierVersion(o *Options) { o.coverPerMille, o.statedPerMille = validityPerMille, -1 }
 
 // Cover sets how long a primary may respond without another confirmed log write (its "cover"). The unit is a thousandth
 // of the lease duration.
 func Cover(perMille int) func(*Options) { return func(o *Options) { o.coverPerMille = perMille } }
 
-// UnderstatedCover injects a bug: a primary uses the given cover (see Cover) but announces the default cover to the
-// standbys.
+// UnderstatedCover injects a bug: the primary responds without waiting for the log for longer than the standbys expect.
+// It uses the given cover (see Cover), but announces the default cover.
 func UnderstatedCover(perMille int) func(*Options) {
 	return func(o *Options) { o.coverPerMille, o.statedPerMille = perMille, coverPerMille }
 }

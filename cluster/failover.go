@@ -31,7 +31,8 @@ type failoverTimer struct {
 	changed      chan struct{} // signals that the deadline may have moved to an earlier time; capacity 1
 }
 
-// beginEpoch forgets the cover period that the previous primary announced.
+// beginEpoch prepares the timer for a new primary. It picks a new jitter, and forgets the cover period that the
+// previous primary announced.
 func (t *failoverTimer) beginEpoch() {
 	t.jitter = t.newJitter()
 	t.setCover(0, 0)
@@ -60,7 +61,8 @@ func (t *failoverTimer) retry() {
 	t.set(delay, shorten(delay))
 }
 
-// expireIn sets both deadlines to the same delay, so a suspected crash of the primary does not shorten the wait.
+// expireIn sets both the normal deadline and the deadline for a suspected crash to delay from now. A suspected crash of
+// the primary therefore does not shorten this wait.
 func (t *failoverTimer) expireIn(delay time.Duration) { t.set(delay, delay) }
 
 func (t *failoverTimer) set(normal, suspected time.Duration) {
@@ -89,7 +91,8 @@ func (t *failoverTimer) remaining() time.Duration {
 
 // wait blocks until the deadline passes or the channel is closed.
 func (t *failoverTimer) wait(canceled <-chan struct{}) {
-	// Check again after each sleep: t.clock may run at a different rate, and the deadline may have been extended.
+	// Check the deadline again after each sleep, because it may have been extended. Also, t.clock may run at a
+	// different rate than the clock that time.After uses.
 	for left := t.remaining(); left > 0; left = t.remaining() {
 		select {
 		case <-time.After(left):

@@ -39,8 +39,8 @@ func fatal(err error) error {
 // follow applies the log as a standby. It returns nil when ctx ends, or when the primary has been silent long enough
 // for this node to try to take over.
 //
-// A degraded node postpones its attempt, so that a healthy standby can take over first. It postpones at most once per
-// log position.
+// If this node is degraded, for example by a full disk, it postpones its attempt to take over so that a healthy standby
+// can go first. If the log has still not grown after that delay, the node does not postpone again.
 func (m *Member) follow(ctx context.Context) error {
 	postponedAt := uint64(0) // log position at which this node last postponed its attempt to take over
 	for ctx.Err() == nil {
@@ -110,8 +110,8 @@ func (m *Member) recordActivity(s *Step) {
 
 // apply passes one record to the Chain. If the Chain accepts the record, apply writes it to the store.
 //
-// For a record that this node wrote, the caller also passes the *pending entry, which holds the record in decoded form.
-// For other records, it passes nil.
+// If this node wrote the record, own is the record's pending entry, which already holds it in decoded form. Otherwise,
+// own is nil.
 func (m *Member) apply(e Entry, own *pending) (s Step, err error) {
 	defer m.applied.Store(e.Seq)
 	if own != nil {

@@ -23,8 +23,9 @@ const (
 //   - The hash of an epoch's first record covers all earlier history and the ID of the primary's process.
 //   - Only that process writes in the epoch, and it never reuses a sequence number.
 //
-// Together, these facts let two stores be compared if both began an epoch with the same record. The store that got
-// further in that epoch has all of the other store's changes.
+// Suppose two stores both began an epoch with the same record. By these facts, they share all history before that epoch
+// and apply the same records within it. The store that got further in the epoch therefore has all the changes that the
+// other store applied up to that point.
 func CompareHistories(local, other change.History) Relation {
 	at := local.At
 	if t, ok := transitionInto(local, at); ok && at.Seq == 0 {
@@ -45,7 +46,9 @@ func CompareHistories(local, other change.History) Relation {
 	ours, oursKnown := transitionInto(local, at)
 	theirs, theirsKnown := transitionInto(other, at)
 	switch endKnown := compareEpochs(end, at) == 0; {
-	case endKnown && end.Hash == at.Hash: // compare hashes, because a heartbeat changes the sequence number but not the data
+	case endKnown && end.Hash == at.Hash:
+		// The other store's part in this epoch ends with the same data as the local store's. Hashes show this better
+		// than sequence numbers, because a heartbeat raises the sequence number without changing the data.
 		return Prefix
 	case endKnown && end.Seq <= at.Seq, !endKnown && skipped:
 		return NotPrefix

@@ -13,15 +13,16 @@ import (
 // moveLeaderInterval is how often the primary checks which node leads the log.
 const moveLeaderInterval = 10 * time.Second
 
-// heartbeatRetry is the delay before the primary retries a heartbeat that it could not send. The delay applies when
-// client responses are waiting for that heartbeat.
+// heartbeatRetry is how soon the primary tries again when it could not send a heartbeat. This short delay is used when
+// responses to clients are being held until a heartbeat confirms that this node is still the primary.
 const heartbeatRetry = 2 * time.Millisecond
 
 // lead runs for as long as this node is the primary. It runs Options.Lead, and renews the lease until the lease is lost
 // or handed over. It always waits for Options.Lead to return. If lead returns an error, the member stops.
 func (m *Member) lead(ctx context.Context, l *Lease) error {
 	if m.o.OnFull != nil {
-		m.o.OnFull(nil) // unblock producers, which may still be blocked from this node's previous term
+		// Accept producers again. They may still be blocked if the log was full when this node was last the primary.
+		m.o.OnFull(nil)
 	}
 	leading, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	// Keep trimming the log until Options.Lead has returned. Lead can submit changes while shutting down, and those
@@ -164,8 +165,8 @@ func (m *Member) commit(l *Lease, p *pending) error {
 	return nil
 }
 
-// ackReplicated acknowledges the changes that every in-sync standby has applied, as SyncAll mode requires. It returns
-// how soon it must be called again.
+// ackReplicated implements SyncAll mode. It calls the callback of each waiting change that every in-sync standby has
+// applied. It returns the longest time that the caller may wait before calling it again.
 //
 // A standby that delays a change for a full lease duration is marked as out of sync. Later commits do not wait for that
 // standby until it has caught up.
@@ -239,8 +240,8 @@ func (l *Lease) failPending() {
 	l.inFlight = 0
 }
 
-// close fails all pending changes. The goroutine of Member.Run no longer processes the queue after that, so later calls
-// to Submit report the failure themselves.
+// close fails all pending changes. After close, the goroutine of Member.Run no longer processes l.queue. A later call
+// to Submit therefore calls the change's callback with the error directly, instead of queuing the change.
 func (l *Lease) close() {
 	l.mu.Lock()
 	l.closed = true

@@ -49,8 +49,10 @@ type Lease struct {
 	trimNeeded chan struct{} // wakes the goroutine that trims the log; capacity 1
 
 	// notifyMu serializes calls to the OnFull callback, which reports a full log. Acquire it before mu.
-	notifyMu     sync.Mutex
-	notifiedFull bool // true if the last call to OnFull said that the log is full
+	notifyMu sync.Mutex
+	// coveredUntil is the time, on Member.clock, until which the primary may respond to clients without waiting for
+	// another log write. This period is called the cover; see Confirm.
+	notifiedFull bool
 
 	validUntil   atomic.Int64  // when the lease expires, according to Member.clock
 	coveredUntil atomic.Int64  // when the cover ends (see Confirm), according to Member.clock
@@ -67,17 +69,21 @@ type pending struct {
 	record    Record // decoded form of data
 	hash      Hash   // set for epoch and batch records
 	sentAt    time.Duration
-	appliedAt time.Duration  // when this node applied the record
-	internal  bool           // true for a trim set update, which does not wait for standbys or log space
-	time      int64          // requested timestamp; raised if necessary, so that record times never decrease
-	change    *change.Change // change and done are set only on the last record of a batch
-	done      func(change.Pos, error)
-	acked     bool
-	err       error // append error, which ends the lease
+	appliedAt time.Duration // when this node applied the record
+	// internal is set for a record that updates the trim set. Such a record waits neither for the standbys nor for free
+	// space in the log.
+	internal bool
+	time     int64 // requested timestamp; raised if necessary, so that record times never decrease
+	// The change and done fields hold the submitted change and its callback. If the change is split across several
+	// records, only the last record's entry has them.
+	change *change.Change
+	done   func(change.Pos, error)
+	acked  bool
+	err    error // append error, which ends the lease
 }
 
-// newLease returns the lease for the current epoch. Its validity counts from the time at which this node sent the
-// epoch's first record.
+// newLease returns the lease for the current epoch. The sent argument is the time at which this node sent the epoch's
+// first record. The lease's validity period starts at that time.
 func newLease(m *Member, sent time.Duration, clean bool) (*Lease, error) {
 	record, err := m.o.Store.Record(TrimSetRecord)
 	if err != nil {
@@ -232,7 +238,8 @@ func (l *Lease) leave() {
 	l.spaceFreed.Broadcast()
 }
 
-// heartbeat renews the lease, unless another record is in flight or being sent.
+// heartbeat sends a heartbeat record to renew the lease. It does nothing if another record is in flight or being sent,
+// because that record renews the lease too.
 func (l *Lease) heartbeat() {
 	if !l.sendMu.tryLock() {
 		return

@@ -43,8 +43,9 @@ type Log interface {
 	// AppendAtomic appends the records after sequence number prev, storing either all of them or none. It returns the
 	// sequence number of the first, and has the same errors as Append.
 	AppendAtomic(ctx context.Context, prev uint64, records [][]byte) (first uint64, err error)
-	// Read calls visit for each record in the inclusive range, in order, and returns any error from visit. If a record
-	// was trimmed, the error wraps ErrTrimmed. Shortly after a Trim, the read may still succeed on a lagging replica.
+	// Read calls visit, in order, for each record with a sequence number in the range [from, to]. It returns any error
+	// from visit. If a record in the range was trimmed, the error wraps ErrTrimmed. Shortly after a Trim, however, a
+	// lagging replica may still return the trimmed records.
 	Read(ctx context.Context, from, to uint64, visit func(Entry) error) error
 	// Tail calls visit for all existing and future records from the given sequence number, in order, without
 	// gaps and on the caller's goroutine. It returns when ctx ends, visit returns an error or reading fails.
@@ -60,7 +61,8 @@ type Log interface {
 type LeaderMover interface {
 	// Leader returns the node that leads the log, or "" if there is no leader or it is an external server.
 	Leader(ctx context.Context) (node string, err error)
-	// Leading returns a channel that receives values repeatedly while this node leads the log. It may return nil.
+	// Leading returns a channel that signals repeatedly for as long as this node is the log leader. An implementation
+	// that has no such signal may return a nil channel.
 	Leading() <-chan struct{}
 	// MoveLeader moves leadership away from a node and waits for the new leader. Concurrent appends may be
 	// rejected.
@@ -86,8 +88,8 @@ func (e *WrongLastError) Error() string { return fmt.Sprintf("last sequence of t
 
 // Store is the local state to which a member applies the log.
 type Store interface {
-	// Apply atomically writes the changes and their log position, without waiting for an fsync. With no
-	// changes it only advances the position. An error stops the node.
+	// Apply atomically writes the changes and their log position, without waiting for an fsync. If the list of changes
+	// is empty, Apply only advances the position. If Apply returns an error, the node stops.
 	Apply(at change.LogPosition, changes []*change.Change) error
 	// Applied returns the log position of the most recently applied batch.
 	Applied() change.LogPosition

@@ -39,8 +39,10 @@ const (
 
 // Timing, relative to the lease duration.
 const (
-	validityPerMille    = 800  // an acknowledged record keeps the lease valid for 0.8 * Lease
-	coverPerMille       = 120  // responses need no new log write for 0.12 * Lease after an acknowledged record
+	validityPerMille = 800 // an acknowledged record keeps the lease valid for 0.8 * Lease
+	// For 0.12 * Lease after sending a record that the log then acknowledges, the primary may respond to clients
+	// without another log write. This period is called the cover.
+	coverPerMille       = 120
 	failoverPerMille    = 1000 // failover starts after 1.0 * Lease without a valid record
 	heartbeatsPerLease  = 5    // an idle primary writes a heartbeat record every Lease/5
 	jitterDivisor       = 8    // a standby delays its takeover by Options.Rank * Lease/8
@@ -65,8 +67,9 @@ type Options struct {
 	// Lead does the primary's work. The member calls it in a new goroutine after each promotion, and applies no records
 	// from other nodes until it returns. If Lead returns an error, the member stops.
 	//
-	// When ctx ends, Lead must promptly stop using the Lease and the Store, and return. If the node still holds the
-	// lease, submitted changes keep committing while Lead shuts down. The member then hands over to another node.
+	// When ctx ends, Lead must promptly stop using the Lease and the Store, and return. The node may still hold the
+	// lease at that point, as in a graceful shutdown. In that case, submitted changes keep committing until Lead
+	// returns, and the member then hands the primary role to another node.
 	Lead func(ctx context.Context, l *Lease) error
 	// OnEpoch, if set, is called for each new epoch on the goroutine of Run. It must not block.
 	OnEpoch func(epoch uint32, e Epoch)
@@ -105,8 +108,12 @@ type Options struct {
 	partBytes int  // overrides maxPartBytes
 	// Overrides for the constants of the same names.
 	failoverPerMille, coverPerMille int
-	statedPerMille                  int  // cover announced to standbys; if negative, none is announced
-	confirmEarly                    bool // Confirm accepts a record that was sent before the call
+	// statedPerMille is the length of the cover that this node announces to the standbys, in thousandths of Lease. It
+	// defaults to coverPerMille. If it is negative, the node announces no cover.
+	statedPerMille int
+	// confirmEarly introduces a bug on purpose: Lease.Confirm is satisfied by a record that was sent before Confirm was
+	// called.
+	confirmEarly bool
 }
 
 // Member is one broker in the cluster: either a standby that applies the log or the primary that writes it.
@@ -122,15 +129,16 @@ type Member struct {
 	unsyncedBytes int    // bytes applied since the last sync request
 	epoch         *Epoch // latest epoch record; nil if none was seen since startup
 	ownsEpoch     bool   // the latest epoch record made this process the primary
-	coverLoaded   bool   // loadCover has already read the current epoch's CoverRecord
+	coverLoaded   bool   // loadCover has read the current epoch's CoverRecord from the store
 
 	failover *failoverTimer
 	validAt  atomic.Int64 // arrival time of the last valid record
 	lease    atomic.Pointer[Lease]
 	handover chan handover
 
-	applied          atomic.Uint64 // highest log sequence number applied or skipped
-	stored           atomic.Uint64 // highest sequence number written to the store, possibly not yet synced
+	applied atomic.Uint64 // highest log sequence number applied or skipped
+	// stored is the highest log sequence number written to the store. The write may not have been synced to disk yet.
+	stored           atomic.Uint64
 	durable          atomic.Uint64 // highest sequence number on stable storage
 	maxUnsyncedBytes int
 	syncNeeded       chan struct{} // wakes syncLoop; capacity 1
@@ -206,21 +214,23 @@ func (m *Member) LeaseValid() bool {
 	return l != nil && l.Valid()
 }
 
-// SuspectPrimary tells a standby that the primary of the given epoch has probably crashed. While that epoch is the
-// current one, the standby takes over after a much shorter silence. Epoch 0 withdraws the hint.
+// SuspectPrimary tells a standby that the primary of the given epoch has probably crashed. The standby then waits for
+// much less than the usual lease duration without a record before it takes over. The hint applies only while the given
+// epoch is the current one. Pass epoch 0 to withdraw the hint.
 //
 // A false hint can cause a needless failover, but is never unsafe. SuspectPrimary does not block.
 func (m *Member) SuspectPrimary(epoch uint32) { m.failover.suspect(epoch) }
 
-// SinceLastRecord returns the time since the last valid record. If it exceeds the lease duration, there is no
-// primary or this node is partitioned.
+// SinceLastRecord returns the time since this node last received a valid log record. A result longer than the lease
+// duration means that the cluster has no primary, or that this node is cut off from the log.
 func (m *Member) SinceLastRecord() time.Duration { return m.clock() - time.Duration(m.validAt.Load()) }
 
 // Run follows the log, and promotes this node if the cluster has no primary. When ctx ends, Run hands over the primary
 // role, if this node has it, and returns.
 //
-// Run returns early with ErrDiverged, ErrTrimmed, ErrMalformed, ErrNewer or an error from the store or Options.Lead.
-// The node must then stop or restore another node's checkpoint.
+// Run returns early if it cannot continue. The error is then ErrDiverged, ErrTrimmed, ErrMalformed, ErrNewer, or an
+// error from the store or from Options.Lead. After such an error, the caller must stop the node or replace its store
+// with another node's checkpoint.
 func (m *Member) Run(ctx context.Context) error {
 	m.failover.beginEpoch()
 	if err := m.loadCover(); err != nil {

@@ -367,8 +367,8 @@ func (l *movingLog) MoveLeader(_ context.Context, from string) error {
 	return nil
 }
 
-// The primary moves the log's Raft leader away from its own node ("n") and from a node that is stopping ("m"). In both
-// cases, no append may be in flight during the move.
+// The primary, node "n", must move the log's Raft leader in two cases: when "n" itself is the log leader, and when the
+// log leader is node "m", which is shutting down. In both cases, no append may be in flight during the move.
 func TestLogLeaderMovesOnlyWhileIdle(t *testing.T) {
 	for _, leader := range []string{"n", "m"} {
 		synctest.Test(t, func(t *testing.T) {
@@ -388,7 +388,9 @@ func TestLogLeaderMovesOnlyWhileIdle(t *testing.T) {
 							return err
 						}
 					}
-					if leader == "n" && log.moved.CompareAndSwap(1, 0) { // simulate an election that makes this node the log leader again
+					// If the primary has moved the log leader once, reset the count and simulate an election that makes
+					// this node the log leader again. The primary must then move the leader a second time.
+					if leader == "n" && log.moved.CompareAndSwap(1, 0) {
 						log.leading <- struct{}{}
 						time.Sleep(testLease / 4)
 					}
@@ -512,7 +514,7 @@ func TestClockStepsDoNotAffectLease(t *testing.T) {
 			t.Errorf("failover took %v with a lease of %v, want between half and twice the lease", d, testLease)
 		}
 		if got := l.Boot().LastTime; got < ahead.Time {
-			t.Errorf("the new primary starts at time %d, want at least %d", got, ahead.Time)
+			t.Errorf("the new primary has Boot().LastTime = %d, want at least the previous primary's timestamp %d", got, ahead.Time)
 		}
 		if _, err := submit(l, putRecord("k", "from now")); err != nil {
 			t.Fatal(err)

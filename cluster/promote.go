@@ -7,8 +7,9 @@ import (
 	"time"
 )
 
-// promote tries to become the primary by appending an epoch record. It returns a nil lease if another primary
-// is alive or the log is unavailable. The caller then resumes following.
+// promote tries to make this node the primary by appending an epoch record. If another primary is alive or the log is
+// unavailable, promote returns a nil lease and a nil error. The caller then goes back to following the log as a
+// standby.
 func (m *Member) promote(ctx context.Context) (*Lease, error) {
 	trying, cancel := context.WithTimeout(ctx, m.o.Lease)
 	defer cancel()
@@ -52,8 +53,9 @@ func (m *Member) promote(ctx context.Context) (*Lease, error) {
 
 // checkEnd prevents this node's promotion if the log has lost records.
 //
-// It fails if a peer has applied a record beyond the end of the log, because promoting this node would discard the
-// peer's newer data. If no peer has reported a position ahead of this node's, there is nothing to check.
+// If a peer has applied a record beyond the end of the log, the log must have lost that record. checkEnd then fails,
+// because promoting this node would discard the peer's newer data. The check is skipped if no peer has reported a
+// position ahead of this node's.
 func (m *Member) checkEnd(ctx context.Context) error {
 	node, seq := m.furthestPeer()
 	if node == "" {
@@ -134,7 +136,9 @@ func (m *Member) epochRecords(body Epoch, pads int) ([][]byte, error) {
 		records = append(records, batch.Append(nil))
 		pad.Prev = HashOf(records[1])
 	}
-	for len(records) <= pads { // the record that announces the cover counts as one pad
+	// Add pads until the requested number of records follows the epoch record. The record that announces the cover also
+	// occupies a sequence number, so it replaces one pad.
+	for len(records) <= pads {
 		records = append(records, pad.Append(nil))
 	}
 	return records, nil
@@ -161,8 +165,8 @@ func (m *Member) catchUp(ctx context.Context, last uint64) (alive bool, err erro
 			return stop(err)
 		}
 		if s.Epoch != nil {
-			// Only the newest epoch matters, so overwrite the result from earlier records. Another node is the primary
-			// unless this process began the epoch or the epoch is vacant (has no primary).
+			// A new epoch begins here, so discard what earlier records showed. The epoch's primary is another node,
+			// except in two cases: this process began the epoch, or the epoch is vacant (has no primary).
 			alive = !m.ownsEpoch && !s.Epoch.Vacant
 		} else if s.Valid && s.Kind != KindPad && !m.ownsEpoch && !m.vacant() {
 			alive = true

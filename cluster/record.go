@@ -55,8 +55,10 @@ type Record struct {
 	Kind  Kind
 	Epoch uint32
 	Time  int64 // log time in Unix milliseconds; never less than the previous record's
-	Prev  Hash  // hash of the latest KindEpoch or KindBatch record that was not skipped
-	Body  []byte
+	// Prev links the record to its predecessor. It is the hash of the latest KindEpoch or KindBatch record, not
+	// counting records that the Chain skipped.
+	Prev Hash
+	Body []byte
 }
 
 // Record format and limits.
@@ -66,7 +68,8 @@ const (
 	recordSumBytes    = 4
 	maxPartBytes      = 256 << 10 // maximum bytes of changes in one record; a larger batch is split
 	maxNodeNameBytes  = 255
-	// maxEpoch is the highest epoch number that fits in the 24-bit epoch field of a message's change.Seq.
+	// maxEpoch is the highest allowed epoch number. The epoch is stored in every message's change.Seq, which has 24
+	// bits for it.
 	maxEpoch = 1<<24 - 1
 )
 
@@ -180,8 +183,9 @@ const (
 	partLast  = 1 << 1
 )
 
-// appendBatch appends the length and encoding of c to a batch. The length is known only after encoding, so four bytes
-// are reserved for it and then filled with a padded varint.
+// appendBatch appends c to the batch b, as a length followed by the encoded change. The length is known only after
+// encoding, so appendBatch first reserves four bytes for it. It then writes the length as a varint that is padded to
+// fill all four.
 func appendBatch(b []byte, c *change.Change) ([]byte, error) {
 	const limit = 1<<28 - 1
 	from := len(b)

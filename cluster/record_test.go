@@ -289,7 +289,7 @@ func FuzzChain(f *testing.F) {
 			}
 			at := c.At()
 			if at.Seq != before.Seq+1 || at.Epoch < before.Epoch || !s.Valid && (at.Hash != before.Hash || s.Batch != nil) {
-				t.Fatalf("step %+v moved the chain from %+v to %+v; want Seq+1, no lower epoch, and no new hash or batch if skipped",
+				t.Fatalf("step %+v moved the chain from %+v to %+v; want Seq to grow by 1, the epoch not to decrease, and a skipped record to keep the hash and yield no batch",
 					s, before, at)
 			}
 		}

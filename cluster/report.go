@@ -29,12 +29,12 @@ type Report struct {
 // peerReport is the latest report from another node. Times are on the member's clock.
 type peerReport struct {
 	Report
-	// The at field is the report's arrival time. Once a node reports that it is stopping, the field is no longer
-	// updated: it keeps the arrival time of the first report with Stopping set.
+	// The at field is the arrival time of the node's latest report. A node that is shutting down is an exception: for
+	// such a node, the field keeps the arrival time of the first report that had Stopping set.
 	at   time.Duration
 	last time.Duration // arrival time of the latest report
-	// The target field holds the log's last committed sequence number at the time this report arrived. The peer counts
-	// as in sync if it has applied that record by its next report.
+	// The target field is the sequence number that the peer must have applied by its next report in order to count as
+	// in sync. It is the log's last committed sequence number at the time this report arrived.
 	target uint64
 	inSync bool // SyncAll waits for this node
 }
@@ -134,10 +134,10 @@ func (m *Member) report(stopping bool) {
 		return
 	}
 	r := Report{Node: m.o.Node, Generation: m.o.Log.Generation(), Epoch: m.o.Store.Applied().Epoch, Durable: m.durable.Load(), Stopping: stopping}
-	// The order matters: r.Durable must be read before Pinned is called. Otherwise, the primary could trim records that
-	// a peer needs to catch up from a snapshot. A snapshot created just after the call to Pinned is missing from this
-	// report. With this order, that snapshot's position is at least r.Durable, and the primary keeps all records after
-	// r.Durable anyway.
+	// r.Durable must be read before Pinned is called, or the primary could trim records that a peer needs to catch up
+	// from a snapshot. The risk comes from a snapshot that is created just after the call to Pinned, and is therefore
+	// missing from this report. Because r.Durable was read earlier, that snapshot's position is at least r.Durable. The
+	// primary keeps all records after r.Durable anyway.
 	r.Applied = max(m.applied.Load(), r.Durable)
 	if m.o.Pinned != nil {
 		r.Pinned = m.o.Pinned()

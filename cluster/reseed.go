@@ -59,8 +59,8 @@ func comparePositions(a, b change.LogPosition) int {
 //   - The epoch is kept. It is part of every message's Seq, which must not repeat.
 //   - The hash is derived from the old position and the new generation. The new log's first record will refer to it.
 //
-// The hash keeps a node with different data from following the new log. Such a node must restore a snapshot of this
-// store.
+// A node with different data has a different hash, so it cannot follow the new log. Such a node must restore a snapshot
+// of this store.
 //
 // The caller must have exclusive use of the store. It is safe to call Reseed again after a crash.
 func Reseed(store Store, generation uint32) (change.LogPosition, error) {

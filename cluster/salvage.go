@@ -10,8 +10,10 @@ import (
 
 // Salvaged describes the result of [Salvage].
 type Salvaged struct {
-	Last uint64   // sequence number of the last log record that the salvaged store includes
-	Gaps []uint64 // sequence numbers at which replay resumed after missing or unreadable records
+	Last uint64 // sequence number of the last log record that the salvaged store includes
+	// Gaps has one entry for each run of missing or unreadable records. The entry is the sequence number at which
+	// replay resumed.
+	Gaps []uint64
 }
 
 // Salvage replays the surviving log records onto a store that may be damaged. The caller passes the log position that
@@ -61,8 +63,8 @@ func Salvage(records iter.Seq2[uint64, []byte], at change.LogPosition, apply fun
 // Each record contains the hash of its predecessor. Where that link is broken, walkDamaged starts a new Chain and
 // passes resumed=true to the callback.
 //
-// The exception is the first record after the store's position, at. If that record's hash does not link to the store's
-// position, the log conflicts with the store, and walkDamaged fails.
+// One link must not be broken: the link between the store's position, at, and the record that directly follows it. A
+// mismatch there means that the log conflicts with the store, so walkDamaged fails.
 func walkDamaged(records iter.Seq2[uint64, []byte], at change.LogPosition, visit func(now change.LogPosition, step Step, resumed bool) error) error {
 	chain := NewChain(at)
 	for seq, data := range records {

@@ -134,7 +134,7 @@ func TestLostRecordsAreDetected(t *testing.T) {
 		t.Errorf("no node detected the lost records; event counts: %v", s.Seen)
 	}
 	if s.Seen["forked histories"] == 0 {
-		t.Errorf("no run promoted a node with outdated data; event counts: %v", s.Seen)
+		t.Errorf("the simulation never promoted a node with outdated data, so that case was not tested; event counts: %v", s.Seen)
 	}
 	t.Log(s.Seen)
 }

@@ -87,8 +87,8 @@ func (m *Member) trimLoop(ctx context.Context, l *Lease) {
 	}
 }
 
-// round trims the log once. It reports whether trimming should run again soon, for example because the log is half
-// full.
+// round makes one attempt to trim the log. It returns urgent=true if the next attempt should come sooner than usual,
+// for example because the log is half full.
 func (t *trimmer) round(ctx context.Context) (urgent bool, err error) {
 	info, err := t.l.measure(ctx)
 	if err != nil {
@@ -185,8 +185,8 @@ func (t *trimmer) plan() (trimPlan, error) {
 	return p, nil
 }
 
-// evictionReason returns the reason to leave a broker out of the trim set, or "" if the log should keep records for
-// that broker. The caller holds l.mu.
+// evictionReason decides whether the log should still keep records for the named broker. It returns "" if so.
+// Otherwise, it returns the reason to leave the broker out of the trim set. The caller must hold t.l.mu.
 func (t *trimmer) evictionReason(name string, h *peerReport, now time.Duration) string {
 	m := t.m
 	in, silent := slices.Contains(t.set, name), now-max(h.at, t.began)

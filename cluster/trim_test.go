@@ -90,17 +90,17 @@ func TestRemovedBrokerDelaysNeitherCommitsNorTrimming(t *testing.T) {
 		l, a := w.nextPrimary()
 		time.Sleep(2 * testLease)
 		if got := a.trimSet(t); got != "n0 n1" {
-			t.Fatalf("trim set before the removal = %q", got)
+			t.Fatalf("trim set before the removal = %q, want n0 and n1", got)
 		}
 		w.nodes[1].gate.Pause()
 		removed.Store(true)
 		began := time.Now()
 		if _, err := submit(l, putRecord("k", "v")); err != nil || time.Since(began) > testLease/4 {
-			t.Errorf("the commit took %v and returned %v", time.Since(began), err)
+			t.Errorf("a commit after the removal took %v and returned %v, want success without waiting for the removed broker", time.Since(began), err)
 		}
 		time.Sleep(3 * testLease)
 		if got := a.trimSet(t); got != "n0" {
-			t.Errorf("trim set after the removal = %q", got)
+			t.Errorf("trim set after the removal = %q, want only n0", got)
 		}
 		w.nodes[1].gate.Resume()
 		if err := <-w.nodes[1].exited; !errors.Is(err, cluster.ErrTrimmed) {

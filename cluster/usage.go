@@ -10,10 +10,12 @@ import (
 
 // Thresholds, as percentages of the log's capacity.
 const (
-	evictPercent   = 50 // the primary stops keeping records for a standby whose backlog reaches this size
-	rejectPercent  = 70 // producers are rejected when the log is this full
-	resumePercent  = 60 // producers are accepted again below this usage
-	reservePercent = 5  // kept free for recovery: epoch records, heartbeats and trim set updates
+	evictPercent  = 50 // the primary stops keeping records for a standby whose backlog reaches this size
+	rejectPercent = 70 // producers are rejected when the log is this full
+	resumePercent = 60 // producers are accepted again below this usage
+	// reservePercent is the share of the log that ordinary changes may not use. It stays free for the records that
+	// recovery needs: epoch records, heartbeats and trim set updates.
+	reservePercent = 5
 )
 
 // EntryOverhead is an upper bound on the log's storage overhead per record, in bytes.
@@ -27,10 +29,12 @@ var errLogFull = fmt.Errorf("replication log is nearly full: %w", change.ErrDisk
 // were in flight during the measurement may be counted twice, so the estimate can be too high but never too low.
 type logUsage struct {
 	// queried is set once the first query of the log's size has finished or failed. No batch is sent before then.
-	queried        bool
-	capacity       uint64 // in bytes; 0 means unlimited
-	measured       uint64 // size at the last measurement
-	sentInMeasured uint64 // the part of sent that is known to be included in measured
+	queried  bool
+	capacity uint64 // in bytes; 0 means unlimited
+	measured uint64 // size at the last measurement
+	// sentInMeasured is how many of the bytes counted in the sent field were certainly in the log at the last
+	// measurement. The estimate must not add those bytes again.
+	sentInMeasured uint64
 	sent           uint64 // bytes sent in this epoch
 	acked          uint64
 	rejecting      bool           // producers are being rejected
@@ -67,7 +71,8 @@ func (r *logUsage) bytesAfter(seq uint64) uint64 {
 	return r.used()
 }
 
-// exceeds reports whether a size in bytes reaches the given percentage of the capacity.
+// exceeds reports whether bytes is at least the given percentage of the log's capacity. It returns false if the
+// capacity is unlimited.
 func (r *logUsage) exceeds(bytes uint64, percent uint64) bool {
 	return r.capacity > 0 && bytes >= r.capacity/100*percent
 }

@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// AdminRoles grants access to the admin API. Each entry is the name of a user or static token, "cert:NAME", "jwt:NAME" or
-// "group:NAME".
+// AdminRoles lists who has each role in the admin API. An entry is a user name, the name of a static token, or one of
+// these forms: "cert:NAME" for a client certificate, "jwt:NAME" for a JSON Web Token, or "group:NAME" for a group.
 type AdminRoles struct {
 	Monitor  []string `yaml:"monitor" reload:"true" doc:"Users who can view status, settings and metrics, but no messages. Each entry is a user name, token name, cert:COMMON_NAME, jwt:NAME or group:NAME. Granting any role turns on admin authentication."`
 	Operator []string `yaml:"operator" reload:"true" doc:"Users who have the monitor role and can also manage queues, messages, bindings and clients."`
@@ -49,8 +49,9 @@ func (k *checker) admin(a Admin) {
 
 // adminExposure records an error if an admin listener has no authentication and is reachable from other machines.
 func (k *checker) adminExposure(c Config, key, addr string) {
-	// A listener that requires client certificates does not count as anonymous, even if no admin roles are configured.
-	// It admits only certificates that have a role, so without roles it refuses everyone.
+	// Work out whether the listener can admit clients without credentials. A TLS listener that requires client
+	// certificates cannot, even if no admin roles are configured. Such a listener admits only certificates that have a
+	// role, so without roles it refuses everyone.
 	anonymous := key == "admin.listen" || key == "admin.tls_listen" && !c.ClientAuth("admin_tls").Required
 	if !anonymous || c.Admin.AuthRequired() || c.CheckExposure(addr) == nil {
 		return

@@ -23,7 +23,7 @@ func (k *checker) bindings(bindings []Binding, queues map[string]Queue) {
 	for _, b := range bindings {
 		b.Selector = "" // bindings that differ only in their selector count as duplicates
 		switch {
-		case b.Filter == "" || b.Queue == "": // checker.tags reports the missing value
+		case b.Filter == "" || b.Queue == "": // nothing to do: checker.tags reports missing required values
 		case seen[b]:
 			k.fail(key, "%s is bound to %s twice", b.Queue, b.Filter)
 		case strings.HasPrefix(b.Filter, "$share/") || strings.HasPrefix(b.Filter, "$queue/"):

@@ -12,14 +12,15 @@ import (
 
 const maxHostnameBytes = 253
 
-// Check validates c and returns all the errors it finds, joined. The argument names the frontends available to the
-// node.
+// Check validates c. It returns all the problems that it finds, joined into one error. The frontends argument lists the
+// names of the frontend plugins that are available to the node.
 //
 // Check does not decide whether a plugin may listen on a public address, because that depends on the plugin's
 // authentication. See [Config.CheckExposure].
 func (c Config) Check(frontends []string) error { return (&Loaded{Config: c}).Check(frontends) }
 
-// Check validates the configuration with [Config.Check], and prefixes each error with the source of the invalid value.
+// Check validates the configuration by the same rules as [Config.Check]. In addition, it prefixes each error with the
+// place where the invalid value was set, such as a file and line.
 func (l *Loaded) Check(frontends []string) error {
 	c, k := l.Config, checker{origins: l.origins}
 	if err := c.CheckSections(); err != nil {
@@ -102,8 +103,8 @@ func (k *checker) tags(f Field, key string, v, _ reflect.Value) {
 	if f.secret && v.String() == hidden {
 		k.fail(key, "%s is the placeholder that \"config show\" prints; set the real secret", hidden)
 	}
-	// Check the value against the choices in the field's "oneof" struct tag. Load does the same, but a Config that is
-	// built in Go code does not go through Load.
+	// Check the value against the field's allowed choices (the "oneof" struct tag) and its bounds. Load has already
+	// checked the choices, but a Config that is built in Go code does not go through Load.
 	if err := errors.Join(f.checkOneOf(f.text(v)), f.checkBounds(v)); err != nil {
 		k.fail(key, "%w", err)
 	}
@@ -129,7 +130,9 @@ func (k *checker) listeners(c Config, frontends []string) {
 			k.fail(key, "%w", err)
 			return
 		}
-		k.adminExposure(c, key, addr) // only for admin listeners; package node checks the exposure of the plugins' listeners
+		// Reject an admin listener that other machines could use without authentication. For a plugin's listener, this
+		// call does nothing, because package node performs the equivalent check.
+		k.adminExposure(c, key, addr)
 		if other, ok := bound[addr]; ok && !strings.HasSuffix(addr, ":0") {
 			k.fail(key, "%s is also used by %s", addr, other)
 		}
@@ -168,8 +171,9 @@ func (c Config) Resolve(addr string) (string, error) {
 	return net.JoinHostPort(host, port), nil
 }
 
-// CheckExposure checks whether a listener without authentication may bind addr. Only loopback addresses are allowed,
-// except in development mode. The address must come from [Config.Resolve].
+// CheckExposure returns an error if it is unsafe for a listener without authentication to bind addr. Such a listener
+// may bind only a loopback address. In development mode, it may bind any address. The caller must first complete addr
+// with [Config.Resolve].
 func (c Config) CheckExposure(addr string) error {
 	host, _, err := net.SplitHostPort(addr)
 	if err != nil {

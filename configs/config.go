@@ -51,8 +51,9 @@ type Topics struct {
 	Virtual  []VirtualTopic `yaml:"virtual" doc:"Rules that subscribe queues to topics by name, like ActiveMQ's virtual topics. If empty, one rule applies: match is 'VirtualTopic.>' and prefix is 'Consumer.*.'."`
 }
 
-// VirtualTopic subscribes queues to topics based on the queues' names, as ActiveMQ does. For example, with the prefix
-// "Consumer.*.", the queue Consumer.A.Orders is subscribed to the topic Orders if that topic matches Match.
+// VirtualTopic is a rule that subscribes queues to topics based on the queues' names, as in ActiveMQ. For example,
+// suppose that Prefix is "Consumer.*." and that the pattern in Match covers the topic Orders. The queue
+// Consumer.A.Orders is then subscribed to the topic Orders.
 type VirtualTopic struct {
 	Match  string `yaml:"match" required:"true" doc:"Pattern that selects the topics. Levels are separated by dots, and * and > are wildcards."`
 	Prefix string `yaml:"prefix" required:"true" doc:"Text that precedes the topic in a subscribing queue's name. It must end in a dot. A * stands for the consumer's name."`

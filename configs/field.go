@@ -23,8 +23,10 @@ const (
 	kindSize     = "size"
 	kindList     = "list"
 	kindMap      = "map"
-	kindObject   = "object" // a struct inside a list, map or pointer; it can be overridden only as a whole
-	kindQueues   = "queues" // the "queues" key: a mapping in YAML, but a slice in Go to preserve the order
+	// kindObject is a struct that is reached through a list, map or pointer. An environment variable or --set can
+	// replace the whole value, but cannot set one of the struct's fields.
+	kindObject = "object"
+	kindQueues = "queues" // the "queues" key: a mapping in YAML, but a slice in Go to preserve the order
 )
 
 // Field describes one configuration key.
@@ -34,15 +36,17 @@ type Field struct {
 	Env     string   // environment variable, such as "BROKER_STORAGE_SYNC"; empty for the fields of a kindObject
 	Flag    string   // flag name without the leading dashes; empty if there is no flag
 	Kind    string   // "string", "bool", "integer", "number", "duration", "size", "list", "map", "object" or "queues"
-	OneOf   []string // allowed values in addition to the default; empty means unrestricted
+	OneOf   []string // allowed values; the default is always allowed; empty allows any value
 	Address string   // "plain" or "tls" if the value is a listener address; otherwise empty
 	Reload  bool     // whether a change takes effect on SIGHUP
 	Doc     string
 	Default string // default value, in environment variable syntax
 
-	typ       reflect.Type  // Go type of the value, with any pointer removed
-	index     []int         // locates the field in its struct; see reflect.Value.FieldByIndex
-	fileIndex []int         // for a secret such as "password", the reflect index of its "password_file" field
+	typ   reflect.Type // Go type of the value, with any pointer removed
+	index []int        // locates the field in its struct; see reflect.Value.FieldByIndex
+	// fileIndex is set for a secret that can be read from a file. It locates the struct field that holds the file's
+	// path, such as "password_file" for the secret "password".
+	fileIndex []int
 	min, max  reflect.Value // inclusive bounds; the zero Value means unbounded
 	required  bool
 	secret    bool    // the value is or contains a Secret
@@ -175,8 +179,9 @@ func (d *describer) field(sf reflect.StructField, prefix string, index []int) ([
 	}
 	f.Key, f.index, f.Flag, f.Doc = prefix+name, index, sf.Tag.Get("flag"), sf.Tag.Get("doc")
 	f.required, f.Reload = sf.Tag.Get("required") == "true", sf.Tag.Get("reload") == "true"
-	// A plugin must not declare a flag for a secret, because command lines are visible to other users. The node's own
-	// secrets are exempt from this rule: a database URL counts as a secret, but often contains no password.
+	// Validate the flag. A plugin must not declare a flag for a secret, because other users of the machine can see
+	// command lines. The node's own secrets may have flags, because the database URL is treated as a secret but often
+	// contains no password.
 	if f.Flag != "" && (f.secret && d.section != "" || !f.isFlat() || !validName(f.Flag, "-")) {
 		return nil, fmt.Errorf("invalid flag %q: use lowercase letters, digits and hyphens; secrets and structured values have no flags", f.Flag)
 	}

@@ -91,7 +91,8 @@ func (d decoder) recordOrigin(key string, n ast.Node) {
 	}
 }
 
-// setting decodes the YAML node n and stores it as the value of f. The field must come from [Config.Fields].
+// setting decodes the YAML node n and stores the result in the configuration, as the value of the setting f. The
+// setting must be one that [Config.Fields] returns, not a field nested inside another setting.
 func (d decoder) setting(f Field, n ast.Node) {
 	d.redact = f.secret
 	d.value(f, f.Key, f.in(&d.out.Config), n)
@@ -141,7 +142,8 @@ func (d decoder) unknownKey(fields []Field, parent, key string, n ast.Node) {
 		if section != "" {
 			names = append(names, strings.TrimSuffix(section, "."))
 		}
-		// The unknown key may be a misspelled secret setting, so keep its value out of the error.
+		// If the unknown key is in a section that has a secret setting, the key may be a misspelling of that setting.
+		// Its value could then be a secret, so do not quote the value in the error.
 		d.redact = d.redact || f.secret && f.isScalar() && strings.HasPrefix(key, section)
 	}
 	d.failAt(n, "unknown key %s%s%s", parent, key, didYouMean(key, names))
@@ -160,8 +162,8 @@ func (d decoder) value(f Field, key string, v reflect.Value, n ast.Node) {
 		})
 	case f.Kind == kindMap || f.Kind == kindQueues:
 		d.entries(f, key, v, n)
-	// Decode a list item by item, unless its type is []string. A []string is left to the default case below, which
-	// parses the whole list as text and thereby splits an item such as "a,b" at the comma.
+	// Decode a list one item at a time. A []string is the exception and goes to the default case below. That case
+	// parses the whole list as comma-separated text, so it splits an item such as "a,b" in two.
 	case f.Kind == kindList && isList && f.typ != reflect.TypeFor[[]string]():
 		v = allocate(v)
 		for i, item := range list.Values {

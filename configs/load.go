@@ -28,7 +28,8 @@ type Loaded struct {
 	//   - imported settings that are not supported
 	//   - BROKER_* variable names that look like typos
 	//
-	// An unknown BROKER_* variable cannot be an error, because container platforms define such variables too.
+	// An unknown BROKER_* variable is at most a warning, because the user may not have set it. For example, Kubernetes
+	// sets BROKER_PORT if a service is named "broker".
 	Warnings []string
 
 	origins    map[string]string
@@ -147,8 +148,8 @@ func (b *builder) set(key, value, origin string) {
 		if n := d.parse(value); n != nil {
 			d.setting(f, n)
 		} else if f.Section != "" {
-			// The YAML text is empty and the key belongs to a plugin, so clear the setting. An empty value for one of
-			// the node's own settings, such as "queues", is ignored instead.
+			// The value is empty YAML. For a plugin's setting, that clears the setting. The node's own settings, such
+			// as "queues", do not reach this branch: for them, an empty value changes nothing.
 			f.in(&b.out.Config).SetZero()
 			b.out.SetOrigin(key, origin)
 		}
@@ -191,9 +192,9 @@ func (b *builder) environ(environ []string) {
 		path, file := vars[env+"_FILE"]
 		delete(vars, env)
 		if slices.ContainsFunc(b.fields, func(other Field) bool { return other.Env == env+"_FILE" }) {
-			// The variable X_FILE normally names a file that holds the value of setting X. Here, X_FILE is the variable
-			// of another setting, whose key ends in "_file". Leave X_FILE in vars so that it is applied to that other
-			// setting.
+			// A variable named X_FILE normally gives the path of a file that holds the value of setting X. In this
+			// case, however, X_FILE is the ordinary variable of a different setting, one whose key ends in "_file". Do
+			// not use the variable for X, and leave it in vars for that other setting.
 			file = false
 		} else {
 			delete(vars, env+"_FILE")
@@ -237,7 +238,8 @@ func ReadFile(path string, limit int64) ([]byte, error) {
 	return data, err
 }
 
-// setFromFile reads the value of f from a file. The path comes from the environment variable f.Env + "_FILE".
+// setFromFile sets f to the contents of the file at path. The caller took the path from the setting's _FILE variable,
+// such as BROKER_STORAGE_SYNC_FILE.
 func (b *builder) setFromFile(f Field, path string) {
 	origin := "environment " + f.Env + "_FILE"
 	value, err := readSecret(path)

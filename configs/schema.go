@@ -46,7 +46,8 @@ func objectSchema(fields []Field) schema {
 			continue
 		}
 		properties[f.Key] = f.schema()
-		// The schema must not require a key that an environment variable or a secret file could supply instead.
+		// Mark the key as required only if the configuration file is its only possible source. A file may omit a
+		// required key whose value can come from an environment variable or a secret file.
 		if f.required && f.Env == "" && f.fileIndex == nil {
 			required = append(required, f.Key)
 			s["type"], s["required"] = "object", required

@@ -17,7 +17,8 @@ import (
 //   - a struct
 //   - a pointer, slice or string-keyed map of the types above
 //
-// In a []string, an item such as "a,b" is split at the comma. Use a named string type to prevent that.
+// If a field has the type []string, a list item such as "a,b" is split into two items at the comma. To allow commas in
+// items, declare the field as a slice of a named string type.
 //
 // Fields accept these struct tags:
 //
@@ -52,8 +53,8 @@ type section struct {
 	err    error // problems with the struct's declaration
 }
 
-// With returns a deep copy of c that also has the given plugin sections. A section that c already has keeps its values.
-// A new section starts with its defaults.
+// With returns a deep copy of c with the given plugin sections added. Each added section starts with the plugin's
+// defaults. If c already has a section with the same name, that section keeps its current values.
 func (c Config) With(sections ...Section) Config {
 	out := c
 	out.sections = slices.Clone(c.sections)
@@ -121,7 +122,8 @@ func (c Config) mergeFields() ([]Field, error) {
 	}
 	fields, err := describe("", reflect.ValueOf(nodeDefaults()))
 	errs := []error{err}
-	// Insert plugin keys before the admin section, so that listings keep the client-facing settings together.
+	// Insert the plugins' keys just before the keys of the admin section. The help and the documentation follow this
+	// order, so the settings for client connections appear together.
 	at := slices.IndexFunc(fields, func(f Field) bool { return f.Key == "admin.listen" })
 	seen := map[string]bool{}
 	for _, s := range c.sections {

@@ -23,8 +23,8 @@ func (f Field) owner(c *Config) reflect.Value {
 // The in method returns the value that c holds for this field.
 func (f Field) in(c *Config) reflect.Value { return f.owner(c).FieldByIndex(f.index) }
 
-// Text returns the value that c has for this key, written as it would be in an environment variable. Secrets are
-// hidden. If the key belongs to a plugin, c must include that plugin's section.
+// Text returns the value of the setting f in the configuration c, in the syntax of an environment variable. Secrets are
+// hidden. If f is a plugin's setting, c must include that plugin's section.
 func (f Field) Text(c Config) string { return f.text(f.in(&c)) }
 
 // Differs reports whether the setting has different values in a and b. Comparing the results of [Field.Text] would miss
@@ -240,8 +240,10 @@ func (f Field) Readable(text string) string {
 // walker traverses configuration values. It visits each value first, and then the values nested in it.
 type walker struct {
 	// visit is called for each value v. The key is v's full dotted key, and owner is the struct that contains v.
-	visit  func(f Field, key string, v, owner reflect.Value)
-	writes bool // must be true if visit modifies values, so that changes to map elements are stored
+	visit func(f Field, key string, v, owner reflect.Value)
+	// writes must be true if visit modifies values. Map elements cannot be modified in place, so the walker then stores
+	// each visited element back in its map.
+	writes bool
 }
 
 func (c *Config) walk(w walker) {

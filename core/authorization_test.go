@@ -144,8 +144,9 @@ func queueOps(ctx context.Context) []authorizationCase {
 		{"declare another", "", func(c *core.Client) error { _, _, err := c.Declare(ctx, "new", cfg); return err }},
 		{"purge", "manager owner", func(c *core.Client) error { return c.Purge(ctx, "q") }},
 		{"bind", "owner reader", func(c *core.Client) error { return c.Bind(ctx, core.Binding{Filter: "t/a", Queue: "q"}) }},
-		// The binding already exists here. Repeating it needs only read access to the filter and any permission on the
-		// queue, so more users are allowed than in the "bind" case.
+		// The "bind" case above has already created this binding. Binding again changes nothing, so it needs only read
+		// access to the filter and any one permission on the queue. More users are therefore allowed here than in the
+		// "bind" case.
 		{"repeat a binding", "manager owner reader", func(c *core.Client) error { return c.Bind(ctx, core.Binding{Filter: "t/a", Queue: "q"}) }},
 		{"bind an unreadable filter", "", func(c *core.Client) error { return c.Bind(ctx, core.Binding{Filter: "u/#", Queue: "q"}) }},
 		{"bind a partly readable filter", "owner reader", func(c *core.Client) error { return c.Bind(ctx, core.Binding{Filter: "t/#", Queue: "q"}) }},

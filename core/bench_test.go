@@ -162,7 +162,7 @@ func BenchmarkFIFODeep(b *testing.B) {
 		{name: "groups=100000/restarted", groups: 100_000, restart: true},
 	} {
 		b.Run(d.name, func(b *testing.B) {
-			d := d // copy the settings, so that each run starts with a new queue
+			d := d // b.Run calls this function repeatedly; give each call a fresh copy of d
 			d.b, d.dir = b, b.TempDir()
 			d.open()
 			defer func() { d.stop() }()
@@ -231,8 +231,8 @@ func (d *deepQueue) fill() {
 	}
 }
 
-// receive receives and deletes up to ten messages. As an exception, the first d.held messages of the backlog stay in
-// flight and are deleted after all the others.
+// receive receives up to ten messages and normally deletes them. However, it leaves the first d.held messages of the
+// backlog in flight, and deletes those only after all the others.
 func (d *deepQueue) receive() int {
 	var err error
 	d.got, err = d.client.Receive(d.b.Context(), "q", core.ReceiveOptions{Max: 10, Visibility: time.Hour}, d.got[:0])

@@ -36,8 +36,9 @@ func TestConfigurationsAreBounded(t *testing.T) {
 	})
 }
 
-// A receive asks the Grant callback for permission to return more bytes. When Grant refuses, the receive stops and
-// leaves the remaining messages ready. It always returns at least one message.
+// Before taking each message, a receive passes the message's size to the Grant callback. If Grant refuses, the receive
+// stops and leaves the remaining messages in the queue. The receives in this test have no Owner, so they get the first
+// message even if Grant refuses it.
 func TestGrantBoundsAReceive(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		hundred := text(strings.Repeat("x", 100))

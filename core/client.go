@@ -44,22 +44,24 @@ type ReceiveOptions struct {
 	MaxBytes   int64         // limit on total size, or 0 for none; the first message is returned even if it is larger
 	Visibility time.Duration // visibility timeout; negative uses the queue's default
 	Wait       time.Duration // how long to wait for the first message; negative uses the queue's ReceiveWait
-	// Alive, if set, reports whether the client is still connected. After waiting, a receive calls Alive before leasing
-	// any message. If the client is gone, the receive fails with context.Canceled and the next waiter gets the message.
+	// Alive, if set, reports whether the client is still connected. A receive that had to wait calls Alive before it
+	// leases any message. If Alive returns false, the receive fails with context.Canceled, and the message goes to the
+	// next waiting receive.
 	Alive func() bool
-	// Watch, if set, makes the receive return at once, ignoring Wait. If no message was ready, the Watch fires later,
-	// when a message may have become available. Do not reuse the Watch before it fires.
+	// Watch, if set, replaces waiting with a callback: the receive ignores Wait and returns at once. If it found no
+	// message, the Watch's callback runs later, when a message may have become available. Do not pass the Watch to
+	// another receive until its callback has run.
 	Watch *Watch
-	// MoreCredit means that a consumer with a Watch can accept more than Max messages, so the queue should still count
-	// the consumer as ready after delivering Max. This matters for messages with TTLImmediate, which are delivered only
-	// if a consumer is ready when they arrive.
+	// MoreCredit applies to a receive with a Watch. It means that the consumer has room for more than Max messages. The
+	// queue then still counts the consumer as ready after this receive has returned Max messages. Being ready matters
+	// for messages with TTLImmediate, which are delivered only if a consumer is ready when they arrive.
 	MoreCredit bool
 	// Grant, if set, lets the caller end the receive early, for example when the caller has no room for more messages.
 	// The receive calls Grant before it takes each message, with engine locks held. The argument is the message's size,
 	// or 0 if the size is unknown. Grant returns false to refuse the message.
 	//
-	// If Grant refuses the very first message, a receive with an Owner fails with context.Canceled. A receive without
-	// an Owner gets that message anyway.
+	// The first message of a receive is a special case. If Owner is set and Grant refuses that message, the receive
+	// fails with context.Canceled. If Owner is nil, the receive returns the first message even if Grant refuses it.
 	Grant func(bytes int64) bool
 	// AttemptID makes a FIFO receive idempotent: a retry within 5 minutes gets the same messages and
 	// receipts.
@@ -95,8 +97,9 @@ type Settlement struct {
 	Handle  string  // receipt in text form
 	Receipt Receipt // used if Handle is empty
 	Action  SettleAction
-	// Delay is the new visibility timeout for SettleExtend, or the time until the message is requeued. For
-	// SettleReject, the queue's redelivery policy overrides it.
+	// Delay depends on the action. For SettleExtend, it is the new visibility timeout. For an action that requeues the
+	// message, it is the time until the message is ready again. With SettleReject, the delay from the queue's
+	// redelivery policy takes precedence.
 	Delay time.Duration
 }
 
@@ -112,8 +115,8 @@ type Peeked struct {
 	State    MessageState // zero if never received
 	Place    Place
 	InFlight bool // leased, or released with a delay that has not elapsed
-	// Receipt lets the caller delete the message without receiving it. On a FIFO queue, this works only while the
-	// message is in flight. Receipt is zero for memory queues.
+	// Receipt lets the caller delete the message without receiving it first. FIFO queues are an exception: they accept
+	// the receipt only while the message is in flight. For a message in a memory queue, Receipt is the zero value.
 	Receipt Receipt
 	// Expired is set if the message has expired but has not been removed yet. Hide such messages from consumers.
 	Expired bool

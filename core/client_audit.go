@@ -39,7 +39,8 @@ func (d *denial) action() string {
 // Audit lets a frontend write an audit log entry for an event that the core does not see. The entry includes the
 // client's user, protocol and address.
 //
-// Audit does nothing if Principal.Broker is set. The admin API uses such a client and writes its own entries.
+// Audit does nothing for a client that acts as the broker itself (Principal.Broker). The admin API uses such a client,
+// and writes its audit log entries without this method.
 func (c *Client) Audit(kind audit.Kind, action, resource string) {
 	if p := &c.principal; !p.Broker {
 		c.engine.audit.Record(audit.Entry{
@@ -56,8 +57,9 @@ func (c *Client) auditDenial(err error) error {
 	return err
 }
 
-// auditChange records a change to a queue, unless the queue is internal to a frontend. Call it before waiting for the
-// commit, because the change takes effect even if the client stops waiting.
+// auditChange writes an audit log entry for a change to a queue. It skips the internal queues of frontends. Call it
+// before waiting for the change to commit. If the client stops waiting, the change still takes effect and must still be
+// logged.
 func (c *Client) auditChange(action, queue string) {
 	if !c.ReservedQueue(queue) {
 		c.Audit(audit.Changed, action, queue)

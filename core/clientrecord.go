@@ -14,7 +14,8 @@ const (
 	MaxRecordValueBytes = 256 << 10
 )
 
-// Frontend records are stored under this prefix, with a version byte before the value.
+// The storage name of a frontend's record is clientRecordPrefix followed by the name that the frontend chose. The
+// stored value is the byte clientRecordVersion followed by the frontend's value.
 const (
 	clientRecordPrefix  = "client/"
 	clientRecordVersion = 1

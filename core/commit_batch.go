@@ -17,7 +17,8 @@ type commitBatch struct {
 	segments  []segmentDelta
 	callbacks []func(error)
 	events    []Event // emitted after the commit
-	// user is the user whose operation currently holds the sequencer lock. That operation's events carry this name.
+	// user names the user whose operation is adding to the batch right now, while holding the sequencer lock. Events
+	// that the operation records are attributed to this user.
 	user string
 	done *commit
 }
@@ -33,7 +34,8 @@ func (c *commit) wait() error {
 	return c.err
 }
 
-// wait blocks until commit c completes or ctx ends. The commit may be nil. Canceling ctx does not cancel the commit.
+// wait blocks until commit c completes or ctx ends. A nil c means that there is nothing to wait for. Canceling ctx ends
+// only the wait; the commit continues.
 func wait(ctx context.Context, c *commit) error {
 	if c == nil {
 		return nil
@@ -53,15 +55,17 @@ type commitListener interface {
 
 // queueDelta summarizes the effect of a batch on one queue.
 type queueDelta struct {
-	listener    commitListener
-	qid         QID
-	state       QueueState
-	stateEdit   int  // 1-based index of the edit that stores the queue state; 0 if none
-	dropped     bool // the batch deletes or purges the queue, so qid is no longer in use
-	published   int
-	tail        Seq        // newest message that the batch publishes to the queue
-	hasDelayed  bool       // a delayed message was published
-	firstExpiry int64      // earliest time at which a new message expires and is dead-lettered; 0 if never
+	listener   commitListener
+	qid        QID
+	state      QueueState
+	stateEdit  int  // position in change.Edits, from 1, of the edit that stores state; 0 if none
+	dropped    bool // the batch deletes or purges the queue, so qid is no longer in use
+	published  int
+	tail       Seq  // newest message that the batch publishes to the queue
+	hasDelayed bool // a delayed message was published
+	// firstExpiry is the earliest time at which one of the newly published messages must be dead-lettered because it
+	// has expired. It is 0 if none of them has such a time.
+	firstExpiry int64
 	drops       []Seq      // deleted messages
 	lanes       []*lane    // lanes with new messages
 	dedup       []dedupKey // deduplication entries stored by the batch
@@ -79,8 +83,9 @@ func (batch *commitBatch) put(e change.Edit) {
 	batch.change.Edits = append(batch.change.Edits, e)
 }
 
-// onPublished registers the callback of an asynchronous publish. The batch calls async(out(), nil) after a successful
-// commit, and async(nil, err) after a failed commit.
+// onPublished registers async, the completion callback of an asynchronous publish. If the commit succeeds, the batch
+// calls out to get the results of the publish and passes them to async. If the commit fails, async gets the error
+// instead.
 func (batch *commitBatch) onPublished(async func([]Published, error), out func() []Published) {
 	batch.callbacks = append(batch.callbacks, func(err error) {
 		if err != nil {

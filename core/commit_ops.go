@@ -9,18 +9,19 @@ import (
 // queueOps is one queue's part of an atomic multi-queue operation.
 type queueOps struct {
 	q *queue
-	// dlq is q's dead-letter queue, or nil. The operation has a separate queueOps for dlq, so that commitOps locks that
-	// queue too.
+	// dlq is q's dead-letter queue, or nil. If it is set, the caller must also pass commitOps a queueOps for dlq, so
+	// that commitOps locks both queues.
 	dlq       *queue
 	pending   []pendingMessage
 	settle    []Settlement
 	decisions []decision
 	routed    bool // some pending messages arrived through Routes
-	excluded  int  // number of copies skipped to keep the publish within maxFanoutBytes
+	excluded  int  // copies left out because the publish would otherwise exceed maxFanoutBytes
 }
 
-// commitOps validates operations on several queues and then writes them all to one Change. If extra is not nil, it is
-// called to add further edits. The retain argument lists the topic publishes that also set a retained message.
+// commitOps validates operations on several queues and then adds them all to one Change. Each element of parts holds
+// the operations for one queue. The retain argument lists the topic publishes that also set a retained message. If the
+// extra function is not nil, commitOps calls it to add further edits to the same Change.
 //
 // Each element of parts must be for a different queue. commitOps sorts the slice in place by queue ID, which is the
 // lock order.
@@ -107,7 +108,9 @@ func checkOps(parts []queueOps) error {
 		}
 	}
 	if slices.ContainsFunc(parts, func(p queueOps) bool { return p.routed }) {
-		skipDuplicateCopies(parts) // a duplicate send must succeed even if the original's copy filled a queue
+		// Do not route copies of a duplicate send. This must happen before checkSkipped. The copy of the original send
+		// may have filled the route's target queue, and that must not make the duplicate send fail.
+		skipDuplicateCopies(parts)
 	}
 	for i := range parts {
 		if err := parts[i].checkSkipped(); err != nil {
@@ -120,9 +123,10 @@ func checkOps(parts []queueOps) error {
 // rejectsPublishes reports whether the whole publish must fail if this queue has no room for its copy. That is normally
 // the case with OverflowReject.
 //
-// The exception is a subscription that an older broker version created, when OverflowReject was the default. Unless
-// OverflowReject was chosen explicitly, such a subscription skips new messages while it is full. This way, it does not
-// block publishers, and it keeps the messages that it already holds.
+// There is one exception, for subscriptions created by older broker versions, in which OverflowReject was the default.
+// If such a subscription has OverflowReject only because of that old default, the publish succeeds and the full
+// subscription misses the new message. The subscription thus keeps the messages that it already holds, without blocking
+// publishers.
 func (p *queueOps) rejectsPublishes() bool {
 	rec := p.q.rec
 	cfg := &rec.Config
@@ -140,7 +144,9 @@ func (p *queueOps) checkSkipped() error {
 			q.engine.refused[refusedFull].Add(1)
 			q.engine.discards.WarnFull(q.name)
 			if q.memory == nil {
-				q.startExpiryLocked() // a queue without consumers could otherwise stay full of expired messages
+				// Start removing expired messages to make room. If the queue has no consumers, it could otherwise stay
+				// full of expired messages and keep refusing publishes.
+				q.startExpiryLocked()
 			}
 			return fmt.Errorf("queue %q: %w", q.name, ErrCopyRefused)
 		}

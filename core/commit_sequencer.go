@@ -20,8 +20,10 @@ const (
 	maxIdleYields = 4                      // coalesceLocked stops after this many CPU yields without new work
 	maxYieldTime  = 100 * time.Microsecond // maximum total time that coalesceLocked spends yielding
 
-	minBusyWork     = 32                     // CommitDelay applies only if sequencer.recentWork is at least this high
-	commitDelayStep = 200 * time.Microsecond // roughly the time a client needs to send its next request
+	minBusyWork = 32 // the least load (sequencer.recentWork) at which CommitDelay applies
+	// commitDelayStep is the length of each sleep while a batch waits for more operations (CommitDelay). It is roughly
+	// the time that a client needs to send its next request.
+	commitDelayStep = 200 * time.Microsecond
 )
 
 // sequencer lets many operations share one commit (group commit). It also assigns sequence numbers.
@@ -50,7 +52,7 @@ type sequencer struct {
 	// recentWork measures the current load. It is the total size (commitBatch.work) of the last two sealed batches.
 	recentWork    int
 	blocked       int // operations waiting in admit
-	admittedBytes int // size of admitted operations that are not in the open batch yet
+	admittedBytes int // bytes reserved by admit for operations that are not in the open batch yet
 
 	durable atomic.Uint64 // number of the newest durable batch
 }
@@ -162,8 +164,8 @@ func (s *sequencer) lastSeq() Seq {
 	return s.next - 1
 }
 
-// commitOf returns the commit to wait on for batch n, or nil if that batch is already durable. If the batch failed,
-// waiting returns the error.
+// commitOf returns the commit of batch number n, so that the caller can wait for it. The result is nil if the batch is
+// already durable. If the batch has failed, waiting for the result returns the error at once.
 func (s *sequencer) commitOf(n uint64) *commit {
 	if n <= s.durable.Load() {
 		return nil // fast path that avoids the contended lock
@@ -186,8 +188,8 @@ func (s *sequencer) commitOf(n uint64) *commit {
 	return failed
 }
 
-// barrier returns a commit that completes once all accepted operations are durable and visible in their
-// queues, or nil if they already are.
+// barrier returns a commit to wait for. That commit completes once all operations accepted so far are durable and
+// visible in their queues. If they already are, barrier returns nil.
 func (s *sequencer) barrier() *commit {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -287,8 +289,9 @@ func (s *sequencer) sealableLocked() bool {
 // First it yields the CPU, so that the goroutines woken by the last commit can add their next operations. Yielding
 // takes about a microsecond on an idle broker.
 //
-// If CommitDelay is set, it also sleeps while work keeps arriving, to give remote clients time to send their next
-// request. Without the sleep, clients tend to split into two groups, and each batch serves only one of the groups.
+// Then, if CommitDelay is set and the broker is busy, it sleeps in short steps for as long as new operations keep
+// arriving, up to CommitDelay. That gives remote clients time to send their next request. Without the sleep, the
+// clients tend to split into two groups that take turns, so each commit serves only one group.
 func (s *sequencer) coalesceLocked() {
 	began := time.Now()
 	for idle := 0; idle < maxIdleYields && time.Since(began) < maxYieldTime; {

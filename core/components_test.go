@@ -56,7 +56,7 @@ func TestDelayedLaneReadsStopAtUncommittedMessage(t *testing.T) {
 	d.add(2, 70)
 	for batch, want := range []uint64{50, 70, 101} {
 		if d.durable(uint64(batch)); d.end(100) != want {
-			t.Errorf("after batch %d was committed, delayed messages can be read only if they are due before time %d, want %d", batch, d.end(100), want)
+			t.Errorf("after batch %d was committed, the due-time limit for reading delayed messages is %d, want %d", batch, d.end(100), want)
 		}
 	}
 }
@@ -77,7 +77,7 @@ func TestAttemptCacheRejectsExpiredOrChangedAttempts(t *testing.T) {
 
 func TestDedupOverlayWaitsForOriginalBatch(t *testing.T) {
 	overlay := dedupOverlay{{1}: {batch: 7}}
-	overlay.durable(6, []dedupKey{{1}}) // the entry belongs to batch 7, so committing batch 6 must keep it
+	overlay.durable(6, []dedupKey{{1}}) // the entry was written by batch 7, so it must outlive the commit of batch 6
 	key := func(b byte) dedupKeys { return dedupKeys{byScope: [2]dedupKey{DedupQueue: {b}}} }
 	pending := []pendingMessage{{dedup: key(1)}, {dedup: key(2)}, {dedup: key(2)}}
 	fresh, _, batch, err := overlay.findDuplicates(&dedupIndex{clock: newTestSequencer().clock}, 1, pending)
@@ -114,7 +114,9 @@ func TestRetainedExpirySparesReplacedMessage(t *testing.T) {
 	seq := newTestSequencer()
 	store := retainedStore{discards: discard.NewCounter(nil), seq: seq, usage: retainedUsage{seed: maphash.MakeSeed()}}
 	store.put(seq.open, "topic", message.AppendRecord(nil, &Message{}, MessageID{}, 0, 0, 0))
-	for durable, want := range []int{1, 3} { // a deletion adds two edits: the retained message and the record of its publisher
+	// The put above added one edit. Expiry must skip the message until its batch, number 1, is durable. Deleting the
+	// message then adds two edits: one for the message, and one for the record of its publisher.
+	for durable, want := range []int{1, 3} {
 		if err := store.drop("topic", uint64(durable)); err != nil || len(seq.open.change.Edits) != want {
 			t.Errorf("after an expiry scan that saw commits up to batch %d, the open batch has %d edits (error %v), want %d", durable, len(seq.open.change.Edits), err, want)
 		}

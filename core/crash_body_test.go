@@ -26,8 +26,8 @@ import (
 //   - segment reuse after a restart
 //   - the thresholds for sharing a body
 //
-// The model caught all but one of these bugs within 20 random seeds. The remaining bug took 51 seeds. With that bug, a
-// segment was never removed if it was already empty when it stopped accepting new bodies.
+// Each of these bugs but one was caught within 20 random seeds. The exception needed 51 seeds. That bug left a segment
+// in storage forever if the segment was already unreferenced when it stopped accepting new bodies.
 //
 // body_test.go covers the cases that the model does not reach:
 //   - removing a segment that a later commit batch touches
@@ -146,8 +146,8 @@ func (l *ledger) whole(record []byte) ([]byte, error) {
 	return slices.Concat(record, b.bodies[s]), nil
 }
 
-// withBodies returns a copy of c in which every message record contains its body, even if the body is shared between
-// queues. Call it before applying c.
+// withBodies returns a copy of c in which each reference to a shared body is filled in, so that every message record
+// contains its body. Call it before applying c to the ledger.
 func (l *ledger) withBodies(c *change.Change) (*change.Change, error) {
 	var after *ledger
 	shown := &change.Change{Time: c.Time, Edits: slices.Clone(c.Edits)}
@@ -231,8 +231,8 @@ func (b *history) checkShared(c *change.Change) error {
 	return nil
 }
 
-// readSegments reads the reference count of every body segment in db. Bodies cannot be listed, so it reads only the
-// bodies that appear in the ledger passed as the "known" argument.
+// readSegments reads the body segments in db: their reference counts and their bodies. Storage has no way to list
+// bodies, so readSegments looks up only the bodies that appear in the "known" ledger.
 func readSegments(db *storage.DB, known *ledger) (map[core.QID]*ledgerSegment, error) {
 	found := map[core.QID]*ledgerSegment{}
 	var bad error
@@ -266,8 +266,8 @@ func sameSegments(found, want map[core.QID]*ledgerSegment) bool {
 	})
 }
 
-// checkReaped checks that all body segments have been removed, except the one that still accepts new bodies. Call it
-// only when all queues are empty.
+// checkReaped checks that the engine has removed all unused body segments. Only the current segment, which still
+// accepts new bodies, may remain. Call checkReaped only when all queues are empty.
 func (w *crashDriver) checkReaped() {
 	w.tap.withLedgers(func(_, l *ledger) {
 		if len(l.segments) > 1 {

@@ -51,8 +51,10 @@ type crashDriver struct {
 	selectors []*selector.Selector
 	tasks     []*task
 	restarts  int
-	ranged    bool // a key range was deleted, so Metrics.MisusedDeletes may count false alarms
-	txs       int
+	// ranged is set once storage has deleted a key range. From then on, Metrics.MisusedDeletes can report misuse that
+	// did not happen, so the test no longer checks that metric.
+	ranged bool
+	txs    int
 
 	mu      sync.Mutex
 	failure error
@@ -191,9 +193,9 @@ func (w *crashDriver) note(format string, args ...any) {
 
 // open opens the node and checks the recovered data.
 //
-// The "base" argument is the state known to be durable, and "later" lists the Changes submitted on top of that state. A
-// crash may lose any number of Changes from the end of the list. If a Change survives, all earlier ones must survive
-// too.
+// The "base" argument is the state known to be durable, and "later" lists the Changes submitted after that state. A
+// crash may have lost some of those Changes, but only from the end of the list. The recovered data must therefore equal
+// base plus some prefix of later.
 func (w *crashDriver) open(base *ledger, pos change.Pos, later []*change.Change) error {
 	term := uint32(w.restarts) + 1
 	quiet := slog.New(errorLogHandler{w.report})
@@ -236,8 +238,9 @@ func (w *crashDriver) open(base *ledger, pos change.Pos, later []*change.Change)
 // recovered works out which Changes survived a crash. The "base" argument is the state known to be durable, and "later"
 // lists the unacknowledged Changes submitted on top of that state.
 //
-// The Changes in later[:n] survived. Those in later[n:n+idle] modify no stored data, so the test cannot tell whether
-// they survived.
+// The result "found" is the recovered state, and n is the number of Changes known to have survived: later[:n]. The
+// result "idle" counts the Changes right after those that modify no stored data. The test cannot tell whether these
+// idle Changes survived.
 func (w *crashDriver) recovered(base *ledger, later []*change.Change, boot core.Boot) (found *ledger, n, idle int) {
 	var first error
 	for ; ; n++ {
@@ -367,7 +370,7 @@ func (w *crashDriver) afterOpen() {
 			if ok {
 				y.cfg = l.queue(qid).cfg
 			}
-			if !slices.Contains(w.subs, y) { // skip subscriber queues, whose deduplication IDs the engine generates
+			if !slices.Contains(w.subs, y) { // skip queues bound to topics: the engine generates their deduplication IDs
 				y.keepDedup(w.history, l, qid)
 			}
 		}
@@ -378,8 +381,8 @@ func (w *crashDriver) afterOpen() {
 	})
 }
 
-// keepDedup updates the expected deduplication IDs after a restart. It removes the IDs that were introduced by lost
-// sends, and adds the IDs of sends that were stored but never acknowledged.
+// keepDedup makes the test's list of deduplication IDs match the recovered data after a restart. It removes the ID of
+// each send that was lost in a crash. It adds the ID of each send that was stored but never acknowledged.
 //
 // The caller holds b.mu.
 func (y *driverQueue) keepDedup(b *history, l *ledger, qid core.QID) {
@@ -407,7 +410,7 @@ func (y *driverQueue) keepDedup(b *history, l *ledger, qid core.QID) {
 func (p *sentMessage) afterOpen(l *ledger) {
 	ref, ok := p.where(l)
 	if !ok {
-		p.lost = true // the message was deleted or lost in the crash; either way it must not reappear
+		p.lost = true // deleted, or lost in the crash; in both cases it must never reappear
 		for _, h := range p.leases {
 			h.ended, h.pending = true, false
 		}
@@ -424,7 +427,7 @@ func (p *sentMessage) afterOpen(l *ledger) {
 	}
 	same := st.Receives == h.receipt.Receives && st.Nonce == h.receipt.Nonce
 	if st.Receives >= h.receipt.Receives && !same {
-		p.superseded = true // redelivered by a receive that the crash interrupted
+		p.superseded = true // the message was delivered again, but the crash hid that from the test
 	}
 	h.pending = false
 	h.deadline = st.VisibleAt

@@ -27,8 +27,8 @@ const faultsVariable = "CORE_TEST_FAULTS"
 // hangTimeout is how long an operation may take before it counts as hung.
 const hangTimeout = 30 * time.Second
 
-// faultCase selects a kind of file operation that should fail. The test runs each case repeatedly with an increasing
-// number n. In each run, the nth matching operation and all later ones fail.
+// faultCase selects a kind of file operation that should fail. The test runs each case several times, and injects the
+// fault later in each run. Once one operation of that kind has failed, all later ones in the same run fail too.
 type faultCase struct {
 	name     string
 	match    func(op errorfs.Op) bool
@@ -127,8 +127,8 @@ func (i *injector) set(on bool) {
 	i.on = on
 }
 
-// faulty wraps errorfs.FS to cover the write-ahead log files that Pebble reuses. On its own, errorfs.FS injects no
-// errors into those files.
+// faulty extends errorfs.FS so that errors are also injected into recycled write-ahead log files. Pebble opens those
+// files with ReuseForWrite, and errorfs.FS does not inject errors into files opened that way.
 type faulty struct {
 	*errorfs.FS
 	inject errorfs.Injector
@@ -251,8 +251,8 @@ func checkNoLeaks(t *testing.T) {
 	t.Errorf("leaked goroutine:\n%s", left)
 }
 
-// run generates load until the node fails. If the node does not fail, the load lasts long enough to perform every kind
-// of file operation that the test injects errors into.
+// run sends and receives messages until the node fails, or for a fixed number of rounds. There are enough rounds to
+// make storage perform every kind of file operation that the test injects errors into.
 func (l *load) run() {
 	const rounds = 100
 	var work sync.WaitGroup

@@ -29,5 +29,6 @@ func DecodeStoredBinding(name string, v []byte) (Binding, QID, error) {
 // LeaseTickMS is how long after its deadline a lease may still be active.
 const LeaseTickMS = leaseTickMS
 
-// RecordDeferMS is how long the engine may wait before it stores the lease of a message delivered to a session.
+// RecordDeferMS is how long the engine may postpone writing a delivery record after it has delivered a message to a
+// session, in milliseconds.
 const RecordDeferMS = recordDeferMS

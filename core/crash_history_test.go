@@ -30,22 +30,25 @@ type history struct {
 
 // sentMessage tracks a message sent by the driver.
 type sentMessage struct {
-	msg     core.Message
-	ids     []core.MessageID // new IDs assigned by move tasks
-	sentAt  int64            // send time in milliseconds
-	queue   string           // original destination
-	tx      int              // transaction number, or 0 for none
-	dropOK  bool             // a delete was requested
-	lost    bool             // the message must not be stored again: it was rejected, deduplicated, deleted or lost in a crash
-	deleted core.Ref         // where the message was stored when its delete was acknowledged
+	msg    core.Message
+	ids    []core.MessageID // new IDs assigned by move tasks
+	sentAt int64            // send time in milliseconds
+	queue  string           // original destination
+	tx     int              // transaction number, or 0 for none
+	dropOK bool             // a delete was requested
+	// lost means that the message must not appear in storage from now on. The message was rejected, dropped as a
+	// duplicate, deleted, or lost in a crash.
+	lost    bool
+	deleted core.Ref // where the message was stored when its delete was acknowledged
 
 	at          core.Ref     // where the message was stored when it was last delivered
 	minReceives uint32       // highest receive count seen since the message arrived in its current queue
 	leases      []*heldLease // deliveries, oldest first
 	superseded  bool         // the message may have been redelivered without the driver seeing it
 
-	// sessionRun identifies the engine run in which a session last received the message from the message's current
-	// queue. Runs are numbered from 1, and each restart begins a new run. Zero means that there was no such receive.
+	// sessionRun records when a session last received the message, as the number of the engine run. The first run is 1,
+	// and each restart begins a new run. sessionRun is 0 if no session has received the message since it entered its
+	// current queue.
 	sessionRun int
 }
 
@@ -195,8 +198,9 @@ func (b *history) justifyPut(c *change.Change, i int, before *ledger, moved map[
 	case s.DeadLetter.Source != source.name || s.DeadLetter.Reason == core.DeadLetterNone || s.DeadLetter.FirstAt == 0:
 		return fmt.Errorf("wrong dead-letter metadata %+v", s.DeadLetter)
 	case s.PriorReceives < source.states[from.Ref].Receives && s.DeadLetter.Reason != core.DeadLetterExpired:
-		// The delivery record counts every receive, but PriorReceives leaves out a receive that found the message
-		// expired. For an expired message, PriorReceives may therefore be lower.
+		// PriorReceives must normally include every receive that the delivery record counts. Expired messages are
+		// exempt from this check. The receive that found the message expired is counted in the delivery record, but not
+		// in PriorReceives.
 		return fmt.Errorf("dead-lettered after %d receives, but PriorReceives is %d", source.states[from.Ref].Receives, s.PriorReceives)
 	}
 	return nil
@@ -207,7 +211,8 @@ func (b *history) justifyDrop(c *change.Change, i int, before *ledger, moved map
 	s := before.queue(e.QID)
 	m := s.bodies[e.Ref]
 	if m == nil || s.record == nil {
-		// Either the queue was deleted or purged, or the message is missing. ledger.apply reports a missing message.
+		// There is nothing to check here. If the queue was deleted or purged, that justifies removing the message. If
+		// the message does not exist, ledger.apply reports the error.
 		return nil
 	}
 	if m.copy {

@@ -332,7 +332,7 @@ func (s *ledgerQueue) checkCursors(st *core.QueueState) error {
 	for r := range s.bodies {
 		if _, ok := s.states[r]; ok {
 			if r.Place.Kind == core.PlaceTail && r.Seq < st.OldState {
-				return fmt.Errorf("message %v has a delivery record, but the queue's state says that delivery records start at the later sequence number %d (QueueState.OldState)", r, st.OldState)
+				return fmt.Errorf("message %v has a delivery record, but QueueState.OldState says that no message before sequence number %d has one", r, st.OldState)
 			}
 			continue
 		}
@@ -385,7 +385,8 @@ func (s *ledgerQueue) checkLanes() error {
 	return nil
 }
 
-// leaving reports whether the next receive would drop or dead-letter the message.
+// leaving reports whether the next receive would drop or dead-letter the message instead of delivering it. That happens
+// if the message has expired or has failed too many times.
 func (s *ledgerQueue) leaving(r core.Ref, now int64) bool {
 	m, p := s.bodies[r], &s.cfg.Redelivery
 	keep := s.cfg.Retention.Milliseconds()

@@ -36,8 +36,8 @@ func (w *crashDriver) move(awaited bool) {
 	var t core.MoveTask
 	var err error
 	w.note("move %+v awaited=%t", o, awaited)
-	// Turn off read delays. StartMove reads storage while it holds a queue lock, and sleeping then could hang the test;
-	// see tap.paced.
+	// Turn off the simulated delays of storage reads. StartMove reads storage while it holds a queue lock, and a read
+	// that sleeps under that lock could hang the test. The comment on tap.paced explains why.
 	w.tap.paced.Store(false)
 	defer w.tap.paced.Store(true)
 	w.launch(awaited, func() { t, err = c.StartMove(context.Background(), o) }, func() {
@@ -158,8 +158,8 @@ func (m *sourceMoves) checkCount(before *ledger) error {
 	return nil
 }
 
-// justifyMoved checks a message that a move task stored under a new ID. The same Change must remove a matching message
-// from the task's source queue. The caller holds b.mu.
+// justifyMoved checks that a move task explains the message s, which edit e stores under a new ID. The edit "from"
+// belongs to the same Change and removes the original message from the task's source queue. The caller holds b.mu.
 func (b *history) justifyMoved(p *sentMessage, s *core.Stored, e, from *change.Edit, before *ledger, moves map[core.QID]*sourceMoves) error {
 	source, target := before.queue(from.QID), before.queue(e.QID)
 	m := moves[source.id]

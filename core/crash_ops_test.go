@@ -101,7 +101,7 @@ func (w *crashDriver) newMessage(y *driverQueue) *sentMessage {
 		case n < 4:
 			m.DedupID = id.String()
 		case n < 7 && y.lastID != "":
-			m.DedupID = y.lastID // duplicate the previous send, which is probably not durable yet
+			m.DedupID = y.lastID // reuse the previous send's ID; that send is probably not durable yet
 		}
 		y.lastID = m.DedupID
 	}
@@ -334,7 +334,7 @@ func (w *crashDriver) received(r *received, d *core.Delivery) error {
 	}
 	p.superseded = p.superseded && r.racy
 	if d.State.Receives < p.minReceives {
-		h.ended = true // an older delivery whose response arrived late
+		h.ended = true // a newer delivery was already seen, so this lease is over
 		p.leases = slices.Insert(p.leases, 0, h)
 		return nil
 	}
@@ -369,7 +369,7 @@ func (w *crashDriver) checkLease(r *received, p *sentMessage, d *core.Delivery) 
 		}
 		st, bad := core.DecodeQueueState(s.state)
 		if bad != nil || r.o.Owner != nil && st.Watermark <= ref.Seq {
-			err = fmt.Errorf("message was delivered to a session, but its sequence number is not below the queue's durable watermark %d (decode error: %w)", st.Watermark, bad)
+			err = fmt.Errorf("message was delivered to a session before the queue's stored watermark (%d) exceeded the message's sequence number (error decoding the queue state: %w)", st.Watermark, bad)
 		}
 	})
 	if err != nil {

@@ -145,7 +145,9 @@ func TestPurgeReapsLaneCreatedInSameChange(t *testing.T) {
 		grouped := text("b")
 		grouped.Group = "g"
 		n.gate.hold()
-		for _, m := range []core.Message{text("a"), grouped} { // the second send waits for the first to commit
+		// The first send starts a commit, which the gate blocks. The second send therefore stays in the next Change,
+		// together with the purge below.
+		for _, m := range []core.Message{text("a"), grouped} {
 			if err := n.client.PublishAsync("q", []core.Message{m}, func([]core.Published, error) {}); err != nil {
 				t.Fatal(err)
 			}
@@ -244,9 +246,9 @@ func TestSelectorFindsMessageDueDuringPageRead(t *testing.T) {
 //   - Message "a" goes to a session, but the node crashes before recording that. The cursor stays at "a".
 //   - The deliveries of "b", "c" and "d" were recorded.
 //
-// When the leases of "b", "c" and "d" expire, the queue must keep all three in memory, although this test uses
-// SetMaxReturned to allow only one. Otherwise, the cursor would reach these messages, treat them as new, and lose their
-// receive counts.
+// When the leases of "b", "c" and "d" expire, the queue must keep all three messages in memory. It must do so even
+// though this test limits the queue to one such message (SetMaxReturned). If the queue forgot a message, it would later
+// read that message again at the cursor, treat it as new, and lose its receive count.
 func TestReturnedBeyondTheCursorKeepsItsCount(t *testing.T) {
 	few := &node{opened: func(e *core.Engine) { core.SetMaxReturned(e, 1) }}
 	onNode(t, few, func(t *testing.T, n *node) {

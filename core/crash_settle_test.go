@@ -143,7 +143,7 @@ func (w *crashDriver) settled(y *driverQueue, s *settling, err error, at int64) 
 // checkSettled checks that an acknowledged settlement is durable.
 func (w *crashDriver) checkSettled(y *driverQueue, s *settling, at int64, durable *ledger) error {
 	if !s.newest {
-		s.h.sentMessage.superseded = true // the receipt is stale, so the result cannot be checked
+		s.h.sentMessage.superseded = true // the message was redelivered, so the outcome is unpredictable
 		return nil
 	}
 	h, ref := s.h, s.h.receipt.Ref
@@ -362,7 +362,7 @@ func (w *crashDriver) compare(y *driverQueue, st *core.QueueStats, seen map[core
 		}
 		_, recorded := s.states[h.receipt.Ref]
 		if h.owner == nil && (recorded || h.deadline <= now-toleranceMS) {
-			continue // already counted through its delivery record, or no longer in flight
+			continue // skip a timed lease that was counted through its delivery record or has expired
 		}
 		maxLeased++
 		if p.superseded || h.owner == nil && h.deadline <= now {

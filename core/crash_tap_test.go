@@ -32,18 +32,21 @@ type tap struct {
 
 	// paced makes each read of a page of messages sleep for a random time.
 	//
-	// It must be off when the engine reads while holding a queue lock. The fake clock of testing/synctest stops while
-	// another goroutine waits for that lock, so the sleep would never end.
+	// Turn paced off whenever the engine may read storage while holding a queue lock. If the read slept, another
+	// goroutine could block on that lock. A goroutine blocked on a mutex stops the fake clock of testing/synctest, so
+	// the sleep would never end.
 	paced atomic.Bool
 
-	mu       sync.Mutex
-	head     *ledger          // state after all submitted Changes
-	durable  *ledger          // state after all acknowledged Changes
-	log      []*change.Change // Changes submitted since the node opened
-	acked    int              // number of acknowledged entries in log
-	basePos  change.Pos       // storage's commit position when the node opened
-	posSlack change.Pos       // basePos may be too low by this much; see crashDriver.recovered
-	reaped   bool             // a range deletion was submitted
+	mu      sync.Mutex
+	head    *ledger          // state after all submitted Changes
+	durable *ledger          // state after all acknowledged Changes
+	log     []*change.Change // Changes submitted since the node opened
+	acked   int              // number of acknowledged entries in log
+	basePos change.Pos       // storage's commit position when the node opened
+	// posSlack is how far the real starting position may be above basePos. After a crash, the test cannot tell whether
+	// Changes that modify no data survived; see crashDriver.recovered.
+	posSlack change.Pos
+	reaped   bool // a range deletion was submitted
 }
 
 // Submit implements core.Committer. It encodes and decodes c, and then checks and stores the decoded copy.
@@ -234,8 +237,8 @@ func (f *slowFile) Sync() error     { return f.around(f.File.Sync) }
 // Pebble sometimes holds a mutex during an fsync. If that fsync slept while another goroutine waited for the mutex, the
 // clock would stop and the test would hang.
 //
-// The delay is therefore zero at those times: while Pebble opens or closes, and around the flush that follows a range
-// deletion.
+// To avoid that, the delay is zero whenever Pebble may hold a mutex during an fsync. That is the case while Pebble
+// opens or closes, and around the flush that follows a range deletion.
 type latency struct {
 	max time.Duration
 
@@ -362,8 +365,9 @@ func (s *ledgerQueue) difference(found *ledgerQueue) error {
 	return nil
 }
 
-// readLedger reads the contents of db into a new ledger. It finds queues by listing their names. Not all stored data
-// can be found that way, so it also looks up every queue and deduplication entry that appears in the "known" ledger.
+// readLedger reads the contents of db into a new ledger. It finds queues by listing their names. That listing misses
+// some data, such as the remains of deleted queues. So readLedger also looks up every queue and deduplication entry
+// that appears in the "known" ledger.
 func readLedger(db *storage.DB, known *ledger) (*ledger, error) {
 	l := newLedger()
 	err := errors.Join(

@@ -17,8 +17,9 @@ import (
 	"github.com/leasemq/broker/core/selector"
 )
 
-// A publish to a topic stores a copy of the message in each bound queue, and all copies have the same ID. The rest of
-// the crash model assumes that IDs are unique, so topic tests use their own queues.
+// This file adds topics to the crash model. A publish to a topic stores a copy of the message in each bound queue, and
+// all copies have the same ID. The rest of the model assumes that message IDs are unique, so topics are bound only to a
+// separate set of queues.
 
 // Bindings and retained messages are stored as named records. These are the prefixes of their names.
 const (
@@ -325,7 +326,8 @@ func decodeBinding(name string, v []byte) *storedBinding {
 	return &storedBinding{Binding: b, id: id}
 }
 
-// selects reports whether the binding accepts the published message.
+// selects reports whether the binding should copy the published message p to its queue, based on the binding's filter,
+// selector and Accept option.
 func (b *storedBinding) selects(p *topicMessage, unreliable bool) bool {
 	sel, err := selector.Parse(b.Options.Selector)
 	return err == nil && match.Matches(b.Filter, p.topic) && (sel == nil || selectsPriority(sel, p.msg.Priority)) &&
@@ -372,7 +374,8 @@ func (b *history) justifyLoss(m *ledgerMessage, c *change.Change, i int, s *ledg
 // checkFanOuts checks that every topic publish in c is atomic: c must store the message in exactly the bound queues,
 // and must include any update of the retained message.
 //
-// c is the nth Change since the node opened. The ledger argument holds the state before c was applied.
+// The argument n is the number of c among the Changes submitted since the node opened. The ledger "before" holds the
+// state before c was applied.
 func (b *history) checkFanOuts(c *change.Change, before *ledger, n int, term uint32) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()

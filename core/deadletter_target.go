@@ -13,7 +13,7 @@ const QueuePlaceholder = "{queue}"
 // These delays apply while a dead-letter queue is unusable.
 const (
 	deadLetterRetry = 10 * time.Second // delay before the next attempt to dead-letter a message
-	keptRejectDelay = time.Second      // delay before a rejected message is redelivered
+	keptRejectDelay = time.Second      // minimum delay before a rejected message is redelivered
 )
 
 // DeadLetterName returns the name of a queue's dead-letter queue. It replaces QueuePlaceholder in the configured name
@@ -52,7 +52,8 @@ func (t deadLetterTarget) expected() bool {
 // takesExpired reports whether expired messages are dead-lettered instead of dropped.
 func (t deadLetterTarget) takesExpired() bool { return t.source.config().ExpiredToDLQ && t.expected() }
 
-// resolveFor returns the dead-letter queue if the settlement may move a message there, and otherwise nil.
+// resolveFor returns the dead-letter queue if settlement s may dead-letter its message. It returns nil for any other
+// settlement.
 func (t deadLetterTarget) resolveFor(s *Settlement) *queue {
 	q := t.source
 	if s.Action < SettleReject {
@@ -60,9 +61,9 @@ func (t deadLetterTarget) resolveFor(s *Settlement) *queue {
 	}
 	if policy := &q.config().Redelivery; s.Action == SettleReject && policy.onDemand() {
 		r, err := q.receiptOf(s)
-		// Do not create the dead-letter queue until a message may need it. A message needs it only after MaxReceives
-		// failures, and each receive can fail at most once. So a message with fewer receives than that does not need it
-		// yet.
+		// Avoid creating the dead-letter queue before it is needed. A rejected message is dead-lettered only after
+		// MaxReceives failures, and each receive can fail at most once. A message that has been received fewer than
+		// MaxReceives times therefore cannot be dead-lettered yet.
 		if err != nil || !policy.exhausted(r.Receives) {
 			return nil
 		}
@@ -118,16 +119,18 @@ func (t deadLetterTarget) check(name string, kind QueueKind) error {
 	return nil
 }
 
-// create creates the dead-letter queue without waiting for the commit. This is safe because commits are ordered: no
-// message in the queue can become durable before the queue itself.
+// create creates the dead-letter queue, and returns without waiting for the new queue to be committed. That is safe
+// because commits are ordered: a message that is added to the new queue cannot become durable before the queue does.
 //
-// The dedicated argument means that the dead-letter queue serves only this source queue. It then counts toward the
-// quota of the user who created the source. Otherwise, that user could bypass the quota by repeatedly creating and
-// deleting source queues, leaving a dead-letter queue behind each time.
+// If dedicated is true, the dead-letter queue serves only this source queue. A dedicated queue counts toward the quota
+// of the user who created the source queue. If it did not count, that user could bypass the quota by repeatedly
+// creating and deleting source queues, leaving a dead-letter queue behind each time.
 func (t deadLetterTarget) create(name string, dedicated bool) (*queue, error) {
 	e := t.source.engine
 	cfg := DefaultQueueConfig(KindStandard)
-	if strings.HasSuffix(name, ".fifo") || dedicated && t.source.config().Kind == KindFIFO { // a policy can make the source FIFO without the suffix
+	// The name normally decides the kind of queue. However, a policy can make the source a FIFO queue even though its
+	// name lacks ".fifo". Its dedicated dead-letter queue must then be a FIFO queue too.
+	if strings.HasSuffix(name, ".fifo") || dedicated && t.source.config().Kind == KindFIFO {
 		cfg = DefaultQueueConfig(KindFIFO)
 	}
 	cfg.ForDeadLetters, cfg.Retention, cfg.RetentionFrom = true, 0, RetentionFromArrival

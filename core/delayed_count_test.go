@@ -61,7 +61,9 @@ func TestDelayedCountDoesNotBlockQueue(t *testing.T) {
 		n.open()
 		store.records.Store(0)
 		var sent atomic.Int64
-		reading := func() { // runs on each storage read, whether the queue is computing Stats or dropping its oldest messages
+		// This callback runs on every read of a lane from storage. Stats causes such reads, and so does the queue when
+		// it drops its oldest messages.
+		reading := func() {
 			if i := sent.Add(1); i <= young { // this send would deadlock if Stats held the queue lock while reading
 				sendDelayed(t, n, 0, 2*old+int(i))
 			}

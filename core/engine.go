@@ -33,15 +33,16 @@ type Options struct {
 	Logger    *slog.Logger // defaults to slog.Default()
 	// WindowBytes limits the total size of the messages that queues cache in memory. The default is 64 MiB.
 	WindowBytes int64
-	// BindingBytes limits the memory used by stored bindings. The limit is checked only when a binding is added. 0
-	// means no limit.
+	// BindingBytes limits the memory used by the bindings that are kept in storage, as opposed to the bindings of
+	// memory queues. The limit is checked only when a binding is added. 0 means no limit.
 	BindingBytes int64
 	// GroupBytes limits the memory used to track message groups. The limit is checked only when a publish would start a
 	// new group. 0 means no limit.
 	GroupBytes int64
 	// LeaseBytes limits the memory used to track in-flight messages that have a visibility timeout. 0 means no limit.
 	LeaseBytes int64
-	// Memory, if set, counts the requests that the engine refuses for lack of memory.
+	// Memory, if set, is the node's pool of client memory. The engine increments the pool's counter of refusals
+	// whenever it refuses a request for lack of memory.
 	Memory *budget.Pool
 	// AllowDeadLetter reports whether a dead-letter queue accepts messages from a source queue. It receives the
 	// dead-letter queue's configuration and the source queue's name. A nil function allows every pair.
@@ -77,8 +78,9 @@ type Options struct {
 	Observers []Observer
 	// ReservedQueuePrefixes identifies the internal queues of frontends; see [Client.ReservedQueue].
 	ReservedQueuePrefixes []string
-	// ReservedTopicPrefixes identifies topics that accept only messages marked Internal. Those messages cause no events,
-	// and do not match filters that start with a wildcard.
+	// ReservedTopicPrefixes lists the prefixes of topics that are reserved for plugins. Only messages marked Internal
+	// may be published to these topics. Such messages cause no events. A filter that starts with a wildcard, such as
+	// "#", does not match them.
 	ReservedTopicPrefixes []string
 	// VirtualTopics lists rules that bind a new queue to a topic based on the queue's name. If there are no rules,
 	// match.DefaultVirtualTopic applies.
@@ -87,9 +89,9 @@ type Options struct {
 	PermanentQueues map[string]bool
 	// Policies, if set, supplies queue settings by pattern. See also [Engine.SetPolicies].
 	Policies Policies
-	// QueueDefaults, if set, lets a frontend apply its current defaults to an internal queue that is kept in storage,
-	// such as an MQTT session. The function may modify the queue's Config. It runs before policies are applied, with
-	// engine locks held.
+	// QueueDefaults, if set, lets a frontend apply its current default settings to its stored internal queues, such as
+	// the queues of MQTT sessions. The function does so by modifying the queue's Config. The engine calls it with
+	// engine locks held, before applying policies to the queue.
 	QueueDefaults func(*Queue)
 }
 
@@ -145,7 +147,7 @@ type Engine struct {
 	quotas     quota.Ledger
 	queueUsage queueUsage
 	discards   *discard.Counter
-	exclusions atomic.Int64 // times that a subscription was left out of a publish
+	exclusions atomic.Int64 // times a queue was left out of a publish that exceeded maxFanoutBytes
 }
 
 // Open starts an engine. Queues are loaded lazily on first use.
@@ -246,8 +248,9 @@ func (e *Engine) loadReceiptKey() error {
 
 // loadUnclean finds the last term (run of the engine) that ended in a crash.
 //
-// A crash can lose the record of a delivery, so messages published in that term or earlier are flagged as possibly
-// redelivered. loadUnclean stores the term's number, so that those messages stay flagged after later clean restarts.
+// A crash can lose delivery records, so any message published in that term or earlier may already have been delivered.
+// The engine flags such messages as possibly redelivered. loadUnclean also writes the term's number to storage, so that
+// the messages are still flagged after later clean restarts.
 func (e *Engine) loadUnclean() error {
 	b, err := e.store.Record(uncleanRecord)
 	if err != nil {
@@ -263,8 +266,9 @@ func (e *Engine) loadUnclean() error {
 		return nil
 	}
 	e.uncleanTerm = e.boot.Term - 1
-	// There is no need to wait for this commit. The write can be lost only in another crash. The next start would then
-	// record that newer crash, which replaces this one anyway.
+	// Store the number of the crashed term, but do not wait for the commit. Only another crash can lose this write. In
+	// that case, the next start stores the number of the newer crashed term, which would have overwritten this value
+	// anyway.
 	_, err = e.seq.write(change.Edit{Kind: change.EditPutRecord, Key: []byte(uncleanRecord), Value: binary.BigEndian.AppendUint32([]byte{1}, e.uncleanTerm)})
 	return err
 }
@@ -314,7 +318,7 @@ func (e *Engine) Close() error {
 	}
 	e.stopTimers()
 	if c := e.seq.barrier(); c != nil && e.Err() == nil {
-		_ = c.wait() // reported by Err below
+		_ = c.wait() // a commit error is returned by the call to e.Err below
 	}
 	e.seq.close()
 	e.life.work.Wait()
@@ -344,7 +348,8 @@ func (c *Client) AppendHandle(dst []byte, r Receipt) []byte {
 	return c.engine.receipts.AppendHandle(dst, r)
 }
 
-// awaitAck waits until a write may be acknowledged to the client.
+// awaitAck waits until the write in commit c may be acknowledged to the client. That is normally when c is durable.
+// With AsyncCommit, awaitAck does not wait, and only checks that the engine is still serving.
 func (e *Engine) awaitAck(ctx context.Context, c *commit) error {
 	if e.seq.asyncCommit {
 		return e.life.checkServing()

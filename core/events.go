@@ -52,13 +52,16 @@ const (
 	EventDeleted      = "deleted"       // a consumer acknowledged a message
 	EventDeadLettered = "dead-lettered" // a message was moved to the queue's dead-letter queue
 	EventExpired      = "expired"       // a message was discarded because its TTL or retention period ended
-	EventDiscarded    = "discarded"     // a message was dropped by a full durable queue, or failed and had no DLQ
+	// EventDiscarded means that a full durable queue dropped a message, or that a failed message was dropped because
+	// its queue has no dead-letter queue.
+	EventDiscarded    = "discarded"
 	EventQueueCreated = "queue-created" // a durable queue was created
 	EventQueuePurged  = "queue-purged"  // a durable queue was emptied; no per-message events are emitted
 	EventQueueDeleted = "queue-deleted" // a durable queue was deleted, along with its messages
 )
 
-// Kinds of [Event] that only a [SelectiveObserver] can receive. They may be emitted without a commit.
+// Kinds of [Event] that only a [SelectiveObserver] can receive. Unlike the kinds above, they do not always describe a
+// committed operation, so the engine may emit them without waiting for a commit.
 const (
 	EventConnected       = "connected"        // a client of a push protocol logged in
 	EventDisconnected    = "disconnected"     // a client's connection ended
@@ -123,7 +126,8 @@ func (b *eventBus) start(observers []Observer, log *slog.Logger) {
 
 func (b *eventBus) wants(kind string) bool { return len(b.queues) > 0 && b.byKind[kind] != nil }
 
-// reserved reports whether a topic or filter is reserved by a plugin. Activity on such topics emits no events.
+// reserved reports whether a topic or filter falls under one of Options.ReservedTopicPrefixes. The engine emits no
+// events for activity on reserved topics.
 //
 // Reserving the prefix "a/" also reserves the topic "a", because the filter "a/#" matches that topic too.
 func (b *eventBus) reserved(topic string) bool {

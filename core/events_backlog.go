@@ -12,8 +12,8 @@ const (
 // checked only when a message arrives, so they need no timer. Times are in Unix milliseconds.
 type backlogWatch struct {
 	polledAt atomic.Int64 // time of the last polling receive (one without an Owner)
-	// unreadSince measures how long new messages have gone without a receive. Every receive resets it to 0, and the
-	// next message to arrive sets it to the current time.
+	// unreadSince is the arrival time of the first message published since the last receive. It is 0 if no message has
+	// arrived since that receive. A time far in the past suggests that the consumers have stalled.
 	unreadSince atomic.Int64
 	reportedAt  int64 // when the queue was last reported as full or stalled; guarded by the queue lock
 }

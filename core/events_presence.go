@@ -75,8 +75,9 @@ func (p *Presence) emit(event Event) {
 	e.events.emit(event)
 }
 
-// consumerCounts counts the subscriptions of connected clients by destination. The core keeps these counts because an
-// observer may miss events and would then count wrong.
+// consumerCounts counts the subscriptions of connected clients for each queue or topic filter. It supplies
+// Event.Consumers. An observer could not keep these counts itself, because events are dropped when the observer falls
+// behind.
 type consumerCounts struct {
 	mu     sync.RWMutex
 	totals map[Target]int

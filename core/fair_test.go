@@ -46,8 +46,9 @@ func receivesUntil(t testing.TB, c *core.Client, body string, batch int) int {
 // A standard queue serves its message groups (tenants) in turn. Here, a noisy tenant has a large backlog, and a quiet
 // tenant sends one message.
 //
-// That message must arrive by the second receive. If the backlog has both delayed and ordinary messages, it must arrive
-// by the fourth, because delayed messages get every other turn.
+// The quiet tenant's message must be returned by the first or second receive. One case is slower: a backlog that has
+// both delayed and ordinary messages. Delayed messages get every other turn, so the quiet tenant's message may then
+// take up to four receives.
 func TestAQuietTenantIsNotDelayed(t *testing.T) {
 	noisy := 100_000
 	if raceEnabled || testing.Short() {

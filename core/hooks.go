@@ -46,11 +46,13 @@ type Target struct {
 	Retain bool
 }
 
-// An Interceptor inspects each published message after authorization and before it is stored. It does not see
-// copies made by bindings, routes, dead-lettering or move tasks, nor messages marked Internal.
+// An Interceptor inspects each message that a client publishes, after the publish is authorized and before the message
+// is stored. It is not called again when a binding, a route, dead-lettering or a move task passes the message to
+// another queue. It is never called for messages marked Internal.
 type Interceptor interface {
-	// BeforePublish may edit the message, change its target, or reject it by returning an error. A new target must be a
-	// topic or an existing queue that the principal can write to.
+	// BeforePublish may edit the message, change the message's target, or reject the message by returning an error. A
+	// new target must be a topic or an existing queue. In both cases, the principal needs permission to write to the
+	// new target.
 	//
 	// Calls run concurrently, on the publishers' goroutines, with no engine lock held. The context is canceled no later
 	// than when the engine closes.
@@ -77,18 +79,19 @@ func countAndSample(counter *atomic.Int64) bool {
 	return n&(n-1) == 0
 }
 
-// intercept runs the interceptors on messages sent to the named queue, or to p.Topic if the name is empty. It returns
-// edited copies of the messages.
+// intercept runs the interceptors on a batch of messages and returns edited copies of the messages. The batch is
+// addressed to the named queue. If the queue name is empty, the batch is addressed to the topic p.Topic.
 //
-// If any message was rerouted, intercept also returns every message's destination, as one txOp per message.
+// An interceptor may also reroute a message, that is, change its target. If any message was rerouted, the second result
+// has one txOp per message in the batch, which gives that message's final target.
 func (c *Client) intercept(ctx context.Context, queue string, p TopicPublish, batch []Message) ([]Message, []txOp, error) {
 	if len(c.engine.interceptors) == 0 || queue == "" && p.Topic == "" {
 		return batch, nil, nil
 	}
 	if hooks := c.engine.life.hooks; ctx == context.Background() {
-		// The interceptors' context must be canceled when either the caller cancels or the engine closes.
-		// context.Background is never canceled, so the engine's context is enough. Using it directly saves an
-		// allocation in every asynchronous publish.
+		// Interceptors need a context that is canceled when the caller cancels or when the engine closes. Here the
+		// caller passed context.Background, which is never canceled, so the engine's own context is sufficient. Not
+		// combining the two contexts saves an allocation in every asynchronous publish.
 		ctx = hooks
 	} else {
 		var cancel context.CancelFunc
@@ -153,8 +156,8 @@ func (c *Client) interceptMessage(ctx context.Context, to *Target, m *Message) (
 	if err == nil {
 		err = e.checkEdit(to.Queue, *to != from, &original, m)
 	}
-	// If the checks above failed because the node has stopped serving, the client should retry. Do not report that
-	// failure as a rejection, because clients do not retry rejected messages.
+	// Report a failed check as a rejection, but only if the node is still serving. If the node has stopped, that may be
+	// why the check failed, and the client should retry. Clients do not retry rejected messages.
 	if err != nil && e.life.checkServing() == nil {
 		return rejection(fmt.Errorf("changed by a plugin: %w", err))
 	}
@@ -193,8 +196,8 @@ func (c *Client) checkReroute(to Target) error {
 // checkEdit returns an error if the interceptors made a message invalid for its destination. The queue name is empty if
 // the destination is a topic.
 //
-// If the message was invalid before the interceptors ran and they did not reroute it, checkEdit returns nil. The
-// publish then fails with the usual validation error.
+// The interceptors are not blamed for a message that was already invalid, unless they rerouted it. For such a message,
+// checkEdit returns nil, and the publish later fails with the usual validation error.
 func (e *Engine) checkEdit(queue string, rerouted bool, original, edited *Message) error {
 	cfg := new(QueueConfig)
 	if queue != "" {

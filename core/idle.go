@@ -11,8 +11,9 @@ import (
 //   - Each queue stores the time of its last use, rounded up to save writes (see queue_use.go).
 //   - The idleExpirer keeps one deadline per queue in memory. It loads a queue only when that deadline has passed.
 
-// maxIdleGrace limits the grace period after a restart or failover, during which idle queues are not deleted. The grace
-// period gives clients time to reconnect to a queue whose idle period ran out while the broker was down.
+// maxIdleGrace is the longest grace period after a restart or failover. No idle queue is deleted during the grace
+// period. A queue's idle period may have run out while the broker was down, and the grace period gives its clients time
+// to reconnect.
 const maxIdleGrace = 5 * time.Minute
 
 // These constants set the pause between searches for queues whose idle check is due. A search reads the deadline of
@@ -32,8 +33,8 @@ var errInUse = errors.New("queue is in use")
 // idleRule says when an unused queue is deleted. The zero value means never.
 type idleRule struct {
 	after time.Duration
-	// discard allows an idle queue to be deleted even if it has messages. If it is set, publishing to the queue does
-	// not count as using the queue.
+	// discard allows an idle queue to be deleted even if it still has messages. When discard is true, publishing to the
+	// queue does not count as use, so it does not postpone the deletion.
 	discard bool
 }
 
@@ -49,7 +50,7 @@ type idleExpirer struct {
 	// queue would expire.
 	checkAt map[string]int64
 	next    int64 // lower bound on the times in checkAt; 0 if there is nothing to check
-	stale   bool  // the stored queues must be scanned
+	stale   bool  // checkAt may be incomplete, so all stored queues must be scanned
 }
 
 func newIdleExpirer(e *Engine, permanent map[string]bool) *idleExpirer {
@@ -74,8 +75,8 @@ func (x *idleExpirer) rule(rec *queueRecord) idleRule {
 	}
 }
 
-// deadline returns the time at which a queue will expire if it stays unused. If the time of the last use is unknown,
-// the result is in the past, so that the queue is checked at once.
+// deadline returns the time at which a queue will expire if it stays unused. The time of the queue's last use may be
+// unknown. In that case, deadline returns a time in the past, so that the queue is checked at once.
 func (x *idleExpirer) deadline(rec *queueRecord, rule idleRule) int64 {
 	if rule.needsStart(rec, x.client.engine.clock.Now()) {
 		return x.startedAt
@@ -136,7 +137,9 @@ func (x *idleExpirer) run() {
 		default:
 			for i, name := range x.takeDue(now) {
 				if x.check(name); (i+1)%idlePage == 0 {
-					e.seq.flush() // keep commits small, because clients' writes wait for the same commits
+					// Wait for the deletions so far to commit before adding more. Clients' writes share these commits,
+					// so a large commit would delay them.
+					e.seq.flush()
 				}
 			}
 			e.life.sleep(idlePause+time.Duration(queues)*idlePausePerQueue, nil)
@@ -184,7 +187,9 @@ func (x *idleExpirer) scanQueue(qid QID) {
 	b, readErr := e.store.QueueRecord(qid)
 	rec, err := decodeQueueRecord(b)
 	if cmp.Or(readErr, err) != nil {
-		return // the queue was just deleted or purged, or it is damaged and must be kept
+		// Schedule no check. Either the queue has just been deleted or purged, or its record is damaged. A damaged
+		// queue must not be deleted automatically.
+		return
 	}
 	rule := x.rule(e.resolver.resolve(rec))
 	if rule.after == 0 {
@@ -192,7 +197,9 @@ func (x *idleExpirer) scanQueue(qid QID) {
 	}
 	if !rule.discard && rec.UsedUntil == 0 {
 		if st, err := readQueueState(e.store, qid); err != nil || st.Messages > 0 {
-			return // an idle check is scheduled later, when the queue becomes empty
+			// A queue with messages cannot expire under this rule. The queue schedules its own idle check when it
+			// becomes empty.
+			return
 		}
 	}
 	x.schedule(rec.Name, x.deadline(rec, rule))
@@ -222,15 +229,21 @@ func (x *idleExpirer) expiredLocked(q *queue) bool {
 	switch {
 	case rule.after == 0:
 	case !rule.discard && q.journal.state.Messages > 0:
-		q.use.store(q, nil, 0) // the idle period starts when the queue becomes empty
+		// A queue with messages cannot expire under this rule. Clear its time of last use, because its idle period
+		// starts only when it becomes empty.
+		q.use.store(q, nil, 0)
 	case rule.needsStart(q.rec, now), q.use.consumers > 0, q.dispatch.parked() > 0, q.leases.held() > 0:
 		q.use.touch(q, nil)
 	case x.deadline(q.rec, rule) > now:
 		q.use.schedule(q, rule)
 	case q.journal.configBatch > q.engine.seq.durableBatch():
-		x.schedule(q.name, now+rule.margin()) // check later: a new subscriber may be waiting for q's settings to commit
+		// A change to q's settings has not committed yet. It may come from a new subscriber that is waiting for that
+		// commit and is about to use q, so check again later.
+		x.schedule(q.name, now+rule.margin())
 	case !rule.discard && !q.rec.Config.ForDeadLetters && q.engine.sources.hasSources(q.name):
-		x.schedule(q.name, now+ceilMS(rule.after)) // keep q: another queue dead-letters to it, and it would not be re-created
+		// Keep q, because it is another queue's dead-letter queue. The broker did not create q on demand, and would not
+		// create it again when a message needs it.
+		x.schedule(q.name, now+ceilMS(rule.after))
 	default:
 		return true
 	}

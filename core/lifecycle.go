@@ -81,8 +81,8 @@ func isClosed(ch <-chan struct{}) bool {
 
 func (lc *lifecycle) isDraining() bool { return isClosed(lc.draining) }
 
-// fail stops the engine and returns the error to report to clients. The first call to fail also passes that error to
-// the abort callback.
+// fail stops the engine because of err, and returns the error to report to clients. Only the first call stops the
+// engine. That call also invokes abort with the error for clients.
 func (lc *lifecycle) fail(err error, abort func(error)) error {
 	lc.failOnce.Do(func() {
 		if !errors.Is(err, ErrStopped) {
@@ -115,9 +115,9 @@ func (lc *lifecycle) checkServing() error {
 	return ErrStopped
 }
 
-// ConfirmPrimary keeps a deposed primary from sending stale results to clients. Call it after an operation and before
-// sending the operation's result. A nil error confirms that no other node had become the primary when the result was
-// produced. Otherwise the error wraps ErrNotPrimary, and the result must not be sent.
+// ConfirmPrimary keeps a node that has lost the primary role from sending stale results to clients. Call it after an
+// operation completes and before sending the result. If it returns nil, no other node had become the primary when the
+// result was produced. If it returns an error, that error wraps ErrNotPrimary, and the result must not be sent.
 //
 // It usually returns at once, but may wait for a round trip to the cluster's log. Do not call it from a callback of the
 // engine, or while holding a lock that such a callback needs.

@@ -40,9 +40,9 @@ func (t *bindingTable) charge(b *binding, sign int) {
 	}
 }
 
-// admitStored fails if the given bindings do not fit in the memory budget for stored bindings. A binding larger than
-// largeBindingBytes is accepted only if half of the budget stays free, so that large bindings cannot crowd out ordinary
-// ones.
+// admitStored returns an error if the given bindings do not fit in the memory budget for stored bindings. A stricter
+// limit applies to a binding larger than largeBindingBytes: half of the budget must still be free after adding it. This
+// keeps large bindings from crowding out ordinary ones.
 func (m *memoryBudget) admitStored(t *bindingTable, bindings ...*binding) error {
 	used := t.storedBytes.Load()
 	for _, b := range bindings {
@@ -67,8 +67,9 @@ func (m *memoryBudget) admitTransient(session *budget.Account, b *binding) error
 
 func (m *memoryBudget) refuse() error { return fmt.Errorf("%w: %w", ErrQuota, m.pool.Refuse()) }
 
-// pageBytes returns how much to read from storage at once. Every lane that is being read keeps one page in memory, so
-// smaller pages are used when the cache is full.
+// pageBytes returns the size of a page, that is, how many bytes of messages to read from storage at once. Every lane
+// that is being read keeps one page in memory. To limit that memory, pageBytes returns a smaller size while the message
+// cache is full.
 func (m *memoryBudget) pageBytes() int {
 	if m.hasCapacity() {
 		return pageBytes
@@ -98,8 +99,9 @@ func (ls *laneSet) countGroups(n int) {
 	ls.budget.groups.Set(&ls.share.groups, ls.share.owner, n)
 }
 
-// admitGroup fails if message d would start a new message group and there is no memory for one. *started counts the new
-// groups needed by earlier messages of the same publish.
+// admitGroup returns an error if message d would start a new message group and there is no memory for another group.
+// One publish can start several groups, so the caller passes the same counter, started, for all of its messages.
+// admitGroup increments the counter for each new group.
 func (ls *laneSet) admitGroup(d *pendingMessage, started *int) error {
 	if d.lane.Kind != PlaceGroup || d.original != nil || d.sameAs != nil || ls.byPlace[d.lane] != nil {
 		return nil
@@ -112,8 +114,8 @@ func (ls *laneSet) admitGroup(d *pendingMessage, started *int) error {
 
 // admitLease reports whether a receive with a visibility timeout may take another message.
 //
-// The memory budget counts the queue's peak number of leases, not the current number. This is because the lease table
-// frees its memory only when it becomes empty.
+// admitLease also charges the queue's leases to the node's memory budget. It charges the highest number of leases that
+// the queue has held, not the current number, because the lease table frees its memory only when it becomes empty.
 func (ls *laneSet) admitLease() bool {
 	held := int(ls.leases.held())
 	ls.budget.leases.Grow(&ls.share.leases, ls.share.owner, held)

@@ -14,13 +14,15 @@ const (
 	MaxAttributeBytes = 1 << 20               // total size of a message's attribute names, types and values
 	MaxQueueNameBytes = 256                   // names must be valid UTF-8
 	MaxConfigBytes    = 64 << 10              // total size of a queue's attributes and tags
-	MaxGroupBytes     = 256                   // also limits deduplication ID, content type and traceparent
-	MaxPriority       = message.MaxPriority   // highest priority; the lowest is 0 and the JMS default is 4
-	MaxInFlight       = 120_000               // in-flight messages per queue
-	MaxVisibility     = 12 * time.Hour
-	DefaultRetention  = 4 * 24 * time.Hour
-	dedupWindow       = 5 * time.Minute
-	MaxDelay          = 365 * 24 * time.Hour
+	// MaxGroupBytes limits the length of Message.Group. The same limit applies to each of DedupID, ContentType and
+	// TraceParent.
+	MaxGroupBytes    = 256
+	MaxPriority      = message.MaxPriority // highest priority; the lowest is 0 and the JMS default is 4
+	MaxInFlight      = 120_000             // in-flight messages per queue
+	MaxVisibility    = 12 * time.Hour
+	DefaultRetention = 4 * 24 * time.Hour
+	dedupWindow      = 5 * time.Minute
+	MaxDelay         = 365 * 24 * time.Hour
 )
 
 // Published is the result of publishing one message.
@@ -35,10 +37,11 @@ type Published struct {
 // Delivery is a leased message. Its byte slices may be retained but must not be modified.
 type Delivery struct {
 	Stored
-	State        MessageState
-	Receipt      Receipt
-	Redelivered  bool // delivered before, or possibly delivered before a crash
-	FirstOfGroup bool // this delivery assigned the message's group to the Consumer
+	State       MessageState
+	Receipt     Receipt
+	Redelivered bool // delivered before, or possibly delivered before a crash
+	// FirstOfGroup is set if this delivery made the receiving Consumer the holder of the message's sticky group.
+	FirstOfGroup bool
 }
 
 // Message types, documented in package message.
@@ -69,7 +72,8 @@ type (
 	Seq = change.Seq
 	// QID identifies the key space that stores a queue's messages. A purge gives the queue a new QID.
 	QID = change.QID
-	// Place says where a message is stored within its queue: in which lane or, if delayed, under which due time.
+	// Place says where a message is stored within its queue. It names the message's lane. For a delayed message, it
+	// also holds the due time.
 	Place = change.Place
 	// PlaceKind is a type of lane.
 	PlaceKind = change.PlaceKind

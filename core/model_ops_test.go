@@ -35,8 +35,8 @@ func (r *modelRun) actions() map[string]func(*rapid.T) {
 	}
 }
 
-// halves returns a random duration such as 0.5s or 3.5s. The test advances the clock by whole seconds, so a lease of
-// this length never expires at the moment the model is verified.
+// halves returns a random duration that ends in half a second, such as 0.5s or 3.5s. The test advances the clock by
+// whole seconds, so a lease of this length never expires at the moment the model is verified.
 func halves(t *rapid.T, label string, limit int) time.Duration {
 	return time.Duration(rapid.IntRange(0, limit).Draw(t, label))*time.Second + 500*time.Millisecond
 }
@@ -264,7 +264,8 @@ func (r *modelRun) sendResult(q *mQueue, msgs []core.Message) (fresh []bool, err
 		}
 	}
 	if limit := q.cfg().MaxMessages; limit > 0 && n > 0 && q.cfg().Overflow == core.OverflowReject {
-		r.verify() // expired messages may still count toward the limit
+		// An expired message counts toward the limit until the engine removes it. Find out which ones it has removed.
+		r.verify()
 		if int64(len(q.msgs)+n) > limit {
 			return nil, core.ErrQueueFull
 		}
@@ -374,7 +375,9 @@ func (r *modelRun) opWait(t *rapid.T) {
 	}
 	o, owner := r.options(t)
 	if o.Visibility == 0 {
-		o.Visibility = -1 // use the queue's timeout; with 0, several waiters could receive the same message
+		// Use the queue's visibility timeout instead. With a timeout of 0, several waiting receives could get the same
+		// message.
+		o.Visibility = -1
 	}
 	o.Wait = rapid.SampledFrom([]time.Duration{250 * time.Millisecond, 3 * time.Second, 20 * time.Second}).Draw(t, "wait")
 	ctx, cancel := context.WithCancel(context.Background())

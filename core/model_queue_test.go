@@ -41,9 +41,11 @@ const (
 
 // mMessage is the model of a message.
 type mMessage struct {
-	q    *mQueue
-	id   core.MessageID
-	seq  core.Seq // 0 after dead-lettering, until the test sees the message's new sequence number
+	q  *mQueue
+	id core.MessageID
+	// seq is the message's sequence number. Dead-lettering assigns a new number, so seq is then 0 until the test sees
+	// the message in the dead-letter queue.
+	seq  core.Seq
 	body string
 	size int64
 
@@ -56,12 +58,13 @@ type mMessage struct {
 	prior    uint32
 	dead     core.DeadLetter
 
-	status      mStatus
-	until       int64
-	owner       *mOwner
-	leasedAt    int64
-	received    bool // the engine has a lease or delivery record for the message
-	picked      bool // received with a selector, so it may have overtaken earlier messages
+	status   mStatus
+	until    int64
+	owner    *mOwner
+	leasedAt int64
+	received bool // the engine has a lease or delivery record for the message
+	// picked is set if the message was received with a selector. Such a receive may skip earlier messages.
+	picked      bool
 	state       core.MessageState
 	storedState core.MessageState // last state known to be stored
 	receipts    []core.Receipt    // all issued receipts, oldest first
@@ -135,8 +138,8 @@ func (m *mMessage) expired(now int64) bool {
 	return m.expires != 0 && m.expires <= now || keep > 0 && m.sentAt+keep <= now
 }
 
-// mayBeReady reports whether m might be ready for delivery, and mustBeReady whether it certainly is. They differ only
-// just after a lease's deadline, because the engine may end the lease slightly late; see leaseTickMS.
+// mayBeReady reports whether m might be ready for delivery. mustBeReady reports whether m is certainly ready. The two
+// results differ only just after a lease's deadline, because the engine may end the lease up to leaseTickMS late.
 func (m *mMessage) mayBeReady(now int64) bool  { return m.isReady(now, 0) }
 func (m *mMessage) mustBeReady(now int64) bool { return m.isReady(now, leaseTickMS) }
 
@@ -208,7 +211,8 @@ func (q *mQueue) overflows() bool {
 func (r *modelRun) deliverable(q *mQueue, sel *mSelector, now int64) []*mMessage {
 	var out []*mMessage
 	if q.overflows() {
-		return nil // the queue is over its limit, so no message is certain to remain in it
+		// The queue is about to drop messages to get back within its limit, so no message is certain to be available.
+		return nil
 	}
 	for _, m := range q.msgs {
 		if !sel.selects(m) || m.seq == 0 || !m.mustBeReady(now) || m.expired(now) || r.exhausted(m, now) {

@@ -187,9 +187,9 @@ func (r *modelRun) checkRank(q *mQueue, sel *mSelector, m *mMessage, ready, deli
 			continue
 		}
 		if n.picked && n.due == 0 || sel != nil && n.state.Receives > 3 {
-			// Message n awaits redelivery and would normally go first. With selectors, however, n may have to wait
-			// behind new messages in its lane. Delayed messages that are due outrank new messages, so they may overtake
-			// n as well.
+			// Allow m to overtake n. Message n awaits redelivery and would normally go first. With selectors, however,
+			// n may have to wait behind new messages in its lane. A delayed message that is due goes before those new
+			// messages, and therefore before n too.
 			continue
 		}
 		if n.received && !(m.received && m.state.Receives > 3) && q.starved(n.lane(), delivered, now) {
@@ -217,7 +217,8 @@ func (r *modelRun) sameContent(m *mMessage, s *core.Stored) {
 
 // movable finds the message in the model that corresponds to s, a message seen in a dead-letter queue.
 //
-// A topic publish puts the same ID in several queues, so the source queue must match as well as the ID.
+// The message ID alone is not enough, because a topic publish puts copies with the same ID in several queues. The queue
+// from which the message was dead-lettered must match too.
 func (r *modelRun) movable(to *mQueue, s *core.Stored) *mMessage {
 	fits := []func(m *mMessage) bool{
 		func(m *mMessage) bool {
@@ -277,7 +278,8 @@ func (r *modelRun) moved(to *mQueue, s *core.Stored, seq core.Seq, now int64) *m
 			r.failf("message %s was dead-lettered from %s to %s, but the model finds no reason for that; model message: %+v", m.body, m.q.name, to.name, m)
 		}
 	} else if s.DeadLetter.Reason == core.DeadLetterExpired && m.dead.Reason != core.DeadLetterExpired && r.dlqOf(to) == to {
-		r.deadLetter(m, to, core.DeadLetterExpired, now) // the queue is its own dead-letter queue, and the message expired there
+		// The queue is configured as its own dead-letter queue. The message expired there and was dead-lettered again.
+		r.deadLetter(m, to, core.DeadLetterExpired, now)
 	}
 	// The model does not know exactly when the message was dead-lettered. Accept any time since the last verification.
 	at := s.DeadLetter.FirstAt

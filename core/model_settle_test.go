@@ -103,7 +103,7 @@ func (m *mMessage) newest(receipt core.Receipt) bool {
 	return receipt.Receives > m.state.Receives || receipt.Receives == m.state.Receives && receipt.Nonce == m.state.Nonce
 }
 
-// settleResult returns the expected error of a settlement.
+// settleResult returns the error that the engine should report for settlement s, or nil if s should succeed.
 func (r *modelRun) settleResult(x mReceipt, s *core.Settlement, now int64) error {
 	if x.r.Queue != x.q.info.ID {
 		return core.ErrForeignReceipt
@@ -266,7 +266,8 @@ func (r *modelRun) opTx(t *rapid.T) {
 		}
 		err := r.settleResult(x, &s, r.now())
 		gone := x.r.Queue != x.q.info.ID || err == core.ErrNoMessage && s.Action >= core.SettleRelease
-		if err != nil && !gone { // see Tx.Settle for the invalid settlements that a transaction ignores
+		// An invalid settlement fails the transaction, unless it is of a kind that Tx.Settle is documented to ignore.
+		if err != nil && !gone {
 			want = err
 		}
 		done, settlements = append(done, x), append(settlements, s)

@@ -34,7 +34,9 @@ func TestModel(t *testing.T) {
 				setRapid(t, "rapid.seed", 1) // use a fixed seed unless LEASEMQ_SEEDS is a duration
 			}
 			if raceEnabled {
-				p.steps /= 3 // the race detector is slow, and each step makes verification take longer
+				// Shorten the runs under the race detector, which is slow. Later steps cost the most, because there is
+				// more state to verify.
+				p.steps /= 3
 			}
 			setRapid(t, "rapid.steps", p.steps)
 			for began := time.Now(); ; {

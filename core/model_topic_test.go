@@ -96,7 +96,8 @@ func (r *modelRun) opPublish(t *rapid.T) {
 		if m.Group == "" {
 			m.Group = "x"
 		}
-		if m.DedupID == "" { // the model cannot predict a generated ID
+		// Set a deduplication ID. Otherwise the engine would generate one, which the model cannot predict.
+		if m.DedupID == "" {
 			m.DedupID = "9"
 		}
 	}
@@ -107,7 +108,9 @@ func (r *modelRun) opPublish(t *rapid.T) {
 			continue
 		}
 		if q.fifo() && q.cfg().MaxMessages > 0 && q.cfg().Overflow == core.OverflowDropOldest {
-			return // q may drop the message before the model can peek at its deduplication ID
+			// Skip this publish. The model learns a copy's deduplication ID by peeking at the copy, but q could drop
+			// the copy before that.
+			return
 		}
 		stored[q] = r.copies(q, &p, want)
 	}

@@ -13,7 +13,8 @@ import (
 // have moved to a dead-letter queue.
 func (r *modelRun) verify() {
 	for _, q := range r.queues {
-		_, _ = r.n.client.Stats(r.t.Context(), q.name) // Stats loads the queue, which then looks for messages to dead-letter
+		// Call Stats only to load the queue into memory. Once loaded, the queue looks for messages to dead-letter.
+		_, _ = r.n.client.Stats(r.t.Context(), q.name)
 	}
 	synctest.Wait()
 	now := r.now()
@@ -53,7 +54,9 @@ func (r *modelRun) peekAll(q *mQueue) []core.Peeked {
 		}
 		all = append(all, got...)
 		if next == pos || len(got) == 0 || len(got) < limit && r.steps%4 != 0 {
-			return all // stop at a partial page, except in every fourth test step, which reads until a page is empty
+			// A partial page normally ends the listing. In every fourth test step, the loop goes on until a page is
+			// empty.
+			return all
 		}
 		pos = next
 	}
@@ -132,7 +135,8 @@ func (r *modelRun) checkStats() {
 		for _, m := range q.msgs {
 			switch {
 			case m.expired(now), m.seq == 0, q.cfg().Overflow == core.OverflowDropOldest, r.exhausted(m, now):
-				loose = true // the message may already have been removed
+				// The engine may already have removed this message, so the model cannot predict the exact counts.
+				loose = true
 				continue
 			case m.unsure(now):
 				loose = true

@@ -10,7 +10,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// moveTable holds the active and recently finished move tasks. Its mutex is last in the lock order.
+// moveTable holds the active and recently finished move tasks. Its mutex must be taken after all other engine locks.
 type moveTable struct {
 	mu       sync.Mutex
 	bySource map[QID][]*moveTask // by Queue.ID, oldest first
@@ -22,8 +22,9 @@ type MoveOptions struct {
 	Source      string
 	Destination string
 	Rate        int // messages per second, up to MaxMoveRate; 0 means no limit
-	// SkipUnroutable skips messages that cannot return to their original queue, instead of failing the task.
-	// It applies only if Destination is empty.
+	// SkipUnroutable applies only if Destination is empty, so that each message returns to the queue it was
+	// dead-lettered from. A message that cannot return there normally fails the task. With SkipUnroutable, the task
+	// skips that message.
 	SkipUnroutable bool
 }
 

@@ -31,7 +31,8 @@ const (
 type mover struct {
 	*moveTask
 	engine *Engine
-	// targets lists the destination queues seen most recently. Each step locks all of them.
+	// targets lists the destination queues that the task has needed most recently. Each step locks all of these queues,
+	// and can move messages only to them.
 	targets []string
 	// missing names the destination queue that was most recently found to be deleted or of an incompatible kind. With
 	// SkipUnroutable, the task skips the messages that would go to this queue.
@@ -79,7 +80,8 @@ func (e *Engine) runMove(t *moveTask) {
 	}
 }
 
-// batch returns how many messages to move per step. With a rate limit, that is the number allowed per moveTick.
+// batch returns how many messages to move per step. If the task has a rate limit, the result is the number of messages
+// that the limit allows in one moveTick, but at least 1.
 func (r *mover) batch() int {
 	if r.Rate == 0 {
 		return moveBatch
@@ -164,7 +166,7 @@ func (r *mover) peek() (source *queue, to string, s moveStep) {
 				return nil
 			}
 			now := e.clock.Now()
-			c, f := q.dispatch.nextInOrder(now, nil, fairShare{}) // only looks; r.move takes the message later
+			c, f := q.dispatch.nextInOrder(now, nil, fairShare{}) // does not take the message; r.move does that later
 			switch f {
 			case foundNone:
 				return nil
@@ -272,7 +274,8 @@ type movePick struct {
 
 // move atomically moves up to limit messages from q to their destinations. It locks all the queues in ID order.
 //
-// Expired messages are not moved. They are dropped or, if keepExpired is set, returned for the caller to dead-letter.
+// Expired messages are not moved. They are normally dropped. If keepExpired is set, move returns their sequence numbers
+// instead, and the caller must dead-letter them.
 func (r *mover) move(q *queue, keepExpired bool, limit int64) (moveStep, []Seq) {
 	locked := []*queue{q}
 	for _, name := range r.targets {
@@ -304,7 +307,9 @@ func (r *mover) move(q *queue, keepExpired bool, limit int64) (moveStep, []Seq) 
 		if failure != MoveFailureNone {
 			return moveEnds(MoveFailed, failure), nil
 		}
-		return moveStep{}, nil // the next step reads more messages or adds the missing destination queue
+		// Nothing could be moved yet. The next step reads more messages from storage, or adds the next message's
+		// destination to r.targets.
+		return moveStep{}, nil
 	}
 	done, err := r.write(q, picks, records, len(dead))
 	if err != nil {
@@ -395,7 +400,8 @@ func (r *mover) releaseUnroutable() {
 	if len(r.hidden) == 0 {
 		return
 	}
-	_ = r.engine.withQueue(r.Source, func(q *queue) error { // on failure, the messages reappear at their deadline
+	// An error can be ignored, because the skipped messages reappear anyway once unroutableHideTime has passed.
+	_ = r.engine.withQueue(r.Source, func(q *queue) error {
 		if q.usableLocked() != nil || q.journal.qid != r.incarnation {
 			return nil
 		}

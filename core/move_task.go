@@ -55,7 +55,7 @@ type MoveTask struct {
 // active reports whether the task is unfinished.
 func (s MoveState) active() bool { return s == MoveRunning || s == MoveCancelling }
 
-// left returns the number of messages the task may still take.
+// left returns how many more messages the task may take from the source queue before it reaches ToMove.
 func (t *MoveTask) left() int64 { return t.ToMove - t.Moved - t.Expired }
 
 // Move task limits.
@@ -74,8 +74,10 @@ type moveTask struct {
 	// incarnation is the QID that the source queue had when the task began. A purge changes the queue's QID, which ends
 	// the task.
 	incarnation QID
-	forgotten   bool          // the record was deleted and must not be rewritten
-	stop        chan struct{} // closed on cancellation
+	// forgotten is set once the task has been deleted from storage. It keeps a later update from storing the task
+	// again.
+	forgotten bool
+	stop      chan struct{} // closed on cancellation
 }
 
 // key returns the task's record name, which sorts by source and then by age.

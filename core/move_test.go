@@ -116,8 +116,8 @@ func crashKeeping(t *testing.T, n *node, percent int) {
 	n.open()
 }
 
-// checkMoved checks that no message was lost or duplicated by a crash during a move task. If the task survived the
-// crash, it must have moved all messages. Pass durable=true to require that the task survived.
+// checkMoved checks that no message was lost or duplicated by a crash during a move task. If the task still exists
+// after the crash, it must have moved all messages. If durable is true, the task must still exist.
 func checkMoved(t *testing.T, n *node, total int, durable bool) {
 	t.Helper()
 	time.Sleep(time.Minute)
@@ -132,7 +132,7 @@ func checkMoved(t *testing.T, n *node, total int, durable bool) {
 	}
 	for _, task := range tasks {
 		if task.State != core.MoveCompleted || task.Moved != int64(total) || moved != total {
-			t.Errorf("final task state: %+v with %d messages moved, want a completed task that moved all messages", task, moved)
+			t.Errorf("final task state: %+v; the destination has %d messages; want a completed task that moved all messages", task, moved)
 		}
 	}
 }
@@ -333,7 +333,8 @@ func TestAnIdleMoveTaskDoesNothing(t *testing.T) {
 	})
 }
 
-// A move resets a message's ID, timestamps and counts, and keeps its body, attributes, group and expiry.
+// A move task gives each message a new ID and enqueue time, and resets its receive counts. The message keeps its body,
+// attributes, group and expiry time.
 func TestMoveResetsMessageMetadata(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		declareAll(t, n, "to")

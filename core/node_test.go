@@ -174,6 +174,6 @@ func (g *gate) fail() {
 	g.err = errNoDisk
 }
 
-// allFailed returns a callback for ReleaseOwner. If the argument is true, every delivery counts as failed. Otherwise,
-// none does.
+// allFailed returns a "failed" callback for ReleaseOwner that gives the same result for every message. Pass true to
+// count all of the session's deliveries as failed, or false to count none.
 func allFailed(is bool) func(core.Seq) bool { return func(core.Seq) bool { return is } }

@@ -69,7 +69,8 @@ func (o *Owner) forget(q *queue) {
 // ReleaseOwner ends a session. It requeues the session's leased messages at their original positions and deletes the
 // session's memory queues.
 //
-// The optional callback failed reports whether a requeued message's delivery counts as a failure.
+// The "failed" argument is an optional callback. It is given the sequence number of each requeued message, and reports
+// whether that message's delivery counts as a failure.
 func (c *Client) ReleaseOwner(o *Owner, failed func(Seq) bool) error {
 	o.mu.Lock()
 	leases, queues := o.leases, o.queues
@@ -80,7 +81,8 @@ func (c *Client) ReleaseOwner(o *Owner, failed func(Seq) bool) error {
 	}
 	for q, held := range leases {
 		if len(held) == 0 {
-			continue // nothing to release, and q may have been evicted
+			// The session has no leases to release in q. The engine may even have evicted q from memory.
+			continue
 		}
 		seqs := make([]Seq, 0, len(held))
 		for s := range held {

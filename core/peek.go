@@ -14,7 +14,8 @@ const MaxPeekBytes = 4 << 20
 // Peek returns up to limit durable messages without leasing them. They are listed by group or priority, with delayed
 // messages last.
 //
-// Pass the returned position to the next call to continue. If no messages remain, the position is unchanged.
+// To get the next page, pass the returned position as the "after" argument of the next call. If no messages remain,
+// Peek returns the position that it was given.
 func (c *Client) Peek(_ context.Context, name string, after PeekPos, limit int) ([]Peeked, PeekPos, error) {
 	if err := c.authorize(access.Read, name); err != nil {
 		return nil, after, err

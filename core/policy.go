@@ -8,8 +8,8 @@ import (
 // Provenance records where the settings of a QueueConfig came from. Settings are identified by their keys in the
 // configuration file, such as "dead_letter.queue".
 //
-// Policies never override an explicit setting. In a memory queue, only the settings listed in Explicit are explicit. In
-// a stored queue, any setting that differs from its default is explicit too.
+// Policies never override an explicit setting. Every setting listed in Explicit is explicit. In a stored queue, so is
+// any other setting that differs from its default. In a memory queue, only the listed settings are explicit.
 type Provenance struct {
 	Explicit []string `json:"explicit,omitzero"`
 	// Defaults holds the defaults of the frontend that created the queue. If it is nil, DefaultQueueConfig applies.
@@ -149,7 +149,9 @@ func (r *resolver) bindingsChangedLocked(q *queue) {
 
 // SetPolicies replaces the policies, which may be nil, and applies them to all queues.
 func (e *Engine) SetPolicies(p Policies) {
-	e.loadMu.Lock() // wait for queues that are loading with the old policies, so that the loop below sees them
+	// Taking loadMu waits for any queue that is being loaded with the old policies. Such a queue is then in the
+	// catalog, so the loop below updates it too.
+	e.loadMu.Lock()
 	e.resolver.policies.Store(&p)
 	e.loadMu.Unlock()
 	for _, q := range e.queues.all() {

@@ -63,7 +63,10 @@ func (r *resolver) inheritingSources(c *Client, name, after string, max int) (na
 			continue
 		}
 		if root, _, _ := strings.Cut(prefix, "."); c.ReservedQueue(root + "/") {
-			prefix = root // an internal source has slashes where this name has dots, so use only the first level
+			// The source may be an internal queue. The slashes in such a queue's name become dots in the name of its
+			// dead-letter queue. Only the text before the first dot is therefore certain to be a prefix of the source's
+			// name.
+			prefix = root
 		}
 		limit := len(names) + max
 		err = cmp.Or(err, c.engine.store.Names(prefix, after, func(source string, qid QID) bool {
@@ -80,7 +83,9 @@ func (r *resolver) inheritingSources(c *Client, name, after string, max int) (na
 // is that dead-letter queue's name as written in the policy, with any placeholder unexpanded. inherits does not load
 // the queue into memory.
 func (r *resolver) inherits(p Policies, name string, qid QID, configured string) bool {
-	if !r.broker.ReservedQueue(name) { // try the name first, which rules out most queues without a storage read
+	// First apply the policies to a default configuration with this queue name. That rules out most queues without a
+	// storage read.
+	if !r.broker.ReservedQueue(name) {
 		probe := DefaultQueueConfig(KindStandard)
 		if p.Apply(PolicyTarget{Name: name}, &probe); probe.Redelivery.DeadLetterQueue != configured {
 			return false

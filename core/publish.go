@@ -28,7 +28,9 @@ type pendingMessage struct {
 	skip     skipReason
 	optional bool  // see TopicPublish.SkipFull
 	op       int32 // index of this message's entry in the caller's results; negative if it has none
-	sourceOp int32 // for a copy made by a route, the original message's op plus 1; otherwise 0
+	// sourceOp links a copy made by a route to the original message. It is the original's op plus 1, so that 0 can mean
+	// that the message is not such a copy.
+	sourceOp int32
 	size     int64 // for a copy, the size checked against QueueConfig.MaxMessageBytes
 	seq      Seq
 	share    *sharedBody     // set if the body is large enough to share between copies
@@ -53,8 +55,9 @@ func (d *pendingMessage) tooLarge(cfg *QueueConfig) bool {
 	return cfg.MaxMessageBytes > 0 && d.size > cfg.MaxMessageBytes
 }
 
-// Publish atomically adds messages to a queue, applying its Routes, and returns once they are durable. It appends one
-// result per message to the out slice. Published.Seq is zero for a message routed to a topic.
+// Publish atomically adds messages to a queue and returns once they are durable. It appends one result per message to
+// the out slice. If the queue has Routes, Publish forwards the messages as they specify. When a route sends a message
+// to a topic, that message's Published.Seq is zero.
 func (c *Client) Publish(ctx context.Context, name string, msgs []Message, out []Published) ([]Published, error) {
 	if err := c.authorize(access.Write, name); err != nil {
 		return out, err
@@ -237,7 +240,9 @@ func (d *pendingMessage) encode(m *Message, mem []byte) []byte {
 		expires = d.at + (m.TTL - 1).Milliseconds() + 1 // rounds up without overflow
 	}
 	if expires = earliest(expires, m.ExpiresAt); m.ExpiresAt == d.at {
-		expires-- // expire it 1 ms earlier, because an expiry equal to the enqueue time means TTLImmediate
+		// An expiry time equal to the enqueue time would mark the message as TTLImmediate. This message has simply
+		// expired, so store a time 1 ms earlier.
+		expires--
 	}
 	from := len(mem)
 	mem = message.AppendRecord(mem, m, d.id, int(d.counted), d.at, expires)
@@ -266,7 +271,9 @@ func checkMessage(m *Message, cfg *QueueConfig) error {
 	case len(m.Body) > MaxBodyBytes || size > MaxAttributeBytes || len(m.Attributes) > MaxAttributes:
 		return ErrTooLarge
 	case m.Origin == OriginSTOMP && !m.Internal && cfg.MaxMessageBytes > 0 && int64(m.SizeBytes()) > cfg.MaxMessageBytes:
-		return ErrTooLarge // STOMP only: SQS and the admin API measure size differently and check it themselves
+		// The core checks this limit only for STOMP. The SQS and admin frontends measure message size differently, so
+		// they check the limit themselves.
+		return ErrTooLarge
 	case max(len(m.Group), len(m.DedupID), len(m.ContentType), len(m.TraceParent)) > MaxGroupBytes:
 		return ErrInvalidArgument
 	case m.Priority > MaxPriority || m.Delay > MaxDelay || m.TTL < 0 || m.ExpiresAt < 0:
@@ -373,7 +380,9 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 			fits := q.memory.makeRoom(&q.rec.Config, &q.journal.state, &q.dispatch, d.counted)
 			dropped := before - q.journal.state.Messages
 			if !fits && !d.copy {
-				dropped++ // count the new message too, unless it is a copy; countRefused counts those
+				// The new message does not fit, so it counts as dropped too. Copies are left out, because countRefused
+				// counts them.
+				dropped++
 			}
 			q.engine.discards.Add(discard.Overflow, q.name, dropped)
 			if !fits {

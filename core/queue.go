@@ -16,7 +16,7 @@ type queue struct {
 	shared atomic.Pointer[queueRecord] // same value as the rec field, for readers that do not hold mu
 	memory *memoryBuffer               // nil for a stored queue; the pointer never changes
 
-	// deadLetterRetryAt is in the future if the dead-letter queue was recently found to be unusable.
+	// deadLetterRetryAt is the time at which to try the dead-letter queue again after it was found to be unusable.
 	deadLetterRetryAt atomic.Int64
 
 	mu sync.Mutex
@@ -26,7 +26,7 @@ type queue struct {
 	// evicted is set once this object has been removed from the catalog. A caller with an evicted object must look up
 	// the queue by name again.
 	evicted bool
-	loaded  bool  // leases and lanes have been read from storage
+	loaded  bool  // the queue's leases and lanes have been read from storage
 	readErr error // most recent storage read error
 
 	leases   leaseTable
@@ -117,15 +117,16 @@ func (q *queue) onDurable(n uint64, delta *queueDelta) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if delta.dropped && q.deleted && delta.qid == q.journal.qid {
-		// This batch deleted the queue. A purge also sets delta.dropped, but a purge gives the queue a new QID. The
-		// condition above compares the QIDs to tell the two cases apart.
+		// This batch deleted the queue. The flag delta.dropped alone does not prove that, because a purge sets it too.
+		// But a purge gives the queue a new QID, so the condition above also requires the QID to be unchanged.
 		q.engine.queues.remove(q)
 	}
 	q.dedup.durable(n, delta.dedup)
 	if delta.qid != q.journal.qid || q.deleted {
 		return
 	}
-	old, reserved := q.lanes.durableTail, 0 // reserved counts new messages set aside for receivers with selectors
+	// The variable "reserved" counts the new messages that are set aside for waiting receives with a selector.
+	old, reserved := q.lanes.durableTail, 0
 	q.lanes.durableTail = max(old, delta.tail)
 	for _, s := range delta.drops {
 		if q.dispatch.forget(s) && q.memory != nil {

@@ -150,7 +150,8 @@ func (q *queue) scanAgesLocked(after, delay int64) error {
 	q.pager.paged.Broadcast()
 	a := &q.ages
 	if a.scan != r {
-		return nil // the queue was reset or its delay changed
+		// The result is outdated: during the scan, the queue was reset or its delay was changed.
+		return nil
 	}
 	a.scan = nil
 	if err != nil {
@@ -238,7 +239,8 @@ func (r *ageScan) lane(p Place, from Seq) error {
 	return read(math.MaxInt)
 }
 
-// bisect uses binary search to advance r.low close to the first still-delayed message of lane p.
+// bisect skips ahead in lane p by binary search. It raises r.low, the point at which the scan continues, until r.low is
+// close to the first message that is still delayed.
 func (r *ageScan) bisect(p Place) error {
 	for high := r.end; high > r.low && high-r.low > maxLinearScan; {
 		middle := r.low + (high-r.low)/2

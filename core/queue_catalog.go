@@ -14,8 +14,8 @@ import (
 
 // catalog holds the queues that are loaded in memory, by name. A lookup tries the catalog first and then storage.
 //
-// A queue that is being created or deleted stays in the catalog until the commit is durable. Until then, storage may be
-// wrong about whether the queue exists.
+// A queue that is being created or deleted stays in the catalog until the creation or deletion is durable. Until then,
+// a lookup in storage could miss the new queue or still find the deleted one.
 type catalog struct {
 	mu       sync.RWMutex
 	byName   map[string]*queue
@@ -261,7 +261,8 @@ func (c *Client) Configure(ctx context.Context, name string, edit func(*QueueCon
 	}
 	var info Queue
 	var done *commit
-	var deadLetters []string // the explicit dead-letter queue before and after the change
+	// deadLetters holds the names of the queue's old and new dead-letter queue. It ignores names from policies.
+	var deadLetters []string
 	for asked := ""; ; {
 		// The edit callback runs under the queue lock, but a new dead-letter queue must be validated without that lock.
 		// A change of dead-letter queue therefore takes two passes through this loop. The first pass only saves the new
@@ -313,7 +314,9 @@ func (q *queue) configureLocked(cfg QueueConfig) (Queue, *commit, error) {
 		return Queue{}, nil, fmt.Errorf("%w: the kind cannot be changed", ErrInvalidConfig)
 	}
 	if r := &cfg.Redelivery; r.DeadLetterQueue != "" && r.MaxReceives == 0 && q.rec.Config.InheritedFrom("dead_letter.max_receives") != "" {
-		r.MaxReceives = q.rec.Config.Redelivery.MaxReceives // store the policy's limit, so that dead-lettering outlives the policy
+		// The queue names its own dead-letter queue but gets MaxReceives from a policy. Store that value with the
+		// queue, so that dead-lettering keeps working if the policy is removed.
+		r.MaxReceives = q.rec.Config.Redelivery.MaxReceives
 	}
 	if err := cfg.check(q.name); err != nil {
 		return Queue{}, nil, err
@@ -351,7 +354,8 @@ func (q *queue) applyRecordLocked(rec *queueRecord) {
 	if q.memory != nil || !q.loaded {
 		return
 	}
-	q.scheduleExpiryNowLocked() // the new configuration may enable ExpiredToDLQ
+	// If the new configuration enables ExpiredToDLQ, messages that have already expired must be dead-lettered now.
+	q.scheduleExpiryNowLocked()
 	q.armLocked()
 	q.dispatch.recheckDelays()
 }

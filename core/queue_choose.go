@@ -94,7 +94,8 @@ func (dp *dispatcher) nextInRings(now int64, to *Consumer, left fairShare) (cand
 	return dp.nextInRing(now)
 }
 
-// nextInRing returns the next message of the lane whose turn it is. Lanes with nothing to deliver leave the ring.
+// nextInRing returns the next message from the first lane in the ring, the round-robin list of lanes. If that lane has
+// nothing to deliver, nextInRing removes it from the ring and tries the next lane.
 func (dp *dispatcher) nextInRing(now int64) (candidate, findResult) {
 	for len(dp.lanes.ring) > 0 {
 		if dp.lanes.cfg.Kind == KindPriority {

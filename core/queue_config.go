@@ -58,8 +58,10 @@ type Overflow uint8
 
 // Overflow policies. The values are persisted.
 const (
-	OverflowReject     Overflow = 0
-	OverflowDropOldest Overflow = 1 // in-flight messages are neither dropped nor counted toward MaxMessages
+	OverflowReject Overflow = 0
+	// OverflowDropOldest makes room by dropping the oldest messages. In-flight messages are never dropped, and do not
+	// count toward MaxMessages.
+	OverflowDropOldest Overflow = 1
 	OverflowClose      Overflow = 2 // memory queues only: reject all further messages and notify the owner
 )
 
@@ -114,11 +116,12 @@ type Redelivery struct {
 	// DeadLetterQueue names the queue that receives dead letters, if any. The name may contain a placeholder, which
 	// DeadLetterName expands.
 	DeadLetterQueue string `json:"dead_letter_queue,omitzero"`
-	// MaxReceives is how many deliveries of a message may fail before it is dead-lettered, up to 1000. Zero means that
-	// there is no limit and no dead-letter queue.
+	// MaxReceives is how many deliveries of a message may fail before the message is dead-lettered. The largest allowed
+	// value is 1000. Zero means that there is no limit and no dead-letter queue.
 	MaxReceives  int           `json:"max_receives,omitzero"`
 	InitialDelay time.Duration `json:"initial_delay,omitzero"`
-	// Multiplier is the factor by which the delay grows after each failure. Values below 1 are treated as 1.
+	// Multiplier is the factor by which the redelivery delay grows after each failed delivery, starting from
+	// InitialDelay. Values below 1 are treated as 1.
 	Multiplier     float64       `json:"multiplier,omitzero"`
 	MaxDelay       time.Duration `json:"max_delay,omitzero"`
 	AfterTimeout   bool          `json:"after_timeout,omitzero"`   // also apply the backoff when a visibility timeout expires
@@ -261,8 +264,8 @@ func (c *QueueConfig) pastRetention(enqueuedAt, now int64) bool {
 	return keep > 0 && enqueuedAt != 0 && enqueuedAt+keep <= now
 }
 
-// backoff returns the redelivery delay after n failures. If r.InitialDelay is zero, it returns the "other" argument
-// instead, capped at MaxVisibility.
+// backoff returns the redelivery delay after n failures. If r.InitialDelay is zero, the queue has no backoff
+// configured. The result is then the fallback delay that the caller passed as "other", capped at MaxVisibility.
 func (r *Redelivery) backoff(n int, other time.Duration) time.Duration {
 	d := r.InitialDelay
 	if d == 0 {
@@ -307,7 +310,8 @@ func (c *QueueConfig) expired(rec []byte, now int64) bool {
 // messages (see queue.expiryScanAt), because they must be dead-lettered even if the queue has no consumers.
 func (c *QueueConfig) deadLettersExpired() bool { return c.Kind != KindMemory && c.ExpiredToDLQ }
 
-// deadLetterAt returns the time at which a message expires and is dead-lettered, or 0 if that never happens.
+// deadLetterAt returns the time at which the message in rec expires and must be dead-lettered. It returns 0 if the
+// message never expires, or if the queue does not dead-letter expired messages.
 func (c *QueueConfig) deadLetterAt(rec []byte) int64 {
 	if !c.deadLettersExpired() {
 		return 0

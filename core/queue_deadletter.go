@@ -71,7 +71,7 @@ func (e *Engine) writeDeadLetters(q, dlq *queue, seqs []Seq) (*commit, error) {
 	for _, s := range seqs {
 		i, le := q.leases.find(s)
 		if le == nil || le.status != leaseDead {
-			continue // purged or settled concurrently
+			continue // the message was purged or settled in the meantime
 		}
 		if dlq == nil && q.keepLocked(i) {
 			continue
@@ -115,8 +115,8 @@ func (e *Engine) writeDeadLetters(q, dlq *queue, seqs []Seq) (*commit, error) {
 	return batch.done, nil
 }
 
-// keepLocked keeps the message of lease i in its queue when the dead-letter queue is unusable, so that dead-lettering
-// can be retried later.
+// keepLocked is called when the message of lease i should be dead-lettered but the dead-letter queue is unusable. It
+// keeps the message in q, so that dead-lettering can be retried later.
 //
 // An expired message must not be delivered, so it is hidden until the retry. Because hidden messages take memory, their
 // number is limited. At the limit, keepLocked returns false, and the caller drops the message.

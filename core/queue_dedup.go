@@ -21,8 +21,10 @@ type pendingDedup struct {
 }
 
 const (
-	minuteMS     = 60_000
-	dedupMinutes = int64(dedupWindow/time.Minute) + 1 // number of one-minute buckets that dedupWindow can overlap
+	minuteMS = 60_000
+	// dedupMinutes is the number of minutes that a lookup must check. Deduplication entries are grouped by minute, and
+	// dedupWindow usually starts partway through a minute.
+	dedupMinutes = int64(dedupWindow/time.Minute) + 1
 )
 
 // dedupKeys holds a message's two possible deduplication keys: one for queue-wide deduplication and one for
@@ -133,7 +135,8 @@ func (o *dedupOverlay) add(x *dedupIndex, batch *commitBatch, qid QID, d *pendin
 // dedupFilter tells when a deduplication ID is certainly new, which saves a storage read. It keeps one Bloom filter for
 // each minute and scope, at about 1.5 bytes per ID.
 //
-// There are no filters for the minutes before the engine started. Those minutes must be checked in storage.
+// There are no filters for the minutes before the engine started. To find an ID that was sent in those minutes, a
+// lookup must read storage.
 type dedupFilter struct {
 	mu      sync.Mutex
 	from    uint32 // first minute covered by the filters
@@ -295,7 +298,8 @@ func (x *dedupIndex) expire() {
 		x.life.logError("failed to expire deduplication IDs", err)
 	}
 	if ok && from < below {
-		_, _ = x.seq.write(change.Edit{Kind: change.EditDropDedup, Minute: below}) // fails only on shutdown
+		// The error can be ignored, because the write fails only if the engine is shutting down.
+		_, _ = x.seq.write(change.Edit{Kind: change.EditDropDedup, Minute: below})
 	}
 	x.armed.Store(live || ok)
 	if live || ok {

@@ -10,12 +10,13 @@ type delayedLane struct {
 
 	win window // due messages, in order
 
-	due    uint64 // the next page read starts at this due time and at the seq below
+	// The next page read starts at the position given by the two fields due and seq.
+	due    uint64
 	seq    Seq
 	unread bool // storage may hold due messages that have not been loaded into the window
 
 	next    uint64       // earliest known time at which another message becomes due; 0 if none
-	pending []pendingDue // publishes that are not durable yet
+	pending []pendingDue // commit batches that add delayed messages and are not durable yet
 
 	returned    minHeap[Seq]
 	numReturned int

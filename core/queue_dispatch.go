@@ -16,13 +16,18 @@ type dispatcher struct {
 	lanes *laneSet
 	clock *clock.Clock
 
-	waiters    waitQueue
-	selectors  selectorSet
-	sticky     *stickyGroups // nil unless the queue has a sticky Consumer
-	skipPoison bool          // toggled so that a poison message alternates with other messages; see next
-	emptied    int           // lanes in a ring that have become empty since the last sweepRing
+	waiters   waitQueue
+	selectors selectorSet
+	sticky    *stickyGroups // nil unless the queue has a sticky Consumer
+	// skipPoison is toggled so that deliveries alternate between a repeatedly redelivered (poison) message and other
+	// messages. See dispatcher.next.
+	skipPoison bool
+	// emptied estimates how many empty lanes have built up in the rings since sweepRing last removed such lanes.
+	emptied int
 
-	returning atomic.Int32 // number of consumers that are not waiting, but have credit and are about to receive
+	// returning counts the consumers that are between two receives and have credit for more messages. They count as
+	// ready although they are not waiting; see Watch.setReturning.
+	returning atomic.Int32
 }
 
 func (dp *dispatcher) init(lanes *laneSet, clk *clock.Clock) {
@@ -37,7 +42,8 @@ func (dp *dispatcher) reset(st *QueueState) {
 	dp.sticky.reset()
 }
 
-// add appends a new message to the lane at p and returns the lane. If keep is false, the message is not cached.
+// add appends a new message to the lane at p and returns the lane. The keep argument says whether the lane may cache
+// the encoded message rec in memory.
 func (dp *dispatcher) add(p Place, s Seq, rec []byte, keep bool) *lane {
 	l := dp.lanes.tail
 	if p.Kind != PlaceTail {
@@ -53,8 +59,8 @@ func (dp *dispatcher) add(p Place, s Seq, rec []byte, keep bool) *lane {
 	return l
 }
 
-// ensureLane returns the lane at p, creating it with state ls if needed. The caller sets the fresh flag if the lane has
-// no messages in storage.
+// ensureLane returns the lane at p, creating it with state ls if needed. Pass fresh=true if the lane has no messages in
+// storage, so that a new lane does not try to read any.
 func (dp *dispatcher) ensureLane(p Place, ls laneState, fresh bool) *lane {
 	if p.Kind == PlaceTail {
 		return dp.lanes.tail
@@ -237,7 +243,8 @@ func (dp *dispatcher) skipBlocked() {
 // An ordinary receive removes empty lanes as it reaches them. But receives with a selector or sticky groups bypass the
 // main ring, so empty lanes would pile up there.
 //
-// To limit its cost, sweepRing does nothing until about half of the lanes may be empty.
+// To limit the cost, most calls only count one more lane that may be empty. The rings are scanned once that count
+// reaches about half of the lanes in them.
 func (dp *dispatcher) sweepRing() {
 	const minSweep = 64
 	if dp.emptied++; dp.emptied < minSweep+max(len(dp.lanes.ring), dp.sticky.scheduledLanes())/2 {
@@ -271,7 +278,8 @@ func (dp *dispatcher) blockGroups(picks []pick) {
 	dp.skipBlocked()
 }
 
-// nextDueAt returns when the timer must fire for a delayed message, or 0.
+// nextDueAt returns the time at which the queue's timer must fire because a message's delay ends. It returns 0 if no
+// delayed message needs the timer.
 func (dp *dispatcher) nextDueAt() int64 {
 	at := int64(dp.lanes.due.next)
 	if dp.lanes.due.unread && len(dp.selectors.cursors) == 0 {

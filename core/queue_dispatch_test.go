@@ -159,7 +159,8 @@ func TestSelectorCursorLeavesOtherMessagesReady(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cursor.due.behind, cursor.lanes[dp.lanes.tail].behind = false, false // there is no backlog to scan
+	// The test queue has no stored messages, so mark the cursor's initial scan of storage as finished.
+	cursor.due.behind, cursor.lanes[dp.lanes.tail].behind = false, false
 	w := parkWaiter(&dp.waiters, &cursor.waiters, 1)
 	if addDurable(dp, "a"); w.woken {
 		t.Fatal("the waiting receive was woken by a message that does not match its selector")

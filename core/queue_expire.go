@@ -134,7 +134,8 @@ func (e *Engine) mayHaveExpired(qid QID, head int64) bool {
 // the queue, so the sweep can use it on queues that have no consumer. Read errors are ignored, because a later receive
 // will report them.
 func headExpired(store Store, qid QID, st *QueueState, cfg *QueueConfig, now int64) (found bool) {
-	if st.Messages == 0 || cfg.InOrder { // on an InOrder queue, an expired message may still need to be redelivered
+	// An InOrder queue is skipped, because it must redeliver a message even after the message has expired.
+	if st.Messages == 0 || cfg.InOrder {
 		return false
 	}
 	check := func(_ Seq, rec []byte) bool {
@@ -167,7 +168,8 @@ func headExpired(store Store, qid QID, st *QueueState, cfg *QueueConfig, now int
 
 // evict unloads the queue if it is idle. Callers that still have a pointer to q then get errEvicted.
 //
-// It returns the enqueue time of the oldest message as of the last sweep, or 0 if that is unknown.
+// Whether or not it unloads the queue, evict returns the enqueue time of the oldest message that the last sweep saw.
+// The result is 0 if that time is unknown.
 func (q *queue) evict() int64 {
 	e := q.engine
 	q.mu.Lock()
@@ -316,8 +318,8 @@ func (q *queue) expireLaneLocked(l *lane, now int64, picks *[]pick) (int64, erro
 	return 0, nil
 }
 
-// nextToExpireLocked returns the lane's next message to check for expiry. On an InOrder queue, messages that
-// may already have been delivered do not expire.
+// nextToExpireLocked returns the lane's next message to check for expiry. An InOrder queue is a special case: it must
+// not expire a message that may already have been delivered, so such a message is never returned.
 func (q *queue) nextToExpireLocked(l *lane) (candidate, findResult) {
 	if !q.rec.Config.InOrder {
 		return q.lanes.nextInLane(l)
@@ -445,8 +447,8 @@ func (q *queue) startExpiryLocked() {
 	})
 }
 
-// trimBatch drops a batch of the oldest messages. If the result is true, the caller should wait for the deletion to be
-// durable and then call trimBatch again.
+// trimBatch drops a batch of the oldest messages from a queue that is over its limits. If the result is true, the
+// caller should wait for the deletion to be durable and then call trimBatch again.
 func (q *queue) trimBatch() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -30,7 +30,8 @@ func (ls *laneSet) expired(e *entry, now int64) bool {
 	return !immediate || e.seq <= ls.unattended || now >= sent+maxImmediateWait.Milliseconds()
 }
 
-// expireUnattended expires TTLImmediate messages if no consumer is ready. Call it before taking messages.
+// expireUnattended marks the queue's messages with a time to live of zero (TTLImmediate) as expired if no consumer is
+// ready to take them. Call it before taking messages from the queue.
 func (dp *dispatcher) expireUnattended() {
 	if !dp.attended() {
 		dp.lanes.unattended = dp.lanes.durableTail

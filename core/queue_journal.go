@@ -28,8 +28,10 @@ type journal struct {
 	lastBatch      uint64 // newest batch that touched the queue
 	configBatch    uint64 // newest batch that created, configured, purged or deleted the queue
 	watermarkBatch uint64 // newest batch that raised state.Watermark
-	deltaBatch     uint64 // newest batch that has a queueDelta for this queue; deltaIndex is its index
-	deltaIndex     int
+	// deltaBatch and deltaIndex locate this queue's most recent queueDelta. They hold the number of its batch and its
+	// index in that batch's queues slice.
+	deltaBatch uint64
+	deltaIndex int
 }
 
 // stored reports whether the queue is written to storage.
@@ -50,8 +52,8 @@ type deferredRecord struct {
 	at    int64  // when the message was leased, in Unix milliseconds
 }
 
-// delta returns the summary of the batch's effects on this queue, creating it if needed. The result points into
-// batch.queues, so it is valid only until another queue is added to the batch.
+// delta returns the queueDelta that summarizes the batch's effects on this queue. It adds one to the batch if there is
+// none yet. The result points into batch.queues, so it is valid only until another queue is added to the batch.
 func (j *journal) delta(batch *commitBatch) *queueDelta {
 	if j.deltaBatch != batch.n {
 		j.deltaBatch, j.deltaIndex = batch.n, len(batch.queues)
@@ -66,7 +68,8 @@ func (j *journal) delta(batch *commitBatch) *queueDelta {
 	return &batch.queues[j.deltaIndex]
 }
 
-// touchLane records the current state of a group or priority lane in the batch. It ignores other lanes and nil.
+// touchLane records the current cursor and message count of a group or priority lane in the batch. It does nothing if l
+// is nil or is the tail lane.
 func (j *journal) touchLane(batch *commitBatch, l *lane) {
 	if l == nil || l.place.Kind == PlaceTail {
 		return
@@ -185,8 +188,9 @@ func (j *journal) advanceOldState() {
 
 // canDefer reports whether writing the delivery record of a timed lease may be postponed.
 //
-// Only a message's first record may be postponed. Once a record exists, the lease can be dropped from memory and
-// rebuilt from that record. If an update were postponed, the rebuilt lease could have an outdated receive count.
+// Only the first write of a message's delivery record may be postponed. Once the record exists, the lease can be
+// dropped from memory and rebuilt from that record. If a later write were postponed, the rebuilt lease could have an
+// outdated receive count.
 func (j *journal) canDefer(le *lease) bool {
 	return j.lanes.cfg.Marks == MarksAsync && j.stored() && le.lane != nil && !le.recorded
 }
@@ -238,7 +242,8 @@ func (j *journal) flushDeferred(seq *sequencer, now int64) {
 // raiseWatermark ensures that a message delivered without a delivery record is flagged as redelivered after a crash. It
 // keeps QueueState.Watermark above the Seq of every such message. Recovery then flags all messages below the watermark.
 //
-// The result is true if the delivery must wait until the new watermark is durable. Only session leases ever wait.
+// The result is true if the delivery must wait until the new watermark is durable. It is always false for a timed
+// lease: only deliveries with a session lease wait for the watermark.
 func (j *journal) raiseWatermark(batch *commitBatch, picks []pick, session bool, durable uint64) bool {
 	if !j.stored() {
 		return false

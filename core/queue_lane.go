@@ -14,9 +14,12 @@ const (
 	maxRecentBytes   = 256 << 10
 	pageEntries      = 512
 	pageBytes        = 1 << 20
-	readAheadLanes   = 10       // most lanes that one receive loads from storage in advance; see pager.readAhead
-	prefetchBelow    = 256      // the next page is prefetched when fewer messages than this are cached
-	maxPrefetchBytes = 10 << 20 // prefetching stops at this size, which fills one SQS response
+	// readAheadLanes is the maximum number of lanes that one receive loads from storage in advance. See
+	// pager.readAhead.
+	readAheadLanes = 10
+	prefetchBelow  = 256 // the next page is prefetched when fewer messages than this are cached
+	// maxPrefetchBytes is the cache size at which a lane stops prefetching. It is enough to fill one SQS response.
+	maxPrefetchBytes = 10 << 20
 	maxReturned      = 64 << 10
 )
 
@@ -41,7 +44,7 @@ type lane struct {
 	recent    window
 	// gapEnd is the newest message in the gap between lane.win and lane.recent. It is unused if atTail is set.
 	gapEnd Seq
-	newest Seq // newest published message, if known
+	newest Seq // Seq of the lane's newest message, if known
 
 	// pos is the read cursor. Every message before it has already been taken from the lane.
 	pos Seq
@@ -49,8 +52,10 @@ type lane struct {
 	// to storage must not move past them; see storedCursor.
 	unrecorded []Seq
 
-	returned    minHeap[Seq] // messages ready for redelivery; may contain stale entries
-	numReturned int          // number of entries in the heap above that are not stale
+	returned minHeap[Seq] // messages ready for redelivery; may contain stale entries
+	// numReturned is the number of messages that are ready for redelivery. Unlike len(returned), it excludes stale
+	// entries, whose messages have since been leased again or deleted.
+	numReturned int
 	// spill is the sequence number from which to reload the leases that were dropped from memory. It is 0 if no lease
 	// was dropped.
 	spill Seq
@@ -67,8 +72,11 @@ type lane struct {
 	deltaBatch uint64
 	deltaIndex int
 
-	evaluated Seq // the selectors have been told about new messages up to this sequence number
-	offered   Seq // message of this FIFO group that was most recently offered to waiting receivers
+	// evaluated is the sequence number up to which the lane's new messages have been passed to the selector cursors.
+	evaluated Seq
+	// offered is used for a FIFO group. It is the message that was last offered to the waiting receives, and keeps
+	// selectorSet.onNewHead from assigning the same message twice.
+	offered Seq
 }
 
 // storedCursor returns the position from which to read the lane after a restart. The position never passes a leased
@@ -281,7 +289,8 @@ func (l *lane) estimateReady(durableTail Seq) int {
 	return n
 }
 
-// position orders the messages of a lane. Its due time is 0 outside the delayed lane.
+// position is the sort key of a message within its lane: first the due time, then the sequence number. In all lanes
+// except the delayed lane, the due time is 0.
 type position struct {
 	due uint64
 	seq Seq

@@ -46,7 +46,9 @@ type memoryBudget struct {
 	windowBytes atomic.Int64 // total size of the messages that durable queues have cached
 	bindingMax  int64        // see Options.BindingBytes
 	pool        *budget.Pool // may be nil
-	returnedMax atomic.Int64 // how many requeued messages per lane may keep their leases in memory
+	// returnedMax limits how many requeued messages per lane keep their leases in memory. Further leases are spilled:
+	// they exist only in storage.
+	returnedMax atomic.Int64
 
 	groups, leases budget.Ledger // see Options.GroupBytes and Options.LeaseBytes
 }
@@ -68,7 +70,8 @@ func (ls *laneSet) reset(st *QueueState) {
 	ls.byPlace, ls.ring, ls.sleeping = nil, nil, nil
 }
 
-// release empties the message caches of all lanes and returns all of the queue's memory to the node's memory budget.
+// release empties the message caches of all lanes. It gives back to the node's memory budget everything that the queue
+// had used for those caches, its message groups and its leases.
 func (ls *laneSet) release() {
 	ls.countGroups(0)
 	ls.releaseLeases()
@@ -94,7 +97,7 @@ type candidate struct {
 	l     *lane       // nil for the delayed lane
 	index int32       // lease index, or -1 if the message has no lease
 	e     entry       // the message itself; set only if it has no lease
-	cl    *cursorLane // set if a selector found the message
+	cl    *cursorLane // the selector cursor's state for the lane; nil without a selector
 }
 
 // poisonThreshold is the receive count above which a message is suspected of being unprocessable ("poison"). To keep
@@ -129,7 +132,8 @@ func (ls *laneSet) contains(l *lane) bool { return !ls.closed && ls.get(l.place)
 func (ls *laneSet) newLane(p Place, st laneState) *lane {
 	w := window{budget: &ls.budget.windowBytes}
 	if ls.cfg.Kind == KindMemory {
-		w.budget = nil // the messages count toward the session's memory instead
+		// A memory queue's messages count toward the memory of its session, not toward the node's message cache.
+		w.budget = nil
 	}
 	return &lane{
 		unbounded: ls.cfg.Kind == KindMemory,
@@ -301,7 +305,8 @@ func (ls *laneSet) blocked(l *lane, c *candidate, now int64) bool {
 	return false
 }
 
-// blockGroup makes a leased message block the later messages of its group, if the queue is FIFO.
+// blockGroup keeps the later messages of a FIFO group from being delivered while le's message is leased. It does
+// nothing on other kinds of queue.
 func (ls *laneSet) blockGroup(le *lease) {
 	if ls.fifo() && le.lane != nil {
 		le.lane.block(le.seq)

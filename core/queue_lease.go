@@ -39,13 +39,17 @@ type lease struct {
 	segment QID // segment of the shared body; 0 if the body is inline
 
 	status leaseStatus
-	// sets counts the writes of the delivery record. It is setsMany if there were several, or if the count is unknown.
+	// sets counts how often the delivery record has been written. It is setsMany if the record was written more than
+	// once, or if the count is unknown.
 	sets     uint8
 	recorded bool // a delivery record is stored or being committed
-	// decided is set while a settlement of this lease has been validated but not yet added to the batch.
+	// decided is true while a settlement of this lease has been validated but not yet added to the commit batch. It
+	// reveals a second settlement of the same message in one call.
 	decided bool
 
-	prev, next int32 // neighbors in a linked list: either the leases with similar deadlines, or the unused slots
+	// prev and next are the slab indexes of this entry's neighbors in a linked list. A lease with a deadline is in the
+	// list of its deadline bucket. An unused entry is in the free list.
+	prev, next int32
 	bucket     *bucket
 }
 
@@ -133,7 +137,8 @@ func (t *leaseTable) add(s Seq) (int32, *lease) {
 	return i, &t.slab[i]
 }
 
-// remove frees entry i. A large table releases its memory when it becomes empty.
+// remove deletes lease i and makes its slot available for reuse. If that was the last lease and the slab has grown
+// large, remove also frees the slab.
 func (t *leaseTable) remove(i int32) {
 	t.unschedule(i)
 	l := &t.slab[i]
@@ -222,7 +227,8 @@ func (t *leaseTable) expire(now int64) int32 {
 	return i
 }
 
-// restore adds an entry for a stored delivery record. The caller sets its status.
+// restore rebuilds a lease from the stored delivery record st, and returns the lease's index and a pointer to it. The
+// caller must set the lease's status.
 func (t *leaseTable) restore(r Ref, l *lane, st MessageState) (int32, *lease) {
 	i, le := t.add(r.Seq)
 	le.place, le.lane, le.size, le.sets, le.recorded = r.Place, l, -1, setsMany, true

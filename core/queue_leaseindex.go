@@ -11,13 +11,15 @@ const leaseRun = 8
 // messages are usually received and deleted together, so their lookups cost one CPU cache miss per block instead of one
 // per message.
 type leaseIndex struct {
-	runs map[Seq]int32 // maps seq/leaseRun to the index of a block in the slice below
+	// runs finds the block for a sequence number. The key is seq/leaseRun, and the value is an index into x.all.
+	runs map[Seq]int32
 	// all holds the blocks. Each entry is a lease's index in leaseTable.slab plus one, so that 0 can mean "no lease".
 	all  [][leaseRun]int32
 	free []int32 // indexes of unused blocks
 	n    int
 
-	last  Seq // most recently used key of the runs map
+	// last and lastI cache the key and the value of the most recent lookup in x.runs.
+	last  Seq
 	lastI int32
 }
 

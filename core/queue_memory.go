@@ -15,7 +15,9 @@ import (
 const (
 	DefaultMemoryMessages = 10_000   // default QueueConfig.MaxMessages
 	DefaultMemoryBytes    = 16 << 20 // default QueueConfig.MaxBytes
-	maxSessionBytes       = 48 << 20 // total for the memory queues of one session; see memoryBuffer.hold
+	// maxSessionBytes limits the total size of one session's memory queues. A queue with a large MaxBytes raises this
+	// limit; see memoryBuffer.hold.
+	maxSessionBytes       = 48 << 20
 	guaranteedMemoryBytes = 64 << 10 // a queue may use this much even if the node is short of memory
 )
 
@@ -54,7 +56,8 @@ func (m *memoryBuffer) uncounted(cfg *QueueConfig, dp *dispatcher) int {
 	return len(m.leased)
 }
 
-// full reports whether n more messages of the given total size would exceed a limit.
+// full reports whether n more messages of the given total size would exceed the queue's MaxMessages or MaxBytes. A
+// queue that was closed by an overflow is always full.
 func (m *memoryBuffer) full(cfg *QueueConfig, st *QueueState, n int, size int64) bool {
 	return m.closed || cfg.exceeded(st.Messages+int64(n), st.Bytes+size)
 }
@@ -84,8 +87,8 @@ func (m *memoryBuffer) release(rec []byte) {
 	}
 }
 
-// rejects reports whether the queue's overflow policy rejects n more messages. Under OverflowClose, a rejection also
-// closes the queue.
+// rejects reports whether the queue must reject n more messages because it is full. If the overflow policy is
+// OverflowClose, a rejection also closes the queue.
 func (m *memoryBuffer) rejects(cfg *QueueConfig, st *QueueState, n int, size int64) bool {
 	if cfg.Overflow == OverflowDropOldest || !m.full(cfg, st, n, size) {
 		return false
@@ -97,8 +100,8 @@ func (m *memoryBuffer) rejects(cfg *QueueConfig, st *QueueState, n int, size int
 	return true
 }
 
-// makeRoom reports whether another message of the given size fits in the queue. Under OverflowDropOldest, it first
-// drops the oldest ready messages as needed.
+// makeRoom reports whether another message of the given size fits in the queue. If the overflow policy is
+// OverflowDropOldest, makeRoom first drops the oldest ready messages as needed.
 func (m *memoryBuffer) makeRoom(cfg *QueueConfig, st *QueueState, dp *dispatcher, size int64) bool {
 	tail := dp.lanes.tail
 	if cfg.exceeded(1, size) {

@@ -100,7 +100,9 @@ func (pg *pager) readAhead(limit int, to *Consumer) error {
 			}
 		}
 		if pg.lanes.fifo() {
-			n += max(1, l.win.len()) // a receive drains a FIFO group before moving on
+			// A receive takes all available messages of a FIFO group before it moves to the next group, so count all of
+			// this lane's cached messages.
+			n += max(1, l.win.len())
 		} else {
 			n++
 		}
@@ -109,7 +111,7 @@ func (pg *pager) readAhead(limit int, to *Consumer) error {
 }
 
 // fetch reads a lane's next page of messages from storage. It stops at the newest durable message. Storage may already
-// show later ones, but they must not be delivered until they are synced.
+// return newer messages, but they must not be delivered until they have been synced to disk.
 func (pg *pager) fetch(l *lane) error {
 	if l.paging {
 		pg.paged.Wait()
@@ -174,7 +176,8 @@ func (pg *pager) fetchReturned(l *lane) error {
 	if err != nil || !pg.lanes.contains(l) || l.spill != from {
 		return err
 	}
-	// If the page is not full, all spilled leases have been read. Otherwise the next read continues after this page.
+	// Record where the next read of spilled leases must start. A partial page means that none are left. After a full
+	// page, the next read starts behind the page's last message.
 	l.spill = 0
 	if len(page) == pageEntries {
 		l.spill = page[len(page)-1].r.Seq + 1
@@ -253,7 +256,8 @@ func (pg *pager) fetchDue() error {
 	return nil
 }
 
-// read returns the stored record of a leased message and caches its size in le.
+// read fetches a leased message from storage and returns it in encoded form. It also saves the message's size and body
+// segment in le.
 func (pg *pager) read(le *lease) ([]byte, error) {
 	ref := le.ref(pg.qid)
 	rec, err := pg.store.Message(ref)
@@ -306,8 +310,8 @@ func (pg *pager) leaseOf(r *Receipt, action SettleAction) (int32, error) {
 	case recorded:
 	case pg.lanes.fifo():
 		return -1, ErrReceiptExpired
-	// A message without a delivery record can only be deleted or have its visibility extended. A receipt from Peek
-	// (receive count 0) allows only deleting, because a peek does not put a message in flight.
+	// If a message has no delivery record, a receipt can only delete it or extend its visibility timeout. A receipt
+	// from Peek (receive count 0) cannot even extend the timeout, because a peek does not put a message in flight.
 	case action > SettleExtend, action == SettleExtend && r.Receives == 0:
 		return -1, ErrNotInFlight
 	}

@@ -40,7 +40,8 @@ func (r *queueRecord) withoutPolicies() *queueRecord { return cmp.Or(r.own, r) }
 func encodeQueueRecord(r *queueRecord) []byte {
 	b, err := json.Marshal(r.withoutPolicies())
 	if err != nil {
-		panic(fmt.Sprintf("encode queue record %+v: %v", r, err)) // only NaN can fail, and validation rejects NaN
+		// Marshal can fail only if a floating-point setting is NaN, which validation has already rejected.
+		panic(fmt.Sprintf("encode queue record %+v: %v", r, err))
 	}
 	return append([]byte{queueRecordVersion}, b...)
 }
@@ -59,23 +60,30 @@ func decodeQueueRecord(b []byte) (*queueRecord, error) {
 // QueueState holds a queue's counters and cursors. Every Change that modifies the queue also stores its up-to-date
 // QueueState.
 type QueueState struct {
-	Messages  int64 // live messages in any state
-	Bytes     int64
-	Received  int64  // messages with a delivery record
-	Delayed   int64  // messages in the delayed lane without a delivery record
-	Cursor    Seq    // all earlier messages in the tail lane have a delivery record or are deleted
-	DueCursor uint64 // DueCursor and DueSeq together form the cursor of the delayed lane
+	Messages int64 // live messages in any state
+	Bytes    int64
+	Received int64 // messages with a delivery record
+	Delayed  int64 // messages in the delayed lane without a delivery record
+	Cursor   Seq   // all earlier messages in the tail lane have a delivery record or are deleted
+	// DueCursor and DueSeq are the cursor of the delayed lane: the due time and sequence number at which reading
+	// resumes.
+	DueCursor uint64
 	DueSeq    Seq
-	OldState  Seq    // in the tail lane, delivery records exist only at or above this sequence number
-	Ordinal   uint64 // total number of messages ever enqueued
-	Watermark Seq    // every delivered message that has no delivery record yet is below this Seq
+	// OldState is a lower bound on the sequence numbers of the tail lane's delivery records. Loading the queue starts
+	// reading those records here.
+	OldState Seq
+	Ordinal  uint64 // total number of messages ever enqueued
+	// Watermark is greater than the Seq of every message that was delivered but has no delivery record yet. After a
+	// crash, the messages below it are flagged as redelivered.
+	Watermark Seq
 	// OldestAt is a lower bound on the enqueue times of the queue's messages, in Unix milliseconds. It is 0 if the
 	// queue is empty.
 	OldestAt int64
 	Shared   int64 // messages whose body is stored once for several queues
 }
 
-// fields returns the values to encode. Sequence numbers are relative to Cursor to keep them small.
+// fields returns the numbers that make up the stored form of s. To keep those numbers small, OldState, Watermark and
+// DueSeq are given as differences from Cursor.
 func (s *QueueState) fields() [queueStateFields]uint64 {
 	return [...]uint64{
 		uint64(s.Messages), uint64(s.Bytes), uint64(s.Received), uint64(s.Delayed), uint64(s.Cursor), s.DueCursor,
@@ -188,7 +196,8 @@ func (d dedupEntry) append(b []byte) []byte {
 	b = append(b, dedupVersion)
 	b = binary.BigEndian.AppendUint64(b, uint64(d.seq))
 	b = binary.BigEndian.AppendUint64(b, uint64(d.sentAt))
-	return binary.BigEndian.AppendUint64(append(b, d.id[:]...), d.group) // older versions ignore trailing bytes
+	// The group hash was added later. It comes last, because older broker versions ignore trailing bytes.
+	return binary.BigEndian.AppendUint64(append(b, d.id[:]...), d.group)
 }
 
 func decodeDedup(b []byte) (dedupEntry, error) {

@@ -43,7 +43,9 @@ type sourceIndex struct {
 
 	filter   [sourceFilterBits / 64]atomic.Uint64
 	loadOnce sync.Once
-	complete bool // true if load added every stored record to the filter
+	// complete is true if sourceIndex.load added every stored source record to the filter. An incomplete filter is not
+	// used.
+	complete bool
 }
 
 const (

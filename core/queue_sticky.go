@@ -16,8 +16,8 @@ const maxIdleGroups = 4096
 //   - receives without a Consumer
 //   - delayed messages
 //
-// A Consumer may be used with only one queue, and by only one receive, at a time. Its Close and Stick methods may be
-// called concurrently.
+// A Consumer may be used with only one queue at a time, and by only one receive at a time. However, its Close and Stick
+// methods are safe to call concurrently.
 type Consumer struct {
 	mu       sync.Mutex // must be taken after all other engine locks
 	q        *queue     // queue that the consumer last joined
@@ -106,8 +106,9 @@ type stickyGroups struct {
 	free      []*lane
 	scheduled int // total number of lanes in stickyGroups.free and in every Consumer.ring
 
-	idle  map[Place]*list.Element // remembers the consumer of each group that is currently empty
-	order list.List               // idleGroup values, oldest first
+	// idle remembers the consumer of each message group that is currently empty. Its values are elements of g.order.
+	idle  map[Place]*list.Element
+	order list.List // an idleGroup for each empty group, oldest first
 }
 
 type idleGroup struct {
@@ -216,7 +217,8 @@ func (g *stickyGroups) unassign(c *Consumer, p Place) bool {
 	return false
 }
 
-// reset drops all lane references after the lanes have been replaced.
+// reset forgets all lanes and their assignments to consumers. It is called after the queue has replaced its lanes, for
+// example in a purge.
 func (g *stickyGroups) reset() {
 	if g == nil {
 		return

@@ -50,7 +50,9 @@ func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *selectorCursor, to
 		if deadLetters && q.shouldDeadLetterLocked(&c, now) {
 			dead = append(dead, q.reserveDeadLetterLocked(q.takeLocked(&c), now, &picks))
 			if c.index >= 0 && q.rec.Config.Redelivery.onDemand() {
-				q.lanes.blockGroup(&q.leases.slab[c.index]) // keeps FIFO order in case dead-lettering fails and the message is requeued
+				// Block the rest of the message's FIFO group. If dead-lettering fails, the message is requeued, and
+				// later messages must not have overtaken it.
+				q.lanes.blockGroup(&q.leases.slab[c.index])
 			}
 			q.dispatch.rotate(&c, to, false)
 			continue
@@ -162,8 +164,8 @@ func (q *queue) leaseLocked(c *candidate, o *ReceiveOptions, now int64) pick {
 	return p
 }
 
-// maybeDeliveredLocked reports whether a message with no delivery record may have been delivered before a
-// crash.
+// maybeDeliveredLocked reports whether message s may have been delivered before a crash, even though it has no delivery
+// record. See QueueState.Watermark.
 func (q *queue) maybeDeliveredLocked(s Seq) bool { return s < q.redeliverBelow }
 
 // reserveDeadLetterLocked sets lease i aside, so that no receive takes the message before it is dead-lettered.

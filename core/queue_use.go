@@ -27,10 +27,10 @@ func (r idleRule) needsStart(rec *queueRecord, now int64) bool {
 }
 
 // useTracker records when a queue was last used (queueRecord.UsedUntil), for idle expiry. Callers must hold the queue
-// lock. A method that is passed a nil commit batch obtains one from the sequencer.
+// lock. Its methods that take a commit batch also accept nil, in which case they get the open batch from the sequencer.
 type useTracker struct {
 	consumers int32 // number of attached subscribers; see Attachment
-	scheduled bool  // the idleExpirer is known to have a check pending
+	scheduled bool  // the idleExpirer is already due to check this queue
 }
 
 // touch records that a client is using q.
@@ -50,8 +50,8 @@ func (u *useTracker) touch(q *queue, batch *commitBatch) {
 
 // published restarts q's idle period after a publish.
 //
-// The exception is a queue that may expire while it holds messages (idleRule.discard). Only consumers keep such a queue
-// alive.
+// If idle expiry may delete the queue while it holds messages (idleRule.discard), a publish does not count as use. Only
+// consumers keep such a queue from expiring.
 func (u *useTracker) published(q *queue, batch *commitBatch) {
 	if !q.engine.idle.rule(q.rec).discard {
 		u.touch(q, batch)
@@ -79,7 +79,9 @@ func (*useTracker) store(q *queue, batch *commitBatch, until int64) {
 	if batch == nil {
 		var err error
 		if batch, err = q.engine.seq.begin(); err != nil {
-			return // safe to skip: a stopped engine does not delete idle queues
+			// The engine has stopped. The time of last use need not be stored, because a stopped engine deletes no idle
+			// queues.
+			return
 		}
 		defer q.engine.seq.end()
 	}
@@ -137,8 +139,8 @@ func (a Attachment) Prefetch() int {
 	return a.q.config().Prefetch
 }
 
-// SetPrefetch tells a memory queue how many messages its subscriber can take without acknowledging any. The default
-// and the maximum are DefaultMemoryMessages.
+// SetPrefetch tells a memory queue how many messages its subscriber can take without acknowledging any. Values above
+// DefaultMemoryMessages are reduced to that number, which is also the default.
 func (a Attachment) SetPrefetch(messages int) {
 	if q := a.q; q != nil && q.memory != nil {
 		q.mu.Lock()

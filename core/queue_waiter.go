@@ -14,7 +14,7 @@ type waitQueue struct {
 // wakeups tracks the receivers that have been woken but have not run yet, so that no other receiver takes the messages
 // reserved for the woken ones.
 type wakeups struct {
-	parkedAt uint64 // counter that numbers waiters in arrival order
+	parkedAt uint64 // source of waiter.parkedAt, which numbers waiters in arrival order
 	waiters  int    // signaled waiters that have not run yet
 	reserved int    // messages reserved for those waiters
 	// expected estimates how many receivers will soon ask for more messages, so that dispatcher.fairShare can leave
@@ -27,9 +27,11 @@ type wakeups struct {
 
 	// A waiter with a selector may match only a few messages. To keep other waiters from taking those messages first,
 	// waiters without a selector are woken only after every woken waiter with a selector has run.
-	withSelector   int // number of woken waiters with a selector that have not run yet
-	deferred       int // ready messages for which a wakeup is postponed until withSelector is 0
-	deferredGroups int // unassigned sticky groups for which a wakeup is postponed until withSelector is 0
+	withSelector int // number of woken waiters with a selector that have not run yet
+	// deferred counts the ready messages for which no waiter will be woken until withSelector drops to 0.
+	deferred int
+	// deferredGroups counts the unassigned sticky groups for which no waiter is woken until withSelector drops to 0.
+	deferredGroups int
 }
 
 // waiter is a receive that is waiting for messages. All fields except ch are guarded by the queue lock.
@@ -39,7 +41,7 @@ type waiter struct {
 	want       int           // maximum number of messages
 	options    *ReceiveOptions
 	woken      bool        // signaled and removed from its list
-	last       bool        // the wait timed out, so the next receive attempt is the last
+	last       bool        // the wait has timed out; try to receive once more, but do not wait again
 	reserved   int         // number of messages reserved for this waiter until it runs
 	parkedAt   uint64      // arrival order
 	list       *waiterList // current or most recent list
@@ -51,7 +53,8 @@ type waiterList struct {
 	first, last *waiter
 	n           int
 	virtualTime uint64 // fairness counter: the list with the lowest value gets the next message
-	skipped     bool   // a message matching this list's selector was assigned to another list
+	// skipped is set if a waiter in this list could have taken a message but was not woken. See wakeups.skipped.
+	skipped bool
 }
 
 func (w *waiterList) remove(x *waiter) {
@@ -251,7 +254,8 @@ func (dp *dispatcher) parked() int {
 // a message matches.
 func (dp *dispatcher) wake(n int) {
 	if dp.lanes.fifo() {
-		n = min(n, len(dp.lanes.ring)) // each ready FIFO group can be delivered to only one receiver at a time
+		// A FIFO group goes to only one receiver at a time, so limit n to the number of groups that may be ready.
+		n = min(n, len(dp.lanes.ring))
 	}
 	if dp.waiters.wakeups.withSelector > 0 {
 		dp.waiters.wakeups.deferred += n
@@ -310,11 +314,12 @@ func (dp *dispatcher) wakeSkipped() {
 	}
 }
 
-// wakeNext wakes another waiter after a successful receive if messages may remain.
+// wakeNext is called after a successful receive. If the queue may have more ready messages, it wakes another waiter.
 func (dp *dispatcher) wakeNext(o *ReceiveOptions, to *Consumer, w *waiter) {
 	list, available := dp.waitersOf(o, to)
 	if g := dp.sticky; g != nil && list == &dp.waiters.sticky {
-		available = g.available(nil) // count only unassigned groups; an assigned group can go only to its own consumer
+		// Ignore the groups that are assigned to a consumer, because no other waiter could take their messages.
+		available = g.available(nil)
 	}
 	if available && list.n > 0 {
 		if dp.unreserved() > 0 {
@@ -357,7 +362,8 @@ func (dp *dispatcher) forward(w *waiter) {
 		// so look the list up again.
 		list, _ = dp.waitersOf(w.options, nil)
 	}
-	dp.waiters.wakeups.skipped = true // waiters in other lists may take the messages too
+	// Waiters in other lists may also be able to take the messages. Set the flag that makes wakeSkipped consider them.
+	dp.waiters.wakeups.skipped = true
 	if list != nil {
 		dp.wakeList(list, n)
 	}
@@ -405,14 +411,17 @@ func (dp *dispatcher) fairShare(o *ReceiveOptions, w *waiter) int {
 	free := max(0, dp.lanes.estimateReady()-c.reserved-own)
 	share := own + (free+sharing-1)/sharing
 	if c.waiters == 0 {
-		share = max(share, 1) // no other woken waiter will take a message, so let this receive take at least one
+		// No other waiter has been woken, so nobody else is about to take a message. Let this receive take at least
+		// one.
+		share = max(share, 1)
 	}
 	return min(share, o.Max)
 }
 
 // unreserved estimates how many ready messages are not reserved for a woken waiter.
 //
-// Call it only if a message may be ready. When no waiter has been woken, it returns at least 1 even for an empty queue.
+// The caller must already know that a message may be ready. If no waiter has been woken, unreserved relies on that and
+// returns at least 1, even for an empty queue.
 func (dp *dispatcher) unreserved() int {
 	n := dp.lanes.estimateReady() - dp.waiters.wakeups.reserved
 	if dp.waiters.wakeups.waiters == 0 {

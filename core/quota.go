@@ -36,7 +36,8 @@ func (c Charge) resource() quota.Resource {
 // Quotas returns the usage of all users.
 func (e *Engine) Quotas() *quota.Ledger { return &e.quotas }
 
-// Account returns the quota account of the client's user. The broker itself has the zero Account.
+// Account returns the quota account of the client's user. If the client acts as the broker itself, the result is the
+// zero Account, which has no limits.
 func (c *Client) Account() quota.Account {
 	if c.principal.Broker {
 		return quota.Account{}
@@ -58,7 +59,8 @@ func (c *Client) TakeQuota(r quota.Resource) error {
 	return c.engine.quotas.Take(c.principal.Name, r)
 }
 
-// limitRate counts n published messages toward the user's publish rate.
+// limitRate counts n published messages toward the user's publish rate. It returns ErrQuota if they exceed the user's
+// rate limit.
 func (c *Client) limitRate(n int) error {
 	if c.principal.Broker {
 		return nil

@@ -26,8 +26,9 @@ const (
 // retainedOverhead is added to the size of each retained message, so that the quota also limits the number of topics.
 const retainedOverhead = 128
 
-// retainedUsage counts retained messages toward the quotas of their publishers. Only users with a quota are tracked, so
-// the quotas also bound the number of tracked messages. When the quotas change, the stored messages are counted again.
+// retainedUsage counts retained messages toward the quotas of their publishers. It tracks only the messages of users
+// who have a quota, so the quotas also bound its memory use. When the quotas change, it counts the stored messages
+// again.
 type retainedUsage struct {
 	ledger *quota.Ledger
 	seed   maphash.Seed
@@ -35,8 +36,8 @@ type retainedUsage struct {
 	// whereas storing or deleting a retained message takes the read lock. Acquire it before any other engine lock.
 	changing sync.RWMutex
 	policy   atomic.Pointer[quota.Policy] // the limits at the time of the last count
-	// The topics map is keyed by a hash of the topic. To use the map, either write-lock u.changing, or read-lock it and
-	// hold the sequencer lock.
+	// topics holds the cost of each topic's retained message, keyed by a hash of the topic. There are two ways to lock
+	// this map: hold the write lock of u.changing, or hold both its read lock and the sequencer lock.
 	topics map[uint64]retainedCharge
 }
 

@@ -136,7 +136,8 @@ func TestPublishRateCountsEveryMessage(t *testing.T) {
 		_, err = n.as("ann").Publish(t.Context(), "q", []core.Message{{Internal: true}}, nil)
 		n.expect(err, nil)
 
-		n.expect(publish("bob", 300), nil) // uses up the rate quota for the next 100 seconds
+		// This large batch is accepted, but it uses up Bob's publish rate for the next 100 seconds.
+		n.expect(publish("bob", 300), nil)
 		time.Sleep(98 * time.Second)
 		n.expect(publish("bob", 1), core.ErrQuota)
 		time.Sleep(2 * time.Second)

@@ -28,8 +28,9 @@ const reapShared = 512
 type reapTask struct {
 	qid    QID
 	small  bool
-	shared bool    // some of the queue's messages may have shared bodies
-	after  *commit // the task waits for this commit, which deletes or purges the queue; may be nil
+	shared bool // some of the queue's messages may have shared bodies
+	// after is the commit that deletes or purges the queue. If it is not nil, the task waits until it is durable.
+	after *commit
 }
 
 // reaper frees storage in the background. It removes the data of deleted or purged queues, and the body segments that
@@ -100,7 +101,7 @@ func (rp *reaper) run() {
 	for !rp.life.stopped() {
 		some, err := rp.reapSegments()
 		if err != nil {
-			return // the work resumes after a restart
+			return // the remaining segments are removed after the next restart
 		}
 		r, found := rp.next()
 		if !found && some {
@@ -248,7 +249,8 @@ func (rp *reaper) reapSharedIn(walk func(after Ref, visit func(r Ref, rec []byte
 	return nil
 }
 
-// keysOf returns a delete edit for every key stored under q, or nil if there are too many to delete one by one.
+// keysOf returns a delete edit for every storage key that belongs to the QID q. It returns nil if there are too many
+// keys to delete one by one.
 func (rp *reaper) keysOf(q QID) ([]change.Edit, error) {
 	edits := make([]change.Edit, 0, 16)
 	drop := func(kind change.EditKind, p Place, s Seq) bool {

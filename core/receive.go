@@ -17,7 +17,7 @@ type pick struct {
 	redelivered    bool
 	index          int32
 	setState       bool           // write the delivery record now
-	deferred       bool           // the lease has a visibility timeout, and its delivery record is written later
+	deferred       bool           // postpone writing the delivery record of this timed lease
 	drop           bool           // delete the message instead of delivering it
 	dropReason     discard.Reason // why the message is dropped; the zero value means that it has expired
 	deadLetter     bool           // dead-letter the message instead of delivering it
@@ -122,7 +122,8 @@ func (q *queue) longPoll(ctx context.Context, o *ReceiveOptions, wait time.Durat
 				return out, context.Canceled
 			}
 		}
-		w.last = over // if a wakeup raced with the timeout, make one final attempt
+		// If the wait is over but a wakeup arrived at the same time, receive once more without waiting again.
+		w.last = over
 		out, err = q.receive(o, w, out)
 		if err != nil {
 			q.forwardWakeup(w)
@@ -286,7 +287,9 @@ func (q *queue) findLocked(o *ReceiveOptions, w *waiter, deadLetters bool, picks
 			o.Owner.mu.Unlock()
 		}
 		if limit < o.Max && len(picks) >= limit {
-			q.dispatch.waiters.wakeups.skipped = true // the fair-share limit may have left messages for other waiters
+			// The receive stopped at its fair share, so messages may remain. Set the flag that gets other waiters
+			// woken.
+			q.dispatch.waiters.wakeups.skipped = true
 			if v != nil {
 				v.waiters.skipped = true
 			}
@@ -318,7 +321,9 @@ func (q *queue) deliver(picks []pick, out []Delivery) []Delivery {
 		if p.drop || p.deadLetter {
 			continue
 		}
-		returned := p.rec == nil || p.state.Receives > 1 // p.rec alone does not reveal a redelivery in a memory queue
+		// A redelivered message is usually not cached, so p.rec is nil. A memory queue always has the message in
+		// memory, so check the receive count too.
+		returned := p.rec == nil || p.state.Receives > 1
 		if p.rec == nil {
 			rec, err := q.engine.store.Message(p.ref)
 			if err != nil || rec == nil {

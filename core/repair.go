@@ -45,10 +45,11 @@ type repair struct {
 
 // queueRepair collects the data that survives under one QID in a damaged store.
 type queueRepair struct {
-	name    string
-	rec     *queueRecord // the queue's configuration record; nil if it was lost
-	kind    QueueKind    // inferred from the messages, in case rec was lost
-	removed bool         // this QID belongs to a deleted queue or was replaced by a purge
+	name string
+	rec  *queueRecord // the queue's configuration record; nil if it was lost
+	// kind is the queue's kind as inferred from its messages. It is used if the configuration record was lost.
+	kind    QueueKind
+	removed bool // this QID belongs to a deleted queue or was replaced by a purge
 	state   QueueState
 	lanes   map[Place]laneState
 	// stopped holds the lanes in which the repair has found a message that was never received. The rebuilt cursor of
@@ -80,7 +81,8 @@ func Repair(store SalvagedStore) ([]RepairedQueue, error) {
 			}
 			return err
 		}),
-		store.Records(sourceRecords, "", func(name string, _ []byte) bool { // writeQueue rebuilds this index
+		// Delete the records that link queues to their dead-letter queues. writeQueue creates them again.
+		store.Records(sourceRecords, "", func(name string, _ []byte) bool {
 			rp.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(name)})
 			return true
 		}),
@@ -122,7 +124,9 @@ func (rp *repair) queue(qid QID) *queueRepair {
 func (rp *repair) loadQueues() error {
 	setName := func(name string, qid QID) {
 		if other := rp.current[name]; other != 0 && other != qid {
-			rp.queue(min(other, qid)).removed = true // the lower QID is left over from before a deletion or purge
+			// Two QIDs have the same queue name. The lower QID is older, and is left over from before a deletion or
+			// purge.
+			rp.queue(min(other, qid)).removed = true
 		}
 		rp.queue(qid).name, rp.current[name] = name, max(qid, rp.current[name])
 	}

@@ -9,7 +9,8 @@ import (
 	"github.com/leasemq/broker/core/access"
 )
 
-// ReservedQueue reports whether name is reserved for a frontend's internal queues, such as the queue of a session.
+// The ACL does not protect internal queues. A frontend must therefore reject any request in which a client names an
+// internal queue.
 //
 // The ACL does not protect these queues. A frontend must therefore reject any request in which a client names one.
 func (c *Client) ReservedQueue(name string) bool { return c.engine.reservedQueue(name) }
@@ -58,8 +59,9 @@ func (c *Client) CheckQueue(v access.Verb, name string) error {
 	return nil
 }
 
-// AuthorizeTopic returns ErrForbidden unless c has every permission in v on every topic that the filter matches.
-// A denial is recorded in the audit log. Nobody has the Write permission on a topic that a plugin has reserved.
+// AuthorizeTopic returns ErrForbidden unless c has every permission in v on every topic that the filter matches. A
+// denial is recorded in the audit log. Topics that a plugin has reserved are a special case: the Write permission on
+// them is always denied, whatever the ACL says.
 func (c *Client) AuthorizeTopic(v access.Verb, filter string) error {
 	return c.auditDenial(c.CheckTopic(v, filter))
 }

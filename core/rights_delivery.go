@@ -82,7 +82,8 @@ func (c *Client) AdmitDelivery(d *Delivery) bool {
 	}
 	c.engine.refused[refusedDenied].Add(1)
 	c.engine.discards.Add(discard.Denied, string(d.Topic), 1)
-	return c.AuthorizeTopic(access.Read, string(d.Topic)) == nil // called to record the denial in the audit log
+	// The client may not read the topic. Call AuthorizeTopic anyway, because it records the denial in the audit log.
+	return c.AuthorizeTopic(access.Read, string(d.Topic)) == nil
 }
 
 // ReadableSelector returns a selector that matches only messages whose topics c may read. It returns nil if c may read
@@ -109,7 +110,8 @@ const replyTopicPrefix = "$temp/"
 // authorizePublish checks that c may publish p.
 //
 // A client needs no permission to publish to a temporary reply topic that is still in use. Knowing the topic's name is
-// enough. A message allowed in this way cannot be retained, and reaches only the client that owns the topic.
+// enough. Such a publish has two restrictions if the ACL would have denied it: it cannot set Retain, and it reaches
+// only the client that owns the topic.
 func (c *Client) authorizePublish(p *TopicPublish) error {
 	if c.principal.Broker && countExternal(p.Messages) == 0 {
 		return nil // the broker's own messages may use reserved topics

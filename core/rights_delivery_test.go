@@ -98,8 +98,8 @@ func TestBindingCollectsWhatItsUsersMayRead(t *testing.T) {
 	n.reload("user bob; topic read b")
 	n.collects("")
 
-	// The operator binds the queue to all topics. Bob, who may read only topic b, then creates the same binding. His
-	// permissions must not restrict which messages the operator's binding delivers.
+	// The operator binds the queue to all topics. Bob, who may read only topic b, then creates the same binding. The
+	// queue must still get the messages of all topics.
 	n.reload("user bob; queue all q; topic read b")
 	n.bindAs("operator", "#", "q")
 	n.bindAs("bob", "#", "q")
@@ -194,7 +194,9 @@ func TestClientBindingFromAnOlderVersionFollowsTheACL(t *testing.T) {
 	overSTOMP := core.Binding{Filter: "#", Queue: "q", Origin: core.OriginSTOMP}
 	n.ok(n.as("operator").Bind(t.Context(), overSTOMP)) // records no creator, which imitates a binding from an older version
 	n.collects("ab")
-	n.reload("user *; queue all %u; topic read #") // %u is the user name, so a user "q" could be the creator and may read all topics
+	// In an ACL, %u stands for the user name. A user named "q" could therefore have created the binding, and that user
+	// may read all topics.
+	n.reload("user *; queue all %u; topic read #")
 	n.collects("abc")
 	n.reload("user ann; queue all q; topic read a; user bob; queue all q; topic read #")
 	n.ok(n.as("ann").Bind(t.Context(), overSTOMP))

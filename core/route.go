@@ -23,11 +23,12 @@ const (
 // Routes forward the messages published to a queue, atomically with the publish. A destination's own routes are
 // followed too. Messages that arrive by dead-lettering, a move task or a topic binding are not forwarded.
 //
-// A route is skipped if its destination is missing, is a memory queue or has already been visited by the message. If
-// MoveTo is skipped, the message stays in this queue.
+// A route is skipped if its destination queue does not exist or is a memory queue, or if the message has already passed
+// through that queue. If the skipped route is MoveTo, the message stays in this queue.
 //
 // A copy keeps the ID and delay of the original. If the original has no delay, the destination queue's delay applies.
-// FIFO destinations fill in a missing group and deduplication ID; see [Client.PublishTopic].
+// If the destination is a FIFO queue and the message lacks a group or deduplication ID, the broker supplies them; see
+// [Client.PublishTopic].
 type Routes struct {
 	// CopyTo lists queues that get a copy. A destination is skipped if the message exceeds its size limit. The publish
 	// fails if a destination is full and uses OverflowReject.
@@ -205,7 +206,8 @@ func (e *Engine) route(l *queueOpsList, q *queue, m *Message, op int32) (Message
 func (r *router) follow(q *queue, main bool) error {
 	r.visited = append(r.visited, q)
 	cfg := q.config()
-	if cfg.IdleExpiry > 0 || q.shared.Load().UsedUntil != 0 { // forwarding a message also restarts the queue's idle period
+	// A message that q only forwards still counts as a publish to q, so it restarts q's idle period.
+	if cfg.IdleExpiry > 0 || q.shared.Load().UsedUntil != 0 {
 		q.mu.Lock()
 		q.use.published(q, nil)
 		q.mu.Unlock()
@@ -233,7 +235,8 @@ func (r *router) follow(q *queue, main bool) error {
 	return r.put(q, cfg, main)
 }
 
-// next returns the destination of a route, or nil if the route must be skipped.
+// next returns the named queue, which is the destination of a route. It returns nil if the route must be skipped; see
+// Routes for the reasons.
 func (r *router) next(name string, isCopy bool) (*queue, error) {
 	q, err := r.engine.queue(name)
 	switch {
@@ -318,7 +321,9 @@ func (e *Engine) publishRouted(c *Client, q *queue, msgs []Message, async func([
 		}
 	})
 	if err == ErrNoQueue && len(l.parts) > 0 {
-		err = errEvicted // a destination is being deleted, so resolve the routes again
+		// A destination queue is being deleted. Return errEvicted, so that the caller retries and follows the routes
+		// again.
+		err = errEvicted
 	}
 	return out, done, err
 }

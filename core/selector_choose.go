@@ -45,8 +45,8 @@ func (ss *selectorSet) mayMatch(v *selectorCursor) bool {
 	return f != foundNone
 }
 
-// nextInOrder returns the first message in delivery order that matches the selector (compare dispatcher.nextInOrder).
-// If the fresh argument is true, it skips messages that have been redelivered repeatedly.
+// nextInOrder returns the first message that matches v's selector, in the delivery order of dispatcher.nextInOrder. If
+// the fresh argument is true, it skips messages that have been redelivered repeatedly.
 func (ss *selectorSet) nextInOrder(v *selectorCursor, fresh bool) (candidate, findResult) {
 	if ss.lanes.multiLane() {
 		due, f := ss.nextInLane(v.due, fresh)
@@ -119,7 +119,9 @@ func (ss *selectorSet) nextInLane(cl *cursorLane, fresh bool) (candidate, findRe
 				c.index = i
 				return c, foundOne
 			}
-			h.pop(position.before) // already taken; onReturned adds the message again if it is requeued
+			// The message has already been taken, so remove it from the heap. If it is requeued, onReturned adds it
+			// again.
+			h.pop(position.before)
 			continue
 		}
 		if !slices.Contains(ss.matches[p.seq], cl.cursor) {
@@ -134,7 +136,8 @@ func (ss *selectorSet) nextInLane(cl *cursorLane, fresh bool) (candidate, findRe
 	}
 }
 
-// recordAt returns the cached record of an unleased message, or nil if storage must be read.
+// recordAt returns the message at p in encoded form if it is cached, or nil if it must be read from storage. The
+// message must have no lease in memory.
 func (ss *selectorSet) recordAt(cl *cursorLane, p position) []byte {
 	if cl.l != nil && p.seq < cl.l.pos {
 		return nil // the lease was dropped from memory and must be restored from storage
@@ -243,8 +246,8 @@ func (ss *selectorSet) nextHead(v *selectorCursor, now int64) (candidate, findRe
 			return c, foundOne
 		}
 		if c.index < 0 {
-			// The message does not match. Do not cache that result: cl, the cursor's state for this lane, is freed only
-			// if it caches nothing. The message is in memory, so testing it again is cheap.
+			// The message does not match. Do not cache that result, because a cached result would keep cl, the cursor's
+			// state for this lane, from being freed. The message is in memory, so testing it again is cheap.
 			cl.headSeq = 0
 		}
 		v.leaveRing(0)
@@ -318,7 +321,8 @@ func (pg *pager) evaluateHead(cl *cursorLane) error {
 	return err
 }
 
-// evaluatePage evaluates the selector on the next stored page of a lane, including leased messages.
+// evaluatePage reads the lane's next page from storage and tests each message against the selector. It tests leased
+// messages too, because they may be requeued later.
 func (pg *pager) evaluatePage(cl *cursorLane) error {
 	if cl.paging {
 		pg.paged.Wait()

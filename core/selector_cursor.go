@@ -14,11 +14,14 @@ const (
 	cursorPageEntries = 256 // maximum number of matches that a cursor caches from one storage read
 	cursorPageBytes   = 64 << 10
 
-	maxSelectors     = 1024            // selectors in use per queue
-	maxCursorMatches = 4096            // with more undelivered matches, a cursor stops testing a lane's new messages
-	cursorActiveMS   = 10 * 1000       // an unused cursor stops evaluating new messages after this time
-	maxLeases        = 2 * MaxInFlight // receives with a selector pause while the queue has this many leases
-	cursorIdleMS     = minuteMS        // an unused cursor is dropped after this time
+	maxSelectors = 1024 // selectors in use per queue
+	// maxCursorMatches limits a cursor's undelivered matches per lane. Above this number, the cursor stops testing the
+	// lane's messages as they arrive, and later reads them from storage instead.
+	maxCursorMatches = 4096
+	// cursorActiveMS is how long after its last use a cursor keeps testing new messages as they arrive.
+	cursorActiveMS = 10 * 1000
+	maxLeases      = 2 * MaxInFlight // receives with a selector pause while the queue has this many leases
+	cursorIdleMS   = minuteMS        // an unused cursor is dropped after this time
 )
 
 // selectorSet holds the selector cursors of one queue and the matches they have found.
@@ -52,11 +55,14 @@ type selectorCursor struct {
 	started    bool
 	skipPoison bool // the last delivery was a repeatedly redelivered message, so prefer a different one next
 
-	// lanes holds state only for the lanes that have unevaluated messages or matches.
+	// lanes holds the cursor's state for each lane. A lane needs an entry only while it has matching messages, or
+	// messages that have not been tested yet.
 	lanes map[*lane]*cursorLane
 	ring  []*cursorLane // lanes that may have a match, in round-robin order
-	heads []*lane       // FIFO lanes that were ready when the cursor started and have not been examined yet
-	due   *cursorLane   // state for the delayed lane
+	// heads lists the FIFO lanes whose first message the cursor has yet to test. It starts as the lanes that were ready
+	// when the cursor started.
+	heads []*lane
+	due   *cursorLane // state for the delayed lane
 }
 
 // cursorLane is the state of a selector cursor in one lane.
@@ -65,7 +71,7 @@ type cursorLane struct {
 	l      *lane // nil for the delayed lane
 	inRing bool
 
-	behind        bool // the selector has not been tested on the stored messages from pos onward
+	behind        bool // the stored messages from pos onward still have to be tested
 	dueDuringRead bool // a delayed message became due during the page read
 	paging        bool // a page read is in progress
 	pos           position
@@ -316,7 +322,8 @@ func (ss *selectorSet) onLaneDurable(l *lane, old Seq) (reserved int) {
 	l.evaluated = ss.lanes.durableTail
 	fresh, all := l.since(from)
 	if all && len(fresh) == 0 || ss.lanes.fifo() {
-		return 0 // FIFO queues use onNewHead instead
+		// There are no new messages, or the queue is FIFO. On a FIFO queue, onNewHead notifies the cursors instead.
+		return 0
 	}
 	now, some := ss.clock.Now(), false
 	for _, v := range ss.cursors {
@@ -417,7 +424,9 @@ func (ss *selectorSet) onNewHead(l *lane) {
 	}
 	head, _ := ss.lanes.head(l)
 	if l.offered == head {
-		ss.waiters.markSkipped(cursors, nil) // the message is already assigned; wake these waiters only if it is not taken
+		// An earlier call has already assigned this message to a receiver. Wake the cursors' waiters only if that
+		// receiver does not take it.
+		ss.waiters.markSkipped(cursors, nil)
 		return
 	}
 	l.offered = head

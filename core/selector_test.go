@@ -126,7 +126,8 @@ func TestSelectorScansBacklogOnce(t *testing.T) {
 			t.Fatalf("got %q, want %q", got, want)
 		}
 	}
-	// The selector scans the backlog once. The extra 5000 allows for read-ahead by the receives without a selector.
+	// The selector must have scanned the backlog only once. Allow 5000 more reads, because the receives without a
+	// selector also load messages from storage in advance.
 	if walked := s.walked.Load(); walked > backlog+5000 {
 		t.Errorf("scanned %d messages in a backlog of %d, want at most %d", walked, backlog, backlog+5000)
 	}

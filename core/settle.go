@@ -20,7 +20,7 @@ type decision struct {
 	index  int32 // lease index; -1 if there is nothing to write
 	action SettleAction
 	until  int64  // when the message becomes ready again after SettleExtend, SettleRelease or SettleReject
-	batch  uint64 // earlier batch that the response must wait for
+	batch  uint64 // number of an earlier commit batch that the response must wait for
 	dead   DeadLetterReason
 	rec    []byte // message record, if it had to be read
 }
@@ -28,7 +28,8 @@ type decision struct {
 // Settle acknowledges, extends, releases, rejects or dead-letters deliveries from one queue. It returns once the result
 // is durable.
 //
-// For each settlement, it appends an error or nil to errs. The second result reports a failure of the whole call.
+// Settle appends one entry per settlement to errs, either an error or nil, and returns the extended slice. It returns a
+// separate error if the whole call fails.
 func (c *Client) Settle(ctx context.Context, name string, settlements []Settlement, errs []error) ([]error, error) {
 	if err := c.authorize(access.Read, name); err != nil {
 		return errs, err
@@ -226,8 +227,8 @@ func (q *queue) receiptOf(s *Settlement) (Receipt, error) {
 	return r, nil
 }
 
-// decideLeaseLocked computes the effect of a valid settlement on lease i. If the configured dead-letter queue is
-// unusable, a message that would go there is requeued instead.
+// decideLeaseLocked computes the effect of a valid settlement on lease i. The settlement may call for dead-lettering
+// while the configured dead-letter queue is unusable. In that case, the decision is to requeue the message instead.
 func (q *queue) decideLeaseLocked(s *Settlement, i int32, dlq *queue) (decision, error) {
 	now := q.engine.clock.Now()
 	le := &q.leases.slab[i]

@@ -7,8 +7,8 @@ import (
 	"github.com/leasemq/broker/core/discard"
 )
 
-// Stats loads a queue and returns its counters, which include uncommitted operations. QueueStats.Delayed may be inexact
-// if counting would require a scan of more than 100,000 messages.
+// Stats loads a queue and returns its counters. The counters include operations that are not committed yet. To count
+// the delayed messages, Stats scans at most 100,000 of them, so QueueStats.Delayed may be inexact if there are more.
 func (c *Client) Stats(_ context.Context, name string) (QueueStats, error) {
 	var st QueueStats
 	if err := c.authorize(0, name); err != nil {

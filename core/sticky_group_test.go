@@ -272,7 +272,8 @@ func TestWaitingConsumersAreWoken(t *testing.T) {
 		if took := time.Since(began); took != 0 {
 			t.Errorf("a waiting receive was not woken for its message and timed out after %v", took)
 		}
-		if got := first(); got != "" { // consumer one's session has ended
+		// The waiting receive of consumer "one" must return nothing, because that consumer's session has ended.
+		if got := first(); got != "" {
 			t.Errorf("the closed consumer got %q, want nothing", got)
 		}
 	})
@@ -453,7 +454,8 @@ func (c *consumerPool) runConsumer(rng *rand.Rand, plain bool) {
 		o.Max, o.Wait = 1+rng.IntN(10), time.Duration(rng.IntN(2))*time.Hour
 		timeout := time.Duration(1+rng.IntN(200)) * time.Millisecond
 		if len(open) == 0 && rng.IntN(8) > 0 {
-			timeout = time.Hour // a long wait is safe because this consumer holds no messages
+			// This consumer holds no messages, so a long wait cannot keep other consumers from making progress.
+			timeout = time.Hour
 		}
 		ctx, cancel := context.WithTimeout(c.ctx, timeout)
 		if c.plain && rng.IntN(4) == 0 {

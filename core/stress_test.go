@@ -29,7 +29,7 @@ type stress struct {
 	done context.CancelFunc
 
 	mu      sync.Mutex
-	deleted map[string]int // for each deleted body, how many messages were deleted before it
+	deleted map[string]int // maps each deleted message's body to its position in the order of deletion
 	next    map[string]int // next expected message number per FIFO group
 }
 
@@ -185,13 +185,14 @@ func (s *stress) settle(rng *rand.Rand, d *core.Delivery, kept bool) bool {
 		return false
 	}
 	if errs[0] != nil || x.Action != core.SettleDelete {
-		return false // requeued, or the session has ended
+		return false // the message was requeued, or the session has ended
 	}
 	if owned := d.State.Flags&change.StateSession != 0; owned && s.stillStored(d) {
 		return false
 	}
 	if _, ok := s.deleted[body]; ok {
-		return false // the session ended and another receiver deleted the message
+		// This receiver's session has ended, which requeued the message. Another receiver has since deleted it.
+		return false
 	}
 	s.deleted[body] = len(s.deleted)
 	if s.fifo {

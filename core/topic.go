@@ -52,8 +52,8 @@ type TopicResult struct {
 // It succeeds even if no queue is bound. It skips a queue for which the message is too large. If a queue with
 // OverflowReject is full, it stores nothing and returns ErrQueueFull, unless SkipFull is set.
 //
-// A delayed message is stored until it is due, and is then copied to the queues bound at that time. Its result reports
-// one matching queue.
+// A delayed message is stored until it is due, and is then copied to the queues bound at that time. Because those
+// queues are not known yet, TopicResult.Matched is 1 for a delayed message.
 //
 // A FIFO queue needs a message group and a deduplication ID. If the group is missing, the topic is used. If the ID is
 // missing, the message is treated as unique, unless the queue uses content-based deduplication.
@@ -178,7 +178,7 @@ func (e *Engine) targets(p *TopicPublish) ([]target, error) {
 		q, err := e.queue(b.Queue)
 		switch {
 		case err == ErrNoQueue || err == nil && q.id != b.id:
-			continue // the queue is being deleted
+			continue // the bound queue is being deleted
 		case err != nil:
 			return nil, err
 		}
@@ -212,7 +212,7 @@ type fanout struct {
 	msgs    []Message
 	base    []pendingMessage
 	shares  []sharedBody           // one entry per message, set if its body is large enough to share
-	envs    []*message.SelectorEnv // selector inputs, one per message; created on demand
+	envs    []*message.SelectorEnv // each message's fields as selectors see them; created on demand
 }
 
 func (e *Engine) topicFanout(c *Client, p *TopicPublish) (*fanout, error) {

@@ -19,7 +19,8 @@ import (
 
 // Binding limits.
 const (
-	MaxQueueBindings      = 10_000   // per queue, so that one Change can delete them all
+	// MaxQueueBindings limits the bindings of one queue, so that a single Change can delete them all with the queue.
+	MaxQueueBindings      = 10_000
 	MaxBindingOptionBytes = 64 << 10 // combined size of NoLocal and Data
 )
 
@@ -42,7 +43,7 @@ type BindingOptions struct {
 	Accept  Accept
 	// Selector, if set, filters messages at publish time. See package selector for the syntax.
 	Selector string
-	QoS      uint8  // stored on behalf of the frontend
+	QoS      uint8  // not used by the core, which only stores it for the frontend
 	Data     []byte // opaque frontend data
 	// FallbackFor prevents duplicates for a subscriber that reads both this binding's queue and a second queue. Set it
 	// to the second queue's ID. This binding then skips any message that matches a binding of the second queue, so the
@@ -84,7 +85,8 @@ func (o *BindingOptions) accepts(p *TopicPublish) bool {
 // the bindings of all queues.
 func (b *Binding) After() string { return b.record()[len(bindingPrefix):] }
 
-// binding is an entry in the bindingTable. Only its access cache changes after insertion.
+// binding is an entry in the bindingTable. Once it is in the table, only its access field changes, which caches an ACL
+// decision.
 type binding struct {
 	Binding
 	id    QID    // permanent ID of the bound queue (Queue.ID)
@@ -106,7 +108,7 @@ type bindingTable struct {
 	storedBytes atomic.Int64 // estimated memory of the stored bindings
 
 	mu      sync.Mutex
-	byQueue map[QID][]*binding // by Queue.ID, sorted by filter
+	byQueue map[QID][]*binding // each queue's bindings, sorted by filter; the key is Queue.ID
 }
 
 // A binding is stored under a name such as "binding/006/orders/eu/#", for queue "orders" and filter "eu/#". The number
@@ -295,7 +297,8 @@ func (t *bindingTable) page(id QID, after string, limit int) (out []Binding) {
 	return out
 }
 
-// removeQueue deletes all bindings of a queue. The batch is nil for a memory queue.
+// removeQueue removes all bindings of a queue from the table, and adds their deletion to the batch. For a memory queue,
+// pass a nil batch, because its bindings are not stored.
 func (t *bindingTable) removeQueue(batch *commitBatch, id QID) {
 	for _, b := range t.list(id) {
 		if batch != nil {
@@ -349,8 +352,8 @@ func (batch *commitBatch) dropBinding(b *binding) {
 // Bind creates or replaces a binding for an existing queue and returns once it is durable. Bindings of memory queues
 // are not stored. An invalid selector yields an error that wraps both the syntax error and ErrInvalidArgument.
 //
-// There is one exception to the permission check, for a client that may read the topics and see the queue but may not
-// bind it. If the binding already exists, Bind succeeds for such a client and changes nothing.
+// Bind normally returns ErrForbidden if the client may not create the binding. There is one exception: the binding
+// already exists, and the client may read the topics and see the queue. Bind then succeeds and changes nothing.
 func (c *Client) Bind(ctx context.Context, b Binding) error {
 	e := c.engine
 	if err := c.authorizeBind(b.Filter, b.Queue); err != nil {

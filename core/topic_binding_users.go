@@ -29,7 +29,9 @@ const (
 type bindingUser struct {
 	name, clientID string
 	groups         []string
-	listed         bool // Options.HasUser knew the user, so the user's removal can be detected
+	// listed is set if Options.HasUser knew the user when the binding was created. If HasUser later returns false for
+	// such a user, the user has been removed.
+	listed bool
 }
 
 func (u bindingUser) equal(o bindingUser) bool {
@@ -55,7 +57,10 @@ func (c *Client) bindingUsers() []bindingUser {
 // the messages that only the earlier users may read.
 func (b *binding) inheritUsers(c *Client, old *binding) {
 	if old != nil && old.users == nil && old.Origin != OriginSTOMP && b.Origin == OriginSTOMP && !c.principal.Broker {
-		b.Origin = old.Origin // with OriginSTOMP, hasUnknownUser would mistake an operator's binding for a client's
+		// A STOMP client is replacing a binding that has no ACL restrictions, such as an operator's. Keep the old
+		// origin. With OriginSTOMP and no users, hasUnknownUser would mistake it for a client's binding from an older
+		// version.
+		b.Origin = old.Origin
 	}
 	switch {
 	case old == nil || b.users == nil:
@@ -91,7 +96,9 @@ func (b *binding) withUser(c *Client, u bindingUser) []bindingUser {
 	case len(users) < maxBindingUsers:
 		return append(users, u)
 	case c.ReservedQueue(b.Queue):
-		return nil // too many users to list, so allow all topics; the frontend checks each delivery
+		// The list of users is full. For an internal queue, return no users, which lets the binding copy all topics.
+		// That is safe because the frontend checks the ACL for each delivery from such a queue.
+		return nil
 	}
 	return append(users[1:], u)
 }
@@ -104,7 +111,9 @@ type bindingAccess struct {
 
 // authorized reports whether the ACL allows b to copy the messages of publish p to its queue.
 func (b *binding) authorized(e *Engine, p *TopicPublish) bool {
-	if p.ownerOnly && strings.HasPrefix(p.Topic, replyTopicPrefix) { // check the prefix again: an interceptor may have changed the topic
+	// authorizePublish sets ownerOnly for a reply topic. Check the topic's prefix again, because an interceptor may
+	// have changed the topic since then.
+	if p.ownerOnly && strings.HasPrefix(p.Topic, replyTopicPrefix) {
 		return b.ownsReplyTopic(p.Topic)
 	}
 	if b.users == nil && b.Origin != OriginSTOMP {

@@ -42,7 +42,7 @@ func (e *Engine) readBody(s *Stored) (found bool, err error) {
 
 // sharedBody is the body of a message that is being published to several queues.
 type sharedBody struct {
-	base   []byte // the encoded message, including its body, that the copies start from
+	base   []byte // the encoded message with its body, from which the copies are made
 	length int
 	copies int    // number of copies accepted by durable queues
 	rec    []byte // the base record with its body replaced by a reference; see message.SharedRecord
@@ -117,7 +117,7 @@ type bodyStore struct {
 type bodySegment struct {
 	id    QID
 	live  int64 // reference count
-	bytes int   // bytes written since startup
+	bytes int   // size of the bodies added to this segment since startup
 	dead  bool  // the segment can be removed: it is closed, and the removal of its last reference is durable
 
 	deltaBatch uint64
@@ -150,7 +150,8 @@ func (t *bodyStore) add(batch *commitBatch, value []byte) (QID, Seq) {
 	return t.open.id, s
 }
 
-// addRefs adds n to a segment's reference count. A missing segment or negative count indicates corruption.
+// addRefs adds n to a segment's reference count. If the segment is missing or the count would become negative, the data
+// is corrupt. addRefs then logs an error and changes nothing.
 func (t *bodyStore) addRefs(batch *commitBatch, id QID, n int64) {
 	seg := t.byID[id]
 	if seg == nil || seg.live+n < 0 {

@@ -254,7 +254,8 @@ func (w *fanOutDriver) crash() {
 	clone := w.fs.CrashClone(cfg)
 	w.stop()
 	for i, s := range w.sent {
-		s.acked.Store(acked[i]) // undo acknowledgements that arrived after the disk was cloned
+		// The crash happened when the disk was cloned, so an acknowledgement that arrived later does not count.
+		s.acked.Store(acked[i])
 	}
 	w.fs = clone
 	w.open()

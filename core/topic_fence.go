@@ -18,8 +18,8 @@ type publishFence struct {
 	current atomic.Uint32 // index of the lock for new publishes
 }
 
-// enter must be called before looking up the bindings for a message that may be retained. Call RUnlock on the result
-// once the publish has joined a commit or failed.
+// enter registers a publish as in progress. Call it before looking up the bindings for a message that may be retained.
+// Call RUnlock on the result once the publish has joined a commit batch or failed.
 func (f *publishFence) enter() *sync.RWMutex {
 	for {
 		if lock := &f.locks[f.current.Load()]; lock.TryRLock() {

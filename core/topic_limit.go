@@ -73,8 +73,10 @@ func (l *queueOpsList) count(n int) error {
 func (l *queueOpsList) excludeSubscriptions() bool {
 	type candidate struct {
 		*queueOps
-		user  string
-		usage int // total bytes of this user's subscriptions, from the second oldest up to this one
+		user string
+		// usage is the total size of the copies for this subscription and for the user's older subscriptions. The
+		// user's oldest subscription is not counted.
+		usage int
 	}
 	var candidates []candidate
 	for i := range l.parts {

@@ -25,7 +25,9 @@ func TestManySubscriptionsCannotFailAnotherUsersPublish(t *testing.T) {
 		for i := range p.Messages {
 			p.Messages[i].Body = make([]byte, 2048)
 		}
-		subscribe("greedy", 100, 1024) // these queues reject the 2048-byte messages, so the test writes little data
+		// The 100 queues of user "greedy" accept at most 1024 bytes per message. They reject the 2048-byte messages, so
+		// the test writes little data.
+		subscribe("greedy", 100, 1024)
 		subscribe("modest", 2, 0)
 
 		_, err := n.as("greedy").PublishTopic(t.Context(), p, nil)
@@ -40,7 +42,7 @@ func TestManySubscriptionsCannotFailAnotherUsersPublish(t *testing.T) {
 		n.expect(err, nil)
 
 		if stats, err := n.client.Stats(t.Context(), "modest1"); err != nil || stats.Messages != 4*12 {
-			t.Errorf("the newest subscription has %d messages (%v), want 48", stats.Messages, err)
+			t.Errorf("the newest subscription of user modest has %d messages (error %v), want 48", stats.Messages, err)
 		}
 		if got := n.engine.Refused().TooLarge; got != 4*12*100 {
 			t.Errorf("the engine counted %d message copies as refused for their size, want 4800", got)

@@ -64,7 +64,8 @@ func (f *fanout) retainedRecord() []byte {
 	return nil
 }
 
-// publisher returns the client on whose behalf c commits the publish. That is usually c itself.
+// publisher returns the client that counts as the publisher. That is c, the client that commits the publish, unless
+// Tx.PublishTopicAs named another client.
 func (f *fanout) publisher(c *Client) *Client { return cmp.Or(f.publish.by, c) }
 
 // put replaces the retained message of a topic with rec, or removes it if rec is nil. The sequencer lock is held.
@@ -190,7 +191,8 @@ func (t *retainedStore) sweep() {
 	if _, err := t.seq.begin(); err != nil {
 		return
 	}
-	// Reset the next expiry time to "never". The scan below, or a concurrent publish, lowers it again.
+	// Reset the next expiry time to "never". The scan below, or a concurrent publish, lowers it again if a retained
+	// message is going to expire.
 	t.expiry.Store(message.MaxTime + 1)
 	t.seq.end()
 	t.seq.flush() // makes earlier publishes visible to the scan

@@ -97,7 +97,8 @@ func TestCrashWhilePublishingDelayedTopicMessagesLosesAndRepeatsNothing(t *testi
 			n.publish(core.TopicPublish{Topic: "t"}, bodies[i], time.Duration(1+i/3)*time.Second)
 		}
 		for range 3 {
-			time.Sleep(time.Second) // let the crash coincide with the publishing of due messages
+			// Crash at the moment when some messages become due, so that the crash may interrupt their publishing.
+			time.Sleep(time.Second)
 			n.crash()
 		}
 		n.expect(time.Minute, "a", strings.Join(bodies, " "))

@@ -163,7 +163,8 @@ func state(st core.MessageState, now int64) string {
 	return out
 }
 
-// cursor formats a lane's read position for the transcript. It names the last known message before that position.
+// cursor formats a lane's read position for the transcript. For example, "past-a" means that "a" is the last known
+// message before the position. If there is no such message, the result is "start".
 func (p *printer) cursor(c core.Seq) string {
 	newest, name := core.Seq(0), "start"
 	for s, n := range p.bySeq {

@@ -48,7 +48,7 @@ type script struct {
 	print        *printer
 	receipts     map[string][]issuedReceipt // receipts by message, oldest first
 	lastPeek     map[string]core.PeekPos
-	closedQueues []string // closed memory queues that have not been reported yet
+	closedQueues []string // memory queues that have closed, to be printed in the transcript
 }
 
 // issuedReceipt is a receipt returned by a receive.

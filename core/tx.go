@@ -20,7 +20,7 @@ type Tx struct {
 	sends    int // messages published to queues
 	copies   int // messages published to topics
 	done     bool
-	rerouted bool // an interceptor changed the target of an operation
+	rerouted bool // alreadyStored is set when the transaction publishes delayed topic messages that have become due. These messages are exempt from the store's size limit, because they already take up space in the scheduler's queue. If they were rejected, consumers could never receive and delete them, and that space would never be freed.
 	topics   []TopicResult
 	// alreadyStored is set when the transaction publishes delayed topic messages that have become due. These messages
 	// are exempt from the store's size limit. They already take up space, and rejecting them would keep consumers from
@@ -149,7 +149,8 @@ func (t *Tx) commit(async func([]Published, error)) ([]Published, *commit, error
 	}
 	t.done = true
 	if t.size == 0 {
-		return nil, nil, nil // there is nothing to wait for, because an empty batch is never committed
+		// The transaction is empty. Return no commit to wait for, because an empty batch is never committed.
+		return nil, nil, nil
 	}
 	e := t.client.engine
 	if t.sends+t.copies > 0 {
@@ -229,7 +230,8 @@ func newQueueOpsList(publisher *Client) queueOpsList {
 	return queueOpsList{publisher: publisher, index: make(map[*queue]int)}
 }
 
-// of returns the operations for q. The pointer is valid until the next call.
+// of returns the operations for q, adding an empty entry to the list if q has none. The next call may reallocate the
+// list, which invalidates the returned pointer.
 func (l *queueOpsList) of(q *queue) *queueOps {
 	i, ok := l.index[q]
 	if !ok {
@@ -287,7 +289,9 @@ func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 			p.settle = append(p.settle, op.settle)
 			if p.dlq == nil {
 				if p.dlq = (deadLetterTarget{q}).resolveFor(&op.settle); p.dlq != nil {
-					l.of(p.dlq) // add the dead-letter queue so that it is locked too; this invalidates the pointer p
+					// Add the dead-letter queue to the list, so that the commit locks it too. The call may reallocate
+					// the list, so p must not be used afterward.
+					l.of(p.dlq)
 				}
 			}
 			continue

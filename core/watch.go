@@ -33,7 +33,9 @@ func (w *Watch) Cancel() {
 func (q *queue) receiveOrWatch(o *ReceiveOptions, out []Delivery) ([]Delivery, error) {
 	w, n := o.Watch, len(out)
 	if w.q != nil && w.q != q {
-		w.Cancel() // the watch refers to an earlier instance of the queue, since evicted from memory
+		// The watch still refers to a different queue object, such as an earlier instance of this queue that was
+		// evicted from memory.
+		w.Cancel()
 	}
 	w.q, w.w.want, w.w.options = q, o.Max, o
 	out, err := q.receive(o, &w.w, out)

@@ -11,9 +11,9 @@
 //   - plugins: the plugin API
 //   - upgrade: data written by earlier revisions
 //
-// Package harness starts broker processes and provides protocol clients. Packages that use harness.Main
-// build the binary once, without cgo like a release, and run nothing with -short. Each broker listens on free
-// ports and has its own data directory.
+// Package harness starts broker processes and provides protocol clients. Each broker listens on free ports and has its
+// own data directory. A test package that uses harness.Main builds the broker binary once, with cgo disabled as in a
+// release build. With -short, such a package runs no tests.
 //
 // Cluster tests record the call time, return time and outcome of every operation on one monotonic clock. They
 // check that history for:

@@ -5,8 +5,8 @@ import (
 	"syscall"
 )
 
-// PeerAlive reports, without blocking, whether c's peer is still connected. It returns true if unread input
-// is pending or the socket cannot be inspected.
+// PeerAlive reports, without blocking, whether the other end of c is still connected. When it cannot tell, it returns
+// true. That happens if the socket cannot be inspected, or if unread input hides a disconnect.
 func PeerAlive(c net.Conn) bool {
 	sc, ok := Unwrap(c).(syscall.Conn)
 	if !ok {

@@ -16,7 +16,8 @@ func socketAlive(fd int, isTLS bool) bool {
 	if !isTLS {
 		return peekAlive(fd)
 	}
-	// The state is the first byte of struct tcp_info.
+	// TCP_INFO returns a struct tcp_info, whose first byte is the connection's TCP state. Reading only the first four
+	// bytes, as an int, is therefore enough.
 	v, err := syscall.GetsockoptInt(fd, syscall.IPPROTO_TCP, syscall.TCP_INFO)
 	if err != nil {
 		return peekAlive(fd) // fd is not a TCP socket

@@ -52,13 +52,15 @@ func (c *Conn) EndWait(cause error) {
 // Listener returns the listener that accepted c.
 func (c *Conn) Listener() *Listener { return c.listener }
 
-// SetEvictable sets whether c may be closed to make room for a new connection; see Limits.Evict. Pass false once the
-// client has logged in. c must be or wrap a [Conn].
+// SetEvictable sets whether the Listener may close c to make room for a new connection; see Limits.Evict. Pass false
+// once the client has logged in. The connection c must be a [Conn] or a wrapper around one, such as a TLS connection.
 func SetEvictable(c net.Conn, evictable bool) {
 	switch c := c.(type) {
 	case *Conn:
 		c.listener.slots.SetEvictable(&c.slot, evictable)
-	case interface{ SetEvictable(bool) }: // a connection relayed from another node counts toward the relay's own limit
+	case interface{ SetEvictable(bool) }:
+		// The connection was relayed from another node. The relay has its own connection limit and evicts connections
+		// itself, so pass the setting on to the relay.
 		c.SetEvictable(evictable)
 	}
 	if w, ok := c.(interface{ NetConn() net.Conn }); ok {

@@ -14,8 +14,8 @@ import (
 	"github.com/leasemq/broker/internal/connlimit"
 )
 
-// MaxDrain is the time that a frontend has to finish its requests and close its connections at shutdown. A node must
-// stop within five seconds, and needs the remaining second to close the store.
+// MaxDrain is the time that a frontend has to finish its requests and close its connections at shutdown. It is one
+// second less than the five seconds in which a node must stop, to leave time for closing the store.
 const MaxDrain = 4 * time.Second
 
 // Bounds of the exponential backoff after a failed accept.
@@ -31,8 +31,9 @@ const refusalTimeout = 100 * time.Millisecond
 type Limits struct {
 	Connections int // maximum open connections
 	PerAddress  int // maximum open connections per IPv4 address or IPv6 /64
-	// Evict lets a Listener that is at its limit admit a new connection by closing one that has not logged in. If Evict
-	// is set, the frontend must call [SetEvictable] with false after each login, to protect that connection.
+	// Evict lets a Listener that is at its limit admit a new connection by closing a connection whose client has not
+	// logged in. If Evict is set, the frontend must call [SetEvictable] with false after each login, so that the
+	// logged-in connection is not closed.
 	Evict bool
 	// Refusal is the message written to a connection that exceeds a limit, just before the connection is
 	// closed. TLS connections do not get the message, because the write would have to wait for the handshake.
@@ -74,9 +75,9 @@ type Listener struct {
 
 // NewListener wraps ln. If log is nil, it uses slog.Default.
 //
-// A node passes each frontend a listener that is already a *Listener. If ln is a *Listener, NewListener wraps its
-// underlying net.Listener directly. The new Listener then inherits Limits.PerAddress and Limits.OnDrop from ln, unless
-// the limits argument sets them.
+// ln may itself be a *Listener, as are the listeners that a node passes to its frontends. In that case, the new
+// Listener takes the place of ln and accepts directly from the net.Listener inside ln. It inherits Limits.PerAddress
+// and Limits.OnDrop from ln, unless the limits argument sets them.
 func NewListener(ln net.Listener, limits Limits, log *slog.Logger) *Listener {
 	if log == nil {
 		log = slog.Default()
@@ -228,8 +229,8 @@ func (l *Listener) CloseIdle() { l.closeConns(func(c *Conn) bool { return !c.bus
 // CloseAbandoned closes connections whose client disconnected during a waiting request, such as a long poll; see
 // [Conn.SetWaiting]. It reports whether any were found. Call it when a connection limit is reached.
 //
-// Finding such connections requires an expensive scan of every waiting socket. To spend at most 5% of the time
-// scanning, CloseAbandoned does nothing if the previous scan was too recent.
+// Finding such connections requires an expensive scan of every connection that has a waiting request. CloseAbandoned
+// therefore limits scanning to 5% of the time: if the previous scan was too recent, it returns false without scanning.
 func (l *Listener) CloseAbandoned() (found bool) {
 	l.scanning.Lock()
 	defer l.scanning.Unlock()

@@ -61,7 +61,9 @@ func TestConnectionLimits(t *testing.T) {
 			third := dial(t, l)
 			accepted := make(chan *Conn)
 			go func() {
-				c, err := l.Accept() // refuses the third connection, then waits for the fourth
+				// This one call to Accept refuses the third connection, which exceeds the limit. It returns only when
+				// the fourth connection arrives.
+				c, err := l.Accept()
 				if err == nil {
 					accepted <- c.(*Conn)
 				}
@@ -82,8 +84,8 @@ func TestConnectionLimits(t *testing.T) {
 	}
 }
 
-// When the connection limit is reached, the listener closes an evictable connection to admit a new client. If there
-// is none, the new client is refused.
+// When the connection limit is reached, the listener admits a new client by closing a connection that is marked as
+// evictable. If no connection is evictable, the new client is refused.
 func TestOnlyEvictableConnectionsAreReplaced(t *testing.T) {
 	l := listen(t, Limits{Connections: 2, Evict: true, Refusal: []byte("full")})
 	idle, busy := dial(t, l), dial(t, l)
@@ -240,8 +242,8 @@ func TestLingerLetsThePeerRead(t *testing.T) {
 	}
 }
 
-// A failed write calls the current response's OnUnsent callback once. The previous response's callback is not
-// called.
+// OnUnsent registers a callback that runs if a response cannot be written. A failed write must call only the current
+// response's callback, not that of an earlier response. Further failed writes must not call it again.
 func TestOnUnsentReportsFailedWrite(t *testing.T) {
 	ours, peer := net.Pipe()
 	c := &Conn{Conn: ours}

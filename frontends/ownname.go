@@ -8,9 +8,9 @@ import (
 // IsOwnName checks a request's Host header to protect loopback listeners from DNS rebinding. In that attack, a website
 // points its own domain at a loopback address, so that the browser lets the site's scripts call local servers.
 //
-// If the listener's address (local) is not a loopback address, every host is accepted. On a loopback address, IsOwnName
-// accepts only hosts that no website can own: an IP address, a name without a dot, a name in a domain for local use, or
-// an endpoint of Amazon SQS.
+// The local argument is the listener's address. If it is not a loopback address, every host is accepted. On a loopback
+// address, IsOwnName accepts only hosts that no website can own: an IP address, a name without a dot, a name in a
+// domain for local use, or an endpoint of Amazon SQS.
 func IsOwnName(host string, local net.Addr) bool {
 	if tcp, ok := local.(*net.TCPAddr); !ok || !tcp.IP.IsLoopback() {
 		return true

@@ -20,8 +20,9 @@ var (
 	// ErrUnavailable means that the login was neither accepted nor rejected, for example because an identity provider is
 	// down. A frontend should tell the client to try again, not that its password is wrong.
 	ErrUnavailable = errors.New("authentication is unavailable")
-	// ErrBusy means that a login was turned away because of overload, before its password was checked in any way.
-	// [Guard] therefore does not count the login as a password guess. ErrBusy wraps ErrUnavailable.
+	// ErrBusy means that a login was refused because of overload, before its password was checked in any way. The
+	// client has learned nothing about the password, so [Guard] does not count the login as a password guess. ErrBusy
+	// wraps ErrUnavailable.
 	ErrBusy = fmt.Errorf("%w: too many logins are waiting", ErrUnavailable)
 )
 
@@ -46,9 +47,9 @@ type Authenticator interface {
 }
 
 // A UserDirectory is an [Authenticator] that can tell whether a user exists, even if that user is not connected. The
-// broker calls HasUser to detect that a reload has removed a user. It then stops copying messages to that user's stored
-// subscriptions. This works only if the authenticator also sets [core.Principal.Valid] in the principals that it
-// returns.
+// broker calls HasUser to detect that a reload has removed a user, and then stops copying messages to that user's
+// stored subscriptions. For the broker to detect removed users, the authenticator must also set [core.Principal.Valid]
+// in the principals that it returns.
 type UserDirectory interface {
 	// HasUser reports whether the user exists. It must be cheap and safe for concurrent use.
 	HasUser(name string) bool
@@ -85,9 +86,10 @@ func (chain Chain) Authenticate(ctx context.Context, c Credentials) (core.Princi
 			decoy = d
 		} else if !errors.Is(err, ErrSkip) {
 			if errors.Is(err, ErrUnauthenticated) {
-				// This authenticator rejected the password. If an earlier one returned a Decoy, run the Decoy now for
-				// its delay, but ignore its error. That error could be ErrBusy, and returning ErrBusy would keep Guard
-				// from counting the wrong password as a guess.
+				// This authenticator rejected the password. If an earlier authenticator returned a Decoy, run the Decoy
+				// now, so that the rejection takes the usual time. Ignore the Decoy's error, because it could be
+				// ErrBusy. Guard does not count a login that fails with ErrBusy as a guess, and this wrong password
+				// must count.
 				_ = decoy()
 			}
 			return core.Principal{}, err

@@ -24,7 +24,7 @@ func NewReceiveBudget(bytes int64) *ReceiveBudget {
 // Reservation is the memory that one connection has taken from a [ReceiveBudget]. It is not safe for concurrent use.
 type Reservation struct {
 	Budget   *ReceiveBudget  // nil means unlimited
-	Account  *budget.Account // the connection's account, which is also charged; may be nil
+	Account  *budget.Account // the connection's memory account, charged in addition to Budget; may be nil
 	reserved budget.Claim
 	charged  int
 }

@@ -7,8 +7,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// These errors are passed to [Conn.Close] as the reason for a disconnect. Host.Track also returns ErrCredentialsRevoked
-// or ErrCredentialsExpired if a new connection's credentials are already invalid.
+// These errors are passed to [Conn.Close] as the reason for a disconnect. The first two are also returned by
+// Host.Track, if a connection's credentials are already revoked or expired when it is registered.
 var (
 	ErrCredentialsRevoked = errors.New("the credentials were removed or changed")
 	ErrCredentialsExpired = errors.New("the credentials have expired")
@@ -41,8 +41,8 @@ type Subscription struct {
 	Topic    string // topic filter; empty if the client consumes a queue directly
 	Queue    string // queue that the messages are delivered from
 	Prefetch int    // limit on unacknowledged messages; 0 if none applies
-	// Unacked counts unacknowledged messages. If several subscriptions share one stream of deliveries, as in an MQTT
-	// session, only the first reports them.
+	// Unacked counts the subscription's unacknowledged messages. Several subscriptions may share one stream of
+	// deliveries, as in an MQTT session. In that case, the first subscription reports the count for all of them.
 	Unacked int
 }
 
@@ -66,6 +66,8 @@ type Session struct {
 	ID             string
 	User, ClientID string
 	Connected      bool
-	Expires        int64    // Unix milliseconds; 0 while connected, or if the session never expires
-	Topics         []string // subscribed topic filters; omit bindings of the session's queue, which the admin API adds
+	Expires        int64 // Unix milliseconds; 0 while connected, or if the session never expires
+	// Topics lists the topic filters that the session subscribes to. Leave out the filters that are bindings of the
+	// session's queue, because the admin API adds those itself.
+	Topics []string
 }

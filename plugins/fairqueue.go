@@ -16,8 +16,9 @@ const (
 	// groups take turns. During a group's turn, a login that finishes passes its slot to the next login of the same
 	// group.
 	//
-	// Turns are measured in time so that many fast logins, such as cache hits, fit in one turn. With one login per
-	// turn, each fast login could have to wait behind a slow login from every other key.
+	// A turn is a length of time rather than a single login, so that many fast logins, such as cache hits, fit in one
+	// turn. If a turn were a single login, each fast login could have to wait for one slow login from every other
+	// group.
 	turnLength = 10 * time.Millisecond
 )
 
@@ -36,8 +37,8 @@ type FairQueue struct {
 type lane struct {
 	key      string
 	position *list.Element // this lane's element in FairQueue.rotation
-	// waiters holds one channel per waiting login, oldest first. When this key's turn comes, the channel receives the
-	// time at which the turn started.
+	// waiters holds one channel per waiting login, oldest first. To give a login a slot, FairQueue.release sends on
+	// that login's channel. The value sent is the time at which the lane's current turn started.
 	waiters list.List
 }
 
@@ -109,7 +110,8 @@ func (q *FairQueue) wait(ctx context.Context, key string) (turn time.Time, err e
 	return turn, fmt.Errorf("%w: %w", ErrBusy, ctx.Err())
 }
 
-// release passes a slot to the next waiter.
+// release frees a slot that was taken for key, in the turn that began at the given time. While that turn lasts, the
+// slot goes to the next login with the same key, if there is one. Otherwise it goes to the lane whose turn is next.
 func (q *FairQueue) release(key string, turn time.Time) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

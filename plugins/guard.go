@@ -41,7 +41,8 @@ type guard struct {
 	mu        sync.Mutex
 	addresses map[netip.Addr]*addressQueue
 	// returning is the set of users whose last login from an address succeeded. Each key is a hash of the user name and
-	// the address. The user's next login from that address skips the wait for a slot, and uses up the entry.
+	// the address. The user's next login from that address does not have to wait for a slot. That login removes the
+	// entry, and adds it again only if it succeeds.
 	returning map[uint64]bool
 }
 
@@ -67,8 +68,9 @@ func (g *guard) Authenticate(ctx context.Context, c Credentials) (core.Principal
 	switch {
 	case err == nil:
 		// Let this user's next login skip the wait for a slot. Remember the verified name, not the name that the client
-		// sent. Otherwise an attacker could log in with the attacker's own token while sending a victim's user name.
-		// The attacker's next guess at the victim's password would then skip the throttling.
+		// sent, because the two can differ for a token login. An attacker could otherwise send a valid token of their
+		// own together with a victim's user name. The attacker's next guess at the victim's password would then skip
+		// the throttling.
 		g.remember(g.pair(p.Name, c.source()))
 		release()
 	case errors.Is(err, ErrBusy):
@@ -104,7 +106,9 @@ func (g *guard) admit(ctx context.Context, c Credentials) (func(), error) {
 			delete(g.addresses, source)
 		}
 	}
-	release, err := q.acquire(ctx, "user "+c.User) // without the prefix, an empty user name would equal priorityKey
+	// The "user " prefix keeps the key from being empty. The empty key is priorityKey, so a login without a user name
+	// would otherwise get priority.
+	release, err := q.acquire(ctx, "user "+c.User)
 	if err != nil {
 		leave()
 		return nil, err

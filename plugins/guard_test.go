@@ -90,7 +90,7 @@ func TestGuessesAreThrottledPerIPv6Network(t *testing.T) {
 		}
 		all.Wait()
 		if n := s.checked.Load(); n > 21*minSlotsPerAddress || n+busy.Load() != 800 {
-			t.Errorf("in 10 seconds, %d guesses were checked and %d got ErrBusy; want at most 21 checks per slot and ErrBusy for the rest", n, busy.Load())
+			t.Errorf("in 10 seconds, %d guesses were checked and %d got ErrBusy; want at most 21 checks for each of the address's login slots, and ErrBusy for all other guesses", n, busy.Load())
 		}
 	})
 }

@@ -93,8 +93,8 @@ type Frontend interface {
 	Serve(ctx context.Context, b Broker, listeners map[string]net.Listener) error
 }
 
-// Listener describes one TCP socket of a [Frontend]. A listener may bind an address other than loopback only
-// if its clients are authenticated or the node is in development mode.
+// Listener describes one TCP socket of a [Frontend]. A listener whose clients are not authenticated may bind only a
+// loopback address. Development mode lifts this restriction.
 type Listener struct {
 	// Name identifies the listener in the map passed to Frontend.Serve and in the --ports-file. It must be unique on
 	// the node.
@@ -105,8 +105,9 @@ type Listener struct {
 	OwnAuth  bool   // the frontend authenticates clients itself
 	AuthKey  string // configuration key that turns on the frontend's own authentication; shown in error messages
 	// ConfirmsPrimary means that the frontend itself calls [core.Client.ConfirmPrimary] before it sends a response or
-	// message. That call keeps a deposed primary from sending stale data. If ConfirmsPrimary is false, a cluster node
-	// makes the call before every write to a connection, even for a keep-alive.
+	// message. That call keeps a node that is no longer the primary from sending stale data. If this field is false, a
+	// cluster node calls ConfirmPrimary on the frontend's behalf before every write to a connection. That includes
+	// writes that need no confirmation, such as keep-alives.
 	ConfirmsPrimary bool
 }
 
@@ -141,9 +142,10 @@ type Enabler interface {
 // An AccessSource is a plugin whose settings decide who has access. Those settings must be the same on all nodes of a
 // cluster.
 type AccessSource interface {
-	// AccessSettings returns the name of the setting that controls access, and its current entries (such as users), in
-	// any order. It is called after Init and after each reload. The entries may contain secrets, because other nodes
-	// receive only a keyed hash of them.
+	// AccessSettings returns the name of the setting that controls access, and that setting's current entries (such as
+	// users) in any order. It is called after Init and after each reload. Cluster nodes compare the results to detect
+	// differences in their settings. It is safe to include secrets in the entries, because other nodes receive only a
+	// keyed hash.
 	AccessSettings() (key string, entries []string)
 }
 
@@ -154,9 +156,10 @@ type FileChecker interface {
 	CheckFiles() error
 }
 
-// ErrNotEnforced is returned by a [QueuePolicy] when attributes are valid and have been applied, but ask for a
-// restriction that the broker does not enforce. Such attributes are rejected in the admin API and in policies. For
-// backward compatibility, queues declared in the configuration file may still have them.
+// ErrNotEnforced is returned by a [QueuePolicy] if a queue's attributes ask for a restriction that the broker does not
+// enforce. The attributes are otherwise valid and have been applied, so the caller decides whether to accept them. The
+// admin API and policies reject them. Queues declared in the configuration file may still have them, for backward
+// compatibility.
 var ErrNotEnforced = errors.New("unsupported restriction")
 
 // A QueuePolicy interprets protocol-specific queue attributes, such as SQS's RedriveAllowPolicy. If several plugins

@@ -47,7 +47,8 @@ func (d *DB) Checkpoint(dir string) (change.LogPosition, error) {
 		}
 		return m.at, m.err
 	case <-d.failed:
-		// Stop waiting for the checkpoint goroutine. After a database failure, its call to Pebble may never return.
+		// The database has failed. Return without waiting for the checkpoint goroutine, because its call to Pebble may
+		// now block forever.
 		return change.LogPosition{}, d.failure
 	}
 }
@@ -115,7 +116,8 @@ func (d *DB) checkpoint(dir string) (change.LogPosition, error) {
 }
 
 // flush writes the memtables to table files and waits until that is done. It returns change.ErrDiskFull if the disk is
-// full. If an earlier flush is still pending after a short wait, flush returns without starting a new one.
+// full. A new flush cannot start while an earlier one is pending, so flush first waits a short time for that one. If
+// the wait times out, flush does nothing and does not report the timeout as an error.
 func (d *DB) flush() error {
 	if d.watch.isFull() {
 		return change.ErrDiskFull
@@ -149,8 +151,8 @@ func (d *DB) flush() error {
 
 // pauseWrites takes the lock that guards writes to the WAL. Call resumeWrites to release it.
 //
-// If the database fails, the current holder may never release the lock. In that case, pauseWrites stops waiting and
-// returns an error.
+// If the database fails, the goroutine that holds the lock may never release it. pauseWrites therefore stops waiting
+// when the database fails, and returns an error.
 func (d *DB) pauseWrites() error {
 	select {
 	case d.writing <- struct{}{}:

@@ -34,7 +34,7 @@ func (d *DB) failOnStall() {
 		case <-d.failed:
 			return
 		case <-d.guard.closed:
-			return // Close has its own timeout
+			return // Close was called, and it applies its own timeout
 		}
 		if min(d.Stalled(), time.Since(began)) >= d.drainWait {
 			d.guard.abandon(fmt.Errorf("shutdown: commits stalled for %v", d.drainWait))
@@ -48,8 +48,8 @@ func (d *DB) failOnStall() {
 // Close returns an error if the database has failed or if commits stall for longer than closeDrainWait. The directory
 // may then stay locked until the process exits.
 //
-// After BeginShutdown, Close does not wait for a slow compaction. If one is still running, Close returns nil and leaves
-// the directory locked.
+// If BeginShutdown has been called, Close waits only a few seconds (closeShutdownWait) for a running compaction. It
+// then gives up on the compaction, returns nil and leaves the directory locked.
 func (d *DB) Close() error {
 	close(d.guard.closed)
 	drained, done := make(chan struct{}), make(chan error, 1)
@@ -81,7 +81,8 @@ func (d *DB) Close() error {
 		<-d.failed
 		return d.failure
 	case <-d.guard.blocked:
-		// Do not wait for d.finish: it may never return, because a storage goroutine is blocked.
+		// A storage goroutine is blocked, so d.finish may never return. Return the database's failure without waiting
+		// for d.finish.
 		<-d.failed
 		return d.failure
 	}

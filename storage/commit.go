@@ -74,8 +74,8 @@ type pipeline struct {
 	apply     sync.Cond // signaled when a change has been written to Pebble or the pipeline stops
 	ring      [pipelineDepth]pending
 	submitted uint64 // number of changes submitted since Open
-	applied   uint64 // how many of them have been written to Pebble
-	completed uint64 // how many of them have been reported to their callbacks
+	applied   uint64 // number of changes written to Pebble
+	completed uint64 // number of changes whose callback has run
 	err       error  // set once the pipeline has stopped
 	rejecting bool   // rejectPending is running
 }
@@ -197,7 +197,8 @@ func (p *pipeline) runSyncer() {
 
 // complete tells the callback of the oldest pending change that the commit succeeded.
 //
-// If the pipeline has stopped, complete just returns false. The callback then gets an error from rejectPending.
+// If the pipeline has stopped, complete returns false without running the callback. rejectPending runs the callback
+// instead, with an error.
 func (p *pipeline) complete(item pending) bool {
 	p.callbackMu.Lock()
 	defer p.callbackMu.Unlock()
@@ -314,7 +315,8 @@ func (s *intervalSync) sync() {
 	_ = s.db.syncLog() // syncLog handles errors by marking the database as failed
 }
 
-// close cancels a scheduled sync and waits for a running one. The caller performs the final sync.
+// close cancels a scheduled fsync and waits for a running one. It does not fsync the latest writes, so the caller must
+// do that afterward.
 func (s *intervalSync) close() {
 	s.mu.Lock()
 	s.closed = true

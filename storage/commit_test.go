@@ -190,8 +190,8 @@ func TestInvalidChangeFailsDatabase(t *testing.T) {
 	if got := d.Close(); !errors.Is(got, change.ErrStopped) {
 		t.Errorf("Close returned %v, want ErrStopped", got)
 	}
-	// Close reported the failure, but it still released the directory lock because no goroutine was stuck in Pebble.
-	// The database can therefore be reopened.
+	// Although Close returned an error, it must have released the directory lock, because no goroutine was stuck in
+	// Pebble. Check this by reopening the database.
 	d, boot := mustOpen(t, d.opts)
 	defer d.Close()
 	if boot.Clean {
@@ -262,7 +262,8 @@ func TestFailedLogNeverReportsACommit(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			failures, step := 0, 1
 			if testing.Short() {
-				step = 5 // writes and fsyncs alternate, so an odd step hits both
+				// Writes and fsyncs alternate. The step is odd, so that failures still hit both kinds of operation.
+				step = 5
 			}
 			for n := 1; failsAt(t, n, c.together); n += step {
 				failures++

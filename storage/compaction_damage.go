@@ -33,8 +33,8 @@ func (d *DB) blockDoomedCompaction() {
 
 // closePebble closes Pebble without hanging on a compaction that is stuck in blockDoomedCompaction.
 //
-// Pebble's Close would wait forever for such a compaction. closePebble then stops waiting and cuts off Pebble's access
-// to the directory; see blockIfDetached.
+// Pebble's Close waits for all compactions, so it never returns if one is stuck. In that case, closePebble returns
+// without waiting for it. Pebble's remaining goroutines are then denied access to the directory; see blockIfDetached.
 func (d *DB) closePebble() error {
 	done := make(chan error, 1)
 	go func() { done <- d.pebble.Close() }()
@@ -47,8 +47,8 @@ func (d *DB) closePebble() error {
 	}
 }
 
-// blockIfDetached keeps Pebble's leftover goroutines away from a directory that may now hold another store. It blocks
-// forever if closePebble has stopped waiting for Pebble to close.
+// blockIfDetached blocks forever if closePebble has given up waiting for Pebble to close. Pebble's goroutines may still
+// be running at that point. They must not touch the directory, because it may now hold another store.
 func (g *guardFS) blockIfDetached() {
 	if g.detached.Load() {
 		select {}

@@ -16,8 +16,8 @@ const (
 	scrubStartDelay     = time.Second
 	scrubBytesPerSecond = 16 << 20
 	scrubSliceBytes     = 1 << 20 // bytes read between pauses
-	// Between passes, the scrub sleeps for 100 times the duration of the last pass, but at least minScrubInterval and
-	// at most maxScrubInterval.
+	// After each pass, the scrub sleeps for scrubIdleFactor times as long as the pass took. The sleep lasts at least
+	// minScrubInterval and at most maxScrubInterval.
 	scrubIdleFactor  = 100
 	minScrubInterval = 10 * time.Minute
 	maxScrubInterval = 24 * time.Hour

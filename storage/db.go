@@ -239,7 +239,8 @@ func (d *DB) prepareFiles() error {
 		return err
 	}
 	// The tracker maintains the SYNCED file, which records how many bytes of each WAL and of the manifest are durable.
-	// Initialize the tracker from SYNCED, because the actual file sizes could include bytes that were never fsynced.
+	// Start the tracker with the lengths that SYNCED already records. The files' actual sizes would be wrong for this
+	// purpose, because they can include bytes that were never fsynced.
 	d.guard.tracker.lengths, d.discardedBytes = in.synced, uint64(in.discardedBytes)
 	if in.manifest != "" && in.synced[0].num == 0 {
 		d.log.Warn("SYNCED file is missing or damaged; the store was only partly checked", "dir", d.opts.Dir,
@@ -250,8 +251,8 @@ func (d *DB) prepareFiles() error {
 	}
 	// This is a new store. Write Pebble's format version file now, so that even the first WAL uses the current format.
 	//
-	// Pebble would otherwise write that WAL in an older format. Damage is harder to detect in the older format, because
-	// it does not record how much of the WAL has been fsynced.
+	// Without that file, Pebble would write the first WAL in an older format. The older format does not record how much
+	// of the WAL has been fsynced, which makes damage harder to detect.
 	marker, _, err := atomicfs.LocateMarker(d.guard, d.opts.Dir, "format-version")
 	if err != nil {
 		return err
@@ -363,7 +364,7 @@ func (d *DB) fail(err error) {
 	d.failOnce.Do(func() {
 		d.cause = err
 		d.failure = fmt.Errorf("storage: %w: %w", change.ErrStopped, err)
-		if d.guard.armed.Load() { // during Open, the error is returned instead of logged
+		if d.guard.armed.Load() { // log only after Open; before that, Open returns the error
 			d.log.Error("storage has failed; rejecting all commits", "error", err.Error())
 		}
 		close(d.failed)

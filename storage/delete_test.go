@@ -127,7 +127,7 @@ func TestExpiredDedupEntriesAreRemoved(t *testing.T) {
 		mustCommit(t, d, change.Edit{Kind: change.EditDropDedup, Minute: below})
 		minute, ok, err := d.DedupFrom()
 		if want := max(below, 1); ok != (below < 6) || ok && minute != want || err != nil {
-			t.Errorf("deleted deduplication entries before minute %d: DedupFrom = %d, %v, %v; want the oldest remaining minute, if any", below, minute, ok, err)
+			t.Errorf("after deleting the deduplication entries before minute %d, DedupFrom returned minute %d, found=%v, error %v; want the oldest remaining minute, or found=false if none remains", below, minute, ok, err)
 		}
 	}
 	if v, err := d.Dedup(5, 1, [16]byte{}); v != nil || err != nil {

@@ -85,8 +85,9 @@ func (d *DB) digest(ctx context.Context, seq uint64, wait time.Duration) (at cha
 	return at, sum, nil
 }
 
-// awaitBatch asks Apply to take a snapshot on reaching log position seq. The snapshot arrives on the channel of the
-// returned digestWaiter. The digestWaiter is nil if seq has already been applied.
+// awaitBatch asks Apply to take a snapshot when it reaches log position seq. It returns a digestWaiter, whose channel
+// will receive the snapshot. It returns nil if there is nothing to wait for, because seq has already been applied or
+// the database is not replicated.
 //
 // awaitBatch also increments the number of running digests, or returns an error if that number has reached maxDigests.
 func (d *DB) awaitBatch(seq uint64) (*digestWaiter, error) {
@@ -123,7 +124,8 @@ func (d *DB) snapshotAt(ctx context.Context, b *digestWaiter, wait time.Duration
 	w.waiting = slices.DeleteFunc(w.waiting, func(other *digestWaiter) bool { return other == b })
 	d.applied.mu.Unlock()
 	var snapshot *pebble.Snapshot
-	select { // b is no longer on the waiting list, so Apply cannot send it a snapshot after this check
+	// Check once more for a snapshot. b has been removed from the waiting list, so Apply cannot send one later.
+	select {
 	case snapshot = <-b.got:
 	default:
 	}

@@ -52,7 +52,7 @@ func TestDigestDependsOnlyOnState(t *testing.T) {
 	defer other.Close()
 	_, a := mustDigest(t, one)
 	if _, b := mustDigest(t, other); a != b || len(seen) < 5 {
-		t.Errorf("digest is %x, but %x on the restarted database (want equal); saw %d distinct digests (want at least 5)", a, b, len(seen))
+		t.Errorf("the first database has digest %x and the restarted one has %x, want them equal; the run produced %d distinct digests, want at least 5", a, b, len(seen))
 	}
 	mustApply(t, other, at(301), changeOf(put(ref(1<<40, 1), body(1))))
 	if _, b := mustDigest(t, other); a == b {
@@ -109,7 +109,7 @@ func TestDigestAtABatchUnderLoad(t *testing.T) {
 		t.Errorf("digest at a past position: %+v, %v; want the current position and digest", p, err)
 	}
 	if p, _, err := a.DigestAt(context.Background(), 1000, time.Millisecond); err != nil || p != at(last) || waiting(a) != 0 {
-		t.Errorf("digest at a position that is never reached: %+v, %v; want the current position and no remaining waiter", p, err)
+		t.Errorf("DigestAt for a log position that is never reached returned %+v, %v; want it to time out, return the current position and leave no digestWaiter behind", p, err)
 	}
 }
 

@@ -73,7 +73,8 @@ func TestLogWaitsForSpace(t *testing.T) {
 // When flushes fail for lack of space, commits must continue until all memtables are full. They must then wait until
 // space is freed.
 //
-// Each new memtable starts a new WAL file, so this also tests switching WAL files while a flush is failing.
+// Pebble starts a new WAL file with each new memtable. The test therefore also covers switching to a new WAL file while
+// flushes are failing.
 func TestFlushWithoutSpaceStallsAndResumes(t *testing.T) {
 	for _, kind := range []errorfs.OpKind{errorfs.OpCreate, errorfs.OpFileWrite, errorfs.OpFileSync} {
 		synctest.Test(t, func(t *testing.T) {
@@ -458,7 +459,7 @@ func TestWALIsPreallocated(t *testing.T) {
 	mustCommit(t, d, put(ref(1, 1), body(1)))
 	before := sizes()
 	if len(before) != 1 || before[0] != logAheadBytes {
-		t.Errorf("after a small commit, the WAL file sizes are %d, want one file of %d bytes", before, logAheadBytes)
+		t.Errorf("after a small commit, the WAL files have the sizes %d, want a single file of %d bytes", before, logAheadBytes)
 	}
 	for i := change.Seq(2); i <= 100; i++ {
 		mustCommit(t, d, put(ref(1, i), body(i)))
@@ -494,7 +495,7 @@ func TestWholeStoreIsCompactedInSteps(t *testing.T) {
 		key := appendMessageKey(nil, ref(1, seq+1))
 		covers := func(s keySpan) bool { return bytes.Compare(s.first, key) <= 0 && bytes.Compare(key, s.last) <= 0 }
 		if len(spans) < 2 || !slices.ContainsFunc(spans, covers) {
-			t.Errorf("got the ranges %x, want several that cover %x", spans, key)
+			t.Errorf("the key ranges to compact are %x, want at least two ranges, one of which contains the key %x", spans, key)
 		}
 	}
 }

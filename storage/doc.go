@@ -40,8 +40,9 @@
 // database as failed and blocks the calling goroutine forever. The files then stay unchanged
 // and the process can shut down cleanly. The directory remains locked until the process exits.
 //
-// Running out of space or file descriptors is not a failure. WAL and manifest writes wait, though only for a limited
-// time after BeginShutdown. Pebble retries flushes and compactions after a delay.
+// Running out of disk space or file descriptors does not mark the database as failed. Pebble retries flushes and
+// compactions after a delay. Writes to the WAL and manifest wait until the shortage ends. Once BeginShutdown has been
+// called, they wait only for a limited time.
 //
 // Three rules let consumers free space on a full disk by deleting messages:
 //   - Compactions leave the last free space to the WAL and flushes, so that deletes can still commit.

@@ -63,7 +63,8 @@ func (d *DB) listener() *pebble.EventListener {
 		},
 		PossibleAPIMisuse: func(info pebble.PossibleAPIMisuseInfo) {
 			// Pebble calls this handler when SingleDelete seems to have been used on a key that was not written exactly
-			// once. The call can be a false alarm: it also happens if a range deletion had already removed the key.
+			// once. This can be a false alarm, because Pebble also calls the handler if a range deletion had already
+			// removed the key.
 			d.events.misusedDeletes.Add(1)
 			d.log.Warn("storage delete did not match exactly one record", "kind", info.Kind, "key", fmt.Sprintf("%x", info.UserKey))
 		},

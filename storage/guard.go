@@ -33,7 +33,8 @@ type guardFS struct {
 	armed    atomic.Bool
 	detached atomic.Bool   // see blockIfDetached
 	closed   chan struct{} // closed by Close to end all waits for space
-	// flushDone signals that a flush has succeeded since the last background error. Its capacity is 1.
+	// flushDone tells pauseUntilFlush that a flush has succeeded since the last failed flush or compaction. Its
+	// capacity is 1.
 	flushDone chan struct{}
 	blocked   chan struct{} // closed when a goroutine may be stuck, so that Open and Close stop waiting
 	once      sync.Once     // ensures that g.blocked is closed only once
@@ -119,9 +120,9 @@ func (g *guardFS) pause(delay time.Duration) bool {
 
 // pauseUntilFlush waits until a flush succeeds or the time limit expires.
 //
-// A compaction that ran out of space waits here, because an immediate retry would write just as much and fail again. A
-// retry after a flush may succeed: the flush adds recent deletes to the tables, which can shrink the compaction's
-// output.
+// A compaction that ran out of space waits here before it is retried. An immediate retry would write just as much and
+// fail again. A flush can change that: it adds recent deletes to the tables, and the compaction can then leave the
+// deleted data out of its output.
 func (g *guardFS) pauseUntilFlush(limit time.Duration) {
 	t := time.NewTimer(limit)
 	defer t.Stop()
@@ -268,7 +269,7 @@ type guardedFile struct {
 	guard *guardFS
 	kind  fileKind
 	name  string
-	num   uint64 // the number in the name of a WAL or manifest; 0 for a marker.* file
+	num   uint64 // file number of a WAL or manifest, as in 000012.log; 0 for a marker.* file
 
 	// Only the writing goroutine uses these fields.
 	offset   int64
@@ -332,8 +333,8 @@ func (f *guardedFile) Sync() error { return f.synced(f.File.Sync()) }
 // SyncTo implements vfs.File.
 func (f *guardedFile) SyncTo(length int64) (bool, error) {
 	full, err := f.File.SyncTo(length)
-	// Handle only a failure here. A successful SyncTo does not guarantee durability, but calling f.synced with a nil
-	// error would record the data as durable.
+	// Call f.synced only if SyncTo failed. On success, f.synced would record the data as durable, but SyncTo does not
+	// guarantee durability.
 	if err != nil {
 		err = f.synced(err)
 	}

@@ -16,8 +16,9 @@ const historySlots = 1024
 // recordTransition records that the epoch or the log generation has changed. It writes to b, which must be the batch
 // that moves the database to the new epoch or generation.
 //
-// Transitions are stored in a ring buffer, at index (epoch + generation) % historySlots. The sum grows by one with each
-// transition, so consecutive transitions use consecutive slots.
+// Only the latest historySlots transitions are kept. Each is stored in the slot numbered (epoch + generation) %
+// historySlots, and overwrites an older transition there. The sum grows by one with each transition, so consecutive
+// transitions use consecutive slots.
 func recordTransition(b *pebble.Batch, t change.Transition) error {
 	key := binary.BigEndian.AppendUint16([]byte(keyHistory), uint16((t.To.Generation+t.To.Epoch)%historySlots))
 	var value []byte

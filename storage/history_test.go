@@ -37,8 +37,8 @@ func TestHistoryKeepsTheLatestTransitions(t *testing.T) {
 	if err != nil || h.At != d.Applied() || !slices.Equal(h.Transitions, want[5:]) {
 		t.Errorf("History = %d transitions up to %+v, %v; want the last %d", len(h.Transitions), h.At, err, historySlots)
 	}
-	// History entries must not affect the digest. Older broker versions do not store the history, and their digests
-	// must still match.
+	// History entries must not affect the digest. Older broker versions store no history, and a node that runs such a
+	// version must get the same digest for the same data.
 	if _, sum, err := d.Digest(t.Context()); err != nil || sum != empty {
 		t.Errorf("the history changed the digest (error %v)", err)
 	}

@@ -22,11 +22,13 @@ const firstPebbleSeq = 10
 // inspection is the result of checking a closed store for damage. It covers the manifest, the WALs and Pebble's
 // marker.* and OPTIONS files.
 type inspection struct {
-	manifest       string        // name of the current manifest; empty if the directory holds no store
-	firstLiveWAL   uint64        // WALs with lower numbers have been flushed to tables
-	nextSeq        uint64        // the Pebble sequence number expected in the next WAL record
-	discardedBytes int64         // size of the incomplete WAL tail that replay will skip
-	synced, found  syncedLengths // file lengths known to have been fsynced, and lengths actually found intact
+	manifest       string // name of the current manifest; empty if the directory holds no store
+	firstLiveWAL   uint64 // WALs with lower numbers have been flushed to tables
+	nextSeq        uint64 // the Pebble sequence number expected in the next WAL record
+	discardedBytes int64  // size of the incomplete WAL tail that replay will skip
+	// synced holds how many bytes of each file are known to have been fsynced. found holds how many bytes the
+	// inspection found intact.
+	synced, found syncedLengths
 }
 
 // inspect checks the store in dir for damage, without modifying the store or reading its tables. Damage is reported as
@@ -65,8 +67,8 @@ func (in *inspection) check(fs vfs.FS, dir string) error {
 	// Pebble names its current manifest and format version in two files called marker.*. If one is missing, the store
 	// is either damaged or was never fully created.
 	//
-	// Pebble writes both markers before any options file or table. So if an options file or table exists, the store was
-	// fully created, and a missing marker means damage.
+	// When Pebble creates a store, it writes both markers before any options file or table. An options file or a table
+	// therefore proves that the markers once existed, so a missing marker means damage.
 	created := in.synced[0].num != 0 || desc.OptionsFilename != "" || len(fileNumbers(names, ".sst")) > 0
 	wals := fileNumbers(names, ".log")
 	switch {
@@ -91,10 +93,10 @@ func (in *inspection) check(fs vfs.FS, dir string) error {
 	// If no WAL was found, decide whether one has been lost. Having no WAL is valid only if Pebble has flushed since it
 	// last opened the store.
 	//
-	// File numbers reveal whether Pebble has flushed since it last opened the store. Pebble numbers all files in
-	// creation order. Each open creates a WAL and then an options file, so the options file has the higher number. A
-	// later flush switches to a new WAL, which raises in.firstLiveWAL above the options file's number. If the options
-	// file still has the higher number, there was no flush, so the WAL has been lost.
+	// File numbers show whether such a flush happened, because Pebble numbers all files in creation order. Each open
+	// creates a WAL and then an options file. Until the next flush, the options file therefore has a higher number than
+	// in.firstLiveWAL. A flush switches to a new WAL, which makes in.firstLiveWAL the higher number. So if the options
+	// file's number is higher, there was no flush, and the WAL has been lost.
 	if len(wals) == 0 && fileNumber(fs.PathBase(desc.OptionsFilename)) > in.firstLiveWAL {
 		return corruptf("the write-ahead log is missing")
 	}
@@ -113,9 +115,12 @@ func (in *inspection) checkManifest(fs vfs.FS, path string) error {
 		return corruptf("%s is outdated: the store last used MANIFEST-%06d", in.manifest, in.synced[0].num)
 	}
 	in.nextSeq = firstPebbleSeq
-	synced := max(in.synced.find(num).length, 1) // the current manifest has always been fsynced, so it cannot be empty
+	// synced is how many bytes of the manifest must be intact. It is at least 1, because Pebble fsyncs a manifest
+	// before making it the current one.
+	synced := max(in.synced.find(num).length, 1)
 	scan, err := scanRecords(fs, path, 0, func(r logRecord) {
-		synced = max(synced, r.offset) // Pebble fsyncs each manifest record before it writes the next
+		// Pebble fsyncs each manifest record before it writes the next, so everything before r has been fsynced.
+		synced = max(synced, r.offset)
 		if !r.afterGap {
 			in.readVersionEdit(r.data)
 		}
@@ -164,8 +169,9 @@ func (in *inspection) checkWAL(fs vfs.FS, path string, num uint64) error {
 			// crash interrupted. r.syncOffset is how much of the WAL had been fsynced when this record was written. A
 			// crash cannot affect fsynced bytes, so require the WAL to be intact up to that offset.
 			//
-			// The if condition makes sure that r's offset and sequence number are plausible. After unreadable bytes, r
-			// could be a piece of a message body that merely looks like a WAL record.
+			// r.syncOffset is trusted only because the enclosing if statement has checked that r's offset and sequence
+			// number are plausible. Without that check, r could be a piece of a message body that merely looks like a
+			// WAL record.
 			want.length = max(want.length, r.syncOffset)
 		}
 	})
@@ -216,8 +222,8 @@ func checkOptionsFile(fs vfs.FS, path string) error {
 
 // openError marks an error from pebble.Open as change.ErrCorrupt if the cause is a damaged store.
 //
-// pebble.IsCorruptionError alone is not enough, because Pebble returns an ordinary error for a missing or truncated
-// table. Pebble leaves the store unmodified in that case.
+// It checks more than pebble.IsCorruptionError, because Pebble reports a missing or truncated table as an ordinary
+// error. When Pebble finds such a table, it fails without modifying the store.
 func openError(err error) error {
 	if err != nil && (pebble.IsCorruptionError(err) || errors.Is(err, os.ErrNotExist) ||
 		errors.Is(err, pebble.ErrDBNotPristine) || strings.Contains(err.Error(), "object size mismatch")) {

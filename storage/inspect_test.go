@@ -367,8 +367,8 @@ func TestPowerFailureIsNeverMistakenForDamage(t *testing.T) {
 			if n := committed.Load(); op.Kind.ReadOrWrite() == errorfs.OpIsWrite {
 				cfg := vfs.CrashCloneCfg{UnsyncedDataPercent: []int{0, 50, 80, 100}[rng.IntN(4)], RNG: rng}
 				if op.Kind == errorfs.OpRemove && strings.Contains(op.Path, "marker.manifest.") {
-					// Pebble is switching manifests. Simulate extra crashes here, each keeping different unsynced
-					// changes.
+					// Pebble is switching to a new manifest, which takes several file operations. Simulate extra
+					// crashes at this point, each of which keeps a different random part of the unsynced data.
 					for range 10 {
 						half := vfs.CrashCloneCfg{UnsyncedDataPercent: 50, RNG: rng}
 						crashes = append(crashes, crash{start.fs.CrashClone(half), op, n})
@@ -403,7 +403,8 @@ func TestUnreadableTableIsNotRetriedInABusyLoop(t *testing.T) {
 	o := onMem()
 	d, _ := mustOpen(t, o)
 	flush(t, d)
-	noError(t, d.pebble.Set([]byte("n"), nil, nil)) // ends up in a table that Open does not read, so damage there cannot fail Open
+	// Put this key in a table of its own. Open does not read that table, so Open succeeds even if the table is damaged.
+	noError(t, d.pebble.Set([]byte("n"), nil, nil))
 	flush(t, d)
 	noError(t, d.Close())
 	image := imageOf(t, o.FS, "data")

@@ -36,8 +36,8 @@ const (
 )
 
 const (
-	// queueStateMark makes a queue's state key sort after the queue's message keys. The state key ends with this byte.
-	// Message keys have a smaller byte, the PlaceKind, at the same offset.
+	// queueStateMark is the last byte of the key of a queue's state record. It makes that key sort after the queue's
+	// message keys, which have a smaller byte (the PlaceKind) at the same offset.
 	queueStateMark = 0xff
 	dueBytes       = 6
 	maxDue         = 1<<(8*dueBytes) - 1
@@ -90,7 +90,9 @@ func takeNumber(b []byte) (n uint64, rest []byte, err error) {
 		return 0, nil, err
 	}
 	counter, b, err := takeOrdered(b)
-	end := uint64(change.MakeSeq(1)) // counters are below the first Seq of term 1
+	// The counter must fit in the bits below the term. The first Seq of term 1 is the smallest number that does not
+	// fit.
+	end := uint64(change.MakeSeq(1))
 	if err != nil || term > maxTerm || counter >= end {
 		return 0, nil, errKey
 	}

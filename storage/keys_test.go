@@ -82,13 +82,13 @@ func TestKeysRoundTrip(t *testing.T) {
 			t.Errorf("message key of %v decodes as %v, %v; want the original reference", r, got, err)
 		}
 		if got, err := parseRef(appendStateKey(nil, r)); got != r || err != nil {
-			t.Errorf("state key of %v decodes as %v, %v; want the original reference", r, got, err)
+			t.Errorf("the delivery record key of %v decodes as %v, %v; want the original reference", r, got, err)
 		}
 		if q, p, err := parseLane(appendLaneKey(nil, r.QID, r.Place)); q != r.QID || p != r.Place || err != nil {
 			t.Errorf("lane key of %v decodes as %v %v, %v; want the original queue and lane", r, q, p, err)
 		}
 		if len(appendStateKey(nil, r)) > maxKeyBytes {
-			t.Errorf("state key of %v is longer than maxKeyBytes", r)
+			t.Errorf("the delivery record key of %v is longer than maxKeyBytes", r)
 		}
 		minute := rapid.Uint32().Draw(t, "minute")
 		hash := [16]byte(rapid.SliceOfN(rapid.Byte(), 16, 16).Draw(t, "hash"))

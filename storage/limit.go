@@ -8,7 +8,8 @@ import (
 // compactAllRate determines how long a store may stay at its size limit before the whole store is compacted to free
 // space. The wait is one second per compactAllRate bytes of data, so a 320 MiB store waits 10 seconds.
 //
-// A larger store waits longer, because compacting it costs more and frees a smaller share of its space.
+// A larger store waits longer for two reasons: compacting it costs more, and the compaction frees a smaller share of
+// its space.
 const compactAllRate = 32 << 20
 
 // sizeLimit enforces Options.MaxBytes. Any goroutine may read the reached flag. The other fields belong to the
@@ -35,8 +36,9 @@ func (l *sizeLimit) check(d *DB) {
 		d.log.Info("store is below its size limit again", "size_bytes", size)
 		l.set(d, false)
 	case reached && !l.compactAt.IsZero() && time.Now().After(l.compactAt):
-		// The store is still at its limit. So far, the reclaimer has compacted only the keys deleted since the limit
-		// was reached. Keys deleted earlier may still take up space too, so compact the whole store.
+		// The wait is over and the store is still at its size limit. So far, the reclaimer has compacted only the keys
+		// that were deleted after the store reached the limit. Keys deleted before then may also take up space, so
+		// compact the whole store.
 		l.compactAt = time.Time{}
 		d.reclaim.recordAll()
 	}

@@ -72,7 +72,9 @@ func (d *DB) Metrics() Metrics {
 	p := d.pebble.Metrics()
 	total := p.Total()
 	m.LogBytesWritten = p.WAL.BytesWritten
-	for i := range p.Levels { // add up the levels, because Pebble's own total of flushed bytes includes the WAL
+	// Add up the bytes of each level instead of using Pebble's total, whose count of flushed bytes also includes WAL
+	// writes.
+	for i := range p.Levels {
 		l := &p.Levels[i]
 		m.FlushBytesWritten += l.TableBytesFlushed + l.BlobBytesFlushed
 		m.CompactionBytesWritten += l.TableBytesCompacted + l.BlobBytesCompacted

@@ -100,8 +100,8 @@ func (m *model) apply(c *change.Change) {
 	}
 }
 
-// size returns the number of keys that the database should hold. The model does not track metadata keys, so the caller
-// passes their number.
+// size returns the number of keys that the database should hold. The own argument is the number of the database's
+// metadata keys, which the model does not track.
 func (m *model) size(own int) int {
 	return len(m.messages) + len(m.states) + len(m.queues) + len(m.counts) + len(m.names) + len(m.lanes) +
 		len(m.dedup) + len(m.reaps) + len(m.records) + len(m.bodies) + len(m.segments) + own
@@ -174,7 +174,7 @@ func (w *workload) place() change.Place {
 	return change.Place{}
 }
 
-// queue picks one of the three newest queue IDs. Older IDs have been purged.
+// queue picks one of the three newest queue IDs at random. The workload has purged all queues with older IDs.
 func (w *workload) queue() change.QID { return w.qid - change.QID(w.pick(3, "queue")) }
 
 // one picks a random element of refs, or returns false if it is empty.
@@ -302,8 +302,8 @@ func (w *workload) dedupOperation() []change.Edit {
 	return []change.Edit{{Kind: change.EditPutDedup, Ref: change.Ref{QID: w.queue()}, Minute: minute, Key: hash[:], Value: fmt.Append(nil, w.seq)}}
 }
 
-// reapOperation performs one step of a purge. The first step marks the oldest queue for removal. The second, in a later
-// call, deletes the records of a marked queue.
+// reapOperation returns the edits for one of the two steps of a purge. The first step marks the oldest queue for
+// removal. The second step, which a later call returns, deletes the records of a marked queue.
 func (w *workload) reapOperation() []change.Edit {
 	if reaps := slices.Sorted(maps.Keys(w.model.reaps)); len(reaps) > 0 && w.pick(2, "reap now") == 0 {
 		return []change.Edit{{Kind: change.EditReapQueue, Ref: change.Ref{QID: reaps[0]}}, {Kind: change.EditDropReap, Ref: change.Ref{QID: reaps[0]}}}
@@ -317,8 +317,8 @@ func (m *model) check(t tb, d *DB, own int) {
 	t.Helper()
 	shown := newModel()
 	fill := &modelLoader{t: t, d: d, shown: shown}
-	// Read only the queues that the model knows. If the database holds any others, the check of the total key count
-	// fails.
+	// Read only the queues that the model knows. An unexpected queue in the database is still detected, because check
+	// also compares the total number of keys with the model.
 	for q := range m.incarnations() {
 		fill.queue(q)
 	}

@@ -37,15 +37,17 @@ const (
 
 // Pebble tuning.
 const (
-	// Raising the format version is irreversible, so every node in a cluster must support it first.
+	// formatMajorVersion is the version of Pebble's file format. Upgrading a store to a higher version cannot be
+	// undone, so raise this value only after every node in a cluster supports the new version.
 	formatMajorVersion     = pebble.FormatValueSeparation
 	blockBytes             = 32 << 10
 	bloomBitsPerKey        = 10
 	maxBaseLevelBytes      = 256 << 20
 	maxCompactions         = 4
 	compactionL0StopWrites = 1000
-	// Each flush adds tables to Pebble's level 0 (L0), where overlapping tables stack up in layers called sublevels. A
-	// compaction starts at eight sublevels. The value is 16 because Pebble counts each sublevel twice.
+	// Each flush adds tables to Pebble's level 0 (L0), where overlapping tables stack up in layers called sublevels.
+	// This threshold makes Pebble start a compaction when L0 has eight sublevels. The value is 16 because Pebble counts
+	// each sublevel twice.
 	//
 	// A compaction rewrites every message that still exists, so it pays to wait until more have been deleted. For
 	// messages that live five seconds, the write amplification (bytes written to disk per committed byte) is 3.2 with
@@ -57,16 +59,17 @@ const (
 	// the tables of idle queues with a backlog pile up there. A low limit would be exceeded permanently, and Pebble
 	// would then compact the busy queues' tables after every flush.
 	//
-	// With a backlog of 5 million messages, this limit and the table sizes below give a write amplification of 1.3 in
-	// Pebble's level 5. Pebble's defaults (a limit of 500 tables, of 2 MiB each) give 3.4.
+	// The effect was measured with a backlog of 5 million messages. With this limit and the table sizes below, the
+	// write amplification in Pebble's level 5 is 1.3. With Pebble's defaults (a limit of 500 tables, and 2 MiB per
+	// table), it is 3.4.
 	compactionL0Tables = 4000
 	tableBytesL0       = 8 << 20
 	tableBytesLBase    = 4 << 20
 	// Pebble compacts tables that contain many deletion markers (tombstones). A busy queue's tables always contain
 	// many, so the default thresholds cause a compaction after every flush.
 	//
-	// With the two thresholds below, Pebble picks only tables that hold little besides tombstones. For a backlog of 2
-	// million messages, write amplification drops from 4.9 to 3.1.
+	// The two thresholds below make Pebble pick only tables that consist almost entirely of tombstones. With a backlog
+	// of 2 million messages, they lower the write amplification from 4.9 to 3.1.
 	minTombstoneTables     = 0.5
 	tombstonesPerBlock     = 1000
 	rangeDeleteFlushDelay  = 10 * time.Second
@@ -95,7 +98,7 @@ const (
 	fullCheckDelay          = 500 * time.Millisecond
 	fullClearFactor         = 1.25            // the disk stops counting as full when free space is 1.25 * watermark
 	noSpaceHold             = 2 * time.Second // how long the disk counts as full after ENOSPC
-	smallDiskReserve        = 64 << 20        // on a small disk, keep this much free, plus room for two memtables
+	smallDiskReserve        = 64 << 20        // a small disk's watermark is this plus the size of two memtables
 	compactionDiskShare     = 4               // compactions pause if free space is under watermark/4
 	compactionProbeDelay    = 5 * time.Second // interval between compactions while free space is under watermark/4
 	minFullLiveLogBytes     = 1 << 20
@@ -111,9 +114,12 @@ const (
 	backgroundErrorLogDelay = time.Second
 	closeDrainWait          = 3 * time.Second
 	stallPollDelay          = 100 * time.Millisecond
-	closeShutdownWait       = 4 * time.Second // Close timeout after BeginShutdown
-	minFlushOnCloseBytes    = 1 << 20         // Close does not flush a WAL below this size, as replay is faster
-	flushOnCloseWait        = 3 * time.Second // how long Close waits for the final flush
+	// closeShutdownWait is how long Close may wait once BeginShutdown has been called.
+	closeShutdownWait = 4 * time.Second
+	// Close flushes the memtables only if the WAL has at least minFlushOnCloseBytes. Replaying a smaller WAL at the
+	// next Open is faster than flushing now.
+	minFlushOnCloseBytes = 1 << 20
+	flushOnCloseWait     = 3 * time.Second // how long Close waits for the final flush
 )
 
 // Profile sets Pebble's memory and WAL sizes.
@@ -167,7 +173,8 @@ type Options struct {
 	// MinFreeBytes and MinFreeFraction set the watermark, which is min(MinFreeBytes, MinFreeFraction * disk size). The
 	// disk counts as full when it has less free space than that.
 	//
-	// On disks under about 2 GiB, the default watermark is raised to leave room for flushes and compactions.
+	// On a disk smaller than about 2 GiB, the default values would leave too little room for flushes and compactions.
+	// If both fields have their defaults, such a disk gets a higher watermark than the formula gives.
 	MinFreeBytes    uint64
 	MinFreeFraction float64
 
@@ -259,8 +266,9 @@ func (o *Options) pebbleOptions() *pebble.Options {
 			return 1, min(max(1, runtime.GOMAXPROCS(0)/2), maxCompactions)
 		},
 	}
-	// A range deletion frees no space until the memtable is flushed, so a flush should follow soon. In memory mode, let
-	// Pebble schedule that flush. For a database on disk, watcher.droppedRange schedules it instead.
+	// A range deletion frees no space until the memtable is flushed, so a flush should follow soon after each one. In
+	// memory mode, this option makes Pebble schedule the flush. A database on disk leaves the option unset, because
+	// watcher.droppedRange schedules the flush there.
 	if o.Memory {
 		p.FlushDelayDeleteRange = rangeDeleteFlushDelay
 	}

@@ -24,8 +24,8 @@ type reclaimer struct {
 
 	// Only the goroutine that monitors the disk (see watcher) uses the following fields.
 
-	// ready holds the key ranges to compact next. A range may be recorded before its deletions have committed, so it
-	// waits here for reclaimDelay to give them time to commit.
+	// ready holds the key ranges to compact next. They wait here for reclaimDelay first. The delay is needed because a
+	// range may be recorded before its deletions have committed, and compacting it that early would free nothing.
 	ready       keySpans
 	collectedAt time.Duration // when r.dropped was last moved to r.ready, relative to DB.openedAt
 	done        chan struct{} // closed when the current compaction run ends; nil if there is none
@@ -78,7 +78,9 @@ const compactAllSteps = 100
 // recordAll requests a compaction of the whole store. It divides the store into key ranges, which are compacted one at
 // a time. A single large compaction could double the store's disk usage, and Close would have to wait for it to finish.
 func (r *reclaimer) recordAll() {
-	levels, _ := r.db.pebble.SSTables() // SSTables can fail only with an option that reads table properties
+	// The error can be ignored. SSTables can fail only when asked to read table properties, which this call does not
+	// do.
+	levels, _ := r.db.pebble.SSTables()
 	tables := slices.Concat(levels...)
 	slices.SortFunc(tables, func(a, b pebble.SSTableInfo) int { return bytes.Compare(a.Largest.UserKey, b.Largest.UserKey) })
 	r.mu.Lock()

@@ -35,7 +35,7 @@ type logRecord struct {
 // recordScan is the result of scanning a WAL or manifest. All fields are file offsets.
 type recordScan struct {
 	replayEnd  int64 // end of the records that Pebble would replay
-	intactEnd  int64 // start of the first unreadable chunk, which may be in the middle of a record
+	intactEnd  int64 // offset of the first unreadable chunk; that chunk may be in the middle of a record
 	writtenEnd int64 // end of the last chunk, intact or not, ignoring old data in a reused WAL file
 	nonZeroEnd int64 // end of the last non-zero byte, including old data in a reused WAL file
 }
@@ -142,8 +142,9 @@ func (s *recordScanner) readChunk(b []byte, offset int64) int {
 		return 0
 	}
 	intact := size <= len(b) && binary.LittleEndian.Uint32(b) == maskedCRC(b[6:size])
-	// Advance writtenEnd past this chunk, even if its checksum is wrong. However, once the scan has passed unreadable
-	// bytes (s.gap), count only intact chunks: a bad chunk there could be old data that happens to look like a header.
+	// Advance writtenEnd past this chunk. A chunk with a wrong checksum normally counts as written too. The exception
+	// is a bad chunk that follows unreadable bytes (s.gap), because it could be old data that happens to look like a
+	// chunk header.
 	if intact || !s.gap {
 		s.writtenEnd = max(s.writtenEnd, offset+int64(min(size, len(b))))
 	}
@@ -152,7 +153,9 @@ func (s *recordScanner) readChunk(b []byte, offset int64) int {
 	}
 	starts := part == whole || part == first
 	if starts == s.inRecord {
-		s.gap = true // a part of this record or of the previous one is missing
+		// Either a record starts before the previous one has ended, or this chunk continues a record that never
+		// started. In both cases, a chunk is missing.
+		s.gap = true
 	}
 	if starts {
 		s.record, s.inRecord = logRecord{data: s.record.data[:0], offset: offset, afterGap: s.gap}, true

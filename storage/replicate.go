@@ -23,8 +23,9 @@ type applied struct {
 	digests digests
 }
 
-// checkMode returns an error if a replicated database is being opened as standalone, or the reverse. In both cases, the
-// database could end up with data that the replication log does not have.
+// checkMode returns an error if a replicated database is being opened as standalone, or a standalone database with data
+// is being opened as replicated. Either mistake could leave the database with data that the replication log does not
+// have.
 func (d *DB) checkMode(last position) error {
 	switch {
 	case last.log != nil && !d.opts.Replicated:
@@ -170,8 +171,8 @@ func (d *DB) syncLog() error {
 // Adopt durably converts a standalone database to a replicated one. The conversion takes effect at the next Open, and
 // the caller must not commit anything before then.
 //
-// The converted database gets log generation 0, which matches no existing replication log. The cluster must therefore
-// start a new log from this database (a reseed).
+// The converted database has log generation 0, which no replication log uses, so it cannot follow an existing log. The
+// cluster must be reseeded, which starts a new log from this database.
 func (d *DB) Adopt(term uint32) error {
 	if d.opts.Replicated {
 		return fmt.Errorf("convert to replicated: %w", ErrReplicated)
@@ -197,8 +198,8 @@ func (d *DB) Adopt(term uint32) error {
 // MakeStandalone durably converts a replicated database to a standalone one. The conversion takes effect at the next
 // Open, and the caller must not call Apply again.
 //
-// The next Open reports an unclean shutdown, because data copied from a running primary looks as if that primary had
-// crashed.
+// The next Open reports an unclean shutdown, even if Close is called first. The data may have been copied from a
+// running primary, and such a copy is in the same state as a store after a crash.
 func (d *DB) MakeStandalone(term uint32) error {
 	if !d.opts.Replicated {
 		return fmt.Errorf("convert to standalone: %w", ErrStandalone)

@@ -15,8 +15,9 @@ const (
 	reserveName      = "RESERVE"
 	reserveSlack     = 8 << 20 // extra space for one large batch, a manifest and a new WAL
 	reserveDiskShare = 6       // the reserve uses at most 1/6 of the disk
-	// The reserve file is created only when free space falls below reserveThreshold * max(watermark, reserve size). The
-	// watermark is the free space below which the disk counts as full.
+	// The reserve file is not created while the disk has plenty of space. It is created when free space falls below
+	// reserveThreshold * max(watermark, reserve size). The watermark is the free space below which the disk counts as
+	// full.
 	reserveThreshold = 4
 )
 
@@ -46,8 +47,8 @@ func (o *Options) freeReserve() (kept bool, err error) {
 
 // keepReserve creates the reserve file once free space is getting low, and returns the number of bytes written.
 //
-// The mark argument is the free space below which the disk counts as full. The file is not created if it would bring
-// free space too close to that level.
+// The mark argument is the watermark: the disk counts as full when it has less free space than mark. keepReserve does
+// not create the file if that would leave less than fullClearFactor * mark bytes free.
 func (w *watcher) keepReserve(usage vfs.DiskUsage, mark uint64) uint64 {
 	o := &w.db.opts
 	size := o.reserveBytes(usage.TotalBytes)

@@ -20,8 +20,8 @@ func (d *DB) mayRotate() bool {
 		return false
 	}
 	usage, err := d.opts.FS.GetDiskUsage(d.opts.Dir)
-	// Require space for a new WAL file and for the flush's output. That output is only a fraction of the current WAL's
-	// size, because tables are compressed and omit deleted data.
+	// Require enough free space for a new WAL file and for the tables that the flush will write. Those tables are
+	// estimated at a fraction of the current WAL's size, because tables are compressed and omit deleted data.
 	return err != nil || usage.AvailBytes >= logAheadBytes+d.pebble.Metrics().WAL.Size/rotateLogShare
 }
 

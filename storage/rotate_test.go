@@ -43,7 +43,7 @@ func TestDeletesCommitWhileFlushesFail(t *testing.T) {
 		d, freeSpace := openUnflushable(t)
 		for i := range change.Seq(20) {
 			var a commitResults
-			a.submit(d, changeOf(drop(ref(1, 7*i%20+1)))) // not in key order
+			a.submit(d, changeOf(drop(ref(1, 7*i%20+1)))) // delete messages 1 to 20 in a scrambled order
 			time.Sleep(3 * time.Second)
 			a.mu.Lock()
 			completed := len(a.errs)

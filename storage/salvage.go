@@ -30,9 +30,9 @@ const (
 	salvageTermGap = 100
 	// liveRank gives current data priority over old WALs that have already been flushed to tables.
 	//
-	// Normally, the version of a key with the highest sequence number wins. But compactions reset sequence numbers to
-	// zero, so an outdated value in an old WAL could win. To prevent that, liveRank is added to the sequence numbers
-	// read from tables and unflushed WALs.
+	// Normally, the version of a key with the highest Pebble sequence number wins. But compactions reset the sequence
+	// numbers in tables to zero, so an outdated value in an old WAL could beat the current value in a table. To prevent
+	// that, the salvage adds liveRank to every sequence number that it reads from a table or an unflushed WAL.
 	liveRank pebble.SeqNum = 1 << 56
 )
 
@@ -47,8 +47,9 @@ type Salvage struct {
 	Reached change.LogPosition // the newest log position found in the damaged database
 
 	term uint32 // the highest term found
-	// ranges lists the range deletions found so far, each as [first, last). Finish applies them all at the end. That
-	// cannot remove newer data, because keys in a deleted range are never reused.
+	// ranges lists the range deletions found so far, each as [first, last). Finish applies them after all keys have
+	// been copied. Applying a deletion that late cannot remove newer data, because the broker never reuses a key in a
+	// deleted range.
 	ranges []keySpan
 }
 
@@ -60,7 +61,8 @@ func (s *Salvage) Read(ctx context.Context, dir string) error {
 		return err
 	}
 	slices.Sort(names)
-	found, walOrManifestDamage := inspect(vfs.Default, dir) // not reported here, because verifyDir returns the same error
+	// Do not add the error from inspect to s.Damage. verifyDir returns the same error, which is added below.
+	found, walOrManifestDamage := inspect(vfs.Default, dir)
 	live, damage := verifyDir(vfs.Default, dir, func(int) error { return ctx.Err() })
 	if damage != nil {
 		s.Damage = append(s.Damage, damage.Error())
@@ -77,8 +79,9 @@ func (s *Salvage) Read(ctx context.Context, dir string) error {
 			flushedBelow = max(flushedBelow, wal.num)
 		}
 	}
-	// Files that Pebble no longer uses may contain messages that have since been deleted. Read such files only if the
-	// store is damaged and they may hold the last good copy of some data.
+	// The directory may still hold obsolete tables and WALs, which Pebble no longer uses. They may contain messages
+	// that have since been deleted, so they are normally skipped. Read them only if the store is damaged, when they may
+	// hold the last good copy of some data.
 	tableDamage := damage != nil && walOrManifestDamage == nil
 	for _, name := range names {
 		extension, number := filepath.Ext(name), fileNumber(name)
@@ -110,9 +113,9 @@ func (s *Salvage) merge(kind pebble.InternalKeyKind, seq pebble.SeqNum, key, val
 	}
 	if len(key) == 0 || key[0] == spaceSalvage || key[0] == spaceLane || key[0] == spaceSegment ||
 		key[0] == spaceMetadata && !slices.Contains([]string{keyFormat, keyTerm, keyPosition}, string(key)) {
-		// Do not copy this key. Lane records and the reference counts of body segments are skipped because the core
-		// rebuilds them. Metadata keys are skipped because they are not valid in the new database, except for the
-		// format version, term and position.
+		// Do not copy this key. It is one of two kinds. Lane records and the reference counts of body segments are
+		// rebuilt by the core. Metadata keys other than the format version, term and position would not be valid in the
+		// new database.
 		return nil
 	}
 	index, seen, newer := append([]byte{spaceSalvage}, key...), false, false
@@ -138,7 +141,8 @@ func (s *Salvage) merge(kind pebble.InternalKeyKind, seq pebble.SeqNum, key, val
 	s.term = max(s.term, message.Seq.Term(), change.Seq(queue).Term())
 	if kind == pebble.InternalKeyKindSet || kind == pebble.InternalKeyKindSetWithDelete {
 		err = errors.Join(err, b.Set(key, value, nil))
-	} else if queue != 0 { // the queue was deleted or purged, so remove any of its messages that remain
+		// This write deletes a queue's record, so the queue was deleted or purged. Remove any of its messages that remain.
+	} else if queue != 0 {
 		s.ranges = append(s.ranges, wholeSpan(spaceMessage, queue, queue), wholeSpan(spaceDelayed, queue, queue))
 	}
 	return errors.Join(err, s.apply(b, false), b.Close())
@@ -190,8 +194,9 @@ func (s *Salvage) Commit(edits []change.Edit) error {
 // Scan visits every stored record of one kind. Unlike other reads, it does not need to know which queues or lanes
 // exist.
 //
-// The kind must be EditPutQueue, EditPutMessage, EditPutState or EditPutBody. For EditPutBody, the Ref passed to visit
-// holds only the ID of the body segment.
+// The kind argument selects the records by the edit that writes them. It must be EditPutQueue, EditPutMessage,
+// EditPutState or EditPutBody. For EditPutBody, the Ref passed to visit has only its QID field set, which holds the ID
+// of the body segment.
 func (s *Salvage) Scan(kind change.EditKind, visit func(r change.Ref, value []byte) error) error {
 	for _, space := range map[change.EditKind][]byte{
 		change.EditPutQueue: {spaceQueue}, change.EditPutMessage: {spaceDelayed, spaceMessage},

@@ -49,8 +49,9 @@ func (s *Salvage) readWAL(path string, number uint64, rank pebble.SeqNum) (err e
 // mergeBatch copies the writes in a Pebble batch to the new database. It skips a write if a newer version of the same
 // key has already been copied.
 //
-// Sequence numbers decide which version is newer. The first write has the number seq. If step is 1, the others are
-// numbered consecutively, as in a WAL. If step is 0, they all have the same number.
+// The version with the higher sequence number is newer. The batch's first write gets the sequence number seq, and each
+// later write gets a number that is higher by step. Pass a step of 1 to number the writes consecutively, as in a WAL,
+// or 0 to give them all the same number.
 func (s *Salvage) mergeBatch(r batchrepr.Reader, seq, step pebble.SeqNum) error {
 	for ; ; seq += step {
 		kind, key, value, ok, err := r.Next()
@@ -137,8 +138,8 @@ func (s *Salvage) mergeBlock(stored []byte) error {
 	var it colblk.DataBlockIter
 	decoder.Init(&schema, data)
 	it.InitOnce(&schema, pebble.DefaultComparer, nil)
-	// Pebble may keep the older values of a key in other blocks, which this function cannot read. The
-	// HideObsoletePoints option skips those older values.
+	// A table can hold several versions of a key, and Pebble may store the values of the older versions in other
+	// blocks. This function reads only one block, so it sets HideObsoletePoints to skip the older versions.
 	err = it.Init(&decoder, block.IterTransforms{HideObsoletePoints: true})
 	for kv := it.First(); kv != nil && err == nil; kv = it.Next() {
 		err = s.merge(kv.Kind(), liveRank+kv.SeqNum(), kv.K.UserKey, kv.InPlaceValue())

@@ -23,9 +23,9 @@ func (d *DB) scan() *scan {
 	return s
 }
 
-// within limits the scan to keys that start with the given key space byte, followed by the given prefix. If the "after"
-// argument is not empty, the scan also skips all names up to and including that one. This lets a caller resume an
-// earlier scan.
+// within limits the scan to the keys that consist of the given key space byte and a name that starts with prefix. To
+// resume an earlier scan, pass the last name that it visited as "after". The scan then skips all names up to and
+// including that name. An empty "after" skips nothing.
 func (s *scan) within(space byte, prefix, after string) {
 	s.lower = append(append(s.lower, space), prefix...)
 	s.upper = successor(append(s.upper, s.lower...))

@@ -30,8 +30,8 @@ const (
 type syncedLength struct {
 	num    uint64 // file number; 0 if the entry is unused
 	length int64
-	// recycled is the size that a reused WAL file had when it was reopened. Up to this offset, the file may still hold
-	// data from its previous use.
+	// Pebble reuses old WAL files by overwriting them from the start. recycled is the size that such a file had when
+	// Pebble reopened it. Up to this offset, the file may still hold data from its previous use.
 	recycled int64
 }
 
@@ -111,11 +111,13 @@ func writeSynced(fs vfs.FS, dir string, l *syncedLengths) error {
 
 // syncTracker records the durable length of a WAL or manifest in the SYNCED file after each fsync.
 type syncTracker struct {
-	mu           sync.Mutex
-	lengths      syncedLengths
-	lastManifest syncedLength // the manifest that was fsynced last; Pebble may not have switched to it yet
-	file         vfs.File     // the SYNCED file; nil while the tracker is closed
-	mapped       []byte       // the file's memory mapping; nil if the file system does not support one
+	mu      sync.Mutex
+	lengths syncedLengths
+	// lastManifest is the durable length of the manifest that was fsynced most recently. That manifest may be a new one
+	// to which Pebble has not switched yet.
+	lastManifest syncedLength
+	file         vfs.File // the SYNCED file; nil while the tracker is closed
+	mapped       []byte   // the file's memory mapping; nil if the file system does not support one
 	buf          [syncedBytes]byte
 }
 

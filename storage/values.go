@@ -18,7 +18,7 @@ const (
 // deduplication records.
 const (
 	stateVersion        = 1
-	stateVersionCompact = 2 // a shorter delivery record, used when Receives and Failures are both 1
+	stateVersionCompact = 2 // version of a shorter delivery record that implies Receives = Failures = 1
 	nameVersion         = 1
 	reapVersion         = 1
 	formatVersion       = 1
@@ -131,7 +131,8 @@ type fieldReader struct {
 	bad bool
 }
 
-// end finishes decoding. It returns an error if the value was truncated, has extra bytes or has the wrong version.
+// end finishes decoding. It returns an error if the value was truncated or has extra bytes, or if its version byte
+// (got) differs from want. The "what" argument names the value in the error.
 func (f *fieldReader) end(what string, got, want byte) error {
 	switch {
 	case f.bad:

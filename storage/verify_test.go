@@ -122,7 +122,8 @@ func TestCompactingDeletesOverDamageDoesNotPanic(t *testing.T) {
 		mustCommit(t, d, put(ref(1, 101), body(101)))
 		noError(t, d.Close())
 
-		// A cluster node would now replace the damaged store. Check that Close released the directory lock.
+		// A cluster node would now replace the damaged store with a new one in the same directory. Do the same, to
+		// check that Close released the directory lock.
 		noError(t, os.RemoveAll(d.opts.Dir))
 		openForTest(t, Options{Dir: d.opts.Dir})
 	}

@@ -26,8 +26,8 @@ type watcher struct {
 	rangeDropped atomic.Bool // a key range was deleted since the last requested flush
 	rangeDue     atomic.Bool // the timer set by droppedRange has fired, so it is time to flush
 
-	// reserved is true once the watcher has tried to create the reserve file, or if the file already exists. It
-	// prevents repeated attempts. After Open, only the watcher goroutine uses this field.
+	// reserved keeps the watcher from trying to create the reserve file more than once. It is true after the first
+	// attempt, or if Open found an existing reserve file. After Open, only the watcher goroutine uses this field.
 	reserved bool
 
 	flushed   <-chan struct{} // closed when the requested flush completes; nil if there is none
@@ -136,9 +136,9 @@ func (w *watcher) allowCompaction() bool {
 	return true
 }
 
-// watermark returns the free space below which the disk counts as full. The default is a percentage of the disk's size,
-// capped at a fixed number of bytes. On a small disk, the default is raised, because the percentage would leave too
-// little space for flushes and compactions.
+// watermark returns the amount of free space below which the disk counts as full. It is a fraction of the disk's size
+// (MinFreeFraction), but at most MinFreeBytes. On a small disk, the default fraction would leave too little space for
+// flushes and compactions. With the default settings, such a disk therefore gets a higher watermark.
 func (o *Options) watermark(total uint64) uint64 {
 	mark := min(o.MinFreeBytes, uint64(float64(total)*o.MinFreeFraction))
 	if o.MinFreeBytes == DefaultMinFreeBytes && o.MinFreeFraction == DefaultMinFreeFraction {
@@ -147,8 +147,8 @@ func (o *Options) watermark(total uint64) uint64 {
 	return mark
 }
 
-// isFull reports whether the disk is full. A cached "not full" result is checked again, because another process may
-// have filled the disk in the meantime.
+// isFull reports whether the disk is full. If the watcher's last check found enough space, isFull measures the free
+// space again, because another process may have filled the disk since then.
 func (w *watcher) isFull() bool {
 	if w.full.Load() {
 		return true
@@ -174,8 +174,9 @@ func (w *watcher) checkDisk() int64 {
 	w.total.Store(usage.TotalBytes)
 	left := int64(usage.AvailBytes) - int64(mark)
 	full := w.full.Load()
-	// If a write recently ran out of space, treat the disk as full even if some space is free now. That space may come
-	// from a failed compaction that deleted its output and will need the space again to retry.
+	// If a write recently ran out of space, treat the disk as full even if some space is free now. The space may be
+	// free only because a failed compaction has deleted its output. The compaction will use that space again when it is
+	// retried.
 	noSpaceAt := w.noSpaceAt.Load()
 	ranOut := noSpaceAt > 0 && w.checkedAt.Load()-noSpaceAt < int64(noSpaceHold)
 	switch {

@@ -36,8 +36,9 @@ func (c *Conn) isPartitioned() bool {
 	return c.partitionedUntil.After(time.Now())
 }
 
-// restoreSnapshot replaces n's state with a copy from a node that is ahead. It returns false if process p ends before
-// the copy is made, and cluster.ErrDiverged if n has changes that the other node lacks.
+// restoreSnapshot replaces n's state with a copy from another node that has applied more of the log. It returns false
+// if n's process p ends before the copy is made. It returns cluster.ErrDiverged if n has changes that the other node
+// lacks.
 func (w *simulation) restoreSnapshot(ctx context.Context, n *node, p process) (bool, error) {
 	for sleep(ctx, w.between(lease/20, lease/2)) == nil && p.gate.Pass() == nil {
 		for _, other := range w.nodes {
@@ -61,8 +62,9 @@ func (w *simulation) restoreSnapshot(ctx context.Context, n *node, p process) (b
 // isPrefix reports whether the local store's history is a prefix of the other store's. That is the case if the other
 // store has, or once had, exactly the state that the local store has now.
 //
-// isPrefix also checks that cluster.CompareHistories gives the same answer. If the histories are incomplete,
-// CompareHistories may return Undecided instead, but never the opposite answer.
+// isPrefix also tests cluster.CompareHistories, by checking that it gives the same answer for the two stores. The test
+// is repeated with entries missing from the histories. CompareHistories may then return Undecided, but never the
+// opposite answer.
 func (w *simulation) isPrefix(local, other *Store) bool {
 	ours, _ := local.lineage()
 	theirs, passed := other.lineage()
@@ -114,7 +116,7 @@ func (w *simulation) trimSet(s *Store) []string {
 // checkSyncAll verifies that every broker in the trim set has applied the record at seq. Call it with the primary's
 // store when the primary acknowledges the record.
 //
-// The check runs only with SyncAll, and only long after the last fault.
+// checkSyncAll does nothing unless the run uses SyncAll and the nodes have had time to recover from the last fault.
 func (w *simulation) checkSyncAll(by *Store, seq uint64) {
 	if !w.stable.Load() {
 		return

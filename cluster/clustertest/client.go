@@ -45,8 +45,9 @@ func (c *client) run(ctx context.Context) error {
 
 func (c *client) key() string { return "k" + strconv.Itoa(c.world.intN(keys)) }
 
-// read looks up a key and records the read for the final consistency check. A read counts as answered only if
-// Lease.Confirm succeeds afterward. An answered read must reflect every write that was acknowledged before the lookup.
+// read looks up a key and records the read for the final consistency check. It then calls Lease.Confirm, as a frontend
+// does before it responds. Only if Confirm succeeds does the read count as a response to a client. Such a read must
+// reflect every write that was acknowledged before the lookup.
 func (c *client) read() {
 	w, began := c.world, time.Now()
 	_, _, at := c.store.Read(c.key())
@@ -122,8 +123,8 @@ func (w *simulation) recordEvent(e event) (index int) {
 	return len(w.events) - 1
 }
 
-// change returns the change that creates or deletes o's key. The value is the operation's ID followed by padding bytes,
-// which can make the change span several log records.
+// change returns the change that creates or deletes o's key. A created key's value is the operation's ID followed by
+// the given number of filler bytes. The filler can make the change large enough to span several log records.
 func (o op) change(began time.Time, padding int) *change.Change {
 	owner := fmt.Sprint("op", o.id) + strings.Repeat(".", padding)
 	c := &change.Change{Time: time.Since(began).Milliseconds()}

@@ -77,8 +77,9 @@ func (c *conformance) refused(err error) {
 	}
 }
 
-// chain checks that appends sent without waiting are stored in order. It also checks that an append is rejected if it
-// expects the log to end at the wrong sequence number.
+// chain sends several appends without waiting for their results, and checks that the log stores them in order. Each
+// append names the sequence number at which it expects the log to end. chain also checks that the log rejects an append
+// if that number is wrong.
 func (c *conformance) chain() {
 	var inFlight []<-chan appendResult
 	for i := range 8 {
@@ -128,8 +129,9 @@ func (c *conformance) atomic() {
 // stalePipeline shows why a promotion needs pad records.
 //
 // Suppose a former primary has records 10 and 11 in flight when the new primary's epoch record takes number 10. The log
-// rejects the old record 10, but stores record 11 because that number is next. If pads follow the epoch record, they
-// take the later numbers too, and all of the old records are rejected.
+// rejects the old record 10, but stores the old record 11 because that number is next. To prevent this, the new primary
+// appends empty pad records together with its epoch record. The pads take number 11 and the following numbers, so the
+// log rejects all of the old records.
 func (c *conformance) stalePipeline() {
 	inFlight := func() (errs []error) {
 		var got []<-chan appendResult

@@ -216,8 +216,9 @@ func (s *Server) SetMaxBytes(bytes uint64) {
 	s.maxBytes = bytes
 }
 
-// releaseLocked delivers the requests that Hold has delayed. It runs when a newly promoted node appends its epoch
-// record, so the requests arrive right after the failover. The promoted node's own requests are not released.
+// releaseLocked delivers the requests that Hold has delayed. It runs when a new primary appends its epoch record, so
+// the delayed requests arrive right after the failover. promoted is the new primary's connection. Any requests that are
+// held on that connection stay held.
 func (s *Server) releaseLocked(promoted *Conn) {
 	for _, c := range s.conns {
 		if c == promoted || !c.holding {
@@ -352,7 +353,7 @@ func (c *Conn) arriveLocked(r *request) {
 	case until.After(now):
 		c.scheduleTimeoutLocked(r)
 		if s.rng.IntN(2) == 0 {
-			// Sometimes the request survives the outage and arrives afterward.
+			// Half of the requests that arrive during an outage are not lost. They reach the log once the outage ends.
 			time.AfterFunc(until.Sub(now)+s.delay(), func() { c.arrive(r) })
 		}
 	case s.chance(c.faults.Refuse):
@@ -444,8 +445,8 @@ func (c *Conn) Read(ctx context.Context, from, to uint64, visit func(cluster.Ent
 	return nil
 }
 
-// at returns the record at seq and the time until readers can see it. The entry's data is nil if the record
-// is not available yet.
+// at returns the record at seq, and how much longer readers must wait before they may see it. If the record is not
+// available yet, the returned entry has nil data.
 func (c *Conn) at(seq uint64) (e entry, wait time.Duration, err error) {
 	s := c.server
 	s.mu.Lock()

@@ -104,7 +104,8 @@ func (w *simulation) fault(i int) {
 	}
 }
 
-// suspect falsely tells every node that the primary has crashed. The next fault may then really crash the primary.
+// suspect injects a false alarm: it calls SuspectPrimary on every node although the primary has not crashed. The
+// suspicion can still come true, because the next fault may kill the primary.
 func (w *simulation) suspect() {
 	w.log.Info("fault: false crash hint")
 	w.count("false hints")
@@ -142,8 +143,8 @@ func (w *simulation) stale(i int) {
 	time.Sleep(2 * lease)
 }
 
-// forge simulates a late write from a former primary, by appending a record that carries the previous epoch number. It
-// bypasses the log's sequence check, which no real node can do.
+// forge simulates a late write from a former primary, by appending a record that carries the previous epoch number. A
+// real node's append must name the log's last sequence number, but forge bypasses that check.
 func (w *simulation) forge() {
 	records := w.server.Records()
 	if len(records) == 0 {

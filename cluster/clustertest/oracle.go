@@ -191,7 +191,8 @@ func (w *simulation) checkEvents(o *oracle) {
 }
 
 // checkAck verifies that an acknowledged operation is in the log. It also verifies that the client did not act on stale
-// data: the value that the client read must be the key's value just before the operation's record.
+// data. The client read the key before it submitted the operation, and the value that it read must equal the key's
+// value just before the operation's record in the log.
 func (w *simulation) checkAck(o *oracle, e *event) {
 	v, ok := o.changes[e.seq]
 	switch {

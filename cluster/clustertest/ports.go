@@ -16,8 +16,9 @@ const (
 	maxPort = 30000
 )
 
-// reservationHost is a second loopback address, used to reserve port numbers. FreeAddresses keeps each chosen port open
-// on this address. Other tests then skip the port, even while its node on 127.0.0.1 is stopped.
+// reservationHost is a second loopback address, used to reserve port numbers. A test's node listens on 127.0.0.1, and
+// frees its port whenever it stops. FreeAddresses therefore keeps the same port number open on reservationHost until
+// the test ends. FreeAddresses in another test finds the port in use there and skips it.
 const reservationHost = "127.0.0.2"
 
 // FreeAddresses returns n loopback addresses that are free for TCP and UDP, and reserves them until the test

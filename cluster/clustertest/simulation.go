@@ -23,8 +23,8 @@ type Sim struct {
 	Tune func(o *cluster.Options) // optionally adjusts each member's options
 	// FaultCount is the number of consecutive faults. It defaults to 3.
 	FaultCount int
-	// Stale restricts the faults to one kind: a former primary's records reach the log after the new primary's epoch
-	// record. The simulation either delays real records or forges them.
+	// Stale makes the simulation inject only one kind of fault: a former primary's records reach the log after the new
+	// primary's epoch record. To cause this, the simulation either delays real records or forges records.
 	Stale bool
 	// Regress makes the log lose records. Acknowledged changes may then be lost and nodes may stop, but no
 	// node may keep running with a state that contradicts the log.
@@ -36,7 +36,8 @@ type Sim struct {
 	// SmallLog limits the log's capacity, so that a lagging broker can exhaust it.
 	SmallLog bool
 	Verbose  io.Writer // optionally receives a trace
-	// Seen, if set, counts events by name. Share it across runs to get totals.
+	// Seen, if not nil, counts how often each named situation occurred, such as "reads refused". Pass the same map to
+	// several runs to get totals.
 	Seen map[string]int
 }
 
@@ -221,7 +222,7 @@ func (w *simulation) between(least, most time.Duration) time.Duration {
 	return least + time.Duration(w.rng.Int64N(int64(most-least)))
 }
 
-// start launches a simulated process for node i. The callback supplies the store that the process finds on its disk.
+// start launches a simulated process for node i. It calls disk to get the store that the process starts with.
 func (w *simulation) start(i int, disk func(g *Gate) *Store) {
 	n, p := w.nodes[i], process{gate: &Gate{}}
 	p.store = disk(p.gate)
@@ -308,7 +309,8 @@ func (w *simulation) exited(n *node, err error) {
 	w.report("%s stopped: %v", n.name, err)
 }
 
-// applied is called whenever a node applies a batch. It checks that all nodes have the same data at that log position.
+// applied is called whenever a node applies a batch. at is the node's new log position, and sum is the checksum of its
+// data. applied checks that any node that reached this position earlier had the same checksum.
 func (w *simulation) applied(at change.LogPosition, sum uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -60,14 +60,14 @@ type batch struct {
 
 var _ cluster.Store = (*Store)(nil)
 
-// NewStore returns an empty store for the process that g controls. The callback runs after each applied
-// batch.
+// NewStore returns an empty store for the process that g controls. After each batch that the store applies, it calls
+// applied with its new log position and the checksum of its data.
 func NewStore(g *Gate, applied func(at change.LogPosition, sum uint64)) *Store {
 	return &Store{gate: g, applied: applied, state: newState()}
 }
 
-// Crash returns the store as a restarted process would find it. The callback receives the number of unsynced batches,
-// and returns how many of them survive.
+// Crash returns the store as a restarted process would find it after a crash. Synced batches always survive. keep is
+// called with the number of unsynced batches, and returns how many of them survive too.
 func (s *Store) Crash(g *Gate, keep func(n int) int) *Store {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -160,8 +160,9 @@ func (s *Store) Replace(from *Store) change.LogPosition {
 	return history[len(history)-1].at
 }
 
-// lineage returns the store's history in the form that storage.DB uses. It also returns the hash of every log position
-// that the store has reached.
+// lineage returns the store's history: its current log position and the positions at which the epoch changed.
+// storage.DB reports its history in the same form. The map passed contains the hash of every log position that the
+// store has ever reached.
 func (s *Store) lineage() (h change.History, passed map[cluster.Hash]bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

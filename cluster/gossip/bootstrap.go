@@ -25,10 +25,11 @@ const (
 //  2. Each node on the list accepts the ballot, and accepts no other until the proposal is withdrawn.
 //  3. Once all have accepted, the proposer publishes the list.
 //
-// Step 2 ensures that two overlapping lists cannot both be published, even if the nodes see different peers.
+// Step 2 ensures that two lists with a node in common cannot both be published, because that node accepts only one of
+// them. This holds even if the proposers see different peers.
 //
-// Older broker versions do not vote. If any node runs such a version, Bootstrap waits for exactly n nodes and publishes
-// nothing.
+// Older broker versions do not take part in this agreement. If any candidate runs such a version, Bootstrap waits until
+// there are exactly n candidates. It returns their names without publishing the list.
 //
 // Bootstrap fails if two nodes share a name or were given different values of n.
 func (g *Gossip) Bootstrap(ctx context.Context, n int) ([]string, error) {
@@ -65,7 +66,7 @@ func (g *Gossip) Bootstrap(ctx context.Context, n int) ([]string, error) {
 }
 
 // negotiate runs one round of Bootstrap. It returns the names of the log members, or nil if they are not decided yet.
-// The last argument is the time since enough candidates were found.
+// found lists the candidates, and waited is how long there have been at least n of them.
 func (g *Gossip) negotiate(found []Member, n int, waited time.Duration) (decided []string, err error) {
 	settled := len(found) >= n && waited >= bootstrapSettle
 	if slices.ContainsFunc(found, func(m Member) bool { return !m.Node.Elastic }) {
@@ -178,9 +179,9 @@ func (e NotMemberError) Error() string {
 		"and an empty data directory; to add a broker, use an empty data directory and omit --witness", e.Node, strings.Join(e.LogMembers, ", "))
 }
 
-// PublishedLogMembers finds out which nodes store the log. Each live node may publish its own list of log members. The
-// function returns the most common list and the number of nodes that publish that list. It returns nil if no list has
-// been published.
+// PublishedLogMembers returns the names of the nodes that store the log, according to the gossip metadata in members.
+// Each live node may publish its own list of log members. If the lists differ, the one that the most nodes publish is
+// returned. most is the number of nodes that publish the returned list. names is nil if no list has been published.
 func PublishedLogMembers(members []Member) (names []string, most int) {
 	votes := map[string]int{}
 	for _, m := range members {

@@ -20,8 +20,9 @@ func TestNodesWithDifferentViewsDecideOnOneList(t *testing.T) {
 		var decided []string
 		for step := range 600 {
 			i, j := r.IntN(nodes), r.IntN(nodes)
-			// In this step, node i may learn node j's state. A node makes a proposal only if it knows of no node with a lower
-			// name. To provoke competing proposals, nodes rarely discover lower names during the early steps.
+			// In this step, node i may learn node j's state. A node makes a proposal only if it knows of no node with a
+			// lower name. The test wants competing proposals, so in the early steps it rarely lets a node discover one
+			// with a lower name.
 			if views[j][j].LogMembers == nil && (j > i || views[i][j].Name != "" || r.IntN(300) < step) {
 				views[i][j] = views[j][j]
 			}
@@ -63,6 +64,6 @@ func TestWitnessesAndSeedsArePreferredAsLogMembers(t *testing.T) {
 		t.Errorf("chose %v, want the seeds and the witness", got)
 	}
 	if early, late := g.choose(found[:3], 3, 0), g.choose(found[:3], 3, seedGrace); early != nil || len(late) != 3 {
-		t.Errorf("with a seed missing, chose %v at once and %v after the grace period", early, late)
+		t.Errorf("with one seed missing, choose returned %v at once and %v after seedGrace; want no list before seedGrace has passed", early, late)
 	}
 }

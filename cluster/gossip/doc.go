@@ -21,7 +21,7 @@
 //
 // # Concurrency
 //
-// All methods are safe for concurrent use. One goroutine joins the seeds and another publishes metadata;
-// Leave and Close wait for both. Callbacks run under memberlist's lock, so they hold Gossip.mu briefly and
-// never call memberlist.
+// All methods are safe for concurrent use. One goroutine joins the seeds and another publishes metadata; Leave and
+// Close wait for both. The memberlist library holds its own lock while it calls this package's callbacks. Those
+// callbacks therefore hold Gossip.mu only briefly and never call back into memberlist.
 package gossip

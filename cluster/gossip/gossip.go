@@ -49,7 +49,7 @@ type Gossip struct {
 	members       map[string]Member
 	changed       chan struct{} // closed and replaced to announce a change in the members
 	conflict      string        // address of the last node that claimed this node's ID
-	conflictUntil time.Time     // when that conflict stops being reported
+	conflictUntil time.Time     // when Gossip.Conflict stops reporting the ID conflict
 }
 
 // Start binds the gossip port and joins in the background, without waiting for other members.
@@ -210,7 +210,9 @@ func (g *Gossip) publishLoop() {
 			return
 		}
 		if n := g.Self().Node; n.Expect != 0 && n.LogMembers == nil {
-			_ = g.list.UpdateNode(time.Millisecond) // Bootstrap takes several rounds, so do not pause between them
+			// The log members are still being chosen, which takes several rounds of metadata updates (see Bootstrap).
+			// Skip the usual pause between updates, so that the cluster forms quickly.
+			_ = g.list.UpdateNode(time.Millisecond)
 			continue
 		}
 		// A timeout only means that the update is still propagating.

@@ -131,8 +131,8 @@ func TestJoinRetriesUntilSeedStarts(t *testing.T) {
 	awaitState(t, b, "id-a", Alive)
 }
 
-// A node with the wrong key or cluster name cannot join. A correctly configured node then joins through the same seed,
-// to show that the seed works.
+// A node with the wrong key or cluster name cannot join. To show that the seed is not at fault, the test then has a
+// correctly configured node join through the same seed.
 func TestUnauthorizedNodesCannotJoin(t *testing.T) {
 	key, other := bytes.Repeat([]byte{1}, 32), bytes.Repeat([]byte{2}, 32)
 	for name, c := range map[string]func(o *Options){
@@ -309,7 +309,9 @@ func TestGarbagePacketsAreIgnored(t *testing.T) {
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 0))
 	all := startThree(t)
-	label := append([]byte{244, byte(len("test"))}, "test"...) // the prefix that memberlist expects on this cluster's packets
+	// The memberlist library drops packets that do not start with the cluster's label. Add the label to some of the
+	// garbage, so that it gets past that check.
+	label := append([]byte{244, byte(len("test"))}, "test"...)
 	for kind := range 256 {
 		garbage := []byte{byte(kind), 0xff, 0xff, 0xff, 0xff}
 		for range r.IntN(600) {

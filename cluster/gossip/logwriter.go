@@ -16,8 +16,9 @@ func (w logWriter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// parseLine extracts the level and text from a line of the form "[LEVEL] memberlist: text". It lowers the severity,
-// because memberlist's errors come from the network and are not failures of this node.
+// parseLine extracts the level and text from a line of the form "[LEVEL] memberlist: text". It lowers the severity by
+// one level, so that an error becomes a warning. The errors that memberlist logs are caused by the network, and do not
+// mean that this node has failed.
 func parseLine(line string) (slog.Level, string) {
 	line = strings.TrimSpace(line)
 	level, text, ok := strings.Cut(line, "] ")

@@ -15,7 +15,8 @@ func MovedID(id string, moves uint32) string {
 	if moves == 0 {
 		return id
 	}
-	return fmt.Sprintf("%s%s%08x", id, moveSeparator, moves) // the fixed width makes later IDs sort last
+	// Pad the move count to a fixed width, so that a node's newer IDs sort after its older ones.
+	return fmt.Sprintf("%s%s%08x", id, moveSeparator, moves)
 }
 
 // OriginalID returns the member's ID without the suffix that is added when a node is moved.

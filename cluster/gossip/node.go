@@ -32,8 +32,10 @@ type Node struct {
 	LogMembers   []string          `json:"m,omitempty"` // sorted names of the log members; empty until the node knows them
 	Fault        string            `json:"w,omitempty"` // why the node is not working; may be truncated to fit MaxNodeBytes
 
-	Elastic  bool     `json:"s,omitempty"` // the node's version supports added brokers and the following fields
-	Ballot   string   `json:"b,omitempty"` // identifies the proposal that the node has made or accepted; see Gossip.Bootstrap
+	Elastic bool `json:"s,omitempty"` // the node's version supports added brokers and the following fields
+	// Ballot identifies the proposed list of log members that the node supports while the cluster is forming. The node
+	// either proposed that list itself or accepted it from a peer. See Gossip.Bootstrap.
+	Ballot   string   `json:"b,omitempty"`
 	Proposal []string `json:"p,omitempty"` // sorted names of the log members that the node proposes
 }
 

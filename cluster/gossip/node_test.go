@@ -140,7 +140,7 @@ func FuzzDecode(f *testing.F) {
 		}
 		again, err := n.encode()
 		if err != nil {
-			return // re-encoding can exceed the size limit
+			return // not a bug: the new encoding can be longer than the input and exceed the size limit
 		}
 		if m, err := decode(again); err != nil || m.Name != n.Name || m.Applied != n.Applied {
 			t.Errorf("metadata %q decoded as %+v, but a round trip gave %+v, error %v", b, n, m, err)

@@ -45,8 +45,8 @@ type Options struct {
 
 // timing holds intervals and timeouts.
 type timing struct {
-	retryMin, retryMax time.Duration // backoff while a seed is unreachable
-	retryAlone         time.Duration // limit of the backoff while no seed is reachable
+	retryMin, retryMax time.Duration // range of the delay before retrying an unreachable seed
+	retryAlone         time.Duration // longest delay between retries while all seeds are unreachable
 	rejoin             time.Duration // how often to contact the seeds again, which heals network partitions
 	publish            time.Duration // minimum interval between metadata updates
 	resolve            time.Duration // DNS timeout
@@ -143,8 +143,9 @@ func (o Options) config(logger *log.Logger, ring *memberlist.Keyring) *memberlis
 	}
 	c.Keyring = ring
 	c.Logger = logger
-	c.TCPTimeout = 3 * time.Second          // also bounds how long Close can block
-	c.DeadNodeReclaimTime = 5 * time.Second // lets a dead node rejoin from a new address
+	c.TCPTimeout = 3 * time.Second // also bounds how long Close can block
+	// Once a node has been dead for this long, it may rejoin with the same ID from a new address.
+	c.DeadNodeReclaimTime = 5 * time.Second
 	if o.Fast {
 		c.ProbeInterval, c.ProbeTimeout = 200*time.Millisecond, 100*time.Millisecond
 		c.SuspicionMult, c.SuspicionMaxTimeoutMult = 3, 2

@@ -26,7 +26,9 @@ const (
 	warnInterval  = 10 * time.Second
 	lookupTimeout = 10 * time.Second
 	probeTimeout  = 500 * time.Millisecond
-	staleWait     = time.Minute // time allowed for an outdated DNS record to expire; Kubernetes caches them for 30 s
+	// staleWait is how long to wait for an outdated DNS record to expire. It exceeds the 30 s for which Kubernetes
+	// caches DNS records.
+	staleWait = time.Minute
 )
 
 // Finder finds this machine's addresses.
@@ -160,7 +162,8 @@ func (f Finder) resolve(ctx context.Context, host string) ([]netip.Addr, error) 
 	return append(routable, others...), err
 }
 
-// firstLocal returns the first of a host's addresses that belongs to this machine.
+// firstLocal returns the first address in ips that belongs to this machine. The host argument is the name that resolved
+// to ips, and is used only in the error message.
 func firstLocal(host string, ips []netip.Addr) (netip.Addr, error) {
 	if i := slices.IndexFunc(ips, isLocal); i >= 0 {
 		return ips[i], nil

@@ -52,7 +52,7 @@ func TestWaitEndsWithTheReason(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 	defer cancel()
 	if _, err := resolving(foreign).Bind(ctx, "a:1"); !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), foreign) {
-		t.Errorf("Bind error = %v, want a timeout that names the address", err)
+		t.Errorf("Bind error = %v, want a timeout error that includes the address to which the name resolved", err)
 	}
 }
 
@@ -61,7 +61,8 @@ func TestDetectUsesLoopbackOnlyInALocalCluster(t *testing.T) {
 	if got, err := f.Detect(t.Context(), []string{"127.0.0.1"}); !got.IsLoopback() {
 		t.Errorf("Detect in a local cluster = %v, %v; want a loopback address", got, err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second) // on a machine without a network, Detect waits
+	// Limit the wait, because Detect keeps retrying on a machine that has no network.
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	if got, _ := f.Detect(ctx, []string{"127.0.1.1", foreign}); got.IsLoopback() || got.String() == foreign {
 		t.Errorf("Detect with a remote peer = %v, want a routable address of this machine", got)

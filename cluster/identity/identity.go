@@ -42,7 +42,7 @@ const (
 type Identity struct {
 	authority *x509.CertPool
 	own       tls.Certificate
-	keys      []keys // one entry per secret, starting with the secret in use
+	keys      []keys // entry 0 is for the node's own secret; the rest are for the extra secrets
 }
 
 // keys holds everything that is derived from one secret.
@@ -135,7 +135,8 @@ func withValidity(c x509.Certificate) *x509.Certificate {
 	return &c
 }
 
-// issue creates the node's certificate, signed by the CA of the secret in use.
+// issue creates the node's certificate. It is signed by the CA of the node's own secret, never by the CA of an extra
+// secret.
 func (id *Identity) issue(node string) error {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -169,8 +170,9 @@ func (id *Identity) Server() *tls.Config {
 	}
 }
 
-// Peers returns a client and server TLS configuration for peers that are known only by address. It accepts
-// any certificate from the cluster's CA, regardless of its name.
+// Peers returns a TLS configuration for connections to peers whose address is known but whose name is not. The
+// configuration works for both dialing and accepting. It accepts any certificate from the cluster's CA, whichever node
+// the certificate names.
 func (id *Identity) Peers() *tls.Config {
 	c := id.Server()
 	// Only the host name check is skipped. VerifyConnection still verifies the certificate chain.

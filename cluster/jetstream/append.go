@@ -19,14 +19,18 @@ const (
 	resendDivisor = 8                     // resend after AckTimeout/8 without a response
 	minResend     = 50 * time.Millisecond // initial backoff, which grows while there is no response
 	maxResend     = 200 * time.Millisecond
-	maxGapTries   = 3 // attempts to append a record whose predecessor is not in the log
+	// maxGapTries is how often the server may reject a record because the previous record is missing from the log.
+	// After that many rejections, the append fails.
+	maxGapTries = 3
 )
 
 // pendingAppend is a record that Append has sent but the server has not acknowledged. Resending cannot create a
 // duplicate, because the server stores the record only at sequence number prev+1.
 type pendingAppend struct {
-	prev  uint64
-	reply uint64 // ID at the end of the NATS reply subject; identifies the responses to this record
+	prev uint64
+	// reply is the number at the end of this record's NATS reply subject. It is used to match the server's responses to
+	// the record.
+	reply uint64
 	m     *nats.Msg
 	done  func(seq uint64, err error)
 	since time.Time
@@ -165,7 +169,9 @@ func (l *Log) resendLoop() {
 				return
 			}
 			select {
-			case <-l.resend: // the server is responding, so keep the backoff short
+			case <-l.resend:
+				// Another resend was requested during the pause. That suggests that the server is responding, so reset
+				// the backoff.
 				pause = minResend / 2
 			default:
 			}

@@ -51,10 +51,12 @@ type inspection struct {
 	// suspect is set if the end of a Raft log looks incomplete. The cause may be data loss or just an interrupted
 	// write.
 	suspect   bool
-	shortened bool     // a Raft log ends before the position saved in the progress file
-	empty     bool     // the server has no state
-	reindex   []string // index files to delete, so that NATS rescans the data and notices unreadable records
-	err       error    // the first I/O error; if set, the other results are unreliable
+	shortened bool // a Raft log ends before the position saved in the progress file
+	empty     bool // the server has no state
+	// reindex lists the NATS index files to delete before the server starts. Without an index, NATS rescans the data
+	// and notices any unreadable records.
+	reindex []string
+	err     error // the first I/O error; if set, the other fields are unreliable
 }
 
 // raftLog summarizes the files of one Raft group. They hold:
@@ -91,8 +93,9 @@ func inspect(dir string, p progress) *inspection {
 			in.empty = log.PIndex == 0
 		} else if log.PIndex > 0 {
 			hasEntries = true
-			// A Raft snapshot is new if it is ahead of the position saved in the progress file. If that file has no
-			// positions, there is nothing to compare with, so do not treat the snapshot as new.
+			// log.newSnapshot says that the Raft snapshot is ahead of the position saved in the progress file. Clear
+			// the flag if the progress file holds no positions, because there was then nothing to compare the snapshot
+			// with.
 			log.newSnapshot = log.newSnapshot && len(p.Groups) > 0
 			stream := in.checkConfig(filepath.Join(groupsDir, group))
 			unchecked = slices.DeleteFunc(unchecked, func(name string) bool { return name == stream })
@@ -215,8 +218,9 @@ func (log *raftLog) addItems(entry []byte) {
 	}
 }
 
-// checkConfig verifies the configuration of a stream or Raft group. For a group, it returns the stream's name.
-// The checksum file is optional, because a crash can prevent its creation.
+// checkConfig verifies the configuration file in dir, the directory of a stream or Raft group. For a Raft group, it
+// returns the name of the stream that the group replicates. NATS keeps the configuration's checksum in a second file. A
+// missing checksum file is not damage, because a crash can prevent its creation.
 func (in *inspection) checkConfig(dir string) (stream string) {
 	var config struct{ Metadata struct{ Stream string } }
 	b, sum := in.read(dir, server.JetStreamMetaFile), in.read(dir, server.JetStreamMetaFileSum)
@@ -246,8 +250,8 @@ func (in *inspection) checkStream(stream string, log raftLog) {
 	})
 	switch {
 	case next <= state.LastSeq && last < next && log.newSnapshot:
-		// The leader had just sent this Raft snapshot, and the server stopped before it had fetched all the records
-		// that the snapshot covers. That is not damage, because NATS will fetch the rest.
+		// The stream lacks records that the Raft snapshot covers, but this is not damage. The snapshot had just arrived
+		// from the leader, and the server stopped before it had fetched all those records. NATS will fetch the rest.
 	case next <= state.LastSeq:
 		in.damaged(dir, "record %d is missing or unreadable", next)
 	case last > state.LastSeq+log.messages:
@@ -297,8 +301,8 @@ func scanRecords(b []byte, key string, visit func(seq uint64, data []byte)) bool
 			if len(data) < 4 {
 				return false
 			}
-			// The checksum does not cover the header length field. Verify the field separately: it must match the
-			// position of the empty line that ends the headers.
+			// The record's checksum does not cover the field that holds the length of the headers. Verify that length
+			// separately: the empty line that ends the headers must be exactly where the length says.
 			if data, headers = data[4:], int(le.Uint32(data)); headers < 4 || bytes.Index(data, []byte("\r\n\r\n")) != headers-4 {
 				return false
 			}

@@ -205,7 +205,7 @@ func TestReturningServerIsVerified(t *testing.T) {
 	s.stop(2)
 	l := s.open(0)
 	if got := l.Durability(); got != Unverified {
-		t.Errorf("durability with one server offline is %v, want Unverified", got)
+		t.Errorf("with one server offline, Durability() = %v, want Unverified", got)
 	}
 	s.start(2)
 	for ctx := testContext(t); l.Durability() != Synced; {
@@ -284,7 +284,7 @@ func TestAppendSucceedsAfterMoveLeader(t *testing.T) {
 				t.Fatalf("timed out after %d moves: %v", n, err)
 			}
 			if err != nil || leader != l.o.Server.Name() || l.MoveLeader(ctx, leader) != nil {
-				continue // not the leader, or no other server is ready to take over yet
+				continue // this server is not the leader, or no other server can take over yet
 			}
 			got := make(chan error, 1)
 			l.Append(n, []byte("record"), func(_ uint64, err error) { got <- err })

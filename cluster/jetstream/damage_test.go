@@ -219,8 +219,8 @@ func TestInspectTellsDamageFromCrashes(t *testing.T) {
 	// A restart must not change the stream's configuration file. NATS keeps that file's checksum in a second file, so a
 	// crash after updating only one of them would look like damage.
 	//
-	// To check that the restart did not change the file, restore the version from before the restart. That version must
-	// still match the checksum file.
+	// To check that the restart did not change the configuration file, put back the copy from before the restart. That
+	// old copy must still match the current checksum file.
 	var before []byte
 	editFile(t, stopped, streamsDir+"/*/meta.inf", func(b []byte) []byte { before = b; return b })
 	check("configuration from before the restart", killed, streamsDir+"/*/meta.inf", func([]byte) []byte { return before }, "intact")
@@ -261,9 +261,10 @@ func TestDamagedAndStaleReplicasElectNoLeader(t *testing.T) {
 				}
 			}
 			if name == "untested version" {
-				// Two mechanisms keep a fenced server out of elections: calls to unexported NATS functions, and the
-				// permissions from denyVotes. An untested NATS version disables the calls, so this case checks that the
-				// permissions are enough.
+				// Make server 2 believe that it runs an untested NATS version. Normally, two mechanisms keep a fenced
+				// server out of elections: calls to unexported NATS functions, and the permissions from denyVotes. With
+				// an untested version, the server makes no such calls. This case therefore checks that the permissions
+				// alone are enough.
 				c.options[2].version = formatVersion + "999"
 			}
 			c.start(1)
@@ -277,8 +278,8 @@ func TestDamagedAndStaleReplicasElectNoLeader(t *testing.T) {
 			c.start(2)
 			// Server 2 is now fenced (kept out of elections).
 			//
-			// Give server 1 the subscriptions to vote requests that a server keeps after its own fence was lifted (see
-			// admitVotes). Those subscriptions must not let server 2 take part in an election.
+			// A server that was fenced earlier keeps its subscriptions to vote requests after the fence is lifted (see
+			// admitVotes). Give server 1 such subscriptions. They must not let server 2 take part in an election.
 			nc, system := c.connect(1)
 			noError(t, newFence().admitVotes(system, metaGroup))
 			ctx, cancel := context.WithTimeout(t.Context(), 4*maxElectionTimeout)
@@ -331,8 +332,8 @@ func TestSeveralFencedReplicasRecover(t *testing.T) {
 	}
 }
 
-// Two servers restart, each with a partly written last record. They must recover without waiting for the third server,
-// which was down during that write and therefore cannot have the record.
+// Two servers crash and restart, each with a partly written last record. The third server was already down when that
+// record was written, so it cannot have a copy. The two servers must therefore recover without waiting for the third.
 func TestTornTailsNeedOnlyTheConnectedPeer(t *testing.T) {
 	c := startDamageCluster(t)
 	c.stop(1)

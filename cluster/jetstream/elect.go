@@ -18,11 +18,12 @@ const (
 	electStagger         = 200 * time.Millisecond // the remaining servers start their first elections this far apart
 	electRetry           = time.Second            // time between election attempts, plus up to 50% jitter
 	maxCampaignTime      = 5 * time.Second        // stop starting elections after this long and rely on NATS's timers
-	stallDivisor         = 6                      // the leader counts as stalled after AckTimeout/6 without a response
-	stallCooldown        = 10 * time.Second       // after an election, slow appends do not trigger another one for this long
-	pauseThreshold       = time.Second            // a longer gap between checks means this process was paused
-	peersInterval        = time.Second            // refresh the peer list at least this often
-	metaGroup            = "_meta_"               // NATS's cluster-wide Raft group; it assigns streams to servers
+	// The log leader counts as stalled once an append has had no response for AckTimeout/stallDivisor.
+	stallDivisor   = 6
+	stallCooldown  = 10 * time.Second // after an election, slow appends do not trigger another one for this long
+	pauseThreshold = time.Second      // a longer gap between checks means this process was paused
+	peersInterval  = time.Second      // the cached list of connected peers expires after this long
+	metaGroup      = "_meta_"         // NATS's cluster-wide Raft group; it assigns streams to servers
 )
 
 // elect speeds up Raft elections. It runs until the Log is closed.
@@ -45,7 +46,9 @@ func (l *Log) elect(group string) {
 		}
 		now := time.Now()
 		if now.Sub(lastPoll) > pauseThreshold {
-			quiet = now.Add(maxCampaignTime) // this process was paused and may have missed a new leader, so delay elections
+			// This process was paused, so it may not know yet that a new leader was elected. Hold off on starting
+			// elections for a while.
+			quiet = now.Add(maxCampaignTime)
 		}
 		lastPoll = now
 		if n := l.o.Server.nats().NumRoutes(); n != routes || now.Sub(peersAt) > peersInterval {
@@ -88,9 +91,9 @@ func (l *Log) elect(group string) {
 // groups that have not had a leader yet.
 type startupElections map[string]*election
 
-// run starts an election in each group that appears to have no leader, as happens after all nodes restart. It first
-// waits until a peer has been connected for longer than the Raft heartbeat interval, to give an existing leader time to
-// make contact.
+// run starts an election in each Raft group that appears to have no leader, as happens after all nodes restart. A
+// leader may exist and just not have contacted this server yet. To give such a leader time, run starts no election
+// until a peer has been connected for longer than the Raft heartbeat interval.
 func (waiting startupElections) run(s *Server, groups map[string]server.RaftzGroup) {
 	now := time.Now()
 	for name, g := range groups {
@@ -160,7 +163,9 @@ type groupView struct {
 	peers   []string // connected servers
 	quorum  int
 	stalled bool // the leader is not responding, even if it is connected
-	deposed bool // this server just lost leadership to the higher Raft term of an outdated candidate
+	// deposed is set if this server was the leader and just had to step down, because a candidate with an outdated log
+	// announced a higher Raft term.
+	deposed bool
 }
 
 // campaignDelay returns how soon to start an election after the leader is lost.
@@ -182,8 +187,9 @@ func (o groupView) campaignDelay() (delay time.Duration, ok bool) {
 // leaderLost reports whether the group had a leader and now has none.
 func (e *election) leaderLost() bool { return !e.since.IsZero() }
 
-// shouldCampaign updates e and reports whether the server should start an election now. A partitioned or
-// newly rejoined server must not campaign, because it may lack records and would disrupt the current leader.
+// shouldCampaign reports whether this server should start an election now, and updates e with the group's current
+// state. It returns false for a server that is cut off from the majority or has just rejoined. Such a server may lack
+// records, and its election would disrupt the current leader.
 func (e *election) shouldCampaign(now time.Time, o groupView) (campaign bool) {
 	switch {
 	case o.leader != "" && (o.leader == o.self || !o.stalled && slices.Contains(o.peers, o.leader)):

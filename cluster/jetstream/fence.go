@@ -78,10 +78,15 @@ func (s *Server) queryPeers(system *nats.Conn) []peerState {
 // Suppose replicas A and B acknowledged an entry while C was down, and B then lost it. Without the fence, B and C could
 // elect a leader that lacks the entry. See ADR 14.
 type fence struct {
-	onlyPeer string                        // if set, the only peer that can have the entries this replica lost
-	targets  map[string]position           // per Raft group, the position to reach in order to have every committed entry
-	votes    map[string]*nats.Subscription // per Raft group, a subscription that lets vote requests bypass denyVotes
-	complete time.Time                     // since when all peers have been answering queries without interruption
+	// onlyPeer, if set, names the one peer that can have a copy of the entries that this replica lost. See
+	// progress.OnlyPeer.
+	onlyPeer string
+	// targets holds a position for each Raft group. Once the replica reaches that position, it has all of the group's
+	// committed entries.
+	targets map[string]position
+	// votes holds a subscription for each Raft group in which the fenced replica may vote. See admitVotes.
+	votes    map[string]*nats.Subscription
+	complete time.Time // since when all peers have been answering queries without interruption
 }
 
 func newFence() *fence {
@@ -107,9 +112,10 @@ func (f *fence) decide(now time.Time, own map[string]groupState, peers []peerSta
 		maps.Copy(groups, p.groups)
 	}
 	if delete(groups, metaGroup); len(groups) == 0 {
-		// No server has reported a Raft group for a stream. Either the cluster is new, or a peer is still loading its
-		// streams. Only in a new cluster is there nothing to catch up on. The cluster counts as new if, in the metadata
-		// group, no peer is ahead of this replica and only fenced peers have entries.
+		// No server has reported a Raft group for a stream. There are two possible reasons. If the cluster is new, this
+		// replica has nothing to catch up on. If a peer is still loading its streams, the replica must keep waiting.
+		// The metadata group tells the cases apart: in a new cluster, no peer is ahead of this replica, and any peer
+		// that has entries is itself fenced.
 		return all && !slices.ContainsFunc(peers, func(p peerState) bool {
 			meta := p.groups[metaGroup]
 			return own[metaGroup].before(meta.position) || meta.PIndex > 0 && !p.fenced
@@ -145,8 +151,8 @@ func (f *fence) decide(now time.Time, own map[string]groupState, peers []peerSta
 //   - Vote requests use the subject "$NRG.V.GROUP". denyVotes hides subscriptions to that subject from peers.
 //   - admitVotes subscribes to "*.V.GROUP", which matches the same requests but is not hidden.
 //
-// Changing the denyVotes permissions at run time would not work instead, because NATS sends the change to only one of
-// the peers.
+// The obvious alternative, changing the denyVotes permissions at run time, does not work. NATS sends such a change to
+// only one of the peers.
 func (f *fence) admitVotes(system *nats.Conn, groups ...string) (err error) {
 	for _, name := range groups {
 		if f.votes[name] == nil {

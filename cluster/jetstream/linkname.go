@@ -48,7 +48,8 @@ func campaignAfter(node server.RaftNode, delay time.Duration) {
 // routesOption has the same memory layout as the NATS type of that name.
 type routesOption struct{ add, remove []*url.URL }
 
-// applyOptions updates the routes and route permissions of the running server. No other option may differ.
+// applyOptions updates the routes and route permissions of the running server. The old and next options must be
+// identical in every other respect.
 //
 // It avoids the public ReloadOptions method where possible. That method always rebuilds the accounts too, which is a
 // data race with JetStream API requests in progress.

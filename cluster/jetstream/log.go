@@ -49,7 +49,9 @@ type Log struct {
 	last    uint64                   // counter that gives each request its own NATS reply subject
 	closed  bool
 
-	stallReportedAt time.Time // when a broker without a NATS server last reported a stalled leader; guarded by mu
+	// stallReportedAt is when another broker last reported that the log leader had stopped responding; see
+	// reportStalls. It is guarded by mu.
+	stallReportedAt time.Time
 
 	resend        chan struct{} // wakes resendLoop; capacity 1
 	leaderElected chan struct{} // signals that a leader was elected; capacity 1
@@ -129,7 +131,8 @@ func (l *Log) AppendAtomic(ctx context.Context, prev uint64, records [][]byte) (
 		}
 		if i < len(records)-1 {
 			if err := l.nc.PublishMsg(m); err != nil {
-				// JetStream stores a batch only when its last message arrives, so nothing has been stored.
+				// Sending failed before the batch's last message. JetStream stores a batch only when that message
+				// arrives, so none of the records were stored.
 				return 0, fmt.Errorf("%w: %w", cluster.ErrRefused, err)
 			}
 			continue
@@ -265,8 +268,8 @@ type State struct {
 	Bytes, MaxBytes int64
 }
 
-// State returns the log's state, which may be stale. It also verifies the fsync setting of servers that were
-// offline when the log was opened.
+// State returns the log's state, which may be stale. As a side effect, it completes a check that Open could not finish:
+// if a server was offline when the log was opened, State verifies that server's fsync setting once the server is back.
 func (l *Log) State(ctx context.Context) (State, error) {
 	info, err := l.stream.Info(ctx)
 	if err != nil {

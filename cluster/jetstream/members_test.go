@@ -88,8 +88,9 @@ func (l *history) lead(node string) func(context.Context, *cluster.Lease) error 
 	}
 }
 
-// run starts a cluster member. To simulate a restart after a crash, pass the result of an earlier call as the last
-// argument. The new member then gets only the data that would survive the crash.
+// run starts a cluster member. Pass nil for before to start with an empty store. To simulate a restart after a crash,
+// pass the broker that an earlier call returned. The new member then gets only the part of that broker's data that
+// would survive the crash.
 func (l *history) run(t *testing.T, rank int, log cluster.Log, before *broker) *broker {
 	t.Helper()
 	b := &broker{node: fmt.Sprint("s", rank), exited: make(chan error, 1)}
@@ -226,7 +227,8 @@ func TestMembersSurviveServerRestarts(t *testing.T) {
 	for range 3 {
 		_, leader = led.awaitStable(t, brokers, logs)
 		ctx, cancel := context.WithTimeout(testContext(t), 2*time.Second)
-		_ = logs[leader].MoveLeader(ctx, logs[leader].o.Server.Name()) // best effort; leadership may move back
+		// Ignore the error. The test only needs to disrupt the log, so the move need not succeed or last.
+		_ = logs[leader].MoveLeader(ctx, logs[leader].o.Server.Name())
 		cancel()
 		led.awaitCommits(t)
 	}
@@ -295,7 +297,7 @@ func TestMembersOnExternalServers(t *testing.T) {
 		}
 		t.Cleanup(func() { _ = l.Close() }) // the connection may already be closed
 		if l.Durability() != Unverified {
-			t.Errorf("durability is %v without a system account, want Unverified", l.Durability())
+			t.Errorf("durability = %v, want Unverified because the log has no connection to the NATS system account", l.Durability())
 		}
 		logs = append(logs, l)
 		brokers = append(brokers, led.run(t, i, l, nil))

@@ -16,8 +16,8 @@ import (
 // StoredRecords yields the sequence number and data of each intact record in a stopped server's directory. It reads the
 // given log generation, or the newest one if generation is 0.
 //
-// It reads the files directly, because starting the server would modify them. Unreadable files appear as gaps in the
-// sequence.
+// It reads the files directly, because starting the server would modify them. If a file cannot be read, its records are
+// skipped, so the caller sees a gap in the sequence numbers.
 func StoredRecords(dir string, generation uint32) iter.Seq2[uint64, []byte] {
 	root, suffix := os.DirFS(dir), "*"
 	if generation > 0 {

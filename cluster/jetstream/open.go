@@ -396,8 +396,9 @@ func (l *Log) Leader(ctx context.Context) (string, error) {
 // Leading implements cluster.LeaderMover.
 func (l *Log) Leading() <-chan struct{} { return l.leading }
 
-// MoveLeader implements cluster.LeaderMover. Its first choice for the new leader is the server named in Options.Prefer.
-// Next comes any other remote server, and last this node's own server.
+// MoveLeader implements cluster.LeaderMover. It chooses the new leader among the servers that are online and up to
+// date. The first choice is the server named in Options.Prefer. The last choice is the server to which this Log is
+// connected.
 func (l *Log) MoveLeader(ctx context.Context, from string) error {
 	info, err := l.stream.Info(ctx)
 	if err != nil || info.Cluster == nil || info.Cluster.Leader != from {
@@ -425,8 +426,8 @@ func (l *Log) MoveLeader(ctx context.Context, from string) error {
 	if a.Error != nil {
 		return fmt.Errorf("move leader to %s: %s (%d)", to, a.Error.Description, a.Error.ErrCode)
 	}
-	// Hold off on requests while the election is in progress. They would get no response, and waiting for their timeout
-	// would make the leader move take longer.
+	// While the embedded server sees an election in progress, do not call leaderMoved. Its requests would get no
+	// response, and waiting for them to time out would delay the return from MoveLeader.
 	electing := func() bool {
 		if l.o.Server == nil {
 			return false

@@ -52,8 +52,9 @@ const (
 
 // Options configures a Log.
 type Options struct {
-	// Conn is the NATS connection. Create it with Connect, which disables buffering so that no stale record is sent
-	// after a reconnect. The Log does not close the connection.
+	// Conn is the NATS connection. Create it with Connect, which turns off the NATS client's reconnect buffer. With
+	// that buffer, a record appended while disconnected could be sent much later, when it is stale. The Log does not
+	// close the connection.
 	Conn *nats.Conn
 	// System is a connection to the NATS system account. It is used to check each server's version and fsync setting.
 	// If System is nil, those checks are skipped.
@@ -70,7 +71,8 @@ type Options struct {
 	// Server is the embedded NATS server, or nil if the servers are external. It has the same name as the node. The Log
 	// uses the server to speed up elections and to move Raft leadership away from the primary.
 	Server *Server
-	// Remote means that the servers are embedded in other nodes; see ConnectRemote.
+	// Remote means that this node has no NATS server, and uses the servers that are embedded in other nodes. See
+	// ConnectRemote.
 	Remote bool
 	// Prefer names the preferred log leader, such as a witness.
 	Prefer string

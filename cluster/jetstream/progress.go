@@ -43,16 +43,18 @@ type progress struct {
 	Groups map[string]groupProgress `json:"groups,omitempty"`
 	// OnlyPeer names the connected peer while this server is connected to exactly one.
 	//
-	// If this server then loses Raft entries newer than the positions in Groups, only that peer can have a copy.
-	// Recovery therefore need not wait for the disconnected peer.
+	// Suppose this server then loses Raft entries that are newer than the positions in Groups. Only the connected peer
+	// can have a copy of those entries, so recovery need not wait for the other, disconnected peer.
 	OnlyPeer string `json:"only_peer,omitempty"`
 }
 
 type groupProgress struct {
 	position
-	Term       uint64 `json:"term"`
-	Committed  uint64 `json:"committed"`
-	Installing bool   `json:"installing,omitempty"` // the replica may still be fetching records that its snapshot covers
+	Term      uint64 `json:"term"`
+	Committed uint64 `json:"committed"`
+	// Installing is set if the replica has received a Raft snapshot, but may not yet have fetched all the stream
+	// records that the snapshot covers.
+	Installing bool `json:"installing,omitempty"`
 }
 
 // readProgress loads the progress file. A missing file is not damage, because earlier releases did not write the file.

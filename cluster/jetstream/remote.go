@@ -15,8 +15,8 @@ const (
 // ConnectRemote lets a broker without an embedded NATS server use the servers of other nodes. The dialer must return
 // authenticated connections to the [Server.InProcessConn] of one of those servers.
 //
-// So that a dead server is detected, each connection must fail after receiving nothing for the given duration. The
-// client pings often enough that a working connection is never silent for that long.
+// The dialer's connections must fail when they have received nothing for the duration given by silence. That is how a
+// dead server is detected. The client pings often enough that a working connection is never silent for that long.
 func ConnectRemote(dialer nats.CustomDialer, silence time.Duration) (*nats.Conn, error) {
 	return Connect("", nats.SetCustomDialer(dialer), nats.IgnoreDiscoveredServers(),
 		nats.PingInterval(silence/3), nats.MaxPingsOutstanding(100), // a ping's reply can be delayed by a snapshot download

@@ -22,8 +22,8 @@ const (
 	// between an idle leader's heartbeats, which can be 2 s.
 	replicaGrace  = 3 * time.Second
 	replicaExpiry = 5 * time.Second // replica states become unknown this long after the leader's last report
-	// lagWindow is how often the log's last sequence number is sampled. A replica counts as lagging if it has not
-	// reached the sequence number that was sampled one window before the latest sample.
+	// lagWindow is how often the tracker samples the log's last sequence number. The tracker keeps the two most recent
+	// samples. A replica counts as lagging if it has not yet reached the older one.
 	lagWindow = time.Second
 )
 

@@ -15,7 +15,7 @@ func TestReplicaStates(t *testing.T) {
 	for _, step := range []struct {
 		name string
 		peer jetstream.PeerInfo
-		want []string // state after each second
+		want []string // expected replica state after each simulated second
 	}{
 		{"never heard from", jetstream.PeerInfo{Current: true}, []string{"offline"}},
 		{"catching up", jetstream.PeerInfo{Active: recently, Lag: 5000}, []string{"behind", "behind"}},

@@ -107,7 +107,8 @@ func StartServer(o ServerOptions) (*Server, error) {
 	return s, nil
 }
 
-// startWithoutLog starts a server that stores nothing, and therefore needs no supervisor.
+// startWithoutLog starts a server for ServerOptions.NoLog. The server stores nothing, so no supervisor is started to
+// check its files and replication.
 func (s *Server) startWithoutLog() (*Server, error) {
 	s.problem.Store("")
 	s.stop = func() {
@@ -292,7 +293,7 @@ func (s serverLog) Fatalf(format string, v ...any) { s.write(slog.LevelError, fo
 func (s serverLog) Errorf(format string, v ...any) {
 	level := slog.LevelError
 	if strings.HasPrefix(format, "Error trying to connect to route") {
-		level = slog.LevelDebug // repeats several times per second
+		level = slog.LevelDebug // NATS logs this error several times per second while a peer is down
 	}
 	s.write(level, format, v)
 }

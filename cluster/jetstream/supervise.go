@@ -25,7 +25,9 @@ const (
 	stuckWait         = 30 * time.Second // an unhealthy replica is restarted after this long without progress
 	stuckChecks       = 15               // number of health checks within stuckWait
 	restartRetry      = 5 * time.Second
-	maxRebuilds       = 3 // each rebuild leaves a damaged log in quarantine, so unlimited rebuilds could fill the disk
+	// maxRebuilds limits how often one process moves a damaged log aside and rebuilds it from the peers. Each rebuild
+	// leaves the damaged log in quarantine, so unlimited rebuilds could fill the disk.
+	maxRebuilds = 3
 )
 
 // supervisor manages the embedded NATS server:
@@ -49,9 +51,11 @@ type supervisor struct {
 	liftedRoutes []*server.RouteInfo // the peer connections that existed at liftedAt
 
 	checkedAt time.Time // time of the last health check
-	activity  uint64    // changes whenever the replica stores or applies anything
-	failures  int       // health checks that failed in a row while the replica made no progress
-	restarts  int       // restarts since the replica was last healthy
+	// activity is the sum of the replica's stored bytes and applied Raft indexes at a recent health check. If the sum
+	// changes, the replica is making progress.
+	activity uint64
+	failures int // health checks that failed in a row while the replica made no progress
+	restarts int // restarts since the replica was last healthy
 }
 
 // start starts the server. To force a rebuild of the log even if its files look intact, pass a description of known
@@ -178,8 +182,8 @@ func (v *supervisor) run(ctx context.Context) {
 			v.restart(ctx, damage)
 		}
 	}
-	// Save the Raft positions one last time, and ignore the results. If there is damage, the next start finds it. If
-	// the write fails, the progress file is written again below.
+	// Save the Raft positions one last time. Both results of record can be ignored: any damage that it reports is found
+	// again at the next start, and a failed write of the progress file is repeated below.
 	_, _ = v.record(v.s.groups())
 	v.stop()
 	// Record the exact end of each Raft log, so that any later truncation is detected.
@@ -272,11 +276,12 @@ func (v *supervisor) record(groups map[string]server.RaftzGroup) (damage string,
 }
 
 // deleted reports whether a Raft group is gone permanently, because a reseed removed its stream. Call it only for a
-// group that is listed in the progress file but is not running. Pass replaced=true if another stream's group is running
-// instead.
+// group that is listed in the progress file but is not running. Set replaced to true if the Raft group of a different
+// stream is running, which suggests that a new log generation has taken this group's place.
 func (v *supervisor) deleted(name string, g groupProgress, replaced bool) bool {
 	_, err := os.Stat(filepath.Join(v.s.o.Dir, groupsDir, name))
-	streams, _ := os.ReadDir(filepath.Join(v.s.o.Dir, streamsDir)) // NATS removes the directory once it is empty
+	// Ignore the error: NATS removes the streams directory once it is empty, so a missing directory means no streams.
+	streams, _ := os.ReadDir(filepath.Join(v.s.o.Dir, streamsDir))
 	return replaced && g.PIndex == 0 || errors.Is(err, fs.ErrNotExist) && (replaced || len(streams) == 0)
 }
 
@@ -347,8 +352,8 @@ func (v *supervisor) stuck(groups map[string]server.RaftzGroup) bool {
 		return false
 	}
 	v.checkedAt = time.Now()
-	// A Raft group has stopped if fewer groups are running than the progress file lists. This holds only while a peer
-	// is connected, because NATS does not start the stream's group until a peer connects.
+	// If fewer Raft groups are running than the progress file lists, one of them has stopped. Draw that conclusion only
+	// while a peer is connected, because NATS does not start the stream's group until a peer connects.
 	stopped := len(groups) < len(v.progress.Groups) && v.progress.Fence == "" && v.s.nats().NumRoutes() > 0
 	if !stopped && v.s.nats().Healthz(nil).Error == "" {
 		v.failures, v.restarts = 0, 0
@@ -402,6 +407,6 @@ func (v *supervisor) restart(ctx context.Context, damage string) {
 		}
 		v.s.problem.Store("this node's log server cannot restart; check its disk: " + err.Error())
 		v.s.o.Logger.Error("restarting the log server failed; retrying", "error", err)
-		_ = wait(ctx, restartRetry) // the loop condition handles cancellation
+		_ = wait(ctx, restartRetry) // if ctx ends during the wait, the loop condition stops the retries
 	}
 }

@@ -96,7 +96,9 @@ func (l *Log) checkTrimmed(ctx context.Context, seq uint64) error {
 
 // Tail implements cluster.Log.
 func (l *Log) Tail(ctx context.Context, from uint64, visit func(cluster.Entry) error) error {
-	republished := make(chan *nats.Msg, tailBacklog) // NATS drops records if this is full; l.Read below fills the gap
+	// This channel receives the records that the log leader broadcasts. If it is full, NATS drops records. The loop
+	// below then notices the gap and fetches the missing records with l.Read.
+	republished := make(chan *nats.Msg, tailBacklog)
 	sub, err := l.nc.ChanSubscribe(l.tail, republished)
 	if err != nil {
 		return err

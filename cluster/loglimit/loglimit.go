@@ -1,9 +1,10 @@
 // Package loglimit rate-limits log messages that remote peers can trigger, such as a node with the wrong
 // secret or a port scanner.
 //
-// Messages that differ only in their digits are of the same kind. The first message of each kind is logged
-// immediately. After that, one is logged per [Interval], with a count of the suppressed messages. Loggers
-// derived from the result of [New] share its counts and are safe for concurrent use.
+// The limit applies separately to each kind of message. Messages that differ only in their digits, such as a port
+// number, are of the same kind. The first message of each kind is logged immediately. After that, one is logged per
+// [Interval], with a count of the suppressed messages. Loggers derived from the result of [New] share its counts and
+// are safe for concurrent use.
 package loglimit
 
 import (

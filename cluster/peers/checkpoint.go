@@ -32,9 +32,11 @@ const (
 type checkpointStore struct {
 	o *Options
 
-	mu       sync.Mutex
-	closed   bool
-	creating map[*uint64]struct{}   // one key per unfinished checkpoint; log records after *key are kept
+	mu     sync.Mutex
+	closed bool
+	// creating has one key for each checkpoint that is still being written. The key points to a sequence number, and
+	// the log records after that number must not be trimmed.
+	creating map[*uint64]struct{}
 	byID     map[string]*checkpoint // by checkpoint ID
 	pins     []pin
 }
@@ -169,7 +171,9 @@ func (s *checkpointStore) reserve(floor *uint64) error {
 	if s.closed {
 		return change.ErrStopped
 	}
-	if len(s.byID)+len(s.creating) >= maxCheckpoints { // may briefly count a just-created checkpoint twice
+	// A checkpoint that has just been written is briefly in both maps. It is then counted twice, which can only make
+	// the limit stricter.
+	if len(s.byID)+len(s.creating) >= maxCheckpoints {
 		return fmt.Errorf("create checkpoint: %w: %d checkpoints are already being fetched", ErrBusy, maxCheckpoints)
 	}
 	s.creating[floor] = struct{}{}
@@ -251,7 +255,8 @@ func (s *checkpointStore) release(id string) error {
 	}
 	s.pins = append(pins, pin{k.at.Seq, now.Add(pinAfterRelease)})
 	if len(s.pins) > maxPins {
-		s.pins = s.pins[1:] // drop the oldest pin, because its node has had the most time to catch up
+		// Drop the oldest pin. The peer that it protects has had the most time to catch up.
+		s.pins = s.pins[1:]
 	}
 	s.mu.Unlock()
 	return os.RemoveAll(k.dir)

@@ -28,8 +28,9 @@
 //
 // # Concurrency
 //
-// All functions are safe for concurrent use, except on the same directory. Each request runs in its own
-// goroutine, so the callbacks in [Options] are called concurrently. [Server.Close] waits for them.
+// All functions are safe for concurrent use, but two calls must not work on the same directory at once. A Server
+// handles each request in its own goroutine, so the callbacks in [Options] are called concurrently. [Server.Close]
+// waits for running callbacks to return.
 //
 // # Lock order
 //

@@ -15,8 +15,8 @@ const FeatureRoster Feature = "roster"
 // features returns the features that this binary supports.
 func features() []Feature { return []Feature{FeatureHistory, FeatureRoster} }
 
-// Supported reports whether all the named nodes list f in their statuses. It returns false if a node's status is
-// missing, because that node may come back with an older binary.
+// Supported reports whether every named node supports f, according to the statuses in all. If a named node has no
+// status in the list, Supported returns false, because that node may be down and may come back with an older binary.
 //
 // Pass every node that would have to understand the feature. For a request, that is the recipient. For a broadcast or a
 // log record, it is every member.

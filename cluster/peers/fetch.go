@@ -148,7 +148,8 @@ func (f *fetch) begin(ctx context.Context) (at change.LogPosition, err error) {
 		f.list = append(f.list, page...)
 	}
 	if len(f.list) > a.Files || left != 0 {
-		return at, fmt.Errorf("%w: list of %d files does not match the checkpoint (%d bytes missing)", ErrMalformed, len(f.list), left)
+		return at, fmt.Errorf("%w: the file list does not match the checkpoint's description (%d files listed, %d bytes unaccounted for)",
+			ErrMalformed, len(f.list), left)
 	}
 	return at, nil
 }

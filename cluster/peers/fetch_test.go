@@ -140,7 +140,8 @@ func TestFetchedSnapshotCanCatchUp(t *testing.T) {
 	var done, total int64
 	at, err := w.peers.Fetch(testContext(t), "n1", dir, func(d, of int64) {
 		if d <= done || d > of {
-			t.Errorf("Fetch reported %d of %d bytes done, and previously %d; want an increase that stays within the total", d, of, done)
+			t.Errorf("Fetch reported progress of %d out of %d bytes, after previously reporting %d; want more than before and at most the total",
+				d, of, done)
 		}
 		done, total = d, of
 	})
@@ -199,7 +200,7 @@ func TestAbortedFetchLeavesNothing(t *testing.T) {
 			continue
 		}
 		if !errors.Is(err, context.Canceled) && !errors.Is(err, ErrGone) || !isEmpty(t, parent) {
-			t.Errorf("Fetch canceled after %d chunks returned %v, want Canceled or ErrGone and no leftover files", n, err)
+			t.Errorf("Fetch was canceled after %d chunks and returned %v; want Canceled or ErrGone, and no leftover files", n, err)
 		}
 		eventually(t, "the checkpoint is released", func() bool { return isEmpty(t, served) })
 	}
@@ -242,7 +243,9 @@ func TestCheckpointsAreBounded(t *testing.T) {
 	origin := openState(t, t.TempDir())
 	origin.applyTo(10)
 	served := filepath.Join(t.TempDir(), "checkpoints")
-	const idle = 3 * time.Second // must outlast the creation of all checkpoints on a busy machine
+	// The idle timeout must be long enough that the first checkpoint still exists when the last one has been created,
+	// even on a busy machine.
+	const idle = 3 * time.Second
 	server := origin.serve(w, 1, Options{Dir: served, IdleTimeout: idle})
 	for range maxCheckpoints {
 		if _, err := w.peers.call(testContext(t), "n1", &request{Op: opCheckpoint}, time.Minute); err != nil {

@@ -34,7 +34,8 @@ func TestHistoryIsRequestedOnlyIfSupported(t *testing.T) {
 	}
 	s.Features = nil
 	if got, err := w.peers.History(testContext(t), s); err != nil || got.At != s.Position() || got.Transitions != nil {
-		t.Errorf("History of a node without FeatureHistory = %d transitions up to %+v, %v; want only its position", len(got.Transitions), got.At, err)
+		t.Errorf("for a node without FeatureHistory, History returned %d transitions, position %+v, error %v; want only the position from the node's status",
+			len(got.Transitions), got.At, err)
 	}
 }
 

@@ -117,8 +117,8 @@ type errorKind struct {
 	err  error
 }
 
-// errorKinds lists the errors that still match errors.Is after being sent to a peer. If an error matches several
-// entries, only the first match is preserved.
+// errorKinds lists the sentinel errors that survive being sent to a peer: the peer can still recognize them with
+// errors.Is. If an error wraps several of them, the peer sees only the one that comes first in this list.
 func errorKinds() []errorKind {
 	return []errorKind{
 		{"busy", ErrBusy},

@@ -27,9 +27,11 @@ const (
 
 // Peers is a client for requests to the nodes of a cluster.
 type Peers struct {
-	nc          *nats.Conn
-	o           ClientOptions
-	catchUpWait time.Duration // how long a peer may take to catch up before it hashes its store for Verify
+	nc *nats.Conn
+	o  ClientOptions
+	// catchUpWait is how long Verify lets a peer wait for the requested log position. After that, the peer hashes its
+	// store at whatever position it has reached.
+	catchUpWait time.Duration
 	free        func(dir string) (uint64, error)
 }
 
@@ -50,7 +52,7 @@ func New(nc *nats.Conn, o ClientOptions) (*Peers, error) {
 		return nil, fmt.Errorf("invalid cluster name %q: use 1 to %d letters, digits, - or _", o.Cluster, maxClusterBytes)
 	}
 	if o.Wait <= 0 || o.Quiet <= 0 {
-		return nil, fmt.Errorf("timeouts %v and %v must be positive", o.Wait, o.Quiet)
+		return nil, fmt.Errorf("ClientOptions.Wait (%v) and ClientOptions.Quiet (%v) must be positive", o.Wait, o.Quiet)
 	}
 	return &Peers{nc: nc, o: o, catchUpWait: verifyCatchUpWait, free: freeBytes}, nil
 }

@@ -15,7 +15,8 @@ import (
 	"time"
 	_ "unsafe" // for go:linkname
 
-	_ "github.com/nats-io/nats-server/v2/server" // defines the variables that go:linkname refers to
+	// This import defines the election timeout variables that the go:linkname directives below refer to.
+	_ "github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 	"go.uber.org/goleak"
 
@@ -236,7 +237,7 @@ func TestHandoverByAnotherNode(t *testing.T) {
 	}
 	for _, want := range []string{"n2", "", "n9"} {
 		if to := <-asked; to != want {
-			t.Errorf("handed over to %q, want %q", to, want)
+			t.Errorf("the Handover callback was called with successor %q, want %q", to, want)
 		}
 	}
 }
@@ -400,7 +401,7 @@ func TestInvalidResponsesAreRejected(t *testing.T) {
 	}
 }
 
-// A node must not send a status that its peers would reject.
+// If a node's own status is invalid, the node must respond with an error instead of sending that status to its peers.
 func TestOwnStatusIsChecked(t *testing.T) {
 	w := newTestCluster(t)
 	for i, s := range []Status{{}, {Role: RoleStandby, Hash: "12"}, {Role: RoleStandby, Relay: "nowhere"}} {

@@ -127,7 +127,8 @@ func (b *broker) shutdown() error {
 	return <-b.ended
 }
 
-// restart starts the node from another node's snapshot.
+// restart replaces the node's store with a snapshot fetched from the named node, and starts a member on the given log
+// generation. It returns the snapshot's log position.
 func (b *broker) restart(from string, generation uint32) change.LogPosition {
 	b.t.Helper()
 	fetched := b.dir + ".fetched"
@@ -145,7 +146,7 @@ func (b *broker) restart(from string, generation uint32) change.LogPosition {
 	return at
 }
 
-// first returns the log's oldest sequence number.
+// first returns the sequence number of the oldest record in the log, or 0 if the log cannot be queried.
 func (b *broker) first() uint64 {
 	info, err := b.log.Info(testContext(b.t))
 	if err != nil {
@@ -154,7 +155,8 @@ func (b *broker) first() uint64 {
 	return info.First
 }
 
-// verify compares the states of both brokers.
+// verify fails the test unless brokers n0 and n1 have identical stores. The what argument describes the test step in
+// the failure message.
 func (b *broker) verify(what string) {
 	b.t.Helper()
 	digests, err := b.w.peers.Verify(testContext(b.t), []string{"n0", "n1"})

@@ -11,8 +11,10 @@ import (
 
 // Suffixes of the sibling directories that exist during a replacement.
 const (
-	nextSuffix = ".replacement" // the new contents; if this directory exists after a crash, FinishReplace installs it
-	oldSuffix  = ".replaced"    // the old contents
+	// nextSuffix marks the directory that holds the new contents. If that directory exists after a crash, FinishReplace
+	// moves it into place.
+	nextSuffix = ".replacement"
+	oldSuffix  = ".replaced" // the old contents
 )
 
 // Replace replaces dir with a directory created by Fetch, and deletes the old contents. The two directories must be on
@@ -69,8 +71,8 @@ func finishReplace(dir string, step func(name string) error) error {
 	case err != nil:
 		return err
 	case !next && !here && old:
-		// The old contents were set aside, but neither dir nor its replacement exists. No crash can leave this state,
-		// so someone moved the directories by hand.
+		// Only the directory with the old contents exists: both dir and its replacement are missing. No crash can leave
+		// this state, so someone must have moved the directories by hand.
 		return fmt.Errorf("%s is missing, but %s exists and holds obsolete state: move or remove it",
 			dir, dir+oldSuffix)
 	case next && here:

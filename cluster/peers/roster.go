@@ -16,7 +16,8 @@ const maxRoster = 96
 type RosterEntry struct {
 	Node string `json:"node"`
 	ID   string `json:"id"` // identifies the broker's data directory
-	// Version grows with each change to the entry. A removal raises it to the current time in Unix milliseconds.
+	// Version orders the entries for one broker: when rosters are merged, the higher version wins. It grows with each
+	// change to the entry. A removal raises it to at least the current time in Unix milliseconds.
 	Version int64 `json:"version"`
 	Removed bool  `json:"removed,omitzero"`
 }
@@ -35,8 +36,9 @@ func (r Roster) Find(node string) RosterEntry {
 	return RosterEntry{}
 }
 
-// Merge returns a new roster with the latest entry for each name. The order of merges does not matter. If the result
-// exceeds maxRoster entries, the entries of removed brokers are dropped first, starting with the oldest.
+// Merge returns a new roster that combines r with the given entries. For each broker name, it keeps the entry with the
+// highest Version, so the order of merges does not matter. A roster holds at most maxRoster entries. To stay within
+// that limit, Merge first drops the entries of removed brokers, starting with the oldest.
 func (r Roster) Merge(entries ...RosterEntry) Roster {
 	removed := func(e RosterEntry) int {
 		if e.Removed {

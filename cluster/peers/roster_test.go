@@ -23,6 +23,6 @@ func TestFullRosterForgetsOldestRemovals(t *testing.T) {
 		r = r.Merge(RosterEntry{Node: fmt.Sprint(i), Version: int64(i + 1), Removed: true})
 	}
 	if len(r) != maxRoster || r.Find("member").Node == "" || r.Find("0").Removed {
-		t.Errorf("roster = %v, want all entries except that of the broker that was removed first", r)
+		t.Errorf("roster = %v, want only the oldest removal (broker 0) to have been dropped", r)
 	}
 }

@@ -146,7 +146,8 @@ func (s *Server) Close() error {
 	return s.checkpoints.close()
 }
 
-// drain responds to requests that are already queued, so that their callers do not wait for a timeout.
+// drain ends the server's NATS subscriptions during Close. Requests that have already arrived still get a response, so
+// that their senders do not have to wait for a timeout.
 func (s *Server) drain() {
 	limit := time.After(maxDrain)
 	var ends []chan struct{}
@@ -171,8 +172,8 @@ func (s *Server) drain() {
 // still be restoring, or nil if there is none.
 func (s *Server) Pinned() *uint64 { return s.checkpoints.pinned() }
 
-// dispatcher returns a NATS handler for requests. Pass true for broadcast requests, and false for requests addressed to
-// this node.
+// dispatcher returns the NATS handler for one of the server's two request subjects. Set all to true for the subject
+// that reaches every node, on which only status requests are allowed. Set it to false for this node's own subject.
 func (s *Server) dispatcher(all bool) nats.MsgHandler {
 	return func(m *nats.Msg) {
 		r, err := decodeRequest(m.Data)

@@ -46,8 +46,12 @@ type Status struct {
 	Degraded      string `json:"degraded,omitempty"` // why the node is degraded; empty if it is healthy
 
 	// Older versions do not report the following fields.
-	Faulty     bool   `json:"faulty,omitempty"`      // true if the problem in Degraded keeps the node from working
-	LogFaulty  bool   `json:"log_faulty,omitempty"`  // the node's log replica cannot vote, even if it has every record
+
+	// Faulty is set if the problem described in Degraded is so severe that the node cannot work at all.
+	Faulty bool `json:"faulty,omitempty"`
+	// LogFaulty is set if the node's log replica cannot vote in elections. This can be true even if the replica has
+	// every record.
+	LogFaulty  bool   `json:"log_faulty,omitempty"`
 	RelayState string `json:"relay_state,omitempty"` // whether the node's relay reaches the primary
 	StoreState string `json:"store_state,omitempty"` // condition of the node's store
 
@@ -74,7 +78,7 @@ const (
 	maxDegradedBytes = 1024
 )
 
-// SetApplied sets Generation, Epoch, Applied and Hash from the given log position.
+// SetApplied copies the given log position into the Generation, Epoch, Applied and Hash fields of s.
 func (s *Status) SetApplied(at change.LogPosition) {
 	s.Generation, s.Epoch, s.Applied, s.Hash = at.Generation, at.Epoch, at.Seq, hex.EncodeToString(at.Hash[:])
 }

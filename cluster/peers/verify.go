@@ -17,9 +17,9 @@ var (
 // Limits of Verify.
 const (
 	verifyTries = 5
-	// verifyAhead is a number of log records. Verify asks all nodes to hash their stores at a future log position,
-	// which is this far ahead of the most advanced node. The margin lets the request reach each node before ongoing
-	// writes carry the node past that position. Each retry multiplies the margin by 8.
+	// verifyAhead is the margin, in log records, by which Verify aims ahead. Verify asks all nodes to hash their stores
+	// when they reach a future log position, which is this far past the most advanced node. Without the margin, ongoing
+	// writes could carry a node past that position before the request arrives. Each retry multiplies the margin by 8.
 	verifyAhead       = 8
 	verifyCatchUpWait = 3 * time.Second
 )
@@ -58,8 +58,8 @@ func (p *Peers) Verify(ctx context.Context, nodes []string) ([]Digest, error) {
 // targetPosition chooses the sequence number at which all nodes will hash their stores. A node cannot hash a past
 // state, so the result is normally a number that no node has reached yet.
 //
-// There is one exception. If all nodes are already at the same position on Verify's first attempt, the result is 0,
-// which tells them to hash their stores immediately.
+// There is one exception. On Verify's first attempt, all nodes may already be at the same position. The result is then
+// 0, which tells the nodes to hash their stores immediately.
 func (p *Peers) targetPosition(ctx context.Context, nodes []string, ahead uint64) (uint64, error) {
 	all, err := each(nodes, func(node string) (Status, error) { return p.Status(ctx, node) })
 	if err != nil {

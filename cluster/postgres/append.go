@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	maxQueued        = 1024 // far more than a cluster.Member has in flight
+	maxQueued        = 1024 // limit on queued appends; far more than a cluster.Member ever has in flight
 	maxGroupRequests = 32
 )
 
@@ -80,8 +80,8 @@ func (l *Log) writeLoop() {
 	}
 }
 
-// writeGroup commits several requests in one transaction. It takes requests from the start of the list for as long as
-// their sequence numbers are consecutive, and returns the number of requests completed.
+// writeGroup commits the first few pending requests in one transaction, and returns how many requests it completed. The
+// group ends before the first request whose records do not directly follow those of the previous request.
 func (l *Log) writeGroup(pending []request) (n int) {
 	first := pending[0]
 	var records [][]byte
@@ -92,7 +92,9 @@ func (l *Log) writeGroup(pending []request) (n int) {
 	defer cancel()
 	err := l.write(ctx, first.prev, records)
 	if _, wrong := errors.AsType[*cluster.WrongLastError](err); wrong {
-		n = 1 // fail only the first request, because a later one may still match the log's last sequence number
+		// The log does not end where the first request expected. Fail only that request, because a later request in the
+		// group may expect the right sequence number.
+		n = 1
 	}
 	for _, r := range pending[:n] {
 		if err != nil {
@@ -137,8 +139,9 @@ func (l *Log) write(ctx context.Context, prev uint64, records [][]byte) error {
 			return &cluster.WrongLastError{Last: last}
 		case !permanent(err) && sleep(ctx, delay):
 		case uncertain:
-			// Use %s so that err is not wrapped. The check for an earlier attempt may have failed with ErrTrimmed. If
-			// that error were wrapped, the caller would wrongly conclude that it had missed trimmed records.
+			// Format err with %s, so that it is not wrapped. The error may be ErrTrimmed, from reading the log to see
+			// whether an earlier attempt had committed. If it were wrapped, the caller would wrongly conclude that
+			// records it still needs had been trimmed.
 			return fmt.Errorf("%w: %s", cluster.ErrUnknown, err.Error())
 		default:
 			return fmt.Errorf("%w: %w", cluster.ErrRefused, err)

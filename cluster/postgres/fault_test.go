@@ -60,10 +60,13 @@ func unanswered(f *fixture) {
 func synchronousReplica(f *fixture) {
 	l := f.open()
 	f.server.Set("synchronous_standby_names", "absent")
-	f.server.Exec("CHECKPOINT; CHECKPOINT") // waits until the checkpointer has activated the new setting
+	// PostgreSQL's checkpointer process activates this setting. Running checkpoints waits until it has done so.
+	f.server.Exec("CHECKPOINT; CHECKPOINT")
 	result := send(l, 0, "record")
 	const waiting = " FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND application_name = 'leasemq'"
-	f.server.Await("pg_terminate_backend(pid, 60000)" + waiting) // the record is now visible but not replicated
+	// Kill the session while its commit waits for the absent replica. The record is then visible in the database
+	// although no replica has it.
+	f.server.Await("pg_terminate_backend(pid, 60000)" + waiting)
 	f.server.Await("true" + waiting)
 	early := len(result) > 0
 	f.server.Set("synchronous_standby_names", "")

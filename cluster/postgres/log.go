@@ -122,7 +122,8 @@ func (l *Log) Close() error {
 // Generation implements cluster.Log.
 func (l *Log) Generation() uint32 { return l.o.Generation }
 
-// Problem explains why the latest append failed. It returns "" once this node has written or received a record again.
+// Problem explains why the latest append failed, or returns "" if there is no known problem. The problem is cleared as
+// soon as this node appends a record successfully or receives a new one from the log.
 func (l *Log) Problem() string {
 	problem, _ := l.problem.Load().(string)
 	return problem

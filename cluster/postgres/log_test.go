@@ -197,7 +197,7 @@ func boundedOnDisk(f *fixture) {
 		f.wantRecords(l, seq-1, megabyte(seq-1), megabyte(seq))
 	}
 	if size := f.diskBytes(); size > 5<<20 {
-		f.Fatalf("the tables use %d bytes for 2 MiB of records", size)
+		f.Fatalf("the tables use %d bytes although only 2 MiB of records are untrimmed, want at most 5 MiB", size)
 	}
 }
 
@@ -309,7 +309,7 @@ func TestSimilarClusterNamesGetDistinctTables(t *testing.T) {
 	for _, name := range []string{"ab", "AB", "a-b", "a_b", long + "1", long + "2"} {
 		table := objectPrefix(name) + "_log_0"
 		if seen[table] || len(table) > 63 {
-			t.Errorf("table name %q of cluster %q is taken or too long", table, name)
+			t.Errorf("table name %q of cluster %q is also used by another cluster, or exceeds PostgreSQL's limit of 63 bytes", table, name)
 		}
 		seen[table] = true
 	}

@@ -93,7 +93,9 @@ func prepareSession(ctx context.Context, conn *pgx.Conn) error {
 // operation is a function that runs SQL on the given connection. It must stop when ctx ends.
 type operation func(ctx context.Context, conn *pgx.Conn) error
 
-// try runs op once. After an unexpected error it replaces all connections, since the server may be gone or read-only.
+// try runs op once, with the given timeout. If op fails with an error that was not raised by a procedure in schema.sql,
+// try closes all of the pool's connections. The server may be gone or may have become read-only, so the next call must
+// connect again.
 func (p pool) try(ctx context.Context, timeout time.Duration, op operation) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -148,7 +150,9 @@ func translate(err error) error {
 func permanent(err error) bool {
 	code := sqlState(err)
 	switch code[:min(len(code), 2)] {
-	case "LM", "28", "3D", "3F", "42": // schema.sql, authentication, unknown database, unknown schema, access rules
+	case "LM", "28", "3D", "3F", "42":
+		// SQLSTATE classes: LM is raised by schema.sql, 28 is failed authentication, 3D is an unknown database, 3F is
+		// an unknown schema, and 42 is a syntax error or missing privilege.
 		return true
 	}
 	return errors.Is(err, ErrUnsynced) || errors.Is(err, errOldServer)

@@ -13,8 +13,10 @@ import (
 
 const (
 	maxPageRecords = 256
-	pollDivisor    = 4          // without notifications, Tail polls every AckTimeout/4
-	notifiedKey    = "notified" // set in a connection's custom data when a notification arrives
+	pollDivisor    = 4 // without notifications, Tail polls every AckTimeout/4
+	// notifiedKey is a key in a pgconn.PgConn's CustomData map. The entry is set when the connection receives a
+	// PostgreSQL notification.
+	notifiedKey = "notified"
 )
 
 // page is the result of one read.
@@ -71,7 +73,9 @@ func (l *Log) Tail(ctx context.Context, from uint64, visit func(cluster.Entry) e
 	if err != nil {
 		return err
 	}
-	conn := pooled.Hijack() // never return conn to the pool, where its notifications would go unread
+	// Take the connection out of the pool permanently. It is about to run LISTEN, and in the pool nobody would read its
+	// notifications.
+	conn := pooled.Hijack()
 	defer conn.Close(ctx)
 	listening, stop := context.WithTimeout(ctx, queryTimeout)
 	defer stop()

@@ -62,7 +62,9 @@ type socket struct {
 // Close closes the connection immediately, without a TLS close_notify alert.
 func (s *socket) Close() error {
 	s.once.Do(func() { s.err = s.Conn.Close() })
-	s.receiver.untrack(s) // runs on every Close, because an eviction may call Close before the socket is tracked
+	// Call untrack on every Close, not only on the first. An eviction can close the socket before the Receiver has
+	// started tracking it, and a later Close must then remove it.
+	s.receiver.untrack(s)
 	return s.err
 }
 

@@ -8,5 +8,6 @@ const tcpEstablished = 1
 // established reports whether neither side has closed the connection.
 func established(fd int) bool {
 	info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
-	return err != nil || info.State == tcpEstablished // an error means that fd is not a TCP socket
+	// An error means that fd is not a TCP socket. Its state is then unknown, so assume that it is open.
+	return err != nil || info.State == tcpEstablished
 }

@@ -48,8 +48,8 @@ type ForwarderOptions struct {
 	Connections      int           // connection limit across all listeners; defaults to DefaultConnections + DefaultHandshakes
 	PrimaryWait      time.Duration // how long a client waits for a reachable primary; defaults to DefaultPrimaryWait
 	HandshakeTimeout time.Duration // timeout of one attempt to reach the primary; defaults to DefaultHandshakeTimeout
-	// StallTimeout is the write timeout for a client that stops reading. It defaults to DefaultStallTimeout,
-	// which is longer than the frontends' own timeout.
+	// StallTimeout is how long a write to a client may block before the Forwarder disconnects the client. It defaults
+	// to DefaultStallTimeout, which is longer than the frontends' own write timeout.
 	StallTimeout time.Duration
 	Logger       *slog.Logger // defaults to slog.Default()
 }
@@ -107,8 +107,8 @@ func NewForwarder(o ForwarderOptions) (*Forwarder, error) {
 	return f, nil
 }
 
-// SetPrimary sets the destination for new connections. If p differs from the previous value, all relayed connections
-// are closed. That happens even if the same node is the primary again in a new epoch.
+// SetPrimary sets the destination for new connections. If p differs from the previous value in any field, all relayed
+// connections are closed. A new epoch therefore closes the connections even if the same node is still the primary.
 func (f *Forwarder) SetPrimary(p Primary) {
 	f.mu.Lock()
 	before := f.term
@@ -157,8 +157,9 @@ func (f *Forwarder) Counts() ForwarderCounts {
 // When ctx ends, Serve closes ln and the relayed connections and returns nil. An error means that Serve failed before
 // ctx ended.
 //
-// If ln belongs to a [Socket], clients that are still waiting for a primary are not disconnected. They pass to the
-// socket's next listener, which lets a newly promoted standby serve them.
+// If ln came from [Socket.Listener], Serve does not disconnect the clients that are still waiting for a primary when it
+// stops. It returns them to the Socket, whose next listener accepts them again. If this standby has just been promoted,
+// its own frontends therefore serve those clients.
 func (f *Forwarder) Serve(ctx context.Context, listener string, ln net.Listener) error {
 	if err := checkName(listener); err != nil {
 		_ = ln.Close()
@@ -338,7 +339,8 @@ func (f *Forwarder) relay(p *pair) error {
 	up := make(chan struct{})
 	go func() {
 		defer close(up)
-		// No write timeout: the primary may apply backpressure indefinitely.
+		// Writes to the primary have no timeout, because the primary may stop reading indefinitely to slow the client
+		// down.
 		err := f.copy(p.link, p.client, 0)
 		if err == nil {
 			err = closeWrite(p.link)

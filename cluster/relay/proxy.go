@@ -13,7 +13,8 @@ import (
 	"github.com/leasemq/broker/internal/connlimit"
 )
 
-// maxPendingHeaders limits the connections per listener that are waiting for their PROXY header or for Accept.
+// maxPendingHeaders limits how many connections one proxyListener holds before Accept has returned them. It counts both
+// the connections whose PROXY header has not arrived yet and those that are ready to be accepted.
 const maxPendingHeaders = 4096
 
 // proxyListener reads the PROXY header that a load balancer sends on each connection. Headers are read concurrently, so
@@ -56,7 +57,8 @@ func (l *proxyListener) handle(ctx context.Context, socket net.Conn) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var slot connlimit.Slot
-	_ = l.pending.Admit(&slot, socket.RemoteAddr(), evictFunc(cancel)) // cannot fail: a full table evicts another connection
+	// Admit cannot fail here. If the table is full, it makes room by evicting another connection.
+	_ = l.pending.Admit(&slot, socket.RemoteAddr(), evictFunc(cancel))
 	defer l.pending.Release(&slot)
 	stop := context.AfterFunc(ctx, func() { _ = socket.Close() })
 	c, err := l.identify(socket)

@@ -68,7 +68,7 @@ func TestFullRelayEvictsClientsThatHaveNotLoggedIn(t *testing.T) {
 		send(t, server, "login?")
 		receive(t, client, "login?")
 		if previous != nil {
-			awaitClosed(t, previous) // the client keeps its own side open
+			awaitClosed(t, previous) // the previous client never closes its own end
 		}
 		previous = client
 	}

@@ -111,7 +111,9 @@ func (r *Receiver) Serve(ctx context.Context, ln net.Listener) error {
 		link, h, err := r.handshake(ctx, s)
 		if err == nil && h.listener == watchListener {
 			r.handshakes.Release(&slot)
-			r.untrack(s) // a watch connection is not a relayed client, so do not track it as one
+			// This is a standby's connection for detecting crashes, not a relayed client. Remove it from the tracked
+			// client sockets.
+			r.untrack(s)
 			serveWatch(ctx, link)
 			_ = s.Close()
 			return

@@ -233,7 +233,8 @@ func TestFrontendsUnderstandRelayedConnections(t *testing.T) {
 	if !frontends.PeerAlive(server) {
 		t.Error("PeerAlive is false for a connected client")
 	}
-	second := dial(t, p.address) // a second connection exceeds the limit per client IP address
+	// The per-address connection limit must apply to relayed clients, so this second connection is rejected.
+	second := dial(t, p.address)
 	go func() { _, _ = ln.Accept() }()
 	awaitClosed(t, second)
 	_ = client.Close()
@@ -397,7 +398,7 @@ func TestTooManyConnectionsAreClosed(t *testing.T) {
 		eventually(t, "the handshake slot is released", func() bool { return p.receiver.Counts().Open == 0 })
 		p.forwarder.SetPrimary(p.primary)
 		p.connect(t)
-		p.connect(t) // the first connection has finished its handshake and freed the slot
+		p.connect(t) // succeeds because the first connection freed its handshake slot
 	})
 }
 

@@ -7,8 +7,8 @@ import (
 
 // Socket keeps a listening socket bound while the node switches between primary and standby.
 //
-// Connections are accepted by a frontend on the primary, and by a [Forwarder] on a standby. Connections that arrive
-// during a switch wait in the accept queue.
+// While the node is the primary, a frontend accepts the socket's connections. While it is a standby, a [Forwarder]
+// accepts them. Connections that arrive during a switch wait in the accept queue.
 type Socket struct {
 	ln       net.Listener
 	accepted chan acceptResult

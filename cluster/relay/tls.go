@@ -46,8 +46,8 @@ func serverTLS(c *tls.Config) (*tls.Config, error) {
 	return c, nil
 }
 
-// checkALPN rejects a peer that did not negotiate the relay protocol. crypto/tls alone accepts a peer that
-// offers no protocol.
+// checkALPN rejects a peer that did not negotiate the relay protocol. The check is needed because crypto/tls completes
+// the handshake even if the peer offers no ALPN protocol at all.
 func checkALPN(c *tls.Conn) error {
 	if p := c.ConnectionState().NegotiatedProtocol; p != protocol {
 		return fmt.Errorf("peer negotiated protocol %q, expected %q", p, protocol)

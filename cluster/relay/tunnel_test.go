@@ -24,7 +24,8 @@ func TestTunnelsSwitchBetweenListedPeersOnly(t *testing.T) {
 		running.Go(func() {
 			OfferTunnel(t.Context(), ln.Addr().String(), config, func() (net.Conn, error) {
 				service, client := net.Pipe()
-				running.Go(func() { _, _ = service.Write([]byte(name)) }) // the service then stays silent
+				// The service sends its name and nothing more, so the tunnel soon times out as silent.
+				running.Go(func() { _, _ = service.Write([]byte(name)) })
 				return client, nil
 			})
 		})

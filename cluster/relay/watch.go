@@ -50,8 +50,9 @@ func (f *Forwarder) Watch(ctx context.Context, self string, suspect func(epoch u
 	}
 }
 
-// watchTerm watches one primary for a crash. It reports a crash only after at least one successful connection to that
-// primary. Otherwise, a firewall that rejects relay connections would cause one failover after another.
+// watchTerm watches the primary of term e for a crash. It reports a crash only after it has connected to that primary
+// at least once. Without this rule, a firewall that rejects relay connections would make every primary look crashed,
+// and cause one failover after another.
 func (f *Forwarder) watchTerm(ctx context.Context, e *term, suspect func(epoch uint32)) {
 	for pause := minRetry; ; pause = min(2*pause, maxPause) {
 		link, err := f.dialWatch(ctx, e, f.o.HandshakeTimeout)

@@ -79,7 +79,7 @@ func (w *watchedPrimary) requireNoHint() {
 	w.t.Helper()
 	select {
 	case epoch := <-w.hints:
-		w.t.Errorf("the suspected epoch is %d, want no hint", epoch)
+		w.t.Errorf("Watch called suspect(%d), want no call", epoch)
 	case <-time.After(2 * redialTimeout):
 	}
 }

@@ -105,7 +105,8 @@ func (l *logClient) runTunnels(f func(context.Context)) {
 // until ctx is canceled. While the NATS server is cut off from the other log servers, offerLog closes the tunnels, so
 // that the added brokers switch to another log member.
 //
-// A broker that was removed but is still running also gets a tunnel, which it needs to learn of its removal.
+// A broker that was removed from the cluster also gets a tunnel if it is still running. Without one, the broker could
+// not learn that it was removed.
 func (r *Replica) offerLog(ctx context.Context) {
 	type target struct{ name, address string }
 	server, offers := r.log.server.Load(), map[target]context.CancelFunc{}

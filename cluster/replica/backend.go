@@ -27,8 +27,9 @@ type backendLog interface {
 	Close() error
 }
 
-// openedLog lets an atomic.Pointer hold a backendLog. To check for an optional interface such as cluster.LeaderMover,
-// use the embedded backendLog, because the wrapper does not have those methods.
+// openedLog wraps a backendLog so that it can be stored in an atomic.Pointer. The wrapper has only the methods of
+// backendLog. To test for an optional interface such as cluster.LeaderMover, apply the type assertion to the embedded
+// backendLog, not to the wrapper.
 type openedLog struct{ backendLog }
 
 func (l *logClient) backend() logBackend {
@@ -55,7 +56,9 @@ func (o *Options) backendName() string {
 // because any records that this node has not applied yet exist only in the old backend.
 func checkBackend(o *Options, md *metadata) error {
 	used := md.Backend
-	if md.Log != nil || hasLog(o.Dir) { // older versions always used NATS and did not set md.Backend
+	// A list of log members or a log directory shows that the node has used NATS. Older versions, which supported only
+	// NATS, did not set md.Backend.
+	if md.Log != nil || hasLog(o.Dir) {
 		used = backendNATS
 	}
 	if used == "" || used == o.backendName() {

@@ -17,7 +17,8 @@ import (
 // If the log is empty too, either the cluster is new or the log was lost. To rule out a loss, every broker must confirm
 // that its store is empty.
 //
-// The error wraps cluster.ErrDiverged if a peer has data, and cluster.ErrGeneration if this node needs a snapshot.
+// If the log is empty but a peer has data, the log was lost, and the error wraps cluster.ErrDiverged. If this node must
+// fetch a snapshot before it can follow the log, the error wraps cluster.ErrGeneration.
 func (r *Replica) awaitBootstrap(ctx context.Context) error {
 	if at := r.store().Applied(); at.Generation > 0 {
 		return nil
@@ -79,9 +80,9 @@ func (r *Replica) checkBootstrap(ctx context.Context) (pending string, err error
 			return "", fmt.Errorf("the log is empty, but node %s has applied generation %d up to record %d: %w",
 				s.Node, s.Generation, s.Applied, cluster.ErrDiverged)
 		case r.log.database != nil && s.Node < r.opts.Node:
-			// Keep waiting for this peer, because its name sorts before this node's. With PostgreSQL, only the broker
-			// whose name sorts first writes the first log record. Without this rule, brokers that were mistakenly given
-			// different databases would each start a log and become a primary.
+			// The log is in PostgreSQL and this peer's name sorts before this node's, so keep waiting. With PostgreSQL,
+			// only the broker whose name sorts first may write the first log record. Without this rule, brokers that
+			// were mistakenly given different databases would each start a log and become a primary.
 		case s.Opened():
 			absent = slices.DeleteFunc(absent, func(name string) bool { return name == s.Node })
 		}

@@ -27,7 +27,9 @@ func (st *Status) digestMismatches() (problems []string) {
 			continue // the digests are keyed with different cluster secrets, so they cannot be compared
 		}
 		differing := maps.Clone(n.Digests)
-		if n.Role != string(peers.RoleWitness) { // a witness serves no clients, so it may lack settings
+		// A setting that only the primary has also counts as a mismatch. A witness is exempt, because it serves no
+		// clients and need not have every setting.
+		if n.Role != string(peers.RoleWitness) {
 			maps.Copy(differing, primary)
 		}
 		maps.DeleteFunc(differing, func(setting, _ string) bool { return n.Digests[setting] == primary[setting] })

@@ -44,7 +44,9 @@ func (r *Replica) monitor(ctx context.Context) error {
 			r.logger.Info("cannot join the cluster yet", "reason", fault)
 			logged = fault
 		}
-		if fault == "" || previous != "" { // ignore brief faults: announce one only if the previous check also failed
+		// To ignore brief faults, announce a fault only if the previous check found one too. Announce a recovery at
+		// once.
+		if fault == "" || previous != "" {
 			r.members.announceFault(fault)
 		}
 		previous = fault
@@ -161,7 +163,9 @@ func (st *Status) assess() {
 	for _, l := range st.Log.Replicas {
 		known = known || l.State != jetstream.ReplicaUnknown
 		switch {
-		case cutOff[l.Name], l.State == jetstream.ReplicaUnknown: // other checks in this function report these cases
+		case cutOff[l.Name], l.State == jetstream.ReplicaUnknown:
+			// Add no problem for this replica. Other checks in this function already report a node that is cut off and
+			// a log whose state is unknown.
 		case l.State == jetstream.ReplicaCurrent:
 			replicas++
 		default:
@@ -170,7 +174,9 @@ func (st *Status) assess() {
 	}
 	spareReplicas := replicas - (logMemberCount/2 + 1)
 	if st.database && replicas > 0 {
-		spareReplicas = brokers // the log is in an external database, so losing nodes does not affect it
+		// The log is in an external database, so no node failure can cost it a replica. Only the number of brokers
+		// limits the failures tolerated.
+		spareReplicas = brokers
 	}
 	if !known {
 		st.Problems = append(st.Problems, "this node cannot reach a log leader that has a quorum")

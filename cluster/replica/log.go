@@ -18,7 +18,9 @@ import (
 )
 
 const (
-	generationPollInterval = 2 * time.Second // how often to check for a new log, on a witness or a broker awaiting a reseed
+	// generationPollInterval is how often a node checks whether a reseed has started a new log generation. Witnesses
+	// check, and so do brokers that are waiting for a reseed.
+	generationPollInterval = 2 * time.Second
 	stepDownTimeout        = time.Second
 	stepDownPollInterval   = 20 * time.Millisecond
 )
@@ -28,13 +30,15 @@ const (
 // Any goroutine may call the methods updateRoutes, problem and status. Only the goroutine of [Replica.Run] calls the
 // others.
 type logClient struct {
-	opts    *Options
-	meta    *metadataFile
-	conn    *nats.Conn
-	system  *nats.Conn                       // connection to the NATS system account; may be nil
-	server  atomic.Pointer[jetstream.Server] // nil until started; always nil with external NATS servers
-	routes  []string                         // addresses of the server's peers; after startup, only updateRoutes uses it
-	current atomic.Pointer[openedLog]        // nil until opened
+	opts   *Options
+	meta   *metadataFile
+	conn   *nats.Conn
+	system *nats.Conn                       // connection to the NATS system account; may be nil
+	server atomic.Pointer[jetstream.Server] // nil until started; always nil with external NATS servers
+	// routes holds the addresses of the NATS servers to which the embedded server connects. After startup, only
+	// updateRoutes uses it.
+	routes  []string
+	current atomic.Pointer[openedLog] // nil until opened
 
 	database *postgresBackend // nil unless PostgreSQL stores the log
 	// stopTunnels stops the background work that runTunnels started. It is nil if none was started.
@@ -135,8 +139,8 @@ func (l *logClient) superseded(ctx context.Context) bool {
 
 // open switches to the newest generation of the log.
 //
-// If the store's generation is newer than every existing log, open creates a log with that generation. This happens
-// during a reseed, which updates the store first.
+// A reseed raises the store's generation before the matching log exists. If storeGeneration is newer than every
+// existing log, open therefore creates a log with that generation.
 func (l *logClient) open(ctx context.Context, storeGeneration uint32) error {
 	newest, err := l.newestGeneration(ctx)
 	if err != nil {
@@ -187,7 +191,7 @@ func (l *logClient) checkDiskSpace() {
 				used += info.Size()
 			}
 		}
-		return nil // the directory may not exist yet
+		return nil // ignore errors, because the log directory may not exist yet
 	})
 	usage, err := vfs.Default.GetDiskUsage(l.opts.Dir)
 	if limit := jetstream.DiskBytes(l.opts.LogSize); err == nil && uint64(max(limit-used, 0)) > usage.AvailBytes {

@@ -97,8 +97,9 @@ func (m *membership) bootstrap(ctx context.Context, askPrimary func(context.Cont
 		return gossip.NotMemberError{Node: m.opts.Node, LogMembers: names}
 	}
 	m.discovered.Store(names)
-	// Sleep before every check, including the first, so that gossip has time to detect another node with the same name
-	// as this one. Gossip discovers nodes one at a time and may not have found the conflicting node yet.
+	// Wait until nothing prevents this node from joining. Sleep even before the first check, so that gossip has time to
+	// detect another node with the same name. Gossip discovers nodes one at a time and may not have found such a node
+	// yet.
 	for sleep(ctx, joinPollInterval) && m.joinObstacle() != "" {
 	}
 	if err := cmp.Or(ctx.Err(), m.gossip.Conflict()); err != nil {
@@ -224,7 +225,8 @@ func (m *membership) observeEpoch(epoch uint32, e cluster.Epoch) {
 	m.notify()
 }
 
-// leaseHolder returns the last primary seen in the current generation of the log, if any.
+// leaseHolder returns the primary named by the latest epoch record that this node has read. It returns the zero value
+// if the node has read no epoch record in the log's current generation.
 func (m *membership) leaseHolder() leaseHolder {
 	if h := m.holder.Load(); h != nil && h.generation == m.meta.get().Generation {
 		return *h
@@ -282,8 +284,8 @@ func (m *membership) brokers() (names []string) {
 	return slices.Compact(names)
 }
 
-// fallbackStatuses returns, for each known node, the status to show if that node does not respond. A stopped broker is
-// included until it is removed.
+// fallbackStatuses returns, for each known node, the status to show if that node does not respond. A broker that has
+// stopped stays in the result until an operator removes it from the cluster.
 func (m *membership) fallbackStatuses() map[string]NodeStatus {
 	role := func(witness bool) string {
 		if witness {
@@ -309,8 +311,8 @@ func (m *membership) fallbackStatuses() map[string]NodeStatus {
 		if peer.State == gossip.Alive && slices.Contains(n.Roles, gossip.RoleLog) && m.meta.get().Log == nil {
 			s.Warning, s.discovered = cmp.Or(n.Fault, "found by gossip; status unknown"), true
 		}
-		// After a node is replaced, gossip can list both the old and the new node under one name. Keep the entry that
-		// reports a fault.
+		// After a node is replaced, gossip can list both the old and the new node under one name. If the entry already
+		// stored for that name reports a fault, do not overwrite it.
 		if peer.State != gossip.Left && !byName[n.Name].faulty {
 			byName[n.Name] = s
 		}

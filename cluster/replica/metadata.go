@@ -124,7 +124,8 @@ func withChecksum(rest []byte) []byte {
 	return fmt.Appendf(nil, `%s%08x",%s`, checksumPrefix, crc32.ChecksumIEEE(rest), rest)
 }
 
-// metadataFile owns cluster.json and its copy. Readers never wait for the disk.
+// metadataFile manages cluster.json and its backup copy. It keeps the current metadata in memory, so reading the
+// metadata never waits for the disk.
 type metadataFile struct {
 	dir     string
 	mu      sync.Mutex // serializes updates
@@ -149,7 +150,8 @@ func openMetadata(dir, cluster, node string, logger *slog.Logger) (*metadataFile
 		return nil, fmt.Errorf("data directory %s belongs to node %s of cluster %s, not node %s of cluster %s; "+
 			"correct the names or use an empty data directory", dir, md.Node, md.Cluster, node, cluster)
 	default:
-		// At least one of the two files is intact, so the node can start even if this write fails, as on a full disk.
+		// Rewrite both files, in case one is damaged or outdated. A failure, as on a full disk, only causes a warning:
+		// at least one file is intact, so the node can still start.
 		if err := f.write(md); err != nil {
 			logger.Warn("rewriting the cluster metadata failed", "error", err)
 		}

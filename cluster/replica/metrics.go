@@ -6,7 +6,7 @@ import (
 	"github.com/leasemq/broker/cluster/jetstream"
 )
 
-// Collect emits the broker_cluster_* metrics. The set varies with the node's role and state.
+// Collect emits the broker_cluster_* metrics. Which metrics it emits depends on the node's role and state.
 func (r *Replica) Collect(ch chan<- prometheus.Metric) {
 	const gauge, counter = prometheus.GaugeValue, prometheus.CounterValue
 	emit := func(name, help string, kind prometheus.ValueType, value float64) {

@@ -27,9 +27,13 @@ type Options struct {
 	Digests func() map[string]string
 
 	GossipAddr, LogAddr, RelayAddr netip.AddrPort
-	Advertise                      netip.Addr // if set, it is announced to peers in place of every bound address
-	HostAddr                       netip.Addr // if Advertise is unset, announced in place of wildcard addresses
-	Join                           []string   // gossip addresses of seed nodes
+	// Advertise, if set, is the IP address that the node announces to its peers for all of its sockets, whichever
+	// addresses they are bound to.
+	Advertise netip.Addr
+	// HostAddr is the IP address that the node announces for a socket bound to a wildcard address. It is ignored if
+	// Advertise is set.
+	HostAddr netip.Addr
+	Join     []string // gossip addresses of seed nodes
 
 	Postgres string // URL of a database that stores the log; may contain a password
 
@@ -74,8 +78,8 @@ type Term interface {
 	Start(relayed func(listener string) (net.Listener, error)) error
 	// Wait blocks until the term fails. It returns nil if the context is canceled first.
 	Wait(context.Context) error
-	// Stop ends the term. A graceful stop sends pending responses first. Stop returns the given cause, joined with any
-	// error that occurs while stopping.
+	// Stop ends the term. If graceful is true, the frontends first send their pending responses. The cause argument is
+	// the error that ended the term, if any. Stop returns that error, joined with any error that occurs while stopping.
 	Stop(cause error, graceful bool) error
 }
 

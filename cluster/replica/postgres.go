@@ -45,9 +45,9 @@ func (b *postgresBackend) generations(ctx context.Context) ([]uint32, error) {
 
 // open opens the log in the database.
 //
-// The opened log can have an earlier generation than requested. That happens if the database was restored from a backup
-// taken before a reseed. open does not treat this as an error, because the node must keep running to report the
-// divergence and accept another reseed.
+// If the database was restored from a backup taken before a reseed, its log has an earlier generation than the
+// requested one. open then opens that earlier generation and returns no error. The node must keep running, so that it
+// can report the divergence and accept another reseed.
 func (b *postgresBackend) open(ctx context.Context, generation uint32, replaceEarlier bool) (backendLog, error) {
 	found, err := b.generations(ctx)
 	if err != nil {
@@ -163,13 +163,17 @@ func (r *Replica) checkLostCommits(ctx context.Context) error {
 	}
 	all := r.contactBrokers(ctx)
 	if slices.ContainsFunc(all, func(s peers.Status) bool { return s.Role == peers.RolePrimary }) {
-		all = nil // a primary is already serving, so compare only this node's store with the database
+		// A primary is already serving, so ignore the other brokers' positions. Compare only this node's store with the
+		// database.
+		all = nil
 	}
 	// Query the database after the brokers, so that the result covers every record that the brokers reported as
 	// applied.
 	info, err := log.Info(ctx)
 	if err != nil {
-		return nil // safe to skip: cluster.Member checks where the log ends before it promotes this node
+		// The database did not answer. Skipping the check is safe, because cluster.Member checks again where the log
+		// ends before it promotes this node.
+		return nil
 	}
 	for _, s := range append(all, own) {
 		if s.Generation > log.Generation() && s.Applied > 0 ||

@@ -57,8 +57,8 @@ func (r *Replica) serveTerm(ctx context.Context, lease *cluster.Lease) error {
 	if err != nil {
 		return term.Stop(err, false)
 	}
-	// Accept relayed connections only now that the frontends' listeners exist. The standbys are already connecting, and
-	// accepting earlier would cause their clients to be rejected.
+	// Start accepting relayed connections only now, after term.Start has created the frontends' listeners. The standbys
+	// are already connecting, and the receiver would reject any client whose listener did not exist yet.
 	receiving.Go(func() {
 		if err := receiver.Serve(relayCtx, r.relay.inbound.Listener(nil)); err != nil {
 			r.logger.Error("relay listener failed", "error", err)

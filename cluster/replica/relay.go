@@ -88,7 +88,7 @@ func (c *clientRelay) start() {
 	}
 }
 
-// stop closes the forwarded connections and waits until the relay has stopped accepting on the client sockets.
+// stop closes the forwarded connections. It waits until the relay no longer accepts connections on the client sockets.
 func (c *clientRelay) stop() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -37,7 +37,8 @@ var ErrState = errors.New("invalid cluster state")
 // retryInterval is the pause between attempts to reach a server or peer.
 const retryInterval = 250 * time.Millisecond
 
-// loopbackSecret is used when no secret is configured. Changing it would break rolling upgrades.
+// loopbackSecret is the cluster secret of nodes that have none configured, which is safe only on loopback. Do not
+// change the value: during a rolling upgrade, old and new nodes could then not connect to each other.
 const loopbackSecret = "anyone on this machine"
 
 // Replica is a broker (primary or standby) or a witness. It is safe for concurrent use.
@@ -115,7 +116,8 @@ func (r *Replica) Run(ctx context.Context) error {
 			r.log.updateRoutes()
 		})
 	})
-	// Joining waits for a quorum. Open the store first, so that backups work in the meantime.
+	// Open the store before joining the cluster. Joining waits for a quorum, and an open store lets operators take
+	// backups during that wait.
 	err := r.openStore()
 	if err == nil {
 		err = r.join(ctx)
@@ -269,7 +271,9 @@ func (r *Replica) follow(ctx context.Context) error {
 	o, store, mode := r.opts, r.store(), cluster.SyncQuorum
 	if o.Sync == "all" {
 		mode = cluster.SyncAll
-	} else if o.async() { // mode stays SyncQuorum; async only makes the core respond before the commit
+	} else if o.async() {
+		// The member still uses SyncQuorum. The "async" setting changes only the core, which then responds to clients
+		// before their changes are committed.
 		r.logger.Warn(asyncWarning)
 	}
 	member, err := cluster.New(cluster.Options{
@@ -298,7 +302,9 @@ func (r *Replica) follow(ctx context.Context) error {
 		case <-store.Failed():
 			cancel(store.Err())
 		case <-store.Damaged():
-			cancel(store.Damage()) // stop following the log; a primary hands over first, as at shutdown
+			// Stop following the log. If this node is the primary, it first hands the role to another node, as it does
+			// at shutdown.
+			cancel(store.Damage())
 		case <-runCtx.Done():
 		}
 	}()

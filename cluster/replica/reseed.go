@@ -57,8 +57,8 @@ func (r *Replica) awaitReseed(ctx context.Context, reason error) error {
 
 // halt waits for a reseed. While waiting, it announces the node's log position and handles reseed requests.
 //
-// It returns true once a new log generation is open or the store turns out to be damaged. It returns false on timeout.
-// With a nil timeout channel, there is no time limit.
+// It returns true when the caller should resume: a new log generation is open, or the store has turned out to be
+// damaged. It returns false if the timeout channel fires first. Pass a nil channel to wait without a time limit.
 func (r *Replica) halt(ctx context.Context, timeout <-chan time.Time) (resume bool, err error) {
 	var damaged <-chan struct{}
 	if store := r.store(); store != nil {

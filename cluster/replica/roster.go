@@ -14,8 +14,8 @@ import (
 
 var errRemoved = errors.New("this node was removed with 'broker cluster remove'; to add it again, start it with an empty data directory")
 
-// removed reports whether this node was removed from the cluster. A node with the same name and a new data directory
-// counts as a new node.
+// removed reports whether this node was removed from the cluster. A removal applies to one data directory. If the node
+// starts again under the same name with a new data directory, it counts as a new node and removed returns false.
 func (md *metadata) removed() bool {
 	e := md.Brokers.Find(md.Node)
 	return e.Removed && e.ID == md.ID
@@ -95,7 +95,9 @@ func (r *Replica) Remove(ctx context.Context, name string) error {
 func (m *membership) removal(name string) peers.RosterEntry {
 	e := m.meta.get().Brokers.Find(name)
 	e.Node, e.Version, e.Removed = name, max(e.Version+1, time.Now().UnixMilli()), true
-	for _, peer := range m.nodes() { // a broker that has not connected to the log yet is not in the roster, so get its ID from gossip
+	// The entry needs the ID of the broker's data directory. A broker that has not connected to the log yet is not in
+	// the roster, so look for its ID in gossip.
+	for _, peer := range m.nodes() {
 		if peer.Node.Name == name && (e.ID == "" || peer.State == gossip.Alive && peer.OriginalID() != e.ID) {
 			e.ID = peer.OriginalID()
 			break
@@ -139,8 +141,9 @@ func (r *Replica) recordRemoval(e peers.RosterEntry) error {
 	return r.members.saveRoster(e)
 }
 
-// removalError returns the error that Run reports for a removed node. It is nil if the node was removed while running,
-// because the operator asked for that stop. Starting a node that was already removed is an error.
+// removalError returns the error that Run reports for a node that was removed from the cluster. The started argument is
+// when the node started. If the removal came later, the result is nil, because the operator asked for this stop. If the
+// node had already been removed when it started, the result is errRemoved.
 func (r *Replica) removalError(started time.Time) error {
 	if r.meta.get().Brokers.Find(r.opts.Node).Version < started.UnixMilli() {
 		return errRemoved

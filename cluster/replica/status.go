@@ -61,7 +61,9 @@ type NodeStatus struct {
 	Store               string            // "ok", "damaged", "diverged" or "closed"; empty if unknown or on a witness
 	Warning             string
 	faulty              bool // the node cannot work as a broker or witness; Warning gives the reason
-	discovered          bool // gossip has found the node, but it cannot be queried until the cluster has formed
+	// discovered is set if gossip has found the node but the cluster has not formed yet. Until it has, the node's
+	// status cannot be queried.
+	discovered bool
 }
 
 func followsLog(s peers.Status) bool {
@@ -170,7 +172,9 @@ func (r *Replica) localStatus() peers.Status {
 		Relay: self.Relay, Clients: self.Clients, TimeMS: time.Now().UnixMilli(), Roster: r.meta.get().Brokers,
 	}
 	if store := r.store(); store != nil {
-		durable := store.Durable().Seq // read first, so that a concurrent sync cannot make Durable exceed Applied
+		// Read the durable position before the applied one. In the other order, a concurrent sync could make Durable
+		// exceed Applied.
+		durable := store.Durable().Seq
 		s.SetApplied(store.Applied())
 		s.Durable = min(durable, s.Applied)
 	} else {
@@ -202,8 +206,8 @@ func (r *Replica) localStatus() peers.Status {
 // logWarning describes what is wrong with this node's log replica. It returns "" if the log is open and the replica can
 // vote.
 //
-// Creating or rebuilding a log requires every log member. Until the log is open, the warning therefore names the
-// members that are unreachable.
+// While the log is not open yet, the warning names the log members that are unreachable. They may be the cause, because
+// creating or rebuilding a log requires every log member.
 func (r *Replica) logWarning() string {
 	problem := r.log.problem()
 	if r.log.current.Load() != nil {

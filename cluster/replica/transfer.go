@@ -36,8 +36,8 @@ type snapshot struct {
 // restoreSnapshot replaces an outdated or damaged store with a peer's snapshot. The old store stays in place until a
 // verified snapshot has arrived.
 //
-// Failed attempts are retried until ctx is canceled or the cluster is reseeded. If the store must not be replaced, the
-// error wraps cluster.ErrDiverged.
+// Failed attempts are retried until ctx is canceled or the cluster is reseeded. If the store's history conflicts with
+// the peer's, restoreSnapshot keeps the store and returns an error that wraps cluster.ErrDiverged.
 func (r *Replica) restoreSnapshot(ctx context.Context) error {
 	defer r.activity.Store("")
 	if r.storeDamage() == nil {
@@ -104,7 +104,9 @@ func snapshotSources(all []peers.Status, generation uint32, first uint64) []peer
 func (r *Replica) fetchSnapshot(ctx context.Context) (snapshot, error) {
 	log := r.log.current.Load()
 	infoCtx, cancel := context.WithTimeout(ctx, statusTimeout)
-	info, _ := log.Info(infoCtx) // on error, info.First is 0, as if no records had been trimmed
+	// Ignore an error. It leaves info.First at 0, as if no records had been trimmed, so no broker is ruled out as too
+	// old.
+	info, _ := log.Info(infoCtx)
 	cancel()
 	all, err := r.peerStatuses(ctx)
 	if err != nil {
@@ -187,7 +189,9 @@ func decideReplace(local, theirs change.History, source peers.Status) (keep stri
 	switch relation := cluster.CompareHistories(local, theirs); {
 	case relation == cluster.Prefix:
 		return "", nil
-	case theirs.At.Generation > local.At.Generation: // only a reseed, which an operator confirms, raises the generation
+	case theirs.At.Generation > local.At.Generation:
+		// The source has a later generation, so an operator has confirmed a reseed. The reseed overrides the local
+		// store, even if that store has other writes.
 		return "a reseed has overridden it, and it may have writes that the cluster lacks", nil
 	case relation == cluster.Undecided:
 		return "too little history is recorded to prove that the cluster has all of its writes", nil

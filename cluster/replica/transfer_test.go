@@ -187,7 +187,8 @@ func TestRepeatedDamageStopsRestores(t *testing.T) {
 			if err := errors.Join(os.MkdirAll(store, 0o700), os.Mkdir(store+stagingSuffix, 0o700), r.installSnapshot(snapshot{keep: "damaged"})); err != nil {
 				t.Fatal(err)
 			}
-			time.Sleep(time.Second) // each quarantined store needs a different timestamp in its name
+			// Advance the clock, so that the next quarantined store gets a different timestamp in its name.
+			time.Sleep(time.Second)
 		}
 		r.markDamaged(change.ErrCorrupt)
 		go func() { _ = r.restoreSnapshot(t.Context()) }()

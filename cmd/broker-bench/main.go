@@ -91,7 +91,8 @@ func benchmark(ctx context.Context, o *options, d driver) (res *result, err erro
 			return nil, err
 		}
 		defer func() {
-			// Ctrl-C also signals the spawned broker, so ignore its exit status after an interrupt.
+			// Ctrl-C sends its signal to the spawned broker too, which can affect how the broker exits. Report an error
+			// from stopping the broker only if the benchmark was not interrupted.
 			if stopErr := b.stop(); ctx.Err() == nil {
 				err = errors.Join(err, stopErr)
 			}

@@ -75,7 +75,8 @@ func TestDriversDeliverEveryMessage(t *testing.T) {
 		t.Run(line, func(t *testing.T) {
 			res, output := bench(t, exitOK, line+" --count 333")
 			if want := (check{Sent: 333, Received: 333 * copies}); res.Check != want || res.Messages != 333*max(copies, 1) {
-				t.Errorf("the result counts %d messages and the verifier reports %v; want the verifier to report %v", res.Messages, res.Check, want)
+				t.Errorf("the result has Messages = %d and Check = %v; want Check = %v and a matching Messages count",
+					res.Messages, res.Check, want)
 			}
 			wantText(t, output, "P99.9", "333 sent", " 0 lost")
 		})

@@ -24,7 +24,8 @@ const sessionExpirySeconds = 3600
 // mqttDriver speaks MQTT 3.1.1 and 5.
 //
 // It encodes messages and acknowledgements with the broker's own codec, which does not allocate. That codec implements
-// only the server's half of the handshake, so the driver uses the mochi-mqtt library for packets such as CONNECT.
+// only the server's half of the handshake. For the client's half, such as the CONNECT packet, the driver uses the
+// mochi-mqtt library.
 type mqttDriver struct {
 	Version    string `json:"version"`
 	QoS        uint8  `json:"qos"`
@@ -74,7 +75,8 @@ func (d *mqttDriver) configure() error {
 
 func (*mqttDriver) setup(context.Context) error { return nil }
 
-// cleanup deletes the persistent sessions by reconnecting with a clean session.
+// cleanup deletes the consumers' persistent sessions from the server. It reconnects with each consumer's client ID and
+// asks for a clean session, which discards the old one.
 func (d *mqttDriver) cleanup(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

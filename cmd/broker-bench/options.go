@@ -42,7 +42,8 @@ type options struct {
 	TLS          bool          `json:"tls,omitempty"`
 	Restricted   bool          `json:"restricted,omitempty"`
 
-	ordered    bool // Each consumer must see each producer's messages in order.
+	// If ordered is true, the benchmark checks that a consumer gets each producer's messages in the order sent.
+	ordered    bool
 	textBodies bool // The protocol cannot carry arbitrary bytes.
 	prefix     string
 	drain      time.Duration

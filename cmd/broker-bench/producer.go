@@ -16,8 +16,8 @@ const maxWindow = math.MaxUint16
 type sender interface {
 	// send sends or buffers a batch. It must not keep a reference to the batch after returning.
 	//
-	// The slot argument identifies the batch. Once the server acknowledges the batch, the driver must call
-	// producer.ack(slot). It may do so before send returns, or later from another goroutine.
+	// The slot argument is the batch's index in producer.slots. Once the server acknowledges the batch, the driver must
+	// call producer.ack(slot). That call may come before send returns, or later from another goroutine.
 	send(slot int, batch []message) error
 	// flush writes any buffered batches.
 	flush() error
@@ -67,8 +67,9 @@ func (p *producer) produce(ctx context.Context, begin time.Duration) error {
 		batch = batch[:min(int64(o.Batch), quota-seq)]
 		var due time.Duration
 		if o.Rate > 0 {
-			// The producers take turns sending a batch, and together they send at the rate set by --rate. The position
-			// is the number of messages that all producers are scheduled to send before this batch.
+			// Compute when this batch is due. The producers take turns sending a batch, and together they send at the
+			// rate set by --rate. The variable "position" is the number of messages that all producers are scheduled to
+			// send before this batch.
 			position := seq*int64(o.Producers) + int64(p.index*o.Batch)
 			due = begin + time.Duration(float64(position)*float64(time.Second)/o.Rate)
 		}

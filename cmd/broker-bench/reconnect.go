@@ -66,7 +66,9 @@ func (s *reconnectStorm) run(ctx context.Context, out io.Writer) (err error) {
 	if err := s.writeUsers(ctx, users); err != nil {
 		return err
 	}
-	hashing := time.Since(start) // Verifying the passwords will take the broker about as long as hashing them did.
+	// Time the hashing to get a baseline for the broker's login time. Verifying a password takes about as long as
+	// hashing it.
+	hashing := time.Since(start)
 	s.data, s.brokerArgs = filepath.Join(dir, "data"), []string{"--users-file", users}
 	b, err := spawnBroker(ctx, &s.options)
 	if err != nil {
@@ -93,7 +95,9 @@ func (s *reconnectStorm) run(ctx context.Context, out io.Writer) (err error) {
 		}
 	}
 	elapsed := time.Since(start)
-	err = sleep(ctx, s.retry) // Wait in case the broker completes a timed-out login and closes the device's newer connection.
+	// Keep watching for one more retry interval. A device that timed out may have logged in again on a new connection.
+	// If the broker then completes the device's old login, it closes the new connection, which s.displaced counts.
+	err = sleep(ctx, s.retry)
 	fmt.Fprintf(out, "devices    %d\nattempts   %d\nhashing    %.2f s\nreconnect  %.2f s\nratio      %.2f\ndisplaced  %d\n",
 		s.devices, s.attempts.Load(), hashing.Seconds(), elapsed.Seconds(), elapsed.Seconds()/hashing.Seconds(), s.displaced.Load())
 	if s.displaced.Load() > 0 {

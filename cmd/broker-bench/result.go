@@ -95,7 +95,8 @@ func (r *result) table() []byte {
 			fmt.Fprintf(w, "%s\t%.1f%s\n", name, value, unit)
 		}
 	}
-	if r.Options.Protocol != "core" { // The "core" benchmark runs in one process, so all CPU time counts as the server's.
+	// The "core" benchmark has no separate load generator process. All of its CPU time is reported as server CPU.
+	if r.Options.Protocol != "core" {
 		row("Load generator CPU", r.Cost.ProcessCPU, " µs per message")
 	}
 	row("Server CPU", r.Cost.ServerCPU, " µs per message")

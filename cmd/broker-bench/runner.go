@@ -47,7 +47,9 @@ type runner struct {
 	bodies    *bodyPool
 	verifier  *verifier
 	latencies latencies
-	credit    []*semaphore.Weighted // One per destination, to limit its unconsumed messages (--ahead). Nil means no limit.
+	// credit has one semaphore per destination. Each semaphore limits how many messages may be sent to that destination
+	// but not yet consumed (--ahead). If there is no such limit, credit is nil.
+	credit []*semaphore.Weighted
 
 	producing atomic.Int64 // Producers that have not finished.
 	acked     atomic.Int64 // Messages that the server has acknowledged.
@@ -99,8 +101,8 @@ func runWorkload(ctx context.Context, o *options, d driver) (res *result, err er
 // now returns the monotonic time since the start of the run.
 func (r *runner) now() time.Duration { return time.Since(r.epoch) }
 
-// openAll opens n connections by calling the open function with each index from 0 to n-1. The connections are closed
-// when the benchmark ends.
+// openAll opens n connections concurrently, by calling open with each index from 0 to n-1. Each call to open returns a
+// function that closes its connection. The runner calls those functions when the benchmark ends.
 func (r *runner) openAll(ctx context.Context, n int, open func(index int) (stop func(), err error)) error {
 	var g errgroup.Group
 	g.SetLimit(concurrentDials)
@@ -220,8 +222,8 @@ func (r *runner) measure(res *result, phase func() error) error {
 	return err
 }
 
-// drain waits until the producers have finished and all messages are acknowledged and consumed. The copies argument is
-// the number of deliveries expected per message.
+// drain waits until the producers have finished, the server has acknowledged every send, and the consumers have
+// received every message. The copies argument is the number of times that each message should be delivered.
 //
 // drain gives up if nothing progresses for the duration set by --drain. At that point:
 //   - An unacknowledged send is an error.
@@ -229,7 +231,9 @@ func (r *runner) measure(res *result, phase func() error) error {
 func (r *runner) drain(ctx context.Context, copies int) error {
 	progress, progressAt := int64(0), r.now()
 	for {
-		finished := r.producing.Load() == 0 // Read this first: totalSent is final only after all producers finish.
+		// Check whether the producers have finished before reading totalSent. In the opposite order, a producer could
+		// send more messages and finish between the two reads.
+		finished := r.producing.Load() == 0
 		acked, settled, sent := r.acked.Load(), r.settled.Load(), r.verifier.totalSent.Load()
 		caughtUp := acked == sent && settled == sent*int64(copies)
 		switch {

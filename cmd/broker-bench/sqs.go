@@ -162,7 +162,7 @@ type sqsConn struct {
 	ctx      context.Context
 	d        *sqsDriver
 	queueURL string
-	producer *producer // Nil unless this is a sender's connection.
+	producer *producer // The producer that sends on this connection, or nil if there is none.
 
 	conn     net.Conn
 	buffered *bufio.ReadWriter

@@ -118,7 +118,9 @@ func (d *stompDriver) subscribe(ctx context.Context, to *consumer) (func(), erro
 	if err != nil {
 		return nil, err
 	}
-	if d.o.Fanout { // Delete the durable subscription on disconnect, by sending UNSUBSCRIBE with the same headers.
+	// Fan-out uses a durable subscription, which would outlive the benchmark. To delete the subscription, send an
+	// UNSUBSCRIBE frame with the subscription's headers just before disconnecting.
+	if d.o.Fanout {
 		c.disconnectFrames = append(c.appendFrame(nil, frame.Unsubscribe, headers...), c.disconnectFrames...)
 	}
 	if d.o.Subscribed {

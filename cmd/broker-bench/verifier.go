@@ -9,18 +9,22 @@ import (
 // verifier detects lost, duplicated, misrouted and reordered messages. It needs one bit of memory per expected
 // delivery. It is safe for concurrent use.
 type verifier struct {
-	o         *options
-	sent      []atomic.Int64 // Number of messages sent by each producer.
-	histories []history      // Deliveries seen so far, for each producer (with fan-out, for each producer and subscriber).
+	o    *options
+	sent []atomic.Int64 // Number of messages sent by each producer.
+	// histories records the deliveries seen so far. There is one history per producer. With --fanout, there is one for
+	// each pair of a producer and a subscriber.
+	histories []history
 
 	totalSent, received, duplicated, corrupt, reordered atomic.Int64
 }
 
 // history records which messages of one producer have reached one queue or subscription.
 type history struct {
-	mu     sync.Mutex
-	seen   []uint64      // Bit set of sequence numbers.
-	latest map[int]int64 // Highest sequence number seen. The key is the message group with --fifo, else the consumer.
+	mu   sync.Mutex
+	seen []uint64 // Bit set of sequence numbers.
+	// latest holds the highest sequence number seen so far, to detect reordering. With --fifo, it has one entry per
+	// message group. Otherwise, it has one entry per consumer.
+	latest map[int]int64
 }
 
 func newVerifier(o *options) *verifier {

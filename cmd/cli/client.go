@@ -32,7 +32,7 @@ type client struct {
 	stomp *stompConn // connection used by the "pub" command if --admin is a stomp:// address
 
 	credentials credentials
-	load        sync.Once // sets the following fields before the first request
+	load        sync.Once // initializes http, header and loadErr before the first request
 	http        *http.Client
 	header      http.Header
 	loadErr     error
@@ -136,8 +136,8 @@ func (c *client) unreachable(ctx context.Context, err error) error {
 	return failf(exitCannotConnect, "no broker at %s: %w", c.redacted(), err)
 }
 
-// responseError converts an HTTP error response to an error with an exit code. A body that is not an admin API error is
-// taken to mean that --admin points to the wrong server, such as the SQS listener.
+// responseError converts an HTTP error response to an error with an exit code. If the body is not in the admin API's
+// error format, responseError assumes that --admin points to the wrong server, such as the SQS listener.
 func (c *client) responseError(res *http.Response, body []byte) error {
 	var e admin.ErrorResponse
 	if err := json.Unmarshal(body, &e); err != nil || e.Error.Message == "" {

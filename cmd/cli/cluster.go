@@ -168,7 +168,8 @@ func handOver(ctx context.Context, c *client, st admin.ClusterStatus, to string)
 		if err != nil {
 			return none, err
 		}
-		// The polled node may not know of the handover yet, so poll until it reports a new primary or epoch.
+		// The node that answers this request may not know about the handover yet. Keep polling until the node reports a
+		// different primary or epoch than it did before the handover.
 		if now.Primary != "" && (now.Primary != st.Primary || now.Epoch != st.Epoch) {
 			took := time.Since(start).Round(time.Millisecond)
 			return handoverResult{Primary: now.Primary, Before: st.Primary, Epoch: now.Epoch, Took: admin.Duration(took)}, nil
@@ -298,8 +299,9 @@ func yesNo(b bool) string {
 	return "no"
 }
 
-// secretLines returns one line per cluster secret. Each line lists the nodes that use the secret as their own, and the
-// nodes that accept it from peers. The two lists can differ while a secret is being rotated.
+// secretLines returns one line of status output for each cluster secret. The line has two lists: the nodes that
+// authenticate themselves with the secret, and the nodes that accept the secret from peers. The lists can differ while
+// a secret is being rotated.
 func secretLines(nodes []admin.ClusterNode) (lines []string) {
 	using, accepting := map[string][]string{}, map[string][]string{}
 	for _, n := range nodes {

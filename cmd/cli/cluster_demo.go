@@ -157,7 +157,8 @@ func (d *demo) prepare() error {
 	return nil
 }
 
-// removeStalePorts removes the ports file of a previous run, so that nobody reads outdated addresses.
+// removeStalePorts removes the file in which a previous run saved its listener addresses (--ports-file). A reader that
+// waits for the file would otherwise get the old addresses.
 func removeStalePorts(path string) error {
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("remove old ports file: %w", err)
@@ -254,7 +255,8 @@ func (d *demo) poll(ctx context.Context) (admin.ClusterStatus, string) {
 
 // announce prints a table of the nodes and some example commands. It also saves the nodes' addresses for --ports-file.
 func (d *demo) announce(st admin.ClusterStatus) error {
-	// The table shows the first listener of each frontend, and the admin listener.
+	// A frontend can have several listeners. Give the table one column for each frontend's first listener, and one for
+	// the admin listener.
 	columns := slices.CompactFunc(slices.Clone(d.listeners), func(a, b demoListener) bool { return a.plugin == b.plugin })
 	t := table{header: []string{"  NODE", "ROLE", "PID"}}
 	for _, l := range columns {

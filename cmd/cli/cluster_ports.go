@@ -38,7 +38,8 @@ const (
 // Limits of the --brokers flag.
 const minDemoBrokers, maxDemoBrokers = 2, 8
 
-// demoNames returns the names of the nodes. The first three store the log.
+// demoNames returns the node names for a demo cluster with the given number of brokers. The first three nodes (two
+// brokers and the witness) store the replication log.
 func demoNames(brokers int) []string {
 	names := []string{"a", "b", demoWitness}
 	for i := minDemoBrokers; i < brokers; i++ {
@@ -88,8 +89,9 @@ func demoListeners(list []plugins.Plugin) (listeners []demoListener, err error) 
 
 // findAddressFlag finds the flag that sets the port of the named listener.
 //
-// It changes one setting at a time until the listener's address changes. Looking for the "address" struct tag would not
-// be enough, because plugins may omit the tag.
+// It finds the flag by experiment: it changes the plugin's settings one at a time until the listener's address changes.
+// Listener settings usually have an "address" struct tag, but the function cannot rely on that tag, because plugins may
+// omit it.
 func findAddressFlag(p plugins.Plugin, frontend plugins.Frontend, name string) (demoListener, bool) {
 	if p.Config() == nil {
 		return demoListener{}, false
@@ -155,7 +157,8 @@ func demoPorts(path string, brokers int, listeners []demoListener) (map[string]m
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("read the ports of the previous run: %w", err)
 	}
-	// Keep each port bound until all are assigned, to avoid duplicates.
+	// Keep each chosen port bound until all ports have been chosen. Otherwise, the same free port could be chosen for
+	// two listeners.
 	var held []io.Closer
 	defer func() {
 		for _, c := range held {

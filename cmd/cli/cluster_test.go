@@ -20,8 +20,8 @@ import (
 //   - FILE holds the cluster status.
 //   - FILE.verify is optional. It holds the response to a request to compare the brokers' stores.
 //
-// The command stores each reachable node's address in a variable, such as ADMIN_a for node "a". BROKER_ADMIN points to
-// the node named by the Node field of the status.
+// The command sets an environment variable to the admin address of each reachable node, such as ADMIN_a for node "a".
+// It also sets BROKER_ADMIN, the CLI's default address, to the address of the node that the "Node" field in FILE names.
 func cluster(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) != 1 {
 		ts.Fatalf("usage: cluster FILE")
@@ -117,7 +117,8 @@ func (n fakeNode) Remove(_ context.Context, node string) error {
 	return nil
 }
 
-// Reseed always fails. The error depends on whether the confirmation matches this node's name.
+// Reseed always fails. If confirm is not this node's name, the error reports the mismatch. Otherwise, the error says
+// that the log needs no reseed.
 func (n fakeNode) Reseed(_ context.Context, confirm string) error {
 	if confirm != n.name {
 		return fmt.Errorf("%w: the confirmation names %s, but this node is %s", core.ErrInvalidArgument, confirm, n.name)

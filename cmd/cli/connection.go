@@ -26,9 +26,9 @@ func newConnectionCommand(std streams) *cobra.Command {
 	return cmd
 }
 
-// addClientFilter adds the flags that select sessions or client connections, such as --user. If the connections
-// argument is true, it also adds the flags that apply only to connections. It returns URL query parameters for the
-// admin API, which are filled in when the flags are parsed.
+// addClientFilter adds the flags that select sessions or client connections, such as --user. If connections is true, it
+// also adds the flags that apply only to connections, such as --remote. It returns an empty set of URL query parameters
+// for the admin API. When the command line is parsed, each of these flags adds its value to that set.
 func addClientFilter(cmd *cobra.Command, connections bool) url.Values {
 	query := url.Values{}
 	add := func(flag, parameter, usage string) {

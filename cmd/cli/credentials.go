@@ -67,8 +67,8 @@ func (c *credentials) addFlags(flags *pflag.FlagSet) {
 
 // load reads the credentials. It returns an HTTP client and the headers for its requests.
 func (c credentials) load() (*http.Client, http.Header, error) {
-	// Flags take precedence in choosing how to log in. For example, with --token-file, a password in the environment is
-	// ignored.
+	// Choose between a token login and a password login. If the user gave any login flag, the flags decide, and the
+	// environment does not. For example, with --token-file, a password in the environment is ignored.
 	flagged := c.user+c.passwordFile+c.tokenFile+c.cert != ""
 	useToken, usePassword := !flagged || c.tokenFile != "", !flagged || c.user+c.passwordFile != ""
 	for _, o := range c.options() {

@@ -87,7 +87,7 @@ func describe(b *strings.Builder, cmd *cobra.Command) {
 		}
 		for _, o := range new(credentials).options() {
 			if f := cmd.InheritedFlags().Lookup(o.flag); f != nil {
-				f.Hidden = true // the page already lists this flag under the parent command
+				f.Hidden = true // docs/cli.md already lists this flag under the parent command
 			}
 		}
 		b.WriteString(flagHelp(cmd))

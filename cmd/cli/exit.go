@@ -63,7 +63,9 @@ func report(w io.Writer, cmd *cobra.Command, err error) int {
 		return exitOK
 	}
 	text := err.Error()
-	if text == context.Canceled.Error() { // compare the text, because errors.Is would also match a cancellation joined with real errors
+	// Show a plain cancellation as "interrupted". Compare the text instead of using errors.Is, which would also match a
+	// cancellation that is joined with other errors. Those other errors must be shown.
+	if text == context.Canceled.Error() {
 		text = "interrupted"
 	}
 	printEscaped(w, "%s: %s\n", cmd.CommandPath(), text)

@@ -45,8 +45,8 @@ func printUsage(cmd *cobra.Command) error {
 	return err
 }
 
-// flagHelp lists a command's flags by group. Only "broker serve --help" lists every setting; "broker --help"
-// lists the common settings.
+// flagHelp returns the help text for a command's flags, grouped under headings. There is a flag for nearly every node
+// setting, so only "broker serve --help" lists them all. "broker --help" lists just the common settings.
 func flagHelp(cmd *cobra.Command) string {
 	titles, groups := []string{"Flags"}, map[string]*pflag.FlagSet{"Flags": {SortFlags: true}}
 	footer := ""

@@ -12,7 +12,8 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// gcPercent is the default for GOGC. Setting it below Go's default saves about 100 MiB.
+// gcPercent is the garbage collection target that the broker uses if the GOGC environment variable is not set. It is
+// lower than Go's default of 100, which saves about 100 MiB of memory.
 //
 // The extra garbage collections are cheap. Most of the heap is storage caches and write buffers, which contain no
 // pointers to scan.
@@ -27,7 +28,8 @@ func Main(list ...plugins.Plugin) {
 		debug.SetGCPercent(gcPercent)
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	// The first signal starts a graceful shutdown and removes the handler, so a second one kills the process.
+	// The first signal cancels ctx, which starts a graceful shutdown. Remove the signal handler at that point, so that
+	// a second signal kills the process.
 	context.AfterFunc(ctx, stop)
 	os.Exit(run(ctx, os.Args[1:], streams{os.Stdin, os.Stdout, os.Stderr}, list...))
 }

@@ -58,7 +58,8 @@ func newPubCommand(std streams) *cobra.Command {
 
 // addPub turns cmd into a publishing command and adds the flags that describe a message.
 //
-// The command passes its messages to the send callback. The destination is the first command-line argument.
+// When the command runs, it calls send with each batch of messages. The "to" argument of send is the destination queue
+// or topic, taken from the command's first argument.
 func addPub(cmd *cobra.Command, std streams, c *client, send func(ctx context.Context, to string, batch []admin.NewMessage) error) {
 	var p pubFlags
 	f := cmd.Flags()
@@ -334,8 +335,9 @@ func (s *adminSource) ack(ctx context.Context, n int) error {
 	return s.settle(ctx, "delete", s.batch[:n])
 }
 
-// close returns the messages that were received but not deleted (s.held) to the queue. It releases them in batches,
-// newest batch first, so that they are redelivered in their original order.
+// close releases the messages that were received but not deleted (s.held), which returns them to the queue. It sends
+// one request per batch of messages. The newest batch goes first, so that the messages are redelivered in their
+// original order.
 func (s *adminSource) close(ctx context.Context) error {
 	var errs []error
 	for len(s.held) > 0 {

@@ -56,8 +56,8 @@ func (o *output) show(value any, t table, names ...string) error {
 			return err
 		}
 		if bytes.ContainsFunc(b, func(r rune) bool { return unicode.IsControl(r) && r != '\n' && r != '\t' }) {
-			// The YAML library does not escape control characters as YAML requires, so fall back to JSON,
-			// which is also valid YAML.
+			// The output contains a raw control character. YAML requires such characters to be escaped, but the YAML
+			// library does not escape them. Print JSON instead, which is also valid YAML.
 			return o.json(value, jsontext.WithIndent("  "))
 		}
 		_, err = o.w.Write(b)

@@ -14,8 +14,8 @@ import (
 	"github.com/leasemq/broker/plugins/passwd"
 )
 
-// maxPasswordBytes limits how much of standard input is read. Package passwd has a stricter limit on the length of the
-// password itself.
+// maxPasswordBytes limits how many bytes "broker passwd" reads from standard input. It is not the maximum length of a
+// password: package passwd enforces a lower limit for that.
 const maxPasswordBytes = 1 << 10
 
 func newPasswdCommand(std streams) *cobra.Command {

@@ -141,8 +141,8 @@ func newQueueRemoveMessageCommand(std streams, c *client) *cobra.Command {
 	return cmd
 }
 
-// deleteMessages deletes messages that an earlier peek returned. It sends a single request, so the list may hold at
-// most pubBatch messages.
+// deleteMessages deletes messages that an earlier call to peek returned. It sends them all in one request, so the list
+// must not be longer than pubBatch, the maximum batch size.
 func deleteMessages(ctx context.Context, c *client, queue string, list []admin.Message) error {
 	var req admin.SettleRequest
 	for _, m := range list {

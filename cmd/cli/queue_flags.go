@@ -57,7 +57,8 @@ func addQueueFlags(cmd *cobra.Command) func() (queuesettings.Settings, error) {
 	}
 }
 
-// queueFlag is the command-line flag for one queue setting. Setting the flag updates queueFlag.settings.
+// queueFlag is the command-line flag for one queue setting. When the user gives the flag, its parsed value is stored in
+// the settings map under the setting's key.
 type queueFlag struct {
 	field    configs.Field
 	settings queuesettings.Settings

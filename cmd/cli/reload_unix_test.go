@@ -67,7 +67,7 @@ func TestSIGHUPReloadsConfiguration(t *testing.T) {
 	if got := next(`msg="configuration`); !strings.Contains(got, "need a restart") || !strings.Contains(got, "keys=sqs.region") {
 		t.Errorf("after changing sqs.region, the node logged %s; want a restart warning for that key", got)
 	}
-	// A reload must reset a removed setting to its default, not to the value that it had at startup.
+	// Remove some settings from the file. The reload must reset them to their defaults, not to their startup values.
 	if err := os.WriteFile(file, []byte("sqs: { access_keys: [{id: a, secret: y}] }\nadmin: { listen: ':0' }"), 0o600); err != nil {
 		t.Fatal(err)
 	}

@@ -26,7 +26,8 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// newServeCommand returns the command that runs a node. The name argument is the name of the command.
+// newServeCommand returns the command that runs a node. The command exists under two names, so the caller passes the
+// name: "broker" for the root command, or "serve" for the subcommand.
 func newServeCommand(std streams, name string, settings *settingFlags) *cobra.Command {
 	var portsFile string
 	cmd := &cobra.Command{
@@ -140,7 +141,8 @@ const reloadWait = time.Second
 // reload reloads the configuration on each signal until the node has stopped. If the new configuration is invalid, the
 // current one stays in effect.
 //
-// The given fields are the settings that need a restart. If one of them has changed, reload logs a warning.
+// The "fixed" argument lists the settings that take effect only after a restart. If the new configuration changes any
+// of them, reload logs a warning.
 func reload(node *broker.Node, fixed []configs.Field, signals <-chan os.Signal, stopped <-chan struct{}, load func() (*configs.Loaded, error), log *slog.Logger) {
 	for {
 		select {
@@ -163,12 +165,15 @@ func reload(node *broker.Node, fixed []configs.Field, signals <-chan os.Signal, 
 	}
 }
 
-// restartOnlyFields lists the settings that need a restart to take effect. That includes every setting of a disabled
-// plugin.
+// restartOnlyFields lists the settings whose changes take effect only after a restart. A disabled plugin is never
+// reloaded, so all of its settings are in the list.
 //
-// The caller must first load cfg into the plugins, so that they know whether they are enabled.
+// restartOnlyFields asks each plugin whether it is enabled, and the answer depends on the plugin's settings. The caller
+// must therefore first copy the settings in cfg to the plugins.
 func restartOnlyFields(cfg configs.Config, list []plugins.Plugin) []configs.Field {
-	reloads := map[string]bool{"": true} // by section: whether it supports reloading; "" is the node's own settings
+	// reloads says, for each section name, whether the section's settings can be reloaded. The empty name stands for
+	// the node's own settings.
+	reloads := map[string]bool{"": true}
 	for _, p := range list {
 		if e, ok := p.(plugins.Enabler); !ok || e.Enabled() {
 			_, reloads[p.Name()] = p.(plugins.Reloader)

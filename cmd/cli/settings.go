@@ -19,9 +19,11 @@ import (
 
 // settingFlags holds the flags shared by the commands that load a node's configuration.
 type settingFlags struct {
-	flags      *pflag.FlagSet
-	plugins    []plugins.Plugin
-	defaults   configs.Config // saved for reloads, because startup overwrites the defaults in the plugins' structs
+	flags   *pflag.FlagSet
+	plugins []plugins.Plugin
+	// defaults is a copy of the default settings, which a configuration reload starts from. The copy is needed because
+	// startup overwrites the defaults in the plugins' own structs.
+	defaults   configs.Config
 	file       string
 	importFile string
 	set        []string
@@ -151,7 +153,8 @@ func (s *settingFlags) load(cmd *cobra.Command) (*configs.Loaded, error) {
 	return configs.Load(configs.Sources{Import: elasticmq.Importer(s.importFile, os.Environ()), File: s.file, Environ: environ, Set: s.set, Flags: flags}, s.defaults.Sections()...)
 }
 
-// loadAndCheck loads and validates the settings, and returns all errors joined. It calls warn to print warnings to w.
+// loadAndCheck loads and validates the settings. It returns all problems joined into one error. To print any warnings,
+// it calls the warn function with the writer w.
 //
 // Do not call it while a node is running, because it overwrites the settings that the plugins hold.
 func (s *settingFlags) loadAndCheck(cmd *cobra.Command, w io.Writer, warn func(io.Writer, *configs.Loaded)) (*configs.Loaded, error) {

@@ -76,8 +76,8 @@ func (c *stompConn) call(ctx context.Context, operation func() error) (err error
 	return err
 }
 
-// close sends DISCONNECT before closing the socket, so that the broker does not count unacknowledged messages as failed
-// deliveries. It does nothing if c is nil.
+// close ends the STOMP connection. It sends DISCONNECT before closing the socket. Without that frame, the broker would
+// count each unacknowledged message as a failed delivery. close does nothing if c is nil.
 //
 // Errors are ignored, because the broker has already confirmed every send and acknowledgement.
 func (c *stompConn) close(ctx context.Context) {

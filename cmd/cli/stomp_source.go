@@ -34,8 +34,8 @@ func newSTOMPSource(address, queue string, count int, keep bool) *stompSource {
 	case keep:
 		s.prefetch = cmp.Or(count, maxKeep)
 	case count > 0:
-		// Fetch one message at a time. A message prefetched beyond --count would go back to the queue with a
-		// higher receive count.
+		// With --count, fetch only one message at a time. A larger prefetch could fetch more messages than --count asks
+		// for. The extra messages would return to the queue unread, but with their receive counts increased.
 		s.prefetch = 1
 	}
 	return s
@@ -74,8 +74,8 @@ func (s *stompSource) receive(ctx context.Context, limit int, wait time.Duration
 	}
 	s.conn.close(ctx)
 	s.conn = nil
-	// A standby disconnects its clients when the primary changes, so a lost connection might be just a failover. Give
-	// the error the code exitNotPrimary, which makes the caller retry.
+	// A lost connection may just mean a failover, because a standby disconnects its clients when the primary changes.
+	// Make the caller retry, by giving the error the exit code exitNotPrimary.
 	//
 	// Do not retry after a dial error, which means that the node is down.
 	op, ok := errors.AsType[*net.OpError](err)
@@ -124,7 +124,8 @@ func (s *stompSource) ack(ctx context.Context, n int) error {
 	last := s.remaining == 0
 	err := conn.call(ctx, func() error {
 		if last {
-			// This batch reaches the --count limit. Unsubscribe first, or the ACK would make the broker send more.
+			// This is the last batch that --count allows. Unsubscribe before acknowledging it. Otherwise, the broker
+			// would respond to the ACKs by sending more messages.
 			//
 			// The Unsubscribe call in go-stomp can hang, so it runs in a goroutine. The incoming channel closes once
 			// the subscription has ended.
@@ -144,8 +145,8 @@ func (s *stompSource) ack(ctx context.Context, n int) error {
 	if last {
 		return failf(exitCannotConnect, "the last message was not acknowledged and may be redelivered: %w", err)
 	}
-	// The ACK failed, but more messages are expected, so do not report an error. The next receive reconnects, and the
-	// broker redelivers the batch.
+	// The ACK failed because the connection was lost or the primary changed. The command has more messages to receive,
+	// so it can recover: the next receive reconnects, and the broker redelivers this batch. Do not report an error.
 	s.conn = nil
 	return nil
 }

@@ -55,7 +55,9 @@ func newStoreSalvageCommand(std streams) *cobra.Command {
 				expected, missing = fmt.Sprint(*q.Expected), fmt.Sprint(max(*q.Expected-q.Messages, 0))
 			}
 			if len(report.Damage) > 0 && (missing == "0" || missing == "-") {
-				missing = "unknown" // the count in Expected was read from the damaged store, so it may be outdated
+				// Do not claim that no messages are missing. The expected count was itself read from the damaged store,
+				// so it may be outdated.
+				missing = "unknown"
 			}
 			t.add(q.Name, fmt.Sprint(q.Messages), expected, missing, yesNo(q.SettingsLost))
 			names = append(names, q.Name)

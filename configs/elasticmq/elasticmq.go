@@ -27,7 +27,8 @@ const fifoSuffix = ".fifo"
 // Importer returns a function for [configs.Sources.Import] that reads the ElasticMQ file at path. If path is empty, it
 // returns nil.
 //
-// If the file uses ${NAME} without defining it, the value comes from environ. Unsupported settings produce warnings.
+// The environ argument lists environment variables, in the format of os.Environ. They supply the value of any ${NAME}
+// that the file uses but does not define. ElasticMQ settings that LeaseMQ does not support produce warnings.
 func Importer(path string, environ []string) func(*configs.Loaded) error {
 	if path == "" {
 		return nil
@@ -166,9 +167,10 @@ func (m *importer) section(key string, v *hocon.Value) {
 	}
 }
 
-// storage handles an ElasticMQ section that configures persistence. Such a section is not imported, so storage records
-// a warning if it is enabled. locationKey names the setting in that section that says where the data is stored. The
-// warning argument is a format string into which that location is inserted.
+// storage handles v, an ElasticMQ section that configures persistence. The importer does not convert such sections, so
+// storage only records a warning if the section is enabled. The warning argument is a format string with one
+// placeholder, for the location of ElasticMQ's data. That location is read from the section's setting named
+// locationKey.
 func (m *importer) storage(v *hocon.Value, key, locationKey, warning string) {
 	m.each(v, key, func(name string, _ *hocon.Value) bool {
 		return slices.Contains([]string{"enabled", locationKey, "driver-class", "username", "password", "prune-data-on-init"}, name)
@@ -225,8 +227,8 @@ func (m *importer) enabled(v *hocon.Value) bool {
 
 // nodeAddress imports ElasticMQ's node-address setting, which is the fixed base of all queue URLs.
 //
-// If the setting is absent, each queue URL uses the host in the client's request. The client is more likely to reach
-// that host than a fixed address.
+// If the file has no node-address, the importer does not set a fixed base. The broker then builds each queue URL from
+// the host in the client's request, which is a host that the client is likely to reach.
 func (m *importer) nodeAddress(root *hocon.Value) {
 	if v := root.Get("generate-node-address"); v != nil {
 		if generate, err := v.Bool(); !m.check("generate-node-address", err) || generate {
@@ -295,8 +297,8 @@ func (m *importer) restSQS(v *hocon.Value) {
 	}
 }
 
-// bind builds a listener address from the "bind-hostname" and "bind-port" keys of the ElasticMQ section v. It returns
-// "" if neither key is set. The port argument is the default port.
+// bind builds a listener address from the "bind-hostname" and "bind-port" keys of the ElasticMQ section v. If only the
+// host name is set, the port argument supplies the port. If neither key is set, bind returns "".
 func (m *importer) bind(v *hocon.Value, parent, port string) string {
 	host := m.text(v.Get("bind-hostname"))
 	if p := v.Get("bind-port"); p != nil {
@@ -454,7 +456,8 @@ func (m *importer) deadLetters(q *configs.Queue, parent string, v *hocon.Value) 
 
 // finishQueues adds the parsed queues to the configuration. Call it after all queues have been parsed.
 //
-// An invalid dead-letter queue produces only a warning, because ElasticMQ accepts such a configuration.
+// If a queue's dead-letter queue setting is invalid, finishQueues records a warning instead of an error, because
+// ElasticMQ itself accepts such a setting.
 func (m *importer) finishQueues() {
 	declared := map[string]bool{}
 	for _, q := range m.queues {

@@ -16,15 +16,17 @@ const (
 
 // node is an element of the syntax tree: a value as it was written, before ${...} substitutions are applied.
 type node struct {
-	kind       nodeKind
-	pos        Pos
-	text       string   // set for nodeText and nodeSpace
-	parts      []*node  // set for nodeArray, nodeConcat and nodeAppend
-	object     *object  // set for nodeObject
-	path       []string // for nodeSubst, the key path to substitute
-	base       []string // for nodeSubst in an included file, the key path of the object with the include statement
-	optional   bool     // for nodeSubst, whether the form is ${?path}
-	unresolved bool     // whether the value depends on a ${...} substitution or on the key's previous value
+	kind   nodeKind
+	pos    Pos
+	text   string   // set for nodeText and nodeSpace
+	parts  []*node  // set for nodeArray, nodeConcat and nodeAppend
+	object *object  // set for nodeObject
+	path   []string // for nodeSubst, the key path to substitute
+	// base is set for a nodeSubst in an included file. It is the key path at which the file was included. For example,
+	// a.b { include "x.conf" } gives the base [a b].
+	base       []string
+	optional   bool // for nodeSubst, whether the form is ${?path}
+	unresolved bool // whether the value depends on a ${...} substitution or on the key's previous value
 }
 
 // object holds an object's fields in source order.

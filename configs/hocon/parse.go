@@ -30,8 +30,9 @@ type Include struct {
 type Options struct {
 	// Name identifies the input in errors.
 	Name string
-	// Include loads the file that an include statement names, and returns its contents and name. It may return nil
-	// contents to skip the statement. If this field is not set, every include statement is an error.
+	// Include loads the file that an include statement names. It returns the file's contents, and the name that
+	// identifies the file in errors. To skip the statement, it returns nil contents. If Include itself is nil, every
+	// include statement is an error.
 	Include func(Include) (text []byte, name string, err error)
 	// Env looks up an environment variable. It is called when the input uses ${NAME} without defining NAME.
 	Env func(name string) (string, bool)
@@ -138,7 +139,7 @@ func (p *parser) advance(n int) {
 	}
 }
 
-// skip consumes white space, comments and, if the lines flag is set, newlines. It reports whether it consumed a
+// skip consumes white space and comments. If lines is true, it also consumes newlines. It reports whether it consumed a
 // newline.
 func (p *parser) skip(lines bool) (newline bool) {
 	for p.at < len(p.text) {
@@ -248,7 +249,7 @@ func (p *parser) field(o *object, path []string) error {
 func (p *parser) path(end string) ([]string, error) {
 	var names []string
 	var name strings.Builder
-	var space string // pending white space; added to the name only if more text follows
+	var space string // white space just read; kept only if it turns out to be inside a name
 	named := false
 	add := func(s string) {
 		if named {

@@ -10,17 +10,19 @@ import (
 
 // Limits on the expansion of substitutions.
 const (
-	// maxResolve limits the total number of syntax nodes and text bytes that are resolved. A value counts again each
-	// time it is used.
+	// maxResolve limits the size of a document after its substitutions are expanded. The size is the number of syntax
+	// nodes plus the number of text bytes. A value that is substituted several times counts each time.
 	maxResolve      = 4 << 20
 	maxResolveDepth = 2000 // nesting depth of substitutions
 )
 
 // resolver converts the syntax tree to Values and replaces each ${...} reference with the value that it refers to.
 type resolver struct {
-	root   *object
-	env    func(string) (string, bool)
-	active map[*field]int // fields being resolved, each with the index of its current assignment in field.history
+	root *object
+	env  func(string) (string, bool)
+	// active holds the fields that are being resolved right now. It maps each one to the assignment that is being
+	// evaluated, as an index into field.history.
+	active map[*field]int
 	done   map[*field]*Value
 	budget int
 	depth  int
@@ -116,7 +118,8 @@ func (r *resolver) valueAt(f *field, i int) (*Value, error) {
 	return r.merge(before, v)
 }
 
-// add implements the += operator. It appends the value of n to the key's previous value.
+// add implements the += operator. It returns a new list: the key's previous value (before), followed by the value on
+// the right side of the operator node n.
 func (r *resolver) add(before *Value, n *node) (*Value, error) {
 	item, err := r.node(n.parts[0])
 	if err != nil {
@@ -259,7 +262,7 @@ func (r *resolver) concat(n *node) (*Value, error) {
 		}
 		switch {
 		case part.kind == nodeSpace && (out == nil || out.kind != Text):
-			// White space is significant only between strings.
+			// Ignore this white space. In a concatenation, white space is kept only between strings.
 		case out == nil:
 			out = v
 			text.WriteString(v.text)

@@ -8,9 +8,9 @@ import (
 	"github.com/leasemq/broker/core/match"
 )
 
-// Subscription returns the subset of the rules that affect a subscription to the given filter. Each message can then be
-// checked against these few rules instead of the whole ACL. The result is nil if the subscription could never receive a
-// message.
+// Subscription returns only those rules of r that can affect a subscription to the given filter. The caller can then
+// check each message against these few rules instead of the whole ACL. The result is nil if the client may not read any
+// topic that the filter matches.
 func (r *Rights) Subscription(filter string) *Rights {
 	allow, deny := r.topicRules(Read, filter)
 	if len(allow) == 0 {
@@ -21,8 +21,8 @@ func (r *Rights) Subscription(filter string) *Rights {
 
 // topicRules returns the rules that allow or deny the verb v for at least one topic that the filter matches.
 //
-// An allow rule is omitted if a deny rule cancels it. That is the case if the deny rule matches every topic of the
-// allow rule, or every topic of the filter.
+// The result omits an allow rule that a deny rule cancels completely. That happens in two cases: the deny rule matches
+// every topic that the allow rule matches, or it matches every topic that the filter matches.
 func (r *Rights) topicRules(v Verb, filter string) (allow, deny []rule) {
 	for _, rules := range r.rules {
 		for _, u := range rules {

@@ -83,13 +83,13 @@ func (p *Policy) Digest() string { return hex.EncodeToString(p.digest[:]) }
 // Parse parses an ACL file. Errors include the line number.
 func Parse(r io.Reader) (*Policy, error) {
 	p := &Policy{users: make(map[string]*rules)}
-	// The members map gives the line number at which each group member appears, for use in error messages.
+	// The members map records the line on which each group member is listed, so that an error can cite that line.
 	groups, members := make(map[string]*rules), make(map[string]int)
 	p.groups = groups
 	lines := bufio.NewScanner(r)
 	lines.Buffer(nil, maxLineBytes)
-	// The file is divided into sections. Rules belong to the current group if there is one, and otherwise to the
-	// current user. The variable n is the line number.
+	// A "user" or "group" line starts a section, and the rules that follow belong to that user or group. The variables
+	// user and group track the current section; group is nil outside a group's section. n is the line number.
 	user, group, n := "", (*rules)(nil), 1
 	for ; lines.Scan(); n++ {
 		line := strings.TrimSpace(lines.Text())
@@ -199,7 +199,7 @@ func parseRule(kind, rest string) (rule, error) {
 	return u, nil
 }
 
-// Named reports whether the policy has rules for any named user.
+// Named reports whether the policy has rules for any user other than the anonymous user.
 func (p *Policy) Named() bool {
 	for name := range p.users {
 		if name != "" {
@@ -285,8 +285,8 @@ func (r *Rights) Topic(v Verb, filter string) bool {
 	return v == 0
 }
 
-// Queue reports whether all permissions in v are granted on the queue. If v is 0, it reports whether at least
-// one permission is granted.
+// Queue reports whether the client has all the permissions in v on the named queue. As a special case, if v is 0, it
+// reports whether the client has any permission on the queue.
 func (r *Rights) Queue(v Verb, name string) bool {
 	allowed := Verb(0)
 	for _, rules := range r.rules {

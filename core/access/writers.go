@@ -8,8 +8,8 @@ import (
 
 // Writers returns the rights of each user and group that may write to the queue.
 //
-// The second result is false if the list is incomplete. That happens when a rule with the user name placeholder %u
-// grants write access to users whom the policy does not name.
+// The second result is false if other users may also write to the queue. A rule that contains the user name placeholder
+// %u can grant access to users who do not appear in the ACL file, and Writers cannot list those users.
 func (p *Policy) Writers(queue string) (writers []*Rights, complete bool) {
 	add := func(r *Rights) bool {
 		ok := r.Queue(Write, queue)

@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// maxFieldBytes keeps unauthorized clients from filling the log with long values. It limits the length of each field in
-// an entry for a failed login or a denied operation.
+// maxFieldBytes limits the length of each field in an entry for a failed login or a denied operation. The client
+// chooses these values, and could otherwise fill the log with very long ones.
 const maxFieldBytes = 256
 
 // Kind classifies an entry.
@@ -83,7 +83,8 @@ func (l *Log) Record(e Entry) {
 	_ = l.out.Handle(context.Background(), r) // as with slog.Logger, the handler deals with its own write errors
 }
 
-// Counts returns the number of recorded entries, including those that the rate limit suppressed.
+// Counts returns how many entries have been recorded for each kind and protocol. The counts include entries that were
+// not written because of the rate limit.
 func (l *Log) Counts() map[Counter]uint64 {
 	if l == nil {
 		return nil

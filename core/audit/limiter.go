@@ -9,9 +9,11 @@ import (
 // Limits on the failed logins and denials that are written in each interval.
 const (
 	interval     = 10 * time.Second
-	maxRepeats   = 10  // identical entries from one source
-	maxPerSource = 30  // all entries from one source
-	softLimit    = 300 // entries of one Kind; beyond this, only the first entry from each source is written
+	maxRepeats   = 10 // identical entries from one source
+	maxPerSource = 30 // all entries from one source
+	// Once softLimit entries of one Kind have been written in an interval, further entries of that Kind are written
+	// only for sources that have no entry yet.
+	softLimit = 300
 	// hardLimit caps the entries of one Kind from all sources together. It also bounds the limiter's memory.
 	hardLimit = 1000
 )

@@ -8,14 +8,14 @@ import (
 	"time"
 )
 
-// SmallBytes is the size up to which an allocation counts as small. When the pool is above its capacity, allocations
-// larger than SmallBytes have to wait, but small ones do not.
+// SmallBytes is the size of the largest allocation that counts as small. When the pool's usage exceeds its capacity,
+// larger allocations may have to wait for memory, while small ones go ahead.
 const SmallBytes = 64 << 10
 
 const (
 	maxWait = 10 * time.Second
-	// An account reports its usage to the pool only once the usage has changed by reportBytes. Most small messages
-	// therefore do not touch the counters that all connections share.
+	// reportBytes is how much an account's usage must change before the account updates the pool's total. All
+	// connections share that total, so updating it for every small message would cause contention.
 	reportBytes = 4 << 10
 )
 
@@ -28,7 +28,7 @@ type Account struct {
 	evicted    atomic.Bool
 
 	mu       sync.Mutex           // held while writing the fields below
-	reported atomic.Int64         // usage as last reported to the pool's and the user's totals
+	reported atomic.Int64         // the part of used that the pool's and the user's totals include
 	user     atomic.Pointer[user] // nil after Close
 	// gone is closed when the account is evicted. It is nil until a goroutine first needs to wait on it.
 	gone chan struct{}
@@ -37,8 +37,8 @@ type Account struct {
 // Open returns a new account whose usage starts at the given number of bytes. It belongs to the anonymous user until
 // SetUser is called. A nil pool returns a nil account.
 //
-// If the account is evicted, the pool calls disconnect once, possibly after Close. That function must end the
-// connection without blocking.
+// If the account is evicted, the pool calls disconnect once. The disconnect function must end the client's connection
+// and must not block. The call may come after the account has been closed.
 func (p *Pool) Open(bytes int, disconnect func()) *Account {
 	if p == nil {
 		return nil
@@ -96,7 +96,8 @@ func (a *Account) joinLocked(name string) {
 	a.user.Store(u)
 }
 
-// leaveLocked removes the account from its user. It returns false if the account is closed.
+// leaveLocked removes the account and its usage from the records of the user that it belongs to. It returns false if
+// the account is already closed.
 func (a *Account) leaveLocked() bool {
 	u := a.user.Swap(nil)
 	if u == nil {
@@ -124,9 +125,9 @@ func (a *Account) report() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	u := a.user.Load()
-	// Repeat until no significant change is left to report. A concurrent call to Add may compare the usage with
-	// a.reported just before this loop updates a.reported. That call can wrongly conclude that it has nothing to
-	// report, so this loop must report the change for it.
+	// Loop until the unreported change is smaller than reportBytes. One pass is not enough, because of a race with Add.
+	// A concurrent Add may read a.reported just before this loop updates it, and wrongly conclude that there is nothing
+	// to report. The next pass picks up the change that this Add made.
 	for u != nil {
 		change := a.used.Load() - a.reported.Load()
 		if max(change, -change) < reportBytes {
@@ -165,8 +166,9 @@ func (a *Account) Throttle(ctx context.Context) error {
 	return err
 }
 
-// TryReserve adds n bytes to the account's usage if that much memory is available now, and reports whether it did. An
-// account that has not been evicted may always grow to SmallBytes.
+// TryReserve adds n bytes to the account's usage if that much memory is available now, and reports whether it did. Even
+// when memory is short, it succeeds if the account's total usage stays within SmallBytes. It always fails if the
+// account has been evicted.
 func (a *Account) TryReserve(n int) bool {
 	if a != nil && (a.evicted.Load() || a.paused() && a.used.Load()+int64(n) > SmallBytes || n > SmallBytes && a.OverShare()) {
 		return false
@@ -178,8 +180,8 @@ func (a *Account) TryReserve(n int) bool {
 // Reserve adds n bytes to the account's usage, first waiting for free memory if necessary. It returns ErrExhausted
 // after 10 seconds or if the account is evicted.
 //
-// If n is 0, Reserve only waits until the pool is below its hard limit (the ceiling). Call it that way before reading
-// more requests from a client.
+// With n = 0, Reserve adds nothing, but it can still wait while the pool is above its hard limit (the ceiling). Call
+// Reserve with 0 before reading more requests from a client.
 func (a *Account) Reserve(ctx context.Context, n int) error {
 	if a.TryReserve(n) {
 		return nil

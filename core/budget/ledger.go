@@ -2,8 +2,9 @@ package budget
 
 import "sync"
 
-// ledgerStep reduces locking in a [Ledger]. Each Entry's count is rounded down to a multiple of ledgerStep, and the
-// lock is needed only when the rounded count changes. A count below ledgerStep rounds to zero and is always allowed.
+// ledgerStep is the granularity of the counts in a [Ledger]. The Ledger rounds each Entry's count down to a multiple of
+// ledgerStep, so it needs its lock only when the rounded count changes. As a result, an Entry may always hold fewer
+// than ledgerStep objects, because such a count rounds to zero.
 const ledgerStep = 128
 
 // Ledger limits the number of objects of one kind, such as message groups. It counts objects that belong to queues,

@@ -65,7 +65,9 @@ func (l *Limit) resize(c *Claim, a *Account, size int64, acquire func(*semaphore
 	case more < 0:
 		l.all.Release(-more)
 		c.user.release(-more)
-	case c.user != nil && !acquire(c.user.Weighted, more): // take the user's share first, so that a user waiting for it blocks no one else
+	// Acquire from the user's own limit before the overall limit. A user who is waiting at their own limit then holds
+	// up no other user.
+	case c.user != nil && !acquire(c.user.Weighted, more):
 		return false
 	case !acquire(l.all, more):
 		c.user.release(more)

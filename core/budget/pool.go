@@ -23,8 +23,9 @@ const (
 	evictAfter   = 500 * time.Millisecond // how long a shortage may last before connections are evicted
 	pollInterval = 5 * time.Millisecond   // used only during a shortage
 	warnInterval = 10 * time.Second
-	// sizeClassStep affects which of a user's connections is evicted first. Each connection's memory use is rounded
-	// down to a multiple of sizeClassStep, and the largest goes first. In a tie, the newest connection goes first.
+	// sizeClassStep is the granularity at which a user's connections are compared for eviction. The pool rounds each
+	// connection's memory use down to a multiple of sizeClassStep, and evicts the connection with the largest result
+	// first. Among equal results, it evicts the newest connection first.
 	sizeClassStep = 128 << 10
 )
 
@@ -36,7 +37,9 @@ type Pool struct {
 	capacity, ceiling int64
 	log               *slog.Logger
 	wake              chan struct{} // tells Run to look for connections to evict
-	turn              chan struct{} // a lock that makes large allocations wait for memory one at a time, oldest first
+	// turn is used as a lock. Large allocations that must wait for memory take it in turn, so the allocation that has
+	// waited longest is served first.
+	turn chan struct{}
 
 	used             atomic.Int64
 	recovered        atomic.Bool // a shortage has ended since Run last checked
@@ -156,7 +159,9 @@ func (p *Pool) reclaimLocked() {
 	type candidate struct {
 		account *Account
 		size    int64
-		rank    int64 // memory that the user will still hold when this account is next to be evicted
+		// rank orders the candidates for eviction, highest first. It is the memory that the account's user would still
+		// hold after losing all accounts that come before this one.
+		rank int64
 	}
 	var all []candidate
 	before, leaving := p.used.Load(), int64(0)
@@ -164,7 +169,7 @@ func (p *Pool) reclaimLocked() {
 		from, total := len(all), int64(0)
 		for a := range u.accounts {
 			if size := a.used.Load(); a.evicted.Load() {
-				leaving += size // this memory is about to be freed
+				leaving += size // already evicted, so its memory will soon be freed
 			} else {
 				all = append(all, candidate{account: a, size: size})
 				total += size
@@ -179,7 +184,8 @@ func (p *Pool) reclaimLocked() {
 			total -= own[i].size
 		}
 	}
-	// Usage may have changed during the scan. Use the lower of the readings from before and after the scan, so that no
+	// Estimate the usage that will remain once the already evicted accounts are closed. The pool's usage may have
+	// changed during the loop above. Start from the lower of its values before and after the loop, so that no
 	// connection is evicted needlessly.
 	remaining := min(before, p.used.Load()) - leaving
 	if remaining <= p.capacity {
@@ -188,7 +194,7 @@ func (p *Pool) reclaimLocked() {
 	slices.SortFunc(all, func(a, b candidate) int { return cmp.Compare(b.rank, a.rank) })
 	for ; len(all) > 0 && remaining > p.capacity-p.capacity/8; all = all[1:] {
 		if all[0].size < sizeClassStep && remaining <= p.capacity-p.capacity/64 {
-			break // usage is safely below the capacity, so do not evict small accounts
+			break // the next account is small, and usage is already safely below the capacity
 		}
 		p.evictLocked(all[0].account)
 		remaining -= all[0].size

@@ -30,7 +30,8 @@ func (s *sharedBuffers) add(b []byte, n int) int {
 // Hold adds the size of buffer b, plus overhead bytes, to the account's usage. Other accounts may hold the same buffer,
 // as when a message has many subscribers. The pool counts a large shared buffer only once.
 //
-// Every Hold needs a matching Release, even if the account is closed.
+// Every call to Hold needs a matching call to Release. That is true even if the account has been closed in between,
+// because the pool still counts the account as a holder of a shared buffer.
 func (a *Account) Hold(b []byte, overhead int) {
 	if a != nil && len(b) >= minSharedBytes && a.pool.shared.add(b, 1) > 1 {
 		a.pool.add(-int64(len(b)))

@@ -38,8 +38,9 @@ const (
 // stored data, the clock or random numbers.
 type Edit struct {
 	Kind EditKind
-	// Single is set on an EditDropState if this process wrote the delivery record exactly once. Storage may then use
-	// Pebble's SingleDelete, a cheaper deletion that is safe only for a key written once.
+	// Single applies only to EditDropState. It is true if the delivery record being deleted was written exactly once,
+	// and by this process. Storage may then use Pebble's SingleDelete, a cheaper deletion that is safe only for a key
+	// that was written once.
 	Single bool
 	Ref
 	Minute uint32 // minutes since the Unix epoch
@@ -89,7 +90,7 @@ type LogPosition struct {
 	Generation uint32   // log generation
 	Epoch      uint32   // current epoch; it increases each time a node becomes primary
 	Seq        uint64   // sequence number of the last log record processed, even if it was skipped as stale
-	Hash       [16]byte // hash of the newest valid record; the next record must contain this hash
+	Hash       [16]byte // hash of the newest valid record; the next one must carry it to be valid
 	Time       int64    // latest timestamp of any valid record, in Unix milliseconds
 }
 

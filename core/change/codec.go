@@ -14,8 +14,9 @@ import (
 // keep numbers small, QID and Seq are stored as differences from the previous edit, and times as differences from
 // Change.Time.
 //
-// Adding a kind or field requires a new version, and numbers are never reused. A Change is encoded with the lowest
-// version that supports its edits, so that older nodes can read it.
+// Adding an edit kind or a field requires a new format version. The number of an edit kind is never reused. Each Change
+// is encoded with the lowest version that supports its edits, so that nodes running an older release can read it if
+// possible.
 const (
 	changeVersion       = 1
 	changeVersionShared = 2 // adds EditPutBody and the later kinds
@@ -217,7 +218,8 @@ func DecodeChange(b []byte) (*Change, error) {
 	if r.Failed || n > uint64(len(r.Rest))/minEditBytes {
 		return nil, fmt.Errorf("change of %d bytes cannot hold %d edits: %w", len(b), n, ErrCorrupt)
 	}
-	// Limit the preallocation, because n is untrusted and an Edit is much larger than its encoding.
+	// Do not simply allocate n edits. The count n comes from untrusted input, and an Edit takes much more memory than
+	// its encoding. Limit the initial capacity to the number of typical edits that the input could hold.
 	const typicalEditBytes = 16
 	c.Edits = make([]Edit, 0, min(n, uint64(len(r.Rest))/typicalEditBytes+1))
 	var last Ref

@@ -14,12 +14,13 @@ type Store interface {
 	State(r Ref) (MessageState, bool, error)
 	// Messages walks the messages of one lane in order. It visits those with from <= sequence number < to.
 	Messages(q QID, lane Place, from, to Seq, visit func(s Seq, record []byte) bool) error
-	// Delayed walks the delayed messages in due-time order. It starts at the position (due, seq) and stops
-	// before the first message that is due at or after dueEnd.
+	// Delayed walks the delayed messages of queue q, ordered by due time and then by sequence number. It starts at due
+	// time "due" and sequence number "seq". It visits only messages that are due before dueEnd.
 	Delayed(q QID, due uint64, seq Seq, dueEnd uint64, visit func(due uint64, s Seq, record []byte) bool) error
 	// States walks the delivery records of r.QID starting at r, ordered by place and sequence number.
 	States(r Ref, visit func(r Ref, st MessageState) bool) error
-	// Lanes walks the lane records of q in order, after the given place. Place{} starts at the first lane.
+	// Lanes walks the lane records (the values stored by EditPutLane) of queue q in order. It starts with the first
+	// lane whose Place is greater than "after". Pass Place{} to start at the beginning.
 	Lanes(q QID, after Place, visit func(p Place, value []byte) bool) error
 }
 
@@ -40,14 +41,15 @@ type Catalog interface {
 	QueueID(name string) (QID, error)
 	// QueueRecord returns a copy of the stored configuration of queue q, or nil.
 	QueueRecord(q QID) ([]byte, error)
-	// DedupFrom returns the oldest minute that has deduplication entries, which are stored in one bucket per minute. If
-	// there are no entries, ok is false.
+	// Names walks the queue names that start with prefix, in order, and passes each name and its QID to visit. It
+	// visits only names that sort after the "after" argument.
 	Names(prefix, after string, visit func(name string, q QID) bool) error
 	// Reaps walks the QIDs of deleted or purged queues whose old data has not been removed yet.
 	Reaps(visit func(q QID) bool) error
 	// Dedup returns a copy of a deduplication entry, or nil.
 	Dedup(minute uint32, q QID, hash [16]byte) ([]byte, error)
-	// DedupFrom returns the oldest minute that has deduplication entries; ok is false if there are none.
+	// DedupFrom returns the oldest minute that has deduplication entries, which are stored in one bucket per minute. If
+	// there are no entries, ok is false.
 	DedupFrom() (minute uint32, ok bool, err error)
 	// Record returns a copy of a node-wide record, or nil.
 	Record(name string) ([]byte, error)

@@ -16,9 +16,10 @@ func ParseDotted(name string) (filter string, wild, ok bool) {
 // ParseRoutingPattern converts a RabbitMQ-style dotted name to a topic filter. Unlike [ParseDotted], it allows '#' at
 // any level.
 //
-// A topic filter allows '#' only at the end, so a name such as a.#.b needs two results: the wider filter a/#, and the
-// pattern a/#/b. Pass the pattern to [MatchesRoutingPattern] to narrow the filter's matches. The pattern is empty if
-// the filter alone is exact.
+// A topic filter allows '#' only at the end, so it cannot express a name such as a.#.b exactly. For that name, the
+// function returns the filter a/#, which matches too many topics, and the pattern a/#/b. The caller subscribes with the
+// filter and checks each topic against the pattern with [MatchesRoutingPattern]. If the filter alone is exact, the
+// pattern is empty.
 func ParseRoutingPattern(name string) (filter, pattern string, wild, ok bool) {
 	levels := strings.Split(strings.ReplaceAll(name, ".", "/"), "/")
 	for i, level := range levels {
@@ -47,7 +48,7 @@ func ParseRoutingPattern(name string) (filter, pattern string, wild, ok bool) {
 // MatchesRoutingPattern reports whether a topic matches a filter that can have '#' at any level.
 func MatchesRoutingPattern(pattern, topic string) bool {
 	p, t := 0, 0            // offsets of the next level in pattern and in topic
-	retryP, retryT := -1, 0 // where to backtrack in pattern and in topic for the latest '#'
+	retryP, retryT := -1, 0 // offsets at which to retry after a mismatch; set at the latest '#'
 	for t <= len(topic) {
 		want, nextP := levelAt(pattern, p)
 		got, nextT := levelAt(topic, t)

@@ -47,8 +47,8 @@ func (v VirtualTopic) Filter(queue string) string {
 	if !ok || strings.HasPrefix(filter, "$") || !Overlap(v.topics, filter) {
 		return ""
 	}
-	// The queue's name may contain wildcards, which could match topics that this rule does not apply to. Restrict the
-	// filter to the topics in v.topics.
+	// The queue's name may contain wildcards, so the filter derived from it could match topics that this rule does not
+	// cover. Narrow each wildcard in the filter, so that the result matches only topics that v.topics also matches.
 	levels, allowed := strings.Split(filter, "/"), strings.Split(v.topics, "/")
 	for i, level := range levels {
 		switch {

@@ -45,8 +45,8 @@ func attributesOf(s *Stored) []Attribute {
 	return out
 }
 
-// FuzzDecodeRecord checks that decoding never panics, that decoded fields fit in the record, and that a
-// decoded record survives a round trip.
+// FuzzDecodeRecord checks that decoding never panics and that the decoded fields are no larger than the record. It also
+// checks that encoding a decoded record and decoding it again returns the same message.
 func FuzzDecodeRecord(f *testing.F) {
 	for _, rec := range sampleRecords() {
 		f.Add(rec)
@@ -72,10 +72,10 @@ func FuzzDecodeRecord(f *testing.F) {
 			t.Fatalf("decoded fields total %d bytes, but the record has only %d", n, len(rec))
 		}
 		if s.DeadLetter.Reason == DeadLetterNone {
-			s.DeadLetter, s.PriorReceives = DeadLetter{}, 0 // dead-letter metadata without a reason is not re-encoded
+			s.DeadLetter, s.PriorReceives = DeadLetter{}, 0 // Reencode omits these fields if there is no dead-letter reason
 		}
 		if s.ref != nil {
-			s.Body = nil // a shared body is not re-encoded
+			s.Body = nil // Reencode writes only the reference to a shared body
 		}
 		var again Stored
 		if err := Decode(Reencode(&s, int(CountedBytes(rec))), &again); err != nil {
@@ -100,7 +100,7 @@ func FuzzDecodeRecord(f *testing.F) {
 	})
 }
 
-// FuzzMessageRecord checks that a message survives encoding and decoding.
+// FuzzMessageRecord checks that encoding a message and decoding it returns the same message.
 func FuzzMessageRecord(f *testing.F) {
 	f.Add([]byte("body"), "group", "dedup", "text/plain", "name", "String", []byte("value"), byte(4), int64(1), int64(2))
 	f.Add([]byte{}, "", "", "", "", "", []byte{}, byte(0), int64(0), int64(MaxTime))
@@ -184,8 +184,8 @@ func FuzzParseHandle(f *testing.F) {
 	})
 }
 
-// FuzzReceipt checks that a receipt survives conversion to a handle, and that a flipped bit invalidates the
-// handle.
+// FuzzReceipt checks that encoding a Receipt as a handle and decoding it returns the same Receipt. It also checks that
+// the handle is rejected if one of its bits is flipped.
 func FuzzReceipt(f *testing.F) {
 	r := sampleReceipt()
 	f.Add(uint64(r.Queue), uint64(r.Ref.QID), byte(r.Ref.Place.Kind), r.Ref.Place.N, uint64(r.Ref.Seq), r.Receives, r.Nonce, uint64(5), uint64(6), uint16(7))

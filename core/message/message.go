@@ -46,7 +46,9 @@ const (
 	OriginSTOMP
 	OriginMQTT
 	OriginAdmin
-	OriginPlugin Origin = 15 // any frontend that is not built in; 15 is the largest value of the 4-bit stored field
+	// OriginPlugin stands for any frontend that is not built in. It uses the largest value that fits in the 4 bits that
+	// a record has for the origin.
+	OriginPlugin Origin = 15
 )
 
 // Message is a message to publish.
@@ -112,5 +114,7 @@ type Stored struct {
 	// attributes holds the message's attributes in encoded form. Read them with the Attributes method.
 	attributes     []byte
 	attributeCount int
-	ref            *BodyRef // set if the body is stored outside the record; Body is then nil until loaded
+	// ref locates the body if the body is shared between queues and therefore stored outside the record. In that case,
+	// Body is nil until the body has been loaded.
+	ref *BodyRef
 }

@@ -30,7 +30,9 @@ const (
 // another protocol can set attributes with those names to any value. Such an attribute is hidden from selectors and
 // must not be delivered as a header.
 func (s *Stored) UnverifiedIdentity(name string) bool {
-	bare := strings.TrimFunc(name, func(r rune) bool { return r <= ' ' || unicode.IsSpace(r) }) // clients trim header names
+	// Some clients trim header names, so a name padded with spaces or control characters could pass for a trusted
+	// header.
+	bare := strings.TrimFunc(name, func(r rune) bool { return r <= ' ' || unicode.IsSpace(r) })
 	return (bare == HeaderJMSUserID || bare == HeaderUserID) && (s.Origin != OriginSTOMP || bare != name)
 }
 

@@ -60,7 +60,7 @@ func NewID() ID {
 	return id
 }
 
-// AppendText appends the UUID form, 36 characters. The error is always nil.
+// AppendText appends the ID to b as a 36-character UUID string. The error is always nil.
 func (id ID) AppendText(b []byte) ([]byte, error) {
 	b = hex.AppendEncode(b, id[0:4])
 	b = hex.AppendEncode(append(b, '-'), id[4:6])
@@ -69,7 +69,7 @@ func (id ID) AppendText(b []byte) ([]byte, error) {
 	return hex.AppendEncode(append(b, '-'), id[10:16]), nil
 }
 
-// String returns the UUID form.
+// String returns the ID as a 36-character UUID string.
 func (id ID) String() string {
 	b, _ := id.AppendText(make([]byte, 0, 36))
 	return string(b)
@@ -309,7 +309,8 @@ func RecordID(rec []byte) ID {
 	return ID(rec[9:recordHeaderBytes])
 }
 
-// Decode decodes rec into s, preserving s.Seq. The slices in s alias rec.
+// Decode decodes rec into s. It leaves s.Seq unchanged, because a record does not contain its sequence number. The
+// slices in s point into rec instead of holding copies.
 func Decode(rec []byte, s *Stored) error {
 	if err := CheckRecord(rec); err != nil {
 		return err

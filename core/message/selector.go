@@ -18,7 +18,8 @@ import (
 //   - Any other identifier is the first attribute of that name: a number for the SQS type Number, unknown for
 //     Binary, and a string otherwise.
 //
-// These values never change while a message is in its queue. A SelectorEnv is not safe for concurrent use.
+// The value of an identifier never changes while the message is in its queue. A SelectorEnv is not safe for concurrent
+// use.
 type SelectorEnv struct {
 	s   Stored
 	id  []byte

@@ -44,7 +44,7 @@ type Limits [NumResources]int64
 // Policy holds the limits of all users. It must not be modified once it is in use.
 type Policy struct {
 	Default Limits
-	Users   map[string]Limits // a user's entry replaces Default
+	Users   map[string]Limits // for a user listed here, these limits replace all of Default
 }
 
 // Limit returns a user's limit, or 0 if there is none. A nil Policy has no limits.
@@ -132,8 +132,9 @@ func (l *Ledger) Refused(r Resource) int64 { return l.refused[r].Load() }
 
 // Publish counts n messages toward a user's publish rate, or refuses all of them.
 //
-// The rate is enforced by a token bucket that holds one second's worth of messages. A batch larger than the bucket is
-// accepted only when the bucket is full. Later publishes are then refused until the average rate is back at the limit.
+// The rate is enforced by a token bucket that holds one second's worth of messages. A batch that is larger than the
+// bucket is accepted too, but only when the bucket is full. After such a batch, publishes are refused until the user's
+// average rate has fallen back to the limit.
 func (l *Ledger) Publish(user string, n int) error {
 	limit := int(l.Policy().Limit(user, PublishRate))
 	if limit == 0 || n == 0 {

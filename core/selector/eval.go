@@ -47,7 +47,7 @@ func not(v Value) Value {
 	return Bool(!v.isTrue())
 }
 
-// applyNot inverts v if the predicate is negated, as in NOT LIKE.
+// applyNot returns NOT v if n is a negated predicate, such as NOT LIKE. Otherwise it returns v unchanged.
 func (n *node) applyNot(v Value) Value {
 	if n.negated {
 		return not(v)
@@ -56,7 +56,9 @@ func (n *node) applyNot(v Value) Value {
 }
 
 func (n *node) evalLogical(get func(name string) (Value, bool)) Value {
-	decides := n.op == opOr // the operand value that decides the result: true for OR, false for AND
+	// One true operand makes OR true, and one false operand makes AND false. The variable "decides" holds that value
+	// for n's operator.
+	decides := n.op == opOr
 	a := condition(n.a.eval(get))
 	if !a.unknown() && a.isTrue() == decides {
 		return a
@@ -118,7 +120,8 @@ func negate(v Value) Value {
 	return Float(-v.float())
 }
 
-// compare applies a comparison operator. For incompatible types, both = and <> are false.
+// compare applies the comparison operator o to a and b. If they cannot be converted to a common type, the result is
+// false for every operator, even for <>.
 func compare(o op, a, b Value) Value {
 	if a.unknown() || b.unknown() {
 		return Value{}

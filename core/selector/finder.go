@@ -63,7 +63,9 @@ func (f *finder) after(s string) (string, bool) {
 		r, size := utf8.DecodeRuneInString(s)
 		n, known := slices.BinarySearch(f.runes, r)
 		if !known || r == utf8.RuneError && size == 1 {
-			n = len(f.runes) // invalid UTF-8, or a rune that is not in the segment, matches only the _ wildcard
+			// The rune is invalid UTF-8 or does not occur in the segment, so only a _ wildcard can match it. Use the
+			// extra mask at the end of f.masks.
+			n = len(f.runes)
 		}
 		mask, carry := &f.masks[n], uint64(1)
 		for i := range f.last/64 + 1 {

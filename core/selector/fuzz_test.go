@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// FuzzParse checks that parsing and matching neither panic nor run long, and that a selector and its negation
-// never both match.
+// FuzzParse checks that parsing and matching never panic and always finish quickly. It also checks that a selector and
+// its negation never both match the same message.
 func FuzzParse(f *testing.F) {
 	for _, s := range []string{
 		"", "a = 1", "a > 5 AND b LIKE '%x_y%' ESCAPE '!' OR NOT (c IN ('x', -1) AND d IS NOT NULL)", "-9223372036854775808 / a = 0x1F",

@@ -25,11 +25,13 @@ const (
 )
 
 type token struct {
-	kind   tokenKind
-	at     int    // byte offset in the selector
-	text   string // the symbol, keyword, identifier or unquoted string
-	value  Value  // set for tokenNumber
-	minInt bool   // the number is 1<<63, which is valid only after a minus sign
+	kind  tokenKind
+	at    int    // byte offset in the selector
+	text  string // the symbol, keyword, identifier or unquoted string
+	value Value  // set for tokenNumber
+	// minInt is set if the number is 1<<63. That number fits in an int64 only when negated, so it is valid only after a
+	// minus sign.
+	minInt bool
 }
 
 // lexer splits a selector into tokens.

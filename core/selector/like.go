@@ -14,7 +14,7 @@ type pattern struct {
 // which matches one rune. For example, "ab_c" has the parts "ab" and "c".
 type segment struct {
 	parts  []string
-	finder *finder // nil if the segment has no wildcard
+	finder *finder // nil if the segment has no _ wildcard
 }
 
 // newPattern compiles a LIKE pattern. The escape argument is the ESCAPE character, or -1 if there is none. newPattern

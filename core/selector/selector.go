@@ -38,8 +38,8 @@ func ByTopic(key string, accept func(topic string) bool) *Selector {
 // name is this prefix followed by a topic pattern. Its value is NULL if the topic matches the pattern, so the condition
 // "$topic-outside:PATTERN" IS NULL selects the matching messages.
 //
-// Using NULL for "matches" keeps rolling upgrades safe. On an older broker, the unknown pseudo-header is always NULL,
-// so that broker selects too many messages instead of losing some.
+// Using NULL for "matches" keeps rolling upgrades safe. An older broker does not know the pseudo-header, so it always
+// evaluates the header as NULL. The older broker therefore selects too many messages instead of losing some.
 const TopicOutside = "$topic-outside:"
 
 // WithTopicPattern returns a selector that requires a message to match s and the message's topic to match pattern. If
@@ -158,7 +158,8 @@ func (s *Selector) Match(get func(name string) (Value, bool)) bool {
 
 // MemoryBytes estimates the memory that the compiled selector uses. It is 0 for a nil selector.
 func (s *Selector) MemoryBytes() int {
-	const bytesPerCharacter = 64 // almost every character can be a node of the syntax tree
+	// In the worst case, almost every character of the text becomes a node of the syntax tree.
+	const bytesPerCharacter = 64
 	if s == nil {
 		return 0
 	}

@@ -94,7 +94,7 @@ func TestElasticMQImport(t *testing.T) {
 		t.Fatalf("broker exited with code %d\n%s", code, n.Log)
 	}
 
-	// Restart with --import, then kill the broker and restart without it.
+	// Restart the broker with --import. Then kill it and restart it without --import. The queues must exist both times.
 	n = harness.StartNode(t, "--data", data, "--import", elasticMQFile())
 	s = newSDK(t, n)
 	s.wantImported()

@@ -132,8 +132,8 @@ func TestMQTTClientMosquitto(t *testing.T) {
 			if _, waitOutput := m.subscribe("-t", topic+"/#", "-q", "1", "-C", "1", "-F", "> %t %r %p"); waitOutput() != topic+" 1 kept" {
 				t.Error("the retained message was not delivered")
 			}
-			// Persistent session: subscribe, disconnect and reconnect. -c disables clean session, and -x sets
-			// the MQTT 5 session expiry.
+			// Test a persistent session: subscribe, disconnect, publish, and then reconnect to get the missed messages.
+			// The -c flag disables clean session, and -x sets the MQTT 5 session expiry.
 			kept := []string{"-i", "m-" + version, "-c", "-t", topic + "/s", "-q", "2"}
 			if version == "mqttv5" {
 				kept = append(kept, "-x", "3600")

@@ -90,7 +90,7 @@ func TestGoSDKFIFODeduplicates(t *testing.T) {
 	}
 	s.deleteMessage(queue, got[0])
 	if third := s.sendTo(queue, "g", "d", "three"); *third.MessageId != *first.MessageId {
-		t.Error("deleting the message cleared its deduplication ID")
+		t.Error("after the original message was deleted, a send with the same deduplication ID was not treated as a duplicate")
 	}
 	if got := s.receive(queue, 0); len(got) > 0 {
 		t.Errorf("a duplicate arrived: %v", bodiesOf(got))

@@ -283,7 +283,7 @@ func TestGoSDKMessageRoundTrip(t *testing.T) {
 		t.Errorf("MD5 of the sent attributes is %s, want %s", got, want)
 	}
 	if sent.MD5OfMessageSystemAttributes == nil || sent.SequenceNumber != nil {
-		t.Errorf("SendMessage returned system attribute MD5 %v and sequence number %v, want only the MD5", sent.MD5OfMessageSystemAttributes, sent.SequenceNumber)
+		t.Errorf("SendMessage returned MD5OfMessageSystemAttributes %v and SequenceNumber %v, want an MD5 and no sequence number", sent.MD5OfMessageSystemAttributes, sent.SequenceNumber)
 	}
 	m := s.receiveAll(queue, 1)[0]
 	if *m.Body != body || *m.MessageId != *sent.MessageId || *m.MD5OfBody != *sent.MD5OfMessageBody {

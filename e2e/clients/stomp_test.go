@@ -69,9 +69,11 @@ func TestSTOMPClientStompit(t *testing.T) {
 
 // endpoints describes a protocol's TCP and WebSocket endpoints.
 type endpoints struct {
-	name                string // environment variable prefix
-	tcp, ws             func(n *harness.Node) string
-	directPath, relayed string // WebSocket URL paths for direct connections and for connections through the TCP proxy
+	name    string // environment variable prefix
+	tcp, ws func(n *harness.Node) string
+	// directPath is the URL path for WebSocket connections that go straight to the broker. relayed is the path for
+	// those that go through the test's TCP proxy.
+	directPath, relayed string
 }
 
 func stompEndpoints() endpoints {
@@ -83,8 +85,9 @@ func runSTOMPScript(t *testing.T, name string, args ...string) {
 	runAcrossRestart(t, stompEndpoints(), name, args...)
 }
 
-// runAcrossRestart runs a client script and checks that it succeeds. When the script prints RESTART, the test kills and
-// restarts the broker, then writes a newline to the script's stdin.
+// runAcrossRestart starts a broker, runs a client script against it and checks that the script succeeds. The script can
+// ask for a broker restart by printing RESTART. The test then kills and restarts the broker, and writes a newline to
+// the script's stdin to let the script continue.
 //
 // The script gets its addresses from environment variables. For example, if w.name is "STOMP":
 //   - STOMP_PORT and STOMP_WS point to the first broker process.
@@ -164,7 +167,8 @@ func newRelay(t *testing.T, target string) *relay {
 
 func (r *relay) address() string { return r.ln.Addr().String() }
 
-// forward copies bytes in both directions until one side closes, then closes the other.
+// forward connects the client to the broker and copies bytes in both directions. When either connection closes, forward
+// closes the other one.
 func (r *relay) forward(ctx context.Context, client net.Conn) {
 	defer client.Close()
 	server, err := new(net.Dialer).DialContext(ctx, "tcp", r.target.Load().(string))

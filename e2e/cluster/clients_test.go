@@ -91,7 +91,8 @@ func TestPahoSurvivesFailover(t *testing.T) {
 	primary, standby := tc.awaitStable()
 	ctx, cancel := context.WithTimeout(t.Context(), clientFailoverTimeout)
 	defer cancel()
-	// One publisher and one subscriber know only the standby's address.
+	// The test runs two pairs of clients, each with a publisher and a subscriber. The first pair knows the addresses of
+	// both brokers. The second pair knows only the standby's address.
 	both, one := []string{primary.process.MQTT, standby.process.MQTT}, []string{standby.process.MQTT}
 	var got harness.Collector
 	var topics []string
@@ -107,7 +108,9 @@ func TestPahoSurvivesFailover(t *testing.T) {
 	const messages = 300
 	for i := range messages {
 		for p, pub := range publishers {
-			for to := range publishers { // Collector.Check rejects duplicates only if the topic name ends in "2", hence the suffix "-qos2"
+			// Each publisher sends to both subscribers. The topic names end in "-qos2" because Collector.Check treats
+			// duplicates as errors only on topics whose names end in "2".
+			for to := range publishers {
 				topic := fmt.Sprintf("t%d/%d-qos2", to, p)
 				if i == 0 {
 					topics = append(topics, topic)

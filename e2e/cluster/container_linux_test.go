@@ -7,16 +7,18 @@ import (
 	"testing"
 )
 
-// containerNetwork adds a second subnet to a test network (type lan). On that subnet, node addresses can change, and
-// the nodes find each other by name. Clients keep using the fixed addresses of the first subnet.
+// containerNetwork simulates a network of containers, in which nodes find each other by host name and their IP
+// addresses can change. For this, it adds a second subnet to the test network (type lan). Clients keep using the fixed
+// addresses of the first subnet.
 type containerNetwork struct {
 	*lan
 	prefix, mask string
 	hosts        string // file that the nodes see as /etc/hosts
-	numbers      [3]int // last part of each node's address
+	numbers      [3]int // last part of each node's IP address, which follows the prefix
 }
 
-// move gives node i a new address. The node's host name still resolves to the old address.
+// move gives node i a new IP address that ends in the given number. The node's host name keeps resolving to the old
+// address until the test calls publish.
 func (n *containerNetwork) move(i, number int) {
 	if n.numbers[i] != 0 {
 		n.ip(fmt.Sprintf("-n %s addr del %s%d%s dev eth0", n.names[i], n.prefix, n.numbers[i], n.mask))
@@ -60,8 +62,8 @@ func (n *containerNetwork) node(i int, args ...string) *member {
 	return m
 }
 
-// TestContainerNetwork runs a cluster in which host names do not resolve at first and IP addresses change. Each node
-// determines its own address in a different way.
+// TestContainerNetwork runs a cluster in which host names do not resolve at first and IP addresses change. The three
+// nodes are configured differently, so that the test covers several ways for a node to find out its own address.
 func TestContainerNetwork(t *testing.T) {
 	if os.Getenv("LEASEMQ_SOAK") == "" {
 		t.Skip("set LEASEMQ_SOAK=1 to run this test")

@@ -43,8 +43,8 @@ func TestDamageScenarios(t *testing.T) {
 
 // These values select when testShortenedLog restarts the old primary, the only node that still has every write.
 const (
-	afterTrim  = "after-trim"  // so late that the other nodes may have trimmed log records that the old primary needs
-	beforeTrim = "before-trim" // after the other nodes restart, but before they may delete those records
+	afterTrim  = "after-trim"  // after the other nodes have had time to trim log records that the old primary needs
+	beforeTrim = "before-trim" // after the other nodes restart, but before they may trim the log
 	together   = "together"    // at the same time as the other nodes
 )
 

@@ -16,9 +16,9 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// degradedWindow is how long a test waits for two nodes to accept writes while the third is down. The replication log
-// may need up to 9 s (the NATS election timeout) to elect a leader. The rest is time for the old primary's lease to
-// expire.
+// degradedWindow is how long a test waits for two nodes to accept writes while the third is down. It covers two delays.
+// First, the replication log may need up to 9 s (the NATS election timeout) to elect a leader. Then the old primary's
+// lease must expire.
 const degradedWindow = 14 * time.Second
 
 // replaceRemedy is part of the error message that tells the operator to restart a node without its data.
@@ -27,8 +27,10 @@ const replaceRemedy = "empty data directory"
 // damageCluster is a cluster in which a test damages the files of one node.
 type damageCluster struct {
 	*testCluster
-	ledger      *ledger
-	replaceable *member // the node, if any, whose data the test may erase if it exits; see supervise
+	ledger *ledger
+	// replaceable is the one node that is allowed to exit because of the damage, or nil. If it exits, the supervise
+	// method erases its data and restarts it.
+	replaceable *member
 }
 
 // startDamageCluster starts a healthy cluster that holds some messages.
@@ -61,8 +63,9 @@ func (m *member) outputTail() string {
 	return strings.Join(lines[max(0, len(lines)-3):], "\n")
 }
 
-// requireRefusal checks that node m exited with an error and printed the given remedy in its last lines of output. The
-// process must already have exited.
+// requireRefusal checks that node m refused to run: it must have exited with an error, and its last lines of output
+// must contain the remedy. The remedy is the expected advice on how to recover. Call requireRefusal only after the
+// process has exited.
 func (m *member) requireRefusal(remedy string) {
 	m.t.Helper()
 	if m.process.Err == nil || !strings.Contains(m.outputTail(), remedy) {
@@ -135,7 +138,7 @@ func (c *damageCluster) restart(m *member) {
 	c.awaitHealthy()
 }
 
-// others returns the two nodes other than m. The first of them is always a broker.
+// others returns the two nodes other than m. The first element of the result is always a broker, never the witness.
 func (c *damageCluster) others(m *member) []*member {
 	return slices.DeleteFunc(c.members(), func(other *member) bool { return other == m })
 }
@@ -158,7 +161,9 @@ func (c *damageCluster) writeDegraded(down *member, n int) bool {
 	}
 	c.logEvent(fmt.Sprintf("%d messages were acknowledged without node %s", sent, down.name))
 	if sent > 0 {
-		_, _ = c.ledger.consume() // The ledger records whatever was deleted, so a failed request does no harm.
+		// Also try to receive and delete some messages. A failure can be ignored, because the ledger keeps track of
+		// which deletes were acknowledged.
+		_, _ = c.ledger.consume()
 		return true
 	}
 	for _, m := range c.others(down) {
@@ -193,8 +198,9 @@ func (c *damageCluster) awaitEqualStores() {
 
 // requireRecovery checks that the damaged node has been repaired.
 //
-// Once the cluster reports full health, the test kills an undamaged broker. The cluster can then reach a quorum only
-// with the repaired node. If that node is a broker, it must also serve every message from its own store.
+// Once the cluster reports full health, the test kills an undamaged broker. The two remaining nodes then form a quorum
+// only if the repaired node works. If the repaired node is a broker, it is now the only broker, so it must also serve
+// every message from its own store.
 func (c *damageCluster) requireRecovery(damaged *member) {
 	c.t.Helper()
 	c.awaitEqualStores()

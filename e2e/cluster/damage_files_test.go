@@ -90,8 +90,8 @@ func damageRandomFile(t *testing.T, r *rand.Rand, dir string, patterns []string,
 	file.damage(t, damage, offset)
 }
 
-// damageLargestFile damages the largest matching file. The percent argument gives the position: 50 means the middle of
-// the file, not counting trailing zeros.
+// damageLargestFile damages the largest file in dir that matches one of the patterns. The percent argument says where
+// in the file to apply the damage: 50 means the middle. Trailing zeros do not count toward a file's size.
 func damageLargestFile(t *testing.T, dir string, patterns []string, damage string, percent int) {
 	t.Helper()
 	var largest target

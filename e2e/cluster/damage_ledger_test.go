@@ -16,7 +16,7 @@ const (
 	ledgerBodyBytes = 400 // large enough that 300 messages span several 32 KiB blocks of the write-ahead log
 )
 
-// expectation says whether the queue must contain a message.
+// expectation says whether a particular message must be in the queue, must not be in it, or may be either.
 type expectation int
 
 const (
@@ -25,8 +25,9 @@ const (
 	mustNotExist                    // the delete was acknowledged
 )
 
-// ledger is an SQS client that records which messages its queue must contain. It makes one request at a time. Unlike
-// clusterLoad, it leaves most messages in the queue and does nothing in the background.
+// ledger is an SQS client that keeps track of its own sends and deletes, so that it knows which messages its queue must
+// contain. It makes one request at a time. Unlike the clusterLoad workload, it leaves most messages in the queue and
+// does nothing in the background.
 type ledger struct {
 	t        *testing.T
 	r        *rand.Rand
@@ -63,8 +64,9 @@ func (l *ledger) call(action string, in, out any) error {
 // batch sends one SQS batch request and records whether each of its messages should now be in the queue. The Id of each
 // entry must be the index of its message in the bodies slice.
 //
-// The last argument says what to expect of a message whose entry succeeds: mustExist for a send, or mustNotExist for a
-// delete. For any other entry the outcome is unknown, so the message is recorded as mayExist.
+// The acknowledged argument is the expectation to record for each entry that the broker reports as successful:
+// mustExist for a send, or mustNotExist for a delete. The outcome of every other entry is unknown, so its message is
+// recorded as mayExist.
 func (l *ledger) batch(action string, entries []map[string]string, bodies []string, acknowledged expectation) error {
 	for _, body := range bodies {
 		l.expected[body] = mayExist

@@ -129,8 +129,9 @@ func runClusterDamage(t *testing.T, r *rand.Rand, combo combination) {
 	//   - peerDown: the peer "absent" is down, and the peer "present" is running.
 	//   - peerBehind: like peerDown, but "present" was killed earlier and has missed some writes.
 	//
-	// The peers are assigned to the two variables at random, with one exception. In the peerBehind case with the
-	// standby as victim, "present" must be the witness, because killing the primary would promote the victim.
+	// Choose at random which peer is "absent" and which is "present". The exception is the peerBehind case when the
+	// victim is the standby. There, "present" must be the witness: the test kills "present" first, and killing the
+	// primary would promote the victim.
 	absent, present := c.others(victim)[0], c.others(victim)[1]
 	if r.IntN(2) == 0 && (victim != c.b || combo.peers != peerBehind) {
 		absent, present = present, absent
@@ -152,7 +153,9 @@ func runClusterDamage(t *testing.T, r *rand.Rand, combo combination) {
 	} else {
 		damageRandomFile(t, r, victim.dataDir(), nodeFiles[combo.file], combo.damage)
 	}
-	if combo.file == "node-meta" { // For any other damaged file, the node must recover without having its data erased.
+	// Only if its node-meta file is damaged may the node exit and ask to have its data erased. It must recover by
+	// itself from damage to any other file.
+	if combo.file == "node-meta" {
 		c.replaceable = victim
 	}
 	victim.launch()

@@ -18,7 +18,8 @@ import (
 // salvageRemedy is the command that a standalone broker must suggest when it finds that its store is damaged.
 const salvageRemedy = "broker store salvage"
 
-// maxMessagesPerBlock is the most test messages that can be lost when one 32 KiB block of a file is damaged.
+// maxMessagesPerBlock is the maximum number of test messages that may be lost when one 32 KiB block of a file is
+// damaged.
 //
 // A batch of messages can straddle the start or the end of the block, so the limit allows for two extra batches.
 const maxMessagesPerBlock = 32<<10/ledgerBodyBytes + 2*ledgerBatch
@@ -43,7 +44,9 @@ func runStandaloneDamage(t *testing.T, r *rand.Rand, combo combination) {
 	m.start()
 	l := newLedger(t, r, m.sqs)
 	l.write(100)
-	if combo.file == "table" || r.IntN(2) == 0 { // Restart so that Pebble writes its first table file.
+	// Restarting the broker makes Pebble write its first table file. Always restart if the test needs a table file to
+	// damage, and otherwise restart half of the time.
+	if combo.file == "table" || r.IntN(2) == 0 {
 		m.stop()
 		m.start()
 	}
@@ -68,7 +71,9 @@ func runStandaloneDamage(t *testing.T, r *rand.Rand, combo combination) {
 	_, err = inspectStore(t, "verify", m.dataDir())
 	must(t, err)
 	m.start()
-	var queues struct{ QueueUrls []string } // Drain every queue, because salvage renames a queue whose settings were lost.
+	// If a queue's settings were lost, salvage gives the queue a new name. List all queues and drain each of them, so
+	// that the messages are found under any name.
+	var queues struct{ QueueUrls []string }
 	retry(t, "list the queues", func() error { return l.call("ListQueues", struct{}{}, &queues) })
 	for _, l.url = range queues.QueueUrls {
 		retry(t, "drain the salvaged queue", l.drain)
@@ -78,7 +83,7 @@ func runStandaloneDamage(t *testing.T, r *rand.Rand, combo combination) {
 	case lost > 0 && !strings.Contains(report, "may be lost"):
 		t.Error("data was lost, but the output of \"broker store salvage\" does not warn about it")
 	case lost > 0 && combo.file != "wal" && combo.file != "table":
-		t.Error("salvage lost data although the damaged file was neither a write-ahead log nor a table file")
+		t.Error("salvage lost data, but data loss is acceptable only if a write-ahead log or a table file was damaged")
 	case lost > maxMessagesPerBlock && combo.damage == flip:
 		t.Error("salvage lost more messages than the damaged block could have held")
 	}

@@ -79,7 +79,7 @@ func diskIoctl(dir string, request uint) error {
 // TestClusterSurvivesASlowDisk first slows down the primary's disk. It then blocks all writes to that disk for three
 // times the length of the primary lease.
 //
-// The primary cannot keep its lease without writing to disk, so the standby must be promoted.
+// The primary cannot renew its lease while its disk is blocked, so the test expects the standby to be promoted.
 func TestClusterSurvivesASlowDisk(t *testing.T) {
 	requireSoak(t)
 	t.Parallel()
@@ -120,14 +120,16 @@ func TestClusterSurvivesASlowDisk(t *testing.T) {
 }
 
 const (
-	diskLogSize   = "64MiB"
-	slowDisk      = 50 * time.Millisecond // how long disk writes are blocked each time, and how long they are allowed in between
+	diskLogSize = "64MiB"
+	// To simulate a slow disk, the test alternately blocks and allows disk writes, each for this long.
+	slowDisk      = 50 * time.Millisecond
 	slowDiskTimes = 100
 	corruptions   = 3 // number of times a node's log is corrupted
 )
 
-// TestClusterSurvivesAFullDisk fills the standby's disk with an unrelated file. It then fills the primary's disk, which
-// causes a handover. Once space is freed, the affected node must recover with nothing more than a restart.
+// TestClusterSurvivesAFullDisk fills a broker's disk with an unrelated file, first on the standby and then on the
+// primary. A full disk on the primary causes a handover. In both cases, the broker must recover once the test has
+// deleted the file and restarted the broker.
 func TestClusterSurvivesAFullDisk(t *testing.T) {
 	requireSoak(t)
 	t.Parallel()

@@ -13,7 +13,8 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// loadStep is the number of sends and deletes that must succeed before and after each fault.
+// loadStep is the number of sends, and also the number of deletes, that a test waits for before and after each fault.
+// This progress shows that the cluster is serving clients.
 const loadStep = 200
 
 // TestClusterSurvivesPrimaryKill kills the primary twice, so that each broker is promoted once.
@@ -132,7 +133,7 @@ func TestFrozenStandbyDoesNotFillLog(t *testing.T) {
 	for sent := 0; sent < 2*size; sent += body {
 		// Retry sends that fail because the log is full.
 		if o, rejection := c.callWithRetry("SendMessage", harness.SQSSend{QueueUrl: q.QueueUrl, MessageBody: text}, nil); o != outcomeOK {
-			t.Fatalf("send after %d MiB: %s", sent>>20, rejection)
+			t.Fatalf("A send can fail temporarily while the replication log is full, so use callWithRetry.", sent>>20, rejection)
 		}
 	}
 	s, err := tc.status(primary)
@@ -274,8 +275,8 @@ func (tc *testCluster) injectFault(m *member, r *rand.Rand) {
 	}
 }
 
-// TestClusterChecksFindLoss tests the consistency checks themselves. It kills a broker that runs without fsync, which
-// loses acknowledged writes, and expects the checks to report violations.
+// TestClusterChecksFindLoss shows that the history checks of this package can detect data loss. To lose acknowledged
+// writes on purpose, it kills a broker that runs without fsync. The checks must then report violations.
 func TestClusterChecksFindLoss(t *testing.T) {
 	t.Parallel()
 	j := newRecorder()

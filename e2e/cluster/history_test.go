@@ -29,7 +29,7 @@ const (
 	opReceive opKind = "receive" // a batch receive is recorded as one operation per message
 	opDelete  opKind = "delete"
 	opClaim   opKind = "claim" // a node reported that it is the primary
-	opFault   opKind = "fault" // an outage, from the fault until the cluster serves clients again
+	opFault   opKind = "fault" // an outage, which starts with a fault and ends when clients are served again
 )
 
 // outcome is the result of an operation as far as the client knows.
@@ -37,7 +37,7 @@ type outcome string
 
 const (
 	outcomeOK      outcome = "ok"
-	outcomeFailed  outcome = "failed"  // the operation never takes effect
+	outcomeFailed  outcome = "failed"  // the operation had no effect and will have none later
 	outcomeUnknown outcome = "unknown" // the operation may take effect at any time, or never
 )
 
@@ -60,7 +60,9 @@ type op struct {
 
 	Call   int64
 	Return int64
-	Wall   int64 `json:",omitempty"` // how far the system clock was adjusted between the start of recording and the response, in ns
+	// Wall is the total amount, in nanoseconds, by which the system clock was adjusted between the start of the
+	// recording and the response to this operation. It is normally close to zero.
+	Wall int64 `json:",omitempty"`
 }
 
 // fifo reports whether the operation targets a FIFO queue.
@@ -76,8 +78,9 @@ func (o *op) setSequence(number string) {
 
 // leaseExpiry returns the earliest time at which the visibility timeout may expire. The operation o must be a receive.
 //
-// The test measures time with a monotonic clock, but a newly promoted primary reads the system clock. The two disagree
-// if the system clock is adjusted during the test. Adding o.Wall corrects for that.
+// The result includes o.Wall, the amount by which the system clock has been adjusted during the test. This correction
+// is needed because the test measures time with a monotonic clock, whereas a newly promoted primary reads the system
+// clock.
 func (o *op) leaseExpiry() int64 { return o.Call + int64(o.Visibility) + o.Wall }
 
 // wallReturn returns the time of the response, corrected for any adjustment of the system clock. Use it for comparisons
@@ -231,8 +234,9 @@ func (s *history) lastFaultEnd(before int64) int64 {
 // On a standard queue, a delete with a stale handle succeeds but removes nothing. Success is therefore proof only if
 // the handle is known to be the newest.
 //
-// A fault makes that uncertain, because a newer handle may exist that no client has seen. The broker may have forgotten
-// the first delivery and delivered the message again, and the response with the new handle may have been lost.
+// After a fault, the test cannot be sure which handle is the newest. The broker may have forgotten the first delivery
+// and delivered the message again with a new handle. If the response to that second receive was lost, no client has
+// seen the new handle.
 func (s *history) mustHaveDeleted(d *op) bool {
 	if d.Outcome != outcomeOK {
 		return false

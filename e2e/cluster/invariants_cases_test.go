@@ -14,8 +14,8 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// These tests feed hand-written operation histories to the checks. The histories use these queues and this lease
-// duration.
+// Queue names and visibility timeout for the hand-written histories in this file. The tests pass those histories to the
+// violations function, to check that it accepts the valid ones and rejects the invalid ones.
 const (
 	plainQueue     = "q"
 	groupQueue     = "q.fifo"
@@ -335,8 +335,8 @@ func TestHistoryFileRoundTrip(t *testing.T) {
 	}
 }
 
-// TestClusterChecksScale runs the checks on a generated history that is as large as one from a real test. The valid
-// history must pass, and must fail once an operation is removed from it.
+// TestClusterChecksScale runs the history checks on a generated history that is as large as the history of a real
+// cluster test. The complete history must pass the checks. With one send or delete removed, it must fail them.
 func TestClusterChecksScale(t *testing.T) {
 	r := harness.NewRand(t)
 	ops := simulate(r, 8, 40)
@@ -363,7 +363,9 @@ func simulate(r *rand.Rand, groups, messages int) (ops []op) {
 		clock := int64(g)
 		at := func(o op) {
 			o.Outcome, o.Group, o.Queue = outcomeOK, "g"+strconv.Itoa(g), groupQueue
-			clock += 10 // the operation takes effect now; its request starts earlier and its response arrives later
+			// The operation takes effect at the new clock value. Its request is sent a random time before that, and its
+			// response arrives a random time after.
+			clock += 10
 			o.Call, o.Return = clock-r.Int64N(30), clock+r.Int64N(30)
 			ops = append(ops, o)
 		}

@@ -120,8 +120,8 @@ func (s *history) checkReceipts() (found []string) {
 	return found
 }
 
-// soleReceiver reports whether the client that made receive request r had the message to itself until delete request d
-// returned. That is so if no other receive of the message overlaps the time from the start of r to the end of d.
+// soleReceiver reports whether only one client held a message from the start of receive request r until the end of
+// delete request d. It returns false if any other receive of the same message overlaps that period.
 func (s *history) soleReceiver(r, d *op) bool {
 	return !slices.ContainsFunc(s.deliveries[d.ID], func(other *op) bool {
 		return other != r && other.Return > r.Call && other.Call < d.Return
@@ -140,8 +140,9 @@ func (s *history) supersedes(r, d *op) *op {
 	return nil
 }
 
-// deletedBefore reports whether another request, using a different receipt handle, may have deleted the message before
-// delete request d returned. If so, d can succeed without removing anything.
+// deletedBefore reports whether the message may already have been gone when the broker processed delete request d. That
+// is possible if another delete, with a different receipt handle, started before d returned and did not fail. In that
+// case, d can succeed without removing anything.
 func deletedBefore(deletes []*op, d *op) bool {
 	return slices.ContainsFunc(deletes, func(other *op) bool {
 		return other.Receipt != d.Receipt && other.Outcome != outcomeFailed && other.Call < d.Return

@@ -15,16 +15,18 @@ import (
 
 // Workload parameters, sized so that two cores can run three nodes and the linearizability checks.
 const (
-	loadStandard     = "plain"
-	loadFIFO         = "ordered.fifo"
-	loadVisibility   = 4 * time.Second
-	loadProducers    = 3 // per queue
-	loadConsumers    = 3 // per queue
-	loadPause        = 6 * time.Millisecond
-	loadGroups       = 8   // concurrently active message groups
-	loadGroupSends   = 40  // number of messages sent to a message group before a new group replaces it
-	loadSkipPercent  = 3   // percentage of received messages that are not deleted
-	loadMaxBacklog   = 500 // producers pause above this many messages per queue, to keep the final drain short
+	loadStandard    = "plain"
+	loadFIFO        = "ordered.fifo"
+	loadVisibility  = 4 * time.Second
+	loadProducers   = 3 // per queue
+	loadConsumers   = 3 // per queue
+	loadPause       = 6 * time.Millisecond
+	loadGroups      = 8  // concurrently active message groups
+	loadGroupSends  = 40 // number of messages sent to a message group before a new group replaces it
+	loadSkipPercent = 3  // percentage of received messages that are not deleted
+	// Producers pause while their queue holds more than loadMaxBacklog messages. This limits the time needed to empty
+	// the queues at the end of the test.
+	loadMaxBacklog   = 500
 	callTimeout      = 4 * time.Second
 	drainCallTimeout = 20 * time.Second
 	retryDelay       = 50 * time.Millisecond // delay after a failed request
@@ -84,7 +86,8 @@ func startLoad(t *testing.T, j *recorder, addrs ...string) *clusterLoad {
 	}
 	for range loadConsumers {
 		l.start(func(c *loadClient) { l.consume(c, loadStandard, 5) })
-		l.start(func(c *loadClient) { l.consume(c, loadFIFO, 1) }) // receive one message at a time, as groupModel requires
+		// Receive FIFO messages one at a time, because the linearizability check (groupModel) cannot handle batches.
+		l.start(func(c *loadClient) { l.consume(c, loadFIFO, 1) })
 	}
 	t.Cleanup(l.stop)
 	return l
@@ -133,7 +136,9 @@ func (l *clusterLoad) drain() {
 	l.stop()
 	c := l.newClient(drainCallTimeout, 0)
 	defer c.close()
-	wait := int(loadVisibility/time.Second) + 1 // a long poll must wait until in-flight messages are visible again
+	// Messages that the clients received but did not delete are still hidden. To get them, the first long polls wait
+	// longer than the visibility timeout.
+	wait := int(loadVisibility/time.Second) + 1
 	for _, queue := range []string{loadStandard, loadFIFO} {
 		empty := 0
 		err := harness.Eventually(clusterTimeout, func() (bool, error) {
@@ -184,7 +189,8 @@ func (l *clusterLoad) produceFIFO(c *loadClient) {
 	c.record(o)
 }
 
-// group picks a random active message group.
+// group returns the name of a random active message group, for one send. After loadGroupSends sends, a group is
+// replaced by a new one.
 func (l *clusterLoad) group(r *rand.Rand) string {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -26,8 +26,8 @@ const (
 	measureBatch   = 10
 )
 
-// measureSize returns the value of LEASEMQ_MEASURE, a number of faults or seconds. It skips the test if the variable
-// does not hold a positive number.
+// measureSize returns the value of LEASEMQ_MEASURE. Depending on the test, the value is either the number of faults to
+// inject or the number of seconds to run. measureSize skips the test if the variable does not hold a positive number.
 func measureSize(t *testing.T) int {
 	t.Helper()
 	n, err := strconv.Atoi(os.Getenv("LEASEMQ_MEASURE"))
@@ -41,11 +41,11 @@ func measureSize(t *testing.T) int {
 type measuredCluster struct {
 	*testCluster
 	clients *clusterLoad
-	queues  []string // queue URLs, of which the last is used to measure interruptions
+	queues  []string // queue URLs; the last queue is reserved for measuring the length of outages
 }
 
-// startMeasured starts a cluster that runs the given binary. An empty path means the binary under test. With
-// LEASEMQ_BROKERS=3, there is no witness.
+// startMeasured starts a cluster whose nodes run the given binary. An empty path means the binary under test. The
+// cluster has two brokers and a witness, or three brokers if LEASEMQ_BROKERS=3.
 func startMeasured(t *testing.T, binary string) *measuredCluster {
 	t.Helper()
 	noWitness := os.Getenv("LEASEMQ_BROKERS") == "3"
@@ -234,8 +234,8 @@ func TestMeasureSaturation(t *testing.T) {
 	}
 }
 
-// TestMeasureIdleCPU reports the CPU usage of two idle clusters that run side by side: the binary under test, and the
-// one that oldBroker returns.
+// TestMeasureIdleCPU reports the CPU usage of two idle clusters that run at the same time. One runs the binary under
+// test, and the other runs the older broker version that oldBroker returns.
 func TestMeasureIdleCPU(t *testing.T) {
 	duration := time.Duration(measureSize(t)) * time.Second
 	old, current := startMeasured(t, oldBroker(t)), startMeasured(t, "")

@@ -100,7 +100,8 @@ func TestMembershipOfAddedBroker(t *testing.T) {
 	backlog.requireNoLoss()
 }
 
-// The cluster repeatedly grows to five nodes and shrinks to three, under load and with faults on every node.
+// TestMembershipChangesUnderLoad repeatedly adds two brokers to a three-node cluster and removes them again. Meanwhile,
+// clients keep the cluster under load, and the test injects a fault into each of the five nodes.
 func TestMembershipChangesUnderLoad(t *testing.T) {
 	requireSoak(t)
 	for _, mode := range []string{"quorum", "all"} {
@@ -149,7 +150,9 @@ func TestMembershipOutlastsRestartWithoutAddingVoters(t *testing.T) {
 	d := tc.newBroker("d")
 	d.start()
 	d.awaitAdminText("/readyz", "200 OK")
-	d.kill() // d restarts below without its data, while gossip still lists the killed process as alive
+	// Restart d without its data. The restart is so quick that the other nodes' gossip still lists the killed process
+	// as alive.
+	d.kill()
 	must(t, os.RemoveAll(d.dataDir()))
 	d.start()
 	d.awaitAdminText("/api/v1/cluster", `"troubles":["w cannot be reached"]`, `"failures_tolerated":0`)
@@ -200,7 +203,9 @@ func TestMembershipSurvivesFrozenLogMembers(t *testing.T) {
 	for _, m := range tc.members() {
 		tc.awaitNodes(d)
 		tc.makePrimary(d)
-		time.Sleep(2 * lease) // nodes start no early election of a log leader for a while after the previous one
+		// The previous iteration may have caused an early election of a log leader. Wait, because nodes do not start
+		// another early election soon after one.
+		time.Sleep(2 * lease)
 		before, err := d.status()
 		must(t, err)
 		m.freeze()

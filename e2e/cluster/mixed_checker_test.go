@@ -27,7 +27,7 @@ func (k mixedKey) String() string { return fmt.Sprintf("%s/%s/%d", k.queue, k.gr
 type mixedHolder struct {
 	name  string
 	auto  bool      // auto-ack: messages are deleted on delivery
-	until time.Time // earliest time at which the recipient may lose its leases; zero means never
+	until time.Time // earliest time at which this subscription or receive call may lose its leases; zero means never
 }
 
 // mixedLease records one delivery. While the lease is active, no other consumer may receive the message.
@@ -60,19 +60,23 @@ type mixedArrival struct {
 
 // mixedEntry is the tracked state of one message.
 type mixedEntry struct {
-	key        mixedKey
-	id         string
-	sent       bool // the send was confirmed
-	aborted    bool // the message was sent in a transaction that was aborted
-	arrivals   int
-	counts     map[int]bool // the receive counts seen so far, excluding deliveries from the dead-letter queue
-	failures   int          // lower bound on the number of failed deliveries that count toward maxReceiveCount
-	rejected   bool         // a client requested dead-lettering
-	settling   bool         // a client requested deletion
-	deletedAt  time.Time    // when deletion was confirmed, or zero
-	purged     time.Time    // when the broker confirmed a purge that removed this message from its original queue, or zero
-	leftAt     time.Time    // the message must not be delivered from its original queue after this time; zero if unknown
-	leftReason string       // the event that set leftAt; used in error reports
+	key       mixedKey
+	id        string
+	sent      bool // the send was confirmed
+	aborted   bool // the message was sent in a transaction that was aborted
+	arrivals  int
+	counts    map[int]bool // the receive counts seen so far, excluding deliveries from the dead-letter queue
+	failures  int          // minimum number of failed deliveries that the broker has counted toward maxReceiveCount
+	rejected  bool         // a client requested dead-lettering
+	settling  bool         // a client requested deletion
+	deletedAt time.Time    // when deletion was confirmed, or zero
+	// purged is when the broker confirmed a purge that removed this message from the queue that it was sent to. It is
+	// zero if there was no such purge.
+	purged time.Time
+	// leftAt is a time by which the message must have left the queue that it was sent to, for example by being
+	// dead-lettered. A later delivery from that queue is a violation. It is zero if no such time is known.
+	leftAt     time.Time
+	leftReason string // the event that set leftAt; used in error reports
 	leases     []*mixedLease
 	seen       map[*mixedHolder]bool
 }
@@ -82,13 +86,15 @@ type mixedEntry struct {
 // for concurrent use.
 type mixedChecker struct {
 	now         func() time.Time
-	maxReceives map[string]int  // maxReceiveCount of each queue that has a dead-letter queue
-	cleared     map[string]bool // queues that were purged or deleted; the broker may reject their receipt handles
-	redrives    bool            // the test may move dead letters back to standard queues, where they arrive as new messages
-	mu          sync.Mutex
-	entries     map[mixedKey]*mixedEntry
-	groups      map[mixedKey][]*mixedEntry // for each FIFO message group, the ordered list of messages that may still be queued
-	violations  []string
+	maxReceives map[string]int // maxReceiveCount of each queue that has a dead-letter queue
+	// cleared is the set of queues that were purged or deleted. For these queues, it is not a violation if the broker
+	// rejects a receipt handle.
+	cleared    map[string]bool
+	redrives   bool // the test may move dead letters back to standard queues, where they arrive as new messages
+	mu         sync.Mutex
+	entries    map[mixedKey]*mixedEntry
+	groups     map[mixedKey][]*mixedEntry // for each FIFO message group, the ordered list of messages that may still be queued
+	violations []string
 }
 
 func newMixedChecker(receives map[string]int) *mixedChecker {
@@ -133,7 +139,8 @@ func isFIFO(queue string) bool { return strings.HasSuffix(queue, ".fifo") }
 // sent records that the broker confirmed a send. The caller passes one key for each queue that the message should
 // reach.
 //
-// The id argument is the message's ID in the first of those queues. It is empty if the protocol has no IDs.
+// The id argument is the message ID that the broker returned. It applies only to the queue of the first key. It is
+// empty if the protocol does not return message IDs.
 func (b *mixedChecker) sent(id string, keys ...mixedKey) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -197,8 +204,8 @@ func (b *mixedChecker) arrived(a mixedArrival) *mixedLease {
 	if !e.purged.IsZero() && a.queue == k.queue && a.requestedAt.After(e.purged) && !b.mayRedrive(k.queue) {
 		b.violateLocked("%s got %s after its queue was purged", a.holder.name, k)
 	}
-	// A slow client may read a message long after the broker sent it. A late arrival therefore does not prove that the
-	// broker delivered a message that it should already have removed.
+	// A message can arrive after its deletion without the broker being at fault: the broker may have sent it earlier,
+	// and a slow client reads it only now. The checks below must not report such a late arrival as a violation.
 	//
 	// after(t) reports whether the broker definitely still had the message after time t. That is so in two cases:
 	//   - The lease of this delivery is still active.
@@ -238,9 +245,9 @@ func (b *mixedChecker) checkContent(e *mixedEntry, a *mixedArrival) {
 // checkOrder checks FIFO order when a message is delivered. Every earlier message in the same message group must
 // already be deleted or dead-lettered.
 //
-// There is one exception. A subscription or an SQS response can hold several messages of a group at once, so an earlier
-// message that went to the same recipient may still be in flight. The broker may later redeliver that earlier message
-// to any consumer.
+// An earlier message is exempt if it went to the same subscription or was part of the same SQS response. Such a
+// recipient can hold several messages of a group at once, so the earlier message may still be in flight. The broker may
+// later redeliver it to any consumer.
 func (b *mixedChecker) checkOrder(e *mixedEntry, holder *mixedHolder, now time.Time) {
 	groupKey := mixedKey{queue: e.key.queue, group: e.key.group}
 	kept := b.groups[groupKey][:0]
@@ -270,8 +277,8 @@ func (b *mixedChecker) checkCounts(e *mixedEntry, a *mixedArrival) {
 		// The message came from a dead-letter queue, so it must have been rejected by a client or have reached the
 		// source queue's maxReceiveCount.
 		//
-		// The receive count is checked only for SQS deliveries, which are the ones with a.lease > 0. Over STOMP and
-		// MQTT, the count of a dead letter does not include the receives from its source queue.
+		// Only SQS deliveries (a.lease > 0) can be checked against that limit. STOMP and MQTT report a different
+		// receive count for a dead-lettered message, which omits the receives from the source queue.
 		if a.lease > 0 && a.count <= limit && !e.rejected {
 			b.violateLocked("%s is in %s after %d receives; the limit is %d", e.key, a.queue, a.count-1, limit)
 		}
@@ -320,8 +327,8 @@ func (b *mixedChecker) settling(leases ...*mixedLease) {
 // settled records that the broker confirmed the deletion of these messages. It reports whether all of them are
 // definitely gone.
 //
-// A delete can succeed without effect once the lease has ended. A message is therefore definitely gone only if its
-// lease was still active or its subscription uses auto-ack.
+// A confirmation is not always proof: if the lease has already ended, the broker may confirm a delete that removed
+// nothing. A message is therefore definitely gone only if its lease was still active or its subscription uses auto-ack.
 func (b *mixedChecker) settled(leases ...*mixedLease) (definite bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -458,8 +465,8 @@ func (b *mixedChecker) crashed() {
 	}
 }
 
-// finish returns all violations. Call it after draining the queues. It also looks for lost messages, but only if there
-// are no other violations.
+// finish returns all recorded violations. If there are none, it checks for lost messages and returns a violation for
+// each. Call it after draining the queues.
 func (b *mixedChecker) finish() []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()

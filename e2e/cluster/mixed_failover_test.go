@@ -47,8 +47,8 @@ func TestFailoverWhileProtocolsShareQueues(t *testing.T) {
 	tc.verifyReplicas(tc.a)
 }
 
-// changeRoles randomly forces a failover, a handover or a restart of both brokers. If that leaves the old primary
-// stopped or suspended, changeRoles brings it back.
+// changeRoles picks one of these at random: a failover, a handover or a restart of both brokers. Some of them stop or
+// suspend the old primary. In that case, changeRoles restarts or resumes it before returning.
 func (tc *testCluster) changeRoles(r *rand.Rand) {
 	tc.t.Helper()
 	primary, standby := tc.awaitPrimary("")

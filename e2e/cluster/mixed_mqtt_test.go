@@ -40,8 +40,8 @@ const mixedRejectCode = packets.PubackImplementationSpecificError
 
 func (s *mixedMQTT) open() error { return s.connect(true, true) }
 
-// connect resumes the session or, if cleanStart is true, starts a new one. The keep argument makes the session
-// persistent.
+// connect opens a connection to the broker. If cleanStart is true, it starts a new MQTT session; otherwise it resumes
+// the previous one. If keep is true, the session survives the end of this connection.
 func (s *mixedMQTT) connect(cleanStart, keep bool) (err error) {
 	session := harness.MQTTSession{ID: s.name, CleanStart: cleanStart, ReceiveMax: uint16(1 + s.next%20)}
 	if keep {
@@ -120,7 +120,9 @@ func (s *mixedMQTT) read(limit int) error {
 
 // consume slowly consumes a queue until the test is done.
 func (s *mixedMQTT) consume(r *rand.Rand, queue string) error {
-	s.next = r.IntN(5) // s.connect derives the client's Receive Maximum from s.next, so this randomizes that limit
+	// Randomize the client's limit on unacknowledged deliveries (Receive Maximum). s.connect computes that limit from
+	// s.next.
+	s.next = r.IntN(5)
 	err := s.open()
 	if err == nil {
 		err = s.subscribe(queue)
@@ -214,7 +216,9 @@ func (s *mixedMQTT) subscribe(queue string) error {
 	p := c.Content.(*packets.Subscribe)
 	id := slices.Index(s.from, queue) + 1
 	if id == 0 {
-		id = len(s.from) + 1 // The queue is mixedTransient, which is not in s.from.
+		// A queue's subscription identifier is its position in s.from, counting from 1. The mixedTransient queue is not
+		// in s.from, so it gets the next unused identifier.
+		id = len(s.from) + 1
 	}
 	p.PacketID, p.Properties.SubscriptionIdentifier = s.client.NextPacketID(), &id
 	p.Subscriptions = []packets.SubOptions{{Topic: "$queue/" + queue, QoS: 1}}
@@ -269,7 +273,9 @@ func (s *mixedMQTT) settle(r *rand.Rand) error {
 		s.checker.settling(m.mixedLease)
 		s.unconfirmed = append(s.unconfirmed, func() { s.checker.settled(m.mixedLease) })
 	default:
-		s.checker.settling(m.mixedLease) // A PUBACK gets no reply, so the checker is told only that the message may be deleted.
+		// This test kills the broker, which may lose the PUBACK's effect, and MQTT has no reply that confirms a PUBACK.
+		// Tell the checker only that the message may have been deleted.
+		s.checker.settling(m.mixedLease)
 	}
 	return s.client.Write(c)
 }

@@ -21,7 +21,8 @@ type mixedSQS struct {
 	receipts []mixedReceipt
 }
 
-// mixedReceipt is a receipt handle that the client may use later, even after its lease expires.
+// mixedReceipt holds the receipt handle of a received message. The client keeps it for a later request, which it may
+// send even after the visibility timeout has expired.
 type mixedReceipt struct {
 	*mixedLease
 	handle string
@@ -156,7 +157,8 @@ func (s *mixedSQS) abandonPoll(queue string, r *rand.Rand) error {
 	return s.open()
 }
 
-// administer randomly purges a queue, deletes one or redrives dead letters.
+// administer randomly does one of the following, or nothing: it purges a queue, deletes a queue, or moves dead-lettered
+// messages back to their source queue.
 func (s *mixedSQS) administer(r *rand.Rand) error {
 	action, in := "PurgeQueue", map[string]any{}
 	queue := oneOf(r, []string{mixedPlain, "plain.fifo"})

@@ -26,15 +26,15 @@ type mixedSTOMP struct {
 	next   int // number of the next message to send
 	subs   []*mixedSub
 
-	auto bool // this connection has had an auto-ack subscription
+	auto bool // whether any subscription on this connection has used auto-ack
 
 	// unconfirmed holds callbacks to run, in order, when the next RECEIPT arrives.
 	unconfirmed []func()
 	// written and writing hold auto-ack deliveries that the broker may not have deleted yet.
 	//
-	// The broker first writes an auto-ack message to the socket. It then deletes the message before it writes to that
-	// socket again. One RECEIPT after the message does not prove the deletion, because the two frames may have been
-	// written together.
+	// The broker deletes an auto-ack message after writing it to the socket, and before its next write to that socket.
+	// A frame from a later write therefore proves the deletion. The first RECEIPT after the message is not enough,
+	// because the broker may have sent both frames in the same write.
 	//
 	// The client therefore waits for two RECEIPTs:
 	//   - A new delivery is added to s.writing.
@@ -161,7 +161,9 @@ func (s *mixedSTOMP) recordDeliveries() error {
 		a.count, _ = strconv.Atoi(f.Headers["JMSXDeliveryCount"])
 		a.intact = a.intact && (sub.color == "" || sub.color == colorOf(a.number))
 		if !sub.browseStart.IsZero() {
-			if a.requestedAt = sub.browseStart; f.Headers["browser"] == "" { // skip the end-of-queue marker, which has a "browser" header
+			// The broker ends a browse with a marker frame that has a "browser" header. The marker is not a real
+			// message, so do not pass it to the checker.
+			if a.requestedAt = sub.browseStart; f.Headers["browser"] == "" {
 				s.checker.browsed(a)
 			}
 			continue
@@ -246,7 +248,9 @@ func (s *mixedSTOMP) subscribe(r *rand.Rand) error {
 	if s.deletes && chance(r, 10) {
 		queue = mixedTransient
 	}
-	mode := oneOf(r, []string{"client", "client-individual", "auto"}[:3-min(s.kills, 1)]) // Auto-ack can lose messages in a crash, so use it only if the test never kills the broker.
+	// Pick a random ack mode. If the test kills the broker (s.kills > 0), leave out "auto", because auto-ack can lose
+	// messages in a crash.
+	mode := oneOf(r, []string{"client", "client-individual", "auto"}[:3-min(s.kills, 1)])
 	prefetch := []string{"prefetch-count", strconv.Itoa(1 + r.IntN(20))}
 	switch n := r.IntN(20); {
 	case n < 4:
@@ -353,7 +357,9 @@ func (s *mixedSTOMP) settle(r *rand.Rand, tx *mixedTx) error {
 		begin, done = func() { s.checker.releasing(leases...) }, func() { s.checker.failed(leases...) }
 	}
 	if sub.ended && command == "NACK" {
-		done = func() {} // record nothing: the broker ignores a NACK that arrives too long after UNSUBSCRIBE
+		// The subscription has ended, and the broker ignores a NACK that arrives too long after UNSUBSCRIBE. This NACK
+		// may have no effect, so do not count it as a failed delivery.
+		done = func() {}
 	}
 	drop := func() {
 		sub.unacked = slices.DeleteFunc(sub.unacked, func(d *mixedDelivery) bool { return slices.Contains(covered, d) })
@@ -404,8 +410,8 @@ func (s *mixedSTOMP) reconnect(r *rand.Rand) error {
 
 // close closes the connection, sometimes abruptly without a DISCONNECT frame.
 //
-// A client that has used auto-ack always sends DISCONNECT. The broker deletes auto-ack messages as it sends them, so an
-// abrupt close would lose those that the client has not read yet.
+// If any subscription on the connection has used auto-ack, close always sends DISCONNECT. The broker deletes auto-ack
+// messages as it sends them, so an abrupt close would lose the messages that the client has not read yet.
 func (s *mixedSTOMP) close(r *rand.Rand) error {
 	s.ended(s.checker)
 	if !s.auto && chance(r, 50) {

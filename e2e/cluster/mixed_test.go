@@ -19,13 +19,15 @@ import (
 
 // Parameters of the mixed-protocol workload.
 const (
-	mixedRounds       = 3
-	mixedRoundsSoak   = 20
-	mixedTime         = 1500 * time.Millisecond // how long clients run in each round before the test empties the queues
-	mixedTimeSoak     = 10 * time.Second
-	mixedClients      = 4 // per protocol
-	maxMixedDrain     = time.Minute
-	maxIdleGoroutines = 40      // extra goroutines that the broker's pools may keep after clients disconnect
+	mixedRounds     = 3
+	mixedRoundsSoak = 20
+	mixedTime       = 1500 * time.Millisecond // how long clients run in each round before the test empties the queues
+	mixedTimeSoak   = 10 * time.Second
+	mixedClients    = 4 // per protocol
+	maxMixedDrain   = time.Minute
+	// maxIdleGoroutines is the tolerance of the goroutine leak check. The broker's pools may keep this many extra
+	// goroutines after all clients have disconnected.
+	maxIdleGoroutines = 40
 	mixedTopic        = "mix/+" // topic filter that routes MQTT publishes to the queues
 )
 
@@ -40,7 +42,7 @@ type mixedTest struct {
 	from     []string // the queues to receive from
 	to       []string // the queues to send to
 	purges   bool
-	deletes  bool // whether clients also use, and repeatedly delete, the queue named by mixedTransient
+	deletes  bool // whether clients also use the mixedTransient queue, and repeatedly delete that queue
 	// maxPadding is the maximum number of filler bytes in a message body. A high value overflows the broker's memory
 	// cache, so that the test also covers reading messages from disk.
 	maxPadding int
@@ -94,8 +96,8 @@ func TestKillWhileProtocolsShareQueuesFindsLoss(t *testing.T) {
 	}
 }
 
-// run runs the workload while it kills and restarts the broker m.kills times. It then drains the queues and checks the
-// final state.
+// run runs the workload m.kills times, and ends each of these rounds by killing and restarting the broker. It then runs
+// one round without a kill, drains the queues and checks the final state.
 func (m *mixedTest) run(r *rand.Rand) {
 	if m.maxPadding == 0 {
 		m.maxPadding = oneOf(r, []int{1000, 10_000, 50_000})
@@ -103,7 +105,9 @@ func (m *mixedTest) run(r *rand.Rand) {
 	m.args = append(m.args, "--data", m.t.TempDir())
 	m.n = harness.StartNode(m.t, m.args...)
 	m.createQueues(r)
-	if m.kills > 0 { // With --sync never, a kill could lose the new queues. A graceful restart flushes them to disk.
+	// Restart the broker gracefully to flush the new queues to disk. Some tests run the broker with --sync never, where
+	// the first kill could otherwise lose the queues.
+	if m.kills > 0 {
 		m.n.Stop()
 		m.n = harness.StartNode(m.t, m.args...)
 	}
@@ -149,8 +153,8 @@ func (m *mixedTest) run(r *rand.Rand) {
 	m.checkEmpty(harness.DialSQS(m.t, m.n), "after a restart")
 }
 
-// runClients runs the workload for the given duration. It then calls the callback, while the background consumers are
-// still running.
+// runClients runs the workload for the given duration and then calls end. The background consumers keep running until
+// end returns.
 func (m *mixedTest) runClients(r *rand.Rand, span time.Duration, end func()) {
 	m.stopping.Store(false)
 	m.killed.Store(false)
@@ -270,7 +274,7 @@ type mixedClient interface {
 // checker to allow redelivery of the messages that those subscriptions did not acknowledge.
 type mixedConn struct {
 	holders  []*mixedHolder
-	mayClose bool // a disconnect is not an error, because the client uses a queue that may be deleted
+	mayClose bool // whether the broker may close the connection, which it does when it deletes a queue in use
 }
 
 // addHolder records that the connection has subscribed to a queue.
@@ -341,7 +345,9 @@ func (m *mixedTest) runConsumer(queue string, r *rand.Rand) {
 // drain waits until the background consumers have emptied all queues.
 func (m *mixedTest) drain(client *harness.SQSClient) {
 	m.t.Helper()
-	m.checker.purging(mixedTransient) // No consumer drains this queue, so do not report its leftover messages as lost.
+	// No consumer drains the mixedTransient queue. Mark it as being purged, so that the checker does not report its
+	// remaining messages as lost.
+	m.checker.purging(mixedTransient)
 	err := harness.Eventually(maxMixedDrain, func() (bool, error) {
 		time.Sleep(10 * time.Millisecond)
 		empty := !slices.ContainsFunc(m.from, func(queue string) bool { return len(m.nonzeroCounts(client, queue)) > 0 })

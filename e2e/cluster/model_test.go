@@ -17,13 +17,15 @@ import (
 // less time, so a timeout counts as a violation.
 const modelTimeout = time.Minute
 
-// step is one operation in the form that the linearizability checker takes as input. It adds facts that can be learned
-// only from the rest of the history.
+// step is the input that the linearizability checker gets for one operation. The checker sees one operation at a time,
+// so step also holds facts that were computed in advance from the whole history.
 type step struct {
 	*op
-	definite bool  // the delete definitely took effect
-	faultEnd int64 // end of the latest outage before the response; the broker may have forgotten earlier deliveries
-	position int   // zero-based position of the message in its group
+	definite bool // the delete definitely took effect
+	// faultEnd is the end time of the latest outage that began before this operation returned, or -1 if there was none.
+	// The broker may have forgotten deliveries that it made before this time.
+	faultEnd int64
+	position int // zero-based position of the message in its group
 }
 
 // steps prepares input for Porcupine, the linearizability checker. All the given operations must concern the same
@@ -190,9 +192,9 @@ func groupModel() porcupine.Model {
 				}
 				// A delete with a stale receipt handle can succeed only if the message is already deleted.
 				//
-				// A delete that got no response is also treated as successful here, even if the broker in fact rejected
-				// it. That causes no false violation, because its return time is infinite. The checker can place it
-				// after all other operations, when the message is already deleted.
+				// A delete that got no response also reaches this line, although the broker may in fact have rejected
+				// it. Treating it as successful causes no false violation. Such a delete has an infinite return time,
+				// so the checker can order it after all other operations. By then, the message is already deleted.
 				return in.position < at.deleted, at
 			}
 			return false, at

@@ -105,7 +105,8 @@ func (l *lan) cut(i int, address string) (heal func()) {
 // TestClusterSurvivesPartitions cuts the network between the two brokers, and then between the primary and both of its
 // peers.
 //
-// With LEASEMQ_SOAK, it also blocks traffic in only one direction, and blocks only the clients' traffic.
+// With LEASEMQ_SOAK, the test runs more cases. Two of them block the traffic between the primary and its peers in only
+// one direction. Another cuts the primary off from its clients, but not from its peers.
 func TestClusterSurvivesPartitions(t *testing.T) {
 	t.Parallel()
 	l := newLAN(t, 3)

@@ -23,7 +23,7 @@ import (
 
 // Timeouts and polling interval for cluster tests.
 const (
-	clusterTimeout = 90 * time.Second // time limit for each wait; long enough that only a hang exceeds it
+	clusterTimeout = 90 * time.Second // time limit for any wait in a test; only a hang should exceed it
 	statusTimeout  = 10 * time.Second // time limit for one status request, during which the node queries its peers
 	pollInterval   = 50 * time.Millisecond
 	clusterLease   = 2 * time.Second // default duration of the primary lease
@@ -166,12 +166,12 @@ func (m *member) adminRequest(method, path string, timeout time.Duration, out an
 type testCluster struct {
 	t        *testing.T
 	a, b, w  *member
-	added    []*member // brokers without a log replica
+	added    []*member // brokers that joined later and store no replica of the replication log
 	recorder *recorder
 
 	mu     sync.Mutex
 	epoch  uint64 // highest epoch that any primary has reported; each promotion increases it
-	leader string // node that claimed to be the primary in that epoch
+	leader string // name of the primary of that epoch (not the Raft leader of the log)
 	seen   int64  // when that node last reported being the primary, on the recorder's clock
 }
 
@@ -189,7 +189,7 @@ type placement struct {
 	dir    string
 	seed   bool // the new cluster starts with the existing store in dir/data
 
-	noWitness bool // node w is a third broker
+	noWitness bool // run node "w" as a third broker instead of as a witness
 }
 
 // startClusterAt starts a test cluster, and calls the given function to choose where each node runs.
@@ -209,7 +209,7 @@ func launchCluster(t *testing.T, where func(name string) placement, args ...stri
 	members := []**member{&tc.a, &tc.b, &tc.w}
 	names := []string{"a", "b", "w"}
 	if slices.Contains(args, postgresFlag) {
-		names = names[:2] // the database replaces the witness
+		names = names[:2] // a cluster that keeps its log in PostgreSQL needs no witness
 	}
 	gossip := freePorts(t, len(names))
 	for i, p := range gossip {

@@ -17,8 +17,9 @@ import (
 const (
 	postgresFlag = "--cluster-postgres"
 
-	// dropTables is the SQL that erases the replication log. It can deadlock with a broker's query. PostgreSQL aborts
-	// the session that detects the deadlock, so the long deadlock_timeout makes it abort the broker's query instead.
+	// dropTables is the SQL that erases the replication log. The DROP can deadlock with a query from a broker, and
+	// PostgreSQL then aborts whichever session detects the deadlock first. The long deadlock_timeout delays detection
+	// in the test's session, so that the broker's query is the one aborted.
 	dropTables = "SET deadlock_timeout = '1min'; DROP SCHEMA public CASCADE; CREATE SCHEMA public"
 )
 
@@ -79,7 +80,9 @@ func (p *postgresPair) reseedAfterDivergence() {
 	p.awaitHealthy()
 }
 
-// TestPostgresPairKeepsMessages takes one pair through a failover, a cut connection, a database crash and lost commits.
+// TestPostgresPairKeepsMessages checks that two brokers whose log is in PostgreSQL lose no messages. It causes a
+// failover, cuts a broker's connection to the database, crashes the database, and finally erases the log from the
+// database.
 func TestPostgresPairKeepsMessages(t *testing.T) {
 	t.Parallel()
 	p := startPostgresPair(t)
@@ -93,7 +96,7 @@ func TestPostgresPairKeepsMessages(t *testing.T) {
 	link := p.db.Proxy()
 	primary.useDatabase(link.URL())
 	primary.start()
-	p.ledger.write(20) // the restarted broker catches up and serves alone
+	p.ledger.write(20) // the restarted broker must catch up and serve clients while the other broker is down
 	standby.start()
 	link.Cut()
 	p.awaitPrimary(primary.name)
@@ -111,7 +114,8 @@ func TestPostgresPairKeepsMessages(t *testing.T) {
 	p.ledger.requireNoLoss()
 }
 
-// TestPostgresSurvivesFaultsUnderLoad injects each database fault and random broker faults, and checks the history.
+// TestPostgresSurvivesFaultsUnderLoad runs SQS clients while it injects each kind of database fault, as well as random
+// broker faults. It then checks the clients' recorded operations for violations such as lost messages.
 func TestPostgresSurvivesFaultsUnderLoad(t *testing.T) {
 	requireSoak(t)
 	t.Parallel()
@@ -178,7 +182,8 @@ func (p *postgresPair) restoreWhileRunning() {
 	p.reseedAfterDivergence()
 }
 
-// loseCommitsOfA stops both brokers and makes the database lose commits that only broker a has applied.
+// loseCommitsOfA makes the database lose commits that broker "a" has applied but broker "b" has not. It does so by
+// restoring an older backup of the database. Both brokers are stopped when it returns.
 func (p *postgresPair) loseCommitsOfA() {
 	p.b.stop()
 	restore := p.db.Backup()

@@ -20,8 +20,9 @@ func writeSecrets(t *testing.T) (old, next string) {
 	return old, next
 }
 
-// The two brokers use different secrets, as in the middle of a rotation. The cluster is healthy only if gossip, the
-// replication log and the relay each accept both secrets.
+// TestClusterIsHealthyWithTwoSecrets runs two brokers that use different cluster secrets, as in the middle of a secret
+// rotation. Each also accepts the other's secret. The cluster becomes healthy only if gossip, the replication log and
+// the relay all accept both secrets.
 func TestClusterIsHealthyWithTwoSecrets(t *testing.T) {
 	t.Parallel()
 	old, next := writeSecrets(t)
@@ -65,7 +66,8 @@ func TestSecretRotation(t *testing.T) {
 	})
 }
 
-// rotateSecret replaces the secret and then checks that the old one is refused. The nodes must be sorted by name.
+// rotateSecret switches the given nodes from the old secret file to the next one, by restarting them one at a time. It
+// then checks that the cluster refuses a node that still uses the old secret. Pass the nodes sorted by name.
 func (tc *testCluster) rotateSecret(old, next string, nodes ...*member) {
 	t := tc.t
 	var names []string
@@ -91,11 +93,14 @@ func (tc *testCluster) rotateSecret(old, next string, nodes ...*member) {
 		awaitText(t, "used by "+round.usedBy+"; accepted by "+all+"\n", tc.a.statusOutput)
 	}
 
-	// Restart node b with the retired secret as its own. Node b also accepts the new secret, so it trusts its peers.
-	// The peers must still refuse node b, both for gossip and for the replication log.
+	// Restart node b so that it authenticates with the retired secret. Node b also accepts the new secret, so it trusts
+	// its peers. The peers no longer accept the retired secret, so they must refuse node b's connections, both for
+	// gossip and for the replication log.
 	restart(tc.b, old, next)
 	awaitText(t, "no installed keys could decrypt", tc.a.process.Log.String)
-	if tc.w != nil { // with PostgreSQL (no witness), gossip has already refused b, so no TLS handshake is attempted
+	// Expect a failed TLS handshake only in a cluster with a witness. A cluster without one keeps its log in
+	// PostgreSQL. There, node b is already refused by gossip, so no handshake is attempted.
+	if tc.w != nil {
 		awaitText(t, "certificate signed by unknown authority", tc.a.process.Log.String)
 	}
 	tc.a.awaitAdminText("/api/v1/cluster", "b cannot be reached")

@@ -75,8 +75,8 @@ func TestFromSQSToMQTT(t *testing.T) {
 		p.Buffered = append(p.Buffered, c.Content.(*packets.Publish))
 	}
 	bodies := map[string]bool{}
-	// Each client allows one message in flight. Read from both clients before acknowledging anything, or one
-	// client could receive both messages.
+	// The broker sends each client only one unacknowledged message at a time. Read from both clients before
+	// acknowledging either message. Otherwise, the first client could receive the second message too.
 	taken := []*packets.Publish{first.NextUnacked(t), second.NextUnacked(t)}
 	first.Acknowledge(t, taken[0])
 	second.Acknowledge(t, taken[1])

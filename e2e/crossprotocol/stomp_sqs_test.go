@@ -102,7 +102,7 @@ func (g *goClient) ackModes() {
 	g.close(conn)
 	conn = g.open()
 	got = g.expect(conn, gostomp.AckClient, "0", "1", "3")
-	if err := conn.Ack(got[1]); err != nil { // cumulative: also acknowledges message 0
+	if err := conn.Ack(got[1]); err != nil { // in ack mode "client", this ACK also covers the earlier message "0"
 		g.t.Fatal(err)
 	}
 	g.close(conn)
@@ -176,7 +176,7 @@ func TestFromSQSToSTOMP(t *testing.T) {
 	if a := sqs.Attributes(t, plain); a["ApproximateNumberOfMessages"] != "0" || a["ApproximateNumberOfMessagesNotVisible"] != "0" {
 		t.Errorf("queue is not empty after the ACK: %v", a)
 	}
-	// Delays and message groups also apply to STOMP consumers.
+	// A delay or a message group that is set over SQS must also take effect when the consumer uses STOMP.
 	began := time.Now()
 	if _, err := sqs.Send(harness.SQSSend{QueueUrl: plain, MessageBody: "late", DelaySeconds: 1}); err != nil {
 		t.Fatal(err)
@@ -241,7 +241,7 @@ func TestFromSTOMPToSQS(t *testing.T) {
 	if err != nil || len(got) != 1 || time.Since(began) < 900*time.Millisecond {
 		t.Errorf("SQS receive = %+v, %v after %v; want the delayed message after at least 900ms", got, err, time.Since(began))
 	}
-	for _, body := range []string{"1", "2", "2"} { // the third is a duplicate
+	for _, body := range []string{"1", "2", "2"} { // the third message repeats a deduplication ID and must be dropped
 		stomp.Must(t, "SEND", body, "destination", "/queue/g.fifo", "JMSXGroupID", "g", "_AMQ_DUPL_ID", body)
 	}
 	got, err = sqs.Receive(n.URL()+"/000000000000/g.fifo", 10, 2)

@@ -1,5 +1,5 @@
 // Package differential sends the same input to LeaseMQ and to other brokers, and requires every difference in their
-// responses to be documented. "make conformance" installs the other brokers and runs it.
+// responses to be documented. "make conformance" installs the other brokers and runs these tests.
 package differential
 
 import (

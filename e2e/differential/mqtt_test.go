@@ -59,8 +59,9 @@ func TestMosquitto(t *testing.T) {
 
 // mqttCompare runs a scenario on both brokers and checks whether their responses differ.
 //
-// An MQTT client cannot tell whether more messages are coming, so it waits briefly and may miss a late message. To rule
-// out such a miss, a scenario with an unexpected result runs again with a longer wait.
+// An MQTT client cannot tell whether more messages are coming, so it stops reading after a short silence. A late
+// message can therefore make the comparison wrong. If the result is not the expected one, mqttCompare runs the scenario
+// again with a longer wait.
 func mqttCompare(t *testing.T, start func(*testing.T) (string, string), lines []string, level byte, wantDifference bool) {
 	var diff string
 	for _, quiet := range []time.Duration{20 * time.Millisecond, 500 * time.Millisecond} {

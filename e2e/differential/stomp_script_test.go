@@ -59,7 +59,8 @@ func runSTOMP(address, name string, steps []string) (string, error) {
 	return strings.ReplaceAll(cmp.Or(strings.Join(results, "; "), "accepted"), name, "NAME"), nil
 }
 
-// stompClient writes frames without validating or escaping them, and does not unescape the headers that it reads.
+// stompClient is a raw STOMP client, so that scenarios can send malformed frames. It writes frames without validating
+// or escaping them, and does not unescape the headers that it reads.
 type stompClient struct {
 	conn     net.Conn
 	reader   *frame.Reader

@@ -14,8 +14,9 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// prelude is the shell code that runs before every script. It makes each "make" command a dry run, for two reasons: the
-// test starts the broker itself, and "make test" would run this test again.
+// prelude is the shell code that runs before the examples of each page. It turns every "make" command into a dry run.
+// The examples do not need make to build or start the broker, because the test provides one. A real "make test" would
+// also run this test recursively.
 const prelude = `set -eo pipefail
 trap 'kill $(jobs -p) 2>/dev/null || true' EXIT
 trap 'echo "failed: $BASH_COMMAND"' ERR
@@ -115,7 +116,8 @@ func runScript(t *testing.T, n *harness.Node, dir, script string) string {
 	_, stompPort, _ := net.SplitHostPort(n.STOMP)
 	_, mqttPort, _ := net.SplitHostPort(n.MQTT)
 	script = strings.NewReplacer("127.0.0.1:9324", n.SQS, "61613", stompPort, "-m stomp", "-m stomp -P "+stompPort).Replace(script)
-	// The Mosquitto clients read default options from files in XDG_CONFIG_HOME.
+	// Point the Mosquitto clients at the test broker's port. They read their default options from files in
+	// XDG_CONFIG_HOME, which is set to dir below.
 	writeFile(t, dir, "mosquitto_pub", "-p "+mqttPort+"\n")
 	writeFile(t, dir, "mosquitto_sub", "-p "+mqttPort+"\n")
 	repository, err := filepath.Abs(root)

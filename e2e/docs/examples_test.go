@@ -16,7 +16,7 @@ import (
 func TestGoExamplesCompile(t *testing.T) {
 	for _, b := range findBlocks(t, "go") {
 		if b.page == "docs/plugins.md" {
-			continue // this page shows only excerpts; the tests in e2e/plugins check them
+			continue // this page has incomplete excerpts, which e2e/plugins compares with their source files
 		}
 		file := writeFile(t, t.TempDir(), "example.go", b.code)
 		if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", os.DevNull, file).CombinedOutput(); err != nil {
@@ -25,8 +25,8 @@ func TestGoExamplesCompile(t *testing.T) {
 	}
 }
 
-// TestYAMLExamplesAreValid validates each YAML code block as "broker config check" would. However, an example may refer
-// to files that do not exist.
+// TestYAMLExamplesAreValid validates each YAML code block in the documentation as a broker configuration, like "broker
+// config check". The files that an example refers to do not have to exist.
 func TestYAMLExamplesAreValid(t *testing.T) {
 	secretFile := regexp.MustCompile(`secret_file: [^\s,}]+`)
 	for _, b := range findBlocks(t, "yaml") {

@@ -32,8 +32,9 @@ type mqttCrash struct {
 
 // runBroker starts the broker and runs the publisher and the subscriber against it.
 //
-// If acks > 0, the broker is killed as soon as it has acknowledged that many publishes. If acks == 0, the broker runs
-// until it has delivered every message whose number is <= last.
+// The acks argument decides when the run ends. If acks > 0, the test kills the broker as soon as the broker has
+// acknowledged that many publishes. If acks == 0, the broker runs until it has delivered all messages numbered up to
+// and including last.
 func (c *mqttCrash) runBroker(last, acks int) {
 	n := harness.StartNode(c.t, c.args...)
 	publisher, err1 := harness.TryDialMQTT(c.t, n.MQTT, harness.MQTTSession{ID: "publisher", Expiry: 3600})
@@ -57,7 +58,8 @@ func (c *mqttCrash) runBroker(last, acks int) {
 		if acks > 0 {
 			return false
 		}
-		// If a message was lost, waiting for all messages would hang. Stop after a minute without deliveries.
+		// Give up after a minute without deliveries. Otherwise, the test would wait forever for a message that the
+		// broker has lost.
 		if len(c.subscriber.unacked) > 0 {
 			quiet = time.Now()
 		}

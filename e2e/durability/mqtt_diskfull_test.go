@@ -55,7 +55,7 @@ func TestMQTTFullDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	if code := publish(publisher, "no", 1); code != 0x97 {
-		t.Errorf("publish after a dropped QoS 0 message: reason code 0x%02X, want 0x97 (Quota exceeded)", code)
+		t.Errorf("QoS 1 publish on a full disk, after a QoS 0 publish on the same connection: reason code 0x%02X, want 0x97 (Quota exceeded)", code)
 	}
 	if code := n.Stop(); code != 0 {
 		t.Errorf("the broker was stopped while its disk was full and exited with code %d, want 0\n%s", code, n.Log)

@@ -29,7 +29,7 @@ type mqttSubscriber struct {
 	// Per-connection state.
 	unacked    []mqttDelivery
 	pubrecSent map[uint16]bool // packet IDs for which PUBREC has been sent but PUBCOMP has not
-	resent     int             // number of the most recently redelivered message
+	resent     int             // message number of the latest redelivery, for checking the order
 	sawNew     bool            // whether this connection has received a message that was not a redelivery
 }
 
@@ -53,8 +53,8 @@ func (k *mqttSubscriber) resetConnection() {
 	k.unacked, k.pubrecSent, k.resent, k.sawNew = nil, map[uint16]bool{}, 0, false
 }
 
-// serve reads or acknowledges one packet per step, for the given number of steps. It stops early once the
-// done function returns true and no acknowledgement is outstanding.
+// serve runs the subscriber on connection p for the given number of steps. In each step, it either reads a packet or
+// acknowledges a message. It stops early once done returns true and every delivery is fully acknowledged.
 func (k *mqttSubscriber) serve(p *harness.MQTTClient, steps int, done func() bool) error {
 	k.resetConnection()
 	for range steps {
@@ -142,7 +142,7 @@ func (k *mqttSubscriber) handlePublish(m *packets.Publish) {
 				k.violate("message %d has packet ID %d, which message %d uses until its PUBREL", body, m.PacketID, had)
 			}
 			k.checkRedelivery(m, body)
-			return // a QoS 2 retransmission does not count as a delivery
+			return // the broker resent a QoS 2 PUBLISH before its PUBREL, which is not a second delivery
 		}
 		k.unreleased[m.PacketID] = body
 	}
@@ -164,7 +164,9 @@ func (k *mqttSubscriber) handlePublish(m *packets.Publish) {
 func (k *mqttSubscriber) checkRedelivery(m *packets.Publish, body int) {
 	id, open := k.packetIDs[body]
 	if !open {
-		return // Already acknowledged. A QoS 1 duplicate is allowed: the PUBACK was lost, or the publisher sent it twice.
+		// The client has already acknowledged this message, so there is nothing to check. A duplicate is allowed at QoS
+		// 1: either the broker lost the PUBACK, or the publisher sent the message twice.
+		return
 	}
 	switch {
 	case id != m.PacketID && m.QoS == 1 && k.allowDuplicates:
@@ -245,7 +247,8 @@ func (g *mqttPublisher) freeID() uint16 {
 	}
 }
 
-// handleAck records an acknowledgement and reports whether it confirms that a message was stored.
+// handleAck processes one acknowledgement packet from the broker. It reports whether the packet confirms that the
+// broker has stored a message, as a PUBACK or PUBREC does.
 func (g *mqttPublisher) handleAck(p *harness.MQTTClient, c *packets.ControlPacket) (bool, error) {
 	i := slices.IndexFunc(g.inflight, func(m mqttPublish) bool { return m.id == c.PacketID() })
 	if i < 0 {

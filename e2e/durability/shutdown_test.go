@@ -59,7 +59,8 @@ func TestGracefulShutdown(t *testing.T) {
 	}
 }
 
-// produceUntilShutdown sends until the first error. Rejections are expected during shutdown.
+// produceUntilShutdown sends messages until a send fails. A rejected send is not a violation, because the broker
+// rejects requests while it shuts down.
 func (c *crashLoad) produceUntilShutdown(addr string, producer int, r *rand.Rand, stop *atomic.Bool) {
 	client, err := harness.TryDialSQS(c.t, addr)
 	if err != nil {

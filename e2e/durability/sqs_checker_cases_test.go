@@ -37,7 +37,8 @@ func (h *history) receive(count int, keys ...key) {
 	h.received(h.now, h.now, batch)
 }
 
-// delete records a delete that the broker acknowledged. The delete uses the receipt handle from the receive method.
+// delete records a delete that the broker acknowledged. The delete uses the receipt handle that history.receive
+// generates for message k.
 func (h *history) delete(k key) {
 	h.advance(time.Second)
 	h.deleting(k)
@@ -99,8 +100,8 @@ func validHistories() map[string]func(h *history) {
 	}
 }
 
-// validOrderHistories returns histories that the checker must accept. They cover the order within FIFO message groups,
-// as well as deletes that may have had no effect.
+// validOrderHistories returns histories that the checker must accept. Some of them test the order within FIFO message
+// groups. The others contain a delete that may not have removed its message.
 func validOrderHistories() map[string]func(h *history) {
 	s1 := key{"s", 0, 1}
 	f1, f2, f3 := key{"f", 0, 1}, key{"f", 0, 2}, key{"f", 0, 3}

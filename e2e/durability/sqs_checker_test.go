@@ -41,13 +41,13 @@ type entry struct {
 	acked       bool
 	deliveries  int
 	count       int       // receive count of the last delivery
-	run         int       // value of sqsChecker.run at the last delivery; shows whether the broker has restarted since
+	run         int       // number of broker restarts before the last delivery; see sqsChecker.run
 	handle      string    // receipt handle of the last delivery
 	requestedAt time.Time // when the last delivery was requested
 	visible     time.Time // earliest time at which the lease can expire
 	deleting    bool      // a delete was sent
 	deletedAt   time.Time // when the message was confirmed to be deleted; zero if that is not certain
-	skippedBy   key       // later FIFO message that was delivered ahead of this one
+	skippedBy   key       // a later message of the same FIFO group that was delivered before this one
 	skippedSet  bool
 }
 
@@ -159,8 +159,9 @@ func (l *sqsChecker) checkLease(e *entry, a delivery, requestedAt, now time.Time
 	if e.deliveries == 0 {
 		return
 	}
-	// Receive counts and visibility timeouts must always be exact on a FIFO queue. A standard queue may forget them in
-	// a crash, so skip these checks if the broker has restarted since the last delivery.
+	// The checks below verify the receive count and the visibility timeout. A FIFO queue must preserve both across a
+	// crash, but a standard queue may forget them. For a standard queue, skip the checks if the broker has restarted
+	// since the message was last delivered.
 	exact := e.run == l.run || l.fifo[a.key.queue]
 	if exact && a.count <= e.count {
 		l.violateLocked("%s arrived with receive count %d, after %d", a.key, a.count, e.count)

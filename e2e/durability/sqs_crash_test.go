@@ -90,7 +90,7 @@ type crashLoad struct {
 	checker *sqsChecker
 	urls    map[string]string
 	next    map[groupKey]int  // next message number; each group has one producer
-	retry   map[groupKey]bool // the group's last send got no response and may be retried
+	retry   map[groupKey]bool // whether the group's last send got no response, so that the producer may retry it
 
 	mu   sync.Mutex
 	held []heldHandle
@@ -269,8 +269,8 @@ func (c *crashLoad) drain(client *harness.SQSClient) {
 	// Messages from earlier receives may still be hidden, so at first each long poll waits longer than the visibility
 	// timeout.
 	//
-	// Once one of these long polls returns nothing, a full visibility timeout has passed, so the old leases have
-	// expired in both queues. Later polls wait only one second.
+	// When the first of these long polls returns nothing, a full visibility timeout has passed. No message in either
+	// queue can still be hidden, so later polls wait only one second.
 	wait := int(crashVisibility/time.Second) + 1
 	for _, queue := range []string{standardQueue, fifoQueue} {
 		for empty := 0; empty < harness.CrashDrainPolls; {

@@ -162,7 +162,7 @@ func TestDiskFilledByAnotherProcess(t *testing.T) {
 		t.Errorf("the disk is full, but the broker did not reject any send: %v", err)
 	}
 	n.RequireAlive()
-	// A consumer may block until space is freed, but must not fail.
+	// Start a consumer while the disk is full. Its requests may block until space is freed, but must not fail.
 	consumer := harness.DialSQS(t, n)
 	var consumed []harness.SQSMessage
 	load.Go(func() { consumed = consumeSome(t, consumer, queue) })

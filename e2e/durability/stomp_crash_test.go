@@ -23,7 +23,7 @@ const (
 	stompPrefetch     = 50
 	stompMoverWindow  = 10
 	stompPlain        = "plain"
-	stompFrom         = "from" // a client uses transactions to move messages from this queue to stompTo
+	stompFrom         = "from" // source queue for stompLoad.move, which transactionally moves its messages to stompTo
 	stompTo           = "to"
 	stompTopic        = "/topic/fan"
 )
@@ -157,7 +157,8 @@ type stompLoad struct {
 	n       *harness.Node
 }
 
-// checkExit checks why a client stopped. The only valid reason is a lost connection; anything else is a violation.
+// checkExit checks the error that made a client stop. The test kills the broker, so a lost connection is expected. Any
+// other result is a violation. The role argument names the client in the violation's text.
 func (c *stompLoad) checkExit(role string, err error) {
 	var rejected *harness.STOMPError
 	if err == nil || errors.As(err, &rejected) || errors.Is(err, os.ErrDeadlineExceeded) {
@@ -246,8 +247,9 @@ func (c *stompLoad) publish(p *harness.STOMPClient) error {
 // sendLoop sends messages one at a time until an error occurs. When the broker confirms a message, sendLoop tells the
 // checker that the given queue must contain it.
 //
-// The callback builds the frames for one message. It must set the "receipt" header of one frame to the message body, so
-// that sendLoop can match the RECEIPT to the message.
+// The frames function builds the frames that send one message. It must set the "receipt" header of one frame to the
+// message body. The broker echoes that value in its RECEIPT, which lets sendLoop check that the right message was
+// confirmed.
 func (c *stompLoad) sendLoop(p *harness.STOMPClient, queue string, frames func(body string) [][]byte) error {
 	for {
 		body := c.checker.nextBody()

@@ -20,7 +20,8 @@ type stompDisk struct {
 	t       *testing.T
 	n       *harness.Node
 	padding string
-	// stored tracks the confirmed messages by message number. A value is true until the message is consumed.
+	// stored has an entry for each message whose send the broker confirmed, keyed by message number. The value is true
+	// while the message is in the queue, and false once it has been consumed.
 	stored map[string]bool
 	next   int
 }
@@ -159,8 +160,9 @@ func (d *stompDisk) drain() {
 		case known && !left:
 			d.t.Errorf("message %s was delivered twice", number)
 		case !known:
-			// The broker stored this message but never confirmed it, because an earlier SEND failed. The variable
-			// missing counts only confirmed messages, so add 1 to offset the loop's missing--.
+			// The broker stored this message but never confirmed it, because an earlier SEND failed. The loop
+			// decrements missing for every message that it receives, but missing should count only confirmed messages.
+			// Undo the decrement for this message.
 			missing++
 		case m.Body != d.body(number):
 			d.t.Errorf("message %s has an altered body", number)

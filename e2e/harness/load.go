@@ -18,8 +18,8 @@ const (
 	CrashDrainPolls = 3                      // a queue counts as drained after this many empty receives in a row
 	MaxViolations   = 20                     // violations printed per test
 
-	// LeaseSlack is the tolerance for a visibility timeout that expires early. Tests need it because the broker's clock
-	// can jump slightly across a restart.
+	// LeaseSlack is how much too early a visibility timeout may expire before a test reports a violation. Tests need
+	// this tolerance because the broker's clock can jump slightly across a restart.
 	LeaseSlack = 200 * time.Millisecond
 )
 
@@ -62,6 +62,7 @@ func Concurrently(n int, f func(i int)) {
 	workers.Wait()
 }
 
-// TimeLimit returns the time limit for an operation, given the time that it may need on an idle machine. Ordinary runs
-// share the machine with many tests, so they get ten times as long. Runs with LEASEMQ_SOAK get no extra time.
+// TimeLimit returns the time limit for an operation. The argument is the longest that the operation may take on an idle
+// machine. Normally, the limit is ten times that long, because many tests share the machine. If LEASEMQ_SOAK is set,
+// the limit is the argument itself.
 func TimeLimit(idle time.Duration) time.Duration { return idle * time.Duration(SoakOr(10, 1)) }

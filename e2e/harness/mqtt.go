@@ -12,8 +12,8 @@ import (
 	"github.com/eclipse/paho.golang/packets"
 )
 
-// MQTTClient is a single-connection MQTT 5 client that never retries or acknowledges in the background, so
-// tests know exactly which packets were acknowledged. It is not safe for concurrent use.
+// MQTTClient is an MQTT 5 client with a single connection. It never retries and never acknowledges messages in the
+// background, so a test knows exactly which packets were acknowledged. It is not safe for concurrent use.
 type MQTTClient struct {
 	Conn           net.Conn
 	r              *bufio.Reader
@@ -52,7 +52,7 @@ func TryDialMQTT(t *testing.T, addr string, s MQTTSession) (*MQTTClient, error) 
 	return ConnectMQTT(conn, s)
 }
 
-// ConnectMQTT logs in on an open connection.
+// ConnectMQTT sends CONNECT on a connection that is already open, and waits for a successful CONNACK.
 func ConnectMQTT(conn net.Conn, s MQTTSession) (*MQTTClient, error) {
 	p := &MQTTClient{Conn: conn, r: bufio.NewReader(conn)}
 	connect := packets.NewControlPacket(packets.CONNECT)
@@ -243,7 +243,8 @@ func (p *MQTTClient) Acknowledge(t *testing.T, m *packets.Publish) {
 	}
 }
 
-// Ready reports whether data arrives within the timeout. It consumes nothing.
+// Ready reports whether data from the broker is available within the timeout. The data stays buffered for the next
+// Read.
 func (p *MQTTClient) Ready(timeout time.Duration) (bool, error) {
 	if err := p.Conn.SetReadDeadline(time.Now().Add(timeout)); err != nil {
 		return false, err

@@ -88,7 +88,7 @@ func StartNode(t *testing.T, args ...string) *Node {
 	}, args...)...)
 	n.AwaitListeners(ports)
 	if n.SQS == "" || n.STOMP == "" || n.WS == "" || n.MQTT == "" || n.MQTTWS == "" || n.Admin == "" {
-		t.Fatalf("the ports file lacks a listener address: SQS=%q STOMP=%q WS=%q MQTT=%q MQTTWS=%q Admin=%q", n.SQS, n.STOMP, n.WS, n.MQTT, n.MQTTWS, n.Admin)
+		t.Fatalf("the broker did not list every listener address in its --ports-file: SQS=%q STOMP=%q WS=%q MQTT=%q MQTTWS=%q Admin=%q", n.SQS, n.STOMP, n.WS, n.MQTT, n.MQTTWS, n.Admin)
 	}
 	return n
 }

@@ -76,8 +76,8 @@ func (a *Collector) Await(t *testing.T, topics []string, n int) map[string][]str
 	return all
 }
 
-// Check verifies that each topic receives the bodies 0 to n-1 in order. Topics whose names end in "2" use QoS
-// 2 and must have no duplicates.
+// Check verifies that the bodies 0 to n-1 arrive in order on each topic. By convention, a topic whose name ends in "2"
+// is used with QoS 2, so a duplicate on that topic fails the test. Other topics may have duplicates.
 func (a *Collector) Check(t *testing.T, topics []string, n int) {
 	t.Helper()
 	for topic, bodies := range a.Await(t, topics, n) {

@@ -189,7 +189,8 @@ func (r *SQSClient) post(t *testing.T, action string, in any) {
 	}
 }
 
-// StartLongPolls starts the given number of long polls on separate connections without reading their responses.
+// StartLongPolls starts the given number of long polls on the queue, each on its own connection. It does not wait for
+// the responses, which the caller can read from the returned clients.
 func StartLongPolls(t *testing.T, n *Node, queue string, count int) []*SQSClient {
 	t.Helper()
 	polls := make([]*SQSClient, count)

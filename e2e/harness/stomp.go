@@ -28,7 +28,8 @@ type STOMPFrame struct {
 	Body    string
 }
 
-// DialSTOMP connects to addr and sends CONNECT with the given extra header name-value pairs.
+// DialSTOMP connects to addr and logs in with a CONNECT frame. The pairs argument adds headers to that frame, as
+// alternating names and values.
 func DialSTOMP(t *testing.T, addr string, pairs ...string) *STOMPClient {
 	t.Helper()
 	p, err := TryDialSTOMP(t, addr, pairs...)

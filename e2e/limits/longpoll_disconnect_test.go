@@ -17,7 +17,7 @@ import (
 const (
 	raceTries      = 100
 	raceTriesSoak  = 1000
-	raceSpread     = 700 * time.Microsecond // maximum gap between the send and the disconnect
+	raceSpread     = 700 * time.Microsecond // maximum time between the send and the disconnect
 	raceVisibility = 5                      // visibility timeout in seconds
 )
 
@@ -110,8 +110,9 @@ func (v *disconnectTest) try(body string, how disconnectMode) {
 	v.count[how.name+", "+first+": "+v.settle(body, how, ended.Before(sent), abandoned)]++
 }
 
-// settle uses a second client to receive and delete the message with the given body, and describes what happened to the
-// message. The goneFirst argument is true if the first client disconnected before the message was sent.
+// settle finishes one attempt of the race. It uses a second client to receive and delete the message with the given
+// body, and returns a description of the outcome for the test log. The goneFirst argument is true if the long-polling
+// client disconnected before the message was sent.
 func (v *disconnectTest) settle(body string, how disconnectMode, goneFirst bool, abandoned net.Conn) string {
 	v.t.Helper()
 	wait := 1

@@ -18,7 +18,7 @@ const (
 	wakePolls         = 1000
 	wakePollsSoak     = 10_000
 	wakePollsPerQueue = 10
-	wakeRSSBytes      = 400 << 20 // memory limit, sized for the largest run (wakePollsSoak)
+	wakeRSSBytes      = 400 << 20 // limit on the broker's resident memory, enough for wakePollsSoak polls
 	wakeWait          = 20        // long-poll wait time in seconds
 )
 
@@ -70,7 +70,7 @@ type wakeTest struct {
 	n        *harness.Node
 	queues   []string
 	arrivals chan pollResult
-	parked   time.Time // start time of the first poll
+	parked   time.Time // when the test started the first long poll
 }
 
 // pollResult is the result of one long poll.

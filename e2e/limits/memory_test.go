@@ -25,7 +25,7 @@ func memoryMetric(t *testing.T, n *harness.Node, name string) int64 {
 	_, body, err := harness.Get(t, "http://"+n.Admin+"/metrics")
 	match := regexp.MustCompile(`(?m)^broker_memory_` + name + ` (.*)$`).FindSubmatch(body)
 	if match == nil {
-		t.Fatalf("metric %s is missing: %v", name, err)
+		t.Fatalf("metric broker_memory_%s is missing (error from GET /metrics: %v)", name, err)
 	}
 	value, _ := strconv.ParseFloat(string(match[1]), 64)
 	return int64(value)
@@ -52,7 +52,7 @@ func TestTemporaryQueuesShareConnectionBudget(t *testing.T) {
 		err = c.Do("SEND", body, "destination", fmt.Sprint("/temp-queue/t", i/15))
 	}
 	if evictions := memoryMetric(t, n, "evictions_total"); err == nil || evictions != 1 {
-		t.Fatalf("got error %v and %d evictions, want the connection to be evicted", err, evictions)
+		t.Fatalf("got send error %v and %d evictions, want the broker to close the connection once for using too much memory", err, evictions)
 	}
 	t.Log(err)
 	awaitClientMemory(t, n, 0)
@@ -189,7 +189,7 @@ func TestMemoryLimitUnderAbuse(t *testing.T) {
 	n := harness.StartNode(t, "--data", t.TempDir(), "--memory-limit", "512MiB")
 	sqs, body := harness.DialSQS(t, n), harness.RandomText(harness.NewRand(t), 1_000_000)
 	url, backlogURL := sqs.CreateQueue(t, "good", nil), sqs.CreateQueue(t, "backlog", nil)
-	const backlog = 200 // enough to fill the store's caches
+	const backlog = 200 // number of 1 MB messages to queue; enough to fill the store's caches
 	for range backlog {
 		if _, err := sqs.Send(harness.SQSSend{QueueUrl: backlogURL, MessageBody: body}); err != nil {
 			t.Fatal(err)

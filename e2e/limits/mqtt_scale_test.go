@@ -19,7 +19,7 @@ const (
 	mqttIdleRSS       = 300 << 20
 	mqttOffline       = 300
 	mqttOfflineSoak   = 100_000
-	mqttGroupSoak     = 1_000 // sessions subscribed to the same filter
+	mqttGroupSoak     = 1_000 // number of offline sessions that share one topic filter
 	mqttOfflineRSS    = 500 << 20
 	mqttOfflineStart  = 2 * time.Second
 	mqttRetained      = 3_000
@@ -90,7 +90,9 @@ func TestMQTTManyOfflineSessions(t *testing.T) {
 			began := time.Now()
 			publisher.MustPublish(t, harness.Publication{Topic: fmt.Sprintf("away/%d/x", i), Body: strconv.Itoa(body)})
 			if took := time.Since(began); body == 0 {
-				first = append(first, took) // reported separately: the first publish may have to load queues from disk
+				// Report the latency of the first publish to each topic separately, because the broker may have to load
+				// the sessions' queues from disk for it.
+				first = append(first, took)
 			} else {
 				later = append(later, took)
 			}

@@ -20,7 +20,9 @@ const (
 	mqttLiveMessages = 50
 	mqttStuckBytes   = 24 << 20 // enough to fill the connection's buffers
 	maxMQTTLatency   = 2 * time.Second
-	maxMQTTTakeover  = time.Second // time limit for reconnecting with the stalled client's ID; an idle machine needs 100 ms
+	// maxMQTTTakeover is how long a new connection may take to log in with the stalled client's ID. On an idle machine,
+	// this takes 100 ms.
+	maxMQTTTakeover = time.Second
 )
 
 // TestMQTTStalledClientDoesNotBlockOthers makes one subscriber stop reading from its socket. Other subscribers must

@@ -39,7 +39,9 @@ func TestMQTTTakeoverStorm(t *testing.T) {
 			for k := range stormLogins {
 				p, err := harness.TryDialMQTT(t, n.MQTT, session(i))
 				if err != nil {
-					continue // expected when another client connects with the same ID at the same time
+					// A login can fail if another client connects with the same client ID at the same time. That is
+					// expected here.
+					continue
 				}
 				logins.Add(1)
 				switch k % 4 {

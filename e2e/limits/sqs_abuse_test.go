@@ -21,7 +21,7 @@ const (
 	abuseRSSGrowth  = 128 << 20 // maximum memory growth in bytes
 	abuseConns      = 200
 	abuseMutations  = 2000
-	abuseTimeout    = time.Minute // longer than the broker's header read timeout
+	abuseTimeout    = time.Minute // must exceed the time that the broker waits for request headers
 	abuseAnnounced  = 1 << 30
 	abuseHeaderSize = 1 << 20
 	nestingDepth    = 100_000
@@ -77,8 +77,9 @@ func (a *abuseFixture) dial() net.Conn {
 	return conn
 }
 
-// exchange writes raw bytes. It then reads until it has one response or the connection closes. The broker may close the
-// connection before the write completes.
+// exchange sends raw bytes on a new connection and returns the broker's HTTP response. The status is 0 if the broker
+// closes the connection without responding, which it may do before all bytes are written. If halfClose is true, the
+// client shuts down its write side after sending.
 func (a *abuseFixture) exchange(wire []byte, halfClose bool) (status int, body string) {
 	a.t.Helper()
 	conn := a.dial()
@@ -188,8 +189,8 @@ func TestSlowHeadersDoNotBlockOthers(t *testing.T) {
 	a.checkHealthy()
 }
 
-// TestSlowBodiesDoNotReserveMemory sends a large Content-Length header on many connections but never sends the bodies.
-// The broker must not allocate memory for data that has not arrived.
+// TestSlowBodiesDoNotReserveMemory opens many connections. Each announces a large request body in its Content-Length
+// header, but sends only the first byte. The broker must not allocate memory for data that has not arrived.
 func TestSlowBodiesDoNotReserveMemory(t *testing.T) {
 	a := newAbuseFixture(t)
 	for range abuseConns {

@@ -11,8 +11,8 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// wsFrame encodes a masked WebSocket frame. The first argument is the frame's first byte, which holds the FIN bit and
-// the opcode.
+// wsFrame encodes a WebSocket frame, masked as the protocol requires for a client. The caller supplies the frame's
+// first byte, which holds the FIN bit and the opcode.
 func wsFrame(first byte, payload string) []byte {
 	b := []byte{first}
 	if len(payload) < 126 {

@@ -27,7 +27,7 @@ const (
 	maxTestFileLines    = 1000
 	maxFunctionLines    = 80
 	maxInterfaceMethods = 8
-	maxTypeMethods      = 100 // across all non-test files of a package
+	maxTypeMethods      = 100 // methods per type, counted across all non-test files of its package
 	maxRootGoFiles      = 5   // including tests
 )
 
@@ -38,8 +38,9 @@ func topLevelFolders() []string {
 	}
 }
 
-// importRule lists the packages of this module that a folder and its subfolders may import. The pattern
-// "x/..." includes x's subfolders. Imports from outside the module are unrestricted.
+// importRule restricts the imports of the code in one folder and its subfolders. It lists the packages of this module
+// that the code may import. In that list, "x/..." matches x and its subfolders. Imports from outside the module are
+// unrestricted.
 type importRule struct {
 	folder  string
 	imports []string
@@ -80,8 +81,9 @@ func importRules() []importRule {
 	}
 }
 
-// exceptions lists the rule violations that are allowed. Each key is the start of a violation message, and its value
-// gives the reason. An entry that matches no violation fails the test.
+// exceptions lists the rule violations that are allowed. Each key is a prefix of a violation message, and its value
+// says why that violation is allowed. An entry that matches no violation fails the test, so that obsolete entries get
+// removed.
 func exceptions() map[string]string {
 	return map[string]string{
 		"cmd/cli/version.go: package-level var version":         "the linker sets it: -ldflags -X needs a variable",
@@ -332,8 +334,8 @@ func importRuleFor(folder string) (importRule, bool) {
 	for _, r := range importRules() {
 		base, below := r.folder, folder
 		if strings.HasSuffix(base, "/*") {
-			// A rule such as "a/*" applies to each subfolder of "a". It also lets each subfolder import its own
-			// packages: "a/x" may import "a/x/y".
+			// A rule for the folder "a/*" applies to each subfolder of "a". In addition to the imports that the rule
+			// lists, each subfolder may import the packages below itself: "a/x" may import "a/x/y".
 			base = strings.TrimSuffix(base, "/*")
 			rest, ok := strings.CutPrefix(below, base+"/")
 			if !ok {

@@ -61,7 +61,7 @@ func (s *spec) firstIsConnect() {
 		c := s.dial()
 		c.send(p)
 		if got, err := c.read(responseTimeout); err == nil {
-			s.Errorf("sent %q and got the unexpected response %#x %x", p, got.head, got.body)
+			s.Errorf("sent %q instead of CONNECT and got the response %#x %x, want the broker to close the connection", p, got.head, got.body)
 		}
 	}
 }
@@ -169,8 +169,8 @@ func (s *spec) keepAlive() {
 	watch := s.subscriber(s.topic("will"), 0)
 	begin := time.Now()
 	c := s.connect(specConnect{keepAlive: 1, will: &mqMessage{topic: s.topic("will"), payload: "gone"}})
-	// The other client must stay connected. It pings more often than its keep-alive requires, in case a ping is
-	// delayed.
+	// Connect a second client with the same keep-alive. This one sends pings, so the broker must not disconnect it. It
+	// pings more often than necessary, in case a ping is delayed.
 	other := s.connect(specConnect{keepAlive: 1})
 	var pings sync.WaitGroup
 	defer pings.Wait()
@@ -356,7 +356,8 @@ func (s *spec) refusedClientID() {
 	if err == nil && (p.kind() != mqCONNACK || len(p.body) < 2) {
 		s.Fatalf("unexpected packet %#x %x", p.head, p.body)
 	}
-	if err == nil && p.body[1] != 0 { // a broker may accept this long client ID; if it refuses, check the reason code
+	// A broker may either accept or refuse such a long client ID. If it refuses with a CONNACK, check the reason code.
+	if err == nil && p.body[1] != 0 {
 		if p.body[1] != mqBadClientID && p.body[1] != mqTooLarge {
 			s.Errorf("CONNACK reason code = %#x, want Client Identifier Not Valid or Packet Too Large", p.body[1])
 		}
@@ -480,7 +481,8 @@ func (s *spec) connackFits() {
 	s.notConnected(c, 0, mqBadAuthMethod, mqNotAuthorized)
 }
 
-// acksFitMaxPacketSize checks that error responses respect a small Maximum Packet Size.
+// acksFitMaxPacketSize connects a client that announces a small Maximum Packet Size. It checks that the broker's
+// acknowledgements stay within that size, even when they report an error.
 func (s *spec) acksFitMaxPacketSize() {
 	const limit = 30 // large enough for CONNACK
 	c, reason := s.tryConnect(specConnect{props: []string{mqLong(mqMaxPacket, limit)}})
@@ -509,7 +511,7 @@ func (s *spec) noExpiryFromServer() {
 	id := s.id("same")
 	first := s.connect(specConnect{id: id, persistent: true})
 	s.connect(specConnect{id: id, persistent: true})
-	first.expectClosed(mqTakenOver) // also checks that the broker's DISCONNECT has no Session Expiry Interval
+	first.expectClosed(mqTakenOver) // expectClosed also fails if the broker's DISCONNECT has a Session Expiry Interval
 }
 
 func (s *spec) unknownAuthMethod() {

@@ -12,9 +12,10 @@ import (
 // statementList is the path of the page that lists the numbered requirements of the MQTT specifications.
 const statementList = "../../docs/mqtt-conformance.md"
 
-// specStatements returns the IDs of all numbered requirements ("normative statements") in the MQTT specifications,
-// first for MQTT 5 and then for MQTT 3.1.1. Each entry has the form SECTION:FIRST-LAST, or SECTION:LAST if the range
-// starts at 1. For example, "2.2.1:2-6" stands for the IDs 2.2.1-2 to 2.2.1-6.
+// specStatements returns the IDs of all numbered requirements ("normative statements") in the MQTT specifications. The
+// first string is for MQTT 5, and the second for MQTT 3.1.1. Each string is a space-separated list of ranges in the
+// form SECTION:FIRST-LAST, or SECTION:LAST if the range starts at 1. For example, "2.2.1:2-6" stands for the IDs
+// 2.2.1-2 to 2.2.1-6.
 func specStatements() [2]string {
 	return [2]string{
 		"1.5.4:3 1.5.5:1 1.5.7:1 2.1.3:1 2.2.1:2-6 2.2.2:1 3.1.0:2 3.1.2:30 3.1.3:12 3.1.4:6 3.2.0:2 3.2.2:22 3.3.1:13 3.3.2:20 " +

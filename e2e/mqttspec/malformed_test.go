@@ -118,9 +118,9 @@ func (s *spec) byteOrderMarkStays() {
 
 func (s *spec) minimalVarints() {
 	s.refused([]string{
-		"\xc0\x80\x00",                 // overlong encoding of length 0
-		"\x30\x84\x00\x00\x01a\x00",    // overlong encoding of length 4
-		"\x30\x05\x00\x01a\x80\x00",    // overlong encoding of property length 0
+		"\xc0\x80\x00",                 // Remaining Length 0 in two bytes instead of one
+		"\x30\x84\x00\x00\x01a\x00",    // Remaining Length 4 in two bytes instead of one
+		"\x30\x05\x00\x01a\x80\x00",    // Property Length 0 in two bytes instead of one
 		"\xc0\x80\x80\x80\x80\x00",     // Remaining Length in five bytes; the limit is four
 		"\x30\xff\xff\xff\xff\x01\x00", // Remaining Length in five bytes; the limit is four
 	}, mqMalformed, mqProtocolError, mqTooLarge)
@@ -335,7 +335,8 @@ func (s *spec) brokenProperties() {
 		s.subscribe(1, mqSubID(1)+mqSubID(2), mqFilter("a", 0)),
 		s.subscribe(1, mqByte(mqPayloadFormat, 0), mqFilter("a", 0)),
 		s.subscribe(1, "\x0b\xff\xff\xff\xff\x7f", mqFilter("a", 0)),
-		mqRaw(mqDISCONNECT<<4, "\x00", s.block(mqLong(mqSessionExpiry, 1))), // sets a session expiry, which is invalid if CONNECT set none
+		// A DISCONNECT must not set a nonzero Session Expiry Interval if the CONNECT did not set one.
+		mqRaw(mqDISCONNECT<<4, "\x00", s.block(mqLong(mqSessionExpiry, 1))),
 		mqRaw(mqDISCONNECT<<4, "\x00", s.block(mqShort(mqReceiveMax, 1))),
 		mqRaw(mqPUBREL<<4|2, mq16(1), "\x00", s.block(mqText(mqReasonString, "a"), mqText(mqReasonString, "b"))),
 		mqRaw(mqPUBACK<<4, mq16(1), "\x55"), // undefined reason code
@@ -343,8 +344,9 @@ func (s *spec) brokenProperties() {
 	s.refused(packets, mqMalformed, mqProtocolError, mqBadAlias)
 }
 
-// notConnected checks that the broker rejects a CONNECT and closes the connection. The broker may send a CONNACK first.
-// The v3 argument is the code expected in MQTT 3.1.1, and reasons lists the codes allowed in MQTT 5.
+// notConnected checks that the broker rejects the CONNECT that client c has just sent, and closes the connection. The
+// broker may first send a CONNACK with an error code. In MQTT 3.1.1, that code must equal v3. In MQTT 5, it must be one
+// of the given reasons.
 func (s *spec) notConnected(c *specClient, v3 byte, reasons ...byte) {
 	s.Helper()
 	p, err := c.read(responseTimeout)

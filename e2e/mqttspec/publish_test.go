@@ -197,8 +197,9 @@ func (s *spec) aliasesOfClient() {
 	}
 }
 
-// overlap publishes a message that matches four subscriptions of one client. The client must receive one copy, which
-// carries all the subscription identifiers. Other brokers may send one copy per subscription.
+// overlap publishes a message that matches four subscriptions of one client. LeaseMQ must deliver a single copy, which
+// carries the identifiers of all those subscriptions. The specification also allows one copy per subscription, so other
+// brokers may fail this test.
 func (s *spec) overlap() {
 	c := s.connect(specConnect{})
 	c.subscribe(s.topic("x"), 0, pick(s, mqSubID(1), ""))
@@ -243,7 +244,9 @@ func (s *spec) receiveMaximumOfClient() {
 	}
 	c.send(mqAck(mqPUBREC, b.pid))
 	c.expectAck(mqPUBREL, b.pid)
-	c.expectSilence() // The QoS 2 message counts toward Receive Maximum until PUBCOMP.
+	// No new message may arrive yet. The QoS 2 message counts toward the client's Receive Maximum until the client
+	// sends PUBCOMP.
+	c.expectSilence()
 	c.send(mqAck(mqPUBCOMP, b.pid))
 	if m := c.message(); m.payload != "4" {
 		s.Errorf("got message %+v, want payload 4", m)
@@ -264,7 +267,7 @@ func (s *spec) quotaIsRestored() {
 	a, b := c.message(), c.message()
 	c.send(mqAck(mqPUBACK, a.pid, 0x80), mqAck(mqPUBREC, b.pid, 0x80))
 	if c.message().payload+c.message().payload != "23" {
-		s.Error("the next two messages do not have the payloads 2 and 3")
+		s.Error("after the client rejected two messages, want the broker to deliver the next two, with payloads 2 and 3")
 	}
 	c.expectSilence()
 	c.drop()
@@ -359,7 +362,8 @@ func (s *spec) retainedIsRemoved() {
 		s.Errorf("got message %+v, want an empty payload without RETAIN", m)
 	}
 	s.subscriber(s.topic("x"), 1).expectSilence()
-	s.put(mqMessage{topic: s.topic("x"), qos: 1, retain: true}) // deleting the retained message (empty payload) must be harmless if there is none
+	// An empty payload deletes the topic's retained message. Doing so again, when the topic has none, must be harmless.
+	s.put(mqMessage{topic: s.topic("x"), qos: 1, retain: true})
 	s.subscriber(s.topic("x"), 1).expectSilence()
 }
 

@@ -145,8 +145,9 @@ func (s *spec) pubrelIsSentAgain() {
 // sentDoesNotExpire checks that expiry does not interrupt a QoS 2 delivery. Two messages expire after the broker has
 // sent them, and their acknowledgement handshakes must still complete.
 //
-// The client reconnects before it acknowledges the second message. The broker may then resend that PUBLISH. If the
-// broker has already deleted the expired message, it may send only the PUBREL.
+// For the second message, the client reconnects before it sends any acknowledgement. Two responses are valid after the
+// reconnect. The broker may resend the PUBLISH. Or, if it has already deleted the expired message, it may skip to the
+// PUBREL.
 func (s *spec) sentDoesNotExpire() {
 	c := s.persistent("same")
 	for _, payload := range []string{"a", "b"} {
@@ -352,7 +353,7 @@ func (s *spec) anySegments() {
 	}
 }
 
-// web connects over WebSocket.
+// web opens a WebSocket connection to the broker and offers the given subprotocols. It sends no MQTT packet.
 func (s *spec) web(protocols ...string) (*websocket.Conn, error) {
 	s.Helper()
 	if s.server.web == "" {

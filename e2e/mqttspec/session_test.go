@@ -93,7 +93,7 @@ func (s *spec) newSession() {
 	id := s.id("same")
 	c := s.connect(specConnect{id: id, persistent: true})
 	if c.present {
-		s.Error("Session Present = true, want false")
+		s.Error("the first CONNACK for a new client ID has Session Present = true, want false")
 	}
 	c.drop()
 	c = s.connect(specConnect{id: id, persistent: true})
@@ -172,7 +172,8 @@ func (s *spec) retainedOutlivesSession() {
 	s.subscriber(s.topic("x"), 0).expect("a")
 }
 
-// connectWithWill connects a client that has a will message. It uses a default will if o has none.
+// connectWithWill connects a client that has a will message. If o.will is nil, it uses a QoS 1 will with the payload
+// "will".
 func (s *spec) connectWithWill(o specConnect) *specClient {
 	s.Helper()
 	if o.will == nil {
@@ -223,7 +224,7 @@ func (s *spec) willAtEndOfSession() {
 	id := s.id("same")
 	s.connectWithWill(specConnect{id: id, delay: 100, persistent: true}).drop()
 	watch.expectSilence()
-	s.connect(specConnect{id: id}) // a clean start ends the session
+	s.connect(specConnect{id: id}) // connecting with Clean Start ends the old session, which triggers its will
 	watch.expect("will")
 }
 

@@ -17,7 +17,8 @@ import (
 	"github.com/leasemq/broker"
 )
 
-// targetVariable names an environment variable. Set it to run the suite against an external broker.
+// targetVariable is the name of the environment variable that selects the broker under test. Set that variable to run
+// the suite against an external broker.
 const targetVariable = "MQTT_TARGET"
 
 // Timeouts and limits of the conformance suite.
@@ -113,7 +114,7 @@ func (s *spec) topic(rest string) string { return s.prefix + "/" + rest }
 // id returns a client ID unique to this test.
 func (s *spec) id(name string) string { return s.prefix + name }
 
-// pick returns the value for the protocol version under test.
+// pick returns v5 if the test case runs with MQTT 5, and v3 if it runs with MQTT 3.1.1.
 func pick[T any](s *spec, v5, v3 T) T {
 	if s.v < 5 {
 		return v3
@@ -252,7 +253,8 @@ func (c *specClient) packet() mqPacket {
 	return p
 }
 
-// want reads a packet, which must have the given type. PUBLISH packets that arrive first are buffered.
+// want returns the next packet of the given type. PUBLISH packets that arrive before it are saved in c.buffered. Any
+// other packet fails the test.
 func (c *specClient) want(kind byte) mqPacket {
 	c.s.Helper()
 	for {
@@ -405,7 +407,8 @@ func (c *specClient) publishSync(m mqMessage) {
 	}
 }
 
-// put publishes messages on a dedicated publisher connection.
+// put publishes messages and waits until the broker has accepted each one. It uses a separate client, which it connects
+// on first use.
 func (s *spec) put(messages ...mqMessage) {
 	s.Helper()
 	if s.publisher == nil {

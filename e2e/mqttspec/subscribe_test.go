@@ -233,7 +233,8 @@ func (s *spec) unsubscribeFromMany() {
 	c.expectSilence()
 }
 
-// badFilter checks that the broker rejects each filter with an error code or by closing the connection.
+// badFilter subscribes to each of the given invalid topic filters. The broker must reject each one, either with an
+// error code or by closing the connection.
 func (s *spec) badFilter(filters ...string) {
 	s.Helper()
 	for _, f := range filters {
@@ -443,8 +444,8 @@ func (s *spec) emptyTopics() {
 	s.badFilter("")
 }
 
-// longTopics checks that a long topic is delivered. It then publishes to a 65,535-byte topic, the longest that MQTT can
-// encode. A broker may accept or reject that one.
+// longTopics checks that a message with a long topic name is delivered. It then publishes to a topic of 65,535 bytes,
+// the longest that MQTT can encode. A broker may accept or reject this second message.
 func (s *spec) longTopics() {
 	topic := s.topic(strings.Repeat("x", 200))
 	c := s.subscriber(topic, 1)

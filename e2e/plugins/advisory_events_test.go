@@ -91,8 +91,9 @@ func TestOnlyOrdinaryMessagesCauseAdvisories(t *testing.T) {
 		cfg.Redelivery.MaxReceives, cfg.Redelivery.DeadLetterQueue = 5, "dlq"
 		f.declare("dlq", core.QueueConfig{})
 		f.declare("a.b", cfg)
-		// The queue "loop" has the same settings as "a.b", but it is bound to the advisory topics. Its own events, such
-		// as filling up, must not produce advisories, because those would be published back into the queue.
+		// The queue "loop" is bound to the advisory topics, and has the same settings as the queue "a.b". Events on
+		// "loop", such as the queue filling up, must not produce advisories. Those advisories would be published to
+		// "loop" again and cause an endless cycle.
 		f.declare("loop", cfg, core.Binding{Filter: advisoryPrefix + "#"})
 		f.check(f.send("a.b"))
 		for range 3 {
@@ -106,7 +107,9 @@ func TestOnlyOrdinaryMessagesCauseAdvisories(t *testing.T) {
 		}
 		f.take("a.b", core.SettleDeadLetter)
 		f.expect("MessageDLQd/Queue/a/b", "NoConsumer/Queue/dlq")
-		f.check(f.send("a.b")) // no NoConsumer advisory is expected, because a client polled this queue recently
+		// This send must not produce a NoConsumer advisory, because f.take has just received from the queue and so
+		// counts as a recent consumer.
+		f.check(f.send("a.b"))
 		time.Sleep(2 * time.Minute)
 		f.take("loop", core.SettleDelete)
 		f.take("a.b", core.SettleDelete)

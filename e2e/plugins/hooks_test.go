@@ -119,7 +119,9 @@ func viaSTOMP(destination string) publisher {
 func viaSTOMPTransaction(t *testing.T, n *broker.Node, body string) error {
 	c := harness.DialSTOMP(t, n.Addr("stomp"))
 	c.Must(t, "BEGIN", "", "transaction", "tx")
-	if body != validOrder { // send a valid message first; the failed transaction must discard it too
+	// If the body is invalid, add a valid message to the same transaction. When the COMMIT fails, the broker must
+	// discard the valid message too.
+	if body != validOrder {
 		c.Must(t, "SEND", validOrder, "destination", "/topic/orders", "transaction", "tx")
 	}
 	c.Must(t, "SEND", body, "destination", "/queue/orders", "transaction", "tx")
@@ -209,7 +211,9 @@ func TestPanickingObserverIsCounted(t *testing.T) {
 	n := startNode(t)
 	check(t, viaSQS(t, n, validOrder))
 	expectOrders(t, n, validOrder)
-	awaitPage(t, n.Addr("admin"), "/metrics", "broker_plugin_observer_panics_total 3\n") // one panic per event: created, published and delivered
+	// The test plugin's observer panics on every event. There were three: the queue was created, and the message was
+	// published and then delivered.
+	awaitPage(t, n.Addr("admin"), "/metrics", "broker_plugin_observer_panics_total 3\n")
 }
 
 func TestSQSBatchFailsOnlyBadEntries(t *testing.T) {
@@ -265,7 +269,9 @@ func TestReloadWarnsThatTheFirstRuleNeedsARestart(t *testing.T) {
 func TestRetainedAndSystemMessagesAreNotInterceptedOnReplay(t *testing.T) {
 	n := startNode(t)
 	c := harness.DialMQTT(t, n.Addr("mqtt"), harness.MQTTSession{ID: "device", Expiry: 60})
-	c.MustPublish(t, harness.Publication{Topic: "orders", Retain: true}) // Clearing a retained message skips schema validation.
+	// An empty payload clears the topic's retained message. It must be accepted even though it does not match the
+	// topic's JSON schema.
+	c.MustPublish(t, harness.Publication{Topic: "orders", Retain: true})
 	c.MustPublish(t, harness.Publication{Topic: "state", Body: "stamp", Retain: true})
 	c.Subscribe(t, "state", 1)
 	s := harness.DialSTOMP(t, n.Addr("stomp"))

@@ -20,7 +20,8 @@ import (
 // goInExample runs the go command in the example plugin's module, without using the network.
 //
 // The example's go.mod does not list the broker's dependencies, and "go mod tidy" would need the network to add them.
-// The command therefore gets a temporary go.mod that includes the broker's Go version and requirements.
+// goInExample therefore runs the command with a temporary go.mod, to which it adds the Go version and requirements from
+// the broker's go.mod.
 func goInExample(t *testing.T, command string, args ...string) {
 	t.Helper()
 	if testing.Short() {

@@ -42,7 +42,7 @@ func TestRemovedUserStopsCollecting(t *testing.T) {
 	must(t, f.as("alice").(stompClient).Do("SUBSCRIBE", "", "id", "1", "destination", "/topic/b.x", "durable", "true"))
 	publisher := f.as("bob").(topicClient)
 
-	f.passwords["alice"] += "-changed" // changing her password must not remove her subscription
+	f.passwords["alice"] += "-changed" // a password change must not end alice's durable subscription
 	f.reload()
 	must(t, publisher.publish("b/x", messageBody, false))
 	f.awaitMetric(`broker_copies_refused_total{reason="denied"} 0`)

@@ -42,8 +42,8 @@ topics: {bindings: [{filter: b/x, queue: b-full}, {filter: b/x, queue: b-free}]}
 	}
 	f.await("a warning that names the queue", func() bool { return f.logged("queue is full", "b-full") > 0 })
 	f.admin("DELETE", "/api/v1/queues/b-free")
-	// Deleting b-free must discard only the message from the first publish. The rejected publishes must not have left
-	// copies in that queue.
+	// Deleting the queue b-free discards its messages, so the metric shows how many it held. It must have held only the
+	// message from the first publish. A higher count would mean that a rejected publish left a copy in the queue.
 	f.awaitDiscarded("queue_deleted", 1)
 }
 

@@ -23,7 +23,7 @@ import (
 // frontend.
 type driver struct {
 	name string // name of the plugin and its plain listener; the TLS listener has the suffix "_tls"
-	// login authenticates on an open connection. An empty user sends no credentials.
+	// login authenticates on a connection that is already open. If user is empty, it sends no credentials.
 	login func(t *testing.T, conn net.Conn, user, password string) (client, error)
 	has   feature
 	// Each protocol words its errors differently. Each field below holds a substring of the error that this protocol

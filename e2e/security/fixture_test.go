@@ -26,7 +26,8 @@ import (
 
 const (
 	timeout = time.Minute
-	// Passwords and message bodies contain this marker, which must never appear in the broker's log.
+	// secret is a marker that is part of every test password and message body. It must never appear in the broker's
+	// log.
 	secret      = "confidential"
 	password    = secret + "-password"
 	messageBody = secret + "-body"
@@ -42,7 +43,7 @@ type fixture struct {
 	dir  string
 	node *harness.Node
 
-	// These settings take effect on start and reload.
+	// Tests may change the fields below. A change takes effect at the next call to the start or reload method.
 	passwords map[string]string // password by user name; each pair also serves as an SQS access key ID and secret
 	acl       string
 	yaml      string // additional top-level configuration
@@ -125,7 +126,8 @@ func (f *fixture) logged(parts ...string) (n int) {
 	return n
 }
 
-// wantAudit waits for an audit entry about a client of the fixture's protocol.
+// wantAudit waits for an audit log entry of the given kind about the user. The entry must name the protocol under test
+// and contain each of the given parts.
 func (f *fixture) wantAudit(kind, user string, parts ...string) {
 	f.t.Helper()
 	parts = append(parts, fmt.Sprintf("audit=%s protocol=%s user=%s remote=127.0.0.1:", kind, f.name, user))

@@ -109,7 +109,8 @@ func TestStoredSubscriptionsCountAfterACrash(t *testing.T) {
 	f.admin("DELETE", "/api/v1/sessions/mqtt%2Fempty")
 	c.Subscribe(t, "b/2", 1)
 
-	// A subscription's internal queue does not count toward the user's queue quota, but a temporary queue does.
+	// The subscription above has an internal queue, which must not count toward the user's queue quota. Temporary
+	// queues do count, so the first one below succeeds and the second is refused.
 	s := harness.DialSTOMP(t, f.node.STOMP, "login", "bob", "passcode", password)
 	s.Must(t, "SEND", "", "destination", "/temp-queue/1")
 	f.wantError(s.Do("SEND", "", "destination", "/temp-queue/2"), "Quota exceeded")

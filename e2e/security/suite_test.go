@@ -15,8 +15,8 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
 
-// A probe is a test of one security behavior. Its run function adjusts the fixture's settings and then starts the
-// broker.
+// A probe is a test of one security behavior. Its run function gets a fixture whose broker is not running yet, so that
+// the function can adjust the settings before it starts the broker.
 type probe struct {
 	name  string
 	run   func(*testing.T, *fixture)
@@ -93,8 +93,8 @@ func foreignQueuesAreDenied(t *testing.T, f *fixture) {
 func queueCreationIsAudited(t *testing.T, f *fixture) {
 	f.acl += "user alice\nqueue readwrite b-*\n"
 	f.start()
-	// Only the first call creates a queue. The other two name existing queues, so the audit log must record neither a
-	// change nor a denial for them.
+	// Only the first iteration creates a queue. The other two ask for queues that already exist. For those two, the
+	// audit log must record neither a change nor a denial.
 	for _, queue := range []string{"a-new", "a-new", "b-q"} {
 		must(t, f.as("alice").(queueCreator).create(queue))
 	}

@@ -17,7 +17,8 @@ import (
 // nothing about the secret.
 type digest = [sha256.Size]byte
 
-// grants holds the roles and tokens from the access settings. It is never modified; a reload replaces it.
+// grants holds the roles and static tokens from the admin settings. A grants value is never modified. Reloading the
+// configuration replaces it with a new one.
 type grants struct {
 	required      bool // whether clients must authenticate
 	users, groups map[string]role
@@ -33,8 +34,9 @@ type accessControl struct {
 	watched map[*caller]func() // for each running request, a function that cancels it if its user has lost access
 }
 
-// SetAccess applies the roles and tokens in c. It also ends the console sessions and waiting requests of users who have
-// lost access. Reload the authenticators first, so that SetAccess sees which credentials were revoked.
+// SetAccess applies the roles and tokens in c. For users who have lost access, it also ends their console sessions and
+// cancels their waiting requests, such as long polls. On a configuration reload, call SetAccess after reloading the
+// authenticator plugins, so that it sees which credentials were revoked.
 //
 // Once authentication is on, SetAccess never turns it off. Otherwise, removing the last role from the configuration
 // would open the API to everyone.
@@ -94,7 +96,8 @@ func (a *accessControl) roleOf(p core.Principal) role {
 	return highest
 }
 
-// callerRole returns the role that c has now.
+// callerRole returns the caller's role under the current access settings, which may have changed since the request
+// began.
 func (a *accessControl) callerRole(c *caller) role {
 	switch {
 	case c.open && !a.required():
@@ -121,7 +124,9 @@ func (a *accessControl) watch(ctx context.Context, c *caller, needed role) (_ co
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.watched[c] = check
-	check() // the access settings may have been reloaded since the request was authorized
+	// Check once now. A reload between the request's authorization and its registration above would otherwise go
+	// unnoticed.
+	check()
 	return ctx, func() {
 		stopTimer()
 		cancel(nil)

@@ -339,7 +339,7 @@ func TestSettingsRoundTrip(t *testing.T) {
 	if _, body := n.call("GET", admin.QueuePath("q.fifo"), ""); !strings.Contains(body, want) {
 		t.Errorf("GET = %s, want it to contain %s", body, want)
 	}
-	// The settings in a GET response must be accepted as a PATCH request.
+	// A client must be able to send the settings from a GET response, unchanged, as the body of a PATCH request.
 	n.want(200, "PATCH", admin.QueuePath("q.fifo"), strings.TrimPrefix(want, `"settings":`), nil)
 	n.create("plain", "")
 	for _, name := range []string{"q.fifo", "plain"} {
@@ -380,7 +380,8 @@ func TestDeadLetterQueueMustExist(t *testing.T) {
 	}
 	n.create("q", policy("dead"))
 	n.want(200, "PATCH", admin.QueuePath("plain"), `{`+policy("dead")+`}`, nil)
-	// A queue can still be declared again and updated after its dead-letter queue has been deleted.
+	// Delete the dead-letter queue. The queues that refer to it must still accept a repeated create request and an
+	// update.
 	n.want(204, "DELETE", admin.QueuePath("dead"), "", nil)
 	n.want(200, "POST", "/api/v1/queues", `{"name":"q","settings":{`+policy("dead")+`}}`, nil)
 	n.want(200, "PATCH", admin.QueuePath("plain"), `{"delay":"1s"}`, nil)
@@ -506,7 +507,7 @@ func TestCrossOriginRequestsAreRejected(t *testing.T) {
 		}
 	}
 	if status, response := request(func(r *http.Request) { r.Host = "localhost:9325" }); status != 201 {
-		t.Errorf("localhost: response %d %s, want 201", status, response)
+		t.Errorf("request with the Host header localhost: got response %d %s, want 201", status, response)
 	}
 }
 

@@ -23,14 +23,15 @@ const (
 	maxSettingsBytes = 1 << 20 // size limit of a request body, except for publishing
 	// maxPublishBytes limits the size of a publish request. It leaves room for the largest message body in base64.
 	maxPublishBytes = 24 << 20
-	// maxResponseBytes limits the total size of the message bodies in a response. The first message is returned even if
-	// it is larger.
+	// maxResponseBytes limits the total size of the message bodies in a response. A response always includes at least
+	// one available message, even if that message alone exceeds the limit.
 	maxResponseBytes = 16 << 20
 	maxQueues        = 1000 // queues per response
 	maxMessages      = 100  // messages per request or response
 	maxLargeBodies   = 8    // how many requests larger than maxSettingsBytes may run at once
 
-	largeBodyWait = 10 * time.Second // how long a large request waits when maxLargeBodies is reached
+	// largeBodyWait is how long a large request waits for its turn if maxLargeBodies others are already running.
+	largeBodyWait = 10 * time.Second
 )
 
 // Compile-time check that the largest message body fits in a publish request as base64.
@@ -101,7 +102,9 @@ func (s *Server) reserveBody(r *http.Request) (release func(), err error) {
 
 // call runs the handler with the current engine. The engine counts as in use until the handler returns.
 func (s *Server) call(h handler, r *http.Request, body []byte) (int, any, error) {
-	if err := r.Context().Err(); err != nil { // access may have been revoked during a slow upload
+	// The context is canceled if the user lost access while the request body was being uploaded. Do not run the handler
+	// in that case.
+	if err := r.Context().Err(); err != nil {
 		return 0, nil, err
 	}
 	a := s.acquire()
@@ -114,7 +117,8 @@ func (s *Server) call(h handler, r *http.Request, body []byte) (int, any, error)
 		err = deposed
 	}
 	if isStop(err) && (s.clustered() || s.backend.Load() != a) {
-		// The engine stopped during the request. ErrNotPrimary makes the client retry and reach the next primary.
+		// The engine stopped during the request. Report this as ErrNotPrimary, which tells the client to retry. The
+		// retry can then reach the next primary.
 		err = fmt.Errorf("%w: its term has ended, and the request may or may not have been applied", core.ErrNotPrimary)
 	}
 	return status, response, err
@@ -162,7 +166,8 @@ func writeJSON(w http.ResponseWriter, status int, body any) {
 		w.WriteHeader(status)
 		return
 	}
-	// Allow invalid UTF-8. Names may come from STOMP 1.0 clients, which can send arbitrary bytes.
+	// Do not fail on invalid UTF-8. A response can contain names chosen by STOMP 1.0 clients, which may send arbitrary
+	// bytes.
 	b, err := json.Marshal(body, json.Deterministic(true), json.FormatNilSliceAsNull(false), jsontext.AllowInvalidUTF8(true), jsontext.AllowDuplicateNames(true))
 	if err != nil {
 		panic(fmt.Sprintf("admin: cannot encode response of type %T: %v", body, err))
@@ -260,8 +265,9 @@ func errorTable() []errorMapping {
 		{core.ErrMissingGroup, http.StatusBadRequest, "missing_group"},
 		{core.ErrMissingDedupID, http.StatusBadRequest, "missing_dedup_id"},
 		{core.ErrDiskFull, http.StatusServiceUnavailable, "disk_full"},
-		// When a node loses the primary role, its error matches both ErrNotPrimary and ErrStopped. ErrNotPrimary must
-		// come first, so that the client sees not_primary.
+		// After a node loses the primary role, its engine returns an error that matches both ErrNotPrimary and
+		// ErrStopped. The first matching entry wins, so ErrNotPrimary must be listed first for the client to see
+		// not_primary.
 		{core.ErrNotPrimary, http.StatusServiceUnavailable, "not_primary"},
 		{core.ErrStopped, http.StatusServiceUnavailable, "stopped"},
 		{errBusy, http.StatusServiceUnavailable, "busy"},

@@ -37,8 +37,8 @@ func (c *caller) entry(kind audit.Kind, action, reason string) audit.Entry {
 func (s *Server) recordChange(c *caller, rt route, status int) {
 	switch {
 	case c.forwarded || rt.role == roleMonitor:
-		// Record nothing in two cases. If the request was relayed, the primary records it. If the route needs only the
-		// monitor role, the request can at most log the user out.
+		// Record nothing. If this node relayed the request, the primary writes the audit log entry. A route that needs
+		// only the monitor role changes nothing worth recording: at most, it logs the user out.
 	case status < http.StatusBadRequest:
 		s.options.Audit.Record(c.entry(audit.Changed, rt.action, ""))
 	case status >= http.StatusInternalServerError && status != http.StatusInsufficientStorage, status == http.StatusUnauthorized:

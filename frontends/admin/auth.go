@@ -15,7 +15,7 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// protocol identifies the admin API to authenticators and in the audit log.
+// protocol is the protocol name of the admin API. It is passed to authenticator plugins and appears in the audit log.
 const protocol = "admin"
 
 // loginWait limits how long a request waits for the authenticators.
@@ -38,7 +38,7 @@ var (
 // source describes the connection that a request arrived on.
 type source struct {
 	conn  net.Conn
-	open  bool // the listener may serve anonymous clients while no authentication is configured
+	open  bool // whether this listener admits anonymous clients when no authentication is configured
 	relay bool // the other end is a node of this cluster
 }
 
@@ -48,8 +48,10 @@ type caller struct {
 	remote    net.Addr       // the client's address, even if another node relayed the request
 	principal core.Principal // zero if the client is anonymous
 	login     *login         // the console session, if the client used one
-	open      bool           // the client has full access as long as no authentication is configured
-	peer      bool           // the sender is another cluster node, acting for itself rather than for a client
+	// open is true if the client may use the API without logging in, provided that no authentication is configured. The
+	// client then has the admin role.
+	open bool
+	peer bool // the sender is another cluster node, acting for itself rather than for a client
 
 	resource  string // name of the queue or other resource that the request acts on, for the audit log
 	forwarded bool   // this node relayed the request, so the primary writes the audit log entry
@@ -82,8 +84,9 @@ func (s *Server) guard(rt route) http.Handler {
 			return
 		}
 		frontends.SetEvictable(from.conn, false)
-		// Cancel the request if its user loses access. Routes for the admin role are exempt, because backups and cluster
-		// operations must not be interrupted halfway.
+		// Cancel the request if its user loses access while it runs. Routes that require the admin role are never
+		// canceled this way, because they include backups and cluster operations, which must not be interrupted
+		// halfway.
 		if rt.role < roleAdmin {
 			ctx, stop := s.access.watch(r.Context(), c, rt.role)
 			defer stop()
@@ -122,8 +125,8 @@ func (s *Server) identify(r *http.Request, c *caller) (err error) {
 	}
 	switch session := s.logins.find(r); {
 	case c.peer || c.principal.Name != "":
-		// The sender is a cluster node itself, or a standby has relayed the request and already identified the client.
-		// There is nothing left to check.
+		// The request came from another cluster node and needs no further authentication. Either that node sent the
+		// request on its own behalf (c.peer), or it relayed the request for a client that it has already authenticated.
 	case session != nil && s.access.roleOf(session.principal) > roleNone:
 		c.principal, c.login = session.principal, session
 	case cert == nil:
@@ -174,7 +177,9 @@ func qualifiedName(p core.Principal, given plugins.Credentials) string {
 		return certPrefix + p.Name
 	case p.FromJWT:
 		return jwtPrefix + p.Name
-	case strings.Contains(p.Name, ":"): // otherwise a password user named "jwt:ann" would get the role of the JWT user ann
+	case strings.Contains(p.Name, ":"):
+		// Add a prefix to a password user's name if the name could be mistaken for a prefixed one. Otherwise, a
+		// password user named "jwt:ann" would get the role of the JWT user "ann".
 		return "user:" + p.Name
 	}
 	return p.Name

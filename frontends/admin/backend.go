@@ -6,7 +6,8 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// backend is a reference-counted handle to one engine. A request uses the same backend from start to finish.
+// backend is a reference-counted handle to one engine. The server's engine can be replaced at any time (see SetEngine),
+// so a request acquires a backend once and uses it until the request ends.
 type backend struct {
 	engine        *core.Engine
 	client        *core.Client

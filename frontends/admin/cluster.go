@@ -24,8 +24,9 @@ const (
 	responseTimeout = 10 * time.Second // extra time for sending the response
 )
 
-// Cluster is a node's view of its cluster. Its methods must be safe for concurrent use on a node of any role.
-// They report expected failures with core errors or [ErrClusterState].
+// Cluster provides the cluster status and operations that the admin API exposes on one node. Its methods must be safe
+// for concurrent use, and must work whatever the node's role is. They report expected failures with errors from package
+// core or with [ErrClusterState].
 type Cluster interface {
 	// Status describes the cluster. An unreachable node does not cause an error, and is still listed in the result.
 	Status(ctx context.Context) (ClusterStatus, error)
@@ -77,16 +78,17 @@ type ClusterLogReplica struct {
 
 // ClusterNode is the status of one node.
 type ClusterNode struct {
-	Node      string            `json:"node"`
-	Role      string            `json:"role"`
-	Epoch     uint64            `json:"epoch"`
-	Applied   uint64            `json:"applied"` // number of the last log record applied to the node's store
-	Durable   uint64            `json:"durable"` // number of the last applied record that the store has synced to disk
-	Lag       uint64            `json:"lag"`     // how many log records the node is behind the primary
-	Reachable bool              `json:"reachable"`
-	KeepsLog  bool              `json:"keeps_log"` // whether the node stores the log; writes need a majority of such nodes
-	Version   string            `json:"version,omitempty"`
-	Addresses map[string]string `json:"addresses,omitempty"` // listener addresses by listener name
+	Node      string `json:"node"`
+	Role      string `json:"role"`
+	Epoch     uint64 `json:"epoch"`
+	Applied   uint64 `json:"applied"` // number of the last log record applied to the node's store
+	Durable   uint64 `json:"durable"` // number of the last applied record that the store has synced to disk
+	Lag       uint64 `json:"lag"`     // how many log records the node is behind the primary
+	Reachable bool   `json:"reachable"`
+	KeepsLog  bool   `json:"keeps_log"` // whether the node stores the log; writes need a majority of such nodes
+	Version   string `json:"version,omitempty"`
+	// Addresses holds the address of each of the node's listeners, keyed by listener name.
+	Addresses map[string]string `json:"addresses,omitempty"`
 	// Clients counts the node's connections by protocol. The primary's counts include connections that standbys relay
 	// to it.
 	Clients map[string]int `json:"clients,omitempty"`

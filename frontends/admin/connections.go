@@ -50,7 +50,8 @@ type Connection struct {
 	Subscriptions int       `json:"subscriptions"`
 	Unacked       int       `json:"unacked"`
 	ConnectedAt   time.Time `json:"connected_at"`
-	// Consumers describes the subscriptions. In a list of connections, it has at most 20 entries.
+	// Consumers describes the connection's subscriptions. When the connection is part of a [ConnectionList], at most 20
+	// subscriptions are included.
 	Consumers []Consumer `json:"consumers"`
 }
 
@@ -105,7 +106,9 @@ func describeConnection(c Conn, queue string) (Connection, error) {
 		}
 	}
 	if queue == "" {
-		out.Unacked = info.Unacked // unlike the sum above, this includes deliveries of subscriptions that have ended
+		// Without a queue filter, report the connection's own total instead of the sum computed above. The total also
+		// includes unacknowledged deliveries of subscriptions that have ended.
+		out.Unacked = info.Unacked
 	}
 	slices.SortFunc(out.Consumers, func(a, b Consumer) int {
 		return cmp.Or(cmp.Compare(a.Queue, b.Queue), cmp.Compare(a.Topic, b.Topic))
@@ -216,8 +219,8 @@ func (cs *connections) close(_ *backend, r *http.Request) (int, any, error) {
 	return http.StatusNoContent, nil, err
 }
 
-// closeMatching closes the connections that match a filter. It rejects empty and unknown parameters, because ignoring
-// one would close more connections than intended.
+// closeMatching closes the connections that match the filter in the request's query parameters. An empty or unknown
+// parameter is an error. Ignoring such a parameter would widen the filter and close more connections than intended.
 func (cs *connections) closeMatching(_ *backend, r *http.Request) (int, any, error) {
 	query, err := url.ParseQuery(r.URL.RawQuery)
 	valid := err == nil && len(query) > 0

@@ -19,7 +19,7 @@ func TestConsoleSessionsExpire(t *testing.T) {
 		token, _ := s.logins.add(core.Principal{Name: "ann", Expires: time.Now().Add(time.Minute).UnixMilli()})
 		time.Sleep(time.Minute)
 		if s.access.roleOf(token.principal) != roleNone || s.access.roleOf(password.principal) != roleAdmin {
-			t.Error("after the token expired, want its session to have no role and the password user's session to keep the admin role")
+			t.Error("after the token expired, its session must have no role, while the session of the password login must keep the admin role")
 		}
 		time.Sleep(loginLifetime)
 		if s.access.roleOf(password.principal) != roleNone {

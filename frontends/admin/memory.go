@@ -38,8 +38,9 @@ func (c *chargedWriter) reserve(r *http.Request, maxBody int64) error {
 	if r.ContentLength >= 0 {
 		maxBody = min(maxBody, r.ContentLength)
 	} else {
-		// The body's size is unknown, so reserve memory only for a small body. The actual body may be larger, but the
-		// unreserved memory is bounded: at most maxLargeBodies requests of unknown size run at once.
+		// The body's size is unknown, so reserve at most maxSettingsBytes. A larger body then uses memory that the
+		// budget does not count. That excess is bounded, because at most maxLargeBodies requests of unknown size run at
+		// once.
 		maxBody = min(maxBody, maxSettingsBytes)
 	}
 	if c.account.Reserve(r.Context(), bodyCopies*int(maxBody)) != nil {

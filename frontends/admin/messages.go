@@ -50,8 +50,9 @@ func (a *backend) publish(r *http.Request, b []byte) (int, any, error) {
 	return http.StatusOK, res, nil
 }
 
-// checkSuitsQueue rejects a message that is too large for a queue, or that has an option which the queue would ignore.
-// Options are not checked if the queue has routes, because the message may be forwarded to a queue that supports them.
+// checkSuitsQueue rejects a message that is too large for the queue. It also rejects a deduplication ID or a delay if
+// the queue would ignore that option. A queue with routes accepts both options, because it may forward the message to a
+// queue that supports them.
 func checkSuitsQueue(m *core.Message, c *core.QueueConfig) error {
 	switch n := messageBytes(m); {
 	case c.MaxMessageBytes > 0 && n > c.MaxMessageBytes:
@@ -198,7 +199,9 @@ func isNumber(s string) bool {
 	if err != nil || digits == "" {
 		return err == nil
 	}
-	exponent += len(digits) - len(parts[2]) - 1 // the exponent that the number has in scientific notation
+	// Convert to the exponent of scientific notation, which has one digit before the decimal point. For example, 123e2
+	// is 1.23e4.
+	exponent += len(digits) - len(parts[2]) - 1
 	return len(digits) <= maxNumberDigits && minNumberExponent <= exponent && exponent <= maxNumberExponent
 }
 
@@ -350,8 +353,8 @@ func (a *backend) peekUnexpired(ctx context.Context, queue string, pos core.Peek
 	return nil, pos, ctx.Err()
 }
 
-// cursorBytes is the size of the pagination cursor in a peek response, before base64 encoding. The cursor holds a
-// core.PeekPos.
+// cursorBytes is the size of a peek response's pagination cursor before base64 encoding. The cursor encodes a
+// core.PeekPos: 1 byte for Place.Kind, 8 for Place.N and 8 for Seq.
 const cursorBytes = 1 + 8 + 8
 
 func formatCursor(p core.PeekPos) string {

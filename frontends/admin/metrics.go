@@ -86,8 +86,8 @@ func (c *queueCollector) Collect(ch chan<- prometheus.Metric) {
 	defer a.release()
 	ctx, cancel := context.WithTimeout(context.Background(), scrapeWait)
 	defer cancel()
-	// Reading a queue's statistics loads the queue into memory. To avoid loading them all, first choose the queues to
-	// report.
+	// Choose the largest queues first, which needs only their message counts, and read full statistics only for those.
+	// Reading a queue's statistics loads the queue into memory, so doing it for every queue would load them all.
 	largest, all, err := a.largest(ctx, c.limit)
 	if err != nil {
 		c.log.Warn("listing queues for metrics failed", "error", err)

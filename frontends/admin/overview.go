@@ -16,8 +16,8 @@ import (
 const (
 	maxLargest      = 100 // queues listed in an overview
 	maxDeadLetters  = 100 // dead-letter queues per response
-	maxDeadSources  = 10  // source names per dead-letter queue
-	maxDeadMessages = 100 // messages sampled per dead-letter queue
+	maxDeadSources  = 10  // source queues listed for each dead-letter queue
+	maxDeadMessages = 100 // messages read from each dead-letter queue to summarize the reasons
 )
 
 // Overview summarizes all queues.
@@ -53,8 +53,9 @@ type DeadLetterQueue struct {
 	Stats       Stats    `json:"stats"`
 	Sources     []string `json:"sources"`               // up to ten queues that use this dead-letter queue
 	MoreSources bool     `json:"more_sources,omitzero"` // Sources is truncated
-	// Sampled is how many of the queue's messages were read to compute Reasons. A request stops reading after 16 MiB of
-	// message bodies, so Sampled can be 0 for queues later in the list.
+	// Sampled is how many of the queue's messages were read to compute Reasons. One API request reads at most about 16
+	// MiB of message bodies across all dead-letter queues. Once that limit is reached, Sampled is 0 for the remaining
+	// queues.
 	Sampled int          `json:"looked"`
 	Reasons []DeadReason `json:"reasons"` // the most frequent first
 }

@@ -34,8 +34,9 @@ func queryParameters(action string) []string {
 	return nil
 }
 
-// rejectUnusedQuery makes the routes reject unsupported query parameters, because ignoring them is unsafe. For example,
-// ignoring "?if-empty=true" on a DELETE could delete a queue that has messages.
+// rejectUnusedQuery wraps each route's handler so that a request with an unsupported query parameter fails. Ignoring
+// the parameter would be unsafe. For example, a client might add the unsupported "?if-empty=true" to a DELETE, and lose
+// a queue that still has messages.
 func (s *Server) rejectUnusedQuery(routes []route) []route {
 	for i, rt := range routes {
 		if rt.action == "unknown" {

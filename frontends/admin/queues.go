@@ -16,8 +16,8 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// createRequest is the body of POST /api/v1/queues. It embeds Queue so that the JSON returned by a GET is also a valid
-// POST body. Only the name and the settings are used.
+// createRequest is the body of POST /api/v1/queues. It embeds Queue, so that a client can take the response of a GET
+// for one queue and post it to create a queue. All fields except the name and the settings are ignored.
 type createRequest struct {
 	Queue
 	Settings jsontext.Value `json:"settings"`
@@ -69,8 +69,9 @@ func (a *backend) queueNames(r *http.Request, limit int) (names []string, err er
 		}
 		after = page[len(page)-1]
 		if root := after[:strings.IndexByte(after, '/')+1]; a.client.ReservedQueue(root) {
-			// The page ends among internal queues, which are not listed. Skip the remaining queues with the same prefix
-			// without reading them, because there can be very many, such as one per MQTT client.
+			// The last name on this page belongs to an internal queue, and internal queues are left out of the result.
+			// Start the next page after all names with the same prefix. This avoids reading those names, of which there
+			// can be very many, such as one per MQTT client.
 			after = max(after, root+"\xff")
 		}
 		names = append(names, slices.DeleteFunc(page, a.client.ReservedQueue)...)
@@ -139,7 +140,9 @@ func (a *backend) getQueue(r *http.Request) (int, any, error) {
 
 func (a *backend) patchQueue(r *http.Request, b []byte) (int, any, error) {
 	name := r.PathValue("queue")
-	if err := decode(b, new(jsontext.Value)); err != nil { // decode once just to report the position of any syntax error
+	// Check the JSON syntax first, because an error from decode tells the client where the problem is. The decoded
+	// value is not used.
+	if err := decode(b, new(jsontext.Value)); err != nil {
 		return 0, nil, err
 	}
 	settings, err := parseSettings(b)
@@ -194,7 +197,8 @@ func (a *backend) checkDeadLetterQueue(r *http.Request, cfg core.QueueConfig) er
 	return nil
 }
 
-// deleteQueue deletes a queue. Deleting a session's queue deletes the whole session.
+// deleteQueue deletes a queue. If the queue is the internal queue of a persistent session or durable subscription,
+// deleteQueue deletes that whole session or subscription.
 func (a *backend) deleteQueue(r *http.Request) (int, any, error) {
 	name := r.PathValue("queue")
 	if a.client.ReservedQueue(name) {

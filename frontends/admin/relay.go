@@ -19,7 +19,8 @@ import (
 //
 // The header's value identifies the original client and is encoded like a URL query string. The primary trusts the
 // value only on connections from other nodes. A client cannot pass a forged value through a standby, because the
-// standby overwrites the header. Older broker versions overwrite it too, with the value "1".
+// standby overwrites the header. This also holds for a standby that runs an older broker version, which always sets the
+// header to "1".
 const relayedHeader = "Leasemq-Relayed"
 
 // Limits for relayed requests.
@@ -45,8 +46,9 @@ func (s *Server) relay(w http.ResponseWriter, r *http.Request) {
 
 // readRelayedCaller reads the original client's identity from a relayed request and stores it in c.
 //
-// The request does not carry the client's role; the primary looks up the role in its own settings. If the relaying node
-// chose the role, a client could gain access by going through a node that has authentication turned off.
+// The request does not carry the client's role. Instead, the primary looks up the role in its own settings. Trusting a
+// role from the relaying node would be unsafe: a node that has authentication turned off would grant every client full
+// access.
 func readRelayedCaller(r *http.Request, c *caller) {
 	header := r.Header.Get(relayedHeader)
 	client, _ := url.ParseQuery(header) // a malformed header leaves the client anonymous
@@ -100,8 +102,9 @@ func (s *Server) newProxy() http.Handler {
 			client := url.Values{"user": {c.principal.Name}, "group": c.principal.Groups, "remote": {c.remote.String()}}
 			p.Out.Header.Set(relayedHeader, client.Encode())
 			p.Out.Header.Del("Cookie")
-			// The headers Host, Origin and Sec-Fetch-Site describe the client's request to this standby, so the primary
-			// might reject them. It is safe to replace or remove them, because the standby has already checked them.
+			// Replace or remove the headers Host, Origin and Sec-Fetch-Site. They describe the client's request to this
+			// standby, so they could fail the primary's checks against DNS rebinding and cross-site requests. The
+			// standby has already run those checks itself.
 			p.Out.Host = "localhost"
 			p.Out.Header.Del("Origin")
 			p.Out.Header.Del("Sec-Fetch-Site")

@@ -85,8 +85,8 @@ func TestWithoutEngineAndPrimaryRequestsAreRefused(t *testing.T) {
 func TestRequestsAreRelayedToThePrimary(t *testing.T) {
 	primary := start(t)
 	n := serve(t, nil, follows(primary.base))
-	// Most of these names must be escaped in a URL path. The escaping must survive when the request is relayed to the
-	// primary.
+	// Most of these queue names must be escaped in a URL path. The standby must preserve the escaping when it relays a
+	// request to the primary.
 	for _, name := range []string{"orders", "a/b", "..", "50% off?", "mqtt/é"} {
 		n.create(name, "")
 		path := admin.QueuePath(name)
@@ -121,7 +121,7 @@ func TestRequestsAreRelayedToThePrimary(t *testing.T) {
 }
 
 func TestARelayedRequestIsNotRelayedAgain(t *testing.T) {
-	// Each node considers the other the primary.
+	// Nodes a and b each believe that the other one is the primary, so a request could loop between them.
 	other, calls := "", atomic.Int64{}
 	a := serve(t, nil, func(o *admin.Options) { o.Primary = func() (string, bool) { calls.Add(1); return other, true } })
 	b := serve(t, nil, follows(a.base))

@@ -41,7 +41,7 @@ type Options struct {
 	Memory *budget.Pool
 	// Checks lists extra health checks for /readyz and /healthz. Those endpoints always check the engine as well.
 	Checks []Check
-	// Collectors and Gatherers add metrics to /metrics.
+	// Collectors and Gatherers are additional sources of Prometheus metrics, which /metrics includes.
 	Collectors []prometheus.Collector
 	Gatherers  prometheus.Gatherers
 	// MetricQueues limits the number of queues that get per-queue metrics. Zero means 200; negative means none.
@@ -75,7 +75,8 @@ type Options struct {
 	Plugins map[string]http.Handler
 	// Console serves the web console at /console/ and redirects / to it.
 	Console bool
-	// Access holds the initial roles and tokens; see [Server.SetAccess]. The other fields of configs.Admin are ignored.
+	// Access holds the initial roles and static tokens; [Server.SetAccess] replaces them later. The server reads no
+	// other setting from this value.
 	Access configs.Admin
 	// Auth verifies all credentials except static tokens, and records its own failures in the audit log. It is nil if
 	// the node has no authenticators.
@@ -94,7 +95,7 @@ type Server struct {
 	options    Options
 	proxy      http.Handler
 	handler    http.Handler
-	monitoring http.Handler // serves the metrics listener
+	monitoring http.Handler // handler for ServeMetrics: only health checks and metrics
 	access     accessControl
 	logins     loginStore
 	conns      connections
@@ -144,8 +145,8 @@ func (s *Server) ServeMetrics(ctx context.Context, ln net.Listener) error {
 }
 
 func (s *Server) serve(ctx context.Context, ln net.Listener, h http.Handler, from source) error {
-	// Requests that are running at shutdown should still get their responses, so they use a context that outlives ctx.
-	// Long polls do not delay the shutdown, because Engine.Drain ends them.
+	// Give requests a context that is not canceled together with ctx, so that requests in progress at shutdown still
+	// get their responses. This does not make the shutdown wait for long polls, because Engine.Drain ends those.
 	requests, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	srv := &http.Server{
@@ -163,7 +164,9 @@ func (s *Server) serve(ctx context.Context, ln net.Listener, h http.Handler, fro
 		ConnState: func(c net.Conn, state http.ConnState) {
 			if c, ok := c.(*frontends.Conn); ok {
 				c.SetBusy(state == http.StateActive)
-				frontends.SetEvictable(c, true) // Server.guard turns this off once it has authorized the request
+				// The listener may close this connection to make room for a new one. Server.guard protects the
+				// connection from that once it has authorized a request.
+				frontends.SetEvictable(c, true)
 			}
 		},
 	}
@@ -176,7 +179,8 @@ func (s *Server) serve(ctx context.Context, ln net.Listener, h http.Handler, fro
 		return err
 	case <-ctx.Done():
 	}
-	// Close idle connections first. Otherwise Shutdown would wait for connections that have never sent a request.
+	// Stop accepting connections and close the idle ones before calling srv.Shutdown. Otherwise, Shutdown would wait
+	// for connections that have never sent a request.
 	_ = limited.Close()
 	limited.CloseIdle()
 	wait, done := context.WithTimeout(context.WithoutCancel(ctx), frontends.MaxDrain)

@@ -21,7 +21,8 @@ type SessionList struct {
 
 // Session describes a persistent session or a durable subscription.
 type Session struct {
-	ID            string    `json:"id"` // also the name of the session's queue, if it has one
+	// ID identifies the session. If the session has an internal queue, the queue has this name.
+	ID            string    `json:"id"`
 	Protocol      string    `json:"protocol"`
 	User          string    `json:"user,omitempty"`
 	ClientID      string    `json:"client_id,omitempty"`

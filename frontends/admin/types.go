@@ -122,7 +122,9 @@ type Message struct {
 	FirstReceived time.Time   `json:"first_received,omitzero"`
 	DeadLetter    *DeadLetter `json:"dead_letter,omitempty"`
 
-	Receipt     string `json:"receipt,omitempty"`     // receipt handle; even a peeked message has one, for deleting it
+	// Receipt is the receipt handle. Peek responses include it too, so that a client can delete a message without
+	// receiving it.
+	Receipt     string `json:"receipt,omitempty"`
 	Redelivered bool   `json:"redelivered,omitempty"` // set only in receive responses
 	State       string `json:"state,omitempty"`       // set only in peek responses: ready, in_flight or delayed
 	// VisibleAt is when a delayed or in-flight message will become available to consumers. It is set only in peek
@@ -214,10 +216,12 @@ type BindRequest struct {
 
 // Binding is a rule that copies a message to a queue if the message's topic matches a filter.
 type Binding struct {
-	Filter   string `json:"filter"`
-	Queue    string `json:"queue"`
-	Origin   string `json:"origin"`             // what created the binding: core, sqs, stomp, mqtt, admin or plugin
-	NoLocal  string `json:"no_local,omitempty"` // a publisher ID; that publisher's messages are not copied to the queue
+	Filter string `json:"filter"`
+	Queue  string `json:"queue"`
+	Origin string `json:"origin"` // what created the binding: core, sqs, stomp, mqtt, admin or plugin
+	// NoLocal, if set, is the ID of a publisher whose messages this binding does not copy. It keeps a subscriber from
+	// receiving its own messages.
+	NoLocal  string `json:"no_local,omitempty"`
 	Selector string `json:"selector,omitempty"`
 }
 
@@ -231,7 +235,9 @@ type BindingList struct {
 type TopicRequest struct {
 	Topic    string       `json:"topic"`
 	Messages []NewMessage `json:"messages"`
-	Retain   bool         `json:"retain,omitzero"` // store the last message as the topic's retained message; an empty body clears it
+	// Retain stores the last of Messages as the topic's retained message. If that message has an empty body, the
+	// topic's retained message is deleted instead.
+	Retain bool `json:"retain,omitzero"`
 }
 
 // TopicResponse has one entry for each message of the request.
@@ -285,8 +291,8 @@ func enumName[T ~uint8](n T, names []string) string {
 	return fmt.Sprint(uint8(n))
 }
 
-// parseEnum converts an enum name to its value, which is the index of s in names. If s is not listed, the error
-// mentions the given JSON key.
+// parseEnum converts the enum name s to its value, which is the index of s in names. It returns an error if s is not in
+// names. The key argument is the JSON field that s came from, and is used only in the error text.
 func parseEnum[T ~uint8](key, s string, names []string) (T, error) {
 	for i, name := range names {
 		if s == name {

@@ -91,7 +91,8 @@ func Serve(t testing.TB, f plugins.Frontend, b plugins.Broker) (addresses map[st
 	return addresses, stop
 }
 
-// PipeListener is a listener backed by [net.Pipe], so that a server can run inside a synctest bubble.
+// PipeListener is an in-memory listener whose connections come from [net.Pipe]. It lets a server run with the fake
+// clock of testing/synctest, which does not work with real network connections.
 type PipeListener struct {
 	conns  chan net.Conn
 	closed chan struct{}

@@ -34,7 +34,8 @@ type Suite struct {
 	MaxMessageBytes int
 }
 
-// Peer is a protocol client with one connection. Only HangUp is called concurrently with other methods.
+// Peer is a protocol client with one connection. The suite may call HangUp while another method is running. It never
+// calls the other methods concurrently.
 type Peer interface {
 	// Send publishes body and waits for the acknowledgement.
 	Send(queue string, body []byte) error
@@ -99,7 +100,7 @@ func (s Suite) startWithVisibility(t *testing.T, visibility time.Duration) *fixt
 	return r
 }
 
-// startTerm serves the plugin on a new engine, as a node does each time it becomes primary.
+// startTerm opens a new engine and starts the plugin's frontend on it, as a node does each time it becomes the primary.
 func (r *fixture) startTerm() {
 	r.t.Helper()
 	engine := NewEngine(r.t, WithPlugins(r.plugin, failingInterceptor{}), func(o *core.Options) { o.ConfirmLease = r.confirmLease })
@@ -255,7 +256,7 @@ func drain(t *testing.T, r *fixture) {
 	}
 	done := make(chan bool, 1)
 	go func() {
-		_, ok, _ := waiting.Receive(queue, waitTimeout) // an empty response and an error are both acceptable
+		_, ok, _ := waiting.Receive(queue, waitTimeout) // at shutdown, the receive may return either no message or an error
 		done <- ok
 	}()
 	r.eventually("the receive is blocked", func() bool { return r.stats(queue).Waiters > 0 })
@@ -333,8 +334,8 @@ func secondTerm(_ *testing.T, r *fixture) {
 // frontend must not acknowledge or deliver anything.
 func deposedPrimary(t *testing.T, r *fixture) {
 	if !r.plugin.Listeners()[0].ConfirmsPrimary {
-		// This frontend does not call ConfirmPrimary itself. The node calls it before each write to a connection
-		// instead, which this suite does not simulate.
+		// Skip frontends that do not call ConfirmPrimary themselves. For those, a real node calls ConfirmPrimary before
+		// each write to a client connection. This suite does not simulate that behavior.
 		return
 	}
 	producer, consumer := r.dial(), r.dial()

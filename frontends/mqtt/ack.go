@@ -15,9 +15,10 @@ const maxAckBatch = 64
 // qos2Transition is a state change caused by a packet of the QoS 2 handshake. The broker must store the change before
 // it continues the handshake.
 type qos2Transition struct {
-	kind     wire.Type // type of the packet received: PUBREC, PUBREL or PUBCOMP
-	id       uint16
-	ticket   uint64   // PUBREL only: position reserved for the PUBCOMP in the reply queue
+	kind wire.Type // type of the packet received: PUBREC, PUBREL or PUBCOMP
+	id   uint16
+	// ticket is set only for a PUBREL. It is the position in the reply queue that is reserved for the broker's PUBCOMP.
+	ticket   uint64
 	delivery inFlight // PUBREC only: the delivery being acknowledged
 }
 
@@ -84,8 +85,8 @@ func deletion(r core.Receipt) core.Settlement {
 
 // settleLater records that the client has acknowledged a message. The next flushAcks deletes the message.
 //
-// An MQTT 5 acknowledgement can also report a failure. On a $queue/NAME subscription, that acts as a NACK: the message
-// is rejected instead of deleted.
+// An MQTT 5 acknowledgement can carry a reason code that reports a failure. If the message came from a $queue/NAME
+// subscription, such an acknowledgement acts as a NACK: the message is rejected instead of deleted.
 func (c *conn) settleLater(d inFlight, r wire.Reason) {
 	s, settlement := d.source, deletion(d.receipt)
 	if r.Failed() && s.kind == sourceShared && !s.shared.isGroup() {
@@ -133,8 +134,8 @@ func (c *conn) storeTransitions(batch []qos2Transition) {
 	// One of the messages to delete no longer exists, so the core refused the whole transaction. The client still
 	// expects every QoS 2 handshake to finish.
 	//
-	// Retry with one transaction per acknowledgement. If one of those transactions is refused too, store the
-	// acknowledgement's QoS 2 state without deleting the message.
+	// Retry with one transaction per acknowledgement. A transaction that is refused again is the one whose message is
+	// gone. For that acknowledgement, store only the QoS 2 state and skip the deletion.
 	for one := range slices.Chunk(batch, 1) {
 		if c.commitTransitions(one, true) == nil {
 			continue

@@ -74,7 +74,7 @@ func TestReceiveBudget(t *testing.T) {
 		}
 		synctest.Wait()
 		if began := time.Now(); taken.Resize(t.Context(), capacity) != nil || time.Since(began) > 0 {
-			t.Error("closed connections still hold part of the budget")
+			t.Error("the memory budget is still partly in use after all connections closed, want all of it free")
 		}
 	})
 }

@@ -42,7 +42,7 @@ func TestDecoderResolvesAliasesAndBoundsItsCache(t *testing.T) {
 	d := newPublishDecoder("a", wire.V5)
 	for _, alias := range []uint16{1, maxAliases + 1} {
 		if _, err := d.topic(&wire.Publish{Alias: alias}); err == nil {
-			t.Errorf("accepted undefined alias %d", alias)
+			t.Errorf("the decoder accepted topic alias %d, which the client never defined; want an error", alias)
 		}
 	}
 	for i := range 3 * maxCachedTopics {

@@ -38,7 +38,8 @@ func TestConformance(t *testing.T) {
 	}.Run(t)
 }
 
-// withBindings binds the conformance suite's queues to their topics each time Serve is called.
+// withBindings wraps the plugin for the conformance suite. Before serving, it creates the suite's queues and binds each
+// queue to the topic of the same name.
 type withBindings struct{ *Plugin }
 
 func (p withBindings) Serve(ctx context.Context, b plugins.Broker, listeners map[string]net.Listener) error {

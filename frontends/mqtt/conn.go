@@ -20,8 +20,8 @@ const (
 	maxPendingReplies = 4096     // the broker stops reading from a client that has this many unsent responses
 )
 
-// conn is the [push.Handler] of one client. It connects the protocol's state machines to the socket and the
-// core.
+// conn is the [push.Handler] of one MQTT client. It reads the client's packets and turns them into calls to the core.
+// It tracks unfinished publishes in a receiveWindow and unfinished deliveries in a sendWindow.
 type conn struct {
 	*push.Conn
 	server   *server
@@ -43,8 +43,9 @@ type conn struct {
 	reliableID  core.QID         // ID of the session's queue for QoS 1 and 2; 0 if there is none
 	disconnect  *wire.Disconnect // the client's DISCONNECT, if any
 
-	// The fields below are guarded by the connection's lock. The reader goroutine may read loggedIn, shared,
-	// reliableQueue and qos0Queue without the lock, because it is their only writer.
+	// The fields below are guarded by the connection's lock. There is one exception: the goroutine that reads the
+	// client's packets may read loggedIn, shared, reliableQueue and qos0Queue without the lock, because no other
+	// goroutine writes those four fields.
 	loggedIn bool
 	shared   map[string]*source // shared subscriptions by filter
 	// reliableQueue names the session's queue for QoS 1 and 2, and qos0Queue names its queue for QoS 0. Each name is
@@ -250,8 +251,9 @@ func (c *conn) evict() {
 
 // Finish implements [push.Handler].
 func (c *conn) Finish(err error) {
-	// The client's last packets may still be waiting for a commit. Before closing, wait until their responses have been
-	// sent, or until no commit is pending.
+	// The client's last packets may still be waiting for a commit. Keep the connection open until the responses to
+	// those packets have been sent. Stop waiting if no core callback is outstanding, because no more responses can
+	// complete then.
 	c.Wait(func() bool { return c.inbound.pending() == 0 || c.callbacks == 0 })
 	c.reader.Close()
 	c.Lock()
@@ -312,8 +314,8 @@ func (c *conn) closeSession(drained bool) {
 			c.server.sessions.groups.leave(s.shared, c.session.key)
 		}
 	}
-	// If the node is shutting down, leave the stored session marked as connected. The next primary then handles the
-	// session as if its client had lost the connection.
+	// Take the session offline, unless the connection ended because the node is shutting down. In a shutdown, the
+	// stored session stays marked as connected. The next primary then treats the client as having lost its connection.
 	if !drained {
 		logError(c.server.log, "closing session failed", c.session.close(c.disconnect, c.reliableQueue != "", c.unconfirmed()))
 	}

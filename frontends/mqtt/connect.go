@@ -23,7 +23,8 @@ const maxWillUserProperties = core.MaxAttributes - 16
 
 // connect handles the client's first packet, which must be a CONNECT.
 func (c *conn) connect(pk *wire.Packet) error {
-	c.Account.Add(2 * pk.Size) // count the memory for the session's copies of the client ID and the will
+	// The session keeps copies of the client ID and the will from this packet. Charge that memory to the connection.
+	c.Account.Add(2 * pk.Size)
 	in, err := wire.ParseConnect(pk)
 	c.version, c.bridge, c.encoder = min(in.Version, wire.V5), in.Bridge, newEncoder(in)
 	if err != nil {
@@ -119,8 +120,9 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 	if err != nil {
 		store.registry.release(c.claim)
 		c.claim = nil
-		// The session's will timer or expiry timer may have fired while this login had the client ID locked. The timers
-		// skip locked sessions, so schedule another check of this session.
+		// The login had the client ID locked. If the session's will timer or expiry timer fired in the meantime, it did
+		// nothing, because timers skip locked sessions. Schedule a new check, so that the will and the expiry are not
+		// missed.
 		store.recheck(c.session.key, 0)
 	}
 	return err
@@ -144,7 +146,8 @@ func (c *conn) refuse(err error) error {
 	}
 	c.Lock()
 	defer c.Unlock()
-	if fault.Reason != wire.BadUserOrPassword { // Login has already logged a wrong user name or password
+	// Record the reason so that it is logged. Skip a wrong user name or password, which c.Login has already logged.
+	if fault.Reason != wire.BadUserOrPassword {
 		c.failure = fault
 	}
 	for _, text := range []string{fault.Text, ""} {

@@ -9,15 +9,18 @@ import (
 	"github.com/leasemq/broker/frontends/mqtt/state"
 )
 
-// QueueDefaults implements [plugins.QueueDefaulter]. It applies the configured limits to every stored session, even if
-// the session is offline or was created with other limits. Limits that an operator set on one session are kept.
+// QueueDefaults implements [plugins.QueueDefaulter]. It applies the currently configured session limits to the queue of
+// each stored session. This includes offline sessions and sessions that were created when the limits were different. A
+// limit that an operator set explicitly on a session's queue is not changed.
 func (p *Plugin) QueueDefaults(q *core.Queue) {
 	cfg, defaults := &q.Config, core.DefaultQueueConfig(core.KindStandard)
 	switch {
 	case strings.HasPrefix(q.Name, sharePrefix) && cfg.Defaults == nil: // the queue of a $share group, created by an older broker version
 		defaults.Retention, defaults.Overflow = groupRetention, cfg.Overflow
 		defaults.MaxMessages, defaults.MaxBytes = p.config.SessionMessages, p.config.SessionSize
-		if cfg.Overflow == core.OverflowReject { // adding limits is safe here: a full queue with this policy drops no stored messages
+		// Add the limits only if the queue rejects new messages when it is full. With another overflow policy, a new
+		// limit could drop messages that are already stored.
+		if cfg.Overflow == core.OverflowReject {
 			cfg.MaxMessages, cfg.MaxBytes = cmp.Or(cfg.MaxMessages, defaults.MaxMessages), cmp.Or(cfg.MaxBytes, defaults.MaxBytes)
 		}
 	case strings.HasPrefix(q.Name, state.Queue("")):
@@ -45,8 +48,8 @@ func (p *Plugin) QueueDefaults(q *core.Queue) {
 	cfg.Defaults = &defaults
 }
 
-// rejectsByOldDefault reports whether a session's queue got OverflowReject as the default of an older broker version,
-// rather than from a setting or policy.
+// rejectsByOldDefault reports whether a session's queue uses OverflowReject only because that was the default in an
+// older broker version. It returns false if a setting or a policy chose OverflowReject.
 func rejectsByOldDefault(q *core.Queue) bool {
 	cfg := &q.Config
 	return q.Creator == nil && cfg.Overflow == core.OverflowReject && !cfg.OverflowConfigured &&

@@ -16,9 +16,9 @@
 // Delivered messages are leased to the connection. When it closes, the unacknowledged ones return to their queue in
 // order. An offline session holds no messages in memory.
 //
-// A delivery's packet ID is derived from the message's sequence number. It is therefore the same after a
-// crash or failover, without an extra write. Other session state is kept in records (see package state),
-// which are updated in the same transaction as the messages that they describe.
+// The packet ID of a delivery is computed from the message's sequence number. The ID therefore stays the same after a
+// crash or failover, although it is never written separately. The rest of a session's state is kept in stored records;
+// see package state. A record is updated in the same transaction as the messages that it describes.
 //
 // # Locking
 //

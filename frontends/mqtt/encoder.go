@@ -50,10 +50,13 @@ func (e *encoder) failure(t wire.Type, id uint16, fault *wire.Error) []byte {
 // outgoing is a PUBLISH under construction.
 type outgoing struct {
 	wire.Outgoing
-	publishedRetain bool   // the publisher set RETAIN
-	zeros           byte   // bit set of the properties that the publisher sent with a zero value; see propZeros
-	moved           bool   // the message came from a shared subscription; see source.moveToSession
-	filter          string // if set, only the subscription with this topic filter gets the message
+	publishedRetain bool // the publisher set RETAIN
+	// zeros has a bit for each property that the publisher sent with a zero value instead of omitting it. See
+	// propZeros.
+	zeros byte
+	// moved is true if source.moveToSession moved the message from a $share group's queue to the session's queue.
+	moved  bool
+	filter string // if set, only the subscription with this topic filter gets the message
 }
 
 // apply applies a matching subscription's options to the packet and returns the subscription's QoS.
@@ -88,8 +91,8 @@ func (e *encoder) convert(p *outgoing, d *core.Delivery, queue string, now int64
 		return true
 	})
 	if len(d.ContentType) > 0 {
-		// The publisher may have sent an empty content type that an interceptor then replaced. Clear the flag for an
-		// empty content type, so that the property is not sent twice.
+		// p.zeros may say that the publisher sent an empty content type, although an interceptor has since set a real
+		// one. Clear that flag, or the packet would have two Content Type properties.
 		p.zeros &^= wire.ZeroContentType
 	}
 	p.Properties = wire.AppendZeros(p.Properties, p.zeros)
@@ -142,7 +145,7 @@ func (e *encoder) appendPublish(b []byte, o *wire.Outgoing) ([]byte, bool) {
 			e.aliases = make(map[string]uint16)
 		}
 		if o.Alias = uint16(len(e.aliases) + 1); tooLarge() {
-			o.Alias = 0 // the packet may fit without the alias
+			o.Alias = 0 // the alias makes the packet too large, so try without it
 		} else {
 			e.aliases[string(o.Topic)] = o.Alias
 		}

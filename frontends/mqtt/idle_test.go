@@ -50,8 +50,8 @@ func connectSubscribers(t *testing.T, address string, connections int) (peers []
 	return peers
 }
 
-// After a large message has been handled, the broker must free its buffers on both publisher and subscriber
-// connections.
+// Handling a large message enlarges a connection's buffers. The broker must free those buffers afterward, on the
+// connections of both publishers and subscribers.
 func TestLargeMessageBuffersAreFreed(t *testing.T) {
 	const connections, maxGrowth = 40, 10 << 20
 	address, _ := listenAndServe(t, "mqtt")

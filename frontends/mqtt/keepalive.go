@@ -8,9 +8,10 @@ const progressBytes = 16 << 10
 
 // keepAlive computes the read deadline of a logged-in client.
 type keepAlive struct {
-	timeout  time.Duration // 0 disables the deadline
-	due      time.Time     // read deadline; restart() clears it, and the next read sets it again
-	received int           // bytes read since restart() was last called
+	timeout time.Duration // 0 disables the deadline
+	// due is the current read deadline. The restart method sets it to zero, and the next read computes a new deadline.
+	due      time.Time
+	received int // bytes read since restart() was last called
 }
 
 // restart resets the timeout. The new timeout starts at the next read, so that the broker's processing time

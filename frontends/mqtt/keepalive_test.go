@@ -48,8 +48,9 @@ func (l pausedListener) Accept() (net.Conn, error) {
 	return &pausedSocket{Conn: conn}, err
 }
 
-// The broker process is paused until after the keep-alive deadline. If a complete packet arrived during the pause, the
-// connection must stay open. If only part of a packet arrived, the connection must time out.
+// This test simulates a broker process that is paused until after a client's keep-alive deadline. If a complete packet
+// arrived during the pause, the connection must stay open. If only part of a packet arrived, the connection must time
+// out.
 func TestKeepAliveToleratesProcessPause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ln := frontendtest.NewPipeListener()

@@ -43,9 +43,9 @@ func (p *Plugin) Sessions(ctx context.Context, after string, visit func(plugins.
 	})
 }
 
-// DeleteSession implements [plugins.SessionManager]. A session reserves its client ID for one user; after the deletion,
-// any user may connect with that ID. If the session has a pending will, the will is published, as it is whenever a
-// session ends.
+// DeleteSession implements [plugins.SessionManager]. It ends a persistent session. As whenever a session ends, a
+// pending will is published. While the session exists, only its user may connect with its client ID. After the
+// deletion, any user may.
 func (p *Plugin) DeleteSession(ctx context.Context, id string) error {
 	key, ok := strings.CutPrefix(id, state.Queue(""))
 	if !ok {
@@ -71,8 +71,8 @@ func (p *Plugin) DeleteSession(ctx context.Context, id string) error {
 	}
 	claim := store.registry.seize(rec.ClientID)
 	defer store.registry.release(claim)
-	// Seizing the client ID disconnects the client, which can change or delete its session record. Load the record
-	// again.
+	// Locking the client ID disconnected the client, if it was online. A disconnect can change or delete the session's
+	// record, so load the record again.
 	if rec, err = load(); rec != nil {
 		_, err = store.resumeOrErase(context.WithoutCancel(ctx), rec, true)
 	}

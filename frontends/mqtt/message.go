@@ -15,8 +15,8 @@ const (
 	propResponseTopic = message.PropertyReplyTo
 	propCorrelation   = message.PropertyCorrelationID
 	propFormat        = "mqtt.payloadFormat" // "1" if the payload is UTF-8
-	// propZeros records which MQTT properties the publisher explicitly set to zero. It holds the bit set
-	// wire.Publish.Zeros as one digit.
+	// propZeros records which MQTT properties the publisher sent with a zero value instead of omitting them. Its value
+	// is the bit set wire.Publish.Zeros, written as a single digit.
 	//
 	// A Payload Format Indicator of 0 is recorded here and not in propFormat, because older broker versions treat any
 	// value of propFormat as 1.

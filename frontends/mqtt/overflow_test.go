@@ -9,8 +9,8 @@ import (
 	"github.com/leasemq/broker/frontends/frontendtest"
 )
 
-// This test publishes to a full subscription queue that an older broker version created. Older versions set the
-// overflow policy OverflowReject, and did not record which user created the queue.
+// This test publishes to a full subscription queue that looks as if an older broker version had created it. Such a
+// queue has the overflow policy OverflowReject, and has no record of the user who created it.
 func TestFullSubscriptionOfAnOlderVersion(t *testing.T) {
 	for _, c := range []struct {
 		queue, setting string

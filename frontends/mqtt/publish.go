@@ -15,8 +15,9 @@ import (
 
 var errReservedTopic = fmt.Errorf("%w: the name is reserved", core.ErrInvalidTopic)
 
-// reservedTopic reports whether clients are forbidden to publish to a topic. All of $SYS is reserved, except the topic
-// on which Mosquitto bridges report their connection state.
+// reservedTopic reports whether clients are forbidden to publish to a topic. The reserved topics are those whose first
+// level is $share, $queue or $SYS. The one exception is $SYS/broker/connection/+/state, on which Mosquitto bridges
+// report their connection state.
 func reservedTopic(topic string) bool {
 	first, _, _ := strings.Cut(topic, "/")
 	return first == "$share" || first == "$queue" || first == "$SYS" && !match.Matches("$SYS/broker/connection/+/state", topic)
@@ -85,7 +86,9 @@ func (c *conn) publishReliable(m *core.TopicPublish, ticket uint64, qos byte, id
 		})
 	}
 	if slices.ContainsFunc(c.transitions, func(t qos2Transition) bool { return t.kind == wire.PUBREL && t.id == id }) {
-		c.flushAcks() // the ID is being reused: first delete the record of the previous publish with this ID
+		// The client is reusing a packet ID that it has just released with PUBREL. Submit the deletion of the ID's old
+		// record before storing the new record.
+		c.flushAcks()
 	}
 	// Store the packet ID in the same transaction as the message. If the client resends the PUBLISH, the broker can
 	// then recognize the duplicate, even after a crash.
@@ -100,9 +103,9 @@ func (c *conn) publishReliable(m *core.TopicPublish, ticket uint64, qos byte, id
 func (c *conn) published(ticket uint64, qos byte, id uint16, results []core.TopicResult, err error) {
 	switch {
 	case err == nil && len(results) > 0 && results[0].TooLarge > 0 && c.version == wire.V5:
-		// Tell an MQTT 5 publisher that the message was too large for some queues. An MQTT 3 publisher gets a normal
-		// acknowledgement instead: MQTT 3 cannot report a partial failure, and an unacknowledged message would be
-		// resent forever.
+		// The message was too large for some of its queues. Report this to an MQTT 5 publisher. MQTT 3 cannot report a
+		// partial failure, so an MQTT 3 publisher gets a normal acknowledgement. Without an acknowledgement, that
+		// publisher would resend the message forever.
 		if qos == 1 || !c.session.persistent {
 			c.finishPublish(ticket, wire.QuotaExceeded, nil)
 			return
@@ -134,8 +137,8 @@ func (c *conn) finishPublish(ticket uint64, reason wire.Reason, err error) {
 
 // refusePublish tells the client that its PUBLISH was refused and had no effect.
 //
-// MQTT 3 has no negative acknowledgement, so the broker closes an MQTT 3 connection instead. The exception is a message
-// that the ACL denies: it is dropped and the connection stays open.
+// MQTT 3 has no negative acknowledgement, so the broker closes an MQTT 3 connection instead. However, if the reason for
+// the refusal is an ACL denial, the broker drops the message and keeps the connection open.
 func (c *conn) refusePublish(ticket uint64, p *wire.Publish, err error) error {
 	fault := wire.Errorf(reasonOf(err), "%v", err)
 	var raw []byte

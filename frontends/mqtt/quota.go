@@ -24,8 +24,8 @@ type sessionCharge struct {
 	count   int
 }
 
-// reserve counts a session's nth subscription toward its user's quota. It returns core.ErrQuota if the quota is used
-// up.
+// reserve is called when a session is about to have n subscriptions. If fewer than n are charged to the user's quota
+// for this session, reserve charges one more. It returns core.ErrQuota if the quota is used up.
 func (u *sessionUsage) reserve(key string, client *core.Client, n int) error {
 	account := client.Account()
 	if account.Limited(quota.Subscriptions) {
@@ -64,8 +64,9 @@ func (u *sessionUsage) set(key string, next sessionCharge) {
 			delete(u.charges, key)
 		}
 	default:
-		// Stored sessions are still being loaded. Keep the entry even if its count is 0, so that restore skips this
-		// session. Otherwise, restore could count a session that has just ended.
+		// The stored sessions are still being counted at startup. Keep this session's entry even if its count is 0,
+		// because u.restore skips sessions that have an entry. Without the entry, u.restore could count a session that
+		// has just ended.
 	}
 }
 

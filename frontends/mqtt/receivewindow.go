@@ -7,10 +7,12 @@ import (
 
 // reply is a pending response to a client's packet.
 type reply struct {
-	kind      wire.Type
-	id        uint16
-	reason    wire.Reason
-	freesSlot bool   // once this reply is sent, its PUBLISH no longer counts toward Receive Maximum
+	kind   wire.Type
+	id     uint16
+	reason wire.Reason
+	// freesSlot is true if this reply ends a PUBLISH that counts toward the server's Receive Maximum. The PUBLISH stops
+	// counting when the reply is sent.
+	freesSlot bool
 	raw       []byte // if not nil, these bytes are sent instead of a packet built from the fields above
 }
 
@@ -19,8 +21,9 @@ type reply struct {
 type receiveWindow struct {
 	limit int // 0 means unlimited
 	used  int
-	// held has a key for each QoS 2 packet ID that awaits PUBREL. The value says whether the ID counts toward Receive
-	// Maximum. IDs restored from an earlier connection do not count.
+	// held contains the packet IDs of the client's QoS 2 publishes that await PUBREL. An ID maps to true if it counts
+	// toward Receive Maximum. It maps to false if it was restored from an earlier connection and therefore does not
+	// count.
 	held    map[uint16]bool
 	replies push.Replies[reply]
 }

@@ -13,7 +13,7 @@ func TestReceiveWindowOrdersRepliesAndEnforcesLimit(t *testing.T) {
 	w.complete(second, wire.NotAuthorized, nil)
 	equal(t, "output before the first completes", len(w.appendReady(nil, wire.V5)), 0)
 	if _, _, err := w.begin(1, 3); err == nil {
-		t.Error("accepted a publish beyond the limit")
+		t.Error("begin accepted a publish that exceeds Receive Maximum, want an error")
 	}
 	w.complete(first, wire.Success, nil)
 	equal(t, "output", w.appendReady(nil, wire.V5), []byte{0x40, 2, 0, 1, 0x40, 3, 0, 2, 0x87})

@@ -25,7 +25,8 @@ type claim struct {
 	id    string
 	token chan struct{} // the lock itself: send to lock the ID, and receive to unlock it
 	refs  int           // number of goroutines that hold or wait for this lock
-	// tickets counts the login attempts with this client ID. If several attempts are waiting, only the newest succeeds.
+	// tickets counts the login attempts with this client ID, which gives each attempt a number. If several attempts are
+	// waiting for the lock, only the one with the highest number succeeds.
 	tickets uint64
 	holder  evictable // nil unless a connection holds the ID
 	user    string    // user name of the connection that holds the ID
@@ -88,7 +89,9 @@ func (r *registry) seize(id string) *claim {
 		select {
 		case c.token <- struct{}{}:
 			return c
-		case <-time.After(100 * time.Millisecond): // a new connection may have taken the ID first; disconnect it too
+		// If the lock is still taken after a short wait, a new connection may have locked the ID first. Loop to
+		// disconnect that connection too.
+		case <-time.After(100 * time.Millisecond):
 		}
 	}
 }

@@ -30,7 +30,7 @@ const (
 // progress record before sending SUBACK, and then copies the messages to the session's queue in batches. Each batch is
 // committed in the same transaction as the update to the progress record.
 type pendingRetained struct {
-	passes int // number of replays still to run; each SUBSCRIBE adds one
+	passes int // how many times the retained messages must still be sent; each SUBSCRIBE adds one
 }
 
 // replayer sends a new subscription the retained messages that match its filter. This is called a replay.
@@ -50,8 +50,8 @@ type replayer struct {
 	//   3. Queue A sends its message, so the client ends up with the old value.
 	delivering sync.Mutex
 
-	// mu guards the fields below. It stays locked while a replay's progress is written to storage, so that the stored
-	// records match the pending map.
+	// mu guards the fields below. It stays locked while a replay's progress record is written to storage, so that the
+	// records in storage always agree with the entries in p.pending.
 	mu      sync.Mutex
 	pending map[string]*pendingRetained // subscriptions that have a stored progress record, by topic filter
 	queue   []*replay
@@ -73,8 +73,8 @@ type replayBatch struct {
 	messages []core.Message
 }
 
-// register stores a record for each subscription that is about to get retained messages, so that sending can resume
-// after a disconnect. It covers only the QoS 1 and 2 subscriptions of a persistent session.
+// register stores a progress record for each requested subscription that is about to get retained messages. With the
+// record, sending can resume after a disconnect. Only QoS 1 and 2 subscriptions of a persistent session get a record.
 func (p *replayer) register(ctx context.Context, requests []subscribeRequest) error {
 	var filters []string
 	for i := range requests {
@@ -138,8 +138,8 @@ func (p *replayer) addPendingLocked(filter string) {
 	p.pending[filter].passes++
 }
 
-// isPendingLocked reports whether r's progress must still be stored. It returns false if r never had a progress record,
-// or if r has been canceled.
+// isPendingLocked reports whether the replay r has a progress record that must be kept up to date. It returns false if
+// r never had a progress record, or if r has been canceled.
 func (p *replayer) isPendingLocked(r *replay) bool {
 	return r.pending != nil && p.pending[r.sub.Filter] == r.pending
 }
@@ -280,7 +280,9 @@ func (p *replayer) flush(ctx context.Context, r *replay) error {
 		}
 		err := p.waitForCapacity(ctx, batch.queue)
 		switch {
-		case err != nil, p.subs.find(r.sub.Filter) == nil: // queue nothing after an UNSUBSCRIBE (MQTT-3.10.4-2)
+		// Stop on an error, or if the client has unsubscribed. No new messages may be queued after an UNSUBSCRIBE
+		// (MQTT-3.10.4-2).
+		case err != nil, p.subs.find(r.sub.Filter) == nil:
 			return err
 		case batch == &r.reliable:
 			err = p.commitReliable(ctx, r)

@@ -127,8 +127,9 @@ type testNode struct {
 type gate struct {
 	core.Committer
 	mu     sync.Mutex
-	passes int           // number of session record writes to let through before commits block
-	closed chan struct{} // blocked commits wait on this channel until release() closes it; nil if not blocking
+	passes int // number of session record writes to let through before commits block
+	// closed is nil while commits are allowed. Otherwise, commits wait until the release method closes this channel.
+	closed chan struct{}
 }
 
 func (g *gate) hold(passes int) {
@@ -493,8 +494,8 @@ func (w *testNode) expect(client, want string) error {
 
 // next returns the index of the received packet to compare with the expected one.
 //
-// PUBLISH packets arrive in a fixed order, and so do acknowledgements. The two kinds can interleave in any way, so next
-// may skip older packets of the other kind.
+// Normally this is the oldest packet. However, the broker may interleave PUBLISH packets and acknowledgements in any
+// way. If the script expects an acknowledgement, next therefore skips PUBLISH packets, and vice versa.
 func (p *scriptPeer) next(want string) int {
 	delivery := func(packet string) bool { return strings.HasPrefix(packet, "PUBLISH ") }
 	ack := func(packet string) bool {

@@ -16,7 +16,8 @@ const (
 	firstSharedID = 32768
 )
 
-// termIDOffset shifts the packet IDs after each restart or failover. It is coprime to maxDerivedID.
+// termIDOffset is how far packet IDs shift with each new term, that is, after each restart or failover. The value is
+// coprime to maxDerivedID, so the shift takes as many terms as possible to repeat.
 //
 // Packet IDs are computed from a message counter, which starts over after a restart or failover. Without the shift, a
 // new message could get the ID of an older, unacknowledged message, and would have to wait for that ID to be freed.
@@ -66,7 +67,7 @@ const (
 	ackSettle              // delete or reject the message in its queue, and wake the consumers
 	ackCommit              // store the delivery's new QoS 2 state, then call sendWindow.committed
 	ackResend              // send PUBREL again
-	ackUnknownID           // send PUBREL with Packet Identifier Not Found
+	ackUnknownID           // the packet ID is unknown: send PUBREL with the reason Packet Identifier Not Found
 )
 
 // sendWindow is the state machine for QoS 1 and 2 deliveries to a client. It assigns packet IDs and enforces
@@ -75,8 +76,8 @@ type sendWindow struct {
 	limit      int
 	deliveries map[uint16]inFlight
 	inherited  map[core.Seq]bool // QoS 2 messages that an earlier connection sent without getting PUBREC
-	// reserved counts the messages that were taken from $share groups for this client but have not been sent yet. They
-	// already count toward Receive Maximum. See source.moveToSession.
+	// reserved counts the messages that source.moveToSession took from $share groups for this client and that have not
+	// been sent yet. Although unsent, these messages already count toward the client's Receive Maximum.
 	reserved   int
 	blockedID  uint16 // packet ID that must be freed before the next message can be sent; 0 if none
 	nextShared uint16
@@ -153,7 +154,9 @@ func (w *sendWindow) assignID(seq core.Seq, shared bool) uint16 {
 		w.blockedID = 0
 		return id
 	}
-	for { // a free ID always exists, because the range has more IDs than there can be messages in flight
+	// Search the range for shared subscriptions for a free ID. The loop always ends, because the range has more IDs
+	// than there can be messages in flight.
+	for {
 		id := firstSharedID + w.nextShared
 		w.nextShared = (w.nextShared + 1) % firstSharedID
 		if !w.inUse(id) {
@@ -223,8 +226,9 @@ func (w *sendWindow) committed(id uint16) {
 	}
 }
 
-// unconfirmed lists the persistent QoS 2 messages that were sent, on this connection or an earlier one, but whose
-// PUBREC is not stored yet. It returns their sequence numbers in ascending order.
+// unconfirmed returns the sequence numbers, in ascending order, of a persistent session's unconfirmed QoS 2 messages. A
+// message is unconfirmed from the time it is sent until the client's PUBREC has been stored. Messages that were sent on
+// an earlier connection are included.
 func (w *sendWindow) unconfirmed() (seqs []uint64) {
 	for seq := range w.inherited {
 		seqs = append(seqs, uint64(seq))

@@ -10,7 +10,7 @@ import (
 func TestPacketIDs(t *testing.T) {
 	for seq, want := range map[core.Seq]uint16{0: 1, 1: 2, maxDerivedID - 1: maxDerivedID, maxDerivedID: 1, core.MakeSeq(1): 1 + termIDOffset} {
 		if got := packetID(seq); got != want || got != packetID(seq+maxDerivedID) {
-			t.Errorf("packetID(%d) = %d, and %d one full ID cycle later; want %d for both", seq, got, packetID(seq+maxDerivedID), want)
+			t.Errorf("packetID(%d) = %d, and packetID(seq+maxDerivedID) = %d; want %d for both", seq, got, packetID(seq+maxDerivedID), want)
 		}
 	}
 	// Each restart or failover begins a new term, but clients may still be using packet IDs from earlier terms. To

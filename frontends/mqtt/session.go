@@ -17,9 +17,9 @@ import (
 // and for the list of QoS 2 deliveries that await PUBREC.
 const maxRecordSubBytes = 80 << 10
 
-// maxRecordQoS0Bytes keeps QoS 0 subscriptions from filling the session record. The space is needed for shared
-// subscriptions, which can be stored only in that record. Once the subscriptions in the record reach this size, new QoS
-// 0 subscriptions are stored as queue bindings instead.
+// maxRecordQoS0Bytes keeps QoS 0 subscriptions from filling a session's stored record. Once the subscriptions in the
+// record reach this size, new QoS 0 subscriptions are stored as queue bindings instead. This leaves room in the record
+// for shared subscriptions, which cannot be stored anywhere else.
 const maxRecordQoS0Bytes = 16 << 10
 
 // session manages the stored state of a connected client. Only the connection's reader goroutine modifies s.record. The
@@ -119,8 +119,9 @@ func (s *session) save() error {
 
 // saveUnconfirmed stores the sequence numbers of the QoS 2 deliveries that await PUBREC.
 //
-// These messages must be resent with QoS 2, but a message's QoS normally depends on the current subscriptions. Call
-// saveUnconfirmed before downgrading or removing a QoS 2 subscription, so that the messages keep their QoS.
+// When a message is resent, its QoS normally follows the client's current subscriptions. A message that awaits PUBREC,
+// however, must be resent with QoS 2. Call saveUnconfirmed before downgrading or removing a QoS 2 subscription, so that
+// these messages keep their QoS.
 func (s *session) saveUnconfirmed(seqs []uint64) error {
 	if len(seqs) == 0 {
 		return nil
@@ -156,8 +157,9 @@ func (s *session) recoverUnconfirmed(ctx context.Context, old *state.Session) er
 			if seq := core.Seq(n); queued[seq] {
 				s.record.Sent = append(s.record.Sent, n)
 			} else if !old.Connected {
-				// The message is gone. Schedule a PUBREL only if the previous connection saved old.Sent when it closed.
-				// If the session is still marked as connected, old.Sent may be out of date.
+				// The message is no longer in the queue, so schedule a PUBREL to free its packet ID. This is done only
+				// if the previous connection closed its session, which saves an accurate list of unconfirmed messages
+				// in old.Sent. If the session is still marked as connected, that list may be out of date.
 				err = cmp.Or(err, s.putReleased(tx, packetID(seq), seq))
 			}
 		}
@@ -195,8 +197,8 @@ func (s *session) subscriptions(ctx context.Context) (subs []state.Sub, hasQueue
 		if sub, err := state.DecodeSub(bindings[i].Filter, bindings[i].Options.Data); err == nil {
 			sub.Bound = true
 			subs = append(subs, sub)
-			// Remove any copy of the subscription from the session record. A copy can remain if the broker crashed
-			// while upgrading the subscription from QoS 0.
+			// This subscription is stored as a binding, so the session record must not list it too. The record may
+			// still list it if the broker crashed while upgrading the subscription from QoS 0.
 			s.removeSub(sub.Filter)
 		}
 	}
@@ -269,16 +271,17 @@ func (s *session) declareQueue(ctx context.Context) error {
 	if _, _, err := s.client.Declare(ctx, state.Queue(s.key), cfg); err != nil || s.record.HasQueue {
 		return err
 	}
-	// Record that the session has a queue. The subscriptions are stored as bindings of the queue, so they are lost if
-	// the queue later expires. With HasQueue, the broker can detect that loss at the next login and tell the client to
+	// Record that the session has a queue. If the queue later expires, the subscriptions that are stored as its
+	// bindings are lost with it. At the next login, HasQueue lets the broker detect this loss and tell the client to
 	// subscribe again. Save the flag now, because the broker may crash before the client disconnects.
 	s.record.HasQueue = true
 	return s.save()
 }
 
 // updateQueue migrates a session's queue that an older broker version created. It changes the overflow policy from the
-// old default, "reject", to the current default, "drop-oldest". So that the upgrade drops no stored messages,
-// updateQueue does nothing while the queue holds messages from before this node became the primary.
+// old default, "reject", to the current default, "drop-oldest". The new policy could drop messages that were stored
+// before the upgrade. updateQueue therefore does nothing while the queue holds messages from before this node became
+// the primary.
 func (s *session) updateQueue(ctx context.Context) error {
 	q, err := s.client.Queue(ctx, state.Queue(s.key))
 	if err != nil || !rejectsByOldDefault(&q) {

@@ -74,8 +74,8 @@ func (s *sessionStore) load(ctx context.Context, key string) (*state.Session, er
 
 // deadline returns the time at which an offline session expires.
 //
-// If the client was still connected when the previous primary stopped, no disconnect time was stored. The expiry
-// interval then counts from when this node became the primary.
+// A session has no stored expiry time if its client was still connected when the previous primary stopped. For such a
+// session, the expiry interval starts at the time when this node became the primary.
 func (s *sessionStore) deadline(rec *state.Session) int64 {
 	if rec.Connected {
 		return s.startedAt + int64(rec.Expiry)*1000
@@ -125,8 +125,8 @@ func (s *sessionStore) resumeOrErase(ctx context.Context, rec *state.Session, cl
 	}
 	if !resume || !rec.Connected && rec.WillAt <= s.now() {
 		if err := s.publishWill(ctx, rec); reasonOf(err) == wire.QuotaExceeded {
-			// There is no space to store the will message. Refusing the login would keep the client from consuming its
-			// backlog, so drop the will message instead.
+			// There is no space to store the overdue will message. Drop the will and let the login proceed. Refusing
+			// the login would keep the client from consuming its backlog.
 			s.reportLostWill(rec, err)
 			rec.Will = nil
 		} else if err != nil {
@@ -283,9 +283,9 @@ func (s *sessionStore) run(ctx context.Context) {
 
 // scan reads the stored sessions to rebuild their timers, $share group memberships and quota usage.
 func (s *sessionStore) scan(ctx context.Context) error {
-	// Call BindingCounts before reading the sessions, because it waits until the core has loaded its topic bindings.
-	// Publishers are blocked until then. Reading the sessions at the same time would slow the loading and block the
-	// publishers for longer.
+	// After startup, publishers are blocked until the core has loaded its topic bindings. Reading the sessions during
+	// that time would slow the loading down. BindingCounts waits until the bindings are loaded, so call it before
+	// reading the sessions.
 	bindings, err := s.client.BindingCounts(state.Queue(""))
 	if err != nil {
 		return err

@@ -16,8 +16,8 @@ import (
 const (
 	// sharePrefix starts the name of each $share group's queue.
 	sharePrefix = "share/"
-	// groupRetention has two uses. It is the maximum time that a message stays in a $share group's queue. It is also
-	// how long a nonempty queue is kept after the group's last member has left.
+	// groupRetention is the maximum time that a message stays in a $share group's queue. It is also how long the queue
+	// itself is kept after the group's last member has left, if the queue still holds messages.
 	groupRetention     = 24 * time.Hour
 	groupSweepInterval = time.Minute
 	maxGroups          = 1000 // shared subscriptions per session

@@ -37,8 +37,9 @@ type source struct {
 
 	// Work that DeliverLocked leaves for AfterDeliver.
 	finished []core.Settlement // messages to delete, because they were sent with QoS 0 or discarded
-	// abandoned lists QoS 2 messages that were due for redelivery but were discarded, for example because they expired.
-	// The client may still hold their packet IDs, so each needs a PUBREL.
+	// abandoned lists QoS 2 messages that were sent before but have now been discarded instead of resent, for example
+	// because they expired. The client may still consider their packet IDs to be in use, so the broker must send a
+	// PUBREL for each ID.
 	abandoned []qos2Transition
 	moves     []core.Delivery // QoS 2 messages to move from a $share group's queue to the session's own queue
 }
@@ -125,7 +126,8 @@ func (s *source) AfterDeliver([]core.Delivery) {
 	s.finished, s.abandoned, s.moves = s.finished[:0], nil, s.moves[:0]
 }
 
-// IdleLocked is called when the queue is empty. It frees capacity that is reserved for messages that no longer exist.
+// IdleLocked is called when the source's queue is empty. For the session's QoS 1 and 2 queue, it frees any slots of the
+// client's Receive Maximum that are still reserved for messages from $share groups.
 //
 // moveToSession reserves a slot of the client's Receive Maximum for each message that it moves. Sending the message
 // ends the reservation. An expired or purged message is never sent, so its slot must be freed here.
@@ -242,9 +244,9 @@ func (s *source) applySubscriptionsLocked(p *outgoing, d *core.Delivery) {
 
 // admit reports whether the ACL and mqtt.deny_subscribe allow a delivery.
 //
-// The frontend makes this check itself instead of using push.ConsumeOptions.DiscardDenied, which would delete denied
-// messages silently. If a denied QoS 2 message was sent earlier, the frontend may still have to send a PUBREL so that
-// the client frees the packet ID.
+// The frontend makes this check itself, because it needs to see the denied messages. If a denied QoS 2 message was sent
+// earlier, the frontend may still have to send a PUBREL so that the client frees the packet ID. The option
+// push.ConsumeOptions.DiscardDenied would delete such a message without telling the frontend.
 func (s *source) admit(d *core.Delivery) bool {
 	if s.kind == sourceShared && !s.shared.isGroup() {
 		return true // a $queue subscription is governed by the ACL's queue rules, not its topic rules
@@ -254,8 +256,8 @@ func (s *source) admit(d *core.Delivery) bool {
 		s.conn.Client.CountDiscarded(discard.Denied, s.queue, 1)
 		return false
 	}
-	// A $share subscription needs no ACL check here. Its consumer receives only messages whose topic the client may
-	// read; see push.ConsumeOptions.GroupFilter.
+	// A $share subscription needs no ACL check here. Its consumer has the option push.ConsumeOptions.GroupFilter, which
+	// already leaves out messages whose topic the client may not read.
 	return s.kind == sourceShared || s.conn.Client.AdmitDelivery(d)
 }
 

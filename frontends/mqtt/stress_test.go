@@ -44,10 +44,12 @@ type faultSimulation struct {
 	rng   *rand.Rand
 	total int
 
-	pub      *peer
-	next     int            // number of the next message to publish
-	inFlight map[uint16]int // for each unfinished publish, maps the packet ID to the message's number (-1 after PUBREC)
-	waiting  int            // responses that the publisher expects
+	pub  *peer
+	next int // number of the next message to publish
+	// inFlight maps the packet ID of each unfinished publish to the number of its message. The number is replaced by -1
+	// once the PUBREC has arrived.
+	inFlight map[uint16]int
+	waiting  int // responses that the publisher expects
 
 	sub     *peer
 	window  int
@@ -247,7 +249,7 @@ func TestSharedSubscriptionLimit(t *testing.T) {
 	}
 	ack, err := p.await(packets.Suback, testTimeout)
 	if err != nil || len(ack.ReasonCodes) != len(filters) || ack.ReasonCodes[maxGroups-1] != 1 || ack.ReasonCodes[maxGroups] != byte(wire.QuotaExceeded) {
-		t.Errorf("got %d codes ending in %x, error %v; want only the last filter refused", len(ack.ReasonCodes), ack.ReasonCodes[max(0, len(ack.ReasonCodes)-2):], err)
+		t.Errorf("SUBACK has %d reason codes, ending in %x, error %v; want every filter granted except the last, which exceeds maxGroups", len(ack.ReasonCodes), ack.ReasonCodes[max(0, len(ack.ReasonCodes)-2):], err)
 	}
 }
 

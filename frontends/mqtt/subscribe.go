@@ -89,7 +89,7 @@ func (c *conn) subscribe(in *wire.Subscribe, codes []byte) error {
 		case shared && f.NoLocal:
 			return wire.Errorf(wire.ProtocolError, "No Local is not allowed on a shared subscription")
 		case shared && !q.isGroup():
-			f.QoS = min(f.QoS, 1) // an ordinary queue offers only at-least-once delivery
+			f.QoS = min(f.QoS, 1) // $queue/NAME reads an ordinary queue, which cannot offer QoS 2
 		case !shared && c.bridge:
 			f.NoLocal, f.RetainPublished = true, true
 		}
@@ -134,7 +134,7 @@ func (c *conn) bindAll(requests []subscribeRequest) {
 	for i := range requests {
 		r := &requests[i]
 		if seen[r.Filter] {
-			_ = binds.Wait() // an earlier request for the same filter must finish first
+			_ = binds.Wait() // this filter is repeated in the packet, so let its earlier request finish first
 		}
 		seen[r.Filter] = true
 		if r.shared && !c.session.reserveSub(r.Filter, &reserved, maxRecordSubBytes) {
@@ -197,9 +197,10 @@ func (c *conn) addSubscription(r *subscribeRequest) error {
 		}
 	}
 	if r.leavesQoS0() {
-		// The subscription is being upgraded from QoS 0. Leave its binding on the QoS 0 queue unchanged for now, so
-		// that this queue still accepts messages of every QoS. bindReliable updates that binding after it has bound the
-		// QoS 1 and 2 queue. Updating it earlier would lose the messages published in between.
+		// The subscription is being upgraded from QoS 0, so it already has a binding on the QoS 0 queue. That binding
+		// accepts messages of every QoS. Leave it unchanged until bindReliable has bound the filter to the QoS 1 and 2
+		// queue. If it were restricted to QoS 0 now, neither queue would get the QoS 1 and 2 messages published in
+		// between.
 		return nil
 	}
 	return c.undoOnError(r, c.bindQoS0(&r.Sub))
@@ -209,7 +210,9 @@ func (c *conn) addSubscription(r *subscribeRequest) error {
 func (c *conn) bindReliable(r *subscribeRequest) error {
 	err := c.bind(&r.Sub, c.reliableQueue, core.AcceptReliable)
 	if err == nil && r.leavesQoS0() {
-		_ = c.bindQoS0(&r.Sub) // if this fails, the old QoS 0 binding stays, which is safe: it causes no duplicates
+		// Now restrict the filter's binding on the QoS 0 queue to QoS 0 messages. A failure can be ignored: the old
+		// binding then stays in place, and it causes no duplicates.
+		_ = c.bindQoS0(&r.Sub)
 	}
 	return c.undoOnError(r, err)
 }
@@ -295,7 +298,8 @@ func (c *conn) preferReliable(queue string) error {
 	}
 	c.reliableID = q.ID
 	for _, sub := range c.subs.sorted() {
-		err = cmp.Or(err, ignore(c.bindQoS0(sub), core.ErrForbidden)) // a filter that the ACL forbids gets no messages anyway
+		// Ignore ErrForbidden. If the ACL forbids a filter, the filter gets no messages, so it cannot cause duplicates.
+		err = cmp.Or(err, ignore(c.bindQoS0(sub), core.ErrForbidden))
 	}
 	return err
 }
@@ -311,9 +315,9 @@ func (c *conn) declareMemory(prefix string, overflow core.Overflow) (string, err
 
 // joinShared starts or updates a $share subscription.
 //
-// In a persistent session, each QoS 2 message moves from the group's queue to the session's queue before it is sent
-// (see source.moveToSession). For such a subscription, joinShared also creates the session's queue, and the caller must
-// start delivery from it.
+// A QoS 2 subscription of a persistent session needs the session's own queue too, because each message moves there from
+// the group's queue before it is sent (see source.moveToSession). In that case, joinShared also creates the session's
+// queue. The caller must then start delivery from the session's queue.
 func (c *conn) joinShared(sub *state.Sub) error {
 	q, _ := parseShared(sub.Filter)
 	if !q.valid(c.Client) {

@@ -49,8 +49,9 @@ func (s *subscriptions) remove(filter string) {
 	}
 }
 
-// leftoverQoS returns the highest QoS at which to deliver a queued message whose subscription has been removed. This is
-// the highest QoS among the removed subscriptions, or 2 if none had a QoS above 0.
+// leftoverQoS returns the maximum QoS for a message that is still queued although no subscription matches it anymore.
+// The result is the highest QoS among the subscriptions that were removed. If no QoS 1 or 2 subscription was removed,
+// the result is 2, which leaves the message's QoS unchanged.
 func (s *subscriptions) leftoverQoS() byte {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -88,8 +89,8 @@ type matchCache struct {
 // match returns the subscriptions that match a topic. The result is valid until the cache is used again.
 func (s *subscriptions) match(topic []byte, cache *matchCache) []*state.Sub {
 	if changes := s.changes.Load(); cache.changes != changes || cache.topic != string(topic) {
-		// While put replaces a subscription, the tree briefly holds both the old and the new one. Take the lock to
-		// avoid seeing both.
+		// Lock s.mu for the lookup. While s.put replaces a subscription, the tree briefly holds both the old and the
+		// new subscription, and an unlocked lookup could return both.
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		cache.topic, cache.changes = string(topic), changes

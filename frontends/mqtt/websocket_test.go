@@ -66,7 +66,8 @@ func TestWebSocketTextCloses(t *testing.T) {
 // A WebSocket client stops reading, so the server's write to it blocks. A new connection then logs in with the same
 // client ID, and must not have to wait for that write.
 //
-// The blocked write times out later than the test does, so a login that waits for the write fails the test.
+// The server's write timeout is longer than the test's own timeout. If the login did wait for the blocked write, the
+// test would therefore fail.
 func TestTakeoverOfStalledWebSocket(t *testing.T) {
 	address, s := listenAndServe(t, "mqtt_ws")
 	connect := func(ws *websocket.Conn, id string) *peer {

@@ -9,8 +9,8 @@ import (
 // browseCursor is the position of a consumer that reads a queue without consuming it; see ConsumeOptions.Browse.
 type browseCursor struct {
 	pos core.PeekPos
-	// pageSize is the number of messages to request from each Peek. Peek has no byte limit, so the number is lowered
-	// when messages are large.
+	// pageSize is the number of messages to request in each call to Peek. Peek cannot limit a page by its size in
+	// bytes, so Consumer.browse lowers pageSize when the messages are large.
 	pageSize int
 }
 

@@ -20,7 +20,7 @@ const (
 	lingerTime         = 2 * time.Second
 	drainingLingerTime = 500 * time.Millisecond
 
-	// readGrace is the timeout of the extra read after a missed deadline; see [Conn.ReadBy].
+	// readGrace is how long [Conn.ReadBy] waits in the one extra read that it tries after a read deadline has passed.
 	readGrace = 100 * time.Millisecond
 
 	// maxSettleBatch limits the deliveries settled in one commit. A cumulative acknowledgement can cover
@@ -51,11 +51,15 @@ type Conn struct {
 	cancel context.CancelFunc
 
 	// Used only by the handler's goroutine.
-	login          loginState
-	readBuffer     plugins.Reservation
-	missedDeadline int64 // the last expired deadline for which ReadBy tried an extra read, in Unix nanoseconds
+	login      loginState
+	readBuffer plugins.Reservation
+	// missedDeadline is the last deadline, in Unix nanoseconds, after which ReadBy tried an extra read. It keeps ReadBy
+	// from trying twice for the same deadline.
+	missedDeadline int64
 	untrack        func()
-	presence       *core.Presence // reports c to observers; nil before Announce, or if no observer needs it
+	// presence reports this connection and its subscriptions to observer plugins. It is nil until Announce is called,
+	// and stays nil if no observer needs these events.
+	presence *core.Presence
 
 	// Guarded by the mutex.
 	changed   sync.Cond
@@ -131,8 +135,9 @@ func (c *Conn) Draining() bool { return c.server.ctx.Err() != nil }
 // If the credentials could not be checked, the error wraps [plugins.ErrUnavailable].
 func (c *Conn) Login(user, password, clientID string) (core.Principal, error) {
 	o := &c.server.options
-	// Derive the timeout from the server's context to save memory. A parent context allocates a map of its children and
-	// keeps the map after they end. If c.ctx were the parent, every idle connection would hold such a map.
+	// Derive the timeout from the server's context instead of c.ctx, to save memory. A context allocates a map when it
+	// gets its first child, and keeps the map after the child ends. With c.ctx as the parent, every idle connection
+	// would hold such a map.
 	ctx, cancel := context.WithTimeout(c.server.ctx, o.loginTimeout)
 	defer cancel()
 	if o.Host.AuthRequired {
@@ -163,8 +168,8 @@ func (c *Conn) ResizeReadBuffer(size int) error { return c.readBuffer.Resize(c.c
 
 // Read reads from the socket under the current deadline, which is initially the login timeout.
 func (c *Conn) Read(p []byte) (int, error) {
-	// Check the context as well as the deadline. Conn.interrupt stops reads by setting a deadline in the past, but
-	// ReadBy may have overwritten that deadline.
+	// Fail if the connection has been interrupted. Conn.interrupt cancels c.ctx and sets a read deadline in the past.
+	// The deadline alone is not enough, because ReadBy may have overwritten it.
 	if err := c.ctx.Err(); err != nil {
 		return 0, err
 	}
@@ -241,8 +246,9 @@ func (c *Conn) Wait(done func() bool) bool {
 // NotifyLocked makes Wait and WaitLocked check their conditions again. It is cheap if there is no waiter.
 func (c *Conn) NotifyLocked() { c.changed.Broadcast() }
 
-// SettleAsync settles deliveries through [core.Client.SettleAsync], splitting a large batch into several commits. It
-// waits for each commit except the last.
+// SettleAsync settles deliveries through [core.Client.SettleAsync]. A batch of more than maxSettleBatch deliveries is
+// split into several commits. In that case, SettleAsync blocks until all but the last commit have finished, and the
+// done callback gets only the result of the last commit.
 func (c *Conn) SettleAsync(queue string, batch []core.Settlement, done func([]error, error)) error {
 	for ; len(batch) > maxSettleBatch; batch = batch[maxSettleBatch:] {
 		if _, err := c.Client.Settle(context.Background(), queue, batch[:maxSettleBatch], nil); err != nil {

@@ -200,7 +200,7 @@ func TestSilentWebSocketConnectionIsEvicted(t *testing.T) {
 		start, silent := time.Now(), l.Dial(t)
 		l.Dial(t)
 		if _, err := silent.Read(make([]byte, 1)); err != io.EOF || time.Since(start) > 0 {
-			t.Errorf("reading from the connection that never logged in returned error %v after %v, want EOF at once", err, time.Since(start))
+			t.Errorf("a read on the connection that never logged in returned error %v after %v; want an immediate EOF, because a new connection should evict it", err, time.Since(start))
 		}
 	})
 }

@@ -49,8 +49,8 @@ type Sink interface {
 // ConsumeOptions configures a [Consumer].
 type ConsumeOptions struct {
 	Selector *selector.Selector // see [core.ReceiveOptions]
-	// Sticky, if set, makes the queue assign message groups to this consumer: after the first message of a group, the
-	// consumer also gets the rest. The caller must close Sticky.
+	// Sticky, if set, enables sticky message groups: once this consumer has received a message of a group, the queue
+	// sends the group's later messages to it too. The caller is responsible for calling Sticky.Close.
 	Sticky *core.Consumer
 
 	// Ranked enables the Priority and Exclusive options. A ranked consumer competes only with the queue's other ranked
@@ -79,15 +79,15 @@ type ConsumeOptions struct {
 	// Authorize is an optional extra permission check that ends the consumer by returning an error. It is called,
 	// without the connection's lock, whenever the ACL may have changed.
 	//
-	// Authorize does not replace the built-in check that the client may read the queue. That check is skipped only for
-	// a queue whose name is reserved by a plugin.
+	// Authorize does not replace the built-in check that the client may read the queue. However, the built-in check is
+	// skipped for a queue whose name is reserved by a plugin.
 	Authorize func() error
 	// DiscardDenied makes the consumer delete messages whose topic the client may not read. Use it for a topic
 	// subscription that belongs to a single user.
 	DiscardDenied bool
-	// GroupFilter is the topic filter of a subscription that several users share. If this client may not read a
-	// message's topic, the message stays in the queue for other clients. Do not combine GroupFilter with Selector or
-	// Sticky.
+	// GroupFilter is set for a topic subscription that several users share, and holds the subscription's topic filter.
+	// The consumer then receives only messages whose topic its client may read. The other messages stay in the queue
+	// for other clients. Do not combine GroupFilter with Selector or Sticky.
 	GroupFilter string
 	// Serialize is an optional mutex that several consumers can share. A consumer holds it from its call to
 	// Sink.BeforeDeliver until Sink.DeliverLocked returns. The other consumers therefore cannot write a message between
@@ -126,13 +126,15 @@ type Consumer struct {
 	reserved int64 // bytes of write buffer space reserved for this consumer's next batch
 
 	// Used only by the goroutine that runs the consumer.
-	watch  *core.Watch
-	grant  func(bytes int64) bool // k.admit, stored here so that passing it to Receive does not allocate
-	held   []core.Delivery        // messages that are leased but that the Sink has not accepted yet
+	watch *core.Watch
+	// grant holds the method value k.admit. Creating that value once avoids an allocation in each call to Receive.
+	grant  func(bytes int64) bool
+	held   []core.Delivery // messages that are leased but that the Sink has not accepted yet
 	cursor *browseCursor
 
-	readable      *selector.Selector // with GroupFilter, selects messages whose topic the client may read
-	readableUntil <-chan struct{}    // closed when permissions change and k.readable must be rebuilt
+	// readable is used only with the GroupFilter option. It selects the messages whose topic the client may read.
+	readable      *selector.Selector
+	readableUntil <-chan struct{} // closed when permissions change and k.readable must be rebuilt
 	memory        batchMemory
 }
 
@@ -253,8 +255,8 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 		if messages == 0 && err == nil {
 			// This consumer cannot take messages now, so let other consumers have them.
 			//
-			// Then check the capacity again before blocking. The connection is not locked here, and more credit or
-			// buffer space may have become available in the meantime.
+			// Then check the capacity a second time, and block only if there is still none. The connection is not
+			// locked here, so more credit or buffer space may have become available since the first check.
 			k.watch.Cancel()
 			k.memory.release(c.Account)
 			c.server.ranking.yield(k)
@@ -286,8 +288,9 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 			k.memory.release(c.Account)
 			clear(*scratch) // let the garbage collector free the message bodies
 		}
-		// context.Canceled is not fatal here, because a receive also returns that error when k.admit finds no room for
-		// a message. If the connection really is closing, the next call to k.capacity ends the loop.
+		// Ignore context.Canceled, which does not always mean that the connection is closing. A receive also returns
+		// that error when k.admit finds no room for a message. If the connection really is closing, the next call to
+		// k.capacity ends the loop.
 		if err != nil && !errors.Is(err, context.Canceled) {
 			return err
 		}
@@ -321,8 +324,9 @@ func (k *Consumer) capacity(block bool) (messages int, bytes int64, err error) {
 	if block {
 		k.state = consumerBlocked
 		if busy && !wasBusy {
-			// This consumer has just run out of capacity, so lower-priority consumers may now receive and must be
-			// woken. Schedule this consumer once more: deliverAll will then call ranking.yield, which wakes them.
+			// This consumer has just run out of capacity, so lower-priority consumers may now receive. To wake them,
+			// schedule this consumer to run once more. Its deliverAll method will find no capacity and call
+			// consumerRanking.yield, which wakes the other consumers.
 			k.scheduleLocked()
 		}
 	}
@@ -416,8 +420,9 @@ func (k *Consumer) finish(err error) {
 	c.Unlock()
 	// Requeue the messages that were leased but never sent.
 	//
-	// If the connection is ending, leave them leased: they must not overtake older messages that were sent but not
-	// acknowledged. Releasing the connection's core.Owner will requeue both kinds together.
+	// Skip this if the connection is ending. Requeuing the unsent messages now would let them overtake older messages
+	// that were sent but not acknowledged. Releasing the connection's core.Owner will requeue all of these messages
+	// together.
 	if c.ctx.Err() == nil {
 		k.Release(k.held)
 	}

@@ -20,12 +20,12 @@ const (
 type loginState struct {
 	started   time.Time
 	abandoned bool
-	input     []byte // read from the socket, but not yet by the handler
+	input     []byte // bytes that were read from the socket during the login and that the handler has yet to read
 }
 
-// LoginAbandoned reports whether the client closed its side of the connection during [Conn.Login]. After an abandoned
-// login, the handler may still execute the client's requests, but must neither take over another connection's session
-// nor publish the client's will message.
+// LoginAbandoned reports whether the client closed its side of the connection during [Conn.Login]. The handler may
+// still execute the requests that such a client has sent. However, the handler must not let the client take over
+// another connection's session, and must not publish the client's will message.
 func (c *Conn) LoginAbandoned() bool { return c.login.abandoned }
 
 // LoginSupersededBy decides between two connections that claim the same session. It reports whether c must give way to
@@ -42,7 +42,8 @@ func (c *Conn) LoginSupersededBy(other *Conn) bool {
 // works even if the client has sent more requests after its login request.
 func (c *Conn) watchLogin(cancel func()) (stop func()) {
 	c.login.started = time.Now()
-	// The error from SetReadDeadline can be ignored. It occurs only on a closed socket, where the read fails too.
+	// readFor sets the read deadline to d from now. It ignores errors, because SetReadDeadline fails only on a closed
+	// socket, and the next read then fails too.
 	readFor := func(d time.Duration) { _ = c.Socket.SetReadDeadline(time.Now().Add(d)) }
 	readFor(c.server.options.loginTimeout)
 	done := make(chan struct{})

@@ -46,11 +46,11 @@ func (c *Conn) evict() {
 type batchMemory struct {
 	size     int // bytes in the batch so far
 	reserved int // bytes charged to the account
-	wanted   int // size of a message for which there was no memory
+	wanted   int // size of the message that grant refused for lack of memory; see Consumer.awaitMemory
 }
 
-// grant tries to reserve memory for adding a message of n bytes to the batch, and reports success. Small batches need
-// no reservation.
+// grant tries to reserve the memory that is needed to add a message of n bytes to the batch. It reports whether the
+// message may be added. A batch of at most budget.SmallBytes needs no reservation, so it is always allowed.
 func (m *batchMemory) grant(account *budget.Account, n int) bool {
 	if size := m.size + n; size > max(budget.SmallBytes, m.reserved) {
 		if !account.TryReserve(size) {

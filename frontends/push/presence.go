@@ -18,7 +18,8 @@ func (c *Conn) Announce() {
 		if s.Topic != "" {
 			targets = append(targets, core.Target{Topic: s.Topic})
 		}
-		// A client that reads a topic through an ordinary queue is also a consumer of that queue.
+		// Report the client as a consumer of the queue if it subscribed to a queue. Do the same for a topic
+		// subscription that reads from an ordinary queue rather than an internal one.
 		if s.Topic == "" || s.Queue != "" && !c.Client.ReservedQueue(s.Queue) {
 			targets = append(targets, core.Target{Queue: s.Queue})
 		}

@@ -147,7 +147,9 @@ func TestOnlyStatelessOutputSkipsConfirmation(t *testing.T) {
 		ping := func() { h.WriteStatelessLocked(append(h.BufferLocked(), "ping"...)) }
 		h.write("first")
 		h.expect("")
-		h.write("second") // ConfirmPrimary is already running for "first", so this write needs another call
+		// The call to ConfirmPrimary for "first" is still in progress. It began before this write, so "second" must
+		// wait for a new call.
+		h.write("second")
 		h.locked(ping)
 		results <- nil
 		h.expect("first")

@@ -9,8 +9,8 @@ import (
 // consumerRanking decides which of a queue's consumers may receive messages if the queue has exclusive or priority
 // consumers.
 type consumerRanking struct {
-	// The membership mutex serializes adding and removing consumers. It is held during calls to the core (see
-	// setSticky), so taking it while holding a core lock could deadlock.
+	// membership serializes adding and removing consumers. Never lock it while holding a core lock. That could
+	// deadlock, because setSticky calls the core while membership is held.
 	membership sync.Mutex
 	// special counts the exclusive and priority consumers of all queues. While it is 0, all consumers rank equally and
 	// the ranking need not be checked.
@@ -121,7 +121,8 @@ func (r *consumerRanking) admits(k *Consumer) bool {
 	return !outranked
 }
 
-// yield wakes the lower-priority consumers if consumer k is out of credit or buffer space.
+// yield lets other consumers take over from k while k is out of credit or buffer space. It wakes the consumers of the
+// same queue that have a lower priority than k. If k can still receive, yield does nothing.
 func (r *consumerRanking) yield(k *Consumer) {
 	if r.special.Load() == 0 || !k.busy.Load() {
 		return

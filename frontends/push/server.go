@@ -39,7 +39,8 @@ type Options struct {
 
 // A Handler implements the protocol for one connection.
 type Handler interface {
-	// The Info and Close methods of plugins.Conn are called only after [Conn.BeginSession].
+	// The Handler also implements plugins.Conn, for the node's list of connections. The Info and Close methods are
+	// called only after [Conn.BeginSession] has added the connection to that list.
 	plugins.Conn
 	// Serve reads and executes requests until the connection ends.
 	Serve() error

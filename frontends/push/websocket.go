@@ -37,12 +37,15 @@ func (s *Server) acceptWebSocket(l *frontends.Listener) error {
 		ConnContext:    func(ctx context.Context, c net.Conn) context.Context { return context.WithValue(ctx, connKey{}, c) },
 		ErrorLog:       slog.NewLogLogger(s.options.Host.Logger.Handler(), slog.LevelDebug),
 	}
-	defer func() { _ = web.Close() }() // WebSocket connections stay open until Server.drain ends them
+	// Closing the HTTP server does not close the connections that were upgraded to WebSocket. They stay open until
+	// Server.drain ends them.
+	defer func() { _ = web.Close() }()
 	return web.Serve(l)
 }
 
-// addHandler adds a running HTTP handler to the handlers that Server.drain waits for. It returns false if the server is
-// already draining. It holds s.mu, so that no handler can be added after Server.drain has started to wait.
+// addHandler registers a running HTTP handler, so that Server.drain waits for it. If the server is already draining,
+// addHandler registers nothing and returns false. Both steps run under s.mu, so that no handler can be added after
+// Server.drain has started to wait.
 func (s *Server) addHandler() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -101,8 +104,9 @@ func (o *Options) supportsAny(offered []string) bool {
 //   - The origin matches a configured pattern. A pattern without a port matches any port.
 //   - The origin has the same host as the Host header, on any port.
 //
-// An attacker's page can meet the last condition by pointing its own domain at the broker (DNS rebinding). If
-// authentication is disabled, that host must therefore also pass [frontends.IsOwnName].
+// An attacker's page can make its origin match the Host header by pointing its own domain at the broker (DNS
+// rebinding). If authentication is disabled, a match therefore counts only if [frontends.IsOwnName] also accepts the
+// Host header.
 func (o *Options) allowsOrigin(r *http.Request) bool {
 	origin := r.Header.Get("Origin")
 	if origin == "" {
@@ -119,7 +123,8 @@ func (o *Options) allowsOrigin(r *http.Request) bool {
 	}
 	for _, pattern := range o.Config.WSOrigins {
 		for _, host := range []string{u.Host, strings.TrimSuffix(u.Host, ":"+u.Port())} {
-			// Also compare literally, because path.Match treats the brackets of an IPv6 address as a character class.
+			// Accept the host if it matches the pattern or is equal to it. The test for equality is needed for IPv6
+			// addresses, because path.Match treats their brackets as a character class.
 			if ok, _ := path.Match(strings.ToLower(pattern), strings.ToLower(host)); ok || strings.EqualFold(pattern, host) {
 				return true
 			}
@@ -168,8 +173,9 @@ func (s *webSocket) receive() {
 			first = false
 		}
 		if _, err := io.Copy(s.pipeWriter, message); err != nil {
-			// Either the socket failed or the pipe was closed. To tell which, set a deadline on the pipe. That call
-			// succeeds as long as the pipe is open.
+			// Copying the message failed, either because the socket failed or because the pipe was closed. Setting a
+			// deadline succeeds only on an open pipe. If the call below succeeds, it was therefore the socket that
+			// failed.
 			if s.pipeReader.SetReadDeadline(time.Time{}) == nil {
 				return
 			}

@@ -84,7 +84,8 @@ func TestWebSocketRequestsThatNeverEndAreClosed(t *testing.T) {
 
 // The HTTP request timeout does not apply after the upgrade.
 func TestRequestTimeoutEndsAtUpgrade(t *testing.T) {
-	// On a busy machine, the upgrade itself may time out. Find a timeout that is long enough for it.
+	// The test needs a short timeout, but on a busy machine the upgrade itself may exceed it. Keep doubling the timeout
+	// until an upgrade succeeds.
 	var ws *websocket.Conn
 	timeout := 25 * time.Millisecond
 	for ws == nil {
@@ -197,7 +198,9 @@ func TestOriginPatterns(t *testing.T) {
 	} {
 		r := httptest.NewRequestWithContext(context.WithValue(t.Context(), connKey{}, conn), "GET", "/", nil)
 		r.Header.Set("Origin", origin)
-		r.Header.Set("Sec-WebSocket-Protocol", "unknown") // makes an allowed request fail after the origin check, so nothing is upgraded
+		// Offer an unsupported subprotocol. A request that passes the origin check then fails at the next step, so the
+		// test never opens a real WebSocket.
+		r.Header.Set("Sec-WebSocket-Protocol", "unknown")
 		w := httptest.NewRecorder()
 		s.upgrade(w, r)
 		logged := strings.Contains(log.String(), "origin="+origin+" setting=test.ws_origins")

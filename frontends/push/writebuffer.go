@@ -28,10 +28,11 @@ type writeBuffer struct {
 	queued   int64   // total bytes accepted by WriteLocked
 	flushed  int64   // total bytes written to the socket
 	reserved int64   // space set aside for messages that consumers are about to write
-	confirm  bool    // buf holds output that only the primary may send
-	writing  bool    // a goroutine is writing the buffer to the socket
-	closed   bool    // further writes are discarded
-	aborted  bool    // a write failed, or AbortLocked was called
+	// confirm is true if buf holds output that must not be sent until core.Client.ConfirmPrimary has succeeded.
+	confirm bool
+	writing bool // a goroutine is writing the buffer to the socket
+	closed  bool // further writes are discarded
+	aborted bool // a write failed, or AbortLocked was called
 }
 
 func (w *writeBuffer) free() int64 { return HighWater - (w.queued - w.flushed) - w.reserved }
@@ -46,8 +47,8 @@ func (c *Conn) BufferLocked() []byte {
 
 // WriteLocked queues output for sending. b must be the slice from BufferLocked with the new bytes appended.
 //
-// To keep a deposed primary from responding, output to a logged-in client waits for [core.Client.ConfirmPrimary]. If
-// the confirmation fails, the connection is closed.
+// Output to a logged-in client is not sent until [core.Client.ConfirmPrimary] has confirmed that this node is still the
+// primary. This keeps a deposed primary from responding. If the confirmation fails, the connection is closed.
 func (c *Conn) WriteLocked(b []byte) {
 	if len(b) > len(*c.out.buf) && c.Client != nil && !c.out.closed {
 		c.out.confirm = true

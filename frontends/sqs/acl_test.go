@@ -63,7 +63,9 @@ func TestActionsRequirePermissions(t *testing.T) {
 		"ChangeMessageVisibility": reads, "ChangeMessageVisibilityBatch": reads, "DeleteMessage": reads, "DeleteMessageBatch": reads,
 		"ReceiveMessage": reads, "SendMessage": writes, "SendMessageBatch": writes, "GetQueueAttributes": any, "GetQueueUrl": any,
 		"ListDeadLetterSourceQueues": any, "ListMessageMoveTasks": any, "ListQueueTags": any, "CreateQueue": any,
-		"StartMessageMoveTask": "a m w", // allowed on these queues, although it then fails with "not a dead-letter queue"
+		// The ACL allows StartMessageMoveTask on these queues. The action still fails, because they are not dead-letter
+		// queues, but that error counts as allowed.
+		"StartMessageMoveTask": "a m w",
 	}
 	for _, a := range actions() {
 		if a.name == "ListQueues" || a.name == "DeleteQueue" {

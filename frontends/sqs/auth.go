@@ -39,8 +39,8 @@ func (s *server) setKeys(keys []AccessKey, verifier *sigv4.Verifier) {
 
 // authenticate reads the body and verifies the request's signature.
 //
-// On success, it sets req.client to a core client with the signer's permissions. If the signature is rejected, it
-// returns "Unauthenticated", which metrics use in place of an action name.
+// On success, it sets req.client to a core client with the signer's permissions. The action result is used only as a
+// metric label. It is "Unauthenticated" if the signature is rejected.
 func (req *request) authenticate() (action string, err error) {
 	keys := req.server.keys.Load()
 	if keys == nil {
@@ -99,9 +99,9 @@ func (req *request) checkSameSite() error {
 // isOwnHost reports whether a request's Host header is a legitimate name for this server. The check prevents DNS
 // rebinding, in which an attacker points their own domain at the broker's address.
 //
-// Only browsers are open to this attack, but every request is checked. The server cannot reliably recognize a browser,
-// because the attacker's script can change the headers that identify one. TLS connections are exempt, because the
-// broker's certificate is not valid for the attacker's domain.
+// Only browsers are open to this attack, but the check applies to all clients. The server cannot reliably recognize a
+// browser, because the attacker's script can change the headers that identify a browser. Requests over TLS need no
+// check, because the broker's certificate is not valid for the attacker's domain.
 func (req *request) isOwnHost(header []byte) bool {
 	c, ok := req.http.Conn().(*conn)
 	if !ok || c.checkedHost == string(header) {

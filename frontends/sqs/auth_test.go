@@ -330,8 +330,8 @@ func TestLargeUnauthenticatedBodyIsNotRead(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer conn.Close()
-		// Send just enough of the body for fasthttp to call the handler. fasthttp first reads 8 KiB, or less if the
-		// body is chunked.
+		// Send only the start of the body. fasthttp reads up to 8 KiB of a body before it calls the handler, so send
+		// just enough to get the handler called.
 		body := strings.Repeat("x", 9<<10)
 		if name == "chunked" {
 			body = "2000\r\n" + strings.Repeat("x", 0x2000) + "\r\n"

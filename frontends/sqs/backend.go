@@ -27,8 +27,8 @@ func newBackend(b plugins.Broker, user string) *backend {
 	return &backend{Client: client, user: user, messages: client}
 }
 
-// identify replaces req.client with a core client that knows the network address that the request came from. The
-// original req.client cannot hold an address, because all connections of a user share it.
+// identify replaces req.client with a copy that also knows the connection's remote address. A copy is needed because
+// all connections of a user share the original req.client.
 //
 // If no access keys are configured, the common name in the peer's TLS certificate becomes the user name.
 func (req *request) identify() {

@@ -29,8 +29,8 @@ func TestCasesCoverAllActionsAndErrors(t *testing.T) {
 			}
 		}
 	}
-	// Some errors cannot occur in one of the two protocols, so they need no test case there. Each map key names such a
-	// combination of protocol and error, and its value says why no request can produce it.
+	// The map below lists the errors that need no test case in one of the protocols, because they cannot occur there.
+	// Each key has the form "PROTOCOL ERROR". Its value says why no request in that protocol can produce the error.
 	alone := map[string]string{
 		"json EmptyValue":                "only reported per batch entry",
 		"query EmptyValue":               "only reported per batch entry",
@@ -52,7 +52,7 @@ func TestCasesCoverAllActionsAndErrors(t *testing.T) {
 		for _, p := range []protocol{awsJSON, query} {
 			key := string(p) + " " + w.code
 			if _, exempt := alone[key]; exempt == fails[key] {
-				t.Errorf("error %s in the %s protocol: has a test case = %v, listed as needing none = %v; want exactly one to be true", w.code, p, fails[key], exempt)
+				t.Errorf("error %s in the %s protocol: has a test case = %v, listed as exempt in the map \"alone\" = %v; want either a test case or an exemption, but not both", w.code, p, fails[key], exempt)
 			}
 		}
 	}

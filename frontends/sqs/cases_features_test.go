@@ -163,7 +163,9 @@ func orderCases() []rawCase {
 		return `SendMessage {"QueueUrl":"q.fifo","MessageBody":"` + body + `","MessageGroupId":"` + group + `","MessageDeduplicationId":"` + body + `"}`
 	}
 	five := []string{makeFIFO, one("g1", "a"), one("g1", "b"), one("g2", "c"), one("g2", "d"), one("g3", "e")}
-	shown := func(bodies string) string { // shown("ab") is the expected response with two messages, "a" and "b"
+	// shown builds the expected ReceiveMessage response. Each character of its argument is the body of one message, so
+	// shown("ab") has the messages "a" and "b".
+	shown := func(bodies string) string {
 		digests := map[rune]string{'a': "0cc175b9c0f1b6a831c399e269772661", 'b': "92eb5ffee6ae2fec3ad71c777531578f", 'c': "4a8a08f09d37b73795649038408b5f33"}
 		var list []string
 		for i, b := range bodies {

@@ -114,7 +114,8 @@ func messageLimitCases() []rawCase {
 	const mib = 1 << 20
 	a := func(n int) string { return strings.Repeat("a", n) }
 	send := func(body string) string { return `{"QueueUrl":"q","MessageBody":"` + body + `"}` }
-	const attributed = `{"QueueUrl":"q","MessageBody":"%s","MessageAttributes":{"name":{"DataType":"String.x","StringValue":"value"}}}` // the attribute's name, type and value add 4+8+5 bytes
+	// This message has an attribute whose name, type and value add 4+8+5 bytes to the message's size.
+	const attributed = `{"QueueUrl":"q","MessageBody":"%s","MessageAttributes":{"name":{"DataType":"String.x","StringValue":"value"}}}`
 	const traced = `{"QueueUrl":"q","MessageBody":"%s","MessageSystemAttributes":{"AWSTraceHeader":{"DataType":"String","StringValue":"Root=1"}}}`
 	tooLong := "One or more parameters are invalid. Reason: Message must be shorter than 1048576 bytes."
 	batch := func(sizes ...int) string {

@@ -37,7 +37,7 @@ type rawCase struct {
 	given       []string // setup steps; see rawRun.step
 	action      string
 	in          string              // request parameters as JSON; converted to a form for the Query protocol
-	form        string              // Query form to send instead of converting the JSON input
+	form        string              // if set, the Query protocol sends this form instead of converting rawCase.in
 	path        string              // path of the Query request
 	raw         map[protocol]string // overrides the entire HTTP request
 	only        protocol            // restricts the case to one protocol
@@ -132,8 +132,8 @@ func TestRequestCases(t *testing.T) {
 	}
 }
 
-// results caches which tests passed, so that the generator of docs/sqs-reference.md does not have to rerun the tests
-// that the page cites.
+// results records which tests have passed or failed. The page docs/sqs-reference.md is generated from test results, and
+// this cache spares the generator from running each test a second time.
 type results struct {
 	mu     sync.Mutex
 	passed map[string]bool // keyed by test name
@@ -151,7 +151,7 @@ func (r *results) run(t *testing.T, name, subtest string, f func(t *testing.T)) 
 	}
 	ran := false
 	passed := t.Run(subtest, func(t *testing.T) { ran = true; f(t) })
-	if ran { // false if filtered out by -run
+	if ran { // t.Run does not call f if the -run flag excludes the subtest
 		r.passed[name] = passed
 	}
 	return passed
@@ -409,7 +409,8 @@ func (rc *rawCase) checkXMLError(t *testing.T, side, body string) {
 		t.Fatalf("malformed error response: %s", body)
 	}
 	text := rc.text
-	if rc.code == "AWS.SimpleQueueService.NonExistentQueue" { // this error has a different message in each protocol
+	// For a missing queue, rc.text holds the message of the JSON protocol. The Query protocol words it differently.
+	if rc.code == "AWS.SimpleQueueService.NonExistentQueue" {
 		text = "The specified queue does not exist for this wsdl version."
 	}
 	if m[1] != side || m[2] != rc.code || html.UnescapeString(m[3]) != text {

@@ -18,9 +18,9 @@ import (
 // authenticated.
 type conn struct {
 	*frontends.Conn
-	// shared is the backend that all connections of the user have in common. own is this connection's copy, which
-	// request.identify creates. Its principal adds connection details, such as the remote address. Requests use own;
-	// shared is kept only to detect that a request comes from a different user.
+	// shared is the backend that all connections of the user have in common. own is this connection's copy of shared,
+	// which request.identify creates. The copy adds connection details, such as the remote address, to the principal.
+	// Requests run through own. The shared field is kept only to detect that a request comes from a different user.
 	shared, own *backend
 
 	// Used only by the connection's goroutine.
@@ -93,7 +93,9 @@ func (req *request) track(secret string) (err error) {
 	t.ctx, t.cancel = context.WithCancelCause(req.ctx)
 	if t.untrack, err = req.server.host.Track(t); err != nil {
 		t.cancel(nil)
-		c.Listener().CloseAbandoned() // abandoned long polls may be using up the quota; free it for a retry
+		// The user's connection quota may be taken up by long polls whose clients have disconnected. Close those
+		// connections, so that a retry of this request can succeed.
+		c.Listener().CloseAbandoned()
 		req.http.SetConnectionClose()
 		return revokedFailure(err)
 	}
@@ -103,8 +105,8 @@ func (req *request) track(secret string) (err error) {
 	return nil
 }
 
-// revokedFailure converts the error for a removed or changed access key to an SQS error. Other errors are returned
-// unchanged.
+// revokedFailure returns the SQS error for an unknown access key if err reports that the client's key was removed or
+// changed. Any other error is returned unchanged.
 func revokedFailure(err error) error {
 	if plugins.CredentialsEnded(err) {
 		return fail(faultUnknownKey, "The access key was removed or changed.")
@@ -145,8 +147,8 @@ type trackedConn struct {
 	untrack func()
 
 	mu sync.Mutex
-	// polling names the queue of the ReceiveMessage call in progress. The string shares memory with the request's
-	// buffer.
+	// polling is the name of the queue that this connection's current ReceiveMessage call reads from. The string shares
+	// memory with the request's buffer, so it is valid only during that call.
 	polling string
 }
 

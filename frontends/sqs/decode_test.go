@@ -78,7 +78,8 @@ func TestJSONParameters(t *testing.T) {
 	check("huge number as sent", string(p.entries[0].visibility.raw), "-9223372036854775809")
 }
 
-// However many batch entries, attributes or tags a request contains, the decoder keeps only a limited number in memory.
+// The decoder must keep only a limited number of batch entries, attributes and tags in memory, even if a request
+// contains 100,000 of each. It must still count all of them.
 func TestJSONDecoderLimits(t *testing.T) {
 	var p params
 	many := func(item string) string { return strings.TrimSuffix(strings.Repeat(item+",", 100_000), ",") }
@@ -87,13 +88,13 @@ func TestJSONDecoderLimits(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(p.entries) != maxBatchEntries || p.entryCount != 100_000 {
-		t.Errorf("the decoder stored %d entries and counted %d, want maxBatchEntries and 100000", len(p.entries), p.entryCount)
+		t.Errorf("the decoder stored %d entries and counted %d; want maxBatchEntries stored and 100000 counted", len(p.entries), p.entryCount)
 	}
 	if len(p.one.attributes) != maxMessageAttributes+1 || p.one.attributeCount != 100_000 {
-		t.Errorf("the decoder stored %d attributes and counted %d, want maxMessageAttributes+1 and 100000", len(p.one.attributes), p.one.attributeCount)
+		t.Errorf("the decoder stored %d attributes and counted %d; want maxMessageAttributes+1 stored and 100000 counted", len(p.one.attributes), p.one.attributeCount)
 	}
 	if len(p.tags) != maxPairs || p.tagCount != 100_000 {
-		t.Errorf("the decoder stored %d tags and counted %d, want maxPairs and 100000", len(p.tags), p.tagCount)
+		t.Errorf("the decoder stored %d tags and counted %d; want maxPairs stored and 100000 counted", len(p.tags), p.tagCount)
 	}
 	for _, list := range []string{`"AttributeNames":[` + many(`""`) + `]`, `"Attributes":{` + many(`"a":""`) + `}`} {
 		if err := decodeJSON([]byte("{"+list+"}"), new(arena), &p); !errors.Is(err, errSyntax) {

@@ -10,16 +10,17 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// The broker does not enforce Deny statements in SQS policies, so a new primary scans the queues and warns about such
-// statements. To avoid slowing down a failover, the scan pauses after each page of queues.
+// These constants limit the scan in warnAboutDenyPolicies. The broker does not enforce Deny statements in SQS policies,
+// so a new primary scans all queues and logs a warning for policies that have one. The scan pauses after each page of
+// queues, so that it does not slow down a failover.
 const (
 	denyScanPage    = 100
 	denyScanPause   = 50 * time.Millisecond
 	maxDenyWarnings = 100
 )
 
-// checkNoDeny rejects an SQS access policy that has a Deny statement. Callers act on the error only if access keys are
-// configured.
+// checkNoDeny returns an error if an SQS access policy has a Deny statement. Callers ignore the error if no access keys
+// are configured.
 //
 // The broker stores access policies but does not enforce them. Accepting a Deny statement would let an operator believe
 // that the queue is protected.

@@ -14,7 +14,9 @@ import (
 // As a side effect, peerAlive sets req.waited, because releaseIfUnsent needs to know whether the poll waited.
 func (req *request) peerAlive() bool {
 	req.waited = true
-	_ = req.reservation.Account.Throttle(req.ctx) // many polls may wake at once; pause them while memory is exhausted
+	// Many long polls may wake at once, and each then needs memory for its response. Pause this poll while the memory
+	// budget is exhausted.
+	_ = req.reservation.Account.Throttle(req.ctx)
 	return frontends.PeerAlive(req.http.Conn())
 }
 

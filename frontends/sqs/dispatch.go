@@ -30,7 +30,8 @@ func actions() []action {
 		{name: "DeleteMessageBatch", run: deleteMessageBatch},
 		{name: "DeleteQueue", run: deleteQueue},
 		{name: "GetQueueAttributes", run: getQueueAttributes},
-		{name: "GetQueueUrl", run: getQueueURL}, // not a service action: AWS also accepts it at a queue's path
+		// GetQueueUrl does not set the service flag, because AWS also accepts this action at a queue's HTTP path.
+		{name: "GetQueueUrl", run: getQueueURL},
 		{name: "ListDeadLetterSourceQueues", run: listDeadLetterSourceQueues},
 		{name: "ListMessageMoveTasks", run: listMessageMoveTasks, service: true},
 		{name: "ListQueueTags", run: listQueueTags},

@@ -12,10 +12,10 @@
 //
 // # Memory
 //
-// Requests and their buffers are pooled. A value of the type named text points into those buffers, so it must be copied
-// if it outlives the request. core.Client.Publish copies bodies, attributes, group IDs and deduplication IDs. This
-// package copies queue names and receive attempt IDs. Decoders store a bounded amount of data, and buffers grow with
-// the bytes received, not with Content-Length.
+// Requests and their buffers are pooled. Parameter values have the type "text" and point into those buffers, so a value
+// must be copied if it outlives the request. core.Client.Publish copies bodies, attributes, group IDs and deduplication
+// IDs. This package copies queue names and receive attempt IDs. To limit memory use, decoders store a bounded amount of
+// data, and buffers grow with the bytes received, not with Content-Length.
 //
 // # Goroutines
 //

@@ -54,11 +54,13 @@ const (
 
 // faultInfo describes how one type of error appears in an SQS response.
 type faultInfo struct {
-	code     string // error code in the x-amzn-query-error header, XML errors and batch results
-	shape    string // error name in the JSON "__type" field, without the namespace
-	status   int    // HTTP status
-	general  bool   // true if __type starts with "com.amazon.coral.service#" instead of "com.amazonaws.sqs#"
-	receiver bool   // true for server errors, false for client errors
+	code   string // error code in the x-amzn-query-error header, XML errors and batch results
+	shape  string // error name in the JSON "__type" field, without the namespace
+	status int    // HTTP status
+	// general selects the namespace in the JSON "__type" field. If it is true, the namespace is
+	// "com.amazon.coral.service#". Otherwise it is "com.amazonaws.sqs#".
+	general  bool
+	receiver bool // true for server errors, false for client errors
 }
 
 // Prefixes of error names. The first two constants appear in the "__type" field of a JSON error. The third is the
@@ -119,7 +121,7 @@ func (f fault) requestInfo() faultInfo {
 		return faultInfo{code: legacyPrefix + "InvalidBatchEntryId", shape: "InvalidBatchEntryId", status: 400}
 	case faultBatchTooLong:
 		return faultInfo{code: legacyPrefix + "BatchRequestTooLong", shape: "BatchRequestTooLong", status: 400}
-	case faultEmptyValue: // only reported for individual batch entries
+	case faultEmptyValue: // fails one entry of a batch, never a whole request
 		return faultInfo{code: "EmptyValue", shape: "EmptyValue", status: 400}
 	case faultUnsupported:
 		return faultInfo{code: legacyPrefix + "UnsupportedOperation", shape: "UnsupportedOperation", status: 400}

@@ -36,7 +36,9 @@ func sentinels(t *testing.T, path string) map[string]string {
 		}
 		call, ok := spec.Values[0].(*ast.CallExpr)
 		if ok && len(call.Args) > 1 && strings.Contains(call.Args[0].(*ast.BasicLit).Value, "%w") {
-			return true // this error wraps another sentinel, so it gets that sentinel's SQS error
+			// Skip an error that wraps another sentinel error. It needs no entry of its own, because it maps to the
+			// same SQS error as the sentinel that it wraps.
+			return true
 		}
 		if !ok || len(call.Args) != 1 {
 			t.Fatalf("sentinel error %s is not declared with errors.New", spec.Names[0].Name)

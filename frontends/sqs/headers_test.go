@@ -45,7 +45,7 @@ func TestContentTypeAttribute(t *testing.T) {
 		}
 		v, there := shown["content-type"]
 		if want := string(m.Body) == "stomp"; there != want || want && aws.ToString(v.StringValue) != "text/plain" {
-			t.Errorf("the message with body %q has the content-type attribute %q (present: %v); only the STOMP message should have it, as text/plain", m.Body, aws.ToString(v.StringValue), there)
+			t.Errorf("the message with body %q has the content-type attribute %q (present: %v); want text/plain on the STOMP message and no such attribute on the others", m.Body, aws.ToString(v.StringValue), there)
 		}
 	}
 }

@@ -17,8 +17,8 @@ const tooLargeMark = "too:large"
 // refuseLarge runs when a request's headers have arrived. If the body is too large, it marks the request for rejection
 // by the handler.
 //
-// It also sets the content length to 0. Otherwise fasthttp would wait for the first 8 KiB of the body before calling
-// the handler.
+// For such a request, refuseLarge also sets the content length to 0, so that the handler is called at once. Otherwise
+// fasthttp would first wait for 8 KiB of the body.
 func (s *server) refuseLarge(h *fasthttp.RequestHeader) fasthttp.RequestConfig {
 	if h.ContentLength() > s.config.maxBodyBytes {
 		h.Del("Expect") // do not send "100 Continue", which would invite the client to upload the body

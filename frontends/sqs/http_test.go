@@ -110,7 +110,9 @@ func inBubble(t *testing.T, o Config, f func(t *testing.T, dial func() net.Conn)
 	synctest.Test(t, func(t *testing.T) {
 		s := newTestServer(t, frontendtest.NewEngine(t), o)
 		ln := frontendtest.NewPipeListener()
-		t.Cleanup(func() { time.Sleep(11 * time.Second) }) // after the drain, let fasthttp's worker pool exit; it polls every 10 s
+		// This cleanup runs after the server has stopped. It waits for fasthttp's worker pool to exit, which checks for
+		// shutdown only every 10 s.
+		t.Cleanup(func() { time.Sleep(11 * time.Second) })
 		serve(t, s, ln)
 		var conns []net.Conn
 		f(t, func() net.Conn {
@@ -295,7 +297,8 @@ func TestLargestBatchFits(t *testing.T) {
 			if i == 9 {
 				n = size - 9*(size/10)
 			}
-			// Worst case: JSON escapes make the body six times as large.
+			// Write every character of the message as a six-byte JSON escape. This is the worst case for the size of
+			// the HTTP request.
 			entries = append(entries, fmt.Sprintf(`{"Id":"%d","MessageBody":"%s"}`, i, strings.Repeat(`\u0009`, n)))
 		}
 		body := `{"QueueUrl":"q","Entries":[` + strings.Join(entries, ",") + `]}`
@@ -369,7 +372,8 @@ func testDisconnectedPoll(t *testing.T, overTLS, reset bool) {
 	if _, err := client.Publish(ctx, "q", []core.Message{{Body: []byte("x"), Delay: -1}}, nil); err != nil {
 		t.Fatal(err)
 	}
-	// The core detects that the first receiver has disconnected and delivers the message to this receiver.
+	// The client of the waiting long poll has disconnected. The core must detect this and deliver the message to the
+	// receiver below instead.
 	got, err := client.Receive(ctx, "q", core.ReceiveOptions{Max: 1, Visibility: -1, Wait: 20 * time.Second}, nil)
 	if err != nil || len(got) != 1 {
 		t.Fatalf("the second receiver got %d messages, error %v; want 1 message", len(got), err)
@@ -547,7 +551,8 @@ func TestDrainCompletesInFlightRequests(t *testing.T) {
 	}
 	<-entered
 	cancel()
-	// Shutdown closes the idle connection right away, while the send on the other connection is still in progress.
+	// The send on the first connection is still in progress. Shutdown must close the idle connection right away,
+	// without waiting for that send.
 	if _, err := idleReader.ReadByte(); err == nil {
 		t.Error("got unexpected data on the idle connection")
 	}
@@ -705,8 +710,8 @@ func TestLongValuesAreNotEchoed(t *testing.T) {
 	}
 }
 
-// This test sends policies that are exactly at AWS's size limit and one byte over it. The limit matters
-// because policies stay in memory while the queue is in use.
+// The server must accept a policy attribute that is exactly at AWS's size limit, and reject one that is a byte longer.
+// The limit matters because a queue's policies stay in memory while the queue is in use.
 func TestPoliciesAreBounded(t *testing.T) {
 	defer ranCases.note(t)
 	address := listen(t, newTestServer(t, frontendtest.NewEngine(t), Config{}))

@@ -173,8 +173,8 @@ func (s *scanner) attributes(list *[]attribute, count *int) error {
 
 // pairs decodes a JSON object with string values, such as a queue's tags, into *list.
 //
-// At most maxPairs entries are stored. If count is nil, a larger object is an error. Otherwise the extra entries are
-// counted in *count and discarded.
+// At most maxPairs entries are stored. If count is nil, an object with more entries is an error. If count is not nil,
+// the extra entries are discarded instead, and *count is incremented for every entry, stored or not.
 func (s *scanner) pairs(list *[]pair, count *int) error {
 	return s.object(func(name text) error {
 		value, err := s.str()

@@ -105,8 +105,8 @@ func TestSmallResponsesIgnoreBufferLimit(t *testing.T) {
 func TestUnreadResponsesAreFreed(t *testing.T) {
 	s, roundTrip, address := largeMessages(t, 10, 800_000)
 	// The test needs responses that contain all ten messages. The first receive may return fewer, because the core
-	// limits how many bytes of never-delivered messages it reads from the store at once. Redelivered messages do not
-	// count toward that limit, so repeat the receive until one response has all ten.
+	// limits how many bytes of new messages it reads from the store at once. That limit does not apply to messages that
+	// were received before. Repeat the receive until one response has all ten.
 	for tries := 0; countMessages(roundTrip("ReceiveMessage", receiveTen)) < 10; tries++ {
 		if tries == 100 {
 			t.Fatal("after 100 attempts, ReceiveMessage has never returned all 10 messages in one response")
@@ -129,7 +129,7 @@ func TestUnreadResponsesAreFreed(t *testing.T) {
 	}
 	for end := time.Now().Add(time.Minute); s.buffered.Load() < 4*4_000_000; time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("only %d bytes are buffered with four responses pending", s.buffered.Load())
+			t.Fatalf("the server has buffered only %d bytes for four unread responses, want at least 4 MB for each", s.buffered.Load())
 		}
 	}
 	for _, conn := range conns {
@@ -157,7 +157,9 @@ func TestInterruptedResponseReleasesMessages(t *testing.T) {
 	if err := conn.Close(); err != nil {
 		t.Fatal(err)
 	}
-	for range 5 { // each poll ends before the visibility timeout, so it can only get a released message
+	// Each poll is shorter than the visibility timeout. A poll can therefore get a message only if the server released
+	// the message early.
+	for range 5 {
 		if n := countMessages(roundTrip("ReceiveMessage", `{"QueueUrl":"q","WaitTimeSeconds":20}`)); n != 1 {
 			t.Fatal("received no message, want the server to release the messages that it could not deliver")
 		}

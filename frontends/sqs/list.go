@@ -27,8 +27,8 @@ func listDeadLetterSourceQueues(req *request) error {
 
 // list writes one page of queue URLs to the response.
 //
-// The names callback returns the queue names that sort after its "after" argument. It must return exactly maxList
-// names, unless fewer remain.
+// The names callback supplies the queue names, in order, starting after the name in its "after" argument. Each call
+// must return maxList names, or all remaining names if there are fewer.
 func (req *request) list(action, member string, names func(ctx context.Context, after string) ([]string, error)) error {
 	limit, after, err := req.page()
 	if err != nil {
@@ -43,7 +43,8 @@ func (req *request) list(action, member string, names func(ctx context.Context, 
 	w.open(action)
 	if more := len(found) > limit; more {
 		found = found[:limit]
-		// Return NextToken only if MaxResults is set, because the token breaks clients that do not paginate.
+		// Return NextToken only if the request set MaxResults. A client that did not ask for pagination may fail on a
+		// response that has the token.
 		if req.params.maxResults.isSet() {
 			w.field("NextToken", bytesOf(base64.RawURLEncoding.EncodeToString(bytesOf(found[limit-1]))))
 		}

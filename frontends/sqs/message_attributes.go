@@ -63,7 +63,7 @@ func (req *request) addSystemAttributes(e *entry) (d digest, err error) {
 		case a.name.view() != traceHeader || len(req.order) > 0:
 			return d, fail(faultInvalidParameter, "Message system attribute name '%s' is invalid.", a.name)
 		case a.dataType.view() != "String":
-			return d, nil // AWS ignores a trace header that is not a String, and accepts the message
+			return d, nil // like AWS, accept the message but ignore a trace header whose type is not String
 		case len(a.str) == 0:
 			return d, fail(faultInvalidParameter, "Message system attribute '%s' must contain a non-empty value of type 'String'.", a.name)
 		case len(a.str) > maxTraceHeader:
@@ -182,7 +182,8 @@ func validNumber(b []byte) bool {
 		mantissa = mantissa[1:]
 	}
 	whole, fraction, _ := bytes.Cut(mantissa, []byte{'.'})
-	leading, significant := 0, 0 // counts of leading zeros and of the remaining digits
+	// Count the number's leading zeros in leading, and all digits after them in significant.
+	leading, significant := 0, 0
 	for _, part := range [2][]byte{whole, fraction} {
 		for _, c := range part {
 			switch {

@@ -101,8 +101,8 @@ func startMessageMoveTask(req *request) error {
 	o := core.MoveOptions{Source: source.Name, Rate: int(p.rate.n)}
 	// The source of a move task must be a dead-letter queue. Look for a queue that sends its dead letters there.
 	//
-	// Search with the broker's permissions, because the ACL may hide such a queue from the user. The search reveals no
-	// queue names to the user.
+	// Search with the broker's permissions instead of the user's, because the ACL may hide the queues that use this
+	// dead-letter queue. The user learns only whether such a queue exists, not its name.
 	sources, err := req.server.broker.Client(core.Principal{Broker: true}).Sources(uncancelable(), source.Name, "", 1)
 	if err != nil {
 		return err

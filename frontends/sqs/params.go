@@ -2,8 +2,8 @@ package sqs
 
 // Limits on the length of lists in a request.
 //
-// A decoder normally rejects the request as soon as a list is too long. For some lists, however, the error must say how
-// many items were sent, as on AWS. The decoder then counts the extra items without storing them.
+// A decoder normally rejects the request as soon as a list is too long. For some lists, however, AWS's error message
+// says how many items were sent. For those lists, the decoder keeps counting the extra items but does not store them.
 const (
 	maxBatchEntries      = 10
 	maxMessageAttributes = 10
@@ -92,7 +92,8 @@ func (p *params) reset() {
 		entries[i].reset()
 	}
 	if cap(entries) > 2*maxBatchEntries {
-		entries = nil // drop the oversized slice; the Query decoder can grow it beyond the batch limit
+		// The Query decoder can grow the slice far beyond the batch limit. Do not keep such a large slice for reuse.
+		entries = nil
 	}
 	*p = params{
 		attributes:   resetSlice(p.attributes, maxPairs),

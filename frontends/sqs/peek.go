@@ -123,7 +123,7 @@ func peekedState(q *core.Queue, p *core.Peeked, now int64) systemName {
 		return 0
 	case p.InFlight:
 		return stateInFlight
-	case p.State.VisibleAt > now: // waiting for a redelivery
+	case p.State.VisibleAt > now: // the message was returned to the queue with a delay
 		return stateDelayed
 	case p.State.Receives > 0:
 		return stateReady

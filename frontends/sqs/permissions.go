@@ -72,7 +72,8 @@ func checkStatement(statement jsontext.Value) error {
 		return fail(faultOverLimit, tooMany, len(s.Action), "actions", maxGrants)
 	case conditions > maxConditions:
 		return fail(faultOverLimit, tooMany, conditions, "conditions", maxConditions)
-	case len(principals["AWS"]) > maxPrincipals: // unlike the limits above, AWS does not report this as OverLimit
+	// AWS reports too many principals as an invalid attribute value, not as OverLimit like the cases above.
+	case len(principals["AWS"]) > maxPrincipals:
 		return fail(faultInvalidAttributeValue, "Invalid value for the parameter "+tooMany+".", len(principals["AWS"]), "principals", maxPrincipals)
 	}
 	return nil
@@ -245,7 +246,7 @@ func (req *request) hasLabel(statement jsontext.Value) bool {
 
 // policy is the parsed form of a queue's Policy attribute, which is an AWS access policy in JSON.
 type policy struct {
-	head       []policyMember // all members except Statement, in document order
+	head       []policyMember // the policy's JSON fields other than "Statement", in their original order
 	statements []jsontext.Value
 }
 

@@ -64,8 +64,8 @@ func (p *Plugin) Init(host plugins.Host) error {
 	return host.Metrics.Register(p.latency)
 }
 
-// Reload replaces the access keys, whether or not this node is the primary. The node then ends any long poll that was
-// signed with a removed key.
+// Reload replaces the access keys. It works on a standby as well as on the primary. After the reload, the node ends any
+// long poll that was signed with a key that has been removed.
 //
 // Removing all keys is an error, because that would turn authentication off.
 func (p *Plugin) Reload(config any) error {

@@ -12,8 +12,8 @@ import (
 
 // propertyPrefix is the name prefix of the SQS attributes that carry MQTT metadata, such as "mqtt.topic".
 //
-// An MQTT user property normally becomes an SQS attribute of the same name. The prefix is reserved, so a user property
-// that starts with it appears only inside the "mqtt.userProperties" attribute.
+// An MQTT user property normally becomes an SQS attribute of the same name. This does not happen if the property's name
+// starts with the reserved prefix. Such a property appears only in the list in the "mqtt.userProperties" attribute.
 const propertyPrefix = "mqtt."
 
 // Names of the SQS attributes that carry the metadata of an MQTT message.

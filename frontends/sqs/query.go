@@ -18,7 +18,8 @@ var (
 	errQueryIndex  = errors.New("the index in the name of a list parameter is not a number")
 )
 
-// decodeQuery adds the parameters in a query string or form body to p, and returns the value of Action.
+// decodeQuery adds the parameters in a query string or form body to p. It returns the value of the Action parameter, or
+// the action argument if the input has no such parameter.
 //
 // Unknown parameters are skipped. If a parameter is repeated, its last value is used. Call sortQuery after decoding all
 // input.
@@ -88,9 +89,9 @@ func cutName(key text) (name string, rest text) {
 // cutIndex parses the list index in a Query parameter name. For "Attribute.1.Name", it is given "1.Name" and returns 1
 // and "Name".
 //
-// An omitted index counts as 0. For example, the old Python SDK (boto2) sends "AttributeName" instead of
-// "AttributeName.1", so cutIndex is given an empty string. AWS also accepts "Attribute.Name" and "Tag.Key" without an
-// index.
+// If the name has no index, cutIndex returns 0. This happens with the old Python SDK (boto2), which sends
+// "AttributeName" instead of "AttributeName.1". It also happens with "Attribute.Name" and "Tag.Key", which AWS accepts
+// without an index.
 func cutIndex(rest text) (index int, after text, ok bool) {
 	if len(rest) == 0 {
 		return 0, nil, true

@@ -43,9 +43,9 @@ func (req *request) sendQueue() (core.Queue, error) {
 func (req *request) consumeQueue() (string, error) {
 	name, err := req.queueName()
 	if err == nil && req.server.config.AutoCreate != "never" {
-		// Create a missing queue now, instead of waiting for the operation to fail with ErrNoQueue. A long poll also
-		// fails with ErrNoQueue when someone deletes its queue. Creating the queue at that point would undo the
-		// deletion.
+		// Create a missing queue before the operation, not after the operation has failed with ErrNoQueue. That error
+		// also ends a long poll whose queue is deleted while it waits, and creating the queue in response would undo
+		// the deletion.
 		_, err = req.queueNamed(name, true)
 	}
 	return name, err
@@ -60,8 +60,8 @@ func (req *request) queueNamed(name string, create bool) (core.Queue, error) {
 	return q, err
 }
 
-// autoCreate creates a queue on first use. Actions that would be pointless on a new queue never call it: DeleteQueue,
-// peeks, and actions that take an ARN.
+// autoCreate creates a queue on first use. It is not called for DeleteQueue, for peeks or for actions that take an ARN,
+// because those would be pointless on a new queue.
 func (req *request) autoCreate(name string) (core.Queue, error) {
 	kind := core.KindStandard
 	if strings.HasSuffix(name, fifoSuffix) {
@@ -110,10 +110,10 @@ func createQueue(req *request) error {
 	return req.writeQueueURL("CreateQueue", name)
 }
 
-// overridePolicies is called when a CreateQueue request's attributes differ from those of the existing queue q. If an
-// operator's policies caused all the differences, it marks the requested values as explicit settings, which override
-// policies, and returns true. Without this, adding a policy could break an application that repeats the same
-// CreateQueue call at every start.
+// overridePolicies handles a CreateQueue request whose attributes differ from those of the existing queue q. It returns
+// true if an operator's policies caused all the differences. In that case, it also marks the requested values as
+// explicit settings, which take precedence over policies. Without this, adding a policy could break an application that
+// repeats the same CreateQueue call at every start.
 //
 // Only queues created by older broker versions need this. Those versions did not mark a requested attribute as explicit
 // if its value equaled the default, so a later policy can change the attribute.
@@ -352,8 +352,9 @@ func setQueueAttributes(req *request) error {
 	case len(req.params.attributes) == 0:
 		return missing("Attribute.Name")
 	}
-	// Validate the attributes first, on a copy of the configuration. Validating a RedrivePolicy looks up the
-	// dead-letter queue. The callback below cannot do that lookup, because it runs with the queue lock held.
+	// Validate the attributes on a copy of the configuration before changing the queue. Validating a RedrivePolicy
+	// requires a lookup of the dead-letter queue. The callback passed to req.configure cannot look up another queue,
+	// because it runs with this queue's lock held.
 	cfg := q.Config
 	if err := req.applyAttributes(&cfg, q.Name, false); err != nil {
 		return err

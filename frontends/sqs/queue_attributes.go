@@ -229,8 +229,9 @@ func reconcile(cfg *core.QueueConfig, asked encryption) error {
 	case asked.kms && asked.managed:
 		return fail(faultInvalidAttributeName, "You can use one type of server-side encryption (SSE) at one time. You can either enable KMS SSE or SQS SSE.")
 	case asked.kms:
-		// SQS-managed encryption is on by default for a queue without a KMS key. Store "false" explicitly, so that
-		// removing the key later does not turn SQS-managed encryption on.
+		// This request sets a KMS key, so turn SQS-managed encryption off. Store "false" explicitly, because the
+		// default is "true" for a queue without a key. Otherwise, removing the key later would turn SQS-managed
+		// encryption on.
 		storeAttribute(cfg, attrManagedEncryption, "false")
 	case asked.managed:
 		delete(cfg.Attributes, attrKMSKey)

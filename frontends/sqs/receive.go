@@ -61,8 +61,9 @@ func receiveMessage(req *request) error {
 
 // receivedFromFIFO reports whether req.deliveries came from a FIFO queue.
 //
-// An operator's policy can make a queue FIFO even if its name lacks the ".fifo" suffix, so the queue's type may have to
-// be looked up. Messages without a group ID need no lookup, because every FIFO message has a group ID.
+// The ".fifo" suffix does not identify every FIFO queue, because an operator's policy can make a queue FIFO under any
+// name. For other names, receivedFromFIFO looks up the queue's type. It skips the lookup if the first message has no
+// group ID, because every message in a FIFO queue has one.
 func (req *request) receivedFromFIFO(name string) bool {
 	if strings.HasSuffix(name, fifoSuffix) {
 		return true
@@ -80,7 +81,9 @@ func (req *request) growResponse() {
 	for i := range req.deliveries {
 		size += len(req.deliveries[i].Body)
 	}
-	req.releaseHeld() // drop grantBytes' estimate; req.hold below counts the real buffer size
+	// req.grantBytes reserved an estimate of the response's size. Release that reservation, because req.hold below
+	// counts the buffer's real size instead.
+	req.releaseHeld()
 	if size > maxPooledBufferBytes {
 		req.response.b = slices.Grow(req.response.b, size+size/8) // extra space for escapes and metadata
 		req.hold(int64(cap(req.response.b)))
@@ -135,8 +138,8 @@ const (
 	nameTraceHeader
 	nameSourceARN
 
-	// The following bits are not attributes but message states, and only a peek uses them. If a message's state bit is
-	// set, the response includes IsVisible and IsDelayed attributes that describe that state.
+	// The following bits stand for message states, not for attributes. Only a peek uses them. It sets the bit for a
+	// message's state to add the attributes IsVisible and IsDelayed, which describe that state, to the response.
 	stateReady
 	stateInFlight
 	stateDelayed
@@ -289,7 +292,7 @@ func (req *request) writeAttributes() {
 	for i := range req.attributes {
 		s := &req.attributes[i]
 		if s.Kind == core.AttributeUser && req.wantsAttribute(s.Name) {
-			if s.Type == "" { // untyped attribute from another protocol
+			if s.Type == "" { // the attribute has no SQS data type, because another protocol sent it
 				s.Name, s.Type = sanitizeName(s.Name), "String"
 				if !validText(s.Value) {
 					s.Type = "Binary"

@@ -159,7 +159,8 @@ func TestQueueRecreationUnderLoad(t *testing.T) {
 				}
 				m, ok, err := p.Receive("q", time.Second)
 				if allowed("receive", err); ok {
-					// If the queue was recreated after the receive, the receipt handle is no longer valid.
+					// Tolerate ReceiptHandleIsInvalid. The queue may have been recreated since the receive, which
+					// invalidates the handle.
 					if err := p.Ack(m); err != nil && !strings.Contains(err.Error(), "ReceiptHandleIsInvalid") {
 						allowed("delete", err)
 					}

@@ -26,10 +26,11 @@ type request struct {
 	alive  func() bool      // req.peerAlive, stored once so that passing it as a callback does not allocate
 	grant  func(int64) bool // req.grantBytes, stored once so that passing it as a callback does not allocate
 
-	claim       sigv4.Claim
-	requestID   [36]byte
-	body        []byte
-	reservation plugins.Reservation // the body's share of the memory budget for incoming requests
+	claim     sigv4.Claim
+	requestID [36]byte
+	body      []byte
+	// reservation counts the body buffer toward the node's memory budget for incoming requests.
+	reservation plugins.Reservation
 	arena       arena
 	params      params
 	response    responseWriter
@@ -51,7 +52,9 @@ type request struct {
 // result is the outcome of one batch entry.
 type result struct {
 	failure *failure
-	index   int // position of this entry's outcome in request.published or request.errs
+	// index locates the core's result for this entry. It is an index into request.published for a send, or into
+	// request.errs for a delete or visibility change.
+	index   int
 	digests digests
 }
 
@@ -267,7 +270,8 @@ func (req *request) readBody() error {
 func (req *request) growBody(length int) error {
 	size := max(2*cap(req.body), arenaChunkBytes)
 	if length >= 0 {
-		// Leave one spare byte, so that the final read can report EOF without another call to growBody.
+		// The buffer needs only one byte more than the announced length. The spare byte lets the final read report EOF
+		// without another call to growBody.
 		size = min(size, length+1)
 	}
 	if req.reservation.Resize(req.ctx, size) != nil {

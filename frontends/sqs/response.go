@@ -23,11 +23,13 @@ const (
 //
 // Every method appends immediately, so calls must be made in document order.
 type responseWriter struct {
-	b          []byte
-	xml        bool
-	wrapped    bool // whether to write "wrapped" JSON, the Query protocol's JSON format
-	localStack bool // use LocalStack's JSON: singular keys such as "Message", and errors inside "ErrorResponse"
-	start      int  // offset in b where the XML result's content begins; used to detect an empty result
+	b       []byte
+	xml     bool
+	wrapped bool // whether to write "wrapped" JSON, the Query protocol's JSON format
+	// localStack selects LocalStack's variant of wrapped JSON. List keys are singular, such as "Message", and an error
+	// is nested inside "ErrorResponse".
+	localStack bool
+	start      int // offset in b where the XML result's content begins; used to detect an empty result
 }
 
 // open starts the response for the named action.
@@ -124,7 +126,7 @@ func (w *responseWriter) comma() {
 	}
 }
 
-// key writes a JSON member name without escaping it.
+// key writes the key of a JSON object member. The key is name followed by suffix, and neither part is escaped.
 func (w *responseWriter) key(name, suffix string) {
 	w.comma()
 	w.b = append(w.b, '"')
@@ -138,7 +140,8 @@ func (w *responseWriter) collectionKey(name string) {
 	switch {
 	case w.wrapped && w.localStack:
 		name = strings.TrimSuffix(name, "s")
-	case w.wrapped && name == "Messages": // in JSON responses to Query requests, AWS writes "messages" and "queueUrls"
+	// When a Query client asks for JSON, AWS starts the keys "messages" and "queueUrls" with a lowercase letter.
+	case w.wrapped && name == "Messages":
 		name = "messages"
 	case w.wrapped && name == "QueueUrls":
 		name = "queueUrls"
@@ -286,7 +289,8 @@ func (w *responseWriter) endMap(start int) {
 	}
 }
 
-// member writes a string-valued map entry. The name is not escaped.
+// member writes a map entry whose value is a string. It escapes the value, but not the entry's name. In XML, the
+// element argument is the entry's tag name.
 func (w *responseWriter) member(element, name string, value []byte) {
 	w.beginMember(element, name)
 	if w.xml {

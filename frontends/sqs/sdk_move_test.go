@@ -73,7 +73,7 @@ func TestSDKMoveTasks(t *testing.T) {
 	must[*sdk.StartMessageMoveTaskOutput](t)(c.StartMessageMoveTask(ctx, &sdk.StartMessageMoveTaskInput{SourceArn: &source}))
 	done := newestTask(t, c, source, "COMPLETED", "FAILED")
 	if *done.Status != "COMPLETED" || done.DestinationArn != nil || cancelled.ApproximateNumberOfMessagesMoved+done.ApproximateNumberOfMessagesMoved != 3 {
-		t.Errorf("the second task is %+v, and the first moved %d messages before it was canceled; want the second COMPLETED with no destination, and 3 messages moved by both together", done, cancelled.ApproximateNumberOfMessagesMoved)
+		t.Errorf("the second move task is %+v, and the canceled first task moved %d messages; want the second task COMPLETED without a destination, and the two tasks to have moved 3 messages in total", done, cancelled.ApproximateNumberOfMessagesMoved)
 	}
 	for url, want := range map[*string]string{q: "3", dlq: "0"} {
 		got := must[*sdk.GetQueueAttributesOutput](t)(c.GetQueueAttributes(ctx, &sdk.GetQueueAttributesInput{

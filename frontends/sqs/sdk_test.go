@@ -40,8 +40,8 @@ func newSDKForEngine(t *testing.T, e *core.Engine, o Config) *sdk.Client {
 	})
 }
 
-// must returns a function that takes an SDK call's result and error. The function returns the result, or fails the test
-// if there is an error.
+// must unwraps the result of an SDK call, as in must[T](t)(call()). It returns the call's result, or fails the test if
+// the call returned an error.
 func must[T any](t *testing.T) func(T, error) T {
 	return func(v T, err error) T {
 		t.Helper()

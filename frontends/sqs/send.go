@@ -99,7 +99,9 @@ func sendMessageBatch(req *request) error {
 		r := result{index: len(req.messages)}
 		if r.digests, err = req.addEntry(&q, i); err != nil {
 			if q.Config.Kind == core.KindFIFO {
-				return err // fail the whole batch: skipping this entry but storing later ones would break FIFO order
+				// On a FIFO queue, an invalid entry fails the whole batch. Skipping the entry but storing the later
+				// ones would break the order of the messages.
+				return err
 			}
 			r.failure = asFailure(err)
 		}
@@ -231,8 +233,9 @@ func (req *request) addMessage(q *core.Queue, e *entry) (d digests, err error) {
 		Origin:     core.OriginSQS,
 	}
 	if r := &q.Config.Routes; r.PublishTopic != "" {
-		// This queue forwards messages to a topic whose name can depend on the message's attributes. Validate that name
-		// now, so that only this entry fails. An error from Publish would fail the whole batch.
+		// This queue forwards messages to a topic, and the topic's name can depend on each message's attributes.
+		// Validate the topic name now, so that an invalid name fails only this entry. If Publish found the problem
+		// later, the whole batch would fail.
 		if _, err := r.Topic(&m); err != nil {
 			return d, err
 		}

@@ -37,7 +37,7 @@ const (
 // HTTP timeouts.
 const (
 	headerTimeout = 10 * time.Second  // from the first byte of a request to the end of its header
-	bodyTimeout   = 30 * time.Second  // for a body that is chunked or larger than the read buffer
+	bodyTimeout   = 30 * time.Second  // for reading a body that is chunked or larger than the read buffer
 	idleTimeout   = 120 * time.Second // between requests
 	writeTimeout  = 30 * time.Second  // per response
 )
@@ -105,8 +105,8 @@ func (s *server) serve(ctx context.Context, ln net.Listener) error {
 func (s *server) drain(http *fasthttp.Server, l *frontends.Listener) {
 	ctx, cancel := context.WithTimeout(context.Background(), frontends.MaxDrain)
 	defer cancel()
-	// Busy connections close themselves after sending their response. Close the idle ones explicitly: if a connection
-	// has never sent a request, fasthttp would wait several seconds before closing it.
+	// Busy connections close themselves after sending their response, but the idle ones must be closed here. Otherwise,
+	// fasthttp would wait several seconds before closing a connection that has never sent a request.
 	stopped := make(chan error, 1)
 	go func() { stopped <- http.ShutdownWithContext(ctx) }()
 	l.CloseIdle()
@@ -124,7 +124,7 @@ func (s *server) newHTTP(ctx context.Context) *fasthttp.Server {
 		ErrorHandler:       s.badHTTP,
 		HeaderReceived:     s.refuseLarge,
 		ConnState:          connState,
-		Concurrency:        math.MaxInt32, // frontends.Listener limits the connections
+		Concurrency:        math.MaxInt32, // no limit here, because frontends.Listener enforces one
 		ReadBufferSize:     readBufferBytes,
 		WriteBufferSize:    writeBufferBytes,
 		ReadTimeout:        headerTimeout,

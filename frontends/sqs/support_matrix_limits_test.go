@@ -59,8 +59,8 @@ func docMessageLimits() []docRow {
 	}
 }
 
-// docRelaxed returns the documentation rows for the sqs.limits setting. That setting decides whether clients must wait
-// 60 seconds before purging a queue again or recreating a deleted queue.
+// docRelaxed returns the rows of docs/sqs-reference.md that describe the sqs.limits setting. That setting decides
+// whether clients must wait 60 seconds before purging a queue again or recreating a deleted queue.
 func docRelaxed() []docRow {
 	return []docRow{
 		{"60 s between purges, `sqs.limits: strict`", "yes", "no", "", []string{"error/second purge in 60 s"}},

@@ -207,7 +207,7 @@ func TestReferencePageIsComplete(t *testing.T) {
 		}
 		numbered := regexp.MustCompile(`(?m)^# (\d+, )?` + number + `(, \d+)?: `).Match(transcript)
 		if slices.Contains(r.tests, "transcript regressions") && !numbered {
-			t.Errorf("row %s of docRegressions cites testdata/regressions.txt, but no comment there starts with that number", number)
+			t.Errorf("row %s of docRegressions cites testdata/regressions.txt, but no comment in that file starts with the row's number", number)
 		}
 	}
 }

@@ -21,7 +21,8 @@ func (t text) view() string { return unsafe.String(unsafe.SliceData(t), len(t)) 
 // overlap or move, and stay valid until the arena is reset.
 type arena struct{ b []byte }
 
-// Buffer sizes. A buffer that grows beyond its maxPooled limit is discarded instead of reused.
+// Sizes of a request's reusable buffers. A buffer that has grown beyond maxPooledArenaBytes or maxPooledBufferBytes is
+// discarded instead of being reused for the next request.
 const (
 	arenaChunkBytes      = 4 << 10
 	maxPooledArenaBytes  = 64 << 10
@@ -73,8 +74,8 @@ func plainJSON(b []byte) (n int, ascii bool) {
 		// Look for control characters, which are the bytes below 0x20. Subtracting 0x20 from such a byte wraps around
 		// and sets its high bit.
 		//
-		// The wraparound can also flag the next byte. That is harmless, because it matters only whether any byte is
-		// flagged.
+		// The subtraction then borrows from the next byte, which can set that byte's high bit too. This is harmless,
+		// because the loop only needs to know whether at least one of the eight bytes is a control character.
 		control := (w - 0x20*ones) &^ w & highs
 		if quote|slash|control != 0 {
 			break

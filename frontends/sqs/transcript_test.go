@@ -138,7 +138,9 @@ func (w *fixture) run(t *testing.T, d *datadriven.TestData) string {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if w.conn != nil { // reconnect afterward, because the server may close an idle connection during the sleep
+		// The server may close an idle connection while the clock advances. Close the connection now, so that the next
+		// request opens a new one.
+		if w.conn != nil {
 			_ = w.conn.Close()
 			w.conn = nil
 		}

@@ -72,7 +72,7 @@ func splitQueueURL(u text) (name, account text) {
 	if i := bytes.Index(u, []byte("://")); i >= 0 {
 		u = u[i+3:]
 		if i = bytes.IndexByte(u, '/'); i < 0 {
-			return nil, nil // a host without a path
+			return nil, nil // the URL has only a host, so it names no queue
 		}
 		u = u[i:]
 	}

@@ -11,8 +11,8 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-// ackID is the ID that a client sends in ACK or NACK to identify a delivery. It has three parts: the session, the
-// subscription's number and the delivery's sequence number.
+// ackID is the ID that a client sends in ACK or NACK to identify a delivery. It has three parts: the start of the
+// connection's session ID, the subscription's number and the delivery's sequence number.
 //
 // The session part ensures that an ID from an earlier connection matches no message. The ID's text form avoids colons,
 // which would need escaping in a header.
@@ -61,7 +61,9 @@ func (c *conn) findDelivery(id core.MessageID, subscriptionID string) (found ack
 	c.Lock()
 	defer c.Unlock()
 	if c.subCount == 1 {
-		subscriptionID = "" // with one subscription, ignore this header as RabbitMQ does; some clients get it wrong
+		// If the connection has had only one subscription, ignore the frame's subscription header, as RabbitMQ does.
+		// Some clients send a wrong value in it.
+		subscriptionID = ""
 	}
 	best := int64(math.MaxInt64)
 	for _, s := range c.byNumber {
@@ -69,7 +71,9 @@ func (c *conn) findDelivery(id core.MessageID, subscriptionID string) (found ack
 			continue
 		}
 		if s.mode == ackAuto {
-			if s.lastSeq > 0 && (subscriptionID != "" || len(c.byNumber) == 1) { // tolerate a needless ACK in ack:auto mode
+			// In ack:auto mode, an ACK is unnecessary. Tolerate it if it can only be meant for this subscription, and
+			// treat it as referring to the subscription's latest delivery.
+			if s.lastSeq > 0 && (subscriptionID != "" || len(c.byNumber) == 1) {
 				found = cmp.Or(found, ackID{c.session[:sessionBytes], s.number, s.lastSeq})
 			}
 			continue
@@ -176,8 +180,8 @@ func (c *conn) acknowledge(f *frame.Frame) *fault {
 // requeued. It also handles a repeated ACK in STOMP 1.0 and 1.1. Those versions send only the message ID, so the broker
 // cannot tell the two cases apart.
 //
-// Outside a transaction, the frame is ignored. Sending an ERROR would close the current connection. The client would
-// then reconnect, and its ACKs for this connection's messages would be outdated too.
+// Outside a transaction, the frame is ignored. An ERROR would cause a loop: it would close the connection, the client
+// would reconnect, and the client's next ACKs would again refer to an earlier connection.
 //
 // Inside a transaction, the frame is an error, because COMMIT must apply every operation or none.
 func (c *conn) acknowledgeStale(f *frame.Frame, transaction string) *fault {
@@ -234,8 +238,8 @@ func (s *subscription) coveredLocked(seq uint64, visit func(d *delivery)) {
 
 // takeLocked removes from s.unacked the deliveries covered by an ACK or NACK.
 //
-// The caller must pass the returned batch of settlements to the core, and call settled() once the core has applied the
-// batch.
+// The caller must pass the returned batch of settlements to the core. Once the core has applied the batch, the caller
+// must call the returned function, settled.
 func (s *subscription) takeLocked(seq uint64, action core.SettleAction) (batch []core.Settlement, settled func()) {
 	settled = func() {}
 	if s == nil {
@@ -277,8 +281,8 @@ func (s *subscription) withholdCreditLocked(messages int, bytes int64) (free fun
 // settleFor passes the messages of one ACK or NACK frame to the core, to be deleted, rejected or dead-lettered.
 // Messages that were purged or have expired since their delivery are ignored.
 //
-// Whether or not the core succeeds, settleFor then calls settled() and completes the frame's reply, which is at
-// position n in the reply queue.
+// When the core has finished, settleFor calls the settled callback and completes the frame's reply. It does both even
+// if the core failed. The argument n is the reply's position in the reply queue.
 func (c *conn) settleFor(n uint64, queue string, batch []core.Settlement, settled func()) {
 	err := c.SettleAsync(queue, batch, func(_ []error, err error) {
 		settled()

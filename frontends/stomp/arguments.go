@@ -36,9 +36,11 @@ type queueArguments struct {
 	deliveries    int
 	autoDelete    bool
 	expires       time.Duration // 0 if not set
-	orphanExpiry  time.Duration // how long an auto-delete queue waits for its consumers after a restart; 0 means forever
-	explicit      []string      // names of the queue settings that were given in headers
-	bad           *fault        // the error for the first invalid argument, or nil
+	// orphanExpiry is how long an auto-delete queue is kept after a restart if no consumer reconnects. With 0, the
+	// queue is kept indefinitely.
+	orphanExpiry time.Duration
+	explicit     []string // names of the queue settings that were given in headers
+	bad          *fault   // the error for the first invalid argument, or nil
 }
 
 // autoDelete is the attribute that marks a queue for deletion when its last consumer leaves.
@@ -54,8 +56,9 @@ func isArgument(name string) bool {
 	return false
 }
 
-// settingOf returns the queue setting to mark as explicit when a header is present, or "" if there is none. For
-// example, it returns "retention" for x-message-ttl. Policies cannot override an explicit setting.
+// settingOf returns the queue setting that corresponds to a header, such as "retention" for x-message-ttl. The caller
+// marks that setting as explicit, so that policies cannot override it. The result is "" if the header makes no setting
+// explicit.
 func settingOf(header string) string {
 	return map[string]string{
 		"x-message-ttl":             "retention",
@@ -67,7 +70,8 @@ func settingOf(header string) string {
 	}[header]
 }
 
-// with sets one argument and returns the updated arguments. If the receiver is nil, it allocates them first.
+// with records the header name:value as a queue argument in a, and returns a. If a is nil, with allocates and returns a
+// new queueArguments.
 func (a *queueArguments) with(name, value string) *queueArguments {
 	if a == nil {
 		a = new(queueArguments)

@@ -30,9 +30,9 @@ func (c *conn) claimClientID(client *core.Client, id string) error {
 	// Only one connection can hold a client-id, so a user could lock out another user by taking the same ID first. To
 	// prevent this, add the user name to c.claimKey, which gives each user a separate set of IDs.
 	//
-	// The user name is left out if the ACL lets this user resume other users' durable subscriptions under this
-	// client-id. All users with that permission can reach the same subscriptions, so only one of them may hold the ID
-	// at a time.
+	// There is one exception. The ACL can allow a user to resume other users' durable subscriptions for this client-id.
+	// All users with that permission reach the same subscriptions, so only one of them may hold the ID at a time. For
+	// these users, c.claimKey does not include the user name.
 	if client.CheckQueue(access.Read|access.Manage, durablePrefix+c.claimKey) != nil {
 		c.claimKey += "/" + c.user
 	}

@@ -26,15 +26,19 @@ func frameLimits(maxBody int) frame.Limits {
 // conn is a STOMP connection. It implements [push.Handler].
 type conn struct {
 	*push.Conn
-	server     *server
-	background sync.WaitGroup // goroutines that hand the message groups of ended subscriptions to other consumers
-	released   chan struct{}  // closed once the unacknowledged messages are requeued and the client-id is free
+	server *server
+	// background tracks the goroutines that clean up after an ended subscription. They make the subscription's sticky
+	// message groups available to other consumers.
+	background sync.WaitGroup
+	released   chan struct{} // closed once the unacknowledged messages are requeued and the client-id is free
 
 	// Set during login and constant afterwards.
-	version     frame.Version
-	loggedIn    bool
-	user        string // empty if anonymous
-	sender      string // required value of a SEND's user-id header: the user name, or the login header if anonymous
+	version  frame.Version
+	loggedIn bool
+	user     string // empty if anonymous
+	// sender is the only value that the client may put in a SEND's user-id header. It is the user name. For an
+	// anonymous client, it is the value of the login header.
+	sender      string
 	clientID    string
 	claimKey    string        // key in server.clientIDs
 	session     string        // unique ID of this connection
@@ -51,8 +55,10 @@ type conn struct {
 	// Guarded by the connection's lock.
 	replies   replyQueue
 	heartBeat heartBeat
-	clean     bool                     // the session ended by DISCONNECT, shutdown or a call to Close
-	subs      map[string]*subscription // active subscriptions, indexed by subscription.key
+	// clean is true if the session was ended on purpose: by DISCONNECT, by shutdown or by a call to Close. Its
+	// unacknowledged messages then do not count as failed deliveries.
+	clean bool
+	subs  map[string]*subscription // active subscriptions, indexed by subscription.key
 	// byNumber finds a subscription by the number in an [ackID]. Unlike subs, it keeps a subscription after
 	// UNSUBSCRIBE, for as long as the subscription has unacknowledged messages.
 	byNumber    map[uint64]*subscription
@@ -133,8 +139,8 @@ func (c *conn) Finish(err error) {
 	c.reader.Close()
 	c.WaitConsumers()
 	c.Lock()
-	// Wait for the write buffer to be flushed, so that buffered ack:auto messages are not requeued. Such a message is
-	// deleted from its queue only after it is written to the socket.
+	// Wait until the write buffer has been flushed. An ack:auto message is deleted from its queue only after it is
+	// written to the socket, so any such message that is still buffered would be requeued.
 	c.WaitFlushedLocked()
 	c.heartBeat.stop()
 	c.Unlock()
@@ -178,8 +184,9 @@ func (c *conn) release() {
 		}
 	}
 	for _, s := range active {
-		// Delete an auto-delete queue when its last consumer leaves. During a shutdown, delete only queues created with
-		// the "exclusive" header, and keep the others for the clients that will reconnect.
+		// Delete an auto-delete queue when its last consumer leaves. If the consumer is leaving because the server is
+		// shutting down, keep the queue for the clients that will reconnect. A queue that was created with the
+		// "exclusive" header is deleted even during a shutdown.
 		if s.consumer.Unrank() && (s.private || !c.Draining()) {
 			c.server.deleteIfAutoDelete(s.queue)
 		}

@@ -249,7 +249,7 @@ func TestAFullConnectionYieldsItsPriority(t *testing.T) {
 			t.Fatal(err)
 		}
 		if st.Messages > 20 {
-			break // the write buffer is full
+			break // messages are piling up in the queue, so the write buffer must be full
 		}
 	}
 	other := subscriber(headers("id", "1", "destination", "/queue/q"))

@@ -22,7 +22,9 @@ func (s *subscription) BeforeDeliver([]core.Delivery) { s.batchTime = s.conn.ser
 func (s *subscription) DeliverLocked(batch []core.Delivery) int {
 	c := s.conn
 	b := c.BufferLocked()
-	offset := c.FlushedLocked() + c.BufferedLocked() - int64(len(b)) // position of b[0] in the output stream
+	// offset is the number of bytes that this connection has output before b[0]. Adding an index into b gives a
+	// position in the connection's whole output.
+	offset := c.FlushedLocked() + c.BufferedLocked() - int64(len(b))
 	for i := range batch {
 		d := &batch[i]
 		s.lastSeq++
@@ -145,8 +147,8 @@ func (c *conn) takeAutoAckedLocked() (written []queueSettlements) {
 // settleLocked stops tracking a delivery, so that it no longer counts toward the prefetch limits. It does not tell the
 // core. Call s.unacked.compact afterward.
 func (s *subscription) settleLocked(d *delivery) {
-	// A delivery in the state deliveryReserved, such as one acknowledged inside a transaction, was already subtracted
-	// from usedMessages and usedBytes. Do not subtract it twice.
+	// Subtract the delivery from the prefetch counts, unless it is in the state deliveryReserved. A delivery in that
+	// state, for example after an ACK inside a transaction, has already been subtracted.
 	if d.state != deliveryReserved {
 		s.usedMessages--
 		s.usedBytes -= d.size
@@ -176,8 +178,9 @@ func (c *conn) pruneLocked() {
 // checkAckTimeout closes the connection if a message has been unacknowledged for too long. A message that was
 // acknowledged inside a transaction can still time out until COMMIT.
 //
-// checkAckTimeout also requeues a subscription's unacknowledged messages once the grace period after UNSUBSCRIBE has
-// passed.
+// checkAckTimeout has a second job. After UNSUBSCRIBE, the client has a grace period in which to acknowledge the
+// subscription's messages. When that period has passed, checkAckTimeout requeues the messages that are still
+// unacknowledged.
 func (c *conn) checkAckTimeout(now int64) {
 	c.Lock()
 	defer c.Unlock()

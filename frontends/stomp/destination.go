@@ -23,11 +23,13 @@ const (
 
 // destination is a parsed destination header.
 type destination struct {
-	kind      destinationKind
-	text      string          // the header's value, as the client wrote it
-	queue     string          // the queue's name, as the core knows it
-	topic     string          // topic or topic filter, with "/" between its levels
-	pattern   string          // for a name such as a.#.b, which no topic filter can express: an extra pattern to match
+	kind  destinationKind
+	text  string // the header's value, as the client wrote it
+	queue string // the queue's name, as the core knows it
+	topic string // topic or topic filter, with "/" between its levels
+	// pattern is set only for a wildcard name that no topic filter can express, such as a.#.b. A message must then
+	// match this pattern in addition to the filter in the topic field.
+	pattern   string
 	canonical bool            // the client spelled the topic exactly as the broker would
 	wild      bool            // topic has wildcards
 	create    bool            // create the queue if it is missing
@@ -211,7 +213,9 @@ func queueDestination(client *core.Client, text, name string) (destination, *fau
 // the client waiting on a queue that nobody sends to. For the literal characters, clients can write %2A and %3E.
 func rejectQueueWildcards(client *core.Client, text, name string) *fault {
 	if len(client.VirtualBindings(name)) > 0 {
-		return nil // the queue subscribes to an ActiveMQ virtual topic, so its wildcards are a valid topic filter
+		// The queue subscribes to an ActiveMQ virtual topic. Wildcards in its name select topics, not queues, so they
+		// are allowed.
+		return nil
 	}
 	for level := range strings.SplitSeq(name, ".") {
 		if level == "*" || level == ">" {
@@ -302,7 +306,9 @@ func (c *conn) declare(d destination) error {
 // declareNamed creates a queue together with its bindings, and reports whether the queue is new.
 func (c *conn) declareNamed(name string, args *queueArguments, bindings ...core.Binding) (created bool, err error) {
 	cfg := defaultQueueConfig(name)
-	if len(bindings) > 0 { // for a topic subscription, drop old messages rather than block publishers or fill the disk
+	// A queue with bindings is a topic subscription. Limit its size, so that it cannot fill the disk. When it is full,
+	// drop its oldest messages instead of blocking publishers.
+	if len(bindings) > 0 {
 		cfg.MaxMessages, cfg.MaxBytes, cfg.Overflow = durableMessages, durableBytes, core.OverflowDropOldest
 		cfg.SaveDefaults()
 	}

@@ -112,7 +112,8 @@ func (d destination) hasQueue() bool {
 // checkDeduplicates rejects a deduplication ID that would have no effect. Only FIFO queues deduplicate, so at least one
 // of the message's destinations must be a FIFO queue.
 //
-// A missing queue is created before the check, because a policy may decide whether the new queue is FIFO.
+// If a destination queue does not exist yet, checkDeduplicates creates it first. The queue's type is not known before
+// then, because a policy may make the new queue FIFO.
 func (c *conn) checkDeduplicates(to destination) *fault {
 	targets := to.parts
 	if to.kind != toMany {
@@ -159,7 +160,9 @@ func (c *conn) checkArguments(queue string, a *queueArguments) *fault {
 	}
 	q, err := c.Client.Queue(c.Context(), queue)
 	if err != nil {
-		return nil // nothing to compare with; the caller will create the queue or hit this error itself
+		// There is no queue to compare the arguments with. If the queue is missing, the caller creates it. If the
+		// lookup failed for another reason, the caller gets the same error when it uses the queue.
+		return nil
 	}
 	var name string
 	switch cfg := &q.Config; {
@@ -229,7 +232,9 @@ func normalizeConsumerHeaders(f *frame.Frame) {
 		case "activemq.selector", "activemq.browser":
 			h.Name = strings.TrimPrefix(h.Name, "activemq.")
 		case "activemq.prefetchSize":
-			if h.Value == "0" { // in ActiveMQ, 0 means polling for each message; STOMP cannot poll, so use 1
+			// In ActiveMQ, a prefetch of 0 makes the client poll for each message. STOMP has no way to poll, so use 1
+			// instead.
+			if h.Value == "0" {
 				h.Value = "1"
 			}
 		case "activemq.subcriptionName": // ActiveMQ accepts this misspelling, and old clients send it
@@ -244,7 +249,8 @@ const optionsPrefix = "?consumer."
 // addDestinationOptions converts ActiveMQ's destination options to headers and appends them to f. The options follow
 // the destination's name, as in "/queue/q?consumer.prefetchSize=1".
 func addDestinationOptions(f *frame.Frame, text string) {
-	const maxOptions = 16 // options beyond this limit are not split off, and stay in the last option's value
+	// At most maxOptions options become headers. The text of any further options stays part of the last option's value.
+	const maxOptions = 16
 	_, options, ok := strings.Cut(text, optionsPrefix)
 	if !ok {
 		return

@@ -37,8 +37,8 @@ func invalidHeader(name, value, wants string) *fault {
 	return fail("Invalid header", "'%s' is '%.100s', but must be %s.", name, value, wants)
 }
 
-// coreFault converts a core error to the contents of an ERROR frame. It returns nil if err is nil. The destination may
-// be empty.
+// coreFault converts a core error to the contents of an ERROR frame. It returns nil if err is nil. The destination
+// argument is the destination that the failed request used, for the error text. Pass "" if there is none.
 func coreFault(err error, destination string) *fault {
 	if err == nil {
 		return nil
@@ -49,7 +49,9 @@ func coreFault(err error, destination string) *fault {
 	}
 	message, detail := "Server error", "The request failed because of an internal error."
 	switch {
-	case errors.Is(err, core.ErrRejected): // checked first, because a rejection may wrap any other error
+	// Test for ErrRejected first. An interceptor's rejection can wrap any other error, so it could also match a later
+	// case.
+	case errors.Is(err, core.ErrRejected):
 		message, detail = "Message rejected", err.Error()
 	case plugins.CredentialsEnded(err):
 		message, detail = "Access refused", err.Error()

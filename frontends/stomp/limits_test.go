@@ -201,7 +201,8 @@ func TestTransactionMemoryIsBounded(t *testing.T) {
 		}
 	}
 	peers := fill()
-	if len(peers) != 8 { // one user may use 3/4 of the limit, which is enough for 7 messages
+	// One user may use 3/4 of the memory limit. That is enough for 7 messages, so the 8th connection's SEND must fail.
+	if len(peers) != 8 {
 		t.Errorf("the memory limit was reached on connection number %d, want number 8", len(peers))
 	}
 	// Ending a transaction by COMMIT, ABORT or disconnecting frees enough memory for a new transaction.
@@ -209,7 +210,8 @@ func TestTransactionMemoryIsBounded(t *testing.T) {
 		if err := peers[i].do(&frame.Frame{Command: command, Headers: headers("transaction", "t")}); err != nil {
 			t.Fatal(err)
 		}
-		if !eventually(func() bool { // the receipt may arrive before the memory is freed
+		// Poll, because the broker may send the RECEIPT for COMMIT or ABORT before it frees the transaction's memory.
+		if !eventually(func() bool {
 			p := begin()
 			err := send(p)
 			if err != nil {
@@ -288,8 +290,9 @@ func TestSlowReaderDoesNotBlockOthers(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// With ack:auto, a message is deleted once it is written to the socket, even if the slow client has not read it.
-	// The queue should now hold only the messages that are still waiting to be written to that client.
+	// The slow client uses ack:auto, so its messages are deleted as soon as they are written to its socket, whether or
+	// not it reads them. The only messages left in the queue should be those leased to the slow client but not yet
+	// written.
 	if !eventually(func() bool {
 		st, err := client.Stats(t.Context(), "q")
 		return err == nil && st.Messages < count/2 && st.Messages == int64(st.InFlight)

@@ -46,7 +46,8 @@ func (c *conn) login(f *frame.Frame) error {
 	} else if err != nil {
 		return fail("Access refused", "Invalid login or passcode.")
 	}
-	principal.ClientID = "" // ACL rules that use the client ID do not apply to STOMP
+	// Clear the client ID, because ACL rules that refer to a client ID do not apply to STOMP clients.
+	principal.ClientID = ""
 	c.user, c.sender = principal.Name, cmp.Or(principal.Name, get("login"))
 	sends, wants, err := parseHeartBeat(get("heart-beat"))
 	if err != nil {
@@ -139,8 +140,8 @@ type heartBeat struct {
 	timer    *time.Timer
 }
 
-// restart schedules the next heart-beat. It is called after each write to the socket. A connection's first heart-beat
-// is sent after half the interval.
+// restart resets the timer, so that the next heart-beat is sent one interval from now. It is called after each write to
+// the socket. The first call creates the timer and sets it to only half an interval.
 func (h *heartBeat) restart(c *push.Conn) {
 	if h.timer != nil {
 		h.timer.Reset(h.interval)

@@ -31,7 +31,9 @@ func (p *Plugin) Sessions(ctx context.Context, after string, visit func(plugins.
 			out := plugins.Session{ID: name, User: q.Config.Attributes[ownerAttribute], Connected: len(active[name]) > 0}
 			if !strings.HasPrefix(name, sharedPrefix) {
 				escaped, _, _ := strings.Cut(strings.TrimPrefix(name, durablePrefix), "/")
-				out.ClientID, _ = url.PathUnescape(escaped) // can fail only for a queue that an operator created by hand
+				// The broker always escapes client IDs correctly. Unescaping can fail only if an operator created the
+				// queue by hand.
+				out.ClientID, _ = url.PathUnescape(escaped)
 			}
 			if !visit(out) {
 				return nil

@@ -31,7 +31,8 @@ func TestUnreadReceiptsPauseReading(t *testing.T) {
 			}
 		}()
 		synctest.Wait()
-		// Allow slack above the limit for the frame being handled and the receipt being written.
+		// The server may accept a few frames more than maxReceiptBytes allows, because it is still handling one frame
+		// and writing one receipt when it reaches the limit.
 		if n := taken.Load(); n*size < maxReceiptBytes/2 || n*size > maxReceiptBytes+4*size {
 			t.Errorf("while the client read no receipts, the server accepted %d frames from it, want about %d", n, maxReceiptBytes/size)
 		}

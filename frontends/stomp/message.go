@@ -105,7 +105,7 @@ func appendSentTopic(b []byte, v frame.Version, name string, d *core.Delivery) [
 			if a.Kind == core.AttributeProperty && a.Name == destinationName {
 				sent = messageDestination(string(a.Value))
 			}
-			return false // stop here: if the destination was stored, it is the first attribute
+			return false // stop after the first attribute: a stored destination always comes first
 		})
 	}
 	if sent != "" {
@@ -170,7 +170,9 @@ func appendStored(b []byte, v frame.Version, m *core.Stored) []byte {
 				return true
 			}
 		case "destination", frame.ContentLength, "message-id", "ack", "subscription", "redelivered", deliveryCountName, jmsCountName, groupFirstName:
-			return true // the broker sets this header, so skip an SQS or MQTT attribute of the same name
+			// The broker sets these headers itself. Skip any attribute of the same name that an SQS or MQTT producer
+			// has sent.
+			return true
 		case "":
 			return true // other protocols allow an empty name, but STOMP does not
 		}

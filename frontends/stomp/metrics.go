@@ -57,8 +57,9 @@ func (c *counters) settled(action core.SettleAction, n int) {
 	}
 }
 
-// published updates the topicFull counter after a publish to a topic. Each subscribed queue gets a copy of the message,
-// but a full queue may refuse it. Refused copies are counted even if the publish as a whole succeeded.
+// published counts the copies of a topic message that full queues refused, and adds them to the topicFull counter. A
+// publish to a topic sends one copy to each subscribed queue. The publish can succeed even though some queues refuse
+// their copies, and those refusals count too.
 func (c *counters) published(results []core.TopicResult, err error) {
 	if errors.Is(err, core.ErrCopyRefused) {
 		c.topicFull.Add(1)

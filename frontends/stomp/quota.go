@@ -33,16 +33,18 @@ func (c *conn) configureDurable(name string, args *queueArguments, cfg *core.Que
 		return nil
 	}
 	if _, err := c.Client.Queue(c.Context(), name); !isNoQueue(err) {
-		return err // only a new queue needs the permission check; an existing one keeps its limits
+		// The queue already exists, or the lookup failed. An existing queue keeps its limits, so the client needs no
+		// permission to change them.
+		return err
 	}
 	return c.Client.AuthorizeQueue(access.Manage, name)
 }
 
 // QueueDefaults implements [plugins.QueueDefaulter].
 //
-// QueueDefaults applies the default size limits to durable subscriptions that an older broker version created without
-// limits. It leaves their overflow policy at OverflowReject, so that an upgrade discards no messages. A subscription
-// that is already over a limit only refuses new messages.
+// QueueDefaults adds the default size limits to a durable subscription that has none because an older broker version
+// created it. The subscription keeps the overflow policy OverflowReject, so that the upgrade discards no messages. If
+// the subscription is already over a new limit, it keeps its messages and refuses new ones.
 func (*Plugin) QueueDefaults(q *core.Queue) {
 	cfg := &q.Config
 	old := strings.HasPrefix(q.Name, durablePrefix) && cfg.Defaults == nil && cfg.Overflow == core.OverflowReject
@@ -73,8 +75,8 @@ func (s *subscription) releaseQuota() {
 
 // takeTopicQuota charges the user's quota for a topic subscription that has a stored queue.
 //
-// The connection's first consumer of a durable subscription is not charged. The core already counts the subscription's
-// queue toward the quota, so the subscription would count twice.
+// The core already counts a durable subscription's queue toward the quota. To avoid counting the subscription twice,
+// takeTopicQuota does not charge for its first consumer on this connection.
 func (s *subscription) takeTopicQuota() *fault {
 	s.conn.Lock()
 	free := s.kind == kindDurable && s.conn.durableLocked(s.queue) == nil

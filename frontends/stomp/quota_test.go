@@ -17,8 +17,10 @@ func TestDurableSubscriptionOfAnOlderVersionIsBounded(t *testing.T) {
 	}{
 		"dsub/c/unlimited": {core.QueueConfig{}, durableMessages},
 		"dsub/c/limited":   {core.QueueConfig{MaxMessages: 5}, 5},
-		"dsub/c/dropping":  {core.QueueConfig{Overflow: core.OverflowDropOldest}, 0}, // gets no limit, which would drop messages
-		"ordinary":         {core.QueueConfig{}, 0},
+		// This queue drops its oldest messages when full. Giving it a default limit could discard messages, so it must
+		// stay unlimited.
+		"dsub/c/dropping": {core.QueueConfig{Overflow: core.OverflowDropOldest}, 0},
+		"ordinary":        {core.QueueConfig{}, 0},
 	} {
 		q, _, err := client.Declare(t.Context(), name, c.stored)
 		if err != nil || q.Config.MaxMessages != c.want || q.Config.Overflow != c.stored.Overflow {

@@ -49,8 +49,9 @@ func (q *replyQueue) add(r reply) (ticket uint64) {
 	return q.Reserve(r)
 }
 
-// flushed updates the count of unsent RECEIPT bytes after a socket write. Its argument is the number of bytes still in
-// the write buffer.
+// flushed updates the count of unsent RECEIPT bytes after a socket write. That write has sent the old receipts, so the
+// new receipts now become the old ones. Their size cannot exceed buffered, the number of bytes still in the write
+// buffer.
 func (q *replyQueue) flushed(buffered int64) {
 	q.oldReceiptBytes, q.newReceiptBytes = min(q.newReceiptBytes, buffered), 0
 }

@@ -58,8 +58,8 @@ func (s *server) sweep(ctx context.Context) {
 	}
 }
 
-// deleteIfAutoDelete deletes a queue that has lost its last consumer, if the queue is marked auto-delete. A
-// consumer that subscribes concurrently receives a "Queue was deleted" error.
+// deleteIfAutoDelete deletes the queue if it is marked auto-delete. Call it when the queue has lost its last consumer.
+// If a new consumer subscribes at the same moment, that consumer receives a "Queue was deleted" error.
 func (s *server) deleteIfAutoDelete(queue string) {
 	ctx := context.Background()
 	q, err := s.client.Queue(ctx, queue)

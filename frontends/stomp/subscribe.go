@@ -41,7 +41,7 @@ type subscription struct {
 	queue       string
 	kind        subscriptionKind
 	destination string // if set, replaces the destination header of every MESSAGE
-	subscribed  string // destination header of SUBSCRIBE, in the form used in MESSAGE frames
+	subscribed  string // the SUBSCRIBE frame's destination, spelled as MESSAGE frames spell it
 	mode        ackMode
 	frameBytes  int   // size of the SUBSCRIBE headers, which the subscription keeps in memory
 	maxMessages int   // prefetch limit in messages
@@ -51,7 +51,7 @@ type subscription struct {
 	filter        string             // topic filter of the queue's binding
 	topicSelector *selector.Selector // selects which of the topic's messages are copied to the queue
 	args          *queueArguments    // settings for the queue, used only if this subscription creates it
-	private       bool               // RabbitMQ's 'exclusive' header; see makePrivate
+	private       bool               // SUBSCRIBE had RabbitMQ's 'exclusive' header; see makePrivate
 	noEndMarker   bool               // when browsing, omit the final "browser:end" message
 	noLocal       bool               // skip messages published by this client
 	implicit      bool               // created for a reply-to header instead of by SUBSCRIBE
@@ -143,7 +143,9 @@ func (s *subscription) open(f *frame.Frame, d destination) *fault {
 		if bad != nil {
 			return bad
 		}
-		return s.openTransient(c.server.client, d) // the connection owns this topic, so bypass the ACL
+		// A temporary topic belongs to this connection, so subscribe with the server's client, which is exempt from the
+		// ACL.
+		return s.openTransient(c.server.client, d)
 	case toTemp:
 		if s.args.configuresQueue() {
 			return fail("Unsupported header", "A temporary queue cannot have queue arguments.")
@@ -193,7 +195,9 @@ func (s *subscription) authorizeQueue() error {
 func (s *subscription) makePrivate() {
 	s.options.Exclusive = true
 	s.args = s.args.with("auto-delete", "true")
-	s.args.orphanExpiry = time.Millisecond // the exclusive consumer cannot survive a restart, so delete the queue at once
+	// An exclusive consumer does not survive a broker restart. If a restart leaves the queue behind, have it deleted
+	// almost immediately.
+	s.args.orphanExpiry = time.Millisecond
 }
 
 // checkNewSubscription fails if the subscription's ID is already in use, or if the connection already has
@@ -391,7 +395,9 @@ func (c *conn) unsubscribe(f *frame.Frame) *fault {
 		}
 		return fail("Subscription not found", "There is no subscription identified by '%.200s'.", key)
 	}
-	if f.Get("activemq.subscriptionName") != "" && !isTrue(f.Get("durable")) { // only RabbitMQ's durable:true may delete an active subscription
+	// The activemq.subscriptionName header asks to delete the subscription, which is refused while the subscription is
+	// active. The exception is a frame that also has RabbitMQ's durable:true header.
+	if f.Get("activemq.subscriptionName") != "" && !isTrue(f.Get("durable")) {
 		c.Unlock()
 		return fail("Durable consumer is in use", "To delete '%.200s', first send UNSUBSCRIBE without 'activemq.subscriptionName'.", name)
 	}

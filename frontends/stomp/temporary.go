@@ -22,8 +22,9 @@ func isToken(s string) bool {
 	return err == nil && len(b) == tokenBytes
 }
 
-// token returns the random ID that other connections use to send to one of this connection's temporary destinations.
-// They cannot use the destination's name, which is private to this connection. The ID is generated on first use.
+// token returns the random ID of one of this connection's temporary destinations, and generates the ID on first use.
+// The destination's name is private to this connection, so other connections must use the ID to send to the
+// destination.
 func (c *conn) token(text string) string {
 	if t, ok := c.temps[text]; ok {
 		return t
@@ -138,8 +139,9 @@ func (c *conn) subscribeImplicitly(d destination) *fault {
 	return nil
 }
 
-// dropImplicit ends the automatic subscription to a temporary queue when the client sends its own SUBSCRIBE for that
-// queue. The broker creates automatic subscriptions for temporary queues named in reply-to headers.
+// dropImplicit ends the automatic subscription to a temporary queue, if there is one. The broker subscribes a client
+// automatically when the client names a temporary queue in a reply-to header. If the client later sends its own
+// SUBSCRIBE for that queue, the new subscription replaces the automatic one.
 func (c *conn) dropImplicit(queue string) {
 	c.Lock()
 	defer c.Unlock()

@@ -129,7 +129,7 @@ func TestDurableSubscriptionIsCompleted(t *testing.T) {
 		}
 		got, err := client.Bindings(t.Context(), queue, "", 10)
 		if err != nil || len(got) != 1 || string(got[0].Options.Data) != createdMark {
-			t.Errorf("%s: got bindings %+v, error %v; want one binding with createdMark", queue, got, err)
+			t.Errorf("%s: got bindings %+v, error %v; want one binding whose Data field is createdMark", queue, got, err)
 		}
 		if err := p.do(&frame.Frame{Command: frame.Unsubscribe, Headers: headers("id", "s", "durable", "true")}); err != nil {
 			t.Fatal(err)

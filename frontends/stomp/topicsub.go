@@ -60,8 +60,8 @@ func escapeName(s string) string {
 
 // escapeTopic escapes a topic filter for use as one segment of a queue name.
 //
-// Older versions of the broker wrote a literal "+" or "#" in a topic as %2B or %23. Existing queues have those escapes
-// in their stored names, so escapeTopic must keep producing the same names.
+// Older versions of the broker wrote a literal "+" or "#" in a topic as %2B or %23, and existing queues still have
+// those escapes in their names. escapeTopic writes the same escapes, so that clients still find those queues.
 func escapeTopic(filter string) string {
 	return escapeName(strings.NewReplacer("+", "%252B", "#", "%2523", "%23", "%2523").Replace(string(appendTopic(nil, filter))))
 }
@@ -71,7 +71,9 @@ func (s *subscription) openTopic(f *frame.Frame, d destination) *fault {
 	c, name, given := s.conn, subscriptionName(f), f.Get("x-queue-name")
 	topic := d.topic
 	s.options.Authorize = func() error { return c.Client.AuthorizeSubscribe(topic) }
-	s.options.DiscardDenied = given == "" // never discard from an x-queue-name queue, which has its own ACL rules
+	// Discard any message whose topic the client may not read. Do not discard messages from a queue named in
+	// x-queue-name, because that queue has its own ACL rules.
+	s.options.DiscardDenied = given == ""
 	if err := s.options.Authorize(); err != nil {
 		return coreFault(err, d.text) // fail before modifying an existing durable subscription
 	}
@@ -128,7 +130,8 @@ func (s *subscription) openTopic(f *frame.Frame, d destination) *fault {
 	return nil
 }
 
-// openTransient opens a non-durable topic subscription. It uses the permissions of the given core.Client.
+// openTransient opens a non-durable topic subscription. It binds the subscription's queue to the topic through the
+// client argument, so that client's permissions apply.
 func (s *subscription) openTransient(client *core.Client, d destination) *fault {
 	c := s.conn
 	if bad := s.takeQuota(); bad != nil {
@@ -254,7 +257,7 @@ func (s *subscription) initDurable() error {
 	return s.conn.Client.Bind(s.conn.Context(), s.binding([]byte(createdMark)))
 }
 
-// A queue that SUBSCRIBE created must be deleted when the subscription is removed. To recognize such a queue, the
+// Removing a subscription deletes its queue only if a SUBSCRIBE frame created the queue. To record that fact, the
 // broker stores one of these markers in the Data field of the queue's binding.
 const (
 	freshMark   = "fresh"   // retained messages have not been copied into the queue yet
@@ -316,8 +319,8 @@ func (c *conn) durableLocked(queue string) *subscription {
 	return nil
 }
 
-// cleanUp deletes the subscription's queue or binding after the UNSUBSCRIBE frame f. A durable subscription is kept
-// unless f asks to remove it.
+// cleanUp deletes the subscription's queue or binding after an UNSUBSCRIBE frame, f. A durable subscription is deleted
+// only if f asks for that, either by naming the subscription or with RabbitMQ's durable headers.
 func (s *subscription) cleanUp(f *frame.Frame, name string) *fault {
 	c := s.conn
 	var err error

@@ -194,8 +194,8 @@ func (tx *transaction) reserveLocked(s *subscription, seq uint64, action core.Se
 
 // abortLocked undoes the transaction's ACKs and NACKs, leaving the affected messages unacknowledged.
 //
-// A client that has unsubscribed in the meantime gets a new grace period in which to acknowledge those messages (see
-// unsubscribeGrace).
+// The client may have unsubscribed while the transaction was open. The grace period for ACKs after UNSUBSCRIBE
+// therefore starts again, so that the client can still acknowledge those messages; see unsubscribeGrace.
 func (tx *transaction) abortLocked(now int64) {
 	for _, m := range tx.acks {
 		if d := m.sub.unacked.find(m.seq); d != nil {

@@ -342,7 +342,8 @@ func (w *fixture) resolve(s string) string {
 
 var (
 	sessions = regexp.MustCompile(`session:[0-9a-f-]{36}`)
-	// An ack ID starts with part of the session ID, which differs between runs. Transcripts omit that part.
+	// An ack ID starts with the first characters of the session ID, which differ between runs. This pattern matches
+	// those characters, so that they can be removed from transcripts.
 	sessionsOfAcks = regexp.MustCompile(`(ack:)[0-9a-f]{8}-`)
 	ackIDs         = regexp.MustCompile(`(?m)^(id:)(\d+-\d+)$`)
 	// Almost every MESSAGE ends with the default expiry and priority. Transcripts omit them.

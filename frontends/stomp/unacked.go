@@ -66,7 +66,7 @@ type unackedList struct {
 
 // Thresholds for unackedList.compact.
 const (
-	minCompact      = 64   // the list is not rewritten until it has this many settled entries
+	minCompact      = 64   // compact rewrites the list only if at least this many entries are settled
 	maxIdleCapacity = 4096 // an empty list frees its array if the array has room for more entries than this
 )
 

@@ -100,7 +100,7 @@ func TestWebSocket(t *testing.T) {
 	a := dialWebSocket(t, address, "/ws")
 	a.write(text, "CONNECT\naccept-version:1.2\nheart-beat:0,1000\n\n\x00")
 	a.expect(text, "CONNECTED\nversion:1.2\n")
-	// STOMP frames need not align with WebSocket messages.
+	// One WebSocket message may hold more than one STOMP frame, and one frame may be split across messages.
 	a.write(text, "SEND\ndestination:/queue/q\nreceipt:1\n\none\x00\nSEND\ndestination:/queue/q\nrec")
 	a.expect(text, "RECEIPT\nreceipt-id:1\n")
 	a.write(binary, "eipt:2\ncontent-length:3\n\n\x00\xff\x00\x00")

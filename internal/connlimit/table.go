@@ -21,8 +21,9 @@ var (
 type Table struct {
 	Max        int
 	PerAddress int // all IPv6 addresses in a /64 count as one address
-	// OnlyEvictOthers keeps a new connection from evicting a connection from its own address. If the table is full and
-	// the connection chosen for eviction has that address, the new connection is refused.
+	// OnlyEvictOthers allows a new connection to evict only connections from other client addresses. If the table is
+	// full and the connection chosen for eviction comes from the same address as the new one, Admit refuses the new
+	// connection instead.
 	OnlyEvictOthers bool
 
 	mu        sync.Mutex
@@ -44,7 +45,7 @@ type address struct {
 type Slot struct {
 	address *address      // nil unless the connection is in the table
 	element *list.Element // nil unless the connection is evictable
-	since   uint64        // when the connection became evictable, as a value of Table.sequence
+	since   uint64        // value of Table.sequence when the connection became evictable; lower is older
 	conn    Evicter
 }
 
@@ -82,7 +83,9 @@ func (t *Table) admit(s *Slot, ip netip.Addr, conn Evicter) (victim *Slot, err e
 		}
 		from := t.ranking[0]
 		if a.evictable.Len() == from.evictable.Len() {
-			from = a // on a tie, evict from the new connection's own address
+			// If the new connection's address has as many evictable connections as the top-ranked address, evict from
+			// the new connection's address.
+			from = a
 		}
 		if from == a && t.OnlyEvictOthers {
 			return nil, ErrFull

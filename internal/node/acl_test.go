@@ -89,7 +89,7 @@ func TestUserRulesWithoutAuthenticationWarn(t *testing.T) {
 		}
 		_, err := signingClient(n, "us-east-1", "orders-api", "a-secret", "").CreateQueue(t.Context(), &sqs.CreateQueueInput{QueueName: aws.String("orders")})
 		if errorCode(err) != "AccessDenied" || strings.Contains(err.Error(), "key") {
-			t.Errorf("ACL %q: CreateQueue returned %v, want AccessDenied without mention of an access key", text, err)
+			t.Errorf("ACL %q: CreateQueue returned %v, want an AccessDenied error whose text does not mention an access key", text, err)
 		}
 	}
 }

@@ -215,7 +215,7 @@ func TestActiveMQExampleTrimsABurstForAStalledSubscriber(t *testing.T) {
 		n.publish(9000)
 		time.Sleep(2 * time.Second)
 		if got := readUntilIdle(c)["auto"]; len(got) < 256 || len(got) == 9000 || got[len(got)-256] != "8744" {
-			t.Errorf("got %d messages, want some older ones dropped and the newest 256 delivered", len(got))
+			t.Errorf("got %d messages, want the newest 256 to be delivered and at least some of the older ones to be dropped", len(got))
 		}
 	})
 }

@@ -57,8 +57,9 @@ func (n *Node) findClusterAddresses(o *replica.Options) (err error) {
 	return err
 }
 
-// serveEarlyProbes reports the node as live but not ready until ctx is canceled. It keeps a container platform from
-// restarting a node that is only waiting for DNS.
+// serveEarlyProbes serves health checks while the node is still looking up its addresses, until ctx is canceled. The
+// checks report the node as live but not ready. Without them, a container platform could restart a node that is only
+// waiting for DNS.
 func (n *Node) serveEarlyProbes(ctx context.Context) {
 	select {
 	case <-time.After(earlyProbeDelay):
@@ -71,7 +72,7 @@ func (n *Node) serveEarlyProbes(ctx context.Context) {
 	var servers sync.WaitGroup
 	for _, l := range adminListeners(n.config.Admin) {
 		servers.Go(func() {
-			// If the listener is broken, serveAdmin reports that later.
+			// Ignore the error. If the listener is broken, serveAdmin will fail on it later and report the error then.
 			_ = n.admin.ServeStarting(ctx, n.secure(l, n.adminSockets[l.Name].Listener(nil)), waiting)
 		})
 	}

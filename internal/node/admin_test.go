@@ -40,7 +40,9 @@ func TestAdminCertificateNeedsARole(t *testing.T) {
 	}
 	expect("ann", 403)
 	next := n.Config()
-	next.Admin.Roles.Monitor = []string{"cert:ann", "sensor-17"} // only names prefixed with "cert:" match certificates, so sensor-17 gets no role
+	// A role applies to a certificate only if the name has the prefix "cert:". The certificate of sensor-17 therefore
+	// gets no role.
+	next.Admin.Roles.Monitor = []string{"cert:ann", "sensor-17"}
 	if err := n.Reload(next); err != nil {
 		t.Fatal(err)
 	}

@@ -67,8 +67,9 @@ func (a auditedAuthenticator) Authenticate(ctx context.Context, c plugins.Creden
 	return p, err
 }
 
-// collectAudit exports the audit counters as metrics. It reports zero for a protocol that has no events yet, because
-// Prometheus needs an earlier sample to detect the first increase.
+// collectAudit exports the audit log's event counts as metrics, by protocol. A protocol with no events yet is exported
+// with a count of zero. Prometheus detects an increase by comparing two samples, so it would otherwise miss the first
+// event.
 func collectAudit(ch chan<- prometheus.Metric, log *audit.Log, frontends []string) {
 	counts, protocols := log.Counts(), map[string]bool{"admin": true}
 	for _, name := range frontends {

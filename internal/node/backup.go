@@ -112,8 +112,8 @@ func (b *backups) Create(name string) (admin.Backup, error) {
 	return backup, err
 }
 
-// makeStandalone converts a checkpoint of a replicated store into a standalone store. It uses small caches,
-// because the node's own store is open at the same time.
+// makeStandalone converts the checkpoint in dir from a replicated store to a standalone store. It opens the checkpoint
+// with small caches to save memory, because the node's own store is open at the same time.
 func makeStandalone(dir string, log *slog.Logger) error {
 	db, boot, err := storage.Open(storage.Options{
 		Dir: dir, Replicated: true, Logger: log,

@@ -152,7 +152,9 @@ func TestDeleteBackupDuringCreate(t *testing.T) {
 		}
 		return nil
 	}))
-	backUp(t, n, "old") // creates a table file; the next backup is paused while it hard-links that file
+	// The first backup flushes the store, which creates a table file. The test pauses the second backup while it
+	// hard-links that file.
+	backUp(t, n, "old")
 	hold.Store(true)
 	made := make(chan struct{})
 	go func() {
@@ -264,7 +266,8 @@ func TestStalledNodeIsUnreadyAndStops(t *testing.T) {
 	if err := <-published; err == nil {
 		t.Error("an unstored message was acknowledged")
 	}
-	copied := filepath.Join(t.TempDir(), "copy") // restart from a copy, because the stalled store still locks its directory
+	// The stalled store still holds the lock on its directory, so the restart has to use a copy of the directory.
+	copied := filepath.Join(t.TempDir(), "copy")
 	if err := os.CopyFS(copied, os.DirFS(data)); err != nil {
 		t.Fatal(err)
 	}

@@ -35,7 +35,9 @@ func checkListeners(l *configs.Loaded, s *pluginSet) error {
 	for _, ln := range slices.Concat(s.listeners, adminListeners(l.Config.Admin)) {
 		usesTLS[ln.Name] = ln.TLS
 	}
-	usesTLS[adminTLSListener], usesTLS[metricsListener] = true, false // the configuration may name these listeners even if they are disabled
+	// Always include these two admin listeners, because the configuration may refer to them even while they are
+	// disabled.
+	usesTLS[adminTLSListener], usesTLS[metricsListener] = true, false
 	errs := l.CheckListeners(usesTLS)
 	owners := map[string]string{adminListener: "the admin API", adminTLSListener: "the admin API", metricsListener: "the admin API"}
 	fields := l.Config.Fields()
@@ -89,7 +91,7 @@ func checkExposure(c configs.Config, s *pluginSet, ln plugins.Listener) error {
 			keys = append(keys, fields[i].Key)
 		}
 	}
-	// Suggest top-level settings, such as users_file, first.
+	// The error suggests these settings as fixes. List top-level settings, such as users_file, before nested ones.
 	slices.SortStableFunc(keys, func(a, b string) int { return strings.Count(a, ".") - strings.Count(b, ".") })
 	if ln.TLS && c.Listeners[ln.Name].ClientCert != "" {
 		keys = append(keys, "listeners."+ln.Name+".client_cert to required")

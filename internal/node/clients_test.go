@@ -151,7 +151,8 @@ func TestDeletingASessionFreesItsClientID(t *testing.T) {
 
 func TestSessionsAreListedApartFromQueues(t *testing.T) {
 	n, _ := runWithUsers(t)
-	stompAs(t, n, "ann", "app") // ann's use of the client ID "app" must not prevent bob from using it
+	// ann connects first with the client ID "app". bob must still be able to use the same client ID.
+	stompAs(t, n, "ann", "app")
 	durable := stompAs(t, n, "bob", "app").exchange(durableSubscribe, "RECEIPT")
 	for _, id := range []string{"one", "two"} {
 		mqttAs(t, n, "ann", id, "\x00").exchange(mqttSubscribeQoS1, mqttGrantedQoS1)
@@ -216,7 +217,7 @@ func TestConnectionsEndWithTheirCredentials(t *testing.T) {
 	}
 	for closed, want := range map[chan error]error{
 		before:      plugins.ErrCredentialsRevoked,
-		track(user): plugins.ErrCredentialsRevoked, // the login overlapped the reload
+		track(user): plugins.ErrCredentialsRevoked, // logged in before the reload, tracked after it
 		track(core.Principal{Expires: time.Now().UnixMilli() + 50}): plugins.ErrCredentialsExpired,
 	} {
 		select {

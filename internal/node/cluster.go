@@ -84,7 +84,9 @@ func (a clusterAdmin) Status(ctx context.Context) (admin.ClusterStatus, error) {
 	}
 	for _, n := range s.Nodes {
 		if a.node.files.secret == nil {
-			n.Digests = nil // hide the hashes: with no cluster secret as their key, they allow password guessing
+			// Without a cluster secret, the hashes of the access settings have no secret key. Hide them, because a
+			// reader could use them to test password guesses.
+			n.Digests = nil
 		}
 		out.Nodes = append(out.Nodes, admin.ClusterNode{
 			Node: n.Node, Role: n.Role, Epoch: n.Epoch, Applied: n.Applied, Durable: n.Durable, Lag: n.Lag, Relay: n.Relay, Store: n.Store,

@@ -57,7 +57,7 @@ func TestClusterAdoptsStandaloneData(t *testing.T) {
 		return strings.HasPrefix(st.Nodes[0].Warning, want) && strings.HasPrefix(st.Nodes[1].Warning, want)
 	})
 	if b := backUp(t, c.nodes[0], "waiting"); internal.Adopt(b.Path, filepath.Join(dir, "again"), log) != nil {
-		t.Error("Adopt rejected a backup that was taken while the cluster was waiting for its first reseed")
+		t.Error("Adopt rejected a backup of a cluster node; the backup was taken after adoption but before the first reseed")
 	}
 	for tries := 0; c.reseed(0, "a") != http.StatusNoContent; tries++ { // retry until the other broker is ready
 		if tries == 120 {

@@ -199,9 +199,9 @@ func TestClusterHandsOver(t *testing.T) {
 	second := 1 - first
 	c.send(second, "one")
 	c.send(first, "two")
-	// A client connects through the standby, which relays the connection to the primary. The client must appear in the
-	// cluster status, even if the witness is asked for that status. The standby's admin API must be able to disconnect
-	// the client.
+	// A client connects to the standby, which relays the connection to the primary. Every node's cluster status must
+	// count that client, so ask the witness, which is not involved in the connection. Then check that the standby's
+	// admin API can disconnect the client.
 	relayed := stompAs(t, c.nodes[second], "", "relayed")
 	awaitAdmin(t, c.nodes[2], "/api/v1/cluster", 200, `"stomp":1`)
 	deleteAdmin(t, c.nodes[second], "connections?remote="+relayed.LocalAddr().String(), 200)
@@ -275,7 +275,8 @@ func TestPrimarySurvivesLogLeaderRestart(t *testing.T) {
 	// Each broker reports the last log record that it has stored durably. The primary uses these reports to decide how
 	// much of the log to trim.
 	//
-	// A stopping broker must keep reporting its real position. Count the reports that wrongly give position 0.
+	// A broker that is shutting down must keep reporting the position of its last durable record. Count the reports in
+	// which a stopping broker wrongly gives position 0.
 	var zeroReports atomic.Int32
 	unsubscribe, err := (*internal.Node)(c.nodes[primary]).Replica().SubscribeReports(func(r cluster.Report) {
 		if r.Stopping && r.Node != "c" && r.Durable == 0 {
@@ -433,10 +434,11 @@ func TestReseedRecoversFromLogLoss(t *testing.T) {
 	// The "confirm" field of a reseed request must name the node that receives the request.
 	statuses := []int{c.reseed(0, "b"), c.reseed(1, "a")}
 	if !slices.Contains(statuses, http.StatusBadRequest) || slices.Contains(statuses, http.StatusNoContent) {
-		t.Errorf("reseeds with the wrong confirmation returned statuses %d, want a 400 and no success", statuses)
+		t.Errorf("reseed requests that named the wrong node in the confirm field returned statuses %d, want at least one 400 and no 204", statuses)
 	}
-	// Only the broker with the newer store accepts a reseed, so try both in turn. Keep retrying, because requests to
-	// NATS may time out.
+	// Only the broker with the newer store accepts a reseed. The test does not know which broker that is, so it
+	// alternates between the two. It makes many attempts, because a reseed can also fail when a request to NATS times
+	// out.
 	kept := 0
 	for tries := 0; c.reseed(kept, string(rune('a'+kept))) != http.StatusNoContent; tries++ {
 		if kept = 1 - kept; tries == 120 {
@@ -514,8 +516,8 @@ func TestStaleBrokerCannotLeadOrReseed(t *testing.T) {
 // A reseed replaces the replication log in two steps. It first saves the new log's generation number in the store, and
 // then creates that log. The test simulates a crash between these steps.
 //
-// The old log still exists after the restart, and may reserve all the disk space allowed for replication logs. The node
-// must create the new log and finish the reseed anyway.
+// After the restart, the old log still exists and may have reserved all the disk space that replication logs may use.
+// That must not keep the node from creating the new log and finishing the reseed.
 func TestReseedResumesAfterCrash(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)

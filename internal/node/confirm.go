@@ -7,8 +7,9 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// confirmingListener keeps a deposed primary from sending stale responses. Each accepted connection calls
-// ConfirmPrimary before every write. The listener is used for frontends that do not make that call themselves.
+// confirmingListener keeps a node that is no longer the primary from sending stale responses. Each connection that it
+// accepts calls ConfirmPrimary before every write. The node uses this listener for frontends that do not call
+// ConfirmPrimary themselves.
 type confirmingListener struct {
 	net.Listener
 	client *core.Client

@@ -83,9 +83,9 @@ func (r *connRegistry) add(e *connEntry, expires int64) bool {
 	r.open++
 	if r.counts == nil {
 		r.counts = map[string]int{}
-		// Start the connection IDs at a random number. An operator may still use an ID from before a restart or
-		// failover, and that ID should not match a different client now. IDs stay far below 2^53, the largest integer
-		// that JavaScript represents exactly.
+		// Start the connection IDs at a random number. Otherwise, an ID that an operator noted before a restart or
+		// failover could now refer to a different client. The starting number is far below 2^53, so that JavaScript
+		// clients of the admin API can represent every ID exactly.
 		r.lastID = (1 + rand.Uint64N(1e7)) * 1e7
 	}
 	r.lastID++

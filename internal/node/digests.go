@@ -16,7 +16,8 @@ import (
 //
 // Each hash is an HMAC keyed with the cluster secret, so it cannot be used to test guesses of a password or key.
 func (n *Node) updateDigests(admin configs.Admin) {
-	// A witness serves no clients. Its access settings matter only if its admin API requires authentication.
+	// A witness serves no clients, so it uses the access settings only to authenticate admin requests. If its admin API
+	// requires no authentication, the witness has no settings worth comparing.
 	witness := n.config.Cluster.Witness
 	if !n.config.Cluster.On() || witness && !admin.AuthRequired() {
 		return

@@ -95,8 +95,8 @@ func (f *files) reload() (err error) {
 // with the old secret would stay open.
 func (f *files) warnIfSecretsChanged(c configs.Cluster, log *slog.Logger) {
 	for path, loaded := range map[string][]byte{c.SecretFile: f.secret, c.ExtraSecretFile: f.extraSecret} {
-		// Skip a secret that is not configured. Also skip one that is not in a regular file: the path may be a pipe,
-		// and reading a pipe for a second time could block.
+		// Skip a secret that is not configured. Also skip a secret whose path is not a regular file. Such a path may be
+		// a pipe, which was already read at startup and could block if read again.
 		if info, err := os.Stat(path); loaded == nil || err == nil && !info.Mode().IsRegular() {
 			continue
 		}

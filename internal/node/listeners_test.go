@@ -31,14 +31,17 @@ func withListenerSettings(name string, l configs.Listener) broker.Option {
 }
 
 func TestClientCertificatesAreSetPerListener(t *testing.T) {
-	// A TLS client offers its certificate only if the server asks for the issuing CA by name. Give both client CAs the
-	// same name, so that clients also offer certificates that the listener does not trust.
+	// A TLS server tells clients the names of the CAs that it trusts, and a client offers its certificate only if the
+	// issuer's name is among them. Give both client CAs the same name. Clients then also offer certificates that the
+	// listener does not trust, and the test can check that those are rejected.
 	server, shared, own := newAuthority(t, "server"), newAuthority(t, "clients"), newAuthority(t, "clients")
 	files := tlsFiles(t, server, 1)
 	files.ClientCAFile = shared.file(t)
 	for _, c := range []struct {
 		settings configs.Listener
-		want     [3]bool // whether a client may connect with: no certificate, one issued by shared, one issued by own
+		// want says whether the listener accepts each of three clients: one with no certificate, one with a certificate
+		// from the CA "shared", and one with a certificate from the CA "own".
+		want [3]bool
 	}{
 		{configs.Listener{ClientCert: "none"}, [3]bool{true, true, true}},
 		{configs.Listener{ClientCert: "optional"}, [3]bool{true, true, false}},
@@ -108,7 +111,7 @@ func TestAddressLimitUsesTheProxiedAddress(t *testing.T) {
 		_, metrics := get(t, "http://"+n.Addr("admin")+"/metrics")
 		want := fmt.Sprintf("broker_listeners_dropped_connections_total{listener=%q,reason=\"per_address\"} 1\n", name)
 		if client != "192.0.2.1" || !strings.Contains(metrics, want) {
-			t.Errorf("listener %s closed a connection from %s; want it to close one from 192.0.2.1 and report the metric %s", name, client, want)
+			t.Errorf("listener %s closed a connection from %s; want a connection from 192.0.2.1 to be closed, and the metrics to contain %s", name, client, want)
 		}
 	}
 }

@@ -51,8 +51,8 @@ func RuntimeMemoryLimit(c configs.Node) int64 {
 	return limit - limit/8 - programBytes
 }
 
-// memory divides the node's memory limit among its components. It leaves part of the limit unassigned, for uncollected
-// garbage, commits in progress, password hashing and replication.
+// memory divides the node's memory limit among the node's components. Part of the limit is assigned to no component.
+// That part covers uncollected garbage, commits in progress, password hashing and replication.
 type memory struct {
 	limit   int64
 	clients *budget.Pool
@@ -82,7 +82,8 @@ func (m *memory) start(blockProducers func(error)) (stop func()) {
 	var running sync.WaitGroup
 	running.Go(func() { m.clients.Run(ctx) })
 	// Watch the heap only if the Go runtime's memory limit is at or below the node's limit. A higher runtime limit
-	// suggests that the node is embedded in a larger program, where the heap also holds that program's data.
+	// suggests that the node is embedded in a larger program. The heap then also holds that program's data, so its size
+	// says little about the node.
 	if debug.SetMemoryLimit(-1) <= m.limit {
 		running.Go(func() { m.watchHeap(ctx, blockProducers) })
 	}
@@ -92,8 +93,8 @@ func (m *memory) start(blockProducers func(error)) (stop func()) {
 // watchHeap blocks producers while the live heap is close to the memory limit. Consumers keep running, which frees
 // memory.
 //
-// Blocking is a last resort for allocations that the node cannot refuse in advance, such as loading message groups from
-// storage.
+// Blocking producers is a last resort. It is needed because some allocations cannot be refused in advance, such as
+// those for loading message groups from storage.
 func (m *memory) watchHeap(ctx context.Context, blockProducers func(error)) {
 	sample := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
 	full := func() bool {

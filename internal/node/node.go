@@ -130,7 +130,8 @@ func (n *Node) Reload(c configs.Config) error {
 	entry := audit.Entry{Kind: audit.Changed, Protocol: "admin", Action: "config.reload", Resource: "configuration"}
 	err := n.reload(c)
 	if err != nil {
-		entry.Reason = "some settings were not applied" // the error itself could quote a file that contains secrets
+		// Keep the error's text out of the audit log, because it could quote a file that contains secrets.
+		entry.Reason = "some settings were not applied"
 	}
 	n.audit.Record(entry)
 	return err
@@ -155,7 +156,9 @@ func (n *Node) reload(c configs.Config) error {
 			t.engine.Reauthorize()
 		}
 	}()
-	defer n.admin.SetAccess(c.Admin) // deferred so that it rechecks admin logins after the reloads below have updated the users
+	// SetAccess rechecks the admin logins against the current users. Defer it, so that it runs after the reloads below
+	// have updated the users.
+	defer n.admin.SetAccess(c.Admin)
 	if err := errors.Join(n.files.reload(), n.plugins.reload(c.With())); err != nil {
 		return err
 	}
@@ -218,7 +221,8 @@ func (n *Node) openPlugins() error {
 		NewQueue: func(name string, c *core.QueueConfig) {
 			if template := n.config.AutoCreateQueue; template != nil {
 				settings := queuesettings.Declared(template.Instantiate(name))
-				_ = settings.Apply(c, allowUnenforced(n.plugins.policy())) // cannot fail: checkQueues validated the template
+				// Apply cannot fail here, because checkQueues validated the auto_create_queue settings at startup.
+				_ = settings.Apply(c, allowUnenforced(n.plugins.policy()))
 				c.SaveDefaults()
 			}
 		},

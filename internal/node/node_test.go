@@ -115,7 +115,7 @@ func TestContextCancellationStopsNode(t *testing.T) {
 func TestNodeLeavesNoGoroutine(t *testing.T) {
 	before := []goleak.Option{
 		goleak.IgnoreCurrent(),
-		// This fasthttp goroutine checks for shutdown only every ten seconds.
+		// Ignore this fasthttp goroutine. It checks for shutdown only every ten seconds, so it can outlive the node.
 		goleak.IgnoreAnyFunction("github.com/valyala/fasthttp.(*workerPool).Start.func2"),
 	}
 	node, err := broker.Run(t.Context(), broker.WithLogger(slog.New(slog.DiscardHandler)))

@@ -16,8 +16,8 @@ import (
 // Options configures [Run].
 type Options struct {
 	Plugins []plugins.Plugin
-	// Edits are applied in order to build the node's configuration. They start from a configuration that keeps data in
-	// memory and listens on free loopback ports.
+	// Edits are functions that build the node's configuration. They are applied in order to an initial configuration,
+	// which keeps data in memory and listens on free loopback ports.
 	Edits             []func(*configs.Config) error
 	Logger            *slog.Logger
 	Version, Revision string
@@ -42,8 +42,8 @@ func (o *Options) config() (configs.Config, error) {
 		if err := edit(&c); err != nil {
 			return c, err
 		}
-		// An edit can assign the caller's own Config to c, and the two then share maps, slices and plugin settings.
-		// Make a deep copy, so that later edits leave the caller's Config unchanged.
+		// An edit can overwrite c with a Config that belongs to the caller. c would then share maps, slices and plugin
+		// settings with that Config. Make a deep copy, so that later edits do not modify the caller's Config.
 		c = c.With(Sections(o.Plugins)...)
 	}
 	return c, nil

@@ -129,8 +129,8 @@ func (r pluginRegistry) MustRegister(list ...prometheus.Collector) {
 
 // Gather reads the plugin's metrics and turns a panic into an error.
 //
-// Prometheus runs some plugin code, such as a GaugeFunc's callback, after Collect has returned. guardedCollector
-// protects only Describe and Collect, so Gather must catch these later panics.
+// Gather needs its own recovery because Prometheus runs some plugin code, such as a GaugeFunc's callback, after Collect
+// has returned. guardedCollector does not cover that code: it recovers only from panics in Describe and Collect.
 func (r pluginRegistry) Gather() (families []*dto.MetricFamily, err error) {
 	err = r.plugin.run("Metric.Write", func() (err error) {
 		families, err = r.registry.Gather()

@@ -56,8 +56,9 @@ func checkPluginName(name string) error {
 	if !regexp.MustCompile(`^[a-z][a-z0-9_]*$`).MatchString(name) {
 		return errors.New("invalid name: use lowercase letters, digits and underscores, starting with a letter")
 	}
-	// A plugin's name appears in configuration keys, the /api/v1/node response and metric names. It must not clash with
-	// the names that the broker uses there. Package configs checks for clashes with the remaining configuration keys.
+	// A plugin's name appears in configuration keys, in the /api/v1/node response and in metric names. The list below
+	// holds names that the broker itself uses in those places, and that a plugin therefore cannot have. The list omits
+	// most configuration keys, because package configs rejects clashes with those.
 	reserved := []string{
 		"admin", "cluster", "node", "storage", // components of the broker
 		"version", "name", "sync", "listeners", "users", // keys of /api/v1/node
@@ -87,7 +88,8 @@ func checkPluginMethods(p plugins.Plugin) error {
 		reflect.TypeFor[plugins.AccessSource](), reflect.TypeFor[plugins.TopicReserver](),
 		reflect.TypeFor[plugins.SessionManager](),
 	}
-	// A prometheus.Collector also has a method named Describe. Do not mistake it for a faulty plugins.Describer.
+	// Both plugins.Describer and prometheus.Collector have a method named Describe, with different signatures. Skip the
+	// Describer check for a Collector, which would otherwise be rejected as a faulty Describer.
 	if _, ok := p.(prometheus.Collector); !ok {
 		extras = append(extras, reflect.TypeFor[plugins.Describer]())
 	}

@@ -40,7 +40,8 @@ type pluginSet struct {
 
 // newPluginSet gives each plugin its settings from c and determines which plugins are enabled.
 //
-// The result is usable even if there is an error, so that the caller can look for further configuration errors.
+// The returned pluginSet is usable even if there is an error. The caller can therefore go on to look for further
+// configuration errors.
 func newPluginSet(c configs.Config, list []plugins.Plugin, log *slog.Logger) (*pluginSet, error) {
 	s := &pluginSet{routes: map[string]http.Handler{}}
 	c = c.With(Sections(list)...)

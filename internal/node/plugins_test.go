@@ -313,7 +313,7 @@ func TestConnectionList(t *testing.T) {
 	const rest = `,"protocol":"a","user":"ann","client_id":"c","remote":"host:1","subscriptions":2,"unacked":3,`
 	page := getAdmin[admin.ConnectionList](t, n, "connections?limit=2")
 	if len(page.Connections) != 2 || page.Total != 3 || page.Next != page.Connections[0].ID+2 {
-		t.Fatalf("first page = %+v, want a total of 3, and a page with the second and fourth connections that were opened", page)
+		t.Fatalf("first page = %+v, want Total to be 3, and the page to list the second and the fourth connection that the test opened", page)
 	}
 	awaitAdmin(t, n, fmt.Sprint("/api/v1/connections?limit=1&after=", page.Next), 200, fmt.Sprint(`[{"id":`, page.Next+2, rest))
 	for query, want := range map[string]int{

@@ -32,8 +32,8 @@ func checkPolicies(c configs.Config, s *pluginSet) error {
 	return errors.Join(errs...)
 }
 
-// checkReloadedRoutes rejects a policy that routes messages to a queue added to the configuration since startup. A
-// reload does not create queues, so that queue may not exist.
+// checkReloadedRoutes checks the move_to and copy_to routes of reloaded policies. It rejects a route to a queue that
+// was added to the configuration after startup. Such a queue may not exist, because a reload does not create queues.
 func checkReloadedRoutes(reloaded, startup configs.Config) error {
 	declared, created := permanentQueues(reloaded), permanentQueues(startup)
 	for i, p := range reloaded.Policies {

@@ -123,7 +123,8 @@ func TestPoliciesMatchSubscriptionsByTopic(t *testing.T) {
 	stomp.Close()
 	noError(t, n.Close())
 
-	// Restart with a different mqtt.session_messages. The new limit must apply even though the session stays offline.
+	// Restart with a different value for mqtt.session_messages. The new limit must apply to the session's queue even
+	// though the MQTT client does not reconnect.
 	n = run(t, broker.Data(dir), frontends, broker.Set("mqtt.session_messages", "1000"), broker.Set("policies", "[{match: t, retention: 1h}]"))
 	wantSetting(t, n, "mqtt/dev", "overflow", "drop-oldest default")
 	wantSetting(t, n, "mqtt/dev", "max_messages", "1000 default")

@@ -28,7 +28,9 @@ type provisioner struct {
 }
 
 func (p provisioner) provision(ctx context.Context, c configs.Config) error {
-	if q := c.AutoCreateQueue; q != nil { // plugins warn about existing queues only, so warn about auto_create_queue here
+	// Plugins warn about unenforced attributes only on queues that exist. The auto_create_queue settings are just a
+	// template for future queues, so check them here.
+	if q := c.AutoCreateQueue; q != nil {
 		if err := p.policy.SetAttributes(&core.QueueConfig{Kind: core.KindFIFO}, q.SQSAttributes); errors.Is(err, plugins.ErrNotEnforced) {
 			p.log.Warn("auto_create_queue has an attribute that is not enforced", "error", err)
 		}
@@ -68,9 +70,9 @@ func concurrently(n int, f func(i int) error) error {
 	return errors.Join(errs...)
 }
 
-// allowUnenforced returns an AttributeSetter that ignores plugins.ErrNotEnforced. It thus accepts queue attributes that
-// ask for a restriction that the broker does not enforce. Old configuration files may set such attributes, and those
-// files must keep working.
+// allowUnenforced returns an AttributeSetter that treats plugins.ErrNotEnforced as success. That error means that a
+// queue attribute asks for a restriction that the broker does not enforce. Old configuration files may set such
+// attributes, and those files must keep working.
 func allowUnenforced(policy plugins.QueuePolicy) queuesettings.AttributeSetter {
 	return func(c *core.QueueConfig, attributes map[string]string) error {
 		if err := policy.SetAttributes(c, attributes); !errors.Is(err, plugins.ErrNotEnforced) {
@@ -86,7 +88,9 @@ func checkQueues(c configs.Config, policy plugins.QueuePolicy) error {
 	var errs []error
 	byName := make(map[string]*core.QueueConfig, len(c.Queues))
 	for _, q := range c.Queues {
-		q.FIFO, q.Priority = nil, nil // package configs already reports errors in these two settings
+		// Clear fifo and priority. Package configs validates these two settings, so their errors would be reported
+		// twice.
+		q.FIFO, q.Priority = nil, nil
 		cfg, err := queuesettings.Declared(q).NewConfig(q.Name, allowUnenforced(policy))
 		if err != nil {
 			errs = append(errs, fmt.Errorf("queues.%s.sqs_attributes: %w", q.Name, err))
@@ -181,8 +185,8 @@ func (p provisioner) createBinding(ctx context.Context, b configs.Binding) error
 	return nil
 }
 
-// queueWarnings returns a warning for each queue setting that has no effect. Such a setting is not an error, because
-// configuration files that older versions accepted must keep working.
+// queueWarnings returns a warning for each queue setting that has no effect. These are warnings rather than errors
+// because older broker versions accepted such settings, and existing configuration files must keep working.
 func queueWarnings(c configs.Config) (warnings []string) {
 	check := func(key string, q *configs.Queue) {
 		if m := q.Redelivery.Multiplier; m != nil && *m > 0 && *m < 1 {

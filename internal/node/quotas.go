@@ -27,8 +27,8 @@ func (n *Node) setQuotas(c configs.Quotas) {
 	for _, u := range c.Users {
 		next.Users[u.Name] = limits(u)
 	}
-	// When the quota.Policy is replaced, the core counts all retained messages again. Avoid that work if the quotas
-	// have not changed.
+	// Store the new quota.Policy only if the quotas have changed. Replacing the policy is expensive, because it makes
+	// the core count all retained messages again.
 	if old := n.quotas.Load(); old == nil || old.Default != next.Default || !maps.Equal(old.Users, next.Users) {
 		n.quotas.Store(next)
 	}

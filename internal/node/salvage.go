@@ -27,8 +27,8 @@ type SalvageReport struct {
 
 // withStoppedStore locks dir and calls the given function with the paths of the store and the replication log.
 //
-// In a cluster broker's data directory, the store and the log are subdirectories. If dir holds the store's files
-// directly, as a backup does, there is no log and its path is empty.
+// In a cluster broker's data directory, the store and the log are subdirectories. Other directories, such as a backup,
+// hold the store's files directly and have no log. For those, the function receives an empty log path.
 func withStoppedStore(dir string, use func(store, log string) error) error {
 	if _, err := os.ReadDir(dir); err != nil {
 		return err
@@ -133,8 +133,9 @@ func (r *SalvageReport) salvage(ctx context.Context, s *storage.Salvage, store, 
 	r.Damage = s.Damage
 	// Replay the replication log, which may hold writes that the recovered data lacks.
 	//
-	// Skip the replay for a store that "broker cluster adopt" has just copied from a standalone broker, because that
-	// store has no replication log yet. Its log position has generation 0 and a nonzero sequence number.
+	// One kind of store has no replication log to replay: a store that "broker cluster adopt" has just copied from a
+	// standalone broker. The condition below recognizes such a store by its log position, which has generation 0 and a
+	// nonzero sequence number.
 	if at := s.Reached; log != "" && (at.Generation > 0 || at.Seq == 0) {
 		replayed, err := cluster.Salvage(jetstream.StoredRecords(log, at.Generation), at, func(c *change.Change) error {
 			return errors.Join(context.Cause(ctx), s.Replay(c))

@@ -87,7 +87,8 @@ func (s *store) OpenReplicated(dir string) error {
 	o := s.options
 	o.Dir, o.Replicated = dir, true
 	// A replicated store can fsync less often than a standalone store, because the replication log can restore unsynced
-	// writes. Replace the configured interval with zero, which selects the longer default for replicated stores.
+	// writes. Ignore the configured fsync interval: with an interval of zero, package storage uses its longer default
+	// for replicated stores.
 	o.SyncInterval = 0
 	_, err := s.open(o)
 	return err
@@ -126,8 +127,9 @@ func (s *store) Close() error {
 	if db == nil {
 		return nil
 	}
-	// Clear the disk-full state, so that producers do not stay blocked after the node opens another database. The new
-	// database would not clear the state: if the disk has space from the start, it never calls setDiskFull.
+	// Clear the disk-full state of the database that is being closed. Otherwise, producers could stay blocked after the
+	// node opens another database. That database calls setDiskFull only when its own state changes, so it never makes
+	// the call if the disk has space from the start.
 	defer s.setDiskFull(false, 0)
 	defer s.setStoreFull(false)
 	return db.Close()

@@ -35,7 +35,7 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	o.Store, o.Logger, o.Access = n.store.db.Load(), n.log, n.files.acl.Load
 	o.Audit = n.audit
 	o.PermanentQueues = permanentQueues(n.config)
-	o.VirtualTopics, _ = virtualTopics(&configs.Loaded{Config: n.config}) // startup has already checked for errors
+	o.VirtualTopics, _ = virtualTopics(&configs.Loaded{Config: n.config}) // cannot fail: the setting was validated at startup
 	o.Quotas = n.quotas.Load
 	n.plugins.addHooks(&o)
 	n.memory.fitEngine(&o)
@@ -96,7 +96,9 @@ func (t *term) Start(relayed func(listener string) (net.Listener, error)) (err e
 		})
 	}
 	n.term.Store(t)
-	t.engine.Reauthorize() // a concurrent ACL reload may have missed this engine, because n.term was not set yet
+	// A concurrent ACL reload reauthorizes clients only if n.term is set. In case one ran just before the line above,
+	// reauthorize them now.
+	t.engine.Reauthorize()
 	n.admin.SetEngine(t.engine)
 	return nil
 }
@@ -112,9 +114,9 @@ func (t *term) Wait(ctx context.Context) error {
 	case <-db.Failed():
 		return db.Err()
 	case err := <-t.failed:
-		// Prefer the engine's error, because an engine failure also makes frontends fail. The choice matters when the
-		// node has lost the primary lease: the engine's error turns the node into a standby, whereas a frontend's error
-		// shuts the node down.
+		// An engine failure also makes the frontends fail, so return the engine's error if there is one. This matters
+		// when the node has lost the primary lease. Returning the engine's error then turns the node into a standby,
+		// whereas returning the frontend's error would shut the node down.
 		return cmp.Or(t.engine.Err(), err)
 	}
 }
@@ -187,9 +189,9 @@ func (t *term) close() error {
 	case <-t.node.ctx.Done():
 		// The node is shutting down, so limit the remaining wait for admin requests.
 		//
-		// If the node is not shutting down, the select above waits for admin requests without a time limit. It cannot
-		// use awaitPlugins, because a timeout there stops the node, and a slow admin client must not be able to stop a
-		// node.
+		// The time limit applies only during shutdown. At other times, the select above waits for admin requests for as
+		// long as they take. The reason is that a timeout in awaitPlugins stops the node, and a slow admin client must
+		// not be able to cause that.
 		t.awaitPlugins(idle)
 	}
 	return err

@@ -54,8 +54,8 @@ type listenerCertificates struct {
 
 func openListenerCertificates(c configs.Config, log *slog.Logger) (_ *listenerCertificates, err error) {
 	lc := &listenerCertificates{c.ClientAuth, map[configs.ClientAuth]*certificates{}}
-	// Load the certificates for each listener that has its own settings. Also load them for the empty name, for which
-	// c.ClientAuth returns the default settings that all other listeners use.
+	// Load the certificates for each listener that has its own settings. The extra name "" stands for all other
+	// listeners: c.ClientAuth("") returns the default settings, which those listeners share.
 	for _, name := range append(slices.Sorted(maps.Keys(c.Listeners)), "") {
 		if auth := c.ClientAuth(name); lc.loaded[auth] == nil {
 			if lc.loaded[auth], err = openCertificates(c.TLS, auth, log); err != nil {

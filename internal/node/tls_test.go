@@ -232,7 +232,7 @@ func TestChangedCertificatesAreReloaded(t *testing.T) {
 	}
 	first := current()
 	if current() != first {
-		t.Error("unchanged files produced a new tls.Config, which breaks session resumption")
+		t.Error("a new tls.Config was created although the certificate files did not change; clients could not resume their TLS sessions")
 	}
 	newer := time.Now()
 	change := func() {

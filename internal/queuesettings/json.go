@@ -28,8 +28,9 @@ func formerKeys() map[string]string {
 	}
 }
 
-// SetFormer stores a setting that the user gave under a deprecated name. The key argument is the setting's current
-// name, and former is the deprecated one. SetFormer fails if s already has a different value for the key.
+// SetFormer stores a setting that the user specified by its deprecated name. The key argument is the setting's current
+// name, and former is the deprecated name. SetFormer fails if the user also specified the setting by its current name,
+// with a different value.
 func (s Settings) SetFormer(key, former string, value any) error {
 	if current, ok := s[key]; ok && !reflect.DeepEqual(current, value) {
 		return invalid("%s conflicts with its former name %s; set only one of them", key, former)
@@ -110,7 +111,8 @@ func ParseRequest(b []byte) (Settings, error) {
 	return s, cmp.Or(s.SetKind(kind), s.checkEffective())
 }
 
-// checkEffective returns an error if s has a value that the engine would accept but ignore.
+// checkEffective returns an error if s has a value that would have no effect, such as a redelivery multiplier below 1.
+// It also rejects a setting that is both set and listed under UnsetKey.
 func (s Settings) checkEffective() error {
 	if m, _ := s["redelivery.multiplier"].(float64); m > 0 && m < 1 {
 		return invalid("redelivery.multiplier %v cannot shorten the delay: use 1 or more", m)

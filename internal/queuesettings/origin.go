@@ -18,8 +18,9 @@ type field struct {
 	index []int // path to the struct field, for reflect.Value.FieldByIndex
 }
 
-// locateFields maps each setting listed by engineFields to its struct field in core.QueueConfig. The result is valid
-// for all queues, which avoids an expensive call to engineFields for each queue.
+// locateFields returns the position within core.QueueConfig of each setting that engineFields lists. Calling
+// engineFields is expensive, and its pointers refer to one queue only. The positions are the same for every queue, so
+// callers can compute them once and reuse them.
 func locateFields() (fields []field) {
 	c := new(core.QueueConfig)
 	keys := map[uintptr]string{}

@@ -19,9 +19,9 @@ type policySet struct {
 	deadLetters []string
 	declared    map[string]Settings // settings of the queues declared in the configuration file, by queue name
 	standard    core.QueueConfig    // the defaults of a standard queue, kept here to save an allocation in Apply
-	// byPrefix indexes the policies by literal prefix, which is the part of a pattern before its first wildcard. Each
-	// entry also includes the policies of shorter prefixes: the entry for "a.b" lists the policies with the prefix
-	// "a.b", "a" or "", in order.
+	// byPrefix indexes the policies by literal prefix, which is the part of a pattern before its first wildcard. So
+	// that one lookup finds every candidate, each entry also includes the policies with shorter prefixes. For example,
+	// the entry for "a.b" lists the policies whose prefix is "a.b", "a" or "", in order.
 	byPrefix map[string][]*policy
 }
 
@@ -54,7 +54,8 @@ func CompilePolicies(list []configs.Policy, queues []configs.Queue, setAttribute
 		if declared.Match != "" { // package configs reports a missing pattern
 			check(i, ".match", err)
 		}
-		// Store the policy's values in a FIFO queue's configuration, because that kind accepts every SQS attribute.
+		// p.values holds the policy's values in the form of a queue configuration. Use the configuration of a FIFO
+		// queue, because only that kind of queue accepts every SQS attribute.
 		p := &policy{Policy: declared, pattern: pattern, values: core.DefaultQueueConfig(core.KindFIFO)}
 		declared.FIFO, declared.Priority = nil, nil
 		settings := Declared(declared.Queue)
@@ -92,7 +93,9 @@ func indexByPrefix(list []*policy) map[string][]*policy {
 
 // candidates returns the policies that may match a queue, in order. It looks up the longest indexed prefix of the name.
 func (s *policySet) candidates(q *core.PolicyTarget) []*policy {
-	if q.Internal { // an internal queue can match by topic filter, so the name index does not apply
+	// The byPrefix index works on queue names. An internal queue can also match a policy by its topic filter, so every
+	// policy is a candidate.
+	if q.Internal {
 		return s.list
 	}
 	for end := len(q.Name); end > 0; end-- {
@@ -148,9 +151,9 @@ func (p *policy) matches(q *core.PolicyTarget, kind core.QueueKind) bool {
 	if !q.Internal {
 		return p.pattern.MatchesName(q.Name) && p.appliesTo("queues")
 	}
-	// Internal queues have names such as mqtt/laptop, which a pattern such as "*" would match by accident. A pattern
-	// can therefore match an internal queue by name in only two cases: the pattern is ">", or it contains a slash and
-	// does not start with "*".
+	// Internal queues have names such as mqtt/laptop, which a general pattern such as "*" would match by accident. Only
+	// two kinds of pattern may therefore match an internal queue by name. The first is the pattern ">". The second is a
+	// pattern that contains a slash and does not start with "*".
 	byName := p.Match == ">" || p.Match[0] != '*' && strings.Contains(p.Match, "/") && p.pattern.MatchesName(q.Name)
 	switch {
 	case !byName && !slices.ContainsFunc(q.Filters, p.pattern.CoversFilter):
@@ -249,7 +252,8 @@ func (p *policy) supply(f field, q *core.PolicyTarget, c *core.QueueConfig) (sui
 	case "delay":
 		suits = stored
 	case "max_messages", "max_size":
-		suits = stored || !value.IsZero() // zero means no limit, which a memory queue does not allow
+		// A value of zero means no limit. A memory queue must have a limit, so zero applies only to stored queues.
+		suits = stored || !value.IsZero()
 	case "copy_to", "move_to", "publish_topic":
 		before := c.Routes
 		f.in(c).Set(value)

@@ -21,10 +21,10 @@ type fields map[string]any
 
 // notice is an advisory or a presence message, before it is encoded.
 type notice struct {
-	name    string // the entry in Config.Events that enables it
+	name    string // the value in Config.Events that enables this notice
 	topic   string
 	command string // optional ActiveMQ command name; the JSON body nests the fields under this key
-	fields  fields // the value in Config.Events that enables this notice
+	fields  fields // the data that is encoded in the JSON body
 }
 
 // noticesFor returns the messages that describe an event.
@@ -37,7 +37,7 @@ func noticesFor(client *core.Client, e *core.Event) []notice {
 		return nil
 	}
 	about := func(name, level string) []notice {
-		f := fields{"orignalDestination": d.uri()} // "orignal" is ActiveMQ's spelling, here and below
+		f := fields{"orignalDestination": d.uri()} // ActiveMQ misspells "original" in its field names
 		if e.ID != (core.MessageID{}) {
 			f["orignalMessageId"] = e.ID.String()
 		}
@@ -91,8 +91,9 @@ func consumerNotices(e *core.Event, d destination) []notice {
 	if started {
 		n.command = "ConsumerInfo"
 	}
-	// ActiveMQ reports when a topic is created or deleted, but topics here have no such events. Report a topic as
-	// created when it gets its first subscriber, and as deleted when it loses its last.
+	// ActiveMQ reports when a topic is created or deleted. This broker never creates or deletes topics, so it
+	// approximates those events. It reports a topic as created when the topic gets its first subscriber, and as deleted
+	// when the last subscriber leaves.
 	if e.Topic != "" && (e.Consumers == 0 || started && e.Consumers == 1) {
 		return []notice{d.notice(started), n}
 	}

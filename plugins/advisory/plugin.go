@@ -1,8 +1,8 @@
 // Package advisory is a plugin that publishes broker events as messages. It provides ActiveMQ's advisory topics, and
 // topics under $SYS that report when MQTT clients connect and disconnect.
 //
-// The plugin reserves its topics; see [plugins.TopicReserver]. Clients therefore cannot publish to them. Messages on
-// those topics also produce no events, so one advisory never triggers another.
+// The plugin reserves its topics (see [plugins.TopicReserver]), which has two effects. Clients cannot publish to those
+// topics. Messages on those topics produce no events, so one advisory never triggers another.
 package advisory
 
 import (
@@ -109,8 +109,8 @@ func (p *Plugin) Init(host plugins.Host) error {
 	return errors.Join(host.Metrics.Register(p.published), host.Metrics.Register(p.dropped))
 }
 
-// Observe implements [core.Observer]. It buffers the event for Run to publish. It cannot publish the event itself,
-// because events can occur before Run has started.
+// Observe implements [core.Observer]. It only buffers the event, and Run publishes it later. Observe cannot publish
+// directly, because it may be called before Run has started.
 func (p *Plugin) Observe(e core.Event) {
 	if !p.limits[e.Kind].Allow() {
 		p.drop(e.Kind, "advisory.max_rate exceeded")

@@ -125,9 +125,10 @@ func (p *Plugin) Authenticate(ctx context.Context, c plugins.Credentials) (core.
 	}
 	release, err := p.queue.Acquire(ctx, c)
 	if err != nil {
-		// Return ErrUnavailable rather than ErrBusy, because plugins.Guard does not count ErrBusy as a password guess.
-		// This attempt must count: its password has already been compared with the cache, and a match would have
-		// succeeded. An attacker could otherwise overload the service and test unlimited guesses against the cache.
+		// Return ErrUnavailable rather than ErrBusy, so that plugins.Guard counts this login as a password guess. The
+		// password has already been compared with the cache, so the failure tells the client that it did not match. If
+		// such failures were not counted, an attacker could overload the service and then test unlimited guesses
+		// against the cache.
 		return core.Principal{}, fmt.Errorf("%w: too many requests to httpauth.url are pending", plugins.ErrUnavailable)
 	}
 	defer release()

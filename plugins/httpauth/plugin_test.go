@@ -91,7 +91,7 @@ func TestCacheCoversIdenticalLoginsUntilExpiryOrReload(t *testing.T) {
 	guess.Password = "y"
 	expect(t, p, guess, plugins.ErrUnavailable)
 	if p.Reload(&s.Config) != nil || p.Reload(&Config{}) == nil {
-		t.Error("want Reload to accept the current settings, and to reject empty settings, which would disable the plugin")
+		t.Error("Reload rejected the current settings or accepted empty ones; it must reject empty settings because they would disable the plugin")
 	}
 	expect(t, p, ann, plugins.ErrUnavailable)
 }

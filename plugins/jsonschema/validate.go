@@ -23,7 +23,8 @@ const (
 	maxExponentDigits = 3
 )
 
-// validate returns an error that describes one way in which body violates the schema.
+// validate checks body against the schema. If the body violates the schema in several ways, the error describes only
+// one of them.
 func (p *Plugin) validate(schema *jsonschema.Schema, body []byte) error {
 	p.slots <- struct{}{}
 	defer func() { <-p.slots }()

@@ -23,9 +23,11 @@ import (
 )
 
 const (
-	refreshAge     = 5 * time.Minute // a login reloads keys that are older than this
-	maxKeyAge      = 24 * time.Hour  // keys that cannot be reloaded are trusted for this long
-	loadInterval   = 5 * time.Second // rate limit on key reloads, which forged tokens can trigger
+	refreshAge = 5 * time.Minute // a login reloads keys that are older than this
+	maxKeyAge  = 24 * time.Hour  // if reloads keep failing, cached keys are trusted up to this age
+	// loadInterval and loadBurst limit how often the keys are reloaded. Without a limit, an attacker could force a
+	// reload with every forged token.
+	loadInterval   = 5 * time.Second
 	loadBurst      = 3
 	fetchTimeout   = 3 * time.Second
 	maxKeySetBytes = 1 << 20
@@ -64,7 +66,9 @@ func (i *issuer) key(ctx context.Context, token *jwt.Token) (any, error) {
 	key := set.signer(token)
 	id, _ := token.Header["kid"].(string)
 	missing := func() bool { return key == nil && (id == "" || !set.ids[id]) }
-	// A login that can use the cached keys does not wait for a refresh that another login has started.
+	// Reload the keys if the token's key is missing or the cached keys are too old to trust. If the keys are merely due
+	// for a refresh, reload them only if no other login is already doing so. This login can then use the cached keys
+	// without waiting.
 	if missing() || age > maxKeyAge || age > refreshAge && len(i.loading) == 0 {
 		select {
 		case i.loading <- struct{}{}:
@@ -78,8 +82,9 @@ func (i *issuer) key(ctx context.Context, token *jwt.Token) (any, error) {
 		<-i.loading
 		key = set.signer(token)
 	}
-	// While the keys cannot be reloaded, an unknown key may be a valid one that the issuer has just introduced. Report
-	// the issuer as unavailable instead of rejecting the token.
+	// Report the issuer as unavailable, instead of rejecting the token, in two cases. In the first, the cached keys are
+	// too old to trust. In the second, the token's key is unknown and the last reload failed, so the key may be a valid
+	// one that the issuer has just introduced.
 	if time.Since(set.loaded) > maxKeyAge || missing() && i.failing.Load() {
 		return nil, fmt.Errorf("%w: the signing keys could not be loaded", plugins.ErrUnavailable)
 	}

@@ -94,8 +94,9 @@ func (p *Plugin) AccessSettings() (key string, entries []string) {
 	return "jwt", []string{"iss:" + c.Issuer, "aud:" + c.Audience, "user:" + c.UserClaim, "groups:" + c.GroupsClaim}
 }
 
-// Reload applies the settings and loads the signing keys again. If the settings changed, all existing logins become
-// invalid. A login also becomes invalid if the key that signed its token was removed.
+// Reload applies the settings and loads the signing keys again. If the settings have changed, all existing logins
+// become invalid. If they have not, a login becomes invalid only if the key that signed its token has been removed from
+// the key set.
 func (p *Plugin) Reload(config any) error {
 	c := *config.(*Config)
 	if !c.enabled() {
@@ -138,8 +139,8 @@ func (p *Plugin) Authenticate(ctx context.Context, c plugins.Credentials) (core.
 	case err != nil:
 		return core.Principal{}, fmt.Errorf("%w: %w", plugins.ErrUnauthenticated, err)
 	}
-	// Check the expiry again, because the parser allows for clock skew and accepts a token that has just expired. The
-	// parser has already rejected tokens with no expiry time.
+	// Check the expiry time again, this time strictly. The parser allows for clock skew, so it accepts a token that has
+	// just expired. The expiry time is never nil here, because the parser rejects tokens that have none.
 	expires, _ := claims.GetExpirationTime()
 	name, _ := claim(claims, from.UserClaim).(string)
 	switch {

@@ -30,7 +30,7 @@ type Plugin struct {
 	queue  *plugins.FairQueue
 	memory *semaphore.Weighted
 
-	maxMemory int64 // hashMemoryBudget, or less on a node with little memory
+	maxMemory int64 // limit in KiB: hashMemoryBudget, or less on a node with little memory
 }
 
 // New returns the plugin. It is disabled until users_file is set.
@@ -118,9 +118,9 @@ func (p *Plugin) Authenticate(ctx context.Context, c plugins.Credentials) (core.
 // verify waits for a slot in the login queue and then checks the password, by hashing it unless it is cached as
 // correct.
 //
-// Even a login whose password is cached as correct waits in the queue. If cached logins skipped the queue, only wrong
-// passwords would have to wait. An attacker could then treat any delay as a failed guess and move on to the next guess
-// at once.
+// A login waits in the queue even if its password is cached as correct. If such logins skipped the queue, a correct
+// password would get an immediate response and only wrong passwords would wait. An attacker could then treat any delay
+// as a failed guess, and try the next guess without waiting for the result.
 func (p *Plugin) verify(ctx context.Context, c plugins.Credentials) (core.Principal, error) {
 	release, err := p.queue.Acquire(ctx, c)
 	if err != nil {

@@ -44,14 +44,16 @@ const (
 // quickly.
 type Users struct {
 	accounts map[string]*account
-	decoy    hash // hash checked for unknown users, so that timing does not reveal which users exist
+	// decoy is the hash against which an unknown user's password is checked. That check takes time too, so response
+	// times do not reveal which users exist.
+	decoy hash
 }
 
 // An account is one line of the password file. A reload keeps the account if the line is unchanged.
 type account struct {
 	hash
 	text     string                 // the hash as written in the file
-	key      [16]byte               // random key for the HMAC below
+	key      [16]byte               // random key for computing the HMAC in the verified field
 	verified atomic.Pointer[[]byte] // HMAC of the password, once a login has succeeded
 }
 
@@ -148,8 +150,9 @@ func (u *Users) hashMemory(name string) int64 {
 	return int64(argon.memory)
 }
 
-// keepUnchanged preserves cached logins when the password file is reloaded. For each user whose password hash is
-// unchanged, u reuses the old account object. Call keepUnchanged before other goroutines can see u.
+// keepUnchanged preserves cached logins when the password file is reloaded. Here u is the newly parsed file and old is
+// the previous one. If a user's password hash is the same in both, u takes over that user's account from old, including
+// its cached login. Call keepUnchanged before other goroutines can see u.
 func (u *Users) keepUnchanged(old *Users) {
 	for name, a := range u.accounts {
 		if previous := old.accounts[name]; previous != nil && previous.text == a.text {

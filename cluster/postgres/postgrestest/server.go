@@ -59,8 +59,9 @@ func Start(t testing.TB, settings ...string) *Server {
 	return s
 }
 
-// createDir creates a directory that the server's user can enter. If the tests run as root, that user may have no
-// access to t.TempDir or TMPDIR.
+// createDir creates the server's directory in a place that the server process can access. If the tests run as root, the
+// server runs as an unprivileged user, who may have no access to t.TempDir or TMPDIR. In that case, createDir falls
+// back to /tmp.
 func (s *Server) createDir() {
 	var err error
 	for _, parent := range []string{os.TempDir(), "/tmp"} {

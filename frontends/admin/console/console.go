@@ -54,8 +54,8 @@ func New() http.Handler {
 	})
 }
 
-// readFiles returns the embedded files by name. It panics if a file is unreadable or has an unknown extension. The
-// tests request every file, so they catch either mistake before a release.
+// readFiles returns the embedded files by name. It panics if a file is unreadable or has an unknown extension. Neither
+// can happen in a release, because the tests request every file.
 func readFiles() map[string]file {
 	const folder = "static"
 	entries, err := static.ReadDir(folder)

@@ -4,8 +4,8 @@
 // resource. A Content-Security-Policy blocks all other scripts, as a second defense against markup in queue
 // names and message bodies.
 //
-// Like the CLI, the console is a client of the admin API at /api/v1. The same access rules apply, and a
-// standby forwards its requests to the primary.
+// Like the CLI, the console is a client of the admin API at /api/v1, so the API's access rules apply to it. The console
+// also works on a standby, which forwards the API requests to the primary.
 //
 // # Modules
 //

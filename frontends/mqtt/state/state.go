@@ -16,8 +16,9 @@ import (
 var ErrCorrupt = errors.New("corrupt MQTT session record")
 
 const (
-	version      = 1
-	maxNameBytes = 200 // a client ID that is longer than this after escaping is replaced by its hash; see Key
+	version = 1
+	// maxNameBytes limits the length of an escaped client ID. Key uses a hash for an ID that would be longer.
+	maxNameBytes = 200
 )
 
 // Prefix is the name prefix of every session record.
@@ -61,7 +62,8 @@ func Name(key string) string { return Prefix + key }
 // Groups returns the name of the record that lists the ACL groups of the session's user, as a JSON array. The broker
 // needs the groups to check whether the user may publish the will.
 //
-// This is a separate record because older broker versions would reject a session record with an extra field.
+// The groups are not stored in the main session record, because older broker versions would reject that record if it
+// had an extra field.
 func Groups(key string) string { return "mqtt/groups/" + key }
 
 // In returns the name prefix of the records that track a client's unfinished QoS 2 publishes. There is one record for
@@ -105,7 +107,9 @@ type Session struct {
 	Deadline  int64 // expiry time in Unix milliseconds; 0 while connected
 	WillAt    int64 // time to publish the will, in Unix milliseconds; 0 while connected
 	Will      *Will
-	Subs      []Sub // the subscriptions that are not stored as queue bindings
+	// Subs holds the shared subscriptions and most QoS 0 subscriptions. The session's other subscriptions are stored as
+	// bindings of its queue.
+	Subs []Sub
 	// HasQueue records that the session's queue was created. If the queue is later found missing, the session ends.
 	HasQueue  bool
 	HasGroups bool // the user's ACL groups are stored in a separate record; see [Groups]
@@ -133,7 +137,8 @@ type Will struct {
 	ResponseTopic string
 	Correlation   []byte
 	Users         [][2]string
-	// Zeros has one bit for each property that the client sent with a value of zero. At most 5 bits are used.
+	// Zeros has a bit for each will property that the client sent with a zero value instead of omitting it. The bits
+	// are those of wire.Will.Zeros. The encoding has room for at most 5 bits.
 	Zeros byte
 }
 
@@ -335,7 +340,8 @@ func (r *reader) uvarint() uint64 {
 	return n
 }
 
-// count reads a length prefix and rejects one that exceeds the remaining bytes.
+// count reads the length that precedes a string or list. If the length exceeds the number of remaining bytes, the
+// record is corrupt, so count sets r.bad and returns 0.
 func (r *reader) count() uint64 {
 	n := r.uvarint()
 	if n > uint64(len(r.b)) {

@@ -70,9 +70,9 @@ func AppendExpiry(b []byte, seconds uint32) []byte {
 // AppendFormat appends a Payload Format Indicator property that declares UTF-8.
 func AppendFormat(b []byte) []byte { return append(b, propFormat, 1) }
 
-// AppendZeros appends the properties that a publisher explicitly set to a zero value, so that subscribers receive those
-// properties as they were sent. The zeros argument is a bit set: ZeroFormat adds a Payload Format Indicator of 0, and
-// ZeroContentType adds an empty content type.
+// AppendZeros appends the properties that a publisher sent with a zero value instead of omitting them. Subscribers then
+// receive the same properties that the publisher sent. The zeros argument is a bit set: ZeroFormat adds a Payload
+// Format Indicator of 0, and ZeroContentType adds an empty content type.
 func AppendZeros(b []byte, zeros byte) []byte {
 	if zeros&ZeroFormat != 0 {
 		b = append(b, propFormat, 0)

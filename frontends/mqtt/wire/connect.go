@@ -8,8 +8,10 @@ import (
 
 // Connect is a CONNECT packet. It shares no memory with the read buffer.
 type Connect struct {
-	Version       Version
-	Bridge        bool // the client is a Mosquitto bridge; it gets the No Local and Retain As Published options
+	Version Version
+	// Bridge is true if the client is a Mosquitto bridge. The broker turns on the options No Local and Retain As
+	// Published for a bridge's non-shared subscriptions.
+	Bridge        bool
 	ClientID      string
 	Clean         bool
 	KeepAlive     uint16 // seconds; 0 disables the keep-alive
@@ -32,8 +34,9 @@ type Will struct {
 	Retain  bool
 	Format  bool   // the payload is declared to be UTF-8
 	Delay   uint32 // Will Delay Interval, in seconds
-	// Expiry is the number of seconds until the message expires. It is 0 both if the client sent no expiry (the message
-	// never expires) and if the client explicitly sent 0. In the second case, the ZeroExpiry bit is set in Zeros.
+	// Expiry is the number of seconds until the message expires. The value 0 has two meanings. If Zeros has the
+	// ZeroExpiry bit, the client explicitly sent 0. Otherwise, the client sent no expiry, and the message never
+	// expires.
 	Expiry        uint32
 	ContentType   string
 	ResponseTopic string
@@ -57,7 +60,8 @@ const (
 // flagBridge is the bit that a Mosquitto bridge sets in the protocol version.
 const flagBridge = 0x80
 
-// ParseConnect decodes a CONNECT. Even on error the result is non-nil and holds the protocol version, if known.
+// ParseConnect decodes a CONNECT. It returns a non-nil Connect even on error, so that the caller can respond in the
+// client's protocol version. The Version field is 0 if decoding failed before the version was read.
 func ParseConnect(pk *Packet) (*Connect, error) {
 	c := &Connect{ReceiveMax: 65535, ProblemInfo: true}
 	name, b, err := cutBytes(pk.Body)

@@ -89,8 +89,9 @@ type scanner struct {
 	all        []byte
 	pos        int
 	seen       uint64
-	zeros      byte // ZeroExpiry and similar bits, for the zero-valued properties read so far
-	err        error
+	// zeros has a bit, such as ZeroExpiry, for each property read so far that has a zero value.
+	zeros byte
+	err   error
 
 	// The current property, set by next.
 	id     byte

@@ -18,7 +18,8 @@ type Reader struct {
 	r   int
 	w   int
 	max int
-	// version is 0 until Connected is called. During that time, only CONNECT is accepted.
+	// version is the connection's MQTT version, as set by Reader.Connected. Before that call, it is 0 and the Reader
+	// accepts only CONNECT packets.
 	version Version
 	resize  func(size int) error
 }
@@ -97,7 +98,9 @@ func checkHeader(t Type, flags byte, v Version) error {
 	default:
 		return Errorf(ProtocolError, "clients must not send packet type %d", t)
 	}
-	if flags != want && v != V31 { // MQTT 3.1 sets DUP on repeated packets and does not reserve unused flags
+	// Do not check the flags in MQTT 3.1. That version sets DUP on any resent packet, and does not require unused flags
+	// to have fixed values.
+	if flags != want && v != V31 {
 		return Errorf(MalformedPacket, "packet type %d has invalid flags %d", t, flags)
 	}
 	return nil

@@ -124,7 +124,7 @@ func TestReaderFreesLargeBuffer(t *testing.T) {
 		}
 	}
 	if len(r.buf) > maxIdleBufferBytes {
-		t.Errorf("buffer still has %d bytes after a large packet", len(r.buf))
+		t.Errorf("the read buffer is still %d bytes after a large packet, want it to shrink to at most maxIdleBufferBytes", len(r.buf))
 	}
 }
 

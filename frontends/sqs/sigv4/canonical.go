@@ -11,7 +11,7 @@ const maxPairs = 4096
 
 // pair is a query parameter.
 type pair struct {
-	name, value []byte // in the canonical encoding
+	name, value []byte // percent-encoded in the way that SigV4 requires
 	raw         []byte // the value as it was sent
 }
 

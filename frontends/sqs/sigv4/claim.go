@@ -23,7 +23,9 @@ const (
 
 // Limits on the memory that stays in use after a request ends.
 const (
-	maxRegionBytes       = 64       // longest region name; limited because the signing key cache stores these names
+	// maxRegionBytes limits the length of the region in a signature. The client chooses this name, and the cache of
+	// signing keys keeps it after the request ends.
+	maxRegionBytes       = 64
 	maxPooledBufferBytes = 64 << 10 // largest buffer size kept for reuse
 )
 
@@ -48,7 +50,7 @@ type Claim struct {
 
 	stamp      [len(stampLayout)]byte
 	signature  [sha256.Size]byte
-	wellFormed bool                  // the signature was decoded successfully
+	wellFormed bool                  // the client's signature is valid hex of the right length
 	hash       [2 * sha256.Size]byte // hex-encoded hash of the body
 	unsigned   bool                  // the body is not signed
 	computed   [sha256.Size]byte

@@ -25,8 +25,8 @@ func newSigner(secret string, date, region, service []byte) *signer {
 	return &signer{macs: sync.Pool{New: func() any { return hmac.New(sha256.New, key) }}}
 }
 
-// sign computes the HMAC of the text and writes it into the spare capacity of dst, just past len(dst). It returns
-// nothing, so the caller must make sure that the HMAC fits there.
+// sign computes the HMAC of the text and writes it to the bytes that follow dst, in the spare capacity of that slice.
+// The caller must provide sha256.Size bytes of spare capacity. With less, the result is lost.
 func (s *signer) sign(dst, text []byte) {
 	h := s.macs.Get().(hash.Hash)
 	h.Reset()

@@ -138,7 +138,8 @@ func (v vector) presigned() Request {
 
 func TestPublishedSignatures(t *testing.T) {
 	verifier := suiteVerifier(t)
-	var c Claim // reused, to detect state leaking between requests
+	// Use one Claim for all requests, so that the test fails if one request leaves state behind that affects the next.
+	var c Claim
 	for _, v := range vectors() {
 		for form, r := range map[string]Request{"header": v.signedHeader(), "query": v.presigned()} {
 			if form == "header" && v.inHeader == "" || form == "query" && v.inQuery == "" {

@@ -26,7 +26,7 @@ type Kind uint8
 // Kinds of verification failure.
 const (
 	NoCredentials Kind = iota + 1 // the request is not signed
-	UnknownKey                    // unknown access key or disallowed session token
+	UnknownKey                    // the access key is unknown, or a session token was sent despite RefuseTokens
 	Mismatch                      // wrong signature, scope or time
 	Incomplete                    // part of the signature is missing, malformed or unsupported
 )
@@ -91,8 +91,9 @@ type Verifier struct {
 	signers cache
 }
 
-// accessKey is a configured access key. Its id field comes from Options.Secrets, so it is safe to keep after a request
-// ends. A key ID that was parsed from a request is not, because it points into the request's buffers.
+// accessKey is a configured access key. Its id field comes from Options.Secrets, so the string is safe to keep after a
+// request ends. In contrast, the key ID that is parsed from a request points into the request's buffers and must not be
+// kept.
 type accessKey struct{ id, secret string }
 
 // New returns a Verifier.

@@ -259,7 +259,7 @@ func TestRefuseTokens(t *testing.T) {
 		for form, r := range map[string]Request{"header": vector.signedHeader(), "query": vector.presigned()} {
 			var c Claim
 			if got := kindOf(t, v.Open(&c, r, suiteTime())); (got == UnknownKey) != (vector.token != "") {
-				t.Errorf("%s, %s: got error kind %d, want UnknownKey if and only if the request has a session token", vector.name, form, got)
+				t.Errorf("vector %s, signature in the %s: got error kind %d, want UnknownKey if and only if the request has a session token", vector.name, form, got)
 			}
 		}
 	}

@@ -41,7 +41,9 @@ func AppendValue[T string | []byte](b []byte, v Version, s T) []byte {
 			with = `\c`
 		case c == '\\':
 			with = `\\`
-		case v == V12: // c is a carriage return, which only STOMP 1.2 can escape
+		// The only character left is a carriage return. STOMP 1.2 is the only version that has an escape sequence for
+		// it.
+		case v == V12:
 			with = `\r`
 		default:
 			continue

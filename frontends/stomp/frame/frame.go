@@ -60,8 +60,8 @@ type Header struct {
 
 // Frame is a decoded frame. Its slices (Headers, Header.Bytes and Body) are valid only until the next Read.
 //
-// Its strings stay valid after the next Read. They may be substrings of one larger string, so keeping one of them can
-// keep up to 1 KiB of other headers from being garbage collected.
+// Its strings stay valid after the next Read. To save allocations, the header names and values may all be substrings of
+// one string of up to 1 KiB. Keeping a single name or value then keeps that whole string in memory.
 type Frame struct {
 	Command string
 	Headers []Header

@@ -46,7 +46,7 @@ func TestRead(t *testing.T) {
 		version   Version
 		in        string
 		want      []string
-		fails     error // error that ends the reading; nil stands for io.EOF
+		fails     error // error that Read finally returns; nil means io.EOF
 		errorText string
 	}{
 		"a frame":                        {V12, "SEND\na:b\n\nbody\x00", []string{`SEND "a"="b" "body"`}, nil, ""},
@@ -205,8 +205,8 @@ func TestAllocations(t *testing.T) {
 	}
 }
 
-// A frame's large headers must be garbage collected even while a caller keeps another header value from the same frame,
-// such as a queue name.
+// A caller may keep one small header value of a frame, such as a queue name. This must not prevent the frame's large
+// headers from being garbage collected.
 func TestRetainedHeadersPinLittleMemory(t *testing.T) {
 	const count, size = 200, 60 << 10
 	source := &repeat{b: []byte("SEND\ndestination:/queue/q\nlarge:" + strings.Repeat("x", size) + "\n\n\x00")}
@@ -225,7 +225,7 @@ func TestRetainedHeadersPinLittleMemory(t *testing.T) {
 	runtime.GC()
 	runtime.ReadMemStats(&after)
 	if grown := int64(after.HeapAlloc) - int64(before.HeapAlloc); grown > count*size/4 {
-		t.Errorf("keeping %d header strings of %d bytes each holds too much memory: %d bytes", count, len(kept[0]), grown)
+		t.Errorf("keeping %d header values of %d bytes each grew the heap by %d bytes; want the other headers of their frames to be garbage collected", count, len(kept[0]), grown)
 	}
 	runtime.KeepAlive(kept)
 }

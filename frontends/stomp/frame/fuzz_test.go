@@ -95,7 +95,7 @@ func sendable(v Version, h Header) bool {
 		trimmed := strings.Trim(h.Name, " \t") == h.Name && strings.Trim(h.Value, " \t") == h.Value
 		return trimmed && !strings.ContainsAny(all, "\r\n") && !strings.Contains(h.Name, ":")
 	case v == V11:
-		return !strings.Contains(all, "\r") // STOMP 1.1 cannot distinguish CR from a line ending
+		return !strings.Contains(all, "\r") // in STOMP 1.1, a carriage return has no escape and looks like a line ending
 	}
 	return true
 }

@@ -27,7 +27,8 @@ type Limits struct {
 // maxSharedHead is the largest header section that is copied into a single string. The header names and values are then
 // substrings of it, which saves allocations.
 //
-// The limit is low because a caller that keeps one value, such as a queue name, keeps the whole string in memory.
+// The limit is low because a substring keeps the whole string in memory. A caller may keep one header value, such as a
+// queue name, for a long time.
 const maxSharedHead = 1 << 10
 
 // span records where a header's name and value start and end. The offsets count from the first byte of the frame.
@@ -164,8 +165,8 @@ func trimCR(line []byte) []byte {
 	return line
 }
 
-// checkHead checks the command and headers read so far against the limits. The head argument is their total size in
-// bytes, and line is the length of the current line.
+// checkHead checks the command and headers read so far against r.limits. The head argument is the combined size of the
+// command and headers, and the line argument is the length of the current line. Both are in bytes.
 func (r *Reader) checkHead(head, line int) error {
 	switch {
 	case r.lines == 0 && line > r.limits.CommandBytes:
@@ -210,7 +211,8 @@ func (r *Reader) parseLine(b, line []byte) error {
 		if err != nil {
 			return err
 		}
-	case !connect: // STOMP 1.0 clients may pad header names and values with spaces
+	// STOMP 1.0 clients may pad header names and values with spaces. Trim the padding, except in a CONNECT frame.
+	case !connect:
 		s.name, s.nameEnd = trim(b, s.name, s.nameEnd)
 		s.value, s.valueEnd = trim(b, s.value, s.valueEnd)
 	}
@@ -292,8 +294,8 @@ func (r *Reader) endHead(b []byte) error {
 	return nil
 }
 
-// parseLength parses a decimal content-length. A huge value is capped to avoid integer overflow, but stays large enough
-// to exceed any body size limit.
+// parseLength parses the value of a content-length header. To avoid integer overflow, it caps the result at 1<<40. That
+// is larger than any body size limit, so a capped length is still rejected as too large.
 func parseLength(s string) (int, bool) {
 	const limit = 1 << 40
 	n := 0
@@ -377,7 +379,9 @@ func (r *Reader) fill() error {
 	r.end += n
 	switch {
 	case n > 0:
-		return nil // use the data first; if err is set, the next read returns it again
+		// Ignore err for now and parse the data that arrived. If the source has failed, the next read returns the error
+		// again.
+		return nil
 	case err == io.EOF && (r.lines > 0 || r.end > r.start):
 		return io.ErrUnexpectedEOF
 	}

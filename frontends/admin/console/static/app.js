@@ -20,7 +20,8 @@ import { topicsPage } from './topicspage.js';
 
 const pollInterval = 2000; // milliseconds
 const maxPollInterval = 20_000; // backoff limit while the broker is unreachable
-const slowPollFactor = 10; // after a poll, pause for at least its duration times this factor
+// If polls are slow, poll less often: the pause after a poll is at least this many times the poll's duration.
+const slowPollFactor = 10;
 const renderDelay = 400; // milliseconds to keep showing the previous page while the next one loads
 
 const pages = [
@@ -39,7 +40,7 @@ const link = document.getElementById('link');
 const node = {}; // response of GET /node; empty until it has loaded
 let open = { end: new AbortController() };
 let loggedOut = false; // if true, the login page is shown instead of the requested page
-let due = false; // whether an immediate poll has been requested since the latest poll started
+let due = false; // set by wake() to skip the next pause; cleared when a poll starts
 let cancelPause = () => {};
 const wake = () => { due = true; cancelPause(); };
 
@@ -122,8 +123,8 @@ async function loop() {
         offlineSince = null;
         page.errorBanner.hidden = false;
         setText(page.errorBanner, reason(err));
-        // After a 404, hide the page, because what it shows does not exist.
-        // After a 400, show it, so that the user can correct the input.
+        // Status 404 means that the page's queue or other resource does not exist, so hide the
+        // page. Status 400 means invalid input, so show the page to let the user correct it.
         if (err.status === 404) page.node.hidden = true;
         if (err.status === 400) page.node.hidden = false;
       } else if (err instanceof TypeError || err.name === 'TimeoutError') {

@@ -10,8 +10,8 @@ const height = 120;
 
 const histories = new Map();
 
-// history returns the samples stored under a key, oldest first. If there are too many keys, it discards the samples of
-// the least recently used one.
+// history returns the samples stored under a key, oldest first. At most maxHistories keys are kept. Beyond that, the
+// least recently used key is dropped together with its samples.
 export function history(of) {
   const samples = histories.get(of) ?? [];
   histories.delete(of);
@@ -20,8 +20,9 @@ export function history(of) {
   return samples;
 }
 
-// sample records the current queue depth and the cumulative number of enqueued messages. The outgoing message
-// rate is derived from changes in these two numbers.
+// sample adds a data point to samples and returns it. The arguments are the current number of queued messages and the
+// total number ever enqueued. The incoming and outgoing rates are computed from how these two numbers have changed
+// since the previous sample.
 export function sample(samples, messages, arrived) {
   const time = performance.now();
   const last = samples.at(-1);
@@ -90,7 +91,7 @@ export function chart(title, lines, write) {
   return { node, update(next) { samples = next; draw(); } };
 }
 
-// ceiling rounds n up to 1, 2, 5, 10, 20 and so on.
+// ceiling rounds n up to the next number in the sequence 1, 2, 5, 10, 20, 50, 100 and so on.
 function ceiling(n) {
   if (n <= 1) return 1;
   const power = 10 ** Math.floor(Math.log10(n));

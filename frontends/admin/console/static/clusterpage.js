@@ -64,7 +64,7 @@ function metric([label]) {
   return { node: el('div', {}, el('dt', {}, label), value), update: ([, text]) => setText(value, text) };
 }
 
-// failoverRisk returns a CSS class and a description of the impact of losing the primary.
+// failoverRisk describes what would happen if the primary failed now. It returns [CSS class, text].
 function failoverRisk(st, syncMode) {
   if (!st.primary) return ['problem', 'No primary. The cluster is unavailable until one is elected.'];
   if (!st.log.leader) return ['problem', 'The replication log has no leader. The cluster is unavailable until a quorum is restored.'];

@@ -32,7 +32,7 @@ function queueSummary({ name }) {
   const total = el('strong');
   const why = el('ul');
   const from = el('p', { class: 'about' });
-  let back = true; // false if no message has a source queue to be redriven to
+  let back = true; // whether any message may have a source queue to be moved back to
   const redrive = button('Redrive', () => moveDialog(name, back), 'needs-operator');
   const node = el('section', { class: 'dlq' }, el('div', { class: 'head' }, el('h2', {}, queueLink(name)), total, redrive), from, why);
   return { node, update(q) {

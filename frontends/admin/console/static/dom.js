@@ -46,7 +46,8 @@ function nodes(children) {
 export function sync(parent, items, key, make) {
   const had = parent.entries ?? new Map();
   const has = new Map(items.map((item) => [key(item), item]));
-  // Moving a DOM node makes it lose focus. Remove the obsolete children first, so that the others can stay in place.
+  // Remove the obsolete children first, so that the remaining ones do not have to be moved past them. Moving a
+  // DOM node would make it lose focus.
   for (const [k, entry] of had) if (!has.has(k)) entry.node.remove();
   let at = parent.firstChild;
   for (const [k, item] of has) {

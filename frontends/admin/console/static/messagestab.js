@@ -67,8 +67,8 @@ function messageRow(queue, m, refresh) {
   return { node: r.node, update() { r.setText(1, state()); r.setText(3, age(m.enqueued_at)); } };
 }
 
-// message renders a message's details and action buttons. For a retained message, pass null as the queue. No actions
-// are shown then.
+// message renders a message's details and action buttons. A retained message belongs to no queue: pass null as the
+// queue, and the buttons are left out.
 export function message(queue, m, refresh) {
   const properties = [
     ['ID', m.id], ['Sequence', m.sequence || ''], ['Published', timestamp(m.enqueued_at)], ['Expires', timestamp(m.expires_at)],

@@ -38,7 +38,7 @@ export function overviewPage(_, __, { node }) {
     set(health, 'class', failed.length ? 'health bad' : 'health');
     sync(checks, state.checks, (c) => c.name, check);
     if (!state.ok) {
-      rest.hidden = true; // show only the readiness checks
+      rest.hidden = true; // the node is not ready, so hide everything except the readiness checks
       return;
     }
     const [all, cluster] = await Promise.all([

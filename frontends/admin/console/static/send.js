@@ -26,7 +26,8 @@ function messageFields(kind, copied = {}) {
   if (kind === 'fifo') fields.push(field('Deduplication ID', dedup, 'Messages with the same ID are dropped for five minutes. Defaults to a hash of the body if the queue has content_dedup.'));
   if (kind === 'priority') fields.push(field('Priority', priority));
   return {
-    fields, body, plain, // plain: all attributes are simple strings, so the CLI can send the same message
+    // The plain property is true if all attributes are simple strings. Only then can the CLI send the same message.
+    fields, body, plain,
     flags: () => ({
       attribute: pairs(attributes.value).map((p) => p.join('=')), delay: delay.value, group: group.value, 'dedup-id': dedup.value,
       priority: priority.value === '4' ? '' : priority.value, 'content-type': copied.content_type ?? '',
