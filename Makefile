@@ -82,3 +82,4 @@ conformance: deps build ## test with third-party clients and suites, and compare
 	.ci/mqtt
 	.ci/servers activemq mosquitto rabbitmq-server
 	LEASEMQ_DIFFERENTIAL=1 $(GO) test -count=1 -timeout 30m ./e2e/differential
+	.ci/deploy
