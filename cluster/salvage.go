@@ -63,8 +63,8 @@ func Salvage(records iter.Seq2[uint64, []byte], at change.LogPosition, apply fun
 // Each record contains the hash of its predecessor. Where that link is broken, walkDamaged starts a new Chain and
 // passes resumed=true to the callback.
 //
-// One link must not be broken: the link between the store's position, at, and the record that directly follows it. A
-// mismatch there means that the log conflicts with the store, so walkDamaged fails.
+// The at argument is the store's position in the log. The record that directly follows that position must link to the
+// last record that the store applied. Otherwise the log conflicts with the store, and walkDamaged fails.
 func walkDamaged(records iter.Seq2[uint64, []byte], at change.LogPosition, visit func(now change.LogPosition, step Step, resumed bool) error) error {
 	chain := NewChain(at)
 	for seq, data := range records {

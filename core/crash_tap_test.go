@@ -43,8 +43,8 @@ type tap struct {
 	log     []*change.Change // Changes submitted since the node opened
 	acked   int              // number of acknowledged entries in log
 	basePos change.Pos       // storage's commit position when the node opened
-	// posSlack is how far the real starting position may be above basePos. After a crash, the test cannot tell whether
-	// Changes that modify no data survived; see crashDriver.recovered.
+	// After a crash, basePos is only a lower bound, and the actual position may be up to posSlack higher. The reason is
+	// that an empty Change advances the position but leaves no other trace; see crashDriver.recovered.
 	posSlack change.Pos
 	reaped   bool // a range deletion was submitted
 }

@@ -9,8 +9,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 )
 
-// The ACL does not protect internal queues. A frontend must therefore reject any request in which a client names an
-// internal queue.
+// ReservedQueue reports whether name is reserved for a frontend's internal queues, such as the queue of a session.
 //
 // The ACL does not protect these queues. A frontend must therefore reject any request in which a client names one.
 func (c *Client) ReservedQueue(name string) bool { return c.engine.reservedQueue(name) }

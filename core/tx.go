@@ -20,7 +20,7 @@ type Tx struct {
 	sends    int // messages published to queues
 	copies   int // messages published to topics
 	done     bool
-	rerouted bool // alreadyStored is set when the transaction publishes delayed topic messages that have become due. These messages are exempt from the store's size limit, because they already take up space in the scheduler's queue. If they were rejected, consumers could never receive and delete them, and that space would never be freed.
+	rerouted bool // an interceptor changed the target of an operation
 	topics   []TopicResult
 	// alreadyStored is set when the transaction publishes delayed topic messages that have become due. These messages
 	// are exempt from the store's size limit. They already take up space, and rejecting them would keep consumers from

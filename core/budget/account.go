@@ -54,7 +54,7 @@ func (p *Pool) Open(bytes int, disconnect func()) *Account {
 	return a
 }
 
-// SetUser assigns the account to a user who has authenticated.
+// SetUser assigns the account to an authenticated user.
 func (a *Account) SetUser(name string) {
 	if a == nil {
 		return

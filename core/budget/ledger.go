@@ -21,8 +21,8 @@ type Ledger struct {
 	owners map[Owner]int
 }
 
-// Owner identifies who is charged for a queue's objects in a [Ledger]. Normally, User names the user who created the
-// queue. If the creator is unknown, Queue is set instead, and the queue counts as an owner of its own.
+// Owner is the party to which a [Ledger] charges a queue's objects. Normally, User names the queue's creator. If the
+// creator is unknown, Queue is set instead, and the queue counts as an owner of its own.
 type Owner struct{ User, Queue string }
 
 // Entry holds the number of objects that a [Ledger] counts for one queue. It is not safe for concurrent use.

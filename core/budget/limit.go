@@ -14,7 +14,7 @@ type Limit struct {
 	userBytes int64
 
 	mu    sync.Mutex
-	users map[string]*userLimit // users who hold memory or are waiting for it
+	users map[string]*userLimit // users with held or pending allocations
 }
 
 type userLimit struct {

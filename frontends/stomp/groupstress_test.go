@@ -52,7 +52,7 @@ func (b *groupChecker) delivered(s *groupSession, body string) (*groupEntry, int
 	case e.owner != s && e.owner != nil && !e.owner.gone:
 		b.t.Errorf("message %q went to a new client, but the client that got message %d of the group is still connected", body, e.last)
 	case e.owner != s && n != e.acked:
-		b.t.Errorf("the group moved to a new client, which first received %q; want the message that follows the last acknowledged one, number %d", body, e.acked-1)
+		b.t.Errorf("the group moved to a new client, which first received %q; want the first unacknowledged message, number %d", body, e.acked)
 	}
 	e.owner, e.last = s, n
 	return e, n
