@@ -91,6 +91,8 @@ func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load 
 			return err
 		}
 	}
+	systemd := newNotifier(cfg.Cluster, log)
+	systemd.starting()
 	b, fixed := thisBuild(), restartOnlyFields(cfg, list)
 	node, err := broker.Run(ctx,
 		broker.FromConfig(cfg),
@@ -115,14 +117,19 @@ func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load 
 	}
 	printBanner(stderr, cfg, list, node.Addrs())
 	log.Info("ready", append([]any{"version", b.Version, "storage", storageText(cfg)}, listenerAttrs(node)...)...)
-	context.AfterFunc(ctx, func() { log.Info("draining; a second signal exits immediately") })
+	systemd.ready()
+	context.AfterFunc(ctx, func() {
+		systemd.stopping()
+		log.Info("draining; a second signal exits immediately")
+	})
 	stopped := make(chan struct{})
 	reloaded := make(chan struct{})
 	go func() {
 		defer close(reloaded)
-		reload(node, fixed, hangups, stopped, load, log)
+		reload(node, fixed, hangups, stopped, load, systemd, log)
 	}()
 	err = node.Wait()
+	systemd.stopping() // the node can also stop without a signal, after a failure
 	close(stopped)
 	select {
 	case <-reloaded:
@@ -143,25 +150,29 @@ const reloadWait = time.Second
 //
 // The "fixed" argument lists the settings that take effect only after a restart. If the new configuration changes any
 // of them, reload logs a warning.
-func reload(node *broker.Node, fixed []configs.Field, signals <-chan os.Signal, stopped <-chan struct{}, load func() (*configs.Loaded, error), log *slog.Logger) {
+func reload(node *broker.Node, fixed []configs.Field, signals <-chan os.Signal, stopped <-chan struct{}, load func() (*configs.Loaded, error), systemd *notifier, log *slog.Logger) {
 	for {
 		select {
 		case <-signals:
 		case <-stopped:
 			return
 		}
+		systemd.reloading()
 		next, err := load()
 		if err == nil {
 			err = next.Locate(node.Reload(next.Config))
 		}
 		if err != nil {
 			log.Error("configuration reload failed", "error", err)
+			systemd.reloaded(err, nil)
 			continue
 		}
 		log.Info("configuration reloaded")
-		if keys := changedKeys(fixed, node.Config(), next.Config); len(keys) > 0 {
+		keys := changedKeys(fixed, node.Config(), next.Config)
+		if len(keys) > 0 {
 			log.Warn("configuration changes need a restart", "keys", strings.Join(keys, ", "))
 		}
+		systemd.reloaded(nil, keys)
 	}
 }
 
