@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"errors"
 	"fmt"
 	"log/slog"
 	"strings"
@@ -87,12 +86,6 @@ func (g *guardFS) kind(name string, category vfs.DiskWriteCategory) fileKind {
 
 // errSpaceReserved rejects a compaction on an almost full disk. The remaining space is needed to commit deletes.
 var errSpaceReserved = fmt.Errorf("remaining space is reserved for the WAL and flushes: %w", syscall.ENOSPC)
-
-// isExhausted reports whether err indicates a possibly temporary shortage of disk space or file descriptors.
-func isExhausted(err error) bool {
-	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) ||
-		errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE)
-}
 
 // retry reports whether a failed operation should be retried, sleeping first if so.
 func (g *guardFS) retry(kind fileKind, name string, err error) bool {

@@ -2,8 +2,6 @@ package storage
 
 import (
 	"context"
-	"errors"
-	"syscall"
 	"time"
 )
 
@@ -44,9 +42,4 @@ func (d *DB) awaitRotation(ctx context.Context) bool {
 		}
 	}
 	return true
-}
-
-// isNoSpace reports whether err indicates a full disk or an exceeded quota.
-func isNoSpace(err error) bool {
-	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 }
