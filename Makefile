@@ -28,6 +28,10 @@ help: ## print the targets
 build: ## build bin/broker: static, no C compiler needed
 	$(GO) build -ldflags '$(LDFLAGS)' -o bin/broker ./cmd/broker
 
+.PHONY: release
+release: build ## build archives, deb and rpm packages and checksums into dist/
+	.ci/release
+
 .PHONY: run
 run: build ## build, then run a broker on ./data (add flags with ARGS='--memory')
 	./bin/broker serve $(ARGS)
