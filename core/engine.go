@@ -132,6 +132,7 @@ type Engine struct {
 
 	life     *lifecycle
 	queues   catalog
+	meters   meterTable
 	resolver resolver
 	sources  *sourceIndex
 	budget   memoryBudget
@@ -164,6 +165,7 @@ func Open(o Options) (*Engine, error) {
 	e.resolver.defaults, e.resolver.broker = o.QueueDefaults, e.Client(Principal{Broker: true})
 	e.resolver.policies.Store(new(o.Policies))
 	e.sources = &sourceIndex{store: e.store, seed: maphash.MakeSeed()}
+	e.meters.byName, e.meters.scanner = make(map[string]*meter), make(chan struct{}, 1)
 	e.epoch.Store(newAccessEpoch())
 	e.discards = discard.NewCounter(log)
 	e.budget.returnedMax.Store(maxReturned)

@@ -66,3 +66,6 @@ func StickInHalves(c *Consumer, on bool) (rest func()) {
 
 // ScanIdle scans the stored queues and schedules the checks that delete them once they have been idle for too long.
 func ScanIdle(e *Engine) error { return e.idle.scan() }
+
+// IsLoaded reports whether the named queue is in memory.
+func IsLoaded(e *Engine, name string) bool { return e.queues.get(name) != nil }

@@ -429,6 +429,7 @@ func (r *mover) write(q *queue, picks []movePick, records []pick, dead int) (*co
 		q.journal.touchLane(batch, le.lane)
 		q.lanes.blockGroup(le) // deliver nothing more from this FIFO group until the deletion is durable
 		if p.to == nil {
+			q.meter.expired.Add(1)
 			e.discards.Add(discard.Expired, q.name, 1)
 			e.recordEvent(batch, EventExpired, q.name, p.rec)
 			continue

@@ -369,7 +369,7 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 	if q.journal.state.Messages == 0 {
 		q.journal.state.OldestAt = pending[0].at
 	}
-	keep := q.lanes.budget.hasCapacity()
+	keep, arrived := q.lanes.budget.hasCapacity(), q.journal.state.Ordinal
 	for i := range pending {
 		d := &pending[i]
 		if d.original != nil || d.sameAs != nil || d.skip != skipNone {
@@ -422,5 +422,6 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 			q.ages.track(d.seq, d.at, delay, q.engine.clock.Now)
 		}
 	}
+	q.meter.published.Add(q.journal.state.Ordinal - arrived)
 	q.journal.snapshot(batch)
 }

@@ -15,6 +15,9 @@ type queue struct {
 	id     QID                         // permanent ID of the queue, unchanged by purges
 	shared atomic.Pointer[queueRecord] // same value as the rec field, for readers that do not hold mu
 	memory *memoryBuffer               // nil for a stored queue; the pointer never changes
+	meter  *meter
+
+	longPolls atomic.Int32 // number of receives that are in longPoll
 
 	// deadLetterRetryAt is the time at which to try the dead-letter queue again after it was found to be unusable.
 	deadLetterRetryAt atomic.Int64
@@ -51,13 +54,14 @@ type queue struct {
 	idleSweeps        int   // eviction passes since the queue was last used; see evictAfter
 }
 
-// newQueue returns a queue with the counters and cursors in st. It does not load the queue's lanes or leases.
-func (e *Engine) newQueue(rec *queueRecord, qid QID, st QueueState) *queue {
-	q := &queue{engine: e, name: rec.Name, id: rec.ID}
+// newQueue returns a queue with the counters and cursors in st. It does not load the queue's lanes or leases. The
+// isNew argument is true for a queue that is being created, and false for a queue that was read from storage.
+func (e *Engine) newQueue(rec *queueRecord, qid QID, st QueueState, isNew bool) *queue {
+	q := &queue{engine: e, name: rec.Name, id: rec.ID, meter: e.meters.load(rec, &st, isNew)}
 	q.lanes = laneSet{leases: &q.leases, budget: &e.budget, share: newQueueShare(rec), timer: q, durableTail: e.seq.lastSeq()}
 	q.dispatch.init(&q.lanes, e.clock)
 	q.pager = pager{store: e.store, name: q.name, lanes: &q.lanes, dispatch: &q.dispatch, paged: sync.Cond{L: &q.mu}}
-	q.journal = journal{listener: q, lanes: &q.lanes, ages: &q.ages, bodies: &e.bodies, qid: qid, state: st}
+	q.journal = journal{listener: q, lanes: &q.lanes, ages: &q.ages, bodies: &e.bodies, meter: q.meter, qid: qid, state: st}
 	q.setRecordLocked(e.resolver.resolve(rec))
 	q.resetLocked()
 	return q

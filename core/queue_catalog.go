@@ -111,7 +111,7 @@ func (e *Engine) loadQueue(name string) (*queue, error) {
 	if err != nil {
 		return nil, fmt.Errorf("queue %q: %w", name, err)
 	}
-	q = e.newQueue(rec, qid, st)
+	q = e.newQueue(rec, qid, st, false)
 	q.redeliverBelow = min(st.Watermark, MakeSeq(e.uncleanTerm+1))
 	e.queues.add(q)
 	return q, nil
@@ -234,7 +234,7 @@ func (e *Engine) create(by *Principal, name string, cfg QueueConfig, bound []*bi
 	}
 	n, done := g.n, g.done
 	e.seq.end()
-	q := e.newQueue(rec, qid, QueueState{})
+	q := e.newQueue(rec, qid, QueueState{}, true)
 	q.journal.lastBatch, q.journal.configBatch = n, n
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -453,6 +453,7 @@ func (c *Client) deleteIf(name string, condition func(*queue) bool) (*commit, er
 		e.queueUsage.release(q.rec)
 		e.discards.Add(discard.QueueDeleted, q.name, q.journal.state.Messages)
 		e.idle.forget(name)
+		e.meters.remove(name, q.meter)
 		q.deleted, q.lanes.closed = true, true
 		q.resetLocked()
 		q.dispatch.wakeAll()

@@ -167,7 +167,7 @@ type QueueStats struct {
 	Ready    int64
 	InFlight int64
 	Delayed  int64
-	OldestAt int64 // enqueue time of the oldest message in Unix milliseconds; 0 if empty
+	OldestAt int64 // lower bound on the enqueue times in Unix milliseconds; 0 if empty. See also Engine.OldestAt
 	Waiters  int
 	Arrived  uint64 // messages enqueued since creation; not reset by a purge
 }

@@ -154,6 +154,9 @@ func expiredBefore(rec []byte) bool {
 func (q *queue) deadLetterLocked(batch *commitBatch, le *lease, rec []byte, dlq *queue, reason DeadLetterReason) {
 	q.journal.putDrop(batch, le)
 	q.leases.releaseCursor(le)
+	if reason == DeadLetterExpired {
+		q.meter.expired.Add(1)
+	}
 	var s Stored
 	corrupt := dlq != nil && message.Decode(rec, &s) != nil
 	if dlq == nil || corrupt || q.rec.Config.Redelivery.PersistentOnly && s.QoS() == 0 {
@@ -161,6 +164,7 @@ func (q *queue) deadLetterLocked(batch *commitBatch, le *lease, rec []byte, dlq 
 		q.engine.recordEvent(batch, discardEvent(reason == DeadLetterExpired), q.name, rec)
 		return
 	}
+	q.meter.deadLettered.Add(1)
 	q.engine.recordEvent(batch, EventDeadLettered, q.name, rec)
 	now := q.engine.clock.Now()
 	if s.DeadLetter.FirstAt == 0 {

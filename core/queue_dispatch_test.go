@@ -180,7 +180,7 @@ func TestJournalCursorWaitsForDeferredRecord(t *testing.T) {
 	wantTaken(t, dp, nil, 0, 1)
 	_, le := dp.lanes.leases.add(1)
 	le.lane = dp.lanes.tail
-	j, seq := journal{lanes: dp.lanes}, newTestSequencer()
+	j, seq := journal{lanes: dp.lanes, meter: new(meter)}, newTestSequencer()
 	j.deferRecord(le, 0)
 	for i, now := range []int64{recordDeferMS - 1, recordDeferMS} {
 		j.flushDeferred(seq, now)
@@ -193,7 +193,7 @@ func TestJournalCursorWaitsForDeferredRecord(t *testing.T) {
 
 func TestJournalUsesSingleDeleteOnlyAfterOneWrite(t *testing.T) {
 	for writes := 1; writes <= 3; writes++ {
-		j := journal{lanes: newTestDispatcher(KindStandard).lanes, ages: new(ageTracker)}
+		j := journal{lanes: newTestDispatcher(KindStandard).lanes, ages: new(ageTracker), meter: new(meter)}
 		batch, le := &commitBatch{n: 1}, &lease{seq: 1}
 		for range writes {
 			j.putState(batch, le, MessageState{})

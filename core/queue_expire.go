@@ -1,7 +1,6 @@
 package core
 
 import (
-	"math"
 	"time"
 
 	"github.com/leasemq/broker/core/discard"
@@ -138,31 +137,10 @@ func headExpired(store Store, qid QID, st *QueueState, cfg *QueueConfig, now int
 	if st.Messages == 0 || cfg.InOrder {
 		return false
 	}
-	check := func(_ Seq, rec []byte) bool {
-		found = found || message.CheckRecord(rec) == nil && cfg.expired(rec, now)
-		return false
-	}
-	// Start reading at each lane's stored cursor, because skipping the deleted messages before the cursor is slow.
-	// Messages that were received but not deleted can also lie before the cursor. If there are any, start early enough
-	// to include them.
-	due, starts := uint64(0), []Ref{{Seq: min(st.OldState, st.Cursor)}}
-	if st.Received == 0 {
-		due = st.DueCursor
-	}
-	if st.Delayed+st.Received > 0 {
-		_ = store.Delayed(qid, due, 0, uint64(now)+1, func(_ uint64, s Seq, rec []byte) bool { return check(s, rec) })
-	}
-	_ = store.Lanes(qid, Place{}, func(p Place, value []byte) bool {
-		start := Ref{Place: p}
-		if l, err := decodeLaneState(value); err == nil && st.Received == 0 {
-			start.Seq = l.Cursor
-		}
-		starts = append(starts, start)
-		return len(starts) <= sweepLanes
+	visitHeads(store, qid, st, uint64(now)+1, func(rec []byte) bool {
+		found = cfg.expired(rec, now)
+		return !found
 	})
-	for i := 0; i < len(starts) && !found; i++ {
-		_ = store.Messages(qid, starts[i].Place, starts[i].Seq, math.MaxUint64, check)
-	}
 	return found
 }
 
@@ -180,7 +158,7 @@ func (q *queue) evict() int64 {
 	busy := parked > 0 || q.use.consumers > 0 || q.leases.held() > 0 || q.trimming || len(q.dedup) > 0 || len(q.journal.deferred) > 0 ||
 		q.expiryScanAt != 0 && q.journal.state.Messages > 0 || q.journal.lastBatch > e.seq.durableBatch() ||
 		q.lanes.due.paging || q.lanes.tail.paging || q.lanes.due.next != 0 && parked > 0
-	if q.deleted || busy || q.idleSweeps < evictAfter {
+	if q.deleted || q.evicted || busy || q.idleSweeps < evictAfter {
 		return q.headAt
 	}
 	if q.timer != nil {
@@ -189,6 +167,7 @@ func (q *queue) evict() int64 {
 	q.evicted, q.lanes.closed = true, true
 	q.dispatch.selectors.reset()
 	q.lanes.release()
+	e.meters.unload(q.name, q.meter)
 	e.queues.remove(q)
 	return q.headAt
 }

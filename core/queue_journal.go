@@ -17,6 +17,7 @@ type journal struct {
 	lanes    *laneSet
 	ages     *ageTracker
 	bodies   *bodyStore
+	meter    *meter
 
 	qid QID // key space that currently stores the queue's messages
 	// state holds the queue's counters, which include operations that are not committed yet. The cursors in it are
@@ -151,6 +152,7 @@ func (j *journal) snapshot(batch *commitBatch) {
 		j.state.OldestAt = 0
 	}
 	delta.state = j.state
+	j.meter.setBacklog(&j.state)
 	if delta.stateEdit == 0 && j.stored() {
 		// Reserve an edit for the queue state, which commitBatch.seal fills in later.
 		//

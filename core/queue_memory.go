@@ -193,7 +193,7 @@ func (c *Client) DeclareMemory(name string, cfg QueueConfig, o *Owner, closed fu
 	qid := QID(e.seq.takeSeq())
 	e.seq.end()
 	now := e.clock.Now()
-	q := e.newQueue(&queueRecord{Name: name, ID: qid, CreatedAt: now, ModifiedAt: now, Config: cfg.clone()}, qid, QueueState{})
+	q := e.newQueue(&queueRecord{Name: name, ID: qid, CreatedAt: now, ModifiedAt: now, Config: cfg.clone()}, qid, QueueState{}, true)
 	notify := func() {
 		if closed != nil {
 			e.life.background(closed)
@@ -225,6 +225,7 @@ func (q *queue) deleteMemory() {
 	q.clearMemoryLocked(discard.SubscriptionEnded)
 	q.deleted, q.lanes.closed = true, true
 	q.dispatch.wakeAll()
+	q.engine.meters.remove(q.name, q.meter)
 	q.engine.queues.remove(q)
 	q.memory.owner.Account.Add(-memoryQueueBytes)
 }

@@ -3,6 +3,8 @@ package core
 import (
 	"math/rand/v2"
 	"slices"
+
+	"github.com/leasemq/broker/core/discard"
 )
 
 // chooseLocked leases messages for a receive without reading storage. The selector cursor and the Consumer may each be
@@ -219,6 +221,9 @@ func (q *queue) writePicksLocked(picks []pick, owner *Owner) (*commit, error) {
 		le := &q.leases.slab[p.index]
 		switch {
 		case p.drop:
+			if p.dropReason == discard.Expired {
+				q.meter.expired.Add(1)
+			}
 			q.engine.discards.Add(p.dropReason, q.name, 1)
 			q.engine.recordEvent(batch, discardEvent(p.rec != nil && q.config().expired(p.rec, q.engine.Now())), q.name, p.rec)
 			q.journal.putDrop(batch, le)

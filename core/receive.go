@@ -56,6 +56,7 @@ func (c *Client) Receive(ctx context.Context, name string, o ReceiveOptions, out
 			err = c.engine.life.checkServing()
 		}
 		if err == nil {
+			q.meter.countDeliveries(out[n:])
 			c.emitDelivered(name, out[n:])
 		}
 		return out, err
@@ -100,6 +101,8 @@ func (q *queue) receiveOrWait(ctx context.Context, o *ReceiveOptions, out []Deli
 
 // longPoll blocks until it receives a message, the wait elapses, ctx is done or the node drains.
 func (q *queue) longPoll(ctx context.Context, o *ReceiveOptions, wait time.Duration, out []Delivery) ([]Delivery, error) {
+	q.longPolls.Add(1)
+	defer q.longPolls.Add(-1)
 	timeout := time.NewTimer(wait)
 	defer timeout.Stop()
 	w := &waiter{ch: make(chan struct{}, 1), want: o.Max, options: o}

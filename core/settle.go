@@ -322,6 +322,7 @@ func (q *queue) applyLocked(batch *commitBatch, decisions []decision, dlq *queue
 		switch {
 		case d.action == SettleDelete:
 			q.markDeletingLocked(d.index)
+			q.meter.acknowledged.Add(1)
 			q.engine.recordEvent(batch, EventDeleted, q.name, d.rec)
 			q.journal.putDrop(batch, le)
 			q.leases.releaseCursor(le)

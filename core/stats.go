@@ -2,7 +2,6 @@ package core
 
 import (
 	"context"
-	"fmt"
 
 	"github.com/leasemq/broker/core/discard"
 )
@@ -99,57 +98,6 @@ func (e *Engine) countRefused(parts []queueOps) {
 			}
 		}
 	}
-}
-
-// Backlog holds a queue's current and cumulative message counts.
-type Backlog struct {
-	Name     string
-	Messages int64
-	Arrived  uint64 // see QueueStats.Arrived
-}
-
-// Backlogs returns the message counts of up to max queues in name order, starting after the given name. It does not
-// load the queues into memory.
-func (c *Client) Backlogs(ctx context.Context, after string, max int) ([]Backlog, error) {
-	e := c.engine
-	if err := e.life.checkServing(); err != nil {
-		return nil, err
-	}
-	var out []Backlog
-	var qids []QID
-	err := e.store.Names("", after, func(name string, q QID) bool {
-		if c.check(0, name) != nil {
-			return true
-		}
-		out, qids = append(out, Backlog{Name: name}), append(qids, q)
-		return len(out) < max
-	})
-	for i := range out {
-		if err == nil {
-			err = e.backlog(ctx, &out[i], qids[i])
-		}
-	}
-	return out, err
-}
-
-// backlog fills in the counts for the queue b.Name.
-func (e *Engine) backlog(ctx context.Context, b *Backlog, qid QID) error {
-	if err := ctx.Err(); err != nil {
-		return err
-	}
-	q := e.queues.get(b.Name)
-	if q != nil {
-		q.mu.Lock()
-		defer q.mu.Unlock()
-		b.Messages, b.Arrived = q.journal.state.Messages, q.journal.state.Ordinal
-		return nil
-	}
-	st, err := readQueueState(e.store, qid)
-	if err != nil {
-		return fmt.Errorf("queue %q: %w", b.Name, err)
-	}
-	b.Messages, b.Arrived = st.Messages, st.Ordinal
-	return nil
 }
 
 // maxDelayedCount limits the messages scanned to compute QueueStats.Delayed.

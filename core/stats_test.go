@@ -7,32 +7,6 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// The Backlogs method must report the same counts for a queue whether it is loaded in memory or exists only in storage.
-func TestBacklogsIncludeUnloadedQueues(t *testing.T) {
-	onNode(t, new(node), func(t *testing.T, n *node) {
-		declareAll(t, n, "a", "b", "c")
-		publish(t, n, numbered(0, 3)...) // publishes to "q"
-		if _, err := n.client.Publish(t.Context(), "b", numbered(0, 2), nil); err != nil {
-			t.Fatal(err)
-		}
-		all := []core.Backlog{{Name: "a"}, {Name: "b", Messages: 2, Arrived: 2}, {Name: "c"}, {Name: "q", Messages: 3, Arrived: 3}}
-		want := func(when, after string, limit int, want []core.Backlog) {
-			t.Helper()
-			if got, err := n.client.Backlogs(t.Context(), after, limit); err != nil || !slices.Equal(got, want) {
-				t.Errorf("%s: Backlogs = %v, %v; want %v", when, got, err, want)
-			}
-		}
-		want("in memory", "", 10, all)
-		want("a page", "a", 2, all[1:3])
-		n.close()
-		n.open()
-		want("in storage", "", 10, all)
-		publish(t, n, numbered(3, 1)...)
-		all[3].Messages, all[3].Arrived = 4, 4
-		want("both", "", 10, all)
-	})
-}
-
 // The Arrived statistic counts every enqueued message. Purges and restarts do not reset it.
 func TestArrivedCountsEnqueuedMessages(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {

@@ -65,12 +65,12 @@ func newQueueListCommand(std streams, c *client) *cobra.Command {
 			}
 			query.Set("after", page.Next)
 		}
-		t := table{header: []string{"NAME", "KIND", "MESSAGES", "READY", "IN-FLIGHT", "DELAYED", "BYTES", "OLDEST"}}
+		t := table{header: []string{"NAME", "KIND", "MESSAGES", "READY", "IN-FLIGHT", "DELAYED", "BYTES", "OLDEST", "CONSUMERS"}}
 		var names []string
 		for _, q := range all {
 			names = append(names, q.Name)
 			t.add(q.Name, q.Kind, count(q.Stats.Messages), count(q.Stats.Ready), count(q.Stats.InFlight),
-				count(q.Stats.Delayed), bytesText(q.Stats.Bytes), age(q.Stats.Oldest))
+				count(q.Stats.Delayed), bytesText(q.Stats.Bytes), age(q.Stats.Oldest), strconv.Itoa(q.Consumers))
 		}
 		return out.show(all, t, names...)
 	})
@@ -97,6 +97,9 @@ func showQueue(out *output, q admin.Queue) error {
 	t.add("consumers", strconv.Itoa(q.Consumers))
 	t.add("bytes", bytesText(q.Stats.Bytes))
 	t.add("oldest", age(q.Stats.Oldest))
+	t.add("published", fmt.Sprint(q.Stats.Published))
+	t.add("delivered", fmt.Sprintf("%d (%d redelivered)", q.Stats.Delivered, q.Stats.Redelivered))
+	t.add("removed", fmt.Sprintf("%d acknowledged, %d dead-lettered, %d expired", q.Stats.Acknowledged, q.Stats.DeadLettered, q.Stats.Expired))
 	for _, f := range configs.QueueFields() {
 		if entries, ok := q.Settings[f.Key].(map[string]string); ok {
 			for _, name := range sortedKeys(entries) {

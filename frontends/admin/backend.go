@@ -2,6 +2,7 @@ package admin
 
 import (
 	"sync/atomic"
+	"time"
 
 	"github.com/leasemq/broker/core"
 )
@@ -11,9 +12,10 @@ import (
 type backend struct {
 	engine        *core.Engine
 	client        *core.Client
-	conns         *connections
 	sessions      sessions
 	setAttributes func(cfg *core.QueueConfig, attributes map[string]string) error
+	history       history
+	exported      selection // the queues that have Prometheus series
 
 	// calls packs two values into one atomic integer:
 	//   - The low bits count the requests that are using the engine.
@@ -64,7 +66,7 @@ func (s *Server) SetEngine(engine *core.Engine) <-chan struct{} {
 		next = &backend{
 			engine:        engine,
 			client:        engine.Client(core.Principal{Broker: true}),
-			conns:         &s.conns,
+			history:       history{sampledAt: time.Now()},
 			sessions:      s.options.Sessions,
 			setAttributes: s.options.SetAttributes,
 			idle:          make(chan struct{}),

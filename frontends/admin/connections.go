@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/leasemq/broker/plugins"
@@ -119,10 +118,6 @@ func describeConnection(c Conn, queue string) (Connection, error) {
 // connections serves the routes for client connections.
 type connections struct {
 	all func() []Conn // may be nil
-
-	mu          sync.Mutex
-	cached      map[string]int // the last result of consumerCounts
-	cachedUntil time.Time
 }
 
 func (cs *connections) matching(f clientFilter) []Conn {
@@ -130,29 +125,6 @@ func (cs *connections) matching(f clientFilter) []Conn {
 		return nil
 	}
 	return slices.DeleteFunc(cs.all(), f.excludes)
-}
-
-// consumerCounts returns the number of subscriptions on each queue. The caller must not modify the result.
-//
-// Counting requires a pass over all connections. If there are more than 1,000, the result is cached for two seconds.
-func (cs *connections) consumerCounts() map[string]int {
-	cs.mu.Lock()
-	defer cs.mu.Unlock()
-	if time.Now().Before(cs.cachedUntil) {
-		return cs.cached
-	}
-	all := cs.matching(clientFilter{})
-	cs.cached = map[string]int{}
-	for _, c := range all {
-		info, _ := c.Info() // ignore errors, so that a faulty plugin cannot break requests for queue details
-		for _, s := range info.Subscriptions {
-			cs.cached[s.Queue]++
-		}
-	}
-	if len(all) > 1000 {
-		cs.cachedUntil = time.Now().Add(2 * time.Second)
-	}
-	return cs.cached
 }
 
 // list returns a page of connections. If the URL path names a queue, it includes only the connections that consume from

@@ -5,11 +5,14 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
+	"slices"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/leasemq/broker/core"
 )
 
 // maxScrapes limits the number of concurrent requests for /metrics.
@@ -45,22 +48,51 @@ type queueCollector struct {
 	limit   int
 	log     *slog.Logger
 
-	messages, bytes, oldest, waiters, total, refused *prometheus.Desc
-	dropped                                          prometheus.Counter
+	dropped prometheus.Counter
+
+	messages, bytes, oldest, waiters, consumers, total, stored, refused *prometheus.Desc
+	perQueue, nodeWide                                                  []counterMetric
+}
+
+// counterMetric exports one field of core.Counters.
+type counterMetric struct {
+	desc  *prometheus.Desc
+	value func(core.Counters) uint64
 }
 
 func newQueueCollector(s *Server) *queueCollector {
 	desc := func(name, help string, labels ...string) *prometheus.Desc {
 		return prometheus.NewDesc(name, help, labels, nil)
 	}
+	published := func(c core.Counters) uint64 { return c.Published }
+	delivered := func(c core.Counters) uint64 { return c.Delivered }
+	redelivered := func(c core.Counters) uint64 { return c.Redelivered }
+	acknowledged := func(c core.Counters) uint64 { return c.Acknowledged }
+	deadLettered := func(c core.Counters) uint64 { return c.DeadLettered }
+	expired := func(c core.Counters) uint64 { return c.Expired }
 	return &queueCollector{
 		acquire: s.acquire, limit: s.options.MetricQueues, log: s.log,
-		messages: desc("broker_queue_messages", "Messages in a queue, by state.", "queue", "state"),
-		bytes:    desc("broker_queue_bytes", "Bytes of bodies and attributes in a queue.", "queue"),
-		oldest:   desc("broker_queue_oldest_message_age_seconds", "Age of the oldest message in a queue; 0 if it is empty.", "queue"),
-		waiters:  desc("broker_queue_waiting_receives", "Receive calls waiting for a message.", "queue"),
-		total:    desc("broker_queues", "Number of queues."),
-		refused:  desc("broker_copies_refused_total", "Copies from topics and routes that the destination queue refused, by reason.", "reason"),
+		messages:  desc("broker_queue_messages", "Messages in a queue, by state.", "queue", "state"),
+		bytes:     desc("broker_queue_bytes", "Bytes of bodies and attributes in a queue.", "queue"),
+		oldest:    desc("broker_queue_oldest_message_age_seconds", "Age of the oldest message in a queue; 0 if it is empty.", "queue"),
+		waiters:   desc("broker_queue_waiting_receives", "Receive calls waiting for a message.", "queue"),
+		consumers: desc("broker_queue_consumers", "Push subscriptions and long polls on a queue.", "queue"),
+		stored:    desc("broker_messages_stored", "Messages in all stored queues."),
+		perQueue: []counterMetric{
+			{desc("broker_queue_published_total", "Messages that entered a queue.", "queue"), published},
+			{desc("broker_queue_delivered_total", "Deliveries from a queue, including redeliveries.", "queue"), delivered},
+			{desc("broker_queue_redelivered_total", "Deliveries from a queue that were flagged as redeliveries.", "queue"), redelivered},
+			{desc("broker_queue_acknowledged_total", "Messages that consumers deleted from a queue.", "queue"), acknowledged},
+			{desc("broker_queue_dead_lettered_total", "Messages moved from a queue to its dead-letter queue.", "queue"), deadLettered},
+			{desc("broker_queue_expired_total", "Messages that expired in a queue.", "queue"), expired},
+		},
+		nodeWide: []counterMetric{
+			{desc("broker_messages_published_total", "Messages that entered any queue; each topic copy counts."), published},
+			{desc("broker_messages_delivered_total", "Deliveries from all queues, including redeliveries."), delivered},
+			{desc("broker_messages_acknowledged_total", "Messages that consumers deleted from any queue."), acknowledged},
+		},
+		total:   desc("broker_queues", "Number of queues."),
+		refused: desc("broker_copies_refused_total", "Copies from topics and routes that the destination queue refused, by reason.", "reason"),
 		dropped: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "broker_series_dropped_total",
 			Help: "Number of queues left out of scrapes because the broker has more queues than the admin.metric_queues limit.",
@@ -70,8 +102,11 @@ func newQueueCollector(s *Server) *queueCollector {
 
 // Describe implements prometheus.Collector.
 func (c *queueCollector) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{c.messages, c.bytes, c.oldest, c.waiters, c.total, c.refused} {
+	for _, d := range []*prometheus.Desc{c.messages, c.bytes, c.oldest, c.waiters, c.consumers, c.total, c.stored, c.refused} {
 		ch <- d
+	}
+	for _, m := range slices.Concat(c.perQueue, c.nodeWide) {
+		ch <- m.desc
 	}
 	c.dropped.Describe(ch)
 }
@@ -86,24 +121,28 @@ func (c *queueCollector) Collect(ch chan<- prometheus.Metric) {
 	defer a.release()
 	ctx, cancel := context.WithTimeout(context.Background(), scrapeWait)
 	defer cancel()
-	// Choose the largest queues first, which needs only their message counts, and read full statistics only for those.
-	// Reading a queue's statistics loads the queue into memory, so doing it for every queue would load them all.
-	largest, all, err := a.largest(ctx, c.limit)
-	if err != nil {
-		c.log.Warn("listing queues for metrics failed", "error", err)
-	}
-	for _, b := range largest {
-		c.queue(ctx, ch, a, b.Name)
-	}
-	c.dropped.Add(float64(max(0, all.queues-max(0, c.limit))))
-	ch <- prometheus.MustNewConstMetric(c.total, prometheus.GaugeValue, float64(all.queues))
 	n := a.engine.Refused()
 	for reason, v := range map[string]int64{"full": n.Full, "too_large": n.TooLarge, "no_queue": n.NoQueue, "denied": n.Denied} {
 		ch <- prometheus.MustNewConstMetric(c.refused, prometheus.CounterValue, float64(v), reason)
 	}
+	top, all, err := a.exported.update(ctx, a.engine, c.limit)
+	if err != nil {
+		c.log.Warn("listing queues for metrics failed", "error", err)
+		return // export no totals, because Prometheus would read incomplete counters as a reset
+	}
+	for i := range top {
+		c.queue(ctx, ch, a, &top[i].Activity)
+	}
+	c.dropped.Add(float64(all.Queues - len(top)))
+	ch <- prometheus.MustNewConstMetric(c.total, prometheus.GaugeValue, float64(all.Queues))
+	ch <- prometheus.MustNewConstMetric(c.stored, prometheus.GaugeValue, float64(all.Messages))
+	for _, m := range c.nodeWide {
+		ch <- prometheus.MustNewConstMetric(m.desc, prometheus.CounterValue, float64(m.value(all.Counters)))
+	}
 }
 
-func (c *queueCollector) queue(ctx context.Context, ch chan<- prometheus.Metric, a *backend, name string) {
+func (c *queueCollector) queue(ctx context.Context, ch chan<- prometheus.Metric, a *backend, q *core.Activity) {
+	name := q.Name
 	st, err := a.client.Stats(ctx, name)
 	if err != nil {
 		c.log.Debug("reading queue metrics failed", "queue", name, "error", err)
@@ -117,9 +156,9 @@ func (c *queueCollector) queue(ctx context.Context, ch chan<- prometheus.Metric,
 	gauge(c.messages, float64(st.Delayed), "delayed")
 	gauge(c.bytes, float64(st.Bytes))
 	gauge(c.waiters, float64(st.Waiters))
-	age := 0.0
-	if st.OldestAt != 0 {
-		age = max(0, float64(a.engine.Now()-st.OldestAt)/1000)
+	gauge(c.consumers, float64(a.engine.Consumers(name)))
+	gauge(c.oldest, oldestSeconds(a.engine, name))
+	for _, m := range c.perQueue {
+		ch <- prometheus.MustNewConstMetric(m.desc, prometheus.CounterValue, float64(m.value(q.Counters)), name)
 	}
-	gauge(c.oldest, age)
 }

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"net/http"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/leasemq/broker/core"
@@ -74,11 +73,13 @@ func (a *backend) overview(r *http.Request) (int, any, error) {
 	if err != nil {
 		return 0, nil, err
 	}
-	largest, all, err := a.largest(r.Context(), limit)
+	largest, all, err := topQueues(r.Context(), a.engine, limit, func(q core.Activity) ranked {
+		return ranked{Activity: q, score: float64(q.Messages), tiebreak: q.Arrived}
+	})
 	if err != nil {
 		return 0, nil, err
 	}
-	out := Overview{Queues: all.queues, Messages: all.messages, Arrived: all.arrived, Others: all.messages}
+	out := Overview{Queues: all.Queues, Messages: all.Messages, Arrived: all.Arrived, Others: all.Messages}
 	names := make([]string, len(largest))
 	for i, b := range largest {
 		names[i] = b.Name
@@ -99,50 +100,16 @@ func (a *backend) overview(r *http.Request) (int, any, error) {
 func (a *backend) loads(ctx context.Context, names []string) ([]QueueLoad, error) {
 	out := make([]QueueLoad, 0, len(names))
 	for _, name := range names {
-		st, err := a.client.Stats(ctx, name)
+		st, err := a.stats(ctx, name)
 		if errors.Is(err, core.ErrNoQueue) {
 			continue
 		}
 		if err != nil {
 			return nil, err
 		}
-		out = append(out, QueueLoad{Name: name, Stats: apiStats(st)})
+		out = append(out, QueueLoad{Name: name, Stats: st})
 	}
 	return out, nil
-}
-
-// totals holds counts that are summed over all queues.
-type totals struct {
-	queues   int
-	messages int64
-	arrived  uint64
-}
-
-// largest returns the queues that hold the most messages, up to the given limit. It also returns totals for all queues.
-//
-// It loads no queue into memory. If it fails, the results are incomplete.
-func (a *backend) largest(ctx context.Context, limit int) (kept []core.Backlog, all totals, err error) {
-	bySize := func(x, y core.Backlog) int {
-		return cmp.Or(cmp.Compare(y.Messages, x.Messages), cmp.Compare(y.Arrived, x.Arrived), strings.Compare(x.Name, y.Name))
-	}
-	for after := ""; ; {
-		page, err := a.client.Backlogs(ctx, after, maxQueues)
-		if err != nil {
-			return kept, all, err
-		}
-		all.queues += len(page)
-		for _, b := range page {
-			all.messages += b.Messages
-			all.arrived += b.Arrived
-		}
-		kept = append(kept, page...)
-		slices.SortFunc(kept, bySize)
-		kept = kept[:min(len(kept), max(0, limit))]
-		if len(page) < maxQueues {
-			return kept, all, nil
-		}
-		after = page[len(page)-1].Name
-	}
 }
 
 func (a *backend) deadLetters(r *http.Request) (int, any, error) {
@@ -175,7 +142,7 @@ func (a *backend) deadLetterQueue(ctx context.Context, name string, budget *int)
 	}
 	out.MoreSources = len(sources) > maxDeadSources
 	out.Sources = append([]string{}, sources[:min(len(sources), maxDeadSources)]...)
-	st, err := a.client.Stats(ctx, name)
+	st, err := a.stats(ctx, name)
 	var letters []core.Peeked
 	if err == nil && st.Messages > 0 && *budget > 0 {
 		letters, _, err = a.client.Peek(ctx, name, core.PeekPos{}, maxDeadMessages)
@@ -184,7 +151,7 @@ func (a *backend) deadLetterQueue(ctx context.Context, name string, budget *int)
 		out.Missing = true
 		return out, nil
 	}
-	out.Stats = apiStats(st)
+	out.Stats = st
 	out.Sampled, out.Reasons = len(letters), countReasons(letters, budget)
 	return out, err
 }

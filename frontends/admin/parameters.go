@@ -14,6 +14,8 @@ func queryParameters(action string) []string {
 	switch action {
 	case "overview", "move.list":
 		return []string{"limit"}
+	case "history.get":
+		return []string{"since"}
 	case "queue.list":
 		return []string{"limit", "after", "prefix", "internal"}
 	case "queue.peek", "dead_letter.list":

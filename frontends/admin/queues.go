@@ -2,6 +2,7 @@ package admin
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"net/http"
@@ -33,9 +34,8 @@ func (a *backend) listQueues(r *http.Request) (int, any, error) {
 		return 0, nil, err
 	}
 	list := QueueList{Queues: make([]Queue, 0, len(names))}
-	consumers := a.conns.consumerCounts()
 	for _, name := range names {
-		queue, err := a.describeQueue(r, name, consumers)
+		queue, err := a.describeQueue(r, name)
 		if status, _ := mapError(err); err != nil && status == http.StatusNotFound {
 			continue // deleted since it was listed
 		}
@@ -80,18 +80,30 @@ func (a *backend) queueNames(r *http.Request, limit int) (names []string, err er
 }
 
 // describeQueue returns a queue's settings and statistics.
-func (a *backend) describeQueue(r *http.Request, name string, consumers map[string]int) (Queue, error) {
+func (a *backend) describeQueue(r *http.Request, name string) (Queue, error) {
 	q, err := a.client.Queue(r.Context(), name)
 	if err != nil {
 		return Queue{}, err
 	}
-	st, err := a.client.Stats(r.Context(), name)
+	out := apiQueue(q)
+	out.Consumers = a.engine.Consumers(name)
+	out.Stats, err = a.stats(r.Context(), name)
+	return out, err
+}
+
+// stats loads a queue and returns its statistics.
+func (a *backend) stats(ctx context.Context, name string) (Stats, error) {
+	st, err := a.client.Stats(ctx, name)
 	if err != nil {
-		return Queue{}, err
+		return Stats{}, err
 	}
-	out := apiQueue(q, st)
-	out.Consumers = consumers[name]
-	return out, nil
+	c := a.engine.Counters(name)
+	return Stats{
+		Messages: st.Messages, Ready: st.Ready, InFlight: st.InFlight, Delayed: st.Delayed,
+		Bytes: st.Bytes, Oldest: fromMillis(a.engine.OldestAt(name)), Waiters: st.Waiters, Arrived: st.Arrived,
+		Published: c.Published, Delivered: c.Delivered, Redelivered: c.Redelivered, Acknowledged: c.Acknowledged,
+		DeadLettered: c.DeadLettered, Expired: c.Expired,
+	}, nil
 }
 
 func (a *backend) createQueue(r *http.Request, b []byte) (int, any, error) {
@@ -129,12 +141,12 @@ func (a *backend) createQueue(r *http.Request, b []byte) (int, any, error) {
 			return 0, nil, fmt.Errorf("%w: %s: %s", core.ErrQueueExists, req.Name, strings.Join(found, "; "))
 		}
 	}
-	queue, err := a.describeQueue(r, req.Name, a.conns.consumerCounts())
+	queue, err := a.describeQueue(r, req.Name)
 	return status, queue, err
 }
 
 func (a *backend) getQueue(r *http.Request) (int, any, error) {
-	queue, err := a.describeQueue(r, r.PathValue("queue"), a.conns.consumerCounts())
+	queue, err := a.describeQueue(r, r.PathValue("queue"))
 	return http.StatusOK, queue, err
 }
 
@@ -175,7 +187,7 @@ func (a *backend) patchQueue(r *http.Request, b []byte) (int, any, error) {
 	if _, err := a.client.Configure(r.Context(), name, edit); err != nil {
 		return 0, nil, err
 	}
-	queue, err := a.describeQueue(r, name, a.conns.consumerCounts())
+	queue, err := a.describeQueue(r, name)
 	return http.StatusOK, queue, err
 }
 

@@ -73,6 +73,10 @@ func (s *Server) engineRoutes() []route {
 	withBody := func(h handler) http.Handler { return s.api(maxSettingsBytes, h) }
 	return []route{
 		{"GET /api/v1/overview", roleMonitor, "overview", noBody((*backend).overview)},
+		{"GET /api/v1/history", roleMonitor, "history.get", noBody((*backend).nodeHistory)},
+		{"GET /api/v1/queues/{queue}/history", roleMonitor, "history.get", noBody((*backend).queueHistory)},
+		{"GET /api/v1/resources", roleMonitor, "resources.get", noBody(s.getResources)},
+		{"GET /api/v1/policies", roleMonitor, "policy.list", noBody(s.listPolicies)},
 		{"GET /api/v1/connections", roleMonitor, "connection.list", noBody(s.conns.list)},
 		{"DELETE /api/v1/connections", roleOperator, "connection.close", noBody(s.conns.closeMatching)},
 		{"GET /api/v1/connections/{connection}", roleMonitor, "connection.get", noBody(s.conns.get)},

@@ -69,6 +69,10 @@ type Options struct {
 	Node func() (Node, error)
 	// Connections returns a new slice with the open client connections, sorted by ID. The function is optional.
 	Connections func() []Conn
+	// Resources serves /api/v1/resources and supplies values for the history. If nil, those values are zero.
+	Resources func() Resources
+	// Policies returns the destination policies in order. The function is optional.
+	Policies func() []Policy
 	// Sessions holds the frontends that store sessions, by name.
 	Sessions map[string]plugins.SessionManager
 	// Plugins maps plugin names to the handlers for /api/v1/plugins/NAME.

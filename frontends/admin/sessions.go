@@ -83,8 +83,7 @@ func (s *Session) addQueue(ctx context.Context, client *core.Client) error {
 	}
 	slices.Sort(s.Topics)
 	s.Subscriptions, s.Topics = len(s.Topics), slices.Clone(s.Topics[:min(len(s.Topics), maxListedSubscriptions)])
-	raw, statsErr := client.Stats(ctx, s.ID)
-	stats := apiStats(raw)
+	stats, statsErr := client.Stats(ctx, s.ID)
 	s.Messages, s.Unacked = stats.Messages, stats.InFlight
 	return cmp.Or(bindingsErr, statsErr)
 }

@@ -8,22 +8,14 @@ import (
 	"github.com/leasemq/broker/internal/queuesettings"
 )
 
-func apiQueue(q core.Queue, st core.QueueStats) Queue {
+func apiQueue(q core.Queue) Queue {
 	return Queue{
 		Name:       q.Name,
 		Kind:       enumName(q.Config.Kind, kindNames()),
 		CreatedAt:  fromMillis(q.CreatedAt),
 		ModifiedAt: fromMillis(q.ModifiedAt),
-		Stats:      apiStats(st),
 		Settings:   queuesettings.Of(q.Config),
 		Origins:    queuesettings.Origins(q.Config),
-	}
-}
-
-func apiStats(st core.QueueStats) Stats {
-	return Stats{
-		Messages: st.Messages, Ready: st.Ready, InFlight: st.InFlight, Delayed: st.Delayed,
-		Bytes: st.Bytes, Oldest: fromMillis(st.OldestAt), Waiters: st.Waiters, Arrived: st.Arrived,
 	}
 }
 

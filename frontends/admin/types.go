@@ -54,6 +54,14 @@ type Stats struct {
 	Oldest   time.Time `json:"oldest,omitzero"`
 	Waiters  int       `json:"waiters"`
 	Arrived  uint64    `json:"arrived"` // messages enqueued since the queue was created
+
+	// The remaining counters start at zero when the node becomes the primary; see [core.Counters].
+	Published    uint64 `json:"published"`
+	Delivered    uint64 `json:"delivered"`
+	Redelivered  uint64 `json:"redelivered"`
+	Acknowledged uint64 `json:"acknowledged"`
+	DeadLettered uint64 `json:"dead_lettered"`
+	Expired      uint64 `json:"expired"`
 }
 
 // Settings holds a queue's configuration, keyed by setting names such as "dead_letter.queue". A response includes every

@@ -30,6 +30,8 @@ func (n *Node) openAdmin() (err error) {
 		Gatherers:     n.plugins.metrics,
 		Plugins:       n.plugins.routes,
 		Connections:   n.conns.list,
+		Resources:     n.resources,
+		Policies:      n.policies.describe,
 		Sessions:      n.plugins.sessionManagers(),
 		Profiles:      c.Dev,
 		Node:          n.describe,
@@ -85,13 +87,14 @@ func adminWarnings(c configs.Config) (warnings []string) {
 	return warnings
 }
 
-// serveAdmin serves the admin listeners until the returned stop function is called. A listener failure shuts the node
-// down, and the stop function returns that error.
+// serveAdmin serves the admin listeners and records the history until the returned stop function is called. A listener
+// failure shuts the node down, and the stop function returns that error.
 func (n *Node) serveAdmin() (stop func() error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	listeners := adminListeners(n.config.Admin)
 	errs := make([]error, len(listeners))
 	var wg sync.WaitGroup
+	wg.Go(func() { n.admin.RecordHistory(ctx) })
 	for i, l := range listeners {
 		serve := n.admin.Serve
 		if l.Name == metricsListener {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/queuesettings"
 )
 
@@ -15,8 +16,9 @@ import (
 type destinationPolicies struct {
 	mu       sync.Mutex
 	compiled core.Policies
-	entries  []string     // the policies as text, for the digest that cluster nodes compare
-	engine   *core.Engine // nil while the node is not serving clients
+	listed   []admin.Policy // the policies as the admin API shows them
+	entries  []string       // the policies as text, for the digest that cluster nodes compare
+	engine   *core.Engine   // nil while the node is not serving clients
 }
 
 func checkPolicies(c configs.Config, s *pluginSet) error {
@@ -54,12 +56,14 @@ func (d *destinationPolicies) set(list []configs.Policy, queues []configs.Queue,
 		return err
 	}
 	var entries []string
+	var listed []admin.Policy
 	for i, p := range list {
 		entries = append(entries, fmt.Sprintln(i, p.Match, p.ApplyTo, queuesettings.Declared(p.Queue)))
+		listed = append(listed, admin.Policy{Match: p.Match, ApplyTo: p.ApplyTo, Settings: queuesettings.Declared(p.Queue)})
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.compiled, d.entries = compiled, entries
+	d.compiled, d.entries, d.listed = compiled, entries, listed
 	if d.engine != nil {
 		d.engine.SetPolicies(compiled)
 	}
@@ -82,6 +86,13 @@ func (d *destinationPolicies) detach(e *core.Engine) {
 	if d.engine == e {
 		d.engine = nil
 	}
+}
+
+// describe returns the current policies for the admin API. The caller must not modify the result.
+func (d *destinationPolicies) describe() []admin.Policy {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.listed
 }
 
 func (d *destinationPolicies) digestEntries() []string {

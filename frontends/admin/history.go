@@ -1,0 +1,216 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"net/http"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/leasemq/broker/core"
+)
+
+// Limits of the history. At these limits, the history takes about 5 MB.
+const (
+	sampleInterval   = 10 * time.Second
+	maxSamples       = int(time.Hour / sampleInterval)
+	maxHistoryQueues = 200
+)
+
+// History holds the samples of the last hour, oldest first. S is NodeSample or QueueSample.
+type History[S any] struct {
+	IntervalSeconds int `json:"interval_seconds"`
+	Samples         []S `json:"samples"`
+}
+
+// Sample holds the values that are recorded both for the node and for a queue. The rates are messages per second,
+// averaged since the previous sample.
+type Sample struct {
+	Time         time.Time `json:"time"`
+	Messages     int64     `json:"messages"`
+	Published    float64   `json:"published"`
+	Delivered    float64   `json:"delivered"`
+	Acknowledged float64   `json:"acknowledged"`
+}
+
+func (s Sample) sampledAt() time.Time { return s.Time }
+
+// NodeSample is one sample of the primary's history.
+type NodeSample struct {
+	Sample
+	Connections int   `json:"connections"`
+	MemoryBytes int64 `json:"memory_bytes"` // resident memory of the process
+	DiskBytes   int64 `json:"disk_bytes"`   // size of the store; 0 if the node stores nothing on disk
+}
+
+// QueueSample is one sample of a queue's history.
+type QueueSample struct {
+	Sample
+	Consumers     int     `json:"consumers"`
+	OldestSeconds float64 `json:"oldest_seconds"` // age of the oldest message; 0 if the queue is empty
+}
+
+// series holds the latest samples of the node or of one queue.
+type series[S interface{ sampledAt() time.Time }] struct {
+	samples  []S
+	counters core.Counters // values at the latest sample
+}
+
+// rates returns a Sample with the rates since the previous call, which was the given number of seconds ago.
+func (s *series[S]) rates(now time.Time, seconds float64, messages int64, c core.Counters) Sample {
+	rate := func(current, previous uint64) float64 {
+		if current < previous {
+			previous = 0 // the counter was reset
+		}
+		return math.Round(float64(current-previous)/seconds*1000) / 1000
+	}
+	before := s.counters
+	s.counters = c
+	return Sample{
+		Time: now.UTC().Truncate(time.Second), Messages: messages, Published: rate(c.Published, before.Published),
+		Delivered: rate(c.Delivered, before.Delivered), Acknowledged: rate(c.Acknowledged, before.Acknowledged),
+	}
+}
+
+func (s *series[S]) add(sample S) {
+	if len(s.samples) == maxSamples {
+		s.samples = slices.Delete(s.samples, 0, 1)
+	}
+	s.samples = append(s.samples, sample)
+}
+
+// after returns a copy of the samples that are newer than the given time.
+func (s *series[S]) after(since time.Time) History[S] {
+	newer := slices.DeleteFunc(slices.Clone(s.samples), func(x S) bool { return !x.sampledAt().After(since) })
+	return History[S]{IntervalSeconds: int(sampleInterval / time.Second), Samples: newer}
+}
+
+// queueSeries is the history of one queue.
+type queueSeries struct {
+	series[QueueSample]
+	id core.QID // distinguishes the queue from a later queue with the same name; 0 if unknown
+}
+
+// isOf reports whether the series can belong to the queue with the given ID.
+func (s *queueSeries) isOf(id core.QID) bool { return s != nil && (s.id == id || s.id == 0) }
+
+// history records the activity of one engine.
+type history struct {
+	selection selection
+
+	mu        sync.Mutex
+	sampledAt time.Time // time of the latest sample, or of the engine's start
+	node      series[NodeSample]
+	queues    map[string]*queueSeries
+}
+
+// RecordHistory samples the engine's activity every 10 seconds until ctx is canceled. Without it, the history routes
+// return no samples. It must not be called concurrently.
+func (s *Server) RecordHistory(ctx context.Context) {
+	for tick := time.Tick(sampleInterval); ; {
+		if a := s.acquire(); a != nil {
+			if err := a.history.sample(ctx, a.engine, s.resources()); err != nil && ctx.Err() == nil && !isStop(err) {
+				s.log.Warn("sampling the history failed", "error", err)
+			}
+			a.release()
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick:
+		}
+	}
+}
+
+// sample adds one sample for the node and for each selected queue. It discards the history of all other queues.
+func (h *history) sample(ctx context.Context, e *core.Engine, r Resources) error {
+	top, totals, err := h.selection.update(ctx, e, maxHistoryQueues)
+	if err != nil {
+		return err
+	}
+	now := time.Now()
+	gauges := make([]QueueSample, len(top))
+	for i := range top {
+		gauges[i].Consumers = e.Consumers(top[i].Name)
+		if top[i].Messages > 0 {
+			gauges[i].OldestSeconds = oldestSeconds(e, top[i].Name)
+		}
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	seconds := max(1, now.Sub(h.sampledAt).Seconds())
+	h.sampledAt = now
+	node := NodeSample{
+		Sample:      h.node.rates(now, seconds, totals.Messages, totals.Counters),
+		Connections: r.Connections.Total, MemoryBytes: r.Memory.ResidentBytes,
+	}
+	if r.Disk != nil {
+		node.DiskBytes = r.Disk.StoreBytes
+	}
+	h.node.add(node)
+	// If the previous sample had room for every queue, a queue without a series must have been created since then.
+	unseenAreNew := len(h.queues) < maxHistoryQueues
+	queues := make(map[string]*queueSeries, len(top))
+	for i := range top {
+		q, s := &top[i], h.queues[top[i].Name]
+		hasRates := s != nil || unseenAreNew
+		if !s.isOf(q.ID) {
+			s = new(queueSeries)
+		}
+		s.id, queues[q.Name] = q.ID, s
+		if gauges[i].Sample = s.rates(now, seconds, q.Messages, q.Counters); hasRates {
+			s.add(gauges[i])
+		}
+	}
+	h.queues = queues
+	return nil
+}
+
+// oldestSeconds returns the age of a queue's oldest message, or 0 if the queue is empty.
+func oldestSeconds(e *core.Engine, queue string) float64 {
+	at := e.OldestAt(queue)
+	if at == 0 {
+		return 0
+	}
+	return max(0, float64(e.Now()-at)/1000)
+}
+
+// querySince parses the "since" parameter. It returns the zero time if the parameter is absent.
+func querySince(r *http.Request) (since time.Time, err error) {
+	if text := r.URL.Query().Get("since"); text != "" {
+		if since, err = time.Parse(time.RFC3339, text); err != nil {
+			err = fmt.Errorf("%w: invalid since %.100q: use an RFC 3339 time such as 2026-01-31T12:00:00Z", errBadRequest, text)
+		}
+	}
+	return since, err
+}
+
+func (a *backend) nodeHistory(r *http.Request) (int, any, error) {
+	since, err := querySince(r)
+	if err != nil {
+		return 0, nil, err
+	}
+	a.history.mu.Lock()
+	defer a.history.mu.Unlock()
+	return http.StatusOK, a.history.node.after(since), nil
+}
+
+func (a *backend) queueHistory(r *http.Request) (int, any, error) {
+	since, err := querySince(r)
+	if err != nil {
+		return 0, nil, err
+	}
+	q, err := a.client.Queue(r.Context(), r.PathValue("queue"))
+	if err != nil {
+		return 0, nil, err
+	}
+	a.history.mu.Lock()
+	defer a.history.mu.Unlock()
+	s := a.history.queues[q.Name]
+	if !s.isOf(q.ID) {
+		s = new(queueSeries)
+	}
+	return http.StatusOK, s.after(since), nil
+}

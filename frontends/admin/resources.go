@@ -1,0 +1,65 @@
+package admin
+
+import "net/http"
+
+// Resources describes the disk space, memory and connections that the primary uses.
+type Resources struct {
+	Disk        *DiskUsage      `json:"disk,omitempty"` // nil if the node stores nothing on disk
+	Memory      MemoryUsage     `json:"memory"`
+	Connections ConnectionUsage `json:"connections"`
+}
+
+// DiskUsage describes the store and the disk that holds it.
+type DiskUsage struct {
+	StoreBytes int64 `json:"store_bytes"`
+	FreeBytes  int64 `json:"free_bytes"`
+	TotalBytes int64 `json:"total_bytes"`
+	LimitBytes int64 `json:"limit_bytes"` // the storage.max_size setting; 0 means unlimited
+	Full       bool  `json:"full"`        // producers are refused because the disk or the store is full
+}
+
+// MemoryUsage describes the memory of the broker's process.
+type MemoryUsage struct {
+	ResidentBytes        int64 `json:"resident_bytes"`
+	LimitBytes           int64 `json:"limit_bytes"`
+	ConnectionBytes      int64 `json:"connection_bytes"`       // estimated memory that client connections hold
+	ConnectionLimitBytes int64 `json:"connection_limit_bytes"` // memory that all connections together may hold
+	Alarm                bool  `json:"alarm"`                  // producers are refused because memory is low
+}
+
+// ConnectionUsage counts the open client connections.
+type ConnectionUsage struct {
+	Total      int            `json:"total"`
+	ByProtocol map[string]int `json:"by_protocol"` // omits protocols that have no connections
+}
+
+// PolicyList lists the destination policies in the order of the configuration.
+type PolicyList struct {
+	Policies []Policy `json:"policies"`
+}
+
+// Policy is a destination policy.
+type Policy struct {
+	Match    string   `json:"match"`
+	ApplyTo  []string `json:"apply_to"` // empty if the policy applies to every kind of destination
+	Settings Settings `json:"settings"` // only the settings that the policy sets
+}
+
+func (s *Server) resources() Resources {
+	if s.options.Resources == nil {
+		return Resources{}
+	}
+	return s.options.Resources()
+}
+
+func (s *Server) getResources(*backend, *http.Request) (int, any, error) {
+	return http.StatusOK, s.resources(), nil
+}
+
+func (s *Server) listPolicies(*backend, *http.Request) (int, any, error) {
+	var list PolicyList
+	if s.options.Policies != nil {
+		list.Policies = s.options.Policies()
+	}
+	return http.StatusOK, list, nil
+}

@@ -1,0 +1,44 @@
+package node
+
+import (
+	"fmt"
+	"os"
+	"runtime/metrics"
+
+	"github.com/leasemq/broker/frontends/admin"
+)
+
+// resources reports the node's current use of disk space, memory and connections.
+func (n *Node) resources() (r admin.Resources) {
+	if db := n.store.db.Load(); db != nil && !n.config.Node.Memory {
+		m := db.Metrics()
+		r.Disk = &admin.DiskUsage{
+			StoreBytes: int64(m.DiskBytes), FreeBytes: int64(m.DiskFreeBytes), TotalBytes: int64(m.DiskTotalBytes),
+			LimitBytes: n.config.Storage.MaxSize, Full: m.DiskFull,
+		}
+	}
+	clients := n.memory.clients.Stats()
+	r.Memory = admin.MemoryUsage{
+		ResidentBytes: residentBytes(), LimitBytes: n.memory.limit, Alarm: n.memory.alarm.Load(),
+		ConnectionBytes: clients.Used, ConnectionLimitBytes: clients.Capacity,
+	}
+	r.Connections.ByProtocol = n.conns.countByProtocol()
+	for _, count := range r.Connections.ByProtocol {
+		r.Connections.Total += count
+	}
+	return r
+}
+
+// residentBytes returns the process's resident memory. On systems without /proc, it returns the memory that the Go
+// runtime has obtained and not released.
+func residentBytes() int64 {
+	if statm, err := os.ReadFile("/proc/self/statm"); err == nil {
+		var virtualPages, residentPages int64
+		if _, err := fmt.Sscan(string(statm), &virtualPages, &residentPages); err == nil {
+			return residentPages * int64(os.Getpagesize())
+		}
+	}
+	sample := []metrics.Sample{{Name: "/memory/classes/total:bytes"}, {Name: "/memory/classes/heap/released:bytes"}}
+	metrics.Read(sample)
+	return int64(sample[0].Value.Uint64() - sample[1].Value.Uint64())
+}
