@@ -10,6 +10,8 @@ import (
 
 // TestConsoleInABrowser drives the web console in a browser. It enters names and message bodies that contain HTML, to
 // check that the console escapes them. Any accessibility violation or browser error fails the test.
+//
+// To review the design, set LEASEMQ_SCREENSHOTS to a directory. The test then saves screenshots of every page there.
 func TestConsoleInABrowser(t *testing.T) {
 	t.Parallel() // This test spends most of its time waiting.
 	node := harness.Program(t, "LEASEMQ_NODE", "node")
@@ -18,16 +20,32 @@ func TestConsoleInABrowser(t *testing.T) {
 		harness.Unavailable(t, "no browser found; set LEASEMQ_CHROMIUM")
 	}
 	harness.NeedPackage(t, "playwright-core")
-	harness.NeedPackage(t, "@axe-core/playwright")
-	config := filepath.Join(t.TempDir(), "broker.yaml")
+	harness.NeedPackage(t, "axe-core")
 	const settings = `admin:
   roles: { admin: [ann], monitor: [bob] }
   tokens: [{ name: ann, secret: token-of-the-admin }, { name: bob, secret: token-of-the-monitor }]
 `
-	if err := os.WriteFile(config, []byte(settings), 0o600); err != nil {
+	const policies = `policies:
+  - { match: dead, retention: 14d, tags: { team: billing } }
+  - { match: "orders.>", apply_to: [queues], dead_letter: { queue: "DLQ.{queue}", max_receives: 7 } }
+`
+	// The script needs the cluster last, so the cluster starts in the background.
+	clusterPorts := filepath.Join(t.TempDir(), "ports.json")
+	demo := harness.SpawnCommand(t, []string{
+		os.Getenv(harness.BrokerVariable), "cluster", "demo", "--brokers", "3", "--data", t.TempDir(), "--ports-file", clusterPorts,
+	})
+	defer demo.Stop()
+	secured := harness.StartNode(t, "--memory", "--config", writeConsoleConfig(t, settings))
+	n := harness.StartNode(t, "--data", t.TempDir(), "--config", writeConsoleConfig(t, policies))
+	harness.RunScript(t, n, node, filepath.Join("testdata", "js", "console.mjs"), chromium, "http://"+n.Admin, "http://"+secured.Admin, clusterPorts)
+}
+
+// writeConsoleConfig writes a configuration file and returns its path.
+func writeConsoleConfig(t *testing.T, text string) string {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "broker.yaml")
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	secured := harness.StartNode(t, "--memory", "--config", config)
-	n := harness.StartNode(t, "--data", t.TempDir())
-	harness.RunScript(t, n, node, filepath.Join("testdata", "js", "console.mjs"), chromium, "http://"+n.Admin, "http://"+secured.Admin)
+	return path
 }

@@ -44,7 +44,9 @@ func sources(t *testing.T) map[string]string {
 }
 
 func TestServesFilesWithSecurityHeaders(t *testing.T) {
-	kinds := map[string]string{".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
+	kinds := map[string]string{
+		".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml", ".txt": "text/plain",
+	}
 	for name, want := range sources(t) {
 		w := get(t, name)
 		if w.Code != http.StatusOK || w.Body.String() != want {
@@ -88,7 +90,7 @@ func TestETagRevalidation(t *testing.T) {
 func TestFileReferences(t *testing.T) {
 	files := sources(t)
 	refers := regexp.MustCompile(`(?:from |import |import\(|src=|href=|url\()["']?([^"'#>)\s]+\.(?:js|css|svg))["']?`)
-	used := map[string]bool{"index.html": true}
+	used := map[string]bool{"index.html": true, "uPlot.LICENSE.txt": true}
 	for name, text := range files {
 		for _, m := range refers.FindAllStringSubmatch(text, -1) {
 			target := strings.TrimPrefix(m[1], "./")
@@ -114,7 +116,7 @@ func TestFileReferences(t *testing.T) {
 //   - DOM APIs that parse text as markup
 func TestNoInlineCodeOrHTMLInjection(t *testing.T) {
 	page := regexp.MustCompile(`(?i)<script(?:[^>]*src=)?[^>]*>[^<]|<style|\son\w+=|\sstyle=|javascript:`)
-	module := regexp.MustCompile(`HTML|createContextualFragment|document\.write|DOMParser|srcdoc|\beval\(|new Function|setAttribute\('style'`)
+	module := regexp.MustCompile(`HTML\b|createContextualFragment|document\.write|DOMParser|srcdoc|\beval\(|new Function|setAttribute\('style'`)
 	for name, text := range sources(t) {
 		forbidden := module
 		if path.Ext(name) == ".html" {

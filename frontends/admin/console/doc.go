@@ -7,16 +7,23 @@
 // Like the CLI, the console is a client of the admin API at /api/v1, so the API's access rules apply to it. The console
 // also works on a standby, which forwards the API requests to the primary.
 //
+// The handler returned by [New] is safe for concurrent use.
+//
 // # Modules
 //
 //	app.js          routing and the polling loop
 //	api.js          admin API client
 //	dom.js          element creation; never parses text as markup
-//	chart.js        charts of samples collected in the browser
+//	chart.js        charts of the history that the broker records
+//	resources.js    disk, memory and connection panels
 //	components.js   shared tables, dialogs, form fields and code blocks
 //	format.js       formatting of numbers, times and CLI commands
 //	*page.js        one page each, rendered once and updated in place
 //	*tab.js         tabs of the queue page
 //
-// The handler returned by [New] is safe for concurrent use.
+// # Third-party files
+//
+// The uPlot.* files are unmodified copies from version 1.6.32 of the npm package uplot. To upgrade, run "npm pack uplot"
+// and copy dist/uPlot.iife.min.js, dist/uPlot.min.css and LICENSE from the archive. The console loads uPlot as a classic
+// script, because the package has no minified ES module.
 package console

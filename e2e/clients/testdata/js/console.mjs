@@ -1,12 +1,16 @@
 // Tests the web console in a browser.
 //
-// usage: console.mjs CHROMIUM URL SECURED_URL
+// usage: console.mjs CHROMIUM URL SECURED_URL CLUSTER_PORTS_FILE
 import assert from "node:assert/strict";
+import { existsSync, readFileSync } from "node:fs";
 import { connect } from "node:net";
-import { AxeBuilder } from "@axe-core/playwright";
+import { setTimeout as sleep } from "node:timers/promises";
+import axe from "axe-core";
 import { chromium } from "playwright-core";
 
-const [executablePath, url, securedURL] = process.argv.slice(2);
+const [executablePath, url, securedURL, clusterPorts] = process.argv.slice(2);
+const screenshots = process.env.LEASEMQ_SCREENSHOTS;
+const origins = [url, securedURL];
 const hostile = `50%2F/🦊 <img src=x onerror="console.error('XSS in name')">`;
 const body = `{"id":12345678901234567890,"html":"<script>console.error('XSS in body')</script>${hostile.replaceAll('"', "'")}"}`;
 
@@ -19,7 +23,7 @@ page.on("pageerror", (err) => failures.push(`exception: ${err.stack}`));
 const missing = "queues/none";
 const expected = (m) => (m.location().url.startsWith(securedURL) && m.text().includes("401")) || m.location().url.endsWith(missing) || m.text().includes("ERR_INTERNET_DISCONNECTED");
 page.on("console", (m) => m.type() === "error" && !expected(m) && failures.push(`${page.url()}: ${m.text()}`));
-page.on("request", (r) => [`${url}/`, `${securedURL}/`, "data:"].some((own) => r.url().startsWith(own)) || failures.push(`external request: ${r.url()}`));
+page.on("request", (r) => origins.includes(new URL(r.url()).origin) || failures.push(`external request: ${r.url()}`));
 
 const began = performance.now();
 const step = (what) => console.log(`${((performance.now() - began) / 1000).toFixed(1)} s: ${what}`);
@@ -37,21 +41,81 @@ async function api(path, request) {
   return response.json();
 }
 
-// accessible checks the page for serious accessibility violations and horizontal overflow. It checks twice: in dark
-// mode at phone width, and in light mode at desktop width.
+// accessible checks the page, or its open dialog, for accessibility violations and horizontal overflow. It checks twice:
+// in dark mode at phone width, and in light mode at desktop width. Screenshots also cover the other two combinations.
 async function accessible(what) {
-  for (const [colorScheme, width] of [["dark", 390], ["light", 1280]]) {
+  if (await page.evaluate(() => !window.axe)) await page.evaluate(axe.source);
+  const views = [["dark", 390], ...(screenshots ? [["light", 390], ["dark", 1280]] : []), ["light", 1280]];
+  for (const [colorScheme, width] of views) {
     await page.emulateMedia({ colorScheme });
     await page.setViewportSize({ width, height: 900 });
     const over = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
     if (over > 0) failures.push(`${what} is ${over} pixels wider than a window of ${width}`);
-    // Use legacy mode to keep the axe accessibility checker from opening a new page for each analysis. Legacy mode skips
-    // cross-origin frames, but the console has none.
-    const { violations } = await new AxeBuilder({ page }).setLegacyMode().options({ resultTypes: ["violations"] }).analyze();
-    for (const v of violations.filter((v) => ["serious", "critical"].includes(v.impact))) {
+    const violations = await page.evaluate(async () => (await axe.run(document.querySelector("dialog") ?? document, { resultTypes: ["violations"], preload: false })).violations);
+    for (const v of violations) {
       failures.push(`${what}, ${colorScheme}: ${v.id}: ${v.help}\n${v.nodes.map((n) => `  ${n.html.slice(0, 200)}\n  ${n.failureSummary}`).join("\n")}`);
     }
+    if (screenshots) await page.screenshot({ path: `${screenshots}/${what}-${colorScheme}-${width}.png`.replaceAll(" ", "-"), fullPage: true });
   }
+}
+
+// submit checks the accessibility of the open dialog and presses one of its buttons.
+async function submit(name, what) {
+  const control = button(name, page.getByRole("dialog"));
+  await control.waitFor();
+  await accessible(`the ${what} dialog`);
+  await control.click();
+  await gone();
+}
+
+const chart = (title) => page.locator(".chart", { has: page.getByText(title, { exact: true }) });
+
+// checkCharts replaces the broker's history with a known hour that has a gap, because a test cannot wait for an hour.
+async function checkCharts() {
+  const end = Date.now();
+  const samples = Array.from({ length: 355 }, (_, i) => ({
+    time: new Date(end - (354 - i) * 10_000).toISOString(), messages: i < 150 ? 1200 : 3400, published: 25, delivered: 20, acknowledged: 0.5,
+    connections: 7, memory_bytes: 64 << 20, disk_bytes: 3 << 20,
+  })).filter((_, i) => i < 150 || i >= 210);
+  const history = /\/api\/v1\/history/;
+  await page.route(history, (route) => route.fulfill({ json: { interval_seconds: 10, samples } }));
+  await page.goto(`${url}/console/#/`);
+  const depth = chart("Queued messages");
+  await depth.getByRole("img", { name: /in the last (59|60) minutes: from 1,200 to 3,400/ }).waitFor();
+  const area = depth.locator(".u-over");
+  const { width } = await area.boundingBox();
+  for (const [share, value] of [[0.2, "1,200"], [0.5, "–"], [0.8, "3,400"]]) {
+    await area.hover({ position: { x: share * width, y: 20 } });
+    await depth.locator(".legend").getByText(value, { exact: true }).waitFor();
+  }
+  await chart("Message rates").getByText("Published 25/s").waitFor();
+  await chart("Memory").getByText("64 MiB").waitFor();
+  await page.setViewportSize({ width: 390, height: 900 });
+  await page.waitForFunction(() => document.querySelector(".plot canvas").clientWidth < 390);
+  await accessible("the overview with an hour of history");
+  await page.unroute(history);
+}
+
+// checkCluster uses the console of a standby, and removes the broker that holds no log replica.
+async function checkCluster() {
+  for (let i = 0; i < 1200 && !existsSync(clusterPorts); i++) await sleep(100);
+  const nodes = JSON.parse(readFileSync(clusterPorts, "utf8"));
+  const standby = `http://${nodes.find((n) => n.role === "standby" && n.node !== "c").admin}`;
+  origins.push(standby);
+  await page.goto(`${standby}/console/#/`);
+  await page.getByText("Stored data").waitFor();
+  await accessible("the overview of a cluster");
+  await page.getByRole("link", { name: "Cluster", exact: true }).click();
+  const removed = page.getByRole("cell", { name: "c", exact: true });
+  await removed.waitFor();
+  await accessible("the cluster");
+  await button("Hand over").click();
+  await submit("Cancel", "handover");
+  await button("Remove broker").click();
+  await field("Broker").selectOption("c");
+  await submit("Remove", "remove broker");
+  await page.getByText("Removed c.").waitFor();
+  await removed.waitFor({ state: "detached" });
 }
 
 async function create(name, deadLetterQueue = "") {
@@ -59,7 +123,8 @@ async function create(name, deadLetterQueue = "") {
   await button("Add a new queue").click();
   await field("Name").fill(name);
   if (deadLetterQueue) await field("Dead-letter queue").fill(deadLetterQueue);
-  await button("Add queue", page.getByRole("dialog")).click();
+  if (deadLetterQueue) await submit("Add queue", "new queue");
+  else await button("Add queue", page.getByRole("dialog")).click();
   await heading(name);
 }
 
@@ -77,9 +142,7 @@ try {
   await button("Publish message").click();
   await field("Body").fill(body);
   await field("Attributes").fill(`markup=${hostile}`);
-  await accessible("the publish dialog");
-  await button("Publish", page.getByRole("dialog")).click();
-  await gone();
+  await submit("Publish", "publish");
   step("message published");
 
   const message = page.locator(".open").first();
@@ -99,7 +162,7 @@ try {
   assert.deepEqual(both.map((m) => [m.body, m.attributes]), [0, 1].map(() => [body, [{ name: "markup", type: "String", value: hostile }]]));
   await message.click();
   await button("Delete this message").click();
-  await button("Delete message").click();
+  await submit("Delete message", "delete message");
   await rows(1);
   step("copy published and one message deleted");
 
@@ -111,7 +174,7 @@ try {
   await accessible("the dead letters");
   await button("Redrive").click();
   await page.getByRole("dialog").getByText("broker queue redrive").waitFor();
-  await button("Start", page.getByRole("dialog")).click();
+  await submit("Start", "move");
   await page.getByRole("cell", { name: "completed" }).waitFor();
   await accessible("the moves");
   await page.goBack();
@@ -123,33 +186,76 @@ try {
     "durable-subscription-name:s\n\n\0SUBSCRIBE\nid:2\ndestination:/queue/dead\n\n\0");
   await page.goto(`${url}/console/#/queues/dead/consumers`);
   await page.getByRole("cell", { name: "app", exact: true }).waitFor();
+  await metric("Consumers", "1");
+  await accessible("the consumers of a queue");
+  await page.goto(`${url}/console/#/`);
+  await page.locator(".usage div", { hasText: "STOMP" }).getByText("1", { exact: true }).waitFor();
+  await page.locator(".usage div", { hasText: "File system" }).getByText(/iB of .*iB/).waitFor();
+  assert.equal(await page.getByRole("heading", { name: "Getting started" }).count(), 0, "a broker with queues shows the examples");
+  await chart("Connections").getByRole("img", { name: /maximum \d/ }).waitFor();
   await page.goto(`${url}/console/#/connections`);
   await heading("Connections");
   await button("Disconnect").waitFor();
   await accessible("the connections");
   await button("Disconnect").click();
-  await button("Disconnect", page.getByRole("dialog")).click();
+  await submit("Disconnect", "disconnect");
   await page.getByText("No connections found").waitFor();
   await page.goto(`${url}/console/#/queues`);
   await page.getByLabel("Show internal queues").check();
   await page.getByRole("link", { name: "dsub/app/s" }).waitFor();
   await page.goto(`${url}/console/#/sessions`);
+  await button("Delete").waitFor();
+  await accessible("the sessions");
   await button("Delete").click();
   await field("Type dsub/app/s to confirm").fill("dsub/app/s");
-  await button("Delete", page.getByRole("dialog")).click();
+  await submit("Delete", "delete session");
   await page.getByText("No sessions found").waitFor();
   step("client disconnected and its session deleted");
 
-  for (const [at, name] of [["queues", "Queues"], ["topics", "Topics"], ["backups", "Backups"], ["cluster", "Cluster"]]) {
+  await checkCharts();
+  step("charts show an hour of history");
+
+  await page.goto(`${url}/console/#/queues/dead/settings`);
+  await page.locator(".field", { has: page.getByLabel("Retention") }).getByText("From policy dead").waitFor();
+  assert.equal(await page.getByText("From policy").count(), 2, "only the retention and the tags come from a policy");
+  await page.getByText("All settings").click();
+  await accessible("the settings of a queue");
+  await page.getByRole("row", { name: "tags.team billing" }).getByRole("link").click();
+  await page.getByRole("row", { name: "orders.> queues" }).getByText("dead_letter.max_receives: 7").waitFor();
+  await accessible("the policies");
+  await create("orders.eu");
+  await page.getByRole("link", { name: "DLQ.orders.eu", exact: true }).waitFor();
+
+  await page.goto(`${url}/console/#/topics`);
+  await button("Add binding").click();
+  await field("Filter").fill("orders/#");
+  await field("Queue").fill("dead");
+  await submit("Bind", "bind");
+  await button("Publish").click();
+  await submit("Cancel", "topic publish");
+  await button("Unbind").waitFor();
+  await accessible("the topics");
+  await button("Unbind").click();
+  await submit("Unbind", "unbind");
+
+  await page.goto(`${url}/console/#/backups`);
+  await button("Create backup").click();
+  await submit("Create", "create backup");
+  await button("Delete").waitFor();
+  await accessible("the backups");
+  await button("Delete").click();
+  await submit("Cancel", "delete backup");
+
+  for (const [at, name] of [["queues", "Queues"], ["cluster", "Cluster"]]) {
     await page.goto(`${url}/console/#/${at}`);
     await heading(name);
     await page.waitForFunction(() => document.querySelector("main :is(tbody tr, .empty:not([hidden]))"));
-    await accessible(name);
+    await accessible(`the ${at} page of a standalone broker`);
   }
-  for (const part of ["settings", "bindings", "connect"]) {
+  for (const part of ["bindings", "connect"]) {
     await page.goto(`${url}/console/#/${queue}/${part}`);
     await heading(hostile);
-    await page.locator({ settings: "form", bindings: ".empty", connect: "pre" }[part]).first().waitFor();
+    await page.locator({ bindings: ".empty", connect: "pre" }[part]).first().waitFor();
     await accessible(`the ${part} of a queue`);
   }
   await page.goto(`${url}/console/#/${missing}`);
@@ -173,11 +279,11 @@ try {
   const purge = button("Purge messages");
   assert.ok(await purge.isDisabled(), "purge is enabled without confirmation");
   await page.getByRole("dialog").getByRole("textbox").fill(hostile);
-  await purge.click();
+  await submit("Purge messages", "purge");
   await metric("Ready", "0");
   await button("Delete queue").click();
   await page.getByRole("dialog").getByRole("textbox").fill(hostile);
-  await button("Delete").click();
+  await submit("Delete", "delete queue");
   await heading("Queues");
   await page.getByRole("link", { name: "dead", exact: true }).waitFor();
   assert.equal(await page.getByRole("link", { name: hostile, exact: true }).count(), 0, "the deleted queue is still listed");
@@ -202,10 +308,21 @@ try {
   assert.equal(await button("Purge").count(), 0, "a monitor is offered the Purge button");
   await page.getByRole("link", { name: "Topics", exact: true }).click();
   await page.getByText("No bindings.").waitFor();
+  await page.getByRole("link", { name: "Policies", exact: true }).click();
+  await page.getByText("No policies.").waitFor();
+  await accessible("the policies of a broker that has none");
+  await page.getByRole("link", { name: "Overview", exact: true }).click();
+  await page.getByText("Resident").waitFor();
+  assert.ok(await chart("Disk").isHidden(), "a broker without a data directory shows the disk panel");
+  await page.getByRole("link", { name: "Queues", exact: true }).click();
+  await heading("Queues");
   await context.clearCookies();
   await page.getByRole("link", { name: "LeaseMQ", exact: true }).click();
   await heading("Log in");
   step("logged in and out with two roles");
+
+  await checkCluster();
+  step("a broker is removed from the cluster");
 } catch (err) {
   console.log(await page.locator("body").innerText().catch(() => "the page cannot be read"));
   throw err;

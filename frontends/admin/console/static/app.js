@@ -14,6 +14,7 @@ import { clusterPage } from './clusterpage.js';
 import { deadLettersPage } from './deadletterspage.js';
 import { identify, loginPage } from './loginpage.js';
 import { overviewPage } from './overviewpage.js';
+import { policiesPage } from './policiespage.js';
 import { queuePage } from './queuepage.js';
 import { queuesPage } from './queuespage.js';
 import { topicsPage } from './topicspage.js';
@@ -29,6 +30,7 @@ const pages = [
   { at: 'queues', name: 'Queues', open: ([queue, part], query, app) => (queue ? queuePage(queue, part, query, app) : queuesPage(query, app)) },
   { at: 'dead-letters', name: 'Dead letters', open: (_, query, app) => deadLettersPage(query, app) },
   { at: 'topics', name: 'Topics', open: topicsPage },
+  { at: 'policies', name: 'Policies', open: policiesPage },
   { at: 'connections', name: 'Connections', open: connectionsPage },
   { at: 'sessions', name: 'Sessions', open: sessionsPage },
   { at: 'cluster', name: 'Cluster', open: clusterPage, clustered: true },
@@ -76,10 +78,6 @@ function draw(page) {
   if (page !== open || page.errorBanner.isConnected) return;
   const first = !main.querySelector('h1');
   fill(main, el('h1', {}, page.title), page.errorBanner, page.node);
-  for (const a of document.querySelectorAll('nav [aria-current]')) { // on narrow screens, scroll to the active link
-    const nav = a.parentNode;
-    nav.scrollLeft = a.offsetLeft + a.offsetWidth - nav.offsetLeft - nav.offsetWidth;
-  }
   if (first) return;
   main.focus({ preventScroll: true });
   scrollTo(0, 0);

@@ -1,114 +1,149 @@
-// Line charts of the samples collected since the console was opened.
+// Line charts of the history that the broker records. They are drawn by uPlot, a global that index.html loads.
 
-import { el, setText, set } from './dom.js';
+import { get, now } from './api.js';
+import { el, set, setText } from './dom.js';
+import { bytes, count, duration, rate } from './format.js';
 
-const maxWindow = 5 * 60_000; // longest time span that a chart shows, in milliseconds
-const minWindow = 60_000;
-const maxHistories = 20;
-const width = 600;
-const height = 120;
+// A chart covers the time since the oldest sample, within these limits in seconds.
+const minWindow = 5 * 60;
+const maxWindow = 60 * 60;
+const maxSteps = 4; // maximum number of intervals between the grid lines of the value axis
+const dashes = [[], [6, 4], [2, 3]]; // these patterns distinguish the lines without relying on color
+const darkScheme = matchMedia('(prefers-color-scheme: dark)');
 
-const histories = new Map();
+const decimalSteps = Array.from({ length: 16 }, (_, i) => [1, 2, 5].map((n) => n * 10 ** i)).flat();
+const compact = new Intl.NumberFormat('en', { notation: 'compact' });
 
-// history returns the samples stored under a key, oldest first. At most maxHistories keys are kept. Beyond that, the
-// least recently used key is dropped together with its samples.
-export function history(of) {
-  const samples = histories.get(of) ?? [];
-  histories.delete(of);
-  histories.set(of, samples);
-  if (histories.size > maxHistories) histories.delete(histories.keys().next().value);
-  return samples;
-}
+// A unit has a format for values, a shorter format for axis labels, and the allowed distances between grid lines.
+export const units = {
+  count: { format: count, label: compact.format, steps: decimalSteps },
+  rate: { format: (n) => `${rate(n)}/s`, label: (n) => `${compact.format(n)}/s`, steps: decimalSteps },
+  bytes: { format: bytes, label: bytes, steps: Array.from({ length: 60 }, (_, i) => 2 ** i) },
+  seconds: {
+    format: (n) => duration(n * 1000), label: (n) => duration(n * 1000).replace(' 0 min', ''),
+    steps: [1, 2, 5, 10, 60, 120, 300, 600, 3600, 7200, 21_600, ...decimalSteps.map((days) => days * 86_400)],
+  },
+};
 
-// sample adds a data point to samples and returns it. The arguments are the current number of queued messages and the
-// total number ever enqueued. The incoming and outgoing rates are computed from how these two numbers have changed
-// since the previous sample.
-export function sample(samples, messages, arrived) {
-  const time = performance.now();
-  const last = samples.at(-1);
-  const next = { time, messages, arrived, in: null, out: null };
-  // A decreasing counter means that the queue was deleted and recreated.
-  if (last && arrived >= last.arrived && time > last.time && time - last.time < 60_000) {
-    const seconds = (time - last.time) / 1000;
-    next.in = (arrived - last.arrived) / seconds;
-    next.out = Math.max(0, arrived - last.arrived - (messages - last.messages)) / seconds;
-  }
-  samples.push(next);
-  while (samples[0].time < time - maxWindow) samples.shift();
-  return next;
-}
-
-// chart draws a line chart. Each line has a name and a function that extracts its value from a sample.
-export function chart(title, lines, write) {
-  const top = el('span', { class: 'top' });
-  const values = lines.map((line, i) => {
-    const value = el('b');
-    return { ...line, value, key: el('span', { class: `key line${i}` }, line.name, ' ', value), path: el('path', { class: `line${i}` }) };
-  });
-  const cursor = el('line', { class: 'cursor', y1: 0, y2: height });
-  const svg = el('svg', { viewBox: `0 0 ${width} ${height}`, preserveAspectRatio: 'none', 'aria-hidden': 'true' }, cursor, values.map((v) => v.path));
-  const when = el('span');
-  let samples = [];
-  let at = null; // horizontal pointer position, from 0 to 1
-  let shown = minWindow;
-  const since = el('span');
-
-  const x = (s, end) => width * (1 - (end - s.time) / shown);
-  function draw() {
-    const end = samples.at(-1)?.time ?? 0;
-    shown = Math.max(minWindow, end - (samples[0]?.time ?? end));
-    setText(since, `${Math.round(shown / 60_000)} min ago`);
-    const high = ceiling(Math.max(0, ...samples.flatMap((s) => lines.map((l) => l.of(s) ?? 0))));
-    const chosen = at === null ? samples.at(-1) : nearest(end - (1 - at) * shown);
-    for (const v of values) {
-      let d = '';
-      let points = 0;
-      for (const s of samples) {
-        const y = v.of(s);
-        if (y !== null) d += `${points++ ? 'L' : 'M'}${x(s, end).toFixed(1)} ${(height - 1 - (y / high) * (height - 2)).toFixed(1)}`;
-      }
-      set(v.path, 'd', points === 1 ? `${d}h-1` : d || null);
-      const value = chosen && v.of(chosen);
-      setText(v.value, value === null || value === undefined ? '–' : write(value));
-    }
-    setText(top, write(high));
-    setText(when, at === null || !chosen ? 'now' : `${Math.round((end - chosen.time) / 1000)} s ago`);
-    set(cursor, 'class', at === null ? 'cursor' : 'cursor on');
-    if (chosen) for (const side of ['x1', 'x2']) set(cursor, side, x(chosen, end).toFixed(1));
-  }
-  const nearest = (time) => samples.reduce((a, b) => (Math.abs(b.time - time) < Math.abs(a.time - time) ? b : a), samples[0]);
-
-  svg.addEventListener('pointermove', (e) => {
-    const box = svg.getBoundingClientRect();
-    at = (e.clientX - box.left) / box.width;
-    draw();
-  });
-  svg.addEventListener('pointerleave', () => { at = null; draw(); });
-  const node = el('figure', { class: 'chart' },
-    el('figcaption', {}, el('strong', {}, title), values.map((v) => v.key)),
-    el('div', { class: 'plot' }, top, svg),
-    el('div', { class: 'times' }, since, when));
-  return { node, update(next) { samples = next; draw(); } };
-}
-
-// ceiling rounds n up to the next number in the sequence 1, 2, 5, 10, 20, 50, 100 and so on.
-function ceiling(n) {
-  if (n <= 1) return 1;
-  const power = 10 ** Math.floor(Math.log10(n));
-  return [1, 2, 5, 10].find((f) => f * power >= n) * power;
-}
-
-const perSecond = [
-  { name: 'Incoming', of: (s) => s.in },
-  { name: 'Outgoing', of: (s) => s.out },
+// messageCharts returns the two charts that the overview and the queue page have in common.
+export const messageCharts = () => [
+  chart('Queued messages', units.count, { messages: '' }),
+  chart('Message rates', units.rate, { published: 'Published', delivered: 'Delivered', acknowledged: 'Acknowledged' }),
 ];
 
-// charts returns the queue depth and message rate charts.
-export function charts(write, writeRate) {
-  const depth = chart('Queued messages', [{ name: '', of: (s) => s.messages }], write);
-  const rates = chart('Message rates (msg/s)', perSecond, writeRate);
-  return {
-    node: el('div', { class: 'charts' }, depth.node, rates.node),
-    update(samples) { depth.update(samples); rates.update(samples); },
+// historyPoller returns a function that updates the charts from a history endpoint. The first call fetches the last
+// hour, and later calls fetch only new samples.
+export function historyPoller(endpoint, charts) {
+  let samples = [];
+  return async (signal) => {
+    const last = samples.at(-1);
+    const response = await get(endpoint, { since: last?.time }, signal);
+    const added = response.samples.map((s) => ({ ...s, at: Date.parse(s.time) / 1000 })).filter((s) => !last || s.at > last.at);
+    const end = Math.max(now() / 1000, added.at(-1)?.at ?? 0);
+    samples = [...samples, ...added].filter((s) => s.at >= end - maxWindow);
+    const start = Math.min(end - minWindow, samples[0]?.at ?? end);
+    const points = withGaps(samples, response.interval_seconds, end);
+    for (const c of charts) c.update({ points, start, end });
   };
 }
+
+// withGaps adds points without values wherever samples are missing, so that the lines break there.
+function withGaps(samples, interval, end) {
+  return samples.flatMap((s, i) => {
+    const next = samples[i + 1]?.at ?? end;
+    return next - s.at > 2.5 * interval ? [s, { at: s.at + interval }, { at: next - interval }] : [s];
+  });
+}
+
+// chart creates a line chart. The lines argument maps the fields of a sample to their names in the legend. The legend
+// shows the values under the pointer, or else the latest values.
+export function chart(title, unit, lines) {
+  const series = Object.entries(lines).map(([field, name]) => ({ field, name, value: el('b') }));
+  const time = el('time');
+  const none = el('p', { class: 'empty' }, 'No samples in the last hour');
+  const area = el('div', { class: 'plot', role: 'img', 'aria-label': title }, none, time);
+  let view = { points: [], start: 0, end: maxWindow };
+  let plot = null;
+
+  const columns = () => ['at', ...Object.keys(lines)].map((field) => view.points.map((p) => p[field] ?? null));
+  const redraw = () => plot?.redraw();
+  function drawLegend() {
+    const hovered = view.points[plot?.cursor.idx];
+    const point = hovered ?? view.points.at(-1) ?? {};
+    setText(time, hovered ? clock(hovered.at) : '');
+    for (const { field, value } of series) setText(value, field in point ? unit.format(point[field]) : '–');
+  }
+  // The plot exists only while the chart is displayed. Leaving the page reduces the width to zero, which releases the
+  // plot's event listeners.
+  new ResizeObserver(([{ contentRect: { width, height } }]) => {
+    if (!width) {
+      darkScheme.removeEventListener('change', redraw);
+      plot?.destroy();
+      plot = null;
+    } else if (plot) {
+      plot.setSize({ width, height });
+    } else {
+      darkScheme.addEventListener('change', redraw);
+      plot = new uPlot({ width, height, hooks: { setCursor: [drawLegend] }, ...plotOptions(unit, series, () => [view.start, view.end]) }, columns(), area);
+    }
+  }).observe(area);
+
+  const legend = series.map((s, i) => el('span', { class: s.name ? `key line${i}` : null }, s.name, ' ', s.value));
+  return {
+    node: el('figure', { class: 'chart' }, el('figcaption', {}, el('strong', {}, title), el('span', { class: 'legend' }, legend)), area),
+    update(next) {
+      view = next;
+      none.hidden = view.points.length > 0;
+      set(area, 'aria-label', describe(title, unit, series, view));
+      plot?.setData(columns());
+      drawLegend();
+    },
+  };
+}
+
+// describe returns a chart's text alternative for screen readers.
+function describe(title, unit, series, { points, start, end }) {
+  const summaries = series.map(({ field, name }) => {
+    const values = points.filter((p) => field in p).map((p) => p[field]);
+    const [first, last, min, max] = [values[0], values.at(-1), Math.min(...values), Math.max(...values)];
+    const text = values.length ? `from ${unit.format(first)} to ${unit.format(last)}, minimum ${unit.format(min)}, maximum ${unit.format(max)}` : 'no samples';
+    return `${name} ${text}`.trim();
+  });
+  return `${title} in the last ${Math.round((end - start) / 60)} minutes: ${summaries.join('; ')}.`;
+}
+
+const clock = (seconds) => new Date(seconds * 1000).toLocaleTimeString('sv');
+
+// color returns a function that reads a CSS variable. uPlot calls the function each time it draws, so that the colors
+// follow the color scheme.
+const color = (name) => () => getComputedStyle(document.documentElement).getPropertyValue(name);
+
+function plotOptions(unit, series, timeRange) {
+  const step = (max) => unit.steps.find((n) => n * maxSteps >= max) ?? max;
+  const axis = {
+    stroke: color('--quiet'), font: `12px ${getComputedStyle(document.body).fontFamily}`,
+    grid: { stroke: color('--line'), width: 1 }, ticks: { show: false },
+  };
+  return {
+    legend: { show: false },
+    padding: [10, 16, 0, 0],
+    cursor: { y: false, drag: { x: false, y: false }, points: { size: 7 } },
+    scales: { x: { range: timeRange }, y: { range: (_, __, max) => [0, max ? Math.ceil(max / step(max)) * step(max) : 1] } },
+    axes: [
+      { ...axis, size: 24, space: 64, incrs: [60, 120, 300, 600, 900, 1800], values: (_, times) => times.map((t) => clock(t).slice(0, 5)) },
+      {
+        ...axis, size: 60, space: 10, values: (_, values) => values.map((n) => unit.label(n)),
+        splits: (_, __, ___, max) => Array.from({ length: Math.floor(max / step(max)) + 1 }, (_, i) => i * step(max)),
+      },
+    ],
+    series: [{}, ...series.map((_, i) => ({
+      stroke: color(`--series${i}`), fill: series.length === 1 ? color('--area') : undefined,
+      width: 1.5, pxAlign: false, dash: dashes[i].map((n) => n * devicePixelRatio),
+      // A sample without neighbors is not part of any line segment, so it is drawn as a dot.
+      points: { show: false, size: 4, fill: color(`--series${i}`), filter: (plot, index) => isolated(plot.data[index]) },
+    }))],
+  };
+}
+
+// isolated returns the indexes of the values that have no value on either side.
+const isolated = (values) => [...values.keys()].filter((i) => values[i] !== null && (values[i - 1] ?? values[i + 1] ?? null) === null);

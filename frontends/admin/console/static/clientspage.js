@@ -68,7 +68,7 @@ function clientList(kind, title, base, query, { refresh }, fixed = {}) {
   }
   return {
     title,
-    node: el('div', {}, el('div', { class: 'tools' }, inputs), list.node, none, el('p', { class: 'pages' }, first, next)),
+    node: el('div', { class: 'stack' }, el('div', { class: 'tools' }, inputs), list.node, none, el('p', { class: 'pages' }, first, next)),
     async poll(signal) {
       const page = await get(kind.field, { ...Object.fromEntries(query), ...fixed, limit: perPage }, signal);
       sync(list.body, page[kind.field], (item) => item.id, makeRow);

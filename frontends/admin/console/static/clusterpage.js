@@ -2,7 +2,7 @@
 
 import { request, get } from './api.js';
 import { el, fill, setText, set, sync } from './dom.js';
-import { button, code, dialog, empty, field, problem, row, table } from './components.js';
+import { button, code, dialog, empty, field, metric, problem, row, table } from './components.js';
 import { bytes, cli, count } from './format.js';
 
 const columns = ['Node', 'Role', 'Log replica', 'Store', 'Relay', '#Lag', '#Applied', '#Clients', 'Version', 'Warning'];
@@ -59,11 +59,6 @@ export function clusterPage(_, __, { node, refresh }) {
   };
 }
 
-function metric([label]) {
-  const value = el('dd');
-  return { node: el('div', {}, el('dt', {}, label), value), update: ([, text]) => setText(value, text) };
-}
-
 // failoverRisk describes what would happen if the primary failed now. It returns [CSS class, text].
 function failoverRisk(st, syncMode) {
   if (!st.primary) return ['problem', 'No primary. The cluster is unavailable until one is elected.'];
@@ -96,7 +91,7 @@ async function remove(refresh) {
   dialog({
     title: 'Remove broker',
     about: 'The broker stops, and can join again only with an empty data directory. Nodes that hold a log replica cannot be removed.',
-    label: 'Remove', fields: [field('Broker', broker)],
+    label: 'Remove', danger: true, fields: [field('Broker', broker)],
     command: () => cli('cluster remove', [broker.value || 'NAME']),
     async run() {
       await request('POST', 'cluster/remove', { node: broker.value });
@@ -105,7 +100,9 @@ async function remove(refresh) {
     },
   });
   const { nodes } = await get('cluster').catch(() => ({ nodes: [] }));
-  broker.append(...nodes.filter((n) => !n.keeps_log).map((n) => el('option', { value: n.node }, n.node)));
+  const removable = nodes.filter((n) => !n.keeps_log);
+  if (nodes.length && !removable.length) setText(broker.firstChild, 'none: every node holds a log replica');
+  broker.append(...removable.map((n) => el('option', { value: n.node }, n.node)));
 }
 
 async function handover(refresh) {

@@ -51,6 +51,12 @@ export function row(cells, columns) {
   return { node: el('tr', {}, made), setText: (i, text) => setText(made[i], text) };
 }
 
+// metric creates one entry of a "metrics" list for dom.sync. An item is a pair of a label and a text.
+export function metric([label]) {
+  const value = el('dd');
+  return { node: el('div', {}, el('dt', {}, label), value), update: ([, text]) => setText(value, text) };
+}
+
 // field wraps an input with a label and optional help text.
 export function field(label, input, detail = '') {
   const id = name();

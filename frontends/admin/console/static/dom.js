@@ -1,16 +1,12 @@
-// DOM helpers. All elements are created here. Names, bodies and headers are untrusted, so strings always
+// DOM helpers. Names, bodies and headers are untrusted, so strings always
 // become text nodes and are never parsed as markup.
-
-const svgNames = new Set(['svg', 'path', 'line']);
 
 // el creates an element. A property whose name starts with "on" becomes an event listener. Any other property becomes
 // an attribute:
 //   - If its value is null or false, the attribute is left out.
 //   - If its value is true, the attribute is set without a value.
 export function el(name, properties = {}, ...children) {
-  const node = svgNames.has(name)
-    ? document.createElementNS('http://www.w3.org/2000/svg', name)
-    : document.createElement(name);
+  const node = document.createElement(name);
   for (const [key, value] of Object.entries(properties)) {
     if (key.startsWith('on')) node.addEventListener(key.slice(2), value);
     else set(node, key, value);

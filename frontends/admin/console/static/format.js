@@ -17,10 +17,11 @@ export function bytes(n) {
 }
 
 // age formats the time elapsed since an API timestamp.
-export const age = (time) => (time ? span(now() - Date.parse(time)) : '');
-export const until = (time) => span(Date.parse(time) - now());
+export const age = (time) => (time ? duration(now() - Date.parse(time)) : '');
+export const until = (time) => duration(Date.parse(time) - now());
 
-function span(ms) {
+// duration formats a number of milliseconds.
+export function duration(ms) {
   const s = Math.max(0, Math.round(ms / 1000));
   if (s < 60) return `${s} s`;
   if (s < 3600) return `${Math.floor(s / 60)} min`;
@@ -31,6 +32,19 @@ function span(ms) {
 export const timestamp = (time) => (time ? new Date(time).toLocaleString('sv') : '');
 
 export const plural = (n, one, more = `${one}s`) => `${count(n)} ${n === 1 ? one : more}`;
+
+// deadLetterQueue returns the name of a queue's dead-letter queue, or '' if there is none. It expands "{queue}" in the
+// setting like core.DeadLetterName, but does not shorten names that exceed the length limit.
+export function deadLetterQueue({ name, settings: { dead_letter: { queue: configured } } }) {
+  if (!configured.includes('{queue}')) return configured;
+  const base = (queue) => queue.replace(/\.fifo$/, '');
+  return base(configured).split('{queue}').join(base(name).replaceAll('/', '.')) + name.slice(base(name).length);
+}
+
+// flatten lists nested settings as [key, text] pairs, with keys such as "dead_letter.queue".
+export const flatten = (value, key = '') => (value && typeof value === 'object' && !Array.isArray(value)
+  ? Object.entries(value).flatMap(([k, v]) => flatten(v, key ? `${key}.${k}` : k))
+  : [[key, [value].flat().join(', ')]]);
 
 // shell quotes a word for a POSIX shell if necessary.
 export const shell = (word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${String(word).replaceAll("'", "'\\''")}'`);

@@ -1,10 +1,11 @@
-// The Overview page shows node health, message totals and rates.
+// The Overview page shows node health, message totals, rates and resource usage.
 
 import { get, ready } from './api.js';
-import { charts, history, sample } from './chart.js';
+import { historyPoller, messageCharts } from './chart.js';
 import { el, fill, setText, set, sync } from './dom.js';
-import { link, queueLink, row, table } from './components.js';
+import { link, metric, queueLink, row, table } from './components.js';
 import { age, count, plural, rate } from './format.js';
+import { resourcePanels } from './resources.js';
 import { snippets } from './snippets.js';
 
 // The page's "Ready", "In flight" and "Delayed" totals include only the maxSampled largest queues.
@@ -17,9 +18,11 @@ export function overviewPage(_, __, { node }) {
   const verdict = el('summary');
   const health = el('details', { class: 'health' }, verdict, checks);
   const metrics = el('dl', { class: 'metrics' });
-  const lines = charts(count, rate);
+  const charts = messageCharts();
+  const resources = resourcePanels();
+  const pollHistory = historyPoller('history', [...charts, ...resources.charts]);
   const deepest = queueTable('Largest queues', 'Messages', (q) => count(q.stats.messages));
-  const busiest = queueTable('Busiest queues', 'Incoming (msg/s)', (q) => rate(q.rate));
+  const busiest = queueTable('Busiest queues', 'Published', (q) => `${rate(q.rate)}/s`);
   const letters = el('span', { class: 'list' });
   const more = el('span');
   const dead = el('p', { class: 'warning', hidden: true }, 'Dead-lettered messages in ', letters, more, '. ', link('#/dead-letters', 'View details'));
@@ -27,7 +30,7 @@ export function overviewPage(_, __, { node }) {
   const degraded = el('p', { class: 'warning', hidden: true }, 'The cluster is degraded: ', troubles, '. ', link('#/cluster', 'View details'));
   const lists = el('div', { class: 'columns' }, deepest.node, busiest.node);
   const start = el('section', { hidden: true });
-  const rest = el('div', { class: 'stack' }, degraded, dead, metrics, lines.node, lists, start);
+  const rest = el('div', { class: 'stack' }, degraded, dead, start, metrics, el('div', { class: 'charts' }, charts.map((c) => c.node)), resources.node, lists);
   const before = new Map(); // each queue's count of arrived messages at the previous poll, for computing rates
 
   async function poll(signal) {
@@ -43,6 +46,7 @@ export function overviewPage(_, __, { node }) {
     }
     const [all, cluster] = await Promise.all([
       get('overview', { limit: maxSampled }, signal), node.name ? get('cluster', {}, signal) : { troubles: [] },
+      pollHistory(signal), resources.poll(signal),
     ]);
     draw(all);
     degraded.hidden = !cluster.troubles.length;
@@ -54,16 +58,14 @@ export function overviewPage(_, __, { node }) {
     const sum = (of) => all.largest.reduce((n, q) => n + q.stats[of], 0);
     const less = all.others > 0 ? `, in the ${maxSampled} largest queues` : '';
     sync(metrics, [
-      ['Ready', sum('ready'), less], ['In flight', sum('in_flight'), less], ['Delayed', sum('delayed'), less],
-      ['Queues', all.queues, ''], ['Dead letters', deadLetterQueues.reduce((n, q) => n + q.stats.messages, 0), ''],
-    ], (f) => f[0], metric);
+      [`Ready${less}`, sum('ready')], [`In flight${less}`, sum('in_flight')], [`Delayed${less}`, sum('delayed')],
+      ['Queues', all.queues], ['Dead letters', deadLetterQueues.reduce((n, q) => n + q.stats.messages, 0)],
+    ].map(([label, n]) => [label, count(n)]), (f) => f[0], metric);
     dead.hidden = !deadLetterQueues.length;
     sync(letters, deadLetterQueues.slice(0, maxNamed), (q) => q.name, deadLetterCount);
     setText(more, deadLetterQueues.length > maxNamed ? ` and ${plural(deadLetterQueues.length - maxNamed, 'other queue')}` : '');
 
-    const samples = history('all');
-    sample(samples, all.messages, all.arrived);
-    lines.update(samples);
+    const measured = before.size > 0; // the rate of a queue is known only from the second poll on
     const time = performance.now();
     for (const q of all.largest) {
       const last = before.get(q.name);
@@ -72,13 +74,10 @@ export function overviewPage(_, __, { node }) {
     before.clear();
     for (const q of all.largest) before.set(q.name, { arrived: q.stats.arrived, time });
     deepest.update(all.largest.filter((q) => q.stats.messages > 0).slice(0, maxListed), 'All queues are empty.');
-    busiest.update(all.largest.filter((q) => q.rate > 0).sort((a, b) => b.rate - a.rate).slice(0, maxListed), 'No incoming messages.');
-    if (start.hidden && node.listeners) {
-      fill(start, el('h2', {}, 'Getting started'), snippets(node, 'orders', true));
-      start.hidden = false;
-      // Show the examples first if there are no queues yet.
-      if (!all.queues) metrics.before(start);
-    }
+    busiest.update(all.largest.filter((q) => q.rate > 0).sort((a, b) => b.rate - a.rate).slice(0, maxListed), measured ? 'No incoming messages.' : 'Measuring…');
+    lists.hidden = !all.queues;
+    start.hidden = all.queues > 0;
+    if (!start.hidden && !start.firstChild) fill(start, el('h2', {}, 'Getting started'), snippets(node, 'orders', true));
   }
   return { title: 'Overview', node: el('div', {}, health, rest), poll };
 }
@@ -91,12 +90,6 @@ function check(c) {
 function deadLetterCount({ name }) {
   const n = el('span');
   return { node: el('span', {}, queueLink(name), ' ', n), update: (q) => setText(n, `(${count(q.stats.messages)})`) };
-}
-
-function metric(f) {
-  const value = el('dd');
-  const label = el('dt', {}, f[0]);
-  return { node: el('div', {}, label, value), update([name, n, detail]) { setText(value, count(n)); setText(label, name + detail); } };
 }
 
 function queueTable(title, column, value) {

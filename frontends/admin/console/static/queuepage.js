@@ -1,32 +1,38 @@
 // The queue page shows one queue's statistics and actions. Each tab has its own URL.
 
 import { canReadMessages, request, get, path } from './api.js';
-import { charts, history, sample } from './chart.js';
+import { chart, historyPoller, messageCharts, units } from './chart.js';
 import { consumersTab } from './clientspage.js';
-import { el, fill, setText, sync } from './dom.js';
+import { el, fill, sync } from './dom.js';
 import { messagesTab } from './messagestab.js';
 import { movesTab, moveDialog } from './movestab.js';
-import { button, dialog, empty, queueHash, queueLink } from './components.js';
+import { button, dialog, empty, metric, queueHash, queueLink } from './components.js';
 import { sendDialog } from './send.js';
 import { settingsTab } from './settingstab.js';
 import { snippets } from './snippets.js';
 import { bindingsTab } from './topicspage.js';
-import { age, bytes, cli, count, rate } from './format.js';
+import { age, bytes, cli, count, deadLetterQueue } from './format.js';
+
+const consumerCharts = () => [
+  chart('Consumers', units.count, { consumers: '' }),
+  chart('Age of the oldest message', units.seconds, { oldest_seconds: '' }),
+];
 
 const parts = [
-  { at: '', name: 'Messages', open: (...args) => (canReadMessages() ? messagesTab(...args) : { node: empty('Viewing messages requires the operator role.') }), charts: true },
+  { at: '', name: 'Messages', open: (...args) => (canReadMessages() ? messagesTab(...args) : { node: empty('Viewing messages requires the operator role.') }), charts: messageCharts },
   { at: 'settings', name: 'Settings', open: settingsTab },
-  { at: 'consumers', name: 'Consumers', open: consumersTab },
+  { at: 'consumers', name: 'Consumers', open: consumersTab, charts: consumerCharts },
   { at: 'bindings', name: 'Bindings', open: (name) => bindingsTab(name) },
-  { at: 'moves', name: 'Moves', open: movesTab, charts: true },
+  { at: 'moves', name: 'Moves', open: movesTab, charts: messageCharts },
   { at: 'connect', name: 'Connect', open: connectTab },
 ];
 
 export function queuePage(name, at = '', query, app) {
   const metrics = el('dl', { class: 'metrics' });
-  const lines = charts(count, rate);
   const about = el('p', { class: 'about' });
   const chosen = parts.find((p) => p.at === at) ?? parts[0];
+  const charts = chosen.charts?.() ?? [];
+  const pollHistory = historyPoller(path('queues', name, 'history'), charts);
   const queue = { name, now: null }; // queue.now holds the result of the latest poll
   const part = chosen.open(name, app, queue, query);
   const tabs = el('nav', { class: 'tabs', 'aria-label': 'Queue tabs' }, parts.map((p) => el('a', { href: queueHash(name, p.at), 'aria-current': p === chosen ? 'page' : null }, p.name)));
@@ -40,28 +46,20 @@ export function queuePage(name, at = '', query, app) {
       ['Size', bytes(stats.bytes)], ['Oldest', age(stats.oldest) || '–'], ['Waiting receives', count(stats.waiters)],
       ['Consumers', count(q.consumers ?? 0)],
     ], (f) => f[0], metric);
-    const dead = settings.dead_letter.queue;
+    const dead = deadLetterQueue(q);
     const key = q.kind + dead + settings.dead_letter.max_receives;
     if (about.key !== key) {
       about.key = key;
       fill(about, `A ${q.kind === 'fifo' ? 'FIFO' : q.kind} queue. `, dead && [`Messages that fail ${settings.dead_letter.max_receives === 1 ? 'once' : `${settings.dead_letter.max_receives} times`} are dead-lettered to `, queueLink(dead), '.']);
     }
-    const samples = history(`queue ${name}`);
-    sample(samples, stats.messages, stats.arrived);
-    lines.update(samples);
-    await part.poll?.(signal, q);
+    await Promise.all([chosen.charts && pollHistory(signal), part.poll?.(signal, q)]);
   }
   const actions = el('div', { class: 'tools needs-operator' },
     button('Publish message', () => sendDialog(name, queue.now?.kind, () => { queue.reload?.(); app.refresh(); }), 'main'),
     button('Move messages', () => moveDialog(name)),
     button('Purge', () => purge(queue, app.refresh)),
     button('Delete queue', () => deleteQueue(queue)));
-  return { title: name, poll, node: el('div', {}, about, actions, metrics, chosen.charts && lines.node, tabs, part.node) };
-}
-
-function metric([label]) {
-  const value = el('dd');
-  return { node: el('div', {}, el('dt', {}, label), value), update: ([, text]) => setText(value, text) };
+  return { title: name, poll, node: el('div', {}, about, actions, metrics, tabs, chosen.charts && el('div', { class: 'charts' }, charts.map((c) => c.node)), part.node) };
 }
 
 // depthSuffix formats the current message count for confirmation dialogs.

@@ -3,7 +3,7 @@
 import { request, get } from './api.js';
 import { el, setText, set, sync } from './dom.js';
 import { button, choice, dialog, empty, field, link, queueHash, queueLink, row, table, text } from './components.js';
-import { age, bytes, cli, count } from './format.js';
+import { age, bytes, cli, count, deadLetterQueue } from './format.js';
 
 const perPage = 50;
 const columns = ['Queue', 'Kind', '#Ready', '#In flight', '#Delayed', '#Size', '#Oldest', '#Consumers', 'Dead-letter queue'];
@@ -58,7 +58,7 @@ function queueRow(q) {
   const r = row([queueLink(q.name), '', '', '', '', '', '', '', dead], columns);
   return { node: r.node, update({ kind, stats, settings, consumers = 0 }) {
     [kind, count(stats.ready), count(stats.in_flight), count(stats.delayed), bytes(stats.bytes), age(stats.oldest), count(consumers)].forEach((t, i) => r.setText(i + 1, t));
-    const name = settings.dead_letter.queue;
+    const name = deadLetterQueue({ name: q.name, settings });
     if (dead.textContent !== name) dead.replaceChildren(...(name ? [queueLink(name)] : []));
   } };
 }

@@ -2,8 +2,8 @@
 
 import { identity, request, path } from './api.js';
 import { el, fill } from './dom.js';
-import { choice, empty, field, form, notice, pairs, text } from './components.js';
-import { cli, timestamp } from './format.js';
+import { choice, field, form, link, notice, pairs, row, table, text } from './components.js';
+import { cli, flatten, timestamp } from './format.js';
 
 // Editable settings, with their API keys and CLI flags.
 const edited = [
@@ -29,11 +29,17 @@ export function settingsTab(name, app) {
     const current = JSON.stringify([q.modified_at, q.created_at, q.settings, Object.entries(q.origins ?? {}).sort()]);
     if (drawn === current) return;
     drawn = current;
-    fill(node, el('h2', { class: 'hidden' }, 'Settings'), el('div', { class: 'needs-operator' }, edit(q, app)), all(q));
+    fill(node, el('h2', { class: 'hidden' }, 'Settings'), el('div', { class: 'needs-operator' }, edit(q, app)), inherited(q), all(q));
   } };
 }
 
 const valueAt = (settings, key) => key.split('.').reduce((v, part) => v?.[part], settings);
+
+// originOf returns "explicit", "default" or "policy PATTERN". The entries of a map, such as the tags, share one origin.
+const originOf = (q, key) => q.origins?.[key] ?? q.origins?.[key.split('.')[0]] ?? '';
+
+// policyOf returns the pattern of the policy that supplies a setting, or undefined if no policy does.
+const policyOf = (q, key) => originOf(q, key).match(/^policy (.*)/s)?.[1];
 
 function edit(q, app) {
   const inputs = edited.map((e) => {
@@ -45,9 +51,13 @@ function edit(q, app) {
   const tagged = el('textarea', { rows: 2, spellcheck: 'false' });
   tagged.value = tags;
   const changed = () => inputs.filter((e) => e.input.value !== e.was);
+  function setting(key, label, input, detail = '') {
+    const policy = policyOf(q, key);
+    return field(label, input, policy ? [el('span', { class: 'origin' }, 'From policy ', el('code', {}, policy)), ' ', detail] : detail);
+  }
   return form({
     label: 'Save',
-    fields: [el('div', { class: 'grid' }, inputs.map((e) => field(e.label, e.input, e.detail)), field('Tags', tagged, 'One NAME=VALUE per line.'))],
+    fields: [el('div', { class: 'grid' }, inputs.map((e) => setting(e.key, e.label, e.input, e.detail)), setting('tags', 'Tags', tagged, 'One NAME=VALUE per line.'))],
     command() {
       const flags = Object.fromEntries(changed().map((e) => [e.flag, e.input.value || null]));
       if (tagged.value !== tags) flags.tags = tagged.value.trim() ? pairs(tagged.value).map((p) => p.join('=')) : null;
@@ -70,15 +80,17 @@ function edit(q, app) {
   });
 }
 
+// inherited lists the settings that come from policies, including those that the form does not have.
+function inherited(q) {
+  const columns = ['Setting', 'Value', 'Policy'];
+  const list = table('Settings from policies', columns);
+  const settings = flatten(q.settings).filter(([key]) => policyOf(q, key));
+  fill(list.body, settings.map(([key, value]) => row([key, el('code', {}, value), link('#/policies', el('code', {}, policyOf(q, key)))], columns).node));
+  return settings.length > 0 && el('section', { class: 'inherited' }, el('h3', {}, 'Settings from policies'), list.node);
+}
+
 function all(q) {
-  const flat = (value, at) => (value && typeof value === 'object' && !Array.isArray(value)
-    ? Object.entries(value).flatMap(([k, v]) => flat(v, at ? `${at}.${k}` : k))
-    : [[at, value]]);
-  const origin = (key) => {
-    const from = q.origins?.[key] ?? q.origins?.[key.split('.')[0]];
-    return from ? ` (${from})` : '';
-  };
-  const rows = [['created', timestamp(q.created_at)], ['modified', timestamp(q.modified_at)], ...flat(q.settings, '')];
+  const rows = [['created', timestamp(q.created_at)], ['modified', timestamp(q.modified_at)], ...flatten(q.settings)];
   return el('details', { open: identity.role === 'monitor' }, el('summary', {}, 'All settings'),
-    rows.length ? el('dl', { class: 'properties' }, rows.map(([k, v]) => [el('dt', {}, k), el('dd', {}, Array.isArray(v) ? v.join(', ') : String(v), origin(k))])) : empty('None.'));
+    el('dl', { class: 'properties' }, rows.map(([key, value]) => [el('dt', {}, key), el('dd', {}, value, originOf(q, key) && ` (${originOf(q, key)})`)])));
 }
