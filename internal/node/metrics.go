@@ -53,6 +53,9 @@ func (c nodeCollector) Collect(ch chan<- prometheus.Metric) {
 	}
 	collectAudit(ch, c.node.audit, c.node.plugins.frontends)
 	c.node.dropped.Collect(ch)
+	if certs := c.node.files.certs; certs != nil {
+		gauge(ch, "broker_tls_certificate_expiry_timestamp_seconds", "Unix time at which the TLS server certificate expires.", certs.expiry().Unix())
+	}
 	if r := c.node.replica; r != nil {
 		r.Collect(ch)
 	}

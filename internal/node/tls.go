@@ -23,7 +23,7 @@ const certificateCheckInterval = 5 * time.Second
 // certificates holds the server certificate and client CAs of the TLS listeners that share the same settings.
 //
 // It reloads them when their files change, which affects only new connections. The files are checked during TLS
-// handshakes, so an idle node does not poll.
+// handshakes and metrics scrapes, so an idle node does not poll.
 type certificates struct {
 	files    configs.TLS
 	mode     tls.ClientAuthType // whether client certificates are required; used only if a client CA is configured
@@ -80,6 +80,13 @@ func (lc *listenerCertificates) reload() (err error) {
 		err = cmp.Or(err, cs.reload())
 	}
 	return err
+}
+
+// expiry returns the time at which the server certificate expires. All listeners use the same server certificate.
+//
+// Like a handshake, expiry first checks the files for changes. An idle node therefore notices a renewal too.
+func (lc *listenerCertificates) expiry() time.Time {
+	return lc.loaded[lc.clientAuth("")].current().Certificates[0].Leaf.NotAfter
 }
 
 // openCertificates reads the configured certificate, key and client CA files.

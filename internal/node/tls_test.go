@@ -9,6 +9,7 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/pem"
+	"fmt"
 	"io"
 	"log/slog"
 	"math/big"
@@ -181,6 +182,23 @@ func TestTLSListeners(t *testing.T) {
 	}
 	if _, serial, err := createQueue(t, a.client(), n.Addr("sqs_tls")); serial != 8 || err != nil {
 		t.Errorf("certificate serial after a failed reload is %d (error %v), want 8", serial, err)
+	}
+}
+
+func TestMetricsShowCertificateExpiry(t *testing.T) {
+	files := tlsFiles(t, newAuthority(t, "ours"), 1)
+	pair, err := tls.LoadX509KeyPair(files.CertFile, files.KeyFile)
+	if err != nil {
+		t.Fatal(err)
+	}
+	n, err := broker.Run(t.Context(), withListeners(files, "127.0.0.1"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer n.Close()
+	want := fmt.Sprintf("broker_tls_certificate_expiry_timestamp_seconds %g\n", float64(pair.Leaf.NotAfter.Unix()))
+	if _, body := get(t, "http://"+n.Addr("admin")+"/metrics"); !strings.Contains(body, want) {
+		t.Errorf("metrics lack %s", want)
 	}
 }
 
