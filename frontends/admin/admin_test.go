@@ -629,6 +629,18 @@ func TestHealth(t *testing.T) {
 	}
 }
 
+func TestMetricsIdentifyDeadLetterQueues(t *testing.T) {
+	n := start(t, func(o *admin.Options) { o.MetricQueues = 2 })
+	n.create("dead", "")
+	n.create("orders", `"redelivery":{"dead_letter_queue":"dead","max_receives":2}`)
+	_, body := n.call("GET", "/metrics", "")
+	for _, line := range []string{`broker_queue_is_dead_letter{queue="dead"} 1`, `broker_queue_is_dead_letter{queue="orders"} 0`} {
+		if !strings.Contains(body, line+"\n") {
+			t.Errorf("metrics lack %s", line)
+		}
+	}
+}
+
 func TestMetricsShowQueuesUpToTheLimit(t *testing.T) {
 	n := start(t, func(o *admin.Options) { o.MetricQueues = 2 })
 	for _, name := range []string{"a", "b", "c"} {

@@ -50,8 +50,8 @@ type queueCollector struct {
 
 	dropped prometheus.Counter
 
-	messages, bytes, oldest, waiters, consumers, total, stored, refused *prometheus.Desc
-	perQueue, nodeWide                                                  []counterMetric
+	messages, bytes, oldest, waiters, consumers, deadLetter, total, stored, refused *prometheus.Desc
+	perQueue, nodeWide                                                              []counterMetric
 }
 
 // counterMetric exports one field of core.Counters.
@@ -72,12 +72,13 @@ func newQueueCollector(s *Server) *queueCollector {
 	expired := func(c core.Counters) uint64 { return c.Expired }
 	return &queueCollector{
 		acquire: s.acquire, limit: s.options.MetricQueues, log: s.log,
-		messages:  desc("broker_queue_messages", "Messages in a queue, by state.", "queue", "state"),
-		bytes:     desc("broker_queue_bytes", "Bytes of bodies and attributes in a queue.", "queue"),
-		oldest:    desc("broker_queue_oldest_message_age_seconds", "Age of the oldest message in a queue; 0 if it is empty.", "queue"),
-		waiters:   desc("broker_queue_waiting_receives", "Receive calls waiting for a message.", "queue"),
-		consumers: desc("broker_queue_consumers", "Push subscriptions and long polls on a queue.", "queue"),
-		stored:    desc("broker_messages_stored", "Messages in all stored queues."),
+		messages:   desc("broker_queue_messages", "Messages in a queue, by state.", "queue", "state"),
+		bytes:      desc("broker_queue_bytes", "Bytes of bodies and attributes in a queue.", "queue"),
+		oldest:     desc("broker_queue_oldest_message_age_seconds", "Age of the oldest message in a queue; 0 if it is empty.", "queue"),
+		waiters:    desc("broker_queue_waiting_receives", "Receive calls waiting for a message.", "queue"),
+		consumers:  desc("broker_queue_consumers", "Push subscriptions and long polls on a queue.", "queue"),
+		deadLetter: desc("broker_queue_is_dead_letter", "1 if another queue uses this queue as its dead-letter queue.", "queue"),
+		stored:     desc("broker_messages_stored", "Messages in all stored queues."),
 		perQueue: []counterMetric{
 			{desc("broker_queue_published_total", "Messages that entered a queue.", "queue"), published},
 			{desc("broker_queue_delivered_total", "Deliveries from a queue, including redeliveries.", "queue"), delivered},
@@ -102,7 +103,7 @@ func newQueueCollector(s *Server) *queueCollector {
 
 // Describe implements prometheus.Collector.
 func (c *queueCollector) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{c.messages, c.bytes, c.oldest, c.waiters, c.consumers, c.total, c.stored, c.refused} {
+	for _, d := range []*prometheus.Desc{c.messages, c.bytes, c.oldest, c.waiters, c.consumers, c.deadLetter, c.total, c.stored, c.refused} {
 		ch <- d
 	}
 	for _, m := range slices.Concat(c.perQueue, c.nodeWide) {
@@ -158,6 +159,11 @@ func (c *queueCollector) queue(ctx context.Context, ch chan<- prometheus.Metric,
 	gauge(c.waiters, float64(st.Waiters))
 	gauge(c.consumers, float64(a.engine.Consumers(name)))
 	gauge(c.oldest, oldestSeconds(a.engine, name))
+	if sources, err := a.client.Sources(ctx, name, "", 1); err != nil {
+		c.log.Debug("reading dead-letter sources for metrics failed", "queue", name, "error", err)
+	} else {
+		gauge(c.deadLetter, float64(len(sources))) // 0 or 1
+	}
 	for _, m := range c.perQueue {
 		ch <- prometheus.MustNewConstMetric(m.desc, prometheus.CounterValue, float64(m.value(q.Counters)), name)
 	}
