@@ -84,6 +84,7 @@ conformance: deps build ## test with third-party clients and suites, and compare
 	.ci/with-clients $(GO) test -count=1 -v -timeout 30m ./e2e/clients -run 'Boto3|Celery|SDK|SQSConsumer|CommandLine|STOMPClient|MQTTClient'
 	.ci/stompjs
 	.ci/mqtt
+	.ci/monitoring
 	.ci/servers activemq mosquitto rabbitmq-server
 	LEASEMQ_DIFFERENTIAL=1 $(GO) test -count=1 -timeout 30m ./e2e/differential
 	.ci/deploy
