@@ -5,13 +5,16 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+
+	"github.com/leasemq/broker/e2e/harness"
 )
 
 // containerNetwork simulates a network of containers, in which nodes find each other by host name and their IP
-// addresses can change. For this, it adds a second subnet to the test network (type lan). Clients keep using the fixed
+// addresses can change. For this, it adds a second subnet to the test network (harness.LAN). Clients keep using the fixed
 // addresses of the first subnet.
 type containerNetwork struct {
-	*lan
+	*harness.LAN
+	t            *testing.T
 	prefix, mask string
 	hosts        string // file that the nodes see as /etc/hosts
 	numbers      [3]int // last part of each node's IP address, which follows the prefix
@@ -21,12 +24,12 @@ type containerNetwork struct {
 // address until the test calls publish.
 func (n *containerNetwork) move(i, number int) {
 	if n.numbers[i] != 0 {
-		n.ip(fmt.Sprintf("-n %s addr del %s%d%s dev eth0", n.names[i], n.prefix, n.numbers[i], n.mask))
+		n.IP(fmt.Sprintf("-n %s addr del %s%d%s dev eth0", n.Names[i], n.prefix, n.numbers[i], n.mask))
 	}
 	n.numbers[i] = number
-	n.ip(fmt.Sprintf("-n %s addr add %s%d%s dev eth0 nodad", n.names[i], n.prefix, number, n.mask))
-	for _, namespace := range n.names {
-		n.ip("-n " + namespace + " neigh flush all")
+	n.IP(fmt.Sprintf("-n %s addr add %s%d%s dev eth0 nodad", n.Names[i], n.prefix, number, n.mask))
+	for _, namespace := range n.Names {
+		n.IP("-n " + namespace + " neigh flush all")
 	}
 }
 
@@ -52,9 +55,9 @@ func (n *containerNetwork) node(i int, args ...string) *member {
 	}
 	m := &member{
 		t: n.t, name: "abw"[i : i+1], dir: dir, ports: filepath.Join(dir, "ports.json"),
-		sqs: n.address(i) + ":9324", admin: n.address(i) + ":9325",
+		sqs: n.Address(i) + ":9324", admin: n.Address(i) + ":9325",
 		// The mount over /etc/hosts affects only this node, because "ip netns exec" creates a mount namespace.
-		prefix: []string{"ip", "netns", "exec", n.names[i], "sh", "-c", `mount --bind "$0" /etc/hosts && exec "$@"`, n.hosts},
+		prefix: []string{"ip", "netns", "exec", n.Names[i], "sh", "-c", `mount --bind "$0" /etc/hosts && exec "$@"`, n.hosts},
 	}
 	m.args = append(args, "--node", m.name, "--data", m.dataDir(), "--ports-file", m.ports, "--log-level", "info", "--dev",
 		"--join", "mq-a,mq-b,mq-w", "--cluster-secret-file", secret, "--admin-listen", m.admin)
@@ -73,7 +76,9 @@ func TestContainerNetwork(t *testing.T) {
 }
 
 func checkContainerNetwork(t *testing.T, wildcard, prefix, mask string) {
-	n := &containerNetwork{lan: newLAN(t, 3), prefix: prefix, mask: mask, hosts: filepath.Join(t.TempDir(), "hosts")}
+	n := &containerNetwork{
+		LAN: harness.NewLAN(t, lanPrefix, 3), t: t, prefix: prefix, mask: mask, hosts: filepath.Join(t.TempDir(), "hosts"),
+	}
 	n.publish()
 	tc := &testCluster{
 		t: t, recorder: newRecorder(),

@@ -1,106 +1,17 @@
 package cluster
 
 import (
-	"fmt"
 	"os"
-	"os/exec"
-	"path/filepath"
-	"slices"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// lan is a bridged virtual network with one namespace per node. The test process and its clients stay in the
-// host namespace and can reach every node.
-type lan struct {
-	t     *testing.T
-	names []string // network namespace names
-}
-
 // lanPrefix is the start of every IP address in the test network. It lies in the range reserved for network benchmarks
 // (RFC 2544).
 const lanPrefix = "198.18.77."
-
-// newLAN creates a network for n nodes.
-func newLAN(t *testing.T, n int) *lan {
-	t.Helper()
-	if os.Getuid() != 0 {
-		harness.Unavailable(t, "network namespaces need root")
-	}
-	if _, err := exec.LookPath("ip"); err != nil {
-		harness.Unavailable(t, "network namespaces need the ip command from iproute2: %v", err)
-	}
-	l := &lan{t: t}
-	l.removeStale()
-	base := fmt.Sprintf("lq%d", os.Getpid())
-	bridge := base + "b"
-	if out, err := exec.Command("ip", "link", "add", bridge, "type", "bridge").CombinedOutput(); err != nil {
-		harness.Unavailable(t, "cannot create a network bridge: %v: %s", err, out)
-	}
-	t.Cleanup(func() { l.ip("link del " + bridge) })
-	l.ip("addr add " + lanPrefix + "254/24 dev " + bridge)
-	l.ip("link set " + bridge + " up")
-	for i := range n {
-		ns := fmt.Sprint(base, "n", i)
-		l.ip("netns add " + ns)
-		t.Cleanup(func() { l.ip("netns del " + ns) })
-		l.names = append(l.names, ns)
-		l.ip(fmt.Sprintf("link add %sv%d type veth peer name eth0 netns %s", base, i, ns))
-		l.ip(fmt.Sprintf("link set %sv%d master %s up", base, i, bridge))
-		l.ip(fmt.Sprintf("-n %s addr add %s/24 dev eth0", ns, l.address(i)))
-		l.ip("-n " + ns + " link set eth0 up")
-		l.ip("-n " + ns + " link set lo up")
-	}
-	return l
-}
-
-// removeStale removes network namespaces and bridges left behind by interrupted test runs. Their IP addresses would
-// conflict with those of the new network.
-func (l *lan) removeStale() {
-	names, err := filepath.Glob("/run/netns/lq*")
-	if err != nil {
-		l.t.Fatal(err)
-	}
-	links, err := filepath.Glob("/sys/class/net/lq*b")
-	if err != nil {
-		l.t.Fatal(err)
-	}
-	for _, path := range append(names, links...) {
-		name, pid := filepath.Base(path), 0
-		if n, _ := fmt.Sscanf(name, "lq%d", &pid); n == 0 || syscall.Kill(pid, 0) == nil {
-			continue
-		}
-		if slices.Contains(links, path) {
-			l.ip("link del " + name)
-		} else {
-			l.ip("netns del " + name)
-		}
-	}
-}
-
-func (l *lan) address(i int) string { return fmt.Sprint(lanPrefix, i+1) }
-
-func (l *lan) ip(args string) {
-	l.t.Helper()
-	if out, err := exec.Command("ip", strings.Fields(args)...).CombinedOutput(); err != nil {
-		l.t.Errorf("ip %s: %v: %s", args, err, out)
-	}
-}
-
-// blackholeMAC is a MAC address that no interface uses.
-const blackholeMAC = "02:00:00:00:00:01"
-
-// cut silently drops all packets from node i to the given address until the returned function is called. It does so
-// with an ARP entry that maps the address to an unused MAC address.
-func (l *lan) cut(i int, address string) (heal func()) {
-	l.t.Helper()
-	l.ip(fmt.Sprintf("-n %s neigh replace %s lladdr %s dev eth0 nud permanent", l.names[i], address, blackholeMAC))
-	return func() { l.ip(fmt.Sprintf("-n %s neigh del %s dev eth0", l.names[i], address)) }
-}
 
 // TestClusterSurvivesPartitions cuts the network between the two brokers, and then between the primary and both of its
 // peers.
@@ -109,7 +20,7 @@ func (l *lan) cut(i int, address string) (heal func()) {
 // one direction. Another cuts the primary off from its clients, but not from its peers.
 func TestClusterSurvivesPartitions(t *testing.T) {
 	t.Parallel()
-	l := newLAN(t, 3)
+	l := harness.NewLAN(t, lanPrefix, 3)
 	tc := startClusterOn(t, l)
 	checkPartitionBetweenBrokers(tc, l)
 	load := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
@@ -135,14 +46,14 @@ func TestClusterSurvivesPartitions(t *testing.T) {
 			}
 			at := tc.index(primary)
 			if c.to {
-				heal = append(heal, l.cut(at, l.address(i)))
+				heal = append(heal, l.Cut(at, l.Address(i)))
 			}
 			if c.from {
-				heal = append(heal, l.cut(i, l.address(at)))
+				heal = append(heal, l.Cut(i, l.Address(at)))
 			}
 		}
 		if c.clients {
-			heal = append(heal, l.cut(tc.index(primary), lanPrefix+"254"))
+			heal = append(heal, l.Cut(tc.index(primary), lanPrefix+"254"))
 		}
 		tc.logEvent("cut the primary, " + primary.name + ", off " + c.name)
 		if c.wantFailover {
@@ -168,9 +79,9 @@ func TestClusterSurvivesPartitions(t *testing.T) {
 //
 // The standby keeps replicating through the witness, but can no longer relay clients to the primary. The standby must
 // report that problem even though no client is connected.
-func checkPartitionBetweenBrokers(tc *testCluster, l *lan) {
+func checkPartitionBetweenBrokers(tc *testCluster, l *harness.LAN) {
 	tc.awaitFullRedundancy()
-	healA, healB := l.cut(0, l.address(1)), l.cut(1, l.address(0))
+	healA, healB := l.Cut(0, l.Address(1)), l.Cut(1, l.Address(0))
 	tc.logEvent("separated the brokers")
 	tc.w.awaitAdminText("/api/v1/cluster", `"relay":"failing"`, `"failures_tolerated":0`, `"leader":"w"`, "the relay cannot reach primary")
 	primary, standby := tc.awaitPrimary("")
@@ -184,7 +95,7 @@ func checkPartitionBetweenBrokers(tc *testCluster, l *lan) {
 }
 
 // startClusterOn starts a cluster with each node in its own network namespace.
-func startClusterOn(t *testing.T, l *lan) *testCluster {
+func startClusterOn(t *testing.T, l *harness.LAN) *testCluster {
 	t.Helper()
 	secret := t.TempDir() + "/secret"
 	if err := os.WriteFile(secret, []byte("shared secret for the test cluster"), 0o600); err != nil {
@@ -192,6 +103,6 @@ func startClusterOn(t *testing.T, l *lan) *testCluster {
 	}
 	return startClusterAt(t, func(name string) placement {
 		i := strings.Index("abw", name)
-		return placement{host: l.address(i), prefix: []string{"ip", "netns", "exec", l.names[i]}}
+		return placement{host: l.Address(i), prefix: []string{"ip", "netns", "exec", l.Names[i]}}
 	}, "--cluster-secret-file", secret, "--dev")
 }

@@ -1,0 +1,100 @@
+package harness
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+)
+
+// LAN is a bridged virtual network with one namespace per node. The test process and its clients stay in the
+// host namespace and can reach every node.
+type LAN struct {
+	t      *testing.T
+	prefix string
+	Names  []string // network namespace names
+}
+
+// NewLAN creates a network for n nodes. Every IP address starts with prefix, such as "198.18.77.". Networks that exist
+// at the same time need different prefixes.
+func NewLAN(t *testing.T, prefix string, n int) *LAN {
+	t.Helper()
+	if os.Getuid() != 0 {
+		Unavailable(t, "network namespaces need root")
+	}
+	if _, err := exec.LookPath("ip"); err != nil {
+		Unavailable(t, "network namespaces need the ip command from iproute2: %v", err)
+	}
+	l := &LAN{t: t, prefix: prefix}
+	l.removeStale()
+	base := fmt.Sprintf("lq%d", os.Getpid())
+	bridge := base + "b"
+	if out, err := exec.Command("ip", "link", "add", bridge, "type", "bridge").CombinedOutput(); err != nil {
+		Unavailable(t, "cannot create a network bridge: %v: %s", err, out)
+	}
+	t.Cleanup(func() { l.IP("link del " + bridge) })
+	l.IP("addr add " + l.prefix + "254/24 dev " + bridge)
+	l.IP("link set " + bridge + " up")
+	for i := range n {
+		ns := fmt.Sprint(base, "n", i)
+		l.IP("netns add " + ns)
+		t.Cleanup(func() { l.IP("netns del " + ns) })
+		l.Names = append(l.Names, ns)
+		l.IP(fmt.Sprintf("link add %sv%d type veth peer name eth0 netns %s", base, i, ns))
+		l.IP(fmt.Sprintf("link set %sv%d master %s up", base, i, bridge))
+		l.IP(fmt.Sprintf("-n %s addr add %s/24 dev eth0", ns, l.Address(i)))
+		l.IP("-n " + ns + " link set eth0 up")
+		l.IP("-n " + ns + " link set lo up")
+	}
+	return l
+}
+
+// removeStale removes network namespaces and bridges left behind by interrupted test runs. Their IP addresses would
+// conflict with those of the new network.
+func (l *LAN) removeStale() {
+	names, err := filepath.Glob("/run/netns/lq*")
+	if err != nil {
+		l.t.Fatal(err)
+	}
+	links, err := filepath.Glob("/sys/class/net/lq*b")
+	if err != nil {
+		l.t.Fatal(err)
+	}
+	for _, path := range append(names, links...) {
+		name, pid := filepath.Base(path), 0
+		if n, _ := fmt.Sscanf(name, "lq%d", &pid); n == 0 || syscall.Kill(pid, 0) == nil {
+			continue
+		}
+		if slices.Contains(links, path) {
+			l.IP("link del " + name)
+		} else {
+			l.IP("netns del " + name)
+		}
+	}
+}
+
+// Address returns the IP address of node i.
+func (l *LAN) Address(i int) string { return fmt.Sprint(l.prefix, i+1) }
+
+// IP runs the ip command with the given space-separated arguments.
+func (l *LAN) IP(args string) {
+	l.t.Helper()
+	if out, err := exec.Command("ip", strings.Fields(args)...).CombinedOutput(); err != nil {
+		l.t.Errorf("ip %s: %v: %s", args, err, out)
+	}
+}
+
+// blackholeMAC is a MAC address that no interface uses.
+const blackholeMAC = "02:00:00:00:00:01"
+
+// Cut silently drops all packets from node i to the given address until the returned function is called. It does so
+// with an ARP entry that maps the address to an unused MAC address.
+func (l *LAN) Cut(i int, address string) (heal func()) {
+	l.t.Helper()
+	l.IP(fmt.Sprintf("-n %s neigh replace %s lladdr %s dev eth0 nud permanent", l.Names[i], address, blackholeMAC))
+	return func() { l.IP(fmt.Sprintf("-n %s neigh del %s dev eth0", l.Names[i], address)) }
+}
