@@ -27,7 +27,10 @@ func (k *checker) cluster(c Config) {
 	if !regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9._-]{0,62}[A-Za-z0-9])?$`).MatchString(s.Node) {
 		k.fail("cluster.node", "invalid name %q: use 1-64 letters, digits, dots, hyphens or underscores, starting and ending with a letter or digit", s.Node)
 	}
-	if s.ExtraSecretFile != "" && s.SecretFile == "" {
+	if s.Secret != "" && s.SecretFile != "" {
+		k.fail("cluster.secret", "set either secret or secret_file, not both")
+	}
+	if s.ExtraSecretFile != "" && s.SecretFile == "" && s.Secret == "" {
 		k.fail("cluster.extra_secret_file", "requires cluster.secret_file")
 	}
 	if c.Node.Memory {
@@ -108,7 +111,7 @@ func (k *checker) clusterAddress(key, given string, c Config) {
 		k.fail(key, "%w", err)
 		return
 	}
-	if !loopback(host) && c.Cluster.SecretFile == "" {
+	if !loopback(host) && c.Cluster.SecretFile == "" && c.Cluster.Secret == "" {
 		k.fail(key, "%s can be reached from other machines: set cluster.secret_file", addr)
 	}
 }

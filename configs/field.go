@@ -145,7 +145,8 @@ func (d *describer) fields(t reflect.Type, prefix string, index []int) (out []Fi
 		out = append(out, found...)
 	}
 	for i, f := range out {
-		if f.secret && f.isScalar() {
+		// The tag loadfile:"false" marks a secret whose file is read by its consumer instead of by Load.
+		if f.secret && f.isScalar() && t.FieldByIndex(f.index[len(index):]).Tag.Get("loadfile") != "false" {
 			if file, ok := findField(out, f.Key+"_file"); ok && t.FieldByIndex(file.index[len(index):]).Type.Kind() == reflect.String {
 				out[i].fileIndex = file.index
 			}

@@ -69,11 +69,16 @@ func ReadSecret(path string) ([]byte, error) {
 			break
 		}
 	}
-	switch secret := bytes.TrimSpace(b[:n]); {
-	case n > MaxSecretBytes:
-		return nil, fmt.Errorf("%s has more than %d bytes", path, MaxSecretBytes)
+	return ParseSecret(path, b[:n])
+}
+
+// ParseSecret trims surrounding white space from a secret and checks its length. Errors refer to the secret by name.
+func ParseSecret(name string, text []byte) ([]byte, error) {
+	switch secret := bytes.TrimSpace(text); {
+	case len(text) > MaxSecretBytes:
+		return nil, fmt.Errorf("%s has more than %d bytes", name, MaxSecretBytes)
 	case len(secret) < MinSecretBytes:
-		return nil, fmt.Errorf("%s has %d bytes, want at least %d", path, len(secret), MinSecretBytes)
+		return nil, fmt.Errorf("%s has %d bytes, want at least %d", name, len(secret), MinSecretBytes)
 	default:
 		return secret, nil
 	}

@@ -65,15 +65,21 @@ func (c *credentials) addFlags(flags *pflag.FlagSet) {
 	}
 }
 
+// withEnvironment returns a copy of c in which environment variables fill the options that no flag has set.
+func (c credentials) withEnvironment() credentials {
+	for _, o := range c.options() {
+		*o.value = cmp.Or(*o.value, os.Getenv(o.variable))
+	}
+	return c
+}
+
 // load reads the credentials. It returns an HTTP client and the headers for its requests.
 func (c credentials) load() (*http.Client, http.Header, error) {
 	// Choose between a token login and a password login. If the user gave any login flag, the flags decide, and the
 	// environment does not. For example, with --token-file, a password in the environment is ignored.
 	flagged := c.user+c.passwordFile+c.tokenFile+c.cert != ""
 	useToken, usePassword := !flagged || c.tokenFile != "", !flagged || c.user+c.passwordFile != ""
-	for _, o := range c.options() {
-		*o.value = cmp.Or(*o.value, os.Getenv(o.variable))
-	}
+	c = c.withEnvironment()
 	req := http.Request{Header: http.Header{}}
 	switch {
 	case useToken && c.tokenFile+os.Getenv(tokenVariable) != "":

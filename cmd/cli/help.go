@@ -39,7 +39,10 @@ func printUsage(cmd *cobra.Command) error {
 	}
 	b.WriteString(flagHelp(cmd))
 	if cmd.HasSubCommands() {
-		fmt.Fprintf(&b, "\nRun '%s COMMAND --help' for details.\n", cmd.CommandPath())
+		if cmd.HasParent() { // the root command's flag help ends with a note, which this line continues
+			b.WriteString("\n")
+		}
+		fmt.Fprintf(&b, "Run '%s COMMAND --help' for details.\n", cmd.CommandPath())
 	}
 	_, err := fmt.Fprint(cmd.OutOrStderr(), b.String())
 	return err

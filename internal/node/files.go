@@ -65,6 +65,10 @@ func openFiles(c configs.Config, s *pluginSet, log *slog.Logger) (f *files, err 
 		f.secret, err = identity.ReadSecret(c.Cluster.SecretFile)
 		check("cluster.secret_file: ", err)
 	}
+	if c.Cluster.On() && c.Cluster.Secret != "" {
+		f.secret, err = identity.ParseSecret("cluster.secret", []byte(c.Cluster.Secret))
+		check("", err)
+	}
 	if c.Cluster.On() && c.Cluster.ExtraSecretFile != "" {
 		f.extraSecret, err = identity.ReadSecret(c.Cluster.ExtraSecretFile)
 		check("cluster.extra_secret_file: ", err)
@@ -95,9 +99,9 @@ func (f *files) reload() (err error) {
 // with the old secret would stay open.
 func (f *files) warnIfSecretsChanged(c configs.Cluster, log *slog.Logger) {
 	for path, loaded := range map[string][]byte{c.SecretFile: f.secret, c.ExtraSecretFile: f.extraSecret} {
-		// Skip a secret that is not configured. Also skip a secret whose path is not a regular file. Such a path may be
+		// Skip a secret that has no file. Also skip a secret whose path is not a regular file. Such a path may be
 		// a pipe, which was already read at startup and could block if read again.
-		if info, err := os.Stat(path); loaded == nil || err == nil && !info.Mode().IsRegular() {
+		if info, err := os.Stat(path); path == "" || loaded == nil || err == nil && !info.Mode().IsRegular() {
 			continue
 		}
 		if current, err := identity.ReadSecret(path); err != nil || !bytes.Equal(current, loaded) {

@@ -5,5 +5,6 @@
 //	name:$argon2id$v=19$m=65536,t=3,p=4$...$... (argon2id, PHC string format)
 //	name:$7$101$...$... (mosquitto_passwd)
 //
-// Empty lines and lines starting with # are ignored. Plaintext passwords are not supported.
+// Empty lines and lines starting with # are ignored. The file cannot hold plaintext passwords, but the "users"
+// setting can.
 package passwd

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
+	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/plugins"
 )
@@ -20,7 +21,41 @@ const hashMemoryBudget = 128 << 10
 
 // Config holds the plugin's settings.
 type Config struct {
-	UsersFile string `yaml:"users_file" root:"true" reload:"true" doc:"Password file for STOMP and MQTT clients, with one NAME:HASH line per user, as written by broker passwd, htpasswd -B or mosquitto_passwd. Reloaded on SIGHUP. If empty, passwords are not checked."`
+	UsersFile string `yaml:"users_file" root:"true" reload:"true" doc:"Password file for STOMP and MQTT clients, with one NAME:HASH line per user, as written by broker passwd, htpasswd -B or mosquitto_passwd. Reloaded on SIGHUP. Without this file or the users setting, passwords are not checked."`
+
+	Users []User `yaml:"users" root:"true" reload:"true" doc:"Users in addition to those in users_file, each with a name and either password or password_file. At most 100."`
+}
+
+// User is an entry of the "users" setting. The setting serves deployments that supply passwords through environment
+// variables or mounted secrets, and so cannot prepare a password file.
+type User struct {
+	Name         string         `yaml:"name" required:"true" doc:"User name."`
+	Password     configs.Secret `yaml:"password" doc:"Password, at most 72 bytes."`
+	PasswordFile string         `yaml:"password_file" doc:"File containing the password."`
+}
+
+// maxConfiguredUsers limits the "users" setting, because each of its passwords is hashed at startup.
+const maxConfiguredUsers = 100
+
+func (c *Config) enabled() bool { return c.UsersFile != "" || len(c.Users) > 0 }
+
+// load returns the users from the password file and from the "users" setting.
+func (c *Config) load() (users *Users, err error) {
+	if len(c.Users) > maxConfiguredUsers {
+		return nil, fmt.Errorf("users: %d users exceed the limit of %d; use users_file", len(c.Users), maxConfiguredUsers)
+	}
+	users = &Users{accounts: map[string]*account{}}
+	if c.UsersFile != "" {
+		if users, err = readUsers(c.UsersFile); err != nil {
+			return nil, err
+		}
+	}
+	for _, u := range c.Users {
+		if err := users.addPassword(u.Name, string(u.Password)); err != nil {
+			return nil, fmt.Errorf("users: user %q: %w", u.Name, err)
+		}
+	}
+	return users, nil
 }
 
 // Plugin authenticates clients against a password file.
@@ -33,7 +68,7 @@ type Plugin struct {
 	maxMemory int64 // limit in KiB: hashMemoryBudget, or less on a node with little memory
 }
 
-// New returns the plugin. It is disabled until users_file is set.
+// New returns the plugin. It is disabled until users_file or users is set.
 func New() *Plugin {
 	return &Plugin{queue: plugins.NewFairQueue(runtime.GOMAXPROCS(0))}
 }
@@ -45,7 +80,7 @@ func (*Plugin) Name() string { return "passwd" }
 func (p *Plugin) Config() any { return &p.config }
 
 // Enabled implements [plugins.Enabler].
-func (p *Plugin) Enabled() bool { return p.config.UsersFile != "" }
+func (p *Plugin) Enabled() bool { return p.config.enabled() }
 
 // Init reads the password file.
 func (p *Plugin) Init(h plugins.Host) error {
@@ -59,18 +94,18 @@ func (p *Plugin) HasUser(name string) bool { return p.users.Load().accounts[name
 
 // CheckFiles implements [plugins.FileChecker].
 func (p *Plugin) CheckFiles() error {
-	_, err := readUsers(p.config.UsersFile)
+	_, err := p.config.load()
 	return err
 }
 
 // Reload rereads the password file. If a user was removed or has a new password hash, that user's existing logins
 // become invalid.
 func (p *Plugin) Reload(config any) error {
-	path := config.(*Config).UsersFile
-	if path == "" {
+	c := config.(*Config)
+	if !c.enabled() {
 		return errors.New("users_file: disabling authentication requires a restart")
 	}
-	users, err := readUsers(path)
+	users, err := c.load()
 	if err == nil {
 		if old := p.users.Load(); old != nil {
 			users.keepUnchanged(old)

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/plugintest"
 )
@@ -100,5 +101,37 @@ func TestUsersOfLaterAuthenticatorsSkipTheDecoyHash(t *testing.T) {
 	_, err := plugins.Chain{first, second}.Authenticate(t.Context(), plugins.Credentials{User: "bob", Password: "x"})
 	if err != nil || decoy.n != 0 {
 		t.Errorf("login through the second authenticator: error %v, %d decoy hashes computed; want no error and no decoy hash", err, decoy.n)
+	}
+}
+
+func TestUsersSetting(t *testing.T) {
+	p := New()
+	p.config.Users = []User{{Name: "ann", Password: "old"}}
+	plugintest.Init(t, p)
+	login := func(password string) (core.Principal, error) {
+		return p.Authenticate(t.Context(), plugins.Credentials{User: "ann", Password: password})
+	}
+	ann, err := login("old")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := login("wrong"); !errors.Is(err, plugins.ErrUnauthenticated) {
+		t.Errorf("login with a wrong password: %v", err)
+	}
+	if err := p.Reload(&p.config); err != nil || !ann.Valid() {
+		t.Errorf("a reload with the same password ended the login: %v", err)
+	}
+	if err := p.Reload(&Config{Users: []User{{Name: "ann", Password: "new"}}}); err != nil || ann.Valid() {
+		t.Errorf("a reload with a new password kept the login: %v", err)
+	}
+	for want, users := range map[string][]User{
+		"defined twice":     {{Name: "ann", Password: "x"}, {Name: "ann", Password: "y"}},
+		"invalid password":  {{Name: "ann"}},
+		"invalid user name": {{Name: "a:b", Password: "x"}},
+		"exceed the limit":  make([]User, maxConfiguredUsers+1),
+	} {
+		if err := p.Reload(&Config{Users: users}); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got error %v, want %q", err, want)
+		}
 	}
 }

@@ -36,6 +36,8 @@ const (
 	maxArgonKey     = 64
 
 	maxMosquittoIterations = 1 << 20 // verifying a password then takes about one second
+
+	fingerprintIterations = 50_000 // PBKDF2 iterations in addPassword
 )
 
 // Users is a parsed password file. It is safe for concurrent use.
@@ -52,7 +54,7 @@ type Users struct {
 // An account is one line of the password file. A reload keeps the account if the line is unchanged.
 type account struct {
 	hash
-	text     string                 // the hash as written in the file
+	text     string                 // the hash as written in the file, or the fingerprint from addPassword
 	key      [16]byte               // random key for computing the HMAC in the verified field
 	verified atomic.Pointer[[]byte] // HMAC of the password, once a login has succeeded
 }
@@ -87,9 +89,7 @@ func ParseUsers(r io.Reader) (*Users, error) {
 		if err != nil {
 			return nil, fmt.Errorf("line %d: user %q: %w", n, name, err)
 		}
-		a := &account{hash: h, text: text}
-		_, _ = rand.Read(a.key[:]) // never fails
-		u.accounts[name], u.decoy = a, h
+		u.add(name, h, text)
 	}
 	switch err := lines.Err(); {
 	case errors.Is(err, bufio.ErrTooLong):
@@ -100,6 +100,32 @@ func ParseUsers(r io.Reader) (*Users, error) {
 		return nil, errors.New("the file contains no users")
 	}
 	return u, nil
+}
+
+func (u *Users) add(name string, h hash, text string) {
+	a := &account{hash: h, text: text}
+	_, _ = rand.Read(a.key[:]) // never fails
+	u.accounts[name], u.decoy = a, h
+}
+
+// addPassword adds a user whose password is given in plain text. The password is stored as a bcrypt hash, so that
+// guessing it is as slow as for a user from the password file.
+func (u *Users) addPassword(name, password string) error {
+	if u.accounts[name] != nil {
+		return errors.New("defined twice")
+	}
+	line, err := Line(name, password)
+	if err != nil {
+		return err
+	}
+	// The bcrypt hash has a random salt, so it cannot show whether a password is the same after a reload or on another
+	// cluster node. Use a second slow hash for those comparisons, with a salt that depends only on the name.
+	fingerprint, err := pbkdf2.Key(sha256.New, password, []byte("leasemq user "+name), fingerprintIterations, sha256.Size)
+	if err != nil {
+		return err
+	}
+	u.add(name, bcryptHash(strings.TrimPrefix(line, name+":")), base64.StdEncoding.EncodeToString(fingerprint))
+	return nil
 }
 
 // Line returns a password file entry for the user, with a bcrypt hash.

@@ -1,0 +1,109 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/leasemq/broker/configs"
+)
+
+// maxHealthBytes limits the size of a health check's response.
+const maxHealthBytes = 64 << 10
+
+func newHealthCommand(std streams, settings *settingFlags) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "health",
+		Short: "Check whether a node is ready, for container health checks",
+		Long: "Exits with 0 if the node is ready and with 1 if it is not. No login is needed. Without --admin, the command\n" +
+			"finds the node's admin listener through the configuration file and the BROKER_* environment variables.",
+		Example: "  broker health\n  broker health --live --config broker.yaml\n  broker health --admin https://mq.example.org:9335 --ca ca.pem",
+		Args:    cobra.NoArgs,
+	}
+	c := addClient(cmd)
+	cmd.Flags().AddFlag(settings.flags.Lookup("config"))
+	live := cmd.Flags().Bool("live", false, "check only that the node needs no restart (/livez)")
+	primary := cmd.Flags().Bool("primary", false, "also require that the node is the primary or standalone (/primaryz)")
+	timeout := cmd.Flags().Duration("timeout", 4*time.Second, "how long to wait for the response")
+	cmd.MarkFlagsMutuallyExclusive("live", "primary")
+	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
+		path := "/readyz"
+		if *live {
+			path = "/livez"
+		} else if *primary {
+			path = "/primaryz"
+		}
+		// A configuration error alone does not fail the check, because the node may be running with an earlier, valid
+		// version of the file. The error is reported only if the check fails.
+		var configErr error
+		if !cmd.Flags().Changed("admin") && os.Getenv("BROKER_ADMIN") == "" {
+			var loaded *configs.Loaded
+			var err error
+			loaded, configErr = settings.load(cmd)
+			if c.base, err = localAdminURL(loaded.Config); err != nil {
+				return errors.Join(err, configErr)
+			}
+		}
+		ctx, cancel := context.WithTimeout(cmd.Context(), *timeout)
+		defer cancel()
+		if err := c.checkHealth(ctx, path); err != nil {
+			return errors.Join(err, configErr)
+		}
+		_, err := fmt.Fprintln(std.out, "ok")
+		return err
+	})
+	return cmd
+}
+
+// localAdminURL returns the URL at which a process on the node's machine reaches the plain admin listener. That
+// listener is open even if the node also serves TLS.
+func localAdminURL(cfg configs.Config) (string, error) {
+	addr, err := cfg.Resolve(cfg.Admin.Listen)
+	if err != nil {
+		return "", fmt.Errorf("admin.listen: %w", err)
+	}
+	host, port, _ := net.SplitHostPort(addr) // Resolve returns a valid address
+	if port == "0" {
+		return "", errors.New("admin.listen has no fixed port; give the node's address with --admin")
+	}
+	if net.ParseIP(host).IsUnspecified() {
+		host = "127.0.0.1" // a listener on "::" accepts IPv4 too
+	}
+	return "http://" + net.JoinHostPort(host, port), nil
+}
+
+// checkHealth requests a health check's path, without a password or token. If the check fails, the error includes the
+// node's reasons.
+func (c *client) checkHealth(ctx context.Context, path string) error {
+	base := strings.TrimSuffix(c.base, "/")
+	if !strings.Contains(base, "://") {
+		base = "http://" + base
+	}
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, base+path, nil)
+	if err != nil {
+		return failf(exitUsage, "--admin %q is not a URL such as %s", c.redacted(), adminDefault)
+	}
+	config, err := c.credentials.withEnvironment().tlsConfig()
+	if err != nil {
+		return fail(exitUsage, err)
+	}
+	// This transport ignores HTTP_PROXY, which container engines often set in every container.
+	res, err := (&http.Transport{TLSClientConfig: config, DisableKeepAlives: true}).RoundTrip(req)
+	if err != nil {
+		return fmt.Errorf("no response from %s: %w", c.redacted(), err)
+	}
+	defer res.Body.Close()
+	if res.StatusCode == http.StatusOK {
+		return nil
+	}
+	body, _ := io.ReadAll(io.LimitReader(res.Body, maxHealthBytes)) // the status alone is enough to report
+	return fmt.Errorf("%s returned %s: %s", path, res.Status, strings.TrimSpace(strings.TrimSuffix(string(body), "failed\n")))
+}
