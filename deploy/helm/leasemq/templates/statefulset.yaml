@@ -1,0 +1,154 @@
+{{- $name := include "leasemq.name" . }}
+{{- $replicas := ternary 3 1 .Values.cluster.enabled }}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- if ne (contains "BROKER_CLUSTER_JOIN" (toJson .spec.template)) $.Values.cluster.enabled }}
+{{- fail "an upgrade cannot change cluster.enabled; install a second release and move the clients to it" }}
+{{- end }}
+{{- end }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ include "leasemq.name" . }}
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "leasemq.labels" . | nindent 4 }}
+spec:
+  replicas: {{ $replicas }}
+  serviceName: {{ $name }}-headless
+  # No broker is ready until all three have started. Rolling updates still replace one pod at a time.
+  podManagementPolicy: Parallel
+  minReadySeconds: 5
+  selector:
+    matchLabels:
+      {{- include "leasemq.selector" . | nindent 6 }}
+  template:
+    metadata:
+      labels:
+        {{- merge (include "leasemq.selector" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
+      annotations:
+        # A changed configuration changes this checksum, which restarts the pods.
+        checksum/config: {{ list .Values.config .Values.files | toJson | sha256sum | quote }}
+        {{- with .Values.podAnnotations }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+    spec:
+      automountServiceAccountToken: false
+      # Service links could define variables that the broker would read as settings.
+      enableServiceLinks: false
+      securityContext: {{ toJson .Values.podSecurityContext }}
+      imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
+      nodeSelector: {{ toJson .Values.nodeSelector }}
+      tolerations: {{ toJson .Values.tolerations }}
+      {{- with .Values.priorityClassName }}
+      priorityClassName: {{ . }}
+      {{- end }}
+      {{- if .Values.cluster.enabled }}
+      {{- $term := dict "topologyKey" .Values.cluster.topologyKey "labelSelector" (dict "matchLabels" (include "leasemq.selector" . | fromYaml)) }}
+      affinity:
+        podAntiAffinity:
+          {{- if eq .Values.cluster.antiAffinity "required" }}
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - {{ toJson $term }}
+          {{- else }}
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - { weight: 100, podAffinityTerm: {{ toJson $term }} }
+          {{- end }}
+      {{- end }}
+      containers:
+        - name: broker
+          {{- $hint := "is required: build an image from deploy/Dockerfile and push it to your registry" }}
+          image: "{{ required (print "image.repository " $hint) .Values.image.repository }}:{{ required (print "image.tag " $hint) .Values.image.tag }}"
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          args: [serve]
+          env:
+            - { name: BROKER_CONFIG, value: /etc/leasemq/broker.yaml }
+            - { name: BROKER_NODE_DATA, value: /data }
+            {{- range $listener, $ports := .Values.listeners }}
+            {{- $prefix := printf "BROKER_%s" ($listener | replace "-" "_" | upper) }}
+            {{- if $.Values.tls.secretName }}
+            - { name: {{ $prefix }}_LISTEN, value: "127.0.0.1:{{ $ports.port }}" }
+            - { name: {{ $prefix }}_TLS_LISTEN, value: ":{{ $ports.tlsPort }}" }
+            {{- else }}
+            - { name: {{ $prefix }}_LISTEN, value: ":{{ $ports.port }}" }
+            {{- end }}
+            {{- end }}
+            {{- if .Values.tls.secretName }}
+            - { name: BROKER_TLS_CERT_FILE, value: /run/secrets/tls/tls.crt }
+            - { name: BROKER_TLS_KEY_FILE, value: /run/secrets/tls/tls.key }
+            {{- end }}
+            {{- if .Values.metrics.enabled }}
+            - { name: BROKER_ADMIN_METRICS_LISTEN, value: ":{{ .Values.metrics.port }}" }
+            {{- end }}
+            {{- if .Values.cluster.enabled }}
+            {{- $peers := list }}
+            {{- range until $replicas }}
+            {{- $peers = append $peers (printf "%s-%d.%s-headless.%s.svc.%s" $name . $name $.Release.Namespace $.Values.cluster.domain) }}
+            {{- end }}
+            - { name: BROKER_CLUSTER_NODE, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+            - { name: BROKER_CLUSTER_ADVERTISE, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
+            - { name: BROKER_CLUSTER_JOIN, value: {{ join "," $peers | quote }} }
+            - { name: BROKER_CLUSTER_RELAY_LISTEN, value: ":7947" }
+            - { name: BROKER_CLUSTER_SECRET_FILE, value: /run/secrets/leasemq/cluster-secret }
+            {{- end }}
+            # The address and login for commands that run inside the pod, such as "broker queue ls".
+            - { name: BROKER_ADMIN, value: "http://127.0.0.1:{{ .Values.listeners.admin.port }}" }
+            - { name: BROKER_ADMIN_USER, value: admin }
+            - { name: BROKER_ADMIN_PASSWORD_FILE, value: /run/secrets/leasemq/admin-password }
+            {{- range .Values.extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
+          ports:
+            {{- range $listener, $port := include "leasemq.clientPorts" . | fromYaml }}
+            - { name: {{ $listener }}, containerPort: {{ $port }} }
+            {{- end }}
+            {{- if .Values.metrics.enabled }}
+            - { name: metrics, containerPort: {{ .Values.metrics.port }} }
+            {{- end }}
+          # The probes run inside the pod, so they work even if every public listener requires a client certificate.
+          # The startup probe allows 30 minutes for opening a large store.
+          startupProbe:
+            exec: { command: [broker, health, --live] }
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 900
+          livenessProbe:
+            exec: { command: [broker, health, --live] }
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            exec: { command: [broker, health] }
+            periodSeconds: 5
+            timeoutSeconds: 5
+            failureThreshold: 2
+          resources: {{ toJson .Values.resources }}
+          securityContext: {{ toJson .Values.securityContext }}
+          volumeMounts:
+            - { name: data, mountPath: /data }
+            - { name: config, mountPath: /etc/leasemq, readOnly: true }
+            - { name: credentials, mountPath: /run/secrets/leasemq, readOnly: true }
+            {{- if .Values.tls.secretName }}
+            - { name: tls, mountPath: /run/secrets/tls, readOnly: true }
+            {{- end }}
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
+      volumes:
+        - { name: config, configMap: { name: {{ $name }} } }
+        # Mode 288 is 0440 in octal: the broker reads the secrets through fsGroup.
+        - { name: credentials, secret: { secretName: {{ include "leasemq.secretName" . | quote }}, defaultMode: 288 } }
+        {{- with .Values.tls.secretName }}
+        - { name: tls, secret: { secretName: {{ quote . }}, defaultMode: 288 } }
+        {{- end }}
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
+  volumeClaimTemplates:
+    - metadata: { name: data }
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.persistence.storageClass }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests: { storage: {{ quote .Values.persistence.size }} }

@@ -1,0 +1,86 @@
+# docs/kubernetes.md in the LeaseMQ repository explains these values.
+
+image:
+  # Required. No image is published: build one from deploy/Dockerfile and push it to your registry.
+  repository: ""
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: [] # such as [{name: my-registry}]
+
+cluster:
+  # Run three brokers with automatic failover instead of one. This cannot be changed by an upgrade.
+  enabled: false
+  # With "required", each broker needs its own topology domain. With "preferred", brokers can share one.
+  antiAffinity: required
+  topologyKey: kubernetes.io/hostname
+  # The DNS domain of the Kubernetes cluster.
+  domain: cluster.local
+
+auth:
+  # A Secret with the keys admin-password, app-password, sqs-secret-key and, for a cluster, cluster-secret.
+  # If this is empty, the chart generates the Secret. Tools that run "helm template", such as Argo CD, must set it.
+  existingSecret: ""
+
+tls:
+  # A Secret of type kubernetes.io/tls. If it is set, clients can connect only with TLS, on each listener's tlsPort.
+  secretName: ""
+
+# The ports of the containers and of the client Service. A name selects the broker's settings: for example, "mqtt-ws"
+# sets mqtt.ws_listen and mqtt.ws_tls_listen.
+listeners:
+  admin: { port: 9325, tlsPort: 9335 }
+  sqs: { port: 9324, tlsPort: 9334 }
+  stomp: { port: 61613, tlsPort: 61614 }
+  stomp-ws: { port: 15674, tlsPort: 15673 }
+  mqtt: { port: 1883, tlsPort: 8883 }
+  mqtt-ws: { port: 8083, tlsPort: 8084 }
+
+# Broker settings, as in broker.yaml. The chart adds its own users, access key and admin role to those listed here.
+config: {}
+# Additional files for /etc/leasemq, such as an ACL. Maps each file name to its text.
+files: {}
+
+service:
+  type: ClusterIP
+  annotations: {}
+
+persistence:
+  size: 20Gi
+  storageClass: "" # empty selects the default class
+
+metrics:
+  # Serve /metrics without authentication on the pods. Metrics include queue names.
+  enabled: false
+  port: 9326
+  # A ServiceMonitor for the Prometheus Operator. It requires metrics.enabled.
+  serviceMonitor:
+    enabled: false
+    interval: 30s
+    labels: {}
+
+# The broker sizes its caches and buffers from the memory limit.
+resources:
+  requests: { cpu: 250m, memory: 1Gi }
+  limits: { memory: 1Gi }
+
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: { type: RuntimeDefault }
+
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: { drop: [ALL] }
+
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
+podAnnotations: {}
+podLabels: {}
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""

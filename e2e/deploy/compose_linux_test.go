@@ -1,0 +1,63 @@
+package deploy
+
+import (
+	"crypto/rand"
+	"fmt"
+	"maps"
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/goccy/go-yaml"
+
+	"github.com/leasemq/broker/e2e/harness"
+)
+
+func TestCompose(t *testing.T) {
+	im := buildImage(t)
+	for file, count := range map[string]int{"compose.yaml": 1, "cluster.yaml": 3} {
+		t.Run(file, func(t *testing.T) {
+			path := "deploy/compose/" + file
+			if exec.CommandContext(t.Context(), "docker-compose", "--env-file", "/dev/null", "-f", root+"/"+path, "config").Run() == nil {
+				t.Error("the file is accepted without passwords")
+			}
+			app := client{ports: defaultPorts(), password: rand.Text(), secretKey: rand.Text()}
+			t.Setenv("LEASEMQ_APP_PASSWORD", app.password)
+			t.Setenv("LEASEMQ_SQS_SECRET_KEY", app.secretKey)
+			t.Setenv("LEASEMQ_ADMIN_PASSWORD", rand.Text())
+			t.Setenv("LEASEMQ_CLUSTER_SECRET", rand.Text())
+			var project struct {
+				Services map[string]struct {
+					Command     []string
+					Environment map[string]string
+					// Compose 1 prints ports and volumes as strings, and later versions print them as objects.
+					Ports, Volumes []any
+				}
+			}
+			noError(t, yaml.Unmarshal([]byte(toolOutput(t, "docker-compose", "-f", path, "config")), &project))
+			if len(project.Services) != count {
+				t.Fatalf("%d services, want %d", len(project.Services), count)
+			}
+
+			network := harness.NewLAN(t, containerPrefix, count)
+			var containers []*container
+			var hosts string
+			for i, name := range slices.Sorted(maps.Keys(project.Services)) {
+				service, c := project.Services[name], im.newContainer(t, network, i)
+				maps.Copy(c.env, service.Environment)
+				c.command = append(c.command, service.Command...)
+				containers, hosts = append(containers, c), hosts+c.address+" "+name+"\n"
+				for _, port := range service.Ports {
+					if !strings.Contains(fmt.Sprint(port), "127.0.0.1") {
+						t.Errorf("%s publishes %v on all interfaces", name, port)
+					}
+				}
+				if !strings.Contains(fmt.Sprint(service.Volumes), ":/data") {
+					t.Errorf("%s has no volume at /data: %v", name, service.Volumes)
+				}
+			}
+			checkDeployment(t, containers, hosts, app)
+		})
+	}
+}

@@ -1,0 +1,209 @@
+package deploy
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/base64"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/goccy/go-yaml"
+
+	"github.com/leasemq/broker/e2e/harness"
+)
+
+const (
+	chartDir    = "deploy/helm/leasemq"
+	chartValues = "image.repository=leasemq,image.tag=test,config.queues.orders.retention=1d"
+)
+
+// manifest holds the fields of a Kubernetes object that the tests use.
+type manifest struct {
+	Kind     string
+	Metadata struct{ Name, Namespace string }
+	Data     map[string]string
+	Spec     struct {
+		Ports []struct {
+			Name       string
+			TargetPort string `yaml:"targetPort"`
+		}
+		PublishNotReadyAddresses bool `yaml:"publishNotReadyAddresses"`
+
+		Replicas            int
+		ServiceName         string `yaml:"serviceName"`
+		PodManagementPolicy string `yaml:"podManagementPolicy"`
+		Template            struct{ Spec podSpec }
+	}
+}
+
+type podSpec struct {
+	SecurityContext struct {
+		RunAsUser  int `yaml:"runAsUser"`
+		RunAsGroup int `yaml:"runAsGroup"`
+		FSGroup    int `yaml:"fsGroup"`
+	} `yaml:"securityContext"`
+	Containers []struct {
+		Args []string
+		Env  []struct {
+			Name, Value string
+			ValueFrom   map[string]map[string]string `yaml:"valueFrom"`
+		}
+		Ports []struct {
+			Name          string
+			ContainerPort int `yaml:"containerPort"`
+		}
+		StartupProbe   execProbe `yaml:"startupProbe"`
+		LivenessProbe  execProbe `yaml:"livenessProbe"`
+		ReadinessProbe execProbe `yaml:"readinessProbe"`
+		VolumeMounts   []struct {
+			Name      string
+			MountPath string `yaml:"mountPath"`
+		} `yaml:"volumeMounts"`
+	}
+	Volumes []struct {
+		Name      string
+		ConfigMap struct{ Name string } `yaml:"configMap"`
+		Secret    struct {
+			SecretName  string `yaml:"secretName"`
+			DefaultMode int    `yaml:"defaultMode"`
+		}
+	}
+}
+
+type execProbe struct{ Exec struct{ Command []string } }
+
+// manifests maps "KIND/NAME" to an object. The data of a Secret is already decoded.
+type manifests map[string]manifest
+
+// renderChart lints the chart and renders the release "mq" with the given values.
+func renderChart(t *testing.T, values string) manifests {
+	t.Helper()
+	toolOutput(t, "helm", "lint", "--strict", chartDir, "--set", chartValues, "--set", values)
+	text := toolOutput(t, "helm", "template", "mq", chartDir, "--namespace", "shop", "--set", chartValues, "--set", values)
+	objects := manifests{}
+	for document := range strings.SplitSeq(text, "\n---\n") {
+		var m manifest
+		noError(t, yaml.Unmarshal([]byte(document), &m))
+		if m.Kind == "Secret" {
+			for key, value := range m.Data {
+				decoded, err := base64.StdEncoding.DecodeString(value)
+				noError(t, err)
+				m.Data[key] = string(decoded)
+			}
+		}
+		objects[m.Kind+"/"+m.Metadata.Name] = m
+	}
+	return objects
+}
+
+// configurePod sets up a container as the kubelet would for the pod with the given name.
+func (objects manifests) configurePod(t *testing.T, c *container, pod podSpec, name string) {
+	spec, security := pod.Containers[0], pod.SecurityContext
+	c.user = fmt.Sprint(security.RunAsUser, ":", security.RunAsGroup)
+	c.command, c.ready = append(c.command, spec.Args...), spec.ReadinessProbe.Exec.Command
+	fields := map[string]string{"metadata.name": name, "status.podIP": c.address}
+	for _, v := range spec.Env {
+		c.env[v.Name] = v.Value + fields[v.ValueFrom["fieldRef"]["fieldPath"]]
+	}
+	mounts := map[string]string{}
+	for _, m := range spec.VolumeMounts {
+		mounts[m.Name] = c.rootfs + m.MountPath
+	}
+	for _, v := range pod.Volumes {
+		source, mode := objects["ConfigMap/"+v.ConfigMap.Name], 0o644
+		if v.Secret.SecretName != "" {
+			source, mode = objects["Secret/"+v.Secret.SecretName], v.Secret.DefaultMode
+		}
+		for file, content := range source.Data {
+			path := filepath.Join(mounts[v.Name], file)
+			putFile(t, path, []byte(content), os.FileMode(mode))
+			noError(t, os.Chown(path, 0, security.FSGroup))
+		}
+	}
+	// A new persistent volume belongs to root and fsGroup. On ext4, it already contains lost+found.
+	for _, dir := range []string{mounts["data"], mounts["data"] + "/lost+found"} {
+		noError(t, os.MkdirAll(dir, 0o770))
+		noError(t, os.Chown(dir, 0, security.FSGroup))
+		noError(t, os.Chmod(dir, 0o770))
+	}
+}
+
+// addCertificate adds a TLS Secret with the given name, and returns a client configuration that trusts its certificate.
+func (objects manifests) addCertificate(t *testing.T, name string) *tls.Config {
+	dir := t.TempDir()
+	toolOutput(t, os.Getenv(harness.BrokerVariable), "init", dir, "--host", "mq.example.org")
+	read := func(file string) string { return toolOutput(t, "cat", filepath.Join(dir, file)) }
+	objects["Secret/"+name] = manifest{Data: map[string]string{"tls.crt": read("server.pem"), "tls.key": read("server-key.pem")}}
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM([]byte(read("ca.pem")))
+	return &tls.Config{RootCAs: roots, ServerName: "mq.example.org"}
+}
+
+func TestHelmChart(t *testing.T) {
+	im := buildImage(t)
+	for name, values := range map[string]string{
+		"standalone":       "cluster.enabled=false",
+		"cluster":          "cluster.enabled=true,metrics.enabled=true,metrics.serviceMonitor.enabled=true",
+		"cluster with TLS": "cluster.enabled=true,cluster.antiAffinity=preferred,tls.secretName=certificate",
+	} {
+		t.Run(name, func(t *testing.T) {
+			objects := renderChart(t, values)
+			set, secret := objects["StatefulSet/mq-leasemq"], objects["Secret/mq-leasemq"]
+			pod := set.Spec.Template.Spec
+			if clustered := strings.HasPrefix(name, "cluster"); clustered != (set.Spec.Replicas == 3) {
+				t.Fatalf("%d replicas", set.Spec.Replicas)
+			}
+			if set.Spec.PodManagementPolicy != "Parallel" || !objects["Service/"+set.Spec.ServiceName].Spec.PublishNotReadyAddresses {
+				t.Fatal("a cluster cannot form unless its pods start in parallel and have DNS names before they are ready")
+			}
+			app := client{ports: map[string]int{}, password: secret.Data["app-password"], secretKey: secret.Data["sqs-secret-key"]}
+			if strings.Contains(values, "tls.secretName") {
+				app.tls = objects.addCertificate(t, "certificate")
+			}
+			for _, port := range pod.Containers[0].Ports {
+				app.ports[port.Name] = port.ContainerPort
+			}
+
+			network := harness.NewLAN(t, containerPrefix, set.Spec.Replicas)
+			var containers []*container
+			var hosts string
+			for i := range set.Spec.Replicas {
+				c, podName := im.newContainer(t, network, i), fmt.Sprint(set.Metadata.Name, "-", i)
+				objects.configurePod(t, c, pod, podName)
+				containers = append(containers, c)
+				hosts += fmt.Sprintf("%s %s.%s.%s.svc.cluster.local\n", c.address, podName, set.Spec.ServiceName, set.Metadata.Namespace)
+			}
+			checkDeployment(t, containers, hosts, app)
+			for _, c := range containers {
+				c.await(pod.Containers[0].StartupProbe.Exec.Command...)
+				c.await(pod.Containers[0].LivenessProbe.Exec.Command...)
+				for _, port := range objects["Service/mq-leasemq"].Spec.Ports {
+					app.dial(t, app.address(c, port.TargetPort))
+				}
+				if app.ports["metrics"] != 0 {
+					if status, _, err := harness.Get(t, "http://"+app.address(c, "metrics")+"/metrics"); status != 200 {
+						t.Errorf("scrape of %s: status %d, %v", c.address, status, err)
+					}
+				}
+			}
+		})
+	}
+}
+
+func TestHelmChartRejectsInvalidValues(t *testing.T) {
+	for values, want := range map[string]string{
+		"image.repository=":                   "image.repository",
+		"replicas=2":                          "replicas",
+		"cluster.antiAffinity=never":          "antiAffinity",
+		"metrics.serviceMonitor.enabled=true": "requires metrics.enabled",
+	} {
+		args := []string{"template", root + "/" + chartDir, "--set", chartValues, "--set", values}
+		if out, err := exec.CommandContext(t.Context(), "helm", args...).CombinedOutput(); err == nil || !strings.Contains(string(out), want) {
+			t.Errorf("--set %s: got %v, want an error about %q:\n%s", values, err, want, out)
+		}
+	}
+}
