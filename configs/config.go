@@ -120,7 +120,7 @@ func (c Cluster) On() bool { return c.Node != "" }
 type Admin struct {
 	Listen       string `yaml:"listen" address:"plain" required:"true" doc:"Address of the admin listener: HOST:PORT or :PORT."`
 	TLSListen    string `yaml:"tls_listen" address:"tls" doc:"Address of the admin TLS listener; requires tls.cert_file. Empty: disabled."`
-	MetricQueues int    `yaml:"metric_queues" min:"0" max:"10000" doc:"Maximum number of queues that get per-queue metrics in /metrics. The largest queues are chosen. The metric broker_series_dropped_total counts the omitted ones."`
+	MetricQueues int    `yaml:"metric_queues" min:"0" max:"10000" doc:"Maximum number of queues that get per-queue metrics in /metrics. The queues with the most messages and recent traffic are chosen. The metric broker_series_dropped_total counts the omitted ones."`
 	Console      bool   `yaml:"console" doc:"Serve the web console at /console/ on the admin listener."`
 
 	MetricsListen string       `yaml:"metrics_listen" flag:"metrics-listen" address:"plain" doc:"Address of a listener that serves only health checks and /metrics, without authentication. Empty: disabled."`
