@@ -90,6 +90,7 @@ func exceptions() map[string]string {
 		"cmd/cli/version.go: package-level var revision":        "the linker sets it: -ldflags -X needs a variable",
 		"frontends/admin/console/console.go: package-level var": "go:embed needs a variable",
 		"cluster/postgres/log.go: package-level var schema":     "go:embed needs a variable",
+		"frontends/admin/openapi.go: package-level var":         "go:embed needs a variable",
 		"cmd/cli/serve.go: package-level var spareThreads":      "GOMAXPROCS must be raised only once per process",
 	}
 }

@@ -204,10 +204,18 @@ func readBody(r *http.Request, limit int64) ([]byte, error) {
 
 // decode unmarshals b into v. Fields that are absent from b keep their values.
 func decode(b []byte, v any) error {
-	if err := json.Unmarshal(b, v, json.RejectUnknownMembers(true)); err != nil {
+	if err := json.Unmarshal(b, v, json.RejectUnknownMembers(true), json.WithUnmarshalers(json.UnmarshalFromFunc(rejectNullMessage))); err != nil {
 		return badJSON(err)
 	}
 	return nil
+}
+
+// rejectNullMessage keeps a null in a list of messages from being sent as an empty message.
+func rejectNullMessage(d *jsontext.Decoder, _ *NewMessage) error {
+	if d.PeekKind() == 'n' {
+		return errors.New("unexpected JSON null")
+	}
+	return errors.ErrUnsupported // continue with the default decoding
 }
 
 // badJSON converts a JSON decoding error into an error for the client. The text says where in the request the problem

@@ -164,7 +164,14 @@ func TestMetricsListenerServesNothingElse(t *testing.T) {
 	n.expect(200, "GET /metrics")
 	n.expect(200, "GET /readyz")
 	for _, path := range []string{"/", "/console/", "/api/v1/node", "/debug/pprof/"} {
-		n.expect(404, "GET "+path, bearer("admin"))
+		// Bypass http.DefaultClient, which validates responses against the OpenAPI document of the admin listener.
+		res, err := new(http.Client).Get(strings.Replace(n.base, "//", "//:secret-admin@", 1) + path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _ = res.Body.Close(); res.StatusCode != 404 {
+			t.Errorf("GET %s = %d, want 404", path, res.StatusCode)
+		}
 	}
 }
 

@@ -59,11 +59,15 @@ func (s *Server) primaryz(w http.ResponseWriter, r *http.Request) {
 	writeChecks(w, r, append([]Check{primary}, s.options.Checks...))
 }
 
-// ServeStarting handles HTTP requests on ln while the node is still starting. It serves /livez, and responds to every
-// other request with the result of the given check.
+// ServeStarting handles HTTP requests on ln while the node is still starting. It serves /livez, and responds to API
+// requests with a retryable error. Every other request gets the result of the given check.
 func (s *Server) ServeStarting(ctx context.Context, ln net.Listener, starting Check) error {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /livez", s.livez)
+	mux.HandleFunc("/api/", func(w http.ResponseWriter, r *http.Request) {
+		_, reason := starting.Run()
+		s.respond(w, r, 0, nil, fmt.Errorf("%w, because it is still starting: %v", core.ErrNotPrimary, reason))
+	})
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) { writeChecks(w, r, []Check{starting}) })
 	return s.serve(ctx, ln, mux, source{})
 }

@@ -3,6 +3,7 @@ package admin_test
 import (
 	"context"
 	"fmt"
+	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/frontends/admin/openapitest"
 )
 
 // monitored is a server that records its history in fake time. Requests reach it without a network.
@@ -42,6 +44,9 @@ func (m monitored) get(status int, path string, out any) string {
 	m.t.Helper()
 	w := httptest.NewRecorder()
 	m.server.ServeLocal(w, httptest.NewRequest("GET", path, nil))
+	if err := http.DefaultClient.Transport.(*openapitest.Validator).Check(httptest.NewRequest("GET", path, nil), w.Result()); err != nil {
+		m.t.Error(err)
+	}
 	if w.Code != status || out != nil && json.Unmarshal(w.Body.Bytes(), out) != nil {
 		m.t.Fatalf("GET %s = %d %s, want %d", path, w.Code, w.Body, status)
 	}

@@ -36,6 +36,19 @@ func queryParameters(action string) []string {
 	return nil
 }
 
+// queryParameters lists the route's query parameters. Routes that share an action also share its parameters, except for
+// filters that would have no effect because the path already names the connection or queue.
+func (rt route) queryParameters() []string {
+	known := queryParameters(rt.action)
+	switch {
+	case strings.Contains(rt.pattern, "{connection}"):
+		return nil
+	case strings.Contains(rt.pattern, "{queue}"):
+		return slices.DeleteFunc(known, func(name string) bool { return name == "queue" })
+	}
+	return known
+}
+
 // rejectUnusedQuery wraps each route's handler so that a request with an unsupported query parameter fails. Ignoring
 // the parameter would be unsafe. For example, a client might add the unsupported "?if-empty=true" to a DELETE, and lose
 // a queue that still has messages.
@@ -44,7 +57,7 @@ func (s *Server) rejectUnusedQuery(routes []route) []route {
 		if rt.action == "unknown" {
 			continue
 		}
-		known := queryParameters(rt.action)
+		known := rt.queryParameters()
 		routes[i].handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if err := checkQuery(r.URL.RawQuery, known); err != nil {
 				s.respond(w, r, 0, nil, err)

@@ -114,6 +114,8 @@ func (s *Server) nodeRoutes() []route {
 		{"GET /api/v1/login", roleMonitor, "login", s.local(s.identity)},
 		{"DELETE /api/v1/login", roleMonitor, "logout", s.local(s.logOut)},
 		{"GET /api/v1/node", roleMonitor, "node.get", s.local(s.node)},
+		{"GET /api/v1/openapi.json", roleNone, "openapi", s.document("application/json", OpenAPI)},
+		{"GET /api/v1/openapi.yaml", roleNone, "openapi", s.document("application/yaml", openAPIYAML)},
 		{"GET /api/v1/backups", roleMonitor, "backup.list", s.local(s.listBackups)},
 		{"POST /api/v1/backups", roleAdmin, "backup.create", s.local(s.createBackup)},
 		{"DELETE /api/v1/backups/{backup}", roleAdmin, "backup.delete", s.local(s.deleteBackup)},

@@ -1,0 +1,1705 @@
+# The source of the document that the broker serves at /api/v1/openapi.json. The code in openapi.go removes x-anchors,
+# adds the schemas QueueSettings and QueueSettingsUpdate, and repeats x-required-role in each description.
+openapi: 3.0.3
+info:
+  title: LeaseMQ admin API
+  version: "1"
+  description: |
+    Manage the queues, messages, topics, clients, backups and cluster of a LeaseMQ broker.
+
+    Each operation names the lowest role that may use it in `x-required-role`. The roles are `monitor`, `operator` and
+    `admin`, in ascending order; `none` means that the operation is public. If no roles are configured, a loopback
+    listener needs no credentials. A TLS listener can also authenticate clients by certificate.
+
+    Requests with unknown fields or with unknown or repeated query parameters are rejected. Newer brokers can add
+    fields to responses, so clients should ignore unknown fields. Durations are strings such as `90s`, `1h30m` or `7d`.
+    If a list response contains `next`, pass that value as `after` to get the next page.
+
+    This document omits the web console, `/debug/pprof` and the routes of plugins below `/api/v1/plugins`.
+servers:
+  - {url: /, description: The admin listener that serves this document. Its default port is 9325.}
+security:
+  - bearer: []
+  - basic: []
+  - {session: [], csrf: []}
+  - {}
+tags:
+  - {name: queues, description: Queues and their settings.}
+  - {name: messages, description: Messages in queues.}
+  - {name: moves, description: Background tasks that move messages between queues.}
+  - {name: topics, description: Topic bindings and retained messages.}
+  - {name: clients, description: Client connections and persistent sessions.}
+  - {name: login, description: Sessions of the web console.}
+  - {name: node, description: The node that receives the request.}
+  - {name: backups, description: Snapshots of the store of the node that receives the request.}
+  - {name: cluster, description: Cluster status and operations. A standalone node responds with no_cluster.}
+  - {name: monitoring, description: "Health checks, metrics and recent activity."}
+
+x-anchors:
+  duration: &duration '^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$'
+  queue: &queue {$ref: "#/components/parameters/Queue"}
+  after: &after {$ref: "#/components/parameters/After"}
+  limit10: &limit10 {$ref: "#/components/parameters/SmallPageLimit"}
+  limit100: &limit100 {$ref: "#/components/parameters/PageLimit"}
+  protocol: &protocol {$ref: "#/components/parameters/Protocol"}
+  user: &user {$ref: "#/components/parameters/User"}
+  clientID: &clientID {$ref: "#/components/parameters/ClientID"}
+  remote: &remote {$ref: "#/components/parameters/Remote"}
+  consumedQueue: &consumedQueue {$ref: "#/components/parameters/ConsumedQueue"}
+  afterConnection: &afterConnection {$ref: "#/components/parameters/AfterConnection"}
+  since: &since {$ref: "#/components/parameters/Since"}
+  verbose: &verbose {$ref: "#/components/parameters/Verbose"}
+  notFound: &notFound {$ref: "#/components/responses/NotFound"}
+  conflict: &conflict {$ref: "#/components/responses/Conflict"}
+  tooLarge: &tooLarge {$ref: "#/components/responses/TooLarge"}
+  rejected: &rejected {$ref: "#/components/responses/Rejected"}
+  overLimit: &overLimit {$ref: "#/components/responses/OverLimit"}
+  queueFull: &queueFull {$ref: "#/components/responses/QueueFull"}
+  errors: &errors
+    "400": {$ref: "#/components/responses/BadRequest"}
+    "401": {$ref: "#/components/responses/Unauthenticated"}
+    "403": {$ref: "#/components/responses/Forbidden"}
+    "500": {$ref: "#/components/responses/Internal"}
+    "503": {$ref: "#/components/responses/Unavailable"}
+  health: &health
+    "200": {$ref: "#/components/responses/Healthy"}
+    "403": {$ref: "#/components/responses/Forbidden"}
+    "503": {$ref: "#/components/responses/Unhealthy"}
+  error: &error
+    application/json: {schema: {$ref: "#/components/schemas/ErrorResponse"}}
+
+paths:
+  /api/v1/overview:
+    get:
+      operationId: getOverview
+      tags: [queues]
+      x-required-role: monitor
+      summary: Get totals and the queues with the most messages
+      parameters: [*limit10]
+      responses:
+        <<: *errors
+        "200":
+          description: The overview.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Overview"}}}
+  /api/v1/policies:
+    get:
+      operationId: listPolicies
+      tags: [queues]
+      x-required-role: monitor
+      summary: List the destination policies
+      responses:
+        <<: *errors
+        "200":
+          description: The policies in the order of the configuration.
+          content: {application/json: {schema: {$ref: "#/components/schemas/PolicyList"}}}
+  /api/v1/dead-letters:
+    get:
+      operationId: listDeadLetterQueues
+      tags: [queues]
+      x-required-role: monitor
+      summary: List dead-letter queues
+      description: Each entry summarizes the sources and reasons of the first 100 messages in the queue.
+      parameters: [*limit10, *after]
+      responses:
+        <<: *errors
+        "200":
+          description: A page of dead-letter queues.
+          content: {application/json: {schema: {$ref: "#/components/schemas/DeadLetters"}}}
+  /api/v1/queues:
+    get:
+      operationId: listQueues
+      tags: [queues]
+      x-required-role: monitor
+      summary: List queues
+      parameters:
+        - *limit100
+        - *after
+        - {name: prefix, in: query, description: List only names with this prefix., schema: {type: string}}
+        - {name: internal, in: query, description: Include internal queues., schema: {type: boolean, default: false}}
+      responses:
+        <<: *errors
+        "200":
+          description: A page of queues, sorted by name.
+          content: {application/json: {schema: {$ref: "#/components/schemas/QueueList"}}}
+    post:
+      operationId: createQueue
+      tags: [queues]
+      x-required-role: operator
+      summary: Create a queue
+      description: Fails with queue_exists if the queue exists and one of the given settings differs.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: "#/components/schemas/CreateQueueRequest"}
+            example: {name: orders, settings: {visibility_timeout: 1m}}
+      responses:
+        <<: *errors
+        "200":
+          description: The queue already exists with the given settings.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Queue"}}}
+        "201":
+          description: The new queue.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Queue"}}}
+        "404": *notFound
+        "409": *conflict
+        "413": *tooLarge
+        "429": *overLimit
+  /api/v1/queues/{queue}:
+    parameters: [*queue]
+    get:
+      operationId: getQueue
+      tags: [queues]
+      x-required-role: monitor
+      summary: Get a queue
+      responses:
+        <<: *errors
+        "200":
+          description: The queue.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Queue"}}}
+        "404": *notFound
+    patch:
+      operationId: updateQueue
+      tags: [queues]
+      x-required-role: operator
+      summary: Change the settings of a queue
+      description: Omitted settings stay unchanged. The settings fifo and priority cannot be changed.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: "#/components/schemas/QueueSettingsUpdate"}
+            example: {retention: 7d, max_size: 4GiB, unset: [delay]}
+      responses:
+        <<: *errors
+        "200":
+          description: The changed queue.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Queue"}}}
+        "404": *notFound
+        "413": *tooLarge
+        "429": *overLimit
+    delete:
+      operationId: deleteQueue
+      tags: [queues]
+      x-required-role: operator
+      summary: Delete a queue with its messages and bindings
+      description: Deleting the internal queue of a persistent session also deletes the session.
+      responses:
+        <<: *errors
+        "204": {description: The queue was deleted.}
+        "404": *notFound
+  /api/v1/queues/{queue}/purge:
+    parameters: [*queue]
+    post:
+      operationId: purgeQueue
+      tags: [queues]
+      x-required-role: operator
+      summary: Delete all messages in a queue
+      responses:
+        <<: *errors
+        "204": {description: The messages were deleted.}
+        "404": *notFound
+  /api/v1/queues/{queue}/messages:
+    parameters: [*queue]
+    get:
+      operationId: peekMessages
+      tags: [messages]
+      x-required-role: operator
+      summary: Peek at messages
+      description: Peeking neither hides a message nor counts as a receive.
+      parameters: [*limit10, *after]
+      responses:
+        <<: *errors
+        "200":
+          description: A page of messages.
+          content: {application/json: {schema: {$ref: "#/components/schemas/MessageList"}}}
+        "404": *notFound
+    post:
+      operationId: sendMessages
+      tags: [messages]
+      x-required-role: operator
+      summary: Send messages to a queue
+      description: Either all messages are stored or none. The request body can have up to 24 MiB.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: "#/components/schemas/PublishRequest"}
+            example: {messages: [{body: hello, attributes: [{name: size, type: Number, value: "7"}]}]}
+      responses:
+        <<: *errors
+        "200":
+          description: The messages were stored.
+          content: {application/json: {schema: {$ref: "#/components/schemas/PublishResponse"}}}
+        "404": *notFound
+        "413": *tooLarge
+        "422": *rejected
+        "429": *overLimit
+        "507": *queueFull
+  /api/v1/queues/{queue}/receive:
+    parameters: [*queue]
+    post:
+      operationId: receiveMessages
+      tags: [messages]
+      x-required-role: operator
+      summary: Receive messages
+      description: Each message stays hidden from other consumers until it is settled or its visibility timeout ends.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: "#/components/schemas/ReceiveRequest"}
+            example: {max: 10, wait: 1s, visibility: 30s}
+      responses:
+        <<: *errors
+        "200":
+          description: The received messages. The list is empty if none became available in time.
+          content: {application/json: {schema: {$ref: "#/components/schemas/MessageList"}}}
+        "404": *notFound
+        "413": *tooLarge
+        "429": *overLimit
+  /api/v1/queues/{queue}/settle:
+    parameters: [*queue]
+    post:
+      operationId: settleMessages
+      tags: [messages]
+      x-required-role: operator
+      summary: Delete, extend, release, reject or dead-letter messages
+      description: >-
+        Each settlement succeeds or fails individually. Check each result for an error, even if the status is 200.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: "#/components/schemas/SettleRequest"}
+            example: {settlements: [{receipt: RECEIPT, action: delete}]}
+      responses:
+        <<: *errors
+        "200":
+          description: One result for each settlement.
+          content: {application/json: {schema: {$ref: "#/components/schemas/SettleResponse"}}}
+        "404": *notFound
+        "413": *tooLarge
+  /api/v1/queues/{queue}/moves:
+    parameters: [*queue]
+    get:
+      operationId: listMoves
+      tags: [moves]
+      x-required-role: monitor
+      summary: List the recent move tasks of a queue
+      parameters:
+        - {name: limit, in: query, description: Number of tasks., schema: {type: integer, minimum: 1, maximum: 10, default: 10}}
+      responses:
+        <<: *errors
+        "200":
+          description: The tasks, newest first.
+          content: {application/json: {schema: {$ref: "#/components/schemas/MoveList"}}}
+        "404": *notFound
+    post:
+      operationId: startMove
+      tags: [moves]
+      x-required-role: operator
+      summary: Start moving messages out of a queue
+      description: A queue can have one active task. A task fails after 36 hours.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: "#/components/schemas/MoveRequest"}
+            example: {destination: archive, rate: 100}
+      responses:
+        <<: *errors
+        "201":
+          description: The new task.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Move"}}}
+        "404": *notFound
+        "409": *conflict
+        "413": *tooLarge
+        "429": *overLimit
+  /api/v1/queues/{queue}/moves/{move}:
+    parameters:
+      - *queue
+      - {name: move, in: path, required: true, description: ID of the task., schema: {type: string}, example: 1f}
+    delete:
+      operationId: cancelMove
+      tags: [moves]
+      x-required-role: operator
+      summary: Cancel a move task
+      description: Messages that have been moved stay at the destination.
+      responses:
+        <<: *errors
+        "200":
+          description: The task was canceled.
+          content: {application/json: {schema: {$ref: "#/components/schemas/MoveCancelled"}}}
+        "404": *notFound
+  /api/v1/topics/bindings:
+    get:
+      operationId: listBindings
+      tags: [topics]
+      x-required-role: monitor
+      summary: List bindings
+      description: The bindings of a memory queue appear only if the queue parameter names that queue.
+      parameters:
+        - *limit100
+        - *after
+        - {name: queue, in: query, description: List only the bindings of this queue., schema: {type: string}}
+      responses:
+        <<: *errors
+        "200":
+          description: A page of bindings.
+          content: {application/json: {schema: {$ref: "#/components/schemas/BindingList"}}}
+        "404": *notFound
+    post:
+      operationId: createBinding
+      tags: [topics]
+      x-required-role: operator
+      summary: Create or replace a binding
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: "#/components/schemas/BindRequest"}
+            example: {filter: "orders/#", queue: orders}
+      responses:
+        <<: *errors
+        "201":
+          description: The binding.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Binding"}}}
+        "404": *notFound
+        "413": *tooLarge
+        "429": *overLimit
+    delete:
+      operationId: deleteBinding
+      tags: [topics]
+      x-required-role: operator
+      summary: Remove a binding
+      description: Messages that are already in the queue stay there.
+      parameters:
+        - {name: filter, in: query, required: true, description: Topic filter., schema: {type: string}, example: "orders/#"}
+        - {name: queue, in: query, required: true, description: Bound queue., schema: {type: string}, example: orders}
+      responses:
+        <<: *errors
+        "204": {description: The binding was removed.}
+        "404": *notFound
+  /api/v1/topics/messages:
+    post:
+      operationId: publishMessages
+      tags: [topics]
+      x-required-role: operator
+      summary: Publish messages to a topic
+      description: All messages are published in one commit. The request body can have up to 24 MiB.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: "#/components/schemas/TopicRequest"}
+            example: {topic: orders/new, messages: [{body: hello}]}
+      responses:
+        <<: *errors
+        "200":
+          description: One result for each message.
+          content: {application/json: {schema: {$ref: "#/components/schemas/TopicResponse"}}}
+        "404": *notFound
+        "413": *tooLarge
+        "422": *rejected
+        "429": *overLimit
+        "507": *queueFull
+  /api/v1/topics/retained:
+    get:
+      operationId: listRetainedMessages
+      tags: [topics]
+      x-required-role: operator
+      summary: List retained messages
+      parameters:
+        - *limit10
+        - *after
+        - {name: filter, in: query, description: Topic filter., schema: {type: string, default: "#"}}
+      responses:
+        <<: *errors
+        "200":
+          description: A page of retained messages, sorted by topic.
+          content: {application/json: {schema: {$ref: "#/components/schemas/RetainedList"}}}
+  /api/v1/connections:
+    get:
+      operationId: listConnections
+      tags: [clients]
+      x-required-role: monitor
+      summary: List client connections
+      parameters: [*limit100, *afterConnection, *protocol, *user, *clientID, *remote, *consumedQueue]
+      responses:
+        <<: *errors
+        "200":
+          description: A page of connections, oldest first.
+          content: {application/json: {schema: {$ref: "#/components/schemas/ConnectionList"}}}
+    delete:
+      operationId: closeConnections
+      tags: [clients]
+      x-required-role: operator
+      summary: Disconnect all matching clients
+      description: At least one filter is required, and no filter may be empty.
+      parameters: [*protocol, *user, *clientID, *remote, *consumedQueue]
+      responses:
+        <<: *errors
+        "200":
+          description: The number of closed connections.
+          content: {application/json: {schema: {$ref: "#/components/schemas/ClosedConnections"}}}
+  /api/v1/connections/{connection}:
+    parameters:
+      - {name: connection, in: path, required: true, description: ID of the connection., schema: {type: integer, format: int64, minimum: 0}}
+    get:
+      operationId: getConnection
+      tags: [clients]
+      x-required-role: monitor
+      summary: Get a connection with all its subscriptions
+      responses:
+        <<: *errors
+        "200":
+          description: The connection.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Connection"}}}
+        "404": *notFound
+    delete:
+      operationId: closeConnection
+      tags: [clients]
+      x-required-role: operator
+      summary: Disconnect a client
+      responses:
+        <<: *errors
+        "204": {description: The connection was closed.}
+        "404": *notFound
+  /api/v1/queues/{queue}/consumers:
+    parameters: [*queue]
+    get:
+      operationId: listConsumers
+      tags: [clients]
+      x-required-role: monitor
+      summary: List the connections that consume a queue
+      description: The counts in each connection cover only this queue.
+      parameters: [*limit100, *afterConnection, *protocol, *user, *clientID, *remote]
+      responses:
+        <<: *errors
+        "200":
+          description: A page of connections, oldest first.
+          content: {application/json: {schema: {$ref: "#/components/schemas/ConnectionList"}}}
+        "404": *notFound
+  /api/v1/sessions:
+    get:
+      operationId: listSessions
+      tags: [clients]
+      x-required-role: monitor
+      summary: List persistent sessions and durable subscriptions
+      parameters: [*limit100, *after, *protocol, *user, *clientID]
+      responses:
+        <<: *errors
+        "200":
+          description: A page of sessions, sorted by ID.
+          content: {application/json: {schema: {$ref: "#/components/schemas/SessionList"}}}
+  /api/v1/sessions/{session}:
+    parameters:
+      - {name: session, in: path, required: true, description: ID of the session., schema: {type: string}, example: mqtt/sensor-1}
+    delete:
+      operationId: deleteSession
+      tags: [clients]
+      x-required-role: operator
+      summary: Delete a session with its messages
+      responses:
+        <<: *errors
+        "204": {description: The session was deleted.}
+        "404": *notFound
+  /api/v1/login:
+    post:
+      operationId: logIn
+      tags: [login]
+      x-required-role: none
+      summary: Start a console session
+      description: >-
+        The response sets the session cookie, which is valid on this node for up to 8 hours. The user needs at least
+        the monitor role. The request fails with bad_request if authentication is off.
+      security: []
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: "#/components/schemas/LoginRequest"}
+            example: {user: ann, password: secret}
+      responses:
+        <<: *errors
+        "200":
+          description: The user and the CSRF token of the session.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Identity"}}}
+        "413": *tooLarge
+    get:
+      operationId: getIdentity
+      tags: [login]
+      x-required-role: monitor
+      summary: Get the user name and role of the client
+      responses:
+        <<: *errors
+        "200":
+          description: The identity.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Identity"}}}
+    delete:
+      operationId: logOut
+      tags: [login]
+      x-required-role: monitor
+      summary: End the console session
+      responses:
+        <<: *errors
+        "204": {description: The session has ended.}
+  /api/v1/node:
+    get:
+      operationId: getNode
+      tags: [node]
+      x-required-role: monitor
+      summary: Get the version and listener addresses
+      responses:
+        <<: *errors
+        "200":
+          description: The node.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Node"}}}
+  /api/v1/openapi.json:
+    get:
+      operationId: getOpenAPIJSON
+      tags: [node]
+      x-required-role: none
+      summary: Get this document as JSON
+      security: []
+      responses:
+        <<: *errors
+        "200": {description: The OpenAPI document., content: {application/json: {schema: {type: object}}}}
+  /api/v1/openapi.yaml:
+    get:
+      operationId: getOpenAPIYAML
+      tags: [node]
+      x-required-role: none
+      summary: Get this document as YAML
+      security: []
+      responses:
+        <<: *errors
+        "200": {description: The OpenAPI document., content: {application/yaml: {schema: {type: object}}}}
+  /api/v1/backups:
+    get:
+      operationId: listBackups
+      tags: [backups]
+      x-required-role: monitor
+      summary: List backups
+      responses:
+        <<: *errors
+        "200":
+          description: The backups, sorted by name.
+          content: {application/json: {schema: {$ref: "#/components/schemas/BackupList"}}}
+        "409": *conflict
+    post:
+      operationId: createBackup
+      tags: [backups]
+      x-required-role: admin
+      summary: Create a backup
+      description: The backup includes every acknowledged write. The request can take up to 10 minutes.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: "#/components/schemas/BackupRequest"}
+            example: {name: monday}
+      responses:
+        <<: *errors
+        "201":
+          description: The new backup.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Backup"}}}
+        "409": *conflict
+        "413": *tooLarge
+  /api/v1/backups/{backup}:
+    parameters:
+      - {name: backup, in: path, required: true, description: Name of the backup., schema: {type: string}, example: monday}
+    delete:
+      operationId: deleteBackup
+      tags: [backups]
+      x-required-role: admin
+      summary: Delete a backup
+      responses:
+        <<: *errors
+        "204": {description: The backup was deleted.}
+        "404": *notFound
+        "409": *conflict
+  /api/v1/cluster:
+    get:
+      operationId: getCluster
+      tags: [cluster]
+      x-required-role: monitor
+      summary: Get roles, replication progress and health
+      responses:
+        <<: *errors
+        "200":
+          description: The cluster as this node sees it.
+          content: {application/json: {schema: {$ref: "#/components/schemas/ClusterStatus"}}}
+        "404": *notFound
+        "409": *conflict
+  /api/v1/cluster/handover:
+    post:
+      operationId: handOver
+      tags: [cluster]
+      x-required-role: admin
+      summary: Transfer the primary role to a standby
+      description: Send this request to the primary. It can take up to 1 minute.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: "#/components/schemas/HandoverRequest"}
+            example: {to: b}
+      responses:
+        <<: *errors
+        "204": {description: The role was transferred.}
+        "404": *notFound
+        "409": *conflict
+        "413": *tooLarge
+  /api/v1/cluster/verify:
+    post:
+      operationId: verifyCluster
+      tags: [cluster]
+      x-required-role: admin
+      summary: Compare the data of the brokers
+      description: Every broker reads its whole store. The request can take up to 10 minutes.
+      responses:
+        <<: *errors
+        "200":
+          description: The result of the comparison.
+          content: {application/json: {schema: {$ref: "#/components/schemas/ClusterVerify"}}}
+        "404": *notFound
+        "409": *conflict
+  /api/v1/cluster/remove:
+    post:
+      operationId: removeBroker
+      tags: [cluster]
+      x-required-role: admin
+      summary: Remove a broker from the cluster
+      description: The request can take up to 1 minute.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: "#/components/schemas/RemoveRequest"}
+            example: {node: d}
+      responses:
+        <<: *errors
+        "204": {description: The broker was removed.}
+        "404": *notFound
+        "409": *conflict
+        "413": *tooLarge
+  /api/v1/cluster/reseed:
+    post:
+      operationId: reseedCluster
+      tags: [cluster]
+      x-required-role: admin
+      summary: Start a new replication log from the data of this node
+      description: Use this operation only if the replication log is lost. The request can take up to 10 minutes.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: "#/components/schemas/ReseedRequest"}
+            example: {confirm: a}
+      responses:
+        <<: *errors
+        "204": {description: The new log was started.}
+        "404": *notFound
+        "409": *conflict
+        "413": *tooLarge
+  /api/v1/resources:
+    get:
+      operationId: getResources
+      tags: [monitoring]
+      x-required-role: monitor
+      summary: Get the disk space, memory and connections that the primary uses
+      responses:
+        <<: *errors
+        "200":
+          description: The resource usage.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Resources"}}}
+  /api/v1/history:
+    get:
+      operationId: getHistory
+      tags: [monitoring]
+      x-required-role: monitor
+      summary: Get the last hour of activity of the primary
+      description: The history is lost on a restart or failover.
+      parameters: [*since]
+      responses:
+        <<: *errors
+        "200":
+          description: The history.
+          content: {application/json: {schema: {$ref: "#/components/schemas/NodeHistory"}}}
+  /api/v1/queues/{queue}/history:
+    parameters: [*queue]
+    get:
+      operationId: getQueueHistory
+      tags: [monitoring]
+      x-required-role: monitor
+      summary: Get the last hour of activity of a queue
+      description: Only the 200 queues with the most messages and recent traffic have samples.
+      parameters: [*since]
+      responses:
+        <<: *errors
+        "200":
+          description: The history.
+          content: {application/json: {schema: {$ref: "#/components/schemas/QueueHistory"}}}
+        "404": *notFound
+  /livez:
+    get:
+      operationId: checkLiveness
+      tags: [monitoring]
+      x-required-role: none
+      summary: Check whether the process is alive
+      description: The check fails if the process needs a restart.
+      security: []
+      parameters: [*verbose]
+      responses: *health
+  /readyz:
+    get:
+      operationId: checkReadiness
+      tags: [monitoring]
+      x-required-role: none
+      summary: Check whether the node can serve clients
+      security: []
+      parameters: [*verbose]
+      responses: *health
+  /primaryz:
+    get:
+      operationId: checkPrimary
+      tags: [monitoring]
+      x-required-role: none
+      summary: Check whether the node is a ready primary or standalone node
+      security: []
+      parameters: [*verbose]
+      responses: *health
+  /healthz:
+    get:
+      operationId: checkHealthz
+      tags: [monitoring]
+      x-required-role: none
+      summary: Check readiness (alias of /readyz)
+      security: []
+      parameters: [*verbose]
+      responses: *health
+  /health:
+    get:
+      operationId: checkHealth
+      tags: [monitoring]
+      x-required-role: none
+      summary: Check readiness (alias of /readyz)
+      security: []
+      parameters: [*verbose]
+      responses: *health
+  /metrics:
+    get:
+      operationId: getMetrics
+      tags: [monitoring]
+      x-required-role: monitor
+      summary: Get Prometheus metrics
+      description: At most four scrapes can run at once.
+      responses:
+        "200":
+          description: The metrics in the Prometheus exposition format.
+          content: {text/plain: {schema: {type: string}, example: "broker_queues 3\n"}}
+        "401": {$ref: "#/components/responses/Unauthenticated"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "500": {description: No metrics could be gathered., content: {text/plain: {schema: {type: string}}}}
+        "503":
+          description: Too many scrapes are running (text), or an authenticator is unavailable (JSON).
+          content:
+            <<: *error
+            text/plain: {schema: {type: string}}
+
+components:
+  securitySchemes:
+    bearer: {type: http, scheme: bearer, description: A static token from admin.tokens or a JWT.}
+    basic: {type: http, scheme: basic, description: A user name and password. A token can be sent as the password.}
+    session:
+      type: apiKey
+      in: cookie
+      name: leasemq_session
+      description: >-
+        The cookie that logIn sets. The real name has a suffix that depends on the host and port, so use a cookie jar.
+    csrf:
+      type: apiKey
+      in: header
+      name: X-CSRF-Token
+      description: The csrf_token of a console session. It is checked in all requests except GET, HEAD and OPTIONS.
+
+  parameters:
+    Queue:
+      name: queue
+      in: path
+      required: true
+      description: Name of the queue, up to 256 bytes of UTF-8. Escape a slash as %2F.
+      schema: {type: string, minLength: 1}
+      example: orders
+    After:
+      name: after
+      in: query
+      description: The value of next from the previous page.
+      schema: {type: string}
+    AfterConnection:
+      name: after
+      in: query
+      description: The value of next from the previous page.
+      schema: {type: integer, format: int64, minimum: 0}
+    PageLimit:
+      name: limit
+      in: query
+      description: Maximum number of entries.
+      schema: {type: integer, minimum: 1, maximum: 1000, default: 100}
+    SmallPageLimit:
+      name: limit
+      in: query
+      description: Maximum number of entries.
+      schema: {type: integer, minimum: 1, maximum: 100, default: 10}
+    Protocol:
+      name: protocol
+      in: query
+      description: Match only this protocol, such as stomp or mqtt.
+      schema: {type: string}
+    User:
+      name: user
+      in: query
+      description: Match only this user.
+      schema: {type: string}
+    ClientID:
+      name: client_id
+      in: query
+      description: Match only this client ID.
+      schema: {type: string}
+    Remote:
+      name: remote
+      in: query
+      description: Match only this client address, with or without a port.
+      schema: {type: string}
+    ConsumedQueue:
+      name: queue
+      in: query
+      description: Match only consumers of this queue.
+      schema: {type: string}
+    Since:
+      name: since
+      in: query
+      description: Return only the samples that are newer than this time.
+      schema: {type: string, format: date-time}
+    Verbose:
+      name: verbose
+      in: query
+      description: If present with any value, also list the checks that passed.
+      schema: {type: string}
+
+  responses:
+    BadRequest:
+      description: >-
+        The request is invalid. Codes include bad_request, invalid_name, invalid_settings, invalid_argument,
+        invalid_topic, invalid_dead_letter_queue, missing_group, missing_dedup_id and no_route.
+      content: *error
+    Unauthenticated:
+      description: The credentials are missing, invalid or revoked. The code is unauthenticated.
+      headers:
+        WWW-Authenticate: {required: true, description: The supported schemes., schema: {type: string}}
+      content: *error
+    Forbidden:
+      description: >-
+        The role or CSRF token is missing (forbidden), or the Host or Origin header is not allowed (foreign_host,
+        foreign_origin).
+      content: *error
+    NotFound:
+      description: >-
+        A resource does not exist. Codes include no_queue, no_connection, no_session, no_binding, no_move,
+        no_move_target, no_backup and no_cluster.
+      content: *error
+    Conflict:
+      description: >-
+        The current state does not allow the request. Codes include queue_exists, move_active, backup_exists,
+        cluster_state and no_store.
+      content: *error
+    TooLarge:
+      description: The request body or a message is too large. The code is too_large.
+      content: *error
+    Rejected:
+      description: An interceptor, such as JSON Schema validation, rejected a message. The code is rejected.
+      content: *error
+    OverLimit:
+      description: >-
+        A limit was reached. Codes include too_many_in_flight, too_many_moves, too_many_bindings and quota_exceeded.
+      content: *error
+    Internal:
+      description: The broker failed. The code is internal or corrupt.
+      content: *error
+    Unavailable:
+      description: >-
+        The broker cannot serve the request now. Codes include not_primary, disk_full, draining, stopped, busy and
+        timed_out. A request that a failover interrupted may or may not have taken effect.
+      headers:
+        Retry-After: {required: true, description: Seconds to wait before a retry., schema: {type: integer}}
+      content: *error
+    QueueFull:
+      description: A queue has reached max_messages or max_size. The code is queue_full.
+      content: *error
+    Healthy:
+      description: All checks passed.
+      content: {text/plain: {schema: {type: string}, example: "ok\n"}}
+    Unhealthy:
+      description: A check failed. The body has one line for each failed check.
+      content: {text/plain: {schema: {type: string}, example: "[-] relay: no primary\nfailed\n"}}
+
+  schemas:
+    ErrorResponse:
+      type: object
+      description: The body of an error response.
+      example: {error: {code: no_queue, message: "queue does not exist: orders"}}
+      required: [error]
+      properties:
+        error: {$ref: "#/components/schemas/Error"}
+    Error:
+      type: object
+      description: A failure.
+      required: [code, message]
+      properties:
+        code: {type: string, description: "A stable identifier, such as no_queue."}
+        message: {type: string, description: An explanation for people. The text can change.}
+    Queue:
+      type: object
+      description: The settings and statistics of a queue.
+      required: [name, kind, consumers, stats, settings]
+      properties:
+        name: {type: string, example: orders}
+        kind: {type: string, enum: [standard, fifo, priority, memory]}
+        created_at: {type: string, format: date-time}
+        modified_at: {type: string, format: date-time, description: When the settings last changed.}
+        consumers: {type: integer, description: Number of subscriptions and waiting long polls.}
+        stats: {$ref: "#/components/schemas/Stats"}
+        settings: {$ref: "#/components/schemas/QueueSettings"}
+        origins:
+          type: object
+          additionalProperties: {type: string}
+          example: {retention: default}
+          description: The source of each setting, which is explicit, default or policy PATTERN.
+    CreateQueueRequest:
+      type: object
+      description: >-
+        A queue to create. The response of getQueue is a valid request, because its other fields are ignored.
+      additionalProperties: false
+      required: [name]
+      properties:
+        name:
+          type: string
+          minLength: 1
+          maxLength: 256
+          description: Up to 256 bytes of UTF-8. A name that ends in .fifo creates a FIFO queue.
+        settings: {$ref: "#/components/schemas/QueueSettingsUpdate"}
+        kind: {type: string, nullable: true, description: Ignored.}
+        created_at: {type: string, format: date-time, nullable: true, description: Ignored.}
+        modified_at: {type: string, format: date-time, nullable: true, description: Ignored.}
+        consumers: {type: integer, nullable: true, description: Ignored.}
+        stats: {type: object, nullable: true, description: Ignored.}
+        origins: {type: object, additionalProperties: {type: string}, nullable: true, description: Ignored.}
+    Stats:
+      type: object
+      description: >-
+        The message counts of a queue. The counters published, delivered, redelivered, acknowledged, dead_lettered and
+        expired start at zero when a node becomes the primary.
+      required: [messages, ready, in_flight, delayed, bytes, waiters, arrived, published, delivered, redelivered, acknowledged, dead_lettered, expired]
+      properties:
+        messages: {type: integer, format: int64, description: "Number of ready, in-flight and delayed messages."}
+        ready: {type: integer, format: int64, description: Messages that can be received now.}
+        in_flight: {type: integer, format: int64, description: Messages that were received and are not yet settled.}
+        delayed: {type: integer, format: int64, description: Messages whose delay has not ended.}
+        bytes: {type: integer, format: int64, description: Total size of the bodies and attributes in bytes.}
+        oldest: {type: string, format: date-time, description: When the oldest message was enqueued.}
+        waiters: {type: integer, description: Receive requests that are waiting for a message.}
+        arrived: {type: integer, format: int64, description: Messages enqueued since the queue was created.}
+        published:
+          type: integer
+          format: int64
+          description: Messages that entered the queue, including topic copies, dead letters and moved messages.
+        delivered: {type: integer, format: int64, description: Deliveries to consumers.}
+        redelivered: {type: integer, format: int64, description: Deliveries of messages that had been delivered before.}
+        acknowledged: {type: integer, format: int64, description: Messages that consumers acknowledged or deleted.}
+        dead_lettered: {type: integer, format: int64, description: Messages moved to the dead-letter queue.}
+        expired: {type: integer, format: int64, description: Messages that expired.}
+    QueueList:
+      type: object
+      description: A page of queues.
+      required: [queues]
+      properties:
+        queues: {type: array, items: {$ref: "#/components/schemas/Queue"}}
+        next: {type: string, description: The after parameter for the next page. Absent on the last page.}
+    Overview:
+      type: object
+      description: A summary of all queues.
+      required: [queues, messages, arrived, largest, others, dead_letters]
+      properties:
+        queues: {type: integer, description: Number of queues.}
+        messages: {type: integer, format: int64, description: Messages in all queues.}
+        arrived: {type: integer, format: int64, description: Messages enqueued since the queues were created.}
+        largest:
+          type: array
+          items: {$ref: "#/components/schemas/QueueLoad"}
+          description: The queues with the most messages.
+        others: {type: integer, format: int64, description: Messages in queues that are not listed in largest.}
+        dead_letters:
+          type: array
+          items: {$ref: "#/components/schemas/QueueLoad"}
+          description: Dead-letter queues that hold messages. At most 100 dead-letter queues are examined.
+    QueueLoad:
+      type: object
+      description: The name and statistics of a queue.
+      required: [name, stats]
+      properties:
+        name: {type: string}
+        stats: {$ref: "#/components/schemas/Stats"}
+    DeadLetters:
+      type: object
+      description: A page of dead-letter queues.
+      required: [queues]
+      properties:
+        queues: {type: array, items: {$ref: "#/components/schemas/DeadLetterQueue"}}
+        next: {type: string, description: The after parameter for the next page. Absent on the last page.}
+    DeadLetterQueue:
+      type: object
+      description: A summary of the contents of a dead-letter queue.
+      required: [name, stats, sources, looked, reasons]
+      properties:
+        name: {type: string}
+        missing: {type: boolean, description: The queue is configured as a dead-letter queue but does not exist.}
+        stats: {$ref: "#/components/schemas/Stats"}
+        sources:
+          type: array
+          items: {type: string}
+          maxItems: 10
+          description: Queues that use this dead-letter queue.
+        more_sources: {type: boolean, description: The list of sources is truncated.}
+        looked: {type: integer, maximum: 100, description: Number of messages that were read to compute reasons.}
+        reasons:
+          type: array
+          items: {$ref: "#/components/schemas/DeadReason"}
+          description: The most frequent reason comes first.
+    DeadReason:
+      type: object
+      description: The number of sampled messages with the same source queue and reason.
+      required: [source, reason, messages]
+      properties:
+        source: {type: string, description: Empty for messages that were sent directly to the dead-letter queue.}
+        reason: {type: string, description: "One of max_receives, expired and rejected. Empty if source is empty."}
+        messages: {type: integer}
+        last: {type: string, format: date-time, description: When the latest of these messages was dead-lettered.}
+    Attribute:
+      type: object
+      description: A message attribute, which follows the SQS rules. Set either value or value_base64.
+      required: [name]
+      properties:
+        name: {type: string, description: "Up to 256 bytes of letters, digits, dots, hyphens and underscores."}
+        type:
+          type: string
+          description: String (the default), Number or Binary, optionally followed by a dot and a label.
+        value: {type: string, description: The value as text.}
+        value_base64: {type: string, format: byte, description: The value as binary data.}
+    NewMessage:
+      type: object
+      description: A message to send. Set either body or body_base64. The body can have up to 16 MiB.
+      additionalProperties: false
+      properties:
+        body: {type: string, nullable: true, description: The body as text.}
+        body_base64: {type: string, format: byte, nullable: true, description: The body as binary data.}
+        attributes: {type: array, items: {$ref: "#/components/schemas/Attribute"}, nullable: true}
+        group:
+          type: string
+          maxLength: 256
+          nullable: true
+          description: Message group, up to 256 bytes. FIFO queues require it.
+        dedup_id: {type: string, nullable: true, description: Deduplication ID. Only FIFO queues accept it.}
+        content_type: {type: string, nullable: true, description: MIME type of the body.}
+        priority:
+          type: integer
+          minimum: 0
+          maximum: 9
+          default: 4
+          nullable: true
+          description: Priority queues deliver higher values first.
+        delay:
+          type: string
+          pattern: *duration
+          nullable: true
+          description: >-
+            Delivery delay, up to 365d. Defaults to the delay of the queue. FIFO and memory queues reject it.
+        ttl: {type: string, pattern: *duration, nullable: true, description: Time to live.}
+    PublishRequest:
+      type: object
+      description: Messages to send to a queue.
+      additionalProperties: false
+      required: [messages]
+      properties:
+        messages: {type: array, items: {$ref: "#/components/schemas/NewMessage"}, minItems: 1, maxItems: 100}
+    PublishResponse:
+      type: object
+      description: One entry for each message of the request.
+      required: [messages]
+      properties:
+        messages: {type: array, items: {$ref: "#/components/schemas/Published"}}
+    Published:
+      type: object
+      description: The result of sending one message.
+      required: [id, sequence]
+      properties:
+        id: {type: string, description: Message ID.}
+        sequence: {type: integer, format: int64, description: Sequence number of the message.}
+        duplicate: {type: boolean, description: "The message was not stored again, because it is a duplicate."}
+    Message:
+      type: object
+      description: A received, peeked or retained message.
+      required: [id, sequence, priority, enqueued_at, receives]
+      properties:
+        id: {type: string, description: Message ID.}
+        sequence: {type: integer, format: int64, description: Sequence number of the message.}
+        body: {type: string, example: hello, description: "The body, if it is valid UTF-8 and not empty."}
+        body_base64: {type: string, format: byte, description: "The body, if it is not valid UTF-8."}
+        attributes: {type: array, items: {$ref: "#/components/schemas/Attribute"}}
+        topic: {type: string, description: The topic to which the message was published.}
+        group: {type: string, description: Message group.}
+        dedup_id: {type: string, description: Deduplication ID.}
+        content_type: {type: string, description: MIME type of the body.}
+        priority: {type: integer, minimum: 0, maximum: 9}
+        enqueued_at: {type: string, format: date-time}
+        expires_at: {type: string, format: date-time}
+        receives: {type: integer, format: int64, description: How often the message has been received.}
+        first_received: {type: string, format: date-time}
+        dead_letter: {$ref: "#/components/schemas/DeadLetter"}
+        receipt: {type: string, description: The receipt handle for settleMessages.}
+        redelivered:
+          type: boolean
+          description: The message was delivered before. Only receiveMessages sets this field.
+        state: {type: string, enum: [ready, in_flight, delayed], description: Only peekMessages sets this field.}
+        visible_at:
+          type: string
+          format: date-time
+          description: When a delayed or in-flight message becomes available. Only peekMessages sets this field.
+    DeadLetter:
+      type: object
+      description: Why and from which queue a message was dead-lettered.
+      required: [source, reason, at]
+      properties:
+        source: {type: string, description: Name of the source queue.}
+        reason: {type: string, enum: [max_receives, expired, rejected]}
+        at: {type: string, format: date-time}
+    MessageList:
+      type: object
+      description: A list of messages. The broker shortens the list if the bodies are large.
+      required: [messages]
+      properties:
+        messages: {type: array, items: {$ref: "#/components/schemas/Message"}}
+        next: {type: string, description: The after parameter for the next page. Absent on the last page.}
+    ReceiveRequest:
+      type: object
+      description: Options for receiving messages.
+      additionalProperties: false
+      properties:
+        max: {type: integer, minimum: 1, maximum: 100, default: 1, description: Maximum number of messages.}
+        visibility:
+          type: string
+          pattern: *duration
+          nullable: true
+          description: How long to hide the messages, up to 12h. Defaults to the visibility timeout of the queue.
+        wait:
+          type: string
+          pattern: *duration
+          default: 0s
+          nullable: true
+          description: How long to wait for a message, up to 20s.
+        attempt_id:
+          type: string
+          nullable: true
+          description: For FIFO queues only. A retry with the same ID returns the same messages.
+    SettleRequest:
+      type: object
+      description: The outcomes of processing messages.
+      additionalProperties: false
+      required: [settlements]
+      properties:
+        settlements: {type: array, items: {$ref: "#/components/schemas/Settlement"}, minItems: 1, maxItems: 100}
+    Settlement:
+      type: object
+      description: The outcome of processing one message.
+      additionalProperties: false
+      required: [receipt, action]
+      properties:
+        receipt: {type: string, description: The receipt handle of the message.}
+        action:
+          type: string
+          enum: [delete, extend, release, reject, dead_letter]
+          description: >-
+            The action delete removes the message, extend hides it for the delay, release makes it ready after the
+            delay, and reject applies the redelivery policy. The action dead_letter moves the message to the
+            dead-letter queue, or deletes the message if no such queue is configured.
+        delay:
+          type: string
+          pattern: *duration
+          nullable: true
+          description: Not allowed with the actions delete and dead_letter.
+    SettleResponse:
+      type: object
+      description: One entry for each settlement of the request.
+      required: [results]
+      properties:
+        results: {type: array, items: {$ref: "#/components/schemas/SettleResult"}}
+    SettleResult:
+      type: object
+      description: The result of a settlement. Error codes include bad_receipt, receipt_expired and not_in_flight.
+      properties:
+        error: {$ref: "#/components/schemas/Error"}
+    MoveRequest:
+      type: object
+      description: Options of a move task.
+      additionalProperties: false
+      properties:
+        destination:
+          type: string
+          nullable: true
+          description: If omitted, each message returns to the queue from which it was dead-lettered.
+        rate:
+          type: integer
+          minimum: 0
+          maximum: 500
+          nullable: true
+          description: Messages per second. The default is 0, which means unlimited.
+    Move:
+      type: object
+      description: A background task that moves messages between queues.
+      required: [id, source, state, started_at, to_move, moved]
+      properties:
+        id: {type: string}
+        source: {type: string}
+        destination: {type: string, description: Absent if messages return to their source queues.}
+        rate: {type: integer, description: Messages per second. Absent if unlimited.}
+        state: {type: string, enum: [running, completed, cancelling, cancelled, failed]}
+        failure:
+          type: string
+          enum: [no_destination, no_origin, other_kind, destination_full, unreadable, time_over]
+          description: Why the task failed.
+        started_at: {type: string, format: date-time}
+        to_move: {type: integer, format: int64, description: Ready messages in the source queue when the task started.}
+        moved: {type: integer, format: int64, description: Messages moved so far.}
+        expired: {type: integer, format: int64, description: Messages that expired instead of being moved.}
+    MoveList:
+      type: object
+      description: Recent move tasks.
+      required: [moves]
+      properties:
+        moves: {type: array, items: {$ref: "#/components/schemas/Move"}}
+    MoveCancelled:
+      type: object
+      description: The result of canceling a move task.
+      required: [moved]
+      properties:
+        moved: {type: integer, format: int64, description: Messages moved before the cancellation.}
+    BindRequest:
+      type: object
+      description: A binding to create.
+      additionalProperties: false
+      required: [filter, queue]
+      properties:
+        filter:
+          type: string
+          minLength: 1
+          description: >-
+            Topic filter. A plus sign matches one level, and a final number sign matches the remaining levels.
+        queue: {type: string, minLength: 1, description: The queue that receives the copies.}
+        selector: {type: string, nullable: true, description: JMS selector. Only matching messages are copied.}
+    Binding:
+      type: object
+      description: A rule that copies messages from matching topics to a queue.
+      required: [filter, queue, origin]
+      properties:
+        filter: {type: string, description: Topic filter.}
+        queue: {type: string}
+        origin:
+          type: string
+          description: What created the binding, such as core, sqs, stomp, mqtt, admin or plugin.
+        no_local: {type: string, description: ID of a publisher whose messages are not copied.}
+        selector: {type: string, description: JMS selector.}
+    BindingList:
+      type: object
+      description: A page of bindings.
+      required: [bindings]
+      properties:
+        bindings: {type: array, items: {$ref: "#/components/schemas/Binding"}}
+        next: {type: string, description: The after parameter for the next page. Absent on the last page.}
+    TopicRequest:
+      type: object
+      description: Messages to publish to a topic.
+      additionalProperties: false
+      required: [topic, messages]
+      properties:
+        topic: {type: string, minLength: 1, description: Levels are separated by slashes. Wildcards are not allowed.}
+        messages: {type: array, items: {$ref: "#/components/schemas/NewMessage"}, minItems: 1, maxItems: 100}
+        retain:
+          type: boolean
+          nullable: true
+          description: Retain the last message. If its body is empty, the retained message is deleted instead.
+    TopicResponse:
+      type: object
+      description: One entry for each message of the request.
+      required: [messages]
+      properties:
+        messages: {type: array, items: {$ref: "#/components/schemas/TopicPublished"}}
+    TopicPublished:
+      type: object
+      description: The result of publishing one message.
+      required: [id, queues]
+      properties:
+        id: {type: string, description: Message ID.}
+        queues: {type: integer, description: Queues that received a copy.}
+        full: {type: integer, description: Queues skipped because they were full.}
+        too_large: {type: integer, description: Queues skipped because of their message size limit.}
+    Retained:
+      type: object
+      description: The retained message of a topic.
+      required: [topic, message]
+      properties:
+        topic: {type: string}
+        message: {$ref: "#/components/schemas/Message"}
+    RetainedList:
+      type: object
+      description: A page of retained messages.
+      required: [retained]
+      properties:
+        retained: {type: array, items: {$ref: "#/components/schemas/Retained"}}
+        next: {type: string, description: The after parameter for the next page. Absent on the last page.}
+    ConnectionList:
+      type: object
+      description: A page of connections.
+      required: [connections, total]
+      properties:
+        connections: {type: array, items: {$ref: "#/components/schemas/Connection"}}
+        total: {type: integer, description: Number of matching connections on all pages.}
+        next:
+          type: integer
+          format: int64
+          description: The after parameter for the next page. Absent on the last page.
+    Connection:
+      type: object
+      description: A client connection.
+      required: [id, protocol, remote, subscriptions, unacked, connected_at, consumers]
+      properties:
+        id: {type: integer, format: int64}
+        protocol: {type: string, example: stomp}
+        user: {type: string}
+        client_id: {type: string}
+        remote: {type: string, description: Address and port of the client.}
+        subscriptions: {type: integer, description: Number of subscriptions.}
+        unacked: {type: integer, description: Number of unacknowledged messages.}
+        connected_at: {type: string, format: date-time}
+        consumers:
+          type: array
+          items: {$ref: "#/components/schemas/Consumer"}
+          description: The subscriptions. In a list of connections, at most 20 are included.
+    Consumer:
+      type: object
+      description: A subscription or a waiting receive request.
+      required: [queue, unacked]
+      properties:
+        topic: {type: string, description: Topic filter.}
+        queue: {type: string}
+        prefetch: {type: integer, description: Maximum number of unacknowledged messages.}
+        unacked: {type: integer, description: Number of unacknowledged messages.}
+    ClosedConnections:
+      type: object
+      description: The result of closing connections.
+      required: [closed]
+      properties:
+        closed: {type: integer, description: Number of closed connections.}
+    SessionList:
+      type: object
+      description: A page of sessions.
+      required: [sessions]
+      properties:
+        sessions: {type: array, items: {$ref: "#/components/schemas/Session"}}
+        next: {type: string, description: The after parameter for the next page. Absent on the last page.}
+    Session:
+      type: object
+      description: A persistent session or a durable subscription.
+      required: [id, protocol, connected, subscriptions, topics, messages, unacked]
+      properties:
+        id: {type: string, description: "If the session has an internal queue, the queue has this name."}
+        protocol: {type: string, example: mqtt}
+        user: {type: string}
+        client_id: {type: string}
+        connected: {type: boolean}
+        expires_at: {type: string, format: date-time}
+        subscriptions: {type: integer, description: Number of subscriptions.}
+        topics:
+          type: array
+          items: {type: string}
+          maxItems: 20
+          description: Topic filters of the first subscriptions.
+        messages: {type: integer, format: int64, description: "Stored messages, including unacknowledged ones."}
+        unacked: {type: integer, format: int64, description: Number of unacknowledged messages.}
+    LoginRequest:
+      type: object
+      description: Credentials. To log in with a token, send it as the password without a user.
+      additionalProperties: false
+      properties:
+        user: {type: string, nullable: true}
+        password: {type: string, format: password, nullable: true}
+    Identity:
+      type: object
+      description: The identity of the client.
+      required: [user, role]
+      properties:
+        user: {type: string, description: Empty if authentication is off.}
+        role: {type: string, enum: [monitor, operator, admin]}
+        csrf_token:
+          type: string
+          description: The value for the X-CSRF-Token header. Present only in a console session.
+    Node:
+      type: object
+      description: >-
+        A node. Each additional property holds the settings that clients need for the plugin with that name.
+      additionalProperties: true
+      required: [version, listeners, users]
+      properties:
+        version: {type: string}
+        name: {type: string, description: Name in the cluster. Absent on a standalone node.}
+        sync: {type: string, description: The cluster.sync setting.}
+        listeners: {type: object, additionalProperties: {type: string}, description: Addresses by listener name.}
+        users: {type: boolean, description: Whether an authentication plugin is configured.}
+    Backup:
+      type: object
+      description: A snapshot of the store. A standalone broker can use a copy as its data directory.
+      required: [name, path, created_at, bytes]
+      properties:
+        name: {type: string}
+        path: {type: string, description: Directory on the machine of the node.}
+        created_at: {type: string, format: date-time}
+        bytes:
+          type: integer
+          format: int64
+          description: Total file size in bytes, including hard links shared with the store.
+    BackupRequest:
+      type: object
+      description: A backup to create.
+      additionalProperties: false
+      required: [name]
+      properties:
+        name: {type: string, pattern: "^[A-Za-z0-9_-][A-Za-z0-9._-]*$", maxLength: 128}
+    BackupList:
+      type: object
+      description: The backups of a node.
+      required: [backups]
+      properties:
+        backups: {type: array, items: {$ref: "#/components/schemas/Backup"}}
+    ClusterStatus:
+      type: object
+      description: The cluster as one node sees it.
+      required: [node, role, epoch, generation, log, nodes, troubles]
+      properties:
+        node: {type: string, description: The reporting node.}
+        role: {type: string, description: "Role of the reporting node, such as primary, standby, witness or starting."}
+        epoch: {type: integer, format: int64, description: Increases each time a broker becomes the primary.}
+        generation: {type: integer, format: int64, description: Increases each time a reseed replaces the log.}
+        primary: {type: string, description: Name of the primary. Absent if unknown.}
+        log: {$ref: "#/components/schemas/ClusterLog"}
+        nodes: {type: array, items: {$ref: "#/components/schemas/ClusterNode"}, description: Sorted by name.}
+        troubles: {type: array, items: {type: string}, description: Current problems. Empty if the cluster is healthy.}
+        failures_tolerated:
+          type: integer
+          description: Additional node failures that the cluster can survive in the worst case.
+    ClusterLog:
+      type: object
+      description: The state of the replication log.
+      required: [durability, first, last, bytes, max_bytes]
+      properties:
+        leader: {type: string, description: The Raft leader of the log.}
+        durability:
+          type: string
+          description: Whether all log servers fsync each write. The value is synced, unsynced or unverified.
+        first: {type: integer, format: int64, description: Number of the first record.}
+        last: {type: integer, format: int64, description: Number of the last record.}
+        bytes: {type: integer, format: int64, description: Size in bytes.}
+        max_bytes: {type: integer, format: int64, description: Size limit in bytes.}
+        replicas: {type: array, items: {$ref: "#/components/schemas/ClusterLogReplica"}}
+    ClusterLogReplica:
+      type: object
+      description: One copy of the replication log.
+      required: [name, state]
+      properties:
+        name: {type: string, description: Name of the node or of the external NATS server.}
+        state: {type: string, enum: [current, behind, offline, unknown]}
+    ClusterNode:
+      type: object
+      description: The status of one node.
+      required: [node, role, epoch, applied, durable, lag, reachable, keeps_log]
+      properties:
+        node: {type: string, description: Name of the node.}
+        role: {type: string, description: "Role of the node, such as primary, standby, witness or starting."}
+        epoch: {type: integer, format: int64}
+        applied: {type: integer, format: int64, description: Number of the last log record applied to the store.}
+        durable: {type: integer, format: int64, description: Number of the last applied record that is synced to disk.}
+        lag: {type: integer, format: int64, description: How many log records the node is behind the primary.}
+        reachable: {type: boolean}
+        keeps_log: {type: boolean, description: Whether the node stores the log. Writes need a majority of such nodes.}
+        version: {type: string}
+        addresses: {type: object, additionalProperties: {type: string}, description: Addresses by listener name.}
+        clients: {type: object, additionalProperties: {type: integer}, description: Number of connections by protocol.}
+        relay: {type: string, enum: [ok, failing], description: Whether a standby reaches the primary.}
+        store: {type: string, enum: [ok, damaged, diverged, closed]}
+        warning: {type: string, description: The most severe problem of the node.}
+        digests:
+          type: object
+          additionalProperties: {type: string}
+          description: Hashes of the access settings by name, for comparing nodes.
+        secrets:
+          type: array
+          items: {type: string}
+          description: Fingerprints of the accepted cluster secrets. The node uses the first one.
+    ClusterVerify:
+      type: object
+      description: The result of comparing the stores of the brokers.
+      required: [sequence, equal, nodes]
+      properties:
+        sequence: {type: integer, format: int64, description: Log position of the comparison.}
+        equal: {type: boolean}
+        nodes: {type: array, items: {$ref: "#/components/schemas/ClusterDigest"}}
+    ClusterDigest:
+      type: object
+      description: The hash of one store.
+      required: [node, sequence]
+      properties:
+        node: {type: string}
+        sequence: {type: integer, format: int64, description: Log position of the hash.}
+        sha256: {type: string, description: The hash in hexadecimal.}
+        error: {type: string, description: Why the hash could not be computed.}
+    HandoverRequest:
+      type: object
+      description: The target of a handover.
+      additionalProperties: false
+      properties:
+        to:
+          type: string
+          nullable: true
+          description: Name of the new primary. If omitted, any standby may be chosen.
+    RemoveRequest:
+      type: object
+      description: The broker to remove.
+      additionalProperties: false
+      required: [node]
+      properties:
+        node: {type: string, description: Name of the broker.}
+    ReseedRequest:
+      type: object
+      description: The confirmation of a reseed.
+      additionalProperties: false
+      required: [confirm]
+      properties:
+        confirm: {type: string, minLength: 1, description: Name of the node that receives the request.}
+    PolicyList:
+      type: object
+      description: The destination policies.
+      required: [policies]
+      properties:
+        policies: {type: array, items: {$ref: "#/components/schemas/Policy"}}
+    Policy:
+      type: object
+      description: A destination policy. The settings object has only the settings that the policy sets.
+      required: [match, apply_to, settings]
+      properties:
+        match: {type: string, description: Pattern for destination names.}
+        apply_to:
+          type: array
+          items: {type: string}
+          description: Kinds of destinations. Empty if the policy applies to every kind.
+        settings: {$ref: "#/components/schemas/QueueSettings"}
+    Resources:
+      type: object
+      description: The resources that the primary uses. The disk is absent if the node stores nothing on disk.
+      required: [memory, connections]
+      properties:
+        disk: {$ref: "#/components/schemas/DiskUsage"}
+        memory: {$ref: "#/components/schemas/MemoryUsage"}
+        connections: {$ref: "#/components/schemas/ConnectionUsage"}
+    DiskUsage:
+      type: object
+      description: The store and the disk that holds it. All sizes are in bytes.
+      required: [store_bytes, free_bytes, total_bytes, limit_bytes, full]
+      properties:
+        store_bytes: {type: integer, format: int64}
+        free_bytes: {type: integer, format: int64}
+        total_bytes: {type: integer, format: int64}
+        limit_bytes: {type: integer, format: int64, description: "The storage.max_size setting, or 0 for unlimited."}
+        full: {type: boolean, description: Producers are refused because the disk or the store is full.}
+    MemoryUsage:
+      type: object
+      description: The memory of the broker process. All sizes are in bytes.
+      required: [resident_bytes, limit_bytes, connection_bytes, connection_limit_bytes, alarm]
+      properties:
+        resident_bytes: {type: integer, format: int64}
+        limit_bytes: {type: integer, format: int64}
+        connection_bytes: {type: integer, format: int64, description: Estimated memory that client connections hold.}
+        connection_limit_bytes:
+          type: integer
+          format: int64
+          description: Memory that all connections together may hold.
+        alarm: {type: boolean, description: Producers are refused because memory is low.}
+    ConnectionUsage:
+      type: object
+      description: The number of open client connections.
+      required: [total, by_protocol]
+      properties:
+        total: {type: integer}
+        by_protocol:
+          type: object
+          additionalProperties: {type: integer}
+          description: Protocols without connections are omitted.
+    NodeHistory:
+      type: object
+      description: The samples of the last hour.
+      required: [interval_seconds, samples]
+      properties:
+        interval_seconds: {type: integer, example: 10, description: Seconds between samples.}
+        samples:
+          type: array
+          items: {$ref: "#/components/schemas/NodeSample"}
+          description: The oldest sample comes first.
+    NodeSample:
+      type: object
+      description: One sample of the history of a node.
+      required: [time, messages, published, delivered, acknowledged, connections, memory_bytes, disk_bytes]
+      properties:
+        time: {type: string, format: date-time}
+        messages: {type: integer, format: int64, description: Stored messages.}
+        published: {type: number, format: double, description: Messages per second since the previous sample.}
+        delivered: {type: number, format: double, description: Messages per second since the previous sample.}
+        acknowledged: {type: number, format: double, description: Messages per second since the previous sample.}
+        connections: {type: integer, description: Open client connections.}
+        memory_bytes: {type: integer, format: int64, description: Resident memory of the process in bytes.}
+        disk_bytes:
+          type: integer
+          format: int64
+          description: Size of the store in bytes, or 0 if the node stores nothing on disk.
+    QueueHistory:
+      type: object
+      description: The samples of the last hour.
+      required: [interval_seconds, samples]
+      properties:
+        interval_seconds: {type: integer, example: 10, description: Seconds between samples.}
+        samples:
+          type: array
+          items: {$ref: "#/components/schemas/QueueSample"}
+          description: The oldest sample comes first.
+    QueueSample:
+      type: object
+      description: One sample of the history of a queue.
+      required: [time, messages, published, delivered, acknowledged, consumers, oldest_seconds]
+      properties:
+        time: {type: string, format: date-time}
+        messages: {type: integer, format: int64, description: Stored messages.}
+        published: {type: number, format: double, description: Messages per second since the previous sample.}
+        delivered: {type: number, format: double, description: Messages per second since the previous sample.}
+        acknowledged: {type: number, format: double, description: Messages per second since the previous sample.}
+        consumers: {type: integer, description: Number of subscriptions and waiting long polls.}
+        oldest_seconds:
+          type: number
+          format: double
+          description: Age of the oldest message in seconds, or 0 if the queue is empty.

@@ -1,0 +1,179 @@
+package admin_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/frontends/admin/openapitest"
+	"github.com/leasemq/broker/plugins"
+)
+
+func TestOpenAPIIsPublicAndNeedsNoEngine(t *testing.T) {
+	n := serve(t, nil, secured)
+	for format, want := range map[string]string{"json": `"openapi": "3.0.3"`, "yaml": "\nopenapi: 3.0.3\n"} {
+		if _, body := n.expect(200, "GET /api/v1/openapi."+format); !strings.Contains(body, want) {
+			t.Errorf("openapi.%s does not contain %q", format, want)
+		}
+	}
+}
+
+func TestStartingNodeReturnsAPIErrors(t *testing.T) {
+	server := serve(t, nil).server
+	waiting := admin.Check{Name: "cluster", Run: func() (string, error) { return "", errors.New("no address") }}
+	n := listen(t, func(ctx context.Context, ln net.Listener) error { return server.ServeStarting(ctx, ln, waiting) })
+	n.wantError(503, "not_primary", "GET", "/api/v1/queues", "")
+	n.expect(503, "GET /api/v1/openapi.json")
+	n.expect(503, "GET /readyz")
+	n.expect(200, "GET /livez")
+}
+
+func TestNullIsNotAMessage(t *testing.T) {
+	n := start(t)
+	n.create("q", "")
+	n.wantError(400, "bad_request", "POST", "/api/v1/queues/q/messages", `{"messages":[{"body":"a"},null]}`)
+	n.wantError(400, "bad_request", "POST", "/api/v1/topics/messages", `{"topic":"t","retain":true,"messages":[null]}`)
+	n.want(200, "POST", "/api/v1/queues/q/messages", `{"messages":[{"body":"a","delay":null}]}`, nil)
+}
+
+func TestValidatorDetectsViolations(t *testing.T) {
+	const moves = "/api/v1/queues/q/moves"
+	const move = `{"id":"1","source":"q","state":"running","started_at":"2026-01-01T00:00:00Z","to_move":1,"moved":0`
+	for _, c := range []struct {
+		path, request  string
+		status         int
+		response, want string
+	}{
+		{moves, `{}`, 201, move + `}`, ""},
+		{moves, `{}`, 201, move + `,"extra":1}`, "extra"},
+		{moves, `{}`, 201, `{}`, "missing"},
+		{moves, `{}`, 418, `{}`, "status is not supported"},
+		{moves, `{"rate":501}`, 201, move + `}`, "rate"},
+		{moves + "?fast=1", `{}`, 201, move + `}`, "undocumented query parameter"},
+		{"/api/v1/new", `{}`, 200, `{}`, "undocumented operation"},
+	} {
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			_, _ = io.Copy(io.Discard, r.Body)
+			w.Header().Set("Content-Type", "application/json")
+			w.WriteHeader(c.status)
+			_, _ = io.WriteString(w, c.response)
+		}))
+		v, err := openapitest.New()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if res, err := (&http.Client{Transport: v}).Post(server.URL+c.path, "application/json", strings.NewReader(c.request)); err == nil {
+			_ = res.Body.Close()
+		}
+		server.Close()
+		valid := c.want == ""
+		if err := v.Err(); valid != (err == nil) || !strings.Contains(fmt.Sprint(err), c.want) || valid == slices.Contains(v.Untested(), "startMove") {
+			t.Errorf("%+v: got the violation %v, want %q and a tested operation only without a violation", c, err, c.want)
+		}
+	}
+}
+
+// fakeClient is a connection and the manager of that connection's persistent session.
+type fakeClient struct{ closed, deleted atomic.Int32 }
+
+func (*fakeClient) ID() uint64       { return 7 }
+func (*fakeClient) Protocol() string { return "mqtt" }
+func (*fakeClient) Since() int64     { return 1 }
+func (c *fakeClient) Close(error)    { c.closed.Add(1) }
+
+func (*fakeClient) Info() (plugins.ConnInfo, error) {
+	return plugins.ConnInfo{Principal: core.Principal{Name: "ann"}, Subscriptions: []plugins.Subscription{{Queue: "q"}}}, nil
+}
+
+func (*fakeClient) Sessions(_ context.Context, _ string, visit func(plugins.Session) bool) error {
+	visit(plugins.Session{ID: "mqtt/c", User: "ann"})
+	return nil
+}
+
+func (c *fakeClient) DeleteSession(_ context.Context, id string) error {
+	if id != "mqtt/c" {
+		return plugins.ErrNoSession
+	}
+	c.deleted.Add(1)
+	return nil
+}
+
+func TestClientsAreListedAndRemoved(t *testing.T) {
+	c := new(fakeClient)
+	n := start(t, func(o *admin.Options) {
+		o.Connections = func() []admin.Conn { return []admin.Conn{c} }
+		o.Sessions = map[string]plugins.SessionManager{"mqtt": c}
+	})
+	n.create("q", "")
+	for _, path := range []string{"connections?user=ann", "connections/7", "queues/q/consumers", "sessions"} {
+		if _, body := n.expect(200, "GET /api/v1/"+path); !strings.Contains(body, `"user":"ann"`) {
+			t.Errorf("GET %s = %s, want the user ann", path, body)
+		}
+	}
+	n.expect(400, "DELETE /api/v1/connections/7?user=bob")
+	n.expect(400, "GET /api/v1/queues/q/consumers?queue=other")
+	n.expect(204, "DELETE /api/v1/connections/7")
+	n.expect(404, "DELETE /api/v1/connections/8")
+	n.expect(200, "DELETE /api/v1/connections?user=ann")
+	n.expect(200, "DELETE /api/v1/connections?user=bob")
+	n.expect(204, "DELETE /api/v1/sessions/mqtt%2Fc")
+	n.expect(404, "DELETE /api/v1/sessions/other")
+	if closed, deleted := c.closed.Load(), c.deleted.Load(); closed != 2 || deleted != 1 {
+		t.Errorf("closed %d connections and deleted %d sessions, want 2 and 1", closed, deleted)
+	}
+}
+
+// fakeBackups is a list of backups without files.
+type fakeBackups []admin.Backup
+
+func (b *fakeBackups) List() ([]admin.Backup, error) { return *b, nil }
+
+func (b *fakeBackups) Create(name string) (admin.Backup, error) {
+	*b = append(*b, admin.Backup{Name: name, CreatedAt: time.Now()})
+	return (*b)[len(*b)-1], nil
+}
+
+func (b *fakeBackups) Delete(name string) error {
+	*b = slices.DeleteFunc(*b, func(backup admin.Backup) bool { return backup.Name == name })
+	return nil
+}
+
+func TestBackupsNeedNoEngine(t *testing.T) {
+	n := serve(t, nil, func(o *admin.Options) { o.Backups = new(fakeBackups) })
+	n.expect(201, `POST /api/v1/backups {"name":"a"}`)
+	n.expect(201, `POST /api/v1/backups {"name":"b"}`)
+	n.expect(204, "DELETE /api/v1/backups/a")
+	var list admin.BackupList
+	if n.want(200, "GET", "/api/v1/backups", "", &list); len(list.Backups) != 1 || list.Backups[0].Name != "b" {
+		t.Errorf("backups = %+v, want only b", list)
+	}
+}
+
+func TestResourcesAndPoliciesComeFromTheOptions(t *testing.T) {
+	n := start(t, func(o *admin.Options) {
+		o.Resources = func() admin.Resources { return admin.Resources{Disk: &admin.DiskUsage{StoreBytes: 7}} }
+		o.Policies = func() []admin.Policy { return []admin.Policy{{Match: "#", Settings: admin.Settings{"prefetch": 5}}} }
+	})
+	for path, want := range map[string]string{"resources": `"store_bytes":7`, "policies": `"settings":{"prefetch":5}`} {
+		if _, body := n.expect(200, "GET /api/v1/"+path); !strings.Contains(body, want) {
+			t.Errorf("GET %s = %s, want it to contain %s", path, body, want)
+		}
+	}
+}
+
+func TestIdentityNamesTheHighestRole(t *testing.T) {
+	if _, body := serve(t, nil, secured).expect(200, "GET /api/v1/login", bearer("admin")); body != `{"user":"admin","role":"admin"}`+"\n" {
+		t.Errorf("identity = %s, want the user admin with the role admin", body)
+	}
+}
