@@ -18,5 +18,11 @@ spec:
       {{- include "leasemq.selector" . | nindent 6 }}
       app.kubernetes.io/component: headless
   endpoints:
-    - { port: metrics, interval: {{ .Values.metrics.serviceMonitor.interval }} }
+    - port: metrics
+      interval: {{ .Values.metrics.serviceMonitor.interval }}
+      relabelings:
+        # The alert rules and the dashboard use this label to tell deployments apart.
+        - action: replace
+          targetLabel: leasemq_cluster
+          replacement: {{ printf "%s/%s" .Release.Namespace (include "leasemq.name" .) | quote }}
 {{- end }}
