@@ -881,6 +881,7 @@ components:
     Since:
       name: since
       in: query
+      allowEmptyValue: true
       description: Return only the samples that are newer than this time.
       schema: {type: string, format: date-time}
     Verbose:

@@ -37,6 +37,13 @@ func RequestSchema() Schema {
 	for _, f := range configs.QueueFields() {
 		s := fieldSchema(f)
 		s["nullable"] = true
+		if len(f.OneOf) > 0 {
+			var values []any
+			for _, name := range f.OneOf {
+				values = append(values, name)
+			}
+			s["enum"] = append(values, nil) // OpenAPI 3.0.3 requires a nullable enum to list null
+		}
 		if f.Kind == "size" {
 			delete(s, "type")
 			delete(s, "nullable")
