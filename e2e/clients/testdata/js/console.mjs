@@ -22,7 +22,9 @@ const failures = [];
 page.on("pageerror", (err) => failures.push(`exception: ${err.stack}`));
 const missing = "queues/none";
 const expected = (m) => (m.location().url.startsWith(securedURL) && m.text().includes("401")) || m.location().url.endsWith(missing) || m.text().includes("ERR_INTERNET_DISCONNECTED");
-page.on("console", (m) => m.type() === "error" && !expected(m) && failures.push(`${page.url()}: ${m.text()}`));
+// The broker that the test removes may be the primary. Requests to the cluster then fail until a standby is promoted.
+const duringFailover = (m) => m.location().url.startsWith(`${origins[2]}/`) && m.text().includes("503");
+page.on("console", (m) => m.type() === "error" && !expected(m) && !duringFailover(m) && failures.push(`${page.url()}: ${m.text()}`));
 page.on("request", (r) => origins.includes(new URL(r.url()).origin) || failures.push(`external request: ${r.url()}`));
 
 const began = performance.now();

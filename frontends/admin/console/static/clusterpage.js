@@ -102,7 +102,7 @@ async function remove(refresh) {
   const { nodes } = await get('cluster').catch(() => ({ nodes: [] }));
   const removable = nodes.filter((n) => !n.keeps_log);
   if (nodes.length && !removable.length) setText(broker.firstChild, 'none: every node holds a log replica');
-  broker.append(...removable.map((n) => el('option', { value: n.node }, n.node)));
+  broker.append(...removable.map((n) => el('option', { value: n.node }, `${n.node} (${n.role})`)));
 }
 
 async function handover(refresh) {
