@@ -76,6 +76,8 @@ type Options struct {
 	Interceptors []Interceptor
 	// Observers receive an Event for each committed operation.
 	Observers []Observer
+	// Tracers follow each publish and delivery.
+	Tracers []Tracer
 	// ReservedQueuePrefixes identifies the internal queues of frontends; see [Client.ReservedQueue].
 	ReservedQueuePrefixes []string
 	// ReservedTopicPrefixes lists the prefixes of topics that are reserved for plugins. Only messages marked Internal
@@ -120,6 +122,7 @@ type Engine struct {
 	virtualTopics     []match.VirtualTopic
 	interceptors      []Interceptor
 	interceptorPanics atomic.Int64
+	tracers           []Tracer
 	events            eventBus
 
 	audit       *audit.Log
@@ -173,7 +176,7 @@ func Open(o Options) (*Engine, error) {
 	e.budget.groups.Capacity, e.budget.leases.Capacity = int(o.GroupBytes/groupBytes), int(o.LeaseBytes/timedLeaseBytes)
 	e.budget.windowMax = cmp.Or(o.WindowBytes, DefaultWindowBytes)
 	e.reservedPrefixes, e.interceptors = append([]string{schedulePrefix}, o.ReservedQueuePrefixes...), o.Interceptors
-	e.events.reservedTopics = o.ReservedTopicPrefixes
+	e.events.reservedTopics, e.tracers = o.ReservedTopicPrefixes, o.Tracers
 	e.events.start(o.Observers, log)
 	e.seq = newSequencer(e.life, e.clock, &e.events, MakeSeq(o.Boot.Term)+1)
 	e.seq.asyncCommit, e.seq.commitDelay = o.AsyncCommit, o.CommitDelay

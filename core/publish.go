@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
+	"errors"
 	"time"
 
 	"github.com/dchest/siphash"
@@ -58,7 +59,12 @@ func (d *pendingMessage) tooLarge(cfg *QueueConfig) bool {
 // Publish atomically adds messages to a queue and returns once they are durable. It appends one result per message to
 // the out slice. If the queue has Routes, Publish forwards the messages as they specify. When a route sends a message
 // to a topic, that message's Published.Seq is zero.
-func (c *Client) Publish(ctx context.Context, name string, msgs []Message, out []Published) ([]Published, error) {
+func (c *Client) Publish(ctx context.Context, name string, msgs []Message, out []Published) (_ []Published, err error) {
+	if len(c.engine.tracers) > 0 {
+		var trace publishTrace
+		msgs, trace = c.tracePublish(Target{Queue: name}, msgs)
+		defer func() { trace.end(err) }()
+	}
 	if err := c.authorize(access.Write, name); err != nil {
 		return out, err
 	}
@@ -85,7 +91,17 @@ func (c *Client) Publish(ctx context.Context, name string, msgs []Message, out [
 // PublishAsync sends messages to a queue, as Publish does, without waiting for the commit. If it returns nil, the done
 // callback runs exactly once, when the messages are durable or the node has failed. Callbacks run in commit order and
 // must not block.
-func (c *Client) PublishAsync(name string, msgs []Message, done func([]Published, error)) error {
+func (c *Client) PublishAsync(name string, msgs []Message, done func([]Published, error)) (err error) {
+	if len(c.engine.tracers) > 0 {
+		var trace publishTrace
+		msgs, trace = c.tracePublish(Target{Queue: name}, msgs)
+		done = endBefore(trace, done)
+		defer func() {
+			if err != nil && !errors.Is(err, ErrNoQueue) {
+				trace.end(err)
+			}
+		}()
+	}
 	if err := c.authorize(access.Write, name); err != nil {
 		return err
 	}

@@ -58,6 +58,9 @@ func (c *Client) Receive(ctx context.Context, name string, o ReceiveOptions, out
 		if err == nil {
 			q.meter.countDeliveries(out[n:])
 			c.emitDelivered(name, out[n:])
+			if len(c.engine.tracers) > 0 {
+				c.traceDeliveries(name, out[n:])
+			}
 		}
 		return out, err
 	}

@@ -57,7 +57,12 @@ type TopicResult struct {
 //
 // A FIFO queue needs a message group and a deduplication ID. If the group is missing, the topic is used. If the ID is
 // missing, the message is treated as unique, unless the queue uses content-based deduplication.
-func (c *Client) PublishTopic(ctx context.Context, p TopicPublish, out []TopicResult) ([]TopicResult, error) {
+func (c *Client) PublishTopic(ctx context.Context, p TopicPublish, out []TopicResult) (_ []TopicResult, err error) {
+	if len(c.engine.tracers) > 0 {
+		var trace publishTrace
+		p.Messages, trace = c.tracePublish(Target{Topic: p.Topic, Retain: p.Retain}, p.Messages)
+		defer func() { trace.end(err) }()
+	}
 	if err := c.authorizePublish(&p); err != nil {
 		return out, err
 	}
@@ -86,7 +91,17 @@ func (c *Client) PublishTopic(ctx context.Context, p TopicPublish, out []TopicRe
 
 // PublishTopicAsync publishes to a topic, as PublishTopic does, without waiting for the commit. It calls the done
 // callback as [Client.PublishAsync] does.
-func (c *Client) PublishTopicAsync(p TopicPublish, done func([]TopicResult, error)) error {
+func (c *Client) PublishTopicAsync(p TopicPublish, done func([]TopicResult, error)) (err error) {
+	if len(c.engine.tracers) > 0 {
+		var trace publishTrace
+		p.Messages, trace = c.tracePublish(Target{Topic: p.Topic, Retain: p.Retain}, p.Messages)
+		done = endBefore(trace, done)
+		defer func() {
+			if err != nil {
+				trace.end(err)
+			}
+		}()
+	}
 	if err := c.authorizePublish(&p); err != nil {
 		return err
 	}
@@ -95,6 +110,7 @@ func (c *Client) PublishTopicAsync(p TopicPublish, done func([]TopicResult, erro
 		return err
 	}
 	if tx != nil {
+		done := done // capturing the reassigned parameter would move it to the heap in every call
 		return tx.CommitAsync(func(_ []Published, err error) {
 			if done != nil {
 				done(tx.Topics(), err)

@@ -16,6 +16,7 @@ type Tx struct {
 	client   *Client
 	ops      []txOp
 	records  []txRecord
+	trace    publishTrace
 	size     int // number of operations
 	sends    int // messages published to queues
 	copies   int // messages published to topics
@@ -52,7 +53,12 @@ func (t *Tx) add(op txOp, n int) error {
 }
 
 // Publish makes the transaction publish m to the named queue. The message must not be modified before Commit.
-func (t *Tx) Publish(queue string, m Message) error {
+func (t *Tx) Publish(queue string, m Message) (err error) {
+	if len(t.client.engine.tracers) > 0 {
+		msgs, trace := t.client.tracePublish(Target{Queue: queue}, []Message{m})
+		m = msgs[0]
+		defer func() { t.staged(trace, err) }()
+	}
 	if err := t.client.authorize(access.Write, queue); err != nil {
 		return err
 	}
@@ -76,7 +82,12 @@ func (t *Tx) PublishTopic(p TopicPublish) error { return t.PublishTopicAs(t.clie
 
 // PublishTopicAs adds a topic publish to the transaction. The ACL and the interceptors see c as the publisher. This
 // lets a frontend publish on behalf of a disconnected client. After an error, the transaction is unchanged.
-func (t *Tx) PublishTopicAs(c *Client, p TopicPublish) error {
+func (t *Tx) PublishTopicAs(c *Client, p TopicPublish) (err error) {
+	if len(c.engine.tracers) > 0 {
+		var trace publishTrace
+		p.Messages, trace = c.tracePublish(Target{Topic: p.Topic, Retain: p.Retain}, p.Messages)
+		defer func() { t.staged(trace, err) }()
+	}
 	if err := c.authorizePublish(&p); err != nil {
 		return err
 	}
@@ -114,7 +125,10 @@ func (t *Tx) Settle(queue string, s Settlement) error {
 func (t *Tx) Topics() []TopicResult { return t.topics }
 
 // Rollback discards the transaction.
-func (t *Tx) Rollback() { t.done, t.ops, t.records = true, nil, nil }
+func (t *Tx) Rollback() {
+	t.done, t.ops, t.records = true, nil, nil
+	t.takeTrace().end(errRolledBack)
+}
 
 // Commit applies the transaction and waits until it is durable. It returns one result per call to Publish.
 //
@@ -124,6 +138,7 @@ func (t *Tx) Commit(ctx context.Context) ([]Published, error) {
 	if err == nil && done != nil {
 		err = t.client.engine.awaitAck(ctx, done)
 	}
+	t.takeTrace().end(err)
 	if err != nil {
 		return nil, err
 	}
@@ -134,8 +149,12 @@ func (t *Tx) Commit(ctx context.Context) ([]Published, error) {
 // [Client.PublishAsync], or immediately if the transaction is empty. If CommitAsync returns an error, nothing was
 // applied.
 func (t *Tx) CommitAsync(done func([]Published, error)) error {
+	trace := t.takeTrace()
+	done = endBefore(trace, done)
 	_, pending, err := t.commit(done)
-	if err == nil && pending == nil {
+	if err != nil {
+		trace.end(err)
+	} else if pending == nil {
 		done(nil, nil)
 	}
 	return err

@@ -1,7 +1,7 @@
 // Package plugins defines the API for extending the broker. The built-in protocols use only this API.
 //
 // A plugin implements [Plugin] and at least one role: [Frontend], [Authenticator], [Runner], [QueuePolicy],
-// [core.Interceptor] or [core.Observer].
+// [core.Interceptor], [core.Observer] or [core.Tracer].
 //
 // It may also implement these optional interfaces: [Reloader], [Enabler], [QueueReserver], [QueueDefaulter],
 // [FileChecker], [Describer], [TopicReserver], [SessionManager], [UserDirectory], [AccessSource], [BannerProvider],

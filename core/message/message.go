@@ -70,8 +70,10 @@ type Message struct {
 	Origin    Origin
 	// Internal makes the message bypass interceptors. It is set on messages that the broker generates itself, and on
 	// copies of messages that were already published.
-	Internal    bool
-	TraceParent string // W3C Trace Context header
+	Internal bool
+	// TraceParent is a W3C traceparent value. Earlier versions stored the STOMP header in this field. The built-in
+	// frontends now store a user attribute instead, so use TraceContext to read the value.
+	TraceParent string
 	Topic       string // set by PublishTopic
 }
 

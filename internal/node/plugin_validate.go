@@ -80,6 +80,7 @@ func checkPluginMethods(p plugins.Plugin) error {
 	roles := []reflect.Type{
 		reflect.TypeFor[plugins.Frontend](), reflect.TypeFor[plugins.Authenticator](), reflect.TypeFor[plugins.Runner](),
 		reflect.TypeFor[plugins.QueuePolicy](), reflect.TypeFor[core.Interceptor](), reflect.TypeFor[core.Observer](),
+		reflect.TypeFor[core.Tracer](),
 	}
 	extras := []reflect.Type{
 		reflect.TypeFor[plugins.QueueDefaulter](),

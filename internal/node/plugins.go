@@ -157,6 +157,9 @@ func (s *pluginSet) addHooks(o *core.Options) {
 	for _, hook := range implementing[core.Observer](s.enabled) {
 		o.Observers = append(o.Observers, hook)
 	}
+	for _, hook := range implementing[core.Tracer](s.enabled) {
+		o.Tracers = append(o.Tracers, hook)
+	}
 }
 
 // describe returns each plugin's entry for /api/v1/node.
