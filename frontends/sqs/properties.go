@@ -42,7 +42,8 @@ func (s *server) encodeBody(d *core.Delivery) (body []byte, encoded bool) {
 // them to req.attributes in this order:
 //  1. Standard metadata, such as the topic and QoS.
 //  2. One attribute that lists all MQTT user properties as JSON.
-//  3. The same user properties as separate attributes, until the SQS limit of ten attributes is reached.
+//  3. The trace context. It is never omitted, even if all nine attributes above are present and it exceeds the limit.
+//  4. The other user properties as separate attributes, until the SQS limit of ten attributes is reached.
 func (req *request) loadProperties(d *core.Delivery, encoded bool) {
 	remaining := maxMessageAttributes
 	add := func(name, kind string, value []byte) {
@@ -72,12 +73,19 @@ func (req *request) loadProperties(d *core.Delivery, encoded bool) {
 	if encoded {
 		add(propertyEncoding, "String", []byte("base64"))
 	}
-	if all == nil {
+	if all != nil {
+		add(propertyUserList, "String", append(all, ']'))
+	} else if len(d.TraceParent) == 0 {
 		return
 	}
-	add(propertyUserList, "String", append(all, ']'))
+	parent, state := d.TraceContext()
+	for _, a := range [...]core.Attribute{{Name: message.AttributeTraceParent, Value: parent}, {Name: message.AttributeTraceState, Value: state}} {
+		if validText(a.Value) {
+			add(a.Name, "String", a.Value)
+		}
+	}
 	d.Attributes(func(a core.Attribute) bool {
-		if a.Kind == core.AttributeUser && req.canAddAttribute(&a) {
+		if remaining > 0 && a.Kind == core.AttributeUser && req.canAddAttribute(&a) {
 			add(a.Name, "String", a.Value)
 		}
 		return remaining > 0
