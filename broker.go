@@ -15,6 +15,7 @@ import (
 	"github.com/leasemq/broker/plugins/httpauth"
 	"github.com/leasemq/broker/plugins/jsonschema"
 	"github.com/leasemq/broker/plugins/jwt"
+	"github.com/leasemq/broker/plugins/otel"
 	"github.com/leasemq/broker/plugins/passwd"
 )
 
@@ -33,6 +34,7 @@ func Standard() []plugins.Plugin {
 		httpauth.New(),
 		jsonschema.New(),
 		advisory.New(),
+		otel.New(),
 	}
 }
 
