@@ -131,9 +131,9 @@ func TestFrozenStandbyDoesNotFillLog(t *testing.T) {
 	tc.logEvent("froze the standby, " + standby.name)
 	text := strings.Repeat("x", body)
 	for sent := 0; sent < 2*size; sent += body {
-		// Retry sends that fail because the log is full.
+		// A send can fail temporarily while the replication log is full, so use callWithRetry.
 		if o, rejection := c.callWithRetry("SendMessage", harness.SQSSend{QueueUrl: q.QueueUrl, MessageBody: text}, nil); o != outcomeOK {
-			t.Fatalf("A send can fail temporarily while the replication log is full, so use callWithRetry.", sent>>20, rejection)
+			t.Fatalf("send after %d MiB: %s", sent>>20, rejection)
 		}
 	}
 	s, err := tc.status(primary)
