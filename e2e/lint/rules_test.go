@@ -91,6 +91,7 @@ func exceptions() map[string]string {
 		"frontends/admin/console/console.go: package-level var": "go:embed needs a variable",
 		"cluster/postgres/log.go: package-level var schema":     "go:embed needs a variable",
 		"frontends/admin/openapi.go: package-level var":         "go:embed needs a variable",
+		"internal/queuesettings/settings.go: package-level var": "read-only tables that are built once, by reflection",
 		"cmd/cli/serve.go: package-level var spareThreads":      "GOMAXPROCS must be raised only once per process",
 	}
 }

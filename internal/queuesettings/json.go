@@ -57,7 +57,7 @@ func (s Settings) MarshalJSON() ([]byte, error) {
 	if keys, ok := s[UnsetKey]; ok {
 		out[UnsetKey] = keys
 	}
-	for _, f := range configs.QueueFields() {
+	for _, f := range queueFields() {
 		value, ok := s[f.Key]
 		if !ok {
 			continue
@@ -128,7 +128,7 @@ func (s Settings) checkEffective() error {
 
 // decode adds the settings in a JSON object to s. It returns the members of the object that it did not recognize.
 func (s Settings) decode(b []byte) (map[string]jsontext.Value, error) {
-	fields, former := configs.QueueFields(), formerKeys()
+	fields, former := queueFields(), formerKeys()
 	members, err := flatten(b, fields)
 	if err != nil {
 		return nil, err

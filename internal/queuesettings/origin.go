@@ -18,9 +18,8 @@ type field struct {
 	index []int // path to the struct field, for reflect.Value.FieldByIndex
 }
 
-// locateFields returns the position within core.QueueConfig of each setting that engineFields lists. Calling
-// engineFields is expensive, and its pointers refer to one queue only. The positions are the same for every queue, so
-// callers can compute them once and reuse them.
+// locateFields returns the position within core.QueueConfig of each setting that engineFields lists. Unlike
+// the pointers that engineFields returns, the positions are the same for every queue. locatedFields caches the result.
 func locateFields() (fields []field) {
 	c := new(core.QueueConfig)
 	keys := map[uintptr]string{}
@@ -84,7 +83,7 @@ func Origins(c core.QueueConfig) map[string]string {
 			origins[key] = "default"
 		}
 	}
-	for _, f := range locateFields() {
+	for _, f := range locatedFields() {
 		add(f.key, c.InheritedFrom(f.key), f.isExplicit(&c, defaults))
 	}
 	for key, kind := range map[string]core.QueueKind{"fifo": core.KindFIFO, "priority": core.KindPriority} {

@@ -14,7 +14,7 @@ type Schema = map[string]any
 // ResponseSchema describes the JSON encoding of the settings that [Of] returns.
 func ResponseSchema() Schema {
 	root := Schema{"type": "object", "description": "The settings in effect for a queue."}
-	for _, f := range configs.QueueFields() {
+	for _, f := range queueFields() {
 		s := fieldSchema(f)
 		if f.Key == "overflow" {
 			s["enum"] = append(slices.Clone(f.OneOf), "close")
@@ -34,7 +34,7 @@ func RequestSchema() Schema {
 	add := func(key string, s Schema) {
 		addProperty(root, key, s, Schema{"additionalProperties": false, "nullable": true})
 	}
-	for _, f := range configs.QueueFields() {
+	for _, f := range queueFields() {
 		s := fieldSchema(f)
 		s["nullable"] = true
 		if len(f.OneOf) > 0 {

@@ -10,9 +10,17 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
+)
+
+// These functions return the same slices in every call, so callers must not modify the results. Building the slices
+// needs reflection, which is too slow to repeat for each queue in a list.
+var (
+	queueFields   = sync.OnceValue(configs.QueueFields)
+	locatedFields = sync.OnceValue(locateFields)
 )
 
 // Settings holds some or all of a queue's settings by key, such as "dead_letter.queue".
@@ -77,7 +85,7 @@ func engineFields(c *core.QueueConfig) map[string]any {
 // Declared returns the settings that q specifies.
 func Declared(q configs.Queue) Settings {
 	s := Settings{}
-	for _, f := range configs.QueueFields() {
+	for _, f := range queueFields() {
 		if value, ok := f.ValueOf(q); ok {
 			s[f.Key] = value
 		}
@@ -167,7 +175,7 @@ func (s Settings) Apply(c *core.QueueConfig, setAttributes AttributeSetter) erro
 // holds the SQS attributes in the same normalized form as have.
 func (s Settings) Differences(have, want core.QueueConfig) (out []string) {
 	haveValues, wantValues := Of(have), Of(want)
-	for _, f := range configs.QueueFields() {
+	for _, f := range queueFields() {
 		if s[f.Key] == nil {
 			continue
 		}
