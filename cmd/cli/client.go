@@ -58,18 +58,27 @@ func addClient(cmd *cobra.Command) *client {
 	return c
 }
 
-// do calls the admin API. The last two arguments are the request body, which is sent as JSON, and a pointer that
-// receives the decoded response. Either may be nil. Returned errors carry an exit code.
-func (c *client) do(ctx context.Context, method, path string, in, out any) error {
+// endpoint returns the URL of a path on the admin listener. Returned errors carry an exit code.
+func (c *client) endpoint(path string) (string, error) {
 	if isSTOMP(c.base) {
-		return failf(exitUsage, "only pub, sub and topic pub accept a stomp:// address; set --admin to a URL such as %s", adminDefault)
+		return "", failf(exitUsage, "only pub, sub and topic pub accept a stomp:// address; set --admin to a URL such as %s", adminDefault)
 	}
 	base := c.base
 	if !strings.Contains(base, "://") {
 		base = "http://" + base
 	}
 	if u, err := url.Parse(base); err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
-		return failf(exitUsage, "--admin %q is not a URL such as %s", c.redacted(), adminDefault)
+		return "", failf(exitUsage, "--admin %q is not a URL such as %s", c.redacted(), adminDefault)
+	}
+	return strings.TrimSuffix(base, "/") + path, nil
+}
+
+// do calls the admin API. The last two arguments are the request body, which is sent as JSON, and a pointer that
+// receives the decoded response. Either may be nil. Returned errors carry an exit code.
+func (c *client) do(ctx context.Context, method, path string, in, out any) error {
+	endpoint, err := c.endpoint(path)
+	if err != nil {
+		return err
 	}
 	var body io.Reader
 	if in != nil {
@@ -79,7 +88,7 @@ func (c *client) do(ctx context.Context, method, path string, in, out any) error
 		}
 		body = bytes.NewReader(b)
 	}
-	req, err := http.NewRequestWithContext(ctx, method, strings.TrimSuffix(base, "/")+path, body)
+	req, err := http.NewRequestWithContext(ctx, method, endpoint, body)
 	if err != nil {
 		return fail(exitUsage, err)
 	}

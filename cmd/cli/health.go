@@ -83,13 +83,13 @@ func localAdminURL(cfg configs.Config) (string, error) {
 // checkHealth requests a health check's path, without a password or token. If the check fails, the error includes the
 // node's reasons.
 func (c *client) checkHealth(ctx context.Context, path string) error {
-	base := strings.TrimSuffix(c.base, "/")
-	if !strings.Contains(base, "://") {
-		base = "http://" + base
-	}
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, base+path, nil)
+	endpoint, err := c.endpoint(path)
 	if err != nil {
-		return failf(exitUsage, "--admin %q is not a URL such as %s", c.redacted(), adminDefault)
+		return err
+	}
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, endpoint, nil)
+	if err != nil {
+		return fail(exitUsage, err)
 	}
 	config, err := c.credentials.withEnvironment().tlsConfig()
 	if err != nil {
