@@ -31,7 +31,7 @@ func (k *checker) cluster(c Config) {
 		k.fail("cluster.secret", "set either secret or secret_file, not both")
 	}
 	if s.ExtraSecretFile != "" && s.SecretFile == "" && s.Secret == "" {
-		k.fail("cluster.extra_secret_file", "requires cluster.secret_file")
+		k.fail("cluster.extra_secret_file", "requires cluster.secret_file or cluster.secret")
 	}
 	if c.Node.Memory {
 		k.fail("node.memory", "a cluster node must store its state on disk")

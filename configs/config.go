@@ -96,7 +96,7 @@ type Cluster struct {
 	Join         []string `yaml:"join" flag:"join" doc:"Gossip addresses of the nodes, including this one. List all three on the first start; later, any one is enough."`
 	Advertise    string   `yaml:"advertise" doc:"Host name or IP address that other nodes use to reach this node. Empty: the listener's address or, for a wildcard listener, this machine's address on the network that leads to cluster.join."`
 	Secret       Secret   `yaml:"secret" loadfile:"false" doc:"The shared cluster secret itself, as an alternative to cluster.secret_file."`
-	SecretFile   string   `yaml:"secret_file" doc:"File containing the shared cluster secret, at least 16 bytes (openssl rand -hex 32). Certificates and keys for traffic between nodes are derived from it. Empty: cluster listeners must be on loopback."`
+	SecretFile   string   `yaml:"secret_file" doc:"File containing the shared cluster secret, at least 16 bytes (openssl rand -hex 32). Certificates and keys for traffic between nodes are derived from it. Without this file or cluster.secret, cluster listeners must be on loopback."`
 
 	ExtraSecretFile string `yaml:"extra_secret_file" doc:"File containing a second cluster secret, which this node accepts from other nodes but does not use itself. Set it to rotate the secret without an outage."`
 
