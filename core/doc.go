@@ -35,6 +35,7 @@
 //  2. queue.mu; lock several queues in ID order
 //  3. one of catalog.mu, Owner.mu and sequencer.mu
 //  4. moveTable.mu, bindingTable.mu and Consumer.mu
+//  5. meterTable.mu
 //
 // Commit callbacks run without sequencer.mu. A queue releases queue.mu while it reads a page of messages. It keeps the
 // lock during its initial load, and during rare single-key reads such as a deduplication lookup.

@@ -100,8 +100,9 @@ func (m *meter) activity(name string) Activity {
 	}
 }
 
-// These limits bound the number of meters that are kept for unloaded queues. A meter is discarded if the table already
-// holds that many, so the higher limits reserve room for the queues that matter more.
+// These limits bound the number of meters that are kept for unloaded queues. When a queue is unloaded, its meter is
+// discarded if that number has reached the limit for the queue. Busier queues have higher limits, so that idle queues
+// cannot use up all the room.
 const (
 	maxBlankMeters = 10_000  // applies to an empty queue whose counters are all zero
 	maxMeters      = 100_000 // applies to most other queues
@@ -198,8 +199,8 @@ func (t *meterTable) locked(f func()) {
 	f()
 }
 
-// scanMeters adds the stored queues to the meter table, unless that has been done. If it fails, the next call resumes
-// the scan.
+// scanMeters adds the stored queues to the meter table. After a complete scan, further calls do nothing. After a
+// failure, the next call resumes the scan.
 func (e *Engine) scanMeters(ctx context.Context) error {
 	const pageNames = 1000
 	t := &e.meters
@@ -260,8 +261,9 @@ func (e *Engine) scanMeter(name string) (err error) {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	switch t.scannedTo = name; {
-	case m == nil:
+	t.scannedTo = name
+	switch {
+	case m == nil: // the queue already has a meter, or has been deleted
 	case t.unloaded < m.limit():
 		t.byName[name] = m
 		t.unloaded++

@@ -10,7 +10,8 @@ import (
 // empty or unknown. It does not load the queue.
 //
 // OldestAt reads the first message of each lane from storage. For a memory queue, or a queue with more than sweepLanes
-// lanes, it returns the lower bound QueueStats.OldestAt instead.
+// lanes, it returns the lower bound QueueStats.OldestAt instead. Of the delayed messages, it considers only the one
+// that is due first.
 func (e *Engine) OldestAt(name string) int64 {
 	var qid QID
 	var st QueueState

@@ -110,7 +110,8 @@ func (c *Client) PublishTopicAsync(p TopicPublish, done func([]TopicResult, erro
 		return err
 	}
 	if tx != nil {
-		done := done // capturing the reassigned parameter would move it to the heap in every call
+		// Capture a copy of done. The parameter is reassigned above, so capturing it would allocate in every call.
+		done := done
 		return tx.CommitAsync(func(_ []Published, err error) {
 			if done != nil {
 				done(tx.Topics(), err)

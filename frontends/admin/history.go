@@ -155,12 +155,14 @@ func (h *history) sample(ctx context.Context, e *core.Engine, r Resources) error
 	queues := make(map[string]*queueSeries, len(top))
 	for i := range top {
 		q, s := &top[i], h.queues[top[i].Name]
+		// An older queue that has just been selected has no previous counters, so its first sample is skipped.
 		hasRates := s != nil || unseenAreNew
 		if !s.isOf(q.ID) {
 			s = new(queueSeries)
 		}
 		s.id, queues[q.Name] = q.ID, s
-		if gauges[i].Sample = s.rates(now, seconds, q.Messages, q.Counters); hasRates {
+		gauges[i].Sample = s.rates(now, seconds, q.Messages, q.Counters)
+		if hasRates {
 			s.add(gauges[i])
 		}
 	}

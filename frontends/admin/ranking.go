@@ -28,7 +28,9 @@ func compareRanked(x, y *ranked) int {
 // of all queues. It loads no queue into memory.
 func topQueues(ctx context.Context, e *core.Engine, limit int, rank func(core.Activity) ranked) ([]ranked, core.Totals, error) {
 	var kept []ranked
-	trimmed := false // kept[limit-1] is the worst queue that can still be part of the result
+	// To avoid sorting all queues, collect twice the limit, and then keep the better half. After the first trim, a queue
+	// that ranks below kept[limit-1] cannot be part of the result.
+	trimmed := false
 	trim := func() {
 		slices.SortFunc(kept, func(x, y ranked) int { return compareRanked(&x, &y) })
 		kept, trimmed = kept[:min(len(kept), max(0, limit))], true
@@ -64,7 +66,8 @@ func (s *selection) update(ctx context.Context, e *core.Engine, limit int) ([]ra
 	top, totals, err := topQueues(ctx, e, limit, func(a core.Activity) ranked {
 		r := ranked{Activity: a, score: float64(a.Messages) + a.Recent}
 		if previous[a.Name] {
-			if r.tiebreak = 1; r.score > 0 {
+			r.tiebreak = 1
+			if r.score > 0 {
 				r.score = 2*r.score + selectionMargin
 			}
 		}

@@ -42,7 +42,7 @@ func (s *server) encodeBody(d *core.Delivery) (body []byte, encoded bool) {
 // them to req.attributes in this order:
 //  1. Standard metadata, such as the topic and QoS.
 //  2. One attribute that lists all MQTT user properties as JSON.
-//  3. The trace context. It is never omitted, even if all nine attributes above are present and it exceeds the limit.
+//  3. The trace context, even if the message then has more attributes than SQS allows.
 //  4. The other user properties as separate attributes, until the SQS limit of ten attributes is reached.
 func (req *request) loadProperties(d *core.Delivery, encoded bool) {
 	remaining := maxMessageAttributes

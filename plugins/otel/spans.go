@@ -25,16 +25,10 @@ const (
 	maxTraceStateBytes = 1024 // W3C Trace Context requires support for at least 512
 )
 
-// operation describes one kind of span.
-type operation struct {
-	name string // both messaging.operation.name and messaging.operation.type
-	kind trace.SpanKind
-}
-
 // TracePublish implements [core.Tracer].
 func (p *Plugin) TracePublish(by core.Principal, to core.Target, m *core.Message) func(error) {
 	parent, state := m.TraceContext()
-	span := p.start(operation{"send", trace.SpanKindProducer}, m.ID, parent, state)
+	span := p.start("send", trace.SpanKindProducer, m.ID, parent, state)
 	if !span.IsRecording() {
 		return nil
 	}
@@ -51,7 +45,7 @@ func (p *Plugin) TracePublish(by core.Principal, to core.Target, m *core.Message
 // TraceDelivery implements [core.Tracer].
 func (p *Plugin) TraceDelivery(to core.Principal, queue string, d *core.Delivery) {
 	parent, state := d.TraceContext()
-	span := p.start(operation{"receive", trace.SpanKindConsumer}, d.ID, parent, state)
+	span := p.start("receive", trace.SpanKindConsumer, d.ID, parent, state)
 	if !span.IsRecording() {
 		return
 	}
@@ -61,7 +55,7 @@ func (p *Plugin) TraceDelivery(to core.Principal, queue string, d *core.Delivery
 }
 
 // start starts a span in the producer's trace, or in the message's own trace if the traceparent is missing or invalid.
-func (p *Plugin) start(op operation, id core.MessageID, parent, state []byte) trace.Span {
+func (p *Plugin) start(operation string, kind trace.SpanKind, id core.MessageID, parent, state []byte) trace.Span {
 	ctx := context.Background()
 	if len(state) > maxTraceStateBytes {
 		state = nil
@@ -75,7 +69,7 @@ func (p *Plugin) start(op operation, id core.MessageID, parent, state []byte) tr
 	if !producer.IsValid() {
 		ctx = context.WithValue(ctx, messageIDKey{}, id)
 	}
-	_, span := p.tracer.Start(ctx, op.name, trace.WithSpanKind(op.kind))
+	_, span := p.tracer.Start(ctx, operation, trace.WithSpanKind(kind))
 	if producer.IsValid() && span.IsRecording() {
 		// The messaging conventions require a link to the message's creation context, even if it is also the parent.
 		span.AddLink(trace.Link{SpanContext: producer})
