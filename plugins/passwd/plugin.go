@@ -39,10 +39,24 @@ const maxConfiguredUsers = 100
 
 func (c *Config) enabled() bool { return c.UsersFile != "" || len(c.Users) > 0 }
 
+// Validate checks the names in the "users" setting. Its error does not quote an invalid name, because the name may
+// contain a password. For example, YAML reads everything in "{name: ann password: x}" as the name.
+func (c *Config) Validate() error {
+	for i, u := range c.Users {
+		if err := checkName(u.Name); err != nil && u.Name != "" { // package configs reports a missing name
+			return fmt.Errorf("users[%d].name: %w", i, err)
+		}
+	}
+	return nil
+}
+
 // load returns the users from the password file and from the "users" setting.
 func (c *Config) load() (users *Users, err error) {
 	if len(c.Users) > maxConfiguredUsers {
 		return nil, fmt.Errorf("users: %d users exceed the limit of %d; use users_file", len(c.Users), maxConfiguredUsers)
+	}
+	if err := c.Validate(); err != nil {
+		return nil, err
 	}
 	users = &Users{accounts: map[string]*account{}}
 	if c.UsersFile != "" {

@@ -128,12 +128,20 @@ func (u *Users) addPassword(name, password string) error {
 	return nil
 }
 
+// checkName returns an error if a password file cannot hold the user name. The error does not quote the name.
+func checkName(name string) error {
+	if name == "" || len(name) > maxNameBytes || strings.TrimSpace(name) != name || name[0] == '#' || strings.ContainsAny(name, ":\r\n") {
+		return fmt.Errorf("invalid user name: use 1-%d bytes without colons, line breaks, surrounding spaces or a leading #", maxNameBytes)
+	}
+	return nil
+}
+
 // Line returns a password file entry for the user, with a bcrypt hash.
 func Line(name, password string) (string, error) {
-	switch {
-	case name == "" || len(name) > maxNameBytes || strings.TrimSpace(name) != name || name[0] == '#' || strings.ContainsAny(name, ":\r\n"):
-		return "", fmt.Errorf("invalid user name: use 1-%d bytes without colons, line breaks, surrounding spaces or a leading #", maxNameBytes)
-	case password == "" || len(password) > maxBcryptBytes:
+	if err := checkName(name); err != nil {
+		return "", err
+	}
+	if password == "" || len(password) > maxBcryptBytes {
 		return "", fmt.Errorf("invalid password: use 1 to %d bytes", maxBcryptBytes)
 	}
 	h, err := bcrypt.GenerateFromPassword([]byte(password), bcrypt.DefaultCost)
