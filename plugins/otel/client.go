@@ -2,7 +2,6 @@ package otel
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,7 +32,7 @@ type client struct {
 // newClient returns a client for the settings in c and in the environment.
 func newClient(c *Config) (*client, error) {
 	url, urlErr := c.tracesURL()
-	headers, headersErr := parseHeaders("OTEL_EXPORTER_OTLP_HEADERS", cmp.Or(string(c.Headers), exporterEnv("HEADERS")))
+	headers, headersErr := c.headers()
 	timeout, timeoutErr := exportTimeout()
 	tlsConfig, tlsErr := c.tlsConfig()
 	if err := errors.Join(urlErr, headersErr, timeoutErr, tlsErr); err != nil {

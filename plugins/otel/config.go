@@ -2,6 +2,7 @@ package otel
 
 import (
 	"cmp"
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -14,6 +15,8 @@ import (
 	"strings"
 	"time"
 	"unicode"
+
+	"go.opentelemetry.io/otel/sdk/resource"
 
 	"github.com/leasemq/broker/configs"
 )
@@ -37,13 +40,33 @@ type Config struct {
 	KeyFile     string         `yaml:"key_file" doc:"PEM file with the private key of the client certificate."`
 }
 
-// Validate checks the settings without contacting the collector.
+func (c *Config) enabled() bool {
+	return (c.Enabled || c.Endpoint != "") &&
+		!strings.EqualFold(os.Getenv("OTEL_SDK_DISABLED"), "true") && os.Getenv("OTEL_TRACES_EXPORTER") != "none"
+}
+
+// Validate checks the settings without contacting the collector. If tracing is enabled, it also checks the OTEL_*
+// environment variables that would keep the plugin from starting.
 func (c *Config) Validate() error {
 	if (c.CertFile == "") != (c.KeyFile == "") {
 		return errors.New("otel.cert_file and otel.key_file: set both or neither")
 	}
 	_, err := parseHeaders("otel.headers", string(c.Headers))
-	return errors.Join(err, configs.CheckHTTPURL("otel.endpoint", c.Endpoint))
+	if err = errors.Join(err, configs.CheckHTTPURL("otel.endpoint", c.Endpoint)); err != nil || !c.enabled() {
+		return err
+	}
+	_, urlErr := c.tracesURL()
+	_, headersErr := c.headers()
+	_, timeoutErr := exportTimeout()
+	if _, err = resource.New(context.Background(), resource.WithFromEnv()); err != nil {
+		err = errors.New("OTEL_RESOURCE_ATTRIBUTES: use comma-separated NAME=VALUE pairs")
+	}
+	return errors.Join(urlErr, headersErr, timeoutErr, err)
+}
+
+// headers returns the HTTP headers for the collector.
+func (c *Config) headers() (http.Header, error) {
+	return parseHeaders("OTEL_EXPORTER_OTLP_HEADERS", cmp.Or(string(c.Headers), exporterEnv("HEADERS")))
 }
 
 // exporterEnv returns an OTLP exporter setting from the environment. The variable for traces takes precedence.

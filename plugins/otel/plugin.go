@@ -4,8 +4,6 @@ package otel
 
 import (
 	"context"
-	"os"
-	"strings"
 
 	"go.opentelemetry.io/otel/sdk/resource"
 	sdk "go.opentelemetry.io/otel/sdk/trace"
@@ -37,10 +35,7 @@ func (p *Plugin) Config() any { return &p.config }
 
 // Enabled implements [plugins.Enabler]. The OTEL_* environment variables can disable the plugin, but cannot enable it,
 // because they may be meant for a program that embeds the broker.
-func (p *Plugin) Enabled() bool {
-	return (p.config.Enabled || p.config.Endpoint != "") &&
-		!strings.EqualFold(os.Getenv("OTEL_SDK_DISABLED"), "true") && os.Getenv("OTEL_TRACES_EXPORTER") != "none"
-}
+func (p *Plugin) Enabled() bool { return p.config.enabled() }
 
 // CheckFiles implements [plugins.FileChecker].
 func (p *Plugin) CheckFiles() error {

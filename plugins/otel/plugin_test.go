@@ -299,6 +299,21 @@ func TestInvalidSettingsAreRejected(t *testing.T) {
 	}
 }
 
+func TestValidateChecksTheEnvironmentIfTracingIsEnabled(t *testing.T) {
+	for _, name := range []string{
+		"OTEL_EXPORTER_OTLP_PROTOCOL", "OTEL_EXPORTER_OTLP_ENDPOINT", "OTEL_EXPORTER_OTLP_HEADERS", "OTEL_EXPORTER_OTLP_TIMEOUT",
+		"OTEL_RESOURCE_ATTRIBUTES",
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Setenv(name, "invalid")
+			must(t, new(Config).Validate())
+			if err := (&Config{Enabled: true}).Validate(); err == nil || !strings.Contains(err.Error(), name) {
+				t.Errorf("got the error %v, want one that names the variable", err)
+			}
+		})
+	}
+}
+
 func FuzzRejectedSpans(f *testing.F) {
 	f.Add([]byte{0x0a, 2, 0x08, 1})
 	f.Fuzz(func(_ *testing.T, response []byte) { rejectedSpans(response) })
