@@ -75,6 +75,12 @@ bench: build ## build bin/broker-bench and benchmark the core, SQS, STOMP and MQ
 		./bin/broker-bench $$protocol --spawn --duration $(BENCH_TIME) || exit 1; \
 	done
 
+.PHONY: compare
+compare: build ## install other brokers, benchmark them and update the results in the documentation (add flags with ARGS)
+	.ci/compare
+	$(GO) build -o bin/broker-bench ./cmd/broker-bench
+	ulimit -n 16384 && ./bin/broker-bench compare --update $(ARGS)
+
 .PHONY: soak
 soak: deps ## run the long crash, fault and fuzz tests (over two hours; select with PARTS='core-model fuzz-core')
 	.ci/soak $(PARTS)

@@ -1,7 +1,8 @@
 // Command broker-bench is a load generator for SQS, STOMP and MQTT servers and for the queue core.
 //
 // All protocols share the runner (runner.go). It paces the producers, checks the delivered messages and takes the
-// measurements. Each protocol has a driver, which only sends and receives.
+// measurements. Each protocol has a driver, which only sends and receives. The "compare" command (compare.go) runs
+// the workloads in suites.go against several brokers.
 //
 // See docs/performance.md for usage.
 package main
@@ -18,6 +19,8 @@ import (
 	"syscall"
 
 	"github.com/spf13/cobra"
+
+	"github.com/leasemq/broker/cmd/broker-bench/servers"
 )
 
 // Exit codes, the same as those of the broker command.
@@ -34,6 +37,26 @@ func main() {
 	os.Exit(run(ctx, os.Args[1:], os.Stdout, os.Stderr))
 }
 
+// loadCommand is a command that generates load, together with the values that its flags set.
+type loadCommand struct {
+	cmd    *cobra.Command
+	o      *options
+	driver driver
+}
+
+// loadCommands returns a new command for each driver, by name.
+func loadCommands() map[string]loadCommand {
+	commands := map[string]loadCommand{}
+	for _, protocol := range []func(*options) (*cobra.Command, driver){coreCommand, sqsCommand, stompCommand, mqttCommand} {
+		o := &options{Batch: 1, Window: 1, Ahead: 1000}
+		cmd, d := protocol(o)
+		o.addCommonFlags(cmd)
+		cmd.Args = cobra.NoArgs
+		commands[cmd.Name()] = loadCommand{cmd, o, d}
+	}
+	return commands
+}
+
 // run executes a command line and returns the exit code.
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	root := &cobra.Command{
@@ -44,11 +67,8 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		SilenceUsage:  true,
 	}
 	code := exitUsage // Any error before the benchmark starts is a usage error.
-	for _, protocol := range []func(*options) (*cobra.Command, driver){coreCommand, sqsCommand, stompCommand, mqttCommand} {
-		o := &options{Batch: 1, Window: 1, Ahead: 1000}
-		cmd, d := protocol(o)
-		o.addCommonFlags(cmd)
-		cmd.Args = cobra.NoArgs
+	for _, w := range loadCommands() {
+		cmd, o, d := w.cmd, w.o, w.driver
 		cmd.RunE = func(*cobra.Command, []string) error {
 			if err := errors.Join(d.configure(), o.validate()); err != nil {
 				return err
@@ -62,7 +82,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		}
 		root.AddCommand(cmd)
 	}
-	root.AddCommand(reconnectCommand(ctx, &code))
+	root.AddCommand(reconnectCommand(ctx, &code), compareCommand(ctx, &code))
 	root.SetArgs(args)
 	root.SetOut(stdout)
 	root.SetErr(stderr)
@@ -86,18 +106,18 @@ func benchmark(ctx context.Context, o *options, d driver) (res *result, err erro
 		defer os.RemoveAll(o.data)
 	}
 	if o.spawn {
-		var b *brokerProcess
+		var b *servers.Server
 		if b, err = spawnBroker(ctx, o); err != nil {
 			return nil, err
 		}
 		defer func() {
 			// Ctrl-C sends its signal to the spawned broker too, which can affect how the broker exits. Report an error
 			// from stopping the broker only if the benchmark was not interrupted.
-			if stopErr := b.stop(); ctx.Err() == nil {
+			if stopErr := b.Stop(); ctx.Err() == nil {
 				err = errors.Join(err, stopErr)
 			}
 		}()
-		o.address, o.pids = b.address, []int{b.cmd.Process.Pid}
+		o.address, o.pids = b.Addresses[o.Protocol], b.PIDs
 	}
 	if o.cpuProfile != "" {
 		f, err := os.Create(o.cpuProfile)

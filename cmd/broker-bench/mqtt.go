@@ -64,6 +64,9 @@ func mqttCommand(o *options) (*cobra.Command, driver) {
 func (d *mqttDriver) configure() error {
 	d.o.Fanout, d.o.ordered = !d.Share, !d.Share // Shared subscriptions do not guarantee order.
 	d.Persistent = d.Persistent && (d.o.Idle == 0 || d.o.given("persistent"))
+	if d.o.Secure {
+		d.username, d.password = secureUser, securePassword
+	}
 	if d.Version != "3.1.1" && d.Version != "5" {
 		return fmt.Errorf("invalid --mqtt-version %q: use 3.1.1 or 5", d.Version)
 	}

@@ -41,12 +41,16 @@ type options struct {
 	Sync         string        `json:"sync,omitempty"`
 	TLS          bool          `json:"tls,omitempty"`
 	Restricted   bool          `json:"restricted,omitempty"`
+	Secure       bool          `json:"secure,omitempty"`
+	Cluster      bool          `json:"cluster,omitempty"`
+	FsyncDelay   time.Duration `json:"fsync_delay_ns,omitempty"`
 
 	// If ordered is true, the benchmark checks that a consumer gets each producer's messages in the order sent.
-	ordered    bool
-	textBodies bool // The protocol cannot carry arbitrary bytes.
-	prefix     string
-	drain      time.Duration
+	ordered     bool
+	textBodies  bool // The protocol cannot carry arbitrary bytes.
+	skipCleanup bool // The server is discarded after the run, so its queues and sessions need not be deleted.
+	prefix      string
+	drain       time.Duration
 
 	address    string // The server's host:port.
 	pids       []int
@@ -98,6 +102,9 @@ func (o *options) addServerFlags(cmd *cobra.Command, defaultTarget string) {
 	f.BoolVar(&o.spawn, "spawn", false, "start a broker for this run instead of using --target")
 	f.StringVar(&o.broker, "broker", "", "`BINARY` to start; implies --spawn (default: broker, next to this program or in PATH)")
 	f.BoolVar(&o.Restricted, "restricted", false, "give the spawned broker an ACL and quotas; compare with a run without them to measure their cost")
+	f.BoolVar(&o.Secure, "secure", false, "make the spawned broker require TLS and authentication, with generated credentials")
+	f.BoolVar(&o.Cluster, "cluster", false, "spawn two brokers and a witness, and connect to the primary")
+	f.DurationVar(&o.FsyncDelay, "fsync-delay", 0, "add this delay to every fsync of the spawned broker (Linux)")
 	f.StringArrayVar(&o.brokerArgs, "broker-arg", nil, "extra `ARGUMENT` for the spawned broker; may be repeated")
 }
 
@@ -137,7 +144,9 @@ func (o *options) validate() error {
 	}
 	o.spawn = o.spawn || o.broker != ""
 	external := !o.spawn && o.Protocol != "core"
-	reject(external, "requires --spawn", "data", "memory", "sync", "broker-arg", "restricted")
+	reject(external, "requires --spawn", "data", "memory", "sync", "broker-arg", "restricted", "secure", "cluster", "fsync-delay")
+	reject(o.Cluster, "cannot be used with --cluster", "memory", "sync", "broker-arg", "restricted", "secure", "access-key")
+	reject(o.Secure, "cannot be used with --secure", "access-key", "secret-key", "login", "passcode", "username", "password")
 	reject(o.spawn, "cannot be used with --spawn", "target", "pid", "tls", "tls-ca")
 	reject(!o.FIFO, "requires --fifo", "groups")
 	reject(o.Idle == 0, "requires --idle", "heart-beat", "subscribed")
@@ -157,6 +166,7 @@ func (o *options) validate() error {
 	require(!o.FIFO || o.Groups > 0, "invalid --groups %d: use at least 1", o.Groups)
 	require(o.Duration > 0 && o.drain > 0, "--duration and --drain must be positive")
 	require(o.Rate >= 0 && o.Count >= 0 && o.Ahead >= 0 && o.Idle >= 0, "--rate, --count, --ahead and --idle must not be negative")
+	require(o.FsyncDelay >= 0, "--fsync-delay must not be negative")
 	require(!o.Backlog || o.Count > 0 && o.Consumers > 0, "--backlog requires --count and consumers")
 	require(o.Idle == 0 || o.spawn || len(o.pids) > 0, "--idle requires --spawn or --pid")
 	require(o.Idle == 0 || o.HeartBeat >= time.Second && o.HeartBeat <= time.Hour, "invalid --heart-beat %v: use 1s to 1h", o.HeartBeat)

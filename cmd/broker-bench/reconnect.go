@@ -74,8 +74,8 @@ func (s *reconnectStorm) run(ctx context.Context, out io.Writer) (err error) {
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, b.stop()) }()
-	s.address = b.address
+	defer func() { err = errors.Join(err, b.Stop()) }()
+	s.address = b.Addresses["mqtt"]
 
 	var devices sync.WaitGroup
 	defer devices.Wait()

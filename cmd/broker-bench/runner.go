@@ -91,8 +91,10 @@ func runWorkload(ctx context.Context, o *options, d driver) (res *result, err er
 		stopping.Go(stop)
 	}
 	stopping.Wait()
-	if err := d.cleanup(context.WithoutCancel(ctx)); err != nil {
-		fail(fmt.Errorf("clean up: %w", err))
+	if !o.skipCleanup {
+		if err := d.cleanup(context.WithoutCancel(ctx)); err != nil {
+			fail(fmt.Errorf("clean up: %w", err))
+		}
 	}
 	res.Check, res.Latency = r.verifier.check(), r.latencies.summarize()
 	return res, context.Cause(ctx)

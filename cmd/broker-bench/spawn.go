@@ -1,36 +1,33 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"syscall"
-	"time"
+
+	"github.com/prometheus/procfs"
+
+	"github.com/leasemq/broker/cmd/broker-bench/servers"
 )
 
-// brokerProcess is a broker started for one run.
-type brokerProcess struct {
-	cmd     *exec.Cmd
-	address string // The host:port of the benchmarked frontend.
-	stderr  bytes.Buffer
-	exited  chan error
-}
+const freePort = "127.0.0.1:0"
 
-// spawnBroker starts a broker that runs one frontend and uses free loopback ports. It returns once the broker is
-// listening.
-func spawnBroker(ctx context.Context, o *options) (*brokerProcess, error) {
+// spawnBroker starts a broker that runs one frontend and uses free loopback ports. With --cluster, it starts a cluster
+// that runs all frontends. It returns once the broker is listening.
+func spawnBroker(ctx context.Context, o *options) (*servers.Server, error) {
 	dir, err := os.MkdirTemp("", "broker-ports-")
 	if err != nil {
 		return nil, err
 	}
 	defer os.RemoveAll(dir)
-	const freePort = "127.0.0.1:0"
 	portsFile := filepath.Join(dir, "ports.json")
+	if o.Cluster {
+		return spawnCluster(ctx, o, portsFile)
+	}
 	args := []string{
 		"serve", "--frontends", o.Protocol, "--" + o.Protocol + "-listen", freePort, "--admin-listen", freePort,
 		"--sync", o.Sync, "--log-level", "warn", "--ports-file", portsFile,
@@ -53,23 +50,77 @@ func spawnBroker(ctx context.Context, o *options) (*brokerProcess, error) {
 	} else {
 		args = append(args, "--data", o.data)
 	}
-	b := &brokerProcess{cmd: exec.Command(brokerBinary(o), append(args, o.brokerArgs...)...), exited: make(chan error, 1)}
-	b.cmd.Stderr, b.cmd.Env = &b.stderr, append(os.Environ(), o.brokerEnv...)
-	if err := b.cmd.Start(); err != nil {
+	if o.Secure {
+		flags, err := secureBroker(o, dir)
+		if err != nil {
+			return nil, err
+		}
+		args = append(args, flags...)
+	}
+	var ports map[string]any
+	s, err := startBroker(ctx, o, append(args, o.brokerArgs...), portsFile, &ports)
+	if err != nil {
+		return nil, err
+	}
+	listener := o.Protocol
+	if o.Secure {
+		listener += "_tls"
+	}
+	s.Addresses[o.Protocol], _ = ports[listener].(string)
+	return s, nil
+}
+
+// startBroker runs the broker binary, waits until it has written portsFile, and decodes that file into ports.
+func startBroker(ctx context.Context, o *options, args []string, portsFile string, ports any) (*servers.Server, error) {
+	cmd := exec.Command(brokerBinary(o), args...)
+	cmd.Env = append(os.Environ(), o.brokerEnv...)
+	start := cmd.Start
+	if o.FsyncDelay > 0 {
+		start = func() error { return startWithSlowFsync(cmd, o.FsyncDelay) }
+	}
+	s, err := servers.Start(cmd, start)
+	if err != nil {
 		return nil, fmt.Errorf("start broker (choose the binary with --broker): %w", err)
 	}
-	go func() { b.exited <- b.cmd.Wait() }()
+	return s, s.Await(ctx, func() bool {
+		text, err := os.ReadFile(portsFile)
+		return err == nil && json.Unmarshal(text, ports) == nil
+	})
+}
 
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
-	for len(b.exited) == 0 && sleep(ctx, pollInterval) == nil {
-		var ports map[string]any
-		if text, err := os.ReadFile(portsFile); err == nil && json.Unmarshal(text, &ports) == nil {
-			b.address, _ = ports[o.Protocol].(string)
-			return b, nil
+// spawnCluster starts two brokers and a witness. The result has the primary's addresses and the process IDs of all nodes.
+func spawnCluster(ctx context.Context, o *options, portsFile string) (*servers.Server, error) {
+	var nodes []struct{ Node, Admin, SQS, STOMP, MQTT string }
+	s, err := startBroker(ctx, o, []string{"cluster", "demo", "--data", o.data, "--ports-file", portsFile}, portsFile, &nodes)
+	if err != nil {
+		return nil, err
+	}
+	// The ports file of older brokers has neither roles nor process IDs, so look both up.
+	demo := s.PIDs[0]
+	s.PIDs = nil
+	processes, _ := procfs.AllProcs() // Without /proc, resource usage is not reported.
+	for _, p := range processes {
+		if stat, err := p.Stat(); err == nil && stat.PPID == demo {
+			s.PIDs = append(s.PIDs, p.PID)
 		}
 	}
-	return nil, errors.Join(errors.New("broker did not start"), ctx.Err(), b.stop())
+	client := &http.Client{Timeout: requestTimeout}
+	return s, s.Await(ctx, func() bool {
+		response, err := client.Get("http://" + nodes[0].Admin + "/api/v1/cluster")
+		if err != nil {
+			return false
+		}
+		defer response.Body.Close()
+		var status struct{ Primary string }
+		err = json.NewDecoder(response.Body).Decode(&status)
+		for _, n := range nodes {
+			if err == nil && n.Node == status.Primary {
+				s.Addresses = map[string]string{"sqs": n.SQS, "stomp": n.STOMP, "mqtt": n.MQTT}
+				return true
+			}
+		}
+		return false
+	})
 }
 
 // benchmarkACL returns an ACL that allows the benchmark's operations. It starts with several unrelated rules, so that
@@ -92,17 +143,4 @@ func brokerBinary(o *options) string {
 		}
 	}
 	return "broker"
-}
-
-// stop shuts the broker down, and kills it if that takes too long. It returns an error unless the broker exits cleanly.
-func (b *brokerProcess) stop() error {
-	kill := time.AfterFunc(requestTimeout, func() { _ = b.cmd.Process.Kill() })
-	defer kill.Stop()
-	if b.cmd.Process.Signal(syscall.SIGTERM) != nil {
-		kill.Reset(0)
-	}
-	if err := <-b.exited; err != nil {
-		return fmt.Errorf("broker failed: %w: %s", err, bytes.TrimSpace(b.stderr.Bytes()))
-	}
-	return nil
 }

@@ -72,6 +72,9 @@ func (d *sqsDriver) configure() error {
 		key.AccessKeyID = cmp.Or(key.AccessKeyID, os.Getenv("AWS_ACCESS_KEY_ID"))
 		key.SecretAccessKey = cmp.Or(key.SecretAccessKey, os.Getenv("AWS_SECRET_ACCESS_KEY"))
 	}
+	if o.Secure {
+		key.AccessKeyID, key.SecretAccessKey = secureUser, securePassword
+	}
 	if (key.AccessKeyID == "") != (key.SecretAccessKey == "") {
 		return errors.New("--access-key and --secret-key must be set together")
 	}

@@ -44,7 +44,13 @@ func stompCommand(o *options) (*cobra.Command, driver) {
 	return cmd, d
 }
 
-func (*stompDriver) configure() error              { return nil }
+func (d *stompDriver) configure() error {
+	if d.o.Secure {
+		d.login, d.passcode = secureUser, securePassword
+	}
+	return nil
+}
+
 func (*stompDriver) setup(context.Context) error   { return nil }
 func (*stompDriver) cleanup(context.Context) error { return nil }
 

@@ -4,13 +4,12 @@ package differential
 
 import (
 	"fmt"
-	"net"
 	"os"
 	"regexp"
 	"strings"
 	"testing"
-	"time"
 
+	"github.com/leasemq/broker/cmd/broker-bench/servers"
 	"github.com/leasemq/broker/e2e/harness"
 )
 
@@ -22,34 +21,15 @@ func TestMain(m *testing.M) {
 	os.Exit(harness.Main(m))
 }
 
-// freePort returns an unused loopback port.
-func freePort(t *testing.T) int {
+// serveUntilCleanup fails the test if a server did not start. Otherwise it returns the address of the given listener,
+// and kills the server when the test ends.
+func serveUntilCleanup(t *testing.T, listener string, server *servers.Server, err error) string {
 	t.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer ln.Close()
-	return ln.Addr().(*net.TCPAddr).Port
-}
-
-// startServer starts a server process that runs until the test ends. It waits until the server listens on the given
-// loopback port, then returns the server's address.
-func startServer(t *testing.T, port int, command ...string) string {
-	t.Helper()
-	server, address := harness.SpawnCommand(t, command), fmt.Sprintf("127.0.0.1:%d", port)
-	err := harness.Eventually(5*time.Minute, func() (bool, error) {
-		server.RequireAlive()
-		conn, err := net.Dial("tcp", address)
-		if err != nil {
-			return false, nil
-		}
-		return true, conn.Close()
-	})
-	if err != nil {
-		t.Fatalf("%s did not start: %v\n%s", command[0], err, server.Log)
-	}
-	return address
+	t.Cleanup(server.Kill)
+	return server.Addresses[listener]
 }
 
 // documentedDifferences parses the tables of a page in the docs directory. It uses only rows whose first cell is a

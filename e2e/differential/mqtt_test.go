@@ -6,7 +6,6 @@ import (
 	"maps"
 	"net"
 	"os"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -16,6 +15,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/leasemq/broker/cmd/broker-bench/servers"
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/frontends/mqtt/mqtttest"
 )
@@ -80,12 +80,8 @@ func mqttCompare(t *testing.T, start func(*testing.T) (string, string), lines []
 }
 
 func startMosquitto(t *testing.T) (address string) {
-	port, config := freePort(t), filepath.Join(t.TempDir(), "mosquitto.conf")
-	text := fmt.Appendf(nil, "listener %d 127.0.0.1\nallow_anonymous true\nset_tcp_nodelay true\n", port)
-	if err := os.WriteFile(config, text, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	return startServer(t, port, harness.Program(t, "LEASEMQ_MOSQUITTO", "/usr/sbin/mosquitto"), "-c", config)
+	server, err := servers.Mosquitto(t.Context(), t.TempDir(), harness.Program(t, "LEASEMQ_MOSQUITTO", servers.DebianMosquitto))
+	return serveUntilCleanup(t, "mqtt", server, err)
 }
 
 // mqttPlay runs a scenario against one broker. It returns the packets that the clients receive after each line of the

@@ -2,15 +2,14 @@ package differential
 
 import (
 	"cmp"
-	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/leasemq/broker/cmd/broker-bench/servers"
 	"github.com/leasemq/broker/e2e/harness"
 )
 
@@ -64,34 +63,11 @@ func TestSTOMP(t *testing.T) {
 }
 
 func startActiveMQ(t *testing.T) string {
-	const home = "/usr/share/activemq"
-	dir, port := t.TempDir(), freePort(t)
-	return startServer(t, port, "env", "-C", dir, "java", "-Xmx256m", "-XX:TieredStopAtLevel=1",
-		"-Dactivemq.home="+home, "-Dactivemq.base="+dir, "-jar", home+"/bin/activemq.jar", "start",
-		fmt.Sprintf("broker:(stomp://127.0.0.1:%d)?useJmx=false&schedulerSupport=true", port))
+	server, err := servers.ActiveMQ(t.Context(), t.TempDir(), "-Xmx256m", "-XX:TieredStopAtLevel=1")
+	return serveUntilCleanup(t, "stomp", server, err)
 }
 
 func startRabbitMQ(t *testing.T) string {
-	// RabbitMQ needs epmd, the Erlang port mapper. Start epmd explicitly so that the test can stop it. Otherwise Erlang
-	// would start an epmd process that outlives the test.
-	mapper := freePort(t)
-	env := []string{"env", "ERL_EPMD_ADDRESS=127.0.0.1", fmt.Sprint("ERL_EPMD_PORT=", mapper)}
-	startServer(t, mapper, append(env, "epmd")...)
-	dir, port := t.TempDir(), freePort(t)
-	for name, text := range map[string]string{
-		"plugins":       "[rabbitmq_stomp].\n",
-		"rabbitmq.conf": fmt.Sprintf("listeners.tcp = none\nstomp.listeners.tcp.1 = 127.0.0.1:%d\n", port),
-	} {
-		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	return startServer(t, port, append(env,
-		"HOME="+dir, "RABBITMQ_MNESIA_BASE="+dir, "RABBITMQ_LOG_BASE="+dir, "RABBITMQ_CONF_ENV_FILE="+dir+"/none",
-		"RABBITMQ_CONFIG_FILE="+dir+"/rabbitmq.conf", "RABBITMQ_ENABLED_PLUGINS_FILE="+dir+"/plugins",
-		"RABBITMQ_NODENAME=differential@localhost", fmt.Sprint("RABBITMQ_DIST_PORT=", freePort(t)),
-		"RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS=+S 1 -kernel inet_dist_use_interface {127,0,0,1}",
-		"ERL_CRASH_DUMP_SECONDS=0",
-		"RUNNING_UNDER_SYSTEMD=true", // makes rabbitmq-server exec Erlang instead of forking it, so that the test can kill it
-		"/usr/lib/rabbitmq/bin/rabbitmq-server")...)
+	server, err := servers.RabbitMQ(t.Context(), t.TempDir(), servers.DebianRabbitMQ, "+S", "1")
+	return serveUntilCleanup(t, "stomp", server, err)
 }

@@ -1,0 +1,265 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"regexp"
+	"runtime"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/leasemq/broker/cmd/broker-bench/servers"
+)
+
+// comparison is the state of the "compare" command.
+type comparison struct {
+	broker, baseline, elasticMQ string
+	suite, pattern              string
+	runs                        int
+	runsGiven                   bool
+	duration, jvmWarmup         time.Duration
+	list, update                bool
+
+	progress io.Writer
+	running  map[*contender]*instance
+}
+
+// instance is a contender's running server and its temporary directory.
+type instance struct {
+	*servers.Server
+	dir string
+}
+
+// compareCommand returns the "compare" command. See reconnectCommand for the exitCode argument.
+func compareCommand(ctx context.Context, exitCode *int) *cobra.Command {
+	c := &comparison{running: map[*contender]*instance{}}
+	cmd := &cobra.Command{
+		Use:   "compare",
+		Short: "Compare LeaseMQ with other brokers or with another LeaseMQ binary",
+		Long: "Start each broker on loopback, run the same workloads in alternating order and print the medians.\n" +
+			"\"make compare\" installs the other brokers and runs this command with --update.",
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			c.progress, c.runsGiven = cmd.ErrOrStderr(), cmd.Flags().Changed("runs")
+			list, err := c.selectWorkloads()
+			if err != nil {
+				return err
+			}
+			if c.list {
+				for _, w := range list {
+					cmd.Printf("%-20s%s\n", w.name, w.args)
+				}
+				return nil
+			}
+			*exitCode = exitError
+			outcomes, err := c.run(ctx, list)
+			printOutcomes(cmd.OutOrStdout(), outcomes)
+			if c.update && len(outcomes) > 0 {
+				err = errors.Join(err, updateDocumentation(".", outcomes))
+			}
+			return err
+		},
+	}
+	f := cmd.Flags()
+	f.StringVar(&c.suite, "suite", "brokers", "brokers (other brokers) or production (slow disk, TLS, tail latency and cluster)")
+	f.StringVar(&c.baseline, "baseline", "", "compare with this LeaseMQ `BINARY` instead of running a --suite")
+	f.StringVar(&c.broker, "broker", "", "LeaseMQ `BINARY` to measure (default: broker, next to this program or in PATH)")
+	f.StringVar(&c.pattern, "workloads", ".*", "run only the workloads whose whole name matches this `REGEXP`")
+	f.BoolVar(&c.list, "list", false, "print the workloads instead of running them")
+	f.IntVar(&c.runs, "runs", 3, "runs per workload and broker; the 3 GB backlog runs once unless this flag is given")
+	f.DurationVar(&c.duration, "duration", 2*time.Second, "time to measure in each run, after a warmup of one eighth of that time")
+	f.DurationVar(&c.jvmWarmup, "jvm-warmup", 20*time.Second, "time to keep a JVM under load before its first run")
+	f.StringVar(&c.elasticMQ, "elasticmq", ".cache/elasticmq", "`DIR` containing the JAR files of ElasticMQ")
+	f.BoolVar(&c.update, "update", false, "write the results to the documentation; run this in the root of the repository")
+	cmd.MarkFlagsMutuallyExclusive("baseline", "suite")
+	cmd.MarkFlagsMutuallyExclusive("baseline", "update")
+	return cmd
+}
+
+// selectWorkloads checks the flags and returns the workloads to run.
+func (c *comparison) selectWorkloads() (list []workload, err error) {
+	switch {
+	case c.runs < 1 || c.duration <= 0 || c.jvmWarmup < 0:
+		return nil, errors.New("--runs and --duration must be positive, and --jvm-warmup must not be negative")
+	case c.baseline != "":
+		list = c.baselineSuite()
+	case c.suite == "brokers":
+		list = c.brokersSuite()
+	case c.suite == "production":
+		list = c.productionSuite()
+	default:
+		return nil, fmt.Errorf("invalid --suite %q: use brokers or production", c.suite)
+	}
+	if _, err := os.Stat(performancePage); c.update && err != nil {
+		return nil, fmt.Errorf("--update must run in the root of the repository: %w", err)
+	}
+	pattern, err := regexp.Compile("^(?:" + c.pattern + ")$")
+	if err != nil {
+		return nil, fmt.Errorf("invalid --workloads: %w", err)
+	}
+	if list = slices.DeleteFunc(list, func(w workload) bool { return !pattern.MatchString(w.name) }); len(list) == 0 {
+		return nil, fmt.Errorf("no workload matches %q: print the names with --list", c.pattern)
+	}
+	return list, nil
+}
+
+// run measures the workloads. If a workload fails, run omits its outcome and continues with the next workload.
+func (c *comparison) run(ctx context.Context, list []workload) (outcomes []outcome, err error) {
+	for i, w := range list {
+		if ctx.Err() == nil {
+			if result, runErr := c.runAlternating(ctx, &w); runErr == nil {
+				outcomes = append(outcomes, result)
+			} else {
+				err = errors.Join(err, fmt.Errorf("%s: %w", w.name, runErr))
+			}
+		}
+		for k := range c.running {
+			if !slices.ContainsFunc(list[i+1:], func(later workload) bool { return slices.Contains(later.contenders, k) }) {
+				err = errors.Join(err, c.stop(k))
+			}
+		}
+	}
+	return outcomes, cmp.Or(ctx.Err(), err)
+}
+
+// runAlternating runs a workload in rounds of one run per contender. Each round starts with a different contender, so
+// that a change in the machine's speed does not favor one of them.
+func (c *comparison) runAlternating(ctx context.Context, w *workload) (outcome, error) {
+	out := outcome{
+		Name: w.name, Title: w.title, Section: w.section, Metrics: w.metrics, Runs: c.runs, Seconds: w.duration(c.duration).Seconds(),
+		Machine: describeMachine(), Entries: make([]entry, len(w.contenders)),
+	}
+	if w.slow && !c.runsGiven {
+		out.Runs = 1
+	}
+	for round := range out.Runs {
+		for i := range w.contenders {
+			i = (i + round) % len(w.contenders)
+			k, e := w.contenders[i], &out.Entries[i]
+			start := time.Now()
+			m, err := c.runOnce(ctx, w, k)
+			if err != nil || !k.reuse {
+				err = errors.Join(err, c.stop(k))
+			}
+			if err != nil {
+				return out, fmt.Errorf("%s: %w", k.name, err)
+			}
+			if round == 0 {
+				*e = entry{Name: k.name, Version: m.version, Durability: k.durability, Samples: map[metric][]float64{}}
+			}
+			values := m.values()
+			for _, name := range w.metrics {
+				e.Samples[name] = append(e.Samples[name], values[name])
+			}
+			fmt.Fprintf(c.progress, "%s, %s, run %d (%.1f s): %s: %s\n",
+				w.name, k.name, round+1, time.Since(start).Seconds(), w.metrics[0], formatNumber(values[w.metrics[0]]))
+		}
+	}
+	return out, nil
+}
+
+// runOnce runs a workload against a contender, whose server it starts if necessary.
+func (c *comparison) runOnce(ctx context.Context, w *workload, k *contender) (m measurement, err error) {
+	duration := w.duration(c.duration)
+	main, err := parseLoad(w.args, k, duration)
+	if err != nil {
+		return m, err
+	}
+	fresh := c.running[k] == nil
+	if fresh {
+		if err := c.start(ctx, k, main.o); err != nil {
+			return m, err
+		}
+	}
+	server := c.running[k]
+	m.version = server.Version
+	runExtra := func(args string, duration time.Duration) (*result, error) {
+		extra, err := parseLoad(args, k, duration)
+		if err != nil {
+			return nil, err
+		}
+		return extra.runOn(ctx, server)
+	}
+	if fresh && k.jit && c.jvmWarmup > 0 {
+		if _, err := runExtra(w.args, c.jvmWarmup); err != nil {
+			return m, fmt.Errorf("warm up: %w", err)
+		}
+	}
+	if w.before != "" {
+		if m.before, err = runExtra(w.before, duration); err != nil {
+			return m, err
+		}
+	}
+	var group errgroup.Group
+	if k.beside != "" {
+		group.Go(func() (err error) { m.beside, err = runExtra(k.beside, duration); return err })
+	}
+	runtime.GC() // Free the previous run's buffers now, not during the measurement.
+	m.result, err = main.runOn(ctx, server)
+	err = errors.Join(err, group.Wait())
+	return m, err
+}
+
+// parseLoad parses a workload's command line, to which it adds the contender's flags and the duration.
+func parseLoad(line string, k *contender, duration time.Duration) (loadCommand, error) {
+	args := strings.Fields(line + " --spawn --drain 20s " + k.args)
+	l := loadCommands()[args[0]]
+	if err := l.cmd.ParseFlags(args[1:]); err != nil {
+		return l, err
+	}
+	l.o.Duration, l.o.Warmup, l.o.broker, l.o.skipCleanup = duration, duration/8, k.binary, !k.reuse
+	return l, errors.Join(l.driver.configure(), l.o.validate())
+}
+
+// runOn runs the load against a server. A failed verification is an error.
+func (l loadCommand) runOn(ctx context.Context, server *instance) (*result, error) {
+	l.o.address, l.o.pids = server.Addresses[l.o.Protocol], server.PIDs
+	res, err := runWorkload(ctx, l.o, l.driver)
+	return res, cmp.Or(err, res.Check.err())
+}
+
+// start starts a contender's server in a new temporary directory.
+func (c *comparison) start(ctx context.Context, k *contender, o *options) (err error) {
+	if o.data, err = os.MkdirTemp("", "broker-bench-"); err != nil {
+		return err
+	}
+	start := k.start
+	if start == nil {
+		start = spawnBroker
+	}
+	server, err := start(ctx, o)
+	if err != nil {
+		return errors.Join(err, os.RemoveAll(o.data))
+	}
+	c.running[k] = &instance{server, o.data}
+	if k.start == nil {
+		// The output has the form "broker VERSION ...". The version is left empty if the binary prints anything else.
+		text, _ := exec.CommandContext(ctx, brokerBinary(o), "version").Output()
+		_, _ = fmt.Sscanf(string(text), "broker %s", &server.Version)
+	}
+	return nil
+}
+
+// stop stops a contender's server, if it is running, and deletes its data. Only LeaseMQ must exit cleanly.
+func (c *comparison) stop(k *contender) (err error) {
+	server := c.running[k]
+	if server == nil {
+		return nil
+	}
+	delete(c.running, k)
+	if k.start == nil {
+		err = server.Stop()
+	} else {
+		server.Kill()
+	}
+	return errors.Join(err, os.RemoveAll(server.dir))
+}

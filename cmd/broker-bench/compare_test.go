@@ -1,0 +1,97 @@
+package main
+
+import (
+	"bytes"
+	"encoding/xml"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+func TestEveryWorkloadHasValidArguments(t *testing.T) {
+	c := &comparison{}
+	for _, w := range slices.Concat(c.brokersSuite(), c.baselineSuite(), c.productionSuite()) {
+		for _, k := range w.contenders {
+			for i, line := range []string{w.args, w.before, k.beside} {
+				if i > 0 && line == "" {
+					continue
+				}
+				if _, err := parseLoad(line, k, time.Second); err != nil {
+					t.Errorf("%s on %s: %v", w.name, k.name, err)
+				}
+			}
+		}
+	}
+}
+
+func TestCompareAlternatesBetweenBinaries(t *testing.T) {
+	var out bytes.Buffer
+	args := []string{"compare", "--broker", os.Args[0], "--baseline", os.Args[0], "--workloads", "stomp", "--runs", "2", "--duration", "50ms"}
+	if code := run(t.Context(), args, &out, &out); code != exitOK {
+		t.Fatalf("exit code %d: %s", code, &out)
+	}
+	rest := out.String()
+	for _, want := range []string{"current, run 1", "baseline, run 1", "baseline, run 2", "current, run 2", "A/B", "Messages/s"} {
+		var found bool
+		if _, rest, found = strings.Cut(rest, want); !found {
+			t.Fatalf("%q is missing or out of order:\n%s", want, &out)
+		}
+	}
+}
+
+// A lower bound on latency holds however busy the machine is.
+func TestFsyncDelayAppliesToEverySend(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("requires seccomp")
+	}
+	res, output := bench(t, exitOK, "stomp --spawn --fsync-delay 20ms --producers 1 --consumers 0 --queues 1 --window 1 --count 5")
+	if res.Seconds < 5*0.020 {
+		t.Errorf("five sends took less than five fsync delays: %s", output)
+	}
+}
+
+func TestUpdateReplacesOnlyRepeatedWorkloads(t *testing.T) {
+	root := t.TempDir()
+	if err := os.MkdirAll(filepath.Join(root, filepath.Dir(chartFile)), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	for _, file := range []string{readmeFile, performancePage} {
+		const page = "intro\n<!-- begin generated: brokers -->\nstale\n<!-- end generated: brokers -->\noutro\n"
+		if err := os.WriteFile(filepath.Join(root, file), []byte(page), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	measured := func(name string, m metric, other float64, lease ...float64) outcome {
+		return outcome{Name: name, Title: name, Section: sectionBrokers, Metrics: []metric{m}, Entries: []entry{
+			{Name: "LeaseMQ", Samples: map[metric][]float64{m: lease}},
+			{Name: "A&B", Version: "1.2", Durability: "none", Samples: map[metric][]float64{m: {other}}},
+		}}
+	}
+	for _, outcomes := range [][]outcome{
+		{measured("rate", metricRate, 777, 777), measured("idle", metricIdle, 2, 8)},
+		{measured("rate", metricRate, 10000, 90000, 1, 25040)},
+	} {
+		if err := updateDocumentation(root, outcomes); err != nil {
+			t.Fatal(err)
+		}
+	}
+	read := func(file string) string {
+		text, err := os.ReadFile(filepath.Join(root, file))
+		if err != nil || bytes.Contains(text, []byte("stale")) || bytes.Contains(text, []byte("777/s")) {
+			t.Fatalf("%s: error %v or outdated content: %s", file, err, text)
+		}
+		return string(text)
+	}
+	for _, file := range []string{readmeFile, performancePage} {
+		wantText(t, read(file), "intro\n", "outro\n", "| A&B | 1.2 | none |",
+			"| rate | A&B | 25,000/s | 10,000/s | 2.50 |", "| idle | A&B | 8.00 KiB | 2.00 KiB | 0.25 |")
+	}
+	wantText(t, read(chartFile), "2.50×", "0.25×")
+	if err := xml.Unmarshal([]byte(read(chartFile)), new(struct{})); err != nil {
+		t.Errorf("the chart is not valid XML: %v", err)
+	}
+}

@@ -1,0 +1,90 @@
+package main
+
+import (
+	"fmt"
+	"os/exec"
+	"runtime"
+	"sync"
+	"time"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// startWithSlowFsync starts cmd and delays each fsync and fdatasync call of the new process and its children.
+//
+// A seccomp filter makes the kernel suspend those calls and notify this process, which lets them continue after the
+// delay. See seccomp_unotify(2). Unlike strace, the filter never stops the process for other system calls or signals.
+func startWithSlowFsync(cmd *exec.Cmd, delay time.Duration) error {
+	started := make(chan error)
+	go func() {
+		// A child inherits the filter from the thread that starts it. A filter cannot be removed, so the thread stays
+		// locked, which makes the runtime discard it when this goroutine returns.
+		runtime.LockOSThread()
+		listener, err := interceptFsync()
+		if err != nil {
+			started <- fmt.Errorf("install the seccomp filter for --fsync-delay: %w", err)
+			return
+		}
+		go delayCalls(listener, delay)
+		started <- cmd.Start()
+	}()
+	return <-started
+}
+
+// interceptFsync installs the filter on the current thread. It returns the file descriptor that receives notifications.
+func interceptFsync() (listener uintptr, err error) {
+	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
+		return 0, err
+	}
+	filter := []unix.SockFilter{
+		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS}, // Load the system call number.
+		{Code: unix.BPF_JMP | unix.BPF_JEQ, K: unix.SYS_FSYNC, Jt: 2},
+		{Code: unix.BPF_JMP | unix.BPF_JEQ, K: unix.SYS_FDATASYNC, Jt: 1},
+		{Code: unix.BPF_RET, K: unix.SECCOMP_RET_ALLOW},
+		{Code: unix.BPF_RET, K: unix.SECCOMP_RET_USER_NOTIF},
+	}
+	program := unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
+	// Without SPEC_ALLOW, some kernels enable a CPU vulnerability mitigation that would slow the broker down.
+	const flags = unix.SECCOMP_FILTER_FLAG_NEW_LISTENER | unix.SECCOMP_FILTER_FLAG_SPEC_ALLOW
+	listener, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, flags, uintptr(unsafe.Pointer(&program)))
+	if errno != 0 {
+		return 0, errno
+	}
+	return listener, nil
+}
+
+// delayCalls resumes each intercepted call after the delay. It returns when no process uses the filter anymore.
+func delayCalls(listener uintptr, delay time.Duration) {
+	defer unix.Close(int(listener))
+	var pending sync.WaitGroup // At most one goroutine per thread of the broker.
+	defer pending.Wait()
+	for {
+		poll := []unix.PollFd{{Fd: int32(listener), Events: unix.POLLIN}}
+		if _, err := unix.Poll(poll, -1); err == unix.EINTR {
+			continue
+		} else if err != nil || poll[0].Revents&unix.POLLIN == 0 {
+			return
+		}
+		var call struct { // struct seccomp_notif
+			id uint64
+			_  [72]byte
+		}
+		if _, _, errno := unix.Syscall(unix.SYS_IOCTL, listener, unix.SECCOMP_IOCTL_NOTIF_RECV, uintptr(unsafe.Pointer(&call))); errno != 0 {
+			continue // The call was interrupted, or its process has exited.
+		}
+		pending.Go(func() {
+			// Go's timers can be a millisecond late, so sleep in the kernel.
+			left := unix.NsecToTimespec(delay.Nanoseconds())
+			for unix.Nanosleep(&left, &left) == unix.EINTR {
+			}
+			response := struct { // struct seccomp_notif_resp
+				id    uint64
+				_     [12]byte
+				flags uint32
+			}{id: call.id, flags: unix.SECCOMP_USER_NOTIF_FLAG_CONTINUE}
+			// This fails only if the call is no longer waiting.
+			_, _, _ = unix.Syscall(unix.SYS_IOCTL, listener, unix.SECCOMP_IOCTL_NOTIF_SEND, uintptr(unsafe.Pointer(&response)))
+		})
+	}
+}

@@ -1,0 +1,137 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"math"
+	"runtime"
+	"slices"
+	"strconv"
+	"text/tabwriter"
+)
+
+// metric is a quantity that the "compare" command reports. The value is its label, including the unit.
+type metric string
+
+const (
+	metricRate        metric = "Messages/s"
+	metricCPU         metric = "CPU per message (µs)"
+	metricSendP50     metric = "Send p50 (ms)"
+	metricP50         metric = "End-to-end p50 (ms)"
+	metricP99         metric = "End-to-end p99 (ms)"
+	metricP999        metric = "End-to-end p99.9 (ms)"
+	metricIdle        metric = "KiB per connection"
+	metricWrites      metric = "Bytes written per body byte"
+	metricRSS         metric = "Final RSS (MB)"
+	metricRSSBefore   metric = "RSS after 64 KiB bodies (MB)"
+	metricBacklogRate metric = "Backlog growth (MB/s)"
+)
+
+// measurement holds the results of one run.
+type measurement struct {
+	*result
+	before, beside *result // The results of workload.before and contender.beside, or nil.
+	version        string
+}
+
+// values returns every metric that the run measured.
+func (m measurement) values() map[metric]float64 {
+	v := map[metric]float64{
+		metricRate: m.PerSecond, metricCPU: m.Cost.ServerCPU, metricWrites: m.Cost.WriteAmplification,
+		metricIdle: float64(m.Idle.PerConnection) / (1 << 10), metricRSS: float64(m.ServerMemory.RSS) / 1e6,
+	}
+	for _, l := range m.Latency {
+		switch l.Step {
+		case "send":
+			v[metricSendP50] = l.P50
+		case "end-to-end":
+			v[metricP50], v[metricP99], v[metricP999] = l.P50, l.P99, l.P999
+		}
+	}
+	if m.Options.Protocol == "mqtt" && m.Driver.(*mqttDriver).QoS == 0 {
+		delete(v, metricSendP50) // QoS 0 has no acknowledgement to wait for.
+	}
+	if m.before != nil {
+		v[metricRSSBefore] = float64(m.before.ServerMemory.RSS) / 1e6
+	}
+	if m.beside != nil {
+		v[metricBacklogRate] = m.beside.PerSecond * float64(m.beside.Options.Size) / 1e6
+	}
+	return v
+}
+
+// outcome holds all runs of one workload. It is also the schema of the saved results.
+type outcome struct {
+	Name    string   `json:"name"`
+	Title   string   `json:"title"`
+	Section string   `json:"section"`
+	Machine string   `json:"machine"`
+	Runs    int      `json:"runs"`
+	Seconds float64  `json:"seconds"`
+	Metrics []metric `json:"metrics"`
+	Entries []entry  `json:"entries"` // The first entry is the one that the others are compared with.
+}
+
+// entry holds one contender's runs of a workload.
+type entry struct {
+	Name       string               `json:"name"`
+	Version    string               `json:"version"`
+	Durability string               `json:"durability,omitempty"`
+	Samples    map[metric][]float64 `json:"samples"` // One value per run.
+}
+
+func (e entry) median(m metric) float64 {
+	s := slices.Sorted(slices.Values(e.Samples[m]))
+	if len(s) == 0 {
+		return 0
+	}
+	return (s[(len(s)-1)/2] + s[len(s)/2]) / 2
+}
+
+// advantage returns how many times better the first entry is than other, by the workload's main metric.
+func (o outcome) advantage(other entry) float64 {
+	m := o.Metrics[0]
+	if m == metricRate {
+		return o.Entries[0].median(m) / other.median(m)
+	}
+	return other.median(m) / o.Entries[0].median(m)
+}
+
+func describeMachine() string {
+	return fmt.Sprintf("%s/%s with %d cores", runtime.GOOS, runtime.GOARCH, runtime.NumCPU())
+}
+
+// formatNumber rounds to three significant digits and adds thousands separators. It returns "-" for a missing value.
+func formatNumber(v float64) string {
+	if !(v > 0) || math.IsInf(v, 0) {
+		return "-"
+	}
+	v, _ = strconv.ParseFloat(strconv.FormatFloat(v, 'e', 2, 64), 64)
+	if v < 1000 {
+		return strconv.FormatFloat(v, 'f', max(0, 2-int(math.Floor(math.Log10(max(v, 1))))), 64)
+	}
+	s := strconv.FormatFloat(v, 'f', 0, 64)
+	for i := len(s) - 3; i > 0; i -= 3 {
+		s = s[:i] + "," + s[i:]
+	}
+	return s
+}
+
+// printOutcomes prints each median, and the first contender's median divided by each of the others.
+func printOutcomes(out io.Writer, outcomes []outcome) {
+	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	defer w.Flush()
+	fmt.Fprintln(w, "WORKLOAD\tMETRIC\tA\tMEDIAN\tB\tMEDIAN\tA/B")
+	for _, o := range outcomes {
+		a, others := o.Entries[0], o.Entries[1:]
+		if len(others) == 0 {
+			others = []entry{{Name: "-"}}
+		}
+		for _, b := range others {
+			for _, m := range o.Metrics {
+				x, y := a.median(m), b.median(m)
+				fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", o.Name, m, a.Name, formatNumber(x), b.Name, formatNumber(y), formatNumber(x/y))
+			}
+		}
+	}
+}

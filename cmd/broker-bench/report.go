@@ -1,0 +1,201 @@
+package main
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"html"
+	"io/fs"
+	"math"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+)
+
+// Files that --update writes, relative to the root of the repository.
+const (
+	performancePage = "docs/performance.md"
+	resultsFile     = "docs/performance.json"
+	chartFile       = "docs/images/comparison.svg"
+	readmeFile      = "README.md"
+)
+
+// sectionBrokers is the section that compares LeaseMQ with other brokers.
+const sectionBrokers = "brokers"
+
+// updateDocumentation adds outcomes to the saved results, where they replace earlier runs of the same workloads. It then
+// regenerates the chart and the tables from the saved results.
+func updateDocumentation(root string, outcomes []outcome) error {
+	var all []outcome
+	text, err := os.ReadFile(filepath.Join(root, resultsFile))
+	if err == nil {
+		err = json.Unmarshal(text, &all)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("read %s: %w", resultsFile, err)
+	}
+	for _, o := range outcomes {
+		if i := slices.IndexFunc(all, func(old outcome) bool { return old.Name == o.Name && old.Section == o.Section }); i >= 0 {
+			all[i] = o
+		} else {
+			all = append(all, o)
+		}
+	}
+	sections, lines := map[string][]outcome{}, []string{}
+	for _, o := range all {
+		line, err := json.Marshal(o)
+		if err != nil {
+			return err
+		}
+		sections[o.Section], lines = append(sections[o.Section], o), append(lines, string(line))
+	}
+	errs := []error{os.WriteFile(filepath.Join(root, resultsFile), []byte("[\n"+strings.Join(lines, ",\n")+"\n]\n"), 0o644)}
+	for name, list := range sections {
+		page := metricsTable(list)
+		if name == sectionBrokers {
+			const image = "![LeaseMQ relative to other brokers; the table below has the same data](%s)\n\n"
+			page = fmt.Sprintf(image, strings.TrimPrefix(chartFile, "docs/")) + brokersTable(list, true) + "\n" + versionsTable(list)
+			readme := fmt.Sprintf(image, chartFile) + brokersTable(list, false) + "\n" + versionsTable(list) + describeRuns(list)
+			errs = append(errs, os.WriteFile(filepath.Join(root, chartFile), []byte(chart(list)), 0o644),
+				replaceSection(filepath.Join(root, readmeFile), name, readme))
+		}
+		errs = append(errs, replaceSection(filepath.Join(root, performancePage), name, page+describeRuns(list)))
+	}
+	return errors.Join(errs...)
+}
+
+// replaceSection replaces the text between a section's two marker comments in a Markdown file.
+func replaceSection(file, section, text string) error {
+	old, err := os.ReadFile(file)
+	if err != nil {
+		return err
+	}
+	begin, end := "<!-- begin generated: "+section+" -->\n", "<!-- end generated: "+section+" -->"
+	head, rest, _ := strings.Cut(string(old), begin)
+	_, tail, ok := strings.Cut(rest, end)
+	if !ok {
+		return fmt.Errorf("%s lacks the markers %q and %q", file, begin, end)
+	}
+	return os.WriteFile(file, []byte(head+begin+"\n"+text+"\n"+end+tail), 0o644)
+}
+
+func tableRow(cells ...string) string { return "| " + strings.Join(cells, " | ") + " |\n" }
+
+func tableHeader(cells ...string) string {
+	return tableRow(cells...) + tableRow(slices.Repeat([]string{"---"}, len(cells))...)
+}
+
+// brokersTable has a row for each pair of a workload and another broker.
+func brokersTable(list []outcome, withCPU bool) string {
+	header := []string{"Workload", "Compared with", "LeaseMQ", "Other broker", "Ratio"}
+	if withCPU {
+		header = append(header, "LeaseMQ CPU per message (µs)", "Other broker's CPU per message (µs)")
+	}
+	text := tableHeader(header...)
+	for _, o := range list {
+		lease, m, unit := o.Entries[0], o.Metrics[0], "/s"
+		if m == metricIdle {
+			unit = " KiB"
+		}
+		for _, other := range o.Entries[1:] {
+			cells := []string{
+				o.Title, other.Name, formatNumber(lease.median(m)) + unit, formatNumber(other.median(m)) + unit, formatNumber(o.advantage(other)),
+				formatNumber(lease.median(metricCPU)), formatNumber(other.median(metricCPU)),
+			}
+			text += tableRow(cells[:len(header)]...)
+		}
+	}
+	return text
+}
+
+func versionsTable(list []outcome) string {
+	text := tableHeader("Broker", "Version", "Durability")
+	for _, o := range list {
+		for _, e := range o.Entries {
+			if row := tableRow(e.Name, e.Version, e.Durability); !strings.Contains(text, row) {
+				text += row
+			}
+		}
+	}
+	return text
+}
+
+// metricsTable has a row for each pair of a workload and a contender. All workloads must have the same metrics.
+func metricsTable(list []outcome) string {
+	header := []string{"Workload", "Setup"}
+	for _, m := range list[0].Metrics {
+		header = append(header, string(m))
+	}
+	text := tableHeader(header...)
+	for _, o := range list {
+		for _, e := range o.Entries {
+			cells := []string{o.Title, e.Name}
+			for _, m := range list[0].Metrics {
+				cells = append(cells, formatNumber(e.median(m)))
+			}
+			text += tableRow(cells...)
+		}
+	}
+	return text
+}
+
+// describeRuns returns a paragraph that says how the results were measured.
+func describeRuns(list []outcome) (text string) {
+	for _, o := range list {
+		runs := fmt.Sprintf("Median of %d runs", o.Runs)
+		if o.Runs == 1 {
+			runs = "One run"
+		}
+		if o.Section != "backlog" { // That workload ends after a fixed number of messages.
+			runs += fmt.Sprintf(" of %g s", o.Seconds)
+		}
+		if line := fmt.Sprintf("%s on %s, LeaseMQ %s.\n", runs, o.Machine, o.Entries[0].Version); !strings.Contains(text, line) {
+			text += line
+		}
+	}
+	return "\n" + text
+}
+
+// chart draws each ratio of brokersTable as a bar on a logarithmic scale. The background is transparent, and the colors
+// are midtones that are readable on both white and black.
+func chart(list []outcome) string {
+	const (
+		left, right, top, rowHeight = 390.0, 770.0, 40, 24
+		gray, blue, orange          = "#737b85", "#2f81d6", "#cf6a1d"
+	)
+	var labels []string
+	var ratios []float64
+	low, high := -1.0, 1.0 // The range of the axis, as powers of two.
+	for _, o := range list {
+		for _, other := range o.Entries[1:] {
+			if r := o.advantage(other); r > 0 && !math.IsInf(r, 0) {
+				labels, ratios = append(labels, o.Title+" vs. "+other.Name), append(ratios, r)
+				low, high = min(low, math.Log2(r)), max(high, math.Log2(r))
+			}
+		}
+	}
+	x := func(ratio float64) float64 { return left + (right-left)*(math.Log2(ratio)-low)/(high-low) }
+	height, center := top+rowHeight*len(ratios)+8, x(1)
+	var b strings.Builder
+	fmt.Fprintf(&b, `<svg xmlns="http://www.w3.org/2000/svg" width="830" height="%d" viewBox="0 0 830 %[1]d" role="img" `+
+		`font-family="Helvetica, Arial, sans-serif" font-size="13" fill="%s">`+"\n", height, gray)
+	b.WriteString("<title>LeaseMQ relative to other brokers, on a logarithmic scale</title>\n")
+	text := func(x float64, y int, anchor, color, s string) {
+		fmt.Fprintf(&b, `<text x="%.1f" y="%d" text-anchor="%s" fill="%s">%s</text>`+"\n", x, y, anchor, color, html.EscapeString(s))
+	}
+	text(0, 22, "start", gray, "Ratio to the other broker (logarithmic scale)")
+	text(center-8, 22, "end", orange, "LeaseMQ is worse")
+	text(center+8, 22, "start", blue, "LeaseMQ is better")
+	for i, r := range ratios {
+		y, color, anchor, gap := top+rowHeight*i, blue, "start", 6.0
+		if r < 1 {
+			color, anchor, gap = orange, "end", -6
+		}
+		text(0, y+13, "start", gray, labels[i])
+		fmt.Fprintf(&b, `<rect x="%.1f" y="%d" width="%.1f" height="16" fill="%s"/>`+"\n", min(center, x(r)), y, math.Abs(x(r)-center), color)
+		text(x(r)+gap, y+13, anchor, gray, formatNumber(r)+"×")
+	}
+	fmt.Fprintf(&b, `<path d="M%.1f 8V%d" stroke="%s"/>`+"\n</svg>\n", center, height-8, gray)
+	return b.String()
+}
