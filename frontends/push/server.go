@@ -17,6 +17,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/frontends/bufpool"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -55,13 +56,14 @@ type Handler interface {
 
 // Server serves one protocol until this node stops being the primary.
 type Server struct {
-	options    Options
-	ctx        context.Context // set by Serve; canceled when draining begins
-	handlers   sync.WaitGroup
-	workers    workerPool
-	ranking    consumerRanking
-	buffers    sync.Pool // *[]byte
-	deliveries sync.Pool // *[]core.Delivery
+	options      Options
+	ctx          context.Context // set by Serve; canceled when draining begins
+	handlers     sync.WaitGroup
+	workers      workerPool
+	ranking      consumerRanking
+	buffers      sync.Pool    // *[]byte
+	largeBuffers bufpool.Pool // write buffers above maxPooledBuffer
+	deliveries   sync.Pool    // *[]core.Delivery
 
 	refusedOrigins *frontends.SampledLogger
 

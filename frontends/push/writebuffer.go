@@ -14,7 +14,7 @@ import (
 const HighWater = 256 << 10
 
 const (
-	maxPooledBuffer = 64 << 10 // larger buffers are left to the garbage collector
+	maxPooledBuffer = 64 << 10 // larger buffers are pooled by size, in Server.largeBuffers
 	// writeChunk is the size of the pieces in which output is written. Each piece gets a new deadline, so a client that
 	// reads slowly but steadily does not time out.
 	writeChunk   = 64 << 10
@@ -41,6 +41,18 @@ func (w *writeBuffer) free() int64 { return HighWater - (w.queued - w.flushed) -
 func (c *Conn) BufferLocked() []byte {
 	if c.out.buf == nil {
 		c.out.buf = borrow[byte](&c.server.buffers)
+	}
+	return *c.out.buf
+}
+
+// GrowLocked is like BufferLocked, for a caller that is about to append about n bytes. If the output is large, it moves
+// to a pooled buffer that has enough room. Slices from earlier calls to BufferLocked become invalid.
+func (c *Conn) GrowLocked(n int) []byte {
+	b := c.BufferLocked()
+	if size := len(b) + n; size > max(cap(b), maxPooledBuffer) {
+		grown := append(c.server.largeBuffers.Get(max(size, 2*len(b))), b...)
+		c.server.recycle(c.out.buf)
+		c.out.buf = &grown
 	}
 	return *c.out.buf
 }
@@ -113,6 +125,8 @@ func (s *Server) recycle(buf *[]byte) {
 	if cap(*buf) <= maxPooledBuffer {
 		*buf = (*buf)[:0]
 		s.buffers.Put(buf)
+	} else {
+		s.largeBuffers.Put(*buf)
 	}
 }
 

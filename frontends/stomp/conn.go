@@ -75,6 +75,7 @@ func (s *server) newConn(base *push.Conn) push.Handler {
 	c.OnFlush = c.flushed
 	c.reader = frame.NewReader(c, frameLimits(maxLoginBody))
 	c.reader.OnResize(c.ResizeReadBuffer)
+	c.reader.SetPool(&s.readBuffers)
 	return c
 }
 

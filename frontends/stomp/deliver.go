@@ -18,10 +18,17 @@ func (s *subscription) CreditLocked() (messages int, bytes int64) {
 // BeforeDeliver records the delivery time.
 func (s *subscription) BeforeDeliver([]core.Delivery) { s.batchTime = s.conn.server.broker.Now() }
 
+// typicalHeaderBytes estimates the size of a MESSAGE frame without its body.
+const typicalHeaderBytes = 512
+
 // DeliverLocked writes a MESSAGE frame for every delivery.
 func (s *subscription) DeliverLocked(batch []core.Delivery) int {
 	c := s.conn
-	b := c.BufferLocked()
+	size := 0
+	for i := range batch {
+		size += len(batch[i].Body) + typicalHeaderBytes
+	}
+	b := c.GrowLocked(size)
 	// offset is the number of bytes that this connection has output before b[0]. Adding an index into b gives a
 	// position in the connection's whole output.
 	offset := c.FlushedLocked() + c.BufferedLocked() - int64(len(b))

@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/frontends/bufpool"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 	"github.com/leasemq/broker/plugins"
@@ -28,6 +29,8 @@ type server struct {
 
 	mu        sync.Mutex // never held together with a connection's lock
 	clientIDs map[string]*conn
+
+	readBuffers bufpool.Pool
 }
 
 func newServer(p *Plugin, b plugins.Broker) *server {

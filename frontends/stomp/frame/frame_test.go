@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"testing/iotest"
+
+	"github.com/leasemq/broker/frontends/bufpool"
 )
 
 func testLimits() Limits {
@@ -140,6 +142,43 @@ func TestBufferGrowsOnlyWithInput(t *testing.T) {
 	}
 	if len(r.buf) > 3*len(sent) {
 		t.Errorf("%d bytes of input grew the buffer to %d bytes, want at most three times the input", len(sent), len(r.buf))
+	}
+}
+
+// Two readers share a pool, so each gets buffers that still hold the other's data.
+func TestLargeFramesSurviveBufferReuse(t *testing.T) {
+	limits := Limits{CommandBytes: 32, HeaderBytes: 64 << 10, Headers: 128, BodyBytes: 1 << 20}
+	sizes := []int{65536, 65536, 10, largeFrame, 40_000, 300_000, 0, 65536, 131_072, 5000, 65536}
+	body := func(reader, i int) []byte { return bytes.Repeat([]byte{byte(reader), byte(i + 2)}, sizes[i]/2) }
+	for _, readBytes := range []int{1000, 50_000, 1 << 20} {
+		var pool bufpool.Pool
+		var readers [2]*Reader
+		for n := range readers {
+			var stream []byte
+			for i := range sizes {
+				stream = AppendBody(AppendCommand(stream, Send), body(n, i))
+			}
+			var parts []io.Reader
+			for part := range slices.Chunk(stream, readBytes) {
+				parts = append(parts, bytes.NewReader(part))
+			}
+			readers[n] = NewReader(io.MultiReader(parts...), limits)
+			readers[n].SetPool(&pool)
+		}
+		for i := range sizes {
+			var frames [2]*Frame
+			for n, r := range readers {
+				var err error
+				if frames[n], err = r.Read(); err != nil {
+					t.Fatalf("reads of %d bytes, frame %d: %v", readBytes, i, err)
+				}
+			}
+			for n, f := range frames {
+				if !bytes.Equal(f.Body, body(n, i)) {
+					t.Fatalf("reads of %d bytes: reader %d got the wrong body in frame %d", readBytes, n, i)
+				}
+			}
+		}
 	}
 }
 

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"io"
 	"strings"
+
+	"github.com/leasemq/broker/frontends/bufpool"
 )
 
 // A Reader's buffer starts at minBuffer bytes and grows to busyBuffer under load. It grows further only to
@@ -14,6 +16,8 @@ const (
 	busyBuffer = 64 << 10
 	// shrinkAfter is the number of consecutive small reads after which the buffer shrinks.
 	shrinkAfter = 16
+	// largeFrame is the size above which frames are read one at a time; see Reader.fill.
+	largeFrame = busyBuffer / 2
 )
 
 // Limits bounds the size of a frame. Every field must be set.
@@ -40,6 +44,7 @@ type Reader struct {
 	limits  Limits
 	version Version
 	resize  func(size int) error
+	pool    *bufpool.Pool // source of buf; may be nil
 
 	buf        []byte
 	start, end int // buf[start:end] is unconsumed input
@@ -64,6 +69,9 @@ func NewReader(source io.Reader, l Limits) *Reader {
 // OnResize registers f to be called with the new size before each resize of the buffer. If f fails, Read returns the
 // error. Close calls f with size 0.
 func (r *Reader) OnResize(f func(size int) error) { r.resize = f }
+
+// SetPool makes the Reader take its buffers from p and return them there.
+func (r *Reader) SetPool(p *bufpool.Pool) { r.pool = p }
 
 // Close frees the buffer. The Reader must not be used afterwards.
 func (r *Reader) Close() {
@@ -367,7 +375,13 @@ func (r *Reader) fill() error {
 	if err := r.ensureSpace(); err != nil {
 		return err
 	}
-	n, err := r.source.Read(r.buf[r.end:])
+	limit := len(r.buf)
+	if size := r.frameBytes(); size > largeFrame {
+		// Read only a little past this frame. The next frame may have to be moved to the front of the buffer, which is
+		// cheap if little of it has been read.
+		limit = min(limit, r.start+size+minBuffer)
+	}
+	n, err := r.source.Read(r.buf[r.end:limit])
 	if n == 0 && err == nil {
 		return nil
 	}
@@ -388,6 +402,14 @@ func (r *Reader) fill() error {
 	return err
 }
 
+// frameBytes returns the total size of the current frame, or 0 if the size is not known yet.
+func (r *Reader) frameBytes() int {
+	if r.bodyStart == 0 || r.length < 0 {
+		return 0
+	}
+	return r.bodyStart + r.length + 1
+}
+
 // ensureSpace makes space at the end of the buffer. The buffer grows only when full, so it is never much
 // larger than the data received.
 func (r *Reader) ensureSpace() error {
@@ -396,6 +418,8 @@ func (r *Reader) ensureSpace() error {
 	switch {
 	case size == 0:
 		size = minBuffer
+	case used == size && r.frameBytes() > largeFrame:
+		size = bufpool.NextSize(size)
 	case used == size, r.end == size && size < busyBuffer:
 		size *= 2
 	case used == 0 && (size > busyBuffer || size > minBuffer && r.smallReads >= shrinkAfter):
@@ -407,10 +431,10 @@ func (r *Reader) ensureSpace() error {
 		if err := r.resize(size); err != nil {
 			return err
 		}
-		buf := make([]byte, size)
-		copy(buf, r.buf[r.start:r.end])
+		buf := append(r.pool.Get(size), r.buf[r.start:r.end]...)[:size]
+		r.pool.Put(r.buf)
 		r.buf, r.frame.Headers, r.frame.Body = buf, nil, nil // clear the previous frame, which points into the old buffer
-	case r.start > 0 && (used == 0 || r.end == size):
+	case r.start > 0 && (used == 0 || r.end == size || r.start+r.frameBytes() > size):
 		copy(r.buf, r.buf[r.start:r.end])
 	default:
 		return nil

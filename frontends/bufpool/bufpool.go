@@ -1,0 +1,67 @@
+// Package bufpool reuses the buffers in which frontends read and write large messages.
+//
+// A fresh buffer must be cleared and later collected, which costs more than the copy that fills it. Buffers are pooled
+// by size, so a connection never holds much more memory than it asked for.
+package bufpool
+
+import (
+	"math/bits"
+	"sync"
+)
+
+// Buffers of minBytes to maxBytes are pooled, in four size classes per power of two.
+const (
+	minShift = 12
+	maxShift = 21
+	minBytes = 1 << minShift
+	maxBytes = 1 << maxShift
+)
+
+// Pool holds unused buffers until the garbage collector frees them. The zero value is ready for concurrent use.
+// A nil *Pool allocates every buffer.
+type Pool struct {
+	classes [4*(maxShift-minShift) + 1]sync.Pool // each holds *[]byte values
+}
+
+// class returns the index and size of the largest size class that does not exceed n. It requires n >= minBytes.
+func class(n int) (index, size int) {
+	shift := bits.Len(uint(n)) - 3
+	return 4*(shift+2-minShift) + n>>shift&3, n >> shift << shift
+}
+
+// Size returns the capacity of the buffer that Get(n) returns. It is at least n, and at most 25% more.
+func Size(n int) int {
+	if n < minBytes || n > maxBytes {
+		return n
+	}
+	step := 1 << (bits.Len(uint(n)) - 3)
+	return (n + step - 1) &^ (step - 1)
+}
+
+// Get returns an empty buffer with a capacity of Size(n). The caller owns the buffer. Its spare capacity may contain
+// another client's data, so the caller must use only the bytes that it has written.
+func (p *Pool) Get(n int) []byte {
+	n = Size(n)
+	if p != nil && minBytes <= n && n <= maxBytes {
+		index, _ := class(n)
+		if b, ok := p.classes[index].Get().(*[]byte); ok {
+			return *b
+		}
+	}
+	return make([]byte, 0, n)
+}
+
+// Put takes ownership of b, which need not come from Get. No slice of b may be used afterward.
+func (p *Pool) Put(b []byte) {
+	if p != nil && minBytes <= cap(b) && cap(b) <= maxBytes {
+		index, size := class(cap(b))
+		empty := b[:0:size]
+		p.classes[index].Put(&empty)
+	}
+}
+
+// NextSize returns the next size for a full read buffer of n bytes, when the client has announced more data. The size
+// depends on the data received so far, so a client cannot claim much memory by announcing a length and sending little.
+//
+// A small buffer grows eightfold to save reads and copies. A large buffer doubles.
+func NextSize(n int) int { return max(minBytes, min(8*n, 128<<10), 2*n) }
