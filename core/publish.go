@@ -180,7 +180,11 @@ func (e *Engine) publish(c *Client, name string, msgs []Message, async func([]Pu
 	}
 }
 
-// prepare validates msgs for q and encodes them, using one buffer for all of them.
+// largeBodyBytes is the body size from which a message is encoded into a buffer of its own. Such a buffer is allocated
+// by append, which unlike make does not clear the memory that it is about to fill.
+const largeBodyBytes = 16 << 10
+
+// prepare validates msgs for q and encodes them, using one buffer for all small messages.
 func (e *Engine) prepare(q *queue, msgs []Message) ([]pendingMessage, error) {
 	cfg := q.config()
 	now := e.clock.Now()
@@ -192,6 +196,9 @@ func (e *Engine) prepare(q *queue, msgs []Message) ([]pendingMessage, error) {
 			return nil, err
 		}
 		pending[i].counted = int64(m.CountedBytes())
+		if len(m.Body) >= largeBodyBytes {
+			continue
+		}
 		total += m.MaxRecordBytes(int(pending[i].counted))
 		if cfg.Kind == KindFIFO && m.DedupID == "" && cfg.ContentDedup {
 			total += 2 * sha256.Size
@@ -199,7 +206,11 @@ func (e *Engine) prepare(q *queue, msgs []Message) ([]pendingMessage, error) {
 	}
 	mem := make([]byte, 0, total)
 	for i := range msgs {
-		mem = pending[i].init(&msgs[i], cfg, now, mem)
+		if len(msgs[i].Body) >= largeBodyBytes {
+			pending[i].init(&msgs[i], cfg, now, nil)
+		} else {
+			mem = pending[i].init(&msgs[i], cfg, now, mem)
+		}
 	}
 	return pending, nil
 }
