@@ -2,7 +2,6 @@ package sqs
 
 import (
 	"bytes"
-	"sync/atomic"
 
 	"github.com/leasemq/broker/core/budget"
 )
@@ -35,17 +34,19 @@ func (req *request) grantBytes(n int64) bool {
 // Close after writing the body, even if the write failed.
 type largeResponse struct {
 	bytes.Reader
-	buffered *atomic.Int64
-	held     int64
-	account  *budget.Account
+	buf     []byte // returned to server.buffers by Close
+	server  *server
+	held    int64
+	account *budget.Account
 }
 
 // Close releases the response buffer and subtracts its size from server.buffered.
 func (l *largeResponse) Close() error {
-	l.buffered.Add(-l.held)
+	l.server.buffered.Add(-l.held)
 	l.account.Add(-int(l.held))
-	l.held = 0
 	l.Reset(nil)
+	l.server.buffers.Put(l.buf)
+	l.buf, l.held = nil, 0
 	return nil
 }
 
@@ -62,7 +63,7 @@ func (req *request) largeBody() *largeResponse {
 	if size := int64(cap(req.response.b)); size > req.held {
 		req.hold(size - req.held)
 	}
-	l := &largeResponse{buffered: &req.server.buffered, held: req.held, account: req.reservation.Account}
+	l := &largeResponse{buf: req.response.b, server: req.server, held: req.held, account: req.reservation.Account}
 	l.Reset(req.response.b)
 	req.held = 0 // largeResponse.Close will release these bytes
 	return l

@@ -84,8 +84,9 @@ func (req *request) growResponse() {
 	// req.grantBytes reserved an estimate of the response's size. Release that reservation, because req.hold below
 	// counts the buffer's real size instead.
 	req.releaseHeld()
+	size += size / 8 // extra space for escapes and metadata
 	if size > maxPooledBufferBytes {
-		req.response.b = slices.Grow(req.response.b, size+size/8) // extra space for escapes and metadata
+		req.response.b = append(req.server.buffers.Get(size), req.response.b...)
 		req.hold(int64(cap(req.response.b)))
 	}
 }
@@ -195,8 +196,7 @@ func (req *request) writeMessage(d *core.Delivery, wanted systemName) {
 		w.b = req.client.AppendHandle(w.b, d.Receipt)
 	}
 	w.endPlain("ReceiptHandle")
-	var sum digest
-	sum.set(body)
+	sum := req.server.bodyDigests.sum(body)
 	w.digestField("MD5OfBody", &sum)
 	w.field("Body", body)
 	if wanted != 0 {

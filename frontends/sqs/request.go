@@ -13,6 +13,7 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/bufpool"
 	"github.com/leasemq/broker/frontends/sqs/sigv4"
 	"github.com/leasemq/broker/plugins"
 )
@@ -75,6 +76,7 @@ func (req *request) reset() {
 	req.arena.reset()
 	req.response = responseWriter{}
 	if cap(req.body) > maxPooledBufferBytes {
+		req.server.buffers.Put(req.body)
 		req.body = nil
 	}
 	_ = req.reservation.Resize(context.Background(), 0) // shrinking never fails
@@ -265,19 +267,21 @@ func (req *request) readBody() error {
 	}
 }
 
-// growBody doubles the buffer for the request body. The buffer grows only as data arrives, so a client cannot waste
+// growBody enlarges the buffer for the request body. The buffer grows only as data arrives, so a client cannot waste
 // memory by announcing a large Content-Length and sending little.
 func (req *request) growBody(length int) error {
-	size := max(2*cap(req.body), arenaChunkBytes)
+	size := bufpool.NextSize(cap(req.body))
 	if length >= 0 {
 		// The buffer needs only one byte more than the announced length. The spare byte lets the final read report EOF
 		// without another call to growBody.
 		size = min(size, length+1)
 	}
-	if req.reservation.Resize(req.ctx, size) != nil {
+	if req.reservation.Resize(req.ctx, bufpool.Size(size)) != nil {
 		return fail(faultUnavailable, "Too many large requests are in progress. Try again later.")
 	}
-	req.body = append(make([]byte, 0, size), req.body...)
+	old := req.body
+	req.body = append(req.server.buffers.Get(size), old...)
+	req.server.buffers.Put(old)
 	return nil
 }
 

@@ -223,7 +223,7 @@ func (req *request) addMessage(q *core.Queue, e *entry) (d digests, err error) {
 	if d.system, err = req.addSystemAttributes(e); err != nil {
 		return d, err
 	}
-	d.body.set(e.body)
+	d.body = req.server.bodyDigests.add(e.body)
 	m := core.Message{
 		Body:       e.body,
 		Attributes: req.attributes[start:len(req.attributes):len(req.attributes)],

@@ -14,6 +14,7 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/frontends/bufpool"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -54,6 +55,8 @@ type server struct {
 	anonymous       *backend
 	keys            atomic.Pointer[keyring] // nil if signatures are not checked
 	requests        sync.Pool               // holds *request values
+	buffers         bufpool.Pool            // for large request and response bodies
+	bodyDigests     *digestCache
 	purged, deleted cooldowns
 	buffered        atomic.Int64 // bytes in large responses that are being built or written
 	accountWarning  sync.Once
@@ -63,6 +66,7 @@ func (p *Plugin) newServer(b plugins.Broker) *server {
 	s := &server{
 		config: p.config.resolve(p.host.Dev), host: p.host, broker: b, latency: p.latency,
 		actions: make(map[string]action), keysSet: make(chan struct{}), anonymous: newBackend(b, ""),
+		bodyDigests: newDigestCache(),
 	}
 	for _, a := range actions() {
 		s.actions[a.name] = a

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
+	"slices"
 	"unicode/utf8"
 	"unsafe"
 )
@@ -63,26 +64,42 @@ const (
 // zeroByte returns a nonzero value if and only if w contains a zero byte.
 func zeroByte(w uint64) uint64 { return (w - ones) &^ w & highs }
 
+// specialJSON returns a value that has one of the bits in highs set if and only if w contains a quote, a backslash or a
+// control character.
+//
+// Flipping bit 1 turns a quote into 0x20 and keeps control characters below 0x20, so subtracting 0x21 makes exactly
+// those bytes wrap around. A byte that wraps borrows from the next one. That is harmless, because the caller only asks
+// whether any byte is special.
+func specialJSON(w uint64) uint64 {
+	return (((w ^ 0x02*ones) - 0x21*ones) | ((w ^ '\\'*ones) - ones)) &^ w
+}
+
+// words returns the first 32 bytes of b.
+func words(b []byte) (w0, w1, w2, w3 uint64) {
+	e := binary.LittleEndian
+	return e.Uint64(b[:8]), e.Uint64(b[8:16]), e.Uint64(b[16:24]), e.Uint64(b[24:32])
+}
+
 // plainJSON returns the length of the longest prefix of b without quotes, backslashes or control characters,
 // and whether that prefix is all ASCII.
 func plainJSON(b []byte) (n int, ascii bool) {
 	var seen uint64
-	for len(b)-n >= 8 {
-		w := binary.LittleEndian.Uint64(b[n:])
-		quote := zeroByte(w ^ '"'*ones)
-		slash := zeroByte(w ^ '\\'*ones)
-		// Look for control characters, which are the bytes below 0x20. Subtracting 0x20 from such a byte wraps around
-		// and sets its high bit.
-		//
-		// The subtraction then borrows from the next byte, which can set that byte's high bit too. This is harmless,
-		// because the loop only needs to know whether at least one of the eight bytes is a control character.
-		control := (w - 0x20*ones) &^ w & highs
-		if quote|slash|control != 0 {
+	rest := b
+	for ; len(rest) >= 32; rest = rest[32:] {
+		w0, w1, w2, w3 := words(rest)
+		if (specialJSON(w0)|specialJSON(w1)|specialJSON(w2)|specialJSON(w3))&highs != 0 {
+			break
+		}
+		seen |= w0 | w1 | w2 | w3
+	}
+	for ; len(rest) >= 8; rest = rest[8:] {
+		w := binary.LittleEndian.Uint64(rest)
+		if specialJSON(w)&highs != 0 {
 			break
 		}
 		seen |= w
-		n += 8
 	}
+	n = len(b) - len(rest)
 	ascii = seen&highs == 0
 	for ; n < len(b); n++ {
 		if c := b[n]; c == '"' || c == '\\' || c < 0x20 {
@@ -97,19 +114,26 @@ func plainJSON(b []byte) (n int, ascii bool) {
 // validText reports whether b is UTF-8 containing only the characters that SQS allows: #x9, #xA, #xD,
 // #x20-#xD7FF, #xE000-#xFFFD and #x10000-#x10FFFF.
 func validText(b []byte) bool {
-	allASCII := true
-	for i := 0; i < len(b); i++ {
-		n, ascii := plainJSON(b[i:])
-		allASCII = allASCII && ascii
-		if i += n; i == len(b) {
-			break
-		}
-		if c := b[i]; c < 0x20 && c != '\t' && c != '\n' && c != '\r' {
+	var seen uint64
+	rest := b
+	for ; len(rest) >= 32; rest = rest[32:] {
+		w0, w1, w2, w3 := words(rest)
+		seen |= w0 | w1 | w2 | w3
+		// Subtracting 0x20 from a control character wraps around and sets its high bit.
+		control := (w0-0x20*ones)&^w0 | (w1-0x20*ones)&^w1 | (w2-0x20*ones)&^w2 | (w3-0x20*ones)&^w3
+		if control&highs != 0 && slices.ContainsFunc(rest[:32], forbiddenControl) {
 			return false
 		}
 	}
-	return allASCII || utf8.Valid(b) && !hasNonCharacter(b)
+	for _, c := range rest {
+		if seen |= uint64(c); forbiddenControl(c) {
+			return false
+		}
+	}
+	return seen&highs == 0 || utf8.Valid(b) && !hasNonCharacter(b)
 }
+
+func forbiddenControl(c byte) bool { return c < 0x20 && c != '\t' && c != '\n' && c != '\r' }
 
 // firstInvalidChar returns the first character that validText rejects, formatted like "#x1F".
 func firstInvalidChar(b text) string {
