@@ -123,6 +123,25 @@ func TestSessionsWaitForPendingWatermark(t *testing.T) {
 	})
 }
 
+// If a session is already waiting, the commit that stores a message also raises the watermark. The delivery then needs
+// no commit of its own, and the message is still flagged as redelivered after a crash.
+func TestWaitingSessionNeedsNoWatermarkCommit(t *testing.T) {
+	onNode(t, new(node), func(t *testing.T, n *node) {
+		o := core.ReceiveOptions{Max: 1, Owner: n.client.NewOwner(), Watch: core.NewWatch(func() {})}
+		take(t, n, o)
+		publish(t, n, text("a"))
+		n.gate.hold() // a receive that waits for a commit now deadlocks, which fails the test
+		if ds := take(t, n, o); len(ds) != 1 || ds[0].Redelivered {
+			t.Errorf("received %+v, want one message that is not flagged as redelivered", ds)
+		}
+		n.gate.release()
+		n.crash()
+		if ds := take(t, n, core.ReceiveOptions{Max: 1, Visibility: time.Minute}); len(ds) != 1 || !ds[0].Redelivered {
+			t.Errorf("got %+v, want a redelivery", ds)
+		}
+	})
+}
+
 // A message group's lane record must be written even if one Change holds both the group's first message and a purge.
 //
 // After a purge, the background task that deletes the old messages finds each group through its lane record. Without

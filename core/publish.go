@@ -441,6 +441,11 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 		} else {
 			l := q.dispatch.add(d.lane, d.seq, d.rec, keep)
 			q.journal.touchLane(batch, l)
+			if w := q.dispatch.waiters.plain.first; w != nil && w.options.Owner != nil {
+				// A session is waiting, and a delivery to a session needs a durable watermark. Raise the watermark in
+				// the same commit as the message, so that the delivery does not have to wait for a second commit.
+				q.journal.cover(batch, d.seq)
+			}
 			if q.lanes.multiLane() && (len(delta.lanes) == 0 || delta.lanes[len(delta.lanes)-1] != l) {
 				delta.lanes = append(delta.lanes, l)
 			}

@@ -111,7 +111,7 @@ func (q *queue) loadLocked() error {
 // resetLocked discards all in-memory message state.
 func (q *queue) resetLocked() {
 	q.dispatch.reset(&q.journal.state)
-	q.pager.qid = q.journal.qid
+	q.pager.qid, q.journal.durableWatermark = q.journal.qid, 0
 	q.ages, q.attempts, q.journal.deferred, q.expiryScanAt, q.loaded = ageTracker{}, nil, nil, 0, false
 }
 
@@ -129,6 +129,7 @@ func (q *queue) onDurable(n uint64, delta *queueDelta) {
 	if delta.qid != q.journal.qid || q.deleted {
 		return
 	}
+	q.journal.durableWatermark = delta.state.Watermark
 	// The variable "reserved" counts the new messages that are set aside for waiting receives with a selector.
 	old, reserved := q.lanes.durableTail, 0
 	q.lanes.durableTail = max(old, delta.tail)

@@ -26,6 +26,8 @@ type journal struct {
 	deferred  []deferredRecord // delivery records whose write was postponed, oldest first
 	deletions int              // deletions since state.OldState was last recomputed
 
+	durableWatermark Seq // a value of state.Watermark that is known to be durable; may be 0
+
 	lastBatch      uint64 // newest batch that touched the queue
 	configBatch    uint64 // newest batch that created, configured, purged or deleted the queue
 	watermarkBatch uint64 // newest batch that raised state.Watermark
@@ -251,12 +253,24 @@ func (j *journal) raiseWatermark(batch *commitBatch, picks []pick, session bool,
 		return false
 	}
 	for i := range picks {
-		p := &picks[i]
-		if p.ref.Seq >= j.state.Watermark && (session || p.deferred) {
-			j.state.Watermark, j.watermarkBatch = p.ref.Seq+watermarkStep, batch.n
+		if p := &picks[i]; session || p.deferred {
+			j.cover(batch, p.ref.Seq)
 		}
 	}
-	return session && j.watermarkBatch > durable
+	return session && j.watermarkBatch > durable && !j.belowDurableWatermark(picks)
+}
+
+// cover raises QueueState.Watermark above s, unless the watermark is already higher or the queue is not stored.
+func (j *journal) cover(batch *commitBatch, s Seq) {
+	if s >= j.state.Watermark && j.stored() {
+		j.state.Watermark, j.watermarkBatch = s+watermarkStep, batch.n
+	}
+}
+
+// belowDurableWatermark reports whether the watermark on disk already covers all the picked messages. Their delivery
+// then need not wait for a higher watermark that is still being committed.
+func (j *journal) belowDurableWatermark(picks []pick) bool {
+	return !slices.ContainsFunc(picks, func(p pick) bool { return p.ref.Seq >= j.durableWatermark })
 }
 
 // endIncarnation is called when the queue is purged or deleted. It marks everything stored under the queue's current

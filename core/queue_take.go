@@ -50,7 +50,9 @@ func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *selectorCursor, to
 			break
 		}
 		if deadLetters && q.shouldDeadLetterLocked(&c, now) {
-			dead = append(dead, q.reserveDeadLetterLocked(q.takeLocked(&c), now, &picks))
+			var record []pick // passing &picks instead would move the caller's buffer to the heap in every receive
+			dead = append(dead, q.reserveDeadLetterLocked(q.takeLocked(&c), now, &record))
+			picks = append(picks, record...)
 			if c.index >= 0 && q.rec.Config.Redelivery.onDemand() {
 				// Block the rest of the message's FIFO group. If dead-lettering fails, the message is requeued, and
 				// later messages must not have overtaken it.
@@ -202,7 +204,7 @@ func (q *queue) writePicksLocked(picks []pick, owner *Owner) (*commit, error) {
 	}) {
 		// Nothing needs writing now. The timer writes the delivery records later if the messages are still unsettled.
 		q.armLocked()
-		if owner == nil {
+		if owner == nil || q.journal.belowDurableWatermark(picks) {
 			return nil, nil
 		}
 		return q.engine.seq.commitOf(q.journal.watermarkBatch), nil
