@@ -66,16 +66,16 @@ func (s *server) newConn(socket *push.Conn) push.Handler {
 	return c
 }
 
-// Serve handles packets until the connection ends.
+// Serve handles packets until the connection ends or becomes idle.
 //
-// Keep this function's local variables small. Every idle connection blocks here, and large variables would keep the
-// runtime from shrinking the goroutine's stack.
+// Keep the local variables of this function, and of the functions through which it reads, small. Every idle connection
+// blocks here, and large variables would double the size of the goroutine's stack.
 func (c *conn) Serve() error {
 	for {
-		if err := c.handleBuffered(); err != nil {
+		if err := c.reader.Fill(); err != nil {
 			return err
 		}
-		if err := c.reader.Fill(); err != nil {
+		if err := c.handleBuffered(); err != nil {
 			return err
 		}
 	}
@@ -83,21 +83,30 @@ func (c *conn) Serve() error {
 
 // handleBuffered handles all complete packets in the read buffer. If too many responses or bytes are then waiting to be
 // sent, it blocks until that backlog shrinks.
+//
+// It returns [push.ErrIdle] if the last packet is one after which clients often stay silent.
 func (c *conn) handleBuffered() error {
+	var last wire.Type
 	pk, ok, err := c.reader.Next()
 	for ; ok; pk, ok, err = c.reader.Next() {
 		c.server.packets.Add(1)
 		c.keepAlive.restart()
+		last = pk.Type
 		if err = c.handle(&pk); err != nil {
 			break
 		}
 	}
 	c.flushAcks()
 	c.decoder.release()
-	if err == nil && !c.Wait(c.canReadLocked) {
+	switch {
+	case err != nil:
+		return err
+	case !c.Wait(c.canReadLocked):
 		return net.ErrClosed
+	case last == wire.CONNECT, last == wire.SUBSCRIBE, last == wire.PINGREQ:
+		return push.ErrIdle
 	}
-	return err
+	return nil
 }
 
 func (c *conn) canReadLocked() bool {

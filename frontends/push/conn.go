@@ -85,7 +85,14 @@ func (s *Server) newConn(socket net.Conn) *Conn {
 }
 
 func (c *Conn) serve() {
-	err := c.runHandler()
+	if err := c.runHandler(); err == ErrIdle {
+		c.server.handlers.Go(c.serve)
+	} else {
+		c.finish(err)
+	}
+}
+
+func (c *Conn) finish(err error) {
 	// Remove this connection from the node's list before calling Handler.Finish. Finish frees the client ID, so the
 	// client can then reconnect. If this connection were still listed, both it and the new one would count toward the
 	// user's quota.

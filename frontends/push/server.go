@@ -38,12 +38,19 @@ type Options struct {
 	stallTimeout time.Duration // time allowed for one write to the socket; default 1 minute
 }
 
+// ErrIdle is returned by [Handler.Serve] when the client is likely to stay silent for a long time. The connection stays
+// open, and the server calls Serve again on a new goroutine.
+//
+// The new goroutine saves memory. Executing a request grows a goroutine's stack, and the runtime does not shrink the
+// stack of a blocked reader back to its initial size.
+var ErrIdle = errors.New("connection is idle")
+
 // A Handler implements the protocol for one connection.
 type Handler interface {
 	// The Handler also implements plugins.Conn, for the node's list of connections. The Info and Close methods are
 	// called only after [Conn.BeginSession] has added the connection to that list.
 	plugins.Conn
-	// Serve reads and executes requests until the connection ends.
+	// Serve reads and executes requests until the connection ends. It may also return [ErrIdle].
 	Serve() error
 	// Finish is called with Serve's result, or after a recovered panic. It must:
 	//   1. Send the final responses.
@@ -78,14 +85,15 @@ type Server struct {
 func NewServer(o Options) *Server {
 	o.loginTimeout = cmp.Or(o.loginTimeout, 10*time.Second)
 	o.stallTimeout = cmp.Or(o.stallTimeout, time.Minute)
-	return &Server{
+	s := &Server{
 		options: o,
-		workers: workerPool{tasks: make(chan task)},
 		ranking: consumerRanking{queues: make(map[string]*queueConsumers)},
 		conns:   make(map[*Conn]struct{}),
 
 		refusedOrigins: frontends.NewSampledLogger(o.Name, "WebSocket origin refused", o.Host.Logger),
 	}
+	s.workers.wake.L = &s.workers.mu
+	return s
 }
 
 // Serve accepts connections until ctx is canceled or a listener fails. It then closes the connections gracefully. Call
