@@ -75,9 +75,9 @@ func compareCommand(ctx context.Context, exitCode *int) *cobra.Command {
 	f.StringVar(&c.broker, "broker", "", "LeaseMQ `BINARY` to measure (default: broker, next to this program or in PATH)")
 	f.StringVar(&c.pattern, "workloads", ".*", "run only the workloads whose whole name matches this `REGEXP`")
 	f.BoolVar(&c.list, "list", false, "print the workloads instead of running them")
-	f.IntVar(&c.runs, "runs", 3, "runs per workload and broker; the 3 GB backlog runs once unless this flag is given")
+	f.IntVar(&c.runs, "runs", 3, "runs per workload and broker; the backlog and cluster-memory workloads run once unless this flag is given")
 	f.DurationVar(&c.duration, "duration", 2*time.Second, "time to measure in each run, after a warmup of one eighth of that time")
-	f.DurationVar(&c.jvmWarmup, "jvm-warmup", 20*time.Second, "time to keep a JVM under load before its first run")
+	f.DurationVar(&c.jvmWarmup, "jvm-warmup", 30*time.Second, "time to keep a new JVM under load; a tenth of that time precedes each later workload")
 	f.StringVar(&c.elasticMQ, "elasticmq", ".cache/elasticmq", "`DIR` containing the JAR files of ElasticMQ")
 	f.BoolVar(&c.update, "update", false, "write the results to the documentation; run this in the root of the repository")
 	cmd.MarkFlagsMutuallyExclusive("baseline", "suite")
@@ -146,7 +146,7 @@ func (c *comparison) runAlternating(ctx context.Context, w *workload) (outcome, 
 			i = (i + round) % len(w.contenders)
 			k, e := w.contenders[i], &out.Entries[i]
 			start := time.Now()
-			m, err := c.runOnce(ctx, w, k)
+			m, err := c.runOnce(ctx, w, k, round == 0)
 			if err != nil || !k.reuse {
 				err = errors.Join(err, c.stop(k))
 			}
@@ -168,7 +168,7 @@ func (c *comparison) runAlternating(ctx context.Context, w *workload) (outcome, 
 }
 
 // runOnce runs a workload against a contender, whose server it starts if necessary.
-func (c *comparison) runOnce(ctx context.Context, w *workload, k *contender) (m measurement, err error) {
+func (c *comparison) runOnce(ctx context.Context, w *workload, k *contender, firstRound bool) (m measurement, err error) {
 	duration := w.duration(c.duration)
 	main, err := parseLoad(w.args, k, duration)
 	if err != nil {
@@ -189,8 +189,12 @@ func (c *comparison) runOnce(ctx context.Context, w *workload, k *contender) (m 
 		}
 		return extra.runOn(ctx, server)
 	}
-	if fresh && k.jit && c.jvmWarmup > 0 {
-		if _, err := runExtra(w.args, c.jvmWarmup); err != nil {
+	if firstRound && k.jit && c.jvmWarmup > 0 {
+		warmup := c.jvmWarmup
+		if !fresh {
+			warmup /= 10 // Only the code that is specific to this workload is still cold.
+		}
+		if _, err := runExtra(w.args, warmup); err != nil {
 			return m, fmt.Errorf("warm up: %w", err)
 		}
 	}
@@ -249,15 +253,15 @@ func (c *comparison) start(ctx context.Context, k *contender, o *options) (err e
 	return nil
 }
 
-// stop stops a contender's server, if it is running, and deletes its data. Only LeaseMQ must exit cleanly.
+// stop stops a contender's server, if it is running, and deletes its data.
 func (c *comparison) stop(k *contender) (err error) {
 	server := c.running[k]
 	if server == nil {
 		return nil
 	}
 	delete(c.running, k)
-	if k.start == nil {
-		err = server.Stop()
+	if len(server.PIDs) != 1 {
+		err = server.Stop() // A cluster's parent process must get the chance to stop the nodes.
 	} else {
 		server.Kill()
 	}

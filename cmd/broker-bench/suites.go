@@ -73,7 +73,7 @@ func workloads(names, section string, contenders ...*contender) (list []workload
 			metrics: []metric{metricWrites, metricRate, metricRSS},
 		},
 		"memory": {
-			title: "64 KiB bodies, then small ones", before: largeSTOMP, args: "stomp",
+			title: "64 KiB bodies, then small ones", before: largeSTOMP, args: "stomp", slow: true,
 			metrics: []metric{metricRSSBefore, metricRSS},
 		},
 		"quiet": {

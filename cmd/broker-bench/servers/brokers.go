@@ -82,7 +82,7 @@ func RabbitMQ(ctx context.Context, dir, program string, erlangFlags ...string) (
 		return nil, err
 	}
 	// RabbitMQ needs epmd, the Erlang port mapper. Start epmd explicitly, because otherwise Erlang would start an epmd
-	// process that outlives the server.
+	// process that keeps running after the server exits.
 	epmd := exec.Command("epmd")
 	epmd.Env = append(os.Environ(), "ERL_EPMD_ADDRESS=127.0.0.1", fmt.Sprint("ERL_EPMD_PORT=", mapperPort))
 	mapper, err := startListening(ctx, epmd, "epmd", mapperPort)
