@@ -94,6 +94,7 @@ func (d *DB) finish() error {
 	d.interval.close()
 	d.watch.close()
 	d.reclaim.close()
+	d.backlogs.close()
 	err := d.pauseWrites() // if a checkpoint is being created, this waits for it
 	if err == nil {
 		d.flushForClose()

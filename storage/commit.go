@@ -43,6 +43,7 @@ func (d *DB) encode(c *change.Change) (*pebble.Batch, change.Pos, error) {
 		return nil, 0, err
 	}
 	d.reclaim.record(c)
+	d.backlogs.record(c)
 	d.pos++
 	if err := d.encoder.position(position{pos: d.pos, time: c.Time}); err != nil {
 		return nil, 0, err

@@ -46,6 +46,7 @@ type DB struct {
 	interval     intervalSync
 	watch        *watcher
 	reclaim      reclaimer
+	backlogs     backlogs
 	events       events
 	damage       damage
 	shuttingDown atomic.Bool  // see BeginShutdown
@@ -174,6 +175,7 @@ func newDB(o Options, lock *pebble.Lock) *DB {
 	}
 	d.watch = newWatcher(d)
 	d.reclaim.db = d
+	d.backlogs.init(o.Profile.MemTableBytes)
 	d.damage.found, d.damage.compactionBlocked = make(chan struct{}), make(chan struct{})
 	d.guard = &guardFS{
 		FS: o.FS, dir: o.Dir, log: o.Logger,
@@ -196,6 +198,7 @@ func (d *DB) open() (change.Boot, error) {
 	p.FS, p.Lock = d.guard, d.lock
 	p.Logger = pebbleLogger{log: d.log, guard: d.guard}
 	p.EventListener = d.listener()
+	p.Experimental.SpanPolicyFunc = d.backlogs.spanPolicy
 	err := d.prepareFiles()
 	if err != nil {
 		return change.Boot{}, err
@@ -215,6 +218,7 @@ func (d *DB) open() (change.Boot, error) {
 	}
 	d.guard.armed.Store(true)
 	d.pipe.start()
+	d.backlogs.start(d)
 	go d.watch.run()
 	if !d.opts.Memory {
 		go d.scrub()

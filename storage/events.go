@@ -75,6 +75,7 @@ func (d *DB) listener() *pebble.EventListener {
 			d.events.flushing.Store(isExhausted(info.Err))
 			if info.Err == nil {
 				d.guard.flushed()
+				d.backlogs.wake()
 			}
 			wake()
 		},

@@ -104,6 +104,7 @@ func (d *DB) encodeAt(at change.LogPosition, changes []*change.Change) (*pebble.
 			return nil, err
 		}
 		d.reclaim.record(c)
+		d.backlogs.record(c)
 	}
 	return b, d.encoder.position(position{pos: change.Pos(at.Seq), time: at.Time, log: &at})
 }
