@@ -253,6 +253,9 @@ func (g *guardFS) wrap(f vfs.File, kind fileKind, name string) vfs.File {
 	if kind == fileOther {
 		return f
 	}
+	if kind.isTable() {
+		f = newTableWriter(f)
+	}
 	return &guardedFile{File: f, guard: g, kind: kind, name: name, num: fileNumber(g.PathBase(name))}
 }
 

@@ -1,0 +1,39 @@
+package storage
+
+import (
+	"bufio"
+	"errors"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+)
+
+// tableWriteBytes is the size of each write to a new table file.
+const tableWriteBytes = 256 << 10
+
+// tableWriter combines the blocks of a new table file into large, aligned writes. Linux handles those with about half
+// the CPU time that it needs for one unaligned write per block.
+//
+// Pebble syncs a table before it reads the table or lists it in the manifest, so buffering does not affect durability.
+type tableWriter struct {
+	vfs.File
+	buffer *bufio.Writer
+}
+
+func newTableWriter(f vfs.File) tableWriter {
+	return tableWriter{f, bufio.NewWriterSize(f, tableWriteBytes)}
+}
+
+func (w tableWriter) Write(p []byte) (int, error) { return w.buffer.Write(p) }
+
+func (w tableWriter) Sync() error { return w.afterFlush(w.File.Sync) }
+
+func (w tableWriter) SyncData() error { return w.afterFlush(w.File.SyncData) }
+
+func (w tableWriter) Close() error { return errors.Join(w.buffer.Flush(), w.File.Close()) }
+
+func (w tableWriter) afterFlush(sync func() error) error {
+	if err := w.buffer.Flush(); err != nil {
+		return err
+	}
+	return sync()
+}
