@@ -34,6 +34,8 @@
 // even if it reports free space. [DB.BeginShutdown] starts another goroutine, which polls for stalled commits until the
 // database fails or closes.
 //
+// After a flush, one more goroutine moves the tables of growing backlogs to a lower level; see backlog.go.
+//
 // # Failures
 //
 // Pebble panics or exits if it cannot write its WAL or manifest. guardFS intercepts these errors, marks the
