@@ -2,6 +2,7 @@ package core
 
 import (
 	"context"
+	"time"
 
 	"github.com/leasemq/broker/core/change"
 )
@@ -21,6 +22,10 @@ type commitBatch struct {
 	// that the operation records are attributed to this user.
 	user string
 	done *commit
+
+	writes       int // operations that added edits
+	countedEdits int // number of edits when writes was last incremented
+	sealedAt     time.Time
 }
 
 // commit lets callers wait for the result of a batch. It is separate from commitBatch because batches are reused.

@@ -31,6 +31,25 @@ func (c *latencyCommitter) Submit(ch *change.Change, done func(change.Pos, error
 	c.Committer.Submit(ch, done)
 }
 
+// openSlowNode starts a node with CommitDelay whose commits take 1 ms. The send function publishes one message.
+func openSlowNode(t *testing.T) (slow *latencyCommitter, send func()) {
+	slow = &latencyCommitter{delay: time.Millisecond}
+	n := &node{t: t, fs: vfs.NewMem(), tune: func(o *core.Options) {
+		slow.Committer = o.Committer
+		o.Committer, o.CommitDelay = slow, 3*time.Millisecond
+	}}
+	n.open()
+	t.Cleanup(n.close)
+	if _, _, err := n.client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
+		t.Fatal(err)
+	}
+	return slow, func() {
+		if _, err := n.client.Publish(t.Context(), "q", []core.Message{{Body: []byte("a")}}, nil); err != nil {
+			t.Error(err)
+		}
+	}
+}
+
 // CommitDelay postpones a commit briefly so that more sends can join it. Here, many clients each send again soon after
 // every acknowledgement, so they must share commits. With only one client, commits must not be postponed.
 func TestBusyClientsShareCommits(t *testing.T) {
@@ -39,21 +58,7 @@ func TestBusyClientsShareCommits(t *testing.T) {
 		think           = 150 * time.Microsecond // pause between an acknowledgement and the next send
 	)
 	synctest.Test(t, func(t *testing.T) {
-		slow := &latencyCommitter{delay: time.Millisecond}
-		n := &node{t: t, fs: vfs.NewMem(), tune: func(o *core.Options) {
-			slow.Committer = o.Committer
-			o.Committer, o.CommitDelay = slow, 3*time.Millisecond
-		}}
-		n.open()
-		defer n.close()
-		if _, _, err := n.client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
-			t.Fatal(err)
-		}
-		send := func() {
-			if _, err := n.client.Publish(t.Context(), "q", []core.Message{{Body: []byte("a")}}, nil); err != nil {
-				t.Error(err)
-			}
-		}
+		slow, send := openSlowNode(t)
 		began := time.Now()
 		if send(); time.Since(began) != slow.delay {
 			t.Errorf("a single send took %v, want the commit latency %v", time.Since(began), slow.delay)
@@ -76,6 +81,56 @@ func TestBusyClientsShareCommits(t *testing.T) {
 		}
 		if full < rounds-2 {
 			t.Errorf("%d commits included a message from every client, want about %d; messages per commit: %v", full, rounds, slow.messages)
+		}
+	})
+}
+
+// Two clients that start at different times must not keep taking turns, with one commit for each send.
+func TestTwoClientsShareCommits(t *testing.T) {
+	const rounds = 20
+	synctest.Test(t, func(t *testing.T) {
+		slow, send := openSlowNode(t)
+		before := len(slow.messages)
+		var wg sync.WaitGroup
+		for _, think := range []time.Duration{100 * time.Microsecond, 400 * time.Microsecond} {
+			wg.Go(func() {
+				for range rounds {
+					time.Sleep(think)
+					send()
+				}
+			})
+		}
+		wg.Wait()
+		if commits := slow.messages[before:]; len(commits) > rounds+1 {
+			t.Errorf("got %d commits, want at most %d; messages per commit: %v", len(commits), rounds+1, commits)
+		}
+	})
+}
+
+// A client that pauses for long after each send must rarely delay a client that sends continuously.
+func TestCommitsRarelyWaitForSlowClient(t *testing.T) {
+	const rounds = 100
+	synctest.Test(t, func(t *testing.T) {
+		slow, send := openSlowNode(t)
+		before, began := len(slow.messages), time.Now()
+		var wg sync.WaitGroup
+		wg.Go(func() {
+			for range rounds {
+				time.Sleep(2200 * time.Microsecond)
+				send()
+			}
+		})
+		const think = 10 * time.Microsecond
+		for range 3 * rounds {
+			send()
+			time.Sleep(think)
+		}
+		elapsed := time.Since(began)
+		wg.Wait()
+		// The clock is fake, so any time beyond commits and pauses was spent waiting for the slow client.
+		needed := time.Duration(len(slow.messages)-before) * (slow.delay + think)
+		if limit := needed + rounds/5*slow.delay/2; elapsed > limit {
+			t.Errorf("the sends took %v, want at most %v", elapsed, limit)
 		}
 	})
 }

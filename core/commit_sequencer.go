@@ -20,7 +20,7 @@ const (
 	maxIdleYields = 4                      // coalesceLocked stops after this many CPU yields without new work
 	maxYieldTime  = 100 * time.Microsecond // maximum total time that coalesceLocked spends yielding
 
-	minBusyWork = 32 // the least load (sequencer.recentWork) at which CommitDelay applies
+	minBusyWork = 32 // the least load (sequencer.recentWork) at which the broker counts as busy
 	// commitDelayStep is the length of each sleep while a batch waits for more operations (CommitDelay). It is roughly
 	// the time that a client needs to send its next request.
 	commitDelayStep = 200 * time.Microsecond
@@ -53,6 +53,8 @@ type sequencer struct {
 	recentWork    int
 	blocked       int // operations waiting in admit
 	admittedBytes int // bytes reserved by admit for operations that are not in the open batch yet
+
+	forecast writeForecast // used only with CommitDelay
 
 	durable atomic.Uint64 // number of the newest durable batch
 }
@@ -120,6 +122,9 @@ func (s *sequencer) beginAs(user string) (*commitBatch, error) {
 }
 
 func (s *sequencer) end() {
+	if batch := s.open; len(batch.change.Edits) > batch.countedEdits {
+		batch.writes, batch.countedEdits = batch.writes+1, len(batch.change.Edits)
+	}
 	if s.sealableLocked() || s.hasAsyncAcksLocked() {
 		s.sealable.Signal()
 	}
@@ -216,7 +221,9 @@ func (s *sequencer) run(committer Committer) {
 		for s.sendAsyncAcksLocked(); !s.sealableLocked() && (!s.closed || !s.open.empty()) && s.err == nil; s.sendAsyncAcksLocked() {
 			s.sealable.Wait()
 		}
-		s.coalesceLocked()
+		if !s.awaitForecastLocked() {
+			s.coalesceLocked()
+		}
 		if s.err != nil || s.open.empty() {
 			if s.err == nil {
 				s.err = ErrStopped
@@ -225,6 +232,7 @@ func (s *sequencer) run(committer Committer) {
 			return
 		}
 		batch := s.open
+		batch.sealedAt = time.Now()
 		s.lastWork, s.recentWork = batch.work(), s.lastWork+batch.work()
 		s.sealed = append(s.sealed, batch)
 		s.open = s.nextBatchLocked(batch.n + 1)
@@ -283,6 +291,33 @@ func (s *sequencer) sealableLocked() bool {
 	return s.open.bytes >= minPipelinedBytes
 }
 
+// awaitForecastLocked keeps the open batch open for the next writes of the clients that the last commit acknowledged;
+// see writeForecast. It reports whether it waited, and releases s.mu while it does. A busy broker uses coalesceLocked
+// instead.
+func (s *sequencer) awaitForecastLocked() bool {
+	mayWait := func() bool { return !s.closed && s.err == nil && s.open.bytes < minPipelinedBytes }
+	if s.recentWork >= minBusyWork || len(s.sealed) > 0 || !mayWait() {
+		return false
+	}
+	wait := s.forecast.wait(s.open.writes)
+	if wait <= 0 {
+		return false
+	}
+	expired := false
+	timer := time.AfterFunc(wait, func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		expired = true
+		s.sealable.Broadcast()
+	})
+	defer timer.Stop()
+	for s.open.writes < s.forecast.writes && !expired && mayWait() {
+		s.sealable.Wait()
+	}
+	s.forecast.record(s.open.writes)
+	return true
+}
+
 // coalesceLocked keeps the open batch open a little longer, so that more operations can join the batch. It releases
 // s.mu while it waits.
 //
@@ -334,6 +369,9 @@ func (s *sequencer) committed(batch *commitBatch, err error) {
 		if s.onDurable != nil {
 			s.onDurable(batch)
 		}
+	}
+	if s.commitDelay > 0 && !s.asyncCommit {
+		s.forecast.update(batch.writes+s.open.writes, batch.sealedAt, s.commitDelay)
 	}
 	s.completing = batch.done
 	s.sealable.Signal()

@@ -69,7 +69,7 @@ type Options struct {
 	// AsyncCommit acknowledges writes before they are durable; a crash can lose them. Reads see only durable
 	// data.
 	AsyncCommit bool
-	// CommitDelay is how long a batch may wait for more operations under load. It helps when commits are
+	// CommitDelay is how long a batch may wait for operations from other clients. It helps when commits are
 	// expensive, as in a cluster.
 	CommitDelay time.Duration
 	// Interceptors run in order on every message that a client publishes.
