@@ -69,15 +69,15 @@ var spareThreads = sync.OnceFunc(func() {
 	}
 })
 
-// gcPercentCluster is the default GOGC on a node that stores the replication log. Such a node allocates several copies
-// of each log record. With the usual default (gcPercent), it would collect garbage about 16 times a second under load.
-const gcPercentCluster = 200
-
 // serve runs a node until ctx is canceled or the node fails. On SIGHUP, it calls load to reload the configuration.
 func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load func() (*configs.Loaded, error), portsFile string, stderr io.Writer) error {
 	log := newLogger(cfg.Log, stderr)
 	if cfg.Cluster.Node != "" && cfg.Cluster.NATS == "" && os.Getenv("GOGC") == "" {
-		debug.SetGCPercent(gcPercentCluster)
+		tuning, stop := context.WithCancel(ctx)
+		var tuner sync.WaitGroup
+		tuner.Go(func() { tuneGC(tuning) })
+		defer tuner.Wait()
+		defer stop()
 	}
 	if os.Getenv("GOMEMLIMIT") == "" {
 		debug.SetMemoryLimit(node.RuntimeMemoryLimit(cfg.Node))

@@ -1,0 +1,84 @@
+package cli
+
+import (
+	"context"
+	"runtime/debug"
+	"runtime/metrics"
+	"time"
+)
+
+// Garbage collection on a node that stores the replication log. Such a node allocates several copies of each log
+// record. With a small heap and the usual target (gcPercent), it would collect about 16 times a second under load.
+const (
+	gcHeadroomBytes = 48 << 20 // garbage to allow between collections, within the limits gcPercent and maxGCPercent
+	maxGCPercent    = 200
+	gcTuneInterval  = 500 * time.Millisecond
+
+	// Frequent collections lower the throughput of small messages. Allow more garbage while the process allocates more
+	// than busyObjects objects per gcTuneInterval.
+	busyObjects         = 100_000
+	busyGCHeadroomBytes = 128 << 20
+
+	// A burst of traffic begins when the process allocates more than burstBytes in one gcTuneInterval. The burst is
+	// over after quietIntervals consecutive intervals with less than quietBytes each.
+	burstBytes     = 32 << 20
+	quietBytes     = 8 << 20
+	quietIntervals = 4
+)
+
+// tuneGC adapts the garbage collector to the heap size until ctx ends. It also returns unused memory to the operating
+// system after a burst of traffic. The runtime would keep that memory until its next collection, which can be two
+// minutes away under light traffic.
+func tuneGC(ctx context.Context) {
+	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/heap/allocs:bytes"}, {Name: "/gc/heap/allocs:objects"}}
+	var bursts burstDetector
+	percent, objects := 0, uint64(0)
+	for tick := time.Tick(gcTuneInterval); ; {
+		metrics.Read(samples)
+		recent := samples[2].Value.Uint64() - objects
+		objects += recent
+		if p := gcPercentFor(samples[0].Value.Uint64(), recent); p != percent {
+			percent = p
+			debug.SetGCPercent(p)
+		}
+		if bursts.ended(samples[1].Value.Uint64()) {
+			debug.FreeOSMemory()
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick:
+		}
+	}
+}
+
+// gcPercentFor returns the GOGC value for a live heap of the given size in bytes. The objects argument is the number
+// of objects allocated in the last gcTuneInterval.
+func gcPercentFor(live, objects uint64) int {
+	headroom := uint64(gcHeadroomBytes)
+	if objects > busyObjects {
+		headroom = busyGCHeadroomBytes
+	}
+	return int(min(max(100*headroom/max(live, 1), gcPercent), maxGCPercent))
+}
+
+// burstDetector finds the end of each burst of allocations.
+type burstDetector struct {
+	allocated uint64 // argument of the previous call to ended
+	remaining int    // quiet intervals until the current burst is over; 0 if there is no burst
+}
+
+// ended reports whether a burst has just ended. Call it once per gcTuneInterval with the total number of bytes that the
+// process has allocated.
+func (d *burstDetector) ended(allocated uint64) bool {
+	recent := allocated - d.allocated
+	d.allocated = allocated
+	switch {
+	case recent > burstBytes, recent >= quietBytes && d.remaining > 0:
+		d.remaining = quietIntervals
+	case d.remaining > 0:
+		d.remaining--
+		return d.remaining == 0
+	}
+	return false
+}
