@@ -44,6 +44,7 @@ type backlogs struct {
 	windowBytes int
 	written     int // bytes written in the current window
 	queues      map[change.QID]queueTraffic
+	growing     map[change.QID]bool // the queues whose lanes are in bounds
 }
 
 // queueTraffic describes one queue's default lane during one window.
@@ -55,10 +56,14 @@ type queueTraffic struct {
 func (b *backlogs) init(memTableBytes int) {
 	b.bounds.Store(new([][]byte))
 	b.flushed, b.done = make(chan struct{}, 1), make(chan struct{})
-	b.windowBytes, b.queues = memTableBytes/2, make(map[change.QID]queueTraffic)
+	b.windowBytes, b.queues, b.growing = memTableBytes/2, make(map[change.QID]queueTraffic), make(map[change.QID]bool)
 }
 
 // record adds c to the current window. When the window is full, record updates the set of growing backlogs.
+//
+// A queue leaves that set as soon as one of its messages is deleted. Deletes are small, so they can take very long to
+// fill a window. Until then, moveTables would pick tables of deletes, which it cannot move without forcing a flush and
+// rewriting the tables below them.
 func (b *backlogs) record(c *change.Change) {
 	for i := range c.Edits {
 		e := &c.Edits[i]
@@ -69,24 +74,37 @@ func (b *backlogs) record(c *change.Change) {
 			traffic := b.queues[e.QID]
 			traffic.added += len(e.Value)
 			b.queues[e.QID] = traffic
-		case e.Kind == change.EditDropMessage && b.queues[e.QID].added > 0:
+		case e.Kind == change.EditDropMessage && (b.queues[e.QID].added > 0 || b.growing[e.QID]):
 			b.queues[e.QID] = queueTraffic{consumed: true}
+			if b.growing[e.QID] {
+				delete(b.growing, e.QID)
+				b.storeBounds()
+			}
 		}
 	}
 	if b.written < b.windowBytes {
 		return
 	}
-	var bounds [][]byte
+	clear(b.growing)
 	for q, traffic := range b.queues {
 		if !traffic.consumed && traffic.added >= b.written/maxBacklogs {
-			start := appendLanePrefix(nil, q, change.Place{})
-			bounds = append(bounds, start, successor(bytes.Clone(start)))
+			b.growing[q] = true
 		}
+	}
+	b.storeBounds()
+	b.written = 0
+	clear(b.queues)
+}
+
+// storeBounds derives b.bounds from b.growing.
+func (b *backlogs) storeBounds() {
+	var bounds [][]byte
+	for q := range b.growing {
+		start := appendLanePrefix(nil, q, change.Place{})
+		bounds = append(bounds, start, successor(bytes.Clone(start)))
 	}
 	slices.SortFunc(bounds, bytes.Compare)
 	b.bounds.Store(&bounds)
-	b.written = 0
-	clear(b.queues)
 }
 
 // nextBound returns the first lane boundary after key, or nil if there is none. It also reports whether key is in the

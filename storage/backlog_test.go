@@ -91,3 +91,16 @@ func TestOnlyUnconsumedQueuesWithManyLargeMessagesGetTheirOwnTables(t *testing.T
 		t.Error("an idle queue still counts as growing")
 	}
 }
+
+func TestBacklogStopsGrowingAtItsFirstDelete(t *testing.T) {
+	const consumed, untouched = 1, 2
+	var b backlogs
+	b.init(16 << 10)
+	b.record(changeOf(put(ref(consumed, 1), largeBody(1)), put(ref(untouched, 2), largeBody(2))))
+	b.record(changeOf(drop(ref(consumed, 1))))
+	for q := change.QID(consumed); q <= untouched; q++ {
+		if _, got := b.nextBound(appendMessageKey(nil, ref(q, 1))); got != (q == untouched) {
+			t.Errorf("queue %d: growing = %v", q, got)
+		}
+	}
+}
