@@ -2,6 +2,7 @@ package core_test
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -138,6 +139,28 @@ func TestWaitingSessionNeedsNoWatermarkCommit(t *testing.T) {
 		n.crash()
 		if ds := take(t, n, core.ReceiveOptions{Max: 1, Visibility: time.Minute}); len(ds) != 1 || !ds[0].Redelivered {
 			t.Errorf("got %+v, want a redelivery", ds)
+		}
+	})
+}
+
+// A waiting session must not make the watermark cover a whole backlog of messages that were never delivered.
+func TestWaitingSessionDoesNotFlagBacklogAsRedelivered(t *testing.T) {
+	const backlog, maxFlagged = 10_000, 4096 + 1024 // see ADR 8
+	onNode(t, new(node), func(t *testing.T, n *node) {
+		take(t, n, core.ReceiveOptions{Max: 1, Owner: n.client.NewOwner(), Watch: core.NewWatch(func() {})})
+		publish(t, n, slices.Repeat([]core.Message{text("a")}, backlog)...)
+		n.crash()
+		flagged := 0
+		for received := 0; received < backlog; {
+			ds := take(t, n, core.ReceiveOptions{Max: 100, Visibility: time.Minute})
+			if len(ds) == 0 {
+				t.Fatalf("received only %d of %d messages", received, backlog)
+			}
+			received += len(ds)
+			flagged += len(slices.DeleteFunc(ds, func(d core.Delivery) bool { return !d.Redelivered }))
+		}
+		if flagged > maxFlagged {
+			t.Errorf("%d messages are flagged as redelivered, want at most %d", flagged, maxFlagged)
 		}
 	})
 }

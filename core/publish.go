@@ -441,7 +441,8 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 		} else {
 			l := q.dispatch.add(d.lane, d.seq, d.rec, keep)
 			q.journal.touchLane(batch, l)
-			if w := q.dispatch.waiters.plain.first; w != nil && w.options.Owner != nil {
+			w := q.dispatch.waiters.plain.first
+			if w != nil && w.options.Owner != nil && q.journal.state.Messages <= maxEarlyWatermarkMessages {
 				// A session is waiting, and a delivery to a session needs a durable watermark. Raise the watermark in
 				// the same commit as the message, so that the delivery does not have to wait for a second commit.
 				q.journal.cover(batch, d.seq)

@@ -48,6 +48,11 @@ const recordDeferMS = 100
 // headroom, most deliveries do not have to write a new watermark.
 const watermarkStep = 4096
 
+// maxEarlyWatermarkMessages is the longest queue in which a publish raises the watermark for a waiting session. A
+// session can wait next to a backlog, for example if another consumer holds the backlog's message group. Without this
+// limit, a crash would flag that whole backlog as redelivered.
+const maxEarlyWatermarkMessages = 1024
+
 // deferredRecord identifies a lease whose delivery record has not been written yet.
 type deferredRecord struct {
 	seq   Seq
