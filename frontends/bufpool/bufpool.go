@@ -7,6 +7,7 @@ package bufpool
 import (
 	"math/bits"
 	"sync"
+	"sync/atomic"
 )
 
 // Buffers of minBytes to maxBytes are pooled, in four size classes per power of two.
@@ -20,7 +21,12 @@ const (
 // Pool holds unused buffers until the garbage collector frees them. The zero value is ready for concurrent use.
 // A nil *Pool allocates every buffer.
 type Pool struct {
-	classes [4*(maxShift-minShift) + 1]sync.Pool // each holds *[]byte values
+	classes [4*(maxShift-minShift) + 1]sizeClass
+}
+
+type sizeClass struct {
+	unused sync.Pool    // holds *[]byte values
+	lent   atomic.Int64 // calls to Get minus the buffers that Put has accepted
 }
 
 // class returns the index and size of the largest size class that does not exceed n. It requires n >= minBytes.
@@ -44,7 +50,9 @@ func (p *Pool) Get(n int) []byte {
 	n = Size(n)
 	if p != nil && minBytes <= n && n <= maxBytes {
 		index, _ := class(n)
-		if b, ok := p.classes[index].Get().(*[]byte); ok {
+		c := &p.classes[index]
+		c.lent.Add(1)
+		if b, ok := c.unused.Get().(*[]byte); ok {
 			return *b
 		}
 	}
@@ -52,12 +60,21 @@ func (p *Pool) Get(n int) []byte {
 }
 
 // Put takes ownership of b, which need not come from Get. No slice of b may be used afterward.
+//
+// The pool keeps no more buffers of a size than Get has handed out. A surplus buffer would never be reused, but the
+// garbage collector would count it as live memory for one more cycle and let the heap grow accordingly.
 func (p *Pool) Put(b []byte) {
-	if p != nil && minBytes <= cap(b) && cap(b) <= maxBytes {
-		index, size := class(cap(b))
-		empty := b[:0:size]
-		p.classes[index].Put(&empty)
+	if p == nil || cap(b) < minBytes || cap(b) > maxBytes {
+		return
 	}
+	index, size := class(cap(b))
+	c := &p.classes[index]
+	if c.lent.Add(-1) < 0 {
+		c.lent.Add(1)
+		return
+	}
+	empty := b[:0:size]
+	c.unused.Put(&empty)
 }
 
 // NextSize returns the next size for a full read buffer of n bytes, when the client has announced more data. The size

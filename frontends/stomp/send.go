@@ -31,7 +31,7 @@ func (c *conn) send(f *frame.Frame) *fault {
 		return coreFault(err, d.text)
 	}
 	o, bad := c.outgoing(f, d)
-	defer clear(c.attrs) // drop references to the read buffer so that it can be garbage collected
+	defer clear(c.attrs) // drop references to the read buffer before it is reused
 	if bad != nil {
 		return bad
 	}

@@ -410,8 +410,8 @@ func (r *Reader) frameBytes() int {
 	return r.bodyStart + r.length + 1
 }
 
-// ensureSpace makes space at the end of the buffer. The buffer grows only when full, so it is never much
-// larger than the data received.
+// ensureSpace makes space at the end of the buffer. The buffer grows only when full, so a client must send data
+// to make it grow; see [bufpool.NextSize].
 func (r *Reader) ensureSpace() error {
 	used := r.end - r.start
 	size := len(r.buf)
