@@ -3,6 +3,7 @@ package core
 import (
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 )
 
@@ -36,6 +37,9 @@ func Audit(e *Engine) error {
 	e.queues.mu.RLock()
 	defer e.queues.mu.RUnlock()
 	var errs []error
+	if !reflect.ValueOf(e.budget.noDelays).IsZero() {
+		errs = append(errs, fmt.Errorf("the shared empty delayed lane was modified: %+v", e.budget.noDelays))
+	}
 	kept := int64(0)
 	for name, q := range e.queues.byName {
 		q.mu.Lock()

@@ -129,7 +129,7 @@ func checkOps(parts []queueOps) error {
 // publishers.
 func (p *queueOps) rejectsPublishes() bool {
 	rec := p.q.rec
-	cfg := &rec.Config
+	cfg := rec.Config
 	old := rec.Creator == nil && p.q.memory == nil && p.q.engine.resolver.target(rec).Internal
 	chosen := cfg.OverflowConfigured || slices.Contains(cfg.Explicit, "overflow") || cfg.InheritedFrom("overflow") != ""
 	return cfg.Overflow == OverflowReject && (chosen || !old)
@@ -224,7 +224,7 @@ func (p *queueOps) checkSends() error {
 			continue
 		}
 		switch {
-		case d.tooLarge(&q.rec.Config):
+		case d.tooLarge(q.rec.Config):
 			d.skip = skipTooLarge
 		case q.checkCapacityLocked(fresh+1, size+d.counted) != nil, q.lanes.admitGroup(d, &groups) != nil:
 			d.skip = skipFull

@@ -14,7 +14,7 @@ func DecodeStoredQueue(b []byte) (name string, id QID, cfg QueueConfig, err erro
 	if err != nil {
 		return "", 0, QueueConfig{}, err
 	}
-	return r.Name, r.ID, r.Config, nil
+	return r.Name, r.ID, *r.Config, nil
 }
 
 // DecodeStoredBinding decodes a stored binding. It also returns the Queue.ID of the bound queue.

@@ -131,7 +131,8 @@ type Engine struct {
 	epoch       atomic.Pointer[accessEpoch]
 	blockReason atomic.Pointer[error]
 
-	loadMu sync.Mutex // serializes loading and creating queues
+	loadMu        sync.Mutex  // serializes loading and creating queues
+	memoryConfigs configCache // guarded by loadMu
 
 	life     *lifecycle
 	queues   catalog

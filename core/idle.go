@@ -62,7 +62,7 @@ func newIdleExpirer(e *Engine, permanent map[string]bool) *idleExpirer {
 
 // rule returns the idle expiry settings that apply to a queue. It takes no locks.
 func (x *idleExpirer) rule(rec *queueRecord) idleRule {
-	switch c := &rec.Config; {
+	switch c := rec.Config; {
 	case c.IdleExpiry == 0 && c.OrphanExpiry == 0, c.Kind == KindMemory:
 		return idleRule{}
 	case x.permanent[rec.Name] && (c.OrphanExpiry > 0 || c.InheritedFrom("idle_expiry") != ""):

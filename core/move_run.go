@@ -171,7 +171,7 @@ func (r *mover) peek() (source *queue, to string, s moveStep) {
 			case foundNone:
 				return nil
 			case needPage:
-				if err := q.pager.readMore(&c); err != nil {
+				if err := q.pagerLocked().readMore(&c); err != nil {
 					return err
 				}
 				continue

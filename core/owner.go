@@ -24,7 +24,7 @@ type Owner struct {
 }
 
 // NewOwner returns an owner for one session.
-func (c *Client) NewOwner() *Owner { return &Owner{leases: make(map[*queue]map[Seq]struct{})} }
+func (c *Client) NewOwner() *Owner { return &Owner{} }
 
 // lock locks the owner so that leases can be added. If the owner was already released, lock returns false
 // without holding the lock.
@@ -39,6 +39,9 @@ func (o *Owner) lock() bool {
 
 // add records a lease. The caller holds o.mu.
 func (o *Owner) add(q *queue, s Seq) {
+	if o.leases == nil {
+		o.leases = make(map[*queue]map[Seq]struct{})
+	}
 	m := o.leases[q]
 	if m == nil {
 		m = make(map[Seq]struct{})

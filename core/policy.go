@@ -95,7 +95,7 @@ func (r *resolver) chooseKind(rec *queueRecord, bound []*binding) {
 	if p := r.current(); p != nil && rec.Name != scheduleQueue {
 		target := r.target(rec)
 		target.Filters = policyFilters(bound)
-		p.ChooseKind(target, &rec.Config)
+		p.ChooseKind(target, rec.Config)
 	}
 }
 
@@ -104,10 +104,10 @@ func (r *resolver) resolve(rec *queueRecord) *queueRecord {
 	rec = rec.withoutPolicies()
 	target := r.target(rec)
 	if r.defaults != nil && target.Internal && rec.Config.Kind != KindMemory {
-		q := Queue{Name: rec.Name, Config: rec.Config, Creator: rec.Creator}
+		q := Queue{Name: rec.Name, Config: *rec.Config, Creator: rec.Creator}
 		r.defaults(&q)
 		rec = new(*rec)
-		rec.Config = q.Config
+		rec.Config = &q.Config
 	}
 	p := r.current()
 	if p == nil || rec.Name == scheduleQueue {
@@ -120,10 +120,11 @@ func (r *resolver) resolve(rec *queueRecord) *queueRecord {
 	}
 	target.NoDeadLetter = rec.Config.ForDeadLetters
 	effective := *rec
-	p.Apply(target, &effective.Config)
+	effective.Config = new(*rec.Config)
+	p.Apply(target, effective.Config)
 	if effective.Config.Redelivery.DeadLetterQueue != rec.Config.Redelivery.DeadLetterQueue && !target.Internal && r.holdsDeadLetters(p, rec) {
-		effective, target.NoDeadLetter = *rec, true
-		p.Apply(target, &effective.Config)
+		*effective.Config, target.NoDeadLetter = *rec.Config, true
+		p.Apply(target, effective.Config)
 	}
 	if len(effective.Config.Inherited) == 0 && len(effective.Config.Explicit) == len(rec.Config.Explicit) {
 		return rec

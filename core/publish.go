@@ -366,12 +366,12 @@ func (q *queue) checkCapacityLocked(n int, size int64) error {
 		return nil
 	}
 	if q.memory != nil {
-		if q.memory.rejects(&q.rec.Config, &q.journal.state, n, size) {
+		if q.memory.rejects(q.rec.Config, &q.journal.state, n, size) {
 			return ErrQueueFull
 		}
 		return nil
 	}
-	c := &q.rec.Config
+	c := q.rec.Config
 	if c.Overflow != OverflowReject {
 		return nil
 	}
@@ -404,7 +404,7 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 		}
 		if q.memory != nil {
 			before := q.journal.state.Messages
-			fits := q.memory.makeRoom(&q.rec.Config, &q.journal.state, &q.dispatch, d.counted)
+			fits := q.memory.makeRoom(q.rec.Config, &q.journal.state, &q.dispatch, d.counted)
 			dropped := before - q.journal.state.Messages
 			if !fits && !d.copy {
 				// The new message does not fit, so it counts as dropped too. Copies are left out, because countRefused
@@ -416,7 +416,7 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 				d.skip = skipFull
 				continue
 			}
-			q.memory.hold(&q.rec.Config, d.rec)
+			q.memory.hold(q.rec.Config, d.rec)
 		}
 		if d.lane.Kind == PlaceDelayed {
 			// The due time was computed before the queue was locked, so it may now be in the past. If so, use the
@@ -436,7 +436,7 @@ func (q *queue) putLocked(batch *commitBatch, pending []pendingMessage) {
 		}
 		delta.firstExpiry = earliest(delta.firstExpiry, q.rec.Config.deadLetterAt(d.rec))
 		if d.lane.Kind == PlaceDelayed {
-			q.lanes.due.add(batch.n, d.lane.N)
+			q.lanes.addDelayed(batch.n, d.lane.N)
 			delta.hasDelayed = true
 		} else {
 			l := q.dispatch.add(d.lane, d.seq, d.rec, keep)

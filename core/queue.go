@@ -17,25 +17,26 @@ type queue struct {
 	memory *memoryBuffer               // nil for a stored queue; the pointer never changes
 	meter  *meter
 
-	longPolls atomic.Int32 // number of receives that are in longPoll
-
 	// deadLetterRetryAt is the time at which to try the dead-letter queue again after it was found to be unusable.
 	deadLetterRetryAt atomic.Int64
 
-	mu sync.Mutex
-	// rec is never modified. A configuration change replaces it with a new record.
-	rec     *queueRecord
+	longPolls atomic.Int32 // number of receives that are in longPoll
+
+	mu      sync.Mutex
 	deleted bool // the queue was deleted; it stays in the catalog until the deletion is durable
 	// evicted is set once this object has been removed from the catalog. A caller with an evicted object must look up
 	// the queue by name again.
-	evicted bool
-	loaded  bool  // the queue's leases and lanes have been read from storage
+	evicted  bool
+	loaded   bool // the queue's leases and lanes have been read from storage
+	trimming bool // a goroutine is removing expired or excess messages
+	// rec is never modified. A configuration change replaces it with a new record.
+	rec     *queueRecord
 	readErr error // most recent storage read error
 
 	leases   leaseTable
 	lanes    laneSet
 	dispatch dispatcher
-	pager    pager
+	pager    *pager // nil until first needed; use pagerLocked
 	journal  journal
 	ages     ageTracker
 	dedup    dedupOverlay
@@ -48,7 +49,6 @@ type queue struct {
 
 	redeliverBelow    Seq   // messages below this sequence number may have been delivered before a crash
 	headAt            int64 // enqueue time of the oldest message that the last sweep saw; 0 if unknown
-	trimming          bool  // a goroutine is removing expired or excess messages
 	expiryPausedUntil int64 // earliest time at which another expiry scan may start
 	expiryScanAt      int64 // when to scan for expired messages to dead-letter; 0 if not needed
 	idleSweeps        int   // eviction passes since the queue was last used; see evictAfter
@@ -60,11 +60,21 @@ func (e *Engine) newQueue(rec *queueRecord, qid QID, st QueueState, isNew bool) 
 	q := &queue{engine: e, name: rec.Name, id: rec.ID, meter: e.meters.load(rec, &st, isNew)}
 	q.lanes = laneSet{leases: &q.leases, budget: &e.budget, share: newQueueShare(rec), timer: q, durableTail: e.seq.lastSeq()}
 	q.dispatch.init(&q.lanes, e.clock)
-	q.pager = pager{store: e.store, name: q.name, lanes: &q.lanes, dispatch: &q.dispatch, paged: sync.Cond{L: &q.mu}}
 	q.journal = journal{listener: q, lanes: &q.lanes, ages: &q.ages, bodies: &e.bodies, meter: q.meter, qid: qid, state: st}
 	q.setRecordLocked(e.resolver.resolve(rec))
 	q.resetLocked()
 	return q
+}
+
+// pagerLocked returns the queue's pager. The pager is created on first use, which keeps an idle queue small.
+func (q *queue) pagerLocked() *pager {
+	if q.pager == nil {
+		q.pager = &pager{
+			store: q.engine.store, name: q.name, qid: q.journal.qid, lanes: &q.lanes, dispatch: &q.dispatch,
+			paged: sync.Cond{L: &q.mu},
+		}
+	}
+	return q.pager
 }
 
 // loadLocked reads the lanes and delivery records on first use. It reads no messages.
@@ -111,7 +121,10 @@ func (q *queue) loadLocked() error {
 // resetLocked discards all in-memory message state.
 func (q *queue) resetLocked() {
 	q.dispatch.reset(&q.journal.state)
-	q.pager.qid, q.journal.durableWatermark = q.journal.qid, 0
+	if q.pager != nil {
+		q.pager.qid = q.journal.qid
+	}
+	q.journal.durableWatermark = 0
 	q.ages, q.attempts, q.journal.deferred, q.expiryScanAt, q.loaded = ageTracker{}, nil, nil, 0, false
 }
 
@@ -182,7 +195,7 @@ func (q *queue) usableLocked() error {
 }
 
 // config returns the current configuration, which must not be modified. It needs no lock.
-func (q *queue) config() *QueueConfig { return &q.shared.Load().Config }
+func (q *queue) config() *QueueConfig { return q.shared.Load().Config }
 
 // isDeleted reports whether the queue has been deleted, even if the deletion is not durable yet.
 func (q *queue) isDeleted() bool {
@@ -192,14 +205,14 @@ func (q *queue) isDeleted() bool {
 }
 
 func (q *queue) setRecordLocked(rec *queueRecord) {
-	q.rec, q.lanes.cfg = rec, &rec.Config
+	q.rec, q.lanes.cfg = rec, rec.Config
 	q.shared.Store(rec)
 }
 
 func (q *queue) infoLocked() Queue {
 	return Queue{
 		Name: q.name, ID: q.id, QID: q.journal.qid,
-		CreatedAt: q.rec.CreatedAt, ModifiedAt: q.rec.ModifiedAt, Config: q.rec.Config, Creator: q.rec.Creator,
+		CreatedAt: q.rec.CreatedAt, ModifiedAt: q.rec.ModifiedAt, Config: *q.rec.Config, Creator: q.rec.Creator,
 	}
 }
 

@@ -123,7 +123,7 @@ func (q *queue) countFIFODelayedLocked() (int64, error) {
 			a.prune(now, delay)
 			return min(a.n, max(q.journal.state.Messages-q.leases.held(), 0)), nil
 		case a.scan != nil:
-			q.pager.paged.Wait()
+			q.pagerLocked().paged.Wait()
 		default:
 			if err := q.scanAgesLocked(now-delay, delay); err != nil {
 				return 0, err
@@ -147,7 +147,7 @@ func (q *queue) scanAgesLocked(after, delay int64) error {
 	q.mu.Unlock()
 	err := r.run()
 	q.mu.Lock()
-	q.pager.paged.Broadcast()
+	q.pagerLocked().paged.Broadcast()
 	a := &q.ages
 	if a.scan != r {
 		// The result is outdated: during the scan, the queue was reset or its delay was changed.

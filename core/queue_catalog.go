@@ -210,7 +210,7 @@ func (e *Engine) create(by *Principal, name string, cfg QueueConfig, bound []*bi
 		return Queue{}, nil, err
 	}
 	now := e.clock.Now()
-	rec := &queueRecord{Name: name, CreatedAt: now, ModifiedAt: now, Config: cfg.clone()}
+	rec := &queueRecord{Name: name, CreatedAt: now, ModifiedAt: now, Config: new(cfg.clone())}
 	rec.Config.Inherited = nil
 	e.resolver.chooseKind(rec, bound)
 	if !by.Broker {
@@ -270,7 +270,7 @@ func (c *Client) Configure(ctx context.Context, name string, edit func(*QueueCon
 		// result.
 		ask := ""
 		err := e.withQueue(name, func(q *queue) error {
-			own := &q.rec.withoutPolicies().Config
+			own := q.rec.withoutPolicies().Config
 			cfg := own.clone()
 			err := edit(&cfg)
 			if err == nil {
@@ -324,7 +324,7 @@ func (q *queue) configureLocked(cfg QueueConfig) (Queue, *commit, error) {
 	seq := q.engine.seq
 	rec := *q.rec.withoutPolicies()
 	cfg.Charge, cfg.Inherited = rec.Config.Charge, nil
-	rec.Config, rec.ModifiedAt = cfg, q.engine.clock.Now()
+	rec.Config, rec.ModifiedAt = &cfg, q.engine.clock.Now()
 	if q.memory != nil {
 		q.applyRecordLocked(&rec)
 		return q.infoLocked(), nil, nil

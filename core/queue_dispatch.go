@@ -22,12 +22,11 @@ type dispatcher struct {
 	// skipPoison is toggled so that deliveries alternate between a repeatedly redelivered (poison) message and other
 	// messages. See dispatcher.next.
 	skipPoison bool
-	// emptied estimates how many empty lanes have built up in the rings since sweepRing last removed such lanes.
-	emptied int
-
 	// returning counts the consumers that are between two receives and have credit for more messages. They count as
 	// ready although they are not waiting; see Watch.setReturning.
 	returning atomic.Int32
+	// emptied estimates how many empty lanes have built up in the rings since sweepRing last removed such lanes.
+	emptied int
 }
 
 func (dp *dispatcher) init(lanes *laneSet, clk *clock.Clock) {

@@ -126,7 +126,7 @@ func (e *Engine) mayHaveExpired(qid QID, head int64) bool {
 		rec = e.resolver.resolve(rec)
 	}
 	return err == nil && (rec.Config.ExpiredToDLQ || rec.Config.pastRetention(max(st.OldestAt, head), e.clock.Now()) ||
-		headExpired(e.store, qid, &st, &rec.Config, e.clock.Now()))
+		headExpired(e.store, qid, &st, rec.Config, e.clock.Now()))
 }
 
 // headExpired reports whether the first stored message in one of a queue's lanes has expired. The check does not load
@@ -279,7 +279,7 @@ func (q *queue) expireLaneLocked(l *lane, now int64, picks *[]pick) (int64, erro
 				// expired messages found so far.
 				return 0, nil
 			}
-			if err := q.pager.fetch(l); err != nil {
+			if err := q.pagerLocked().fetch(l); err != nil {
 				return 0, err
 			}
 		case foundOne:
@@ -319,7 +319,7 @@ func (q *queue) expireDueLocked(now int64, picks *[]pick) error {
 		case f == foundNone || f == needPage && len(*picks) > 0:
 			return nil
 		case f == needPage:
-			if err := q.pager.fetchDue(); err != nil {
+			if err := q.pagerLocked().fetchDue(); err != nil {
 				return err
 			}
 			continue
@@ -389,7 +389,7 @@ func (q *queue) dropLeased(seqs []Seq, setAside bool) error {
 // OverflowDropOldest.
 func (q *queue) startTrimLocked() {
 	if m := q.memory; m != nil && m.prefetch == DefaultMemoryMessages &&
-		q.journal.state.Messages-int64(len(m.leased)) > q.rec.Config.MaxMessages && m.uncounted(&q.rec.Config, &q.dispatch) > len(m.leased) {
+		q.journal.state.Messages-int64(len(m.leased)) > q.rec.Config.MaxMessages && m.uncounted(q.rec.Config, &q.dispatch) > len(m.leased) {
 		// This memory queue holds more than MaxMessages. The excess is allowed only while the subscriber keeps taking
 		// messages (see memoryBuffer.uncounted). Schedule another check, in case the subscriber stalls.
 		q.scheduleExpiryLocked(q.engine.clock.Now() + readyGraceMS)
@@ -436,7 +436,7 @@ func (q *queue) trimBatch() bool {
 	freed := int64(0)
 	for len(picks) < dropBatch && q.usableLocked() == nil && q.needsTrimLocked(-int64(len(picks)), -freed) {
 		c, f := q.dispatch.next(now, nil, fairShare{})
-		if f == needPage && len(picks) == 0 && q.pager.readMore(&c) == nil {
+		if f == needPage && len(picks) == 0 && q.pagerLocked().readMore(&c) == nil {
 			continue
 		}
 		if f != foundOne {
@@ -470,7 +470,7 @@ func (q *queue) trimBatch() bool {
 //   - MaxBytes has to count them, because their size is not tracked separately. Instead, the last waiting
 //     message is never dropped to meet MaxBytes.
 func (q *queue) needsTrimLocked(n, size int64) bool {
-	c := &q.rec.Config
+	c := q.rec.Config
 	waiting := q.journal.state.Messages - q.leases.held() + n
 	if q.memory != nil && waiting > c.MaxMessages {
 		waiting = min(waiting, q.journal.state.Messages+n-int64(q.memory.uncounted(c, &q.dispatch)))

@@ -19,8 +19,8 @@ type laneSet struct {
 	share  queueShare
 	timer  queueTimer
 
-	tail           *lane // messages without a group, priority or delay
-	due            *delayedLane
+	tail           *lane                // messages without a group, priority or delay
+	due            *delayedLane         // may be memoryBudget.noDelays; add messages only through addDelayed
 	byPlace        map[Place]*lane      // group and priority lanes
 	ring           []*lane              // lanes that may have a ready message, in round-robin order
 	sleeping       minHeap[delayedHead] // FIFO lanes whose first message is waiting out the queue's delay
@@ -51,6 +51,9 @@ type memoryBudget struct {
 	returnedMax atomic.Int64
 
 	groups, leases budget.Ledger // see Options.GroupBytes and Options.LeaseBytes
+
+	// noDelays is an empty delayed lane that is never modified. Memory queues share it instead of allocating their own.
+	noDelays delayedLane
 }
 
 // hasCapacity reports whether more messages may be cached.
@@ -63,11 +66,27 @@ func (ls *laneSet) reset(st *QueueState) {
 	}
 	*ls.leases = newLeaseTable()
 	ls.tail = ls.newLane(Place{}, laneState{Cursor: st.Cursor})
-	ls.due = &delayedLane{
+	ls.due = &ls.budget.noDelays
+	if ls.cfg.Kind != KindMemory {
+		ls.due = ls.newDelayedLane(st)
+	}
+	ls.byPlace, ls.ring, ls.sleeping = nil, nil, nil
+}
+
+// newDelayedLane returns a delayed lane that has no cached messages and starts reading at the cursor in st.
+func (ls *laneSet) newDelayedLane(st *QueueState) *delayedLane {
+	return &delayedLane{
 		cursor: position{st.DueCursor, st.DueSeq}, count: st.Delayed,
 		win: window{budget: &ls.budget.windowBytes}, due: st.DueCursor, seq: st.DueSeq, unread: st.Delayed > 0,
 	}
-	ls.byPlace, ls.ring, ls.sleeping = nil, nil, nil
+}
+
+// addDelayed registers a delayed message that was published in commit batch n.
+func (ls *laneSet) addDelayed(n, due uint64) {
+	if ls.due == &ls.budget.noDelays {
+		ls.due = ls.newDelayedLane(&QueueState{})
+	}
+	ls.due.add(n, due)
 }
 
 // release empties the message caches of all lanes. It gives back to the node's memory budget everything that the queue
@@ -75,7 +94,9 @@ func (ls *laneSet) reset(st *QueueState) {
 func (ls *laneSet) release() {
 	ls.countGroups(0)
 	ls.releaseLeases()
-	ls.due.win.reset()
+	if ls.due != &ls.budget.noDelays {
+		ls.due.win.reset()
+	}
 	for _, l := range ls.all() {
 		l.win.reset()
 		l.recent.reset()

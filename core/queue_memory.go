@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 
 	"github.com/leasemq/broker/core/budget"
@@ -133,6 +134,9 @@ func (m *memoryBuffer) dropOldest(st *QueueState, tail *lane) {
 // addLeased keeps a leased message for possible redelivery. Leasing removes the message from the lane's cache, and a
 // memory queue has no stored copy.
 func (m *memoryBuffer) addLeased(e *entry) {
+	if m.leased == nil {
+		m.leased = make(map[Seq][]byte)
+	}
 	m.leased[e.seq] = e.rec
 }
 
@@ -155,6 +159,26 @@ func (m *memoryBuffer) peek(w *window, from, last Seq, visit func(s Seq, rec []b
 			return
 		}
 	}
+}
+
+// configCache lets memory queues share one QueueConfig. A frontend declares thousands of memory queues with the same
+// settings.
+type configCache struct {
+	recent [8]*QueueConfig // newest first
+	wanted QueueConfig     // copy of the argument of share; passing the argument itself to reflect would allocate
+}
+
+// share returns a copy of cfg that other queues may also use. The copy must not be modified.
+func (c *configCache) share(cfg QueueConfig) *QueueConfig {
+	c.wanted = cfg
+	for _, cached := range c.recent {
+		if reflect.DeepEqual(cached, &c.wanted) {
+			return cached
+		}
+	}
+	copy(c.recent[1:], c.recent[:])
+	c.recent[0] = new(cfg.clone())
+	return c.recent[0]
 }
 
 // DeclareMemory creates a memory queue, which is bounded, never stored, and deleted when its owner o is released. It
@@ -193,15 +217,14 @@ func (c *Client) DeclareMemory(name string, cfg QueueConfig, o *Owner, closed fu
 	qid := QID(e.seq.takeSeq())
 	e.seq.end()
 	now := e.clock.Now()
-	q := e.newQueue(&queueRecord{Name: name, ID: qid, CreatedAt: now, ModifiedAt: now, Config: cfg.clone()}, qid, QueueState{}, true)
+	rec := &queueRecord{Name: name, ID: qid, CreatedAt: now, ModifiedAt: now, Config: e.memoryConfigs.share(cfg)}
+	q := e.newQueue(rec, qid, QueueState{}, true)
 	notify := func() {
 		if closed != nil {
 			e.life.background(closed)
 		}
 	}
-	q.memory = &memoryBuffer{
-		pool: e.budget.pool, owner: o, onOverflow: notify, leased: make(map[Seq][]byte), prefetch: DefaultMemoryMessages,
-	}
+	q.memory = &memoryBuffer{pool: e.budget.pool, owner: o, onOverflow: notify, prefetch: DefaultMemoryMessages}
 	info := q.infoLocked()
 	o.Account.Add(memoryQueueBytes)
 	e.queues.add(q)

@@ -20,12 +20,13 @@ const (
 // queueRecord is a queue's stored configuration. It uses JSON because it is rarely written and often
 // extended.
 type queueRecord struct {
-	Name       string      `json:"name"`
-	ID         QID         `json:"id"`
-	CreatedAt  int64       `json:"created_at"`
-	ModifiedAt int64       `json:"modified_at"`
-	Config     QueueConfig `json:"config"`
-	Creator    *string     `json:"creator,omitzero"` // see Queue.Creator
+	Name       string `json:"name"`
+	ID         QID    `json:"id"`
+	CreatedAt  int64  `json:"created_at"`
+	ModifiedAt int64  `json:"modified_at"`
+	// Config may be shared with other records, even those of other queues. Modify only a copy.
+	Config  *QueueConfig `json:"config"`
+	Creator *string      `json:"creator,omitzero"` // see Queue.Creator
 	// UsedUntil is a time at or after the queue's last use. Idle expiry counts the idle period from this time. It is 0
 	// if no idle period has started.
 	UsedUntil int64 `json:"used_until,omitzero"`
@@ -53,6 +54,9 @@ func decodeQueueRecord(b []byte) (*queueRecord, error) {
 	r := new(queueRecord)
 	if err := json.Unmarshal(b[1:], r); err != nil {
 		return nil, fmt.Errorf("decode queue record: %w: %w", ErrCorrupt, err)
+	}
+	if r.Config == nil {
+		return nil, fmt.Errorf("decode queue record: %w: no configuration", ErrCorrupt)
 	}
 	return r, nil
 }

@@ -91,7 +91,7 @@ func (q *queue) chooseLocked(o *ReceiveOptions, limit int, v *selectorCursor, to
 //   - The message has reached MaxReceives.
 //   - The message has expired, and the queue has ExpiredToDLQ set.
 func (q *queue) shouldDeadLetterLocked(c *candidate, now int64) bool {
-	cfg := &q.rec.Config
+	cfg := q.rec.Config
 	if c.index < 0 {
 		return cfg.ExpiredToDLQ && q.lanes.expired(&c.e, now)
 	}

@@ -161,3 +161,24 @@ func TestStalledSubscriberIsNotReportedToPublishers(t *testing.T) {
 		}
 	})
 }
+
+func TestMemoryQueuesWithEqualSettingsStayIndependent(t *testing.T) {
+	testQuotas(t, func(t *testing.T, n *quotaNode) {
+		c, owner := n.client, n.client.NewOwner()
+		declare := func(name string, limit int64) {
+			_, err := c.DeclareMemory(name, core.QueueConfig{Kind: core.KindMemory, MaxMessages: limit}, owner, nil)
+			n.expect(err, nil)
+		}
+		declare("changed", 1)
+		declare("before", 1)
+		_, err := c.Configure(t.Context(), "changed", func(cfg *core.QueueConfig) error { cfg.MaxMessages = 2; return nil })
+		n.expect(err, nil)
+		declare("after", 1)
+		declare("different", 3)
+		for name, want := range map[string]int64{"changed": 2, "before": 1, "after": 1, "different": 3} {
+			if q, err := c.Queue(t.Context(), name); err != nil || q.Config.MaxMessages != want {
+				t.Errorf("queue %q has MaxMessages %d, error %v; want %d", name, q.Config.MaxMessages, err, want)
+			}
+		}
+	})
+}

@@ -307,9 +307,9 @@ func (q *queue) findLocked(o *ReceiveOptions, w *waiter, deadLetters bool, picks
 			}
 			return picks, dead, nil
 		}
-		err := q.pager.readMore(&page)
+		err := q.pagerLocked().readMore(&page)
 		if err == nil && v == nil && page.l != nil {
-			err = q.pager.readAhead(o.Max, to)
+			err = q.pagerLocked().readAhead(o.Max, to)
 		}
 		if err != nil {
 			q.degradeLocked(err)
@@ -391,7 +391,7 @@ func (q *queue) prefetchLocked(l *lane) {
 		if q.deleted || q.evicted || l.win.bytes >= maxPrefetchBytes {
 			return
 		}
-		if err := q.pager.fetch(l); err != nil {
+		if err := q.pagerLocked().fetch(l); err != nil {
 			q.degradeLocked(err)
 		}
 	})

@@ -222,7 +222,7 @@ func (rp *repair) writeQueue(qid QID, q *queueRepair) RepairedQueue {
 		if q.state.Messages == 0 && strings.HasSuffix(q.name, ".fifo") {
 			q.kind = KindFIFO
 		}
-		q.rec = &queueRecord{Name: q.name, ID: qid, CreatedAt: q.state.OldestAt, ModifiedAt: q.state.OldestAt, Config: DefaultQueueConfig(q.kind)}
+		q.rec = &queueRecord{Name: q.name, ID: qid, CreatedAt: q.state.OldestAt, ModifiedAt: q.state.OldestAt, Config: new(DefaultQueueConfig(q.kind))}
 		q.rec.Config.Retention = 0
 	}
 	old, err := readQueueState(rp.store, qid)

@@ -172,7 +172,7 @@ func (q *queue) decideLocked(s *Settlement, dlq *queue) (decision, error) {
 	if s.Delay < 0 || s.Delay > MaxVisibility || s.Action > SettleDeadLetter {
 		return none, ErrInvalidArgument
 	}
-	i, err := q.pager.leaseOf(&r, s.Action)
+	i, err := q.pagerLocked().leaseOf(&r, s.Action)
 	if err != nil {
 		return none, err
 	}
@@ -278,7 +278,7 @@ func (q *queue) readLocked(le *lease) ([]byte, error) {
 	if q.memory != nil {
 		return q.memory.leased[le.seq], nil
 	}
-	return q.pager.read(le)
+	return q.pagerLocked().read(le)
 }
 
 // recordOfLocked returns message c in encoded form, reading it from storage if necessary.
