@@ -159,9 +159,9 @@ func (c *conn) commitTransitions(batch []qos2Transition, settle bool) error {
 				_ = tx.Settle(t.delivery.source.queue, deletion(t.delivery.receipt))
 			}
 		case wire.PUBREL:
-			_ = tx.DropRecord(state.WithID(c.session.inPrefix, t.id))
+			_ = tx.DropRecord(state.WithID(state.In(c.session.key), t.id))
 		default:
-			_ = tx.DropRecord(state.WithID(c.session.outPrefix, t.id))
+			_ = tx.DropRecord(state.WithID(state.Out(c.session.key), t.id))
 		}
 	}
 	c.addCallbacks(1)

@@ -210,7 +210,7 @@ func (c *conn) Info() plugins.ConnInfo {
 		delete(unacked, queue)
 	}
 	for _, s := range c.shared {
-		add(s.shared.filter, s.queue, s.sub.QoS)
+		add(s.shared.filter, s.queue, s.shared.sub.QoS)
 	}
 	for _, s := range c.subs.sorted() {
 		if s.QoS == 0 {
@@ -320,7 +320,7 @@ func (c *conn) closeSession(drained bool) {
 	if !c.session.persistent {
 		c.server.sessions.usage.set(c.session.key, sessionCharge{})
 		for _, s := range c.shared {
-			c.server.sessions.groups.leave(s.shared, c.session.key)
+			c.server.sessions.groups.leave(s.shared.sharedQueue, c.session.key)
 		}
 	}
 	// Take the session offline, unless the connection ended because the node is shutting down. In a shutdown, the

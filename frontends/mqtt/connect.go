@@ -176,8 +176,8 @@ func checkWill(w *wire.Will) error {
 
 // resumeQoS2 restores the unfinished QoS 2 flows and resends PUBREL packets in their original order.
 func (c *conn) resumeQoS2() error {
-	received, inErr := c.session.packetIDs(c.Context(), c.session.inPrefix)
-	released, outErr := c.session.packetIDs(c.Context(), c.session.outPrefix)
+	received, inErr := c.session.packetIDs(c.Context(), state.In(c.session.key))
+	released, outErr := c.session.packetIDs(c.Context(), state.Out(c.session.key))
 	if err := cmp.Or(inErr, outErr); err != nil {
 		return err
 	}

@@ -22,7 +22,7 @@ type publishDecoder struct {
 	from       string // the client's name as a publisher; see publisherName
 	version    wire.Version
 	attrs      []core.Attribute
-	msgs       [1]core.Message
+	msgs       *[1]core.Message  // nil until the client publishes
 	topics     map[string]string // cache of topic names, which avoids allocating a string for each PUBLISH
 	aliases    []string          // topic names, indexed by the aliases that the client has defined
 	aliasBytes int               // total length of those names
@@ -94,6 +94,9 @@ func (d *publishDecoder) message(topic string, p *wire.Publish) core.TopicPublis
 		p.EachUser(func(name, value []byte) { a = append(a, userProperty(string(name), value)) })
 	}
 	d.attrs = a
+	if d.msgs == nil {
+		d.msgs = new([1]core.Message)
+	}
 	d.msgs[0] = core.Message{Body: p.Payload, Attributes: a, ContentType: string(p.ContentType), Origin: core.OriginMQTT}
 	if p.HasExpiry {
 		d.msgs[0].TTL = max(time.Duration(p.Expiry)*time.Second, core.TTLImmediate)
@@ -106,7 +109,9 @@ func (d *publishDecoder) message(topic string, p *wire.Publish) core.TopicPublis
 
 // release drops the references to the last packet, so that its read buffer can be garbage collected.
 func (d *publishDecoder) release() {
-	d.msgs[0] = core.Message{}
+	if d.msgs != nil {
+		d.msgs[0] = core.Message{}
+	}
 	if cap(d.attrs) > maxIdleAttributes {
 		d.attrs = nil
 	}

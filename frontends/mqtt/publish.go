@@ -93,7 +93,7 @@ func (c *conn) publishReliable(m *core.TopicPublish, ticket uint64, qos byte, id
 	// Store the packet ID in the same transaction as the message. If the client resends the PUBLISH, the broker can
 	// then recognize the duplicate, even after a crash.
 	tx := c.Client.Begin()
-	if err := cmp.Or(tx.PublishTopic(*m), tx.PutRecord(state.WithID(c.session.inPrefix, id), nil)); err != nil {
+	if err := cmp.Or(tx.PublishTopic(*m), tx.PutRecord(state.WithID(state.In(c.session.key), id), nil)); err != nil {
 		return err
 	}
 	return tx.CommitAsync(func(_ []core.Published, err error) { c.published(ticket, qos, id, tx.Topics(), err) })
@@ -113,7 +113,7 @@ func (c *conn) published(ticket uint64, qos byte, id uint16, results []core.Topi
 		// Delete the stored packet ID before reporting the failure, because the client may reuse the ID as soon as it
 		// gets the PUBREC. The deletion needs its own goroutine, because a commit callback like this one must not
 		// block.
-		name := state.WithID(c.session.inPrefix, id)
+		name := state.WithID(state.In(c.session.key), id)
 		go func() { c.finishPublish(ticket, wire.QuotaExceeded, dropRecords(c.Context(), c.Client, name)) }()
 	case len(results) > 0 && results[0].Matched == 0:
 		c.finishPublish(ticket, wire.NoMatchingSubscriber, err)

@@ -29,16 +29,13 @@ type session struct {
 	client     *core.Client // acts as the logged-in user
 	id         string       // client ID
 	key        string       // client ID, escaped for use in queue and record names
-	inPrefix   string       // name prefix of the records for unfinished QoS 2 publishes from the client
-	outPrefix  string       // name prefix of the records for unfinished QoS 2 deliveries to the client
 	openedAt   int64        // Unix milliseconds
 	persistent bool         // QoS 1 and 2 messages and QoS 2 state are stored on disk
 	record     state.Session
 }
 
 func (s *sessionStore) newSession(client *core.Client, id string) *session {
-	key := state.Key(id)
-	return &session{store: s, client: client, id: id, key: key, inPrefix: state.In(key), outPrefix: state.Out(key)}
+	return &session{store: s, client: client, id: id, key: state.Key(id)}
 }
 
 // open resumes or replaces the client's previous session. The caller must have locked the client ID.
@@ -170,12 +167,12 @@ func (s *session) recoverUnconfirmed(ctx context.Context, old *state.Session) er
 // putReleased stores the packet ID of an outbound QoS 2 delivery that awaits PUBCOMP. It also stores the message's
 // sequence number, so that PUBREL packets can be resent in order after a reconnect.
 func (s *session) putReleased(tx *core.Tx, id uint16, seq core.Seq) error {
-	return tx.PutRecord(state.WithID(s.outPrefix, id), binary.BigEndian.AppendUint64(nil, uint64(seq)))
+	return tx.PutRecord(state.WithID(state.Out(s.key), id), binary.BigEndian.AppendUint64(nil, uint64(seq)))
 }
 
 // packetIDs loads the packet IDs of unfinished QoS 2 handshakes.
-//   - Pass s.inPrefix for messages that the client published.
-//   - Pass s.outPrefix for messages sent to the client. These IDs are returned in delivery order.
+//   - Pass the prefix from [state.In] for messages that the client published.
+//   - Pass the prefix from [state.Out] for messages sent to the client. These IDs are returned in delivery order.
 func (s *session) packetIDs(ctx context.Context, prefix string) (ids []uint16, err error) {
 	order := make(map[uint16]string)
 	err = s.client.Records(ctx, prefix, "", func(name string, value []byte) bool {

@@ -30,8 +30,7 @@ type source struct {
 	queue    string
 	kind     sourceKind
 	unacked  int32             // unfinished deliveries; guarded by the connection's lock
-	shared   sharedQueue       // set only if kind is sourceShared
-	sub      state.Sub         // the subscription, if kind is sourceShared; guarded by the connection's lock
+	shared   *sharedSub        // nil unless kind is sourceShared
 	acked    []core.Settlement // acknowledgements not yet passed to the core; only the reader goroutine uses it
 	matches  matchCache
 
@@ -44,10 +43,18 @@ type source struct {
 	moves     []core.Delivery // QoS 2 messages to move from a $share group's queue to the session's own queue
 }
 
+// sharedSub is a client's $share or $queue subscription.
+type sharedSub struct {
+	sharedQueue
+	sub state.Sub // guarded by the connection's lock
+}
+
 // consume starts delivering the source's messages to the client.
 func (c *conn) consume(s *source) {
-	options := push.ConsumeOptions{Shared: s.kind == sourceShared, GroupFilter: s.shared.filter}
-	if !options.Shared {
+	options := push.ConsumeOptions{Shared: s.kind == sourceShared}
+	if options.Shared {
+		options.GroupFilter = s.shared.filter
+	} else {
 		options.Serialize = &c.replayer.delivering
 	}
 	s.conn, s.consumer = c, c.Consume(s.queue, options, s)
@@ -68,7 +75,7 @@ func (c *conn) consume(s *source) {
 		if c.shared == nil {
 			c.shared = make(map[string]*source)
 		}
-		c.shared[s.sub.Filter] = s
+		c.shared[s.shared.sub.Filter] = s
 	}
 	s.consumer.StartLocked()
 }
@@ -77,7 +84,7 @@ func (c *conn) consume(s *source) {
 func (s *source) stop() {
 	s.conn.Lock()
 	defer s.conn.Unlock()
-	delete(s.conn.shared, s.sub.Filter)
+	delete(s.conn.shared, s.shared.sub.Filter)
 	s.consumer.StopLocked()
 }
 
@@ -211,14 +218,14 @@ func (s *source) applySubscriptionsLocked(p *outgoing, d *core.Delivery) {
 	c := s.conn
 	if s.kind == sourceShared {
 		p.Retain = false
-		p.QoS = min(p.QoS, p.apply(&s.sub))
+		p.QoS = min(p.QoS, p.apply(&s.shared.sub))
 		return
 	}
 	// Retained messages, and messages moved from a $share group, are queued for one particular subscription, named by
 	// p.filter. Apply only that subscription's options.
 	if p.filter != "" {
-		if shared := c.shared[p.filter]; shared != nil {
-			p.QoS = min(p.QoS, p.apply(&shared.sub))
+		if group := c.shared[p.filter]; group != nil {
+			p.QoS = min(p.QoS, p.apply(&group.shared.sub))
 		} else if sub := c.subs.find(p.filter); sub != nil {
 			p.QoS = min(p.QoS, p.apply(sub))
 		} else if !p.moved {
@@ -268,7 +275,7 @@ func (s *source) admit(d *core.Delivery) bool {
 func (s *source) moveToSession() {
 	c := s.conn
 	c.Lock()
-	marker := property(propShared, []byte(s.sub.Filter))
+	marker := property(propShared, []byte(s.shared.sub.Filter))
 	c.Unlock()
 	err := transact(c.Context(), c.Client, func(tx *core.Tx) (err error) {
 		for i := range s.moves {

@@ -344,10 +344,10 @@ func (c *conn) joinShared(sub *state.Sub) error {
 	case err != nil:
 	case existing != nil:
 		c.Lock()
-		existing.sub = *sub
+		existing.shared.sub = *sub
 		c.Unlock()
 	default:
-		c.consume(&source{queue: q.name, kind: sourceShared, shared: q, sub: *sub})
+		c.consume(&source{queue: q.name, kind: sourceShared, shared: &sharedSub{sharedQueue: q, sub: *sub}})
 	}
 	return err
 }
@@ -362,7 +362,7 @@ func (c *conn) unsubscribe(in *wire.Subscribe, codes []byte) (err error) {
 		changed = c.session.removeSub(filter) || changed
 		if s := c.shared[filter]; s != nil {
 			s.stop()
-			c.server.sessions.groups.leave(s.shared, c.session.key)
+			c.server.sessions.groups.leave(s.shared.sharedQueue, c.session.key)
 		} else if sub := c.subs.find(filter); sub == nil {
 			codes[i] = byte(wire.NoSubscription)
 		} else if err = c.removeSubscription(sub); err == nil && sub.Bound {

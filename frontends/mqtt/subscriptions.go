@@ -2,7 +2,6 @@ package mqtt
 
 import (
 	"cmp"
-	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -14,11 +13,12 @@ import (
 // subscriptions indexes a session's subscriptions, except those to $share and $queue. It is safe for concurrent use,
 // and the zero value is empty.
 type subscriptions struct {
-	tree    match.Tree[*state.Sub]
 	changes atomic.Uint64 // incremented on every change, which invalidates each matchCache
 
-	mu         sync.Mutex
-	byFilter   map[string]*state.Sub
+	mu       sync.Mutex
+	byFilter []*state.Sub // sorted by filter
+	// tree indexes the subscriptions by topic. To save memory, it is nil until the session has a second subscription.
+	tree       *match.Tree[*state.Sub]
 	removedQoS byte // highest QoS of the subscriptions that were removed
 }
 
@@ -26,24 +26,43 @@ type subscriptions struct {
 func (s *subscriptions) put(sub state.Sub) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.byFilter == nil {
-		s.byFilter = make(map[string]*state.Sub)
+	i, old := s.searchLocked(sub.Filter)
+	if s.tree == nil && old == nil && len(s.byFilter) == 1 {
+		s.tree = new(match.Tree[*state.Sub])
+		s.tree.Insert(s.byFilter[0].Filter, s.byFilter[0])
 	}
-	old := s.byFilter[sub.Filter]
-	s.byFilter[sub.Filter] = &sub
-	s.tree.Insert(sub.Filter, &sub)
+	if s.tree != nil {
+		s.tree.Insert(sub.Filter, &sub)
+		if old != nil {
+			s.tree.Remove(sub.Filter, old)
+		}
+	}
 	if old != nil {
-		s.tree.Remove(sub.Filter, old)
+		s.byFilter[i] = &sub
+	} else {
+		s.byFilter = slices.Insert(s.byFilter, i, &sub)
 	}
 	s.changes.Add(1)
+}
+
+// searchLocked returns the position of a filter in s.byFilter and the filter's subscription. If there is no such
+// subscription, it returns the position at which to insert one, and nil.
+func (s *subscriptions) searchLocked(filter string) (int, *state.Sub) {
+	i, ok := slices.BinarySearchFunc(s.byFilter, filter, func(sub *state.Sub, f string) int { return cmp.Compare(sub.Filter, f) })
+	if !ok {
+		return i, nil
+	}
+	return i, s.byFilter[i]
 }
 
 func (s *subscriptions) remove(filter string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if old := s.byFilter[filter]; old != nil {
-		s.tree.Remove(filter, old)
-		delete(s.byFilter, filter)
+	if i, old := s.searchLocked(filter); old != nil {
+		if s.tree != nil {
+			s.tree.Remove(filter, old)
+		}
+		s.byFilter = slices.Delete(s.byFilter, i, i+1)
 		s.removedQoS = max(s.removedQoS, old.QoS)
 		s.changes.Add(1)
 	}
@@ -62,7 +81,8 @@ func (s *subscriptions) leftoverQoS() byte {
 func (s *subscriptions) find(filter string) *state.Sub {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.byFilter[filter]
+	_, sub := s.searchLocked(filter)
+	return sub
 }
 
 func (s *subscriptions) len() int {
@@ -75,7 +95,7 @@ func (s *subscriptions) len() int {
 func (s *subscriptions) sorted() []*state.Sub {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return slices.SortedFunc(maps.Values(s.byFilter), func(a, b *state.Sub) int { return cmp.Compare(a.Filter, b.Filter) })
+	return slices.Clone(s.byFilter)
 }
 
 // matchCache holds the result of a consumer's last call to match, so that further messages on the same topic need no
@@ -89,12 +109,14 @@ type matchCache struct {
 // match returns the subscriptions that match a topic. The result is valid until the cache is used again.
 func (s *subscriptions) match(topic []byte, cache *matchCache) []*state.Sub {
 	if changes := s.changes.Load(); cache.changes != changes || cache.topic != string(topic) {
-		// Lock s.mu for the lookup. While s.put replaces a subscription, the tree briefly holds both the old and the
-		// new subscription, and an unlocked lookup could return both.
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		cache.topic, cache.changes = string(topic), changes
-		cache.subs = s.tree.Append(cache.subs[:0], cache.topic)
+		cache.topic, cache.changes, cache.subs = string(topic), changes, cache.subs[:0]
+		if s.tree != nil {
+			cache.subs = s.tree.Append(cache.subs, cache.topic)
+		} else if len(s.byFilter) == 1 && match.Matches(s.byFilter[0].Filter, cache.topic) {
+			cache.subs = append(cache.subs, s.byFilter[0])
+		}
 	}
 	return cache.subs
 }

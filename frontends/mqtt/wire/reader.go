@@ -7,7 +7,8 @@ import (
 
 // Sizes of a Reader's buffer, in bytes.
 const (
-	initialBufferBytes = 256
+	initialBufferBytes = 64
+	maxUnreportedBytes = 256      // the buffer grows to this size without calling the OnResize function
 	maxIdleBufferBytes = 64 << 10 // a larger buffer is freed once it is empty
 )
 
@@ -30,9 +31,17 @@ func NewReader(src io.Reader, maxBytes int) *Reader {
 	return &Reader{src: src, max: maxBytes, resize: func(int) error { return nil }}
 }
 
-// OnResize registers f to be called with the new size before each resize of the buffer. If f fails, Fill returns the
-// error. Close calls f with size 0.
+// OnResize registers f to be called with the new size before each resize of the buffer, unless the buffer grows to at
+// most 256 bytes. If f fails, Fill returns the error. Close calls f with size 0.
 func (r *Reader) OnResize(f func(size int) error) { r.resize = f }
+
+// reserveDouble asks the OnResize function for permission to double the buffer.
+func (r *Reader) reserveDouble() error {
+	if size := 2 * len(r.buf); size > maxUnreportedBytes {
+		return r.resize(size)
+	}
+	return nil
+}
 
 // Close frees the buffer. The Reader must not be used afterward.
 func (r *Reader) Close() {
@@ -115,7 +124,7 @@ func (r *Reader) Fill() error {
 		r.buf = nil
 	case len(have) == 0:
 	case len(have) == len(r.buf):
-		if err := r.resize(2 * len(r.buf)); err != nil {
+		if err := r.reserveDouble(); err != nil {
 			return err
 		}
 		// The packet does not fit. Double the buffer instead of allocating the packet's declared length, because a
@@ -131,7 +140,7 @@ func (r *Reader) Fill() error {
 	n, err := r.src.Read(r.buf[r.w:])
 	r.w += n
 	if n > 0 {
-		if r.w == len(r.buf) && r.w < maxIdleBufferBytes && len(have) == 0 && r.resize(2*len(r.buf)) == nil {
+		if r.w == len(r.buf) && r.w < maxIdleBufferBytes && len(have) == 0 && r.reserveDouble() == nil {
 			r.buf = slices.Grow(r.buf, len(r.buf))
 			r.buf = r.buf[:cap(r.buf)]
 		}
