@@ -19,7 +19,7 @@ import "time"
 // Config holds the settings of a node and its plugins. The zero value is not valid; start from [Default].
 type Config struct {
 	Listen    string   `yaml:"listen" flag:"listen" doc:"Default host for listener addresses that give only a port."`
-	Frontends []string `yaml:"frontends" flag:"frontends" doc:"Protocols to serve. Empty: all that are compiled in."`
+	Frontends []string `yaml:"frontends" flag:"frontends" doc:"Protocols to serve. Empty: all that have a listener address."`
 	Dev       bool     `yaml:"dev" flag:"dev" doc:"Development mode for tests and CI: allows public listeners without authentication, lets frontends relax their defaults, and serves /debug/pprof on the admin listener."`
 	Node      Node     `yaml:"node"`
 	Storage   Storage  `yaml:"storage"`

@@ -38,6 +38,7 @@ type Field struct {
 	Kind    string   // "string", "bool", "integer", "number", "duration", "size", "list", "map", "object" or "queues"
 	OneOf   []string // allowed values; the default is always allowed; empty allows any value
 	Address string   // "plain" or "tls" if the value is a listener address; otherwise empty
+	OptIn   string   // address to use if the "frontends" setting names the plugin and no address is set; usually empty
 	Reload  bool     // whether a change takes effect on SIGHUP
 	Doc     string
 	Default string // default value, in environment variable syntax
@@ -180,6 +181,9 @@ func (d *describer) field(sf reflect.StructField, prefix string, index []int) ([
 	}
 	f.Key, f.index, f.Flag, f.Doc = prefix+name, index, sf.Tag.Get("flag"), sf.Tag.Get("doc")
 	f.required, f.Reload = sf.Tag.Get("required") == "true", sf.Tag.Get("reload") == "true"
+	if f.OptIn = sf.Tag.Get("optin"); f.OptIn != "" && f.Address == "" {
+		return nil, errors.New("the optin tag requires an address tag")
+	}
 	// Validate the flag. A plugin must not declare a flag for a secret, because other users of the machine can see
 	// command lines. The node's own secrets may have flags, because the database URL is treated as a secret but often
 	// contains no password.

@@ -70,6 +70,7 @@ func Load(s Sources, sections ...Section) (*Loaded, error) {
 		}
 	}
 	b.readSecretFiles()
+	b.errs = append(b.errs, b.out.Config.ApplyOptIn(false))
 	return b.out, errors.Join(b.errs...)
 }
 

@@ -47,6 +47,7 @@ type demo struct {
 	dir       string
 	portsFile string
 	brokers   int
+	frontends []string // value of --frontends; empty means all
 	self      string   // path of this executable
 	env       []string // environment of the nodes
 	out       io.Writer
@@ -67,11 +68,12 @@ func newClusterDemoCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	cmd.Flags().StringVar(&d.dir, "data", "cluster-demo", "`DIR` for the nodes' data, logs and ports; created if missing")
 	cmd.Flags().StringVar(&d.portsFile, "ports-file", "", "write each node's name, role, PID and addresses to `FILE` as JSON once all are up")
 	cmd.Flags().IntVar(&d.brokers, "brokers", minDemoBrokers, "run `N` brokers; only the first two hold a log replica")
+	cmd.Flags().StringSliceVar(&d.frontends, "frontends", nil, "serve only these `PROTOCOLS`; by default, all of them")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) (err error) {
 		if d.brokers < minDemoBrokers || d.brokers > maxDemoBrokers {
 			return failf(exitUsage, "invalid --brokers %d: use %d to %d", d.brokers, minDemoBrokers, maxDemoBrokers)
 		}
-		if d.listeners, err = demoListeners(list); err != nil {
+		if d.listeners, err = demoListeners(list, d.frontends); err != nil {
 			return err
 		}
 		return d.run(cmd.Context())
@@ -175,6 +177,9 @@ func (d *demo) args(n *demoNode) []string {
 	args := []string{
 		"serve", "--node", n.name, "--data", filepath.Join(d.dir, n.name), "--ports-file", d.portsFileOf(n),
 		"--join", strings.Join(join, ","), "--set", "cluster.log_size=" + demoLogSize,
+	}
+	if len(d.frontends) > 0 {
+		args = append(args, "--frontends", strings.Join(d.frontends, ","))
 	}
 	for _, l := range d.listeners {
 		if port, ok := n.ports[l.key()]; ok {

@@ -249,7 +249,7 @@ func TestDemoAnnouncesAddresses(t *testing.T) {
 
 func standardListeners(t *testing.T) []demoListener {
 	t.Helper()
-	listeners, err := demoListeners(broker.Standard())
+	listeners, err := demoListeners(broker.Standard(), nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -12,6 +12,7 @@ import (
 	"net"
 	"os"
 	"reflect"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -66,11 +67,20 @@ func (l demoListener) value(port int) string {
 	return loopbackAt(port)
 }
 
-// demoListeners returns the listeners that a node with default settings opens.
-func demoListeners(list []plugins.Plugin) (listeners []demoListener, err error) {
+// demoListeners returns the listeners that the demo's nodes open: the default listeners of the named frontends. If no
+// frontend is named, it includes all of them, even the opt-in frontends.
+func demoListeners(list []plugins.Plugin, names []string) (listeners []demoListener, err error) {
 	for _, p := range list {
 		frontend, ok := p.(plugins.Frontend)
-		if e, optional := p.(plugins.Enabler); !ok || optional && !e.Enabled() {
+		if !ok || len(names) > 0 && !slices.Contains(names, p.Name()) {
+			continue
+		}
+		for _, f := range configs.Default(p).Fields() {
+			if f.OptIn != "" {
+				listeners = append(listeners, demoListener{flag: f.Flag, plugin: p.Name(), name: p.Name()})
+			}
+		}
+		if e, optional := p.(plugins.Enabler); optional && !e.Enabled() {
 			continue
 		}
 		for _, ln := range frontend.Listeners() {

@@ -81,7 +81,7 @@ func TestRootCommandStartsOnlySelectedFrontends(t *testing.T) {
 }
 
 func TestDemoAssignsPortsToThirdPartyFrontends(t *testing.T) {
-	listeners, err := demoListeners([]plugins.Plugin{newAcme()})
+	listeners, err := demoListeners([]plugins.Plugin{newAcme()}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -90,7 +90,7 @@ func TestDemoAssignsPortsToThirdPartyFrontends(t *testing.T) {
 		t.Fatal(err)
 	}
 	wantMatches(t, strings.Join(d.args(d.nodes[0]), " "), `MiB --acme-bind 127.0.0.1:\d{5} --acme-port \d{5} --admin-listen`)
-	if _, err := demoListeners([]plugins.Plugin{withConfig{newAcme(), nil}}); err == nil {
+	if _, err := demoListeners([]plugins.Plugin{withConfig{newAcme(), nil}}, nil); err == nil {
 		t.Error("the demo accepted a frontend whose port cannot be changed")
 	}
 }

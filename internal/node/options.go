@@ -46,7 +46,8 @@ func (o *Options) config() (configs.Config, error) {
 		// settings with that Config. Make a deep copy, so that later edits do not modify the caller's Config.
 		c = c.With(Sections(o.Plugins)...)
 	}
-	return c, nil
+	err := c.ApplyOptIn(true)
+	return c, err
 }
 
 // EditSection finds the plugin whose settings struct has type T, and lets the callback modify those settings in c. It
