@@ -99,6 +99,7 @@ const (
 	OriginSTOMP           = message.OriginSTOMP
 	OriginMQTT            = message.OriginMQTT
 	OriginAdmin           = message.OriginAdmin
+	OriginOpenWire        = message.OriginOpenWire
 	OriginPlugin          = message.OriginPlugin
 	DeadLetterNone        = message.DeadLetterNone
 	DeadLetterMaxReceives = message.DeadLetterMaxReceives

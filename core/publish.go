@@ -297,9 +297,10 @@ func checkMessage(m *Message, cfg *QueueConfig) error {
 	switch {
 	case len(m.Body) > MaxBodyBytes || size > MaxAttributeBytes || len(m.Attributes) > MaxAttributes:
 		return ErrTooLarge
-	case m.Origin == OriginSTOMP && !m.Internal && cfg.MaxMessageBytes > 0 && int64(m.SizeBytes()) > cfg.MaxMessageBytes:
-		// The core checks this limit only for STOMP. The SQS and admin frontends measure message size differently, so
-		// they check the limit themselves.
+	case (m.Origin == OriginSTOMP || m.Origin == OriginOpenWire) && !m.Internal &&
+		cfg.MaxMessageBytes > 0 && int64(m.SizeBytes()) > cfg.MaxMessageBytes:
+		// The core checks this limit only for STOMP and OpenWire. The SQS and admin frontends measure message size
+		// differently, so they check the limit themselves.
 		return ErrTooLarge
 	case max(len(m.Group), len(m.DedupID), len(m.ContentType), len(m.TraceParent)) > MaxGroupBytes:
 		return ErrInvalidArgument

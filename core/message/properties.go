@@ -26,14 +26,15 @@ const (
 
 // UnverifiedIdentity reports whether the named attribute could be used to impersonate another sender.
 //
-// Consumers trust HeaderJMSUserID and HeaderUserID, but only the STOMP frontend verifies them. A sender that uses
-// another protocol can set attributes with those names to any value. Such an attribute is hidden from selectors and
-// must not be delivered as a header.
+// Consumers trust HeaderJMSUserID and HeaderUserID, but only the STOMP frontend verifies both. The OpenWire frontend
+// controls HeaderJMSUserID only. Any other attribute with one of those names can have any value. Such an attribute is
+// hidden from selectors and must not be delivered as a header.
 func (s *Stored) UnverifiedIdentity(name string) bool {
 	// Some clients trim header names, so a name padded with spaces or control characters could pass for a trusted
 	// header.
 	bare := strings.TrimFunc(name, func(r rune) bool { return r <= ' ' || unicode.IsSpace(r) })
-	return (bare == HeaderJMSUserID || bare == HeaderUserID) && (s.Origin != OriginSTOMP || bare != name)
+	verified := s.Origin == OriginSTOMP || s.Origin == OriginOpenWire && bare == HeaderJMSUserID
+	return (bare == HeaderJMSUserID || bare == HeaderUserID) && (!verified || bare != name)
 }
 
 // MetadataStyle says how to interpret a message's attributes, for example as JMS-like headers.
@@ -58,7 +59,7 @@ const (
 // Style returns the convention that the message's attributes follow.
 func (s *Stored) Style() MetadataStyle {
 	switch s.Origin {
-	case OriginSTOMP, OriginPlugin:
+	case OriginSTOMP, OriginOpenWire, OriginPlugin:
 		return StyleHeaders
 	case OriginMQTT:
 		return StyleProperties
@@ -79,12 +80,12 @@ func (s *Stored) Normalize(a *Attribute) {
 		a.Kind = AttributeSystem
 	case property && a.Name == "retain":
 		a.Name = PropertyRetain
-	case style != StyleHeaders:
-	case property && a.Name == "persistent" && string(a.Value) == "false":
+	case style != StyleHeaders, s.typedJMSProperty(a):
+	case property && a.Name == HeaderPersistent && string(a.Value) == "false":
 		a.Name, a.Value = PropertyQoS, []byte("0")
-	case user && a.Name == "correlation-id":
+	case user && a.Name == HeaderCorrelationID:
 		a.Kind, a.Name = AttributeProperty, PropertyCorrelationID
-	case user && a.Name == "reply-to":
+	case user && a.Name == HeaderReplyTo:
 		if topic, ok := parseTopicDestination(string(a.Value)); ok {
 			a.Kind, a.Name, a.Value = AttributeProperty, PropertyReplyTo, []byte(topic)
 		}

@@ -18,6 +18,8 @@ import (
 //   - Any other identifier is the first attribute of that name: a number for the SQS type Number, unknown for
 //     Binary, and a string otherwise.
 //
+// A selector from [selector.ParseStrict] instead sees the headers and properties that a JMS consumer receives.
+//
 // The value of an identifier never changes while the message is in its queue. A SelectorEnv is not safe for concurrent
 // use.
 type SelectorEnv struct {
@@ -69,6 +71,9 @@ func (x *SelectorEnv) Value(name string) (selector.Value, bool) {
 		return selector.Bytes(x.s.Group), len(x.s.Group) > 0
 	case "JMSDeliveryMode":
 		return x.deliveryMode(), true
+	}
+	if name, ok := strings.CutPrefix(name, selector.JMSName); ok {
+		return x.jmsValue(name)
 	}
 	if pattern, ok := strings.CutPrefix(name, selector.TopicOutside); ok {
 		topic := unsafe.String(unsafe.SliceData(x.s.Topic), len(x.s.Topic)) // avoids a copy for each message
@@ -123,6 +128,64 @@ func (x *SelectorEnv) find(name string) (value, typ []byte, ok bool) {
 		}
 	}
 	return nil, nil, false
+}
+
+// jmsValue looks up a header or property as a JMS consumer receives it.
+func (x *SelectorEnv) jmsValue(name string) (selector.Value, bool) {
+	role := JMSProperty
+	switch name {
+	case "JMSPriority", "JMSXGroupID":
+		return x.Value(name)
+	case "JMSMessageID":
+		e, _ := x.s.Envelope()
+		if e.MessageID == nil {
+			x.id = x.s.ID.AppendJMS(x.id[:0])
+			return selector.Bytes(x.id), true
+		}
+		return selector.Bytes(e.MessageID), true
+	case "JMSTimestamp":
+		e, _ := x.s.Envelope()
+		return selector.Int(e.Timestamp), true
+	case "JMSDeliveryMode":
+		if x.s.QoS() == 0 {
+			return selector.String("NON_PERSISTENT"), true
+		}
+		return selector.String("PERSISTENT"), true
+	case "JMSCorrelationID":
+		role = JMSCorrelationID
+	case "JMSType":
+		role = JMSType
+	case HeaderJMSUserID:
+		role = JMSUserID
+	case HeaderGroupSeq:
+		role = JMSGroupSeq
+	case HeaderContentType:
+		if len(x.s.ContentType) > 0 {
+			return selector.Bytes(x.s.ContentType), true
+		}
+	}
+	for a := range x.s.attributeViews {
+		if (role != JMSProperty || a.Name == name) && x.s.JMSRole(&a) == role {
+			return typedValue(&a, role)
+		}
+	}
+	return selector.Int(0), role == JMSGroupSeq // JMSXGroupSeq defaults to 0
+}
+
+// typedValue returns the value of an attribute with the type that it has in JMS.
+func typedValue(a *Attribute, role JMSRole) (selector.Value, bool) {
+	switch {
+	case role == JMSGroupSeq:
+		return selector.Number(a.Value), true
+	case role != JMSProperty:
+	case a.Type == TypeBoolean:
+		return selector.Bool(string(a.Value) == "true"), true
+	case strings.HasPrefix(a.Type, "Number"):
+		return selector.Number(a.Value), true
+	case strings.HasPrefix(a.Type, "Binary"):
+		return selector.Value{}, false
+	}
+	return selector.Bytes(a.Value), true
 }
 
 // Selected reports whether sel matches the message.

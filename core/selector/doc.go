@@ -11,7 +11,8 @@
 //   - Identifiers are case-sensitive and consist of letters, _, $ and non-leading digits. A double-quoted
 //     identifier, such as "content-type", may contain any character.
 //   - Extensions to JMS: numbers in IN lists, and two ActiveMQ prefixes. "hyphenated_props:" allows hyphens in
-//     identifiers, so a minus then needs a space before it. "convert_string_expressions:" is always in effect.
+//     identifiers, so a minus then needs a space before it. "convert_string_expressions:" is always in effect,
+//     except with [ParseStrict].
 //   - JMSDestination, JMSReplyTo, JMSExpiration and JMSRedelivered are rejected, as JMS requires. So is
 //     JMSXDeliveryCount, because a selector's result for a message must never change.
 //

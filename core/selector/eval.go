@@ -7,6 +7,7 @@ func (n *node) eval(get func(name string) (Value, bool)) Value {
 		return n.value
 	case opName:
 		if v, ok := get(n.name); ok {
+			v.strict = n.strict
 			return v
 		}
 		return Value{}

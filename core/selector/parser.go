@@ -33,6 +33,7 @@ const (
 type node struct {
 	op      op
 	negated bool // set for NOT BETWEEN, NOT IN, NOT LIKE and IS NOT NULL
+	strict  bool // set for an identifier whose string value must not be converted
 	a, b, c *node
 	value   Value
 	name    string
@@ -71,8 +72,10 @@ func (n *node) exprType() exprType {
 // parser is a recursive descent parser with one token of lookahead.
 type parser struct {
 	lexer
-	token token
-	depth int
+	token   token
+	depth   int
+	jms     bool // the text contains jmsMarker
+	convert bool // the text starts with prefixConvert
 }
 
 func (p *parser) parse() (*node, error) {
@@ -468,6 +471,7 @@ func (p *parser) primary() (*node, error) {
 		if err := checkName(&t); err != nil {
 			return nil, err
 		}
+		p.jms = p.jms || t.text == jmsMarker
 		return &node{op: opName, name: t.text}, p.advance()
 	}
 	switch {

@@ -48,13 +48,7 @@ func (s *Selector) WithTopicPattern(pattern string) (*Selector, error) {
 	if pattern == "" {
 		return s, nil
 	}
-	text := `"` + TopicOutside + strings.ReplaceAll(pattern, `"`, `""`) + `" IS NULL`
-	if s != nil {
-		p := parser{lexer: lexer{text: s.text}}
-		p.skipPrefixes()
-		text = s.text[:p.at] + "(" + s.text[p.at:] + ") AND " + text
-	}
-	return Parse(text)
+	return s.andIsNull(TopicOutside + pattern)
 }
 
 // SameTopicPattern reports whether two selector texts have the same topic pattern (see [Selector.WithTopicPattern]). It
@@ -86,6 +80,9 @@ func Parse(text string) (*Selector, error) {
 	if err != nil {
 		return nil, err
 	}
+	if p.jms {
+		root.applyJMSRules(!p.convert)
+	}
 	return &Selector{text: text, root: root}, nil
 }
 
@@ -96,6 +93,7 @@ func (p *parser) skipPrefixes() {
 		switch {
 		case strings.HasPrefix(trimmed, prefixConvert):
 			p.at += len(rest) - len(trimmed) + len(prefixConvert)
+			p.convert = true
 		case strings.HasPrefix(trimmed, prefixHyphenated):
 			p.at += len(rest) - len(trimmed) + len(prefixHyphenated)
 			p.hyphens = true
@@ -138,8 +136,9 @@ func (n *node) equality() (name, text string, ok bool) {
 			return "", "", false
 		}
 		// A string that looks like a number cannot be indexed by its text. For example, x = '7' also matches a message
-		// in which x is the number 7.0.
-		if _, isNumber := parseNumber(b.value.text); !isNumber {
+		// in which x is the number 7.0. The same holds for 'true' and the booleans of a JMS message.
+		_, isBool := b.value.boolean()
+		if _, isNumber := b.value.number(); !isNumber && !(isBool && strings.HasPrefix(a.name, JMSName)) {
 			return a.name, b.value.text, true
 		}
 	}

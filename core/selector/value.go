@@ -21,9 +21,10 @@ const (
 // Value is the value of a message header or property. The zero Value is unknown (SQL NULL), like a missing
 // property.
 type Value struct {
-	kind kind
-	bits uint64 // the boolean, integer or float value
-	text string
+	kind   kind
+	strict bool   // a string that never converts to a number or boolean
+	bits   uint64 // the boolean, integer or float value
+	text   string
 }
 
 // String returns a string Value.
@@ -69,7 +70,7 @@ func (v Value) float() float64 {
 
 // number converts v to a number.
 func (v Value) number() (Value, bool) {
-	if v.kind == kindString {
+	if v.kind == kindString && !v.strict {
 		return parseNumber(v.text)
 	}
 	return v, v.isNumber()
@@ -80,7 +81,7 @@ func (v Value) boolean() (Value, bool) {
 	switch {
 	case v.kind == kindBool:
 		return v, true
-	case v.kind != kindString:
+	case v.kind != kindString || v.strict:
 	case strings.EqualFold(v.text, "true"):
 		return Bool(true), true
 	case strings.EqualFold(v.text, "false"):

@@ -119,7 +119,7 @@ func apiBinding(b *core.Binding) Binding {
 
 // originNames lists the API names of core.Origin, indexed by value.
 func originNames() []string {
-	return []string{"core", "sqs", "stomp", "mqtt", "admin", core.OriginPlugin: "plugin"}
+	return []string{"core", "sqs", "stomp", "mqtt", "admin", "openwire", core.OriginPlugin: "plugin"}
 }
 
 // withQueueName adds the queue's name to the error text if err is ErrNoQueue.

@@ -229,6 +229,11 @@ func (req *request) loadAttributes(d *core.Delivery, encoded bool) {
 		req.attributes = append(req.attributes, core.Attribute{Name: contentType, Value: d.ContentType})
 	}
 	d.Attributes(func(a core.Attribute) bool {
+		if d.Style() == message.StyleHeaders && a.Type != "" { // a typed JMS property, which SQS has not validated
+			if a.Name = sanitizeName(a.Name); !isBinary(a.Type) && !validText(a.Value) {
+				a.Type = "Binary"
+			}
+		}
 		req.attributes = append(req.attributes, a)
 		return true
 	})

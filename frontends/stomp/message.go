@@ -1,6 +1,7 @@
 package stomp
 
 import (
+	"cmp"
 	"encoding/base64"
 	"strconv"
 	"strings"
@@ -153,7 +154,7 @@ func appendStored(b []byte, v frame.Version, m *core.Stored) []byte {
 		if a.Kind == core.AttributeProperty && m.Style() == message.StyleProperties {
 			return true // already written by appendProperties
 		}
-		if m.UnverifiedIdentity(a.Name) {
+		if m.UnverifiedIdentity(a.Name) || a.Kind == core.AttributeSystem && m.Origin == core.OriginOpenWire {
 			return true
 		}
 		switch a.Name {
@@ -187,7 +188,8 @@ func appendStored(b []byte, v frame.Version, m *core.Stored) []byte {
 		b = frame.AppendHeader(b, v, groupName, m.Group)
 	}
 	if !stamped {
-		b = appendNumber(b, "timestamp", m.EnqueuedAt)
+		e, _ := m.Envelope()
+		b = appendNumber(b, "timestamp", cmp.Or(e.Timestamp, m.EnqueuedAt))
 	}
 	if !hasExpiry {
 		b = appendNumber(b, "expires", m.ExpiresAt)

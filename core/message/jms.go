@@ -1,0 +1,144 @@
+package message
+
+import (
+	"bytes"
+	"encoding/binary"
+	"unsafe"
+
+	"github.com/leasemq/broker/core/change"
+)
+
+// Names of the attributes that hold JMS headers. They are the names of the corresponding STOMP headers.
+const (
+	HeaderCorrelationID = "correlation-id"
+	HeaderReplyTo       = "reply-to" // a destination in STOMP syntax, such as "/queue/replies"
+	HeaderType          = "type"
+	HeaderPersistent    = "persistent"
+	HeaderGroupSeq      = "JMSXGroupSeq"
+	HeaderContentType   = "content-type"
+)
+
+// TypeBoolean is the attribute type of a JMS boolean property. The value is "true" or "false".
+const TypeBoolean = "String.Boolean"
+
+// JMSRole says how a JMS consumer receives an attribute.
+type JMSRole uint8
+
+// Roles of an attribute.
+const (
+	JMSHidden   JMSRole = iota // not delivered
+	JMSProperty                // an application property
+	JMSCorrelationID
+	JMSReplyTo
+	JMSType
+	JMSUserID
+	JMSGroupSeq
+)
+
+// JMSRole returns the role that one of the message's attributes has in JMS.
+func (s *Stored) JMSRole(a *Attribute) JMSRole {
+	switch {
+	case a.Kind == AttributeProperty && a.Name == PropertyCorrelationID:
+		return JMSCorrelationID
+	case a.Kind == AttributeProperty && a.Name == PropertyReplyTo:
+		return JMSReplyTo
+	case a.Kind == AttributeProperty && a.Name == PropertyOriginalExpiration:
+		return JMSProperty
+	case a.Kind != AttributeUser || a.Name == "":
+		return JMSHidden
+	case s.typedJMSProperty(a):
+		return JMSProperty
+	case s.UnverifiedIdentity(a.Name):
+		return JMSHidden
+	}
+	switch a.Name {
+	case HeaderCorrelationID, "JMSCorrelationID":
+		return JMSCorrelationID
+	case HeaderReplyTo:
+		return JMSReplyTo
+	case "JMSType":
+		return JMSType
+	case HeaderType:
+		if s.Style() == StyleHeaders { // in SQS and MQTT, "type" is an ordinary name
+			return JMSType
+		}
+	case HeaderJMSUserID:
+		return JMSUserID
+	case HeaderGroupSeq:
+		return JMSGroupSeq
+	}
+	return JMSProperty
+}
+
+// typedJMSProperty reports whether a is an application property of an OpenWire message. Such a property always has a
+// type, whereas a header has none. A property named "type" therefore stays distinct from the header JMSType.
+func (s *Stored) typedJMSProperty(a *Attribute) bool {
+	return s.Origin == OriginOpenWire && a.Type != ""
+}
+
+// envelopeAttribute names the system attribute that stores an Envelope.
+const envelopeAttribute = "jms"
+
+// envelopeIDBytes is the length of the message ID prefix with which a stored Envelope starts.
+const envelopeIDBytes = 8
+
+// Envelope holds the parts of an OpenWire message that have no equivalent in other protocols.
+type Envelope struct {
+	MessageID []byte // the JMSMessageID that the sender assigned
+	Timestamp int64  // the JMSTimestamp, in Unix milliseconds
+	Private   []byte // further fields, which only the OpenWire frontend interprets
+}
+
+// Attribute encodes e for the message with the given ID.
+func (e *Envelope) Attribute(id ID) Attribute {
+	b := make([]byte, 0, envelopeIDBytes+8+binary.MaxVarintLen32+len(e.MessageID)+len(e.Private))
+	b = binary.BigEndian.AppendUint64(append(b, id[:envelopeIDBytes]...), uint64(e.Timestamp))
+	b = append(change.AppendBytes(b, e.MessageID), e.Private...)
+	return Attribute{Kind: AttributeSystem, Name: envelopeAttribute, Type: "Binary", Value: b}
+}
+
+// Envelope returns the envelope of a message that was sent over OpenWire. For any other message, it returns false and
+// an envelope that holds only the enqueue time.
+//
+// A redrive gives a message a new ID. The envelope's MessageID is then nil, because JMS clients would discard a message
+// with the old JMSMessageID as a duplicate.
+func (s *Stored) Envelope() (Envelope, bool) {
+	if s.Origin != OriginOpenWire {
+		return Envelope{Timestamp: s.EnqueuedAt}, false
+	}
+	for a := range s.attributeViews {
+		if a.Kind != AttributeSystem || a.Name != envelopeAttribute {
+			continue
+		}
+		r := change.Reader{Rest: a.Value}
+		id := r.Take(envelopeIDBytes)
+		e := Envelope{Timestamp: int64(r.Uint64()), MessageID: r.Bytes()}
+		if e.Private = r.Rest; len(e.MessageID) == 0 || !bytes.Equal(id, s.ID[:envelopeIDBytes]) {
+			e.MessageID = nil
+		}
+		if !r.Failed {
+			return e, true
+		}
+	}
+	return Envelope{Timestamp: s.EnqueuedAt}, false
+}
+
+// AppendJMS appends the JMSMessageID of a message that has no sender-assigned one. It has ActiveMQ's form: connection,
+// session, producer and sequence number. Each message appears to come from its own connection, so clients never mistake
+// two messages for duplicates.
+func (id ID) AppendJMS(b []byte) []byte {
+	b, _ = id.AppendText(append(b, "ID:"...)) // never fails
+	return append(b, ":1:1:1"...)
+}
+
+// attributeViews is like Attributes but does not allocate. The names and types point into the record.
+func (s *Stored) attributeViews(visit func(a Attribute) bool) {
+	view := func(b []byte) string { return unsafe.String(unsafe.SliceData(b), len(b)) }
+	r := change.Reader{Rest: s.attributes}
+	for range s.attributeCount {
+		a := Attribute{Kind: AttributeKind(r.Byte()), Name: view(r.Bytes()), Type: view(r.Bytes()), Value: r.Bytes()}
+		if r.Failed || !visit(a) {
+			return
+		}
+	}
+}
