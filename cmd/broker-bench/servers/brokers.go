@@ -44,18 +44,23 @@ func ElasticMQ(ctx context.Context, jars string) (*Server, error) {
 	return s, nil
 }
 
-// ActiveMQ starts Debian's ActiveMQ with its default KahaDB store in dir. It serves "stomp".
+// ActiveMQ starts Debian's ActiveMQ with its default KahaDB store in dir. It serves "stomp" and "openwire".
 func ActiveMQ(ctx context.Context, dir string, javaFlags ...string) (*Server, error) {
-	ports, err := freePorts(1)
+	ports, err := freePorts(2)
 	if err != nil {
 		return nil, err
 	}
 	cmd := exec.Command("java", javaFlags...)
 	cmd.Args = append(cmd.Args, "-Dactivemq.home="+debianActiveMQHome, "-Dactivemq.base="+dir,
 		"-jar", debianActiveMQHome+"/bin/activemq.jar", "start",
-		fmt.Sprintf("broker:(stomp://127.0.0.1:%d)?useJmx=false&schedulerSupport=true", ports[0]))
+		fmt.Sprintf("broker:(tcp://127.0.0.1:%d,stomp://127.0.0.1:%d)?useJmx=false&schedulerSupport=true", ports[1], ports[0]))
 	cmd.Dir = dir
-	return startSTOMP(ctx, cmd, ports[0])
+	s, err := startSTOMP(ctx, cmd, ports[0]) // ActiveMQ starts its listeners in order, so OpenWire is ready before STOMP.
+	if err != nil {
+		return nil, err
+	}
+	s.Addresses["openwire"] = fmt.Sprint("127.0.0.1:", ports[1])
+	return s, nil
 }
 
 // FindRabbitMQ returns the rabbitmq-server in PATH or, if there is none, the one in Debian's package.

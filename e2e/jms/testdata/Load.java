@@ -1,0 +1,72 @@
+import java.util.concurrent.ThreadLocalRandom;
+import java.util.concurrent.atomic.LongAdder;
+import javax.jms.BytesMessage;
+import javax.jms.Connection;
+import javax.jms.DeliveryMode;
+import javax.jms.MessageProducer;
+import javax.jms.Session;
+import org.apache.activemq.ActiveMQConnectionFactory;
+
+/**
+ * Sends persistent 128-byte messages synchronously from 32 threads to one queue, which 4 consumers drain. Every producer
+ * and consumer has its own connection. The only argument is the broker URL.
+ *
+ * <p>For each byte on standard input, the program prints the numbers of messages sent and received so far. The byte "c"
+ * first closes the consumers. The program exits at the end of its input.
+ */
+public class Load {
+    private static final int PRODUCERS = 32;
+    private static final int CONSUMERS = 4;
+    private static final int BODY_BYTES = 128;
+
+    private static final LongAdder sent = new LongAdder();
+    private static final LongAdder received = new LongAdder();
+
+    public static void main(String[] args) throws Exception {
+        ActiveMQConnectionFactory factory = new ActiveMQConnectionFactory(args[0]);
+        factory.setAlwaysSyncSend(true);
+        factory.setExceptionListener(Load::fail);
+        Connection[] consumers = new Connection[CONSUMERS];
+        for (int i = 0; i < CONSUMERS; i++) {
+            consumers[i] = factory.createConnection();
+            Session session = consumers[i].createSession(false, Session.AUTO_ACKNOWLEDGE);
+            session.createConsumer(session.createQueue("load")).setMessageListener(message -> received.increment());
+            consumers[i].start();
+        }
+        for (int i = 0; i < PRODUCERS; i++) {
+            Session session = factory.createConnection().createSession(false, Session.AUTO_ACKNOWLEDGE);
+            new Thread(() -> produce(session)).start();
+        }
+        for (int command; (command = System.in.read()) >= 0; ) {
+            if (command == 'c') {
+                for (Connection consumer : consumers) {
+                    consumer.close();
+                }
+            }
+            System.out.println(sent.sum() + " " + received.sum());
+        }
+        System.exit(0);
+    }
+
+    private static void produce(Session session) {
+        try {
+            MessageProducer producer = session.createProducer(session.createQueue("load"));
+            producer.setDeliveryMode(DeliveryMode.PERSISTENT);
+            byte[] body = new byte[BODY_BYTES];
+            while (true) {
+                ThreadLocalRandom.current().nextBytes(body); // Random bytes keep a store from gaining by compression.
+                BytesMessage message = session.createBytesMessage();
+                message.writeBytes(body);
+                producer.send(message);
+                sent.increment();
+            }
+        } catch (Exception e) {
+            fail(e);
+        }
+    }
+
+    private static void fail(Exception e) {
+        e.printStackTrace();
+        System.exit(1);
+    }
+}
