@@ -93,7 +93,7 @@ func (p *queueOps) write(batch *commitBatch) {
 		return
 	}
 	q.putLocked(batch, p.pending)
-	q.applyLocked(batch, p.decisions, p.dlq)
+	q.applyLocked(batch, p.decisions)
 }
 
 func checkOps(parts []queueOps) error {
@@ -156,11 +156,15 @@ func (p *queueOps) checkSkipped() error {
 
 // usable loads the queue. If the queue was deleted, the result depends on the operations:
 //   - A direct publish fails with ErrNoQueue.
-//   - Settlements, and copies from topics or routes, are silently skipped.
+//   - A settlement from Tx.SettleHeld fails with ErrNotHeld.
+//   - Other settlements, and copies from topics or routes, are silently skipped.
 func (p *queueOps) usable() error {
 	err := p.q.usableLocked()
 	if err != ErrNoQueue || !p.onlyCopies() {
 		return err
+	}
+	if slices.ContainsFunc(p.settle, func(s Settlement) bool { return s.mustHold }) {
+		return fmt.Errorf("queue %q: %w", p.q.name, ErrNotHeld)
 	}
 	p.settle = nil
 	for i := range p.pending {
@@ -244,6 +248,9 @@ func (p *queueOps) checkSends() error {
 //   - a settlement whose receipt is from a deleted queue with the same name
 func (p *queueOps) decide(s *Settlement, decided map[Seq]int) error {
 	q := p.q
+	if s.mustHold && !q.holdsLocked(s) {
+		return ErrNotHeld
+	}
 	if s.Handle == "" && s.Receipt.Queue != q.id {
 		return nil
 	}

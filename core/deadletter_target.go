@@ -56,8 +56,18 @@ func (t deadLetterTarget) takesExpired() bool { return t.source.config().Expired
 // settlement.
 func (t deadLetterTarget) resolveFor(s *Settlement) *queue {
 	q := t.source
-	if s.Action < SettleReject {
+	switch cfg := q.config(); {
+	case !s.Action.mayDeadLetter(), !s.valid(), s.Action == SettleExpired && !cfg.ExpiredToDLQ:
 		return nil
+	case s.Action == SettlePoison && cfg.Redelivery.DeadLetterQueue == "":
+		name := s.Fallback
+		if cfg.Kind == KindFIFO {
+			name += ".fifo"
+		}
+		if name == q.name {
+			return nil
+		}
+		return t.ensure(name, false)
 	}
 	if policy := &q.config().Redelivery; s.Action == SettleReject && policy.onDemand() {
 		r, err := q.receiptOf(s)
@@ -79,18 +89,23 @@ func (t deadLetterTarget) resolve() *queue {
 		return nil
 	}
 	name := DeadLetterName(policy.DeadLetterQueue, q.name)
+	if policy.onDemand() {
+		return t.ensure(name, name != policy.DeadLetterQueue)
+	}
 	dlq, err := e.queue(name)
-	if err == nil && dlq.isDeleted() {
-		err = ErrNoQueue
+	if err != nil || dlq.isDeleted() || dlq.memory != nil {
+		return nil
 	}
-	if !policy.onDemand() {
-		if err != nil || dlq.memory != nil {
-			return nil
-		}
-		return dlq
-	}
-	if errors.Is(err, ErrNoQueue) {
-		dlq, err = t.create(name, name != policy.DeadLetterQueue)
+	return dlq
+}
+
+// ensure returns the named dead-letter queue, creating it if necessary. If the queue is unusable, ensure logs the
+// reason and returns nil. See create for the meaning of dedicated.
+func (t deadLetterTarget) ensure(name string, dedicated bool) *queue {
+	q, e := t.source, t.source.engine
+	dlq, err := e.queue(name)
+	if errors.Is(err, ErrNoQueue) || err == nil && dlq.isDeleted() {
+		dlq, err = t.create(name, dedicated)
 	}
 	if err == nil {
 		err = t.check(name, dlq.config().Kind)

@@ -18,6 +18,7 @@ var (
 	ErrForeignReceipt  = errors.New("receipt belongs to another queue") // a re-created queue counts as another queue
 	ErrReceiptExpired  = errors.New("receipt has expired")              // the lease ended or was superseded
 	ErrNotInFlight     = errors.New("message is not in flight")
+	ErrNotHeld         = errors.New("delivery is no longer held")   // see Tx.SettleHeld
 	ErrOverLimit       = errors.New("too many messages in flight")  // also returned for too many selectors
 	ErrQueueFull       = errors.New("queue is full")                // see OverflowReject
 	ErrMissingGroup    = errors.New("message group is required")    // FIFO queues only

@@ -107,7 +107,7 @@ func (e *Engine) writeDeadLetters(q, dlq *queue, seqs []Seq) (*commit, error) {
 					to = nil
 				}
 			}
-			q.deadLetterLocked(batch, le, rec, to, reason)
+			q.deadLetterLocked(batch, le, rec, to, reason, "")
 			q.journal.touchLane(batch, le.lane)
 		}
 	}
@@ -143,15 +143,21 @@ func (q *queue) keepLocked(i int32) bool {
 //
 // Callers drop such a message if it expires again. Otherwise it could loop forever between two queues that use each
 // other as their dead-letter queue.
-func expiredBefore(rec []byte) bool {
+func expiredBefore(rec []byte) bool { return deadLetterReason(rec) == DeadLetterExpired }
+
+// deadLetterReason returns why a message was dead-lettered, or DeadLetterNone if it is not a dead letter.
+func deadLetterReason(rec []byte) DeadLetterReason {
 	var s Stored
-	return message.Decode(rec, &s) == nil && s.DeadLetter.Reason == DeadLetterExpired
+	if message.Decode(rec, &s) != nil {
+		return DeadLetterNone
+	}
+	return s.DeadLetter.Reason
 }
 
 // deadLetterLocked atomically moves a message to dlq, or drops it if dlq is nil.
 //
 // The message keeps its ID, body, attributes, group and receive count, but loses its expiry time.
-func (q *queue) deadLetterLocked(batch *commitBatch, le *lease, rec []byte, dlq *queue, reason DeadLetterReason) {
+func (q *queue) deadLetterLocked(batch *commitBatch, le *lease, rec []byte, dlq *queue, reason DeadLetterReason, cause string) {
 	q.journal.putDrop(batch, le)
 	q.leases.releaseCursor(le)
 	if reason == DeadLetterExpired {
@@ -173,6 +179,9 @@ func (q *queue) deadLetterLocked(batch *commitBatch, le *lease, rec []byte, dlq 
 	s.DeadLetter.Source, s.DeadLetter.Reason = q.name, reason
 	s.PriorReceives += le.receives
 	s.ClearExpiry()
+	if cause != "" {
+		s.SetFailureCause(cause)
+	}
 	if dlq.lanes.fifo() || dlq.rec.Config.RetentionFrom == RetentionFromArrival {
 		s.EnqueuedAt = now
 	}
@@ -189,6 +198,8 @@ func (q *queue) putMovedLocked(batch *commitBatch, s *Stored, counted int64, del
 	case KindFIFO:
 		d.lane = Place{Kind: PlaceGroup, N: groupHash(string(s.Group))}
 		s.DedupID = []byte(s.ID.String())
+	case KindMemory: // has only the tail lane
+		delay = 0
 	case KindPriority:
 		d.lane = Place{Kind: PlacePriority, N: uint64(MaxPriority - min(s.Priority, MaxPriority))}
 	default:

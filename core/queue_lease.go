@@ -76,6 +76,19 @@ func (l *lease) stateAt(visibleAt int64) MessageState {
 	return st
 }
 
+// undoReceive restores the counters that the latest receive changed. Call it before removing the lease from its owner.
+func (l *lease) undoReceive() {
+	if l.owner == nil && l.failures > 0 {
+		l.failures-- // a receive with a visibility timeout counts its failure in advance
+	}
+	if l.receives > 0 {
+		l.receives--
+	}
+	if l.receives == 0 {
+		l.firstReceived = 0
+	}
+}
+
 func (l *lease) state() MessageState { return l.stateAt(l.deadline) }
 
 func (l *lease) ref(qid QID) Ref { return Ref{QID: qid, Place: l.place, Seq: l.seq} }

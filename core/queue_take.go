@@ -138,8 +138,10 @@ func (q *queue) leaseLocked(c *candidate, o *ReceiveOptions, now int64) pick {
 	le.receivedAt = now
 	le.nonce = rand.Uint32()
 	q.leases.hold(le, leaseInFlight)
-	p := pick{ref: le.ref(q.journal.qid), rec: rec, index: i}
-	p.redelivered = le.receives > 1 || !le.recorded && q.maybeDeliveredLocked(le.seq)
+	p := pick{ref: le.ref(q.journal.qid), rec: rec, index: i, requeued: c.index >= 0}
+	// A delivery record with a receive count of 0, as SettleUnseen writes, does not rule out an earlier delivery. A
+	// crash may have lost the record of that delivery.
+	p.redelivered = le.receives > 1 || q.maybeDeliveredLocked(le.seq)
 	if o.Owner != nil {
 		q.leaseToSessionLocked(i, o.Owner, now, &p)
 		return p

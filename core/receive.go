@@ -15,6 +15,7 @@ type pick struct {
 	rec            []byte // nil if it must be read from storage
 	state          MessageState
 	redelivered    bool
+	requeued       bool // the message had a lease before this receive
 	index          int32
 	setState       bool           // write the delivery record now
 	deferred       bool           // postpone writing the delivery record of this timed lease
@@ -328,8 +329,8 @@ func (q *queue) deliver(picks []pick, out []Delivery) []Delivery {
 			continue
 		}
 		// A redelivered message is usually not cached, so p.rec is nil. A memory queue always has the message in
-		// memory, so check the receive count too.
-		returned := p.rec == nil || p.state.Receives > 1
+		// memory, so check p.requeued too.
+		returned := p.rec == nil || p.requeued
 		if p.rec == nil {
 			rec, err := q.engine.store.Message(p.ref)
 			if err != nil || rec == nil {

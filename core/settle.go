@@ -23,6 +23,8 @@ type decision struct {
 	batch  uint64 // number of an earlier commit batch that the response must wait for
 	dead   DeadLetterReason
 	rec    []byte // message record, if it had to be read
+	to     *queue // destination of a dead letter; nil if the message is discarded
+	cause  string // see Settlement.Cause
 }
 
 // Settle acknowledges, extends, releases, rejects or dead-letters deliveries from one queue. It returns once the result
@@ -107,7 +109,7 @@ func (e *Engine) settle(user string, q *queue, settlements []Settlement, errs []
 		d, err := q.decideLocked(&settlements[i], dlq)
 		if err == errDecided {
 			// The message is settled twice in this call, so write the earlier settlement first.
-			if done, err = q.writeDecisionsLocked(user, decisions, dlq); err != nil {
+			if done, err = q.writeDecisionsLocked(user, decisions); err != nil {
 				return errs, nil, err
 			}
 			decisions = decisions[:0]
@@ -126,7 +128,7 @@ func (e *Engine) settle(user string, q *queue, settlements []Settlement, errs []
 	}
 	if len(decisions) > 0 {
 		var err error
-		if done, err = q.writeDecisionsLocked(user, decisions, dlq); err != nil {
+		if done, err = q.writeDecisionsLocked(user, decisions); err != nil {
 			return errs, nil, err
 		}
 	}
@@ -152,13 +154,13 @@ func (e *Engine) settle(user string, q *queue, settlements []Settlement, errs []
 }
 
 // writeDecisionsLocked adds validated settlements to the open batch. Each must refer to a different message.
-func (q *queue) writeDecisionsLocked(user string, decisions []decision, dlq *queue) (*commit, error) {
+func (q *queue) writeDecisionsLocked(user string, decisions []decision) (*commit, error) {
 	g, err := q.engine.seq.beginAs(user)
 	if err != nil {
 		return nil, err
 	}
 	defer q.engine.seq.end()
-	q.applyLocked(g, decisions, dlq)
+	q.applyLocked(g, decisions)
 	return g.done, nil
 }
 
@@ -169,7 +171,7 @@ func (q *queue) decideLocked(s *Settlement, dlq *queue) (decision, error) {
 	if err != nil {
 		return none, err
 	}
-	if s.Delay < 0 || s.Delay > MaxVisibility || s.Action > SettleDeadLetter {
+	if !s.valid() {
 		return none, ErrInvalidArgument
 	}
 	i, err := q.pagerLocked().leaseOf(&r, s.Action)
@@ -235,7 +237,7 @@ func (q *queue) decideLeaseLocked(s *Settlement, i int32, dlq *queue) (decision,
 	d := decision{index: i, action: s.Action, until: now + s.Delay.Milliseconds()}
 	// Read the message from storage if the settlement needs data that the lease lacks. A delete needs the message's
 	// size and, for observers, its ID. Dead-lettering needs the whole message.
-	if (le.size < 0 || q.engine.events.wants(EventDeleted)) && s.Action == SettleDelete || s.Action >= SettleReject {
+	if (le.size < 0 || q.engine.events.wants(EventDeleted)) && s.Action == SettleDelete || s.Action.mayDeadLetter() {
 		var err error
 		if d.rec, err = q.readLocked(le); err != nil {
 			return decision{index: -1}, err
@@ -261,16 +263,46 @@ func (q *queue) decideLeaseLocked(s *Settlement, i int32, dlq *queue) (decision,
 		} else {
 			d.until = now + policy.backoff(int(failures), s.Delay).Milliseconds()
 		}
-	case SettleDeadLetter:
+	case SettleDeadLetter, SettlePoison:
 		d.dead = DeadLetterRejected
+	case SettleExpired:
+		d.dead = DeadLetterExpired
 	}
-	if d.dead != DeadLetterNone && dlq == nil && policy.DeadLetterQueue != "" {
-		d.dead = DeadLetterNone
-		if policy.onDemand() {
-			d.until = max(d.until, now+keptRejectDelay.Milliseconds())
-		}
+	if d.dead != DeadLetterNone {
+		d.cause = s.Cause
+		d.chooseDestination(q.rec.Config, dlq, now)
 	}
 	return d, nil
+}
+
+// chooseDestination completes a decision to dead-letter a message. The message moves to dlq, is discarded, or stays in
+// its queue because the dead-letter queue is unusable. If cfg names no dead-letter queue, dlq is either nil or the
+// fallback of a SettlePoison in the same call.
+func (d *decision) chooseDestination(cfg *QueueConfig, dlq *queue, now int64) {
+	configured := cfg.Redelivery.DeadLetterQueue != ""
+	switch {
+	case !configured && d.action != SettlePoison, d.action == SettleExpired && (!cfg.ExpiredToDLQ || expiredBefore(d.rec)):
+		return // discard the message
+	case dlq != nil && (configured || deadLetterReason(d.rec) == DeadLetterNone):
+		d.to = dlq
+		return
+	case d.action == SettlePoison, d.action == SettleExpired:
+		// The consumer will probably refuse the message again at once, so a short delay would cause a busy loop.
+		d.until = max(d.until, now+deadLetterRetry.Milliseconds())
+	case cfg.Redelivery.onDemand():
+		d.until = max(d.until, now+keptRejectDelay.Milliseconds())
+	}
+	d.dead = DeadLetterNone
+}
+
+// holdsLocked reports whether the delivery that a settlement refers to is still in flight.
+func (q *queue) holdsLocked(s *Settlement) bool {
+	r, err := q.receiptOf(s)
+	if err != nil || r.Ref.QID != q.journal.qid {
+		return false
+	}
+	_, le := q.leases.find(r.Ref.Seq)
+	return le != nil && le.receives == r.Receives && le.nonce == r.Nonce && le.held(q.engine.clock.Now())
 }
 
 // readLocked returns the encoded message that lease le refers to.
@@ -310,7 +342,7 @@ func (q *queue) detachLocked(i int32) {
 }
 
 // applyLocked writes validated settlements to the batch and updates the leases of their messages.
-func (q *queue) applyLocked(batch *commitBatch, decisions []decision, dlq *queue) {
+func (q *queue) applyLocked(batch *commitBatch, decisions []decision) {
 	if len(decisions) > 0 {
 		q.use.touch(q, batch)
 	}
@@ -328,7 +360,7 @@ func (q *queue) applyLocked(batch *commitBatch, decisions []decision, dlq *queue
 			q.leases.releaseCursor(le)
 		case d.dead != DeadLetterNone:
 			q.markDeletingLocked(d.index)
-			q.deadLetterLocked(batch, le, d.rec, dlq, d.dead)
+			q.deadLetterLocked(batch, le, d.rec, d.to, d.dead, d.cause)
 		default:
 			q.applyReturnLocked(batch, d, le)
 		}
@@ -344,6 +376,9 @@ func (q *queue) applyReturnLocked(batch *commitBatch, d *decision, le *lease) {
 	session := le.owner != nil
 	if d.action == SettleReject && session {
 		le.failures++
+	}
+	if d.action == SettleUnseen {
+		le.undoReceive()
 	}
 	if d.action == SettleExtend && d.until > now {
 		q.detachLocked(d.index)

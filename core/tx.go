@@ -109,16 +109,26 @@ func (t *Tx) PublishTopicAs(c *Client, p TopicPublish) (err error) {
 
 // Settle adds a settlement to the transaction. An invalid settlement normally fails the whole transaction, but these
 // two kinds are ignored:
-//   - a SettleRelease, SettleReject or SettleDeadLetter for a message that was deleted before the transaction
+//   - any action except SettleExtend for a message that was deleted before the transaction
 //   - any settlement for a queue that has been deleted
 func (t *Tx) Settle(queue string, s Settlement) error {
-	if s.Action > SettleDeadLetter {
+	if s.Action >= numSettleActions {
 		return ErrInvalidArgument
 	}
 	if err := t.client.authorize(access.Read, queue); err != nil {
 		return err
 	}
 	return t.add(txOp{queue: queue, settle: s}, 1)
+}
+
+// SettleHeld is like Settle, but Commit fails with ErrNotHeld unless the delivery is still in flight. A delivery is no
+// longer in flight once it has been settled, requeued or purged, or its queue has been deleted.
+//
+// Use SettleHeld when the transaction's other operations must not take effect if another consumer may also process
+// the message.
+func (t *Tx) SettleHeld(queue string, s Settlement) error {
+	s.mustHold = true
+	return t.Settle(queue, s)
 }
 
 // Topics returns one result per message published to a topic, in order. It is valid after Commit.
@@ -287,6 +297,9 @@ func (t *Tx) parts(out []Published) ([]queueOps, []*fanout, error) {
 		if q == nil {
 			var err error
 			if q, err = e.queue(op.queue); err == ErrNoQueue && op.msg == nil {
+				if op.settle.mustHold {
+					return nil, nil, fmt.Errorf("queue %q: %w", op.queue, ErrNotHeld)
+				}
 				continue // skip this settlement: the queue was deleted, and the message with it
 			}
 			if err != nil {

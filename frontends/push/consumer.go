@@ -213,14 +213,14 @@ func (k *Consumer) StopLocked() {
 // StoppedLocked reports whether the consumer or its connection has been stopped.
 func (k *Consumer) StoppedLocked() bool { return k.stopped || k.conn.out.closed }
 
-// Release returns undelivered messages to their positions in the queue.
+// Release returns undelivered messages to their positions in the queue, without counting their deliveries.
 func (k *Consumer) Release(deliveries []core.Delivery) {
 	if len(deliveries) == 0 || k.options.Browse {
 		return
 	}
 	batch := make([]core.Settlement, len(deliveries))
 	for i := range deliveries {
-		batch[i] = core.Settlement{Receipt: deliveries[i].Receipt, Action: core.SettleRelease}
+		batch[i] = core.Settlement{Receipt: deliveries[i].Receipt, Action: core.SettleUnseen}
 	}
 	k.conn.Settle(k.queue, batch)
 }

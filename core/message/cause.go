@@ -1,0 +1,43 @@
+package message
+
+import (
+	"strings"
+	"unicode"
+)
+
+// HeaderFailureCause names the user attribute in which a dead letter carries its consumer's explanation of the failure.
+// ActiveMQ uses the same name.
+const HeaderFailureCause = "dlqDeliveryFailureCause"
+
+// maxCauseBytes limits the value of HeaderFailureCause.
+const maxCauseBytes = 1 << 10
+
+// SetFailureCause sets the attribute HeaderFailureCause, replacing any earlier value. It shortens the text to 1 KiB and
+// replaces unprintable characters with spaces, so that every protocol can deliver the value. A message that already
+// has MaxAttributes other attributes does not get the attribute.
+func (s *Stored) SetFailureCause(cause string) {
+	cause = strings.Map(func(r rune) rune {
+		if !unicode.IsPrint(r) {
+			return ' '
+		}
+		return r
+	}, strings.ToValidUTF8(cause[:min(len(cause), maxCauseBytes)], ""))
+	var encoded []byte
+	count := 0
+	s.Attributes(func(a Attribute) bool {
+		if a.Name != HeaderFailureCause {
+			encoded = appendAttribute(encoded, &a)
+			count++
+		}
+		return true
+	})
+	if count < MaxAttributes && cause != "" {
+		a := Attribute{Kind: AttributeUser, Name: HeaderFailureCause, Value: []byte(cause)}
+		if s.Style() == StyleAttributes {
+			a.Type = "String"
+		}
+		encoded = appendAttribute(encoded, &a)
+		count++
+	}
+	s.attributes, s.attributeCount = encoded, count
+}
