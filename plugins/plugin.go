@@ -70,6 +70,8 @@ type Host struct {
 	// NewQueue applies the auto_create_queue settings to a queue configuration. Call it before automatically creating a
 	// queue that a client uses for the first time.
 	NewQueue func(name string, c *core.QueueConfig)
+	// Shared is the same for all plugins of the node. Use it through [Share].
+	Shared *Shared
 }
 
 // Broker gives access to the queues for one term, that is, until this node stops being the primary.

@@ -20,6 +20,10 @@ type consumerRanking struct {
 	queues map[string]*queueConsumers
 }
 
+func newConsumerRanking() *consumerRanking {
+	return &consumerRanking{queues: make(map[string]*queueConsumers)}
+}
+
 type queueConsumers struct {
 	// all lists the queue's consumers, oldest first. To modify it, hold both consumerRanking.membership and
 	// consumerRanking.mu.
@@ -65,7 +69,7 @@ func (k *Consumer) Unrank() (last bool) {
 	if !k.options.Ranked {
 		return false
 	}
-	r := &k.conn.server.ranking
+	r := k.conn.server.ranking
 	r.membership.Lock()
 	defer r.membership.Unlock()
 	r.mu.Lock()

@@ -67,10 +67,10 @@ type Server struct {
 	ctx          context.Context // set by Serve; canceled when draining begins
 	handlers     sync.WaitGroup
 	workers      workerPool
-	ranking      consumerRanking
-	buffers      sync.Pool    // *[]byte
-	largeBuffers bufpool.Pool // write buffers above maxPooledBuffer
-	deliveries   sync.Pool    // *[]core.Delivery
+	ranking      *consumerRanking // shared by all servers of the node
+	buffers      sync.Pool        // *[]byte
+	largeBuffers bufpool.Pool     // write buffers above maxPooledBuffer
+	deliveries   sync.Pool        // *[]core.Delivery
 
 	refusedOrigins *frontends.SampledLogger
 
@@ -87,7 +87,7 @@ func NewServer(o Options) *Server {
 	o.stallTimeout = cmp.Or(o.stallTimeout, time.Minute)
 	s := &Server{
 		options: o,
-		ranking: consumerRanking{queues: make(map[string]*queueConsumers)},
+		ranking: plugins.Share(o.Host, newConsumerRanking),
 		conns:   make(map[*Conn]struct{}),
 
 		refusedOrigins: frontends.NewSampledLogger(o.Name, "WebSocket origin refused", o.Host.Logger),

@@ -118,7 +118,7 @@ func (s *pluginSet) init(host plugins.Host, conns *connRegistry) error {
 		host.Auth = plugins.Guard(host.Auth)
 	}
 	host.Auth = auditedAuthenticator{host.Auth, host.Audit}
-	s.hostAuth = host.Auth
+	s.hostAuth, host.Shared = host.Auth, new(plugins.Shared)
 	for _, p := range s.enabled {
 		mux, metrics := http.NewServeMux(), pluginRegistry{p, prometheus.NewRegistry()}
 		host.Admin, host.Metrics = mux.Handle, metrics
