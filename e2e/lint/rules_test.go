@@ -61,7 +61,7 @@ func importRules() []importRule {
 		{"frontends/frontendtest", []string{"core/...", "frontends", "plugins", "plugins/plugintest", "storage"}, nil},
 		{
 			"frontends/*",
-			[]string{"core/...", "configs", "plugins", "frontends", "frontends/bufpool", "frontends/push", "internal/queuesettings"},
+			[]string{"core/...", "configs", "plugins", "frontends", "frontends/bufpool", "frontends/destination", "frontends/push", "internal/queuesettings"},
 			[]string{"storage", "frontends/frontendtest", "plugins/plugintest"},
 		},
 		{"frontends", []string{"core/...", "internal/connlimit", "configs", "plugins"}, []string{"storage"}},

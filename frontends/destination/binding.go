@@ -1,0 +1,234 @@
+package destination
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/audit"
+	"github.com/leasemq/broker/core/selector"
+)
+
+// TopicBinding connects a topic subscription's queue to its topic. A frontend needs this type only for kinds of
+// subscription that [Conn.Subscribe] does not offer.
+type TopicBinding struct {
+	Queue, Filter string
+	Selector      *selector.Selector // selects which of the topic's messages are copied to the queue
+	NoLocal       bool               // skip the messages that this client publishes
+}
+
+// Removing a subscription deletes its queue only if subscribing created the queue. To record that fact, the broker
+// stores one of these markers in the Data field of the queue's binding.
+const (
+	freshMark   = "fresh"   // retained messages have not been copied into the queue yet
+	createdMark = "created" // retained messages have been copied
+)
+
+func (c *Conn) binding(t TopicBinding, data []byte) core.Binding {
+	b := core.Binding{Filter: t.Filter, Queue: t.Queue, Origin: c.server.options.Origin}
+	b.Options.Data, b.Options.Selector = data, t.Selector.Text()
+	if t.NoLocal {
+		b.Options.NoLocal = c.publisher
+	}
+	return b
+}
+
+// BindMemory binds the memory queue of a non-durable subscription, and copies the retained messages into it.
+//
+// The ACL does not apply to a temporary topic, so the caller must check that such a topic belongs to this connection.
+func (c *Conn) BindMemory(t TopicBinding) error {
+	client := c.client
+	if strings.HasPrefix(t.Filter, TemporaryTopicPrefix) {
+		client = c.server.client
+	}
+	if err := client.Bind(c.conn.Context(), c.binding(t, nil)); err != nil {
+		return err
+	}
+	return c.replay(client, t)
+}
+
+// BindStored creates and binds a subscription's stored queue, if necessary. The config function returns the
+// configuration for a new queue; see [Conn.QueueConfig]. An ordinary queue is created only with Options.AutoCreate.
+//
+// If a client reuses a durable subscription's name with a different topic or selector, the queue is deleted and created
+// again, as JMS requires.
+func (c *Conn) BindStored(t TopicBinding, config func() (core.QueueConfig, error)) error {
+	ctx, durable := c.conn.Context(), strings.HasPrefix(t.Queue, DurablePrefix)
+	if durable || c.server.options.AutoCreate {
+		created, err := c.declareBound(t, config)
+		if err != nil {
+			return err
+		}
+		if created {
+			return c.initStored(t)
+		}
+	}
+	if durable {
+		if err := c.authorizeResume(t.Queue); err != nil {
+			return err
+		}
+		if err := c.client.ResumeBindings(ctx, t.Queue); err != nil {
+			return err
+		}
+	}
+	bindings, err := c.client.Bindings(ctx, t.Queue, "", core.MaxQueueBindings)
+	if err != nil {
+		return err
+	}
+	own := durable && !strings.HasPrefix(t.Queue, SharedPrefix)
+	i := slices.IndexFunc(bindings, func(b core.Binding) bool { return b.Filter == t.Filter })
+	changed := i >= 0 && own && bindings[i].Options.Selector != t.Selector.Text()
+	switch {
+	case i >= 0 && !durable && !selector.SameTopicPattern(bindings[i].Options.Selector, t.Selector.Text()):
+		return ErrPatternConflict
+	case i >= 0 && !changed && string(bindings[i].Options.Data) == freshMark:
+		return c.initStored(t) // a crash interrupted the creation of this subscription, so finish it
+	case i >= 0 && !changed:
+		return c.client.Bind(ctx, c.binding(t, bindings[i].Options.Data))
+	case len(bindings) > 0 && durable:
+		if err := ignoreNoQueue(c.client.Delete(ctx, t.Queue)); err != nil {
+			return err
+		}
+		if _, err := c.declareBound(t, config); err != nil {
+			return err
+		}
+		return c.initStored(t)
+	}
+	return c.client.Bind(ctx, c.binding(t, nil))
+}
+
+func (c *Conn) declareBound(t TopicBinding, config func() (core.QueueConfig, error)) (created bool, err error) {
+	cfg, err := config()
+	if err != nil {
+		return false, err
+	}
+	return c.Declare(t.Queue, cfg, c.binding(t, []byte(freshMark)))
+}
+
+// initStored copies retained messages into a new subscription's stored queue. It then marks the binding, so that the
+// messages are not copied again when the client resumes the subscription.
+func (c *Conn) initStored(t TopicBinding) error {
+	if err := c.replay(c.client, t); err != nil {
+		return err
+	}
+	return c.client.Bind(c.conn.Context(), c.binding(t, []byte(createdMark)))
+}
+
+// Unbind removes a binding that [Conn.BindStored] added to an ordinary queue. It also deletes the queue if BindStored
+// created the queue and there are no other bindings.
+func (c *Conn) Unbind(t TopicBinding) error {
+	ctx := c.conn.Context()
+	bindings, err := c.client.Bindings(ctx, t.Queue, "", core.MaxQueueBindings)
+	if err != nil {
+		return err
+	}
+	mark := ""
+	if len(bindings) == 1 && bindings[0].Filter == t.Filter {
+		mark = string(bindings[0].Options.Data)
+	}
+	if mark == createdMark || mark == freshMark {
+		return c.client.Delete(ctx, t.Queue)
+	}
+	if err = c.client.Unbind(ctx, t.Filter, t.Queue); errors.Is(err, core.ErrNoBinding) {
+		return nil
+	}
+	return err
+}
+
+// DurableQueue returns the name of the queue behind a durable subscription of this client. The caller may hold the
+// connection's lock.
+func (c *Conn) DurableQueue(name string) string {
+	return DurablePrefix + EscapeName(c.clientID) + "/" + EscapeName(name)
+}
+
+// DeleteDurable deletes a durable subscription of this client with its messages. It returns [ErrInUse] if the
+// subscription is active on this connection, and [ErrNotFound] if the subscription does not exist.
+func (c *Conn) DeleteDurable(name string) error {
+	queue, err := c.inactiveDurable(name)
+	if err == nil {
+		err = c.authorizeResume(queue)
+	}
+	if err == nil {
+		err = c.client.Delete(c.conn.Context(), queue)
+	}
+	if isNoQueue(err) {
+		return fmt.Errorf("%w: there is no durable subscription %.200q", ErrNotFound, name)
+	}
+	return err
+}
+
+// inactiveDurable returns a durable subscription's queue. It fails if the subscription is active on this connection.
+func (c *Conn) inactiveDurable(name string) (string, error) {
+	queue := c.DurableQueue(name)
+	switch {
+	case c.clientID == "":
+		return "", fmt.Errorf("%w: a durable subscription needs a client ID", ErrClientID)
+	case c.CountDurable(queue, 0) > 0:
+		return "", fmt.Errorf("%w: the durable subscription %.200q has an active consumer", ErrInUse, name)
+	}
+	return queue, nil
+}
+
+// authorizeResume checks that the client may resume or delete an existing durable subscription.
+//
+// A matching client ID is not enough, because a client can send any ID. If another user created the subscription, the
+// client needs read and manage permission on the subscription's queue.
+func (c *Conn) authorizeResume(queue string) error {
+	refused := c.client.CheckQueue(access.Read|access.Manage, queue)
+	if refused == nil {
+		return nil
+	}
+	q, err := c.client.Queue(c.conn.Context(), queue)
+	if owner, known := q.Config.Attributes[ownerAttribute]; known && owner != c.user {
+		c.client.Audit(audit.Denied, "subscription.resume", queue)
+		return refused
+	}
+	return err
+}
+
+// A new subscription receives at most maxReplay retained messages. They are copied into its queue in batches of
+// replayBatch.
+const (
+	maxReplay   = 1000
+	replayBatch = 64
+)
+
+// replay copies the matching retained messages into the subscription's queue.
+func (c *Conn) replay(client *core.Client, t TopicBinding) error {
+	var msgs []core.Message
+	err := client.Retained(c.conn.Context(), t.Filter, func(topic string, m *core.Stored) bool {
+		if m.Selected(t.Selector) {
+			msgs = append(msgs, copyRetained(t.Queue, topic, m))
+		}
+		return len(msgs) < maxReplay
+	})
+	for chunk := range slices.Chunk(msgs, replayBatch) {
+		if err != nil {
+			return err
+		}
+		_, err = c.client.Publish(c.conn.Context(), t.Queue, chunk, nil)
+	}
+	return err
+}
+
+// copyRetained returns a copy of a retained message that can be published to a queue. For a FIFO queue, it fills in the
+// required message group and deduplication ID if they are missing.
+func copyRetained(queue, topic string, m *core.Stored) core.Message {
+	out := core.Message{
+		Body: slices.Clone(m.Body), Topic: topic, Delay: -1, Priority: m.Priority, Origin: m.Origin, Internal: true,
+		Group: string(m.Group), ContentType: string(m.ContentType), TraceParent: string(m.TraceParent),
+		ExpiresAt: m.ExpiresAt,
+	}
+	if out.Group == "" && strings.HasSuffix(queue, ".fifo") {
+		out.Group, out.DedupID = topic[:min(len(topic), 128)], core.NewMessageID().String()
+	}
+	m.Attributes(func(a core.Attribute) bool {
+		a.Value = slices.Clone(a.Value)
+		out.Attributes = append(out.Attributes, a)
+		return true
+	})
+	return out
+}

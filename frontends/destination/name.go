@@ -1,0 +1,238 @@
+package destination
+
+import (
+	"crypto/rand"
+	"encoding/hex"
+	"fmt"
+	"slices"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/match"
+)
+
+// Prefixes of internal queue and topic names. Clients cannot use them for their own destinations.
+const (
+	DurablePrefix = "dsub/"
+	// SharedPrefix starts the queue name of a durable subscription that belongs to no client ID. All connections share
+	// such a subscription.
+	SharedPrefix         = DurablePrefix + "~/"
+	TemporaryPrefix      = "temp/"
+	TemporaryTopicPrefix = "$temp/"
+)
+
+// ReservedQueuePrefixes returns the prefixes of internal queues for topic subscriptions and temporary destinations.
+func ReservedQueuePrefixes() []string { return []string{DurablePrefix, TemporaryPrefix} }
+
+// MaxParts is the maximum number of destinations that a composite name can list.
+const MaxParts = 64
+
+// Kind is the type of a destination.
+type Kind uint8
+
+// The kinds of destination, in the order of their OpenWire type codes.
+const (
+	Queue Kind = iota
+	Topic
+	TempQueue
+	TempTopic
+)
+
+// Name identifies a destination in the way that an ActiveMQ client does.
+//
+// A queue has the same name as in the core. A topic has dots between its levels, and a subscription may use the
+// wildcards * and >. A composite name is a list with commas, such as "a,topic://b".
+type Name struct {
+	Kind Kind
+	Text string
+}
+
+// TopicName returns the name of a core topic or topic filter.
+func TopicName(topic string) Name { return Name{Topic, string(AppendTopic(nil, topic))} }
+
+// Parts splits a composite name into its destinations, without duplicates. For any other name, Parts returns one
+// element. A part has the same kind as n unless it starts with a scheme, such as "topic://".
+func (n Name) Parts() ([]Name, error) {
+	if n.Kind >= TempQueue || !strings.ContainsAny(n.Text, ",:") {
+		return []Name{n}, nil
+	}
+	if strings.Count(n.Text, ",") >= MaxParts {
+		return nil, fmt.Errorf("%w: a name can list at most %d destinations", ErrInvalid, MaxParts)
+	}
+	var parts []Name
+	for text := range strings.SplitSeq(n.Text, ",") {
+		part := Name{n.Kind, strings.TrimSpace(text)}
+		for kind, scheme := range [...]string{"queue://", "topic://", "temp-queue://", "temp-topic://"} {
+			if rest, ok := strings.CutPrefix(part.Text, scheme); ok {
+				part = Name{Kind(kind), rest}
+				break
+			}
+		}
+		if !slices.Contains(parts, part) {
+			parts = append(parts, part)
+		}
+	}
+	return parts, nil
+}
+
+// ReplyTo returns the name in the syntax of STOMP's reply-to header, such as "/queue/replies".
+func (n Name) ReplyTo() string {
+	if token, ok := n.token(); ok && n.Kind == Queue {
+		return "/reply-queue/" + token
+	} else if ok {
+		return "/remote-temp-topic/" + token
+	}
+	switch n.Kind {
+	case Queue:
+		return "/queue/" + strings.ReplaceAll(n.Text, "%", "%25")
+	case Topic:
+		return "/topic/" + n.Text
+	case TempQueue:
+		return "/remote-temp-queue/" + n.Text
+	}
+	return "/remote-temp-topic/" + n.Text
+}
+
+// ParseReplyTo is the inverse of [Name.ReplyTo]. It returns false if the header's destination has no Name.
+//
+// The temporary destination of a STOMP client becomes a name of the kind Queue or Topic that contains the destination's
+// secret token. The kinds TempQueue and TempTopic would not work. An ActiveMQ client sends to those only after they
+// have been announced to all clients, and the announcement would reveal the token.
+func ParseReplyTo(header string) (Name, bool) {
+	if !strings.HasPrefix(header, "/") {
+		return Name{Queue, match.Unescape(header)}, header != ""
+	}
+	kind, rest, _ := strings.Cut(header[1:], "/")
+	switch kind {
+	case "queue":
+		return Name{Queue, match.Unescape(rest)}, rest != ""
+	case "topic":
+		return Name{Topic, rest}, rest != ""
+	case "amq":
+		name, ok := strings.CutPrefix(rest, "queue/")
+		return Name{Queue, match.Unescape(name)}, ok && name != ""
+	case "exchange":
+		key, ok := strings.CutPrefix(rest, "amq.topic/")
+		return Name{Topic, key}, ok && key != ""
+	case "reply-queue", "remote-temp-queue":
+		if IsToken(rest) {
+			return Name{Queue, TemporaryPrefix + rest}, true
+		}
+		return Name{TempQueue, rest}, ValidTemporaryName(rest)
+	case "remote-temp-topic":
+		if IsToken(rest) {
+			return TopicName(TemporaryTopicPrefix + rest), true
+		}
+		return Name{TempTopic, rest}, ValidTemporaryName(rest)
+	}
+	return Name{}, false
+}
+
+// token returns the secret token in n, if n is a name that [ParseReplyTo] made for a STOMP temporary destination.
+func (n Name) token() (token string, ok bool) {
+	switch n.Kind {
+	case Queue:
+		token, ok = strings.CutPrefix(n.Text, TemporaryPrefix)
+	case Topic:
+		token, ok = strings.CutPrefix(n.Text, "$temp.")
+	}
+	return token, ok && IsToken(token)
+}
+
+const tokenBytes = 16
+
+// NewToken returns a random ID for a temporary destination. Anyone who knows the token can send to the destination.
+func NewToken() string {
+	var b [tokenBytes]byte
+	_, _ = rand.Read(b[:]) // never fails
+	return hex.EncodeToString(b[:])
+}
+
+// IsToken reports whether s has the form of a result of [NewToken].
+func IsToken(s string) bool {
+	b, err := hex.DecodeString(s)
+	return err == nil && len(b) == tokenBytes
+}
+
+// ValidName reports whether name is a valid queue name.
+func ValidName(name string) bool {
+	return name != "" && len(name) <= core.MaxQueueNameBytes && utf8.ValidString(name) && strings.IndexByte(name, 0) < 0
+}
+
+// HasQueueWildcards reports whether a queue name uses * or > as a wildcard. A frontend must reject such a name.
+//
+// ActiveMQ supports wildcards for queues, but this broker does not. Treating "orders.*" as an ordinary name would leave
+// the client waiting on a queue that nobody sends to.
+func HasQueueWildcards(client *core.Client, name string) bool {
+	for level := range strings.SplitSeq(name, ".") {
+		if level == "*" || level == ">" {
+			// If the queue subscribes to a virtual topic, its wildcards select topics and not queues.
+			return len(client.VirtualBindings(name)) == 0
+		}
+	}
+	return false
+}
+
+// checkQueueName returns an error unless a client may use the name for an ordinary queue.
+func checkQueueName(client *core.Client, name string) error {
+	switch {
+	case !ValidName(name) || client.ReservedQueue(name):
+		return fmt.Errorf("%w: the queue name %.300q is empty, too long or reserved", ErrInvalid, name)
+	case strings.HasPrefix(name, "ActiveMQ.Statistics."):
+		return fmt.Errorf("%w: %.300q needs ActiveMQ's statistics plugin; use the admin API or the metrics", ErrInvalid, name)
+	case HasQueueWildcards(client, name):
+		return fmt.Errorf("%w: %.300q contains wildcards, which are supported only for topics", ErrInvalid, name)
+	}
+	return nil
+}
+
+// parseTopic converts a topic's name to a core topic filter. As in ActiveMQ, # is an ordinary character.
+func parseTopic(name string) (filter string, wild bool, err error) {
+	filter, wild, ok := match.ParseDotted(strings.ReplaceAll(name, "#", "%23"))
+	if !ok || strings.HasPrefix(filter, "$") {
+		return "", false, fmt.Errorf("%w: the topic name %.300q is empty, is too long, starts with $ or continues after the wildcard >", ErrInvalid, name)
+	}
+	return filter, wild, nil
+}
+
+// EscapeName escapes s for use as one segment of a queue name.
+func EscapeName(s string) string {
+	if s == "~" {
+		return "%7E"
+	}
+	return strings.NewReplacer("%", "%25", "/", "%2F").Replace(s)
+}
+
+// AppendTopic appends a core topic or filter with dots between its levels. Special characters within a level are
+// percent-encoded, so every core topic has a dotted name that maps back to it.
+func AppendTopic(b []byte, filter string) []byte {
+	for level := range strings.SplitSeq(filter, "/") {
+		switch level {
+		case "+":
+			b = append(b, '*')
+		case "#":
+			b = append(b, '>')
+		case "%23": // a literal "#" must stay escaped, or it would be read as a wildcard
+			b = append(b, level...)
+		default:
+			level = strings.ReplaceAll(strings.ReplaceAll(level, "%2B", "+"), "%23", "#")
+			for i := range len(level) {
+				switch level[i] {
+				case '.':
+					b = append(b, "%2E"...)
+				case '*':
+					b = append(b, "%2A"...)
+				case '>':
+					b = append(b, "%3E"...)
+				case '%':
+					b = append(b, "%25"...)
+				default:
+					b = append(b, level[i])
+				}
+			}
+		}
+		b = append(b, '.')
+	}
+	return b[:len(b)-1]
+}

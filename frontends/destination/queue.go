@@ -1,0 +1,243 @@
+package destination
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/discard"
+)
+
+// Default limits of a durable subscription. The auto_create_queue settings override them.
+const (
+	DurableMessages = 1_000_000
+	DurableBytes    = 1 << 30
+)
+
+// Target is a core queue or topic that a message is sent to. Exactly one of Queue and Topic is set.
+type Target struct {
+	Queue, Topic string
+	// Temporary marks a temporary destination. Set core.TopicPublish.Reply to this value. If a publish to a temporary
+	// queue fails, see [Conn.DropReply].
+	Temporary bool
+}
+
+// Targets returns the queues and topics that a message sent to n must reach. There are several only if n is a composite
+// name. If a publish to an ordinary queue fails with core.ErrNoQueue, call [Conn.EnsureQueue] and try again.
+//
+// The core authorizes each publish, except for temporary destinations, which Targets authorizes itself. Do not cache a
+// temporary target.
+func (c *Conn) Targets(n Name) ([]Target, error) {
+	parts, err := n.Parts()
+	if err != nil {
+		return nil, err
+	}
+	targets := make([]Target, len(parts))
+	for i, part := range parts {
+		if targets[i], err = c.target(part); err != nil {
+			return nil, err
+		}
+	}
+	return targets, nil
+}
+
+func (c *Conn) target(n Name) (Target, error) {
+	switch token, secret := n.token(); {
+	case n.Kind >= TempQueue:
+		return c.temporaryTarget(n)
+	case secret && n.Kind == Queue:
+		return Target{Queue: TemporaryPrefix + token, Temporary: true}, nil
+	case secret:
+		return Target{Topic: TemporaryTopicPrefix + token, Temporary: true}, nil
+	case n.Kind == Queue:
+		return Target{Queue: n.Text}, checkQueueName(c.client, n.Text)
+	}
+	topic, wild, err := parseTopic(n.Text)
+	if wild {
+		err = fmt.Errorf("%w: %.300q contains wildcards, which are allowed only in subscriptions", ErrInvalid, n.Text)
+	}
+	return Target{Topic: topic}, err
+}
+
+// DropReply reports whether to ignore the failure of a publish to a temporary queue. If the queue is deleted or full,
+// DropReply counts the message as discarded and returns true. The caller may be a core callback.
+//
+// In a request-reply exchange, the reply queue belongs to the client that sent the request. An error would disturb the
+// responding client, which is not at fault.
+func (c *Conn) DropReply(queue string, err error) bool {
+	switch {
+	case isNoQueue(err):
+		c.client.CountDiscarded(discard.NoQueue, queue, 1)
+	case errors.Is(err, core.ErrQueueFull):
+		c.client.CountDiscarded(discard.Overflow, queue, 1)
+	default:
+		return false
+	}
+	return true
+}
+
+// EnsureQueue creates an ordinary queue if it does not exist. It returns core.ErrNoQueue if the queue is missing and
+// cannot be created, because Options.AutoCreate is off or because the queue is internal.
+func (c *Conn) EnsureQueue(name string) error {
+	_, err := c.client.Touch(c.conn.Context(), name)
+	if !isNoQueue(err) || !c.server.options.AutoCreate || c.client.ReservedQueue(name) {
+		return err
+	}
+	cfg, err := c.QueueConfig(name, false, nil)
+	if err == nil {
+		_, err = c.Declare(name, cfg)
+	}
+	return err
+}
+
+// Declare creates a queue together with its bindings, and reports whether the queue is new.
+func (c *Conn) Declare(name string, cfg core.QueueConfig, bindings ...core.Binding) (created bool, err error) {
+	_, created, err = c.client.DeclareBound(c.conn.Context(), name, cfg, bindings...)
+	if o := &c.server.options; created && err == nil {
+		o.Host.Logger.Info("queue created", "queue", name, "frontend", o.Name)
+	}
+	return created, err
+}
+
+// QueueConfig returns the configuration for a queue that the client is about to create. Set bound if the queue will
+// hold a topic subscription. The optional apply function adds the settings that the client requested.
+//
+// A name ending in .fifo selects a FIFO queue. Messages never expire by default, as in ActiveMQ and RabbitMQ.
+func (c *Conn) QueueConfig(name string, bound bool, apply func(*core.QueueConfig) error) (core.QueueConfig, error) {
+	kind := core.KindStandard
+	if strings.HasSuffix(name, ".fifo") {
+		kind = core.KindFIFO
+	}
+	cfg := core.DefaultQueueConfig(kind)
+	cfg.ContentDedup, cfg.Retention = kind == core.KindFIFO, 0
+	if bound {
+		// Limit the size of a subscription, so that it cannot fill the disk. When it is full, drop its oldest messages
+		// instead of blocking publishers.
+		cfg.MaxMessages, cfg.MaxBytes, cfg.Overflow = DurableMessages, DurableBytes, core.OverflowDropOldest
+	}
+	cfg.SaveDefaults()
+	c.client.ApplyVirtualDefaults(name, &cfg)
+	c.server.options.Host.NewQueue(name, &cfg)
+	if apply == nil {
+		apply = func(*core.QueueConfig) error { return nil }
+	}
+	var err error
+	if strings.HasPrefix(name, DurablePrefix) {
+		err = c.configureDurable(name, apply, &cfg)
+	} else {
+		err = apply(&cfg)
+	}
+	return cfg, err
+}
+
+// configureDurable applies the default limits and the client's settings to a new durable subscription's queue.
+//
+// Any user who may read a topic can create a durable subscription to it. The defaults keep such a user from filling the
+// disk or making publishes fail: the queue has a size limit, and drops its oldest messages when it is full.
+func (c *Conn) configureDurable(name string, apply func(*core.QueueConfig) error, cfg *core.QueueConfig) error {
+	messages, bytes := cmp.Or(cfg.MaxMessages, DurableMessages), cmp.Or(cfg.MaxBytes, DurableBytes)
+	cfg.Charge, cfg.Overflow, cfg.MaxMessageBytes = core.ChargeSubscription, core.OverflowDropOldest, 0
+	cfg.MaxMessages, cfg.MaxBytes = messages, bytes
+	cfg.SaveDefaults()
+	if err := apply(cfg); err != nil {
+		return err
+	}
+	if c.user != "" {
+		SetAttribute(cfg, ownerAttribute, c.user)
+	}
+	if frontend := c.server.options.Name; frontend != defaultFrontend {
+		SetAttribute(cfg, frontendAttribute, frontend)
+	}
+	cfg.MaxMessages, cfg.MaxBytes = cmp.Or(cfg.MaxMessages, messages), cmp.Or(cfg.MaxBytes, bytes)
+	if cfg.MaxMessages <= messages && cfg.MaxBytes <= bytes {
+		return nil
+	}
+	if _, err := c.client.Queue(c.conn.Context(), name); !isNoQueue(err) {
+		// The queue already exists, or the lookup failed. An existing queue keeps its limits, so the client needs no
+		// permission to change them.
+		return err
+	}
+	return c.client.AuthorizeQueue(access.Manage, name)
+}
+
+// SetAttribute sets a queue attribute. It copies cfg.Attributes first, because other configurations may share the map.
+func SetAttribute(cfg *core.QueueConfig, name, value string) {
+	cfg.Attributes = maps.Clone(cfg.Attributes)
+	if cfg.Attributes == nil {
+		cfg.Attributes = make(map[string]string)
+	}
+	cfg.Attributes[name] = value
+}
+
+// QueueDefaults adds the default size limits to a durable subscription that has none because an older broker version
+// created it. The subscription keeps the overflow policy OverflowReject, so that the upgrade discards no messages. If
+// the subscription is already over a new limit, it keeps its messages and refuses new ones.
+func QueueDefaults(q *core.Queue) {
+	cfg := &q.Config
+	old := strings.HasPrefix(q.Name, DurablePrefix) && cfg.Defaults == nil && cfg.Overflow == core.OverflowReject
+	limitChosen := cfg.MaxMessages > 0 || cfg.MaxBytes > 0 ||
+		slices.Contains(cfg.Explicit, "max_messages") || slices.Contains(cfg.Explicit, "max_size")
+	if old && !limitChosen {
+		cfg.MaxMessages, cfg.MaxBytes = DurableMessages, DurableBytes
+		cfg.Defaults = new(core.DefaultQueueConfig(cfg.Kind))
+		cfg.Defaults.MaxMessages, cfg.Defaults.MaxBytes = DurableMessages, DurableBytes // policies may override these
+	}
+}
+
+// DeclareMemory creates a memory queue that is deleted when the connection ends. The optional apply function adds the
+// settings that the client requested. If the queue overflows and Options.CloseSlow is set, the connection ends with a
+// [*SlowConsumerError] that has the given label.
+func (c *Conn) DeclareMemory(name, label string, apply func(*core.QueueConfig) error) error {
+	o := &c.server.options
+	cfg := core.QueueConfig{Kind: core.KindMemory, MaxMessages: o.TopicMessages, MaxBytes: o.TopicSize, Overflow: core.OverflowDropOldest}
+	if o.CloseSlow {
+		cfg.Overflow = core.OverflowClose
+	}
+	if apply != nil {
+		if err := apply(&cfg); err != nil {
+			return err
+		}
+	}
+	_, err := c.client.DeclareMemory(name, cfg, c.conn.Owner, func() { c.options.End(&SlowConsumerError{label}) })
+	return err
+}
+
+// SlowConsumerError reports that a memory queue overflowed. It wraps [ErrSlowConsumer].
+type SlowConsumerError struct {
+	Destination string // as the client named it
+}
+
+// Error names the destination.
+func (e *SlowConsumerError) Error() string {
+	return fmt.Sprintf("%v (%.200s)", ErrSlowConsumer, e.Destination)
+}
+
+// Unwrap returns [ErrSlowConsumer].
+func (*SlowConsumerError) Unwrap() error { return ErrSlowConsumer }
+
+// AuthorizeConsume checks that the client may consume from a queue. If the queue consumes a virtual topic, the client
+// must also be allowed to subscribe to that topic.
+func (c *Conn) AuthorizeConsume(queue string) error {
+	for _, b := range c.client.VirtualBindings(queue) {
+		if err := c.client.AuthorizeSubscribe(b.Filter); err != nil {
+			return err
+		}
+	}
+	return c.client.AuthorizeQueue(access.Read, queue)
+}
+
+// BindVirtual implements ActiveMQ's virtual topics. For example, it binds the queue Consumer.A.VirtualTopic.Orders to
+// the topic VirtualTopic.Orders. It ignores queues whose names match no rule in core.Options.VirtualTopics.
+func (c *Conn) BindVirtual(queue string) error {
+	for _, b := range c.client.VirtualBindings(queue) {
+		if err := c.client.Bind(c.conn.Context(), b); err != nil {
+			return err
+		}
+	}
+	return nil
+}
