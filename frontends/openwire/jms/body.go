@@ -1,0 +1,91 @@
+package jms
+
+import (
+	"bytes"
+	"compress/zlib"
+	"encoding/binary"
+	"fmt"
+	"io"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/openwire/wire"
+)
+
+// lengthBytes is the size of the length that precedes text, and the content of a compressed bytes message.
+const lengthBytes = 4
+
+// opaqueContentType returns the content type of a body that only Java clients can read. It is "" for other bodies.
+func opaqueContentType(kind wire.Type) string {
+	switch kind {
+	case wire.TypeMapMessage:
+		return "application/x-openwire-map"
+	case wire.TypeStreamMessage:
+		return "application/x-openwire-stream"
+	case wire.TypeObjectMessage:
+		return "application/x-java-serialized-object"
+	}
+	return ""
+}
+
+// decodeBody returns the body to store, which is at most limit bytes long. It returns nil for a null body.
+func decodeBody(m *wire.Message, limit int) (body []byte, err error) {
+	body = m.Content
+	if m.Compressed && len(body) > 0 {
+		if body, err = inflateContent(m, limit); err != nil {
+			return nil, err
+		}
+	}
+	if m.Kind == wire.TypeTextMessage && body != nil {
+		if body, err = wire.DecodeText(body); err != nil {
+			return nil, fmt.Errorf("%w: text body: %w", core.ErrInvalidArgument, err)
+		}
+	}
+	if len(body) > limit {
+		return nil, tooLarge(limit)
+	}
+	return body, nil
+}
+
+func tooLarge(limit int) error {
+	return fmt.Errorf("%w: the uncompressed body exceeds %d bytes", core.ErrTooLarge, limit)
+}
+
+// inflateContent decompresses the content of m. It stops as soon as the body must exceed limit.
+func inflateContent(m *wire.Message, limit int) ([]byte, error) {
+	if m.Kind != wire.TypeBytesMessage {
+		most := limit
+		if m.Kind == wire.TypeTextMessage {
+			most = lengthBytes + 2*limit // modified UTF-8 takes up to twice the space of UTF-8
+		}
+		content, err := inflate(m.Content, most+1)
+		if len(content) > most {
+			return nil, tooLarge(limit)
+		}
+		return content, err
+	}
+	if len(m.Content) < lengthBytes {
+		return nil, fmt.Errorf("%w: the compressed body has no length", core.ErrInvalidArgument)
+	}
+	length := int64(binary.BigEndian.Uint32(m.Content))
+	if length > int64(limit) {
+		return nil, tooLarge(limit)
+	}
+	// Java clients compress their whole buffer, including its unused end. Only the stated length is the body.
+	content, err := inflate(m.Content[lengthBytes:], int(length))
+	if err == nil && len(content) < int(length) {
+		return nil, fmt.Errorf("%w: the compressed body has %d bytes instead of %d", core.ErrInvalidArgument, len(content), length)
+	}
+	return content, err
+}
+
+// inflate returns at most the first n bytes of a zlib stream.
+func inflate(compressed []byte, n int) (content []byte, err error) {
+	r, err := zlib.NewReader(bytes.NewReader(compressed))
+	if err == nil {
+		content, err = io.ReadAll(io.LimitReader(r, int64(n)))
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%w: compressed body: %w", core.ErrInvalidArgument, err)
+	}
+	return content, nil
+}

@@ -1,0 +1,136 @@
+package jms
+
+import (
+	"encoding/base64"
+	"math"
+	"slices"
+	"strconv"
+	"unicode/utf8"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/frontends/openwire/wire"
+)
+
+// maxForeignBytes is the longest header value or property name that is taken from another protocol. Encoding can triple
+// the length of a string, and OpenWire cannot send one that is longer than wire.MaxStringBytes.
+const maxForeignBytes = wire.MaxStringBytes / 3
+
+// expiryToleranceMS is how far the sender's JMSExpiration may be from the broker's expiry time and still be delivered.
+// Consumers discard messages by that header, so a sender's wrong clock must not determine it.
+const expiryToleranceMS = 10_000
+
+// FromCore fills m with a delivery. It keeps m.Destination and m.MessageID.BrokerSequenceID, which the caller sets, and
+// overwrites every other field. The result may point into d.
+func FromCore(d *core.Delivery, m *wire.Message) {
+	e, native := d.Envelope()
+	var p private
+	if native {
+		p, native = decodePrivate(e.Private)
+	}
+	if e.MessageID == nil {
+		e.MessageID = d.ID.AppendJMS(nil)
+	}
+	id := parseMessageID(string(e.MessageID))
+	id.BrokerSequenceID = m.MessageID.BrokerSequenceID
+	*m = wire.Message{
+		Kind: p.kind, Destination: m.Destination, MessageID: id, ProducerID: id.ProducerID, ReplyTo: p.replyTo,
+		Timestamp: e.Timestamp, Expiration: expiration(d, p.expiration), BrokerInTime: d.EnqueuedAt,
+		Persistent: d.QoS() > 0, Priority: int8(d.Priority), GroupID: string(d.Group), GroupFirstForConsumer: d.FirstOfGroup,
+		RedeliveryCounter: int32(min(max(d.State.Receives, 1)-1, math.MaxInt32)),
+	}
+	if d.Redelivered {
+		m.RedeliveryCounter = max(m.RedeliveryCounter, 1) // clients derive JMSRedelivered from the counter
+	}
+	switch dead := d.DeadLetter.Reason != core.DeadLetterNone; {
+	case len(d.Topic) > 0 && (dead || m.Destination.Kind == wire.Queue):
+		m.OriginalDestination = topicDestination(string(d.Topic))
+	case dead:
+		m.OriginalDestination = wire.Destination{Kind: wire.Queue, Name: d.DeadLetter.Source}
+	}
+	if !native {
+		m.Kind = wire.TypeBytesMessage
+		if utf8.Valid(d.Body) {
+			m.Kind = wire.TypeTextMessage
+		}
+	}
+	switch {
+	case p.nullBody && len(d.Body) == 0:
+	case m.Kind == wire.TypeTextMessage:
+		m.Content = wire.AppendText(make([]byte, 0, lengthBytes+len(d.Body)), d.Body)
+	case len(d.Body) == 0:
+		m.Content = []byte{}
+	default:
+		m.Content = d.Body
+	}
+	setAttributes(d, m, native)
+}
+
+// expiration returns the JMSExpiration of a delivery. The sent argument is the sender's value, or 0.
+func expiration(d *core.Delivery, sent int64) int64 {
+	switch {
+	case d.ExpiresAt == 0 || d.Immediate(): // the client would discard a message whose time to live is zero
+		return 0
+	case sent >= d.ExpiresAt-expiryToleranceMS && sent <= d.ExpiresAt+expiryToleranceMS:
+		return sent
+	}
+	return d.ExpiresAt
+}
+
+// setAttributes sets the properties of m, and the headers that are stored as attributes. The native argument says
+// whether the message was sent over OpenWire.
+func setAttributes(d *core.Delivery, m *wire.Message, native bool) {
+	var properties wire.Map
+	add := func(name string, value any) { // the first value of a name wins, as in selectors
+		if !slices.ContainsFunc(properties, func(p wire.Property) bool { return p.Name == name }) {
+			properties = append(properties, wire.Property{Name: name, Value: value})
+		}
+	}
+	if len(d.ContentType) > 0 && string(d.ContentType) != opaqueContentType(m.Kind) {
+		add(message.HeaderContentType, string(d.ContentType))
+	}
+	if len(d.TraceParent) > 0 {
+		add(message.AttributeTraceParent, string(d.TraceParent))
+	}
+	d.Attributes(func(a core.Attribute) bool {
+		switch role := d.JMSRole(&a); {
+		case native && a.Kind == core.AttributeSystem && a.Type == typeEncoded:
+			if one, err := wire.DecodeMap(a.Value); err == nil && len(one) == 1 {
+				add(one[0].Name, one[0].Value)
+			}
+		case role == message.JMSProperty:
+			if native || len(a.Name) <= maxForeignBytes {
+				add(a.Name, propertyValue(&a))
+			}
+		case native || len(a.Value) <= maxForeignBytes:
+			setHeader(m, role, &a)
+		}
+		return true
+	})
+	if len(properties) > 0 {
+		m.Properties, _ = wire.AppendMap(nil, properties) // the names and types are valid
+	}
+}
+
+// setHeader sets the header that an attribute holds, unless the header is already set.
+func setHeader(m *wire.Message, role message.JMSRole, a *core.Attribute) {
+	switch {
+	case role == message.JMSCorrelationID && m.CorrelationID == "":
+		if m.CorrelationID = string(a.Value); !utf8.Valid(a.Value) { // MQTT allows binary correlation data
+			m.CorrelationID = base64.StdEncoding.EncodeToString(a.Value)
+		}
+	case role == message.JMSReplyTo && m.ReplyTo.IsZero():
+		if a.Kind == core.AttributeProperty {
+			m.ReplyTo = topicDestination(string(a.Value))
+		} else {
+			m.ReplyTo = parseReplyTo(string(a.Value))
+		}
+	case role == message.JMSType && m.JMSType == "":
+		m.JMSType = string(a.Value)
+	case role == message.JMSUserID:
+		m.UserID = string(a.Value)
+	case role == message.JMSGroupSeq:
+		n, _ := strconv.ParseInt(string(a.Value), 10, 32) // 0 if invalid, and clamped if out of range
+		m.GroupSequence = int32(n)
+	}
+}

@@ -1,0 +1,158 @@
+package jms
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"math"
+	"strconv"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/frontends/openwire/wire"
+)
+
+// ErrUnsupported means that a message uses a feature that the broker does not offer.
+var ErrUnsupported = errors.New("not supported")
+
+// Options controls ToCore.
+type Options struct {
+	// UserID becomes the message's JMSXUserID, unless it is empty. A value that the client supplied is always dropped.
+	UserID string
+	// MaxBodyBytes limits the body after decompression. If it is 0, the limit is core.MaxBodyBytes.
+	MaxBodyBytes int
+	// Now is the broker's time in Unix milliseconds. If it is 0, ToCore reads the system clock when necessary.
+	Now int64
+}
+
+// ToCore converts a message that a client sent. The result may point into m.Content and m.Properties. The caller must
+// not change the result's ID, because a new ID marks a message as redriven.
+//
+// Errors wrap ErrUnsupported, core.ErrTooLarge or core.ErrInvalidArgument.
+func ToCore(m *wire.Message, o Options) (core.Message, error) {
+	if m.Kind == wire.TypeBlobMessage {
+		return core.Message{}, fmt.Errorf("BlobMessage is %w: use a BytesMessage", ErrUnsupported)
+	}
+	if len(m.GroupID) > core.MaxGroupBytes {
+		return core.Message{}, fmt.Errorf("%w: JMSXGroupID is longer than %d bytes", core.ErrInvalidArgument, core.MaxGroupBytes)
+	}
+	body, err := decodeBody(m, min(cmp.Or(o.MaxBodyBytes, core.MaxBodyBytes), core.MaxBodyBytes))
+	if err != nil {
+		return core.Message{}, err
+	}
+	properties, err := wire.DecodeMap(m.Properties)
+	if err != nil {
+		return core.Message{}, fmt.Errorf("%w: properties: %w", core.ErrInvalidArgument, err)
+	}
+	out := core.Message{
+		ID: core.NewMessageID(), Body: body, Origin: core.OriginOpenWire, Delay: -1, Group: m.GroupID,
+		Priority: uint8(min(max(m.Priority, 0), core.MaxPriority)), ContentType: opaqueContentType(m.Kind),
+	}
+	if m.Timestamp > 0 && m.Expiration > m.Timestamp {
+		out.TTL = milliseconds(m.Expiration - m.Timestamp) // independent of the difference between the two clocks
+	} else {
+		out.ExpiresAt = max(m.Expiration, 0)
+	}
+	p := private{kind: cmp.Or(m.Kind, wire.TypeMessage), nullBody: body == nil, expiration: m.Expiration, replyTo: m.ReplyTo}
+	var idBuffer, privateBuffer [96]byte
+	e := message.Envelope{
+		MessageID: appendMessageID(idBuffer[:0], &m.MessageID), Timestamp: m.Timestamp, Private: p.append(privateBuffer[:0]),
+	}
+	out.Attributes = append(make([]core.Attribute, 0, 2+len(properties)), e.Attribute(out.ID))
+	out.Attributes = appendHeaders(out.Attributes, m, o.UserID)
+	for _, property := range properties {
+		if err := addProperty(&out, property, properties, o.Now); err != nil {
+			return core.Message{}, err
+		}
+		if len(out.Attributes) > core.MaxAttributes {
+			return core.Message{}, fmt.Errorf("%w: more than %d properties and headers", core.ErrTooLarge, core.MaxAttributes)
+		}
+	}
+	return out, nil
+}
+
+// appendHeaders appends the JMS headers that other protocols can use.
+func appendHeaders(attributes []core.Attribute, m *wire.Message, user string) []core.Attribute {
+	add := func(kind core.AttributeKind, name, value string) {
+		if value != "" {
+			attributes = append(attributes, core.Attribute{Kind: kind, Name: name, Value: []byte(value)})
+		}
+	}
+	add(core.AttributeProperty, message.HeaderPersistent, strconv.FormatBool(m.Persistent))
+	add(core.AttributeUser, message.HeaderCorrelationID, m.CorrelationID)
+	add(core.AttributeUser, message.HeaderReplyTo, formatReplyTo(m.ReplyTo))
+	add(core.AttributeUser, message.HeaderType, m.JMSType)
+	add(core.AttributeUser, message.HeaderJMSUserID, user)
+	if m.GroupSequence != 0 {
+		add(core.AttributeUser, message.HeaderGroupSeq, strconv.Itoa(int(m.GroupSequence)))
+	}
+	return attributes
+}
+
+// addProperty adds p, which is one of all, to the message. As in ActiveMQ, scheduling properties are not stored, so a
+// consumer that forwards the message does not delay it again.
+func addProperty(out *core.Message, p wire.Property, all wire.Map, now int64) error {
+	switch p.Name {
+	case message.HeaderJMSUserID:
+		return nil
+	case "AMQ_SCHEDULED_DELAY", "AMQ_SCHEDULED_TIME", "_AMQ_SCHED_DELIVERY":
+		return setDelay(out, p, now)
+	case "AMQ_SCHEDULED_PERIOD", "AMQ_SCHEDULED_REPEAT", "AMQ_SCHEDULED_CRON":
+		repeats, _ := integer(all.Get("AMQ_SCHEDULED_REPEAT"))
+		if cron, _ := all.Get("AMQ_SCHEDULED_CRON").(string); repeats != 0 || cron != "" {
+			return fmt.Errorf("%s is %w: messages cannot be scheduled to repeat", p.Name, ErrUnsupported)
+		}
+		return nil
+	case "AMQ_SCHEDULER_ACTION":
+		return fmt.Errorf("%s is %w: scheduled messages cannot be managed over OpenWire", p.Name, ErrUnsupported)
+	case message.HeaderContentType:
+		if text, _ := p.Value.(string); text != "" && len(text) <= core.MaxGroupBytes && out.ContentType == "" {
+			out.ContentType = text
+			return nil
+		}
+	}
+	a, err := toAttribute(p)
+	if err != nil {
+		return fmt.Errorf("%w: property %.100q: %w", core.ErrInvalidArgument, p.Name, err)
+	}
+	out.Attributes = append(out.Attributes, a)
+	return nil
+}
+
+// setDelay applies a property that holds a delay or a delivery time. If there are several, the longest delay applies.
+func setDelay(out *core.Message, p wire.Property, now int64) error {
+	ms, ok := integer(p.Value)
+	if ok && p.Name != "AMQ_SCHEDULED_DELAY" {
+		now = cmp.Or(now, time.Now().UnixMilli())
+		ms = max(ms, now) - now
+	}
+	if !ok || ms < 0 || milliseconds(ms) > core.MaxDelay {
+		return fmt.Errorf("%w: %s must be milliseconds, at most a year from now", core.ErrInvalidArgument, p.Name)
+	}
+	out.Delay = max(out.Delay, milliseconds(ms))
+	return nil
+}
+
+// integer converts a property value as Message.getLongProperty does.
+func integer(value any) (int64, bool) {
+	switch v := value.(type) {
+	case int8:
+		return int64(v), true
+	case int16:
+		return int64(v), true
+	case int32:
+		return int64(v), true
+	case int64:
+		return v, true
+	case string:
+		n, err := strconv.ParseInt(v, 10, 64)
+		return n, err == nil
+	}
+	return 0, false
+}
+
+// milliseconds converts ms to a duration. A value that would overflow is capped at about 146 years.
+func milliseconds(ms int64) time.Duration {
+	return time.Duration(min(ms, math.MaxInt64/2/int64(time.Millisecond))) * time.Millisecond
+}
