@@ -38,10 +38,10 @@ func (c *Conn) binding(t TopicBinding, data []byte) core.Binding {
 
 // BindMemory binds the memory queue of a non-durable subscription, and copies the retained messages into it.
 //
-// The ACL does not apply to a temporary topic, so the caller must check that such a topic belongs to this connection.
-func (c *Conn) BindMemory(t TopicBinding) error {
+// Set owned if the filter is a temporary topic of this connection. The ACL does not apply to such a subscription.
+func (c *Conn) BindMemory(t TopicBinding, owned bool) error {
 	client := c.client
-	if strings.HasPrefix(t.Filter, TemporaryTopicPrefix) {
+	if owned {
 		client = c.server.client
 	}
 	if err := client.Bind(c.conn.Context(), c.binding(t, nil)); err != nil {

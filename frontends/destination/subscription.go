@@ -131,7 +131,8 @@ func (s *Subscription) openTopics(topics []Name, o SubscribeOptions) error {
 		return err
 	}
 	for _, filter := range filters {
-		if err := c.BindMemory(TopicBinding{Queue: s.Queue, Filter: filter, Selector: o.Selector, NoLocal: o.NoLocal}); err != nil {
+		t := TopicBinding{Queue: s.Queue, Filter: filter, Selector: o.Selector, NoLocal: o.NoLocal}
+		if err := c.BindMemory(t, topics[0].Kind == TempTopic); err != nil {
 			return err
 		}
 	}

@@ -2,12 +2,12 @@ package stomp
 
 import (
 	"cmp"
-	"maps"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/leasemq/broker/core"
+	dest "github.com/leasemq/broker/frontends/destination"
 )
 
 // maxDeliveries is the default and maximum number of deliveries before a message is dead-lettered. RabbitMQ allows
@@ -42,9 +42,6 @@ type queueArguments struct {
 	explicit     []string // names of the queue settings that were given in headers
 	bad          *fault   // the error for the first invalid argument, or nil
 }
-
-// autoDelete is the attribute that marks a queue for deletion when its last consumer leaves.
-const autoDelete = "stomp.auto-delete"
 
 // isArgument reports whether a header is one of RabbitMQ's settings for a new queue.
 func isArgument(name string) bool {
@@ -171,14 +168,6 @@ func (a *queueArguments) applyToMemory(cfg *core.QueueConfig) error {
 	return nil
 }
 
-func setAttribute(cfg *core.QueueConfig, name, value string) {
-	cfg.Attributes = maps.Clone(cfg.Attributes)
-	if cfg.Attributes == nil {
-		cfg.Attributes = make(map[string]string)
-	}
-	cfg.Attributes[name] = value
-}
-
 // apply copies the settings that the client requested in headers to a new queue's configuration.
 func (a *queueArguments) apply(client *core.Client, queue string, cfg *core.QueueConfig) error {
 	switch {
@@ -186,7 +175,7 @@ func (a *queueArguments) apply(client *core.Client, queue string, cfg *core.Queu
 		return nil
 	case a.bad != nil:
 		return a.bad
-	case a.deadLettered && (a.exchange != "" || !validName(a.deadLetterKey) || client.ReservedQueue(a.deadLetterKey) || a.deadLetterKey == queue):
+	case a.deadLettered && (a.exchange != "" || !dest.ValidName(a.deadLetterKey) || client.ReservedQueue(a.deadLetterKey) || a.deadLetterKey == queue):
 		return fail("Unsupported header", "'x-dead-letter-exchange' must be empty, and 'x-dead-letter-routing-key' must name another queue.")
 	case a.priorities && cfg.Kind == core.KindFIFO:
 		return fail("Unsupported header", "FIFO queues do not support priorities.")
@@ -194,7 +183,7 @@ func (a *queueArguments) apply(client *core.Client, queue string, cfg *core.Queu
 		cfg.Kind = core.KindPriority
 	}
 	if a.autoDelete {
-		setAttribute(cfg, autoDelete, "true")
+		dest.SetAttribute(cfg, dest.AutoDeleteAttribute, "true")
 		cfg.OrphanExpiry = a.orphanExpiry
 	}
 	if a.expires > 0 {

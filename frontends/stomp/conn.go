@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/frontends"
+	dest "github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 	"github.com/leasemq/broker/plugins"
@@ -30,7 +31,6 @@ type conn struct {
 	// background tracks the goroutines that clean up after an ended subscription. They make the subscription's sticky
 	// message groups available to other consumers.
 	background sync.WaitGroup
-	released   chan struct{} // closed once the unacknowledged messages are requeued and the client-id is free
 
 	// Set during login and constant afterwards.
 	version  frame.Version
@@ -40,7 +40,7 @@ type conn struct {
 	// anonymous client, it is the value of the login header.
 	sender      string
 	clientID    string
-	claimKey    string        // key in server.clientIDs
+	dest        *dest.Conn    // nil until the client has authenticated
 	session     string        // unique ID of this connection
 	readTimeout time.Duration // 0 if the client sends no heart-beats
 
@@ -69,7 +69,7 @@ type conn struct {
 
 func (s *server) newConn(base *push.Conn) push.Handler {
 	c := &conn{
-		Conn: base, server: s, released: make(chan struct{}),
+		Conn: base, server: s,
 		subs: make(map[string]*subscription), byNumber: make(map[uint64]*subscription), txs: make(map[string]*transaction),
 	}
 	c.OnFlush = c.flushed
@@ -149,8 +149,21 @@ func (c *conn) Finish(err error) {
 	if c.Owner != nil {
 		c.release()
 	}
-	c.server.releaseClientID(c)
-	close(c.released)
+	if c.dest != nil {
+		c.dest.Release()
+	}
+}
+
+// endFor ends the connection for one of the reasons listed at [dest.ConnOptions].
+func (c *conn) endFor(reason error) {
+	var f *fault
+	if slow, ok := errors.AsType[*dest.SlowConsumerError](reason); ok {
+		c.server.counters.slow.Add(1)
+		f = fail("Slow consumer", "Messages for '%.200s' arrived faster than the client consumed them.", slow.Destination)
+	} else if errors.Is(reason, dest.ErrDeleted) {
+		f = fail("Queue was deleted", "An operator deleted the durable subscription.")
+	}
+	c.end(f)
 }
 
 // release aborts the open transactions and returns unacknowledged messages to their queues.

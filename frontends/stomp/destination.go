@@ -2,11 +2,11 @@ package stomp
 
 import (
 	"strings"
-	"unicode/utf8"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/match"
+	dest "github.com/leasemq/broker/frontends/destination"
 )
 
 // destinationKind is the type of a destination.
@@ -18,6 +18,7 @@ const (
 	toTemp                      // /temp-queue/NAME: a temporary queue of this connection
 	toTempTopic                 // /temp-topic/NAME: a temporary topic of this connection
 	toReply                     // a temporary queue addressed by its random ID; it may belong to another connection
+	toNamed                     // a temporary queue or topic of an OpenWire client, addressed by its name
 	toMany                      // a comma-separated composite destination
 )
 
@@ -32,15 +33,16 @@ type destination struct {
 	pattern   string
 	canonical bool            // the client spelled the topic exactly as the broker would
 	wild      bool            // topic has wildcards
+	owned     bool            // topic is a temporary topic of this connection
 	create    bool            // create the queue if it is missing
 	parts     []destination   // the individual destinations, if the header is a comma-separated list
+	named     dest.Name       // set for toNamed
 	args      *queueArguments // settings for a newly created queue, or nil
 }
 
 const (
 	maxCachedDestinations = 64 // per connection
 	maxCachedTextBytes    = 256
-	maxParts              = 64 // maximum number of destinations that one header can list
 )
 
 // resolve parses a destination header, using the connection's cache.
@@ -78,13 +80,8 @@ const (
 	replyTopicPrefix = "/remote-temp-topic/"
 )
 
-// Prefixes of internal queue and topic names. Clients cannot use them for their own destinations.
-const (
-	durablePrefix   = "dsub/"
-	temporaryPrefix = "temp/"
-	exchangeTopic   = "$exchange/"
-	temporaryTopic  = "$temp/"
-)
+// exchangeTopic starts the names of the internal topics that emulate RabbitMQ's exchanges.
+const exchangeTopic = "$exchange/"
 
 // parseDestination parses a destination in ActiveMQ or RabbitMQ syntax.
 //
@@ -107,8 +104,8 @@ func parseDestination(client *core.Client, text string) (destination, *fault) {
 		if bad != nil {
 			return d, bad
 		}
-		if d.parts = append(d.parts, part); len(d.parts) > maxParts {
-			return d, fail("Invalid destination", "A frame can name at most %d destinations.", maxParts)
+		if d.parts = append(d.parts, part); len(d.parts) > dest.MaxParts {
+			return d, fail("Invalid destination", "A frame can name at most %d destinations.", dest.MaxParts)
 		}
 	}
 	return d, nil
@@ -118,7 +115,7 @@ func parseOne(client *core.Client, text string) (destination, *fault) {
 	named, _, _ := strings.Cut(text, optionsPrefix) // strip options such as ?consumer.priority=1; SUBSCRIBE handles them
 	d, bad := parseKind(client, named)
 	d.text = text
-	d.canonical = bad == nil && d.kind == toTopic && messageDestination(text) == topicPrefix+string(appendTopic(nil, d.topic))
+	d.canonical = bad == nil && d.kind == toTopic && messageDestination(text) == topicPrefix+string(dest.AppendTopic(nil, d.topic))
 	return d, bad
 }
 
@@ -144,6 +141,9 @@ func parseKind(client *core.Client, text string) (destination, *fault) {
 	if !ok {
 		return destination{}, unknownDestination(text)
 	}
+	if n, ok := dest.ParseReplyTo(text); ok && n.Kind >= dest.TempQueue {
+		return destination{kind: toNamed, text: text, named: n}, nil
+	}
 	switch kind {
 	case "queue":
 		return queueDestination(client, text, rest)
@@ -158,8 +158,8 @@ func parseKind(client *core.Client, text string) (destination, *fault) {
 			return d, bad
 		}
 	case "dsub":
-		d := destination{text: text, queue: durablePrefix + rest}
-		if !validName(rest) || len(d.queue) > core.MaxQueueNameBytes {
+		d := destination{text: text, queue: dest.DurablePrefix + rest}
+		if !dest.ValidName(rest) || len(d.queue) > core.MaxQueueNameBytes {
 			return d, invalidDestination(rest, "durable subscription")
 		}
 		return d, nil
@@ -168,20 +168,20 @@ func parseKind(client *core.Client, text string) (destination, *fault) {
 		if kind == "temp-topic" {
 			d.kind = toTempTopic
 		}
-		if !validName(rest) {
+		if !dest.ValidName(rest) {
 			return d, invalidDestination(rest, "temporary")
 		}
 		return d, nil
 	case "reply-queue", "remote-temp-queue":
-		if !isToken(rest) {
+		if !dest.IsToken(rest) {
 			return destination{}, invalidDestination(rest, "reply queue")
 		}
-		return destination{kind: toReply, text: text, queue: temporaryPrefix + rest}, nil
+		return destination{kind: toReply, text: text, queue: dest.TemporaryPrefix + rest}, nil
 	case "remote-temp-topic":
-		if !isToken(rest) {
+		if !dest.IsToken(rest) {
 			return destination{}, invalidDestination(rest, "reply topic")
 		}
-		return destination{kind: toTopic, text: text, topic: temporaryTopic + rest}, nil
+		return destination{kind: toTopic, text: text, topic: dest.TemporaryTopicPrefix + rest}, nil
 	}
 	return destination{}, unknownDestination(text)
 }
@@ -194,35 +194,12 @@ func invalidDestination(name, kind string) *fault {
 	return fail("Invalid destination", "'%.300s' is not a valid %s destination", name, kind)
 }
 
-// validName reports whether name is a valid queue name.
-func validName(name string) bool {
-	return name != "" && len(name) <= core.MaxQueueNameBytes && utf8.ValidString(name) && strings.IndexByte(name, 0) < 0
-}
-
 func queueDestination(client *core.Client, text, name string) (destination, *fault) {
 	d := destination{text: text, queue: match.Unescape(name), create: true}
-	if !validName(d.queue) || client.ReservedQueue(d.queue) {
+	if !dest.ValidName(d.queue) || client.ReservedQueue(d.queue) {
 		return d, invalidDestination(name, "queue")
 	}
 	return d, rejectForeignSyntax(client, text, name)
-}
-
-// rejectQueueWildcards rejects queue names that use * or > as wildcards.
-//
-// ActiveMQ supports wildcards for queues, but this broker does not. Treating "orders.*" as an ordinary name would leave
-// the client waiting on a queue that nobody sends to. For the literal characters, clients can write %2A and %3E.
-func rejectQueueWildcards(client *core.Client, text, name string) *fault {
-	if len(client.VirtualBindings(name)) > 0 {
-		// The queue subscribes to an ActiveMQ virtual topic. Wildcards in its name select topics, not queues, so they
-		// are allowed.
-		return nil
-	}
-	for level := range strings.SplitSeq(name, ".") {
-		if level == "*" || level == ">" {
-			return fail("Invalid destination", "'%.300s' contains wildcards, which are allowed only for topics. In a queue name, write %%2A for * and %%3E for >.", text)
-		}
-	}
-	return nil
 }
 
 func topicDestination(text, name string) (destination, *fault) {
@@ -274,24 +251,10 @@ func (c *conn) authorizeDurable(v access.Verb, d destination) error {
 			return err
 		}
 	}
-	if d.kind != toQueue || !strings.HasPrefix(d.queue, durablePrefix) {
+	if d.kind != toQueue || !strings.HasPrefix(d.queue, dest.DurablePrefix) {
 		return nil
 	}
 	return c.Client.AuthorizeQueue(v, d.queue)
-}
-
-// defaultQueueConfig returns the base configuration of an auto-created queue. A name ending in .fifo selects
-// a FIFO queue. Messages never expire by default, as in other STOMP brokers.
-func defaultQueueConfig(name string) core.QueueConfig {
-	kind := core.KindStandard
-	if strings.HasSuffix(name, ".fifo") {
-		kind = core.KindFIFO
-	}
-	cfg := core.DefaultQueueConfig(kind)
-	cfg.ContentDedup = kind == core.KindFIFO
-	cfg.Retention = 0
-	cfg.SaveDefaults()
-	return cfg
 }
 
 // declare creates the destination's queue if auto-creation is allowed for that destination.
@@ -299,40 +262,19 @@ func (c *conn) declare(d destination) error {
 	if !d.create {
 		return core.ErrNoQueue
 	}
-	_, err := c.declareNamed(d.queue, d.args)
+	cfg, err := c.prepareQueue(d.queue, d.args, false)
+	if err == nil {
+		_, err = c.dest.Declare(d.queue, cfg)
+	}
 	return err
 }
 
-// declareNamed creates a queue together with its bindings, and reports whether the queue is new.
-func (c *conn) declareNamed(name string, args *queueArguments, bindings ...core.Binding) (created bool, err error) {
-	cfg := defaultQueueConfig(name)
-	// A queue with bindings is a topic subscription. Limit its size, so that it cannot fill the disk. When it is full,
-	// drop its oldest messages instead of blocking publishers.
-	if len(bindings) > 0 {
-		cfg.MaxMessages, cfg.MaxBytes, cfg.Overflow = durableMessages, durableBytes, core.OverflowDropOldest
-		cfg.SaveDefaults()
+// prepareQueue returns the configuration of a new queue, and creates the dead-letter queue that args names. Set bound
+// if the queue will hold a topic subscription.
+func (c *conn) prepareQueue(name string, args *queueArguments, bound bool) (core.QueueConfig, error) {
+	cfg, err := c.dest.QueueConfig(name, bound, func(cfg *core.QueueConfig) error { return args.apply(c.Client, name, cfg) })
+	if err == nil && args != nil && args.deadLettered {
+		err = c.ensureQueue(destination{queue: core.DeadLetterName(args.deadLetterKey, name), create: c.server.config.AutoCreate})
 	}
-	c.Client.ApplyVirtualDefaults(name, &cfg)
-	c.server.host.NewQueue(name, &cfg)
-	if strings.HasPrefix(name, durablePrefix) {
-		err = c.configureDurable(name, args, &cfg)
-	} else {
-		err = args.apply(c.Client, name, &cfg)
-	}
-	if err != nil {
-		return false, err
-	}
-	if c.user != "" && strings.HasPrefix(name, durablePrefix) {
-		setAttribute(&cfg, ownerAttribute, c.user)
-	}
-	if args != nil && args.deadLettered {
-		if err := c.ensureQueue(destination{queue: core.DeadLetterName(args.deadLetterKey, name), create: c.server.config.AutoCreate}); err != nil {
-			return false, err
-		}
-	}
-	_, created, err = c.Client.DeclareBound(c.Context(), name, cfg, bindings...)
-	if created && err == nil {
-		c.server.host.Logger.Info("queue created", "queue", name, "frontend", "stomp")
-	}
-	return created, err
+	return cfg, err
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
+	dest "github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
@@ -269,6 +270,8 @@ func rejectForeignSyntax(client *core.Client, text, name string) *fault {
 		return fail("Invalid destination", "'%.300s' is a JMS destination URI. Write /queue/NAME or /topic/NAME.", text)
 	case strings.HasPrefix(name, "ActiveMQ.Statistics."):
 		return fail("Invalid destination", "'%.300s' needs ActiveMQ's statistics plugin. Use the admin API or the metrics.", text)
+	case dest.HasQueueWildcards(client, name):
+		return fail("Invalid destination", "'%.300s' contains wildcards, which are allowed only for topics. In a queue name, write %%2A for * and %%3E for >.", text)
 	}
-	return rejectQueueWildcards(client, text, name)
+	return nil
 }

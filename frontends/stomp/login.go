@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/leasemq/broker/core"
+	dest "github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 	"github.com/leasemq/broker/plugins"
@@ -56,9 +56,10 @@ func (c *conn) login(f *frame.Frame) error {
 	minimum := c.server.config.HeartBeatMin
 	ours, theirs := negotiateInterval(wants, minimum), negotiateInterval(sends, minimum)
 
-	c.session = core.NewMessageID().String()
 	client := c.server.broker.Client(principal)
-	if err := c.claimClientID(client, get("client-id")); err != nil {
+	c.dest = c.server.dest.NewConn(c.Conn, client, dest.ConnOptions{End: c.endFor})
+	c.session = c.dest.Session()
+	if err := c.claimClientID(get("client-id")); err != nil {
 		return err
 	}
 	c.reader.SetVersion(version)
@@ -87,6 +88,20 @@ func (c *conn) login(f *frame.Frame) error {
 		b = append(b, "response-id:"+id+"\n"...)
 	}
 	c.WriteLocked(frame.AppendEnd(b))
+	return nil
+}
+
+// claimClientID takes exclusive use of a client-id.
+func (c *conn) claimClientID(id string) error {
+	switch err := c.dest.ClaimClientID(id); {
+	case errors.Is(err, dest.ErrClientID):
+		return invalidHeader("client-id", id, "at most 1024 bytes long")
+	case errors.Is(err, dest.ErrClientIDInUse):
+		return fail("Client-id in use", "Another connection has the client-id '%.200s'.", id)
+	case err != nil:
+		return shuttingDown()
+	}
+	c.clientID = id
 	return nil
 }
 

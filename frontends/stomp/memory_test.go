@@ -7,6 +7,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	dest "github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
@@ -58,7 +59,7 @@ func TestSmallHeadersOfATransactionAreCounted(t *testing.T) {
 		t.Fatal(err)
 	}
 	var many []string
-	for i := range maxParts {
+	for i := range dest.MaxParts {
 		many = append(many, fmt.Sprintf("/queue/q%d", i))
 	}
 	send := headers("destination", strings.Join(many, ","), "transaction", "t")

@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
+	dest "github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
@@ -75,7 +76,7 @@ func (s *subscription) appendDestination(b []byte, v frame.Version, d *core.Deli
 	}
 	dead := d.DeadLetter.Reason != core.DeadLetterNone
 	switch {
-	case s.kind == kindQueue && !strings.HasPrefix(s.queue, durablePrefix):
+	case s.kind == kindQueue && !strings.HasPrefix(s.queue, dest.DurablePrefix):
 		b = frame.AppendHeader(b, v, "destination", s.subscribed)
 	case dead || d.Topic == nil:
 		b = appendQueue(append(b, "destination:"...), v, s.queue)
@@ -113,12 +114,12 @@ func appendSentTopic(b []byte, v frame.Version, name string, d *core.Delivery) [
 		return frame.AppendHeader(b, v, name, sent)
 	}
 	b = append(append(b, name...), ":"+topicPrefix...)
-	return append(frame.AppendValue(b, v, appendTopic(nil, string(d.Topic))), '\n')
+	return append(frame.AppendValue(b, v, dest.AppendTopic(nil, string(d.Topic))), '\n')
 }
 
 // appendQueue appends the STOMP destination for a queue name, such as "/queue/orders", followed by a newline.
 func appendQueue(b []byte, v frame.Version, name string) []byte {
-	if strings.HasPrefix(name, durablePrefix) {
+	if strings.HasPrefix(name, dest.DurablePrefix) {
 		b = append(b, '/')
 	} else {
 		b = append(b, queuePrefix...)

@@ -8,6 +8,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/leasemq/broker/core"
+	dest "github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -28,7 +30,28 @@ func (*Plugin) Name() string { return "stomp" }
 func (p *Plugin) Config() any { return &p.config }
 
 // ReservedQueuePrefixes returns the prefixes of internal queues for topic subscriptions and temporary destinations.
-func (*Plugin) ReservedQueuePrefixes() []string { return []string{durablePrefix, temporaryPrefix} }
+func (*Plugin) ReservedQueuePrefixes() []string { return dest.ReservedQueuePrefixes() }
+
+// QueueDefaults implements [plugins.QueueDefaulter].
+func (*Plugin) QueueDefaults(q *core.Queue) { dest.QueueDefaults(q) }
+
+// Sessions implements [plugins.SessionManager]. It lists the durable subscriptions.
+func (p *Plugin) Sessions(ctx context.Context, after string, visit func(plugins.Session) bool) error {
+	return p.destinations().Sessions(ctx, after, visit)
+}
+
+// DeleteSession implements [plugins.SessionManager].
+func (p *Plugin) DeleteSession(ctx context.Context, id string) error {
+	return p.destinations().DeleteSession(ctx, id)
+}
+
+// destinations returns nil unless this node is the primary.
+func (p *Plugin) destinations() *dest.Server {
+	if s := p.server.Load(); s != nil {
+		return s.dest
+	}
+	return nil
+}
 
 // Init implements [plugins.Plugin].
 func (p *Plugin) Init(host plugins.Host) error {
@@ -42,6 +65,7 @@ func (p *Plugin) Listeners() []plugins.Listener { return p.config.Listeners(p.Na
 // Serve implements [plugins.Frontend].
 func (p *Plugin) Serve(ctx context.Context, b plugins.Broker, listeners map[string]net.Listener) error {
 	s := newServer(p, b)
+	defer s.dest.Close()
 	p.server.Store(s)
 	defer p.server.Store(nil)
 	var sweeper sync.WaitGroup

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/core"
+	dest "github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/frontendtest"
 )
 
@@ -15,7 +16,7 @@ func TestDurableSubscriptionOfAnOlderVersionIsBounded(t *testing.T) {
 		stored core.QueueConfig
 		want   int64
 	}{
-		"dsub/c/unlimited": {core.QueueConfig{}, durableMessages},
+		"dsub/c/unlimited": {core.QueueConfig{}, dest.DurableMessages},
 		"dsub/c/limited":   {core.QueueConfig{MaxMessages: 5}, 5},
 		// This queue drops its oldest messages when full. Giving it a default limit could discard messages, so it must
 		// stay unlimited.

@@ -9,8 +9,8 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
-	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/message"
+	dest "github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
@@ -40,7 +40,7 @@ func (c *conn) send(f *frame.Frame) *fault {
 	}
 	n := c.reserveReply(reply{receipt: f.Get("receipt"), size: len(f.Body) * max(1, len(d.parts))})
 	done := func(err error) {
-		if err == nil || d.kind == toReply && c.dropReply(d.queue, err) {
+		if err == nil || d.kind == toReply && c.dest.DropReply(d.queue, err) {
 			c.completeReply(n, nil)
 			return
 		}
@@ -52,21 +52,13 @@ func (c *conn) send(f *frame.Frame) *fault {
 	return nil
 }
 
-// dropReply reports whether to ignore the failure of a SEND to a temporary reply queue. If the queue is deleted or
-// full, dropReply counts the message as discarded and returns true.
-//
-// In a request-reply exchange, the reply queue belongs to the client that sent the request. An ERROR would disconnect
-// the responding client, which is not at fault.
-func (c *conn) dropReply(queue string, err error) bool {
-	switch {
-	case isNoQueue(err):
-		c.Client.CountDiscarded(discard.NoQueue, queue, 1)
-	case errors.Is(err, core.ErrQueueFull):
-		c.Client.CountDiscarded(discard.Overflow, queue, 1)
-	default:
-		return false
+// topicPublish builds the request that asks the core to publish the message to its topic.
+func (c *conn) topicPublish(o *outgoing) core.TopicPublish {
+	token, temporary := strings.CutPrefix(o.to.topic, dest.TemporaryTopicPrefix)
+	return core.TopicPublish{
+		Topic: o.to.topic, Messages: []core.Message{o.msg}, Retain: o.retain, From: c.dest.Publisher(), Unreliable: o.transient,
+		Reply: temporary && dest.IsToken(token),
 	}
-	return true
 }
 
 // outgoing is a message from a SEND frame, with its destination.
@@ -159,7 +151,7 @@ func (c *conn) stage(tx *core.Tx, o *outgoing) error {
 		return tx.PublishTopic(c.topicPublish(o))
 	}
 	if o.to.kind == toReply {
-		if _, err := c.Client.Queue(c.Context(), o.to.queue); c.dropReply(o.to.queue, err) {
+		if _, err := c.Client.Queue(c.Context(), o.to.queue); c.dest.DropReply(o.to.queue, err) {
 			return nil
 		}
 	}

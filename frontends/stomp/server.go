@@ -3,12 +3,12 @@ package stomp
 import (
 	"cmp"
 	"context"
-	"sync"
 	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends/bufpool"
+	dest "github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 	"github.com/leasemq/broker/plugins"
@@ -23,21 +23,22 @@ type server struct {
 	config   *Config
 	host     plugins.Host
 	broker   plugins.Broker
-	client   *core.Client // exempt from the ACL
+	dest     *dest.Server
 	counters counters
 	txMemory *budget.Limit // shared by all open transactions
-
-	mu        sync.Mutex // never held together with a connection's lock
-	clientIDs map[string]*conn
 
 	readBuffers bufpool.Pool
 }
 
 func newServer(p *Plugin, b plugins.Broker) *server {
 	s := &server{
-		config: &p.config, host: p.host, broker: b, client: b.Client(core.Principal{Broker: true}),
-		clientIDs: make(map[string]*conn), txMemory: budget.NewLimit(cmp.Or(p.config.maxTxMemory, defaultMaxTxMemory)),
+		config: &p.config, host: p.host, broker: b,
+		txMemory: budget.NewLimit(cmp.Or(p.config.maxTxMemory, defaultMaxTxMemory)),
 	}
+	s.dest = dest.NewServer(dest.Options{
+		Name: p.Name(), Origin: core.OriginSTOMP, Host: p.host, Broker: b, AutoCreate: p.config.AutoCreate,
+		TopicMessages: int64(p.config.TopicMessages), TopicSize: p.config.TopicSize, CloseSlow: p.config.SlowSubscriber == "close",
+	})
 	s.Server = push.NewServer(push.Options{
 		Name: p.Name(), Host: p.host, Config: p.config.Config, Broker: b, NewHandler: s.newConn,
 		Refusal: appendError(nil, frame.V10, fail("Too many connections", "Try again later."), ""),
@@ -62,14 +63,8 @@ func (s *server) sweep(ctx context.Context) {
 }
 
 // deleteIfAutoDelete deletes the queue if it is marked auto-delete. Call it when the queue has lost its last consumer.
-// If a new consumer subscribes at the same moment, that consumer receives a "Queue was deleted" error.
 func (s *server) deleteIfAutoDelete(queue string) {
-	ctx := context.Background()
-	q, err := s.client.Queue(ctx, queue)
-	if err == nil && q.Config.Attributes[autoDelete] == "true" {
-		err = s.client.Delete(ctx, queue)
-	}
-	if err != nil && !isNoQueue(err) {
+	if err := s.dest.DeleteIfAutoDelete(queue); err != nil {
 		s.LogError("deleting an auto-delete queue failed", err)
 	}
 }

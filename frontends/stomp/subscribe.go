@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/frontends/stomp/frame"
@@ -24,7 +23,7 @@ const (
 
 const (
 	maxSubscriptions = 1000 // per connection
-	maxIDBytes       = 1024 // maximum length of a subscription ID or client-id
+	maxIDBytes       = 1024 // maximum length of a subscription ID
 )
 
 // unsubscribeGrace is how long ACKs are still accepted after UNSUBSCRIBE.
@@ -143,9 +142,7 @@ func (s *subscription) open(f *frame.Frame, d destination) *fault {
 		if bad != nil {
 			return bad
 		}
-		// A temporary topic belongs to this connection, so subscribe with the server's client, which is exempt from the
-		// ACL.
-		return s.openTransient(c.server.client, d)
+		return s.openTransient(d)
 	case toTemp:
 		if s.args.configuresQueue() {
 			return fail("Unsupported header", "A temporary queue cannot have queue arguments.")
@@ -158,36 +155,25 @@ func (s *subscription) open(f *frame.Frame, d destination) *fault {
 		return bad
 	case toMany:
 		return fail("Invalid destination", "SUBSCRIBE requires a single destination, but got '%.200s'.", d.text)
-	case toReply:
+	case toReply, toNamed:
 		return fail("Access refused", "'%.200s' is a send-only destination.", d.text)
 	}
 	if bad := c.checkArguments(d.queue, s.args); bad != nil {
 		return bad
 	}
 	s.queue, d.args = d.queue, s.args
-	s.options.Authorize = s.authorizeQueue
-	err = s.authorizeQueue()
+	s.options.Authorize = func() error { return c.dest.AuthorizeConsume(s.queue) }
+	err = s.options.Authorize()
 	if err == nil {
 		err = c.ensureQueue(d)
 	}
 	if err == nil {
-		err = c.bindVirtual(d.queue)
+		err = c.dest.BindVirtual(d.queue)
 	}
 	if err != nil {
 		return coreFault(err, d.text)
 	}
 	return nil
-}
-
-// authorizeQueue checks that the client may consume from the subscription's queue. If the queue consumes an ActiveMQ
-// virtual topic, the client must also be allowed to subscribe to that topic.
-func (s *subscription) authorizeQueue() error {
-	for _, b := range s.conn.Client.VirtualBindings(s.queue) {
-		if err := s.conn.Client.AuthorizeSubscribe(b.Filter); err != nil {
-			return err
-		}
-	}
-	return s.conn.Client.AuthorizeQueue(access.Read, s.queue)
 }
 
 // makePrivate applies RabbitMQ's 'exclusive' header. The subscription becomes the queue's only consumer. If
@@ -230,6 +216,9 @@ func (c *conn) addSubscription(s *subscription, receipt string) {
 	c.subCount++
 	s.number = c.subCount
 	c.subs[s.key], c.byNumber[s.number] = s, s
+	if s.kind == kindDurable {
+		c.dest.CountDurable(s.queue, 1)
+	}
 	c.Unlock()
 	s.consumer.SetPrefetch(s.maxMessages)
 	c.Announce()
@@ -386,7 +375,7 @@ func (c *conn) unsubscribe(f *frame.Frame) *fault {
 	c.Lock()
 	s := c.subs[key]
 	if name != "" {
-		s = c.durableLocked(c.durableQueue(name))
+		s = c.durableLocked(c.dest.DurableQueue(name))
 	}
 	if s == nil {
 		c.Unlock()
@@ -418,6 +407,9 @@ func (c *conn) unsubscribe(f *frame.Frame) *fault {
 // unsubscribeGrace.
 func (s *subscription) stopLocked() {
 	delete(s.conn.subs, s.key)
+	if s.kind == kindDurable {
+		s.conn.dest.CountDurable(s.queue, -1)
+	}
 	s.releaseQuota()
 	s.unsubscribed, s.graceStart = true, s.conn.server.broker.Now()
 	s.consumer.StopLocked()

@@ -1,26 +1,14 @@
 package stomp
 
 import (
-	"crypto/rand"
-	"encoding/hex"
+	"errors"
 	"strings"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/quota"
+	dest "github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
-
-// maxTemps is the maximum number of temporary destinations per connection.
-const maxTemps = 1000
-
-// tokenBytes is the length of a temporary destination's random token. Anyone who knows the token can send to
-// the destination.
-const tokenBytes = 16
-
-func isToken(s string) bool {
-	b, err := hex.DecodeString(s)
-	return err == nil && len(b) == tokenBytes
-}
 
 // token returns the random ID of one of this connection's temporary destinations, and generates the ID on first use.
 // The destination's name is private to this connection, so other connections must use the ID to send to the
@@ -29,12 +17,10 @@ func (c *conn) token(text string) string {
 	if t, ok := c.temps[text]; ok {
 		return t
 	}
-	var b [tokenBytes]byte
-	_, _ = rand.Read(b[:]) // never fails
 	if c.temps == nil {
 		c.temps = make(map[string]string)
 	}
-	t := hex.EncodeToString(b[:])
+	t := dest.NewToken()
 	c.temps[text] = t
 	c.Account.Add(len(text) + len(t))
 	return t
@@ -43,10 +29,10 @@ func (c *conn) token(text string) string {
 // temporaryQueue returns the queue behind a temporary destination, creating it on first use.
 func (c *conn) temporaryQueue(text string) (string, *fault) {
 	_, exists := c.temps[text]
-	if !exists && len(c.temps) >= maxTemps {
-		return "", fail("Too many destinations", "A connection can have at most %d temporary destinations.", maxTemps)
+	if !exists && len(c.temps) >= dest.MaxTemporaries {
+		return "", fail("Too many destinations", "A connection can have at most %d temporary destinations.", dest.MaxTemporaries)
 	}
-	queue := temporaryPrefix + c.token(text)
+	queue := dest.TemporaryPrefix + c.token(text)
 	if exists {
 		return queue, nil
 	}
@@ -54,7 +40,7 @@ func (c *conn) temporaryQueue(text string) (string, *fault) {
 		return "", coreFault(err, text)
 	}
 	c.tempQueues++
-	if err := c.declareMemory(nil, queue, text); err != nil {
+	if err := c.dest.DeclareMemory(queue, text, nil); err != nil {
 		return "", coreFault(err, text)
 	}
 	return queue, nil
@@ -73,10 +59,12 @@ func (c *conn) sendTarget(d destination) (destination, *fault) {
 		d.kind, d.queue = toReply, queue
 		return d, bad
 	case toTempTopic:
-		if _, exists := c.temps[d.text]; !exists && len(c.temps) >= maxTemps {
-			return d, fail("Too many destinations", "A connection can have at most %d temporary destinations.", maxTemps)
+		if _, exists := c.temps[d.text]; !exists && len(c.temps) >= dest.MaxTemporaries {
+			return d, fail("Too many destinations", "A connection can have at most %d temporary destinations.", dest.MaxTemporaries)
 		}
-		d.kind, d.topic = toTopic, temporaryTopic+c.token(d.text)
+		d.kind, d.topic, d.owned = toTopic, dest.TemporaryTopicPrefix+c.token(d.text), true
+	case toNamed:
+		return c.namedTarget(d)
 	case toMany:
 		parts := make([]destination, len(d.parts))
 		for i := range d.parts {
@@ -86,6 +74,24 @@ func (c *conn) sendTarget(d destination) (destination, *fault) {
 			}
 		}
 		d.parts = parts
+	}
+	return d, nil
+}
+
+// namedTarget resolves the temporary destination of an OpenWire client to its queue or topic.
+func (c *conn) namedTarget(d destination) (destination, *fault) {
+	targets, err := c.dest.Targets(d.named)
+	if errors.Is(err, dest.ErrNotFound) {
+		// The requester has gone. Address an unused token, so that the reply is dropped like any other late reply.
+		token := dest.NewToken()
+		targets = []dest.Target{{Queue: dest.TemporaryPrefix + token, Topic: dest.TemporaryTopicPrefix + token}}
+	} else if err != nil {
+		return d, coreFault(err, d.text)
+	}
+	if d.named.Kind == dest.TempQueue {
+		d.kind, d.queue = toReply, targets[0].Queue
+	} else {
+		d.kind, d.topic = toTopic, targets[0].Topic
 	}
 	return d, nil
 }
@@ -111,10 +117,10 @@ func (c *conn) replyTo(h *frame.Header) *fault {
 		return bad
 	}
 	if !isQueue {
-		h.Bytes = []byte(replyTopicPrefix + strings.TrimPrefix(d.topic, temporaryTopic))
+		h.Bytes = []byte(replyTopicPrefix + strings.TrimPrefix(d.topic, dest.TemporaryTopicPrefix))
 		return nil
 	}
-	h.Bytes = []byte(replyPrefix + strings.TrimPrefix(d.queue, temporaryPrefix))
+	h.Bytes = []byte(replyPrefix + strings.TrimPrefix(d.queue, dest.TemporaryPrefix))
 	return c.subscribeImplicitly(d)
 }
 

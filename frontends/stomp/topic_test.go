@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/core/match"
+	dest "github.com/leasemq/broker/frontends/destination"
 )
 
 func TestTopicFilter(t *testing.T) {
@@ -52,8 +53,8 @@ func TestTopicFilter(t *testing.T) {
 		if want == "" {
 			want = c.text
 		}
-		if back := string(appendTopic(nil, filter)); back != want {
-			t.Errorf("appendTopic(%q) = %q, want %q", filter, back, want)
+		if back := string(dest.AppendTopic(nil, filter)); back != want {
+			t.Errorf("dest.AppendTopic(%q) = %q, want %q", filter, back, want)
 		}
 	}
 }
@@ -68,7 +69,7 @@ func FuzzTopicNames(f *testing.F) {
 		if match.CheckTopic(topic) != nil {
 			t.Skip()
 		}
-		text := string(appendTopic(nil, topic))
+		text := string(dest.AppendTopic(nil, topic))
 		got, wild, ok := match.ParseDotted(text)
 		if got != topic || wild || !ok {
 			t.Errorf("topic %q encodes as %q and decodes as %q (wildcard %v, ok %v), want the original without wildcards",

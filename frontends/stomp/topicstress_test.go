@@ -110,7 +110,7 @@ func TestDurableSubscriptionIsCompleted(t *testing.T) {
 	for queue, pairs := range map[string][]string{
 		"dsub/~/t/s": {"durable", "true"}, "named": {"x-queue-name", "named", "durable", "true"},
 	} {
-		b := core.Binding{Filter: "t", Origin: core.OriginSTOMP, Options: core.BindingOptions{Data: []byte(freshMark)}}
+		b := core.Binding{Filter: "t", Origin: core.OriginSTOMP, Options: core.BindingOptions{Data: []byte("fresh")}}
 		if _, _, err := client.DeclareBound(t.Context(), queue, core.DefaultQueueConfig(core.KindStandard), b); err != nil {
 			t.Fatal(err)
 		}
@@ -128,8 +128,8 @@ func TestDurableSubscriptionIsCompleted(t *testing.T) {
 			t.Errorf("%s: Receive = %q, ok=%v, error %v; want the retained message", queue, m.Body, ok, err)
 		}
 		got, err := client.Bindings(t.Context(), queue, "", 10)
-		if err != nil || len(got) != 1 || string(got[0].Options.Data) != createdMark {
-			t.Errorf("%s: got bindings %+v, error %v; want one binding whose Data field is createdMark", queue, got, err)
+		if err != nil || len(got) != 1 || string(got[0].Options.Data) != "created" {
+			t.Errorf("%s: got bindings %+v, error %v; want one binding whose Data field is \"created\"", queue, got, err)
 		}
 		if err := p.do(&frame.Frame{Command: frame.Unsubscribe, Headers: headers("id", "s", "durable", "true")}); err != nil {
 			t.Fatal(err)
