@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/leasemq/broker/core"
@@ -68,6 +69,11 @@ func ToCore(m *wire.Message, o Options) (core.Message, error) {
 		if len(out.Attributes) > core.MaxAttributes {
 			return core.Message{}, fmt.Errorf("%w: more than %d properties and headers", core.ErrTooLarge, core.MaxAttributes)
 		}
+	}
+	if strings.Contains(m.Destination.Name, ".fifo") {
+		// Without an ID, a FIFO queue would reject the message, or discard it if an earlier one had the same body.
+		id, _ := properties.Get("_AMQ_DUPL_ID").(string)
+		out.DedupID = cmp.Or(id, string(e.MessageID))
 	}
 	return out, nil
 }
