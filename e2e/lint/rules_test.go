@@ -60,6 +60,11 @@ func importRules() []importRule {
 		{"configs", []string{"configs/..."}, []string{"frontends/...", "plugins/passwd"}},
 		{"frontends/frontendtest", []string{"core/...", "frontends", "plugins", "plugins/plugintest", "storage"}, nil},
 		{
+			"frontends/destination",
+			[]string{"core/...", "plugins", "frontends", "frontends/push"},
+			[]string{"frontends/frontendtest", "frontends/stomp", "plugins/plugintest"},
+		},
+		{
 			"frontends/*",
 			[]string{"core/...", "configs", "plugins", "frontends", "frontends/bufpool", "frontends/destination", "frontends/push", "internal/queuesettings"},
 			[]string{"storage", "frontends/frontendtest", "plugins/plugintest"},

@@ -80,7 +80,7 @@ func (c *Conn) BindStored(t TopicBinding, config func() (core.QueueConfig, error
 	}
 	own := durable && !strings.HasPrefix(t.Queue, SharedPrefix)
 	i := slices.IndexFunc(bindings, func(b core.Binding) bool { return b.Filter == t.Filter })
-	changed := i >= 0 && own && bindings[i].Options.Selector != t.Selector.Text()
+	changed := i >= 0 && own && !sameSelector(bindings[i].Options.Selector, t.Selector.Text())
 	switch {
 	case i >= 0 && !durable && !selector.SameTopicPattern(bindings[i].Options.Selector, t.Selector.Text()):
 		return ErrPatternConflict
@@ -98,6 +98,18 @@ func (c *Conn) BindStored(t TopicBinding, config func() (core.QueueConfig, error
 		return c.initStored(t)
 	}
 	return c.client.Bind(ctx, c.binding(t, nil))
+}
+
+// sameSelector reports whether two selector texts differ at most in their use of strict mode. A client can then resume
+// a durable subscription through another frontend without losing its messages.
+func sameSelector(a, b string) bool {
+	strict := func(text string) string {
+		if s, err := selector.ParseStrict(text); err == nil {
+			return s.Text()
+		}
+		return text
+	}
+	return a == b || strict(a) == b || a == strict(b)
 }
 
 func (c *Conn) declareBound(t TopicBinding, config func() (core.QueueConfig, error)) (created bool, err error) {
