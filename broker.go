@@ -7,6 +7,7 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/mqtt"
+	"github.com/leasemq/broker/frontends/openwire"
 	"github.com/leasemq/broker/frontends/sqs"
 	"github.com/leasemq/broker/frontends/stomp"
 	"github.com/leasemq/broker/internal/node"
@@ -29,6 +30,7 @@ func Standard() []plugins.Plugin {
 		sqs.New(),
 		stomp.New(),
 		mqtt.New(),
+		openwire.New(),
 		jwt.New(),
 		passwd.New(),
 		httpauth.New(),

@@ -203,6 +203,13 @@ func (k *Consumer) WakeLocked() {
 	}
 }
 
+// PollLocked makes a started consumer check its queue again, even if it is idle. If the Sink has credit and the queue is
+// empty, the Sink gets another call to IdleLocked.
+func (k *Consumer) PollLocked() {
+	k.refused = false
+	k.scheduleLocked()
+}
+
 // StopLocked ends delivery without blocking. The Sink gets no more calls to DeliverLocked, and its Done method is
 // called later. Messages that were already delivered remain leased.
 func (k *Consumer) StopLocked() {

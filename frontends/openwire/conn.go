@@ -1,0 +1,252 @@
+package openwire
+
+import (
+	"errors"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/frontends/destination"
+	"github.com/leasemq/broker/frontends/openwire/wire"
+	"github.com/leasemq/broker/frontends/push"
+	"github.com/leasemq/broker/plugins"
+)
+
+// maxLoginFrame is the size limit of a frame before login.
+const maxLoginFrame = 64 << 10
+
+// localID identifies a consumer or producer within its connection.
+type localID struct{ session, value int64 }
+
+// conn is an OpenWire connection. It implements [push.Handler].
+type conn struct {
+	*push.Conn
+	server *server
+
+	// Set during negotiation and login, and constant afterwards.
+	version       int // 0 until the client has sent WireFormatInfo
+	id            wire.ConnectionID
+	clientID      string
+	loginName     string // the user name that the client sent
+	faultTolerant bool   // the client replays unanswered sends after reconnecting
+	destinations  *destination.Conn
+
+	// Used only by the goroutine that reads the client's commands.
+	reader     *wire.Reader
+	loggedIn   bool
+	producers  map[localID]struct{} // only those that expect a ProducerAck
+	advisories map[localID]func()   // stops each consumer of temporary destination advisories
+	txs        map[int64]*transaction
+	lastTarget cachedTarget
+
+	// Guarded by the connection's lock. Only the reader modifies the consumers map, so it may read the map without the
+	// lock.
+	consumers map[localID]*consumer
+	backlog   backlog
+	keepAlive keepAlive
+	// clean is true if the connection was ended on purpose. Its unacknowledged messages then do not count as failed
+	// deliveries.
+	clean bool
+}
+
+func (s *server) newConn(base *push.Conn) push.Handler {
+	c := &conn{Conn: base, server: s, consumers: make(map[localID]*consumer)}
+	c.OnFlush = c.flushed
+	c.reader = wire.NewReader(c, wire.Limits{FrameBytes: maxLoginFrame, BeforeLogin: true})
+	c.reader.OnResize(c.ResizeReadBuffer)
+	c.reader.SetPool(&s.readBuffers)
+	return c
+}
+
+// Serve executes commands until the connection ends.
+func (c *conn) Serve() error {
+	if err := c.negotiate(); err != nil {
+		return err
+	}
+	for c.Wait(c.backlog.hasCapacity) && c.Context().Err() == nil {
+		cmd, err := c.reader.Read()
+		if err != nil {
+			return err
+		}
+		switch cmd := cmd.(type) {
+		case *wire.ShutdownInfo:
+			c.Lock()
+			c.clean = true
+			c.Unlock()
+			return nil
+		case *wire.KeepAliveInfo:
+			c.answerKeepAlive(cmd)
+		case *wire.ConnectionInfo:
+			err := c.login(cmd)
+			if c.respond(cmd.Header, err); !c.loggedIn {
+				return nil
+			}
+		case *wire.Message:
+			c.send(cmd)
+		case *wire.MessageAck:
+			c.acknowledge(cmd)
+		case *wire.TransactionInfo:
+			c.transact(cmd)
+		default:
+			c.respond(*cmd.Head(), c.execute(cmd))
+		}
+	}
+	return nil
+}
+
+// execute runs a command whose result is known as soon as execute returns.
+func (c *conn) execute(cmd wire.Command) error {
+	switch cmd := cmd.(type) {
+	case *wire.SessionInfo, *wire.ConnectionControl, *wire.FlushCommand:
+		return nil
+	case *wire.ProducerInfo:
+		return c.addProducer(cmd)
+	case *wire.ConsumerInfo:
+		return c.addConsumer(cmd)
+	case *wire.ConsumerControl:
+		c.setPrefetch(cmd)
+		return nil
+	case *wire.MessagePull:
+		c.pull(cmd)
+		return nil
+	case *wire.RemoveInfo:
+		return c.remove(cmd)
+	case *wire.RemoveSubscriptionInfo:
+		return c.destinations.DeleteDurable(cmd.SubscriptionName)
+	case *wire.DestinationInfo:
+		return c.changeDestination(cmd)
+	case *wire.BrokerInfo:
+		return unsupported("networks of brokers")
+	case *wire.ControlCommand:
+		return unsupported("control commands; use the admin API")
+	}
+	return throw(classJMS, "a client must not send the OpenWire command of type %d here", cmd.Type())
+}
+
+// remove closes a producer or a consumer, or all those of a session or of the connection.
+func (c *conn) remove(cmd *wire.RemoveInfo) error {
+	covers := func(localID) bool { return true }
+	switch id := cmd.ObjectID.(type) {
+	case wire.ProducerID:
+		c.removeProducer(localID{id.SessionID, id.Value})
+		return nil
+	case wire.ConsumerID:
+		return c.removeConsumer(localID{id.SessionID, id.Value}, cmd.LastDeliveredSequenceID)
+	case wire.SessionID:
+		covers = func(l localID) bool { return l.session == id.Value }
+	case wire.ConnectionID:
+		c.rollbackAll()
+		defer c.awaitCommits() // Connection.close returns only after the asynchronous sends are durable
+	default:
+		return throw(classJMS, "RemoveInfo names no object")
+	}
+	var err error
+	for id := range c.producers {
+		if covers(id) {
+			c.removeProducer(id)
+		}
+	}
+	for id := range c.advisories {
+		if covers(id) {
+			c.removeAdvisoryConsumer(id)
+		}
+	}
+	for id := range c.consumers {
+		if covers(id) {
+			err = errors.Join(err, c.removeConsumer(id, cmd.LastDeliveredSequenceID))
+		}
+	}
+	return err
+}
+
+// Read supplies the command reader with bytes from the socket. After login, each call restarts the inactivity timeout.
+func (c *conn) Read(p []byte) (int, error) {
+	if !c.loggedIn {
+		return c.Conn.Read(p)
+	}
+	return c.ReadBy(p, c.keepAlive.readDeadline(time.Now()))
+}
+
+// Finish runs when the connection ends. It responds to the commands that were already read, and then requeues the
+// unacknowledged messages and frees the client ID.
+func (c *conn) Finish(err error) {
+	c.Lock()
+	for _, k := range c.consumers {
+		k.source.StopLocked()
+		k.endPullLocked()
+	}
+	c.Unlock()
+	c.awaitCommits()
+	if !isAny(err, wire.ErrMalformed, wire.ErrTooLarge, budget.ErrExhausted, plugins.ErrBudgetExhausted) && !errors.As(err, new(*exception)) {
+		err = nil // the socket failed, so there is nobody to tell
+	}
+	c.Lock()
+	c.clean = c.clean || c.Draining()
+	c.endLocked(err)
+	c.keepAlive.stop()
+	c.Unlock()
+	c.reader.Close()
+	c.WaitConsumers()
+	for id := range c.advisories {
+		c.removeAdvisoryConsumer(id)
+	}
+	if c.Owner != nil {
+		c.rollbackAll()
+		c.releaseLeases()
+	}
+	if c.destinations != nil {
+		c.destinations.Release()
+	}
+}
+
+// releaseLeases returns the unacknowledged messages to their queues.
+//
+// An unexpected disconnect may mean that a message crashed the client. The likely cause is each consumer's oldest
+// unacknowledged message, so only that message counts as a failed delivery.
+func (c *conn) releaseLeases() {
+	failed := make(map[core.Seq]bool)
+	c.Lock()
+	for _, k := range c.consumers {
+		if all := k.unacked.all; k.leased && !c.clean && len(all) > 0 {
+			failed[all[0].receipt.Ref.Seq] = true
+		}
+	}
+	c.consumers = nil
+	c.Unlock()
+	if err := c.Client.ReleaseOwner(c.Owner, func(s core.Seq) bool { return failed[s] }); err != nil {
+		c.server.LogError("releasing a session failed", err)
+	}
+}
+
+// Info implements [plugins.Conn].
+func (c *conn) Info() plugins.ConnInfo {
+	c.Lock()
+	defer c.Unlock()
+	info := plugins.ConnInfo{Principal: c.Client.Principal(), ClientID: c.clientID, Remote: c.Socket.RemoteAddr().String()}
+	for _, k := range c.consumers {
+		s := plugins.Subscription{Topic: k.subscription.Filter, Queue: k.subscription.Queue, Prefetch: k.prefetch}
+		if k.leased {
+			s.Unacked = len(k.unacked.all)
+		}
+		info.Subscriptions = append(info.Subscriptions, s)
+		info.Unacked += s.Unacked
+	}
+	return info
+}
+
+// Close implements [plugins.Conn].
+func (c *conn) Close(reason error) {
+	switch {
+	case errors.Is(reason, destination.ErrReplaced):
+		reason = nil
+	case errors.Is(reason, destination.ErrSlowConsumer):
+		c.server.counters.slow.Add(1)
+	case !plugins.CredentialsEnded(reason) && !errors.Is(reason, budget.ErrExhausted):
+		reason = throw(classJMS, "the broker closed the connection: %v", reason)
+	}
+	c.Lock()
+	defer c.Unlock()
+	c.clean = true
+	c.HurryLocked()
+	c.endLocked(reason)
+}

@@ -1,0 +1,228 @@
+package openwire
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/frontends/destination"
+	"github.com/leasemq/broker/frontends/openwire/wire"
+	"github.com/leasemq/broker/frontends/push"
+)
+
+const maxConsumers = 1000 // per connection
+
+// lastSeenUnknown is the value of RemoveInfo.LastDeliveredSequenceID if the application may have seen any message.
+const lastSeenUnknown = -2
+
+// consumer is a JMS consumer or queue browser. It implements [push.Sink].
+type consumer struct {
+	conn         *conn
+	id           wire.ConsumerID
+	destination  wire.Destination
+	subscription *destination.Subscription
+	source       *push.Consumer
+	// leased is false for a browser and for a non-durable topic subscriber. Their messages can never be redelivered by
+	// the broker, so their acknowledgements only free prefetch capacity.
+	leased bool
+	closed bool // used only by the reader
+
+	// Used only by the Sink methods.
+	batchTime   int64             // when delivery of the current batch began, in Unix milliseconds
+	endedGroups []int             // positions in the current batch of the messages that close their group
+	unsendable  []core.Settlement // messages of the current batch that could not be encoded
+
+	// Guarded by the connection's lock.
+	prefetch int // 0 means that the client pulls each message
+	unacked  unackedList
+	activeAt int64 // time of the latest acknowledgement, or of the dispatch that ended an idle period
+	pull     *pull // the client's unanswered request for one message, or nil
+	browsed  bool  // the browser has reached the end of the queue
+	done     bool  // the source has finished
+}
+
+// addConsumer handles ConsumerInfo.
+func (c *conn) addConsumer(info *wire.ConsumerInfo) error {
+	id := localID{info.ConsumerID.SessionID, info.ConsumerID.Value}
+	switch {
+	case info.ConsumerID.ConnectionID != c.id:
+		return throw(classIllegalState, "the consumer belongs to another connection")
+	case c.consumers[id] != nil || c.advisories[id] != nil:
+		return nil // the failover transport can send a command twice
+	case info.NetworkSubscription:
+		return unsupported("networks of brokers")
+	case len(c.consumers) >= maxConsumers:
+		return throw(classResourceAllocation, "a connection can have at most %d consumers", maxConsumers)
+	}
+	name, err := nameOf(info.Destination)
+	if err != nil {
+		return err
+	}
+	if kinds := advisedKinds(name); kinds != nil {
+		return c.addAdvisoryConsumer(info, kinds)
+	}
+	sel, err := parseSelector(info.Selector)
+	if err != nil {
+		return err
+	}
+	if info.Browser {
+		c.awaitCommits() // show the browser the connection's earlier sends
+	}
+	sub, err := c.destinations.Subscribe(name, destination.SubscribeOptions{
+		Selector: sel, Durable: info.SubscriptionName, NoLocal: info.NoLocal,
+		Browse: info.Browser, Exclusive: info.Exclusive, Priority: int(info.Priority),
+	})
+	if err != nil {
+		return fmt.Errorf("consume from %.300s: %w", info.Destination, err)
+	}
+	k := &consumer{
+		conn: c, id: info.ConsumerID, destination: info.Destination, subscription: sub, prefetch: clampPrefetch(info.PrefetchSize),
+		leased: !info.Browser && (sub.Filter == "" || info.SubscriptionName != ""), unacked: unackedList{account: c.Account},
+	}
+	c.Account.Add(k.memoryBytes())
+	k.source = sub.Consume(k)
+	k.source.SetPrefetch(max(k.prefetch, 1))
+	c.Lock()
+	c.consumers[id] = k
+	k.source.StartLocked()
+	c.Unlock()
+	c.Announce()
+	return nil
+}
+
+func (k *consumer) memoryBytes() int { return 512 + len(k.destination.Name) + len(k.id.ConnectionID) }
+
+func clampPrefetch(n int32) int { return min(max(int(n), 0), core.MaxInFlight) }
+
+// parseSelector returns nil for an empty selector.
+func parseSelector(text string) (*selector.Selector, error) {
+	text = strings.TrimSpace(text)
+	if text == "" {
+		return nil, nil
+	}
+	sel, err := selector.ParseStrict(text)
+	if err == nil {
+		return sel, nil
+	}
+	if upper := strings.ToUpper(text); strings.Contains(upper, "XPATH") || strings.Contains(upper, "XQUERY") {
+		return nil, throw(classInvalidSelector, "LeaseMQ does not support XPath selectors")
+	}
+	return nil, throw(classInvalidSelector, "%v", err)
+}
+
+// setPrefetch handles ConsumerControl. A failover client restores its consumers with prefetch 0 and raises it later.
+func (c *conn) setPrefetch(cmd *wire.ConsumerControl) {
+	k := c.consumers[localID{cmd.ConsumerID.SessionID, cmd.ConsumerID.Value}]
+	if k == nil {
+		return
+	}
+	prefetch := clampPrefetch(cmd.Prefetch)
+	k.source.SetPrefetch(max(prefetch, 1))
+	c.Lock()
+	defer c.Unlock()
+	if k.prefetch = prefetch; prefetch > 0 {
+		k.endPullLocked()
+	}
+	k.source.WakeLocked()
+}
+
+// removeConsumer closes a consumer if it exists. The argument lastSeen is the broker sequence ID of the last message
+// that reached the application.
+func (c *conn) removeConsumer(id localID, lastSeen int64) error {
+	k := c.consumers[id]
+	if k == nil {
+		c.removeAdvisoryConsumer(id)
+		return nil
+	}
+	c.Lock()
+	delete(c.consumers, id)
+	k.endPullLocked()
+	k.source.StopLocked()
+	c.WaitLocked(func() bool { return k.done })
+	c.Unlock()
+	k.closed = true
+	k.requeue(lastSeen)
+	c.Account.Add(-k.memoryBytes())
+	c.Announce()
+	return k.subscription.Close()
+}
+
+// requeue returns a closed consumer's messages to their queue, except those that await a transaction's commit.
+//
+// A message after lastSeen was only prefetched, so its delivery is not counted. Clients give up on a message after a few
+// deliveries, and short-lived consumers would otherwise make them dead-letter healthy messages.
+func (k *consumer) requeue(lastSeen int64) {
+	var batch []core.Settlement
+	k.conn.Lock()
+	k.unacked.removeIf(func(d *delivery) bool {
+		if d.tx == nil && k.leased {
+			action := core.SettleRelease
+			if lastSeen != lastSeenUnknown && d.sequence > lastSeen {
+				action = core.SettleUnseen
+			}
+			batch = append(batch, core.Settlement{Receipt: d.receipt, Action: action})
+		}
+		return d.tx == nil
+	})
+	k.conn.Unlock()
+	if len(batch) > 0 {
+		k.conn.Settle(k.subscription.Queue, batch)
+	}
+}
+
+// noWaitTimeout ends a pull that must not wait, if the consumer has not even looked at the queue by then. That happens
+// while another consumer has precedence.
+const noWaitTimeout = 500 * time.Millisecond
+
+// pull is a request for one message from a consumer whose prefetch is 0.
+type pull struct {
+	noWait bool        // end the request as soon as the queue is found empty
+	timer  *time.Timer // nil if the request waits indefinitely
+}
+
+// pull handles MessagePull.
+func (c *conn) pull(cmd *wire.MessagePull) {
+	k := c.consumers[localID{cmd.ConsumerID.SessionID, cmd.ConsumerID.Value}]
+	if k == nil {
+		return
+	}
+	p := &pull{noWait: cmd.Timeout < 0}
+	timeout := time.Duration(min(cmd.Timeout, core.MaxDelay.Milliseconds())) * time.Millisecond
+	if p.noWait {
+		timeout = noWaitTimeout
+		c.awaitCommits() // let the consumer find the connection's earlier sends
+	}
+	c.Lock()
+	defer c.Unlock()
+	if k.prefetch > 0 {
+		return
+	}
+	k.endPullLocked()
+	k.pull = p
+	if timeout > 0 && !k.subscription.Options.Browse { // a browser would mistake a timeout for the end of the queue
+		p.timer = time.AfterFunc(timeout, func() {
+			c.Lock()
+			defer c.Unlock()
+			if k.pull == p {
+				k.writeEndLocked()
+			}
+		})
+	}
+	k.source.PollLocked()
+}
+
+// endPullLocked forgets the consumer's pull request, if any.
+func (k *consumer) endPullLocked() {
+	if k.pull != nil && k.pull.timer != nil {
+		k.pull.timer.Stop()
+	}
+	k.pull = nil
+}
+
+// writeEndLocked tells the client that a pull has found no message, or that a browser has reached the end.
+func (k *consumer) writeEndLocked() {
+	k.endPullLocked()
+	k.conn.writeLocked(&wire.MessageDispatch{ConsumerID: k.id, Destination: k.destination})
+}

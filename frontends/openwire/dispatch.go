@@ -1,0 +1,137 @@
+package openwire
+
+import (
+	"bytes"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/destination"
+	"github.com/leasemq/broker/frontends/openwire/jms"
+	"github.com/leasemq/broker/frontends/openwire/wire"
+)
+
+// typicalHeaderBytes estimates the size of a MessageDispatch without the message's body.
+const typicalHeaderBytes = 512
+
+// CreditLocked returns how many more messages the consumer accepts.
+//
+// There is no limit in bytes. In several modes, a client acknowledges nothing until it has consumed half of its
+// prefetch count, so a consumer of large messages would stall. The write buffer bounds the broker's memory instead.
+func (k *consumer) CreditLocked() (messages int, bytes int64) {
+	switch {
+	case k.browsed:
+	case k.pull != nil:
+		messages = 1
+	default:
+		messages = k.prefetch - k.unacked.prefetched()
+	}
+	return messages, math.MaxInt64
+}
+
+// BeforeDeliver records the delivery time.
+func (k *consumer) BeforeDeliver([]core.Delivery) { k.batchTime = k.conn.server.broker.Now() }
+
+// DeliverLocked writes a MessageDispatch for every delivery.
+func (k *consumer) DeliverLocked(batch []core.Delivery) int {
+	c, s := k.conn, k.conn.server
+	size := 0
+	for i := range batch {
+		size += len(batch[i].Body) + typicalHeaderBytes
+	}
+	if len(k.unacked.all) == 0 {
+		k.activeAt = k.batchTime
+	}
+	b, sent := c.GrowLocked(size), 0
+	sequence := s.sequence.Add(int64(len(batch))) - int64(len(batch))
+	var m wire.Message
+	dispatch := wire.MessageDispatch{ConsumerID: k.id, Destination: k.destination, Message: &m}
+	for i := range batch {
+		d := &batch[i]
+		sequence++
+		k.fill(&m, d)
+		m.MessageID.BrokerSequenceID, dispatch.RedeliveryCounter = sequence, m.RedeliveryCounter
+		var err error
+		if b, err = wire.Append(b, &dispatch, c.version); err != nil {
+			k.unsendable = append(k.unsendable, core.Settlement{
+				Receipt: d.Receipt, Action: core.SettlePoison, Fallback: defaultDeadLetterQueue, Cause: err.Error(),
+			})
+			continue
+		}
+		sent++
+		k.unacked.add(delivery{sequence: sequence, key: s.keyOf(m.MessageID), receipt: d.Receipt})
+		if m.GroupSequence < 0 && len(d.Group) > 0 {
+			k.endedGroups = append(k.endedGroups, i)
+		}
+	}
+	c.WriteLocked(b)
+	if sent > 0 {
+		k.endPullLocked()
+	}
+	if !k.subscription.Options.Browse {
+		s.counters.delivered.Add(int64(sent))
+	}
+	return len(batch)
+}
+
+// fill sets m to the message that the consumer receives for d.
+func (k *consumer) fill(m *wire.Message, d *core.Delivery) {
+	m.Destination = k.destination
+	if filter := k.subscription.Filter; filter != "" && len(d.Topic) > 0 && !k.destination.IsTemporary() {
+		// A subscription with wildcards or several topics must show the topic that the message was sent to.
+		if string(d.Topic) != filter || strings.Contains(k.destination.Name, ",") {
+			m.Destination = wire.Destination{Kind: wire.Topic, Name: destination.TopicName(string(d.Topic)).Text}
+		}
+	}
+	jms.FromCore(d, m)
+}
+
+// AfterDeliver settles the messages that need no acknowledgement. It also releases each sticky group whose last message
+// is in the batch. As in ActiveMQ, a negative JMSXGroupSeq marks that message.
+func (k *consumer) AfterDeliver(batch []core.Delivery) {
+	options, settled := &k.subscription.Options, k.unsendable
+	for _, i := range k.endedGroups {
+		d := &batch[i]
+		reopened := slices.ContainsFunc(batch[i+1:], func(later core.Delivery) bool { return bytes.Equal(later.Group, d.Group) })
+		if options.Sticky != nil && !reopened {
+			options.Sticky.CloseGroup(d.Receipt)
+		}
+	}
+	k.endedGroups, k.unsendable = nil, nil
+	if options.Browse {
+		return
+	}
+	if !k.leased {
+		// Free the subscription's buffer now. A topic consumer may delay its acknowledgement for thousands of messages.
+		for i := range batch {
+			settled = append(settled, core.Settlement{Receipt: batch[i].Receipt, Action: core.SettleDelete})
+		}
+	}
+	if len(settled) > 0 {
+		k.conn.Settle(k.subscription.Queue, settled)
+	}
+}
+
+// IdleLocked is called when the queue has no more messages. It ends a browse, or a pull that must not wait.
+func (k *consumer) IdleLocked() {
+	k.browsed = k.subscription.Options.Browse
+	if k.browsed || k.pull != nil && k.pull.noWait {
+		k.writeEndLocked()
+	}
+}
+
+// Done is called when the consumer stops delivering messages. If an error stopped it, Done closes the connection.
+// Otherwise the application would keep waiting on a consumer that no longer exists.
+func (k *consumer) Done(err error) {
+	c := k.conn
+	c.Lock()
+	defer c.Unlock()
+	k.done = true
+	c.NotifyLocked()
+	if err != nil {
+		c.clean = true
+		c.endLocked(fmt.Errorf("consume from %.300s: %w", k.destination, err))
+	}
+}

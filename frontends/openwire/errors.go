@@ -1,0 +1,82 @@
+package openwire
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/frontends/destination"
+	"github.com/leasemq/broker/frontends/openwire/jms"
+	"github.com/leasemq/broker/frontends/openwire/wire"
+	"github.com/leasemq/broker/plugins"
+)
+
+// The Java classes of the exceptions that the broker sends. Jakarta clients translate the package javax.jms.
+const (
+	classJMS                = "javax.jms.JMSException"
+	classIllegalState       = "javax.jms.IllegalStateException"
+	classInvalidClientID    = "javax.jms.InvalidClientIDException"
+	classInvalidDestination = "javax.jms.InvalidDestinationException"
+	classInvalidSelector    = "javax.jms.InvalidSelectorException"
+	classMessageFormat      = "javax.jms.MessageFormatException"
+	classResourceAllocation = "javax.jms.ResourceAllocationException"
+	classRolledBack         = "javax.jms.TransactionRolledBackException"
+	// Clients convert classSecurity to JMSSecurityException. After a login, it also makes a failover client give up.
+	classSecurity = "java.lang.SecurityException"
+)
+
+// exception is an error with the Java class that the client must throw.
+type exception wire.Exception
+
+// Error returns the exception's message.
+func (e *exception) Error() string { return e.Message }
+
+func throw(class, format string, args ...any) error {
+	return &exception{Class: class, Message: fmt.Sprintf(format, args...)}
+}
+
+func unsupported(feature string) error {
+	return throw(classJMS, "LeaseMQ does not support %s", feature)
+}
+
+func isAny(err error, targets ...error) bool {
+	return slices.ContainsFunc(targets, func(target error) bool { return errors.Is(err, target) })
+}
+
+// unavailable reports whether err means that this node has stopped serving. The command may have taken effect.
+func unavailable(err error) bool {
+	return isAny(err, core.ErrNotPrimary, core.ErrStopped, core.ErrDraining, context.Canceled) && !errors.Is(err, core.ErrRejected)
+}
+
+// exceptionOf returns the exception that reports err to the client. It logs an unexpected error and hides its text.
+func (s *server) exceptionOf(err error) wire.Exception {
+	var e *exception
+	class := classJMS
+	switch {
+	case errors.As(err, &e):
+		return wire.Exception(*e)
+	case errors.Is(err, core.ErrRejected): // must come first, because an interceptor's rejection can wrap any other error
+	case errors.Is(err, core.ErrForbidden), plugins.CredentialsEnded(err):
+		class = classSecurity
+	case isAny(err, destination.ErrClientID, destination.ErrClientIDInUse):
+		class = classInvalidClientID
+	case isAny(err, destination.ErrInvalid, destination.ErrNotFound, core.ErrNoQueue, core.ErrInvalidName, core.ErrInvalidTopic):
+		class = classInvalidDestination
+	case isAny(err, core.ErrQuota, core.ErrQueueFull, core.ErrDiskFull, core.ErrOverLimit, core.ErrTooManyBindings,
+		destination.ErrLimit, destination.ErrSlowConsumer, budget.ErrExhausted, plugins.ErrBudgetExhausted):
+		class = classResourceAllocation
+	case errors.Is(err, core.ErrMissingGroup):
+		return wire.Exception{Class: classMessageFormat, Message: "a FIFO queue needs JMSXGroupID on every message"}
+	case isAny(err, core.ErrTooLarge, core.ErrMissingDedupID, core.ErrRoute, core.ErrInvalidArgument):
+		class = classMessageFormat
+	case isAny(err, destination.ErrInUse, destination.ErrDeleted, core.ErrNotHeld, core.ErrInvalidConfig, core.ErrDeadLetterQueue,
+		jms.ErrUnsupported, wire.ErrMalformed, wire.ErrTooLarge):
+	default:
+		s.LogError("command failed", err)
+		return wire.Exception{Class: classJMS, Message: "the request failed because of an internal error"}
+	}
+	return wire.Exception{Class: class, Message: err.Error()}
+}

@@ -1,0 +1,142 @@
+package openwire
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/destination"
+	"github.com/leasemq/broker/frontends/openwire/wire"
+	"github.com/leasemq/broker/plugins"
+)
+
+const (
+	maxConnectionIDBytes = 512
+	// minInactivity keeps a client from making the broker send keep-alives at a very high rate.
+	minInactivity = 100 * time.Millisecond
+	// initialInactivityDelay is the longest time for which a client may postpone its first keep-alive.
+	initialInactivityDelay = 10 * time.Second
+)
+
+// negotiate exchanges WireFormatInfo commands and introduces the broker.
+func (c *conn) negotiate() error {
+	cmd, err := c.reader.Read()
+	if err != nil {
+		return err
+	}
+	theirs, ok := cmd.(*wire.WireFormatInfo)
+	if !ok {
+		return fmt.Errorf("%w: the first command must be WireFormatInfo", wire.ErrMalformed)
+	}
+	config := c.server.config
+	ours := wire.Offer(config.MaxInactivity, config.maxFrameBytes())
+	ours.ProviderName, ours.ProviderVersion = "LeaseMQ", c.server.host.Version
+	format, err := wire.Negotiate(ours, theirs)
+	c.Lock()
+	defer c.Unlock()
+	c.writeLocked(ours) // even after an error, so that the client can report the mismatch
+	if err != nil {
+		return err
+	}
+	c.version = format.Version
+	c.reader.SetVersion(format.Version)
+	c.writeLocked(&wire.BrokerInfo{BrokerID: c.server.id, BrokerName: "LeaseMQ", BrokerURL: "tcp://" + c.Socket.LocalAddr().String()})
+	if format.MaxInactivity > 0 {
+		delay := min(max(theirs.MaxInactivityInitialDelay, 0), initialInactivityDelay.Milliseconds())
+		c.keepAlive.timeout = max(format.MaxInactivity, minInactivity)
+		c.keepAlive.firstCheck = time.Now().Add(time.Duration(delay) * time.Millisecond)
+		c.keepAlive.timer = time.AfterFunc(c.keepAlive.interval(), c.sendKeepAlive)
+	}
+	return nil
+}
+
+// login handles ConnectionInfo.
+func (c *conn) login(info *wire.ConnectionInfo) error {
+	switch {
+	case c.loggedIn && info.ConnectionID == c.id && info.UserName == c.loginName && info.ClientID == c.clientID:
+		return nil // the failover transport can send a command twice
+	case c.loggedIn:
+		return throw(classIllegalState, "the connection has already logged in")
+	case info.ConnectionID == "" || len(info.ConnectionID) > maxConnectionIDBytes:
+		return throw(classJMS, "the connection ID must be 1 to %d bytes long", maxConnectionIDBytes)
+	}
+	principal, err := c.Login(info.UserName, info.Password, info.ClientID)
+	switch {
+	case errors.Is(err, plugins.ErrUnavailable) && info.FaultTolerant:
+		return core.ErrDraining // close without a response, so that the client tries again
+	case errors.Is(err, plugins.ErrUnavailable):
+		return throw(classResourceAllocation, "the login could not be checked; try again later")
+	case err != nil:
+		return throw(classSecurity, "invalid user name or password")
+	}
+	principal.ClientID = "" // ACL rules that refer to a client ID apply only to MQTT clients
+	client := c.server.broker.Client(principal)
+	c.Lock()
+	c.id, c.clientID, c.loginName, c.faultTolerant = info.ConnectionID, info.ClientID, info.UserName, info.FaultTolerant
+	c.Unlock()
+	c.Account.Add(len(c.id) + len(c.clientID) + len(c.loginName))
+	c.destinations = c.server.destinations.NewConn(c.Conn, client, destination.ConnOptions{ResumeID: string(c.id), End: c.Close})
+	if err := c.destinations.ClaimClientID(info.ClientID); err != nil {
+		return err
+	}
+	if err := c.BeginSession(client); err != nil {
+		return err
+	}
+	c.reader.SetLimits(wire.Limits{FrameBytes: c.server.config.maxFrameBytes()})
+	c.loggedIn = true
+	c.Announce()
+	return nil
+}
+
+// keepAlive holds the state of a connection's inactivity checks. Its settings are constant after negotiation.
+type keepAlive struct {
+	timeout    time.Duration // 0 disables the checks
+	firstCheck time.Time     // the client may stay silent until this time
+	timer      *time.Timer
+}
+
+// interval returns the time between the broker's keep-alives.
+func (k *keepAlive) interval() time.Duration { return k.timeout / 3 }
+
+// readDeadline returns the time by which the client must send more data, or the zero time.
+func (k *keepAlive) readDeadline(now time.Time) time.Time {
+	switch {
+	case k.timeout == 0:
+		return time.Time{}
+	case now.Before(k.firstCheck):
+		return k.firstCheck.Add(k.timeout)
+	}
+	return now.Add(k.timeout)
+}
+
+func (k *keepAlive) stop() {
+	if k.timer != nil {
+		k.timer.Stop()
+	}
+}
+
+func (c *conn) sendKeepAlive() {
+	c.Lock()
+	defer c.Unlock()
+	if !c.StoppedLocked() {
+		c.writeKeepAliveLocked()
+		c.keepAlive.timer.Reset(c.keepAlive.interval())
+	}
+}
+
+func (c *conn) answerKeepAlive(cmd *wire.KeepAliveInfo) {
+	if cmd.ResponseRequired {
+		c.Lock()
+		defer c.Unlock()
+		c.writeKeepAliveLocked()
+	}
+}
+
+// writeKeepAliveLocked writes a keep-alive, unless other output is already on its way to the client.
+func (c *conn) writeKeepAliveLocked() {
+	if c.BufferedLocked() == 0 {
+		b, _ := wire.Append(c.BufferLocked(), &wire.KeepAliveInfo{}, c.version) // never fails
+		c.WriteStatelessLocked(b)
+	}
+}

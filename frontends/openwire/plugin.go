@@ -1,0 +1,93 @@
+package openwire
+
+import (
+	"context"
+	"net"
+	"sync"
+	"sync/atomic"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/destination"
+	"github.com/leasemq/broker/frontends/push"
+	"github.com/leasemq/broker/plugins"
+)
+
+// Plugin is the OpenWire frontend.
+type Plugin struct {
+	config Config
+	host   plugins.Host
+	server atomic.Pointer[server] // nil unless this node is the primary
+}
+
+// New returns the OpenWire frontend with its default configuration, in which it has no listener.
+func New() *Plugin { return &Plugin{config: defaultConfig()} }
+
+// Name returns "openwire".
+func (*Plugin) Name() string { return "openwire" }
+
+// Config returns a pointer to the plugin's [Config].
+func (p *Plugin) Config() any { return &p.config }
+
+// Enabled implements [plugins.Enabler]. The frontend runs only if it has a listener address.
+func (p *Plugin) Enabled() bool { return p.config.Listen != "" || p.config.TLSListen != "" }
+
+// ReservedQueuePrefixes returns the prefixes of internal queues for topic subscriptions and temporary destinations.
+func (*Plugin) ReservedQueuePrefixes() []string { return destination.ReservedQueuePrefixes() }
+
+// QueueDefaults implements [plugins.QueueDefaulter].
+func (*Plugin) QueueDefaults(q *core.Queue) { destination.QueueDefaults(q) }
+
+// Init implements [plugins.Plugin].
+func (p *Plugin) Init(host plugins.Host) error {
+	p.host = host
+	return host.Metrics.Register(prometheus.CollectorFunc(p.collect))
+}
+
+// Listeners implements [plugins.Frontend]. There are no WebSocket listeners.
+func (p *Plugin) Listeners() []plugins.Listener {
+	c := p.config.listeners()
+	return c.Listeners(p.Name())[:2]
+}
+
+// Banner lists the frontend's addresses for the startup banner.
+func (p *Plugin) Banner(addrs map[string]string) []string { return push.Banner(p.Name(), "", addrs) }
+
+// Serve implements [plugins.Frontend].
+func (p *Plugin) Serve(ctx context.Context, b plugins.Broker, listeners map[string]net.Listener) error {
+	s, err := newServer(ctx, p, b)
+	if err != nil {
+		if ctx.Err() != nil || unavailable(err) {
+			<-ctx.Done() // the term has ended, which is not a failure of the frontend
+			return nil
+		}
+		return err
+	}
+	defer s.destinations.Close()
+	p.server.Store(s)
+	defer p.server.Store(nil)
+	var sweeper sync.WaitGroup
+	defer sweeper.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	sweeper.Go(func() { s.sweep(ctx) })
+	return s.Serve(ctx, listeners)
+}
+
+// Sessions implements [plugins.SessionManager]. It lists the durable subscriptions.
+func (p *Plugin) Sessions(ctx context.Context, after string, visit func(plugins.Session) bool) error {
+	if s := p.server.Load(); s != nil {
+		return s.destinations.Sessions(ctx, after, visit)
+	}
+	return core.ErrNotPrimary
+}
+
+// DeleteSession implements [plugins.SessionManager].
+func (p *Plugin) DeleteSession(ctx context.Context, id string) error {
+	var destinations *destination.Server
+	if s := p.server.Load(); s != nil {
+		destinations = s.destinations
+	}
+	return destinations.DeleteSession(ctx, id)
+}

@@ -1,0 +1,233 @@
+package openwire
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/frontends/destination"
+	"github.com/leasemq/broker/frontends/openwire/dedup"
+	"github.com/leasemq/broker/frontends/openwire/jms"
+	"github.com/leasemq/broker/frontends/openwire/wire"
+)
+
+const (
+	maxProducers  = 10_000 // per connection; counts only the producers that have a window
+	producerBytes = 64     // estimated memory for such a producer
+	// windowOverhead is the number of bytes that Java clients add to a message's size when they charge it to the window.
+	windowOverhead = 1024
+)
+
+// addProducer handles ProducerInfo. It checks the producer's destination so that mistakes surface early. Each message
+// names its destination again and is authorized separately.
+func (c *conn) addProducer(info *wire.ProducerInfo) error {
+	// Skip a temporary destination, because after a failover its owner may not have restored it yet.
+	if d := info.Destination; !d.IsZero() && !d.IsTemporary() {
+		targets, err := c.targets(d)
+		if err != nil {
+			return err
+		}
+		for _, t := range targets {
+			if err := c.prepareTarget(t); err != nil {
+				return fmt.Errorf("%.300s: %w", d, err)
+			}
+		}
+	}
+	id := localID{info.ProducerID.SessionID, info.ProducerID.Value}
+	switch _, exists := c.producers[id]; {
+	case exists || info.WindowSize <= 0:
+		return nil
+	case len(c.producers) >= maxProducers:
+		return throw(classResourceAllocation, "a connection can have at most %d producers with a window", maxProducers)
+	case c.producers == nil:
+		c.producers = make(map[localID]struct{})
+	}
+	c.producers[id] = struct{}{}
+	c.Account.Add(producerBytes)
+	return nil
+}
+
+func (c *conn) removeProducer(id localID) {
+	if _, exists := c.producers[id]; exists {
+		delete(c.producers, id)
+		c.Account.Add(-producerBytes)
+	}
+}
+
+// prepareTarget checks that the client may send to t, and creates a missing queue.
+func (c *conn) prepareTarget(t destination.Target) error {
+	switch {
+	case t.Temporary:
+		return nil
+	case t.Topic != "":
+		return c.Client.AuthorizeTopic(access.Write, t.Topic)
+	}
+	if err := c.Client.AuthorizeQueue(access.Write, t.Queue); err != nil {
+		return err
+	}
+	return c.destinations.EnsureQueue(t.Queue)
+}
+
+// cachedTarget remembers the result of parsing a destination.
+type cachedTarget struct {
+	to      wire.Destination
+	targets []destination.Target
+}
+
+// targets returns the queues and topics that d names. The caller must not modify the result.
+func (c *conn) targets(d wire.Destination) ([]destination.Target, error) {
+	if c.lastTarget.targets != nil && c.lastTarget.to == d {
+		return c.lastTarget.targets, nil
+	}
+	name, err := nameOf(d)
+	if err != nil {
+		return nil, err
+	}
+	targets, err := c.destinations.Targets(name)
+	if err == nil && len(targets) == 1 && !targets[0].Temporary {
+		c.lastTarget = cachedTarget{d, targets}
+	}
+	return targets, err
+}
+
+// outgoing is a message from a producer, with its destinations.
+type outgoing struct {
+	targets    []destination.Target
+	msg        core.Message
+	persistent bool
+}
+
+// convert returns the message to publish for m. The result points into m's byte slices.
+func (c *conn) convert(m *wire.Message) (o outgoing, err error) {
+	switch {
+	case m.TransactionID.XA:
+		return o, unsupported(featureXA)
+	case m.Kind == wire.TypeBlobMessage:
+		return o, unsupported("BlobMessage; send a BytesMessage")
+	}
+	if o.targets, err = c.targets(m.Destination); err != nil {
+		return o, err
+	}
+	options := jms.Options{MaxBodyBytes: int(c.server.config.MaxBody), Now: c.server.broker.Now()}
+	if c.server.config.PopulateUserID {
+		options.UserID = c.Client.Principal().Name
+	}
+	o.persistent = m.Persistent
+	o.msg, err = jms.ToCore(m, options)
+	return o, err
+}
+
+// send handles a message: it publishes the message or adds it to a transaction.
+func (c *conn) send(m *wire.Message) {
+	var windowAck *wire.ProducerAck
+	if _, ok := c.producers[localID{m.ProducerID.SessionID, m.ProducerID.Value}]; ok && !m.ResponseRequired {
+		windowAck = &wire.ProducerAck{ProducerID: m.ProducerID, Size: int32(windowOverhead + len(m.Content) + len(m.Properties))}
+	}
+	inTx := !m.TransactionID.IsZero()
+	if inTx { // the transaction outlives the read buffer
+		m.Content, m.Properties = bytes.Clone(m.Content), bytes.Clone(m.Properties)
+	}
+	o, err := c.convert(m)
+	h, to, size := m.Header, m.Destination, max(c.reader.FrameBytes(), len(o.msg.Body))*max(len(o.targets), 1)
+	c.beginCommit(size)
+	done := func(err error) {
+		if err == nil {
+			c.server.counters.received.Add(1)
+		} else {
+			err = fmt.Errorf("send to %.300s: %w", to, err)
+		}
+		c.Lock()
+		defer c.Unlock()
+		c.endCommitLocked(h, size, err)
+		if windowAck != nil {
+			c.writeLocked(windowAck)
+		}
+	}
+	if inTx {
+		done(c.sendInTx(m, o, size, err))
+		return
+	}
+	if err == nil {
+		err = c.publish(m, &o, done)
+	}
+	if errors.Is(err, core.ErrNoQueue) {
+		if err = c.ensureQueues(o.targets); err == nil {
+			err = c.publish(m, &o, done)
+		}
+	}
+	if err != nil {
+		if t := o.targets; len(t) == 1 && t[0].Temporary && c.destinations.DropReply(t[0].Queue, err) {
+			err = nil
+		}
+		done(err)
+	}
+}
+
+// publish starts publishing a message. If it returns nil, the done callback is called later with the result.
+func (c *conn) publish(m *wire.Message, o *outgoing, done func(error)) error {
+	var ids []dedup.ID
+	// A temporary destination does not survive a reconnect, and a non-persistent message is not worth a stored record.
+	if id := m.MessageID; c.faultTolerant && m.Persistent && id.ProducerID.ConnectionID != "" &&
+		slices.ContainsFunc(o.targets, func(t destination.Target) bool { return !t.Temporary }) {
+		ids = []dedup.ID{{Producer: id.ProducerID.String(), Seq: id.ProducerSequenceID}}
+	}
+	if t := o.targets[0]; ids == nil && len(o.targets) == 1 {
+		if t.Topic != "" {
+			return c.Client.PublishTopicAsync(c.topicPublish(t, o), func(_ []core.TopicResult, err error) { done(err) })
+		}
+		return c.Client.PublishAsync(t.Queue, []core.Message{o.msg}, func(_ []core.Published, err error) { done(err) })
+	}
+	tx := c.Client.Begin()
+	if err := c.stage(tx, o); err != nil {
+		tx.Rollback()
+		return err
+	}
+	return c.server.sent.Commit(tx, c.Client.Principal().Name, ids, func(duplicate bool, err error) {
+		if duplicate {
+			c.server.counters.duplicates.Add(1)
+		}
+		done(err)
+	})
+}
+
+// stage adds one copy of the message per destination to a core transaction.
+func (c *conn) stage(tx *core.Tx, o *outgoing) (err error) {
+	for _, t := range o.targets {
+		if t.Topic != "" {
+			err = tx.PublishTopic(c.topicPublish(t, o))
+		} else if !t.Temporary || !c.replyQueueGone(t.Queue) {
+			err = tx.Publish(t.Queue, o.msg)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// replyQueueGone reports whether a temporary queue has been deleted, and if so counts one message as discarded.
+func (c *conn) replyQueueGone(queue string) bool {
+	_, err := c.Client.Queue(c.Context(), queue)
+	return c.destinations.DropReply(queue, err)
+}
+
+// ensureQueues creates the missing ordinary queues among the targets.
+func (c *conn) ensureQueues(targets []destination.Target) error {
+	for _, t := range targets {
+		if t.Queue != "" && !t.Temporary {
+			if err := c.destinations.EnsureQueue(t.Queue); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (c *conn) topicPublish(t destination.Target, o *outgoing) core.TopicPublish {
+	return core.TopicPublish{
+		Topic: t.Topic, Messages: []core.Message{o.msg}, From: c.destinations.Publisher(), Unreliable: !o.persistent, Reply: t.Temporary,
+	}
+}

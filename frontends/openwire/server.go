@@ -1,0 +1,97 @@
+package openwire
+
+import (
+	"context"
+	"fmt"
+	"hash/maphash"
+	"sync/atomic"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/frontends/bufpool"
+	"github.com/leasemq/broker/frontends/destination"
+	"github.com/leasemq/broker/frontends/openwire/dedup"
+	"github.com/leasemq/broker/frontends/openwire/wire"
+	"github.com/leasemq/broker/frontends/push"
+	"github.com/leasemq/broker/plugins"
+)
+
+// sweepInterval is the interval between checks of the acknowledgement timeouts.
+const sweepInterval = time.Second
+
+// server holds the state that all connections share. A new one is created each time this node becomes the primary.
+type server struct {
+	*push.Server
+	config       *Config
+	host         plugins.Host
+	broker       plugins.Broker
+	destinations *destination.Server
+	sent         *dedup.Store
+	id           string // the broker ID that clients see
+	seed         maphash.Seed
+	txMemory     *budget.Limit // shared by all open transactions
+	readBuffers  bufpool.Pool
+	counters     counters
+
+	// sequence is the latest broker sequence ID. It starts from the clock, so that a number that a client remembers from
+	// before a failover is lower than those of its new deliveries.
+	sequence atomic.Int64
+	// advisories numbers the messages that announce temporary destinations.
+	advisories atomic.Int64
+}
+
+func newServer(ctx context.Context, p *Plugin, b plugins.Broker) (*server, error) {
+	sent, err := dedup.Open(ctx, b.Client(core.Principal{Broker: true}))
+	if err != nil {
+		return nil, fmt.Errorf("openwire: %w", err)
+	}
+	c := &p.config
+	s := &server{
+		config: c, host: p.host, broker: b, sent: sent, id: "ID:leasemq-" + core.NewMessageID().String(),
+		seed: maphash.MakeSeed(), txMemory: budget.NewLimit(maxTxMemory),
+	}
+	s.sequence.Store(b.Now() << 20)
+	s.destinations = destination.NewServer(destination.Options{
+		Name: p.Name(), Origin: core.OriginOpenWire, Host: p.host, Broker: b,
+		AutoCreate: c.AutoCreate, StickyGroups: c.StickyGroups,
+		TopicMessages: int64(c.TopicMessages), TopicSize: c.TopicSize, CloseSlow: c.SlowSubscriber == "close",
+	})
+	s.Server = push.NewServer(push.Options{Name: p.Name(), Host: p.host, Config: c.listeners(), Broker: b, NewHandler: s.newConn})
+	return s, nil
+}
+
+// sweep enforces the acknowledgement timeout until ctx is canceled.
+func (s *server) sweep(ctx context.Context) {
+	if s.config.Hold == 0 {
+		return
+	}
+	for tick := time.Tick(sweepInterval); ; {
+		select {
+		case <-tick:
+			now := s.broker.Now()
+			for _, c := range s.Conns() {
+				c.Handler.(*conn).checkAckTimeout(now)
+			}
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// messageKey is a hash of the parts of a message ID that stay the same when the message is redelivered. Its seed is
+// secret, so a client cannot produce a collision.
+type messageKey uint64
+
+func (s *server) keyOf(id wire.MessageID) messageKey {
+	id.BrokerSequenceID, id.TextView = 0, ""
+	return messageKey(maphash.Comparable(s.seed, id))
+}
+
+// nameOf converts a destination from its wire form.
+func nameOf(d wire.Destination) (destination.Name, error) {
+	if d.Kind < wire.Queue || d.Kind > wire.TempTopic {
+		return destination.Name{}, throw(classInvalidDestination, "the destination is missing")
+	}
+	return destination.Name{Kind: destination.Kind(d.Kind - wire.Queue), Text: d.Name}, nil
+}
