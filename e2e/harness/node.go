@@ -74,6 +74,7 @@ type Node struct {
 	Exited chan struct{}
 	Err    error // result of Cmd.Wait; valid once Exited is closed
 
+	OpenWire  string            // address of the OpenWire listener; empty unless the node serves OpenWire
 	Listeners map[string]string // addresses of all listeners, by name
 }
 
@@ -91,6 +92,11 @@ func StartNode(t *testing.T, args ...string) *Node {
 		t.Fatalf("the broker did not list every listener address in its --ports-file: SQS=%q STOMP=%q WS=%q MQTT=%q MQTTWS=%q Admin=%q", n.SQS, n.STOMP, n.WS, n.MQTT, n.MQTTWS, n.Admin)
 	}
 	return n
+}
+
+// WithOpenWire adds the arguments that make [StartNode] serve OpenWire as well, on a free port.
+func WithOpenWire(args ...string) []string {
+	return append([]string{"--frontends", "sqs,stomp,mqtt,openwire", "--openwire-listen", "127.0.0.1:0"}, args...)
 }
 
 // spawn starts a node and does not wait for it.
@@ -141,7 +147,7 @@ func (n *Node) AwaitListeners(ports string) {
 		n.T.Fatalf("the broker did not come up: %v\n%s", err, n.Log)
 	}
 	n.SQS, n.STOMP, n.WS, n.Admin = listeners["sqs"], listeners["stomp"], listeners["stomp_ws"], listeners["admin"]
-	n.MQTT, n.MQTTWS, n.Listeners = listeners["mqtt"], listeners["mqtt_ws"], listeners
+	n.MQTT, n.MQTTWS, n.OpenWire, n.Listeners = listeners["mqtt"], listeners["mqtt_ws"], listeners["openwire"], listeners
 }
 
 // URL returns the SQS endpoint.

@@ -46,8 +46,9 @@ type client interface {
 type feature uint
 
 const (
-	topics        feature = 1 << iota // clients implement topicClient
-	queueCreation                     // clients implement queueCreator
+	topics           feature = 1 << iota // clients implement topicClient
+	queueCreation                        // clients implement queueCreator
+	retainedMessages                     // topicClient.publish can retain a message
 )
 
 type queueCreator interface{ create(queue string) error }
@@ -66,12 +67,17 @@ func drivers() []driver {
 			badLogin: "status 403", denied: "AccessDenied", revoked: "status 403", overQuota: "OverLimit", throttled: "RequestThrottled",
 		},
 		{
-			name: "stomp", login: loginSTOMP, has: topics | queueCreation,
+			name: "stomp", login: loginSTOMP, has: topics | queueCreation | retainedMessages,
 			badLogin: "Access refused", denied: "Access refused", revoked: "Access refused", overQuota: "Quota exceeded", throttled: "Quota exceeded",
 		},
 		{
-			name: "mqtt", login: loginMQTT, has: topics,
+			name: "mqtt", login: loginMQTT, has: topics | retainedMessages,
 			badLogin: "0x86", denied: "0x87", revoked: "0x87", overQuota: "0x97", throttled: "0x97",
+		},
+		{
+			name: "openwire", login: loginOpenWire, has: topics | queueCreation,
+			badLogin: "SecurityException", denied: "SecurityException", revoked: "SecurityException",
+			overQuota: "ResourceAllocationException", throttled: "ResourceAllocationException",
 		},
 	}
 }

@@ -54,6 +54,9 @@ func subscriptionsAndRetainedBytesAreLimited(t *testing.T, f *fixture) {
 		f.await("a free subscription", func() bool { return alice().subscribe("a/2") == nil })
 	}
 
+	if f.has&retainedMessages == 0 {
+		return
+	}
 	body := strings.Repeat("x", 1000)
 	must(t, alice().publish("a/x", body, true))
 	f.wantRefusal("retained_size", alice().publish("a/y", body, true))
