@@ -6,6 +6,9 @@ storage:
   max_size: 50GiB
 max_connections: 1000
 
+openwire:
+  listen: ":61616"
+
 users_file: /etc/broker/users        # add users with "broker passwd"
 acl_file: /etc/broker/activemq.acl   # defines the groups; an example is next to this file
 

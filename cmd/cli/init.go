@@ -51,6 +51,10 @@ stomp:
 mqtt:
   tls_listen: 0.0.0.0:8883
 {{- end}}
+{{- if .Plugins.openwire}}
+openwire:
+  tls_listen: 0.0.0.0:61617
+{{- end}}
 
 # Raise this limit if more clients share one address, for example behind NAT.
 max_connections_per_address: 5000
@@ -75,7 +79,7 @@ export BROKER_ADMIN_PASSWORD={{.AdminPassword}}
 export BROKER_ADMIN_CA={{path "ca.pem" | shell}}
 `
 
-const initAppEnv = `# The login for STOMP and MQTT clients.
+const initAppEnv = `# The login for STOMP, MQTT and OpenWire clients.
 export APP_USER=app
 export APP_PASSWORD={{.AppPassword}}
 # The access key for SQS clients.
@@ -94,7 +98,7 @@ Then manage it from another terminal, or at https://{{.Console}}/console/:
   broker queue ls
 
 Applications need the credentials in {{path "app.env"}} and must trust {{path "ca.pem"}}.
-TLS ports: SQS 9334, STOMP 61614, MQTT 8883, admin 9335.
+TLS ports: SQS 9334, STOMP 61614, MQTT 8883, OpenWire 61617, admin 9335.
 The certificate is valid for: {{.Hosts}}
 `
 

@@ -17,6 +17,7 @@ x-broker: &broker
     BROKER_SQS_ACCESS_KEYS: >-
       [{id: app, secret: "${LEASEMQ_SQS_SECRET_KEY:?see docs/docker.md}"}]
     BROKER_ADMIN_ROLES_ADMIN: admin
+    BROKER_OPENWIRE_LISTEN: ":61616"
     BROKER_QUEUES: "{orders: {}}"
     # The login for commands that run inside the container, such as "broker queue ls".
     BROKER_ADMIN_USER: admin
@@ -34,6 +35,7 @@ services:
       - 127.0.0.1:9324:9324 # SQS
       - 127.0.0.1:9325:9325 # admin API and web console
       - 127.0.0.1:61613:61613 # STOMP
+      - 127.0.0.1:61616:61616 # OpenWire
       - 127.0.0.1:1883:1883 # MQTT
     volumes: ["data-a:/data"]
 
@@ -46,6 +48,7 @@ services:
       - 127.0.0.1:9424:9324 # SQS
       - 127.0.0.1:9425:9325 # admin API and web console
       - 127.0.0.1:61713:61613 # STOMP
+      - 127.0.0.1:61716:61616 # OpenWire
       - 127.0.0.1:1983:1883 # MQTT
     volumes: ["data-b:/data"]
 
@@ -58,6 +61,7 @@ services:
       - 127.0.0.1:9524:9324 # SQS
       - 127.0.0.1:9525:9325 # admin API and web console
       - 127.0.0.1:61813:61613 # STOMP
+      - 127.0.0.1:61816:61616 # OpenWire
       - 127.0.0.1:2083:1883 # MQTT
     volumes: ["data-c:/data"]
 

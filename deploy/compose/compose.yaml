@@ -14,6 +14,7 @@ services:
       BROKER_SQS_ACCESS_KEYS: >-
         [{id: app, secret: "${LEASEMQ_SQS_SECRET_KEY:?see docs/docker.md}"}]
       BROKER_ADMIN_ROLES_ADMIN: admin
+      BROKER_OPENWIRE_LISTEN: ":61616"
       BROKER_QUEUES: "{orders: {}}"
       # The login for commands that run inside the container, such as "broker queue ls".
       BROKER_ADMIN_USER: admin
@@ -24,6 +25,7 @@ services:
       - 127.0.0.1:9325:9325 # admin API and web console
       - 127.0.0.1:61613:61613 # STOMP
       - 127.0.0.1:15674:15674 # STOMP over WebSocket
+      - 127.0.0.1:61616:61616 # OpenWire
       - 127.0.0.1:1883:1883 # MQTT
       - 127.0.0.1:8083:8083 # MQTT over WebSocket
     volumes: ["data:/data"]

@@ -34,6 +34,7 @@ listeners:
   stomp-ws: { port: 15674, tlsPort: 15673 }
   mqtt: { port: 1883, tlsPort: 8883 }
   mqtt-ws: { port: 8083, tlsPort: 8084 }
+  openwire: { port: 61616, tlsPort: 61617 }
 
 # Broker settings, as in broker.yaml. The chart adds its own users, access key and admin role to those listed here.
 config: {}

@@ -12,6 +12,7 @@ export function snippets(node, queue, create = false) {
   if (at.sqs && /^[\w-]{1,80}(\.fifo)?$/.test(queue)) all.push({ name: 'SQS', text: sqs(node, queue, create) });
   if (at.stomp) all.push({ name: 'STOMP', text: stomp(node, queue) });
   if (at.mqtt) all.push({ name: 'MQTT', text: mqtt(node, queue) });
+  if (at.openwire) all.push({ name: 'JMS (OpenWire)', text: jms(node, queue) });
   return el('div', { class: 'snippets' }, all.map((s) => el('section', {}, el('h3', {}, s.name), code(lines(s.text), s.name).node)));
 }
 
@@ -53,6 +54,15 @@ function mqtt(node, queue) {
     cli('topic bind', ['devices/+/up', queue]),
     `mosquitto_pub -h ${host} -p ${port}${user} -q 1 -t devices/7/up -m hello`,
     `mosquitto_sub -h ${host} -p ${port}${user} -q 1 -t ${shell(`$queue/${queue}`)} -C 1`,
+  ].join('\n');
+}
+
+function jms(node, queue) {
+  return [
+    `var factory = new ActiveMQConnectionFactory("tcp://${clientAddress(node.listeners.openwire)}");`,
+    `var connection = factory.createConnection(${node.users ? '"USER", "PASSWORD"' : ''});`,
+    'var session = connection.createSession(false, Session.AUTO_ACKNOWLEDGE);',
+    `session.createProducer(session.createQueue(${JSON.stringify(queue)})).send(session.createTextMessage("hello"));`,
   ].join('\n');
 }
 
