@@ -44,7 +44,7 @@ lint: build ## go vet, staticcheck, gofumpt
 	if [ -n "$$found" ]; then echo "gofumpt would change:"; echo "$$found"; exit 1; fi
 
 .PHONY: deps
-deps: ## install test dependencies (Debian, Ubuntu): compiler, PostgreSQL, Node.js, Python and Ruby clients
+deps: ## install test dependencies (Debian, Ubuntu): compiler, PostgreSQL, Node.js, Java, Python and Ruby clients
 	.ci/deps
 
 .PHONY: test
@@ -90,6 +90,7 @@ conformance: deps build ## test with third-party clients and suites, and compare
 	.ci/with-clients $(GO) test -count=1 -v -timeout 30m ./e2e/clients -run 'Boto3|Celery|SDK|SQSConsumer|CommandLine|STOMPClient|MQTTClient'
 	.ci/stompjs
 	.ci/mqtt
+	.ci/jms
 	.ci/monitoring
 	.ci/servers activemq mosquitto rabbitmq-server
 	LEASEMQ_DIFFERENTIAL=1 $(GO) test -count=1 -timeout 30m ./e2e/differential

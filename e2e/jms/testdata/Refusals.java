@@ -1,0 +1,93 @@
+import java.net.Socket;
+import java.net.URI;
+import java.net.URL;
+import java.util.concurrent.*;
+import javax.jms.*;
+import javax.transaction.xa.XAException;
+import javax.transaction.xa.XAResource;
+import org.apache.activemq.ActiveMQSession;
+import org.apache.activemq.ActiveMQXAConnectionFactory;
+import org.apache.activemq.command.ActiveMQQueue;
+import org.apache.activemq.command.XATransactionId;
+
+/** Tests that unsupported features, exceeded limits and malformed input cause clear errors. */
+public class Refusals extends Suite {
+    /** Requires the action to fail and the session to remain usable. */
+    private void refused(Session session, String text, Action action) throws JMSException {
+        fails(JMSException.class, text, action);
+        send(session, queue, "still usable");
+        expectRemaining("still usable");
+    }
+
+    public void xa() throws Exception {
+        XAConnection connection = new ActiveMQXAConnectionFactory(url).createXAConnection();
+        XATransactionId id = new XATransactionId();
+        id.setGlobalTransactionId(new byte[] {1});
+        id.setBranchQualifier(new byte[] {2});
+        XAResource resource = connection.createXASession().getXAResource();
+        CompletableFuture<JMSException> reported = new CompletableFuture<>();
+        connection.setExceptionListener(reported::complete);
+        resource.start(id, XAResource.TMNOFLAGS); // The client does not wait for a response.
+        check(reported.get(TIMEOUT, TimeUnit.MILLISECONDS).getMessage().contains("XA transactions"), "unclear error");
+        fails(XAException.class, "XA transactions", () -> resource.end(id, XAResource.TMSUCCESS));
+        fails(XAException.class, "XA transactions", () -> resource.commit(id, true));
+        connection.close();
+    }
+
+    public void blobMessage() throws Exception {
+        ActiveMQSession session = (ActiveMQSession) session();
+        refused(session, "Blob", () -> send(session, queue, session.createBlobMessage(new URL("http://127.0.0.1/blob"))));
+    }
+
+    public void wildcardQueueConsumer() throws Exception {
+        Session session = session();
+        refused(session, "wildcard", () -> session.createConsumer(new ActiveMQQueue("orders.>")));
+    }
+
+    public void compositeQueueConsumer() throws Exception {
+        Session session = session();
+        refused(session, "composite", () -> session.createConsumer(new ActiveMQQueue("a,b")));
+    }
+
+    public void repeatingSchedule() throws Exception {
+        Session session = session();
+        refused(session, "AMQ_SCHEDULED", () -> send(session, queue, text(session, "x", "AMQ_SCHEDULED_CRON", "* * * * *")));
+    }
+
+    /** The broker's configuration limits this queue to one message. */
+    public void fullQueue() throws Exception {
+        Session session = session();
+        send(session, queue, "fits");
+        fails(ResourceAllocationException.class, "", () -> send(session, queue, "overflows"));
+
+        Connection connection = connect("jms.useAsyncSend=true");
+        CompletableFuture<JMSException> reported = new CompletableFuture<>();
+        connection.setExceptionListener(reported::complete);
+        session(connection, Session.AUTO_ACKNOWLEDGE).createProducer(queue).send(session.createTextMessage("overflows"));
+        reported.get(TIMEOUT, TimeUnit.MILLISECONDS);
+
+        Session transacted = session(Session.SESSION_TRANSACTED);
+        Queue other = new ActiveMQQueue(name + ".other");
+        send(transacted, other, "part of a failed transaction");
+        send(transacted, queue, "overflows");
+        fails(JMSException.class, "", transacted::commit);
+        send(session, other, "end");
+        expect(session.createConsumer(other), "end");
+    }
+
+    public void malformedInputClosesOnlyItsConnection() throws Exception {
+        Session session = session();
+        URI broker = URI.create(url);
+        for (byte[] frame : new byte[][] {{127, -1, -1, -1, 1}, {0, 0, 0, 2, 1, 0}, {0, 0, 0, 1, 99}}) {
+            try (Socket socket = new Socket(broker.getHost(), broker.getPort())) {
+                socket.setSoTimeout((int) TIMEOUT);
+                socket.getOutputStream().write(frame);
+                socket.getInputStream().readAllBytes();
+            } catch (java.net.SocketException reset) {
+                // A reset also means that the broker closed the connection.
+            }
+        }
+        send(session, queue, "unaffected");
+        expectRemaining("unaffected");
+    }
+}
