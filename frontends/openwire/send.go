@@ -169,8 +169,9 @@ func (c *conn) send(m *wire.Message) {
 // publish starts publishing a message. If it returns nil, the done callback is called later with the result.
 func (c *conn) publish(m *wire.Message, o *outgoing, done func(error)) error {
 	var ids []dedup.ID
-	// A temporary destination does not survive a reconnect, and a non-persistent message is not worth a stored record.
-	if id := m.MessageID; c.faultTolerant && m.Persistent && id.ProducerID.ConnectionID != "" &&
+	// Keep no record for a temporary destination, which does not survive a reconnect. Also keep none for a non-persistent
+	// asynchronous send, which must stay cheap and which the client does not replay for lack of a response.
+	if id := m.MessageID; c.faultTolerant && (m.Persistent || m.ResponseRequired) && id.ProducerID.ConnectionID != "" &&
 		slices.ContainsFunc(o.targets, func(t destination.Target) bool { return !t.Temporary }) {
 		ids = []dedup.ID{{Producer: id.ProducerID.String(), Seq: id.ProducerSequenceID}}
 	}

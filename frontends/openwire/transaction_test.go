@@ -1,0 +1,90 @@
+package openwire_test
+
+import (
+	"testing"
+
+	"github.com/leasemq/broker/frontends/openwire/openwiretest"
+	"github.com/leasemq/broker/frontends/openwire/wire"
+)
+
+func TestTransactionAppliesOnlyOnCommit(t *testing.T) {
+	f, in := start(t), openwiretest.Queue("in")
+	c := f.connect()
+	c.send(in, "1", "2")
+	c.consume(in, 10)
+	got := c.expect("1", "2")
+	for n, end := range []wire.TransactionOperation{wire.TxRollback, wire.TxCommitOnePhase} {
+		c.do(c.tx(int64(n), wire.TxBegin))
+		m := c.Text(openwiretest.Queue("out"), "result")
+		m.TransactionID = c.txID(int64(n))
+		c.do(m)
+		c.do(rangeAck(wire.AckStandard, m.TransactionID, got...))
+		f.wantMessages("in", 2, 2)
+		f.wantMessages("out", 0, 0)
+		c.do(c.tx(int64(n), end))
+	}
+	f.wantMessages("in", 0, 0)
+	c.consume(openwiretest.Queue("out"), 10)
+	c.expect("result")
+	f.wantMessages("out", 1, 1)
+}
+
+func TestClosedConsumerKeepsMessagesUntilItsTransactionEnds(t *testing.T) {
+	f, q := start(t), openwiretest.Queue("q")
+	c := f.connect()
+	c.send(q, "1", "2")
+	id := c.consume(q, 10)
+	c.do(c.tx(1, wire.TxBegin))
+	c.do(rangeAck(wire.AckStandard, c.txID(1), c.expect("1", "2")[0]))
+	c.do(&wire.RemoveInfo{ObjectID: id, LastDeliveredSequenceID: -2})
+	f.wantMessages("q", 2, 1)
+	c.do(c.tx(1, wire.TxRollback))
+	f.wantMessages("q", 2, 0)
+}
+
+func TestFailedAsynchronousSendDoomsItsTransaction(t *testing.T) {
+	f := start(t)
+	c := f.connect()
+	c.do(c.tx(1, wire.TxBegin))
+	good, bad := c.Text(openwiretest.Queue("q"), "good"), c.Text(openwiretest.Topic("a.*"), "bad")
+	good.TransactionID, bad.TransactionID = c.txID(1), c.txID(1)
+	c.do(good)
+	if err := c.Write(bad); err != nil {
+		t.Fatal(err)
+	}
+	_, err := c.Receive(openwiretest.Timeout)
+	wantException(t, err, "javax.jms.InvalidDestinationException")
+	wantException(t, c.Request(c.tx(1, wire.TxCommitOnePhase)), "javax.jms.TransactionRolledBackException")
+	f.wantMessages("q", 0, 0)
+}
+
+func TestTransactionAfterReconnectNeedsItsMessagesRedelivered(t *testing.T) {
+	f, q := start(t), openwiretest.Queue("q")
+	info := wire.ConnectionInfo{ConnectionID: "ID:app", ClientID: "app", FaultTolerant: true}
+	old := f.connectAs(info)
+	old.send(q, "1", "2")
+	old.consume(q, 10)
+	before := old.expect("1", "2")
+
+	c := f.connectAs(info)
+	id := c.consume(q, 0)
+	commit := func(n int64) error {
+		c.do(c.tx(n, wire.TxBegin))
+		m := c.Text(openwiretest.Queue("out"), "result")
+		ack := rangeAck(wire.AckStandard, c.txID(n), before...)
+		ack.ConsumerID, m.TransactionID = id, c.txID(n)
+		c.do(m)
+		c.do(m) // a replay within the transaction
+		c.do(ack)
+		return c.Request(c.tx(n, wire.TxCommitOnePhase))
+	}
+	wantException(t, commit(1), "javax.jms.TransactionRolledBackException")
+	f.wantMessages("out", 0, 0)
+	c.do(&wire.ConsumerControl{ConsumerID: id, Prefetch: 10})
+	c.expect("1", "2")
+	if err := commit(2); err != nil {
+		t.Fatal(err)
+	}
+	f.wantMessages("q", 0, 0)
+	f.wantMessages("out", 1, 0)
+}
