@@ -22,6 +22,7 @@ const maxFrameBytes = 64 << 20
 // Error is an exception that the broker sent in an ExceptionResponse or a ConnectionError.
 type Error wire.Exception
 
+// Error returns the exception's class and message.
 func (e *Error) Error() string { return e.Class + ": " + e.Message }
 
 // Queue returns the destination of the named queue.
