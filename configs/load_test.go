@@ -10,6 +10,7 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/frontends/mqtt"
+	"github.com/leasemq/broker/frontends/openwire"
 	"github.com/leasemq/broker/frontends/sqs"
 	"github.com/leasemq/broker/frontends/stomp"
 	"github.com/leasemq/broker/plugins/passwd"
@@ -396,7 +397,9 @@ func TestEveryFieldHasNamesAndDoc(t *testing.T) {
 	}
 }
 
-func sections() []configs.Section { return []configs.Section{sqs.New(), stomp.New(), mqtt.New()} }
+func sections() []configs.Section {
+	return []configs.Section{sqs.New(), stomp.New(), mqtt.New(), openwire.New()}
+}
 
 func tryLoad(s configs.Sources) (*configs.Loaded, error) { return configs.Load(s, sections()...) }
 
