@@ -15,6 +15,9 @@ import (
 // maxLoginFrame is the size limit of a frame before login.
 const maxLoginFrame = 64 << 10
 
+// shutdownWait bounds the wait for a client to close its socket after ShutdownInfo.
+const shutdownWait = time.Second
+
 // localID identifies a consumer or producer within its connection.
 type localID struct{ session, value int64 }
 
@@ -73,6 +76,8 @@ func (c *conn) Serve() error {
 			c.Lock()
 			c.clean = true
 			c.Unlock()
+			// Let the client close first. Otherwise a failover client can log a transport failure and try to reconnect.
+			_, _ = c.ReadBy(make([]byte, 1), time.Now().Add(shutdownWait))
 			return nil
 		case *wire.KeepAliveInfo:
 			c.answerKeepAlive(cmd)
