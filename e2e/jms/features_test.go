@@ -85,20 +85,28 @@ func TestSmoke(t *testing.T) {
 func compileFeatures(t *testing.T, client string) javaProgram {
 	t.Helper()
 	return compile(t, client, "Suite.java", "Messages.java", "Consumers.java", "Topics.java", "Failover.java",
-		"Refusals.java", "Secured.java", "Interop.java")
+		"Refusals.java", "Policies.java", "Secured.java", "Interop.java")
 }
+
+// featuresConfig configures the queues of the Java tests that have the same names.
+const featuresConfig = `
+queues: {priority: {priority: true}, fullQueue: {max_messages: 1}}
+policies:
+  - {match: ownDeadLetterQueue, dead_letter: {queue: "DLQ.{queue}", max_receives: 10}}
+  - {match: discardIsCounted, dead_letter: {queue: "DLQ.{queue}", max_receives: 10, persistent_only: true}}
+`
 
 func TestFeatures(t *testing.T) {
 	conformanceOnly(t)
 	for _, client := range []string{"client5", "client6"} {
 		t.Run(client, func(t *testing.T) {
 			p := compileFeatures(t, client)
-			config := writeFile(t, "broker.yaml", "queues: {priority: {priority: true}, fullQueue: {max_messages: 1}}")
-			for _, suite := range []string{"Messages", "Consumers", "Topics", "Failover", "Refusals"} {
+			config := writeFile(t, "broker.yaml", featuresConfig)
+			for _, suite := range []string{"Messages", "Consumers", "Topics", "Failover", "Refusals", "Policies"} {
 				t.Run(suite, func(t *testing.T) {
 					t.Parallel()
 					n := startBroker(t, "--config", config)
-					p.runSuite(t, "Suite", suite, brokerURL(n))
+					p.runSuite(t, "-Dadmin="+n.Admin, "Suite", suite, brokerURL(n))
 					n.RequireAlive()
 				})
 			}

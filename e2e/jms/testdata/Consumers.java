@@ -254,4 +254,42 @@ public class Consumers extends Suite {
         send(session, queue, "still connected");
         expect(consumer, "still connected");
     }
+
+    public void clientReordersByPriority() throws Exception {
+        Session session = session(Session.SESSION_TRANSACTED, "jms.messagePrioritySupported=true");
+        MessageProducer producer = session.createProducer(queue);
+        for (int priority : new int[] {1, 9, 5}) {
+            producer.send(session.createTextMessage("p" + priority), DeliveryMode.PERSISTENT, priority, 0);
+        }
+        session.commit();
+        ActiveMQMessageConsumer consumer = (ActiveMQMessageConsumer) session.createConsumer(queue);
+        eventually("the prefetch", () -> consumer.getMessageSize() == 3);
+        expect(consumer, "p9");
+        session.commit();
+        session.close();
+        Session rest = session();
+        eventually("the requeue", () -> browse(rest.createBrowser(queue)).equals(List.of("p1", "p5")));
+    }
+
+    public void transactedMessageGroup() throws Exception {
+        Session session = session(Session.SESSION_TRANSACTED);
+        for (String text : numbers(10)) {
+            send(session, queue, text(session, text, "JMSXGroupID", "group"));
+        }
+        session.commit();
+        expect(session.createConsumer(queue), numbers(10));
+        session.commit();
+        session.close();
+        expectRemaining();
+    }
+
+    public void poisonFromDurableSubscription() throws Exception {
+        Session session = session(REDELIVER_AT_ONCE, "jms.redeliveryPolicy.maximumRedeliveries=1", "jms.clientID=" + name);
+        session.createDurableSubscriber(topic, "s").setMessageListener(m -> {
+            throw new RuntimeException("expected failure");
+        });
+        Session producer = session();
+        send(producer, topic, text(producer, "poison", "test", name));
+        expectDeadLetter();
+    }
 }

@@ -97,4 +97,15 @@ public class Failover extends Suite {
         expect(fromTemporary, "temporary");
         expect(durable, "topic");
     }
+
+    public void unacknowledgedMessageSurvivesReconnect() throws Exception {
+        send(session(), queue, "held");
+        Session session = proxiedSession(Session.CLIENT_ACKNOWLEDGE);
+        MessageConsumer consumer = session.createConsumer(queue);
+        expect(consumer, "held");
+        sendWithReplay(session, session.createProducer(session.createQueue(name + ".other")), "reconnect");
+        expect(consumer, "held").acknowledge();
+        session.close();
+        expectRemaining();
+    }
 }

@@ -1,4 +1,3 @@
-import java.net.URL;
 import javax.jms.*;
 import org.apache.activemq.command.ActiveMQQueue;
 import org.apache.activemq.command.ActiveMQTopic;
@@ -50,11 +49,5 @@ public class Interop extends Suite {
         MessageConsumer advisories = session.createConsumer(new ActiveMQTopic("ActiveMQ.Advisory.Consumer.Queue." + name));
         session.createConsumer(queue);
         receive(advisories);
-    }
-
-    private static String admin(String path) throws Exception {
-        try (var body = new URL("http://" + System.getProperty("admin") + path).openStream()) {
-            return new String(body.readAllBytes());
-        }
     }
 }

@@ -90,4 +90,9 @@ public class Refusals extends Suite {
         send(session, queue, "unaffected");
         expectRemaining("unaffected");
     }
+
+    public void xpathSelector() throws Exception {
+        Session session = session();
+        refused(session, "XPath", () -> session.createConsumer(queue, "XPATH '/order'"));
+    }
 }

@@ -184,4 +184,11 @@ public class Suite {
             check(System.currentTimeMillis() < deadline, "timed out waiting for " + what);
         }
     }
+
+    /** Returns a response of the admin API, whose address is in the system property "admin". */
+    static String admin(String path) throws Exception {
+        try (var body = new java.net.URL("http://" + System.getProperty("admin") + path).openStream()) {
+            return new String(body.readAllBytes());
+        }
+    }
 }
