@@ -117,10 +117,13 @@ func (k *consumer) coveredLocked(ack *wire.MessageAck) (from, to int, exact bool
 		return last, last + 1, true
 	}
 	from, to = max(last+1-count, 0), last+1
-	if ack.FirstMessageID == (wire.MessageID{}) {
-		return from, to, to-from == count
-	}
 	switch first := l.find(s.keyOf(ack.FirstMessageID), ack.FirstMessageID.BrokerSequenceID); {
+	case ack.TransactionID.IsZero() && l.all[last].sequence != ack.LastMessageID.BrokerSequenceID:
+		// The client counted the deliveries of an earlier connection. It may not have seen the messages that now precede
+		// the last one. In a transaction, the client itself checks that the same messages were delivered again.
+		return last, to, false
+	case ack.FirstMessageID == wire.MessageID{}:
+		return from, to, to-from == count
 	case first < 0:
 		return from, to, false
 	case first < from || first > last:

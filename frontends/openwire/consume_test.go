@@ -42,6 +42,27 @@ func TestRangeNeverDeletesMessagesThatTheClientSkipped(t *testing.T) {
 	c.expectNothing()
 }
 
+func TestRangeFromAnEarlierConnectionNeverDeletesUnseenMessages(t *testing.T) {
+	f, q := start(t), openwiretest.Queue("q")
+	other, old := f.connect(), f.connect()
+	other.send(q, "unseen", "1", "2")
+	held := other.consume(q, 0)
+	other.do(&wire.MessagePull{ConsumerID: held})
+	other.expect("unseen")
+	id := old.consume(q, 10)
+	before := old.expect("1", "2")
+	old.do(openwiretest.NewAck(before[0], wire.AckIndividual))
+	old.do(&wire.RemoveInfo{ObjectID: id, LastDeliveredSequenceID: -2})
+	other.do(&wire.RemoveInfo{ObjectID: held, LastDeliveredSequenceID: -2})
+
+	c := f.connect()
+	ack := rangeAck(wire.AckStandard, wire.TransactionID{}, before...)
+	ack.ConsumerID = c.consume(q, 10)
+	c.expect("unseen", "2")
+	c.do(ack)
+	f.wantMessages("q", 1, 1)
+}
+
 func TestPoisonAndExpiredAcknowledgements(t *testing.T) {
 	f, q := start(t), openwiretest.Queue("q")
 	c := f.connect()
