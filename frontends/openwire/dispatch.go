@@ -34,8 +34,12 @@ func (k *consumer) CreditLocked() (messages int, bytes int64) {
 // BeforeDeliver records the delivery time.
 func (k *consumer) BeforeDeliver([]core.Delivery) { k.batchTime = k.conn.server.broker.Now() }
 
-// DeliverLocked writes a MessageDispatch for every delivery.
+// DeliverLocked writes a MessageDispatch for every delivery. It refuses the batch if the pull that asked for it has timed
+// out, because the client might never pull again and no other consumer could receive the message.
 func (k *consumer) DeliverLocked(batch []core.Delivery) int {
+	if k.prefetch == 0 && k.pull == nil {
+		return 0
+	}
 	c, s := k.conn, k.conn.server
 	size := 0
 	for i := range batch {
