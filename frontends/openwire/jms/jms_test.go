@@ -6,6 +6,7 @@ import (
 	"errors"
 	"math"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -202,4 +203,11 @@ func FuzzToCore(f *testing.F) {
 			t.Errorf("the content changed from %q to %q", first.Content, second.Content)
 		}
 	})
+}
+
+func TestPropertiesThatAreNotStoredAreAlsoLimited(t *testing.T) {
+	properties := slices.Repeat(wire.Map{{Name: "AMQ_SCHEDULED_PERIOD", Value: int64(0)}}, wire.MaxMapValues)
+	if _, err := ToCore(&wire.Message{Properties: encode(properties)}, Options{}); !errors.Is(err, core.ErrTooLarge) {
+		t.Errorf("got %v, want ErrTooLarge", err)
+	}
 }

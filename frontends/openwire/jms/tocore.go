@@ -60,6 +60,9 @@ func ToCore(m *wire.Message, o Options) (core.Message, error) {
 	e := message.Envelope{
 		MessageID: appendMessageID(idBuffer[:0], &m.MessageID), Timestamp: m.Timestamp, Private: p.append(privateBuffer[:0]),
 	}
+	if len(properties) > 2*core.MaxAttributes { // checked early, because a scheduling property searches all the others
+		return core.Message{}, fmt.Errorf("%w: more than %d properties and headers", core.ErrTooLarge, core.MaxAttributes)
+	}
 	out.Attributes = append(make([]core.Attribute, 0, 2+len(properties)), e.Attribute(out.ID))
 	out.Attributes = appendHeaders(out.Attributes, m, o.UserID)
 	for _, property := range properties {
