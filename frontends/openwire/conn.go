@@ -2,6 +2,7 @@ package openwire
 
 import (
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/leasemq/broker/core"
@@ -12,8 +13,12 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// maxLoginFrame is the size limit of a frame before login.
-const maxLoginFrame = 64 << 10
+// Limits before login.
+const (
+	maxLoginFrame = 64 << 10
+	// maxLoginCommands keeps an anonymous peer from filling the write buffer with responses. Keep-alives do not count.
+	maxLoginCommands = 8
+)
 
 // shutdownWait bounds the wait for a client to close its socket after ShutdownInfo.
 const shutdownWait = time.Second
@@ -66,10 +71,15 @@ func (c *conn) Serve() error {
 	if err := c.negotiate(); err != nil {
 		return err
 	}
-	for c.Wait(c.backlog.hasCapacity) && c.Context().Err() == nil {
+	for early := 0; c.Wait(c.backlog.hasCapacity) && c.Context().Err() == nil; {
 		cmd, err := c.reader.Read()
 		if err != nil {
 			return err
+		}
+		if !c.loggedIn && cmd.Type() != wire.TypeKeepAliveInfo {
+			if early++; early > maxLoginCommands {
+				return fmt.Errorf("%w: more than %d commands before login", wire.ErrMalformed, maxLoginCommands)
+			}
 		}
 		switch cmd := cmd.(type) {
 		case *wire.ShutdownInfo:
