@@ -40,6 +40,7 @@ type waiter struct {
 	ready      func()        // Watch callback, used instead of ch
 	want       int           // maximum number of messages
 	options    *ReceiveOptions
+	parked     bool        // in its list
 	woken      bool        // signaled and removed from its list
 	last       bool        // the wait has timed out; try to receive once more, but do not wait again
 	reserved   int         // number of messages reserved for this waiter until it runs
@@ -68,7 +69,7 @@ func (w *waiterList) remove(x *waiter) {
 	} else {
 		w.last = x.prev
 	}
-	x.prev, x.next = nil, nil
+	x.prev, x.next, x.parked = nil, nil, false
 	x.setConsumerWaiter(nil)
 	w.n--
 }
@@ -84,7 +85,7 @@ func (w *waiter) setConsumerWaiter(parked *waiter) {
 func (wq *waitQueue) park(w *waiterList, x *waiter) {
 	wq.wakeups.parkedAt++
 	x.parkedAt = wq.wakeups.parkedAt
-	x.list, x.prev, x.next, x.woken = w, w.last, nil, false
+	x.list, x.prev, x.next, x.parked, x.woken = w, w.last, nil, true, false
 	x.setConsumerWaiter(x)
 	if w.last != nil {
 		w.last.next = x
@@ -102,7 +103,7 @@ func (wq *waitQueue) parkAgain(w *waiterList, x *waiter) {
 		wq.park(w, x)
 		return
 	}
-	x.list, x.prev, x.next, x.woken = w, nil, w.first, false
+	x.list, x.prev, x.next, x.parked, x.woken = w, nil, w.first, true, false
 	x.setConsumerWaiter(x)
 	if w.first != nil {
 		w.first.prev = x

@@ -226,6 +226,10 @@ func (q *queue) receiveOnce(o *ReceiveOptions, w *waiter, out []Delivery) ([]Del
 	q.dispatch.expireUnattended()
 	if o.Watch != nil {
 		o.Watch.setReturning(q)
+		if w.parked { // the caller did not wait for the Watch to fire
+			w.list.remove(w)
+		}
+		w.want, w.options = o.Max, o
 	}
 	picks, dead, err := q.findLocked(o, w, deadLetters, buf[:0])
 	if err != nil {

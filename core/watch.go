@@ -11,7 +11,8 @@ type Watch struct {
 // NewWatch returns a Watch to pass in ReceiveOptions.
 //
 // After a receive finds no message, the Watch calls ready() as soon as a message may be available or the queue is
-// deleted. The callback runs at most once per receive, and might not run at all after Engine.Drain.
+// deleted. The callback runs at most once per receive, and might not run at all after Engine.Drain. The caller may
+// receive again without waiting for the callback.
 //
 // The callback runs with engine locks held. It must not block or call the engine.
 func NewWatch(ready func()) *Watch { return &Watch{w: waiter{ready: ready}} }
@@ -37,7 +38,7 @@ func (q *queue) receiveOrWatch(o *ReceiveOptions, out []Delivery) ([]Delivery, e
 		// evicted from memory.
 		w.Cancel()
 	}
-	w.q, w.w.want, w.w.options = q, o.Max, o
+	w.q = q
 	out, err := q.receive(o, &w.w, out)
 	if got := len(out) - n; err != nil || got == 0 || got == o.Max && !o.MoreCredit {
 		w.setReturning(nil)

@@ -132,3 +132,22 @@ func TestWatchesLoseNothing(t *testing.T) {
 	close(stop)
 	work.Wait()
 }
+
+// A caller may receive again before its Watch has fired. The Watch must then still wait only once.
+func TestReceiveWhileWatchIsWaiting(t *testing.T) {
+	n := watchedQueue(t)
+	calls := make(chan struct{}, 16)
+	a, b := newWatcher(t, n.client), newWatcher(t, n.client)
+	a.watch = core.NewWatch(func() { calls <- struct{}{} })
+	a.wants(0)
+	a.wants(0)
+	a.watch.Cancel()
+	b.wants(0)
+	sendOne(t, n.client)
+	select {
+	case <-calls:
+		t.Fatal("a canceled watch was notified")
+	case <-b.called:
+	}
+	b.wants(1)
+}
