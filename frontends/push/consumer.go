@@ -115,6 +115,7 @@ type Consumer struct {
 	attachment core.Attachment
 	options    ConsumeOptions
 	busy       atomic.Bool // out of credit or buffer space, so lower-priority consumers may receive
+	polled     atomic.Bool // PollLocked was called, so the watch may still be waiting on the queue
 
 	// Guarded by the connection's lock.
 	state   consumerState
@@ -207,6 +208,7 @@ func (k *Consumer) WakeLocked() {
 // empty, the Sink gets another call to IdleLocked.
 func (k *Consumer) PollLocked() {
 	k.refused = false
+	k.polled.Store(true)
 	k.scheduleLocked()
 }
 
@@ -258,6 +260,9 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 	c := k.conn
 	defer c.recoverPanic(&err)
 	for {
+		if k.polled.Swap(false) {
+			k.watch.Cancel() // a receive must not reuse a watch that has not fired
+		}
 		messages, bytes, err := k.capacity(false)
 		if messages == 0 && err == nil {
 			// This consumer cannot take messages now, so let other consumers have them.
