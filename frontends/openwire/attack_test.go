@@ -2,7 +2,9 @@ package openwire_test
 
 import (
 	"bytes"
+	"compress/zlib"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
 	"math"
@@ -30,11 +32,11 @@ type victim struct {
 	memory  *budget.Pool
 }
 
-func newVictim(t *testing.T) *victim {
+func newVictim(t *testing.T, maxBody int64) *victim {
 	v := &victim{T: t, memory: budget.NewPool(1<<30, slog.New(slog.DiscardHandler))}
 	p := openwire.New()
 	config := p.Config().(*openwire.Config)
-	config.Listen, config.MaxBody = ":0", 64<<10
+	config.Listen, config.MaxBody = ":0", maxBody
 	host := plugintest.NewHost()
 	host.Memory, host.Logger = v.memory, slog.New(slog.NewTextHandler(v, &slog.HandlerOptions{Level: slog.LevelError}))
 	if err := p.Init(host); err != nil {
@@ -85,7 +87,7 @@ func (v *victim) checkRecovered() {
 }
 
 func TestHostileInputClosesOnlyItsConnection(t *testing.T) {
-	v := newVictim(t)
+	v := newVictim(t, 64<<10)
 	frame := func(cmd wire.Command) []byte {
 		b, _ := wire.Append(nil, cmd, wire.MaxVersion)
 		return b
@@ -126,6 +128,31 @@ func TestHostileInputClosesOnlyItsConnection(t *testing.T) {
 		_ = conn.Close()
 	}
 	v.checkRecovered()
+}
+
+func TestCompressedCompositeSendIsBounded(t *testing.T) {
+	v := newVictim(t, 4<<20)
+	c, err := openwiretest.Connect(v.dial(), wire.ConnectionInfo{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var content bytes.Buffer
+	w := zlib.NewWriter(&content)
+	_, _ = w.Write(make([]byte, 2<<20)) // writing to a buffer never fails
+	_ = w.Close()
+	var queues []string
+	for i := range 33 {
+		queues = append(queues, fmt.Sprint("q", i))
+	}
+	m := c.Text(openwiretest.Queue(strings.Join(queues, ",")), "")
+	m.Kind, m.Compressed, m.Content = wire.TypeObjectMessage, true, content.Bytes()
+	if err := c.Request(m); err == nil || !strings.Contains(err.Error(), "too large") {
+		t.Errorf("a frame of %d bytes that expands to 66 MiB: %v", content.Len(), err)
+	}
+	m.Destination.Name = "q0,q1"
+	if err := c.Request(m); err != nil {
+		t.Error(err)
+	}
 }
 
 // attacker fills commands with random values. It draws from small sets, so that commands often refer to each other.
@@ -253,7 +280,7 @@ func (a *attacker) attack(c *openwiretest.Client) error {
 }
 
 func TestRandomCommandsDoNotHarmTheBroker(t *testing.T) {
-	v, seed := newVictim(t), rand.Uint64()
+	v, seed := newVictim(t, 64<<10), rand.Uint64()
 	t.Logf("seed %d", seed)
 	for round := range uint64(5) {
 		var attackers sync.WaitGroup
