@@ -21,6 +21,9 @@ type SubscribeOptions struct {
 	// Browse, Exclusive and Priority have the same meaning as in [push.ConsumeOptions]. Browse requires a queue.
 	Browse, Exclusive bool
 	Priority          int
+	// MaxBuffered, if positive, lowers the number of messages that a non-durable topic subscription buffers. The
+	// subscription drops its oldest messages to stay within this limit.
+	MaxBuffered int
 }
 
 // Subscription gives a client access to the messages of one destination.
@@ -29,6 +32,8 @@ type Subscription struct {
 	Filter string // the first topic filter; empty if the destination is a queue
 	// Options holds the options for the consumer. The frontend may change them before calling Consume.
 	Options push.ConsumeOptions
+	// Buffer is the initial configuration of a non-durable topic subscription's queue. It is nil for other subscriptions.
+	Buffer *core.QueueConfig
 
 	conn      *Conn
 	consumer  *push.Consumer
@@ -127,9 +132,20 @@ func (s *Subscription) openTopics(topics []Name, o SubscribeOptions) error {
 		return err
 	}
 	s.Queue, s.transient = c.NewMemoryQueueName(), true
-	if err := c.DeclareMemory(s.Queue, topics[0].Text, nil); err != nil {
+	limit := func(cfg *core.QueueConfig) error {
+		if n := int64(o.MaxBuffered); n > 0 && n <= cfg.MaxMessages {
+			cfg.MaxMessages, cfg.Overflow = n, core.OverflowDropOldest
+		}
+		return nil
+	}
+	if err := c.DeclareMemory(s.Queue, topics[0].Text, limit); err != nil {
 		return err
 	}
+	q, err := c.server.client.Queue(c.conn.Context(), s.Queue)
+	if err != nil {
+		return err
+	}
+	s.Buffer = &q.Config
 	for _, filter := range filters {
 		t := TopicBinding{Queue: s.Queue, Filter: filter, Selector: o.Selector, NoLocal: o.NoLocal}
 		if err := c.BindMemory(t, topics[0].Kind == TempTopic); err != nil {

@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 )
 
@@ -27,6 +26,8 @@ func (c *conn) acknowledge(ack *wire.MessageAck) {
 		c.respond(ack.Header, c.ackInTx(k, ack))
 	case k == nil:
 		c.respond(ack.Header, nil)
+	case k.subscription.Buffer != nil:
+		k.settleKept(ack)
 	default:
 		k.settle(ack)
 	}
@@ -59,9 +60,6 @@ func (k *consumer) settle(ack *wire.MessageAck) {
 	k.source.WakeLocked()
 	c.Unlock()
 	if len(batch) == 0 || !k.leased {
-		if ack.AckType == wire.AckPoison && !k.subscription.Options.Browse {
-			c.Client.CountDiscarded(discard.Rejected, k.destination.Name, int64(len(batch)))
-		}
 		c.respond(h, nil)
 		return
 	}

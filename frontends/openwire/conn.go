@@ -50,6 +50,7 @@ type conn struct {
 	// Guarded by the connection's lock. Only the reader modifies the consumers map, so it may read the map without the
 	// lock.
 	consumers map[localID]*consumer
+	keptBytes int64 // size of the messages in all consumers' keptLists; guarded by the lock
 	backlog   backlog
 	keepAlive keepAlive
 	// clean is true if the connection was ended on purpose. Its unacknowledged messages then do not count as failed
@@ -207,6 +208,9 @@ func (c *conn) Finish(err error) {
 	}
 	if c.Owner != nil {
 		c.rollbackAll()
+		for _, k := range c.consumers {
+			k.deleteKept(nil) // these messages were delivered, so they must not count as discarded
+		}
 		c.releaseLeases()
 	}
 	if c.destinations != nil {

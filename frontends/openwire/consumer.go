@@ -25,7 +25,7 @@ type consumer struct {
 	subscription *destination.Subscription
 	source       *push.Consumer
 	// leased is false for a browser and for a non-durable topic subscriber. Their messages can never be redelivered by
-	// the broker, so their acknowledgements only free prefetch capacity.
+	// the broker, so the unacked list only tracks their prefetch capacity. See also keptList.
 	leased bool
 	closed bool // used only by the reader
 
@@ -37,6 +37,7 @@ type consumer struct {
 	// Guarded by the connection's lock.
 	prefetch int // 0 means that the client pulls each message
 	unacked  unackedList
+	kept     keptList
 	activeAt int64 // time of the latest acknowledgement, or of the dispatch that ended an idle period
 	pull     *pull // the client's unanswered request for one message, or nil
 	browsed  bool  // the browser has reached the end of the queue
@@ -70,20 +71,27 @@ func (c *conn) addConsumer(info *wire.ConsumerInfo) error {
 	if info.Browser {
 		c.awaitCommits() // show the browser the connection's earlier sends
 	}
+	prefetch, pendingLimit, maxBuffered := clampPrefetch(info.PrefetchSize), int(info.MaximumPendingMessageLimit), 0
+	if pendingLimit > 0 {
+		maxBuffered = pendingLimit + max(prefetch, 1) // as in ActiveMQ, the limit excludes prefetched messages
+	}
 	sub, err := c.destinations.Subscribe(name, destination.SubscribeOptions{
 		Selector: sel, Durable: info.SubscriptionName, NoLocal: info.NoLocal,
-		Browse: info.Browser, Exclusive: info.Exclusive, Priority: int(info.Priority),
+		Browse: info.Browser, Exclusive: info.Exclusive, Priority: int(info.Priority), MaxBuffered: maxBuffered,
 	})
 	if err != nil {
 		return fmt.Errorf("consume from %.300s: %w", info.Destination, err)
 	}
 	k := &consumer{
-		conn: c, id: info.ConsumerID, destination: info.Destination, subscription: sub, prefetch: clampPrefetch(info.PrefetchSize),
+		conn: c, id: info.ConsumerID, destination: info.Destination, subscription: sub,
 		leased: !info.Browser && (sub.Filter == "" || info.SubscriptionName != ""), unacked: unackedList{account: c.Account},
 	}
 	c.Account.Add(k.memoryBytes())
+	if sub.Buffer != nil {
+		k.kept = newKeptList(sub.Buffer, pendingLimit, max(prefetch, 1))
+	}
 	k.source = sub.Consume(k)
-	k.source.SetPrefetch(max(k.prefetch, 1))
+	k.prefetch = k.limitPrefetch(prefetch)
 	c.Lock()
 	c.consumers[id] = k
 	k.source.StartLocked()
@@ -112,14 +120,26 @@ func parseSelector(text string) (*selector.Selector, error) {
 	return nil, throw(classInvalidSelector, "%v", err)
 }
 
+// limitPrefetch returns the lower of the client's prefetch and the queue's prefetch setting. It reports the result to
+// the core, and also to the client if the client asked for more.
+func (k *consumer) limitPrefetch(prefetch int) int {
+	if limit := k.source.Prefetch(); limit > 0 && limit < prefetch {
+		prefetch = limit
+		k.conn.Lock()
+		k.conn.writeLocked(&wire.ConsumerControl{ConsumerID: k.id, Destination: k.destination, Prefetch: int32(limit)})
+		k.conn.Unlock()
+	}
+	k.source.SetPrefetch(max(prefetch, 1))
+	return prefetch
+}
+
 // setPrefetch handles ConsumerControl. A failover client restores its consumers with prefetch 0 and raises it later.
 func (c *conn) setPrefetch(cmd *wire.ConsumerControl) {
 	k := c.consumers[localID{cmd.ConsumerID.SessionID, cmd.ConsumerID.Value}]
 	if k == nil {
 		return
 	}
-	prefetch := clampPrefetch(cmd.Prefetch)
-	k.source.SetPrefetch(max(prefetch, 1))
+	prefetch := k.limitPrefetch(clampPrefetch(cmd.Prefetch))
 	c.Lock()
 	defer c.Unlock()
 	if k.prefetch = prefetch; prefetch > 0 {
@@ -144,6 +164,7 @@ func (c *conn) removeConsumer(id localID, lastSeen int64) error {
 	c.Unlock()
 	k.closed = true
 	k.requeue(lastSeen)
+	k.deleteKept(nil)
 	c.Account.Add(-k.memoryBytes())
 	c.Announce()
 	return k.subscription.Close()

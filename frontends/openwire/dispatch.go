@@ -58,6 +58,7 @@ func (k *consumer) DeliverLocked(batch []core.Delivery) int {
 		k.fill(&m, d)
 		m.MessageID.BrokerSequenceID, dispatch.RedeliveryCounter = sequence, m.RedeliveryCounter
 		var err error
+		start := len(b)
 		if b, err = wire.Append(b, &dispatch, c.version); err != nil {
 			k.unsendable = append(k.unsendable, core.Settlement{
 				Receipt: d.Receipt, Action: core.SettlePoison, Fallback: defaultDeadLetterQueue, Cause: err.Error(),
@@ -65,7 +66,11 @@ func (k *consumer) DeliverLocked(batch []core.Delivery) int {
 			continue
 		}
 		sent++
-		k.unacked.add(delivery{sequence: sequence, key: s.keyOf(m.MessageID), receipt: d.Receipt})
+		dispatched := delivery{sequence: sequence, key: s.keyOf(m.MessageID), receipt: d.Receipt}
+		k.unacked.add(dispatched)
+		if k.subscription.Buffer != nil {
+			k.keepLocked(dispatched, int64(len(b)-start))
+		}
 		if m.GroupSequence < 0 && len(d.Group) > 0 {
 			k.endedGroups = append(k.endedGroups, i)
 		}
@@ -92,7 +97,7 @@ func (k *consumer) fill(m *wire.Message, d *core.Delivery) {
 	jms.FromCore(d, m)
 }
 
-// AfterDeliver settles the messages that need no acknowledgement. It also releases each sticky group whose last message
+// AfterDeliver settles the messages that the broker cannot keep. It also releases each sticky group whose last message
 // is in the batch. As in ActiveMQ, a negative JMSXGroupSeq marks that message.
 func (k *consumer) AfterDeliver(batch []core.Delivery) {
 	options, settled := &k.subscription.Options, k.unsendable
@@ -108,10 +113,9 @@ func (k *consumer) AfterDeliver(batch []core.Delivery) {
 		return
 	}
 	if !k.leased {
-		// Free the subscription's buffer now. A topic consumer may delay its acknowledgement for thousands of messages.
-		for i := range batch {
-			settled = append(settled, core.Settlement{Receipt: batch[i].Receipt, Action: core.SettleDelete})
-		}
+		k.conn.Lock()
+		settled = k.trimKeptLocked(settled)
+		k.conn.Unlock()
 	}
 	if len(settled) > 0 {
 		k.conn.Settle(k.subscription.Queue, settled)

@@ -98,6 +98,7 @@ type outgoing struct {
 	targets    []destination.Target
 	msg        core.Message
 	persistent bool
+	retain     bool // store as the topic's retained message
 }
 
 // convert returns the message to publish for m. The result points into m's byte slices.
@@ -116,8 +117,30 @@ func (c *conn) convert(m *wire.Message) (o outgoing, err error) {
 		options.UserID = c.Client.Principal().Name
 	}
 	o.persistent = m.Persistent
-	o.msg, err = jms.ToCore(m, options)
+	if o.msg, err = jms.ToCore(m, options); err != nil {
+		return o, err
+	}
+	err = o.takeRetain()
 	return o, err
+}
+
+// takeRetain applies the property ActiveMQ.Retain. It removes the property, so that a consumer that forwards the message
+// does not retain it again.
+func (o *outgoing) takeRetain() error {
+	i := slices.IndexFunc(o.msg.Attributes, func(a core.Attribute) bool { return a.Name == "ActiveMQ.Retain" })
+	if i < 0 {
+		return nil
+	}
+	value := o.msg.Attributes[i].Value
+	o.retain = bytes.EqualFold(value, []byte("true"))
+	switch {
+	case !o.retain && !bytes.EqualFold(value, []byte("false")):
+		return throw(classJMS, "the property ActiveMQ.Retain must be true or false")
+	case o.retain && slices.ContainsFunc(o.targets, func(t destination.Target) bool { return t.Topic == "" || t.Temporary }):
+		return unsupported("ActiveMQ.Retain on a queue or a temporary topic")
+	}
+	o.msg.Attributes = slices.Delete(o.msg.Attributes, i, i+1)
+	return nil
 }
 
 // send handles a message: it publishes the message or adds it to a transaction.
@@ -230,5 +253,6 @@ func (c *conn) ensureQueues(targets []destination.Target) error {
 func (c *conn) topicPublish(t destination.Target, o *outgoing) core.TopicPublish {
 	return core.TopicPublish{
 		Topic: t.Topic, Messages: []core.Message{o.msg}, From: c.destinations.Publisher(), Unreliable: !o.persistent, Reply: t.Temporary,
+		Retain: o.retain,
 	}
 }

@@ -210,6 +210,9 @@ func (c *conn) endTx(id int64, committed bool) {
 			k.unacked.reopen(t)
 		}
 		c.Unlock()
+		if committed {
+			k.deleteKept(t)
+		}
 		if k.closed {
 			k.requeue(lastSeenUnknown)
 		}
@@ -231,6 +234,7 @@ func (c *conn) ackInTxLocked(t *transaction, k *consumer, ack *wire.MessageAck) 
 	if k != nil {
 		from, to, exact := k.coveredLocked(ack)
 		if k.unacked.credit(to); !k.leased {
+			k.ackKeptInTxLocked(t, ack)
 			k.unacked.remove(from, to)
 			return nil
 		}
