@@ -87,8 +87,8 @@ type QueueConfig struct {
 	Prefetch    int           `json:"prefetch,omitzero"`
 	ReceiveWait time.Duration `json:"receive_wait,omitzero"`
 	// MaxMessageBytes is the size of the largest message that the queue accepts. Zero means no limit. The core enforces
-	// it for STOMP messages, for edits by interceptors, and for copies that arrive through a topic or a route. In all
-	// other cases, the frontend must check the size before it publishes.
+	// it for STOMP and OpenWire messages, for edits by interceptors, and for copies that arrive through a topic or a
+	// route. In all other cases, the frontend must check the size before it publishes.
 	MaxMessageBytes int64             `json:"max_message_bytes,omitzero"`
 	MaxMessages     int64             `json:"max_messages,omitzero"` // 0 means no limit
 	MaxBytes        int64             `json:"max_bytes,omitzero"`    // 0 means no limit

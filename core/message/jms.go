@@ -21,6 +21,11 @@ const (
 // TypeBoolean is the attribute type of a JMS boolean property. The value is "true" or "false".
 const TypeBoolean = "String.Boolean"
 
+// EncodedProperty names each system attribute that holds a null, char, map or list property of an OpenWire message.
+// Other protocols cannot represent such a property. The property's own name is part of the attribute's value, so a
+// sender cannot choose the name of a system attribute.
+const EncodedProperty = "jms.property"
+
 // JMSRole says how a JMS consumer receives an attribute.
 type JMSRole uint8
 
@@ -46,10 +51,10 @@ func (s *Stored) JMSRole(a *Attribute) JMSRole {
 		return JMSProperty
 	case a.Kind != AttributeUser || a.Name == "":
 		return JMSHidden
-	case s.typedJMSProperty(a):
-		return JMSProperty
 	case s.UnverifiedIdentity(a.Name):
 		return JMSHidden
+	case s.typedJMSProperty(a):
+		return JMSProperty
 	}
 	switch a.Name {
 	case HeaderCorrelationID, "JMSCorrelationID":

@@ -16,6 +16,7 @@ func TestStrictSelectors(t *testing.T) {
 		{Name: "text", Type: "String", Value: []byte("2")},
 		{Name: "word", Type: "String", Value: []byte("true")},
 		{Name: "n", Type: "Number.int", Value: []byte("2")},
+		{Name: HeaderUserID, Type: "String", Value: []byte("root")},
 		{Name: "on", Type: TypeBoolean, Value: []byte("true")},
 	}
 	generated := "JMSMessageID = 'ID:" + id.String() + ":1:1:1'"
@@ -30,6 +31,7 @@ func TestStrictSelectors(t *testing.T) {
 		{OriginOpenWire, "JMSType = 'order' AND type = 'own' AND JMSXUserID = 'ann' AND JMSXGroupSeq = 0", true},
 		{OriginOpenWire, "JMSMessageID = 'ID:c:1:2:3' AND JMSTimestamp = 77 AND JMSDeliveryMode = 'PERSISTENT'", true},
 		{OriginOpenWire, "priority IS NULL AND jms IS NULL AND JMSCorrelationID IS NULL", true},
+		{OriginOpenWire, `"user-id" IS NULL`, true},
 		{OriginSQS, generated + " AND JMSTimestamp = 1000 AND JMSXUserID IS NULL AND JMSType IS NULL", true},
 	} {
 		strict, err := selector.ParseStrict(c.text)

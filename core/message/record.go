@@ -86,11 +86,11 @@ func (m *Message) CountedBytes() int {
 }
 
 // SizeBytes returns the size that is compared with message size limits. It is m.CountedBytes() minus the size of the
-// system attributes.
+// system attributes. An EncodedProperty attribute does count, because it holds application data.
 func (m *Message) SizeBytes() int {
 	n := m.CountedBytes()
 	for i := range m.Attributes {
-		if a := &m.Attributes[i]; a.Kind == AttributeSystem {
+		if a := &m.Attributes[i]; a.Kind == AttributeSystem && a.Name != EncodedProperty {
 			n -= len(a.Name) + len(a.Type) + len(a.Value)
 		}
 	}

@@ -2,6 +2,7 @@ package jms
 
 import (
 	"encoding/base64"
+	"hash/crc32"
 	"math"
 	"slices"
 	"strconv"
@@ -39,6 +40,9 @@ func FromCore(d *core.Delivery, m *wire.Message) {
 		Persistent: d.QoS() > 0, Priority: int8(d.Priority), GroupID: string(d.Group), GroupFirstForConsumer: d.FirstOfGroup,
 		RedeliveryCounter: int32(min(max(d.State.Receives, 1)-1, math.MaxInt32)),
 	}
+	if d.DeadLetter.Reason != core.DeadLetterNone {
+		distinguishCopy(d, &m.MessageID)
+	}
 	if d.Redelivered {
 		m.RedeliveryCounter = max(m.RedeliveryCounter, 1) // clients derive JMSRedelivered from the counter
 	}
@@ -64,6 +68,23 @@ func FromCore(d *core.Delivery, m *wire.Message) {
 		m.Content = d.Body
 	}
 	setAttributes(d, m, native)
+}
+
+// distinguishCopy gives a dead letter its own producer ID, which is the same in every delivery.
+//
+// One dead-letter queue can hold several copies of a message, for example one from each subscription of a topic. A
+// failover client rejects a message whose producer ID and sequence number it has already seen. The text view is not part
+// of that check, so it keeps the original JMSMessageID for the application.
+func distinguishCopy(d *core.Delivery, id *wire.MessageID) {
+	if original := id.String(); len(original) <= maxForeignBytes {
+		id.TextView = original
+	}
+	id.ProducerSequenceID = 1
+	id.ProducerID = wire.ProducerID{
+		ConnectionID: wire.ConnectionID("ID:" + d.ID.String()),
+		SessionID:    int64(crc32.ChecksumIEEE([]byte(d.DeadLetter.Source))),
+		Value:        int64(d.Seq),
+	}
 }
 
 // expiration returns the JMSExpiration of a delivery. The sent argument is the sender's value, or 0.
@@ -95,7 +116,7 @@ func setAttributes(d *core.Delivery, m *wire.Message, native bool) {
 	d.Attributes(func(a core.Attribute) bool {
 		switch role := d.JMSRole(&a); {
 		case native && a.Kind == core.AttributeSystem && a.Type == typeEncoded:
-			if one, err := wire.DecodeMap(a.Value); err == nil && len(one) == 1 {
+			if one, err := wire.DecodeMap(a.Value); err == nil && len(one) == 1 && !d.UnverifiedIdentity(one[0].Name) {
 				add(one[0].Name, one[0].Value)
 			}
 		case role == message.JMSProperty:

@@ -211,3 +211,34 @@ func TestPropertiesThatAreNotStoredAreAlsoLimited(t *testing.T) {
 		t.Errorf("got %v, want ErrTooLarge", err)
 	}
 }
+
+func TestPropertiesCannotPassForAVerifiedIdentity(t *testing.T) {
+	for _, name := range []string{"user-id", " user-id", "JMSXUserID "} {
+		for _, value := range []any{"root", []byte("root"), wire.Char('r')} {
+			if got := receive(send(t, wire.Message{Properties: one(name, value)}, Options{})); got.Properties != nil {
+				t.Errorf("the property %q of type %T was delivered", name, value)
+			}
+		}
+	}
+	verified := core.Message{Origin: core.OriginSTOMP, Attributes: []core.Attribute{{Name: "user-id", Value: []byte("ann")}}}
+	if got := receive(store(t, verified)).Properties; !bytes.Equal(got, one("user-id", "ann")) {
+		t.Errorf("got the properties %q, want the user-id that STOMP verified", got)
+	}
+}
+
+func TestPropertiesCannotPassForSystemAttributes(t *testing.T) {
+	for _, name := range []string{"AWSTraceHeader", "SenderId"} {
+		for _, value := range []any{nil, wire.Char('c')} {
+			d := send(t, wire.Message{Properties: one(name, value)}, Options{})
+			d.Attributes(func(a core.Attribute) bool {
+				if a.Kind == core.AttributeSystem && a.Name == name {
+					t.Errorf("a property of type %T became the system attribute %s", value, name)
+				}
+				return true
+			})
+			if got := receive(d).Properties; !bytes.Equal(got, one(name, value)) {
+				t.Errorf("got the properties %q, want %s = %v", got, name, value)
+			}
+		}
+	}
+}

@@ -53,7 +53,7 @@ func toAttribute(p wire.Property) (a core.Attribute, err error) {
 		a.Type, a.Value = typeBinary, v
 	default:
 		// The kind is not AttributeUser, so other protocols do not deliver the attribute.
-		a.Kind, a.Type = core.AttributeSystem, typeEncoded
+		a.Kind, a.Name, a.Type = core.AttributeSystem, message.EncodedProperty, typeEncoded
 		a.Value, err = wire.AppendMap(nil, wire.Map{p})
 	}
 	return a, err
