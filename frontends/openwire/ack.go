@@ -3,7 +3,6 @@ package openwire
 import (
 	"cmp"
 	"errors"
-	"slices"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/openwire/wire"
@@ -65,22 +64,42 @@ func (k *consumer) settle(ack *wire.MessageAck) {
 	}
 	c.server.counters.settled(ack.AckType, len(batch))
 	c.beginCommit(0)
-	if err := c.SettleAsync(queue, batch, func(_ []error, err error) { c.endCommit(h, 0, err) }); err != nil {
-		if errors.Is(err, core.ErrNoQueue) {
-			err = nil // the messages were deleted with the queue
+	done := func(errs []error, err error) { c.endSettle(h, errs, err) }
+	if err := c.SettleAsync(queue, batch, done); err != nil {
+		done(nil, err)
+	}
+}
+
+// endSettle responds to an acknowledgement, given the core's results for each message and for the whole call.
+//
+// If the core refused to settle a message, endSettle closes the connection, which requeues the message. The client
+// never repeats an acknowledgement, and the cause of the refusal would usually prevent a release too.
+func (c *conn) endSettle(h wire.Header, errs []error, err error) {
+	if errors.Is(err, core.ErrNoQueue) {
+		err = nil // the messages were deleted with the queue
+	}
+	for _, e := range errs {
+		// These errors mean that the message is no longer leased, for example after a purge.
+		if e != nil && !isAny(e, core.ErrNoMessage, core.ErrNotInFlight, core.ErrReceiptExpired, core.ErrForeignReceipt) {
+			err = cmp.Or(err, e)
 		}
-		c.endCommit(h, 0, err)
+	}
+	c.Lock()
+	defer c.Unlock()
+	c.endCommitLocked(h, 0, err)
+	if err != nil {
+		c.StopLocked()
 	}
 }
 
 // takeLocked removes the deliveries that ack settles, and returns their settlements.
 func (k *consumer) takeLocked(ack *wire.MessageAck) []core.Settlement {
-	from, to, _ := k.coveredLocked(ack)
+	cover := k.coveredLocked(ack)
 	s := core.Settlement{Action: core.SettleDelete}
 	switch ack.AckType {
 	case wire.AckDelivered, wire.AckRedelivered:
-		if k.unacked.credit(to); !k.leased {
-			k.unacked.remove(0, to)
+		if k.unacked.credit(cover.to); !k.leased {
+			k.unacked.remove(0, cover.to)
 		}
 		return nil
 	case wire.AckPoison:
@@ -88,48 +107,28 @@ func (k *consumer) takeLocked(ack *wire.MessageAck) []core.Settlement {
 	case wire.AckExpired:
 		s.Action = core.SettleExpired
 	}
-	covered := k.unacked.all[from:to]
-	if slices.ContainsFunc(covered, func(d delivery) bool { return d.tx != nil }) {
-		return nil // the open transaction decides what happens to these messages
+	batch := make([]core.Settlement, 0, cover.to-cover.from)
+	for d := range k.unacked.covered(cover) {
+		if d.tx != nil {
+			return nil // the open transaction decides what happens to these messages
+		}
+		s.Receipt = d.receipt
+		batch = append(batch, s)
 	}
-	batch := make([]core.Settlement, len(covered))
-	for i := range covered {
-		s.Receipt = covered[i].receipt
-		batch[i] = s
+	if cover.chosen != nil && len(batch) < int(ack.MessageCount) {
+		k.unacked.credit(cover.to) // consumed messages that could not be identified must not fill the prefetch limit
 	}
-	k.unacked.remove(from, to)
+	k.unacked.removeCovered(cover)
 	return batch
 }
 
-// coveredLocked returns the range of k.unacked.all that ack refers to. The range is empty if the acknowledged message is
-// unknown, and never holds more messages than the client has counted. The result is exact if the range matches the
-// acknowledgement's first message and count.
-func (k *consumer) coveredLocked(ack *wire.MessageAck) (from, to int, exact bool) {
-	s, l := k.conn.server, &k.unacked
-	last := l.find(s.keyOf(ack.LastMessageID), ack.LastMessageID.BrokerSequenceID)
-	if last < 0 {
-		return 0, 0, false
-	}
-	count := int(ack.MessageCount)
-	if ack.AckType == wire.AckIndividual || count <= 1 {
-		return last, last + 1, true
-	}
-	from, to = max(last+1-count, 0), last+1
-	switch first := l.find(s.keyOf(ack.FirstMessageID), ack.FirstMessageID.BrokerSequenceID); {
-	case ack.TransactionID.IsZero() && l.all[last].sequence != ack.LastMessageID.BrokerSequenceID:
-		// The client counted the deliveries of an earlier connection. It may not have seen the messages that now precede
-		// the last one. In a transaction, the client itself checks that the same messages were delivered again.
-		return last, to, false
-	case ack.FirstMessageID == wire.MessageID{}:
-		return from, to, to-from == count
-	case first < 0:
-		return from, to, false
-	case first < from || first > last:
-		// The client consumed in another order, for example by priority. It may not have seen the messages in between.
-		return last, to, false
-	default:
-		return first, to, to-first == count
-	}
+// mayBatchLocked reports whether a healthy client may be waiting for more messages before it acknowledges any.
+//
+// With optimizeAcknowledge, a client waits until it has consumed 65% of its prefetch count. A topic subscriber in
+// DUPS_OK_ACKNOWLEDGE mode waits for 50%, and the broker cannot tell that mode from the others.
+func (k *consumer) mayBatchLocked() bool {
+	batches := k.optimizedAcks || k.subscription.Filter != ""
+	return batches && k.unacked.credited == 0 && 100*len(k.unacked.all) < 65*k.prefetch
 }
 
 // checkAckTimeout closes the connection if a consumer holds messages and has acknowledged none for too long. The time
@@ -139,6 +138,9 @@ func (c *conn) checkAckTimeout(now int64) {
 	defer c.Unlock()
 	hold := c.server.config.Hold
 	for _, k := range c.consumers {
+		if k.mayBatchLocked() {
+			k.activeAt = now
+		}
 		if k.leased && len(k.unacked.all) > 0 && now-k.activeAt > hold.Milliseconds() && !c.StoppedLocked() {
 			c.server.counters.ackTimeouts.Add(1)
 			c.HurryLocked()

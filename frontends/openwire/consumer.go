@@ -26,8 +26,9 @@ type consumer struct {
 	source       *push.Consumer
 	// leased is false for a browser and for a non-durable topic subscriber. Their messages can never be redelivered by
 	// the broker, so the unacked list only tracks their prefetch capacity. See also keptList.
-	leased bool
-	closed bool // used only by the reader
+	leased        bool
+	closed        bool // used only by the reader
+	optimizedAcks bool // the client uses optimizeAcknowledge
 
 	// Used only by the Sink methods.
 	batchTime   int64             // when delivery of the current batch began, in Unix milliseconds
@@ -86,6 +87,7 @@ func (c *conn) addConsumer(info *wire.ConsumerInfo) error {
 		conn: c, id: info.ConsumerID, destination: info.Destination, subscription: sub,
 		leased: !info.Browser && (sub.Filter == "" || info.SubscriptionName != ""), unacked: unackedList{account: c.Account},
 	}
+	k.optimizedAcks = info.OptimizedAcknowledge
 	c.Account.Add(k.memoryBytes())
 	if sub.Buffer != nil {
 		k.kept = newKeptList(sub.Buffer, pendingLimit, max(prefetch, 1))

@@ -66,7 +66,7 @@ func (k *consumer) DeliverLocked(batch []core.Delivery) int {
 			continue
 		}
 		sent++
-		dispatched := delivery{sequence: sequence, key: s.keyOf(m.MessageID), receipt: d.Receipt}
+		dispatched := delivery{sequence: sequence, key: s.keyOf(m.MessageID), receipt: d.Receipt, priority: min(d.Priority, core.MaxPriority)}
 		k.unacked.add(dispatched)
 		if k.subscription.Buffer != nil {
 			k.keepLocked(dispatched, int64(len(b)-start))

@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"net"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/openwire"
 	"github.com/leasemq/broker/frontends/openwire/openwiretest"
@@ -20,6 +22,7 @@ type fixture struct {
 	t       *testing.T
 	core    *core.Client
 	address string
+	acl     *atomic.Pointer[access.Policy] // holds nil to allow everything
 }
 
 func start(t *testing.T, tune ...func(*openwire.Config)) *fixture {
@@ -31,9 +34,10 @@ func start(t *testing.T, tune ...func(*openwire.Config)) *fixture {
 		f(config)
 	}
 	plugintest.Init(t, p)
-	engine := frontendtest.NewEngine(t, frontendtest.WithPlugins(p))
+	acl := new(atomic.Pointer[access.Policy])
+	engine := frontendtest.NewEngine(t, frontendtest.WithPlugins(p), func(o *core.Options) { o.Access = acl.Load })
 	addresses, _ := frontendtest.Serve(t, p, engine)
-	return &fixture{t: t, core: engine.Client(core.Principal{Broker: true}), address: addresses["openwire"]}
+	return &fixture{t: t, core: engine.Client(core.Principal{Broker: true}), address: addresses["openwire"], acl: acl}
 }
 
 func (f *fixture) dial() net.Conn {

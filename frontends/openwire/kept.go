@@ -119,8 +119,8 @@ func (k *consumer) settleKept(ack *wire.MessageAck) {
 		return
 	}
 	c.beginCommit(0)
-	if err := c.SettleAsync(k.subscription.Queue, batch, func(_ []error, err error) { c.endCommit(h, 0, err) }); err != nil {
-		c.endCommit(h, 0, err)
+	if err := c.SettleAsync(k.subscription.Queue, batch, func(errs []error, err error) { c.endSettle(h, errs, err) }); err != nil {
+		c.endSettle(h, nil, err)
 	}
 }
 

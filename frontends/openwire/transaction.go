@@ -230,26 +230,28 @@ func (c *conn) rollbackAll() {
 // The messages stop counting against the prefetch limit right away. Otherwise a client could never consume more
 // messages in one transaction than its prefetch limit.
 func (c *conn) ackInTxLocked(t *transaction, k *consumer, ack *wire.MessageAck) error {
-	var covered []delivery
+	var cover coverage
+	count := 0
 	if k != nil {
-		from, to, exact := k.coveredLocked(ack)
-		if k.unacked.credit(to); !k.leased {
+		cover = k.coveredLocked(ack)
+		if k.unacked.credit(cover.to); !k.leased {
 			k.ackKeptInTxLocked(t, ack)
-			k.unacked.remove(from, to)
+			k.unacked.removeCovered(cover)
 			return nil
 		}
-		if exact {
-			covered = k.unacked.all[from:to]
+		for d := range k.unacked.covered(cover) {
+			cover.held = cover.held && (d.tx == nil || d.tx == t)
+			count++
 		}
 	}
-	if len(covered) == 0 || slices.ContainsFunc(covered, func(d delivery) bool { return d.tx != nil && d.tx != t }) {
+	if !cover.held {
 		return throw(classRolledBack, "message %.200s is not delivered to this consumer; the connection may have failed over", ack.LastMessageID)
 	}
-	if err := t.grow(len(covered), 0); err != nil {
+	if err := t.grow(count, 0); err != nil {
 		return err
 	}
-	for i := range covered {
-		covered[i].tx = t
+	for d := range k.unacked.covered(cover) {
+		d.tx = t
 	}
 	if !slices.Contains(t.consumers, k) {
 		t.consumers = append(t.consumers, k)

@@ -14,6 +14,7 @@ type delivery struct {
 	sequence int64 // the broker sequence ID in the dispatched message's ID
 	key      messageKey
 	receipt  core.Receipt
+	priority uint8        // the JMS priority, at most core.MaxPriority
 	tx       *transaction // the open transaction in which the client acknowledged the message, or nil
 }
 
@@ -25,7 +26,9 @@ type unackedList struct {
 	// credited is the number of leading deliveries that the application has received. They no longer count toward the
 	// prefetch limit, because they have left the client's prefetch buffer.
 	credited int
-	account  *budget.Account
+	// reordered is true once the client has acknowledged messages in another order than they were dispatched.
+	reordered bool
+	account   *budget.Account
 }
 
 // prefetched returns the number of deliveries that count toward the prefetch limit.

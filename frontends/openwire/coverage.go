@@ -1,0 +1,121 @@
+package openwire
+
+import (
+	"iter"
+	"slices"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/openwire/wire"
+)
+
+// coverage identifies the deliveries of an unackedList that an acknowledgement refers to.
+type coverage struct {
+	from, to int
+	chosen   []bool // indexed like the list; nil means every delivery in the range
+	// held is false if the client has counted messages that may no longer be delivered to the consumer.
+	held bool
+}
+
+// covered iterates over the deliveries in c.
+func (l *unackedList) covered(c coverage) iter.Seq[*delivery] {
+	return func(yield func(*delivery) bool) {
+		for i := c.from; i < c.to; i++ {
+			if (c.chosen == nil || c.chosen[i]) && !yield(&l.all[i]) {
+				return
+			}
+		}
+	}
+}
+
+// removeCovered removes the deliveries in c.
+func (l *unackedList) removeCovered(c coverage) {
+	if c.chosen == nil {
+		l.remove(c.from, c.to)
+		return
+	}
+	i := -1
+	l.removeIf(func(*delivery) bool { i++; return c.chosen[i] })
+}
+
+// coveredLocked returns the deliveries that ack refers to. The result is empty if the acknowledged message is unknown,
+// and never holds more messages than the client has counted.
+//
+// An acknowledgement names only the first and last message that the application consumed, and their count. A client
+// consumes either in dispatch order or by priority, and does not tell the broker which. Dispatch order is assumed until
+// an acknowledgement contradicts that order.
+func (k *consumer) coveredLocked(ack *wire.MessageAck) coverage {
+	s, l := k.conn.server, &k.unacked
+	last := l.find(s.keyOf(ack.LastMessageID), ack.LastMessageID.BrokerSequenceID)
+	if last < 0 {
+		return coverage{}
+	}
+	count, first := int(ack.MessageCount), last
+	onlyLast := coverage{from: last, to: last + 1}
+	stale := l.all[last].sequence != ack.LastMessageID.BrokerSequenceID
+	if ack.AckType == wire.AckIndividual || count <= 1 {
+		count = 1
+	} else if first = l.find(s.keyOf(ack.FirstMessageID), ack.FirstMessageID.BrokerSequenceID); first >= 0 {
+		stale = stale || l.all[first].sequence != ack.FirstMessageID.BrokerSequenceID
+	}
+	contiguous := last+1-first == count
+	if ack.AckType == wire.AckStandard && !stale && first >= 0 {
+		overtook := first > 0 && l.all[first-1].priority < l.all[first].priority && l.all[first-1].tx == nil
+		l.reordered = l.reordered || overtook || !contiguous
+	}
+	switch {
+	case count == 1:
+		onlyLast.held = true
+		return onlyLast
+	case stale && (ack.TransactionID.IsZero() || first >= 0 && !contiguous):
+		// The client counted the deliveries of an earlier connection. It may not have seen the messages that now precede
+		// the last one. In a transaction, the client itself checks that the same messages were delivered again.
+		return onlyLast
+	case first < 0 && k.leased && l.reordered && ack.FirstMessageID != wire.MessageID{}:
+		return onlyLast
+	case first < 0:
+		from := max(last+1-count, 0)
+		return coverage{from: from, to: last + 1, held: ack.FirstMessageID == wire.MessageID{} && last+1-from == count}
+	case contiguous && (stale || !l.reordered):
+		return coverage{from: first, to: last + 1, held: true}
+	default:
+		return l.coveredByPriority(first, last, count)
+	}
+}
+
+// coveredByPriority returns the deliveries that the application has certainly seen, if it consumed count messages that
+// began with l.all[first] and ended with l.all[last].
+//
+// The deduction rests on one rule: a message never overtakes an earlier message of the same or a higher priority.
+func (l *unackedList) coveredByPriority(first, last, count int) coverage {
+	precedes := func(i, j int) bool { return i < j && l.all[i].priority >= l.all[j].priority }
+	chosen, missing := make([]bool, len(l.all)), count
+	var candidates []int // deliveries that may or may not be among the counted ones
+	for i := range l.all {
+		switch {
+		case i == first, i == last, precedes(i, last) && !precedes(i, first):
+			chosen[i] = true
+			missing--
+		case !precedes(i, first) && !precedes(last, i):
+			candidates = append(candidates, i)
+		}
+	}
+	if missing < 0 { // the client broke the rule, for example by delaying a redelivery
+		return coverage{from: last, to: last + 1, held: true}
+	}
+	held := missing <= len(candidates)
+	// A candidate was consumed if too few others could have been consumed without overtaking that candidate.
+	var later [core.MaxPriority + 1]int // number of candidates from the current one onward, by priority
+	for _, i := range slices.Backward(candidates) {
+		priority, others := l.all[i].priority, len(candidates)
+		later[priority]++
+		for _, n := range later[:priority+1] {
+			others -= n
+		}
+		chosen[i] = held && others < missing
+	}
+	to := len(chosen)
+	for !chosen[to-1] {
+		to--
+	}
+	return coverage{to: to, chosen: chosen, held: held}
+}
