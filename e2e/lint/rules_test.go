@@ -62,7 +62,7 @@ func importRules() []importRule {
 		{
 			"frontends/destination",
 			[]string{"core/...", "plugins", "frontends", "frontends/push"},
-			[]string{"frontends/frontendtest", "frontends/stomp", "plugins/plugintest"},
+			[]string{"storage", "frontends/frontendtest", "frontends/stomp", "plugins/plugintest"},
 		},
 		{
 			"frontends/*",

@@ -2,6 +2,7 @@ package destination
 
 import (
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/leasemq/broker/core"
@@ -24,7 +25,8 @@ const (
 // ConnOptions describes a connection to [Server.NewConn].
 type ConnOptions struct {
 	// ResumeID is an optional ID that the client repeats when it reconnects, such as OpenWire's connection ID. A
-	// connection takes over a client ID at once if the holder has the same ResumeID and the same user.
+	// connection takes over a client ID at once if the holder has the same ResumeID and the same user. The names of
+	// the connection's temporary destinations must start with its ResumeID.
 	ResumeID string
 	// End closes the connection and must not block. The reason wraps [ErrReplaced], [ErrDeleted] or [ErrSlowConsumer].
 	// End is called without the connection's lock, at any time after NewConn, and possibly more than once.
@@ -53,6 +55,9 @@ type Conn struct {
 	memoryQueues  uint64 // number of queue names that have been generated for non-durable subscriptions
 
 	temporaries map[Name]*temporary // guarded by temporaries.mu
+
+	reserveMu   sync.Mutex
+	reservation *reservation // of options.ResumeID; nil before the first temporary destination, or if anonymous
 }
 
 // NewConn returns the state for a connection whose client has authenticated. The caller must call [Conn.Release] when
@@ -183,6 +188,7 @@ func (c *Conn) Release() {
 		}
 	}
 	c.releaseTemporaries()
+	c.releaseReservation()
 	r := c.server.shared
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -71,7 +71,7 @@ func newNode(t *testing.T) *node {
 	addresses, stop := frontendtest.Serve(t, n.stomp, n.engine)
 	n.server = destination.NewServer(destination.Options{Name: "jms", Origin: core.OriginPlugin, Host: host, Broker: n.engine, AutoCreate: true})
 	server := push.NewServer(push.Options{
-		Name: "jms", Host: host, Config: push.Config{MaxConnections: 10},
+		Name: "jms", Host: host, Config: push.Config{MaxConnections: 100},
 		NewHandler: func(c *push.Conn) push.Handler { return &client{conn: c, node: n, done: make(chan struct{})} },
 	})
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -135,6 +135,12 @@ func (n *node) tryConnect(user, clientID, resumeID string) (*client, error) {
 
 func (n *node) connect(user, clientID string) *client {
 	c, err := n.tryConnect(user, clientID, "")
+	must(n.t, err)
+	return c
+}
+
+func (n *node) connectWithID(user, resumeID string) *client {
+	c, err := n.tryConnect(user, "", resumeID)
 	must(n.t, err)
 	return c
 }
@@ -291,13 +297,13 @@ func TestDurableSubscriptionsAreSharedBetweenFrontends(t *testing.T) {
 func TestTemporaryDestinations(t *testing.T) {
 	for _, kind := range []destination.Kind{destination.TempQueue, destination.TempTopic} {
 		n, name := newNode(t), destination.Name{Kind: kind, Text: "ID:a:1"}
-		owner, bob := n.connect("ann", ""), n.connect("bob", "")
+		owner, bob := n.connectWithID("ann", "ID:a"), n.connect("bob", "")
 		must(t, owner.CreateTemporary(name))
 		var events []bool
 		stop := n.server.WatchTemporaries(func(got destination.Name, exists bool) { events = append(events, exists) })
 		s := owner.subscribe(name, destination.SubscribeOptions{})
 
-		want(t, bob.CreateTemporary(name), destination.ErrInUse)
+		want(t, n.connectWithID("ann", "ID:a").CreateTemporary(name), destination.ErrInUse)
 		want(t, bob.DeleteTemporary(name), core.ErrForbidden)
 		_, err := bob.Subscribe(name, destination.SubscribeOptions{})
 		want(t, err, core.ErrForbidden)
@@ -319,6 +325,31 @@ func TestTemporaryDestinations(t *testing.T) {
 		if !slices.Equal(events, []bool{true, false, true, false}) {
 			t.Errorf("the watcher saw %v, want two creations and deletions", events)
 		}
+	}
+}
+
+func TestTemporaryNamesAreReservedForTheirUser(t *testing.T) {
+	for _, kind := range []destination.Kind{destination.TempQueue, destination.TempTopic} {
+		n := newNode(t)
+		first, next := destination.Name{Kind: kind, Text: "ID:a:1"}, destination.Name{Kind: kind, Text: "ID:a:2"}
+		wantRefused := func() {
+			t.Helper()
+			for _, thief := range [][2]string{{"bob", "ID:b"}, {"bob", "ID"}, {"bob", "ID:a"}, {"bob", ""}, {"", "ID:a"}} {
+				c := n.connectWithID(thief[0], thief[1])
+				want(t, c.CreateTemporary(first), core.ErrForbidden)
+				want(t, c.CreateTemporary(next), core.ErrForbidden)
+				c.hangUp()
+			}
+		}
+		owner := n.connectWithID("ann", "ID:a")
+		must(t, owner.CreateTemporary(first))
+		wantRefused()
+		owner.hangUp()
+		wantRefused()
+		// As after a failover, the new server knows only the stored records.
+		n.server = destination.NewServer(destination.Options{Name: "jms", Host: plugintest.NewHost(), Broker: n.engine})
+		wantRefused()
+		must(t, n.connectWithID("ann", "ID:a").CreateTemporary(first))
 	}
 }
 

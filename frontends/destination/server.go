@@ -53,11 +53,14 @@ type Server struct {
 	options Options
 	client  *core.Client // exempt from the ACL
 	shared  *registry
+
+	reservations reservations
 }
 
 // NewServer returns a server that shares client IDs and temporary destinations with the node's other servers.
 func NewServer(o Options) *Server {
 	s := &Server{options: o, client: o.Broker.Client(core.Principal{Broker: true}), shared: plugins.Share(o.Host, newRegistry)}
+	s.reservations.client, s.reservations.limit = s.client, maxUserReservations
 	s.shared.mu.Lock()
 	defer s.shared.mu.Unlock()
 	s.shared.servers[o.Name] = s

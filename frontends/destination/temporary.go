@@ -44,9 +44,20 @@ func ValidTemporaryName(text string) bool {
 
 // CreateTemporary creates a destination of the kind TempQueue or TempTopic, which exists until it is deleted or the
 // connection ends. It does nothing if this connection has already created the destination.
+//
+// The name must be the connection's ResumeID, a colon and a suffix without colons. The first call reserves the ResumeID
+// for the connection's user. CreateTemporary returns core.ErrForbidden if another user has reserved that ID.
 func (c *Conn) CreateTemporary(n Name) error {
 	if n.Kind < TempQueue || !ValidTemporaryName(n.Text) {
 		return fmt.Errorf("%w: the temporary destination %.300q must have a name of the form CONNECTION:NUMBER", ErrInvalid, n.Text)
+	}
+	// Compare everything before the last colon. A prefix check would let the ID "a" use the names of the ID "a:1".
+	if id := c.options.ResumeID; id == "" || n.Text[:strings.LastIndexByte(n.Text, ':')] != id {
+		return fmt.Errorf("%w: the temporary destination %.300q must be named after its connection, as in %.300q",
+			core.ErrForbidden, n.Text, id+":1")
+	}
+	if err := c.reserve(); err != nil {
+		return err
 	}
 	all := &c.server.shared.temporaries
 	all.mu.Lock()
@@ -82,6 +93,23 @@ func (c *Conn) CreateTemporary(n Name) error {
 		w.notify(n, true)
 	}
 	return nil
+}
+
+// reserve reserves the connection's ResumeID for its user, unless the connection has already done so.
+func (c *Conn) reserve() (err error) {
+	c.reserveMu.Lock()
+	defer c.reserveMu.Unlock()
+	if c.reservation == nil {
+		c.reservation, err = c.server.reservations.acquire(c.conn.Context(), c.options.ResumeID, c.user)
+	}
+	return err
+}
+
+func (c *Conn) releaseReservation() {
+	c.reserveMu.Lock()
+	defer c.reserveMu.Unlock()
+	c.server.reservations.release(c.reservation)
+	c.reservation = nil
 }
 
 // DeleteTemporary deletes a temporary destination of this connection with its messages. It returns [ErrInUse] if the
