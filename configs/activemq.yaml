@@ -13,7 +13,7 @@ users_file: /etc/broker/users        # add users with "broker passwd"
 acl_file: /etc/broker/activemq.acl   # defines the groups; an example is next to this file
 
 topics:
-  virtual:
+  virtual:   # replaces the default rule for Consumer.*.VirtualTopic.>
     # The queue "VConsumers.billing.orders" receives the messages that are published to the topic "orders".
     - { match: ">", prefix: "VConsumers.*." }
 

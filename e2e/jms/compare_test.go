@@ -30,9 +30,14 @@ func TestCompareWithActiveMQ(t *testing.T) {
 	must(t, err)
 	load := compile(t, "client6", "Load.java")
 
-	node := startBroker(t)
-	ours := measure(t, load, node.Listeners["openwire"], node.PID(), phase)
-	node.Kill()
+	// Most of LeaseMQ's memory is storage buffers, which shrink with the memory limit. The limit 0 is the default.
+	limits := []string{"0", "128MiB"}
+	ours := make(map[string][2]measurement)
+	for _, limit := range limits {
+		node := startBroker(t, "--memory-limit", limit)
+		ours[limit] = measure(t, load, node.Listeners["openwire"], node.PID(), phase)
+		node.Kill()
+	}
 
 	// These are the heap limits of ActiveMQ's own start script. KahaDB syncs every write by default.
 	activeMQ, err := servers.ActiveMQ(t.Context(), t.TempDir(), "-Xms64m", "-Xmx1g")
@@ -40,13 +45,16 @@ func TestCompareWithActiveMQ(t *testing.T) {
 	defer activeMQ.Kill()
 	theirs := measure(t, load, activeMQ.Addresses["openwire"], activeMQ.PIDs[0], phase)
 
-	const row = "%-17s %-16s %10.*f %15.*f %8.*f"
-	t.Logf("%-17s %-16s %10s %15s %8s", "Workload", "Broker", "Messages/s", "CPU µs/message", "RSS MiB")
+	const row = "%-17s %-28s %10.*f %15.*f %8.*f"
+	t.Logf("%-17s %-28s %10s %15s %8s", "Workload", "Broker", "Messages/s", "CPU µs/message", "RSS MiB")
 	for i, name := range []string{"send and receive", "send only"} {
-		a, b := ours[i], theirs[i]
-		t.Logf(row, name, "LeaseMQ", 0, a.rate, 1, a.cpu, 0, a.rss)
+		b := theirs[i]
 		t.Logf(row, name, "ActiveMQ "+activeMQ.Version, 0, b.rate, 1, b.cpu, 0, b.rss)
-		t.Logf(row, name, "ratio", 2, a.rate/b.rate, 2, a.cpu/b.cpu, 2, a.rss/b.rss)
+		for _, limit := range limits {
+			a := ours[limit][i]
+			t.Logf(row, name, "LeaseMQ, memory limit "+limit, 0, a.rate, 1, a.cpu, 0, a.rss)
+			t.Logf(row, name, "ratio", 2, a.rate/b.rate, 2, a.cpu/b.cpu, 2, a.rss/b.rss)
+		}
 	}
 }
 
