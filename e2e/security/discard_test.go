@@ -20,7 +20,7 @@ func TestFullQueueFailsPublishOnEveryProtocol(t *testing.T) {
 	config := f.write("full.yaml", `
 queues: {b-full: {max_messages: 1}, b-free: {}, b-in: {publish_topic: b/x}}
 topics: {bindings: [{filter: b/x, queue: b-full}, {filter: b/x, queue: b-free}]}`)
-	f.node = harness.StartNode(t, "--memory", "--config", config)
+	f.node = harness.StartNode(t, harness.WithOpenWire("--memory", "--config", config)...)
 	publish := func() error {
 		_, err := f.tryAdmin("POST", "/api/v1/topics/messages", `{"topic":"b/x","messages":[{"body":"x"}]}`)
 		return err
@@ -36,6 +36,8 @@ topics: {bindings: [{filter: b/x, queue: b-full}, {filter: b/x, queue: b-free}]}
 			f.wantError(f.as("bob").send("b-in"), "The queue is full")
 		} else if err := c.publish("b/x", "x", false); strings.HasPrefix(f.name, "mqtt") {
 			f.wantError(err, "0x97")
+		} else if f.name == "openwire" {
+			f.wantError(err, "ResourceAllocationException")
 		} else {
 			f.wantError(err, "Queue is full")
 		}

@@ -268,6 +268,7 @@ func errorTable() []errorMapping {
 		{core.ErrForeignReceipt, http.StatusBadRequest, "bad_receipt"},
 		{core.ErrReceiptExpired, http.StatusConflict, "receipt_expired"},
 		{core.ErrNotInFlight, http.StatusConflict, "not_in_flight"},
+		{core.ErrNotHeld, http.StatusConflict, "not_in_flight"},
 		{core.ErrOverLimit, http.StatusTooManyRequests, "too_many_in_flight"},
 		{core.ErrQueueFull, http.StatusInsufficientStorage, "queue_full"},
 		{core.ErrMissingGroup, http.StatusBadRequest, "missing_group"},

@@ -229,6 +229,7 @@ func coreFaults() []coreFault {
 		{err: core.ErrBadReceipt, fault: faultReceiptHandle, message: "The input receipt handle is invalid."},
 		{err: core.ErrReceiptExpired, fault: faultInvalidParameter, message: "The receipt handle has expired."},
 		{err: core.ErrNotInFlight, fault: faultNotInFlight, message: "The message is not in flight."},
+		{err: core.ErrNotHeld, fault: faultNotInFlight, message: "The message is not in flight."},
 		{err: core.ErrOverLimit, fault: faultOverLimit, message: "Too many messages are in flight."},
 		{err: quota.ErrRate, fault: faultThrottled},
 		{err: core.ErrQuota, fault: faultOverLimit},
