@@ -70,7 +70,7 @@ func (e *Engine) newQueue(rec *queueRecord, qid QID, st QueueState, isNew bool) 
 func (q *queue) pagerLocked() *pager {
 	if q.pager == nil {
 		q.pager = &pager{
-			store: q.engine.store, name: q.name, qid: q.journal.qid, lanes: &q.lanes, dispatch: &q.dispatch,
+			memory: q.memory, store: q.engine.store, name: q.name, qid: q.journal.qid, lanes: &q.lanes, dispatch: &q.dispatch,
 			paged: sync.Cond{L: &q.mu},
 		}
 	}

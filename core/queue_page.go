@@ -15,6 +15,7 @@ import (
 // Callers hold the queue lock, but a page read releases it during I/O. The queue may change meanwhile, so each read
 // then checks that its result is still valid.
 type pager struct {
+	memory   *memoryBuffer // nil for a stored queue
 	store    Store
 	name     string // queue name, for errors
 	qid      QID

@@ -267,6 +267,10 @@ func (pg *pager) readSelected(c *candidate) error {
 	case pg.lanes.fifo():
 		return pg.evaluateHead(cl)
 	case cl.behind && !(position{due: c.e.due, seq: c.e.seq}).before(cl.pos):
+		if pg.memory != nil && cl.l != nil {
+			pg.evaluateMemory(cl)
+			return nil
+		}
 		return pg.evaluatePage(cl)
 	}
 	place := Place{Kind: PlaceDelayed, N: c.e.due}
@@ -319,6 +323,20 @@ func (pg *pager) evaluateHead(cl *cursorLane) error {
 	ok, err := cl.cursor.env.MatchRecord(cl.cursor.sel, rec)
 	cl.headSeq, cl.headMatches = le.seq, ok || pg.lanes.cfg.expired(rec, pg.dispatch.clock.Now())
 	return err
+}
+
+// evaluateMemory tests the selector on the messages of a memory queue that the cursor has not seen yet. These messages
+// are not in storage, so evaluatePage would miss them.
+func (pg *pager) evaluateMemory(cl *cursorLane) {
+	v := cl.cursor
+	pg.memory.peek(&cl.l.win, cl.pos.seq, pg.lanes.durableTail, func(s Seq, rec []byte) bool {
+		if ok, err := v.env.MatchRecord(v.sel, rec); ok && err == nil {
+			_, le := pg.lanes.leases.find(s)
+			pg.dispatch.selectors.addMatch(cl, position{seq: s}, le)
+		}
+		return true
+	})
+	cl.behind = false
 }
 
 // evaluatePage reads the lane's next page from storage and tests each message against the selector. It tests leased

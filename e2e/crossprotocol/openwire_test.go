@@ -253,3 +253,19 @@ func jmsRedrive(t *testing.T, n *harness.Node) {
 		t.Errorf("sent %s, received %s, and %s after the redrive; want a new ID only after the redrive", sent, got, again)
 	}
 }
+
+// A temporary queue is kept in memory. A selector must also find the messages that arrived before its consumer did.
+func TestSelectorFindsEarlierMessagesInTemporaryQueue(t *testing.T) {
+	jms := dialJMS(t, harness.StartNode(t, harness.WithOpenWire("--memory")...))
+	replies := wire.Destination{Kind: wire.TempQueue, Name: string(jms.Producer.ConnectionID) + ":1"}
+	jms.must(jms.Request(&wire.DestinationInfo{ConnectionID: jms.Producer.ConnectionID, Destination: replies}))
+	for _, id := range []string{"a", "b", "c"} {
+		m := jms.Text(replies, id)
+		m.CorrelationID = id
+		jms.send(m, nil)
+	}
+	for _, id := range []string{"b", "c", "a"} {
+		jms.subscribe(replies, "JMSCorrelationID = '"+id+"'")
+		jms.expect(wire.TypeTextMessage, id, nil)
+	}
+}
