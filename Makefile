@@ -15,7 +15,7 @@ BENCH_TIME  ?= 10s
 export CGO_ENABLED := 0
 export GOFLAGS     := $(filter-out -trimpath -buildvcs=false,$(GOFLAGS)) -trimpath -buildvcs=false
 RACE               := CGO_ENABLED=1 $(GO) test -race -tags pebblegozstd -vet=off -p 2 -parallel 4
-# Long sequential tests that gain nothing from the race detector and run much faster without it.
+# Tests that run without the race detector: long sequential tests, and tests that count allocations exactly.
 UNRACED            := $(shell paste -sd '|' .ci/unraced)
 
 .DEFAULT_GOAL := help
@@ -65,7 +65,7 @@ test-race:
 # Tests that test-race skips or runs with fewer seeds. They use fake time and are fastest on one processor.
 MODELS := $(UNRACED)|TestCrashModel|TestFanOutIsAllOrNothing|TestSimulatedHistories
 test-models:
-	GOMAXPROCS=1 $(GO) test -count=1 -vet=off -timeout 30m -run '^($(MODELS))$$' ./core/... ./storage ./frontends/... ./configs ./cluster
+	GOMAXPROCS=1 $(GO) test -count=1 -vet=off -timeout 30m -run '^($(MODELS))$$' ./core/... ./storage ./frontends/... ./configs ./plugins/otel ./cluster
 
 .PHONY: bench
 bench: build ## build bin/broker-bench and benchmark the core, SQS, STOMP and MQTT

@@ -33,6 +33,8 @@ func TestAsynchronousPublishEndsAfterItsCommit(t *testing.T) {
 }
 
 // Publishing to a missing queue passes through the tracing code, but returns before the publish itself allocates.
+//
+// The test is listed in .ci/unraced. Under the race detector, sync.Pool drops items at random, so allocation counts vary.
 func TestPublishDoesNotAllocateForTracingWhenDisabled(t *testing.T) {
 	allocations := func(client *core.Client) float64 {
 		lookup := testing.AllocsPerRun(100, func() { _, _ = client.Queue(t.Context(), "missing") })
