@@ -134,20 +134,21 @@ type Engine struct {
 	loadMu        sync.Mutex  // serializes loading and creating queues
 	memoryConfigs configCache // guarded by loadMu
 
-	life     *lifecycle
-	queues   catalog
-	meters   meterTable
-	resolver resolver
-	sources  *sourceIndex
-	budget   memoryBudget
-	dedup    *dedupIndex
-	reaper   *reaper
-	idle     *idleExpirer
-	moves    moveTable
-	bodies   bodyStore
-	bindings bindingTable
-	retained retainedStore
-	schedule scheduler
+	life      *lifecycle
+	queues    catalog
+	meters    meterTable
+	resolver  resolver
+	sources   *sourceIndex
+	budget    memoryBudget
+	dedup     *dedupIndex
+	reaper    *reaper
+	idle      *idleExpirer
+	moves     moveTable
+	bodies    bodyStore
+	bindings  bindingTable
+	retained  retainedStore
+	schedule  scheduler
+	producers producerHistory
 
 	quotas     quota.Ledger
 	queueUsage queueUsage

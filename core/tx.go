@@ -27,6 +27,8 @@ type Tx struct {
 	// are exempt from the store's size limit. They already take up space, and rejecting them would keep consumers from
 	// ever freeing that space.
 	alreadyStored bool
+	producer      ProducerSeq // see Deduplicate
+	duplicate     bool
 }
 
 // txOp is a queue publish (msg is set), a topic publish (topic is set) or a settlement.
@@ -181,8 +183,17 @@ func (t *Tx) commit(async func([]Published, error)) ([]Published, *commit, error
 		// The transaction is empty. Return no commit to wait for, because an empty batch is never committed.
 		return nil, nil, nil
 	}
+	if t.producer != (ProducerSeq{}) {
+		return t.applyOnce(async)
+	}
+	return t.apply(async)
+}
+
+// apply implements commit for a transaction that is not empty.
+func (t *Tx) apply(async func([]Published, error)) ([]Published, *commit, error) {
 	e := t.client.engine
-	if t.sends+t.copies > 0 {
+	publishes := t.sends+t.copies > 0 && !t.duplicate
+	if publishes {
 		if err := e.producersBlocked(); err != nil && (err != ErrStoreFull || !t.alreadyStored) {
 			return nil, nil, err
 		}
@@ -193,7 +204,7 @@ func (t *Tx) commit(async func([]Published, error)) ([]Published, *commit, error
 	size := t.bytes()
 	e.seq.admit(size)
 	defer e.seq.releaseAdmission(size)
-	if t.sends+t.copies > 0 {
+	if publishes {
 		defer e.retained.fence.enter().RUnlock()
 	}
 	for {

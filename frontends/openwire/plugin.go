@@ -56,14 +56,7 @@ func (p *Plugin) Banner(addrs map[string]string) []string { return push.Banner(p
 
 // Serve implements [plugins.Frontend].
 func (p *Plugin) Serve(ctx context.Context, b plugins.Broker, listeners map[string]net.Listener) error {
-	s, err := newServer(ctx, p, b)
-	if err != nil {
-		if ctx.Err() != nil || unavailable(err) {
-			<-ctx.Done() // the term has ended, which is not a failure of the frontend
-			return nil
-		}
-		return err
-	}
+	s := newServer(p, b)
 	defer s.destinations.Close()
 	p.server.Store(s)
 	defer p.server.Store(nil)

@@ -9,7 +9,6 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/frontends/destination"
-	"github.com/leasemq/broker/frontends/openwire/dedup"
 	"github.com/leasemq/broker/frontends/openwire/jms"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 )
@@ -191,14 +190,12 @@ func (c *conn) send(m *wire.Message) {
 
 // publish starts publishing a message. If it returns nil, the done callback is called later with the result.
 func (c *conn) publish(m *wire.Message, o *outgoing, done func(error)) error {
-	var ids []dedup.ID
 	// Keep no record for a temporary destination, which does not survive a reconnect. Also keep none for a non-persistent
 	// asynchronous send, which must stay cheap and which the client does not replay for lack of a response.
-	if id := m.MessageID; c.faultTolerant && (m.Persistent || m.ResponseRequired) && id.ProducerID.ConnectionID != "" &&
-		slices.ContainsFunc(o.targets, func(t destination.Target) bool { return !t.Temporary }) {
-		ids = []dedup.ID{{Producer: id.ProducerID.String(), Seq: id.ProducerSequenceID}}
-	}
-	if t := o.targets[0]; ids == nil && len(o.targets) == 1 {
+	id := m.MessageID
+	deduplicate := c.faultTolerant && (m.Persistent || m.ResponseRequired) && id.ProducerID.ConnectionID != "" &&
+		slices.ContainsFunc(o.targets, func(t destination.Target) bool { return !t.Temporary })
+	if t := o.targets[0]; !deduplicate && len(o.targets) == 1 {
 		if t.Topic != "" {
 			return c.Client.PublishTopicAsync(c.topicPublish(t, o), func(_ []core.TopicResult, err error) { done(err) })
 		}
@@ -209,8 +206,11 @@ func (c *conn) publish(m *wire.Message, o *outgoing, done func(error)) error {
 		tx.Rollback()
 		return err
 	}
-	return c.server.sent.Commit(tx, c.Client.Principal().Name, ids, func(duplicate bool, err error) {
-		if duplicate {
+	if deduplicate {
+		tx.Deduplicate(id.ProducerID.String(), id.ProducerSequenceID)
+	}
+	return tx.CommitAsync(func(_ []core.Published, err error) {
+		if tx.Duplicate() {
 			c.server.counters.duplicates.Add(1)
 		}
 		done(err)

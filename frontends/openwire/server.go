@@ -2,7 +2,6 @@ package openwire
 
 import (
 	"context"
-	"fmt"
 	"hash/maphash"
 	"sync/atomic"
 	"time"
@@ -11,7 +10,6 @@ import (
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends/bufpool"
 	"github.com/leasemq/broker/frontends/destination"
-	"github.com/leasemq/broker/frontends/openwire/dedup"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/plugins"
@@ -27,7 +25,6 @@ type server struct {
 	host         plugins.Host
 	broker       plugins.Broker
 	destinations *destination.Server
-	sent         *dedup.Store
 	id           string // the broker ID that clients see
 	seed         maphash.Seed
 	txMemory     *budget.Limit // shared by all open transactions
@@ -41,14 +38,10 @@ type server struct {
 	advisories atomic.Int64
 }
 
-func newServer(ctx context.Context, p *Plugin, b plugins.Broker) (*server, error) {
-	sent, err := dedup.Open(ctx, b.Client(core.Principal{Broker: true}))
-	if err != nil {
-		return nil, fmt.Errorf("openwire: %w", err)
-	}
+func newServer(p *Plugin, b plugins.Broker) *server {
 	c := &p.config
 	s := &server{
-		config: c, host: p.host, broker: b, sent: sent, id: "ID:leasemq-" + core.NewMessageID().String(),
+		config: c, host: p.host, broker: b, id: "ID:leasemq-" + core.NewMessageID().String(),
 		seed: maphash.MakeSeed(), txMemory: budget.NewLimit(maxTxMemory),
 	}
 	s.sequence.Store(b.Now() << 20)
@@ -58,7 +51,7 @@ func newServer(ctx context.Context, p *Plugin, b plugins.Broker) (*server, error
 		TopicMessages: int64(c.TopicMessages), TopicSize: c.TopicSize, CloseSlow: c.SlowSubscriber == "close",
 	})
 	s.Server = push.NewServer(push.Options{Name: p.Name(), Host: p.host, Config: c.listeners(), Broker: b, NewHandler: s.newConn})
-	return s, nil
+	return s
 }
 
 // sweep enforces the acknowledgement timeout until ctx is canceled.

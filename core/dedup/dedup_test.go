@@ -1,9 +1,8 @@
-package dedup
+package dedup_test
 
 import (
 	"errors"
 	"log/slog"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -14,17 +13,17 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/dedup"
 	"github.com/leasemq/broker/storage"
 )
 
-// node is a Store with an engine that has a queue named "q". It is also the engine's Committer.
+// node is an engine that has a queue named "q". It is also the engine's Committer.
 type node struct {
 	t      testing.TB
 	fs     *vfs.MemFS
 	db     *storage.DB
 	engine *core.Engine
 	client *core.Client
-	store  *Store
 	// verdict, if set, makes each commit wait for a value. An error fails the commit.
 	verdict atomic.Pointer[chan error]
 }
@@ -59,8 +58,6 @@ func (n *node) open() {
 	n.client = n.engine.Client(core.Principal{})
 	_, _, err = n.client.Declare(n.t.Context(), "q", core.QueueConfig{})
 	n.must(err)
-	n.store, err = Open(n.t.Context(), n.client)
-	n.must(err)
 }
 
 func (n *node) close() {
@@ -90,15 +87,19 @@ type result struct {
 	err       error
 }
 
-// start commits one message per ID, and returns a channel for the result.
-func (n *node) start(queue, user string, ids ...ID) chan result {
-	tx, done := n.client.Begin(), make(chan result, 1)
-	var err error
-	for range ids {
-		err = errors.Join(err, tx.Publish(queue, core.Message{}))
-	}
+// ID identifies a message among those of one user.
+type ID struct {
+	producer string
+	seq      int64
+}
+
+// start commits a message, and returns a channel for the result.
+func (n *node) start(queue, user string, id ID) chan result {
+	tx, done := n.engine.Client(core.Principal{Name: user}).Begin(), make(chan result, 1)
+	tx.Deduplicate(id.producer, id.seq)
+	err := tx.Publish(queue, core.Message{})
 	if err == nil {
-		err = n.store.Commit(tx, user, ids, func(duplicate bool, err error) { done <- result{duplicate, err} })
+		err = tx.CommitAsync(func(_ []core.Published, err error) { done <- result{tx.Duplicate(), err} })
 	}
 	if err != nil {
 		done <- result{err: err}
@@ -106,24 +107,24 @@ func (n *node) start(queue, user string, ids ...ID) chan result {
 	return done
 }
 
-func (n *node) send(wantDuplicate bool, user string, ids ...ID) {
+func (n *node) send(wantDuplicate bool, user string, id ID) {
 	n.t.Helper()
-	if got := <-n.start("q", user, ids...); got != (result{duplicate: wantDuplicate}) {
-		n.t.Fatalf("sending %v as %s: got %+v, want duplicate = %v", ids, user, got, wantDuplicate)
+	if got := <-n.start("q", user, id); got != (result{duplicate: wantDuplicate}) {
+		n.t.Fatalf("sending %v as %s: got %+v, want duplicate = %v", id, user, got, wantDuplicate)
 	}
 }
 
 func (n *node) wantStored(messages int64, records int) {
 	n.t.Helper()
 	found := 0
-	n.must(n.client.Records(n.t.Context(), recordPrefix, "", func(string, []byte) bool {
+	n.must(n.client.Records(n.t.Context(), dedup.RecordPrefix, "", func(string, []byte) bool {
 		found++
 		return true
 	}))
 	stats, err := n.client.Stats(n.t.Context(), "q")
-	if err != nil || stats.Messages != messages || found != records || len(n.store.producers) != records {
-		n.t.Fatalf("found %d messages (error %v), %d records and %d producers; want %d messages and %d records",
-			stats.Messages, err, found, len(n.store.producers), messages, records)
+	if err != nil || stats.Messages != messages || found != records {
+		n.t.Fatalf("found %d messages (error %v) and %d records; want %d messages and %d records",
+			stats.Messages, err, found, messages, records)
 	}
 }
 
@@ -133,10 +134,9 @@ func TestReplayIsStoredOnce(t *testing.T) {
 			n.send(replay, "ann", ID{"p", 1})
 			n.send(true, "ann", ID{"p", 1})
 			n.send(replay, "bob", ID{"p", 1})
-			n.send(replay, "ann", ID{"p", 2}, ID{"other", 1}, ID{"p", 3})
-			if got := <-n.start("q", "ann", ID{"p", 3}, ID{"p", 4}); !errors.Is(got.err, ErrPartialReplay) {
-				t.Errorf("got %+v, want ErrPartialReplay", got)
-			}
+			n.send(replay, "ann", ID{"p", 2})
+			n.send(replay, "ann", ID{"other", 1})
+			n.send(replay, "ann", ID{"p", 3})
 			n.wantStored(5, 3)
 			n.crash()
 		}
@@ -193,15 +193,14 @@ func TestDuplicateSharesOutcomeOfOriginal(t *testing.T) {
 func TestRacingPipelinesStoreEachMessageOnce(t *testing.T) {
 	onNode(t, func(t *testing.T, n *node) {
 		const sends = 300
-		for _, wantFresh := range []int64{sends, 0} {
+		for _, wantFresh := range []int64{2 * sends, 0} {
 			var fresh atomic.Int64
 			var wg sync.WaitGroup
-			for conn := range 4 {
+			for range 4 {
 				wg.Go(func() {
 					var pending []chan result
 					for seq := range int64(sends) {
-						ids := []ID{{"a", seq}, {"b", seq}}
-						pending = append(pending, n.start("q", "ann", ids[conn%2], ids[1-conn%2]))
+						pending = append(pending, n.start("q", "ann", ID{"a", seq}), n.start("q", "ann", ID{"b", seq}))
 					}
 					for _, done := range pending {
 						if got := <-done; got.err != nil {
@@ -240,42 +239,24 @@ func TestIdleProducersExpire(t *testing.T) {
 	})
 }
 
-func TestLimitEvictsFromLargestUser(t *testing.T) {
-	onNode(t, func(t *testing.T, n *node) {
-		n.store.limit = 10
-		n.send(false, "ann", ID{"p", 1})
-		for i := range int64(100) {
-			n.send(false, "bob", ID{"steady", i})
-			n.send(false, "bob", ID{strconv.FormatInt(i, 10), 1})
-			if len(n.store.producers) > 10 {
-				t.Fatalf("the store has %d producers, want at most 10", len(n.store.producers))
-			}
-		}
-		n.wantStored(201, len(n.store.producers))
-		n.crash()
-		n.send(true, "ann", ID{"p", 1})
-		n.send(true, "bob", ID{"steady", 0})
-		n.send(true, "bob", ID{"99", 1})
-		n.send(false, "bob", ID{"0", 1})
-	})
-}
-
 // BenchmarkCommit measures pipelined sends with and without deduplication.
 func BenchmarkCommit(b *testing.B) {
-	for name, count := range map[string]int{"plain": 0, "dedup": 1} {
+	for name, deduplicate := range map[string]bool{"plain": false, "dedup": true} {
 		b.Run(name, func(b *testing.B) {
 			n := &node{t: b, fs: vfs.NewMem()}
 			n.open()
 			defer n.close()
 			m, inFlight := core.Message{Body: make([]byte, 128)}, make(chan struct{}, 32)
-			done := func(bool, error) { <-inFlight }
-			ids := []ID{{Producer: "ID:host-40001-1700000000000-1:1:1:1"}}
+			done := func([]core.Published, error) { <-inFlight }
+			var seq int64
 			b.ReportAllocs()
 			for b.Loop() {
 				inFlight <- struct{}{}
-				ids[0].Seq++
 				tx := n.client.Begin()
-				if err := errors.Join(tx.Publish("q", m), n.store.Commit(tx, "ann", ids[:count], done)); err != nil {
+				if seq++; deduplicate {
+					tx.Deduplicate("ID:host-40001-1700000000000-1:1:1:1", seq)
+				}
+				if err := errors.Join(tx.Publish("q", m), tx.CommitAsync(done)); err != nil {
 					b.Fatal(err)
 				}
 			}

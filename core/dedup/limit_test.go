@@ -1,0 +1,61 @@
+package dedup
+
+import (
+	"strconv"
+	"testing"
+)
+
+// records holds a Store's records by name.
+type records map[string][]byte
+
+func (all records) write(changes []Record) error {
+	for _, r := range changes {
+		if all[r.Name] = r.Value; r.Value == nil {
+			delete(all, r.Name)
+		}
+	}
+	return nil
+}
+
+func (all records) list() (list []Record) {
+	for name, value := range all {
+		list = append(list, Record{name, value})
+	}
+	return list
+}
+
+// open returns a Store with the records, and a function that commits a message and checks the Store's decision.
+func (all records) open(t *testing.T) (*Store, func(wantDuplicate bool, user, producer string, seq int64)) {
+	s, err := Open(all.list(), all.write)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return s, func(wantDuplicate bool, user, producer string, seq int64) {
+		t.Helper()
+		_ = s.Commit(MakeKey(user, producer), seq, func(r Record, duplicate bool) error {
+			if duplicate != wantDuplicate {
+				t.Errorf("message %d of %s/%s: duplicate = %v, want %v", seq, user, producer, duplicate, wantDuplicate)
+			}
+			return all.write([]Record{r})
+		})
+	}
+}
+
+func TestLimitEvictsFromLargestUser(t *testing.T) {
+	stored := records{}
+	s, send := stored.open(t)
+	s.limit = 10
+	send(false, "ann", "p", 1)
+	for i := range int64(100) {
+		send(false, "bob", "steady", i)
+		send(false, "bob", strconv.FormatInt(i, 10), 1)
+		if len(s.producers) > 10 || len(stored) != len(s.producers) {
+			t.Fatalf("the store has %d producers and %d records, want at most 10 of each", len(s.producers), len(stored))
+		}
+	}
+	_, send = stored.open(t)
+	send(true, "ann", "p", 1)
+	send(true, "bob", "steady", 0)
+	send(true, "bob", "99", 1)
+	send(false, "bob", "0", 1)
+}

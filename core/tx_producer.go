@@ -1,0 +1,86 @@
+package core
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"sync/atomic"
+
+	"github.com/leasemq/broker/core/dedup"
+)
+
+// ProducerSeq identifies a transaction that its producer may send again. The zero value identifies none.
+type ProducerSeq struct {
+	Key dedup.Key
+	Seq int64
+}
+
+// Deduplicate makes the transaction take effect only once, even if the client sends it again after reconnecting. The
+// producer's ID must stay the same across connections, and seq is the producer's number for the transaction. Each user
+// has separate producer IDs.
+//
+// The commit of a duplicate applies nothing, and succeeds once the original is durable. A transaction that fails is not
+// remembered. Package dedup describes the limits of the history.
+func (t *Tx) Deduplicate(producer string, seq int64) {
+	t.producer = ProducerSeq{dedup.MakeKey(t.client.principal.Name, producer), seq}
+}
+
+// Duplicate reports whether the transaction repeated an earlier one; see Deduplicate. It is valid after Commit. The
+// results of a duplicate's publishes are zero values.
+func (t *Tx) Duplicate() bool { return t.duplicate }
+
+// applyOnce implements commit for a transaction that has a producer.
+func (t *Tx) applyOnce(async func([]Published, error)) (out []Published, done *commit, err error) {
+	store, err := t.client.engine.producers.load(t.client)
+	if err != nil {
+		return nil, nil, err
+	}
+	err = store.Commit(t.producer.Key, t.producer.Seq, func(r dedup.Record, duplicate bool) (err error) {
+		if t.duplicate = duplicate; duplicate {
+			t.ops, t.records, t.rerouted = nil, nil, false
+		}
+		t.records = append(t.records, txRecord{r.Name, r.Value})
+		out, done, err = t.apply(async)
+		return err
+	})
+	return out, done, err
+}
+
+// producerHistory loads an engine's dedup.Store on first use.
+type producerHistory struct {
+	loading sync.Mutex
+	store   atomic.Pointer[dedup.Store]
+}
+
+func (h *producerHistory) load(c *Client) (*dedup.Store, error) {
+	if s := h.store.Load(); s != nil {
+		return s, nil
+	}
+	h.loading.Lock()
+	defer h.loading.Unlock()
+	if s := h.store.Load(); s != nil {
+		return s, nil
+	}
+	broker := c.engine.Client(Principal{Broker: true})
+	var records []dedup.Record
+	err := broker.Records(context.Background(), dedup.RecordPrefix, "", func(name string, value []byte) bool {
+		records = append(records, dedup.Record{Name: name, Value: value})
+		return true
+	})
+	if err != nil {
+		return nil, fmt.Errorf("load producer history: %w", err)
+	}
+	s, err := dedup.Open(records, func(changes []dedup.Record) error {
+		tx := broker.Begin()
+		for _, r := range changes {
+			tx.records = append(tx.records, txRecord{r.Name, r.Value})
+		}
+		_, _, err := tx.apply(nil)
+		return err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("load producer history: %w", err)
+	}
+	h.store.Store(s)
+	return s, nil
+}
