@@ -17,7 +17,14 @@ func (k *checker) cluster(c Config) {
 		for _, f := range []struct {
 			key string
 			set bool
-		}{{"cluster.join", len(s.Join) > 0}, {"cluster.witness", s.Witness}, {"cluster.nats", s.NATS != ""}, {"cluster.postgres", s.Postgres != ""}} {
+		}{
+			{"cluster.join", len(s.Join) > 0},
+			{"cluster.witness", s.Witness},
+			{"cluster.nats", s.NATS != ""},
+			{"cluster.postgres", s.Postgres != ""},
+			{"cluster.shard", s.Shard != 0},
+			{"cluster.shards", s.Shards > 1},
+		} {
 			if f.set {
 				k.fail(f.key, "requires cluster.node (--node)")
 			}

@@ -98,6 +98,9 @@ type Cluster struct {
 	Secret       Secret   `yaml:"secret" loadfile:"false" doc:"The shared cluster secret itself, as an alternative to cluster.secret_file."`
 	SecretFile   string   `yaml:"secret_file" doc:"File containing the shared cluster secret, at least 16 bytes (openssl rand -hex 32). Certificates and keys for traffic between nodes are derived from it. Without this file or cluster.secret, cluster listeners must be on loopback."`
 
+	Shard  int `yaml:"shard" flag:"shard" min:"0" max:"65535" doc:"Number of the shard that this node belongs to; it cannot change after the first start. Each shard has its own primary, standbys and replication log. Shard 0 also serves topics and MQTT."`
+	Shards int `yaml:"shards" min:"1" max:"256" doc:"Number of shards that shard 0 adds to the cluster by itself, numbered from 0. A retired shard is not added again. To add a shard later, use 'broker shard add' or raise this number."`
+
 	ExtraSecretFile string `yaml:"extra_secret_file" doc:"File containing a second cluster secret, which this node accepts from other nodes but does not use itself. Set it to rotate the secret without an outage."`
 
 	Postgres     Secret `yaml:"postgres" flag:"cluster-postgres" doc:"URL of a PostgreSQL database that stores the replication log, such as postgres://leasemq@db/leasemq. Two brokers then need no witness. If the URL contains a password, prefer cluster.postgres_file."`
@@ -154,6 +157,7 @@ func nodeDefaults() Config {
 			Listen:       ":6222",
 			RelayListen:  ":0",
 			GossipListen: ":7946",
+			Shards:       1,
 			Sync:         "quorum",
 			LogSize:      4 << 30,
 			Lease:        2 * time.Second,

@@ -113,13 +113,15 @@ func (n *Node) vote(found []Member, preferred []string) {
 }
 
 // choose selects n of the candidates to store the log. Witnesses come first, because storing the log is their only
-// purpose. The seeds (the nodes in cluster.join) come next. If a seed is not among the candidates, choose returns nil
-// so that the caller waits for it. After seedGrace, choose proceeds without the missing seed.
+// purpose. The seeds (the nodes in cluster.join) come next. If a seed is neither a candidate nor a node of another
+// shard, choose returns nil so that the caller waits for it. After seedGrace, choose proceeds without the missing seed.
 func (g *Gossip) choose(found []Member, n int, waited time.Duration) []string {
+	all, _ := g.WatchAll()
+	known := append(slices.DeleteFunc(all, func(m Member) bool { return !g.inOtherShard(m) }), found...)
 	var seeds []netip.AddrPort
 	for _, seed := range g.o.Seeds {
 		addresses, _ := g.resolve(seed) // a seed that does not resolve counts as missing
-		if waited < seedGrace && !slices.ContainsFunc(found, func(m Member) bool { return slices.Contains(addresses, m.Address) }) {
+		if waited < seedGrace && !slices.ContainsFunc(known, func(m Member) bool { return slices.Contains(addresses, m.Address) }) {
 			return nil
 		}
 		seeds = append(seeds, addresses...)

@@ -7,6 +7,9 @@
 // returns this node's current view, and [Gossip.Watch] signals the next change. Each member publishes its own
 // [Node] metadata, of at most [MaxNodeBytes].
 //
+// All shards of a cluster share one gossip. Only [Gossip.WatchAll] returns the members of other shards. IDs and names
+// are unique across shards.
+//
 // # Invariants
 //
 //   - Gossip is advisory. The log determines the primary, and the log's Raft membership is fixed once the

@@ -39,6 +39,7 @@ type Gossip struct {
 	cancel  context.CancelFunc
 	loops   sync.WaitGroup
 	updated chan struct{} // signals changed metadata; capacity 1
+	urgent  chan struct{} // signals that this node has become a primary; capacity 1
 
 	closing sync.Mutex // serializes Leave and Close
 	closed  bool
@@ -62,7 +63,8 @@ func Start(o Options) (*Gossip, error) {
 	}
 	g := &Gossip{
 		o: o, timing: o.timing(), log: o.Logger,
-		updated: make(chan struct{}, 1), members: make(map[string]Member), changed: make(chan struct{}),
+		updated: make(chan struct{}, 1), urgent: make(chan struct{}, 1),
+		members: make(map[string]Member), changed: make(chan struct{}),
 	}
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	var err error
@@ -94,8 +96,8 @@ func (g *Gossip) Self() Member {
 	return m
 }
 
-// Members returns all known members sorted by ID, including this node and departed ones. A node that was moved or
-// replaced has had several IDs, and only its current entry is returned.
+// Members returns the known members of this node's shard, sorted by ID. They include this node and departed ones. A
+// node that was moved or replaced has had several IDs, and only its current entry is returned.
 func (g *Gossip) Members() []Member {
 	members, _ := g.Watch()
 	return members
@@ -103,6 +105,14 @@ func (g *Gossip) Members() []Member {
 
 // Watch returns the known members, as Members does, and a channel that is closed when they next change.
 func (g *Gossip) Watch() ([]Member, <-chan struct{}) {
+	members, changed := g.WatchAll()
+	return slices.DeleteFunc(members, g.inOtherShard), changed
+}
+
+func (g *Gossip) inOtherShard(m Member) bool { return m.Node.Shard != g.o.Node.Shard }
+
+// WatchAll is like Watch, but returns the members of all shards.
+func (g *Gossip) WatchAll() ([]Member, <-chan struct{}) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	members := make([]Member, 0, len(g.members))
@@ -135,9 +145,13 @@ func (g *Gossip) Update(edit func(*Node)) error {
 	if err != nil || bytes.Equal(encoded, g.encoded) {
 		return err
 	}
+	signal := g.updated
+	if n.PrimaryEpoch != 0 && n.PrimaryEpoch != g.node.PrimaryEpoch {
+		signal = g.urgent
+	}
 	g.node, g.encoded = clone(n), encoded
 	select {
-	case g.updated <- struct{}{}:
+	case signal <- struct{}{}:
 	default:
 	}
 	return nil
@@ -201,24 +215,41 @@ func (g *Gossip) close() error {
 	return g.list.Shutdown()
 }
 
-// publishLoop propagates the changes made by Update.
+// publishLoop propagates the changes made by Update. It pauses after each update, but a promotion is published at once.
 func (g *Gossip) publishLoop() {
+	updated := g.updated // nil during the pause
+	var pause <-chan time.Time
 	for {
+		promoted := false
 		select {
-		case <-g.updated:
+		case <-pause:
+			updated = g.updated
+			continue
+		case <-updated:
+		case <-g.urgent:
+			promoted = true
 		case <-g.ctx.Done():
 			return
 		}
-		if n := g.Self().Node; n.Expect != 0 && n.LogMembers == nil {
-			// The log members are still being chosen, which takes several rounds of metadata updates (see Bootstrap).
-			// Skip the usual pause between updates, so that the cluster forms quickly.
-			_ = g.list.UpdateNode(time.Millisecond)
-			continue
+		_ = g.list.UpdateNode(time.Millisecond) // a timeout only means that the update is still propagating
+		if promoted {
+			g.pushToOtherShards()
 		}
-		// A timeout only means that the update is still propagating.
-		_ = g.list.UpdateNode(g.timing.publish)
-		if !sleep(g.ctx, g.timing.publish) {
-			return
+		// Choosing the log members takes several rounds of metadata updates (see Bootstrap). Skip the pause until they
+		// are chosen, so that the cluster forms quickly.
+		if n := g.Self().Node; n.Expect == 0 || n.LogMembers != nil {
+			updated, pause = nil, time.After(g.timing.publish)
+		}
+	}
+}
+
+// pushToOtherShards sends this node's view directly to the brokers of the other shards. Those brokers cannot read this
+// shard's log, so they would otherwise learn of a new primary only after several rounds of gossip.
+func (g *Gossip) pushToOtherShards() {
+	members, _ := g.WatchAll()
+	for _, m := range members {
+		if g.inOtherShard(m) && m.State == Alive && m.Node.Relay != "" {
+			g.loops.Go(func() { _, _ = g.list.Join([]string{m.Address.String()}) }) // on failure, gossip delivers the update
 		}
 	}
 }

@@ -86,13 +86,13 @@ func checkPeerBackends(o *Options, md *metadata, members []gossip.Member) error 
 type jetStreamBackend struct{ client *logClient }
 
 func (b jetStreamBackend) generations(ctx context.Context) ([]uint32, error) {
-	return jetstream.Generations(ctx, b.client.conn, b.client.opts.Cluster)
+	return jetstream.Generations(ctx, b.client.conn, b.client.opts.logName())
 }
 
 func (b jetStreamBackend) open(ctx context.Context, generation uint32, replaceEarlier bool) (backendLog, error) {
 	l := b.client
 	o := jetstream.Options{
-		Conn: l.conn, System: l.system, Server: l.server.Load(), Remote: l.meta.get().added(), Name: l.opts.Cluster,
+		Conn: l.conn, System: l.system, Server: l.server.Load(), Remote: l.meta.get().added(), Name: l.opts.logName(),
 		Generation: generation, ReplaceEarlier: replaceEarlier, MaxBytes: l.opts.LogSize,
 		AllowUnsynced: l.opts.AllowUnsyncedLog, AckTimeout: l.opts.Lease, Logger: l.opts.Logger,
 	}

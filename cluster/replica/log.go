@@ -49,7 +49,7 @@ type logClient struct {
 func (l *logClient) startServer(id *identity.Identity) error {
 	l.routes = l.wantedRoutes()
 	o := jetstream.ServerOptions{
-		Name: l.opts.Node, Cluster: l.opts.Cluster, Dir: filepath.Join(l.opts.Dir, logDir), Listen: l.opts.LogAddr.String(),
+		Name: l.opts.Node, Cluster: l.opts.logName(), Dir: filepath.Join(l.opts.Dir, logDir), Listen: l.opts.LogAddr.String(),
 		Routes: l.routes, Secret: id.Password(), MaxBytes: l.opts.LogSize, Logger: l.opts.Logger,
 		Quarantine: func() (string, error) { return quarantine(l.opts.Dir, logDir) },
 	}

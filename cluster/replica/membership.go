@@ -40,7 +40,7 @@ type leaseHolder struct {
 }
 
 func startMembership(o *Options, id *identity.Identity, meta *metadataFile, relayAddr netip.AddrPort) (*membership, error) {
-	self := gossip.Node{Name: o.Node, Version: o.Version, Clients: map[string]string{}}
+	self := gossip.Node{Name: o.Node, Shard: o.Shard, ShardAware: true, Version: o.Version, Clients: map[string]string{}}
 	for name, addr := range o.Addrs {
 		if a, err := netip.ParseAddrPort(addr); err == nil {
 			self.Clients[name] = o.advertised(a).String()
@@ -210,7 +210,7 @@ func (m *membership) saveRoutes(members []gossip.Member) {
 // longer the primary.
 func (m *membership) setLeading(epoch uint32) {
 	m.leading.Store(epoch)
-	if err := m.gossip.Update(func(n *gossip.Node) { n.PrimaryEpoch = epoch }); err != nil {
+	if err := m.gossip.Update(func(n *gossip.Node) { n.PrimaryEpoch, n.Generation = epoch, m.meta.get().Generation }); err != nil {
 		m.opts.Logger.Warn("announcing the role change failed", "error", err)
 	}
 }

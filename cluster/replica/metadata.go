@@ -37,14 +37,19 @@ const (
 
 func storePath(dir string) string { return filepath.Join(dir, storeDir) }
 
-// metadataVersion is the newest supported format of cluster.json.
-const metadataVersion = 1
+// Formats of cluster.json. Only shards other than 0 use the newer format. It keeps a broker version without shards from
+// opening their data directories as part of shard 0.
+const (
+	unshardedMetadataVersion = 1
+	metadataVersion          = 2 // the newest supported format
+)
 
 // metadata is the node's persistent identity and its record of the cluster.
 type metadata struct {
 	Version    int         `json:"version"`
 	Cluster    string      `json:"cluster"`
 	Node       string      `json:"node"`
+	Shard      int         `json:"shard,omitzero"`
 	Backend    string      `json:"backend,omitempty"` // where the log is stored; empty until the log is first opened
 	ID         string      `json:"id"`                // random identifier of the data directory
 	Generation uint32      `json:"generation"`
@@ -133,8 +138,8 @@ type metadataFile struct {
 }
 
 // openMetadata loads cluster.json and its copy, and repairs or creates them as needed. It fails if they belong to
-// another node or cluster.
-func openMetadata(dir, cluster, node string, logger *slog.Logger) (*metadataFile, error) {
+// another node, shard or cluster.
+func openMetadata(dir, cluster, node string, shard int, logger *slog.Logger) (*metadataFile, error) {
 	f := &metadataFile{dir: dir}
 	md, err := readMetadata(dir, logger)
 	switch {
@@ -144,11 +149,17 @@ func openMetadata(dir, cluster, node string, logger *slog.Logger) (*metadataFile
 		if hasLog(dir) {
 			logger.Warn("cluster metadata is missing; rebuilding it from the other nodes", "file", metadataName)
 		}
-		md = &metadata{Version: metadataVersion, Cluster: cluster, Node: node, ID: rand.Text(), Generation: 1}
+		md = &metadata{Version: unshardedMetadataVersion, Cluster: cluster, Node: node, Shard: shard, ID: rand.Text(), Generation: 1}
+		if shard != 0 {
+			md.Version = metadataVersion
+		}
 		err = f.write(md)
 	case md.Cluster != cluster || md.Node != node:
 		return nil, fmt.Errorf("data directory %s belongs to node %s of cluster %s, not node %s of cluster %s; "+
 			"correct the names or use an empty data directory", dir, md.Node, md.Cluster, node, cluster)
+	case md.Shard != shard:
+		return nil, fmt.Errorf("data directory %s belongs to shard %d, not shard %d; correct cluster.shard (--shard) or use an empty data directory",
+			dir, md.Shard, shard)
 	default:
 		// Rewrite both files, in case one is damaged or outdated. A failure, as on a full disk, only causes a warning:
 		// at least one file is intact, so the node can still start.
@@ -207,7 +218,7 @@ func readMetadataFile(path string) (*metadata, error) {
 		return nil, fmt.Errorf("%s has format version %d; this binary supports up to %d", path, md.Version, metadataVersion)
 	case err != nil:
 		return nil, fmt.Errorf("%s: %w: %w", path, change.ErrCorrupt, err)
-	case !checksummed && (md.Version != metadataVersion || md.Generation == 0 || md.Log != nil && !slices.Contains(md.logMembers(), md.Node)):
+	case !checksummed && (md.Version != unshardedMetadataVersion || md.Generation == 0 || md.Log != nil && !slices.Contains(md.logMembers(), md.Node)):
 		return nil, fmt.Errorf("%s: %w: invalid version, generation or log members", path, change.ErrCorrupt)
 	}
 	return &md, nil

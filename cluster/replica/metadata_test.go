@@ -29,7 +29,7 @@ func upgradedMetadata(t *testing.T) (dir string, md *metadata, contents []byte) 
 	t.Helper()
 	dir = t.TempDir()
 	setMetadataFile(t, dir, metadataName, []byte(metadataWithoutChecksum))
-	f, err := openMetadata(dir, "c", "a", slog.Default())
+	f, err := openMetadata(dir, "c", "a", 0, slog.Default())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -75,7 +75,7 @@ func TestMetadataIsRepairedOrRefused(t *testing.T) {
 	for _, name := range []string{metadataName, metadataCopyName} {
 		for _, damaged := range [][]byte{nil, {}, bytes.Replace(intact, []byte("h:2"), []byte("h:3"), 1)} {
 			setMetadataFile(t, dir, name, damaged)
-			if f, err := openMetadata(dir, "c", "a", quiet); err != nil || !reflect.DeepEqual(f.get(), want) {
+			if f, err := openMetadata(dir, "c", "a", 0, quiet); err != nil || !reflect.DeepEqual(f.get(), want) {
 				t.Fatalf("with %s damaged to contain %q, the metadata was not recovered (error %v)", name, damaged, err)
 			}
 			if got, err := os.ReadFile(filepath.Join(dir, name)); !bytes.Equal(got, intact) {
@@ -85,7 +85,7 @@ func TestMetadataIsRepairedOrRefused(t *testing.T) {
 	}
 	setMetadataFile(t, dir, metadataName, intact[:50])
 	setMetadataFile(t, dir, metadataCopyName, nil)
-	if _, err := openMetadata(dir, "c", "a", quiet); err == nil || !strings.Contains(err.Error(), "remove them and restart") {
+	if _, err := openMetadata(dir, "c", "a", 0, quiet); err == nil || !strings.Contains(err.Error(), "remove them and restart") {
 		t.Errorf("with no intact metadata file, openMetadata returned %v, want advice to remove the files and restart", err)
 	}
 	setMetadataFile(t, dir, metadataName, nil)
@@ -95,7 +95,7 @@ func TestMetadataIsRepairedOrRefused(t *testing.T) {
 	if CheckStandalone(dir) == nil {
 		t.Error("CheckStandalone accepted a cluster directory that has lost its metadata")
 	}
-	if _, err := openMetadata(dir, "c", "a", quiet); err != nil {
+	if _, err := openMetadata(dir, "c", "a", 0, quiet); err != nil {
 		t.Errorf("openMetadata still fails after the damaged files were removed: %v", err)
 	}
 }

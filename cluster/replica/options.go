@@ -16,6 +16,7 @@ import (
 // Options configures a [Replica]. Most fields correspond to the cluster settings of the same name.
 type Options struct {
 	Cluster, Node string
+	Shard         int    // number of the shard that this node belongs to
 	Version       string // broker version, reported to peers
 	Witness       bool   // store the log but no queues
 	Dir           string // data directory, locked by the caller
@@ -74,7 +75,8 @@ type Term interface {
 	// Start begins serving clients, including those that connect through a standby.
 	//
 	// The callback maps a listener name, such as "stomp", to a net.Listener for the connections that standbys relay.
-	// Start calls it for each listener and serves the result.
+	// Start calls it for each listener and serves the result. The name [ShardListener] yields the connections that other
+	// shards open with [Replica.DialShard].
 	Start(relayed func(listener string) (net.Listener, error)) error
 	// Wait blocks until the term fails. It returns nil if the context is canceled first.
 	Wait(context.Context) error

@@ -38,6 +38,7 @@ func (r *Replica) serveTerm(ctx context.Context, lease *cluster.Lease) error {
 	if err != nil {
 		return err
 	}
+	r.endpoint.Store(uint64(r.meta.get().Generation)<<32 | uint64(lease.Epoch()))
 	term, err := r.opts.Host.OpenTerm(ctx, core.Options{
 		Committer: lease, Boot: lease.Boot(), LeaseValid: lease.Valid, ConfirmLease: lease.Confirm,
 		AsyncCommit: r.opts.async(), CommitDelay: commitDelay,

@@ -9,6 +9,9 @@
 // If the store has diverged from the log, the broker keeps the store and halts until an operator reseeds the cluster. A
 // reseed starts a new log generation from the newest store.
 //
+// A cluster may consist of several shards, each with its own nodes, log and primary. Except for [Replica.Shards] and
+// [Replica.DialShard], everything in this package concerns only the node's own shard.
+//
 // The replication protocol itself is in package cluster. The store and the frontends are reached through [Storage] and
 // [Host].
 package replica
@@ -29,6 +32,7 @@ import (
 	"github.com/leasemq/broker/cluster/jetstream"
 	"github.com/leasemq/broker/cluster/peers"
 	"github.com/leasemq/broker/cluster/postgres"
+	"github.com/leasemq/broker/cluster/relay"
 )
 
 // ErrState marks an operation that the cluster's current state does not allow.
@@ -50,9 +54,12 @@ type Replica struct {
 	members *membership
 	log     *logClient
 	relay   *clientRelay
+	shards  *shardDialer
 
 	latest   atomic.Pointer[Status] // the most recent result of Status, for readiness and metrics
 	diverged atomic.Bool            // set while the node is halted because its store conflicts with the log
+
+	endpoint atomic.Uint64 // the latest term's generation and epoch, in the high and low 32 bits
 
 	peerServer *peers.Server                  // used only by Run
 	peers      atomic.Pointer[peers.Peers]    // nil until the log is open
@@ -69,7 +76,7 @@ func New(ctx context.Context, o Options) (_ *Replica, err error) {
 	r := &Replica{opts: &o, logger: o.Logger, reseeds: make(chan reseedRequest)}
 	r.latest.Store(&Status{})
 	r.activity.Store("")
-	if r.meta, err = openMetadata(o.Dir, o.Cluster, o.Node, o.Logger); err != nil {
+	if r.meta, err = openMetadata(o.Dir, o.Cluster, o.Node, o.Shard, o.Logger); err != nil {
 		return nil, err
 	}
 	if err := checkBackend(&o, r.meta.get()); err != nil {
@@ -92,6 +99,7 @@ func New(ctx context.Context, o Options) (_ *Replica, err error) {
 		r.relay.close()
 		return nil, err
 	}
+	r.shards = &shardDialer{id: r.id, logger: o.Logger, forwarders: map[int]*relay.Forwarder{}}
 	r.log = &logClient{opts: &o, meta: r.meta}
 	if o.embeddedLog() {
 		r.log.checkDiskSpace()
@@ -109,6 +117,7 @@ func (r *Replica) Run(ctx context.Context) error {
 	var watcher sync.WaitGroup
 	var rejected error
 	watcher.Go(func() { rejected = r.monitor(watchCtx) })
+	watcher.Go(func() { r.shards.watch(watchCtx, r.members.gossip) })
 	watcher.Go(func() { r.relay.probe(watchCtx, r.members.primary) })
 	watcher.Go(func() {
 		r.members.watch(watchCtx, func() {
@@ -147,6 +156,9 @@ func (r *Replica) join(ctx context.Context) error {
 	} else {
 		err = r.connectEmbedded(ctx)
 	}
+	if err == nil {
+		err = r.awaitShardSupport(ctx)
+	}
 	if err != nil {
 		return err
 	}
@@ -156,12 +168,12 @@ func (r *Replica) join(ctx context.Context) error {
 	if err := r.openLogAt(ctx, 0); err != nil {
 		return err
 	}
-	client, err := peers.New(r.log.conn, peers.ClientOptions{Cluster: r.opts.Cluster, Nodes: r.members.alive})
+	client, err := peers.New(r.log.conn, peers.ClientOptions{Cluster: r.opts.logName(), Nodes: r.members.alive})
 	if err != nil {
 		return err
 	}
 	r.members.syncRoster(nil)
-	o := peers.Options{Cluster: r.opts.Cluster, Node: r.opts.Node, Status: r.localStatus, Remove: r.recordRemoval, Logger: r.logger}
+	o := peers.Options{Cluster: r.opts.logName(), Node: r.opts.Node, Status: r.localStatus, Remove: r.recordRemoval, Logger: r.logger}
 	if !r.opts.Witness {
 		o.Handover, o.Digest, o.History, o.Checkpoint = r.handover, r.digest, r.history, r.checkpoint
 		o.Dir = filepath.Join(r.opts.Dir, checkpointsDir)

@@ -17,7 +17,7 @@ func TestMetadataPersistsAndGuardsTheDirectory(t *testing.T) {
 	if err := CheckStandalone(dir); err != nil {
 		t.Errorf("CheckStandalone rejected an empty directory: %v", err)
 	}
-	f, err := openMetadata(dir, "c", "a", slog.Default())
+	f, err := openMetadata(dir, "c", "a", 0, slog.Default())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -28,27 +28,27 @@ func TestMetadataPersistsAndGuardsTheDirectory(t *testing.T) {
 	if before.Generation != 1 {
 		t.Error("update modified metadata that an earlier call to get had returned")
 	}
-	if reopened, err := openMetadata(dir, "c", "a", slog.Default()); err != nil || !reflect.DeepEqual(reopened.get(), f.get()) {
+	if reopened, err := openMetadata(dir, "c", "a", 0, slog.Default()); err != nil || !reflect.DeepEqual(reopened.get(), f.get()) {
 		t.Errorf("metadata did not survive reopening (error %v)", err)
 	}
 	for _, names := range [][2]string{{"c", "b"}, {"other", "a"}} {
-		if _, err := openMetadata(dir, names[0], names[1], slog.Default()); err == nil {
+		if _, err := openMetadata(dir, names[0], names[1], 0, slog.Default()); err == nil {
 			t.Errorf("openMetadata accepted the wrong cluster and node names %v", names)
 		}
 	}
 	if CheckStandalone(dir) == nil {
 		t.Error("CheckStandalone accepted a cluster directory")
 	}
-	if err := f.update(func(md *metadata) { md.Version++ }); err != nil {
+	if err := f.update(func(md *metadata) { md.Version = metadataVersion + 1 }); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := openMetadata(dir, "c", "a", slog.Default()); err == nil {
+	if _, err := openMetadata(dir, "c", "a", 0, slog.Default()); err == nil {
 		t.Error("openMetadata accepted a file with a newer format version")
 	}
 }
 
 func TestReseedForgetsTheLeaseHolder(t *testing.T) {
-	meta, err := openMetadata(t.TempDir(), "c", "a", slog.Default())
+	meta, err := openMetadata(t.TempDir(), "c", "a", 0, slog.Default())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -35,7 +35,7 @@ func (n *Node) openReplica() error {
 		return fmt.Errorf("data directory %s belongs to a standalone broker; use another directory, or copy the data with 'broker cluster adopt'", dir)
 	}
 	o := replica.Options{
-		Cluster: c.Name, Node: c.Node, Version: n.opts.Version, Witness: c.Witness, Dir: dir, Secret: n.files.secret,
+		Cluster: c.Name, Node: c.Node, Shard: c.Shard, Version: n.opts.Version, Witness: c.Witness, Dir: dir, Secret: n.files.secret,
 		Join: c.Join, Postgres: string(c.Postgres), NATS: c.NATS, NATSUser: n.files.natsUser, NATSSystemUser: n.files.natsSystemUser,
 		AllowUnsyncedLog: c.AllowUnsyncedLog, LogSize: c.LogSize, Sync: c.Sync, Lease: c.Lease, TrimAfter: c.TrimAfter,
 		Connections: n.conns.countByProtocol,

@@ -1,0 +1,170 @@
+package replica
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/leasemq/broker/cluster/gossip"
+	"github.com/leasemq/broker/cluster/identity"
+	"github.com/leasemq/broker/cluster/relay"
+)
+
+// ShardListener is the listener name under which a primary accepts the connections of [Replica.DialShard].
+const ShardListener = "_shard"
+
+// ShardNodes is the gossip view of one shard.
+type ShardNodes struct {
+	Shard   int
+	Primary string      // empty if no live node announces that it is the primary
+	Nodes   []ShardNode // sorted by name
+}
+
+// ShardNode is the gossip view of one node.
+type ShardNode struct {
+	Node           string
+	Alive, Witness bool
+	Addresses      map[string]string // by listener name; nil if the addresses exceed the size limit of gossip
+}
+
+// logName returns the name of this shard's NATS cluster, stream, peer subjects and PostgreSQL tables. For shard 0, that
+// is the cluster name. For other shards, a hash keeps the name distinct from those of other clusters, even though a
+// long cluster name is shortened.
+func (o *Options) logName() string {
+	if o.Shard == 0 {
+		return o.Cluster
+	}
+	sum := sha256.Sum256([]byte(o.Cluster))
+	return fmt.Sprintf("%.40s-shard%d-%x", o.Cluster, o.Shard, sum[:4])
+}
+
+// Endpoint returns the log generation and the epoch in which this node is the primary. The result is valid from the call
+// to Host.OpenTerm until that term ends.
+func (r *Replica) Endpoint() (generation, epoch uint32) {
+	both := r.endpoint.Load()
+	return uint32(both >> 32), uint32(both)
+}
+
+// DialShard connects to the [ShardListener] of a shard's primary. It waits up to relay.DefaultPrimaryWait for a
+// reachable primary. The connection is closed as soon as another primary or epoch of that shard is known.
+func (r *Replica) DialShard(ctx context.Context, shard int) (net.Conn, error) {
+	forwarder, err := r.shards.forwarder(shard)
+	if err != nil {
+		return nil, err
+	}
+	conn, err := forwarder.Dial(ctx, ShardListener)
+	if err != nil {
+		return nil, fmt.Errorf("connect to shard %d: %w", shard, err)
+	}
+	return conn, nil
+}
+
+// Shards returns the shards that gossip has found, including this node's, sorted by number. It does not block.
+func (r *Replica) Shards() (list []ShardNodes) {
+	members, _ := r.members.gossip.WatchAll()
+	slices.SortFunc(members, func(a, b gossip.Member) int { return strings.Compare(a.Node.Name, b.Node.Name) })
+	byShard := map[int][]ShardNode{}
+	for _, m := range members {
+		if n := m.Node; n.Name != "" {
+			byShard[n.Shard] = append(byShard[n.Shard], ShardNode{n.Name, m.State == gossip.Alive, !isBroker(m), n.Clients})
+		}
+	}
+	primaries := announcedPrimaries(members)
+	for _, shard := range slices.Sorted(maps.Keys(byShard)) {
+		list = append(list, ShardNodes{shard, primaries[shard].Name, byShard[shard]})
+	}
+	return list
+}
+
+// announcedPrimaries returns, for each shard, the live node that announces the latest term as its primary.
+func announcedPrimaries(members []gossip.Member) map[int]gossip.Node {
+	primaries := map[int]gossip.Node{}
+	for _, m := range members {
+		n, best := m.Node, primaries[m.Node.Shard]
+		later := cmp.Or(cmp.Compare(max(n.Generation, 1), best.Generation), cmp.Compare(n.PrimaryEpoch, best.PrimaryEpoch)) > 0
+		if m.State == gossip.Alive && n.PrimaryEpoch > 0 && later {
+			n.Generation = max(n.Generation, 1) // older versions do not announce the generation
+			primaries[n.Shard] = n
+		}
+	}
+	return primaries
+}
+
+// shardDialer keeps one relay.Forwarder for each shard, directed at the primary that the shard announces by gossip.
+type shardDialer struct {
+	id     *identity.Identity
+	logger *slog.Logger
+
+	mu         sync.Mutex
+	forwarders map[int]*relay.Forwarder
+}
+
+func (d *shardDialer) forwarder(shard int) (*relay.Forwarder, error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if f := d.forwarders[shard]; f != nil {
+		return f, nil
+	}
+	f, err := relay.NewForwarder(relay.ForwarderOptions{TLS: d.id.Client(), Logger: d.logger.With("to_shard", shard)})
+	if err == nil {
+		d.forwarders[shard] = f
+	}
+	return f, err
+}
+
+// watch follows the shards' primaries until ctx is canceled.
+//
+// A shard that announces no primary keeps its last one, and so do its connections. That node may still be sending its
+// last responses, or gossip may have declared it dead by mistake.
+func (d *shardDialer) watch(ctx context.Context, g *gossip.Gossip) {
+	for ctx.Err() == nil {
+		members, changed := g.WatchAll()
+		for shard, n := range announcedPrimaries(members) {
+			if f, err := d.forwarder(shard); err == nil { // DialShard reports the error
+				f.SetPrimary(relay.Primary{Node: n.Name, Address: n.Relay, Epoch: n.PrimaryEpoch})
+			}
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// awaitShardSupport delays the first start of a shard other than 0 until all running nodes support shards. An older
+// node that became the primary of shard 0 would ignore the messages on the other shards.
+func (r *Replica) awaitShardSupport(ctx context.Context) error {
+	if r.opts.Shard == 0 || r.meta.get().Backend != "" {
+		return nil
+	}
+	defer r.activity.Store("")
+	for {
+		members, changed := r.members.gossip.WatchAll()
+		var outdated []string
+		for _, m := range members {
+			if m.State == gossip.Alive && !m.Node.ShardAware {
+				outdated = append(outdated, m.Node.Name)
+			}
+		}
+		if outdated == nil {
+			return nil
+		}
+		slices.Sort(outdated)
+		reason := "waiting for an upgrade of " + strings.Join(outdated, ", ") + ": a shard can be added only once all nodes run a version that supports shards"
+		if r.activity.Swap(reason) != reason {
+			r.logger.Warn("cannot join the cluster yet", "reason", reason)
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
