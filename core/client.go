@@ -76,6 +76,9 @@ type ReceiveOptions struct {
 	Selector *selector.Selector
 	// Consumer, if set, makes a standard queue keep delivering each message group to the same consumer.
 	Consumer *Consumer
+	// Attachment, if set, identifies the subscriber that is receiving. The receive finds no messages while an exclusive
+	// or priority subscriber has precedence. Use it together with Watch.
+	Attachment *Attachment
 
 	client *Client // set by Receive, so that a long poll can check the ACL again
 }

@@ -55,15 +55,6 @@ func SetSegmentBytes(e *Engine, n int) {
 	e.bodies.maxBytes = n
 }
 
-// StickInHalves performs Consumer.Stick in two steps, so that a test can act between them.
-//
-// The first step runs immediately: it enables or disables sticky groups and detaches the consumer from its queue. The
-// returned function performs the second step: it releases the message groups that were assigned to the consumer.
-func StickInHalves(c *Consumer, on bool) (rest func()) {
-	q := c.detach(func() { c.disabled = !on })
-	return func() { q.removeConsumer(c) }
-}
-
 // ScanIdle scans the stored queues and schedules the checks that delete them once they have been idle for too long.
 func ScanIdle(e *Engine) error { return e.idle.scan() }
 

@@ -152,7 +152,7 @@ func TestOldestAtAdvancesWhileQueueIsNeverEmpty(t *testing.T) {
 
 func TestConsumersCountsSubscribersAndLongPollsOnce(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
-		subscriber, watch := n.client.Attach("q"), core.NewWatch(func() {})
+		subscriber, watch := n.attach("q", core.AttachOptions{}), core.NewWatch(func() {})
 		take(t, n, core.ReceiveOptions{Max: 1, Watch: watch})
 		go func() { _, _ = n.client.Receive(t.Context(), "q", core.ReceiveOptions{Max: 1, Wait: time.Second}, nil) }()
 		synctest.Wait()

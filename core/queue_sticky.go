@@ -15,14 +15,14 @@ const maxIdleGroups = 4096
 //   - receives with a selector
 //   - receives without a Consumer
 //   - delayed messages
+//   - queues that have an exclusive or priority subscriber; see AttachOptions
 //
-// A Consumer may be used with only one queue at a time, and by only one receive at a time. However, its Close and Stick
-// methods are safe to call concurrently.
+// A Consumer may be used with only one queue at a time, and by only one receive at a time. However, its Close method
+// is safe to call concurrently.
 type Consumer struct {
-	mu       sync.Mutex // must be taken after all other engine locks
-	q        *queue     // queue that the consumer last joined
-	closed   bool
-	disabled bool // set by Stick(false)
+	mu     sync.Mutex // must be taken after all other engine locks
+	q      *queue     // queue that the consumer last joined
+	closed bool
 
 	// Guarded by q.mu.
 	held map[*lane]struct{}
@@ -38,39 +38,14 @@ func (c *Client) NewConsumer() *Consumer { return &Consumer{} }
 
 // Close makes the consumer's message groups available to other consumers. To keep each group in order, settle the
 // consumer's in-flight messages, or release the Owner that holds them, before calling Close.
-func (c *Consumer) Close() { c.update(func() { c.closed = true }) }
-
-// Stick enables or disables sticky groups for the consumer. They are enabled initially.
-func (c *Consumer) Stick(on bool) { c.update(func() { c.disabled = !on }) }
-
-// update calls the apply function to change the consumer's settings, and then unassigns its message groups.
-func (c *Consumer) update(apply func()) {
-	if q := c.detach(apply); q != nil {
-		q.removeConsumer(c)
-	}
-}
-
-// detach runs the apply function with c.mu held, and then unlinks the consumer from its queue. It returns that queue,
-// or nil if there was none. The consumer's next receive restores the link.
-func (c *Consumer) detach(apply func()) *queue {
+func (c *Consumer) Close() {
 	c.mu.Lock()
-	defer c.mu.Unlock()
-	apply()
 	q := c.q
-	c.q = nil
-	return q
-}
-
-// removeConsumer unassigns the message groups of c. The caller has already called c.detach.
-func (q *queue) removeConsumer(c *Consumer) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	// A concurrent receive may have registered c with this queue again after c.detach returned. If so, c keeps its
-	// groups.
-	c.mu.Lock()
-	back := c.q == q
+	c.q, c.closed = nil, true
 	c.mu.Unlock()
-	if !back {
+	if q != nil {
+		q.mu.Lock()
+		defer q.mu.Unlock()
 		q.dispatch.leaveGroups(c)
 	}
 }
@@ -168,12 +143,12 @@ func (g *stickyGroups) forget(k *list.Element) {
 // if this receive does not use sticky groups.
 func (q *queue) stickyConsumerLocked(o *ReceiveOptions) *Consumer {
 	c := o.Consumer
-	if c == nil || o.Selector != nil || q.rec.Config.Kind != KindStandard {
+	if c == nil || o.Selector != nil || q.rec.Config.Kind != KindStandard || q.ranking.suspendsStickyGroups() {
 		return nil
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.closed || c.disabled {
+	if c.closed {
 		return nil
 	}
 	if c.q != q || q.dispatch.sticky == nil {

@@ -344,9 +344,9 @@ func (dp *dispatcher) wakeAll() {
 // forwardIfMoved prevents a lost wakeup when waiter w changes waiter lists. The list argument is the list to which w
 // belongs now.
 //
-// After w is woken for a message, Consumer.Stick or Consumer.Close can move w to a different waiter list. Then w might
-// not take the message, and no other waiter would know about it. So if w has changed lists, forwardIfMoved wakes
-// another waiter from the old list.
+// After w is woken for a message, Consumer.Close or a change of the queue's ranking can move w to a different waiter
+// list. Then w might not take the message, and no other waiter would know about it. So if w has changed lists,
+// forwardIfMoved wakes another waiter from the old list.
 func (dp *dispatcher) forwardIfMoved(w *waiter, list *waiterList) {
 	if w != nil && w.woken && w.list != list {
 		dp.wakeList(w.list, 1)

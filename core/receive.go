@@ -193,7 +193,11 @@ func (q *queue) unpark(w *waiter) bool {
 	if w.woken {
 		return true
 	}
-	w.list.remove(w)
+	if w.parked {
+		w.list.remove(w)
+	} else if a := w.options.Attachment; a != nil {
+		a.standby = nil
+	}
 	return false
 }
 
@@ -230,6 +234,10 @@ func (q *queue) receiveOnce(o *ReceiveOptions, w *waiter, out []Delivery) ([]Del
 			w.list.remove(w)
 		}
 		w.want, w.options = o.Max, o
+	}
+	if ok, err := o.Attachment.admitLocked(q, o.Watch); !ok {
+		q.mu.Unlock()
+		return out, false, err
 	}
 	picks, dead, err := q.findLocked(o, w, deadLetters, buf[:0])
 	if err != nil {

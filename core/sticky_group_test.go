@@ -205,21 +205,23 @@ func TestCloseGroupReleasesGroup(t *testing.T) {
 	})
 }
 
-// After Stick(false), a consumer gives up the message groups assigned to it and can receive from any group.
-func TestNonStickyConsumerOwnsNoGroups(t *testing.T) {
+// While a queue has a priority subscriber, consumers give up their message groups and can receive from any group.
+func TestPrioritySubscriberSuspendsStickyGroups(t *testing.T) {
 	withGroups(t, func(g *groupFixture) {
 		one, two := g.member(), g.member()
 		g.take(two, 1)
 		g.send("a 1", "a 2", "b 1")
 		g.expect(g.take(one, 1), "a 1")
-		one.Stick(false)
-		g.expect(g.take(two, 10), "b 1, a 2")
+		priority := g.n.attach("q", core.AttachOptions{Ranked: true, Priority: 1})
+		g.expect(g.take(two, 10), "a 2, b 1")
 		g.send("a 3")
 		g.expect(g.take(one, 10), "a 3")
-		one.Stick(true)
-		g.send("a 4", "b 2", "c 1")
+		priority.Close()
+		g.send("a 4")
+		g.expect(g.take(two, 10), "a 4")
+		g.send("a 5", "c 1")
 		g.expect(g.take(one, 10), "c 1")
-		g.expect(g.take(two, 10), "a 4, b 2")
+		g.expect(g.take(two, 10), "a 5")
 	})
 }
 
@@ -281,10 +283,12 @@ func TestWaitingConsumersAreWoken(t *testing.T) {
 
 // When a consumer gives up a message group, by any means, the other waiting consumers are woken.
 func TestReleasedGroupWakesConsumers(t *testing.T) {
-	for name, leave := range map[string]func(one *member, r core.Receipt){
-		"closed":     func(one *member, r core.Receipt) { one.CloseGroup(r) },
-		"gone":       func(one *member, _ core.Receipt) { one.Close() },
-		"non-sticky": func(one *member, _ core.Receipt) { one.Stick(false) },
+	for name, leave := range map[string]func(n *node, one *member, r core.Receipt){
+		"closed": func(_ *node, one *member, r core.Receipt) { one.CloseGroup(r) },
+		"gone":   func(_ *node, one *member, _ core.Receipt) { one.Close() },
+		"suspended": func(n *node, _ *member, _ core.Receipt) {
+			n.attach("q", core.AttachOptions{Ranked: true, Exclusive: true})
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withGroups(t, func(g *groupFixture) {
@@ -298,7 +302,7 @@ func TestReleasedGroupWakesConsumers(t *testing.T) {
 					done <- fmt.Sprint(bodyList(got), err)
 				}()
 				synctest.Wait()
-				leave(one, got[0].Receipt)
+				leave(g.n, one, got[0].Receipt)
 				synctest.Wait()
 				select {
 				case got := <-done:
@@ -369,32 +373,7 @@ type consumerPool struct {
 	held    map[string]map[int]*member // consumer that holds each in-flight message, by group and message number
 }
 
-// Stick(false) makes a consumer give up its message groups, and Stick(true) lets it own groups again. The consumer must
-// keep its group in this race:
-//  1. A Stick(false) call starts, and the test pauses it halfway.
-//  2. The consumer calls Stick(true) and receives a message of the group.
-//  3. The Stick(false) call finishes.
-func TestConsumerRejoinsDuringRemoval(t *testing.T) {
-	withGroups(t, func(g *groupFixture) {
-		g.send("a 1", "a 2", "a 3")
-		m, other := g.member(), g.member()
-		first := g.take(m, 1)
-		leave := core.StickInHalves(m.Consumer, false)
-		m.Stick(true)
-		second := g.take(m, 1)
-		leave()
-		if len(first) != 1 || len(second) != 1 || len(g.take(other, 1)) != 0 {
-			t.Errorf("the consumer's two receives returned %d and %d messages; want one from each, and none for the other consumer", len(first), len(second))
-		}
-		m.Close()
-		if got := g.take(other, 1); len(got) != 1 {
-			t.Errorf("after the group's consumer closed, the other consumer got %d messages, want 1", len(got))
-		}
-		other.Close()
-	})
-}
-
-// Consumers randomly receive, settle, release, disconnect and call Stick. The test checks that:
+// Consumers randomly receive, settle, release, disconnect and suspend sticky groups. The test checks that:
 //   - Each group is delivered in order, to one consumer at a time.
 //   - Each message is deleted once.
 //   - No consumer keeps waiting while a message is available to it.
@@ -459,8 +438,11 @@ func (c *consumerPool) runConsumer(rng *rand.Rand, plain bool) {
 		}
 		ctx, cancel := context.WithTimeout(c.ctx, timeout)
 		if c.plain && rng.IntN(4) == 0 {
-			stick := rng.IntN(2) == 0
-			time.AfterFunc(time.Duration(rng.IntN(20))*time.Millisecond, func() { m.Stick(stick) })
+			length := time.Duration(rng.IntN(20)) * time.Millisecond
+			time.AfterFunc(time.Duration(rng.IntN(20))*time.Millisecond, func() {
+				a, _ := c.n.client.Attach("q", core.AttachOptions{Ranked: true, Priority: 1}) // fails after the test has ended
+				time.AfterFunc(length, func() { a.Close() })
+			})
 		}
 		got, err := c.n.client.Receive(ctx, "q", o, nil)
 		cancel()

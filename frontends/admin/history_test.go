@@ -76,7 +76,11 @@ func TestHistoryKeepsOneHourOfRates(t *testing.T) {
 	resources := admin.Resources{Disk: &admin.DiskUsage{StoreBytes: 7}, Connections: admin.ConnectionUsage{Total: 3}}
 	monitor(t, admin.Options{Resources: func() admin.Resources { return resources }}, func(t *testing.T, m monitored) {
 		m.send("q", 30, 10)
-		defer m.client.Attach("q").Close()
+		subscriber, err := m.client.Attach("q", core.AttachOptions{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer subscriber.Close()
 		time.Sleep(10 * time.Second)
 		sample := admin.Sample{Time: time.Now().Add(-time.Second).UTC(), Messages: 20, Published: 3, Delivered: 1, Acknowledged: 1}
 		var node admin.History[admin.NodeSample]

@@ -387,7 +387,8 @@ func TestExclusiveConsumerBlocksOtherFrontends(t *testing.T) {
 	n := newNode(t)
 	c, conn := n.connect("", ""), n.dialSTOMP("")
 	s := c.subscribe(queue("work"), destination.SubscribeOptions{Exclusive: true})
-	s.Consume(noCredit{})
+	_, err := s.Consume(noCredit{})
+	must(t, err)
 	waiting, err := conn.Subscribe("/queue/work", gostomp.AckAuto)
 	must(t, err)
 	for range 20 {

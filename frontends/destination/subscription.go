@@ -211,9 +211,9 @@ func (c *Conn) NewMemoryQueueName() string {
 
 // Consume creates the subscription's consumer; see [push.Conn.Consume]. Call it at most once. Do not call Unrank on the
 // result, because Close does that.
-func (s *Subscription) Consume(sink push.Sink) *push.Consumer {
-	s.consumer = s.conn.conn.Consume(s.Queue, s.Options, sink)
-	return s.consumer
+func (s *Subscription) Consume(sink push.Sink) (_ *push.Consumer, err error) {
+	s.consumer, err = s.conn.conn.Consume(s.Queue, s.Options, sink)
+	return s.consumer, err
 }
 
 // Close ends the subscription and lets other consumers take over its message groups and its exclusive access. Stop the

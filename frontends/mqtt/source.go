@@ -57,7 +57,8 @@ func (c *conn) consume(s *source) {
 	} else {
 		options.Serialize = &c.replayer.delivering
 	}
-	s.conn, s.consumer = c, c.Consume(s.queue, options, s)
+	s.conn = c
+	s.consumer, _ = c.Consume(s.queue, options, s) // only a ranked consumer can fail
 	if s.kind == sourceReliable {
 		c.Lock()
 		credit, _ := s.CreditLocked()

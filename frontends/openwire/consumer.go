@@ -88,11 +88,14 @@ func (c *conn) addConsumer(info *wire.ConsumerInfo) error {
 		leased: !info.Browser && (sub.Filter == "" || info.SubscriptionName != ""), unacked: unackedList{account: c.Account},
 	}
 	k.optimizedAcks = info.OptimizedAcknowledge
-	c.Account.Add(k.memoryBytes())
 	if sub.Buffer != nil {
 		k.kept = newKeptList(sub.Buffer, pendingLimit, max(prefetch, 1))
 	}
-	k.source = sub.Consume(k)
+	if k.source, err = sub.Consume(k); err != nil {
+		_ = sub.Close() // the first error is the one to report
+		return fmt.Errorf("consume from %.300s: %w", info.Destination, err)
+	}
+	c.Account.Add(k.memoryBytes())
 	k.prefetch = k.limitPrefetch(prefetch)
 	c.Lock()
 	c.consumers[id] = k
@@ -196,7 +199,7 @@ func (k *consumer) requeue(lastSeen int64) {
 }
 
 // noWaitTimeout ends a pull that must not wait, if the consumer has not even looked at the queue by then. That happens
-// while another consumer has precedence.
+// while the connection's write buffer is full.
 const noWaitTimeout = 500 * time.Millisecond
 
 // pull is a request for one message from a consumer whose prefetch is 0.

@@ -40,7 +40,8 @@ type Sink interface {
 	DeliverLocked(batch []core.Delivery) (taken int)
 	// AfterDeliver is called after every DeliverLocked, with the accepted messages.
 	AfterDeliver(taken []core.Delivery)
-	// IdleLocked signals that the queue has no more messages for now, or that browsing has reached the end.
+	// IdleLocked signals that the queue has no more messages for this consumer for now, or that browsing has reached
+	// the end.
 	IdleLocked()
 	// Done is called once, when the consumer ends. The error is nil if the consumer or its connection was stopped.
 	Done(error)
@@ -53,10 +54,10 @@ type ConsumeOptions struct {
 	// sends the group's later messages to it too. The caller is responsible for calling Sticky.Close.
 	Sticky *core.Consumer
 
-	// Ranked enables the Priority and Exclusive options. A ranked consumer competes only with the queue's other ranked
-	// consumers. [Consumer.Unrank] removes a consumer from the ranking.
-	Ranked    bool
-	Exclusive bool // if a queue has exclusive consumers, only the oldest of them receives
+	// Ranked, Exclusive and Priority have the same meaning as in [core.AttachOptions]. A ranked consumer keeps its place
+	// among the queue's consumers until [Consumer.Unrank] is called.
+	Ranked, Exclusive bool
+	Priority          int
 	// Shared means that other connections may also consume from the queue. To leave messages available to them:
 	//   - The consumer checks before each receive that its client is still connected.
 	//   - It requeues the messages that the Sink does not accept, instead of keeping them for later.
@@ -70,11 +71,6 @@ type ConsumeOptions struct {
 	// Browse makes the consumer read through the queue once, like a JMS queue browser. The messages are not leased, so
 	// other consumers can still receive them. Do not combine Browse with Shared.
 	Browse bool
-	// Priority decides which of a queue's consumers are served first. A consumer gets no messages while one with a
-	// higher priority is ready to receive.
-	//
-	// A consumer with a selector never blocks lower-priority consumers.
-	Priority int
 
 	// Authorize is an optional extra permission check that ends the consumer by returning an error. It is called,
 	// without the connection's lock, whenever the ACL may have changed.
@@ -98,8 +94,8 @@ type ConsumeOptions struct {
 type consumerState uint8
 
 const (
-	consumerIdle     consumerState = iota // not started, or waiting for messages on an empty queue
-	consumerBlocked                       // out of credit or buffer space, or another consumer has precedence
+	consumerIdle     consumerState = iota // not started, or waiting for messages that it may receive
+	consumerBlocked                       // out of credit or buffer space
 	consumerRunning                       // a goroutine is running the consumer, or the consumer has finished
 	consumerSignaled                      // running, and must check the queue again before going idle
 )
@@ -112,9 +108,8 @@ type Consumer struct {
 	conn       *Conn
 	queue      string
 	sink       Sink
-	attachment core.Attachment
+	attachment *core.Attachment
 	options    ConsumeOptions
-	busy       atomic.Bool // out of credit or buffer space, so lower-priority consumers may receive
 	polled     atomic.Bool // PollLocked was called, so the watch may still be waiting on the queue
 
 	// Guarded by the connection's lock.
@@ -141,8 +136,17 @@ type Consumer struct {
 
 // Consume creates a consumer, which delivers nothing until [Consumer.StartLocked] is called. Call Consume after
 // BeginSession and before WaitConsumers, without holding the connection's lock.
-func (c *Conn) Consume(queue string, o ConsumeOptions, sink Sink) *Consumer {
-	k := &Consumer{conn: c, queue: queue, sink: sink, options: o, attachment: c.Client.Attach(queue)}
+//
+// Only a consumer with the Ranked option can fail here. Any other consumer learns from its first receive that the queue
+// is unavailable.
+func (c *Conn) Consume(queue string, o ConsumeOptions, sink Sink) (*Consumer, error) {
+	attachment, err := c.Client.Attach(queue, core.AttachOptions{
+		Ranked: o.Ranked, Exclusive: o.Exclusive, Priority: o.Priority, Selective: o.Selector != nil,
+	})
+	if err != nil && o.Ranked {
+		return nil, err
+	}
+	k := &Consumer{conn: c, queue: queue, sink: sink, options: o, attachment: attachment}
 	k.watch = core.NewWatch(func() {
 		c.Lock()
 		defer c.Unlock()
@@ -153,15 +157,20 @@ func (c *Conn) Consume(queue string, o ConsumeOptions, sink Sink) *Consumer {
 	if o.Browse {
 		k.cursor = &browseCursor{pageSize: 1}
 	}
-	if o.Ranked {
-		c.server.ranking.add(k)
-	}
 	c.Lock()
 	c.consumers = append(c.consumers, k)
 	c.Unlock()
 	k.reauthorize() // the ACL may have changed since the caller checked it
-	return k
+	return k, nil
 }
+
+// Unrank removes a stopped consumer from its queue's ranking, so that its Priority or Exclusive option no longer blocks
+// other consumers. It reports whether this was the queue's last consumer with the Ranked option. Call it once, without
+// the connection's lock.
+//
+// When a connection ends, release Conn.Owner before calling Unrank. That requeues the unacknowledged messages first, so
+// the next consumer receives them in order.
+func (k *Consumer) Unrank() (last bool) { return k.options.Ranked && k.attachment.Close() }
 
 // WakeLocked wakes all of the connection's consumers.
 func (c *Conn) WakeLocked() {
@@ -271,7 +280,7 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 			// locked here, so more credit or buffer space may have become available since the first check.
 			k.watch.Cancel()
 			k.memory.release(c.Account)
-			c.server.ranking.yield(k)
+			k.attachment.Pause()
 			messages, bytes, err = k.capacity(true)
 		}
 		empty := false
@@ -293,7 +302,8 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 		default:
 			*scratch, err = c.Client.Receive(c.ctx, k.queue, core.ReceiveOptions{
 				Max: messages, MaxBytes: bytes, Owner: c.Owner, Watch: k.watch, Grant: k.grant,
-				Selector: k.currentSelector(), Consumer: k.options.Sticky, MoreCredit: messages == MaxBatch,
+				Selector: k.currentSelector(), Consumer: k.options.Sticky, Attachment: k.attachment,
+				MoreCredit: messages == MaxBatch,
 			}, (*scratch)[:0])
 			empty = err == nil && len(*scratch) == 0
 			k.offer(*scratch)
@@ -328,19 +338,11 @@ func (k *Consumer) capacity(block bool) (messages int, bytes int64, err error) {
 	}
 	k.state = consumerRunning
 	messages, bytes = k.sink.CreditLocked()
-	busy := messages <= 0 || bytes <= 0 || k.refused || c.out.free() <= 0
-	wasBusy := k.busy.Swap(busy)
-	if !busy && c.server.ranking.admits(k) {
+	if messages > 0 && bytes > 0 && !k.refused && c.out.free() > 0 {
 		return min(messages, MaxBatch), min(bytes, HighWater), nil
 	}
 	if block {
 		k.state = consumerBlocked
-		if busy && !wasBusy {
-			// This consumer has just run out of capacity, so lower-priority consumers may now receive. To wake them,
-			// schedule this consumer to run once more. Its deliverAll method will find no capacity and call
-			// consumerRanking.yield, which wakes the other consumers.
-			k.scheduleLocked()
-		}
 	}
 	return 0, 0, nil
 }
@@ -438,7 +440,9 @@ func (k *Consumer) finish(err error) {
 	if c.ctx.Err() == nil {
 		k.Release(k.held)
 	}
-	k.attachment.Close()
+	if !k.options.Ranked {
+		k.attachment.Close()
+	}
 	k.held = nil
 	k.memory.release(c.Account)
 	c.Account.Add(-k.memoryBytes())

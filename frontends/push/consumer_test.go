@@ -24,7 +24,7 @@ type testSink struct {
 
 func (h *testHandler) consume(credit int, o ConsumeOptions) *testSink {
 	s := &testSink{handler: h, credit: credit}
-	s.Consumer = h.Consume("q", o, s)
+	s.Consumer, s.err = h.Consume("q", o, s)
 	h.locked(s.StartLocked)
 	synctest.Wait()
 	return s

@@ -67,10 +67,9 @@ type Server struct {
 	ctx          context.Context // set by Serve; canceled when draining begins
 	handlers     sync.WaitGroup
 	workers      workerPool
-	ranking      *consumerRanking // shared by all servers of the node
-	buffers      sync.Pool        // *[]byte
-	largeBuffers bufpool.Pool     // write buffers above maxPooledBuffer
-	deliveries   sync.Pool        // *[]core.Delivery
+	buffers      sync.Pool    // *[]byte
+	largeBuffers bufpool.Pool // write buffers above maxPooledBuffer
+	deliveries   sync.Pool    // *[]core.Delivery
 
 	refusedOrigins *frontends.SampledLogger
 
@@ -87,7 +86,6 @@ func NewServer(o Options) *Server {
 	o.stallTimeout = cmp.Or(o.stallTimeout, time.Minute)
 	s := &Server{
 		options: o,
-		ranking: plugins.Share(o.Host, newConsumerRanking),
 		conns:   make(map[*Conn]struct{}),
 
 		refusedOrigins: frontends.NewSampledLogger(o.Name, "WebSocket origin refused", o.Host.Logger),

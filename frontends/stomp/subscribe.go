@@ -104,12 +104,13 @@ func (c *conn) subscribe(f *frame.Frame) *fault {
 	if bad == nil {
 		bad = s.open(f, d)
 	}
+	if bad == nil {
+		bad = coreFault(c.addSubscription(s, f.Get("receipt")), d.text)
+	}
 	if bad != nil {
 		s.releaseQuota()
-		return bad
 	}
-	c.addSubscription(s, f.Get("receipt"))
-	return nil
+	return bad
 }
 
 // open finds or creates the subscription's queue.
@@ -200,7 +201,7 @@ func (c *conn) checkNewSubscription(s *subscription) *fault {
 	return nil
 }
 
-func (c *conn) addSubscription(s *subscription, receipt string) {
+func (c *conn) addSubscription(s *subscription, receipt string) (err error) {
 	o := &s.options
 	o.Reserve = true
 	if !o.Browse && s.kind != kindTransient && s.kind != kindTemporary {
@@ -209,7 +210,9 @@ func (c *conn) addSubscription(s *subscription, receipt string) {
 			o.Sticky = c.Client.NewConsumer()
 		}
 	}
-	s.consumer = c.Consume(s.queue, *o, s)
+	if s.consumer, err = c.Consume(s.queue, *o, s); err != nil {
+		return err
+	}
 	c.Lock()
 	s.maxMessages = cmp.Or(s.maxMessages, s.consumer.Prefetch(), c.server.config.Prefetch)
 	c.Account.Add(s.frameBytes)
@@ -225,6 +228,7 @@ func (c *conn) addSubscription(s *subscription, receipt string) {
 	c.Lock()
 	defer c.Unlock()
 	c.replyLocked(reply{receipt: receipt, starts: s})
+	return nil
 }
 
 // parseOptions parses the headers of SUBSCRIBE.
