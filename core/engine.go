@@ -149,6 +149,7 @@ type Engine struct {
 	retained  retainedStore
 	schedule  scheduler
 	producers producerHistory
+	claims    claimTable
 
 	quotas     quota.Ledger
 	queueUsage queueUsage
@@ -188,6 +189,7 @@ func Open(o Options) (*Engine, error) {
 	e.quotas.Source, e.queueUsage.ledger = o.Quotas, &e.quotas
 	e.retained.usage = retainedUsage{ledger: &e.quotas, seed: maphash.MakeSeed(), topics: make(map[uint64]retainedCharge)}
 	e.reaper = &reaper{store: e.store, seq: e.seq, life: e.life, bodies: &e.bodies, wakeup: make(chan struct{}, 1)}
+	e.claims.init(e.Client(Principal{Broker: true}))
 	e.idle = newIdleExpirer(e, o.PermanentQueues)
 	e.seq.onDurable = e.reaper.batchDurable
 	e.life.background(func() { e.seq.run(o.Committer) })

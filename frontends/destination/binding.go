@@ -178,7 +178,7 @@ func (c *Conn) inactiveDurable(name string) (string, error) {
 	switch {
 	case c.clientID == "":
 		return "", fmt.Errorf("%w: a durable subscription needs a client ID", ErrClientID)
-	case c.CountDurable(queue, 0) > 0:
+	case c.subscribesTo(queue):
 		return "", fmt.Errorf("%w: the durable subscription %.200q has an active consumer", ErrInUse, name)
 	}
 	return queue, nil

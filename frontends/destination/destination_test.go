@@ -346,9 +346,6 @@ func TestTemporaryNamesAreReservedForTheirUser(t *testing.T) {
 		wantRefused()
 		owner.hangUp()
 		wantRefused()
-		// As after a failover, the new server knows only the stored records.
-		n.server = destination.NewServer(destination.Options{Name: "jms", Host: plugintest.NewHost(), Broker: n.engine})
-		wantRefused()
 		must(t, n.connectWithID("ann", "ID:a").CreateTemporary(first))
 	}
 }

@@ -4,9 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"maps"
 	"net/url"
-	"slices"
 	"strings"
 	"sync"
 
@@ -30,22 +28,13 @@ type Options struct {
 	CloseSlow bool
 }
 
-// registry holds the state that the frontends of a node share.
+// registry lists the node's running servers.
 type registry struct {
-	temporaries temporaries
-
-	mu        sync.Mutex // may be taken under a connection's lock; take no other lock while holding it
-	servers   map[string]*Server
-	clientIDs map[string]*Conn
-	durables  map[string]map[*Conn]int // number of consumers, by the durable subscription's queue and by connection
+	mu      sync.Mutex
+	servers map[string]*Server
 }
 
-func newRegistry() *registry {
-	return &registry{
-		servers: map[string]*Server{}, clientIDs: map[string]*Conn{}, durables: map[string]map[*Conn]int{},
-		temporaries: temporaries{byName: map[Name]*temporary{}, watchers: map[*watcher]struct{}{}},
-	}
-}
+func newRegistry() *registry { return &registry{servers: map[string]*Server{}} }
 
 // Server holds one frontend's settings until this node stops being the primary. It implements
 // [plugins.SessionManager]. Those two methods return core.ErrNotPrimary if the Server is nil.
@@ -53,14 +42,11 @@ type Server struct {
 	options Options
 	client  *core.Client // exempt from the ACL
 	shared  *registry
-
-	reservations reservations
 }
 
-// NewServer returns a server that shares client IDs and temporary destinations with the node's other servers.
+// NewServer returns a server that shares client IDs and temporary destinations with the broker's other servers.
 func NewServer(o Options) *Server {
 	s := &Server{options: o, client: o.Broker.Client(core.Principal{Broker: true}), shared: plugins.Share(o.Host, newRegistry)}
-	s.reservations.client, s.reservations.limit = s.client, maxUserReservations
 	s.shared.mu.Lock()
 	defer s.shared.mu.Unlock()
 	s.shared.servers[o.Name] = s
@@ -127,7 +113,11 @@ func (s *Server) Sessions(ctx context.Context, after string, visit func(plugins.
 			if !s.lists(cmp.Or(q.Config.Attributes[frontendAttribute], defaultFrontend)) {
 				continue
 			}
-			out := plugins.Session{ID: name, User: q.Config.Attributes[ownerAttribute], Connected: len(s.shared.subscribers(name)) > 0}
+			subscribers, err := s.client.Claims().List(ctx, subscriberSpace+name)
+			if err != nil {
+				return err
+			}
+			out := plugins.Session{ID: name, User: q.Config.Attributes[ownerAttribute], Connected: len(subscribers) > 0}
 			if !strings.HasPrefix(name, SharedPrefix) {
 				escaped, _, _ := strings.Cut(strings.TrimPrefix(name, DurablePrefix), "/")
 				// The broker always escapes client IDs correctly. Unescaping can fail only if an operator created the
@@ -166,7 +156,11 @@ func (s *Server) DeleteSession(ctx context.Context, id string) error {
 	if s == nil {
 		return core.ErrNotPrimary
 	}
-	subscribers := s.shared.subscribers(id)
+	claims := s.client.Claims()
+	subscribers, err := claims.List(ctx, subscriberSpace+id)
+	if err != nil {
+		return err
+	}
 	if err := s.client.Delete(ctx, id); isNoQueue(err) {
 		return plugins.ErrNoSession
 	} else if err != nil {
@@ -174,15 +168,10 @@ func (s *Server) DeleteSession(ctx context.Context, id string) error {
 	}
 	// Disconnect the subscribers explicitly. A subscriber at its prefetch limit does not read from the queue, and would
 	// never notice the deletion.
-	for _, c := range subscribers {
-		c.options.End(ErrDeleted)
+	for _, session := range subscribers {
+		if _, err := claims.Challenge(ctx, core.ClaimKey{Space: subscriberSpace + id, Name: session}, "", 0); err != nil {
+			return err
+		}
 	}
 	return nil
-}
-
-// subscribers returns the connections that consume from a durable subscription's queue.
-func (r *registry) subscribers(queue string) []*Conn {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return slices.Collect(maps.Keys(r.durables[queue]))
 }

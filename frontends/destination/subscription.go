@@ -39,7 +39,7 @@ type Subscription struct {
 	consumer  *push.Consumer
 	temporary Name // the temporary destination that the subscription consumes, if any
 	charged   bool // counted toward the user's quota
-	durable   bool // counted by CountDurable
+	durable   bool // counted by AddSubscriber
 	transient bool // the queue is deleted with the subscription
 }
 
@@ -77,9 +77,8 @@ func (c *Conn) Subscribe(n Name, o SubscribeOptions) (*Subscription, error) {
 			s.Options.Sticky = c.client.NewConsumer()
 		}
 	}
-	r := c.server.shared
-	r.mu.Lock()
-	defer r.mu.Unlock()
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	if c.subscriptions == nil {
 		c.subscriptions = map[*Subscription]struct{}{}
 	}
@@ -196,15 +195,15 @@ func (s *Subscription) openDurable(o SubscribeOptions) (err error) {
 	if err := c.BindStored(t, func() (core.QueueConfig, error) { return c.QueueConfig(s.Queue, true, nil) }); err != nil {
 		return err
 	}
-	s.durable = true
-	c.CountDurable(s.Queue, 1)
-	return nil
+	err = c.AddSubscriber(s.Queue)
+	s.durable = err == nil
+	return err
 }
 
 // NewMemoryQueueName returns an unused name for the queue of a non-durable subscription.
 func (c *Conn) NewMemoryQueueName() string {
-	c.server.shared.mu.Lock()
-	defer c.server.shared.mu.Unlock()
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	c.memoryQueues++
 	return TemporaryPrefix + c.session + "/" + strconv.FormatUint(c.memoryQueues, 10)
 }
@@ -223,10 +222,10 @@ func (s *Subscription) Consume(sink push.Sink) (_ *push.Consumer, err error) {
 // nothing.
 func (s *Subscription) Close() error {
 	c := s.conn
-	c.server.shared.mu.Lock()
+	c.mu.Lock()
 	_, open := c.subscriptions[s]
 	delete(c.subscriptions, s)
-	c.server.shared.mu.Unlock()
+	c.mu.Unlock()
 	if !open {
 		return nil
 	}
@@ -239,7 +238,7 @@ func (s *Subscription) release() error {
 		c.client.Account().Add(quota.Subscriptions, -1)
 	}
 	if s.durable {
-		c.CountDurable(s.Queue, -1)
+		c.RemoveSubscriber(s.Queue)
 	}
 	if s.Options.Sticky != nil {
 		s.Options.Sticky.Close()
@@ -255,7 +254,7 @@ func (s *Subscription) release() error {
 }
 
 func (c *Conn) openSubscriptions() []*Subscription {
-	c.server.shared.mu.Lock()
-	defer c.server.shared.mu.Unlock()
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	return slices.Collect(maps.Keys(c.subscriptions))
 }

@@ -2,10 +2,10 @@ package destination
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
@@ -22,19 +22,13 @@ const namedPrefix = TemporaryPrefix + "jms/"
 // temporaryOverhead estimates the memory for one temporary destination, in bytes, not counting its name.
 const temporaryOverhead = 256
 
-// temporaries is the node's directory of the temporary destinations that clients have named.
-type temporaries struct {
-	mu       sync.RWMutex // held while watchers run, so never take it under a connection's lock
-	byName   map[Name]*temporary
-	watchers map[*watcher]struct{}
+// claimKey returns the key of a temporary destination's claim.
+func (n Name) claimKey() core.ClaimKey {
+	if n.Kind == TempTopic {
+		return core.ClaimKey{Space: tempTopicSpace, Name: n.Text}
+	}
+	return core.ClaimKey{Space: tempQueueSpace, Name: n.Text}
 }
-
-type temporary struct {
-	owner  *Conn
-	target Target
-}
-
-type watcher struct{ notify func(n Name, exists bool) }
 
 // ValidTemporaryName reports whether a client may give this name to a temporary destination. ActiveMQ clients use the
 // form CONNECTION:NUMBER. The colon is required, because it distinguishes such a name from a token.
@@ -56,78 +50,70 @@ func (c *Conn) CreateTemporary(n Name) error {
 		return fmt.Errorf("%w: the temporary destination %.300q must be named after its connection, as in %.300q",
 			core.ErrForbidden, n.Text, id+":1")
 	}
-	if err := c.reserve(); err != nil {
-		return err
+	if err := c.claims.Reserve(c.conn.Context(), core.ClaimKey{Space: connectionSpace, Name: c.options.ResumeID}); err != nil {
+		return fmt.Errorf("reserve the connection ID: %w", err)
 	}
-	all := &c.server.shared.temporaries
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	switch old := all.byName[n]; {
-	case old != nil && old.owner == c:
+	c.temporaryMu.Lock()
+	defer c.temporaryMu.Unlock()
+	if _, exists := c.temporaries[n]; exists {
 		return nil
-	case old != nil:
-		return fmt.Errorf("%w: another connection has the temporary destination %.300q", ErrInUse, n.Text)
-	case len(c.temporaries) >= MaxTemporaries:
+	}
+	if len(c.temporaries) >= MaxTemporaries {
 		return fmt.Errorf("%w: a connection can have at most %d temporary destinations", ErrLimit, MaxTemporaries)
 	}
-	t := &temporary{owner: c, target: Target{Temporary: true}}
-	if n.Kind == TempTopic {
-		// The core lets anyone publish to a temporary topic. A secret name forces senders through temporaryTarget.
-		t.target.Topic = TemporaryTopicPrefix + NewToken()
-	} else {
-		t.target.Queue = namedPrefix + n.Text
-		if err := c.client.TakeQuota(quota.Queues); err != nil {
-			return err
-		}
-		if err := c.DeclareMemory(t.target.Queue, n.Text, nil); err != nil {
-			c.client.Account().Add(quota.Queues, -1)
-			return err
-		}
+	target, err := c.declareTemporary(n)
+	if errors.Is(err, core.ErrClaimed) || errors.Is(err, core.ErrQueueExists) {
+		return fmt.Errorf("%w: another connection has the temporary destination %.300q", ErrInUse, n.Text)
+	} else if err != nil {
+		return err
 	}
 	if c.temporaries == nil {
-		c.temporaries = map[Name]*temporary{}
+		c.temporaries = map[Name]Target{}
 	}
-	all.byName[n], c.temporaries[n] = t, t
+	c.temporaries[n] = target
 	c.conn.Account.Add(temporaryOverhead + len(n.Text))
-	for w := range all.watchers {
-		w.notify(n, true)
-	}
 	return nil
 }
 
-// reserve reserves the connection's ResumeID for its user, unless the connection has already done so.
-func (c *Conn) reserve() (err error) {
-	c.reserveMu.Lock()
-	defer c.reserveMu.Unlock()
-	if c.reservation == nil {
-		c.reservation, err = c.server.reservations.acquire(c.conn.Context(), c.options.ResumeID, c.user)
+// declareTemporary creates the queue or topic behind a temporary destination, and then announces the destination.
+func (c *Conn) declareTemporary(n Name) (Target, error) {
+	claim := core.Claim{ClaimKey: n.claimKey(), Announced: true}
+	if n.Kind == TempTopic {
+		// The core lets anyone publish to a temporary topic. A secret name forces senders through temporaryTarget.
+		claim.Value = TemporaryTopicPrefix + NewToken()
+		return Target{Topic: claim.Value, Temporary: true}, c.claims.Acquire(c.conn.Context(), claim)
 	}
-	return err
-}
-
-func (c *Conn) releaseReservation() {
-	c.reserveMu.Lock()
-	defer c.reserveMu.Unlock()
-	c.server.reservations.release(c.reservation)
-	c.reservation = nil
+	claim.Value = namedPrefix + n.Text
+	if err := c.client.TakeQuota(quota.Queues); err != nil {
+		return Target{}, err
+	}
+	err := c.DeclareMemory(claim.Value, n.Text, nil)
+	if err == nil {
+		if err = c.claims.Acquire(c.conn.Context(), claim); err != nil {
+			_ = c.client.Delete(context.Background(), claim.Value) // if this fails, the queue ends with the connection
+		}
+	}
+	if err != nil {
+		c.client.Account().Add(quota.Queues, -1)
+	}
+	return Target{Queue: claim.Value, Temporary: true}, err
 }
 
 // DeleteTemporary deletes a temporary destination of this connection with its messages. It returns [ErrInUse] if the
 // destination has a subscription. It does nothing if the destination does not exist.
 func (c *Conn) DeleteTemporary(n Name) error {
-	all := &c.server.shared.temporaries
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	t := all.byName[n]
+	c.temporaryMu.Lock()
+	defer c.temporaryMu.Unlock()
+	target, err := c.ownTemporaryLocked(n)
 	switch {
-	case t == nil:
+	case errors.Is(err, ErrNotFound):
 		return nil
-	case t.owner != c:
-		return notOwner(n)
+	case err != nil:
+		return err
 	case slices.ContainsFunc(c.openSubscriptions(), func(s *Subscription) bool { return s.temporary == n }):
 		return fmt.Errorf("%w: the temporary destination %.300q has an active consumer", ErrInUse, n.Text)
 	case n.Kind == TempQueue:
-		if err := ignoreNoQueue(c.client.Delete(context.Background(), t.target.Queue)); err != nil {
+		if err := ignoreNoQueue(c.client.Delete(context.Background(), target.Queue)); err != nil {
 			return err
 		}
 	}
@@ -135,54 +121,50 @@ func (c *Conn) DeleteTemporary(n Name) error {
 	return nil
 }
 
-// forgetLocked removes one of the connection's temporary destinations from the directory.
+// forgetLocked withdraws one of the connection's temporary destinations.
 func (c *Conn) forgetLocked(n Name) {
-	all := &c.server.shared.temporaries
-	delete(all.byName, n)
 	delete(c.temporaries, n)
 	c.conn.Account.Add(-temporaryOverhead - len(n.Text))
 	if n.Kind == TempQueue {
 		c.client.Account().Add(quota.Queues, -1)
 	}
-	for w := range all.watchers {
-		w.notify(n, false)
-	}
+	c.claims.Release(n.claimKey())
 }
 
-// releaseTemporaries removes the connection's temporary destinations from the directory. Their queues were deleted when
-// the connection's core.Owner was released.
+// releaseTemporaries withdraws the connection's temporary destinations. Their queues were deleted when the connection's
+// core.Owner was released.
 func (c *Conn) releaseTemporaries() {
-	all := &c.server.shared.temporaries
-	all.mu.Lock()
-	defer all.mu.Unlock()
+	c.temporaryMu.Lock()
+	defer c.temporaryMu.Unlock()
 	for n := range c.temporaries {
 		c.forgetLocked(n)
 	}
 }
 
-func notOwner(n Name) error {
-	return fmt.Errorf("%w: the temporary destination %.300q belongs to another connection", core.ErrForbidden, n.Text)
-}
-
-func (all *temporaries) find(n Name) (*temporary, error) {
-	all.mu.RLock()
-	defer all.mu.RUnlock()
-	if t := all.byName[n]; t != nil {
-		return t, nil
+// findTemporary returns the claim of any connection's temporary destination.
+func (c *Conn) findTemporary(n Name) (core.Claim, error) {
+	claim, err := c.client.Claims().Lookup(n.claimKey())
+	if errors.Is(err, core.ErrNoClaim) {
+		err = fmt.Errorf("%w: the temporary destination %.300q does not exist", ErrNotFound, n.Text)
 	}
-	return nil, fmt.Errorf("%w: the temporary destination %.300q does not exist", ErrNotFound, n.Text)
+	return claim, err
 }
 
 // ownTemporary returns the queue or topic behind a temporary destination, if this connection created the destination.
 func (c *Conn) ownTemporary(n Name) (Target, error) {
-	t, err := c.server.shared.temporaries.find(n)
-	if err != nil {
+	c.temporaryMu.Lock()
+	defer c.temporaryMu.Unlock()
+	return c.ownTemporaryLocked(n)
+}
+
+func (c *Conn) ownTemporaryLocked(n Name) (Target, error) {
+	if target, own := c.temporaries[n]; own {
+		return target, nil
+	}
+	if _, err := c.findTemporary(n); err != nil {
 		return Target{}, err
 	}
-	if t.owner != c {
-		return Target{}, notOwner(n)
-	}
-	return t.target, nil
+	return Target{}, fmt.Errorf("%w: the temporary destination %.300q belongs to another connection", core.ErrForbidden, n.Text)
 }
 
 // temporaryTarget returns the queue or topic behind a temporary destination, if the client may send to it.
@@ -190,34 +172,37 @@ func (c *Conn) ownTemporary(n Name) (Target, error) {
 // Any client can learn the name from [Server.WatchTemporaries], so knowing the name is not enough. A user other than
 // the destination's creator needs the write permission on the queue name temp/jms/NAME.
 func (c *Conn) temporaryTarget(n Name) (Target, error) {
-	t, err := c.server.shared.temporaries.find(n)
-	if err != nil {
+	c.temporaryMu.Lock()
+	target, own := c.temporaries[n]
+	c.temporaryMu.Unlock()
+	if own {
+		return target, nil
+	}
+	claim, err := c.findTemporary(n)
+	if err == nil && (c.user == "" || c.user != claim.User) {
+		err = c.client.AuthorizeQueue(access.Write, namedPrefix+n.Text)
+	}
+	switch {
+	case err != nil:
 		return Target{}, err
+	case n.Kind == TempTopic:
+		return Target{Topic: claim.Value, Temporary: true}, nil
 	}
-	if t.owner != c && (c.user == "" || c.user != t.owner.user) {
-		if err := c.client.AuthorizeQueue(access.Write, namedPrefix+n.Text); err != nil {
-			return Target{}, err
-		}
-	}
-	return t.target, nil
+	return Target{Queue: claim.Value, Temporary: true}, nil
 }
 
 // WatchTemporaries calls notify for each existing temporary destination that a client has named. It then calls notify
 // whenever such a destination is created or deleted, until stop is called.
 //
-// The calls are never concurrent, and each one finishes before the operation that caused it returns. The notify
+// The calls are never concurrent, and a new destination is reported before CreateTemporary returns. The notify
 // function may take a connection's lock, but must not block or call this package. Call stop without that lock.
 func (s *Server) WatchTemporaries(notify func(n Name, exists bool)) (stop func()) {
-	all, w := &s.shared.temporaries, &watcher{notify}
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	for n := range all.byName {
-		notify(n, true)
-	}
-	all.watchers[w] = struct{}{}
-	return func() {
-		all.mu.Lock()
-		defer all.mu.Unlock()
-		delete(all.watchers, w)
-	}
+	return s.client.Claims().Watch(func(c core.Claim, held bool) {
+		switch c.Space {
+		case tempQueueSpace:
+			notify(Name{TempQueue, c.Name}, held)
+		case tempTopicSpace:
+			notify(Name{TempTopic, c.Name}, held)
+		}
+	})
 }

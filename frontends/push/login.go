@@ -28,6 +28,10 @@ type loginState struct {
 // another connection's session, and must not publish the client's will message.
 func (c *Conn) LoginAbandoned() bool { return c.login.abandoned }
 
+// LoginAge returns the time since the login began. If the node requires no authentication, the result is the same for
+// all connections. Call it only after Login has returned.
+func (c *Conn) LoginAge() time.Duration { return time.Since(c.login.started) }
+
 // LoginSupersededBy decides between two connections that claim the same session. It reports whether c must give way to
 // the other connection. The newer login wins, so c gives way if its login began first. It also gives way if its client
 // disconnected during the login. Call LoginSupersededBy only after Login has returned on both connections.

@@ -219,9 +219,6 @@ func (c *conn) addSubscription(s *subscription, receipt string) (err error) {
 	c.subCount++
 	s.number = c.subCount
 	c.subs[s.key], c.byNumber[s.number] = s, s
-	if s.kind == kindDurable {
-		c.dest.CountDurable(s.queue, 1)
-	}
 	c.Unlock()
 	s.consumer.SetPrefetch(s.maxMessages)
 	c.Announce()
@@ -412,7 +409,7 @@ func (c *conn) unsubscribe(f *frame.Frame) *fault {
 func (s *subscription) stopLocked() {
 	delete(s.conn.subs, s.key)
 	if s.kind == kindDurable {
-		s.conn.dest.CountDurable(s.queue, -1)
+		s.conn.dest.RemoveSubscriber(s.queue)
 	}
 	s.releaseQuota()
 	s.unsubscribed, s.graceStart = true, s.conn.server.broker.Now()

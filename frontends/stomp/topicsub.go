@@ -108,6 +108,9 @@ func (s *subscription) openTopic(f *frame.Frame, d destination) *fault {
 	if errors.Is(err, dest.ErrPatternConflict) {
 		return fail("Invalid destination", "The queue '%.200s' already has a pattern that differs only after the first #. Use another queue.", s.queue)
 	}
+	if err == nil && s.kind == kindDurable {
+		err = c.dest.AddSubscriber(s.queue)
+	}
 	return coreFault(err, d.text)
 }
 

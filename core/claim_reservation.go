@@ -1,4 +1,4 @@
-package destination
+package core
 
 import (
 	"cmp"
@@ -7,15 +7,11 @@ import (
 	"fmt"
 	"sync"
 	"time"
-
-	"github.com/leasemq/broker/core"
 )
 
 const (
-	// A reservation's record is named reservationPrefix followed by the connection ID. Its value is the user name.
-	reservationPrefix = "destination/c/"
-	// reservationTTL is how long a reservation lasts without a connection. The time restarts when reservations are
-	// loaded, so clients can restore their temporary destinations after an outage of any length.
+	// reservationTTL is how long a reservation lasts without a session. The time restarts when reservations are
+	// loaded, so clients keep their names through an outage of any length.
 	reservationTTL = 24 * time.Hour
 	// maxUserReservations is the number of reservations at which a user's new one replaces the user's oldest idle one.
 	// Reservations in use are never replaced. The connection limit bounds their number.
@@ -23,18 +19,18 @@ const (
 	expiryBatch         = 256 // maximum number of expired reservations that one commit deletes
 )
 
-// reservations records which user owns each connection ID that has named a temporary destination. Clients choose their
-// connection IDs, and advisories reveal them. Without a reservation, another user could log in with the same ID and
-// receive the owner's replies. Reservations are stored, so they survive a restart or failover.
+// reservations records which user owns each reserved name of one space; see ClaimSession.Reserve. Reservations are
+// stored, so they survive a restart or failover.
 type reservations struct {
-	client *core.Client
-	limit  int // maxUserReservations, except in tests
+	client *Client
+	prefix string // a record is named prefix followed by the reserved name, and its value is the user name
+	limit  int    // maxUserReservations, except in tests
 
 	// mu is held until the engine has accepted a write, so the records change in the same order as byID.
 	mu      sync.Mutex
 	byID    map[string]*reservation // nil until the records are loaded
 	perUser map[string]int
-	idle    list.List // the reservations without a connection, oldest first
+	idle    list.List // the reservations without a session, oldest first
 }
 
 // reservation is guarded by reservations.mu.
@@ -46,8 +42,8 @@ type reservation struct {
 	idleSince time.Time
 }
 
-// acquire reserves a connection ID for a user, and waits until the reservation is durable. It returns core.ErrForbidden
-// if another user has reserved the ID. The caller must pass the result to release when its connection ends.
+// acquire reserves a name for a user, and waits until the reservation is durable. It returns ErrForbidden
+// if another user has reserved the name. The caller must pass the result to release when its session ends.
 //
 // An anonymous user, whose name is empty, has no identity to protect and gets a nil reservation.
 func (all *reservations) acquire(ctx context.Context, id, user string) (*reservation, error) {
@@ -83,7 +79,7 @@ func (all *reservations) hold(ctx context.Context, id, user string, committed ch
 	r := all.byID[id]
 	switch {
 	case r != nil && r.user != user:
-		return nil, fmt.Errorf("%w: the connection ID %.300q is reserved for another user", core.ErrForbidden, id)
+		return nil, fmt.Errorf("%w: %.300q is reserved for another user", ErrForbidden, id)
 	case user == "":
 		return nil, nil
 	case r != nil && r.durable:
@@ -94,7 +90,7 @@ func (all *reservations) hold(ctx context.Context, id, user string, committed ch
 			replaced = all.oldestIdleLocked(user)
 		}
 		tx := all.client.Begin()
-		if err := tx.PutRecord(reservationPrefix+id, []byte(user)); err != nil {
+		if err := tx.PutRecord(all.prefix+id, []byte(user)); err != nil {
 			tx.Rollback()
 			return nil, err
 		}
@@ -130,14 +126,14 @@ func (all *reservations) loadLocked(ctx context.Context) error {
 		return nil
 	}
 	all.byID, all.perUser = map[string]*reservation{}, map[string]int{}
-	err := all.client.Records(ctx, reservationPrefix, "", func(name string, user []byte) bool {
-		all.addLocked(name[len(reservationPrefix):], string(user)).durable = true
+	err := all.client.Records(ctx, all.prefix, "", func(name string, user []byte) bool {
+		all.addLocked(name[len(all.prefix):], string(user)).durable = true
 		return true
 	})
 	if err != nil {
 		all.byID = nil
 		all.idle.Init()
-		return fmt.Errorf("load reserved connection IDs: %w", err)
+		return fmt.Errorf("load reserved names: %w", err)
 	}
 	return nil
 }
@@ -177,16 +173,16 @@ func (all *reservations) expireLocked() {
 
 // commitLocked commits tx together with the deletion of some idle reservations. If commitLocked returns nil, done
 // receives the result of the commit.
-func (all *reservations) commitLocked(tx *core.Tx, drop []*reservation, done func(error)) error {
+func (all *reservations) commitLocked(tx *Tx, drop []*reservation, done func(error)) error {
 	var err error
 	for _, r := range drop {
-		err = cmp.Or(err, tx.DropRecord(reservationPrefix+r.id))
+		err = cmp.Or(err, tx.DropRecord(all.prefix+r.id))
 	}
 	if err != nil {
 		tx.Rollback()
 		return err
 	}
-	if err := tx.CommitAsync(func(_ []core.Published, err error) { done(err) }); err != nil {
+	if err := tx.CommitAsync(func(_ []Published, err error) { done(err) }); err != nil {
 		return err
 	}
 	for _, r := range drop {

@@ -1,7 +1,9 @@
-package destination
+package core
 
 import (
+	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"slices"
 	"testing"
@@ -10,7 +12,6 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -45,9 +46,9 @@ func (n *reservationNode) restart() {
 		Dir: "data", FS: n.fs, Logger: quiet, Profile: storage.Profile{MemTableBytes: 1 << 20, CacheBytes: 4 << 20},
 	})
 	n.want(err, nil)
-	engine, err := core.Open(core.Options{Store: db, Committer: db, Boot: boot, Logger: quiet})
+	engine, err := Open(Options{Store: db, Committer: db, Boot: boot, Logger: quiet})
 	n.want(err, nil)
-	n.reservations = &reservations{client: engine.Client(core.Principal{Broker: true}), limit: 2}
+	n.reservations = &reservations{client: engine.Client(Principal{Broker: true}), prefix: "test/", limit: 2}
 	n.stop = func() { n.want(errors.Join(engine.Close(), db.Close()), nil) }
 }
 
@@ -61,8 +62,8 @@ func (n *reservationNode) try(id, user string, target error) *reservation {
 func (n *reservationNode) wantStored(ids ...string) {
 	n.t.Helper()
 	var got []string
-	n.want(n.client.Records(n.t.Context(), reservationPrefix, "", func(name string, _ []byte) bool {
-		got = append(got, name[len(reservationPrefix):])
+	n.want(n.client.Records(n.t.Context(), n.prefix, "", func(name string, _ []byte) bool {
+		got = append(got, name[len(n.prefix):])
 		return true
 	}), nil)
 	if !slices.Equal(got, ids) {
@@ -75,8 +76,8 @@ func TestReservationSurvivesRestart(t *testing.T) {
 		n.try("a", "ann", nil)
 		n.try("anonymous", "", nil)
 		n.restart()
-		n.try("a", "eve", core.ErrForbidden)
-		n.try("a", "", core.ErrForbidden)
+		n.try("a", "eve", ErrForbidden)
+		n.try("a", "", ErrForbidden)
 		n.try("a", "ann", nil)
 		n.wantStored("a")
 	})
@@ -89,11 +90,11 @@ func TestReservationExpiresAfterItsLastConnection(t *testing.T) {
 		r := n.try("gone", "ann", nil)
 		n.idleFor(reservationTTL)
 		n.release(r)
-		n.try("gone", "eve", core.ErrForbidden)
+		n.try("gone", "eve", ErrForbidden)
 		n.idleFor(reservationTTL - time.Second)
-		n.try("gone", "eve", core.ErrForbidden)
+		n.try("gone", "eve", ErrForbidden)
 		n.idleFor(time.Second)
-		n.try("held", "eve", core.ErrForbidden)
+		n.try("held", "eve", ErrForbidden)
 		n.wantStored("held")
 		n.try("gone", "eve", nil)
 	})
@@ -114,5 +115,30 @@ func TestUserAtTheLimitLosesOnlyOwnIdleReservations(t *testing.T) {
 			n.release(n.try(id, "eve", nil))
 		}
 		n.wantStored("a", "e1", "e4")
+	})
+}
+
+func TestClosingASessionReleasesItsClaimsButKeepsItsReservations(t *testing.T) {
+	withReservations(t, func(n *reservationNode) {
+		open := func(user string) ClaimSession {
+			return n.client.engine.Client(Principal{Name: user}).Claims().NewSession(ClaimHolder{})
+		}
+		ann, eve, key := open("ann"), open("eve"), ClaimKey{Space: n.prefix, Name: "a"}
+		claim := Claim{ClaimKey: key, Announced: true}
+		var seen []string
+		defer n.client.Claims().Watch(func(c Claim, held bool) { seen = append(seen, fmt.Sprint(c.User, " ", held)) })()
+		n.want(ann.Reserve(n.t.Context(), key), nil)
+		n.want(ann.Acquire(n.t.Context(), claim), nil)
+		n.want(ann.Acquire(n.t.Context(), claim), nil)
+		eve.Release(key)
+		n.want(eve.Acquire(n.t.Context(), claim), ErrClaimed)
+		ann.Close()
+		n.want(ann.Acquire(n.t.Context(), claim), context.Canceled)
+		n.want(eve.Acquire(n.t.Context(), claim), nil)
+		n.want(eve.Reserve(n.t.Context(), key), ErrForbidden)
+		n.wantStored("a")
+		if want := []string{"ann true", "ann false", "eve true"}; !slices.Equal(seen, want) {
+			t.Errorf("the watcher saw %q, want %q", seen, want)
+		}
 	})
 }

@@ -1,0 +1,98 @@
+package destination
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/frontends"
+)
+
+// MaxClientIDBytes is the maximum length of a client ID.
+const MaxClientIDBytes = 1024
+
+// A client may reconnect before its previous connection has released the client ID. These values control how long the
+// new connection waits for the ID.
+const (
+	claimTimeout      = 5 * time.Second // longest wait if the previous connection is already closing
+	claimGrace        = time.Second     // longest wait if the previous connection still appears to be open
+	claimPollInterval = 50 * time.Millisecond
+)
+
+// takeover describes a connection that wants a client ID to the connection that holds the ID.
+type takeover struct {
+	ResumeID, User []byte        // not strings, because JSON would replace invalid UTF-8
+	LoginAge       time.Duration // not a time, because the connections may be on machines with different clocks
+}
+
+// ClaimClientID takes exclusive use of a client ID among all frontends that use this package. If the ID is still held
+// by a connection whose client has gone away, ClaimClientID ends that connection and waits for its Release call.
+//
+// Call ClaimClientID at most once. It does nothing if id is empty.
+func (c *Conn) ClaimClientID(id string) error {
+	if id == "" {
+		return nil
+	}
+	if len(id) > MaxClientIDBytes {
+		return fmt.Errorf("%w: the limit is %d bytes", ErrClientID, MaxClientIDBytes)
+	}
+	key := core.ClaimKey{Space: clientIDSpace, Name: EscapeName(id) + "/"}
+	// Only one connection can hold a client ID, so a user could lock out another user by taking the same ID first. To
+	// prevent this, add the user name to the key, which gives each user a separate set of IDs.
+	//
+	// There is one exception. The ACL can allow a user to resume other users' durable subscriptions for this client ID.
+	// All users with that permission reach the same subscriptions, so only one of them may hold the ID at a time. For
+	// these users, the key does not include the user name.
+	if c.client.CheckQueue(access.Read|access.Manage, DurablePrefix+key.Name) != nil {
+		key.Name += "/" + c.user
+	}
+	if err := c.takeOver(core.Claim{ClaimKey: key, Value: id}); err != nil {
+		return err
+	}
+	c.clientID, c.publisher = id, publisherPrefix+id
+	return nil
+}
+
+// takeOver acquires the claim of a client ID, and challenges the claim's holder if there is one.
+func (c *Conn) takeOver(claim core.Claim) error {
+	ctx, began := c.conn.Context(), time.Now()
+	for {
+		if err := c.claims.Acquire(ctx, claim); !errors.Is(err, core.ErrClaimed) {
+			return err
+		}
+		t := takeover{User: []byte(c.user), LoginAge: c.conn.LoginAge()}
+		if !c.conn.LoginAbandoned() {
+			t.ResumeID = []byte(c.options.ResumeID)
+		}
+		request, _ := json.Marshal(t) // never fails
+		ending, err := c.client.Claims().Challenge(ctx, claim.ClaimKey, string(request), claimPollInterval)
+		if err != nil {
+			return err
+		}
+		if waited := time.Since(began); waited >= claimTimeout || waited >= claimGrace && !ending {
+			return fmt.Errorf("%w: another connection has the client ID %.200q", ErrClientIDInUse, claim.Value)
+		}
+	}
+}
+
+// yieldClientID ends the connection if its client has gone away, or if the request comes from a newer connection of the
+// same client. It reports whether the connection is ending.
+func (c *Conn) yieldClientID(request string) bool {
+	c.conn.Lock()
+	stopped := c.conn.StoppedLocked()
+	c.conn.Unlock()
+	if stopped {
+		return true
+	}
+	var t takeover
+	resumes := json.Unmarshal([]byte(request), &t) == nil && len(t.ResumeID) > 0 &&
+		string(t.ResumeID) == c.options.ResumeID && string(t.User) == c.user && t.LoginAge <= c.conn.LoginAge()
+	if !resumes && frontends.PeerAlive(c.conn.Socket) {
+		return false
+	}
+	c.options.End(ErrReplaced)
+	return true
+}
