@@ -33,6 +33,11 @@ type Client struct {
 	engine    *Engine
 	principal Principal
 	cached    atomic.Pointer[cachedRights]
+
+	local       atomic.Pointer[Client] // result of Local; nil until first needed
+	onInterrupt func(error)
+	interrupted atomic.Bool
+	isLocal     bool // the client is a result of Local
 }
 
 // Principal returns the identity that the client acts for.
@@ -66,6 +71,8 @@ type ReceiveOptions struct {
 	// AttemptID makes a FIFO receive idempotent: a retry within 5 minutes gets the same messages and
 	// receipts.
 	AttemptID string
+	// ReplayOnly makes the receive return only the messages of an earlier receive with the same AttemptID.
+	ReplayOnly bool
 	// Owner, if set, ties the leases to a session, so they have no visibility timeout.
 	Owner *Owner
 	// Selector, if set, restricts the receive to matching messages. A FIFO group is skipped while its first message

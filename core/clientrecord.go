@@ -70,6 +70,9 @@ func (r *txRecord) write(batch *commitBatch) {
 
 // Record returns the value stored by Tx.PutRecord, or nil. It first waits for earlier commits to be durable.
 func (c *Client) Record(ctx context.Context, name string) ([]byte, error) {
+	if r := c.homeRouter(); r != nil {
+		return r.Record(ctx, c, name)
+	}
 	if err := c.engine.readBarrier(ctx); err != nil {
 		return nil, err
 	}
@@ -85,6 +88,9 @@ func (c *Client) Record(ctx context.Context, name string) ([]byte, error) {
 //
 // The callback returns false to stop. It runs without locks and may keep the value.
 func (c *Client) Records(ctx context.Context, prefix, after string, visit func(name string, value []byte) bool) error {
+	if r := c.homeRouter(); r != nil {
+		return r.Records(ctx, c, prefix, after, visit)
+	}
 	if err := c.engine.readBarrier(ctx); err != nil {
 		return err
 	}

@@ -31,6 +31,8 @@ type Options struct {
 	Committer Committer
 	Boot      Boot
 	Logger    *slog.Logger // defaults to slog.Default()
+	// Shard is the number of the engine's shard, up to MaxShard. Any shard but HomeShard needs [Engine.SetRouter].
+	Shard int
 	// WindowBytes limits the total size of the messages that queues cache in memory. The default is 64 MiB.
 	WindowBytes int64
 	// BindingBytes limits the memory used by the bindings that are kept in storage, as opposed to the bindings of
@@ -118,6 +120,10 @@ type Engine struct {
 	refused         [refusedReasons]atomic.Int64
 	allowDeadLetter func(deadLetter *QueueConfig, source string) bool
 
+	shard  int
+	router atomic.Pointer[Router] // nil unless the broker is sharded
+	home   Placement              // shared by the queues that are only on the home shard
+
 	reservedPrefixes  []string
 	virtualTopics     []match.VirtualTopic
 	interceptors      []Interceptor
@@ -164,11 +170,12 @@ func Open(o Options) (*Engine, error) {
 		store: o.Store, boot: o.Boot, allowDeadLetter: o.AllowDeadLetter, access: o.Access, audit: o.Audit,
 		life: newLifecycle(log, o.LeaseValid), clock: clock.New(o.Boot.LastTime, log), queues: newCatalog(),
 	}
+	e.shard, e.home = o.Shard, homePlacement()
 	e.hasUser, e.life.confirmLease = o.HasUser, o.ConfirmLease
 	if e.virtualTopics = o.VirtualTopics; len(e.virtualTopics) == 0 {
 		e.virtualTopics = []match.VirtualTopic{match.DefaultVirtualTopic()}
 	}
-	e.resolver.defaults, e.resolver.broker = o.QueueDefaults, e.Client(Principal{Broker: true})
+	e.resolver.defaults, e.resolver.broker = o.QueueDefaults, e.Client(Principal{Broker: true}).Local()
 	e.resolver.policies.Store(new(o.Policies))
 	e.sources = &sourceIndex{store: e.store, seed: maphash.MakeSeed()}
 	e.meters.byName, e.meters.scanner = make(map[string]*meter), make(chan struct{}, 1)
@@ -352,8 +359,12 @@ func (e *Engine) stopTimers() {
 	}
 }
 
-// AppendHandle encodes a receipt as text and appends it to dst. The text is ReceiptHandleBytes long.
+// AppendHandle encodes a receipt as text and appends it to dst. The text is ReceiptHandleBytes long, or three
+// bytes longer for a shard other than HomeShard.
 func (c *Client) AppendHandle(dst []byte, r Receipt) []byte {
+	if router := c.engine.currentRouter(); router != nil && int(r.Shard) != c.engine.shard {
+		return router.ReceiptKey(int(r.Shard)).AppendHandle(dst, r)
+	}
 	return c.engine.receipts.AppendHandle(dst, r)
 }
 

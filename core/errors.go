@@ -41,6 +41,15 @@ var (
 	ErrTooManyBindings = errors.New("queue has too many bindings")
 	ErrRoute           = errors.New("message cannot be routed") // see Routes.PublishTopic
 	ErrForbidden       = errors.New("access is denied")         // see Options.Access
+	// ErrShardUnavailable means that a shard that the operation needs cannot be reached or takes no messages. No message
+	// was stored or settled there. A change to a queue's definition may have been recorded, and is then applied when the
+	// shard returns.
+	ErrShardUnavailable = errors.New("shard is unavailable")
+	// ErrOutcomeUnknown means that a shard was lost during the operation, which may or may not have taken effect.
+	ErrOutcomeUnknown = errors.New("outcome is unknown")
+	// ErrCrossShard means that an operation or a setting was refused because it cannot work across shards. It is wrapped
+	// in an error that says what to change, and frontends should show that text to the client.
+	ErrCrossShard = errors.New("not supported across shards")
 	// ErrStoreFull means that the store has reached its size limit. It wraps ErrDiskFull, so frontends can handle both
 	// errors in the same way.
 	ErrStoreFull = fmt.Errorf("%w: the store has reached storage.max_size", ErrDiskFull)

@@ -85,7 +85,7 @@ func countAndSample(counter *atomic.Int64) bool {
 // An interceptor may also reroute a message, that is, change its target. If any message was rerouted, the second result
 // has one txOp per message in the batch, which gives that message's final target.
 func (c *Client) intercept(ctx context.Context, queue string, p TopicPublish, batch []Message) ([]Message, []txOp, error) {
-	if len(c.engine.interceptors) == 0 || queue == "" && p.Topic == "" {
+	if len(c.engine.interceptors) == 0 || c.isLocal || queue == "" && p.Topic == "" {
 		return batch, nil, nil
 	}
 	if hooks := c.engine.life.hooks; ctx == context.Background() {

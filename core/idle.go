@@ -55,7 +55,7 @@ type idleExpirer struct {
 
 func newIdleExpirer(e *Engine, permanent map[string]bool) *idleExpirer {
 	return &idleExpirer{
-		client: e.Client(Principal{Broker: true}), permanent: permanent, startedAt: e.clock.Now(),
+		client: e.Client(Principal{Broker: true}).Local(), permanent: permanent, startedAt: e.clock.Now(),
 		wake: make(chan struct{}, 1), checkAt: make(map[string]int64), stale: true,
 	}
 }
@@ -65,6 +65,8 @@ func (x *idleExpirer) rule(rec *queueRecord) idleRule {
 	switch c := rec.Config; {
 	case c.IdleExpiry == 0 && c.OrphanExpiry == 0, c.Kind == KindMemory:
 		return idleRule{}
+	case rec.Placement != nil || x.client.engine.shard != HomeShard:
+		return idleRule{} // this shard does not see every use of the queue
 	case x.permanent[rec.Name] && (c.OrphanExpiry > 0 || c.InheritedFrom("idle_expiry") != ""):
 		return idleRule{}
 	case c.OrphanExpiry > 0 && Seq(rec.ID).Term() < x.client.engine.boot.Term:

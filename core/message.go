@@ -62,6 +62,9 @@ type (
 	DeadLetter = message.DeadLetter
 	// DeadLetterReason is the cause of dead-lettering.
 	DeadLetterReason = message.DeadLetterReason
+	// MessageKey identifies a stored message among those of all shards.
+	MessageKey = message.Key
+
 	// Receipt identifies one delivery of a message.
 	Receipt = message.Receipt
 )

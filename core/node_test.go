@@ -176,4 +176,4 @@ func (g *gate) fail() {
 
 // allFailed returns a "failed" callback for ReleaseOwner that gives the same result for every message. Pass true to
 // count all of the session's deliveries as failed, or false to count none.
-func allFailed(is bool) func(core.Seq) bool { return func(core.Seq) bool { return is } }
+func allFailed(is bool) func(core.MessageKey) bool { return func(core.MessageKey) bool { return is } }

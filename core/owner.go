@@ -37,6 +37,13 @@ func (o *Owner) lock() bool {
 	return true
 }
 
+// Released reports whether the session has ended.
+func (o *Owner) Released() bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.released
+}
+
 // add records a lease. The caller holds o.mu.
 func (o *Owner) add(q *queue, s Seq) {
 	if o.leases == nil {
@@ -72,13 +79,16 @@ func (o *Owner) forget(q *queue) {
 // ReleaseOwner ends a session. It requeues the session's leased messages at their original positions and deletes the
 // session's memory queues.
 //
-// The "failed" argument is an optional callback. It is given the sequence number of each requeued message, and reports
+// The "failed" argument is an optional callback. It is given the key of each requeued message, and reports
 // whether that message's delivery counts as a failure.
-func (c *Client) ReleaseOwner(o *Owner, failed func(Seq) bool) error {
+func (c *Client) ReleaseOwner(o *Owner, failed func(MessageKey) bool) error {
 	o.mu.Lock()
 	leases, queues := o.leases, o.queues
 	o.leases, o.queues, o.released = nil, nil, true
 	o.mu.Unlock()
+	if r := c.router(); r != nil {
+		defer r.ReleaseOwner(o, failed)
+	}
 	for _, q := range queues {
 		q.deleteMemory()
 	}
@@ -99,7 +109,7 @@ func (c *Client) ReleaseOwner(o *Owner, failed func(Seq) bool) error {
 	return nil
 }
 
-func (q *queue) release(o *Owner, seqs []Seq, failed func(Seq) bool) error {
+func (q *queue) release(o *Owner, seqs []Seq, failed func(MessageKey) bool) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.deleted || q.evicted {
@@ -109,7 +119,7 @@ func (q *queue) release(o *Owner, seqs []Seq, failed func(Seq) bool) error {
 		if le.owner != o {
 			return false
 		}
-		if failed != nil && failed(le.seq) {
+		if failed != nil && failed(MessageKey{Shard: uint16(q.engine.shard), Seq: le.seq}) {
 			le.failures++
 		}
 		return true

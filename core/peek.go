@@ -111,6 +111,7 @@ func (q *queue) appendPeekedLocked(out []Peeked, p Place, s Seq, rec []byte) []P
 	}
 	if q.memory == nil {
 		v.Receipt = Receipt{Queue: q.id, Ref: Ref{QID: q.journal.qid, Place: p, Seq: s}, Receives: v.State.Receives, Nonce: v.State.Nonce}
+		v.Receipt.Shard = uint16(q.engine.shard)
 	}
 	return append(out, v)
 }

@@ -159,6 +159,9 @@ func (e *Engine) SetPolicies(p Policies) {
 		e.resolver.refresh(q)
 	}
 	e.idle.rescan()
+	if r := e.currentRouter(); r != nil {
+		r.PoliciesChanged()
+	}
 }
 
 // refresh applies the current policies to a queue that is loaded in memory.

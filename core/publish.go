@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/dchest/siphash"
@@ -60,7 +61,7 @@ func (d *pendingMessage) tooLarge(cfg *QueueConfig) bool {
 // the out slice. If the queue has Routes, Publish forwards the messages as they specify. When a route sends a message
 // to a topic, that message's Published.Seq is zero.
 func (c *Client) Publish(ctx context.Context, name string, msgs []Message, out []Published) (_ []Published, err error) {
-	if len(c.engine.tracers) > 0 {
+	if c.traced() {
 		var trace publishTrace
 		msgs, trace = c.tracePublish(Target{Queue: name}, msgs)
 		defer func() { trace.end(err) }()
@@ -76,6 +77,10 @@ func (c *Client) Publish(ctx context.Context, name string, msgs []Message, out [
 		published, err := tx.Commit(ctx)
 		return append(out, published...), err
 	}
+	if r := c.routerFor(name); r != nil {
+		published, err := c.publishVia(ctx, r, name, msgs)
+		return append(out, published...), err
+	}
 	pending, done, err := c.engine.publish(c, name, msgs, nil)
 	if err != nil {
 		return out, err
@@ -89,10 +94,12 @@ func (c *Client) Publish(ctx context.Context, name string, msgs []Message, out [
 }
 
 // PublishAsync sends messages to a queue, as Publish does, without waiting for the commit. If it returns nil, the done
-// callback runs exactly once, when the messages are durable or the node has failed. Callbacks run in commit order and
-// must not block.
+// callback runs exactly once, when the messages are durable or the node has failed. Callbacks must not block. They
+// run in commit order, except that commits on different shards have no order.
+//
+// If the queue is on another shard, an error such as ErrQueueFull arrives through the callback.
 func (c *Client) PublishAsync(name string, msgs []Message, done func([]Published, error)) (err error) {
-	if len(c.engine.tracers) > 0 {
+	if c.traced() {
 		var trace publishTrace
 		msgs, trace = c.tracePublish(Target{Queue: name}, msgs)
 		done = endBefore(trace, done)
@@ -111,6 +118,9 @@ func (c *Client) PublishAsync(name string, msgs []Message, done func([]Published
 	}
 	if tx != nil {
 		return tx.CommitAsync(done)
+	}
+	if r := c.routerFor(name); r != nil {
+		return r.Publish(context.Background(), c, name, slices.Clone(msgs), done)
 	}
 	_, _, err = c.engine.publish(c, name, msgs, done)
 	return err

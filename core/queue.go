@@ -170,6 +170,7 @@ func (q *queue) onDurable(n uint64, delta *queueDelta) {
 	}
 	if delta.published > 0 {
 		q.dispatch.schedule(q.lanes.tail) // the tail lane holds ungrouped messages, which take turns with any groups
+		q.engine.checkStranded(q.rec)
 	}
 	if delta.published > 0 || len(delta.drops) > 0 && q.lanes.fifo() {
 		q.dispatch.wake(max(delta.published-reserved, len(q.lanes.ring)))
@@ -211,10 +212,9 @@ func (q *queue) setRecordLocked(rec *queueRecord) {
 }
 
 func (q *queue) infoLocked() Queue {
-	return Queue{
-		Name: q.name, ID: q.id, QID: q.journal.qid,
-		CreatedAt: q.rec.CreatedAt, ModifiedAt: q.rec.ModifiedAt, Config: *q.rec.Config, Creator: q.rec.Creator,
-	}
+	info := q.engine.describe(q.rec)
+	info.QID = q.journal.qid
+	return info
 }
 
 // degradeLocked saves a storage read error in q.readErr. It logs only the queue's first such error.

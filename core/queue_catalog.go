@@ -145,6 +145,9 @@ func (c *Client) Declare(ctx context.Context, name string, cfg QueueConfig) (Que
 // DeclareBound is like Declare, but a new queue gets the given bindings in the same commit. The bindings' Queue fields
 // are ignored.
 func (c *Client) DeclareBound(ctx context.Context, name string, cfg QueueConfig, bindings ...Binding) (Queue, bool, error) {
+	if r := c.router(); r != nil {
+		return r.DeclareBound(ctx, c, name, cfg, slices.Clone(bindings))
+	}
 	e := c.engine
 	if !validQueueName(name) {
 		return Queue{}, false, ErrInvalidName
@@ -216,10 +219,23 @@ func (e *Engine) create(by *Principal, name string, cfg QueueConfig, bound []*bi
 	if !by.Broker {
 		rec.Creator = new(by.Name)
 	}
-	if err := e.queueUsage.take(rec); err != nil {
+	err := e.place(rec, nil)
+	if err == nil && len(bound) > 0 {
+		err = rec.checkBindable()
+	}
+	if err == nil {
+		err = e.queueUsage.take(rec)
+	}
+	if err != nil {
 		return Queue{}, nil, err
 	}
-	g, err := e.seq.beginAs(by.Name)
+	return e.storeNew(by.Name, rec, bound)
+}
+
+// storeNew assigns an ID to the record of a new queue, stores it and loads the queue. The caller holds e.loadMu.
+func (e *Engine) storeNew(user string, rec *queueRecord, bound []*binding) (Queue, *commit, error) {
+	name := rec.Name
+	g, err := e.seq.beginAs(user)
 	if err != nil {
 		return Queue{}, nil, err
 	}
@@ -228,7 +244,7 @@ func (e *Engine) create(by *Principal, name string, cfg QueueConfig, bound []*bi
 	e.recordEvent(g, EventQueueCreated, name, nil)
 	g.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: qid}, Value: encodeQueueRecord(rec)})
 	g.put(change.Edit{Kind: change.EditPutName, Ref: Ref{QID: qid}, Key: []byte(name)})
-	e.sources.put(g, name, "", cfg.Redelivery.DeadLetterQueue)
+	e.sources.put(g, name, "", rec.Config.Redelivery.DeadLetterQueue)
 	for _, b := range bound {
 		g.putBinding(b, qid)
 	}
@@ -244,6 +260,7 @@ func (e *Engine) create(by *Principal, name string, cfg QueueConfig, bound []*bi
 		e.bindings.put(b)
 	}
 	e.resolver.bindingsChangedLocked(q)
+	e.definitionChanged(rec)
 	q.use.touch(q, nil)
 	return q.infoLocked(), done, nil
 }
@@ -255,6 +272,9 @@ func (e *Engine) create(by *Principal, name string, cfg QueueConfig, bound []*bi
 //
 // Configure returns ErrDeadLetterQueue if the new dead-letter queue does not accept messages from this queue.
 func (c *Client) Configure(ctx context.Context, name string, edit func(*QueueConfig) error) (Queue, error) {
+	if r := c.router(); r != nil {
+		return r.Configure(ctx, c, name, edit)
+	}
 	e := c.engine
 	if err := c.authorize(access.Manage, name); err != nil {
 		return Queue{}, err
@@ -321,26 +341,42 @@ func (q *queue) configureLocked(cfg QueueConfig) (Queue, *commit, error) {
 	if err := cfg.check(q.name); err != nil {
 		return Queue{}, nil, err
 	}
-	seq := q.engine.seq
 	rec := *q.rec.withoutPolicies()
 	cfg.Charge, cfg.Inherited = rec.Config.Charge, nil
 	rec.Config, rec.ModifiedAt = &cfg, q.engine.clock.Now()
+	if err := q.engine.place(&rec, q.rec); err != nil {
+		return Queue{}, nil, err
+	}
 	if q.memory != nil {
 		q.applyRecordLocked(&rec)
 		return q.infoLocked(), nil, nil
 	}
-	batch, err := seq.begin()
+	done, err := q.storeRecordLocked(&rec)
 	if err != nil {
 		return Queue{}, nil, err
 	}
-	batch.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: q.journal.qid}, Value: encodeQueueRecord(&rec)})
-	q.engine.sources.put(batch, q.name, q.rec.withoutPolicies().Config.Redelivery.DeadLetterQueue, cfg.Redelivery.DeadLetterQueue)
-	done := batch.done
-	q.journal.lastBatch, q.journal.configBatch = batch.n, batch.n
-	seq.end()
-	q.applyRecordLocked(&rec)
 	q.use.touch(q, nil)
 	return q.infoLocked(), done, nil
+}
+
+// storeRecordLocked stores and applies a new record of q.
+func (q *queue) storeRecordLocked(rec *queueRecord) (*commit, error) {
+	e, old := q.engine, q.rec.withoutPolicies()
+	batch, err := e.seq.begin()
+	if err != nil {
+		return nil, err
+	}
+	batch.put(change.Edit{Kind: change.EditPutQueue, Ref: Ref{QID: q.journal.qid}, Value: encodeQueueRecord(rec)})
+	e.sources.put(batch, q.name, old.Config.Redelivery.DeadLetterQueue, rec.Config.Redelivery.DeadLetterQueue)
+	done := batch.done
+	q.journal.lastBatch, q.journal.configBatch = batch.n, batch.n
+	e.seq.end()
+	q.applyRecordLocked(rec)
+	e.definitionChanged(rec)
+	if !e.placement(rec).equal(e.placement(old)) {
+		q.dispatch.wakeAll() // waiting receives must also watch the new partitions
+	}
+	return done, nil
 }
 
 // applyRecordLocked applies the policies to rec and makes the result the queue's configuration.
@@ -362,6 +398,9 @@ func (q *queue) applyRecordLocked(rec *queueRecord) {
 
 // Queue returns the description of a queue, or ErrNoQueue.
 func (c *Client) Queue(ctx context.Context, name string) (Queue, error) {
+	if r := c.homeRouter(); r != nil {
+		return r.Queue(ctx, c, name)
+	}
 	if err := c.authorize(0, name); err != nil {
 		return Queue{}, err
 	}
@@ -388,6 +427,9 @@ func (c *Client) Queue(ctx context.Context, name string) (Queue, error) {
 // Queues lists up to max queue names that start with prefix and sort after the given name. It omits queues that the
 // client has no permission to see.
 func (c *Client) Queues(ctx context.Context, prefix, after string, max int) ([]string, error) {
+	if r := c.homeRouter(); r != nil {
+		return r.Queues(ctx, c, prefix, after, max)
+	}
 	if err := c.engine.readBarrier(ctx); err != nil {
 		return nil, err
 	}
@@ -403,6 +445,9 @@ func (c *Client) Queues(ctx context.Context, prefix, after string, max int) ([]s
 
 // Delete removes a queue and its messages. Waiting receives return ErrNoQueue.
 func (c *Client) Delete(ctx context.Context, name string) error {
+	if r := c.router(); r != nil {
+		return r.Delete(ctx, c, name)
+	}
 	if err := c.authorize(access.Manage, name); err != nil {
 		return err
 	}
@@ -450,7 +495,8 @@ func (c *Client) deleteIf(name string, condition func(*queue) bool) (*commit, er
 		done = g.done
 		e.seq.end()
 		e.reaper.add(q.journal.reapTask(done))
-		e.queueUsage.release(q.rec)
+		e.queueUsage.add(q.rec, -1)
+		e.definitionChanged(q.rec)
 		e.discards.Add(discard.QueueDeleted, q.name, q.journal.state.Messages)
 		e.idle.forget(name)
 		e.meters.remove(name, q.meter)

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -101,6 +102,7 @@ type QueueConfig struct {
 	Redelivery      Redelivery        `json:"redelivery,omitzero"`
 	ExpiredToDLQ    bool              `json:"expired_to_dlq,omitzero"` // dead-letter expired messages instead of dropping them
 	Routes          Routes            `json:"routes,omitzero"`
+	Shards          ShardSet          `json:"shards,omitzero"`     // see Queue.Placement for the result
 	Attributes      map[string]string `json:"attributes,omitzero"` // opaque frontend data, such as the SQS Policy
 	Tags            map[string]string `json:"tags,omitzero"`
 	Provenance
@@ -157,6 +159,8 @@ type Queue struct {
 	// Creator names the user who created the queue; the name is empty for an anonymous client. Creator is nil if the
 	// broker or its operator created the queue, or if an older version did.
 	Creator *string
+	// Placement lists the shards that hold the queue's messages.
+	Placement Placement
 }
 
 // QueueStats holds a queue's counters. Messages is the sum of Ready, InFlight and Delayed, except while deletions are
@@ -226,7 +230,7 @@ func (c *QueueConfig) check(name string) error {
 	case r.MaxDelay < 0 || r.MaxDelay > MaxVisibility:
 		return within("redelivery.max_delay", r.MaxDelay, MaxVisibility)
 	}
-	if err := c.Routes.Check(name); err != nil {
+	if err := cmp.Or(c.Routes.Check(name), c.Shards.check()); err != nil {
 		return err
 	}
 	if c.Kind == KindMemory && !c.Routes.Empty() {

@@ -475,10 +475,12 @@ func (q *queue) needsTrimLocked(n, size int64) bool {
 	if q.memory != nil && waiting > c.MaxMessages {
 		waiting = min(waiting, q.journal.state.Messages+n-int64(q.memory.uncounted(c, &q.dispatch)))
 	}
-	return c.MaxMessages > 0 && waiting > c.MaxMessages || c.MaxBytes > 0 && waiting > 1 && q.journal.state.Bytes+size > c.MaxBytes
+	maxMessages, maxBytes := q.rec.partitionLimit(c.MaxMessages), q.rec.partitionLimit(c.MaxBytes)
+	return maxMessages > 0 && waiting > maxMessages || maxBytes > 0 && waiting > 1 && q.journal.state.Bytes+size > maxBytes
 }
 
 // wouldExceedLocked reports whether adding n messages of the given total size would exceed the queue's limits.
 func (q *queue) wouldExceedLocked(n, size int64) bool {
-	return q.rec.Config.exceeded(q.journal.state.Messages+n, q.journal.state.Bytes+size)
+	maxMessages, maxBytes := q.rec.partitionLimit(q.rec.Config.MaxMessages), q.rec.partitionLimit(q.rec.Config.MaxBytes)
+	return maxMessages > 0 && q.journal.state.Messages+n > maxMessages || maxBytes > 0 && q.journal.state.Bytes+size > maxBytes
 }

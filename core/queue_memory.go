@@ -187,6 +187,9 @@ func (c *configCache) share(cfg QueueConfig) *QueueConfig {
 // The queue delivers in publish order and ignores delays, priorities and groups. If cfg.Overflow is OverflowClose, the
 // first overflow calls closed() in a new goroutine.
 func (c *Client) DeclareMemory(name string, cfg QueueConfig, o *Owner, closed func()) (Queue, error) {
+	if r := c.homeRouter(); r != nil {
+		return r.DeclareMemory(c, name, cfg, o, closed)
+	}
 	e := c.engine
 	if !validQueueName(name) {
 		return Queue{}, ErrInvalidName

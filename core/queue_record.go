@@ -30,6 +30,9 @@ type queueRecord struct {
 	// UsedUntil is a time at or after the queue's last use. Idle expiry counts the idle period from this time. It is 0
 	// if no idle period has started.
 	UsedUntil int64 `json:"used_until,omitzero"`
+	// Placement is nil if the queue is only on the home shard. It is never modified.
+	Placement *Placement `json:"placement,omitzero"`
+	HomeID    QID        `json:"home_id,omitzero"` // on any other shard, the queue's ID on the home shard
 
 	// own is the record as it was before policies were applied to Config, or nil if no policy changed Config. It is
 	// kept because settings from policies must never be written to storage.

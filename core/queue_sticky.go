@@ -4,6 +4,7 @@ import (
 	"container/list"
 	"slices"
 	"sync"
+	"sync/atomic"
 )
 
 // maxIdleGroups limits how many empty message groups of a queue stay assigned to their consumers. When there are more,
@@ -24,6 +25,8 @@ type Consumer struct {
 	q      *queue     // queue that the consumer last joined
 	closed bool
 
+	router atomic.Pointer[Router] // set once the consumer has received through a router
+
 	// Guarded by q.mu.
 	held map[*lane]struct{}
 	ring []*lane // this consumer's message groups that may have a ready message, in round-robin order
@@ -43,6 +46,9 @@ func (c *Consumer) Close() {
 	q := c.q
 	c.q, c.closed = nil, true
 	c.mu.Unlock()
+	if r := c.router.Load(); r != nil {
+		(*r).CloseConsumer(c)
+	}
 	if q != nil {
 		q.mu.Lock()
 		defer q.mu.Unlock()
@@ -50,13 +56,23 @@ func (c *Consumer) Close() {
 	}
 }
 
+// Closed reports whether Close has been called.
+func (c *Consumer) Closed() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.closed
+}
+
 // CloseGroup unassigns a message group from the consumer, so that the group's next message may go to another consumer.
 // The receipt r identifies a delivery from that group.
 func (c *Consumer) CloseGroup(r Receipt) {
+	if router := c.router.Load(); router != nil {
+		(*router).CloseGroup(c, r)
+	}
 	c.mu.Lock()
 	q := c.q
 	c.mu.Unlock()
-	if q == nil {
+	if q == nil || int(r.Shard) != q.engine.shard {
 		return
 	}
 	q.mu.Lock()

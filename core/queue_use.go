@@ -99,6 +99,9 @@ func (*useTracker) store(q *queue, batch *commitBatch, until int64) {
 // Touch looks up a queue by name and restarts its idle period. Use it to find a queue that the client is about to use,
 // so that the queue does not expire in between.
 func (c *Client) Touch(ctx context.Context, name string) (Queue, error) {
+	if r := c.homeRouter(); r != nil {
+		return r.Touch(ctx, c, name)
+	}
 	err := c.authorize(0, name)
 	if err == nil {
 		err = c.engine.withQueue(name, func(q *queue) error {

@@ -167,9 +167,9 @@ func (u *queueUsage) take(rec *queueRecord) error {
 	return u.ledger.Take(*rec.Creator, rec.Config.Charge.resource())
 }
 
-// release removes a deleted queue from its creator's quota usage. The caller holds the u.changing lock.
-func (u *queueUsage) release(rec *queueRecord) {
+// add adds n to the quota usage of a queue's creator, without checking the limit. The caller holds the u.changing lock.
+func (u *queueUsage) add(rec *queueRecord, n int64) {
 	if u.loaded.Load() && rec.charged() {
-		u.ledger.Add(*rec.Creator, rec.Config.Charge.resource(), -1)
+		u.ledger.Add(*rec.Creator, rec.Config.Charge.resource(), n)
 	}
 }

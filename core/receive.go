@@ -41,6 +41,10 @@ func (c *Client) Receive(ctx context.Context, name string, o ReceiveOptions, out
 		return out, c.engine.life.checkServing()
 	}
 	for {
+		if r := c.routerFor(name); r != nil {
+			received, err := c.receiveVia(ctx, r, name, o)
+			return append(out, received...), err
+		}
 		q, err := c.engine.queue(name)
 		if err != nil {
 			return out, err
@@ -48,7 +52,8 @@ func (c *Client) Receive(ctx context.Context, name string, o ReceiveOptions, out
 		c.engine.events.noteReceive(q, &o)
 		n := len(out)
 		out, err = q.receiveOrReplay(ctx, &o, out)
-		if err == errEvicted {
+		// The queue may have gained a partition on another shard just before the Watch was registered.
+		if err == errEvicted || err == nil && len(out) == n && o.Watch != nil && c.routerFor(name) != nil {
 			continue
 		}
 		if err == nil && len(out) > n {
@@ -72,7 +77,7 @@ func (q *queue) receiveOrReplay(ctx context.Context, o *ReceiveOptions, out []De
 		return q.receiveOrWait(ctx, o, out)
 	}
 	out, repeated, err := q.replayAttempt(o, out)
-	if repeated || err != nil {
+	if repeated || err != nil || o.ReplayOnly {
 		return out, err
 	}
 	n := len(out)
@@ -127,6 +132,10 @@ func (q *queue) longPoll(ctx context.Context, o *ReceiveOptions, wait time.Durat
 			if o.Alive != nil && !o.Alive() {
 				q.forwardWakeup(w)
 				return out, context.Canceled
+			}
+			if !over && o.client.routerFor(q.name) != nil {
+				q.forwardWakeup(w)
+				return out, errEvicted // the queue has gained a partition on another shard
 			}
 		}
 		// If the wait is over but a wakeup arrived at the same time, receive once more without waiting again.
@@ -372,7 +381,7 @@ func (q *queue) deliver(picks []pick, out []Delivery) []Delivery {
 			continue
 		}
 		d.Seq, d.State, d.Redelivered, d.FirstOfGroup = p.ref.Seq, p.state, p.redelivered, p.first
-		d.Receipt = Receipt{Queue: q.id, Ref: p.ref, Receives: p.state.Receives, Nonce: p.state.Nonce}
+		d.Receipt = Receipt{Queue: q.id, Ref: p.ref, Receives: p.state.Receives, Nonce: p.state.Nonce, Shard: uint16(q.engine.shard)}
 	}
 	if len(old) > 0 {
 		q.dropExpired(old)

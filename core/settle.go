@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/leasemq/broker/core/access"
 )
@@ -36,6 +37,10 @@ func (c *Client) Settle(ctx context.Context, name string, settlements []Settleme
 	if err := c.authorize(access.Read, name); err != nil {
 		return errs, err
 	}
+	if r := c.routerFor(name); r != nil {
+		results, err := c.settleVia(ctx, r, name, settlements)
+		return append(errs, results...), err
+	}
 	errs, done, err := c.engine.settleIn(c.principal.Name, name, settlements, errs, nil)
 	if err == nil && done != nil {
 		err = c.engine.awaitAck(ctx, done)
@@ -46,11 +51,14 @@ func (c *Client) Settle(ctx context.Context, name string, settlements []Settleme
 // SettleAsync settles deliveries, as Settle does, without waiting for the commit. If it returns nil, the done callback
 // runs exactly once, when the result is durable or the node has failed.
 //
-// Callbacks run in commit order and must not block. If there is nothing to commit, the callback runs before SettleAsync
-// returns.
+// Callbacks must not block. They run in commit order, except that commits on different shards have no order. If there
+// is nothing to commit, the callback may run before SettleAsync returns.
 func (c *Client) SettleAsync(name string, settlements []Settlement, done func([]error, error)) error {
 	if err := c.authorize(access.Read, name); err != nil {
 		return err
+	}
+	if r := c.routerFor(name); r != nil {
+		return r.Settle(context.Background(), c, name, slices.Clone(settlements), done)
 	}
 	errs, pending, err := c.engine.settleIn(c.principal.Name, name, settlements, nil, done)
 	if err == nil && pending == nil {
@@ -223,7 +231,7 @@ func (q *queue) receiptOf(s *Settlement) (Receipt, error) {
 			return r, err
 		}
 	}
-	if r.Queue != q.id {
+	if r.Queue != q.id || int(r.Shard) != q.engine.shard {
 		return r, ErrForeignReceipt
 	}
 	return r, nil

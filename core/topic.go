@@ -58,7 +58,7 @@ type TopicResult struct {
 // A FIFO queue needs a message group and a deduplication ID. If the group is missing, the topic is used. If the ID is
 // missing, the message is treated as unique, unless the queue uses content-based deduplication.
 func (c *Client) PublishTopic(ctx context.Context, p TopicPublish, out []TopicResult) (_ []TopicResult, err error) {
-	if len(c.engine.tracers) > 0 {
+	if c.traced() {
 		var trace publishTrace
 		p.Messages, trace = c.tracePublish(Target{Topic: p.Topic, Retain: p.Retain}, p.Messages)
 		defer func() { trace.end(err) }()
@@ -77,6 +77,10 @@ func (c *Client) PublishTopic(ctx context.Context, p TopicPublish, out []TopicRe
 		return append(out, tx.Topics()...), nil
 	}
 	p.Messages = msgs
+	if r := c.homeRouter(); r != nil {
+		results, err := c.publishTopicVia(ctx, r, p)
+		return append(out, results...), err
+	}
 	results, done, err := c.engine.publishTopic(c, &p, nil)
 	if err != nil {
 		return out, err
@@ -92,7 +96,7 @@ func (c *Client) PublishTopic(ctx context.Context, p TopicPublish, out []TopicRe
 // PublishTopicAsync publishes to a topic, as PublishTopic does, without waiting for the commit. It calls the done
 // callback as [Client.PublishAsync] does.
 func (c *Client) PublishTopicAsync(p TopicPublish, done func([]TopicResult, error)) (err error) {
-	if len(c.engine.tracers) > 0 {
+	if c.traced() {
 		var trace publishTrace
 		p.Messages, trace = c.tracePublish(Target{Topic: p.Topic, Retain: p.Retain}, p.Messages)
 		done = endBefore(trace, done)
@@ -119,6 +123,9 @@ func (c *Client) PublishTopicAsync(p TopicPublish, done func([]TopicResult, erro
 		})
 	}
 	p.Messages = msgs
+	if r := c.homeRouter(); r != nil {
+		return r.PublishTopic(context.Background(), c, p, done)
+	}
 	_, _, err = c.engine.publishTopic(c, &p, done)
 	return err
 }

@@ -355,6 +355,9 @@ func (batch *commitBatch) dropBinding(b *binding) {
 // Bind normally returns ErrForbidden if the client may not create the binding. There is one exception: the binding
 // already exists, and the client may read the topics and see the queue. Bind then succeeds and changes nothing.
 func (c *Client) Bind(ctx context.Context, b Binding) error {
+	if r := c.homeRouter(); r != nil {
+		return r.Bind(ctx, c, b)
+	}
 	e := c.engine
 	if err := c.authorizeBind(b.Filter, b.Queue); err != nil {
 		if c.CheckTopic(access.Read, b.Filter) == nil && c.check(0, b.Queue) == nil && c.isBound(ctx, b.Filter, b.Queue) {
@@ -415,6 +418,9 @@ func (q *queue) bindLocked(b *binding) (*commit, error) {
 	case old == nil && n >= MaxQueueBindings:
 		return nil, ErrTooManyBindings
 	}
+	if err := q.rec.checkBindable(); err != nil {
+		return nil, err
+	}
 	defer e.resolver.bindingsChangedLocked(q)
 	if q.memory != nil {
 		b.id, b.session = q.id, q.memory.owner
@@ -451,6 +457,9 @@ func (b *binding) same(o *Binding) bool {
 
 // Unbind durably removes a binding, or returns ErrNoBinding. Messages already enqueued are unaffected.
 func (c *Client) Unbind(ctx context.Context, filter, name string) error {
+	if r := c.homeRouter(); r != nil {
+		return r.Unbind(ctx, c, filter, name)
+	}
 	e := c.engine
 	if err := c.authorize(access.Manage, name); err != nil {
 		return err
@@ -496,6 +505,9 @@ func (c *Client) Unbind(ctx context.Context, filter, name string) error {
 // If name is empty, it lists the bindings of all queues except memory queues. For the next page, use the last binding's
 // After method.
 func (c *Client) Bindings(ctx context.Context, name, after string, limit int) ([]Binding, error) {
+	if r := c.homeRouter(); r != nil {
+		return r.Bindings(ctx, c, name, after, limit)
+	}
 	e := c.engine
 	if err := c.authorize(0, name); err != nil {
 		return nil, err

@@ -188,6 +188,9 @@ func (b *binding) evaluateUnknownUser(e *Engine, epoch *accessEpoch) *bindingAcc
 // stored subscription. The stored user may be outdated, because the user's groups can change. It may also be missing,
 // because older versions did not record users.
 func (c *Client) ResumeBindings(ctx context.Context, name string) error {
+	if r := c.homeRouter(); r != nil {
+		return r.ResumeBindings(ctx, c, name)
+	}
 	e, self := c.engine, c.bindingUsers()
 	if self == nil || !c.ReservedQueue(name) {
 		return nil

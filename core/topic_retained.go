@@ -94,6 +94,9 @@ func (c *Client) Retained(ctx context.Context, filter string, visit func(topic s
 // RetainedAfter visits the retained messages that match the filter, as Retained does, starting after the given topic.
 // Topics are visited in name order.
 func (c *Client) RetainedAfter(ctx context.Context, filter, after string, visit func(topic string, m *Stored) bool) error {
+	if r := c.homeRouter(); r != nil {
+		return r.RetainedAfter(ctx, c, filter, after, visit)
+	}
 	e := c.engine
 	if match.CheckFilter(filter) != nil {
 		return ErrInvalidTopic
@@ -145,6 +148,9 @@ func (c *Client) RetainedAfter(ctx context.Context, filter, after string, visit 
 // IsRetained reports whether a topic's retained message has the given ID. It does not wait for pending commits, but it
 // does see every retained message that has already been delivered to a subscriber.
 func (c *Client) IsRetained(topic string, id MessageID) (bool, error) {
+	if r := c.homeRouter(); r != nil {
+		return r.IsRetained(c, topic, id)
+	}
 	if err := c.engine.life.checkServing(); err != nil {
 		return false, err
 	}

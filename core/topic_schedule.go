@@ -32,7 +32,7 @@ type scheduler struct {
 
 // resume starts the scheduler at startup if a delayed message was published in an earlier run of the engine.
 func (s *scheduler) resume(e *Engine) error {
-	s.client, s.created = e.Client(Principal{Broker: true}), make(chan struct{}, 1)
+	s.client, s.created = e.Client(Principal{Broker: true}).Local(), make(chan struct{}, 1)
 	qid, err := e.store.QueueID(scheduleQueue)
 	if qid != 0 {
 		s.wake()

@@ -119,3 +119,6 @@ func (t *Tx) takeTrace() publishTrace {
 	t.trace = nil
 	return trace
 }
+
+// traced reports whether the tracers follow the client's publishes.
+func (c *Client) traced() bool { return len(c.engine.tracers) > 0 && !c.isLocal }

@@ -61,7 +61,7 @@ func (h *producerHistory) load(c *Client) (*dedup.Store, error) {
 	if s := h.store.Load(); s != nil {
 		return s, nil
 	}
-	broker := c.engine.Client(Principal{Broker: true})
+	broker := c.engine.Client(Principal{Broker: true}).Local()
 	var records []dedup.Record
 	err := broker.Records(context.Background(), dedup.RecordPrefix, "", func(name string, value []byte) bool {
 		records = append(records, dedup.Record{Name: name, Value: value})

@@ -6,6 +6,7 @@ type Watch struct {
 	q *queue // queue on which the watch is waiting, or on which it last fired
 
 	returning *queue // see setReturning
+	router    Router // set while the watch may be waiting on other shards
 }
 
 // NewWatch returns a Watch to pass in ReceiveOptions.
@@ -17,9 +18,21 @@ type Watch struct {
 // The callback runs with engine locks held. It must not block or call the engine.
 func NewWatch(ready func()) *Watch { return &Watch{w: waiter{ready: ready}} }
 
+// Wake runs the callback. A Router calls it when a message may be available on another shard, so the callback of such a
+// Watch can run several times per receive.
+func (w *Watch) Wake() { w.w.ready() }
+
 // Cancel stops watching. If w has fired but no receive has followed, another waiter is woken to take the message.
 // Cancel must not be called during a receive that uses w.
 func (w *Watch) Cancel() {
+	if r := w.router; r != nil {
+		w.router = nil
+		r.CancelWatch(w)
+	}
+	w.cancelLocal()
+}
+
+func (w *Watch) cancelLocal() {
 	w.setReturning(nil)
 	if q := w.q; q != nil {
 		w.q = nil
@@ -36,7 +49,7 @@ func (q *queue) receiveOrWatch(o *ReceiveOptions, out []Delivery) ([]Delivery, e
 	if w.q != nil && w.q != q {
 		// The watch still refers to a different queue object, such as an earlier instance of this queue that was
 		// evicted from memory.
-		w.Cancel()
+		w.cancelLocal()
 	}
 	w.q = q
 	out, err := q.receive(o, &w.w, out)

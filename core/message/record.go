@@ -245,6 +245,13 @@ func Reencode(s *Stored, counted int) []byte {
 	return append(b, body...)
 }
 
+// Standalone returns s as a record that contains its body, even if the body is stored once for several queues. [Decode]
+// reverses it.
+func Standalone(s Stored) []byte {
+	s.ref = nil
+	return Reencode(&s, len(s.Body)+len(s.attributes))
+}
+
 // MaxTime is the latest time a record can hold, in the year 10889. Later times are clamped to it.
 const MaxTime = 1<<(8*recordTimeBytes) - 1
 

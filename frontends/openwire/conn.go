@@ -223,16 +223,16 @@ func (c *conn) Finish(err error) {
 // An unexpected disconnect may mean that a message crashed the client. The likely cause is each consumer's oldest
 // unacknowledged message, so only that message counts as a failed delivery.
 func (c *conn) releaseLeases() {
-	failed := make(map[core.Seq]bool)
+	failed := make(map[core.MessageKey]bool)
 	c.Lock()
 	for _, k := range c.consumers {
 		if all := k.unacked.all; k.leased && !c.clean && len(all) > 0 {
-			failed[all[0].receipt.Ref.Seq] = true
+			failed[all[0].receipt.Key()] = true
 		}
 	}
 	c.consumers = nil
 	c.Unlock()
-	if err := c.Client.ReleaseOwner(c.Owner, func(s core.Seq) bool { return failed[s] }); err != nil {
+	if err := c.Client.ReleaseOwner(c.Owner, func(k core.MessageKey) bool { return failed[k] }); err != nil {
 		c.server.LogError("releasing a session failed", err)
 	}
 }

@@ -176,18 +176,18 @@ func (c *conn) release() {
 	for _, tx := range c.txs {
 		c.freeTx(tx)
 	}
-	failed := make(map[core.Seq]bool)
+	failed := make(map[core.MessageKey]bool)
 	c.Client.Account().Add(quota.Queues, -int64(c.tempQueues))
 	for _, s := range c.byNumber {
 		s.releaseQuota()
 		if d := s.unacked.oldest(); d != nil && !c.clean && d.end <= c.FlushedLocked() {
-			failed[d.receipt.Ref.Seq] = true
+			failed[d.receipt.Key()] = true
 		}
 	}
 	active, all := c.subs, c.byNumber
 	c.subs, c.byNumber, c.txs = nil, nil, nil
 	c.Unlock()
-	if err := c.Client.ReleaseOwner(c.Owner, func(s core.Seq) bool { return failed[s] }); err != nil {
+	if err := c.Client.ReleaseOwner(c.Owner, func(k core.MessageKey) bool { return failed[k] }); err != nil {
 		c.server.LogError("releasing a session failed", err)
 	}
 	// Let other consumers take over this connection's message groups and exclusive queues. This must come after the

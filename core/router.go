@@ -1,0 +1,254 @@
+package core
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/message"
+)
+
+// A Router directs operations to the shards of a sharded broker. See [Engine.SetRouter].
+//
+// Unless stated otherwise, each method implements the Client method of the same name for the client that it is given.
+// Publishes have already been traced, authorized and intercepted. To perform an operation on its own shard, the router
+// uses [Client.Local].
+type Router interface {
+	MessageRouter
+	SessionRouter
+	QueueRouter
+	HomeRouter
+	Placer
+}
+
+// MessageRouter is the part of a [Router] that carries messages. A method with a done callback behaves like the
+// asynchronous Client method; its context limits only the wait for a shard.
+type MessageRouter interface {
+	Publish(ctx context.Context, c *Client, name string, msgs []Message, done func([]Published, error)) error
+	PublishTopic(ctx context.Context, c *Client, p TopicPublish, done func([]TopicResult, error)) error
+	// Receive does not wait for messages. If it finds none and o.Watch is set, the watch covers every partition.
+	Receive(ctx context.Context, c *Client, name string, o ReceiveOptions) ([]Delivery, error)
+	// Settle passes both results to done if the settlements were for several shards, and some of those failed.
+	Settle(ctx context.Context, c *Client, name string, settlements []Settlement, done func([]error, error)) error
+	// ReceiptKey returns the key of another shard from which this node has received messages.
+	ReceiptKey(shard int) message.ReceiptKey
+}
+
+// SessionRouter is the part of a [Router] that maintains a session's state on other shards. The engine takes care of
+// the state on its own shard.
+type SessionRouter interface {
+	DeclareMemory(c *Client, name string, cfg QueueConfig, o *Owner, closed func()) (Queue, error)
+	ReleaseOwner(o *Owner, failed func(MessageKey) bool)
+	CancelWatch(w *Watch)
+	CloseConsumer(k *Consumer)
+	CloseGroup(k *Consumer, r Receipt)
+}
+
+// QueueRouter is the part of a [Router] that manages queues.
+type QueueRouter interface {
+	DeclareBound(ctx context.Context, c *Client, name string, cfg QueueConfig, bindings []Binding) (Queue, bool, error)
+	Configure(ctx context.Context, c *Client, name string, edit func(*QueueConfig) error) (Queue, error)
+	Delete(ctx context.Context, c *Client, name string) error
+	Queue(ctx context.Context, c *Client, name string) (Queue, error)
+	Touch(ctx context.Context, c *Client, name string) (Queue, error)
+	Queues(ctx context.Context, c *Client, prefix, after string, max int) ([]string, error)
+}
+
+// HomeRouter is the part of a [Router] that reaches the state on the home shard. It is not used on that shard.
+type HomeRouter interface {
+	Bind(ctx context.Context, c *Client, b Binding) error
+	Unbind(ctx context.Context, c *Client, filter, name string) error
+	Bindings(ctx context.Context, c *Client, name, after string, limit int) ([]Binding, error)
+	ResumeBindings(ctx context.Context, c *Client, name string) error
+	RetainedAfter(ctx context.Context, c *Client, filter, after string, visit func(string, *Stored) bool) error
+	IsRetained(c *Client, topic string, id MessageID) (bool, error)
+	Record(ctx context.Context, c *Client, name string) ([]byte, error)
+	Records(ctx context.Context, c *Client, prefix, after string, visit func(string, []byte) bool) error
+}
+
+// Placer is the part of a [Router] that maintains the catalog. Its methods run with engine locks held. They must not
+// block, and must not call the engine except for [Definitions.Describe].
+type Placer interface {
+	// Place runs on the home shard. It returns the placement of q, or refuses q's settings. The argument "before"
+	// describes the queue as it is now, and is nil for a new queue.
+	Place(q Queue, before *Queue) (Placement, error)
+	// Changed reports that a queue was created, configured or deleted on the home shard.
+	Changed(name string)
+	// PoliciesChanged reports that the settings of any queue may have changed.
+	PoliciesChanged()
+	// Stranded reports that messages have entered a queue that has no partition on this shard, for example as dead
+	// letters. Consumers on other shards cannot receive them until the placement includes this shard.
+	Stranded(name string)
+}
+
+// SetRouter makes the engine part of a sharded broker. It may be called once, at any time.
+func (e *Engine) SetRouter(r Router) { e.router.Store(&r) }
+
+func (e *Engine) currentRouter() Router {
+	if r := e.router.Load(); r != nil {
+		return *r
+	}
+	return nil
+}
+
+// Shard returns the number of the engine's shard.
+func (e *Engine) Shard() int { return e.shard }
+
+// ReceiptKey returns the key that signs the receipt handles of this shard.
+func (e *Engine) ReceiptKey() message.ReceiptKey { return e.receipts }
+
+// Local returns a client for the same principal that acts only on this shard. Its publishes skip the tracers and
+// interceptors, which have run on the node that the publisher is connected to.
+func (c *Client) Local() *Client {
+	if c.isLocal {
+		return c
+	}
+	if c.local.Load() == nil {
+		c.local.CompareAndSwap(nil, &Client{engine: c.engine, principal: c.principal, isLocal: true})
+	}
+	return c.local.Load()
+}
+
+// OnInterrupt declares that c serves a single connection, and registers the function that ends the connection. Call it
+// before using c.
+//
+// A sharded broker interrupts a client when it loses a shard that held the client's session leases or memory queues,
+// or when the outcome of a publish is unknown. Publishes to other shards then fail, so that none is stored after a
+// lost one. The function is called at most once and must not block.
+func (c *Client) OnInterrupt(end func(reason error)) { c.onInterrupt = end }
+
+// Interrupt calls the function that was given to OnInterrupt, if any.
+func (c *Client) Interrupt(reason error) {
+	if c.onInterrupt != nil && !c.interrupted.Swap(true) {
+		c.onInterrupt(reason)
+	}
+}
+
+// Interrupted reports whether Interrupt has ended the client's connection.
+func (c *Client) Interrupted() bool { return c.interrupted.Load() }
+
+// router returns the router for the client's operations, or nil if they stay on this shard.
+func (c *Client) router() Router {
+	if c.isLocal {
+		return nil
+	}
+	return c.engine.currentRouter()
+}
+
+// homeRouter returns the router if the client's operations on topics and records must go to another shard.
+func (c *Client) homeRouter() Router {
+	if c.engine.shard == HomeShard {
+		return nil
+	}
+	return c.router()
+}
+
+// routerFor returns the router if an operation on the named queue may involve another shard.
+func (c *Client) routerFor(name string) Router {
+	r := c.router()
+	if r != nil && c.engine.shard == HomeShard {
+		if q, err := c.engine.queue(name); err != nil || q.shared.Load().Placement == nil {
+			return nil
+		}
+	}
+	return r
+}
+
+// await starts an asynchronous operation and waits for its result.
+func await[T any](ctx context.Context, start func(done func(T, error)) error) (zero T, err error) {
+	type result struct {
+		value T
+		err   error
+	}
+	results := make(chan result, 1)
+	if err := start(func(value T, err error) { results <- result{value, err} }); err != nil {
+		return zero, err
+	}
+	select {
+	case r := <-results:
+		return r.value, r.err
+	case <-ctx.Done():
+		return zero, ctx.Err()
+	}
+}
+
+// The functions below copy the caller's slices before passing them to the router. Without the copy, the compiler would
+// move those slices to the heap in every caller, even on a broker that has no router.
+
+func (c *Client) publishVia(ctx context.Context, r Router, name string, msgs []Message) ([]Published, error) {
+	own := slices.Clone(msgs)
+	return await(ctx, func(done func([]Published, error)) error { return r.Publish(ctx, c, name, own, done) })
+}
+
+func (c *Client) publishTopicVia(ctx context.Context, r Router, p TopicPublish) ([]TopicResult, error) {
+	return await(ctx, func(done func([]TopicResult, error)) error { return r.PublishTopic(ctx, c, p, done) })
+}
+
+func (c *Client) settleVia(ctx context.Context, r Router, name string, settlements []Settlement) ([]error, error) {
+	own := slices.Clone(settlements)
+	errs, err := await(ctx, func(done func([]error, error)) error { return r.Settle(ctx, c, name, own, done) })
+	if errs != nil {
+		return errs, nil // each settlement has its own result
+	}
+	return nil, err
+}
+
+// receiveVia receives through the router. A long poll waits on a Watch, so that it never holds leases on several shards.
+func (c *Client) receiveVia(ctx context.Context, r Router, name string, o ReceiveOptions) ([]Delivery, error) {
+	if o.Consumer != nil {
+		o.Consumer.router.Store(c.engine.router.Load())
+	}
+	if o.Watch != nil {
+		o.Watch.router = r
+		return r.Receive(ctx, c, name, o)
+	}
+	wait := o.Wait
+	if wait < 0 {
+		q, err := r.Queue(ctx, c, name)
+		if err != nil {
+			return nil, err
+		}
+		wait = q.Config.ReceiveWait
+	}
+	if o.Wait = 0; wait == 0 {
+		return r.Receive(ctx, c, name, o)
+	}
+	woken := make(chan struct{}, 1)
+	o.Watch = NewWatch(func() {
+		select {
+		case woken <- struct{}{}:
+		default:
+		}
+	})
+	o.Watch.router = r
+	defer o.Watch.Cancel()
+	if q := c.engine.queues.get(name); q != nil {
+		q.longPolls.Add(1)
+		defer q.longPolls.Add(-1)
+	}
+	timeout := time.NewTimer(wait)
+	defer timeout.Stop()
+	for life := c.engine.life; ; {
+		if out, err := r.Receive(ctx, c, name, o); err != nil || len(out) > 0 {
+			return out, err
+		}
+		select {
+		case <-woken:
+		case <-timeout.C:
+			return nil, nil
+		case <-life.draining:
+			return nil, nil
+		case <-life.failed:
+			return nil, life.failure
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+		if err := c.authorize(access.Read, name); err != nil {
+			return nil, err
+		}
+		if o.Alive != nil && !o.Alive() {
+			return nil, context.Canceled
+		}
+	}
+}
