@@ -54,6 +54,7 @@ func importRules() []importRule {
 		{"core/selector", nil, nil},
 		{"core", []string{"core/..."}, []string{"storage"}},
 		{"storage", []string{"core/change"}, []string{"core/..."}},
+		{"cluster/link", []string{"cluster/loglimit"}, []string{"cluster/link/..."}},
 		{"cluster/relay", []string{"internal/connlimit"}, []string{"frontends"}},
 		{"cluster", []string{"core/...", "cluster/...", "internal/fsync"}, []string{"storage"}},
 		{"configs/hocon", nil, nil},
