@@ -35,7 +35,7 @@ func (k *checker) queues(c Config) {
 	for _, q := range c.Queues {
 		key := "queues." + q.Name
 		k.kind(key, q)
-		k.queue(key, q)
+		k.queue(c, key, q)
 		k.deadLetter(key, q)
 		k.routes(key, q, byName)
 		if q.deadLetterKindDiffers() {
@@ -47,11 +47,11 @@ func (k *checker) queues(c Config) {
 		if q.FIFO != nil || q.Priority != nil {
 			k.fail(key, "fifo and priority cannot be set here; a queue is FIFO if its name ends in %s", fifoSuffix)
 		}
-		k.queue(key, *q)
+		k.queue(c, key, *q)
 		k.deadLetter(key, *q)
 		k.routes(key, *q, byName)
 	}
-	k.policies(c.Policies, byName)
+	k.policies(c, byName)
 	k.cycles(c.Queues, byName)
 	k.bindings(c.Topics.Bindings, byName)
 }
@@ -82,9 +82,10 @@ func (k *checker) kind(key string, q Queue) {
 	}
 }
 
-// queue validates q's retention period and its SQS tags. The rules for these two settings are too complex for the "min"
-// and "max" struct tags that limit the other settings.
-func (k *checker) queue(key string, q Queue) {
+// queue validates q's shards, retention period and SQS tags. The rules for these settings are too complex for the
+// "min" and "max" struct tags that limit the other settings.
+func (k *checker) queue(c Config, key string, q Queue) {
+	k.shards(c, key, q)
 	if r := q.Retention; r != nil && *r != 0 && *r < minRetention {
 		k.fail(key+".retention", "%s is neither 0s (unlimited) nor at least %s", DurationText(*r), DurationText(minRetention))
 	}

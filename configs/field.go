@@ -23,6 +23,7 @@ const (
 	kindSize     = "size"
 	kindList     = "list"
 	kindMap      = "map"
+	kindShards   = "shards" // a ShardSet
 	// kindObject is a struct that is reached through a list, map or pointer. An environment variable or --set can
 	// replace the whole value, but cannot set one of the struct's fields.
 	kindObject = "object"
@@ -35,7 +36,7 @@ type Field struct {
 	Section string   // name of the plugin that declares the key; empty for the node's own keys
 	Env     string   // environment variable, such as "BROKER_STORAGE_SYNC"; empty for the fields of a kindObject
 	Flag    string   // flag name without the leading dashes; empty if there is no flag
-	Kind    string   // "string", "bool", "integer", "number", "duration", "size", "list", "map", "object" or "queues"
+	Kind    string   // "string", "bool", "integer", "number", "duration", "size", "list", "map", "shards", "object" or "queues"
 	OneOf   []string // allowed values; the default is always allowed; empty allows any value
 	Address string   // "plain" or "tls" if the value is a listener address; otherwise empty
 	OptIn   string   // address to use if the "frontends" setting names the plugin and no address is set; usually empty
@@ -255,6 +256,8 @@ func (f *Field) parseConstraints(tag reflect.StructTag) error {
 // kindOf returns the Field.Kind for t, or "" if t is unsupported.
 func kindOf(t reflect.Type) string {
 	switch zero := reflect.Zero(t); {
+	case t == reflect.TypeFor[ShardSet]():
+		return kindShards
 	case t.Kind() == reflect.String || isTextType(t):
 		return kindString
 	case t == reflect.TypeFor[time.Duration]():

@@ -171,7 +171,9 @@ func (d decoder) value(f Field, key string, v reflect.Value, n ast.Node) {
 		}
 	case !f.isFlat():
 		d.failAt(n, "%s: expected a list", key)
-	case isList && f.Kind != kindList:
+	case f.Kind == kindShards && n.Type() == ast.IntegerType: // could be meant as a count
+		d.failAt(n, "%s: expected all or a list of shard numbers, such as [%s]", key, n.GetToken().Value)
+	case isList && f.Kind != kindList && f.Kind != kindShards:
 		d.failAt(n, "%s: expected one value, not a list", key)
 	default:
 		text, err := nodeText(n)

@@ -11,14 +11,15 @@ const maxPolicies = 1000
 
 // policies validates the queue settings in each policy. The patterns that select a policy's queues are validated
 // elsewhere, in package queuesettings.
-func (k *checker) policies(list []Policy, queues map[string]Queue) {
+func (k *checker) policies(c Config, queues map[string]Queue) {
+	list := c.Policies
 	if len(list) > maxPolicies {
 		k.fail("policies", "%d policies exceed the limit of %d", len(list), maxPolicies)
 		return
 	}
 	for i, p := range list {
 		key := itemKey("policies", i)
-		k.queue(key, p.Queue)
+		k.queue(c, key, p.Queue)
 		k.routes(key, p.Queue, queues)
 		if p.FIFO != nil && *p.FIFO && p.Priority != nil && *p.Priority {
 			k.fail(key+".priority", "a FIFO queue cannot have priorities")

@@ -34,6 +34,7 @@ type Queue struct {
 	CopyTo            []string       `yaml:"copy_to" doc:"Up to 16 queues that receive a copy of each message sent to this queue."`
 	MoveTo            string         `yaml:"move_to" doc:"A queue that receives the messages instead of this queue."`
 	PublishTopic      string         `yaml:"publish_topic" doc:"Topic to publish messages to instead of storing them. A {name} placeholder is replaced by the message attribute with that name; the send fails if the attribute is missing."`
+	Shards            *ShardSet      `yaml:"shards" doc:"Shards that take the queue's new messages: all, or a list of shard numbers (default: shard 0). A FIFO queue keeps the shards that it was created on."`
 	DeadLetter        DeadLetter     `yaml:"dead_letter"`
 	Redelivery        Redelivery     `yaml:"redelivery"`
 

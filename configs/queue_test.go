@@ -35,6 +35,7 @@ const everything = `queues:
     copy_to: [dead.fifo, plain]
     move_to: other
     publish_topic: a/{b}
+    shards: [0]
     dead_letter:
       queue: dead.fifo
       max_receives: 3
@@ -67,7 +68,7 @@ func everyKey() ([]configs.Queue, *configs.Queue) {
 			IdleExpiry: new(7 * 24 * time.Hour), Prefetch: new(200),
 			Retention: new(36 * time.Hour), MaxMessageSize: new(int64(64 << 10)), MaxMessages: new(int64(10)), MaxSize: new(int64(1e9)),
 			Overflow: "drop-oldest", ContentDedup: new(true), DedupScope: "group", Marks: "sync", RetentionFrom: "arrival",
-			CopyTo: []string{"dead.fifo", "plain"}, MoveTo: "other", PublishTopic: "a/{b}",
+			CopyTo: []string{"dead.fifo", "plain"}, MoveTo: "other", PublishTopic: "a/{b}", Shards: &configs.ShardSet{List: []int{0}},
 			DeadLetter: configs.DeadLetter{Queue: "dead.fifo", MaxReceives: new(3), Expired: new(true), PersistentOnly: new(true)},
 			Redelivery: configs.Redelivery{Delay: new(time.Second), Multiplier: new(1.5), MaxDelay: new(time.Minute), AfterTimeout: new(true)},
 			Tags:       map[string]string{"team": "shop", "a b": "007", "empty": ""},
@@ -299,4 +300,24 @@ func TestTagsRoundTrip(t *testing.T) {
 	if diff := cmp.Diff(cfg.Queues, l.Config.Queues); diff != "" {
 		t.Errorf("queues (-want +got):\n%s\nfrom\n%s", diff, b.String())
 	}
+}
+
+func TestShardsSetting(t *testing.T) {
+	file := func(value string) configs.Sources {
+		return configs.Sources{File: write(t, "broker.yaml", "policies:\n  - {match: '>', shards: "+value+"}\n")}
+	}
+	for value, want := range map[string]configs.ShardSet{"all": {All: true}, "[2, 0]": {List: []int{0, 2}}, "[]": {}} {
+		if diff := cmp.Diff(&want, load(t, file(value)).Config.Policies[0].Shards); diff != "" {
+			t.Errorf("shards: %s (-want +got):\n%s", value, diff)
+		}
+	}
+	for value, want := range map[string]string{
+		"4": "a list of shard numbers, such as [4]", "every": `"every" is not a shard number`, "[all, 1]": `"all" is not a shard number`,
+		"[-1]": "from 0 to 65535", "[1, 1]": "shard 1 is listed twice",
+	} {
+		_ = wantLoadError(t, file(value), want)
+	}
+	wantCheckError(t, func(c *configs.Config) {
+		c.AutoCreateQueue = &configs.Queue{Shards: &configs.ShardSet{List: []int{0, 2}}}
+	}, "a standalone broker has no shard 2")
 }

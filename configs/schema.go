@@ -2,6 +2,7 @@ package configs
 
 import (
 	"encoding/json"
+	"math"
 	"reflect"
 	"slices"
 	"strings"
@@ -81,6 +82,9 @@ func (f Field) schema() schema {
 		s["type"], s["pattern"], s["minimum"], s["maximum"] = []string{"string", "integer", "null"}, durationPattern, 0, 0
 	case kindSize:
 		s["type"], s["pattern"] = []string{"string", "integer", "null"}, sizePattern
+	case kindShards:
+		s["type"], s["pattern"] = []string{"string", "array", "null"}, `^(all|\d+(, *\d+)*)?$`
+		s["items"], s["uniqueItems"] = schema{"type": "integer", "minimum": 0, "maximum": math.MaxUint16}, true
 	case kindList:
 		s["type"], s["items"] = []string{"array", "null"}, f.elem.schema()
 		if f.isFlat() {

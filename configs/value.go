@@ -68,7 +68,7 @@ func (f Field) text(v reflect.Value) string {
 	case !v.IsValid() || f.elem != nil && v.Len() == 0:
 		return ""
 	case f.isScalar():
-		return fmt.Sprint(f.export(v))
+		return fmt.Sprint(f.exportScalar(v))
 	case !f.isFlat():
 		return flow(f.export(v))
 	}
@@ -85,6 +85,8 @@ func (f Field) export(v reflect.Value) any {
 	switch v = reflect.Indirect(v); {
 	case !v.IsValid():
 		return nil
+	case f.Kind == kindShards:
+		return v.Interface().(ShardSet).Value()
 	case f.isScalar():
 		return f.exportScalar(v)
 	case f.Kind == kindList:
@@ -163,7 +165,7 @@ func (f Field) parseScalar(v reflect.Value, text string) error {
 	var parsed any
 	var expected string
 	switch f.Kind {
-	case kindString:
+	case kindString, kindShards:
 		if custom, ok := v.Addr().Interface().(textValue); ok {
 			return custom.UnmarshalText([]byte(text))
 		}

@@ -92,6 +92,9 @@ func showQueue(out *output, q admin.Queue) error {
 	t := table{}
 	t.add("name", q.Name)
 	t.add("kind", q.Kind)
+	if p := q.Placement; p != nil {
+		t.add("placement", placementText(*p))
+	}
 	t.add("created", q.CreatedAt.Format(time.RFC3339))
 	t.add("messages", fmt.Sprintf("%d (%d ready, %d in flight, %d delayed)", q.Stats.Messages, q.Stats.Ready, q.Stats.InFlight, q.Stats.Delayed))
 	t.add("consumers", strconv.Itoa(q.Consumers))
@@ -110,6 +113,19 @@ func showQueue(out *output, q admin.Queue) error {
 		}
 	}
 	return out.show(q, t, q.Name)
+}
+
+// placementText lists the shards that hold a queue's messages, and marks those that take no new ones.
+func placementText(p admin.Placement) string {
+	var items []string
+	for _, shard := range p.Partitions {
+		item := fmt.Sprint("shard ", shard)
+		if !slices.Contains(p.Sends, shard) {
+			item += " (no new sends)"
+		}
+		items = append(items, item)
+	}
+	return strings.Join(items, ", ")
 }
 
 func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }

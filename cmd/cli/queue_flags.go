@@ -29,8 +29,9 @@ func formerQueueFlags() map[string]string {
 func addQueueFlags(cmd *cobra.Command) func() (queuesettings.Settings, error) {
 	settings, former := queuesettings.Settings{}, queuesettings.Settings{}
 	hints := map[string]string{
-		"list": " Repeatable or comma-separated; '' removes all.",
-		"map":  " Repeat `NAME=VALUE` for each entry. Replaces the existing entries; '' removes all.",
+		"list":   " Repeatable or comma-separated; '' removes all.",
+		"shards": " Separate the numbers with commas, as in 0,2.",
+		"map":    " Repeat `NAME=VALUE` for each entry. Replaces the existing entries; '' removes all.",
 	}
 	for _, f := range configs.QueueFields() {
 		name := strings.NewReplacer(".", "-", "_", "-").Replace(f.Key)

@@ -12,6 +12,7 @@ import (
 func TestEveryQueueSettingHasAFlag(t *testing.T) {
 	samples := map[string]string{
 		"bool": "true", "integer": "3", "number": "1.5", "duration": "7d", "size": "4GiB", "string": "x", "list": "x,y", "map": "k=v",
+		"shards": "0,2",
 	}
 	for _, f := range configs.QueueFields() {
 		text := samples[f.Kind]

@@ -978,6 +978,17 @@ components:
           additionalProperties: {type: string}
           example: {retention: default}
           description: The source of each setting, which is explicit, default or policy PATTERN.
+        placement: {$ref: "#/components/schemas/Placement"}
+    Placement:
+      type: object
+      description: The shards that hold the messages of a queue. Absent if the queue is only on shard 0.
+      required: [sends, partitions]
+      properties:
+        sends: {type: array, items: {type: integer}, description: Shards that take new messages.}
+        partitions:
+          type: array
+          items: {type: integer}
+          description: Shards that consumers receive from. These also include shards with earlier messages or dead letters.
     CreateQueueRequest:
       type: object
       description: >-
@@ -997,6 +1008,7 @@ components:
         consumers: {type: integer, nullable: true, description: Ignored.}
         stats: {type: object, nullable: true, description: Ignored.}
         origins: {type: object, additionalProperties: {type: string}, nullable: true, description: Ignored.}
+        placement: {type: object, nullable: true, description: Ignored.}
     Stats:
       type: object
       description: >-

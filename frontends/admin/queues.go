@@ -165,6 +165,9 @@ func (a *backend) patchQueue(r *http.Request, b []byte) (int, any, error) {
 		if err := settings.Apply(c, a.setAttributes); err != nil {
 			return err
 		}
+		if !c.Shards.IsZero() && a.client.ReservedQueue(name) {
+			return fmt.Errorf("%w: shards cannot be set on an internal queue, which is always on shard 0", core.ErrInvalidConfig)
+		}
 		return checkKind(*c)
 	}
 	// Validate the new dead-letter queue before calling Configure. The check cannot run in Configure's callback, which

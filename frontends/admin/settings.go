@@ -9,7 +9,7 @@ import (
 )
 
 func apiQueue(q core.Queue) Queue {
-	return Queue{
+	out := Queue{
 		Name:       q.Name,
 		Kind:       enumName(q.Config.Kind, kindNames()),
 		CreatedAt:  fromMillis(q.CreatedAt),
@@ -17,6 +17,10 @@ func apiQueue(q core.Queue) Queue {
 		Settings:   queuesettings.Of(q.Config),
 		Origins:    queuesettings.Origins(q.Config),
 	}
+	if !q.Placement.HomeOnly() {
+		out.Placement = new(Placement(q.Placement))
+	}
+	return out
 }
 
 // parseSettings decodes the queue settings in a request.

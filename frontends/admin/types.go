@@ -42,6 +42,14 @@ type Queue struct {
 	Settings   Settings  `json:"settings"`
 	// Origins shows where each setting's value comes from: "explicit", "default" or "policy PATTERN". It is read-only.
 	Origins map[string]string `json:"origins,omitempty"`
+	// Placement is read-only. It is nil if the queue is only on shard 0.
+	Placement *Placement `json:"placement,omitempty"`
+}
+
+// Placement lists the shards that hold a queue's messages.
+type Placement struct {
+	Sends      []int `json:"sends"`      // shards that take new messages
+	Partitions []int `json:"partitions"` // shards that consumers receive from; includes Sends
 }
 
 // Stats holds a queue's message counts.

@@ -62,8 +62,11 @@ func (s Settings) MarshalJSON() ([]byte, error) {
 		if !ok {
 			continue
 		}
-		if f.Kind == "duration" || f.Kind == "size" {
+		switch f.Kind {
+		case "duration", "size":
 			value = f.Format(value)
+		case "shards":
+			value = value.(configs.ShardSet).Value()
 		}
 		switch section, name, nested := strings.Cut(f.Key, "."); {
 		case !nested:
@@ -186,12 +189,29 @@ func decodeValue(f configs.Field, raw jsontext.Value) (any, error) {
 		return decodeAs[map[string]string](raw, "an object with string values")
 	case "string":
 		return decodeAs[string](raw, "a string")
+	case "shards":
+		return decodeShards(raw)
 	}
 	var text string
 	if json.Unmarshal(raw, &text) != nil {
 		text = string(raw) // an unquoted value, such as a number
 	}
 	return f.Parse(text)
+}
+
+// decodeShards accepts an array or the text form of a ShardSet. It rejects a single number, which could be meant as a
+// count.
+func decodeShards(raw jsontext.Value) (s configs.ShardSet, err error) {
+	const expected = `"all" or an array of shard numbers`
+	if raw.Kind() == '"' {
+		return decodeAs[configs.ShardSet](raw, expected)
+	}
+	if s.List, err = decodeAs[[]int](raw, expected); err != nil {
+		return s, err
+	}
+	text, _ := s.MarshalText()  // cannot fail
+	err = s.UnmarshalText(text) // sorts and validates the list
+	return s, err
 }
 
 func decodeAs[T any](raw jsontext.Value, expected string) (value T, err error) {

@@ -32,7 +32,7 @@ func locateFields() (fields []field) {
 	var walk func(v reflect.Value, index []int)
 	walk = func(v reflect.Value, index []int) {
 		for sf, value := range v.Fields() {
-			if at := slices.Concat(index, sf.Index); value.Kind() == reflect.Struct {
+			if at := slices.Concat(index, sf.Index); value.Kind() == reflect.Struct && sf.Type != reflect.TypeFor[core.ShardSet]() {
 				walk(value, at)
 			} else if key, ok := keys[value.Addr().Pointer()]; ok {
 				fields = append(fields, field{key, at})
@@ -52,6 +52,9 @@ func (f field) in(c *core.QueueConfig) reflect.Value {
 func (f field) isExplicit(c, defaults *core.QueueConfig) bool {
 	if slices.Contains(c.Explicit, f.key) {
 		return true
+	}
+	if f.key == "shards" {
+		return !c.Shards.Equal(defaults.Shards)
 	}
 	a, b := f.in(c), f.in(defaults)
 	if a.Type().Comparable() {

@@ -113,7 +113,7 @@ func (s *policySet) candidates(q *core.PolicyTarget) []*policy {
 func (p *policy) checkScope() error {
 	for _, key := range slices.Sorted(maps.Keys(Declared(p.Queue))) {
 		switch section, _, _ := strings.Cut(key, "."); section {
-		case "fifo", "content_dedup", "dedup_scope", "copy_to", "move_to", "publish_topic":
+		case "fifo", "content_dedup", "dedup_scope", "copy_to", "move_to", "publish_topic", "shards":
 			if !p.appliesTo("queues") {
 				return fmt.Errorf("%s applies only to queues", key)
 			}
@@ -251,6 +251,8 @@ func (p *policy) supply(f field, q *core.PolicyTarget, c *core.QueueConfig) (sui
 		suits = stored && c.Kind != core.KindFIFO
 	case "delay":
 		suits = stored
+	case "shards":
+		suits = stored && !q.Internal
 	case "max_messages", "max_size":
 		// A value of zero means no limit. A memory queue must have a limit, so zero applies only to stored queues.
 		suits = stored || !value.IsZero()

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/core"
 )
 
 // Schema is an OpenAPI 3.0 schema object.
@@ -48,6 +49,10 @@ func RequestSchema() Schema {
 			delete(s, "type")
 			delete(s, "nullable")
 			s["oneOf"] = []Schema{{"type": "string", "nullable": true}, {"type": "integer", "format": "int64", "minimum": 0}}
+		}
+		if f.Kind == "shards" {
+			delete(s, "nullable")
+			s["oneOf"].([]Schema)[0]["nullable"] = true
 		}
 		add(f.Key, s)
 		if former, ok := formerKeys()[f.Key]; ok {
@@ -96,6 +101,12 @@ func fieldSchema(f configs.Field) Schema {
 		s["type"], s["items"] = "array", Schema{"type": "string"}
 	case "map":
 		s["type"], s["additionalProperties"] = "object", Schema{"type": "string"}
+	case "shards":
+		delete(s, "type")
+		s["oneOf"] = []Schema{
+			{"type": "string", "example": "all"},
+			{"type": "array", "items": Schema{"type": "integer", "minimum": 0, "maximum": core.MaxShard}},
+		}
 	case "duration":
 		s["example"] = "10s"
 	case "size":

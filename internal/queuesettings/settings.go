@@ -68,6 +68,7 @@ func engineFields(c *core.QueueConfig) map[string]any {
 		"copy_to":                  &c.Routes.CopyTo,
 		"move_to":                  &c.Routes.MoveTo,
 		"publish_topic":            &c.Routes.PublishTopic,
+		"shards":                   (*configs.ShardSet)(&c.Shards),
 		"dead_letter.queue":        &c.Redelivery.DeadLetterQueue,
 		"dead_letter.max_receives": &c.Redelivery.MaxReceives,
 		"dead_letter.expired":      &c.ExpiredToDLQ,

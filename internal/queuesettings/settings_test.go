@@ -15,7 +15,7 @@ import (
 func TestEverySettingIsMapped(t *testing.T) {
 	samples := map[string]string{
 		"bool": "true", "integer": "3", "number": "1.5", "duration": `"7d"`, "size": `"4GiB"`,
-		"string": `"x"`, "list": `["x"]`, "map": `{"a.b":"c"}`,
+		"string": `"x"`, "list": `["x"]`, "map": `{"a.b":"c"}`, "shards": "[2,0]",
 	}
 	want := Settings{}
 	for _, f := range configs.QueueFields() {
@@ -71,5 +71,49 @@ func TestFormerNamesMustAgree(t *testing.T) {
 		if (err != nil) != conflict || conflict && !strings.Contains(err.Error(), "conflicts with its former name") {
 			t.Errorf("ParseRequest(%s) = %v, want conflict: %v", request, err, conflict)
 		}
+	}
+}
+
+func TestShardsInRequests(t *testing.T) {
+	for value, want := range map[string]string{
+		`"all"`: `{"shards":"all"}`, `[2,0]`: `{"shards":[0,2]}`, `"2, 1"`: `{"shards":[1,2]}`, `[]`: `{"shards":[]}`, `null`: `{}`,
+		`4`: "an array of shard numbers", `"every"`: "an array of shard numbers", `["all"]`: "an array of shard numbers",
+		`[-1]`: `"-1" is not a shard number`, `[65536]`: "from 0 to 65535", `[1,0,1]`: "shard 1 is listed twice",
+	} {
+		s, err := ParseRequest([]byte(`{"shards":` + value + `}`))
+		got, _ := s.MarshalJSON()
+		if err != nil {
+			got = []byte(err.Error())
+		}
+		if !strings.Contains(string(got), want) {
+			t.Errorf("shards %s gives %s, want %s", value, got, want)
+		}
+	}
+}
+
+func TestShardsPolicyAppliesOnlyToOrdinaryQueues(t *testing.T) {
+	policy := configs.Policy{Match: ">", Queue: configs.Queue{Shards: &configs.ShardSet{All: true}}}
+	policies, err := CompilePolicies([]configs.Policy{policy}, nil, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, tt := range map[string]struct {
+		internal bool
+		config   core.QueueConfig
+		want     string
+	}{
+		"standard": {false, core.DefaultQueueConfig(core.KindStandard), "policy >"},
+		"explicit": {false, core.QueueConfig{Shards: core.ShardSet{List: []int{2}}}, "explicit"},
+		"internal": {true, core.DefaultQueueConfig(core.KindStandard), "default"},
+		"memory":   {false, core.QueueConfig{Kind: core.KindMemory}, "default"},
+	} {
+		policies.Apply(core.PolicyTarget{Name: name, Internal: tt.internal}, &tt.config)
+		if got := Origins(tt.config)["shards"]; got != tt.want || tt.config.Shards.All != (got == "policy >") {
+			t.Errorf("%s queue: shards = %+v from %q, want from %q", name, tt.config.Shards, got, tt.want)
+		}
+	}
+	policy.ApplyTo = []string{"topics"}
+	if _, err := CompilePolicies([]configs.Policy{policy}, nil, nil); err == nil {
+		t.Error("a policy for topics can set shards")
 	}
 }
