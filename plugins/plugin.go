@@ -88,7 +88,7 @@ type Frontend interface {
 	// standbys to the primary. Listeners may be called before Init.
 	Listeners() []Listener
 	// Serve serves clients until ctx is canceled. It is called each time the node becomes primary, unless every
-	// listener is disabled. Calls never overlap.
+	// listener is disabled or served by another shard. Calls never overlap.
 	//
 	// To stop the frontend, the node cancels ctx and then closes the listeners. Serve must then send pending responses,
 	// close its connections and return nil. If Serve panics, or returns before ctx is canceled, the node stops.
@@ -111,6 +111,10 @@ type Listener struct {
 	// cluster node calls ConfirmPrimary on the frontend's behalf before every write to a connection. That includes
 	// writes that need no confirmation, such as keep-alives.
 	ConfirmsPrimary bool
+	// HomeOnly means that only shard 0 of a sharded cluster serves the listener. The nodes of other shards bind it too,
+	// but relay its connections to the primary of shard 0. Set it if the frontend keeps its state in topics or records,
+	// which exist only on that shard.
+	HomeOnly bool
 }
 
 // A Runner performs background work on the primary.

@@ -50,6 +50,10 @@ type Options struct {
 
 	Addrs   map[string]string        // client and admin addresses to announce, by listener name
 	Sockets map[string]*relay.Socket // client sockets by listener name; a standby relays their connections
+	// HomeListeners names the Sockets whose connections are always relayed to the primary of shard 0, even while this
+	// node is the primary of its own shard. It must be empty on shard 0.
+	HomeListeners []string
+
 	Host    Host
 	Storage Storage
 	Logger  *slog.Logger

@@ -78,6 +78,9 @@ func (r *Replica) serveTerm(ctx context.Context, lease *cluster.Lease) error {
 
 // Handover promotes the named standby, or any standby if the name is empty. It may be called on any node.
 func (r *Replica) Handover(ctx context.Context, to string) error {
+	if err := r.checkOwnShard(to); err != nil {
+		return err
+	}
 	all, err := r.peerStatuses(ctx)
 	if err != nil {
 		return err

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -77,14 +78,18 @@ func (c *clientRelay) start() {
 	defer c.mu.Unlock()
 	ctx, cancel := context.WithCancel(context.Background())
 	c.cancel = cancel
-	for name, socket := range c.opts.Sockets {
-		ln := socket.Listener(nil)
-		c.running.Go(func() {
-			if err := c.forwarder.Serve(ctx, name, ln); err != nil && ctx.Err() == nil && !errors.Is(err, net.ErrClosed) {
-				c.opts.Logger.Error("client relay failed", "listener", name, "error", err)
-				c.opts.Host.Shutdown()
-			}
-		})
+	for name := range c.opts.Sockets {
+		if !slices.Contains(c.opts.HomeListeners, name) {
+			c.running.Go(func() { c.forward(ctx, c.forwarder, name) })
+		}
+	}
+}
+
+// forward relays the connections of the named client socket until ctx is canceled. A failure shuts the node down.
+func (c *clientRelay) forward(ctx context.Context, to *relay.Forwarder, name string) {
+	if err := to.Serve(ctx, name, c.opts.Sockets[name].Listener(nil)); err != nil && ctx.Err() == nil && !errors.Is(err, net.ErrClosed) {
+		c.opts.Logger.Error("client relay failed", "listener", name, "error", err)
+		c.opts.Host.Shutdown()
 	}
 }
 
@@ -195,4 +200,9 @@ func (r *Replica) RemotePrimary() (name string, ok bool) {
 // may be bound to loopback.
 func (r *Replica) DialAdmin(ctx context.Context) (net.Conn, error) {
 	return r.relay.forwarder.Dial(ctx, adminListener)
+}
+
+// DialHomeAdmin is like DialAdmin, but connects to the primary of shard 0.
+func (r *Replica) DialHomeAdmin(ctx context.Context) (net.Conn, error) {
+	return r.shards.home.Dial(ctx, adminListener)
 }

@@ -32,7 +32,6 @@ import (
 	"github.com/leasemq/broker/cluster/jetstream"
 	"github.com/leasemq/broker/cluster/peers"
 	"github.com/leasemq/broker/cluster/postgres"
-	"github.com/leasemq/broker/cluster/relay"
 )
 
 // ErrState marks an operation that the cluster's current state does not allow.
@@ -92,6 +91,9 @@ func New(ctx context.Context, o Options) (_ *Replica, err error) {
 	if r.id, err = identity.New(secret, o.Cluster, o.Node, o.ExtraSecret); err != nil {
 		return nil, err
 	}
+	if r.shards, err = newShardDialer(r.id, o.Logger); err != nil {
+		return nil, err
+	}
 	if r.relay, err = newClientRelay(ctx, &o, r.id); err != nil {
 		return nil, err
 	}
@@ -99,7 +101,6 @@ func New(ctx context.Context, o Options) (_ *Replica, err error) {
 		r.relay.close()
 		return nil, err
 	}
-	r.shards = &shardDialer{id: r.id, logger: o.Logger, forwarders: map[int]*relay.Forwarder{}}
 	r.log = &logClient{opts: &o, meta: r.meta}
 	if o.embeddedLog() {
 		r.log.checkDiskSpace()
@@ -118,6 +119,9 @@ func (r *Replica) Run(ctx context.Context) error {
 	var rejected error
 	watcher.Go(func() { rejected = r.monitor(watchCtx) })
 	watcher.Go(func() { r.shards.watch(watchCtx, r.members.gossip) })
+	for _, name := range r.opts.HomeListeners {
+		watcher.Go(func() { r.relay.forward(watchCtx, r.shards.home, name) })
+	}
 	watcher.Go(func() { r.relay.probe(watchCtx, r.members.primary) })
 	watcher.Go(func() {
 		r.members.watch(watchCtx, func() {

@@ -51,6 +51,9 @@ func (m *membership) syncRoster(all []peers.Status) {
 // The removed broker stops, after a handover if it is the primary. If the broker is down, it stops when it next
 // connects to the cluster. Its data directory is kept.
 func (r *Replica) Remove(ctx context.Context, name string) error {
+	if err := r.checkOwnShard(name); err != nil {
+		return err
+	}
 	st := r.Status(ctx)
 	if r.members.isRemoved(name) {
 		return nil

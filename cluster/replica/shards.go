@@ -15,6 +15,7 @@ import (
 	"github.com/leasemq/broker/cluster/gossip"
 	"github.com/leasemq/broker/cluster/identity"
 	"github.com/leasemq/broker/cluster/relay"
+	"github.com/leasemq/broker/core"
 )
 
 // ShardListener is the listener name under which a primary accepts the connections of [Replica.DialShard].
@@ -83,6 +84,18 @@ func (r *Replica) Shards() (list []ShardNodes) {
 	return list
 }
 
+// checkOwnShard fails if the named node belongs to another shard. Cluster operations act only on this node's shard.
+func (r *Replica) checkOwnShard(name string) error {
+	members, _ := r.members.gossip.WatchAll()
+	for _, m := range members {
+		if n := m.Node; name != "" && n.Name == name && n.Shard != r.opts.Shard && !slices.Contains(r.members.brokers(), name) {
+			return fmt.Errorf("%w: %s belongs to shard %d, but this node belongs to shard %d; send the request to a node of shard %[3]d",
+				core.ErrInvalidArgument, name, n.Shard, r.opts.Shard)
+		}
+	}
+	return nil
+}
+
 // announcedPrimaries returns, for each shard, the live node that announces the latest term as its primary.
 func announcedPrimaries(members []gossip.Member) map[int]gossip.Node {
 	primaries := map[int]gossip.Node{}
@@ -101,9 +114,16 @@ func announcedPrimaries(members []gossip.Member) map[int]gossip.Node {
 type shardDialer struct {
 	id     *identity.Identity
 	logger *slog.Logger
+	home   *relay.Forwarder // the forwarder of shard 0
 
 	mu         sync.Mutex
 	forwarders map[int]*relay.Forwarder
+}
+
+func newShardDialer(id *identity.Identity, logger *slog.Logger) (d *shardDialer, err error) {
+	d = &shardDialer{id: id, logger: logger, forwarders: map[int]*relay.Forwarder{}}
+	d.home, err = d.forwarder(0)
+	return d, err
 }
 
 func (d *shardDialer) forwarder(shard int) (*relay.Forwarder, error) {

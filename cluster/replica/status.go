@@ -22,8 +22,9 @@ const statusTimeout = time.Second
 
 const asyncWarning = "replication is asynchronous (cluster.sync async): acknowledged writes may be lost if the primary fails"
 
-// Status is one node's view of the cluster.
+// Status is one node's view of its shard, which is the whole cluster unless there are several shards.
 type Status struct {
+	Shard, Shards     int    // the reporting node's shard, and the number of shards that gossip has found
 	Node, Role        string // the reporting node and its role
 	Epoch, Generation uint64
 	Primary           string // empty if unknown
@@ -74,6 +75,7 @@ func followsLog(s peers.Status) bool {
 func (r *Replica) Status(ctx context.Context) Status {
 	self := r.localStatus()
 	st := Status{Node: self.Node, Role: string(self.Role), Epoch: uint64(self.Epoch), Generation: uint64(self.Generation)}
+	st.Shard, st.Shards = r.opts.Shard, len(r.Shards())
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	var wg sync.WaitGroup

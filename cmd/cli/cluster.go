@@ -31,7 +31,7 @@ func newClusterCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "cluster",
 		Short: "Inspect and manage a cluster",
-		Long:  "--admin may point to any node of the cluster.",
+		Long:  "--admin may point to any node of the cluster. In a sharded cluster, a command acts on that node's shard.",
 		Args:  onlyCommands,
 		RunE:  action(needSubcommand),
 	}
@@ -71,8 +71,11 @@ func newClusterStatusCommand(std streams, c *client) *cobra.Command {
 				dash(n.Store), dash(n.Relay), dash(n.Version), dash(clientsText(n.Clients)), dash(n.Addresses["admin"]), dash(n.Warning))
 		}
 		if out.format == "table" {
-			l := st.Log
-			printEscaped(std.out, "%s is %s; primary %s, epoch %d; log generation %d, led by %s, %s, records %d to %d, %s of %s\n", st.Node, st.Role,
+			l, role := st.Log, st.Role
+			if st.Shard != 0 || st.Shards > 1 {
+				role += " in shard " + strconv.Itoa(st.Shard)
+			}
+			printEscaped(std.out, "%s is %s; primary %s, epoch %d; log generation %d, led by %s, %s, records %d to %d, %s of %s\n", st.Node, role,
 				dash(st.Primary), st.Epoch, st.Generation, dash(l.Leader), dash(l.Durability), l.First, l.Last, bytesText(l.Bytes), bytesText(l.MaxBytes))
 			var replicas []string
 			for _, r := range l.Replicas {

@@ -42,7 +42,7 @@ type Cluster interface {
 	Reseed(ctx context.Context, confirm string) error
 }
 
-// ClusterStatus is one node's view of the cluster.
+// ClusterStatus is one node's view of the cluster. In a sharded cluster, it describes the node's own shard.
 type ClusterStatus struct {
 	Node       string        `json:"node"` // the reporting node
 	Role       string        `json:"role"` // the reporting node's role: primary, standby, witness or starting
@@ -50,7 +50,9 @@ type ClusterStatus struct {
 	Generation uint64        `json:"generation"`        // increases each time Reseed replaces the log
 	Primary    string        `json:"primary,omitempty"` // empty if unknown
 	Log        ClusterLog    `json:"log"`
-	Nodes      []ClusterNode `json:"nodes"` // sorted by name
+	Nodes      []ClusterNode `json:"nodes"`           // sorted by name
+	Shard      int           `json:"shard"`           // the reporting node's shard
+	Shards     int           `json:"shards,omitzero"` // number of shards whose nodes the reporting node has discovered
 	// Problems describes what is wrong with the cluster now. It is empty if the cluster is healthy.
 	Problems []string `json:"troubles"`
 	// FailuresTolerated is the number of additional node failures that the cluster can survive in the worst case. It is

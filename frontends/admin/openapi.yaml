@@ -1515,6 +1515,8 @@ components:
         primary: {type: string, description: Name of the primary. Absent if unknown.}
         log: {$ref: "#/components/schemas/ClusterLog"}
         nodes: {type: array, items: {$ref: "#/components/schemas/ClusterNode"}, description: Sorted by name.}
+        shard: {type: integer, description: Shard of the reporting node. The other fields describe only this shard.}
+        shards: {type: integer, description: Number of shards whose nodes the reporting node has discovered.}
         troubles: {type: array, items: {type: string}, description: Current problems. Empty if the cluster is healthy.}
         failures_tolerated:
           type: integer

@@ -44,6 +44,19 @@ func (s *Server) relay(w http.ResponseWriter, r *http.Request) {
 	s.proxy.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), primaryKey{}, to)))
 }
 
+// atHome wraps a handler that needs the frontends' sessions, which only shard 0 stores. A node of another shard relays
+// the request to the primary of shard 0 instead of calling the handler.
+func (s *Server) atHome(h http.Handler) http.Handler {
+	if s.homeProxy == nil {
+		return h
+	}
+	home := &url.URL{Scheme: "http", Host: "home"} // Options.DialHome ignores the host
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		callerOf(r).forwarded = true
+		s.homeProxy.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), primaryKey{}, home)))
+	})
+}
+
 // readRelayedCaller reads the original client's identity from a relayed request and stores it in c.
 //
 // The request does not carry the client's role. Instead, the primary looks up the role in its own settings. Trusting a
@@ -77,8 +90,9 @@ func (s *Server) primary(r *http.Request) (*url.URL, error) {
 	return u, nil
 }
 
-func (s *Server) newProxy() http.Handler {
-	dial := s.options.DialPrimary
+// newProxy returns a handler that relays requests over connections from dial. Its errors refer to the other node as
+// target.
+func (s *Server) newProxy(dial func(ctx context.Context, network, address string) (net.Conn, error), target string) http.Handler {
 	if dial == nil {
 		dial = new(net.Dialer).DialContext
 	}
@@ -113,7 +127,7 @@ func (s *Server) newProxy() http.Handler {
 		FlushInterval: -1,
 		ErrorLog:      slog.NewLogLogger(s.log.Handler(), slog.LevelDebug),
 		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {
-			s.respond(w, r, 0, nil, fmt.Errorf("%w, and the primary is unreachable: %w", core.ErrNotPrimary, err))
+			s.respond(w, r, 0, nil, fmt.Errorf("%w, and %s is unreachable: %w", core.ErrNotPrimary, target, err))
 		},
 	}
 }

@@ -61,6 +61,9 @@ type Options struct {
 	// DialPrimary opens the connections for requests that are relayed to the primary. If it is nil, the host in the
 	// primary's URL is dialed directly.
 	DialPrimary func(ctx context.Context, network, address string) (net.Conn, error)
+	// DialHome opens a connection to the admin API of the primary of shard 0. It is nil unless this node belongs to
+	// another shard.
+	DialHome func(ctx context.Context, network, address string) (net.Conn, error)
 	// Cluster serves /api/v1/cluster. It is nil on a standalone node.
 	Cluster Cluster
 	// Backups serves /api/v1/backups. It is nil if the node stores no messages on disk.
@@ -98,6 +101,7 @@ type Server struct {
 	log        *slog.Logger
 	options    Options
 	proxy      http.Handler
+	homeProxy  http.Handler // nil on shard 0
 	handler    http.Handler
 	monitoring http.Handler // handler for ServeMetrics: only health checks and metrics
 	access     accessControl
@@ -120,7 +124,10 @@ func New(engine *core.Engine, o Options) (*Server, error) {
 	s.access.inGroup, s.access.watched = o.InGroup, map[*caller]func(){}
 	s.SetAccess(o.Access)
 	s.SetEngine(engine)
-	s.proxy = s.newProxy()
+	s.proxy = s.newProxy(o.DialPrimary, "the primary")
+	if o.DialHome != nil {
+		s.homeProxy = s.newProxy(o.DialHome, "the primary of shard 0")
+	}
 	metrics, err := s.metrics()
 	if err != nil {
 		return nil, err

@@ -33,8 +33,14 @@ func (p *Plugin) Init(host plugins.Host) error {
 	return p.registerMetrics()
 }
 
-// Listeners implements [plugins.Frontend].
-func (p *Plugin) Listeners() []plugins.Listener { return p.config.Listeners("mqtt") }
+// Listeners implements [plugins.Frontend]. MQTT runs only on shard 0, which stores the topics and sessions.
+func (p *Plugin) Listeners() []plugins.Listener {
+	listeners := p.config.Listeners("mqtt")
+	for i := range listeners {
+		listeners[i].HomeOnly = true
+	}
+	return listeners
+}
 
 // Serve implements [plugins.Frontend].
 func (p *Plugin) Serve(ctx context.Context, b plugins.Broker, listeners map[string]net.Listener) error {

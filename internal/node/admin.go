@@ -65,6 +65,9 @@ func (n *Node) openAdmin() (err error) {
 		}
 		o.DialPrimary = func(ctx context.Context, _, _ string) (net.Conn, error) { return n.replica.DialAdmin(ctx) }
 	}
+	if c.Cluster.Shard != 0 {
+		o.DialHome = func(ctx context.Context, _, _ string) (net.Conn, error) { return n.replica.DialHomeAdmin(ctx) }
+	}
 	if n.admin, err = admin.New(nil, o); err != nil {
 		return fmt.Errorf("open admin: %w", err)
 	}

@@ -40,7 +40,7 @@ func (n *Node) openReplica() error {
 		AllowUnsyncedLog: c.AllowUnsyncedLog, LogSize: c.LogSize, Sync: c.Sync, Lease: c.Lease, TrimAfter: c.TrimAfter,
 		Connections: n.conns.countByProtocol,
 		Addrs:       n.addrs, Sockets: n.clientSockets, Host: replicaHost{n}, Storage: n.store, Logger: n.log,
-		Digests: n.accessDigests, ExtraSecret: n.files.extraSecret,
+		Digests: n.accessDigests, ExtraSecret: n.files.extraSecret, HomeListeners: n.homeListeners,
 	}
 	if err := n.findClusterAddresses(&o); err != nil {
 		return err
@@ -74,7 +74,7 @@ func (a clusterAdmin) Status(ctx context.Context) (admin.ClusterStatus, error) {
 	s := a.node.replica.Status(ctx)
 	out := admin.ClusterStatus{
 		Node: s.Node, Role: s.Role, Epoch: s.Epoch, Generation: s.Generation, Primary: s.Primary,
-		Problems: s.Problems, FailuresTolerated: &s.FailuresTolerated,
+		Shard: s.Shard, Shards: s.Shards, Problems: s.Problems, FailuresTolerated: &s.FailuresTolerated,
 		Log: admin.ClusterLog{
 			Leader: s.Log.Leader, Durability: s.Log.Durability, First: s.Log.First, Last: s.Log.Last, Bytes: s.Log.Bytes, MaxBytes: s.Log.MaxBytes,
 		},

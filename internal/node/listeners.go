@@ -35,6 +35,17 @@ func withAddress(list []plugins.Listener) []plugins.Listener {
 	return slices.DeleteFunc(slices.Clone(list), func(l plugins.Listener) bool { return l.Address == "" })
 }
 
+// dropHomeListeners keeps the frontend from serving the listeners that only shard 0 serves. It returns their names.
+func (p *plugin) dropHomeListeners() (names []string) {
+	p.listeners = slices.DeleteFunc(p.listeners, func(l plugins.Listener) bool {
+		if l.HomeOnly {
+			names = append(names, l.Name)
+		}
+		return l.HomeOnly
+	})
+	return names
+}
+
 // sockets maps listener names to sockets. They stay bound when the node switches between primary and standby.
 type sockets map[string]*relay.Socket
 

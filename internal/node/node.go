@@ -44,6 +44,7 @@ type Node struct {
 	policies destinationPolicies
 
 	clientSockets, adminSockets sockets
+	homeListeners               []string               // names of the client sockets that are relayed to shard 0
 	addrs                       map[string]string      // maps each listener's name to its bound address
 	dropped                     *prometheus.CounterVec // connections that the listeners refused or evicted
 
@@ -213,6 +214,9 @@ func (n *Node) openPlugins() error {
 	for _, p := range n.plugins.enabled {
 		if err := n.bind(n.ctx, p.listeners, n.clientSockets); err != nil {
 			return err
+		}
+		if n.config.Cluster.Shard != 0 {
+			n.homeListeners = append(n.homeListeners, p.dropHomeListeners()...)
 		}
 	}
 	return n.plugins.init(plugins.Host{
