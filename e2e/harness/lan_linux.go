@@ -2,6 +2,7 @@ package harness
 
 import (
 	"fmt"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -20,7 +21,7 @@ type LAN struct {
 }
 
 // NewLAN creates a network for n nodes. Every IP address starts with prefix, such as "198.18.77.". Networks that exist
-// at the same time need different prefixes.
+// at the same time need prefixes that differ in the third number.
 func NewLAN(t *testing.T, prefix string, n int) *LAN {
 	t.Helper()
 	if os.Getuid() != 0 {
@@ -31,7 +32,8 @@ func NewLAN(t *testing.T, prefix string, n int) *LAN {
 	}
 	l := &LAN{t: t, prefix: prefix}
 	l.removeStale()
-	base := fmt.Sprintf("lq%d", os.Getpid())
+	// Interface names are limited to 15 characters. The prefix's third number distinguishes this process's networks.
+	base := fmt.Sprintf("lq%dx%x", os.Getpid(), net.ParseIP(prefix + "0").To4()[2])
 	bridge := base + "b"
 	if out, err := exec.Command("ip", "link", "add", bridge, "type", "bridge").CombinedOutput(); err != nil {
 		Unavailable(t, "cannot create a network bridge: %v: %s", err, out)

@@ -1,0 +1,36 @@
+package harness
+
+import (
+	"slices"
+	"testing"
+)
+
+// StartShardsOnLAN is like [StartShards], but runs each node in a network namespace of l, so that [Cluster.Isolate]
+// works. The network needs three namespaces for each shard, including later ones, and one for each added broker.
+func StartShardsOnLAN(t *testing.T, l *LAN, shards int, args ...string) *Cluster {
+	t.Helper()
+	return startShards(t, l, shards, append([]string{"--dev"}, args...))
+}
+
+func (l *LAN) host(i int) (address string, prefix []string) {
+	if i >= len(l.Names) {
+		l.t.Fatalf("the network has only %d namespaces", len(l.Names))
+	}
+	return l.Address(i), []string{"ip", "netns", "exec", l.Names[i]}
+}
+
+func (l *LAN) isolate(nodes []int) (heal func()) {
+	var cuts []func()
+	for _, i := range nodes {
+		for other := range l.Names {
+			if !slices.Contains(nodes, other) {
+				cuts = append(cuts, l.Cut(i, l.Address(other)), l.Cut(other, l.Address(i)))
+			}
+		}
+	}
+	return func() {
+		for _, undo := range cuts {
+			undo()
+		}
+	}
+}
