@@ -36,7 +36,11 @@ type manifest struct {
 		Replicas            int
 		ServiceName         string `yaml:"serviceName"`
 		PodManagementPolicy string `yaml:"podManagementPolicy"`
-		Template            struct{ Spec podSpec }
+		Selector            labelSelector
+		Template            struct {
+			Metadata struct{ Labels map[string]string }
+			Spec     podSpec
+		}
 	}
 }
 
@@ -46,6 +50,13 @@ type podSpec struct {
 		RunAsGroup int `yaml:"runAsGroup"`
 		FSGroup    int `yaml:"fsGroup"`
 	} `yaml:"securityContext"`
+	Affinity struct {
+		PodAntiAffinity struct {
+			Required []struct {
+				LabelSelector labelSelector `yaml:"labelSelector"`
+			} `yaml:"requiredDuringSchedulingIgnoredDuringExecution"`
+		} `yaml:"podAntiAffinity"`
+	}
 	Containers []struct {
 		Args []string
 		Env  []struct {
@@ -197,6 +208,8 @@ func TestHelmChart(t *testing.T) {
 func TestHelmChartRejectsInvalidValues(t *testing.T) {
 	for values, want := range map[string]string{
 		"image.repository=":                   "image.repository",
+		"shards=2":                            "requires cluster.enabled",
+		"shards=0":                            "shards",
 		"replicas=2":                          "replicas",
 		"cluster.antiAffinity=never":          "antiAffinity",
 		"metrics.serviceMonitor.enabled=true": "requires metrics.enabled",

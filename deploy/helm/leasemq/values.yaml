@@ -16,6 +16,10 @@ cluster:
   # The DNS domain of the Kubernetes cluster.
   domain: cluster.local
 
+# The number of shards. Each shard runs three brokers, so more than one shard requires cluster.enabled.
+# Before you lower this number, run "broker shard drain" for each shard that the upgrade would remove.
+shards: 1
+
 auth:
   # A Secret with the keys admin-password, app-password, sqs-secret-key and, for a cluster, cluster-secret.
   # If this is empty, the chart generates the Secret. Tools that run "helm template", such as Argo CD, must set it.

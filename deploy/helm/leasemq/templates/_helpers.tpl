@@ -8,6 +8,32 @@ app.kubernetes.io/name: leasemq
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end -}}
 
+{{/*
+The helpers for one shard take the root context with an added key, "shard". The pods of shard 0 have no shard label,
+because the selector of an existing StatefulSet cannot change.
+*/}}
+{{- define "leasemq.shardName" -}}
+{{- $name := include "leasemq.name" . -}}
+{{- ternary $name (printf "%s-s%d" ($name | trunc 47 | trimSuffix "-") .shard) (eq .shard 0) -}}
+{{- end -}}
+
+{{- define "leasemq.shardLabels" -}}
+{{ include "leasemq.selector" . }}
+{{- if .shard }}
+leasemq-shard: {{ quote .shard }}
+{{- end }}
+{{- end -}}
+
+{{/* A label selector that matches the pods of one shard, and no others. */}}
+{{- define "leasemq.shardSelector" -}}
+matchLabels:
+  {{- include "leasemq.shardLabels" . | nindent 2 }}
+{{- if and (eq .shard 0) (gt (int .Values.shards) 1) }}
+matchExpressions:
+  - { key: leasemq-shard, operator: DoesNotExist }
+{{- end }}
+{{- end -}}
+
 {{- define "leasemq.labels" -}}
 {{ include "leasemq.selector" . }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}

@@ -1,15 +1,21 @@
 {{- if .Values.cluster.enabled }}
+{{- range $shard := until (int .Values.shards) }}
+{{- with set (pick $ "Values" "Release" "Chart") "shard" $shard }}
+{{- if $shard }}
+---
+{{- end }}
 # The cluster needs two of its three brokers.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ include "leasemq.name" . }}
+  name: {{ include "leasemq.shardName" . }}
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "leasemq.labels" . | nindent 4 }}
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels:
-      {{- include "leasemq.selector" . | nindent 6 }}
+    {{- include "leasemq.shardSelector" . | nindent 4 }}
+{{- end }}
+{{- end }}
 {{- end }}

@@ -5,10 +5,18 @@
 {{- fail "an upgrade cannot change cluster.enabled; install a second release and move the clients to it" }}
 {{- end }}
 {{- end }}
+{{- if and (gt (int .Values.shards) 1) (not .Values.cluster.enabled) }}
+{{- fail "more than one shard requires cluster.enabled" }}
+{{- end }}
+{{- range $shard := until (int .Values.shards) }}
+{{- with set (pick $ "Values" "Release" "Chart") "shard" $shard }}
+{{- if $shard }}
+---
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ include "leasemq.name" . }}
+  name: {{ include "leasemq.shardName" . }}
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "leasemq.labels" . | nindent 4 }}
@@ -20,11 +28,11 @@ spec:
   minReadySeconds: 5
   selector:
     matchLabels:
-      {{- include "leasemq.selector" . | nindent 6 }}
+      {{- include "leasemq.shardLabels" . | nindent 6 }}
   template:
     metadata:
       labels:
-        {{- merge (include "leasemq.selector" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
+        {{- merge (include "leasemq.shardLabels" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
       annotations:
         # A changed configuration changes this checksum, which restarts the pods.
         checksum/config: {{ list .Values.config .Values.files | toJson | sha256sum | quote }}
@@ -43,7 +51,7 @@ spec:
       priorityClassName: {{ . }}
       {{- end }}
       {{- if .Values.cluster.enabled }}
-      {{- $term := dict "topologyKey" .Values.cluster.topologyKey "labelSelector" (dict "matchLabels" (include "leasemq.selector" . | fromYaml)) }}
+      {{- $term := dict "topologyKey" .Values.cluster.topologyKey "labelSelector" (include "leasemq.shardSelector" . | fromYaml) }}
       affinity:
         podAntiAffinity:
           {{- if eq .Values.cluster.antiAffinity "required" }}
@@ -81,14 +89,21 @@ spec:
             {{- end }}
             {{- if .Values.cluster.enabled }}
             {{- $peers := list }}
+            {{- range $set := list $name (include "leasemq.shardName" .) | uniq }}
             {{- range until $replicas }}
-            {{- $peers = append $peers (printf "%s-%d.%s-headless.%s.svc.%s" $name . $name $.Release.Namespace $.Values.cluster.domain) }}
+            {{- $peers = append $peers (printf "%s-%d.%s-headless.%s.svc.%s" $set . $name $.Release.Namespace $.Values.cluster.domain) }}
+            {{- end }}
             {{- end }}
             - { name: BROKER_CLUSTER_NODE, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
             - { name: BROKER_CLUSTER_ADVERTISE, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
             - { name: BROKER_CLUSTER_JOIN, value: {{ join "," $peers | quote }} }
             - { name: BROKER_CLUSTER_RELAY_LISTEN, value: ":7947" }
             - { name: BROKER_CLUSTER_SECRET_FILE, value: /run/secrets/leasemq/cluster-secret }
+            {{- if $shard }}
+            - { name: BROKER_CLUSTER_SHARD, value: {{ quote $shard }} }
+            {{- else if gt (int .Values.shards) 1 }}
+            - { name: BROKER_CLUSTER_SHARDS, value: {{ int .Values.shards | quote }} }
+            {{- end }}
             {{- end }}
             # The address and login for commands that run inside the pod, such as "broker queue ls".
             - { name: BROKER_ADMIN, value: "http://127.0.0.1:{{ .Values.listeners.admin.port }}" }
@@ -152,3 +167,5 @@ spec:
         {{- end }}
         resources:
           requests: { storage: {{ quote .Values.persistence.size }} }
+{{- end }}
+{{- end }}
