@@ -4,8 +4,11 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"io"
 	"math/rand/v2"
+	"net"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -141,4 +144,231 @@ func TestSilentLinkEndsOnTheDialingSideFirst(t *testing.T) {
 		}
 		wantError(t, context.Cause(h.peer.Context()), errSilent)
 	})
+}
+
+func TestCallbacksMayCallAndNotify(t *testing.T) {
+	var ops []Op
+	runTest(t, func(r *Request) error { ops = append(ops, r.Op); return echo(r) }, func(t *testing.T, f *fixture) {
+		var l *Link
+		var h *testHandler
+		l, h = f.open(func(Op, func(any) error) error {
+			return errors.Join(l.Notify(1, nil), l.Call(2, nil, nil, func(err error) {
+				if err := errors.Join(err, l.Notify(3, nil), l.Call(4, nil, nil, func(error) {})); err != nil {
+					t.Error(err)
+				}
+			}))
+		})
+		h.peer.Event(0, message{N: 1})
+		synctest.Wait()
+		if !slices.Equal(ops, []Op{1, 2, 3, 4}) {
+			t.Errorf("handled %v; link error: %v", ops, l.Err())
+		}
+	})
+}
+
+func TestFailedCallNeverLooksUnwritten(t *testing.T) {
+	runTest(t, func(*Request) error { return nil }, func(t *testing.T, f *fixture) {
+		l, h := f.open(func(Op, func(any) error) error { return ErrNoCredit })
+		result := start(l, nil, nil)
+		h.peer.Event(0, nil)
+		if err := <-result; !errors.Is(err, ErrUnknown) || errors.Is(err, ErrNoCredit) || errors.Is(err, ErrClosed) {
+			t.Errorf("call failed with %v", err)
+		}
+	})
+}
+
+func TestValueThatCannotBeEncodedEndsTheLink(t *testing.T) {
+	type unregistered struct{ N int }
+	for want, value := range map[string]any{
+		"encode chan int":        make(chan int),
+		"nil pointer":            (*message)(nil),
+		"type not registered":    struct{ V any }{unregistered{}},
+		"has no exported fields": struct{ n int }{},
+	} {
+		runTest(t, func(r *Request) error { r.Respond(value); return nil }, func(t *testing.T, f *fixture) {
+			l, _ := f.open(nil)
+			wantError(t, <-start(l, value, nil), ErrClosed)
+			wantErrorText(t, l.Err(), want)
+
+			l, _ = f.open(nil)
+			wantError(t, <-start(l, nil, nil), ErrUnknown)
+			wantErrorText(t, l.Err(), want)
+		})
+	}
+}
+
+func TestValueOfTheWrongTypeEndsTheLink(t *testing.T) {
+	ignoreError := func(r *Request) error { _ = echo(r); return nil }
+	runTest(t, ignoreError, func(t *testing.T, f *fixture) {
+		l, _ := f.open(nil)
+		wantError(t, <-start(l, "text", nil), ErrUnknown)
+		wantErrorText(t, l.Err(), "decode *link.message")
+
+		l, _ = f.open(nil)
+		wantError(t, <-start(l, message{}, new(string)), ErrUnknown)
+		wantErrorText(t, l.Err(), "decode *string")
+	})
+}
+
+func TestUnknownFieldsAndUndecodedValuesAreSkipped(t *testing.T) {
+	type newer struct {
+		Added map[string][]message
+		N     int
+	}
+	handle := func(r *Request) error {
+		if r.Op == 99 {
+			return nil
+		}
+		return echo(r)
+	}
+	runTest(t, handle, func(t *testing.T, f *fixture) {
+		l, h := f.open(nil)
+		in, out := newer{N: 7, Added: map[string][]message{"a": {{N: 1}}}}, newer{}
+		h.peer.Event(99, message{Body: make([]byte, 2*largeRecordBytes)})
+		h.peer.Event(99, in)
+		check(t, l.Notify(99, in))
+		check(t, <-start(l, in, &out))
+		if out.N != 7 || out.Added != nil {
+			t.Errorf("got %+v", out)
+		}
+	})
+}
+
+func TestPingsAreMoreFrequentWhileCallsArePending(t *testing.T) {
+	runTest(t, func(*Request) error { return nil }, func(t *testing.T, f *fixture) {
+		l, _ := f.open(nil)
+		pings := 0
+		f.setConfirm(func() error { pings++; return nil })
+		for _, want := range []int{20, 100} {
+			time.Sleep(10 * time.Second)
+			synctest.Wait()
+			if pings != want {
+				t.Errorf("%d pings in 10 s with %d pending calls, want %d", pings, l.Pending(), want)
+			}
+			pings = 0
+			start(l, nil, nil)
+		}
+	})
+}
+
+func TestHealthReportsAStallAndTheRecovery(t *testing.T) {
+	runTest(t, echo, func(t *testing.T, f *fixture) {
+		l, _ := f.open(nil)
+		_, changed := l.Health()
+		awaitChange := func(want bool) {
+			t.Helper()
+			<-changed
+			var stalled bool
+			if stalled, changed = l.Health(); stalled != want {
+				t.Fatalf("stalled is %t", stalled)
+			}
+		}
+		f.Pause(dialingShard, servingShard)
+		began, result := time.Now(), start(l, message{}, nil)
+		awaitChange(true)
+		if elapsed := time.Since(began); elapsed != busyPingInterval+stallThreshold {
+			t.Errorf("stalled after %v", elapsed)
+		}
+		f.Heal(dialingShard, servingShard)
+		awaitChange(false)
+		check(t, <-result)
+		l.Close()
+		awaitChange(true)
+	})
+}
+
+func TestPingTimeoutCountsFromTheSendingOfThePing(t *testing.T) {
+	runTest(t, echo, func(t *testing.T, f *fixture) {
+		l, _ := f.open(nil)
+		began := time.Now()
+		f.setConfirm(func() error {
+			f.setConfirm(func() error { <-l.Done(); return nil })
+			time.Sleep(time.Second) // delays the response to the first ping, which is the only one that gets a response
+			return nil
+		})
+		<-l.Done()
+		if elapsed := time.Since(began); elapsed != idlePingInterval+pingTimeout {
+			t.Errorf("the link ended after %v", elapsed)
+		}
+		wantError(t, l.Err(), errPingTimeout)
+	})
+}
+
+func TestBrokenConnectionEndsTheDialingSideAtOnce(t *testing.T) {
+	runTest(t, func(*Request) error { return nil }, func(t *testing.T, f *fixture) {
+		l, h := f.open(nil)
+		began, result := time.Now(), start(l, nil, nil)
+		f.Cut(dialingShard, servingShard)
+		wantError(t, <-result, ErrUnknown)
+		if elapsed := time.Since(began); elapsed != 0 {
+			t.Errorf("the call failed after %v", elapsed)
+		}
+		<-h.closed
+		if elapsed := time.Since(began); elapsed != silenceTimeout {
+			t.Errorf("the handler was closed after %v", elapsed)
+		}
+		_, err := f.dial(DialOptions{From: dialingEndpoint, Shard: servingShard})
+		wantErrorText(t, err, "connection refused")
+		f.Heal(dialingShard, servingShard)
+		f.open(nil)
+	})
+}
+
+func TestDialIsBounded(t *testing.T) {
+	runTest(t, echo, func(t *testing.T, f *fixture) {
+		f.Pause(dialingShard, servingShard)
+		for timeout, want := range map[time.Duration]time.Duration{time.Second: time.Second, time.Hour: handshakeTimeout} {
+			ctx, cancel := context.WithTimeout(t.Context(), timeout)
+			defer cancel()
+			conn, err := f.Dial(ctx, dialingShard, servingShard)
+			check(t, err)
+			began := time.Now()
+			if _, err = Dial(ctx, conn, DialOptions{Shard: servingShard}); err == nil || time.Since(began) != want {
+				t.Errorf("Dial returned %v after %v, want an error after %v", err, time.Since(began), want)
+			}
+			_, err = conn.Read(make([]byte, 1))
+			wantError(t, err, net.ErrClosed)
+		}
+	})
+}
+
+// blockingConn lets a test stop all writes, like a TCP connection whose send buffer is full.
+type blockingConn struct {
+	net.Conn
+	block, blocked, closed chan struct{}
+}
+
+func (c *blockingConn) Write(b []byte) (int, error) {
+	if !isClosed(c.block) {
+		return c.Conn.Write(b)
+	}
+	select {
+	case c.blocked <- struct{}{}:
+	default:
+	}
+	<-c.closed
+	return 0, io.ErrClosedPipe
+}
+
+func (c *blockingConn) Close() error {
+	if !isClosed(c.closed) {
+		close(c.closed)
+	}
+	return c.Conn.Close()
+}
+
+// This test uses real time, because the NATS client holds a mutex during the blocked write.
+func TestBlockedWriteDoesNotBlockCallsOrClose(t *testing.T) {
+	inner, err := newFixture(t, echo).Dial(t.Context(), dialingShard, servingShard)
+	check(t, err)
+	conn := &blockingConn{inner, make(chan struct{}), make(chan struct{}, 1), make(chan struct{})}
+	l, err := Dial(t.Context(), conn, DialOptions{Shard: servingShard})
+	check(t, err)
+	close(conn.block)
+	first := start(l, nil, nil)
+	<-conn.blocked
+	second := start(l, strings.Repeat("x", maxFrameBytes), nil)
+	l.Close()
+	wantError(t, <-first, ErrUnknown)
+	wantError(t, <-second, ErrUnknown)
 }

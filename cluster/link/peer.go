@@ -70,6 +70,9 @@ func (p *Peer) receive(b []byte) {
 		p.release(fmt.Errorf("ended by the remote shard: %s", f.payload))
 		return
 	}
+	if p.silence() >= silenceTimeout { // after a pause of this process, old frames can be read before the timer fires
+		err = errSilent
+	}
 	if err == nil {
 		err = p.stream.receive(f)
 	}
@@ -77,9 +80,16 @@ func (p *Peer) receive(b []byte) {
 		p.stream.end(err)
 		return
 	}
-	p.lastFrame.Store(int64(time.Since(p.origin)))
+	p.resetSilence()
 	p.stream.sendPing(f.ping)
 }
+
+// silence returns the time since the handshake or the latest valid frame.
+func (p *Peer) silence() time.Duration {
+	return time.Since(p.origin) - time.Duration(p.lastFrame.Load())
+}
+
+func (p *Peer) resetSilence() { p.lastFrame.Store(int64(time.Since(p.origin))) }
 
 // watch releases the link once no valid frame has arrived for silenceTimeout. Frames that arrive after the end of the
 // link do not count. It returns when the link has been released for any reason.
@@ -89,7 +99,7 @@ func (p *Peer) watch() {
 	for {
 		select {
 		case <-timer.C:
-			if silence := time.Since(p.origin) - time.Duration(p.lastFrame.Load()); silence < silenceTimeout {
+			if silence := p.silence(); silence < silenceTimeout {
 				timer.Reset(silenceTimeout - silence)
 			} else {
 				p.release(errSilent)

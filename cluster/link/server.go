@@ -265,6 +265,7 @@ func (s *server) serveLink(p *Peer, slot *shardSlot, h hello, m *nats.Msg) error
 	defer func() { _ = sub.Unsubscribe() }() // fails only if the connection is closed
 	handler := s.o.Accept(p)
 	defer handler.Close()
+	p.resetSilence()
 	s.respond(m, h, nil)
 
 	s.running.Go(p.watch)

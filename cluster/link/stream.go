@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime"
 	"sync"
 )
 
@@ -137,6 +138,11 @@ func (s *stream) nextFrame(b []byte) []byte {
 		size := min(s.unsent.size, maxFrameBytes-frameHeaderBytes, windowBytes-int(s.sent-s.acked))
 		if size == 0 && s.ping == s.sentPing && !s.reportDue() {
 			s.sendable.Wait()
+			// The scheduler runs a woken goroutine ahead of the others, so each call would get a frame of its own.
+			// Yielding lets the callers that are already runnable add to this frame.
+			s.mu.Unlock()
+			runtime.Gosched()
+			s.mu.Lock()
 			continue
 		}
 		if size > 0 {

@@ -103,7 +103,11 @@ func (c *conn) Read(b []byte) (int, error) {
 			return 0, os.ErrDeadlineExceeded
 		case p.route.paused:
 		case p.readable.Len() > 0:
-			return p.readable.Read(b)
+			n, _ := p.readable.Read(b)
+			if p.readable.Len() == 0 {
+				p.readable = bytes.Buffer{} // frees the backlog, which would distort the memory measurements of tests
+			}
+			return n, nil
 		case p.writerClosed:
 			return 0, io.EOF
 		}
