@@ -286,6 +286,18 @@ func CheckStandalone(dir string) error {
 	return err
 }
 
+// ShardOf returns the shard of a node's data directory, or of a store inside that directory, such as a quarantined one.
+// It returns 0 if it finds no readable metadata.
+func ShardOf(dir string) int {
+	for range 3 { // a quarantined store is two levels below the data directory
+		if md, _ := readMetadata(dir, slog.New(slog.DiscardHandler)); md != nil {
+			return md.Shard
+		}
+		dir = filepath.Join(dir, "..")
+	}
+	return 0
+}
+
 // recordAddress saves the node's gossip address and counts how often it has changed.
 func (f *metadataFile) recordAddress(address string) error {
 	if f.get().Address == address {

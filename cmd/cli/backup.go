@@ -3,6 +3,7 @@ package cli
 import (
 	"net/http"
 	"net/url"
+	"strconv"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -17,7 +18,8 @@ func newBackupCommand(std streams) *cobra.Command {
 		Use:   "backup",
 		Short: "Back up a running broker",
 		Long: "Backups are stored in the backups folder of the broker's data directory. Each is the data directory\n" +
-			"of a standalone broker: to restore one, copy it and run 'broker --data COPY'.",
+			"of a standalone broker: to restore one, copy it and run 'broker --data COPY'. In a sharded cluster, a\n" +
+			"backup covers only the shard of the node at --admin; restore it with 'broker cluster adopt'.",
 		Args: onlyCommands,
 		RunE: action(needSubcommand),
 	}
@@ -45,6 +47,9 @@ func newBackupCreateCommand(std streams, c *client) *cobra.Command {
 		t.add("name", b.Name)
 		t.add("path", b.Path)
 		t.add("size", bytesText(b.Bytes))
+		if b.Shard != 0 {
+			t.add("shard", strconv.Itoa(b.Shard))
+		}
 		printEscaped(std.err, "the backup shares files with the broker: copy it to another disk, then run 'broker backup rm %s'\n", b.Name)
 		return out.show(b, t, b.Name)
 	})

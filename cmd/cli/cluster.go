@@ -272,7 +272,8 @@ func newClusterAdoptCommand(std streams) *cobra.Command {
 		Short: "Copy a standalone broker's data to seed a new cluster",
 		Long: "FROM is the data directory of a stopped broker; it is not modified. TO is the data directory of a\n" +
 			"cluster node that has never been started. Once all nodes are up, run 'broker cluster reseed' on that\n" +
-			"node to start the cluster with these messages.",
+			"node to start the cluster with these messages. FROM can also be a backup. A backup of a shard can\n" +
+			"seed only the shard with the same number, and a standalone broker's data only shard 0.",
 		Args: cobra.ExactArgs(2),
 	}
 	cmd.RunE = action(func(_ *cobra.Command, args []string) error {

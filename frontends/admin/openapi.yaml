@@ -1490,6 +1490,7 @@ components:
           type: integer
           format: int64
           description: Total file size in bytes, including hard links shared with the store.
+        shard: {type: integer, description: The only shard that the backup can be restored into. Absent for shard 0.}
     BackupRequest:
       type: object
       description: A backup to create.

@@ -51,7 +51,7 @@ func (n *Node) openAdmin() (err error) {
 		o.Auth = n.plugins.hostAuth
 	}
 	if !c.Node.Memory && !c.Cluster.Witness {
-		o.Backups = &backups{store: n.store, dir: filepath.Join(c.Node.Data, backupsDir), replicated: c.Cluster.On(), log: n.log}
+		o.Backups = &backups{store: n.store, dir: filepath.Join(c.Node.Data, backupsDir), replicated: c.Cluster.On(), shard: c.Cluster.Shard, log: n.log}
 	}
 	// The cluster callbacks below use n.replica, which is still nil here. That is safe, because n.replica is set before
 	// the admin API serves its first request.

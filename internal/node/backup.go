@@ -27,11 +27,13 @@ const (
 	backupNameChars = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_."
 )
 
-// backups implements admin.Backups. Every backup is a standalone data directory, even on a cluster node.
+// backups implements admin.Backups. Every backup is a standalone data directory, even on a cluster node. A backup of a
+// shard other than 0 also records its shard; see shardFile.
 type backups struct {
 	store      *store
 	dir        string
 	replicated bool
+	shard      int
 	log        *slog.Logger
 
 	creating sync.Mutex // serializes Create
@@ -100,6 +102,9 @@ func (b *backups) Create(name string) (admin.Backup, error) {
 	_, err := db.Checkpoint(partial)
 	if err == nil && b.replicated {
 		err = makeStandalone(partial, b.log)
+	}
+	if err == nil && b.shard != core.HomeShard {
+		err = writeShardFile(partial, b.shard)
 	}
 	if err == nil {
 		err = errors.Join(os.Rename(partial, dir), fsync.Dir(b.dir))
@@ -175,6 +180,9 @@ func (b *backups) stat(name string) (admin.Backup, error) {
 		return admin.Backup{}, err
 	}
 	backup := admin.Backup{Name: name, Path: path, CreatedAt: info.ModTime().UTC()}
+	if backup.Shard, _, err = readShardFile(path); err != nil {
+		return admin.Backup{}, err
+	}
 	err = filepath.WalkDir(path, func(_ string, e fs.DirEntry, err error) error {
 		if err != nil || e.IsDir() {
 			return err

@@ -31,6 +31,9 @@ func (n *Node) openReplica() error {
 		return fmt.Errorf("%s: %w: %w", dir, storage.ErrLocked, err)
 	}
 	n.dirLock = lock
+	if err := checkShardFile(dir, c.Shard); err != nil {
+		return err
+	}
 	if hasStore(dir) && replica.CheckStandalone(dir) == nil {
 		return fmt.Errorf("data directory %s belongs to a standalone broker; use another directory, or copy the data with 'broker cluster adopt'", dir)
 	}
@@ -138,6 +141,10 @@ func Adopt(from, to string, log *slog.Logger) error {
 	if !hasStore(from) {
 		return fmt.Errorf("%s is not the data directory of a standalone broker", from)
 	}
+	shard, _, err := readShardFile(from)
+	if err != nil {
+		return err
+	}
 	return replica.Adopt(to, func(path string) error {
 		o := storage.Options{Dir: from, Profile: storage.DefaultProfile(), Logger: log}
 		db, _, err := storage.Open(o)
@@ -153,6 +160,9 @@ func Adopt(from, to string, log *slog.Logger) error {
 		if err != nil {
 			return err
 		}
-		return errors.Join(db.Adopt(boot.Term), db.Close())
+		if err := errors.Join(db.Adopt(boot.Term), db.Close()); err != nil {
+			return err
+		}
+		return writeShardFile(to, shard)
 	})
 }

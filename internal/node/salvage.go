@@ -94,6 +94,13 @@ func Salvage(ctx context.Context, dir, out string, logger *slog.Logger) (report 
 		if err := errors.Join(report.salvage(ctx, &storage.Salvage{DB: db}, store, log), db.Close()); err != nil {
 			return err
 		}
+		shard, err := shardOfStore(dir)
+		if err == nil && shard != core.HomeShard {
+			err = writeShardFile(partial, shard)
+		}
+		if err != nil {
+			return err
+		}
 		return errors.Join(os.Rename(partial, out), fsync.Dir(filepath.Dir(out)))
 	})
 	return report, err

@@ -70,7 +70,7 @@ func newStore(c configs.Config, log *slog.Logger, edit func(*storage.Options)) *
 func (s *store) openStandalone() (core.Boot, error) {
 	o := s.options
 	if !o.Memory {
-		if err := replica.CheckStandalone(o.Dir); err != nil {
+		if err := cmp.Or(replica.CheckStandalone(o.Dir), checkShardFile(o.Dir, core.HomeShard)); err != nil {
 			return core.Boot{}, err
 		}
 		warnOfNestedStore(o.Dir, o.Logger)

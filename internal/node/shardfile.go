@@ -1,0 +1,67 @@
+package node
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+
+	"github.com/leasemq/broker/cluster/replica"
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/fsync"
+)
+
+// shardFile names the file that records which shard a copy of a store came from. It holds the shard's number.
+//
+// A backup or salvaged store has the file unless it came from shard 0 or a standalone broker. A directory that Adopt
+// has filled always has it.
+const shardFile = "SHARD"
+
+// readShardFile returns the shard that dir records. Without the file, it returns shard 0 and false.
+func readShardFile(dir string) (shard int, found bool, err error) {
+	path := filepath.Join(dir, shardFile)
+	b, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return core.HomeShard, false, nil
+	}
+	if err != nil {
+		return 0, false, err
+	}
+	n, err := strconv.ParseUint(strings.TrimSpace(string(b)), 10, 16)
+	if err != nil {
+		return 0, false, fmt.Errorf("%s is damaged: it must contain the number of the shard that the data came from", path)
+	}
+	return int(n), true, nil
+}
+
+func writeShardFile(dir string, shard int) error {
+	f, err := os.Create(filepath.Join(dir, shardFile))
+	if err != nil {
+		return err
+	}
+	_, err = fmt.Fprintln(f, shard)
+	return errors.Join(err, f.Sync(), f.Close(), fsync.Dir(dir))
+}
+
+// checkShardFile returns an error if dir holds a copy of another shard's data. Messages on the wrong shard would be
+// unreachable, and only shard 0 has the catalog of queues.
+func checkShardFile(dir string, shard int) error {
+	recorded, found, err := readShardFile(dir)
+	if found && recorded != shard {
+		return fmt.Errorf("data directory %s holds data of shard %d, so only a cluster node with cluster.shard (--shard) %[2]d "+
+			"can use it; see 'broker cluster adopt --help'", dir, recorded)
+	}
+	return err
+}
+
+// shardOfStore returns the shard of a directory that withStoppedStore accepts.
+func shardOfStore(dir string) (int, error) {
+	shard, found, err := readShardFile(dir)
+	if found || err != nil {
+		return shard, err
+	}
+	return replica.ShardOf(dir), nil
+}
