@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/leasemq/broker/cluster/gossip"
 	"github.com/leasemq/broker/cluster/identity"
@@ -165,25 +166,28 @@ func (r *Replica) awaitShardSupport(ctx context.Context) error {
 		return nil
 	}
 	defer r.activity.Store("")
-	for {
-		members, changed := r.members.gossip.WatchAll()
+	for started := time.Now(); ; {
+		members, _ := r.members.gossip.WatchAll()
 		var outdated []string
 		for _, m := range members {
 			if m.State == gossip.Alive && !m.Node.ShardAware {
 				outdated = append(outdated, m.Node.Name)
 			}
 		}
-		if outdated == nil {
+		slices.Sort(outdated)
+		foundHome := slices.ContainsFunc(members, func(m gossip.Member) bool { return m.Node.Shard == 0 })
+		switch {
+		case announcedPrimaries(members)[r.opts.Shard].Name != "":
+			return nil // the shard is already running, and this node is joining it
+		case outdated != nil:
+			reason := "waiting for an upgrade of " + strings.Join(outdated, ", ") + ": a shard can be added only once all nodes run a version that supports shards"
+			if r.activity.Swap(reason) != reason {
+				r.logger.Warn("cannot join the cluster yet", "reason", reason)
+			}
+		case foundHome || time.Since(started) > discoveryTimeout:
 			return nil
 		}
-		slices.Sort(outdated)
-		reason := "waiting for an upgrade of " + strings.Join(outdated, ", ") + ": a shard can be added only once all nodes run a version that supports shards"
-		if r.activity.Swap(reason) != reason {
-			r.logger.Warn("cannot join the cluster yet", "reason", reason)
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
+		if !sleep(ctx, joinPollInterval) {
 			return ctx.Err()
 		}
 	}

@@ -102,6 +102,29 @@ func TestFailoverWithExternalNATS(t *testing.T) {
 	c.expectMessages(1-first, "one")
 }
 
+func TestShardsShareExternalNATS(t *testing.T) {
+	t.Parallel()
+	urls, user, gossip := startNATS(t, true), userFile(t, "broker"), clustertest.FreeAddresses(t, 2)
+	var shards []*testCluster
+	for shard, name := range []string{"a0", "a1"} {
+		node, err := broker.Run(t.Context(), broker.Data(t.TempDir()), broker.WithLogger(slog.New(slog.DiscardHandler)),
+			broker.Edit(func(s *configs.Config) {
+				s.Cluster.Node, s.Cluster.Shard, s.Cluster.GossipListen, s.Cluster.Join = name, shard, gossip[shard], gossip
+				s.Cluster.NATS, s.Cluster.NATSUserFile, s.Cluster.LogSize = urls, user, 64<<20
+			}))
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = node.Close() })
+		shards = append(shards, &testCluster{t: t, nodes: []*broker.Node{node}})
+	}
+	for _, c := range shards {
+		c.await("each broker to be the only node and the primary of its shard", func(st admin.ClusterStatus) bool {
+			return st.Shards == 2 && len(st.Nodes) == 1 && st.Primary == st.Node
+		})
+	}
+}
+
 // The external NATS servers are configured to acknowledge writes before fsync. That could lose messages, so the node
 // must stop with an error.
 func TestUnsyncedLogIsRefused(t *testing.T) {
