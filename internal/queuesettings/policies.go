@@ -113,12 +113,16 @@ func (s *policySet) candidates(q *core.PolicyTarget) []*policy {
 func (p *policy) checkScope() error {
 	for _, key := range slices.Sorted(maps.Keys(Declared(p.Queue))) {
 		switch section, _, _ := strings.Cut(key, "."); section {
-		case "fifo", "content_dedup", "dedup_scope", "copy_to", "move_to", "publish_topic", "shards":
+		case "fifo", "content_dedup", "dedup_scope":
 			if !p.appliesTo("queues") {
+				return fmt.Errorf("%s applies only to queues; list \"queues\" in apply_to", key)
+			}
+		case "copy_to", "move_to", "publish_topic", "shards":
+			if !p.appliesTo("queues", "standard") {
 				return fmt.Errorf("%s applies only to queues", key)
 			}
 		case "priority", "delay", "marks", "dead_letter":
-			if !p.appliesTo("queues", "topics", "durable") {
+			if !p.appliesTo("queues", "standard", "topics", "durable") {
 				return fmt.Errorf("%s applies only to queues and durable subscriptions", key)
 			}
 		}
@@ -149,7 +153,7 @@ func (p *policy) appliesTo(scopes ...string) bool {
 
 func (p *policy) matches(q *core.PolicyTarget, kind core.QueueKind) bool {
 	if !q.Internal {
-		return p.pattern.MatchesName(q.Name) && p.appliesTo("queues")
+		return p.pattern.MatchesName(q.Name) && (p.appliesTo("queues") || kind != core.KindFIFO && p.appliesTo("standard"))
 	}
 	// Internal queues have names such as mqtt/laptop, which a general pattern such as "*" would match by accident. Only
 	// two kinds of pattern may therefore match an internal queue by name. The first is the pattern ">". The second is a

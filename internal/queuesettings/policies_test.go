@@ -58,6 +58,24 @@ func TestPrefixIndexFindsEveryMatchingPolicyInOrder(t *testing.T) {
 	}
 }
 
+func TestPolicyForStandardQueuesSkipsFIFOQueues(t *testing.T) {
+	policy := configs.Policy{Match: ">", ApplyTo: []string{"standard"}, Queue: configs.Queue{Retention: new(time.Hour)}}
+	policies, err := CompilePolicies([]configs.Policy{policy}, nil, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for kind, want := range map[core.QueueKind]bool{core.KindStandard: true, core.KindPriority: true, core.KindFIFO: false} {
+		c := core.DefaultQueueConfig(kind)
+		if policies.Apply(core.PolicyTarget{Name: "q"}, &c); (c.Retention == time.Hour) != want {
+			t.Errorf("a queue of kind %v has the retention %v; the policy should apply: %t", kind, c.Retention, want)
+		}
+	}
+	policy.FIFO = new(true)
+	if _, err := CompilePolicies([]configs.Policy{policy}, nil, nil); err == nil {
+		t.Error("a policy for standard queues was allowed to set fifo")
+	}
+}
+
 // BenchmarkApply applies 100 policies to a queue that matches two of them.
 func BenchmarkApply(b *testing.B) {
 	var list []configs.Policy
