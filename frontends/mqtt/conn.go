@@ -229,6 +229,8 @@ func (c *conn) Close(reason error) {
 		code = wire.NotAuthorized
 	} else if errors.Is(reason, budget.ErrExhausted) {
 		code = wire.QuotaExceeded
+	} else if push.ShardLost(reason) {
+		code = wire.ServerUnavailable
 	}
 	c.Lock()
 	defer c.Unlock()

@@ -45,6 +45,8 @@ func subscribeReason(err error) wire.Reason {
 		return wire.QuotaExceeded
 	case isAny(err, core.ErrForbidden):
 		return wire.NotAuthorized
+	case isAny(err, core.ErrCrossShard):
+		return wire.ImplementationError
 	}
 	return wire.Unspecified
 }
@@ -52,7 +54,7 @@ func subscribeReason(err error) wire.Reason {
 // reasonOf maps a core error to a reason code for packets other than SUBACK.
 func reasonOf(err error) wire.Reason {
 	switch {
-	case isAny(err, core.ErrRejected):
+	case isAny(err, core.ErrRejected, core.ErrCrossShard):
 		return wire.ImplementationError // MQTT 5 uses this code for a valid packet that the server declines
 	case plugins.CredentialsEnded(err):
 		return wire.NotAuthorized
@@ -62,7 +64,7 @@ func reasonOf(err error) wire.Reason {
 		return wire.QuotaExceeded
 	case isAny(err, core.ErrStopped, core.ErrDraining, context.Canceled):
 		return wire.ServerShuttingDown
-	case isAny(err, core.ErrNotPrimary):
+	case isAny(err, core.ErrNotPrimary, core.ErrShardUnavailable, core.ErrOutcomeUnknown):
 		return wire.ServerUnavailable
 	case isAny(err, core.ErrForbidden):
 		return wire.NotAuthorized
@@ -78,8 +80,8 @@ func unavailable(r wire.Reason) bool {
 // coreError converts an error from the core into one that can be sent to the client. The text names the failed action
 // but hides internal details.
 func coreError(action string, err error) *wire.Error {
-	if isAny(err, core.ErrQuota) {
-		return wire.Errorf(wire.QuotaExceeded, "cannot %s: %v", action, err)
+	if isAny(err, core.ErrQuota, core.ErrCrossShard, core.ErrShardUnavailable, core.ErrOutcomeUnknown) {
+		return wire.Errorf(reasonOf(err), "cannot %s: %v", action, err)
 	}
 	return wire.Errorf(reasonOf(err), "cannot %s", action)
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/openwire/wire"
+	"github.com/leasemq/broker/frontends/push"
 )
 
 // defaultDeadLetterQueue receives the poison messages of a queue that has no dead-letter queue.
@@ -88,6 +89,7 @@ func (c *conn) endSettle(h wire.Header, errs []error, err error) {
 	defer c.Unlock()
 	c.endCommitLocked(h, 0, err)
 	if err != nil {
+		c.clean = c.clean || push.ShardLost(err)
 		c.StopLocked()
 	}
 }

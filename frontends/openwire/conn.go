@@ -260,7 +260,7 @@ func (c *conn) Close(reason error) {
 		reason = nil
 	case errors.Is(reason, destination.ErrSlowConsumer):
 		c.server.counters.slow.Add(1)
-	case !plugins.CredentialsEnded(reason) && !errors.Is(reason, budget.ErrExhausted):
+	case !plugins.CredentialsEnded(reason) && !errors.Is(reason, budget.ErrExhausted) && !push.ShardLost(reason):
 		reason = throw(classJMS, "the broker closed the connection: %v", reason)
 	}
 	c.Lock()

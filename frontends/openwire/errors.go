@@ -74,6 +74,7 @@ func (s *server) exceptionOf(err error) wire.Exception {
 		class = classMessageFormat
 	case isAny(err, destination.ErrInUse, destination.ErrDeleted, core.ErrNotHeld, core.ErrInvalidConfig, core.ErrDeadLetterQueue,
 		jms.ErrUnsupported, wire.ErrMalformed, wire.ErrTooLarge):
+	case isAny(err, core.ErrCrossShard, core.ErrShardUnavailable, core.ErrOutcomeUnknown):
 	default:
 		s.LogError("command failed", err)
 		return wire.Exception{Class: classJMS, Message: "the request failed because of an internal error"}

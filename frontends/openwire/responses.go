@@ -4,6 +4,7 @@ import (
 	"cmp"
 
 	"github.com/leasemq/broker/frontends/openwire/wire"
+	"github.com/leasemq/broker/frontends/push"
 )
 
 // While any of these limits is reached, the broker stops reading the client's commands.
@@ -76,7 +77,8 @@ func (c *conn) respondLocked(h wire.Header, err error) {
 	case err == nil && h.ResponseRequired:
 		c.writeLocked(&wire.Response{CorrelationID: h.CommandID})
 	case err == nil, c.StoppedLocked():
-	case unavailable(err):
+	case unavailable(err), c.faultTolerant && push.ShardLost(err):
+		// Send no exception, so that a failover client reconnects and repeats the command.
 		c.clean = true
 		c.StopLocked()
 	case h.ResponseRequired:

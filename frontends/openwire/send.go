@@ -155,7 +155,11 @@ func (c *conn) send(m *wire.Message) {
 	o, err := c.convert(m)
 	h, to, size := m.Header, m.Destination, max(c.reader.FrameBytes(), len(o.msg.Body))*max(len(o.targets), 1)
 	c.beginCommit(size)
+	targets := o.targets
 	done := func(err error) {
+		if err != nil && !inTx && len(targets) == 1 && targets[0].Temporary && c.destinations.DropReply(targets[0].Queue, err) {
+			err = nil
+		}
 		if err == nil {
 			c.server.counters.received.Add(1)
 		} else {
@@ -181,9 +185,6 @@ func (c *conn) send(m *wire.Message) {
 		}
 	}
 	if err != nil {
-		if t := o.targets; len(t) == 1 && t[0].Temporary && c.destinations.DropReply(t[0].Queue, err) {
-			err = nil
-		}
 		done(err)
 	}
 }

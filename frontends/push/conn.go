@@ -158,7 +158,11 @@ func (c *Conn) Login(user, password, clientID string) (core.Principal, error) {
 
 // BeginSession sets c.Client and c.Owner after login, and adds c to the node's list of connections. Call it at most
 // once, without holding the connection's lock. On error, the handler must refuse the login.
+//
+// The client must serve only this connection. If the core interrupts the client, Handler.Close is called with an error
+// for which [ShardLost] is true.
 func (c *Conn) BeginSession(client *core.Client) (err error) {
+	client.OnInterrupt(c.Handler.Close)
 	frontends.SetEvictable(c.Socket, false)
 	c.Lock() // needed because Conn.evict may read c.Client concurrently
 	c.Client, c.Owner = client, client.NewOwner()
@@ -253,22 +257,35 @@ func (c *Conn) Wait(done func() bool) bool {
 // NotifyLocked makes Wait and WaitLocked check their conditions again. It is cheap if there is no waiter.
 func (c *Conn) NotifyLocked() { c.changed.Broadcast() }
 
+// ShardLost reports whether err means that another shard could not be reached. The client is not at fault, so a
+// connection that ends for this reason must not count failed deliveries.
+func ShardLost(err error) bool {
+	return (errors.Is(err, core.ErrShardUnavailable) || errors.Is(err, core.ErrOutcomeUnknown)) && !errors.Is(err, core.ErrRejected)
+}
+
 // SettleAsync settles deliveries through [core.Client.SettleAsync]. A batch of more than maxSettleBatch deliveries is
-// split into several commits. In that case, SettleAsync blocks until all but the last commit have finished, and the
-// done callback gets only the result of the last commit.
-func (c *Conn) SettleAsync(queue string, batch []core.Settlement, done func([]error, error)) error {
+// split into several commits. In that case, SettleAsync blocks until all but the last commit have finished. The done
+// callback gets the results for the whole batch.
+func (c *Conn) SettleAsync(queue string, batch []core.Settlement, done func([]error, error)) (err error) {
+	if len(batch) <= maxSettleBatch {
+		return c.Client.SettleAsync(queue, batch, done)
+	}
+	var results []error
 	for ; len(batch) > maxSettleBatch; batch = batch[maxSettleBatch:] {
-		if _, err := c.Client.Settle(context.Background(), queue, batch[:maxSettleBatch], nil); err != nil {
+		if results, err = c.Client.Settle(context.Background(), queue, batch[:maxSettleBatch], results); err != nil {
 			return err
 		}
 	}
-	return c.Client.SettleAsync(queue, batch, done)
+	return c.Client.SettleAsync(queue, batch, func(last []error, err error) { done(append(results, last...), err) })
 }
 
 // Settle settles a batch of deliveries without waiting for the result. Messages that cannot be settled are redelivered.
 func (c *Conn) Settle(queue string, batch []core.Settlement) {
 	err := c.SettleAsync(queue, batch, func([]error, error) {})
-	if err != nil && !errors.Is(err, core.ErrNoQueue) && !errors.Is(err, core.ErrForbidden) {
+	switch {
+	case ShardLost(err):
+		c.Client.Interrupt(err) // ending the session is the only other way to free the messages
+	case err != nil && !errors.Is(err, core.ErrNoQueue) && !errors.Is(err, core.ErrForbidden):
 		c.server.LogError("settling deliveries failed", err)
 	}
 }

@@ -204,3 +204,16 @@ func TestSilentWebSocketConnectionIsEvicted(t *testing.T) {
 		}
 	})
 }
+
+func TestSettleAsyncReportsEveryChunk(t *testing.T) {
+	withServer(t, func(t *testing.T, f *fixture) {
+		batch := make([]core.Settlement, 2*maxSettleBatch+1) // the zero receipt belongs to no queue
+		results := make(chan []error, 1)
+		if err := f.dial().SettleAsync("q", batch, func(errs []error, _ error) { results <- errs }); err != nil {
+			t.Fatal(err)
+		}
+		if errs := <-results; len(errs) != len(batch) || !errors.Is(errs[0], core.ErrForeignReceipt) {
+			t.Errorf("got %d results starting with %v, want %d times ErrForeignReceipt", len(errs), errs[0], len(batch))
+		}
+	})
+}

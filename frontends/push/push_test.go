@@ -20,6 +20,7 @@ type fixture struct {
 	*Server
 	t        *testing.T
 	client   *core.Client
+	engine   *core.Engine
 	listener *frontendtest.PipeListener
 	accepted chan *testHandler
 	shutdown func() error
@@ -30,9 +31,10 @@ func withServer(t *testing.T, test func(*testing.T, *fixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fixture{t: t, listener: frontendtest.NewPipeListener(), accepted: make(chan *testHandler)}
 		f.confirm = func() error { return nil }
-		f.client = frontendtest.NewEngine(t, func(o *core.Options) {
+		f.engine = frontendtest.NewEngine(t, func(o *core.Options) {
 			o.ConfirmLease = func() error { return f.confirm() }
-		}).Client(core.Principal{})
+		})
+		f.client = f.engine.Client(core.Principal{})
 		if _, _, err := f.client.Declare(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard)); err != nil {
 			t.Fatal(err)
 		}
@@ -92,7 +94,7 @@ func (h *testHandler) Info() plugins.ConnInfo { return plugins.ConnInfo{} }
 func (h *testHandler) Close(error)            { h.locked(h.StopLocked) }
 
 func (h *testHandler) Serve() error {
-	if err := h.BeginSession(h.fixture.client); err != nil {
+	if err := h.BeginSession(h.fixture.engine.Client(core.Principal{})); err != nil {
 		return err
 	}
 	h.fixture.accepted <- h

@@ -4,10 +4,12 @@ import (
 	"cmp"
 	"encoding/hex"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
@@ -284,15 +286,17 @@ func (s *subscription) withholdCreditLocked(messages int, bytes int64) (free fun
 // When the core has finished, settleFor calls the settled callback and completes the frame's reply. It does both even
 // if the core failed. The argument n is the reply's position in the reply queue.
 func (c *conn) settleFor(n uint64, queue string, batch []core.Settlement, settled func()) {
-	err := c.SettleAsync(queue, batch, func(_ []error, err error) {
-		settled()
-		c.completeReply(n, coreFault(err, ""))
-	})
-	if err != nil {
+	done := func(errs []error, err error) {
 		settled()
 		if isNoQueue(err) {
 			err = nil // the messages were deleted with the queue
 		}
+		if i := slices.IndexFunc(errs, push.ShardLost); i >= 0 {
+			err = cmp.Or(err, errs[i])
+		}
 		c.completeReply(n, coreFault(err, ""))
+	}
+	if err := c.SettleAsync(queue, batch, done); err != nil {
+		done(nil, err)
 	}
 }

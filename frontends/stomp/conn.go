@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/leasemq/broker/core"
@@ -31,6 +32,10 @@ type conn struct {
 	// background tracks the goroutines that clean up after an ended subscription. They make the subscription's sticky
 	// message groups available to other consumers.
 	background sync.WaitGroup
+
+	// failed is set as soon as a frame has failed, although its ERROR may still be waiting behind earlier replies. Later
+	// frames are not executed, so that no message overtakes a refused one.
+	failed atomic.Bool
 
 	// Set during login and constant afterwards.
 	version  frame.Version
@@ -83,6 +88,9 @@ func (s *server) newConn(base *push.Conn) push.Handler {
 func (c *conn) Serve() error {
 	for c.Wait(c.replies.hasCapacity) && c.Context().Err() == nil {
 		f, err := c.reader.Read()
+		if c.failed.Load() {
+			break
+		}
 		if err != nil {
 			if !c.loggedIn && errors.Is(err, os.ErrDeadlineExceeded) {
 				return fail("Login timeout", "No CONNECT frame was received in time.")
@@ -241,7 +249,7 @@ func (c *conn) Info() plugins.ConnInfo {
 // Close implements [plugins.Conn].
 func (c *conn) Close(reason error) {
 	f := fail("Connection closed", "%v", reason)
-	if plugins.CredentialsEnded(reason) || errors.Is(reason, budget.ErrExhausted) {
+	if plugins.CredentialsEnded(reason) || errors.Is(reason, budget.ErrExhausted) || push.ShardLost(reason) {
 		f = coreFault(reason, "")
 	}
 	c.Lock()

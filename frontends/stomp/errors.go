@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 	"github.com/leasemq/broker/plugins"
 )
@@ -20,6 +21,7 @@ type fault struct {
 	version   bool   // add a header that lists the supported versions
 	http      bool   // send an HTTP response instead of a frame
 	stateless bool   // send without first confirming that this node is still the primary
+	blameless bool   // the session's unacknowledged messages do not count as failed deliveries
 }
 
 // Error returns the message and the detail.
@@ -91,13 +93,19 @@ func coreFault(err error, destination string) *fault {
 		message, detail = "Message not found", "an acknowledged message is no longer leased to this connection"
 	case errors.Is(err, core.ErrDraining), errors.Is(err, core.ErrStopped), errors.Is(err, context.Canceled):
 		return shuttingDown()
+	case errors.Is(err, core.ErrCrossShard):
+		message, detail = "Not supported across shards", err.Error()
+	case errors.Is(err, core.ErrOutcomeUnknown):
+		message, detail = "Outcome unknown", err.Error()+"; connect again and repeat the frames that have no receipt"
+	case errors.Is(err, core.ErrShardUnavailable):
+		message, detail = "Shard unavailable", err.Error()+"; connect again"
 	case errors.Is(err, core.ErrNotPrimary):
 		message, detail = "Not primary", "this node is no longer the primary"
 	}
 	if destination != "" {
 		detail = fmt.Sprintf("%s (%s)", detail, destination)
 	}
-	return &fault{message: message, detail: detail, stateless: errors.Is(err, core.ErrNotPrimary)}
+	return &fault{message: message, detail: detail, stateless: errors.Is(err, core.ErrNotPrimary), blameless: push.ShardLost(err)}
 }
 
 func shuttingDown() *fault {

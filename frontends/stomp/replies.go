@@ -69,7 +69,9 @@ func (c *conn) reserveReply(r reply) uint64 {
 func (c *conn) completeReply(ticket uint64, f *fault) {
 	c.Lock()
 	defer c.Unlock()
-	c.replies.Complete(ticket).fault = f
+	if c.replies.Complete(ticket).fault = f; f != nil {
+		c.failed.Store(true)
+	}
 	c.flushRepliesLocked()
 }
 
@@ -115,6 +117,7 @@ func (c *conn) end(f *fault) {
 
 func (c *conn) endLocked(f *fault, receipt string) {
 	if f != nil && !c.StoppedLocked() {
+		c.clean = c.clean || f.blameless
 		c.server.counters.faults.Add(1)
 		if b := appendError(c.BufferLocked(), c.version, f, receipt); f.stateless {
 			c.WriteStatelessLocked(b)
