@@ -50,6 +50,8 @@ var (
 	// ErrCrossShard means that an operation or a setting was refused because it cannot work across shards. It is wrapped
 	// in an error that says what to change, and frontends should show that text to the client.
 	ErrCrossShard = errors.New("not supported across shards")
+	// ErrNoShard means that a queue's settings name a shard that is not active. It wraps ErrInvalidConfig.
+	ErrNoShard = fmt.Errorf("%w: no such shard", ErrInvalidConfig)
 	// ErrStoreFull means that the store has reached its size limit. It wraps ErrDiskFull, so frontends can handle both
 	// errors in the same way.
 	ErrStoreFull = fmt.Errorf("%w: the store has reached storage.max_size", ErrDiskFull)

@@ -119,7 +119,7 @@ func (e *Engine) place(rec, old *queueRecord) error {
 		}
 		return err
 	case slices.ContainsFunc(setting.List, func(shard int) bool { return shard != HomeShard }):
-		return fmt.Errorf("%w: shards is %v, but this queue can only be on shard 0", ErrInvalidConfig, setting.List)
+		return fmt.Errorf("%w: shards is %v, but this queue can only be on shard 0", ErrNoShard, setting.List)
 	}
 	return nil
 }

@@ -55,6 +55,8 @@ func importRules() []importRule {
 		{"core", []string{"core/..."}, []string{"storage"}},
 		{"storage", []string{"core/change"}, []string{"core/..."}},
 		{"cluster/link", []string{"cluster/loglimit"}, []string{"cluster/link/..."}},
+		{"cluster/router/routertest", []string{"core/...", "cluster/...", "storage"}, nil},
+		{"cluster/router", []string{"core/...", "cluster/link"}, []string{"cluster/..."}},
 		{"cluster/relay", []string{"internal/connlimit"}, []string{"frontends"}},
 		{"cluster", []string{"core/...", "cluster/...", "internal/fsync"}, []string{"storage"}},
 		{"configs/hocon", nil, nil},
@@ -63,12 +65,12 @@ func importRules() []importRule {
 		{
 			"frontends/destination",
 			[]string{"core/...", "plugins", "frontends", "frontends/push"},
-			[]string{"storage", "frontends/frontendtest", "frontends/stomp", "plugins/plugintest"},
+			[]string{"storage", "frontends/frontendtest", "frontends/stomp", "plugins/plugintest", "cluster/router/..."},
 		},
 		{
 			"frontends/*",
 			[]string{"core/...", "configs", "plugins", "frontends", "frontends/bufpool", "frontends/destination", "frontends/push", "internal/queuesettings"},
-			[]string{"storage", "frontends/frontendtest", "plugins/plugintest"},
+			[]string{"storage", "cluster/router/...", "frontends/frontendtest", "plugins/plugintest"},
 		},
 		{"frontends", []string{"core/...", "internal/connlimit", "configs", "plugins"}, []string{"storage"}},
 		{"plugins/*", []string{"core/...", "configs", "plugins"}, []string{"storage", "plugins/plugintest"}},

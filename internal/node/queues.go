@@ -152,9 +152,10 @@ func (p provisioner) createQueue(ctx context.Context, q configs.Queue) error {
 		return fmt.Errorf("create queue %s: %w", q.Name, err)
 	}
 	present, created, err := p.client.Declare(ctx, q.Name, cfg)
-	if errors.Is(err, core.ErrDeadLetterQueue) {
-		// The dead-letter queue does not accept q as a source, perhaps because a client changed its RedriveAllowPolicy.
-		// Only log the error, because a client must not be able to prevent startup.
+	if errors.Is(err, core.ErrDeadLetterQueue) || errors.Is(err, core.ErrNoShard) || errors.Is(err, core.ErrCrossShard) ||
+		errors.Is(err, core.ErrShardUnavailable) {
+		// These errors depend on the broker's state. For example, a client may have changed the RedriveAllowPolicy of the
+		// dead-letter queue, or a shard may not have been added yet. Only log them, so that they cannot prevent startup.
 		p.log.Error("cannot create configured queue", "queue", q.Name, "error", err)
 		return nil
 	}
@@ -176,8 +177,8 @@ func (p provisioner) createBinding(ctx context.Context, b configs.Binding) error
 		Filter: b.Filter, Queue: b.Queue, Origin: core.OriginCore, Options: core.BindingOptions{Selector: b.Selector},
 	})
 	switch {
-	case errors.Is(err, core.ErrNoQueue), errors.Is(err, core.ErrTooManyBindings):
-		// A client may have deleted the queue or used up the binding limit. That must not prevent startup.
+	case errors.Is(err, core.ErrNoQueue), errors.Is(err, core.ErrTooManyBindings), errors.Is(err, core.ErrCrossShard):
+		// A client may have deleted or moved the queue, or used up the binding limit. That must not prevent startup.
 		p.log.Error("cannot create configured binding", "filter", b.Filter, "queue", b.Queue, "error", err)
 	case err != nil:
 		return fmt.Errorf("bind %s to %s: %w", b.Queue, b.Filter, err)

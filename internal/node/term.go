@@ -9,6 +9,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/leasemq/broker/cluster/replica"
+	"github.com/leasemq/broker/cluster/router"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/plugins"
@@ -24,6 +26,7 @@ var errBlocked = errors.New("a plugin is still blocked after the end of the term
 type term struct {
 	node      *Node
 	engine    *core.Engine
+	router    *router.Router // nil on a standalone node
 	listeners []net.Listener
 	cancel    context.CancelFunc // stops the frontends and Runner plugins
 	running   sync.WaitGroup
@@ -33,7 +36,7 @@ type term struct {
 // openTerm opens the engine and creates the configured queues. After an error nothing is left open.
 func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	o.Store, o.Logger, o.Access = n.store.db.Load(), n.log, n.files.acl.Load
-	o.Audit = n.audit
+	o.Audit, o.Shard = n.audit, n.config.Cluster.Shard
 	o.PermanentQueues = permanentQueues(n.config)
 	o.VirtualTopics, _ = virtualTopics(&configs.Loaded{Config: n.config}) // cannot fail: the setting was validated at startup
 	o.Quotas = n.quotas.Load
@@ -45,8 +48,10 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	}
 	n.store.setEngine(engine)
 	t := &term{node: n, engine: engine, failed: make(chan error, len(n.plugins.enabled))}
-	p := provisioner{engine.Client(core.Principal{Broker: true}), n.plugins.policy(), n.log}
-	if err := p.provision(ctx, n.config); err != nil {
+	if err = t.openRouter(ctx); err == nil {
+		err = t.provision(ctx)
+	}
+	if err != nil {
 		return nil, errors.Join(err, t.close())
 	}
 	return t, nil
@@ -62,6 +67,13 @@ func (t *term) Start(relayed func(listener string) (net.Listener, error)) (err e
 	n := t.node
 	ctx, cancel := context.WithCancel(context.Background())
 	t.cancel = cancel
+	if t.router != nil {
+		ln, err := relayed(replica.ShardListener)
+		if err != nil {
+			return err
+		}
+		t.router.Serve(ln)
+	}
 	for p, frontend := range implementing[plugins.Frontend](n.plugins.enabled) {
 		byName := map[string]net.Listener{}
 		for _, l := range p.listeners {
@@ -153,7 +165,7 @@ func (t *term) drain(graceful bool) {
 		case <-t.engine.Failed():
 		}
 	}
-	_ = t.engine.Close() // t.close reports the error
+	_ = t.closeEngine() // t.close reports the error
 	t.awaitPlugins(drained)
 }
 
@@ -183,7 +195,7 @@ func (t *term) close() error {
 	t.node.term.CompareAndSwap(t, nil)
 	idle := t.node.admin.SetEngine(nil)
 	t.node.store.setEngine(nil)
-	err := t.engine.Close()
+	err := t.closeEngine()
 	select {
 	case <-idle:
 	case <-t.node.ctx.Done():
@@ -193,6 +205,16 @@ func (t *term) close() error {
 		// long as they take. The reason is that a timeout in awaitPlugins stops the node, and a slow admin client must
 		// not be able to cause that.
 		t.awaitPlugins(idle)
+	}
+	return err
+}
+
+// closeEngine closes the engine and its router. The engine comes first, because closing it ends the calls that the
+// router would otherwise wait for.
+func (t *term) closeEngine() error {
+	err := t.engine.Close()
+	if t.router != nil {
+		t.router.Close()
 	}
 	return err
 }

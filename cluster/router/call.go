@@ -1,0 +1,220 @@
+package router
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"strings"
+
+	"github.com/leasemq/broker/cluster/link"
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
+)
+
+// A method is a kind of call between shards. Its value identifies it on a link, and must never be reused.
+type method[In, Out any] link.Op
+
+// none is the argument or result of a method that has none.
+type none struct{}
+
+// Methods that any shard serves.
+const (
+	helloMethod         method[none, message.ReceiptKey]      = 1
+	publishMethod       method[publishCall, []core.Published] = 2
+	receiveMethod       method[receiveCall, []delivery]       = 3
+	settleMethod        method[settleCall, []settlementError] = 4
+	cancelWatchMethod   method[uint64, none]                  = 5
+	releaseOwnerMethod  method[releaseCall, none]             = 6
+	closeConsumerMethod method[uint64, none]                  = 7
+	closeGroupMethod    method[closeGroupCall, none]          = 8
+	inventoryMethod     method[string, []inventoryEntry]      = 9
+	copyMethod          method[copyCall, map[string]string]   = 10
+)
+
+// Methods that only the home shard serves.
+const (
+	lookUpMethod         method[string, lookUpResult]                  = 32
+	declareMethod        method[declareCall, declareResult]            = 33
+	settingsMethod       method[string, []byte]                        = 34
+	configureMethod      method[configureCall, configureResult]        = 35
+	deleteMethod         method[string, none]                          = 36
+	describeMethod       method[describeCall, core.Queue]              = 37
+	queuesMethod         method[pageCall, []string]                    = 38
+	adoptMethod          method[adoptCall, none]                       = 39
+	addShardMethod       method[int, none]                             = 40
+	publishTopicMethod   method[core.TopicPublish, []core.TopicResult] = 41
+	declareMemoryMethod  method[declareMemoryCall, core.Queue]         = 42
+	bindMethod           method[core.Binding, none]                    = 43
+	unbindMethod         method[core.Binding, none]                    = 44
+	bindingsMethod       method[pageCall, []core.Binding]              = 45
+	resumeBindingsMethod method[string, none]                          = 46
+	retainedMethod       method[pageCall, page]                        = 47
+	isRetainedMethod     method[isRetainedCall, bool]                  = 48
+	recordMethod         method[string, page]                          = 49
+	recordsMethod        method[pageCall, page]                        = 50
+)
+
+// Events that a shard sends to the routers that call it.
+const (
+	wakeEvent     link.Op = 1 // a watch has fired; carries the watch's ID
+	overflowEvent link.Op = 2 // a memory queue has overflowed; carries the queue's name
+	evictedEvent  link.Op = 3 // a session has used too much memory; carries the session's ID
+)
+
+type request[In any] struct {
+	As   principal
+	Body In
+}
+
+type response[Out any] struct {
+	Body Out
+	Err  *wireError
+}
+
+// principal is the form of core.Principal that crosses a link. The calling node has authenticated it, and the serving
+// shard authorizes it.
+type principal struct {
+	Name, ClientID, Protocol string
+	Remote                   string
+	Groups                   string // separated by groupSeparator, which keeps the struct comparable
+	Expires                  int64
+	Broker, FromJWT          bool
+	Revocable                bool // core.Principal.Valid is set
+}
+
+const groupSeparator = "\x00"
+
+func principalOf(c *core.Client) principal {
+	p := c.Principal()
+	w := principal{
+		Name: p.Name, ClientID: p.ClientID, Protocol: p.Protocol, Expires: p.Expires, Broker: p.Broker, FromJWT: p.FromJWT,
+		Revocable: p.Valid != nil,
+	}
+	for _, group := range p.Groups {
+		if !strings.Contains(group, groupSeparator) { // such a name would turn into several groups
+			w.Groups += group + groupSeparator
+		}
+	}
+	if p.Remote != nil {
+		w.Remote = p.Remote.String()
+	}
+	return w
+}
+
+func (w principal) decode() core.Principal {
+	p := core.Principal{
+		Name: w.Name, ClientID: w.ClientID, Protocol: w.Protocol, Expires: w.Expires, Broker: w.Broker, FromJWT: w.FromJWT,
+	}
+	if w.Groups != "" {
+		p.Groups = strings.Split(strings.TrimSuffix(w.Groups, groupSeparator), groupSeparator)
+	}
+	if w.Remote != "" {
+		p.Remote = clientAddress(w.Remote)
+	}
+	if w.Revocable {
+		p.Valid = func() bool { return true } // the calling node disconnects a client whose credential is revoked
+	}
+	return p
+}
+
+// clientAddress is the address of a client that is connected to another shard.
+type clientAddress string
+
+var _ net.Addr = clientAddress("")
+
+func (clientAddress) Network() string  { return "tcp" }
+func (a clientAddress) String() string { return string(a) }
+
+// start writes a call to a link without blocking. If it returns nil, done runs exactly once, on the link's goroutine.
+// Otherwise the call was not written, and the error wraps core.ErrShardUnavailable and the link's error.
+func (m method[In, Out]) start(k *conn, c *core.Client, in In, done func(Out, error)) error {
+	out := new(response[Out])
+	err := k.link.Call(link.Op(m), &request[In]{principalOf(c), in}, out, func(err error) {
+		if err != nil {
+			var zero Out
+			done(zero, fmt.Errorf("%w: the connection to shard %d was lost", core.ErrOutcomeUnknown, k.shard))
+			return
+		}
+		done(out.Body, out.Err.decode())
+	})
+	if errors.Is(err, link.ErrClosed) {
+		k.peer.usable.CompareAndSwap(k, nil)
+	}
+	if err != nil {
+		return fmt.Errorf("%w: shard %d: %w", core.ErrShardUnavailable, k.shard, err)
+	}
+	return nil
+}
+
+// notify writes a call that gets no response. It does nothing if the link has ended.
+func (m method[In, Out]) notify(k *conn, c *core.Client, in In) {
+	_ = k.link.Notify(link.Op(m), &request[In]{principalOf(c), in}) // the shard discards a link's state when it ends
+}
+
+// send is like start, but waits until the shard is reachable and has room for the call.
+func (m method[In, Out]) send(ctx context.Context, r *Router, shard int, c *core.Client, in In, done func(Out, error)) error {
+	return r.peers.withConn(ctx, shard, func(k *conn) error { return m.start(k, c, in, done) })
+}
+
+// call sends a call and waits for its result. If the link ends first, the error wraps core.ErrOutcomeUnknown.
+func (m method[In, Out]) call(ctx context.Context, r *Router, shard int, c *core.Client, in In) (Out, error) {
+	return await(ctx, func(done func(Out, error)) error { return m.send(ctx, r, shard, c, in, done) })
+}
+
+// query is like call, for a call that is safe to repeat. It repeats the call once if the link ends.
+func (m method[In, Out]) query(ctx context.Context, r *Router, shard int, c *core.Client, in In) (out Out, err error) {
+	for range 2 {
+		if out, err = m.call(ctx, r, shard, c, in); !errors.Is(err, core.ErrOutcomeUnknown) {
+			return out, err
+		}
+	}
+	return out, unavailable(shard)
+}
+
+// await starts an asynchronous operation and waits for its result.
+func await[T any](ctx context.Context, start func(done func(T, error)) error) (zero T, err error) {
+	type result struct {
+		value T
+		err   error
+	}
+	results := make(chan result, 1)
+	if err := start(func(value T, err error) { results <- result{value, err} }); err != nil {
+		return zero, err
+	}
+	select {
+	case r := <-results:
+		return r.value, r.err
+	case <-ctx.Done():
+		return zero, ctx.Err()
+	}
+}
+
+// handlers holds the function that serves each method.
+type handlers map[link.Op]func(*inbound, *link.Request) error
+
+// handle serves a method in the order of the calls. The function gets a client for this shard only. It must either
+// call respond exactly once, at any time, or return an error, which means that nothing was applied.
+func (m method[In, Out]) handle(h handlers, f func(s *inbound, c *core.Client, in In, respond func(Out, error)) error) {
+	h[link.Op(m)] = func(s *inbound, r *link.Request) error {
+		var req request[In]
+		if err := r.Decode(&req); err != nil {
+			return err
+		}
+		respond := func(out Out, err error) {
+			r.Respond(&response[Out]{out, encodeError(s.shard, err, core.ErrOutcomeUnknown)})
+		}
+		if err := f(s, s.client(req.As), req.Body, respond); err != nil {
+			r.Respond(&response[Out]{Err: encodeError(s.shard, err, core.ErrShardUnavailable)})
+		}
+		return nil
+	}
+}
+
+// handleBlocking serves a method whose function may wait. Each call gets its own goroutine.
+func (m method[In, Out]) handleBlocking(h handlers, f func(ctx context.Context, s *inbound, c *core.Client, in In) (Out, error)) {
+	m.handle(h, func(s *inbound, c *core.Client, in In, respond func(Out, error)) error {
+		s.running.Go(func() { respond(f(s.peer.Context(), s, c, in)) })
+		return nil
+	})
+}

@@ -1,0 +1,374 @@
+package router
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/access"
+)
+
+// tombstonePrefix starts the name of the record that stores a queue's tombstone.
+const tombstonePrefix = "shards/deleted/"
+
+// tombstone stands for a deleted queue until all of its partitions have been deleted. It keeps the name from being
+// reused, because a partition that has been cut off would otherwise pass its messages on to the new queue.
+type tombstone struct {
+	UID        core.QID `json:"uid"`
+	Partitions []int    `json:"partitions"`
+
+	announced bool // the queue has been deleted on the home shard, and the copiers know; guarded by catalog.mu
+}
+
+type adoptCall struct {
+	Name    string
+	UID     core.QID
+	Encoded []byte
+}
+
+// catalog keeps the placement of queues current. It implements core.Placer.
+type catalog struct {
+	router    *Router
+	wake      chan struct{} // wakes maintain; capacity 1
+	progress  signal        // a copier has confirmed definitions, or a tombstone has been removed
+	reviewing sync.Mutex    // serializes review
+
+	mu         sync.Mutex // taken under engine locks
+	tombstones map[string]*tombstone
+	stranded   map[string]struct{}
+	misplaced  map[string]error // why a queue could not be placed as its policy asks
+	stale      bool             // every queue must be reviewed
+}
+
+func newCatalog(r *Router) *catalog {
+	return &catalog{
+		router: r, wake: make(chan struct{}, 1), tombstones: map[string]*tombstone{}, stranded: map[string]struct{}{},
+	}
+}
+
+// schedule runs f under the lock, and then wakes maintain.
+func (c *catalog) schedule(f func()) {
+	c.mu.Lock()
+	f()
+	c.mu.Unlock()
+	select {
+	case c.wake <- struct{}{}:
+	default:
+	}
+}
+
+// Changed implements core.Router.
+func (c *catalog) Changed(name string) {
+	for _, p := range c.router.peers.all() {
+		p.copier.mark(name)
+	}
+}
+
+// PoliciesChanged implements core.Router.
+func (c *catalog) PoliciesChanged() { c.schedule(func() { c.stale = true }) }
+
+// Stranded implements core.Router.
+func (c *catalog) Stranded(name string) { c.schedule(func() { c.stranded[name] = struct{}{} }) }
+
+func (c *catalog) shardsChanged() {
+	if c.router.isHome() {
+		c.Changed(shardListKey)
+	}
+	c.PoliciesChanged()
+}
+
+// maintain does the catalog's background work until the router is closed.
+func (c *catalog) maintain() {
+	r := c.router
+	for {
+		c.mu.Lock()
+		stale := c.stale
+		c.stale = false
+		c.mu.Unlock()
+		var err error
+		if stale {
+			if err = c.review(r.ctx); err != nil {
+				c.PoliciesChanged()
+			}
+		}
+		if err = errors.Join(err, c.removeTombstones(), c.placeStranded()); err != nil {
+			r.log.Debug("catalog maintenance failed; retrying", "error", err)
+			if !r.sleep(r.ctx, retryInterval) {
+				return
+			}
+			continue
+		}
+		select {
+		case <-c.wake:
+		case <-r.ctx.Done():
+			return
+		}
+	}
+}
+
+// eachName calls visit for every defined queue, until visit returns an error.
+func (c *catalog) eachName(ctx context.Context, visit func(name string) error) error {
+	for after := ""; ; {
+		names, err := c.router.definitions.Names(ctx, after, pageEntries)
+		if err != nil || len(names) == 0 {
+			return cmp.Or(err, ctx.Err())
+		}
+		for _, after = range names {
+			if err := visit(after); err != nil && err != core.ErrNoQueue {
+				return err
+			}
+		}
+	}
+}
+
+// review looks for stranded messages in every queue. On the home shard, it also places every queue again.
+func (c *catalog) review(ctx context.Context) error {
+	r := c.router
+	c.reviewing.Lock()
+	defer c.reviewing.Unlock()
+	misplaced := map[string]error{}
+	err := c.eachName(ctx, func(name string) error {
+		if r.isHome() {
+			if err := r.definitions.Place(name); isAny(err, core.ErrCrossShard, core.ErrInvalidConfig) {
+				misplaced[name] = err
+			} else if err != nil {
+				return err
+			}
+		}
+		return c.checkStranded(name)
+	})
+	if err != nil {
+		return err
+	}
+	for name, err := range misplaced {
+		r.log.Warn("queues keep their placement, because their settings do not allow the new one", "count", len(misplaced), "queue", name, "error", err)
+		break
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.misplaced = misplaced
+	return nil
+}
+
+// isStranded reports whether the home shard has to learn of this shard's copy of a queue.
+func (c *catalog) isStranded(d core.Definition, messages int64) bool {
+	return d.UID == 0 || messages > 0 && !slices.Contains(d.Placement.Partitions, c.router.shard)
+}
+
+func (c *catalog) checkStranded(name string) error {
+	d, messages, err := c.router.definitions.Get(name)
+	if err == nil && c.isStranded(d, messages) {
+		c.Stranded(name)
+	}
+	return err
+}
+
+// placeStranded asks the home shard for a partition of each queue that has stranded messages on this shard.
+func (c *catalog) placeStranded() (failed error) {
+	r := c.router
+	c.mu.Lock()
+	names := c.stranded
+	c.stranded = map[string]struct{}{}
+	c.mu.Unlock()
+	for name := range names {
+		d, messages, err := r.definitions.Get(name)
+		switch {
+		case err != nil || !c.isStranded(d, messages):
+		case r.isHome():
+			err = r.definitions.Place(name, r.shard)
+		default:
+			_, err = adoptMethod.query(r.ctx, r, core.HomeShard, r.broker, adoptCall{name, d.UID, d.Encoded})
+		}
+		if err != nil && err != core.ErrNoQueue {
+			failed = err
+			c.Stranded(name)
+		}
+	}
+	return failed
+}
+
+func serveAdopt(_ context.Context, s *inbound, _ *core.Client, in adoptCall) (none, error) {
+	r, shard := s.router, s.peer.Remote().Shard
+	if state := r.shards.state(shard); state != Active && state != Draining {
+		return none{}, fmt.Errorf("%w: shard %d is %s", ErrState, shard, state)
+	}
+	if in.UID == 0 {
+		if err := r.definitions.Adopt(in.Encoded); err != nil {
+			return none{}, err
+		}
+	}
+	defer r.catalog.Changed(in.Name)
+	return none{}, r.definitions.Place(in.Name, shard)
+}
+
+// confirm runs on the home shard. It waits until the given shards have the current definition of a queue. It also waits
+// for the other shards while they are reachable, so that a client sees the change on every node.
+func (c *catalog) confirm(ctx context.Context, name string, required []int) error {
+	for shard, p := range c.router.peers.all() {
+		need := slices.Contains(required, shard)
+		err := p.copier.await(ctx, need, func() bool { return p.copier.confirmed(name) })
+		if errors.Is(err, core.ErrShardUnavailable) {
+			if !need {
+				continue
+			}
+			err = fmt.Errorf("%w; the change to queue %q is recorded, and is completed when the shard returns", err, name)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// confirmAll waits until one shard, and every other that is reachable, has all current definitions.
+func (c *catalog) confirmAll(ctx context.Context, required int) error {
+	for shard, p := range c.router.peers.all() {
+		if shard != required && p.usable.Load() == nil {
+			continue
+		}
+		if err := p.copier.awaitSynced(ctx); err != nil && shard == required {
+			return err
+		}
+	}
+	return nil
+}
+
+// deleting reports whether the name has a tombstone.
+func (c *catalog) deleting(name string) bool { return c.tombstone(name) != nil }
+
+func (c *catalog) tombstone(name string) *tombstone {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.tombstones[name]
+}
+
+// delete runs on the home shard. It deletes a queue, and waits until all partitions are gone.
+func (c *catalog) delete(ctx context.Context, client *core.Client, name string) error {
+	r := c.router
+	d, _, err := r.definitions.Get(name)
+	t := c.tombstone(name)
+	if t == nil && (err != nil || d.Placement.HomeOnly()) {
+		if err := client.Local().Delete(ctx, name); err != nil {
+			return err
+		}
+		return c.confirm(ctx, name, nil)
+	}
+	if err := client.AuthorizeQueue(access.Manage, name); err != nil {
+		return err
+	}
+	if t == nil {
+		t = &tombstone{UID: d.UID, Partitions: d.Placement.Partitions}
+		if err := c.bury(context.WithoutCancel(ctx), client.Local(), d.Name, t); err != nil {
+			return err
+		}
+	}
+	if err := c.confirm(ctx, name, t.Partitions); err != nil {
+		return err
+	}
+	for timeout := time.After(r.options.Patience); ; {
+		changed := c.progress.wait()
+		if c.tombstone(name) != t {
+			return nil
+		}
+		select {
+		case <-changed:
+		case <-timeout:
+			return fmt.Errorf("%w: queue %q is still being deleted", core.ErrShardUnavailable, name)
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// bury stores a tombstone, and then deletes the queue on the home shard. It returns core.ErrNoQueue if another client
+// has deleted the queue first.
+func (c *catalog) bury(ctx context.Context, client *core.Client, name string, t *tombstone) error {
+	name = strings.Clone(name)
+	c.mu.Lock()
+	first := c.tombstones[name] == nil
+	if first {
+		c.tombstones[name] = t
+	}
+	c.mu.Unlock()
+	if !first {
+		return core.ErrNoQueue
+	}
+	// Read the queue again, now that the tombstone keeps it from being created or placed.
+	d, _, err := c.router.definitions.Get(name)
+	if err == nil && d.UID != t.UID {
+		err = core.ErrNoQueue
+	}
+	if err == nil {
+		err = c.router.putRecord(ctx, tombstonePrefix+name, t)
+	}
+	if err != nil {
+		c.schedule(func() { delete(c.tombstones, name) })
+		return err
+	}
+	// The deletion is decided, so complete it even if the client has just lost its permission.
+	if err = client.Delete(ctx, name); errors.Is(err, core.ErrForbidden) {
+		err = c.router.broker.Delete(ctx, name)
+	}
+	c.schedule(func() { t.announced = err == nil })
+	return err
+}
+
+// loadTombstones completes the deletions that an earlier term has begun on the home shard.
+func (c *catalog) loadTombstones(ctx context.Context) error {
+	r := c.router
+	var bad error
+	err := r.broker.Records(ctx, tombstonePrefix, "", func(record string, value []byte) bool {
+		name, t := strings.TrimPrefix(record, tombstonePrefix), &tombstone{announced: true}
+		if bad = json.Unmarshal(value, t); bad == nil {
+			c.tombstones[name] = t
+			_, bad = r.definitions.Remove(name, func(uid core.QID, _ int64) bool { return uid == t.UID })
+		}
+		return bad == nil
+	})
+	return cmp.Or(err, bad)
+}
+
+// deletedNames returns the names that have a tombstone.
+func (c *catalog) deletedNames() []string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Collect(maps.Keys(c.tombstones))
+}
+
+// removeTombstones frees the names of the queues whose partitions have all been deleted.
+func (c *catalog) removeTombstones() error {
+	r := c.router
+	for _, name := range c.deletedNames() {
+		c.mu.Lock()
+		t := c.tombstones[name]
+		announced := t != nil && t.announced
+		c.mu.Unlock()
+		if !announced || slices.ContainsFunc(t.Partitions, func(shard int) bool {
+			p := r.peers.all()[shard]
+			return p != nil && !p.copier.confirmed(name) && r.shards.state(shard) != Retired
+		}) {
+			continue
+		}
+		tx := r.broker.Begin()
+		if err := tx.DropRecord(tombstonePrefix + name); err != nil {
+			return err
+		}
+		// Commits are ordered, so a new queue of this name cannot become durable before the record is gone.
+		if err := tx.CommitAsync(func([]core.Published, error) {}); err != nil {
+			return err
+		}
+		c.mu.Lock()
+		delete(c.tombstones, name)
+		c.mu.Unlock()
+		c.progress.broadcast()
+	}
+	return nil
+}

@@ -1,0 +1,361 @@
+package router
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/leasemq/broker/core"
+)
+
+// shardListKey stands for the list of shards among the names that a copier has to send. No queue has this name, and it
+// sorts first.
+const shardListKey = ""
+
+// maxPendingCopies limits the names that a copier remembers while its shard is down.
+const maxPendingCopies = 1 << 16
+
+type inventoryEntry struct {
+	Name string
+	Hash []byte
+}
+
+func hashDefinition(d core.Definition) []byte {
+	sum := sha256.Sum256(d.Encoded)
+	return sum[:16]
+}
+
+// copyCall carries changes to the catalog, in the order in which to apply them. The result names the queues that the
+// shard has left unchanged, each with the reason.
+type copyCall struct {
+	Shards map[int]State // empty if unchanged
+	Queues []queueChange
+}
+
+type queueChange struct {
+	Name    string
+	Encoded []byte   // empty if the catalog has no such queue
+	Deleted core.QID // UID of the queue, if it has a tombstone
+}
+
+// copier runs on the home shard, and keeps one other shard's copy of the catalog current.
+type copier struct {
+	catalog *catalog
+	peer    *peer
+	wake    chan struct{} // capacity 1
+
+	mu       sync.Mutex        // taken under engine locks
+	pending  map[string]uint64 // names that the shard has not confirmed, each with the number of its latest change
+	changes  uint64
+	compared bool              // every difference between the shard's copy and the catalog is in pending
+	overflow bool              // pending is incomplete
+	problems map[string]string // see copyCall
+}
+
+func newCopier(c *catalog, p *peer) *copier {
+	x := &copier{catalog: c, peer: p, wake: make(chan struct{}, 1), pending: map[string]uint64{}, problems: map[string]string{}}
+	x.mark(c.deletedNames()...)
+	return x
+}
+
+// mark records that definitions have changed.
+func (x *copier) mark(names ...string) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	for _, name := range names {
+		if len(x.pending) >= maxPendingCopies && x.peer.current.Load() == nil {
+			x.overflow = true // the comparison that starts the next link finds the change
+			break
+		}
+		x.changes++
+		x.pending[name] = x.changes
+	}
+	select {
+	case x.wake <- struct{}{}:
+	default:
+	}
+}
+
+// confirmed reports whether the shard has every change to a definition that was made in this term.
+func (x *copier) confirmed(name string) bool {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return !x.overflow && x.pending[name] == 0
+}
+
+// await waits until the condition holds. It gives up if the shard makes no progress for a limited time. If the shard is
+// not required, it also gives up as soon as the shard is unusable.
+func (x *copier) await(ctx context.Context, required bool, condition func() bool) error {
+	r := x.catalog.router
+	remaining, deadline := -1, time.Time{}
+	for {
+		progress, changed := x.catalog.progress.wait(), r.peers.changed.wait()
+		if condition() {
+			return nil
+		}
+		x.mu.Lock()
+		if len(x.pending) < remaining || remaining < 0 {
+			deadline = time.Now().Add(r.options.Patience)
+		}
+		remaining = len(x.pending)
+		x.mu.Unlock()
+		wait := min(time.Until(deadline), r.peers.patienceLeft(x.peer.shard))
+		if wait <= 0 || !required && x.peer.usable.Load() == nil {
+			return unavailable(x.peer.shard)
+		}
+		select {
+		case <-progress:
+		case <-changed:
+		case <-time.After(wait):
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-r.ctx.Done():
+			return core.ErrStopped
+		}
+	}
+}
+
+// awaitSynced waits until the shard has the named definitions as they are now. With no names, it waits for all.
+func (x *copier) awaitSynced(ctx context.Context, names ...string) error {
+	if len(names) > 0 {
+		x.mark(names...)
+		return x.await(ctx, true, func() bool { return !slices.ContainsFunc(names, func(name string) bool { return !x.confirmed(name) }) })
+	}
+	var through uint64
+	return x.await(ctx, true, func() bool {
+		x.mu.Lock()
+		defer x.mu.Unlock()
+		if through == 0 && x.compared {
+			through = x.changes
+		}
+		return through > 0 && !slices.ContainsFunc(slices.Collect(maps.Values(x.pending)), func(n uint64) bool { return n <= through })
+	})
+}
+
+// run copies changes over one link until the link ends.
+func (x *copier) run(k *conn) {
+	r := x.catalog.router
+	defer func() {
+		x.mu.Lock()
+		defer x.mu.Unlock()
+		x.compared = false
+	}()
+	for compared := false; ; {
+		var err error
+		if !compared {
+			err = x.compare(k)
+			compared = err == nil
+		}
+		if err == nil {
+			err = x.copyPending(k)
+		}
+		var retry <-chan time.Time
+		wake := x.wake
+		if err != nil {
+			r.log.Debug("copying the catalog failed", "shard", k.shard, "error", err)
+			retry, wake = time.After(retryInterval), nil
+		}
+		select {
+		case <-wake:
+		case <-retry:
+		case <-k.link.Done():
+			return
+		}
+	}
+}
+
+// compare marks every definition that differs between the catalog and the shard's copy.
+func (x *copier) compare(k *conn) error {
+	r := x.catalog.router
+	copies := map[string]string{}
+	for after := ""; ; {
+		entries, err := await(r.ctx, func(done func([]inventoryEntry, error)) error { return inventoryMethod.start(k, r.broker, after, done) })
+		if err != nil {
+			return err
+		}
+		if len(entries) == 0 {
+			break
+		}
+		for _, e := range entries {
+			copies[e.Name], after = string(e.Hash), e.Name
+		}
+	}
+	err := x.catalog.eachName(r.ctx, func(name string) error {
+		d, _, err := r.definitions.Get(name)
+		if err == nil {
+			if copies[name] != string(hashDefinition(d)) {
+				x.mark(name)
+			}
+			delete(copies, name)
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	x.mark(append(slices.Collect(maps.Keys(copies)), shardListKey)...)
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.compared, x.overflow = true, false
+	clear(x.problems)
+	return nil
+}
+
+// copyPending sends the marked definitions.
+func (x *copier) copyPending(k *conn) error {
+	r := x.catalog.router
+	x.mu.Lock()
+	pending := maps.Clone(x.pending)
+	x.mu.Unlock()
+	for names := x.inOrder(pending); len(names) > 0; {
+		in, n, err := x.nextCall(names)
+		if err != nil {
+			return err
+		}
+		// Send only what is durable, and only while this node is the primary.
+		if err := errors.Join(r.definitions.Sync(r.ctx), r.broker.ConfirmPrimary()); err != nil {
+			return err
+		}
+		problems, err := await(r.ctx, func(done func(map[string]string, error)) error { return copyMethod.start(k, r.broker, in, done) })
+		if err != nil {
+			return err
+		}
+		x.mu.Lock()
+		for _, name := range names[:n] {
+			if delete(x.problems, name); x.pending[name] == pending[name] {
+				delete(x.pending, name)
+			}
+		}
+		maps.Copy(x.problems, problems)
+		x.mu.Unlock()
+		x.catalog.schedule(func() {}) // a tombstone may be complete
+		x.catalog.progress.broadcast()
+		names = names[n:]
+	}
+	return nil
+}
+
+// inOrder sorts the pending names so that each queue follows its targets. A route to a missing queue would be skipped,
+// and its copy of the message lost.
+func (x *copier) inOrder(pending map[string]uint64) (names []string) {
+	seen := make(map[string]bool, len(pending))
+	var visit func(name string)
+	visit = func(name string) {
+		if seen[name] || pending[name] == 0 {
+			return
+		}
+		seen[name] = true
+		if q, err := x.catalog.router.definitions.Describe(name); err == nil {
+			for _, target := range targets(&q) {
+				visit(target)
+			}
+		}
+		names = append(names, name)
+	}
+	for _, name := range slices.Sorted(maps.Keys(pending)) {
+		visit(name)
+	}
+	return names
+}
+
+// nextCall builds the call for the first n of the names.
+func (x *copier) nextCall(names []string) (in copyCall, n int, err error) {
+	r := x.catalog.router
+	for size := 0; n < min(len(names), pageEntries) && size < pageBytes; n++ {
+		name := names[n]
+		if name == shardListKey {
+			continue
+		}
+		d, _, err := r.definitions.Get(name)
+		if err != nil && err != core.ErrNoQueue {
+			return in, 0, err
+		}
+		change := queueChange{Name: name, Encoded: d.Encoded}
+		if t := x.catalog.tombstone(name); t != nil {
+			change.Deleted = t.UID
+		}
+		in.Queues, size = append(in.Queues, change), size+len(d.Encoded)
+	}
+	// Read the list last and send it with every call, so that it covers each shard that a definition names.
+	in.Shards = r.shards.current()
+	return in, n, nil
+}
+
+func handleCatalog(h handlers) {
+	adoptMethod.handleBlocking(h, serveAdopt)
+	inventoryMethod.handleBlocking(h, serveInventory)
+	copyMethod.handleBlocking(h, serveCopy)
+}
+
+func serveInventory(ctx context.Context, s *inbound, _ *core.Client, after string) (entries []inventoryEntry, err error) {
+	definitions := s.router.definitions
+	names, err := definitions.Names(ctx, after, 4*pageEntries)
+	for _, name := range names {
+		d, _, err := definitions.Get(name)
+		if err != nil && err != core.ErrNoQueue {
+			return nil, err
+		}
+		entries = append(entries, inventoryEntry{name, hashDefinition(d)})
+	}
+	return entries, err
+}
+
+func serveCopy(ctx context.Context, s *inbound, _ *core.Client, in copyCall) (map[string]string, error) {
+	r := s.router
+	err := r.shards.update(ctx, func(states map[int]State) error {
+		if len(in.Shards) > 0 {
+			clear(states)
+			maps.Copy(states, in.Shards)
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	problems := map[string]string{}
+	for _, change := range in.Queues {
+		problem, err := r.catalog.apply(change)
+		if err != nil {
+			return nil, err
+		}
+		if problem != "" {
+			r.log.Warn("partition differs from the catalog; keeping it", "queue", change.Name, "reason", problem)
+			problems[change.Name] = problem
+		}
+	}
+	return problems, r.definitions.Sync(ctx)
+}
+
+// apply changes this shard's copy of a queue. If it has to leave the queue unchanged, it returns the reason.
+func (c *catalog) apply(change queueChange) (problem string, err error) {
+	r := c.router
+	if len(change.Encoded) > 0 {
+		if err := r.definitions.Copy(change.Encoded); errors.Is(err, core.ErrQueueExists) {
+			return "the catalog has a queue of another kind with this name", nil
+		} else if err != nil {
+			return "", err
+		}
+		return "", c.checkStranded(change.Name)
+	}
+	d, _, err := r.definitions.Get(change.Name)
+	if err == core.ErrNoQueue || err == nil && d.UID == 0 {
+		return "", nil // a queue without a UID is waiting to be adopted
+	}
+	if err != nil {
+		return "", err
+	}
+	// A partition is deleted only by a tombstone. If the catalog merely lacks it, the home shard may have been restored
+	// from a backup.
+	isPartition := slices.Contains(d.Placement.Partitions, r.shard)
+	removed, err := r.definitions.Remove(change.Name, func(uid core.QID, messages int64) bool {
+		return uid <= change.Deleted || !isPartition && messages == 0
+	})
+	if err == nil && !removed {
+		problem = "the catalog has no such queue; create the queue again to receive these messages"
+	}
+	return problem, err
+}

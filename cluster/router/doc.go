@@ -1,0 +1,30 @@
+// Package router spreads queues over several shards. A shard is a primary with its standbys and its own log. Each
+// primary runs one [Router] per term, which implements core.Router and calls the other primaries over package link.
+// Requests travel between shards; stored messages never do.
+//
+// # The catalog
+//
+// Shard 0, the home shard, owns the list of shards and the definition of every queue. It copies both to all other
+// shards, so a router finds a queue's partitions without a call and keeps working while the home shard is down. Topics,
+// internal queues and records exist only on the home shard.
+//
+// # Reading order
+//
+//   - call.go defines calls, peer.go keeps the links that carry them, and inbound.go serves them.
+//   - publish.go, receive.go and settle.go follow the path of a message. watch.go and session.go hold the state that a
+//     consumer has on another shard.
+//   - place.go chooses a queue's shards, catalog.go and copier.go distribute the result, and shards.go adds shards.
+//
+// # Invariants
+//
+//   - Only the commit of the shard that stores a message acknowledges it. A router stores no messages.
+//   - A call is repeated on another shard only if it was refused. If its outcome is unknown, the client is told.
+//   - No receive waits on another shard. A consumer waits on a watch, and then receives from one partition.
+//   - Session leases on another shard belong to the link. The session is interrupted before that shard releases them.
+//   - A queue's name becomes free only when every partition has been deleted.
+//
+// # Locks
+//
+// The locks of this package are never held while calling the engine or a client's callback, except for Router.gate and
+// servedWatch.mu.
+package router

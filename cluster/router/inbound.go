@@ -1,0 +1,136 @@
+package router
+
+import (
+	"context"
+	"fmt"
+	"sync"
+
+	"github.com/leasemq/broker/cluster/link"
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/selector"
+)
+
+// maxCached limits each of an inbound link's caches. A full cache is emptied.
+const maxCached = 1024
+
+// inbound serves the calls of one link, and holds the state that the calling router has on this shard. It implements
+// link.Handler.
+type inbound struct {
+	router  *Router
+	shard   int // this shard
+	peer    *link.Peer
+	running sync.WaitGroup // calls that have their own goroutine
+	watches servedWatches
+
+	// Used only by Handle and Close.
+	clients   map[principal]*core.Client // cached, because a client remembers its permissions
+	selectors map[string]*selector.Selector
+	owners    map[uint64]*core.Owner
+	consumers map[uint64]*core.Consumer
+}
+
+func newInbound(r *Router, p *link.Peer) *inbound {
+	return &inbound{
+		router: r, shard: r.shard, peer: p, watches: servedWatches{byID: map[uint64]*servedWatch{}},
+		clients: map[principal]*core.Client{}, selectors: map[string]*selector.Selector{},
+		owners: map[uint64]*core.Owner{}, consumers: map[uint64]*core.Consumer{},
+	}
+}
+
+func newHandlers() handlers {
+	h := handlers{}
+	helloMethod.handleBlocking(h, serveHello)
+	addShardMethod.handleBlocking(h, func(ctx context.Context, s *inbound, _ *core.Client, shard int) (none, error) {
+		return none{}, s.router.Add(ctx, shard)
+	})
+	publishMethod.handle(h, servePublish)
+	receiveMethod.handle(h, serveReceive)
+	settleMethod.handle(h, serveSettle)
+	handleSessions(h)
+	handleQueues(h)
+	handleHome(h)
+	handleCatalog(h)
+	return h
+}
+
+func serveHello(ctx context.Context, s *inbound, _ *core.Client, _ none) (key message.ReceiptKey, err error) {
+	if r := s.router; r.isHome() {
+		err = r.shards.join(ctx, s.peer.Remote().Shard)
+	}
+	return s.router.options.Engine.ReceiptKey(), err
+}
+
+// Handle implements link.Handler.
+func (s *inbound) Handle(r *link.Request) error {
+	if handle := s.router.handlers[r.Op]; handle != nil {
+		return handle(s, r)
+	}
+	// The caller runs a newer version. Skip the arguments, and refuse only this call.
+	if err := r.Decode(new(struct{ As principal })); err != nil {
+		return err
+	}
+	err := fmt.Errorf("%w: shard %d runs a version that does not support this operation", core.ErrShardUnavailable, s.shard)
+	r.Respond(&struct{ Err *wireError }{encodeError(s.shard, err, nil)})
+	return nil
+}
+
+// Close implements link.Handler. It requeues the messages that the caller's sessions hold, without counting a failure.
+func (s *inbound) Close() {
+	s.running.Wait()
+	s.watches.cancelAll()
+	for id := range s.owners {
+		_ = s.releaseOwner(id, nil) // fails only if the engine has stopped, which also ends every lease
+	}
+	for _, k := range s.consumers {
+		k.Close()
+	}
+}
+
+// client returns a client of this shard for a forwarded principal.
+func (s *inbound) client(p principal) *core.Client {
+	c := s.clients[p]
+	if c == nil {
+		if len(s.clients) >= maxCached {
+			clear(s.clients)
+		}
+		c = s.router.options.Engine.Client(p.decode()).Local()
+		s.clients[p] = c
+	}
+	return c
+}
+
+// selector returns the parsed form of a selector, or nil for the empty string.
+func (s *inbound) selector(text string) (parsed *selector.Selector, err error) {
+	if parsed = s.selectors[text]; parsed != nil || text == "" {
+		return parsed, nil
+	}
+	if parsed, err = selector.Parse(text); err != nil {
+		return nil, fmt.Errorf("%w: %w", core.ErrInvalidArgument, err)
+	}
+	if len(s.selectors) >= maxCached {
+		clear(s.selectors)
+	}
+	s.selectors[text] = parsed
+	return parsed, nil
+}
+
+// queueRef names a queue in a call. The UID keeps a call from reaching an earlier or a later queue of the same name.
+type queueRef struct {
+	Name string
+	UID  core.QID // 0 for an internal queue
+}
+
+// route returns this shard's route of the queue that a call names. It refuses the call if the two shards disagree
+// about the queue, because one of them has not received the latest definition yet.
+func (s *inbound) route(q queueRef) (core.Route, error) {
+	r := s.router
+	if r.broker.ReservedQueue(q.Name) {
+		return r.homeRoute, nil
+	}
+	route, err := r.definitions.Route(q.Name)
+	if err == core.ErrNoQueue && (!r.isHome() || q.UID == 0) || err == nil && route.UID != q.UID {
+		err = fmt.Errorf("%w: shard %d has another definition of queue %q", core.ErrShardUnavailable, s.shard, q.Name)
+	}
+	return route, err
+}

@@ -1,0 +1,265 @@
+package router
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/leasemq/broker/cluster/link"
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
+)
+
+// Timing of the attempts to connect to a shard.
+const (
+	dialTimeout    = 3 * time.Second
+	minRedialPause = 20 * time.Millisecond
+	maxRedialPause = 500 * time.Millisecond
+)
+
+// peerSet holds the other shards that this router calls.
+type peerSet struct {
+	router  *Router
+	byShard atomic.Pointer[map[int]*peer] // replaced, never modified; a peer is never removed
+	changed signal                        // a peer has been added, or has become usable or unusable
+	turn    atomic.Uint32                 // breaks ties between equally busy peers
+}
+
+// peer keeps a link to the primary of one other shard.
+type peer struct {
+	router *Router
+	shard  int
+	copier *copier // nil unless this is the home shard
+
+	current atomic.Pointer[conn]      // nil while there is no link
+	usable  atomic.Pointer[conn]      // like current, but also nil while the link is stalled
+	lostAt  atomic.Pointer[time.Time] // when the shard became unusable; nil while it is usable
+	key     atomic.Pointer[message.ReceiptKey]
+
+	mu      sync.Mutex
+	waiting map[*core.Watch]struct{} // watches to wake when the shard becomes usable
+}
+
+// all returns the peers by shard. The map must not be modified.
+func (ps *peerSet) all() map[int]*peer {
+	if m := ps.byShard.Load(); m != nil {
+		return *m
+	}
+	return nil
+}
+
+// add starts connecting to a shard, unless it is already a peer. The caller holds shardList.mu.
+func (ps *peerSet) add(shard int) {
+	r := ps.router
+	if shard == r.shard || ps.all()[shard] != nil {
+		return
+	}
+	p := &peer{router: r, shard: shard, waiting: map[*core.Watch]struct{}{}}
+	p.lostAt.Store(new(time.Now()))
+	if r.isHome() {
+		p.copier = newCopier(r.catalog, p)
+	}
+	next := map[int]*peer{shard: p}
+	maps.Copy(next, ps.all())
+	ps.byShard.Store(&next)
+	r.work.Go(p.run)
+	ps.changed.broadcast()
+}
+
+// leastBusy returns the usable link with the fewest pending calls among the given shards, or nil.
+func (ps *peerSet) leastBusy(shards ...int) (best *conn) {
+	all, first := ps.all(), 0
+	if len(shards) > 1 {
+		first = int(ps.turn.Add(1) % uint32(len(shards)))
+	}
+	for i := range shards {
+		if p := all[shards[(first+i)%len(shards)]]; p != nil {
+			if k := p.usable.Load(); k != nil && (best == nil || k.link.Pending() < best.link.Pending()) {
+				best = k
+			}
+		}
+	}
+	return best
+}
+
+// patienceLeft returns how much longer a call may wait for one of the shards. The wait is counted from the moment that
+// a shard became unusable, so that calls to a shard that stays down fail at once instead of piling up.
+func (ps *peerSet) patienceLeft(shards ...int) (left time.Duration) {
+	patience := ps.router.options.Patience
+	for _, shard := range shards {
+		var lostAt *time.Time
+		if p := ps.all()[shard]; p != nil {
+			lostAt = p.lostAt.Load()
+		}
+		if lostAt == nil {
+			return patience
+		}
+		left = max(left, patience-time.Since(*lostAt))
+	}
+	return left
+}
+
+// await returns the least busy usable link to one of the shards. If there is none, it waits for a limited time.
+func (ps *peerSet) await(ctx context.Context, shards ...int) (*conn, error) {
+	if k := ps.leastBusy(shards...); k != nil {
+		return k, nil
+	}
+	timeout := time.NewTimer(ps.patienceLeft(shards...))
+	defer timeout.Stop()
+	for {
+		changed := ps.changed.wait()
+		if k := ps.leastBusy(shards...); k != nil {
+			return k, nil
+		}
+		select {
+		case <-changed:
+		case <-timeout.C:
+			return nil, unavailable(shards[0])
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		case <-ps.router.ctx.Done():
+			return nil, core.ErrStopped
+		}
+	}
+}
+
+// withConn runs write with a link to the shard. It tries again for a limited time if the link refuses the call.
+func (ps *peerSet) withConn(ctx context.Context, shard int, write func(*conn) error) error {
+	for limited := false; ; {
+		k, err := ps.await(ctx, shard)
+		if err == nil {
+			err = write(k)
+		}
+		if limited && errors.Is(err, context.DeadlineExceeded) {
+			return unavailable(shard)
+		}
+		if !isAny(err, link.ErrClosed, link.ErrNoCredit) {
+			return err
+		}
+		if !limited {
+			var cancel context.CancelFunc
+			ctx, cancel = context.WithTimeout(ctx, ps.router.options.Patience)
+			defer cancel()
+			limited = true
+		}
+		if _ = k.link.AwaitCredit(ctx); ctx.Err() != nil {
+			return err
+		}
+	}
+}
+
+// run connects to the shard again whenever the link ends, until the router is closed.
+func (p *peer) run() {
+	r := p.router
+	for pause := minRedialPause; r.ctx.Err() == nil; pause = min(2*pause, maxRedialPause) {
+		if !r.isHome() && r.shards.state(p.shard) == Retired {
+			return // only the home shard still calls a retired shard, to keep its definitions current
+		}
+		if k, err := p.connect(); err == nil {
+			p.use(k)
+			pause = minRedialPause
+		} else {
+			r.log.Debug("connecting to shard failed", "shard", p.shard, "error", err)
+		}
+		r.sleep(r.ctx, pause)
+	}
+}
+
+func (p *peer) connect() (*conn, error) {
+	r := p.router
+	ctx, cancel := context.WithTimeout(r.ctx, dialTimeout)
+	defer cancel()
+	socket, err := r.options.Dial(ctx, p.shard)
+	if err != nil {
+		return nil, err
+	}
+	k := newConn(p)
+	k.link, err = link.Dial(ctx, socket, link.DialOptions{From: r.endpoint(), Shard: p.shard, OnEvent: k.onEvent, Logger: r.log})
+	if err != nil {
+		return nil, err
+	}
+	key, err := await(ctx, func(done func(message.ReceiptKey, error)) error { return helloMethod.start(k, r.broker, none{}, done) })
+	if err != nil {
+		k.link.Close()
+		return nil, err
+	}
+	p.key.Store(&key)
+	return k, nil
+}
+
+// use offers a link to callers until the link ends.
+func (p *peer) use(k *conn) {
+	r := p.router
+	r.log.Info("connected to shard", "shard", p.shard, "epoch", k.link.Remote().Epoch)
+	p.current.Store(k)
+	var copying sync.WaitGroup
+	if p.copier != nil {
+		copying.Go(func() { p.copier.run(k) })
+	}
+	for open := true; open; {
+		stalled, changed := k.link.Health()
+		if stalled {
+			p.setUsable(nil)
+		} else {
+			p.setUsable(k)
+		}
+		select {
+		case <-changed:
+		case <-k.link.Done():
+			open = false
+		case <-r.ctx.Done():
+			open = false
+		}
+	}
+	p.setUsable(nil)
+	p.current.Store(nil)
+	k.link.Close()
+	k.end(fmt.Errorf("%w: the connection to shard %d was lost", core.ErrShardUnavailable, p.shard))
+	copying.Wait()
+	if r.ctx.Err() == nil {
+		r.log.Warn("connection to shard lost", "shard", p.shard, "error", k.link.Err())
+	}
+}
+
+func (p *peer) setUsable(k *conn) {
+	defer p.router.peers.changed.broadcast()
+	p.usable.Store(k)
+	if k == nil {
+		p.lostAt.CompareAndSwap(nil, new(time.Now()))
+		return
+	}
+	p.lostAt.Store(nil)
+	p.mu.Lock()
+	waiting := p.waiting
+	p.waiting = map[*core.Watch]struct{}{}
+	p.mu.Unlock()
+	for w := range waiting {
+		w.Wake()
+	}
+}
+
+// wakeWhenUsable wakes a watch once the shard is usable. The watch may be nil.
+func (p *peer) wakeWhenUsable(w *core.Watch) {
+	if w == nil {
+		return
+	}
+	p.mu.Lock()
+	p.waiting[w] = struct{}{}
+	p.mu.Unlock()
+	if p.usable.Load() != nil {
+		w.Wake()
+	}
+}
+
+func (p *peer) cancelWatch(w *core.Watch) {
+	p.mu.Lock()
+	delete(p.waiting, w)
+	p.mu.Unlock()
+	if k := p.current.Load(); k != nil {
+		k.cancelWatch(w)
+	}
+}

@@ -1,0 +1,139 @@
+package router
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/leasemq/broker/core"
+)
+
+// Place implements core.Router.
+func (c *catalog) Place(q core.Queue, before *core.Queue) (core.Placement, error) {
+	if c.deleting(q.Name) {
+		if before != nil {
+			return before.Placement, nil
+		}
+		return core.Placement{}, fmt.Errorf("%w: an earlier queue %q is still being deleted from a shard", core.ErrShardUnavailable, q.Name)
+	}
+	sends, err := c.chooseSends(&q, before)
+	if err != nil {
+		return core.Placement{}, err
+	}
+	p := core.Placement{Sends: sends, Partitions: sends}
+	if before != nil {
+		// A partition that takes no more messages stays until its shard retires, because it may hold earlier ones.
+		p.Partitions = slices.Compact(slices.Sorted(slices.Values(slices.Concat(sends, before.Placement.Partitions))))
+		p.Partitions = slices.DeleteFunc(p.Partitions, func(shard int) bool {
+			return c.router.shards.state(shard) == Retired && !slices.Contains(sends, shard)
+		})
+	}
+	q.Placement = p
+	if err := checkSettings(&q, before); err != nil {
+		return core.Placement{}, err
+	}
+	return p, c.checkTargets(&q, before)
+}
+
+// chooseSends returns the shards that take the queue's new messages.
+func (c *catalog) chooseSends(q, before *core.Queue) ([]int, error) {
+	cfg, shards := &q.Config, &c.router.shards
+	setting, chosen := cfg.Shards, !cfg.Shards.IsZero() && cfg.InheritedFrom("shards") == ""
+	switch {
+	case before != nil && cfg.Kind == core.KindFIFO:
+		return before.Placement.Sends, nil
+	case expires(cfg) && !chosen:
+		return []int{core.HomeShard}, nil // a policy does not move a queue that can expire
+	case setting.All, setting.IsZero() && cfg.ForDeadLetters && cfg.Kind != core.KindFIFO:
+		return shards.active(), nil
+	case setting.IsZero():
+		return []int{core.HomeShard}, nil
+	}
+	var sends []int
+	for _, shard := range setting.List {
+		switch state := shards.state(shard); {
+		case state == Active:
+			sends = append(sends, shard)
+		case before != nil && before.Config.Shards.Equal(setting):
+		case state == "" || state == Joined:
+			return nil, fmt.Errorf("%w: shard %d has not been added; see 'broker shard ls'", core.ErrNoShard, shard)
+		case chosen:
+			return nil, fmt.Errorf("%w: shard %d is %s", core.ErrNoShard, shard, state)
+		}
+	}
+	switch {
+	case sends != nil:
+		return sends, nil
+	case before != nil:
+		return before.Placement.Sends, nil
+	}
+	return nil, fmt.Errorf("%w: none of the shards %v is active", core.ErrNoShard, setting.List)
+}
+
+func expires(cfg *core.QueueConfig) bool { return cfg.IdleExpiry > 0 || cfg.OrphanExpiry > 0 }
+
+// checkSettings refuses the settings that cannot work with the queue's placement.
+func checkSettings(q, before *core.Queue) error {
+	cfg, p := &q.Config, q.Placement
+	sendsHome := slices.Equal(p.Sends, []int{core.HomeShard})
+	switch {
+	case cfg.Kind == core.KindFIFO && len(p.Sends) > 1 && cfg.DedupScope != core.DedupGroup:
+		return fmt.Errorf("%w: a FIFO queue on several shards must deduplicate by message group; set its deduplication scope to messageGroup",
+			core.ErrCrossShard)
+	case cfg.Routes.PublishTopic != "" && !sendsHome:
+		return fmt.Errorf("%w: a queue with publish_topic must be on shard 0 only, because topics are there; set shards to [0]", core.ErrCrossShard)
+	case expires(cfg) && (!sendsHome || !p.HomeOnly() && !expires(&before.Config)):
+		return fmt.Errorf("%w: a queue that expires when idle must be on shard 0 only", core.ErrCrossShard)
+	}
+	return nil
+}
+
+// targets returns the queues to which a queue passes messages: its dead-letter queue and the targets of its routes.
+func targets(q *core.Queue) []string {
+	cfg := &q.Config
+	all := append([]string{core.DeadLetterName(cfg.Redelivery.DeadLetterQueue, q.Name), cfg.Routes.MoveTo}, cfg.Routes.CopyTo...)
+	return slices.DeleteFunc(all, func(name string) bool { return name == "" || name == q.Name })
+}
+
+// checkTargets refuses a new target that is missing from one of the queue's shards. Passing a message on is atomic only
+// within a shard.
+//
+// It accepts a target that does not exist yet, that the broker created or that a policy names. Such a queue gets a
+// partition wherever messages arrive; see catalog.Stranded.
+func (c *catalog) checkTargets(q, before *core.Queue) error {
+	for _, name := range targets(q) {
+		if before != nil && before.Config.Shards.Equal(q.Config.Shards) && slices.Contains(targets(before), name) {
+			continue
+		}
+		target, err := c.router.definitions.Describe(name)
+		if err == core.ErrNoQueue {
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		deadLetters := name == core.DeadLetterName(q.Config.Redelivery.DeadLetterQueue, q.Name)
+		if deadLetters && (target.Config.ForDeadLetters || q.Config.InheritedFrom("dead_letter.queue") != "") {
+			continue
+		}
+		if err := checkTarget(q, q.Placement.Sends, &target); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkTarget returns an error unless the source's partitions on the given shards can pass messages to the target.
+func checkTarget(source *core.Queue, shards []int, target *core.Queue) error {
+	if sends := target.Placement.Sends; target.Config.Kind == core.KindFIFO && len(sends) > 1 &&
+		(source.Config.Kind != core.KindFIFO || !slices.Equal(source.Placement.Sends, sends)) {
+		return fmt.Errorf("%w: the FIFO queue %q is on shards %v, so only a FIFO queue on the same shards can pass messages to it",
+			core.ErrCrossShard, target.Name, sends)
+	}
+	for _, shard := range shards {
+		if !slices.Contains(target.Placement.Partitions, shard) {
+			return fmt.Errorf("%w: queue %q is on shards %v, but %q has no partition on shard %d; give both the same shards setting",
+				core.ErrCrossShard, source.Name, shards, target.Name, shard)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,187 @@
+package router
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/leasemq/broker/cluster/link"
+	"github.com/leasemq/broker/core"
+)
+
+type publishCall struct {
+	Queue    queueRef
+	Messages []core.Message
+}
+
+// publisher directs messages to a partition.
+type publisher struct{ router *Router }
+
+// Publish implements core.Router.
+func (p publisher) Publish(ctx context.Context, c *core.Client, name string, msgs []core.Message, done func([]core.Published, error)) error {
+	r := p.router
+	route, err := r.route(ctx, c, name)
+	if err != nil {
+		return err
+	}
+	shards, err := sendShards(name, route, msgs)
+	if err != nil {
+		return err
+	}
+	if done == nil {
+		done = func([]core.Published, error) {}
+	}
+	var refusal error
+	if slices.Contains(shards, r.shard) {
+		refusal = r.acceptSend(route, func() error { return c.Local().PublishAsync(name, msgs, done) })
+		if shards = without(shards, r.shard); !divertible(refusal) || len(shards) == 0 {
+			return refusal
+		}
+	}
+	s := &send{router: r, client: c, call: publishCall{queueRef{name, route.UID}, msgs}, refusal: refusal, done: done}
+	if len(shards) > 1 {
+		s.call = s.call.clone() // a refusal may arrive after the caller has reused its buffers
+	}
+	return s.start(ctx, shards)
+}
+
+// sendShards returns the shards that may store a batch of messages. It returns one shard for a FIFO queue.
+func sendShards(name string, route core.Route, msgs []core.Message) ([]int, error) {
+	fifo := route.Config.Kind == core.KindFIFO
+	for i := range msgs {
+		switch m := &msgs[i]; {
+		case fifo && len(route.Sends) > 1 && m.Group != msgs[0].Group:
+			return nil, fmt.Errorf("%w: the FIFO queue %q is partitioned by message group, so an atomic batch can have only one group",
+				core.ErrCrossShard, name)
+		case !fifo && route.Partitioned() && m.Group != "" && (m.Origin == core.OriginSTOMP || m.Origin == core.OriginOpenWire):
+			return nil, fmt.Errorf("%w: queue %q is partitioned, so it cannot keep a JMSXGroupID with one consumer; use a FIFO queue or one shard",
+				core.ErrCrossShard, name)
+		}
+	}
+	if fifo && len(route.Sends) > 1 && len(msgs) > 0 {
+		return []int{route.ShardOf(msgs[0].Group)}, nil
+	}
+	return route.Sends, nil
+}
+
+// divertible reports whether an error proves that nothing was stored, and another partition may have room.
+func divertible(err error) bool {
+	return err != nil && isAny(err, core.ErrQueueFull, core.ErrDiskFull, core.ErrShardUnavailable)
+}
+
+// without returns a copy of shards that lacks one of them.
+func without(shards []int, shard int) []int {
+	return slices.DeleteFunc(slices.Clone(shards), func(other int) bool { return other == shard })
+}
+
+// acceptSend runs publish if this shard takes new messages for the queue.
+func (r *Router) acceptSend(route core.Route, publish func() error) error {
+	r.gate.RLock()
+	defer r.gate.RUnlock()
+	if state := r.shards.state(r.shard); state == Draining || state == Retired || !slices.Contains(route.Sends, r.shard) {
+		return fmt.Errorf("%w: shard %d takes no new messages for the queue", core.ErrShardUnavailable, r.shard)
+	}
+	return publish()
+}
+
+// send is a publish to a partition on another shard.
+type send struct {
+	router  *Router
+	client  *core.Client
+	call    publishCall
+	refusal error // why the first partition refused the messages
+	done    func([]core.Published, error)
+}
+
+// start sends the messages to the least busy of the shards. If that shard refuses them, the others are tried.
+func (s *send) start(ctx context.Context, shards []int) error {
+	peers := &s.router.peers
+	for {
+		k, err := peers.await(ctx, shards...)
+		if err != nil {
+			return cmp.Or(s.refusal, err)
+		}
+		others := without(shards, k.shard)
+		write := func(k *conn) error {
+			return publishMethod.startOrdered(k, s.client, s.call, func(out []core.Published, err error) { s.finish(out, err, others) })
+		}
+		if peers.leastBusy(others...) == nil {
+			return peers.withConn(ctx, k.shard, write)
+		}
+		if err := write(k); !isAny(err, link.ErrClosed, link.ErrNoCredit) {
+			return err
+		}
+		shards = others
+	}
+}
+
+func (s *send) finish(out []core.Published, err error, others []int) {
+	if !divertible(err) || len(others) == 0 {
+		s.done(out, err)
+		return
+	}
+	if s.refusal == nil || errors.Is(s.refusal, core.ErrShardUnavailable) {
+		s.refusal = err
+	}
+	r := s.router
+	r.work.Go(func() { // start may block, which the link's goroutine must not
+		if err := s.start(r.ctx, others); err != nil {
+			s.done(nil, err)
+		}
+	})
+}
+
+// startOrdered is like start, for a call that must not take effect if an earlier call of the same connection was lost.
+// If the outcome is unknown, the client is interrupted, and its later calls are refused.
+func (m method[In, Out]) startOrdered(k *conn, c *core.Client, in In, done func(Out, error)) error {
+	if c.Interrupted() {
+		return fmt.Errorf("%w: the connection has lost a shard that it was using", core.ErrShardUnavailable)
+	}
+	return m.start(k, c, in, func(out Out, err error) {
+		if errors.Is(err, core.ErrOutcomeUnknown) {
+			c.Interrupt(err)
+		}
+		done(out, err)
+	})
+}
+
+// clone returns a copy that shares no memory with the publisher's network buffers.
+func (p publishCall) clone() publishCall {
+	p.Queue.Name, p.Messages = strings.Clone(p.Queue.Name), slices.Clone(p.Messages)
+	for i := range p.Messages {
+		p.Messages[i] = cloneMessage(p.Messages[i])
+	}
+	return p
+}
+
+func cloneMessage(m core.Message) core.Message {
+	m.Body, m.Attributes = bytes.Clone(m.Body), slices.Clone(m.Attributes)
+	for _, s := range []*string{&m.Group, &m.DedupID, &m.ContentType, &m.TraceParent, &m.Topic} {
+		*s = strings.Clone(*s)
+	}
+	for i := range m.Attributes {
+		a := &m.Attributes[i]
+		a.Name, a.Type, a.Value = strings.Clone(a.Name), strings.Clone(a.Type), bytes.Clone(a.Value)
+	}
+	return m
+}
+
+func servePublish(s *inbound, c *core.Client, in publishCall, respond func([]core.Published, error)) error {
+	route, err := s.route(in.Queue)
+	if err != nil {
+		return err
+	}
+	return s.router.acceptSend(route, func() error { return c.PublishAsync(in.Queue.Name, in.Messages, respond) })
+}
+
+// PublishTopic implements core.Router.
+func (p publisher) PublishTopic(ctx context.Context, c *core.Client, in core.TopicPublish, done func([]core.TopicResult, error)) error {
+	if done == nil {
+		done = func([]core.TopicResult, error) {}
+	}
+	return p.router.peers.withConn(ctx, core.HomeShard, func(k *conn) error { return publishTopicMethod.startOrdered(k, c, in, done) })
+}

@@ -1,0 +1,322 @@
+package router
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
+)
+
+// remoteFirstInterval is how often a receive starts at another shard, although the local partition may have messages.
+// It keeps the partitions of shards without consumers from starving.
+const remoteFirstInterval = 8
+
+// maxRotations limits receiver.rotations. A full table is emptied.
+const maxRotations = 1 << 14
+
+type receiveCall struct {
+	Queue                  queueRef
+	Max                    int
+	MaxBytes               int64
+	Visibility             time.Duration
+	AttemptID, Selector    string
+	MoreCredit, ReplayOnly bool
+	Watch, Owner, Consumer uint64 // IDs within the link; 0 if the option is not set
+}
+
+// dropsWatch reports whether the serving shard forgets the watch once the receive has returned messages. That saves a
+// call to cancel the watch of a long poll.
+func (in *receiveCall) dropsWatch() bool { return in.Owner == 0 }
+
+// delivery is the form of core.Delivery that crosses a link.
+type delivery struct {
+	Record                    []byte
+	State                     core.MessageState
+	Receipt                   core.Receipt
+	Redelivered, FirstOfGroup bool
+}
+
+// receiver takes messages from the partitions of a queue.
+type receiver struct {
+	router *Router
+
+	mu        sync.Mutex
+	rotations map[string]*rotation // by queue
+}
+
+// rotation decides in which order the receives on this node try the partitions of one queue.
+type rotation struct {
+	turn   atomic.Uint32
+	recent atomic.Int64 // the other shard that last had messages
+}
+
+func newReceiver(r *Router) *receiver { return &receiver{router: r, rotations: map[string]*rotation{}} }
+
+func (v *receiver) rotation(name string) *rotation {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	t := v.rotations[name]
+	if t == nil {
+		if len(v.rotations) >= maxRotations {
+			clear(v.rotations)
+		}
+		// Start at a random turn, so that no partition starves even if the table is emptied often.
+		t = new(rotation)
+		t.turn.Store(rand.Uint32() >> 1)
+		v.rotations[strings.Clone(name)] = t
+	}
+	return t
+}
+
+// order appends to dst the shards that the next receive tries. It always includes this shard.
+func (t *rotation) order(dst []int, self int, partitions []int) []int {
+	others := without(partitions, self)
+	turn := t.turn.Add(1)
+	if turn%remoteFirstInterval == 0 && len(others) > 0 {
+		first := int(turn/remoteFirstInterval) % len(others)
+		return append(append(append(dst, others[first:]...), others[:first]...), self)
+	}
+	first := max(0, slices.Index(others, int(t.recent.Load())))
+	return append(append(append(dst, self), others[first:]...), others[:first]...)
+}
+
+// Receive implements core.Router.
+func (v *receiver) Receive(ctx context.Context, c *core.Client, name string, o core.ReceiveOptions) ([]core.Delivery, error) {
+	r := v.router
+	for began := time.Now(); ; {
+		route, err := r.route(ctx, c, name)
+		if err != nil {
+			return nil, err
+		}
+		p := poll{router: r, client: c, queue: queueRef{name, route.UID}, options: o}
+		out, err := p.run(ctx, route, v.rotation(name))
+		// A subscriber stays connected while its partitions are down. Its watch fires when one of them returns.
+		if err != nil || len(out) > 0 || p.reached || o.Owner != nil && o.Watch != nil {
+			return out, err
+		}
+		if _, err := r.peers.await(ctx, route.Partitions...); err != nil {
+			return nil, err
+		}
+		if time.Since(began) > r.options.Patience || !r.sleep(ctx, minRedialPause) {
+			return nil, unavailable(route.Partitions[0])
+		}
+	}
+}
+
+// ReceiptKey implements core.Router.
+func (v *receiver) ReceiptKey(shard int) (key message.ReceiptKey) {
+	if p := v.router.peers.all()[shard]; p != nil && p.key.Load() != nil {
+		key = *p.key.Load()
+	}
+	return key
+}
+
+// poll is one pass over the partitions of a queue. It ends at the first partition that has messages.
+type poll struct {
+	router  *Router
+	client  *core.Client
+	queue   queueRef
+	options core.ReceiveOptions
+	reached bool // a partition has reported that it is empty
+	granted bool // options.Grant has been asked for room
+}
+
+// errSkipped means that a partition cannot be asked now.
+var errSkipped = errors.New("partition skipped")
+
+func (p *poll) run(ctx context.Context, route core.Route, t *rotation) ([]core.Delivery, error) {
+	var buf [8]int
+	order := t.order(buf[:0], p.router.shard, route.Partitions)
+	if p.options.AttemptID != "" && route.Config.Kind == core.KindFIFO && route.Partitioned() {
+		// The first attempt may have entered at another node, and may have leased messages of any partition.
+		replay := *p
+		replay.options.ReplayOnly, replay.options.Watch = true, nil
+		if out, err := replay.try(ctx, route, order, t); err != nil || len(out) > 0 {
+			return out, err
+		}
+	}
+	return p.try(ctx, route, order, t)
+}
+
+func (p *poll) try(ctx context.Context, route core.Route, order []int, t *rotation) (out []core.Delivery, overLimit error) {
+	r := p.router
+	for _, shard := range order {
+		var err error
+		switch {
+		case shard != r.shard:
+			if out, err = p.remote(ctx, shard); len(out) > 0 {
+				t.recent.Store(int64(shard))
+			}
+		case route.Config != r.homeRoute.Config:
+			// Ask the local queue even if it is only a copy. The watch then fires if the queue is deleted or moved.
+			out, err = p.client.Local().Receive(ctx, p.queue.Name, p.options, nil)
+		}
+		switch {
+		case len(out) > 0:
+			return out, err
+		case err == nil:
+			p.reached = p.reached || slices.Contains(route.Partitions, shard)
+		case errors.Is(err, core.ErrOverLimit):
+			overLimit = err
+		case err != errSkipped:
+			return nil, err
+		}
+	}
+	return nil, overLimit
+}
+
+// remote receives from the partition on another shard.
+func (p *poll) remote(ctx context.Context, shard int) ([]core.Delivery, error) {
+	o := &p.options
+	peer := p.router.peers.all()[shard]
+	if peer == nil {
+		return nil, errSkipped // the list of shards arrives before the definitions, so the shard is being added
+	}
+	k := peer.usable.Load()
+	if k == nil {
+		peer.wakeWhenUsable(o.Watch)
+		return nil, errSkipped
+	}
+	switch k.watchState(o.Watch) {
+	case watchParked:
+		return nil, nil
+	case watchReceiving, watchRefused:
+		return nil, errSkipped
+	}
+	if o.Owner != nil && o.Grant != nil && !p.granted {
+		if p.granted = true; !o.Grant(0) {
+			return nil, context.Canceled
+		}
+	}
+	queue := queueRef{strings.Clone(p.queue.Name), p.queue.UID} // the response may arrive after the caller has returned
+	pending := &pendingReceive{conn: k, client: p.client, queue: queue, watch: o.Watch, finished: make(chan struct{})}
+	if err := k.startReceive(pending, o); err != nil {
+		return nil, err
+	}
+	received, err := pending.wait(ctx)
+	if isAny(err, core.ErrShardUnavailable, core.ErrOutcomeUnknown) {
+		return nil, errSkipped
+	}
+	if err != nil {
+		return nil, err
+	}
+	return p.accept(pending, received)
+}
+
+// accept decodes the received messages, and releases those for which the caller has no room.
+func (p *poll) accept(pending *pendingReceive, received []delivery) ([]core.Delivery, error) {
+	o := &p.options
+	out := make([]core.Delivery, len(received))
+	for i, in := range received {
+		d := &out[i]
+		*d = core.Delivery{State: in.State, Receipt: in.Receipt, Redelivered: in.Redelivered, FirstOfGroup: in.FirstOfGroup}
+		if err := message.Decode(in.Record, &d.Stored); err != nil {
+			pending.release(received)
+			return nil, fmt.Errorf("message from shard %d: %w", pending.conn.shard, err)
+		}
+		d.Seq = in.Receipt.Ref.Seq
+		// A session has been granted room for the batch, whose size MaxBytes limits. Grant only learns the sizes.
+		if o.Grant != nil && !o.Grant(int64(len(in.Record))) && o.Owner == nil && i > 0 {
+			pending.release(received[i:])
+			return out[:i], nil
+		}
+	}
+	return out, nil
+}
+
+// pendingReceive is a receive that has been sent to another shard.
+type pendingReceive struct {
+	conn   *conn
+	client *core.Client
+	queue  queueRef
+	watch  *core.Watch // may be nil
+
+	decided  atomic.Bool // set by the response or by the caller giving up, whichever comes first
+	finished chan struct{}
+	received []delivery
+	err      error
+}
+
+// wait returns the response. It gives up if the link stalls, so that a silent shard does not delay the other partitions.
+func (p *pendingReceive) wait(ctx context.Context) ([]delivery, error) {
+	for {
+		stalled, changed := p.conn.link.Health()
+		if stalled || ctx.Err() != nil {
+			if !p.decided.Swap(true) {
+				return nil, cmp.Or(ctx.Err(), core.ErrShardUnavailable)
+			}
+			<-p.finished
+		}
+		select {
+		case <-p.finished:
+			return p.received, p.err
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// finish handles the response. If the caller has given up, the messages return to the queue.
+func (p *pendingReceive) finish(received []delivery, err error) {
+	if !p.decided.Swap(true) {
+		p.received, p.err = received, err
+		close(p.finished)
+		return
+	}
+	p.release(received)
+	if p.watch != nil {
+		p.watch.Wake()
+	}
+}
+
+// release requeues messages that no client has seen, without counting their delivery.
+func (p *pendingReceive) release(received []delivery) {
+	if len(received) == 0 {
+		return
+	}
+	in := settleCall{Queue: p.queue.Name}
+	for _, d := range received {
+		in.Settlements = append(in.Settlements, core.Settlement{Receipt: d.Receipt, Action: core.SettleUnseen})
+	}
+	p.conn.forgetLeases(in.Settlements)
+	settleMethod.notify(p.conn, p.client, in)
+}
+
+func serveReceive(s *inbound, c *core.Client, in receiveCall, respond func([]delivery, error)) error {
+	if _, err := s.route(in.Queue); err != nil {
+		return err
+	}
+	parsed, err := s.selector(in.Selector)
+	if err != nil {
+		return err
+	}
+	o := core.ReceiveOptions{
+		Max: in.Max, MaxBytes: in.MaxBytes, Visibility: in.Visibility, AttemptID: in.AttemptID, Selector: parsed,
+		MoreCredit: in.MoreCredit, ReplayOnly: in.ReplayOnly, Owner: s.owner(c, in.Owner), Consumer: s.consumer(c, in.Consumer),
+	}
+	w := s.watches.get(s.peer, in.Watch)
+	s.running.Go(func() { // a receive can wait for storage or for a commit
+		out, err := w.receive(s.peer.Context(), c, in.Queue.Name, o)
+		if len(out) > 0 && in.dropsWatch() {
+			s.watches.cancel(in.Watch)
+		}
+		if err == core.ErrNoQueue && !s.router.isHome() {
+			err = unavailable(s.shard) // only the home shard can tell that a queue does not exist
+		}
+		encoded := make([]delivery, len(out))
+		for i, d := range out {
+			encoded[i] = delivery{message.Standalone(d.Stored), d.State, d.Receipt, d.Redelivered, d.FirstOfGroup}
+		}
+		respond(encoded, err)
+	})
+	return nil
+}

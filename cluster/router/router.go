@@ -1,0 +1,177 @@
+package router
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/leasemq/broker/cluster/link"
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
+)
+
+// DefaultPatience is the default of Options.Patience. It is twice the default lease of a primary.
+const DefaultPatience = 4 * time.Second
+
+// retryInterval is the pause before background work is tried again.
+const retryInterval = 250 * time.Millisecond
+
+// Options configures a Router.
+type Options struct {
+	Engine *core.Engine
+	// Generation and Epoch identify the engine's term within its shard. Other shards prefer links from later terms.
+	Generation, Epoch uint32
+	// Dial connects to the Listener of another shard's current primary. The connection must be authenticated.
+	Dial func(ctx context.Context, shard int) (net.Conn, error)
+	// Shards applies to the home shard. It adds the shards from 1 to Shards-1 that have never been added.
+	Shards int
+	// Patience is how long a call waits for a shard that has become unreachable.
+	Patience time.Duration
+	// Memory, if set, is charged for the leases and memory queues of sessions on other shards.
+	Memory *budget.Pool
+	// OnShardAdded, if set, is called on the home shard after [Router.Add] has made a shard active.
+	OnShardAdded func(context.Context)
+	Logger       *slog.Logger // defaults to slog.Default()
+}
+
+// Router connects one engine to the other shards. It is safe for concurrent use.
+//
+// On the home shard, a Router does nothing until another shard is added or connects.
+type Router struct {
+	options     Options
+	shard       int
+	log         *slog.Logger
+	broker      *core.Client // acts as the broker itself, on this shard only
+	definitions core.Definitions
+	homeRoute   core.Route // route of an internal queue
+
+	shards   shardList
+	peers    peerSet
+	catalog  *catalog
+	handlers handlers
+	lastID   atomic.Uint64 // source of the IDs of watches, sessions and consumers
+
+	// gate is held for reading from the check that this shard takes sends until the engine has accepted the send. Once
+	// it has been locked for writing, no send that passed an earlier check is still on its way.
+	gate sync.RWMutex
+
+	activation sync.Once
+	ctx        context.Context // canceled by Close
+	cancel     context.CancelFunc
+	work       sync.WaitGroup
+}
+
+// seam implements core.Router.
+type seam struct {
+	publisher
+	*receiver
+	settler
+	sessionRouter
+	queueRouter
+	homeRouter
+	*catalog
+}
+
+// Open starts a router for an engine. Call it before the engine serves clients, and then call [Router.Serve].
+func Open(ctx context.Context, o Options) (*Router, error) {
+	o.Patience = cmp.Or(o.Patience, DefaultPatience)
+	home := []int{core.HomeShard}
+	r := &Router{
+		options: o, shard: o.Engine.Shard(), log: cmp.Or(o.Logger, slog.Default()), definitions: o.Engine.Definitions(),
+		broker:    o.Engine.Client(core.Principal{Broker: true}).Local(),
+		homeRoute: core.Route{Placement: core.Placement{Sends: home, Partitions: home}, Config: new(core.QueueConfig)},
+	}
+	r.ctx, r.cancel = context.WithCancel(context.Background())
+	r.shards.router, r.peers.router, r.catalog, r.handlers = r, r, newCatalog(r), newHandlers()
+	err := r.catalog.loadTombstones(ctx)
+	if err == nil {
+		err = r.shards.load(ctx)
+	}
+	if err != nil {
+		r.Close()
+		return nil, fmt.Errorf("load the list of shards: %w", err)
+	}
+	return r, nil
+}
+
+// Serve accepts links from other shards on ln until the router is closed. It does not block, and closes ln at the end.
+func (r *Router) Serve(ln net.Listener) {
+	r.work.Go(func() {
+		err := link.Serve(r.ctx, ln, link.ServerOptions{
+			Self: r.endpoint(), Confirm: r.broker.ConfirmPrimary, Logger: r.log,
+			Accept: func(p *link.Peer) link.Handler { return newInbound(r, p) },
+		})
+		if err != nil && r.ctx.Err() == nil {
+			r.log.Error("accepting links from other shards failed", "error", err)
+		}
+	})
+}
+
+// Close ends all links and waits for the router's goroutines. Later operations that need another shard fail.
+func (r *Router) Close() {
+	r.cancel()
+	r.work.Wait()
+}
+
+// Sharded reports whether the cluster has more than one shard.
+func (r *Router) Sharded() bool { return r.shards.current() != nil || !r.isHome() }
+
+func (r *Router) isHome() bool { return r.shard == core.HomeShard }
+
+func (r *Router) endpoint() link.Endpoint {
+	return link.Endpoint{Shard: r.shard, Generation: r.options.Generation, Epoch: r.options.Epoch}
+}
+
+// activate attaches the router to its engine.
+func (r *Router) activate() {
+	r.activation.Do(func() {
+		r.options.Engine.SetRouter(seam{
+			publisher{r}, newReceiver(r), settler{r}, sessionRouter{r}, queueRouter{r}, homeRouter{r}, r.catalog,
+		})
+		r.work.Go(r.catalog.maintain)
+	})
+}
+
+// sleep waits for d, and reports whether ctx and the router are still running.
+func (r *Router) sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+		return true
+	case <-ctx.Done():
+	case <-r.ctx.Done():
+	}
+	return false
+}
+
+// signal tells any number of goroutines that some state has changed. Call wait before reading the state.
+type signal struct {
+	mu sync.Mutex
+	ch chan struct{}
+}
+
+// wait returns a channel that the next broadcast closes.
+func (s *signal) wait() <-chan struct{} {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.ch == nil {
+		s.ch = make(chan struct{})
+	}
+	return s.ch
+}
+
+func (s *signal) broadcast() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.ch != nil {
+		close(s.ch)
+		s.ch = nil
+	}
+}
+
+// Reaches reports whether a shard is responding to calls.
+func (r *Router) Reaches(shard int) bool { return shard == r.shard || r.peers.leastBusy(shard) != nil }

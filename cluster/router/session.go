@@ -1,0 +1,389 @@
+package router
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+
+	"github.com/leasemq/broker/cluster/link"
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
+)
+
+// conn is one link to another shard, with the state that this node's clients have on that shard. The shard discards
+// the state when the link ends.
+type conn struct {
+	peer  *peer
+	shard int
+	link  *link.Link
+
+	// mu is also held while writing a call that refers to this state, so that the shard sees the changes in order.
+	mu        sync.Mutex
+	ended     bool
+	watches   map[*core.Watch]*remoteWatch
+	watchByID map[uint64]*remoteWatch
+	sessions  map[*core.Owner]*session
+	holders   map[core.Seq]*session // the session that holds each lease
+	memory    map[string]memoryQueue
+	consumers map[*core.Consumer]uint64
+}
+
+// session is the calling side of a core.Owner on another shard.
+type session struct {
+	id     uint64
+	client *core.Client
+	leases map[core.Seq]struct{}
+	queues map[string]struct{} // memory queues
+}
+
+type memoryQueue struct {
+	session    *session
+	onOverflow func() // may be nil
+}
+
+func newConn(p *peer) *conn {
+	return &conn{
+		peer: p, shard: p.shard, watches: map[*core.Watch]*remoteWatch{}, watchByID: map[uint64]*remoteWatch{},
+		sessions: map[*core.Owner]*session{}, holders: map[core.Seq]*session{}, memory: map[string]memoryQueue{},
+		consumers: map[*core.Consumer]uint64{},
+	}
+}
+
+// end runs after the link has ended. It interrupts the sessions that lose something, and makes all watches ask the next
+// link.
+func (k *conn) end(reason error) {
+	var interrupted []*core.Client
+	k.mu.Lock()
+	k.ended = true
+	for _, s := range k.sessions {
+		if len(s.leases)+len(s.queues) > 0 {
+			interrupted = append(interrupted, s.client)
+		}
+	}
+	watches := k.watches
+	k.watches, k.watchByID = nil, nil
+	k.mu.Unlock()
+	for _, c := range interrupted {
+		c.Interrupt(reason)
+	}
+	for w := range watches {
+		w.Wake()
+	}
+}
+
+func (k *conn) onEvent(op link.Op, decode func(any) error) error {
+	var id uint64
+	var name string
+	switch op {
+	case wakeEvent:
+		if err := decode(&id); err != nil {
+			return err
+		}
+		k.wake(id)
+	case overflowEvent:
+		if err := decode(&name); err != nil {
+			return err
+		}
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		if f := k.memory[name].onOverflow; f != nil {
+			k.peer.router.work.Go(f)
+		}
+	case evictedEvent:
+		if err := decode(&id); err != nil {
+			return err
+		}
+		if c := k.clientOf(id); c != nil {
+			c.Interrupt(fmt.Errorf("shard %d: %w", k.shard, budget.ErrExhausted))
+		}
+	default:
+		return decode(nil)
+	}
+	return nil
+}
+
+func (k *conn) clientOf(sessionID uint64) *core.Client {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	for _, s := range k.sessions {
+		if s.id == sessionID {
+			return s.client
+		}
+	}
+	return nil
+}
+
+// sessionLocked returns the session of an owner, and creates it if necessary. It returns nil if the owner has been
+// released.
+func (k *conn) sessionLocked(c *core.Client, o *core.Owner) *session {
+	if o.Released() {
+		return nil
+	}
+	s := k.sessions[o]
+	if s == nil {
+		s = &session{id: k.peer.router.lastID.Add(1), client: c, leases: map[core.Seq]struct{}{}, queues: map[string]struct{}{}}
+		k.sessions[o] = s
+	}
+	return s
+}
+
+// startReceive sends a receive, and records the watch and the leases that result from it.
+func (k *conn) startReceive(p *pendingReceive, o *core.ReceiveOptions) error {
+	in := receiveCall{
+		Queue: p.queue, Max: o.Max, MaxBytes: o.MaxBytes, Visibility: o.Visibility, AttemptID: o.AttemptID,
+		MoreCredit: o.MoreCredit, ReplayOnly: o.ReplayOnly,
+	}
+	if o.Selector != nil {
+		in.Selector = o.Selector.Text()
+	}
+	k.mu.Lock()
+	if k.ended {
+		k.mu.Unlock()
+		k.peer.wakeWhenUsable(o.Watch)
+		return errSkipped
+	}
+	defer k.mu.Unlock()
+	var s *session
+	if o.Owner != nil {
+		if s = k.sessionLocked(p.client, o.Owner); s == nil {
+			return context.Canceled
+		}
+		in.Owner = s.id
+	}
+	if o.Consumer != nil && !o.Consumer.Closed() {
+		if k.consumers[o.Consumer] == 0 {
+			k.consumers[o.Consumer] = k.peer.router.lastID.Add(1)
+		}
+		in.Consumer = k.consumers[o.Consumer]
+	}
+	rw := new(remoteWatch)
+	if o.Watch != nil {
+		rw = k.watchLocked(o.Watch)
+		in.Watch = rw.id
+	}
+	dropsWatch := in.dropsWatch()
+	err := receiveMethod.start(k, p.client, in, func(received []delivery, err error) {
+		k.received(s, rw, dropsWatch, received, err)
+		p.finish(received, err)
+	})
+	if err != nil {
+		if rw.watch != nil {
+			k.refuseLocked(rw)
+		}
+		return errSkipped
+	}
+	rw.state, rw.woken, rw.served = watchReceiving, false, true
+	return nil
+}
+
+// received updates a session, which may be nil, and a watch with the response to a receive.
+func (k *conn) received(s *session, rw *remoteWatch, dropsWatch bool, received []delivery, err error) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	switch {
+	case rw.watch == nil:
+	case isAny(err, core.ErrShardUnavailable, core.ErrOutcomeUnknown):
+		k.refuseLocked(rw)
+	case err == nil && len(received) == 0 && !rw.woken:
+		rw.state = watchParked
+	default:
+		rw.state, rw.served = watchReady, len(received) == 0 || !dropsWatch
+	}
+	if s == nil || s.leases == nil {
+		return // the receive has no session, or the session has ended and the shard releases the messages
+	}
+	for i := range received {
+		seq := received[i].Receipt.Ref.Seq
+		k.forgetLeaseLocked(seq)
+		s.leases[seq], k.holders[seq] = struct{}{}, s
+	}
+}
+
+// forgetLeases records that settlements are about to end session leases.
+func (k *conn) forgetLeases(settlements []core.Settlement) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	for i := range settlements {
+		k.forgetLeaseLocked(settlements[i].Receipt.Ref.Seq)
+	}
+}
+
+func (k *conn) forgetLeaseLocked(seq core.Seq) {
+	if s := k.holders[seq]; s != nil {
+		delete(s.leases, seq)
+		delete(k.holders, seq)
+	}
+}
+
+// forgetMemoryQueue records that a memory queue no longer exists.
+func (k *conn) forgetMemoryQueue(name string) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if q, ok := k.memory[name]; ok {
+		delete(q.session.queues, name)
+		delete(k.memory, name)
+	}
+}
+
+type releaseCall struct {
+	Owner  uint64
+	Failed []core.Seq // the deliveries that count as failures
+}
+
+type closeGroupCall struct {
+	Consumer uint64
+	Receipt  core.Receipt
+}
+
+type declareMemoryCall struct {
+	Name   string
+	Config core.QueueConfig
+	Owner  uint64
+}
+
+// sessionRouter implements core.SessionRouter.
+type sessionRouter struct{ router *Router }
+
+// eachConn calls f for every open link, with the link's state locked.
+func (v sessionRouter) eachConn(f func(k *conn)) {
+	for _, p := range v.router.peers.all() {
+		if k := p.current.Load(); k != nil {
+			k.mu.Lock()
+			f(k)
+			k.mu.Unlock()
+		}
+	}
+}
+
+// ReleaseOwner implements core.Router. It does not wait: each shard releases the session before any later call from
+// this node.
+func (v sessionRouter) ReleaseOwner(o *core.Owner, failed func(core.MessageKey) bool) {
+	v.eachConn(func(k *conn) {
+		s := k.sessions[o]
+		if s == nil {
+			return
+		}
+		in := releaseCall{Owner: s.id}
+		for seq := range s.leases {
+			delete(k.holders, seq)
+			if failed != nil && !s.client.Interrupted() && failed(core.MessageKey{Shard: uint16(k.shard), Seq: seq}) {
+				in.Failed = append(in.Failed, seq)
+			}
+		}
+		for name := range s.queues {
+			delete(k.memory, name)
+		}
+		delete(k.sessions, o)
+		s.leases, s.queues = nil, nil
+		releaseOwnerMethod.notify(k, v.router.broker, in)
+	})
+}
+
+// CancelWatch implements core.Router.
+func (v sessionRouter) CancelWatch(w *core.Watch) {
+	for _, p := range v.router.peers.all() {
+		p.cancelWatch(w)
+	}
+}
+
+// CloseConsumer implements core.Router.
+func (v sessionRouter) CloseConsumer(consumer *core.Consumer) {
+	v.eachConn(func(k *conn) {
+		if id := k.consumers[consumer]; id != 0 {
+			delete(k.consumers, consumer)
+			closeConsumerMethod.notify(k, v.router.broker, id)
+		}
+	})
+}
+
+// CloseGroup implements core.Router.
+func (v sessionRouter) CloseGroup(consumer *core.Consumer, r core.Receipt) {
+	v.eachConn(func(k *conn) {
+		if id := k.consumers[consumer]; id != 0 && k.shard == int(r.Shard) {
+			closeGroupMethod.notify(k, v.router.broker, closeGroupCall{id, r})
+		}
+	})
+}
+
+// DeclareMemory implements core.Router.
+func (v sessionRouter) DeclareMemory(c *core.Client, name string, cfg core.QueueConfig, o *core.Owner, closed func()) (core.Queue, error) {
+	r := v.router
+	return await(r.ctx, func(done func(core.Queue, error)) error {
+		return r.peers.withConn(r.ctx, core.HomeShard, func(k *conn) error {
+			k.mu.Lock()
+			defer k.mu.Unlock()
+			s := k.sessionLocked(c, o)
+			if s == nil {
+				return context.Canceled
+			}
+			return declareMemoryMethod.start(k, c, declareMemoryCall{name, cfg, s.id}, func(q core.Queue, err error) {
+				k.mu.Lock()
+				if err == nil && s.queues != nil {
+					s.queues[q.Name], k.memory[q.Name] = struct{}{}, memoryQueue{s, closed}
+				}
+				k.mu.Unlock()
+				done(q, err)
+			})
+		})
+	})
+}
+
+// owner returns the session with the given ID, and creates it if necessary. It returns nil for ID 0.
+func (s *inbound) owner(c *core.Client, id uint64) *core.Owner {
+	if id != 0 && s.owners[id] == nil {
+		o := c.NewOwner()
+		o.Account = s.router.options.Memory.Open(0, func() { s.peer.Event(evictedEvent, id) })
+		o.Account.SetUser(c.Principal().Name)
+		s.owners[id] = o
+	}
+	return s.owners[id]
+}
+
+func (s *inbound) releaseOwner(id uint64, failed []core.Seq) error {
+	o := s.owners[id]
+	if o == nil {
+		return nil
+	}
+	delete(s.owners, id)
+	defer o.Account.Close()
+	return s.router.broker.ReleaseOwner(o, func(k core.MessageKey) bool { return slices.Contains(failed, k.Seq) })
+}
+
+// consumer returns the consumer with the given ID, and creates it if necessary. It returns nil for ID 0.
+func (s *inbound) consumer(c *core.Client, id uint64) *core.Consumer {
+	if id != 0 && s.consumers[id] == nil {
+		s.consumers[id] = c.NewConsumer()
+	}
+	return s.consumers[id]
+}
+
+func handleSessions(h handlers) {
+	cancelWatchMethod.handle(h, func(s *inbound, _ *core.Client, id uint64, _ func(none, error)) error {
+		s.watches.cancel(id)
+		return nil
+	})
+	releaseOwnerMethod.handle(h, func(s *inbound, _ *core.Client, in releaseCall, _ func(none, error)) error {
+		return s.releaseOwner(in.Owner, in.Failed)
+	})
+	closeConsumerMethod.handle(h, func(s *inbound, _ *core.Client, id uint64, _ func(none, error)) error {
+		if k := s.consumers[id]; k != nil {
+			delete(s.consumers, id)
+			k.Close()
+		}
+		return nil
+	})
+	closeGroupMethod.handle(h, func(s *inbound, _ *core.Client, in closeGroupCall, _ func(none, error)) error {
+		if k := s.consumers[in.Consumer]; k != nil {
+			k.CloseGroup(in.Receipt)
+		}
+		return nil
+	})
+	declareMemoryMethod.handle(h, func(s *inbound, c *core.Client, in declareMemoryCall, respond func(core.Queue, error)) error {
+		q, err := c.DeclareMemory(in.Name, in.Config, s.owner(c, in.Owner), func() { s.peer.Event(overflowEvent, in.Name) })
+		if err == nil {
+			respond(q, nil)
+		}
+		return err
+	})
+}

@@ -1,0 +1,187 @@
+package router
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/leasemq/broker/cluster/link"
+	"github.com/leasemq/broker/core"
+)
+
+// wakeTimeout is how long a shard reserves messages for a watch that has fired. If no receive follows, the next waiter
+// is woken, so that a frozen router cannot hold up the queue.
+const wakeTimeout = 250 * time.Millisecond
+
+// watchState is what a router knows about one partition on behalf of one watch.
+type watchState uint8
+
+const (
+	watchReady     watchState = iota // the partition may have messages
+	watchReceiving                   // a receive is pending
+	watchParked                      // the partition was empty, and sends a wakeEvent when that changes
+	watchRefused                     // the receive was refused; a timer makes the watch ready again
+)
+
+// remoteWatch is the calling side of a watch on one partition. It is guarded by conn.mu.
+type remoteWatch struct {
+	id     uint64
+	watch  *core.Watch
+	state  watchState
+	woken  bool // a wakeEvent has arrived since the last receive was sent; it can overtake the response
+	served bool // the other shard has a servedWatch with this ID
+}
+
+// watchState returns the state of w, which may be nil.
+func (k *conn) watchState(w *core.Watch) watchState {
+	if w == nil {
+		return watchReady
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if rw := k.watches[w]; rw != nil {
+		return rw.state
+	}
+	return watchReady
+}
+
+// watchLocked returns the state for w, and creates it if necessary.
+func (k *conn) watchLocked(w *core.Watch) *remoteWatch {
+	rw := k.watches[w]
+	if rw == nil {
+		rw = &remoteWatch{id: k.peer.router.lastID.Add(1), watch: w}
+		k.watches[w], k.watchByID[rw.id] = rw, rw
+	}
+	return rw
+}
+
+// refuseLocked keeps the watch from asking the partition again for a short time.
+func (k *conn) refuseLocked(rw *remoteWatch) {
+	rw.state = watchRefused
+	time.AfterFunc(retryInterval, func() { k.wake(rw.id) })
+}
+
+// wake marks a watch's partition as ready and fires the watch.
+func (k *conn) wake(id uint64) {
+	k.mu.Lock()
+	rw := k.watchByID[id]
+	if rw != nil {
+		if rw.woken = true; rw.state != watchReceiving {
+			rw.state = watchReady
+		}
+	}
+	k.mu.Unlock()
+	if rw != nil {
+		rw.watch.Wake()
+	}
+}
+
+func (k *conn) cancelWatch(w *core.Watch) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if rw := k.watches[w]; rw != nil {
+		delete(k.watches, w)
+		delete(k.watchByID, rw.id)
+		if rw.served {
+			cancelWatchMethod.notify(k, k.peer.router.broker, rw.id)
+		}
+	}
+}
+
+// servedWatches holds the watches that one link has on this shard.
+type servedWatches struct {
+	mu   sync.Mutex
+	byID map[uint64]*servedWatch
+}
+
+// get returns the watch with the given ID, and creates it if necessary. It returns nil for ID 0.
+func (ws *servedWatches) get(peer *link.Peer, id uint64) *servedWatch {
+	if id == 0 {
+		return nil
+	}
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	w := ws.byID[id]
+	if w == nil {
+		w = new(servedWatch)
+		w.watch = core.NewWatch(func() {
+			w.woken.Store(true)
+			if old := w.timer.Swap(time.AfterFunc(wakeTimeout, w.passOn)); old != nil {
+				old.Stop()
+			}
+			peer.Event(wakeEvent, id)
+		})
+		ws.byID[id] = w
+	}
+	return w
+}
+
+func (ws *servedWatches) cancel(id uint64) {
+	ws.mu.Lock()
+	w := ws.byID[id]
+	delete(ws.byID, id)
+	ws.mu.Unlock()
+	if w != nil {
+		w.close()
+	}
+}
+
+// cancelAll cancels every watch. No other method may be running.
+func (ws *servedWatches) cancelAll() {
+	for id := range ws.byID {
+		ws.cancel(id)
+	}
+}
+
+// servedWatch is the serving side of a watch.
+type servedWatch struct {
+	mu     sync.Mutex // serializes the use of watch; the watch's callback must not take it
+	watch  *core.Watch
+	timer  atomic.Pointer[time.Timer] // runs passOn
+	woken  atomic.Bool                // the watch has fired, and no receive has followed
+	closed atomic.Bool
+}
+
+// receive receives with the watch, which may be nil.
+func (w *servedWatch) receive(ctx context.Context, c *core.Client, name string, o core.ReceiveOptions) ([]core.Delivery, error) {
+	if w != nil {
+		w.mu.Lock()
+		defer w.unlock()
+		w.forgetWakeup()
+		o.Watch = w.watch
+	}
+	return c.Receive(ctx, name, o, nil)
+}
+
+func (w *servedWatch) forgetWakeup() {
+	w.woken.Store(false)
+	if t := w.timer.Load(); t != nil {
+		t.Stop()
+	}
+}
+
+// passOn gives the wakeup to the queue's next waiter.
+func (w *servedWatch) passOn() {
+	w.mu.Lock()
+	defer w.unlock()
+	if w.woken.Swap(false) {
+		w.watch.Cancel()
+	}
+}
+
+// close cancels the watch without waiting. If a receive is using the watch, that receive cancels it when it ends.
+func (w *servedWatch) close() {
+	w.closed.Store(true)
+	if w.mu.TryLock() {
+		defer w.mu.Unlock()
+		w.watch.Cancel()
+		w.forgetWakeup()
+	}
+}
+
+func (w *servedWatch) unlock() {
+	if w.mu.Unlock(); w.closed.Load() {
+		w.close()
+	}
+}

@@ -1,0 +1,37 @@
+package node
+
+import (
+	"context"
+
+	"github.com/leasemq/broker/cluster/router"
+	"github.com/leasemq/broker/core"
+)
+
+// openRouter connects the term's engine to the other shards. A standalone node has no router.
+func (t *term) openRouter(ctx context.Context) (err error) {
+	n := t.node
+	if n.replica == nil {
+		return nil
+	}
+	generation, epoch := n.replica.Endpoint()
+	t.router, err = router.Open(ctx, router.Options{
+		Engine: t.engine, Generation: generation, Epoch: epoch, Dial: n.replica.DialShard, Shards: n.config.Cluster.Shards,
+		Patience: max(2*n.config.Cluster.Lease, router.DefaultPatience), Memory: n.memory.clients, Logger: n.log,
+		OnShardAdded: func(ctx context.Context) {
+			if err := t.provision(ctx); err != nil {
+				n.log.Error("creating the configured queues failed", "error", err)
+			}
+		},
+	})
+	return err
+}
+
+// provision creates the queues and bindings that the configuration declares. Only the home shard does so, and it does
+// not wait for the other shards, which may not be running yet.
+func (t *term) provision(ctx context.Context) error {
+	n := t.node
+	if t.engine.Shard() != core.HomeShard {
+		return nil
+	}
+	return provisioner{t.engine.Client(core.Principal{Broker: true}).Local(), n.plugins.policy(), n.log}.provision(ctx, n.config)
+}
