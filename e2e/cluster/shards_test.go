@@ -41,6 +41,7 @@ func TestClusterCommandsActOnTheAddressedShard(t *testing.T) {
 	n := harness.StartNode(t, "--data", standalone)
 	harness.CLI(t, n, "queue", "create", "adopted")
 	n.Stop()
+	must(t, os.WriteFile(filepath.Join(standalone, "SHARD"), []byte("1\n"), 0o600)) // as in a backup of shard 1
 	_, err := runBroker(t, "cluster", "adopt", standalone, a.Dir)
 	must(t, err)
 	s.Start()
