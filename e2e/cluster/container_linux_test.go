@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/e2e/history"
 )
 
 // containerNetwork simulates a network of containers, in which nodes find each other by host name and their IP
@@ -81,7 +82,7 @@ func checkContainerNetwork(t *testing.T, wildcard, prefix, mask string) {
 	}
 	n.publish()
 	tc := &testCluster{
-		t: t, recorder: newRecorder(),
+		t: t, recorder: history.NewRecorder(),
 		a: n.node(0, "--listen", wildcard),
 		b: n.node(1, "--listen", wildcard, "--cluster-advertise", "mq-b"),
 		w: n.node(2, "--listen", "mq-w", "--witness"),

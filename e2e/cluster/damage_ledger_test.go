@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/e2e/history"
 )
 
 const (
@@ -41,7 +42,7 @@ func newLedger(t *testing.T, r *rand.Rand, addrs ...string) *ledger {
 	t.Helper()
 	l := &ledger{t: t, r: rand.New(rand.NewPCG(r.Uint64(), 0)), expected: make(map[string]expectation)}
 	l.client = (&clusterLoad{addrs: addrs}).newClient(callTimeout, r.Uint64())
-	t.Cleanup(l.client.close)
+	t.Cleanup(l.client.Close)
 	l.createQueue()
 	return l
 }
@@ -55,8 +56,8 @@ func (l *ledger) createQueue() {
 }
 
 func (l *ledger) call(action string, in, out any) error {
-	if o, rejection := l.client.callOnce(action, in, out); o != outcomeOK {
-		return fmt.Errorf("%s failed on %s (error response: %q)", action, l.client.lastAddr, rejection)
+	if o, rejection := l.client.CallOnce(action, in, out); o != history.OK {
+		return fmt.Errorf("%s failed on %s (error response: %q)", action, l.client.Address, rejection)
 	}
 	return nil
 }

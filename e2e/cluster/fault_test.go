@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/e2e/history"
 )
 
 // loadStep is the number of sends, and also the number of deletes, that a test waits for before and after each fault.
@@ -122,17 +123,17 @@ func TestFrozenStandbyDoesNotFillLog(t *testing.T) {
 	tc.awaitStandby()
 	l := &clusterLoad{t: t, recorder: tc.recorder, addrs: []string{primary.sqs}}
 	c := l.newClient(drainCallTimeout, 1)
-	defer c.close()
+	defer c.Close()
 	var q struct{ QueueUrl string }
-	if o, rejection := c.callWithRetry("CreateQueue", map[string]any{"QueueName": "large"}, &q); o != outcomeOK {
+	if o, rejection := c.CallWithRetry("CreateQueue", map[string]any{"QueueName": "large"}, &q); o != history.OK {
 		t.Fatalf("create queue: %s", rejection)
 	}
 	standby.freeze()
 	tc.logEvent("froze the standby, " + standby.name)
 	text := strings.Repeat("x", body)
 	for sent := 0; sent < 2*size; sent += body {
-		// A send can fail temporarily while the replication log is full, so use callWithRetry.
-		if o, rejection := c.callWithRetry("SendMessage", harness.SQSSend{QueueUrl: q.QueueUrl, MessageBody: text}, nil); o != outcomeOK {
+		// A send can fail temporarily while the replication log is full, so use CallWithRetry.
+		if o, rejection := c.CallWithRetry("SendMessage", harness.SQSSend{QueueUrl: q.QueueUrl, MessageBody: text}, nil); o != history.OK {
 			t.Fatalf("send after %d MiB: %s", sent>>20, rejection)
 		}
 	}
@@ -279,7 +280,7 @@ func (tc *testCluster) injectFault(m *member, r *rand.Rand) {
 // writes on purpose, it kills a broker that runs without fsync. The checks must then report violations.
 func TestClusterChecksFindLoss(t *testing.T) {
 	t.Parallel()
-	j := newRecorder()
+	j := history.NewRecorder()
 	args := []string{"--data", t.TempDir(), "--sync", "never", "--frontends", "sqs", "--log-level", "warn"}
 	for _, listener := range []string{"--sqs-listen", "--admin-listen"} {
 		args = append(args, listener, "127.0.0.1:"+freePorts(t, 1)[0])
@@ -290,13 +291,13 @@ func TestClusterChecksFindLoss(t *testing.T) {
 	l := startLoad(t, j, m.process.SQS)
 	for range 3 {
 		l.awaitProgress(loadStep)
-		fault := op{Kind: opFault, Outcome: outcomeOK, Node: "kill", Call: j.now()}
+		fault := history.Op{Kind: history.Fault, Outcome: history.OK, Node: "kill", Call: j.Now()}
 		m.kill()
 		m.start()
-		j.add(fault)
+		j.Add(fault)
 	}
 	l.drain()
-	found := violations(j.all())
+	found := history.Violations(j.All())
 	if len(found) == 0 {
 		t.Fatal("the broker was killed with fsync disabled, but the checks found no data loss")
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/e2e/history"
 )
 
 // Workload parameters, sized so that two cores can run three nodes and the linearizability checks.
@@ -29,13 +30,12 @@ const (
 	loadMaxBacklog   = 500
 	callTimeout      = 4 * time.Second
 	drainCallTimeout = 20 * time.Second
-	retryDelay       = 50 * time.Millisecond // delay after a failed request
 )
 
 // clusterLoad runs SQS clients against a cluster and records their operations.
 type clusterLoad struct {
 	t        *testing.T
-	recorder *recorder
+	recorder *history.Recorder
 	addrs    []string // SQS addresses that clients rotate through
 	urls     map[string]string
 
@@ -57,11 +57,11 @@ type loadGroup struct {
 }
 
 // startLoad creates the queues and starts the clients. Call finish to stop the clients and check the history.
-func startLoad(t *testing.T, j *recorder, addrs ...string) *clusterLoad {
+func startLoad(t *testing.T, j *history.Recorder, addrs ...string) *clusterLoad {
 	t.Helper()
 	l := &clusterLoad{t: t, recorder: j, addrs: addrs, urls: make(map[string]string), backlog: make(map[string]*atomic.Int64)}
 	c := l.newClient(callTimeout, rand.Uint64())
-	defer c.close()
+	defer c.Close()
 	visibility := strconv.Itoa(int(loadVisibility / time.Second))
 	for name, attributes := range map[string]map[string]string{
 		loadStandard: {"VisibilityTimeout": visibility},
@@ -69,11 +69,11 @@ func startLoad(t *testing.T, j *recorder, addrs ...string) *clusterLoad {
 	} {
 		var out struct{ QueueUrl string }
 		err := harness.Eventually(clusterTimeout, func() (bool, error) {
-			o, rejection := c.callOnce("CreateQueue", map[string]any{"QueueName": name, "Attributes": attributes}, &out)
+			o, rejection := c.CallOnce("CreateQueue", map[string]any{"QueueName": name, "Attributes": attributes}, &out)
 			if rejection != "" {
 				return false, errors.New(rejection)
 			}
-			return o == outcomeOK, nil
+			return o == history.OK, nil
 		})
 		if err != nil {
 			t.Fatalf("create queue %s: %v", name, err)
@@ -96,7 +96,7 @@ func startLoad(t *testing.T, j *recorder, addrs ...string) *clusterLoad {
 func (l *clusterLoad) start(f func(*loadClient)) {
 	c := l.newClient(callTimeout, rand.Uint64())
 	l.wg.Go(func() {
-		defer c.close()
+		defer c.Close()
 		for !l.stopped.Load() {
 			f(c)
 			time.Sleep(loadPause)
@@ -113,13 +113,13 @@ func (l *clusterLoad) stop() {
 // awaitProgress waits for n more successful sends and n more successful deletes.
 func (l *clusterLoad) awaitProgress(n int) {
 	l.t.Helper()
-	sends, deletes := l.recorder.count(opSend)+n, l.recorder.count(opDelete)+n
+	sends, deletes := l.recorder.Count(history.Send)+n, l.recorder.Count(history.Delete)+n
 	err := harness.Eventually(clusterTimeout, func() (bool, error) {
 		time.Sleep(pollInterval)
-		return l.recorder.count(opSend) >= sends && l.recorder.count(opDelete) >= deletes, nil
+		return l.recorder.Count(history.Send) >= sends && l.recorder.Count(history.Delete) >= deletes, nil
 	})
 	if err != nil {
-		l.t.Fatalf("waiting for %d more sends and deletes: %v; %s", n, err, l.recorder.totals())
+		l.t.Fatalf("waiting for %d more sends and deletes: %v; %s", n, err, l.recorder.Totals())
 	}
 }
 
@@ -127,7 +127,7 @@ func (l *clusterLoad) awaitProgress(n int) {
 func (l *clusterLoad) finish() {
 	l.t.Helper()
 	l.drain()
-	l.recorder.verify(l.t)
+	l.recorder.Verify(l.t)
 }
 
 // drain stops the clients, then receives and deletes all remaining messages.
@@ -135,7 +135,7 @@ func (l *clusterLoad) drain() {
 	l.t.Helper()
 	l.stop()
 	c := l.newClient(drainCallTimeout, 0)
-	defer c.close()
+	defer c.Close()
 	// Messages that the clients received but did not delete are still hidden. To get them, the first long polls wait
 	// longer than the visibility timeout.
 	wait := int(loadVisibility/time.Second) + 1
@@ -165,9 +165,9 @@ func (l *clusterLoad) produce(c *loadClient) {
 		return
 	}
 	id := "s" + strconv.FormatInt(l.sends.Add(1), 10)
-	o := op{Kind: opSend, Queue: loadStandard, ID: id, Call: l.recorder.now()}
+	o := history.Op{Kind: history.Send, Queue: loadStandard, ID: id, Call: l.recorder.Now()}
 	var out harness.SQSSendResult
-	o.Outcome, o.Rejection = c.callOnce("SendMessage", harness.SQSSend{QueueUrl: l.urls[loadStandard], MessageBody: id}, &out)
+	o.Outcome, o.Rejection = c.CallOnce("SendMessage", harness.SQSSend{QueueUrl: l.urls[loadStandard], MessageBody: id}, &out)
 	o.MessageID = out.MessageId
 	c.record(o)
 }
@@ -178,13 +178,13 @@ func (l *clusterLoad) produceFIFO(c *loadClient) {
 		return
 	}
 	id := "f" + strconv.FormatInt(l.sends.Add(1), 10)
-	o := op{Kind: opSend, Queue: loadFIFO, ID: id, Group: l.group(c.r), Call: l.recorder.now()}
+	o := history.Op{Kind: history.Send, Queue: loadFIFO, ID: id, Group: l.group(c.r), Call: l.recorder.Now()}
 	in := harness.SQSSend{QueueUrl: l.urls[loadFIFO], MessageBody: id + " " + o.Group, MessageGroupId: o.Group, MessageDeduplicationId: id}
 	var out harness.SQSSendResult
-	o.Outcome, o.Rejection = c.callWithRetry("SendMessage", in, &out)
+	o.Outcome, o.Rejection = c.CallWithRetry("SendMessage", in, &out)
 	o.MessageID = out.MessageId
-	if o.Outcome == outcomeOK {
-		o.setSequence(out.SequenceNumber)
+	if o.Outcome == history.OK {
+		o.SetSequence(out.SequenceNumber)
 	}
 	c.record(o)
 }
@@ -211,22 +211,22 @@ func (l *clusterLoad) consume(c *loadClient, queue string, limit int) {
 // receiveAndDelete receives one batch of messages and deletes them, except for a random percentage given by
 // skipPercent. It returns the batch size and whether the receive succeeded.
 func (l *clusterLoad) receiveAndDelete(c *loadClient, queue string, limit, wait, skipPercent int) (int, bool) {
-	o := op{Kind: opReceive, Queue: queue, Visibility: loadVisibility, Call: l.recorder.now()}
+	o := history.Op{Kind: history.Receive, Queue: queue, Visibility: loadVisibility, Call: l.recorder.Now()}
 	var out struct{ Messages []harness.SQSMessage }
-	o.Outcome, o.Rejection = c.callOnce("ReceiveMessage", harness.ReceiveInput(l.urls[queue], limit, wait), &out)
-	if o.Outcome != outcomeOK {
+	o.Outcome, o.Rejection = c.CallOnce("ReceiveMessage", harness.ReceiveInput(l.urls[queue], limit, wait), &out)
+	if o.Outcome != history.OK {
 		c.record(o)
 		return 0, false
 	}
-	took := make([]op, 0, len(out.Messages))
+	took := make([]history.Op, 0, len(out.Messages))
 	for _, m := range out.Messages {
 		got := o
 		got.ID, got.MessageID, got.Receipt = m.Body, m.MessageId, m.ReceiptHandle
 		if n, err := fmt.Sscan(m.Body, &got.ID, &got.Group); n < 1 {
 			got.Rejection = fmt.Sprintf("body %q: %v", m.Body, err)
 		}
-		if got.fifo() {
-			got.setSequence(m.Attributes["SequenceNumber"])
+		if got.FIFO() {
+			got.SetSequence(m.Attributes["SequenceNumber"])
 		}
 		c.record(got)
 		took = append(took, got)
@@ -235,106 +235,41 @@ func (l *clusterLoad) receiveAndDelete(c *loadClient, queue string, limit, wait,
 		if c.r.IntN(100) < skipPercent {
 			continue
 		}
-		d := op{Kind: opDelete, Queue: queue, Group: got.Group, ID: got.ID, Receipt: got.Receipt, Call: l.recorder.now()}
-		d.Outcome, d.Rejection = c.callWithRetry("DeleteMessage", map[string]any{"QueueUrl": l.urls[queue], "ReceiptHandle": got.Receipt}, nil)
+		d := history.Op{Kind: history.Delete, Queue: queue, Group: got.Group, ID: got.ID, Receipt: got.Receipt, Call: l.recorder.Now()}
+		d.Outcome, d.Rejection = c.CallWithRetry("DeleteMessage", map[string]any{"QueueUrl": l.urls[queue], "ReceiptHandle": got.Receipt}, nil)
 		c.record(d)
 	}
 	return len(took), true
 }
 
-// loadClient is an SQS client with at most one open connection.
+// loadClient is an SQS client that moves to the next address after a failure.
 type loadClient struct {
-	load     *clusterLoad
-	id       int
-	r        *rand.Rand
-	timeout  time.Duration      // per request
-	current  int                // index in load.addrs of the broker to use for the next request
-	lastAddr string             // target of the last request
-	conn     *harness.SQSClient // nil when disconnected
+	history.SQSClient
+	load *clusterLoad
+	id   int
+	r    *rand.Rand
 }
 
 func (l *clusterLoad) newClient(timeout time.Duration, seed uint64) *loadClient {
 	id := int(l.clients.Add(1))
 	r := rand.New(rand.NewPCG(seed, uint64(id)))
-	return &loadClient{load: l, id: id, r: r, timeout: timeout, current: r.IntN(len(l.addrs))}
+	current := r.IntN(len(l.addrs))
+	next := func() string {
+		current = (current + 1) % len(l.addrs)
+		return l.addrs[current]
+	}
+	return &loadClient{SQSClient: history.SQSClient{Timeout: timeout, NextAddress: next}, load: l, id: id, r: r}
 }
 
-func (c *loadClient) record(o op) {
-	if waiting := c.load.backlog[o.Queue]; waiting != nil && o.Outcome == outcomeOK {
+func (c *loadClient) record(o history.Op) {
+	if waiting := c.load.backlog[o.Queue]; waiting != nil && o.Outcome == history.OK {
 		switch o.Kind {
-		case opSend:
+		case history.Send:
 			waiting.Add(1)
-		case opDelete:
+		case history.Delete:
 			waiting.Add(-1)
 		}
 	}
-	o.Client, o.Node = c.id, c.lastAddr
-	c.load.recorder.add(o)
-}
-
-func (c *loadClient) close() {
-	if c.conn != nil {
-		_ = c.conn.Conn.Close()
-		c.conn = nil
-	}
-}
-
-// nextAddress disconnects and selects the next address.
-func (c *loadClient) nextAddress() {
-	c.close()
-	c.current = (c.current + 1) % len(c.load.addrs)
-	time.Sleep(retryDelay)
-}
-
-// callOnce sends one request without retrying. The outcome is:
-//   - outcomeOK if the request succeeded.
-//   - outcomeFailed if the client could not connect or got a 4xx status. For a 4xx, rejection holds the error text.
-//   - outcomeUnknown after any other error, because the broker may have processed the request.
-func (c *loadClient) callOnce(action string, in, out any) (o outcome, rejection string) {
-	c.lastAddr = c.load.addrs[c.current]
-	if c.conn == nil {
-		conn, err := harness.NewSQSClient(c.lastAddr, c.timeout)
-		if err != nil {
-			c.nextAddress()
-			return outcomeFailed, ""
-		}
-		c.conn = conn
-	}
-	err := c.conn.Call(action, in, out)
-	var rejected *harness.StatusError
-	switch {
-	case err == nil:
-		if c.conn.Conn.Closing() {
-			c.close()
-		}
-		return outcomeOK, ""
-	case errors.As(err, &rejected) && rejected.Status < 500:
-		return outcomeFailed, rejected.Error()
-	}
-	c.nextAddress()
-	return outcomeUnknown, ""
-}
-
-// callWithRetry retries an idempotent request until it succeeds, is rejected or clusterTimeout passes.
-func (c *loadClient) callWithRetry(action string, in, out any) (outcome, string) {
-	started := time.Now()
-	unknown := false
-	for {
-		o, rejection := c.callOnce(action, in, out)
-		switch {
-		case o == outcomeOK:
-			return o, ""
-		case rejection != "" && unknown:
-			return outcomeUnknown, "" // an earlier attempt may have succeeded
-		case rejection != "":
-			return o, rejection
-		}
-		unknown = unknown || o == outcomeUnknown
-		if time.Since(started) > clusterTimeout {
-			if unknown {
-				return outcomeUnknown, ""
-			}
-			return outcomeFailed, ""
-		}
-	}
+	o.Client, o.Node = c.id, c.Address
+	c.load.recorder.Add(o)
 }

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/e2e/history"
 )
 
 // The tests in this file are benchmarks that need an otherwise idle machine. See docs/failover.md.
@@ -57,10 +58,10 @@ func startMeasured(t *testing.T, binary string) *measuredCluster {
 	}
 	retry(t, "wait for a healthy cluster", tc.health)
 	client := c.clients.newClient(callTimeout, 0)
-	defer client.close()
+	defer client.Close()
 	for i := range measureQueues + 1 {
 		var out struct{ QueueUrl string }
-		if o, rejection := client.callWithRetry("CreateQueue", map[string]any{"QueueName": fmt.Sprint("q", i)}, &out); o != outcomeOK {
+		if o, rejection := client.CallWithRetry("CreateQueue", map[string]any{"QueueName": fmt.Sprint("q", i)}, &out); o != history.OK {
 			t.Fatalf("create queue: %s", rejection)
 		}
 		c.queues = append(c.queues, out.QueueUrl)
@@ -97,7 +98,7 @@ func (c *measuredCluster) load(rate int) (stop func() int) {
 	for i := range measureClients {
 		running.Go(func() {
 			client := c.clients.newClient(callTimeout, 0)
-			defer client.close()
+			defer client.Close()
 			for ctx.Err() == nil {
 				next := time.Now().Add(interval/2 + rand.N(interval+1))
 				deleted.Add(int64(cycleBatch(client, c.queues[i%measureQueues])))
@@ -118,15 +119,15 @@ func cycleBatch(client *loadClient, queue string) int {
 	for i := range sends {
 		sends[i] = harness.SQSSend{Id: strconv.Itoa(i), MessageBody: strings.Repeat("x", 200)}
 	}
-	client.callOnce("SendMessageBatch", map[string]any{"QueueUrl": queue, "Entries": sends}, nil)
+	client.CallOnce("SendMessageBatch", map[string]any{"QueueUrl": queue, "Entries": sends}, nil)
 	var got struct {
 		Messages []struct{ Id, ReceiptHandle string }
 	}
-	client.callOnce("ReceiveMessage", map[string]any{"QueueUrl": queue, "MaxNumberOfMessages": measureBatch}, &got)
+	client.CallOnce("ReceiveMessage", map[string]any{"QueueUrl": queue, "MaxNumberOfMessages": measureBatch}, &got)
 	for i := range got.Messages {
 		got.Messages[i].Id = strconv.Itoa(i)
 	}
-	if o, _ := client.callOnce("DeleteMessageBatch", map[string]any{"QueueUrl": queue, "Entries": got.Messages}, nil); o != outcomeOK {
+	if o, _ := client.CallOnce("DeleteMessageBatch", map[string]any{"QueueUrl": queue, "Entries": got.Messages}, nil); o != history.OK {
 		return 0
 	}
 	return len(got.Messages)
@@ -140,9 +141,9 @@ func (c *measuredCluster) gap(victim *member, fault func(*member)) (longest time
 	c.t.Helper()
 	others := slices.DeleteFunc(slices.Clone(c.clients.addrs), func(a string) bool { return a == victim.sqs })
 	client := (&clusterLoad{addrs: others}).newClient(callTimeout, rand.Uint64())
-	defer client.close()
+	defer client.Close()
 	send := func() time.Time {
-		if o, rejection := client.callWithRetry("SendMessage", harness.SQSSend{QueueUrl: c.queues[measureQueues], MessageBody: "x"}, nil); o != outcomeOK {
+		if o, rejection := client.CallWithRetry("SendMessage", harness.SQSSend{QueueUrl: c.queues[measureQueues], MessageBody: "x"}, nil); o != history.OK {
 			c.t.Fatalf("send: %s", rejection)
 		}
 		return time.Now()

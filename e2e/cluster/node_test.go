@@ -19,6 +19,7 @@ import (
 
 	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/e2e/history"
 )
 
 // Timeouts and polling interval for cluster tests.
@@ -167,7 +168,7 @@ type testCluster struct {
 	t        *testing.T
 	a, b, w  *member
 	added    []*member // brokers that joined later and store no replica of the replication log
-	recorder *recorder
+	recorder *history.Recorder
 
 	mu     sync.Mutex
 	epoch  uint64 // highest epoch that any primary has reported; each promotion increases it
@@ -204,7 +205,7 @@ func startClusterAt(t *testing.T, where func(name string) placement, args ...str
 // launchCluster starts three nodes and waits until they are listening. It does not wait for a primary to be elected.
 func launchCluster(t *testing.T, where func(name string) placement, args ...string) *testCluster {
 	t.Helper()
-	tc := &testCluster{t: t, recorder: newRecorder()}
+	tc := &testCluster{t: t, recorder: history.NewRecorder()}
 	var join []string
 	members := []**member{&tc.a, &tc.b, &tc.w}
 	names := []string{"a", "b", "w"}
@@ -295,7 +296,7 @@ func (tc *testCluster) saveLogs() {
 // watch polls the brokers until the test ends and records which one reports being the primary.
 //
 // A higher epoch in a response means that a broker has been promoted since the last poll. The test then adds an outage
-// (opFault) to the history, starting at the time when the previous primary was last seen.
+// (history.Fault) to the history, starting at the time when the previous primary was last seen.
 func (tc *testCluster) watch(brokers ...*member) {
 	stop := make(chan struct{})
 	var wg sync.WaitGroup
@@ -316,7 +317,7 @@ func (tc *testCluster) watch(brokers ...*member) {
 
 // status fetches the status of node m. If the node claims to be the primary, status records the claim in the history.
 func (tc *testCluster) status(m *member) (memberStatus, error) {
-	called := tc.recorder.now()
+	called := tc.recorder.Now()
 	s, err := m.status()
 	if err == nil && s.Role == "primary" {
 		tc.recordClaim(m.name, s.Epoch, called)
@@ -332,12 +333,12 @@ func (tc *testCluster) recordClaim(name string, epoch uint64, called int64) {
 		tc.seen = called
 		return
 	}
-	tc.recorder.add(op{Kind: opClaim, Outcome: outcomeOK, Node: name, Epoch: epoch, Call: called})
+	tc.recorder.Add(history.Op{Kind: history.Claim, Outcome: history.OK, Node: name, Epoch: epoch, Call: called})
 	if epoch <= tc.epoch {
 		return
 	}
 	if tc.epoch > 0 {
-		tc.recorder.add(op{Kind: opFault, Outcome: outcomeOK, Node: fmt.Sprintf("epoch %d of %s", epoch, name), Call: tc.seen})
+		tc.recorder.Add(history.Op{Kind: history.Fault, Outcome: history.OK, Node: fmt.Sprintf("epoch %d of %s", epoch, name), Call: tc.seen})
 	}
 	tc.epoch, tc.leader, tc.seen = epoch, name, called
 }
@@ -345,7 +346,7 @@ func (tc *testCluster) recordClaim(name string, epoch uint64, called int64) {
 // logEvent logs a cluster event with the elapsed time.
 func (tc *testCluster) logEvent(what string) {
 	tc.t.Helper()
-	tc.t.Logf("%.1f s: %s", time.Duration(tc.recorder.now()).Seconds(), what)
+	tc.t.Logf("%.1f s: %s", time.Duration(tc.recorder.Now()).Seconds(), what)
 }
 
 // awaitPrimary waits until a broker is the primary, and returns both brokers. The argument optionally excludes a broker

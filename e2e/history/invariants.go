@@ -1,4 +1,4 @@
-package cluster
+package history
 
 import (
 	"cmp"
@@ -11,8 +11,8 @@ import (
 // only rejection that the history checks allow.
 const expiredReceipt = "receipt handle has expired"
 
-// violations runs every check on the recorded operations and returns a description of each problem found.
-func violations(ops []op) []string {
+// Violations runs every check on the recorded operations and returns a description of each problem found.
+func Violations(ops []Op) []string {
 	s := newHistory(ops)
 	return slices.Concat(
 		s.checkSends(), s.checkDeletes(), s.checkReceipts(), s.checkIdentity(), s.checkRejections(),
@@ -28,14 +28,14 @@ func violations(ops []op) []string {
 func (s *history) checkSends() (found []string) {
 	deleted := make(map[string]bool)
 	for i := range s.ops {
-		if o := &s.ops[i]; o.Kind == opDelete && s.mayHaveDeleted(o) {
+		if o := &s.ops[i]; o.Kind == Delete && s.mayHaveDeleted(o) {
 			deleted[o.ID] = true
 		}
 	}
 	for i := range s.ops {
 		o := &s.ops[i]
 		switch {
-		case o.Kind != opSend || o.Outcome != outcomeOK:
+		case o.Kind != Send || o.Outcome != OK:
 		case len(s.deliveries[o.ID]) == 0:
 			found = append(found, fmt.Sprintf("lost: never received: %v", o))
 		case !deleted[o.ID]:
@@ -51,21 +51,21 @@ func (s *history) checkSends() (found []string) {
 //   - The message had not been received again, so the receipt handle was still current.
 //   - The message had been received again from a standard queue, but a fault may have erased the broker's record
 //     of that later receive.
-func (s *history) mayHaveDeleted(d *op) bool {
+func (s *history) mayHaveDeleted(d *Op) bool {
 	r := s.receives[d.Receipt]
-	if d.Outcome == outcomeFailed || r == nil {
+	if d.Outcome == Failed || r == nil {
 		return false
 	}
-	return s.supersedes(r, d) == nil || !d.fifo() && s.lastFaultEnd(d.latestEffect()) >= r.Call
+	return s.supersedes(r, d) == nil || !d.FIFO() && s.lastFaultEnd(d.latestEffect()) >= r.Call
 }
 
 // checkDeletes verifies that no receive returns a message that was definitely deleted before the receive
 // began.
 func (s *history) checkDeletes() (found []string) {
-	gone := make(map[string]*op)
+	gone := make(map[string]*Op)
 	for i := range s.ops {
 		o := &s.ops[i]
-		if o.Kind != opDelete || !s.mustHaveDeleted(o) {
+		if o.Kind != Delete || !s.mustHaveDeleted(o) {
 			continue
 		}
 		if first := gone[o.ID]; first == nil || o.Return < first.Return {
@@ -87,10 +87,10 @@ func (s *history) checkDeletes() (found []string) {
 //   - The broker accepts a handle while its lease is active.
 //   - A FIFO queue rejects a handle once the message has been delivered again.
 func (s *history) checkReceipts() (found []string) {
-	first := make(map[string]*op)
+	first := make(map[string]*Op)
 	for i := range s.ops {
 		o := &s.ops[i]
-		if o.Kind != opReceive || o.Outcome != outcomeOK {
+		if o.Kind != Receive || o.Outcome != OK {
 			continue
 		}
 		if other := first[o.Receipt]; other != nil {
@@ -98,9 +98,9 @@ func (s *history) checkReceipts() (found []string) {
 		}
 		first[o.Receipt] = o
 	}
-	deletes := make(map[string][]*op)
+	deletes := make(map[string][]*Op)
 	for i := range s.ops {
-		if o := &s.ops[i]; o.Kind == opDelete {
+		if o := &s.ops[i]; o.Kind == Delete {
 			deletes[o.ID] = append(deletes[o.ID], o)
 		}
 	}
@@ -108,10 +108,10 @@ func (s *history) checkReceipts() (found []string) {
 		d := &s.ops[i]
 		r := s.receives[d.Receipt]
 		switch {
-		case d.Kind != opDelete || r == nil:
-		case d.Outcome == outcomeFailed && d.Rejection != "" && d.wallReturn() < r.leaseExpiry() && s.soleReceiver(r, d):
+		case d.Kind != Delete || r == nil:
+		case d.Outcome == Failed && d.Rejection != "" && d.wallReturn() < r.leaseExpiry() && s.soleReceiver(r, d):
 			found = append(found, fmt.Sprintf("receipt of an active lease was rejected: %v, then %v", r, d))
-		case d.Outcome == outcomeOK && d.fifo():
+		case d.Outcome == OK && d.FIFO():
 			if newer := s.supersedes(r, d); newer != nil && !deletedBefore(deletes[d.ID], d) {
 				found = append(found, fmt.Sprintf("stale receipt was accepted: %v, then %v, then %v", r, newer, d))
 			}
@@ -122,8 +122,8 @@ func (s *history) checkReceipts() (found []string) {
 
 // soleReceiver reports whether only one client held a message from the start of receive request r until the end of
 // delete request d. It returns false if any other receive of the same message overlaps that period.
-func (s *history) soleReceiver(r, d *op) bool {
-	return !slices.ContainsFunc(s.deliveries[d.ID], func(other *op) bool {
+func (s *history) soleReceiver(r, d *Op) bool {
+	return !slices.ContainsFunc(s.deliveries[d.ID], func(other *Op) bool {
 		return other != r && other.Return > r.Call && other.Call < d.Return
 	})
 }
@@ -131,7 +131,7 @@ func (s *history) soleReceiver(r, d *op) bool {
 // supersedes checks whether delete request d used a stale receipt handle. The handle came from receive request r, and
 // is stale if another receive of the same message ran entirely between r and d. The result is that other receive, or
 // nil.
-func (s *history) supersedes(r, d *op) *op {
+func (s *history) supersedes(r, d *Op) *Op {
 	for _, other := range s.deliveries[d.ID] {
 		if other.Call > r.Return && other.Return < d.Call {
 			return other
@@ -143,9 +143,9 @@ func (s *history) supersedes(r, d *op) *op {
 // deletedBefore reports whether the message may already have been gone when the broker processed delete request d. That
 // is possible if another delete, with a different receipt handle, started before d returned and did not fail. In that
 // case, d can succeed without removing anything.
-func deletedBefore(deletes []*op, d *op) bool {
-	return slices.ContainsFunc(deletes, func(other *op) bool {
-		return other.Receipt != d.Receipt && other.Outcome != outcomeFailed && other.Call < d.Return
+func deletedBefore(deletes []*Op, d *Op) bool {
+	return slices.ContainsFunc(deletes, func(other *Op) bool {
+		return other.Receipt != d.Receipt && other.Outcome != Failed && other.Call < d.Return
 	})
 }
 
@@ -154,11 +154,11 @@ func deletedBefore(deletes []*op, d *op) bool {
 //   - Each message has only one message ID and one sequence number. Otherwise, the broker has stored a retried
 //     send instead of deduplicating it.
 func (s *history) checkIdentity() (found []string) {
-	sends := make(map[string]*op)
+	sends := make(map[string]*Op)
 	for i := range s.ops {
 		o := &s.ops[i]
 		switch {
-		case o.Kind != opSend || o.Outcome == outcomeFailed:
+		case o.Kind != Send || o.Outcome == Failed:
 		case sends[o.ID] != nil:
 			found = append(found, fmt.Sprintf("test bug: sent twice: %v", o))
 		default:
@@ -185,7 +185,7 @@ func (s *history) checkIdentity() (found []string) {
 func (s *history) checkRejections() (found []string) {
 	for i := range s.ops {
 		o := &s.ops[i]
-		if o.Rejection != "" && (o.Kind != opDelete || !o.fifo() || !strings.Contains(o.Rejection, expiredReceipt)) {
+		if o.Rejection != "" && (o.Kind != Delete || !o.FIFO() || !strings.Contains(o.Rejection, expiredReceipt)) {
 			found = append(found, fmt.Sprintf("unexpected rejection: %v", o))
 		}
 	}
@@ -197,7 +197,7 @@ func (s *history) checkEpochs() (found []string) {
 	primaries := make(map[uint64]string)
 	for i := range s.ops {
 		o := &s.ops[i]
-		if o.Kind != opClaim {
+		if o.Kind != Claim {
 			continue
 		}
 		if other, ok := primaries[o.Epoch]; ok && other != o.Node {
@@ -215,11 +215,11 @@ func (s *history) checkEpochs() (found []string) {
 // The second rule also catches an old primary that still acknowledges sends after a failover. The high bits of a
 // sequence number hold the epoch, so the old primary's numbers are lower than the new primary's.
 func (s *history) checkSequences() (found []string) {
-	var called []*op
-	seen := make(map[uint64]*op)
+	var called []*Op
+	seen := make(map[uint64]*Op)
 	for i := range s.ops {
 		o := &s.ops[i]
-		if o.Kind != opSend || o.Outcome != outcomeOK || !o.fifo() {
+		if o.Kind != Send || o.Outcome != OK || !o.FIFO() {
 			continue
 		}
 		if other := seen[o.Sequence]; other != nil {
@@ -229,8 +229,8 @@ func (s *history) checkSequences() (found []string) {
 		called = append(called, o)
 	}
 	returned := slices.Clone(called)
-	slices.SortFunc(returned, func(a, b *op) int { return cmp.Compare(a.Return, b.Return) })
-	var highest *op // of the sends that have already returned, the one with the highest sequence number
+	slices.SortFunc(returned, func(a, b *Op) int { return cmp.Compare(a.Return, b.Return) })
+	var highest *Op // of the sends that have already returned, the one with the highest sequence number
 	for _, o := range called {
 		for len(returned) > 0 && returned[0].Return < o.Call {
 			if highest == nil || returned[0].Sequence > highest.Sequence {

@@ -1,9 +1,13 @@
-package cluster
+package history
 
 import (
+	"bytes"
 	"cmp"
+	"encoding/json"
+	"io"
 	"maps"
 	"math/rand/v2"
+	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -15,7 +19,7 @@ import (
 )
 
 // Queue names and visibility timeout for the hand-written histories in this file. The tests pass those histories to the
-// violations function, to check that it accepts the valid ones and rejects the invalid ones.
+// Violations function, to check that it accepts the valid ones and rejects the invalid ones.
 const (
 	plainQueue     = "q"
 	groupQueue     = "q.fifo"
@@ -27,7 +31,7 @@ const (
 type historyBuilder struct {
 	now       int64
 	sequences map[string]uint64 // FIFO sequence number of each message, assigned when a client first sees it
-	ops       []op
+	ops       []Op
 }
 
 func (h *historyBuilder) tick() int64 {
@@ -38,8 +42,8 @@ func (h *historyBuilder) tick() int64 {
 func (h *historyBuilder) advance(d time.Duration) { h.now += int64(d) }
 
 // do appends an operation that starts after all earlier operations have returned.
-func (h *historyBuilder) do(o op) *historyBuilder {
-	o.Outcome = cmp.Or(o.Outcome, outcomeOK)
+func (h *historyBuilder) do(o Op) *historyBuilder {
+	o.Outcome = cmp.Or(o.Outcome, OK)
 	o.Call, o.Return = h.tick(), h.tick()
 	h.ops = append(h.ops, o)
 	return h
@@ -53,16 +57,16 @@ func (h *historyBuilder) during(f func()) {
 	h.ops[i].Return = h.tick()
 }
 
-func (h *historyBuilder) send(id string, o ...outcome) *historyBuilder {
-	return h.do(op{Kind: opSend, Queue: plainQueue, ID: id, MessageID: "m-" + id, Outcome: cmp.Or(o...)})
+func (h *historyBuilder) send(id string, o ...Outcome) *historyBuilder {
+	return h.do(Op{Kind: Send, Queue: plainQueue, ID: id, MessageID: "m-" + id, Outcome: cmp.Or(o...)})
 }
 
 func (h *historyBuilder) receive(id, receipt string) *historyBuilder {
-	return h.do(op{Kind: opReceive, Queue: plainQueue, ID: id, MessageID: "m-" + id, Receipt: receipt, Visibility: syntheticLease})
+	return h.do(Op{Kind: Receive, Queue: plainQueue, ID: id, MessageID: "m-" + id, Receipt: receipt, Visibility: syntheticLease})
 }
 
-func (h *historyBuilder) delete(id, receipt string, o ...outcome) *historyBuilder {
-	return h.do(op{Kind: opDelete, Queue: plainQueue, ID: id, Receipt: receipt, Outcome: cmp.Or(o...)})
+func (h *historyBuilder) delete(id, receipt string, o ...Outcome) *historyBuilder {
+	return h.do(Op{Kind: Delete, Queue: plainQueue, ID: id, Receipt: receipt, Outcome: cmp.Or(o...)})
 }
 
 // fifo changes the most recently added operation so that it targets message group "g" of the FIFO queue.
@@ -72,7 +76,7 @@ func (h *historyBuilder) fifo() *historyBuilder {
 	if o.ID != "" {
 		o.Group = "g"
 	}
-	if o.Kind == opDelete || o.Outcome != outcomeOK {
+	if o.Kind == Delete || o.Outcome != OK {
 		return h
 	}
 	if h.sequences == nil {
@@ -86,25 +90,25 @@ func (h *historyBuilder) fifo() *historyBuilder {
 }
 
 func (h *historyBuilder) lostReceive() *historyBuilder {
-	return h.do(op{Kind: opReceive, Queue: plainQueue, Outcome: outcomeUnknown})
+	return h.do(Op{Kind: Receive, Queue: plainQueue, Outcome: Unknown})
 }
 
-func (h *historyBuilder) fault() *historyBuilder { return h.do(op{Kind: opFault}) }
+func (h *historyBuilder) fault() *historyBuilder { return h.do(Op{Kind: Fault}) }
 
 func (h *historyBuilder) claim(node string, epoch uint64) *historyBuilder {
-	return h.do(op{Kind: opClaim, Node: node, Epoch: epoch})
+	return h.do(Op{Kind: Claim, Node: node, Epoch: epoch})
 }
 
-func (h *historyBuilder) last() *op { return &h.ops[len(h.ops)-1] }
+func (h *historyBuilder) last() *Op { return &h.ops[len(h.ops)-1] }
 
-func TestClusterChecksAcceptValidHistories(t *testing.T) {
+func TestChecksAcceptValidHistories(t *testing.T) {
 	cases := validHistories()
 	maps.Copy(cases, validFIFOHistories())
 	for name, build := range cases {
 		t.Run(name, func(t *testing.T) {
 			h := new(historyBuilder)
 			build(h)
-			if v := violations(h.ops); len(v) > 0 {
+			if v := Violations(h.ops); len(v) > 0 {
 				t.Errorf("a valid history produced violations: %q", v)
 			}
 		})
@@ -115,16 +119,16 @@ func validHistories() map[string]func(h *historyBuilder) {
 	return map[string]func(h *historyBuilder){
 		"nothing":                          func(*historyBuilder) {},
 		"send, receive, delete":            func(h *historyBuilder) { h.send("a").receive("a", "1").delete("a", "1") },
-		"unacknowledged send is lost":      func(h *historyBuilder) { h.send("a", outcomeUnknown) },
-		"unacknowledged send takes effect": func(h *historyBuilder) { h.send("a", outcomeUnknown).receive("a", "1").delete("a", "1") },
+		"unacknowledged send is lost":      func(h *historyBuilder) { h.send("a", Unknown) },
+		"unacknowledged send takes effect": func(h *historyBuilder) { h.send("a", Unknown).receive("a", "1").delete("a", "1") },
 		"unacknowledged send takes effect late": func(h *historyBuilder) {
-			h.send("a", outcomeUnknown).advance(time.Hour)
+			h.send("a", Unknown).advance(time.Hour)
 			h.receive("a", "1").delete("a", "1")
 		},
-		"a failed send":                      func(h *historyBuilder) { h.send("a", outcomeFailed) },
+		"a failed send":                      func(h *historyBuilder) { h.send("a", Failed) },
 		"a receive that waits for the send":  func(h *historyBuilder) { h.receive("a", "1").during(func() { h.send("a") }); h.delete("a", "1") },
 		"received before the send returns":   func(h *historyBuilder) { h.send("a").during(func() { h.receive("a", "1") }); h.delete("a", "1") },
-		"unacknowledged delete takes effect": func(h *historyBuilder) { h.send("a").receive("a", "1").delete("a", "1", outcomeUnknown) },
+		"unacknowledged delete takes effect": func(h *historyBuilder) { h.send("a").receive("a", "1").delete("a", "1", Unknown) },
 		"repeated delete":                    func(h *historyBuilder) { h.send("a").receive("a", "1").delete("a", "1").delete("a", "1") },
 		"receive overlaps the delete":        func(h *historyBuilder) { h.send("a").receive("a", "1").during(func() { h.delete("a", "1") }) },
 		"standard queue reorders messages": func(h *historyBuilder) {
@@ -137,7 +141,7 @@ func validHistories() map[string]func(h *historyBuilder) {
 			h.receive("a", "2").delete("a", "2")
 		},
 		"unacknowledged delete has no effect": func(h *historyBuilder) {
-			h.send("a").receive("a", "1").delete("a", "1", outcomeUnknown).advance(syntheticLease)
+			h.send("a").receive("a", "1").delete("a", "1", Unknown).advance(syntheticLease)
 			h.receive("a", "2").delete("a", "2")
 		},
 		"an old receipt does nothing": func(h *historyBuilder) {
@@ -177,20 +181,20 @@ func validFIFOHistories() map[string]func(h *historyBuilder) {
 			h.receive("b", "1").fifo().delete("b", "1").fifo().receive("a", "2").fifo().delete("a", "2").fifo()
 		},
 		"lost unacknowledged send does not block its group": func(h *historyBuilder) {
-			h.send("a").fifo().send("b", outcomeUnknown).fifo().send("c").fifo()
+			h.send("a").fifo().send("b", Unknown).fifo().send("c").fifo()
 			h.receive("a", "1").fifo().delete("a", "1").fifo().receive("c", "2").fifo().delete("c", "2").fifo()
 		},
 		"unacknowledged FIFO send is stored late": func(h *historyBuilder) {
-			h.send("b", outcomeUnknown).fifo().send("c").fifo()
+			h.send("b", Unknown).fifo().send("c").fifo()
 			h.receive("c", "2").fifo().delete("c", "2").fifo().receive("b", "1").fifo().delete("b", "1").fifo()
 		},
 		"group head is redelivered after lease expiry": func(h *historyBuilder) {
 			h.send("a").fifo().send("b").fifo().receive("a", "1").fifo().fault().advance(syntheticLease)
-			h.receive("a", "2").fifo().delete("a", "1", outcomeFailed).fifo().last().Rejection = expiredReceipt
+			h.receive("a", "2").fifo().delete("a", "1", Failed).fifo().last().Rejection = expiredReceipt
 			h.delete("a", "2").fifo().receive("b", "3").fifo().delete("b", "3").fifo()
 		},
 		"unacknowledged delete unblocks the group": func(h *historyBuilder) {
-			h.send("a").fifo().send("b").fifo().receive("a", "1").fifo().delete("a", "1", outcomeUnknown).fifo()
+			h.send("a").fifo().send("b").fifo().receive("a", "1").fifo().delete("a", "1", Unknown).fifo()
 			h.receive("b", "2").fifo().delete("b", "2").fifo()
 		},
 		"stale receipt for a deleted message": func(h *historyBuilder) {
@@ -207,7 +211,7 @@ type invalidHistory struct {
 	want  string
 }
 
-func TestClusterChecksRejectInvalidHistories(t *testing.T) {
+func TestChecksRejectInvalidHistories(t *testing.T) {
 	cases := invalidHistories()
 	maps.Copy(cases, invalidFIFOHistories())
 	maps.Copy(cases, invalidEpochHistories())
@@ -215,7 +219,7 @@ func TestClusterChecksRejectInvalidHistories(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			h := new(historyBuilder)
 			f.build(h)
-			if v := violations(h.ops); !strings.Contains(strings.Join(v, "\n"), f.want) {
+			if v := Violations(h.ops); !strings.Contains(strings.Join(v, "\n"), f.want) {
 				t.Errorf("violations %q do not contain %q", v, f.want)
 			}
 		})
@@ -228,13 +232,13 @@ func invalidHistories() map[string]invalidHistory {
 	return map[string]invalidHistory{
 		"lost":                       {func(h *historyBuilder) { h.send("a") }, "lost: never received"},
 		"lost after a lease":         {func(h *historyBuilder) { h.send("a").receive("a", "1") }, "lost: not deleted"},
-		"lost after a failed delete": {func(h *historyBuilder) { h.send("a").receive("a", "1").delete("a", "1", outcomeFailed) }, "lost: not deleted"},
+		"lost after a failed delete": {func(h *historyBuilder) { h.send("a").receive("a", "1").delete("a", "1", Failed) }, "lost: not deleted"},
 		"lost after a delete with a stale receipt": {func(h *historyBuilder) {
 			h.send("a").receive("a", "1").advance(syntheticLease)
 			h.receive("a", "2").delete("a", "1")
 		}, "lost: not deleted"},
 		"never sent":          {func(h *historyBuilder) { h.receive("a", "1").delete("a", "1") }, "received before it was sent"},
-		"a failed send works": {func(h *historyBuilder) { h.send("a", outcomeFailed).receive("a", "1").delete("a", "1") }, "received before it was sent"},
+		"a failed send works": {func(h *historyBuilder) { h.send("a", Failed).receive("a", "1").delete("a", "1") }, "received before it was sent"},
 		"received too early":  {func(h *historyBuilder) { h.receive("a", "1").send("a").delete("a", "1") }, notLinearizable + "a"},
 		"redelivered after delete": {func(h *historyBuilder) {
 			h.send("a").receive("a", "1").delete("a", "1").advance(syntheticLease)
@@ -259,18 +263,18 @@ func invalidHistories() map[string]invalidHistory {
 			h.send("a").send("b").receive("a", "1").receive("b", "1").delete("a", "1").delete("b", "1")
 		}, "duplicate receipt"},
 		"valid receipt is rejected": {func(h *historyBuilder) {
-			h.send("a").receive("a", "1").fault().delete("a", "1", outcomeFailed).last().Rejection = expiredReceipt
+			h.send("a").receive("a", "1").fault().delete("a", "1", Failed).last().Rejection = expiredReceipt
 		}, "receipt of an active lease was rejected"},
 		"stored twice": {func(h *historyBuilder) {
 			h.send("a").receive("a", "1").delete("a", "1").receive("a", "2").last().MessageID = "other"
 			h.delete("a", "2")
 		}, "send was stored twice"},
 		"unacknowledged send is stored twice": {func(h *historyBuilder) {
-			h.send("a", outcomeUnknown).last().MessageID = ""
+			h.send("a", Unknown).last().MessageID = ""
 			h.receive("a", "1").receive("a", "2").last().MessageID = "other"
 		}, "send was stored twice"},
-		"a send is refused":                         {func(h *historyBuilder) { h.send("a", outcomeFailed).last().Rejection = "no such queue" }, "unexpected rejection: "},
-		"standard queue rejects an expired receipt": {func(h *historyBuilder) { h.delete("a", "1", outcomeFailed).last().Rejection = expiredReceipt }, "unexpected rejection: "},
+		"a send is refused":                         {func(h *historyBuilder) { h.send("a", Failed).last().Rejection = "no such queue" }, "unexpected rejection: "},
+		"standard queue rejects an expired receipt": {func(h *historyBuilder) { h.delete("a", "1", Failed).last().Rejection = expiredReceipt }, "unexpected rejection: "},
 	}
 }
 
@@ -335,22 +339,22 @@ func TestHistoryFileRoundTrip(t *testing.T) {
 	}
 }
 
-// TestClusterChecksScale runs the history checks on a generated history that is as large as the history of a real
+// TestChecksScale runs the history checks on a generated history that is as large as the history of a real
 // cluster test. The complete history must pass the checks. With one send or delete removed, it must fail them.
-func TestClusterChecksScale(t *testing.T) {
+func TestChecksScale(t *testing.T) {
 	r := harness.NewRand(t)
 	ops := simulate(r, 8, 40)
-	if v := violations(ops); len(v) > 0 {
+	if v := Violations(ops); len(v) > 0 {
 		t.Fatalf("%d violations in a valid history of %d operations; first: %s", len(v), len(ops), v[0])
 	}
 	// Removing a delete from the history must be reported as message loss. Removing a send must be reported
 	// as the delivery of a message that was never sent.
-	for _, kind := range []opKind{opDelete, opSend} {
+	for _, kind := range []Kind{Delete, Send} {
 		i := r.IntN(len(ops))
 		for ops[i].Kind != kind {
 			i = (i + 1) % len(ops)
 		}
-		if v := violations(slices.Delete(slices.Clone(ops), i, i+1)); len(v) == 0 {
+		if v := Violations(slices.Delete(slices.Clone(ops), i, i+1)); len(v) == 0 {
 			t.Errorf("the history still passed the checks after operation %v was removed, want a violation", &ops[i])
 		}
 	}
@@ -358,11 +362,11 @@ func TestClusterChecksScale(t *testing.T) {
 
 // simulate generates the history of a correct FIFO queue with concurrent clients. The history is deliberately hard to
 // check: sends overlap in time, and the receives that reveal their order come much later.
-func simulate(r *rand.Rand, groups, messages int) (ops []op) {
+func simulate(r *rand.Rand, groups, messages int) (ops []Op) {
 	for g := range groups {
 		clock := int64(g)
-		at := func(o op) {
-			o.Outcome, o.Group, o.Queue = outcomeOK, "g"+strconv.Itoa(g), groupQueue
+		at := func(o Op) {
+			o.Outcome, o.Group, o.Queue = OK, "g"+strconv.Itoa(g), groupQueue
 			// The operation takes effect at the new clock value. Its request is sent a random time before that, and its
 			// response arrives a random time after.
 			clock += 10
@@ -372,12 +376,30 @@ func simulate(r *rand.Rand, groups, messages int) (ops []op) {
 		id := func(m int) string { return strconv.Itoa(g) + "-" + strconv.Itoa(m) }
 		sequence := func(m int) uint64 { return uint64(m*groups + g + 1) }
 		for m := range messages {
-			at(op{Kind: opSend, ID: id(m), MessageID: id(m), Sequence: sequence(m)})
+			at(Op{Kind: Send, ID: id(m), MessageID: id(m), Sequence: sequence(m)})
 		}
 		for m := range messages {
-			at(op{Kind: opReceive, ID: id(m), MessageID: id(m), Sequence: sequence(m), Receipt: id(m), Visibility: time.Hour})
-			at(op{Kind: opDelete, ID: id(m), Receipt: id(m)})
+			at(Op{Kind: Receive, ID: id(m), MessageID: id(m), Sequence: sequence(m), Receipt: id(m), Visibility: time.Hour})
+			at(Op{Kind: Delete, ID: id(m), Receipt: id(m)})
 		}
 	}
 	return ops
+}
+
+// readOps reads a history file written by writeOps.
+func readOps(path string) ([]Op, error) {
+	b, err := os.ReadFile(path)
+	if err != nil {
+		return nil, err
+	}
+	var ops []Op
+	for d := json.NewDecoder(bytes.NewReader(b)); ; {
+		var o Op
+		if err := d.Decode(&o); err == io.EOF {
+			return ops, nil
+		} else if err != nil {
+			return nil, err
+		}
+		ops = append(ops, o)
+	}
 }

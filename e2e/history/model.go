@@ -1,4 +1,4 @@
-package cluster
+package history
 
 import (
 	"cmp"
@@ -20,7 +20,7 @@ const modelTimeout = time.Minute
 // step is the input that the linearizability checker gets for one operation. The checker sees one operation at a time,
 // so step also holds facts that were computed in advance from the whole history.
 type step struct {
-	*op
+	*Op
 	definite bool // the delete definitely took effect
 	// faultEnd is the end time of the latest outage that began before this operation returned, or -1 if there was none.
 	// The broker may have forgotten deliveries that it made before this time.
@@ -36,15 +36,15 @@ type step struct {
 //   - An unacknowledged send is omitted if its message was never received.
 //   - Any other operation with an unknown outcome gets an infinite return time. Porcupine may then place it after
 //     everything else, which is equivalent to it never happening.
-func (s *history) steps(ops []*op) []porcupine.Operation {
-	ops = slices.DeleteFunc(slices.Clone(ops), func(o *op) bool {
-		return o.Outcome == outcomeFailed ||
-			o.Kind == opSend && o.Outcome == outcomeUnknown && len(s.deliveries[o.ID]) == 0
+func (s *history) steps(ops []*Op) []porcupine.Operation {
+	ops = slices.DeleteFunc(slices.Clone(ops), func(o *Op) bool {
+		return o.Outcome == Failed ||
+			o.Kind == Send && o.Outcome == Unknown && len(s.deliveries[o.ID]) == 0
 	})
 	byID := positions(ops)
 	var out []porcupine.Operation
 	for i, o := range ops {
-		in := step{op: o, definite: s.mustHaveDeleted(o), faultEnd: s.lastFaultEnd(o.Return), position: byID[o.ID]}
+		in := step{Op: o, definite: s.mustHaveDeleted(o), faultEnd: s.lastFaultEnd(o.Return), position: byID[o.ID]}
 		out = append(out, porcupine.Operation{ClientId: i, Input: in, Call: o.Call, Return: o.latestEffect()})
 	}
 	return out
@@ -52,7 +52,7 @@ func (s *history) steps(ops []*op) []porcupine.Operation {
 
 // positions returns each message's index in its FIFO group, according to the sequence numbers that the broker reported.
 // This speeds up the linearizability check, which would otherwise try every order of concurrent sends.
-func positions(ops []*op) map[string]int {
+func positions(ops []*Op) map[string]int {
 	sequences := make(map[string]uint64)
 	for _, o := range ops {
 		sequences[o.ID] = max(sequences[o.ID], o.Sequence)
@@ -66,8 +66,8 @@ func positions(ops []*op) map[string]int {
 
 // checkMessages checks linearizability for each message in a standard queue.
 func (s *history) checkMessages() []string {
-	return s.check(messageModel(), func(o *op) string {
-		if o.fifo() {
+	return s.check(messageModel(), func(o *Op) string {
+		if o.FIFO() {
 			return ""
 		}
 		return o.ID
@@ -76,7 +76,7 @@ func (s *history) checkMessages() []string {
 
 // checkGroups checks linearizability for each FIFO message group.
 func (s *history) checkGroups() []string {
-	return s.check(groupModel(), func(o *op) string { return o.Group })
+	return s.check(groupModel(), func(o *Op) string { return o.Group })
 }
 
 // check verifies that the history is linearizable. That is, the operations can be put in a sequence that the model
@@ -84,8 +84,8 @@ func (s *history) checkGroups() []string {
 //
 // The partition function assigns each operation a key, and each key is checked separately. Operations with an empty key
 // are ignored.
-func (s *history) check(model porcupine.Model, partition func(*op) string) (found []string) {
-	parts := make(map[string][]*op)
+func (s *history) check(model porcupine.Model, partition func(*Op) string) (found []string) {
+	parts := make(map[string][]*Op)
 	for i := range s.ops {
 		o := &s.ops[i]
 		if p := partition(o); p != "" {
@@ -105,9 +105,9 @@ func (s *history) check(model porcupine.Model, partition func(*op) string) (foun
 }
 
 // transcript formats operations one per line, sorted by call time.
-func transcript(ops []*op) string {
+func transcript(ops []*Op) string {
 	var b strings.Builder
-	for _, o := range slices.SortedFunc(slices.Values(ops), func(a, b *op) int { return cmp.Compare(a.Call, b.Call) }) {
+	for _, o := range slices.SortedFunc(slices.Values(ops), func(a, b *Op) int { return cmp.Compare(a.Call, b.Call) }) {
 		fmt.Fprintf(&b, "\t%v\n", o)
 	}
 	return b.String()
@@ -132,17 +132,17 @@ func messageModel() porcupine.Model {
 		Step: func(state, input, _ any) []any {
 			at, in := state.(messageState), input.(step)
 			switch in.Kind {
-			case opSend:
+			case Send:
 				at.stored = true
 				return []any{at}
-			case opReceive:
+			case Receive:
 				leased := at.receipt != "" && in.wallReturn() < at.until-int64(harness.LeaseSlack) && in.faultEnd < at.since
 				if !at.stored || at.gone || leased {
 					return nil
 				}
 				at.receipt, at.since, at.until = in.Receipt, in.Call, in.leaseExpiry()
 				return []any{at}
-			case opDelete:
+			case Delete:
 				after := at
 				after.gone = true
 				switch {
@@ -177,16 +177,16 @@ func groupModel() porcupine.Model {
 		Step: func(state, input, _ any) (bool, any) {
 			at, in := state.(groupState), input.(step)
 			switch in.Kind {
-			case opSend:
+			case Send:
 				legal := in.position == at.sent
 				at.sent++
 				return legal, at
-			case opReceive:
+			case Receive:
 				leased := at.receipt != "" && in.wallReturn() < at.until-int64(harness.LeaseSlack)
 				legal := in.position == at.deleted && at.deleted < at.sent && !leased
 				at.receipt, at.until = in.Receipt, in.leaseExpiry()
 				return legal, at
-			case opDelete:
+			case Delete:
 				if in.position == at.deleted && at.receipt == in.Receipt {
 					return true, groupState{sent: at.sent, deleted: at.deleted + 1}
 				}

@@ -1,13 +1,13 @@
-package cluster
+// Package history records the requests of clients during a fault test, and checks the recording for lost, resurrected,
+// duplicated and reordered messages.
+package history
 
 import (
 	"bufio"
-	"bytes"
 	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"math"
 	"os"
 	"path/filepath"
@@ -21,32 +21,34 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// opKind identifies a client request or a cluster event.
-type opKind string
+// Kind identifies a client request or a cluster event.
+type Kind string
 
+// The kinds of operations.
 const (
-	opSend    opKind = "send"
-	opReceive opKind = "receive" // a batch receive is recorded as one operation per message
-	opDelete  opKind = "delete"
-	opClaim   opKind = "claim" // a node reported that it is the primary
-	opFault   opKind = "fault" // an outage, which starts with a fault and ends when clients are served again
+	Send    Kind = "send"
+	Receive Kind = "receive" // a batch receive is recorded as one operation per message
+	Delete  Kind = "delete"
+	Claim   Kind = "claim" // a node reported that it is the primary
+	Fault   Kind = "fault" // an outage, which starts with a fault and ends when clients are served again
 )
 
-// outcome is the result of an operation as far as the client knows.
-type outcome string
+// Outcome is the result of an operation as far as the client knows.
+type Outcome string
 
+// The outcomes of an operation.
 const (
-	outcomeOK      outcome = "ok"
-	outcomeFailed  outcome = "failed"  // the operation had no effect and will have none later
-	outcomeUnknown outcome = "unknown" // the operation may take effect at any time, or never
+	OK      Outcome = "ok"
+	Failed  Outcome = "failed"  // the operation had no effect and will have none later
+	Unknown Outcome = "unknown" // the operation may take effect at any time, or never
 )
 
-// op records a client request and its response. Times are nanoseconds on the recorder's monotonic clock.
-type op struct {
-	Kind    opKind
-	Outcome outcome
+// Op records a client request and its response. Times are nanoseconds on the recorder's monotonic clock.
+type Op struct {
+	Kind    Kind
+	Outcome Outcome
 	Client  int    `json:",omitempty"`
-	Node    string `json:",omitempty"` // node that the request went to; for opFault, a description of the fault
+	Node    string `json:",omitempty"` // node that the request went to; for Fault, a description of the fault
 	Queue   string `json:",omitempty"`
 	Group   string `json:",omitempty"` // FIFO message group
 	ID      string `json:",omitempty"` // unique ID that the test puts in the message body
@@ -65,11 +67,11 @@ type op struct {
 	Wall int64 `json:",omitempty"`
 }
 
-// fifo reports whether the operation targets a FIFO queue.
-func (o *op) fifo() bool { return strings.HasSuffix(o.Queue, ".fifo") }
+// FIFO reports whether the operation targets a FIFO queue.
+func (o *Op) FIFO() bool { return strings.HasSuffix(o.Queue, ".fifo") }
 
-// setSequence parses and stores the sequence number from a response.
-func (o *op) setSequence(number string) {
+// SetSequence parses and stores the sequence number from a response.
+func (o *Op) SetSequence(number string) {
 	var err error
 	if o.Sequence, err = strconv.ParseUint(number, 10, 64); err != nil {
 		o.Rejection = fmt.Sprintf("sequence number: %v", err)
@@ -81,13 +83,14 @@ func (o *op) setSequence(number string) {
 // The result includes o.Wall, the amount by which the system clock has been adjusted during the test. This correction
 // is needed because the test measures time with a monotonic clock, whereas a newly promoted primary reads the system
 // clock.
-func (o *op) leaseExpiry() int64 { return o.Call + int64(o.Visibility) + o.Wall }
+func (o *Op) leaseExpiry() int64 { return o.Call + int64(o.Visibility) + o.Wall }
 
 // wallReturn returns the time of the response, corrected for any adjustment of the system clock. Use it for comparisons
 // with leaseExpiry, which has the same correction.
-func (o *op) wallReturn() int64 { return o.Return + o.Wall }
+func (o *Op) wallReturn() int64 { return o.Return + o.Wall }
 
-func (o *op) String() string {
+// String returns the operation in JSON.
+func (o *Op) String() string {
 	b, err := json.Marshal(o)
 	if err != nil {
 		return err.Error()
@@ -95,21 +98,22 @@ func (o *op) String() string {
 	return string(b)
 }
 
-// recorder collects operations as they complete. It is safe for concurrent use.
-type recorder struct {
+// Recorder collects operations as they complete. It is safe for concurrent use.
+type Recorder struct {
 	start time.Time
 
 	mu  sync.Mutex
-	ops []op
+	ops []Op
 }
 
-func newRecorder() *recorder { return &recorder{start: time.Now()} }
+// NewRecorder returns a recorder whose clock starts now.
+func NewRecorder() *Recorder { return &Recorder{start: time.Now()} }
 
-// now returns the nanoseconds since recording began.
-func (j *recorder) now() int64 { return int64(time.Since(j.start)) }
+// Now returns the nanoseconds since recording began.
+func (j *Recorder) Now() int64 { return int64(time.Since(j.start)) }
 
-// add records o with the current time as its return time.
-func (j *recorder) add(o op) {
+// Add records o with the current time as its return time.
+func (j *Recorder) Add(o Op) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	now := time.Now()
@@ -120,40 +124,40 @@ func (j *recorder) add(o op) {
 	j.ops = append(j.ops, o)
 }
 
-// all returns a copy of the recorded operations.
-func (j *recorder) all() []op {
+// All returns a copy of the recorded operations.
+func (j *Recorder) All() []Op {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return slices.Clone(j.ops)
 }
 
-// count returns the number of successful operations of a kind.
-func (j *recorder) count(kind opKind) (n int) {
+// Count returns the number of successful operations of a kind.
+func (j *Recorder) Count(kind Kind) (n int) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	for i := range j.ops {
-		if j.ops[i].Kind == kind && j.ops[i].Outcome == outcomeOK {
+		if j.ops[i].Kind == kind && j.ops[i].Outcome == OK {
 			n++
 		}
 	}
 	return n
 }
 
-// totals summarizes the operations for the test log.
-func (j *recorder) totals() string {
+// Totals summarizes the operations for the test log.
+func (j *Recorder) Totals() string {
 	n := make(map[string]int)
-	for _, o := range j.all() {
+	for _, o := range j.All() {
 		n[fmt.Sprintf("%s %s", o.Kind, o.Outcome)]++
 	}
 	return fmt.Sprint(n)
 }
 
-// verify runs all checks. On failure it writes the history to the test's artifact directory.
-func (j *recorder) verify(t *testing.T) {
+// Verify runs all checks. On failure it writes the history to the test's artifact directory.
+func (j *Recorder) Verify(t *testing.T) {
 	t.Helper()
-	ops := j.all()
-	t.Logf("history: %s", j.totals())
-	found := violations(ops)
+	ops := j.All()
+	t.Logf("history: %s", j.Totals())
+	found := Violations(ops)
 	for i, v := range found {
 		if i == harness.MaxViolations {
 			t.Errorf("%d more violations are not shown", len(found)-i)
@@ -171,7 +175,7 @@ func (j *recorder) verify(t *testing.T) {
 	t.Logf("the history is in %s if the test runs with -artifacts", path)
 }
 
-func writeOps(path string, ops []op) error {
+func writeOps(path string, ops []Op) error {
 	f, err := os.Create(path)
 	if err != nil {
 		return err
@@ -186,28 +190,28 @@ func writeOps(path string, ops []op) error {
 
 // history holds all operations of a finished test, sorted by start time and indexed for the checks.
 type history struct {
-	ops          []op
-	receives     map[string]*op   // successful receives, indexed by receipt handle
-	deliveries   map[string][]*op // successful receives, indexed by the message that they returned
-	lostReceives map[string][]*op // receives without a response, by queue
-	faults       []*op
+	ops          []Op
+	receives     map[string]*Op   // successful receives, indexed by receipt handle
+	deliveries   map[string][]*Op // successful receives, indexed by the message that they returned
+	lostReceives map[string][]*Op // receives without a response, by queue
+	faults       []*Op
 }
 
-func newHistory(ops []op) *history {
+func newHistory(ops []Op) *history {
 	s := &history{
-		ops: slices.Clone(ops), receives: make(map[string]*op), deliveries: make(map[string][]*op),
-		lostReceives: make(map[string][]*op),
+		ops: slices.Clone(ops), receives: make(map[string]*Op), deliveries: make(map[string][]*Op),
+		lostReceives: make(map[string][]*Op),
 	}
-	slices.SortStableFunc(s.ops, func(a, b op) int { return cmp.Compare(a.Call, b.Call) })
+	slices.SortStableFunc(s.ops, func(a, b Op) int { return cmp.Compare(a.Call, b.Call) })
 	for i := range s.ops {
 		o := &s.ops[i]
 		switch {
-		case o.Kind == opFault:
+		case o.Kind == Fault:
 			s.faults = append(s.faults, o)
-		case o.Kind != opReceive:
-		case o.Outcome == outcomeUnknown:
+		case o.Kind != Receive:
+		case o.Outcome == Unknown:
 			s.lostReceives[o.Queue] = append(s.lostReceives[o.Queue], o)
-		case o.Outcome == outcomeOK:
+		case o.Outcome == OK:
 			s.receives[o.Receipt] = o
 			s.deliveries[o.ID] = append(s.deliveries[o.ID], o)
 		}
@@ -237,15 +241,15 @@ func (s *history) lastFaultEnd(before int64) int64 {
 // After a fault, the test cannot be sure which handle is the newest. The broker may have forgotten the first delivery
 // and delivered the message again with a new handle. If the response to that second receive was lost, no client has
 // seen the new handle.
-func (s *history) mustHaveDeleted(d *op) bool {
-	if d.Outcome != outcomeOK {
+func (s *history) mustHaveDeleted(d *Op) bool {
+	if d.Outcome != OK {
 		return false
 	}
 	r := s.receives[d.Receipt]
 	switch {
 	case r == nil:
 		return false
-	case d.fifo():
+	case d.FIFO():
 		return true
 	case d.wallReturn() >= r.leaseExpiry():
 		return false
@@ -259,7 +263,7 @@ func (s *history) mustHaveDeleted(d *op) bool {
 		if f.Return < r.Call || f.Call > d.Return {
 			continue
 		}
-		if slices.ContainsFunc(s.lostReceives[d.Queue], func(u *op) bool { return u.Call < d.Return && u.Return > f.Call }) {
+		if slices.ContainsFunc(s.lostReceives[d.Queue], func(u *Op) bool { return u.Call < d.Return && u.Return > f.Call }) {
 			return false
 		}
 	}
@@ -268,27 +272,9 @@ func (s *history) mustHaveDeleted(d *op) bool {
 
 // latestEffect returns the latest time at which the operation can take effect. It returns math.MaxInt64 if the outcome
 // is unknown, because such an operation can take effect at any later time.
-func (o *op) latestEffect() int64 {
-	if o.Outcome == outcomeUnknown {
+func (o *Op) latestEffect() int64 {
+	if o.Outcome == Unknown {
 		return math.MaxInt64
 	}
 	return o.Return
-}
-
-// readOps reads a history file written by writeOps.
-func readOps(path string) ([]op, error) {
-	b, err := os.ReadFile(path)
-	if err != nil {
-		return nil, err
-	}
-	var ops []op
-	for d := json.NewDecoder(bytes.NewReader(b)); ; {
-		var o op
-		if err := d.Decode(&o); err == io.EOF {
-			return ops, nil
-		} else if err != nil {
-			return nil, err
-		}
-		ops = append(ops, o)
-	}
 }
