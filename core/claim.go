@@ -19,15 +19,19 @@ var (
 // spaces with its own name and a slash.
 type ClaimKey struct{ Space, Name string }
 
-// Claim is a name that one session at a time can hold, such as a client ID. Claims exist only in memory. The frontend
-// must limit their number and size, and must authorize its clients to take them.
+// Claim is a name that one session at a time can hold, such as a client ID. Claims exist only in memory, on the home
+// shard. The frontend must limit their number and size, and must authorize its clients to take them.
 type Claim struct {
 	ClaimKey
 	Value string
 	User  string // the holder's user name; set by Acquire
 	// Announced makes the claim visible to [Claims.Lookup] and [Claims.Watch]. Every watcher has seen the claim when
-	// Acquire returns.
+	// Acquire returns, except for the watchers on a shard that the home shard cannot reach.
 	Announced bool
+	// Optional marks a claim that the holder can do without. While the home shard is unreachable, Acquire does not wait
+	// for that shard, and the claim is released without a call to [ClaimHolder.Lost]. To make the claim required, acquire
+	// it again without this flag.
+	Optional bool
 }
 
 // ClaimSession holds the claims of one connection. It is safe for concurrent use.
@@ -50,6 +54,21 @@ type ClaimHolder struct {
 	// Challenged receives the arguments of [Claims.Challenge]. It reports whether the holder is going to release the
 	// claim.
 	Challenged func(key ClaimKey, request string) bool
+	// Lost must end the connection. It reports that the link to the home shard has ended, and runs before that shard
+	// releases the session's claims.
+	Lost func(reason error)
+}
+
+// ClaimRouter is the part of a [Router] that implements [Claims] across shards.
+type ClaimRouter interface {
+	NewClaimSession(c *Client, h ClaimHolder) ClaimSession
+	ListClaims(ctx context.Context, space string) ([]string, error)
+	Challenge(ctx context.Context, key ClaimKey, request string, wait time.Duration) (bool, error)
+	// AwaitDirectory returns an error unless this shard's copy of the announced claims is being kept current.
+	AwaitDirectory(ctx context.Context) error
+	// AwaitWatchers waits for a limited time until the other shards have seen the claims announced so far. It is the only
+	// method that is used on the home shard.
+	AwaitWatchers(ctx context.Context)
 }
 
 // Claims gives access to the claims of all sessions.
@@ -60,11 +79,17 @@ func (c *Client) Claims() Claims { return Claims{c} }
 
 // NewSession returns a session for the client's user. The caller must close it.
 func (c Claims) NewSession(h ClaimHolder) ClaimSession {
-	return &claimSession{table: &c.client.engine.claims, user: c.client.principal.Name, holder: h}
+	if r := c.client.homeRouter(); r != nil {
+		return r.NewClaimSession(c.client, h)
+	}
+	return &claimSession{engine: c.client.engine, user: c.client.principal.Name, holder: h}
 }
 
 // List returns the names that are claimed in a space, in no particular order.
-func (c Claims) List(_ context.Context, space string) ([]string, error) {
+func (c Claims) List(ctx context.Context, space string) ([]string, error) {
+	if r := c.client.homeRouter(); r != nil {
+		return r.ListClaims(ctx, space)
+	}
 	t := &c.client.engine.claims
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -75,6 +100,9 @@ func (c Claims) List(_ context.Context, space string) ([]string, error) {
 // holder decides from the request, whose format is up to the frontend. Challenge reports whether the claim is free or
 // may soon be. To take over a claim, call Challenge and Acquire in turn.
 func (c Claims) Challenge(ctx context.Context, key ClaimKey, request string, wait time.Duration) (bool, error) {
+	if r := c.client.homeRouter(); r != nil {
+		return r.Challenge(ctx, key, request, wait)
+	}
 	t := &c.client.engine.claims
 	t.mu.Lock()
 	s := t.holders[key.Space][key.Name]
@@ -98,15 +126,17 @@ func (c Claims) Challenge(ctx context.Context, key ClaimKey, request string, wai
 	}
 }
 
-// Lookup returns an announced claim, or ErrNoClaim. It is cheap enough to call for every message.
-func (c Claims) Lookup(key ClaimKey) (Claim, error) {
+// Lookup returns an announced claim, or ErrNoClaim. Every shard has a copy of these claims, so Lookup is cheap enough to
+// call for every message. While that copy may be outdated, a missing claim yields ErrShardUnavailable instead.
+func (c Claims) Lookup(ctx context.Context, key ClaimKey) (Claim, error) {
 	d := &c.client.engine.claims.directory
-	d.mu.RLock()
-	defer d.mu.RUnlock()
-	if claim, ok := d.claims[key]; ok {
-		return claim, nil
+	claim, err := d.lookup(key)
+	if r := c.client.homeRouter(); r != nil && err != nil {
+		if err = r.AwaitDirectory(ctx); err == nil {
+			return d.lookup(key)
+		}
 	}
-	return Claim{}, ErrNoClaim
+	return claim, err
 }
 
 // Watch calls notify for each announced claim. It then calls notify whenever such a claim is acquired or released, until
@@ -127,6 +157,14 @@ func (c Claims) Watch(notify func(c Claim, held bool)) (stop func()) {
 		defer d.mu.Unlock()
 		delete(d.watchers, &notify)
 	}
+}
+
+// Mirror adds or removes a claim in this shard's copy of the announced claims. Only a [Router] calls it.
+func (c Claims) Mirror(claim Claim, held bool) {
+	d := &c.client.engine.claims.directory
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.setLocked(claim, held)
 }
 
 // claimTable holds an engine's claims and reservations. Take directory.mu before mu.
@@ -151,6 +189,15 @@ type claimDirectory struct {
 	watchers map[*func(Claim, bool)]struct{}
 }
 
+func (d *claimDirectory) lookup(key ClaimKey) (Claim, error) {
+	d.mu.RLock()
+	defer d.mu.RUnlock()
+	if claim, ok := d.claims[key]; ok {
+		return claim, nil
+	}
+	return Claim{}, ErrNoClaim
+}
+
 // setLocked adds or removes a claim, and notifies the watchers if that changes the directory.
 func (d *claimDirectory) setLocked(c Claim, held bool) {
 	old, exists := d.claims[c.ClaimKey]
@@ -173,11 +220,11 @@ func (d *claimDirectory) setLocked(c Claim, held bool) {
 
 // claimSession is a ClaimSession whose claims are in this engine.
 type claimSession struct {
-	table  *claimTable
+	engine *Engine
 	user   string
 	holder ClaimHolder
 
-	// Guarded by table.mu.
+	// Guarded by claimTable.mu.
 	held     map[ClaimKey]bool // the value is Claim.Announced
 	reserved map[ClaimKey]func()
 	released chan struct{} // closed when the session next releases a claim; nil until a challenger waits for that
@@ -185,7 +232,7 @@ type claimSession struct {
 }
 
 func (s *claimSession) removeLocked(key ClaimKey) {
-	holders := s.table.holders
+	holders := s.engine.claims.holders
 	if delete(holders[key.Space], key.Name); len(holders[key.Space]) == 0 {
 		delete(holders, key.Space)
 	}
@@ -196,24 +243,27 @@ func (s *claimSession) removeLocked(key ClaimKey) {
 }
 
 // Acquire implements [ClaimSession].
-func (s *claimSession) Acquire(_ context.Context, c Claim) error {
+func (s *claimSession) Acquire(ctx context.Context, c Claim) error {
 	if !c.Announced {
 		_, err := s.add(c)
 		return err
 	}
-	d := &s.table.directory
+	d := &s.engine.claims.directory
 	d.mu.Lock()
-	defer d.mu.Unlock()
 	added, err := s.add(c)
 	if added {
 		c.User = s.user
 		d.setLocked(c, true)
 	}
+	d.mu.Unlock()
+	if r := s.engine.currentRouter(); r != nil && err == nil {
+		r.AwaitWatchers(ctx)
+	}
 	return err
 }
 
 func (s *claimSession) add(c Claim) (added bool, err error) {
-	t := s.table
+	t := &s.engine.claims
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	switch holder := t.holders[c.Space][c.Name]; {
@@ -236,7 +286,7 @@ func (s *claimSession) add(c Claim) (added bool, err error) {
 
 // Reserve implements [ClaimSession].
 func (s *claimSession) Reserve(ctx context.Context, key ClaimKey) error {
-	t := s.table
+	t := &s.engine.claims
 	t.mu.Lock()
 	all, done := t.reservations[key.Space], s.reserved[key] != nil
 	if all == nil {
@@ -268,7 +318,7 @@ func (s *claimSession) Reserve(ctx context.Context, key ClaimKey) error {
 
 // Release implements [ClaimSession].
 func (s *claimSession) Release(key ClaimKey) {
-	t := s.table
+	t := &s.engine.claims
 	t.mu.Lock()
 	announced := s.held[key]
 	t.mu.Unlock()
@@ -290,7 +340,7 @@ func (s *claimSession) Release(key ClaimKey) {
 
 // Close implements [ClaimSession].
 func (s *claimSession) Close() {
-	t := s.table
+	t := &s.engine.claims
 	t.directory.mu.Lock()
 	t.mu.Lock()
 	held, reserved := s.held, s.reserved

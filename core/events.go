@@ -211,6 +211,9 @@ func (e *Engine) recordEvent(g *commitBatch, kind, queue string, rec []byte) {
 	if !e.events.wants(kind) {
 		return
 	}
+	if e.shard != HomeShard && (kind == EventQueueCreated || kind == EventQueueDeleted) {
+		return // every shard has a copy of each queue, but the cluster must report the change only once
+	}
 	topic := recordTopic(rec)
 	if e.events.reserved(topic) {
 		return

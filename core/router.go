@@ -19,6 +19,7 @@ type Router interface {
 	SessionRouter
 	QueueRouter
 	HomeRouter
+	ClaimRouter
 	Placer
 }
 

@@ -27,7 +27,10 @@ type DialOptions struct {
 	// before Dial returns. The function decode is valid until OnEvent returns, and the value is discarded if decode is
 	// not called. An error ends the link. If OnEvent is nil, events are discarded.
 	OnEvent func(op Op, decode func(any) error) error
-	Logger  *slog.Logger // defaults to slog.Default()
+	// OnEnd, if set, is the link's last callback. It runs before the server is told that the link has ended, so it can
+	// stop the users of any state that the server then discards.
+	OnEnd  func()
+	Logger *slog.Logger // defaults to slog.Default()
 }
 
 // Stats holds the counters of a Link.
@@ -92,7 +95,12 @@ func Dial(ctx context.Context, conn net.Conn, o DialOptions) (*Link, error) {
 
 	l.pinger.start()
 	sent := make(chan struct{})
-	l.running.Go(func() { l.read(o.OnEvent) })
+	l.running.Go(func() {
+		defer close(l.done)
+		if l.read(o.OnEvent); o.OnEnd != nil {
+			o.OnEnd()
+		}
+	})
 	l.running.Go(func() {
 		defer close(sent)
 		subject := h.subject() + requestDirection
@@ -172,7 +180,6 @@ func (l *Link) receive(b []byte) error {
 
 // read is the reader goroutine. It runs the callbacks until the link ends, and then fails the pending calls in order.
 func (l *Link) read(onEvent func(Op, func(any) error) error) {
-	defer close(l.done)
 	l.stream.end(l.dispatch(onEvent))
 	l.mu.Lock()
 	pending := l.pending

@@ -29,6 +29,7 @@ func sentinels() []error {
 		core.ErrTooManyBindings, core.ErrRoute, core.ErrForbidden, core.ErrQuota, core.ErrDeadLetterQueue, core.ErrRejected,
 		core.ErrShardUnavailable, core.ErrOutcomeUnknown, core.ErrCrossShard, core.ErrNoShard, quota.ErrRate,
 		budget.ErrExhausted, ErrState,
+		core.ErrClaimed,
 	}
 }
 

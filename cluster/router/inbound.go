@@ -28,6 +28,8 @@ type inbound struct {
 	selectors map[string]*selector.Selector
 	owners    map[uint64]*core.Owner
 	consumers map[uint64]*core.Consumer
+	claims    map[uint64]*servedClaims
+	directory directoryCopy
 }
 
 func newInbound(r *Router, p *link.Peer) *inbound {
@@ -50,6 +52,7 @@ func newHandlers() handlers {
 	handleSessions(h)
 	handleQueues(h)
 	handleHome(h)
+	handleClaims(h)
 	handleCatalog(h)
 	return h
 }
@@ -85,6 +88,7 @@ func (s *inbound) Close() {
 	for _, k := range s.consumers {
 		k.Close()
 	}
+	s.closeClaims() // last, so that a client that takes over a client ID finds its messages requeued
 }
 
 // client returns a client of this shard for a forwarded principal.

@@ -3,7 +3,6 @@ package router
 import (
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"sync"
 	"sync/atomic"
@@ -178,7 +177,9 @@ func (p *peer) connect() (*conn, error) {
 		return nil, err
 	}
 	k := newConn(p)
-	k.link, err = link.Dial(ctx, socket, link.DialOptions{From: r.endpoint(), Shard: p.shard, OnEvent: k.onEvent, Logger: r.log})
+	k.link, err = link.Dial(ctx, socket, link.DialOptions{
+		From: r.endpoint(), Shard: p.shard, OnEvent: k.onEvent, OnEnd: k.interruptSessions, Logger: r.log,
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -199,6 +200,7 @@ func (p *peer) use(k *conn) {
 	var copying sync.WaitGroup
 	if p.copier != nil {
 		copying.Go(func() { p.copier.run(k) })
+		defer k.copyDirectory()()
 	}
 	for open := true; open; {
 		stalled, changed := k.link.Health()
@@ -218,7 +220,7 @@ func (p *peer) use(k *conn) {
 	p.setUsable(nil)
 	p.current.Store(nil)
 	k.link.Close()
-	k.end(fmt.Errorf("%w: the connection to shard %d was lost", core.ErrShardUnavailable, p.shard))
+	k.end()
 	copying.Wait()
 	if r.ctx.Err() == nil {
 		r.log.Warn("connection to shard lost", "shard", p.shard, "error", k.link.Err())

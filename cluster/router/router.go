@@ -56,6 +56,8 @@ type Router struct {
 	handlers handlers
 	lastID   atomic.Uint64 // source of the IDs of watches, sessions and consumers
 
+	directoryCurrent atomic.Bool // the home shard is keeping this shard's copy of the announced claims current
+
 	// gate is held for reading from the check that this shard takes sends until the engine has accepted the send. Once
 	// it has been locked for writing, no send that passed an earlier check is still on its way.
 	gate sync.RWMutex
@@ -74,6 +76,7 @@ type seam struct {
 	sessionRouter
 	queueRouter
 	homeRouter
+	claimRouter
 	*catalog
 }
 
@@ -131,7 +134,7 @@ func (r *Router) endpoint() link.Endpoint {
 func (r *Router) activate() {
 	r.activation.Do(func() {
 		r.options.Engine.SetRouter(seam{
-			publisher{r}, newReceiver(r), settler{r}, sessionRouter{r}, queueRouter{r}, homeRouter{r}, r.catalog,
+			publisher{r}, newReceiver(r), settler{r}, sessionRouter{r}, queueRouter{r}, homeRouter{r}, claimRouter{r}, r.catalog,
 		})
 		r.work.Go(r.catalog.maintain)
 	})

@@ -14,9 +14,10 @@ import (
 // conn is one link to another shard, with the state that this node's clients have on that shard. The shard discards
 // the state when the link ends.
 type conn struct {
-	peer  *peer
-	shard int
-	link  *link.Link
+	peer   *peer
+	shard  int
+	link   *link.Link
+	claims linkClaims
 
 	// mu is also held while writing a call that refers to this state, so that the shard sees the changes in order.
 	mu        sync.Mutex
@@ -50,23 +51,31 @@ func newConn(p *peer) *conn {
 	}
 }
 
-// end runs after the link has ended. It interrupts the sessions that lose something, and makes all watches ask the next
-// link.
-func (k *conn) end(reason error) {
+// interruptSessions ends the connections that lose something with the link. It runs before the shard learns that the
+// link has ended.
+func (k *conn) interruptSessions() {
+	reason := fmt.Errorf("%w: the connection to shard %d was lost", core.ErrShardUnavailable, k.shard)
 	var interrupted []*core.Client
 	k.mu.Lock()
-	k.ended = true
 	for _, s := range k.sessions {
 		if len(s.leases)+len(s.queues) > 0 {
 			interrupted = append(interrupted, s.client)
 		}
 	}
-	watches := k.watches
-	k.watches, k.watchByID = nil, nil
 	k.mu.Unlock()
 	for _, c := range interrupted {
 		c.Interrupt(reason)
 	}
+	k.claims.end(reason)
+}
+
+// end runs after the link has ended. It makes all watches ask the next link.
+func (k *conn) end() {
+	k.mu.Lock()
+	k.ended = true
+	watches := k.watches
+	k.watches, k.watchByID = nil, nil
+	k.mu.Unlock()
 	for w := range watches {
 		w.Wake()
 	}
@@ -97,6 +106,8 @@ func (k *conn) onEvent(op link.Op, decode func(any) error) error {
 		if c := k.clientOf(id); c != nil {
 			c.Interrupt(fmt.Errorf("shard %d: %w", k.shard, budget.ErrExhausted))
 		}
+	case challengeEvent:
+		return k.onChallenge(decode)
 	default:
 		return decode(nil)
 	}

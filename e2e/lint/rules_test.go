@@ -65,7 +65,7 @@ func importRules() []importRule {
 		{
 			"frontends/destination",
 			[]string{"core/...", "plugins", "frontends", "frontends/push"},
-			[]string{"storage", "frontends/frontendtest", "frontends/stomp", "plugins/plugintest", "cluster/router/..."},
+			[]string{"storage", "frontends/frontendtest", "frontends/stomp", "frontends/openwire/...", "plugins/plugintest", "plugins/advisory", "cluster/router/..."},
 		},
 		{
 			"frontends/*",

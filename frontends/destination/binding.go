@@ -181,7 +181,7 @@ func (c *Conn) inactiveDurable(name string) (string, error) {
 	case c.subscribesTo(queue):
 		return "", fmt.Errorf("%w: the durable subscription %.200q has an active consumer", ErrInUse, name)
 	}
-	return queue, nil
+	return queue, c.requireClientID()
 }
 
 // authorizeResume checks that the client may resume or delete an existing durable subscription.

@@ -49,19 +49,41 @@ func (c *Conn) ClaimClientID(id string) error {
 	if c.client.CheckQueue(access.Read|access.Manage, DurablePrefix+key.Name) != nil {
 		key.Name += "/" + c.user
 	}
-	if err := c.takeOver(core.Claim{ClaimKey: key, Value: id}); err != nil {
-		return err
+	optional := c.options.GeneratedID
+	err := c.takeOver(core.Claim{ClaimKey: key, Value: id, Optional: optional})
+	if optional && errors.Is(err, core.ErrShardUnavailable) {
+		err = nil
 	}
-	c.clientID, c.publisher = id, publisherPrefix+id
-	return nil
+	if err == nil {
+		c.clientID, c.clientKey, c.publisher = id, key.Name, publisherPrefix+id
+		c.idOptional.Store(optional)
+	}
+	return err
+}
+
+// requireClientID makes sure that the connection holds its client ID, if it has one, until the connection ends. Taking
+// the ID also ends the client's previous connection, which may still have its subscriptions and temporary destinations.
+func (c *Conn) requireClientID() error {
+	if !c.idOptional.Load() {
+		return nil
+	}
+	err := c.takeOver(core.Claim{ClaimKey: core.ClaimKey{Space: clientIDSpace, Name: c.clientKey}, Value: c.clientID})
+	if err == nil {
+		c.idOptional.Store(false)
+	}
+	return err
 }
 
 // takeOver acquires the claim of a client ID, and challenges the claim's holder if there is one.
 func (c *Conn) takeOver(claim core.Claim) error {
-	ctx, began := c.conn.Context(), time.Now()
+	ctx := c.conn.Context()
+	var began time.Time
 	for {
 		if err := c.claims.Acquire(ctx, claim); !errors.Is(err, core.ErrClaimed) {
 			return err
+		}
+		if began.IsZero() {
+			began = time.Now()
 		}
 		t := takeover{User: []byte(c.user), LoginAge: c.conn.LoginAge()}
 		if !c.conn.LoginAbandoned() {

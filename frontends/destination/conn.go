@@ -2,6 +2,7 @@ package destination
 
 import (
 	"sync"
+	"sync/atomic"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/push"
@@ -27,8 +28,13 @@ type ConnOptions struct {
 	// connection takes over a client ID at once if the holder has the same ResumeID and the same user. The names of
 	// the connection's temporary destinations must start with its ResumeID.
 	ResumeID string
-	// End closes the connection and must not block. The reason wraps [ErrReplaced], [ErrDeleted] or [ErrSlowConsumer].
-	// End is called without the connection's lock, at any time after NewConn, and possibly more than once.
+	// GeneratedID means that the client ID was made up by the client library, so no other client is expected to use it.
+	// The connection can then work while the home shard is down. The ID is only guaranteed to be exclusive once the
+	// connection has used a durable subscription or a temporary destination.
+	GeneratedID bool
+	// End closes the connection and must not block. The reason wraps [ErrReplaced], [ErrDeleted], [ErrSlowConsumer] or
+	// core.ErrShardUnavailable. End is called without the connection's lock, at any time after NewConn, and possibly
+	// more than once.
 	End func(reason error)
 }
 
@@ -45,7 +51,10 @@ type Conn struct {
 
 	// Set by ClaimClientID.
 	clientID  string
+	clientKey string // name of the client ID's claim
 	publisher string
+
+	idOptional atomic.Bool // the client ID's claim is optional, and may be missing
 
 	mu            sync.Mutex     // may be taken under the connection's lock
 	durables      map[string]int // number of consumers, by the durable subscription's queue
@@ -64,7 +73,7 @@ func (s *Server) NewConn(conn *push.Conn, client *core.Client, o ConnOptions) *C
 		server: s, conn: conn, client: client, options: o, user: client.Principal().Name,
 		session: session, publisher: publisherPrefix + "/" + session,
 	}
-	c.claims = client.Claims().NewSession(core.ClaimHolder{Challenged: c.challenged})
+	c.claims = client.Claims().NewSession(core.ClaimHolder{Challenged: c.challenged, Lost: o.End})
 	return c
 }
 

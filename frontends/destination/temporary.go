@@ -50,6 +50,9 @@ func (c *Conn) CreateTemporary(n Name) error {
 		return fmt.Errorf("%w: the temporary destination %.300q must be named after its connection, as in %.300q",
 			core.ErrForbidden, n.Text, id+":1")
 	}
+	if err := c.requireClientID(); err != nil {
+		return err
+	}
 	if err := c.claims.Reserve(c.conn.Context(), core.ClaimKey{Space: connectionSpace, Name: c.options.ResumeID}); err != nil {
 		return fmt.Errorf("reserve the connection ID: %w", err)
 	}
@@ -143,7 +146,7 @@ func (c *Conn) releaseTemporaries() {
 
 // findTemporary returns the claim of any connection's temporary destination.
 func (c *Conn) findTemporary(n Name) (core.Claim, error) {
-	claim, err := c.client.Claims().Lookup(n.claimKey())
+	claim, err := c.client.Claims().Lookup(c.conn.Context(), n.claimKey())
 	if errors.Is(err, core.ErrNoClaim) {
 		err = fmt.Errorf("%w: the temporary destination %.300q does not exist", ErrNotFound, n.Text)
 	}

@@ -3,6 +3,7 @@ package openwire
 import (
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/leasemq/broker/core"
@@ -13,6 +14,8 @@ import (
 
 const (
 	maxConnectionIDBytes = 512
+	// generatedIDPrefix starts the client ID that an ActiveMQ client generates if the application sets none.
+	generatedIDPrefix = "ID:"
 	// minInactivity keeps a client from making the broker send keep-alives at a very high rate.
 	minInactivity = 100 * time.Millisecond
 	// initialInactivityDelay is the longest time for which a client may postpone its first keep-alive.
@@ -76,7 +79,9 @@ func (c *conn) login(info *wire.ConnectionInfo) error {
 	c.id, c.clientID, c.loginName, c.faultTolerant = info.ConnectionID, info.ClientID, info.UserName, info.FaultTolerant
 	c.Unlock()
 	c.Account.Add(len(c.id) + len(c.clientID) + len(c.loginName))
-	c.destinations = c.server.destinations.NewConn(c.Conn, client, destination.ConnOptions{ResumeID: string(c.id), End: c.Close})
+	c.destinations = c.server.destinations.NewConn(c.Conn, client, destination.ConnOptions{
+		ResumeID: string(c.id), GeneratedID: strings.HasPrefix(c.clientID, generatedIDPrefix), End: c.Close,
+	})
 	if err := c.destinations.ClaimClientID(info.ClientID); err != nil {
 		return err
 	}

@@ -164,6 +164,10 @@ func (c *conn) Finish(err error) {
 
 // endFor ends the connection for one of the reasons listed at [dest.ConnOptions].
 func (c *conn) endFor(reason error) {
+	if push.ShardLost(reason) {
+		c.Close(reason)
+		return
+	}
 	var f *fault
 	if slow, ok := errors.AsType[*dest.SlowConsumerError](reason); ok {
 		c.server.counters.slow.Add(1)

@@ -99,7 +99,7 @@ func (c *conn) claimClientID(id string) error {
 	case errors.Is(err, dest.ErrClientIDInUse):
 		return fail("Client-id in use", "Another connection has the client-id '%.200s'.", id)
 	case err != nil:
-		return shuttingDown()
+		return coreFault(err, "")
 	}
 	c.clientID = id
 	return nil

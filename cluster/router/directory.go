@@ -1,0 +1,108 @@
+package router
+
+import (
+	"context"
+	"sync"
+
+	"github.com/leasemq/broker/core"
+)
+
+// Methods with which the home shard copies its directory of announced claims to another shard. On a new link, it sends
+// every claim, then directoryCompleteMethod, and then each change. The copy is kept while there is no link.
+const (
+	announceMethod          method[announcement, none] = 120
+	directoryCompleteMethod method[none, none]         = 121
+	// The response to directoryBarrierMethod shows that the shard has applied the earlier announcements.
+	directoryBarrierMethod method[none, none] = 122
+)
+
+type announcement struct {
+	Claim core.Claim
+	Held  bool
+}
+
+// copyDirectory runs on the home shard before a new link is offered to callers. It keeps the other shard's directory
+// current until stop is called.
+func (k *conn) copyDirectory() (stop func()) {
+	broker := k.peer.router.broker
+	stop = broker.Claims().Watch(func(c core.Claim, held bool) { announceMethod.notify(k, broker, announcement{c, held}) })
+	directoryCompleteMethod.notify(k, broker, none{})
+	return stop
+}
+
+// AwaitWatchers implements core.Router. It gives up on a shard after Options.Patience, because the failure of one shard
+// must not stop the clients of the others. That shard gets the whole directory with its next link.
+func (v claimRouter) AwaitWatchers(ctx context.Context) {
+	r := v.router
+	ctx, cancel := context.WithTimeout(ctx, r.options.Patience)
+	defer cancel()
+	var calls sync.WaitGroup
+	for shard := range r.peers.all() {
+		calls.Go(func() { _, _ = directoryBarrierMethod.query(ctx, r, shard, r.broker, none{}) })
+	}
+	calls.Wait()
+}
+
+// AwaitDirectory implements core.Router.
+func (v claimRouter) AwaitDirectory(ctx context.Context) error {
+	r := v.router
+	_, err := r.peers.await(ctx, core.HomeShard)
+	if err == nil && !r.directoryCurrent.Load() {
+		err = unavailable(core.HomeShard)
+	}
+	return err
+}
+
+// directoryCopy is the state of a link over which this shard receives the directory.
+type directoryCopy struct {
+	complete bool
+	received map[core.ClaimKey]struct{} // the claims that arrived before the copy was complete
+}
+
+// completeDirectory removes the claims that were released while there was no link.
+func (s *inbound) completeDirectory() {
+	claims := s.router.broker.Claims()
+	var stale []core.Claim
+	stop := claims.Watch(func(c core.Claim, _ bool) {
+		if _, ok := s.directory.received[c.ClaimKey]; !ok {
+			stale = append(stale, c)
+		}
+	})
+	stop()
+	for _, c := range stale {
+		claims.Mirror(c, false)
+	}
+	s.directory = directoryCopy{complete: true}
+	s.router.directoryCurrent.Store(true)
+}
+
+// closeClaims releases the claims of a link that has ended.
+func (s *inbound) closeClaims() {
+	for _, served := range s.claims {
+		served.Close()
+	}
+	if s.directory.complete {
+		s.router.directoryCurrent.Store(false)
+	}
+}
+
+func handleDirectory(h handlers) {
+	announceMethod.handle(h, func(s *inbound, c *core.Client, in announcement, _ func(none, error)) error {
+		c.Claims().Mirror(in.Claim, in.Held)
+		if d := &s.directory; !d.complete {
+			if d.received == nil {
+				d.received = map[core.ClaimKey]struct{}{}
+			}
+			d.received[in.Claim.ClaimKey] = struct{}{}
+		}
+		return nil
+	})
+	directoryCompleteMethod.handle(h, func(s *inbound, _ *core.Client, _ none, _ func(none, error)) error {
+		s.completeDirectory()
+		return nil
+	})
+	directoryBarrierMethod.handle(h, func(_ *inbound, _ *core.Client, _ none, respond func(none, error)) error {
+		respond(none{}, nil)
+		return nil
+	})
+}
