@@ -334,9 +334,19 @@ func serveCopy(ctx context.Context, s *inbound, _ *core.Client, in copyCall) (ma
 func (c *catalog) apply(change queueChange) (problem string, err error) {
 	r := c.router
 	if len(change.Encoded) > 0 {
-		if err := r.definitions.Copy(change.Encoded); errors.Is(err, core.ErrQueueExists) {
-			return "the catalog has a queue of another kind with this name", nil
-		} else if err != nil {
+		err := r.definitions.Copy(change.Encoded)
+		if errors.Is(err, core.ErrQueueExists) {
+			// The shard has an earlier queue of another kind, whose deletion it has missed.
+			var removed bool
+			removed, err = r.definitions.Remove(change.Name, func(_ core.QID, messages int64) bool { return messages == 0 })
+			if err == nil && !removed {
+				return "the catalog has a queue of another kind with this name", nil
+			}
+			if err == nil {
+				err = r.definitions.Copy(change.Encoded)
+			}
+		}
+		if err != nil {
 			return "", err
 		}
 		return "", c.checkStranded(change.Name)
