@@ -126,22 +126,8 @@ func TestQueueGainsAPartitionWhereMessagesArrive(t *testing.T) {
 	f.wantPlacement(1, "fallback", []int{0}, []int{0, 2})
 }
 
-// creations records the order in which queues are created.
-type creations chan string
-
-func (c creations) Observe(e core.Event) {
-	if e.Kind == core.EventQueueCreated {
-		c <- e.Queue
-	}
-}
-
 func TestTargetsAreCreatedBeforeTheirSources(t *testing.T) {
-	created := make(creations, 3)
-	f := newFixture(t, 1, func(o *core.Options) {
-		if o.Shard == 1 {
-			o.Observers = []core.Observer{created}
-		}
-	})
+	f := newFixture(t, 1)
 	for name, target := range map[string]string{"a": "b", "b": "c", "c": ""} {
 		cfg := standard()
 		cfg.Routes.MoveTo = target
@@ -149,8 +135,14 @@ func TestTargetsAreCreatedBeforeTheirSources(t *testing.T) {
 	}
 	f.Start(1)
 	f.Add(1)
-	if got := <-created + <-created + <-created; got != "cba" {
-		t.Errorf("the queues were created in the order %s, want cba", got)
+	var ids []core.QID // a shard numbers its queues in the order of their creation
+	for _, name := range []string{"c", "b", "a"} {
+		q, err := f.Client(1).Local().Queue(t.Context(), name)
+		f.must(err)
+		ids = append(ids, q.ID)
+	}
+	if !slices.IsSorted(ids) {
+		t.Errorf("the queues c, b and a have the IDs %v, want ascending IDs", ids)
 	}
 	f.send(1, "a", "m")
 	f.wantStored("c", 0, 1)
