@@ -1,8 +1,15 @@
 package core
 
-import "slices"
+import (
+	"fmt"
+	"slices"
+	"sync/atomic"
+)
 
 // AttachOptions describes a subscriber; see [Client.Attach].
+//
+// A partitioned queue refuses exclusive and priority subscribers with ErrCrossShard, because each partition would rank
+// them separately. If a queue becomes partitioned, their next receive fails in the same way.
 type AttachOptions struct {
 	// Ranked enables the other options. A ranked subscriber competes only with the queue's other ranked subscribers.
 	Ranked bool
@@ -16,45 +23,87 @@ type AttachOptions struct {
 	Selective bool
 }
 
-// Preferential reports whether o describes an exclusive subscriber or one with a priority other than the default.
-func (o AttachOptions) Preferential() bool { return o.Ranked && (o.Exclusive || o.Priority != 0) }
+// preferential reports whether o describes an exclusive subscriber or one with a priority other than the default.
+func (o AttachOptions) preferential() bool { return o.Ranked && (o.Exclusive || o.Priority != 0) }
 
 // An Attachment represents a subscriber of a queue. An open Attachment keeps the queue from being deleted as idle, even
 // if the subscriber receives nothing. A nil Attachment is attached to no queue, and its methods do nothing.
 type Attachment struct {
-	q       *queue
-	options AttachOptions
+	q         *queue // nil if the queue is internal and on another shard
+	prefetch  int    // the queue's prefetch setting if q is nil
+	options   AttachOptions
+	forwarded bool                   // the subscriber is connected to another shard
+	router    atomic.Pointer[Router] // set once the subscriber may be attached on other shards
+	closed    atomic.Bool
 
 	// Guarded by q.mu.
-	paused  bool // see Pause
-	closed  bool
+	paused  bool   // see Pause
 	standby func() // callback of the Watch whose receive was refused because another subscriber has precedence
 }
 
 // Attach registers a subscriber of the named queue. Pass the result in ReceiveOptions.Attachment.
-func (c *Client) Attach(name string, o AttachOptions) (a *Attachment, err error) {
+func (c *Client) Attach(name string, o AttachOptions) (_ *Attachment, err error) {
 	if err := c.check(0, name); err != nil {
 		return nil, err
 	}
-	err = c.engine.withQueue(name, func(q *queue) error {
-		a = &Attachment{q: q, options: o}
-		q.use.consumers++
-		q.use.touch(q, nil)
-		if o.Ranked {
-			if q.ranking == nil {
-				q.ranking = new(ranking)
-			}
-			q.ranking.add(a, &q.dispatch)
+	a, r := &Attachment{options: o, forwarded: c.isLocal}, c.routerFor(name)
+	if r != nil {
+		a.router.Store(c.engine.router.Load())
+		a.prefetch, err = r.Attach(c, name, a)
+	}
+	if err == nil {
+		err = c.engine.withQueue(name, a.attachLocked)
+		if err == ErrNoQueue && c.homeRouter() != nil {
+			err = nil // the router has found the queue, so it is one that this shard has no copy of
 		}
-		return nil
-	})
-	return a, err
+	}
+	if err != nil {
+		a.Close()
+		return nil, err
+	}
+	return a, nil
 }
 
-// Prefetch returns the queue's current QueueConfig.Prefetch. It takes no locks.
+func (a *Attachment) attachLocked(q *queue) error {
+	if err := a.checkPlacement(q.rec); err != nil {
+		return err
+	}
+	a.q = q
+	if q.use.consumers++; a.forwarded {
+		q.use.forwarded.Add(1)
+	}
+	q.use.touch(q, nil)
+	if dp := &q.dispatch; a.options.Ranked {
+		if dp.ranking == nil {
+			dp.ranking = new(ranking)
+		}
+		dp.ranking.add(a, dp)
+	}
+	return nil
+}
+
+func (a *Attachment) checkPlacement(rec *queueRecord) error {
+	if p := rec.Placement; p != nil && p.Partitioned() && a.options.preferential() {
+		return fmt.Errorf("%w: queue %q is on shards %v, so it cannot have exclusive or priority consumers; use a queue on one shard",
+			ErrCrossShard, rec.Name, p.Partitions)
+	}
+	return nil
+}
+
+// Options returns the options that were given to Attach. The Attachment must not be nil.
+func (a *Attachment) Options() AttachOptions { return a.options }
+
+// Closed reports whether Close has been called. The Attachment must not be nil.
+func (a *Attachment) Closed() bool { return a.closed.Load() }
+
+// Prefetch returns the queue's current QueueConfig.Prefetch. It takes no locks. For an internal queue on another shard,
+// it returns the value at the time of Attach.
 func (a *Attachment) Prefetch() int {
-	if a == nil {
+	switch {
+	case a == nil:
 		return 0
+	case a.q == nil:
+		return a.prefetch
 	}
 	return a.q.config().Prefetch
 }
@@ -62,7 +111,11 @@ func (a *Attachment) Prefetch() int {
 // SetPrefetch tells a memory queue how many messages its subscriber can take without acknowledging any. Values above
 // DefaultMemoryMessages are reduced to that number, which is also the default.
 func (a *Attachment) SetPrefetch(messages int) {
-	if a != nil && a.q.memory != nil {
+	switch {
+	case a == nil:
+	case a.q == nil:
+		(*a.router.Load()).SetPrefetch(a, messages)
+	case a.q.memory != nil:
 		a.q.mu.Lock()
 		defer a.q.mu.Unlock()
 		a.q.memory.prefetch = min(messages, DefaultMemoryMessages)
@@ -75,33 +128,50 @@ func (a *Attachment) Pause() {
 	if a == nil || !a.options.Ranked {
 		return
 	}
-	q := a.q
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if !a.paused && q.ranking.preferential > 0 {
-		defer q.ranking.wake()
+	if r := a.router.Load(); r != nil {
+		(*r).Pause(a)
 	}
-	a.paused = true
+	if q := a.q; q != nil {
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		if r := q.dispatch.ranking; !a.paused && r.preferential > 0 {
+			defer r.wake()
+		}
+		a.paused = true
+	}
 }
 
 // Close unregisters the subscriber, and reports whether it was the queue's last ranked subscriber. Call it exactly
 // once. To keep messages in order, requeue an exclusive subscriber's messages before calling Close.
+//
+// For a ranked subscriber, Close waits for the shards that hold the queue. It returns false if one is unreachable.
 func (a *Attachment) Close() (last bool) {
 	if a == nil {
 		return false
 	}
-	q := a.q
+	a.closed.Store(true)
+	if a.q != nil {
+		last = a.detach(a.q)
+	}
+	if r := a.router.Load(); r != nil {
+		return (*r).Detach(a, last)
+	}
+	return last
+}
+
+func (a *Attachment) detach(q *queue) (last bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	a.closed = true
-	q.use.consumers--
+	if q.use.consumers--; a.forwarded {
+		q.use.forwarded.Add(-1)
+	}
 	// Count the subscriber's departure as a use of the queue, which restarts the idle period. Skip this during a
 	// shutdown: the subscriber cannot reconnect, so the idle period must not start until the broker is serving again.
 	if !q.engine.life.isDraining() {
 		q.use.touch(q, nil)
 	}
 	// A deleted queue has no last subscriber. The caller might otherwise auto-delete a new queue with the same name.
-	return a.options.Ranked && q.ranking.remove(a) && !q.deleted
+	return a.options.Ranked && q.dispatch.ranking.remove(a) && !q.deleted
 }
 
 // admitLocked reports whether a receive from q may take messages now. If another subscriber has precedence, the
@@ -113,8 +183,14 @@ func (a *Attachment) admitLocked(q *queue, watch *Watch) (bool, error) {
 	if a.q != q {
 		return false, ErrNoQueue // the subscriber's queue was deleted, and q is a new queue with the same name
 	}
+	if err := a.checkPlacement(q.rec); err != nil {
+		return false, err
+	}
 	a.paused, a.standby = false, nil
-	if !a.closed && (q.ranking.preferential == 0 || a.follows(q.ranking.leader())) {
+	// A shard without a partition does not know all subscribers. It must not give its stray dead letters to an
+	// exclusive subscriber that may be on standby.
+	if r := q.dispatch.ranking; !a.closed.Load() &&
+		(r.preferential == 0 || slices.Contains(q.engine.placement(q.rec).Partitions, q.engine.shard) && a.follows(r.leader())) {
 		return true, nil
 	}
 	if watch != nil {
@@ -125,6 +201,44 @@ func (a *Attachment) admitLocked(q *queue, watch *Watch) (bool, error) {
 		a.standby = watch.w.ready
 	}
 	return false, nil
+}
+
+// SubscriberCount counts the subscribers that are attached to a queue on one shard.
+type SubscriberCount struct {
+	All, Ranked int
+	Forwarded   int // subscribers that are connected to other shards
+}
+
+// Subscribers counts the subscribers of the named queue. A shard with a partition knows all subscribers, and any other
+// shard knows only those that are connected to it. Subscribers does not load the queue.
+func (e *Engine) Subscribers(name string) (n SubscriberCount) {
+	q := e.queues.get(name)
+	if q == nil {
+		return n
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if r := q.dispatch.ranking; r != nil {
+		n.Ranked = len(r.all)
+	}
+	n.All, n.Forwarded = int(q.use.consumers), int(q.use.forwarded.Load())
+	return n
+}
+
+// subscribersElsewhere returns how many subscribers of the named queue are connected to other shards. It may have to ask
+// another shard, and returns 0 if that fails.
+func (e *Engine) subscribersElsewhere(name string) int {
+	r := e.currentRouter()
+	if r == nil || name == "" {
+		return 0
+	}
+	here := e.Subscribers(name)
+	route, err := e.Definitions().Route(name)
+	if err != nil || slices.Contains(route.Partitions, e.shard) {
+		return here.Forwarded
+	}
+	there, _ := r.Subscribers(name, route.Partitions[0])
+	return max(0, there.All-here.All)
 }
 
 // follows reports whether a may receive alongside the result of ranking.leader.
@@ -141,7 +255,7 @@ type ranking struct {
 
 func (r *ranking) add(a *Attachment, dp *dispatcher) {
 	r.all = append(r.all, a)
-	if !a.options.Preferential() {
+	if !a.options.preferential() {
 		return
 	}
 	r.preferential++
@@ -161,7 +275,7 @@ func (r *ranking) remove(a *Attachment) (last bool) {
 	if r.preferential > 0 {
 		r.wake()
 	}
-	if a.options.Preferential() {
+	if a.options.preferential() {
 		r.preferential--
 	}
 	return len(r.all) == 0
@@ -186,8 +300,11 @@ func (r *ranking) leader() (leader *Attachment) {
 }
 
 // wake fires the watches of the subscribers that were refused and may now receive.
-func (r *ranking) wake() {
-	leader := r.leader()
+func (r *ranking) wake() { r.wakeFollowers(r.leader()) }
+
+// wakeFollowers fires the watches of the refused subscribers that may receive alongside the leader. If the leader is nil,
+// it fires all of them.
+func (r *ranking) wakeFollowers(leader *Attachment) {
 	for _, a := range r.all {
 		if ready := a.standby; ready != nil && a.follows(leader) {
 			a.standby = nil

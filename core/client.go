@@ -30,6 +30,9 @@ type Principal struct {
 //
 // Frontends reach the engine only through a Client, so they cannot skip authorization, limits or interceptors.
 type Client struct {
+	// Chain is set, before the client is used, if a refused publish ends the client's connection.
+	Chain *PublishChain
+
 	engine    *Engine
 	principal Principal
 	cached    atomic.Pointer[cachedRights]

@@ -63,7 +63,7 @@ func (b *eventBus) checkBacklog(q *queue, pending []pendingMessage) {
 	}
 	// A queue with selectors never counts as stalled, because its ready messages may simply match no selector.
 	stalled := now-since >= stalledAfterMS && q.lanes.available() && len(q.dispatch.selectors.cursors) == 0
-	if full && q.engine.reservedQueue(q.name) || stalled && b.consumers.ofQueue(q.name) > 0 {
+	if full && q.engine.reservedQueue(q.name) || stalled && b.subscribed(q) {
 		report(EventSlowConsumer)
 	}
 }
@@ -72,10 +72,14 @@ func (b *eventBus) checkBacklog(q *queue, pending []pendingMessage) {
 // the sequencer lock.
 func (b *eventBus) checkConsumers(batch *commitBatch, q *queue, rec []byte) {
 	e := q.engine
-	if b.unconsumed && !e.reservedQueue(q.name) && e.Now()-q.backlog.polledAt.Load() > pollerPresentMS &&
-		b.consumers.ofQueue(q.name) == 0 {
+	if b.unconsumed && !e.reservedQueue(q.name) && e.Now()-q.backlog.polledAt.Load() > pollerPresentMS && !b.subscribed(q) {
 		e.recordEvent(batch, EventNoConsumer, q.name, rec)
 	}
+}
+
+// subscribed reports whether a client of any shard has a subscription to q.
+func (b *eventBus) subscribed(q *queue) bool {
+	return q.use.forwarded.Load() > 0 || b.consumers.ofQueue(q.name) > 0
 }
 
 // reportUnrouted emits EventNoConsumer for the messages of a topic publish that matches no binding.

@@ -63,8 +63,9 @@ func (p *Presence) Close() {
 
 func (p *Presence) count(kind string, t Target, id string, delta int) {
 	if bus := &p.client.engine.events; !bus.reserved(t.Topic) {
+		elsewhere := p.client.engine.subscribersElsewhere(t.Queue)
 		bus.consumers.add(t, delta, func(total int) {
-			p.emit(Event{Kind: kind, Queue: eventName(t.Queue), Topic: eventName(t.Topic), Consumer: id, Consumers: total})
+			p.emit(Event{Kind: kind, Queue: eventName(t.Queue), Topic: eventName(t.Topic), Consumer: id, Consumers: total + elsewhere})
 		})
 	}
 }

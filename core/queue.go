@@ -42,7 +42,6 @@ type queue struct {
 	dedup    dedupOverlay
 	attempts attemptCache
 	use      useTracker
-	ranking  *ranking // nil until the first ranked subscriber attaches
 	backlog  backlogWatch
 
 	timer   *time.Timer

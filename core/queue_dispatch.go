@@ -19,6 +19,7 @@ type dispatcher struct {
 	waiters   waitQueue
 	selectors selectorSet
 	sticky    *stickyGroups // nil unless the queue has a sticky Consumer
+	ranking   *ranking      // nil until the first ranked subscriber attaches
 	// skipPoison is toggled so that deliveries alternate between a repeatedly redelivered (poison) message and other
 	// messages. See dispatcher.next.
 	skipPoison bool

@@ -159,7 +159,7 @@ func (g *stickyGroups) forget(k *list.Element) {
 // if this receive does not use sticky groups.
 func (q *queue) stickyConsumerLocked(o *ReceiveOptions) *Consumer {
 	c := o.Consumer
-	if c == nil || o.Selector != nil || q.rec.Config.Kind != KindStandard || q.ranking.suspendsStickyGroups() {
+	if c == nil || o.Selector != nil || q.rec.Config.Kind != KindStandard || q.dispatch.ranking.suspendsStickyGroups() {
 		return nil
 	}
 	c.mu.Lock()

@@ -2,6 +2,7 @@ package core
 
 import (
 	"context"
+	"sync/atomic"
 	"time"
 
 	"github.com/leasemq/broker/core/change"
@@ -29,8 +30,9 @@ func (r idleRule) needsStart(rec *queueRecord, now int64) bool {
 // useTracker records when a queue was last used (queueRecord.UsedUntil), for idle expiry. Callers must hold the queue
 // lock. Its methods that take a commit batch also accept nil, in which case they get the open batch from the sequencer.
 type useTracker struct {
-	consumers int32 // number of attached subscribers; see Attachment
-	scheduled bool  // the idleExpirer is already due to check this queue
+	consumers int32        // number of attached subscribers; see Attachment
+	forwarded atomic.Int32 // how many of those are connected to other shards; may be read without the lock
+	scheduled bool         // the idleExpirer is already due to check this queue
 }
 
 // touch records that a client is using q.

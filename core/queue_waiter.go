@@ -334,6 +334,9 @@ func (dp *dispatcher) wakeNext(o *ReceiveOptions, to *Consumer, w *waiter) {
 
 // wakeAll wakes every waiter, so that each sees that the queue was deleted or the ACL has changed.
 func (dp *dispatcher) wakeAll() {
+	if dp.ranking != nil {
+		dp.ranking.wakeFollowers(nil)
+	}
 	dp.waiters.signalAll(&dp.waiters.plain)
 	dp.waiters.signalAll(&dp.waiters.sticky)
 	for _, v := range dp.selectors.cursors {

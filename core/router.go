@@ -3,6 +3,7 @@ package core
 import (
 	"context"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/leasemq/broker/core/access"
@@ -17,6 +18,7 @@ import (
 type Router interface {
 	MessageRouter
 	SessionRouter
+	SubscriberRouter
 	QueueRouter
 	HomeRouter
 	ClaimRouter
@@ -44,6 +46,19 @@ type SessionRouter interface {
 	CancelWatch(w *Watch)
 	CloseConsumer(k *Consumer)
 	CloseGroup(k *Consumer, r Receipt)
+}
+
+// SubscriberRouter is the part of a [Router] that attaches subscribers to the partitions on other shards. The engine
+// attaches them to its own queue. MessageRouter.Receive must also attach a subscriber that the router has not seen.
+type SubscriberRouter interface {
+	// Attach returns the queue's prefetch setting. Detach is called later, even if Attach fails.
+	Attach(c *Client, name string, a *Attachment) (prefetch int, err error)
+	Pause(a *Attachment)
+	SetPrefetch(a *Attachment, messages int)
+	// Detach implements Attachment.Close, given the result on this shard.
+	Detach(a *Attachment, lastHere bool) (last bool)
+	// Subscribers calls Engine.Subscribers on a shard. It does not wait for a shard that is unreachable.
+	Subscribers(name string, shard int) (SubscriberCount, error)
 }
 
 // QueueRouter is the part of a [Router] that manages queues.
@@ -129,6 +144,18 @@ func (c *Client) Interrupt(reason error) {
 // Interrupted reports whether Interrupt has ended the client's connection.
 func (c *Client) Interrupted() bool { return c.interrupted.Load() }
 
+// A PublishChain keeps a connection's pipelined publishes from overtaking a refused one. On the client's own shard, a
+// refusal is known before the next publish starts. Another shard gets the next publish before its refusal has arrived,
+// so that shard must refuse the later publishes itself. Publishes to different shards do not affect each other until
+// the refusal has arrived.
+//
+// The zero value is ready to use. Its fields belong to the [Router].
+type PublishChain struct {
+	sync.Mutex
+	ID     uint64
+	Broken bool
+}
+
 // router returns the router for the client's operations, or nil if they stay on this shard.
 func (c *Client) router() Router {
 	if c.isLocal {
@@ -199,6 +226,9 @@ func (c *Client) settleVia(ctx context.Context, r Router, name string, settlemen
 func (c *Client) receiveVia(ctx context.Context, r Router, name string, o ReceiveOptions) ([]Delivery, error) {
 	if o.Consumer != nil {
 		o.Consumer.router.Store(c.engine.router.Load())
+	}
+	if o.Attachment != nil {
+		o.Attachment.router.Store(c.engine.router.Load())
 	}
 	if o.Watch != nil {
 		o.Watch.router = r

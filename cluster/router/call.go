@@ -63,8 +63,9 @@ const (
 )
 
 type request[In any] struct {
-	As   principal
-	Body In
+	As    principal
+	Body  In
+	Chain chainRef
 }
 
 type response[Out any] struct {
@@ -129,8 +130,12 @@ func (a clientAddress) String() string { return string(a) }
 // start writes a call to a link without blocking. If it returns nil, done runs exactly once, on the link's goroutine.
 // Otherwise the call was not written, and the error wraps core.ErrShardUnavailable and the link's error.
 func (m method[In, Out]) start(k *conn, c *core.Client, in In, done func(Out, error)) error {
+	return m.write(k, &request[In]{As: principalOf(c), Body: in}, done)
+}
+
+func (m method[In, Out]) write(k *conn, req *request[In], done func(Out, error)) error {
 	out := new(response[Out])
-	err := k.link.Call(link.Op(m), &request[In]{principalOf(c), in}, out, func(err error) {
+	err := k.link.Call(link.Op(m), req, out, func(err error) {
 		if err != nil {
 			var zero Out
 			done(zero, fmt.Errorf("%w: the connection to shard %d was lost", core.ErrOutcomeUnknown, k.shard))
@@ -149,7 +154,7 @@ func (m method[In, Out]) start(k *conn, c *core.Client, in In, done func(Out, er
 
 // notify writes a call that gets no response. It does nothing if the link has ended.
 func (m method[In, Out]) notify(k *conn, c *core.Client, in In) {
-	_ = k.link.Notify(link.Op(m), &request[In]{principalOf(c), in}) // the shard discards a link's state when it ends
+	_ = k.link.Notify(link.Op(m), &request[In]{As: principalOf(c), Body: in}) // the shard discards a link's state when it ends
 }
 
 // send is like start, but waits until the shard is reachable and has room for the call.
@@ -204,7 +209,7 @@ func (m method[In, Out]) handle(h handlers, f func(s *inbound, c *core.Client, i
 		respond := func(out Out, err error) {
 			r.Respond(&response[Out]{out, encodeError(s.shard, err, core.ErrOutcomeUnknown)})
 		}
-		if err := f(s, s.client(req.As), req.Body, respond); err != nil {
+		if err := s.chained(req.Chain, func() error { return f(s, s.client(req.As), req.Body, respond) }); err != nil {
 			r.Respond(&response[Out]{Err: encodeError(s.shard, err, core.ErrShardUnavailable)})
 		}
 		return nil

@@ -24,19 +24,22 @@ type inbound struct {
 	watches servedWatches
 
 	// Used only by Handle and Close.
-	clients   map[principal]*core.Client // cached, because a client remembers its permissions
-	selectors map[string]*selector.Selector
-	owners    map[uint64]*core.Owner
-	consumers map[uint64]*core.Consumer
-	claims    map[uint64]*servedClaims
-	directory directoryCopy
+	clients      map[principal]*core.Client // cached, because a client remembers its permissions
+	selectors    map[string]*selector.Selector
+	owners       map[uint64]*core.Owner
+	consumers    map[uint64]*core.Consumer
+	attachments  map[uint64]servedAttachment
+	brokenChains map[uint64]bool
+	claims       map[uint64]*servedClaims
+	directory    directoryCopy
 }
 
 func newInbound(r *Router, p *link.Peer) *inbound {
 	return &inbound{
 		router: r, shard: r.shard, peer: p, watches: servedWatches{byID: map[uint64]*servedWatch{}},
 		clients: map[principal]*core.Client{}, selectors: map[string]*selector.Selector{},
-		owners: map[uint64]*core.Owner{}, consumers: map[uint64]*core.Consumer{},
+		owners: map[uint64]*core.Owner{}, consumers: map[uint64]*core.Consumer{}, attachments: map[uint64]servedAttachment{},
+		brokenChains: map[uint64]bool{},
 	}
 }
 
@@ -47,9 +50,11 @@ func newHandlers() handlers {
 		return none{}, s.router.Add(ctx, shard)
 	})
 	publishMethod.handle(h, servePublish)
+	forgetChainMethod.handle(h, serveForgetChain)
 	receiveMethod.handle(h, serveReceive)
 	settleMethod.handle(h, serveSettle)
 	handleSessions(h)
+	handleSubscribers(h)
 	handleQueues(h)
 	handleHome(h)
 	handleClaims(h)
@@ -87,6 +92,9 @@ func (s *inbound) Close() {
 	}
 	for _, k := range s.consumers {
 		k.Close()
+	}
+	for id := range s.attachments { // after the owners, so that the next exclusive subscriber gets their messages first
+		s.detach(id)
 	}
 	s.closeClaims() // last, so that a client that takes over a client ID finds its messages requeued
 }

@@ -197,6 +197,7 @@ func (p *peer) use(k *conn) {
 	r := p.router
 	r.log.Info("connected to shard", "shard", p.shard, "epoch", k.link.Remote().Epoch)
 	p.current.Store(k)
+	r.subscribers.restore(k)
 	var copying sync.WaitGroup
 	if p.copier != nil {
 		copying.Go(func() { p.copier.run(k) })

@@ -106,8 +106,11 @@ func (s *send) start(ctx context.Context, shards []int) error {
 			return cmp.Or(s.refusal, err)
 		}
 		others := without(shards, k.shard)
+		// A refusal does not reach the client if another partition may take the messages. It does not either if the
+		// messages are replies to a temporary queue, which are dropped.
+		breaks := len(others) == 0 && !s.client.ReservedQueue(s.call.Queue.Name)
 		write := func(k *conn) error {
-			return publishMethod.startOrdered(k, s.client, s.call, func(out []core.Published, err error) { s.finish(out, err, others) })
+			return publishMethod.startChained(k, s.client, s.call, breaks, func(out []core.Published, err error) { s.finish(out, err, others) })
 		}
 		if peers.leastBusy(others...) == nil {
 			return peers.withConn(ctx, k.shard, write)
@@ -138,10 +141,14 @@ func (s *send) finish(out []core.Published, err error, others []int) {
 // startOrdered is like start, for a call that must not take effect if an earlier call of the same connection was lost.
 // If the outcome is unknown, the client is interrupted, and its later calls are refused.
 func (m method[In, Out]) startOrdered(k *conn, c *core.Client, in In, done func(Out, error)) error {
+	return m.writeOrdered(k, c, &request[In]{As: principalOf(c), Body: in}, done)
+}
+
+func (m method[In, Out]) writeOrdered(k *conn, c *core.Client, req *request[In], done func(Out, error)) error {
 	if c.Interrupted() {
 		return fmt.Errorf("%w: the connection has lost a shard that it was using", core.ErrShardUnavailable)
 	}
-	return m.start(k, c, in, func(out Out, err error) {
+	return m.write(k, req, func(out Out, err error) {
 		if errors.Is(err, core.ErrOutcomeUnknown) {
 			c.Interrupt(err)
 		}
@@ -183,5 +190,5 @@ func (p publisher) PublishTopic(ctx context.Context, c *core.Client, in core.Top
 	if done == nil {
 		done = func([]core.TopicResult, error) {}
 	}
-	return p.router.peers.withConn(ctx, core.HomeShard, func(k *conn) error { return publishTopicMethod.startOrdered(k, c, in, done) })
+	return p.router.peers.withConn(ctx, core.HomeShard, func(k *conn) error { return publishTopicMethod.startChained(k, c, in, true, done) })
 }

@@ -31,6 +31,7 @@ type receiveCall struct {
 	AttemptID, Selector    string
 	MoreCredit, ReplayOnly bool
 	Watch, Owner, Consumer uint64 // IDs within the link; 0 if the option is not set
+	Attachment             attachmentRef
 }
 
 // dropsWatch reports whether the serving shard forgets the watch once the receive has returned messages. That saves a
@@ -98,6 +99,9 @@ func (v *receiver) Receive(ctx context.Context, c *core.Client, name string, o c
 			return nil, err
 		}
 		p := poll{router: r, client: c, queue: queueRef{name, route.UID}, options: o}
+		if p.subscriber = r.subscribers.register(c, name, route, o.Attachment); p.subscriber == nil && o.Attachment != nil {
+			return nil, context.Canceled // the subscriber has left
+		}
 		out, err := p.run(ctx, route, v.rotation(name))
 		// A subscriber stays connected while its partitions are down. Its watch fires when one of them returns.
 		if err != nil || len(out) > 0 || p.reached || o.Owner != nil && o.Watch != nil {
@@ -122,12 +126,13 @@ func (v *receiver) ReceiptKey(shard int) (key message.ReceiptKey) {
 
 // poll is one pass over the partitions of a queue. It ends at the first partition that has messages.
 type poll struct {
-	router  *Router
-	client  *core.Client
-	queue   queueRef
-	options core.ReceiveOptions
-	reached bool // a partition has reported that it is empty
-	granted bool // options.Grant has been asked for room
+	router     *Router
+	client     *core.Client
+	queue      queueRef
+	options    core.ReceiveOptions
+	subscriber *subscriber // may be nil
+	reached    bool        // a partition has reported that it is empty
+	granted    bool        // options.Grant has been asked for room
 }
 
 // errSkipped means that a partition cannot be asked now.
@@ -198,7 +203,7 @@ func (p *poll) remote(ctx context.Context, shard int) ([]core.Delivery, error) {
 		}
 	}
 	queue := queueRef{strings.Clone(p.queue.Name), p.queue.UID} // the response may arrive after the caller has returned
-	pending := &pendingReceive{conn: k, client: p.client, queue: queue, watch: o.Watch, finished: make(chan struct{})}
+	pending := &pendingReceive{conn: k, client: p.client, queue: queue, watch: o.Watch, subscriber: p.subscriber, finished: make(chan struct{})}
 	if err := k.startReceive(pending, o); err != nil {
 		return nil, err
 	}
@@ -235,10 +240,11 @@ func (p *poll) accept(pending *pendingReceive, received []delivery) ([]core.Deli
 
 // pendingReceive is a receive that has been sent to another shard.
 type pendingReceive struct {
-	conn   *conn
-	client *core.Client
-	queue  queueRef
-	watch  *core.Watch // may be nil
+	conn       *conn
+	client     *core.Client
+	queue      queueRef
+	watch      *core.Watch // may be nil
+	subscriber *subscriber // may be nil
 
 	decided  atomic.Bool // set by the response or by the caller giving up, whichever comes first
 	finished chan struct{}
@@ -302,6 +308,9 @@ func serveReceive(s *inbound, c *core.Client, in receiveCall, respond func([]del
 	o := core.ReceiveOptions{
 		Max: in.Max, MaxBytes: in.MaxBytes, Visibility: in.Visibility, AttemptID: in.AttemptID, Selector: parsed,
 		MoreCredit: in.MoreCredit, ReplayOnly: in.ReplayOnly, Owner: s.owner(c, in.Owner), Consumer: s.consumer(c, in.Consumer),
+	}
+	if o.Attachment, err = s.attachment(c, in.Queue, in.Attachment); err != nil {
+		return err
 	}
 	w := s.watches.get(s.peer, in.Watch)
 	s.running.Go(func() { // a receive can wait for storage or for a commit

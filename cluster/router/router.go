@@ -50,11 +50,12 @@ type Router struct {
 	definitions core.Definitions
 	homeRoute   core.Route // route of an internal queue
 
-	shards   shardList
-	peers    peerSet
-	catalog  *catalog
-	handlers handlers
-	lastID   atomic.Uint64 // source of the IDs of watches, sessions and consumers
+	shards      shardList
+	peers       peerSet
+	catalog     *catalog
+	subscribers subscriberRouter
+	handlers    handlers
+	lastID      atomic.Uint64 // source of the IDs of watches, sessions and consumers
 
 	directoryCurrent atomic.Bool // the home shard is keeping this shard's copy of the announced claims current
 
@@ -74,6 +75,7 @@ type seam struct {
 	*receiver
 	settler
 	sessionRouter
+	*subscriberRouter
 	queueRouter
 	homeRouter
 	claimRouter
@@ -91,6 +93,7 @@ func Open(ctx context.Context, o Options) (*Router, error) {
 	}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	r.shards.router, r.peers.router, r.catalog, r.handlers = r, r, newCatalog(r), newHandlers()
+	r.subscribers = subscriberRouter{router: r, all: map[*core.Attachment]*subscriber{}}
 	err := r.catalog.loadTombstones(ctx)
 	if err == nil {
 		err = r.shards.load(ctx)
@@ -134,7 +137,15 @@ func (r *Router) endpoint() link.Endpoint {
 func (r *Router) activate() {
 	r.activation.Do(func() {
 		r.options.Engine.SetRouter(seam{
-			publisher{r}, newReceiver(r), settler{r}, sessionRouter{r}, queueRouter{r}, homeRouter{r}, claimRouter{r}, r.catalog,
+			publisher{r},
+			newReceiver(r),
+			settler{r},
+			sessionRouter{r},
+			&r.subscribers,
+			queueRouter{r},
+			homeRouter{r},
+			claimRouter{r},
+			r.catalog,
 		})
 		r.work.Go(r.catalog.maintain)
 	})

@@ -20,14 +20,15 @@ type conn struct {
 	claims linkClaims
 
 	// mu is also held while writing a call that refers to this state, so that the shard sees the changes in order.
-	mu        sync.Mutex
-	ended     bool
-	watches   map[*core.Watch]*remoteWatch
-	watchByID map[uint64]*remoteWatch
-	sessions  map[*core.Owner]*session
-	holders   map[core.Seq]*session // the session that holds each lease
-	memory    map[string]memoryQueue
-	consumers map[*core.Consumer]uint64
+	mu          sync.Mutex
+	ended       bool
+	watches     map[*core.Watch]*remoteWatch
+	watchByID   map[uint64]*remoteWatch
+	sessions    map[*core.Owner]*session
+	holders     map[core.Seq]*session // the session that holds each lease
+	memory      map[string]memoryQueue
+	consumers   map[*core.Consumer]uint64
+	subscribers map[*core.Attachment]*linkedSubscriber
 }
 
 // session is the calling side of a core.Owner on another shard.
@@ -47,7 +48,7 @@ func newConn(p *peer) *conn {
 	return &conn{
 		peer: p, shard: p.shard, watches: map[*core.Watch]*remoteWatch{}, watchByID: map[uint64]*remoteWatch{},
 		sessions: map[*core.Owner]*session{}, holders: map[core.Seq]*session{}, memory: map[string]memoryQueue{},
-		consumers: map[*core.Consumer]uint64{},
+		consumers: map[*core.Consumer]uint64{}, subscribers: map[*core.Attachment]*linkedSubscriber{},
 	}
 }
 
@@ -167,6 +168,13 @@ func (k *conn) startReceive(p *pendingReceive, o *core.ReceiveOptions) error {
 			k.consumers[o.Consumer] = k.peer.router.lastID.Add(1)
 		}
 		in.Consumer = k.consumers[o.Consumer]
+	}
+	if sub := p.subscriber; sub != nil {
+		l := k.linkLocked(sub)
+		if l == nil {
+			return context.Canceled
+		}
+		in.Attachment, l.paused = sub.attachmentRef, false
 	}
 	rw := new(remoteWatch)
 	if o.Watch != nil {

@@ -105,7 +105,10 @@ func coreFault(err error, destination string) *fault {
 	if destination != "" {
 		detail = fmt.Sprintf("%s (%s)", detail, destination)
 	}
-	return &fault{message: message, detail: detail, stateless: errors.Is(err, core.ErrNotPrimary), blameless: push.ShardLost(err)}
+	return &fault{
+		message: message, detail: detail, stateless: errors.Is(err, core.ErrNotPrimary),
+		blameless: push.ShardLost(err) || errors.Is(err, core.ErrCrossShard),
+	}
 }
 
 func shuttingDown() *fault {

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/leasemq/broker/core"
 	dest "github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/frontends/stomp/frame"
@@ -57,6 +58,7 @@ func (c *conn) login(f *frame.Frame) error {
 	ours, theirs := negotiateInterval(wants, minimum), negotiateInterval(sends, minimum)
 
 	client := c.server.broker.Client(principal)
+	client.Chain = new(core.PublishChain)
 	c.dest = c.server.dest.NewConn(c.Conn, client, dest.ConnOptions{End: c.endFor})
 	c.session = c.dest.Session()
 	if err := c.claimClientID(get("client-id")); err != nil {

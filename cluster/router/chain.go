@@ -1,0 +1,65 @@
+package router
+
+import (
+	"fmt"
+
+	"github.com/leasemq/broker/core"
+)
+
+// forgetChainMethod tells a shard that no more calls of a broken chain will arrive. Any shard serves it.
+const forgetChainMethod method[uint64, none] = 165
+
+// chainRef ties a call to a core.PublishChain.
+type chainRef struct {
+	ID     uint64 // 0 if the call is not part of a chain
+	Breaks bool   // a refusal of this call breaks the chain
+}
+
+// errChainBroken wraps core.ErrRejected, so that the publish is not diverted to another partition.
+var errChainBroken = fmt.Errorf("%w: an earlier message of the connection was refused", core.ErrRejected)
+
+// startChained is like startOrdered, for a publish. If the client has a core.PublishChain, the publish is not stored
+// after the shard has refused an earlier one. Pass false for breaks if the client would not be told of a refusal.
+//
+// The shard refuses the publishes that were sent before its first refusal arrived here, and this node refuses the rest.
+func (m method[In, Out]) startChained(k *conn, c *core.Client, in In, breaks bool, done func(Out, error)) error {
+	chain := c.Chain
+	if chain == nil {
+		return m.startOrdered(k, c, in, done)
+	}
+	r := k.peer.router
+	chain.Lock()
+	defer chain.Unlock()
+	if chain.Broken {
+		return errChainBroken
+	}
+	if chain.ID == 0 {
+		chain.ID = r.lastID.Add(1)
+	}
+	return m.writeOrdered(k, c, &request[In]{As: principalOf(c), Body: in, Chain: chainRef{chain.ID, breaks}}, func(out Out, err error) {
+		if err != nil && breaks {
+			chain.Lock()
+			chain.Broken = true
+			forgetChainMethod.notify(k, r.broker, chain.ID)
+			chain.Unlock()
+		}
+		done(out, err)
+	})
+}
+
+// chained runs serve, unless the call belongs to a broken chain.
+func (s *inbound) chained(chain chainRef, serve func() error) error {
+	if s.brokenChains[chain.ID] {
+		return errChainBroken
+	}
+	err := serve()
+	if err != nil && chain.Breaks {
+		s.brokenChains[chain.ID] = true
+	}
+	return err
+}
+
+func serveForgetChain(s *inbound, _ *core.Client, id uint64, _ func(none, error)) error {
+	delete(s.brokenChains, id)
+	return nil
+}
