@@ -32,6 +32,9 @@ type Suite struct {
 	Dial func(t testing.TB, address string) Peer
 	// MaxMessageBytes is the size above which the plugin rejects a message.
 	MaxMessageBytes int
+	// Shards, if set, starts a sharded broker whose engines all have the given options. The plugin then serves the entry
+	// engine, and the queues are on the shard of the owner engine.
+	Shards func(t testing.TB, tune ...func(*core.Options)) (entry, owner *core.Engine)
 }
 
 // Peer is a protocol client with one connection. The suite may call HangUp while another method is running. It never
@@ -74,12 +77,12 @@ func (s Suite) Run(t *testing.T) {
 	t.Run("SecondTerm", func(t *testing.T) { secondTerm(t, s.start(t)) })
 }
 
-// fixture is a running frontend and a client with direct access to its engine.
+// fixture is a running frontend and the engine that stores its queues.
 type fixture struct {
 	Suite
 	t       *testing.T
 	plugin  Plugin
-	client  *core.Client
+	owner   *core.Engine // stores the queues
 	address string
 	stop    func()
 	deposed atomic.Bool // makes ConfirmPrimary fail
@@ -103,15 +106,29 @@ func (s Suite) startWithVisibility(t *testing.T, visibility time.Duration) *fixt
 // startTerm opens a new engine and starts the plugin's frontend on it, as a node does each time it becomes the primary.
 func (r *fixture) startTerm() {
 	r.t.Helper()
-	engine := NewEngine(r.t, WithPlugins(r.plugin, failingInterceptor{}), func(o *core.Options) { o.ConfirmLease = r.confirmLease })
-	r.client = engine.Client(core.Principal{})
-	cfg := core.DefaultQueueConfig(core.KindStandard)
-	cfg.VisibilityTimeout = r.visibility
-	if _, _, err := r.client.Declare(r.t.Context(), queue, cfg); err != nil {
-		r.t.Fatalf("declare queue: %v", err)
+	tune := []func(*core.Options){WithPlugins(r.plugin, failingInterceptor{}), func(o *core.Options) { o.ConfirmLease = r.confirmLease }}
+	var engine *core.Engine
+	if r.Shards != nil {
+		engine, r.owner = r.Shards(r.t, tune...)
+	} else {
+		engine = NewEngine(r.t, tune...)
+		r.owner = engine
 	}
+	r.declare(queue)
 	addresses, stop := Serve(r.t, r.plugin, engine)
 	r.address, r.stop = addresses[r.plugin.Listeners()[0].Name], stop
+}
+
+func (r *fixture) declare(name string) {
+	r.t.Helper()
+	cfg := core.DefaultQueueConfig(core.KindStandard)
+	cfg.VisibilityTimeout = r.visibility
+	if r.Shards != nil {
+		cfg.Shards.List = []int{r.owner.Shard()}
+	}
+	if _, _, err := r.owner.Client(core.Principal{}).Declare(r.t.Context(), name, cfg); err != nil {
+		r.t.Fatalf("declare queue: %v", err)
+	}
 }
 
 func (r *fixture) confirmLease() error {
@@ -149,7 +166,7 @@ func (r *fixture) receive(p Peer, want string) Message {
 
 func (r *fixture) stats(name string) core.QueueStats {
 	r.t.Helper()
-	st, err := r.client.Stats(r.t.Context(), name)
+	st, err := r.owner.Client(core.Principal{}).Local().Stats(r.t.Context(), name)
 	if err != nil {
 		r.t.Fatalf("get queue statistics: %v", err)
 	}
@@ -247,9 +264,7 @@ func garbage(t *testing.T, r *fixture) {
 // drain checks graceful shutdown. The frontend must close its listener, end pending receives and return within
 // frontends.MaxDrain. A message whose send was confirmed must remain in its queue.
 func drain(t *testing.T, r *fixture) {
-	if _, _, err := r.client.Declare(t.Context(), keptQueue, core.DefaultQueueConfig(core.KindStandard)); err != nil {
-		t.Fatalf("declare queue: %v", err)
-	}
+	r.declare(keptQueue)
 	p, waiting := r.dial(), r.dial()
 	if err := p.Send(keptQueue, []byte("kept")); err != nil {
 		t.Fatalf("send before draining: %v", err)

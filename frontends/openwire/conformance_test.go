@@ -11,9 +11,11 @@ import (
 	"github.com/leasemq/broker/frontends/openwire/wire"
 )
 
-func TestConformance(t *testing.T) {
+func TestConformance(t *testing.T) { conformanceSuite().Run(t) }
+
+func conformanceSuite() frontendtest.Suite {
 	const maxBody = 64 << 10
-	frontendtest.Suite{
+	return frontendtest.Suite{
 		New: func() frontendtest.Plugin {
 			p := openwire.New()
 			config := p.Config().(*openwire.Config)
@@ -22,7 +24,7 @@ func TestConformance(t *testing.T) {
 		},
 		Dial:            dialConformancePeer,
 		MaxMessageBytes: maxBody,
-	}.Run(t)
+	}
 }
 
 // conformancePeer adapts the test client to the conformance suite, which receives from only one queue.

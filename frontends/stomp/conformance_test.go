@@ -12,9 +12,11 @@ import (
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
-func TestConformance(t *testing.T) {
+func TestConformance(t *testing.T) { conformanceSuite().Run(t) }
+
+func conformanceSuite() frontendtest.Suite {
 	const maxBody = 1 << 20
-	frontendtest.Suite{
+	return frontendtest.Suite{
 		New: func() frontendtest.Plugin {
 			p := New()
 			p.config.MaxBody = maxBody
@@ -28,7 +30,7 @@ func TestConformance(t *testing.T) {
 			return p
 		},
 		MaxMessageBytes: maxBody,
-	}.Run(t)
+	}
 }
 
 // peer is a minimal STOMP 1.2 client.

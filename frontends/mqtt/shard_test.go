@@ -1,0 +1,60 @@
+package mqtt
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/mochi-mqtt/server/v2/packets"
+
+	"github.com/leasemq/broker/cluster/router/routertest"
+	"github.com/leasemq/broker/frontends/frontendtest"
+	"github.com/leasemq/broker/frontends/mqtt/wire"
+	"github.com/leasemq/broker/plugins/plugintest"
+)
+
+// MQTT cannot run the conformance suite against another shard, because it sends only to topics, and a topic cannot fill
+// a queue there.
+func TestQueueSubscriptionOnAnotherShard(t *testing.T) {
+	t.Parallel()
+	plugin := New()
+	plugintest.Init(t, plugin)
+	shards := routertest.New(t, 2, frontendtest.WithPlugins(plugin))
+	shards.Fill("q", []int{1}, "a", "b")
+	addresses, _ := frontendtest.Serve(t, plugin, shards.Shard(0).Engine)
+	dial := func() *peer {
+		p := dialPeer(t, addresses[plugin.Listeners()[0].Name])
+		must(t, p.connect("v=5 clean rm=1"))
+		return p
+	}
+	receive := func(p *peer, want string, redelivered bool) frontendtest.Message {
+		t.Helper()
+		m, ok, err := p.Receive("q", testTimeout)
+		if !ok || string(m.Body) != want || m.Redelivered != redelivered {
+			t.Fatalf("got %+v, %v; want %q with redelivered=%v", m, err, want, redelivered)
+		}
+		return m
+	}
+	first := dial()
+	must(t, first.Ack(receive(first, "a", false)))
+	receive(first, "b", false)
+
+	shards.Network.Cut(0, 1)
+	_, _, err := first.Receive("q", testTimeout)
+	if want := fmt.Sprintf("disconnected: %x", byte(wire.ServerUnavailable)); err == nil || !strings.HasPrefix(err.Error(), want) {
+		t.Fatalf("got %v, want %q", err, want)
+	}
+	if n := shards.AwaitRequeued(1, "q"); n != 0 {
+		t.Errorf("got %d failed deliveries, want 0", n)
+	}
+
+	// A client can subscribe while the shard is down.
+	second := dial()
+	must(t, second.write("SUBSCRIBE 1 $queue/q:qos=1"))
+	ack, err := second.await(packets.Suback, testTimeout)
+	if second.subs["q"] = true; err != nil || ack.ReasonCodes[0] != 1 {
+		t.Fatalf("subscribe while the shard is down: got reason codes %v, error %v", ack.ReasonCodes, err)
+	}
+	shards.Network.Heal(0, 1)
+	receive(second, "b", true)
+}
