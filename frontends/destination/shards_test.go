@@ -3,6 +3,7 @@ package destination_test
 import (
 	"bytes"
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -13,6 +14,7 @@ import (
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 	"github.com/leasemq/broker/frontends/openwire/wire"
+	"github.com/leasemq/broker/plugins"
 )
 
 const homeDown = "shard 0"
@@ -95,6 +97,61 @@ func TestReservationAppliesOnEveryShard(t *testing.T) {
 	want(t, reserve(0, "eve"), core.ErrForbidden)
 	want(t, reserve(1, "eve"), core.ErrForbidden)
 	must(t, reserve(0, "ann"))
+}
+
+func TestRequestAndReplyAcrossShards(t *testing.T) {
+	s := newShards(t, 3)
+	requesters := map[string]func(shard int, queue string, kind wire.DestinationKind) (awaitReply func()){
+		"openwire": func(shard int, queue string, kind wire.DestinationKind) func() {
+			c := s.jms(shard, wire.ConnectionInfo{})
+			m := c.Text(openwiretest.Queue(queue), "request")
+			m.ReplyTo = c.temporary(kind, "1")
+			c.consume(m.ReplyTo, "")
+			must(t, c.Request(m))
+			return func() { c.expect("reply") }
+		},
+		"stomp": func(shard int, queue string, kind wire.DestinationKind) func() {
+			c, replyTo := s.stomp(shard, ""), map[wire.DestinationKind]string{wire.TempQueue: "/temp-queue/r", wire.TempTopic: "/temp-topic/r"}[kind]
+			replies := s.subscribe(c, replyTo)
+			must(t, c.Send("/queue/"+queue, "", []byte("request"), gostomp.SendOpt.NoContentLength, gostomp.SendOpt.Header("reply-to", replyTo)))
+			return func() { nextSTOMP(t, replies, "reply") }
+		},
+	}
+	responders := map[string]func(shard int, queue string) (respond func()){
+		"openwire": func(shard int, queue string) func() {
+			c := s.jms(shard, wire.ConnectionInfo{})
+			c.consume(openwiretest.Queue(queue), "")
+			return func() {
+				to := c.expect("request").Message.ReplyTo
+				if to.IsTemporary() && !c.announced[to] {
+					t.Errorf("%s: the request arrived before the advisory", queue)
+				}
+				must(t, c.Send(to, "reply"))
+			}
+		},
+		"stomp": func(shard int, queue string) func() {
+			c := s.stomp(shard, "")
+			requests := s.subscribe(c, "/queue/"+queue)
+			return func() {
+				to := s.receive(requests).Header.Get("reply-to")
+				must(t, c.Send(to, "", []byte("reply"), gostomp.SendOpt.Receipt, gostomp.SendOpt.NoContentLength))
+			}
+		},
+	}
+	for _, pair := range [][2]int{{0, 1}, {1, 0}, {1, 1}, {1, 2}} {
+		for requester, request := range requesters {
+			for responder, listen := range responders {
+				for _, kind := range []wire.DestinationKind{wire.TempQueue, wire.TempTopic} {
+					queue := fmt.Sprintf("%s%d-%s%d-%d", requester, pair[0], responder, pair[1], kind)
+					s.declare(queue, pair[1])
+					respond := listen(pair[1], queue)
+					awaitReply := request(pair[0], queue, kind)
+					respond()
+					awaitReply()
+				}
+			}
+		}
+	}
 }
 
 func TestAdvisoryPrecedesARequestThatTakesAFasterPath(t *testing.T) {
@@ -182,6 +239,40 @@ func TestTopicsOnAnotherShard(t *testing.T) {
 		names, err := s.Client(0).Queues(t.Context(), destination.TemporaryPrefix, "", 10)
 		return err == nil && len(names) == 0
 	})
+}
+
+func TestDurableSubscriptionMovesBetweenShards(t *testing.T) {
+	s, news := newShards(t, 2), openwiretest.Topic("news")
+	connected := func(via int) (all []bool) {
+		must(t, s.nodes[via].openwire.Sessions(t.Context(), "", func(x plugins.Session) bool { all = append(all, x.Connected); return true }))
+		return all
+	}
+	c := s.jms(1, wire.ConnectionInfo{ClientID: "id"})
+	c.consume(news, "s")
+	if a, b := connected(0), connected(1); !slices.Equal(a, []bool{true}) || !slices.Equal(a, b) {
+		t.Errorf("the shards list the sessions as connected: %v and %v, want one connected session", a, b)
+	}
+	wantText(t, c.Request(&wire.RemoveSubscriptionInfo{SubscriptionName: "s"}), "active consumer")
+	must(t, c.Close())
+	s.eventually("the session is offline", func() bool { return slices.Equal(connected(0), []bool{false}) })
+	must(t, s.jms(1, wire.ConnectionInfo{}).Send(news, "kept"))
+
+	conn := s.stomp(1, "id")
+	sub, err := conn.Subscribe("/topic/news", gostomp.AckClient, gostomp.SubscribeOpt.Header("activemq.subscriptionName", "s"))
+	must(t, err)
+	nextSTOMP(t, sub, "kept")
+	must(t, conn.Disconnect())
+
+	for _, pair := range [][2]int{{0, 1}, {1, 0}} {
+		c = s.jms(pair[0], wire.ConnectionInfo{ClientID: "id"})
+		// Without prefetch, the consumer does not read its queue and so cannot notice the deletion by itself.
+		_, err := c.Subscribe(wire.ConsumerInfo{Destination: news, SubscriptionName: "s"})
+		must(t, err)
+		must(t, s.nodes[pair[1]].openwire.DeleteSession(t.Context(), "dsub/id/s"))
+		if c.awaitClose() == nil || len(connected(0)) != 0 {
+			t.Error("deleting the session must remove it, and disconnect its subscriber with an error")
+		}
+	}
 }
 
 func TestAdvisoriesCoverAllShardsOnce(t *testing.T) {
