@@ -44,6 +44,20 @@ func (w window) add(seq uint64) window {
 	return slices.Delete(w, 0, max(len(w)-maxRuns, 0))
 }
 
+// union returns a new window with the numbers of both windows. Like add, it forgets the lowest runs if there are too many.
+func (w window) union(other window) (merged window) {
+	runs := slices.Concat(w, other)
+	slices.SortFunc(runs, func(a, b run) int { return cmp.Compare(a.first, b.first) })
+	for _, r := range runs {
+		if n := len(merged) - 1; n >= 0 && (r.first <= merged[n].last || r.first-1 == merged[n].last) {
+			merged[n].last = max(merged[n].last, r.last)
+		} else {
+			merged = append(merged, r)
+		}
+	}
+	return slices.Delete(merged, 0, max(len(merged)-maxRuns, 0))
+}
+
 // encode returns a producer's record, which is a list of uvarints. The first is the time of the latest send, in minutes
 // since the Unix epoch. Each run follows as two numbers: its distance from the previous run, and last minus first.
 func (w window) encode(minute int64) []byte {

@@ -3,6 +3,8 @@ package dedup
 import (
 	"strconv"
 	"testing"
+	"testing/synctest"
+	"time"
 )
 
 // records holds a Store's records by name.
@@ -58,4 +60,32 @@ func TestLimitEvictsFromLargestUser(t *testing.T) {
 	send(true, "bob", "steady", 0)
 	send(true, "bob", "99", 1)
 	send(false, "bob", "0", 1)
+}
+
+func TestImportMergesHistoriesWithinTheLimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		here, there := records{}, records{}
+		s, send := here.open(t)
+		_, sendThere := there.open(t)
+		s.limit = 10
+		for i := range 20 {
+			sendThere(false, "ann", strconv.Itoa(i), 1)
+		}
+		time.Sleep(time.Minute)
+		send(false, "ann", "local", 1)
+		for _, seq := range []int64{1, 2, 3, 6} {
+			sendThere(false, "ann", "moved", seq)
+		}
+		for _, seq := range []int64{2, 4, 8} {
+			send(false, "ann", "moved", seq)
+		}
+		if err := s.Import(there.list()); err != nil || len(here) > 10 {
+			t.Fatalf("got %d records and error %v, want at most 10 records", len(here), err)
+		}
+		_, send = here.open(t)
+		send(true, "ann", "local", 1)
+		for seq := int64(1); seq <= 8; seq++ {
+			send(seq != 5 && seq != 7, "ann", "moved", seq)
+		}
+	})
 }
