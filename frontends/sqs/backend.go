@@ -18,6 +18,7 @@ type backend struct {
 // messageOps is the part of core.Client that publishes, receives and settles messages.
 type messageOps interface {
 	Publish(ctx context.Context, name string, msgs []core.Message, out []core.Published) ([]core.Published, error)
+	PublishEach(ctx context.Context, name string, msgs []core.Message, out []core.Published, errs []error) ([]core.Published, []error, error)
 	Receive(ctx context.Context, name string, o core.ReceiveOptions, out []core.Delivery) ([]core.Delivery, error)
 	Settle(ctx context.Context, name string, s []core.Settlement, errs []error) ([]error, error)
 }

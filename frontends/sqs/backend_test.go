@@ -36,6 +36,11 @@ func (m *stubMessages) Publish(_ context.Context, _ string, msgs []core.Message,
 	return out, m.err
 }
 
+func (m *stubMessages) PublishEach(ctx context.Context, name string, msgs []core.Message, out []core.Published, errs []error) ([]core.Published, []error, error) {
+	out, err := m.Publish(ctx, name, msgs, out)
+	return out, append(errs, make([]error, len(msgs))...), err
+}
+
 func (m *stubMessages) Receive(_ context.Context, _ string, o core.ReceiveOptions, out []core.Delivery) ([]core.Delivery, error) {
 	return append(out, m.deliveries[:min(o.Max, len(m.deliveries))]...), m.err
 }

@@ -114,18 +114,18 @@ func sendMessageBatch(req *request) error {
 	return nil
 }
 
-// publishBatch publishes req.messages.
+// publishBatch publishes req.messages, and records the failures of individual entries in req.results.
 //
 // In SQS, each entry of a batch succeeds or fails on its own. The core, however, fails the whole batch if an
 // interceptor plugin rejects one message. publishBatch then marks the rejected entry as failed and retries the rest.
 func (req *request) publishBatch(queue string) (err error) {
 	for len(req.messages) > 0 {
-		req.published, err = req.client.messages.Publish(uncancelable(), queue, req.messages, req.published[:0])
-		if !errors.Is(err, core.ErrRejected) {
-			return err
+		req.published, req.errs, err = req.client.messages.PublishEach(uncancelable(), queue, req.messages, req.published[:0], req.errs[:0])
+		if err == nil {
+			break
 		}
 		var rejected *core.InterceptError
-		if !errors.As(err, &rejected) {
+		if !errors.Is(err, core.ErrRejected) || !errors.As(err, &rejected) {
 			return err
 		}
 		req.messages = slices.Delete(req.messages, rejected.Index, rejected.Index+1)
@@ -136,6 +136,11 @@ func (req *request) publishBatch(queue string) (err error) {
 			case r.index == rejected.Index && r.failure == nil:
 				r.failure = asFailure(err)
 			}
+		}
+	}
+	for i := range req.results {
+		if r := &req.results[i]; r.failure == nil && req.errs[r.index] != nil {
+			r.failure = asFailure(req.errs[r.index])
 		}
 	}
 	return nil
