@@ -34,6 +34,8 @@ type MessageRouter interface {
 	Receive(ctx context.Context, c *Client, name string, o ReceiveOptions) ([]Delivery, error)
 	// Settle passes both results to done if the settlements were for several shards, and some of those failed.
 	Settle(ctx context.Context, c *Client, name string, settlements []Settlement, done func([]error, error)) error
+	// Commit commits a transaction on one shard, as [Tx.CommitAsync] does. It may modify tx.
+	Commit(ctx context.Context, c *Client, tx *StagedTx, done func(TxResult, error)) error
 	// ReceiptKey returns the key of another shard from which this node has received messages.
 	ReceiptKey(shard int) message.ReceiptKey
 }

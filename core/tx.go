@@ -12,6 +12,9 @@ const MaxTxOps = 10_000
 
 // Tx commits publishes, settlements and record writes atomically. It is single-use and not safe for
 // concurrent use.
+//
+// On a sharded broker, a transaction runs on one shard. Its commit fails with ErrCrossShard if the operations could
+// need different shards, even if they happen to meet on one.
 type Tx struct {
 	client   *Client
 	ops      []txOp
@@ -29,6 +32,8 @@ type Tx struct {
 	alreadyStored bool
 	producer      ProducerSeq // see Deduplicate
 	duplicate     bool
+	// routed receives the result if a router commits the transaction. It is separate so that a Tx can stay on the stack.
+	routed *TxResult
 }
 
 // txOp is a queue publish (msg is set), a topic publish (topic is set) or a settlement.
@@ -134,7 +139,12 @@ func (t *Tx) SettleHeld(queue string, s Settlement) error {
 }
 
 // Topics returns one result per message published to a topic, in order. It is valid after Commit.
-func (t *Tx) Topics() []TopicResult { return t.topics }
+func (t *Tx) Topics() []TopicResult {
+	if t.routed != nil {
+		return t.routed.Topics
+	}
+	return t.topics
+}
 
 // Rollback discards the transaction.
 func (t *Tx) Rollback() {
@@ -144,8 +154,14 @@ func (t *Tx) Rollback() {
 
 // Commit applies the transaction and waits until it is durable. It returns one result per call to Publish.
 //
-// After ErrStopped or a context error, the outcome is unknown. After any other error, nothing was applied.
+// After ErrStopped, ErrOutcomeUnknown or a context error, the outcome is unknown. After any other error, nothing was
+// applied.
 func (t *Tx) Commit(ctx context.Context) ([]Published, error) {
+	if r := t.router(); r != nil {
+		out, err := await(ctx, func(done func([]Published, error)) error { return t.commitVia(ctx, r, done) })
+		t.takeTrace().end(err)
+		return out, err
+	}
 	out, done, err := t.commit(nil)
 	if err == nil && done != nil {
 		err = t.client.engine.awaitAck(ctx, done)
@@ -160,9 +176,19 @@ func (t *Tx) Commit(ctx context.Context) ([]Published, error) {
 // CommitAsync commits the transaction without waiting for the commit to become durable. The done callback runs as for
 // [Client.PublishAsync], or immediately if the transaction is empty. If CommitAsync returns an error, nothing was
 // applied.
+//
+// CommitAsync waits until the transaction's shard has accepted it, so the callback gets an error only if the outcome is
+// unknown. The exception is a transaction that uses Deduplicate: another shard refuses it through the callback.
 func (t *Tx) CommitAsync(done func([]Published, error)) error {
 	trace := t.takeTrace()
 	done = endBefore(trace, done)
+	if r := t.router(); r != nil {
+		err := t.commitVia(context.Background(), r, done)
+		if err != nil {
+			trace.end(err)
+		}
+		return err
+	}
 	_, pending, err := t.commit(done)
 	if err != nil {
 		trace.end(err)

@@ -27,11 +27,11 @@ func (t *Tx) Deduplicate(producer string, seq int64) {
 
 // Duplicate reports whether the transaction repeated an earlier one; see Deduplicate. It is valid after Commit. The
 // results of a duplicate's publishes are zero values.
-func (t *Tx) Duplicate() bool { return t.duplicate }
+func (t *Tx) Duplicate() bool { return t.duplicate || t.routed != nil && t.routed.Duplicate }
 
 // applyOnce implements commit for a transaction that has a producer.
 func (t *Tx) applyOnce(async func([]Published, error)) (out []Published, done *commit, err error) {
-	store, err := t.client.engine.producers.load(t.client)
+	store, err := t.client.engine.producers.load(t.client.engine)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -46,13 +46,26 @@ func (t *Tx) applyOnce(async func([]Published, error)) (out []Published, done *c
 	return out, done, err
 }
 
+// ImportProducers adds another shard's producer history to this shard's, and waits until the result is durable. The
+// records are those whose names start with dedup.RecordPrefix.
+func (e *Engine) ImportProducers(ctx context.Context, records []dedup.Record) error {
+	store, err := e.producers.load(e)
+	if err == nil {
+		err = store.Import(records)
+	}
+	if err != nil {
+		return err
+	}
+	return e.readBarrier(ctx)
+}
+
 // producerHistory loads an engine's dedup.Store on first use.
 type producerHistory struct {
 	loading sync.Mutex
 	store   atomic.Pointer[dedup.Store]
 }
 
-func (h *producerHistory) load(c *Client) (*dedup.Store, error) {
+func (h *producerHistory) load(e *Engine) (*dedup.Store, error) {
 	if s := h.store.Load(); s != nil {
 		return s, nil
 	}
@@ -61,7 +74,7 @@ func (h *producerHistory) load(c *Client) (*dedup.Store, error) {
 	if s := h.store.Load(); s != nil {
 		return s, nil
 	}
-	broker := c.engine.Client(Principal{Broker: true}).Local()
+	broker := e.Client(Principal{Broker: true}).Local().Local()
 	var records []dedup.Record
 	err := broker.Records(context.Background(), dedup.RecordPrefix, "", func(name string, value []byte) bool {
 		records = append(records, dedup.Record{Name: name, Value: value})

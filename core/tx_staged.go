@@ -2,6 +2,8 @@ package core
 
 import (
 	"cmp"
+	"context"
+	"slices"
 
 	"github.com/leasemq/broker/core/access"
 )
@@ -39,6 +41,32 @@ type TxResult struct {
 	Published []Published   // see Tx.Commit
 	Topics    []TopicResult // see Tx.Topics
 	Duplicate bool          // see Tx.Duplicate
+}
+
+// router returns the router if the commit may involve another shard.
+func (t *Tx) router() Router {
+	c := t.client
+	r := c.router()
+	if r == nil || t.done || t.size == 0 {
+		return nil
+	}
+	if c.engine.shard != HomeShard || t.producer != (ProducerSeq{}) || slices.ContainsFunc(t.ops, func(op txOp) bool {
+		return op.topic == nil && (op.settle.Receipt.Shard != HomeShard || c.routerFor(op.queue) != nil)
+	}) {
+		return r
+	}
+	return nil
+}
+
+// commitVia starts the commit through a router. The done callback may be nil.
+func (t *Tx) commitVia(ctx context.Context, r Router, done func([]Published, error)) error {
+	routed := new(TxResult)
+	t.done, t.routed = true, routed
+	return r.Commit(ctx, t.client, t.Staged(), func(result TxResult, err error) {
+		if *routed = result; done != nil {
+			done(result.Published, err)
+		}
+	})
 }
 
 // Staged returns the transaction's content. The result shares the messages and record values with the transaction.

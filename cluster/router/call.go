@@ -32,6 +32,14 @@ const (
 	copyMethod          method[copyCall, map[string]string]   = 10
 )
 
+// Methods for transactions, which any shard serves.
+const (
+	commitMethod           method[commitCall, core.TxResult] = 24
+	barrierMethod          method[none, none]                = 25
+	prepareProducersMethod method[movedQueue, none]          = 26
+	exportProducersMethod  method[exportCall, page]          = 27
+)
+
 // Methods that only the home shard serves.
 const (
 	lookUpMethod         method[string, lookUpResult]                  = 32

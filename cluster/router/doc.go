@@ -13,6 +13,8 @@
 //   - call.go defines calls, peer.go keeps the links that carry them, and inbound.go serves them.
 //   - publish.go, receive.go and settle.go follow the path of a message. watch.go, session.go and subscribers.go hold
 //     the state that a consumer has on another shard.
+//   - transaction.go commits a transaction on the shard that shape.go chooses. producers.go moves the history that
+//     deduplicates a producer's messages.
 //   - place.go chooses a queue's shards, catalog.go and copier.go distribute the result, and shards.go adds shards.
 //   - claims.go forwards claims, such as client IDs, to the home shard. directory.go copies the announced ones back.
 //

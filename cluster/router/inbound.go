@@ -53,6 +53,7 @@ func newHandlers() handlers {
 	forgetChainMethod.handle(h, serveForgetChain)
 	receiveMethod.handle(h, serveReceive)
 	settleMethod.handle(h, serveSettle)
+	handleTransactions(h)
 	handleSessions(h)
 	handleSubscribers(h)
 	handleQueues(h)
@@ -135,14 +136,16 @@ type queueRef struct {
 
 // route returns this shard's route of the queue that a call names. It refuses the call if the two shards disagree
 // about the queue, because one of them has not received the latest definition yet.
-func (s *inbound) route(q queueRef) (core.Route, error) {
-	r := s.router
+func (s *inbound) route(q queueRef) (core.Route, error) { return s.router.servedRoute(q) }
+
+// servedRoute implements inbound.route.
+func (r *Router) servedRoute(q queueRef) (core.Route, error) {
 	if r.broker.ReservedQueue(q.Name) {
 		return r.homeRoute, nil
 	}
 	route, err := r.definitions.Route(q.Name)
 	if err == core.ErrNoQueue && (!r.isHome() || q.UID == 0) || err == nil && route.UID != q.UID {
-		err = fmt.Errorf("%w: shard %d has another definition of queue %q", core.ErrShardUnavailable, s.shard, q.Name)
+		err = fmt.Errorf("%w: shard %d has another definition of queue %q", core.ErrShardUnavailable, r.shard, q.Name)
 	}
 	return route, err
 }

@@ -3,6 +3,7 @@ package router
 import (
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/leasemq/broker/core"
 )
@@ -26,6 +27,9 @@ func (c *catalog) Place(q core.Queue, before *core.Queue) (core.Placement, error
 		p.Partitions = slices.DeleteFunc(p.Partitions, func(shard int) bool {
 			return c.router.shards.state(shard) == Retired && !slices.Contains(sends, shard)
 		})
+		if p.ChangedAt = before.Placement.ChangedAt; !slices.Equal(p.Sends, before.Placement.Sends) {
+			p.ChangedAt = max(time.Now().UnixMilli(), p.ChangedAt+1)
+		}
 	}
 	q.Placement = p
 	if err := checkSettings(&q, before); err != nil {

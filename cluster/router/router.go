@@ -54,6 +54,7 @@ type Router struct {
 	peers       peerSet
 	catalog     *catalog
 	subscribers subscriberRouter
+	producers   *producers
 	handlers    handlers
 	lastID      atomic.Uint64 // source of the IDs of watches, sessions and consumers
 
@@ -74,6 +75,7 @@ type seam struct {
 	publisher
 	*receiver
 	settler
+	committer
 	sessionRouter
 	*subscriberRouter
 	queueRouter
@@ -94,6 +96,7 @@ func Open(ctx context.Context, o Options) (*Router, error) {
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	r.shards.router, r.peers.router, r.catalog, r.handlers = r, r, newCatalog(r), newHandlers()
 	r.subscribers = subscriberRouter{router: r, all: map[*core.Attachment]*subscriber{}}
+	r.producers = newProducers(r)
 	err := r.catalog.loadTombstones(ctx)
 	if err == nil {
 		err = r.shards.load(ctx)
@@ -140,6 +143,7 @@ func (r *Router) activate() {
 			publisher{r},
 			newReceiver(r),
 			settler{r},
+			committer{r},
 			sessionRouter{r},
 			&r.subscribers,
 			queueRouter{r},

@@ -25,12 +25,15 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
+// Retention is how long a Store remembers a producer that sends nothing.
+const Retention = 24 * time.Hour
+
 // RecordPrefix starts the name of every record of a Store. It mentions OpenWire because existing stores use this name.
 const RecordPrefix = "openwire/p/"
 
 const (
 	maxProducers = 1 << 16
-	keepMinutes  = 24 * 60
+	keepMinutes  = int64(Retention / time.Minute)
 	// sweepMinutes is the time between searches for expired producers. It also precedes the first search, so that
 	// clients can replay their messages after an outage of any length.
 	sweepMinutes = 10

@@ -1,0 +1,168 @@
+package router
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/dchest/siphash"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/dedup"
+)
+
+// An anchor is an operation that decides on which shard a transaction runs.
+type anchor struct {
+	what  string // describes the operation in errors
+	queue string // the operation's queue, if any
+	shard int
+	// among is set if the shard depends on the message. It lists the shards on which such an operation normally runs.
+	among  []int
+	group  string
+	isSend bool
+}
+
+func (a *anchor) String() string {
+	what := a.what
+	if a.queue != "" {
+		what = fmt.Sprintf("%s queue %q", what, a.queue)
+	}
+	if a.among != nil {
+		return fmt.Sprintf("%s (any of the shards %v)", what, a.among)
+	}
+	return fmt.Sprintf("%s (shard %d)", what, a.shard)
+}
+
+// meets reports whether two anchors lie on the same shard, whatever their messages are.
+func (a *anchor) meets(other *anchor) bool {
+	if a.among == nil && other.among == nil {
+		return a.shard == other.shard
+	}
+	return a.isSend && other.isSend && a.group == other.group && slices.Equal(a.among, other.among)
+}
+
+// shape finds the shards on which a transaction can run. It accepts or refuses a transaction by the placement of the
+// queues alone, so an application that works with one message works with every message.
+type shape struct {
+	anchor  *anchor  // nil if the transaction only sends to partitioned standard queues
+	spread  []string // the partitioned standard queues that the transaction sends to
+	settles bool
+}
+
+// plan says where a transaction may run.
+type plan struct {
+	shards  []int
+	settles bool
+}
+
+// planOf returns the plan for a transaction, or an error that wraps core.ErrCrossShard. The routes must cover all of
+// the transaction's queues.
+func planOf(tx *core.StagedTx, routes map[string]core.Route) (plan, error) {
+	var s shape
+	if len(tx.Records) > 0 {
+		s.anchor = &anchor{what: "storing session state", shard: core.HomeShard}
+	}
+	for i := range tx.Ops {
+		if err := s.add(&tx.Ops[i], routes[tx.Ops[i].Queue]); err != nil {
+			return plan{}, err
+		}
+	}
+	shards, err := s.shards(routes)
+	if err == nil && len(shards) > 1 && tx.Producer != (core.ProducerSeq{}) {
+		shards = []int{producerShard(tx.Producer.Key, shards)}
+	}
+	return plan{shards, s.settles}, err
+}
+
+func (s *shape) add(op *core.StagedOp, route core.Route) error {
+	switch {
+	case op.Settlement != nil:
+		s.settles = true
+		a := anchor{what: "acknowledging a message of", queue: op.Queue, shard: shardOf(op.Settlement)}
+		if route.Partitioned() {
+			a.among = route.Sends
+		}
+		return s.addAnchor(a)
+	case op.Message == nil:
+		return s.addAnchor(anchor{what: "publishing to a topic", shard: core.HomeShard})
+	}
+	shards, err := sendShards(op.Queue, route, []core.Message{*op.Message})
+	if err != nil {
+		return err
+	}
+	a := anchor{what: "sending to", queue: op.Queue, shard: shards[0], isSend: true}
+	switch cfg := route.Config; {
+	case cfg.Kind == core.KindFIFO && len(route.Sends) > 1:
+		a.what, a.among, a.group = "sending a message group to", route.Sends, op.Message.Group
+	case cfg.Kind != core.KindFIFO && cfg.Routes.PublishTopic == "" && (route.Partitioned() || cfg.Shards.All):
+		if !slices.Contains(s.spread, op.Queue) {
+			s.spread = append(s.spread, op.Queue)
+		}
+		return nil
+	}
+	return s.addAnchor(a)
+}
+
+func (s *shape) addAnchor(a anchor) error {
+	first := s.anchor
+	advice := "put the queues on the same single shard, or use separate transactions"
+	switch {
+	case first == nil:
+		s.anchor = new(a)
+		return nil
+	case first.meets(&a):
+		return nil
+	case first.among != nil && a.among != nil && !first.isSend && !a.isSend:
+		return fmt.Errorf("%w: a transaction can acknowledge only one message of a partitioned queue such as %q; commit after each message, or put the queue on one shard",
+			core.ErrCrossShard, a.queue)
+	case first.among != nil && a.among != nil && first.isSend && a.isSend && first.group != a.group:
+		return fmt.Errorf("%w: a transaction can send only one message group to a partitioned FIFO queue such as %q; commit after each group, or put the queue on one shard",
+			core.ErrCrossShard, a.queue)
+	case first.queue == "" || a.queue == "":
+		advice = "put the queue on shard 0 only, or use separate transactions"
+	}
+	return fmt.Errorf("%w: a transaction or composite send runs on one shard, so it cannot combine %v with %v; %s",
+		core.ErrCrossShard, first, new(a), advice)
+}
+
+// shards returns the anchor's shard. Without an anchor, it returns the shards that take messages for every queue.
+func (s *shape) shards(routes map[string]core.Route) (shards []int, err error) {
+	if a := s.anchor; a != nil {
+		needed := a.among
+		if needed == nil {
+			needed = []int{a.shard}
+		}
+		for _, name := range s.spread {
+			if has := routes[name].Partitions; len(common(needed, has)) < len(needed) {
+				return nil, fmt.Errorf("%w: a transaction or composite send runs on one shard, so it cannot combine %v with sending to queue %q (shards %v); set that queue's shards to all",
+					core.ErrCrossShard, a, name, has)
+			}
+		}
+		return []int{a.shard}, nil
+	}
+	for i, name := range s.spread {
+		if i == 0 {
+			shards = routes[name].Sends
+		} else if shards = common(shards, routes[name].Sends); len(shards) == 0 {
+			return nil, fmt.Errorf("%w: a transaction or composite send runs on one shard, but the queues %q have no shard in common; give them the same shards setting",
+				core.ErrCrossShard, s.spread[:i+1])
+		}
+	}
+	return shards, nil
+}
+
+// common returns the shards that are in both lists.
+func common(a, b []int) []int {
+	return slices.DeleteFunc(slices.Clone(a), func(shard int) bool { return !slices.Contains(b, shard) })
+}
+
+// producerShard chooses a producer's shard by rendezvous hashing, so that few producers move when the list changes. All
+// nodes must compute the same result, so the function must never change.
+func producerShard(producer dedup.Key, shards []int) (best int) {
+	var highest uint64
+	for _, shard := range shards {
+		if score := siphash.Hash(uint64(shard), 0, producer[:]); score >= highest {
+			best, highest = shard, score
+		}
+	}
+	return best
+}
