@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/mochi-mqtt/server/v2/packets"
 
@@ -57,4 +58,32 @@ func TestQueueSubscriptionOnAnotherShard(t *testing.T) {
 	}
 	shards.Network.Heal(0, 1)
 	receive(second, "b", true)
+}
+
+func TestBatchOfAcknowledgementsCoversSeveralShards(t *testing.T) {
+	t.Parallel()
+	plugin := New()
+	plugintest.Init(t, plugin)
+	shards := routertest.New(t, 3, frontendtest.WithPlugins(plugin))
+	shards.Fill("q", []int{0, 1, 2}, "a", "b", "c", "d", "e", "f")
+	addresses, _ := frontendtest.Serve(t, plugin, shards.Shard(0).Engine)
+	p := dialPeer(t, addresses[plugin.Listeners()[0].Name])
+	must(t, p.connect("v=5 clean"))
+	var acks []string
+	for range 6 {
+		m, ok, err := p.Receive("q", testTimeout)
+		if !ok {
+			t.Fatalf("no message arrived: %v", err)
+		}
+		acks = append(acks, "PUBACK "+m.Token)
+	}
+	must(t, p.write(strings.Join(acks, "; ")))
+	for shard, began := 0, time.Now(); shard < 3; time.Sleep(time.Millisecond) {
+		stats, err := shards.Client(shard).Local().Stats(t.Context(), "q")
+		if must(t, err); stats.Messages == 0 {
+			shard++
+		} else if time.Since(began) > testTimeout {
+			t.Fatalf("shard %d still has %d messages", shard, stats.Messages)
+		}
+	}
 }

@@ -2,10 +2,13 @@ package openwire_test
 
 import (
 	"errors"
+	"fmt"
 	"io"
+	"strings"
 	"testing"
 
 	"github.com/leasemq/broker/cluster/router/routertest"
+	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 	"github.com/leasemq/broker/frontends/openwire/wire"
@@ -75,4 +78,71 @@ func TestPriorityAndExclusiveConsumersOfAnotherShard(t *testing.T) {
 	exclusive.do(&wire.RemoveInfo{ObjectID: id})
 	high.expect("a", "b")
 	low.expect("c")
+}
+
+// storedOn returns the number of messages in a queue's partitions on the given shards.
+func storedOn(t *testing.T, c *routertest.Cluster, queue string, shards ...int) (n int64) {
+	t.Helper()
+	for _, shard := range shards {
+		stats, err := c.Client(shard).Local().Stats(t.Context(), queue)
+		if err != nil {
+			t.Fatal(err)
+		}
+		n += stats.Messages
+	}
+	return n
+}
+
+func TestRefusedCommitOnAnotherShardKeepsItsDeliveries(t *testing.T) {
+	f, shards := startOnShard(t)
+	shards.Fill("in", []int{0, 2}, "m", "m")
+	shards.Fill("out", []int{0, 2})
+	tiny := core.QueueConfig{Shards: core.ShardSet{All: true}, MaxMessageBytes: 1}
+	if _, _, err := f.core.Declare(t.Context(), "tiny", tiny); err != nil {
+		t.Fatal(err)
+	}
+	c := f.connect()
+	c.consume(openwiretest.Queue("in"), 10)
+	got := c.expect("m", "m")
+	commit := func(to string, acked ...*wire.MessageDispatch) error {
+		c.do(c.tx(1, wire.TxBegin))
+		m := c.Text(openwiretest.Queue(to), "result")
+		m.TransactionID = c.txID(1)
+		c.do(m)
+		c.do(rangeAck(wire.AckStandard, m.TransactionID, acked...))
+		return c.Request(c.tx(1, wire.TxCommitOnePhase))
+	}
+	for _, refused := range []struct {
+		err  error
+		text string
+	}{{commit("out", got...), "commit after each message"}, {commit("tiny", got[0]), "too large"}} {
+		if wantException(t, refused.err, "javax.jms.TransactionRolledBackException"); !strings.Contains(refused.err.Error(), refused.text) {
+			t.Errorf("got %v, want an exception that says %q", refused.err, refused.text)
+		}
+	}
+	if err := errors.Join(commit("out", got[0]), commit("out", got[1])); err != nil {
+		t.Fatal(err)
+	}
+	if in, out := storedOn(t, shards, "in", 0, 2), storedOn(t, shards, "out", 0, 2); in != 0 || out != 2 {
+		t.Errorf("the queues hold %d and %d messages, want 0 and 2", in, out)
+	}
+}
+
+func TestReplayThroughAnotherShardIsStoredOnce(t *testing.T) {
+	first, shards := startOnShard(t)
+	shards.Fill("q", []int{0, 1, 2})
+	p := conformanceSuite().New()
+	plugintest.Init(t, p)
+	addresses, _ := frontendtest.Serve(t, p, shards.Shard(2).Engine)
+	second := &fixture{t: t, address: addresses["openwire"]}
+	for i := range 6 {
+		info := wire.ConnectionInfo{ConnectionID: wire.ConnectionID(fmt.Sprint("ID:app", i)), ClientID: fmt.Sprint("app", i), FaultTolerant: true}
+		old := first.connectAs(info)
+		m := old.Text(openwiretest.Queue("q"), "m")
+		old.do(m)
+		second.connectAs(info).do(m)
+	}
+	if n := storedOn(t, shards, "q", 0, 1, 2); n != 6 {
+		t.Errorf("the queue holds %d messages, want 6", n)
+	}
 }

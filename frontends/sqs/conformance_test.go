@@ -13,8 +13,10 @@ import (
 	"github.com/leasemq/broker/frontends/frontendtest"
 )
 
-func TestConformance(t *testing.T) {
-	frontendtest.Suite{New: func() frontendtest.Plugin { return New() }, Dial: dialPeer, MaxMessageBytes: maxMessageBytes}.Run(t)
+func TestConformance(t *testing.T) { conformanceSuite().Run(t) }
+
+func conformanceSuite() frontendtest.Suite {
+	return frontendtest.Suite{New: func() frontendtest.Plugin { return New() }, Dial: dialPeer, MaxMessageBytes: maxMessageBytes}
 }
 
 func dialPeer(t testing.TB, address string) frontendtest.Peer {

@@ -17,13 +17,12 @@ import (
 	"github.com/aws/smithy-go"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/frontends/frontendtest"
 )
 
 // newSDK starts a server and returns an AWS SDK client for it. The SDK verifies MD5 digests itself.
 func newSDK(t *testing.T, o Config) *sdk.Client {
 	t.Helper()
-	return newSDKForEngine(t, frontendtest.NewEngine(t), o)
+	return newSDKForEngine(t, newSDKEngine(t), o)
 }
 
 func newSDKForEngine(t *testing.T, e *core.Engine, o Config) *sdk.Client {

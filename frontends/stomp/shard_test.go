@@ -161,3 +161,43 @@ func TestRefusedSendStopsPipelinedSendsOnAnotherShard(t *testing.T) {
 	p.want(err, "")
 	p.wantStored("q.fifo", 2, 2)
 }
+
+// commit acknowledges a message and sends one to the queue "out", in one transaction.
+func (p shardedPeer) commit(m frontendtest.Message) error {
+	p.want(p.do(&frame.Frame{Command: frame.Begin, Headers: headers("transaction", "t")}), "")
+	p.want(p.do(&frame.Frame{Command: frame.Send, Headers: headers("transaction", "t", "destination", "/queue/out")}), "")
+	p.want(p.do(&frame.Frame{Command: frame.Ack, Headers: headers("transaction", "t", "id", m.Token)}), "")
+	return p.do(&frame.Frame{Command: frame.Commit, Headers: headers("transaction", "t")})
+}
+
+func TestTransactionRunsOnTheShardOfItsMessage(t *testing.T) {
+	p := newShardedPeer(t)
+	p.Fill("q", []int{0, 2}, "a")
+	p.Fill("out", []int{0, 1, 2})
+	p.want(p.commit(p.take(1)), "")
+	p.wantStored("q", 0, 0)
+	p.wantStored("out", 0, 1)
+}
+
+func TestTransactionWithSeveralAcksOfAPartitionedQueueAppliesNothing(t *testing.T) {
+	p := newShardedPeer(t)
+	p.Fill("q", []int{0, 2}, "a", "b")
+	p.Fill("out", []int{0, 2})
+	p.want(p.commit(p.take(2)), "commit after each message")
+	for _, shard := range []int{0, 2} {
+		p.wantStored("q", shard, 1)
+		p.wantStored("out", shard, 0)
+	}
+}
+
+func TestCompositeSendStaysOnOneShard(t *testing.T) {
+	p := newShardedPeer(t)
+	p.Fill("all", []int{0, 1, 2})
+	p.Fill("zero", []int{0})
+	p.Fill("two", []int{2})
+	p.want(p.Send("all,/queue/two", nil), "")
+	p.want(p.Send("zero,/queue/two", nil), "Not supported across shards")
+	p.wantStored("all", 2, 1)
+	p.wantStored("two", 2, 1)
+	p.wantStored("zero", 0, 0)
+}
