@@ -323,6 +323,9 @@ func (e *Engine) Counters(name string) (c Counters) {
 
 // Consumers returns the number of subscribers (see Attachment) plus the number of long polls on the named queue. It
 // does not load the queue.
+//
+// The results of all shards add up to the queue's total. A consumer counts on the shard that it is connected to, except
+// that the subscribers of an internal queue count on the home shard.
 func (e *Engine) Consumers(name string) int {
 	q := e.queues.get(name)
 	if q == nil {
@@ -330,5 +333,9 @@ func (e *Engine) Consumers(name string) int {
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return int(q.use.consumers + q.longPolls.Load())
+	n := q.use.consumers + q.longPolls.Load()
+	if e.cataloged(q.rec) {
+		n -= q.use.forwarded.Load()
+	}
+	return int(n)
 }

@@ -87,7 +87,7 @@ func (s *subscriber) leave() (last bool) {
 
 func (f *fixture) awaitSubscribers(shard int, queue string, n int) {
 	f.t.Helper()
-	f.eventually("the partition has the expected subscribers", func() bool { return f.Shard(shard).Engine.Consumers(queue) == n })
+	f.eventually("the partition has the expected subscribers", func() bool { return f.Shard(shard).Engine.Subscribers(queue).All == n })
 }
 
 func (f *fixture) setShards(queue string, shards ...int) {
@@ -290,6 +290,24 @@ func TestEventsCountSubscribersOfOtherShards(t *testing.T) {
 			if e := <-logs[2]; e.Queue != "unread" {
 				t.Errorf("got event %s for queue %s, want the first for queue unread", e.Kind, e.Queue)
 			}
+		}
+	}
+}
+
+func TestEachSubscriberCountsOnOneShard(t *testing.T) {
+	f := newFixture(t, 3)
+	f.declare("q", standard(1, 2))
+	f.must(f.tryDeclare(0, "internal/q", core.DefaultQueueConfig(core.KindStandard)))
+	for _, queue := range []string{"q", "internal/q"} {
+		total := 0
+		for via := range 3 {
+			f.subscribe(via, queue, core.AttachOptions{})
+		}
+		for shard := range 3 {
+			total += f.Shard(shard).Engine.Consumers(queue)
+		}
+		if total != 3 {
+			t.Errorf("the shards count %d consumers of %s, want 3", total, queue)
 		}
 	}
 }
