@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"os"
+	"slices"
 	"sync"
 	"time"
 
@@ -49,6 +50,8 @@ type Conn struct {
 	server *Server
 	ctx    context.Context
 	cancel context.CancelFunc
+	// settled holds the method value c.checkSettled. Creating that value once avoids an allocation in each call to Settle.
+	settled func([]error, error)
 
 	// Used only by the handler's goroutine.
 	login      loginState
@@ -70,7 +73,7 @@ type Conn struct {
 func (s *Server) newConn(socket net.Conn) *Conn {
 	c := &Conn{Socket: socket, server: s, readBuffer: plugins.Reservation{Budget: s.options.Host.Budget}}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
-	c.changed.L = &c.Mutex
+	c.changed.L, c.settled = &c.Mutex, c.checkSettled
 	c.Account = s.options.Host.Memory.Open(idleBytes(socket), c.evict)
 	c.readBuffer.Account = c.Account
 	c.Handler = s.options.NewHandler(c)
@@ -260,7 +263,8 @@ func (c *Conn) NotifyLocked() { c.changed.Broadcast() }
 // ShardLost reports whether err means that another shard could not be reached. The client is not at fault, so a
 // connection that ends for this reason must not count failed deliveries.
 func ShardLost(err error) bool {
-	return (errors.Is(err, core.ErrShardUnavailable) || errors.Is(err, core.ErrOutcomeUnknown)) && !errors.Is(err, core.ErrRejected)
+	return err != nil && (errors.Is(err, core.ErrShardUnavailable) || errors.Is(err, core.ErrOutcomeUnknown)) &&
+		!errors.Is(err, core.ErrRejected)
 }
 
 // SettleAsync settles deliveries through [core.Client.SettleAsync]. A batch of more than maxSettleBatch deliveries is
@@ -281,11 +285,19 @@ func (c *Conn) SettleAsync(queue string, batch []core.Settlement, done func([]er
 
 // Settle settles a batch of deliveries without waiting for the result. Messages that cannot be settled are redelivered.
 func (c *Conn) Settle(queue string, batch []core.Settlement) {
-	err := c.SettleAsync(queue, batch, func([]error, error) {})
-	switch {
-	case ShardLost(err):
-		c.Client.Interrupt(err) // ending the session is the only other way to free the messages
-	case err != nil && !errors.Is(err, core.ErrNoQueue) && !errors.Is(err, core.ErrForbidden):
+	err := c.SettleAsync(queue, batch, c.settled)
+	c.checkSettled(nil, err)
+	if err != nil && !ShardLost(err) && !errors.Is(err, core.ErrNoQueue) && !errors.Is(err, core.ErrForbidden) {
 		c.server.LogError("settling deliveries failed", err)
+	}
+}
+
+// checkSettled ends the session if settlements did not reach their shard. Nothing else would free those messages.
+func (c *Conn) checkSettled(errs []error, err error) {
+	if i := slices.IndexFunc(errs, ShardLost); i >= 0 {
+		err = errs[i]
+	}
+	if ShardLost(err) {
+		c.Client.Interrupt(err)
 	}
 }
