@@ -19,7 +19,8 @@ type chainRef struct {
 var errChainBroken = fmt.Errorf("%w: an earlier message of the connection was refused", core.ErrRejected)
 
 // startChained is like startOrdered, for a publish. If the client has a core.PublishChain, the publish is not stored
-// after the shard has refused an earlier one. Pass false for breaks if the client would not be told of a refusal.
+// after the shard has refused an earlier one. Pass false for breaks if a refusal is not final, or if the caller waits
+// for it before the next publish.
 //
 // The shard refuses the publishes that were sent before its first refusal arrived here, and this node refuses the rest.
 func (m method[In, Out]) startChained(k *conn, c *core.Client, in In, breaks bool, done func(Out, error)) error {

@@ -152,6 +152,8 @@ func TestRefusedSendStopsPipelinedSendsOnAnotherShard(t *testing.T) {
 		burst = frame.Append(burst, frame.V12, &frame.Frame{Command: frame.Send, Body: make([]byte, size), Headers: headers(
 			"destination", "/queue/q.fifo", "JMSXGroupID", "g", "_AMQ_DUPL_ID", strconv.Itoa(i))})
 	}
+	burst = append(burst, "BEGIN\ntransaction:t\n\n\x00"+
+		"SEND\ntransaction:t\ndestination:/queue/q.fifo\nJMSXGroupID:g\n_AMQ_DUPL_ID:t\n\n\x00COMMIT\ntransaction:t\n\n\x00"...)
 	_, err = p.conn.Write(burst)
 	p.want(err, "")
 	_, err = p.read()
