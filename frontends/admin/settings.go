@@ -18,7 +18,7 @@ func apiQueue(q core.Queue) Queue {
 		Origins:    queuesettings.Origins(q.Config),
 	}
 	if !q.Placement.HomeOnly() {
-		out.Placement = new(Placement(q.Placement))
+		out.Placement = &Placement{Sends: q.Placement.Sends, Partitions: q.Placement.Partitions}
 	}
 	return out
 }
