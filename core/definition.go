@@ -114,9 +114,13 @@ func (d Definitions) Get(name string) (_ Definition, messages int64, err error) 
 	}, messages, nil
 }
 
-// Names lists up to limit defined queues that sort after the given name.
+// Names lists up to limit defined queues that sort after the given name. It includes every new queue that
+// Router.Place has already been called for.
 func (d Definitions) Names(ctx context.Context, after string, limit int) (names []string, err error) {
-	if err := d.Sync(ctx); err != nil {
+	d.engine.loadMu.Lock() // held from the placement of a new queue until its commit has begun
+	created := d.engine.seq.barrier()
+	d.engine.loadMu.Unlock()
+	if err := cmp.Or(d.engine.life.checkServing(), wait(ctx, created)); err != nil {
 		return nil, err
 	}
 	err = d.engine.store.Names("", after, func(name string, _ QID) bool {
@@ -218,9 +222,8 @@ func (d Definitions) Adopt(encoded []byte) error {
 // Place runs on the home shard. It asks the router for the queue's placement again, adds a partition on each of the
 // given shards, and stores the result if it has changed.
 func (d Definitions) Place(name string, partitions ...int) error {
-	e := d.engine
-	next := func(q Queue) (Placement, error) {
-		p, err := e.currentRouter().Place(q, &q)
+	return d.Reassign(name, func(q Queue) (Placement, error) {
+		p, err := d.engine.currentRouter().Place(q, &q)
 		if len(partitions) > 0 {
 			if err != nil {
 				p = q.Placement
@@ -228,7 +231,13 @@ func (d Definitions) Place(name string, partitions ...int) error {
 			p.Partitions, err = slices.Compact(slices.Sorted(slices.Values(slices.Concat(p.Partitions, partitions)))), nil
 		}
 		return p, err
-	}
+	})
+}
+
+// Reassign runs on the home shard. It stores the placement that next returns for the queue, if that placement differs.
+// The function may be called twice, and is subject to the same restrictions as Router.Place.
+func (d Definitions) Reassign(name string, next func(Queue) (Placement, error)) error {
+	e := d.engine
 	// Most placements stay the same, so check before loading the queue.
 	described, err := d.Describe(name)
 	if err != nil {

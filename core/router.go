@@ -20,6 +20,7 @@ type Router interface {
 	SessionRouter
 	SubscriberRouter
 	QueueRouter
+	BacklogRouter
 	HomeRouter
 	ClaimRouter
 	Placer
@@ -71,6 +72,11 @@ type QueueRouter interface {
 	Queue(ctx context.Context, c *Client, name string) (Queue, error)
 	Touch(ctx context.Context, c *Client, name string) (Queue, error)
 	Queues(ctx context.Context, c *Client, prefix, after string, max int) ([]string, error)
+}
+
+// BacklogRouter is the part of a [Router] that acts on the messages in all partitions of a queue.
+type BacklogRouter interface {
+	Stats(ctx context.Context, c *Client, name string) (QueueStats, error)
 }
 
 // HomeRouter is the part of a [Router] that reaches the state on the home shard. It is not used on that shard.

@@ -8,10 +8,16 @@ import (
 
 // Stats loads a queue and returns its counters. The counters include operations that are not committed yet. To count
 // the delayed messages, Stats scans at most 100,000 of them, so QueueStats.Delayed may be inexact if there are more.
-func (c *Client) Stats(_ context.Context, name string) (QueueStats, error) {
+//
+// The counters of a partitioned queue are sums. If a partition cannot be reached, Stats returns the sums of the other
+// partitions together with ErrShardUnavailable.
+func (c *Client) Stats(ctx context.Context, name string) (QueueStats, error) {
 	var st QueueStats
 	if err := c.authorize(0, name); err != nil {
 		return st, err
+	}
+	if r := c.routerFor(name); r != nil {
+		return r.Stats(ctx, c, name)
 	}
 	err := c.engine.withQueue(name, func(q *queue) error {
 		delayed, err := q.countDelayedLocked()

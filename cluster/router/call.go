@@ -209,6 +209,9 @@ type handlers map[link.Op]func(*inbound, *link.Request) error
 // handle serves a method in the order of the calls. The function gets a client for this shard only. It must either
 // call respond exactly once, at any time, or return an error, which means that nothing was applied.
 func (m method[In, Out]) handle(h handlers, f func(s *inbound, c *core.Client, in In, respond func(Out, error)) error) {
+	if h[link.Op(m)] != nil {
+		panic(fmt.Sprintf("router: two methods have the number %d", m))
+	}
 	h[link.Op(m)] = func(s *inbound, r *link.Request) error {
 		var req request[In]
 		if err := r.Decode(&req); err != nil {

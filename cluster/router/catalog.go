@@ -67,6 +67,7 @@ func (c *catalog) schedule(f func()) {
 
 // Changed implements core.Router.
 func (c *catalog) Changed(name string) {
+	c.router.partitions.valid.Store(false)
 	for _, p := range c.router.peers.all() {
 		p.copier.mark(name)
 	}
@@ -137,9 +138,14 @@ func (c *catalog) review(ctx context.Context) error {
 	misplaced := map[string]error{}
 	err := c.eachName(ctx, func(name string) error {
 		if r.isHome() {
-			if err := r.definitions.Place(name); isAny(err, core.ErrCrossShard, core.ErrInvalidConfig) {
+			err := r.definitions.Place(name)
+			if isAny(err, core.ErrCrossShard, core.ErrInvalidConfig) {
 				misplaced[name] = err
-			} else if err != nil {
+				err = r.definitions.Reassign(name, func(q core.Queue) (core.Placement, error) {
+					return succeed(q.Placement, r.drainer.withdraw(q.Config.Kind, q.Placement)), nil
+				})
+			}
+			if err != nil {
 				return err
 			}
 		}
@@ -160,6 +166,9 @@ func (c *catalog) review(ctx context.Context) error {
 
 // isStranded reports whether the home shard has to learn of this shard's copy of a queue.
 func (c *catalog) isStranded(d core.Definition, messages int64) bool {
+	if c.router.shards.state(c.router.shard) == Retired {
+		return false // the home shard would refuse the partition
+	}
 	return d.UID == 0 || messages > 0 && !slices.Contains(d.Placement.Partitions, c.router.shard)
 }
 
@@ -213,7 +222,7 @@ func serveAdopt(_ context.Context, s *inbound, _ *core.Client, in adoptCall) (no
 // for the other shards while they are reachable, so that a client sees the change on every node.
 func (c *catalog) confirm(ctx context.Context, name string, required []int) error {
 	for shard, p := range c.router.peers.all() {
-		need := slices.Contains(required, shard)
+		need := slices.Contains(required, shard) && c.router.shards.state(shard) != Retired
 		err := p.copier.await(ctx, need, func() bool { return p.copier.confirmed(name) })
 		if errors.Is(err, core.ErrShardUnavailable) {
 			if !need {

@@ -316,6 +316,7 @@ func serveCopy(ctx context.Context, s *inbound, _ *core.Client, in copyCall) (ma
 	if err != nil {
 		return nil, err
 	}
+	defer r.partitions.valid.Store(false)
 	problems := map[string]string{}
 	for _, change := range in.Queues {
 		problem, err := r.catalog.apply(change)

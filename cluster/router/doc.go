@@ -16,6 +16,7 @@
 //   - transaction.go commits a transaction on the shard that shape.go chooses. producers.go moves the history that
 //     deduplicates a producer's messages.
 //   - place.go chooses a queue's shards, catalog.go and copier.go distribute the result, and shards.go adds shards.
+//   - drain.go removes shards, and status.go describes them. backlog.go acts on all partitions of a queue.
 //   - claims.go forwards claims, such as client IDs, to the home shard. directory.go copies the announced ones back.
 //
 // # Invariants

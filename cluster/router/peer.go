@@ -161,7 +161,7 @@ func (p *peer) run() {
 		if k, err := p.connect(); err == nil {
 			p.use(k)
 			pause = minRedialPause
-		} else {
+		} else if r.shards.state(p.shard) != Retired {
 			r.log.Debug("connecting to shard failed", "shard", p.shard, "error", err)
 		}
 		r.sleep(r.ctx, pause)
@@ -223,7 +223,7 @@ func (p *peer) use(k *conn) {
 	k.link.Close()
 	k.end()
 	copying.Wait()
-	if r.ctx.Err() == nil {
+	if r.ctx.Err() == nil && r.shards.state(p.shard) != Retired {
 		r.log.Warn("connection to shard lost", "shard", p.shard, "error", k.link.Err())
 	}
 }

@@ -1,6 +1,7 @@
 package router
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -16,6 +17,9 @@ func (c *catalog) Place(q core.Queue, before *core.Queue) (core.Placement, error
 		}
 		return core.Placement{}, fmt.Errorf("%w: an earlier queue %q is still being deleted from a shard", core.ErrShardUnavailable, q.Name)
 	}
+	// Read the candidate before the states of the shards. Drain changes the two in the opposite order.
+	drainer := &c.router.drainer
+	candidate := drainer.candidate.Load()
 	sends, err := c.chooseSends(&q, before)
 	if err != nil {
 		return core.Placement{}, err
@@ -24,18 +28,21 @@ func (c *catalog) Place(q core.Queue, before *core.Queue) (core.Placement, error
 	if before != nil {
 		// A partition that takes no more messages stays until its shard retires, because it may hold earlier ones.
 		p.Partitions = slices.Compact(slices.Sorted(slices.Values(slices.Concat(sends, before.Placement.Partitions))))
-		p.Partitions = slices.DeleteFunc(p.Partitions, func(shard int) bool {
-			return c.router.shards.state(shard) == Retired && !slices.Contains(sends, shard)
-		})
-		if p.ChangedAt = before.Placement.ChangedAt; !slices.Equal(p.Sends, before.Placement.Sends) {
-			p.ChangedAt = max(time.Now().UnixMilli(), p.ChangedAt+1)
-		}
+		p = succeed(before.Placement, drainer.withdraw(q.Config.Kind, p))
 	}
 	q.Placement = p
-	if err := checkSettings(&q, before); err != nil {
+	if err := cmp.Or(checkSettings(&q, before), drainer.checkCandidate(candidate, &q, before)); err != nil {
 		return core.Placement{}, err
 	}
 	return p, c.checkTargets(&q, before)
+}
+
+// succeed returns the placement that replaces an earlier one, with its ChangedAt field set.
+func succeed(earlier, p core.Placement) core.Placement {
+	if p.ChangedAt = earlier.ChangedAt; !slices.Equal(p.Sends, earlier.Sends) {
+		p.ChangedAt = max(time.Now().UnixMilli(), p.ChangedAt+1)
+	}
+	return p
 }
 
 // chooseSends returns the shards that take the queue's new messages.

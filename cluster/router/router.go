@@ -53,12 +53,15 @@ type Router struct {
 	shards      shardList
 	peers       peerSet
 	catalog     *catalog
+	drainer     drainer
 	subscribers subscriberRouter
 	producers   *producers
 	handlers    handlers
 	lastID      atomic.Uint64 // source of the IDs of watches, sessions and consumers
 
 	directoryCurrent atomic.Bool // the home shard is keeping this shard's copy of the announced claims current
+
+	partitions partitionCount
 
 	// gate is held for reading from the check that this shard takes sends until the engine has accepted the send. Once
 	// it has been locked for writing, no send that passed an earlier check is still on its way.
@@ -79,6 +82,7 @@ type seam struct {
 	sessionRouter
 	*subscriberRouter
 	queueRouter
+	backlogRouter
 	homeRouter
 	claimRouter
 	*catalog
@@ -97,6 +101,7 @@ func Open(ctx context.Context, o Options) (*Router, error) {
 	r.shards.router, r.peers.router, r.catalog, r.handlers = r, r, newCatalog(r), newHandlers()
 	r.subscribers = subscriberRouter{router: r, all: map[*core.Attachment]*subscriber{}}
 	r.producers = newProducers(r)
+	r.drainer.router = r
 	err := r.catalog.loadTombstones(ctx)
 	if err == nil {
 		err = r.shards.load(ctx)
@@ -147,11 +152,15 @@ func (r *Router) activate() {
 			sessionRouter{r},
 			&r.subscribers,
 			queueRouter{r},
+			backlogRouter{r},
 			homeRouter{r},
 			claimRouter{r},
 			r.catalog,
 		})
 		r.work.Go(r.catalog.maintain)
+		if !r.isHome() {
+			r.work.Go(r.drainer.run)
+		}
 	})
 }
 

@@ -25,6 +25,9 @@ const (
 	Retired  State = "retired"  // holds no partitions; its number cannot be used again
 )
 
+// inUse reports whether a shard in this state can hold messages.
+func (s State) inUse() bool { return s == Active || s == Draining }
+
 // shardsRecord names the record that holds the states of all shards, in JSON.
 const shardsRecord = "shards/list"
 
@@ -33,6 +36,9 @@ type shardList struct {
 	router *Router
 	states atomic.Pointer[map[int]State] // replaced, never modified
 	mu     sync.Mutex                    // serializes changes
+	// sealed is set once this shard has found itself drained. It is then retired, whatever the home shard's list says.
+	sealed  atomic.Bool
+	changed signal
 }
 
 // current returns the states by shard, or nil if this shard knows of no other. The map must not be modified.
@@ -44,7 +50,12 @@ func (l *shardList) current() map[int]State {
 }
 
 // state returns a shard's state, or "" if the shard is unknown.
-func (l *shardList) state(shard int) State { return l.current()[shard] }
+func (l *shardList) state(shard int) State {
+	if shard == l.router.shard && l.sealed.Load() {
+		return Retired
+	}
+	return l.current()[shard]
+}
 
 // active returns the shards that take new messages, in ascending order.
 func (l *shardList) active() []int {
@@ -63,6 +74,10 @@ func (l *shardList) load(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if b, err = r.broker.Record(ctx, sealedRecord); err != nil {
+		return err
+	}
+	l.sealed.Store(b != nil)
 	if states != nil || !r.isHome() {
 		l.mu.Lock()
 		l.applyLocked(states)
@@ -102,7 +117,7 @@ func (l *shardList) applyLocked(states map[int]State) {
 	r := l.router
 	r.peers.add(core.HomeShard)
 	for shard, state := range states {
-		if r.isHome() || state == Active || state == Draining {
+		if r.isHome() || state.inUse() {
 			r.peers.add(shard)
 		}
 	}
@@ -111,6 +126,7 @@ func (l *shardList) applyLocked(states map[int]State) {
 	r.gate.Unlock()
 	r.activate()
 	r.catalog.shardsChanged()
+	l.changed.broadcast()
 }
 
 // putRecord stores a value as JSON on this shard.

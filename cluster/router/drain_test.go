@@ -1,0 +1,222 @@
+package router_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/leasemq/broker/cluster/router"
+	"github.com/leasemq/broker/core"
+)
+
+func (f *fixture) status(via int) router.Status {
+	f.t.Helper()
+	status, err := f.Shard(via).Router.Status(f.t.Context())
+	f.must(err)
+	return status
+}
+
+func (f *fixture) tryDrain(via, shard int) error {
+	return f.Shard(via).Router.Drain(f.t.Context(), shard)
+}
+
+// awaitRetired waits until the shard is retired, and the queues have no partition on it, as seen by the home shard.
+func (f *fixture) awaitRetired(shard int, queues ...string) {
+	f.t.Helper()
+	f.eventually("the shard is retired", func() bool {
+		return f.status(0).Shards[shard].State == router.Retired && !slices.ContainsFunc(queues, func(name string) bool {
+			q, err := f.Client(0).Queue(f.t.Context(), name)
+			return err != nil || slices.Contains(q.Placement.Partitions, shard)
+		})
+	})
+}
+
+// wantDraining checks that the shard does not retire, although it has time to try more than once.
+func (f *fixture) wantDraining(shard int) {
+	f.t.Helper()
+	time.Sleep(600 * time.Millisecond)
+	if got := f.status(0).Shards[shard].State; got != router.Draining {
+		f.t.Fatalf("shard %d is %s, want draining", shard, got)
+	}
+}
+
+// deadLetterAll rejects n messages of a queue, so that they become dead letters.
+func (f *fixture) deadLetterAll(via int, queue string, n int) {
+	f.t.Helper()
+	for n > 0 {
+		got := f.receive(via, queue, n)
+		f.must(errors.Join(f.trySettle(via, queue, core.SettleDeadLetter, f.handles(via, got...)...)...))
+		n -= len(got)
+	}
+}
+
+// declareWithDeadLetters declares the queue "q" and its dead-letter queue "dead" on all shards.
+func (f *fixture) declareWithDeadLetters() {
+	f.t.Helper()
+	f.declare("dead", standard())
+	cfg := standard()
+	cfg.Redelivery.DeadLetterQueue, cfg.Redelivery.MaxReceives = "dead", 100
+	f.declare("q", cfg)
+}
+
+func TestDrainedShardRetiresOnlyWhenEveryMessageIsGone(t *testing.T) {
+	f := newFixture(t, 3)
+	f.declareWithDeadLetters()
+	f.send(2, "q", "a")
+	leased := f.receive(0, "q", 1)
+	f.must(f.tryDrain(1, 2))
+	f.must(f.tryDrain(2, 2))
+	f.send(2, "q", "b")
+	if got := f.local(2, "q").Messages; got != 1 {
+		t.Fatalf("the draining shard has %d messages, want only the earlier one", got)
+	}
+	f.consume(2, "q", 1)
+	f.wantDraining(2)
+
+	f.must(errors.Join(f.trySettle(0, "q", core.SettleDeadLetter, f.handles(0, leased...)...)...))
+	f.wantDraining(2)
+	status := f.status(1)
+	want := []router.Backlog{{Queue: "dead", Messages: 1, Ready: 1, DeadLetters: true}}
+	if got := status.Shards[2].Contents.Largest; !slices.Equal(got, want) || len(status.Problems) != 1 || !strings.Contains(status.Problems[0], `"dead"`) {
+		t.Fatalf("got backlogs %+v and problems %q", got, status.Problems)
+	}
+
+	f.consume(1, "dead", 1)
+	f.awaitRetired(2, "q", "dead")
+	f.must(f.tryDrain(0, 2))
+	f.wantError(f.Shard(0).Router.Add(t.Context(), 2), router.ErrState)
+	f.declare("later", standard())
+	f.send(2, "later", "c")
+	f.consume(2, "later", 1)
+}
+
+func TestDelayedMessageKeepsShardDrainingAcrossRestarts(t *testing.T) {
+	f := newFixture(t, 2)
+	f.declare("q", standard())
+	_, err := f.Client(1).Publish(t.Context(), "q", []core.Message{{Body: []byte("a"), Delay: 10 * time.Minute}}, nil)
+	f.must(err)
+	f.stop(1)
+	f.must(f.tryDrain(0, 1))
+	f.stop(0)
+	f.restart(0)
+	f.restart(1)
+	f.wantDraining(1)
+	f.stop(0)
+	f.must(f.Client(1).Local().Purge(t.Context(), "q"))
+	f.stop(1)
+	f.restart(1)
+	f.restart(0)
+	f.awaitRetired(1, "q")
+}
+
+func TestDrainIsRefusedWhileQueuesDependOnTheShard(t *testing.T) {
+	f := newFixture(t, 3)
+	f.declare("ordered", fifo(0, 1))
+	f.declare("single", standard(1))
+	f.declare("pair", standard(1, 2))
+	f.wantError(f.tryDrain(1, 0), router.ErrState)
+	f.wantError(f.tryDrain(1, 7), router.ErrState)
+	refused := func(want ...string) {
+		t.Helper()
+		err := f.tryDrain(2, 1)
+		f.wantError(err, router.ErrState)
+		for _, name := range []string{"ordered", "single", "pair"} {
+			if strings.Contains(err.Error(), `"`+name+`"`) != slices.Contains(want, name) {
+				t.Fatalf("got %v, want it to name %v", err, want)
+			}
+		}
+	}
+	refused("ordered", "single")
+	f.declare("after", fifo(1)) // a refused drain leaves the shard usable
+	f.must(f.tryDrain(0, 2))
+	refused("ordered", "single", "pair")
+}
+
+func TestDrainAndDependentQueueNeverBothSucceed(t *testing.T) {
+	const shards = 5
+	f := newFixture(t, shards)
+	for shard := 1; shard < shards; shard++ {
+		var created atomic.Int32
+		var running sync.WaitGroup
+		for i := range 4 {
+			running.Go(func() {
+				time.Sleep(time.Duration(shard*(i+1)) * 20 * time.Microsecond)
+				if f.tryDeclare(0, fmt.Sprint("q", shard, i), fifo(shard)) == nil {
+					created.Add(1)
+				}
+			})
+		}
+		err := f.tryDrain(0, shard)
+		if running.Wait(); err == nil && created.Load() > 0 {
+			t.Fatalf("shard %d is draining, but has %d FIFO queues", shard, created.Load())
+		}
+	}
+}
+
+func TestRetiredShardIgnoresStaleListOfShards(t *testing.T) {
+	f := newFixture(t, 2)
+	f.declare("q", standard())
+	f.stop(0)
+	restore := f.Backup(0)
+	f.restart(0)
+	f.must(f.tryDrain(0, 1))
+	f.awaitRetired(1, "q")
+	f.stop(0)
+	f.stop(1)
+	restore()
+	f.Network.Cut(1, 0) // the stale list arrives, but the shard cannot correct it
+	f.Start(0)
+	f.Start(1)
+	f.eventually("the shard has the stale catalog", func() bool { return f.status(0).Shards[1].CatalogCurrent })
+	f.wantError(f.trySend(1, "q", "", "a"), core.ErrShardUnavailable)
+	f.Network.Heal(1, 0)
+	f.awaitRetired(1, "q")
+}
+
+// lastWarning is a log handler that keeps the message of the latest warning or error.
+type lastWarning struct {
+	slog.Handler
+	last *atomic.Pointer[string]
+}
+
+func (lastWarning) Enabled(_ context.Context, l slog.Level) bool { return l >= slog.LevelWarn }
+func (w lastWarning) WithAttrs([]slog.Attr) slog.Handler         { return w }
+func (w lastWarning) Handle(_ context.Context, r slog.Record) error {
+	w.last.Store(&r.Message)
+	return nil
+}
+
+func TestStoppedRetiredShardCausesNoErrors(t *testing.T) {
+	var warning atomic.Pointer[string]
+	f := newFixture(t, 3, func(o *core.Options) {
+		if o.Shard != 2 {
+			o.Logger = slog.New(lastWarning{slog.DiscardHandler, &warning})
+		}
+	})
+	f.declare("q", standard())
+	f.must(f.tryDrain(0, 2))
+	f.awaitRetired(2, "q")
+	f.eventually("shard 1 knows", func() bool { return len(f.Shard(1).Router.Links()) == 1 })
+	warning.Store(nil)
+	f.stop(2)
+	for via := range 2 {
+		f.send(via, "q", "a")
+		_, err := f.Client(via).Stats(t.Context(), "q")
+		f.must(err)
+		f.consume(1-via, "q", 1)
+		if status := f.status(via); len(status.Problems) > 0 {
+			t.Errorf("problems: %q", status.Problems)
+		}
+	}
+	f.must(f.Client(1).Delete(t.Context(), "q"))
+	if got := warning.Load(); got != nil {
+		t.Errorf("logged %q", *got)
+	}
+}
