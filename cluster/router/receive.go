@@ -293,7 +293,9 @@ func (p *pendingReceive) release(received []delivery) {
 	for _, d := range received {
 		in.Settlements = append(in.Settlements, core.Settlement{Receipt: d.Receipt, Action: core.SettleUnseen})
 	}
-	p.conn.forgetLeases(in.Settlements)
+	p.conn.mu.Lock()
+	defer p.conn.mu.Unlock()
+	p.conn.forgetLeasesLocked(in.Settlements)
 	settleMethod.notify(p.conn, p.client, in)
 }
 

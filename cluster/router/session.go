@@ -219,10 +219,8 @@ func (k *conn) received(s *session, rw *remoteWatch, dropsWatch bool, received [
 	}
 }
 
-// forgetLeases records that settlements are about to end session leases.
-func (k *conn) forgetLeases(settlements []core.Settlement) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
+// forgetLeasesLocked records that settlements are about to end session leases.
+func (k *conn) forgetLeasesLocked(settlements []core.Settlement) {
 	for i := range settlements {
 		k.forgetLeaseLocked(settlements[i].Receipt.Ref.Seq)
 	}

@@ -192,3 +192,19 @@ func TestRecordsAreReadFromTheHomeShard(t *testing.T) {
 		t.Errorf("got %d records, %#v for an empty one and %#v for a missing one", len(got), empty, missing)
 	}
 }
+
+// The acknowledgement would otherwise use the next link, and be confirmed although its lease has ended.
+func TestSessionIsInterruptedIfItsAcknowledgementWaitsForALostLink(t *testing.T) {
+	f := newFixture(t, 2)
+	f.declare("q", standard(1))
+	f.send(1, "q", "a")
+	c := f.connect(0)
+	d := c.take("q", nil)
+
+	// Use up the link's credit of 8 MiB before the link counts as stalled.
+	large := slices.Repeat([]core.Message{{Body: make([]byte, 200<<10)}}, 45)
+	f.Network.Pause(0, 1)
+	f.must(f.Client(0).PublishAsync("q", large, func([]core.Published, error) {}))
+	f.wantError(c.acknowledge("q", d), core.ErrShardUnavailable)
+	f.eventually("the session is interrupted", c.Interrupted)
+}

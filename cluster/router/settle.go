@@ -105,9 +105,9 @@ func (v settler) settleOn(ctx context.Context, c *core.Client, shard int, in set
 		return nil
 	}
 	return r.peers.withConn(ctx, shard, func(k *conn) error {
-		// Forget the leases first. A released message can be delivered again before the response arrives.
-		k.forgetLeases(in.Settlements)
-		return settleMethod.startOrdered(k, c, in, func(failures []settlementError, err error) {
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		err := settleMethod.startOrdered(k, c, in, func(failures []settlementError, err error) {
 			if err != nil {
 				done(nil, err)
 				return
@@ -119,6 +119,12 @@ func (v settler) settleOn(ctx context.Context, c *core.Client, shard int, in set
 			}
 			done(errs, nil)
 		})
+		// Forget the leases now, because a released message can be delivered again before the response arrives. Keep
+		// them if the call was not written, so that the end of the link still interrupts the session.
+		if err == nil {
+			k.forgetLeasesLocked(in.Settlements)
+		}
+		return err
 	})
 }
 
