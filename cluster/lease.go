@@ -152,6 +152,7 @@ func (l *Lease) submit(p *pending) {
 	}
 	if !p.internal {
 		l.awaitCapacity(len(body)) // wait before locking sendMu, so that heartbeats can still be sent
+		l.member.appends.add(len(body)+recordSumBytes, l.member.o.ThrottleBytes)
 	}
 	l.sendMu.lock()
 	defer l.sendMu.unlock()

@@ -101,6 +101,9 @@ type Options struct {
 	// clock does.
 	Clock  func() time.Duration
 	Logger *slog.Logger // defaults to slog.Default()
+	// ThrottleBytes, if positive, limits the bytes of changes that the primary appends per second. Benchmarks use it to
+	// simulate a slow log. Heartbeats are exempt, so the lease is not affected.
+	ThrottleBytes int
 
 	// The remaining fields are for tests only.
 	acceptAll bool // apply every record, even stale ones
@@ -135,6 +138,7 @@ type Member struct {
 	validAt  atomic.Int64 // arrival time of the last valid record
 	lease    atomic.Pointer[Lease]
 	handover chan handover
+	appends  appendMeter
 
 	applied atomic.Uint64 // highest log sequence number applied or skipped
 	// stored is the highest log sequence number written to the store. The write may not have been synced to disk yet.

@@ -20,6 +20,9 @@ func (r *Replica) Collect(ch chan<- prometheus.Metric) {
 		epoch = max(epoch, at.Epoch) // after a restart or a snapshot restore, only the store may know the epoch
 		emit("broker_cluster_applied_sequence", "Last log record applied to this node's store.", gauge, float64(at.Seq))
 	}
+	if member := r.member.Load(); member != nil {
+		emit("broker_cluster_appended_bytes_total", "Bytes of changes that this node has sent to the log.", counter, float64(member.AppendedBytes()))
+	}
 	flag("broker_cluster_primary", "1 while this node is the primary.", leading != 0)
 	emit("broker_cluster_epoch", "Latest epoch known to this node, or 0.", gauge, float64(epoch))
 	if !r.opts.Witness {

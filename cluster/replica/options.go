@@ -44,6 +44,7 @@ type Options struct {
 	LogSize                  int64  // capacity of the replication log in bytes
 	Sync                     string // "quorum", "any", "all" or "async"
 	Lease, TrimAfter         time.Duration
+	ThrottleBytes            int // for benchmarks; see cluster.Options
 
 	// Connections, if set, returns the number of client connections by protocol.
 	Connections func() map[string]int

@@ -294,7 +294,7 @@ func (r *Replica) follow(ctx context.Context) error {
 	}
 	member, err := cluster.New(cluster.Options{
 		Node: o.Node, Rank: r.meta.get().rank(), Log: r.log.current.Load().backendLog, Store: store, Sync: mode,
-		Lease: o.Lease, OnEpoch: r.members.observeEpoch, Logger: r.logger,
+		Lease: o.Lease, OnEpoch: r.members.observeEpoch, Logger: r.logger, ThrottleBytes: o.ThrottleBytes,
 		TrimAfter: o.TrimAfter, Broadcast: r.peers.Load().Broadcast, Pinned: r.peerServer.Pinned,
 		OnFull: o.Storage.SetLogFull, Degraded: o.Storage.DiskFull, Removed: r.members.isRemoved,
 		Lead: func(termCtx context.Context, lease *cluster.Lease) error { return r.lead(ctx, termCtx, lease) },

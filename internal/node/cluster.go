@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"strconv"
 	"strings"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -18,6 +19,10 @@ import (
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/storage"
 )
+
+// logRateVariable names the environment variable with which "broker-bench shards" limits the log's bytes per second. It
+// is not a setting, because it has no use in production.
+const logRateVariable = "LEASEMQ_TEST_LOG_RATE"
 
 // openReplica prepares the node to join its cluster. It does not wait for peers.
 func (n *Node) openReplica() error {
@@ -44,6 +49,9 @@ func (n *Node) openReplica() error {
 		Connections: n.conns.countByProtocol,
 		Addrs:       n.addrs, Sockets: n.clientSockets, Host: replicaHost{n}, Storage: n.store, Logger: n.log,
 		Digests: n.accessDigests, ExtraSecret: n.files.extraSecret, HomeListeners: n.homeListeners,
+	}
+	if o.ThrottleBytes, _ = strconv.Atoi(os.Getenv(logRateVariable)); o.ThrottleBytes > 0 {
+		n.log.Warn("the replication log is throttled for a benchmark", "variable", logRateVariable, "bytes_per_second", o.ThrottleBytes)
 	}
 	if err := n.findClusterAddresses(&o); err != nil {
 		return err
