@@ -110,3 +110,27 @@ func TestProducerDoesNotMoveWhileItsShardHasTheOldPlacement(t *testing.T) {
 	f.produceAll(2, "q", 1, true)
 	f.wantStored("q", 0, 40, 0)
 }
+
+func TestProducersLeaveADrainingShard(t *testing.T) {
+	f := newFixture(t, 3)
+	f.declare("q", standard())
+	f.produceAll(0, "q", 1, false)
+	backlog := f.local(2, "q").Messages
+	f.must(f.Shard(0).Router.Drain(t.Context(), 2))
+	f.produceAll(2, "q", 1, true)
+	f.produceAll(2, "q", 2, false)
+	if n := f.local(2, "q").Messages; n != backlog {
+		t.Errorf("the draining shard has %d messages, want its backlog of %d", n, backlog)
+	}
+}
+
+func TestReplayIsStoredOnceAfterItsShardHasRetired(t *testing.T) {
+	f := newFixture(t, 3)
+	f.declare("q", standard())
+	f.produceAll(0, "q", 1, false)
+	f.consume(0, "q", 40)
+	f.must(f.Shard(0).Router.Drain(t.Context(), 2))
+	f.awaitRetirement(2, "q")
+	f.Stop(2)
+	f.produceAll(1, "q", 1, true)
+}

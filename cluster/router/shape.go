@@ -93,7 +93,7 @@ func (s *shape) add(op *core.StagedOp, route core.Route) error {
 	switch cfg := route.Config; {
 	case cfg.Kind == core.KindFIFO && len(route.Sends) > 1:
 		a.what, a.among, a.group = "sending a message group to", route.Sends, op.Message.Group
-	case cfg.Kind != core.KindFIFO && cfg.Routes.PublishTopic == "" && (route.Partitioned() || cfg.Shards.All):
+	case cfg.Kind != core.KindFIFO && cfg.Routes.PublishTopic == "" && !expires(cfg) && (route.Partitioned() || cfg.Shards.All):
 		if !slices.Contains(s.spread, op.Queue) {
 			s.spread = append(s.spread, op.Queue)
 		}
@@ -132,9 +132,9 @@ func (s *shape) shards(routes map[string]core.Route) (shards []int, err error) {
 			needed = []int{a.shard}
 		}
 		for _, name := range s.spread {
-			if has := routes[name].Partitions; len(common(needed, has)) < len(needed) {
+			if route := routes[name]; slices.ContainsFunc(needed, func(shard int) bool { return !belongsOn(route, shard) }) {
 				return nil, fmt.Errorf("%w: a transaction or composite send runs on one shard, so it cannot combine %v with sending to queue %q (shards %v); set that queue's shards to all",
-					core.ErrCrossShard, a, name, has)
+					core.ErrCrossShard, a, name, route.Partitions)
 			}
 		}
 		return []int{a.shard}, nil
@@ -148,6 +148,15 @@ func (s *shape) shards(routes map[string]core.Route) (shards []int, err error) {
 		}
 	}
 	return shards, nil
+}
+
+// belongsOn reports whether an anchored transaction on the shard may send to a standard queue.
+//
+// When a shard is added, the queues get their partitions one after another. The shards setting therefore counts too, so
+// that no transaction is refused in between. A message that arrives early adds the partition; see catalog.Stranded.
+func belongsOn(route core.Route, shard int) bool {
+	cfg := route.Config
+	return slices.Contains(route.Partitions, shard) || cfg.Routes.Empty() && (cfg.Shards.All || slices.Contains(cfg.Shards.List, shard))
 }
 
 // common returns the shards that are in both lists.

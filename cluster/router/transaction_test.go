@@ -218,3 +218,38 @@ func TestReroutedPublishIsATransaction(t *testing.T) {
 	f.wantStored("one", 0, 1, 0)
 	f.wantStored("two", 0, 0, 1)
 }
+
+func TestDrainingShardTakesSendsOnlyWithASettlement(t *testing.T) {
+	f := newFixture(t, 3)
+	f.declare("in", standard())
+	f.declare("out", standard())
+	f.send(2, "in", "job")
+	job := f.receive(0, "in", 1)[0]
+	f.must(f.Shard(0).Router.Drain(t.Context(), 2))
+	f.must(f.tryCommit(2, sendStep("out", "")))
+	if n := f.local(2, "out").Messages; n != 0 {
+		t.Fatalf("the draining shard took %d messages without a settlement", n)
+	}
+	f.must(f.tryCommit(1, ackStep("in", job), sendStep("out", "")))
+	if n := f.local(2, "out").Messages; n != 1 {
+		t.Fatalf("the draining shard has %d results, want 1", n)
+	}
+	f.consume(0, "out", 2)
+	f.awaitRetirement(2, "out")
+	f.wantError(f.tryCommit(2, ackStep("in", job), sendStep("out", "")), core.ErrNotHeld)
+	f.must(f.tryCommit(2, func(tx *core.Tx) error { return tx.Settle("in", core.Settlement{Receipt: job.Receipt}) }, sendStep("out", "")))
+	if n := f.local(2, "out").Messages; n != 0 {
+		t.Errorf("the retired shard took %d messages", n)
+	}
+}
+
+// awaitRetirement waits until every shard has removed a retired shard from the queue's placement.
+func (f *fixture) awaitRetirement(retired int, queue string) {
+	f.t.Helper()
+	for shard := 0; f.Shard(shard) != nil; shard++ {
+		f.eventually("the shard has retired", func() bool {
+			route, err := f.Shard(shard).Engine.Definitions().Route(queue)
+			return err == nil && !slices.Contains(route.Partitions, retired)
+		})
+	}
+}
