@@ -48,6 +48,7 @@ type Link struct {
 	remote  Endpoint
 	stream  *stream
 	pinger  *pinger
+	onEnd   func() // DialOptions.OnEnd
 	done    chan struct{}
 	running sync.WaitGroup
 
@@ -72,7 +73,7 @@ type call struct {
 // failure. The context applies only to the handshake, which takes at most 5 s.
 func Dial(ctx context.Context, conn net.Conn, o DialOptions) (*Link, error) {
 	l := &Link{stream: newStream(context.Background()), done: make(chan struct{}), pending: map[uint64]call{}}
-	l.pinger = newPinger(l.stream)
+	l.pinger, l.onEnd = newPinger(l.stream), o.OnEnd
 	h := hello{From: o.From, Shard: o.Shard, ID: rand.Uint64()}
 
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
@@ -95,12 +96,7 @@ func Dial(ctx context.Context, conn net.Conn, o DialOptions) (*Link, error) {
 
 	l.pinger.start()
 	sent := make(chan struct{})
-	l.running.Go(func() {
-		defer close(l.done)
-		if l.read(o.OnEvent); o.OnEnd != nil {
-			o.OnEnd()
-		}
-	})
+	l.running.Go(func() { l.read(o.OnEvent) })
 	l.running.Go(func() {
 		defer close(sent)
 		subject := h.subject() + requestDirection
@@ -180,6 +176,7 @@ func (l *Link) receive(b []byte) error {
 
 // read is the reader goroutine. It runs the callbacks until the link ends, and then fails the pending calls in order.
 func (l *Link) read(onEvent func(Op, func(any) error) error) {
+	defer close(l.done)
 	l.stream.end(l.dispatch(onEvent))
 	l.mu.Lock()
 	pending := l.pending
@@ -189,6 +186,9 @@ func (l *Link) read(onEvent func(Op, func(any) error) error) {
 	err := fmt.Errorf("%w: %s", ErrUnknown, l.stream.err().Error())
 	for _, id := range slices.Sorted(maps.Keys(pending)) {
 		pending[id].done(err)
+	}
+	if l.onEnd != nil {
+		l.onEnd()
 	}
 }
 
