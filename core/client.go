@@ -156,6 +156,7 @@ func (s *Settlement) valid() bool {
 
 // PeekPos is a pagination cursor for Peek. The zero value starts at the oldest message.
 type PeekPos struct {
+	Shard uint16
 	Place Place
 	Seq   Seq
 }

@@ -36,30 +36,20 @@ type MoveOptions struct {
 //
 // StartMove returns once the task is durable; the task survives restarts. Errors include ErrNoQueue (for the source),
 // ErrMoveTarget, ErrMoveActive and ErrTooManyMoves.
+//
+// In a sharded broker, each partition of the source moves its messages to the destination's partition on the same shard.
+// The error is ErrCrossShard if the destination lacks such a partition.
 func (c *Client) StartMove(ctx context.Context, o MoveOptions) (MoveTask, error) {
-	e := c.engine
-	if o.Rate < 0 || o.Rate > MaxMoveRate {
-		return MoveTask{}, ErrInvalidArgument
+	if r := c.router(); r != nil {
+		return r.StartMove(ctx, c, o)
 	}
-	if err := c.authorizeMove(&o); err != nil {
+	if err := c.checkMove(&o); err != nil {
 		return MoveTask{}, err
 	}
-	if o.Destination != "" {
-		if err := e.checkMoveTarget(o.Source, o.Destination); err != nil {
-			return MoveTask{}, err
-		}
-	}
-	var started MoveTask // a copy, because the task's goroutine modifies the original
+	var started MoveTask
 	var done *commit
-	err := e.withQueue(o.Source, func(q *queue) error {
-		if q.memory != nil {
-			return fmt.Errorf("%w: the move source cannot be a memory queue", ErrInvalidArgument)
-		}
-		t, c, err := q.startMoveLocked(o)
-		if err == nil {
-			started, done = t.MoveTask, c
-			e.life.background(func() { e.runMove(t) })
-		}
+	err := c.engine.withQueue(o.Source, func(q *queue) (err error) {
+		started, done, err = q.startMoveLocked(c.engine.newMove(o))
 		return err
 	})
 	if err != nil {
@@ -67,6 +57,25 @@ func (c *Client) StartMove(ctx context.Context, o MoveOptions) (MoveTask, error)
 	}
 	c.auditChange("move.start", o.Source)
 	return started, wait(ctx, done)
+}
+
+// checkMove checks the options of a new task and the client's permissions.
+func (c *Client) checkMove(o *MoveOptions) error {
+	if o.Rate < 0 || o.Rate > MaxMoveRate {
+		return ErrInvalidArgument
+	}
+	if err := c.authorizeMove(o); err != nil || o.Destination == "" {
+		return err
+	}
+	return c.engine.checkMoveTarget(o.Source, o.Destination)
+}
+
+// newMove describes a task that starts now. It has no ID yet.
+func (e *Engine) newMove(o MoveOptions) MoveTask {
+	return MoveTask{
+		Source: o.Source, Destination: o.Destination, Rate: o.Rate, StartedAt: e.clock.Now(),
+		SkipUnroutable: o.SkipUnroutable && o.Destination == "",
+	}
 }
 
 // checkMoveTarget checks that the destination exists, differs from the source and has a compatible kind.
@@ -99,19 +108,29 @@ func sameOrder(a, b *queue) bool {
 	return (a.config().Kind == KindFIFO) == (b.config().Kind == KindFIFO)
 }
 
-// startMoveLocked registers and stores a new task.
-func (q *queue) startMoveLocked(o MoveOptions) (*moveTask, *commit, error) {
+// startMoveLocked stores and starts a new task, and assigns it an ID unless it has one. It returns a copy, because the
+// task's goroutine modifies the original.
+func (q *queue) startMoveLocked(task MoveTask) (MoveTask, *commit, error) {
 	e := q.engine
+	if q.memory != nil {
+		return MoveTask{}, nil, fmt.Errorf("%w: the move source cannot be a memory queue", ErrInvalidArgument)
+	}
 	delayed, err := q.countDelayedLocked()
 	if err != nil {
-		return nil, nil, err
+		return MoveTask{}, nil, err
 	}
-	t := &moveTask{source: q.id, incarnation: q.journal.qid, stop: make(chan struct{})}
-	t.MoveTask = MoveTask{
-		Source: o.Source, Destination: o.Destination, Rate: o.Rate, StartedAt: e.clock.Now(),
-		SkipUnroutable: o.SkipUnroutable && o.Destination == "",
-		ToMove:         max(q.journal.state.Messages-q.leases.held()-delayed, 0),
+	task.ToMove, task.Moved, task.Expired = max(q.journal.state.Messages-q.leases.held()-delayed, 0), 0, 0
+	t, done, err := q.storeMoveLocked(&task)
+	if err != nil {
+		return MoveTask{}, nil, err
 	}
+	e.life.background(func() { e.runMove(t) })
+	return task, done, nil
+}
+
+// storeMoveLocked registers and stores a new task.
+func (q *queue) storeMoveLocked(task *MoveTask) (*moveTask, *commit, error) {
+	e := q.engine
 	batch, err := e.seq.begin()
 	if err != nil {
 		return nil, nil, err
@@ -122,7 +141,13 @@ func (q *queue) startMoveLocked(o MoveOptions) (*moveTask, *commit, error) {
 	if err := e.moves.beginLocked(q.id); err != nil {
 		return nil, nil, err
 	}
-	t.ID = e.seq.takeSeq()
+	if task.ID == 0 {
+		task.ID = e.seq.takeSeq()
+	}
+	t := &moveTask{MoveTask: *task, source: q.id, incarnation: q.journal.qid, stop: make(chan struct{})}
+	if t.State == MoveCancelling {
+		t.stopLocked()
+	}
 	e.moves.addLocked(t)
 	batch.put(change.Edit{Kind: change.EditPutRecord, Key: t.key(), Value: t.append(nil)})
 	e.moves.trimLocked(batch, q.id)
@@ -132,37 +157,22 @@ func (q *queue) startMoveLocked(o MoveOptions) (*moveTask, *commit, error) {
 // CancelMove asks a task to stop and returns the number of messages moved so far. The final number may be higher,
 // because the task finishes its current step. CancelMove returns ErrNoMove if the task is not running.
 func (c *Client) CancelMove(ctx context.Context, source string, id Seq) (int64, error) {
+	if r := c.router(); r != nil {
+		return r.CancelMove(ctx, c, source, id)
+	}
 	e := c.engine
 	if err := c.authorize(access.Manage, source); err != nil {
 		return 0, err
 	}
 	var moved int64
 	var done *commit
-	err := e.withQueue(source, func(q *queue) error {
-		e.moves.mu.Lock()
-		t := e.moves.findLocked(q.id, id)
-		e.moves.mu.Unlock()
+	err := e.withQueue(source, func(q *queue) (err error) {
+		t := e.moves.find(q.id, id)
 		if t == nil {
 			return ErrNoMove
 		}
-		batch, err := e.seq.begin()
-		if err != nil {
-			return err
-		}
-		defer e.seq.end()
-		running := e.moves.update(batch, t, func(t *moveTask) bool {
-			if t.State != MoveRunning {
-				return false
-			}
-			t.State, moved = MoveCancelling, t.Moved
-			t.stopLocked()
-			return true
-		})
-		if !running {
-			return ErrNoMove
-		}
-		done = batch.done
-		return nil
+		moved, done, err = e.cancelMove(t)
+		return err
 	})
 	if err != nil {
 		return 0, err
@@ -171,8 +181,32 @@ func (c *Client) CancelMove(ctx context.Context, source string, id Seq) (int64, 
 	return moved, wait(ctx, done)
 }
 
+// cancelMove asks a task to stop, or returns ErrNoMove if it is not running.
+func (e *Engine) cancelMove(t *moveTask) (moved int64, done *commit, err error) {
+	batch, err := e.seq.begin()
+	if err != nil {
+		return 0, nil, err
+	}
+	defer e.seq.end()
+	running := e.moves.update(batch, t, func(t *moveTask) bool {
+		if t.State != MoveRunning {
+			return false
+		}
+		t.State, moved = MoveCancelling, t.Moved
+		t.stopLocked()
+		return true
+	})
+	if !running {
+		return 0, nil, ErrNoMove
+	}
+	return moved, batch.done, nil
+}
+
 // MoveTasks returns the durable state of up to limit recent tasks of a source queue, newest first.
 func (c *Client) MoveTasks(ctx context.Context, source string, limit int) ([]MoveTask, error) {
+	if r := c.router(); r != nil {
+		return r.MoveTasks(ctx, c, source, limit)
+	}
 	if err := c.authorize(0, source); err != nil {
 		return nil, err
 	}

@@ -52,8 +52,8 @@ type MoveTask struct {
 	SkipUnroutable bool  // see MoveOptions.SkipUnroutable
 }
 
-// active reports whether the task is unfinished.
-func (s MoveState) active() bool { return s == MoveRunning || s == MoveCancelling }
+// Active reports whether the task is unfinished.
+func (s MoveState) Active() bool { return s == MoveRunning || s == MoveCancelling }
 
 // left returns how many more messages the task may take from the source queue before it reaches ToMove.
 func (t *MoveTask) left() int64 { return t.ToMove - t.Moved - t.Expired }
@@ -146,7 +146,7 @@ func (e *Engine) loadMoves() error {
 			if t.State == MoveCancelling {
 				t.stopLocked()
 			}
-			if t.State.active() {
+			if t.State.Active() {
 				e.life.background(func() { e.runMove(t) })
 			}
 		}
@@ -160,7 +160,7 @@ func (m *moveTable) addLocked(t *moveTask) {
 		m.bySource = make(map[QID][]*moveTask)
 	}
 	m.bySource[t.source] = append(m.bySource[t.source], t)
-	if t.State.active() {
+	if t.State.Active() {
 		m.active++
 	}
 }
@@ -169,7 +169,7 @@ func (m *moveTable) addLocked(t *moveTask) {
 // has too many active tasks.
 func (m *moveTable) beginLocked(source QID) error {
 	for _, t := range m.bySource[source] {
-		if t.State.active() {
+		if t.State.Active() {
 			return ErrMoveActive
 		}
 	}
@@ -179,8 +179,10 @@ func (m *moveTable) beginLocked(source QID) error {
 	return nil
 }
 
-// findLocked returns the task with the given source and ID, or nil.
-func (m *moveTable) findLocked(source QID, id Seq) *moveTask {
+// find returns the task with the given source and ID, or nil.
+func (m *moveTable) find(source QID, id Seq) *moveTask {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	for _, t := range m.bySource[source] {
 		if t.ID == id {
 			return t
@@ -207,7 +209,7 @@ func (m *moveTable) forget(batch *commitBatch, source QID) {
 	for _, t := range m.bySource[source] {
 		batch.put(change.Edit{Kind: change.EditDropRecord, Key: t.key()})
 		t.forgotten = true
-		if t.State.active() {
+		if t.State.Active() {
 			m.active--
 			t.stopLocked()
 		}
@@ -242,11 +244,11 @@ func (m *moveTable) update(batch *commitBatch, t *moveTask, edit func(t *moveTas
 	if t.forgotten {
 		return false
 	}
-	was := t.State.active()
+	was := t.State.Active()
 	if !edit(t) {
 		return false
 	}
-	if was && !t.State.active() {
+	if was && !t.State.Active() {
 		m.active--
 	}
 	batch.put(change.Edit{Kind: change.EditPutRecord, Key: t.key(), Value: t.append(nil)})

@@ -12,13 +12,23 @@ import (
 const MaxPeekBytes = 4 << 20
 
 // Peek returns up to limit durable messages without leasing them. They are listed by group or priority, with delayed
-// messages last.
+// messages last. A partitioned queue is listed one partition after another.
 //
 // To get the next page, pass the returned position as the "after" argument of the next call. If no messages remain,
 // Peek returns the position that it was given.
-func (c *Client) Peek(_ context.Context, name string, after PeekPos, limit int) ([]Peeked, PeekPos, error) {
+func (c *Client) Peek(ctx context.Context, name string, after PeekPos, limit int) ([]Peeked, PeekPos, error) {
 	if err := c.authorize(access.Read, name); err != nil {
 		return nil, after, err
+	}
+	if r := c.routerFor(name); r != nil {
+		return r.Peek(ctx, c, name, after, limit)
+	}
+	shard, start := uint16(c.engine.shard), after
+	if after.Shard > shard {
+		return nil, after, nil // the position is in a partition that is listed later
+	}
+	if after.Shard < shard {
+		start = PeekPos{}
 	}
 	var out []Peeked
 	bytes := 0
@@ -33,24 +43,24 @@ func (c *Client) Peek(_ context.Context, name string, after PeekPos, limit int) 
 	}
 	err := c.engine.withQueue(name, func(q *queue) error {
 		if q.memory != nil {
-			q.memory.peek(&q.lanes.tail.win, after.Seq, q.lanes.durableTail, func(s Seq, rec []byte) bool {
-				pos = PeekPos{Seq: s + 1}
+			q.memory.peek(&q.lanes.tail.win, start.Seq, q.lanes.durableTail, func(s Seq, rec []byte) bool {
+				pos = PeekPos{Shard: shard, Seq: s + 1}
 				return show(q, Place{}, s, rec)
 			})
 			return nil
 		}
-		lanes := []Place{after.Place}
-		for after.Place.Kind != PlaceDelayed && len(lanes) > 0 {
+		lanes := []Place{start.Place}
+		for start.Place.Kind != PlaceDelayed && len(lanes) > 0 {
 			for _, p := range lanes {
 				from := Seq(0)
-				if p == after.Place {
-					from = after.Seq
+				if p == start.Place {
+					from = start.Seq
 				}
 				if from == 0 && p.Kind == PlaceTail {
 					from = min(q.journal.state.OldState, q.journal.state.Cursor)
 				}
 				err := q.engine.store.Messages(q.journal.qid, p, from, q.lanes.durableTail+1, func(s Seq, rec []byte) bool {
-					pos = PeekPos{Place: p, Seq: s + 1}
+					pos = PeekPos{Shard: shard, Place: p, Seq: s + 1}
 					return show(q, p, s, rec)
 				})
 				if err != nil || len(out) >= limit || bytes >= MaxPeekBytes {
@@ -63,14 +73,14 @@ func (c *Client) Peek(_ context.Context, name string, after PeekPos, limit int) 
 			}
 		}
 		due, seq := uint64(0), Seq(0)
-		if after.Place.Kind == PlaceDelayed {
-			due, seq = after.Place.N, after.Seq
+		if start.Place.Kind == PlaceDelayed {
+			due, seq = start.Place.N, start.Seq
 		}
 		return q.engine.store.Delayed(q.journal.qid, due, seq, maxDueTime, func(due uint64, s Seq, rec []byte) bool {
 			if s > q.lanes.durableTail {
 				return true
 			}
-			pos = PeekPos{Place: Place{Kind: PlaceDelayed, N: due}, Seq: s + 1}
+			pos = PeekPos{Shard: shard, Place: Place{Kind: PlaceDelayed, N: due}, Seq: s + 1}
 			return show(q, pos.Place, s, rec)
 		})
 	})
@@ -78,6 +88,11 @@ func (c *Client) Peek(_ context.Context, name string, after PeekPos, limit int) 
 		return nil, after, err
 	}
 	return out, pos, nil
+}
+
+// Next returns the position from which Peek continues after this message.
+func (p *Peeked) Next() PeekPos {
+	return PeekPos{Shard: p.Receipt.Shard, Place: p.Place, Seq: p.Seq + 1}
 }
 
 // peekLanesLocked returns up to limit lanes after p, in storage order.

@@ -521,7 +521,22 @@ func (c *Client) deleteIf(name string, condition func(*queue) bool) (*commit, er
 //
 // Purge is fast even with a large backlog. It gives the queue a new storage ID, and the data under the old ID is
 // deleted in the background.
+//
+// A partitioned queue is purged only if all partitions can be reached. If a shard is lost during the purge, the error is
+// ErrOutcomeUnknown.
 func (c *Client) Purge(ctx context.Context, name string) error {
+	if r := c.routerFor(name); r != nil {
+		if err := c.authorize(access.Manage, name); err != nil {
+			return err
+		}
+		return r.Purge(ctx, c, name)
+	}
+	return Partition{c, name}.purgeIf(ctx, func(*queue) (bool, error) { return true, nil })
+}
+
+// purgeIf locks the queue and purges it if condition returns true.
+func (p Partition) purgeIf(ctx context.Context, condition func(*queue) (bool, error)) error {
+	c, name := p.client, p.name
 	if err := c.authorize(access.Manage, name); err != nil {
 		return err
 	}
@@ -530,6 +545,10 @@ func (c *Client) Purge(ctx context.Context, name string) error {
 	e.queueUsage.changing.RLock()
 	defer e.queueUsage.changing.RUnlock()
 	err := e.withQueue(name, func(q *queue) error {
+		if purge, err := condition(q); !purge {
+			done = e.seq.commitOf(q.journal.configBatch) // an earlier purge may not be durable yet
+			return err
+		}
 		if q.memory != nil {
 			return q.purgeMemoryLocked()
 		}

@@ -77,6 +77,11 @@ type QueueRouter interface {
 // BacklogRouter is the part of a [Router] that acts on the messages in all partitions of a queue.
 type BacklogRouter interface {
 	Stats(ctx context.Context, c *Client, name string) (QueueStats, error)
+	Purge(ctx context.Context, c *Client, name string) error
+	Peek(ctx context.Context, c *Client, name string, after PeekPos, limit int) ([]Peeked, PeekPos, error)
+	StartMove(ctx context.Context, c *Client, o MoveOptions) (MoveTask, error)
+	CancelMove(ctx context.Context, c *Client, source string, id Seq) (int64, error)
+	MoveTasks(ctx context.Context, c *Client, source string, limit int) ([]MoveTask, error)
 }
 
 // HomeRouter is the part of a [Router] that reaches the state on the home shard. It is not used on that shard.

@@ -366,6 +366,9 @@ func (c *catalog) removeTombstones() error {
 		}) {
 			continue
 		}
+		if err := r.mover.review(r.ctx, movesOf(t.UID)); err != nil {
+			return err
+		}
 		tx := r.broker.Begin()
 		if err := tx.DropRecord(tombstonePrefix + name); err != nil {
 			return err

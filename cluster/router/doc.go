@@ -16,7 +16,8 @@
 //   - transaction.go commits a transaction on the shard that shape.go chooses. producers.go moves the history that
 //     deduplicates a producer's messages.
 //   - place.go chooses a queue's shards, catalog.go and copier.go distribute the result, and shards.go adds shards.
-//   - drain.go removes shards, and status.go describes them. backlog.go acts on all partitions of a queue.
+//   - drain.go removes shards, and status.go describes them.
+//   - backlog.go counts, purges and lists the messages in all partitions of a queue, and move.go redrives them.
 //   - claims.go forwards claims, such as client IDs, to the home shard. directory.go copies the announced ones back.
 //
 // # Invariants
@@ -29,6 +30,6 @@
 //
 // # Locks
 //
-// The locks of this package are never held while calling the engine or a client's callback, except for Router.gate and
-// servedWatch.mu.
+// The locks of this package are never held while calling the engine or a client's callback, except for Router.gate,
+// servedWatch.mu and the locks that serialize changes to a record.
 package router

@@ -58,6 +58,7 @@ func newHandlers() handlers {
 	handleSubscribers(h)
 	handleQueues(h)
 	handleBacklog(h)
+	handleMoves(h)
 	handleStatus(h)
 	handleDrain(h)
 	handleHome(h)

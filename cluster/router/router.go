@@ -54,6 +54,7 @@ type Router struct {
 	peers       peerSet
 	catalog     *catalog
 	drainer     drainer
+	mover       mover
 	subscribers subscriberRouter
 	producers   *producers
 	handlers    handlers
@@ -83,6 +84,7 @@ type seam struct {
 	*subscriberRouter
 	queueRouter
 	backlogRouter
+	*mover
 	homeRouter
 	claimRouter
 	*catalog
@@ -101,7 +103,7 @@ func Open(ctx context.Context, o Options) (*Router, error) {
 	r.shards.router, r.peers.router, r.catalog, r.handlers = r, r, newCatalog(r), newHandlers()
 	r.subscribers = subscriberRouter{router: r, all: map[*core.Attachment]*subscriber{}}
 	r.producers = newProducers(r)
-	r.drainer.router = r
+	r.drainer.router, r.mover = r, mover{router: r, active: map[string]struct{}{}}
 	err := r.catalog.loadTombstones(ctx)
 	if err == nil {
 		err = r.shards.load(ctx)
@@ -153,12 +155,15 @@ func (r *Router) activate() {
 			&r.subscribers,
 			queueRouter{r},
 			backlogRouter{r},
+			&r.mover,
 			homeRouter{r},
 			claimRouter{r},
 			r.catalog,
 		})
 		r.work.Go(r.catalog.maintain)
-		if !r.isHome() {
+		if r.isHome() {
+			r.work.Go(r.mover.run)
+		} else {
 			r.work.Go(r.drainer.run)
 		}
 	})

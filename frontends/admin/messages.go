@@ -346,7 +346,7 @@ func (a *backend) peekUnexpired(ctx context.Context, queue string, pos core.Peek
 				continue
 			}
 			if out, size = append(out, p), size+len(p.Body); len(out) == limit || size >= core.MaxPeekBytes {
-				return out, core.PeekPos{Place: p.Place, Seq: p.Seq + 1}, nil
+				return out, p.Next(), nil
 			}
 		}
 		pos = next
@@ -355,13 +355,16 @@ func (a *backend) peekUnexpired(ctx context.Context, queue string, pos core.Peek
 }
 
 // cursorBytes is the size of a peek response's pagination cursor before base64 encoding. The cursor encodes a
-// core.PeekPos: 1 byte for Place.Kind, 8 for Place.N and 8 for Seq.
+// core.PeekPos: 1 byte for Place.Kind, 8 for Place.N and 8 for Seq. Two more bytes hold Shard, unless it is 0.
 const cursorBytes = 1 + 8 + 8
 
 func formatCursor(p core.PeekPos) string {
 	b := []byte{byte(p.Place.Kind)}
 	b = binary.BigEndian.AppendUint64(b, p.Place.N)
 	b = binary.BigEndian.AppendUint64(b, uint64(p.Seq))
+	if p.Shard != core.HomeShard {
+		b = binary.BigEndian.AppendUint16(b, p.Shard)
+	}
 	return base64.RawURLEncoding.EncodeToString(b)
 }
 
@@ -371,6 +374,10 @@ func parseCursor(s string) (core.PeekPos, error) {
 	}
 	errInvalid := fmt.Errorf("%w: the parameter \"after\" must be a cursor from a previous response", errBadRequest)
 	b, err := base64.RawURLEncoding.DecodeString(s)
+	var shard uint16
+	if len(b) == cursorBytes+2 {
+		b, shard = b[:cursorBytes], binary.BigEndian.Uint16(b[cursorBytes:])
+	}
 	if err != nil || len(b) != cursorBytes {
 		return core.PeekPos{}, errInvalid
 	}
@@ -378,7 +385,7 @@ func parseCursor(s string) (core.PeekPos, error) {
 	if !validPlace(p) {
 		return core.PeekPos{}, errInvalid
 	}
-	return core.PeekPos{Place: p, Seq: core.Seq(binary.BigEndian.Uint64(b[9:]))}, nil
+	return core.PeekPos{Shard: shard, Place: p, Seq: core.Seq(binary.BigEndian.Uint64(b[9:]))}, nil
 }
 
 // validPlace checks the queue position in a client's pagination cursor, which may be forged. It rejects positions that
