@@ -61,6 +61,7 @@ func newHandlers() handlers {
 	handleMoves(h)
 	handleStatus(h)
 	handleDrain(h)
+	handleMonitoring(h)
 	handleHome(h)
 	handleClaims(h)
 	handleCatalog(h)

@@ -34,6 +34,8 @@ type Options struct {
 	Patience time.Duration
 	// Memory, if set, is charged for the leases and memory queues of sessions on other shards.
 	Memory *budget.Pool
+	// Digests, if set, returns hashes of the settings that should be the same on all shards. See [Router.Digests].
+	Digests func() map[string]string
 	// OnShardAdded, if set, is called on the home shard after [Router.Add] has made a shard active.
 	OnShardAdded func(context.Context)
 	Logger       *slog.Logger // defaults to slog.Default()
