@@ -202,7 +202,11 @@ func (r *Replica) DialAdmin(ctx context.Context) (net.Conn, error) {
 	return r.relay.forwarder.Dial(ctx, adminListener)
 }
 
-// DialHomeAdmin is like DialAdmin, but connects to the primary of shard 0.
-func (r *Replica) DialHomeAdmin(ctx context.Context) (net.Conn, error) {
-	return r.shards.home.Dial(ctx, adminListener)
+// DialShardAdmin is like DialAdmin, but connects to the primary of the given shard.
+func (r *Replica) DialShardAdmin(ctx context.Context, shard int) (net.Conn, error) {
+	forwarder, err := r.shards.forwarder(shard)
+	if err != nil {
+		return nil, err
+	}
+	return forwarder.Dial(ctx, adminListener)
 }

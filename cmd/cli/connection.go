@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -67,6 +68,7 @@ func newQueueConsumersCommand(std streams, c *client) *cobra.Command {
 
 func listConnections(ctx context.Context, c *client, out *output, path string, query url.Values) error {
 	var all []admin.Connection
+	var missing []int
 	query.Set("limit", "1000")
 	for more := true; more; {
 		var page admin.ConnectionList
@@ -74,6 +76,7 @@ func listConnections(ctx context.Context, c *client, out *output, path string, q
 			return err
 		}
 		all, more = append(all, page.Connections...), page.Next != 0
+		missing = append(missing, page.MissingShards...)
 		query.Set("after", fmt.Sprint(page.Next))
 	}
 	t := table{header: []string{"ID", "PROTOCOL", "USER", "CLIENT-ID", "ADDRESS", "SUBSCRIPTIONS", "UNACKED", "AGE"}}
@@ -83,7 +86,10 @@ func listConnections(ctx context.Context, c *client, out *output, path string, q
 		t.add(ids[i], conn.Protocol, dash(conn.User), dash(conn.ClientID), conn.Remote,
 			strconv.Itoa(conn.Subscriptions), strconv.Itoa(conn.Unacked), age(conn.ConnectedAt))
 	}
-	return out.show(all, t, ids...)
+	if err := out.show(all, t, ids...); err != nil || len(missing) == 0 {
+		return err
+	}
+	return failf(exitError, "the list is incomplete: no response from shards %v", slices.Compact(slices.Sorted(slices.Values(missing))))
 }
 
 func newConnectionShowCommand(std streams, c *client) *cobra.Command {
@@ -99,6 +105,9 @@ func newConnectionShowCommand(std streams, c *client) *cobra.Command {
 		t.add("user", dash(conn.User))
 		t.add("client ID", dash(conn.ClientID))
 		t.add("address", conn.Remote)
+		if conn.Shard != nil {
+			t.add("shard", strconv.Itoa(*conn.Shard))
+		}
 		t.add("connected", conn.ConnectedAt.Format(time.RFC3339))
 		for _, s := range conn.Consumers {
 			kind, name := "queue", s.Queue

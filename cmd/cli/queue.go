@@ -69,13 +69,23 @@ func newQueueListCommand(std streams, c *client) *cobra.Command {
 		var names []string
 		for _, q := range all {
 			names = append(names, q.Name)
-			t.add(q.Name, q.Kind, count(q.Stats.Messages), count(q.Stats.Ready), count(q.Stats.InFlight),
-				count(q.Stats.Delayed), bytesText(q.Stats.Bytes), age(q.Stats.Oldest), strconv.Itoa(q.Consumers))
+			more := ""
+			if q.Stats.Partial {
+				more = "+"
+			}
+			t.add(q.Name, q.Kind, count(q.Stats.Messages)+more, count(q.Stats.Ready)+more, count(q.Stats.InFlight)+more,
+				count(q.Stats.Delayed)+more, bytesText(q.Stats.Bytes)+more, age(q.Stats.Oldest), strconv.Itoa(q.Consumers))
+		}
+		if slices.ContainsFunc(all, func(q admin.Queue) bool { return q.Stats.Partial }) {
+			printEscaped(std.err, "some counts are %s\n", partialCounts)
 		}
 		return out.show(all, t, names...)
 	})
 	return cmd
 }
+
+// partialCounts explains admin.Stats.Partial.
+const partialCounts = "incomplete, because a shard is unreachable; see 'broker shard ls'"
 
 func count(n int64) string { return strconv.FormatInt(n, 10) }
 
@@ -96,6 +106,9 @@ func showQueue(out *output, q admin.Queue) error {
 		t.add("placement", placementText(*p))
 	}
 	t.add("created", q.CreatedAt.Format(time.RFC3339))
+	if q.Stats.Partial {
+		t.add("counts", partialCounts)
+	}
 	t.add("messages", fmt.Sprintf("%d (%d ready, %d in flight, %d delayed)", q.Stats.Messages, q.Stats.Ready, q.Stats.InFlight, q.Stats.Delayed))
 	t.add("consumers", strconv.Itoa(q.Consumers))
 	t.add("bytes", bytesText(q.Stats.Bytes))

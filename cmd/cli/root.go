@@ -17,7 +17,7 @@ func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	settings := newSettingFlags(list)
 	root := newServeCommand(std, "broker", settings)
 	root.Short = "LeaseMQ is a durable message broker that serves the same queues over several protocols"
-	root.Long = "Without a command, broker runs a node, like 'broker serve'."
+	root.Long = "" // the description of "serve" would make the help too long
 	root.Example = `  broker --memory                 # run a node without storing anything on disk
   broker queue create orders      # then, in another terminal
   broker pub orders hello
@@ -39,7 +39,7 @@ func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	group("Server commands", newInitCommand(std, list),
 		newServeCommand(std, "serve", settings), newConfigCommand(std, settings), newPasswdCommand(std),
 		newACLCommand(std, list), newBackupCommand(std), newStoreCommand(std), newClusterCommand(std, list),
-		newHealthCommand(std, settings))
+		newShardCommand(std), newHealthCommand(std, settings))
 	group("Messaging commands", newQueueCommand(std), newTopicCommand(std), newPubCommand(std), newSubCommand(std),
 		newConnectionCommand(std), newSessionCommand(std))
 	group("Other commands", newVersionCommand(std))

@@ -32,7 +32,7 @@ func newServeCommand(std streams, name string, settings *settingFlags) *cobra.Co
 	var portsFile string
 	cmd := &cobra.Command{
 		Use:   name,
-		Short: "Run a node",
+		Short: "Run a node; this is the default command",
 		Long: "On SIGINT or SIGTERM, the node stops accepting requests, sends pending responses and exits; a second\n" +
 			"signal exits immediately. SIGHUP reloads certificates, the ACL, policies and some plugin settings.",
 		Example: "  broker serve --data /var/lib/broker\n  broker serve --config broker.yaml --log-level debug",

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"net/http"
 	"sync/atomic"
 	"time"
 
@@ -14,6 +15,8 @@ type backend struct {
 	client        *core.Client
 	sessions      sessions
 	setAttributes func(cfg *core.QueueConfig, attributes map[string]string) error
+	shards        Shards // nil on a standalone node
+	shardClient   *http.Client
 	history       history
 	exported      selection // the queues that have Prometheus series
 
@@ -69,6 +72,8 @@ func (s *Server) SetEngine(engine *core.Engine) <-chan struct{} {
 			history:       history{sampledAt: time.Now()},
 			sessions:      s.options.Sessions,
 			setAttributes: s.options.SetAttributes,
+			shards:        s.options.Shards,
+			shardClient:   s.shardClient,
 			idle:          make(chan struct{}),
 		}
 	}

@@ -32,11 +32,13 @@ type Conn interface {
 	Close(reason error)
 }
 
-// ConnectionList is one page of the primary's client connections, oldest first.
+// ConnectionList is one page of the client connections of all shards. Each shard's connections are listed oldest first.
 type ConnectionList struct {
 	Connections []Connection `json:"connections"`
 	Total       int          `json:"total"`         // number of matching connections on all pages
 	Next        uint64       `json:"next,omitzero"` // "after" parameter for the next page; absent on the last page
+	// MissingShards lists the shards that did not respond. Their connections are neither listed nor counted.
+	MissingShards []int `json:"missing_shards,omitempty"`
 }
 
 // Connection describes a client connection.
@@ -46,6 +48,7 @@ type Connection struct {
 	User          string    `json:"user,omitempty"`
 	ClientID      string    `json:"client_id,omitempty"`
 	Remote        string    `json:"remote"`
+	Shard         *int      `json:"shard,omitempty"` // the shard whose primary serves the connection; nil with one shard
 	Subscriptions int       `json:"subscriptions"`
 	Unacked       int       `json:"unacked"`
 	ConnectedAt   time.Time `json:"connected_at"`
@@ -150,15 +153,44 @@ func (cs *connections) list(a *backend, r *http.Request) (int, any, error) {
 	if page = slices.DeleteFunc(page, func(c Conn) bool { return c.ID() <= after }); len(page) > limit {
 		page, list.Next = page[:limit], page[limit-1].ID()
 	}
+	shard := a.ownShard()
 	for _, c := range page {
 		out, err := describeConnection(c, filter.queue)
 		if err != nil {
 			return 0, nil, err
 		}
 		out.Consumers = slices.Clone(out.Consumers[:min(len(out.Consumers), maxListedSubscriptions)])
+		out.Shard = shard
 		list.Connections = append(list.Connections, out)
 	}
+	var others []ConnectionList
+	others, list.MissingShards = fanOut[ConnectionList](a, r)
+	list.merge(others, limit)
 	return http.StatusOK, list, nil
+}
+
+// merge adds the same page from other shards, and keeps the connections with the lowest IDs. The IDs of different shards
+// do not collide in practice, because each node starts at a random number.
+func (l *ConnectionList) merge(others []ConnectionList, limit int) {
+	more := l.Next != 0
+	for _, other := range others {
+		l.Connections, l.Total, more = append(l.Connections, other.Connections...), l.Total+other.Total, more || other.Next != 0
+	}
+	slices.SortFunc(l.Connections, func(a, b Connection) int { return cmp.Compare(a.ID, b.ID) })
+	if more || len(l.Connections) > limit {
+		l.Connections, l.Next = l.Connections[:limit], l.Connections[limit-1].ID
+	}
+}
+
+// onOtherShard repeats a request for a connection that this shard does not have. It returns notFound if no shard has it.
+func onOtherShard(a *backend, r *http.Request, notFound error) (Connection, error) {
+	switch found, missing := fanOut[Connection](a, r); {
+	case len(found) > 0:
+		return found[0], nil
+	case len(missing) > 0:
+		return Connection{}, errMissingShards(missing)
+	}
+	return Connection{}, notFound
 }
 
 func (cs *connections) find(r *http.Request) (Conn, error) {
@@ -172,28 +204,32 @@ func (cs *connections) find(r *http.Request) (Conn, error) {
 	return nil, fmt.Errorf("%w: %s", errNoConnection, r.PathValue("connection"))
 }
 
-func (cs *connections) get(_ *backend, r *http.Request) (int, any, error) {
+func (cs *connections) get(a *backend, r *http.Request) (int, any, error) {
 	c, err := cs.find(r)
 	if err != nil {
-		return 0, nil, err
+		out, err := onOtherShard(a, r, err)
+		return http.StatusOK, out, err
 	}
 	out, err := describeConnection(c, "")
+	out.Shard = a.ownShard()
 	return http.StatusOK, out, err
 }
 
-func (cs *connections) close(_ *backend, r *http.Request) (int, any, error) {
+func (cs *connections) close(a *backend, r *http.Request) (int, any, error) {
 	c, err := cs.find(r)
 	if err == nil {
 		info, _ := c.Info() // close the connection even if it cannot be described
 		auditResource(r, fmt.Sprintf("%d %s@%s", c.ID(), info.Principal.Name, info.Remote))
 		c.Close(plugins.ErrClosedByOperator)
+	} else {
+		_, err = onOtherShard(a, r, err)
 	}
 	return http.StatusNoContent, nil, err
 }
 
 // closeMatching closes the connections that match the filter in the request's query parameters. An empty or unknown
 // parameter is an error. Ignoring such a parameter would widen the filter and close more connections than intended.
-func (cs *connections) closeMatching(_ *backend, r *http.Request) (int, any, error) {
+func (cs *connections) closeMatching(a *backend, r *http.Request) (int, any, error) {
 	query, err := url.ParseQuery(r.URL.RawQuery)
 	valid := err == nil && len(query) > 0
 	for name, values := range query {
@@ -207,5 +243,13 @@ func (cs *connections) closeMatching(_ *backend, r *http.Request) (int, any, err
 	for _, c := range matched {
 		c.Close(plugins.ErrClosedByOperator)
 	}
-	return http.StatusOK, ClosedConnections{len(matched)}, nil
+	closed := len(matched)
+	others, missing := fanOut[ClosedConnections](a, r)
+	for _, other := range others {
+		closed += other.Closed
+	}
+	if len(missing) > 0 {
+		return 0, nil, fmt.Errorf("%w; connections closed on the other shards: %d", errMissingShards(missing), closed)
+	}
+	return http.StatusOK, ClosedConnections{closed}, nil
 }

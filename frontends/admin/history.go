@@ -23,6 +23,8 @@ const (
 type History[S any] struct {
 	IntervalSeconds int `json:"interval_seconds"`
 	Samples         []S `json:"samples"`
+	// Shard is set if the cluster has several shards. The samples then cover only this shard.
+	Shard *int `json:"shard,omitempty"`
 }
 
 // Sample holds the values that are recorded both for the node and for a queue. The rates are messages per second,
@@ -82,9 +84,9 @@ func (s *series[S]) add(sample S) {
 }
 
 // after returns a copy of the samples that are newer than the given time.
-func (s *series[S]) after(since time.Time) History[S] {
+func (s *series[S]) after(since time.Time, shard *int) History[S] {
 	newer := slices.DeleteFunc(slices.Clone(s.samples), func(x S) bool { return !x.sampledAt().After(since) })
-	return History[S]{IntervalSeconds: int(sampleInterval / time.Second), Samples: newer}
+	return History[S]{IntervalSeconds: int(sampleInterval / time.Second), Samples: newer, Shard: shard}
 }
 
 // queueSeries is the history of one queue.
@@ -196,7 +198,7 @@ func (a *backend) nodeHistory(r *http.Request) (int, any, error) {
 	}
 	a.history.mu.Lock()
 	defer a.history.mu.Unlock()
-	return http.StatusOK, a.history.node.after(since), nil
+	return http.StatusOK, a.history.node.after(since, a.ownShard()), nil
 }
 
 func (a *backend) queueHistory(r *http.Request) (int, any, error) {
@@ -214,5 +216,5 @@ func (a *backend) queueHistory(r *http.Request) (int, any, error) {
 	if !s.isOf(q.ID) {
 		s = new(queueSeries)
 	}
-	return http.StatusOK, s.after(since), nil
+	return http.StatusOK, s.after(since, a.ownShard()), nil
 }

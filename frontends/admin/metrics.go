@@ -6,11 +6,14 @@ import (
 	"log/slog"
 	"net/http"
 	"slices"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
+	dto "github.com/prometheus/client_model/go"
 
 	"github.com/leasemq/broker/core"
 )
@@ -35,11 +38,33 @@ func (s *Server) metrics() (http.Handler, error) {
 			return nil, fmt.Errorf("register metrics: %w", err)
 		}
 	}
-	return promhttp.HandlerFor(append(prometheus.Gatherers{registry}, s.options.Gatherers...), promhttp.HandlerOpts{
+	gatherer := withShardLabel(append(prometheus.Gatherers{registry}, s.options.Gatherers...), s.options.Shard)
+	return promhttp.HandlerFor(gatherer, promhttp.HandlerOpts{
 		ErrorLog:            slog.NewLogLogger(s.log.Handler(), slog.LevelWarn),
 		ErrorHandling:       promhttp.ContinueOnError,
 		MaxRequestsInFlight: maxScrapes,
 	}), nil
+}
+
+// withShardLabel adds the label "shard" to the metrics of g. Shard 0 gets no label, so that its series continue when
+// the cluster grows.
+func withShardLabel(g prometheus.Gatherer, shard int) prometheus.Gatherer {
+	if shard == core.HomeShard {
+		return g
+	}
+	label := &dto.LabelPair{Name: new("shard"), Value: new(strconv.Itoa(shard))}
+	return prometheus.GathererFunc(func() ([]*dto.MetricFamily, error) {
+		families, err := g.Gather()
+		for _, family := range families {
+			for _, m := range family.Metric {
+				i, found := slices.BinarySearchFunc(m.Label, label, func(a, b *dto.LabelPair) int { return strings.Compare(a.GetName(), b.GetName()) })
+				if !found {
+					m.Label = slices.Insert(slices.Clone(m.Label), i, label) // the collector still owns the slice
+				}
+			}
+		}
+		return families, err
+	})
 }
 
 // queueCollector reads queue statistics only when Prometheus scrapes the node. It does no work between scrapes.
@@ -142,15 +167,24 @@ func (c *queueCollector) Collect(ch chan<- prometheus.Metric) {
 	}
 }
 
+// queue reports this shard's part of a queue, so that the series of all shards can be summed.
 func (c *queueCollector) queue(ctx context.Context, ch chan<- prometheus.Metric, a *backend, q *core.Activity) {
-	name := q.Name
-	st, err := a.client.Stats(ctx, name)
+	name, client := q.Name, a.client.Local()
+	gauge := func(d *prometheus.Desc, v float64, labels ...string) {
+		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, append([]string{name}, labels...)...)
+	}
+	described, err := a.engine.Definitions().Describe(name)
+	if err == nil && q.Messages == 0 && !slices.Contains(described.Placement.Partitions, a.engine.Shard()) {
+		// The queue's messages are on other shards, but its consumers can be connected to this one.
+		if n := a.engine.Consumers(name); n > 0 {
+			gauge(c.consumers, float64(n))
+		}
+		return
+	}
+	st, err := client.Stats(ctx, name)
 	if err != nil {
 		c.log.Debug("reading queue metrics failed", "queue", name, "error", err)
 		return
-	}
-	gauge := func(d *prometheus.Desc, v float64, labels ...string) {
-		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, append([]string{name}, labels...)...)
 	}
 	gauge(c.messages, float64(st.Ready), "ready")
 	gauge(c.messages, float64(st.InFlight), "inflight")
@@ -159,7 +193,7 @@ func (c *queueCollector) queue(ctx context.Context, ch chan<- prometheus.Metric,
 	gauge(c.waiters, float64(st.Waiters))
 	gauge(c.consumers, float64(a.engine.Consumers(name)))
 	gauge(c.oldest, oldestSeconds(a.engine, name))
-	if sources, err := a.client.Sources(ctx, name, "", 1); err != nil {
+	if sources, err := client.Sources(ctx, name, "", 1); err != nil {
 		c.log.Debug("reading dead-letter sources for metrics failed", "queue", name, "error", err)
 	} else {
 		gauge(c.deadLetter, float64(len(sources))) // 0 or 1

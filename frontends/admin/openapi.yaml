@@ -685,6 +685,52 @@ paths:
         "404": *notFound
         "409": *conflict
         "413": *tooLarge
+  /api/v1/shards:
+    get:
+      operationId: listShards
+      tags: [cluster]
+      x-required-role: monitor
+      summary: List the shards
+      responses:
+        <<: *errors
+        "200":
+          description: The shards, as the shard of this node sees them.
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/ShardList"}
+        "404": *notFound
+    post:
+      operationId: addShard
+      tags: [cluster]
+      x-required-role: admin
+      summary: Add a shard
+      description: The shard must be running. The request is safe to repeat, and can take up to 50 seconds.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: "#/components/schemas/AddShardRequest"}
+            example: {shard: 1}
+      responses:
+        <<: *errors
+        "204": {description: The shard is active.}
+        "404": *notFound
+        "409": *conflict
+        "413": *tooLarge
+  /api/v1/shards/{shard}/drain:
+    parameters:
+      - {name: shard, in: path, required: true, description: Number of the shard., schema: {type: integer, minimum: 0, maximum: 65535}, example: 1}
+    post:
+      operationId: drainShard
+      tags: [cluster]
+      x-required-role: admin
+      summary: Stop sending to a shard, and retire it once it is empty
+      description: The request is safe to repeat. The drain is complete once listShards shows the shard as retired.
+      responses:
+        <<: *errors
+        "204": {description: The shard is draining or retired.}
+        "404": *notFound
+        "409": *conflict
   /api/v1/cluster/reseed:
     post:
       operationId: reseedCluster
@@ -1024,6 +1070,9 @@ components:
         oldest: {type: string, format: date-time, description: When the oldest message was enqueued.}
         waiters: {type: integer, description: Receive requests that are waiting for a message.}
         arrived: {type: integer, format: int64, description: Messages enqueued since the queue was created.}
+        partial:
+          type: boolean
+          description: A shard that has a partition of the queue did not respond, so the counts lack that partition.
         published:
           type: integer
           format: int64
@@ -1056,7 +1105,8 @@ components:
         dead_letters:
           type: array
           items: {$ref: "#/components/schemas/QueueLoad"}
-          description: Dead-letter queues that hold messages. At most 100 dead-letter queues are examined.
+          description: Dead-letter queues that hold messages or have partial counts. At most 100 dead-letter queues are examined.
+        partial: {type: boolean, description: "A shard did not respond, so the totals lack its messages."}
     QueueLoad:
       type: object
       description: The name and statistics of a queue.
@@ -1387,6 +1437,10 @@ components:
       properties:
         connections: {type: array, items: {$ref: "#/components/schemas/Connection"}}
         total: {type: integer, description: Number of matching connections on all pages.}
+        missing_shards:
+          type: array
+          items: {type: integer}
+          description: Shards that did not respond. Their connections are neither listed nor counted.
         next:
           type: integer
           format: int64
@@ -1401,6 +1455,7 @@ components:
         user: {type: string}
         client_id: {type: string}
         remote: {type: string, description: Address and port of the client.}
+        shard: {type: integer, description: The shard whose primary serves the connection. Absent with one shard.}
         subscriptions: {type: integer, description: Number of subscriptions.}
         unacked: {type: integer, description: Number of unacknowledged messages.}
         connected_at: {type: string, format: date-time}
@@ -1596,6 +1651,51 @@ components:
           type: string
           nullable: true
           description: Name of the new primary. If omitted, any standby may be chosen.
+    ShardList:
+      type: object
+      description: The view that one shard has of all shards.
+      required: [shard, shards, problems]
+      properties:
+        shard: {type: integer, description: The reporting shard.}
+        shards: {type: array, items: {$ref: "#/components/schemas/Shard"}, description: Sorted by number.}
+        problems: {type: array, items: {type: string}, description: Empty if all shards are healthy.}
+    Shard:
+      type: object
+      description: The status of one shard.
+      required: [shard, state, reachable]
+      properties:
+        shard: {type: integer}
+        state:
+          type: string
+          enum: [starting, joined, active, draining, retired]
+          description: A starting shard has not connected to shard 0 yet. A joined shard has, and can be added.
+        primary: {type: string, description: Name of the primary. Absent if it is unknown.}
+        admin: {type: string, description: Address of the admin listener of the primary.}
+        reachable: {type: boolean, description: Whether the shard has responded to the reporting shard.}
+        partitions: {type: integer, description: Queues that have a partition on the shard. Absent if it is unreachable.}
+        messages: {type: integer, format: int64, description: Messages in those partitions. Absent if the shard is unreachable.}
+        largest:
+          type: array
+          items: {$ref: "#/components/schemas/ShardBacklog"}
+          description: Up to five queues with the most messages on the shard.
+    ShardBacklog:
+      type: object
+      description: The message counts of one queue on one shard.
+      required: [queue, messages, ready, in_flight, delayed]
+      properties:
+        queue: {type: string}
+        messages: {type: integer, format: int64}
+        ready: {type: integer, format: int64}
+        in_flight: {type: integer, format: int64}
+        delayed: {type: integer, format: int64}
+        dead_letters: {type: boolean, description: The queue is a dead-letter queue.}
+    AddShardRequest:
+      type: object
+      description: The shard to add.
+      additionalProperties: false
+      required: [shard]
+      properties:
+        shard: {type: integer, minimum: 0, maximum: 65535, description: The cluster.shard setting of its nodes.}
     RemoveRequest:
       type: object
       description: The broker to remove.
@@ -1674,6 +1774,7 @@ components:
       required: [interval_seconds, samples]
       properties:
         interval_seconds: {type: integer, example: 10, description: Seconds between samples.}
+        shard: {type: integer, description: "If the cluster has several shards, the only shard that the samples cover."}
         samples:
           type: array
           items: {$ref: "#/components/schemas/NodeSample"}
@@ -1700,6 +1801,7 @@ components:
       required: [interval_seconds, samples]
       properties:
         interval_seconds: {type: integer, example: 10, description: Seconds between samples.}
+        shard: {type: integer, description: "If the cluster has several shards, the only shard that the samples cover."}
         samples:
           type: array
           items: {$ref: "#/components/schemas/QueueSample"}

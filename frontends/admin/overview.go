@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"net/http"
 	"slices"
 	"time"
@@ -29,8 +30,10 @@ type Overview struct {
 	Arrived  uint64      `json:"arrived"` // messages enqueued since the queues were created
 	Largest  []QueueLoad `json:"largest"` // the queues with the most messages; ties are ordered by total messages enqueued
 	Others   int64       `json:"others"`  // messages in queues not listed in Largest
-	// DeadLetters lists the dead-letter queues that hold messages. At most 100 dead-letter queues are examined.
+	// DeadLetters lists the dead-letter queues that hold messages or have partial counts. At most 100 dead-letter queues are examined.
 	DeadLetters []QueueLoad `json:"dead_letters"`
+	// Partial is set if a shard did not respond. The totals then lack its messages.
+	Partial bool `json:"partial,omitzero"`
 }
 
 // QueueLoad is a queue's name and statistics.
@@ -79,37 +82,62 @@ func (a *backend) overview(r *http.Request) (int, any, error) {
 	if err != nil {
 		return 0, nil, err
 	}
-	out := Overview{Queues: all.Queues, Messages: all.Messages, Arrived: all.Arrived, Others: all.Messages}
-	names := make([]string, len(largest))
-	for i, b := range largest {
-		names[i] = b.Name
-		out.Others -= b.Messages
+	out := Overview{Queues: all.Queues, Messages: all.Messages, Arrived: all.Arrived}
+	for _, q := range largest {
+		out.Largest = append(out.Largest, QueueLoad{q.Name, Stats{Messages: q.Messages, Arrived: q.Arrived}})
 	}
+	if isRepeated(r) {
+		return http.StatusOK, out, nil // the asking shard needs only the totals and the ranking
+	}
+	others, missing := fanOut[Overview](a, r)
+	out.Partial = len(missing) > 0
+	names := out.merge(others, limit)
 	if out.Largest, err = a.loads(r.Context(), names); err != nil {
 		return 0, nil, err
 	}
+	slices.SortStableFunc(out.Largest, compareLoads)
 	if names, err = a.client.DeadLetterQueues(r.Context(), "", maxDeadLetters); err != nil {
 		return 0, nil, err
 	}
 	out.DeadLetters, err = a.loads(r.Context(), names)
-	out.DeadLetters = slices.DeleteFunc(out.DeadLetters, func(q QueueLoad) bool { return q.Stats.Messages == 0 })
+	out.DeadLetters = slices.DeleteFunc(out.DeadLetters, func(q QueueLoad) bool { return q.Stats.Messages == 0 && !q.Stats.Partial })
 	return http.StatusOK, out, err
+}
+
+// merge adds the totals and rankings of other shards to o, and returns the names of the largest queues. A queue is
+// ranked by its messages on the shards where it is among the largest.
+func (o *Overview) merge(others []Overview, limit int) (names []string) {
+	loads := o.Largest
+	for _, other := range others {
+		// Every shard has a copy of each queue, and shard 0 also has the internal queues.
+		o.Queues, o.Messages, o.Arrived = max(o.Queues, other.Queues), o.Messages+other.Messages, o.Arrived+other.Arrived
+		loads = append(loads, other.Largest...)
+	}
+	sums := map[string]QueueLoad{}
+	for _, q := range loads {
+		sum := sums[q.Name].Stats
+		sums[q.Name] = QueueLoad{q.Name, Stats{Messages: sum.Messages + q.Stats.Messages, Arrived: sum.Arrived + q.Stats.Arrived}}
+	}
+	o.Others = o.Messages
+	for _, q := range slices.SortedFunc(maps.Values(sums), compareLoads)[:min(limit, len(sums))] {
+		names, o.Others = append(names, q.Name), o.Others-q.Stats.Messages
+	}
+	return names
+}
+
+// compareLoads sorts the largest queue first.
+func compareLoads(x, y QueueLoad) int {
+	return cmp.Or(cmp.Compare(y.Stats.Messages, x.Stats.Messages), cmp.Compare(y.Stats.Arrived, x.Stats.Arrived), cmp.Compare(x.Name, y.Name))
 }
 
 // loads returns the statistics of the named queues, skipping those that do not exist.
 func (a *backend) loads(ctx context.Context, names []string) ([]QueueLoad, error) {
-	out := make([]QueueLoad, 0, len(names))
-	for _, name := range names {
-		st, err := a.stats(ctx, name)
-		if errors.Is(err, core.ErrNoQueue) {
-			continue
-		}
-		if err != nil {
-			return nil, err
-		}
-		out = append(out, QueueLoad{Name: name, Stats: st})
+	queues, err := a.describeQueues(ctx, names...)
+	out := make([]QueueLoad, len(queues))
+	for i, q := range queues {
+		out[i] = QueueLoad{Name: q.Name, Stats: q.Stats}
 	}
-	return out, nil
+	return out, err
 }
 
 func (a *backend) deadLetters(r *http.Request) (int, any, error) {
@@ -142,16 +170,16 @@ func (a *backend) deadLetterQueue(ctx context.Context, name string, budget *int)
 	}
 	out.MoreSources = len(sources) > maxDeadSources
 	out.Sources = append([]string{}, sources[:min(len(sources), maxDeadSources)]...)
-	st, err := a.stats(ctx, name)
+	q, err := a.describeQueue(ctx, name)
 	var letters []core.Peeked
-	if err == nil && st.Messages > 0 && *budget > 0 {
+	if err == nil && q.Stats.Messages > 0 && !q.Stats.Partial && *budget > 0 {
 		letters, _, err = a.client.Peek(ctx, name, core.PeekPos{}, maxDeadMessages)
 	}
 	if errors.Is(err, core.ErrNoQueue) {
 		out.Missing = true
 		return out, nil
 	}
-	out.Stats = st
+	out.Stats = q.Stats
 	out.Sampled, out.Reasons = len(letters), countReasons(letters, budget)
 	return out, err
 }

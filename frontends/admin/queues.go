@@ -2,7 +2,6 @@ package admin
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"net/http"
@@ -33,16 +32,9 @@ func (a *backend) listQueues(r *http.Request) (int, any, error) {
 	if err != nil {
 		return 0, nil, err
 	}
-	list := QueueList{Queues: make([]Queue, 0, len(names))}
-	for _, name := range names {
-		queue, err := a.describeQueue(r, name)
-		if status, _ := mapError(err); err != nil && status == http.StatusNotFound {
-			continue // deleted since it was listed
-		}
-		if err != nil {
-			return 0, nil, err
-		}
-		list.Queues = append(list.Queues, queue)
+	var list QueueList
+	if list.Queues, err = a.describeQueues(r.Context(), names...); err != nil {
+		return 0, nil, err
 	}
 	if len(names) == limit {
 		list.Next = names[len(names)-1]
@@ -77,33 +69,6 @@ func (a *backend) queueNames(r *http.Request, limit int) (names []string, err er
 		names = append(names, slices.DeleteFunc(page, a.client.ReservedQueue)...)
 	}
 	return names[:limit], nil
-}
-
-// describeQueue returns a queue's settings and statistics.
-func (a *backend) describeQueue(r *http.Request, name string) (Queue, error) {
-	q, err := a.client.Queue(r.Context(), name)
-	if err != nil {
-		return Queue{}, err
-	}
-	out := apiQueue(q)
-	out.Consumers = a.engine.Consumers(name)
-	out.Stats, err = a.stats(r.Context(), name)
-	return out, err
-}
-
-// stats loads a queue and returns its statistics.
-func (a *backend) stats(ctx context.Context, name string) (Stats, error) {
-	st, err := a.client.Stats(ctx, name)
-	if err != nil {
-		return Stats{}, err
-	}
-	c := a.engine.Counters(name)
-	return Stats{
-		Messages: st.Messages, Ready: st.Ready, InFlight: st.InFlight, Delayed: st.Delayed,
-		Bytes: st.Bytes, Oldest: fromMillis(a.engine.OldestAt(name)), Waiters: st.Waiters, Arrived: st.Arrived,
-		Published: c.Published, Delivered: c.Delivered, Redelivered: c.Redelivered, Acknowledged: c.Acknowledged,
-		DeadLettered: c.DeadLettered, Expired: c.Expired,
-	}, nil
 }
 
 func (a *backend) createQueue(r *http.Request, b []byte) (int, any, error) {
@@ -141,12 +106,12 @@ func (a *backend) createQueue(r *http.Request, b []byte) (int, any, error) {
 			return 0, nil, fmt.Errorf("%w: %s: %s", core.ErrQueueExists, req.Name, strings.Join(found, "; "))
 		}
 	}
-	queue, err := a.describeQueue(r, req.Name)
+	queue, err := a.describeQueue(r.Context(), req.Name)
 	return status, queue, err
 }
 
 func (a *backend) getQueue(r *http.Request) (int, any, error) {
-	queue, err := a.describeQueue(r, r.PathValue("queue"))
+	queue, err := a.describeQueue(r.Context(), r.PathValue("queue"))
 	return http.StatusOK, queue, err
 }
 
@@ -190,7 +155,7 @@ func (a *backend) patchQueue(r *http.Request, b []byte) (int, any, error) {
 	if _, err := a.client.Configure(r.Context(), name, edit); err != nil {
 		return 0, nil, err
 	}
-	queue, err := a.describeQueue(r, name)
+	queue, err := a.describeQueue(r.Context(), name)
 	return http.StatusOK, queue, err
 }
 

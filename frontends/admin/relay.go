@@ -44,7 +44,7 @@ func (s *Server) relay(w http.ResponseWriter, r *http.Request) {
 	s.proxy.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), primaryKey{}, to)))
 }
 
-// atHome wraps a handler that needs the frontends' sessions, which only shard 0 stores. A node of another shard relays
+// atHome wraps a handler that needs state that only shard 0 stores, such as sessions. A node of another shard relays
 // the request to the primary of shard 0 instead of calling the handler.
 func (s *Server) atHome(h http.Handler) http.Handler {
 	if s.homeProxy == nil {
@@ -55,6 +55,11 @@ func (s *Server) atHome(h http.Handler) http.Handler {
 		callerOf(r).forwarded = true
 		s.homeProxy.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), primaryKey{}, home)))
 	})
+}
+
+// relayedIdentity returns the value of relayedHeader for c's requests.
+func (c *caller) relayedIdentity() string {
+	return url.Values{"user": {c.principal.Name}, "group": c.principal.Groups, "remote": {c.remote.String()}}.Encode()
 }
 
 // readRelayedCaller reads the original client's identity from a relayed request and stores it in c.
@@ -112,9 +117,8 @@ func (s *Server) newProxy(dial func(ctx context.Context, network, address string
 		Rewrite: func(p *httputil.ProxyRequest) {
 			p.SetURL(p.In.Context().Value(primaryKey{}).(*url.URL))
 			p.SetXForwarded()
-			c := callerOf(p.In)
-			client := url.Values{"user": {c.principal.Name}, "group": c.principal.Groups, "remote": {c.remote.String()}}
-			p.Out.Header.Set(relayedHeader, client.Encode())
+			p.Out.Header.Set(relayedHeader, callerOf(p.In).relayedIdentity())
+			p.Out.Header.Del(oneShardHeader)
 			p.Out.Header.Del("Cookie")
 			// Replace or remove the headers Host, Origin and Sec-Fetch-Site. They describe the client's request to this
 			// standby, so they could fail the primary's checks against DNS rebinding and cross-site requests. The

@@ -103,6 +103,9 @@ func (s *Server) engineRoutes() []route {
 		{"DELETE /api/v1/topics/bindings", roleOperator, "binding.delete", noBody((*backend).unbind)},
 		{"POST /api/v1/topics/messages", roleOperator, "topic.publish", s.api(maxPublishBytes, (*backend).publishTopic)},
 		{"GET /api/v1/topics/retained", roleOperator, "retained.list", noBody((*backend).listRetained)},
+		{"GET /api/v1/shards", roleMonitor, "shard.list", noBody((*backend).listShards)},
+		{"POST /api/v1/shards", roleAdmin, "shard.add", s.atHome(withBody((*backend).addShard))},
+		{"POST /api/v1/shards/{shard}/drain", roleAdmin, "shard.drain", s.atHome(noBody((*backend).drainShard))},
 	}
 }
 

@@ -66,6 +66,10 @@ type Options struct {
 	DialHome func(ctx context.Context, network, address string) (net.Conn, error)
 	// Cluster serves /api/v1/cluster. It is nil on a standalone node.
 	Cluster Cluster
+	// Shards serves /api/v1/shards. It is nil on a standalone node.
+	Shards Shards
+	// Shard is the number of this node's shard. Unless it is 0, every metric has it as the label "shard".
+	Shard int
 	// Backups serves /api/v1/backups. It is nil if the node stores no messages on disk.
 	Backups Backups
 	// Node serves /api/v1/node. If nil, the response has only zero values.
@@ -97,17 +101,18 @@ type Options struct {
 
 // Server is the admin frontend of one node.
 type Server struct {
-	backend    atomic.Pointer[backend] // nil while the node has no engine
-	log        *slog.Logger
-	options    Options
-	proxy      http.Handler
-	homeProxy  http.Handler // nil on shard 0
-	handler    http.Handler
-	monitoring http.Handler // handler for ServeMetrics: only health checks and metrics
-	access     accessControl
-	logins     loginStore
-	conns      connections
-	large      chan struct{} // semaphore for large request bodies
+	backend     atomic.Pointer[backend] // nil while the node has no engine
+	log         *slog.Logger
+	options     Options
+	proxy       http.Handler
+	homeProxy   http.Handler // nil on shard 0
+	shardClient *http.Client
+	handler     http.Handler
+	monitoring  http.Handler // handler for ServeMetrics: only health checks and metrics
+	access      accessControl
+	logins      loginStore
+	conns       connections
+	large       chan struct{} // semaphore for large request bodies
 }
 
 // New returns a Server that uses the given engine. The engine may be nil and set later with [Server.SetEngine]. New
@@ -123,6 +128,7 @@ func New(engine *core.Engine, o Options) (*Server, error) {
 	s.conns.all = o.Connections
 	s.access.inGroup, s.access.watched = o.InGroup, map[*caller]func(){}
 	s.SetAccess(o.Access)
+	s.shardClient = newShardClient(o.Shards)
 	s.SetEngine(engine)
 	s.proxy = s.newProxy(o.DialPrimary, "the primary")
 	if o.DialHome != nil {

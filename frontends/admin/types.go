@@ -62,6 +62,8 @@ type Stats struct {
 	Oldest   time.Time `json:"oldest,omitzero"`
 	Waiters  int       `json:"waiters"`
 	Arrived  uint64    `json:"arrived"` // messages enqueued since the queue was created
+	// Partial is set if a shard that has a partition of the queue did not respond. The counts then lack that partition.
+	Partial bool `json:"partial,omitzero"`
 
 	// The remaining counters start at zero when the node becomes the primary; see [core.Counters].
 	Published    uint64 `json:"published"`

@@ -56,7 +56,7 @@ func (n *Node) openAdmin() (err error) {
 	// The cluster callbacks below use n.replica, which is still nil here. That is safe, because n.replica is set before
 	// the admin API serves its first request.
 	if c.Cluster.On() {
-		o.Cluster = clusterAdmin{n}
+		o.Cluster, o.Shards, o.Shard = clusterAdmin{n}, shardAdmin{n}, c.Cluster.Shard
 		o.Primary = func() (string, bool) {
 			name, ok := n.replica.RemotePrimary()
 			// The HTTP client pools connections by host. Use the primary's name as the host, so that the client does
@@ -66,7 +66,9 @@ func (n *Node) openAdmin() (err error) {
 		o.DialPrimary = func(ctx context.Context, _, _ string) (net.Conn, error) { return n.replica.DialAdmin(ctx) }
 	}
 	if c.Cluster.Shard != 0 {
-		o.DialHome = func(ctx context.Context, _, _ string) (net.Conn, error) { return n.replica.DialHomeAdmin(ctx) }
+		o.DialHome = func(ctx context.Context, _, _ string) (net.Conn, error) {
+			return n.replica.DialShardAdmin(ctx, core.HomeShard)
+		}
 	}
 	if n.admin, err = admin.New(nil, o); err != nil {
 		return fmt.Errorf("open admin: %w", err)

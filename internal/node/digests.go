@@ -23,11 +23,7 @@ func (n *Node) updateDigests(admin configs.Admin) {
 		return
 	}
 	digests := map[string]string{}
-	add := func(setting string, entries []string) {
-		mac := hmac.New(sha256.New, n.files.secret)
-		fmt.Fprintf(mac, "access digest %q %q", setting, slices.Sorted(slices.Values(entries)))
-		digests[setting] = hex.EncodeToString(mac.Sum(nil)[:8])
-	}
+	add := func(setting string, entries []string) { digests[setting] = n.digest(setting, entries) }
 	var roles, tokens []string
 	for role, names := range [][]string{admin.Roles.Monitor, admin.Roles.Operator, admin.Roles.Admin} {
 		for _, name := range names {
@@ -53,6 +49,12 @@ func (n *Node) updateDigests(admin configs.Admin) {
 		})
 	}
 	n.digests.Store(digests)
+}
+
+func (n *Node) digest(setting string, entries []string) string {
+	mac := hmac.New(sha256.New, n.files.secret)
+	fmt.Fprintf(mac, "access digest %q %q", setting, slices.Sorted(slices.Values(entries)))
+	return hex.EncodeToString(mac.Sum(nil)[:8])
 }
 
 // accessDigests returns the result of the latest updateDigests call, or nil.

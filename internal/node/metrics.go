@@ -46,6 +46,7 @@ func (c nodeCollector) Collect(ch chan<- prometheus.Metric) {
 	if t := c.node.term.Load(); t != nil {
 		collectQuotas(ch, t.engine, &c.node.conns.quotas)
 		collectDiscards(ch, t.engine)
+		collectShards(ch, t.router, t.engine.Shard())
 		s := t.engine.HookStats()
 		counter(ch, "broker_plugin_events_dropped_total", "Events dropped because an observer fell behind.", s.DroppedEvents)
 		counter(ch, "broker_plugin_observer_panics_total", "Panics in observers.", s.ObserverPanics)

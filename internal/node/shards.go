@@ -17,6 +17,7 @@ func (t *term) openRouter(ctx context.Context) (err error) {
 	t.router, err = router.Open(ctx, router.Options{
 		Engine: t.engine, Generation: generation, Epoch: epoch, Dial: n.replica.DialShard, Shards: n.config.Cluster.Shards,
 		Patience: max(2*n.config.Cluster.Lease, router.DefaultPatience), Memory: n.memory.clients, Logger: n.log,
+		Digests: n.shardDigests,
 		OnShardAdded: func(ctx context.Context) {
 			if err := t.provision(ctx); err != nil {
 				n.log.Error("creating the configured queues failed", "error", err)

@@ -17,6 +17,7 @@ import { overviewPage } from './overviewpage.js';
 import { policiesPage } from './policiespage.js';
 import { queuePage } from './queuepage.js';
 import { queuesPage } from './queuespage.js';
+import { shardsPage } from './shardspage.js';
 import { topicsPage } from './topicspage.js';
 
 const pollInterval = 2000; // milliseconds
@@ -34,6 +35,7 @@ const pages = [
   { at: 'connections', name: 'Connections', open: connectionsPage },
   { at: 'sessions', name: 'Sessions', open: sessionsPage },
   { at: 'cluster', name: 'Cluster', open: clusterPage, clustered: true },
+  { at: 'shards', name: 'Shards', open: shardsPage, clustered: true },
   { at: 'backups', name: 'Backups', open: backupsPage },
 ];
 

@@ -15,7 +15,7 @@ export function backupsPage(_, __, { refresh }) {
   return {
     title: 'Backups',
     node: el('div', {}, el('div', { class: 'tools needs-admin' }, button('Create backup', () => create(refresh), 'main')), list.node, none,
-      el('p', { class: 'about' }, 'A backup shares files with the live database, so it prevents the space of deleted messages from being reclaimed. Copy it to another disk, then delete it here.')),
+      el('p', { class: 'about' }, 'A backup shares files with the live database, so it prevents the space of deleted messages from being reclaimed. Copy it to another disk, then delete it here. In a sharded cluster, a backup covers only the shard of this node.')),
     async poll(signal) {
       const backups = (await get('backups', {}, signal)).backups ?? [];
       list.node.hidden = !backups.length;

@@ -43,7 +43,7 @@ export function historyPoller(endpoint, charts) {
     samples = [...samples, ...added].filter((s) => s.at >= end - maxWindow);
     const start = Math.min(end - minWindow, samples[0]?.at ?? end);
     const points = withGaps(samples, response.interval_seconds, end);
-    for (const c of charts) c.update({ points, start, end });
+    for (const c of charts) c.update({ points, start, end, shard: response.shard });
   };
 }
 
@@ -59,6 +59,7 @@ function withGaps(samples, interval, end) {
 // shows the values under the pointer, or else the latest values.
 export function chart(title, unit, lines) {
   const series = Object.entries(lines).map(([field, name]) => ({ field, name, value: el('b') }));
+  const heading = el('strong', {}, title);
   const time = el('time');
   const none = el('p', { class: 'empty' }, 'No samples in the last hour');
   const area = el('div', { class: 'plot', role: 'img', 'aria-label': title }, none, time);
@@ -90,9 +91,10 @@ export function chart(title, unit, lines) {
 
   const legend = series.map((s, i) => el('span', { class: s.name ? `key line${i}` : null }, s.name, ' ', s.value));
   return {
-    node: el('figure', { class: 'chart' }, el('figcaption', {}, el('strong', {}, title), el('span', { class: 'legend' }, legend)), area),
+    node: el('figure', { class: 'chart' }, el('figcaption', {}, heading, el('span', { class: 'legend' }, legend)), area),
     update(next) {
       view = next;
+      setText(heading, view.shard === undefined ? title : `${title} on shard ${view.shard}`);
       none.hidden = view.points.length > 0;
       set(area, 'aria-label', describe(title, unit, series, view));
       plot?.setData(columns());

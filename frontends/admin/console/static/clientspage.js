@@ -1,9 +1,9 @@
 // The Connections and Sessions pages, and the Consumers tab of a queue.
 
 import { request, get, path } from './api.js';
-import { el, set, sync } from './dom.js';
+import { el, set, setText, sync } from './dom.js';
 import { button, dialog, empty, link, queueHash, row, table, text } from './components.js';
-import { age, cli, count, timestamp } from './format.js';
+import { age, cli, count, shards, timestamp } from './format.js';
 
 const perPage = 50;
 const filters = [['user', 'User'], ['client_id', 'Client ID'], ['protocol', 'Protocol']];
@@ -43,6 +43,7 @@ export const consumersTab = (queue, app, _, query) => clientList(connections, 'C
 function clientList(kind, title, base, query, { refresh }, fixed = {}) {
   const list = table(title, kind.columns);
   const none = empty(`No ${title.toLowerCase()} found.`);
+  const incomplete = el('p', { class: 'warning', hidden: true });
   const first = link('', 'First page');
   const next = link('', 'Next page');
   const hash = (after) => `${base}?${new URLSearchParams(Object.entries({ ...Object.fromEntries(query), after }).filter(([, v]) => v))}`;
@@ -68,12 +69,14 @@ function clientList(kind, title, base, query, { refresh }, fixed = {}) {
   }
   return {
     title,
-    node: el('div', { class: 'stack' }, el('div', { class: 'tools' }, inputs), list.node, none, el('p', { class: 'pages' }, first, next)),
+    node: el('div', { class: 'stack' }, el('div', { class: 'tools' }, inputs), incomplete, list.node, none, el('p', { class: 'pages' }, first, next)),
     async poll(signal) {
       const page = await get(kind.field, { ...Object.fromEntries(query), ...fixed, limit: perPage }, signal);
       sync(list.body, page[kind.field], (item) => item.id, makeRow);
       list.node.hidden = !page[kind.field].length;
       none.hidden = !list.node.hidden;
+      incomplete.hidden = !page.missing_shards;
+      setText(incomplete, `The list is incomplete. No response from ${shards(page.missing_shards ?? [])}.`);
       first.hidden = !query.get('after');
       next.hidden = !page.next;
       set(first, 'href', hash(''));

@@ -41,6 +41,7 @@ export function clusterPage(_, __, { node, refresh }) {
       const st = await get('cluster', {}, signal);
       const replicas = st.log.replicas ?? [];
       sync(metrics, [
+        ...(st.shard || st.shards > 1 ? [['Shard', String(st.shard)]] : []),
         ['Primary', st.primary || 'none'], ['This node', `${st.node}, ${st.role}`], ['Failures tolerated', count(st.failures_tolerated)],
         ['Current log replicas', replicas.length ? `${replicas.filter((l) => l.state === 'current').length} of ${replicas.length}` : '–'], ['Epoch', count(st.epoch)],
         ['Log leader', st.log.leader || 'none'], ['Log size', st.log.max_bytes ? `${bytes(st.log.bytes)} of ${bytes(st.log.max_bytes)}` : '–'],

@@ -166,6 +166,10 @@ export function notice(...said) {
 // empty renders the placeholder for an empty list.
 export const empty = (...said) => el('p', { class: 'empty' }, ...said);
 
+// partialWarning renders a hidden warning for message counts that lack a partition.
+export const partialWarning = () => el('p', { class: 'warning', hidden: true },
+  'A shard is unreachable, so some counts are incomplete. ', link('#/shards', 'View the shards'));
+
 // pairs parses one NAME=VALUE pair per line.
 export function pairs(text) {
   return text.split('\n').filter((line) => line.trim()).map((line) => {

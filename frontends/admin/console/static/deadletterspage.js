@@ -4,7 +4,7 @@ import { get } from './api.js';
 import { el, fill, setText, set, sync } from './dom.js';
 import { moveDialog } from './movestab.js';
 import { button, code, empty, link, queueLink } from './components.js';
-import { age, cli, count, plural } from './format.js';
+import { age, atLeast, cli, count, plural } from './format.js';
 
 const perPage = 25;
 const reasons = { max_receives: 'exceeded max receives', expired: 'expired', rejected: 'rejected by a consumer', '': 'published directly to this queue' };
@@ -36,7 +36,7 @@ function queueSummary({ name }) {
   const redrive = button('Redrive', () => moveDialog(name, back), 'needs-operator');
   const node = el('section', { class: 'dlq' }, el('div', { class: 'head' }, el('h2', {}, queueLink(name)), total, redrive), from, why);
   return { node, update(q) {
-    setText(total, q.missing ? 'does not exist; failed messages stay in their source queues' : q.stats.messages ? plural(q.stats.messages, 'message') : 'empty');
+    setText(total, q.missing ? 'does not exist; failed messages stay in their source queues' : q.stats.messages || q.stats.partial ? atLeast(q.stats, plural(q.stats.messages, 'message')) : 'empty');
     set(node, 'class', q.stats.messages ? 'dlq full' : 'dlq');
     redrive.hidden = !q.stats.ready;
     back = q.looked < q.stats.messages || q.reasons.some((r) => r.source);

@@ -33,6 +33,12 @@ export const timestamp = (time) => (time ? new Date(time).toLocaleString('sv') :
 
 export const plural = (n, one, more = `${one}s`) => `${count(n)} ${n === 1 ? one : more}`;
 
+// shards formats a list of shard numbers.
+export const shards = (list) => `${list.length === 1 ? 'shard' : 'shards'} ${list.join(', ')}`;
+
+// atLeast formats one of a queue's counts. The count is only a lower bound while a partition is unreachable.
+export const atLeast = (stats, text) => (stats.partial ? `≥ ${text}` : text);
+
 // deadLetterQueue returns the name of a queue's dead-letter queue, or '' if there is none. It expands "{queue}" in the
 // setting like core.DeadLetterName, but does not shorten names that exceed the length limit.
 export function deadLetterQueue({ name, settings: { dead_letter: { queue: configured } } }) {

@@ -3,8 +3,8 @@
 import { get, ready } from './api.js';
 import { historyPoller, messageCharts } from './chart.js';
 import { el, fill, setText, set, sync } from './dom.js';
-import { link, metric, queueLink, row, table } from './components.js';
-import { age, count, plural, rate } from './format.js';
+import { link, metric, partialWarning, queueLink, row, table } from './components.js';
+import { age, atLeast, count, plural, rate } from './format.js';
 import { resourcePanels } from './resources.js';
 import { snippets } from './snippets.js';
 
@@ -21,16 +21,17 @@ export function overviewPage(_, __, { node }) {
   const charts = messageCharts();
   const resources = resourcePanels();
   const pollHistory = historyPoller('history', [...charts, ...resources.charts]);
-  const deepest = queueTable('Largest queues', 'Messages', (q) => count(q.stats.messages));
+  const deepest = queueTable('Largest queues', 'Messages', (q) => atLeast(q.stats, count(q.stats.messages)));
   const busiest = queueTable('Busiest queues', 'Published', (q) => `${rate(q.rate)}/s`);
   const letters = el('span', { class: 'list' });
   const more = el('span');
   const dead = el('p', { class: 'warning', hidden: true }, 'Dead-lettered messages in ', letters, more, '. ', link('#/dead-letters', 'View details'));
   const troubles = el('span');
   const degraded = el('p', { class: 'warning', hidden: true }, 'The cluster is degraded: ', troubles, '. ', link('#/cluster', 'View details'));
+  const incomplete = partialWarning();
   const lists = el('div', { class: 'columns' }, deepest.node, busiest.node);
   const start = el('section', { hidden: true });
-  const rest = el('div', { class: 'stack' }, degraded, dead, start, metrics, el('div', { class: 'charts' }, charts.map((c) => c.node)), resources.node, lists);
+  const rest = el('div', { class: 'stack' }, degraded, incomplete, dead, start, metrics, el('div', { class: 'charts' }, charts.map((c) => c.node)), resources.node, lists);
   const before = new Map(); // each queue's count of arrived messages at the previous poll, for computing rates
 
   async function poll(signal) {
@@ -54,13 +55,14 @@ export function overviewPage(_, __, { node }) {
     rest.hidden = false;
   }
   function draw(all) {
-    const deadLetterQueues = all.dead_letters;
+    const deadLetterQueues = all.dead_letters.filter((q) => q.stats.messages);
     const sum = (of) => all.largest.reduce((n, q) => n + q.stats[of], 0);
     const less = all.others > 0 ? `, in the ${maxSampled} largest queues` : '';
     sync(metrics, [
       [`Ready${less}`, sum('ready')], [`In flight${less}`, sum('in_flight')], [`Delayed${less}`, sum('delayed')],
       ['Queues', all.queues], ['Dead letters', deadLetterQueues.reduce((n, q) => n + q.stats.messages, 0)],
-    ].map(([label, n]) => [label, count(n)]), (f) => f[0], metric);
+    ].map(([label, n]) => [label, label === 'Queues' ? count(n) : atLeast(all, count(n))]), (f) => f[0], metric);
+    incomplete.hidden = !all.partial;
     dead.hidden = !deadLetterQueues.length;
     sync(letters, deadLetterQueues.slice(0, maxNamed), (q) => q.name, deadLetterCount);
     setText(more, deadLetterQueues.length > maxNamed ? ` and ${plural(deadLetterQueues.length - maxNamed, 'other queue')}` : '');
@@ -73,7 +75,7 @@ export function overviewPage(_, __, { node }) {
     }
     before.clear();
     for (const q of all.largest) before.set(q.name, { arrived: q.stats.arrived, time });
-    deepest.update(all.largest.filter((q) => q.stats.messages > 0).slice(0, maxListed), 'All queues are empty.');
+    deepest.update(all.largest.filter((q) => q.stats.messages > 0).slice(0, maxListed), all.partial ? 'No messages on the reachable shards.' : 'All queues are empty.');
     busiest.update(all.largest.filter((q) => q.rate > 0).sort((a, b) => b.rate - a.rate).slice(0, maxListed), measured ? 'No incoming messages.' : 'Measuring…');
     lists.hidden = !all.queues;
     start.hidden = all.queues > 0;
@@ -89,7 +91,7 @@ function check(c) {
 
 function deadLetterCount({ name }) {
   const n = el('span');
-  return { node: el('span', {}, queueLink(name), ' ', n), update: (q) => setText(n, `(${count(q.stats.messages)})`) };
+  return { node: el('span', {}, queueLink(name), ' ', n), update: (q) => setText(n, `(${atLeast(q.stats, count(q.stats.messages))})`) };
 }
 
 function queueTable(title, column, value) {

@@ -6,12 +6,12 @@ import { consumersTab } from './clientspage.js';
 import { el, fill, sync } from './dom.js';
 import { messagesTab } from './messagestab.js';
 import { movesTab, moveDialog } from './movestab.js';
-import { button, dialog, empty, metric, queueHash, queueLink } from './components.js';
+import { button, dialog, empty, metric, partialWarning, queueHash, queueLink } from './components.js';
 import { sendDialog } from './send.js';
 import { settingsTab } from './settingstab.js';
 import { snippets } from './snippets.js';
 import { bindingsTab } from './topicspage.js';
-import { age, bytes, cli, count, deadLetterQueue } from './format.js';
+import { age, atLeast, bytes, cli, count, deadLetterQueue, shards } from './format.js';
 
 const consumerCharts = () => [
   chart('Consumers', units.count, { consumers: '' }),
@@ -30,6 +30,7 @@ const parts = [
 export function queuePage(name, at = '', query, app) {
   const metrics = el('dl', { class: 'metrics' });
   const about = el('p', { class: 'about' });
+  const incomplete = partialWarning();
   const chosen = parts.find((p) => p.at === at) ?? parts[0];
   const charts = chosen.charts?.() ?? [];
   const pollHistory = historyPoller(path('queues', name, 'history'), charts);
@@ -45,12 +46,13 @@ export function queuePage(name, at = '', query, app) {
       ['Ready', count(stats.ready)], ['In flight', count(stats.in_flight)], ['Delayed', count(stats.delayed)],
       ['Size', bytes(stats.bytes)], ['Oldest', age(stats.oldest) || '–'], ['Waiting receives', count(stats.waiters)],
       ['Consumers', count(q.consumers ?? 0)],
-    ], (f) => f[0], metric);
+    ].map(([label, text]) => [label, label === 'Oldest' ? text : atLeast(stats, text)]), (f) => f[0], metric);
+    incomplete.hidden = !stats.partial;
     const dead = deadLetterQueue(q);
-    const key = q.kind + dead + settings.dead_letter.max_receives;
+    const key = q.kind + placementText(q) + dead + settings.dead_letter.max_receives;
     if (about.key !== key) {
       about.key = key;
-      fill(about, `A ${q.kind === 'fifo' ? 'FIFO' : q.kind} queue. `, dead && [`Messages that fail ${settings.dead_letter.max_receives === 1 ? 'once' : `${settings.dead_letter.max_receives} times`} are dead-lettered to `, queueLink(dead), '.']);
+      fill(about, `A ${q.kind === 'fifo' ? 'FIFO' : q.kind} queue${placementText(q)}. `, dead && [`Messages that fail ${settings.dead_letter.max_receives === 1 ? 'once' : `${settings.dead_letter.max_receives} times`} are dead-lettered to `, queueLink(dead), '.']);
     }
     await Promise.all([chosen.charts && pollHistory(signal), part.poll?.(signal, q)]);
   }
@@ -59,11 +61,17 @@ export function queuePage(name, at = '', query, app) {
     button('Move messages', () => moveDialog(name)),
     button('Purge', () => purge(queue, app.refresh)),
     button('Delete queue', () => deleteQueue(queue)));
-  return { title: name, poll, node: el('div', {}, about, actions, metrics, tabs, chosen.charts && el('div', { class: 'charts' }, charts.map((c) => c.node)), part.node) };
+  return { title: name, poll, node: el('div', {}, about, actions, incomplete, metrics, tabs, chosen.charts && el('div', { class: 'charts' }, charts.map((c) => c.node)), part.node) };
+}
+
+// placementText names the shards that hold a queue. It returns '' for a queue that is only on shard 0.
+function placementText({ placement: p }) {
+  if (!p) return '';
+  return ` on ${shards(p.partitions)}${p.sends.length < p.partitions.length ? `, with new messages going to ${shards(p.sends)}` : ''}`;
 }
 
 // depthSuffix formats the current message count for confirmation dialogs.
-const depthSuffix = ({ now }) => (now ? ` (${count(now.stats.messages)} now)` : '');
+const depthSuffix = ({ now }) => (now ? ` (${atLeast(now.stats, count(now.stats.messages))} now)` : '');
 
 const purge = (queue, refresh, { name } = queue) => dialog({
   title: `Purge ${name}`, about: `All messages${depthSuffix(queue)} will be deleted, including those in flight. This cannot be undone.`,

@@ -2,11 +2,11 @@
 
 import { request, get } from './api.js';
 import { el, setText, set, sync } from './dom.js';
-import { button, choice, dialog, empty, field, link, queueHash, queueLink, row, table, text } from './components.js';
-import { age, bytes, cli, count, deadLetterQueue } from './format.js';
+import { button, choice, dialog, empty, field, link, partialWarning, queueHash, queueLink, row, table, text } from './components.js';
+import { age, atLeast, bytes, cli, count, deadLetterQueue } from './format.js';
 
 const perPage = 50;
-const columns = ['Queue', 'Kind', '#Ready', '#In flight', '#Delayed', '#Size', '#Oldest', '#Consumers', 'Dead-letter queue'];
+const columns = ['Queue', 'Kind', 'Shards', '#Ready', '#In flight', '#Delayed', '#Size', '#Oldest', '#Consumers', 'Dead-letter queue'];
 
 export function queuesPage(query) {
   let prefix = query.get('prefix') ?? '';
@@ -15,6 +15,7 @@ export function queuesPage(query) {
   const next = link('', 'Next page');
   const first = link('', 'First page');
   const none = empty();
+  const incomplete = partialWarning();
   const filter = text({
     type: 'search', value: prefix, 'data-filter': true, placeholder: 'Filter by name prefix', 'aria-label': 'Filter by name prefix', title: 'Press / to focus',
     oninput() {
@@ -36,6 +37,8 @@ export function queuesPage(query) {
     const page = await get('queues', { prefix, after, internal: internal.checked, limit: perPage }, signal);
     if (requestID !== lastRequest) return; // superseded by a newer request
     sync(list.body, page.queues, (q) => q.name, queueRow);
+    list.node.classList.toggle('unsharded', !page.queues.some((q) => q.placement));
+    incomplete.hidden = !page.queues.some((q) => q.stats.partial);
     list.node.hidden = !page.queues.length;
     none.hidden = !list.node.hidden;
     setText(none, prefix || after ? 'No matching queues.' : 'No queues yet. Add one here, or see the Overview page for client examples.');
@@ -49,15 +52,16 @@ export function queuesPage(query) {
   return {
     title: 'Queues', poll,
     node: el('div', {}, el('div', { class: 'tools' }, filter, el('label', {}, internal, ' Show internal queues'), button('Add a new queue', () => create(prefix), 'main needs-operator')),
-      list.node, none, el('p', { class: 'pages' }, first, next)),
+      incomplete, list.node, none, el('p', { class: 'pages' }, first, next)),
   };
 }
 
 function queueRow(q) {
   const dead = el('span');
-  const r = row([queueLink(q.name), '', '', '', '', '', '', '', dead], columns);
-  return { node: r.node, update({ kind, stats, settings, consumers = 0 }) {
-    [kind, count(stats.ready), count(stats.in_flight), count(stats.delayed), bytes(stats.bytes), age(stats.oldest), count(consumers)].forEach((t, i) => r.setText(i + 1, t));
+  const r = row([queueLink(q.name), '', '', '', '', '', '', '', '', dead], columns);
+  return { node: r.node, update({ kind, stats, settings, placement, consumers = 0 }) {
+    const counts = [count(stats.ready), count(stats.in_flight), count(stats.delayed), bytes(stats.bytes)].map((t) => atLeast(stats, t));
+    [kind, placement?.partitions.join(', ') ?? '0', ...counts, age(stats.oldest), atLeast(stats, count(consumers))].forEach((t, i) => r.setText(i + 1, t));
     const name = deadLetterQueue({ name: q.name, settings });
     if (dead.textContent !== name) dead.replaceChildren(...(name ? [queueLink(name)] : []));
   } };

@@ -18,6 +18,7 @@ const edited = [
   { key: 'max_message_size', flag: 'max-message-size', label: 'Max message size', detail: 'Such as 64KiB; 0: use the protocol limit.' },
   { key: 'max_messages', flag: 'max-messages', label: 'Max messages', detail: '0: no limit.', number: true },
   { key: 'max_size', flag: 'max-size', label: 'Max size', detail: 'Total size of all messages, such as 4GiB; 0: no limit.' },
+  { key: 'shards', flag: 'shards', label: 'Shards', detail: 'Either all, or shard numbers such as 0,2; empty: shard 0.' },
   { key: 'overflow', flag: 'overflow', label: 'Overflow behavior', options: [['reject', 'reject new messages'], ['drop-oldest', 'drop the oldest messages']] },
 ];
 

@@ -1,0 +1,209 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/leasemq/broker/frontends/admin"
+)
+
+const shardsPath = "/api/v1/shards"
+
+// shardPoll is the interval at which "shard add" and "shard drain" check their progress.
+const shardPoll = time.Second
+
+func newShardCommand(std streams) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "shard",
+		Short: "List, add and drain the shards of a cluster",
+		Long:  "--admin may point to any node of any shard.",
+		Args:  onlyCommands,
+		RunE:  action(needSubcommand),
+	}
+	c := addClient(cmd)
+	cmd.AddCommand(newShardListCommand(std, c), newShardAddCommand(std, c), newShardDrainCommand(std, c))
+	return cmd
+}
+
+func newShardListCommand(std streams, c *client) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "ls",
+		Short: "List the shards with their message counts",
+		Long: "Reports the problem and exits with 1 if a shard is unreachable, holds orphaned partitions, or has other\n" +
+			"access settings than shard 0. For the nodes of one shard, see 'broker cluster status'.",
+		Args: cobra.NoArgs,
+	}
+	out := addOutput(cmd, std.out, "table")
+	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
+		var list admin.ShardList
+		if err := c.do(cmd.Context(), http.MethodGet, shardsPath, nil, &list); err != nil {
+			return err
+		}
+		t := table{header: []string{"SHARD", "STATE", "PRIMARY", "REACHABLE", "PARTITIONS", "MESSAGES", "ADMIN"}}
+		var names []string
+		for _, s := range list.Shards {
+			names = append(names, strconv.Itoa(s.Shard))
+			t.add(strconv.Itoa(s.Shard), s.State, dash(s.Primary), yesNo(s.Reachable), ifKnown(s.Partitions), ifKnown(s.Messages), dash(s.Admin))
+		}
+		if err := out.show(list, t, names...); err != nil {
+			return err
+		}
+		if len(list.Problems) > 0 {
+			return failf(exitError, "degraded: %s", strings.Join(list.Problems, "; "))
+		}
+		return nil
+	})
+	return cmd
+}
+
+func ifKnown[T int | int64](n *T) string {
+	if n == nil {
+		return "-"
+	}
+	return fmt.Sprint(*n)
+}
+
+func newShardAddCommand(std streams, c *client) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "add NUMBER",
+		Short: "Start to use a new shard",
+		Long: "First start the shard's nodes with --shard NUMBER. Standard queues with 'shards: all' then get a partition\n" +
+			"on it. Stored messages and existing FIFO queues stay where they are. The command is safe to repeat.",
+	}
+	return addShardChange(cmd, std, c, func(ctx context.Context, w shardWaiter) error {
+		// Wait for a shard whose nodes are still starting. For an unknown shard, the broker explains what is missing.
+		_, err := w.await(ctx, func(s admin.Shard) string {
+			if s.State == admin.ShardStarting {
+				return "waiting until it has a primary that reaches shard 0"
+			}
+			return ""
+		})
+		if err == nil {
+			printEscaped(std.err, "adding shard %d\n", w.shard)
+			err = c.do(ctx, http.MethodPost, shardsPath, admin.AddShardRequest{Shard: &w.shard}, nil)
+		}
+		if err != nil || w.noWait {
+			return err
+		}
+		s, err := w.await(ctx, func(s admin.Shard) string {
+			if s.Partitions == nil {
+				return "waiting until it responds"
+			}
+			return ""
+		})
+		if err == nil {
+			printEscaped(std.out, "shard %d is %s; partitions: %d\n", w.shard, s.State, *s.Partitions)
+		}
+		return err
+	})
+}
+
+func newShardDrainCommand(std streams, c *client) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "drain NUMBER",
+		Short: "Stop sending to a shard, and retire it once it is empty",
+		Long: "Messages are not moved: the shard retires when consumers have deleted all its messages, including dead\n" +
+			"letters. You can then stop its nodes. A drain cannot be undone, and the number cannot be used again.\n" +
+			"Shard 0 cannot be drained, nor can a shard that holds a FIFO partition or a queue's only partition.\n" +
+			"The command is safe to repeat, and the drain continues if you interrupt it.",
+	}
+	return addShardChange(cmd, std, c, func(ctx context.Context, w shardWaiter) error {
+		if err := c.do(ctx, http.MethodPost, fmt.Sprint(shardsPath, "/", w.shard, "/drain"), nil, nil); err != nil || w.noWait {
+			return err
+		}
+		_, err := w.await(ctx, drainProgress)
+		if err == nil {
+			printEscaped(std.out, "shard %d is retired; you can stop its nodes\n", w.shard)
+		}
+		return err
+	})
+}
+
+// drainProgress describes what keeps a shard from retiring. It returns "" for a retired shard.
+func drainProgress(s admin.Shard) string {
+	switch {
+	case s.State == admin.ShardRetired:
+		return ""
+	case s.Messages == nil:
+		return "waiting until it responds"
+	}
+	text := "messages left: " + count(*s.Messages)
+	for _, b := range s.Largest {
+		text += fmt.Sprintf("; %s: %d ready, %d in flight, %d delayed", b.Queue, b.Ready, b.InFlight, b.Delayed)
+		if b.DeadLetters {
+			text += " (dead letters: redrive, consume or purge them)"
+		}
+	}
+	return text
+}
+
+// shardWaiter follows the progress of "shard add" or "shard drain".
+type shardWaiter struct {
+	c      *client
+	err    io.Writer
+	shard  int
+	noWait bool
+}
+
+// addShardChange adds the argument and flags that "shard add" and "shard drain" share, and makes cmd call run.
+func addShardChange(cmd *cobra.Command, std streams, c *client, run func(context.Context, shardWaiter) error) *cobra.Command {
+	noWait := cmd.Flags().Bool("no-wait", false, "only send the request; follow the progress with 'broker shard ls'")
+	timeout := cmd.Flags().Duration("timeout", 0, "stop waiting after this long and exit with 7; 0: no limit")
+	cmd.Args = cobra.ExactArgs(1)
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
+		shard, err := strconv.ParseUint(args[0], 10, 16)
+		if err != nil {
+			return failf(exitUsage, "invalid shard %q: use a number from 0 to 65535", args[0])
+		}
+		ctx := cmd.Context()
+		if *timeout > 0 {
+			var cancel context.CancelFunc
+			ctx, cancel = context.WithTimeout(ctx, *timeout)
+			defer cancel()
+		}
+		if err = run(ctx, shardWaiter{c, std.err, int(shard), *noWait}); errors.Is(err, context.DeadlineExceeded) {
+			return failf(exitTimeout, "still waiting after %v; repeat the command to continue", *timeout)
+		}
+		return err
+	})
+	return cmd
+}
+
+// await polls the shard's status and prints each new result of progress, until that result is "". It outlasts
+// failovers. With --no-wait, it returns at once.
+func (w shardWaiter) await(ctx context.Context, progress func(admin.Shard) string) (s admin.Shard, _ error) {
+	for printed := ""; !w.noWait; {
+		var list admin.ShardList
+		text := "waiting until the node at --admin has a primary"
+		if err := w.c.do(ctx, http.MethodGet, shardsPath, nil, &list); err == nil {
+			if i := slices.IndexFunc(list.Shards, func(s admin.Shard) bool { return s.Shard == w.shard }); i >= 0 {
+				s = list.Shards[i]
+			}
+			text = progress(s)
+		} else if !hasExitCode(err, exitNotPrimary) {
+			return s, err
+		}
+		if text == "" {
+			break
+		}
+		if text != printed {
+			printEscaped(w.err, "shard %d: %s\n", w.shard, text)
+			printed = text
+		}
+		select {
+		case <-time.After(shardPoll):
+		case <-ctx.Done():
+			return s, ctx.Err()
+		}
+	}
+	return s, nil
+}

@@ -1,0 +1,119 @@
+package cluster
+
+import (
+	"net/http"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/leasemq/broker/e2e/harness"
+)
+
+// awaitOutput repeats a broker command on a node until its output matches the pattern, whatever the exit code.
+func awaitOutput(t *testing.T, m *harness.Member, pattern string, args ...string) {
+	t.Helper()
+	var out string
+	if err := harness.Eventually(clusterTimeout, func() (bool, error) {
+		out, _ = runBroker(t, append(args, "--admin", m.Addr("admin"))...)
+		return regexp.MustCompile(pattern).MatchString(out), nil
+	}); err != nil {
+		t.Fatalf("the output of %q on %s does not match %q:\n%s", args, m.Name, pattern, out)
+	}
+}
+
+func metricsOf(t *testing.T, m *harness.Member) string {
+	t.Helper()
+	_, body, err := harness.Get(t, "http://"+m.Addr("admin")+"/metrics")
+	must(t, err)
+	return string(body)
+}
+
+func TestShardIsAddedAndDrainedFromAnyNode(t *testing.T) {
+	t.Parallel()
+	c := harness.StartShards(t, 1)
+	home := c.Shards[0].Standby()
+	runOn(t, home, "queue", "create", "jobs", "--shards", "all")
+	awaitOutput(t, home, `\n0 +active +[ab]0 +yes +1 +0 `, "shard", "ls")
+	if metrics := metricsOf(t, c.Shards[0].Primary()); strings.Contains(metrics, "shard") {
+		t.Errorf("a cluster with one shard exports shard metrics:\n%s", metrics)
+	}
+	awaitOutput(t, home, "shard 0 cannot", "shard", "drain", "0")
+
+	s := c.NewShard()
+	policies := filepath.Join(t.TempDir(), "broker.yaml")
+	must(t, os.WriteFile(policies, []byte("policies: [{match: other, delay: 1s}]"), 0o600))
+	for _, m := range s.Members {
+		m.Args = append(m.Args, "--config", policies)
+	}
+	s.Start()
+	s.AwaitHealthy()
+	node, witness := s.Standby(), s.Members[2]
+	awaitOutput(t, home, `\n1 +joined +[ab]1 `, "shard", "ls")
+	for range 2 {
+		requireContains(t, runOn(t, witness, "shard", "add", "1"), "shard 1 is active; partitions: 1")
+	}
+	awaitOutput(t, home, "shard 1 differs from shard 0 in policies", "shard", "ls")
+	runOn(t, node, "pub", "jobs", "hello")
+	awaitOutput(t, home, `placement +shard 0, shard 1\s+created.*\s+messages +1 `, "queue", "show", "jobs")
+	requireContains(t, metricsOf(t, s.Primary()), `broker_shard_info{number="1",shard="1",state="active"} 1`)
+	requireContains(t, metricsOf(t, c.Shards[0].Primary()), `broker_shard_link_up{peer="1"} 1`)
+
+	awaitOutput(t, node, `messages left: 1; jobs: 1 ready.*\n.*still waiting after 2s`, "shard", "drain", "1", "--timeout", "2s")
+	requireContains(t, runOn(t, home, "sub", "jobs", "--count", "1"), "hello")
+	for _, m := range []*harness.Member{node, home} {
+		requireContains(t, runOn(t, m, "shard", "drain", "1"), "shard 1 is retired")
+	}
+	awaitOutput(t, home, "cannot be used again", "shard", "add", "1")
+	s.Kill()
+	runOn(t, home, "shard", "ls") // a retired shard that is down is not a problem
+	if metrics := metricsOf(t, c.Shards[0].Primary()); strings.Contains(metrics, "broker_shard_link_up") {
+		t.Error("the link to a retired shard is still reported, and would raise an alert")
+	}
+}
+
+func TestLostShardIsReportedAndRestoredFromItsBackup(t *testing.T) {
+	t.Parallel()
+	c := harness.StartShards(t, 2)
+	home, s := c.Shards[0].Primary(), c.Shards[1]
+	runOn(t, home, "queue", "create", "pinned", "--shards", "1")
+	runOn(t, home, "pub", "pinned", "saved")
+	source := s.Primary()
+	requireContains(t, runOn(t, source, "backup", "create", "monday", "-o", "json"), `"shard": 1`)
+	backup := filepath.Join(t.TempDir(), "monday")
+	must(t, os.CopyFS(backup, os.DirFS(filepath.Join(source.Dir, "backups", "monday"))))
+	// The restored shard will have a lower epoch than the one that shard 0 has last seen.
+	for range 2 {
+		runOn(t, s.Primary(), "cluster", "handover")
+		s.AwaitHealthy()
+	}
+	runOn(t, home, "queue", "create", "later", "--shards", "1")
+
+	survivor := s.Primary()
+	s.Standby().Kill()
+	s.Members[2].Kill()
+	must(t, harness.Eventually(clusterTimeout, func() (bool, error) {
+		status, _, err := harness.Get(t, "http://"+survivor.Admin+"/readyz")
+		return status == http.StatusServiceUnavailable, err
+	}))
+	awaitOutput(t, home, `(?s)\n1 +active +\S+ +no +- +- .*degraded: shard 1`, "shard", "ls")
+	awaitOutput(t, home, `pinned +standard +0\+ `, "queue", "ls")
+	requireContains(t, metricsOf(t, home), `broker_shard_link_up{peer="1"} 0`)
+
+	s.Kill()
+	for _, m := range s.Members {
+		must(t, os.RemoveAll(m.Dir))
+	}
+	out, _ := runBroker(t, "serve", "--data", backup)
+	requireContains(t, out, "holds data of shard 1")
+	a := s.Members[0]
+	_, err := runBroker(t, "cluster", "adopt", backup, a.Dir)
+	must(t, err)
+	s.Start()
+	runOn(t, a, "cluster", "reseed", "--confirm", a.Name)
+	s.AwaitHealthy()
+	runOn(t, home, "shard", "ls")
+	requireContains(t, runOn(t, home, "sub", "pinned", "--count", "1"), "saved")
+	runOn(t, home, "pub", "later", "new")
+}

@@ -1,0 +1,56 @@
+// The Shards page shows the state and backlog of each shard, and adds and drains shards.
+
+import { request, get, path } from './api.js';
+import { el, sync } from './dom.js';
+import { button, code, dialog, row, table } from './components.js';
+import { cli, count } from './format.js';
+
+const columns = ['Shard', 'State', 'Primary', 'Reachable', '#Partitions', '#Messages', ''];
+
+export function shardsPage(_, __, { refresh }) {
+  const problems = el('div', { class: 'stack', role: 'list', 'aria-label': 'Problems' });
+  const list = table('Shards', columns);
+  return {
+    title: 'Shards',
+    node: el('div', { class: 'stack' },
+      el('p', { class: 'about' }, 'Each shard has its own primary and standbys. To add a shard, start its nodes with ', el('code', {}, '--shard NUMBER'), '. It then appears here.'),
+      problems, list.node, el('h2', {}, 'CLI equivalent'), code(cli('shard ls')).node),
+    async poll(signal) {
+      const all = await get('shards', {}, signal);
+      problems.hidden = !all.problems.length;
+      sync(problems, all.problems, (t) => t, (t) => ({ node: el('p', { class: 'warning', role: 'listitem' }, t), update() {} }));
+      sync(list.body, all.shards, (s) => `${s.shard} ${s.state} ${all.shard}`, (s) => shardRow(s, all.shard, refresh));
+    },
+  };
+}
+
+function shardRow({ shard, state }, own, refresh) {
+  let action = '';
+  if (state === 'joined') action = button('Add', () => add(shard, refresh), 'needs-admin');
+  if (state === 'active' && shard !== 0) action = button('Drain', () => drain(shard, refresh), 'needs-admin');
+  const r = row([shard === own ? `${shard} (this node)` : String(shard), state, '', '', '', '', action], columns);
+  const known = (n) => (n === undefined ? '–' : count(n));
+  return { node: r.node, update(s) {
+    [s.primary ?? 'none', s.reachable ? 'yes' : 'no', known(s.partitions), known(s.messages)].forEach((t, i) => r.setText(i + 2, t));
+  } };
+}
+
+const add = (shard, refresh) => dialog({
+  title: `Add shard ${shard}`, label: 'Add shard',
+  about: 'Standard queues that use all shards get a partition on this shard. Stored messages stay where they are.',
+  command: () => cli('shard add', [String(shard)]),
+  async run() {
+    await request('POST', 'shards', { shard });
+    refresh();
+  },
+});
+
+const drain = (shard, refresh) => dialog({
+  title: `Drain shard ${shard}`, label: 'Drain shard', danger: true, typed: String(shard),
+  about: 'The shard stops taking new messages, and retires once consumers have emptied it. This cannot be undone.',
+  command: () => cli('shard drain', [String(shard)]),
+  async run() {
+    await request('POST', path('shards', shard, 'drain'));
+    refresh();
+  },
+});
