@@ -44,47 +44,58 @@ groups:
           summary: "Target {{ $labels.instance }} has no leasemq_cluster label, so some alerts cannot work."
           runbook_url: docs/runbook.md#leasemqclusterlabelmissing
 
+  # Each shard has its own primary and log. The metrics of shard 0 and of an unsharded cluster have no shard label.
   - name: leasemq-cluster
     rules:
       # If a standby reaches the primary, the cluster works even though Prometheus cannot scrape the primary.
       - alert: LeaseMQNoPrimary
         expr: |
-          max by (leasemq_cluster) (broker_cluster_primary) == 0
-          unless on (leasemq_cluster) broker_cluster_primary_reachable == 1
+          max by (leasemq_cluster, shard) (broker_cluster_primary) == 0
+          unless on (leasemq_cluster, shard) broker_cluster_primary_reachable == 1
         for: 1m
         labels:
           severity: critical
         annotations:
-          summary: "Cluster {{ $labels.leasemq_cluster }} has no primary and serves no clients."
+          summary: "Cluster {{ $labels.leasemq_cluster }}{{ with $labels.shard }} (shard {{ . }}){{ end }} has no primary and serves no clients."
           runbook_url: docs/runbook.md#leasemqnoprimary
 
       # Only the primary's view counts, because an isolated standby always reports 0.
       - alert: LeaseMQNoRedundancy
-        expr: max by (leasemq_cluster) (broker_cluster_failures_tolerated and broker_cluster_primary == 1) == 0
+        expr: max by (leasemq_cluster, shard) (broker_cluster_failures_tolerated and broker_cluster_primary == 1) == 0
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "Cluster {{ $labels.leasemq_cluster }} would not survive the failure of another node."
+          summary: "Cluster {{ $labels.leasemq_cluster }}{{ with $labels.shard }} (shard {{ . }}){{ end }} would not survive the failure of another node."
           runbook_url: docs/runbook.md#leasemqnoredundancy
 
       - alert: LeaseMQClusterProblems
-        expr: max by (leasemq_cluster) (broker_cluster_problems) > 0
+        expr: max by (leasemq_cluster, shard) (broker_cluster_problems) > 0
         for: 15m
         labels:
           severity: warning
         annotations:
-          summary: "The status of cluster {{ $labels.leasemq_cluster }} lists problems."
+          summary: "The status of cluster {{ $labels.leasemq_cluster }}{{ with $labels.shard }} (shard {{ . }}){{ end }} lists problems."
           runbook_url: docs/runbook.md#leasemqclusterproblems
 
       - alert: LeaseMQFrequentFailovers
-        expr: changes((max by (leasemq_cluster) (broker_cluster_epoch) > 0)[30m:1m]) >= 3
+        expr: changes((max by (leasemq_cluster, shard) (broker_cluster_epoch) > 0)[30m:1m]) >= 3
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: "Cluster {{ $labels.leasemq_cluster }} has changed its primary at least {{ $value }} times in 30 minutes."
+          summary: "Cluster {{ $labels.leasemq_cluster }}{{ with $labels.shard }} (shard {{ . }}){{ end }} has changed its primary at least {{ $value }} times in 30 minutes."
           runbook_url: docs/runbook.md#leasemqfrequentfailovers
+
+      # This alert does not depend on scraping the unreachable shard, because the other shards' primaries report it.
+      - alert: LeaseMQShardUnreachable
+        expr: min by (leasemq_cluster, peer) (broker_shard_link_up) == 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Shard {{ $labels.peer }} of {{ $labels.leasemq_cluster }} cannot be reached from another shard."
+          runbook_url: docs/runbook.md#leasemqshardunreachable
 
       - alert: LeaseMQStoreDiverged
         expr: broker_cluster_store_diverged == 1
@@ -194,7 +205,9 @@ groups:
 
       - alert: LeaseMQDeadLetters
         expr: |
-          max by (leasemq_cluster, queue) (max_over_time(broker_queue_messages{state="ready"}[2m])) > 0
+          sum by (leasemq_cluster, queue) (
+            max by (leasemq_cluster, shard, queue) (max_over_time(broker_queue_messages{state="ready"}[2m]))
+          ) > 0
           and on (leasemq_cluster, queue) max_over_time(broker_queue_is_dead_letter[2m]) == 1
         for: 5m
         labels:

@@ -477,3 +477,53 @@ tests:
         eval_time: 28m
         exp_samples:
           - { labels: '{leasemq_cluster="prod", severity="warning"}', value: 1 }
+
+  - name: LeaseMQShardUnreachable
+    interval: 1m
+    input_series:
+      - series: 'broker_shard_link_up{leasemq_cluster="prod", instance="a0", peer="1"}'
+        values: 1x2 0 1x2 0x10
+      - series: 'broker_shard_link_up{leasemq_cluster="prod", instance="a0", peer="2"}'
+        values: 1x20
+      - series: 'broker_shard_link_up{leasemq_cluster="prod", instance="a2", shard="2", peer="1"}'
+        values: 1x20
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQShardUnreachable", alertstate="firing"})
+        eval_time: 5m
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQShardUnreachable", alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - { labels: '{leasemq_cluster="prod", peer="1", severity="critical"}', value: 1 }
+
+  - name: A healthy shard does not hide the problems of another
+    interval: 1m
+    input_series:
+      - series: 'broker_cluster_primary{leasemq_cluster="prod", instance="a0"}'
+        values: 1x20
+      - series: 'broker_cluster_primary_reachable{leasemq_cluster="prod", instance="a0"}'
+        values: 1x20
+      - series: 'broker_cluster_failures_tolerated{leasemq_cluster="prod", instance="a0"}'
+        values: 1x20
+      - series: 'broker_cluster_epoch{leasemq_cluster="prod", instance="a0"}'
+        values: 50x20
+      - series: 'broker_cluster_primary{leasemq_cluster="prod", instance="a1", shard="1"}'
+        values: 0x20
+      - series: 'broker_cluster_primary{leasemq_cluster="prod", instance="a2", shard="2"}'
+        values: 1x20
+      - series: 'broker_cluster_failures_tolerated{leasemq_cluster="prod", instance="a2", shard="2"}'
+        values: 0x20
+      - series: 'broker_cluster_epoch{leasemq_cluster="prod", instance="a2", shard="2"}'
+        values: 1+1x20
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQNoPrimary", alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{leasemq_cluster="prod", shard="1", severity="critical"}', value: 1 }
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQNoRedundancy", alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{leasemq_cluster="prod", shard="2", severity="warning"}', value: 1 }
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQFrequentFailovers", alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{leasemq_cluster="prod", shard="2", severity="warning"}', value: 1 }
