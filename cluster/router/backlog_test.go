@@ -2,12 +2,16 @@ package router_test
 
 import (
 	"bytes"
+	"context"
 	"errors"
+	"log/slog"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/audit"
 )
 
 func TestPurgeEmptiesEveryPartition(t *testing.T) {
@@ -101,5 +105,28 @@ func TestPeekLimitsBytesAcrossPartitions(t *testing.T) {
 	}
 	if all, pages := f.peekAll(2, "q", 100); len(all) != 30 || pages != 2 || len(all[20].Body) != size {
 		t.Errorf("got %d messages in %d pages", len(all), pages)
+	}
+}
+
+// onAudit is a log handler that calls a function for each audit log entry.
+type onAudit struct {
+	slog.Handler
+	f func()
+}
+
+func (onAudit) Enabled(context.Context, slog.Level) bool    { return true }
+func (h onAudit) Handle(context.Context, slog.Record) error { h.f(); return nil }
+
+func TestPurgeFailsIfAShardIsLostHalfway(t *testing.T) {
+	var f *fixture
+	f = newFixture(t, 2, func(o *core.Options) {
+		if o.Shard == 1 { // the shard writes the entry after it has purged its partition, and before it responds
+			o.Audit = audit.New(onAudit{slog.DiscardHandler, func() { f.Network.Cut(0, 1) }})
+		}
+	})
+	f.declare("q", standard())
+	err := f.Shard(0).Engine.Client(core.Principal{Name: "ann"}).Purge(t.Context(), "q")
+	if f.wantError(err, core.ErrOutcomeUnknown); errors.Is(err, core.ErrShardUnavailable) || !strings.Contains(err.Error(), "shards [1]") {
+		t.Errorf("got %v, want an unknown outcome on shard 1", err)
 	}
 }

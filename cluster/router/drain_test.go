@@ -220,3 +220,77 @@ func TestStoppedRetiredShardCausesNoErrors(t *testing.T) {
 		t.Errorf("logged %q", *got)
 	}
 }
+
+func TestDeadLetterQueueCreatedOnDrainingShardBlocksRetirement(t *testing.T) {
+	f := newFixture(t, 2)
+	f.declare("q", standard())
+	f.send(1, "q", "a")
+	f.must(f.tryDrain(0, 1))
+	f.must(errors.Join(f.trySettle(1, "q", core.SettlePoison, f.handles(1, f.receive(1, "q", 1)...)...)...))
+	f.wantDraining(1)
+	f.eventually("the home shard can count the dead letter", func() bool {
+		stats, _ := f.Client(0).Stats(t.Context(), "fallback")
+		return stats.Messages == 1
+	})
+	f.consume(0, "fallback", 1)
+	f.awaitRetired(1, "q", "fallback")
+}
+
+func TestDrainUnderLoadLosesNoMessage(t *testing.T) {
+	f := newFixture(t, 3)
+	f.declareWithDeadLetters()
+	ctx, stop := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	var sent, deleted atomic.Int64
+	defer running.Wait()
+	defer stop()
+	for via := range 3 {
+		c := f.Client(via)
+		running.Go(func() {
+			for ; ctx.Err() == nil; time.Sleep(time.Millisecond) {
+				if f.trySend(via, "q", "", "a") == nil {
+					sent.Add(1)
+				}
+				// Every message passes through the dead-letter queue, so that messages keep moving between queues.
+				for queue, action := range map[string]core.SettleAction{"q": core.SettleDeadLetter, "dead": core.SettleDelete} {
+					got, _ := c.Receive(t.Context(), queue, core.ReceiveOptions{Max: 10, Visibility: -1}, nil)
+					for _, err := range f.trySettle(via, queue, action, f.handles(via, got...)...) {
+						if err == nil && action == core.SettleDelete {
+							deleted.Add(1)
+						}
+					}
+				}
+			}
+		})
+	}
+	f.eventually("messages are flowing", func() bool { return deleted.Load() > 50 })
+	f.must(f.tryDrain(1, 2))
+	f.awaitRetired(2, "q", "dead")
+	stop()
+	running.Wait()
+	left := f.status(0).Shards
+	if n := left[0].Contents.Messages + left[1].Contents.Messages; sent.Load() != deleted.Load()+n {
+		t.Errorf("sent %d messages and deleted %d, but the remaining shards have %d", sent.Load(), deleted.Load(), n)
+	}
+}
+
+// topicPolicy forwards the messages of every queue to a topic, which works only for a queue on the home shard.
+type topicPolicy struct{}
+
+func (topicPolicy) ChooseKind(core.PolicyTarget, *core.QueueConfig) {}
+func (topicPolicy) DeadLetterQueues() []string                      { return nil }
+func (topicPolicy) Apply(_ core.PolicyTarget, cfg *core.QueueConfig) {
+	cfg.Routes.PublishTopic = "t"
+	cfg.Inherited = append(cfg.Inherited, core.InheritedSetting{Key: "publish_topic", Policy: ">"})
+}
+
+func TestMisplacedQueueIsReportedAndStillLeavesRetiredShard(t *testing.T) {
+	f := newFixture(t, 3)
+	f.declare("q", standard())
+	f.Shard(0).Engine.SetPolicies(topicPolicy{})
+	f.must(f.tryDrain(0, 2))
+	f.awaitRetired(2, "q")
+	if problems := f.status(1).Problems; len(problems) != 1 || !strings.Contains(problems[0], "publish_topic") {
+		t.Errorf("got the problems %q", problems)
+	}
+}

@@ -114,3 +114,41 @@ func TestLostShardFailsOnlyItsBatchEntries(t *testing.T) {
 	_, err = c.SendMessage(ctx, &sdk.SendMessageInput{QueueUrl: url, MessageBody: aws.String("x"), MessageGroupId: aws.String(groups[1])})
 	wantCode(t, err, "InternalFailure")
 }
+
+func TestRedriveCountsAndPurgeCoverAllPartitions(t *testing.T) {
+	ctx, shards := t.Context(), newShards(t, 1, 2)
+	c := newSDKForEngine(t, shards.Shard(1).Engine, Config{})
+	get := func(url *string, name types.QueueAttributeName) (string, error) {
+		out, err := c.GetQueueAttributes(ctx, &sdk.GetQueueAttributesInput{QueueUrl: url, AttributeNames: []types.QueueAttributeName{name}})
+		if err != nil {
+			return "", err
+		}
+		return out.Attributes[string(name)], nil
+	}
+	dead := createSDK(t, c, "dead", nil)
+	source := must[string](t)(get(dead, "QueueArn"))
+	url := createSDK(t, c, "q", map[string]string{"RedrivePolicy": fmt.Sprintf(`{"deadLetterTargetArn":%q,"maxReceiveCount":1}`, source)})
+	for _, shard := range []int{1, 2} {
+		must[[]core.Published](t)(shards.Client(shard).Publish(ctx, "dead", slices.Repeat([]core.Message{{Body: []byte("x")}}, 100), nil))
+	}
+	if got := must[string](t)(get(dead, "ApproximateNumberOfMessages")); got != "200" {
+		t.Errorf("counted %s messages, want 200", got)
+	}
+	task := must[*sdk.StartMessageMoveTaskOutput](t)(c.StartMessageMoveTask(ctx, &sdk.StartMessageMoveTaskInput{
+		SourceArn: &source, DestinationArn: new(must[string](t)(get(url, "QueueArn"))), MaxNumberOfMessagesPerSecond: aws.Int32(2),
+	}))
+	listed := must[*sdk.ListMessageMoveTasksOutput](t)(c.ListMessageMoveTasks(ctx, &sdk.ListMessageMoveTasksInput{SourceArn: &source}))
+	if got := aws.ToString(listed.Results[0].TaskHandle); got != *task.TaskHandle {
+		t.Errorf("listed the handle %q, want %q", got, *task.TaskHandle)
+	}
+	must[*sdk.CancelMessageMoveTaskOutput](t)(c.CancelMessageMoveTask(ctx, &sdk.CancelMessageMoveTaskInput{TaskHandle: task.TaskHandle}))
+	must[*sdk.PurgeQueueOutput](t)(c.PurgeQueue(ctx, &sdk.PurgeQueueInput{QueueUrl: dead}))
+	if got := must[string](t)(get(dead, "ApproximateNumberOfMessages")); got != "0" {
+		t.Errorf("counted %s messages after the purge", got)
+	}
+
+	shards.Stop(2)
+	must[string](t)(get(dead, "VisibilityTimeout"))
+	_, err := get(dead, "ApproximateNumberOfMessages")
+	wantCode(t, err, "ServiceUnavailable")
+}
