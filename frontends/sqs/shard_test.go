@@ -38,7 +38,7 @@ func TestSDKThroughAnotherShard(t *testing.T) {
 	for name, test := range map[string]func(*testing.T){
 		"Queues": TestSDKQueues, "Messages": TestSDKMessages, "Batches": TestSDKBatches, "TypedErrors": TestSDKTypedErrors,
 		"CancelledPoll": TestSDKCancelledPollLosesNothing, "Tags": TestSDKTags, "Permissions": TestSDKPermissions,
-		"DeadLetterSources": TestSDKDeadLetterSources,
+		"DeadLetterSources": TestSDKDeadLetterSources, "Peeks": TestSDKPeeks, "MoveTasks": TestSDKMoveTasks,
 	} {
 		t.Run(name, test)
 	}
