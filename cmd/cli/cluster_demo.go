@@ -33,10 +33,20 @@ const (
 // demoLogSize is cluster.log_size on each node.
 const demoLogSize = "256MiB"
 
+// demoShardConfig is the configuration file of a demo with several shards.
+const demoShardConfig = `# Written by "broker cluster demo" at each start.
+policies:
+  - match: ">"
+    apply_to: [standard]
+    shards: all
+`
+
 // demoNode is one node of the demo cluster. It runs as a child process.
 type demoNode struct {
 	name    string
+	shard   int
 	witness bool
+	role    string // as last reported by the node's shard
 	ports   map[string]int
 	child   *demoChild
 	addrs   map[string]string // listener addresses, as reported by the node through --ports-file
@@ -46,7 +56,8 @@ type demoNode struct {
 type demo struct {
 	dir       string
 	portsFile string
-	brokers   int
+	shards    int
+	brokers   int      // in each shard
 	frontends []string // value of --frontends; empty means all
 	self      string   // path of this executable
 	env       []string // environment of the nodes
@@ -62,16 +73,25 @@ func newClusterDemoCommand(std streams, list []plugins.Plugin) *cobra.Command {
 		Short: "Run two brokers and a witness on this machine",
 		Long: "Starts the nodes on free loopback ports and prints commands to try. Nodes are not restarted,\n" +
 			"so you can kill one to watch a failover. Runs until interrupted; run it again with the same\n" +
-			"directory to resume with the same data.",
+			"directory to resume with the same data.\n\n" +
+			"With --shards, each shard gets its own brokers and witness, and a policy spreads every queue\n" +
+			"except FIFO queues over all shards.",
 		Args: cobra.NoArgs,
 	}
 	cmd.Flags().StringVar(&d.dir, "data", "cluster-demo", "`DIR` for the nodes' data, logs and ports; created if missing")
-	cmd.Flags().StringVar(&d.portsFile, "ports-file", "", "write each node's name, role, PID and addresses to `FILE` as JSON once all are up")
-	cmd.Flags().IntVar(&d.brokers, "brokers", minDemoBrokers, "run `N` brokers; only the first two hold a log replica")
+	cmd.Flags().StringVar(&d.portsFile, "ports-file", "", "write each node's name, shard, role, PID and addresses to `FILE` as JSON once all are up")
+	cmd.Flags().IntVar(&d.brokers, "brokers", minDemoBrokers, "run `N` brokers in each shard; only the first two hold a log replica")
+	cmd.Flags().IntVar(&d.shards, "shards", 1, "run `N` shards; without this flag, a resumed demo keeps its shards")
 	cmd.Flags().StringSliceVar(&d.frontends, "frontends", nil, "serve only these `PROTOCOLS`; by default, all of them")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) (err error) {
 		if d.brokers < minDemoBrokers || d.brokers > maxDemoBrokers {
 			return failf(exitUsage, "invalid --brokers %d: use %d to %d", d.brokers, minDemoBrokers, maxDemoBrokers)
+		}
+		if d.shards < 1 || d.shards > maxDemoShards {
+			return failf(exitUsage, "invalid --shards %d: use 1 to %d", d.shards, maxDemoShards)
+		}
+		if !cmd.Flags().Changed("shards") {
+			d.shards = d.existingShards()
 		}
 		if d.listeners, err = demoListeners(list, d.frontends); err != nil {
 			return err
@@ -79,6 +99,17 @@ func newClusterDemoCommand(std streams, list []plugins.Plugin) *cobra.Command {
 		return d.run(cmd.Context())
 	})
 	return cmd
+}
+
+// existingShards returns the number of shards that have data in the demo's directory. It is 1 for a new directory.
+func (d *demo) existingShards() int {
+	shards := 1
+	for _, n := range demoNodes(maxDemoShards, minDemoBrokers) {
+		if _, err := os.Stat(filepath.Join(d.dir, n.name)); err == nil {
+			shards = n.shard + 1
+		}
+	}
+	return shards
 }
 
 // run starts the nodes and monitors them until ctx is canceled or all have exited.
@@ -105,9 +136,9 @@ func (d *demo) run(ctx context.Context) error {
 			ended <- n
 		}()
 	}
-	st, err := d.awaitPrimary(ctx, ended)
+	err := d.awaitReady(ctx, ended)
 	if err == nil {
-		err = d.announce(st)
+		err = d.announce()
 	}
 	if err != nil {
 		return errors.Join(err, d.stop())
@@ -148,16 +179,21 @@ func (d *demo) prepare() error {
 	// Drop inherited BROKER_* variables: they are meant for one node and would make the nodes conflict.
 	d.env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "BROKER_") })
 	d.env = append(d.env, demoSecretVariable+"="+secret)
-	ports, err := demoPorts(filepath.Join(d.dir, "ports.json"), d.brokers, d.listeners)
+	d.nodes = demoNodes(d.shards, d.brokers)
+	ports, err := demoPorts(filepath.Join(d.dir, "ports.json"), d.nodes, d.listeners)
 	if err != nil {
 		return err
 	}
-	d.nodes = nil
-	for _, name := range demoNames(d.brokers) {
-		d.nodes = append(d.nodes, &demoNode{name: name, witness: name == demoWitness, ports: ports[name]})
+	for _, n := range d.nodes {
+		n.ports = ports[n.name]
+	}
+	if d.shards > 1 {
+		return os.WriteFile(d.configFile(), []byte(demoShardConfig), 0o644)
 	}
 	return nil
 }
+
+func (d *demo) configFile() string { return filepath.Join(d.dir, "shards.yaml") }
 
 // removeStalePorts removes the file in which a previous run saved its listener addresses (--ports-file). A reader that
 // waits for the file would otherwise get the old addresses.
@@ -172,11 +208,16 @@ func removeStalePorts(path string) error {
 func (d *demo) args(n *demoNode) []string {
 	var join []string
 	for _, other := range d.nodes {
-		join = append(join, loopbackAt(other.ports["gossip"]))
+		if other.shard == 0 || other.shard == n.shard {
+			join = append(join, loopbackAt(other.ports["gossip"]))
+		}
 	}
 	args := []string{
 		"serve", "--node", n.name, "--data", filepath.Join(d.dir, n.name), "--ports-file", d.portsFileOf(n),
 		"--join", strings.Join(join, ","), "--set", "cluster.log_size=" + demoLogSize,
+	}
+	if d.shards > 1 {
+		args = append(args, "--shard", strconv.Itoa(n.shard), "--cluster-shards", strconv.Itoa(d.shards), "--config", d.configFile())
 	}
 	if len(d.frontends) > 0 {
 		args = append(args, "--frontends", strings.Join(d.frontends, ","))
@@ -196,97 +237,141 @@ func (d *demo) portsFileOf(n *demoNode) string {
 	return filepath.Join(d.dir, n.name+".ports.json")
 }
 
-// awaitPrimary waits until all nodes are running and can reach each other, and one of them is the primary.
-func (d *demo) awaitPrimary(ctx context.Context, ended <-chan *demoNode) (admin.ClusterStatus, error) {
+// awaitReady waits until all nodes are running, and each shard has a primary and takes messages.
+func (d *demo) awaitReady(ctx context.Context, ended <-chan *demoNode) error {
 	timeout := time.NewTimer(demoStartTimeout)
 	defer timeout.Stop()
 	tick := time.NewTicker(demoPoll)
 	defer tick.Stop()
 	for {
-		st, missing := d.poll(ctx)
-		if missing == "" {
-			return st, nil
+		missing := d.poll(ctx)
+		if missing == nil {
+			return nil
 		}
 		select {
 		case <-tick.C:
 		case n := <-ended:
 			d.reportExit(n)
-			return st, fmt.Errorf("node %s did not come up", n.name)
+			return fmt.Errorf("node %s did not come up", n.name)
 		case <-timeout.C:
-			return st, failf(exitTimeout, "the cluster did not come up within %v: %s; the logs are %s", demoStartTimeout, missing, filepath.Join(d.dir, "*.log"))
+			return failf(exitTimeout, "the cluster did not come up within %v: %v; the logs are %s", demoStartTimeout, missing, filepath.Join(d.dir, "*.log"))
 		case <-ctx.Done():
-			return st, ctx.Err()
+			return ctx.Err()
 		}
 	}
 }
 
-// poll returns the cluster status and, if the cluster is not ready, the reason.
-func (d *demo) poll(ctx context.Context) (admin.ClusterStatus, string) {
+// poll updates the nodes' addresses and roles. It returns the reason why the cluster is not ready, or nil.
+func (d *demo) poll(ctx context.Context) error {
 	for _, n := range d.nodes {
 		if n.addrs != nil {
 			continue
 		}
 		b, err := os.ReadFile(d.portsFileOf(n))
 		if err != nil {
-			return admin.ClusterStatus{}, "node " + n.name + " has not opened its listeners"
+			return fmt.Errorf("node %s has not opened its listeners", n.name)
 		}
 		if err := json.Unmarshal(b, &n.addrs); err != nil {
-			return admin.ClusterStatus{}, fmt.Sprintf("cannot parse the ports file of node %s: %v", n.name, err)
+			return fmt.Errorf("cannot parse the ports file of node %s: %w", n.name, err)
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, demoRequestTimeout)
-	defer cancel()
-	st, err := clusterStatus(ctx, &client{base: "http://" + d.nodes[0].addrs["admin"]})
-	if err != nil {
-		return st, err.Error()
-	}
-	if len(st.Nodes) < len(d.nodes) {
-		return st, fmt.Sprintf("node %s has found %d of %d nodes", st.Node, len(st.Nodes), len(d.nodes))
-	}
-	if len(st.Problems) > 0 {
-		return st, strings.Join(st.Problems, "; ")
-	}
-	// A newly elected primary needs time to open its queues. The cluster is ready once the primary can list them.
-	for _, n := range d.nodes {
-		if n.name == st.Primary {
-			err = (&client{base: "http://" + n.addrs["admin"]}).do(ctx, http.MethodGet, "/api/v1/queues?limit=1", nil, nil)
+	for nodes := range slices.Chunk(d.nodes, d.brokers+1) {
+		if err := d.pollShard(ctx, nodes); err != nil {
+			return err
 		}
 	}
-	if err != nil {
-		return st, err.Error()
-	}
-	return st, ""
+	return nil
 }
 
+// pollShard updates the roles of one shard's nodes. It returns the reason why that shard is not ready, or nil.
+func (d *demo) pollShard(ctx context.Context, nodes []*demoNode) error {
+	ctx, cancel := context.WithTimeout(ctx, demoRequestTimeout)
+	defer cancel()
+	st, err := clusterStatus(ctx, nodes[0].client())
+	switch {
+	case err != nil:
+		return err
+	case len(st.Nodes) < len(nodes):
+		return fmt.Errorf("node %s has found %d of %d nodes", st.Node, len(st.Nodes), len(nodes))
+	case len(st.Problems) > 0:
+		return errors.New(strings.Join(st.Problems, "; "))
+	}
+	var primary *demoNode
+	for _, n := range nodes {
+		if i := slices.IndexFunc(st.Nodes, func(s admin.ClusterNode) bool { return s.Node == n.name }); i >= 0 {
+			n.role = st.Nodes[i].Role
+		}
+		if n.name == st.Primary {
+			primary = n
+		}
+	}
+	if primary == nil {
+		return fmt.Errorf("the primary %q was not started by this demo", st.Primary)
+	}
+	if d.shards > 1 {
+		return d.pollLinks(ctx, primary)
+	}
+	// A newly elected primary needs time to open its queues. The shard is ready once the primary can list them.
+	return primary.client().do(ctx, http.MethodGet, "/api/v1/queues?limit=1", nil, nil)
+}
+
+// pollLinks returns nil once the given primary reaches all of the demo's shards and knows that they have been added. A
+// resumed demo may also have shards that are draining or retired.
+func (d *demo) pollLinks(ctx context.Context, primary *demoNode) error {
+	var list admin.ShardList
+	if err := primary.client().do(ctx, http.MethodGet, shardsPath, nil, &list); err != nil {
+		return err
+	}
+	ready := map[int]bool{}
+	for _, s := range list.Shards {
+		if s.State == admin.ShardRetired && s.Shard == primary.shard {
+			return nil
+		}
+		ready[s.Shard] = s.State == admin.ShardRetired || s.Reachable && (s.State == admin.ShardActive || s.State == admin.ShardDraining)
+	}
+	for shard := range d.shards {
+		if !ready[shard] {
+			return fmt.Errorf("shard %d is not yet active on node %s", shard, primary.name)
+		}
+	}
+	return nil
+}
+
+func (n *demoNode) client() *client { return &client{base: "http://" + n.addrs["admin"]} }
+
 // announce prints a table of the nodes and some example commands. It also saves the nodes' addresses for --ports-file.
-func (d *demo) announce(st admin.ClusterStatus) error {
+func (d *demo) announce() error {
 	// A frontend can have several listeners. Give the table one column for each frontend's first listener, and one for
 	// the admin listener.
 	columns := slices.CompactFunc(slices.Clone(d.listeners), func(a, b demoListener) bool { return a.plugin == b.plugin })
 	t := table{header: []string{"  NODE", "ROLE", "PID"}}
+	if d.shards > 1 {
+		t.header = append(t.header, "SHARD")
+	}
 	for _, l := range columns {
 		t.header = append(t.header, strings.ToUpper(l.name))
-	}
-	roles := map[string]string{}
-	for _, n := range st.Nodes {
-		roles[n.Node] = n.Role
 	}
 	var entries []map[string]any
 	var primary, standby *demoNode
 	for _, n := range d.nodes {
-		entry, row := map[string]any{}, []string{"  " + n.name, roles[n.name], strconv.Itoa(n.child.pid())}
+		entry, row := map[string]any{}, []string{"  " + n.name, n.role, strconv.Itoa(n.child.pid())}
+		if d.shards > 1 {
+			row = append(row, strconv.Itoa(n.shard))
+		}
 		for name, addr := range n.addrs {
 			entry[name] = addr
 		}
-		entry["node"], entry["role"], entry["pid"] = n.name, roles[n.name], n.child.pid()
+		entry["node"], entry["shard"], entry["role"], entry["pid"] = n.name, n.shard, n.role, n.child.pid()
 		entries = append(entries, entry)
 		for _, l := range columns {
 			row = append(row, dash(n.addrs[l.name]))
 		}
 		t.add(row...)
-		if n.name == st.Primary {
+		switch {
+		case n.shard > 0, n.witness: // the example commands use the brokers of shard 0
+		case n.role == "primary":
 			primary = n
-		} else if !n.witness {
+		default:
 			standby = n
 		}
 	}
@@ -295,7 +380,11 @@ func (d *demo) announce(st admin.ClusterStatus) error {
 			return err
 		}
 	}
-	fmt.Fprintf(d.out, "\nA cluster of %d brokers and a witness is running; data and logs are in %s.\n\n", len(d.nodes)-1, d.dir)
+	size := fmt.Sprintf("%d brokers and a witness", d.brokers)
+	if d.shards > 1 {
+		size = fmt.Sprintf("%d shards, each with %s,", d.shards, size)
+	}
+	fmt.Fprintf(d.out, "\nA cluster of %s is running; data and logs are in %s.\n\n", size, d.dir)
 	if err := t.write(d.out); err != nil {
 		return err
 	}
@@ -314,10 +403,17 @@ and delivers the message:
   %[1]s pub orders kept --admin %[2]s
   kill -9 %[4]d
   %[1]s sub orders --count 1 --admin %[3]s
-
-Ctrl-C stops the nodes; run again with the same --data to resume.
-
 `, os.Args[0], primary.addrs["admin"], standby.addrs["admin"], primary.child.pid())
+	if d.shards > 1 {
+		last := d.nodes[len(d.nodes)-d.brokers-1] // the first broker of the last shard
+		fmt.Fprintf(d.out, `
+Send to shard %[4]d, list the shards, and receive through shard 0:
+  %[1]s pub orders far --admin %[2]s
+  %[1]s shard ls --admin %[2]s
+  %[1]s sub orders --count 1 --admin %[3]s
+`, os.Args[0], last.addrs["admin"], standby.addrs["admin"], last.shard)
+	}
+	fmt.Fprint(d.out, "\nCtrl-C stops the nodes; run again with the same --data to resume.\n\n")
 	return nil
 }
 
@@ -331,7 +427,7 @@ func (d *demo) reportExit(n *demoNode) {
 		shellWord(filepath.Join(d.dir, "secret")), shellWords(append([]string{d.self}, d.args(n)...)))
 }
 
-// stop shuts down the nodes. It stops the witness last, so that the brokers' pending writes can still reach a quorum.
+// stop shuts down the nodes. It stops the witnesses last, so that the brokers' pending writes can still reach a quorum.
 func (d *demo) stop() error {
 	ctx, cancel := context.WithTimeout(context.Background(), demoStopTimeout)
 	defer cancel()

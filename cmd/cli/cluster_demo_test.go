@@ -13,12 +13,11 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker"
-	"github.com/leasemq/broker/frontends/admin"
 )
 
 func TestDemoReusesFreePorts(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "ports.json")
-	first, err := demoPorts(file, minDemoBrokers, standardListeners(t))
+	first, err := demoPorts(file, demoNodes(1, minDemoBrokers), standardListeners(t))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -34,7 +33,7 @@ func TestDemoReusesFreePorts(t *testing.T) {
 			seen[port] = true
 		}
 	}
-	again, err := demoPorts(file, minDemoBrokers, standardListeners(t))
+	again, err := demoPorts(file, demoNodes(1, minDemoBrokers), standardListeners(t))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -52,7 +51,7 @@ func TestDemoReusesFreePorts(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer packets.Close()
-	third, err := demoPorts(file, minDemoBrokers, standardListeners(t))
+	third, err := demoPorts(file, demoNodes(1, minDemoBrokers), standardListeners(t))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -70,7 +69,7 @@ func TestDemoRejectsCorruptPortsFile(t *testing.T) {
 	if err := os.WriteFile(file, []byte("{"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := demoPorts(file, minDemoBrokers, standardListeners(t)); err == nil {
+	if _, err := demoPorts(file, demoNodes(1, minDemoBrokers), standardListeners(t)); err == nil {
 		t.Error("invalid JSON was accepted")
 	}
 }
@@ -206,15 +205,13 @@ func TestDemoAnnouncesAddresses(t *testing.T) {
 	var out strings.Builder
 	c := startShell(t, "echo $WORD; exec sleep 600")
 	file := filepath.Join(t.TempDir(), "ports.json")
-	d := &demo{dir: "/data", out: &out, listeners: standardListeners(t), portsFile: file, nodes: []*demoNode{
+	d := &demo{dir: "/data", shards: 1, brokers: 2, out: &out, listeners: standardListeners(t), portsFile: file, nodes: []*demoNode{
 		{name: "a", child: c, addrs: map[string]string{"sqs": "h:1", "stomp": "h:2", "mqtt": "h:3", "mqtt_ws": "h:9", "admin": "h:4"}},
 		{name: "b", child: c, addrs: map[string]string{"sqs": "h:5", "stomp": "h:6", "mqtt": "h:7", "admin": "h:8"}},
 		{name: "w", child: c, witness: true, addrs: map[string]string{"admin": "h:10"}},
 	}}
-	st := admin.ClusterStatus{Primary: "b", Nodes: []admin.ClusterNode{
-		{Node: "a", Role: "standby"}, {Node: "b", Role: "primary"}, {Node: "w", Role: "witness"},
-	}}
-	if err := d.announce(st); err != nil {
+	d.nodes[0].role, d.nodes[1].role, d.nodes[2].role = "standby", "primary", "witness"
+	if err := d.announce(); err != nil {
 		t.Fatal(err)
 	}
 	b, err := os.ReadFile(file)
@@ -236,6 +233,9 @@ func TestDemoAnnouncesAddresses(t *testing.T) {
 	}
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("the ports file has %+v, want %+v", got, want)
+	}
+	if strings.Count(string(b), `"shard":`) != len(want) {
+		t.Errorf("the ports file does not give each node's shard: %s", b)
 	}
 	if strings.Contains(string(b), `"sqs":""`) {
 		t.Errorf("the ports file lists disabled listeners: %s", b)

@@ -25,7 +25,7 @@ import (
 // demoSecretVariable is the environment variable that holds the path of the shared cluster secret.
 const demoSecretVariable = "BROKER_CLUSTER_SECRET_FILE"
 
-// demoWitness is the name of the witness node.
+// demoWitness is the name of the witness of shard 0.
 const demoWitness = "w"
 
 // The demo picks ports below the range that the OS uses for outgoing connections. Otherwise, an outgoing connection
@@ -36,17 +36,29 @@ const (
 	demoPortTries = 1000
 )
 
-// Limits of the --brokers flag.
-const minDemoBrokers, maxDemoBrokers = 2, 8
+// Limits of the flags --brokers and --shards.
+const (
+	minDemoBrokers, maxDemoBrokers = 2, 8
+	maxDemoShards                  = 8
+)
 
-// demoNames returns the node names for a demo cluster with the given number of brokers. The first three nodes (two
-// brokers and the witness) store the replication log.
-func demoNames(brokers int) []string {
-	names := []string{"a", "b", demoWitness}
+// demoNodes returns the nodes of a demo cluster, ordered by shard. In each shard, the first three nodes (two brokers and
+// the witness) store the replication log. Shard 0 has the nodes a, b and w, shard 1 has a1, b1 and w1, and so on.
+func demoNodes(shards, brokers int) (nodes []*demoNode) {
+	letters := []string{"a", "b", demoWitness}
 	for i := minDemoBrokers; i < brokers; i++ {
-		names = append(names, string(rune('a'+i)))
+		letters = append(letters, string(rune('a'+i)))
 	}
-	return names
+	for shard := range shards {
+		for _, letter := range letters {
+			n := &demoNode{name: letter, shard: shard, witness: letter == demoWitness}
+			if shard > 0 {
+				n.name += strconv.Itoa(shard)
+			}
+			nodes = append(nodes, n)
+		}
+	}
+	return nodes
 }
 
 // demoListener is a listener that needs a different port on each node.
@@ -158,7 +170,7 @@ func makeDemoSecret(path string) error {
 
 // demoPorts assigns a free port to each listener of each node and saves the result at path. It reuses the
 // saved ports of a previous run if they are still free.
-func demoPorts(path string, brokers int, listeners []demoListener) (map[string]map[string]int, error) {
+func demoPorts(path string, nodes []*demoNode, listeners []demoListener) (map[string]map[string]int, error) {
 	before := map[string]map[string]int{}
 	b, err := os.ReadFile(path)
 	if err == nil {
@@ -176,10 +188,11 @@ func demoPorts(path string, brokers int, listeners []demoListener) (map[string]m
 		}
 	}()
 	ports := map[string]map[string]int{}
-	for _, node := range demoNames(brokers) {
+	for _, n := range nodes {
+		node := n.name
 		ports[node] = map[string]int{}
 		for _, l := range listeners {
-			if node == demoWitness && l.plugin != "" {
+			if n.witness && l.plugin != "" {
 				continue
 			}
 			port, hold, err := freePort(before[node][l.key()], l.key() == "gossip")

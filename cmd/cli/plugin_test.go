@@ -85,7 +85,7 @@ func TestDemoAssignsPortsToThirdPartyFrontends(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := &demo{dir: t.TempDir(), listeners: listeners}
+	d := &demo{dir: t.TempDir(), shards: 1, listeners: listeners}
 	if err := d.prepare(); err != nil {
 		t.Fatal(err)
 	}

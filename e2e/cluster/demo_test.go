@@ -27,27 +27,27 @@ const (
 	demoMessages        = 50
 )
 
-// demo is a "broker cluster demo" process, which runs three nodes.
+// demo is a "broker cluster demo" process, which runs three nodes for each shard.
 type demo struct {
 	t      *testing.T
 	cmd    *exec.Cmd
 	log    *harness.LogBuffer
-	nodes  map[string]demoNode
+	nodes  map[string]demoNode // by role; outside shard 0, the role is followed by the shard, as in "primary1"
 	exited chan struct{}
 }
 
 // demoNode is one entry in the file where the demo lists its nodes and their addresses.
 type demoNode struct {
 	Node, Role, SQS, STOMP, MQTT, Admin string
-	PID                                 int
+	PID, Shard                          int
 }
 
 // startDemo starts a demo with its data in dir and waits until it is up.
-func startDemo(t *testing.T, dir string) *demo {
+func startDemo(t *testing.T, dir string, args ...string) *demo {
 	t.Helper()
 	ports := filepath.Join(t.TempDir(), "ports.json")
 	d := &demo{t: t, log: new(harness.LogBuffer), nodes: map[string]demoNode{}, exited: make(chan struct{})}
-	d.cmd = exec.Command(os.Getenv(harness.BrokerVariable), "cluster", "demo", "--data", dir, "--ports-file", ports)
+	d.cmd = exec.Command(os.Getenv(harness.BrokerVariable), append([]string{"cluster", "demo", "--data", dir, "--ports-file", ports}, args...)...)
 	d.cmd.Stdout, d.cmd.Stderr = d.log, d.log
 	if err := d.cmd.Start(); err != nil {
 		t.Fatalf("start the demo: %v", err)
@@ -70,13 +70,18 @@ func startDemo(t *testing.T, dir string) *demo {
 	if err != nil {
 		t.Fatalf("the demo did not come up: %v\n%s", err, d.log)
 	}
+	want := []string{"primary", "standby", "witness"}
 	for _, n := range nodes {
+		if n.Shard > 0 {
+			n.Role += fmt.Sprint(n.Shard)
+			want = append(want, n.Role)
+		}
 		if _, known := d.nodes[n.Role]; known || n.PID == 0 || n.Admin == "" {
 			t.Fatalf("the demo lists the nodes %+v, want each to have a unique role, a PID and an admin address", nodes)
 		}
 		d.nodes[n.Role] = n
 	}
-	if got := slices.Sorted(maps.Keys(d.nodes)); !slices.Equal(got, []string{"primary", "standby", "witness"}) {
+	if got := slices.Sorted(maps.Keys(d.nodes)); !slices.Equal(got, slices.Sorted(slices.Values(want))) {
 		t.Fatalf("roles = %q, want primary, standby and witness", got)
 	}
 	return d
@@ -251,6 +256,35 @@ func checkDemoRestart(t *testing.T, d *demo, dir, queue string) {
 	code, out := clusterCommand(t, again.nodes["standby"].Admin, "handover", "-o", "name")
 	if code != 0 || !strings.Contains(out, again.nodes["standby"].Node+"\n") {
 		t.Errorf("handover exited with code %d, want code 0 and output that names the former standby; output: %s", code, out)
+	}
+}
+
+func TestDemoMessagesCrossShards(t *testing.T) {
+	d := startDemo(t, filepath.Join(t.TempDir(), "demo"), "--shards", "2")
+	home, other := d.nodes["standby"], d.nodes["standby1"]
+
+	sender := harness.DialSQS(t, &harness.Node{T: t, SQS: other.SQS})
+	queue := sender.CreateQueue(t, "orders", nil)
+	sender.CreateQueue(t, "orders.fifo", map[string]string{"FifoQueue": "true"})
+	for name, want := range map[string]bool{"orders": true, "orders.fifo": false} {
+		_, body, err := harness.Get(t, "http://"+home.Admin+"/api/v1/queues/"+name)
+		if err != nil || strings.Contains(string(body), `"shards":"all"`) != want {
+			t.Errorf("queue %s should be on all shards: %t; its description is %s (error %v)", name, want, body, err)
+		}
+	}
+	if _, err := sender.Send(harness.SQSSend{QueueUrl: queue, MessageBody: "far"}); err != nil {
+		t.Fatal(err)
+	}
+	drainThrough(t, home.SQS, queue, map[string]bool{"far": true})
+
+	subscriber := harness.DialMQTT(t, home.MQTT, harness.MQTTSession{ID: "subscriber"})
+	subscriber.Subscribe(t, "news", 1)
+	harness.DialMQTT(t, other.MQTT, harness.MQTTSession{ID: "publisher"}).MustPublish(t, harness.Publication{Topic: "news", Body: "hello", QoS: 1})
+	if got := subscriber.Next(t); string(got.Payload) != "hello" {
+		t.Errorf("received %q, want hello", got.Payload)
+	}
+	if code := d.stop(); code != 0 {
+		t.Errorf("the demo exited with code %d, want 0\n%s", code, d.log)
 	}
 }
 

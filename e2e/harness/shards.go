@@ -77,7 +77,7 @@ type Member struct {
 	paused  bool
 }
 
-// StartShards starts a cluster on loopback and waits until each shard is healthy. Shard 0 registers the shards by
+// StartShards starts a cluster on loopback and waits until each shard is healthy and active. Shard 0 registers the shards by
 // itself (cluster.shards). Every node gets the extra arguments.
 func StartShards(t *testing.T, shards int, args ...string) *Cluster {
 	t.Helper()
@@ -100,7 +100,28 @@ func startShards(t *testing.T, on network, shards int, args []string) *Cluster {
 	for _, s := range c.Shards {
 		s.AwaitHealthy()
 	}
+	c.AwaitActive(c.Shards...)
 	return c
+}
+
+// AwaitActive waits until the given shards reach each other, and each knows that all of them are active.
+func (c *Cluster) AwaitActive(shards ...*Shard) {
+	c.t.Helper()
+	for _, s := range shards {
+		s.await("the shards to be active", func() error {
+			var list admin.ShardList
+			err := s.Primary().get("/api/v1/shards", &list)
+			for _, other := range shards {
+				active := func(e admin.Shard) bool {
+					return e.Shard == other.Number && e.State == admin.ShardActive && e.Reachable
+				}
+				if !slices.ContainsFunc(list.Shards, active) {
+					return fmt.Errorf("shards %+v, error %v", list, err)
+				}
+			}
+			return nil
+		})
+	}
 }
 
 // NewShard prepares the nodes of a shard with the next number. It does not start them.
