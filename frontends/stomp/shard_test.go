@@ -19,6 +19,13 @@ func TestConformanceThroughAnotherShard(t *testing.T) {
 	suite.Run(t)
 }
 
+func TestTranscriptsThroughAnotherShard(t *testing.T) {
+	runTranscripts(t, func(t *testing.T, tune func(*core.Options)) (engine, home *core.Engine) {
+		c := routertest.New(t, 2, frontendtest.WithPlugins(New()), tune)
+		return c.Shard(1).Engine, c.Shard(0).Engine
+	})
+}
+
 // shardedPeer is a client that is connected to shard 1 of three.
 type shardedPeer struct {
 	*peer

@@ -2,6 +2,7 @@ package stomp
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -57,6 +58,12 @@ func (passwordAuth) Authenticate(_ context.Context, c plugins.Credentials) (core
 //
 // Message IDs and temporary destination tokens appear as [id N] in both input and output.
 func TestTranscripts(t *testing.T) {
+	runTranscripts(t, func(t *testing.T, tune func(*core.Options)) (_, _ *core.Engine) { return newEngine(t, tune), nil })
+}
+
+// runTranscripts runs each script with a new broker. If that broker is sharded, the script's own commands use its home
+// shard.
+func runTranscripts(t *testing.T, open func(*testing.T, func(*core.Options)) (engine, home *core.Engine)) {
 	paths, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(paths) == 0 {
 		t.Fatalf("no transcripts: %v", err)
@@ -64,9 +71,9 @@ func TestTranscripts(t *testing.T) {
 	for _, path := range paths {
 		t.Run(strings.TrimSuffix(filepath.Base(path), ".txt"), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := &fixture{t: t, clients: map[string]*client{}}
-				w.engine = newEngine(t, func(o *core.Options) { o.Access = w.access.Load })
-				w.client = w.engine.Client(core.Principal{Broker: true})
+				w, began := &fixture{t: t, clients: map[string]*client{}}, time.Now()
+				w.engine, w.home = open(t, func(o *core.Options) { o.Access = w.access.Load })
+				w.client, w.startup = cmp.Or(w.home, w.engine).Client(core.Principal{Broker: true}), time.Since(began)
 				defer w.stop()
 				datadriven.RunTest(t, path, w.run)
 			})
@@ -78,7 +85,9 @@ func TestTranscripts(t *testing.T) {
 type fixture struct {
 	t       *testing.T
 	access  atomic.Pointer[access.Policy]
-	engine  *core.Engine
+	engine  *core.Engine  // serves the STOMP clients
+	home    *core.Engine  // the home shard, if it is not engine
+	startup time.Duration // fake time that passed before the script began
 	client  *core.Client
 	ln      *frontendtest.PipeListener
 	cancel  context.CancelFunc
@@ -123,8 +132,14 @@ func (w *fixture) run(t *testing.T, d *datadriven.TestData) string {
 			delete(w.clients, name)
 		}
 	}
-	return w.normalize(out)
+	return clockTimestamps.ReplaceAllStringFunc(w.normalize(out), func(header string) string {
+		ms, _ := strconv.ParseInt(strings.TrimPrefix(header, "timestamp:"), 10, 64)
+		return fmt.Sprint("timestamp:", ms-w.startup.Milliseconds())
+	})
 }
+
+// clockTimestamps matches the timestamp headers that come from the fake clock.
+var clockTimestamps = regexp.MustCompile(`timestamp:9\d{11}\b`)
 
 func sortedKeys[V any](m map[string]V) []string {
 	var keys []string
@@ -174,6 +189,9 @@ func (w *fixture) command(t *testing.T, d *datadriven.TestData) string {
 		}
 		w.access.Store(p)
 		w.engine.Reauthorize()
+		if w.home != nil {
+			w.home.Reauthorize()
+		}
 	case "declare":
 		return w.declare(d)
 	case "delete":
@@ -284,6 +302,7 @@ func (w *fixture) publish(d *datadriven.TestData) string {
 			m.ContentType = value
 		case name == "ttl":
 			m.TTL, _ = time.ParseDuration(value)
+			m.TTL -= w.startup // keeps the expires header the same however long the broker took to start
 		case isProperty:
 			m.Attributes = append(m.Attributes, core.Attribute{Kind: core.AttributeProperty, Name: name, Value: []byte(value)})
 		default:
