@@ -25,7 +25,7 @@ import (
 // Timeouts and polling interval of the demo.
 const (
 	demoStartTimeout   = time.Minute
-	demoStopTimeout    = 10 * time.Second
+	demoStopTimeout    = 10 * time.Second // for each shard
 	demoPoll           = 50 * time.Millisecond
 	demoRequestTimeout = 2 * time.Second
 )
@@ -429,7 +429,7 @@ func (d *demo) reportExit(n *demoNode) {
 
 // stop shuts down the nodes. It stops the witnesses last, so that the brokers' pending writes can still reach a quorum.
 func (d *demo) stop() error {
-	ctx, cancel := context.WithTimeout(context.Background(), demoStopTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), demoStopTimeout*time.Duration(d.shards))
 	defer cancel()
 	var errs []error
 	for _, witness := range []bool{false, true} {
