@@ -57,6 +57,7 @@ type Op struct {
 	Receipt    string        `json:",omitempty"`
 	Sequence   uint64        `json:",omitempty"` // FIFO sequence number
 	Visibility time.Duration `json:",omitempty"` // visibility timeout of a receive
+	Session    bool          `json:",omitempty"` // the received message is leased for as long as the connection lasts
 	Epoch      uint64        `json:",omitempty"` // epoch reported by the primary
 	Rejection  string        `json:",omitempty"` // error response, if rejected
 
@@ -233,7 +234,8 @@ func (s *history) lastFaultEnd(before int64) int64 {
 
 // mustHaveDeleted reports whether the delete request d definitely removed its message.
 //
-// On a FIFO queue, a successful response is proof, because the queue rejects stale receipt handles.
+// On a FIFO queue, a successful response is proof, because the queue rejects stale receipt handles. It is also proof for
+// a session lease, because the broker must close a connection that has lost its leases.
 //
 // On a standard queue, a delete with a stale handle succeeds but removes nothing. Success is therefore proof only if
 // the handle is known to be the newest.
@@ -249,7 +251,7 @@ func (s *history) mustHaveDeleted(d *Op) bool {
 	switch {
 	case r == nil:
 		return false
-	case d.FIFO():
+	case d.FIFO() || r.Session:
 		return true
 	case d.wallReturn() >= r.leaseExpiry():
 		return false

@@ -244,6 +244,11 @@ func invalidHistories() map[string]invalidHistory {
 			h.send("a").receive("a", "1").delete("a", "1").advance(syntheticLease)
 			h.receive("a", "2").delete("a", "2")
 		}, "received after its delete"},
+		"redelivered after an ACK": {func(h *historyBuilder) {
+			h.send("a").receive("a", "1")
+			h.last().Visibility, h.last().Session = 0, true
+			h.delete("a", "1").receive("a", "2").delete("a", "2")
+		}, "received after its delete"},
 		"redelivered after delete (model check)": {func(h *historyBuilder) {
 			h.send("a").receive("a", "1").delete("a", "1").advance(syntheticLease)
 			h.receive("a", "2").delete("a", "2")
