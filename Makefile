@@ -88,6 +88,10 @@ soak: deps ## run the long crash, fault and fuzz tests (over two hours; select w
 .PHONY: conformance
 conformance: deps build ## test with third-party clients and suites, and compare with other brokers
 	.ci/with-clients $(GO) test -count=1 -v -timeout 30m ./e2e/clients -run 'Boto3|Celery|SDK|SQSConsumer|CommandLine|STOMPClient|MQTTClient'
+	for shard in 0 1; do \
+		LEASEMQ_ENTRY_SHARD=$$shard .ci/with-clients $(GO) test -count=1 -parallel 1 -timeout 30m ./e2e/clients \
+			-run 'Boto3|Celery|SDK|SQSConsumer|CommandLine|STOMPClient' -skip ElasticMQ || exit 1; \
+	done
 	.ci/stompjs
 	.ci/mqtt
 	.ci/jms

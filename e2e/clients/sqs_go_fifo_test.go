@@ -36,7 +36,7 @@ func bodiesOf(messages []types.Message) []string {
 }
 
 func TestGoSDKFIFOKeepsOrderAndLocksGroups(t *testing.T) {
-	s := newSDK(t, harness.StartNode(t, "--memory"))
+	s := newSDK(t, startBroker(t))
 	queue := s.create("q.fifo", map[string]string{"FifoQueue": "true", "ContentBasedDeduplication": "true"})
 	last := ""
 	for i := range 5 {
@@ -77,7 +77,7 @@ func TestGoSDKFIFOKeepsOrderAndLocksGroups(t *testing.T) {
 }
 
 func TestGoSDKFIFODeduplicates(t *testing.T) {
-	s := newSDK(t, harness.StartNode(t, "--memory"))
+	s := newSDK(t, startBroker(t))
 	queue := s.create("q.fifo", map[string]string{"FifoQueue": "true"})
 	first := s.sendTo(queue, "g", "d", "one")
 	second := s.sendTo(queue, "g", "d", "two")
@@ -102,7 +102,7 @@ func TestGoSDKFIFODeduplicates(t *testing.T) {
 }
 
 func TestGoSDKFIFOBatchKeepsOrder(t *testing.T) {
-	s := newSDK(t, harness.StartNode(t, "--memory"))
+	s := newSDK(t, startBroker(t))
 	queue := s.create("q.fifo", map[string]string{"FifoQueue": "true"})
 	var want []string
 	for b := range 3 {
@@ -138,7 +138,7 @@ func TestGoSDKFIFOBatchKeepsOrder(t *testing.T) {
 func TestGoSDKDeadLetters(t *testing.T) {
 	for _, suffix := range []string{"", ".fifo"} {
 		t.Run("q"+suffix, func(t *testing.T) {
-			s := newSDK(t, harness.StartNode(t, "--memory"))
+			s := newSDK(t, startBroker(t))
 			attributes := map[string]string{}
 			if suffix != "" {
 				attributes["FifoQueue"] = "true"
@@ -185,7 +185,7 @@ func TestGoSDKDeadLetters(t *testing.T) {
 }
 
 func TestGoSDKErrorsAreExact(t *testing.T) {
-	s := newSDK(t, harness.StartNode(t, "--memory"))
+	s := newSDK(t, startBroker(t))
 	queue, fifo := s.create("q", nil), s.create("q.fifo", map[string]string{"FifoQueue": "true"})
 	entry := func(id string) types.SendMessageBatchRequestEntry {
 		return types.SendMessageBatchRequestEntry{Id: &id, MessageBody: aws.String("x")}

@@ -176,7 +176,7 @@ func md5OfAttributes(attributes map[string]types.MessageAttributeValue) string {
 }
 
 func TestGoSDKQueues(t *testing.T) {
-	n := harness.StartNode(t, "--memory")
+	n := startBroker(t)
 	s := newSDK(t, n)
 	url := s.create("jobs", map[string]string{"DelaySeconds": "0", "VisibilityTimeout": "7"})
 	if want := n.URL() + "/000000000000/jobs"; *url != want {
@@ -228,7 +228,7 @@ func TestGoSDKQueues(t *testing.T) {
 }
 
 func TestGoSDKListsQueuesInPages(t *testing.T) {
-	s := newSDK(t, harness.StartNode(t, "--memory"))
+	s := newSDK(t, startBroker(t))
 	var want []string
 	for i := range 25 {
 		want = append(want, *s.create(fmt.Sprintf("list-%02d", i), nil))
@@ -254,7 +254,7 @@ func TestGoSDKListsQueuesInPages(t *testing.T) {
 }
 
 func TestGoSDKMessageRoundTrip(t *testing.T) {
-	s := newSDK(t, harness.StartNode(t, "--memory"))
+	s := newSDK(t, startBroker(t))
 	queue := s.create("q", nil)
 	body := "äöü€😀 <a href=\"x\">&amp;</a> \\ \t\r\n \u2028 end"
 	attributes := map[string]types.MessageAttributeValue{
@@ -309,7 +309,7 @@ func TestGoSDKMessageRoundTrip(t *testing.T) {
 }
 
 func TestGoSDKFiltersAttributes(t *testing.T) {
-	s := newSDK(t, harness.StartNode(t, "--memory"))
+	s := newSDK(t, startBroker(t))
 	queue := s.create("q", map[string]string{"VisibilityTimeout": "0"})
 	value := func(v string) types.MessageAttributeValue {
 		return types.MessageAttributeValue{DataType: aws.String("String"), StringValue: aws.String(v)}
@@ -344,7 +344,7 @@ func TestGoSDKFiltersAttributes(t *testing.T) {
 }
 
 func TestGoSDKBatches(t *testing.T) {
-	s := newSDK(t, harness.StartNode(t, "--memory"))
+	s := newSDK(t, startBroker(t))
 	queue := s.create("q", nil)
 	var entries []types.SendMessageBatchRequestEntry
 	for i := range 10 {
@@ -388,7 +388,7 @@ func TestGoSDKBatches(t *testing.T) {
 }
 
 func TestGoSDKDelaysAndLongPolls(t *testing.T) {
-	s := newSDK(t, harness.StartNode(t, "--memory"))
+	s := newSDK(t, startBroker(t))
 	queue := s.create("q", nil)
 	began := time.Now()
 	if _, err := s.SendMessage(t.Context(), &sqs.SendMessageInput{QueueUrl: queue, MessageBody: aws.String("late"), DelaySeconds: 1}); err != nil {
@@ -422,7 +422,7 @@ func TestGoSDKDelaysAndLongPolls(t *testing.T) {
 }
 
 func TestGoSDKVisibility(t *testing.T) {
-	s := newSDK(t, harness.StartNode(t, "--memory"))
+	s := newSDK(t, startBroker(t))
 	queue := s.create("q", map[string]string{"VisibilityTimeout": "1"})
 	s.sendText(queue, "x")
 	first := s.receiveAll(queue, 1)[0]
@@ -450,7 +450,7 @@ func TestGoSDKVisibility(t *testing.T) {
 }
 
 func TestGoSDKPurges(t *testing.T) {
-	s := newSDK(t, harness.StartNode(t, "--memory"))
+	s := newSDK(t, startBroker(t))
 	queue := s.create("q", nil)
 	for range 5 {
 		s.sendText(queue, "x")

@@ -16,7 +16,7 @@ func startWithAccessKey(t *testing.T) *harness.Node {
 	if err := os.WriteFile(secret, []byte("test\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	return harness.StartNode(t, "--memory", "--set", "sqs.access_keys=[{id: test, secret_file: "+secret+"}]")
+	return startBroker(t, "--set", "sqs.access_keys=[{id: test, secret_file: "+secret+"}]")
 }
 
 // TestSignedOldBoto3 tests signature verification for requests in the SQS Query protocol.

@@ -17,27 +17,27 @@ import (
 func TestOldBoto3(t *testing.T) {
 	python := harness.Program(t, "LEASEMQ_PYTHON_OLD", "/usr/bin/python3")
 	harness.NeedModule(t, python, "boto3")
-	harness.RunScript(t, harness.StartNode(t, "--memory"), python, filepath.Join("testdata", "python", "client.py"), "query")
+	harness.RunScript(t, startBroker(t), python, filepath.Join("testdata", "python", "client.py"), "query")
 }
 
 // TestNewBoto3 tests the broker with a recent boto3 version, which uses the SQS JSON protocol.
 func TestNewBoto3(t *testing.T) {
 	python := harness.Program(t, "LEASEMQ_PYTHON_NEW", filepath.Join("..", "..", ".cache", "venv", "bin", "python"))
 	harness.NeedModule(t, python, "boto3")
-	harness.RunScript(t, harness.StartNode(t, "--memory"), python, filepath.Join("testdata", "python", "client.py"), "json")
+	harness.RunScript(t, startBroker(t), python, filepath.Join("testdata", "python", "client.py"), "json")
 }
 
 // TestOldCelery runs an old version of Celery, which creates its own queue. That version speaks AWS Query, the older
 // SQS protocol, and uses pycurl for HTTP.
 func TestOldCelery(t *testing.T) {
 	t.Parallel() // This test spends most of its time waiting.
-	runCelery(t, harness.StartNode(t, "--memory"), oldCelery(t), "auto")
+	runCelery(t, startBroker(t), oldCelery(t), "auto")
 }
 
 // TestNewCelery runs a Celery version that uses the JSON protocol.
 func TestNewCelery(t *testing.T) {
 	t.Parallel()
-	runCelery(t, harness.StartNode(t, "--memory"), newCelery(t), "auto")
+	runCelery(t, startBroker(t), newCelery(t), "auto")
 }
 
 func oldCelery(t *testing.T) string {
@@ -68,7 +68,7 @@ func runCelery(t *testing.T, n *harness.Node, python, queue string) {
 func TestJavaScriptSDK(t *testing.T) {
 	node := harness.Program(t, "LEASEMQ_NODE", "node")
 	harness.NeedPackage(t, "@aws-sdk/client-sqs")
-	harness.RunScript(t, harness.StartNode(t, "--memory"), node, filepath.Join("testdata", "js", "client_sqs.mjs"))
+	harness.RunScript(t, startBroker(t), node, filepath.Join("testdata", "js", "client_sqs.mjs"))
 }
 
 // TestSQSConsumer tests the broker with the npm package sqs-consumer.
@@ -76,7 +76,7 @@ func TestSQSConsumer(t *testing.T) {
 	node := harness.Program(t, "LEASEMQ_NODE", "node")
 	harness.NeedPackage(t, "@aws-sdk/client-sqs")
 	harness.NeedPackage(t, "sqs-consumer")
-	harness.RunScript(t, harness.StartNode(t, "--memory"), node, filepath.Join("testdata", "js", "sqs_consumer.mjs"))
+	harness.RunScript(t, startBroker(t), node, filepath.Join("testdata", "js", "sqs_consumer.mjs"))
 }
 
 // awsCLI runs the AWS CLI against a broker.
@@ -115,7 +115,7 @@ func (c *awsCLI) try(args ...string) (stdout, stderr []byte, err error) {
 
 // TestAWSCommandLine drives the broker with the AWS CLI.
 func TestAWSCommandLine(t *testing.T) {
-	c := &awsCLI{t: t, binary: harness.Program(t, "LEASEMQ_AWS", filepath.Join("..", "..", ".cache", "venv", "bin", "aws")), n: harness.StartNode(t, "--memory")}
+	c := &awsCLI{t: t, binary: harness.Program(t, "LEASEMQ_AWS", filepath.Join("..", "..", ".cache", "venv", "bin", "aws")), n: startBroker(t)}
 	var queue struct{ QueueUrl string }
 	c.run(&queue, "create-queue", "--queue-name", "orders", "--attributes", "VisibilityTimeout=60,DelaySeconds=0")
 	if want := c.n.URL() + "/000000000000/orders"; queue.QueueUrl != want {

@@ -94,8 +94,7 @@ func runSTOMPScript(t *testing.T, name string, args ...string) {
 //   - STOMP_RELAY_PORT and STOMP_RELAY_WS point to proxies that keep working after the restart.
 func runAcrossRestart(t *testing.T, w endpoints, name string, args ...string) {
 	t.Helper()
-	data := t.TempDir()
-	n := harness.StartNode(t, "--data", data)
+	n, restart := startDurableBroker(t)
 	tcp, ws := newRelay(t, w.tcp(n)), newRelay(t, w.ws(n))
 	_, port, _ := net.SplitHostPort(w.tcp(n))
 	_, relayPort, _ := net.SplitHostPort(tcp.address())
@@ -119,8 +118,7 @@ func runAcrossRestart(t *testing.T, w endpoints, name string, args ...string) {
 	for lines := bufio.NewScanner(stdout); lines.Scan(); {
 		out.WriteString(lines.Text() + "\n")
 		if lines.Text() == "RESTART" {
-			n.Kill()
-			n = harness.StartNode(t, "--data", data)
+			n = restart()
 			tcp.target.Store(w.tcp(n))
 			ws.target.Store(w.ws(n))
 			_, _ = io.WriteString(stdin, "\n") // ignore the error: the script may have exited, which Wait reports
