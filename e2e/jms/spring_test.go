@@ -44,50 +44,7 @@ func testSpringFailovers(t *testing.T, libraries string) {
 		primary = awaitPrimary(t, brokers)
 		t.Logf("kill %d: %d sent, %d received", kill, app.count("sent"), app.count("received"))
 	}
-	app.awaitProgress(t, 200)
-	app.advance(t)
-	await(t, "the senders to stop", func() bool { return app.count("stopped") > 0 })
-	await(t, "the listeners to empty the queue", func() bool { return queueStats(t, primary, "orders").Messages == 0 })
-	app.advance(t)
-	await(t, "the application to exit", func() bool { return app.count("exited") > 0 })
-	must(t, app.err)
-
-	sent, received := app.bodies["sent"], app.bodies["received"]
-	ledger, deadLetters := drain(t, primary, "ledger"), drain(t, primary, "ActiveMQ.DLQ")
-	var orders int
-	var lost, duplicated, unprocessed []string
-	for body := range sent {
-		copies := ledger[body]
-		if strings.HasPrefix(body, "orders-") {
-			orders++
-			copies = min(received[body], 1) // A redelivery is legitimate if a kill loses the acknowledgement.
-		}
-		if copies == 0 {
-			lost = append(lost, body)
-		} else if copies > 1 {
-			duplicated = append(duplicated, body)
-		}
-	}
-	// The client dead-letters a redelivery of a message that it has already processed. No other message belongs there.
-	for body := range deadLetters {
-		if received[body] == 0 {
-			unprocessed = append(unprocessed, body)
-		}
-	}
-	for problem, bodies := range map[string][]string{
-		"were lost": lost, "were stored more than once": duplicated, "were dead-lettered without reaching a listener": unprocessed,
-	} {
-		if len(bodies) > 0 {
-			t.Errorf("%d messages %s, including %q", len(bodies), problem, bodies[:min(len(bodies), 10)])
-		}
-	}
-	for queue, want := range map[string]int{"orders": orders, "ledger": len(sent) - orders} {
-		if got := queueStats(t, primary, queue).Arrived; got != want {
-			t.Errorf("queue %s stored %d messages for %d acknowledged sends", queue, got, want)
-		}
-	}
-	t.Logf("%d orders, %d redelivered to a listener, %d suppressed redeliveries in ActiveMQ.DLQ; %d ledger messages",
-		orders, app.count("received")-len(received), len(deadLetters), len(ledger))
+	app.verify(t, primary.Node)
 }
 
 // springApplication is a running testdata/SpringApplication.java.
@@ -163,16 +120,65 @@ func (a *springApplication) awaitProgress(t *testing.T, n int) {
 	await(t, "the application to send and receive", func() bool { return a.count("sent") >= sent && a.count("received") >= received })
 }
 
+// verify stops the application, and checks that each acknowledged send was stored exactly once.
+func (a *springApplication) verify(t *testing.T, n *harness.Node) {
+	t.Helper()
+	a.awaitProgress(t, 200)
+	a.advance(t)
+	await(t, "the senders to stop", func() bool { return a.count("stopped") > 0 })
+	await(t, "the listeners to empty the queue", func() bool { return queueStats(t, n, "orders").Messages == 0 })
+	a.advance(t)
+	await(t, "the application to exit", func() bool { return a.count("exited") > 0 })
+	must(t, a.err)
+
+	sent, received := a.bodies["sent"], a.bodies["received"]
+	ledger, deadLetters := drain(t, n, "ledger"), drain(t, n, "ActiveMQ.DLQ")
+	var orders int
+	var lost, duplicated, unprocessed []string
+	for body := range sent {
+		copies := ledger[body]
+		if strings.HasPrefix(body, "orders-") {
+			orders++
+			copies = min(received[body], 1) // A redelivery is legitimate if a kill loses the acknowledgement.
+		}
+		if copies == 0 {
+			lost = append(lost, body)
+		} else if copies > 1 {
+			duplicated = append(duplicated, body)
+		}
+	}
+	// The client dead-letters a redelivery of a message that it has already processed. No other message belongs there.
+	for body := range deadLetters {
+		if received[body] == 0 {
+			unprocessed = append(unprocessed, body)
+		}
+	}
+	for problem, bodies := range map[string][]string{
+		"were lost": lost, "were stored more than once": duplicated, "were dead-lettered without reaching a listener": unprocessed,
+	} {
+		if len(bodies) > 0 {
+			t.Errorf("%d messages %s, including %q", len(bodies), problem, bodies[:min(len(bodies), 10)])
+		}
+	}
+	for queue, want := range map[string]int{"orders": orders, "ledger": len(sent) - orders} {
+		if got := queueStats(t, n, queue).Arrived; got != want {
+			t.Errorf("queue %s stored %d messages for %d acknowledged sends", queue, got, want)
+		}
+	}
+	t.Logf("%d orders, %d redelivered to a listener, %d suppressed redeliveries in ActiveMQ.DLQ; %d ledger messages",
+		orders, a.count("received")-len(received), len(deadLetters), len(ledger))
+}
+
 type storedCounts struct {
 	Messages int // currently in the queue
 	Arrived  int // stored since the queue was created
 }
 
 // queueStats returns the message counts of a queue. They are zero if the queue does not exist.
-func queueStats(t *testing.T, m *member, queue string) storedCounts {
+func queueStats(t *testing.T, n *harness.Node, queue string) storedCounts {
 	t.Helper()
 	var q struct{ Stats storedCounts }
-	status, body, err := harness.Get(t, "http://"+m.Admin+"/api/v1/queues/"+queue)
+	status, body, err := harness.Get(t, "http://"+n.Admin+"/api/v1/queues/"+queue)
 	must(t, err)
 	if status == http.StatusNotFound {
 		return storedCounts{}
@@ -184,10 +190,10 @@ func queueStats(t *testing.T, m *member, queue string) storedCounts {
 }
 
 // drain receives all messages of a queue over STOMP, and returns the number of copies of each body.
-func drain(t *testing.T, m *member, queue string) map[string]int {
+func drain(t *testing.T, n *harness.Node, queue string) map[string]int {
 	t.Helper()
-	stored := queueStats(t, m, queue).Messages
-	client := harness.DialSTOMP(t, m.STOMP, "login", clusterUser, "passcode", clusterPassword)
+	stored := queueStats(t, n, queue).Messages
+	client := harness.DialSTOMP(t, n.STOMP, "login", clusterUser, "passcode", clusterPassword)
 	client.Subscribe(t, queue, "auto")
 	copies := map[string]int{}
 	for range stored {
