@@ -81,9 +81,10 @@ func TestCountsAreSumsAndNeverSilentlyPartial(t *testing.T) {
 	f.receive(2, "q", 1)
 	f.must(f.tryDeclare(1, "internal/x", core.DefaultQueueConfig(core.KindStandard)))
 	f.send(1, "internal/x", "d")
+	oldest := min(f.local(1, "q").OldestAt, f.local(2, "q").OldestAt) // each shard has its own clock
 	for via := range 3 {
 		got, err := f.Client(via).Stats(t.Context(), "q")
-		if err != nil || got.Messages != 3 || got.Ready != 2 || got.InFlight != 1 || got.Bytes != 5 || got.OldestAt != f.local(1, "q").OldestAt {
+		if err != nil || got.Messages != 3 || got.Ready != 2 || got.InFlight != 1 || got.Bytes != 5 || got.OldestAt != oldest {
 			t.Errorf("through shard %d: got %+v, %v", via, got, err)
 		}
 		if got, err = f.Client(via).Stats(t.Context(), "internal/x"); err != nil || got.Messages != 1 {
