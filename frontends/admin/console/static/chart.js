@@ -35,15 +35,22 @@ export const messageCharts = () => [
 // hour, and later calls fetch only new samples.
 export function historyPoller(endpoint, charts) {
   let samples = [];
+  let shard; // the shard that the samples describe
   return async (signal) => {
     const last = samples.at(-1);
     const response = await get(endpoint, { since: last?.time }, signal);
+    const changed = last && response.shard !== shard;
+    shard = response.shard;
+    if (changed) {
+      samples = []; // a load balancer has chosen another shard, so the next call fetches that shard's whole history
+      return;
+    }
     const added = response.samples.map((s) => ({ ...s, at: Date.parse(s.time) / 1000 })).filter((s) => !last || s.at > last.at);
     const end = Math.max(now() / 1000, added.at(-1)?.at ?? 0);
     samples = [...samples, ...added].filter((s) => s.at >= end - maxWindow);
     const start = Math.min(end - minWindow, samples[0]?.at ?? end);
     const points = withGaps(samples, response.interval_seconds, end);
-    for (const c of charts) c.update({ points, start, end, shard: response.shard });
+    for (const c of charts) c.update({ points, start, end, shard });
   };
 }
 
