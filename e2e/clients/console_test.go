@@ -14,13 +14,7 @@ import (
 // To review the design, set LEASEMQ_SCREENSHOTS to a directory. The test then saves screenshots of every page there.
 func TestConsoleInABrowser(t *testing.T) {
 	t.Parallel() // This test spends most of its time waiting.
-	node := harness.Program(t, "LEASEMQ_NODE", "node")
-	chromium := os.Getenv("LEASEMQ_CHROMIUM")
-	if chromium == "" {
-		harness.Unavailable(t, "no browser found; set LEASEMQ_CHROMIUM")
-	}
-	harness.NeedPackage(t, "playwright-core")
-	harness.NeedPackage(t, "axe-core")
+	browse := consoleScript(t)
 	const settings = `admin:
   roles: { admin: [ann], monitor: [bob] }
   tokens: [{ name: ann, secret: token-of-the-admin }, { name: bob, secret: token-of-the-monitor }]
@@ -37,7 +31,34 @@ func TestConsoleInABrowser(t *testing.T) {
 	defer demo.Stop()
 	secured := harness.StartNode(t, "--memory", "--config", writeConsoleConfig(t, settings))
 	n := harness.StartNode(t, "--data", t.TempDir(), "--config", writeConsoleConfig(t, policies))
-	harness.RunScript(t, n, node, filepath.Join("testdata", "js", "console.mjs"), chromium, "http://"+n.Admin, "http://"+secured.Admin, clusterPorts)
+	browse(n, "http://"+secured.Admin, clusterPorts)
+}
+
+func TestConsoleShowsShards(t *testing.T) {
+	t.Parallel()
+	browse := consoleScript(t)
+	c := harness.StartShards(t, 1)
+	s, n := c.StartShard(), c.Shards[0].Standby().Node
+	harness.CLI(t, n, "queue", "create", "pinned")
+	harness.CLI(t, n, "queue", "create", "spread", "--shards", "all")
+	browse(n, "--new-shard")
+	s.Kill()
+	browse(n, "--lost-shard")
+}
+
+// consoleScript returns a function that runs the browser script against the console of a node.
+func consoleScript(t *testing.T) func(n *harness.Node, args ...string) {
+	node := harness.Program(t, "LEASEMQ_NODE", "node")
+	chromium := os.Getenv("LEASEMQ_CHROMIUM")
+	if chromium == "" {
+		harness.Unavailable(t, "no browser found; set LEASEMQ_CHROMIUM")
+	}
+	harness.NeedPackage(t, "playwright-core")
+	harness.NeedPackage(t, "axe-core")
+	return func(n *harness.Node, args ...string) {
+		t.Helper()
+		harness.RunScript(t, n, node, append([]string{filepath.Join("testdata", "js", "console.mjs"), chromium, "http://" + n.Admin}, args...)...)
+	}
 }
 
 // writeConsoleConfig writes a configuration file and returns its path.

@@ -55,6 +55,8 @@ func TestShardIsAddedAndDrainedFromAnyNode(t *testing.T) {
 		requireContains(t, runOn(t, witness, "shard", "add", "1"), "shard 1 is active; partitions: 1")
 	}
 	awaitOutput(t, home, "shard 1 differs from shard 0 in policies", "shard", "ls")
+	runOn(t, home, "topic", "bind", "news/#", "jobs")
+	requireContains(t, runOn(t, node, "topic", "ls"), "news/#")
 	runOn(t, node, "pub", "jobs", "hello")
 	awaitOutput(t, home, `placement +shard 0, shard 1\s+created.*\s+messages +1 `, "queue", "show", "jobs")
 	requireContains(t, metricsOf(t, s.Primary()), `broker_shard_info{number="1",shard="1",state="active"} 1`)

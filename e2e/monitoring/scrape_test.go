@@ -72,6 +72,49 @@ func TestPrometheusMonitorsRealBrokers(t *testing.T) {
 	await(t, func() error { return wantAlerts(p, append(remaining, "trio:NoPrimary", "solo:Down")...) })
 }
 
+func TestPrometheusMonitorsShards(t *testing.T) {
+	requireConformance(t)
+	c := harness.StartShards(t, 2)
+	var nodes []*harness.Node
+	for _, s := range c.Shards {
+		for _, m := range s.Members {
+			nodes = append(nodes, m.Node)
+		}
+	}
+	p := startPrometheus(t, map[string][]*harness.Node{"sharded": nodes})
+	harness.CLI(t, nodes[0], "queue", "create", "orders", "--shards", "all")
+	for _, s := range c.Shards {
+		harness.CLI(t, s.Primary().Node, "pub", "orders", "hello")
+		harness.DialSTOMP(t, s.Primary().STOMP).Subscribe(t, "orders", "client-individual", "selector", "color = 'none'")
+	}
+	expand := strings.NewReplacer("$__rate_interval", "1m", "$cluster", "sharded", "$queue", ".*")
+	await(t, func() (err error) {
+		for _, panel := range readDashboard(t).Panels {
+			for _, target := range panel.Targets {
+				query := expand.Replace(target.Expr)
+				if regexp.MustCompile(`broker_messages_stored|broker_queue_consumers|topk.*"ready"`).MatchString(query) {
+					query += " == 2" // one on each shard
+				} else if !isShardQuery(query) {
+					continue
+				}
+				if !p.hasData(query) {
+					err = errors.Join(err, fmt.Errorf("panel %q has no data for %s", panel.Title, query))
+				}
+			}
+		}
+		return errors.Join(err, wantAlerts(p))
+	})
+
+	c.Shards[1].Primary().Kill()
+	c.Shards[1].Members[2].Kill()
+	await(t, func() error {
+		return wantAlerts(p, "sharded:NodeDown", "sharded:ClusterProblems", "sharded:NoPrimary", "sharded:ShardUnreachable")
+	})
+}
+
+// isShardQuery reports whether a query uses metrics that only a cluster with several shards exports.
+func isShardQuery(query string) bool { return strings.Contains(query, "broker_shard_") }
+
 // wantAlerts returns an error unless exactly the given alerts are pending or firing. It ignores the two alerts that
 // depend on the disk of the test machine.
 func wantAlerts(p prometheus, want ...string) error {
@@ -88,7 +131,7 @@ func wantAlerts(p prometheus, want ...string) error {
 func checkAlertMetrics(p prometheus) (err error) {
 	for _, r := range readRules(p.t) {
 		for _, s := range selectors(r.Expr) {
-			if !p.hasData(s[1] + `{leasemq_cluster="trio"}`) {
+			if !isShardQuery(s[1]) && !p.hasData(s[1]+`{leasemq_cluster="trio"}`) {
 				err = errors.Join(err, fmt.Errorf("%s uses the missing metric %s", r.Alert, s[1]))
 			}
 		}
@@ -122,7 +165,7 @@ func checkDashboard(p prometheus, cluster string) (err error) {
 	}
 	for _, panel := range d.Panels {
 		for _, target := range panel.Targets {
-			want := cluster != "solo" || !strings.Contains(target.Expr, "broker_cluster_")
+			want := !isShardQuery(target.Expr) && (cluster != "solo" || !strings.Contains(target.Expr, "broker_cluster_"))
 			if query := expand(target.Expr); p.hasData(query) != want {
 				err = errors.Join(err, fmt.Errorf("panel %q: has data = %v, want %v: %s", panel.Title, !want, want, query))
 			}

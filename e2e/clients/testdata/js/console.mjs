@@ -1,6 +1,7 @@
 // Tests the web console in a browser.
 //
 // usage: console.mjs CHROMIUM URL SECURED_URL CLUSTER_PORTS_FILE
+//        console.mjs CHROMIUM URL --new-shard|--lost-shard
 import assert from "node:assert/strict";
 import { existsSync, readFileSync } from "node:fs";
 import { connect } from "node:net";
@@ -121,6 +122,39 @@ async function checkCluster() {
   await removed.waitFor({ state: "detached" });
 }
 
+// checkNewShard adds shard 1, and moves the queue "pinned" to it.
+async function checkNewShard() {
+  await page.goto(`${url}/console/#/shards`);
+  await button("Add").click();
+  await submit("Add shard", "add shard");
+  await button("Drain").waitFor();
+  await page.goto(`${url}/console/#/queues/pinned/settings`);
+  await page.getByLabel("Shards", { exact: true }).fill("1");
+  await button("Save").click();
+  await page.getByText("A standard queue on shards 0, 1, with new messages going to shard 1.").waitFor();
+  await api("queues/pinned/messages", { messages: [{ body: "a" }, { body: "b" }] });
+  await metric("Ready", "2");
+  await page.getByRole("link", { name: "Shards", exact: true }).click();
+  await page.getByRole("row", { name: /^1 active [ab]1 yes 2 2/ }).waitFor();
+  await accessible("the shards");
+  await page.getByRole("link", { name: "Overview", exact: true }).click();
+  await page.getByText("Queued messages on shard 0").waitFor();
+  await metric("Ready", "2");
+}
+
+// checkLostShard expects that shard 1 is down.
+async function checkLostShard() {
+  await page.goto(`${url}/console/#/queues`);
+  await page.getByRole("row", { name: "pinned standard 0, 1 ≥ 0" }).waitFor();
+  await accessible("the queues without a shard");
+  await page.getByRole("link", { name: "View the shards" }).click();
+  await page.getByRole("row", { name: /^1 active \S+ no – –/ }).waitFor();
+  await accessible("the shards without a shard");
+  await page.getByRole("link", { name: "Overview", exact: true }).click();
+  await metric("Ready", "≥ 0");
+  await accessible("the overview without a shard");
+}
+
 async function create(name, deadLetterQueue = "") {
   await page.goto(`${url}/console/#/queues`);
   await button("Add a new queue").click();
@@ -131,7 +165,7 @@ async function create(name, deadLetterQueue = "") {
   await heading(name);
 }
 
-try {
+async function checkAllPages() {
   await page.goto(url);
   await heading("Overview");
   await page.getByRole("heading", { name: "Getting started" }).waitFor();
@@ -326,6 +360,10 @@ try {
 
   await checkCluster();
   step("a broker is removed from the cluster");
+}
+
+try {
+  await ({ "--new-shard": checkNewShard, "--lost-shard": checkLostShard }[process.argv[4]] ?? checkAllPages)();
 } catch (err) {
   console.log(await page.locator("body").innerText().catch(() => "the page cannot be read"));
   throw err;
