@@ -12,13 +12,6 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-const (
-	statsMethod        method[queueRef, core.QueueStats] = 179
-	preparePurgeMethod method[queueRef, purgeCall]       = 180
-	purgeMethod        method[purgeCall, none]           = 181
-	peekMethod         method[peekCall, peekResult]      = 182
-)
-
 // purgeTimeout is how long a partition accepts a purge after it has reported its state.
 const purgeTimeout = 3 * time.Second
 

@@ -9,66 +9,13 @@ import (
 
 	"github.com/leasemq/broker/cluster/link"
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/message"
 )
 
-// A method is a kind of call between shards. Its value identifies it on a link, and must never be reused.
+// A method is a kind of call between shards. Its value identifies it on a link; see methods.go.
 type method[In, Out any] link.Op
 
 // none is the argument or result of a method that has none.
 type none struct{}
-
-// Methods that any shard serves.
-const (
-	helloMethod         method[none, message.ReceiptKey]      = 1
-	publishMethod       method[publishCall, []core.Published] = 2
-	receiveMethod       method[receiveCall, []delivery]       = 3
-	settleMethod        method[settleCall, []settlementError] = 4
-	cancelWatchMethod   method[uint64, none]                  = 5
-	releaseOwnerMethod  method[releaseCall, none]             = 6
-	closeConsumerMethod method[uint64, none]                  = 7
-	closeGroupMethod    method[closeGroupCall, none]          = 8
-	inventoryMethod     method[string, []inventoryEntry]      = 9
-	copyMethod          method[copyCall, map[string]string]   = 10
-)
-
-// Methods for transactions, which any shard serves.
-const (
-	commitMethod           method[commitCall, core.TxResult] = 24
-	barrierMethod          method[none, none]                = 25
-	prepareProducersMethod method[movedQueue, none]          = 26
-	exportProducersMethod  method[exportCall, page]          = 27
-)
-
-// Methods that only the home shard serves.
-const (
-	lookUpMethod         method[string, lookUpResult]                  = 32
-	declareMethod        method[declareCall, declareResult]            = 33
-	settingsMethod       method[string, []byte]                        = 34
-	configureMethod      method[configureCall, configureResult]        = 35
-	deleteMethod         method[string, none]                          = 36
-	describeMethod       method[describeCall, core.Queue]              = 37
-	queuesMethod         method[pageCall, []string]                    = 38
-	adoptMethod          method[adoptCall, none]                       = 39
-	addShardMethod       method[int, none]                             = 40
-	publishTopicMethod   method[core.TopicPublish, []core.TopicResult] = 41
-	declareMemoryMethod  method[declareMemoryCall, core.Queue]         = 42
-	bindMethod           method[core.Binding, none]                    = 43
-	unbindMethod         method[core.Binding, none]                    = 44
-	bindingsMethod       method[pageCall, []core.Binding]              = 45
-	resumeBindingsMethod method[string, none]                          = 46
-	retainedMethod       method[pageCall, page]                        = 47
-	isRetainedMethod     method[isRetainedCall, bool]                  = 48
-	recordMethod         method[string, page]                          = 49
-	recordsMethod        method[pageCall, page]                        = 50
-)
-
-// Events that a shard sends to the routers that call it.
-const (
-	wakeEvent     link.Op = 1 // a watch has fired; carries the watch's ID
-	overflowEvent link.Op = 2 // a memory queue has overflowed; carries the queue's name
-	evictedEvent  link.Op = 3 // a session has used too much memory; carries the session's ID
-)
 
 type request[In any] struct {
 	As    principal

@@ -6,9 +6,6 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// forgetChainMethod tells a shard that no more calls of a broken chain will arrive. Any shard serves it.
-const forgetChainMethod method[uint64, none] = 165
-
 // chainRef ties a call to a core.PublishChain.
 type chainRef struct {
 	ID     uint64 // 0 if the call is not part of a chain

@@ -7,23 +7,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/leasemq/broker/cluster/link"
 	"github.com/leasemq/broker/core"
 )
-
-// Methods with which other shards use the claims on the home shard.
-const (
-	acquireMethod           method[claimCall, none]   = 112
-	reserveMethod           method[claimCall, none]   = 113
-	releaseClaimMethod      method[claimCall, none]   = 114
-	closeClaimsMethod       method[uint64, none]      = 115
-	listClaimsMethod        method[string, []string]  = 116
-	challengeMethod         method[challenge, bool]   = 117
-	challengeResponseMethod method[holderReply, none] = 118
-)
-
-// challengeEvent passes a challenge to the shard of the claim's holder, which replies with challengeResponseMethod.
-const challengeEvent link.Op = 112
 
 type claimCall struct {
 	Session uint64

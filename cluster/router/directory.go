@@ -7,15 +7,11 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// Methods with which the home shard copies its directory of announced claims to another shard. On a new link, it sends
-// every claim, then directoryCompleteMethod, and then each change. The copy is kept while there is no link.
-const (
-	announceMethod          method[announcement, none] = 120
-	directoryCompleteMethod method[none, none]         = 121
-	// The response to directoryBarrierMethod shows that the shard has applied the earlier announcements.
-	directoryBarrierMethod method[none, none] = 122
-)
+// The directory is the set of announced claims; see core.Claim. The home shard copies it to every other shard. On a new
+// link, the home shard announces every claim, calls directoryCompleteMethod, and then announces each change. A shard
+// keeps its copy while there is no link.
 
+// announcement reports that an announced claim has been acquired or released.
 type announcement struct {
 	Claim core.Claim
 	Held  bool
@@ -38,7 +34,7 @@ func (v claimRouter) AwaitWatchers(ctx context.Context) {
 	defer cancel()
 	var calls sync.WaitGroup
 	for shard := range r.peers.all() {
-		calls.Go(func() { _, _ = directoryBarrierMethod.query(ctx, r, shard, r.broker, none{}) })
+		calls.Go(func() { _, _ = barrierMethod.query(ctx, r, shard, r.broker, none{}) })
 	}
 	calls.Wait()
 }
@@ -99,10 +95,6 @@ func handleDirectory(h handlers) {
 	})
 	directoryCompleteMethod.handle(h, func(s *inbound, _ *core.Client, _ none, _ func(none, error)) error {
 		s.completeDirectory()
-		return nil
-	})
-	directoryBarrierMethod.handle(h, func(_ *inbound, _ *core.Client, _ none, respond func(none, error)) error {
-		respond(none{}, nil)
 		return nil
 	})
 }

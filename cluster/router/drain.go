@@ -19,11 +19,6 @@ import (
 //  3. The shard tells the home shard, which imports its history of producers, marks it as retired and removes it
 //     from every placement.
 
-const (
-	drainMethod  method[int, none]  = 177
-	retireMethod method[none, none] = 178
-)
-
 // sealedRecord names the record that a shard stores when it seals itself.
 const sealedRecord = "shards/sealed"
 

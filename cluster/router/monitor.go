@@ -8,12 +8,6 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// Methods for monitoring. Any shard serves them.
-const (
-	queueReportsMethod method[[]string, []core.QueueReport] = 200
-	digestsMethod      method[none, map[string]string]      = 201
-)
-
 // State returns the state of this shard. It does not block.
 func (r *Router) State() State { return cmp.Or(r.shards.state(r.shard), Joined) }
 

@@ -16,13 +16,6 @@ import (
 	"github.com/leasemq/broker/core/audit"
 )
 
-const (
-	startMoveMethod  method[core.MoveOptions, core.MoveTask] = 183
-	cancelMoveMethod method[cancelMoveCall, int64]           = 184
-	moveTasksMethod  method[pageCall, []core.MoveTask]       = 185
-	runMoveMethod    method[runMoveCall, core.MoveTask]      = 186
-)
-
 type cancelMoveCall struct {
 	Source string
 	ID     core.Seq

@@ -108,7 +108,7 @@ func (p *producers) prepare(ctx context.Context, shard int, moved []movedQueue) 
 			return err
 		}
 		if !p.isReady(k.link.Remote(), q) {
-			if _, err := prepareProducersMethod.query(ctx, r, shard, r.broker, q); err != nil {
+			if _, err := importProducersMethod.query(ctx, r, shard, r.broker, q); err != nil {
 				return err
 			}
 			p.markReady(k.link.Remote(), q)

@@ -21,8 +21,6 @@ const (
 	problemsPerKind = 10              // further problems of the same kind are only counted
 )
 
-const reportMethod method[none, report] = 176
-
 // Status is the view that one shard has of the cluster.
 type Status struct {
 	Shard  int           // the shard that reports

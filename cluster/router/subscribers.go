@@ -11,15 +11,6 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// Methods that maintain subscribers. Any shard serves them.
-const (
-	attachMethod      method[attachCall, int]              = 160 // returns the queue's prefetch setting
-	pauseMethod       method[uint64, none]                 = 161
-	setPrefetchMethod method[prefetchCall, none]           = 162
-	detachMethod      method[uint64, bool]                 = 163 // returns the result of core.Attachment.Close
-	subscribersMethod method[string, core.SubscriberCount] = 164
-)
-
 // attachmentRef describes a subscriber in a call. The serving shard attaches the subscriber if the ID is new to it.
 type attachmentRef struct {
 	ID      uint64 // 0 if there is no subscriber

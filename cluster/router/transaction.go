@@ -249,7 +249,7 @@ func handleTransactions(h handlers) {
 		respond(none{}, nil)
 		return nil
 	})
-	prepareProducersMethod.handleBlocking(h, func(ctx context.Context, s *inbound, _ *core.Client, q movedQueue) (none, error) {
+	importProducersMethod.handleBlocking(h, func(ctx context.Context, s *inbound, _ *core.Client, q movedQueue) (none, error) {
 		return none{}, s.router.producers.takeOver(ctx, q)
 	})
 	exportProducersMethod.handleBlocking(h, serveExportProducers)
