@@ -74,7 +74,7 @@ func (h *producerHistory) load(e *Engine) (*dedup.Store, error) {
 	if s := h.store.Load(); s != nil {
 		return s, nil
 	}
-	broker := e.Client(Principal{Broker: true}).Local().Local()
+	broker := e.Client(Principal{Broker: true}).Local()
 	var records []dedup.Record
 	err := broker.Records(context.Background(), dedup.RecordPrefix, "", func(name string, value []byte) bool {
 		records = append(records, dedup.Record{Name: name, Value: value})

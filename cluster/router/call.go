@@ -112,14 +112,17 @@ func (m method[In, Out]) notify(k *conn, c *core.Client, in In) {
 	_ = k.link.Notify(link.Op(m), &request[In]{As: principalOf(c), Body: in}) // the shard discards a link's state when it ends
 }
 
-// send is like start, but waits until the shard is reachable and has room for the call.
-func (m method[In, Out]) send(ctx context.Context, r *Router, shard int, c *core.Client, in In, done func(Out, error)) error {
-	return r.peers.withConn(ctx, shard, func(k *conn) error { return m.start(k, c, in, done) })
+// call waits until the shard is reachable and its link has credit, sends a call, and waits for the result. If the link
+// ends before the result arrives, the error wraps core.ErrOutcomeUnknown.
+func (m method[In, Out]) call(ctx context.Context, r *Router, shard int, c *core.Client, in In) (Out, error) {
+	return await(ctx, func(done func(Out, error)) error {
+		return r.peers.withConn(ctx, shard, func(k *conn) error { return m.start(k, c, in, done) })
+	})
 }
 
-// call sends a call and waits for its result. If the link ends first, the error wraps core.ErrOutcomeUnknown.
-func (m method[In, Out]) call(ctx context.Context, r *Router, shard int, c *core.Client, in In) (Out, error) {
-	return await(ctx, func(done func(Out, error)) error { return m.send(ctx, r, shard, c, in, done) })
+// callOn is like call, but uses the given link, and fails at once if that link refuses the call.
+func (m method[In, Out]) callOn(ctx context.Context, k *conn, c *core.Client, in In) (Out, error) {
+	return await(ctx, func(done func(Out, error)) error { return m.start(k, c, in, done) })
 }
 
 // query is like call, for a call that is safe to repeat. It repeats the call once if the link ends.

@@ -206,7 +206,7 @@ func (c *catalog) placeStranded() (failed error) {
 
 func serveAdopt(_ context.Context, s *inbound, _ *core.Client, in adoptCall) (none, error) {
 	r, shard := s.router, s.peer.Remote().Shard
-	if state := r.shards.state(shard); state != Active && state != Draining {
+	if state := r.shards.state(shard); !state.inUse() {
 		return none{}, fmt.Errorf("%w: shard %d is %s", ErrState, shard, state)
 	}
 	if in.UID == 0 {

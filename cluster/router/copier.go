@@ -87,6 +87,21 @@ func (x *copier) confirmed(name string) bool {
 	return !x.overflow && x.pending[name] == 0
 }
 
+// has reports whether the shard's copy of a definition is known to be current. Unlike confirmed, it returns false until
+// the shard's copy has been compared with the catalog over the current link.
+func (x *copier) has(name string) bool {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return x.compared && x.pending[name] == 0
+}
+
+// current is like has, for all definitions.
+func (x *copier) current() bool {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return x.compared && len(x.pending) == 0
+}
+
 // await waits until the condition holds. It gives up if the shard makes no progress for a limited time. If the shard is
 // not required, it also gives up as soon as the shard is unusable.
 func (x *copier) await(ctx context.Context, required bool, condition func() bool) error {
@@ -173,7 +188,7 @@ func (x *copier) compare(k *conn) error {
 	r := x.catalog.router
 	copies := map[string]string{}
 	for after := ""; ; {
-		entries, err := await(r.ctx, func(done func([]inventoryEntry, error)) error { return inventoryMethod.start(k, r.broker, after, done) })
+		entries, err := inventoryMethod.callOn(r.ctx, k, r.broker, after)
 		if err != nil {
 			return err
 		}
@@ -220,7 +235,7 @@ func (x *copier) copyPending(k *conn) error {
 		if err := errors.Join(r.definitions.Sync(r.ctx), r.broker.ConfirmPrimary()); err != nil {
 			return err
 		}
-		problems, err := await(r.ctx, func(done func(map[string]string, error)) error { return copyMethod.start(k, r.broker, in, done) })
+		problems, err := copyMethod.callOn(r.ctx, k, r.broker, in)
 		if err != nil {
 			return err
 		}

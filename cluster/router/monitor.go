@@ -46,7 +46,7 @@ func askReachable[In, Out any](ctx context.Context, r *Router, m method[In, Out]
 		waiting, stop := context.WithCancel(ctx)
 		asking.Go(func() {
 			defer stop()
-			if out, err := await(waiting, func(done func(Out, error)) error { return m.start(k, r.broker, in, done) }); err == nil {
+			if out, err := m.callOn(waiting, k, r.broker, in); err == nil {
 				mu.Lock()
 				defer mu.Unlock()
 				results[shard] = out

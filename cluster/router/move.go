@@ -398,13 +398,6 @@ func (v *mover) runShare(ctx context.Context, m *moveRecord, i int) (share moveS
 	return moveShare{share.Shard, true, task.State, task.Failure, task.ToMove, task.Moved, task.Expired}, err
 }
 
-// has reports whether the shard's copy of a definition is known to be current.
-func (x *copier) has(name string) bool {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	return x.compared && x.pending[name] == 0
-}
-
 func handleMoves(h handlers) {
 	startMoveMethod.handleBlocking(h, func(ctx context.Context, s *inbound, c *core.Client, o core.MoveOptions) (core.MoveTask, error) {
 		return s.router.mover.StartMove(ctx, c, o)

@@ -183,7 +183,7 @@ func (p *peer) connect() (*conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	key, err := await(ctx, func(done func(message.ReceiptKey, error)) error { return helloMethod.start(k, r.broker, none{}, done) })
+	key, err := helloMethod.callOn(ctx, k, r.broker, none{})
 	if err != nil {
 		k.link.Close()
 		return nil, err

@@ -208,7 +208,7 @@ func (v queueRouter) Queue(ctx context.Context, c *core.Client, name string) (co
 // Touch implements core.Router. Only queues on the home shard can expire.
 func (v queueRouter) Touch(ctx context.Context, c *core.Client, name string) (core.Queue, error) {
 	if !c.ReservedQueue(name) {
-		if q, err := v.Queue(ctx, c, name); err != nil || q.Config.IdleExpiry == 0 && q.Config.OrphanExpiry == 0 {
+		if q, err := v.Queue(ctx, c, name); err != nil || !expires(&q.Config) {
 			return q, err
 		}
 	}

@@ -92,7 +92,7 @@ func (v settler) settleOn(ctx context.Context, c *core.Client, shard int, in set
 		return c.Local().SettleAsync(in.Queue, in.Settlements, done)
 	}
 	errs := make([]error, len(in.Settlements))
-	if state := r.shards.state(shard); shard != core.HomeShard && state != Active && state != Draining {
+	if state := r.shards.state(shard); shard != core.HomeShard && !state.inUse() {
 		for i, s := range in.Settlements {
 			switch {
 			case state != Retired:

@@ -200,13 +200,6 @@ func (p *partitionCount) count(ctx context.Context, r *Router) (int, error) {
 	return p.n, err
 }
 
-// current reports whether the shard has confirmed every definition.
-func (x *copier) current() bool {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	return x.compared && len(x.pending) == 0
-}
-
 // problems runs on the home shard. It describes the misplaced queues, and the partitions that differ from the catalog.
 func (c *catalog) problems() []string {
 	var misplaced, differing []string

@@ -104,7 +104,7 @@ func (v committer) resolve(ctx context.Context, c *core.Client, tx *core.StagedT
 				tx.Ops = slices.Delete(tx.Ops, i, i+1)
 				i--
 				continue
-			case shard != core.HomeShard && state != Active && state != Draining:
+			case shard != core.HomeShard && !state.inUse():
 				return nil, fmt.Errorf("queue %q: %w", op.Queue, core.ErrBadReceipt)
 			}
 		}
