@@ -185,7 +185,7 @@ func servePeek(ctx context.Context, s *inbound, c *core.Client, in peekCall) (pe
 	page, next, err := c.Peek(ctx, in.Queue.Name, in.After, in.Limit)
 	out := peekResult{Next: next}
 	for _, p := range page {
-		out.Messages = append(out.Messages, peeked{message.Standalone(p.Stored), p.Seq, p.State, p.Place, p.Receipt, p.InFlight, p.Expired})
+		out.Messages = append(out.Messages, peeked{message.EncodeWithBody(p.Stored), p.Seq, p.State, p.Place, p.Receipt, p.InFlight, p.Expired})
 	}
 	return out, err
 }

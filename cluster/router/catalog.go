@@ -19,8 +19,8 @@ import (
 // tombstonePrefix starts the name of the record that stores a queue's tombstone.
 const tombstonePrefix = "shards/deleted/"
 
-// tombstone stands for a deleted queue until all of its partitions have been deleted. It keeps the name from being
-// reused, because a partition that has been cut off would otherwise pass its messages on to the new queue.
+// tombstone represents a deleted queue until all of its partitions have been deleted. It keeps the name from being
+// reused, because the messages of an unreachable partition would otherwise reappear in the new queue.
 type tombstone struct {
 	UID        core.QID `json:"uid"`
 	Partitions []int    `json:"partitions"`
@@ -28,6 +28,8 @@ type tombstone struct {
 	announced bool // the queue has been deleted on the home shard, and the copiers know; guarded by catalog.mu
 }
 
+// adoptCall asks the home shard to add a partition on the calling shard. If UID is 0, the calling shard has created the
+// queue on demand, and the home shard first adds Encoded to the catalog.
 type adoptCall struct {
 	Name    string
 	UID     core.QID
@@ -43,9 +45,9 @@ type catalog struct {
 
 	mu         sync.Mutex // taken under engine locks
 	tombstones map[string]*tombstone
-	stranded   map[string]struct{}
-	misplaced  map[string]error // why a queue could not be placed as its policy asks
-	stale      bool             // every queue must be reviewed
+	stranded   map[string]struct{} // queues that may have stranded messages; see core.Placer
+	misplaced  map[string]error    // why a queue could not be placed as its policy asks
+	stale      bool                // every queue must be reviewed
 }
 
 func newCatalog(r *Router) *catalog {
@@ -142,7 +144,7 @@ func (c *catalog) review(ctx context.Context) error {
 			if isAny(err, core.ErrCrossShard, core.ErrInvalidConfig) {
 				misplaced[name] = err
 				err = r.definitions.Reassign(name, func(q core.Queue) (core.Placement, error) {
-					return succeed(q.Placement, r.drainer.withdraw(q.Config.Kind, q.Placement)), nil
+					return withChangedAt(q.Placement, r.drainer.withdraw(q.Config.Kind, q.Placement)), nil
 				})
 			}
 			if err != nil {
@@ -164,7 +166,8 @@ func (c *catalog) review(ctx context.Context) error {
 	return nil
 }
 
-// isStranded reports whether the home shard has to learn of this shard's copy of a queue.
+// isStranded reports whether a queue needs a new partition on this shard. That is the case if this shard has created the
+// queue on demand, or if it holds messages of the queue although the placement does not include it.
 func (c *catalog) isStranded(d core.Definition, messages int64) bool {
 	if c.router.shards.state(c.router.shard) == Retired {
 		return false // the home shard would refuse the partition
@@ -237,7 +240,7 @@ func (c *catalog) confirm(ctx context.Context, name string, required []int) erro
 	return nil
 }
 
-// confirmAll waits until one shard, and every other that is reachable, has all current definitions.
+// confirmAll waits until the required shard and all reachable shards have every current definition.
 func (c *catalog) confirmAll(ctx context.Context, required int) error {
 	for shard, p := range c.router.peers.all() {
 		if shard != required && p.usable.Load() == nil {
@@ -275,7 +278,7 @@ func (c *catalog) delete(ctx context.Context, client *core.Client, name string) 
 	}
 	if t == nil {
 		t = &tombstone{UID: d.UID, Partitions: d.Placement.Partitions}
-		if err := c.bury(context.WithoutCancel(ctx), client.Local(), d.Name, t); err != nil {
+		if err := c.beginDelete(context.WithoutCancel(ctx), client.Local(), d.Name, t); err != nil {
 			return err
 		}
 	}
@@ -297,9 +300,9 @@ func (c *catalog) delete(ctx context.Context, client *core.Client, name string) 
 	}
 }
 
-// bury stores a tombstone, and then deletes the queue on the home shard. It returns core.ErrNoQueue if another client
-// has deleted the queue first.
-func (c *catalog) bury(ctx context.Context, client *core.Client, name string, t *tombstone) error {
+// beginDelete stores a tombstone, and then deletes the queue on the home shard. It returns core.ErrNoQueue if another
+// client has deleted the queue first.
+func (c *catalog) beginDelete(ctx context.Context, client *core.Client, name string, t *tombstone) error {
 	name = strings.Clone(name)
 	c.mu.Lock()
 	first := c.tombstones[name] == nil

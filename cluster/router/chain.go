@@ -16,10 +16,11 @@ type chainRef struct {
 var errChainBroken = fmt.Errorf("%w: an earlier message of the connection was refused", core.ErrRejected)
 
 // startChained is like startOrdered, for a publish. If the client has a core.PublishChain, the publish is not stored
-// after the shard has refused an earlier one. Pass false for breaks if a refusal is not final, or if the caller waits
-// for it before the next publish.
+// after the shard has refused an earlier one. The argument "breaks" says whether a refusal of this call breaks the chain.
+// Pass false if a refusal is not final, or if the caller waits for the shard's decision before its next publish.
 //
-// The shard refuses the publishes that were sent before its first refusal arrived here, and this node refuses the rest.
+// After a refusal, the shard refuses the publishes that are already in flight. Once the refusal has arrived, this node
+// refuses all later ones.
 func (m method[In, Out]) startChained(k *conn, c *core.Client, in In, breaks bool, done func(Out, error)) error {
 	chain := c.Chain
 	if chain == nil {

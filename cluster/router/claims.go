@@ -15,6 +15,7 @@ type claimCall struct {
 	Claim   core.Claim
 }
 
+// challenge carries the arguments of core.Claims.Challenge, first to the home shard and then to the claim's holder.
 type challenge struct {
 	Key     core.ClaimKey
 	Request string
@@ -193,8 +194,8 @@ func (k *conn) onChallenge(decode func(any) error) error {
 // servedClaims is the home shard's side of a claimSession.
 type servedClaims struct {
 	core.ClaimSession
-	unanswered atomic.Int64 // challenges that await the holder's reply
-	refused    atomic.Bool  // the holder's latest reply
+	pending atomic.Int64 // challenges that await the holder's reply
+	refused atomic.Bool  // the holder's latest reply
 }
 
 // claimSession returns the session with the given ID, and creates it if necessary.
@@ -204,10 +205,10 @@ func (s *inbound) claimSession(c *core.Client, id uint64) *servedClaims {
 	}
 	served := new(servedClaims)
 	served.ClaimSession = c.Claims().NewSession(core.ClaimHolder{Challenged: func(key core.ClaimKey, request string) bool {
-		// The reply arrives later, so report the previous one. If that one is still missing, the holder's shard may have
-		// failed, and the claim would then be released with the link.
+		// This callback must not wait, so it returns the holder's reply to the previous challenge. If that reply is still
+		// missing, it returns true: the holder's shard may have failed, and the end of the link then releases the claim.
 		yields := !served.refused.Load()
-		yields = served.unanswered.Add(1) > 1 || yields
+		yields = served.pending.Add(1) > 1 || yields
 		s.peer.Event(challengeEvent, challenge{Key: key, Request: request, Session: id})
 		return yields
 	}})
@@ -248,7 +249,7 @@ func handleClaims(h handlers) {
 	challengeResponseMethod.handle(h, func(s *inbound, _ *core.Client, in holderReply, _ func(none, error)) error {
 		if served := s.claims[in.Session]; served != nil {
 			served.refused.Store(!in.Yields)
-			served.unanswered.Add(-1)
+			served.pending.Add(-1)
 		}
 		return nil
 	})

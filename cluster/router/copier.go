@@ -12,13 +12,14 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// shardListKey stands for the list of shards among the names that a copier has to send. No queue has this name, and it
-// sorts first.
+// shardListKey is the name that a copier marks when the list of shards has changed. No queue has this name, and it sorts
+// first.
 const shardListKey = ""
 
 // maxPendingCopies limits the names that a copier remembers while its shard is down.
 const maxPendingCopies = 1 << 16
 
+// inventoryEntry describes a shard's copy of one definition, so that the home shard can tell whether it is current.
 type inventoryEntry struct {
 	Name string
 	Hash []byte
@@ -50,7 +51,7 @@ type copier struct {
 
 	mu       sync.Mutex        // taken under engine locks
 	pending  map[string]uint64 // names that the shard has not confirmed, each with the number of its latest change
-	changes  uint64
+	changes  uint64            // number of the latest change
 	compared bool              // every difference between the shard's copy and the catalog is in pending
 	overflow bool              // pending is incomplete
 	problems map[string]string // see copyCall
@@ -247,7 +248,7 @@ func (x *copier) copyPending(k *conn) error {
 		}
 		maps.Copy(x.problems, problems)
 		x.mu.Unlock()
-		x.catalog.schedule(func() {}) // a tombstone may be complete
+		x.catalog.schedule(func() {}) // wakes maintain, which may now be able to remove a tombstone
 		x.catalog.progress.broadcast()
 		names = names[n:]
 	}

@@ -8,15 +8,28 @@
 // shards, so a router finds a queue's partitions without a call and keeps working while the home shard is down. Topics,
 // internal queues and records exist only on the home shard.
 //
+// # Terms
+//
+// Package core defines partitions, placements, definitions and claims. In addition:
+//
+//   - A shard takes sends for a queue if it is listed in the queue's core.Placement.Sends.
+//   - A refusal is an error that proves that the shard has applied nothing.
+//   - A peer is another shard that this router calls. A peer is usable while its link is open and not stalled.
+//   - A conn is the calling side of a link, and an inbound is the serving side.
+//
 // # Reading order
 //
-//   - call.go defines calls, peer.go keeps the links that carry them, and inbound.go serves them.
-//   - publish.go, receive.go and settle.go follow the path of a message. watch.go, session.go and subscribers.go hold
-//     the state that a consumer has on another shard.
+//   - methods.go lists the calls between shards. call.go makes them, peer.go keeps the links that carry them, and
+//     inbound.go serves them.
+//   - publish.go, receive.go and settle.go follow the path of a message. chain.go keeps a connection's publishes in
+//     order after a refusal.
+//   - watch.go, session.go and subscribers.go hold the state that a consumer has on another shard.
 //   - transaction.go commits a transaction on the shard that shape.go chooses. producers.go moves the history that
 //     deduplicates a producer's messages.
+//   - queues.go finds, creates and changes queues. home.go forwards the operations on bindings, retained messages and
+//     records to the home shard.
 //   - place.go chooses a queue's shards, catalog.go and copier.go distribute the result, and shards.go adds shards.
-//   - drain.go removes shards, and status.go describes them.
+//   - drain.go removes shards, and status.go and monitor.go describe them.
 //   - backlog.go counts, purges and lists the messages in all partitions of a queue, and move.go redrives them.
 //   - claims.go forwards claims, such as client IDs, to the home shard. directory.go copies the announced ones back.
 //
@@ -24,12 +37,16 @@
 //
 //   - Only the commit of the shard that stores a message acknowledges it. A router stores no messages.
 //   - A call is repeated on another shard only if it was refused. If its outcome is unknown, the client is told.
-//   - No receive waits on another shard. A consumer waits on a watch, and then receives from one partition.
+//   - No receive waits for messages on another shard. A consumer waits on a watch, and then receives from one partition.
 //   - Session leases on another shard belong to the link. The session is interrupted before that shard releases them.
 //   - A queue's name becomes free only when every partition has been deleted.
 //
 // # Locks
 //
-// The locks of this package are never held while calling the engine or a client's callback, except for Router.gate,
-// servedWatch.mu and the locks that serialize changes to a record.
+// The engine takes catalog.mu and copier.mu while it holds its own locks, so never call the engine with either of them.
+// With conn.mu held, the router calls only accessors such as core.Owner.Released, and the "failed" callback of
+// ReleaseOwner.
+//
+// These locks are held while calling the engine: Router.gate, servedWatch.mu, shardList.mu, mover.mu, catalog.reviewing
+// and partitionCount.mu.
 package router

@@ -62,7 +62,8 @@ func (r *Router) Drain(ctx context.Context, shard int) error {
 // drainer holds a router's part in draining shards.
 type drainer struct {
 	router *Router
-	// candidate is the shard whose dependent queues the home shard is looking for. No queue may become dependent on it.
+	// candidate is the shard that Drain is checking for dependent queues. During the check, no queue may become
+	// dependent on that shard.
 	candidate atomic.Pointer[int]
 }
 
@@ -110,7 +111,8 @@ func (d *drainer) checkCandidate(candidate *int, q, before *core.Queue) error {
 	return fmt.Errorf("%w: shard %d is about to be drained", core.ErrShardUnavailable, *candidate)
 }
 
-// withdraw returns a placement without the sends of draining shards and without the partitions of retired shards.
+// withdraw removes the inactive shards from p.Sends, and the retired shards from p.Partitions. It leaves p.Sends
+// unchanged for a FIFO queue, or if no shard would remain.
 func (d *drainer) withdraw(kind core.QueueKind, p core.Placement) core.Placement {
 	state := d.router.shards.state
 	sends := slices.DeleteFunc(slices.Clone(p.Sends), func(shard int) bool { return state(shard) != Active })
@@ -129,7 +131,8 @@ func (d *drainer) run() {
 	for stored := false; ; {
 		changed := r.shards.changed.wait()
 		var retry <-chan time.Time
-		// Use the home shard's view of this shard. A home shard that was restored from a backup is then told again.
+		// Use the state that the home shard has sent. If the home shard is restored from a backup, this shard then
+		// reports its retirement again.
 		if listed := r.shards.current()[r.shard]; listed == Draining || listed != Retired && r.shards.sealed.Load() {
 			if err := d.retire(&stored); err != nil {
 				r.log.Debug("retiring this shard failed; retrying", "error", err)
@@ -145,7 +148,7 @@ func (d *drainer) run() {
 	}
 }
 
-// retire takes as many of the remaining steps as possible. It sets *stored once the seal is durable.
+// retire seals this shard if it is empty, and then tells the home shard. It sets *stored once the seal is durable.
 func (d *drainer) retire(stored *bool) error {
 	r := d.router
 	if !r.shards.sealed.Load() {
@@ -212,7 +215,7 @@ func handleDrain(h handlers) {
 	})
 	retireMethod.handleBlocking(h, func(ctx context.Context, s *inbound, _ *core.Client, _ none) (none, error) {
 		r, shard := s.router, s.peer.Remote().Shard
-		if err := r.producers.inherit(ctx, shard); err != nil {
+		if err := r.producers.importRetiring(ctx, shard); err != nil {
 			return none{}, err
 		}
 		return none{}, r.shards.update(ctx, func(states map[int]State) error {

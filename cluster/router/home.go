@@ -131,7 +131,7 @@ func handleHome(h handlers) {
 		return c.IsRetained(in.Topic, in.ID)
 	})
 	retainedMethod.handleBlocking(h, func(ctx context.Context, _ *inbound, c *core.Client, in pageCall) (p page, err error) {
-		err = c.RetainedAfter(ctx, in.Key, in.After, func(topic string, m *core.Stored) bool { return p.add(topic, message.Standalone(*m)) })
+		err = c.RetainedAfter(ctx, in.Key, in.After, func(topic string, m *core.Stored) bool { return p.add(topic, message.EncodeWithBody(*m)) })
 		return p, err
 	})
 	recordMethod.handleBlocking(h, func(ctx context.Context, _ *inbound, c *core.Client, name string) (p page, err error) {

@@ -143,7 +143,7 @@ type queueRef struct {
 // about the queue, because one of them has not received the latest definition yet.
 func (s *inbound) route(q queueRef) (core.Route, error) { return s.router.servedRoute(q) }
 
-// servedRoute implements inbound.route.
+// servedRoute is inbound.route for callers that have no link, such as a transaction that commits on its own shard.
 func (r *Router) servedRoute(q queueRef) (core.Route, error) {
 	if r.broker.ReservedQueue(q.Name) {
 		return r.homeRoute, nil

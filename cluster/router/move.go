@@ -29,11 +29,11 @@ type runMoveCall struct {
 // movePrefix starts the name of the record that stores a moveRecord.
 const movePrefix = "shards/moves/"
 
-// moveCallTimeout is how long the home shard waits for the progress of a partition before it carries on without.
+// moveCallTimeout is how long the home shard waits for the progress of a partition before it skips that partition.
 const moveCallTimeout = time.Second
 
-// moveRecord is a move task whose source queue has partitions on other shards. Each partition runs its share as an
-// ordinary task with the same ID, so every message moves within its shard.
+// moveRecord is a move task whose source queue has partitions on other shards. Each partition runs an ordinary task
+// with the same ID, called its share, so every message moves within its shard.
 type moveRecord struct {
 	ID             core.Seq    `json:"id"`
 	UID            core.QID    `json:"uid"` // of the source queue
@@ -135,7 +135,7 @@ func (v *mover) StartMove(ctx context.Context, c *core.Client, o core.MoveOption
 		return task, err
 	}
 	defer v.added.broadcast()
-	// Start the shares now, so that the result has the number of messages to move. The method run retries after an error.
+	// Start the shares now, so that the result has the number of messages to move. After an error, mover.run retries.
 	if started, err := v.advance(ctx, m.key()); err == nil && started != nil {
 		task.ToMove = started.task().ToMove
 	}
@@ -233,7 +233,7 @@ func (v *mover) CancelMove(ctx context.Context, c *core.Client, source string, i
 		return 0, core.ErrNoMove
 	}
 	c.Audit(audit.Changed, "move.cancel", source)
-	if stopped, err := v.advance(ctx, m.key()); err == nil && stopped != nil { // the method run retries after an error
+	if stopped, err := v.advance(ctx, m.key()); err == nil && stopped != nil { // after an error, mover.run retries
 		m = stopped
 	}
 	return m.task().Moved, nil
@@ -330,7 +330,7 @@ func (v *mover) sourceDeleted(m *moveRecord) bool {
 	return err == core.ErrNoQueue || err == nil && q.ID != m.UID
 }
 
-// run runs on the home shard. It advances the unfinished tasks until the router is closed.
+// run advances the unfinished tasks until the router is closed. Only the home shard calls it.
 func (v *mover) run() {
 	r := v.router
 	if err := v.review(r.ctx, movePrefix); err != nil && r.ctx.Err() == nil {

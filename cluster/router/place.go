@@ -28,7 +28,7 @@ func (c *catalog) Place(q core.Queue, before *core.Queue) (core.Placement, error
 	if before != nil {
 		// A partition that takes no more messages stays until its shard retires, because it may hold earlier ones.
 		p.Partitions = slices.Compact(slices.Sorted(slices.Values(slices.Concat(sends, before.Placement.Partitions))))
-		p = succeed(before.Placement, drainer.withdraw(q.Config.Kind, p))
+		p = withChangedAt(before.Placement, drainer.withdraw(q.Config.Kind, p))
 	}
 	q.Placement = p
 	if err := cmp.Or(checkSettings(&q, before), drainer.checkCandidate(candidate, &q, before)); err != nil {
@@ -37,8 +37,8 @@ func (c *catalog) Place(q core.Queue, before *core.Queue) (core.Placement, error
 	return p, c.checkTargets(&q, before)
 }
 
-// succeed returns the placement that replaces an earlier one, with its ChangedAt field set.
-func succeed(earlier, p core.Placement) core.Placement {
+// withChangedAt returns p, which replaces the earlier placement, with its ChangedAt field set.
+func withChangedAt(earlier, p core.Placement) core.Placement {
 	if p.ChangedAt = earlier.ChangedAt; !slices.Equal(p.Sends, earlier.Sends) {
 		p.ChangedAt = max(time.Now().UnixMilli(), p.ChangedAt+1)
 	}
@@ -48,11 +48,11 @@ func succeed(earlier, p core.Placement) core.Placement {
 // chooseSends returns the shards that take the queue's new messages.
 func (c *catalog) chooseSends(q, before *core.Queue) ([]int, error) {
 	cfg, shards := &q.Config, &c.router.shards
-	setting, chosen := cfg.Shards, !cfg.Shards.IsZero() && cfg.InheritedFrom("shards") == ""
+	setting, explicit := cfg.Shards, !cfg.Shards.IsZero() && cfg.InheritedFrom("shards") == ""
 	switch {
 	case before != nil && cfg.Kind == core.KindFIFO:
 		return before.Placement.Sends, nil
-	case expires(cfg) && !chosen:
+	case expires(cfg) && !explicit:
 		return []int{core.HomeShard}, nil // a policy does not move a queue that can expire
 	case setting.All, setting.IsZero() && cfg.ForDeadLetters && cfg.Kind != core.KindFIFO:
 		return shards.active(), nil
@@ -64,10 +64,10 @@ func (c *catalog) chooseSends(q, before *core.Queue) ([]int, error) {
 		switch state := shards.state(shard); {
 		case state == Active:
 			sends = append(sends, shard)
-		case before != nil && before.Config.Shards.Equal(setting):
+		case before != nil && before.Config.Shards.Equal(setting): // an unchanged setting may list inactive shards
 		case state == "" || state == Joined:
 			return nil, fmt.Errorf("%w: shard %d has not been added; see 'broker shard ls'", core.ErrNoShard, shard)
-		case chosen:
+		case explicit:
 			return nil, fmt.Errorf("%w: shard %d is %s", core.ErrNoShard, shard, state)
 		}
 	}
@@ -80,6 +80,7 @@ func (c *catalog) chooseSends(q, before *core.Queue) ([]int, error) {
 	return nil, fmt.Errorf("%w: none of the shards %v is active", core.ErrNoShard, setting.List)
 }
 
+// expires reports whether the queue is deleted once it has been unused for some time.
 func expires(cfg *core.QueueConfig) bool { return cfg.IdleExpiry > 0 || cfg.OrphanExpiry > 0 }
 
 // checkSettings refuses the settings that cannot work with the queue's placement.
@@ -108,8 +109,8 @@ func targets(q *core.Queue) []string {
 // checkTargets refuses a new target that is missing from one of the queue's shards. Passing a message on is atomic only
 // within a shard.
 //
-// It accepts a target that does not exist yet, that the broker created or that a policy names. Such a queue gets a
-// partition wherever messages arrive; see catalog.Stranded.
+// It accepts a target that does not exist yet, and a dead-letter queue that the broker created or that a policy names.
+// Such a queue gets a partition wherever messages arrive; see catalog.Stranded.
 func (c *catalog) checkTargets(q, before *core.Queue) error {
 	for _, name := range targets(q) {
 		if before != nil && before.Config.Shards.Equal(q.Config.Shards) && slices.Contains(targets(before), name) {

@@ -16,13 +16,14 @@ import (
 //
 // A hash assigns each producer to one of a queue's shards, and only that shard accepts the producer's messages. When
 // the list of shards changes, a producer may replay a message that its previous shard has stored. So before a shard
-// accepts deduplicated messages under a new placement, it imports the history from the queue's other partitions. Each
-// of those responds only once it has the new placement too, and thus refuses the producers that have moved away.
+// accepts deduplicated messages under a new placement, it imports the history from the queue's other partitions. A
+// partition exports its history only once it has the new placement too. From then on, it refuses the producers that
+// have moved away.
 //
-// The home shard imports the history of a shard that retires, and passes it on in that shard's place.
+// The home shard imports the history of a shard that retires, and afterward exports that history with its own.
 type producers struct {
 	router    *Router
-	importing chan struct{} // capacity 1; holds a value during takeOver
+	importing chan struct{} // capacity 1; holds a value during importHistory
 
 	mu    sync.Mutex
 	ready map[readiness]struct{} // limited to maxCached entries
@@ -98,7 +99,7 @@ func (p *producers) prepare(ctx context.Context, shard int, moved []movedQueue) 
 	r := p.router
 	for _, q := range moved {
 		if shard == r.shard {
-			if err := p.takeOver(ctx, q); err != nil {
+			if err := p.importHistory(ctx, q); err != nil {
 				return err
 			}
 			continue
@@ -117,8 +118,9 @@ func (p *producers) prepare(ctx context.Context, shard int, moved []movedQueue) 
 	return nil
 }
 
-// takeOver imports the history from every shard that may have stored the queue's messages, unless that has been done.
-func (p *producers) takeOver(ctx context.Context, q movedQueue) error {
+// importHistory imports the history from every shard that may have stored the queue's messages. It does nothing if this
+// shard is already ready for the placement.
+func (p *producers) importHistory(ctx context.Context, q movedQueue) error {
 	r := p.router
 	if p.isReady(r.endpoint(), q) {
 		return nil
@@ -148,8 +150,9 @@ func (p *producers) takeOver(ctx context.Context, q movedQueue) error {
 	return nil
 }
 
-// inherit runs on the home shard. It imports the history of a draining shard, and must succeed before that shard retires.
-func (p *producers) inherit(ctx context.Context, shard int) error {
+// importRetiring runs on the home shard. It imports the history of a draining shard, and must succeed before that
+// shard retires.
+func (p *producers) importRetiring(ctx context.Context, shard int) error {
 	return p.importFrom(ctx, shard, movedQueue{})
 }
 

@@ -73,7 +73,7 @@ func divertible(err error) bool {
 	return err != nil && isAny(err, core.ErrQueueFull, core.ErrDiskFull, core.ErrShardUnavailable)
 }
 
-// without returns a copy of shards that lacks one of them.
+// without returns a copy of shards with the given shard removed.
 func without(shards []int, shard int) []int {
 	return slices.DeleteFunc(slices.Clone(shards), func(other int) bool { return other == shard })
 }
@@ -106,8 +106,8 @@ func (s *send) start(ctx context.Context, shards []int) error {
 			return cmp.Or(s.refusal, err)
 		}
 		others := without(shards, k.shard)
-		// A refusal does not reach the client if another partition may take the messages. It does not either if the
-		// messages are replies to a temporary queue, which are dropped.
+		// Only a refusal that reaches the client breaks its chain. The client sees none if another partition may take the
+		// messages, or if they are replies to a temporary queue, because refused replies are dropped.
 		breaks := len(others) == 0 && !s.client.ReservedQueue(s.call.Queue.Name)
 		write := func(k *conn) error {
 			return publishMethod.startChained(k, s.client, s.call, breaks, func(out []core.Published, err error) { s.finish(out, err, others) })

@@ -57,7 +57,7 @@ type receiver struct {
 // rotation decides in which order the receives on this node try the partitions of one queue.
 type rotation struct {
 	turn   atomic.Uint32
-	recent atomic.Int64 // the other shard that last had messages
+	recent atomic.Int64 // the remote shard that most recently returned messages
 }
 
 func newReceiver(r *Router) *receiver { return &receiver{router: r, rotations: map[string]*rotation{}} }
@@ -229,7 +229,8 @@ func (p *poll) accept(pending *pendingReceive, received []delivery) ([]core.Deli
 			return nil, fmt.Errorf("message from shard %d: %w", pending.conn.shard, err)
 		}
 		d.Seq = in.Receipt.Ref.Seq
-		// A session has been granted room for the batch, whose size MaxBytes limits. Grant only learns the sizes.
+		// A session (o.Owner) was granted room for the whole batch before the call, and MaxBytes limits the batch. For a
+		// session, this call of Grant only reports the size, so its result is ignored.
 		if o.Grant != nil && !o.Grant(int64(len(in.Record))) && o.Owner == nil && i > 0 {
 			pending.release(received[i:])
 			return out[:i], nil
@@ -325,7 +326,7 @@ func serveReceive(s *inbound, c *core.Client, in receiveCall, respond func([]del
 		}
 		encoded := make([]delivery, len(out))
 		for i, d := range out {
-			encoded[i] = delivery{message.Standalone(d.Stored), d.State, d.Receipt, d.Redelivered, d.FirstOfGroup}
+			encoded[i] = delivery{message.EncodeWithBody(d.Stored), d.State, d.Receipt, d.Redelivered, d.FirstOfGroup}
 		}
 		respond(encoded, err)
 	})

@@ -26,13 +26,15 @@ type Options struct {
 	Engine *core.Engine
 	// Generation and Epoch identify the engine's term within its shard. Other shards prefer links from later terms.
 	Generation, Epoch uint32
-	// Dial connects to the Listener of another shard's current primary. The connection must be authenticated.
+	// Dial connects to the listener that another shard's primary has passed to [Router.Serve].
+	// The connection must be authenticated.
 	Dial func(ctx context.Context, shard int) (net.Conn, error)
-	// Shards applies to the home shard. It adds the shards from 1 to Shards-1 that have never been added.
+	// Shards makes the home shard add the shards from 1 to Shards-1, unless they have been added before. The other
+	// shards ignore this option.
 	Shards int
 	// Patience is how long a call waits for a shard that has become unreachable.
 	Patience time.Duration
-	// Memory, if set, is charged for the leases and memory queues of sessions on other shards.
+	// Memory, if set, is charged for the leases and memory queues that the clients of other shards have on this one.
 	Memory *budget.Pool
 	// Digests, if set, returns hashes of the settings that should be the same on all shards. See [Router.Digests].
 	Digests func() map[string]string
@@ -50,7 +52,7 @@ type Router struct {
 	log         *slog.Logger
 	broker      *core.Client // acts as the broker itself, on this shard only
 	definitions core.Definitions
-	homeRoute   core.Route // route of an internal queue
+	homeRoute   core.Route // route of the queues that exist only on the home shard: internal and memory queues
 
 	shards      shardList
 	peers       peerSet
@@ -62,12 +64,12 @@ type Router struct {
 	handlers    handlers
 	lastID      atomic.Uint64 // source of the IDs of watches, sessions and consumers
 
-	directoryCurrent atomic.Bool // the home shard is keeping this shard's copy of the announced claims current
+	directoryCurrent atomic.Bool // this shard has all announced claims, and is receiving their changes
 
 	partitions partitionCount
 
-	// gate is held for reading from the check that this shard takes sends until the engine has accepted the send. Once
-	// it has been locked for writing, no send that passed an earlier check is still on its way.
+	// gate is held for reading from the check that this shard takes sends until the engine has accepted the send.
+	// Locking gate for writing therefore waits for every send that has already passed the check.
 	gate sync.RWMutex
 
 	activation sync.Once
@@ -76,8 +78,8 @@ type Router struct {
 	work       sync.WaitGroup
 }
 
-// seam implements core.Router.
-type seam struct {
+// coreRouter implements core.Router. Each field implements one part of that interface.
+type coreRouter struct {
 	publisher
 	*receiver
 	settler
@@ -148,7 +150,7 @@ func (r *Router) endpoint() link.Endpoint {
 // activate attaches the router to its engine.
 func (r *Router) activate() {
 	r.activation.Do(func() {
-		r.options.Engine.SetRouter(seam{
+		r.options.Engine.SetRouter(coreRouter{
 			publisher{r},
 			newReceiver(r),
 			settler{r},

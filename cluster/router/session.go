@@ -52,8 +52,8 @@ func newConn(p *peer) *conn {
 	}
 }
 
-// interruptSessions ends the connections that lose something with the link. It runs before the shard learns that the
-// link has ended.
+// interruptSessions ends the client connections that hold leases, memory queues or required claims through the link.
+// It runs before the shard learns that the link has ended.
 func (k *conn) interruptSessions() {
 	reason := fmt.Errorf("%w: the connection to shard %d was lost", core.ErrShardUnavailable, k.shard)
 	var interrupted []*core.Client
@@ -70,7 +70,7 @@ func (k *conn) interruptSessions() {
 	k.claims.end(reason)
 }
 
-// end runs after the link has ended. It makes all watches ask the next link.
+// end runs after the link has ended. It wakes all watches, so that their consumers receive over the next link.
 func (k *conn) end() {
 	k.mu.Lock()
 	k.ended = true

@@ -26,7 +26,7 @@ type settlementError struct {
 // settler directs each settlement to the shard that holds its message.
 type settler struct{ router *Router }
 
-// noShard stands for the shard of a malformed receipt handle.
+// noShard is the result of shardOf for a malformed receipt handle.
 const noShard = -1
 
 // shardOf returns the shard that a settlement names, or noShard.

@@ -15,10 +15,10 @@ type anchor struct {
 	what  string // describes the operation in errors
 	queue string // the operation's queue, if any
 	shard int
-	// among is set if the shard depends on the message. It lists the shards on which such an operation normally runs.
-	among  []int
-	group  string
-	isSend bool
+	// candidates is set if the shard depends on the message. It lists the shards that take the queue's sends.
+	candidates []int
+	group      string
+	isSend     bool
 }
 
 func (a *anchor) String() string {
@@ -26,26 +26,27 @@ func (a *anchor) String() string {
 	if a.queue != "" {
 		what = fmt.Sprintf("%s queue %q", what, a.queue)
 	}
-	if a.among != nil {
-		return fmt.Sprintf("%s (any of the shards %v)", what, a.among)
+	if a.candidates != nil {
+		return fmt.Sprintf("%s (any of the shards %v)", what, a.candidates)
 	}
 	return fmt.Sprintf("%s (shard %d)", what, a.shard)
 }
 
-// meets reports whether two anchors lie on the same shard, whatever their messages are.
-func (a *anchor) meets(other *anchor) bool {
-	if a.among == nil && other.among == nil {
+// sameShard reports whether two anchors are always on the same shard, whatever their messages are.
+func (a *anchor) sameShard(other *anchor) bool {
+	if a.candidates == nil && other.candidates == nil {
 		return a.shard == other.shard
 	}
-	return a.isSend && other.isSend && a.group == other.group && slices.Equal(a.among, other.among)
+	return a.isSend && other.isSend && a.group == other.group && slices.Equal(a.candidates, other.candidates)
 }
 
-// shape finds the shards on which a transaction can run. It accepts or refuses a transaction by the placement of the
-// queues alone, so an application that works with one message works with every message.
+// shape summarizes the operations of a transaction, to find the shards on which it can run. A transaction is accepted or
+// refused by the placement of its queues, never by where its messages happen to be. An application that works with one
+// message therefore works with every message.
 type shape struct {
 	anchor  *anchor  // nil if the transaction only sends to partitioned standard queues
 	spread  []string // the partitioned standard queues that the transaction sends to
-	settles bool
+	settles bool     // the transaction settles a message
 }
 
 // plan says where a transaction may run.
@@ -79,7 +80,7 @@ func (s *shape) add(op *core.StagedOp, route core.Route) error {
 		s.settles = true
 		a := anchor{what: "acknowledging a message of", queue: op.Queue, shard: shardOf(op.Settlement)}
 		if route.Partitioned() {
-			a.among = route.Sends
+			a.candidates = route.Sends
 		}
 		return s.addAnchor(a)
 	case op.Message == nil:
@@ -92,7 +93,7 @@ func (s *shape) add(op *core.StagedOp, route core.Route) error {
 	a := anchor{what: "sending to", queue: op.Queue, shard: shards[0], isSend: true}
 	switch cfg := route.Config; {
 	case cfg.Kind == core.KindFIFO && len(route.Sends) > 1:
-		a.what, a.among, a.group = "sending a message group to", route.Sends, op.Message.Group
+		a.what, a.candidates, a.group = "sending a message group to", route.Sends, op.Message.Group
 	case cfg.Kind != core.KindFIFO && cfg.Routes.PublishTopic == "" && !expires(cfg) && (route.Partitioned() || cfg.Shards.All):
 		if !slices.Contains(s.spread, op.Queue) {
 			s.spread = append(s.spread, op.Queue)
@@ -109,12 +110,12 @@ func (s *shape) addAnchor(a anchor) error {
 	case first == nil:
 		s.anchor = new(a)
 		return nil
-	case first.meets(&a):
+	case first.sameShard(&a):
 		return nil
-	case first.among != nil && a.among != nil && !first.isSend && !a.isSend:
+	case first.candidates != nil && a.candidates != nil && !first.isSend && !a.isSend:
 		return fmt.Errorf("%w: a transaction can acknowledge only one message of a partitioned queue such as %q; commit after each message, or put the queue on one shard",
 			core.ErrCrossShard, a.queue)
-	case first.among != nil && a.among != nil && first.isSend && a.isSend && first.group != a.group:
+	case first.candidates != nil && a.candidates != nil && first.isSend && a.isSend && first.group != a.group:
 		return fmt.Errorf("%w: a transaction can send only one message group to a partitioned FIFO queue such as %q; commit after each group, or put the queue on one shard",
 			core.ErrCrossShard, a.queue)
 	case first.queue == "" || a.queue == "":
@@ -127,7 +128,7 @@ func (s *shape) addAnchor(a anchor) error {
 // shards returns the anchor's shard. Without an anchor, it returns the shards that take messages for every queue.
 func (s *shape) shards(routes map[string]core.Route) (shards []int, err error) {
 	if a := s.anchor; a != nil {
-		needed := a.among
+		needed := a.candidates
 		if needed == nil {
 			needed = []int{a.shard}
 		}

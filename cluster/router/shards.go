@@ -36,7 +36,8 @@ type shardList struct {
 	router *Router
 	states atomic.Pointer[map[int]State] // replaced, never modified
 	mu     sync.Mutex                    // serializes changes
-	// sealed is set once this shard has found itself drained. It is then retired, whatever the home shard's list says.
+	// sealed is set once this shard is draining and empty; see drain.go. The shard then counts itself as retired, even
+	// if the home shard's list does not say so yet.
 	sealed  atomic.Bool
 	changed signal
 }

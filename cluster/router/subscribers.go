@@ -128,8 +128,8 @@ func (v *subscriberRouter) Attach(c *core.Client, name string, a *core.Attachmen
 	return prefetch, nil
 }
 
-// callOrNotify makes a small call and waits for its result. If the link is stalled or has no room, the call is still
-// written, but callOrNotify fails at once.
+// callOrNotify makes a small call and waits for its result. If the link is stalled or has no credit, it sends the call
+// as a notification instead, and returns an error at once.
 func (m method[In, Out]) callOrNotify(k *conn, c *core.Client, in In) (Out, error) {
 	return await(context.Background(), func(done func(Out, error)) error { // the end of the link ends the wait
 		if k.peer.usable.Load() == k && m.start(k, c, in, done) == nil {
@@ -141,7 +141,8 @@ func (m method[In, Out]) callOrNotify(k *conn, c *core.Client, in In) (Out, erro
 }
 
 // restore attaches the subscribers over a new link, oldest first. Each starts as paused, so that one without room for
-// messages does not block those with a lower priority. The others are woken and receive as soon as the link is usable.
+// messages does not block those with a lower priority. A subscriber that has room is woken as soon as the link is usable,
+// and its next receive ends the pause.
 func (v *subscriberRouter) restore(k *conn) {
 	v.mu.Lock()
 	all := slices.Collect(maps.Values(v.all))

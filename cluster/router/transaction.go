@@ -23,7 +23,7 @@ type committer struct{ router *Router }
 func (v committer) Commit(ctx context.Context, c *core.Client, tx *core.StagedTx, done func(core.TxResult, error)) error {
 	r := v.router
 	// A deduplicated transaction cannot go to another shard instead. Wait for its shard, even if that shard has been
-	// down for long, because the client responds to a failure by reconnecting and sending again at once.
+	// down for a long time. After a failure, the client would reconnect and send again at once, in a busy loop.
 	for began := time.Now(); ; {
 		err := v.try(ctx, c, tx, done)
 		if tx.Producer == (core.ProducerSeq{}) || !errors.Is(err, core.ErrShardUnavailable) || c.Interrupted() ||
@@ -140,7 +140,7 @@ func (v committer) commitHere(c *core.Client, in *commitCall, done func(core.TxR
 	}
 	for _, q := range movedQueues(&in.Tx, routes) {
 		if !r.producers.isReady(r.endpoint(), q) {
-			return fmt.Errorf("%w: shard %d has not taken over the producers of queue %q yet", core.ErrShardUnavailable, r.shard, q.Queue.Name)
+			return fmt.Errorf("%w: shard %d has not imported the producer history of queue %q yet", core.ErrShardUnavailable, r.shard, q.Queue.Name)
 		}
 	}
 	return in.Tx.Commit(c, done)
@@ -196,7 +196,8 @@ func (rc *remoteCommit) write(k *conn, in *commitCall) error {
 		}
 	}
 	if rc.verdict != nil {
-		// A refusal arrives before the response to the next call. If this call fails, the commit's response decides.
+		// The shard sends a refusal before it responds to the next call. So if the barrier's response arrives first, the
+		// shard has accepted the transaction. If the barrier fails, start waits for the commit's response instead.
 		_ = barrierMethod.start(k, rc.client, none{}, func(_ none, err error) {
 			if err == nil {
 				rc.decide(nil)
@@ -250,7 +251,7 @@ func handleTransactions(h handlers) {
 		return nil
 	})
 	importProducersMethod.handleBlocking(h, func(ctx context.Context, s *inbound, _ *core.Client, q movedQueue) (none, error) {
-		return none{}, s.router.producers.takeOver(ctx, q)
+		return none{}, s.router.producers.importHistory(ctx, q)
 	})
 	exportProducersMethod.handleBlocking(h, serveExportProducers)
 }

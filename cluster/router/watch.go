@@ -11,10 +11,10 @@ import (
 )
 
 // wakeTimeout is how long a shard reserves messages for a watch that has fired. If no receive follows, the next waiter
-// is woken, so that a frozen router cannot hold up the queue.
+// is woken, so that a stalled router cannot block the queue.
 const wakeTimeout = 250 * time.Millisecond
 
-// watchState is what a router knows about one partition on behalf of one watch.
+// watchState is the state of one watch on one remote partition.
 type watchState uint8
 
 const (

@@ -245,9 +245,9 @@ func Reencode(s *Stored, counted int) []byte {
 	return append(b, body...)
 }
 
-// Standalone returns s as a record that contains its body, even if the body is stored once for several queues. [Decode]
-// reverses it.
-func Standalone(s Stored) []byte {
+// EncodeWithBody returns s as a record that contains its body, even if the body is stored once for several queues.
+// [Decode] reads the record.
+func EncodeWithBody(s Stored) []byte {
 	s.ref = nil
 	return Reencode(&s, len(s.Body)+len(s.attributes))
 }
