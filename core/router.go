@@ -196,8 +196,9 @@ func (c *Client) routerFor(name string) Router {
 	return r
 }
 
-// await starts an asynchronous operation and waits for its result.
-func await[T any](ctx context.Context, start func(done func(T, error)) error) (zero T, err error) {
+// Await starts an asynchronous operation, such as [Client.PublishAsync], and waits for its result. If start returns nil,
+// it must arrange for done to be called once. The operation continues if ctx ends first.
+func Await[T any](ctx context.Context, start func(done func(T, error)) error) (zero T, err error) {
 	type result struct {
 		value T
 		err   error
@@ -219,16 +220,16 @@ func await[T any](ctx context.Context, start func(done func(T, error)) error) (z
 
 func (c *Client) publishVia(ctx context.Context, r Router, name string, msgs []Message) ([]Published, error) {
 	own := slices.Clone(msgs)
-	return await(ctx, func(done func([]Published, error)) error { return r.Publish(ctx, c, name, own, done) })
+	return Await(ctx, func(done func([]Published, error)) error { return r.Publish(ctx, c, name, own, done) })
 }
 
 func (c *Client) publishTopicVia(ctx context.Context, r Router, p TopicPublish) ([]TopicResult, error) {
-	return await(ctx, func(done func([]TopicResult, error)) error { return r.PublishTopic(ctx, c, p, done) })
+	return Await(ctx, func(done func([]TopicResult, error)) error { return r.PublishTopic(ctx, c, p, done) })
 }
 
 func (c *Client) settleVia(ctx context.Context, r Router, name string, settlements []Settlement) ([]error, error) {
 	own := slices.Clone(settlements)
-	errs, err := await(ctx, func(done func([]error, error)) error { return r.Settle(ctx, c, name, own, done) })
+	errs, err := Await(ctx, func(done func([]error, error)) error { return r.Settle(ctx, c, name, own, done) })
 	if errs != nil {
 		return errs, nil // each settlement has its own result
 	}

@@ -158,7 +158,7 @@ func (t *Tx) Rollback() {
 // applied.
 func (t *Tx) Commit(ctx context.Context) ([]Published, error) {
 	if r := t.router(); r != nil {
-		out, err := await(ctx, func(done func([]Published, error)) error { return t.commitVia(ctx, r, done) })
+		out, err := Await(ctx, func(done func([]Published, error)) error { return t.commitVia(ctx, r, done) })
 		t.takeTrace().end(err)
 		return out, err
 	}

@@ -115,14 +115,14 @@ func (m method[In, Out]) notify(k *conn, c *core.Client, in In) {
 // call waits until the shard is reachable and its link has credit, sends a call, and waits for the result. If the link
 // ends before the result arrives, the error wraps core.ErrOutcomeUnknown.
 func (m method[In, Out]) call(ctx context.Context, r *Router, shard int, c *core.Client, in In) (Out, error) {
-	return await(ctx, func(done func(Out, error)) error {
+	return core.Await(ctx, func(done func(Out, error)) error {
 		return r.peers.withConn(ctx, shard, func(k *conn) error { return m.start(k, c, in, done) })
 	})
 }
 
 // callOn is like call, but uses the given link, and fails at once if that link refuses the call.
 func (m method[In, Out]) callOn(ctx context.Context, k *conn, c *core.Client, in In) (Out, error) {
-	return await(ctx, func(done func(Out, error)) error { return m.start(k, c, in, done) })
+	return core.Await(ctx, func(done func(Out, error)) error { return m.start(k, c, in, done) })
 }
 
 // query is like call, for a call that is safe to repeat. It repeats the call once if the link ends.
@@ -133,24 +133,6 @@ func (m method[In, Out]) query(ctx context.Context, r *Router, shard int, c *cor
 		}
 	}
 	return out, unavailable(shard)
-}
-
-// await starts an asynchronous operation and waits for its result.
-func await[T any](ctx context.Context, start func(done func(T, error)) error) (zero T, err error) {
-	type result struct {
-		value T
-		err   error
-	}
-	results := make(chan result, 1)
-	if err := start(func(value T, err error) { results <- result{value, err} }); err != nil {
-		return zero, err
-	}
-	select {
-	case r := <-results:
-		return r.value, r.err
-	case <-ctx.Done():
-		return zero, ctx.Err()
-	}
 }
 
 // handlers holds the function that serves each method.

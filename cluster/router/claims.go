@@ -74,7 +74,7 @@ func (s *claimSession) call(ctx context.Context, m method[claimCall, none], c co
 		if c.Optional && peers.leastBusy(core.HomeShard) == nil {
 			break
 		}
-		_, err := await(ctx, func(done func(none, error)) error {
+		_, err := core.Await(ctx, func(done func(none, error)) error {
 			return peers.withConn(ctx, core.HomeShard, func(k *conn) error {
 				k.claims.mu.Lock()
 				defer k.claims.mu.Unlock()

@@ -73,20 +73,11 @@ func TestReplayIsStoredOnceAfterThePlacementChanges(t *testing.T) {
 	if f.local(2, "q").Messages == 0 {
 		t.Error("no producer moved to the new shard")
 	}
-	f.moveQueue("q", 1)
+	f.setShards("q", 1)
 	f.produceAll(0, "q", 2, true)
 	f.produceAll(0, "q", 3, false)
-	f.moveQueue("q", 0, 2)
+	f.setShards("q", 0, 2)
 	f.produceAll(1, "q", 3, true)
-}
-
-func (f *fixture) moveQueue(name string, shards ...int) {
-	f.t.Helper()
-	_, err := f.Client(core.HomeShard).Configure(f.t.Context(), name, func(cfg *core.QueueConfig) error {
-		cfg.Shards = core.ShardSet{List: shards}
-		return nil
-	})
-	f.must(err)
 }
 
 func TestProducerDoesNotMoveWhileItsShardHasTheOldPlacement(t *testing.T) {

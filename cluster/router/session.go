@@ -326,7 +326,7 @@ func (v sessionRouter) CloseGroup(consumer *core.Consumer, r core.Receipt) {
 // DeclareMemory implements core.Router.
 func (v sessionRouter) DeclareMemory(c *core.Client, name string, cfg core.QueueConfig, o *core.Owner, closed func()) (core.Queue, error) {
 	r := v.router
-	return await(r.ctx, func(done func(core.Queue, error)) error {
+	return core.Await(r.ctx, func(done func(core.Queue, error)) error {
 		return r.peers.withConn(r.ctx, core.HomeShard, func(k *conn) error {
 			k.mu.Lock()
 			defer k.mu.Unlock()

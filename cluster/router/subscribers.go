@@ -131,7 +131,7 @@ func (v *subscriberRouter) Attach(c *core.Client, name string, a *core.Attachmen
 // callOrNotify makes a small call and waits for its result. If the link is stalled or has no credit, it sends the call
 // as a notification instead, and returns an error at once.
 func (m method[In, Out]) callOrNotify(k *conn, c *core.Client, in In) (Out, error) {
-	return await(context.Background(), func(done func(Out, error)) error { // the end of the link ends the wait
+	return core.Await(context.Background(), func(done func(Out, error)) error { // the end of the link ends the wait
 		if k.peer.usable.Load() == k && m.start(k, c, in, done) == nil {
 			return nil
 		}

@@ -92,11 +92,7 @@ func (f *fixture) awaitSubscribers(shard int, queue string, n int) {
 
 func (f *fixture) setShards(queue string, shards ...int) {
 	f.t.Helper()
-	_, err := f.Client(core.HomeShard).Configure(f.t.Context(), queue, func(cfg *core.QueueConfig) error {
-		cfg.Shards.List = shards
-		return nil
-	})
-	f.must(err)
+	f.must(f.configure(core.HomeShard, queue, func(cfg *core.QueueConfig) { cfg.Shards = core.ShardSet{List: shards} }))
 }
 
 func TestExclusiveSubscribersOnSeveralShardsTakeTurns(t *testing.T) {
