@@ -54,7 +54,7 @@ func (c *Client) Attach(name string, o AttachOptions) (_ *Attachment, err error)
 	if err == nil {
 		err = c.engine.withQueue(name, a.attachLocked)
 		if err == ErrNoQueue && c.homeRouter() != nil {
-			err = nil // the router has found the queue, so it is one that this shard has no copy of
+			err = nil // the router has found the queue, so it exists only on the home shard
 		}
 	}
 	if err != nil {
@@ -187,8 +187,8 @@ func (a *Attachment) admitLocked(q *queue, watch *Watch) (bool, error) {
 		return false, err
 	}
 	a.paused, a.standby = false, nil
-	// A shard without a partition does not know all subscribers. It must not give its stray dead letters to an
-	// exclusive subscriber that may be on standby.
+	// A shard without a partition can hold stranded messages (see Placer), but does not know all subscribers. It must
+	// not deliver those messages to an exclusive subscriber, because another subscriber may have precedence.
 	if r := q.dispatch.ranking; !a.closed.Load() &&
 		(r.preferential == 0 || slices.Contains(q.engine.placement(q.rec).Partitions, q.engine.shard) && a.follows(r.leader())) {
 		return true, nil

@@ -28,9 +28,9 @@ type Claim struct {
 	// Announced makes the claim visible to [Claims.Lookup] and [Claims.Watch]. Every watcher has seen the claim when
 	// Acquire returns, except for the watchers on a shard that the home shard cannot reach.
 	Announced bool
-	// Optional marks a claim that the holder can do without. While the home shard is unreachable, Acquire does not wait
-	// for that shard, and the claim is released without a call to [ClaimHolder.Lost]. To make the claim required, acquire
-	// it again without this flag.
+	// Optional marks a claim that the holder can do without. While the home shard is unreachable, Acquire fails at once
+	// instead of waiting. If the link to that shard ends, the claim is released without a call to [ClaimHolder.Lost]. To
+	// make the claim required, acquire it again without this flag.
 	Optional bool
 }
 
@@ -64,7 +64,8 @@ type ClaimRouter interface {
 	NewClaimSession(c *Client, h ClaimHolder) ClaimSession
 	ListClaims(ctx context.Context, space string) ([]string, error)
 	Challenge(ctx context.Context, key ClaimKey, request string, wait time.Duration) (bool, error)
-	// AwaitDirectory returns an error unless this shard's copy of the announced claims is being kept current.
+	// AwaitDirectory waits for a limited time for a link to the home shard. It returns an error unless this shard's
+	// directory, which is its copy of the announced claims, is current.
 	AwaitDirectory(ctx context.Context) error
 	// AwaitWatchers waits for a limited time until the other shards have seen the claims announced so far. It is the only
 	// method that is used on the home shard.

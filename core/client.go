@@ -30,7 +30,7 @@ type Principal struct {
 //
 // Frontends reach the engine only through a Client, so they cannot skip authorization, limits or interceptors.
 type Client struct {
-	// Chain is set, before the client is used, if a refused publish ends the client's connection.
+	// Chain is optional. A frontend sets it before using the client if a refused publish ends the client's connection.
 	Chain *PublishChain
 
 	engine    *Engine

@@ -15,6 +15,18 @@
 // A topic publish (topic.go) copies the message to every bound queue in one Change. Memory queues follow the
 // same path but produce no edits.
 //
+// # Shards
+//
+// In a sharded broker, each shard has its own [Engine], and package cluster/router implements [Router] to connect them.
+// A [Client] passes an operation to the router if another shard may be involved (router.go). The router then performs
+// the operation with [Client.Local] on the chosen shard. An engine without a router is the home shard.
+//
+//   - A partition is the part of a queue that one shard stores. A queue's [Placement] lists its partitions.
+//   - A [Definition] holds a queue's settings and placement. The definitions on the home shard are the catalog, which
+//     every other shard copies. The unexported type catalog is unrelated: it holds one engine's loaded queues.
+//   - A [Route] tells the router where to direct an operation. It is unrelated to a queue's [Routes] setting.
+//   - A [Claim] is a name that only one session in the cluster can hold, such as a client ID.
+//
 // # Terms
 //
 //   - A lane is an ordered sequence of messages in a queue. There is one per message group or priority, one
@@ -36,6 +48,10 @@
 //  3. one of catalog.mu, Owner.mu and sequencer.mu
 //  4. moveTable.mu, bindingTable.mu and Consumer.mu
 //  5. meterTable.mu
+//
+// The locks of claim reservations and of package dedup are held while a transaction is submitted, so they come before
+// all of these. Take claimDirectory.mu before claimTable.mu. The engine calls the methods of [Placer] with its locks
+// held, and all other methods of [Router] without them.
 //
 // Commit callbacks run without sequencer.mu. A queue releases queue.mu while it reads a page of messages. It keeps the
 // lock during its initial load, and during rare single-key reads such as a deduplication lookup.

@@ -49,8 +49,9 @@ func (p Partition) PrepareMove(o MoveOptions) (MoveTask, error) {
 	return task, err
 }
 
-// RunMove starts this partition's share of a task from PrepareMove, unless it has been started before. It cancels the
-// share if the task's state is MoveCancelling. It returns the durable state of the share, which has the task's ID.
+// RunMove starts this partition's share of a task from PrepareMove, unless the share has already been started. A share
+// is a local move task with the same ID. RunMove cancels the share if the task's state is MoveCancelling, and returns
+// the share's durable state.
 //
 // RunMove is safe to repeat, and a call that arrives after the cancellation moves nothing. It does not check the
 // client's permissions.

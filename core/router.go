@@ -33,7 +33,8 @@ type MessageRouter interface {
 	PublishTopic(ctx context.Context, c *Client, p TopicPublish, done func([]TopicResult, error)) error
 	// Receive does not wait for messages. If it finds none and o.Watch is set, the watch covers every partition.
 	Receive(ctx context.Context, c *Client, name string, o ReceiveOptions) ([]Delivery, error)
-	// Settle passes both results to done if the settlements were for several shards, and some of those failed.
+	// Settle splits the settlements by shard. If some of several shards fail, done gets both the result of each
+	// settlement and the error of the first shard that failed.
 	Settle(ctx context.Context, c *Client, name string, settlements []Settlement, done func([]error, error)) error
 	// Commit commits a transaction on one shard, as [Tx.CommitAsync] does. It may modify tx.
 	Commit(ctx context.Context, c *Client, tx *StagedTx, done func(TxResult, error)) error
@@ -58,7 +59,8 @@ type SubscriberRouter interface {
 	Attach(c *Client, name string, a *Attachment) (prefetch int, err error)
 	Pause(a *Attachment)
 	SetPrefetch(a *Attachment, messages int)
-	// Detach implements Attachment.Close, given the result on this shard.
+	// Detach implements Attachment.Close. The argument lastHere reports whether a was the last ranked subscriber on this
+	// shard.
 	Detach(a *Attachment, lastHere bool) (last bool)
 	// Subscribers calls Engine.Subscribers on a shard. It does not wait for a shard that is unreachable.
 	Subscribers(name string, shard int) (SubscriberCount, error)
@@ -157,10 +159,10 @@ func (c *Client) Interrupt(reason error) {
 // Interrupted reports whether Interrupt has ended the client's connection.
 func (c *Client) Interrupted() bool { return c.interrupted.Load() }
 
-// A PublishChain keeps a connection's pipelined publishes from overtaking a refused one. On the client's own shard, a
-// refusal is known before the next publish starts. Another shard gets the next publish before its refusal has arrived,
-// so that shard must refuse the later publishes itself. Publishes to different shards do not affect each other until
-// the refusal has arrived.
+// A PublishChain keeps a connection's pipelined publishes from being stored after an earlier one was refused. On the
+// client's own shard, the frontend learns of a refusal before it starts the next publish. With another shard, the next
+// publishes may already be in flight, so that shard must refuse them itself. Publishes to the remaining shards are
+// refused only once the first refusal has reached the client's shard.
 //
 // The zero value is ready to use. Its fields belong to the [Router].
 type PublishChain struct {

@@ -14,7 +14,7 @@ const MaxTxOps = 10_000
 // concurrent use.
 //
 // On a sharded broker, a transaction runs on one shard. Its commit fails with ErrCrossShard if the operations could
-// need different shards, even if they happen to meet on one.
+// need different shards, even if their messages happen to be on the same shard.
 type Tx struct {
 	client   *Client
 	ops      []txOp

@@ -7,7 +7,7 @@
 // returns this node's current view, and [Gossip.Watch] signals the next change. Each member publishes its own
 // [Node] metadata, of at most [MaxNodeBytes].
 //
-// All shards of a cluster share one gossip. Only [Gossip.WatchAll] returns the members of other shards. IDs and names
+// All shards of a cluster share one gossip pool. Only [Gossip.WatchAll] returns the members of other shards. IDs and names
 // are unique across shards.
 //
 // # Invariants

@@ -37,8 +37,8 @@ const (
 
 func storePath(dir string) string { return filepath.Join(dir, storeDir) }
 
-// Formats of cluster.json. Only shards other than 0 use the newer format. It keeps a broker version without shards from
-// opening their data directories as part of shard 0.
+// Formats of cluster.json. Only shards other than 0 use the newer format. A broker version without sharding rejects that
+// format, and so cannot mistake such a data directory for one of shard 0.
 const (
 	unshardedMetadataVersion = 1
 	metadataVersion          = 2 // the newest supported format

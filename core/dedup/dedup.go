@@ -50,7 +50,7 @@ type Record struct {
 // producer's ID.
 type Key [16]byte
 
-// userKey is a hash of a user name. Users with the same hash only share their part of maxProducers.
+// userKey is a hash of a user name. Users with the same hash count as one user when the Store evicts producers.
 type userKey [4]byte
 
 // MakeKey returns the key of one of a user's producers.

@@ -30,7 +30,8 @@ type Overview struct {
 	Arrived  uint64      `json:"arrived"` // messages enqueued since the queues were created
 	Largest  []QueueLoad `json:"largest"` // the queues with the most messages; ties are ordered by total messages enqueued
 	Others   int64       `json:"others"`  // messages in queues not listed in Largest
-	// DeadLetters lists the dead-letter queues that hold messages or have partial counts. At most 100 dead-letter queues are examined.
+	// DeadLetters lists the dead-letter queues that hold messages or have partial counts. At most 100 dead-letter queues
+	// are examined.
 	DeadLetters []QueueLoad `json:"dead_letters"`
 	// Partial is set if a shard did not respond. The totals then lack its messages.
 	Partial bool `json:"partial,omitzero"`

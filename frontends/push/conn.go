@@ -292,7 +292,7 @@ func (c *Conn) Settle(queue string, batch []core.Settlement) {
 	}
 }
 
-// checkSettled ends the session if settlements did not reach their shard. Nothing else would free those messages.
+// checkSettled ends the session if settlements did not reach their shard. Their messages would otherwise stay leased.
 func (c *Conn) checkSettled(errs []error, err error) {
 	if i := slices.IndexFunc(errs, ShardLost); i >= 0 {
 		err = errs[i]
