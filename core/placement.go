@@ -62,7 +62,9 @@ func (p Placement) HomeOnly() bool { return len(p.Partitions) == 1 && p.Partitio
 func (p Placement) Partitioned() bool { return len(p.Partitions) > 1 }
 
 // ShardOf returns the shard that stores a message group of a FIFO queue.
-func (p Placement) ShardOf(group string) int { return p.Sends[groupHash(group)%uint64(len(p.Sends))] }
+func (p Placement) ShardOf(group string) int { return p.shardOfHash(groupHash(group)) }
+
+func (p Placement) shardOfHash(hash uint64) int { return p.Sends[hash%uint64(len(p.Sends))] }
 
 func (p Placement) equal(other Placement) bool {
 	return slices.Equal(p.Sends, other.Sends) && slices.Equal(p.Partitions, other.Partitions)
@@ -102,6 +104,14 @@ func (r *queueRecord) checkBindable() error {
 		return fmt.Errorf("%w: the partitioned FIFO queue %q cannot be bound to a topic", ErrCrossShard, r.Name)
 	}
 	return nil
+}
+
+// wrongShard refuses a message that a route has led to q on a shard that cannot handle it. Such a route is refused when
+// it is configured, but can also result from a new shard, a policy or a later change to q. The error makes the Router
+// try the other partitions of the queue that the message was sent to.
+func wrongShard(q *queue, shard, needed int) error {
+	return fmt.Errorf("%w: queue %q can take this message only on shard %d, but a route led to it on shard %d; check the shards of both ends of the route",
+		ErrShardUnavailable, q.name, needed, shard)
 }
 
 // place sets the placement of rec, a record that is about to be stored on the home shard. The old record is nil if the

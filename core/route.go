@@ -222,6 +222,9 @@ func (r *router) follow(q *queue, main bool) error {
 		}
 	}
 	if cfg.Routes.PublishTopic != "" {
+		if shard := r.engine.shard; shard != HomeShard {
+			return wrongShard(q, shard, HomeShard) // this shard has no bindings, so the message would be lost
+		}
 		return r.publish(&cfg.Routes)
 	}
 	if cfg.Routes.MoveTo != "" {
@@ -279,6 +282,11 @@ const noOp = -1 << 20
 // put adds the message to q.
 func (r *router) put(q *queue, cfg *QueueConfig, main bool) error {
 	d := r.fan.copyFor(0, cfg)
+	if e := r.engine; cfg.Kind == KindFIFO && e.currentRouter() != nil {
+		if owner := e.placement(q.shared.Load()).shardOfHash(d.lane.N); owner != e.shard {
+			return wrongShard(q, e.shard, owner) // the message group would have consumers on two shards
+		}
+	}
 	if main {
 		if q != r.visited[0] && d.tooLarge(cfg) {
 			return fmt.Errorf("queue %q: %w", q.name, ErrTooLarge)

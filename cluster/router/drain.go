@@ -197,6 +197,8 @@ func (d *drainer) problems(c *Contents) (problems []string) {
 	switch state := d.router.shards.state(shard); {
 	case state == Retired && c.Messages > 0:
 		return []string{fmt.Sprintf("shard %d is retired but holds %d messages, probably from a backup; receive them through its own nodes", shard, c.Messages)}
+	case state == Joined && c.Messages > 0:
+		return []string{fmt.Sprintf("shard %d holds %d messages but has not been added, probably because shard 0 was restored; run 'broker shard add %[1]d'", shard, c.Messages)}
 	case state != Draining:
 		return nil
 	}

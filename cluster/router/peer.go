@@ -155,8 +155,14 @@ func (ps *peerSet) withConn(ctx context.Context, shard int, write func(*conn) er
 func (p *peer) run() {
 	r := p.router
 	for pause := minRedialPause; r.ctx.Err() == nil; pause = min(2*pause, maxRedialPause) {
-		if !r.isHome() && r.shards.state(p.shard) == Retired {
-			return // only the home shard still calls a retired shard, to keep its definitions current
+		// Only the home shard still calls a retired shard, to keep its definitions current. Restoring the home shard from
+		// a backup can undo the retirement.
+		if changed := r.shards.changed.wait(); !r.isHome() && r.shards.state(p.shard) == Retired {
+			select {
+			case <-changed:
+			case <-r.ctx.Done():
+			}
+			continue
 		}
 		if k, err := p.connect(); err == nil {
 			p.use(k)

@@ -17,6 +17,16 @@ func (c *catalog) Place(q core.Queue, before *core.Queue) (core.Placement, error
 		}
 		return core.Placement{}, fmt.Errorf("%w: an earlier queue %q is still being deleted from a shard", core.ErrShardUnavailable, q.Name)
 	}
+	p, err := c.place(q, before)
+	if err != nil && before == nil && q.Config.ForDeadLetters {
+		// No user can correct the settings of a queue that the broker creates, and it may already hold dead letters.
+		return c.router.homeRoute.Placement, nil
+	}
+	return p, err
+}
+
+// place returns the placement that the queue's settings ask for.
+func (c *catalog) place(q core.Queue, before *core.Queue) (core.Placement, error) {
 	// Read the candidate before the states of the shards. Drain changes the two in the opposite order.
 	drainer := &c.router.drainer
 	candidate := drainer.candidate.Load()

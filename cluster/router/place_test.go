@@ -1,0 +1,161 @@
+package router_test
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/leasemq/broker/cluster/router"
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/access"
+)
+
+func movingTo(cfg core.QueueConfig, queue string) core.QueueConfig {
+	cfg.Routes.MoveTo = queue
+	return cfg
+}
+
+func TestRouteToTopicLosesNothingAfterShardIsAdded(t *testing.T) {
+	f := newFixture(t, 1)
+	relay := standard(0)
+	relay.Routes.PublishTopic = "t"
+	f.declare("relay", relay)
+	f.declare("q", movingTo(standard(), "relay"))
+	f.declare("subscriber", standard(0))
+	f.must(f.Client(0).Bind(t.Context(), core.Binding{Filter: "t", Queue: "subscriber"}))
+	f.Start(1)
+	f.Add(1)
+	f.send(1, "q", "a")
+	f.wantStored("subscriber", 1, 0)
+}
+
+func TestTopicRouteFromPolicyFailsWithoutHomePartition(t *testing.T) {
+	f := newFixture(t, 2)
+	f.declare("q", standard(1))
+	for shard := range 2 {
+		f.Shard(shard).Engine.SetPolicies(topicPolicy{})
+	}
+	f.wantError(f.trySend(1, "q", "", "a"), core.ErrShardUnavailable)
+}
+
+func TestRouteKeepsEachGroupOfLaterFIFOQueueOnItsShard(t *testing.T) {
+	f := newFixture(t, 2)
+	f.declare("q", movingTo(standard(), "ordered"))
+	f.declare("ordered", fifo())
+	route, err := f.Shard(0).Engine.Definitions().Route("ordered")
+	f.must(err)
+	f.must(f.trySend(0, "q", "g", "a"))
+	f.must(f.trySend(1, "q", "g", "b"))
+	want := make([]int64, 2)
+	want[route.ShardOf("g")] = 2
+	f.wantStored("ordered", want...)
+}
+
+// spreadPolicy puts every queue on all shards.
+type spreadPolicy struct{ topicPolicy }
+
+func (spreadPolicy) Apply(_ core.PolicyTarget, cfg *core.QueueConfig) {
+	cfg.Shards = core.ShardSet{All: true}
+	cfg.Inherited = append(cfg.Inherited, core.InheritedSetting{Key: "shards", Policy: ">"})
+}
+
+func TestPolicyCannotPreventOnDemandDeadLetterQueue(t *testing.T) {
+	f := newFixture(t, 2, func(o *core.Options) { o.Policies = spreadPolicy{} })
+	f.declare("q", fifo())
+	route, err := f.Shard(0).Engine.Definitions().Route("q")
+	f.must(err)
+	for _, group := range numbered("g", 100) {
+		if route.ShardOf(group) == 1 {
+			f.must(f.trySend(1, "q", group, "a"))
+			break
+		}
+	}
+	// The new FIFO queue does not deduplicate by group, so it cannot be on all shards.
+	f.must(f.trySettle(1, "q", core.SettlePoison, f.handles(1, f.receive(1, "q", 1)...)...)[0])
+	f.wantPlacement(0, "fallback.fifo", []int{0}, []int{0, 1})
+	f.consume(0, "fallback.fifo", 1)
+}
+
+func TestMessagesOnShardThatRestoredCatalogLacksAreReported(t *testing.T) {
+	f := newFixture(t, 1)
+	f.declare("q", standard())
+	f.stop(0)
+	restore := f.Backup(0)
+	f.restart(0)
+	f.Start(1)
+	f.Add(1)
+	f.send(1, "q", "a")
+	f.stop(0)
+	restore()
+	f.restart(0)
+	f.eventually("the status asks for the shard to be added", func() bool {
+		return strings.Contains(strings.Join(f.status(0).Problems, "\n"), "broker shard add 1")
+	})
+	f.Add(1)
+	f.consume(0, "q", 1)
+}
+
+func TestShardIsCalledAgainIfRestoredCatalogUndoesItsRetirement(t *testing.T) {
+	f := newFixture(t, 3)
+	f.declare("q", standard(2))
+	f.stop(0)
+	f.stop(2)
+	restoreHome, restoreShard := f.Backup(0), f.Backup(2)
+	f.restart(0)
+	f.restart(2)
+	f.must(f.Client(0).Delete(t.Context(), "q"))
+	f.must(f.tryDrain(0, 2))
+	f.eventually("shard 1 knows of the retirement", func() bool { return len(f.Shard(1).Router.Links()) == 1 })
+	f.stop(2)
+	f.stop(0)
+	restoreHome()
+	restoreShard()
+	f.wantError(f.trySend(1, "other", "", "a"), core.ErrShardUnavailable) // waits longer than the pause between two dials
+	f.Start(0)
+	f.Start(2)
+	f.eventually("shard 1 reaches the restored shard", func() bool { return f.trySend(1, "q", "", "a") == nil })
+	if got := f.status(1).Shards[2].State; got != router.Active {
+		t.Errorf("shard 2 is %s, want active", got)
+	}
+}
+
+func TestForbiddenUserCannotTellWhetherAQueueExists(t *testing.T) {
+	policy, err := access.Parse(strings.NewReader("user bob\nqueue read other\n"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	f := newFixture(t, 2, func(o *core.Options) { o.Access = func() *access.Policy { return policy } })
+	f.declare("home", standard(0))
+	f.declare("remote", standard(1))
+	f.declare("all", standard())
+	ctx := t.Context()
+	last := func(_ any, err error) error { return err }
+	for via := range 2 {
+		c := f.Shard(via).Engine.Client(core.Principal{Name: "ann"})
+		for _, name := range []string{"home", "remote", "all", "missing"} {
+			_, _, peek := c.Peek(ctx, name, core.PeekPos{}, 1)
+			_, _, declare := c.Declare(ctx, name, standard())
+			for operation, err := range map[string]error{
+				"peek": peek, "declare": declare, "delete": c.Delete(ctx, name), "purge": c.Purge(ctx, name),
+				"bind":      c.Bind(ctx, core.Binding{Filter: "t", Queue: name}),
+				"describe":  last(c.Queue(ctx, name)),
+				"touch":     last(c.Touch(ctx, name)),
+				"count":     last(c.Stats(ctx, name)),
+				"configure": last(c.Configure(ctx, name, func(*core.QueueConfig) error { return nil })),
+				"publish":   last(c.Publish(ctx, name, []core.Message{{}}, nil)),
+				"receive":   last(c.Receive(ctx, name, core.ReceiveOptions{Max: 1}, nil)),
+				"settle":    last(c.Settle(ctx, name, []core.Settlement{{Handle: "x"}}, nil)),
+				"redrive":   last(c.StartMove(ctx, core.MoveOptions{Source: name})),
+				"cancel":    last(c.CancelMove(ctx, name, 1)),
+				"tasks":     last(c.MoveTasks(ctx, name, 1)),
+			} {
+				if !errors.Is(err, core.ErrForbidden) {
+					t.Errorf("%s of %q through shard %d: got %v, want ErrForbidden", operation, name, via, err)
+				}
+			}
+		}
+		if names, err := c.Queues(ctx, "", "", 10); len(names) > 0 || err != nil {
+			t.Errorf("shard %d lists %q (error %v), want no queues", via, names, err)
+		}
+	}
+}
