@@ -17,7 +17,10 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-var errClosedLocally = errors.New("closed by the dialing side")
+var (
+	errClosedLocally = errors.New("closed by the dialing side")
+	errDrained       = errors.New("closed after its last response")
+)
 
 // DialOptions configures a Link.
 type DialOptions struct {
@@ -61,6 +64,7 @@ type Link struct {
 	calls    uint64          // also the ID of the latest call
 	pending  map[uint64]call // by ID
 	credited chan struct{}   // closed when credit is available again; nil if no goroutine is waiting
+	draining bool            // see Drain
 }
 
 // call is a call that is waiting for its response.
@@ -225,6 +229,7 @@ func (l *Link) complete(id uint64, d *decoder) error {
 	l.mu.Lock()
 	delete(l.pending, id)
 	l.announceCredit()
+	l.endIfDrained()
 	l.mu.Unlock()
 	c.done(nil)
 	return nil
@@ -303,6 +308,9 @@ func (l *Link) checkCredit() error {
 	if err := l.Err(); err != nil {
 		return err
 	}
+	if l.draining {
+		return ErrClosed
+	}
 	if len(l.pending) >= maxPendingCalls || !l.stream.hasCredit() {
 		return ErrNoCredit
 	}
@@ -344,6 +352,22 @@ func (l *Link) Err() error {
 func (l *Link) Close() {
 	l.stream.end(errClosedLocally)
 	l.running.Wait()
+}
+
+// Drain makes later calls fail with [ErrClosed], and ends the link once every pending call has its response. It does not
+// wait.
+func (l *Link) Drain() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.draining = true
+	l.endIfDrained()
+}
+
+// endIfDrained completes Drain. The caller must hold l.mu, so that no call is registered in between.
+func (l *Link) endIfDrained() {
+	if l.draining && len(l.pending) == 0 {
+		l.stream.end(errDrained)
+	}
 }
 
 // Stats returns the link's counters.

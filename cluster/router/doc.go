@@ -20,7 +20,7 @@
 // # Reading order
 //
 //   - methods.go lists the calls between shards. call.go makes them, peer.go keeps the links that carry them, and
-//     inbound.go serves them.
+//     inbound.go serves them. handover.go ends the links to a primary that stops on purpose.
 //   - publish.go, receive.go and settle.go follow the path of a message. chain.go keeps a connection's publishes in
 //     order after a refusal.
 //   - watch.go, session.go and subscribers.go hold the state that a consumer has on another shard.

@@ -20,6 +20,7 @@ type inbound struct {
 	router  *Router
 	shard   int // this shard
 	peer    *link.Peer
+	refused bool           // the link arrived after Router.Leave
 	running sync.WaitGroup // calls that have their own goroutine
 	watches servedWatches
 
@@ -36,7 +37,7 @@ type inbound struct {
 
 func newInbound(r *Router, p *link.Peer) *inbound {
 	return &inbound{
-		router: r, shard: r.shard, peer: p, watches: servedWatches{byID: map[uint64]*servedWatch{}},
+		router: r, shard: r.shard, peer: p, refused: !r.callers.add(p), watches: servedWatches{byID: map[uint64]*servedWatch{}},
 		clients: map[principal]*core.Client{}, selectors: map[string]*selector.Selector{},
 		owners: map[uint64]*core.Owner{}, consumers: map[uint64]*core.Consumer{}, attachments: map[uint64]servedAttachment{},
 		brokenChains: map[uint64]bool{},
@@ -69,6 +70,9 @@ func newHandlers() handlers {
 }
 
 func serveHello(ctx context.Context, s *inbound, _ *core.Client, _ none) (key message.ReceiptKey, err error) {
+	if s.refused {
+		return key, core.ErrDraining
+	}
 	if r := s.router; r.isHome() {
 		err = r.shards.join(ctx, s.peer.Remote().Shard)
 	}
@@ -91,6 +95,7 @@ func (s *inbound) Handle(r *link.Request) error {
 
 // Close implements link.Handler. It requeues the messages that the caller's sessions hold, without counting a failure.
 func (s *inbound) Close() {
+	s.router.callers.remove(s.peer)
 	s.running.Wait()
 	s.watches.cancelAll()
 	for id := range s.owners {

@@ -103,5 +103,6 @@ const (
 	wakeEvent      link.Op = 1   // a watch has fired; carries the watch's ID
 	overflowEvent  link.Op = 2   // a memory queue has overflowed; carries the queue's name
 	evictedEvent   link.Op = 3   // a session has used too much memory; carries the session's ID
+	leaveEvent     link.Op = 4   // the primary is about to stop; see Router.Leave
 	challengeEvent link.Op = 112 // carries a challenge for a claim's holder; the reply is challengeResponseMethod
 )

@@ -204,9 +204,9 @@ func (p *peer) use(k *conn) {
 	r.log.Info("connected to shard", "shard", p.shard, "epoch", k.link.Remote().Epoch)
 	p.current.Store(k)
 	r.subscribers.restore(k)
-	var copying sync.WaitGroup
+	var helpers sync.WaitGroup
 	if p.copier != nil {
-		copying.Go(func() { p.copier.run(k) })
+		helpers.Go(func() { p.copier.run(k) })
 		defer k.copyDirectory()()
 	}
 	for open := true; open; {
@@ -218,6 +218,8 @@ func (p *peer) use(k *conn) {
 		}
 		select {
 		case <-changed:
+		case <-k.leaving:
+			helpers.Go(k.leave)
 		case <-k.link.Done():
 			open = false
 		case <-r.ctx.Done():
@@ -228,7 +230,7 @@ func (p *peer) use(k *conn) {
 	p.current.Store(nil)
 	k.link.Close()
 	k.end()
-	copying.Wait()
+	helpers.Wait()
 	if r.ctx.Err() == nil && r.shards.state(p.shard) != Retired {
 		r.log.Warn("connection to shard lost", "shard", p.shard, "error", k.link.Err())
 	}

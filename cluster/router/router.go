@@ -56,6 +56,7 @@ type Router struct {
 
 	shards      shardList
 	peers       peerSet
+	callers     callerSet
 	catalog     *catalog
 	drainer     drainer
 	mover       mover
@@ -106,7 +107,7 @@ func Open(ctx context.Context, o Options) (*Router, error) {
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	r.shards.router, r.peers.router, r.catalog, r.handlers = r, r, newCatalog(r), newHandlers()
 	r.subscribers = subscriberRouter{router: r, all: map[*core.Attachment]*subscriber{}}
-	r.producers = newProducers(r)
+	r.producers, r.callers.links = newProducers(r), map[*link.Peer]struct{}{}
 	r.drainer.router, r.mover = r, mover{router: r, active: map[string]struct{}{}}
 	err := r.catalog.loadTombstones(ctx)
 	if err == nil {

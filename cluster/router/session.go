@@ -14,10 +14,11 @@ import (
 // conn is one link to another shard, with the state that this node's clients have on that shard. The shard discards
 // the state when the link ends.
 type conn struct {
-	peer   *peer
-	shard  int
-	link   *link.Link
-	claims linkClaims
+	peer    *peer
+	shard   int
+	link    *link.Link
+	claims  linkClaims
+	leaving chan struct{} // capacity 1; receives a value for a leaveEvent
 
 	// mu is also held while writing a call that refers to this state, so that the shard sees the changes in order.
 	mu          sync.Mutex
@@ -46,7 +47,8 @@ type memoryQueue struct {
 
 func newConn(p *peer) *conn {
 	return &conn{
-		peer: p, shard: p.shard, watches: map[*core.Watch]*remoteWatch{}, watchByID: map[uint64]*remoteWatch{},
+		peer: p, shard: p.shard, leaving: make(chan struct{}, 1),
+		watches: map[*core.Watch]*remoteWatch{}, watchByID: map[uint64]*remoteWatch{},
 		sessions: map[*core.Owner]*session{}, holders: map[core.Seq]*session{}, memory: map[string]memoryQueue{},
 		consumers: map[*core.Consumer]uint64{}, subscribers: map[*core.Attachment]*linkedSubscriber{},
 	}
@@ -106,6 +108,11 @@ func (k *conn) onEvent(op link.Op, decode func(any) error) error {
 		}
 		if c := k.clientOf(id); c != nil {
 			c.Interrupt(fmt.Errorf("shard %d: %w", k.shard, budget.ErrExhausted))
+		}
+	case leaveEvent:
+		select {
+		case k.leaving <- struct{}{}:
+		default:
 		}
 	case challengeEvent:
 		return k.onChallenge(decode)

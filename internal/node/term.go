@@ -160,6 +160,9 @@ func (t *term) drain(graceful bool) {
 	if graceful {
 		select {
 		case <-drained:
+			if t.router != nil {
+				t.router.Leave()
+			}
 			return
 		case <-time.After(t.node.config.Drain.Timeout):
 		case <-t.engine.Failed():

@@ -128,6 +128,17 @@ func (c *Cluster) Stop(shard int) {
 	s.Engine, s.Router = nil, nil
 }
 
+// Handover replaces a shard's primary in the same steps as a planned handover.
+func (c *Cluster) Handover(shard int) {
+	c.t.Helper()
+	s := c.shards[shard]
+	s.Engine.Drain()
+	s.Router.Leave()
+	c.check(s.Engine.Close())
+	c.Stop(shard)
+	c.Start(shard)
+}
+
 // Backup returns a function that replaces the shard's data with the data that the shard has now. The shard must be
 // stopped both times.
 func (c *Cluster) Backup(shard int) (restore func()) {
