@@ -158,7 +158,7 @@ func (p *poll) try(ctx context.Context, route core.Route, order []int, t *rotati
 		var err error
 		switch {
 		case shard != r.shard:
-			if out, err = p.remote(ctx, shard); len(out) > 0 {
+			if out, err = p.remote(ctx, route, shard); len(out) > 0 {
 				t.recent.Store(int64(shard))
 			}
 		case route.Config != r.homeRoute.Config:
@@ -180,7 +180,7 @@ func (p *poll) try(ctx context.Context, route core.Route, order []int, t *rotati
 }
 
 // remote receives from the partition on another shard.
-func (p *poll) remote(ctx context.Context, shard int) ([]core.Delivery, error) {
+func (p *poll) remote(ctx context.Context, route core.Route, shard int) ([]core.Delivery, error) {
 	o := &p.options
 	peer := p.router.peers.all()[shard]
 	if peer == nil {
@@ -204,10 +204,11 @@ func (p *poll) remote(ctx context.Context, shard int) ([]core.Delivery, error) {
 	}
 	queue := queueRef{strings.Clone(p.queue.Name), p.queue.UID} // the response may arrive after the caller has returned
 	pending := &pendingReceive{conn: k, client: p.client, queue: queue, watch: o.Watch, subscriber: p.subscriber, finished: make(chan struct{})}
+	pending.replayable = o.AttemptID != "" && route.Config.Kind == core.KindFIFO
 	if err := k.startReceive(pending, o); err != nil {
 		return nil, err
 	}
-	received, err := pending.wait(ctx)
+	received, err := pending.wait(ctx, route.Partitioned())
 	if isAny(err, core.ErrShardUnavailable, core.ErrOutcomeUnknown) {
 		return nil, errSkipped
 	}
@@ -246,6 +247,7 @@ type pendingReceive struct {
 	queue      queueRef
 	watch      *core.Watch // may be nil
 	subscriber *subscriber // may be nil
+	replayable bool        // a retry with the same attempt ID gets the same receipts
 
 	decided  atomic.Bool // set by the response or by the caller giving up, whichever comes first
 	finished chan struct{}
@@ -253,11 +255,12 @@ type pendingReceive struct {
 	err      error
 }
 
-// wait returns the response. It gives up if the link stalls, so that a silent shard does not delay the other partitions.
-func (p *pendingReceive) wait(ctx context.Context) ([]delivery, error) {
+// wait returns the response. If the queue is partitioned, it gives up when the link stalls, so that a silent shard does
+// not delay the other partitions.
+func (p *pendingReceive) wait(ctx context.Context, partitioned bool) ([]delivery, error) {
 	for {
 		stalled, changed := p.conn.link.Health()
-		if stalled || ctx.Err() != nil {
+		if stalled && partitioned || ctx.Err() != nil {
 			if !p.decided.Swap(true) {
 				return nil, cmp.Or(ctx.Err(), core.ErrShardUnavailable)
 			}
@@ -272,14 +275,21 @@ func (p *pendingReceive) wait(ctx context.Context) ([]delivery, error) {
 	}
 }
 
-// finish handles the response. If the caller has given up, the messages return to the queue.
-func (p *pendingReceive) finish(received []delivery, err error) {
+// finish handles the response, and calls record to update the link's state. If the caller has given up, the
+// messages return to the queue.
+func (p *pendingReceive) finish(received []delivery, err error, record func(delivered bool)) {
 	if !p.decided.Swap(true) {
+		record(true)
 		p.received, p.err = received, err
 		close(p.finished)
 		return
 	}
-	p.release(received)
+	// Release first, because record allows the next receive, which must not overtake these messages. Keep the leases
+	// if a retry may have given them to the client.
+	if !p.replayable {
+		p.release(received)
+	}
+	record(false)
 	if p.watch != nil {
 		p.watch.Wake()
 	}

@@ -157,16 +157,7 @@ func TestPollIsEmptyOnlyIfEveryReachablePartitionIs(t *testing.T) {
 }
 
 func TestSilentPartitionIsSkippedAndItsLateDeliveriesAreReleased(t *testing.T) {
-	var silent sync.RWMutex // holds back the responses of shard 1
-	f := newFixture(t, 2, func(o *core.Options) {
-		if o.Shard == 1 {
-			o.ConfirmLease = func() error {
-				silent.RLock()
-				defer silent.RUnlock()
-				return nil
-			}
-		}
-	})
+	f, silent := newSilenceable(t, 2)
 	f.declare("q", standard())
 	f.send(1, "q", "a")
 	silent.Lock()

@@ -190,8 +190,12 @@ func (k *conn) startReceive(p *pendingReceive, o *core.ReceiveOptions) error {
 	}
 	dropsWatch := in.dropsWatch()
 	err := receiveMethod.start(k, p.client, in, func(received []delivery, err error) {
-		k.received(s, rw, dropsWatch, received, err)
-		p.finish(received, err)
+		p.finish(received, err, func(delivered bool) {
+			if !delivered {
+				s = nil // the session holds no leases from this receive
+			}
+			k.received(s, rw, dropsWatch, received, err)
+		})
 	})
 	if err != nil {
 		if rw.watch != nil {
@@ -215,6 +219,9 @@ func (k *conn) received(s *session, rw *remoteWatch, dropsWatch bool, received [
 		rw.state = watchParked
 	default:
 		rw.state, rw.served = watchReady, len(received) == 0 || !dropsWatch
+	}
+	if rw.canceled {
+		k.cancelWatchLocked(rw)
 	}
 	if s == nil || s.leases == nil {
 		return // the receive has no session, or the session has ended and the shard releases the messages

@@ -26,11 +26,12 @@ const (
 
 // remoteWatch is the calling side of a watch on one partition. It is guarded by conn.mu.
 type remoteWatch struct {
-	id     uint64
-	watch  *core.Watch
-	state  watchState
-	woken  bool // a wakeEvent has arrived since the last receive was sent; it can overtake the response
-	served bool // the other shard has a servedWatch with this ID
+	id       uint64
+	watch    *core.Watch
+	state    watchState
+	woken    bool // a wakeEvent has arrived since the last receive was sent; it can overtake the response
+	served   bool // the other shard has a servedWatch with this ID
+	canceled bool // the watch was canceled during the pending receive
 }
 
 // watchState returns the state of w, which may be nil.
@@ -81,11 +82,20 @@ func (k *conn) cancelWatch(w *core.Watch) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if rw := k.watches[w]; rw != nil {
-		delete(k.watches, w)
-		delete(k.watchByID, rw.id)
-		if rw.served {
-			cancelWatchMethod.notify(k, k.peer.router.broker, rw.id)
-		}
+		k.cancelWatchLocked(rw)
+	}
+}
+
+// cancelWatchLocked forgets a watch. If a receive is pending, that waits for the response. A subscriber could otherwise
+// use the watch again, and overtake the messages of the abandoned receive.
+func (k *conn) cancelWatchLocked(rw *remoteWatch) {
+	if rw.canceled = true; rw.state == watchReceiving {
+		return
+	}
+	delete(k.watches, rw.watch)
+	delete(k.watchByID, rw.id)
+	if rw.served {
+		cancelWatchMethod.notify(k, k.peer.router.broker, rw.id)
 	}
 }
 
