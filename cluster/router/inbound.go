@@ -148,6 +148,22 @@ type queueRef struct {
 // about the queue, because one of them has not received the latest definition yet.
 func (s *inbound) route(q queueRef) (core.Route, error) { return s.router.servedRoute(q) }
 
+// awaitRoute is like route, but first fetches a definition that this shard lacks. A new queue reaches the shards one
+// after another, and a refusal would end a producer's connection.
+//
+// A call from the home shard must not wait here, because the definition arrives over the same link; see peer.awaitCopy.
+func (s *inbound) awaitRoute(q queueRef) (core.Route, error) {
+	r := s.router
+	route, err := s.route(q)
+	if err == nil || r.isHome() || s.peer.Remote().Shard == core.HomeShard || !r.Reaches(core.HomeShard) {
+		return route, err
+	}
+	ctx, cancel := context.WithTimeout(s.peer.Context(), r.options.Patience)
+	defer cancel()
+	_, _ = lookUpMethod.call(ctx, r, core.HomeShard, r.broker, q.Name) // after a failure, route refuses the call
+	return s.route(q)
+}
+
 // servedRoute is inbound.route for callers that have no link, such as a transaction that commits on its own shard.
 func (r *Router) servedRoute(q queueRef) (core.Route, error) {
 	if r.broker.ReservedQueue(q.Name) {

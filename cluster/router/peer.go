@@ -253,6 +253,16 @@ func (p *peer) setUsable(k *conn) {
 	}
 }
 
+// awaitCopy waits for a limited time until the shard has the latest definitions of the queues. It does nothing unless
+// this is the home shard; see inbound.awaitRoute.
+func (p *peer) awaitCopy(ctx context.Context, queues ...queueRef) {
+	for _, q := range queues {
+		if x := p.copier; x != nil && !x.confirmed(q.Name) {
+			_ = x.await(ctx, true, func() bool { return x.confirmed(q.Name) }) // the shard refuses a call that it cannot serve
+		}
+	}
+}
+
 // wakeWhenUsable wakes a watch once the shard is usable. The watch may be nil.
 func (p *peer) wakeWhenUsable(w *core.Watch) {
 	if w == nil {

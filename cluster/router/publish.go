@@ -105,6 +105,7 @@ func (s *send) start(ctx context.Context, shards []int) error {
 		if err != nil {
 			return cmp.Or(s.refusal, err)
 		}
+		k.peer.awaitCopy(ctx, s.call.Queue)
 		others := without(shards, k.shard)
 		// Only a refusal that reaches the client breaks its chain. The client sees none if another partition may take the
 		// messages, or if they are replies to a temporary queue, because refused replies are dropped.
@@ -178,7 +179,7 @@ func cloneMessage(m core.Message) core.Message {
 }
 
 func servePublish(s *inbound, c *core.Client, in publishCall, respond func([]core.Published, error)) error {
-	route, err := s.route(in.Queue)
+	route, err := s.awaitRoute(in.Queue)
 	if err != nil {
 		return err
 	}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/leasemq/broker/core"
 )
@@ -218,4 +219,39 @@ func TestSendsThatNeedOneShardAreRefused(t *testing.T) {
 	f.must(publish("standard", core.Message{Group: "g", Origin: core.OriginSQS}))
 	f.must(publish("single", core.Message{Group: "g", Origin: core.OriginSTOMP}))
 	f.wantStored("fifo", 0, 0)
+}
+
+// A queue's definition reaches the shards one after another, while clients may already use the queue.
+func TestSendWaitsForTheDefinitionOfANewQueue(t *testing.T) {
+	f := newFixture(t, 3)
+	f.Network.Pause(0, 2)
+	var running sync.WaitGroup
+	defer running.Wait()
+	run := func(operation func() error) {
+		running.Go(func() {
+			if err := operation(); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	run(func() error { return f.tryDeclare(0, "q", standard(2)) })
+	f.eventually("shard 1 has the queue", func() bool {
+		_, err := f.Shard(1).Engine.Definitions().Route("q")
+		return err == nil
+	})
+	for via := range 2 {
+		run(func() error { return f.trySend(via, "q", "", "m") })
+		run(func() error {
+			tx := f.Client(via).Begin()
+			if err := tx.Publish("q", core.Message{Body: []byte("m")}); err != nil {
+				return err
+			}
+			_, err := tx.Commit(t.Context())
+			return err
+		})
+	}
+	time.Sleep(50 * time.Millisecond) // the sends should begin first
+	f.Network.Heal(0, 2)
+	running.Wait()
+	f.wantStored("q", 0, 0, 4)
 }

@@ -67,6 +67,7 @@ func (v committer) try(ctx context.Context, c *core.Client, tx *core.StagedTx, d
 				return cmp.Or(refusal, unreachable)
 			}
 			shard = k.shard
+			k.peer.awaitCopy(ctx, in.Queues...)
 			err = (&remoteCommit{router: r, client: c, moved: moved, done: done}).start(ctx, shard, in)
 		}
 		if !divertible(err) {
@@ -244,6 +245,11 @@ func (rc *remoteCommit) restoreLeases(k *conn) {
 
 func handleTransactions(h handlers) {
 	commitMethod.handle(h, func(s *inbound, c *core.Client, in commitCall, respond func(core.TxResult, error)) error {
+		for _, q := range in.Queues {
+			if _, err := s.awaitRoute(q); err != nil {
+				return err
+			}
+		}
 		return committer{s.router}.commitHere(c, &in, respond)
 	})
 	barrierMethod.handle(h, func(_ *inbound, _ *core.Client, _ none, respond func(none, error)) error {
