@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/leasemq/broker/core"
@@ -40,6 +41,8 @@ type adoptCall struct {
 type catalog struct {
 	router    *Router
 	wake      chan struct{} // wakes maintain; capacity 1
+	stale     atomic.Bool   // every queue must be reviewed
+	outdated  signal        // stale has been set
 	progress  signal        // a copier has confirmed definitions, or a tombstone has been removed
 	reviewing sync.Mutex    // serializes review
 
@@ -47,7 +50,6 @@ type catalog struct {
 	tombstones map[string]*tombstone
 	stranded   map[string]struct{} // queues that may have stranded messages; see core.Placer
 	misplaced  map[string]error    // why a queue could not be placed as its policy asks
-	stale      bool                // every queue must be reviewed
 }
 
 func newCatalog(r *Router) *catalog {
@@ -76,7 +78,10 @@ func (c *catalog) Changed(name string) {
 }
 
 // PoliciesChanged implements core.Router.
-func (c *catalog) PoliciesChanged() { c.schedule(func() { c.stale = true }) }
+func (c *catalog) PoliciesChanged() {
+	c.stale.Store(true)
+	c.outdated.broadcast()
+}
 
 // Stranded implements core.Router.
 func (c *catalog) Stranded(name string) { c.schedule(func() { c.stranded[name] = struct{}{} }) }
@@ -88,21 +93,28 @@ func (c *catalog) shardsChanged() {
 	c.PoliciesChanged()
 }
 
-// maintain does the catalog's background work until the router is closed.
+// keepReviewed reviews the queues whenever that is needed, until the router is closed. A review of a large catalog takes
+// seconds, so it does not share a goroutine with maintain.
+func (c *catalog) keepReviewed() {
+	r := c.router
+	for r.ctx.Err() == nil {
+		outdated := c.outdated.wait()
+		if err := c.review(r.ctx); err != nil {
+			r.log.Debug("reviewing the catalog failed; retrying", "error", err)
+			r.sleep(r.ctx, retryInterval)
+		}
+		select {
+		case <-outdated:
+		case <-r.ctx.Done():
+		}
+	}
+}
+
+// maintain removes tombstones and places stranded messages until the router is closed.
 func (c *catalog) maintain() {
 	r := c.router
 	for {
-		c.mu.Lock()
-		stale := c.stale
-		c.stale = false
-		c.mu.Unlock()
-		var err error
-		if stale {
-			if err = c.review(r.ctx); err != nil {
-				c.PoliciesChanged()
-			}
-		}
-		if err = errors.Join(err, c.removeTombstones(), c.placeStranded()); err != nil {
+		if err := errors.Join(c.removeTombstones(), c.placeStranded()); err != nil {
 			r.log.Debug("catalog maintenance failed; retrying", "error", err)
 			if !r.sleep(r.ctx, retryInterval) {
 				return
@@ -132,11 +144,15 @@ func (c *catalog) eachName(ctx context.Context, visit func(name string) error) e
 	}
 }
 
-// review looks for stranded messages in every queue. On the home shard, it also places every queue again.
+// review looks for stranded messages in every queue. On the home shard, it also places every queue again. It does
+// nothing if the shards and policies have not changed since the last review began.
 func (c *catalog) review(ctx context.Context) error {
 	r := c.router
 	c.reviewing.Lock()
 	defer c.reviewing.Unlock()
+	if !c.stale.Swap(false) {
+		return nil
+	}
 	misplaced := map[string]error{}
 	err := c.eachName(ctx, func(name string) error {
 		if r.isHome() {
@@ -154,6 +170,7 @@ func (c *catalog) review(ctx context.Context) error {
 		return c.checkStranded(name)
 	})
 	if err != nil {
+		c.PoliciesChanged()
 		return err
 	}
 	for name, err := range misplaced {

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/leasemq/broker/core"
@@ -48,6 +49,7 @@ type copier struct {
 	catalog *catalog
 	peer    *peer
 	wake    chan struct{} // capacity 1
+	steps   atomic.Uint64 // rises while definitions are being compared, sorted or copied
 
 	mu       sync.Mutex        // taken under engine locks
 	pending  map[string]uint64 // names that the shard has not confirmed, each with the number of its latest change
@@ -67,6 +69,10 @@ func newCopier(c *catalog, p *peer) *copier {
 func (x *copier) mark(names ...string) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
+	x.markLocked(names)
+}
+
+func (x *copier) markLocked(names []string) {
 	for _, name := range names {
 		if len(x.pending) >= maxPendingCopies && x.peer.current.Load() == nil {
 			x.overflow = true // the comparison that starts the next link finds the change
@@ -103,22 +109,19 @@ func (x *copier) current() bool {
 	return x.compared && len(x.pending) == 0
 }
 
-// await waits until the condition holds. It gives up if the shard makes no progress for a limited time. If the shard is
-// not required, it also gives up as soon as the shard is unusable.
+// await waits until the condition holds. It gives up if the copier makes no progress for a limited time. If the shard is
+// not required, it gives up after that time in any case, and as soon as the shard is unusable.
 func (x *copier) await(ctx context.Context, required bool, condition func() bool) error {
 	r := x.catalog.router
-	remaining, deadline := -1, time.Time{}
+	steps, deadline := x.steps.Load(), time.Now().Add(r.options.Patience)
 	for {
 		progress, changed := x.catalog.progress.wait(), r.peers.changed.wait()
 		if condition() {
 			return nil
 		}
-		x.mu.Lock()
-		if len(x.pending) < remaining || remaining < 0 {
-			deadline = time.Now().Add(r.options.Patience)
+		if now := x.steps.Load(); required && now != steps {
+			steps, deadline = now, time.Now().Add(r.options.Patience)
 		}
-		remaining = len(x.pending)
-		x.mu.Unlock()
 		wait := min(time.Until(deadline), r.peers.patienceLeft(x.peer.shard))
 		if wait <= 0 || !required && x.peer.usable.Load() == nil {
 			return unavailable(x.peer.shard)
@@ -152,32 +155,31 @@ func (x *copier) awaitSynced(ctx context.Context, names ...string) error {
 	})
 }
 
-// run copies changes over one link until the link ends.
+// run copies changes over one link until the link ends. The comparison of a large catalog takes seconds, so new changes
+// do not wait for it.
 func (x *copier) run(k *conn) {
-	r := x.catalog.router
-	defer func() {
-		x.mu.Lock()
-		defer x.mu.Unlock()
-		x.compared = false
-	}()
-	for compared := false; ; {
-		var err error
-		if !compared {
-			err = x.compare(k)
-			compared = err == nil
-		}
-		if err == nil {
-			err = x.copyPending(k)
-		}
-		var retry <-chan time.Time
-		wake := x.wake
-		if err != nil {
-			r.log.Debug("copying the catalog failed", "shard", k.shard, "error", err)
-			retry, wake = time.After(retryInterval), nil
-		}
+	var comparing sync.WaitGroup
+	comparing.Go(func() { x.retry(k, x.compare) })
+	for open := true; open; {
+		x.retry(k, x.copyPending)
 		select {
-		case <-wake:
-		case <-retry:
+		case <-x.wake:
+		case <-k.link.Done():
+			open = false
+		}
+	}
+	comparing.Wait()
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.compared = false
+}
+
+// retry repeats a step until it succeeds or the link ends.
+func (x *copier) retry(k *conn, step func(*conn) error) {
+	for err := step(k); err != nil; err = step(k) {
+		x.catalog.router.log.Debug("copying the catalog failed", "shard", k.shard, "error", err)
+		select {
+		case <-time.After(retryInterval):
 		case <-k.link.Done():
 			return
 		}
@@ -196,15 +198,21 @@ func (x *copier) compare(k *conn) error {
 		if len(entries) == 0 {
 			break
 		}
+		x.steps.Add(1)
 		for _, e := range entries {
 			copies[e.Name], after = string(e.Hash), e.Name
 		}
 	}
+	differing := []string{shardListKey}
 	err := x.catalog.eachName(r.ctx, func(name string) error {
+		if err := k.link.Err(); err != nil {
+			return err // do not delay the next link
+		}
+		x.steps.Add(1)
 		d, _, err := r.definitions.Get(name)
 		if err == nil {
 			if copies[name] != string(hashDefinition(d)) {
-				x.mark(name)
+				differing = append(differing, name)
 			}
 			delete(copies, name)
 		}
@@ -213,9 +221,9 @@ func (x *copier) compare(k *conn) error {
 	if err != nil {
 		return err
 	}
-	x.mark(append(slices.Collect(maps.Keys(copies)), shardListKey)...)
 	x.mu.Lock()
 	defer x.mu.Unlock()
+	x.markLocked(slices.AppendSeq(differing, maps.Keys(copies)))
 	x.compared, x.overflow = true, false
 	clear(x.problems)
 	return nil
@@ -225,9 +233,9 @@ func (x *copier) compare(k *conn) error {
 func (x *copier) copyPending(k *conn) error {
 	r := x.catalog.router
 	x.mu.Lock()
-	pending := maps.Clone(x.pending)
+	pending, compared := maps.Clone(x.pending), x.compared
 	x.mu.Unlock()
-	for names := x.inOrder(pending); len(names) > 0; {
+	for names := x.inOrder(pending, compared); len(names) > 0; {
 		in, n, err := x.nextCall(names)
 		if err != nil {
 			return err
@@ -256,15 +264,16 @@ func (x *copier) copyPending(k *conn) error {
 }
 
 // inOrder sorts the pending names so that each queue follows its targets. A route to a missing queue would be skipped,
-// and its copy of the message lost.
-func (x *copier) inOrder(pending map[string]uint64) (names []string) {
+// and its copy of the message lost. Until the shard's copy has been compared, any target may be missing, so all are added.
+func (x *copier) inOrder(pending map[string]uint64, compared bool) (names []string) {
 	seen := make(map[string]bool, len(pending))
 	var visit func(name string)
 	visit = func(name string) {
-		if seen[name] || pending[name] == 0 {
+		if seen[name] || compared && pending[name] == 0 {
 			return
 		}
 		seen[name] = true
+		x.steps.Add(1)
 		if q, err := x.catalog.router.definitions.Describe(name); err == nil {
 			for _, target := range targets(&q) {
 				visit(target)
@@ -286,6 +295,7 @@ func (x *copier) nextCall(names []string) (in copyCall, n int, err error) {
 		if name == shardListKey {
 			continue
 		}
+		x.steps.Add(1)
 		d, _, err := r.definitions.Get(name)
 		if err != nil && err != core.ErrNoQueue {
 			return in, 0, err

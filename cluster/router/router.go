@@ -166,6 +166,7 @@ func (r *Router) activate() {
 			r.catalog,
 		})
 		r.work.Go(r.catalog.maintain)
+		r.work.Go(r.catalog.keepReviewed)
 		if r.isHome() {
 			r.work.Go(r.mover.run)
 		} else {
