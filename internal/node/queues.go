@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 
@@ -35,10 +36,40 @@ func (p provisioner) provision(ctx context.Context, c configs.Config) error {
 			p.log.Warn("auto_create_queue has an attribute that is not enforced", "error", err)
 		}
 	}
-	if err := concurrently(len(c.Queues), func(i int) error { return p.createQueue(ctx, c.Queues[i]) }); err != nil {
-		return err
+	for _, queues := range targetsFirst(c.Queues) {
+		if err := concurrently(len(queues), func(i int) error { return p.createQueue(ctx, queues[i]) }); err != nil {
+			return err
+		}
 	}
 	return concurrently(len(c.Topics.Bindings), func(i int) error { return p.createBinding(ctx, c.Topics.Bindings[i]) })
+}
+
+// targetsFirst divides the queues into groups, so that each queue follows its dead-letter queue and the targets of its
+// routes. The last group holds the queues that depend on a cycle.
+//
+// The order matters in a sharded cluster. A queue's shards are checked only against targets that exist. Other shards
+// also use a queue as soon as it exists, and would skip its route to a missing target.
+func targetsFirst(queues []configs.Queue) (groups [][]configs.Queue) {
+	for len(queues) > 0 {
+		missing := make(map[string]bool, len(queues))
+		for _, q := range queues {
+			missing[q.Name] = true
+		}
+		var ready, later []configs.Queue
+		for _, q := range queues {
+			targets := append([]string{core.DeadLetterName(q.DeadLetter.Queue, q.Name), q.MoveTo}, q.CopyTo...)
+			if slices.ContainsFunc(targets, func(name string) bool { return missing[name] }) {
+				later = append(later, q)
+			} else {
+				ready = append(ready, q)
+			}
+		}
+		if ready == nil {
+			return append(groups, later)
+		}
+		groups, queues = append(groups, ready), later
+	}
+	return groups
 }
 
 // permanentQueues returns the names of the queues that the configuration declares.

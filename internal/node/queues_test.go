@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -231,5 +232,24 @@ func TestAutoCreatedQueueUsesTemplate(t *testing.T) {
 	_, err := client.GetQueueUrl(t.Context(), &sqs.GetQueueUrlInput{QueueName: aws.String("new")})
 	if missing := (*types.QueueDoesNotExist)(nil); !errors.As(err, &missing) {
 		t.Errorf("GetQueueUrl = %v, want QueueDoesNotExist", err)
+	}
+}
+
+func TestDeclaredQueuesAreCreatedAfterTheirTargets(t *testing.T) {
+	queues := []configs.Queue{
+		{Name: "a", MoveTo: "b"}, {Name: "b", CopyTo: []string{"c"}}, {Name: "c"}, {Name: "d", MoveTo: "e"}, {Name: "e"},
+	}
+	queues[2].DeadLetter = configs.DeadLetter{Queue: "d", MaxReceives: new(1)}
+	node := run(t, withQueues(t.TempDir(), new(logs), queues...)...)
+	var ids []core.QID // queues are numbered in the order of their creation
+	for _, q := range slices.Backward(queues) {
+		created, err := node.Client().Queue(t.Context(), q.Name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		ids = append(ids, created.ID)
+	}
+	if !slices.IsSorted(ids) {
+		t.Errorf("the queues e to a have the IDs %v, want ascending IDs", ids)
 	}
 }
