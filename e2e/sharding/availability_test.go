@@ -195,3 +195,30 @@ func sendSteadily(t *testing.T, m *harness.Member, queue string, l ledger) (stop
 	t.Cleanup(stop)
 	return stop
 }
+
+func TestHandoverFailsNoRequestOfOtherShards(t *testing.T) {
+	c := harness.StartShards(t, 2)
+	home, other := c.Shards[0], c.Shards[1]
+	awaitReachable(t, home, 0, 1)
+	harness.CLI(t, home.Primary().Node, "queue", "create", "remote", "--shards", "1")
+	var stopped atomic.Bool
+	var senders sync.WaitGroup
+	defer senders.Wait()
+	defer stopped.Store(true)
+	for range 4 {
+		sqs := harness.DialSQS(t, home.Primary().Node)
+		senders.Go(func() {
+			for !stopped.Load() {
+				if _, err := sqs.Send(harness.SQSSend{QueueUrl: queueURL("remote"), MessageBody: "m"}); err != nil {
+					t.Errorf("send: %v", err)
+					return
+				}
+			}
+		})
+	}
+	other.AwaitHealthy()
+	old := other.Primary()
+	harness.CLI(t, old.Node, "cluster", "handover")
+	other.Primary(old)
+	awaitReachable(t, home, 0, 1)
+}
