@@ -3,6 +3,7 @@ package router
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 
 	"github.com/leasemq/broker/cluster/link"
@@ -148,14 +149,15 @@ type queueRef struct {
 // about the queue, because one of them has not received the latest definition yet.
 func (s *inbound) route(q queueRef) (core.Route, error) { return s.router.servedRoute(q) }
 
-// awaitRoute is like route, but first fetches a definition that this shard lacks. A new queue reaches the shards one
-// after another, and a refusal would end a producer's connection.
+// awaitRoute is like route, but first fetches the definition if this shard has no partition of the queue. A new or moved
+// queue reaches the shards one after another, and a refusal would end a producer's connection.
 //
 // A call from the home shard must not wait here, because the definition arrives over the same link; see peer.awaitCopy.
 func (s *inbound) awaitRoute(q queueRef) (core.Route, error) {
 	r := s.router
 	route, err := s.route(q)
-	if err == nil || r.isHome() || s.peer.Remote().Shard == core.HomeShard || !r.Reaches(core.HomeShard) {
+	current := err == nil && slices.Contains(route.Partitions, r.shard)
+	if current || r.isHome() || s.peer.Remote().Shard == core.HomeShard || !r.Reaches(core.HomeShard) {
 		return route, err
 	}
 	ctx, cancel := context.WithTimeout(s.peer.Context(), r.options.Patience)

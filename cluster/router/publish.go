@@ -78,11 +78,12 @@ func without(shards []int, shard int) []int {
 	return slices.DeleteFunc(slices.Clone(shards), func(other int) bool { return other == shard })
 }
 
-// acceptSend runs publish if this shard takes new messages for the queue.
+// acceptSend runs publish if this shard has a partition of the queue and is not draining. A partition that no longer
+// takes sends still accepts them from a caller with an older placement, because consumers keep receiving from it.
 func (r *Router) acceptSend(route core.Route, publish func() error) error {
 	r.gate.RLock()
 	defer r.gate.RUnlock()
-	if state := r.shards.state(r.shard); state == Draining || state == Retired || !slices.Contains(route.Sends, r.shard) {
+	if state := r.shards.state(r.shard); state == Draining || state == Retired || !slices.Contains(route.Partitions, r.shard) {
 		return fmt.Errorf("%w: shard %d takes no new messages for the queue", core.ErrShardUnavailable, r.shard)
 	}
 	return publish()

@@ -255,3 +255,31 @@ func TestSendWaitsForTheDefinitionOfANewQueue(t *testing.T) {
 	running.Wait()
 	f.wantStored("q", 0, 0, 4)
 }
+
+// While a queue moves from shard 1 to shard 2, either that shard or the sender on shard 3 learns of the move late.
+func TestSendsContinueWhileAQueueMoves(t *testing.T) {
+	for _, held := range []int{2, 3} {
+		t.Run(fmt.Sprint("shard ", held, " is late"), func(t *testing.T) {
+			f := newFixture(t, 4)
+			f.declare("q", standard(1))
+			f.Network.Pause(0, held)
+			var moving sync.WaitGroup
+			defer moving.Wait()
+			moving.Go(func() {
+				_, _ = f.Client(0).Configure(t.Context(), "q", func(cfg *core.QueueConfig) error {
+					cfg.Shards = core.ShardSet{List: []int{2}}
+					return nil
+				})
+			})
+			f.eventually("the other shards have the new placement", func() bool {
+				return !slices.ContainsFunc([]int{1, 2, 3}, func(shard int) bool {
+					route, _ := f.Shard(shard).Engine.Definitions().Route("q")
+					return shard != held && !slices.Equal(route.Sends, []int{2})
+				})
+			})
+			time.AfterFunc(50*time.Millisecond, func() { f.Network.Heal(0, held) })
+			f.send(3, "q", "a")
+			f.consume(0, "q", 1)
+		})
+	}
+}
