@@ -60,8 +60,8 @@ func TestRandomFaultsLoseAndRepeatNothing(t *testing.T) {
 		streams++
 		return rand.New(rand.NewPCG(seed, streams))
 	}
-	queues := []string{"all", "single", "fifo"}
-	for i, cfg := range []core.QueueConfig{standard(), standard(2), fifo()} {
+	queues := []string{"all", "pair", "single", "fifo"}
+	for i, cfg := range []core.QueueConfig{standard(), standard(1, 2), standard(2), fifo()} {
 		cfg.VisibilityTimeout = time.Second
 		s.declare(queues[i], cfg)
 	}
