@@ -66,10 +66,10 @@ func startShards(t *testing.T, args ...string) (n *harness.Node, restart func() 
 	harness.CLI(t, n, "queue", "rm", "probe", "--yes")
 
 	return n, func() *harness.Node {
+		// The entry shard dies first. Otherwise it would send its clients an error, and they expect a plain disconnect.
 		for _, step := range []func(*harness.Shard){(*harness.Shard).Kill, (*harness.Shard).Start, (*harness.Shard).AwaitHealthy} {
-			for _, s := range c.Shards {
-				step(s)
-			}
+			step(c.Shards[entry])
+			step(c.Shards[owner])
 		}
 		return c.Shards[entry].Primary().Node
 	}
