@@ -139,6 +139,24 @@ func (l *load) awaitCoverage(shards ...int) {
 	})
 }
 
+// sendDelayed stores a few messages on a broker's own shard. Consumers cannot remove them for the next 20 seconds.
+func (l *load) sendDelayed(m *harness.Member) {
+	l.t.Helper()
+	c := l.newClient("SQS", 0)
+	defer c.disconnect()
+	c.node, c.delaySeconds, c.sqs.NextAddress = m.Name, 20, func() string { return m.Addr("sqs") }
+	sent := 0
+	await(l.t, "delayed sends through "+m.Name, func() error {
+		if c.sendSQS(workQueue) {
+			sent++
+		}
+		if sent < 3 {
+			return fmt.Errorf("%d have succeeded", sent)
+		}
+		return nil
+	})
+}
+
 // finish stops the clients, deletes all remaining messages and checks the history.
 func (l *load) finish() {
 	l.t.Helper()
@@ -173,6 +191,8 @@ type client struct {
 	r        *rand.Rand
 	node     string // name of the broker that the client last connected to
 	draining bool   // the client also deletes poison messages
+
+	delaySeconds int // delivery delay of SQS sends
 
 	sqs   history.SQSClient
 	stomp *stompConn // nil when disconnected
@@ -275,10 +295,11 @@ func batchSize(queue string) int {
 	return 5
 }
 
-// sendSQS sends one message. It retries only on the FIFO queue, which must deduplicate the attempts.
-func (c *client) sendSQS(queue string) {
+// sendSQS sends one message and reports whether it was acknowledged. It retries only on the FIFO queue, which must
+// deduplicate the attempts.
+func (c *client) sendSQS(queue string) (acknowledged bool) {
 	for _, o := range c.newSends(queue, 1) {
-		in, call := harness.SQSSend{QueueUrl: queueURL(queue), MessageBody: bodyOf(o)}, c.sqs.CallOnce
+		in, call := harness.SQSSend{QueueUrl: queueURL(queue), MessageBody: bodyOf(o), DelaySeconds: c.delaySeconds}, c.sqs.CallOnce
 		if o.FIFO() {
 			in.MessageGroupId, in.MessageDeduplicationId, call = o.Group, o.ID, c.sqs.CallWithRetry
 		}
@@ -286,7 +307,9 @@ func (c *client) sendSQS(queue string) {
 		o.Outcome, o.Rejection = call("SendMessage", in, &out)
 		o.MessageID = out.MessageId
 		c.record(o)
+		acknowledged = o.Outcome == history.OK
 	}
+	return acknowledged
 }
 
 // receiveSQS receives and deletes one batch, and returns its size. The wait is in seconds.

@@ -52,6 +52,7 @@ func TestResizingSurvivesRandomFaults(t *testing.T) {
 	}
 	steady(0, 1, 2, 3)
 	for _, s := range c.Shards[2:] {
+		x.load.sendDelayed(s.Primary()) // consumers would otherwise empty the shard in time even if it retired too early
 		x.change("drain", s)
 		// Any message that is still on the retired shard now counts as lost.
 		x.setShards(slices.DeleteFunc(x.shards, func(other *harness.Shard) bool { return other == s }))
