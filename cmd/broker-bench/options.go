@@ -51,6 +51,7 @@ type options struct {
 	skipCleanup bool // The server is discarded after the run, so its queues and sessions need not be deleted.
 	prefix      string
 	drain       time.Duration
+	onSample    func() error // If set, it is called at the start and at the end of the measured interval.
 
 	address    string // The server's host:port.
 	pids       []int

@@ -59,5 +59,9 @@ type sample struct {
 func (r *runner) sample() (sample, error) {
 	self, selfErr := readUsage(os.Getpid())
 	server, serverErr := readUsage(r.o.pids...)
-	return sample{r.now(), r.acked.Load(), r.settled.Load(), self, server}, errors.Join(selfErr, serverErr)
+	s, err := sample{r.now(), r.acked.Load(), r.settled.Load(), self, server}, errors.Join(selfErr, serverErr)
+	if r.o.onSample != nil && err == nil {
+		err = r.o.onSample()
+	}
+	return s, err
 }

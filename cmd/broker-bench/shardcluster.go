@@ -1,0 +1,236 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/prometheus/procfs"
+
+	"github.com/leasemq/broker/cmd/broker-bench/servers"
+)
+
+// shardCluster is a running "broker cluster demo --shards N".
+type shardCluster struct {
+	demo      *servers.Server
+	dir       string
+	nodes     []shardNode
+	primaries []shardNode // Indexed by shard.
+}
+
+// shardNode is an entry of the demo's ports file.
+type shardNode struct {
+	Shard, PID              int
+	Role, Admin, SQS, STOMP string
+}
+
+// withShards runs f on a new cluster. If logRate is positive, each log takes at most that many bytes per second.
+func withShards(ctx context.Context, binary string, shards, logRate int, f func(*shardCluster) error) (err error) {
+	c := &shardCluster{primaries: make([]shardNode, shards)}
+	if c.dir, err = os.MkdirTemp("", "broker-bench-"); err != nil {
+		return err
+	}
+	defer os.RemoveAll(c.dir)
+	o := &options{broker: binary, brokerEnv: []string{fmt.Sprint("LEASEMQ_TEST_LOG_RATE=", logRate)}}
+	ports := filepath.Join(c.dir, "nodes.json")
+	args := []string{"cluster", "demo", "--shards", strconv.Itoa(shards), "--data", c.dir, "--ports-file", ports}
+	if c.demo, err = startBroker(ctx, o, args, ports, &c.nodes); err != nil {
+		return err
+	}
+	for _, n := range c.nodes {
+		if n.Role == "primary" {
+			c.primaries[n.Shard] = n
+		}
+	}
+	return errors.Join(f(c), c.demo.Stop())
+}
+
+// shardLoad is a workload on a sharded cluster.
+type shardLoad struct {
+	args   string // A command line of the "sqs" or "stomp" command.
+	shards string // The "shards" setting of the queues, in JSON.
+	placement
+}
+
+// placement chooses the shard to whose primary each client connects. Its functions get the client's index, and their
+// results are taken modulo the number of shards.
+type placement struct {
+	name               string
+	producer, consumer func(index int) int
+}
+
+// allAt places all clients at one shard.
+func allAt(name string, shard int) placement {
+	at := func(int) int { return shard }
+	return placement{name, at, at}
+}
+
+// placedDriver passes each client to the driver for its shard.
+type placedDriver struct {
+	placement
+	drivers []driver // Indexed by shard.
+}
+
+func (placedDriver) configure() error              { return nil }
+func (placedDriver) setup(context.Context) error   { return nil } // See shardCluster.prepare.
+func (placedDriver) cleanup(context.Context) error { return nil }
+
+func (d placedDriver) connect(ctx context.Context, p *producer) (sender, error) {
+	return d.drivers[d.producer(p.index)%len(d.drivers)].connect(ctx, p)
+}
+
+func (d placedDriver) subscribe(ctx context.Context, c *consumer) (func(), error) {
+	return d.drivers[d.consumer(c.index)%len(d.drivers)].subscribe(ctx, c)
+}
+
+// prepare creates new queues for a workload, and returns the arguments for runWorkload.
+func (c *shardCluster) prepare(ctx context.Context, w shardLoad, duration time.Duration) (o *options, d placedDriver, err error) {
+	d.placement = w.placement
+	args := fmt.Sprintf("%s --prefix bench-%x", w.args, time.Now().UnixMicro())
+	for shard, n := range c.primaries {
+		l, err := parseLoad(args, &contender{}, duration)
+		if err != nil {
+			return nil, d, err
+		}
+		o, d.drivers = l.o, append(d.drivers, l.driver)
+		o.address, o.Warmup = map[string]string{"sqs": n.SQS, "stomp": n.STOMP}[o.Protocol], duration/3
+		for i := 0; shard == 0 && i < o.Destinations; i++ {
+			settings := `"shards":` + w.shards
+			if o.FIFO {
+				settings += `,"fifo":true,"dedup_scope":"group"`
+			}
+			if _, err := n.request(ctx, http.MethodPost, "/api/v1/queues", fmt.Sprintf(`{"name":%q,"settings":{%s}}`, o.destination(i), settings)); err != nil {
+				return nil, d, err
+			}
+		}
+		if err := l.driver.setup(ctx); err != nil {
+			return nil, d, err
+		}
+	}
+	for _, n := range c.nodes {
+		o.pids = append(o.pids, n.PID)
+	}
+	return o, d, nil
+}
+
+// request calls the node's admin API and returns the body of the response.
+func (n shardNode) request(ctx context.Context, method, path, body string) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	request, err := http.NewRequestWithContext(ctx, method, "http://"+n.Admin+path, strings.NewReader(body))
+	if err != nil {
+		return "", err
+	}
+	request.Header.Set("Content-Type", "application/json")
+	response, err := http.DefaultClient.Do(request)
+	if err != nil {
+		return "", err
+	}
+	defer response.Body.Close()
+	text, err := io.ReadAll(response.Body)
+	if err == nil && response.StatusCode >= http.StatusMultipleChoices {
+		err = fmt.Errorf("%s %s on shard %d: %s: %.300s", method, path, n.Shard, response.Status, text)
+	}
+	return string(text), err
+}
+
+// shardCounters holds cumulative counters. The slices are indexed by shard and describe the primaries.
+type shardCounters struct {
+	messages, logBytes, cpuSeconds []float64
+	machineSeconds                 float64 // CPU time of the whole machine.
+}
+
+func (c *shardCluster) counters(ctx context.Context) (s shardCounters, err error) {
+	if proc, err := procfs.NewDefaultFS(); err == nil { // Without /proc, the machine's load is not reported.
+		stat, _ := proc.Stat()
+		t := stat.CPUTotal
+		s.machineSeconds = t.User + t.Nice + t.System + t.IRQ + t.SoftIRQ
+	}
+	for _, n := range c.primaries { // Read the CPU times first, because the requests below can be slow.
+		u, err := readUsage(n.PID)
+		if err != nil {
+			return s, err
+		}
+		s.cpuSeconds = append(s.cpuSeconds, u.cpuSeconds)
+	}
+	for _, n := range c.primaries {
+		text, err := n.request(ctx, http.MethodGet, "/metrics", "")
+		metric := func(name string) (value float64) {
+			_, rest, _ := strings.Cut(text, "\n"+name)
+			_, rest, _ = strings.Cut(rest, " ") // Skip the shard's label.
+			if _, scanErr := fmt.Sscan(rest, &value); scanErr != nil && err == nil {
+				err = fmt.Errorf("shard %d does not report %s; it may have failed over", n.Shard, name)
+			}
+			return value
+		}
+		s.messages = append(s.messages, metric("broker_messages_published_total"))
+		s.logBytes = append(s.logBytes, metric("broker_cluster_appended_bytes_total"))
+		if err != nil {
+			return s, err
+		}
+	}
+	return s, nil
+}
+
+// shardResult is the outcome of one run on a sharded cluster. CPU times are in microseconds. Values per message are
+// divided by the messages of the whole cluster.
+type shardResult struct {
+	rate                       float64 // Messages per second.
+	leastShare, greatestShare  float64 // Percentage of the messages that a shard has committed.
+	logBytes, homeLogBytes     float64 // Per message.
+	allCPU, busiestCPU         float64 // Per message.
+	machineCores, foreignCores float64 // Load of the machine, and the part that the benchmark did not cause.
+}
+
+// run measures a workload. A failed verification is an error.
+func (c *shardCluster) run(ctx context.Context, w shardLoad, duration time.Duration) (shardResult, error) {
+	o, d, err := c.prepare(ctx, w, duration)
+	if err != nil {
+		return shardResult{}, err
+	}
+	var before, after shardCounters
+	o.onSample = func() (err error) {
+		before = after
+		after, err = c.counters(ctx)
+		return err
+	}
+	res, err := runWorkload(ctx, o, d)
+	if err := cmp.Or(err, res.Check.err()); err != nil {
+		return shardResult{}, err
+	}
+	increase := func(from, to []float64) (each []float64, total float64) {
+		for i := range to {
+			each, total = append(each, to[i]-from[i]), total+to[i]-from[i]
+		}
+		return each, total
+	}
+	messages, total := increase(before.messages, after.messages)
+	logBytes, allLogBytes := increase(before.logBytes, after.logBytes)
+	cpu, _ := increase(before.cpuSeconds, after.cpuSeconds)
+	machine := (after.machineSeconds - before.machineSeconds) / res.Seconds
+	return shardResult{
+		rate: res.PerSecond, leastShare: 100 * slices.Min(messages) / total, greatestShare: 100 * slices.Max(messages) / total,
+		logBytes: allLogBytes / total, homeLogBytes: logBytes[0] / total,
+		allCPU: res.Cost.ServerCPU, busiestCPU: 1e6 * slices.Max(cpu) / float64(res.Messages),
+		machineCores: machine, foreignCores: max(0, machine-res.Cost.ServerCores-res.Cost.ProcessCPU*res.PerSecond/1e6),
+	}, nil
+}
+
+// setPaused suspends or continues all processes of a shard.
+func (c *shardCluster) setPaused(shard int, paused bool) (err error) {
+	for _, n := range c.nodes {
+		if n.Shard == shard {
+			err = errors.Join(err, setPaused(n.PID, paused))
+		}
+	}
+	return err
+}

@@ -1,0 +1,34 @@
+package main
+
+import (
+	"os"
+	"testing"
+	"time"
+)
+
+func TestShardRunsReportWhereMessagesAreCommitted(t *testing.T) {
+	err := withShards(t.Context(), os.Args[0], 2, 0, func(c *shardCluster) error {
+		const load = standardLoad + " --count 640"
+		for _, k := range []struct {
+			load          shardLoad
+			greatestShare float64
+			homeCommits   bool
+		}{
+			{shardLoad{load, everyShard, placements()[0]}, 50, true},
+			{shardLoad{load, everyShard, placements()[1]}, 50, true},
+			{shardLoad{load, onlyShardOne, allAt("Remote", 0)}, 100, false},
+		} {
+			r, err := c.run(t.Context(), k.load, time.Second)
+			if err != nil {
+				return err
+			}
+			if r.greatestShare != k.greatestShare || r.logBytes < 200 || r.homeLogBytes > 0 != k.homeCommits {
+				t.Errorf("%s: got %+v, want a greatest share of %v%% and commits on shard 0: %v", k.load.name, r, k.greatestShare, k.homeCommits)
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+}
