@@ -299,7 +299,10 @@ func (c *catalog) delete(ctx context.Context, client *core.Client, name string) 
 			return err
 		}
 	}
-	if err := c.confirm(ctx, name, t.Partitions); err != nil {
+	c.mu.Lock()
+	partitions := t.Partitions
+	c.mu.Unlock()
+	if err := c.confirm(ctx, name, partitions); err != nil {
 		return err
 	}
 	for timeout := time.After(r.options.Patience); ; {
@@ -336,6 +339,9 @@ func (c *catalog) beginDelete(ctx context.Context, client *core.Client, name str
 		err = core.ErrNoQueue
 	}
 	if err == nil {
+		c.mu.Lock()
+		t.Partitions = d.Placement.Partitions // the queue may have gained a partition since the first read
+		c.mu.Unlock()
 		err = c.router.putRecord(ctx, tombstonePrefix+name, t)
 	}
 	if err != nil {
