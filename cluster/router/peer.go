@@ -32,6 +32,7 @@ type peerSet struct {
 type peer struct {
 	router *Router
 	shard  int
+	load   sendLoad
 	copier *copier // nil unless this is the home shard
 
 	current atomic.Pointer[conn]      // nil while there is no link

@@ -35,18 +35,11 @@ func (p publisher) Publish(ctx context.Context, c *core.Client, name string, msg
 	if done == nil {
 		done = func([]core.Published, error) {}
 	}
-	var refusal error
-	if slices.Contains(shards, r.shard) {
-		refusal = r.acceptSend(route, func() error { return c.Local().PublishAsync(name, msgs, done) })
-		if shards = without(shards, r.shard); !divertible(refusal) || len(shards) == 0 {
-			return refusal
-		}
+	s := &send{router: r, client: c, call: publishCall{queueRef{name, route.UID}, msgs}, done: done}
+	if k := r.fasterShard(shards); k != nil && slices.Contains(shards, r.shard) && s.offload(k, route, shards) == nil {
+		return nil
 	}
-	s := &send{router: r, client: c, call: publishCall{queueRef{name, route.UID}, msgs}, refusal: refusal, done: done}
-	if len(shards) > 1 {
-		s.call = s.call.clone() // a refusal may arrive after the caller has reused its buffers
-	}
-	return s.start(ctx, shards)
+	return s.startLocal(ctx, route, shards)
 }
 
 // sendShards returns the shards that may store a batch of messages. It returns one shard for a FIFO queue.
@@ -89,13 +82,56 @@ func (r *Router) acceptSend(route core.Route, publish func() error) error {
 	return publish()
 }
 
-// send is a publish to a partition on another shard.
+// send is a publish that is looking for a partition.
 type send struct {
 	router  *Router
 	client  *core.Client
 	call    publishCall
 	refusal error // why the first partition refused the messages
 	done    func([]core.Published, error)
+}
+
+// startLocal stores the messages on this shard if it is one of the given shards and accepts them. Otherwise it sends them
+// to another of the shards.
+func (s *send) startLocal(ctx context.Context, route core.Route, shards []int) error {
+	r := s.router
+	if slices.Contains(shards, r.shard) {
+		publish := func(done func([]core.Published, error)) error {
+			return r.acceptSend(route, func() error { return s.client.Local().PublishAsync(s.call.Queue.Name, s.call.Messages, done) })
+		}
+		if len(shards) == 1 {
+			return publish(s.done)
+		}
+		if s.refusal = r.load.track(s.done, publish); !divertible(s.refusal) {
+			return s.refusal
+		}
+		shards = without(shards, r.shard)
+	}
+	if len(shards) > 1 {
+		s.call = s.call.clone() // a refusal may arrive after the caller has reused its buffers
+	}
+	return s.start(ctx, shards)
+}
+
+// offload sends the messages to a shard that is faster than this one. If that shard refuses them, the remaining shards
+// are tried as usual.
+func (s *send) offload(k *conn, route core.Route, shards []int) error {
+	r := s.router
+	s.call = s.call.clone()
+	finish := func(out []core.Published, err error) {
+		if !divertible(err) {
+			s.done(out, err)
+			return
+		}
+		r.work.Go(func() { // startLocal may block, which the link's goroutine must not
+			if err := s.startLocal(r.ctx, route, without(shards, k.shard)); err != nil {
+				s.done(nil, err)
+			}
+		})
+	}
+	return k.peer.load.track(finish, func(done func([]core.Published, error)) error {
+		return publishMethod.startChained(k, s.client, s.call, false, done)
+	})
 }
 
 // start sends the messages to the least busy of the shards. If that shard refuses them, the others are tried.

@@ -63,6 +63,7 @@ type Router struct {
 	subscribers subscriberRouter
 	producers   *producers
 	handlers    handlers
+	load        sendLoad      // of this shard
 	lastID      atomic.Uint64 // source of the IDs of watches, sessions and consumers
 
 	directoryCurrent atomic.Bool // this shard has all announced claims, and is receiving their changes
