@@ -44,7 +44,7 @@ type Queue struct {
 
 // DeadLetter configures a queue's dead-letter queue.
 type DeadLetter struct {
-	Queue       string `yaml:"queue" doc:"Name of the dead-letter queue, which is created on demand. {queue} stands for the name of this queue, as in DLQ.{queue}. It must be a FIFO queue if and only if this queue is one."`
+	Queue       string `yaml:"queue" doc:"Name of the dead-letter queue. A name from the configuration file is created on demand; the CLI and the REST API need an existing queue or a placeholder. {queue} stands for the name of this queue, as in DLQ.{queue}. It must be a FIFO queue if and only if this queue is one."`
 	MaxReceives *int   `yaml:"max_receives" min:"1" max:"1000" doc:"Number of failed deliveries before a message is dead-lettered. In SQS, a delivery counts as failed if the consumer does not delete the message. In STOMP and MQTT, it counts as failed if the consumer rejects the message. In STOMP, a timeout or a lost connection also counts."`
 	Expired     *bool  `yaml:"expired" doc:"Dead-letter expired messages instead of dropping them (default false). Messages are moved about a second after they expire; just after startup, it can take up to a minute."`
 

@@ -99,7 +99,8 @@ func checkSettings(q, before *core.Queue) error {
 	sendsHome := slices.Equal(p.Sends, []int{core.HomeShard})
 	switch {
 	case cfg.Kind == core.KindFIFO && len(p.Sends) > 1 && cfg.DedupScope != core.DedupGroup:
-		return fmt.Errorf("%w: a FIFO queue on several shards must deduplicate by message group; set its deduplication scope to messageGroup",
+		return fmt.Errorf("%w: a FIFO queue on several shards must deduplicate by message group; set dedup_scope to group "+
+			"(in SQS, DeduplicationScope to messageGroup)",
 			core.ErrCrossShard)
 	case cfg.Routes.PublishTopic != "" && !sendsHome:
 		return fmt.Errorf("%w: a queue with publish_topic must be on shard 0 only, because topics are there; set shards to [0]", core.ErrCrossShard)
@@ -153,7 +154,7 @@ func checkTarget(source *core.Queue, shards []int, target *core.Queue) error {
 	}
 	for _, shard := range shards {
 		if !slices.Contains(target.Placement.Partitions, shard) {
-			return fmt.Errorf("%w: queue %q is on shards %v, but %q has no partition on shard %d; give both the same shards setting",
+			return fmt.Errorf("%w: queue %q is on shards %v, but %q has no partition on shard %d; first give %[3]q the same shards",
 				core.ErrCrossShard, source.Name, shards, target.Name, shard)
 		}
 	}

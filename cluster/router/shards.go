@@ -172,7 +172,8 @@ func (r *Router) Add(ctx context.Context, shard int) error {
 	}
 	for began := time.Now(); r.peers.all()[shard] == nil; {
 		if time.Since(began) > r.options.Patience || !r.sleep(ctx, minRedialPause) {
-			return fmt.Errorf("%w: shard %d has not joined the cluster; start its nodes with cluster.shard set to %d", ErrState, shard, shard)
+			return fmt.Errorf("%w: shard %d has not joined the cluster; start its nodes with --shard %d, "+
+				"or try again if they are starting", ErrState, shard, shard)
 		}
 	}
 	activate := func(states map[int]State) error {

@@ -394,8 +394,9 @@ Send to one node, receive from the other:
   %[1]s pub orders hello --admin %[2]s
   %[1]s sub orders --count 1 --admin %[3]s
 
-Show the cluster, then promote the standby:
+Show the cluster, then promote the standby and switch back:
   %[1]s cluster status --admin %[3]s
+  %[1]s cluster handover --admin %[3]s
   %[1]s cluster handover --admin %[3]s
 
 Kill the primary while a message is queued. The standby takes over in under a second
@@ -407,6 +408,7 @@ and delivers the message:
 	if d.shards > 1 {
 		last := d.nodes[len(d.nodes)-d.brokers-1] // the first broker of the last shard
 		fmt.Fprintf(d.out, `
+In this demo, a policy puts new standard queues on all shards.
 Send to shard %[4]d, list the shards, and receive through shard 0:
   %[1]s pub orders far --admin %[2]s
   %[1]s shard ls --admin %[2]s

@@ -80,16 +80,26 @@ func newShardAddCommand(std streams, c *client) *cobra.Command {
 			"on it. Stored messages and existing FIFO queues stay where they are. The command is safe to repeat.",
 	}
 	return addShardChange(cmd, std, c, func(ctx context.Context, w shardWaiter) error {
-		// Wait for a shard whose nodes are still starting. For an unknown shard, the broker explains what is missing.
-		_, err := w.await(ctx, func(s admin.Shard) string {
+		starting := func(s admin.Shard) string {
 			if s.State == admin.ShardStarting {
 				return "waiting until it has a primary that reaches shard 0"
 			}
 			return ""
-		})
+		}
+		add := func() error {
+			return c.do(ctx, http.MethodPost, shardsPath, admin.AddShardRequest{Shard: &w.shard}, nil)
+		}
+		// Wait for a shard whose nodes are still starting. For an unknown shard, the broker explains what is missing.
+		before, err := w.await(ctx, starting)
 		if err == nil {
 			printEscaped(std.err, "adding shard %d\n", w.shard)
-			err = c.do(ctx, http.MethodPost, shardsPath, admin.AddShardRequest{Shard: &w.shard}, nil)
+			err = add()
+		}
+		if err != nil && before.State == "" {
+			// The shard's nodes may have appeared while the broker was waiting for them.
+			if now, waitErr := w.await(ctx, starting); waitErr == nil && now.State != "" {
+				err = add()
+			}
 		}
 		if err != nil || w.noWait {
 			return err

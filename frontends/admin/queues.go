@@ -168,7 +168,7 @@ func (a *backend) checkDeadLetterQueue(r *http.Request, cfg core.QueueConfig) er
 	dlq, err := a.client.Queue(r.Context(), name)
 	switch {
 	case errors.Is(err, core.ErrNoQueue):
-		return fmt.Errorf("%w: queue %s does not exist", core.ErrDeadLetterQueue, name)
+		return fmt.Errorf("%w: queue %s does not exist; create it first", core.ErrDeadLetterQueue, name)
 	case err != nil:
 		return err
 	case (dlq.Config.Kind == core.KindFIFO) != (cfg.Kind == core.KindFIFO):

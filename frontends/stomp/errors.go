@@ -98,7 +98,7 @@ func coreFault(err error, destination string) *fault {
 	case errors.Is(err, core.ErrOutcomeUnknown):
 		message, detail = "Outcome unknown", err.Error()+"; connect again and repeat the frames that have no receipt"
 	case errors.Is(err, core.ErrShardUnavailable):
-		message, detail = "Shard unavailable", err.Error()+"; connect again"
+		message, detail = "Shard unavailable", err.Error()+"; try again later"
 	case errors.Is(err, core.ErrNotPrimary):
 		message, detail = "Not primary", "this node is no longer the primary"
 	}
