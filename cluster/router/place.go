@@ -154,7 +154,7 @@ func checkTarget(source *core.Queue, shards []int, target *core.Queue) error {
 	}
 	for _, shard := range shards {
 		if !slices.Contains(target.Placement.Partitions, shard) {
-			return fmt.Errorf("%w: queue %q is on shards %v, but %q has no partition on shard %d; first give %[3]q the same shards",
+			return fmt.Errorf("%w: queue %q is on shards %v, but %q has no partition on shard %d; first give %[4]q the same shards",
 				core.ErrCrossShard, source.Name, shards, target.Name, shard)
 		}
 	}
