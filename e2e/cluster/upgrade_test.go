@@ -104,15 +104,17 @@ func testRollingUpgrade(t *testing.T, old string, witnessFirst bool) {
 }
 
 // forceSnapshot makes the standby restore a snapshot:
-//  1. Stop the standby. If the last argument is true, also erase its data.
+//  1. Stop the standby.
 //  2. Wait until the replication log has dropped records that the standby still needs.
 //  3. Restart the standby and wait until it has restored the snapshot.
+//
+// If the last argument is true, the standby is stopped only after step 2, and its data is erased. A new standby that
+// stopped before it had reported any progress would keep the log from being trimmed.
 func forceSnapshot(t *testing.T, primary, standby *member, empty bool) {
 	t.Helper()
-	standby.stop()
 	var last uint64 // number of the newest log record that the standby may have
-	if empty {
-		must(t, os.RemoveAll(standby.dataDir()))
+	if !empty {
+		standby.stop()
 	}
 	retry(t, "wait for the log to be trimmed", func() error {
 		s, err := primary.status()
@@ -124,6 +126,10 @@ func forceSnapshot(t *testing.T, primary, standby *member, empty bool) {
 		}
 		return err
 	})
+	if empty {
+		standby.stop()
+		must(t, os.RemoveAll(standby.dataDir()))
+	}
 	standby.start()
 	retry(t, "wait for a snapshot transfer", func() error {
 		standby.process.RequireAlive()

@@ -132,10 +132,31 @@ func (w *fixture) run(t *testing.T, d *datadriven.TestData) string {
 			delete(w.clients, name)
 		}
 	}
-	return clockTimestamps.ReplaceAllStringFunc(w.normalize(out), func(header string) string {
+	out = clockTimestamps.ReplaceAllStringFunc(w.normalize(out), func(header string) string {
 		ms, _ := strconv.ParseInt(strings.TrimPrefix(header, "timestamp:"), 10, 64)
 		return fmt.Sprint("timestamp:", ms-w.startup.Milliseconds())
 	})
+	// One commit causes both a frame's RECEIPT and the resulting deliveries, so either can be written first.
+	if causesDelivery.MatchString(d.Input) && !endsOrStartsDelivery.MatchString(d.Input) && messagesLast(out) == messagesLast(d.Expected) {
+		return d.Expected
+	}
+	return out
+}
+
+var (
+	causesDelivery       = regexp.MustCompile(`(?m)^(SEND|COMMIT|ACK|NACK)$`)
+	endsOrStartsDelivery = regexp.MustCompile(`(?m)^(SUBSCRIBE|UNSUBSCRIBE|DISCONNECT)$`)
+)
+
+// messagesLast moves each RECEIPT line ahead of the MESSAGE lines that directly precede it.
+func messagesLast(out string) string {
+	lines := strings.Split(out, "\n")
+	for i := range lines {
+		for j := i; j > 0 && strings.Contains(lines[j], ": RECEIPT ") && subscriptions.MatchString(lines[j-1]); j-- {
+			lines[j-1], lines[j] = lines[j], lines[j-1]
+		}
+	}
+	return strings.Join(lines, "\n")
 }
 
 // clockTimestamps matches the timestamp headers that come from the fake clock.

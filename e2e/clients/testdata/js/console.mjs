@@ -129,7 +129,7 @@ async function checkNewShard() {
   await submit("Add shard", "add shard");
   await button("Drain").waitFor();
   await page.goto(`${url}/console/#/queues/pinned/settings`);
-  await page.getByLabel("Shards", { exact: true }).fill("1");
+  await page.locator("input").and(page.getByLabel("Shards", { exact: true })).fill("1"); // the previous page has a table with this label
   await button("Save").click();
   await page.getByText("A standard queue on shards 0, 1, with new messages going to shard 1.").waitFor();
   await api("queues/pinned/messages", { messages: [{ body: "a" }, { body: "b" }] });
