@@ -93,6 +93,12 @@ func TestMixedCheckerAcceptsValidHistories(t *testing.T) {
 			h.delete(h.push(a, "q.fifo", 2))
 			h.delete(h.push(b, "q.fifo", 1))
 		},
+		"new primary delivers while a client of the old one is still connected": func(h *mixedHistory, a, b *mixedHolder) {
+			h.send("q", 1)
+			h.push(a, "q", 1)
+			h.failoverBegins()
+			h.delete(h.push(b, "q", 1))
+		},
 		"an aborted send": func(h *mixedHistory, _, _ *mixedHolder) {
 			k := mixedKey{"q", "g", 1}
 			h.sending(k)
@@ -129,6 +135,14 @@ func TestMixedCheckerRejectsInvalidHistories(t *testing.T) {
 		"after its deletion was confirmed": func(h *mixedHistory, a, b *mixedHolder) {
 			h.send("q", 1)
 			h.delete(h.push(a, "q", 1))
+			h.push(b, "q", 1)
+		},
+		"b got q/g/1 from q after its deletion": func(h *mixedHistory, a, b *mixedHolder) {
+			h.send("q", 1)
+			lease := h.push(a, "q", 1)
+			h.failoverBegins()
+			h.delete(lease)
+			h.crashed()
 			h.push(b, "q", 1)
 		},
 		"while a had it": func(h *mixedHistory, a, b *mixedHolder) {

@@ -92,6 +92,7 @@ type mixedChecker struct {
 	cleared    map[string]bool
 	redrives   bool // the test may move dead letters back to standard queues, where they arrive as new messages
 	mu         sync.Mutex
+	inFailover bool // see failoverBegins
 	entries    map[mixedKey]*mixedEntry
 	groups     map[mixedKey][]*mixedEntry // for each FIFO message group, the ordered list of messages that may still be queued
 	violations []string
@@ -210,15 +211,15 @@ func (b *mixedChecker) arrived(a mixedArrival) *mixedLease {
 	// after(t) reports whether the broker definitely still had the message after time t. That is so in two cases:
 	//   - The lease of this delivery is still active.
 	//   - The client sent its receive request after t.
-	after := func(t time.Time) bool { return !t.IsZero() && (h.active(now) || a.requestedAt.After(t)) }
-	if after(e.deletedAt) || a.holder.auto && !e.deletedAt.IsZero() {
+	after := func(t time.Time) bool { return !t.IsZero() && (b.held(h, now) || a.requestedAt.After(t)) }
+	if after(e.deletedAt) || a.holder.auto && !e.deletedAt.IsZero() && !b.inFailover {
 		b.violateLocked("%s got %s from %s after its deletion was confirmed", a.holder.name, k, a.queue)
 	}
 	if a.queue == k.queue && after(e.leftAt) {
 		b.violateLocked("%s got %s after %s", a.holder.name, k, e.leftReason)
 	}
 	for _, other := range e.leases {
-		if other.active(now) && (h.active(now) || a.holder.auto) {
+		if b.held(other, now) && (h.active(now) || a.holder.auto) {
 			b.violateLocked("%s got %s from %s while %s had it from %s", a.holder.name, k, a.queue, other.holder.name, other.queue)
 		}
 	}
@@ -231,6 +232,9 @@ func (b *mixedChecker) arrived(a mixedArrival) *mixedLease {
 	e.settling = e.settling || a.holder.auto
 	return h
 }
+
+// held reports whether the current primary definitely honors a lease.
+func (b *mixedChecker) held(h *mixedLease, now time.Time) bool { return !b.inFailover && h.active(now) }
 
 func (b *mixedChecker) checkContent(e *mixedEntry, a *mixedArrival) {
 	if !a.intact {
@@ -258,7 +262,7 @@ func (b *mixedChecker) checkOrder(e *mixedEntry, holder *mixedHolder, now time.T
 		}
 		before.leftAt, before.leftReason = now, e.key.String()+" from the same group arrived"
 		for _, h := range before.leases {
-			if h.queue == e.key.queue && h.active(now) && !before.settling {
+			if h.queue == e.key.queue && b.held(h, now) && !before.settling {
 				b.violateLocked("%s got %s while %s had %s from the same group", holder.name, e.key, h.holder.name, before.key)
 			}
 		}
@@ -269,7 +273,7 @@ func (b *mixedChecker) checkOrder(e *mixedEntry, holder *mixedHolder, now time.T
 // checkCounts checks a delivery's receive count. It also checks that a message is dead-lettered after the configured
 // number of receives.
 func (b *mixedChecker) checkCounts(e *mixedEntry, a *mixedArrival) {
-	if b.mayRedrive(e.key.queue) {
+	if b.mayRedrive(e.key.queue) || b.inFailover {
 		return
 	}
 	limit, limited := b.maxReceives[e.key.queue]
@@ -301,7 +305,7 @@ func (b *mixedChecker) mayRedrive(queue string) bool {
 }
 
 func (b *mixedChecker) fail(e *mixedEntry, limit int, limited bool) {
-	if e.failures++; limited && e.failures > limit {
+	if e.failures++; limited && e.failures > limit && !b.inFailover {
 		b.violateLocked("delivery of %s failed %d times without dead-lettering; the limit is %d", e.key, e.failures, limit)
 	}
 }
@@ -453,6 +457,15 @@ func (b *mixedChecker) browsed(a mixedArrival) {
 	}
 }
 
+// failoverBegins records that the primary may change from now until crashed is called. A client that connects in that
+// time can reach the new primary and receive a message, while a client of the old primary has not yet noticed that its
+// lease on the message has ended.
+func (b *mixedChecker) failoverBegins() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.inFailover = true
+}
+
 // crashed records that the broker was killed. Call it after all clients have stopped.
 //
 // The checker forgets all leases and receive counts. STOMP and MQTT leases ended with their connections. SQS leases and
@@ -460,6 +473,7 @@ func (b *mixedChecker) browsed(a mixedArrival) {
 func (b *mixedChecker) crashed() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	b.inFailover = false
 	for _, e := range b.entries {
 		e.leases, e.counts, e.failures = nil, make(map[int]bool), 0
 	}

@@ -34,6 +34,7 @@ func TestFailoverWhileProtocolsShareQueues(t *testing.T) {
 		m.n = oneOf(r, []*member{tc.a, tc.b}).process
 		m.runClients(r, harness.MinCrashRun+time.Duration(r.Int64N(int64(harness.MaxCrashRun))), func() {
 			m.killed.Store(true)
+			m.checker.failoverBegins()
 			tc.changeRoles(r)
 		})
 		m.checker.crashed()
