@@ -97,7 +97,7 @@ func (c *Client) Publish(ctx context.Context, name string, msgs []Message, out [
 // callback runs exactly once, when the messages are durable or the node has failed. Callbacks must not block. They
 // run in commit order, except that commits on different shards have no order.
 //
-// If the queue is on another shard, an error such as ErrQueueFull arrives through the callback.
+// If the messages go to another shard, an error such as ErrQueueFull can arrive through the callback.
 func (c *Client) PublishAsync(name string, msgs []Message, done func([]Published, error)) (err error) {
 	if c.traced() {
 		var trace publishTrace

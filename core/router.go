@@ -162,7 +162,8 @@ func (c *Client) Interrupted() bool { return c.interrupted.Load() }
 // A PublishChain keeps a connection's pipelined publishes from being stored after an earlier one was refused. On the
 // client's own shard, the frontend learns of a refusal before it starts the next publish. With another shard, the next
 // publishes may already be in flight, so that shard must refuse them itself. Publishes to the remaining shards are
-// refused only once the first refusal has reached the client's shard.
+// refused only once the first refusal has reached the client's shard. If the client's shard takes the queue's sends, the
+// publish returns any refusal itself, even if it tries other shards.
 //
 // The zero value is ready to use. Its fields belong to the [Router].
 type PublishChain struct {

@@ -22,7 +22,7 @@
 //   - methods.go lists the calls between shards. call.go makes them, peer.go keeps the links that carry them, and
 //     inbound.go serves them. handover.go ends the links to a primary that stops on purpose.
 //   - publish.go, receive.go and settle.go follow the path of a message. chain.go keeps a connection's publishes in
-//     order after a refusal.
+//     order after a refusal, and verdict.go waits until a shard has accepted a call. load.go finds a faster partition.
 //   - watch.go, session.go and subscribers.go hold the state that a consumer has on another shard.
 //   - transaction.go commits a transaction on the shard that shape.go chooses. producers.go moves the history that
 //     deduplicates a producer's messages.

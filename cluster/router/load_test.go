@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
 )
 
@@ -43,12 +44,12 @@ func (f *fixture) overload(gate *sync.RWMutex, queue string) (release func()) {
 	}
 }
 
-func newGatedFixture(t *testing.T, gate *sync.RWMutex) *fixture {
-	return newFixture(t, 2, func(o *core.Options) {
+func newGatedFixture(t *testing.T, gate *sync.RWMutex, tune ...func(*core.Options)) *fixture {
+	return newFixture(t, 2, append(tune, func(o *core.Options) {
 		if o.Shard == core.HomeShard {
 			o.Committer = gatedCommitter{o.Committer, gate}
 		}
-	})
+	})...)
 }
 
 func TestOverloadedPartitionPassesSendsOn(t *testing.T) {
@@ -77,4 +78,84 @@ func TestSendReturnsToAnOverloadedPartitionIfTheOtherIsFull(t *testing.T) {
 	release()
 	f.must(<-result)
 	f.wantStored("q", 6, 6)
+}
+
+// publishOne starts a send, and returns a channel that receives its result.
+func publishOne(c *core.Client, queue string, m core.Message) <-chan error {
+	result := make(chan error, 1)
+	if err := c.PublishAsync(queue, []core.Message{m}, func(_ []core.Published, err error) { result <- err }); err != nil {
+		result <- err
+	}
+	return result
+}
+
+func TestFIFOSendStaysOnAnOverloadedShard(t *testing.T) {
+	var gate sync.RWMutex
+	f := newGatedFixture(t, &gate)
+	f.declare("q", standard())
+	f.declare("fifo", fifo())
+	group := f.groupOn("fifo", 0)
+	release := f.overload(&gate, "q")
+	result := publishOne(f.Client(0), "fifo", core.Message{Group: group})
+	release()
+	f.must(<-result)
+	f.wantStored("fifo", 1, 0)
+}
+
+func TestSendReturnsToAnOverloadedPartitionAfterAnyRefusal(t *testing.T) {
+	for name, chain := range map[string]*core.PublishChain{"plain": nil, "chained": {}} {
+		t.Run(name, func(t *testing.T) {
+			var gate sync.RWMutex
+			f := newGatedFixture(t, &gate, func(o *core.Options) {
+				if o.Shard == 1 {
+					denyAll := new(access.Policy)
+					o.Access = func() *access.Policy { return denyAll }
+				}
+			})
+			f.declare("q", standard())
+			c := f.Shard(0).Engine.Client(core.Principal{Name: "ann"})
+			c.Chain = chain
+			release := f.overload(&gate, "q")
+			result := publishOne(c, "q", core.Message{})
+			release()
+			f.must(<-result)
+			f.wantStored("q", 6, 0)
+		})
+	}
+}
+
+func TestLostOffloadedSendKeepsTheConnection(t *testing.T) {
+	var gate sync.RWMutex
+	f := newGatedFixture(t, &gate)
+	f.declare("q", standard())
+	c := f.Client(0)
+	c.OnInterrupt(func(err error) { t.Errorf("the client was interrupted: %v", err) })
+	release := f.overload(&gate, "q")
+	f.Network.Pause(0, 1)
+	result := publishOne(c, "q", core.Message{})
+	f.Network.Cut(0, 1)
+	release()
+	if err := <-result; err != nil { // the send stays local if the link has stalled
+		f.wantError(err, core.ErrOutcomeUnknown)
+		f.wantStored("q", 5, 0)
+	}
+}
+
+// A frontend must learn of a refusal before it starts the next send, which the local partition would store.
+func TestChainedSendIsRefusedAtOnceIfItsQueueHasALocalPartition(t *testing.T) {
+	var gate sync.RWMutex
+	f := newGatedFixture(t, &gate)
+	small := standard()
+	small.MaxMessages = 2
+	f.declare("q", standard())
+	f.declare("small", small)
+	c := f.Client(0)
+	c.Chain = new(core.PublishChain)
+	f.must(<-publishOne(c, "small", core.Message{}))
+	f.must(<-publishOne(c, "small", core.Message{}))
+	f.wantStored("small", 1, 1)
+	f.wantError(c.PublishAsync("small", []core.Message{{}}, nil), core.ErrQueueFull)
+
+	defer f.overload(&gate, "q")()
+	f.wantError(c.PublishAsync("q", []core.Message{{Priority: core.MaxPriority + 1}}, nil), core.ErrInvalidArgument)
 }

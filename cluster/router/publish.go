@@ -35,9 +35,11 @@ func (p publisher) Publish(ctx context.Context, c *core.Client, name string, msg
 	if done == nil {
 		done = func([]core.Published, error) {}
 	}
-	s := &send{router: r, client: c, call: publishCall{queueRef{name, route.UID}, msgs}, done: done}
-	if k := r.fasterShard(shards); k != nil && slices.Contains(shards, r.shard) && s.offload(k, route, shards) == nil {
-		return nil
+	s := send{router: r, client: c, call: publishCall{queueRef{name, route.UID}, msgs}, done: done}
+	if k := r.fasterShard(shards); k != nil {
+		if err := s.offload(k, route, shards); !returnsToLocal(err) {
+			return err
+		}
 	}
 	return s.startLocal(ctx, route, shards)
 }
@@ -82,7 +84,8 @@ func (r *Router) acceptSend(route core.Route, publish func() error) error {
 	return publish()
 }
 
-// send is a publish that is looking for a partition.
+// send is a publish that is looking for a partition. Some methods have value receivers, so that a send that the local
+// partition accepts stays on the stack.
 type send struct {
 	router  *Router
 	client  *core.Client
@@ -93,7 +96,7 @@ type send struct {
 
 // startLocal stores the messages on this shard if it is one of the given shards and accepts them. Otherwise it sends them
 // to another of the shards.
-func (s *send) startLocal(ctx context.Context, route core.Route, shards []int) error {
+func (s send) startLocal(ctx context.Context, route core.Route, shards []int) error {
 	r := s.router
 	if slices.Contains(shards, r.shard) {
 		publish := func(done func([]core.Published, error)) error {
@@ -105,33 +108,85 @@ func (s *send) startLocal(ctx context.Context, route core.Route, shards []int) e
 		if s.refusal = r.load.track(s.done, publish); !divertible(s.refusal) {
 			return s.refusal
 		}
-		shards = without(shards, r.shard)
+		if shards = without(shards, r.shard); s.client.Chain != nil {
+			return s.offerToEach(ctx, shards)
+		}
 	}
 	if len(shards) > 1 {
 		s.call = s.call.clone() // a refusal may arrive after the caller has reused its buffers
 	}
-	return s.start(ctx, shards)
+	return new(s).start(ctx, shards)
 }
 
-// offload sends the messages to a shard that is faster than this one. If that shard refuses them, the remaining shards
-// are tried as usual.
-func (s *send) offload(k *conn, route core.Route, shards []int) error {
-	r := s.router
+// offload sends the messages to a shard that is faster than this one. If that shard refuses them through the callback,
+// offload continues with startLocal.
+func (s send) offload(k *conn, route core.Route, shards []int) error {
+	r, load := s.router, &k.peer.load
+	if s.client.Chain != nil {
+		err := load.track(s.done, func(done func([]core.Published, error)) error { return s.offer(k, done) })
+		if err != nil {
+			load.refused()
+		}
+		return err
+	}
 	s.call = s.call.clone()
 	finish := func(out []core.Published, err error) {
-		if !divertible(err) {
+		if !returnsToLocal(err) {
 			s.done(out, err)
 			return
 		}
 		r.work.Go(func() { // startLocal may block, which the link's goroutine must not
-			if err := s.startLocal(r.ctx, route, without(shards, k.shard)); err != nil {
+			if err := s.startLocal(r.ctx, route, shards); err != nil {
 				s.done(nil, err)
 			}
 		})
 	}
-	return k.peer.load.track(finish, func(done func([]core.Published, error)) error {
-		return publishMethod.startChained(k, s.client, s.call, false, done)
+	// The call is not ordered with the client's later sends, most of which stay on this shard. Losing the call is
+	// therefore no reason to interrupt the client.
+	return load.track(finish, func(done func([]core.Published, error)) error {
+		return publishMethod.start(k, s.client, s.call, done)
 	})
+}
+
+// returnsToLocal reports whether the local partition should get an offloaded send that has failed. Any refusal counts,
+// because the other shard's quotas or settings must not fail a send that this shard would accept.
+func returnsToLocal(err error) bool {
+	return err != nil && !isAny(err, core.ErrOutcomeUnknown, core.ErrRejected) // see errChainBroken
+}
+
+// offer sends the messages to a shard, and waits until that shard has accepted or refused them. A client with a
+// core.PublishChain must learn of a refusal before it starts its next send, which the local partition could store.
+func (s send) offer(k *conn, done func([]core.Published, error)) error {
+	v := newVerdict()
+	err := publishMethod.startChained(k, s.client, s.call, false, func(out []core.Published, err error) {
+		if !v.decide(err) {
+			done(out, err)
+		}
+	})
+	if err != nil {
+		return err
+	}
+	v.request(k, s.client)
+	return <-v.refusal
+}
+
+// offerToEach offers messages that the local partition has refused to one shard after another, least busy first.
+func (s send) offerToEach(ctx context.Context, shards []int) error {
+	peers := &s.router.peers
+	for len(shards) > 0 {
+		k, err := peers.await(ctx, shards...)
+		if err != nil {
+			break
+		}
+		k.peer.awaitCopy(ctx, s.call.Queue)
+		if err = peers.withConn(ctx, k.shard, func(k *conn) error { return s.offer(k, s.done) }); !divertible(err) {
+			return err
+		}
+		if shards = without(shards, k.shard); errors.Is(s.refusal, core.ErrShardUnavailable) {
+			s.refusal = err
+		}
+	}
+	return s.refusal
 }
 
 // start sends the messages to the least busy of the shards. If that shard refuses them, the others are tried.

@@ -154,8 +154,7 @@ type remoteCommit struct {
 	moved  []movedQueue
 	done   func(core.TxResult, error)
 
-	verdict chan error            // receives the shard's refusal or nil; not set if start does not wait
-	decided bool                  // verdict has its value; used only on the link's goroutine
+	verdict *verdict              // nil if start does not wait
 	leases  map[core.Seq]*session // the session leases that the transaction ends; guarded by conn.mu
 }
 
@@ -165,14 +164,14 @@ type remoteCommit struct {
 // For a deduplicated transaction, start does not wait. Such a transaction is an ordinary send, which must be pipelined.
 func (rc *remoteCommit) start(ctx context.Context, shard int, in *commitCall) error {
 	if in.Tx.Producer == (core.ProducerSeq{}) {
-		rc.verdict = make(chan error, 1)
+		rc.verdict = newVerdict()
 	}
 	err := rc.router.peers.withConn(ctx, shard, func(k *conn) error { return rc.write(k, in) })
 	if err != nil || rc.verdict == nil {
 		return err
 	}
 	select {
-	case err := <-rc.verdict:
+	case err := <-rc.verdict.refusal:
 		return err
 	case <-ctx.Done():
 		return ctx.Err()
@@ -197,25 +196,9 @@ func (rc *remoteCommit) write(k *conn, in *commitCall) error {
 		}
 	}
 	if rc.verdict != nil {
-		// The shard sends a refusal before it responds to the next call. So if the barrier's response arrives first, the
-		// shard has accepted the transaction. If the barrier fails, start waits for the commit's response instead.
-		_ = barrierMethod.start(k, rc.client, none{}, func(_ none, err error) {
-			if err == nil {
-				rc.decide(nil)
-			}
-		})
+		rc.verdict.request(k, rc.client)
 	}
 	return nil
-}
-
-// decide passes a verdict to start, and reports whether start was still waiting for one.
-func (rc *remoteCommit) decide(refusal error) bool {
-	if rc.verdict == nil || rc.decided {
-		return false
-	}
-	rc.decided = true
-	rc.verdict <- refusal
-	return true
 }
 
 func (rc *remoteCommit) finish(k *conn, out core.TxResult, err error) {
@@ -224,12 +207,10 @@ func (rc *remoteCommit) finish(k *conn, out core.TxResult, err error) {
 		if errors.Is(err, core.ErrShardUnavailable) {
 			rc.router.producers.forget(k.link.Remote(), rc.moved)
 		}
-		if rc.decide(err) {
-			return
-		}
 	}
-	rc.decide(nil)
-	rc.done(out, err)
+	if rc.verdict == nil || !rc.verdict.decide(err) {
+		rc.done(out, err)
+	}
 }
 
 // restoreLeases records that the sessions still hold the messages of a refused transaction.
