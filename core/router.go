@@ -165,8 +165,13 @@ func (c *Client) Interrupted() bool { return c.interrupted.Load() }
 // refused only once the first refusal has reached the client's shard. If the client's shard takes the queue's sends, the
 // publish returns any refusal itself, even if it tries other shards.
 //
-// The zero value is ready to use. Its fields belong to the [Router].
+// The zero value is ready to use.
 type PublishChain struct {
+	// OnlyUnavailable is for a connection that stays open after most refusals. Only ErrShardUnavailable then breaks the
+	// chain, and also interrupts the client.
+	OnlyUnavailable bool
+
+	// The remaining fields belong to the [Router].
 	sync.Mutex
 	ID     uint64
 	Broken bool

@@ -1,6 +1,7 @@
 package router
 
 import (
+	"errors"
 	"fmt"
 
 	"github.com/leasemq/broker/core"
@@ -8,8 +9,14 @@ import (
 
 // chainRef ties a call to a core.PublishChain.
 type chainRef struct {
-	ID     uint64 // 0 if the call is not part of a chain
-	Breaks bool   // a refusal of this call breaks the chain
+	ID              uint64 // 0 if the call is not part of a chain
+	Breaks          bool   // a refusal of this call breaks the chain
+	OnlyUnavailable bool   // see core.PublishChain
+}
+
+// brokenBy reports whether the call breaks its chain by ending with err, which may be nil.
+func (ref chainRef) brokenBy(err error) bool {
+	return err != nil && ref.Breaks && (!ref.OnlyUnavailable || errors.Is(err, core.ErrShardUnavailable))
 }
 
 // errChainBroken wraps core.ErrRejected, so that the publish is not diverted to another partition.
@@ -35,8 +42,12 @@ func (m method[In, Out]) startChained(k *conn, c *core.Client, in In, breaks boo
 	if chain.ID == 0 {
 		chain.ID = r.lastID.Add(1)
 	}
-	return m.writeOrdered(k, c, &request[In]{As: principalOf(c), Body: in, Chain: chainRef{chain.ID, breaks}}, func(out Out, err error) {
-		if err != nil && breaks {
+	ref := chainRef{chain.ID, breaks, chain.OnlyUnavailable}
+	return m.writeOrdered(k, c, &request[In]{As: principalOf(c), Body: in, Chain: ref}, func(out Out, err error) {
+		if ref.brokenBy(err) {
+			if ref.OnlyUnavailable {
+				c.Interrupt(err) // first, so that the client never sees errChainBroken, which it would not retry
+			}
 			chain.Lock()
 			chain.Broken = true
 			forgetChainMethod.notify(k, r.broker, chain.ID)
@@ -52,7 +63,7 @@ func (s *inbound) chained(chain chainRef, serve func() error) error {
 		return errChainBroken
 	}
 	err := serve()
-	if err != nil && chain.Breaks {
+	if chain.brokenBy(err) {
 		s.brokenChains[chain.ID] = true
 	}
 	return err

@@ -181,7 +181,7 @@ func (rc *remoteCommit) start(ctx context.Context, shard int, in *commitCall) er
 func (rc *remoteCommit) write(k *conn, in *commitCall) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	err := commitMethod.startChained(k, rc.client, *in, false, func(out core.TxResult, err error) { rc.finish(k, out, err) })
+	err := commitMethod.startChained(k, rc.client, *in, rc.verdict == nil, func(out core.TxResult, err error) { rc.finish(k, out, err) })
 	if err != nil {
 		return err
 	}

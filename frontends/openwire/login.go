@@ -75,6 +75,11 @@ func (c *conn) login(info *wire.ConnectionInfo) error {
 	}
 	principal.ClientID = "" // ACL rules that refer to a client ID apply only to MQTT clients
 	client := c.server.broker.Client(principal)
+	if info.FaultTolerant {
+		// An unavailable shard closes the connection without an exception, and the client then repeats its sends. A later
+		// send must not overtake them.
+		client.Chain = &core.PublishChain{OnlyUnavailable: true}
+	}
 	c.Lock()
 	c.id, c.clientID, c.loginName, c.faultTolerant = info.ConnectionID, info.ClientID, info.UserName, info.FaultTolerant
 	c.Unlock()

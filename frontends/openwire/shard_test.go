@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"io"
 	"strings"
+	"syscall"
 	"testing"
+	"time"
 
 	"github.com/leasemq/broker/cluster/router/routertest"
 	"github.com/leasemq/broker/core"
@@ -144,5 +146,63 @@ func TestReplayThroughAnotherShardIsStoredOnce(t *testing.T) {
 	}
 	if n := storedOn(t, shards, "q", 0, 1, 2); n != 6 {
 		t.Errorf("the queue holds %d messages, want 6", n)
+	}
+}
+
+// sendAsync sends a message to each queue without asking for responses. The link to shard 2 holds the calls for a moment,
+// so that they are in flight together.
+func (c client) sendAsync(shards *routertest.Cluster, queues ...string) {
+	c.t.Helper()
+	shards.Network.Pause(1, 2)
+	defer shards.Network.Heal(1, 2)
+	for _, queue := range queues {
+		if err := c.Write(c.Text(openwiretest.Queue(queue), "async")); err != nil {
+			c.t.Fatal(err)
+		}
+	}
+	time.Sleep(20 * time.Millisecond)
+}
+
+func (f *fixture) declare(queue string, cfg core.QueueConfig) {
+	f.t.Helper()
+	if _, _, err := f.core.Declare(f.t.Context(), queue, cfg); err != nil {
+		f.t.Fatal(err)
+	}
+}
+
+func TestRefusedAsynchronousSendDoesNotStopLaterSends(t *testing.T) {
+	f, shards := startOnShard(t)
+	for _, shard := range []int{1, 2} { // the client's own shard, and another
+		tiny, q := fmt.Sprint("tiny", shard), fmt.Sprint("q", shard)
+		f.declare(tiny, core.QueueConfig{Shards: core.ShardSet{List: []int{shard}}, MaxMessageBytes: 1})
+		shards.Fill(q, []int{shard})
+		for _, failover := range []bool{false, true} {
+			c := f.connectAs(wire.ConnectionInfo{FaultTolerant: failover})
+			c.sendAsync(shards, tiny, q)
+			_, err := c.Receive(openwiretest.Timeout)
+			wantException(t, err, "javax.jms.MessageFormatException")
+			c.send(openwiretest.Queue(q), "sync")
+		}
+		if n := storedOn(t, shards, q, shard); n != 4 {
+			t.Errorf("shard %d holds %d messages, want 4", shard, n)
+		}
+	}
+}
+
+// A failover client is not told that a shard was unavailable. Its connection closes, as if the primary had stopped.
+func TestFailoverClientStoresNothingAfterAnUnavailableSend(t *testing.T) {
+	f, shards := startOnShard(t)
+	// Shard 2 refuses the sends to this queue as unavailable, because the target of its route is on shard 0.
+	f.declare("misrouted", core.QueueConfig{Shards: core.ShardSet{List: []int{2}}, Routes: core.Routes{MoveTo: "home.fifo"}})
+	f.declare("home.fifo", core.DefaultQueueConfig(core.KindFIFO))
+	shards.Fill("q", []int{2})
+	c := f.connectAs(wire.ConnectionInfo{FaultTolerant: true})
+	c.sendAsync(shards, "misrouted", "q")
+	if _, err := c.Receive(openwiretest.Timeout); !errors.Is(err, io.EOF) && !errors.Is(err, syscall.ECONNRESET) {
+		t.Errorf("got %v, want only a closed connection", err)
+	}
+	f.connect().send(openwiretest.Queue("q"), "last") // follows the earlier sends on the link
+	if n := storedOn(t, shards, "q", 2); n != 1 {
+		t.Errorf("the queue holds %d messages, want only the last", n)
 	}
 }
