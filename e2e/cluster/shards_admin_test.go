@@ -12,15 +12,16 @@ import (
 )
 
 // awaitOutput repeats a broker command on a node until its output matches the pattern, whatever the exit code.
-func awaitOutput(t *testing.T, m *harness.Member, pattern string, args ...string) {
+// It returns that output.
+func awaitOutput(t *testing.T, m *harness.Member, pattern string, args ...string) (out string) {
 	t.Helper()
-	var out string
 	if err := harness.Eventually(clusterTimeout, func() (bool, error) {
 		out, _ = runBroker(t, append(args, "--admin", m.Addr("admin"))...)
 		return regexp.MustCompile(pattern).MatchString(out), nil
 	}); err != nil {
 		t.Fatalf("the output of %q on %s does not match %q:\n%s", args, m.Name, pattern, out)
 	}
+	return out
 }
 
 func metricsOf(t *testing.T, m *harness.Member) string {
@@ -69,6 +70,10 @@ func TestShardIsAddedAndDrainedFromAnyNode(t *testing.T) {
 	}
 	awaitOutput(t, home, "cannot be used again", "shard", "add", "1")
 	s.Kill()
+	out := awaitOutput(t, home, `\n1 +retired +\S+ +no `, "shard", "ls")
+	if !regexp.MustCompile(`\n1 +retired +- +no +- +- +-\n`).MatchString(out) {
+		t.Errorf("a shard that is down must have no primary and no admin address:\n%s", out)
+	}
 	runOn(t, home, "shard", "ls") // a retired shard that is down is not a problem
 	if metrics := metricsOf(t, c.Shards[0].Primary()); strings.Contains(metrics, "broker_shard_link_up") {
 		t.Error("the link to a retired shard is still reported, and would raise an alert")

@@ -1669,7 +1669,7 @@ components:
           type: string
           enum: [starting, joined, active, draining, retired]
           description: A starting shard has not connected to shard 0 yet. A joined shard has, and can be added.
-        primary: {type: string, description: Name of the primary. Absent if it is unknown.}
+        primary: {type: string, description: Name of the primary. Absent if it is unknown or the shard has stopped responding.}
         admin: {type: string, description: Address of the admin listener of the primary.}
         reachable: {type: boolean, description: Whether the shard has responded to the reporting shard.}
         partitions: {type: integer, description: Queues that have a partition on the shard. Absent if it is unreachable.}

@@ -50,7 +50,7 @@ type ShardList struct {
 type Shard struct {
 	Shard     int    `json:"shard"`
 	State     string `json:"state"`
-	Primary   string `json:"primary,omitempty"` // empty if unknown
+	Primary   string `json:"primary,omitempty"` // empty if unknown, or if the shard has stopped responding
 	Admin     string `json:"admin,omitempty"`   // address of the primary's admin listener
 	Reachable bool   `json:"reachable"`         // whether the shard has responded to the reporting shard
 	// Partitions counts the queues that have a partition on the shard, and Messages the messages in them. Both are nil

@@ -56,7 +56,9 @@ func (a shardAdmin) List(ctx context.Context) (admin.ShardList, error) {
 			if n.Alive {
 				s.Shard, s.State = found.Shard, cmp.Or(s.State, admin.ShardStarting)
 			}
-			if n.Node == found.Primary {
+			// Gossip keeps announcing a dead primary for a while, so name only the primary of a shard that responds.
+			// A starting shard is an exception, because no shard calls it yet.
+			if n.Node == found.Primary && (s.Reachable || s.State == admin.ShardStarting) {
 				s.Primary, s.Admin = n.Node, n.Addresses["admin"]
 			}
 		}

@@ -31,7 +31,7 @@ function shardRow({ shard, state }, own, refresh) {
   const r = row([shard === own ? `${shard} (this node)` : String(shard), state, '', '', '', '', action], columns);
   const known = (n) => (n === undefined ? '–' : count(n));
   return { node: r.node, update(s) {
-    [s.primary ?? 'none', s.reachable ? 'yes' : 'no', known(s.partitions), known(s.messages)].forEach((t, i) => r.setText(i + 2, t));
+    [s.primary ?? '–', s.reachable ? 'yes' : 'no', known(s.partitions), known(s.messages)].forEach((t, i) => r.setText(i + 2, t));
   } };
 }
 
