@@ -127,10 +127,16 @@ func newShardDrainCommand(std streams, c *client) *cobra.Command {
 			"The command is safe to repeat, and the drain continues if you interrupt it.",
 	}
 	return addShardChange(cmd, std, c, func(ctx context.Context, w shardWaiter) error {
-		if err := c.do(ctx, http.MethodPost, fmt.Sprint(shardsPath, "/", w.shard, "/drain"), nil, nil); err != nil || w.noWait {
+		err := c.do(ctx, http.MethodPost, fmt.Sprint(shardsPath, "/", w.shard, "/drain"), nil, nil)
+		if errors.Is(err, context.Canceled) {
+			return failf(exitError, "interrupted; shard %d may have started to drain; see 'broker shard ls'", w.shard)
+		}
+		if err != nil || w.noWait {
 			return err
 		}
-		_, err := w.await(ctx, drainProgress)
+		if _, err = w.await(ctx, drainProgress); errors.Is(err, context.Canceled) {
+			return failf(exitError, "interrupted; shard %d continues to drain; repeat the command to follow its progress", w.shard)
+		}
 		if err == nil {
 			printEscaped(std.out, "shard %d is retired; you can stop its nodes\n", w.shard)
 		}
