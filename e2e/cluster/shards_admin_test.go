@@ -107,6 +107,9 @@ func TestLostShardIsReportedAndRestoredFromItsBackup(t *testing.T) {
 	awaitOutput(t, home, `(?s)\n1 +active +\S+ +no +- +- .*degraded: shard 1`, "shard", "ls")
 	awaitOutput(t, home, `pinned +standard +0\+ `, "queue", "ls")
 	requireContains(t, metricsOf(t, home), `broker_shard_link_up{peer="1"} 0`)
+	_, checks, err := harness.Get(t, "http://"+home.Admin+"/readyz?verbose")
+	must(t, err)
+	requireContains(t, string(checks), "[+] shards: cannot reach shard 1;")
 
 	s.Kill()
 	for _, m := range s.Members {
@@ -115,7 +118,7 @@ func TestLostShardIsReportedAndRestoredFromItsBackup(t *testing.T) {
 	out, _ := runBroker(t, "serve", "--data", backup)
 	requireContains(t, out, "holds data of shard 1")
 	a := s.Members[0]
-	_, err := runBroker(t, "cluster", "adopt", backup, a.Dir)
+	_, err = runBroker(t, "cluster", "adopt", backup, a.Dir)
 	must(t, err)
 	s.Start()
 	runOn(t, a, "cluster", "reseed", "--confirm", a.Name)

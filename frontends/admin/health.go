@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"net/http"
+	"slices"
 	"strings"
 
 	"github.com/leasemq/broker/core"
@@ -44,7 +46,31 @@ func (s *Server) livez(w http.ResponseWriter, r *http.Request) {
 
 // readyz serves the readiness check, which fails if this node cannot serve clients.
 func (s *Server) readyz(w http.ResponseWriter, r *http.Request) {
-	writeChecks(w, r, append([]Check{s.engineCheck()}, s.options.Checks...))
+	writeChecks(w, r, slices.Concat([]Check{s.engineCheck()}, s.options.Checks, s.shardChecks()))
+}
+
+// shardChecks returns a check that names the unreachable shards, or nil unless this node is a primary in a sharded
+// cluster. The check always passes. Otherwise, the loss of one shard would make load balancers drop the other shards.
+func (s *Server) shardChecks() []Check {
+	var peers map[int]bool
+	if a := s.backend.Load(); a != nil {
+		peers = a.peers()
+	}
+	if len(peers) == 0 {
+		return nil
+	}
+	return []Check{{Name: "shards", Run: func() (string, error) {
+		var unreachable []string
+		for _, shard := range slices.Sorted(maps.Keys(peers)) {
+			if !peers[shard] {
+				unreachable = append(unreachable, fmt.Sprint("shard ", shard))
+			}
+		}
+		if unreachable == nil {
+			return "all reachable", nil
+		}
+		return "cannot reach " + strings.Join(unreachable, ", ") + "; this does not affect readiness", nil
+	}}}
 }
 
 // primaryz serves the check that passes only on a ready primary or a ready standalone node.

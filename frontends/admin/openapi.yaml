@@ -805,6 +805,7 @@ paths:
       tags: [monitoring]
       x-required-role: none
       summary: Check whether the node can serve clients
+      description: On a primary, the verbose response also names unreachable shards. They do not affect the result.
       security: []
       parameters: [*verbose]
       responses: *health

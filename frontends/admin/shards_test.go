@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/leasemq/broker/cluster/router/routertest"
 	"github.com/leasemq/broker/core"
@@ -195,4 +196,30 @@ func TestConnectionsOfAllShardsAreManagedFromOne(t *testing.T) {
 	}
 	n.wantError(503, "shard_unavailable", "DELETE", "/api/v1/connections?user=ann", "")
 	n.wantError(503, "shard_unavailable", "GET", "/api/v1/connections/3", "")
+}
+
+func TestReadinessListsUnreachableShardsButIgnoresThem(t *testing.T) {
+	c := startShards(t, 3)
+	await := func(want string) {
+		t.Helper()
+		for began := time.Now(); ; time.Sleep(2 * time.Millisecond) {
+			status, body := c.nodes[1].call("GET", "/readyz?verbose", "")
+			if status != 200 || time.Since(began) > time.Minute {
+				t.Fatalf("got status %d and %q, want 200 and %q", status, body, want)
+			}
+			if strings.Contains(body, want) {
+				return
+			}
+		}
+	}
+	await("[+] shards: all reachable\n")
+	c.Network.Cut(1, 0)
+	c.Network.Cut(1, 2)
+	await("[+] shards: cannot reach shard 0, shard 2; this does not affect readiness\n")
+	if _, body := c.nodes[1].call("GET", "/readyz", ""); body != "ok\n" {
+		t.Errorf("without verbose: got %q, want only ok", body)
+	}
+	if _, body := start(t).call("GET", "/readyz?verbose", ""); strings.Contains(body, "shard") {
+		t.Errorf("a standalone node mentions shards: %q", body)
+	}
 }
