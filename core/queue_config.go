@@ -176,6 +176,20 @@ type QueueStats struct {
 	Arrived  uint64 // messages enqueued since creation; not reset by a purge
 }
 
+// Add adds the counters of another partition of the same queue.
+func (s *QueueStats) Add(p QueueStats) {
+	s.Messages += p.Messages
+	s.Bytes += p.Bytes
+	s.Ready += p.Ready
+	s.InFlight += p.InFlight
+	s.Delayed += p.Delayed
+	s.Arrived += p.Arrived
+	s.Waiters = max(s.Waiters, p.Waiters) // a receiver waits on all partitions at once
+	if p.OldestAt != 0 && (s.OldestAt == 0 || p.OldestAt < s.OldestAt) {
+		s.OldestAt = p.OldestAt
+	}
+}
+
 func (c *QueueConfig) clone() QueueConfig {
 	d := *c
 	d.Attributes, d.Tags = maps.Clone(c.Attributes), maps.Clone(c.Tags)

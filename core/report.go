@@ -12,6 +12,13 @@ type QueueReport struct {
 	Consumers int // see Engine.Consumers
 }
 
+// Add adds another shard's report on the same queue.
+func (r *QueueReport) Add(other QueueReport) {
+	r.Stats.Add(other.Stats)
+	r.Counters.add(other.Counters)
+	r.Consumers += other.Consumers
+}
+
 // Report returns this shard's view of a queue of any kind. The report is zero if the shard does not have the queue.
 // Report loads the queue only if the shard has a partition of it.
 func (d Definitions) Report(ctx context.Context, name string) (QueueReport, error) {

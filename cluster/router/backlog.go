@@ -40,16 +40,7 @@ func (v backlogRouter) Stats(ctx context.Context, c *core.Client, name string) (
 		return statsMethod.query(ctx, r, shard, c, queue)
 	})
 	for _, p := range parts {
-		sum.Messages += p.Messages
-		sum.Bytes += p.Bytes
-		sum.Ready += p.Ready
-		sum.InFlight += p.InFlight
-		sum.Delayed += p.Delayed
-		sum.Arrived += p.Arrived
-		sum.Waiters = max(sum.Waiters, p.Waiters) // a receiver waits on all partitions at once
-		if p.OldestAt != 0 && (sum.OldestAt == 0 || p.OldestAt < sum.OldestAt) {
-			sum.OldestAt = p.OldestAt
-		}
+		sum.Add(p)
 	}
 	return sum, cmp.Or(errs...)
 }

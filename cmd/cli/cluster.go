@@ -92,12 +92,17 @@ func newClusterStatusCommand(std streams, c *client) *cobra.Command {
 		if err := out.show(st, t, names...); err != nil {
 			return err
 		}
-		if len(st.Problems) > 0 {
-			return failf(exitError, "degraded: %s", strings.Join(st.Problems, "; "))
-		}
-		return nil
+		return failIfDegraded(st.Problems)
 	})
 	return cmd
+}
+
+// failIfDegraded returns an error that lists the problems of a cluster, or nil if there are none.
+func failIfDegraded(problems []string) error {
+	if len(problems) == 0 {
+		return nil
+	}
+	return failf(exitError, "degraded: %s", strings.Join(problems, "; "))
 }
 
 func clusterStatus(ctx context.Context, c *client) (admin.ClusterStatus, error) {

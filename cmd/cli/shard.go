@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -57,10 +56,7 @@ func newShardListCommand(std streams, c *client) *cobra.Command {
 		if err := out.show(list, t, names...); err != nil {
 			return err
 		}
-		if len(list.Problems) > 0 {
-			return failf(exitError, "degraded: %s", strings.Join(list.Problems, "; "))
-		}
-		return nil
+		return failIfDegraded(list.Problems)
 	})
 	return cmd
 }

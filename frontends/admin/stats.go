@@ -28,11 +28,12 @@ func (a *backend) describeQueues(ctx context.Context, names ...string) ([]Queue,
 		if err != nil {
 			return nil, err
 		}
-		out := apiQueue(q)
-		out.add(own)
+		sum := own
 		for _, reports := range remote {
-			out.add(reports[i])
+			sum.Add(reports[i])
 		}
+		out := apiQueue(q)
+		out.Consumers, out.Stats = sum.Consumers, apiStats(sum)
 		out.Stats.Partial = slices.ContainsFunc(q.Placement.Partitions, func(shard int) bool {
 			return shard != a.engine.Shard() && remote[shard] == nil
 		})
@@ -53,24 +54,12 @@ func (a *backend) describeQueue(ctx context.Context, name string) (Queue, error)
 	return queues[0], nil
 }
 
-// add adds one shard's counts to q.
-func (q *Queue) add(r core.QueueReport) {
-	s := &q.Stats
-	q.Consumers += r.Consumers
-	s.Messages += r.Stats.Messages
-	s.Ready += r.Stats.Ready
-	s.InFlight += r.Stats.InFlight
-	s.Delayed += r.Stats.Delayed
-	s.Bytes += r.Stats.Bytes
-	s.Arrived += r.Stats.Arrived
-	s.Waiters = max(s.Waiters, r.Stats.Waiters) // a receiver waits on all partitions at once
-	if oldest := fromMillis(r.Stats.OldestAt); !oldest.IsZero() && (s.Oldest.IsZero() || oldest.Before(s.Oldest)) {
-		s.Oldest = oldest
+func apiStats(r core.QueueReport) Stats {
+	s, c := r.Stats, r.Counters
+	return Stats{
+		Messages: s.Messages, Ready: s.Ready, InFlight: s.InFlight, Delayed: s.Delayed,
+		Bytes: s.Bytes, Oldest: fromMillis(s.OldestAt), Waiters: s.Waiters, Arrived: s.Arrived,
+		Published: c.Published, Delivered: c.Delivered, Redelivered: c.Redelivered,
+		Acknowledged: c.Acknowledged, DeadLettered: c.DeadLettered, Expired: c.Expired,
 	}
-	s.Published += r.Counters.Published
-	s.Delivered += r.Counters.Delivered
-	s.Redelivered += r.Counters.Redelivered
-	s.Acknowledged += r.Counters.Acknowledged
-	s.DeadLettered += r.Counters.DeadLettered
-	s.Expired += r.Counters.Expired
 }
