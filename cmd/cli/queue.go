@@ -109,7 +109,12 @@ func showQueue(out *output, q admin.Queue) error {
 	if q.Stats.Partial {
 		t.add("counts", partialCounts)
 	}
-	t.add("messages", fmt.Sprintf("%d (%d ready, %d in flight, %d delayed)", q.Stats.Messages, q.Stats.Ready, q.Stats.InFlight, q.Stats.Delayed))
+	t.add("messages", fmt.Sprintf(countsFormat, q.Stats.Messages, q.Stats.Ready, q.Stats.InFlight, q.Stats.Delayed))
+	if p := q.Placement; p != nil && len(p.Partitions) > 1 {
+		for _, shard := range p.Partitions {
+			t.add(fmt.Sprint("  on shard ", shard), partitionText(p.Counts, shard))
+		}
+	}
 	t.add("consumers", strconv.Itoa(q.Consumers))
 	t.add("bytes", bytesText(q.Stats.Bytes))
 	t.add("oldest", age(q.Stats.Oldest))
@@ -126,6 +131,19 @@ func showQueue(out *output, q admin.Queue) error {
 		}
 	}
 	return out.show(q, t, q.Name)
+}
+
+// countsFormat formats a number of messages, followed by the number in each state.
+const countsFormat = "%d (%d ready, %d in flight, %d delayed)"
+
+// partitionText describes the messages of a queue on one shard.
+func partitionText(counts []admin.PartitionCounts, shard int) string {
+	for _, c := range counts {
+		if c.Shard == shard {
+			return fmt.Sprintf(countsFormat, c.Messages, c.Ready, c.InFlight, c.Delayed)
+		}
+	}
+	return "unknown"
 }
 
 // placementText lists the shards that hold a queue's messages, and marks those that take no new ones.

@@ -7,7 +7,23 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+
+	"github.com/leasemq/broker/frontends/admin"
 )
+
+func TestQueueShowListsEveryPartition(t *testing.T) {
+	q := admin.Queue{Placement: &admin.Placement{
+		Partitions: []int{0, 2}, Counts: []admin.PartitionCounts{{Shard: 2, Messages: 6, Ready: 3, InFlight: 2, Delayed: 1}},
+	}}
+	var out strings.Builder
+	if err := showQueue(&output{w: &out}, q); err != nil {
+		t.Fatal(err)
+	}
+	want := "on shard 0 unknown on shard 2 6 (3 ready, 2 in flight, 1 delayed)"
+	if !strings.Contains(strings.Join(strings.Fields(out.String()), " "), want) {
+		t.Errorf("the output lacks %q:\n%s", want, &out)
+	}
+}
 
 func TestInterruptedDrainSaysWhetherItContinues(t *testing.T) {
 	for interruptedMethod, want := range map[string]string{

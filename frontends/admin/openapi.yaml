@@ -1029,13 +1029,27 @@ components:
     Placement:
       type: object
       description: The shards that hold the messages of a queue. Absent if the queue is only on shard 0.
-      required: [sends, partitions]
+      required: [sends, partitions, counts]
       properties:
         sends: {type: array, items: {type: integer}, description: Shards that take new messages.}
         partitions:
           type: array
           items: {type: integer}
           description: Shards that consumers receive from. These also include shards with earlier messages or dead letters.
+        counts:
+          type: array
+          items: {$ref: "#/components/schemas/PartitionCounts"}
+          description: The message counts of each partition. A partition is omitted if its shard did not respond.
+    PartitionCounts:
+      type: object
+      description: The message counts of one partition of a queue.
+      required: [shard, messages, ready, in_flight, delayed]
+      properties:
+        shard: {type: integer}
+        messages: {type: integer, format: int64}
+        ready: {type: integer, format: int64}
+        in_flight: {type: integer, format: int64}
+        delayed: {type: integer, format: int64}
     CreateQueueRequest:
       type: object
       description: >-

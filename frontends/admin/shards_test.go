@@ -2,6 +2,7 @@ package admin_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"slices"
@@ -143,6 +144,35 @@ func TestCountsCoverAllShardsOrAreMarkedPartial(t *testing.T) {
 	c.Network.Pause(1, 2)
 	c.AwaitLink(1, 2, false)
 	check(c.nodes[1], "home:4/4/false pinned:0/0/true spread:4/4/true ", "3 8 home spread 0 true")
+}
+
+func TestQueueHasCountsForEachReachablePartition(t *testing.T) {
+	c := startShards(t, 3)
+	c.nodes[0].create("q", `"shards":"all"`)
+	c.fill(t, 1, "q", 1)
+	c.fill(t, 2, "q", 5)
+	local := c.Client(2).Local()
+	_, sendErr := local.Publish(t.Context(), "q", []core.Message{{Delay: 10 * time.Minute}}, nil)
+	_, err := local.Receive(t.Context(), "q", core.ReceiveOptions{Max: 2, Visibility: time.Hour}, nil)
+	if err := errors.Join(sendErr, err); err != nil {
+		t.Fatal(err)
+	}
+	await := func(want ...admin.PartitionCounts) {
+		t.Helper()
+		for began := time.Now(); ; time.Sleep(2 * time.Millisecond) { // a busy machine can make a shard stall
+			var q admin.Queue
+			if c.nodes[1].want(200, "GET", "/api/v1/queues/q", "", &q); slices.Equal(q.Placement.Counts, want) {
+				return
+			}
+			if time.Since(began) > time.Minute {
+				t.Fatalf("counts = %+v, want %+v", q.Placement.Counts, want)
+			}
+		}
+	}
+	all := []admin.PartitionCounts{{}, {Shard: 1, Messages: 1, Ready: 1}, {Shard: 2, Messages: 6, Ready: 3, InFlight: 2, Delayed: 1}}
+	await(all...)
+	c.Network.Cut(1, 0)
+	await(all[1:]...)
 }
 
 func TestQueueMetricsOfShardsCanBeSummed(t *testing.T) {

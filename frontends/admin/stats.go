@@ -3,7 +3,6 @@ package admin
 import (
 	"context"
 	"errors"
-	"slices"
 
 	"github.com/leasemq/broker/core"
 )
@@ -34,9 +33,18 @@ func (a *backend) describeQueues(ctx context.Context, names ...string) ([]Queue,
 		}
 		out := apiQueue(q)
 		out.Consumers, out.Stats = sum.Consumers, apiStats(sum)
-		out.Stats.Partial = slices.ContainsFunc(q.Placement.Partitions, func(shard int) bool {
-			return shard != a.engine.Shard() && remote[shard] == nil
-		})
+		var counts []PartitionCounts
+		for _, shard := range q.Placement.Partitions {
+			if shard == a.engine.Shard() {
+				counts = append(counts, partitionCounts(shard, own.Stats))
+			} else if reports := remote[shard]; reports != nil {
+				counts = append(counts, partitionCounts(shard, reports[i].Stats))
+			}
+		}
+		out.Stats.Partial = len(counts) < len(q.Placement.Partitions)
+		if out.Placement != nil {
+			out.Placement.Counts = counts
+		}
 		queues = append(queues, out)
 	}
 	return queues, nil
@@ -62,4 +70,8 @@ func apiStats(r core.QueueReport) Stats {
 		Published: c.Published, Delivered: c.Delivered, Redelivered: c.Redelivered,
 		Acknowledged: c.Acknowledged, DeadLettered: c.DeadLettered, Expired: c.Expired,
 	}
+}
+
+func partitionCounts(shard int, s core.QueueStats) PartitionCounts {
+	return PartitionCounts{Shard: shard, Messages: s.Messages, Ready: s.Ready, InFlight: s.InFlight, Delayed: s.Delayed}
 }

@@ -50,6 +50,17 @@ type Queue struct {
 type Placement struct {
 	Sends      []int `json:"sends"`      // shards that take new messages
 	Partitions []int `json:"partitions"` // shards that consumers receive from; includes Sends
+	// Counts has one entry for each partition whose shard has responded, in the order of Partitions.
+	Counts []PartitionCounts `json:"counts"`
+}
+
+// PartitionCounts holds the message counts of one partition of a queue.
+type PartitionCounts struct {
+	Shard    int   `json:"shard"`
+	Messages int64 `json:"messages"`
+	Ready    int64 `json:"ready"`
+	InFlight int64 `json:"in_flight"`
+	Delayed  int64 `json:"delayed"`
 }
 
 // Stats holds a queue's message counts.
