@@ -1,0 +1,25 @@
+package message
+
+import (
+	"encoding/base64"
+	"testing"
+)
+
+func TestHandleSignatureCoversTheShard(t *testing.T) {
+	key := ReceiptKey{1, 2}
+	for shard, version := range []byte{1, 2} {
+		want := Receipt{Queue: 7, Shard: uint16(shard)}
+		handle := string(key.AppendHandle(nil, want))
+		raw, _ := base64.RawURLEncoding.DecodeString(handle)
+		if got, err := key.ParseHandle(handle); err != nil || got != want || raw[0] != version {
+			t.Fatalf("got %+v in version %d (error %v), want %+v in version %d", got, raw[0], err, want, version)
+		}
+		for i := range raw {
+			raw[i] ^= 2
+			if got, err := key.ParseHandle(base64.RawURLEncoding.EncodeToString(raw)); err == nil {
+				t.Errorf("a handle of shard %d with byte %d changed was accepted as %+v", shard, i, got)
+			}
+			raw[i] ^= 2
+		}
+	}
+}
