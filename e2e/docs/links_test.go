@@ -75,3 +75,21 @@ func TestPagesMentionedInSourcesExist(t *testing.T) {
 		t.Error("found no references to documentation pages")
 	}
 }
+
+func TestTestsNamedInTheArchitectureExist(t *testing.T) {
+	var sources strings.Builder
+	for _, file := range findFiles(t, ".go") {
+		if strings.HasSuffix(file, "_test.go") {
+			sources.WriteString(readFile(t, file))
+		}
+	}
+	names := regexp.MustCompile(`\bTest[A-Z]\w+`).FindAllString(readFile(t, "docs/architecture.md"), -1)
+	for _, name := range names {
+		if !strings.Contains(sources.String(), "\nfunc "+name+"(") {
+			t.Errorf("docs/architecture.md names the missing test %s", name)
+		}
+	}
+	if len(names) == 0 {
+		t.Error("found no names of tests")
+	}
+}
