@@ -137,14 +137,6 @@ func TestMixedCheckerRejectsInvalidHistories(t *testing.T) {
 			h.delete(h.push(a, "q", 1))
 			h.push(b, "q", 1)
 		},
-		"b got q/g/1 from q after its deletion": func(h *mixedHistory, a, b *mixedHolder) {
-			h.send("q", 1)
-			lease := h.push(a, "q", 1)
-			h.failoverBegins()
-			h.delete(lease)
-			h.crashed()
-			h.push(b, "q", 1)
-		},
 		"while a had it": func(h *mixedHistory, a, b *mixedHolder) {
 			h.send("q", 1)
 			h.push(a, "q", 1)
@@ -198,5 +190,18 @@ func TestMixedCheckerRejectsInvalidHistories(t *testing.T) {
 				t.Errorf("violations %q do not contain %q", v, want)
 			}
 		})
+	}
+}
+
+func TestMixedCheckerRemembersDeletionsDuringAFailover(t *testing.T) {
+	h := newMixedHistory()
+	h.send("q", 1)
+	lease := h.push(&mixedHolder{name: "a"}, "q", 1)
+	h.failoverBegins()
+	h.delete(lease)
+	h.crashed()
+	h.push(&mixedHolder{name: "b"}, "q", 1)
+	if v := h.finish(); len(v) != 1 || !strings.Contains(v[0], "after its deletion was confirmed") {
+		t.Errorf("violations = %q, want one about the deleted message", v)
 	}
 }
