@@ -325,6 +325,9 @@ func (e *Engine) Failed() <-chan struct{} { return e.life.failed }
 // Err returns the commit error that stopped the engine, or nil.
 func (e *Engine) Err() error { return e.life.err() }
 
+// CheckServing returns an error that wraps ErrStopped or ErrNotPrimary if the engine currently refuses operations.
+func (e *Engine) CheckServing() error { return e.life.checkServing() }
+
 // Close commits accepted operations and stops all work, after which the Store may be closed. Later operations
 // return ErrStopped.
 func (e *Engine) Close() error {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"strings"
+	"time"
 
 	"github.com/leasemq/broker/cluster/link"
 	"github.com/leasemq/broker/core"
@@ -18,14 +19,17 @@ type method[In, Out any] link.Op
 type none struct{}
 
 type request[In any] struct {
-	As    principal
-	Body  In
-	Chain chainRef
+	As     principal
+	Body   In
+	Chain  chainRef
+	Repeat bool // a stopping primary returns the request with its refusal; see stepdown.go
 }
 
 type response[Out any] struct {
-	Body Out
-	Err  *wireError
+	Body     Out
+	Err      *wireError
+	Stopping bool   // the call was refused because the primary is stopping
+	Request  []byte // see stoppingError
 }
 
 // principal is the form of core.Principal that crosses a link. The calling node has authenticated it, and the serving
@@ -96,7 +100,12 @@ func (m method[In, Out]) write(k *conn, req *request[In], done func(Out, error))
 			done(zero, fmt.Errorf("%w: the connection to shard %d was lost", core.ErrOutcomeUnknown, k.shard))
 			return
 		}
-		done(out.Body, out.Err.decode())
+		if err = out.Err.decode(); out.Stopping {
+			k.link.Drain()
+			k.peer.usable.CompareAndSwap(k, nil)
+			err = &stoppingError{err, out.Request}
+		}
+		done(out.Body, err)
 	})
 	if errors.Is(err, link.ErrClosed) {
 		k.peer.usable.CompareAndSwap(k, nil)
@@ -113,11 +122,17 @@ func (m method[In, Out]) notify(k *conn, c *core.Client, in In) {
 }
 
 // call waits until the shard is reachable and its link has credit, sends a call, and waits for the result. If the link
-// ends before the result arrives, the error wraps core.ErrOutcomeUnknown.
+// ends before the result arrives, the error wraps core.ErrOutcomeUnknown. A call that a stopping primary refuses is
+// repeated.
 func (m method[In, Out]) call(ctx context.Context, r *Router, shard int, c *core.Client, in In) (Out, error) {
-	return core.Await(ctx, func(done func(Out, error)) error {
-		return r.peers.withConn(ctx, shard, func(k *conn) error { return m.start(k, c, in, done) })
-	})
+	for began := time.Now(); ; {
+		out, err := core.Await(ctx, func(done func(Out, error)) error {
+			return r.peers.withConn(ctx, shard, func(k *conn) error { return m.start(k, c, in, done) })
+		})
+		if asStopping(err) == nil || time.Since(began) > r.options.Patience {
+			return out, err
+		}
+	}
 }
 
 // callOn is like call, but uses the given link, and fails at once if that link refuses the call.
@@ -150,10 +165,11 @@ func (m method[In, Out]) handle(h handlers, f func(s *inbound, c *core.Client, i
 			return err
 		}
 		respond := func(out Out, err error) {
-			r.Respond(&response[Out]{out, encodeError(s.shard, err, core.ErrOutcomeUnknown)})
+			r.Respond(&response[Out]{Body: out, Err: encodeError(s.shard, err, core.ErrOutcomeUnknown)})
 		}
-		if err := s.chained(req.Chain, func() error { return f(s, s.client(req.As), req.Body, respond) }); err != nil {
-			r.Respond(&response[Out]{Err: encodeError(s.shard, err, core.ErrShardUnavailable)})
+		serve := func() error { return f(s, s.client(req.As), req.Body, respond) }
+		if err := s.chained(req.Chain, func() error { return s.unlessStopping(serve) }); err != nil {
+			r.Respond(m.refusal(s, &req, err))
 		}
 		return nil
 	}

@@ -25,13 +25,14 @@ var errChainBroken = fmt.Errorf("%w: an earlier message of the connection was re
 // startChained is like startOrdered, for a publish. If the client has a core.PublishChain, the publish is not stored
 // after the shard has refused an earlier one. The argument "breaks" says whether a refusal of this call breaks the chain.
 // Pass false if a refusal is not final, or if the caller waits for the shard's decision before its next publish.
+// The same argument is passed to startOrdered as "repeat".
 //
 // After a refusal, the shard refuses the publishes that are already in flight. Once the refusal has arrived, this node
 // refuses all later ones.
 func (m method[In, Out]) startChained(k *conn, c *core.Client, in In, breaks bool, done func(Out, error)) error {
 	chain := c.Chain
 	if chain == nil {
-		return m.startOrdered(k, c, in, done)
+		return m.startOrdered(k, c, in, breaks, done)
 	}
 	r := k.peer.router
 	chain.Lock()
@@ -43,14 +44,16 @@ func (m method[In, Out]) startChained(k *conn, c *core.Client, in In, breaks boo
 		chain.ID = r.lastID.Add(1)
 	}
 	ref := chainRef{chain.ID, breaks, chain.OnlyUnavailable}
-	return m.writeOrdered(k, c, &request[In]{As: principalOf(c), Body: in, Chain: ref}, func(out Out, err error) {
+	return m.writeOrdered(k, c, &request[In]{As: principalOf(c), Body: in, Chain: ref, Repeat: breaks}, func(out Out, err error) {
 		if ref.brokenBy(err) {
 			if ref.OnlyUnavailable {
 				c.Interrupt(err) // first, so that the client never sees errChainBroken, which it would not retry
 			}
 			chain.Lock()
 			chain.Broken = true
-			forgetChainMethod.notify(k, r.broker, chain.ID)
+			if k := k.peer.current.Load(); k != nil { // a repeated call ends on a later link
+				forgetChainMethod.notify(k, r.broker, chain.ID)
+			}
 			chain.Unlock()
 		}
 		done(out, err)
@@ -63,7 +66,7 @@ func (s *inbound) chained(chain chainRef, serve func() error) error {
 		return errChainBroken
 	}
 	err := serve()
-	if chain.brokenBy(err) {
+	if chain.brokenBy(err) && s.stopping == nil { // the caller repeats what a stopping primary refuses
 		s.brokenChains[chain.ID] = true
 	}
 	return err

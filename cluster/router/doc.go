@@ -20,7 +20,8 @@
 // # Reading order
 //
 //   - methods.go lists the calls between shards. call.go makes them, peer.go keeps the links that carry them, and
-//     inbound.go serves them. handover.go ends the links to a primary that stops on purpose.
+//     inbound.go serves them. handover.go ends the links to a primary that stops on purpose, and stepdown.go
+//     repeats the calls that any other stopping primary refuses.
 //   - publish.go, receive.go and settle.go follow the path of a message. chain.go keeps a connection's publishes in
 //     order after a refusal, and verdict.go waits until a shard has accepted a call. load.go finds a faster partition.
 //   - watch.go, session.go and subscribers.go hold the state that a consumer has on another shard.

@@ -34,6 +34,7 @@ type inbound struct {
 	brokenChains map[uint64]bool
 	claims       map[uint64]*servedClaims
 	directory    directoryCopy
+	stopping     error // the first refusal that was caused by this primary stopping; see stepdown.go
 }
 
 func newInbound(r *Router, p *link.Peer) *inbound {

@@ -42,6 +42,7 @@ type peer struct {
 
 	mu      sync.Mutex
 	waiting map[*core.Watch]struct{} // watches to wake when the shard becomes usable
+	held    []heldCall               // refused by a stopping primary, in order; limited by the credit of one link
 }
 
 // all returns the peers by shard. The map must not be modified.
@@ -155,10 +156,12 @@ func (ps *peerSet) withConn(ctx context.Context, shard int, write func(*conn) er
 // run connects to the shard again whenever the link ends, until the router is closed.
 func (p *peer) run() {
 	r := p.router
+	defer p.failHeld()
 	for pause := minRedialPause; r.ctx.Err() == nil; pause = min(2*pause, maxRedialPause) {
 		// Only the home shard still calls a retired shard, to keep its definitions current. Restoring the home shard from
 		// a backup can undo the retirement.
 		if changed := r.shards.changed.wait(); !r.isHome() && r.shards.state(p.shard) == Retired {
+			p.failHeld()
 			select {
 			case <-changed:
 			case <-r.ctx.Done():
@@ -170,6 +173,9 @@ func (p *peer) run() {
 			pause = minRedialPause
 		} else if r.shards.state(p.shard) != Retired {
 			r.log.Debug("connecting to shard failed", "shard", p.shard, "error", err)
+		}
+		if r.peers.patienceLeft(p.shard) <= 0 {
+			p.failHeld()
 		}
 		r.sleep(r.ctx, pause)
 	}
@@ -204,6 +210,7 @@ func (p *peer) use(k *conn) {
 	r := p.router
 	r.log.Info("connected to shard", "shard", p.shard, "epoch", k.link.Remote().Epoch)
 	p.current.Store(k)
+	p.repeatHeld(k)
 	r.subscribers.restore(k)
 	var helpers sync.WaitGroup
 	if p.copier != nil {

@@ -233,8 +233,11 @@ func (s *send) finish(out []core.Published, err error, others []int) {
 
 // startOrdered is like start, for a call that must not take effect if an earlier call of the same connection was lost.
 // If the outcome is unknown, the client is interrupted, and its later calls are refused.
-func (m method[In, Out]) startOrdered(k *conn, c *core.Client, in In, done func(Out, error)) error {
-	return m.writeOrdered(k, c, &request[In]{As: principalOf(c), Body: in}, done)
+//
+// If repeat is set and a stopping primary refuses the call, the call waits for the next primary. The callback can then
+// also run on the peer's goroutine.
+func (m method[In, Out]) startOrdered(k *conn, c *core.Client, in In, repeat bool, done func(Out, error)) error {
+	return m.writeOrdered(k, c, &request[In]{As: principalOf(c), Body: in, Repeat: repeat}, done)
 }
 
 func (m method[In, Out]) writeOrdered(k *conn, c *core.Client, req *request[In], done func(Out, error)) error {
@@ -245,7 +248,9 @@ func (m method[In, Out]) writeOrdered(k *conn, c *core.Client, req *request[In],
 		if errors.Is(err, core.ErrOutcomeUnknown) {
 			c.Interrupt(err)
 		}
-		done(out, err)
+		if err == nil || !m.hold(k.peer, c, err, done) {
+			done(out, err)
+		}
 	})
 }
 

@@ -107,7 +107,9 @@ func (v settler) settleOn(ctx context.Context, c *core.Client, shard int, in set
 	return r.peers.withConn(ctx, shard, func(k *conn) error {
 		k.mu.Lock()
 		defer k.mu.Unlock()
-		err := settleMethod.startOrdered(k, c, in, func(failures []settlementError, err error) {
+		// A session's leases end with the link, so the next primary must not get their settlements.
+		repeat := !slices.ContainsFunc(in.Settlements, func(s core.Settlement) bool { return k.holders[s.Receipt.Ref.Seq] != nil })
+		err := settleMethod.startOrdered(k, c, in, repeat, func(failures []settlementError, err error) {
 			if err != nil {
 				done(nil, err)
 				return

@@ -24,10 +24,11 @@ func (v committer) Commit(ctx context.Context, c *core.Client, tx *core.StagedTx
 	r := v.router
 	// A deduplicated transaction cannot go to another shard instead. Wait for its shard, even if that shard has been
 	// down for a long time. After a failure, the client would reconnect and send again at once, in a busy loop.
+	// Any transaction that a stopping primary has refused waits for the next primary.
 	for began := time.Now(); ; {
 		err := v.try(ctx, c, tx, done)
-		if tx.Producer == (core.ProducerSeq{}) || !errors.Is(err, core.ErrShardUnavailable) || c.Interrupted() ||
-			time.Since(began) > r.options.Patience || !r.sleep(ctx, minRedialPause) {
+		repeat := errors.Is(err, core.ErrShardUnavailable) && (tx.Producer != (core.ProducerSeq{}) || asStopping(err) != nil)
+		if !repeat || c.Interrupted() || time.Since(began) > r.options.Patience || !r.sleep(ctx, minRedialPause) {
 			return err
 		}
 	}
