@@ -45,7 +45,7 @@ func (a *anchor) sameShard(other *anchor) bool {
 // message therefore works with every message.
 type shape struct {
 	anchor  *anchor  // nil if the transaction only sends to partitioned standard queues
-	spread  []string // the partitioned standard queues that the transaction sends to
+	spread  []string // the standard queues that the transaction sends to and that are no anchor; see spreads
 	settles bool     // the transaction settles a message
 }
 
@@ -94,7 +94,7 @@ func (s *shape) add(op *core.StagedOp, route core.Route) error {
 	switch cfg := route.Config; {
 	case cfg.Kind == core.KindFIFO && len(route.Sends) > 1:
 		a.what, a.candidates, a.group = "sending a message group to", route.Sends, op.Message.Group
-	case cfg.Kind != core.KindFIFO && cfg.Routes.PublishTopic == "" && !expires(cfg) && (route.Partitioned() || cfg.Shards.All):
+	case cfg.Kind != core.KindFIFO && cfg.Routes.PublishTopic == "" && !expires(cfg) && spreads(route):
 		if !slices.Contains(s.spread, op.Queue) {
 			s.spread = append(s.spread, op.Queue)
 		}
@@ -140,29 +140,57 @@ func (s *shape) shards(routes map[string]core.Route) (shards []int, err error) {
 		}
 		return []int{a.shard}, nil
 	}
-	for i, name := range s.spread {
-		if i == 0 {
-			shards = routes[name].Sends
-		} else if shards = common(shards, routes[name].Sends); len(shards) == 0 {
-			return nil, fmt.Errorf("%w: a transaction or composite send runs on one shard, but the queues %q have no shard in common; give them the same shards setting",
-				core.ErrCrossShard, s.spread[:i+1])
-		}
+	if len(s.spread) == 1 {
+		return routes[s.spread[0]].Sends, nil
+	}
+	if shards = s.commonShards(routes, false); len(shards) == 0 {
+		shards = s.commonShards(routes, true)
+	}
+	if len(shards) == 0 {
+		return nil, fmt.Errorf("%w: a transaction or composite send runs on one shard, but the queues %q have no shard in common; give them the same shards setting",
+			core.ErrCrossShard, s.spread)
 	}
 	return shards, nil
 }
 
-// belongsOn reports whether an anchored transaction on the shard may send to a standard queue.
-//
-// When a shard is added, the queues get their partitions one after another. The shards setting therefore counts too, so
-// that no transaction is refused in between. A message that arrives early adds the partition; see catalog.Stranded.
-func belongsOn(route core.Route, shard int) bool {
-	cfg := route.Config
-	return slices.Contains(route.Partitions, shard) || cfg.Routes.Empty() && (cfg.Shards.All || slices.Contains(cfg.Shards.List, shard))
+// commonShards returns the shards that take sends for every queue in s.spread, in ascending order. If bySetting is true,
+// a shard needs to take sends for only one queue, provided that the settings of the others ask for that shard.
+func (s *shape) commonShards(routes map[string]core.Route, bySetting bool) (shards []int) {
+	for _, name := range s.spread {
+		shards = append(shards, routes[name].Sends...)
+	}
+	slices.Sort(shards)
+	return slices.DeleteFunc(slices.Compact(shards), func(shard int) bool {
+		return slices.ContainsFunc(s.spread, func(name string) bool {
+			route := routes[name]
+			return !slices.Contains(route.Sends, shard) && (!bySetting || !asksFor(route.Config, shard))
+		})
+	})
 }
 
-// common returns the shards that are in both lists.
-func common(a, b []int) []int {
-	return slices.DeleteFunc(slices.Clone(a), func(shard int) bool { return !slices.Contains(b, shard) })
+// spreads reports whether a standard queue has, or may be about to have, more than one partition.
+func spreads(route core.Route) bool {
+	return route.Partitioned() || asksForAll(route.Config) ||
+		slices.ContainsFunc(route.Config.Shards.List, func(shard int) bool { return !slices.Contains(route.Partitions, shard) })
+}
+
+// belongsOn reports whether an anchored transaction on the shard may send to a standard queue.
+func belongsOn(route core.Route, shard int) bool {
+	return slices.Contains(route.Partitions, shard) || asksFor(route.Config, shard)
+}
+
+// asksFor reports whether a standard queue's settings ask for a partition on the shard.
+//
+// When a shard is added or a policy changes, the queues get their partitions one after another. The settings therefore
+// count too, so that no transaction is refused in between. A message that arrives early adds the partition; see
+// catalog.Stranded.
+func asksFor(cfg *core.QueueConfig, shard int) bool {
+	return asksForAll(cfg) || slices.Contains(cfg.Shards.List, shard)
+}
+
+// asksForAll reports whether a standard queue's settings ask for a partition on every shard.
+func asksForAll(cfg *core.QueueConfig) bool {
+	return cfg.Shards.All || cfg.Shards.IsZero() && cfg.ForDeadLetters
 }
 
 // producerShard chooses a producer's shard by rendezvous hashing, so that few producers move when the list changes. All

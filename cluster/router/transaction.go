@@ -133,8 +133,8 @@ func (v committer) commitHere(c *core.Client, in *commitCall, done func(core.TxR
 		routes[q.Name] = route
 	}
 	p, err := planOf(&in.Tx, routes)
-	if err != nil {
-		return err
+	if err != nil { // the caller's plan has succeeded, so a retry gets the final result once the definitions agree
+		return fmt.Errorf("%w: shard %d has other definitions of the transaction's queues; try again", core.ErrShardUnavailable, r.shard)
 	}
 	// A consumer must be able to finish its work on a draining shard, even if that work produces new messages.
 	if state := r.shards.state(r.shard); state == Retired || state == Draining && !p.settles || !slices.Contains(p.shards, r.shard) {

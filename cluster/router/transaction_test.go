@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -252,4 +253,56 @@ func (f *fixture) awaitRetirement(retired int, queue string) {
 			return err == nil && !slices.Contains(route.Partitions, retired)
 		})
 	}
+}
+
+func TestTransactionKeepsWorkingWhileAShardIsAddedAndDrained(t *testing.T) {
+	f := newFixture(t, 2)
+	copying := standard()
+	copying.Routes.CopyTo = []string{"audit"}
+	f.declare("audit", standard())
+	f.declare("in", standard())
+	f.declare("out", copying)
+	f.Start(2)
+	changed := make(chan error, 1)
+	go func() {
+		home := f.Shard(core.HomeShard).Router
+		changed <- errors.Join(home.Add(t.Context(), 2), home.Drain(t.Context(), 1))
+	}()
+	defer func() { f.must(<-changed) }()
+	for via, after := 0, 0; after < 6; via = (via + 1) % 3 {
+		after += len(changed)
+		f.send(via%2, "in", "job")
+		job := f.receive(via, "in", 1)[0]
+		f.must(f.tryCommit(via, ackStep("in", job), sendStep("out", "")))
+		f.consume(via, "out", 1)
+	}
+}
+
+func TestTransactionIsRetryableWhileItsShardHasOlderDefinitions(t *testing.T) {
+	f := newFixture(t, 3)
+	f.declare("in", standard(1, 2))
+	f.declare("out", standard(2))
+	f.send(2, "in", "job")
+	job := f.receive(1, "in", 1)[0]
+	f.Network.Cut(0, 2)
+	f.AwaitLink(0, 2, false)
+	var changing sync.WaitGroup
+	defer changing.Wait()
+	changing.Go(func() {
+		_, _ = f.Client(0).Configure(t.Context(), "out", func(cfg *core.QueueConfig) error { // fails until shard 2 has the change
+			cfg.Shards = core.ShardSet{All: true}
+			return nil
+		})
+	})
+	awaitChange := func(shard int) {
+		f.eventually("the shard has the new placement", func() bool {
+			route, _ := f.Shard(shard).Engine.Definitions().Route("out")
+			return route.Partitioned()
+		})
+	}
+	awaitChange(1)
+	f.wantError(f.tryCommit(1, ackStep("in", job), sendStep("out", "")), core.ErrShardUnavailable)
+	f.Network.Heal(0, 2)
+	awaitChange(2)
+	f.must(f.tryCommit(1, ackStep("in", job), sendStep("out", "")))
 }
