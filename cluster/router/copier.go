@@ -6,6 +6,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -55,6 +56,7 @@ type copier struct {
 	pending  map[string]uint64 // names that the shard has not confirmed, each with the number of its latest change
 	changes  uint64            // number of the latest change
 	compared bool              // every difference between the shard's copy and the catalog is in pending
+	verified bool              // a comparison has finished in this term, so pending also covers earlier terms
 	overflow bool              // pending is incomplete
 	problems map[string]string // see copyCall
 }
@@ -70,6 +72,15 @@ func (x *copier) mark(names ...string) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.markLocked(names)
+}
+
+// markUnverified marks a definition if the shard may have missed a change to it in an earlier term.
+func (x *copier) markUnverified(name string) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if !x.verified && x.pending[name] == 0 {
+		x.markLocked([]string{strings.Clone(name)})
+	}
 }
 
 func (x *copier) markLocked(names []string) {
@@ -223,8 +234,9 @@ func (x *copier) compare(k *conn) error {
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
+	x.overflow = false // markLocked sets it again if the link has just ended and too many definitions differ
 	x.markLocked(slices.AppendSeq(differing, maps.Keys(copies)))
-	x.compared, x.overflow = true, false
+	x.compared, x.verified = !x.overflow, true
 	clear(x.problems)
 	return nil
 }

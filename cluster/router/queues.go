@@ -97,10 +97,15 @@ func (v queueRouter) DeclareBound(ctx context.Context, c *core.Client, name stri
 	r := v.router
 	if r.isHome() {
 		q, created, err := c.Local().DeclareBound(ctx, name, cfg, bindings...)
-		if err == nil {
-			err = r.catalog.confirm(ctx, name, q.Placement.Partitions)
+		if err != nil {
+			return q, created, err
 		}
-		return q, created, err
+		for _, shard := range q.Placement.Partitions {
+			if p := r.peers.all()[shard]; p != nil && !created {
+				p.copier.markUnverified(name) // the client may be repeating a creation that a failover has interrupted
+			}
+		}
+		return q, created, r.catalog.confirm(ctx, name, q.Placement.Partitions)
 	}
 	if r.peers.leastBusy(core.HomeShard) == nil {
 		// Many applications declare their queues when they start. Let them start while the home shard is down.
