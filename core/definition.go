@@ -83,7 +83,7 @@ func (d Definitions) Describe(name string) (Queue, error) {
 }
 
 // Get returns the named definition and the number of messages that the queue has on this shard, or ErrNoQueue. It does
-// not load the queue.
+// not load the queue. The error wraps ErrCorrupt if the queue's record or message count is unreadable.
 func (d Definitions) Get(name string) (_ Definition, messages int64, err error) {
 	e := d.engine
 	var rec *queueRecord
@@ -112,6 +112,16 @@ func (d Definitions) Get(name string) (_ Definition, messages int64, err error) 
 	return Definition{
 		Name: name, UID: shared.HomeID, Kind: rec.Config.Kind, Placement: e.placement(rec), Encoded: encodeQueueRecord(&shared),
 	}, messages, nil
+}
+
+// CheckState returns an error that wraps ErrCorrupt if the queue's stored message count is unreadable. Engine.Survey
+// counts such a queue as empty. CheckState takes no queue lock, and returns nil if the queue does not exist.
+func (d Definitions) CheckState(name string) error {
+	qid, err := d.engine.store.QueueID(name)
+	if err == nil && qid != 0 {
+		_, err = readQueueState(d.engine.store, qid)
+	}
+	return err
 }
 
 // Names lists up to limit defined queues that sort after the given name. It includes every new queue that

@@ -129,7 +129,8 @@ func (c *catalog) maintain() {
 	}
 }
 
-// eachName calls visit for every defined queue, until visit returns an error.
+// eachName calls visit for every defined queue, until visit returns an error. It continues if the error says that the
+// queue has been deleted or is damaged, so that one damaged queue does not affect the others.
 func (c *catalog) eachName(ctx context.Context, visit func(name string) error) error {
 	for after := ""; ; {
 		names, err := c.router.definitions.Names(ctx, after, pageEntries)
@@ -137,7 +138,7 @@ func (c *catalog) eachName(ctx context.Context, visit func(name string) error) e
 			return cmp.Or(err, ctx.Err())
 		}
 		for _, after = range names {
-			if err := visit(after); err != nil && err != core.ErrNoQueue {
+			if err := visit(after); err != nil && !isAny(err, core.ErrNoQueue, core.ErrCorrupt) {
 				return err
 			}
 		}
@@ -155,26 +156,27 @@ func (c *catalog) review(ctx context.Context) error {
 	}
 	misplaced := map[string]error{}
 	err := c.eachName(ctx, func(name string) error {
-		if r.isHome() {
-			err := r.definitions.Place(name)
-			if isAny(err, core.ErrCrossShard, core.ErrInvalidConfig) {
-				misplaced[name] = err
-				err = r.definitions.Reassign(name, func(q core.Queue) (core.Placement, error) {
-					return withChangedAt(q.Placement, r.drainer.withdraw(q.Config.Kind, q.Placement)), nil
-				})
-			}
-			if err != nil {
-				return err
-			}
+		err := c.checkStranded(name)
+		if !r.isHome() {
+			return err
 		}
-		return c.checkStranded(name)
+		if err == nil {
+			err = r.definitions.Place(name)
+		}
+		if !isAny(err, core.ErrCrossShard, core.ErrInvalidConfig, core.ErrCorrupt) {
+			return err
+		}
+		misplaced[name] = err
+		return r.definitions.Reassign(name, func(q core.Queue) (core.Placement, error) {
+			return withChangedAt(q.Placement, r.drainer.withdraw(q.Config.Kind, q.Placement)), nil
+		})
 	})
 	if err != nil {
 		c.PoliciesChanged()
 		return err
 	}
 	for name, err := range misplaced {
-		r.log.Warn("queues keep their placement, because their settings do not allow the new one", "count", len(misplaced), "queue", name, "error", err)
+		r.log.Warn("queues cannot be placed as their settings ask; keeping their placement", "count", len(misplaced), "queue", name, "error", err)
 		break
 	}
 	c.mu.Lock()

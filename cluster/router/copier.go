@@ -309,6 +309,9 @@ func (x *copier) nextCall(names []string) (in copyCall, n int, err error) {
 		}
 		x.steps.Add(1)
 		d, _, err := r.definitions.Get(name)
+		if errors.Is(err, core.ErrCorrupt) {
+			continue // the shard keeps its copy, which may be the only intact one
+		}
 		if err != nil && err != core.ErrNoQueue {
 			return in, 0, err
 		}
@@ -333,8 +336,9 @@ func serveInventory(ctx context.Context, s *inbound, _ *core.Client, after strin
 	definitions := s.router.definitions
 	names, err := definitions.Names(ctx, after, 4*pageEntries)
 	for _, name := range names {
+		// A damaged copy gets the hash of an empty definition. The home shard then sends the queue, and serveCopy reports it.
 		d, _, err := definitions.Get(name)
-		if err != nil && err != core.ErrNoQueue {
+		if err != nil && !isAny(err, core.ErrNoQueue, core.ErrCorrupt) {
 			return nil, err
 		}
 		entries = append(entries, inventoryEntry{name, hashDefinition(d)})
@@ -358,7 +362,9 @@ func serveCopy(ctx context.Context, s *inbound, _ *core.Client, in copyCall) (ma
 	problems := map[string]string{}
 	for _, change := range in.Queues {
 		problem, err := r.catalog.apply(change)
-		if err != nil {
+		if errors.Is(err, core.ErrCorrupt) {
+			problem = "its stored settings or message count are unreadable; salvage or restore that shard"
+		} else if err != nil {
 			return nil, err
 		}
 		if problem != "" {

@@ -2,6 +2,7 @@ package router
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -76,9 +77,18 @@ func (d *drainer) dependsOn(kind core.QueueKind, p core.Placement, shard int) bo
 // checkDependents returns an error that names the queues that depend on the shard, if there are any.
 func (d *drainer) checkDependents(ctx context.Context, shard int) error {
 	r := d.router
-	var fifo, standard, reasons []string
+	var fifo, standard, damaged, reasons []string
 	err := r.catalog.eachName(ctx, func(name string) error {
 		def, _, err := r.definitions.Get(name) // waits for a change of settings that is in progress
+		if errors.Is(err, core.ErrCorrupt) {
+			// The other shards still serve the queue from their copies, so decide by the shard's own copy.
+			q, copyErr := describeMethod.query(ctx, r, shard, r.broker, describeCall{Name: name})
+			if copyErr == nil {
+				def.Kind, def.Placement, err = q.Config.Kind, q.Placement, nil
+			} else if copyErr != core.ErrNoQueue {
+				damaged = append(damaged, strconv.Quote(name))
+			}
+		}
 		switch {
 		case err != nil || !d.dependsOn(def.Kind, def.Placement, shard):
 		case def.Kind == core.KindFIFO:
@@ -95,6 +105,10 @@ func (d *drainer) checkDependents(ctx context.Context, shard int) error {
 	if standard != nil {
 		reasons = append(reasons, fmt.Sprintf("it is the only shard that takes sends for the queues %s (add another shard to their shards setting)",
 			strings.Join(abridge(standard, "queues"), ", ")))
+	}
+	if damaged != nil {
+		reasons = append(reasons, fmt.Sprintf("the queues %s are damaged on shard 0, and their copies on shard %d cannot be read",
+			strings.Join(abridge(damaged, "queues"), ", "), shard))
 	}
 	if err != nil || reasons == nil {
 		return err
@@ -177,6 +191,17 @@ func (d *drainer) sealIfEmpty() error {
 	survey := func() (core.Totals, error) { return r.options.Engine.Survey(r.ctx, func(core.Activity) {}) }
 	first, err := survey()
 	if err != nil || first.Messages > 0 {
+		return err
+	}
+	// A survey counts a queue as empty if its message count is unreadable. The error must not wrap core.ErrCorrupt,
+	// because eachName would then skip the queue.
+	err = r.catalog.eachName(r.ctx, func(name string) error {
+		if err := r.definitions.CheckState(name); err != nil {
+			return fmt.Errorf("queue %q may hold messages: %s", name, err.Error())
+		}
+		return nil
+	})
+	if err != nil {
 		return err
 	}
 	if err := r.definitions.Sync(r.ctx); err != nil { // lets a move that overlapped the first survey finish

@@ -55,7 +55,8 @@ const (
 	directoryCompleteMethod method[none, none]                  = 121
 )
 
-// Methods for queues, move tasks and shards. Only the home shard serves them.
+// Methods for queues, move tasks and shards. Only the home shard serves them, except that any shard can describe its copy
+// of a queue.
 const (
 	lookUpMethod     method[string, lookUpResult]            = 32
 	declareMethod    method[declareCall, declareResult]      = 33

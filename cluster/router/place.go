@@ -44,7 +44,38 @@ func (c *catalog) place(q core.Queue, before *core.Queue) (core.Placement, error
 	if err := cmp.Or(checkSettings(&q, before), drainer.checkCandidate(candidate, &q, before)); err != nil {
 		return core.Placement{}, err
 	}
+	gainsShard := slices.ContainsFunc(p.Sends, func(shard int) bool {
+		return shard != core.HomeShard && (before == nil || !slices.Contains(before.Placement.Sends, shard))
+	})
+	if gainsShard {
+		if err := c.checkTargetsIntact(&q, map[string]bool{q.Name: true}); err != nil {
+			return core.Placement{}, err
+		}
+	}
 	return p, c.checkTargets(&q, before)
+}
+
+// checkTargetsIntact returns an error if the queue passes messages to a damaged queue, directly or through other queues.
+// A damaged definition is not copied, and a shard that lacks a target would discard the messages that are meant for it.
+func (c *catalog) checkTargetsIntact(q *core.Queue, seen map[string]bool) error {
+	definitions := c.router.definitions
+	for _, name := range targets(q) {
+		if seen[name] {
+			continue
+		}
+		seen[name] = true
+		target, err := definitions.Describe(name)
+		if err == core.ErrNoQueue {
+			continue
+		}
+		if err := cmp.Or(err, definitions.CheckState(name)); err != nil {
+			return fmt.Errorf("read target queue %q: %w", name, err)
+		}
+		if err := c.checkTargetsIntact(&target, seen); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // withChangedAt returns p, which replaces the earlier placement, with its ChangedAt field set.

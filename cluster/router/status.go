@@ -205,7 +205,7 @@ func (c *catalog) problems() []string {
 	var misplaced, differing []string
 	c.mu.Lock()
 	for name, err := range c.misplaced {
-		misplaced = append(misplaced, fmt.Sprintf("queue %q is not on the shards that its settings ask for: %v", name, err))
+		misplaced = append(misplaced, fmt.Sprintf("queue %q cannot be placed as its settings ask: %v", name, err))
 	}
 	c.mu.Unlock()
 	for shard, p := range c.router.peers.all() {
