@@ -205,6 +205,16 @@ func (d Definitions) Remove(name string, condition func(uid QID, messages int64)
 	return false, err
 }
 
+// DeleteHomeOnly runs on the home shard. It is like Client.Delete, but if the queue has a partition on another shard, it
+// changes nothing and returns false.
+func (d Definitions) DeleteHomeOnly(ctx context.Context, c *Client, name string) (deleted bool, err error) {
+	err = c.Local().deleteLocal(ctx, name, func(q *queue) bool { return d.engine.placement(q.rec).HomeOnly() })
+	if err == errInUse {
+		return false, nil
+	}
+	return err == nil, err
+}
+
 // Adopt runs on the home shard. It defines a dead-letter queue that another shard has created on demand, unless the
 // name is already defined.
 func (d Definitions) Adopt(encoded []byte) error {

@@ -448,13 +448,18 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 	if r := c.router(); r != nil {
 		return r.Delete(ctx, c, name)
 	}
+	return c.deleteLocal(ctx, name, func(*queue) bool { return true })
+}
+
+// deleteLocal is like deleteIf, but also authorizes the client and waits for the commit.
+func (c *Client) deleteLocal(ctx context.Context, name string, condition func(*queue) bool) error {
 	if err := c.authorize(access.Manage, name); err != nil {
 		return err
 	}
 	var deadLetter string
 	done, err := c.deleteIf(name, func(q *queue) bool {
 		deadLetter = q.rec.withoutPolicies().Config.Redelivery.DeadLetterQueue
-		return true
+		return condition(q)
 	})
 	if err != nil {
 		return err

@@ -287,10 +287,16 @@ func (c *catalog) delete(ctx context.Context, client *core.Client, name string) 
 	d, _, err := r.definitions.Get(name)
 	t := c.tombstone(name)
 	if t == nil && (err != nil || d.Placement.HomeOnly()) {
-		if err := client.Local().Delete(ctx, name); err != nil {
+		switch deleted, err := r.definitions.DeleteHomeOnly(ctx, client, name); {
+		case err != nil:
+			return err
+		case deleted:
+			return c.confirm(ctx, name, nil)
+		}
+		// The queue has just gained a partition on another shard, so it needs a tombstone after all.
+		if d, _, err = r.definitions.Get(name); err != nil {
 			return err
 		}
-		return c.confirm(ctx, name, nil)
 	}
 	if err := client.AuthorizeQueue(access.Manage, name); err != nil {
 		return err
