@@ -166,7 +166,8 @@ func (d *drainer) run() {
 func (d *drainer) retire(stored *bool) error {
 	r := d.router
 	if !r.shards.sealed.Load() {
-		if err := d.sealIfEmpty(); err != nil || !r.shards.sealed.Load() {
+		survey := func() (core.Totals, error) { return r.options.Engine.Survey(r.ctx, func(core.Activity) {}) }
+		if err := d.sealIfEmpty(survey); err != nil || !r.shards.sealed.Load() {
 			return err
 		}
 	}
@@ -186,9 +187,8 @@ func (d *drainer) retire(stored *bool) error {
 //
 // A survey reads one queue after another, so it can miss a message that is moving between two queues. Such a move
 // raises the total number of arrivals. The shard is therefore empty if two surveys find no messages and equal totals.
-func (d *drainer) sealIfEmpty() error {
+func (d *drainer) sealIfEmpty(survey func() (core.Totals, error)) error {
 	r := d.router
-	survey := func() (core.Totals, error) { return r.options.Engine.Survey(r.ctx, func(core.Activity) {}) }
 	first, err := survey()
 	if err != nil || first.Messages > 0 {
 		return err

@@ -97,6 +97,51 @@ func TestDrainedShardRetiresOnlyWhenEveryMessageIsGone(t *testing.T) {
 	f.consume(2, "later", 1)
 }
 
+// A survey misses a message if it reads the target queue before a move and the source queue after it. The test cannot
+// pause a survey between two queues, so it adds up the counts in that order itself.
+func TestMessageThatMovesDuringSurveysKeepsShardDraining(t *testing.T) {
+	for name, moves := range map[string]int{"first survey": 1, "both surveys": 2} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t, 2)
+			queues := []string{"a", "b", "c"} // each is the dead-letter queue of the previous one
+			f.declare("c", standard())
+			f.declare("b", withDeadLetters(standard(), "c"))
+			f.declare("a", withDeadLetters(standard(), "b"))
+			f.send(1, "a", "m")
+
+			// Pause the shard's own attempts to retire by giving it a message that the surveys below do not count.
+			f.declare("other", standard())
+			f.send(1, "other", "m")
+			f.must(f.tryDrain(0, 1))
+			f.eventually("shard 1 is draining", func() bool { return f.status(0).Shards[1].CatalogCurrent })
+
+			at := 0 // index of the queue that holds the message
+			survey := func() (totals core.Totals, err error) {
+				for i, queue := range slices.Backward(queues) {
+					if i == at && at < moves {
+						f.deadLetterAll(1, queue, 1)
+						defer func() { at++ }()
+					}
+					_, readErr := f.Shard(1).Engine.Survey(t.Context(), func(a core.Activity) {
+						if a.Name == queue {
+							totals.Messages, totals.Arrived = totals.Messages+a.Messages, totals.Arrived+a.Arrived
+						}
+					})
+					err = errors.Join(err, readErr)
+				}
+				return totals, err
+			}
+			if sealed, err := f.Shard(1).Router.SealIfEmpty(survey); sealed || err != nil || at != moves {
+				t.Fatalf("got sealed=%v and error %v after %d moves, want an unsealed shard after %d", sealed, err, at, moves)
+			}
+			f.consume(1, queues[at], 1)
+			if sealed, err := f.Shard(1).Router.SealIfEmpty(survey); !sealed || err != nil {
+				t.Fatalf("got sealed=%v and error %v for empty queues, want a sealed shard", sealed, err)
+			}
+		})
+	}
+}
+
 func TestDelayedMessageKeepsShardDrainingAcrossRestarts(t *testing.T) {
 	f := newFixture(t, 2)
 	f.declare("q", standard())
