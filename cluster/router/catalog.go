@@ -39,12 +39,13 @@ type adoptCall struct {
 
 // catalog keeps the placement of queues current. It implements core.Placer.
 type catalog struct {
-	router    *Router
-	wake      chan struct{} // wakes maintain; capacity 1
-	stale     atomic.Bool   // every queue must be reviewed
-	outdated  signal        // stale has been set
-	progress  signal        // a copier has confirmed definitions, or a tombstone has been removed
-	reviewing sync.Mutex    // serializes review
+	router   *Router
+	wake     chan struct{} // wakes maintain; capacity 1
+	progress signal        // a copier has confirmed definitions, a tombstone has been removed, or a review has ended
+
+	requests atomic.Uint64                // number of the latest request to review every queue
+	outdated signal                       // requests has risen
+	reviewed atomic.Pointer[reviewResult] // nil until the first review has ended
 
 	mu         sync.Mutex // taken under engine locks
 	tombstones map[string]*tombstone
@@ -79,7 +80,7 @@ func (c *catalog) Changed(name string) {
 
 // PoliciesChanged implements core.Router.
 func (c *catalog) PoliciesChanged() {
-	c.stale.Store(true)
+	c.requests.Add(1)
 	c.outdated.broadcast()
 }
 
@@ -93,19 +94,50 @@ func (c *catalog) shardsChanged() {
 	c.PoliciesChanged()
 }
 
-// keepReviewed reviews the queues whenever that is needed, until the router is closed. A review of a large catalog takes
-// seconds, so it does not share a goroutine with maintain.
+// reviewResult is the outcome of a review that began after the numbered request.
+type reviewResult struct {
+	request uint64
+	err     error
+}
+
+// keepReviewed reviews the queues whenever that is requested, until the router is closed. A review of a large catalog
+// takes seconds, so it does not share a goroutine with maintain.
 func (c *catalog) keepReviewed() {
 	r := c.router
-	for r.ctx.Err() == nil {
-		outdated := c.outdated.wait()
-		if err := c.review(r.ctx); err != nil {
-			r.log.Debug("reviewing the catalog failed; retrying", "error", err)
-			r.sleep(r.ctx, retryInterval)
+	for done := uint64(0); r.ctx.Err() == nil; {
+		outdated, request := c.outdated.wait(), c.requests.Load()
+		if request == done {
+			select {
+			case <-outdated:
+			case <-r.ctx.Done():
+			}
+			continue
+		}
+		err := c.review(r.ctx)
+		c.reviewed.Store(&reviewResult{request, err})
+		c.progress.broadcast()
+		if err == nil {
+			done = request
+			continue
+		}
+		r.log.Debug("reviewing the catalog failed; retrying", "error", err)
+		r.sleep(r.ctx, retryInterval)
+	}
+}
+
+// awaitReview waits for a review that covers the current shards and policies. The review continues if ctx ends first.
+func (c *catalog) awaitReview(ctx context.Context) error {
+	for request := c.requests.Load(); ; {
+		progress := c.progress.wait()
+		if last := c.reviewed.Load(); last != nil && last.request >= request {
+			return last.err
 		}
 		select {
-		case <-outdated:
-		case <-r.ctx.Done():
+		case <-progress:
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-c.router.ctx.Done():
+			return core.ErrStopped
 		}
 	}
 }
@@ -145,15 +177,9 @@ func (c *catalog) eachName(ctx context.Context, visit func(name string) error) e
 	}
 }
 
-// review looks for stranded messages in every queue. On the home shard, it also places every queue again. It does
-// nothing if the shards and policies have not changed since the last review began.
+// review looks for stranded messages in every queue. On the home shard, it also places every queue again.
 func (c *catalog) review(ctx context.Context) error {
 	r := c.router
-	c.reviewing.Lock()
-	defer c.reviewing.Unlock()
-	if !c.stale.Swap(false) {
-		return nil
-	}
 	misplaced := map[string]error{}
 	err := c.eachName(ctx, func(name string) error {
 		err := c.checkStranded(name)
@@ -172,7 +198,6 @@ func (c *catalog) review(ctx context.Context) error {
 		})
 	})
 	if err != nil {
-		c.PoliciesChanged()
 		return err
 	}
 	for name, err := range misplaced {

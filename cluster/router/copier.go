@@ -162,7 +162,12 @@ func (x *copier) awaitSynced(ctx context.Context, names ...string) error {
 		if through == 0 && x.compared {
 			through = x.changes
 		}
-		return through > 0 && !slices.ContainsFunc(slices.Collect(maps.Values(x.pending)), func(n uint64) bool { return n <= through })
+		for _, change := range x.pending {
+			if through == 0 || change <= through {
+				return false
+			}
+		}
+		return through > 0
 	})
 }
 

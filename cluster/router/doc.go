@@ -48,6 +48,6 @@
 // With conn.mu held, the router calls only accessors such as core.Owner.Released, and the "failed" callback of
 // ReleaseOwner.
 //
-// These locks are held while calling the engine: Router.gate, servedWatch.mu, shardList.mu, mover.mu, catalog.reviewing
-// and partitionCount.mu.
+// These locks are held while calling the engine: Router.gate, servedWatch.mu, shardList.mu, mover.mu and
+// partitionCount.mu.
 package router

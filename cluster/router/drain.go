@@ -52,7 +52,7 @@ func (r *Router) Drain(ctx context.Context, shard int) error {
 		r.log.Info("shard draining", "shard", shard)
 	}
 	if err == nil {
-		err = r.catalog.review(ctx)
+		err = r.catalog.awaitReview(ctx)
 	}
 	if err != nil {
 		return err

@@ -160,6 +160,7 @@ func (l *shardList) join(ctx context.Context, shard int) error {
 
 // Add makes a running shard active, and gives it a partition of every standard queue whose shards setting includes it.
 // Existing messages stay where they are. Add may be called on any shard, and does nothing new for an active shard.
+// If ctx ends first, the copying and placing of queues continue, and the next call waits only for the rest.
 //
 // The error wraps [ErrState] if the shard has not connected to the home shard, or is draining or retired.
 func (r *Router) Add(ctx context.Context, shard int) error {
@@ -193,7 +194,7 @@ func (r *Router) Add(ctx context.Context, shard int) error {
 		err = r.shards.update(ctx, activate)
 	}
 	if err == nil {
-		err = r.catalog.review(ctx)
+		err = r.catalog.awaitReview(ctx)
 	}
 	if err != nil {
 		return err
