@@ -83,7 +83,7 @@ func newShardAddCommand(std streams, c *client) *cobra.Command {
 			return ""
 		}
 		add := func() error {
-			return c.do(ctx, http.MethodPost, shardsPath, admin.AddShardRequest{Shard: &w.shard}, nil)
+			return w.post(ctx, shardsPath, admin.AddShardRequest{Shard: &w.shard})
 		}
 		// Wait for a shard whose nodes are still starting. For an unknown shard, the broker explains what is missing.
 		before, err := w.await(ctx, starting)
@@ -123,7 +123,7 @@ func newShardDrainCommand(std streams, c *client) *cobra.Command {
 			"The command is safe to repeat, and the drain continues if you interrupt it.",
 	}
 	return addShardChange(cmd, std, c, func(ctx context.Context, w shardWaiter) error {
-		err := c.do(ctx, http.MethodPost, fmt.Sprint(shardsPath, "/", w.shard, "/drain"), nil, nil)
+		err := w.post(ctx, fmt.Sprint(shardsPath, "/", w.shard, "/drain"), nil)
 		if errors.Is(err, context.Canceled) {
 			return failf(exitError, "interrupted; shard %d may have started to drain; see 'broker shard ls'", w.shard)
 		}
@@ -188,6 +188,18 @@ func addShardChange(cmd *cobra.Command, std streams, c *client, run func(context
 		return err
 	})
 	return cmd
+}
+
+// post requests a change to the shard. With many queues, the change outlasts the broker's time limit for one request, so
+// post repeats a request that has timed out. It does so even with --no-wait, because the change may not be recorded yet.
+func (w shardWaiter) post(ctx context.Context, path string, body any) error {
+	for {
+		if err := w.c.do(ctx, http.MethodPost, path, body, nil); !hasExitCode(err, exitTimeout) {
+			return err
+		}
+		printEscaped(w.err, "shard %d: still updating the queues\n", w.shard)
+		time.Sleep(shardPoll / 10) // in case the broker reports timeouts at once
+	}
 }
 
 // await polls the shard's status and prints each new result of progress, until that result is "". It outlasts
