@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -390,7 +391,7 @@ func (c *catalog) apply(change queueChange) (problem string, err error) {
 			var removed bool
 			removed, err = r.definitions.Remove(change.Name, func(_ core.QID, messages int64) bool { return messages == 0 })
 			if err == nil && !removed {
-				return "the catalog has a queue of another kind with this name", nil
+				return "the catalog has a queue of another kind with this name; empty and delete that queue first", nil
 			}
 			if err == nil {
 				err = r.definitions.Copy(change.Encoded)
@@ -415,7 +416,8 @@ func (c *catalog) apply(change queueChange) (problem string, err error) {
 		return uid <= change.Deleted || !isPartition && messages == 0
 	})
 	if err == nil && !removed {
-		problem = "the catalog has no such queue; create the queue again to receive these messages"
+		problem = fmt.Sprintf("the catalog has no such queue; run 'broker queue create NAME --shards %d' to receive its messages, "+
+			"and then 'broker queue rm NAME' if the queue is no longer needed", r.shard)
 	}
 	return problem, err
 }
