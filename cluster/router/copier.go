@@ -52,6 +52,7 @@ type copier struct {
 	peer    *peer
 	wake    chan struct{} // capacity 1
 	steps   atomic.Uint64 // rises while definitions are being compared, sorted or copied
+	failing atomic.Int32  // number of steps that are being repeated after an error
 
 	mu       sync.Mutex        // taken under engine locks
 	pending  map[string]uint64 // names that the shard has not confirmed, each with the number of its latest change
@@ -131,7 +132,7 @@ func (x *copier) await(ctx context.Context, required bool, condition func() bool
 		if condition() {
 			return nil
 		}
-		if now := x.steps.Load(); required && now != steps {
+		if now := x.steps.Load(); required && now != steps && x.failing.Load() == 0 {
 			steps, deadline = now, time.Now().Add(r.options.Patience)
 		}
 		wait := min(time.Until(deadline), r.peers.patienceLeft(x.peer.shard))
@@ -191,9 +192,14 @@ func (x *copier) run(k *conn) {
 	x.compared = false
 }
 
-// retry repeats a step until it succeeds or the link ends.
+// retry repeats a step until it succeeds or the link ends. The repetitions do not count as progress in await.
 func (x *copier) retry(k *conn, step func(*conn) error) {
-	for err := step(k); err != nil; err = step(k) {
+	err := step(k)
+	if err != nil {
+		x.failing.Add(1)
+		defer x.failing.Add(-1)
+	}
+	for ; err != nil; err = step(k) {
 		x.catalog.router.log.Debug("copying the catalog failed", "shard", k.shard, "error", err)
 		select {
 		case <-time.After(retryInterval):

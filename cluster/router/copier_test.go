@@ -1,6 +1,8 @@
 package router_test
 
 import (
+	"context"
+	"errors"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -63,4 +65,26 @@ func TestChangesDoNotWaitForComparisonOrReview(t *testing.T) {
 	f.send(1, "q", "a")
 	f.wantStored("target", 0, 1)
 	f.must(f.Client(1).Delete(t.Context(), "q"))
+}
+
+// failingStore cannot look up the queue "failing".
+type failingStore struct{ core.Store }
+
+func (s failingStore) QueueID(name string) (core.QID, error) {
+	if name == "failing" {
+		return 0, errors.New("input/output error")
+	}
+	return s.Store.QueueID(name)
+}
+
+func TestChangeDoesNotWaitForeverForShardThatKeepsFailing(t *testing.T) {
+	f := newFixture(t, 2, func(o *core.Options) {
+		if o.Shard == 1 {
+			o.Store = failingStore{o.Store}
+		}
+	})
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	_, _, err := f.Client(0).Declare(ctx, "failing", standard())
+	f.wantError(err, core.ErrShardUnavailable)
 }
