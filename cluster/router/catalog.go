@@ -73,6 +73,9 @@ func (c *catalog) schedule(f func()) {
 // Changed implements core.Router.
 func (c *catalog) Changed(name string) {
 	c.router.partitions.valid.Store(false)
+	c.mu.Lock()
+	delete(c.misplaced, name) // the queue has been deleted, or its settings have been corrected
+	c.mu.Unlock()
 	for _, p := range c.router.peers.all() {
 		p.copier.mark(name)
 	}

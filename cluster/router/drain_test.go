@@ -338,4 +338,8 @@ func TestMisplacedQueueIsReportedAndStillLeavesRetiredShard(t *testing.T) {
 	if problems := f.status(1).Problems; len(problems) != 1 || !strings.Contains(problems[0], "publish_topic") {
 		t.Errorf("got the problems %q", problems)
 	}
+	f.must(f.Client(0).Delete(t.Context(), "q"))
+	if problems := f.status(1).Problems; len(problems) > 0 {
+		t.Errorf("got the problems %q after deleting the queue", problems)
+	}
 }
