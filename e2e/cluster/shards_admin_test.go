@@ -115,7 +115,7 @@ func TestLostShardIsReportedAndRestoredFromItsBackup(t *testing.T) {
 	for _, m := range s.Members {
 		must(t, os.RemoveAll(m.Dir))
 	}
-	out, _ := runBroker(t, "serve", "--data", backup)
+	out, _ := runBroker(t, "serve", "--data", backup, "--frontends", "sqs", "--sqs-listen", "127.0.0.1:0", "--admin-listen", "127.0.0.1:0")
 	requireContains(t, out, "holds data of shard 1")
 	a := s.Members[0]
 	_, err = runBroker(t, "cluster", "adopt", backup, a.Dir)

@@ -47,6 +47,8 @@ func NewLAN(t *testing.T, prefix string, n int) *LAN {
 		t.Cleanup(func() { l.IP("netns del " + ns) })
 		l.Names = append(l.Names, ns)
 		l.IP(fmt.Sprintf("link add %sv%d type veth peer name eth0 netns %s", base, i, ns))
+		// The kernel removes a deleted namespace's interfaces later, but the next network may need their names at once.
+		t.Cleanup(func() { l.IP(fmt.Sprintf("link del %sv%d", base, i)) })
 		l.IP(fmt.Sprintf("link set %sv%d master %s up", base, i, bridge))
 		l.IP(fmt.Sprintf("-n %s addr add %s/24 dev eth0", ns, l.Address(i)))
 		l.IP("-n " + ns + " link set eth0 up")
