@@ -112,6 +112,14 @@ func (d *demo) existingShards() int {
 	return shards
 }
 
+// warnOfMissingShards prints a warning if the demo runs fewer shards than its directory holds.
+func (d *demo) warnOfMissingShards() {
+	if existing := d.existingShards(); existing > d.shards {
+		fmt.Fprintf(d.out, "Warning: the directory holds %d shards, but --shards is %d. Unless the other shards have retired,\n"+
+			"their messages are unavailable and queue counts fail. Omit --shards to run them all.\n\n", existing, d.shards)
+	}
+}
+
 // run starts the nodes and monitors them until ctx is canceled or all have exited.
 func (d *demo) run(ctx context.Context) error {
 	// On Linux, the kernel kills the child processes when the OS thread that started them exits (see childAttributes).
@@ -385,6 +393,7 @@ func (d *demo) announce() error {
 		size = fmt.Sprintf("%d shards, each with %s,", d.shards, size)
 	}
 	fmt.Fprintf(d.out, "\nA cluster of %s is running; data and logs are in %s.\n\n", size, d.dir)
+	d.warnOfMissingShards()
 	if err := t.write(d.out); err != nil {
 		return err
 	}

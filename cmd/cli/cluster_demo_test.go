@@ -205,7 +205,11 @@ func TestDemoAnnouncesAddresses(t *testing.T) {
 	var out strings.Builder
 	c := startShell(t, "echo $WORD; exec sleep 600")
 	file := filepath.Join(t.TempDir(), "ports.json")
-	d := &demo{dir: "/data", shards: 1, brokers: 2, out: &out, listeners: standardListeners(t), portsFile: file, nodes: []*demoNode{
+	dir := t.TempDir()
+	if err := os.Mkdir(filepath.Join(dir, "a1"), 0o755); err != nil { // left by an earlier run with two shards
+		t.Fatal(err)
+	}
+	d := &demo{dir: dir, shards: 1, brokers: 2, out: &out, listeners: standardListeners(t), portsFile: file, nodes: []*demoNode{
 		{name: "a", child: c, addrs: map[string]string{"sqs": "h:1", "stomp": "h:2", "mqtt": "h:3", "mqtt_ws": "h:9", "admin": "h:4"}},
 		{name: "b", child: c, addrs: map[string]string{"sqs": "h:5", "stomp": "h:6", "mqtt": "h:7", "admin": "h:8"}},
 		{name: "w", child: c, witness: true, addrs: map[string]string{"admin": "h:10"}},
@@ -240,7 +244,7 @@ func TestDemoAnnouncesAddresses(t *testing.T) {
 	if strings.Contains(string(b), `"sqs":""`) {
 		t.Errorf("the ports file lists disabled listeners: %s", b)
 	}
-	for _, line := range []string{"pub orders hello --admin h:8\n", "sub orders --count 1 --admin h:4\n", "kill -9 "} {
+	for _, line := range []string{"pub orders hello --admin h:8\n", "sub orders --count 1 --admin h:4\n", "kill -9 ", "holds 2 shards, but --shards is 1"} {
 		if !strings.Contains(out.String(), line) {
 			t.Errorf("the demo's output\n%s\ndoes not contain %q", &out, line)
 		}
