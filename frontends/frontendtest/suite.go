@@ -202,9 +202,11 @@ func sendReceiveAck(t *testing.T, r *fixture) {
 			t.Fatalf("acknowledge message: %v", err)
 		}
 	}
-	if st := r.stats(queue); st.Messages != 0 || st.InFlight != 0 {
-		t.Errorf("queue is not empty after all messages were acknowledged: %+v", st)
-	}
+	// MQTT does not confirm an acknowledgement, so the last one may still be on its way to another shard.
+	r.eventually("the acknowledged messages are deleted", func() bool {
+		st := r.stats(queue)
+		return st.Messages == 0 && st.InFlight == 0
+	})
 	r.send(p, "last")
 	r.receive(p, "last")
 }

@@ -3,7 +3,6 @@ package mqtt
 import (
 	"bufio"
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -14,43 +13,27 @@ import (
 
 	"github.com/mochi-mqtt/server/v2/packets"
 
-	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/mqtt/mqtttest"
-	"github.com/leasemq/broker/plugins"
 )
 
-// TestConformance runs the suite shared by all frontends. The suite uses queues, but MQTT publishes to topics, so each
-// queue is bound to the topic of the same name. The client receives by subscribing to $queue/NAME.
-func TestConformance(t *testing.T) {
-	frontendtest.Suite{
+func TestConformance(t *testing.T) { conformanceSuite().Run(t) }
+
+// conformanceSuite returns the suite shared by all frontends. The client sends and receives through $queue/NAME.
+func conformanceSuite() frontendtest.Suite {
+	return frontendtest.Suite{
 		MaxMessageBytes: 1 << 20,
 		New: func() frontendtest.Plugin {
 			p := New()
-			p.config.MaxPacket = 1<<20 + 20
-			return withBindings{p}
+			p.config.MaxPacket = 1<<20 + 27
+			return p
 		},
 		Dial: func(t testing.TB, address string) frontendtest.Peer {
 			p := dialPeer(t, address)
 			must(t, p.connect("v=5 clean rm=1"))
 			return p
 		},
-	}.Run(t)
-}
-
-// withBindings wraps the plugin for the conformance suite. Before serving, it creates the suite's queues and binds each
-// queue to the topic of the same name.
-type withBindings struct{ *Plugin }
-
-func (p withBindings) Serve(ctx context.Context, b plugins.Broker, listeners map[string]net.Listener) error {
-	c, setup := b.Client(core.Principal{}), context.WithoutCancel(ctx)
-	for _, name := range []string{"conformance", "conformance-kept"} {
-		_, _, err := c.Declare(setup, name, core.DefaultQueueConfig(core.KindStandard))
-		if err = errors.Join(err, c.Bind(setup, core.Binding{Filter: name, Queue: name})); err != nil {
-			return err
-		}
 	}
-	return p.Plugin.Serve(ctx, b, listeners)
 }
 
 // testTimeout bounds waits for events that should happen immediately.
@@ -153,10 +136,12 @@ func (p *peer) await(kind byte, timeout time.Duration) (packets.Packet, error) {
 	}
 }
 
-func (p *peer) Send(queue string, body []byte) error {
+func (p *peer) Send(queue string, body []byte) error { return p.publish(queuePrefix+queue, body) }
+
+func (p *peer) publish(topic string, body []byte) error {
 	var b bytes.Buffer
 	pk := packets.Packet{
-		ProtocolVersion: 5, PacketID: 1, TopicName: queue, Payload: body, FixedHeader: packets.FixedHeader{Type: packets.Publish, Qos: 1},
+		ProtocolVersion: 5, PacketID: 1, TopicName: topic, Payload: body, FixedHeader: packets.FixedHeader{Type: packets.Publish, Qos: 1},
 	}
 	if err := pk.PublishEncode(&b); err != nil {
 		return err

@@ -17,7 +17,7 @@ var errReservedTopic = fmt.Errorf("%w: the name is reserved", core.ErrInvalidTop
 
 // reservedTopic reports whether clients are forbidden to publish to a topic. The reserved topics are those whose first
 // level is $share, $queue or $SYS. The one exception is $SYS/broker/connection/+/state, on which Mosquitto bridges
-// report their connection state.
+// report their connection state. A PUBLISH to $queue/NAME does not reach a topic; see conn.targetQueue.
 func reservedTopic(topic string) bool {
 	first, _, _ := strings.Cut(topic, "/")
 	return first == "$share" || first == "$queue" || first == "$SYS" && !match.Matches("$SYS/broker/connection/+/state", topic)
@@ -36,9 +36,14 @@ func (c *conn) publish(pk *wire.Packet) error {
 		return err
 	}
 	c.server.received.Add(1)
+	queue := c.targetQueue(topic)
+	p.Retain = p.Retain && queue == "" // a queue has no retained message
 	m := c.decoder.message(topic, &p)
+	if queue != "" {
+		c.addressToQueue(queue, &m.Messages[0])
+	}
 	if p.QoS == 0 {
-		return c.publishQoS0(&m)
+		return c.publishQoS0(queue, &m)
 	}
 	c.Lock()
 	ticket, duplicate, err := c.inbound.begin(p.QoS, p.ID)
@@ -49,15 +54,18 @@ func (c *conn) publish(pk *wire.Packet) error {
 	}
 	c.addCallbacksLocked(1)
 	c.Unlock()
-	if err := c.publishReliable(&m, ticket, p.QoS, p.ID); err != nil {
+	if err := c.publishReliable(queue, &m, ticket, p.QoS, p.ID); err != nil {
 		c.addCallbacks(-1)
-		return c.refusePublish(ticket, &p, err)
+		return c.refusePublish(ticket, &p, queueError(err))
 	}
 	return nil
 }
 
 // publishQoS0 publishes a message without acknowledging it. Most failures drop the message but keep the connection.
-func (c *conn) publishQoS0(m *core.TopicPublish) error {
+func (c *conn) publishQoS0(queue string, m *core.TopicPublish) error {
+	if queue != "" {
+		return c.sendQoS0(queue, m)
+	}
 	if reservedTopic(m.Topic) {
 		if c.version != wire.V5 {
 			return wire.Errorf(wire.BadTopic, "%v", errReservedTopic)
@@ -73,14 +81,18 @@ func (c *conn) publishQoS0(m *core.TopicPublish) error {
 	return nil
 }
 
-// publishReliable starts a QoS 1 or 2 publish. After a nil return, conn.published is called later with the result.
+// publishReliable starts a QoS 1 or 2 publish, to the queue if one is given and otherwise to the message's topic. After
+// a nil return, conn.finishPublish is called later with the result.
 //
 // The ticket is the position reserved for the PUBACK or PUBREC in the connection's reply queue.
-func (c *conn) publishReliable(m *core.TopicPublish, ticket uint64, qos byte, id uint16) error {
-	if reservedTopic(m.Topic) {
+func (c *conn) publishReliable(queue string, m *core.TopicPublish, ticket uint64, qos byte, id uint16) error {
+	if queue == "" && reservedTopic(m.Topic) {
 		return errReservedTopic
 	}
 	if qos == 1 || !c.session.persistent {
+		if queue != "" {
+			return c.sendReliable(queue, m.Messages, ticket)
+		}
 		return c.Client.PublishTopicAsync(*m, func(results []core.TopicResult, err error) {
 			c.published(ticket, qos, id, results, err)
 		})
@@ -93,7 +105,13 @@ func (c *conn) publishReliable(m *core.TopicPublish, ticket uint64, qos byte, id
 	// Store the packet ID in the same transaction as the message. If the client resends the PUBLISH, the broker can
 	// then recognize the duplicate, even after a crash.
 	tx := c.Client.Begin()
-	if err := cmp.Or(tx.PublishTopic(*m), tx.PutRecord(state.WithID(state.In(c.session.key), id), nil)); err != nil {
+	var err error
+	if queue != "" {
+		err = tx.Publish(queue, m.Messages[0])
+	} else {
+		err = tx.PublishTopic(*m)
+	}
+	if err := cmp.Or(err, tx.PutRecord(state.WithID(state.In(c.session.key), id), nil)); err != nil {
 		return err
 	}
 	return tx.CommitAsync(func(_ []core.Published, err error) { c.published(ticket, qos, id, tx.Topics(), err) })

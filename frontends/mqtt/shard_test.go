@@ -9,13 +9,58 @@ import (
 	"github.com/mochi-mqtt/server/v2/packets"
 
 	"github.com/leasemq/broker/cluster/router/routertest"
+	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 	"github.com/leasemq/broker/plugins/plugintest"
 )
 
-// MQTT cannot run the conformance suite against another shard, because it sends only to topics, and a topic cannot fill
-// a queue there.
+func TestConformanceThroughAnotherShard(t *testing.T) {
+	t.Parallel()
+	suite := conformanceSuite()
+	suite.Shards = routertest.EntryAndOwner
+	suite.Run(t)
+}
+
+func TestPublishToQueueOnAnotherShard(t *testing.T) {
+	t.Parallel()
+	plugin := New()
+	plugintest.Init(t, plugin)
+	shards := routertest.New(t, 2, frontendtest.WithPlugins(plugin))
+	cfg := core.DefaultQueueConfig(core.KindFIFO)
+	cfg.Shards.List, cfg.MaxMessages = []int{1}, 2
+	_, _, err := shards.Client(0).Declare(t.Context(), "q.fifo", cfg)
+	must(t, err)
+	addresses, _ := frontendtest.Serve(t, plugin, shards.Shard(0).Engine)
+	p := dialPeer(t, addresses[plugin.Listeners()[0].Name])
+	must(t, p.connect("v=5 id=device expiry=60"))
+	for _, step := range []struct {
+		publish  string
+		response byte
+		want     wire.Reason
+	}{
+		{"qos=2 id=1 p=a", packets.Pubrec, wire.ImplementationError}, // the session and the queue are on different shards
+		{"qos=1 id=2 p=b", packets.Puback, wire.Success},
+		{"qos=1 id=3 p=b", packets.Puback, wire.Success},
+		{"qos=1 id=4 p=c", packets.Puback, wire.QuotaExceeded},
+		{"qos=1 id=5 p=d", packets.Puback, wire.QuotaExceeded},
+	} {
+		must(t, p.write("PUBLISH $queue/q.fifo "+step.publish))
+		if ack, err := p.await(step.response, testTimeout); err != nil || ack.ReasonCode != byte(step.want) {
+			t.Fatalf("%s: got reason code %#x, error %v; want %#x", step.publish, ack.ReasonCode, err, byte(step.want))
+		}
+	}
+	got, err := shards.Client(1).Receive(t.Context(), "q.fifo", core.ReceiveOptions{Max: 10, Visibility: time.Minute}, nil)
+	if must(t, err); len(got) != 2 {
+		t.Fatalf("got %d messages, want 2", len(got))
+	}
+	for _, m := range got {
+		if string(m.Body) != "b" || string(m.Group) != "device" {
+			t.Errorf("got body %q in group %q, want b in the group of the client ID", m.Body, m.Group)
+		}
+	}
+}
+
 func TestQueueSubscriptionOnAnotherShard(t *testing.T) {
 	t.Parallel()
 	plugin := New()

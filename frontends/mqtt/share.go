@@ -23,6 +23,9 @@ const (
 	maxGroups          = 1000 // shared subscriptions per session
 )
 
+// queuePrefix starts the topic names and filters that address an ordinary queue.
+const queuePrefix = "$queue/"
+
 // sharedQueue is a queue whose messages are divided among its subscribers. It is either the queue of a $share group, or
 // an ordinary queue that clients subscribe to as $queue/NAME.
 type sharedQueue struct {
@@ -33,7 +36,7 @@ type sharedQueue struct {
 // parseShared parses "$share/GROUP/FILTER" and "$queue/NAME". It returns false for other filters. It does not check
 // that the parts are well formed; call the result's valid method for that.
 func parseShared(filter string) (sharedQueue, bool) {
-	if name, ok := strings.CutPrefix(filter, "$queue/"); ok {
+	if name, ok := strings.CutPrefix(filter, queuePrefix); ok {
 		return sharedQueue{name: name}, true
 	}
 	rest, ok := strings.CutPrefix(filter, "$share/")

@@ -52,7 +52,7 @@ func TestSharedSubscriptionNeverStalls(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i := range groupMessages {
-		if err := publisher.Send("work", []byte(strconv.Itoa(i))); err != nil {
+		if err := publisher.publish("work", []byte(strconv.Itoa(i))); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -91,7 +91,7 @@ func TestTakeoverOfStalledWebSocket(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := publisher.Send("u", nil); err != nil {
+	if err := publisher.publish("u", nil); err != nil {
 		t.Fatal(err)
 	}
 	connect(dialWebSocket(t, address), "a")

@@ -1,0 +1,74 @@
+package mqtt
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/frontends/mqtt/wire"
+)
+
+// maxGroupBytes is the length limit of an SQS message group ID.
+const maxGroupBytes = 128
+
+// targetQueue returns the queue that a PUBLISH to $queue/NAME sends to. It returns "" for any other topic, and for a
+// queue that clients may not use.
+func (c *conn) targetQueue(topic string) string {
+	if name, ok := strings.CutPrefix(topic, queuePrefix); ok && (sharedQueue{name: name}).valid(c.Client) {
+		return name
+	}
+	return ""
+}
+
+// addressToQueue adapts a published message to the queue that it is sent to.
+//
+// A FIFO queue requires a message group and a deduplication ID, and MQTT has neither. The client ID serves as the group,
+// because MQTT keeps the messages of each publisher in order.
+func (c *conn) addressToQueue(queue string, m *core.Message) {
+	m.Delay = -1 // the queue's own delay applies
+	if strings.HasSuffix(queue, ".fifo") {
+		id := c.decoder.clientID
+		m.Group, m.DedupID = strings.ToValidUTF8(id[:min(len(id), maxGroupBytes)], ""), core.NewMessageID().String()
+	}
+}
+
+// sendQoS0 sends messages to a queue without acknowledging them. Most failures drop them but keep the connection.
+func (c *conn) sendQoS0(queue string, m *core.TopicPublish) error {
+	topic := m.Topic
+	countDrop := func(_ []core.Published, err error) {
+		if err != nil {
+			c.server.dropped.Add(1)
+			c.Client.CountDiscarded(discard.Refused, topic, 1)
+		}
+	}
+	err := queueError(c.Client.PublishAsync(queue, m.Messages, countDrop))
+	countDrop(nil, err)
+	if r := reasonOf(err); unavailable(r) || r == wire.BadTopic && c.version != wire.V5 {
+		return coreError("publish", err)
+	}
+	return nil
+}
+
+// sendReliable starts a QoS 1 or 2 send to a queue. After a nil return, the client later gets a response.
+func (c *conn) sendReliable(queue string, msgs []core.Message, ticket uint64) error {
+	return c.Client.PublishAsync(queue, msgs, func(_ []core.Published, err error) {
+		// Another shard refuses a message through this callback. An MQTT 5 client gets the same reason code as for a
+		// queue on this shard, and stays connected.
+		err = queueError(err)
+		if r := reasonOf(err); c.version == wire.V5 && r != wire.Unspecified && !unavailable(r) {
+			c.finishPublish(ticket, r, nil)
+			return
+		}
+		c.finishPublish(ticket, wire.Success, err)
+	})
+}
+
+// queueError reports a missing queue as an invalid topic, and returns other errors unchanged.
+func queueError(err error) error {
+	if errors.Is(err, core.ErrNoQueue) {
+		return fmt.Errorf("%w: %w", core.ErrInvalidTopic, err)
+	}
+	return err
+}
