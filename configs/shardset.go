@@ -28,14 +28,19 @@ func (s ShardSet) MarshalText() ([]byte, error) {
 	return []byte(strings.Join(items, ",")), nil
 }
 
-// UnmarshalText implements [encoding.TextUnmarshaler]. The numbers may be in any order.
+// UnmarshalText implements [encoding.TextUnmarshaler]. The numbers may be in any order, and may be enclosed in brackets
+// as in YAML.
 func (s *ShardSet) UnmarshalText(text []byte) error {
 	if all := string(text) == "all"; all || len(text) == 0 {
 		*s = ShardSet{All: all}
 		return nil
 	}
+	items := string(text)
+	if strings.HasPrefix(items, "[") && strings.HasSuffix(items, "]") {
+		items = items[1 : len(items)-1]
+	}
 	var list []int
-	for item := range strings.SplitSeq(string(text), ",") {
+	for item := range strings.SplitSeq(items, ",") {
 		shard, err := strconv.ParseUint(strings.TrimSpace(item), 10, 16)
 		if err != nil {
 			return fmt.Errorf(`%.40q is not a shard number: use "all" or a list of numbers from 0 to %d`, item, math.MaxUint16)

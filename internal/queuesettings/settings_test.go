@@ -77,6 +77,7 @@ func TestFormerNamesMustAgree(t *testing.T) {
 func TestShardsInRequests(t *testing.T) {
 	for value, want := range map[string]string{
 		`"all"`: `{"shards":"all"}`, `[2,0]`: `{"shards":[0,2]}`, `"2, 1"`: `{"shards":[1,2]}`, `[]`: `{"shards":[]}`, `null`: `{}`,
+		`"[2, 1]"`: `{"shards":[1,2]}`, `"[2"`: "an array of shard numbers",
 		`4`: "an array of shard numbers", `"every"`: "an array of shard numbers", `["all"]`: "an array of shard numbers",
 		`[-1]`: `"-1" is not a shard number`, `[65536]`: "from 0 to 65535", `[1,0,1]`: "shard 1 is listed twice",
 	} {
