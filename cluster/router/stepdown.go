@@ -81,10 +81,22 @@ func (m method[In, Out]) hold(p *peer, c *core.Client, err error, done func(Out,
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.held = append(p.held, heldCall{
-		write: func(k *conn) error { return m.writeOrdered(k, c, req, done) },
+		write: func(k *conn) error { return m.repeat(k, c, req, done) },
 		fail:  func(err error) { done(*new(Out), err) },
 	})
 	return true
+}
+
+// repeat writes a held call to a new link, unless the call must no longer take effect.
+func (m method[In, Out]) repeat(k *conn, c *core.Client, req *request[In], done func(Out, error)) error {
+	if req.Chain.ID != 0 { // the new primary may already have refused an earlier held call; see startChained
+		c.Chain.Lock()
+		defer c.Chain.Unlock()
+		if c.Chain.Broken {
+			return errChainBroken
+		}
+	}
+	return m.writeOrdered(k, c, req, done)
 }
 
 func (p *peer) takeHeld() (held []heldCall) {

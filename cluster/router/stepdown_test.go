@@ -3,6 +3,7 @@ package router_test
 import (
 	"errors"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -14,13 +15,24 @@ import (
 type lease struct {
 	lost   atomic.Bool
 	missed atomic.Int64 // how often the engine has found the lease invalid
+	gate   sync.RWMutex // while it is locked, the shard serves no calls
+}
+
+func (l *lease) valid() bool {
+	l.gate.RLock()
+	defer l.gate.RUnlock()
+	if l.lost.Load() {
+		l.missed.Add(1)
+		return false
+	}
+	return true
 }
 
 func newLeasedFixture(t *testing.T) (*fixture, *lease) {
 	l := new(lease)
 	return newFixture(t, 2, func(o *core.Options) {
 		if o.Shard == 1 {
-			o.LeaseValid = func() bool { return !l.lost.Load() || l.missed.Add(1) < 0 }
+			o.LeaseValid = l.valid
 		}
 	}), l
 }
@@ -128,4 +140,27 @@ func TestSendOfAnInterruptedClientIsNotRepeated(t *testing.T) {
 	f.failOver(l)
 	f.wantError(<-result, core.ErrShardUnavailable)
 	f.wantStored("q", 0, 1)
+}
+
+func TestRepeatedSendsStopAtTheFirstRefusal(t *testing.T) {
+	f, l := newLeasedFixture(t)
+	f.declare("q", standard(1))
+	c := f.Client(0)
+	c.Chain = new(core.PublishChain)
+	var results []<-chan error
+	f.loseLease(l, func() {
+		l.gate.Lock()
+		defer l.gate.Unlock()
+		results = append(results, publishOne(c, "q", core.Message{Priority: core.MaxPriority + 1}))
+		for range 3000 { // so many that the first one's refusal arrives while the others are being repeated
+			results = append(results, publishOne(c, "q", core.Message{Body: make([]byte, 1000)}))
+		}
+	})
+	f.failOver(l)
+	for i, result := range results {
+		if <-result == nil {
+			t.Fatalf("send %d was stored after the first send was refused", i)
+		}
+	}
+	f.wantStored("q", 0, 0)
 }
