@@ -164,3 +164,25 @@ func TestRepeatedSendsStopAtTheFirstRefusal(t *testing.T) {
 	}
 	f.wantStored("q", 0, 0)
 }
+
+func TestSendIsNotRepeatedAfterItsCredentialHasEnded(t *testing.T) {
+	f, l := newLeasedFixture(t)
+	f.declare("q", standard(1))
+	var revoked atomic.Bool
+	ann := f.Shard(0).Engine.Client(core.Principal{Name: "ann", Valid: func() bool { return !revoked.Load() }})
+	bob := f.Shard(0).Engine.Client(core.Principal{Name: "bob", Expires: 1})
+	var results []<-chan error
+	f.loseLease(l, func() {
+		l.gate.Lock()
+		defer l.gate.Unlock()
+		results = append(results, publishOne(ann, "q", core.Message{}), publishOne(bob, "q", core.Message{}))
+	})
+	revoked.Store(true)
+	f.failOver(l)
+	for _, result := range results {
+		if <-result == nil {
+			t.Error("the send was repeated")
+		}
+	}
+	f.wantStored("q", 0, 0)
+}
