@@ -64,11 +64,18 @@ func (r *Router) Leave() {
 
 // leave ends a link to a primary that is leaving. That primary delivers nothing more to sessions, so a session that
 // acknowledges its messages promptly is not interrupted.
+//
+// New and held calls wait for the next link, so pending calls get only a limited time to finish.
 func (k *conn) leave() {
 	r := k.peer.router
 	for began := time.Now(); k.holdsLeases() && time.Since(began) < ackGrace && r.sleep(r.ctx, ackPollPause); {
 	}
 	k.link.Drain()
+	select {
+	case <-k.link.Done():
+	case <-time.After(r.options.Patience):
+		k.link.Close()
+	}
 }
 
 func (k *conn) holdsLeases() bool {

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasemq/broker/cluster/router/routertest"
 	"github.com/leasemq/broker/core"
 )
 
@@ -185,4 +186,27 @@ func TestSendIsNotRepeatedAfterItsCredentialHasEnded(t *testing.T) {
 		}
 	}
 	f.wantStored("q", 0, 0)
+}
+
+func TestSlowCallDoesNotDelayTheNextLinkForever(t *testing.T) {
+	l := new(lease)
+	simulate(t, 2, func(s *simulation) {
+		s.declare("q", standard(1))
+		s.holdCommits(1)
+		slow := s.startSend(0, "q", core.Message{})
+		l.lost.Store(true)
+		refused := s.startSend(0, "q", core.Message{})
+		l.lost.Store(false) // the same primary renews its lease, so it keeps the link open
+		if time.Sleep(2 * routertest.Patience); len(slow) == 0 {
+			s.t.Fatal("the old link is still waiting for the slow send")
+		}
+		s.wantError(<-slow, core.ErrOutcomeUnknown)
+		s.releaseCommits(1)
+		s.must(<-refused)
+		s.wantStored("q", 0, 2)
+	}, func(o *core.Options) {
+		if o.Shard == 1 {
+			o.LeaseValid = l.valid
+		}
+	})
 }
