@@ -23,16 +23,16 @@ func (ref chainRef) brokenBy(err error) bool {
 var errChainBroken = fmt.Errorf("%w: an earlier message of the connection was refused", core.ErrRejected)
 
 // startChained is like startOrdered, for a publish. If the client has a core.PublishChain, the publish is not stored
-// after the shard has refused an earlier one. The argument "breaks" says whether a refusal of this call breaks the chain.
-// Pass false if a refusal is not final, or if the caller waits for the shard's decision before its next publish.
-// The same argument is passed to startOrdered as "repeat".
+// after the shard has refused an earlier one: the shard refuses the publishes that are already in flight, and this node
+// refuses the later ones.
 //
-// After a refusal, the shard refuses the publishes that are already in flight. Once the refusal has arrived, this node
-// refuses all later ones.
-func (m method[In, Out]) startChained(k *conn, c *core.Client, in In, breaks bool, done func(Out, error)) error {
+// Set final if the caller will pass a refusal on to the client through done. Such a refusal breaks the chain, unless it
+// comes from a stopping primary, in which case the call is held. Clear final if the caller handles a refusal itself, by
+// trying another shard or by waiting for a verdict.
+func (m method[In, Out]) startChained(k *conn, c *core.Client, in In, final bool, done func(Out, error)) error {
 	chain := c.Chain
 	if chain == nil {
-		return m.startOrdered(k, c, in, breaks, done)
+		return m.startOrdered(k, c, in, final, done)
 	}
 	r := k.peer.router
 	chain.Lock()
@@ -43,16 +43,17 @@ func (m method[In, Out]) startChained(k *conn, c *core.Client, in In, breaks boo
 	if chain.ID == 0 {
 		chain.ID = r.lastID.Add(1)
 	}
-	ref := chainRef{chain.ID, breaks, chain.OnlyUnavailable}
-	return m.writeOrdered(k, c, &request[In]{As: principalOf(c), Body: in, Chain: ref, Repeat: breaks}, func(out Out, err error) {
+	ref := chainRef{ID: chain.ID, Breaks: final, OnlyUnavailable: chain.OnlyUnavailable}
+	return m.writeOrdered(k, c, &request[In]{As: principalOf(c), Body: in, Chain: ref, Repeat: final}, func(out Out, err error) {
 		if ref.brokenBy(err) {
 			if ref.OnlyUnavailable {
-				c.Interrupt(err) // first, so that the client never sees errChainBroken, which it would not retry
+				// Interrupt before breaking the chain. The client must not see errChainBroken, which it would not retry.
+				c.Interrupt(err)
 			}
 			chain.Lock()
 			chain.Broken = true
-			if k := k.peer.current.Load(); k != nil { // a repeated call ends on a later link
-				forgetChainMethod.notify(k, r.broker, chain.ID)
+			if current := k.peer.current.Load(); current != nil { // differs from k if the call was held
+				forgetChainMethod.notify(current, r.broker, chain.ID)
 			}
 			chain.Unlock()
 		}

@@ -58,9 +58,12 @@ type copier struct {
 	pending  map[string]uint64 // names that the shard has not confirmed, each with the number of its latest change
 	changes  uint64            // number of the latest change
 	compared bool              // every difference between the shard's copy and the catalog is in pending
-	verified bool              // a comparison has finished in this term, so pending also covers earlier terms
 	overflow bool              // pending is incomplete
 	problems map[string]string // see copyCall
+
+	// everCompared is set by the first comparison in this term. From then on, pending also covers the changes that the
+	// shard has missed in earlier terms.
+	everCompared bool
 }
 
 func newCopier(c *catalog, p *peer) *copier {
@@ -76,11 +79,11 @@ func (x *copier) mark(names ...string) {
 	x.markLocked(names)
 }
 
-// markUnverified marks a definition if the shard may have missed a change to it in an earlier term.
-func (x *copier) markUnverified(name string) {
+// markIfNeverCompared marks a definition if the shard may have missed a change to it in an earlier term.
+func (x *copier) markIfNeverCompared(name string) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if !x.verified && x.pending[name] == 0 {
+	if !x.everCompared && x.pending[name] == 0 {
 		x.markLocked([]string{strings.Clone(name)})
 	}
 }
@@ -122,8 +125,8 @@ func (x *copier) current() bool {
 	return x.compared && len(x.pending) == 0
 }
 
-// await waits until the condition holds. It gives up if the copier makes no progress for a limited time. If the shard is
-// not required, it gives up after that time in any case, and as soon as the shard is unusable.
+// await waits until the condition holds. For a required shard, it gives up once the copier has made no progress for
+// Options.Patience. For any other shard, it waits at most that long in total, and only while the shard is usable.
 func (x *copier) await(ctx context.Context, required bool, condition func() bool) error {
 	r := x.catalog.router
 	steps, deadline := x.steps.Load(), time.Now().Add(r.options.Patience)
@@ -248,7 +251,7 @@ func (x *copier) compare(k *conn) error {
 	defer x.mu.Unlock()
 	x.overflow = false // markLocked sets it again if the link has just ended and too many definitions differ
 	x.markLocked(slices.AppendSeq(differing, maps.Keys(copies)))
-	x.compared, x.verified = !x.overflow, true
+	x.compared, x.everCompared = !x.overflow, true
 	clear(x.problems)
 	return nil
 }
@@ -274,7 +277,8 @@ func (x *copier) copyPending(k *conn) error {
 		}
 		x.mu.Lock()
 		for _, name := range names[:n] {
-			if delete(x.problems, name); x.pending[name] == pending[name] {
+			delete(x.problems, name)
+			if x.pending[name] == pending[name] { // otherwise the definition has changed again
 				delete(x.pending, name)
 			}
 		}

@@ -14,16 +14,21 @@
 //
 //   - A shard takes sends for a queue if it is listed in the queue's core.Placement.Sends.
 //   - A refusal is an error that proves that the shard has applied nothing.
+//   - A send is diverted if it goes to another partition after a refusal. It is offloaded if it skips the local
+//     partition because that partition is slow.
+//   - A held call was refused by a stopping primary, and waits to be repeated on the next link.
 //   - A peer is another shard that this router calls. A peer is usable while its link is open and not stalled.
 //   - A conn is the calling side of a link, and an inbound is the serving side.
 //
 // # Reading order
 //
 //   - methods.go lists the calls between shards. call.go makes them, peer.go keeps the links that carry them, and
-//     inbound.go serves them. handover.go ends the links to a primary that stops on purpose, and stepdown.go
-//     repeats the calls that any other stopping primary refuses.
-//   - publish.go, receive.go and settle.go follow the path of a message. chain.go keeps a connection's publishes in
-//     order after a refusal, and verdict.go waits until a shard has accepted a call. load.go finds a faster partition.
+//     inbound.go serves them.
+//   - publish.go, receive.go and settle.go follow the path of a message.
+//   - chain.go stops a connection's publishes after a refusal. verdict.go waits until a shard has accepted or refused a
+//     call. load.go decides when to offload a send.
+//   - handover.go ends the links to a primary during a planned handover. stepdown.go holds and repeats the calls that a
+//     primary refuses when it stops for another reason.
 //   - watch.go, session.go and subscribers.go hold the state that a consumer has on another shard.
 //   - transaction.go commits a transaction on the shard that shape.go chooses. producers.go moves the history that
 //     deduplicates a producer's messages.
@@ -46,7 +51,7 @@
 //
 // The engine takes catalog.mu and copier.mu while it holds its own locks, so never call the engine with either of them.
 // With conn.mu held, the router calls only accessors such as core.Owner.Released, and the "failed" callback of
-// ReleaseOwner.
+// ReleaseOwner. Lock conn.mu before a core.PublishChain.
 //
 // These locks are held while calling the engine: Router.gate, servedWatch.mu, shardList.mu, mover.mu and
 // partitionCount.mu.

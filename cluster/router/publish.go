@@ -68,6 +68,15 @@ func divertible(err error) bool {
 	return err != nil && isAny(err, core.ErrQueueFull, core.ErrDiskFull, core.ErrShardUnavailable)
 }
 
+// preferredRefusal chooses which of two shards' refusals the client gets. The earlier one, which may be nil, is kept
+// unless it says only that its shard is unavailable.
+func preferredRefusal(earlier, later error) error {
+	if earlier == nil || errors.Is(earlier, core.ErrShardUnavailable) {
+		return later
+	}
+	return earlier
+}
+
 // without returns a copy of shards with the given shard removed.
 func without(shards []int, shard int) []int {
 	return slices.DeleteFunc(slices.Clone(shards), func(other int) bool { return other == shard })
@@ -90,7 +99,7 @@ type send struct {
 	router  *Router
 	client  *core.Client
 	call    publishCall
-	refusal error // why the first partition refused the messages
+	refusal error // the error to report if no partition accepts the messages
 	done    func([]core.Published, error)
 }
 
@@ -108,7 +117,8 @@ func (s send) startLocal(ctx context.Context, route core.Route, shards []int) er
 		if s.refusal = r.load.track(s.done, publish); !divertible(s.refusal) {
 			return s.refusal
 		}
-		if shards = without(shards, r.shard); s.client.Chain != nil {
+		shards = without(shards, r.shard)
+		if s.client.Chain != nil {
 			return s.offerToEach(ctx, shards)
 		}
 	}
@@ -118,8 +128,8 @@ func (s send) startLocal(ctx context.Context, route core.Route, shards []int) er
 	return new(s).start(ctx, shards)
 }
 
-// offload sends the messages to a shard that is faster than this one. If that shard refuses them through the callback,
-// offload continues with startLocal.
+// offload sends the messages to a shard that is faster than this one. After a refusal, the local partition gets them. If
+// offload returns the refusal, the caller must call startLocal. If the refusal arrives later, offload does so itself.
 func (s send) offload(k *conn, route core.Route, shards []int) error {
 	r, load := s.router, &k.peer.load
 	if s.client.Chain != nil {
@@ -182,9 +192,7 @@ func (s send) offerToEach(ctx context.Context, shards []int) error {
 		if err = peers.withConn(ctx, k.shard, func(k *conn) error { return s.offer(k, s.done) }); !divertible(err) {
 			return err
 		}
-		if shards = without(shards, k.shard); errors.Is(s.refusal, core.ErrShardUnavailable) {
-			s.refusal = err
-		}
+		shards, s.refusal = without(shards, k.shard), preferredRefusal(s.refusal, err)
 	}
 	return s.refusal
 }
@@ -201,9 +209,9 @@ func (s *send) start(ctx context.Context, shards []int) error {
 		others := without(shards, k.shard)
 		// Only a refusal that reaches the client breaks its chain. The client sees none if another partition may take the
 		// messages, or if they are replies to a temporary queue, because refused replies are dropped.
-		breaks := len(others) == 0 && !s.client.ReservedQueue(s.call.Queue.Name)
+		final := len(others) == 0 && !s.client.ReservedQueue(s.call.Queue.Name)
 		write := func(k *conn) error {
-			return publishMethod.startChained(k, s.client, s.call, breaks, func(out []core.Published, err error) { s.finish(out, err, others) })
+			return publishMethod.startChained(k, s.client, s.call, final, func(out []core.Published, err error) { s.finish(out, err, others) })
 		}
 		if peers.leastBusy(others...) == nil {
 			return peers.withConn(ctx, k.shard, write)
@@ -215,14 +223,13 @@ func (s *send) start(ctx context.Context, shards []int) error {
 	}
 }
 
+// finish reports a shard's result, or diverts the messages to the other shards.
 func (s *send) finish(out []core.Published, err error, others []int) {
 	if !divertible(err) || len(others) == 0 {
 		s.done(out, err)
 		return
 	}
-	if s.refusal == nil || errors.Is(s.refusal, core.ErrShardUnavailable) {
-		s.refusal = err
-	}
+	s.refusal = preferredRefusal(s.refusal, err)
 	r := s.router
 	r.work.Go(func() { // start may block, which the link's goroutine must not
 		if err := s.start(r.ctx, others); err != nil {
@@ -231,7 +238,7 @@ func (s *send) finish(out []core.Published, err error, others []int) {
 	})
 }
 
-// startOrdered is like start, for a call that must not take effect if an earlier call of the same connection was lost.
+// startOrdered is like method.start, for a call that must not take effect if an earlier call of the same connection was lost.
 // If the outcome is unknown, the client is interrupted, and its later calls are refused.
 //
 // If repeat is set and a stopping primary refuses the call, the call waits for the next primary. The callback can then
@@ -240,6 +247,7 @@ func (m method[In, Out]) startOrdered(k *conn, c *core.Client, in In, repeat boo
 	return m.writeOrdered(k, c, &request[In]{As: principalOf(c), Body: in, Repeat: repeat}, done)
 }
 
+// writeOrdered is startOrdered for a request that has already been built.
 func (m method[In, Out]) writeOrdered(k *conn, c *core.Client, req *request[In], done func(Out, error)) error {
 	if c.Interrupted() {
 		return fmt.Errorf("%w: the connection has lost a shard that it was using", core.ErrShardUnavailable)

@@ -102,7 +102,7 @@ func (v queueRouter) DeclareBound(ctx context.Context, c *core.Client, name stri
 		}
 		for _, shard := range q.Placement.Partitions {
 			if p := r.peers.all()[shard]; p != nil && !created {
-				p.copier.markUnverified(name) // the client may be repeating a creation that a failover has interrupted
+				p.copier.markIfNeverCompared(name) // the client may be repeating a creation that a failover has interrupted
 			}
 		}
 		return q, created, r.catalog.confirm(ctx, name, q.Placement.Partitions)

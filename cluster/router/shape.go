@@ -45,7 +45,7 @@ func (a *anchor) sameShard(other *anchor) bool {
 // message therefore works with every message.
 type shape struct {
 	anchor  *anchor  // nil if the transaction only sends to partitioned standard queues
-	spread  []string // the standard queues that the transaction sends to and that are no anchor; see spreads
+	spread  []string // the partitioned standard queues that the transaction sends to; see spreads
 	settles bool     // the transaction settles a message
 }
 
@@ -174,7 +174,7 @@ func spreads(route core.Route) bool {
 		slices.ContainsFunc(route.Config.Shards.List, func(shard int) bool { return !slices.Contains(route.Partitions, shard) })
 }
 
-// belongsOn reports whether an anchored transaction on the shard may send to a standard queue.
+// belongsOn reports whether a transaction whose anchor is on the shard may also send to a standard queue.
 func belongsOn(route core.Route, shard int) bool {
 	return slices.Contains(route.Partitions, shard) || asksFor(route.Config, shard)
 }

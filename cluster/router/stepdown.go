@@ -15,8 +15,9 @@ import (
 //
 //  1. After its first such refusal, the shard refuses every later call on the link, so that none overtakes a refused one.
 //  2. The caller ends the link. New calls then wait for the next link, as in any failover.
-//  3. A caller that is waiting for its result repeats the call itself. A pipelined call no longer has its arguments, so the
-//     shard returns them with the refusal. The peer repeats these calls in order before it offers the next link to anyone.
+//  3. A caller that is waiting for its result repeats the call itself.
+//  4. A caller that does not wait may have reused its buffers, so the shard returns the request with the refusal. The peer
+//     holds such calls, and repeats them in order before any other call can use the next link.
 
 // stoppingError is a refusal by a primary that is stopping. It wraps core.ErrShardUnavailable.
 type stoppingError struct {
@@ -47,7 +48,7 @@ func (s *inbound) unlessStopping(serve func() error) error {
 	}
 	if err != nil && isAny(err, core.ErrStopped, core.ErrNotPrimary) {
 		s.stopping = err
-		s.peer.Event(leaveEvent, nil) // makes a caller of an earlier version end the link too
+		s.peer.Event(leaveEvent, nil) // makes the caller end the link; see conn.leave
 	}
 	return err
 }
@@ -55,7 +56,8 @@ func (s *inbound) unlessStopping(serve func() error) error {
 // refusal returns the response to a call that this shard has refused.
 func (m method[In, Out]) refusal(s *inbound, req *request[In], err error) *response[Out] {
 	out := &response[Out]{Err: encodeError(s.shard, err, core.ErrShardUnavailable)}
-	if out.Stopping = errors.Is(err, s.stopping); out.Stopping && req.Repeat {
+	out.Stopping = errors.Is(err, s.stopping)
+	if out.Stopping && req.Repeat {
 		var b bytes.Buffer
 		if gob.NewEncoder(&b).Encode(req) == nil {
 			out.Request = b.Bytes()
@@ -70,7 +72,8 @@ type heldCall struct {
 	fail  func(error)
 }
 
-// hold arranges for an ordered call to be repeated if err allows that, and reports whether it does.
+// hold keeps an ordered call for the next link if a stopping primary has returned the call's request in err. It reports
+// whether the call is now held, in which case done runs later.
 func (m method[In, Out]) hold(p *peer, c *core.Client, err error, done func(Out, error)) bool {
 	e := asStopping(err)
 	if e == nil {
@@ -116,14 +119,14 @@ func (p *peer) repeatHeld(k *conn) {
 	ctx, cancel := context.WithTimeout(p.router.ctx, p.router.options.Patience)
 	defer cancel()
 	for _, call := range p.takeHeld() {
-		_ = k.link.AwaitCredit(ctx) // after a failure, the link refuses the call
+		_ = k.link.AwaitCredit(ctx) // if the wait fails, so does the write
 		if err := call.write(k); err != nil {
 			call.fail(err)
 		}
 	}
 }
 
-// failHeld gives up the held calls.
+// failHeld ends the held calls with an error.
 func (p *peer) failHeld() {
 	for _, call := range p.takeHeld() {
 		call.fail(unavailable(p.shard))

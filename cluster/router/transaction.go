@@ -22,9 +22,10 @@ type committer struct{ router *Router }
 // Commit implements core.Router.
 func (v committer) Commit(ctx context.Context, c *core.Client, tx *core.StagedTx, done func(core.TxResult, error)) error {
 	r := v.router
-	// A deduplicated transaction cannot go to another shard instead. Wait for its shard, even if that shard has been
-	// down for a long time. After a failure, the client would reconnect and send again at once, in a busy loop.
-	// Any transaction that a stopping primary has refused waits for the next primary.
+	// Retry for a limited time in two cases:
+	//   - A stopping primary has refused the transaction, and the next primary may accept it.
+	//   - The transaction is deduplicated, so only one shard can take it. Wait even if that shard has been down for a
+	//     long time. After an immediate failure, the client would reconnect and send again in a busy loop.
 	for began := time.Now(); ; {
 		err := v.try(ctx, c, tx, done)
 		repeat := errors.Is(err, core.ErrShardUnavailable) && (tx.Producer != (core.ProducerSeq{}) || asStopping(err) != nil)
@@ -74,9 +75,7 @@ func (v committer) try(ctx context.Context, c *core.Client, tx *core.StagedTx, d
 		if !divertible(err) {
 			return err
 		}
-		if shards = without(shards, shard); refusal == nil || errors.Is(refusal, core.ErrShardUnavailable) {
-			refusal = err
-		}
+		shards, refusal = without(shards, shard), preferredRefusal(refusal, err)
 	}
 	return refusal
 }
@@ -133,7 +132,9 @@ func (v committer) commitHere(c *core.Client, in *commitCall, done func(core.TxR
 		routes[q.Name] = route
 	}
 	p, err := planOf(&in.Tx, routes)
-	if err != nil { // the caller's plan has succeeded, so a retry gets the final result once the definitions agree
+	if err != nil {
+		// The caller's definitions allow the transaction, so one side is out of date. A retry succeeds, or reports the
+		// real error, once both sides have the same definitions.
 		return fmt.Errorf("%w: shard %d has other definitions of the transaction's queues; try again", core.ErrShardUnavailable, r.shard)
 	}
 	// A consumer must be able to finish its work on a draining shard, even if that work produces new messages.

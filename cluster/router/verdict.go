@@ -16,8 +16,9 @@ func newVerdict() *verdict { return &verdict{refusal: make(chan error, 1)} }
 
 // request asks for the verdict on a call that has just been written to k.
 //
-// The shard sends a refusal before it responds to the next call. So if the barrier's response arrives first, the shard
-// has accepted the call. If the barrier fails, the call's own response decides.
+// It writes a barrier, which is a call that does nothing. A shard sends a refusal before it responds to the next call. So if
+// the barrier's response arrives first, the shard has accepted the call. If the barrier fails, the call's own
+// response decides.
 func (v *verdict) request(k *conn, c *core.Client) {
 	_ = barrierMethod.start(k, c, none{}, func(_ none, err error) {
 		if err == nil {
@@ -33,7 +34,7 @@ func (v *verdict) decide(err error) (refused bool) {
 		return false
 	}
 	if errors.Is(err, core.ErrOutcomeUnknown) {
-		err = nil
+		err = nil // the call may have taken effect, so this is not a refusal
 	}
 	v.decided = true
 	v.refusal <- err

@@ -86,10 +86,11 @@ func (k *conn) cancelWatch(w *core.Watch) {
 	}
 }
 
-// cancelWatchLocked forgets a watch. If a receive is pending, that waits for the response. A subscriber could otherwise
-// use the watch again, and overtake the messages of the abandoned receive.
+// cancelWatchLocked forgets a watch. If a receive is pending, the watch is forgotten only when the response arrives.
+// A subscriber could otherwise use the watch again, and overtake the messages of the abandoned receive.
 func (k *conn) cancelWatchLocked(rw *remoteWatch) {
-	if rw.canceled = true; rw.state == watchReceiving {
+	rw.canceled = true
+	if rw.state == watchReceiving {
 		return
 	}
 	delete(k.watches, rw.watch)
