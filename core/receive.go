@@ -121,6 +121,12 @@ func (q *queue) longPoll(ctx context.Context, o *ReceiveOptions, wait time.Durat
 		var over bool
 		var err error
 		if !woken {
+			if o.client.routerFor(q.name) != nil {
+				// The queue gained a partition on another shard before w was parked, so w has missed that wakeup.
+				q.mu.Lock()
+				q.dispatch.wakeAll()
+				q.mu.Unlock()
+			}
 			over, err = q.await(ctx, w, timeout.C)
 			if err != nil || over && !w.woken {
 				return out, err

@@ -2,6 +2,7 @@ package router_test
 
 import (
 	"context"
+	"fmt"
 	"sync"
 	"testing"
 	"time"
@@ -91,4 +92,29 @@ func TestLateResponseDoesNotReleaseAReplayedAttempt(t *testing.T) {
 		}
 	}
 	f.must(f.trySettle(0, "q", core.SettleDelete, f.handles(1, retried...)...)[0])
+}
+
+// A queue can gain its first partition on another shard while a long poll is starting. The race is narrow, so the test
+// repeats it.
+func TestLongPollThatIsStartingSeesANewPartition(t *testing.T) {
+	f := newFixture(t, 2)
+	for i := range 50 {
+		name := fmt.Sprint("q", i)
+		f.declare(name, standard(0))
+		var sender sync.WaitGroup
+		sender.Go(func() {
+			_, err := f.Client(0).Configure(t.Context(), name, func(cfg *core.QueueConfig) error {
+				cfg.Shards = core.ShardSet{List: []int{1}}
+				return nil
+			})
+			if err == nil {
+				err = f.trySend(1, name, "", "m")
+			}
+			if err != nil {
+				t.Error(err)
+			}
+		})
+		f.consume(0, name, 1)
+		sender.Wait()
+	}
 }
