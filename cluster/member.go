@@ -13,8 +13,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/leasemq/broker/cluster/loglimit"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/loglimit"
 )
 
 // Sync selects which other nodes must have a change before it counts as committed. In every mode, the primary must also

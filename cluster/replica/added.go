@@ -9,9 +9,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasemq/broker/cluster/gossip"
-	"github.com/leasemq/broker/cluster/identity"
-	"github.com/leasemq/broker/cluster/jetstream"
+	"github.com/leasemq/broker/cluster/internal/gossip"
+	"github.com/leasemq/broker/cluster/internal/identity"
+	"github.com/leasemq/broker/cluster/internal/jetstream"
 	"github.com/leasemq/broker/cluster/relay"
 )
 

@@ -7,7 +7,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/leasemq/broker/cluster/peers"
+	"github.com/leasemq/broker/cluster/internal/peers"
 )
 
 // Adopt turns a standalone broker's data into the data directory of a cluster node. The directory dir must be empty or

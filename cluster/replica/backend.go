@@ -5,8 +5,8 @@ import (
 	"fmt"
 
 	"github.com/leasemq/broker/cluster"
-	"github.com/leasemq/broker/cluster/gossip"
-	"github.com/leasemq/broker/cluster/jetstream"
+	"github.com/leasemq/broker/cluster/internal/gossip"
+	"github.com/leasemq/broker/cluster/internal/jetstream"
 )
 
 // logBackend is a service that stores the log.

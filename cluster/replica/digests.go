@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/leasemq/broker/cluster/peers"
+	"github.com/leasemq/broker/cluster/internal/peers"
 )
 
 // digestMismatches describes each node whose credentials, ACL or policies differ from the primary's. A failover to

@@ -11,8 +11,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/leasemq/broker/cluster/jetstream"
-	"github.com/leasemq/broker/cluster/peers"
+	"github.com/leasemq/broker/cluster/internal/jetstream"
+	"github.com/leasemq/broker/cluster/internal/peers"
 )
 
 // monitorInterval is how often a node refreshes its cached cluster status. The readiness check and the metrics read

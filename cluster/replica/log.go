@@ -13,8 +13,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/nats-io/nats.go"
 
-	"github.com/leasemq/broker/cluster/identity"
-	"github.com/leasemq/broker/cluster/jetstream"
+	"github.com/leasemq/broker/cluster/internal/identity"
+	"github.com/leasemq/broker/cluster/internal/jetstream"
 )
 
 const (

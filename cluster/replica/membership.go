@@ -10,9 +10,9 @@ import (
 	"sync/atomic"
 
 	"github.com/leasemq/broker/cluster"
-	"github.com/leasemq/broker/cluster/gossip"
-	"github.com/leasemq/broker/cluster/identity"
-	"github.com/leasemq/broker/cluster/peers"
+	"github.com/leasemq/broker/cluster/internal/gossip"
+	"github.com/leasemq/broker/cluster/internal/identity"
+	"github.com/leasemq/broker/cluster/internal/peers"
 	"github.com/leasemq/broker/cluster/relay"
 )
 

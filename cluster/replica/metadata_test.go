@@ -14,8 +14,8 @@ import (
 
 	"github.com/go-json-experiment/json"
 
-	"github.com/leasemq/broker/cluster/gossip"
-	"github.com/leasemq/broker/cluster/identity"
+	"github.com/leasemq/broker/cluster/internal/gossip"
+	"github.com/leasemq/broker/cluster/internal/identity"
 	"github.com/leasemq/broker/core/change"
 )
 

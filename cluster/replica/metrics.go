@@ -3,7 +3,7 @@ package replica
 import (
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/leasemq/broker/cluster/jetstream"
+	"github.com/leasemq/broker/cluster/internal/jetstream"
 )
 
 // Collect emits the broker_cluster_* metrics. Which metrics it emits depends on the node's role and state.

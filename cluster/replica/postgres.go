@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/cluster"
-	"github.com/leasemq/broker/cluster/gossip"
-	"github.com/leasemq/broker/cluster/jetstream"
-	"github.com/leasemq/broker/cluster/peers"
-	"github.com/leasemq/broker/cluster/postgres"
+	"github.com/leasemq/broker/cluster/internal/gossip"
+	"github.com/leasemq/broker/cluster/internal/jetstream"
+	"github.com/leasemq/broker/cluster/internal/peers"
+	"github.com/leasemq/broker/cluster/internal/postgres"
 )
 
 const (

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/cluster"
-	"github.com/leasemq/broker/cluster/peers"
+	"github.com/leasemq/broker/cluster/internal/peers"
 	"github.com/leasemq/broker/cluster/relay"
 	"github.com/leasemq/broker/core"
 )

@@ -15,7 +15,7 @@ import (
 
 	"github.com/go-json-experiment/json"
 
-	"github.com/leasemq/broker/cluster/identity"
+	"github.com/leasemq/broker/cluster/internal/identity"
 	"github.com/leasemq/broker/cluster/relay"
 )
 

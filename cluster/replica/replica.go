@@ -28,10 +28,10 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/cluster"
-	"github.com/leasemq/broker/cluster/identity"
-	"github.com/leasemq/broker/cluster/jetstream"
-	"github.com/leasemq/broker/cluster/peers"
-	"github.com/leasemq/broker/cluster/postgres"
+	"github.com/leasemq/broker/cluster/internal/identity"
+	"github.com/leasemq/broker/cluster/internal/jetstream"
+	"github.com/leasemq/broker/cluster/internal/peers"
+	"github.com/leasemq/broker/cluster/internal/postgres"
 )
 
 // ErrState marks an operation that the cluster's current state does not allow.

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/cluster"
-	"github.com/leasemq/broker/cluster/peers"
+	"github.com/leasemq/broker/cluster/internal/peers"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
 )

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/leasemq/broker/cluster/gossip"
-	"github.com/leasemq/broker/cluster/peers"
+	"github.com/leasemq/broker/cluster/internal/gossip"
+	"github.com/leasemq/broker/cluster/internal/peers"
 	"github.com/leasemq/broker/core"
 )
 

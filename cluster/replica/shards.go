@@ -13,8 +13,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasemq/broker/cluster/gossip"
-	"github.com/leasemq/broker/cluster/identity"
+	"github.com/leasemq/broker/cluster/internal/gossip"
+	"github.com/leasemq/broker/cluster/internal/identity"
 	"github.com/leasemq/broker/cluster/relay"
 	"github.com/leasemq/broker/core"
 )

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker/cluster/gossip"
+	"github.com/leasemq/broker/cluster/internal/gossip"
 	"github.com/leasemq/broker/cluster/relay"
 )
 

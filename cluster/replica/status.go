@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/cluster"
-	"github.com/leasemq/broker/cluster/jetstream"
-	"github.com/leasemq/broker/cluster/peers"
+	"github.com/leasemq/broker/cluster/internal/jetstream"
+	"github.com/leasemq/broker/cluster/internal/peers"
 )
 
 // statusTimeout is how long a node has to respond before Status reports it as unreachable. It is short

@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"github.com/leasemq/broker/cluster"
-	"github.com/leasemq/broker/cluster/peers"
+	"github.com/leasemq/broker/cluster/internal/peers"
 	"github.com/leasemq/broker/core/change"
 )
 

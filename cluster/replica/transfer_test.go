@@ -16,7 +16,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/leasemq/broker/cluster"
-	"github.com/leasemq/broker/cluster/peers"
+	"github.com/leasemq/broker/cluster/internal/peers"
 	"github.com/leasemq/broker/core/change"
 )
 

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/leasemq/broker/cluster/link"
+	"github.com/leasemq/broker/cluster/internal/link"
 	"github.com/leasemq/broker/core"
 )
 

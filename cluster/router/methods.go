@@ -1,7 +1,7 @@
 package router
 
 import (
-	"github.com/leasemq/broker/cluster/link"
+	"github.com/leasemq/broker/cluster/internal/link"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
 )

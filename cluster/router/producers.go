@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasemq/broker/cluster/link"
+	"github.com/leasemq/broker/cluster/internal/link"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/dedup"
 )

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/leasemq/broker/cluster/link"
+	"github.com/leasemq/broker/cluster/internal/link"
 	"github.com/leasemq/broker/core"
 )
 

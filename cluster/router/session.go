@@ -6,7 +6,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/leasemq/broker/cluster/link"
+	"github.com/leasemq/broker/cluster/internal/link"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
 )

@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/leasemq/broker/cluster/link"
+	"github.com/leasemq/broker/cluster/internal/link"
 	"github.com/leasemq/broker/core"
 )
 

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker/cluster/postgres/postgrestest"
+	"github.com/leasemq/broker/cluster/postgrestest"
 	"github.com/leasemq/broker/e2e/harness"
 )
 

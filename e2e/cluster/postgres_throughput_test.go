@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/leasemq/broker/cluster/postgres/postgrestest"
+	"github.com/leasemq/broker/cluster/postgrestest"
 )
 
 // TestPostgresThroughput compares the throughput of two setups:

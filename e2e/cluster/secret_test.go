@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/leasemq/broker/cluster/postgres/postgrestest"
+	"github.com/leasemq/broker/cluster/postgrestest"
 )
 
 // writeSecrets creates two cluster secret files and returns their paths.

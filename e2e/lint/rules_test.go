@@ -54,11 +54,11 @@ func importRules() []importRule {
 		{"core/selector", nil, nil},
 		{"core", []string{"core/..."}, []string{"storage"}},
 		{"storage", []string{"core/change"}, []string{"core/..."}},
-		{"cluster/link", []string{"cluster/loglimit"}, []string{"cluster/link/..."}},
+		{"cluster/internal/link", []string{"internal/loglimit"}, []string{"cluster/internal/link/..."}},
 		{"cluster/router/routertest", []string{"core/...", "cluster/...", "storage"}, nil},
-		{"cluster/router", []string{"core/...", "cluster/link"}, []string{"cluster/..."}},
+		{"cluster/router", []string{"core/...", "cluster/internal/link"}, []string{"cluster/..."}},
 		{"cluster/relay", []string{"internal/connlimit"}, []string{"frontends"}},
-		{"cluster", []string{"core/...", "cluster/...", "internal/fsync"}, []string{"storage"}},
+		{"cluster", []string{"core/...", "cluster/...", "internal/fsync", "internal/hostaddr", "internal/loglimit"}, []string{"storage"}},
 		{"configs/hocon", nil, nil},
 		{"configs", []string{"configs/..."}, []string{"frontends/...", "plugins/passwd"}},
 		{"frontends/frontendtest", []string{"core/...", "frontends", "plugins", "plugins/plugintest", "storage"}, nil},
@@ -82,6 +82,8 @@ func importRules() []importRule {
 		},
 		{"internal/connlimit", nil, nil},
 		{"internal/fsync", nil, nil},
+		{"internal/hostaddr", nil, []string{"cluster/clustertest"}},
+		{"internal/loglimit", nil, nil},
 		{"internal/queuesettings", []string{"core", "core/match", "configs"}, nil},
 		{"cmd", anything, nil},
 		{"e2e", anything, nil},
@@ -94,13 +96,13 @@ func importRules() []importRule {
 // removed.
 func exceptions() map[string]string {
 	return map[string]string{
-		"cmd/cli/version.go: package-level var version":         "the linker sets it: -ldflags -X needs a variable",
-		"cmd/cli/version.go: package-level var revision":        "the linker sets it: -ldflags -X needs a variable",
-		"frontends/admin/console/console.go: package-level var": "go:embed needs a variable",
-		"cluster/postgres/log.go: package-level var schema":     "go:embed needs a variable",
-		"frontends/admin/openapi.go: package-level var":         "go:embed needs a variable",
-		"internal/queuesettings/settings.go: package-level var": "read-only tables that are built once, by reflection",
-		"cmd/cli/serve.go: package-level var spareThreads":      "GOMAXPROCS must be raised only once per process",
+		"cmd/cli/version.go: package-level var version":              "the linker sets it: -ldflags -X needs a variable",
+		"cmd/cli/version.go: package-level var revision":             "the linker sets it: -ldflags -X needs a variable",
+		"frontends/admin/console/console.go: package-level var":      "go:embed needs a variable",
+		"cluster/internal/postgres/log.go: package-level var schema": "go:embed needs a variable",
+		"frontends/admin/openapi.go: package-level var":              "go:embed needs a variable",
+		"internal/queuesettings/settings.go: package-level var":      "read-only tables that are built once, by reflection",
+		"cmd/cli/serve.go: package-level var spareThreads":           "GOMAXPROCS must be raised only once per process",
 	}
 }
 

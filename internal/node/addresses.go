@@ -9,11 +9,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasemq/broker/cluster/gossip"
-	"github.com/leasemq/broker/cluster/hostaddr"
 	"github.com/leasemq/broker/cluster/replica"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/hostaddr"
 )
 
 // earlyProbeDelay is how long a starting node looks for its addresses before it begins to serve health checks.
@@ -52,7 +51,7 @@ func (n *Node) findClusterAddresses(o *replica.Options) (err error) {
 	if o.HostAddr = o.GossipAddr.Addr(); c.Advertise != "" {
 		o.Advertise, err = finder.Advertise(ctx, c.Advertise, o.GossipAddr)
 	} else if o.HostAddr.IsUnspecified() {
-		o.HostAddr, err = finder.Detect(ctx, gossip.SeedHosts(c.Join))
+		o.HostAddr, err = finder.Detect(ctx, replica.SeedHosts(c.Join))
 	}
 	return err
 }

@@ -10,8 +10,6 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"github.com/leasemq/broker/cluster/identity"
-	"github.com/leasemq/broker/cluster/postgres"
 	"github.com/leasemq/broker/cluster/replica"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core/access"
@@ -62,19 +60,19 @@ func openFiles(c configs.Config, s *pluginSet, log *slog.Logger) (f *files, err 
 	}
 	check("", f.loadACL())
 	if c.Cluster.On() && c.Cluster.SecretFile != "" {
-		f.secret, err = identity.ReadSecret(c.Cluster.SecretFile)
+		f.secret, err = replica.ReadSecret(c.Cluster.SecretFile)
 		check("cluster.secret_file: ", err)
 	}
 	if c.Cluster.On() && c.Cluster.Secret != "" {
-		f.secret, err = identity.ParseSecret("cluster.secret", []byte(c.Cluster.Secret))
+		f.secret, err = replica.ParseSecret("cluster.secret", []byte(c.Cluster.Secret))
 		check("", err)
 	}
 	if c.Cluster.On() && c.Cluster.ExtraSecretFile != "" {
-		f.extraSecret, err = identity.ReadSecret(c.Cluster.ExtraSecretFile)
+		f.extraSecret, err = replica.ReadSecret(c.Cluster.ExtraSecretFile)
 		check("cluster.extra_secret_file: ", err)
 	}
 	if c.Cluster.Postgres != "" {
-		_, err = postgres.Address(string(c.Cluster.Postgres)) // also reads the certificates that the URL names
+		_, err = replica.PostgresAddress(string(c.Cluster.Postgres)) // also reads the certificates that the URL names
 		check("cluster.postgres: ", err)
 	}
 	if c.Cluster.On() && c.Cluster.NATS != "" {
@@ -104,7 +102,7 @@ func (f *files) warnIfSecretsChanged(c configs.Cluster, log *slog.Logger) {
 		if info, err := os.Stat(path); path == "" || loaded == nil || err == nil && !info.Mode().IsRegular() {
 			continue
 		}
-		if current, err := identity.ReadSecret(path); err != nil || !bytes.Equal(current, loaded) {
+		if current, err := replica.ReadSecret(path); err != nil || !bytes.Equal(current, loaded) {
 			log.Warn("cluster secret file changed; the change takes effect only after a restart", "file", path)
 		}
 	}

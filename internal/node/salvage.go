@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 
 	"github.com/leasemq/broker/cluster"
-	"github.com/leasemq/broker/cluster/jetstream"
 	"github.com/leasemq/broker/cluster/replica"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
@@ -144,7 +143,7 @@ func (r *SalvageReport) salvage(ctx context.Context, s *storage.Salvage, store, 
 	// standalone broker. The condition below recognizes such a store by its log position, which has generation 0 and a
 	// nonzero sequence number.
 	if at := s.Reached; log != "" && (at.Generation > 0 || at.Seq == 0) {
-		replayed, err := cluster.Salvage(jetstream.StoredRecords(log, at.Generation), at, func(c *change.Change) error {
+		replayed, err := cluster.Salvage(replica.StoredRecords(log, at.Generation), at, func(c *change.Change) error {
 			return errors.Join(context.Cause(ctx), s.Replay(c))
 		})
 		if errors.Is(err, cluster.ErrDiverged) {

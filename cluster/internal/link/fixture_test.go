@@ -12,7 +12,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/leasemq/broker/cluster/link/linktest"
+	"github.com/leasemq/broker/cluster/internal/link/linktest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

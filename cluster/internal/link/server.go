@@ -15,7 +15,7 @@ import (
 	natsserver "github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 
-	"github.com/leasemq/broker/cluster/loglimit"
+	"github.com/leasemq/broker/internal/loglimit"
 )
 
 var (

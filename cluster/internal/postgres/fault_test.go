@@ -8,7 +8,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/leasemq/broker/cluster"
-	"github.com/leasemq/broker/cluster/postgres/postgrestest"
+	"github.com/leasemq/broker/cluster/postgrestest"
 )
 
 // openProxied opens the log through a proxy. It appends the record "first", so that the SQL statement for appends is

@@ -21,7 +21,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/leasemq/broker/cluster/clustertest"
-	"github.com/leasemq/broker/cluster/jetstream"
+	"github.com/leasemq/broker/cluster/internal/jetstream"
 	"github.com/leasemq/broker/core/change"
 )
 

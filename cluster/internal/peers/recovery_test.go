@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/cluster"
-	"github.com/leasemq/broker/cluster/jetstream"
+	"github.com/leasemq/broker/cluster/internal/jetstream"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/storage"
 )

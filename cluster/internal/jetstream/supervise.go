@@ -17,7 +17,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 
-	"github.com/leasemq/broker/cluster/loglimit"
+	"github.com/leasemq/broker/internal/loglimit"
 )
 
 const (

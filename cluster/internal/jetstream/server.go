@@ -19,7 +19,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 
-	"github.com/leasemq/broker/cluster/loglimit"
+	"github.com/leasemq/broker/internal/loglimit"
 )
 
 // startWait is the time allowed for a server to accept connections after it has recovered its log.

@@ -17,7 +17,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"github.com/leasemq/broker/cluster/loglimit"
+	"github.com/leasemq/broker/internal/loglimit"
 )
 
 // Errors returned by a Gossip.

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/leasemq/broker/cluster/identity"
+	"github.com/leasemq/broker/cluster/internal/identity"
 )
 
 const secret = "0123456789abcdef"

@@ -17,7 +17,7 @@ import (
 
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/clustertest"
-	"github.com/leasemq/broker/cluster/postgres/postgrestest"
+	"github.com/leasemq/broker/cluster/postgrestest"
 )
 
 // TestLog shares one database among all cases, because starting a PostgreSQL server is expensive. Each case acts as a

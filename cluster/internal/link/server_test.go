@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/leasemq/broker/cluster/link/linktest"
+	"github.com/leasemq/broker/cluster/internal/link/linktest"
 )
 
 func TestNewLinkFencesThePreviousLink(t *testing.T) {

@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/leasemq/broker/cluster/loglimit"
+	"github.com/leasemq/broker/internal/loglimit"
 )
 
 func TestSimilarMessagesAreSuppressed(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/cluster"
-	"github.com/leasemq/broker/cluster/postgres/postgrestest"
+	"github.com/leasemq/broker/cluster/postgrestest"
 )
 
 // BenchmarkAppend pipelines appends like a primary, while a reader follows and trims the log.
