@@ -77,8 +77,8 @@ func (k *checker) kind(key string, q Queue) {
 	if !isFIFO && q.DedupScope != "" {
 		k.fail(key+".dedup_scope", "only FIFO queues deduplicate")
 	}
-	if isFIFO && q.Marks == "async" {
-		k.fail(key+".marks", "must be sync for a FIFO queue")
+	if isFIFO && q.DeliveryRecords == "async" {
+		k.fail(key+".delivery_records", "must be sync for a FIFO queue")
 	}
 }
 

@@ -30,7 +30,7 @@ type Queue struct {
 	Overflow          string         `yaml:"overflow" oneof:"reject|drop-oldest" doc:"Policy when max_messages or max_size is reached (default reject). With drop-oldest, in-flight messages are never dropped and do not count toward max_messages."`
 	ContentDedup      *bool          `yaml:"content_dedup" doc:"FIFO only: if a message has no deduplication ID, use a hash of its body as the ID (default false, or true if SQS creates the queue on first use)."`
 	DedupScope        string         `yaml:"dedup_scope" oneof:"queue|group" doc:"FIFO only: whether duplicates are detected across the whole queue (the default) or within each message group."`
-	Marks             string         `yaml:"marks" oneof:"async|sync" doc:"With 'sync', a receive waits until the broker has recorded the delivery on disk. With 'async' (the default), it does not wait. FIFO queues always wait."`
+	DeliveryRecords   string         `yaml:"delivery_records" oneof:"async|sync" doc:"With 'sync', a receive waits until the broker has recorded the delivery on disk. With 'async' (the default), it does not wait. FIFO queues always wait."`
 	CopyTo            []string       `yaml:"copy_to" doc:"Up to 16 queues that receive a copy of each message sent to this queue."`
 	MoveTo            string         `yaml:"move_to" doc:"A queue that receives the messages instead of this queue."`
 	PublishTopic      string         `yaml:"publish_topic" doc:"Topic to publish messages to instead of storing them. A {name} placeholder is replaced by the message attribute with that name; the send fails if the attribute is missing."`

@@ -30,7 +30,7 @@ const everything = `queues:
     overflow: drop-oldest
     content_dedup: true
     dedup_scope: group
-    marks: sync
+    delivery_records: sync
     retention_from: arrival
     copy_to: [dead.fifo, plain]
     move_to: other
@@ -67,7 +67,7 @@ func everyKey() ([]configs.Queue, *configs.Queue) {
 			VisibilityTimeout: new(90 * time.Minute), Delay: new(500 * time.Millisecond), ReceiveWait: new(20 * time.Second),
 			IdleExpiry: new(7 * 24 * time.Hour), Prefetch: new(200),
 			Retention: new(36 * time.Hour), MaxMessageSize: new(int64(64 << 10)), MaxMessages: new(int64(10)), MaxSize: new(int64(1e9)),
-			Overflow: "drop-oldest", ContentDedup: new(true), DedupScope: "group", Marks: "sync", RetentionFrom: "arrival",
+			Overflow: "drop-oldest", ContentDedup: new(true), DedupScope: "group", DeliveryRecords: "sync", RetentionFrom: "arrival",
 			CopyTo: []string{"dead.fifo", "plain"}, MoveTo: "other", PublishTopic: "a/{b}", Shards: &configs.ShardSet{List: []int{0}},
 			DeadLetter: configs.DeadLetter{Queue: "dead.fifo", MaxReceives: new(3), Expired: new(true), PersistentOnly: new(true)},
 			Redelivery: configs.Redelivery{Delay: new(time.Second), Multiplier: new(1.5), MaxDelay: new(time.Minute), AfterTimeout: new(true)},
@@ -201,7 +201,7 @@ func TestCheckQueues(t *testing.T) {
 		"defaults":             {"a: {}", ""},
 		"a cycle":              {"{a: {dead_letter: {queue: b, max_receives: 1}}, b: {dead_letter: {queue: a, max_receives: 1}}}", ""},
 		"unlimited retention":  {"a: {retention: 0s}", ""},
-		"fifo":                 {"a.fifo: {content_dedup: true, dedup_scope: group, marks: sync}", ""},
+		"fifo":                 {"a.fifo: {content_dedup: true, dedup_scope: group, delivery_records: sync}", ""},
 		"no route":             {"a: {copy_to: [oders]}\n  orders: {}", "queues.a.copy_to: oders is not declared in queues; did you mean orders?"},
 		"routes in a cycle":    {"a: {copy_to: [b]}\n  b: {move_to: c}\n  c: {copy_to: [a]}", "queues.c: copy_to or move_to forms a cycle through a"},
 		"created on demand":    {"a: {dead_letter: {queue: dead, max_receives: 1}}", ""},
@@ -219,7 +219,7 @@ func TestCheckQueues(t *testing.T) {
 		"fifo and priority":    {"a.fifo: {priority: true}", "cannot have priorities"},
 		"dedup":                {"a: {content_dedup: true}", "only FIFO queues deduplicate"},
 		"scope":                {"a: {dedup_scope: queue}", "only FIFO queues deduplicate"},
-		"marks":                {"a.fifo: {marks: async}", "must be sync"},
+		"delivery_records":     {"a.fifo: {delivery_records: async}", "must be sync"},
 		"name":                 {`"50%d off": {fifo: true}`, "queues.50%d off.fifo: the name"},
 		"long name":            {strings.Repeat("x", 257) + ": {}", "invalid name"},
 		"visibility":           {"a: {visibility_timeout: 13h}", "queues.a.visibility_timeout: 13h is not between 0s and 12h"},

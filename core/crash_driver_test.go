@@ -141,8 +141,8 @@ func newDriverQueues(rng *rand.Rand) []*driverQueue {
 		return c
 	}
 	std, fifo, priority := base(core.KindStandard), base(core.KindFIFO), base(core.KindPriority)
-	strictMarks, small, short := std, std, std
-	strictMarks.Marks = core.MarksSync
+	strict, small, short := std, std, std
+	strict.DeliveryRecords = core.DeliveryRecordsSync
 	small.MaxMessages, small.Overflow = 20, pick(rng, core.OverflowDropOldest, core.OverflowReject)
 	short.Retention = 3 * time.Minute
 	grouped := fifo
@@ -150,7 +150,7 @@ func newDriverQueues(rng *rand.Rand) []*driverQueue {
 	fifo.ContentDedup = true
 	return []*driverQueue{
 		{name: "std", cfg: dead(std, "dead")},
-		{name: "strict", cfg: dead(strictMarks, "dead")},
+		{name: "strict", cfg: dead(strict, "dead")},
 		{name: "fifo", cfg: dead(fifo, "dead.fifo")},
 		{name: "priority", cfg: dead(priority, "dead")},
 		{name: "grouped", cfg: grouped},

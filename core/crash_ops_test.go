@@ -364,7 +364,7 @@ func (w *crashDriver) checkLease(r *received, p *sentMessage, d *core.Delivery) 
 		if s.bodies[ref] == nil || s.state == nil {
 			return // deleted since the delivery
 		}
-		if st := s.states[ref]; r.o.Owner == nil && (cfg.Marks == core.MarksSync || cfg.Kind == core.KindFIFO) && st.Receives < d.State.Receives {
+		if st := s.states[ref]; r.o.Owner == nil && (cfg.DeliveryRecords == core.DeliveryRecordsSync || cfg.Kind == core.KindFIFO) && st.Receives < d.State.Receives {
 			err = fmt.Errorf("message was delivered (receive count %d) before its delivery record was durable", d.State.Receives)
 		}
 		st, bad := core.DecodeQueueState(s.state)

@@ -72,8 +72,8 @@ func (r *modelRun) config(t *rapid.T, kind core.QueueKind) core.QueueConfig {
 		p.AfterTimeout = rapid.Bool().Draw(t, "backoff after timeout")
 		cfg.ExpiredToDLQ = rapid.Bool().Draw(t, "expired to dlq")
 	}
-	if rapid.IntRange(0, 3).Draw(t, "marks") == 0 {
-		cfg.Marks = core.MarksSync
+	if rapid.IntRange(0, 3).Draw(t, "delivery_records") == 0 {
+		cfg.DeliveryRecords = core.DeliveryRecordsSync
 	}
 	return cfg
 }

@@ -23,17 +23,17 @@ const (
 	KindMemory QueueKind = 3
 )
 
-// Marks determines whether a receive with a visibility timeout waits until its delivery record (receive count and
-// deadline) is durable. The values are persisted.
-type Marks uint8
+// DeliveryRecords determines whether a receive with a visibility timeout waits until its delivery record (receive
+// count and deadline) is durable. The values are persisted.
+type DeliveryRecords uint8
 
-// Delivery record policies. FIFO queues always use MarksSync.
+// Delivery record policies. FIFO queues always use DeliveryRecordsSync.
 const (
-	// MarksAsync means that a receive does not wait for storage. The record of a message's first delivery is written
-	// after 100 ms, and only if the message is still unsettled.
-	MarksAsync Marks = 0
-	// MarksSync means that a receive waits until the delivery record is durable.
-	MarksSync Marks = 1
+	// DeliveryRecordsAsync means that a receive does not wait for storage. The record of a message's first
+	// delivery is written after 100 ms, and only if the message is still unsettled.
+	DeliveryRecordsAsync DeliveryRecords = 0
+	// DeliveryRecordsSync means that a receive waits until the delivery record is durable.
+	DeliveryRecordsSync DeliveryRecords = 1
 )
 
 // DedupScope is the scope in which a deduplication ID is unique. The values are persisted.
@@ -96,7 +96,7 @@ type QueueConfig struct {
 	Overflow        Overflow          `json:"overflow,omitzero"`
 	InOrder         bool              `json:"in_order,omitzero"`
 	Charge          Charge            `json:"charge,omitzero"` // fixed when the queue is created
-	Marks           Marks             `json:"marks,omitzero"`
+	DeliveryRecords DeliveryRecords   `json:"delivery_records,omitzero"`
 	ContentDedup    bool              `json:"content_dedup,omitzero"`
 	DedupScope      DedupScope        `json:"dedup_scope,omitzero"`
 	Redelivery      Redelivery        `json:"redelivery,omitzero"`
@@ -140,7 +140,7 @@ type Redelivery struct {
 func DefaultQueueConfig(kind QueueKind) QueueConfig {
 	c := QueueConfig{Kind: kind, VisibilityTimeout: 30 * time.Second, Retention: DefaultRetention}
 	if kind == KindFIFO {
-		c.Marks = MarksSync
+		c.DeliveryRecords = DeliveryRecordsSync
 	}
 	return c
 }
@@ -205,7 +205,8 @@ const (
 	maxPrefetch      = 120_000
 )
 
-// check validates the configuration of the named queue. For a FIFO queue, it also sets c.Marks to MarksSync.
+// check validates the configuration of the named queue. For a FIFO queue, it also makes delivery records
+// synchronous.
 func (c *QueueConfig) check(name string) error {
 	bad := func(what string, v any) error { return fmt.Errorf("%w: %s %v", ErrInvalidConfig, what, v) }
 	within := func(what string, v, limit any) error {
@@ -229,8 +230,9 @@ func (c *QueueConfig) check(name string) error {
 		return within("receive_wait", c.ReceiveWait, maxReceiveWait)
 	case c.MaxMessageBytes < 0 || c.MaxMessages < 0 || c.MaxBytes < 0:
 		return bad("max_message_size, max_messages and max_size must not be negative, got", min(c.MaxMessageBytes, c.MaxMessages, c.MaxBytes))
-	case c.Marks > MarksSync || c.DedupScope > DedupGroup || c.Overflow > OverflowClose || c.Overflow == OverflowClose && c.Kind != KindMemory:
-		return bad("policy", []any{c.Marks, c.DedupScope, c.Overflow})
+	case c.DeliveryRecords > DeliveryRecordsSync || c.DedupScope > DedupGroup || c.Overflow > OverflowClose ||
+		c.Overflow == OverflowClose && c.Kind != KindMemory:
+		return bad("policy", []any{c.DeliveryRecords, c.DedupScope, c.Overflow})
 	case r.MaxReceives < 0 || r.MaxReceives > maxReceivesLimit:
 		return within("dead_letter.max_receives", r.MaxReceives, maxReceivesLimit)
 	case r.MaxReceives == 0 && r.DeadLetterQueue != "":
@@ -251,7 +253,7 @@ func (c *QueueConfig) check(name string) error {
 		return fmt.Errorf("%w: a memory queue cannot have routes", ErrInvalidConfig)
 	}
 	if c.Kind == KindFIFO {
-		c.Marks = MarksSync
+		c.DeliveryRecords = DeliveryRecordsSync
 	}
 	// Attributes and tags stay in memory while the queue is loaded, so their size is limited.
 	if n := c.metadataBytes(); n > MaxConfigBytes {

@@ -201,7 +201,7 @@ func (j *journal) advanceOldState() {
 // dropped from memory and rebuilt from that record. If a later write were postponed, the rebuilt lease could have an
 // outdated receive count.
 func (j *journal) canDefer(le *lease) bool {
-	return j.lanes.cfg.Marks == MarksAsync && j.stored() && le.lane != nil && !le.recorded
+	return j.lanes.cfg.DeliveryRecords == DeliveryRecordsAsync && j.stored() && le.lane != nil && !le.recorded
 }
 
 // deferRecord postpones writing a lease's delivery record. Until the record is written, the lane's stored

@@ -240,7 +240,7 @@ func (q *queue) writePicksLocked(picks []pick, owner *Owner) (*commit, error) {
 			q.returnLeaseLocked(p.index)
 		}
 	}
-	wait := q.rec.Config.Marks == MarksSync && owner == nil ||
+	wait := q.rec.Config.DeliveryRecords == DeliveryRecordsSync && owner == nil ||
 		q.journal.raiseWatermark(batch, picks, owner != nil, q.engine.seq.durableBatch())
 	q.journal.snapshot(batch)
 	done := batch.done

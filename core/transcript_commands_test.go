@@ -77,8 +77,8 @@ func (c *call) configure(cfg *core.QueueConfig) {
 	if v, ok := c.take("overflow"); ok {
 		cfg.Overflow = map[string]core.Overflow{"drop-oldest": core.OverflowDropOldest, "close": core.OverflowClose}[v]
 	}
-	if v, ok := c.take("marks"); ok && v == "sync" {
-		cfg.Marks = core.MarksSync
+	if v, ok := c.take("delivery_records"); ok && v == "sync" {
+		cfg.DeliveryRecords = core.DeliveryRecordsSync
 	}
 	if v, ok := c.take("dedup"); ok {
 		cfg.ContentDedup = v == "content"

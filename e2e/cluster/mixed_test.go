@@ -223,7 +223,7 @@ func (m *mixedTest) createQueues(r *rand.Rand) {
 				flags = append(flags, more...)
 			}
 		}
-		maybeAdd(30, "--marks", "sync")
+		maybeAdd(30, "--delivery-records", "sync")
 		maybeAdd(10, "--delay", "1s")
 		switch {
 		case isFIFO(name):

@@ -327,12 +327,12 @@ func TestSettingsRoundTrip(t *testing.T) {
 	n := start(t)
 	n.create("dead.fifo", "")
 	formerNames := `"kind":"fifo","visibility_timeout":"7s","delay":"8s","retention":"9h","receive_wait":"3s","max_message_bytes":2048,` +
-		`"max_messages":5,"max_bytes":6000,"overflow":"drop-oldest","marks":"sync","content_dedup":true,"dedup_scope":"group",` +
+		`"max_messages":5,"max_bytes":6000,"overflow":"drop-oldest","delivery_records":"sync","content_dedup":true,"dedup_scope":"group",` +
 		`"redelivery":{"dead_letter_queue":"dead.fifo","max_receives":4,"initial_delay":"1s","multiplier":2,"max_delay":"1m"},` +
 		`"expired_to_dlq":true,"attributes":{"Policy":"{}"},"tags":{"team":"shop"}`
 	n.create("q.fifo", formerNames)
 	want := `"settings":{"content_dedup":true,"copy_to":[],"dead_letter":{"expired":true,"max_receives":4,"persistent_only":false,"queue":"dead.fifo"},` +
-		`"dedup_scope":"group","delay":"8s","fifo":true,"idle_expiry":"0s","marks":"sync","max_message_size":"2KiB","max_messages":5,"max_size":"6kB",` +
+		`"dedup_scope":"group","delay":"8s","delivery_records":"sync","fifo":true,"idle_expiry":"0s","max_message_size":"2KiB","max_messages":5,"max_size":"6kB",` +
 		`"move_to":"","overflow":"drop-oldest","prefetch":0,"priority":false,"publish_topic":"","receive_wait":"3s",` +
 		`"redelivery":{"after_timeout":false,"delay":"1s","max_delay":"1m","multiplier":2},"retention":"9h","retention_from":"send",` +
 		`"shards":[],"sqs_attributes":{"Policy":"{}"},"tags":{"team":"shop"},"visibility_timeout":"7s"}`
@@ -428,7 +428,7 @@ func TestCreateIsIdempotentUnlessSettingsDiffer(t *testing.T) {
 
 func TestFIFOByName(t *testing.T) {
 	n := start(t)
-	if q := n.create("q.fifo", ""); q.Kind != "fifo" || q.Settings["marks"] != "sync" {
+	if q := n.create("q.fifo", ""); q.Kind != "fifo" || q.Settings["delivery_records"] != "sync" {
 		t.Errorf("settings are %+v, want a FIFO queue", q.Settings)
 	}
 	n.wantError(400, "missing_group", "POST", admin.QueuePath("q.fifo")+"/messages", `{"messages":[{"body":"a"}]}`)

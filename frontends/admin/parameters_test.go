@@ -16,7 +16,7 @@ func TestOptionsWithoutEffectAreRejected(t *testing.T) {
 		{"invalid_argument", "POST", "queues/q.fifo/messages", `{"messages":[{"group":"g","dedup_id":"d","delay":"1s"}]}`},
 		{"invalid_argument", "POST", "queues/q/receive", `{"attempt_id":"a"}`},
 		{"invalid_argument", "POST", "queues/q/settle", `{"settlements":[{"receipt":"r","action":"delete","delay":"1s"}]}`},
-		{"invalid_settings", "PATCH", "queues/q.fifo", `{"marks":"async"}`},
+		{"invalid_settings", "PATCH", "queues/q.fifo", `{"delivery_records":"async"}`},
 		{"invalid_settings", "PATCH", "queues/q", `{"redelivery":{"multiplier":0.5}}`},
 		{"invalid_settings", "PATCH", "queues/q", `{"delay":"1s","unset":["delay"]}`},
 	} {

@@ -40,8 +40,8 @@ func checkKind(c core.QueueConfig) error {
 	switch {
 	case c.Kind == core.KindMemory:
 		return fmt.Errorf("%w: a memory queue belongs to a session and cannot be changed", core.ErrInvalidConfig)
-	case c.Kind == core.KindFIFO && c.Marks != core.MarksSync:
-		return fmt.Errorf("%w: marks must be sync for a FIFO queue", core.ErrInvalidConfig)
+	case c.Kind == core.KindFIFO && c.DeliveryRecords != core.DeliveryRecordsSync:
+		return fmt.Errorf("%w: delivery_records must be sync for a FIFO queue", core.ErrInvalidConfig)
 	case c.Kind != core.KindFIFO && (c.ContentDedup || c.DedupScope != core.DedupQueue):
 		return fmt.Errorf("%w: content_dedup and dedup_scope require a FIFO queue", core.ErrInvalidConfig)
 	}

@@ -175,7 +175,7 @@ func TestInvalidPolicyIsReportedWithFileAndLine(t *testing.T) {
 	for _, policy := range []string{
 		"delay: 1s", "match: a*", "match: a.#", "match: a, delay: 1h", "match: a, copy_to: [missing]",
 		"match: a, dead_letter: {queue: d}", "match: a, apply_to: [topics], fifo: true",
-		"match: /queue/a", "match: 'topic://a'", "match: ^a.*", "match: 'a,b'", "match: a, apply_to: [temporary], marks: sync",
+		"match: /queue/a", "match: 'topic://a'", "match: ^a.*", "match: 'a,b'", "match: a, apply_to: [temporary], delivery_records: sync",
 		"match: a, apply_to: [topics], content_dedup: true", "match: a, dead_letter: {queue: /queue/d, max_receives: 1}",
 	} {
 		noError(t, os.WriteFile(file, []byte("policies:\n  - match: b\n  - {"+policy+"}\n"), 0o600))

@@ -77,16 +77,16 @@ func TestConfiguredQueuesAreCreated(t *testing.T) {
 				SQSAttributes: map[string]string{"FifoThroughputLimit": "perMessageGroupId", "RedriveAllowPolicy": `{ "redrivePermission": "denyAll" }`},
 			},
 			{Name: "b.fifo", FIFO: new(true)},
-			{Name: "c", Marks: "sync"},
+			{Name: "c", DeliveryRecords: "sync"},
 			{Name: "d", Priority: new(true)},
 		}
 	}))
 	c, d := core.DefaultQueueConfig(core.KindStandard), core.DefaultQueueConfig(core.KindPriority)
-	c.Marks = core.MarksSync
+	c.DeliveryRecords = core.DeliveryRecordsSync
 	for name, want := range map[string]core.QueueConfig{
 		"a.fifo": {
 			Kind: core.KindFIFO, VisibilityTimeout: time.Minute, Delay: 2 * time.Second, ReceiveWait: 3 * time.Second,
-			MaxMessageBytes: 2048, MaxMessages: 5, MaxBytes: 6000, Overflow: core.OverflowDropOldest, Marks: core.MarksSync,
+			MaxMessageBytes: 2048, MaxMessages: 5, MaxBytes: 6000, Overflow: core.OverflowDropOldest, DeliveryRecords: core.DeliveryRecordsSync,
 			ContentDedup: true, DedupScope: core.DedupGroup, ExpiredToDLQ: true,
 			Redelivery: core.Redelivery{DeadLetterQueue: "b.fifo", MaxReceives: 7, InitialDelay: time.Second, Multiplier: 2.5, MaxDelay: time.Hour},
 			Tags:       map[string]string{"k": "v"},

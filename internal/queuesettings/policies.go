@@ -121,7 +121,7 @@ func (p *policy) checkScope() error {
 			if !p.appliesTo("queues", "standard") {
 				return fmt.Errorf("%s applies only to queues", key)
 			}
-		case "priority", "delay", "marks", "dead_letter":
+		case "priority", "delay", "delivery_records", "dead_letter":
 			if !p.appliesTo("queues", "standard", "topics", "durable") {
 				return fmt.Errorf("%s applies only to queues and durable subscriptions", key)
 			}
@@ -184,10 +184,10 @@ func (s *policySet) ChooseKind(q core.PolicyTarget, c *core.QueueConfig) {
 		switch {
 		case c.Kind != core.KindStandard || !p.matches(&q, c.Kind):
 		case !fifoDecided && p.FIFO != nil && *p.FIFO:
-			c.Kind, c.KindPolicy, c.Marks = core.KindFIFO, p.Match, core.MarksSync
+			c.Kind, c.KindPolicy, c.DeliveryRecords = core.KindFIFO, p.Match, core.DeliveryRecordsSync
 			if c.Defaults != nil {
 				c.Defaults = new(*c.Defaults)
-				c.Defaults.Marks = c.Marks
+				c.Defaults.DeliveryRecords = c.DeliveryRecords
 			}
 		case !priorityDecided && p.Priority != nil && *p.Priority:
 			c.Kind, c.KindPolicy = core.KindPriority, p.Match
@@ -251,7 +251,7 @@ func (p *policy) supply(f field, q *core.PolicyTarget, c *core.QueueConfig) (sui
 	switch f.key {
 	case "content_dedup", "dedup_scope":
 		suits = c.Kind == core.KindFIFO
-	case "marks":
+	case "delivery_records":
 		suits = stored && c.Kind != core.KindFIFO
 	case "delay":
 		suits = stored

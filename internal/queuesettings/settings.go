@@ -64,7 +64,7 @@ func engineFields(c *core.QueueConfig) map[string]any {
 		"overflow":                 enum{(*uint8)(&c.Overflow), overflow},
 		"content_dedup":            &c.ContentDedup,
 		"dedup_scope":              enum{(*uint8)(&c.DedupScope), []string{"queue", "group"}},
-		"marks":                    enum{(*uint8)(&c.Marks), []string{"async", "sync"}},
+		"delivery_records":         enum{(*uint8)(&c.DeliveryRecords), []string{"async", "sync"}},
 		"copy_to":                  &c.Routes.CopyTo,
 		"move_to":                  &c.Routes.MoveTo,
 		"publish_topic":            &c.Routes.PublishTopic,
