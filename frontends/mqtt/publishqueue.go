@@ -10,8 +10,8 @@ import (
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
 
-// maxGroupBytes is the length limit of an SQS message group ID.
-const maxGroupBytes = 128
+// maxFIFOGroupBytes is the length limit of an SQS message group ID.
+const maxFIFOGroupBytes = 128
 
 // targetQueue returns the queue that a PUBLISH to $queue/NAME sends to. It returns "" for any other topic, and for a
 // queue that clients may not use.
@@ -25,12 +25,13 @@ func (c *conn) targetQueue(topic string) string {
 // addressToQueue adapts a published message to the queue that it is sent to.
 //
 // A FIFO queue requires a message group and a deduplication ID, and MQTT has neither. The client ID serves as the group,
-// because MQTT keeps the messages of each publisher in order.
+// because MQTT keeps the messages of each publisher in order. Client IDs that differ only after maxFIFOGroupBytes
+// bytes share a group.
 func (c *conn) addressToQueue(queue string, m *core.Message) {
 	m.Delay = -1 // the queue's own delay applies
 	if strings.HasSuffix(queue, ".fifo") {
 		id := c.decoder.clientID
-		m.Group, m.DedupID = strings.ToValidUTF8(id[:min(len(id), maxGroupBytes)], ""), core.NewMessageID().String()
+		m.Group, m.DedupID = strings.ToValidUTF8(id[:min(len(id), maxFIFOGroupBytes)], ""), core.NewMessageID().String()
 	}
 }
 
