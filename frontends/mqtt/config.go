@@ -25,7 +25,7 @@ type Config struct {
 
 	SessionMessages int64  `yaml:"session_messages" min:"1000" max:"1000000000" doc:"Maximum number of messages stored for a persistent session or a new shared subscription group."`
 	SessionSize     int64  `yaml:"session_size" unit:"bytes" min:"1MiB" max:"1TiB" doc:"Maximum total size of the messages stored for a persistent session or a new shared subscription group."`
-	SessionOverflow string `yaml:"session_overflow" oneof:"reject|drop-oldest" doc:"Action when a persistent session is full (default drop-oldest): reject refuses any PUBLISH that matches the session (reason code 0x97); drop-oldest accepts it and drops the session's oldest messages."`
+	SessionOverflow string `yaml:"session_overflow" oneof:"reject|drop-oldest" doc:"Action when a persistent session is full: reject refuses any PUBLISH that matches the session (reason code 0x97); drop-oldest accepts it and drops the session's oldest messages."`
 }
 
 func defaultConfig() Config {
@@ -38,6 +38,7 @@ func defaultConfig() Config {
 		QueueSize:       16 << 20,
 		SessionMessages: 1_000_000,
 		SessionSize:     1 << 30,
+		SessionOverflow: "drop-oldest",
 	}
 }
 
@@ -52,12 +53,15 @@ func (c *Config) Validate() error {
 	return errors.Join(errs...)
 }
 
-// applySessionLimits sets the limits of a persistent session's queue.
-func (c *Config) applySessionLimits(q *core.QueueConfig) {
+// sessionQueueConfig returns the default settings of a persistent session's queue.
+func (c *Config) sessionQueueConfig() core.QueueConfig {
+	q := core.DefaultQueueConfig(core.KindStandard)
+	q.Retention = 0
 	q.MaxMessages, q.MaxBytes, q.Overflow = c.SessionMessages, c.SessionSize, core.OverflowDropOldest
 	if c.SessionOverflow == "reject" {
 		q.Overflow = core.OverflowReject
 	}
+	return q
 }
 
 // capExpiry limits a session expiry interval to the configured maximum.

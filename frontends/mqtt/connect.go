@@ -225,9 +225,6 @@ func (c *conn) resumeSubscriptions() error {
 	if err != nil || !hasQueue {
 		return err
 	}
-	if err := c.session.updateQueue(ctx); err != nil {
-		return err
-	}
 	if err := c.Client.ResumeBindings(ctx, state.Queue(c.session.key)); err != nil {
 		return err
 	}

@@ -17,9 +17,6 @@ const (
 	propFormat        = "mqtt.payloadFormat" // "1" if the payload is UTF-8
 	// propZeros records which MQTT properties the publisher sent with a zero value instead of omitting them. Its value
 	// is the bit set wire.Publish.Zeros, written as a single digit.
-	//
-	// A Payload Format Indicator of 0 is recorded here and not in propFormat, because older broker versions treat any
-	// value of propFormat as 1.
 	propZeros = "mqtt.zeroProperties"
 	// propRetained marks a retained message that was queued for a new subscription. Its value is that subscription's
 	// topic filter.

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/binary"
-	"encoding/json"
 	"math"
 	"slices"
 
@@ -58,7 +57,9 @@ func (s *session) open(user string, in *wire.Connect) (resumed bool, err error) 
 		}
 	}
 	s.record = state.Session{ClientID: s.id, Principal: user, Connected: true, Will: (*state.Will)(in.Will)}
-	s.record.HasGroups = in.Will != nil && len(s.client.Principal().Groups) > 0 || resumed && old.HasGroups
+	if in.Will != nil {
+		s.record.Groups = s.client.Principal().Groups
+	}
 	s.setExpiry(in.SessionExpiry)
 	if in.Version != wire.V5 && !in.Clean {
 		s.setExpiry(math.MaxUint32)
@@ -103,12 +104,6 @@ func (s *session) save() error {
 	return transact(context.Background(), s.client, func(tx *core.Tx) error {
 		if !s.hasRecord() {
 			return tx.DropRecord(state.Name(s.key))
-		}
-		if s.record.HasGroups {
-			groups, err := json.Marshal(s.client.Principal().Groups)
-			if err := cmp.Or(err, tx.PutRecord(state.Groups(s.key), groups)); err != nil {
-				return err
-			}
 		}
 		return tx.PutRecord(state.Name(s.key), s.record.Append(nil))
 	})
@@ -262,9 +257,8 @@ func (s *session) revoke(ctx context.Context, filter string) error {
 
 // declareQueue creates the queue of a persistent session if it does not exist.
 func (s *session) declareQueue(ctx context.Context) error {
-	cfg := core.DefaultQueueConfig(core.KindStandard)
-	cfg.Retention, cfg.InOrder, cfg.Charge = 0, true, core.ChargeNone
-	s.store.config.applySessionLimits(&cfg)
+	cfg := s.store.config.sessionQueueConfig()
+	cfg.InOrder, cfg.Charge = true, core.ChargeNone
 	if _, _, err := s.client.Declare(ctx, state.Queue(s.key), cfg); err != nil || s.record.HasQueue {
 		return err
 	}
@@ -273,25 +267,6 @@ func (s *session) declareQueue(ctx context.Context) error {
 	// subscribe again. Save the flag now, because the broker may crash before the client disconnects.
 	s.record.HasQueue = true
 	return s.save()
-}
-
-// updateQueue migrates a session's queue that an older broker version created. It changes the overflow policy from the
-// old default, "reject", to the current default, "drop-oldest". The new policy could drop messages that were stored
-// before the upgrade. updateQueue therefore does nothing while the queue holds messages from before this node became
-// the primary.
-func (s *session) updateQueue(ctx context.Context) error {
-	q, err := s.client.Queue(ctx, state.Queue(s.key))
-	if err != nil || !rejectsByOldDefault(&q) {
-		return err
-	}
-	if stats, err := s.client.Stats(ctx, q.Name); err != nil || stats.Messages > 0 && stats.OldestAt < s.store.startedAt {
-		return err
-	}
-	_, err = s.client.Configure(ctx, q.Name, func(cfg *core.QueueConfig) error {
-		cfg.Overflow = core.OverflowDropOldest
-		return nil
-	})
-	return err
 }
 
 // close takes the session offline:

@@ -3,7 +3,6 @@ package mqtt
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -148,9 +147,6 @@ func (s *sessionStore) saveOffline(ctx context.Context, rec *state.Session) erro
 			next.Will, err = nil, s.addWill(tx, rec)
 		}
 		if rec.Expiry == 0 {
-			if rec.HasGroups {
-				err = cmp.Or(err, tx.DropRecord(state.Groups(state.Key(rec.ClientID))))
-			}
 			return cmp.Or(err, tx.DropRecord(name))
 		}
 		return cmp.Or(err, tx.PutRecord(name, next.Append(nil)))
@@ -164,17 +160,7 @@ func (s *sessionStore) saveOffline(ctx context.Context, rec *state.Session) erro
 // addWill publishes the session's will as part of tx. It discards the will if the user may no longer publish to the
 // will's topic, or if an interceptor rejects the message or panics.
 func (s *sessionStore) addWill(tx *core.Tx, rec *state.Session) error {
-	var groups []string
-	if rec.HasGroups {
-		b, err := s.client.Record(context.Background(), state.Groups(state.Key(rec.ClientID)))
-		if b != nil {
-			err = json.Unmarshal(b, &groups)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	user := s.broker.Client(core.Principal{Name: rec.Principal, ClientID: rec.ClientID, Protocol: "mqtt", Groups: groups})
+	user := s.broker.Client(core.Principal{Name: rec.Principal, ClientID: rec.ClientID, Protocol: "mqtt", Groups: rec.Groups})
 	will := willPublish(rec)
 	will.SkipFull = true
 	err := tx.PublishTopicAs(user, will)
@@ -224,9 +210,6 @@ func (s *sessionStore) erase(ctx context.Context, rec *state.Session) error {
 		}
 	}
 	var names []string
-	if rec.HasGroups {
-		names = append(names, state.Groups(key))
-	}
 	for _, prefix := range []string{state.Replays(key), state.Out(key), state.In(key)} {
 		err := s.client.Records(ctx, prefix, "", func(name string, _ []byte) bool {
 			names = append(names, name)

@@ -59,13 +59,6 @@ func Queue(key string) string { return "mqtt/" + key }
 // Name returns the name of a session's record.
 func Name(key string) string { return Prefix + key }
 
-// Groups returns the name of the record that lists the ACL groups of the session's user, as a JSON array. The broker
-// needs the groups to check whether the user may publish the will.
-//
-// The groups are not stored in the main session record, because older broker versions would reject that record if it
-// had an extra field.
-func Groups(key string) string { return "mqtt/groups/" + key }
-
 // In returns the name prefix of the records that track a client's unfinished QoS 2 publishes. There is one record for
 // each packet ID that awaits PUBREL.
 func In(key string) string { return "mqtt/in/" + key + "/" }
@@ -107,12 +100,14 @@ type Session struct {
 	Deadline  int64 // expiry time in Unix milliseconds; 0 while connected
 	WillAt    int64 // time to publish the will, in Unix milliseconds; 0 while connected
 	Will      *Will
+	// Groups lists the user's ACL groups, which decide whether the will may be published. They are stored only if
+	// there is a will.
+	Groups []string
 	// Subs holds the shared subscriptions and most QoS 0 subscriptions. The session's other subscriptions are stored as
 	// bindings of its queue.
 	Subs []Sub
 	// HasQueue records that the session's queue was created. If the queue is later found missing, the session ends.
-	HasQueue  bool
-	HasGroups bool // the user's ACL groups are stored in a separate record; see [Groups]
+	HasQueue bool
 	// Sent lists the sequence numbers of the QoS 2 deliveries that awaited PUBREC when the record was written.
 	Sent []uint64
 }
@@ -159,10 +154,7 @@ type Sub struct {
 const (
 	flagConnected = 1 << iota
 	flagWill
-	flagSent
-	_ // reserved: used by prerelease versions
 	flagQueue
-	flagGroups
 )
 
 const (
@@ -179,7 +171,7 @@ const (
 
 // Append appends the binary form of s.
 func (s *Session) Append(b []byte) []byte {
-	b = append(b, version, flags(s.Connected, s.Will != nil, len(s.Sent) > 0, false, s.HasQueue, s.HasGroups))
+	b = append(b, version, flags(s.Connected, s.Will != nil, s.HasQueue))
 	b = appendString(b, s.ClientID)
 	b = appendString(b, s.Principal)
 	b = binary.AppendUvarint(b, uint64(s.Expiry))
@@ -187,17 +179,19 @@ func (s *Session) Append(b []byte) []byte {
 	b = binary.AppendUvarint(b, uint64(s.WillAt))
 	if s.Will != nil {
 		b = s.Will.append(b)
+		b = binary.AppendUvarint(b, uint64(len(s.Groups)))
+		for _, group := range s.Groups {
+			b = appendString(b, group)
+		}
 	}
 	b = binary.AppendUvarint(b, uint64(len(s.Subs)))
 	for i := range s.Subs {
 		b = appendString(b, s.Subs[i].Filter)
 		b = s.Subs[i].Append(b)
 	}
-	if len(s.Sent) > 0 {
-		b = binary.AppendUvarint(b, uint64(len(s.Sent)))
-		for _, seq := range s.Sent {
-			b = binary.AppendUvarint(b, seq)
-		}
+	b = binary.AppendUvarint(b, uint64(len(s.Sent)))
+	for _, seq := range s.Sent {
+		b = binary.AppendUvarint(b, seq)
 	}
 	return b
 }
@@ -231,11 +225,14 @@ func Decode(b []byte) (*Session, error) {
 		return nil, ErrCorrupt
 	}
 	f := r.byte()
-	s := &Session{Connected: f&flagConnected != 0, HasQueue: f&flagQueue != 0, HasGroups: f&flagGroups != 0}
+	s := &Session{Connected: f&flagConnected != 0, HasQueue: f&flagQueue != 0}
 	s.ClientID, s.Principal = r.string(), r.string()
 	s.Expiry, s.Deadline, s.WillAt = uint32(r.uvarint()), int64(r.uvarint()), int64(r.uvarint())
 	if f&flagWill != 0 {
 		s.Will = r.will()
+		for n := r.count(); n > 0; n-- {
+			s.Groups = append(s.Groups, r.string())
+		}
 	}
 	for n := r.count(); n > 0; n-- {
 		filter := r.string()
@@ -243,10 +240,8 @@ func Decode(b []byte) (*Session, error) {
 		sub.Filter = filter
 		s.Subs = append(s.Subs, sub)
 	}
-	if f&flagSent != 0 {
-		for n := r.count(); n > 0; n-- {
-			s.Sent = append(s.Sent, r.uvarint())
-		}
+	for n := r.count(); n > 0; n-- {
+		s.Sent = append(s.Sent, r.uvarint())
 	}
 	if r.bad || len(r.b) > 0 {
 		return nil, ErrCorrupt

@@ -14,8 +14,9 @@ func fullSession() *Session {
 			Topic: "t", Payload: []byte("x"), QoS: 2, Retain: true, Format: true, Delay: 3, Expiry: 4, ContentType: "c", ResponseTopic: "r",
 			Correlation: []byte{0, 1}, Users: [][2]string{{"a", "1"}, {"a", "2"}},
 		},
-		Subs: []Sub{{Filter: "f/#", QoS: 1, NoLocal: true, RetainPublished: true, ID: 268435455}, {Filter: "$share/g/t"}},
-		Sent: []uint64{1, 1<<60 + 5},
+		Groups: []string{"staff", ""},
+		Subs:   []Sub{{Filter: "f/#", QoS: 1, NoLocal: true, RetainPublished: true, ID: 268435455}, {Filter: "$share/g/t"}},
+		Sent:   []uint64{1, 1<<60 + 5},
 	}
 }
 
