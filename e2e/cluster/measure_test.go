@@ -19,7 +19,8 @@ import (
 	"github.com/leasemq/broker/e2e/history"
 )
 
-// The tests in this file are benchmarks that need an otherwise idle machine. See docs/failover.md.
+// The tests in this file are benchmarks that need an otherwise idle machine. See
+// docs/performance.md#measure-failover-time.
 
 const (
 	measureClients = 64

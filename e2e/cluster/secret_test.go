@@ -37,9 +37,9 @@ func TestClusterIsHealthyWithTwoSecrets(t *testing.T) {
 	awaitText(t, "used by a, w; accepted by a, b, w\n", tc.b.statusOutput)
 }
 
-// TestSecretRotation rotates the cluster secret under load, following docs/secret-rotation.md. Clients must make
-// progress while each node is down. This proves that the remaining nodes can work together at every step of the
-// rotation.
+// TestSecretRotation rotates the cluster secret under load, following docs/tls.md#rotate-the-cluster-secret.
+// Clients must make progress while each node is down. This proves that the remaining nodes can work together at every
+// step of the rotation.
 func TestSecretRotation(t *testing.T) {
 	requireSoak(t)
 	// Start on the oldest supported version, to check that the old and current versions derive the same credentials

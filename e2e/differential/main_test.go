@@ -32,8 +32,8 @@ func serveUntilCleanup(t *testing.T, listener string, server *servers.Server, er
 	return server.Addresses[listener]
 }
 
-// documentedDifferences parses the tables of a page in the docs directory. It uses only rows whose first cell is a
-// scenario name in backticks. The result maps each scenario name to the other cells of its row.
+// documentedDifferences parses the tables of a page in the docs directory whose first column is "Scenario". The result
+// maps each scenario name to the other cells of its row.
 func documentedDifferences(t *testing.T, page string) map[string][]string {
 	t.Helper()
 	text, err := os.ReadFile("../../docs/" + page)
@@ -41,8 +41,14 @@ func documentedDifferences(t *testing.T, page string) map[string][]string {
 		t.Fatal(err)
 	}
 	rows := map[string][]string{}
-	for _, m := range regexp.MustCompile("(?m)^\\| `([^`]+)` \\| (.+) \\|$").FindAllStringSubmatch(string(text), -1) {
-		rows[m[1]] = strings.Split(m[2], " | ")
+	row := regexp.MustCompile("(?m)^\\| `([^`]+)` \\| (.+) \\|$")
+	for block := range strings.SplitSeq(string(text), "\n\n") {
+		if !strings.HasPrefix(block, "| Scenario |") {
+			continue
+		}
+		for _, m := range row.FindAllStringSubmatch(block, -1) {
+			rows[m[1]] = strings.Split(m[2], " | ")
+		}
 	}
 	return rows
 }

@@ -3,7 +3,6 @@ package differential
 import (
 	"cmp"
 	"os"
-	"slices"
 	"strings"
 	"testing"
 
@@ -13,8 +12,8 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// TestSTOMP runs the scenarios in testdata/stomp.txt against three brokers and compares the results. The documentation
-// must list exactly the scenarios on which the brokers disagree, with each broker's result.
+// TestSTOMP runs the scenarios in testdata/stomp.txt against three brokers and compares the results. Each migration
+// guide must list exactly the scenarios on which its broker disagrees with LeaseMQ, with both results.
 func TestSTOMP(t *testing.T) {
 	script, err := os.ReadFile("testdata/stomp.txt")
 	if err != nil {
@@ -46,19 +45,22 @@ func TestSTOMP(t *testing.T) {
 		}
 	}
 	_ = group.Wait() // the goroutines report their own errors
-	documented := documentedDifferences(t, "stomp-differences.md")
-	for name, cells := range results {
-		if !slices.ContainsFunc(cells, func(cell string) bool { return cell != "-" && cell != cells[0] }) {
-			t.Logf("%s: %s", name, cells[0])
-			continue
+	for i, b := range brokers[1:] {
+		page := "migrating-from-" + b.name + ".md"
+		documented := documentedDifferences(t, page)
+		for name, cells := range results {
+			ours, theirs := cells[0], cells[i+1]
+			if theirs == "-" || theirs == ours {
+				continue
+			}
+			if row := documented[name]; len(row) != 3 || row[0] != ours || row[1] != theirs {
+				t.Errorf("the brokers disagree; add this table row to docs/%s and fill in the reason: | `%s` | %s | %s | REASON |", page, name, ours, theirs)
+			}
+			delete(documented, name)
 		}
-		if row := documented[name]; len(row) != len(cells)+1 || !slices.Equal(row[:len(cells)], cells) {
-			t.Errorf("the brokers disagree; add this table row to the documentation and fill in the reason: | `%s` | %s | REASON |", name, strings.Join(cells, " | "))
+		for name := range documented {
+			t.Errorf("docs/%s lists scenario %s as a difference between the brokers, but the test found no such difference", page, name)
 		}
-		delete(documented, name)
-	}
-	for name := range documented {
-		t.Errorf("the documentation lists scenario %s as a difference between the brokers, but the test found no such difference", name)
 	}
 }
 
