@@ -90,8 +90,8 @@ func (c *Conn) challenged(key core.ClaimKey, request string) bool {
 // Session returns a unique ID of the connection. The caller may hold the connection's lock.
 func (c *Conn) Session() string { return c.session }
 
-// publisherPrefix is the same for all frontends, because it is stored in the bindings of durable subscriptions.
-const publisherPrefix = "stomp:"
+// publisherPrefix names no frontend, because a client can resume a no-local durable subscription through another one.
+const publisherPrefix = "destination:"
 
 // Publisher returns the value for core.TopicPublish.From. The core uses it for no-local subscriptions, which must not
 // receive the client's own messages. The caller may hold the connection's lock.

@@ -7,8 +7,8 @@
 //  3. To send a message, call [Conn.Targets] and publish to each target. To consume, call [Conn.Subscribe].
 //  4. When the connection ends, release its core.Owner and then call [Conn.Release].
 //
-// The frontend's plugin must also return [ReservedQueuePrefixes] as a plugins.QueueReserver, call [QueueDefaults] as a
-// plugins.QueueDefaulter, and delegate the methods of plugins.SessionManager to its [Server].
+// The frontend's plugin must also return [ReservedQueuePrefixes] as a plugins.QueueReserver, and delegate the methods of
+// plugins.SessionManager to its [Server].
 //
 // # Locking
 //

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"slices"
 	"strings"
 
 	"github.com/leasemq/broker/core"
@@ -15,8 +14,8 @@ import (
 
 // Default limits of a durable subscription. The auto_create_queue settings override them.
 const (
-	DurableMessages = 1_000_000
-	DurableBytes    = 1 << 30
+	maxDurableMessages = 1_000_000
+	maxDurableBytes    = 1 << 30
 )
 
 // Target is a core queue or topic that a message is sent to. Exactly one of Queue and Topic is set.
@@ -118,7 +117,7 @@ func (c *Conn) QueueConfig(name string, bound bool, apply func(*core.QueueConfig
 	if bound {
 		// Limit the size of a subscription, so that it cannot fill the disk. When it is full, drop its oldest messages
 		// instead of blocking publishers.
-		cfg.MaxMessages, cfg.MaxBytes, cfg.Overflow = DurableMessages, DurableBytes, core.OverflowDropOldest
+		cfg.MaxMessages, cfg.MaxBytes, cfg.Overflow = maxDurableMessages, maxDurableBytes, core.OverflowDropOldest
 	}
 	cfg.SaveDefaults()
 	c.client.ApplyVirtualDefaults(name, &cfg)
@@ -140,7 +139,7 @@ func (c *Conn) QueueConfig(name string, bound bool, apply func(*core.QueueConfig
 // Any user who may read a topic can create a durable subscription to it. The defaults keep such a user from filling the
 // disk or making publishes fail: the queue has a size limit, and drops its oldest messages when it is full.
 func (c *Conn) configureDurable(name string, apply func(*core.QueueConfig) error, cfg *core.QueueConfig) error {
-	messages, bytes := cmp.Or(cfg.MaxMessages, DurableMessages), cmp.Or(cfg.MaxBytes, DurableBytes)
+	messages, bytes := cmp.Or(cfg.MaxMessages, maxDurableMessages), cmp.Or(cfg.MaxBytes, maxDurableBytes)
 	cfg.Charge, cfg.Overflow, cfg.MaxMessageBytes = core.ChargeSubscription, core.OverflowDropOldest, 0
 	cfg.MaxMessages, cfg.MaxBytes = messages, bytes
 	cfg.SaveDefaults()
@@ -150,9 +149,7 @@ func (c *Conn) configureDurable(name string, apply func(*core.QueueConfig) error
 	if c.user != "" {
 		SetAttribute(cfg, ownerAttribute, c.user)
 	}
-	if frontend := c.server.options.Name; frontend != defaultFrontend {
-		SetAttribute(cfg, frontendAttribute, frontend)
-	}
+	SetAttribute(cfg, frontendAttribute, c.server.options.Name)
 	cfg.MaxMessages, cfg.MaxBytes = cmp.Or(cfg.MaxMessages, messages), cmp.Or(cfg.MaxBytes, bytes)
 	if cfg.MaxMessages <= messages && cfg.MaxBytes <= bytes {
 		return nil
@@ -172,21 +169,6 @@ func SetAttribute(cfg *core.QueueConfig, name, value string) {
 		cfg.Attributes = make(map[string]string)
 	}
 	cfg.Attributes[name] = value
-}
-
-// QueueDefaults adds the default size limits to a durable subscription that has none because an older broker version
-// created it. The subscription keeps the overflow policy OverflowReject, so that the upgrade discards no messages. If
-// the subscription is already over a new limit, it keeps its messages and refuses new ones.
-func QueueDefaults(q *core.Queue) {
-	cfg := &q.Config
-	old := strings.HasPrefix(q.Name, DurablePrefix) && cfg.Defaults == nil && cfg.Overflow == core.OverflowReject
-	limitChosen := cfg.MaxMessages > 0 || cfg.MaxBytes > 0 ||
-		slices.Contains(cfg.Explicit, "max_messages") || slices.Contains(cfg.Explicit, "max_size")
-	if old && !limitChosen {
-		cfg.MaxMessages, cfg.MaxBytes = DurableMessages, DurableBytes
-		cfg.Defaults = new(core.DefaultQueueConfig(cfg.Kind))
-		cfg.Defaults.MaxMessages, cfg.Defaults.MaxBytes = DurableMessages, DurableBytes // policies may override these
-	}
 }
 
 // DeclareMemory creates a memory queue that is deleted when the connection ends. The optional apply function adds the

@@ -1,7 +1,6 @@
 package destination
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"net/url"
@@ -62,14 +61,12 @@ func (s *Server) Close() {
 	}
 }
 
-// Queue attributes. The names that mention STOMP are stored in existing queues, and apply to every frontend.
+// Queue attributes.
 const (
 	// AutoDeleteAttribute has the value "true" if the queue must be deleted when its last consumer leaves.
-	AutoDeleteAttribute = "stomp.auto-delete"
-	ownerAttribute      = "stomp.user" // the user who created a durable subscription
-	// frontendAttribute names the frontend that created a durable subscription. It is omitted for defaultFrontend.
-	frontendAttribute = "subscription.frontend"
-	defaultFrontend   = "stomp"
+	AutoDeleteAttribute = "destination.auto-delete"
+	ownerAttribute      = "destination.user"     // the user who created a durable subscription
+	frontendAttribute   = "destination.frontend" // the frontend that created a durable subscription
 )
 
 // DeleteIfAutoDelete deletes the queue if it has [AutoDeleteAttribute]. Call it when the queue has lost its last
@@ -110,7 +107,7 @@ func (s *Server) Sessions(ctx context.Context, after string, visit func(plugins.
 			} else if err != nil {
 				return err
 			}
-			if !s.lists(cmp.Or(q.Config.Attributes[frontendAttribute], defaultFrontend)) {
+			if !s.lists(q.Config.Attributes[frontendAttribute]) {
 				continue
 			}
 			subscribers, err := s.client.Claims().List(ctx, subscriberSpace+name)

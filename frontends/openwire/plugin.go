@@ -36,9 +36,6 @@ func (p *Plugin) Enabled() bool { return p.config.Listen != "" || p.config.TLSLi
 // ReservedQueuePrefixes returns the prefixes of internal queues for topic subscriptions and temporary destinations.
 func (*Plugin) ReservedQueuePrefixes() []string { return destination.ReservedQueuePrefixes() }
 
-// QueueDefaults implements [plugins.QueueDefaulter].
-func (*Plugin) QueueDefaults(q *core.Queue) { destination.QueueDefaults(q) }
-
 // Init implements [plugins.Plugin].
 func (p *Plugin) Init(host plugins.Host) error {
 	p.host = host

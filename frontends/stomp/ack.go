@@ -43,10 +43,9 @@ func parseAckID(text string) (id ackID, ok bool) {
 	return id, len(session) == sessionBytes && err == nil && err2 == nil
 }
 
-// parseMessageID parses the UUID at the start of a message-id header. It ignores any text after the UUID, because older
-// versions of the broker added a suffix.
+// parseMessageID parses the UUID in a message-id header.
 func parseMessageID(text string) (id core.MessageID, ok bool) {
-	if len(text) < 36 {
+	if len(text) != 36 {
 		return id, false
 	}
 	var digits [32]byte

@@ -8,7 +8,6 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/leasemq/broker/core"
 	dest "github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/plugins"
 )
@@ -31,9 +30,6 @@ func (p *Plugin) Config() any { return &p.config }
 
 // ReservedQueuePrefixes returns the prefixes of internal queues for topic subscriptions and temporary destinations.
 func (*Plugin) ReservedQueuePrefixes() []string { return dest.ReservedQueuePrefixes() }
-
-// QueueDefaults implements [plugins.QueueDefaulter].
-func (*Plugin) QueueDefaults(q *core.Queue) { dest.QueueDefaults(q) }
 
 // Sessions implements [plugins.SessionManager]. It lists the durable subscriptions.
 func (p *Plugin) Sessions(ctx context.Context, after string, visit func(plugins.Session) bool) error {

@@ -3,7 +3,6 @@ package stomp
 import (
 	"cmp"
 	"errors"
-	"strings"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
@@ -38,13 +37,8 @@ func wantsDurable(f *frame.Frame) bool {
 	return isTrue(f.Get("durable")) || isTrue(f.Get("persistent"))
 }
 
-// escapeTopic escapes a topic filter for use as one segment of a queue name.
-//
-// Older versions of the broker wrote a literal "+" or "#" in a topic as %2B or %23, and existing queues still have
-// those escapes in their names. escapeTopic writes the same escapes, so that clients still find those queues.
-func escapeTopic(filter string) string {
-	return dest.EscapeName(strings.NewReplacer("+", "%252B", "#", "%2523", "%23", "%2523").Replace(string(dest.AppendTopic(nil, filter))))
-}
+// escapeTopic escapes a topic filter for use as one segment of a queue name. Different filters give different results.
+func escapeTopic(filter string) string { return dest.EscapeName(dest.TopicName(filter).Text) }
 
 // openTopic subscribes to a topic.
 func (s *subscription) openTopic(f *frame.Frame, d destination) *fault {
