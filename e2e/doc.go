@@ -9,7 +9,6 @@
 //   - lint: repository layout, import rules, size limits and documentation links
 //   - mqttspec: conformance to the MQTT specifications
 //   - plugins: the plugin API
-//   - upgrade: data written by earlier revisions
 //
 // Package harness starts broker processes and provides protocol clients. Each broker listens on free ports and has its
 // own data directory. A test package that uses harness.Main builds the broker binary once, with cgo disabled as in a

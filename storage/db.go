@@ -18,12 +18,10 @@ import (
 
 // Errors returned by Open.
 var (
-	ErrLocked      = errors.New("directory is in use by another process or already open in this one")
-	ErrNewerFormat = errors.New("database was written by a newer version")
-	ErrOlderFormat = errors.New("database was written before the first release")
-	ErrForeign     = errors.New("directory contains another program's database")
-	ErrReplicated  = errors.New("database belongs to a cluster")
-	ErrStandalone  = errors.New("database belongs to a standalone node")
+	ErrLocked     = errors.New("directory is in use by another process or already open in this one")
+	ErrForeign    = errors.New("directory contains another program's database")
+	ErrReplicated = errors.New("database belongs to a cluster")
+	ErrStandalone = errors.New("database belongs to a standalone node")
 )
 
 // maxTerm is the highest possible term. The term is a counter that each Open increments, and it must fit in the top 24
@@ -85,14 +83,17 @@ var (
 // Open opens or creates the database in o.Dir. Each call starts a new term, whose number (Boot.Term) is durable on
 // return. If the process exits without calling Close, the next Open reports an unclean shutdown.
 //
-// Errors may wrap ErrLocked, ErrNewerFormat, ErrOlderFormat, ErrForeign, ErrReplicated, ErrStandalone or
-// change.ErrCorrupt.
+// Errors may wrap ErrLocked, ErrFormat, ErrForeign, ErrReplicated, ErrStandalone or change.ErrCorrupt.
 func Open(o Options) (*DB, change.Boot, error) {
 	o = o.withDefaults()
 	if err := o.check(); err != nil {
 		return nil, change.Boot{}, err
 	}
 	o.Dir = filepath.Clean(o.Dir)
+	// Check the format first: taking the lock writes a file, and opening Pebble rewrites the WAL and the manifest.
+	if err := checkDirFormat(o.FS, o.Dir); err != nil {
+		return nil, change.Boot{}, fmt.Errorf("open storage in %s: %w", o.Dir, err)
+	}
 	if err := makeDir(o.FS, o.Dir); err != nil {
 		return nil, change.Boot{}, fmt.Errorf("create data directory: %w", err)
 	}
@@ -240,16 +241,15 @@ func (d *DB) prepareFiles() error {
 	// purpose, because they can include bytes that were never fsynced.
 	d.guard.tracker.lengths, d.discardedBytes = in.synced, uint64(in.discardedBytes)
 	if in.manifest != "" && in.synced[0].num == 0 {
-		d.log.Warn("SYNCED file is missing or damaged; the store was only partly checked", "dir", d.opts.Dir,
-			"hint", "this is expected once after an upgrade")
+		d.log.Warn("SYNCED file is missing or damaged; the store was only partly checked", "dir", d.opts.Dir)
 	}
 	if d.watch.reserved, err = d.opts.freeReserve(); err != nil || in.manifest != "" {
 		return err
 	}
 	// This is a new store. Write Pebble's format version file now, so that even the first WAL uses the current format.
 	//
-	// Without that file, Pebble would write the first WAL in an older format. The older format does not record how much
-	// of the WAL has been fsynced, which makes damage harder to detect.
+	// Without that file, Pebble would write the first WAL in its default format, which does not record how much of
+	// the WAL has been fsynced, which makes damage harder to detect.
 	marker, _, err := atomicfs.LocateMarker(d.guard, d.opts.Dir, "format-version")
 	if err != nil {
 		return err
@@ -300,39 +300,6 @@ func (d *DB) boot() (change.Boot, error) {
 		return change.Boot{}, fmt.Errorf("begin term %d: %w", boot.Term, err)
 	}
 	return boot, b.Close()
-}
-
-// checkFormat reports whether the database is empty, and returns an error if its format is unsupported.
-func (d *DB) checkFormat() (fresh bool, err error) {
-	var version uint32
-	err = d.readMetadata(keyFormat, func(v []byte) (err error) {
-		// Decode only the format version number, because later versions may append fields.
-		if len(v) < 5 {
-			return fmt.Errorf("format record is too short (%d bytes): %w", len(v), change.ErrCorrupt)
-		}
-		version, err = decodeNumber(append([]byte{formatVersion}, v[1:5]...), "format record", formatVersion)
-		return err
-	})
-	switch {
-	case err != nil || version >= minFormatVersion && version <= FormatVersion:
-		return false, err
-	case version > FormatVersion:
-		return false, fmt.Errorf("%w: found format %d, but this binary supports up to %d", ErrNewerFormat, version, FormatVersion)
-	case version > 0:
-		return false, fmt.Errorf("%w: found format %d, but this binary requires %d or later", ErrOlderFormat, version, minFormatVersion)
-	}
-	it, err := d.pebble.NewIter(nil)
-	if err != nil {
-		return false, d.readError(err)
-	}
-	empty := !it.First()
-	if err := errors.Join(d.readError(it.Error()), it.Close()); err != nil {
-		return false, err
-	}
-	if !empty {
-		return false, ErrForeign
-	}
-	return true, nil
 }
 
 // readMetadata passes the value of a metadata key to the callback. It does nothing if the key is absent.

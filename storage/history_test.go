@@ -37,8 +37,7 @@ func TestHistoryKeepsTheLatestTransitions(t *testing.T) {
 	if err != nil || h.At != d.Applied() || !slices.Equal(h.Transitions, want[5:]) {
 		t.Errorf("History = %d transitions up to %+v, %v; want the last %d", len(h.Transitions), h.At, err, historySlots)
 	}
-	// History entries must not affect the digest. Older broker versions store no history, and a node that runs such a
-	// version must get the same digest for the same data.
+	// History entries must not affect the digest. They are node-local, so nodes with the same data can have different entries.
 	if _, sum, err := d.Digest(t.Context()); err != nil || sum != empty {
 		t.Errorf("the history changed the digest (error %v)", err)
 	}

@@ -38,7 +38,7 @@ type inspection struct {
 // a damaged record for the end of the file and ignores all later records. Pebble then deletes files that seem unused
 // but may still hold data.
 func inspect(fs vfs.FS, dir string) (in inspection, err error) {
-	if in.synced, err = readSynced(fs, dir); err == nil {
+	if in.synced, _, err = readSynced(fs, dir); err == nil {
 		err = in.check(fs, dir)
 	}
 	return in, err

@@ -244,7 +244,7 @@ func sweepImage(t *testing.T, image storeImage, isReplicated bool, messages int)
 }
 
 // Open must detect most damage even without the SYNCED file, which records how much data has been fsynced. That file
-// can be outdated after a power failure, and older broker versions do not write it.
+// can be outdated after a power failure, or be lost itself.
 func TestDamageIsRefusedWithoutSyncedFile(t *testing.T) {
 	o := onMem()
 	d := openForTest(t, o)
@@ -314,7 +314,7 @@ func TestDiscardedTailIsLoggedAndCounted(t *testing.T) {
 }
 
 // Open must not mistake an outdated SYNCED file for damage. The file records how much of each WAL was fsynced. It
-// becomes outdated after a downgrade, because older broker versions do not maintain it.
+// becomes outdated if updates to it fail.
 func TestOutdatedSyncedFileIsAccepted(t *testing.T) {
 	o := onMem()
 	var outdated []byte

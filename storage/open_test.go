@@ -179,33 +179,6 @@ func TestPositionAndTimeSurviveReopen(t *testing.T) {
 	}
 }
 
-func TestUnknownFormatIsRefusedAndLeftAlone(t *testing.T) {
-	for _, c := range []struct {
-		format   uint32
-		err      error
-		wantText string
-	}{
-		{FormatVersion + 1, ErrNewerFormat, "found format 6, but this binary supports up to 5"},
-		{minFormatVersion - 1, ErrOlderFormat, "found format 4, but this binary requires 5 or later"},
-	} {
-		fs := vfs.NewMem()
-		d, _ := mustOpen(t, Options{FS: fs})
-		v := append(appendNumber(nil, 2, c.format), "more that a later version may say"...)
-		if err := d.pebble.Set([]byte(keyFormat), v, pebble.Sync); err != nil {
-			t.Fatal(err)
-		}
-		if err := d.Close(); err != nil {
-			t.Fatal(err)
-		}
-		for range 2 {
-			_, _, err := Open(Options{FS: fs, Dir: "data", Logger: quiet()})
-			if !errors.Is(err, c.err) || !strings.Contains(err.Error(), c.wantText) {
-				t.Errorf("Open with format %d returned the wrong error: %v", c.format, err)
-			}
-		}
-	}
-}
-
 func TestForeignDatabaseIsRefused(t *testing.T) {
 	fs := vfs.NewMem()
 	p, err := pebble.Open("data", &pebble.Options{FS: fs, Logger: pebbleLogger{log: quiet()}})

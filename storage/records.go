@@ -17,10 +17,10 @@ import (
 //
 // This file has its own reader for that format, because Pebble's reader cannot continue after a damaged chunk.
 const (
-	recordBlockBytes     = 32 << 10
-	manifestHeaderBytes  = 7  // header of chunk types 1-4: 4-byte checksum, 2-byte length, 1-byte type
-	legacyWALHeaderBytes = 11 // header of chunk types 5-8: adds the WAL's 4-byte file number
-	walHeaderBytes       = 19 // header of chunk types 9-12: also adds the WAL's 8-byte fsynced length
+	recordBlockBytes      = 32 << 10
+	manifestHeaderBytes   = 7  // header of chunk types 1-4: 4-byte checksum, 2-byte length, 1-byte type
+	recyclableHeaderBytes = 11 // header of chunk types 5-8: adds the WAL's 4-byte file number
+	walHeaderBytes        = 19 // header of chunk types 9-12: also adds the WAL's 8-byte fsynced length
 )
 
 // logRecord is an intact record of a Pebble file. In a WAL, it holds a batch of writes. In a manifest, it describes a
@@ -136,7 +136,7 @@ func (s *recordScanner) readChunk(b []byte, offset int64) int {
 	}
 	// Each header format has four chunk types: a whole record, and the first, middle and last part of one.
 	const whole, first, last = 0, 1, 3
-	header := [...]int{manifestHeaderBytes, legacyWALHeaderBytes, walHeaderBytes}[(b[6]-1)/4]
+	header := [...]int{manifestHeaderBytes, recyclableHeaderBytes, walHeaderBytes}[(b[6]-1)/4]
 	part, size := (b[6]-1)%4, header+int(binary.LittleEndian.Uint16(b[4:]))
 	if (header == manifestHeaderBytes) != (s.walNum == nil) {
 		return 0
@@ -160,7 +160,7 @@ func (s *recordScanner) readChunk(b []byte, offset int64) int {
 	if starts {
 		s.record, s.inRecord = logRecord{data: s.record.data[:0], offset: offset, afterGap: s.gap}, true
 		if header == walHeaderBytes {
-			s.record.syncOffset = int64(binary.LittleEndian.Uint64(b[legacyWALHeaderBytes:]))
+			s.record.syncOffset = int64(binary.LittleEndian.Uint64(b[recyclableHeaderBytes:]))
 		}
 	}
 	if s.inRecord {

@@ -12,7 +12,7 @@ import (
 
 // writeRecords encodes records with Pebble's writers. The format is one of:
 //   - 0: a manifest
-//   - 1: a WAL in the older format
+//   - 1: a WAL in Pebble's recyclable format
 //   - 2: a WAL whose records also say how much of the file has been fsynced
 func writeRecords(t *testing.T, format uint8, records [][]byte) (file []byte, walNum uint64) {
 	var buf bytes.Buffer

@@ -21,7 +21,6 @@ import (
 // FORMAT.md describes the layout.
 const (
 	syncedName       = "SYNCED"
-	syncedVersion    = 1
 	syncedBytes      = 512 // fits in one disk sector, so a power failure cannot leave it half written
 	syncedEntryBytes = 24
 )
@@ -58,29 +57,32 @@ func (l *syncedLengths) find(num uint64) syncedLength {
 
 func (l *syncedLengths) encode(buf *[syncedBytes]byte) []byte {
 	le := binary.LittleEndian
-	b := le.AppendUint32(buf[:0], syncedVersion)
+	b := le.AppendUint32(buf[:0], FormatVersion)
 	for _, e := range l {
 		b = le.AppendUint64(le.AppendUint64(le.AppendUint64(b, e.num), uint64(e.length)), uint64(e.recycled))
 	}
 	return le.AppendUint32(b, maskedCRC(b))
 }
 
-// readSynced returns the durable file lengths recorded in dir's SYNCED file. If that file is missing or damaged, all
-// entries are zero.
-func readSynced(fs vfs.FS, dir string) (l syncedLengths, err error) {
+// readSynced returns the durable file lengths and the format version that dir's SYNCED file records. If that file is
+// missing or damaged, both are zero. The lengths are also zero if the version is not FormatVersion.
+func readSynced(fs vfs.FS, dir string) (l syncedLengths, version uint32, err error) {
 	b, err := readWholeFile(fs, fs.PathJoin(dir, syncedName))
 	if isUnreadable(err) {
-		return l, nil
+		return l, 0, nil
 	}
 	le := binary.LittleEndian
-	if len(b) != syncedBytes || le.Uint32(b) != syncedVersion || le.Uint32(b[len(b)-4:]) != maskedCRC(b[:len(b)-4]) {
-		return l, err
+	if len(b) != syncedBytes || le.Uint32(b[len(b)-4:]) != maskedCRC(b[:len(b)-4]) {
+		return l, 0, err
+	}
+	if version = le.Uint32(b); version != FormatVersion {
+		return l, version, err
 	}
 	for i := range l {
 		e := b[4+i*syncedEntryBytes:]
 		l[i] = syncedLength{le.Uint64(e), int64(le.Uint64(e[8:])), int64(le.Uint64(e[16:]))}
 	}
-	return l, err
+	return l, version, err
 }
 
 func readWholeFile(fs vfs.FS, path string) ([]byte, error) {

@@ -7,13 +7,6 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// FormatVersion is the version of the format in FORMAT.md. Open accepts versions from minFormatVersion to
-// FormatVersion. Older versions were never released.
-const (
-	FormatVersion    = 5
-	minFormatVersion = 5
-)
-
 // Every value starts with a version byte. The core defines the versions of message, queue, lane and
 // deduplication records.
 const (

@@ -21,13 +21,17 @@ import (
 )
 
 // Verify checks the manifest, the WAL and every table block of the closed database in dir, without modifying
-// it. The error wraps change.ErrCorrupt if the database is damaged, and ErrLocked if another process uses it.
+// it. The error wraps change.ErrCorrupt if the database is damaged, ErrFormat if it has another format, and
+// ErrLocked if another process uses it.
 func Verify(ctx context.Context, dir string) error {
 	lock, err := LockForReading(dir)
 	if err != nil {
 		return err
 	}
 	defer lock.Close()
+	if err := CheckFormat(dir); err != nil {
+		return err
+	}
 	_, err = verifyDir(vfs.Default, dir, func(int) error { return ctx.Err() })
 	return err
 }
@@ -50,17 +54,25 @@ type unlockedFS struct{ vfs.FS }
 
 func (unlockedFS) Lock(string) (io.Closer, error) { return io.NopCloser(nil), nil }
 
-// verifyDir checks a closed database for damage and returns the names of the table files that it uses.
-func verifyDir(fs vfs.FS, dir string, pace func(bytes int) error) ([]string, error) {
+// openReadOnly inspects a closed database and opens it without writing to dir. The WAL is replayed only in memory.
+func openReadOnly(fs vfs.FS, dir string) (*pebble.DB, error) {
 	if _, err := inspect(fs, dir); err != nil {
 		return nil, err
 	}
 	o := Options{Profile: Profile{MemTableBytes: 4 << 20, MaxMemTables: 2, CacheBytes: 1 << 20}}
 	p := o.pebbleOptions()
 	p.ReadOnly, p.FS, p.Logger = true, unlockedFS{fs}, pebbleLogger{log: slog.New(slog.DiscardHandler)}
+	// By default, Pebble treats a damaged block as fatal. With a handler, only the read fails.
+	p.EventListener = &pebble.EventListener{DataCorruption: func(pebble.DataCorruptionInfo) {}}
 	db, err := pebble.Open(dir, p)
+	return db, openError(err)
+}
+
+// verifyDir checks a closed database for damage and returns the names of the table files that it uses.
+func verifyDir(fs vfs.FS, dir string, pace func(bytes int) error) ([]string, error) {
+	db, err := openReadOnly(fs, dir)
 	if err != nil {
-		return nil, openError(err)
+		return nil, err
 	}
 	tables, err := liveTables(db)
 	return tables, errors.Join(err, verifyTables(db, fs, dir, pace), db.Close())

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
 	"errors"
@@ -27,6 +28,9 @@ const logRateVariable = "LEASEMQ_TEST_LOG_RATE"
 // openReplica prepares the node to join its cluster. It does not wait for peers.
 func (n *Node) openReplica() error {
 	c, dir := n.config.Cluster, n.config.Node.Data
+	if err := checkFormat(dir); err != nil {
+		return err
+	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
@@ -143,7 +147,7 @@ func adminError(err error) error {
 // Adopt copies a stopped standalone broker's data directory to a new directory for a cluster node; see
 // [replica.Adopt]. The source remains usable. Within one file system, the copy consists mostly of hard links.
 func Adopt(from, to string, log *slog.Logger) error {
-	if err := replica.CheckStandalone(from); err != nil {
+	if err := cmp.Or(checkFormat(from), replica.CheckStandalone(from)); err != nil {
 		return err
 	}
 	if !hasStore(from) {

@@ -37,6 +37,9 @@ func withStoppedStore(dir string, use func(store, log string) error) error {
 		return err
 	}
 	defer lock.Close()
+	if err := checkFormat(dir); err != nil {
+		return err
+	}
 	// A damaged store may have lost some of its files. Treat dir as a store if it has a Pebble manifest, a table file
 	// or a write-ahead log.
 	for _, pattern := range []string{"MANIFEST-*", "[0-9]*.sst", "[0-9]*.log"} {

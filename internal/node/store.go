@@ -67,10 +67,17 @@ func newStore(c configs.Config, log *slog.Logger, edit func(*storage.Options)) *
 	return s
 }
 
+// checkFormat returns an error if dir holds a store of another format, either directly or as a cluster node's data
+// directory does. Call it before anything writes to dir.
+func checkFormat(dir string) error {
+	store, _ := replica.Paths(dir)
+	return cmp.Or(storage.CheckFormat(dir), storage.CheckFormat(store))
+}
+
 func (s *store) openStandalone() (core.Boot, error) {
 	o := s.options
 	if !o.Memory {
-		if err := cmp.Or(replica.CheckStandalone(o.Dir), checkShardFile(o.Dir, core.HomeShard)); err != nil {
+		if err := cmp.Or(checkFormat(o.Dir), replica.CheckStandalone(o.Dir), checkShardFile(o.Dir, core.HomeShard)); err != nil {
 			return core.Boot{}, err
 		}
 		warnOfNestedStore(o.Dir, o.Logger)

@@ -1,0 +1,100 @@
+package storage
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
+)
+
+// FormatVersion is the version of the format in FORMAT.md. This package reads no other version.
+const FormatVersion = 6
+
+// ErrFormat means that a store has an earlier or a newer format than FormatVersion. Such a store is not damaged, and
+// may be the only copy of its data, so the caller must not replace it.
+var ErrFormat = errors.New("unsupported storage format")
+
+// CheckFormat returns an error that wraps ErrFormat if dir holds a store of another format. It writes nothing, not even
+// a lock file. It returns nil if there is no store, or if the store is too damaged to show its format.
+//
+// Open and Verify make this check themselves. Call CheckFormat before any other step that writes to or near the store.
+func CheckFormat(dir string) error {
+	if err := checkDirFormat(vfs.Default, dir); err != nil {
+		return fmt.Errorf("%s: %w", dir, err)
+	}
+	return nil
+}
+
+// checkDirFormat implements CheckFormat. It refuses a store only if a version number with a valid checksum says so, and
+// never because something is missing. Errors are left to the caller's next step, which reads the same files.
+//
+// A store records its version twice. The SYNCED file is cheap to read, and readable even if Pebble cannot open the
+// store. The format record requires reading the WAL, but is always present.
+func checkDirFormat(fs vfs.FS, dir string) error {
+	_, version, _ := readSynced(fs, dir)
+	if version == FormatVersion {
+		return nil
+	}
+	if db, err := openReadOnly(fs, dir); err == nil {
+		defer db.Close()
+		if recorded, err := readFormat(db); err == nil && recorded != 0 {
+			version = recorded
+		}
+	}
+	return checkVersion(version)
+}
+
+// checkVersion returns an error unless version is FormatVersion or 0, which means unknown.
+func checkVersion(version uint32) error {
+	switch {
+	case version > FormatVersion:
+		return fmt.Errorf("%w: a newer version of the broker wrote this data in format %d, and this version reads only format %d; "+
+			"run the newer version, or use another data directory", ErrFormat, version, FormatVersion)
+	case version != 0 && version < FormatVersion:
+		return fmt.Errorf("%w: an earlier version of the broker wrote this data, and this version reads only format %d; "+
+			"use an empty data directory, and run the earlier version to consume any messages that you still need", ErrFormat, FormatVersion)
+	}
+	return nil
+}
+
+// readFormat returns the version in the format record, or 0 if there is no such record.
+func readFormat(db *pebble.DB) (uint32, error) {
+	v, closer, err := db.Get([]byte(keyFormat))
+	if errors.Is(err, pebble.ErrNotFound) {
+		return 0, nil
+	}
+	if err != nil {
+		return 0, err
+	}
+	defer closer.Close()
+	// Decode only the version number, because later versions may append fields.
+	if len(v) < 5 {
+		return 0, corruptf("format record is too short (%d bytes)", len(v))
+	}
+	return binary.BigEndian.Uint32(v[1:]), nil
+}
+
+// checkFormat reports whether the open database is empty. It returns an error if its format is unsupported.
+func (d *DB) checkFormat() (fresh bool, err error) {
+	version, err := readFormat(d.pebble)
+	if err != nil {
+		return false, d.readError(err)
+	}
+	if version != 0 {
+		return false, checkVersion(version)
+	}
+	it, err := d.pebble.NewIter(nil)
+	if err != nil {
+		return false, d.readError(err)
+	}
+	empty := !it.First()
+	if err := errors.Join(d.readError(it.Error()), it.Close()); err != nil {
+		return false, err
+	}
+	if !empty {
+		return false, ErrForeign
+	}
+	return true, nil
+}
