@@ -76,17 +76,18 @@ func TestPagesMentionedInSourcesExist(t *testing.T) {
 	}
 }
 
-func TestTestsNamedInTheArchitectureExist(t *testing.T) {
+func TestListedShardingTestsExist(t *testing.T) {
+	const page = "cluster/router/TESTS.md"
 	var sources strings.Builder
 	for _, file := range findFiles(t, ".go") {
 		if strings.HasSuffix(file, "_test.go") {
 			sources.WriteString(readFile(t, file))
 		}
 	}
-	names := regexp.MustCompile(`\bTest[A-Z]\w+`).FindAllString(readFile(t, "docs/architecture.md"), -1)
+	names := regexp.MustCompile(`\bTest[A-Z]\w+`).FindAllString(readFile(t, page), -1)
 	for _, name := range names {
 		if !strings.Contains(sources.String(), "\nfunc "+name+"(") {
-			t.Errorf("docs/architecture.md names the missing test %s", name)
+			t.Errorf("%s names the missing test %s", page, name)
 		}
 	}
 	if len(names) == 0 {
