@@ -5,9 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"sync"
-	"time"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // stopError marks an error that stops the member instead of being retried.
@@ -92,7 +92,7 @@ func (m *Member) tail(ctx context.Context) error {
 			return nil
 		}
 		m.retryLog.Warn("cannot follow the replication log, retrying", "error", err)
-		m.pause(tailing, m.o.Lease/retryDivisor)
+		wait.For(tailing.Done(), m.o.Lease/retryDivisor)
 	}
 }
 
@@ -161,14 +161,4 @@ func (m *Member) apply(e Entry, own *pending) (s Step, err error) {
 		return s, m.loadCover()
 	}
 	return s, nil
-}
-
-// pause sleeps for d or until ctx ends.
-func (m *Member) pause(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-ctx.Done():
-	}
 }

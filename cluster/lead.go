@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // moveLeaderInterval is how often the primary checks which node leads the log.
@@ -311,7 +312,7 @@ func (m *Member) vacate(l *Lease, body Epoch) error {
 // handOverIfDegraded hands over to a healthy, in-sync standby if this node becomes degraded. It runs until
 // ctx ends.
 func (m *Member) handOverIfDegraded(ctx context.Context) {
-	for m.pause(ctx, m.o.Lease); ctx.Err() == nil; m.pause(ctx, m.o.Lease) {
+	for wait.For(ctx.Done(), m.o.Lease) {
 		if !m.degraded() {
 			continue
 		}
@@ -374,7 +375,7 @@ func (m *Member) moveLeader(ctx context.Context, l *Lease, mover LeaderMover, fr
 	l.sendMu.lock()
 	defer l.sendMu.unlock()
 	for !l.idle() {
-		if m.pause(ctx, time.Millisecond); ctx.Err() != nil {
+		if !wait.For(ctx.Done(), time.Millisecond) {
 			return ctx.Err()
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/internal/connlimit"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // MaxDrain is the time that a frontend has to finish its requests and close its connections at shutdown. It is one
@@ -126,7 +127,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 		}
 		pause = min(max(2*pause, minAcceptPause), maxAcceptPause)
 		l.log.Warn("accept failed", "address", l.inner.Addr().String(), "error", err, "retry_in", pause)
-		if !l.pause(pause) {
+		if !wait.For(l.done, pause) {
 			return nil, net.ErrClosed
 		}
 	}
@@ -138,17 +139,6 @@ func isTemporary(err error) bool {
 	// exactly those worth retrying, such as EMFILE, ENFILE and ECONNABORTED. net/http relies on it too.
 	var t interface{ Temporary() bool }
 	return errors.As(err, &t) && t.Temporary()
-}
-
-func (l *Listener) pause(d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-l.done:
-		return false
-	}
 }
 
 // admit tracks a newly accepted connection. If a limit is reached or the Listener is closed, admit refuses

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // pebbleLogger adapts slog to pebble.Logger.
@@ -105,6 +107,6 @@ func (d *DB) backgroundError(err error) {
 	// call stack shows whether this error came from the collector. Sleeping is safe, because the collector holds no
 	// lock.
 	if strings.Contains(string(debug.Stack()), ".scanReadStateTableStats") {
-		d.guard.pause(spaceRetryDelay)
+		wait.For(d.guard.closed, spaceRetryDelay)
 	}
 }

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // guardFS wraps the file system to intercept errors that would make Pebble panic or exit. See "Failures" in
@@ -96,19 +98,7 @@ func (g *guardFS) retry(kind fileKind, name string, err error) bool {
 		g.log.Warn("storage is waiting for disk space or file descriptors", "file", name, "error", err.Error())
 	}
 	g.onExhausted(err)
-	return g.pause(spaceRetryDelay)
-}
-
-// pause sleeps for the given delay. It returns false early if the database is closed.
-func (g *guardFS) pause(delay time.Duration) bool {
-	t := time.NewTimer(delay)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-g.closed:
-		return false
-	}
+	return wait.For(g.closed, spaceRetryDelay)
 }
 
 // pauseUntilFlush waits until a flush succeeds or the time limit expires.

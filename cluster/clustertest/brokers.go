@@ -7,6 +7,7 @@ import (
 
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // broadcast returns the function with which node i sends progress reports to the other nodes. The simulated network
@@ -40,7 +41,7 @@ func (c *Conn) isPartitioned() bool {
 // if n's process p ends before the copy is made. It returns cluster.ErrDiverged if n has changes that the other node
 // lacks.
 func (w *simulation) restoreSnapshot(ctx context.Context, n *node, p process) (bool, error) {
-	for sleep(ctx, w.between(lease/20, lease/2)) == nil && p.gate.Pass() == nil {
+	for wait.Sleep(ctx, w.between(lease/20, lease/2)) == nil && p.gate.Pass() == nil {
 		for _, other := range w.nodes {
 			from := w.processOf(other)
 			at := from.store.Applied().Seq

@@ -10,6 +10,7 @@ import (
 
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // client simulates the broker's core on the primary. It reads the node's store, and submits changes that depend on the
@@ -30,7 +31,7 @@ type client struct {
 func (c *client) run(ctx context.Context) error {
 	defer c.pending.Wait()
 	for {
-		if sleep(ctx, c.world.between(opInterval/2, 3*opInterval/2)) != nil || c.gate.Pass() != nil {
+		if wait.Sleep(ctx, c.world.between(opInterval/2, 3*opInterval/2)) != nil || c.gate.Pass() != nil {
 			return nil
 		}
 		if c.world.intN(4) == 0 {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // Faults holds the probability of each fault per request, in percent.
@@ -401,28 +402,13 @@ func (c *Conn) roundTrip(ctx context.Context) error {
 	if lost {
 		delay = s.Timeout
 	}
-	if err := sleep(ctx, delay); err != nil {
+	if err := wait.Sleep(ctx, delay); err != nil {
 		return err
 	}
 	if lost {
 		return cluster.ErrUnknown
 	}
 	return c.gate.Pass()
-}
-
-// sleep waits for d or until ctx ends.
-func sleep(ctx context.Context, d time.Duration) error {
-	if d <= 0 {
-		return ctx.Err()
-	}
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }
 
 // Read implements cluster.Log.
@@ -475,12 +461,12 @@ func (c *Conn) Tail(ctx context.Context, from uint64, visit func(cluster.Entry) 
 		if err := c.gate.Pass(); err != nil {
 			return err
 		}
-		e, wait, err := c.at(from)
+		e, delay, err := c.at(from)
 		if err != nil {
 			return err
 		}
-		if wait > 0 {
-			if err := sleep(ctx, wait); err != nil {
+		if delay > 0 {
+			if err := wait.Sleep(ctx, delay); err != nil {
 				return err
 			}
 			if err := c.gate.Pass(); err != nil {
@@ -495,7 +481,7 @@ func (c *Conn) Tail(ctx context.Context, from uint64, visit func(cluster.Entry) 
 				return err
 			}
 			from++
-		case wait <= 0:
+		case delay <= 0:
 			select {
 			case <-c.appended:
 			case <-ctx.Done():

@@ -9,6 +9,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // Retry backoff limits.
@@ -54,21 +56,9 @@ func serve(ctx context.Context, ln net.Listener, log *slog.Logger, handle func(c
 		}
 		pause = min(max(2*pause, minPause), maxPause)
 		log.Warn("accept failed", "address", ln.Addr().String(), "error", err, "retry_in", pause)
-		if !sleep(ctx, pause) {
+		if !wait.For(ctx.Done(), pause) {
 			return nil
 		}
-	}
-}
-
-// sleep waits for d and returns false if ctx ends first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/internal/connlimit"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 const (
@@ -38,7 +39,7 @@ func OfferTunnel(ctx context.Context, address string, config *tls.Config, open f
 	for ctx.Err() == nil {
 		remote, err := dialer.DialContext(ctx, "tcp", address)
 		if err != nil {
-			sleep(ctx, tunnelRetry)
+			wait.For(ctx.Done(), tunnelRetry)
 			continue
 		}
 		connCtx, hangUp := context.WithCancel(ctx)
@@ -49,7 +50,7 @@ func OfferTunnel(ctx context.Context, address string, config *tls.Config, open f
 		}
 		if err != nil {
 			hangUp()
-			sleep(ctx, tunnelRetry)
+			wait.For(ctx.Done(), tunnelRetry)
 			continue
 		}
 		context.AfterFunc(connCtx, func() { _ = local.Close() })

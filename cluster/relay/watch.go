@@ -7,6 +7,8 @@ import (
 	"io"
 	"net"
 	"time"
+
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // watchListener is the listener name that identifies a watch connection. A standby keeps this idle connection open to
@@ -66,13 +68,13 @@ func (f *Forwarder) watchTerm(ctx context.Context, e *term, suspect func(epoch u
 			}
 			// Pause before redialing. A dying process closes its sockets one by one, so its listener may still be open.
 			// The pause also limits the rate of redials.
-			sleep(ctx, minPause)
+			wait.For(ctx.Done(), minPause)
 			if link, err = f.dialWatch(ctx, e, redialTimeout); err != nil {
 				suspect(e.primary.Epoch)
 				f.log.Info("the primary appears to have crashed", "primary", e.primary.Node, "error", err)
 			}
 		}
-		if !sleep(ctx, pause) {
+		if !wait.For(ctx.Done(), pause) {
 			return
 		}
 	}

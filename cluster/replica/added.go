@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker/cluster/internal/identity"
 	"github.com/leasemq/broker/cluster/internal/jetstream"
 	"github.com/leasemq/broker/cluster/relay"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // An added broker reaches the log through a connection to one log member. If nothing arrives on that connection for too
@@ -82,7 +83,7 @@ func (l *logClient) connectAdded(ctx context.Context, id *identity.Identity) err
 			l.opts.Host.Shutdown()
 		}
 	})
-	for sleep(ctx, retryInterval) {
+	for wait.For(ctx.Done(), retryInterval) {
 		if l.conn, err = jetstream.ConnectRemote(tunnels, tunnels.Silence); err == nil {
 			return nil
 		}

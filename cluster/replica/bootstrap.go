@@ -10,6 +10,7 @@ import (
 
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // awaitBootstrap makes a node with an empty store wait until it is safe to follow the log.
@@ -46,7 +47,7 @@ func (r *Replica) awaitBootstrap(ctx context.Context) error {
 			r.activity.Store("the log may be empty: waiting for " + pending + " to report any existing data")
 			logged = pending
 		}
-		if !sleep(ctx, retryInterval) {
+		if !wait.For(ctx.Done(), retryInterval) {
 			return ctx.Err()
 		}
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/leasemq/broker/cluster/internal/jetstream"
 	"github.com/leasemq/broker/cluster/internal/peers"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // monitorInterval is how often a node refreshes its cached cluster status. The readiness check and the metrics read
@@ -50,7 +51,7 @@ func (r *Replica) monitor(ctx context.Context) error {
 			r.members.announceFault(fault)
 		}
 		previous = fault
-		if !sleep(ctx, time.Until(next)) || ctx.Err() != nil {
+		if !wait.For(ctx.Done(), time.Until(next)) {
 			return nil
 		}
 	}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/leasemq/broker/cluster/internal/identity"
 	"github.com/leasemq/broker/cluster/internal/jetstream"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 const (
@@ -92,7 +93,7 @@ func (l *logClient) connectExternal(ctx context.Context) (err error) {
 			if first {
 				l.opts.Logger.Warn("connecting to NATS failed; retrying", "error", err)
 			}
-			if !sleep(ctx, retryInterval) {
+			if !wait.For(ctx.Done(), retryInterval) {
 				return nil, ctx.Err()
 			}
 		}
@@ -219,7 +220,7 @@ func (l *logClient) stepDown(request func()) {
 		case first:
 			request()
 		}
-		sleep(ctx, stepDownPollInterval)
+		wait.For(ctx.Done(), stepDownPollInterval)
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/cluster/internal/identity"
 	"github.com/leasemq/broker/cluster/internal/peers"
 	"github.com/leasemq/broker/cluster/relay"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 const (
@@ -100,7 +101,7 @@ func (m *membership) bootstrap(ctx context.Context, askPrimary func(context.Cont
 	// Wait until nothing prevents this node from joining. Sleep even before the first check, so that gossip has time to
 	// detect another node with the same name. Gossip discovers nodes one at a time and may not have found such a node
 	// yet.
-	for sleep(ctx, joinPollInterval) && m.joinObstacle() != "" {
+	for wait.For(ctx.Done(), joinPollInterval) && m.joinObstacle() != "" {
 	}
 	if err := cmp.Or(ctx.Err(), m.gossip.Conflict()); err != nil {
 		return err

@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/cluster/internal/jetstream"
 	"github.com/leasemq/broker/cluster/internal/peers"
 	"github.com/leasemq/broker/cluster/internal/postgres"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 const (
@@ -129,7 +130,7 @@ func (*postgresLog) Durability() jetstream.Durability { return jetstream.Synced 
 // connectBrokers looks for the other brokers and starts the NATS server that carries messages to them.
 func (r *Replica) connectBrokers(ctx context.Context) error {
 	for deadline := time.Now().Add(discoveryTimeout); len(r.members.alive()) < 2 && time.Now().Before(deadline); {
-		if !sleep(ctx, contactInterval) {
+		if !wait.For(ctx.Done(), contactInterval) {
 			return ctx.Err()
 		}
 	}
@@ -148,7 +149,7 @@ func (r *Replica) contactBrokers(ctx context.Context) (all []peers.Status) {
 		attempt, cancel := context.WithTimeout(ctx, timeout)
 		all, _ = r.peerStatuses(attempt) // an error means that no broker responded
 		cancel()
-		if len(all) >= len(r.members.alive()) || time.Now().After(deadline) || !sleep(ctx, contactInterval) {
+		if len(all) >= len(r.members.alive()) || time.Now().After(deadline) || !wait.For(ctx.Done(), contactInterval) {
 			return all
 		}
 	}

@@ -32,6 +32,7 @@ import (
 	"github.com/leasemq/broker/cluster/internal/jetstream"
 	"github.com/leasemq/broker/cluster/internal/peers"
 	"github.com/leasemq/broker/cluster/internal/postgres"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // ErrState marks an operation that the cluster's current state does not allow.
@@ -213,7 +214,7 @@ func (r *Replica) openLogAt(ctx context.Context, stored uint32) error {
 // runWitness reopens the log whenever a reseed starts a new generation, until ctx is canceled.
 func (r *Replica) runWitness(ctx context.Context) error {
 	r.logger.Info("running as a witness")
-	for sleep(ctx, generationPollInterval) {
+	for wait.For(ctx.Done(), generationPollInterval) {
 		if r.log.superseded(ctx) {
 			if err := r.openLog(ctx); err != nil {
 				return err
@@ -392,14 +393,4 @@ func ignoreCanceled(ctx context.Context, err error) error {
 		return nil
 	}
 	return err
-}
-
-// sleep waits for d. It returns false if ctx is canceled first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
-	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/cluster/internal/gossip"
 	"github.com/leasemq/broker/cluster/internal/peers"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 var errRemoved = errors.New("this node was removed with 'broker cluster remove'; to add it again, start it with an empty data directory")
@@ -76,7 +77,7 @@ func (r *Replica) Remove(ctx context.Context, name string) error {
 			return err
 		}
 		for epoch := st.Epoch; st.Primary == "" || st.Epoch <= epoch; st = r.Status(ctx) {
-			if !sleep(ctx, retryInterval) {
+			if !wait.For(ctx.Done(), retryInterval) {
 				return fmt.Errorf("%w: %s was not removed because no other broker became the primary", ErrState, name)
 			}
 		}

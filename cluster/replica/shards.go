@@ -17,6 +17,7 @@ import (
 	"github.com/leasemq/broker/cluster/internal/identity"
 	"github.com/leasemq/broker/cluster/relay"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // ShardListener is the listener name under which a primary accepts the connections of [Replica.DialShard].
@@ -187,7 +188,7 @@ func (r *Replica) awaitShardSupport(ctx context.Context) error {
 		case foundHome || time.Since(started) > discoveryTimeout:
 			return nil
 		}
-		if !sleep(ctx, joinPollInterval) {
+		if !wait.For(ctx.Done(), joinPollInterval) {
 			return ctx.Err()
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/internal/errmatch"
 )
 
 // purgeTimeout is how long a partition accepts a purge after it has reported its state.
@@ -89,7 +90,7 @@ func (v backlogRouter) Purge(ctx context.Context, c *core.Client, name string) e
 			failed = append(failed, shards[i])
 		}
 	}
-	if err = cmp.Or(errs...); err == nil || len(failed) == len(shards) && isAny(err, core.ErrNoQueue, core.ErrForbidden) {
+	if err = cmp.Or(errs...); err == nil || len(failed) == len(shards) && errmatch.Any(err, core.ErrNoQueue, core.ErrForbidden) {
 		return err
 	}
 	r.sleep(ctx, time.Until(expiry)) // a shard that has not responded may still receive its call

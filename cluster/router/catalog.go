@@ -15,6 +15,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/internal/errmatch"
 )
 
 // tombstonePrefix starts the name of the record that stores a queue's tombstone.
@@ -173,7 +174,7 @@ func (c *catalog) eachName(ctx context.Context, visit func(name string) error) e
 			return cmp.Or(err, ctx.Err())
 		}
 		for _, after = range names {
-			if err := visit(after); err != nil && !isAny(err, core.ErrNoQueue, core.ErrCorrupt) {
+			if err := visit(after); err != nil && !errmatch.Any(err, core.ErrNoQueue, core.ErrCorrupt) {
 				return err
 			}
 		}
@@ -192,7 +193,7 @@ func (c *catalog) review(ctx context.Context) error {
 		if err == nil {
 			err = r.definitions.Place(name)
 		}
-		if !isAny(err, core.ErrCrossShard, core.ErrInvalidConfig, core.ErrCorrupt) {
+		if !errmatch.Any(err, core.ErrCrossShard, core.ErrInvalidConfig, core.ErrCorrupt) {
 			return err
 		}
 		misplaced[name] = err

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/errmatch"
 )
 
 // shardListKey is the name that a copier marks when the list of shards has changed. No queue has this name, and it sorts
@@ -354,7 +355,7 @@ func serveInventory(ctx context.Context, s *inbound, _ *core.Client, after strin
 	for _, name := range names {
 		// A damaged copy gets the hash of an empty definition. The home shard then sends the queue, and serveCopy reports it.
 		d, _, err := definitions.Get(name)
-		if err != nil && !isAny(err, core.ErrNoQueue, core.ErrCorrupt) {
+		if err != nil && !errmatch.Any(err, core.ErrNoQueue, core.ErrCorrupt) {
 			return nil, err
 		}
 		entries = append(entries, inventoryEntry{name, hashDefinition(d)})

@@ -9,6 +9,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/quota"
+	"github.com/leasemq/broker/internal/errmatch"
 )
 
 // ErrState marks an operation that a shard's current state does not allow.
@@ -46,7 +47,7 @@ func encodeError(shard int, err, ifStopping error) *wireError {
 	if err == nil {
 		return nil
 	}
-	if isAny(err, core.ErrStopped, core.ErrNotPrimary, core.ErrDraining, context.Canceled, context.DeadlineExceeded) {
+	if errmatch.Any(err, core.ErrStopped, core.ErrNotPrimary, core.ErrDraining, context.Canceled, context.DeadlineExceeded) {
 		err = fmt.Errorf("%w: the primary of shard %d is stopping", ifStopping, shard)
 	}
 	w := &wireError{Text: err.Error(), Copy: errors.Is(err, core.ErrCopyRefused)}
@@ -87,7 +88,3 @@ type remoteError struct {
 
 func (e *remoteError) Error() string   { return e.text }
 func (e *remoteError) Unwrap() []error { return e.causes }
-
-func isAny(err error, targets ...error) bool {
-	return slices.ContainsFunc(targets, func(target error) bool { return errors.Is(err, target) })
-}

@@ -11,6 +11,7 @@ import (
 	"github.com/leasemq/broker/cluster/internal/link"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/internal/errmatch"
 )
 
 // Timing of the attempts to connect to a shard.
@@ -138,7 +139,7 @@ func (ps *peerSet) withConn(ctx context.Context, shard int, write func(*conn) er
 		if limited && errors.Is(err, context.DeadlineExceeded) {
 			return unavailable(shard)
 		}
-		if !isAny(err, link.ErrClosed, link.ErrNoCredit) {
+		if !errmatch.Any(err, link.ErrClosed, link.ErrNoCredit) {
 			return err
 		}
 		if !limited {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasemq/broker/cluster/internal/link"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/errmatch"
 )
 
 type publishCall struct {
@@ -65,7 +66,7 @@ func sendShards(name string, route core.Route, msgs []core.Message) ([]int, erro
 
 // divertible reports whether an error proves that nothing was stored, and another partition may have room.
 func divertible(err error) bool {
-	return err != nil && isAny(err, core.ErrQueueFull, core.ErrDiskFull, core.ErrShardUnavailable)
+	return errmatch.Any(err, core.ErrQueueFull, core.ErrDiskFull, core.ErrShardUnavailable)
 }
 
 // preferredRefusal chooses which of two shards' refusals the client gets. The earlier one, which may be nil, is kept
@@ -161,7 +162,7 @@ func (s send) offload(k *conn, route core.Route, shards []int) error {
 // returnsToLocal reports whether the local partition should get an offloaded send that has failed. Any refusal counts,
 // because the other shard's quotas or settings must not fail a send that this shard would accept.
 func returnsToLocal(err error) bool {
-	return err != nil && !isAny(err, core.ErrOutcomeUnknown, core.ErrRejected) // see errChainBroken
+	return err != nil && !errmatch.Any(err, core.ErrOutcomeUnknown, core.ErrRejected) // see errChainBroken
 }
 
 // offer sends the messages to a shard, and waits until that shard has accepted or refused them. A client with a
@@ -216,7 +217,7 @@ func (s *send) start(ctx context.Context, shards []int) error {
 		if peers.leastBusy(others...) == nil {
 			return peers.withConn(ctx, k.shard, write)
 		}
-		if err := write(k); !isAny(err, link.ErrClosed, link.ErrNoCredit) {
+		if err := write(k); !errmatch.Any(err, link.ErrClosed, link.ErrNoCredit) {
 			return err
 		}
 		shards = others

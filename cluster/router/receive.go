@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/internal/errmatch"
 )
 
 // remoteFirstInterval is how often a receive starts at another shard, although the local partition may have messages.
@@ -209,7 +210,7 @@ func (p *poll) remote(ctx context.Context, route core.Route, shard int) ([]core.
 		return nil, err
 	}
 	received, err := pending.wait(ctx, route.Partitioned())
-	if isAny(err, core.ErrShardUnavailable, core.ErrOutcomeUnknown) {
+	if errmatch.Any(err, core.ErrShardUnavailable, core.ErrOutcomeUnknown) {
 		return nil, errSkipped
 	}
 	if err != nil {

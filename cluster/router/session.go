@@ -9,6 +9,7 @@ import (
 	"github.com/leasemq/broker/cluster/internal/link"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/internal/errmatch"
 )
 
 // conn is one link to another shard, with the state that this node's clients have on that shard. The shard discards
@@ -213,7 +214,7 @@ func (k *conn) received(s *session, rw *remoteWatch, dropsWatch bool, received [
 	defer k.mu.Unlock()
 	switch {
 	case rw.watch == nil:
-	case isAny(err, core.ErrShardUnavailable, core.ErrOutcomeUnknown):
+	case errmatch.Any(err, core.ErrShardUnavailable, core.ErrOutcomeUnknown):
 		k.refuseLocked(rw)
 	case err == nil && len(received) == 0 && !rw.woken:
 		rw.state = watchParked

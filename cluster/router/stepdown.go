@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/errmatch"
 )
 
 // A primary that stops without a handover refuses the calls that still reach it. Those calls wait for the next primary:
@@ -46,7 +47,7 @@ func (s *inbound) unlessStopping(serve func() error) error {
 	if err == nil {
 		err = serve()
 	}
-	if err != nil && isAny(err, core.ErrStopped, core.ErrNotPrimary) {
+	if errmatch.Any(err, core.ErrStopped, core.ErrNotPrimary) {
 		s.stopping = err
 		s.peer.Event(leaveEvent, nil) // makes the caller end the link; see conn.leave
 	}

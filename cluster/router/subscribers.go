@@ -9,6 +9,7 @@ import (
 	"sync"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/errmatch"
 )
 
 // attachmentRef describes a subscriber in a call. The serving shard attaches the subscriber if the ID is new to it.
@@ -119,7 +120,7 @@ func (v *subscriberRouter) Attach(c *core.Client, name string, a *core.Attachmen
 			k.linkLocked(s)
 			k.mu.Unlock()
 			n, err := attachMethod.callOrNotify(k, c, in)
-			if err != nil && !isAny(err, core.ErrShardUnavailable, core.ErrOutcomeUnknown) {
+			if err != nil && !errmatch.Any(err, core.ErrShardUnavailable, core.ErrOutcomeUnknown) {
 				return 0, err
 			}
 			prefetch = max(prefetch, n)

@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"sync/atomic"
 	"time"
+
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // maxWindow is the largest --window. Each unacknowledged send needs its own 16-bit MQTT packet identifier.
@@ -118,7 +120,7 @@ func (p *producer) acquire(ctx context.Context, n int, due time.Duration) (slot 
 		r.fail(fmt.Errorf("send: %w", err))
 		return 0, false
 	}
-	if early && sleep(ctx, due-r.now()) != nil || !hasCredit && credit.Acquire(ctx, weight) != nil {
+	if early && wait.Sleep(ctx, due-r.now()) != nil || !hasCredit && credit.Acquire(ctx, weight) != nil {
 		return 0, false
 	}
 	select {

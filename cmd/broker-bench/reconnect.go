@@ -17,6 +17,7 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/plugins/passwd"
 )
 
@@ -85,19 +86,19 @@ func (s *reconnectStorm) run(ctx context.Context, out io.Writer) (err error) {
 	for i := range s.devices {
 		devices.Go(func() {
 			for ctx.Err() == nil && !s.connect(ctx, i) {
-				_ = sleep(ctx, s.retry)
+				_ = wait.Sleep(ctx, s.retry)
 			}
 		})
 	}
 	for s.connected.Load() < int64(s.devices) {
-		if err := sleep(ctx, pollInterval); err != nil {
+		if err := wait.Sleep(ctx, pollInterval); err != nil {
 			return fmt.Errorf("only %d of %d devices connected: %w", s.connected.Load(), s.devices, err)
 		}
 	}
 	elapsed := time.Since(start)
 	// Keep watching for one more retry interval. A device that timed out may have logged in again on a new connection.
 	// If the broker then completes the device's old login, it closes the new connection, which s.displaced counts.
-	err = sleep(ctx, s.retry)
+	err = wait.Sleep(ctx, s.retry)
 	fmt.Fprintf(out, "devices    %d\nattempts   %d\nhashing    %.2f s\nreconnect  %.2f s\nratio      %.2f\ndisplaced  %d\n",
 		s.devices, s.attempts.Load(), hashing.Seconds(), elapsed.Seconds(), elapsed.Seconds()/hashing.Seconds(), s.displaced.Load())
 	if s.displaced.Load() > 0 {

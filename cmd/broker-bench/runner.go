@@ -10,6 +10,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sync/semaphore"
+
+	"github.com/leasemq/broker/internal/wait"
 )
 
 const (
@@ -181,17 +183,17 @@ func (r *runner) measureLoad(ctx context.Context, res *result) error {
 		return r.measure(res, func() error { start(); return r.drain(ctx, o.copies()) })
 	}
 	start()
-	if err := sleep(ctx, o.Warmup); err != nil {
+	if err := wait.Sleep(ctx, o.Warmup); err != nil {
 		return err
 	}
-	err = r.measure(res, func() error { return sleep(ctx, o.Duration) })
+	err = r.measure(res, func() error { return wait.Sleep(ctx, o.Duration) })
 	stop()
 	return errors.Join(err, r.drain(ctx, o.copies()))
 }
 
 // measureIdle measures the server memory that idle connections use. A dropped connection fails the run.
 func (r *runner) measureIdle(ctx context.Context, res *result) error {
-	if err := sleep(ctx, r.o.Warmup); err != nil {
+	if err := wait.Sleep(ctx, r.o.Warmup); err != nil {
 		return err
 	}
 	before, err := readUsage(r.o.pids...)
@@ -201,7 +203,7 @@ func (r *runner) measureIdle(ctx context.Context, res *result) error {
 	if err := r.startConsumers(ctx); err != nil {
 		return err
 	}
-	err = r.measure(res, func() error { return sleep(ctx, r.o.Duration) })
+	err = r.measure(res, func() error { return wait.Sleep(ctx, r.o.Duration) })
 	res.Idle = idleCost{RSSBefore: before.RSS, PerConnection: (res.ServerMemory.RSS - before.RSS) / int64(r.o.Idle)}
 	return err
 }
@@ -249,18 +251,8 @@ func (r *runner) drain(ctx context.Context, copies int) error {
 		default:
 			return nil
 		}
-		if err := sleep(ctx, pollInterval); err != nil {
+		if err := wait.Sleep(ctx, pollInterval); err != nil {
 			return err
 		}
-	}
-}
-
-// sleep waits for d, or returns an error if ctx ends first.
-func sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-time.After(d):
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
 	}
 }

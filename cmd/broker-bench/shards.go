@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // Workloads of the "shards" command. Client i uses queue i%shardQueues.
@@ -228,7 +230,7 @@ func (b *shardBenchmark) stall(ctx context.Context) error {
 				return err
 			}
 			clients.Go(func() {
-				for sleep(ctx, stallInterval) == nil {
+				for wait.Sleep(ctx, stallInterval) == nil {
 					res, _ := runWorkload(ctx, o, d) // The first failed send ends the run, and all clients then reconnect.
 					sent.Add(res.Check.Sent)
 				}
@@ -243,7 +245,7 @@ func (b *shardBenchmark) stall(ctx context.Context) error {
 			var highest int64
 			for began := time.Now(); time.Since(began) < b.duration; {
 				u, err := readUsage(c.primaries[0].PID)
-				if err := cmp.Or(err, sleep(ctx, stallInterval)); err != nil {
+				if err := cmp.Or(err, wait.Sleep(ctx, stallInterval)); err != nil {
 					return err
 				}
 				highest = max(highest, u.RSS)

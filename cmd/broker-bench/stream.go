@@ -8,6 +8,8 @@ import (
 	"net"
 	"sync"
 	"time"
+
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // bufferBytes is the size of the read buffer of a connection that carries messages. Buffered output is also flushed
@@ -95,7 +97,7 @@ func (s *stream) start(ctx context.Context, r *runner, handleNext func() error) 
 	if interval := r.o.HeartBeat; interval > 0 {
 		s.wg.Go(func() {
 			// The random first delay spreads the heartbeats of many connections over the interval.
-			for delay := rand.N(interval); sleep(ctx, delay) == nil; delay = interval {
+			for delay := rand.N(interval); wait.Sleep(ctx, delay) == nil; delay = interval {
 				_, _ = s.conn.Write(s.heartbeat) // Ignore the error: the reading goroutine detects a broken connection.
 			}
 		})

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // movePoll is the interval at which --wait polls a move task.
@@ -39,9 +40,7 @@ func (m *mover) run(ctx context.Context, source, destination string) error {
 		return err
 	}
 	for m.wait && isActive(move) {
-		select {
-		case <-time.After(movePoll):
-		case <-ctx.Done():
+		if !wait.For(ctx.Done(), movePoll) {
 			return ctx.Err()
 		}
 		moves, err := listMoves(ctx, m.c, source)

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 const shardsPath = "/api/v1/shards"
@@ -223,9 +224,7 @@ func (w shardWaiter) await(ctx context.Context, progress func(admin.Shard) strin
 			printEscaped(w.err, "shard %d: %s\n", w.shard, text)
 			printed = text
 		}
-		select {
-		case <-time.After(shardPoll):
-		case <-ctx.Done():
+		if !wait.For(ctx.Done(), shardPoll) {
 			return s, ctx.Err()
 		}
 	}

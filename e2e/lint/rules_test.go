@@ -47,6 +47,11 @@ type importRule struct {
 	tests   []string // additional imports allowed in test files
 }
 
+// sharedLeaves returns the packages that all code may import. They import nothing from this module.
+func sharedLeaves() []string {
+	return []string{"internal/errmatch", "internal/loglimit", "internal/wait"}
+}
+
 // importRules returns the rules from most to least specific. The first match applies.
 func importRules() []importRule {
 	anything := []string{"..."}
@@ -54,11 +59,11 @@ func importRules() []importRule {
 		{"core/selector", nil, nil},
 		{"core", []string{"core/..."}, []string{"storage"}},
 		{"storage", []string{"core/change"}, []string{"core/..."}},
-		{"cluster/internal/link", []string{"internal/loglimit"}, []string{"cluster/internal/link/..."}},
+		{"cluster/internal/link", nil, []string{"cluster/internal/link/..."}},
 		{"cluster/router/routertest", []string{"core/...", "cluster/...", "storage"}, nil},
 		{"cluster/router", []string{"core/...", "cluster/internal/link"}, []string{"cluster/..."}},
 		{"cluster/relay", []string{"internal/connlimit"}, []string{"frontends"}},
-		{"cluster", []string{"core/...", "cluster/...", "internal/fsync", "internal/hostaddr", "internal/loglimit"}, []string{"storage"}},
+		{"cluster", []string{"core/...", "cluster/...", "internal/fsync", "internal/hostaddr"}, []string{"storage"}},
 		{"configs/hocon", nil, nil},
 		{"configs", []string{"configs/..."}, []string{"frontends/...", "plugins/passwd"}},
 		{"frontends/frontendtest", []string{"core/...", "frontends", "plugins", "plugins/plugintest", "storage"}, nil},
@@ -81,10 +86,12 @@ func importRules() []importRule {
 			anything,
 		},
 		{"internal/connlimit", nil, nil},
+		{"internal/errmatch", nil, nil},
 		{"internal/fsync", nil, nil},
 		{"internal/hostaddr", nil, []string{"cluster/clustertest"}},
 		{"internal/loglimit", nil, nil},
 		{"internal/queuesettings", []string{"core", "core/match", "configs"}, nil},
+		{"internal/wait", nil, nil},
 		{"cmd", anything, nil},
 		{"e2e", anything, nil},
 		{".", []string{"core", "internal/node", "frontends/...", "plugins/...", "configs"}, nil},
@@ -366,10 +373,10 @@ func importRuleFor(folder string) (importRule, bool) {
 
 func (in *inspector) checkImports(p string, f *ast.File, test bool) {
 	r, _ := importRuleFor(path.Dir(p))
-	permitted := r.imports
+	permitted := slices.Concat(r.imports, sharedLeaves())
 	if test {
 		// Test files may also import their own folder, because package foo_test has to import foo.
-		permitted = slices.Concat(r.imports, r.tests, []string{path.Dir(p)})
+		permitted = slices.Concat(permitted, r.tests, []string{path.Dir(p)})
 	}
 	for _, spec := range f.Imports {
 		imported, err := strconv.Unquote(spec.Path.Value)

@@ -11,6 +11,7 @@ import (
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
+	"github.com/leasemq/broker/internal/errmatch"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -80,7 +81,7 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 	// client that is told its password is wrong might give up.
 	if errors.Is(err, plugins.ErrBusy) {
 		return wire.Errorf(wire.ServerBusy, "too many logins are waiting")
-	} else if isAny(err, plugins.ErrUnavailable, context.Canceled, context.DeadlineExceeded) {
+	} else if errmatch.Any(err, plugins.ErrUnavailable, context.Canceled, context.DeadlineExceeded) {
 		return wire.Errorf(wire.ServerUnavailable, "authentication is temporarily unavailable")
 	} else if err != nil {
 		return wire.Errorf(wire.BadUserOrPassword, "invalid user name or password")

@@ -2,12 +2,11 @@ package mqtt
 
 import (
 	"context"
-	"errors"
 	"log/slog"
-	"slices"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
+	"github.com/leasemq/broker/internal/errmatch"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -19,14 +18,10 @@ var (
 
 // ignore returns nil if err matches one of the expected errors, and err otherwise.
 func ignore(err error, expected ...error) error {
-	if isAny(err, expected...) {
+	if errmatch.Any(err, expected...) {
 		return nil
 	}
 	return err
-}
-
-func isAny(err error, targets ...error) bool {
-	return err != nil && slices.ContainsFunc(targets, func(target error) bool { return errors.Is(err, target) })
 }
 
 // logError logs a failure of background work, unless err is nil or caused by shutdown.
@@ -39,13 +34,13 @@ func logError(log *slog.Logger, msg string, err error) {
 // subscribeReason maps an error to a SUBACK reason code.
 func subscribeReason(err error) wire.Reason {
 	switch {
-	case isAny(err, core.ErrInvalidTopic, core.ErrInvalidName, core.ErrNoQueue):
+	case errmatch.Any(err, core.ErrInvalidTopic, core.ErrInvalidName, core.ErrNoQueue):
 		return wire.BadFilter
-	case isAny(err, core.ErrTooManyBindings, core.ErrOverLimit, core.ErrQuota):
+	case errmatch.Any(err, core.ErrTooManyBindings, core.ErrOverLimit, core.ErrQuota):
 		return wire.QuotaExceeded
-	case isAny(err, core.ErrForbidden):
+	case errmatch.Any(err, core.ErrForbidden):
 		return wire.NotAuthorized
-	case isAny(err, core.ErrCrossShard):
+	case errmatch.Any(err, core.ErrCrossShard):
 		return wire.ImplementationError
 	}
 	return wire.Unspecified
@@ -54,19 +49,19 @@ func subscribeReason(err error) wire.Reason {
 // reasonOf maps a core error to a reason code for packets other than SUBACK.
 func reasonOf(err error) wire.Reason {
 	switch {
-	case isAny(err, core.ErrRejected, core.ErrCrossShard):
+	case errmatch.Any(err, core.ErrRejected, core.ErrCrossShard):
 		return wire.ImplementationError // MQTT 5 uses this code for a valid packet that the server declines
 	case plugins.CredentialsEnded(err):
 		return wire.NotAuthorized
-	case isAny(err, core.ErrInvalidTopic):
+	case errmatch.Any(err, core.ErrInvalidTopic):
 		return wire.BadTopic
-	case isAny(err, core.ErrQuota, core.ErrQueueFull, core.ErrDiskFull, core.ErrTooLarge, core.ErrInvalidArgument):
+	case errmatch.Any(err, core.ErrQuota, core.ErrQueueFull, core.ErrDiskFull, core.ErrTooLarge, core.ErrInvalidArgument):
 		return wire.QuotaExceeded
-	case isAny(err, core.ErrStopped, core.ErrDraining, context.Canceled):
+	case errmatch.Any(err, core.ErrStopped, core.ErrDraining, context.Canceled):
 		return wire.ServerShuttingDown
-	case isAny(err, core.ErrNotPrimary, core.ErrShardUnavailable, core.ErrOutcomeUnknown):
+	case errmatch.Any(err, core.ErrNotPrimary, core.ErrShardUnavailable, core.ErrOutcomeUnknown):
 		return wire.ServerUnavailable
-	case isAny(err, core.ErrForbidden):
+	case errmatch.Any(err, core.ErrForbidden):
 		return wire.NotAuthorized
 	}
 	return wire.Unspecified
@@ -80,7 +75,7 @@ func unavailable(r wire.Reason) bool {
 // coreError converts an error from the core into one that can be sent to the client. The text names the failed action
 // but hides internal details.
 func coreError(action string, err error) *wire.Error {
-	if isAny(err, core.ErrQuota, core.ErrCrossShard, core.ErrShardUnavailable, core.ErrOutcomeUnknown) {
+	if errmatch.Any(err, core.ErrQuota, core.ErrCrossShard, core.ErrShardUnavailable, core.ErrOutcomeUnknown) {
 		return wire.Errorf(reasonOf(err), "cannot %s: %v", action, err)
 	}
 	return wire.Errorf(reasonOf(err), "cannot %s", action)

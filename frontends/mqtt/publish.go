@@ -11,6 +11,7 @@ import (
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
+	"github.com/leasemq/broker/internal/errmatch"
 )
 
 var errReservedTopic = fmt.Errorf("%w: the name is reserved", core.ErrInvalidTopic)
@@ -171,7 +172,7 @@ func (c *conn) refusePublish(ticket uint64, p *wire.Publish, err error) error {
 		}
 	case c.version != wire.V5:
 		return fault // MQTT 3 cannot send the error to the client, so it is only logged
-	case isAny(err, core.ErrRejected, core.ErrQuota, core.ErrInterceptorPanic, core.ErrCrossShard):
+	case errmatch.Any(err, core.ErrRejected, core.ErrQuota, core.ErrInterceptorPanic, core.ErrCrossShard):
 		raw = c.encoder.failure(responseType(p.QoS), p.ID, fault)
 	case fault.Reason == wire.Unspecified:
 		logError(c.server.log, "publish failed", ignore(err, core.ErrCorrupt))

@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/frontends/mqtt/state"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // Limits on how fast retained messages are copied into a new subscriber's queues.
@@ -314,7 +315,7 @@ func (p *replayer) commitReliable(ctx context.Context, r *replay) error {
 
 func (p *replayer) waitForCapacity(ctx context.Context, queue string) error {
 	batchSize, maxMessages, maxBytes := p.limits()
-	for ; ctx.Err() == nil; sleep(ctx, replayPollInterval) {
+	for ; ctx.Err() == nil; wait.For(ctx.Done(), replayPollInterval) {
 		st, err := p.session.client.Stats(ctx, queue)
 		if err != nil || st.Messages < min(2*batchSize, maxMessages) && st.Bytes < min(replayBacklogBytes, maxBytes/2) {
 			return err
@@ -339,12 +340,5 @@ func (p *replayer) expireStale(batch []core.Delivery) {
 		if err == nil && !current {
 			d.ExpiresAt = 1
 		}
-	}
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/push"
+	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -62,7 +63,7 @@ func (s *server) serve(ctx context.Context, listeners map[string]net.Listener) e
 // publishSystem periodically publishes the $SYS values that have changed.
 func (s *server) publishSystem(ctx context.Context) {
 	client, previous := s.broker.Client(core.Principal{Broker: true}), map[string]string{}
-	for sleep(ctx, systemInterval); ctx.Err() == nil; sleep(ctx, systemInterval) {
+	for wait.For(ctx.Done(), systemInterval) {
 		for topic, value := range s.systemValues() {
 			if previous[topic] != value {
 				previous[topic] = value

@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
+	"github.com/leasemq/broker/internal/errmatch"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -164,7 +165,7 @@ func (s *sessionStore) addWill(tx *core.Tx, rec *state.Session) error {
 	will := willPublish(rec)
 	will.SkipFull = true
 	err := tx.PublishTopicAs(user, will)
-	if !isAny(err, core.ErrForbidden, core.ErrRejected, core.ErrInterceptorPanic) {
+	if !errmatch.Any(err, core.ErrForbidden, core.ErrRejected, core.ErrInterceptorPanic) {
 		return err
 	}
 	s.reportLostWill(rec, err)

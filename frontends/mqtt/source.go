@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 	"github.com/leasemq/broker/frontends/push"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // moveRetryDelay slows down retries after moveToSession fails.
@@ -291,7 +292,7 @@ func (s *source) moveToSession() {
 		c.outbound.unreserve(len(s.moves))
 		c.Unlock()
 		logError(c.server.log, "moving shared messages to a session failed", err)
-		sleep(c.Context(), moveRetryDelay)
+		wait.For(c.Context().Done(), moveRetryDelay)
 		s.consumer.Release(s.moves)
 	}
 }

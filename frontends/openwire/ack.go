@@ -7,6 +7,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 	"github.com/leasemq/broker/frontends/push"
+	"github.com/leasemq/broker/internal/errmatch"
 )
 
 // defaultDeadLetterQueue receives the poison messages of a queue that has no dead-letter queue.
@@ -81,7 +82,7 @@ func (c *conn) endSettle(h wire.Header, errs []error, err error) {
 	}
 	for _, e := range errs {
 		// These errors mean that the message is no longer leased, for example after a purge.
-		if e != nil && !isAny(e, core.ErrNoMessage, core.ErrNotInFlight, core.ErrReceiptExpired, core.ErrForeignReceipt) {
+		if e != nil && !errmatch.Any(e, core.ErrNoMessage, core.ErrNotInFlight, core.ErrReceiptExpired, core.ErrForeignReceipt) {
 			err = cmp.Or(err, e)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 	"github.com/leasemq/broker/frontends/push"
+	"github.com/leasemq/broker/internal/errmatch"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -193,7 +194,7 @@ func (c *conn) Finish(err error) {
 	}
 	c.Unlock()
 	c.awaitCommits()
-	if !isAny(err, wire.ErrMalformed, wire.ErrTooLarge, budget.ErrExhausted, plugins.ErrBudgetExhausted) && !errors.As(err, new(*exception)) {
+	if !errmatch.Any(err, wire.ErrMalformed, wire.ErrTooLarge, budget.ErrExhausted, plugins.ErrBudgetExhausted) && !errors.As(err, new(*exception)) {
 		err = nil // the socket failed, so there is nobody to tell
 	}
 	c.Lock()

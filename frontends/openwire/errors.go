@@ -4,13 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/jms"
 	"github.com/leasemq/broker/frontends/openwire/wire"
+	"github.com/leasemq/broker/internal/errmatch"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -42,13 +42,9 @@ func unsupported(feature string) error {
 	return throw(classJMS, "LeaseMQ does not support %s", feature)
 }
 
-func isAny(err error, targets ...error) bool {
-	return slices.ContainsFunc(targets, func(target error) bool { return errors.Is(err, target) })
-}
-
 // unavailable reports whether err means that this node has stopped serving. The command may have taken effect.
 func unavailable(err error) bool {
-	return isAny(err, core.ErrNotPrimary, core.ErrStopped, core.ErrDraining, context.Canceled) && !errors.Is(err, core.ErrRejected)
+	return errmatch.Any(err, core.ErrNotPrimary, core.ErrStopped, core.ErrDraining, context.Canceled) && !errors.Is(err, core.ErrRejected)
 }
 
 // exceptionOf returns the exception that reports err to the client. It logs an unexpected error and hides its text.
@@ -61,20 +57,20 @@ func (s *server) exceptionOf(err error) wire.Exception {
 	case errors.Is(err, core.ErrRejected): // must come first, because an interceptor's rejection can wrap any other error
 	case errors.Is(err, core.ErrForbidden), plugins.CredentialsEnded(err):
 		class = classSecurity
-	case isAny(err, destination.ErrClientID, destination.ErrClientIDInUse):
+	case errmatch.Any(err, destination.ErrClientID, destination.ErrClientIDInUse):
 		class = classInvalidClientID
-	case isAny(err, destination.ErrInvalid, destination.ErrNotFound, core.ErrNoQueue, core.ErrInvalidName, core.ErrInvalidTopic):
+	case errmatch.Any(err, destination.ErrInvalid, destination.ErrNotFound, core.ErrNoQueue, core.ErrInvalidName, core.ErrInvalidTopic):
 		class = classInvalidDestination
-	case isAny(err, core.ErrQuota, core.ErrQueueFull, core.ErrDiskFull, core.ErrOverLimit, core.ErrTooManyBindings,
+	case errmatch.Any(err, core.ErrQuota, core.ErrQueueFull, core.ErrDiskFull, core.ErrOverLimit, core.ErrTooManyBindings,
 		destination.ErrLimit, destination.ErrSlowConsumer, budget.ErrExhausted, plugins.ErrBudgetExhausted):
 		class = classResourceAllocation
 	case errors.Is(err, core.ErrMissingGroup):
 		return wire.Exception{Class: classMessageFormat, Message: "a FIFO queue needs JMSXGroupID on every message"}
-	case isAny(err, core.ErrTooLarge, core.ErrMissingDedupID, core.ErrRoute, core.ErrInvalidArgument):
+	case errmatch.Any(err, core.ErrTooLarge, core.ErrMissingDedupID, core.ErrRoute, core.ErrInvalidArgument):
 		class = classMessageFormat
-	case isAny(err, destination.ErrInUse, destination.ErrDeleted, core.ErrNotHeld, core.ErrInvalidConfig, core.ErrDeadLetterQueue,
+	case errmatch.Any(err, destination.ErrInUse, destination.ErrDeleted, core.ErrNotHeld, core.ErrInvalidConfig, core.ErrDeadLetterQueue,
 		jms.ErrUnsupported, wire.ErrMalformed, wire.ErrTooLarge):
-	case isAny(err, core.ErrCrossShard, core.ErrShardUnavailable, core.ErrOutcomeUnknown):
+	case errmatch.Any(err, core.ErrCrossShard, core.ErrShardUnavailable, core.ErrOutcomeUnknown):
 	default:
 		s.LogError("command failed", err)
 		return wire.Exception{Class: classJMS, Message: "the request failed because of an internal error"}

@@ -11,6 +11,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // MaxBatch is the maximum number of messages offered to a [Sink] at once.
@@ -295,10 +296,7 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 			empty, err = k.browse(messages)
 		case k.options.Shared && !frontends.PeerAlive(c.Socket):
 			k.watch.Cancel()
-			select {
-			case <-time.After(deadPeerPause):
-			case <-c.ctx.Done():
-			}
+			wait.For(c.ctx.Done(), deadPeerPause)
 		default:
 			*scratch, err = c.Client.Receive(c.ctx, k.queue, core.ReceiveOptions{
 				Max: messages, MaxBytes: bytes, Owner: c.Owner, Watch: k.watch, Grant: k.grant,

@@ -8,6 +8,7 @@ import (
 	"github.com/go-json-experiment/json"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // These constants limit the scan in warnAboutDenyPolicies. The broker does not enforce Deny statements in SQS policies,
@@ -66,9 +67,7 @@ func (s *server) warnAboutDenyPolicies(ctx context.Context) {
 		if err != nil || len(names) < denyScanPage {
 			return
 		}
-		select {
-		case <-time.After(denyScanPause):
-		case <-ctx.Done():
+		if !wait.For(ctx.Done(), denyScanPause) {
 			return
 		}
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/leasemq/broker/internal/loglimit"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // Errors returned by a Gossip.
@@ -266,22 +267,22 @@ func (g *Gossip) join() {
 	var warned time.Time
 	for {
 		reached, err := g.joinOnce()
-		wait := g.timing.rejoin
+		delay := g.timing.rejoin
 		switch {
 		case g.ctx.Err() != nil:
 			return
 		case reached == 0: // retry soon: the seeds or their DNS records may appear at any moment
-			wait, pause = min(pause, g.timing.retryAlone), min(2*pause, g.timing.retryMax)
+			delay, pause = min(pause, g.timing.retryAlone), min(2*pause, g.timing.retryMax)
 			if err != nil && time.Since(warned) >= g.timing.retryMax {
-				g.log.Warn("cannot reach any gossip seed", "error", err, "retry_in", wait)
+				g.log.Warn("cannot reach any gossip seed", "error", err, "retry_in", delay)
 				warned = time.Now()
 			}
 		case err != nil:
-			wait, pause = pause, min(2*pause, g.timing.retryMax)
+			delay, pause = pause, min(2*pause, g.timing.retryMax)
 		default:
 			pause = g.timing.retryMin
 		}
-		if !sleep(g.ctx, wait) {
+		if !wait.For(g.ctx.Done(), delay) {
 			return
 		}
 	}
@@ -334,16 +335,4 @@ func (g *Gossip) resolve(seed string) ([]netip.AddrPort, error) {
 		addresses[i] = netip.AddrPortFrom(ip.Unmap(), port)
 	}
 	return addresses, nil
-}
-
-// sleep waits for d and returns false if ctx ends first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }

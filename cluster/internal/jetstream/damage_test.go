@@ -17,6 +17,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 const (
@@ -64,7 +65,7 @@ func (c *damageCluster) quarantined(i int) bool {
 func (c *damageCluster) await(what string, done func() bool) {
 	c.t.Helper()
 	for ctx := testContext(c.t); !done(); {
-		if wait(ctx, 20*time.Millisecond) != nil {
+		if wait.Sleep(ctx, 20*time.Millisecond) != nil {
 			c.t.Fatalf("timed out waiting for %s", what)
 		}
 	}

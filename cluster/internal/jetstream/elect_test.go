@@ -7,6 +7,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // Each case changes what a server knows about its Raft group, for example by removing the leader. The test then calls
@@ -85,7 +87,7 @@ func TestRaftLinknames(t *testing.T) {
 		for _, one := range s.running {
 			campaignAfter(one.raftNode(group), 0)
 		}
-		if err := wait(ctx, electionPollInterval); err != nil {
+		if err := wait.Sleep(ctx, electionPollInterval); err != nil {
 			t.Fatal("campaignAfter started no election")
 		}
 	}

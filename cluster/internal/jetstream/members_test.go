@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 const testLease = 1500 * time.Millisecond
@@ -82,7 +83,7 @@ func (l *history) lead(node string) func(context.Context, *cluster.Lease) error 
 					l.mu.Unlock()
 				}
 			})
-			_ = wait(ctx, 2*time.Millisecond)
+			_ = wait.Sleep(ctx, 2*time.Millisecond)
 		}
 		return nil
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // Durability describes whether the servers fsync every write.
@@ -98,7 +99,7 @@ func Generations(ctx context.Context, nc *nats.Conn, cluster string) ([]uint32, 
 		if err == nil {
 			return found, nil
 		}
-		if wait(ctx, readRetry) != nil {
+		if wait.Sleep(ctx, readRetry) != nil {
 			return nil, errors.Join(err, ctx.Err())
 		}
 	}
@@ -176,7 +177,7 @@ func (l *Log) openStream(ctx context.Context) (*jetstream.StreamInfo, error) {
 			l.o.Logger.Warn("waiting for the log servers", "reason", reason)
 			nextWarning = time.Now().Add(openWarnInterval)
 		}
-		if wait(ctx, readRetry) != nil {
+		if wait.Sleep(ctx, readRetry) != nil {
 			return nil, errors.Join(reason, ctx.Err())
 		}
 	}
@@ -436,7 +437,7 @@ func (l *Log) MoveLeader(ctx context.Context, from string) error {
 		return node != nil && (node.Leaderless() || node.GroupLeader() == l.o.Server.peerID(from))
 	}
 	for electing() || !l.leaderMoved(ctx, from) {
-		if err := wait(ctx, movePoll); err != nil {
+		if err := wait.Sleep(ctx, movePoll); err != nil {
 			return fmt.Errorf("move leader to %s: %w", to, err)
 		}
 	}

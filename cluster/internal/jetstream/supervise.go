@@ -18,6 +18,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/leasemq/broker/internal/loglimit"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 const (
@@ -160,7 +161,7 @@ func restoreTerm(dir string, term uint64) error {
 func (v *supervisor) run(ctx context.Context) {
 	logger := loglimit.New(v.s.o.Logger)
 	elections := startupElections{}
-	for wait(ctx, superviseInterval) == nil {
+	for wait.Sleep(ctx, superviseInterval) == nil {
 		// Call trackPeers before reading the Raft positions. When trackPeers finds a single peer, the progress file
 		// states that only this peer can have entries newer than the saved positions (see progress.OnlyPeer). In the
 		// opposite order, that could be false: a second peer could receive newer entries and then disconnect between
@@ -407,6 +408,6 @@ func (v *supervisor) restart(ctx context.Context, damage string) {
 		}
 		v.s.problem.Store("this node's log server cannot restart; check its disk: " + err.Error())
 		v.s.o.Logger.Error("restarting the log server failed; retrying", "error", err)
-		_ = wait(ctx, restartRetry) // if ctx ends during the wait, the loop condition stops the retries
+		_ = wait.Sleep(ctx, restartRetry) // if ctx ends during the wait, the loop condition stops the retries
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // visitError wraps an error from the caller's visit function. A read that fails with it is not retried.
@@ -32,7 +33,7 @@ func (l *Log) Read(ctx context.Context, from, to uint64, visit func(cluster.Entr
 		case ctx.Err() != nil:
 			return fmt.Errorf("read record %d of %d: %w", from, to, ctx.Err())
 		case n == 0:
-			if err := wait(ctx, readRetry); err != nil {
+			if err := wait.Sleep(ctx, readRetry); err != nil {
 				return err
 			}
 		}
@@ -160,17 +161,5 @@ func (l *Log) catchUp(ctx context.Context, next *uint64, step func(cluster.Entry
 		case n == 0:
 			return nil
 		}
-	}
-}
-
-// wait sleeps for d or until ctx ends.
-func wait(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
 	}
 }

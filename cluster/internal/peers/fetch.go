@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/internal/fsync"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // Limits and timeouts of Fetch.
@@ -179,15 +180,15 @@ func (f *fetch) release() {
 }
 
 // retry sends a request, and retries with backoff if the node is busy or does not respond.
-func (f *fetch) retry(ctx context.Context, r *request, wait time.Duration) ([]byte, error) {
+func (f *fetch) retry(ctx context.Context, r *request, timeout time.Duration) ([]byte, error) {
 	r.Checkpoint = f.id
 	for n := 1; ; n++ {
 		ask := *r
-		data, err := f.peers.call(ctx, f.node, &ask, wait)
+		data, err := f.peers.call(ctx, f.node, &ask, timeout)
 		if err == nil || n == fetchTries || !errors.Is(err, ErrNoNode) && !errors.Is(err, ErrBusy) {
 			return data, err
 		}
-		if err := pause(ctx, fetchRetry<<n); err != nil {
+		if err := wait.Sleep(ctx, fetchRetry<<n); err != nil {
 			return nil, err
 		}
 	}
@@ -282,16 +283,4 @@ func checkSum(data, written []byte) error {
 		return fmt.Errorf("checksum mismatch in the downloaded file: %w", change.ErrCorrupt)
 	}
 	return nil
-}
-
-// pause sleeps for d or until ctx ends.
-func pause(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/internal/jetstream"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -111,7 +112,7 @@ func (b *broker) lead(ctx context.Context, l *cluster.Lease) error {
 		if err := <-done; err != nil {
 			return nil
 		}
-		_ = pause(ctx, 2*time.Millisecond)
+		_ = wait.Sleep(ctx, 2*time.Millisecond)
 	}
 	return nil
 }

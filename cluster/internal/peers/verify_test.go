@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // Two nodes apply the same records continuously, at different speeds. Verify must still obtain their digests at the
@@ -25,7 +26,7 @@ func TestVerifyUnderLoad(t *testing.T) {
 	writers.Go(func() {
 		for ctx.Err() == nil {
 			end.Add(3)
-			_ = pause(ctx, time.Millisecond)
+			_ = wait.Sleep(ctx, time.Millisecond)
 		}
 	})
 	for i, s := range states {
@@ -34,7 +35,7 @@ func TestVerifyUnderLoad(t *testing.T) {
 		writers.Go(func() {
 			for ctx.Err() == nil {
 				s.applyTo(max(s.last, end.Load()))
-				_ = pause(ctx, time.Duration(1+7*i)*time.Millisecond)
+				_ = wait.Sleep(ctx, time.Duration(1+7*i)*time.Millisecond)
 			}
 		})
 	}

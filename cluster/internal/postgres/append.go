@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 const (
@@ -137,7 +138,7 @@ func (l *Log) write(ctx context.Context, prev uint64, records [][]byte) error {
 			return fmt.Errorf("%w: the log ends at record %d, want %d", cluster.ErrUnknown, last, prev)
 		case err == nil, errors.Is(err, errMissing) && prev > 0 && !uncertain:
 			return &cluster.WrongLastError{Last: last}
-		case !permanent(err) && sleep(ctx, delay):
+		case !permanent(err) && wait.For(ctx.Done(), delay):
 		case uncertain:
 			// Format err with %s, so that it is not wrapped. The error may be ErrTrimmed, from reading the log to see
 			// whether an earlier attempt had committed. If it were wrapped, the caller would wrongly conclude that

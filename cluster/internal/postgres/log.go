@@ -15,6 +15,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 //go:embed schema.sql
@@ -98,7 +99,7 @@ func await(ctx context.Context, p pool, logger *slog.Logger, op operation) error
 		if err == nil || permanent(err) {
 			return err
 		}
-		if !sleep(ctx, openRetryInterval) {
+		if !wait.For(ctx.Done(), openRetryInterval) {
 			return errors.Join(err, ctx.Err())
 		}
 		warning.Do(func() { logger.Warn("waiting for a writable PostgreSQL server", "error", err) })

@@ -157,12 +157,3 @@ func permanent(err error) bool {
 	}
 	return errors.Is(err, ErrUnsynced) || errors.Is(err, errOldServer)
 }
-
-// sleep waits for d and reports whether ctx is still active.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
-	return ctx.Err() == nil
-}
