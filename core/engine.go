@@ -23,6 +23,7 @@ import (
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/quota"
+	"github.com/leasemq/broker/internal/loglimit"
 )
 
 // Options configures an Engine.
@@ -124,12 +125,13 @@ type Engine struct {
 	router atomic.Pointer[Router] // nil unless the broker is sharded
 	home   Placement              // shared by the queues that are only on the home shard
 
-	reservedPrefixes  []string
-	virtualTopics     []match.VirtualTopic
-	interceptors      []Interceptor
-	interceptorPanics atomic.Int64
-	tracers           []Tracer
-	events            eventBus
+	reservedPrefixes    []string
+	virtualTopics       []match.VirtualTopic
+	interceptors        []Interceptor
+	interceptorPanics   atomic.Int64
+	interceptorPanicLog loglimit.Limiter
+	tracers             []Tracer
+	events              eventBus
 
 	audit       *audit.Log
 	access      func() *access.Policy
@@ -157,10 +159,10 @@ type Engine struct {
 	producers producerHistory
 	claims    claimTable
 
-	quotas     quota.Ledger
-	queueUsage queueUsage
-	discards   *discard.Counter
-	exclusions atomic.Int64 // times a queue was left out of a publish that exceeded maxFanoutBytes
+	quotas       quota.Ledger
+	queueUsage   queueUsage
+	discards     *discard.Counter
+	exclusionLog loglimit.Limiter // for queues that are left out of a publish that exceeds maxFanoutBytes
 }
 
 // Open starts an engine. Queues are loaded lazily on first use.

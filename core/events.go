@@ -10,6 +10,7 @@ import (
 	"unsafe"
 
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/internal/loglimit"
 )
 
 // An Observer is notified of events after they are committed. Notification is best effort: events are dropped
@@ -100,9 +101,10 @@ type eventBus struct {
 	// stalled queues (backlogs), and detecting messages that have no consumer (unconsumed).
 	presence, backlogs, unconsumed bool
 	// The closing channel tells the observers' goroutines to stop. Each one then sends a value on the exited channel.
-	closing, exited chan struct{}
-	abandoned       atomic.Bool // set when close gives up waiting for the observers
-	dropped, panics atomic.Int64
+	closing, exited   chan struct{}
+	abandoned         atomic.Bool // set when close gives up waiting for the observers
+	dropped, panics   atomic.Int64
+	dropLog, panicLog loglimit.Limiter
 }
 
 func (b *eventBus) start(observers []Observer, log *slog.Logger) {
@@ -157,8 +159,8 @@ func (b *eventBus) emit(events ...Event) {
 			select {
 			case queue <- event:
 			default:
-				if countAndSample(&b.dropped) {
-					b.log.Warn("observer is too slow, dropping events", "dropped", b.dropped.Load())
+				if dropped := b.dropped.Add(1); b.dropLog.Allow() {
+					b.log.Warn("observer is too slow, dropping events", "dropped", dropped)
 				}
 			}
 		}
@@ -182,11 +184,19 @@ func (b *eventBus) run(o Observer, queue chan Event) {
 
 func (b *eventBus) notify(o Observer, event Event) {
 	defer func() {
-		if v := recover(); v != nil && countAndSample(&b.panics) {
-			b.log.Error("observer panicked", "panic", v, "stack", string(debug.Stack()))
+		if v := recover(); v != nil {
+			b.reportPanic("observer panicked", v)
 		}
 	}()
 	o.Observe(event)
+}
+
+// reportPanic counts and logs the recovered panic of an observer or a tracer.
+func (b *eventBus) reportPanic(message string, value any) {
+	b.panics.Add(1)
+	if b.panicLog.Allow() {
+		b.log.Error(message, "panic", value, "stack", string(debug.Stack()))
+	}
 }
 
 // close waits for the observers to process the queued events. It gives up after eventFlushTimeout, so that a stuck

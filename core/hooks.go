@@ -8,7 +8,6 @@ import (
 	"runtime/debug"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"unicode"
 
 	"github.com/leasemq/broker/core/access"
@@ -72,13 +71,6 @@ func (e *Engine) HookStats() HookStats {
 	return HookStats{e.interceptorPanics.Load(), e.events.panics.Load(), e.events.dropped.Load()}
 }
 
-// countAndSample increments a failure counter and reports whether to log this failure. It picks the 1st, 2nd, 4th, 8th
-// and so on, so that a client cannot flood the log by causing failures.
-func countAndSample(counter *atomic.Int64) bool {
-	n := counter.Add(1)
-	return n&(n-1) == 0
-}
-
 // intercept runs the interceptors on a batch of messages and returns edited copies of the messages. The batch is
 // addressed to the named queue. If the queue name is empty, the batch is addressed to the topic p.Topic.
 //
@@ -135,7 +127,9 @@ func (c *Client) interceptMessage(ctx context.Context, to *Target, m *Message) (
 	e := c.engine
 	defer func() {
 		if v := recover(); v != nil {
-			if err = ErrInterceptorPanic; countAndSample(&e.interceptorPanics) {
+			err = ErrInterceptorPanic
+			e.interceptorPanics.Add(1)
+			if e.interceptorPanicLog.Allow() {
 				e.life.log.Error("interceptor panicked", "panic", v, "stack", string(debug.Stack()))
 			}
 		}

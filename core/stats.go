@@ -89,7 +89,7 @@ func (e *Engine) countRefused(parts []queueOps) {
 		if p := &parts[i]; p.excluded > 0 {
 			e.refused[refusedTooLarge].Add(int64(p.excluded))
 			e.discards.Add(discard.TooLarge, p.q.name, int64(p.excluded))
-			if countAndSample(&e.exclusions) {
+			if e.exclusionLog.Allow() {
 				e.life.log.Warn("publish has too many copies; skipping a subscription", "queue", p.q.name, "user", *p.q.rec.Creator)
 			}
 		}

@@ -2,7 +2,6 @@ package core
 
 import (
 	"errors"
-	"runtime/debug"
 	"slices"
 )
 
@@ -97,8 +96,8 @@ func (c *Client) traceDeliveries(queue string, deliveries []Delivery) {
 // guardTracer calls a tracer and recovers from its panic, which counts toward HookStats.ObserverPanics.
 func (e *Engine) guardTracer(call func()) {
 	defer func() {
-		if v := recover(); v != nil && countAndSample(&e.events.panics) {
-			e.life.log.Error("tracer panicked", "panic", v, "stack", string(debug.Stack()))
+		if v := recover(); v != nil {
+			e.events.reportPanic("tracer panicked", v)
 		}
 	}()
 	call()

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/leasemq/broker/internal/loglimit"
 )
 
 // Only the first few warnings of a burst are logged. A later entry reports how many were suppressed.
@@ -27,10 +29,10 @@ func TestSampledLoggerLimitsRate(t *testing.T) {
 			t.Errorf("the first log line is %q, want at most 250 bytes that include the peer's address", line)
 		}
 		out.Reset()
-		time.Sleep(sampleInterval)
+		time.Sleep(loglimit.DefaultInterval)
 		r.Warn(peer, "user", "guest")
-		if got := out.String(); !strings.Contains(got, "more_before=990") || !strings.Contains(got, "user=guest") {
-			t.Errorf("the next interval logged %q, want more_before=990 and user=guest", got)
+		if got := out.String(); !strings.Contains(got, "suppressed=990") || !strings.Contains(got, "user=guest") {
+			t.Errorf("the next interval logged %q, want suppressed=990 and user=guest", got)
 		}
 	})
 }

@@ -4,7 +4,8 @@ package discard
 import (
 	"log/slog"
 	"sync/atomic"
-	"time"
+
+	"github.com/leasemq/broker/internal/loglimit"
 )
 
 // Reason is the cause of a discard.
@@ -35,20 +36,16 @@ func (r Reason) String() string {
 	}[r]
 }
 
-// warnInterval is the minimum time between two warnings for the same reason.
-const warnInterval = 10 * time.Second
-
 // Counter counts discarded messages by reason. It is safe for concurrent use.
 type Counter struct {
-	log      *slog.Logger
-	start    time.Time
-	totals   [NumReasons]atomic.Int64
-	nextWarn [NumReasons]atomic.Int64 // earliest time of the next warning, in nanoseconds since start
-	nextFull atomic.Int64             // earliest time at which WarnFull logs again, in nanoseconds since start
+	log          *slog.Logger
+	totals       [NumReasons]atomic.Int64
+	warnings     [NumReasons]loglimit.Limiter
+	fullWarnings loglimit.Limiter
 }
 
 // NewCounter returns a Counter that writes its warnings to log.
-func NewCounter(log *slog.Logger) *Counter { return &Counter{log: log, start: time.Now()} }
+func NewCounter(log *slog.Logger) *Counter { return &Counter{log: log} }
 
 // Add counts n discarded messages. The destination is the queue or topic that they were meant for. Add also logs a
 // rate-limited warning, unless the reason is Expired.
@@ -57,7 +54,7 @@ func (c *Counter) Add(reason Reason, destination string, n int64) {
 		return
 	}
 	total := c.totals[reason].Add(n)
-	if reason != Expired && c.warningDue(&c.nextWarn[reason]) {
+	if reason != Expired && c.warnings[reason].Allow() {
 		c.log.Warn("messages discarded", "reason", reason.String(), "destination", destination[:min(len(destination), 256)],
 			"count", n, "total", total)
 	}
@@ -66,14 +63,9 @@ func (c *Counter) Add(reason Reason, destination string, n int64) {
 // WarnFull logs a rate-limited warning when a publish to a topic or route fails because a queue is full. No message is
 // discarded in that case. The warning exists to name the full queue, which the publisher may be unable to identify.
 func (c *Counter) WarnFull(queue string) {
-	if c.warningDue(&c.nextFull) {
+	if c.fullWarnings.Allow() {
 		c.log.Warn("publish refused because a queue is full", "queue", queue)
 	}
-}
-
-func (c *Counter) warningDue(next *atomic.Int64) bool {
-	now, due := time.Since(c.start), next.Load()
-	return int64(now) >= due && next.CompareAndSwap(due, int64(now+warnInterval))
 }
 
 // Total returns the number of messages that were discarded for the given reason.

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/leasemq/broker/internal/loglimit"
 )
 
 func TestWarningsAreLimitedPerReason(t *testing.T) {
@@ -16,7 +18,7 @@ func TestWarningsAreLimitedPerReason(t *testing.T) {
 			for r := range NumReasons {
 				c.Add(r, "q", 3)
 			}
-			time.Sleep(warnInterval / 2)
+			time.Sleep(loglimit.DefaultInterval / 2)
 		}
 		for r := range NumReasons {
 			want := 2

@@ -1,106 +1,125 @@
-// Package loglimit rate-limits log messages that remote peers can trigger, such as a node with the wrong
-// secret or a port scanner.
-//
-// The limit applies separately to each kind of message. Messages that differ only in their digits, such as a port
-// number, are of the same kind. The first message of each kind is logged immediately. After that, one is logged per
-// [Interval], with a count of the suppressed messages. Loggers derived from the result of [New] share its counts and
-// are safe for concurrent use.
+// Package loglimit rate-limits log messages that clients and remote peers can trigger, so that they are visible but
+// cannot fill the disk. A [Limiter] guards one log statement. [New] limits everything that is written to a logger.
 package loglimit
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
+	"maps"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
-// Interval is the minimum time between repeats of a log message. Messages that differ only in their digits count as
-// repeats.
-const Interval = time.Minute
+const (
+	// DefaultInterval is the interval of a [Limiter] that does not set one.
+	DefaultInterval = 10 * time.Second
+	// LoggerInterval is the minimum time between repeats of a message in a logger returned by [New].
+	LoggerInterval = time.Minute
+	// maxKinds is how many distinct messages get their own limit in each LoggerInterval. Any others share one limit.
+	maxKinds = 100
+)
 
-// maxKinds is how many distinct log messages get their own rate limit in each Interval. Any others share one limit.
-const maxKinds = 100
+// Limiter decides which occurrences of one log message are written. The zero value allows one per [DefaultInterval].
+// It is safe for concurrent use. Suppressing a message takes no lock and allocates nothing.
+type Limiter struct {
+	Burst    int           // messages allowed per interval; 0 means 1
+	Interval time.Duration // 0 means DefaultInterval
 
-// New returns a rate-limited logger that writes to l.
+	window     atomic.Pointer[window]
+	suppressed atomic.Int64
+}
+
+// window counts the messages of one interval.
+type window struct {
+	end   time.Time
+	count atomic.Int64
+}
+
+func (w *window) expired() bool { return w == nil || time.Until(w.end) <= 0 }
+
+// Allow reports whether a message may be logged now.
+func (l *Limiter) Allow() bool {
+	if w := l.window.Load(); w.expired() {
+		l.window.CompareAndSwap(w, &window{end: time.Now().Add(cmp.Or(l.Interval, DefaultInterval))})
+	}
+	if l.window.Load().count.Add(1) <= int64(max(l.Burst, 1)) {
+		return true
+	}
+	l.suppressed.Add(1)
+	return false
+}
+
+// TakeSuppressed returns an attribute with the number of messages suppressed since the previous call. If there were
+// none, it returns the empty attribute, which handlers omit.
+func (l *Limiter) TakeSuppressed() slog.Attr {
+	if n := l.suppressed.Swap(0); n > 0 {
+		return slog.Int64("suppressed", n)
+	}
+	return slog.Attr{}
+}
+
+// New returns a logger that writes to l and limits each kind of message separately. Messages that differ only in their
+// digits, such as a port number, are of the same kind. The first message of each kind is logged immediately. After
+// that, one is logged per [LoggerInterval], with a count of the suppressed messages. Loggers derived from the result
+// share its counts.
 func New(l *slog.Logger) *slog.Logger {
-	return slog.New(handler{l.Handler(), &limit{kinds: map[string]*kind{}}})
+	return slog.New(handler{l.Handler(), &kinds{limiters: map[string]*Limiter{}}})
 }
 
 type handler struct {
 	slog.Handler
-	limit *limit
+	kinds *kinds
 }
 
 // Handle implements slog.Handler.
 func (h handler) Handle(ctx context.Context, r slog.Record) error {
-	dropped, ok := h.limit.admit(r.Message, r.Time)
+	l, ok := h.kinds.allow(r.Message)
 	if !ok {
 		return nil
 	}
-	if dropped > 0 {
-		r.AddAttrs(slog.Int("suppressed", dropped))
-	}
+	r.AddAttrs(l.TakeSuppressed())
 	return h.Handler.Handle(ctx, r)
 }
 
 // WithAttrs implements slog.Handler.
 func (h handler) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return handler{h.Handler.WithAttrs(attrs), h.limit}
+	return handler{h.Handler.WithAttrs(attrs), h.kinds}
 }
 
 // WithGroup implements slog.Handler.
 func (h handler) WithGroup(name string) slog.Handler {
-	return handler{h.Handler.WithGroup(name), h.limit}
+	return handler{h.Handler.WithGroup(name), h.kinds}
 }
 
-// limit holds the rate limit of each distinct log message, and counts the repeats that were suppressed.
-type limit struct {
-	mu    sync.Mutex
-	kinds map[string]*kind
+// kinds holds a limiter for each kind of message.
+type kinds struct {
+	mu       sync.Mutex
+	limiters map[string]*Limiter
 }
 
-type kind struct {
-	logged  time.Time
-	dropped int
-}
-
-// admit reports whether a message may be logged, and how many similar messages were suppressed before it.
-func (l *limit) admit(text string, now time.Time) (dropped int, ok bool) {
-	name := strings.Map(func(r rune) rune {
+// allow returns the limiter for a message, and whether it allows the message.
+func (k *kinds) allow(message string) (*Limiter, bool) {
+	kind := strings.Map(func(r rune) rune {
 		if r >= '0' && r <= '9' {
 			return -1
 		}
 		return r
-	}, text)
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	k := l.kinds[name]
-	if k == nil && len(l.kinds) >= maxKinds {
-		l.evictExpired(now)
-		if len(l.kinds) >= maxKinds {
-			name = ""
-			k = l.kinds[name]
+	}, message)
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.limiters[kind] == nil && len(k.limiters) >= maxKinds {
+		maps.DeleteFunc(k.limiters, func(_ string, l *Limiter) bool { return l.window.Load().expired() })
+		if len(k.limiters) >= maxKinds {
+			kind = ""
 		}
 	}
-	switch {
-	case k == nil:
-		l.kinds[name] = &kind{logged: now}
-		return 0, true
-	case now.Sub(k.logged) < Interval:
-		k.dropped++
-		return 0, false
+	l := k.limiters[kind]
+	if l == nil {
+		l = &Limiter{Interval: LoggerInterval}
+		k.limiters[kind] = l
 	}
-	dropped = k.dropped
-	*k = kind{logged: now}
-	return dropped, true
-}
-
-// evictExpired stops tracking the messages that were last logged at least Interval ago.
-func (l *limit) evictExpired(now time.Time) {
-	for name, k := range l.kinds {
-		if now.Sub(k.logged) >= Interval {
-			delete(l.kinds, name)
-		}
-	}
+	return l, l.Allow()
 }
