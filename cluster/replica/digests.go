@@ -7,14 +7,15 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/cluster/internal/peers"
+	"github.com/leasemq/broker/internal/status"
 )
 
 // digestMismatches describes each node whose credentials, ACL or policies differ from the primary's. A failover to
 // such a node would change who can connect or how queues behave.
 //
 // Nodes report these settings as hashes (digests). Nodes that report none, such as older versions, are not compared.
-func (st *Status) digestMismatches() (problems []string) {
-	i := slices.IndexFunc(st.Nodes, func(n NodeStatus) bool { return n.Node == st.Primary })
+func digestMismatches(st *status.Cluster) (problems []string) {
+	i := slices.IndexFunc(st.Nodes, func(n status.Node) bool { return n.Node == st.Primary })
 	if i < 0 || len(st.Nodes[i].Digests) == 0 {
 		return nil
 	}
@@ -44,7 +45,7 @@ func (st *Status) digestMismatches() (problems []string) {
 // secretMismatches describes each pair of nodes in which one node does not accept the other's cluster secret. This
 // happens if an operator skips a step while rotating the secret. The two nodes cannot connect to each other, so only a
 // third node that can reach both sees the problem.
-func (st *Status) secretMismatches() (problems []string) {
+func secretMismatches(st *status.Cluster) (problems []string) {
 	for _, n := range st.Nodes {
 		for _, peer := range st.Nodes {
 			if len(n.Secrets) > 0 && len(peer.Secrets) > 0 && !slices.Contains(n.Secrets, peer.Secrets[0]) {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/leasemq/broker/cluster/internal/jetstream"
 	"github.com/leasemq/broker/cluster/internal/peers"
+	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -86,7 +87,7 @@ func (r *Replica) Ready() (string, error) {
 	for _, l := range st.Log.Replicas {
 		detail += fmt.Sprintf("; log replica %s is %s", l.Name, l.State)
 	}
-	if role != peers.RolePrimary && r.opts.embeddedLog() && !r.meta.get().added() && !slices.Contains(st.Log.Replicas, LogReplica{r.opts.Node, jetstream.ReplicaCurrent}) {
+	if role != peers.RolePrimary && r.opts.embeddedLog() && !r.meta.get().added() && !slices.Contains(st.Log.Replicas, status.LogReplica{Name: r.opts.Node, State: jetstream.ReplicaCurrent}) {
 		return "", fmt.Errorf("this node's log replica is not current (%s)", detail)
 	}
 	return fmt.Sprintf("%s; node failures tolerated: %d", detail, st.FailuresTolerated), nil
@@ -112,7 +113,7 @@ func (r *Replica) fault(role peers.Role) string {
 	return reason
 }
 
-// storeState returns this node's value of NodeStatus.Store.
+// storeState returns this node's value of status.Node.Store.
 func (r *Replica) storeState() string {
 	switch store := r.store(); {
 	case r.opts.Witness:
@@ -133,8 +134,9 @@ func (r *Replica) quarantined() int {
 	return len(entries)
 }
 
-// assess derives st.Problems and st.FailuresTolerated from the other fields.
-func (st *Status) assess() {
+// assess derives st.Problems and st.FailuresTolerated from the other fields. Pass true for database if PostgreSQL
+// stores the log.
+func assess(st *status.Cluster, database bool) {
 	if st.Primary == "" {
 		st.Problems = append(st.Problems, "no node is primary")
 	}
@@ -142,11 +144,11 @@ func (st *Status) assess() {
 	for _, n := range st.Nodes {
 		cutOff[n.Node] = n.KeepsLog && (!n.Reachable || n.Relay == relayFailing)
 		switch role := peers.Role(n.Role); {
-		case n.discovered && len(st.Nodes) < logMemberCount:
+		case n.Discovered && len(st.Nodes) < logMemberCount:
 			st.Problems = append(st.Problems, n.Node+" has been found, but a third node is missing; start it and check its cluster.join")
-		case n.discovered:
+		case n.Discovered:
 			st.Problems = append(st.Problems, n.Node+" has been found, but cannot be queried until this node has joined")
-		case !n.Reachable && n.faulty:
+		case !n.Reachable && n.Faulty:
 			// n.Warning is the last fault that the node announced by gossip. It may be outdated, because the node may
 			// have crashed since then.
 			st.Problems = append(st.Problems, n.Node+" cannot be reached; its last report was: "+n.Warning)
@@ -154,7 +156,7 @@ func (st *Status) assess() {
 			st.Problems = append(st.Problems, n.Node+" cannot be reached")
 		case role == peers.RoleStarting:
 			st.Problems = append(st.Problems, n.Node+" is not replicating: "+n.Warning)
-		case n.faulty:
+		case n.Faulty:
 			st.Problems = append(st.Problems, n.Node+" is not ready: "+n.Warning)
 		case role != peers.RoleWitness:
 			brokers++
@@ -174,7 +176,7 @@ func (st *Status) assess() {
 		}
 	}
 	spareReplicas := replicas - (logMemberCount/2 + 1)
-	if st.database && replicas > 0 {
+	if database && replicas > 0 {
 		// The log is in an external database, so no node failure can cost it a replica. Only the number of brokers
 		// limits the failures tolerated.
 		spareReplicas = brokers
@@ -182,7 +184,7 @@ func (st *Status) assess() {
 	if !known {
 		st.Problems = append(st.Problems, "this node cannot reach a log leader that has a quorum")
 	}
-	st.Problems = slices.Concat(st.Problems, st.digestMismatches(), st.secretMismatches())
+	st.Problems = slices.Concat(st.Problems, digestMismatches(st), secretMismatches(st))
 	if st.Primary != "" { // to serve clients, the cluster needs one broker and a majority of the log replicas
 		st.FailuresTolerated = max(0, min(brokers-1, spareReplicas))
 	}

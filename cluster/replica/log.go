@@ -15,6 +15,7 @@ import (
 
 	"github.com/leasemq/broker/cluster/internal/identity"
 	"github.com/leasemq/broker/cluster/internal/jetstream"
+	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -169,18 +170,18 @@ func (l *logClient) open(ctx context.Context, storeGeneration uint32) error {
 }
 
 // status queries the log servers. Fields that cannot be determined are left zero.
-func (l *logClient) status(ctx context.Context) LogStatus {
+func (l *logClient) status(ctx context.Context) status.Log {
 	log := l.current.Load()
 	if log == nil {
-		return LogStatus{Durability: jetstream.Unverified.String()}
+		return status.Log{Durability: jetstream.Unverified.String()}
 	}
 	s, err := log.State(ctx)
 	durability := log.Durability().String()
 	if err != nil {
 		l.opts.Logger.Debug("log status query failed", "error", err)
-		return LogStatus{Durability: durability}
+		return status.Log{Durability: durability}
 	}
-	return LogStatus{Leader: s.Leader, Durability: durability, First: s.First, Last: s.Last, Bytes: s.Bytes, MaxBytes: s.MaxBytes}
+	return status.Log{Leader: s.Leader, Durability: durability, First: s.First, Last: s.Last, Bytes: s.Bytes, MaxBytes: s.MaxBytes}
 }
 
 // checkDiskSpace warns if the log could outgrow the disk.

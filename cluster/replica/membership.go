@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/cluster/internal/identity"
 	"github.com/leasemq/broker/cluster/internal/peers"
 	"github.com/leasemq/broker/cluster/relay"
+	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -287,34 +288,34 @@ func (m *membership) brokers() (names []string) {
 
 // fallbackStatuses returns, for each known node, the status to show if that node does not respond. A broker that has
 // stopped stays in the result until an operator removes it from the cluster.
-func (m *membership) fallbackStatuses() map[string]NodeStatus {
+func (m *membership) fallbackStatuses() map[string]status.Node {
 	role := func(witness bool) string {
 		if witness {
 			return string(peers.RoleWitness)
 		}
 		return string(peers.RoleStandby)
 	}
-	byName := map[string]NodeStatus{}
+	byName := map[string]status.Node{}
 	for _, name := range m.brokers() {
-		byName[name] = NodeStatus{Node: name, Role: role(false), Warning: "unreachable"}
+		byName[name] = status.Node{Node: name, Role: role(false), Warning: "unreachable"}
 	}
 	for _, l := range m.meta.get().Log {
-		byName[l.Node] = NodeStatus{Node: l.Node, Role: role(l.Witness), Warning: "unreachable"}
+		byName[l.Node] = status.Node{Node: l.Node, Role: role(l.Witness), Warning: "unreachable"}
 	}
 	for _, peer := range m.nodes() {
 		n := peer.Node
-		s := NodeStatus{Node: n.Name, Role: role(!isBroker(peer)), Version: n.Version, Addresses: n.Clients, Warning: "not responding"}
+		s := status.Node{Node: n.Name, Role: role(!isBroker(peer)), Version: n.Version, Addresses: n.Clients, Warning: "not responding"}
 		if peer.State == gossip.Dead {
 			s.Warning = "unreachable"
 		} else if n.Fault != "" {
-			s.Warning, s.faulty = n.Fault, true
+			s.Warning, s.Faulty = n.Fault, true
 		}
 		if peer.State == gossip.Alive && slices.Contains(n.Roles, gossip.RoleLog) && m.meta.get().Log == nil {
-			s.Warning, s.discovered = cmp.Or(n.Fault, "found by gossip; status unknown"), true
+			s.Warning, s.Discovered = cmp.Or(n.Fault, "found by gossip; status unknown"), true
 		}
 		// After a node is replaced, gossip can list both the old and the new node under one name. If the entry already
 		// stored for that name reports a fault, do not overwrite it.
-		if peer.State != gossip.Left && !byName[n.Name].faulty {
+		if peer.State != gossip.Left && !byName[n.Name].Faulty {
 			byName[n.Name] = s
 		}
 	}

@@ -29,7 +29,7 @@ const (
 	probeTimeout  = 3 * time.Second
 )
 
-// Values of NodeStatus.Relay.
+// Values of status.Node.Relay.
 const (
 	relayOK      = "ok"
 	relayFailing = "failing"

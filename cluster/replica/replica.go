@@ -32,6 +32,7 @@ import (
 	"github.com/leasemq/broker/cluster/internal/jetstream"
 	"github.com/leasemq/broker/cluster/internal/peers"
 	"github.com/leasemq/broker/cluster/internal/postgres"
+	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -56,8 +57,8 @@ type Replica struct {
 	relay   *clientRelay
 	shards  *shardDialer
 
-	latest   atomic.Pointer[Status] // the most recent result of Status, for readiness and metrics
-	diverged atomic.Bool            // set while the node is halted because its store conflicts with the log
+	latest   atomic.Pointer[status.Cluster] // the most recent result of Status, for readiness and metrics
+	diverged atomic.Bool                    // set while the node is halted because its store conflicts with the log
 
 	endpoint atomic.Uint64 // the latest term's generation and epoch, in the high and low 32 bits
 
@@ -74,7 +75,7 @@ type Replica struct {
 // it returns.
 func New(ctx context.Context, o Options) (_ *Replica, err error) {
 	r := &Replica{opts: &o, logger: o.Logger, reseeds: make(chan reseedRequest)}
-	r.latest.Store(&Status{})
+	r.latest.Store(&status.Cluster{})
 	r.activity.Store("")
 	if r.meta, err = openMetadata(o.Dir, o.Cluster, o.Node, o.Shard, o.Logger); err != nil {
 		return nil, err

@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/cluster/internal/gossip"
 	"github.com/leasemq/broker/cluster/internal/peers"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -59,7 +60,7 @@ func (r *Replica) Remove(ctx context.Context, name string) error {
 	if r.members.isRemoved(name) {
 		return nil
 	}
-	successor, err := st.checkRemove(name)
+	successor, err := checkRemove(&st, name)
 	if err != nil {
 		return err
 	}
@@ -112,13 +113,13 @@ func (m *membership) removal(name string) peers.RosterEntry {
 
 // checkRemove returns an error if the named node cannot be safely removed. Otherwise, it returns the name of the most
 // up-to-date other broker, which can take over if the named node is the primary.
-func (st *Status) checkRemove(name string) (successor string, err error) {
-	var target, best NodeStatus
+func checkRemove(st *status.Cluster, name string) (successor string, err error) {
+	var target, best status.Node
 	for _, n := range st.Nodes {
 		switch {
 		case n.Node == name:
 			target = n
-		case !n.Reachable, n.Node != st.Primary && (n.faulty || n.Role != string(peers.RoleStandby)):
+		case !n.Reachable, n.Node != st.Primary && (n.Faulty || n.Role != string(peers.RoleStandby)):
 		case best.Node == "" || n.Lag < best.Lag:
 			best = n
 		}

@@ -3,12 +3,14 @@ package replica
 import (
 	"strings"
 	"testing"
+
+	"github.com/leasemq/broker/internal/status"
 )
 
 func TestUnsafeRemovalIsRefused(t *testing.T) {
-	nodes := []NodeStatus{
+	nodes := []status.Node{
 		{Node: "a", Role: "standby", KeepsLog: true},
-		{Node: "b", Role: "standby", KeepsLog: true, Reachable: true, faulty: true},
+		{Node: "b", Role: "standby", KeepsLog: true, Reachable: true, Faulty: true},
 		{Node: "d", Role: "primary", Reachable: true},
 		{Node: "w", Role: "witness", KeepsLog: true, Reachable: true},
 	}
@@ -18,8 +20,8 @@ func TestUnsafeRemovalIsRefused(t *testing.T) {
 		{"d", "d", "no healthy broker other than d"},
 		{"", "d", "there is no primary"},
 	} {
-		st := Status{Primary: c.primary, Nodes: nodes}
-		if _, err := st.checkRemove(c.remove); err == nil || !strings.Contains(err.Error(), c.want) {
+		st := status.Cluster{Primary: c.primary, Nodes: nodes}
+		if _, err := checkRemove(&st, c.remove); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("removing %s with primary %q returned %v, want %q", c.remove, c.primary, err, c.want)
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/internal/jetstream"
 	"github.com/leasemq/broker/cluster/internal/peers"
+	"github.com/leasemq/broker/internal/status"
 )
 
 // statusTimeout is how long a node has to respond before Status reports it as unreachable. It is short
@@ -22,59 +23,14 @@ const statusTimeout = time.Second
 
 const asyncWarning = "replication is asynchronous (cluster.sync async): acknowledged writes may be lost if the primary fails"
 
-// Status is one node's view of its shard, which is the whole cluster unless there are several shards.
-type Status struct {
-	Shard, Shards     int    // the reporting node's shard, and the number of shards that gossip has found
-	Node, Role        string // the reporting node and its role
-	Epoch, Generation uint64
-	Primary           string // empty if unknown
-	Log               LogStatus
-	Nodes             []NodeStatus // sorted by name
-	Problems          []string     // empty if the cluster is healthy
-	FailuresTolerated int          // how many more nodes can fail, in the worst case, without an outage
-	database          bool         // PostgreSQL stores the log
-}
-
-// LogStatus describes the replication log.
-type LogStatus struct {
-	Leader, Durability string
-	First, Last        uint64 // sequence numbers of the retained records
-	Bytes, MaxBytes    int64
-	Replicas           []LogReplica // sorted by name
-}
-
-// LogReplica describes one server's copy of the log. Its State is jetstream.ReplicaCurrent or a related constant.
-type LogReplica struct{ Name, State string }
-
-// NodeStatus describes one node.
-type NodeStatus struct {
-	Node, Role          string
-	Epoch               uint64
-	Applied, Durable    uint64 // sequence numbers of the last record applied and the last one synced to disk
-	Lag                 uint64 // records behind the primary
-	Reachable, KeepsLog bool
-	Version             string
-	Addresses           map[string]string // by listener name
-	Connections         map[string]int    // client connections by protocol
-	Digests             map[string]string // see Options.Digests
-	Secrets             []string          // see peers.Status.Secrets
-	Relay               string            // "ok" or "failing"; empty if unknown or if the node does not relay
-	Store               string            // "ok", "damaged", "diverged" or "closed"; empty if unknown or on a witness
-	Warning             string
-	faulty              bool // the node cannot work as a broker or witness; Warning gives the reason
-	// discovered is set if gossip has found the node but the cluster has not formed yet. Until it has, the node's
-	// status cannot be queried.
-	discovered bool
-}
-
 func followsLog(s peers.Status) bool {
 	return s.Role == peers.RolePrimary || s.Role == peers.RoleStandby
 }
 
 // Status queries all nodes and the log. Nodes that do not respond are listed as unreachable.
-func (r *Replica) Status(ctx context.Context) Status {
+func (r *Replica) Status(ctx context.Context) status.Cluster {
 	self := r.localStatus()
-	st := Status{Node: self.Node, Role: string(self.Role), Epoch: uint64(self.Epoch), Generation: uint64(self.Generation)}
+	st := status.Cluster{Node: self.Node, Role: string(self.Role), Epoch: uint64(self.Epoch), Generation: uint64(self.Generation)}
 	st.Shard, st.Shards = r.opts.Shard, len(r.Shards())
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
@@ -88,17 +44,17 @@ func (r *Replica) Status(ctx context.Context) Status {
 		r.logger.Debug("peer status query failed", "error", err)
 	}
 	wg.Wait()
-	st.Log.Replicas, st.database = r.logReplicas(), r.log.database != nil
+	st.Log.Replicas = r.logReplicas()
 
 	byName := r.members.fallbackStatuses()
 	var primaryApplied uint64
 	for _, s := range responses {
-		byName[s.Node] = NodeStatus{
+		byName[s.Node] = status.Node{
 			Node: s.Node, Role: string(s.Role), Epoch: uint64(s.Epoch), Applied: s.Applied, Durable: s.Durable,
-			Reachable: true, Version: s.Version, Addresses: s.Clients, Connections: s.Connections, Warning: s.Degraded,
-			Relay: s.RelayState, Store: s.StoreState, faulty: s.Faulty, Digests: s.Digests, Secrets: s.Secrets,
+			Reachable: true, Version: s.Version, Addresses: s.Clients, Clients: s.Connections, Warning: s.Degraded,
+			Relay: s.RelayState, Store: s.StoreState, Faulty: s.Faulty, Digests: s.Digests, Secrets: s.Secrets,
 		}
-		if i := slices.Index(st.Log.Replicas, LogReplica{s.Node, jetstream.ReplicaCurrent}); i >= 0 && s.LogFaulty {
+		if i := slices.Index(st.Log.Replicas, status.LogReplica{Name: s.Node, State: jetstream.ReplicaCurrent}); i >= 0 && s.LogFaulty {
 			st.Log.Replicas[i].State = jetstream.ReplicaBehind
 		}
 		if s.Role == peers.RolePrimary && uint64(s.Epoch) >= st.Epoch {
@@ -124,7 +80,14 @@ func (r *Replica) Status(ctx context.Context) Status {
 		n.KeepsLog = slices.ContainsFunc(r.meta.get().Log, func(l logMember) bool { return l.Node == name })
 		st.Nodes = append(st.Nodes, n)
 	}
-	st.assess()
+	assess(&st, r.log.database != nil)
+	if r.opts.Secret == nil {
+		// Without a cluster secret, the hashes of the access settings have no secret key. Hide them, because a reader
+		// could use them to test password guesses.
+		for i := range st.Nodes {
+			st.Nodes[i].Digests = nil
+		}
+	}
 	if !errors.Is(ctx.Err(), context.Canceled) { // a canceled query is incomplete, so do not cache its result
 		r.latest.Store(&st)
 	}
@@ -132,7 +95,7 @@ func (r *Replica) Status(ctx context.Context) Status {
 }
 
 // logReplicas returns the most recently observed state of each log replica, sorted by name.
-func (r *Replica) logReplicas() (list []LogReplica) {
+func (r *Replica) logReplicas() (list []status.LogReplica) {
 	var states map[string]string
 	if log := r.log.current.Load(); log != nil {
 		states = log.Replicas()
@@ -149,7 +112,7 @@ func (r *Replica) logReplicas() (list []LogReplica) {
 		names = slices.Sorted(maps.Keys(states))
 	}
 	for _, name := range names {
-		list = append(list, LogReplica{name, cmp.Or(states[name], unlisted)})
+		list = append(list, status.LogReplica{Name: name, State: cmp.Or(states[name], unlisted)})
 	}
 	return list
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -81,9 +82,7 @@ func newClusterStatusCommand(std streams, c *client) *cobra.Command {
 			for _, r := range l.Replicas {
 				replicas = append(replicas, r.Name+" "+r.State)
 			}
-			if st.FailuresTolerated != nil {
-				printEscaped(std.out, "node failures tolerated: %d; log replicas: %s\n", *st.FailuresTolerated, dash(strings.Join(replicas, ", ")))
-			}
+			printEscaped(std.out, "node failures tolerated: %d; log replicas: %s\n", st.FailuresTolerated, dash(strings.Join(replicas, ", ")))
 			for _, line := range secretLines(st.Nodes) {
 				printEscaped(std.out, "%s\n", line)
 			}
@@ -105,8 +104,8 @@ func failIfDegraded(problems []string) error {
 	return failf(exitError, "degraded: %s", strings.Join(problems, "; "))
 }
 
-func clusterStatus(ctx context.Context, c *client) (admin.ClusterStatus, error) {
-	st := admin.ClusterStatus{Nodes: []admin.ClusterNode{}}
+func clusterStatus(ctx context.Context, c *client) (status.Cluster, error) {
+	st := status.Cluster{Nodes: []status.Node{}}
 	err := c.do(ctx, http.MethodGet, clusterPath, nil, &st)
 	return st, err
 }
@@ -160,7 +159,7 @@ func newClusterHandoverCommand(std streams, c *client) *cobra.Command {
 
 // handOver asks the cluster to move the primary role to another broker, and waits for the new primary. The client may
 // be connected to any node.
-func handOver(ctx context.Context, c *client, st admin.ClusterStatus, to string) (handoverResult, error) {
+func handOver(ctx context.Context, c *client, st status.Cluster, to string) (handoverResult, error) {
 	none := handoverResult{}
 	if st.Primary == "" {
 		return none, failf(exitNotPrimary, "cannot hand over: no node is primary")
@@ -311,7 +310,7 @@ func yesNo(b bool) string {
 // secretLines returns one line of status output for each cluster secret. The line has two lists: the nodes that
 // authenticate themselves with the secret, and the nodes that accept the secret from peers. The lists can differ while
 // a secret is being rotated.
-func secretLines(nodes []admin.ClusterNode) (lines []string) {
+func secretLines(nodes []status.Node) (lines []string) {
 	using, accepting := map[string][]string{}, map[string][]string{}
 	for _, n := range nodes {
 		for i, fingerprint := range n.Secrets {

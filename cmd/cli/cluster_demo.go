@@ -19,6 +19,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -306,7 +307,7 @@ func (d *demo) pollShard(ctx context.Context, nodes []*demoNode) error {
 	}
 	var primary *demoNode
 	for _, n := range nodes {
-		if i := slices.IndexFunc(st.Nodes, func(s admin.ClusterNode) bool { return s.Node == n.name }); i >= 0 {
+		if i := slices.IndexFunc(st.Nodes, func(s status.Node) bool { return s.Node == n.name }); i >= 0 {
 			n.role = st.Nodes[i].Role
 		}
 		if n.name == st.Primary {

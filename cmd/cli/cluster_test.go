@@ -13,6 +13,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/status"
 )
 
 // cluster implements the script command "cluster FILE", which starts a fake cluster with one admin API per node. The
@@ -58,7 +59,7 @@ func cluster(ts *testscript.TestScript, neg bool, args []string) {
 // fakeCluster is the state shared by the fake nodes.
 type fakeCluster struct {
 	mu     sync.Mutex
-	status admin.ClusterStatus
+	status status.Cluster
 	verify admin.ClusterVerify
 }
 
@@ -69,7 +70,7 @@ type fakeNode struct {
 }
 
 // Status returns the shared status.
-func (n fakeNode) Status(context.Context) (admin.ClusterStatus, error) {
+func (n fakeNode) Status(context.Context) (status.Cluster, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	st := n.status
@@ -89,7 +90,7 @@ func (n fakeNode) Status(context.Context) (admin.ClusterStatus, error) {
 func (n fakeNode) Handover(_ context.Context, to string) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	next := slices.IndexFunc(n.status.Nodes, func(c admin.ClusterNode) bool {
+	next := slices.IndexFunc(n.status.Nodes, func(c status.Node) bool {
 		return c.Role == "standby" && (to == "" || to == c.Node || to == "other") || to == "nobody" && c.Node == n.status.Primary
 	})
 	if next < 0 {

@@ -94,7 +94,7 @@ func (tc *testCluster) health() error {
 		}
 	}
 	for _, m := range tc.members() {
-		if s, err := m.status(); err != nil || s.Primary == "" || len(s.Problems) > 0 || s.FailuresTolerated != nil && *s.FailuresTolerated == 0 {
+		if s, err := m.status(); err != nil || s.Primary == "" || len(s.Problems) > 0 || s.FailuresTolerated == 0 {
 			return fmt.Errorf("status of node %s: %+v, error %v", m.name, s, err)
 		}
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/e2e/history"
+	"github.com/leasemq/broker/internal/status"
 )
 
 // loadStep is the number of sends, and also the number of deletes, that a test waits for before and after each fault.
@@ -149,7 +150,7 @@ func TestFrozenStandbyDoesNotFillLog(t *testing.T) {
 		if err != nil {
 			return false, nil
 		}
-		i := slices.IndexFunc(s.Nodes, func(n memberNode) bool { return n.Node == standby.name })
+		i := slices.IndexFunc(s.Nodes, func(n status.Node) bool { return n.Node == standby.name })
 		return i >= 0 && s.Nodes[i].Role == "standby" && s.Nodes[i].Reachable && s.Nodes[i].Applied > 0 && s.Nodes[i].Lag == 0, nil
 	})
 	if err != nil {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/e2e/history"
+	"github.com/leasemq/broker/internal/status"
 )
 
 // The tests in this file are benchmarks that need an otherwise idle machine. See
@@ -71,7 +72,7 @@ func startMeasured(t *testing.T, binary string) *measuredCluster {
 }
 
 // primary waits until the primary reports no problems, and returns that node and its status.
-func (c *measuredCluster) primary() (primary *member, s memberStatus) {
+func (c *measuredCluster) primary() (primary *member, s status.Cluster) {
 	c.t.Helper()
 	must(c.t, harness.Eventually(clusterTimeout, func() (_ bool, err error) {
 		for _, primary = range c.members() {

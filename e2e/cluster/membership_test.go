@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasemq/broker/cluster/postgrestest"
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/status"
 )
 
 // newBroker prepares another broker with the settings of node a. It does not start the broker.
@@ -41,7 +42,7 @@ func (tc *testCluster) awaitNodes(added ...*member) {
 		retry(tc.t, "wait for node "+m.name, func() error {
 			m.process.RequireAlive()
 			s, err := m.status()
-			wrongLog := slices.ContainsFunc(s.Nodes, func(n memberNode) bool { return n.KeepsLog != strings.Contains("abw", n.Node) })
+			wrongLog := slices.ContainsFunc(s.Nodes, func(n status.Node) bool { return n.KeepsLog != strings.Contains("abw", n.Node) })
 			if err != nil || len(s.Nodes) != len(all) || len(s.Problems) > 0 || wrongLog {
 				return fmt.Errorf("status %+v, error %v", s, err)
 			}

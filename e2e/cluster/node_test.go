@@ -20,6 +20,7 @@ import (
 	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/e2e/history"
+	"github.com/leasemq/broker/internal/status"
 )
 
 // Timeouts and polling interval for cluster tests.
@@ -102,39 +103,9 @@ func (m *member) signal(s syscall.Signal) {
 	}
 }
 
-// memberStatus is the response to GET /api/v1/cluster.
-type memberStatus struct {
-	Node    string `json:"node"`
-	Role    string `json:"role"`
-	Epoch   uint64 `json:"epoch"`
-	Primary string `json:"primary"`
-	Log     struct {
-		Leader     string `json:"leader"`
-		Durability string `json:"durability"`
-		First      uint64 `json:"first"`
-		Last       uint64 `json:"last"`
-		Bytes      int64  `json:"bytes"`
-		MaxBytes   int64  `json:"max_bytes"`
-	} `json:"log"`
-	Nodes    []memberNode `json:"nodes"`
-	Problems []string     `json:"troubles"`
-
-	FailuresTolerated *int `json:"failures_tolerated"` // nil if the node runs an old version that omits this field
-}
-
-// memberNode is one node's entry in memberStatus.
-type memberNode struct {
-	Node      string `json:"node"`
-	Role      string `json:"role"`
-	Applied   uint64 `json:"applied"`
-	Lag       uint64 `json:"lag"`
-	Reachable bool   `json:"reachable"`
-	KeepsLog  bool   `json:"keeps_log"`
-}
-
 // status fetches the node's view of the cluster.
-func (m *member) status() (memberStatus, error) {
-	var s memberStatus
+func (m *member) status() (status.Cluster, error) {
+	var s status.Cluster
 	return s, m.adminRequest(http.MethodGet, "/api/v1/cluster", statusTimeout, &s)
 }
 
@@ -316,7 +287,7 @@ func (tc *testCluster) watch(brokers ...*member) {
 }
 
 // status fetches the status of node m. If the node claims to be the primary, status records the claim in the history.
-func (tc *testCluster) status(m *member) (memberStatus, error) {
+func (tc *testCluster) status(m *member) (status.Cluster, error) {
 	called := tc.recorder.Now()
 	s, err := m.status()
 	if err == nil && s.Role == "primary" {
@@ -382,7 +353,7 @@ func (tc *testCluster) awaitPrimary(not string) (primary, standby *member) {
 // awaitStandby waits until either broker is primary and reports the other as a replicating standby.
 func (tc *testCluster) awaitStandby() {
 	tc.t.Helper()
-	var last memberStatus
+	var last status.Cluster
 	err := harness.Eventually(clusterTimeout, func() (bool, error) {
 		time.Sleep(pollInterval)
 		for _, m := range []*member{tc.a, tc.b} {

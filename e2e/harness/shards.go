@@ -18,6 +18,7 @@ import (
 
 	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/status"
 )
 
 // Timing of status requests.
@@ -359,7 +360,7 @@ func (m *Member) signal(s syscall.Signal) {
 }
 
 // Status returns the node's view of its shard.
-func (m *Member) Status() (st admin.ClusterStatus, err error) {
+func (m *Member) Status() (st status.Cluster, err error) {
 	err = m.get("/api/v1/cluster", &st)
 	return st, err
 }

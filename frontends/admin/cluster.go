@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/status"
 )
 
 // ErrClusterState marks an operation that the cluster's current state does not allow.
@@ -29,7 +30,7 @@ const (
 // core or with [ErrClusterState].
 type Cluster interface {
 	// Status describes the cluster. An unreachable node does not cause an error, and is still listed in the result.
-	Status(ctx context.Context) (ClusterStatus, error)
+	Status(ctx context.Context) (status.Cluster, error)
 	// Handover promotes the named node, or any standby if the name is empty. It returns once the current
 	// primary has stepped down.
 	Handover(ctx context.Context, to string) error
@@ -40,68 +41,6 @@ type Cluster interface {
 	// Reseed replaces the replication log with a new one that starts from the data in this node's store. To prevent
 	// accidents, the caller must pass this node's name as confirmation.
 	Reseed(ctx context.Context, confirm string) error
-}
-
-// ClusterStatus is one node's view of the cluster. In a sharded cluster, it describes the node's own shard.
-type ClusterStatus struct {
-	Node       string        `json:"node"` // the reporting node
-	Role       string        `json:"role"` // the reporting node's role: primary, standby, witness or starting
-	Epoch      uint64        `json:"epoch"`
-	Generation uint64        `json:"generation"`        // increases each time Reseed replaces the log
-	Primary    string        `json:"primary,omitempty"` // empty if unknown
-	Log        ClusterLog    `json:"log"`
-	Nodes      []ClusterNode `json:"nodes"`           // sorted by name
-	Shard      int           `json:"shard"`           // the reporting node's shard
-	Shards     int           `json:"shards,omitzero"` // number of shards whose nodes the reporting node has discovered
-	// Problems describes what is wrong with the cluster now. It is empty if the cluster is healthy.
-	Problems []string `json:"troubles"`
-	// FailuresTolerated is the number of additional node failures that the cluster can survive in the worst case. It is
-	// nil if the response comes from an older version of the broker.
-	FailuresTolerated *int `json:"failures_tolerated,omitempty"`
-}
-
-// ClusterLog is the state of the replication log.
-type ClusterLog struct {
-	Leader     string `json:"leader,omitempty"` // the log's Raft leader
-	Durability string `json:"durability"`       // "synced" if all log servers fsync each write, "unsynced" if not, "unverified" if unknown
-	First      uint64 `json:"first"`
-	Last       uint64 `json:"last"`
-	Bytes      int64  `json:"bytes"`
-	MaxBytes   int64  `json:"max_bytes"`
-
-	Replicas []ClusterLogReplica `json:"replicas,omitempty"` // sorted by name
-}
-
-// ClusterLogReplica is one server's copy of the log.
-type ClusterLogReplica struct {
-	Name  string `json:"name"`  // name of the node or of the external NATS server
-	State string `json:"state"` // current, behind, offline or unknown
-}
-
-// ClusterNode is the status of one node.
-type ClusterNode struct {
-	Node      string `json:"node"`
-	Role      string `json:"role"`
-	Epoch     uint64 `json:"epoch"`
-	Applied   uint64 `json:"applied"` // number of the last log record applied to the node's store
-	Durable   uint64 `json:"durable"` // number of the last applied record that the store has synced to disk
-	Lag       uint64 `json:"lag"`     // how many log records the node is behind the primary
-	Reachable bool   `json:"reachable"`
-	KeepsLog  bool   `json:"keeps_log"` // whether the node stores the log; writes need a majority of such nodes
-	Version   string `json:"version,omitempty"`
-	// Addresses holds the address of each of the node's listeners, keyed by listener name.
-	Addresses map[string]string `json:"addresses,omitempty"`
-	// Clients counts the node's connections by protocol. The primary's counts include connections that standbys relay
-	// to it.
-	Clients map[string]int `json:"clients,omitempty"`
-	Relay   string         `json:"relay,omitempty"`   // whether a standby reaches the primary: ok or failing
-	Store   string         `json:"store,omitempty"`   // ok, damaged, diverged or closed
-	Warning string         `json:"warning,omitempty"` // the node's most severe problem
-	// Digests holds a hash of each access setting in effect, keyed by the setting's name, so that nodes can be
-	// compared. It is empty if no cluster secret is configured.
-	Digests map[string]string `json:"digests,omitempty"`
-	// Secrets holds the fingerprints of the cluster secrets that the node accepts. The node itself uses the first one.
-	Secrets []string `json:"secrets,omitempty"`
 }
 
 // ClusterVerify is the result of comparing the brokers' stores.
@@ -135,7 +74,7 @@ type ReseedRequest struct {
 }
 
 func (s *Server) clusterStatus(w http.ResponseWriter, r *http.Request) (int, any, error) {
-	var st ClusterStatus
+	var st status.Cluster
 	err := s.callCluster(w, r, statusTimeout, nil, func(ctx context.Context, c Cluster) (err error) {
 		st, err = c.Status(ctx)
 		return err

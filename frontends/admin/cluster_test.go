@@ -10,11 +10,12 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/status"
 )
 
 // fakeCluster returns canned results and records its calls.
 type fakeCluster struct {
-	status      admin.ClusterStatus
+	status      status.Cluster
 	verify      admin.ClusterVerify
 	err         error
 	calls       []string
@@ -27,7 +28,7 @@ func (f *fakeCluster) record(ctx context.Context, what string) error {
 	return f.err
 }
 
-func (f *fakeCluster) Status(ctx context.Context) (admin.ClusterStatus, error) {
+func (f *fakeCluster) Status(ctx context.Context) (status.Cluster, error) {
 	return f.status, f.record(ctx, "status")
 }
 
@@ -49,11 +50,11 @@ func (f *fakeCluster) Reseed(ctx context.Context, confirm string) error {
 
 func (f *fakeCluster) option(o *admin.Options) { o.Cluster = f }
 
-func exampleStatus() admin.ClusterStatus {
-	return admin.ClusterStatus{
+func exampleStatus() status.Cluster {
+	return status.Cluster{
 		Node: "b", Role: "standby", Epoch: 3, Generation: 1, Primary: "a",
-		Log: admin.ClusterLog{Leader: "w", Durability: "synced", First: 1, Last: 90, Bytes: 4096, MaxBytes: 1 << 30},
-		Nodes: []admin.ClusterNode{
+		Log: status.Log{Leader: "w", Durability: "synced", First: 1, Last: 90, Bytes: 4096, MaxBytes: 1 << 30},
+		Nodes: []status.Node{
 			{
 				Node: "a", Role: "primary", Epoch: 3, Applied: 90, Durable: 88, Reachable: true, Version: "1.0",
 				Addresses: map[string]string{"admin": "10.0.0.1:9325"}, Clients: map[string]int{"sqs": 2},
@@ -68,7 +69,7 @@ func TestClusterStatusIsNotRelayed(t *testing.T) {
 	primary := start(t)
 	c := &fakeCluster{status: exampleStatus()}
 	n := serve(t, nil, follows(primary.base), c.option)
-	var got admin.ClusterStatus
+	var got status.Cluster
 	if n.want(200, "GET", "/api/v1/cluster", "", &got); !reflect.DeepEqual(got, c.status) {
 		t.Errorf("the status is %+v, want %+v", got, c.status)
 	}

@@ -1577,7 +1577,7 @@ components:
     ClusterStatus:
       type: object
       description: The cluster as one node sees it.
-      required: [node, role, epoch, generation, log, nodes, troubles]
+      required: [node, role, epoch, generation, log, nodes, troubles, failures_tolerated]
       properties:
         node: {type: string, description: The reporting node.}
         role: {type: string, description: "Role of the reporting node, such as primary, standby, witness or starting."}

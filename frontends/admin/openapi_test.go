@@ -11,6 +11,8 @@ import (
 
 	"github.com/getkin/kin-openapi/openapi3"
 	gocmp "github.com/google/go-cmp/cmp"
+
+	"github.com/leasemq/broker/internal/status"
 )
 
 func loadDocument(t *testing.T, build func() ([]byte, error)) *openapi3.T {
@@ -100,11 +102,15 @@ func TestOpenAPIMatchesTheGoTypes(t *testing.T) {
 		if typ.Kind() != reflect.Struct || typ.PkgPath() == "time" {
 			return
 		}
-		schema := cmp.Or(schemas[typ.Name()], openapi3.NewObjectSchema().NewRef()).Value
+		schemaName := typ.Name()
+		if strings.HasSuffix(typ.PkgPath(), "/internal/status") {
+			schemaName = "Cluster" + strings.Replace(schemaName, "Cluster", "Status", 1)
+		}
+		schema := cmp.Or(schemas[schemaName], openapi3.NewObjectSchema().NewRef()).Value
 		var fields []string
 		for _, f := range reflect.VisibleFields(typ) {
 			name, options, _ := strings.Cut(f.Tag.Get("json"), ",")
-			if name != "" {
+			if name != "" && name != "-" {
 				fields = append(fields, name)
 				check(f.Type)
 			}
@@ -144,7 +150,7 @@ func TestOpenAPIMatchesTheGoTypes(t *testing.T) {
 		Node{},
 		BackupRequest{},
 		BackupList{},
-		ClusterStatus{},
+		status.Cluster{},
 		ClusterVerify{},
 		HandoverRequest{},
 		RemoveRequest{},

@@ -18,6 +18,7 @@ import (
 	"github.com/leasemq/broker/cluster/replica"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -85,33 +86,8 @@ func (h replicaHost) Shutdown() {
 // clusterAdmin implements admin.Cluster.
 type clusterAdmin struct{ node *Node }
 
-func (a clusterAdmin) Status(ctx context.Context) (admin.ClusterStatus, error) {
-	s := a.node.replica.Status(ctx)
-	out := admin.ClusterStatus{
-		Node: s.Node, Role: s.Role, Epoch: s.Epoch, Generation: s.Generation, Primary: s.Primary,
-		Shard: s.Shard, Shards: s.Shards, Problems: s.Problems, FailuresTolerated: &s.FailuresTolerated,
-		Log: admin.ClusterLog{
-			Leader: s.Log.Leader, Durability: s.Log.Durability, First: s.Log.First, Last: s.Log.Last, Bytes: s.Log.Bytes, MaxBytes: s.Log.MaxBytes,
-		},
-	}
-	for _, l := range s.Log.Replicas {
-		out.Log.Replicas = append(out.Log.Replicas, admin.ClusterLogReplica(l))
-	}
-	for _, n := range s.Nodes {
-		if a.node.files.secret == nil {
-			// Without a cluster secret, the hashes of the access settings have no secret key. Hide them, because a
-			// reader could use them to test password guesses.
-			n.Digests = nil
-		}
-		out.Nodes = append(out.Nodes, admin.ClusterNode{
-			Node: n.Node, Role: n.Role, Epoch: n.Epoch, Applied: n.Applied, Durable: n.Durable, Lag: n.Lag, Relay: n.Relay, Store: n.Store,
-			Digests:   n.Digests,
-			Secrets:   n.Secrets,
-			Clients:   n.Connections,
-			Reachable: n.Reachable, KeepsLog: n.KeepsLog, Version: n.Version, Addresses: n.Addresses, Warning: n.Warning,
-		})
-	}
-	return out, nil
+func (a clusterAdmin) Status(ctx context.Context) (status.Cluster, error) {
+	return a.node.replica.Status(ctx), nil
 }
 
 func (a clusterAdmin) Handover(ctx context.Context, to string) error {

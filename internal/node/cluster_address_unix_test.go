@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/cluster/clustertest"
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/status"
 )
 
 // All nodes restart at new addresses. Each node learns the others' addresses through gossip while its embedded NATS
@@ -42,7 +42,7 @@ func TestAddressesChangeDuringLogStartup(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	c.await("the nodes to discover each other", func(st admin.ClusterStatus) bool {
+	c.await("the nodes to discover each other", func(st status.Cluster) bool {
 		for _, n := range st.Nodes {
 			if n.Warning == "unreachable" {
 				return false

@@ -13,8 +13,8 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/sqs"
 
 	"github.com/leasemq/broker"
-	"github.com/leasemq/broker/frontends/admin"
 	internal "github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/internal/status"
 )
 
 // Adopt turns a standalone broker's data into the initial data of a cluster. The cluster must keep the messages and
@@ -52,7 +52,7 @@ func TestClusterAdoptsStandaloneData(t *testing.T) {
 	}
 
 	c := startClusterIn(t, dir)
-	c.await("both brokers to request a reseed on node a", func(st admin.ClusterStatus) bool {
+	c.await("both brokers to request a reseed on node a", func(st status.Cluster) bool {
 		const want = "waiting for 'broker cluster reseed --confirm a' on node a"
 		return strings.HasPrefix(st.Nodes[0].Warning, want) && strings.HasPrefix(st.Nodes[1].Warning, want)
 	})

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/status"
 )
 
 // quarantinedStores returns the number of stores in node i's quarantine directory.
@@ -48,7 +48,7 @@ func TestOlderStateDoesNotOverwriteNewerStore(t *testing.T) {
 	c.start(2)
 	c.send(c.primary(), "only on a")
 	var applied uint64
-	c.await("a's position", func(st admin.ClusterStatus) bool { applied = st.Nodes[0].Applied; return st.Primary == "a" })
+	c.await("a's position", func(st status.Cluster) bool { applied = st.Nodes[0].Applied; return st.Primary == "a" })
 	c.stop(0)
 	c.stop(2)
 	noError(t, os.RemoveAll(filepath.Join(rolledBack, "a", "store")))
@@ -56,12 +56,12 @@ func TestOlderStateDoesNotOverwriteNewerStore(t *testing.T) {
 	c.dir = rolledBack
 	c.start(1)
 	c.start(2)
-	c.await("the log to be trimmed past a's position", func(st admin.ClusterStatus) bool {
+	c.await("the log to be trimmed past a's position", func(st status.Cluster) bool {
 		c.send(c.primary(), "only on b")
 		return st.Log.First > applied+20
 	})
 	c.start(0)
-	c.await("a to report the divergence", func(st admin.ClusterStatus) bool {
+	c.await("a to report the divergence", func(st status.Cluster) bool {
 		return strings.Contains(strings.Join(st.Problems, " "), "has writes that are missing on node b")
 	})
 	if code := c.verifyStatus(); code != http.StatusConflict {
@@ -71,7 +71,7 @@ func TestOlderStateDoesNotOverwriteNewerStore(t *testing.T) {
 	c.stop(1)
 	reseeded := make(chan int, 1)
 	go func() { reseeded <- c.reseed(0, "a without b") }()
-	c.await("the reseed to begin", func(admin.ClusterStatus) bool {
+	c.await("the reseed to begin", func(status.Cluster) bool {
 		_, metrics := get(t, "http://"+c.nodes[0].Addr("admin")+"/metrics")
 		return strings.Contains(metrics, "broker_cluster_applied_sequence 0\n")
 	})
@@ -84,7 +84,7 @@ func TestOlderStateDoesNotOverwriteNewerStore(t *testing.T) {
 	case <-time.After(time.Minute):
 		t.Fatal("the reseed did not finish")
 	}
-	c.await("b to quarantine its store", func(admin.ClusterStatus) bool { return c.quarantinedStores(1) == 1 })
+	c.await("b to quarantine its store", func(status.Cluster) bool { return c.quarantinedStores(1) == 1 })
 	c.awaitStandby()
 	c.expectMessages(1, "one", "only on a")
 }
@@ -106,7 +106,7 @@ func TestDamagedStoreStaysUntilAnIntactBrokerReturns(t *testing.T) {
 		}
 	}
 	c.start(0)
-	c.await("a to name the remedy", func(st admin.ClusterStatus) bool {
+	c.await("a to name the remedy", func(st status.Cluster) bool {
 		return strings.Contains(st.Nodes[0].Warning, "broker store salvage") && strings.Contains(st.Nodes[0].Warning, "no broker with an intact")
 	})
 	if code := c.reseed(0, "a without b"); code != http.StatusConflict {

@@ -15,7 +15,7 @@ import (
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/status"
 )
 
 // startNATS starts an external three-server NATS cluster and returns its URLs.
@@ -95,7 +95,7 @@ func TestFailoverWithExternalNATS(t *testing.T) {
 	first := c.primary()
 	c.send(1-first, "one")
 	c.polled = first
-	c.await("a log verified as synced", func(st admin.ClusterStatus) bool {
+	c.await("a log verified as synced", func(st status.Cluster) bool {
 		return st.Log.Durability == "synced" && st.Log.Leader != "" && st.Nodes[1-first].Role == "standby"
 	})
 	c.stop(first)
@@ -119,7 +119,7 @@ func TestShardsShareExternalNATS(t *testing.T) {
 		shards = append(shards, &testCluster{t: t, nodes: []*broker.Node{node}})
 	}
 	for _, c := range shards {
-		c.await("each broker to be the only node and the primary of its shard", func(st admin.ClusterStatus) bool {
+		c.await("each broker to be the only node and the primary of its shard", func(st status.Cluster) bool {
 			return st.Shards == 2 && len(st.Nodes) == 1 && st.Primary == st.Node
 		})
 	}

@@ -30,6 +30,7 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/frontends/admin"
 	internal "github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -236,21 +237,21 @@ func TestClusterHandsOver(t *testing.T) {
 // expectConfigMismatch changes the ACL and policies of node i only. The cluster status must report that the nodes'
 // settings differ, without treating the difference as a failure.
 func expectConfigMismatch(c *testCluster, i int) {
-	c.await("matching access settings", func(st admin.ClusterStatus) bool { return len(st.Problems) == 0 })
+	c.await("matching access settings", func(st status.Cluster) bool { return len(st.Problems) == 0 })
 	config := c.nodes[i].Config()
 	noError(c.t, config.Set("policies", "[{match: unused, delay: 1s}]"))
 	if err := errors.Join(os.WriteFile(config.ACLFile, []byte("queue all q*\n"), 0o600), c.nodes[i].Reload(config)); err != nil {
 		c.t.Fatal(err)
 	}
-	c.await("a mismatch", func(st admin.ClusterStatus) bool {
-		return len(st.Problems) == 1 && strings.HasSuffix(st.Problems[0], " in acl_file, policies") && *st.FailuresTolerated == 1
+	c.await("a mismatch", func(st status.Cluster) bool {
+		return len(st.Problems) == 1 && strings.HasSuffix(st.Problems[0], " in acl_file, policies") && st.FailuresTolerated == 1
 	})
 }
 
 // await polls the cluster status until it meets the condition.
-func (c *testCluster) await(what string, is func(admin.ClusterStatus) bool) {
+func (c *testCluster) await(what string, is func(status.Cluster) bool) {
 	c.t.Helper()
-	var st admin.ClusterStatus
+	var st status.Cluster
 	for range 600 {
 		_, body := get(c.t, "http://"+c.nodes[c.polled].Addr("admin")+"/api/v1/cluster")
 		if err := json.Unmarshal([]byte(body), &st); err != nil {
@@ -290,11 +291,11 @@ func TestPrimarySurvivesLogLeaderRestart(t *testing.T) {
 	kept, brokers := 0, 0
 	for tries := 0; tries < 6 && (kept < 2 || brokers == 0); tries++ {
 		c.awaitStandby()
-		var before, after admin.ClusterStatus
+		var before, after status.Cluster
 		leader := 0
-		c.await("a log leader other than the primary", func(st admin.ClusterStatus) bool {
+		c.await("a log leader other than the primary", func(st status.Cluster) bool {
 			before = st
-			leader = slices.IndexFunc(st.Nodes, func(n admin.ClusterNode) bool { return n.Node == st.Log.Leader })
+			leader = slices.IndexFunc(st.Nodes, func(n status.Node) bool { return n.Node == st.Log.Leader })
 			return leader >= 0 && st.Log.Leader != st.Primary
 		})
 		time.Sleep(time.Second) // let the other replicas of the log catch up
@@ -304,7 +305,7 @@ func TestPrimarySurvivesLogLeaderRestart(t *testing.T) {
 		c.stop(leader)
 		c.send(c.primary(), "more")
 		c.start(leader)
-		c.await("an epoch", func(st admin.ClusterStatus) bool {
+		c.await("an epoch", func(st status.Cluster) bool {
 			after = st
 			return st.Epoch > 0
 		})
@@ -330,7 +331,7 @@ func TestLaggingStandbyFetchesSnapshot(t *testing.T) {
 	c.send(first, "one")
 	c.stop(second)
 	c.send(first, "two")
-	c.await("the log to be trimmed", func(st admin.ClusterStatus) bool { return st.Log.First > 1 })
+	c.await("the log to be trimmed", func(st status.Cluster) bool { return st.Log.First > 1 })
 	c.start(second)
 	c.send(second, "three")
 	c.awaitStandby()
@@ -382,7 +383,7 @@ func (c *testCluster) restartWithout(dirs ...string) {
 // awaitStandby waits for a primary and a standby that has caught up.
 func (c *testCluster) awaitStandby() {
 	c.t.Helper()
-	c.await("a primary and a caught-up standby", func(st admin.ClusterStatus) bool {
+	c.await("a primary and a caught-up standby", func(st status.Cluster) bool {
 		a, b := st.Nodes[0], st.Nodes[1]
 		return min(a.Applied, b.Applied) > 0 && max(a.Lag, b.Lag) == 0 &&
 			(a.Role == "primary" && b.Role == "standby" || a.Role == "standby" && b.Role == "primary")
@@ -397,7 +398,7 @@ func TestEmptyBrokerDoesNotBootstrapOverData(t *testing.T) {
 	first := c.primary()
 	c.send(first, "one")
 	c.restartWithoutLog(filepath.Join(string(rune('a'+1-first)), "store"))
-	c.await("both brokers to halt", func(st admin.ClusterStatus) bool {
+	c.await("both brokers to halt", func(st status.Cluster) bool {
 		return strings.Contains(st.Nodes[1-first].Warning, "the log is empty, but node") && strings.Contains(st.Nodes[first].Warning, "diverged")
 	})
 }
@@ -425,7 +426,7 @@ func TestReseedRecoversFromLogLoss(t *testing.T) {
 	c.send(c.primary(), "one")
 	c.awaitStandby()
 	c.restartWithoutLog()
-	c.await("both brokers to halt", func(st admin.ClusterStatus) bool {
+	c.await("both brokers to halt", func(st status.Cluster) bool {
 		return strings.Contains(st.Nodes[0].Warning, "diverged") && strings.Contains(st.Nodes[1].Warning, "diverged")
 	})
 	awaitAdmin(t, c.nodes[2], "/api/v1/cluster", 200, `"store":"diverged"`)
@@ -446,7 +447,7 @@ func TestReseedRecoversFromLogLoss(t *testing.T) {
 		}
 		time.Sleep(500 * time.Millisecond)
 	}
-	c.await("a standby on the new log", func(st admin.ClusterStatus) bool {
+	c.await("a standby on the new log", func(st status.Cluster) bool {
 		return st.Nodes[kept].Role == "primary" && st.Nodes[1-kept].Role == "standby" && st.Generation >= 2
 	})
 	for i, n := range c.nodes[:2] {
@@ -474,7 +475,7 @@ func TestStatusNamesMissingLogMembers(t *testing.T) {
 		c.start(1 + i)
 	}
 	c.polled = 1
-	c.await("a broker to report the missing member", func(st admin.ClusterStatus) bool {
+	c.await("a broker to report the missing member", func(st status.Cluster) bool {
 		return strings.Contains(st.Nodes[1].Warning, "waiting for the log; unreachable log members: a")
 	})
 	if code := c.reseed(1, "b"); code != http.StatusConflict {
@@ -497,7 +498,7 @@ func TestStaleBrokerCannotLeadOrReseed(t *testing.T) {
 	c.stop(older)
 	c.send(newest, "two")
 	c.restartWithout(logDir(newest), logDir(2))
-	c.await("both brokers to halt", func(st admin.ClusterStatus) bool {
+	c.await("both brokers to halt", func(st status.Cluster) bool {
 		return strings.Contains(st.Nodes[older].Warning, "diverged") && strings.Contains(st.Nodes[newest].Warning, "diverged")
 	})
 	if code := c.reseed(older, string(rune('a'+older))); code == http.StatusNoContent {
@@ -539,7 +540,7 @@ func TestReseedResumesAfterCrash(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.restartWithoutLog()
-	c.await("a standby on the new log", func(st admin.ClusterStatus) bool {
+	c.await("a standby on the new log", func(st status.Cluster) bool {
 		return st.Nodes[first].Role == "primary" && st.Nodes[1-first].Role == "standby" && st.Generation == 2
 	})
 	c.expectMessages(1-first, "one")

@@ -19,6 +19,7 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -435,7 +436,7 @@ func TestPluginsInitOnceAndServeEachTerm(t *testing.T) {
 		if status, body := callAdmin(t, c.nodes[to], "POST", "/api/v1/cluster/handover", "{}"); status != http.StatusNoContent {
 			t.Fatalf("handover = %d %s, want 204", status, body)
 		}
-		c.await("the handover", func(st admin.ClusterStatus) bool { return st.Nodes[to].Role == "primary" })
+		c.await("the handover", func(st status.Cluster) bool { return st.Nodes[to].Role == "primary" })
 	}
 	defer fakes[first].track()()
 	awaitAdmin(t, c.nodes[1-first], "/api/v1/connections", 200, `"total":1`)
