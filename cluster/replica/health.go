@@ -142,7 +142,7 @@ func assess(st *status.Cluster, database bool) {
 	}
 	brokers, cutOff := 0, map[string]bool{}
 	for _, n := range st.Nodes {
-		cutOff[n.Node] = n.KeepsLog && (!n.Reachable || n.Relay == relayFailing)
+		cutOff[n.Node] = n.LogMember && (!n.Reachable || n.Relay == relayFailing)
 		switch role := peers.Role(n.Role); {
 		case n.Discovered && len(st.Nodes) < logMemberCount:
 			st.Problems = append(st.Problems, n.Node+" has been found, but a third node is missing; start it and check its cluster.join")

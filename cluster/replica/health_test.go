@@ -33,7 +33,7 @@ func TestFailuresToleratedAndProblems(t *testing.T) {
 		st := status.Cluster{Primary: "a"}
 		for i, role := range []string{"primary", "standby", "witness"} {
 			node := string(rune('a' + i))
-			st.Nodes = append(st.Nodes, status.Node{Node: node, Role: role, Reachable: true, KeepsLog: true})
+			st.Nodes = append(st.Nodes, status.Node{Node: node, Role: role, Reachable: true, LogMember: true})
 			st.Log.Replicas = append(st.Log.Replicas, status.LogReplica{Name: node, State: "current"})
 		}
 		c.edit(&st)

@@ -165,13 +165,13 @@ func (c *clientRelay) get(ctx context.Context, path string, out any) error {
 func (c *clientRelay) askLogMembers(ctx context.Context) (names []string, err error) {
 	var status struct {
 		Nodes []struct {
-			Node     string `json:"node"`
-			KeepsLog bool   `json:"keeps_log"`
+			Node      string `json:"node"`
+			LogMember bool   `json:"log_member"`
 		} `json:"nodes"`
 	}
 	err = c.get(ctx, "/api/v1/cluster", &status)
 	for _, n := range status.Nodes {
-		if n.KeepsLog {
+		if n.LogMember {
 			names = append(names, n.Node)
 		}
 	}

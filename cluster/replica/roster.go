@@ -127,7 +127,7 @@ func checkRemove(st *status.Cluster, name string) (successor string, err error) 
 	switch {
 	case target.Node == "":
 		return "", fmt.Errorf("%w: the cluster has no node named %.100q", core.ErrInvalidArgument, name)
-	case target.KeepsLog:
+	case target.LogMember:
 		return "", fmt.Errorf("%w: %s holds one of the %d log replicas, so removing it would endanger the quorum; "+
 			"to replace it, start a node with the same name and an empty data directory", ErrState, name, logMemberCount)
 	case st.Primary == "":

@@ -9,10 +9,10 @@ import (
 
 func TestUnsafeRemovalIsRefused(t *testing.T) {
 	nodes := []status.Node{
-		{Node: "a", Role: "standby", KeepsLog: true},
-		{Node: "b", Role: "standby", KeepsLog: true, Reachable: true, Faulty: true},
+		{Node: "a", Role: "standby", LogMember: true},
+		{Node: "b", Role: "standby", LogMember: true, Reachable: true, Faulty: true},
 		{Node: "d", Role: "primary", Reachable: true},
-		{Node: "w", Role: "witness", KeepsLog: true, Reachable: true},
+		{Node: "w", Role: "witness", LogMember: true, Reachable: true},
 	}
 	for _, c := range []struct{ primary, remove, want string }{
 		{"d", "a", "endanger the quorum"},

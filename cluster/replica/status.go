@@ -77,7 +77,7 @@ func (r *Replica) Status(ctx context.Context) status.Cluster {
 		if n.Role != string(peers.RoleWitness) && n.Reachable && n.Applied < primaryApplied {
 			n.Lag = primaryApplied - n.Applied
 		}
-		n.KeepsLog = slices.ContainsFunc(r.meta.get().Log, func(l logMember) bool { return l.Node == name })
+		n.LogMember = slices.ContainsFunc(r.meta.get().Log, func(l logMember) bool { return l.Node == name })
 		st.Nodes = append(st.Nodes, n)
 	}
 	assess(&st, r.log.database != nil)
@@ -134,7 +134,7 @@ func (r *Replica) localStatus() peers.Status {
 	self := r.members.gossip.Self().Node
 	s := peers.Status{
 		Node: r.opts.Node, Role: r.role(), Version: r.opts.Version,
-		Relay: self.Relay, Clients: self.Clients, TimeMS: time.Now().UnixMilli(), Roster: r.meta.get().Brokers,
+		Relay: self.Relay, Clients: self.Clients, Roster: r.meta.get().Brokers,
 	}
 	if store := r.store(); store != nil {
 		// Read the durable position before the applied one. In the other order, a concurrent sync could make Durable

@@ -68,7 +68,7 @@ func newClusterStatusCommand(std streams, c *client) *cobra.Command {
 		var names []string
 		for _, n := range st.Nodes {
 			names = append(names, n.Node)
-			t.add(n.Node, n.Role, decimal(n.Epoch), decimal(n.Applied), decimal(n.Durable), decimal(n.Lag), yesNo(n.Reachable), yesNo(n.KeepsLog),
+			t.add(n.Node, n.Role, decimal(n.Epoch), decimal(n.Applied), decimal(n.Durable), decimal(n.Lag), yesNo(n.Reachable), yesNo(n.LogMember),
 				dash(n.Store), dash(n.Relay), dash(n.Version), dash(clientsText(n.Clients)), dash(n.Addresses["admin"]), dash(n.Warning))
 		}
 		if out.format == "table" {

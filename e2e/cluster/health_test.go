@@ -49,7 +49,7 @@ func (tc *testCluster) awaitFullRedundancy() {
 	for _, m := range tc.members() {
 		m.awaitAdminText("/readyz?verbose", "200 OK", "node failures tolerated: 1")
 		m.awaitAdminText("/metrics", "\nbroker_cluster_failures_tolerated 1", `broker_cluster_log_replica_current{replica="w"} 1`)
-		m.awaitAdminText("/api/v1/cluster", `"troubles":[]`, `"failures_tolerated":1`)
+		m.awaitAdminText("/api/v1/cluster", `"problems":[]`, `"failures_tolerated":1`)
 	}
 }
 
@@ -85,7 +85,7 @@ func TestWitnessUnderNewNameIsRefused(t *testing.T) {
 	}
 	wipe()
 	expectRefusal()
-	tc.b.awaitAdminText("/api/v1/cluster", `"troubles":["w cannot be reached"]`, `"failures_tolerated":0`, `{"name":"w","state":"offline"}`)
+	tc.b.awaitAdminText("/api/v1/cluster", `"problems":["w cannot be reached"]`, `"failures_tolerated":0`, `{"name":"w","state":"offline"}`)
 	tc.a.awaitAdminText("/metrics", "\nbroker_cluster_failures_tolerated 0", `broker_cluster_log_replica_current{replica="w"} 0`)
 
 	tc.a.kill()

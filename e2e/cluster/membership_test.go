@@ -42,7 +42,7 @@ func (tc *testCluster) awaitNodes(added ...*member) {
 		retry(tc.t, "wait for node "+m.name, func() error {
 			m.process.RequireAlive()
 			s, err := m.status()
-			wrongLog := slices.ContainsFunc(s.Nodes, func(n status.Node) bool { return n.KeepsLog != strings.Contains("abw", n.Node) })
+			wrongLog := slices.ContainsFunc(s.Nodes, func(n status.Node) bool { return n.LogMember != strings.Contains("abw", n.Node) })
 			if err != nil || len(s.Nodes) != len(all) || len(s.Problems) > 0 || wrongLog {
 				return fmt.Errorf("status %+v, error %v", s, err)
 			}
@@ -156,14 +156,14 @@ func TestMembershipOutlastsRestartWithoutAddingVoters(t *testing.T) {
 	d.kill()
 	must(t, os.RemoveAll(d.dataDir()))
 	d.start()
-	d.awaitAdminText("/api/v1/cluster", `"troubles":["w cannot be reached"]`, `"failures_tolerated":0`)
+	d.awaitAdminText("/api/v1/cluster", `"problems":["w cannot be reached"]`, `"failures_tolerated":0`)
 	tc.makePrimary(d)
 	d.kill()
 	tc.a.kill()
 	tc.b.kill()
 	tc.a.start()
 	tc.b.start()
-	tc.b.awaitAdminText("/api/v1/cluster", `"troubles":["d cannot be reached","w cannot be reached"]`)
+	tc.b.awaitAdminText("/api/v1/cluster", `"problems":["d cannot be reached","w cannot be reached"]`)
 	tc.b.remove(d)
 	tc.w.start()
 	tc.awaitNodes()

@@ -1577,7 +1577,7 @@ components:
     ClusterStatus:
       type: object
       description: The cluster as one node sees it.
-      required: [node, role, epoch, generation, log, nodes, troubles, failures_tolerated]
+      required: [node, role, epoch, generation, log, nodes, problems, failures_tolerated]
       properties:
         node: {type: string, description: The reporting node.}
         role: {type: string, description: "Role of the reporting node, such as primary, standby, witness or starting."}
@@ -1588,7 +1588,7 @@ components:
         nodes: {type: array, items: {$ref: "#/components/schemas/ClusterNode"}, description: Sorted by name.}
         shard: {type: integer, description: Shard of the reporting node. The other fields describe only this shard.}
         shards: {type: integer, description: Number of shards whose nodes the reporting node has discovered.}
-        troubles: {type: array, items: {type: string}, description: Current problems. Empty if the cluster is healthy.}
+        problems: {type: array, items: {type: string}, description: Current problems. Empty if the cluster is healthy.}
         failures_tolerated:
           type: integer
           description: Additional node failures that the cluster can survive in the worst case.
@@ -1616,7 +1616,7 @@ components:
     ClusterNode:
       type: object
       description: The status of one node.
-      required: [node, role, epoch, applied, durable, lag, reachable, keeps_log]
+      required: [node, role, epoch, applied, durable, lag, reachable, log_member]
       properties:
         node: {type: string, description: Name of the node.}
         role: {type: string, description: "Role of the node, such as primary, standby, witness or starting."}
@@ -1625,7 +1625,7 @@ components:
         durable: {type: integer, format: int64, description: Number of the last applied record that is synced to disk.}
         lag: {type: integer, format: int64, description: How many log records the node is behind the primary.}
         reachable: {type: boolean}
-        keeps_log: {type: boolean, description: Whether the node stores the log. Writes need a majority of such nodes.}
+        log_member: {type: boolean, description: Whether the node stores the log. Writes need a majority of such nodes.}
         version: {type: string}
         addresses: {type: object, additionalProperties: {type: string}, description: Addresses by listener name.}
         clients: {type: object, additionalProperties: {type: integer}, description: Number of connections by protocol.}

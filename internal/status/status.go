@@ -14,7 +14,7 @@ type Cluster struct {
 	Shard      int    `json:"shard"`           // the reporting node's shard
 	Shards     int    `json:"shards,omitzero"` // number of shards whose nodes the reporting node has discovered
 	// Problems describes what is wrong with the cluster now. It is empty if the cluster is healthy.
-	Problems []string `json:"troubles"`
+	Problems []string `json:"problems"`
 	// FailuresTolerated is the number of additional node failures that the cluster can survive in the worst case.
 	FailuresTolerated int `json:"failures_tolerated"`
 }
@@ -46,7 +46,7 @@ type Node struct {
 	Durable   uint64 `json:"durable"` // number of the last applied record that the store has synced to disk
 	Lag       uint64 `json:"lag"`     // how many log records the node is behind the primary
 	Reachable bool   `json:"reachable"`
-	KeepsLog  bool   `json:"keeps_log"` // whether the node stores the log; writes need a majority of such nodes
+	LogMember bool   `json:"log_member"` // whether the node stores the log; writes need a majority of such nodes
 	Version   string `json:"version,omitempty"`
 	// Addresses holds the address of each of the node's listeners, keyed by listener name.
 	Addresses map[string]string `json:"addresses,omitempty"`

@@ -57,7 +57,7 @@ type request struct {
 	WaitMS     int64  `json:"wait_ms,omitempty"` // the caller's timeout
 	To         string `json:"to,omitempty"`
 	At         uint64 `json:"at,omitempty"`
-	CatchUpMS  int64  `json:"settle_ms,omitempty"`
+	CatchUpMS  int64  `json:"catch_up_ms,omitempty"`
 	Checkpoint string `json:"checkpoint,omitempty"`
 	From       int    `json:"from,omitempty"`
 	File       string `json:"file,omitempty"`

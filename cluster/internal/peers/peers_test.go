@@ -154,7 +154,7 @@ func TestStatusOfAll(t *testing.T) {
 	w := newTestCluster(t)
 	want := Status{
 		Role: RolePrimary, Durable: 3, Version: "1.2", Relay: "n0:7000", Clients: map[string]string{"sqs": "http://n0:9324"},
-		LogLast: 9, SinceRecordMS: 4, TimeMS: 77, Degraded: "disk is slow",
+		Degraded: "disk is slow",
 	}
 	want.SetApplied(change.LogPosition{Generation: 2, Epoch: 4, Seq: 8, Hash: [16]byte{1, 2}})
 	if all, err := w.peers.All(testContext(t)); err != nil || len(all) != 0 {
@@ -365,7 +365,6 @@ func TestInvalidResponsesAreRejected(t *testing.T) {
 		`{"node":"n9","role":"standby","hash":"12"}`, `{"node":"n9","role":"stand by"}`,
 		`{"node":"n9","role":"standby","durable":5,"applied":4}`, `{"node":"n9","role":"standby","version":"\u001b[31m"}`,
 		`{"node":"n9","role":"standby","clients":{"a b":"c"}}`, `{"node":"n9","role":"standby","relay":"no port"}`,
-		`{"node":"n9","role":"standby","time_ms":-1}`,
 		with(`"x":"` + strings.Repeat("y", maxStatusBytes) + `"`), strings.Repeat("[", 20000),
 	} {
 		say(data, "")

@@ -82,7 +82,7 @@ func (b *broker) start(generation uint32) error {
 	b.peers = b.w.serve(b.i, Options{
 		Dir: b.dir + ".checkpoints", Checkpoint: db.Checkpoint, Digest: db.DigestAt, Handover: member.Handover,
 		Status: func() Status {
-			s := Status{Role: RoleStandby, TimeMS: time.Now().UnixMilli()}
+			s := Status{Role: RoleStandby}
 			s.SetApplied(db.Applied())
 			s.Durable = min(db.Durable().Seq, s.Applied)
 			if member.LeaseValid() {

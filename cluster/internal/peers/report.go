@@ -18,9 +18,9 @@ type report struct {
 	Epoch      uint32  `json:"epoch"`
 	Applied    uint64  `json:"applied"`
 	Durable    uint64  `json:"durable"`
-	Pinned     *uint64 `json:"held,omitempty"`
-	Stopping   bool    `json:"ends,omitempty"`
-	Degraded   bool    `json:"hindered,omitempty"`
+	Pinned     *uint64 `json:"pinned,omitempty"`
+	Stopping   bool    `json:"stopping,omitempty"`
+	Degraded   bool    `json:"degraded,omitempty"`
 	Primary    bool    `json:"primary,omitempty"`
 }
 

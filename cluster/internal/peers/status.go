@@ -40,10 +40,7 @@ type Status struct {
 	Relay   string            `json:"relay,omitempty"`   // address for relayed connections, host:port
 	Clients map[string]string `json:"clients,omitempty"` // addresses that clients connect to, by listener name
 
-	LogLast       uint64 `json:"log_last,omitempty"` // last known sequence number of the log
-	SinceRecordMS int64  `json:"heard_ms,omitempty"` // time since the last valid record
-	TimeMS        int64  `json:"time_ms"`            // the node's clock, in Unix milliseconds
-	Degraded      string `json:"degraded,omitempty"` // why the node is degraded; empty if it is healthy
+	Degraded string `json:"degraded,omitempty"` // why the node is degraded; empty if it is healthy
 
 	// Older versions do not report the following fields.
 
@@ -117,8 +114,6 @@ func (s *Status) check() error {
 		return fmt.Errorf("relay field: %w", errField)
 	case len(s.Clients) > maxClients:
 		return fmt.Errorf("too many client addresses (%d): %w", len(s.Clients), errField)
-	case s.SinceRecordMS < 0 || s.TimeMS < 0:
-		return fmt.Errorf("time_ms or heard_ms field is negative: %w", errField)
 	case !isWord(s.RelayState, maxRoleBytes) || !isWord(s.StoreState, maxRoleBytes):
 		return fmt.Errorf("relay_state or store_state field: %w", errField)
 	case !isWord(strings.Join(s.Secrets, "-"), maxSecretsBytes):

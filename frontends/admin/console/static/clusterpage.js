@@ -10,7 +10,7 @@ const columns = ['Node', 'Role', 'Log replica', 'Store', 'Relay', '#Lag', '#Appl
 export function clusterPage(_, __, { node, refresh }) {
   const metrics = el('dl', { class: 'metrics' });
   const loss = el('p', { class: 'about' });
-  const troubles = el('div', { class: 'stack', role: 'list', 'aria-label': 'Problems' });
+  const problems = el('div', { class: 'stack', role: 'list', 'aria-label': 'Problems' });
   const list = table('Nodes', columns);
   const compared = el('div');
   const failed = problem();
@@ -30,7 +30,7 @@ export function clusterPage(_, __, { node, refresh }) {
   standalone.append(' ', el('code', {}, 'broker cluster demo'), ' to try one locally.');
   const rest = el('div', { class: 'stack', hidden: true },
     el('div', { class: 'tools needs-admin' }, button('Hand over', () => handover(refresh)), verify, button('Remove broker', () => remove(refresh))), failed.node, compared,
-    metrics, loss, troubles, list.node, el('h2', {}, 'CLI equivalent'), code(`${cli('cluster status')}\n${cli('cluster verify')}`).node);
+    metrics, loss, problems, list.node, el('h2', {}, 'CLI equivalent'), code(`${cli('cluster status')}\n${cli('cluster verify')}`).node);
   return {
     title: 'Cluster',
     node: el('div', {}, standalone, rest),
@@ -49,12 +49,12 @@ export function clusterPage(_, __, { node, refresh }) {
       const [how, what] = failoverRisk(st, node.sync);
       set(loss, 'class', how);
       setText(loss, what);
-      troubles.hidden = !st.troubles.length;
-      sync(troubles, st.troubles, (t) => t, (t) => ({ node: el('p', { class: 'warning', role: 'listitem' }, t), update() {} }));
+      problems.hidden = !st.problems.length;
+      sync(problems, st.problems, (t) => t, (t) => ({ node: el('p', { class: 'warning', role: 'listitem' }, t), update() {} }));
       sync(list.body, st.nodes.map((n) => ({
         ...n,
-        replica: replicas.find((l) => n.keeps_log && l.name === n.node)?.state,
-        warning: st.troubles.some((t) => t.endsWith(`: ${n.warning}`)) ? 'see above' : n.warning,
+        replica: replicas.find((l) => n.log_member && l.name === n.node)?.state,
+        warning: st.problems.some((t) => t.endsWith(`: ${n.warning}`)) ? 'see above' : n.warning,
       })), (n) => n.node, nodeRow);
     },
   };
@@ -101,7 +101,7 @@ async function remove(refresh) {
     },
   });
   const { nodes } = await get('cluster').catch(() => ({ nodes: [] }));
-  const removable = nodes.filter((n) => !n.keeps_log);
+  const removable = nodes.filter((n) => !n.log_member);
   if (nodes.length && !removable.length) setText(broker.firstChild, 'none: every node holds a log replica');
   broker.append(...removable.map((n) => el('option', { value: n.node }, `${n.node} (${n.role})`)));
 }

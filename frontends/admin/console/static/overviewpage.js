@@ -26,8 +26,8 @@ export function overviewPage(_, __, { node }) {
   const letters = el('span', { class: 'list' });
   const more = el('span');
   const dead = el('p', { class: 'warning', hidden: true }, 'Dead-lettered messages in ', letters, more, '. ', link('#/dead-letters', 'View details'));
-  const troubles = el('span');
-  const degraded = el('p', { class: 'warning', hidden: true }, 'The cluster is degraded: ', troubles, '. ', link('#/cluster', 'View details'));
+  const problems = el('span');
+  const degraded = el('p', { class: 'warning', hidden: true }, 'The cluster is degraded: ', problems, '. ', link('#/cluster', 'View details'));
   const incomplete = partialWarning();
   const lists = el('div', { class: 'columns' }, deepest.node, busiest.node);
   const start = el('section', { hidden: true });
@@ -46,12 +46,12 @@ export function overviewPage(_, __, { node }) {
       return;
     }
     const [all, cluster] = await Promise.all([
-      get('overview', { limit: maxSampled }, signal), node.name ? get('cluster', {}, signal) : { troubles: [] },
+      get('overview', { limit: maxSampled }, signal), node.name ? get('cluster', {}, signal) : { problems: [] },
       pollHistory(signal), resources.poll(signal),
     ]);
     draw(all);
-    degraded.hidden = !cluster.troubles.length;
-    setText(troubles, cluster.troubles.join('; '));
+    degraded.hidden = !cluster.problems.length;
+    setText(problems, cluster.problems.join('; '));
     rest.hidden = false;
   }
   function draw(all) {
