@@ -63,8 +63,8 @@ func compareCommand(ctx context.Context, exitCode *int) *cobra.Command {
 			*exitCode = exitError
 			outcomes, err := c.run(ctx, list)
 			printOutcomes(cmd.OutOrStdout(), outcomes)
-			if c.update && len(outcomes) > 0 {
-				err = errors.Join(err, updateDocumentation(".", outcomes))
+			if c.update && err == nil { // An incomplete run must not replace complete tables.
+				err = updateDocumentation(".", outcomes)
 			}
 			return err
 		},
@@ -79,9 +79,10 @@ func compareCommand(ctx context.Context, exitCode *int) *cobra.Command {
 	f.DurationVar(&c.duration, "duration", 2*time.Second, "time to measure in each run, after a warmup of one eighth of that time")
 	f.DurationVar(&c.jvmWarmup, "jvm-warmup", 30*time.Second, "time to keep a new JVM under load; a tenth of that time precedes each later workload")
 	f.StringVar(&c.elasticMQ, "elasticmq", ".cache/elasticmq", "`DIR` containing the JAR files of ElasticMQ")
-	f.BoolVar(&c.update, "update", false, "write the results to the documentation; run this in the root of the repository")
+	f.BoolVar(&c.update, "update", false, "replace the suite's tables in the documentation if every workload succeeds; run this in the root of the repository")
 	cmd.MarkFlagsMutuallyExclusive("baseline", "suite")
 	cmd.MarkFlagsMutuallyExclusive("baseline", "update")
+	cmd.MarkFlagsMutuallyExclusive("workloads", "update")
 	return cmd
 }
 

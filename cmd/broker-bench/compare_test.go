@@ -54,13 +54,22 @@ func TestFsyncDelayAppliesToEverySend(t *testing.T) {
 	}
 }
 
-func TestUpdateReplacesOnlyRepeatedWorkloads(t *testing.T) {
+func TestUpdateNeedsTheWholeSuite(t *testing.T) {
+	var out bytes.Buffer
+	if code := run(t.Context(), []string{"compare", "--update", "--workloads", "stomp"}, &out, &out); code == exitOK {
+		t.Errorf("the command succeeded: %s", &out)
+	}
+	wantText(t, out.String(), "[workloads update]")
+}
+
+func TestUpdateReplacesWholeSections(t *testing.T) {
 	root := t.TempDir()
 	if err := os.MkdirAll(filepath.Join(root, filepath.Dir(chartFile)), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	for _, file := range []string{readmeFile, performancePage} {
-		const page = "intro\n<!-- begin generated: brokers -->\nstale\n<!-- end generated: brokers -->\noutro\n"
+		const page = "intro\n<!-- begin generated: brokers -->\nstale\n<!-- end generated: brokers -->\noutro\n" +
+			"<!-- begin generated: cluster -->\n<!-- end generated: cluster -->\n"
 		if err := os.WriteFile(filepath.Join(root, file), []byte(page), 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -71,9 +80,11 @@ func TestUpdateReplacesOnlyRepeatedWorkloads(t *testing.T) {
 			{Name: "A&B", Version: "1.2", Durability: "none", Samples: map[metric][]float64{m: {other}}},
 		}}
 	}
+	otherSection := measured("kept", metricRate, 5, 5)
+	otherSection.Section = "cluster"
 	for _, outcomes := range [][]outcome{
-		{measured("rate", metricRate, 777, 777), measured("idle", metricIdle, 2, 8)},
-		{measured("rate", metricRate, 10000, 90000, 1, 25040)},
+		{measured("rate", metricRate, 777, 777), measured("dropped", metricRate, 777, 777), otherSection},
+		{measured("rate", metricRate, 10000, 90000, 1, 25040), measured("idle", metricIdle, 2, 8)},
 	} {
 		if err := updateDocumentation(root, outcomes); err != nil {
 			t.Fatal(err)
@@ -90,6 +101,7 @@ func TestUpdateReplacesOnlyRepeatedWorkloads(t *testing.T) {
 		wantText(t, read(file), "intro\n", "outro\n", "| A&B | 1.2 | none |",
 			"| rate | A&B | 25,000/s | 10,000/s | 2.50 |", "| idle | A&B | 8.00 KiB | 2.00 KiB | 0.25 |")
 	}
+	wantText(t, read(resultsFile), `"kept"`)
 	wantText(t, read(chartFile), "2.50×", "0.25×")
 	if err := xml.Unmarshal([]byte(read(chartFile)), new(struct{})); err != nil {
 		t.Errorf("the chart is not valid XML: %v", err)

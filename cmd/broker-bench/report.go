@@ -24,8 +24,8 @@ const (
 // sectionBrokers is the section that compares LeaseMQ with other brokers.
 const sectionBrokers = "brokers"
 
-// updateDocumentation adds outcomes to the saved results, where they replace earlier runs of the same workloads. It then
-// regenerates the chart and the tables from the saved results.
+// updateDocumentation saves outcomes and regenerates the chart and the tables from the saved results. It discards all
+// earlier results of the sections that the outcomes belong to, so that no table mixes different measurements.
 func updateDocumentation(root string, outcomes []outcome) error {
 	var all []outcome
 	text, err := os.ReadFile(filepath.Join(root, resultsFile))
@@ -35,15 +35,11 @@ func updateDocumentation(root string, outcomes []outcome) error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("read %s: %w", resultsFile, err)
 	}
-	for _, o := range outcomes {
-		if i := slices.IndexFunc(all, func(old outcome) bool { return old.Name == o.Name && old.Section == o.Section }); i >= 0 {
-			all[i] = o
-		} else {
-			all = append(all, o)
-		}
-	}
+	all = slices.DeleteFunc(all, func(old outcome) bool {
+		return slices.ContainsFunc(outcomes, func(o outcome) bool { return o.Section == old.Section })
+	})
 	sections, lines := map[string][]outcome{}, []string{}
-	for _, o := range all {
+	for _, o := range append(all, outcomes...) {
 		line, err := json.Marshal(o)
 		if err != nil {
 			return err
