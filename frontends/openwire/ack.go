@@ -139,15 +139,15 @@ func (k *consumer) mayBatchLocked() bool {
 func (c *conn) checkAckTimeout(now int64) {
 	c.Lock()
 	defer c.Unlock()
-	hold := c.server.config.Hold
+	timeout := c.server.config.AckTimeout
 	for _, k := range c.consumers {
 		if k.mayBatchLocked() {
 			k.activeAt = now
 		}
-		if k.leased && len(k.unacked.all) > 0 && now-k.activeAt > hold.Milliseconds() && !c.StoppedLocked() {
+		if k.leased && len(k.unacked.all) > 0 && now-k.activeAt > timeout.Milliseconds() && !c.StoppedLocked() {
 			c.server.counters.ackTimeouts.Add(1)
 			c.HurryLocked()
-			c.endLocked(throw(classJMS, "the consumer of %.300s acknowledged no message for %v (openwire.hold)", k.destination, hold))
+			c.endLocked(throw(classJMS, "the consumer of %.300s acknowledged no message for %v (openwire.ack_timeout)", k.destination, timeout))
 		}
 	}
 }

@@ -65,7 +65,7 @@ func TestConsumerMayWaitForAFullBatchOfAcknowledgements(t *testing.T) {
 		"durable":   {Destination: openwiretest.Topic("t"), PrefetchSize: 4, SubscriptionName: "s"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := start(t, func(c *openwire.Config) { c.Hold = time.Millisecond })
+			f := start(t, func(c *openwire.Config) { c.AckTimeout = time.Millisecond })
 			c := f.connectAs(wire.ConnectionInfo{ClientID: "app"})
 			c.subscribe(info)
 			c.send(info.Destination, "1")

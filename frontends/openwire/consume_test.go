@@ -159,7 +159,7 @@ func TestTopicSubscriptions(t *testing.T) {
 }
 
 func TestSilentConsumerIsDisconnected(t *testing.T) {
-	f, q := start(t, func(c *openwire.Config) { c.Hold = time.Millisecond }), openwiretest.Queue("q")
+	f, q := start(t, func(c *openwire.Config) { c.AckTimeout = time.Millisecond }), openwiretest.Queue("q")
 	c := f.connect()
 	c.send(q, "1")
 	c.consume(q, 1)

@@ -81,5 +81,5 @@ func (p *Plugin) collect(ch chan<- prometheus.Metric) {
 	counter("exceptions_total", n.exceptions.Load(), "Exceptions sent to OpenWire clients.")
 	counter("stalled_total", s.Stalled, "OpenWire connections closed because the client stopped reading.")
 	counter("slow_subscribers_total", n.slow.Load(), "OpenWire connections closed because a topic subscription overflowed.")
-	counter("held_too_long_total", n.ackTimeouts.Load(), "OpenWire connections closed by the acknowledgement timeout.")
+	counter("ack_timeouts_total", n.ackTimeouts.Load(), "OpenWire connections closed by the acknowledgement timeout.")
 }

@@ -56,7 +56,7 @@ func newServer(p *Plugin, b plugins.Broker) *server {
 
 // sweep enforces the acknowledgement timeout until ctx is canceled.
 func (s *server) sweep(ctx context.Context) {
-	if s.config.Hold == 0 {
+	if s.config.AckTimeout == 0 {
 		return
 	}
 	for tick := time.Tick(sweepInterval); ; {

@@ -30,7 +30,7 @@ func TestTopicPoisonIsDeadLettered(t *testing.T) {
 }
 
 func TestLazyTopicConsumerKeepsReceiving(t *testing.T) {
-	f := start(t, func(c *openwire.Config) { c.TopicSize, c.Hold = 16<<10, time.Millisecond })
+	f := start(t, func(c *openwire.Config) { c.TopicSize, c.AckTimeout = 16<<10, time.Millisecond })
 	c, topic, text := f.connect(), openwiretest.Topic("t"), strings.Repeat("x", 1000)
 	c.consume(topic, 1000)
 	var last *wire.MessageDispatch

@@ -18,7 +18,7 @@ type Config struct {
 	TopicMessages  int           `yaml:"topic_messages" min:"1" max:"1000000" doc:"Maximum number of messages buffered for a non-durable topic subscription or a temporary queue."`
 	TopicSize      int64         `yaml:"topic_size" unit:"bytes" min:"1KiB" max:"1GiB" doc:"Maximum total size of the messages buffered for a non-durable topic subscription or a temporary queue."`
 	SlowSubscriber string        `yaml:"slow_subscriber" oneof:"drop-oldest|close" doc:"Action when stomp.topic_messages or stomp.topic_size is exceeded: drop-oldest drops the oldest buffered messages; close disconnects the subscriber."`
-	Hold           time.Duration `yaml:"hold" min:"0s" max:"30d" doc:"Acknowledgement timeout. A client that leaves a message unacknowledged for this long is disconnected. 0 disables the timeout."`
+	AckTimeout     time.Duration `yaml:"ack_timeout" min:"0s" max:"30d" doc:"Acknowledgement timeout. A client that leaves a message unacknowledged for this long is disconnected. 0 disables the timeout."`
 	Nack           string        `yaml:"nack" oneof:"requeue|dead-letter" doc:"Effect of a NACK without a requeue header: requeue redelivers the message according to the queue's policy; dead-letter rejects it permanently."`
 	StickyGroups   bool          `yaml:"sticky_groups" doc:"Assign each message group (JMSXGroupID) of a standard queue to one subscription for that subscription's lifetime, as ActiveMQ does. If false, all subscriptions share each group."`
 	PopulateUserID bool          `yaml:"populate_user_id" doc:"Add the name of the authenticated sender to each message, in the JMSXUserID header."`
@@ -37,7 +37,7 @@ func defaultConfig() Config {
 		TopicMessages:  10_000,
 		TopicSize:      16 << 20,
 		SlowSubscriber: "drop-oldest",
-		Hold:           30 * time.Minute,
+		AckTimeout:     30 * time.Minute,
 		Nack:           "requeue",
 		StickyGroups:   true,
 	}

@@ -121,7 +121,7 @@ func (p *Plugin) collect(ch chan<- prometheus.Metric) {
 	counter("nacked_messages_total", n.nacked.Load(), "Messages rejected by STOMP clients.")
 	counter("stalled_total", s.Stalled, "STOMP connections closed because the client stopped reading.")
 	counter("slow_subscribers_total", n.slow.Load(), "STOMP connections closed because a topic subscription overflowed.")
-	counter("held_too_long_total", n.ackTimeouts.Load(), "STOMP connections closed by the acknowledgement timeout.")
+	counter("ack_timeouts_total", n.ackTimeouts.Load(), "STOMP connections closed by the acknowledgement timeout.")
 	counter("topic_copies_refused_total", n.topicFull.Load(), "Copies of STOMP topic messages refused by a full queue.")
 	frames := prometheus.NewDesc("frames_total", "STOMP frames received and sent.", []string{"direction", "command"}, nil)
 	count := func(direction, command string, v *atomic.Int64) {

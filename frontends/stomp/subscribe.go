@@ -231,7 +231,7 @@ func (c *conn) addSubscription(s *subscription, receipt string) (err error) {
 // parseOptions parses the headers of SUBSCRIBE.
 func (s *subscription) parseOptions(f *frame.Frame) *fault {
 	config := s.conn.server.config
-	s.maxBytes, s.ackTimeout = config.PrefetchSize, config.Hold.Milliseconds()
+	s.maxBytes, s.ackTimeout = config.PrefetchSize, config.AckTimeout.Milliseconds()
 	switch mode, ok := f.Lookup("ack"); {
 	case !ok || mode == "auto":
 	case mode == "client":

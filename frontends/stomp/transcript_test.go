@@ -249,8 +249,8 @@ func setOption(t *testing.T, p *Plugin, a datadriven.CmdArg) {
 	switch a.Key {
 	case "no-auto-create":
 		p.config.AutoCreate = false
-	case "hold":
-		p.config.Hold, _ = time.ParseDuration(a.Vals[0])
+	case "ack-timeout":
+		p.config.AckTimeout, _ = time.ParseDuration(a.Vals[0])
 	case "prefetch":
 		p.config.Prefetch, _ = strconv.Atoi(a.Vals[0])
 	case "topic-messages":
