@@ -92,5 +92,6 @@ const docTail = `
 - Multiple accounts or regions in one broker.
 - Preserving deduplication IDs across a purge.
 
+The migration guide lists the [deliberate differences from AWS](migrating-from-sqs.md#differences).
 See [guarantees.md](guarantees.md) for the delivery guarantees and the settings that weaken them.
 `

@@ -12,7 +12,7 @@ import (
 	"testing/synctest"
 )
 
-var update = flag.Bool("update", false, "write docs/sqs-reference.md")
+var update = flag.Bool("update", false, "write docs/sqs-reference.md and the list in docs/migrating-from-sqs.md")
 
 // docRow is a row of the support table in docs/sqs-reference.md. The feature is shown as supported only if all of the
 // row's tests pass. A test is named in one of three ways:
@@ -68,10 +68,29 @@ func docTests() map[string]func(*testing.T) {
 }
 
 // TestReferencePage regenerates docs/sqs-reference.md from the test results, and fails if the checked-in file differs.
+// It does the same for the list of differences in the migration guide.
 func TestReferencePage(t *testing.T) {
-	const path = "../../docs/sqs-reference.md"
 	startServerDate()
-	want := (&docWriter{t: t, tests: docTests(), cases: rawCases()}).page()
+	d := &docWriter{t: t, tests: docTests(), cases: rawCases()}
+	checkGenerated(t, "../../docs/sqs-reference.md", d.page())
+
+	const guide = "../../docs/migrating-from-sqs.md"
+	const begin, end = "<!-- begin generated: go test ./frontends/sqs -run Reference -update -->\n\n", "\n<!-- end generated -->"
+	text, err := os.ReadFile(guide)
+	if err != nil {
+		t.Fatal(err)
+	}
+	head, rest, _ := strings.Cut(string(text), begin)
+	_, tail, ok := strings.Cut(rest, end)
+	if !ok {
+		t.Fatalf("%s lacks the markers %q and %q", guide, begin, end)
+	}
+	checkGenerated(t, guide, head+begin+d.differences()+end+tail)
+}
+
+// checkGenerated fails the test unless the file contains want. With -update, it writes the file instead.
+func checkGenerated(t *testing.T, path, want string) {
+	t.Helper()
 	if *update {
 		if err := os.WriteFile(path, []byte(want), 0o644); err != nil {
 			t.Fatal(err)
@@ -108,16 +127,17 @@ func (d *docWriter) page() string {
 			fmt.Fprintf(&d.b, "| %s | %s | %s | %s | %s |\n", cell(r.feature), cell(r.aws), cell(r.elasticMQ), cell(d.ours(r)), "`"+cell(strings.Join(r.tests, "`, `"))+"`")
 		}
 	}
-	d.b.WriteString("\n## Deliberate differences\n\n")
-	for _, r := range docDifferences() {
-		result := d.ours(r)
-		if len(r.tests) > 0 {
-			result += " (`" + strings.Join(r.tests, "`, `") + "`)"
-		}
-		fmt.Fprintf(&d.b, "- **%s.** %s\n", r.feature, result)
-	}
 	d.b.WriteString(docTail)
 	return d.b.String()
+}
+
+// differences runs the tests of each deliberate difference from AWS, and returns the differences as a Markdown list.
+func (d *docWriter) differences() string {
+	var b strings.Builder
+	for _, r := range docDifferences() {
+		fmt.Fprintf(&b, "- **%s.** %s\n", r.feature, d.ours(r))
+	}
+	return b.String()
 }
 
 // cell escapes s for a Markdown table.
