@@ -223,7 +223,7 @@ func TestMovesPreserveSharedBodies(t *testing.T) {
 			t.Errorf("body segments have reference counts %v and %d bodies were stored; want one segment with 4 references, and 1 body", got, puts.bodies.Load())
 		}
 		got, _, err := n.client.Peek(t.Context(), "other", core.PeekPos{}, 1)
-		if err != nil || len(got) != 1 || got[0].AttributeCount() != 1 || !bytes.Equal(got[0].Body, body) {
+		if err != nil || len(got) != 1 || len(slices.Collect(got[0].Attributes)) != 1 || !bytes.Equal(got[0].Body, body) {
 			t.Fatalf("Peek of queue \"other\" = %v, %v; want one message with its body and attribute", got, err)
 		}
 		takeBody(t, n, "other", body, core.SettleRelease)

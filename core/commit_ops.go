@@ -120,27 +120,12 @@ func checkOps(parts []queueOps) error {
 	return nil
 }
 
-// rejectsPublishes reports whether the whole publish must fail if this queue has no room for its copy. That is normally
-// the case with OverflowReject.
-//
-// There is one exception, for subscriptions created by older broker versions, in which OverflowReject was the default.
-// If such a subscription has OverflowReject only because of that old default, the publish succeeds and the full
-// subscription misses the new message. The subscription thus keeps the messages that it already holds, without blocking
-// publishers.
-func (p *queueOps) rejectsPublishes() bool {
-	rec := p.q.rec
-	cfg := rec.Config
-	old := rec.Creator == nil && p.q.memory == nil && p.q.engine.resolver.target(rec).Internal
-	chosen := cfg.OverflowConfigured || slices.Contains(cfg.Explicit, "overflow") || cfg.InheritedFrom("overflow") != ""
-	return cfg.Overflow == OverflowReject && (chosen || !old)
-}
-
 // checkSkipped decides whether a copy that did not fit in the queue must fail the whole publish. It returns an error if
-// the copy is not optional and the queue rejects publishes when full (see rejectsPublishes).
+// the copy is not optional and the queue uses OverflowReject.
 func (p *queueOps) checkSkipped() error {
 	q := p.q
 	for i := range p.pending {
-		if d := &p.pending[i]; d.skip == skipFull && !d.optional && p.rejectsPublishes() {
+		if d := &p.pending[i]; d.skip == skipFull && !d.optional && q.rec.Config.Overflow == OverflowReject {
 			q.engine.refused[refusedFull].Add(1)
 			q.engine.discards.WarnFull(q.name)
 			if q.memory == nil {

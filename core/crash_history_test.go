@@ -281,7 +281,7 @@ func (p *sentMessage) sameAs(s *core.Stored) error {
 		i++
 	}
 	if bad || i != len(m.Attributes) || !bytes.Equal(s.Body, m.Body) || string(s.Group) != m.Group || s.Priority != m.Priority ||
-		s.Origin != m.Origin || string(s.TraceParent) != m.TraceParent || string(s.ContentType) != m.ContentType {
+		s.Origin != m.Origin || string(s.ContentType) != m.ContentType {
 		return fmt.Errorf("message %v differs from the one sent", s.ID)
 	}
 	return nil

@@ -444,7 +444,7 @@ func sameMessage(a, b []byte) bool {
 	x, errX := core.DecodeRecord(a)
 	y, errY := core.DecodeRecord(b)
 	return errX == nil && errY == nil && x.ID == y.ID && x.Priority == y.Priority && x.Origin == y.Origin &&
-		bytes.Equal(x.Group, y.Group) && bytes.Equal(x.ContentType, y.ContentType) && bytes.Equal(x.TraceParent, y.TraceParent) &&
+		bytes.Equal(x.Group, y.Group) && bytes.Equal(x.ContentType, y.ContentType) &&
 		bytes.Equal(x.Body, y.Body) && reflect.DeepEqual(sentAttributes(&x), sentAttributes(&y))
 }
 

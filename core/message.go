@@ -14,8 +14,7 @@ const (
 	MaxAttributeBytes = 1 << 20               // total size of a message's attribute names, types and values
 	MaxQueueNameBytes = 256                   // names must be valid UTF-8
 	MaxConfigBytes    = 64 << 10              // total size of a queue's attributes and tags
-	// MaxGroupBytes limits the length of Message.Group. The same limit applies to each of DedupID, ContentType and
-	// TraceParent.
+	// MaxGroupBytes limits the length of Message.Group. The same limit applies to DedupID and to ContentType.
 	MaxGroupBytes    = 256
 	MaxPriority      = message.MaxPriority // highest priority; the lowest is 0 and the JMS default is 4
 	MaxInFlight      = 120_000             // in-flight messages per queue

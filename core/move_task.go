@@ -85,20 +85,12 @@ func (t *moveTask) key() []byte {
 	return fmt.Appendf(nil, "%s%016x/%016x", moveTaskPrefix, uint64(t.source), uint64(t.ID))
 }
 
-// Format versions of a stored move task. Both have the same fields. A task is stored as version 2 if its SkipUnroutable
-// option is set.
-const (
-	moveTaskVersion     = 1
-	moveTaskVersionSkip = 2
-)
+const moveTaskVersion = 1
 
-// append encodes the version, state and failure as bytes, the numbers as uvarints, and then the queue names.
+// append encodes the version, state, failure and SkipUnroutable as bytes, the numbers as uvarints, and then the queue
+// names.
 func (t *moveTask) append(b []byte) []byte {
-	version := byte(moveTaskVersion)
-	if t.SkipUnroutable {
-		version = moveTaskVersionSkip
-	}
-	b = append(b, version, byte(t.State), byte(t.Failure))
+	b = change.AppendBool(append(b, moveTaskVersion, byte(t.State), byte(t.Failure)), t.SkipUnroutable)
 	for _, v := range [...]uint64{
 		uint64(t.ID), uint64(t.source), uint64(t.incarnation), uint64(t.Rate), uint64(t.StartedAt),
 		uint64(t.ToMove), uint64(t.Moved), uint64(t.Expired),
@@ -111,13 +103,11 @@ func (t *moveTask) append(b []byte) []byte {
 
 func decodeMoveTask(b []byte) (*moveTask, error) {
 	r := change.Reader{Rest: b}
-	v := r.Byte()
-	if v != moveTaskVersion && v != moveTaskVersionSkip {
+	if v := r.Byte(); v != moveTaskVersion {
 		return nil, fmt.Errorf("unknown move task version %d: %w", v, ErrCorrupt)
 	}
 	t := &moveTask{stop: make(chan struct{})}
-	t.SkipUnroutable = v == moveTaskVersionSkip
-	t.State, t.Failure = MoveState(r.Byte()), MoveFailure(r.Byte())
+	t.State, t.Failure, t.SkipUnroutable = MoveState(r.Byte()), MoveFailure(r.Byte()), r.Byte() == 1
 	t.ID, t.source, t.incarnation = Seq(r.Uvarint()), QID(r.Uvarint()), QID(r.Uvarint())
 	t.Rate, t.StartedAt = int(r.Uvarint32()), int64(r.Uvarint())
 	t.ToMove, t.Moved, t.Expired = int64(r.Uvarint()), int64(r.Uvarint()), int64(r.Uvarint())

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strconv"
 	"sync"
 	"testing"
@@ -339,7 +340,7 @@ func TestMoveResetsMessageMetadata(t *testing.T) {
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		declareAll(t, n, "to")
 		m := core.Message{
-			Body: []byte("body"), Group: "g", Priority: 7, TTL: time.Hour, ContentType: "text/plain", TraceParent: "trace", Origin: core.OriginSTOMP,
+			Body: []byte("body"), Group: "g", Priority: 7, TTL: time.Hour, ContentType: "text/plain", Origin: core.OriginSTOMP,
 			Attributes: []core.Attribute{{Name: "a", Type: "String", Value: []byte("v")}},
 		}
 		pub, err := n.client.Publish(t.Context(), "q", []core.Message{m}, nil)
@@ -362,7 +363,7 @@ func TestMoveResetsMessageMetadata(t *testing.T) {
 			t.Errorf("the move did not reset the message's ID, enqueue time and receive counts: %+v", d)
 		}
 		if string(d.Body) != "body" || string(d.Group) != "g" || d.Priority != 7 || d.ExpiresAt != b.ExpiresAt || string(d.ContentType) != "text/plain" ||
-			string(d.TraceParent) != "trace" || d.Origin != core.OriginSTOMP || d.AttributeCount() != 1 {
+			d.Origin != core.OriginSTOMP || len(slices.Collect(d.Attributes)) != 1 {
 			t.Errorf("moved message = %+v, want the body and properties of the original %+v", d.Stored, b)
 		}
 	})

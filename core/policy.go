@@ -16,9 +16,6 @@ type Provenance struct {
 	Defaults *QueueConfig `json:"defaults,omitzero"`
 	// KindPolicy is the pattern of the policy that chose the queue's kind when the queue was created.
 	KindPolicy string `json:"kind_policy,omitzero"`
-	// OverflowConfigured means that the overflow policy comes from the operator's configuration of the frontend, not
-	// from a built-in default. Options.QueueDefaults sets it.
-	OverflowConfigured bool `json:"-"`
 	// Inherited lists the settings that policies currently supply.
 	Inherited []InheritedSetting `json:"-"`
 }

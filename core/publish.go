@@ -312,7 +312,7 @@ func checkMessage(m *Message, cfg *QueueConfig) error {
 		// The core checks this limit only for STOMP and OpenWire. The SQS and admin frontends measure message size
 		// differently, so they check the limit themselves.
 		return ErrTooLarge
-	case max(len(m.Group), len(m.DedupID), len(m.ContentType), len(m.TraceParent)) > MaxGroupBytes:
+	case max(len(m.Group), len(m.DedupID), len(m.ContentType)) > MaxGroupBytes:
 		return ErrInvalidArgument
 	case m.Priority > MaxPriority || m.Delay > MaxDelay || m.TTL < 0 || m.ExpiresAt < 0:
 		return ErrInvalidArgument

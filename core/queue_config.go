@@ -157,7 +157,7 @@ type Queue struct {
 	// Config holds the settings in effect, including those from policies. Its maps are shared and must not be modified.
 	Config QueueConfig
 	// Creator names the user who created the queue; the name is empty for an anonymous client. Creator is nil if the
-	// broker or its operator created the queue, or if an older version did.
+	// broker or its operator created the queue.
 	Creator *string
 	// Placement lists the shards that hold the queue's messages.
 	Placement Placement

@@ -109,9 +109,7 @@ func (o dedupOverlay) findOriginal(x *dedupIndex, qid QID, d *pendingMessage, no
 		} else if e, err = x.find(qid, scope, key, now); err != nil {
 			return nil, 0, err
 		}
-		// Older versions stored entries without a group hash (e.group == 0). The group of such an entry cannot be
-		// compared, so a matching key is enough to make the message a duplicate.
-		if e != nil && (d.dedup.scope == DedupQueue || e.group == 0 || e.group == d.lane.N) {
+		if e != nil && (d.dedup.scope == DedupQueue || e.group == d.lane.N) {
 			return e, p.batch, nil
 		}
 	}

@@ -196,14 +196,13 @@ type dedupEntry struct {
 	seq    Seq
 	id     MessageID
 	sentAt int64  // Unix milliseconds
-	group  uint64 // hash of the message group; 0 if an older version stored the entry
+	group  uint64 // hash of the message group
 }
 
 func (d dedupEntry) append(b []byte) []byte {
 	b = append(b, dedupVersion)
 	b = binary.BigEndian.AppendUint64(b, uint64(d.seq))
 	b = binary.BigEndian.AppendUint64(b, uint64(d.sentAt))
-	// The group hash was added later. It comes last, because older broker versions ignore trailing bytes.
 	return binary.BigEndian.AppendUint64(append(b, d.id[:]...), d.group)
 }
 
@@ -212,9 +211,7 @@ func decodeDedup(b []byte) (dedupEntry, error) {
 	v := r.Byte()
 	d := dedupEntry{seq: Seq(r.Uint64()), sentAt: int64(r.Uint64())}
 	copy(d.id[:], r.Take(16))
-	if len(r.Rest) > 0 {
-		d.group = r.Uint64()
-	}
+	d.group = r.Uint64()
 	if r.Failed || v != dedupVersion {
 		return dedupEntry{}, fmt.Errorf("decode deduplication entry: %w", ErrCorrupt)
 	}

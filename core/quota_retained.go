@@ -14,9 +14,9 @@ import (
 )
 
 // The name of the user who published a retained message is stored in a record of its own, next to the message. This
-// publisher record holds a version byte, the message ID and the user name. Older broker versions can replace the
-// message without updating the publisher record. The record is therefore valid only if its ID matches the topic's
-// current retained message.
+// publisher record holds a version byte, the message ID and the user name. A publisher that no quota applies to
+// can replace the message without updating the publisher record (see putRetainedBy). The record is therefore valid only
+// if its ID matches the topic's current retained message.
 const (
 	retainedByPrefix  = "retained-by/"
 	retainedByVersion = 1

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
 )
 
@@ -101,8 +102,7 @@ func Repair(store SalvagedStore) ([]RepairedQueue, error) {
 		}
 	}
 	slices.SortFunc(all, func(a, b RepairedQueue) int { return cmp.Compare(a.Name, b.Name) })
-	err = errors.Join(err, store.Records(bindingUsersPrefix, "", rp.repairBindingUsers))
-	err = errors.Join(err, store.Records(bindingPrefix, "", rp.repairBinding))
+	err = errors.Join(err, store.Records(record.BindingPrefix, "", rp.repairBinding))
 	return all, errors.Join(err, rp.err, store.Commit(rp.edits))
 }
 
@@ -247,40 +247,12 @@ func (rp *repair) writeQueue(qid QID, q *queueRepair) RepairedQueue {
 // queue by name, and deletes the binding if the queue no longer exists.
 func (rp *repair) repairBinding(name string, value []byte) bool {
 	edit := change.Edit{Kind: change.EditDropRecord, Key: []byte(name)}
-	if b, err := decodeBinding(name, value); err == nil {
+	if b, err := record.DecodeBinding(name, value); err == nil {
 		if q := rp.queues[rp.current[b.Queue]]; q != nil && !q.removed {
-			b.id = q.rec.ID
-			edit.Kind, edit.Value = change.EditPutRecord, b.append(nil)
+			b.QueueID = q.rec.ID
+			edit.Kind, edit.Value = change.EditPutRecord, b.Append(nil)
 		}
 	}
 	rp.put(edit)
 	return true
-}
-
-// repairBindingUsers updates the queue ID in the record that lists a binding's users, because the repair may have
-// changed that ID. It deletes the record if the queue or the binding no longer exists.
-//
-// Older broker versions leave this record behind when they delete a queue. If the record belongs to an earlier queue
-// with the same name, repairBindingUsers deletes it.
-func (rp *repair) repairBindingUsers(name string, value []byte) bool {
-	edit := change.Edit{Kind: change.EditDropRecord, Key: []byte(name)}
-	queue, _, _ := cutBinding(name[len(bindingUsersPrefix):])
-	if stored, err := decodeBindingUsers(name, value); err == nil {
-		if q := rp.queues[rp.current[queue]]; q != nil && !q.removed && rp.isBound(name, stored.queue) {
-			edit.Kind, edit.Value = change.EditPutRecord, storedUsers{q.rec.ID, stored.users}.encode()
-		}
-	}
-	rp.put(edit)
-	return true
-}
-
-// isBound reports whether a stored binding exists and refers to the queue with the given ID. The usersRecord argument
-// identifies the binding: it is the name of the record that lists the binding's users. Call isBound before
-// repairBinding, which may change the binding's queue ID.
-func (rp *repair) isBound(usersRecord string, id QID) bool {
-	name := bindingPrefix + usersRecord[len(bindingUsersPrefix):]
-	value, err := rp.store.Record(name)
-	rp.err = cmp.Or(rp.err, err)
-	b, err := decodeBinding(name, value)
-	return err == nil && b.id == id
 }

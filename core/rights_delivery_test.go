@@ -13,7 +13,6 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
-	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -108,7 +107,7 @@ func TestBindingCollectsWhatItsUsersMayRead(t *testing.T) {
 
 func TestResumedSubscriptionRecordsItsUserAndGroups(t *testing.T) {
 	n := newACLNode(t, "user ann; topic read a; group staff; topic read b")
-	n.bindAs("operator", "#", "session/s") // records no creator, which imitates a binding from an older version
+	n.bindAs("operator", "#", "session/s") // records no user
 	n.ok(n.as("ann").ResumeBindings(t.Context(), "session/s"))
 	n.collects("a")
 	promoted := n.engine.Client(core.Principal{Name: "ann", Groups: []string{"staff"}})
@@ -162,49 +161,12 @@ func TestOnlyLiveReplyTopicsNeedNoPermission(t *testing.T) {
 	}
 }
 
-func TestRepairKeepsOnlyTheUsersOfCurrentBindings(t *testing.T) {
+func TestRepairKeepsTheUsersOfABinding(t *testing.T) {
 	n := newACLNode(t, "user ann; queue all q; topic read a")
-	repair := func(edits ...change.Edit) {
-		store := &storage.Salvage{DB: n.db}
-		n.ok(errors.Join(n.engine.Close(), store.Commit(edits)))
-		_, err := core.Repair(store)
-		n.ok(errors.Join(err, n.db.Close()))
-		n.open()
-	}
 	n.bindAs("ann", "#", "q")
-	repair()
+	n.ok(n.engine.Close())
+	_, err := core.Repair(&storage.Salvage{DB: n.db})
+	n.ok(errors.Join(err, n.db.Close()))
+	n.open()
 	n.collects("a")
-
-	// This record lists the users who created a binding. Older broker versions leave the record behind when the queue
-	// is deleted. A leftover record must not restrict a new binding with the same queue name and filter.
-	const record = "binders/001/q/#"
-	users, err := n.db.Record(record)
-	if len(users) == 0 {
-		t.Fatalf("record %s is missing; error %v", record, err)
-	}
-	n.ok(n.as("operator").Delete(t.Context(), "q"))
-	_, _, err = n.as("operator").DeclareBound(t.Context(), "q", core.DefaultQueueConfig(core.KindStandard), core.Binding{Filter: "#"})
-	n.ok(err)
-	repair(change.Edit{Kind: change.EditPutRecord, Key: []byte(record), Value: users})
-	n.collects("abc")
-}
-
-func TestClientBindingFromAnOlderVersionFollowsTheACL(t *testing.T) {
-	n := newACLNode(t, "user ann; queue all q; topic read a; user bob; queue all q; topic read b; user eve; topic read #")
-	overSTOMP := core.Binding{Filter: "#", Queue: "q", Origin: core.OriginSTOMP}
-	n.ok(n.as("operator").Bind(t.Context(), overSTOMP)) // records no creator, which imitates a binding from an older version
-	n.collects("ab")
-	// In an ACL, %u stands for the user name. A user named "q" could therefore have created the binding, and that user
-	// may read all topics.
-	n.reload("user *; queue all %u; topic read #")
-	n.collects("abc")
-	n.reload("user ann; queue all q; topic read a; user bob; queue all q; topic read #")
-	n.ok(n.as("ann").Bind(t.Context(), overSTOMP))
-	n.collects("a")
-
-	n.bindAs("operator", "#", "q")
-	for range 2 {
-		n.ok(n.as("ann").Bind(t.Context(), overSTOMP))
-	}
-	n.collects("abc")
 }

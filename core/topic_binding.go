@@ -3,16 +3,15 @@ package core
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
 
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/selector"
 )
@@ -28,6 +27,7 @@ const (
 // its bindings match. Bindings survive a purge and are deleted with the queue.
 //
 // If a client created the binding, the queue gets messages only from topics that the current ACL lets that client read.
+// The exception is a binding that an anonymous client created while there was no ACL: it counts as the operator's.
 type Binding struct {
 	Filter  string // topic filter; package match describes the syntax
 	Queue   string
@@ -83,7 +83,7 @@ func (o *BindingOptions) accepts(p *TopicPublish) bool {
 
 // After returns the pagination token that makes Client.Bindings continue after b. The token applies only when listing
 // the bindings of all queues.
-func (b *Binding) After() string { return b.record()[len(bindingPrefix):] }
+func (b *Binding) After() string { return b.recordName()[len(record.BindingPrefix):] }
 
 // binding is an entry in the bindingTable. Once it is in the table, only its access field changes, which caches an ACL
 // decision.
@@ -93,7 +93,7 @@ type binding struct {
 	batch uint64 // number of the commit batch that writes the binding to storage
 	sel   *selector.Selector
 	// users lists the clients that created the binding. It is nil if the ACL does not restrict the binding.
-	users   []bindingUser
+	users   []record.BindingUser
 	access  atomic.Pointer[bindingAccess]
 	session *Owner // owner of the bound memory queue; nil for a stored binding
 }
@@ -111,66 +111,31 @@ type bindingTable struct {
 	byQueue map[QID][]*binding // each queue's bindings, sorted by filter; the key is Queue.ID
 }
 
-// A binding is stored under a name such as "binding/006/orders/eu/#", for queue "orders" and filter "eu/#". The number
-// is the length of the queue name in hexadecimal. It shows where the filter begins.
-const (
-	bindingPrefix  = "binding/"
-	bindingVersion = 3
-)
+// recordName returns the name under which b is stored.
+func (b *Binding) recordName() string { return record.BindingName(b.Queue, b.Filter) }
 
-func queueBindingPrefix(queue string) string {
-	return fmt.Sprintf("%s%03x/%s/", bindingPrefix, len(queue), queue)
+// encode returns the value under which b is stored.
+func (b *binding) encode() []byte {
+	o := &b.Options
+	stored := record.Binding{
+		QueueID: b.id, Origin: b.Origin, QoS: o.QoS, Accept: uint8(o.Accept), NoLocal: o.NoLocal, Selector: o.Selector,
+		Data: o.Data, Users: b.users,
+	}
+	return stored.Append(nil)
 }
 
-// record returns the name under which b is stored.
-func (b *Binding) record() string { return queueBindingPrefix(b.Queue) + b.Filter }
-
-// append encodes the version, Queue.ID (uvarint), Origin, QoS and Accept, followed by length-prefixed
-// NoLocal, Data and Selector.
-func (b *binding) append(v []byte) []byte {
-	v = binary.AppendUvarint(append(v, bindingVersion), uint64(b.id))
-	v = append(v, byte(b.Origin), b.Options.QoS, byte(b.Options.Accept))
-	v = change.AppendString(v, b.Options.NoLocal)
-	v = change.AppendBytes(v, b.Options.Data)
-	return change.AppendString(v, b.Options.Selector)
-}
-
-// decodeBinding decodes a binding from its record name and value.
+// decodeBinding decodes a binding from its record name and value, and parses its selector.
 func decodeBinding(name string, v []byte) (*binding, error) {
-	r := change.Reader{Rest: v}
-	version := r.Byte()
-	b := &binding{id: QID(r.Uvarint())}
-	b.Origin, b.Options.QoS = Origin(r.Byte()), r.Byte()
-	if version > 1 {
-		b.Options.Accept = Accept(r.Byte())
+	s, err := record.DecodeBinding(name, v)
+	if err != nil {
+		return nil, err
 	}
-	b.Options.NoLocal, b.Options.Data = string(r.Bytes()), slices.Clone(r.Bytes())
-	if version > 2 {
-		b.Options.Selector = string(r.Bytes())
+	o := BindingOptions{NoLocal: s.NoLocal, Accept: Accept(s.Accept), Selector: s.Selector, QoS: s.QoS, Data: s.Data}
+	sel, err := selector.Parse(o.Selector)
+	if err != nil || o.Accept > AcceptUnreliable || match.CheckFilter(s.Filter) != nil {
+		return nil, fmt.Errorf("binding record %q has invalid options: %w", name, ErrCorrupt)
 	}
-	ok := !r.Failed && version >= 1 && version <= bindingVersion && b.Options.Accept <= AcceptUnreliable && len(r.Rest) == 0
-	if ok {
-		b.Queue, b.Filter, ok = cutBinding(strings.TrimPrefix(name, bindingPrefix))
-	}
-	if ok {
-		var err error
-		b.sel, err = selector.Parse(b.Options.Selector)
-		ok = err == nil
-	}
-	if !ok || match.CheckFilter(b.Filter) != nil {
-		return nil, fmt.Errorf("decode binding record %q: %w", name, ErrCorrupt)
-	}
-	return b, nil
-}
-
-// cutBinding splits the name of a stored binding record into the queue name and the topic filter.
-func cutBinding(name string) (queue, filter string, ok bool) {
-	length, rest, _ := strings.Cut(name, "/")
-	n, err := strconv.ParseUint(length, 16, 16)
-	if err != nil || n >= uint64(len(rest)) || rest[n] != '/' {
-		return "", "", false
-	}
-	return rest[:n], rest[n+1:], true
+	return &binding{Binding: Binding{s.Filter, s.Queue, s.Origin, o}, id: s.QueueID, sel: sel, users: s.Users}, nil
 }
 
 // bindingLoadBatch is the number of bindings that the loading goroutine passes to the indexing goroutine at a time
@@ -198,13 +163,9 @@ func (t *bindingTable) load(store change.Catalog, life *lifecycle, to chan<- []*
 	defer close(to)
 	var some []*binding
 	var bad error
-	users, usersErr := loadBindingUsers(store, life)
-	err := store.Records(bindingPrefix, "", func(name string, value []byte) bool {
+	err := store.Records(record.BindingPrefix, "", func(name string, value []byte) bool {
 		var b *binding
 		if b, bad = decodeBinding(name, value); bad == nil {
-			if stored := users[name[len(bindingPrefix):]]; stored.queue == b.id {
-				b.users = stored.users
-			}
 			some = append(some, b)
 		}
 		if len(some) == bindingLoadBatch {
@@ -214,7 +175,7 @@ func (t *bindingTable) load(store change.Catalog, life *lifecycle, to chan<- []*
 		return bad == nil && !life.stopped()
 	})
 	to <- some
-	if err = cmp.Or(usersErr, err, bad); err != nil {
+	if err = cmp.Or(err, bad); err != nil {
 		t.err = fmt.Errorf("load bindings: %w", err)
 		life.logError("failed to load topic bindings", err)
 	}
@@ -309,7 +270,7 @@ func (t *bindingTable) removeQueue(batch *commitBatch, id QID) {
 }
 
 // newBindings validates bindings for a queue and parses their selectors.
-func newBindings(queue string, bindings []Binding, users []bindingUser) ([]*binding, error) {
+func newBindings(queue string, bindings []Binding, users []record.BindingUser) ([]*binding, error) {
 	if len(bindings) > MaxQueueBindings {
 		return nil, ErrTooManyBindings
 	}
@@ -334,19 +295,12 @@ func newBindings(queue string, bindings []Binding, users []bindingUser) ([]*bind
 // putBinding stores b for the queue with the given ID.
 func (batch *commitBatch) putBinding(b *binding, id QID) {
 	b.id, b.batch = id, batch.n
-	batch.put(change.Edit{Kind: change.EditPutRecord, Key: []byte(b.record()), Value: b.append(nil)})
-	if b.users != nil {
-		value := storedUsers{id, b.users}.encode()
-		batch.put(change.Edit{Kind: change.EditPutRecord, Key: []byte(b.usersRecord()), Value: value})
-	}
+	batch.put(change.Edit{Kind: change.EditPutRecord, Key: []byte(b.recordName()), Value: b.encode()})
 }
 
 // dropBinding deletes b from storage.
 func (batch *commitBatch) dropBinding(b *binding) {
-	batch.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(b.record())})
-	if b.users != nil {
-		batch.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(b.usersRecord())})
-	}
+	batch.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(b.recordName())})
 }
 
 // Bind creates or replaces a binding for an existing queue and returns once it is durable. Bindings of memory queues
@@ -413,7 +367,7 @@ func (q *queue) bindLocked(b *binding) (*commit, error) {
 	switch {
 	case b.Options.FallbackFor != 0 && q.memory == nil:
 		return nil, ErrInvalidArgument
-	case old != nil && old.same(&b.Binding) && slices.EqualFunc(old.users, b.users, bindingUser.equal):
+	case old != nil && old.same(&b.Binding) && slices.EqualFunc(old.users, b.users, record.BindingUser.Equal):
 		return e.seq.commitOf(old.batch), nil
 	case old == nil && n >= MaxQueueBindings:
 		return nil, ErrTooManyBindings
@@ -440,9 +394,6 @@ func (q *queue) bindLocked(b *binding) (*commit, error) {
 		return nil, err
 	}
 	defer e.seq.end()
-	if old != nil && old.users != nil && b.users == nil {
-		batch.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(b.usersRecord())})
-	}
 	batch.putBinding(b, q.id)
 	e.bindings.put(b)
 	return batch.done, nil
@@ -529,7 +480,7 @@ func (c *Client) Bindings(ctx context.Context, name, after string, limit int) ([
 		})
 		return out, err
 	}
-	return e.readBindings(bindingPrefix, bindingPrefix+after, limit)
+	return e.readBindings(record.BindingPrefix, record.BindingPrefix+after, limit)
 }
 
 // storedBindings reads a queue's bindings directly from storage. It lets sessions resume right after startup, while
@@ -542,7 +493,7 @@ func (e *Engine) storedBindings(name, after string, limit int) ([]Binding, error
 		return nil, err
 	}
 	if q.memory == nil {
-		prefix := queueBindingPrefix(name)
+		prefix := record.BindingName(name, "")
 		return e.readBindings(prefix, prefix+after, limit)
 	}
 	return e.bindings.page(q.id, after, limit), nil
@@ -551,9 +502,9 @@ func (e *Engine) storedBindings(name, after string, limit int) ([]Binding, error
 // readBindings reads up to limit binding records that have the prefix and sort after the given name.
 func (e *Engine) readBindings(prefix, after string, limit int) (out []Binding, err error) {
 	var bad error
-	err = e.store.Records(prefix, after, func(record string, value []byte) bool {
+	err = e.store.Records(prefix, after, func(name string, value []byte) bool {
 		var b *binding
-		if b, bad = decodeBinding(record, value); bad == nil {
+		if b, bad = decodeBinding(name, value); bad == nil {
 			out = append(out, b.Binding)
 		}
 		return bad == nil && len(out) < limit

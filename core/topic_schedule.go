@@ -11,8 +11,7 @@ import (
 
 const (
 	schedulePrefix = "$scheduled/"
-	// scheduleQueue holds delayed topic messages until they are due. It is an ordinary stored queue. After a downgrade
-	// to a version without delayed topic messages, the broker keeps the queue's messages but does not publish them.
+	// scheduleQueue holds delayed topic messages until they are due. It is an ordinary stored queue.
 	scheduleQueue = schedulePrefix + "topics"
 	// scheduleAttribute names the system attribute that holds the options of a delayed publish.
 	scheduleAttribute = "scheduled-publish"
@@ -115,7 +114,7 @@ func (s *scheduler) decode(d *Delivery) *TopicPublish {
 	e := s.client.engine
 	m := Message{
 		ID: d.ID, Body: d.Body, Group: string(d.Group), DedupID: string(d.DedupID), ContentType: string(d.ContentType),
-		Priority: d.Priority, Origin: d.Origin, TraceParent: string(d.TraceParent),
+		Priority: d.Priority, Origin: d.Origin,
 	}
 	m.ExpiresAt = d.ExpiresAt
 	all := slices.Collect(d.Attributes)

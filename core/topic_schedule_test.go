@@ -1,6 +1,7 @@
 package core_test
 
 import (
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -53,7 +54,7 @@ func (n *scheduleNode) expect(wait time.Duration, queue, want string) {
 	n.ok(err)
 	var bodies []string
 	for _, d := range got {
-		if bodies = append(bodies, string(d.Body)); d.AttributeCount() != 0 {
+		if bodies = append(bodies, string(d.Body)); len(slices.Collect(d.Attributes)) != 0 {
 			n.t.Errorf("message %s was published without attributes but was delivered with some", d.Body)
 		}
 	}

@@ -274,7 +274,7 @@ func (p publishCall) clone() publishCall {
 
 func cloneMessage(m core.Message) core.Message {
 	m.Body, m.Attributes = bytes.Clone(m.Body), slices.Clone(m.Attributes)
-	for _, s := range []*string{&m.Group, &m.DedupID, &m.ContentType, &m.TraceParent, &m.Topic} {
+	for _, s := range []*string{&m.Group, &m.DedupID, &m.ContentType, &m.Topic} {
 		*s = strings.Clone(*s)
 	}
 	for i := range m.Attributes {

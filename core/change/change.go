@@ -103,8 +103,7 @@ type Transition struct {
 // History describes how a replicated store reached its position.
 type History struct {
 	At LogPosition
-	// Transitions lists the recent changes of epoch or generation, in no particular order. The list may be incomplete,
-	// because older broker versions did not record transitions.
+	// Transitions lists the recent changes of epoch or generation, in no particular order.
 	Transitions []Transition
 }
 

@@ -14,21 +14,8 @@ import (
 // keep numbers small, QID and Seq are stored as differences from the previous edit, and times as differences from
 // Change.Time.
 //
-// Adding an edit kind or a field requires a new format version. The number of an edit kind is never reused. Each Change
-// is encoded with the lowest version that supports its edits, so that nodes running an older release can read it if
-// possible.
-const (
-	changeVersion       = 1
-	changeVersionShared = 2 // adds EditPutBody and the later kinds
-)
-
-// version returns the first format version that supports k.
-func (k EditKind) version() byte {
-	if k >= EditPutBody {
-		return changeVersionShared
-	}
-	return changeVersion
-}
+// Adding an edit kind or a field requires a new format version. The number of an edit kind is never reused.
+const changeVersion = 3
 
 // editFields is the set of fields encoded for an edit kind.
 type editFields uint16
@@ -111,7 +98,6 @@ func (p Place) valid() bool {
 // AppendBinary appends the encoding of c to b. It fails if an edit is invalid for its kind.
 func (c *Change) AppendBinary(b []byte) ([]byte, error) {
 	b = slices.Grow(b, c.estimateBytes())
-	at := len(b)
 	b = append(b, changeVersion)
 	b = binary.AppendVarint(b, c.Time)
 	b = binary.AppendUvarint(b, uint64(len(c.Edits)))
@@ -121,7 +107,6 @@ func (c *Change) AppendBinary(b []byte) ([]byte, error) {
 		if b, err = c.Edits[i].appendBinary(b, &last, c.Time); err != nil {
 			return nil, fmt.Errorf("encode edit %d (kind %d): %w", i, c.Edits[i].Kind, err)
 		}
-		b[at] = max(b[at], c.Edits[i].Kind.version())
 	}
 	return b, nil
 }
@@ -209,9 +194,8 @@ func (s *MessageState) appendBinary(b []byte, now int64) []byte {
 // The keys and values in the result point into b, so do not modify b while the result is in use.
 func DecodeChange(b []byte) (*Change, error) {
 	r := Reader{Rest: b}
-	version := r.Byte()
-	if version < changeVersion || version > changeVersionShared || r.Failed {
-		return nil, fmt.Errorf("unsupported change version %d (supported: %d to %d): %w", version, changeVersion, changeVersionShared, ErrCorrupt)
+	if version := r.Byte(); version != changeVersion {
+		return nil, fmt.Errorf("unsupported change version %d (supported: %d): %w", version, changeVersion, ErrCorrupt)
 	}
 	c := &Change{Time: r.Varint()}
 	n := r.Uvarint()
@@ -226,7 +210,7 @@ func DecodeChange(b []byte) (*Change, error) {
 	for i := range n {
 		c.Edits = append(c.Edits, Edit{})
 		e := &c.Edits[i]
-		if e.decodeBinary(&r, &last, c.Time); r.Failed || e.Kind.version() > version {
+		if e.decodeBinary(&r, &last, c.Time); r.Failed {
 			return nil, fmt.Errorf("decode edit %d (kind %d): %w", i, e.Kind, ErrCorrupt)
 		}
 	}

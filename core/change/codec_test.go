@@ -53,7 +53,7 @@ func everyEdit() *change.Change {
 	}}
 }
 
-// sharedEdits has one edit of each kind added in version 2.
+// sharedEdits has one edit of each kind for shared bodies.
 func sharedEdits() *change.Change {
 	segment := change.QID(change.MakeSeq(3) + 2000)
 	return &change.Change{Time: 1_700_000_000_000, Edits: []change.Edit{
@@ -64,11 +64,11 @@ func sharedEdits() *change.Change {
 }
 
 // sharedEditsHex is the stored form of sharedEdits.
-const sharedEditsHex = "0280a0abfef9620313a09f808080c001b29f808080c0010501626f6479140002010415f70ac109"
+const sharedEditsHex = "0380a0abfef9620313a09f808080c001b29f808080c0010501626f6479140002010415f70ac109"
 
 // everyEditHex is the expected encoding of everyEdit. Do not edit it to make a test pass: a different encoding would
 // make existing logs unreadable. Add a new format version instead.
-const everyEditHex = "0180a0abfef96214018e80808080c00100d08f808080c001067265636f7264010003e0a499ffbc31020101028b80808080c0" +
+const everyEditHex = "0380a0abfef96214018e80808080c00100d08f808080c001067265636f7264010003e0a499ffbc31020101028b80808080c0" +
 	"010109d38f808080c001039680808080c00102fedcba9876543210cc8f808080c00101e0d403d00f0302deadbeef040002fe" +
 	"dcba987654321000010409000600050003017b7d06000700066f7264657273080b6f72646572732e6669666f090003010203" +
 	"0a0002fedcba987654321001010b0001090c0095aac10d3031323334353637383961626364656605656e7472790dffffffff" +
@@ -151,16 +151,16 @@ func TestMalformedChangeIsRejected(t *testing.T) {
 	broken := map[string][]byte{
 		"nothing":               nil,
 		"version 0":             append([]byte{0}, whole[1:]...),
-		"next version":          append([]byte{3}, whole[1:]...),
-		"kind of version 2":     append([]byte{1}, mustAppend(t, sharedEdits())[1:]...),
+		"next version":          append([]byte{4}, whole[1:]...),
+		"previous version":      append([]byte{2}, whole[1:]...),
 		"a byte too many":       append(bytes.Clone(whole), 0),
-		"unknown kind":          {2, 0, 1, 22, 0},
-		"kind 0":                {1, 0, 1, 0, 0},
-		"count of 2^63":         {1, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f},
-		"place of unknown kind": {1, 0, 1, byte(change.EditDropMessage), 0, 9, 0, 0},
-		"priority of 256":       {1, 0, 1, byte(change.EditDropMessage), 0, byte(change.PlacePriority), 0x80, 2, 0},
-		"single is 2":           {1, 0, 1, byte(change.EditDropState), 0, 0, 0, 2},
-		"minute of 2^32":        {1, 0, 1, byte(change.EditDropDedup), 0x80, 0x80, 0x80, 0x80, 0x10},
+		"unknown kind":          {3, 0, 1, 22, 0},
+		"kind 0":                {3, 0, 1, 0, 0},
+		"count of 2^63":         {3, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f},
+		"place of unknown kind": {3, 0, 1, byte(change.EditDropMessage), 0, 9, 0, 0},
+		"priority of 256":       {3, 0, 1, byte(change.EditDropMessage), 0, byte(change.PlacePriority), 0x80, 2, 0},
+		"single is 2":           {3, 0, 1, byte(change.EditDropState), 0, 0, 0, 2},
+		"minute of 2^32":        {3, 0, 1, byte(change.EditDropDedup), 0x80, 0x80, 0x80, 0x80, 0x10},
 	}
 	for name, b := range broken {
 		if _, err := change.DecodeChange(b); !errors.Is(err, change.ErrCorrupt) {

@@ -88,3 +88,11 @@ func (r *Reader) Uvarint32() uint32 {
 	}
 	return uint32(v)
 }
+
+// AppendBool appends v as one byte: 0 or 1.
+func AppendBool(b []byte, v bool) []byte {
+	if v {
+		return append(b, 1)
+	}
+	return append(b, 0)
+}

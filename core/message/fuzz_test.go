@@ -13,7 +13,7 @@ import (
 // sampleRecords returns full, empty, dead-lettered and shared-body records.
 func sampleRecords() [][]byte {
 	full := Message{
-		Body: []byte("body"), Group: "g", DedupID: "d", ContentType: "text/plain", TraceParent: "00-0af7-b7ad-01", Priority: 9, Origin: OriginMQTT,
+		Body: []byte("body"), Group: "g", DedupID: "d", ContentType: "text/plain", Priority: 9, Origin: OriginMQTT,
 		Attributes: []Attribute{
 			{Kind: AttributeUser, Name: "price", Type: "Number.int", Value: []byte("12")},
 			{Kind: AttributeSystem, Name: "AWSTraceHeader", Type: "String", Value: []byte("Root=1")},
@@ -65,10 +65,10 @@ func FuzzDecodeRecord(f *testing.F) {
 			return
 		}
 		attributes := attributesOf(&s)
-		if len(attributes) != s.AttributeCount() || len(attributes) > MaxAttributes {
-			t.Fatalf("decoded %d attributes and AttributeCount is %d, want equal counts within MaxAttributes", len(attributes), s.AttributeCount())
+		if len(attributes) != s.attributeCount || len(attributes) > MaxAttributes {
+			t.Fatalf("decoded %d attributes and attributeCount is %d, want equal counts within MaxAttributes", len(attributes), s.attributeCount)
 		}
-		if n := len(s.Group) + len(s.DedupID) + len(s.ContentType) + len(s.TraceParent) + len(s.Body); n > len(rec) {
+		if n := len(s.Group) + len(s.DedupID) + len(s.ContentType) + len(s.Body); n > len(rec) {
 			t.Fatalf("decoded fields total %d bytes, but the record has only %d", n, len(rec))
 		}
 		if s.DeadLetter.Reason == DeadLetterNone {
@@ -86,7 +86,7 @@ func FuzzDecodeRecord(f *testing.F) {
 		}
 		// Ignore non-minimal length encodings and the difference between empty and nil fields.
 		s.attributes, again.attributes = nil, nil
-		for _, name := range []*[]byte{&s.Group, &s.DedupID, &s.ContentType, &s.TraceParent, &s.Topic, &again.Group, &again.DedupID, &again.ContentType, &again.TraceParent, &again.Topic} {
+		for _, name := range []*[]byte{&s.Group, &s.DedupID, &s.ContentType, &s.Topic, &again.Group, &again.DedupID, &again.ContentType, &again.Topic} {
 			if len(*name) == 0 {
 				*name = nil
 			}
@@ -107,7 +107,7 @@ func FuzzMessageRecord(f *testing.F) {
 	f.Fuzz(func(t *testing.T, body []byte, group, dedup, contentType, name, kind string, value []byte, priority byte, at, expires int64) {
 		priority %= MaxPriority + 1
 		m := Message{
-			Body: body, Group: group, DedupID: dedup, ContentType: contentType, Priority: priority, TraceParent: name,
+			Body: body, Group: group, DedupID: dedup, ContentType: contentType, Priority: priority,
 			Attributes: []Attribute{{Name: name, Type: kind, Value: value}, {Kind: AttributeSystem, Name: kind}},
 		}
 		id := NewID()
@@ -123,7 +123,7 @@ func FuzzMessageRecord(f *testing.F) {
 		switch {
 		case s.ID != id, s.EnqueuedAt != at, s.ExpiresAt != expires, s.Priority != priority,
 			string(s.Group) != group, string(s.DedupID) != dedup, string(s.ContentType) != contentType,
-			string(s.TraceParent) != name, !bytes.Equal(s.Body, body):
+			!bytes.Equal(s.Body, body):
 			t.Errorf("decoded message %+v differs from the original", s)
 		}
 		same := func(a, b Attribute) bool {

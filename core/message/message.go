@@ -72,10 +72,7 @@ type Message struct {
 	// Internal makes the message bypass interceptors. It is set on messages that the broker generates itself, and on
 	// copies of messages that were already published.
 	Internal bool
-	// TraceParent is a W3C traceparent value. Earlier versions stored the STOMP header in this field. The built-in
-	// frontends now store a user attribute instead, so use TraceContext to read the value.
-	TraceParent string
-	Topic       string // set by PublishTopic
+	Topic    string // set by PublishTopic
 }
 
 // DeadLetter records why and from where a message was dead-lettered.
@@ -110,7 +107,6 @@ type Stored struct {
 	Group       []byte
 	DedupID     []byte
 	ContentType []byte
-	TraceParent []byte
 	Topic       []byte // nil if published directly to a queue
 	Body        []byte
 

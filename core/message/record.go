@@ -20,13 +20,13 @@ import (
 //	25 CountedBytes (4); omitted, and equal to the body length, if no flag except recordExpires is set
 //	   recordExpires: expiry time (6)
 //	   recordShared: BodyRef
-//	   recordNames: group, deduplication ID, content type, traceparent
+//	   recordNames: group, deduplication ID, content type
 //	   recordTopic: topic
 //	   recordDeadLetter: reason (1), first time (8), prior receives (uvarint), source
 //	   recordAttributes: count (uvarint), then kind (1), name, type and value of each
 //	   body; with recordShared it is absent, but in memory the stored shared body may follow
 const (
-	recordVersion     = 5 // versions 1 to 4 were never released
+	recordVersion     = 6
 	recordHeaderBytes = 25
 	recordSizeBytes   = 4
 	recordTimeBytes   = 6
@@ -100,7 +100,7 @@ func (m *Message) SizeBytes() int {
 // MaxRecordBytes returns an upper bound on the size of m once it is encoded. The argument must be m.CountedBytes().
 func (m *Message) MaxRecordBytes(counted int) int {
 	return recordHeaderBytes + recordSizeBytes + recordTimeBytes + counted + len(m.Group) + len(m.DedupID) + len(m.ContentType) +
-		len(m.TraceParent) + 5*4 + 5 + 16*len(m.Attributes) + len(m.Topic) + 3
+		5*3 + 5 + 16*len(m.Attributes) + len(m.Topic) + 3
 }
 
 // recordHead holds the fixed-size fields of a record.
@@ -138,7 +138,7 @@ func (h *recordHead) append(b []byte) []byte {
 func AppendRecord(b []byte, m *Message, id ID, counted int, enqueuedAt, expiresAt int64) []byte {
 	h := recordHead{
 		priority: m.Priority, origin: m.Origin, enqueuedAt: enqueuedAt, expiresAt: expiresAt, id: id, counted: counted,
-		flags: flagIf(len(m.Group)+len(m.DedupID)+len(m.ContentType)+len(m.TraceParent) > 0, recordNames) |
+		flags: flagIf(len(m.Group)+len(m.DedupID)+len(m.ContentType) > 0, recordNames) |
 			flagIf(len(m.Attributes) > 0, recordAttributes) | flagIf(m.Topic != "", recordTopic),
 	}
 	b = h.append(b)
@@ -146,7 +146,6 @@ func AppendRecord(b []byte, m *Message, id ID, counted int, enqueuedAt, expiresA
 		b = change.AppendString(b, m.Group)
 		b = change.AppendString(b, m.DedupID)
 		b = change.AppendString(b, m.ContentType)
-		b = change.AppendString(b, m.TraceParent)
 	}
 	if m.Topic != "" {
 		b = change.AppendString(b, m.Topic)
@@ -204,7 +203,7 @@ func RecordRef(rec []byte) *BodyRef {
 // Reencode encodes a decoded message again, so that it can be moved to another queue. If the body is shared, the new
 // record refers to the same body instead of copying it.
 func Reencode(s *Stored, counted int) []byte {
-	names := len(s.Group) + len(s.DedupID) + len(s.ContentType) + len(s.TraceParent)
+	names := len(s.Group) + len(s.DedupID) + len(s.ContentType)
 	h := recordHead{
 		priority: s.Priority, origin: s.Origin, enqueuedAt: s.EnqueuedAt, expiresAt: s.ExpiresAt, id: s.ID,
 		counted: counted, // carried over from the original record
@@ -224,7 +223,6 @@ func Reencode(s *Stored, counted int) []byte {
 		b = change.AppendBytes(b, s.Group)
 		b = change.AppendBytes(b, s.DedupID)
 		b = change.AppendBytes(b, s.ContentType)
-		b = change.AppendBytes(b, s.TraceParent)
 	}
 	if len(s.Topic) > 0 {
 		b = change.AppendBytes(b, s.Topic)
@@ -334,7 +332,7 @@ func Decode(rec []byte, s *Stored) error {
 		s.ref = (*BodyRef)(r.Take(BodyRefBytes))
 	}
 	if rec[1]&recordNames != 0 {
-		s.Group, s.DedupID, s.ContentType, s.TraceParent = r.Bytes(), r.Bytes(), r.Bytes(), r.Bytes()
+		s.Group, s.DedupID, s.ContentType = r.Bytes(), r.Bytes(), r.Bytes()
 	}
 	if rec[1]&recordTopic != 0 {
 		s.Topic = r.Bytes()
@@ -386,6 +384,3 @@ func (s *Stored) Attributes(visit func(a Attribute) bool) {
 		}
 	}
 }
-
-// AttributeCount returns the number of attributes.
-func (s *Stored) AttributeCount() int { return s.attributeCount }

@@ -11,19 +11,15 @@ const (
 // TraceContext returns the message's traceparent and tracestate without validating them. A missing value is nil. If
 // an attribute is repeated, the first value counts.
 func (m *Message) TraceContext() (parent, state []byte) {
-	return traceContext([]byte(m.TraceParent), slices.Values(m.Attributes))
+	return traceContext(slices.Values(m.Attributes))
 }
 
 // TraceContext returns the message's traceparent and tracestate, as [Message.TraceContext] does.
 func (s *Stored) TraceContext() (parent, state []byte) {
-	return traceContext(s.TraceParent, s.Attributes)
+	return traceContext(s.Attributes)
 }
 
-// traceContext searches the attributes. The field argument is the message's TraceParent field, which takes precedence.
-func traceContext(field []byte, attributes func(func(Attribute) bool)) (parent, state []byte) {
-	if len(field) > 0 {
-		parent = field
-	}
+func traceContext(attributes func(func(Attribute) bool)) (parent, state []byte) {
 	for a := range attributes {
 		switch {
 		case a.Kind != AttributeUser:

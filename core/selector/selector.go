@@ -37,9 +37,6 @@ func ByTopic(key string, accept func(topic string) bool) *Selector {
 // TopicOutside is the prefix of a pseudo-header with which a selector can test a message's topic. The header's full
 // name is this prefix followed by a topic pattern. Its value is NULL if the topic matches the pattern, so the condition
 // "$topic-outside:PATTERN" IS NULL selects the matching messages.
-//
-// Using NULL for "matches" keeps rolling upgrades safe. An older broker does not know the pseudo-header, so it always
-// evaluates the header as NULL. The older broker therefore selects too many messages instead of losing some.
 const TopicOutside = "$topic-outside:"
 
 // WithTopicPattern returns a selector that requires a message to match s and the message's topic to match pattern. If

@@ -7,7 +7,7 @@ import "strings"
 const JMSName = "\x00jms:"
 
 // jmsMarker is a pseudo-header whose presence in a selector's text selects the rules of [ParseStrict]. Its value is
-// always NULL. An older broker can therefore still parse a stored selector, and evaluates it by the default rules.
+// always NULL.
 const jmsMarker = "$jms-rules"
 
 // ParseStrict compiles a selector that follows the JMS rules exactly: a string never converts to a number or boolean,

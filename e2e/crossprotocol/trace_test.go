@@ -4,7 +4,6 @@ import (
 	"crypto/md5"
 	"fmt"
 	"io"
-	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"slices"
@@ -16,8 +15,6 @@ import (
 	tracepb "go.opentelemetry.io/proto/otlp/trace/v1"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/leasemq/broker"
-	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/frontends/admin"
 )
@@ -233,23 +230,6 @@ func TestInvalidAndRepeatedTraceParentsAreDelivered(t *testing.T) {
 		got := to.receive(t, n, to.name, 2)
 		if got["mqtt"]["traceparent"] != "not a trace" || got["stomp"]["traceparent"] != "not a trace" {
 			t.Errorf("%s received %v, want the first traceparent unchanged", to.name, got)
-		}
-	}
-}
-
-// Earlier versions stored the STOMP traceparent header in a field of the message instead of an attribute.
-func TestTraceParentOfEarlierVersionsReachesEveryProtocol(t *testing.T) {
-	node, err := broker.Run(t.Context(), broker.WithLogger(slog.New(slog.DiscardHandler)))
-	must(t, err)
-	defer func() { must(t, node.Close()) }()
-	n := &harness.Node{T: t, SQS: node.Addr("sqs"), STOMP: node.Addr("stomp"), MQTT: node.Addr("mqtt"), Admin: node.Addr("admin")}
-	want := traceOf("old")["traceparent"]
-	for _, to := range traceClients() {
-		harness.DialSQS(t, n).CreateQueue(t, to.name, nil)
-		_, err := node.Client().Publish(t.Context(), to.name, []core.Message{{Body: []byte("old"), Origin: core.OriginSTOMP, TraceParent: want}}, nil)
-		must(t, err)
-		if got := to.receive(t, n, to.name, 1); got["old"]["traceparent"] != want {
-			t.Errorf("%s received %v, want traceparent %s", to.name, got, want)
 		}
 	}
 }

@@ -16,7 +16,6 @@ import (
 	"unicode/utf8"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/message"
 )
 
 // maxReceiveWait limits one long poll. Clients repeat the request to wait longer.
@@ -420,9 +419,6 @@ func apiMessage(m *core.Stored, st core.MessageState) Message {
 		FirstReceived: fromMillis(st.FirstReceived),
 	}
 	out.Body, out.BodyBase64 = textOrBytes(m.Body)
-	if len(m.TraceParent) > 0 {
-		out.Attributes = append(out.Attributes, Attribute{Name: message.AttributeTraceParent, Value: text(m.TraceParent)})
-	}
 	m.Attributes(func(a core.Attribute) bool {
 		if a.Kind == core.AttributeUser {
 			x := Attribute{Name: a.Name, Type: a.Type}

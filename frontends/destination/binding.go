@@ -231,8 +231,7 @@ func (c *Conn) replay(client *core.Client, t TopicBinding) error {
 func copyRetained(queue, topic string, m *core.Stored) core.Message {
 	out := core.Message{
 		Body: slices.Clone(m.Body), Topic: topic, Delay: -1, Priority: m.Priority, Origin: m.Origin, Internal: true,
-		Group: string(m.Group), ContentType: string(m.ContentType), TraceParent: string(m.TraceParent),
-		ExpiresAt: m.ExpiresAt,
+		Group: string(m.Group), ContentType: string(m.ContentType), ExpiresAt: m.ExpiresAt,
 	}
 	if out.Group == "" && strings.HasSuffix(queue, ".fifo") {
 		out.Group, out.DedupID = topic[:min(len(topic), 128)], core.NewMessageID().String()

@@ -7,7 +7,6 @@ import (
 	"unicode/utf8"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 )
@@ -82,9 +81,6 @@ func (e *encoder) convert(p *outgoing, d *core.Delivery, queue string, now int64
 	}
 	if v5 && d.ExpiresAt > 0 {
 		p.Properties = wire.AppendExpiry(p.Properties, uint32(min(max(0, d.ExpiresAt-now+999)/1000, math.MaxUint32)))
-	}
-	if v5 && len(d.TraceParent) > 0 {
-		p.addUserProperty(message.AttributeTraceParent, d.TraceParent)
 	}
 	d.Attributes(func(a core.Attribute) bool {
 		if d.Normalize(&a); a.Kind == core.AttributeProperty {

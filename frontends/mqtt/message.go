@@ -49,8 +49,7 @@ func findProperty(m *core.Stored, name string) (value []byte) {
 func copyMessage(m *core.Stored, topic string, extra core.Attribute) core.Message {
 	out := core.Message{
 		ID: m.ID, Body: slices.Clone(m.Body), Topic: topic, Delay: -1, Origin: m.Origin, Internal: true,
-		ContentType: string(m.ContentType), TraceParent: string(m.TraceParent),
-		ExpiresAt: m.ExpiresAt,
+		ContentType: string(m.ContentType), ExpiresAt: m.ExpiresAt,
 	}
 	if m.Immediate() {
 		out.ExpiresAt, out.TTL = 0, core.TTLImmediate

@@ -73,11 +73,10 @@ func (req *request) loadProperties(d *core.Delivery, encoded bool) {
 	if encoded {
 		add(propertyEncoding, "String", []byte("base64"))
 	}
-	if all != nil {
-		add(propertyUserList, "String", append(all, ']'))
-	} else if len(d.TraceParent) == 0 {
+	if all == nil {
 		return
 	}
+	add(propertyUserList, "String", append(all, ']'))
 	parent, state := d.TraceContext()
 	for _, a := range [...]core.Attribute{{Name: message.AttributeTraceParent, Value: parent}, {Name: message.AttributeTraceState, Value: state}} {
 		if validText(a.Value) {

@@ -237,9 +237,6 @@ func (req *request) loadAttributes(d *core.Delivery, encoded bool) {
 		req.attributes = append(req.attributes, a)
 		return true
 	})
-	if len(d.TraceParent) > 0 {
-		req.attributes = append(req.attributes, core.Attribute{Name: message.AttributeTraceParent, Value: d.TraceParent})
-	}
 }
 
 // writeSystem writes the requested system attributes, omitting those that the delivery does not have.

@@ -143,9 +143,6 @@ func appendStored(b []byte, v frame.Version, m *core.Stored) []byte {
 	if len(m.ContentType) > 0 {
 		b = frame.AppendHeader(b, v, "content-type", m.ContentType)
 	}
-	if len(m.TraceParent) > 0 {
-		b = frame.AppendHeader(b, v, "traceparent", m.TraceParent)
-	}
 	if m.Style() == message.StyleProperties {
 		b = appendProperties(b, v, m)
 	}

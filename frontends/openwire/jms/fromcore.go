@@ -110,9 +110,6 @@ func setAttributes(d *core.Delivery, m *wire.Message, native bool) {
 	if len(d.ContentType) > 0 && string(d.ContentType) != opaqueContentType(m.Kind) {
 		add(message.HeaderContentType, string(d.ContentType))
 	}
-	if len(d.TraceParent) > 0 {
-		add(message.AttributeTraceParent, string(d.TraceParent))
-	}
 	d.Attributes(func(a core.Attribute) bool {
 		switch role := d.JMSRole(&a); {
 		case native && a.Kind == core.AttributeSystem && a.Type == typeEncoded:
