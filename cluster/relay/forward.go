@@ -121,15 +121,6 @@ func (f *Forwarder) SetPrimary(p Primary) {
 	before.end()
 }
 
-// CloseConns closes all connections to the primary. Clients that are waiting for a primary keep waiting.
-func (f *Forwarder) CloseConns() {
-	f.mu.Lock()
-	before := f.term
-	f.term = newTerm(before.primary)
-	f.mu.Unlock()
-	before.end()
-}
-
 func (f *Forwarder) current() *term {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -256,8 +247,8 @@ func (d *dialedConn) Close() error {
 
 // connect dials the primary and sends the PROXY header. It retries until ctx ends or PrimaryWait passes.
 //
-// connect also returns the current term, which ends when the primary changes or CloseConns is called. The caller must
-// close the connection when that term ends. The term may already have ended when connect returns.
+// connect also returns the current term, which ends when the primary changes. The caller must close the connection when
+// that term ends. The term may already have ended when connect returns.
 func (f *Forwarder) connect(ctx context.Context, proxyHeader []byte) (*tls.Conn, *term, error) {
 	ctx, cancel := context.WithTimeout(ctx, f.o.PrimaryWait)
 	defer cancel()
@@ -289,8 +280,7 @@ func (f *Forwarder) connect(ctx context.Context, proxyHeader []byte) (*tls.Conn,
 	}
 }
 
-// dial makes one attempt to connect to e.primary. The attempt is canceled if the primary changes or CloseConns is
-// called.
+// dial makes one attempt to connect to e.primary. The attempt is canceled if the primary changes.
 func (f *Forwarder) dial(ctx context.Context, e *term, proxyHeader []byte) (*tls.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, f.o.HandshakeTimeout)
 	defer cancel()

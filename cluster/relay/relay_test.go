@@ -332,11 +332,6 @@ func TestNewEpochClosesConnections(t *testing.T) {
 	awaitClosed(t, server)
 
 	client, server = p.connect(t)
-	p.forwarder.CloseConns()
-	awaitClosed(t, client)
-	awaitClosed(t, server)
-
-	client, server = p.connect(t)
 	p.receiver.CloseConns()
 	awaitClosed(t, client)
 	_ = server.Close()

@@ -233,9 +233,6 @@ func (s *Server) reload(edit func(*server.Options)) error {
 // Name returns the server name.
 func (s *Server) Name() string { return s.o.Name }
 
-// RouteAddress returns the address on which the server accepts other servers.
-func (s *Server) RouteAddress() string { return s.nats().ClusterAddr().String() }
-
 func splitAddress(address string) (host string, port int, err error) {
 	tcp, err := net.ResolveTCPAddr("tcp", address)
 	if err != nil {
