@@ -80,9 +80,8 @@ func (l *Lease) setExpiryLocked(valid, covered time.Duration) {
 // coverStatement returns the body of a batch record that announces the length of this node's cover to the standbys; see
 // CoverRecord. The argument is the record that starts the epoch.
 //
-// The length is written as an ordinary change, and not as a field of the epoch record, for two reasons:
-//   - Earlier versions reject an epoch record with extra fields.
-//   - A change is saved in the store, so it survives a standby's restart or snapshot restore.
+// The length is written as an ordinary change, and not as a field of the epoch record. A change is saved in the store,
+// so it survives a standby's restart or snapshot restore.
 func (m *Member) coverStatement(r *Record) ([]byte, error) {
 	value := binary.BigEndian.AppendUint32(nil, m.chain.At().Generation)
 	value = binary.BigEndian.AppendUint32(value, r.Epoch)
@@ -93,8 +92,7 @@ func (m *Member) coverStatement(r *Record) ([]byte, error) {
 }
 
 // loadCover reads the cover that the current primary announced (see CoverRecord) and passes it to the failover timer.
-// It does nothing if no cover was announced for the current epoch. That happens if the epoch has no primary, or if the
-// primary runs an older broker version.
+// It does nothing if no cover was announced for the current epoch. That happens if the epoch has no primary.
 func (m *Member) loadCover() error {
 	b, err := m.o.Store.Record(CoverRecord)
 	if err != nil {

@@ -82,7 +82,7 @@ func TestCrashHintShortensFailover(t *testing.T) {
 		"restarted standby":       {hints: []uint32{1}, restart: true, want: fast},
 		"withdrawn hint":          {hints: []uint32{1, 0}, want: testLease},
 		"hint for another epoch":  {hints: []uint32{2}, want: testLease},
-		"earlier version":         {primary: cluster.EarlierVersion, hints: []uint32{1}, want: testLease},
+		"no cover announced":      {primary: cluster.NoCover, hints: []uint32{1}, want: testLease},
 		"longer cover":            {primary: cluster.Cover(400), hints: []uint32{1}, want: testLease / 2},
 		"cover exceeds the lease": {primary: cluster.Cover(1600), restart: true, want: 2 * testLease},
 	} {

@@ -11,15 +11,15 @@ func NoPads(o *Options) { o.noPads = true }
 func SmallParts(o *Options, n int) { o.partBytes = n }
 
 // EarlyFailover injects a bug: a standby takes over while the primary's lease is still valid. It also applies
-// EarlierVersion, so the old primary keeps responding to clients without checking the log.
+// NoCover, so the old primary keeps responding to clients without checking the log.
 func EarlyFailover(o *Options) {
-	EarlierVersion(o)
+	NoCover(o)
 	o.failoverPerMille = 200
 }
 
-// EarlierVersion makes a member imitate an older broker version. As the primary, the member responds to clients during
-// its whole lease without waiting for the log. It also announces no cover to the standbys (see Cover).
-func EarlierVersion(o *Options) { o.coverPerMille, o.statedPerMille = validityPerMille, -1 }
+// NoCover makes a primary announce no cover to the standbys (see Cover). It responds to clients during its whole lease
+// without waiting for the log.
+func NoCover(o *Options) { o.coverPerMille, o.statedPerMille = validityPerMille, -1 }
 
 // Cover sets how long a primary may respond without another confirmed log write (its "cover"). The unit is a thousandth
 // of the lease duration.

@@ -61,13 +61,13 @@ func simulate(t *testing.T, s clustertest.Sim, n int) (bad []string, seed uint64
 
 func parts(o *cluster.Options) { cluster.SmallParts(o, 100) }
 
-// mixedCovers varies the options at random: some simulated processes behave like an earlier broker version, and some
-// get a longer cover. The cover is the part of the lease during which a primary responds without waiting for the log.
+// mixedCovers varies the options at random: some simulated processes announce no cover, and some get a longer
+// one. The cover is the part of the lease during which a primary responds without waiting for the log.
 func mixedCovers(o *cluster.Options) {
 	parts(o)
 	switch o.Instance[14] % 6 { // this byte is random
 	case 0:
-		cluster.EarlierVersion(o)
+		cluster.NoCover(o)
 	case 1:
 		cluster.Cover(400)(o)
 	}

@@ -28,9 +28,6 @@ const (
 // restarted and be listening on the port again, without being the primary.
 const redialTimeout = 200 * time.Millisecond
 
-// errWatchUnsupported means that the primary runs a version without watch connections.
-var errWatchUnsupported = errors.New("the primary does not accept watch connections")
-
 // Watch detects crashes of the primary until ctx ends. The self argument is this node's name; Watch does nothing while
 // this node is the primary.
 //
@@ -58,9 +55,6 @@ func (f *Forwarder) Watch(ctx context.Context, self string, suspect func(epoch u
 func (f *Forwarder) watchTerm(ctx context.Context, e *term, suspect func(epoch uint32)) {
 	for pause := minRetry; ; pause = min(2*pause, maxPause) {
 		link, err := f.dialWatch(ctx, e, f.o.HandshakeTimeout)
-		if errors.Is(err, errWatchUnsupported) {
-			return
-		}
 		for err == nil {
 			suspect(0)
 			if !awaitBreak(ctx, link) {
@@ -94,9 +88,6 @@ func (f *Forwarder) dialWatch(ctx context.Context, e *term, timeout time.Duratio
 	}
 	if err := awaitByte(ctx, link); err != nil {
 		_ = link.NetConn().Close()
-		if errors.Is(err, io.EOF) {
-			err = errWatchUnsupported
-		}
 		return nil, err
 	}
 	return link, nil

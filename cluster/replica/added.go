@@ -30,21 +30,10 @@ const joinPollInterval = 50 * time.Millisecond
 // added reports whether this node is an added broker, that is, a broker without its own replica of the log. See ADR 17.
 func (md *metadata) added() bool { return md.Log != nil && !slices.Contains(md.logMembers(), md.Node) }
 
-// outdated returns the sorted names of the running log members whose version does not support added brokers.
-func (m *membership) outdated() (names []string) {
-	for _, peer := range m.nodes() {
-		if peer.State == gossip.Alive && !peer.Node.Elastic {
-			names = append(names, peer.Node.Name)
-		}
-	}
-	slices.Sort(names)
-	return names
-}
-
 // joinObstacle explains why a new node cannot join the cluster yet. It returns "" if the node can join.
 func (m *membership) joinObstacle() string {
 	names, _ := m.discovered.Load().([]string)
-	alive, outdated := m.alive(), m.outdated()
+	alive := m.alive()
 	slices.Sort(alive)
 	missing := slices.ContainsFunc(names, func(name string) bool { return !slices.Contains(alive, name) })
 	self := m.gossip.Self()
@@ -54,8 +43,6 @@ func (m *membership) joinObstacle() string {
 	switch added := !slices.Contains(names, m.opts.Node); {
 	case slices.ContainsFunc(m.gossip.Members(), predecessor):
 		return "waiting for the other nodes to notice that the previous node with this name and address has stopped"
-	case added && outdated != nil && (names != nil || len(alive) > logMemberCount):
-		return "waiting for an upgrade of " + strings.Join(outdated, ", ") + ": a broker can be added only once all nodes run a version that supports it"
 	case names == nil && len(alive) >= logMemberCount:
 		return "choosing the nodes that will store the log; found " + strings.Join(alive, ", ")
 	case names == nil, missing && !added:
@@ -149,7 +136,7 @@ func (r *Replica) offerLog(ctx context.Context) {
 // connectEmbedded connects to the embedded log, which is stored on the cluster's own nodes. This node may be either a
 // log member or an added broker.
 func (r *Replica) connectEmbedded(ctx context.Context) error {
-	switch err := r.members.bootstrap(ctx, r.relay.askLogMembers); {
+	switch err := r.members.bootstrap(ctx); {
 	case err != nil:
 		return err
 	case r.meta.get().added() && r.opts.Witness:

@@ -56,8 +56,8 @@ func (o *Options) backendName() string {
 // because any records that this node has not applied yet exist only in the old backend.
 func checkBackend(o *Options, md *metadata) error {
 	used := md.Backend
-	// A list of log members or a log directory shows that the node has used NATS. Older versions, which supported only
-	// NATS, did not set md.Backend.
+	// A list of log members or a log directory shows that the node has used NATS. They can exist without md.Backend,
+	// which is saved only once the log is open.
 	if md.Log != nil || hasLog(o.Dir) {
 		used = backendNATS
 	}

@@ -13,7 +13,8 @@ import (
 // digestMismatches describes each node whose credentials, ACL or policies differ from the primary's. A failover to
 // such a node would change who can connect or how queues behave.
 //
-// Nodes report these settings as hashes (digests). Nodes that report none, such as older versions, are not compared.
+// Nodes report these settings as hashes (digests). Nodes that report none are not compared. Such a node is
+// unreachable, or is a witness whose admin API requires no authentication.
 func digestMismatches(st *status.Cluster) (problems []string) {
 	i := slices.IndexFunc(st.Nodes, func(n status.Node) bool { return n.Node == st.Primary })
 	if i < 0 || len(st.Nodes[i].Digests) == 0 {

@@ -18,8 +18,8 @@ func TestAccessDigestsAreComparedWithThePrimary(t *testing.T) {
 		"equal":             {"standby", full, full, ""},
 		"changed":           {"standby", full, digests{"acl": "1", "users": "3"}, "users"},
 		"missing and extra": {"standby", full, digests{"keys": "1", "users": "2"}, "acl, keys"},
-		"old standby":       {"standby", full, nil, ""},
-		"old primary":       {"standby", nil, full, ""},
+		"silent standby":    {"standby", full, nil, ""},
+		"silent primary":    {"standby", nil, full, ""},
 		"partial witness":   {"witness", full, digests{"users": "2"}, ""},
 		"stale witness":     {"witness", full, digests{"users": "3"}, "users"},
 	} {

@@ -23,13 +23,12 @@ const monitorInterval = time.Second
 
 // monitor runs until ctx is canceled. It refreshes the cached status, and announces any fault of this node by gossip.
 //
-// If the peers disagree with this node about which nodes store the log, monitor shuts the node down and returns the
-// reason. It also shuts down a node that was removed from the cluster.
+// If this node is new and its peers use another log backend, monitor shuts the node down and returns the reason. It
+// also shuts down a node that was removed from the cluster.
 func (r *Replica) monitor(ctx context.Context) error {
 	started, logged := time.Now(), ""
 	for previous := ""; ; {
-		md, members := r.meta.get(), r.members.gossip.Members()
-		if err := cmp.Or(checkLogMembers(md, members), checkPeerBackends(r.opts, md, members)); err != nil {
+		if err := checkPeerBackends(r.opts, r.meta.get(), r.members.gossip.Members()); err != nil {
 			r.opts.Host.Shutdown()
 			return err
 		}

@@ -3,7 +3,6 @@ package replica
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
@@ -42,7 +41,7 @@ type leaseHolder struct {
 }
 
 func startMembership(o *Options, id *identity.Identity, meta *metadataFile, relayAddr netip.AddrPort) (*membership, error) {
-	self := gossip.Node{Name: o.Node, Shard: o.Shard, ShardAware: true, Version: o.Version, Clients: map[string]string{}}
+	self := gossip.Node{Name: o.Node, Shard: o.Shard, Version: o.Version, Clients: map[string]string{}}
 	for name, addr := range o.Addrs {
 		if a, err := netip.ParseAddrPort(addr); err == nil {
 			self.Clients[name] = o.advertised(a).String()
@@ -78,7 +77,7 @@ func isBroker(m gossip.Member) bool { return slices.Contains(m.Node.Roles, roleB
 //
 // A broker that is not on the list becomes an added broker. It must never start a log server, because NATS would count
 // that server as an extra voter forever.
-func (m *membership) bootstrap(ctx context.Context, askPrimary func(context.Context) ([]string, error)) error {
+func (m *membership) bootstrap(ctx context.Context) error {
 	if len(m.meta.get().Log) > 0 {
 		return nil
 	}
@@ -86,14 +85,6 @@ func (m *membership) bootstrap(ctx context.Context, askPrimary func(context.Cont
 	names, err := m.gossip.Bootstrap(ctx, logMemberCount)
 	if err != nil {
 		return err
-	}
-	// Older versions do not gossip which nodes store the log. Get that list from the primary's cluster status instead.
-	if published, _ := gossip.PublishedLogMembers(m.gossip.Members()); published == nil && m.primary().Node != "" {
-		if listed, err := askPrimary(ctx); err != nil || len(listed) != logMemberCount {
-			m.opts.Logger.Warn("cannot verify that this node's name belongs to the cluster", "error", err)
-		} else {
-			names = listed
-		}
 	}
 	if m.opts.Witness && !slices.Contains(names, m.opts.Node) {
 		return gossip.NotMemberError{Node: m.opts.Node, LogMembers: names}
@@ -120,27 +111,9 @@ func (m *membership) bootstrap(ctx context.Context, askPrimary func(context.Cont
 // announce adds the list of log members to the node's gossip metadata. If the node joined without a log replica,
 // announce also removes gossip.RoleLog from the node's roles.
 func (md *metadata) announce(n *gossip.Node) {
-	n.LogMembers, n.Elastic = md.logMembers(), true
+	n.LogMembers = md.logMembers()
 	if md.added() {
 		n.Roles = []string{roleBroker}
-	}
-}
-
-// checkLogMembers verifies that this node and its peers agree on the list of nodes that store the log. It fails if two
-// peers agree with each other but not with the local list in md.
-//
-// The local list can be wrong for two reasons:
-//   - An older version let this node join under a new name.
-//   - A metadata file without a checksum was damaged.
-func checkLogMembers(md *metadata, members []gossip.Member) error {
-	switch names, votes := gossip.PublishedLogMembers(members); {
-	case md.Log == nil || votes <= logMemberCount/2 || slices.Equal(names, md.logMembers()):
-		return nil
-	case !slices.Contains(names, md.Node) && !md.added():
-		return gossip.NotMemberError{Node: md.Node, LogMembers: names}
-	default:
-		return fmt.Errorf("this node lists the log members %v, but its peers list %v: remove %s and %s from the data directory and restart",
-			md.logMembers(), names, metadataName, metadataCopyName)
 	}
 }
 

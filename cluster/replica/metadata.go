@@ -102,8 +102,8 @@ func (md *metadata) logMembers() (names []string) {
 
 // restrictToLogMembers makes c accept connections only from nodes that store the log, and returns c.
 //
-// The check guards against older broker versions, which start a log server and try to connect even if they are not log
-// members.
+// NATS would count any other server that connects as an extra voter, permanently. A node with the metadata of another
+// cluster that has the same name and secret could be such a server.
 func (md *metadata) restrictToLogMembers(c *tls.Config) *tls.Config {
 	verifyChain, names := c.VerifyConnection, md.logMembers()
 	c.VerifyConnection = func(s tls.ConnectionState) error {

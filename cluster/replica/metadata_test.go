@@ -14,7 +14,6 @@ import (
 
 	"github.com/go-json-experiment/json"
 
-	"github.com/leasemq/broker/cluster/internal/gossip"
 	"github.com/leasemq/broker/cluster/internal/identity"
 	"github.com/leasemq/broker/core/change"
 )
@@ -127,21 +126,6 @@ func TestLogServerAcceptsOnlyLogMembers(t *testing.T) {
 		}
 		if err := md.restrictToLogMembers(id.Peers()).VerifyConnection(tls.ConnectionState{PeerCertificates: certificates}); (err == nil) != want {
 			t.Errorf("verifying the certificate of node %s returned %v, want success = %t", name, err, want)
-		}
-	}
-}
-
-func TestLogMembersAreComparedWithPeers(t *testing.T) {
-	_, md, _ := upgradedMetadata(t)
-	for lists, want := range map[string]string{
-		"a,b,w a,b,w a,b,d": "", "b,d,w": "", "b,d,w b,e,w": "", "b,c,w b,c,w": "is not a member", "a,c,w a,c,w": "remove cluster.json",
-	} {
-		var members []gossip.Member
-		for list := range strings.FieldsSeq(lists) {
-			members = append(members, gossip.Member{State: gossip.Alive, Node: gossip.Node{LogMembers: strings.Split(list, ",")}})
-		}
-		if err := checkLogMembers(md, members); (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
-			t.Errorf("when peers publish the member lists %s, checkLogMembers = %v, want error text %q", lists, err, want)
 		}
 	}
 }

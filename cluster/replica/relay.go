@@ -13,8 +13,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/go-json-experiment/json"
-
 	"github.com/leasemq/broker/cluster/internal/identity"
 	"github.com/leasemq/broker/cluster/relay"
 )
@@ -122,7 +120,7 @@ func (c *clientRelay) probe(ctx context.Context, primary func() relay.Primary) {
 	for ctx.Err() == nil && !c.opts.Witness {
 		pause := probeInterval
 		if p := primary(); p.Node != "" && p.Node != c.opts.Node {
-			err := c.get(ctx, "/livez", nil)
+			err := c.checkPrimary(ctx)
 			if err != nil {
 				pause = retryInterval
 			}
@@ -136,8 +134,8 @@ func (c *clientRelay) probe(ctx context.Context, primary func() relay.Primary) {
 	}
 }
 
-// get requests a path from the primary's admin API. If out is not nil, the JSON response is decoded into out.
-func (c *clientRelay) get(ctx context.Context, path string, out any) error {
+// checkPrimary sends a liveness check to the primary's admin API, through the relay.
+func (c *clientRelay) checkPrimary(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	conn, err := c.forwarder.Dial(ctx, adminListener)
@@ -146,36 +144,14 @@ func (c *clientRelay) get(ctx context.Context, path string, out any) error {
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Now()) })()
-	if _, err := fmt.Fprintf(conn, "GET %s HTTP/1.0\r\nHost: localhost\r\n\r\n", path); err != nil {
+	if _, err := fmt.Fprint(conn, "GET /livez HTTP/1.0\r\nHost: localhost\r\n\r\n"); err != nil {
 		return err
 	}
 	response, err := http.ReadResponse(bufio.NewReader(conn), nil)
-	switch {
-	case err != nil:
-		return err
-	case response.StatusCode != http.StatusOK:
-		return fmt.Errorf("GET %s returned status %d", path, response.StatusCode)
-	case out != nil:
-		return json.UnmarshalRead(response.Body, out)
+	if err == nil && response.StatusCode != http.StatusOK {
+		err = fmt.Errorf("GET /livez returned status %d", response.StatusCode)
 	}
-	return nil
-}
-
-// askLogMembers fetches the primary's cluster status and returns the names of the nodes that store the log.
-func (c *clientRelay) askLogMembers(ctx context.Context) (names []string, err error) {
-	var status struct {
-		Nodes []struct {
-			Node      string `json:"node"`
-			LogMember bool   `json:"log_member"`
-		} `json:"nodes"`
-	}
-	err = c.get(ctx, "/api/v1/cluster", &status)
-	for _, n := range status.Nodes {
-		if n.LogMember {
-			names = append(names, n.Node)
-		}
-	}
-	return names, err
+	return err
 }
 
 // relayState returns the result of the last test connection to the primary: relayOK, or relayFailing with a reason. It

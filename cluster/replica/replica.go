@@ -162,9 +162,6 @@ func (r *Replica) join(ctx context.Context) error {
 	} else {
 		err = r.connectEmbedded(ctx)
 	}
-	if err == nil {
-		err = r.awaitShardSupport(ctx)
-	}
 	if err != nil {
 		return err
 	}

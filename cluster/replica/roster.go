@@ -68,11 +68,6 @@ func (r *Replica) Remove(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	for _, s := range all {
-		if !peers.Supported(all, peers.FeatureRoster, s.Node) {
-			return fmt.Errorf("%w: %s runs a version that cannot remove brokers; upgrade it first", ErrState, s.Node)
-		}
-	}
 	if st.Primary == name {
 		if err := r.Handover(ctx, successor); err != nil {
 			return err

@@ -11,13 +11,11 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/leasemq/broker/cluster/internal/gossip"
 	"github.com/leasemq/broker/cluster/internal/identity"
 	"github.com/leasemq/broker/cluster/relay"
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/internal/wait"
 )
 
 // ShardListener is the listener name under which a primary accepts the connections of [Replica.DialShard].
@@ -103,9 +101,8 @@ func announcedPrimaries(members []gossip.Member) map[int]gossip.Node {
 	primaries := map[int]gossip.Node{}
 	for _, m := range members {
 		n, best := m.Node, primaries[m.Node.Shard]
-		later := cmp.Or(cmp.Compare(max(n.Generation, 1), best.Generation), cmp.Compare(n.PrimaryEpoch, best.PrimaryEpoch)) > 0
+		later := cmp.Or(cmp.Compare(n.Generation, best.Generation), cmp.Compare(n.PrimaryEpoch, best.PrimaryEpoch)) > 0
 		if m.State == gossip.Alive && n.PrimaryEpoch > 0 && later {
-			n.Generation = max(n.Generation, 1) // older versions do not announce the generation
 			primaries[n.Shard] = n
 		}
 	}
@@ -156,40 +153,6 @@ func (d *shardDialer) watch(ctx context.Context, g *gossip.Gossip) {
 		select {
 		case <-changed:
 		case <-ctx.Done():
-		}
-	}
-}
-
-// awaitShardSupport delays the first start of a shard other than 0 until all running nodes support shards. An older
-// node that became the primary of shard 0 would ignore the messages on the other shards.
-func (r *Replica) awaitShardSupport(ctx context.Context) error {
-	if r.opts.Shard == 0 || r.meta.get().Backend != "" {
-		return nil
-	}
-	defer r.activity.Store("")
-	for started := time.Now(); ; {
-		members, _ := r.members.gossip.WatchAll()
-		var outdated []string
-		for _, m := range members {
-			if m.State == gossip.Alive && !m.Node.ShardAware {
-				outdated = append(outdated, m.Node.Name)
-			}
-		}
-		slices.Sort(outdated)
-		foundHome := slices.ContainsFunc(members, func(m gossip.Member) bool { return m.Node.Shard == 0 })
-		switch {
-		case announcedPrimaries(members)[r.opts.Shard].Name != "":
-			return nil // the shard is already running, and this node is joining it
-		case outdated != nil:
-			reason := "waiting for an upgrade of " + strings.Join(outdated, ", ") + ": a shard can be added only once all nodes run a version that supports shards"
-			if r.activity.Swap(reason) != reason {
-				r.logger.Warn("cannot join the cluster yet", "reason", reason)
-			}
-		case foundHome || time.Since(started) > discoveryTimeout:
-			return nil
-		}
-		if !wait.For(ctx.Done(), joinPollInterval) {
-			return ctx.Err()
 		}
 	}
 }

@@ -1,7 +1,6 @@
 package replica
 
 import (
-	"context"
 	"io"
 	"log/slog"
 	"net"
@@ -12,7 +11,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker/cluster/internal/gossip"
 	"github.com/leasemq/broker/cluster/relay"
 )
 
@@ -149,32 +147,5 @@ func TestDialShardFollowsThePrimary(t *testing.T) {
 	}
 	if p, alive := home.members.primary(), home.members.alive(); p.Node != "" || len(alive) != 1 {
 		t.Errorf("shard 0 has the primary %q and the nodes %v, want no primary and only a0", p.Node, alive)
-	}
-}
-
-func TestNewShardWaitsForOlderNodes(t *testing.T) {
-	home := gossipingReplica(t, "a0", 0)
-	setAware := func(aware bool) {
-		if err := home.members.gossip.Update(func(n *gossip.Node) { n.ShardAware = aware }); err != nil {
-			t.Fatal(err)
-		}
-	}
-	setAware(false)
-	r := gossipingReplica(t, "a1", 1, home)
-	awaitNodes(t, r, 2)
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	done := make(chan error, 1)
-	go func() { done <- r.awaitShardSupport(ctx) }()
-	for !strings.Contains(r.activity.Load().(string), "upgrade of a0") {
-		select {
-		case err := <-done:
-			t.Fatalf("the shard did not wait for node a0 (error %v)", err)
-		case <-time.After(time.Millisecond):
-		}
-	}
-	setAware(true)
-	if err := <-done; err != nil {
-		t.Errorf("the shard still waits after the upgrade: %v", err)
 	}
 }

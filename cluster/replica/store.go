@@ -84,7 +84,7 @@ func (r *Replica) checkFork(ctx context.Context, name string) error {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	if s, err := r.peers.Load().Status(ctx, name); err == nil && s.Role == peers.RolePrimary && s.Generation == local.At.Generation {
-		if theirs, err := r.peers.Load().History(ctx, s); err == nil && cluster.Forked(local, theirs) {
+		if theirs, err := r.peers.Load().History(ctx, name); err == nil && cluster.Forked(local, theirs) {
 			return divergedFrom(name, local.At)
 		}
 	}

@@ -157,9 +157,8 @@ func (r *Replica) fetchFrom(ctx context.Context, source peers.Status) (s snapsho
 	if err := r.opts.Storage.Verify(ctx, staging); err != nil {
 		return s, fmt.Errorf("verify the snapshot from node %s: %w", s.source, err)
 	}
-	// Call checkReplace again, this time with the position of the snapshot that actually arrived. The peer's own store
-	// may have been replaced since the call at the top of this function.
-	source.SetApplied(s.at)
+	// Call checkReplace again, because the peer's own store may have been replaced since the call at the top of this
+	// function.
 	s.keep, err = r.checkReplace(ctx, source)
 	return s, err
 }
@@ -175,7 +174,7 @@ func (r *Replica) checkReplace(ctx context.Context, source peers.Status) (keep s
 	} else if err != nil {
 		return "", err
 	}
-	theirs, err := r.peers.Load().History(ctx, source)
+	theirs, err := r.peers.Load().History(ctx, source.Node)
 	if err != nil {
 		return "", err
 	}

@@ -25,7 +25,7 @@ import (
 //   - A lowercase letter is a batch of changes.
 //   - "." is a heartbeat.
 //   - "/" is a reseed (a new log generation).
-//   - "|" erases the transitions so far, as after an upgrade from a version that did not record them.
+//   - "|" erases the transitions so far, as a store does with its oldest ones.
 func historyOf(steps string) (h change.History) {
 	for _, step := range steps {
 		at := h.At
@@ -56,9 +56,9 @@ func TestStoreIsDeletedOnlyIfItIsAPrefix(t *testing.T) {
 		{"ahead only by heartbeats", "Aa....", "AaBb", "delete"},
 		{"behind by two generations", "Aa", "Aab/Bc/Cd", "delete"},
 		{"interrupted reseed", "Aa/", "AaBb", "delete"},
-		{"upgraded at the end of an epoch", "Aa|", "Aa|Bb", "delete"},
+		{"history cut at the end of an epoch", "Aa|", "Aa|Bb", "delete"},
 		{"an older state took over", "Aabc", "AaBxyzxyz", "diverged"},
-		{"an older state took over after an upgrade", "Aabc|", "Aa|Bxyzxyz", "diverged"},
+		{"an older state took over, with the history cut", "Aabc|", "Aa|Bxyzxyz", "diverged"},
 		{"repeated epoch number", "AaBb", "AaXxyzYz", "diverged"},
 		{"higher epoch than the cluster", "AaBbCc", "AaXxyzxyz|", "diverged"},
 		{"unrelated cluster", "Aa", "Xxyz", "diverged"},

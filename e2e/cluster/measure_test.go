@@ -47,12 +47,11 @@ type measuredCluster struct {
 	queues  []string // queue URLs; the last queue is reserved for measuring the length of outages
 }
 
-// startMeasured starts a cluster whose nodes run the given binary. An empty path means the binary under test. The
-// cluster has two brokers and a witness, or three brokers if LEASEMQ_BROKERS=3.
-func startMeasured(t *testing.T, binary string) *measuredCluster {
+// startMeasured starts a cluster of two brokers and a witness, or three brokers if LEASEMQ_BROKERS=3.
+func startMeasured(t *testing.T) *measuredCluster {
 	t.Helper()
 	noWitness := os.Getenv("LEASEMQ_BROKERS") == "3"
-	tc := launchCluster(t, func(string) placement { return placement{binary: binary, noWitness: noWitness} },
+	tc := launchCluster(t, func(string) placement { return placement{noWitness: noWitness} },
 		strings.Fields(os.Getenv("LEASEMQ_ARGS"))...)
 	c := &measuredCluster{testCluster: tc, clients: &clusterLoad{addrs: []string{tc.a.sqs, tc.b.sqs}}}
 	if noWitness {
@@ -173,7 +172,7 @@ func TestMeasureGap(t *testing.T) {
 		"leader":  {(*member).kill, (*member).start, true, time.Second, 1500 * time.Millisecond},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := startMeasured(t, "")
+			c := startMeasured(t)
 			stop := c.load(0)
 			time.Sleep(3 * time.Second)
 			full := stop()
@@ -203,7 +202,7 @@ func TestMeasureGap(t *testing.T) {
 // TestMeasureColdStart kills and restarts all nodes, and measures the time until a send is acknowledged.
 func TestMeasureColdStart(t *testing.T) {
 	restarts := measureSize(t)
-	c := startMeasured(t, "")
+	c := startMeasured(t)
 	for range restarts {
 		c.primary()
 		t.Log("gap", c.gap(c.w, func(*member) {
@@ -220,7 +219,7 @@ func TestMeasureColdStart(t *testing.T) {
 // alongside four busy threads per CPU.
 func TestMeasureSaturation(t *testing.T) {
 	duration := time.Duration(measureSize(t)) * time.Second
-	c := startMeasured(t, "")
+	c := startMeasured(t)
 	_, before := c.primary()
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(5 * runtime.NumCPU()))
 	stop := c.load(0)
@@ -237,12 +236,11 @@ func TestMeasureSaturation(t *testing.T) {
 	}
 }
 
-// TestMeasureIdleCPU reports the CPU usage of two idle clusters that run at the same time. One runs the binary under
-// test, and the other runs the older broker version that oldBroker returns.
+// TestMeasureIdleCPU reports the CPU usage of an idle cluster.
 func TestMeasureIdleCPU(t *testing.T) {
 	duration := time.Duration(measureSize(t)) * time.Second
-	old, current := startMeasured(t, oldBroker(t)), startMeasured(t, "")
-	percent := func(c *measuredCluster) (sum float64) {
+	c := startMeasured(t)
+	percent := func() (sum float64) {
 		for _, m := range c.members() {
 			used, err := harness.ProcessCPU(m.process.PID())
 			must(t, err)
@@ -251,7 +249,7 @@ func TestMeasureIdleCPU(t *testing.T) {
 		return sum
 	}
 	time.Sleep(5 * time.Second)
-	oldBefore, currentBefore := percent(old), percent(current)
+	before := percent()
 	time.Sleep(duration)
-	t.Logf("three idle nodes use %.2f%% of one CPU; the old version uses %.2f%%", percent(current)-currentBefore, percent(old)-oldBefore)
+	t.Logf("three idle nodes use %.2f%% of one CPU", percent()-before)
 }

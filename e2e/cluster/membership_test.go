@@ -234,19 +234,3 @@ func TestMembershipOnPostgres(t *testing.T) {
 		t.Errorf("removing the last broker succeeded, want a refusal; output: %s", out)
 	}
 }
-
-func TestMembershipWaitsForUpgrade(t *testing.T) {
-	requireSoak(t)
-	old := oldBroker(t)
-	tc := startClusterAt(t, func(string) placement { return placement{binary: old} })
-	d := tc.newBroker("d")
-	d.start()
-	for i, m := range tc.members() {
-		d.awaitAdminText("/readyz", "waiting for an upgrade of "+strings.Join([]string{"a", "b", "w"}[i:], ", ")+":")
-		m.stop()
-		m.binary = ""
-		m.start()
-		m.awaitAdminText("/readyz", "200 OK")
-	}
-	tc.awaitNodes(d)
-}

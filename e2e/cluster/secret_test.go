@@ -42,12 +42,9 @@ func TestClusterIsHealthyWithTwoSecrets(t *testing.T) {
 // step of the rotation.
 func TestSecretRotation(t *testing.T) {
 	requireSoak(t)
-	// Start on the oldest supported version, to check that the old and current versions derive the same credentials
-	// from a secret.
-	t.Run("upgrade", func(t *testing.T) {
+	t.Run("witness", func(t *testing.T) {
 		old, next := writeSecrets(t)
-		binary := oldBroker(t)
-		tc := startClusterAt(t, func(string) placement { return placement{binary: binary} }, "--cluster-secret-file", old)
+		tc := startCluster(t, "--cluster-secret-file", old)
 		tc.rotateSecret(old, next, tc.a, tc.b, tc.w)
 	})
 	t.Run("added-broker", func(t *testing.T) {
@@ -80,7 +77,6 @@ func (tc *testCluster) rotateSecret(old, next string, nodes ...*member) {
 	restart := func(m *member, secret, extra string) {
 		m.stop()
 		l.awaitProgress(loadStep)
-		m.binary = ""
 		m.args = append(m.args, "--cluster-secret-file", secret, "--cluster-extra-secret-file", extra)
 		m.start()
 	}

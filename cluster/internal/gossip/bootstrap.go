@@ -28,9 +28,6 @@ const (
 // Step 2 ensures that two lists with a node in common cannot both be published, because that node accepts only one of
 // them. This holds even if the proposers see different peers.
 //
-// Older broker versions do not take part in this agreement. If any candidate runs such a version, Bootstrap waits until
-// there are exactly n candidates. It returns their names without publishing the list.
-//
 // Bootstrap fails if two nodes share a name or were given different values of n.
 func (g *Gossip) Bootstrap(ctx context.Context, n int) ([]string, error) {
 	if n < 1 {
@@ -41,7 +38,7 @@ func (g *Gossip) Bootstrap(ctx context.Context, n int) ([]string, error) {
 	}
 	for tooFewAt := time.Now(); ; {
 		members, changed := g.Watch()
-		if names, _ := PublishedLogMembers(members); names != nil {
+		if names := publishedLogMembers(members); names != nil {
 			return names, g.Update(func(node *Node) { node.Ballot, node.Proposal = "", nil })
 		}
 		found, err := candidates(members, g.Self(), n)
@@ -68,15 +65,8 @@ func (g *Gossip) Bootstrap(ctx context.Context, n int) ([]string, error) {
 // negotiate runs one round of Bootstrap. It returns the names of the log members, or nil if they are not decided yet.
 // found lists the candidates, and waited is how long there have been at least n of them.
 func (g *Gossip) negotiate(found []Member, n int, waited time.Duration) (decided []string, err error) {
-	settled := len(found) >= n && waited >= bootstrapSettle
-	if slices.ContainsFunc(found, func(m Member) bool { return !m.Node.Elastic }) {
-		if settled && len(found) == n {
-			decided = sortedNames(found)
-		}
-		return decided, nil
-	}
 	var preferred []string
-	if settled && found[0].ID == g.o.ID {
+	if len(found) >= n && waited >= bootstrapSettle && found[0].ID == g.o.ID {
 		preferred = g.choose(found, n, waited)
 	}
 	err = g.Update(func(self *Node) {
@@ -181,11 +171,11 @@ func (e NotMemberError) Error() string {
 		"and an empty data directory; to add a broker, use an empty data directory and omit --witness", e.Node, strings.Join(e.LogMembers, ", "))
 }
 
-// PublishedLogMembers returns the names of the nodes that store the log, according to the gossip metadata in members.
+// publishedLogMembers returns the names of the nodes that store the log, according to the gossip metadata in members.
 // Each live node may publish its own list of log members. If the lists differ, the one that the most nodes publish is
-// returned. most is the number of nodes that publish the returned list. names is nil if no list has been published.
-func PublishedLogMembers(members []Member) (names []string, most int) {
-	votes := map[string]int{}
+// returned. The result is nil if no list has been published.
+func publishedLogMembers(members []Member) (names []string) {
+	votes, most := map[string]int{}, 0
 	for _, m := range members {
 		if key := strings.Join(m.Node.LogMembers, ","); key != "" && m.State == Alive {
 			if votes[key]++; votes[key] > most {
@@ -193,5 +183,5 @@ func PublishedLogMembers(members []Member) (names []string, most int) {
 			}
 		}
 	}
-	return names, most
+	return names
 }

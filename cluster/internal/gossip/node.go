@@ -32,34 +32,13 @@ type Node struct {
 	LogMembers   []string          `json:"m,omitempty"` // sorted names of the log members; empty until the node knows them
 	Fault        string            `json:"w,omitempty"` // why the node is not working; may be truncated to fit MaxNodeBytes
 
-	Elastic bool `json:"s,omitempty"` // the node's version supports added brokers and the following fields
 	// Ballot identifies the proposed list of log members that the node supports while the cluster is forming. The node
 	// either proposed that list itself or accepted it from a peer. See Gossip.Bootstrap.
 	Ballot   string   `json:"b,omitempty"`
 	Proposal []string `json:"p,omitempty"` // sorted names of the log members that the node proposes
 
-	ShardAware bool   `json:"d,omitempty"` // the node's version supports shards and the following fields
 	Shard      int    `json:"h,omitempty"` // number of the shard that the node belongs to
 	Generation uint32 `json:"g,omitempty"` // log generation that PrimaryEpoch belongs to
-}
-
-// envelope is the encoded form of a Node. On shard 0, the embedded Node is the metadata and Hidden is nil.
-//
-// On any other shard, the metadata is in Hidden, which versions without shards ignore. Those versions see only the
-// embedded Node, which describes a departing node that is not one of their log members. They neither relay clients to
-// such a node, nor connect to it, nor choose it to store the log.
-type envelope struct {
-	Node
-	Hidden *Node `json:"z,omitempty"` // has no name, to save space
-}
-
-func (n Node) marshal() ([]byte, error) {
-	if n.Shard == 0 {
-		return json.Marshal(n)
-	}
-	visible := Node{Name: n.Name, Roles: []string{RoleLog}, Leaving: true, Elastic: true}
-	n.Name = ""
-	return json.Marshal(envelope{visible, &n})
 }
 
 // encode validates and encodes n. If the result exceeds MaxNodeBytes, encode drops n.Clients and, if necessary,
@@ -68,13 +47,13 @@ func (n Node) encode() ([]byte, error) {
 	if !validName(n.Name) {
 		return nil, fmt.Errorf("invalid node name %q: use 1 to 64 letters, digits, dots, - or _", n.Name)
 	}
-	b, err := n.marshal()
+	b, err := json.Marshal(n)
 	for err == nil && len(b) > MaxNodeBytes && (n.Clients != nil || n.Fault != "") {
 		if n.Clients == nil {
 			n.Fault = n.Fault[:max(strings.LastIndexByte(n.Fault, ' '), 0)]
 		}
 		n.Clients = nil
-		b, err = n.marshal()
+		b, err = json.Marshal(n)
 	}
 	if err != nil {
 		return nil, err
@@ -90,14 +69,9 @@ func decode(b []byte) (Node, error) {
 	if len(b) > MaxNodeBytes {
 		return Node{}, fmt.Errorf("metadata is %d bytes, over the limit of %d", len(b), MaxNodeBytes)
 	}
-	var e envelope
-	if err := json.Unmarshal(b, &e); err != nil {
+	var n Node
+	if err := json.Unmarshal(b, &n); err != nil {
 		return Node{}, err
-	}
-	n := e.Node
-	if e.Hidden != nil {
-		n = *e.Hidden
-		n.Name = e.Name
 	}
 	if !validName(n.Name) {
 		return Node{}, fmt.Errorf("invalid node name %q", n.Name)

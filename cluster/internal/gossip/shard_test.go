@@ -2,12 +2,9 @@ package gossip
 
 import (
 	"context"
-	"encoding/json"
 	"slices"
 	"sync"
 	"testing"
-
-	"github.com/google/go-cmp/cmp"
 )
 
 func TestShardsShareGossipButBootstrapSeparately(t *testing.T) {
@@ -44,28 +41,4 @@ func TestNamesAreUniqueAcrossShards(t *testing.T) {
 	o.ID, o.Node.Shard = "other", 1
 	g := start(t, o)
 	await(t, g, "a conflict", func([]Member) bool { return g.Conflict() != nil })
-}
-
-func TestVersionsWithoutShardsSeeNoRoleInOtherShards(t *testing.T) {
-	n := Node{
-		Name: "a1", Shard: 1, Route: "host:1", Relay: "host:2", Roles: []string{"broker", RoleLog},
-		PrimaryEpoch: 7, Expect: 3, LogMembers: []string{"a1", "b1", "w1"},
-	}
-	encoded, err := n.encode()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if got, err := decode(encoded); err != nil || !cmp.Equal(got, n) {
-		t.Errorf("decoded %+v (error %v), want %+v", got, err, n)
-	}
-	var old Node // decoded as versions without shards do
-	if err := json.Unmarshal(encoded, &old); err != nil {
-		t.Fatal(err)
-	}
-	if diff := cmp.Diff(Node{Name: "a1", Roles: []string{RoleLog}, Leaving: true, Elastic: true}, old); diff != "" {
-		t.Errorf("view of an older version (-want +got):\n%s", diff)
-	}
-	if found, err := candidates([]Member{{ID: "x", Node: old, State: Alive}}, Member{}, 3); len(found) > 0 || err != nil {
-		t.Errorf("an older version considers %v for its log (error %v)", found, err)
-	}
 }

@@ -168,8 +168,8 @@ func TestInspectTellsDamageFromCrashes(t *testing.T) {
 	c.start(0)
 	c.append(5)
 	killed := copyDir(t, c.options[0].Dir)
-	legacy := copyDir(t, killed)
-	editFile(t, legacy, progressName, deleteFile)
+	noProgress := copyDir(t, killed)
+	editFile(t, noProgress, progressName, deleteFile)
 	check := func(name, image, pattern string, edit func([]byte) []byte, want string) {
 		t.Helper()
 		dir := copyDir(t, image)
@@ -187,7 +187,7 @@ func TestInspectTellsDamageFromCrashes(t *testing.T) {
 			t.Errorf("%s: after editing %s, the log is classified as %s (damage: %s), want %s", name, pattern, got, in.damage, want)
 		}
 	}
-	for state, image := range map[string]string{"stopped": stopped, "killed": killed, "no progress file": legacy} {
+	for state, image := range map[string]string{"stopped": stopped, "killed": killed, "no progress file": noProgress} {
 		check(state, image, raftBlock, bytes.Clone, "intact")
 		check(state+", torn write", image, raftBlock, tornAppend, "fenced")
 		check(state+", write cut by SIGKILL", image, raftBlock, func(b []byte) []byte { return append(b, bytes.Repeat([]byte{1}, pageSize-len(b)%pageSize)...) }, "intact")

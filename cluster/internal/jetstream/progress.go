@@ -57,7 +57,8 @@ type groupProgress struct {
 	Installing bool `json:"installing,omitempty"`
 }
 
-// readProgress loads the progress file. A missing file is not damage, because earlier releases did not write the file.
+// readProgress loads the progress file. A missing file is not damage, because a new replica has none. Without the file,
+// the log's files are still checked against each other.
 func readProgress(dir string) (progress, error) {
 	p := progress{Groups: map[string]groupProgress{}}
 	b, err := readOptional(dir, progressName)

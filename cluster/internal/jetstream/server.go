@@ -185,8 +185,7 @@ func (s *Server) start(fenced bool) error {
 
 // certificateAuth accepts any server that has presented a trusted certificate.
 //
-// It ignores the password, which differs between servers while the cluster secret is being rotated. Servers still send
-// a password because older broker versions require it.
+// It ignores the password, which differs between servers while the cluster secret is being rotated.
 type certificateAuth struct{}
 
 // Check implements server.Authentication.

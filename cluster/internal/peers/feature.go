@@ -6,14 +6,9 @@ import "slices"
 // the features of its binary in its [Status]. Names must never be reused.
 type Feature string
 
-// FeatureHistory means that a node answers [Peers.History] requests.
-const FeatureHistory Feature = "history"
-
-// FeatureRoster means that a node keeps a [Roster] and answers [Peers.Remove] requests.
-const FeatureRoster Feature = "roster"
-
-// features returns the features that this binary supports.
-func features() []Feature { return []Feature{FeatureHistory, FeatureRoster} }
+// features returns the features that this binary supports. There are none yet, because every version understands the
+// whole protocol. Declare a Feature constant for each addition, and list it here.
+func features() []Feature { return nil }
 
 // Supported reports whether every named node supports f, according to the statuses in all. If a named node has no
 // status in the list, Supported returns false, because that node may be down and may come back with an older binary.

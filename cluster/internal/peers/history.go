@@ -15,13 +15,9 @@ type historyResponse struct {
 	Transitions [][2]position `json:"transitions"`
 }
 
-// History asks the node named in the given status for its store's history. If that node does not support
-// FeatureHistory, no request is sent, and the result holds only the position from the status.
-func (p *Peers) History(ctx context.Context, of Status) (change.History, error) {
-	if !Supported([]Status{of}, FeatureHistory, of.Node) {
-		return change.History{At: of.Position()}, nil
-	}
-	data, err := p.call(ctx, of.Node, &request{Op: opHistory}, p.o.Wait)
+// History asks a node for its store's history.
+func (p *Peers) History(ctx context.Context, node string) (change.History, error) {
+	data, err := p.call(ctx, node, &request{Op: opHistory}, p.o.Wait)
 	if err != nil {
 		return change.History{}, err
 	}

@@ -10,32 +10,24 @@ import (
 )
 
 func TestFeatureNeedsEveryNamedNode(t *testing.T) {
-	all := []Status{{Node: "a", Features: features()}, {Node: "newer", Features: append(features(), "future")}, {Node: "older"}}
+	const next Feature = "next"
+	all := []Status{{Node: "a", Features: []Feature{next}}, {Node: "newer", Features: []Feature{"later", next}}, {Node: "older", Features: []Feature{"other"}}}
 	for node, want := range map[string]bool{"newer": true, "older": false, "offline": false} {
-		if got := Supported(all, FeatureHistory, "a", node); got != want {
+		if got := Supported(all, next, "a", node); got != want {
 			t.Errorf("Supported with the %s node = %v, want %v", node, got, want)
 		}
 	}
 }
 
-func TestHistoryIsRequestedOnlyIfSupported(t *testing.T) {
+func TestLongestHistoryFitsInAResponse(t *testing.T) {
 	w := newTestCluster(t)
 	largest := change.LogPosition{Generation: math.MaxUint32, Epoch: math.MaxUint32, Seq: math.MaxUint64, Time: math.MaxInt64}
 	next := largest
 	next.Hash[0] = 1
 	want := change.History{At: next, Transitions: slices.Repeat([]change.Transition{{From: largest, To: next}}, 1024)}
 	w.serve(1, Options{History: func() (change.History, error) { return want, nil }})
-	s, err := w.peers.Status(testContext(t), "n1")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if got, err := w.peers.History(testContext(t), s); err != nil || !reflect.DeepEqual(got, want) {
+	if got, err := w.peers.History(testContext(t), "n1"); err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("History = %d transitions up to %+v, %v; want the served history", len(got.Transitions), got.At, err)
-	}
-	s.Features = nil
-	if got, err := w.peers.History(testContext(t), s); err != nil || got.At != s.Position() || got.Transitions != nil {
-		t.Errorf("for a node without FeatureHistory, History returned %d transitions, position %+v, error %v; want only the position from the node's status",
-			len(got.Transitions), got.At, err)
 	}
 }
 

@@ -33,8 +33,8 @@ const (
 	opStatus     = "status"
 	opHandover   = "handover"
 	opDigest     = "digest"
-	opHistory    = "history" // requires FeatureHistory
-	opRemove     = "remove"  // requires FeatureRoster
+	opHistory    = "history"
+	opRemove     = "remove"
 	opCheckpoint = "checkpoint"
 	opFiles      = "files"   // list a checkpoint's file names and sizes
 	opChunk      = "chunk"   // read part of a checkpoint file

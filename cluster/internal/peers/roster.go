@@ -60,7 +60,7 @@ func (r Roster) Merge(entries ...RosterEntry) Roster {
 	return all
 }
 
-// Remove asks a node to record a broker's removal durably. The node must support [FeatureRoster].
+// Remove asks a node to record a broker's removal durably.
 func (p *Peers) Remove(ctx context.Context, node string, removal RosterEntry) error {
 	_, err := p.call(ctx, node, &request{Op: opRemove, Removal: removal}, p.o.Wait)
 	return err

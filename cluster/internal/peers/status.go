@@ -42,8 +42,6 @@ type Status struct {
 
 	Degraded string `json:"degraded,omitempty"` // why the node is degraded; empty if it is healthy
 
-	// Older versions do not report the following fields.
-
 	// Faulty is set if the problem described in Degraded is so severe that the node cannot work at all.
 	Faulty bool `json:"faulty,omitempty"`
 	// LogFaulty is set if the node's log replica cannot vote in elections. This can be true even if the replica has
