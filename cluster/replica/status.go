@@ -72,7 +72,13 @@ func (r *Replica) Status(ctx context.Context) status.Cluster {
 	} else if self.Role == peers.RolePrimary && st.Primary != self.Node {
 		st.Role = string(peers.RoleStandby) // another node became the primary during the query
 	}
-	for _, name := range slices.Sorted(maps.Keys(byName)) {
+	names := slices.Sorted(maps.Keys(byName))
+	for _, f := range responses[0].Features {
+		if peers.Supported(responses, f, names...) {
+			st.Features = append(st.Features, string(f))
+		}
+	}
+	for _, name := range names {
 		n := byName[name]
 		if n.Role != string(peers.RoleWitness) && n.Reachable && n.Applied < primaryApplied {
 			n.Lag = primaryApplied - n.Applied

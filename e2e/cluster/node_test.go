@@ -157,7 +157,6 @@ func startCluster(t *testing.T, args ...string) *testCluster {
 type placement struct {
 	host   string
 	prefix []string // wrapper command for the process
-	binary string   // overrides the binary under test
 	dir    string
 	seed   bool // the new cluster starts with the existing store in dir/data
 
@@ -197,7 +196,7 @@ func launchCluster(t *testing.T, where func(name string) placement, args ...stri
 		if at.dir == "" {
 			at.dir = t.TempDir()
 		}
-		m := &member{t: t, name: name, prefix: at.prefix, binary: at.binary, dir: at.dir, ports: filepath.Join(t.TempDir(), "ports.json"), sqs: free[0], admin: free[1]}
+		m := &member{t: t, name: name, prefix: at.prefix, dir: at.dir, ports: filepath.Join(t.TempDir(), "ports.json"), sqs: free[0], admin: free[1]}
 		m.args = append([]string{
 			"--node", name, "--listen", host, "--data", m.dataDir(), "--ports-file", m.ports, "--log-level", "info",
 			"--cluster-listen", free[2], "--gossip-listen", join[i], "--join", strings.Join(join, ","),

@@ -6,61 +6,84 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
+	"slices"
+	"strings"
 	"testing"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/status"
 )
 
-// oldRevision is the Git commit of the oldest broker version from which a rolling upgrade is supported.
-const oldRevision = "fc4e5ae"
+// The version of the build that TestRollingUpgrade upgrades to, and the feature that only this build announces.
+const (
+	nextVersion = "next"
+	nextFeature = "upgrade-test"
+)
 
-// snapshotInstalled matches the log line that a broker writes after it restores a snapshot. The old and new versions
-// word that line differently.
-var snapshotInstalled = regexp.MustCompile(`snapshot installed|state is copied`)
-
-// oldBroker returns the path of the broker binary to upgrade from. LEASEMQ_OLD_BROKER can name an existing binary.
-// Otherwise, one is built from the Git revision in LEASEMQ_OLD_REVISION, which defaults to oldRevision.
-func oldBroker(t *testing.T) string {
+// buildNextVersion builds the current source with one more feature in its list, and returns the path of the binary.
+func buildNextVersion(t *testing.T) string {
 	t.Helper()
-	if binary := os.Getenv("LEASEMQ_OLD_BROKER"); binary != "" {
-		return binary
-	}
+	path, err := filepath.Abs("../../cluster/internal/peers/feature.go")
+	must(t, err)
+	source, err := os.ReadFile(path)
+	must(t, err)
+	edited := strings.Replace(string(source), "func features()", "func currentFeatures()", 1) +
+		fmt.Sprintf("\nfunc features() []Feature { return append(currentFeatures(), %q) }\n", nextFeature)
 	dir := t.TempDir()
-	archive, binary := filepath.Join(dir, "source.tar"), filepath.Join(dir, "old-broker")
-	for _, command := range [][]string{
-		{"git", "-C", "../..", "archive", "-o", archive, cmp.Or(os.Getenv("LEASEMQ_OLD_REVISION"), oldRevision)},
-		{"tar", "-xf", archive, "-C", dir},
-		{"go", "build", "-C", dir, "-o", binary, "./cmd/broker"},
-	} {
-		cmd := exec.CommandContext(t.Context(), command[0], command[1:]...)
-		cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
-		if out, err := cmd.CombinedOutput(); err != nil {
-			t.Fatalf("%q: %v\n%s\nFetch the full Git history, or set LEASEMQ_OLD_BROKER.", command, err, out)
-		}
+	replacement, overlay, binary := filepath.Join(dir, "feature.go"), filepath.Join(dir, "overlay.json"), filepath.Join(dir, "broker")
+	must(t, os.WriteFile(replacement, []byte(edited), 0o600))
+	must(t, os.WriteFile(overlay, fmt.Appendf(nil, `{"Replace": {%q: %q}}`, path, replacement), 0o600))
+	cmd := exec.CommandContext(t.Context(), "go", "build", "-overlay", overlay, "-o", binary,
+		"-ldflags", "-X github.com/leasemq/broker/cmd/cli.version="+nextVersion, "github.com/leasemq/broker/cmd/broker")
+	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("build the next version: %v\n%s", err, out)
 	}
 	return binary
 }
 
-// TestRollingUpgrade upgrades a cluster node by node under load. While the brokers run different versions,
-// each one serves as the primary, sends snapshots to the other, and is killed.
+// checkVersions returns an error unless each node reports the right version for every node, and reports nextFeature
+// as supported exactly if all nodes have been upgraded.
+func (tc *testCluster) checkVersions() error {
+	upgraded, all := map[string]bool{}, true
+	for _, m := range tc.members() {
+		upgraded[m.name] = m.binary != ""
+		all = all && upgraded[m.name]
+	}
+	for _, m := range tc.members() {
+		s, err := m.status()
+		if err != nil {
+			return err
+		}
+		wrong := func(n status.Node) bool { return !n.Reachable || (n.Version == nextVersion) != upgraded[n.Node] }
+		if slices.ContainsFunc(s.Nodes, wrong) || slices.Contains(s.Features, nextFeature) != all {
+			return fmt.Errorf("node %s reports the features %q and the nodes %+v, but the upgraded nodes are %v", m.name, s.Features, s.Nodes, upgraded)
+		}
+	}
+	return nil
+}
+
+// TestRollingUpgrade upgrades a cluster node by node under load, to a build that announces an additional feature.
+// While the brokers run different versions, each one serves as the primary, sends snapshots to the other, and is killed.
+// The feature must count as supported only once every node has it.
 func TestRollingUpgrade(t *testing.T) {
 	requireSoak(t)
 	t.Parallel()
-	old := oldBroker(t)
-	t.Run("witness-first", func(t *testing.T) { testRollingUpgrade(t, old, true) })
-	t.Run("witness-last", func(t *testing.T) { testRollingUpgrade(t, old, false) })
+	next := buildNextVersion(t)
+	t.Run("witness-first", func(t *testing.T) { testRollingUpgrade(t, next, true) })
+	t.Run("witness-last", func(t *testing.T) { testRollingUpgrade(t, next, false) })
 }
 
-func testRollingUpgrade(t *testing.T, old string, witnessFirst bool) {
+func testRollingUpgrade(t *testing.T, next string, witnessFirst bool) {
 	t.Parallel()
-	tc := startClusterAt(t, func(string) placement { return placement{binary: old} }, "--cluster-trim-after", "3s")
+	tc := startCluster(t, "--cluster-trim-after", "3s")
 	backlog := newLedger(t, harness.NewRand(t), tc.a.sqs, tc.b.sqs) // tracks messages that stay queued during the whole upgrade
 	l := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
 	check := func(event string) {
 		t.Helper()
 		tc.logEvent(event)
 		retry(t, "wait for a healthy cluster", tc.health)
+		retry(t, "wait for the expected versions and features", tc.checkVersions)
 		backlog.write(50)
 		l.awaitProgress(loadStep)
 		tc.verifyReplicas(tc.a)
@@ -69,7 +92,7 @@ func testRollingUpgrade(t *testing.T, old string, witnessFirst bool) {
 	upgrade := func(m *member) {
 		t.Helper()
 		m.stop()
-		m.binary = ""
+		m.binary = next
 		m.start()
 		check("upgraded node " + m.name)
 	}
@@ -87,7 +110,7 @@ func testRollingUpgrade(t *testing.T, old string, witnessFirst bool) {
 		tc.makePrimary(primary)
 	}
 
-	check("started the old version")
+	check("started the current version")
 	if witnessFirst {
 		upgrade(tc.w)
 	}
@@ -133,7 +156,7 @@ func forceSnapshot(t *testing.T, primary, standby *member, empty bool) {
 	standby.start()
 	retry(t, "wait for a snapshot transfer", func() error {
 		standby.process.RequireAlive()
-		if !snapshotInstalled.MatchString(standby.process.Log.String()) {
+		if !strings.Contains(standby.process.Log.String(), "snapshot installed") {
 			return fmt.Errorf("node %s has not installed a snapshot:\n%s", standby.name, standby.outputTail())
 		}
 		return nil

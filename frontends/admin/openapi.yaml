@@ -1592,6 +1592,10 @@ components:
         failures_tolerated:
           type: integer
           description: Additional node failures that the cluster can survive in the worst case.
+        features:
+          type: array
+          items: {type: string}
+          description: Additions to the cluster protocol that every node supports. Absent while any node is unreachable.
     ClusterLog:
       type: object
       description: The state of the replication log.

@@ -17,6 +17,9 @@ type Cluster struct {
 	Problems []string `json:"problems"`
 	// FailuresTolerated is the number of additional node failures that the cluster can survive in the worst case.
 	FailuresTolerated int `json:"failures_tolerated"`
+	// Features lists the additions to the cluster protocol that every node supports. During a rolling upgrade, a new
+	// feature appears once the last node is upgraded. The list is empty while any node is unreachable.
+	Features []string `json:"features,omitempty"`
 }
 
 // Log is the state of the replication log.
