@@ -102,3 +102,20 @@ type Store interface {
 	// restores such a snapshot when it needs log records that have been trimmed.
 	Checkpoint(dir string) (change.LogPosition, error)
 }
+
+// ErrFormat means that a log or a node's data directory has an earlier or a newer format than this binary reads. Such
+// data is not damaged and may be the only copy, so the caller must leave it untouched.
+var ErrFormat = errors.New("unsupported cluster data format")
+
+// CheckFormat returns an error that wraps ErrFormat unless found equals supported. The error refers to the data by name.
+func CheckFormat(name string, found, supported int) error {
+	switch {
+	case found > supported:
+		return fmt.Errorf("%w: a newer version of the broker wrote %s in format %d, and this version reads only format %d; run the newer version",
+			ErrFormat, name, found, supported)
+	case found < supported:
+		return fmt.Errorf("%w: an earlier version of the broker wrote %s, and this version reads only format %d; start a new cluster with "+
+			"empty data directories and an empty log, and run the earlier version to consume any messages that you still need", ErrFormat, name, supported)
+	}
+	return nil
+}

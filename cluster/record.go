@@ -50,7 +50,7 @@ type Hash = [16]byte
 //   - Batch: flags (1) and one part of the batch.
 //   - Pad and heartbeat: empty.
 //
-// Any format change must increment recordVersion.
+// Any format change must increment recordVersion, including a change to the encoding of the changes in a batch.
 type Record struct {
 	Kind  Kind
 	Epoch uint32
@@ -63,7 +63,7 @@ type Record struct {
 
 // Record format and limits.
 const (
-	recordVersion     = 2
+	recordVersion     = 3
 	recordHeaderBytes = 1 + 1 + 4 + 8 + len(Hash{})
 	recordSumBytes    = 4
 	maxPartBytes      = 256 << 10 // maximum bytes of changes in one record; a larger batch is split
@@ -73,10 +73,11 @@ const (
 	maxEpoch = 1<<24 - 1
 )
 
-// Decoding errors. Both stop the member.
+// Decoding errors. Each one stops the member.
 var (
 	ErrMalformed = fmt.Errorf("record is malformed: %w", change.ErrCorrupt)
 	ErrNewer     = errors.New("record was written by a newer version")
+	ErrOlder     = errors.New("record was written by an earlier version")
 )
 
 // Append appends the encoded record to b.
@@ -104,12 +105,15 @@ func DecodeRecord(b []byte) (Record, error) {
 	if len(b) > 0 && b[0] > recordVersion {
 		return Record{}, fmt.Errorf("%w: format version is %d, but this binary supports %d", ErrNewer, b[0], recordVersion)
 	}
-	if len(b) < recordHeaderBytes+recordSumBytes || b[0] != recordVersion {
+	if len(b) < recordHeaderBytes+recordSumBytes {
 		return Record{}, ErrMalformed
 	}
 	end := len(b) - recordSumBytes
 	if sum(b[:end]) != binary.BigEndian.Uint32(b[end:]) {
 		return Record{}, fmt.Errorf("checksum mismatch: %w", ErrMalformed)
+	}
+	if b[0] < recordVersion {
+		return Record{}, fmt.Errorf("%w: format version is %d, but this binary supports %d", ErrOlder, b[0], recordVersion)
 	}
 	r := Record{
 		Kind:  Kind(b[1]),

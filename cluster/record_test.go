@@ -43,6 +43,7 @@ func TestInvalidRecordsAreRejected(t *testing.T) {
 	none.Epoch = 0
 	last := record(KindPad, nil)
 	last.Epoch = maxEpoch + 1
+	older := append([]byte{recordVersion - 1}, good[1:len(good)-recordSumBytes]...)
 	for name, c := range map[string]struct {
 		data []byte
 		want error
@@ -50,7 +51,8 @@ func TestInvalidRecordsAreRejected(t *testing.T) {
 		"nothing":             {nil, ErrMalformed},
 		"cut short":           {good[:recordHeaderBytes], ErrMalformed},
 		"a newer version":     {append([]byte{recordVersion + 1}, good[1:]...), ErrNewer},
-		"a version before":    {append([]byte{0}, good[1:]...), ErrMalformed},
+		"a flipped version":   {append([]byte{recordVersion - 1}, good[1:]...), ErrMalformed},
+		"an earlier version":  {binary.BigEndian.AppendUint32(older, sum(older)), ErrOlder},
 		"a flipped header":    {flip(3), ErrMalformed},
 		"a flipped body":      {flip(recordHeaderBytes), ErrMalformed},
 		"a flipped sum":       {flip(len(good) - 1), ErrMalformed},

@@ -2,6 +2,7 @@ package replica
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/rand"
 	"crypto/tls"
 	"errors"
@@ -19,7 +20,9 @@ import (
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
 
+	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/internal/gossip"
+	"github.com/leasemq/broker/cluster/internal/jetstream"
 	"github.com/leasemq/broker/cluster/internal/peers"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/internal/fsync"
@@ -37,12 +40,8 @@ const (
 
 func storePath(dir string) string { return filepath.Join(dir, storeDir) }
 
-// Formats of cluster.json. Only shards other than 0 use the newer format. A broker version without sharding rejects that
-// format, and so cannot mistake such a data directory for one of shard 0.
-const (
-	unshardedMetadataVersion = 1
-	metadataVersion          = 2 // the newest supported format
-)
+// metadataVersion is the format of cluster.json. This package reads no other format.
+const metadataVersion = 3
 
 // metadata is the node's persistent identity and its record of the cluster.
 type metadata struct {
@@ -118,8 +117,8 @@ func (md *metadata) restrictToLogMembers(c *tls.Config) *tls.Config {
 	return c
 }
 
-// The first JSON field of a metadata file is "checksum", a CRC-32 of the rest of the file. Older versions ignore the
-// field and write files without it.
+// The first JSON field of a metadata file is "checksum", a CRC-32 of the rest of the file, and the second is "version".
+// Later formats must keep both, so that another format can be told from damage.
 const (
 	checksumPrefix      = "{\n  \"checksum\": \""
 	checksumHeaderBytes = len(checksumPrefix + `00000000",`)
@@ -139,7 +138,7 @@ type metadataFile struct {
 
 // openMetadata loads cluster.json and its copy, and repairs or creates them as needed. It fails if they belong to
 // another node, shard or cluster.
-func openMetadata(dir, cluster, node string, shard int, logger *slog.Logger) (*metadataFile, error) {
+func openMetadata(dir, clusterName, node string, shard int, logger *slog.Logger) (*metadataFile, error) {
 	f := &metadataFile{dir: dir}
 	md, err := readMetadata(dir, logger)
 	switch {
@@ -149,14 +148,11 @@ func openMetadata(dir, cluster, node string, shard int, logger *slog.Logger) (*m
 		if hasLog(dir) {
 			logger.Warn("cluster metadata is missing; rebuilding it from the other nodes", "file", metadataName)
 		}
-		md = &metadata{Version: unshardedMetadataVersion, Cluster: cluster, Node: node, Shard: shard, ID: rand.Text(), Generation: 1}
-		if shard != 0 {
-			md.Version = metadataVersion
-		}
+		md = &metadata{Version: metadataVersion, Cluster: clusterName, Node: node, Shard: shard, ID: rand.Text(), Generation: 1}
 		err = f.write(md)
-	case md.Cluster != cluster || md.Node != node:
+	case md.Cluster != clusterName || md.Node != node:
 		return nil, fmt.Errorf("data directory %s belongs to node %s of cluster %s, not node %s of cluster %s; "+
-			"correct the names or use an empty data directory", dir, md.Node, md.Cluster, node, cluster)
+			"correct the names or use an empty data directory", dir, md.Node, md.Cluster, node, clusterName)
 	case md.Shard != shard:
 		return nil, fmt.Errorf("data directory %s belongs to shard %d, not shard %d; correct cluster.shard (--shard) or use an empty data directory",
 			dir, md.Shard, shard)
@@ -190,6 +186,8 @@ func readMetadata(dir string, logger *slog.Logger) (*metadata, error) {
 	case spareErr == nil:
 		logger.Warn("cluster metadata is damaged or missing; restoring it from its copy", "error", err)
 		return spare, nil
+	case errors.Is(spareErr, cluster.ErrFormat):
+		return nil, spareErr
 	case missing && errors.Is(spareErr, fs.ErrNotExist):
 		return nil, nil
 	}
@@ -197,7 +195,8 @@ func readMetadata(dir string, logger *slog.Logger) (*metadata, error) {
 		"or replace the node by starting it with an empty data directory", err, spareErr)
 }
 
-// readMetadataFile reads one file. The error wraps change.ErrCorrupt if the file is damaged.
+// readMetadataFile reads one file. The error wraps change.ErrCorrupt if the file is damaged, and cluster.ErrFormat if
+// it has another format.
 func readMetadataFile(path string) (*metadata, error) {
 	b, err := os.ReadFile(path)
 	if errors.Is(err, syscall.EIO) { // a bad sector
@@ -206,20 +205,13 @@ func readMetadataFile(path string) (*metadata, error) {
 	if err != nil {
 		return nil, err
 	}
-	checksummed := bytes.HasPrefix(b, []byte(checksumPrefix))
-	if checksummed && !bytes.Equal(b, withChecksum(b[min(checksumHeaderBytes, len(b)):])) {
+	if !bytes.Equal(b, withChecksum(b[min(checksumHeaderBytes, len(b)):])) {
 		return nil, fmt.Errorf("%s: %w: checksum mismatch", path, change.ErrCorrupt)
 	}
-	// Older versions wrote the file without a checksum. Damage to such a file can be detected only by looking for
-	// unknown keys and implausible values.
 	var md metadata
-	switch err := json.Unmarshal(b, &md, json.RejectUnknownMembers(!checksummed)); {
-	case checksummed && md.Version > metadataVersion:
-		return nil, fmt.Errorf("%s has format version %d; this binary supports up to %d", path, md.Version, metadataVersion)
-	case err != nil:
-		return nil, fmt.Errorf("%s: %w: %w", path, change.ErrCorrupt, err)
-	case !checksummed && (md.Version != unshardedMetadataVersion || md.Generation == 0 || md.Log != nil && !slices.Contains(md.logMembers(), md.Node)):
-		return nil, fmt.Errorf("%s: %w: invalid version, generation or log members", path, change.ErrCorrupt)
+	// The version is decoded first, so it is known even if another format's remaining fields cannot be decoded.
+	if err := json.Unmarshal(b, &md); err != nil || md.Version != metadataVersion {
+		return nil, cmp.Or(cluster.CheckFormat(path, md.Version, metadataVersion), err)
 	}
 	return &md, nil
 }
@@ -270,6 +262,16 @@ func (f *metadataFile) replace(name string, b []byte) error {
 		return err
 	}
 	return fsync.Dir(f.dir)
+}
+
+// CheckFormat returns an error that wraps cluster.ErrFormat if the metadata or the log replica in dir has another
+// format. Call it before anything writes to dir. It does not check the store, and leaves damage for [New] to handle.
+func CheckFormat(dir string) error {
+	if _, err := readMetadata(dir, slog.New(slog.DiscardHandler)); errors.Is(err, cluster.ErrFormat) {
+		return err
+	}
+	// A node rebuilds lost metadata and keeps its log, so the metadata alone does not prove the log's format.
+	return jetstream.CheckFormat(filepath.Join(dir, logDir))
 }
 
 // CheckStandalone returns an error if dir belongs to a cluster node. A standalone node would not find the queues in

@@ -12,27 +12,22 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/go-json-experiment/json"
-
 	"github.com/leasemq/broker/cluster/internal/identity"
 	"github.com/leasemq/broker/core/change"
 )
 
-// metadataWithoutChecksum is a cluster.json file as older broker versions wrote it.
-const metadataWithoutChecksum = `{"version":1,"cluster":"c","node":"a","id":"X","generation":2,
-"log":[{"node":"a","route":"h:1"},{"node":"b","route":"h:2"},{"node":"w","route":"h:3","witness":true}]}`
-
-// upgradedMetadata creates a metadata file in the old format, then opens the file to upgrade it. The results are the
-// directory, the metadata and the file's new contents.
-func upgradedMetadata(t *testing.T) (dir string, md *metadata, contents []byte) {
+// savedMetadata saves the metadata of a log member. The results are the directory, the metadata and the file's contents.
+func savedMetadata(t *testing.T) (dir string, md *metadata, contents []byte) {
 	t.Helper()
 	dir = t.TempDir()
-	setMetadataFile(t, dir, metadataName, []byte(metadataWithoutChecksum))
 	f, err := openMetadata(dir, "c", "a", 0, slog.Default())
-	if err != nil {
-		t.Fatal(err)
+	if err == nil {
+		err = f.update(func(md *metadata) { md.Log = []logMember{{"a", "h:1", false}, {"b", "h:2", false}, {"w", "h:3", true}} })
 	}
-	if contents, err = os.ReadFile(filepath.Join(dir, metadataName)); err != nil {
+	if err == nil {
+		contents, err = os.ReadFile(filepath.Join(dir, metadataName))
+	}
+	if err != nil {
 		t.Fatal(err)
 	}
 	return dir, f.get(), contents
@@ -51,7 +46,7 @@ func setMetadataFile(t *testing.T, dir, name string, contents []byte) {
 }
 
 func TestEveryMetadataFlipAndTruncationIsDetected(t *testing.T) {
-	dir, _, intact := upgradedMetadata(t)
+	dir, _, intact := savedMetadata(t)
 	for i := range intact {
 		variants := [][]byte{intact[:i]}
 		for bit := range 8 {
@@ -69,7 +64,7 @@ func TestEveryMetadataFlipAndTruncationIsDetected(t *testing.T) {
 }
 
 func TestMetadataIsRepairedOrRefused(t *testing.T) {
-	dir, want, intact := upgradedMetadata(t)
+	dir, want, intact := savedMetadata(t)
 	quiet := slog.New(slog.DiscardHandler)
 	for _, name := range []string{metadataName, metadataCopyName} {
 		for _, damaged := range [][]byte{nil, {}, bytes.Replace(intact, []byte("h:2"), []byte("h:3"), 1)} {
@@ -99,22 +94,8 @@ func TestMetadataIsRepairedOrRefused(t *testing.T) {
 	}
 }
 
-func TestMetadataSurvivesDowngrade(t *testing.T) {
-	dir, want, contents := upgradedMetadata(t)
-	var old metadata
-	if err := json.Unmarshal(contents, &old); err != nil || !reflect.DeepEqual(&old, want) || old.Version != 1 {
-		t.Errorf("an older version would read %+v (error %v), want %+v", old, err, want)
-	}
-	// After a downgrade, the older broker updates cluster.json but not its backup copy. The outdated copy must not
-	// override that update.
-	setMetadataFile(t, dir, metadataName, []byte(strings.Replace(metadataWithoutChecksum, `"generation":2`, `"generation":3`, 1)))
-	if md, err := readMetadata(dir, slog.Default()); err != nil || md.Generation != 3 {
-		t.Errorf("metadata = %+v (error %v), want generation 3", md, err)
-	}
-}
-
 func TestLogServerAcceptsOnlyLogMembers(t *testing.T) {
-	_, md, _ := upgradedMetadata(t)
+	_, md, _ := savedMetadata(t)
 	for name, want := range map[string]bool{"b": true, "d": false} {
 		id, err := identity.New([]byte(loopbackSecret), "c", name)
 		if err != nil {

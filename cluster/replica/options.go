@@ -19,7 +19,7 @@ type Options struct {
 	Shard         int    // number of the shard that this node belongs to
 	Version       string // broker version, reported to peers
 	Witness       bool   // store the log but no queues
-	Dir           string // data directory, locked by the caller
+	Dir           string // data directory; the caller must call CheckFormat and then lock it
 	Secret        []byte // shared cluster secret; nil is only safe on loopback
 	ExtraSecret   []byte // another secret that peers may use during a rotation; may be nil
 

@@ -17,12 +17,8 @@ import (
 func TestDataDirectoryBelongsToOneShard(t *testing.T) {
 	for _, shard := range []int{0, 2} {
 		dir := t.TempDir()
-		f, err := openMetadata(dir, "c", "a", shard, slog.Default())
-		if err != nil {
+		if _, err := openMetadata(dir, "c", "a", shard, slog.Default()); err != nil {
 			t.Fatal(err)
-		}
-		if readable := f.get().Version == unshardedMetadataVersion; readable != (shard == 0) {
-			t.Errorf("shard %d wrote format version %d; older brokers must accept only shard 0", shard, f.get().Version)
 		}
 		if _, err := openMetadata(dir, "c", "a", shard, slog.Default()); err != nil {
 			t.Errorf("reopen shard %d: %v", shard, err)

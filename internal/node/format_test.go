@@ -1,18 +1,23 @@
 package node_test
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io/fs"
 	"log/slog"
 	"maps"
 	"os"
 	"path/filepath"
 	"testing"
+	"testing/fstest"
 
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/leasemq/broker"
+	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/configs"
 	internal "github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/storage"
 )
@@ -69,6 +74,49 @@ func TestDataOfAnotherFormatIsRefusedAndLeftUntouched(t *testing.T) {
 			if !maps.Equal(before, treeOf(t, root)) {
 				t.Errorf("%s data of format %d was changed", layout, version)
 			}
+		}
+	}
+}
+
+// A witness has no store, and neither has a broker that is waiting for a snapshot. Their other files show the format.
+func TestClusterFilesOfAnotherFormatAreRefusedAndLeftUntouched(t *testing.T) {
+	metadata := func(fields string) *fstest.MapFile {
+		rest := fmt.Sprintf("\n  %s, \"cluster\": \"leasemq\", \"node\": \"a\", \"id\": \"X\", \"generation\": 1\n}\n", fields)
+		return &fstest.MapFile{Data: fmt.Appendf(nil, "{\n  \"checksum\": \"%08x\",%s", crc32.ChecksumIEEE([]byte(rest)), rest)}
+	}
+	text := fmt.Appendf(nil, "%-508s", `{"groups":{"_meta_":{"pterm":1,"pindex":4,"term":1,"committed":4}}}`)
+	progress := &fstest.MapFile{Data: append(binary.LittleEndian.AppendUint32(nil, crc32.ChecksumIEEE(text)), text...)}
+	member := metadata(`"version": 1, "backend": "NATS", "log": [{"node": "a"}, {"node": "b"}, {"node": "w"}]`)
+	added := metadata(`"version": 2, "shard": 1, "log": [{"node": "b"}, {"node": "c"}, {"node": "w"}]`)
+	for name, c := range map[string]struct {
+		files fstest.MapFS
+		edit  func(*configs.Cluster)
+	}{
+		"log member":           {files: fstest.MapFS{"cluster.json": member, "cluster.json.copy": member, "log/progress": progress}},
+		"only the copy intact": {files: fstest.MapFS{"cluster.json": {Data: []byte("damaged")}, "cluster.json.copy": member}},
+		"newer metadata":       {files: fstest.MapFS{"cluster.json": metadata(`"version": 4, "log": "of another type"`)}},
+		"added broker":         {fstest.MapFS{"cluster.json": added}, func(c *configs.Cluster) { c.Shard = 1 }},
+		"witness":              {fstest.MapFS{"cluster.json": member, "log/progress": progress}, func(c *configs.Cluster) { c.Witness = true }},
+		"metadata lost":        {fstest.MapFS{"log/progress": progress}, func(c *configs.Cluster) { c.Witness = true }},
+		"PostgreSQL": {
+			fstest.MapFS{"cluster.json": metadata(`"version": 1, "backend": "PostgreSQL"`)},
+			func(c *configs.Cluster) { c.Postgres = "postgres://127.0.0.1:1/unused" },
+		},
+	} {
+		dir := filepath.Join(t.TempDir(), "data")
+		noError(t, os.CopyFS(dir, c.files))
+		before := treeOf(t, dir)
+		err := startError(t, broker.Data(dir), broker.Edit(func(config *configs.Config) {
+			config.Cluster.Node, config.Cluster.Join = "a", []string{"127.0.0.1:1"}
+			if c.edit != nil {
+				c.edit(&config.Cluster)
+			}
+		}))
+		if !errors.Is(err, cluster.ErrFormat) {
+			t.Errorf("%s: starting the node returned %v, want ErrFormat", name, err)
+		}
+		if !maps.Equal(before, treeOf(t, dir)) {
+			t.Errorf("%s: the data directory was changed", name)
 		}
 	}
 }

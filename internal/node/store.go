@@ -67,11 +67,11 @@ func newStore(c configs.Config, log *slog.Logger, edit func(*storage.Options)) *
 	return s
 }
 
-// checkFormat returns an error if dir holds a store of another format, either directly or as a cluster node's data
-// directory does. Call it before anything writes to dir.
+// checkFormat returns an error if dir holds data of another format: a standalone store, or a cluster node's store,
+// metadata or log replica. Call it before anything writes to dir.
 func checkFormat(dir string) error {
 	store, _ := replica.Paths(dir)
-	return cmp.Or(storage.CheckFormat(dir), storage.CheckFormat(store))
+	return cmp.Or(storage.CheckFormat(dir), storage.CheckFormat(store), replica.CheckFormat(dir))
 }
 
 func (s *store) openStandalone() (core.Boot, error) {

@@ -341,6 +341,7 @@ func TestUnsafeServerSettingsAreRejected(t *testing.T) {
 	defer func() { _ = l.Close() }()
 	// Create streams that each have one wrong setting.
 	for i, mutate := range []func(c *jetstream.StreamConfig){
+		func(c *jetstream.StreamConfig) { c.Metadata = nil },
 		func(c *jetstream.StreamConfig) { c.Discard = jetstream.DiscardOld },
 		func(c *jetstream.StreamConfig) { c.MaxAge = time.Hour },
 		func(c *jetstream.StreamConfig) { c.AllowDirect = false },
@@ -360,8 +361,12 @@ func TestUnsafeServerSettingsAreRejected(t *testing.T) {
 		if _, err := l.js.CreateStream(testContext(t), config); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := Open(testContext(t), o); !errors.Is(err, ErrSettings) {
-			t.Errorf("case %d: Open with a wrong stream setting returned %v, want ErrSettings", i, err)
+		want := ErrSettings
+		if config.Metadata == nil {
+			want = cluster.ErrFormat
+		}
+		if _, err := Open(testContext(t), o); !errors.Is(err, want) {
+			t.Errorf("case %d: Open with a wrong stream setting returned %v, want %v", i, err, want)
 		}
 	}
 	if err := l.Close(); err != nil {

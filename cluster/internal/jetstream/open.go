@@ -40,8 +40,8 @@ func (d Durability) String() string {
 }
 
 // Open opens a cluster's log and creates its stream if necessary. It waits for the servers until ctx ends. It
-// rejects an unsuitable setup with ErrUnsynced, ErrOldServer, ErrStandalone, ErrSettings, ErrReplicas or
-// ErrSuperseded.
+// rejects an unsuitable setup with ErrUnsynced, ErrOldServer, ErrStandalone, ErrSettings, ErrReplicas,
+// ErrSuperseded or cluster.ErrFormat.
 func Open(ctx context.Context, o Options) (*Log, error) {
 	o, err := o.check()
 	if err != nil {
@@ -153,6 +153,7 @@ func (l *Log) config() jetstream.StreamConfig {
 		Retention: jetstream.LimitsPolicy, Storage: jetstream.FileStorage, Replicas: replicas,
 		Discard: jetstream.DiscardNew, MaxBytes: l.o.MaxBytes, MaxMsgs: -1, MaxMsgsPerSubject: -1, MaxConsumers: -1,
 		Duplicates: duplicateWindow, DenyDelete: true, AllowDirect: true, AllowAtomicPublish: true,
+		Metadata:  map[string]string{formatKey: strconv.Itoa(streamFormat)},
 		RePublish: &jetstream.RePublish{Source: l.subject, Destination: l.tail},
 	}
 }
@@ -250,6 +251,10 @@ func (l *Log) removeEarlier(ctx context.Context, found []uint32) error {
 
 // checkConfig compares the stream's settings with the required ones.
 func (l *Log) checkConfig(got *jetstream.StreamConfig) error {
+	format, _ := strconv.Atoi(got.Metadata[formatKey]) // a stream without the key has format 0
+	if err := cluster.CheckFormat("this log", format, streamFormat); err != nil {
+		return err
+	}
 	want := l.config()
 	for _, s := range []struct {
 		name      string

@@ -22,6 +22,13 @@ var (
 	ErrSuperseded = errors.New("there is a later generation of the log")
 )
 
+// A stream's metadata records the format of the log. This lets a node refuse another format before it reads or appends
+// a record, even if all records have been trimmed.
+const (
+	formatKey    = "leasemq_format"
+	streamFormat = 2
+)
+
 // Bounds and defaults.
 const (
 	replicas = 3

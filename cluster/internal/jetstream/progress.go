@@ -2,6 +2,7 @@ package jetstream
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
@@ -10,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/internal/fsync"
 )
 
@@ -20,6 +22,8 @@ import (
 const (
 	progressName = "progress"
 	progressSize = 512
+	// dirFormat is the format of a server's directory, including the log records in it. No other format is read.
+	dirFormat = 2
 )
 
 // position identifies the last entry of a Raft log.
@@ -39,6 +43,7 @@ func (p position) before(q position) bool {
 // A log may extend past its saved position. A log that is found to be shorter at startup has had files truncated or
 // deleted.
 type progress struct {
+	Format int                      `json:"format"`          // always dirFormat; set by write
 	Fence  string                   `json:"fence,omitempty"` // why the replica must not vote; empty if it may
 	Groups map[string]groupProgress `json:"groups,omitempty"`
 	// OnlyPeer names the connected peer while this server is connected to exactly one.
@@ -70,12 +75,22 @@ func readProgress(dir string) (progress, error) {
 		return p, nil
 	}
 	err = json.Unmarshal(b[4:], &p)
-	return p, err
+	return p, cmp.Or(cluster.CheckFormat("the log in "+dir, p.Format, dirFormat), err)
+}
+
+// CheckFormat returns an error that wraps cluster.ErrFormat if dir holds a log replica of another format. It writes
+// nothing, and leaves damage for StartServer to handle.
+func CheckFormat(dir string) error {
+	if _, err := readProgress(dir); errors.Is(err, cluster.ErrFormat) {
+		return err
+	}
+	return nil
 }
 
 // write saves p, with an optional fsync. Without the fsync, a power failure can bring back the previous contents. That
 // is safe, because the file is allowed to lag behind the Raft logs.
 func (p progress) write(dir string, sync bool) error {
+	p.Format = dirFormat
 	text, err := json.Marshal(p)
 	if err != nil {
 		return err

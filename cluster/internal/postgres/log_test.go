@@ -36,6 +36,7 @@ func TestLog(t *testing.T) {
 		{"tables stay small despite an old snapshot", boundedOnDisk},
 		{"a table lock only postpones reclaiming space", trimDuringDump},
 		{"notifications and polling each wake a tail", tailWakes},
+		{"tables of another format are refused and kept", otherFormat},
 		{"unsafe settings are refused", unsafeSettings},
 		{"only CREATE on a schema is needed", privileges},
 		{"read-only and unresponsive hosts are skipped", hostSelection},
@@ -254,6 +255,19 @@ func unsafeSettings(f *fixture) {
 	}
 	f.o.URL += "&synchronous_commit=off"
 	f.want(f.tryOpen(), ErrUnsynced)
+}
+
+func otherFormat(f *fixture) {
+	l := f.open()
+	f.want(<-send(l, 0, "kept"), nil)
+	f.o.Generation, f.o.ReplaceEarlier = 2, true // as in a reseed, which would empty the tables
+	for format, want := range map[int]string{1: "an earlier version", 3: "a newer version"} {
+		f.session(fmt.Sprint("UPDATE PREFIX_head SET format = ", format))
+		if err := f.tryOpen(); err == nil || !strings.Contains(err.Error(), want) {
+			f.Errorf("opening tables of format %d returned %v, want an error about %s", format, err, want)
+		}
+		f.wantRecords(l, 1, "kept")
+	}
 }
 
 func privileges(f *fixture) {

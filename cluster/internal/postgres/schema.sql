@@ -5,7 +5,7 @@ SELECT pg_advisory_xact_lock(hashtextextended('PREFIX', 0));
 -- A "total" is the size in bytes of all records from the start of the generation up to a sequence number.
 CREATE TABLE IF NOT EXISTS PREFIX_head (
 	singleton     boolean PRIMARY KEY DEFAULT true CHECK (singleton),
-	format        integer NOT NULL DEFAULT 1,
+	format        integer NOT NULL, -- covers the tables and the records in them
 	generation    bigint  NOT NULL,
 	active        integer NOT NULL DEFAULT 0, -- number of the table that receives appends
 	sealed_seq    bigint  NOT NULL DEFAULT 0, -- the active table holds the records after this one
@@ -16,8 +16,11 @@ CREATE TABLE IF NOT EXISTS PREFIX_head (
 
 DO $$
 BEGIN
-	IF EXISTS (SELECT FROM PREFIX_head WHERE format <> 1) THEN
-		RAISE 'the log tables were written by a newer broker version; upgrade this broker' USING ERRCODE = 'LM000';
+	IF EXISTS (SELECT FROM PREFIX_head WHERE format > 2) THEN
+		RAISE 'a newer version of the broker wrote the tables PREFIX_*; run the newer version' USING ERRCODE = 'LM000';
+	ELSIF EXISTS (SELECT FROM PREFIX_head WHERE format < 2) THEN
+		RAISE 'an earlier version of the broker wrote the tables PREFIX_*, and this version cannot read them; use another database, '
+			'schema or cluster.name, and run the earlier version to consume any messages that you still need' USING ERRCODE = 'LM000';
 	END IF;
 	FOR i IN 0..1 LOOP
 		BEGIN
@@ -67,7 +70,7 @@ CREATE OR REPLACE PROCEDURE PREFIX_open(gen bigint, replace_earlier boolean) LAN
 DECLARE
 	h record;
 BEGIN
-	INSERT INTO PREFIX_head (generation) VALUES (gen) ON CONFLICT DO NOTHING;
+	INSERT INTO PREFIX_head (format, generation) VALUES (2, gen) ON CONFLICT DO NOTHING;
 	SELECT * INTO h FROM PREFIX_head FOR UPDATE;
 	IF h.generation < gen THEN
 		IF NOT replace_earlier AND (PREFIX_end(h)).last_seq > 0 THEN
