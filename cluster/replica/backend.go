@@ -92,9 +92,12 @@ func (b jetStreamBackend) generations(ctx context.Context) ([]uint32, error) {
 func (b jetStreamBackend) open(ctx context.Context, generation uint32, replaceEarlier bool) (backendLog, error) {
 	l := b.client
 	o := jetstream.Options{
-		Conn: l.conn, System: l.system, Server: l.server.Load(), Remote: l.meta.get().added(), Name: l.opts.logName(),
+		Conn: l.conn, System: l.system, Remote: l.meta.get().added(), Name: l.opts.logName(),
 		Generation: generation, ReplaceEarlier: replaceEarlier, MaxBytes: l.opts.LogSize,
 		AllowUnsynced: l.opts.AllowUnsyncedLog, AckTimeout: l.opts.Lease, Logger: l.opts.Logger,
+	}
+	if server := l.server.Load(); server != nil {
+		o.Server = server
 	}
 	for _, member := range l.meta.get().Log {
 		if member.Witness && l.opts.embeddedLog() {

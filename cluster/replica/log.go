@@ -15,6 +15,7 @@ import (
 
 	"github.com/leasemq/broker/cluster/internal/identity"
 	"github.com/leasemq/broker/cluster/internal/jetstream"
+	"github.com/leasemq/broker/cluster/internal/natsserver"
 	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/internal/wait"
 )
@@ -35,8 +36,8 @@ type logClient struct {
 	opts   *Options
 	meta   *metadataFile
 	conn   *nats.Conn
-	system *nats.Conn                       // connection to the NATS system account; may be nil
-	server atomic.Pointer[jetstream.Server] // nil until started; always nil with external NATS servers
+	system *nats.Conn                        // connection to the NATS system account; may be nil
+	server atomic.Pointer[natsserver.Server] // nil until started; always nil with external NATS servers
 	// routes holds the addresses of the NATS servers to which the embedded server connects. After startup, only
 	// updateRoutes uses it.
 	routes  []string
@@ -50,7 +51,7 @@ type logClient struct {
 // startServer starts the embedded NATS server and connects to it. The metadata must already list the log members.
 func (l *logClient) startServer(id *identity.Identity) error {
 	l.routes = l.wantedRoutes()
-	o := jetstream.ServerOptions{
+	o := natsserver.Options{
 		Name: l.opts.Node, Cluster: l.opts.logName(), Dir: filepath.Join(l.opts.Dir, logDir), Listen: l.opts.LogAddr.String(),
 		Routes: l.routes, Secret: id.Password(), MaxBytes: l.opts.LogSize, Logger: l.opts.Logger,
 		Quarantine: func() (string, error) { return quarantine(l.opts.Dir, logDir) },
@@ -60,13 +61,13 @@ func (l *logClient) startServer(id *identity.Identity) error {
 	} else if l.opts.Secret != nil {
 		o.TLS = l.meta.get().restrictToLogMembers(id.Peers())
 	}
-	server, err := jetstream.StartServer(o)
+	server, err := natsserver.Start(o)
 	if err != nil {
 		return err
 	}
 	l.server.Store(server)
-	if l.conn, err = server.Connect(); err == nil {
-		l.system, err = server.System()
+	if l.conn, err = jetstream.Connect("", server.Client()); err == nil {
+		l.system, err = jetstream.Connect("", server.SystemClient())
 	}
 	return err
 }
@@ -196,7 +197,7 @@ func (l *logClient) checkDiskSpace() {
 		return nil // ignore errors, because the log directory may not exist yet
 	})
 	usage, err := vfs.Default.GetDiskUsage(l.opts.Dir)
-	if limit := jetstream.DiskBytes(l.opts.LogSize); err == nil && uint64(max(limit-used, 0)) > usage.AvailBytes {
+	if limit := natsserver.DiskBytes(l.opts.LogSize); err == nil && uint64(max(limit-used, 0)) > usage.AvailBytes {
 		l.opts.Logger.Warn("not enough disk space for a full log; lower cluster.log_size or free space",
 			"log_bytes_max", limit, "log_bytes", used, "free_bytes", usage.AvailBytes)
 	}

@@ -22,7 +22,7 @@ import (
 
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/internal/gossip"
-	"github.com/leasemq/broker/cluster/internal/jetstream"
+	"github.com/leasemq/broker/cluster/internal/natsserver"
 	"github.com/leasemq/broker/cluster/internal/peers"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/internal/fsync"
@@ -271,7 +271,7 @@ func CheckFormat(dir string) error {
 		return err
 	}
 	// A node rebuilds lost metadata and keeps its log, so the metadata alone does not prove the log's format.
-	return jetstream.CheckFormat(filepath.Join(dir, logDir))
+	return natsserver.CheckFormat(filepath.Join(dir, logDir))
 }
 
 // CheckStandalone returns an error if dir belongs to a cluster node. A standalone node would not find the queues in

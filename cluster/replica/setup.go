@@ -6,6 +6,7 @@ import (
 	"github.com/leasemq/broker/cluster/internal/gossip"
 	"github.com/leasemq/broker/cluster/internal/identity"
 	"github.com/leasemq/broker/cluster/internal/jetstream"
+	"github.com/leasemq/broker/cluster/internal/natsserver"
 	"github.com/leasemq/broker/cluster/internal/postgres"
 )
 
@@ -27,5 +28,5 @@ func PostgresAddress(url string) (string, error) { return postgres.Address(url) 
 // reads the given log generation, or the newest one if generation is 0. An unreadable record leaves a gap in the
 // sequence numbers.
 func StoredRecords(dir string, generation uint32) iter.Seq2[uint64, []byte] {
-	return jetstream.StoredRecords(dir, generation)
+	return natsserver.StoredRecords(dir, jetstream.StreamPattern(generation))
 }

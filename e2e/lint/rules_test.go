@@ -59,7 +59,7 @@ func importRules() []importRule {
 		{"core/selector", nil, nil},
 		{"core", []string{"core/..."}, []string{"storage"}},
 		{"storage", []string{"core/change"}, []string{"core/..."}},
-		{"cluster/internal/link", nil, []string{"cluster/internal/link/..."}},
+		{"cluster/internal/link", []string{"cluster/internal/natsserver"}, []string{"cluster/internal/link/..."}},
 		{"cluster/router/routertest", []string{"core/...", "cluster/...", "storage"}, nil},
 		{"cluster/router", []string{"core/...", "cluster/internal/link"}, []string{"cluster/..."}},
 		{"cluster/relay", []string{"internal/connlimit"}, []string{"frontends"}},

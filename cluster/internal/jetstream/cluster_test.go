@@ -5,8 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net/netip"
 	"os"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 	_ "unsafe" // for go:linkname
@@ -18,6 +21,7 @@ import (
 
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/clustertest"
+	"github.com/leasemq/broker/cluster/internal/natsserver"
 )
 
 // NATS elections take 4 to 9 s and are not configurable, so the tests shorten them through these variables.
@@ -54,26 +58,21 @@ func discardLogger() *slog.Logger {
 	return slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError + 1}))
 }
 
-// servers is a cluster of three embedded servers that accept clients on loopback.
+// servers is a cluster of three embedded servers.
 type servers struct {
 	ackTimeout time.Duration
 	t          *testing.T
-	options    [replicas]ServerOptions
-	running    [replicas]*Server
-	addresses  [replicas]string // client listener addresses
+	options    [replicas]natsserver.Options
+	running    [replicas]*natsserver.Server
 }
 
-func startServers(t *testing.T, tune func(i int, o *ServerOptions)) *servers {
-	ports := clustertest.FreeAddresses(t, 2*replicas)
+func startServers(t *testing.T) *servers {
+	ports := clustertest.FreeAddresses(t, replicas)
 	s := &servers{t: t, ackTimeout: time.Second}
 	for i := range s.options {
-		s.options[i] = ServerOptions{
-			Name: fmt.Sprint("s", i), Cluster: "test", Dir: t.TempDir(), Listen: ports[i], Routes: ports[:replicas],
-			Secret: "secret", MaxBytes: 256 << 20, Logger: discardLogger(), listen: ports[replicas+i],
-		}
-		s.addresses[i] = ports[replicas+i]
-		if tune != nil {
-			tune(i, &s.options[i])
+		s.options[i] = natsserver.Options{
+			Name: fmt.Sprint("s", i), Cluster: "test", Dir: t.TempDir(), Listen: ports[i], Routes: ports,
+			Secret: "secret", MaxBytes: 256 << 20, Logger: discardLogger(),
 		}
 		s.start(i)
 	}
@@ -88,7 +87,7 @@ func startServers(t *testing.T, tune func(i int, o *ServerOptions)) *servers {
 func (s *servers) start(i int) {
 	s.t.Helper()
 	var err error
-	if s.running[i], err = StartServer(s.options[i]); err != nil {
+	if s.running[i], err = natsserver.Start(s.options[i]); err != nil {
 		s.t.Fatal(err)
 	}
 }
@@ -103,12 +102,12 @@ func (s *servers) stop(i int) {
 // connect opens in-process connections to server i.
 func (s *servers) connect(i int) (nc, system *nats.Conn) {
 	s.t.Helper()
-	nc, err := s.running[i].Connect()
+	nc, err := Connect("", s.running[i].Client())
 	if err != nil {
 		s.t.Fatal(err)
 	}
 	s.t.Cleanup(nc.Close)
-	if system, err = s.running[i].System(); err != nil {
+	if system, err = Connect("", s.running[i].SystemClient()); err != nil {
 		s.t.Fatal(err)
 	}
 	s.t.Cleanup(system.Close)
@@ -135,6 +134,40 @@ func (s *servers) open(i int) *Log {
 	return l
 }
 
+// startExternalServers starts a cluster of plain NATS servers, and returns a function that connects to server i over
+// TCP. The user "system" belongs to the system account. All servers fsync every write, except the one numbered unsynced.
+func startExternalServers(t *testing.T, unsynced int) (connect func(i int, user string) *nats.Conn) {
+	ports := clustertest.FreeAddresses(t, replicas)
+	var urls []string
+	for i, address := range ports {
+		system, at := server.NewAccount("$SYS"), netip.MustParseAddrPort(address)
+		ns, err := server.NewServer(&server.Options{
+			ServerName: fmt.Sprint("s", i), Host: "127.0.0.1", Port: server.RANDOM_PORT, NoSigs: true, NoLog: true,
+			JetStream: true, StoreDir: t.TempDir(), SyncAlways: i != unsynced,
+			Cluster:  server.ClusterOpts{Name: "test", Host: at.Addr().String(), Port: int(at.Port())},
+			Routes:   server.RoutesFromStr("nats://" + strings.Join(ports, ",nats://")),
+			Accounts: []*server.Account{system}, SystemAccount: system.Name,
+			Users: []*server.User{{Username: "log", Password: "secret"}, {Username: "system", Password: "secret", Account: system}},
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { ns.Shutdown(); ns.WaitForShutdown() })
+		if ns.Start(); !ns.ReadyForConnections(time.Minute) {
+			t.Fatal("server did not start")
+		}
+		urls = append(urls, ns.ClientURL())
+	}
+	return func(i int, user string) *nats.Conn {
+		nc, err := Connect(urls[i], nats.UserInfo(user, "secret"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(nc.Close)
+		return nc
+	}
+}
+
 // At startup, NATS cannot create the stream until the servers have found each other. It reports that there are no
 // suitable servers, and Open must retry.
 //
@@ -142,7 +175,7 @@ func (s *servers) open(i int) *Log {
 func TestOpenWaitsForSpace(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()
-	s := startServers(t, nil)
+	s := startServers(t)
 	nc, system := s.connect(0)
 	open := func(name string) error {
 		l, err := Open(testContext(t), Options{Conn: nc, System: system, Name: name, MaxBytes: s.options[0].MaxBytes * 2 / 3, Logger: discardLogger()})
@@ -178,7 +211,7 @@ func TestOpenWaitsForSpace(t *testing.T) {
 func TestEarlierGenerationIsNotRecreated(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()
-	s := startServers(t, nil)
+	s := startServers(t)
 	nc, system := s.connect(0)
 	open := func(generation uint32) error {
 		l, err := Open(testContext(t), Options{Conn: nc, System: system, Name: "test", Generation: generation, MaxBytes: s.options[0].MaxBytes * 2 / 3, Logger: discardLogger()})
@@ -200,7 +233,7 @@ func TestEarlierGenerationIsNotRecreated(t *testing.T) {
 func TestReturningServerIsVerified(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()
-	s := startServers(t, nil)
+	s := startServers(t)
 	s.open(0)
 	s.stop(2)
 	l := s.open(0)
@@ -222,7 +255,7 @@ func TestReturningServerIsVerified(t *testing.T) {
 func TestNewGenerationReplacesEarlierOne(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()
-	s := startServers(t, nil)
+	s := startServers(t)
 	nc, system := s.connect(0)
 	open := func(ctx context.Context, generation uint32, begins bool) (*Log, error) {
 		l, err := Open(ctx, Options{
@@ -255,7 +288,7 @@ func TestNewGenerationReplacesEarlierOne(t *testing.T) {
 
 func TestLogConforms(t *testing.T) {
 	t.Parallel()
-	s := startServers(t, nil)
+	s := startServers(t)
 	s.ackTimeout = 20 * time.Second // no append may time out, even on a loaded machine
 	i := 0
 	clustertest.Conform(t, func() cluster.Log {
@@ -271,7 +304,7 @@ func TestLogConforms(t *testing.T) {
 // The new leader must accept an append as soon as MoveLeader returns.
 func TestAppendSucceedsAfterMoveLeader(t *testing.T) {
 	skipIfShort(t)
-	s := startServers(t, nil)
+	s := startServers(t)
 	var logs []*Log
 	for i := range replicas {
 		logs = append(logs, s.open(i))
@@ -283,7 +316,7 @@ func TestAppendSucceedsAfterMoveLeader(t *testing.T) {
 			if ctx.Err() != nil {
 				t.Fatalf("timed out after %d moves: %v", n, err)
 			}
-			if err != nil || leader != l.o.Server.Name() || l.MoveLeader(ctx, leader) != nil {
+			if err != nil || leader != s.options[i].Name || l.MoveLeader(ctx, leader) != nil {
 				continue // this server is not the leader, or no other server can take over yet
 			}
 			got := make(chan error, 1)
@@ -296,15 +329,54 @@ func TestAppendSucceedsAfterMoveLeader(t *testing.T) {
 	}
 }
 
-func natsUser(s *Server) nats.Option { return nats.UserInfo(userLog, s.secret) }
-
-func natsInProcess(s *server.Server) nats.Option { return nats.InProcessServer(s) }
-
-func TestClientListenerRequiresThePassword(t *testing.T) {
-	s := startServers(t, nil)
-	nc, err := nats.Connect(s.addresses[0])
-	nc.Close()
-	if !errors.Is(err, nats.ErrAuthorization) {
-		t.Errorf("connecting without a password returned %v, want an authorization error", err)
+// The stream's Raft leader steps down repeatedly while appends are in flight. Each record must be stored exactly once,
+// at its expected sequence number.
+func TestAppendsSurviveLeaderChanges(t *testing.T) {
+	skipIfShort(t)
+	const records, window = 600, 8
+	s := startServers(t)
+	l := s.open(0)
+	ended := make(chan struct{})
+	var stepping sync.WaitGroup
+	stepping.Go(func() {
+		for {
+			select {
+			case <-ended:
+				return
+			case <-time.After(100 * time.Millisecond):
+			}
+			// The request has no effect while an election is in progress.
+			if err := l.nc.PublishRequest("$JS.API.STREAM.LEADER.STEPDOWN."+l.name, l.nc.NewInbox(), nil); err != nil {
+				t.Error(err)
+			}
+		}
+	})
+	slots := make(chan struct{}, window)
+	errs := make(chan error, records)
+	for n := range uint64(records) {
+		slots <- struct{}{}
+		l.Append(n, fmt.Appendf(nil, "record %d", n+1), func(seq uint64, err error) {
+			if err == nil && seq != n+1 {
+				err = errors.New("stored at the wrong sequence number")
+			}
+			if err != nil {
+				err = fmt.Errorf("append of record %d returned sequence %d: %w", n+1, seq, err)
+			}
+			errs <- err
+			<-slots
+		})
+	}
+	for range records {
+		if err := <-errs; err != nil {
+			t.Error(err)
+		}
+	}
+	close(ended)
+	stepping.Wait()
+	for n := range uint64(records) {
+		m, err := l.stream.GetMsg(testContext(t), n+1)
+		if err != nil || !slices.Equal(m.Data, fmt.Appendf(nil, "record %d", n+1)) {
+			t.Fatalf("reading record %d returned %v, %v, want the appended data", n+1, m, err)
+		}
 	}
 }

@@ -1,6 +1,6 @@
 // Package jetstream implements the replication log on NATS JetStream, as one file-backed stream with three
-// replicas that fsync before they acknowledge. The NATS servers are either embedded in the brokers
-// ([StartServer]) or external.
+// replicas that fsync before they acknowledge. It works over any NATS connection. The servers are either
+// embedded in the brokers (package natsserver) or external.
 //
 // # Assumptions
 //
@@ -20,11 +20,6 @@
 //     records from the stream. It avoids JetStream consumers, which can stall for many seconds after a server fails.
 //
 // [Open] rejects servers and streams that do not meet these assumptions.
-//
-// # Damage
-//
-// [StartServer] checks the files before NATS reads them, and moves a damaged log aside. A replica that may have
-// lost entries is fenced: it stays out of elections until it has caught up. See ADR 14.
 //
 // # Concurrency
 //

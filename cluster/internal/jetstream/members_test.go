@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/leasemq/broker/cluster"
@@ -199,7 +200,7 @@ func awaitConvergence(t *testing.T, brokers []*broker) {
 //  3. Moves the log leader several times.
 func TestMembersSurviveServerRestarts(t *testing.T) {
 	skipIfShort(t)
-	s := startServers(t, nil)
+	s := startServers(t)
 	led := newHistory()
 	var brokers []*broker
 	var logs []*Log
@@ -229,7 +230,7 @@ func TestMembersSurviveServerRestarts(t *testing.T) {
 		_, leader = led.awaitStable(t, brokers, logs)
 		ctx, cancel := context.WithTimeout(testContext(t), 2*time.Second)
 		// Ignore the error. The test only needs to disrupt the log, so the move need not succeed or last.
-		_ = logs[leader].MoveLeader(ctx, logs[leader].o.Server.Name())
+		_ = logs[leader].MoveLeader(ctx, s.options[leader].Name)
 		cancel()
 		led.awaitCommits(t)
 	}
@@ -282,17 +283,12 @@ func leaderOf(ctx context.Context, l *Log) string {
 // another member must take over without losing acknowledged writes.
 func TestMembersOnExternalServers(t *testing.T) {
 	skipIfShort(t)
-	s := startServers(t, func(_ int, o *ServerOptions) { o.listen = "127.0.0.1:0" })
+	connect := startExternalServers(t, -1)
 	led := newHistory()
 	var brokers []*broker
 	var logs []*Log
 	for i := range replicas {
-		nc, err := Connect(s.running[i].nats().ClientURL(), natsUser(s.running[i]))
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(nc.Close)
-		l, err := Open(testContext(t), Options{Conn: nc, Name: "test", MaxBytes: 64 << 20, Logger: discardLogger()})
+		l, err := Open(testContext(t), Options{Conn: connect(i, "log"), Name: "test", MaxBytes: 64 << 20, Logger: discardLogger()})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -326,8 +322,8 @@ func TestMembersOnExternalServers(t *testing.T) {
 func TestUnsafeServerSettingsAreRejected(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()
-	s := startServers(t, func(i int, o *ServerOptions) { o.unsynced = i == 1 })
-	nc, system := s.connect(0)
+	connect := startExternalServers(t, 1)
+	nc, system := connect(0, "log"), connect(0, "system")
 	good := Options{Conn: nc, System: system, Name: "test", MaxBytes: 64 << 20, Logger: discardLogger()}
 	if _, err := Open(testContext(t), good); !errors.Is(err, ErrUnsynced) {
 		t.Errorf("Open with a server that does not fsync returned %v, want ErrUnsynced", err)
@@ -385,10 +381,10 @@ func TestStandaloneServerIsRejected(t *testing.T) {
 	go alone.Start()
 	defer alone.WaitForShutdown()
 	defer alone.Shutdown()
-	if !alone.ReadyForConnections(startWait) {
+	if !alone.ReadyForConnections(time.Minute) {
 		t.Fatal("server did not start")
 	}
-	nc, err := Connect("", natsInProcess(alone))
+	nc, err := Connect("", nats.InProcessServer(alone))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -415,14 +411,6 @@ func TestOptionsAreChecked(t *testing.T) {
 	} {
 		if _, err := Open(t.Context(), o); err == nil {
 			t.Errorf("%s: invalid options were accepted", name)
-		}
-	}
-	for _, o := range []ServerOptions{
-		{}, {Name: "a", Cluster: "c", Dir: t.TempDir(), Listen: "127.0.0.1:0"}, {Name: "a", Cluster: "c", Dir: t.TempDir(), Secret: "s", Listen: "no address"},
-	} {
-		if s, err := StartServer(o); err == nil {
-			s.Close()
-			t.Errorf("StartServer accepted invalid options %+v", o)
 		}
 	}
 }

@@ -72,7 +72,7 @@ func Open(ctx context.Context, o Options) (*Log, error) {
 	}
 	l.background.Go(l.resendLoop)
 	if o.Server != nil {
-		l.background.Go(func() { l.elect(info.Cluster.RaftGroup) })
+		l.background.Go(func() { o.Server.Elect(l.ended, info.Cluster.RaftGroup, l.stalled, l.signalLeading, l.resendNow) })
 		l.background.Go(l.receiveStalls)
 	} else if o.Remote {
 		l.background.Go(l.reportStalls)
@@ -86,6 +86,15 @@ func streamName(cluster string, generation uint32) string {
 }
 
 func streamPrefix(cluster string) string { return "LEASE_" + cluster + "_g" }
+
+// StreamPattern returns a pattern, as in path.Match, for the stream that holds the given generation of any cluster's
+// log. Generation 0 matches every generation.
+func StreamPattern(generation uint32) string {
+	if generation == 0 {
+		return streamPrefix("*") + "*"
+	}
+	return streamName("*", generation)
+}
 
 // Generations lists the generations of a cluster's log that exist on the NATS servers, in ascending order. Each
 // generation is one stream. If the servers are unavailable, Generations waits until ctx ends.
@@ -402,6 +411,14 @@ func (l *Log) Leader(ctx context.Context) (string, error) {
 // Leading implements cluster.LeaderMover.
 func (l *Log) Leading() <-chan struct{} { return l.leading }
 
+// signalLeading wakes a receiver of the Leading channel, if one is waiting.
+func (l *Log) signalLeading() {
+	select {
+	case l.leading <- struct{}{}:
+	default:
+	}
+}
+
 // MoveLeader implements cluster.LeaderMover. It chooses the new leader among the servers that are online and up to
 // date. The first choice is the server named in Options.Prefer. The last choice is the server to which this Log is
 // connected.
@@ -412,7 +429,7 @@ func (l *Log) MoveLeader(ctx context.Context, from string) error {
 	}
 	to := ""
 	for _, p := range info.Cluster.Replicas {
-		online := !p.Offline && (l.o.Server == nil || l.o.Server.reaches(p.Name))
+		online := !p.Offline && (l.o.Server == nil || l.o.Server.Reaches(p.Name))
 		if p.Current && online && (to == "" || to == l.nc.ConnectedServerName() || p.Name == l.o.Prefer) {
 			to = p.Name
 		}
@@ -434,14 +451,7 @@ func (l *Log) MoveLeader(ctx context.Context, from string) error {
 	}
 	// While the embedded server sees an election in progress, do not call leaderMoved. Its requests would get no
 	// response, and waiting for them to time out would delay the return from MoveLeader.
-	electing := func() bool {
-		if l.o.Server == nil {
-			return false
-		}
-		node := l.o.Server.raftNode(info.Cluster.RaftGroup)
-		return node != nil && (node.Leaderless() || node.GroupLeader() == l.o.Server.peerID(from))
-	}
-	for electing() || !l.leaderMoved(ctx, from) {
+	for l.o.Server != nil && l.o.Server.Electing(info.Cluster.RaftGroup, from) || !l.leaderMoved(ctx, from) {
 		if err := wait.Sleep(ctx, movePoll); err != nil {
 			return fmt.Errorf("move leader to %s: %w", to, err)
 		}

@@ -57,6 +57,13 @@ const (
 	openWarnInterval = time.Minute     // interval between warnings while Open waits
 )
 
+// Server is a NATS server that runs in this process. See natsserver.Server for the meaning of the methods.
+type Server interface {
+	Elect(done <-chan struct{}, group string, isStalled func(now time.Time) bool, leading, elected func())
+	Electing(group, old string) bool
+	Reaches(name string) bool
+}
+
 // Options configures a Log.
 type Options struct {
 	// Conn is the NATS connection. Create it with Connect, which turns off the NATS client's reconnect buffer. With
@@ -77,7 +84,7 @@ type Options struct {
 
 	// Server is the embedded NATS server, or nil if the servers are external. It has the same name as the node. The Log
 	// uses the server to speed up elections and to move Raft leadership away from the primary.
-	Server *Server
+	Server Server
 	// Remote means that this node has no NATS server, and uses the servers that are embedded in other nodes. See
 	// ConnectRemote.
 	Remote bool

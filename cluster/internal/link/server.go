@@ -12,9 +12,9 @@ import (
 	"sync"
 	"time"
 
-	natsserver "github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 
+	"github.com/leasemq/broker/cluster/internal/natsserver"
 	"github.com/leasemq/broker/internal/loglimit"
 )
 
@@ -73,8 +73,8 @@ type server struct {
 	o       ServerOptions
 	ctx     context.Context
 	stop    context.CancelCauseFunc
-	nats    *natsserver.Server // nil until the first connection arrives
-	client  *nats.Conn         // in-process connection that all links share
+	nats    *natsserver.Local // nil until the first connection arrives
+	client  *nats.Conn        // in-process connection that all links share
 	running sync.WaitGroup
 
 	mu     sync.Mutex
@@ -103,18 +103,8 @@ func (s *server) accept(ln net.Listener) error {
 
 // start starts the NATS server and subscribes to handshakes.
 func (s *server) start() (err error) {
-	s.nats, err = natsserver.NewServer(&natsserver.Options{
-		DontListen: true, NoSigs: true, NoLog: true, NoSystemAccount: true, MaxPayload: 4 * maxFrameBytes,
-		// Links have their own flow control and timeouts. These limits are high so that NATS never closes the shared
-		// in-process connection as a slow consumer, even after this process has been paused.
-		MaxPending: 1 << 30, WriteDeadline: 24 * time.Hour,
-	})
-	if err != nil {
-		return fmt.Errorf("create NATS server: %w", err)
-	}
-	s.nats.Start()
-	if !s.nats.ReadyForConnections(handshakeTimeout) {
-		return errors.New("NATS server did not start")
+	if s.nats, err = natsserver.StartLocal(4 * maxFrameBytes); err != nil {
+		return err
 	}
 	if s.client, err = connect(s.nats, s.stop); err != nil {
 		return fmt.Errorf("connect to NATS server: %w", err)
@@ -137,8 +127,7 @@ func (s *server) shutdown() {
 		s.client.Close()
 	}
 	if s.nats != nil {
-		s.nats.Shutdown()
-		s.nats.WaitForShutdown()
+		s.nats.Close()
 	}
 }
 

@@ -22,6 +22,7 @@ import (
 
 	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/cluster/internal/jetstream"
+	"github.com/leasemq/broker/cluster/internal/natsserver"
 	"github.com/leasemq/broker/core/change"
 )
 
@@ -51,12 +52,12 @@ func TestMain(m *testing.M) {
 func discardLogger() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
 
 // startServers starts three servers of one cluster in this process.
-func startServers(t *testing.T) []*jetstream.Server {
+func startServers(t *testing.T) []*natsserver.Server {
 	t.Helper()
 	ports := clustertest.FreeAddresses(t, 3)
-	var out []*jetstream.Server
+	var out []*natsserver.Server
 	for i := range ports {
-		s, err := jetstream.StartServer(jetstream.ServerOptions{
+		s, err := natsserver.Start(natsserver.Options{
 			Name: fmt.Sprint("s", i), Cluster: "test", Dir: t.TempDir(), Listen: ports[i], Routes: ports,
 			Secret: "secret", MaxBytes: 256 << 20, Logger: discardLogger(),
 		})
@@ -69,9 +70,9 @@ func startServers(t *testing.T) []*jetstream.Server {
 	return out
 }
 
-func connect(t *testing.T, s *jetstream.Server) *nats.Conn {
+func connect(t *testing.T, s *natsserver.Server) *nats.Conn {
 	t.Helper()
-	nc, err := s.Connect()
+	nc, err := jetstream.Connect("", s.Client())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/internal/jetstream"
+	"github.com/leasemq/broker/cluster/internal/natsserver"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/storage"
@@ -25,7 +26,7 @@ type broker struct {
 	w      *testCluster
 	i      int
 	dir    string // store directory
-	server *jetstream.Server
+	server *natsserver.Server
 
 	db          *storage.DB
 	log         *jetstream.Log
@@ -55,7 +56,7 @@ func (b *broker) open() {
 func (b *broker) start(generation uint32) error {
 	b.t.Helper()
 	b.open()
-	system, err := b.server.System()
+	system, err := jetstream.Connect("", b.server.SystemClient())
 	if err != nil {
 		b.t.Fatal(err)
 	}

@@ -1,4 +1,4 @@
-package jetstream
+package natsserver
 
 import (
 	"bytes"
@@ -17,7 +17,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/leasemq/broker/cluster"
-	"github.com/leasemq/broker/internal/wait"
+	"github.com/leasemq/broker/cluster/internal/jetstream"
 )
 
 const (
@@ -25,7 +25,7 @@ const (
 	streamBlock = streamsDir + "/*/msgs/*.blk"
 )
 
-func noError(t *testing.T, err error) {
+func noError(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
@@ -49,7 +49,7 @@ type damageCluster struct {
 func startDamageCluster(t *testing.T) *damageCluster {
 	skipIfShort(t)
 	t.Parallel()
-	c := &damageCluster{servers: startServers(t, func(_ int, o *ServerOptions) {
+	c := &damageCluster{servers: startServers(t, func(_ int, o *Options) {
 		dir := filepath.Join(o.Dir, "log")
 		o.Dir, o.Quarantine = dir, func() (string, error) { return dir + ".damaged", os.Rename(dir, dir+".damaged") }
 	})}
@@ -60,25 +60,6 @@ func startDamageCluster(t *testing.T) *damageCluster {
 func (c *damageCluster) quarantined(i int) bool {
 	_, err := os.Stat(c.options[i].Dir + ".damaged")
 	return err == nil
-}
-
-func (c *damageCluster) await(what string, done func() bool) {
-	c.t.Helper()
-	for ctx := testContext(c.t); !done(); {
-		if wait.Sleep(ctx, 20*time.Millisecond) != nil {
-			c.t.Fatalf("timed out waiting for %s", what)
-		}
-	}
-}
-
-// group returns the name of the stream's Raft group on server i.
-func (c *damageCluster) group(i int) string {
-	for name := range c.running[i].groups() {
-		if name != metaGroup {
-			return name
-		}
-	}
-	return ""
 }
 
 // append adds n records through the last server, and waits until every running server has them.
@@ -124,7 +105,7 @@ func (c *damageCluster) kill(i int) {
 	noError(c.t, os.Rename(image, dir))
 }
 
-func copyDir(t *testing.T, dir string) string {
+func copyDir(t testing.TB, dir string) string {
 	to := filepath.Join(t.TempDir(), "copy")
 	noError(t, os.CopyFS(to, os.DirFS(dir)))
 	return to
@@ -285,7 +266,7 @@ func TestDamagedAndStaleReplicasElectNoLeader(t *testing.T) {
 			noError(t, newFence().admitVotes(system, metaGroup))
 			ctx, cancel := context.WithTimeout(t.Context(), 4*maxElectionTimeout)
 			defer cancel()
-			if _, err := Generations(ctx, nc, "test"); err == nil {
+			if _, err := jetstream.Generations(ctx, nc, "test"); err == nil {
 				t.Error("the servers elected a JetStream metadata leader, which could create a new log")
 			}
 			for group, g := range c.running[1].groups() {
@@ -367,9 +348,9 @@ func TestStuckReplicaIsRestartedAndRebuilt(t *testing.T) {
 
 func TestUntestedVersionDisablesLinknames(t *testing.T) {
 	var out bytes.Buffer
-	s, err := StartServer(ServerOptions{
+	s, err := Start(Options{
 		Name: "a", Cluster: "test", Dir: t.TempDir(), Listen: "127.0.0.1:0", Routes: []string{"127.0.0.1:1"}, Secret: "secret",
-		MaxBytes: minLogBytes, Logger: slog.New(slog.NewTextHandler(&out, nil)), version: "2.99.0",
+		MaxBytes: 16 << 20, Logger: slog.New(slog.NewTextHandler(&out, nil)), version: "2.99.0",
 	})
 	noError(t, err)
 	if s.raftNode(metaGroup) != nil || s.peerID("a") != "" {

@@ -1,4 +1,4 @@
-package jetstream
+package natsserver
 
 import (
 	"bytes"
@@ -79,7 +79,7 @@ func readProgress(dir string) (progress, error) {
 }
 
 // CheckFormat returns an error that wraps cluster.ErrFormat if dir holds a log replica of another format. It writes
-// nothing, and leaves damage for StartServer to handle.
+// nothing, and leaves damage for Start to handle.
 func CheckFormat(dir string) error {
 	if _, err := readProgress(dir); errors.Is(err, cluster.ErrFormat) {
 		return err

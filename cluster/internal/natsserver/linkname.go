@@ -1,4 +1,4 @@
-package jetstream
+package natsserver
 
 import (
 	"net/url"

@@ -1,9 +1,8 @@
-package jetstream
+package natsserver
 
 import (
 	"cmp"
 	"encoding/binary"
-	"fmt"
 	"io/fs"
 	"iter"
 	"os"
@@ -13,17 +12,15 @@ import (
 	"github.com/leasemq/broker/cluster"
 )
 
-// StoredRecords yields the sequence number and data of each intact record in a stopped server's directory. It reads the
-// given log generation, or the newest one if generation is 0.
+// StoredRecords yields the sequence number and data of each intact record of a stream in a stopped server's directory.
+// The stream's name may be a pattern, as in path.Match. Of the matching streams, the one with the highest number at the
+// end of its name is read.
 //
 // It reads the files directly, because starting the server would modify them. If a file cannot be read, its records are
 // skipped, so the caller sees a gap in the sequence numbers.
-func StoredRecords(dir string, generation uint32) iter.Seq2[uint64, []byte] {
-	root, suffix := os.DirFS(dir), "*"
-	if generation > 0 {
-		suffix = fmt.Sprint(generation)
-	}
-	files, _ := fs.Glob(root, "jetstream/*/streams/"+streamPrefix("*")+suffix+"/msgs/*.blk")
+func StoredRecords(dir, stream string) iter.Seq2[uint64, []byte] {
+	root := os.DirFS(dir)
+	files, _ := fs.Glob(root, "jetstream/*/streams/"+stream+"/msgs/*.blk")
 	numeric := func(a, b string) int { return cmp.Or(cmp.Compare(len(a), len(b)), cmp.Compare(a, b)) }
 	slices.SortFunc(files, func(a, b string) int { return cmp.Or(numeric(path.Dir(a), path.Dir(b)), numeric(a, b)) })
 	return func(yield func(uint64, []byte) bool) {

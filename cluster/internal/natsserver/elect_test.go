@@ -1,10 +1,7 @@
-package jetstream
+package natsserver
 
 import (
-	"errors"
-	"fmt"
 	"slices"
-	"sync"
 	"testing"
 	"time"
 
@@ -68,11 +65,11 @@ func TestElectionStartsAtOnceOnlyIfTheLeaderIsGone(t *testing.T) {
 func TestRaftLinknames(t *testing.T) {
 	t.Parallel()
 	s := startServers(t, nil)
-	info, err := s.open(0).stream.Info(testContext(t))
-	if err != nil {
-		t.Fatal(err)
+	s.open(0)
+	for i := range replicas {
+		s.await("the stream's group to start", func() bool { return s.group(i) != "" })
 	}
-	group := info.Cluster.RaftGroup
+	group := s.group(0)
 	for i, one := range s.running {
 		node := one.raftNode(group)
 		if node == nil || node.Group() != group || node.ID() != one.peerID(one.Name()) {
@@ -89,63 +86,6 @@ func TestRaftLinknames(t *testing.T) {
 		}
 		if err := wait.Sleep(ctx, electionPollInterval); err != nil {
 			t.Fatal("campaignAfter started no election")
-		}
-	}
-}
-
-// The stream's Raft leader steps down repeatedly while appends are in flight. Each record must be stored exactly once,
-// at its expected sequence number.
-func TestAppendsSurviveLeaderChanges(t *testing.T) {
-	skipIfShort(t)
-	const records, window = 600, 8
-	s := startServers(t, nil)
-	l := s.open(0)
-	info, err := l.stream.Info(testContext(t))
-	if err != nil {
-		t.Fatal(err)
-	}
-	ended := make(chan struct{})
-	var stepping sync.WaitGroup
-	stepping.Go(func() {
-		for i := 0; ; i++ {
-			select {
-			case <-ended:
-				return
-			case <-time.After(100 * time.Millisecond):
-			}
-			for _, one := range s.running {
-				if node := one.raftNode(info.Cluster.RaftGroup); node != nil && node.Leader() {
-					_ = node.StepDown() // it may already have stepped down
-				}
-			}
-		}
-	})
-	slots := make(chan struct{}, window)
-	errs := make(chan error, records)
-	for n := range uint64(records) {
-		slots <- struct{}{}
-		l.Append(n, fmt.Appendf(nil, "record %d", n+1), func(seq uint64, err error) {
-			if err == nil && seq != n+1 {
-				err = errors.New("stored at the wrong sequence number")
-			}
-			if err != nil {
-				err = fmt.Errorf("append of record %d returned sequence %d: %w", n+1, seq, err)
-			}
-			errs <- err
-			<-slots
-		})
-	}
-	for range records {
-		if err := <-errs; err != nil {
-			t.Error(err)
-		}
-	}
-	close(ended)
-	stepping.Wait()
-	for n := range uint64(records) {
-		m, err := l.stream.GetMsg(testContext(t), n+1)
-		if err != nil || !slices.Equal(m.Data, fmt.Appendf(nil, "record %d", n+1)) {
-			t.Fatalf("reading record %d returned %v, %v, want the appended data", n+1, m, err)
 		}
 	}
 }

@@ -1,4 +1,4 @@
-package jetstream
+package natsserver
 
 import (
 	"cmp"
@@ -22,11 +22,14 @@ import (
 	"github.com/leasemq/broker/internal/loglimit"
 )
 
-// startWait is the time allowed for a server to accept connections after it has recovered its log.
-const startWait = 10 * time.Second
+const (
+	replicas = 3 // number of servers that store the log
+	// startWait is the time allowed for a server to accept connections after it has recovered its log.
+	startWait = 10 * time.Second
+)
 
-// ServerOptions configures an embedded NATS server.
-type ServerOptions struct {
+// Options configures an embedded NATS server.
+type Options struct {
 	Name    string // server name; must never change, because it identifies the replica
 	Cluster string // NATS cluster name
 	Dir     string
@@ -34,10 +37,9 @@ type ServerOptions struct {
 	Routes  []string // addresses of the NATS servers, including this one; the first start needs all three
 	// Secret is the password that this server sends to the others. Without TLS, it must be the same on all servers, and
 	// all traffic is unencrypted. With TLS, servers are authenticated by their certificates instead.
-	Secret string
-	TLS    *tls.Config // must require client certificates; nil disables TLS
-	// MaxBytes is the size limit of the log. It defaults to DefaultMaxBytes.
-	MaxBytes int64
+	Secret   string
+	TLS      *tls.Config  // must require client certificates; nil disables TLS
+	MaxBytes int64        // size limit of the log
 	Logger   *slog.Logger // defaults to slog.Default()
 	// Quarantine moves the directory of a damaged log aside and returns its new path. If the function is nil, a server
 	// with a damaged log fails to start.
@@ -47,8 +49,6 @@ type ServerOptions struct {
 	NoLog bool
 
 	// The remaining fields are for tests only.
-	listen    string // client listener address; defaults to a free loopback port
-	unsynced  bool
 	startWait time.Duration // overrides the constant startWait
 	stuckWait time.Duration // overrides the constant stuckWait
 	version   string        // overrides the NATS version
@@ -59,7 +59,7 @@ type ServerOptions struct {
 // NATS accepts connections from other servers only if it also has a client port, so Server opens one. That port is on
 // loopback, and only this process knows its password.
 type Server struct {
-	o      ServerOptions                 // immutable except for o.Routes, which mu guards
+	o      Options                       // immutable except for o.Routes, which mu guards
 	secret string                        // password for connections from this process
 	server atomic.Pointer[server.Server] // replaced by a restart
 	// problem holds the string that the Problem method returns.
@@ -77,15 +77,15 @@ const (
 	userAnonymous = "anonymous"
 )
 
-// StartServer starts an embedded NATS server, which joins the cluster once enough others are up.
+// Start starts an embedded NATS server, which joins the cluster once enough others are up.
 //
 // It first checks the whole log for damage, with no time limit. A damaged log is moved aside and rebuilt from the other
 // servers.
-func StartServer(o ServerOptions) (*Server, error) {
+func Start(o Options) (*Server, error) {
 	if o.Name == "" || o.Cluster == "" || o.Dir == "" || o.Secret == "" {
 		return nil, errors.New("log server needs Name, Cluster, Dir and Secret")
 	}
-	o.MaxBytes, o.Logger = cmp.Or(o.MaxBytes, DefaultMaxBytes), cmp.Or(o.Logger, slog.Default())
+	o.Logger = cmp.Or(o.Logger, slog.Default())
 	o.stuckWait, o.version = cmp.Or(o.stuckWait, stuckWait), cmp.Or(o.version, server.VERSION)
 	if o.version != testedVersion && !o.NoLog {
 		o.Logger.Warn("untested NATS version: early log elections are disabled, so failover can take 10 seconds", "version", o.version, "tested", testedVersion)
@@ -107,7 +107,7 @@ func StartServer(o ServerOptions) (*Server, error) {
 	return s, nil
 }
 
-// startWithoutLog starts a server for ServerOptions.NoLog. The server stores nothing, so no supervisor is started to
+// startWithoutLog starts a server for Options.NoLog. The server stores nothing, so no supervisor is started to
 // check its files and replication.
 func (s *Server) startWithoutLog() (*Server, error) {
 	s.problem.Store("")
@@ -145,8 +145,8 @@ func (s *Server) start(fenced bool) error {
 	}
 	system := server.NewAccount("$SYS")
 	so := &server.Options{
-		ServerName: o.Name, NoSigs: true, NoLog: true, MaxPayload: 8 << 20,
-		JetStream: !o.NoLog, StoreDir: o.Dir, JetStreamMaxMemory: 1 << 20, JetStreamMaxStore: DiskBytes(o.MaxBytes), SyncAlways: !o.unsynced,
+		ServerName: o.Name, Host: "127.0.0.1", Port: server.RANDOM_PORT, NoSigs: true, NoLog: true, MaxPayload: 8 << 20,
+		JetStream: !o.NoLog, StoreDir: o.Dir, JetStreamMaxMemory: 1 << 20, JetStreamMaxStore: DiskBytes(o.MaxBytes), SyncAlways: true,
 		Cluster: server.ClusterOpts{
 			Name: o.Cluster, Host: host, Port: port, Username: userLog, Password: o.Secret, TLSConfig: o.TLS,
 			PingInterval: 2 * time.Second, ConnectRetries: 1 << 30,
@@ -162,9 +162,6 @@ func (s *Server) start(fenced bool) error {
 	if o.TLS != nil {
 		so.Cluster.TLSTimeout = startWait.Seconds()
 		so.CustomRouterAuthentication = certificateAuth{}
-	}
-	if so.Host, so.Port, err = splitAddress(cmp.Or(o.listen, "127.0.0.1:0")); err != nil {
-		return err
 	}
 	if fenced {
 		so.Cluster.Permissions = denyVotes()
@@ -243,15 +240,21 @@ func splitAddress(address string) (host string, port int, err error) {
 	return tcp.IP.String(), port, nil
 }
 
-// Connect returns an in-process connection for Options.Conn.
-func (s *Server) Connect() (*nats.Conn, error) {
-	return Connect("", nats.InProcessServer(s), nats.UserInfo(userLog, s.secret))
+// Client returns an option that connects a NATS client to the server in this process, with access to the log.
+func (s *Server) Client() nats.Option { return s.connectAs(userLog) }
+
+// SystemClient is like Client, but connects to the system account.
+func (s *Server) SystemClient() nats.Option { return s.connectAs(userSystem) }
+
+func (s *Server) connectAs(user string) nats.Option {
+	return func(o *nats.Options) error {
+		o.InProcessServer, o.User, o.Password = s, user, s.secret
+		return nil
+	}
 }
 
-// System returns an in-process connection to the system account.
-func (s *Server) System() (*nats.Conn, error) {
-	return Connect("", nats.InProcessServer(s), nats.UserInfo(userSystem, s.secret))
-}
+// Isolated reports whether the server has no connection to another server.
+func (s *Server) Isolated() bool { return s.nats().NumRoutes() == 0 }
 
 // Close stops the server and waits for it to shut down.
 func (s *Server) Close() {

@@ -1,9 +1,12 @@
-package jetstream
+package natsserver
 
 import (
+	"errors"
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/nats-io/nats.go"
 )
 
 // SetRoutes must not make NATS reload all of its options. A full reload rebuilds the NATS accounts, which races with
@@ -29,6 +32,26 @@ func TestSetRoutesDuringAPIRequests(t *testing.T) {
 	for range 500 {
 		if err := s.running[0].SetRoutes(s.options[0].Routes); err != nil {
 			t.Fatal(err)
+		}
+	}
+}
+
+func TestClientListenerRequiresThePassword(t *testing.T) {
+	s := startServers(t, nil)
+	nc, err := nats.Connect(s.running[0].nats().ClientURL())
+	nc.Close()
+	if !errors.Is(err, nats.ErrAuthorization) {
+		t.Errorf("connecting without a password returned %v, want an authorization error", err)
+	}
+}
+
+func TestOptionsAreChecked(t *testing.T) {
+	for _, o := range []Options{
+		{}, {Name: "a", Cluster: "c", Dir: t.TempDir(), Listen: "127.0.0.1:0"}, {Name: "a", Cluster: "c", Dir: t.TempDir(), Secret: "s", Listen: "no address"},
+	} {
+		if s, err := Start(o); err == nil {
+			s.Close()
+			t.Errorf("Start accepted invalid options %+v", o)
 		}
 	}
 }

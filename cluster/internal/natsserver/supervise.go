@@ -1,4 +1,4 @@
-package jetstream
+package natsserver
 
 import (
 	"cmp"
@@ -73,7 +73,10 @@ func (v *supervisor) start(damage string) (err error) {
 		v.s.o.Logger.Info("log replica cannot vote", "reason", v.s.Problem())
 	}
 	if err = v.s.start(v.progress.Fence != ""); err == nil {
-		v.system, err = v.s.System()
+		v.system, err = nats.Connect("", v.s.SystemClient(), nats.MaxReconnects(-1), nats.ReconnectWait(superviseInterval), nats.ReconnectBufSize(-1),
+			nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
+				v.s.o.Logger.Debug("log supervisor connection error", "error", err)
+			}))
 	}
 	return err
 }

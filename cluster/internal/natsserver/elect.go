@@ -1,4 +1,4 @@
-package jetstream
+package natsserver
 
 import (
 	"math/rand/v2"
@@ -18,20 +18,23 @@ const (
 	electStagger         = 200 * time.Millisecond // the remaining servers start their first elections this far apart
 	electRetry           = time.Second            // time between election attempts, plus up to 50% jitter
 	maxCampaignTime      = 5 * time.Second        // stop starting elections after this long and rely on NATS's timers
-	// The log leader counts as stalled once an append has had no response for AckTimeout/stallDivisor.
-	stallDivisor   = 6
-	stallCooldown  = 10 * time.Second // after an election, slow appends do not trigger another one for this long
-	pauseThreshold = time.Second      // a longer gap between checks means this process was paused
-	peersInterval  = time.Second      // the cached list of connected peers expires after this long
-	metaGroup      = "_meta_"         // NATS's cluster-wide Raft group; it assigns streams to servers
+	stallCooldown        = 10 * time.Second       // after an election, slow appends do not trigger another one for this long
+	pauseThreshold       = time.Second            // a longer gap between checks means this process was paused
+	peersInterval        = time.Second            // the cached list of connected peers expires after this long
+	metaGroup            = "_meta_"               // NATS's cluster-wide Raft group; it assigns streams to servers
 )
 
-// elect speeds up Raft elections. It runs until the Log is closed.
+// Elect speeds up the elections of a stream's Raft group, and of the metadata group, until done is closed.
 //
-// When the leader is lost or steps down, elect makes the embedded server start an election right away, provided that a
+// When the leader is lost or steps down, Elect makes the server start an election right away, provided that a
 // majority is reachable. An extra election cannot lose data, because Raft never elects a server that lacks committed
 // records.
-func (l *Log) elect(group string) {
+//
+// The callbacks concern the stream's group, and must not block:
+//   - isStalled reports whether the leader has stopped responding.
+//   - leading is called repeatedly while this server is the leader.
+//   - elected is called when a lost leader has been replaced.
+func (s *Server) Elect(done <-chan struct{}, group string, isStalled func(now time.Time) bool, leading, elected func()) {
 	groups := map[string]*election{group: {}, metaGroup: {}}
 	ticker := time.NewTicker(electionPollInterval)
 	defer ticker.Stop()
@@ -41,7 +44,7 @@ func (l *Log) elect(group string) {
 	for {
 		select {
 		case <-ticker.C:
-		case <-l.ended:
+		case <-done:
 			return
 		}
 		now := time.Now()
@@ -51,17 +54,14 @@ func (l *Log) elect(group string) {
 			quiet = now.Add(maxCampaignTime)
 		}
 		lastPoll = now
-		if n := l.o.Server.nats().NumRoutes(); n != routes || now.Sub(peersAt) > peersInterval {
-			routes, peersAt, peers = n, now, l.o.Server.peers()
+		if n := s.nats().NumRoutes(); n != routes || now.Sub(peersAt) > peersInterval {
+			routes, peersAt, peers = n, now, s.peers()
 		}
-		stalled := now.After(rest) && l.stalled(now)
+		stalled := now.After(rest) && isStalled(now)
 		for name, e := range groups {
-			node := l.o.Server.raftNode(name)
+			node := s.raftNode(name)
 			if node != nil && name == group && node.Leader() {
-				select {
-				case l.leading <- struct{}{}:
-				default:
-				}
+				leading()
 			}
 			if node == nil || now.Before(quiet) {
 				continue
@@ -70,18 +70,18 @@ func (l *Log) elect(group string) {
 			view := groupView{
 				self: node.ID(), leader: node.GroupLeader(), peers: peers, quorum: node.QuorumNeeded(), stalled: stalled && name == group,
 			}
-			view.deposed = e.led && view.leader == "" && l.o.Server.groups()[name].Vote == ""
+			view.deposed = e.led && view.leader == "" && s.groups()[name].Vote == ""
 			campaign := e.shouldCampaign(now, view)
 			if delay, ok := view.campaignDelay(); ok && !wasLost && e.leaderLost() {
 				campaignAfter(node, delay)
 				e.next = now.Add(delay + electRetry)
-				l.o.Logger.Info("log leader lost, starting an election", "group", name, "delay", delay)
+				s.o.Logger.Info("log leader lost, starting an election", "group", name, "delay", delay)
 			} else if campaign && node.Campaign() == nil {
-				l.o.Logger.Info("log leader lost, starting an election", "group", name)
+				s.o.Logger.Info("log leader lost, starting an election", "group", name)
 			}
 			if wasLost && !e.leaderLost() && name == group {
 				rest = now.Add(stallCooldown)
-				l.resendNow()
+				elected()
 			}
 		}
 	}
@@ -111,22 +111,6 @@ func (waiting startupElections) run(s *Server, groups map[string]server.RaftzGro
 	}
 }
 
-// stalled reports whether the oldest pending append has waited so long that the log leader is presumed stuck.
-func (l *Log) stalled(now time.Time) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	since := now
-	if len(l.appends) > 0 {
-		since = l.appends[0].since
-	}
-	for _, w := range l.batches {
-		if w.since.Before(since) {
-			since = w.since
-		}
-	}
-	return now.Sub(since) > l.o.AckTimeout/stallDivisor || now.Sub(l.stallReportedAt) < stallReportLifetime
-}
-
 // peers returns the IDs by which Raft knows the connected servers.
 func (s *Server) peers() []string {
 	routes, err := s.nats().Routez(nil)
@@ -142,10 +126,16 @@ func (s *Server) peers() []string {
 	return all
 }
 
-// reaches reports whether the named server is s itself or has a connection to s. This detects a crash sooner than
+// Reaches reports whether the named server is s itself or has a connection to s. This detects a crash sooner than
 // JetStream's replica status, which lists a crashed server as current for a few more seconds.
-func (s *Server) reaches(name string) bool {
+func (s *Server) Reaches(name string) bool {
 	return name == s.Name() || slices.ContainsFunc(s.systemRoutes(), func(r *server.RouteInfo) bool { return r.RemoteName == name })
+}
+
+// Electing reports whether this server is known to be waiting for the Raft group to replace the named leader.
+func (s *Server) Electing(group, old string) bool {
+	node := s.raftNode(group)
+	return node != nil && (node.Leaderless() || node.GroupLeader() == s.peerID(old))
 }
 
 // election tracks whether a Raft group has lost its leader.
